@@ -20,10 +20,10 @@ func TestFallsBackToEmulationAfterKVMHangsAGuest(t *testing.T) {
 		s.spec.Accel, s.spec.MayEmulate = "kvm", q.mayEmulate()
 		s.fallBackToEmulation()
 		if s.spec.Accel != tt.want {
-			t.Errorf("%q: this guest goes on with %s", tt.asked, s.spec.Accel)
+			t.Errorf("accelerator %q requested: the hung guest continues with %s", tt.asked, s.spec.Accel)
 		}
 		if got, warning := q.accelerator(); got != tt.want || (warning != "") != (tt.want == "tcg") {
-			t.Errorf("%q: the next has %s, %q", tt.asked, got, warning)
+			t.Errorf("accelerator %q requested: the next guest gets %s, warning %q", tt.asked, got, warning)
 		}
 		if tt.want != "tcg" {
 			continue

@@ -24,7 +24,7 @@ func TestArgvPutsTheBridgeNICSecond(t *testing.T) {
 	first := strings.Index(all, "mac="+macAddress)
 	second := strings.Index(all, "-netdev tap,id=bridge,fd=13 -device virtio-net-pci,netdev=bridge,mac=02:00:00:00:00:01,romfile=")
 	if first < 0 || second < first {
-		t.Errorf("the cards are not in order: %s", all)
+		t.Errorf("the bridge NIC is missing or comes before the first NIC: %s", all)
 	}
 }
 

@@ -76,7 +76,7 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 	r.write(t, "web-0", "precious")
 	up("second")
 	if got := r.read(t, "web-0"); got != "" {
-		t.Fatalf("the second disk has %q", got)
+		t.Fatalf("the second disk contains %q, want an empty disk", got)
 	}
 	r.write(t, "web-0", "newer")
 	aside := m.AsideDisks()
@@ -87,7 +87,7 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 	}
 	up("first")
 	if got := r.read(t, "web-0"); got != "precious" {
-		t.Errorf("the first disk came back with %q", got)
+		t.Errorf("the restored first disk contains %q, want its old data", got)
 	}
 	if got := asideNames(m.Manager); !slices.Equal(got, []string{"web-0 second"}) {
 		t.Errorf("set aside: %v", got)
@@ -101,7 +101,7 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 	}
 	up("first")
 	if got := r.read(t, "web-0"); got != "precious" {
-		t.Errorf("after the replica's return: %q", got)
+		t.Errorf("after the replica returned, its disk contains %q, want its old data", got)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestDeletedInstanceLeavesNoDisk(t *testing.T) {
 	m.SetDeletedFunc(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
 	m.sync(t)
 	want := []string{"app-0 1", "app-0 2"}
-	testwait.Until(t, r.patience, "the disks of web gone, those of app kept", func() bool {
+	testwait.Until(t, r.patience, "web's disks are deleted and app's disks are kept", func() bool {
 		return len(m.List()) == 0 && slices.Equal(asideNames(m.Manager), want)
 	})
 	if left, err := filepath.Glob(filepath.Join(r.cfg.Dir, "*", "*web*")); err != nil || len(left) > 0 {
@@ -196,12 +196,12 @@ func TestSetAsideDisksExpireAfterAWeek(t *testing.T) {
 	plenty := func(uint64) uint64 { return 1 << 40 }
 	all := m.AsideDisks()
 	if got := left(plenty, AsideRetention-time.Hour); len(got) != 3 {
-		t.Errorf("before the week is over: %v", got)
+		t.Errorf("disks kept before the week is over: %v, want all 3", got)
 	}
 	// Without set-aside disks there would be space for 20, so space for 2 must stay free.
 	room := 20 * all[0].Used
 	if got := left(func(aside uint64) uint64 { return room - 18*all[0].Used - aside + all[0].Used }, 0); !slices.Equal(got, []string{"web-0 2", "web-0 3"}) {
-		t.Errorf("on a disk that is nearly full: %v", got)
+		t.Errorf("disks kept on a nearly full host: %v, want the 2 newest", got)
 	}
 	if got := left(plenty, AsideRetention+time.Minute); len(got) != 0 {
 		t.Errorf("after a week: %v", got)
@@ -215,7 +215,7 @@ func TestNewestDiskOfEachVMIsEvictedLast(t *testing.T) {
 	}
 	got := sortForEviction([]AsideDisk{at("db", 1), at("busy", 2), at("busy", 3), at("busy", 4), at("web", 5)})
 	if want := []AsideDisk{at("busy", 2), at("busy", 3), at("db", 1), at("busy", 4), at("web", 5)}; !slices.Equal(got, want) {
-		t.Errorf("deleted in the order %v", got)
+		t.Errorf("disks are evicted in the wrong order: %v", got)
 	}
 }
 
@@ -232,7 +232,7 @@ func TestDiskGrowsAndNeverShrinks(t *testing.T) {
 		s := m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.Restart == r.vm.Restart })
 		info, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", diskFile))
 		if err != nil || uint64(info.Size()) != c.size || s.Size.DiskBytes != c.size {
-			t.Errorf("wish for %d: the disk has %v, its status %d (%v)", c.wish, info, s.Size.DiskBytes, err)
+			t.Errorf("requested %d bytes: the disk file is %v, the status reports %d bytes (%v)", c.wish, info, s.Size.DiskBytes, err)
 		}
 		if got := r.read(t, "web-0"); got != "precious" {
 			t.Errorf("wish for %d: %q", c.wish, got)
@@ -331,7 +331,7 @@ func TestDisksSurviveACrashAtEachStep(t *testing.T) {
 					m.await(t, again, "web-0", "ready", func(s Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
 				}
 				if got := again.read(t, "web-0"); got != "precious" {
-					t.Errorf("%v: the first disk has %q", wishes, got)
+					t.Errorf("after starting incarnations %v, the first disk contains %q, want its old data", wishes, got)
 				}
 				m.end(t)
 			}

@@ -225,20 +225,20 @@ func TestGuestOnABridge(t *testing.T) {
 	select {
 	case w := <-words:
 		if w.address.String() != leasedToVM+"/24" || w.problem != "" {
-			t.Fatalf("the host sees %+v", w)
+			t.Fatalf("the host reported %+v, want the leased address and no problem", w)
 		}
 	case <-time.After(soon):
 		t.Fatal("the guest got no address")
 	}
 
 	if !reaches(x.lan, "tcp", leasedToVM, 80, soon) || !reaches(x.lan, "udp", leasedToVM, 53, soon) || !reaches(x.host, "tcp", leasedToVM, 80, soon) {
-		t.Error("an exposed port does not answer the LAN")
+		t.Error("an exposed port is unreachable from the LAN or the host")
 	}
 	if routes := vm.Run("ip", "route"); strings.Contains(routes, "default") {
 		t.Errorf("the bridge gave the guest a default route:\n%s", routes)
 	}
 	if !reaches(vm, "tcp", allowedByLAN, 9000, soon) || !reaches(vm, "udp", allowedByLAN, 9000, soon) {
-		t.Error("the guest does not reach what its operator allows")
+		t.Error("the guest cannot reach an address that the operator allows")
 	}
 	for _, c := range []struct {
 		what    string
@@ -247,12 +247,12 @@ func TestGuestOnABridge(t *testing.T) {
 		to      string
 		port    int
 	}{
-		{"the LAN reaches a port that is not exposed", x.lan, "tcp", leasedToVM, 81},
-		{"the LAN reaches a UDP port that is exposed by TCP", x.lan, "udp", leasedToVM, 80},
-		{"the host reaches a port that is not exposed", x.host, "tcp", leasedToVM, 81},
-		{"the guest reaches the LAN", vm, "tcp", lanMachine, 9000},
-		{"the guest reaches the LAN by UDP", vm, "udp", lanMachine, 9000},
-		{"the guest reaches the host", vm, "tcp", bridgeHost, 80},
+		{"the LAN reached a port that is not exposed", x.lan, "tcp", leasedToVM, 81},
+		{"the LAN reached a UDP port that is exposed only for TCP", x.lan, "udp", leasedToVM, 80},
+		{"the host reached a port that is not exposed", x.host, "tcp", leasedToVM, 81},
+		{"the guest reached a forbidden LAN address by TCP", vm, "tcp", lanMachine, 9000},
+		{"the guest reached a forbidden LAN address by UDP", vm, "udp", lanMachine, 9000},
+		{"the guest reached the host", vm, "tcp", bridgeHost, 80},
 	} {
 		if reaches(c.from, c.network, c.to, c.port, silent) {
 			t.Error(c.what)
@@ -261,24 +261,24 @@ func TestGuestOnABridge(t *testing.T) {
 
 	t.Run("the address is renewed", func(t *testing.T) {
 		before := x.requests()
-		testwait.Until(t, soon, "two more leases", func() bool { return x.requests() >= before+2 })
+		testwait.Until(t, soon, "two more DHCP requests arrive", func() bool { return x.requests() >= before+2 })
 		if !reaches(x.lan, "tcp", leasedToVM, 80, soon) {
-			t.Error("the guest does not answer after that")
+			t.Error("the guest is unreachable after renewing its DHCP lease")
 		}
 	})
-	t.Run("under another address the guest is not heard", func(t *testing.T) {
+	t.Run("traffic with a spoofed guest address is dropped", func(t *testing.T) {
 		vm.Run("ip", "address", "add", "192.168.77.66/24", "dev", guest.BridgeInterface)
 		vm.Run("ip", "route", "add", allowedByLAN, "dev", guest.BridgeInterface, "src", "192.168.77.66")
 		if reaches(vm, "tcp", allowedByLAN, 9000, silent) {
-			t.Error("it reaches the LAN")
+			t.Error("the guest reached the LAN from a spoofed address")
 		}
 		if reaches(x.lan, "tcp", "192.168.77.66", 80, silent) {
-			t.Error("the LAN reaches it")
+			t.Error("the LAN reached the guest at a spoofed address")
 		}
 		vm.Run("ip", "route", "del", allowedByLAN, "dev", guest.BridgeInterface)
 		vm.Run("ip", "address", "del", "192.168.77.66/24", "dev", guest.BridgeInterface)
 	})
-	t.Run("the guest gives itself no address", func(t *testing.T) {
+	t.Run("the guest cannot forge its own DHCP lease", func(t *testing.T) {
 		ack, err := dhcpv4.New(dhcpv4.WithHwAddr(net.HardwareAddr(hardware(t, card.macAddress(guestSide)))), dhcpv4.WithMessageType(dhcpv4.MessageTypeAck),
 			dhcpv4.WithYourIP(net.IPv4(192, 168, 77, 66).To4()), dhcpv4.WithNetmask(net.CIDRMask(24, 32)), dhcpv4.WithLeaseTime(3600))
 		if err != nil {
@@ -296,29 +296,29 @@ func TestGuestOnABridge(t *testing.T) {
 			})
 		}
 		before := x.requests()
-		testwait.Until(t, soon, "two more leases", func() bool { return x.requests() >= before+2 })
+		testwait.Until(t, soon, "two more DHCP requests arrive", func() bool { return x.requests() >= before+2 })
 		if len(words) > 0 {
-			t.Errorf("the host believes %+v", <-words)
+			t.Errorf("after the forged DHCP reply, the host reported a change: %+v", <-words)
 		}
 	})
-	t.Run("the LAN sees no frame under another name", func(t *testing.T) { x.forgedFrames(t, vm, card) })
-	t.Run("the host takes no frame past its bridge", func(t *testing.T) { x.reservedFrame(t, vm, card) })
-	t.Run("without renewal the address ends", func(t *testing.T) {
+	t.Run("frames with a forged sender do not reach the LAN", func(t *testing.T) { x.forgedFrames(t, vm, card) })
+	t.Run("no frame bypasses the bridge to reach the host", func(t *testing.T) { x.reservedFrame(t, vm, card) })
+	t.Run("the address expires without renewal", func(t *testing.T) {
 		x.leaseFor(2 * time.Second)
 		x.dhcp.Close()
 		for w := range words {
 			if w.problem != "" {
 				if w.address.IsValid() || !strings.Contains(w.problem, "no DHCP server answers on br0") {
-					t.Errorf("the host sees %+v", w)
+					t.Errorf("the host reported %+v, want no address and a missing DHCP server", w)
 				}
 				break
 			}
 		}
-		testwait.Until(t, soon, "the guest gives the address back", func() bool { return !strings.Contains(vm.Run("ip", "address"), leasedToVM) })
+		testwait.Until(t, soon, "the guest drops the expired address", func() bool { return !strings.Contains(vm.Run("ip", "address"), leasedToVM) })
 	})
 	x.do(x.host, card.removeRules)
 	if left := x.host.Run("nft", "list", "ruleset"); left != "" {
-		t.Errorf("rules are left:\n%s", left)
+		t.Errorf("nftables rules were not removed:\n%s", left)
 	}
 }
 
@@ -361,7 +361,7 @@ func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *bri
 	}{
 		{"another MAC address", other, own, leasedToVM, nil},
 		{"ARP for another MAC address", own, other, leasedToVM, nil},
-		{"ARP for another address", own, own, lanMachine, nil},
+		{"ARP for another IP address", own, own, lanMachine, nil},
 		{"another VLAN", own, own, leasedToVM, []byte{0x81, 0, 0, 5}},
 		{"", own, own, leasedToVM, nil},
 	}
@@ -385,7 +385,7 @@ func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *bri
 	for buf := make([]byte, 2000); ; {
 		n, _, err := lan.ReadFrom(buf)
 		if err != nil {
-			t.Fatalf("the guest's own frame does not arrive: %v", err)
+			t.Fatalf("the guest's genuine frame did not reach the LAN: %v", err)
 		}
 		if n < header.EthernetMinimumSize+header.ARPSize {
 			continue
@@ -395,7 +395,7 @@ func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *bri
 			return
 		}
 		if i >= 0 && i < len(asks) {
-			t.Errorf("the LAN sees a frame of %s", asks[i].what)
+			t.Errorf("a forged frame reached the LAN: %s", asks[i].what)
 		}
 	}
 }
@@ -453,19 +453,19 @@ func TestCardsOnABridge(t *testing.T) {
 			card := on(node).cardFor(id, "operator")
 			mac, err := net.ParseMAC(card.macAddress(guestSide))
 			if err != nil || seen[mac.String()] || len(card.tapName()) > 15 {
-				t.Errorf("%s on %s: address %s, interface %s, %v", id, node, mac, card.tapName(), err)
+				t.Errorf("%s on %s: duplicate or invalid MAC address %s, or interface name %s is too long: %v", id, node, mac, card.tapName(), err)
 			}
 			seen[mac.String()] = true
 			if again := on(node).cardFor(id, "operator"); *again != *card {
-				t.Errorf("%s on %s has another card: %+v, was %+v", id, node, again, card)
+				t.Errorf("%s on %s: the NIC changed between calls: %+v, was %+v", id, node, again, card)
 			}
 		}
 	}
 	if card := on("a").cardFor("web-0", "stranger"); card != nil {
-		t.Errorf("a stranger's guest has %+v", card)
+		t.Errorf("another owner's guest got a bridge NIC: %+v", card)
 	}
 	if card := (*Bridge)(nil).cardFor("web-0", "operator"); card != nil {
-		t.Errorf("without a bridge a guest has %+v", card)
+		t.Errorf("a guest got a bridge NIC on a host without a bridge: %+v", card)
 	}
 }
 
@@ -502,7 +502,7 @@ func TestCheckRejectsUnusableBridges(t *testing.T) {
 		}
 	}
 	if left := ns.Run("nft", "list", "ruleset") + ns.Run("bridge", "link"); left != "" {
-		t.Errorf("the check leaves behind: %s", left)
+		t.Errorf("the check left rules or bridge ports behind: %s", left)
 	}
 }
 

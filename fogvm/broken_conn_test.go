@@ -21,7 +21,7 @@ func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 	}{
 		{"the guest hangs up", false, false, nil},
 		{"the connection breaks", true, false, syscall.ECONNRESET},
-		{"the connection breaks, and the client is older", true, true, nil},
+		{"the connection breaks for an old client", true, true, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -75,7 +75,7 @@ func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 				t.Fatal(err)
 			}
 			if rest, err := io.ReadAll(client); !errors.Is(err, c.want) || len(rest) > 0 {
-				t.Errorf("then it hears %q, %v", rest, err)
+				t.Errorf("the client's final read returned %q, %v", rest, err)
 			}
 		})
 	}

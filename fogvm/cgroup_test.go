@@ -37,9 +37,9 @@ func TestUnifiedParent(t *testing.T) {
 		changed bool
 	}{
 		{"a service", map[string]string{"": "cpuset cpu io memory pids", "system.slice": "memory pids", own: "busy"}, "", false},
-		{"its slice passes all on", map[string]string{"": "cpu memory pids", "system.slice": "memory cpu pids", own: "busy"}, "system.slice", false},
+		{"the slice delegates all controllers", map[string]string{"": "cpu memory pids", "system.slice": "memory cpu pids", own: "busy"}, "system.slice", false},
 		{"delegated and prepared", map[string]string{"": "cpu memory pids", "system.slice": "memory", own: "pids cpu memory"}, own, false},
-		{"nobody passes all on", map[string]string{"": "memory", "system.slice": "memory pids", own: "busy"}, "system.slice", true},
+		{"no cgroup delegates all controllers", map[string]string{"": "memory", "system.slice": "memory pids", own: "busy"}, "system.slice", true},
 		{"nobody can", map[string]string{"": "busy", "system.slice": "busy", own: "busy"}, own, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {

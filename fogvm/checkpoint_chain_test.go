@@ -137,7 +137,7 @@ func TestCheckpointChainSurvivesDeletions(t *testing.T) {
 			t.Errorf("ended after %s: %v", s.what, err)
 		}
 		if got := wrong(t, s.dir, s.want); got != "" {
-			t.Errorf("ended after %s, and went on: %s", s.what, got)
+			t.Errorf("after a crash at %s and a new compaction: %s", s.what, got)
 		}
 	}
 }
@@ -170,7 +170,7 @@ func TestVolumesTransferToANewVMOfTheSameOwner(t *testing.T) {
 	heir := c.vm
 	heir.ID, heir.Guest.Hostname = "new-0", "new"
 	c.m.sync(t, heir)
-	testwait.Until(t, c.patience, "the old one gone, the new one there", func() bool {
+	testwait.Until(t, c.patience, "the new VM replaces the old one", func() bool {
 		list := c.m.List()
 		return len(list) == 1 && list[0].ID == "new-0" && ready(list[0])
 	})
@@ -202,7 +202,7 @@ func TestVolumesTransferToANewVMOfTheSameOwner(t *testing.T) {
 		}
 		got, err := os.ReadFile(filepath.Join(again.volumesOf("new-0"), diskFile))
 		if err != nil || string(got[:8]) != "precious" {
-			t.Errorf("moment %d: the volumes have %q, %v", i, got[:min(8, len(got))], err)
+			t.Errorf("crash point %d: the volumes contain %q, want the old VM's data: %v", i, got[:min(8, len(got))], err)
 		}
 		if list, err := again.Checkpoints("new-0"); err != nil || len(list) != 2 || list[0].Name != "one" || !strings.HasPrefix(list[1].Name, "before-") {
 			t.Errorf("moment %d: %+v, %v", i, list, err)
@@ -237,7 +237,7 @@ func TestSendAndReceiveCheckpoint(t *testing.T) {
 		t.Error(got)
 	}
 	if err := c.m.ReceiveCheckpoint(t.Context(), "web-0", "cut", "", strings.NewReader("fogdisk1")); err == nil {
-		t.Error("a disk that is cut off becomes a checkpoint")
+		t.Error("a truncated disk was accepted as a checkpoint")
 	}
 	if got := names(t, c.m.Manager, "web-0"); len(got) != 4 {
 		t.Errorf("checkpoints: %v", got)
@@ -258,7 +258,7 @@ func TestVolumeTransferKeepsNewerCheckpoints(t *testing.T) {
 		t.Error(got)
 	}
 	if note, err := readVolumesNote(old); err != nil || note.For != "" || note.VM != "old-0" {
-		t.Errorf("the other volumes: %+v, %v", note, err)
+		t.Errorf("the old VM's volumes have the wrong note: %+v, %v", note, err)
 	}
 }
 
@@ -290,13 +290,13 @@ func TestAutomaticCheckpoints(t *testing.T) {
 	}
 	c.write(t, "first")
 	if got := hour(0); len(got) != 0 {
-		t.Errorf("right after the start: %v", got)
+		t.Errorf("checkpoints right after the start: %v, want none", got)
 	}
 	if got := hour(1); len(got) != 1 || !strings.HasPrefix(got[0], "hour-") {
-		t.Errorf("after an hour: %v", got)
+		t.Errorf("checkpoints after an hour: %v, want one hourly checkpoint", got)
 	}
 	if got := hour(2); len(got) != 1 {
-		t.Errorf("nothing has changed since: %v", got)
+		t.Errorf("checkpoints after an hour without changes: %v, want still one", got)
 	}
 	c.write(t, "later")
 	if got := hour(3); len(got) != 2 {
@@ -317,7 +317,7 @@ func TestAutomaticCheckpoints(t *testing.T) {
 	c.write(t, "fourth")
 	m.Manager.free = func() (uint64, error) { return 0, nil }
 	if got := hour(9); len(got) != 0 {
-		t.Errorf("on a full disk: %v", got)
+		t.Errorf("checkpoints on a full disk: %v, want none", got)
 	}
 }
 
@@ -367,9 +367,9 @@ func TestExpiredCheckpoints(t *testing.T) {
 		}
 	}
 	if releases != autoReleases+1 {
-		t.Errorf("%d before releases are kept", releases)
+		t.Errorf("wrong number of release checkpoints kept: %d", releases)
 	}
 	if perDay["2026-12-24"] != 13 || perDay["2026-12-23"] != 12 || perDay["2026-12-20"] != 1 || perDay["2026-12-18"] != 1 || perDay["2026-12-16"] != 0 {
-		t.Errorf("kept for each day: %v", perDay)
+		t.Errorf("wrong number of checkpoints kept per day: %v", perDay)
 	}
 }

@@ -11,9 +11,9 @@ import (
 // if the shim is too old for that, and if the VM was already stopped.
 func TestReleaseKeepsTheLastWrites(t *testing.T) {
 	for name, prepare := range map[string]func(t *testing.T, r *rig, m *managed){
-		"by its keeper":           func(*testing.T, *rig, *managed) {},
-		"by the Manager":          func(t *testing.T, r *rig, _ *managed) { r.cfg.Fake.fault = onlyLastCopy },
-		"of a machine that ended": stopIt,
+		"copied by the shim":    func(*testing.T, *rig, *managed) {},
+		"copied by the Manager": func(t *testing.T, r *rig, _ *managed) { r.cfg.Fake.fault = onlyLastCopy },
+		"VM already stopped":    stopIt,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, file := volumeRig(t)

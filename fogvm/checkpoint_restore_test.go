@@ -29,7 +29,7 @@ func (c *chain) restart(t *testing.T) {
 func (c *chain) expect(t *testing.T, word string) {
 	t.Helper()
 	if got, err := os.ReadFile(c.file); err != nil || !strings.HasPrefix(string(got[:16]), word) {
-		t.Errorf("the volumes have %q, want %q: %v", got[:16], word, err)
+		t.Errorf("the volumes contain %q, want %q: %v", got[:16], word, err)
 	}
 }
 
@@ -37,7 +37,7 @@ func (c *chain) expect(t *testing.T, word string) {
 func TestSecondConcurrentRestoreIsRefused(t *testing.T) {
 	c := returnRig(t)
 	if err := errors.Join(c.m.RequestRestore("web-0", "one"), c.m.RequestRestore("web-0", "one")); err != nil {
-		t.Fatalf("the same command again: %v", err)
+		t.Fatalf("requesting the same restore twice failed: %v", err)
 	}
 	if err := c.m.RequestRestore("web-0", "two"); !errors.Is(err, ErrRestoreInProgress) || !strings.Contains(err.Error(), "checkpoint one") {
 		t.Errorf("another: %v", err)
@@ -45,11 +45,11 @@ func TestSecondConcurrentRestoreIsRefused(t *testing.T) {
 	c.restart(t)
 	c.expect(t, "one")
 	if err := c.m.RequestRestore("web-0", "two"); err != nil {
-		t.Errorf("after the first: %v", err)
+		t.Errorf("a restore was refused after the first one had finished: %v", err)
 	}
 	c.m.Manager.now = func() time.Time { return time.Now().Add(restoreSignTimeout) }
 	if err := c.m.RequestRestore("web-0", "one"); err != nil {
-		t.Errorf("after one that was interrupted: %v", err)
+		t.Errorf("a restore was refused after an interrupted one had expired: %v", err)
 	}
 }
 
@@ -60,7 +60,7 @@ func TestRestoreWithoutRestartChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !c.cfg.Fake.Kill("web-0", "crash") {
-		t.Fatal("it does not run")
+		t.Fatal("the VM is not running")
 	}
 	c.m.await(t, c.rig, "web-0", "up again", func(s Status) bool { return ready(s) && s.Launches == 2 })
 	c.expect(t, "now")
@@ -78,7 +78,7 @@ func TestVolumeTransferIsIdempotent(t *testing.T) {
 	heir := c.vm
 	heir.ID = "new-0"
 	c.m.sync(t, heir)
-	testwait.Until(t, c.patience, "the old one gone, the new one there", func() bool {
+	testwait.Until(t, c.patience, "the new VM replaces the old one", func() bool {
 		list := c.m.List()
 		return len(list) == 1 && list[0].ID == "new-0" && ready(list[0])
 	})
@@ -98,6 +98,6 @@ func TestVolumeTransferIsIdempotent(t *testing.T) {
 	}
 	got, err := os.ReadFile(strings.Replace(c.file, "web-0", "new-0", 1))
 	if err != nil || string(got[:8]) != "precious" {
-		t.Errorf("the volumes have %q, %v", got[:8], err)
+		t.Errorf("the volumes contain %q, want the old VM's data: %v", got[:8], err)
 	}
 }

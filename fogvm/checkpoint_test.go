@@ -47,7 +47,7 @@ func TestCheckpoints(t *testing.T) {
 	has := func(word string) {
 		t.Helper()
 		if got, err := os.ReadFile(file); err != nil || string(got[:5]) != word {
-			t.Errorf("the volumes have %q, want %q: %v", got[:5], word, err)
+			t.Errorf("the volumes contain %q, want %q: %v", got[:5], word, err)
 		}
 	}
 	write("first")
@@ -87,7 +87,7 @@ func TestCheckpoints(t *testing.T) {
 	restart()
 	has("later")
 	if err := m.DropCheckpoint("web-0", "one"); err != nil || slices.Contains(names(t, m.Manager, "web-0"), "one") {
-		t.Errorf("it is still there: %v", err)
+		t.Errorf("the checkpoint was not deleted: %v", err)
 	}
 }
 
@@ -109,17 +109,17 @@ func TestInvalidCheckpointRequestsAreRefused(t *testing.T) {
 		}
 	}
 	if err := m.TakeCheckpoint(t.Context(), "app-0", "one", ""); !errors.Is(err, ErrNotFound) {
-		t.Errorf("of a VM that is not here: %v", err)
+		t.Errorf("checkpoint of an unknown VM: got %v, want ErrNotFound", err)
 	}
 	if err := m.TakeCheckpoint(t.Context(), "web-0", "one", ""); err != nil {
 		t.Fatal(err)
 	}
 	if err := m.TakeCheckpoint(t.Context(), "web-0", "one", ""); err == nil {
-		t.Error("the second of a name replaces the first")
+		t.Error("a second checkpoint with the same name was accepted")
 	}
 	m.Manager.free = func() (uint64, error) { return 1, nil }
 	if err := m.TakeCheckpoint(t.Context(), "web-0", "two", ""); err == nil || !strings.Contains(err.Error(), "to spare") {
-		t.Errorf("on a full disk: %v", err)
+		t.Errorf("checkpoint on a full disk: got %v, want an error about free space", err)
 	}
 }
 
@@ -149,7 +149,7 @@ func TestRestoreSurvivesACrashAtEachStep(t *testing.T) {
 			t.Fatalf("%s: %v", moment, err)
 		}
 		if got, err := os.ReadFile(filepath.Join(dir, diskFile)); err != nil || string(got) != "first" {
-			t.Errorf("%s: the volumes have %q, %v", moment, got, err)
+			t.Errorf("%s: the volumes contain %q, want the restored data: %v", moment, got, err)
 		}
 		found := false
 		for _, name := range names(t, m.Manager, "web-0") {
@@ -157,7 +157,7 @@ func TestRestoreSurvivesACrashAtEachStep(t *testing.T) {
 			found = found || err == nil && string(got) == "later"
 		}
 		if !found {
-			t.Errorf("%s: what there was is lost: %v", moment, names(t, m.Manager, "web-0"))
+			t.Errorf("%s: the data that the restore replaced is in none of the checkpoints %v", moment, names(t, m.Manager, "web-0"))
 		}
 	}
 }
@@ -166,7 +166,7 @@ func TestRestoreSurvivesACrashAtEachStep(t *testing.T) {
 func TestQEMUCopiesADisk(t *testing.T) {
 	binary, err := exec.LookPath("qemu-system-x86_64")
 	if err != nil {
-		t.Skip("apt-get install qemu-system-x86")
+		t.Skip("needs QEMU: apt-get install qemu-system-x86")
 	}
 	dir := t.TempDir()
 	disk, err := os.OpenFile(filepath.Join(dir, "disk"), os.O_CREATE|os.O_RDWR, 0o600)
@@ -228,7 +228,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 		}
 		var st unix.Stat_t
 		if err := unix.Stat(to.Name(), &st); err != nil || st.Blocks*512 > most {
-			t.Errorf("%s takes %d KiB of the host's disk: %v", name, st.Blocks/2, err)
+			t.Errorf("copy %s uses too much disk space, %d KiB: %v", name, st.Blocks/2, err)
 		}
 		below, err := blocks.OpenStack(files)
 		if err == nil {
@@ -248,7 +248,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 		want, err1 := os.ReadFile(disk.Name())
 		have, err2 := os.ReadFile(out.Name())
 		if err := errors.Join(err1, err2); err != nil || !bytes.Equal(have, want) {
-			t.Errorf("%s: the disk that comes of it differs: %v", name, err)
+			t.Errorf("%s: the disk rebuilt from the copies differs from the original: %v", name, err)
 		}
 	}
 	// guest writes through QEMU, as a guest does.
@@ -269,6 +269,6 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	guest("write -P 9 30M 1k")
 	step("goes-on", "since-an-older-one", false, 1<<20)
 	if _, err := m.copyDisk(ctx, "nosuch", 64<<20, disk, "", "x"); err == nil {
-		t.Error("a disk that is not there is copied")
+		t.Error("copying a nonexistent disk succeeded")
 	}
 }

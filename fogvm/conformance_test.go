@@ -35,7 +35,7 @@ func testLife(t *testing.T, r rig) {
 		t.Errorf("incomplete status: %+v", first)
 	}
 
-	t.Run("sync again does nothing", func(t *testing.T) {
+	t.Run("a second sync does nothing", func(t *testing.T) {
 		m.sync(t, r.vm)
 		if s := m.await(t, r, "web-0", "ready", ready); s.PID != first.PID || !s.StartedAt.Equal(first.StartedAt) {
 			t.Errorf("restarted: %+v, was %+v", s, first)
@@ -118,7 +118,7 @@ func testAdopt(t *testing.T, r rig) {
 	m.end(t)
 	again := r.manage(t)
 	if s, ok := again.status("web-0"); !ok || s.PID != before.PID || !s.Ready || s.Size != sizeOf(r.vm) {
-		t.Fatalf("not adopted at once: %+v", s)
+		t.Fatalf("the new Manager did not adopt the running VM immediately: %+v", s)
 	}
 	if got := get(t, again, "web-0", 8080); !strings.HasPrefix(got, "hello") {
 		t.Errorf("got %q", got)
@@ -146,7 +146,7 @@ func testIncarnation(t *testing.T, r rig) {
 	m.sync(t, next)
 	after := m.await(t, r, "web-0", "ready as 2", func(s Status) bool { return ready(s) && s.Incarnation == "2" })
 	if after.SSHHostKey == before.SSHHostKey {
-		t.Error("same host key: the disk was not made anew")
+		t.Error("the host key is unchanged: the disk was not recreated")
 	}
 	m.sync(t)
 	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })

@@ -68,6 +68,6 @@ func TestDiskUsageCountsCheckpointsAndDisksSetAside(t *testing.T) {
 	h.replace("new-0")
 	must(h.t, h.tidyOnce())
 	if grows("a deleted instance", false); last != 0 {
-		t.Errorf("a deleted instance keeps %d bytes from others", last)
+		t.Errorf("a deleted instance still counts as using %d bytes", last)
 	}
 }

@@ -45,9 +45,9 @@ func TestDNSQueriesAreBounded(t *testing.T) {
 		}
 		runtime.Gosched()
 	}
-	testwait.Until(t, 10*time.Second, "as many questions as may be", func() bool { return len(n.names.slots) == maxQueries && asked.Load() > 0 })
+	testwait.Until(t, 10*time.Second, "the number of queries in flight reaches the limit", func() bool { return len(n.names.slots) == maxQueries && asked.Load() > 0 })
 	// Each query is a few goroutines in Go's resolver. Those of refused queries end soon.
-	testwait.Until(t, 10*time.Second, "only the goroutines of those", func() bool { return runtime.NumGoroutine()-before <= 8*maxQueries })
+	testwait.Until(t, 10*time.Second, "the goroutines of refused queries exit", func() bool { return runtime.NumGoroutine()-before <= 8*maxQueries })
 	start := time.Now()
 	n.close()
 	if took := time.Since(start); took > 3*time.Second {

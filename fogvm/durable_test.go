@@ -30,14 +30,14 @@ func TestFilesAreSyncedBeforeAndAfterRename(t *testing.T) {
 					t.Fatal(statErr)
 				} else if info.IsDir() {
 					if f.Name() != filepath.Dir(path) || err != nil {
-						t.Errorf("folder %s is synced when the name's state is: %v", f.Name(), err)
+						t.Errorf("folder %s was synced, want the file's folder after the rename; stat of the final name: %v", f.Name(), err)
 					}
 					synced = append(synced, "folder")
 					return f.Sync()
 				}
 				data, readErr := os.ReadFile(f.Name())
 				if readErr != nil || !c.whole(data) || !os.IsNotExist(err) {
-					t.Errorf("synced with %d bytes, %v, when the name's state is: %v", len(data), readErr, err)
+					t.Errorf("the file was synced incomplete or after the rename: %d bytes, %v; stat of the final name: %v", len(data), readErr, err)
 				}
 				synced = append(synced, "file")
 				return f.Sync()
@@ -61,7 +61,7 @@ func TestFailedSyncLeavesNoFile(t *testing.T) {
 	defer func() { syncFile = (*os.File).Sync }()
 	dir := t.TempDir()
 	if saveJSONFile(filepath.Join(dir, specFile), 1) == nil || makeDisk(t.Context(), filepath.Join(dir, diskFile), MinDisk) == nil {
-		t.Error("a failed sync is not an error")
+		t.Error("a failed fsync was not reported as an error")
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
 		t.Errorf("left %v, %v", left, err)

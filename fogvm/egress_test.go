@@ -81,7 +81,7 @@ func TestMayReach(t *testing.T) {
 		}
 	}
 	if mayReach(netip.Addr{}, mustParsePrefixes("0.0.0.0/0"), nil) {
-		t.Error("no address at all is reached")
+		t.Error("mayReach allowed the zero address")
 	}
 }
 
@@ -168,14 +168,14 @@ func (x *tenant) reaches(address string) bool {
 	to := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(netip.MustParseAddr(address).As4()), Port: echoPort}
 	c, err := gonet.DialContextTCP(ctx, x.stack, to, ipv4.ProtocolNumber)
 	if ctx.Err() != nil {
-		x.t.Fatalf("%s: neither refused nor open", address)
+		x.t.Fatalf("%s: the connection timed out, want it refused or accepted", address)
 	}
 	if err != nil {
 		return false
 	}
 	defer c.Close()
 	if !echoed(c, 20*time.Second) {
-		x.t.Fatalf("%s: open, and no answer", address)
+		x.t.Fatalf("%s: the connection was accepted but echoed nothing", address)
 	}
 	return true
 }
@@ -184,11 +184,11 @@ func (x *tenant) mustNotReach(addresses ...string) {
 	x.t.Helper()
 	for _, a := range addresses {
 		if x.reaches(a) {
-			x.t.Errorf("the guest reaches %s", a)
+			x.t.Errorf("the guest reached the forbidden address %s", a)
 		}
 	}
 	if !x.reaches("8.8.8.8") {
-		x.t.Error("the guest does not reach the internet")
+		x.t.Error("the guest cannot reach the internet")
 	}
 }
 
@@ -197,7 +197,7 @@ func TestGuestReachesNoHost(t *testing.T) {
 	x := newTenant(t)
 	x.mustNotReach("203.0.113.5", "93.184.216.34")
 	if !strings.Contains(x.log.String(), "blocked a connection from the guest") {
-		t.Errorf("the log does not say so: %q", x.log.String())
+		t.Errorf("the log does not mention the blocked connection: %q", x.log.String())
 	}
 }
 
@@ -216,7 +216,7 @@ func TestGuestReachesNoMesh(t *testing.T) {
 func TestGuestReachesOnlyAllowedNetworks(t *testing.T) {
 	x := newTenant(t, "203.0.113.9/32", "169.254.169.254/32")
 	if !x.reaches("203.0.113.9") || !x.reaches("169.254.169.254") {
-		t.Error("what is allowed is not reached")
+		t.Error("the guest cannot reach an allowed address")
 	}
 	x.mustNotReach("203.0.113.5", "192.168.1.1", "169.254.169.253")
 }
@@ -314,10 +314,10 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 	defer spoof.close()
 	spoof.forward.dial, spoof.forward.host = x.forward.dial, x.forward.host
 	if got := syn(t, spoof, guest.Address); got&header.TCPFlagSyn != 0 {
-		t.Errorf("to its own address from outside: %v", got)
+		t.Errorf("a SYN to the address that all guests share was accepted: flags %v", got)
 	}
 	if got := syn(t, spoof, "8.8.8.8"); got != 0 && got&header.TCPFlagSyn == 0 {
-		t.Errorf("the internet answers %v", got)
+		t.Errorf("a SYN to the internet was answered with flags %v, want SYN", got)
 	}
 }
 
@@ -325,7 +325,7 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 func TestGuestReachesNoLoopback(t *testing.T) {
 	x := newTenant(t, "0.0.0.0/0")
 	if !x.reaches("203.0.113.9") {
-		t.Fatal("all is allowed, and not reached")
+		t.Fatal("the guest cannot reach an address although all networks are allowed")
 	}
 	for _, a := range []string{"127.0.0.1", "127.3.2.1", "0.0.0.0"} {
 		n, err := newNetwork(defaultLimits, mustParsePrefixes("0.0.0.0/0"), slog.New(slog.DiscardHandler))

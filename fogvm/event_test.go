@@ -95,7 +95,7 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 		t.Fatal(err)
 	}
 	if since, err := time.Parse(time.RFC3339, next(DiskRestored, "").Reason); err != nil || time.Since(since) > time.Hour {
-		t.Errorf("the disk is back from %v, %v", since, err)
+		t.Errorf("the DiskRestored event has the time %v, want a recent one: %v", since, err)
 	}
 	next(Started, "")
 }

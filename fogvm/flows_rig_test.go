@@ -57,7 +57,7 @@ func (h *tableHost) converge() error {
 	must(h.t, h.Sync(h.t.Context(), []VM{h.vm}))
 	for _, s := range h.List() {
 		w := h.workers[s.ID]
-		testwait.Until(h.t, time.Minute, "the fake forgets a VM that has ended", func() bool {
+		testwait.Until(h.t, time.Minute, "the fake driver forgets the VM that exited", func() bool {
 			_, err := h.hyp.adopt(h.t.Context(), w.dir)
 			return w.currentVM() != nil || errors.Is(err, ErrNotRunning)
 		})
@@ -113,7 +113,7 @@ func (h *tableHost) rows(disk string) (n int) {
 		}
 	}
 	if n != int(table[0]) {
-		h.t.Fatalf("the table says %d rows and has %d: %v", table[0], n, table[1:])
+		h.t.Fatalf("the table's header counts %d rows, but the table has %d: %v", table[0], n, table[1:])
 	}
 	return n
 }
@@ -126,7 +126,7 @@ func (h *tableHost) checkpointRows() map[string]int {
 		must(h.t, writeCheckpoint(disk, h.volumesOf(h.vm.ID), name))
 		out[name] = h.rows(disk)
 		if n, ok := strings.CutPrefix(name, "rows-"); ok && n != strconv.Itoa(out[name]) {
-			h.t.Errorf("checkpoint %s has %d rows", name, out[name])
+			h.t.Errorf("checkpoint %s has %d rows, want the number in its name", name, out[name])
 		}
 	}
 	return out

@@ -69,7 +69,7 @@ func restoreBackup(h *tableHost) error {
 func firstDiskIsBack(h *tableHost) {
 	must(h.t, h.release("first", "1"))
 	if n := h.rows(filepath.Join(h.cfg.Dir, h.vm.ID, diskFile)); n != 2 {
-		h.t.Errorf("the first disk has %d rows", n)
+		h.t.Errorf("the first disk has %d rows, want 2", n)
 	}
 }
 
@@ -142,7 +142,7 @@ func (f flow) recovers(h *tableHost, had int) {
 	}
 	h.checkpointRows()
 	if err := f.run(h); err != nil && !errors.Is(err, f.done) {
-		h.t.Fatalf("the second try: %v", err)
+		h.t.Fatalf("the retry failed: %v", err)
 	}
 	f.finished(h)
 	if f.check != nil {
@@ -212,9 +212,9 @@ func TestFlowsSurviveAFullDiskAtEachStep(t *testing.T) {
 				case err == nil:
 					f.finished(h)
 				case strings.HasPrefix(f.name, "checkpoint rm"), f.name == "garbage collection":
-					t.Errorf("making room needs room: %v", err)
+					t.Errorf("freeing space failed on a full disk: %v", err)
 				case !strings.Contains(err.Error(), syscall.ENOSPC.Error()) && !strings.Contains(err.Error(), "to spare"):
-					t.Errorf("the owner is told: %v", err)
+					t.Errorf("the error does not mention the lack of space: %v", err)
 				}
 				f.recovers(h, had)
 			})
@@ -229,7 +229,7 @@ func TestRestoreSurvivesACutAtEachBlock(t *testing.T) {
 	for block := range int64(5) {
 		for _, at := range []int64{blocks.TransferSize(block) - 1, blocks.TransferSize(block), blocks.TransferSize(block+1) - 1} {
 			if err := h.ReceiveCheckpoint(t.Context(), "web-0", "restored", "", io.LimitReader(bytes.NewReader(h.backup.Bytes()), at)); err == nil {
-				t.Fatalf("%d of %d bytes count as a disk", at, h.backup.Len())
+				t.Fatalf("a backup truncated to %d of %d bytes was accepted", at, h.backup.Len())
 			}
 			h.noLeftovers()
 		}

@@ -216,11 +216,11 @@ func TestUDPFlowsAreBounded(t *testing.T) {
 		}
 	}
 	if echoed(flows[3], 100*time.Millisecond) {
-		t.Error("a flow over the limit")
+		t.Error("a flow above the limit was answered")
 	}
-	testwait.Until(t, 10*time.Second, "room for another flow", func() bool {
+	testwait.Until(t, 10*time.Second, "a new flow is accepted", func() bool {
 		if !echoed(flows[0], time.Second) {
-			t.Fatal("a flow in use has ended")
+			t.Fatal("an active flow stopped answering")
 		}
 		return echoed(flows[3], 100*time.Millisecond)
 	})
@@ -251,13 +251,13 @@ func TestTCPConnectionsAreBounded(t *testing.T) {
 	}
 	if c, err := open(); err == nil {
 		c.Close()
-		t.Error("a connection over the limit")
+		t.Error("a connection above the limit was accepted")
 	}
 	if !echoed(conns[1], 5*time.Second) {
-		t.Error("the refusal hurt another connection")
+		t.Error("an open connection broke after another was refused")
 	}
 	conns[0].Close()
-	testwait.Until(t, 10*time.Second, "room for another connection", func() bool {
+	testwait.Until(t, 10*time.Second, "a new connection is accepted", func() bool {
 		c, err := open()
 		if err != nil {
 			return false
@@ -329,7 +329,7 @@ func TestHalfOpenConnectionDoesNotBlockClose(t *testing.T) {
 	if _, err := nic.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(frame))), frame...)); err != nil {
 		t.Fatal(err)
 	}
-	testwait.Until(t, 5*time.Second, "the connection opening", func() bool { return len(n.stack.RegisteredEndpoints()) > before })
+	testwait.Until(t, 5*time.Second, "the half-open connection is registered", func() bool { return len(n.stack.RegisteredEndpoints()) > before })
 	nic.Close()
 	<-served
 	closed := make(chan struct{})

@@ -40,7 +40,7 @@ func TestOnlyLargerDisksNeedNoRestart(t *testing.T) {
 				t.Errorf("%d launches, want %d", s.Launches, c.launches)
 			}
 			m.end(t)
-			r.manage(t).await(t, r, vm.ID, "found as it was left", changed)
+			r.manage(t).await(t, r, vm.ID, "unchanged under a new Manager", changed)
 		})
 	}
 }
@@ -68,7 +68,7 @@ func TestDisksGrowWhileTheGuestRuns(t *testing.T) {
 	vm = withVolume(vm, 512<<20)
 	vm.DiskBytes = 2 << 30
 	if after := apply(); after.PID != before.PID {
-		t.Fatal("the machine was started again")
+		t.Fatal("the VM was restarted to grow its disks")
 	}
 	checkpoint("large", "fallocate -l 1500M /root/much; yes | head -c 30M >/data/more; seq 1001 2000 >>/data/rows")
 	for _, name := range []string{"small", "large"} {

@@ -41,16 +41,16 @@ func TestFailureIsShownUntilTheVMRunsAgain(t *testing.T) {
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "ready", ready)
 	r.cfg.Fake.Kill("web-0", "the guest's kernel panicked")
-	m.await(t, r, "web-0", "starting again, with the cause", func(s Status) bool {
+	m.await(t, r, "web-0", "starting again and showing why it failed", func(s Status) bool {
 		return s.Phase == Launching && s.Launches == 2 && !s.AgentAt.IsZero() && s.Reason == "it starts again after a failure: the guest's kernel panicked"
 	})
 	if !r.cfg.Fake.Kill("web-0", "QEMU ended") {
 		t.Fatal("not running")
 	}
-	m.await(t, r, "web-0", "ready without a reason", func(s Status) bool { return ready(s) && s.Launches == 3 && s.Reason == "" })
+	m.await(t, r, "web-0", "ready with no failure reason", func(s Status) bool { return ready(s) && s.Launches == 3 && s.Reason == "" })
 	r.vm.Restart++
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "restarted without a reason", func(s Status) bool { return s.Phase == Launching && s.Launches == 4 && s.Reason == "" })
+	m.await(t, r, "web-0", "restarting with no failure reason", func(s Status) bool { return s.Phase == Launching && s.Launches == 4 && s.Reason == "" })
 }
 
 func TestFailedStartSaysWhyAndIsRetried(t *testing.T) {
@@ -64,7 +64,7 @@ func TestFailedStartSaysWhyAndIsRetried(t *testing.T) {
 	}
 	m := r.manage(t)
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "failed for its reason", func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, "no room") })
+	m.await(t, r, "web-0", "failed with the start error as its reason", func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, "no room") })
 	m.await(t, r, "web-0", "ready", ready)
 }
 
@@ -79,7 +79,7 @@ func TestInvalidVMDoesNotHinderOthers(t *testing.T) {
 		t.Errorf("got %+v", s)
 	}
 	if err := m.Sync(context.Background(), []VM{r.vm, r.vm}); err == nil {
-		t.Error("one ID twice is accepted")
+		t.Error("Sync accepted two VMs with the same ID")
 	}
 }
 
@@ -94,7 +94,7 @@ func TestInvalidUpdateLeavesTheVMAlone(t *testing.T) {
 	check := func(m *managed) {
 		t.Helper()
 		m.sync(t, faulty)
-		s := m.await(t, r, "web-0", "ready, with a reason", func(s Status) bool { return ready(s) && strings.Contains(s.Reason, "memory") })
+		s := m.await(t, r, "web-0", "ready and reporting the invalid update", func(s Status) bool { return ready(s) && strings.Contains(s.Reason, "memory") })
 		if !s.StartedAt.Equal(before.StartedAt) || s.Restart != before.Restart {
 			t.Errorf("got %+v, was %+v", s, before)
 		}
@@ -105,7 +105,7 @@ func TestInvalidUpdateLeavesTheVMAlone(t *testing.T) {
 	check(m)
 	m.sync(t, r.vm)
 	if s := m.await(t, r, "web-0", "ready", ready); s.Reason != "" || !s.StartedAt.Equal(before.StartedAt) {
-		t.Errorf("after the remedy: %+v", s)
+		t.Errorf("after a valid update, the VM still has a reason or was restarted: %+v", s)
 	}
 	check(m)
 	faulty.Run = false
@@ -118,7 +118,7 @@ func TestInvalidUpdateLeavesTheVMAlone(t *testing.T) {
 	m.sync(t, faulty)
 	m.await(t, r, "web-0", "failed", func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, "memory") })
 	m.sync(t)
-	testwait.Until(t, r.patience, "unlisted VM gone", func() bool { return len(m.List()) == 0 })
+	testwait.Until(t, r.patience, "the unlisted VM is removed", func() bool { return len(m.List()) == 0 })
 }
 
 func TestUnhealthyVMStaysUp(t *testing.T) {
@@ -144,7 +144,7 @@ func TestAdoptedVMsAreLeftAloneUntilTheFirstSync(t *testing.T) {
 		t.Errorf("got %+v", s)
 	}
 	again.sync(t)
-	testwait.Until(t, r.patience, "unlisted VM gone", func() bool { return len(again.List()) == 0 })
+	testwait.Until(t, r.patience, "the unlisted VM is removed", func() bool { return len(again.List()) == 0 })
 }
 
 func TestUnknownLeftoversAreNotReused(t *testing.T) {
@@ -155,7 +155,7 @@ func TestUnknownLeftoversAreNotReused(t *testing.T) {
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "ready", ready)
 	if _, err := os.Stat(stray); !os.IsNotExist(err) {
-		t.Errorf("a folder of an unknown incarnation is still there: %v", err)
+		t.Errorf("the leftover folder of an unknown incarnation was not removed: %v", err)
 	}
 }
 

@@ -53,7 +53,7 @@ func TestVirtualAddresses(t *testing.T) {
 			default:
 				a := remoteN(rapid.IntRange(0, 9).Draw(t, "remote"))
 				if _, ok := v.virtualAddress(a); !ok {
-					t.Fatal("no room, with strangers in the table")
+					t.Fatal("no virtual address was assigned, although unpinned entries could be evicted")
 				}
 				use(a)
 			}
@@ -63,17 +63,17 @@ func TestVirtualAddresses(t *testing.T) {
 			for real, e := range v.byReal {
 				at := e.Value.(*addressMapping).virtual
 				if got, ok := v.byVirtual[at]; !ok || got.Value.(*addressMapping).real != real || !guest.MeshVirtual.Contains(at.Addr()) {
-					t.Fatalf("%s is %s, which is %v", real, at, got)
+					t.Fatalf("%s has the virtual address %s, which is out of range or maps back to %v", real, at, got)
 				}
 			}
 			for _, a := range told {
 				if _, ok := v.byReal[a]; !ok {
-					t.Fatalf("%s, which the guest was told of, is gone", a)
+					t.Fatalf("the pinned peer %s was evicted", a)
 				}
 			}
 			if last := recent[max(0, len(recent)-1):]; len(last) == 1 {
 				if _, ok := v.byReal[last[0]]; !ok {
-					t.Fatal("the latest is gone")
+					t.Fatal("the most recently used address was evicted")
 				}
 			}
 		}
@@ -84,15 +84,15 @@ func TestVirtualAddressesOfUnknownSendersAreEvicted(t *testing.T) {
 	v := addressTable{limit: 2}
 	v.pinOnly([]netip.AddrPort{remoteN(0), remoteN(1)})
 	if _, ok := v.virtualAddress(remoteN(2)); ok {
-		t.Error("a stranger takes the place of somebody that the guest was told of")
+		t.Error("an unknown sender got a virtual address although all entries are pinned")
 	}
 	v.pinOnly([]netip.AddrPort{remoteN(0)})
 	at, ok := v.virtualAddress(remoteN(2))
 	if real, known := v.realAddress(at); !ok || !known || real != remoteN(2) {
-		t.Errorf("the stranger is %s, %v", real, ok)
+		t.Errorf("the unknown sender's virtual address maps back to %s (assigned: %v)", real, ok)
 	}
 	if _, known := v.byReal[remoteN(1)]; known {
-		t.Error("who is no longer told of keeps the place")
+		t.Error("the unpinned peer was not evicted")
 	}
 }
 
@@ -132,29 +132,29 @@ func TestOnlyWholeDatagramsOfTheMesh(t *testing.T) {
 		mesh   bool // the mesh intercepts it
 		ok     bool
 	}{
-		{"as it is", func(f []byte) []byte { return f }, true, true},
+		{"unchanged", func(f []byte) []byte { return f }, true, true},
 		{"without a checksum", func(f []byte) []byte { udpOf(f).SetChecksum(0); return f }, true, true},
 		{"padded", func(f []byte) []byte { return append(f, 0, 0) }, true, true},
 		{"a wrong checksum", func(f []byte) []byte { udpOf(f).SetChecksum(1); return f }, true, false},
-		{"a wrong checksum of IP", func(f []byte) []byte { ipOf(f).SetChecksum(1); return f }, true, false},
+		{"a wrong IP checksum", func(f []byte) []byte { ipOf(f).SetChecksum(1); return f }, true, false},
 		{"a fragment", func(f []byte) []byte {
 			ipOf(f).SetFlagsFragmentOffset(header.IPv4FlagMoreFragments, 0)
 			return resum(f)
 		}, true, false},
 		{"the last fragment", func(f []byte) []byte { ipOf(f).SetFlagsFragmentOffset(0, 8); return resum(f) }, true, false},
-		{"another port of the guest's", func(f []byte) []byte { udpOf(f).SetSourcePort(53); return resum(f) }, true, false},
+		{"another source port", func(f []byte) []byte { udpOf(f).SetSourcePort(53); return resum(f) }, true, false},
 		{"port 0", func(f []byte) []byte { udpOf(f).SetDestinationPort(0); return resum(f) }, true, false},
-		{"longer than it says", func(f []byte) []byte { udpOf(f).SetLength(9); return resum(f) }, true, false},
-		{"shorter than it says", func(f []byte) []byte { udpOf(f).SetLength(99); return resum(f) }, true, false},
-		{"IP that is cut off", func(f []byte) []byte { return f[:len(f)-1] }, true, false},
+		{"longer than its UDP length field", func(f []byte) []byte { udpOf(f).SetLength(9); return resum(f) }, true, false},
+		{"shorter than its UDP length field", func(f []byte) []byte { udpOf(f).SetLength(99); return resum(f) }, true, false},
+		{"a truncated IP packet", func(f []byte) []byte { return f[:len(f)-1] }, true, false},
 		{"TCP", func(f []byte) []byte { f[23] = 6; return resum(f) }, true, false},
-		{"no room for UDP", func(f []byte) []byte {
+		{"too short for a UDP header", func(f []byte) []byte {
 			ipOf(f).SetTotalLength(header.IPv4MinimumSize + 4)
 			ipOf(f).SetChecksum(0)
 			ipOf(f).SetChecksum(^ipOf(f).CalculateChecksum())
 			return f
 		}, true, false},
-		{"to somebody else", func(f []byte) []byte {
+		{"a destination outside the mesh", func(f []byte) []byte {
 			ipOf(f).SetDestinationAddress(tcpip.AddrFrom4([4]byte{93, 184, 216, 34}))
 			return resum(f)
 		}, false, false},
@@ -163,7 +163,7 @@ func TestOnlyWholeDatagramsOfTheMesh(t *testing.T) {
 	} {
 		f := tt.change(fromGuest("hello", to))
 		if got := isForMesh(f); got != tt.mesh {
-			t.Errorf("%s: for the mesh %v", tt.name, got)
+			t.Errorf("%s: isForMesh returned %v", tt.name, got)
 		}
 		if !tt.mesh {
 			continue
@@ -235,7 +235,7 @@ func (r *meshRig) hears(want string) net.Addr {
 	buf := make([]byte, 2000)
 	n, from, err := r.guest.ReadFrom(buf)
 	if err != nil || string(buf[:n]) != want {
-		r.t.Fatalf("the guest hears %q, %v; want %q", buf[:n], err, want)
+		r.t.Fatalf("the guest received %q, %v; want %q", buf[:n], err, want)
 	}
 	return from
 }
@@ -244,7 +244,7 @@ func receives(t *testing.T, p *MeshPort, want string, to netip.AddrPort) {
 	t.Helper()
 	b, at, err := p.Receive()
 	if err != nil || string(b) != want || at != to {
-		t.Fatalf("formd gets %q for %s, %v; want %q for %s", b, at, err, want, to)
+		t.Fatalf("formd received %q for %s, %v; want %q for %s", b, at, err, want, to)
 	}
 }
 
@@ -259,7 +259,7 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 	}
 	from := r.hears("hello")
 	if !guest.MeshVirtual.Contains(from.(*net.UDPAddr).AddrPort().Addr()) {
-		t.Errorf("the phone is %s", from)
+		t.Errorf("the guest sees the phone at %s, which is not a virtual address", from)
 	}
 	if _, err := r.guest.WriteTo([]byte("hi"), from); err != nil {
 		t.Fatal(err)
@@ -268,7 +268,7 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 	if err := port.Locate([]MeshLocation{{Key: [32]byte{1}, At: host}}); err != nil {
 		t.Fatal(err)
 	}
-	testwait.Until(t, time.Minute, "a place for the peer", func() bool { return len(r.shim.mesh.currentLocations()) == 1 })
+	testwait.Until(t, time.Minute, "the shim stores the peer's location", func() bool { return len(r.shim.mesh.currentLocations()) == 1 })
 	told := r.shim.mesh.currentLocations()[0]
 	if _, err := r.guest.WriteTo([]byte("peer"), net.UDPAddrFromAddrPort(told.At)); err != nil || told.Key != keyText([32]byte{1}) {
 		t.Fatal(err, told)
@@ -281,7 +281,7 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 
 	next := r.formd() // an upgrade, which closes the previous connection
 	if _, _, err := port.Receive(); err == nil {
-		t.Error("two have the guest's datagrams")
+		t.Error("the replaced formd connection still receives the guest's datagrams")
 	}
 	if _, err := r.guest.WriteTo([]byte("again"), from); err != nil {
 		t.Fatal(err)
@@ -291,7 +291,7 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again := r.hears("back"); again.String() != from.String() {
-		t.Errorf("the phone was %s and is %s", from, again)
+		t.Errorf("the phone's virtual address changed from %s to %s", from, again)
 	}
 	if err := next.Send(make([]byte, maxDatagram+1), phone); err != nil { // is lost
 		t.Fatal(err)
@@ -311,12 +311,12 @@ func TestDatagramsOfTheMeshAreDropped(t *testing.T) {
 	frame := fromGuest("x", at)
 	for range 3 * maxMeshQueue {
 		if !r.shim.mesh.interceptFrame(slices.Clone(frame)) {
-			t.Fatal("a frame goes elsewhere")
+			t.Fatal("a mesh frame was not intercepted while formd was not reading")
 		}
 	}
 	next := r.formd()
 	if !r.shim.mesh.interceptFrame(slices.Clone(frame)) {
-		t.Fatal("a frame goes elsewhere")
+		t.Fatal("a mesh frame was not intercepted after a new formd connected")
 	}
 	receives(t, next, "x", addrPort("203.0.113.9:4242"))
 }
@@ -358,7 +358,7 @@ func FuzzMeshFrame(f *testing.F) {
 			err = p.Locate(where)
 		}
 		if read := in[:len(in)-r.Len()]; err != nil || !bytes.Equal(again.Bytes(), read) || int(binary.BigEndian.Uint16(in)) != len(read)-2 {
-			t.Fatalf("%x is written as %x", read, again.Bytes())
+			t.Fatalf("frame %x was re-encoded as %x", read, again.Bytes())
 		}
 	})
 }

@@ -23,7 +23,7 @@ func TestPanicInAShimEndsOnlyOneRequest(t *testing.T) {
 	}
 	c, err := inst.open(t.Context(), shimRequest{Op: opStatus})
 	if err != nil {
-		t.Fatalf("the next request: %v", err)
+		t.Fatalf("the request after the panic failed: %v", err)
 	}
 	c.Close()
 	stop()

@@ -72,7 +72,7 @@ func TestQMP(t *testing.T) {
 	}
 	<-ran
 	if err := q.execute(t.Context(), "after"); !errors.Is(err, errQMPGone) {
-		t.Errorf("after the end: %v", err)
+		t.Errorf("command after QEMU exited: got %v, want errQMPGone", err)
 	}
 }
 
@@ -100,7 +100,7 @@ func FuzzQMP(f *testing.F) {
 			t.Fatal("a command is answered twice")
 		}
 		if q.waiting != nil || heard > len(b)/len(`{"event":"x"}`)+1 {
-			t.Fatalf("%d events in %d bytes, %d commands wait", heard, len(b), len(q.waiting))
+			t.Fatalf("%d events parsed from %d bytes, %d commands still waiting", heard, len(b), len(q.waiting))
 		}
 	})
 }

@@ -100,7 +100,7 @@ func killed(t *testing.T, dir string, exited <-chan error) {
 			t.Errorf("shim ended: %v", err)
 		}
 	case <-time.After(5 * time.Second):
-		t.Fatal("the shim lives on")
+		t.Fatal("the shim was not killed within 5 s")
 	}
 	if _, err := os.Stat(filepath.Join(dir, shimSocket)); !os.IsNotExist(err) {
 		t.Errorf("stale socket: %v", err)
@@ -115,14 +115,14 @@ func TestMuteShimIsKilled(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		if _, err := q.adopt(ctx, dir); !errors.Is(err, context.DeadlineExceeded) || isShimGone(dir) {
-			t.Errorf("in a hurry: %v; gone %v", err, isShimGone(dir))
+			t.Errorf("adopt with a short deadline: got %v, shim gone: %v; want a timeout and a live shim", err, isShimGone(dir))
 		}
 		start := time.Now()
 		if _, err := q.adopt(t.Context(), dir); !errors.Is(err, ErrNotRunning) {
 			t.Errorf("got %v", err)
 		}
 		if d := time.Since(start); d < 2*shimTimeout {
-			t.Errorf("given up after %s", d)
+			t.Errorf("adopt gave up after %s, before two attempts could time out", d)
 		}
 		killed(t, dir, exited)
 	})
@@ -190,7 +190,7 @@ func TestUncheckableShimIsNotKilled(t *testing.T) {
 		t.Errorf("got %v; gone %v", err, isShimGone(file))
 	}
 	if !isShimGone(filepath.Join(filepath.Dir(file), "nothing")) {
-		t.Error("a shim in no folder")
+		t.Error("a shim whose folder does not exist was not reported as gone")
 	}
 	q := quickShims(t, time.Second)
 	dir, _ := startBadShim(t, "stubborn")
@@ -256,7 +256,7 @@ func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 		what string
 		shim int // the PID in the state file
 		ends bool
-	}{{"its shim lives", os.Getpid(), false}, {"its shim is dead", os.Getpid() + 1, true}} {
+	}{{"the shim is alive", os.Getpid(), false}, {"the shim is dead", os.Getpid() + 1, true}} {
 		dir := t.TempDir()
 		qemu := exec.Command("sh", "-c", "read x", "guest=web-0", "x")
 		in, err := qemu.StdinPipe()
@@ -275,7 +275,7 @@ func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 		}
 		err = qemu.Wait()
 		if ended := err != nil && strings.Contains(err.Error(), "killed"); ended != c.ends {
-			t.Errorf("%s: it was killed: %v (%v)", c.what, ended, err)
+			t.Errorf("%s: QEMU was killed: %v (%v)", c.what, ended, err)
 		}
 	}
 }

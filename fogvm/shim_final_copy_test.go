@@ -22,9 +22,9 @@ func TestStopWithAFinalCopy(t *testing.T) {
 		want    []string            // commands
 		problem string              // of the copy
 	}{
-		{"the guest ends", map[string][]string{"set-action": {}, "system_powerdown": {ended, stopped}, "stop": {}},
+		{"the guest shuts down", map[string][]string{"set-action": {}, "system_powerdown": {ended, stopped}, "stop": {}},
 			[]string{"set-action", "system_powerdown", "stop"}, "no volumes"},
-		{"the guest does not end", map[string][]string{"set-action": {}, "system_powerdown": {}, "stop": {}},
+		{"the guest does not shut down", map[string][]string{"set-action": {}, "system_powerdown": {}, "stop": {}},
 			[]string{"set-action", "system_powerdown", "stop"}, "no volumes"},
 		{"an old QEMU", map[string][]string{"system_powerdown": {}}, []string{"set-action", "system_powerdown"}, "CommandNotFound"},
 	} {
@@ -66,7 +66,7 @@ func TestStopWithAFinalCopy(t *testing.T) {
 			s := &shim{dir: t.TempDir(), log: testLogger(t), spec: shimSpec{StopTimeout: 400 * time.Millisecond}}
 			copied := s.requestFinalCopy(shimRequest{Op: opStop, Name: "copy", Since: "first", Mark: "last"})
 			if err := s.stopQEMU(m, false); err == nil || !strings.Contains(err.Error(), "interrupt") {
-				t.Errorf("QEMU ended by %v", err)
+				t.Errorf("QEMU exited with %v, want an interrupt", err)
 			}
 			if reply := <-copied; !strings.Contains(reply.Error, c.problem) {
 				t.Errorf("the copy: %+v", reply)

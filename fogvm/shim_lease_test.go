@@ -64,7 +64,7 @@ type ticker struct {
 // console and -S from the real command line.
 func newTicker(t *testing.T) *ticker {
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
-		t.Skip("no qemu-system-x86_64 on this machine")
+		t.Skip("qemu-system-x86_64 is not installed")
 	}
 	dir := t.TempDir()
 	file := func(name, content string) string {
@@ -135,10 +135,10 @@ func (k *ticker) endsBy(until time.Duration) {
 	})
 	k.t.Logf("the last tick was seen %v after the lease's end", last-until)
 	if last > until+pauseTimeout {
-		k.t.Errorf("the VM ran until %v, its lease until %v", last, until)
+		k.t.Errorf("the VM ran until %v, but its lease expired at %v", last, until)
 	}
 	if s := k.status(); s.Phase != Unhealthy || s.Ready || s.Reason != pausedReason || !s.Fenced {
-		k.t.Errorf("it is paused, and shows %+v", s)
+		k.t.Errorf("the paused VM has the wrong status: %+v", s)
 	}
 }
 
@@ -160,18 +160,18 @@ func TestLeaseIsEnforced(t *testing.T) {
 	}
 	testwait.Until(t, 20*time.Second, "a reason", func() bool { return k.status().Reason == pausedReason })
 	if n := k.ticks(); n != 0 {
-		t.Errorf("it ticked %d times without a lease", n)
+		t.Errorf("the VM ticked %d times without a lease", n)
 	}
 	until := hold(4 * time.Second)
 	k.goesOn()
-	testwait.Until(t, 20*time.Second, "the status of a VM that runs", func() bool {
+	testwait.Until(t, 20*time.Second, "the status shows the lease and no pause", func() bool {
 		s := k.status()
 		return s.HeldUntil == until && s.Reason == ""
 	})
 	k.endsBy(until)
 	hold(-time.Minute)
 	if k.status().HeldUntil != until {
-		t.Error("an earlier lease has changed the end")
+		t.Error("a lease that expires earlier changed HeldUntil")
 	}
 	until = hold(2 * time.Second)
 	k.goesOn()
@@ -191,7 +191,7 @@ func TestLeaseIsEnforced(t *testing.T) {
 	k.goesOn()
 	log, err := os.ReadFile(filepath.Join(k.dir, shimLog))
 	if n := strings.Count(string(log), "msg=paused"); err != nil || n == 0 || n > 20 {
-		t.Errorf("it was paused %d times, %v", n, err)
+		t.Errorf("the shim logged %d pauses, want 1 to 20: %v", n, err)
 	}
 }
 
@@ -271,6 +271,6 @@ func TestFakeEnforcesLeases(t *testing.T) {
 	}
 	m.await(t, r, "web-0", "ready again", ready)
 	if err := m.RunUntil(t.Context(), "nobody-0", 1); err == nil {
-		t.Error("a VM that is not there can be let run")
+		t.Error("RunUntil succeeded for an unknown VM")
 	}
 }

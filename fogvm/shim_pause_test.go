@@ -92,7 +92,7 @@ func TestPausedVMIsResumed(t *testing.T) {
 	cancel()
 	<-ended
 	if conts != 4 || !strings.HasPrefix(all[0], why) || !strings.Contains(strings.Join(all, "|"), "not now") {
-		t.Errorf("%d times set going, told %q", conts, all)
+		t.Errorf("the shim sent cont %d times (want 4) and reported the reasons %q", conts, all)
 	}
 }
 
@@ -103,11 +103,11 @@ func TestPauseIsShown(t *testing.T) {
 		reason string
 		want   Status
 	}{
-		{"a guest that serves", Status{Phase: Running, Ready: true}, "full", Status{Phase: Unhealthy, Reason: "full"}},
-		{"a guest that boots", Status{Phase: Launching}, "full", Status{Phase: Unhealthy, Reason: "full"}},
-		{"it boots on", Status{Phase: Unhealthy, Reason: "full"}, "", Status{Phase: Launching}},
-		{"its agent will speak", Status{Phase: Unhealthy, Reason: "full", AgentAt: time.Unix(1, 0)}, "", Status{Phase: Unhealthy, Reason: "full", AgentAt: time.Unix(1, 0)}},
-		{"it is stopping", Status{Phase: Stopping}, "full", Status{Phase: Stopping}},
+		{"paused while serving", Status{Phase: Running, Ready: true}, "full", Status{Phase: Unhealthy, Reason: "full"}},
+		{"paused while booting", Status{Phase: Launching}, "full", Status{Phase: Unhealthy, Reason: "full"}},
+		{"resumed while booting", Status{Phase: Unhealthy, Reason: "full"}, "", Status{Phase: Launching}},
+		{"resumed, status left to the agent", Status{Phase: Unhealthy, Reason: "full", AgentAt: time.Unix(1, 0)}, "", Status{Phase: Unhealthy, Reason: "full", AgentAt: time.Unix(1, 0)}},
+		{"paused while stopping", Status{Phase: Stopping}, "full", Status{Phase: Stopping}},
 	} {
 		s := &shim{dir: t.TempDir(), log: slog.New(slog.DiscardHandler), status: c.before}
 		if s.showPause(c.reason); s.currentStatus() != c.want {
@@ -123,7 +123,7 @@ func TestVMOnAFullHost(t *testing.T) {
 	small := filepath.Join(r.cfg.Dir, "web-0")
 	must(t, os.Mkdir(small, 0o700))
 	if err := syscall.Mount("tmpfs", small, "tmpfs", 0, "size=48m,mode=0700"); err != nil {
-		t.Skipf("no small file system: %v", err)
+		t.Skipf("cannot mount a small file system: %v", err)
 	}
 	defer func() {
 		if err := syscall.Unmount(small, syscall.MNT_DETACH); err != nil {

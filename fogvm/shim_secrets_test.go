@@ -77,7 +77,7 @@ func nextOf(t *testing.T, told <-chan string, key string) string {
 		select {
 		case m, ok := <-told:
 			if !ok {
-				t.Fatalf("the channel ended before %s", key)
+				t.Fatalf("the channel closed before the %s message", key)
 			}
 			if strings.HasPrefix(m, `{"`+key+`"`) {
 				return m
@@ -102,7 +102,7 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	testwait.Until(t, 20*time.Second, "the reason", func() bool { return s.currentStatus().Reason == "waits for its secrets" })
 	select {
 	case m := <-told:
-		t.Fatalf("told before there are secrets: %s", m)
+		t.Fatalf("the guest received a message before the secrets were set: %s", m)
 	default:
 	}
 	if err := s.setSecrets([]guest.Secret{{Name: "DB", Value: []byte("hunter2"), Env: true}}); err != nil {
@@ -120,10 +120,10 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	}
 	again := toldGuest(t, s)
 	if got := nextOf(t, again, "secrets"); got != want {
-		t.Errorf("the next boot is told %s", got)
+		t.Errorf("after a reboot the guest received the wrong secrets: %s", got)
 	}
 	nextOf(t, again, "config")
-	testwait.Until(t, 20*time.Second, "the new agent", func() bool {
+	testwait.Until(t, 20*time.Second, "the new agent connects", func() bool {
 		_, err := s.connectedAgent()
 		return err == nil
 	})
@@ -131,7 +131,7 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := nextOf(t, again, "secrets"); got != `{"secrets":[]}` {
-		t.Errorf("after all were removed: told %s", got)
+		t.Errorf("after all secrets were removed, the guest received %s", got)
 	}
 	err := filepath.WalkDir(s.dir, func(path string, d os.DirEntry, err error) error {
 		if err != nil || d.IsDir() {

@@ -40,9 +40,9 @@ func TestShimStopsItsVMOnSIGTERM(t *testing.T) {
 	must(t, syscall.Kill(s.PID, syscall.SIGTERM))
 	k.goesOn()
 	hostGoesDown(t, s)
-	testwait.Until(t, 30*time.Second, "the shim is gone", func() bool { return isShimGone(k.dir) })
+	testwait.Until(t, 30*time.Second, "the shim exits", func() bool { return isShimGone(k.dir) })
 	if s := k.status(); s.Phase != Stopped || s.Reason != "" {
-		t.Errorf("the VM did not end in order: %+v", s)
+		t.Errorf("the VM did not stop cleanly: %+v", s)
 	}
 	log, err := os.ReadFile(filepath.Join(k.dir, shimLog))
 	if err != nil || !strings.Contains(string(log), "signal=terminated") || !strings.Contains(string(log), `by="power button"`) {
@@ -94,13 +94,13 @@ func TestGuestShutsDownGracefullyWithItsHost(t *testing.T) {
 			m.end(t) // formd ends first, or at the same moment
 			c.end(t, s)
 			dir := filepath.Join(r.cfg.Dir, "web-0")
-			testwait.Until(t, 2*time.Minute, "the shim is gone", func() bool { return isShimGone(dir) })
+			testwait.Until(t, 2*time.Minute, "the shim exits", func() bool { return isShimGone(dir) })
 
 			m = r.manage(t)
 			m.sync(t, r.vm)
 			m.await(t, r, "web-0", "ready", ready)
 			if got := run("cat /srv/orders /srv/bye"); got != "order\nbye\n" {
-				t.Errorf("after the reboot: %q", got)
+				t.Errorf("after the reboot the files contain %q, want the writes from before and during the shutdown", got)
 			}
 		})
 	}

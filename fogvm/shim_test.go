@@ -30,7 +30,7 @@ func TestReasonsAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := len(saved.Reason); n == 0 || n > guest.MaxReason || strings.Contains(saved.Reason, "\x1b") {
-		t.Errorf("a reason of %d bytes: %q", n, saved.Reason)
+		t.Errorf("the saved reason (%d bytes) is empty, too long or contains an escape character: %q", n, saved.Reason)
 	}
 }
 
@@ -44,9 +44,9 @@ func TestStopStepsEscalate(t *testing.T) {
 		took  time.Duration
 		err   error
 	}{
-		{"all is well", "agent", []string{"agent"}, 0, nil},
+		{"the agent stops the VM", "agent", []string{"agent"}, 0, nil},
 		{"nobody listens", "SIGINT", []string{"agent", "power button", "SIGINT"}, 17 * time.Second, nil},
-		{"nothing but force", "SIGKILL", []string{"agent", "power button", "SIGINT", "SIGKILL"}, 22 * time.Second, killed},
+		{"only SIGKILL works", "SIGKILL", []string{"agent", "power button", "SIGINT", "SIGKILL"}, 22 * time.Second, killed},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var mu sync.Mutex
@@ -116,13 +116,13 @@ func TestBrokenChannel(t *testing.T) {
 		defer close(done)
 		s.followAgents(ctx, ours)
 	}()
-	testwait.Until(t, 10*time.Second, "the guest let go of", func() bool {
+	testwait.Until(t, 10*time.Second, "the shim disconnects from the guest", func() bool {
 		_, err := s.connectedAgent()
 		return err != nil && !s.currentStatus().AgentAt.IsZero()
 	})
 	select {
 	case <-done:
-		t.Error("nobody notices the guest's silence")
+		t.Error("followAgents returned, so the shim no longer detects a silent guest")
 	default:
 	}
 	cancel()
@@ -146,7 +146,7 @@ func TestOnlyAHungBootIsEnded(t *testing.T) {
 		}
 		asked, hung, _ := s.awaitExit(t.Context(), &qemuProcess{pid: cmd.Process.Pid, exited: exited})
 		if asked != up || hung == up {
-			t.Errorf("up %v: asked %v, hung %v", up, asked, hung)
+			t.Errorf("agent up: %v; awaitExit reported stop requested: %v, hung: %v", up, asked, hung)
 		}
 	}
 }
@@ -172,7 +172,7 @@ func TestAHungBootIsTriedAgain(t *testing.T) {
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
 			if _, hung, _ := s.awaitExit(t.Context(), &qemuProcess{pid: cmd.Process.Pid, exited: exited}); !hung || s.waited != want*time.Millisecond {
-				t.Errorf("fenced %v: hung %v after %v in all, want %v ms", c.fenced, hung, s.waited, int(want))
+				t.Errorf("fenced: %v; hung: %v after a total wait of %v, want hung after %v ms", c.fenced, hung, s.waited, int(want))
 			}
 		}
 	}

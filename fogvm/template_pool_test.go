@@ -71,62 +71,62 @@ func (r *poolRig) after(d time.Duration, wanted, want string) {
 		}
 	}
 	if got := strings.Join(there, " "); got != want {
-		r.t.Errorf("%q wanted for %s: there are %q, want %q", wanted, d, got, want)
+		r.t.Errorf("after requesting %q for %s, the pool has the templates %q, want %q", wanted, d, got, want)
 	}
 }
 
 func TestTemplatePool(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *poolRig){
-		"a machine that is soon gone costs nothing": func(_ *testing.T, r *poolRig) {
+		"no template is made for a short-lived VM": func(_ *testing.T, r *poolRig) {
 			r.after(templateDelay/2, "base a", "")
 			r.after(time.Minute, "", "")
 		},
-		"a pack's goes soon after its machines, a base's later": func(_ *testing.T, r *poolRig) {
+		"an unused pack template expires before a base template": func(_ *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a", "base a")
 			r.after(time.Minute, "", "base a")
 			r.after(2*time.Minute, "", "base")
 			r.after(time.Hour, "", "")
 		},
-		"one that nobody wants any more is given up, which is no failure": func(_ *testing.T, r *poolRig) {
+		"cancelling an unwanted template does not count as a failure": func(_ *testing.T, r *poolRig) {
 			r.endless = true
 			r.after(time.Minute, "a", "")
 			r.endless = false
 			r.after(templateInterval, "a", "a")
 		},
-		"wanted ones do not push each other out": func(t *testing.T, r *poolRig) {
+		"wanted templates do not evict each other": func(t *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a b c", "base a b")
 			r.after(time.Hour, "d c b a base", "base a b")
 			if r.tries != 3 {
 				t.Errorf("%d were made", r.tries)
 			}
 		},
-		"one that lingers makes room": func(_ *testing.T, r *poolRig) {
+		"an unwanted template is evicted for a wanted one": func(_ *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a b", "base a b")
 			r.after(time.Minute, "a b c", "a b c")
 		},
-		"those that only machines hold count too": func(_ *testing.T, r *poolRig) {
+		"templates that only running VMs use count towards the limit": func(_ *testing.T, r *poolRig) {
 			r.used = map[string]uint64{"of an earlier formd": 1 << 30}
 			r.after(time.Minute, "base a b", "base a")
 			r.used = map[string]uint64{"a": 1 << 30}
 			r.after(time.Minute, "base a b", "base a b")
 		},
-		"unused ones go while the host is short of memory": func(_ *testing.T, r *poolRig) {
+		"unused templates are dropped while the host is short of memory": func(_ *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a", "base a")
 			r.used, r.available = map[string]uint64{"a": 1 << 30}, 100<<20
 			r.after(time.Minute, "base a", "a")
 			r.available = 8 << 30
 			r.after(time.Minute, "base a", "base a")
 		},
-		"what fails is tried ever more rarely": func(t *testing.T, r *poolRig) {
+		"a failing template is retried with backoff": func(t *testing.T, r *poolRig) {
 			r.failure = errors.New("no QEMU")
 			r.after(time.Hour, "a", "")
 			if r.tries != 6 {
-				t.Errorf("%d tries in an hour", r.tries)
+				t.Errorf("%d attempts in an hour, want 6", r.tries)
 			}
 			r.failure = nil
 			r.after(time.Hour, "a", "a")
 		},
-		"a distrusted one is made anew, and who took it keeps it": func(t *testing.T, r *poolRig) {
+		"a broken template is rebuilt, and open handles stay valid": func(t *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a", "base a")
 			taken, err := r.openFirst(recipesNamed("b a base"))
 			if err != nil || taken.id != "a" {
@@ -189,7 +189,7 @@ func TestWhichVMsShareATemplate(t *testing.T) {
 			}
 		}
 		if err := errors.Join(err1, err2); err != nil || fmt.Sprint(shared) != c.shared {
-			t.Errorf("with another %s they share %v, want %s; %v", c.other, shared, c.shared, err)
+			t.Errorf("VMs that differ in %s share the templates %v, want %s; %v", c.other, shared, c.shared, err)
 		}
 	}
 	for setting, want := range map[[2]string]int{{"auto", "tcg"}: 2, {"auto", "kvm"}: 0, {"on", "kvm"}: 2, {"off", "tcg"}: 0} {

@@ -66,11 +66,11 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		before := time.Now().Unix()
 		said := strings.Split(m.shellIn(t, id, "date +%s; cat /proc/sys/kernel/random/boot_id /etc/machine-id; od -N16 -An -tx1 /dev/urandom"), "\n")
 		if now, err := strconv.ParseInt(said[0], 10, 64); err != nil || now < before-5 || now > time.Now().Unix()+5 {
-			t.Errorf("%s: its clock says %s at %d", id, said[0], before)
+			t.Errorf("%s: the guest's clock shows %s, the host's %d", id, said[0], before)
 		}
 		for _, value := range append(said[1:], s.SSHHostKey, s.MeshKey) {
 			if other := seen[value]; other != "" {
-				t.Errorf("%s and %s both have %q", id, other, value)
+				t.Errorf("%s and %s share the value %q, which must be unique", id, other, value)
 			}
 			seen[value] = id
 		}
@@ -84,7 +84,7 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		// The template has read the pack's version of that file.
 		m.shellIn(t, "a-0", "echo mine >/etc/debian_version")
 		if got := m.shellIn(t, "b-0", "cat /etc/debian_version"); got == "mine" {
-			t.Error("one clone reads what another wrote")
+			t.Error("one clone read a file that another clone wrote")
 		}
 		inst, err := m.findRunning("a-0")
 		if err == nil {
@@ -95,28 +95,28 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		}
 		s := m.await(t, r, "a-0", "back", func(s Status) bool { return ready(s) && s.StartedAt.After(first.StartedAt) })
 		if got := m.shellIn(t, "a-0", "cat /etc/debian_version"); got != "mine" || s.Template != PackTemplate || s.SSHHostKey != first.SSHHostKey {
-			t.Errorf("after a reboot the file has %q; %+v", got, s)
+			t.Errorf("after a reboot the file contains %q, status %+v; want the same file, template and host key", got, s)
 		}
 		if id := m.shellIn(t, "a-0", "cat /proc/sys/kernel/random/boot_id"); seen[id] != "" {
-			t.Errorf("it has a boot ID that %s had", seen[id])
+			t.Errorf("the rebooted VM reuses a boot ID of %s", seen[id])
 		}
 		if used, err := m.hyp.(*qemuHypervisor).templatesInUse(); err != nil || len(used) != 1 {
 			t.Errorf("in use: %v, %v", used, err)
 		}
 	})
-	t.Run("a fenced one waits for its lease", func(t *testing.T) {
+	t.Run("a fenced VM waits for its lease", func(t *testing.T) {
 		vm := named("fenced-0")
 		vm.Fenced = true
 		m.sync(t, vm)
 		if s := m.await(t, r, vm.ID, "paused", func(s Status) bool { return s.Reason == pausedReason }); !s.AgentAt.IsZero() {
-			t.Errorf("it ran without a lease: %+v", s)
+			t.Errorf("the fenced VM ran without a lease: %+v", s)
 		}
 		if err := m.RunUntil(t.Context(), vm.ID, boottime.Now()+time.Hour); err != nil {
 			t.Fatal(err)
 		}
 		up(t, vm.ID, PackTemplate)
 	})
-	t.Run("one with systemd starts from the base's", func(t *testing.T) {
+	t.Run("a systemd VM uses the base template", func(t *testing.T) {
 		vm := named("systemd-0")
 		vm.Guest.Init = guest.InitSystemd
 		m.sync(t, vm)
@@ -134,7 +134,7 @@ func TestAGuestFromATemplateUsesAllItsMemory(t *testing.T) {
 	m := r.manage(t)
 	k := m.makeTemplateNow(t, r.vm, BaseTemplate)
 	if _, err := k.made.memory.WriteAt([]byte{1}, 0); err == nil {
-		t.Error("a template can be written to")
+		t.Error("the template's memory file is writable")
 	}
 	m.sync(t, r.vm)
 	if s := m.await(t, r, "web-0", "ready", ready); s.Template != BaseTemplate {
@@ -160,7 +160,7 @@ func TestVMBootsWhenItsTemplateFails(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	if from, err := m.TemplateFor(r.vm); from == BaseTemplate || err != nil {
-		t.Errorf("the next machine would start from %q, %v", from, err)
+		t.Errorf("the next VM would start from %q, want the broken template dropped: %v", from, err)
 	}
 }
 
@@ -176,6 +176,6 @@ func TestAFailedTemplateLeavesNoMemoryBehind(t *testing.T) {
 	}
 	before := open()
 	if _, err := q.makeTemplate(t.Context(), templateRecipe{}); err == nil || open() > before {
-		t.Errorf("%v; %d files of templates are open, and %d were", err, open(), before)
+		t.Errorf("makeTemplate returned %v, want an error; %d template files are open, %d were before", err, open(), before)
 	}
 }

@@ -83,7 +83,7 @@ func TestDetectAccel(t *testing.T) {
 // The test uses TCG, which every host has.
 func TestProbeROM(t *testing.T) {
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
-		t.Skip("no QEMU here: scripts/setup.sh installs it")
+		t.Skip("QEMU is not installed; scripts/setup.sh installs it")
 	}
 	rom := filepath.Join(t.TempDir(), "rom")
 	must(t, os.WriteFile(rom, probeROM(), 0o600))
@@ -113,7 +113,7 @@ func TestInitramfs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.HasSuffix(data, []byte("MODULES")) {
-		t.Error("the base's archive is not at the end")
+		t.Error("the initramfs does not end with the base's modules archive")
 	}
 	records, err := cpio.ReadAllRecords(cpio.Newc.Reader(bytes.NewReader(data)))
 	if err != nil {
@@ -137,7 +137,7 @@ func TestInitramfs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(again.Bytes(), data) {
-		t.Error("two archives of the same parts differ")
+		t.Error("two archives built from the same inputs differ")
 	}
 	if cached, err := ensureInitramfs(cache, binary, modules); err != nil || cached != first {
 		t.Errorf("not cached: %s, %v", cached, err)
@@ -145,7 +145,7 @@ func TestInitramfs(t *testing.T) {
 	write(binary, "ELF two")
 	second, err := ensureInitramfs(cache, binary, modules)
 	if err != nil || second == first {
-		t.Fatalf("a changed part has the same file: %v", err)
+		t.Fatalf("a changed binary did not produce a new initramfs: %v", err)
 	}
 	if err := cleanCache(cache, map[string]bool{second: true}); err != nil {
 		t.Fatal(err)
@@ -189,7 +189,7 @@ func TestFrameFilter(t *testing.T) {
 		{"other loopback", ip("127.200.0.9"), false},
 		{"this host", ip("0.0.0.0"), false},
 		{"this network", ip("0.1.2.3"), false},
-		{"metadata service, which the forwarder judges", ip("169.254.169.254"), true},
+		{"metadata service, which the forwarder filters", ip("169.254.169.254"), true},
 		{"multicast", ip("224.0.0.251"), false},
 		{"empty", nil, false},
 		{"short ethernet", make([]byte, 13), false},
@@ -234,7 +234,7 @@ func TestFilteredNICDropsOnlyRefusedFrames(t *testing.T) {
 			got = append(got, framed(frame)...)
 		} else {
 			if errors.Is(err, io.EOF) || !strings.Contains(err.Error(), "frame") {
-				t.Errorf("the oversized frame: %v", err)
+				t.Errorf("oversized frame: got %v, want a frame error", err)
 			}
 			break
 		}
@@ -251,7 +251,7 @@ func FuzzFrameAllowed(f *testing.F) {
 	f.Add(append(append(make([]byte, 6, 60), guestMAC[:]...), make([]byte, 48)...))
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		if frameAllowed(frame) && len(frame) < 14+20 {
-			t.Errorf("a frame of %d bytes passes", len(frame))
+			t.Errorf("a frame of only %d bytes was allowed", len(frame))
 		}
 	})
 }
@@ -297,7 +297,7 @@ func TestFollowLogsAcrossRotation(t *testing.T) {
 	}
 	cancel()
 	if rest, err := io.ReadAll(r); err != nil || len(rest) != 0 {
-		t.Errorf("after the end: %q, %v", rest, err)
+		t.Errorf("after cancelling, the log reader returned %q, %v; want EOF", rest, err)
 	}
 }
 
@@ -325,7 +325,7 @@ func TestDiskIsExactAndReproducible(t *testing.T) {
 		err := makeDisk(t.Context(), filepath.Join(dir, "disk", "a"), uint64(c.wish))
 		data, readErr := os.ReadFile(filepath.Join(dir, "disk", "a"))
 		if err := errors.Join(err, readErr); err != nil || len(data) != c.size || !bytes.Equal(data[:64<<20], disks[1]) {
-			t.Errorf("wish for %d bytes: it has %d, %v", c.wish, len(data), err)
+			t.Errorf("requesting %d bytes left a disk of %d bytes with the wrong size or content: %v", c.wish, len(data), err)
 		}
 	}
 }

@@ -56,13 +56,13 @@ signal.pause()`}
 		}) == nil
 	}
 	if !open(8080, time.Minute) {
-		t.Error("the exposed port does not answer the LAN")
+		t.Error("the exposed port is unreachable from the LAN")
 	}
 	if open(8081, time.Second) {
-		t.Error("a port that is not exposed answers the LAN")
+		t.Error("the LAN reached a port that is not exposed")
 	}
 	for _, c := range []struct{ name, script, want string }{
-		{"an allowed machine of the LAN", dialScript(allowedByLAN, 60), "open"},
+		{"an allowed LAN host", dialScript(allowedByLAN, 60), "open"},
 		{"another one", dialScript(lanMachine, 2), "silent"},
 		{"the default route", "ip -4 route show default", "default via 192.168.127.1 dev eth0"},
 		{"the name servers", "cat /etc/resolv.conf", "nameserver 192.168.127.1"},
@@ -77,10 +77,10 @@ signal.pause()`}
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "stopped", func(s Status) bool { return s.Phase == Stopped && s.BridgeAddress == "" })
 	if links := x.host.Run("ip", "-o", "link"); strings.Contains(links, "formd") {
-		t.Errorf("a network card is left:\n%s", links)
+		t.Errorf("a network interface was not removed:\n%s", links)
 	}
 	if rules := x.host.Run("nft", "list", "ruleset"); rules != "" {
-		t.Errorf("rules are left:\n%s", rules)
+		t.Errorf("nftables rules were not removed:\n%s", rules)
 	}
 }
 
@@ -109,10 +109,10 @@ func TestBridgeRulesAreSwept(t *testing.T) {
 	must(t, os.Mkdir(filepath.Join(dir, "web-0"), 0o700))
 	must(t, writeJSONFile(filepath.Join(dir, "web-0", specFile), shimSpec{VM: VM{ID: "web-0"}, Bridge: card}))
 	if rules := x.host.Run("nft", "list", "ruleset"); !strings.Contains(rules, card.tapName()) {
-		t.Fatalf("no rules to begin with: %q", rules)
+		t.Fatalf("the setup created no nftables rules for the guest: %q", rules)
 	}
 	x.host.Run(os.Args[0], sweeperVerb, dir)
 	if rules := x.host.Run("nft", "list", "ruleset"); rules != "" {
-		t.Errorf("rules are left:\n%s", rules)
+		t.Errorf("nftables rules were not removed:\n%s", rules)
 	}
 }

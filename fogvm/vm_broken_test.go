@@ -42,6 +42,6 @@ func TestDeadVMBreaksItsConnections(t *testing.T) {
 	}
 	must(t, syscall.Kill(s.PID, syscall.SIGKILL))
 	if rest, err := io.ReadAll(c); !errors.Is(err, syscall.ECONNRESET) || len(rest) > 0 {
-		t.Errorf("after its death the client hears %q, %v", rest, err)
+		t.Errorf("after the VM was killed, the client read %q, %v; want a connection reset", rest, err)
 	}
 }

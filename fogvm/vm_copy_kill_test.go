@@ -23,7 +23,7 @@ func TestKillDuringACopyLosesNoRow(t *testing.T) {
 	m := r.manage(t)
 	t.Cleanup(func() {
 		m.sync(t)
-		testwait.Until(t, r.patience, "the VM has ended", func() bool { return len(m.List()) == 0 })
+		testwait.Until(t, r.patience, "the VM is removed", func() bool { return len(m.List()) == 0 })
 	})
 	m.sync(t, r.vm)
 	s := m.await(t, r, "web-0", "ready", ready)
@@ -58,11 +58,11 @@ func TestKillDuringACopyLosesNoRow(t *testing.T) {
 			}
 		}
 		kill(t, []int{s.PID, s.ShimPID}[n])
-		testwait.Until(t, r.patience, "an answer to the request for a checkpoint", func() bool { return len(taken) > 0 })
+		testwait.Until(t, r.patience, "the checkpoint request returns", func() bool { return len(taken) > 0 })
 		err := <-taken // on a busy host the copy may have been quicker than the kill
 		t.Logf("%s is killed: %v", victim, err)
 		if listed := slices.Contains(names(t, m.Manager, "web-0"), victim); listed != (err == nil) {
-			t.Errorf("the checkpoint is listed: %v, after %v", listed, err)
+			t.Errorf("checkpoint listed: %v, but the request returned %v", listed, err)
 		}
 		(&tableHost{Manager: m.Manager, t: t}).noLeftovers()
 		restartedWith(100 * (n + 1))

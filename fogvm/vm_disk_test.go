@@ -42,26 +42,26 @@ func TestGuestDisk(t *testing.T) {
 
 	full := restart("with a full disk")
 	if got := sh(look); got != "precious\n/app/__pycache__: main.pyc  /tmp:  /var/tmp: kept 1777" {
-		t.Errorf("with a full disk: %q", got)
+		t.Errorf("files after a restart with a full disk: %q", got)
 	}
 	if full.Disk.Used < full.Disk.Bytes {
 		t.Errorf("a full disk is reported as %+v", full.Disk)
 	}
 	if got := sh(`hostname; id -un bigdog; cat /etc/hostname; rm /root/fill && echo word >/root/word && cat /root/word`); got != "web\nbigdog\nweb\nword" {
-		t.Errorf("with a full disk: %q", got)
+		t.Errorf("host name, user and a new file on a full disk: %q", got)
 	}
 
 	r.vm.Guest.Hostname = "other"
 	sh(`cat /dev/zero >/root/fill; sync; true`)
 	restart("with a full disk and another name")
 	if got := sh(`hostname; cat /etc/hostname; getent hosts other | tr -s ' '`); got != "other\nother\n127.0.1.1 other" {
-		t.Errorf("with another name: %q", got)
+		t.Errorf("host name after renaming the guest on a full disk: %q", got)
 	}
 
 	r.vm.DiskBytes = 1 << 30
 	grown := restart("with a larger disk")
 	if grown.Disk.Bytes < 900<<20 || grown.Disk.Used > 300<<20 {
-		t.Errorf("a disk that grew is reported as %+v", grown.Disk)
+		t.Errorf("the enlarged disk is reported as %+v", grown.Disk)
 	}
 	sh(`head -c 400M /dev/zero >/root/much && sync`)
 
@@ -71,7 +71,7 @@ func TestGuestDisk(t *testing.T) {
 	r.vm.Lowers = append([]string{copied}, r.vm.Lowers[1:]...)
 	restart("with other layers")
 	if got := sh(look); got != "precious\n/tmp:  /var/tmp: kept 1777" {
-		t.Errorf("with other layers: %q", got)
+		t.Errorf("files after a restart with other layers: %q", got)
 	}
 }
 
@@ -106,10 +106,10 @@ func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
 		m.await(t, r, "web-0", "withdrawn", func(s Status) bool { return !s.Ready && strings.Contains(s.Reason, "form commit") })
 		const look = "cat /sys/fs/cgroup/formation-app/cgroup.freeze; ls /run/formation/disk | grep changes || true"
 		if got := m.shell(t, look); got != c.frozen {
-			t.Errorf("disk %s, during the transfer: %q", c.disk, got)
+			t.Errorf("disk %s: wrong freeze state or temporary files during the transfer: %q", c.disk, got)
 		}
 		if n, err := io.Copy(io.Discard, changes); err != nil || n < size || m.shell(t, look) != "0" {
-			t.Errorf("disk %s: %d bytes, %v; afterwards: %q", c.disk, n, err, m.shell(t, look))
+			t.Errorf("disk %s: transferred %d bytes, %v; freeze state and temporary files afterwards: %q", c.disk, n, err, m.shell(t, look))
 		}
 		m.await(t, r, "web-0", "ready again", ready)
 	}

@@ -62,7 +62,7 @@ func TestImageFindsWhatContainersHave(t *testing.T) {
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	if s := m.await(t, r, "web-0", "ready", ready); s.Reason != "" {
-		t.Errorf("ready with the reason %q", s.Reason)
+		t.Errorf("the ready VM has the reason %q, want none", s.Reason)
 	}
 	for _, c := range []struct{ user, script, want string }{
 		{"", "echo /*", "/app /busybox /data /dev /etc /proc /run /sys /tmp"},

@@ -85,7 +85,7 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			m.await(t, r, "web-0", "the release", func(s Status) bool { return ready(s) && s.Restart == second.Restart })
 			t.Logf("the release took %v", time.Since(began))
 			if len(last) == 0 {
-				t.Fatal("the old program has confirmed nothing")
+				t.Fatal("the old program confirmed no writes")
 			}
 			want, err := strconv.Atoi(last[len(last)-1])
 			if err != nil {
@@ -104,7 +104,7 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			m.await(t, r, "web-0", "back", func(s Status) bool { return ready(s) && s.Restart == second.Restart })
 			out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"cat", "/data/n"}})
 			if got, err := strconv.Atoi(strings.TrimSpace(out)); code != 0 || err != nil || got < want || !fenced && got < 1000 {
-				t.Errorf("the old program has confirmed %d, and the checkpoint has %q", want, out)
+				t.Errorf("the old program confirmed write %d, and the checkpoint contains %q", want, out)
 			}
 		})
 	}

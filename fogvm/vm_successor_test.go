@@ -44,7 +44,7 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 		return strings.Count(string(log), text)
 	}
 	if got := m.shell(t, "cat /sys/fs/ext4/*/reserved_clusters"); got == "0" {
-		t.Error("programs may use the disk's reserve, which the next boot needs")
+		t.Error("the disk has no reserved clusters, so programs can use the space that the next boot needs")
 	}
 	killAgent := func() {
 		t.Helper()
@@ -56,21 +56,21 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		m.await(t, r, "web-0", "served by a successor", func(Status) bool { return logged("agent died") > deaths })
+		m.await(t, r, "web-0", "served by a new agent", func(Status) bool { return logged("agent died") > deaths })
 		ticks := logged("tick")
 		m.await(t, r, "web-0", "logging again", func(Status) bool { return logged("tick") > ticks+2 })
 		if after := m.shell(t, identity); after != before {
-			t.Fatalf("process and boot were %q, and are %q", before, after)
+			t.Fatalf("the process or boot ID changed from %q to %q", before, after)
 		}
 	}
 	killAgent()
 	if s := m.await(t, r, "web-0", "ready again", ready); s.SSHHostKey != first.SSHHostKey || !s.AgentAt.Equal(first.AgentAt) || s.Restarts != 0 {
-		t.Errorf("the status was %+v, and is %+v", first, s)
+		t.Errorf("the status changed when the agent was replaced: was %+v, is %+v", first, s)
 	}
 	if got := m.shell(t, "systemctl is-system-running; pid=$(cat /run/app.pid); rm /run/app.pid; kill -9 $pid"); got != "running" {
 		t.Errorf("systemd says %q", got)
 	}
-	m.await(t, r, "web-0", "running its entrypoint anew", func(s Status) bool {
+	m.await(t, r, "web-0", "running its entrypoint again", func(s Status) bool {
 		return s.Restarts == 1 && m.shell(t, "cat /run/app.pid 2>/dev/null || true") != ""
 	})
 	killAgent()
@@ -79,6 +79,6 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 	m.await(t, r, "web-0", "stopped", func(s Status) bool { return s.Phase == Stopped })
 	shim, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", shimLog))
 	if err != nil || logged("asked to end") != 1 || strings.Contains(string(shim), "power button") {
-		t.Errorf("the machine did not end in order (%v):\n%s", err, shim)
+		t.Errorf("the VM did not shut down cleanly (%v):\n%s", err, shim)
 	}
 }

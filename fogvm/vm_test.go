@@ -52,7 +52,7 @@ func TestInsideTheGuest(t *testing.T) {
 		{"environment", "echo $GREETING", "hello 'fog'"},
 		{"entrypoint environment", `for p in /proc/[0-9]*; do [ "$(cat $p/comm 2>/dev/null)" = python3 ] && tr '\0' '\n' <$p/environ | grep -E '^(GREETING|FORMATION_NAME|FORMATION_SLOT)=' | sort; done; true`, "FORMATION_NAME=web\nFORMATION_SLOT=0\nGREETING=hello 'fog'"},
 		{"secrets", `cd /run/secrets && stat -c '%n %U %a' * && cat DB && printf x && cat tls.key; grep -c ' /run ' /proc/mounts; ls /run/secrets -A | wc -l`, "DB root 400\ntls.key root 400\n" + hunterValue + "xa\nb\n1\n2"},
-		{"others read no secret", `setpriv --reuid 1000 --clear-groups cat /run/secrets/DB 2>&1 | grep -c denied`, "1"},
+		{"other users cannot read a secret", `setpriv --reuid 1000 --clear-groups cat /run/secrets/DB 2>&1 | grep -c denied`, "1"},
 		{"secret in the entrypoint's environment", `for p in /proc/[0-9]*; do [ "$(cat $p/comm 2>/dev/null)" = python3 ] && tr '\0' '\n' <$p/environ | grep -E '^(DB|tls)'; done; true`, "DB=" + hunterValue},
 		{"secret in root's environment", `echo "$DB"`, hunterValue},
 		{"secret in no other environment", `su -l nobody -s /bin/sh -c 'env; cat /etc/environment /run/formation/sessions/*' 2>&1 | grep -c DB=; true`, "0"},
@@ -115,13 +115,13 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 			t.Errorf("%v, got %q", err, out)
 		}
 	})
-	t.Run("a refused port says so", func(t *testing.T) {
+	t.Run("dialing a closed port is refused", func(t *testing.T) {
 		_, err := m.Dial(context.Background(), "web-0", 81)
 		if err == nil || !strings.Contains(err.Error(), "refused") {
 			t.Errorf("got %v", err)
 		}
 	})
-	t.Run("another key, without a reboot", func(t *testing.T) {
+	t.Run("a new SSH key needs no reboot", func(t *testing.T) {
 		_, other, err := ed25519.GenerateKey(rand.Reader)
 		if err != nil {
 			t.Fatal(err)
@@ -140,10 +140,10 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 			t.Error("the old key still logs in")
 		}
 	})
-	t.Run("another secret, without a reboot", func(t *testing.T) {
+	t.Run("a new secret needs no reboot", func(t *testing.T) {
 		r.vm.Secrets = []guest.Secret{{Name: "DB", Value: []byte("new"), Env: true}}
 		m.sync(t, r.vm)
-		testwait.Until(t, time.Minute, "the new secret", func() bool {
+		testwait.Until(t, time.Minute, "the guest has the new secret", func() bool {
 			out, _ := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "cat /run/secrets/DB; ls -A /run/secrets"}})
 			return out == "newDB\n"
 		})
@@ -155,7 +155,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 				t.Fatal(err)
 			}
 			if bytes.Contains(b, []byte(hunterValue)) {
-				t.Errorf("one is in %s", name)
+				t.Errorf("a secret was found in %s", name)
 			}
 		}
 		s, _ := m.status("web-0")
@@ -166,7 +166,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 			}
 			b, err = os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 			if err != nil || bytes.Contains(b, []byte(hunterValue)) {
-				t.Errorf("one is in the arguments of process %d: %v", pid, err)
+				t.Errorf("a secret was found in the arguments of process %d: %v", pid, err)
 			}
 		}
 	})
@@ -180,13 +180,13 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 			go m.Exec(context.Background(), "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", how}}, discardConn(t))
 			after := m.await(t, r, "web-0", "ready after "+how, func(s Status) bool { return ready(s) && s.PID != before.PID })
 			if after.ShimPID != before.ShimPID {
-				t.Error("the shim changed")
+				t.Error("the shim's PID changed during the reboot")
 			}
 			if out, _ := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"ls", "/kept"}}); strings.TrimSpace(out) != "/kept" {
 				t.Errorf("disk not kept: %q", out)
 			}
 			if out, _ := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"cat", "/run/secrets/DB"}}); out != "new" {
-				t.Errorf("the secret after a reboot: %q", out)
+				t.Errorf("after a reboot the secret is %q, want the new value", out)
 			}
 		}
 	})
@@ -260,16 +260,16 @@ func TestKill9(t *testing.T) {
 			t.Errorf("seccomp %v, capabilities %v", fields["Seccomp"], fields["CapEff"])
 		}
 		if groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", first.PID)); err != nil || !strings.Contains(string(groups), "formation-") {
-			t.Logf("no cgroup of its own (best effort): %s %v", groups, err)
+			t.Logf("QEMU has no cgroup of its own (best effort): %s %v", groups, err)
 		}
 	})
-	t.Run("the shim: QEMU dies with it, the VM comes back", func(t *testing.T) {
+	t.Run("shim killed: QEMU dies too and the VM restarts", func(t *testing.T) {
 		kill(t, first.ShimPID)
 		testwait.Until(t, 10*time.Second, "QEMU gone", func() bool { return gone(first.PID) })
 		m.await(t, r, "web-0", "seen as failed or relaunched", func(s Status) bool { return s.PID != first.PID })
 		m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.PID != first.PID })
 	})
-	t.Run("QEMU: the reason says so, the VM comes back", func(t *testing.T) {
+	t.Run("QEMU killed: the reason is shown and the VM restarts", func(t *testing.T) {
 		before, _ := m.status("web-0")
 		kill(t, before.PID)
 		s := m.await(t, r, "web-0", "failed", func(s Status) bool { return s.Phase == Failed })
@@ -278,7 +278,7 @@ func TestKill9(t *testing.T) {
 		}
 		m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.PID != before.PID })
 	})
-	t.Run("everything: a new Manager starts from the disk", func(t *testing.T) {
+	t.Run("all killed: a new Manager starts the VM from its disk", func(t *testing.T) {
 		before, _ := m.status("web-0")
 		m.end(t)
 		kill(t, before.ShimPID)
@@ -298,7 +298,7 @@ func TestKill9(t *testing.T) {
 		}
 		again.end(t)
 	})
-	t.Run("the run directory: the VM ends by itself", func(t *testing.T) {
+	t.Run("run directory deleted: the VM exits", func(t *testing.T) {
 		must(t, os.RemoveAll(filepath.Join(r.cfg.Dir, "web-0")))
 		testwait.Until(t, time.Minute, "no process left", func() bool { return len(processesNaming(t, r.cfg.Dir)) == 0 })
 	})

@@ -30,7 +30,7 @@ func TestVolumesOutliveDisks(t *testing.T) {
 		m.sync(t, r.vm)
 		m.await(t, r, "web-0", "ready "+what, func(s Status) bool { return ready(s) && s.Restart == r.vm.Restart && s.HasVolumes })
 		if got, err := os.ReadFile(file); err != nil || string(got[:8]) != "precious" {
-			t.Fatalf("%s: the volumes have %q, %v", what, got[:min(len(got), 8)], err)
+			t.Fatalf("%s: the volumes contain %q, want their old data: %v", what, got[:min(len(got), 8)], err)
 		}
 	}
 	m.sync(t, r.vm)
@@ -59,12 +59,12 @@ func TestVolumesOutliveDisks(t *testing.T) {
 	m.Manager.now = func() time.Time { return time.Now().Add(100 * AsideRetention) }
 	m.Manager.free = func() (uint64, error) { return 0, nil }
 	if err := m.tidyOnce(); err != nil || len(m.UnusedVolumes()) != 1 {
-		t.Errorf("volumes of an instance that is there are deleted: %v", err)
+		t.Errorf("tidying failed or deleted the volumes of an existing instance: %v", err)
 	}
 	m.Manager.now = time.Now
 	up("after its return", func(*VM) {})
 	if got := m.UnusedVolumes(); len(got) > 0 {
-		t.Errorf("in use, and listed: %+v", got)
+		t.Errorf("volumes in use are listed as unused: %+v", got)
 	}
 }
 
@@ -88,12 +88,12 @@ func TestVolumesOfADeletedInstanceExpireAfterAWeek(t *testing.T) {
 			must(t, os.WriteFile(file, make([]byte, 8192), 0o600))
 			m.SetDeletedFunc(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
 			m.sync(t)
-			testwait.Until(t, r.patience, "the VM gone", func() bool { return len(m.List()) == 0 })
+			testwait.Until(t, r.patience, "the VM is removed", func() bool { return len(m.List()) == 0 })
 			if err := m.tidyOnce(); err != nil {
 				t.Fatal(err)
 			}
 			if got := m.UnusedVolumes(); len(got) != 1 || got[0].Until.IsZero() {
-				t.Fatalf("right after its deletion: %+v", got)
+				t.Fatalf("unused volumes right after the instance was deleted: %+v, want one entry with an expiry time", got)
 			}
 			m.end(t)
 			m.Manager.now = func() time.Time { return time.Now().Add(c.after) }
@@ -115,6 +115,6 @@ func TestVolumesAreRefusedToAnotherOwner(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := m.prepareVolumes(r.vm, "otto"); err == nil {
-		t.Error("otto gets olga's")
+		t.Error("owner otto was given the volumes of owner olga")
 	}
 }

@@ -39,14 +39,14 @@ func TestSlowShimIsNotRebooted(t *testing.T) {
 		r.cfg.Fake.fault = failing("adopt", 3)
 		m = r.manage(t)
 		if s, ok := m.status("web-0"); !ok || s.Incarnation != r.vm.Incarnation || s.Phase == Stopped {
-			t.Errorf("at the start: %+v", s)
+			t.Errorf("the new Manager lists the running VM as missing, stopped or changed: %+v", s)
 		}
 		m.sync(t, r.vm)
 		if s := m.await(t, r, "web-0", "ready", ready); !s.StartedAt.Equal(before.StartedAt) || s.Launches != 0 {
 			t.Errorf("rebooted: %+v, was %+v", s, before)
 		}
 	})
-	t.Run("when its events break off", func(t *testing.T) {
+	t.Run("when the event stream breaks", func(t *testing.T) {
 		r := fakeRig(t)
 		m := r.manage(t)
 		m.sync(t, r.vm)
@@ -74,7 +74,7 @@ func TestSlowShimIsNotRebooted(t *testing.T) {
 			t.Errorf("rebooted: %+v, was %+v", s, before)
 		}
 	})
-	t.Run("when it is to be stopped", func(t *testing.T) {
+	t.Run("when the VM must stop", func(t *testing.T) {
 		r := fakeRig(t)
 		m := r.manage(t)
 		m.sync(t, r.vm)
@@ -86,7 +86,7 @@ func TestSlowShimIsNotRebooted(t *testing.T) {
 		m.sync(t, r.vm)
 		m.await(t, r, "web-0", "stopped", func(s Status) bool { return s.Phase == Stopped })
 		if r.cfg.Fake.Kill("web-0", "") {
-			t.Error("it runs on")
+			t.Error("the VM is reported as stopped but is still running")
 		}
 	})
 }
@@ -129,7 +129,7 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 			}
 			m = r.manage(t)
 			m.sync(t)
-			testwait.Until(t, r.patience, "unlisted VM gone", func() bool { return len(m.List()) == 0 })
+			testwait.Until(t, r.patience, "the unlisted VM is removed", func() bool { return len(m.List()) == 0 })
 		})
 	}
 }

@@ -91,7 +91,7 @@ func TestAptTrustsOnlyDebiansKeys(t *testing.T) {
 	}()
 	for _, tt := range []struct{ name, place, keys, want string }{
 		{"another's archive", "now", keys, "NO_PUBKEY"},
-		{"an archive that is too old", "now", filepath.Join(top, "theirs.gpg"), "is expired"},
+		{"an expired archive", "now", filepath.Join(top, "theirs.gpg"), "is expired"},
 		{"a snapshot", "old/20250520T000000Z", filepath.Join(top, "theirs.gpg"), ""},
 	} {
 		// In every case the host's own keyring contains the foreign key.

@@ -100,7 +100,7 @@ func TestSplit(t *testing.T) {
 	}
 	want := []string{"./", "./dev/", "./etc/hostname", "./usr/bin/ping", "./usr/bin/gzip", "./var/log/apt/", "./var/log/wtmp"}
 	if !slices.Equal(names, want) {
-		t.Errorf("root file system holds %q, want %q", names, want)
+		t.Errorf("the root file system contains %q, want %q", names, want)
 	}
 	if side.notes["release"] != "6.1\n" {
 		t.Errorf("notes: %v", side.notes)
@@ -123,7 +123,7 @@ func TestSplitRefuses(t *testing.T) {
 	whole := makeTar(t, []entry{{name: "./a", kind: tar.TypeReg, body: strings.Repeat("x", 4096)}})
 	side := &sideTree{dir: t.TempDir(), notes: map[string]string{}}
 	if err := splitTree(bytes.NewReader(whole[:2000]), epoch, io.Discard, side); err == nil {
-		t.Error("a tree cut short passed")
+		t.Error("a truncated tar archive was accepted")
 	}
 }
 
@@ -163,7 +163,7 @@ func TestLoadOrder(t *testing.T) {
 		}
 	}
 	if _, err := parseModules(strings.NewReader("kernel/a/virtio.ko.xz:\n"), strings.NewReader("")); err == nil {
-		t.Error("compressed modules, which the guest cannot load, passed")
+		t.Error("compressed modules were accepted, although the guest cannot load them")
 	}
 }
 
@@ -202,7 +202,7 @@ func TestInitrd(t *testing.T) {
 	archive := cpio.ArchiveFromRecords(records)
 	load, ok := archive.Get("lib/modules/load")
 	if !ok {
-		t.Fatal("no load file")
+		t.Fatal("the initrd has no lib/modules/load")
 	}
 	text, err := io.ReadAll(io.NewSectionReader(load, 0, int64(load.FileSize)))
 	if err != nil {
@@ -214,7 +214,7 @@ func TestInitrd(t *testing.T) {
 	}
 	for _, p := range paths {
 		if _, ok := archive.Get(strings.TrimPrefix(p, "/")); !ok {
-			t.Errorf("%s is to be loaded and is not there", p)
+			t.Errorf("%s is in the load list but missing from the initrd", p)
 		}
 	}
 }
@@ -310,7 +310,7 @@ func (f *fakeStore) PutBase(_ context.Context, b store.Base, _ ed25519.PrivateKe
 // The test builds twice from the real archive, to check the package's guarantee.
 func TestTwoBuildsAreOne(t *testing.T) {
 	if os.Getenv("FORMATION_SLOW") == "" {
-		t.Skip("FORMATION_SLOW=1 runs it: two bootstraps from the network, minutes")
+		t.Skip("set FORMATION_SLOW=1 to run this test: it bootstraps twice from the network and takes minutes")
 	}
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	var bases [2]store.Base

@@ -17,7 +17,7 @@ func TestKilled(t *testing.T) {
 	if work := os.Getenv(workEnv); work != "" {
 		key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 		_, _, err := Build(t.Context(), Options{WorkDir: work, Store: &fakeStore{}, Key: key, Epoch: epoch})
-		t.Fatalf("the build ended by itself: %v", err)
+		t.Fatalf("the build returned before it was killed: %v", err)
 	}
 	work, bin := t.TempDir(), t.TempDir()
 	runs, ended := filepath.Join(bin, "runs"), filepath.Join(bin, "ended")
@@ -45,13 +45,13 @@ func TestKilled(t *testing.T) {
 		return len(list)
 	}
 	if n := mine(); n != 2 {
-		t.Errorf("beside a running build: %d work folders, want 2", n)
+		t.Errorf("%d work folders while another build is running, want 2", n)
 	}
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	if err := cmd.Wait(); err == nil {
-		t.Fatal("the killed build ended well")
+		t.Fatal("the killed build exited successfully")
 	}
 	testwait.Until(t, 30*time.Second, "mmdebstrap has cleaned up", exists(ended))
 	testwait.Until(t, 30*time.Second, "the folder of the killed build is gone", func() bool { return mine() == 1 })

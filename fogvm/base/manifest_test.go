@@ -22,7 +22,7 @@ func TestBuildFrom(t *testing.T) {
 	into := &fakeStore{}
 	o := Options{Store: into, Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
 	if _, _, err := BuildFrom(t.Context(), o, dir); err == nil || !strings.Contains(err.Error(), "does not contain a complete base") {
-		t.Errorf("an unfinished folder: %v", err)
+		t.Errorf("unfinished folder: got %v, want an error about an incomplete base", err)
 	}
 	if err := a.Save(dir); err != nil {
 		t.Fatal(err)

@@ -42,11 +42,11 @@ func TestVigil(t *testing.T) {
 		select {
 		case <-v.Changed():
 			if want == before {
-				t.Errorf("after %v: a change that was none", tc.pass)
+				t.Errorf("after %v: Changed fired although there was no sleep", tc.pass)
 			}
 		default:
 			if want != before {
-				t.Errorf("after %v: no change", tc.pass)
+				t.Errorf("after %v: Changed did not fire for the sleep", tc.pass)
 			}
 		}
 	}

@@ -19,10 +19,10 @@ func TestTimer(t *testing.T) {
 		select {
 		case <-timer.C:
 			if now := Now(); now < at {
-				t.Errorf("fired at %v, set for %v", now, at)
+				t.Errorf("the timer fired early: at %v, set for %v", now, at)
 			}
 		case <-time.After(30 * time.Second):
-			t.Fatalf("set for %v, not fired by %v", at, Now())
+			t.Fatalf("the timer set for %v had not fired by %v", at, Now())
 		}
 	}
 	fire(Now() + 30*time.Millisecond)
@@ -36,6 +36,6 @@ func TestTimer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := timer.Set(1); err == nil {
-		t.Error("a closed timer can be set")
+		t.Error("Set succeeded on a closed timer")
 	}
 }

@@ -12,7 +12,7 @@ func TestStepsBorrowAccounts(t *testing.T) {
 	cache := cacheDir(t)
 	for _, c := range []struct{ name, lines, want string }{
 		{"a folder for a user", "USER username:bob\nRUN mkdir data && chown bob:bob data", "d0755 1001:1001 data\n"},
-		{"the second of two", "USER username:bob\nUSER username:eve\nRUN touch /x && chown eve /x", "-0644 1002:0 x\n"},
+		{"the second of two users", "USER username:bob\nUSER username:eve\nRUN touch /x && chown eve /x", "-0644 1002:0 x\n"},
 		{"a step that makes another account", "USER username:bob\nRUN touch /x && chown bob /x && echo web:x:1500:1500::/:/bin/sh >>/etc/passwd",
 			"d0755 etc\n-0755 etc/passwd\n-0644 1001:0 x\n"},
 		{"a step that makes the account itself", "USER username:bob\nRUN ! grep -q bob /etc/passwd && echo bob:x:1700:50::/:/bin/sh >>/etc/passwd && touch /x && chown bob /x",
@@ -30,7 +30,7 @@ func TestStepsBorrowAccounts(t *testing.T) {
 			p.opts.CacheDir = cache
 			p.mustBuild()
 			if text := p.out.output.String(); !strings.Contains(text, "\ntaken:x:1000") || strings.Contains(text, "bob:x:1001") || strings.Contains(text, "web:x:1500") == strings.Contains(text, "bob:x:1700") {
-				t.Errorf("%d layers, accounts left:\n%s", len(res.Layers), text)
+				t.Errorf("%d layers; /etc/passwd has the wrong accounts:\n%s", len(res.Layers), text)
 			}
 		})
 	}

@@ -114,7 +114,7 @@ func TestRepeatable(t *testing.T) {
 	}
 	second := q.mustBuild()
 	if first.CID != second.CID {
-		t.Errorf("two builds gave %s and %s, layers %v and %v", first.CID, second.CID, roots(first.Layers), roots(second.Layers))
+		t.Errorf("two identical builds differ: %s and %s, layers %v and %v", first.CID, second.CID, roots(first.Layers), roots(second.Layers))
 	}
 	q.opts.NoCache = true
 	third := q.mustBuild()
@@ -133,7 +133,7 @@ func TestEntrypointReusesLayers(t *testing.T) {
 		t.Error("the CID does not depend on ENTRYPOINT")
 	}
 	if !sameLayers(first, second) || p.store.adds != adds || second.CachedSteps != second.Steps {
-		t.Errorf("%d of %d steps cached, %d images added", second.CachedSteps, second.Steps, p.store.adds-adds)
+		t.Errorf("changing ENTRYPOINT did not reuse all layers: %d of %d steps cached, %d images added", second.CachedSteps, second.Steps, p.store.adds-adds)
 	}
 }
 
@@ -144,7 +144,7 @@ func TestChangedCopy(t *testing.T) {
 	p.write(map[string]string{"hello.py": "y"})
 	second := p.mustBuild()
 	if second.CachedSteps != 0 {
-		t.Errorf("%d steps came from the cache", second.CachedSteps)
+		t.Errorf("%d steps came from the cache, want 0", second.CachedSteps)
 	}
 	if first.Layers[0].Root != second.Layers[0].Root {
 		t.Error("the INSTALL layer changed")

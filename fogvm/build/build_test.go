@@ -45,7 +45,7 @@ func TestIgnore(t *testing.T) {
 		}
 	}
 	if !rules.matchPathOrParent("build/x/y", false) {
-		t.Error("what is below an ignored directory is not ignored")
+		t.Error("a file below an ignored directory was not ignored")
 	}
 	for bad, want := range map[string]string{
 		"[a": ".formignore:1:1: ", "x[": ".formignore:1:2: ", "[z-a]": ".formignore:1:1: ", "ok\n# [\n!/é/x[9-0]y/": ".formignore:3:6: ",
@@ -58,7 +58,7 @@ func TestIgnore(t *testing.T) {
 		}
 	}
 	if rules, err := parseIgnore("\ufeffsecret\n"); err != nil || !rules.matchPath("secret", false) {
-		t.Errorf("the first pattern after a byte order mark does not count: %v", err)
+		t.Errorf("the first pattern after a byte order mark did not match: %v", err)
 	}
 }
 
@@ -103,14 +103,14 @@ func TestIgnoreFilesInOtherEncodings(t *testing.T) {
 			}
 			for path, want := range map[string]bool{"node_modules": true, "node_modules/x": true, "a.log": true, "keep.log": false, "Zoë": true, "main.js": false} {
 				if got := out(path, !strings.Contains(path, ".")); got != want {
-					t.Errorf("%s, %s: %s is left out: %v, want %v", name, form, path, got, want)
+					t.Errorf("%s, %s: %s excluded: %v, want %v", name, form, path, got, want)
 				}
 			}
 		}
 		dir := t.TempDir()
 		must(t, os.WriteFile(filepath.Join(dir, name), []byte("a\nGr\xfcn\n"), 0o644))
 		if _, err := Excluder(dir); err == nil || err.Error() != name+":2:3: not UTF-8: byte 0xfc: save the file as UTF-8 text" {
-			t.Errorf("%s in a code page: %v", name, err)
+			t.Errorf("%s in a legacy code page: got %v, want an error about UTF-8", name, err)
 		}
 	}
 }
@@ -197,7 +197,7 @@ func TestHashPassword(t *testing.T) {
 	}
 	first := hash(key, "a", user)
 	if first != hash(key, "a", user) {
-		t.Error("the hash does not repeat")
+		t.Error("hashing the same password twice gave different hashes")
 	}
 	if err := sha512_crypt.New().Verify(first, []byte("hunter2")); err != nil {
 		t.Errorf("%s does not verify: %v", first, err)
@@ -224,7 +224,7 @@ func TestTail(t *testing.T) {
 	}
 	s := all.String()
 	if len(s) > maxTail+8 || !strings.HasSuffix(s, "\nlast \ufffd line\n") || !strings.HasPrefix(s, "x") {
-		t.Errorf("%d bytes, from %q to %q", len(s), s[:20], s[len(s)-20:])
+		t.Errorf("wrong tail: %d bytes, starting with %q and ending with %q", len(s), s[:20], s[len(s)-20:])
 	}
 }
 
@@ -257,16 +257,16 @@ func TestCacheKeys(t *testing.T) {
 	ref := key("RUN make all")
 	for _, same := range []string{"ENV --scope=user:bob A=1\nRUN make all", "RUN   make all", "VCPU 2\nRUN make all\nENTRYPOINT x"} {
 		if key(same) != ref {
-			t.Errorf("%q changes the key", same)
+			t.Errorf("%q changed the cache key", same)
 		}
 	}
 	for _, other := range []string{"RUN make", "RUN make  all", `RUN ["make", "all"]`, "ENV A=1\nRUN make all", "INSTALL make all"} {
 		if key(other) == ref {
-			t.Errorf("%q has the same key", other)
+			t.Errorf("%q did not change the cache key", other)
 		}
 	}
 	if a, b := key("INSTALL make"), key("ENV A=1\nINSTALL make"); a != b {
-		t.Error("ENV changes the key of INSTALL, which does not see it")
+		t.Error("ENV changed the cache key of INSTALL, which does not use the environment")
 	}
 	copies, err := formfile.Parse("Formfile", []byte("NAME a\nCOPY . /\n"))
 	if err != nil {
@@ -276,11 +276,11 @@ func TestCacheKeys(t *testing.T) {
 	s.set = &copySet{}
 	bob := func(uid, gid int) accounts { return accounts{Users: map[string]account{"bob": {uid, gid}}} }
 	if ref := s.cacheKey(base, "prev", bob(1, 1)); ref == s.cacheKey(base, "prev", bob(2, 1)) || ref == s.cacheKey(base, "prev", bob(1, 2)) {
-		t.Error("who owns the homes that COPY may make does not change its key")
+		t.Error("the cache key of COPY does not depend on the UID and GID of the home folders it may create")
 	}
 	layers := []store.Entry{{SHA256: []byte("x")}, {SHA256: []byte("y")}}
 	if mergeKey(base, layers, 2) == mergeKey(cidOf([]byte("other")), layers, 2) {
-		t.Error("the merge of layers does not depend on the base below them")
+		t.Error("the cache key of merged layers does not depend on the base")
 	}
 }
 
@@ -291,7 +291,7 @@ func FuzzAccounts(f *testing.F) {
 	f.Fuzz(func(t *testing.T, passwd, group string) {
 		a, err := readAccounts(strings.NewReader(passwd), strings.NewReader(group))
 		if err == nil && (len(a.Users) > strings.Count(passwd, "\n")+1 || len(a.Groups) > strings.Count(group, "\n")+1) {
-			t.Fatalf("%d users and %d groups", len(a.Users), len(a.Groups))
+			t.Fatalf("parsed %d users and %d groups, more than the files have lines", len(a.Users), len(a.Groups))
 		}
 	})
 }

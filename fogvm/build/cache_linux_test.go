@@ -25,7 +25,7 @@ func (p *project) checkRandom(res *Result) {
 		return strings.TrimSpace(string(b))
 	}
 	if a, b := text(res.Layers[1], "a"), text(res.Layers[0], "b"); a != b || a == "" {
-		p.t.Errorf("/b is a copy of %q, and /a is %q", b, a)
+		p.t.Errorf("/b contains %q, want a copy of /a, which contains %q", b, a)
 	}
 }
 
@@ -35,8 +35,8 @@ func TestOtherBuildsLeaveAStepInUseAlone(t *testing.T) {
 		cached         bool // the step in use came from the cache
 		change         func(*Options)
 	}{
-		{"made, made again", random, false, func(o *Options) { o.NoCache = true }},
-		{"found, made again", random, true, func(o *Options) { o.NoCache = true }},
+		{"made, rebuilt", random, false, func(o *Options) { o.NoCache = true }},
+		{"found, rebuilt", random, true, func(o *Options) { o.NoCache = true }},
 		{"made, evicted", "NAME b\nNOCOPY\nRUN echo x > /x\n", false, func(o *Options) { o.CacheBytes = 1 }},
 		{"found, evicted", "NAME b\nNOCOPY\nRUN echo x > /x\n", true, func(o *Options) { o.CacheBytes = 1 }},
 	} {

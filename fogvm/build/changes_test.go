@@ -82,7 +82,7 @@ func TestChangesBecomeALayer(t *testing.T) {
 			}
 		case "etc/twin.conf":
 			if h.Linkname != "etc/nginx.conf" {
-				t.Errorf("a hard link leads to %q", h.Linkname)
+				t.Errorf("the hard link points to %q, want etc/nginx.conf", h.Linkname)
 			}
 		}
 	}
@@ -91,12 +91,12 @@ func TestChangesBecomeALayer(t *testing.T) {
 		"etc/shadow": "root:*:1::::::\nalice:!:1::::::\n"}
 	for name, text := range want {
 		if have, ok := got[name]; !ok || have != text {
-			t.Errorf("%s is %q (there: %v), not %q", name, have, ok, text)
+			t.Errorf("%s contains %q (present: %v), want %q", name, have, ok, text)
 		}
 		delete(got, name)
 	}
 	for name := range got {
-		t.Errorf("%s is in the layer", name)
+		t.Errorf("unexpected file %s in the layer", name)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestChangesStayInside(t *testing.T) {
 		}
 	}
 	if _, err := (Changes{}).Summarize(strings.NewReader(strings.Repeat("no tar ", 200))); err == nil {
-		t.Error("nonsense is taken")
+		t.Error("input that is not a tar archive was accepted")
 	}
 }
 
@@ -124,7 +124,7 @@ func FuzzChanges(f *testing.F) {
 				return
 			}
 			if err != nil {
-				t.Fatalf("what came out is no archive: %v", err)
+				t.Fatalf("the output is not a valid tar archive: %v", err)
 			}
 			if strings.HasPrefix(h.Name, "/") || strings.HasPrefix(h.Name, "../") {
 				t.Fatalf("%q leads out", h.Name)

@@ -49,18 +49,18 @@ func TestCopy(t *testing.T) {
 		{"over a file of the image", "COPY a.txt /etc/removeme", "d0755 etc\n-0644 etc/removeme\n"},
 		{"relative to WORKDIR", "WORKDIR /w\nCOPY a.txt ./x", "d0755 w\n-0644 w/x\n"},
 		{"several files", "COPY a.txt b.txt /x", "d0755 x\n-0644 x/a.txt\n-0644 x/b.txt\n"},
-		{"a glob of one", "COPY a* /x/y", "d0755 x\n-0644 x/y\n"},
+		{"a glob with one match", "COPY a* /x/y", "d0755 x\n-0644 x/y\n"},
 		{"a glob", "COPY *.txt /x", "d0755 x\n-0644 x/a.txt\n-0644 x/b.txt\n"},
 		{"a directory's content", "COPY dir /x", "d0755 x\n-0644 x/.hidden\nl0777 x/in -> ../a.txt\n-0644 x/one\nl0777 x/out -> /etc/passwd\nd0755 x/sub\n-0644 x/sub/two\n"},
 		{"a symlink inside is followed", "COPY link dirlink/one /x/", "d0755 x\n-0644 x/link\n-0644 x/one\n"},
 		{"chmod", "COPY --chmod=640 dir/sub /x", "d0750 x\n-0640 x/two\n"},
-		{"chown by name of the image", "COPY --chown=www-data:staff a.txt /x", "-0644 33:50 x\n"},
+		{"chown by a name from the image", "COPY --chown=www-data:staff a.txt /x", "-0644 33:50 x\n"},
 		{"chown by number", "COPY --chown=7 a.txt /x", "-0644 7:7 x\n"},
 		{"chown by USER", "USER username:bob\nUSER username:eve\nCOPY --chown=eve a.txt /x", "-0644 1002:1002 x\n"},
 		{"a home that COPY makes", "USER username:bob\nCOPY a.txt /home/bob/in/", "d0755 home\nd0755 1001:1001 home/bob\nd0755 1001:1001 home/bob/in\n-0644 1001:1001 home/bob/in/a.txt\n"},
 		{"a home that WORKDIR makes", "NOCOPY\nUSER username:bob\nWORKDIR /home/bob/in", "d0755 home\nd0755 1001:1001 home/bob\nd0755 1001:1001 home/bob/in\n"},
 		{"a home that RUN works in", "NOCOPY\nUSER username:bob\nWORKDIR /home/bob\nRUN echo", "d0755 home\nd0755 1001:1001 home/bob\n"},
-		{"a home, for somebody else", "USER username:bob\nCOPY --chown=33 link /home/bob/", "d0755 home\nd0755 33:33 home/bob\n-0644 33:33 home/bob/link\n"},
+		{"a home, with chown to another user", "USER username:bob\nCOPY --chown=33 link /home/bob/", "d0755 home\nd0755 33:33 home/bob\n-0644 33:33 home/bob/link\n"},
 		{"chown by a name that a step made", "USER username:bob\nRUN echo bob:x:77:50::/:/bin/sh >> /etc/passwd\nCOPY --chown=bob a.txt /x", "d0755 etc\n-0755 etc/passwd\n-0644 77:50 x\n"},
 		{"chown by a USER with a group of the image", "USER username:staff\nCOPY --chown=staff a.txt /x", "-0644 1001:50 x\n"},
 	} {
@@ -143,7 +143,7 @@ func TestCopyRefused(t *testing.T) {
 				t.Errorf("got  %v\nwant …%s…", err, c.want)
 			}
 			if len(p.store.packs) != 0 {
-				t.Error("a pack was written")
+				t.Error("a pack was written although COPY was refused")
 			}
 			checkClean(t, before, p.opts.CacheDir, p.store.file(p.store.base.Rootfs), "")
 		})
@@ -233,7 +233,7 @@ func TestCopyStaysInside(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if list, err := os.ReadDir(host); err != nil || len(list) > 0 {
-		t.Errorf("written to the host: %v, %v", list, err)
+		t.Errorf("COPY wrote to the host's folder: %v, %v", list, err)
 	}
 }
 
@@ -314,12 +314,12 @@ func (p *project) agrees(err error) {
 	}
 	for _, e := range early {
 		if !strings.Contains(err.Error(), e.Error()) {
-			p.t.Errorf("only without a build: %v", e)
+			p.t.Errorf("CheckContext reported an error that the build did not: %v", e)
 		}
 	}
 	for line := range strings.Lines(err.Error()) {
 		if strings.Contains(line, "in the context") && !slices.ContainsFunc(early, func(e *ContextError) bool { return e.Error() == strings.TrimSpace(line) }) {
-			p.t.Errorf("only in a build: %s", line)
+			p.t.Errorf("the build reported an error that CheckContext did not: %s", line)
 		}
 	}
 }

@@ -52,12 +52,12 @@ func TestDebian(t *testing.T) {
 	second := p.mustBuild()
 	t.Logf("a build without any cache takes %v; layers %v", time.Since(begin).Round(time.Second), second.Layers)
 	if first.CID != second.CID {
-		t.Errorf("two builds gave %s and %s: layers %v and %v", first.CID, second.CID, first.Layers, second.Layers)
+		t.Errorf("two identical builds differ: %s and %s, layers %v and %v", first.CID, second.CID, first.Layers, second.Layers)
 	}
 	p.opts.NoCache = false
 	third := p.mustBuild()
 	if third.CID != first.CID || third.CachedSteps != third.Steps {
-		t.Errorf("from the cache: %s, %d of %d steps cached", third.CID, third.CachedSteps, third.Steps)
+		t.Errorf("the cached build gave %s with %d of %d steps cached, want the same CID and all steps cached", third.CID, third.CachedSteps, third.Steps)
 	}
 	f, err := formfile.Parse("Formfile", []byte("NAME bad\nNOCOPY\nINSTALL no-such-package-at-all\n"))
 	if err != nil {
@@ -67,6 +67,6 @@ func TestDebian(t *testing.T) {
 	_, err = p.build()
 	var step *StepError
 	if !errors.As(err, &step) || step.ExitCode != 100 || !strings.Contains(step.Tail, "no-such-package-at-all") {
-		t.Errorf("installing what does not exist: %v", err)
+		t.Errorf("installing a nonexistent package: got %v, want a StepError with exit code 100 that names the package", err)
 	}
 }

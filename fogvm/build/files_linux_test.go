@@ -44,14 +44,14 @@ func TestOtherCompressor(t *testing.T) {
 		return
 	}
 	if changed := newProject(t, files("print('hallo')\n")).mustBuild(); store.SameFiles(here.Layers, changed.Layers) {
-		t.Error("a changed file counts as the same")
+		t.Error("SameFiles is true although a file changed")
 	}
 	there := layersOfOther(t)
 	if slices.EqualFunc(here.Layers, there, func(a, b store.Entry) bool { return a.Root == b.Root }) {
-		t.Fatal("the other tool gave the same bytes, so this test shows nothing")
+		t.Fatal("the other mksquashfs produced the same bytes, so this test proves nothing")
 	}
 	if !store.SameFiles(here.Layers, there) {
-		t.Errorf("the files count as others:\n%+v\n%+v", here.Layers, there)
+		t.Errorf("SameFiles is false although only the compressor differs:\n%+v\n%+v", here.Layers, there)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestOtherCompressor(t *testing.T) {
 func layersOfOther(t *testing.T) (layers []store.Entry) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("SKIP: only root can put another mksquashfs in the way")
+		t.Skip("SKIP: replacing mksquashfs needs root")
 	}
 	tools, to := t.TempDir(), filepath.Join(t.TempDir(), "layers")
 	script := otherTool
@@ -72,7 +72,7 @@ func layersOfOther(t *testing.T) (layers []store.Entry) {
 		`mount --bind "$0" /usr/local/sbin && exec /proc/$PPID/exe -test.run='^TestOtherCompressor$' -test.v`, tools)
 	cmd.Env = append(os.Environ(), "FORMATION_TEST_LAYERS="+to)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("with the other tool: %v\n%s", err, out)
+		t.Fatalf("the build with the other mksquashfs failed: %v\n%s", err, out)
 	}
 	text, err := os.ReadFile(to)
 	if err != nil {

@@ -23,7 +23,7 @@ func TestHintsForServiceAndPermissionFailures(t *testing.T) {
 		"write USER root": {Step: formfile.Step{User: "www-data", Run: []string{"/bin/sh", "-c", "apt-get update"}}, Tail: "E: Could not open lock file - open (13: Permission denied)"},
 	} {
 		if got := e.Hint(); !strings.Contains(got, want) {
-			t.Errorf("%q does not say %q", got, want)
+			t.Errorf("the hint %q does not contain %q", got, want)
 		}
 	}
 }

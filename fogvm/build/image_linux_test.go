@@ -128,7 +128,7 @@ func TestDockerfileGivesTheSameLayersWithAndWithoutRoot(t *testing.T) {
 	}
 	for _, layer := range res.Layers[:len(res.Layers)-1] {
 		if list := p.list(layer); regexp.MustCompile(`secrets|cache|scratch|resolv|hosts`).MatchString(list) {
-			t.Errorf("a layer has a trace of a mount:\n%s", list)
+			t.Errorf("a layer contains leftovers of a mount:\n%s", list)
 		}
 	}
 }
@@ -139,24 +139,24 @@ func TestOnlyChangedStepsOfADockerfileRun(t *testing.T) {
 	p.opts.Secrets["token"] = []byte("rotated")
 	p.write(map[string]string{"app/junk": "ignored", "unused": "", "input": "in\n"})
 	if again := p.mustBuildImage(fullDockerfile); !sameLayers(first, again) || again.CachedSteps != again.Steps {
-		t.Errorf("nothing that counts has changed, and these steps ran: %q", p.executedSteps())
+		t.Errorf("no relevant input changed, but the layers differ or steps ran: %q", p.executedSteps())
 	}
 	p.write(map[string]string{"last": "2\n"})
 	second := p.mustBuildImage(fullDockerfile)
 	if got := p.executedSteps(); !slices.Equal(got, []string{"COPY last /tmp/"}) {
-		t.Errorf("after a change of the last step these ran: %q", got)
+		t.Errorf("after the last step's input changed, the steps %q ran, want only the last", got)
 	}
 	const modified = "stat -c %Y /tmp/last"
 	if p.runIn(first, modified) == p.runIn(second, modified) {
-		t.Error("a changed file has its old time, so browsers would keep the old one")
+		t.Error("a changed file kept its modification time, so browsers would keep their cached copy")
 	}
 	p.mustBuildImage(strings.Replace(fullDockerfile, "set -e", "set -eu", 1))
 	if got := p.executedSteps(); len(got) != 2 {
-		t.Errorf("a stage gave the same files in another way, and these steps ran: %q", got)
+		t.Errorf("a changed stage produced the same files: the steps %q ran, want 2 steps", got)
 	}
 	p.write(map[string]string{"input": "other\n"})
 	if got := p.runIn(p.mustBuildImage(fullDockerfile), "cat /srv/built"); got != "other" {
-		t.Errorf("after a change of a mounted file the image has %q", got)
+		t.Errorf("after a mounted file changed, the image contains %q, want the new content", got)
 	}
 }
 
@@ -246,12 +246,12 @@ func TestLinksOfADockerfileNeverLeadToTheHost(t *testing.T) {
 		"FROM tiny\nCOPY --from=0 /out/private /x", "FROM tiny\nRUN --mount=from=0,source=/out,target=/m cat /m/private",
 	} {
 		if _, err := p.buildImage(linked + steps); err == nil {
-			t.Errorf("%s found a file of the host", steps)
+			t.Errorf("%s succeeded, so a link led to a file on the host", steps)
 		}
 	}
 	p.mustBuildImage(linked + "RUN --mount=type=cache,target=/out/cache true\nCOPY f /out/written")
 	if names, err := os.ReadDir(host); err != nil || len(names) != 1 {
-		t.Errorf("the host's folder has %v: %v", names, err)
+		t.Errorf("the build changed the host's folder, which now contains %v: %v", names, err)
 	}
 }
 
@@ -277,7 +277,7 @@ func TestAddDownloadsFilesAndRepositories(t *testing.T) {
 		p.write(map[string]string{"file": content + "\n"})
 		res := p.mustBuildImage(fmt.Sprintf("FROM tiny\nADD %s/repo.git#main:docs /docs\nADD %[1]s/file /x/", server.URL))
 		if got := p.runIn(res, "cat /docs/page /x/file"); got != "page "+content {
-			t.Errorf("the image has %q, and the server %q", got, content)
+			t.Errorf("the image contains %q, but the server serves %q", got, content)
 		}
 	}
 	p.mustBuildImage(pinned) // cached, so the changed file is not fetched
@@ -292,7 +292,7 @@ func TestStepInAnOpaqueFolderOfAnImageKeepsItsFiles(t *testing.T) {
 	p := newProject(t, nil)
 	p.opts.Image = p.mustBuildImage("FROM tiny\nRUN rm -r /opt/old && mkdir /opt/old && touch /opt/old/first").Layers
 	if got := p.runIn(p.mustBuildImage("FROM built\nRUN touch /opt/old/second"), "ls /opt/old"); got != "first second" {
-		t.Errorf("/opt/old has %q", got)
+		t.Errorf("/opt/old contains %q, want first and second", got)
 	}
 }
 
@@ -313,13 +313,13 @@ func TestCacheMountLastsUntilItIsPruned(t *testing.T) {
 		return strings.TrimSpace(p.out.output.String())
 	}
 	if got := countBuilds() + countBuilds(); got != "12" {
-		t.Errorf("two builds counted %s", got)
+		t.Errorf("the counter in the cache mount printed %s over two builds, want 1 then 2", got)
 	}
 	if freed, err := PruneCache(t.Context(), p.opts.CacheDir, time.Now().Add(time.Hour)); err != nil || freed == 0 {
 		t.Fatalf("pruning freed %d bytes: %v", freed, err)
 	}
 	if got := countBuilds(); got != "1" {
-		t.Errorf("after pruning a build counted %s", got)
+		t.Errorf("after pruning, the counter in the cache mount is %s, want 1", got)
 	}
 }
 
@@ -338,7 +338,7 @@ RUN --mount=type=bind,source=input,target=/in --mount=type=cache,target=/c,uid=7
 			t.Errorf("with the input %q the pack has %q", input, got)
 		}
 		if text := strings.Join(res.Warnings, "\n"); strings.Contains(text, "lost") {
-			t.Errorf("a mount is taken for a lost file: %s", text)
+			t.Errorf("a mount caused a warning about a lost file: %s", text)
 		}
 	}
 }

@@ -12,7 +12,7 @@ func TestInitNeedsSystemd(t *testing.T) {
 	}
 	p.write(map[string]string{"Formfile": "NAME web\nINIT systemd\nCOPY systemd /usr/lib/systemd/systemd\n"})
 	if res := p.mustBuild(); res.Root.Run.Init != "systemd" {
-		t.Errorf("the pack's process 1 is %q", res.Root.Run.Init)
+		t.Errorf("the pack's init is %q, want systemd", res.Root.Run.Init)
 	}
 }
 

@@ -17,7 +17,7 @@ func TestKilled(t *testing.T) {
 		p := newProject(t, files)
 		p.opts.CacheDir = cache
 		_, err := p.build()
-		t.Fatalf("the build ended by itself: %v", err)
+		t.Fatalf("the build returned before it was killed: %v", err)
 	}
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\n"})
 	before := hostState(t, p.opts.CacheDir)
@@ -31,9 +31,9 @@ func TestKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-ended
-	testwait.Until(t, 30*time.Second, "the step is dead", func() bool { return len(sleepers(t, marker)) == 0 })
+	testwait.Until(t, 30*time.Second, "the step's process exits", func() bool { return len(sleepers(t, marker)) == 0 })
 	if hostState(t, p.opts.CacheDir) == before {
-		t.Error("nothing was left, so this test proves nothing")
+		t.Error("the killed build left nothing behind, so this test proves nothing")
 	}
 	p.mustBuild()
 	checkClean(t, before, p.opts.CacheDir, p.store.file(p.store.base.Rootfs), marker)

@@ -25,7 +25,7 @@ RUN touch /opt/old/new /etc/passwd && cp /etc/group /tmp/g && cp /tmp/g /etc/gro
 `})
 	res := p.mustBuild()
 	if len(res.Layers) != 2 {
-		t.Fatalf("%d layers; what only touches files, or makes and deletes them, is none", len(res.Layers))
+		t.Fatalf("%d layers, want 2: a step that only touches files, or creates and deletes them, must add no layer", len(res.Layers))
 	}
 	t.Log("layers:", roots(res.Layers))
 	want := `d0755 0:0 2025-01-01 etc
@@ -50,7 +50,7 @@ l0777 0:50 2025-01-01 srv/c -> ../etc
 	a, aerr := os.Stat(filepath.Join(dir, "srv/a"))
 	b, berr := os.Stat(filepath.Join(dir, "srv/b"))
 	if err := errors.Join(aerr, berr); err != nil || !os.SameFile(a, b) {
-		t.Errorf("the hard link is none: %v", err)
+		t.Errorf("srv/a and srv/b are not hard links to one file: %v", err)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestExcessLayersAreMerged(t *testing.T) {
 	}
 	again := p.mustBuild()
 	if again.CID != res.CID || again.CachedSteps != again.Steps {
-		t.Errorf("again: %s with %d of %d steps cached, want %s", again.CID, again.CachedSteps, again.Steps, res.CID)
+		t.Errorf("second build: %s with %d of %d steps cached, want %s with all cached", again.CID, again.CachedSteps, again.Steps, res.CID)
 	}
 }
 
@@ -167,7 +167,7 @@ func TestLayerMissingFromTheStoreIsRebuilt(t *testing.T) {
 	must(t, os.Remove(p.store.file(first.Layers[0])))
 	second := p.mustBuild()
 	if second.CachedSteps != 0 || second.CID != first.CID {
-		t.Errorf("%d steps cached, %s instead of %s", second.CachedSteps, second.CID, first.CID)
+		t.Errorf("%d steps cached and pack %s, want 0 and %s", second.CachedSteps, second.CID, first.CID)
 	}
 	if _, err := p.store.Path(second.Layers[0]); err != nil {
 		t.Error(err)
@@ -201,7 +201,7 @@ func TestTornCache(t *testing.T) {
 	}
 	reboot()
 	if res := p.mustBuild(); res.CachedSteps != 2 || res.CID != first.CID {
-		t.Errorf("after a clean reboot %d steps are cached", res.CachedSteps)
+		t.Errorf("after a clean reboot %d steps are cached, want 2 and the same pack", res.CachedSteps)
 	}
 	reboot()
 	torn, err := filepath.Glob(filepath.Join(p.opts.CacheDir, "steps*", "*", "upper", "d", "x"))

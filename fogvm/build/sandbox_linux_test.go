@@ -198,7 +198,7 @@ func TestSandbox(t *testing.T) {
 		t.Fatalf("%d layers", len(res.Layers))
 	}
 	if got, want := p.list(res.Layers[0]), "d0755 0:0 2025-01-01 srv\nd0755 0:0 2025-01-01 srv/app\n"; got != want {
-		t.Errorf("the steps left:\n%swant:\n%s", got, want)
+		t.Errorf("the layer contains:\n%swant:\n%s", got, want)
 	}
 }
 
@@ -238,9 +238,9 @@ func TestOnlyInstallAndRunShareTheHostNetwork(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := strings.TrimSpace(p.out.output.String()); got != host {
-		t.Errorf("RUN is in %s, not in the host's network %s", got, host)
+		t.Errorf("RUN uses the network namespace %s, want the host's, %s", got, host)
 	}
 	if cmd := helperCommand(t.Context(), false, true); cmd.SysProcAttr.Cloneflags&syscall.CLONE_NEWNET == 0 {
-		t.Error("the other steps have no network namespace of their own")
+		t.Error("steps other than INSTALL and RUN get no network namespace of their own")
 	}
 }

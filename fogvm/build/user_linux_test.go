@@ -42,7 +42,7 @@ func TestStepsRunAsUser(t *testing.T) {
 		}
 	}
 	if res.Root.Run.User != "web" {
-		t.Errorf("the pack runs as %q", res.Root.Run.User)
+		t.Errorf("the pack runs as %q, want web", res.Root.Run.User)
 	}
 	mine := strings.Join(roots(res.Layers), " ")
 	if os.Geteuid() != 0 { // without root the test cannot see the owners in a layer

@@ -36,41 +36,41 @@ func TestWarnsOfMistakesThatFailAtRunTime(t *testing.T) {
 		want    string
 	}{
 		{"a good script", map[string]string{"start.sh": start}, "COPY --chmod=755 start.sh /app/\nENTRYPOINT [\"/app/start.sh\"]", nil, ""},
-		{"a script that is executable here", map[string]string{"start.sh": start}, "WORKDIR /app\nCOPY start.sh .\nENTRYPOINT exec ./start.sh --fast", executable, ""},
+		{"a script that is executable on the host", map[string]string{"start.sh": start}, "WORKDIR /app\nCOPY start.sh .\nENTRYPOINT exec ./start.sh --fast", executable, ""},
 		{"Windows line endings", map[string]string{"start.sh": strings.ReplaceAll(start, "\n", "\r\n")}, "COPY --chmod=755 start.sh /app/\nENTRYPOINT [\"/app/start.sh\"]", nil,
 			"ENTRYPOINT starts /app/start.sh, which has Windows line endings, so its interpreter is not found: save it with LF line endings"},
 		{"Windows line endings for a shell", map[string]string{"start.sh": "echo\r\n"}, "WORKDIR /app\nCOPY start.sh .\nENTRYPOINT [\"sh\", \"start.sh\"]", nil,
 			"ENTRYPOINT starts /app/start.sh, which has Windows line endings, so the shell reads a CR as part of each command: save it with LF line endings"},
-		{"Windows line endings that a step mends", map[string]string{"start.sh": strings.ReplaceAll(start, "\n", "\r\n"), "good.sh": start},
+		{"Windows line endings that a step fixes", map[string]string{"start.sh": strings.ReplaceAll(start, "\n", "\r\n"), "good.sh": start},
 			"COPY --chmod=755 start.sh good.sh /app/\nRUN cp /app/good.sh /app/start.sh\nENTRYPOINT [\"/app/start.sh\"]", nil, ""},
 		{"not executable", map[string]string{"start.sh": start}, "COPY start.sh /app/\nENTRYPOINT [\"/app/start.sh\"]", nil,
 			"ENTRYPOINT starts /app/start.sh, which is not executable: write COPY --chmod=755, or chmod +x it before the build"},
 		{"made executable by a step", map[string]string{"start.sh": start}, "COPY start.sh /app/\nRUN chmod +x /app/start.sh\nENTRYPOINT [\"/app/start.sh\"]", nil, ""},
 		{"no interpreter", map[string]string{"start.sh": "echo\n"}, "COPY --chmod=755 start.sh /app/\nENTRYPOINT [\"/app/start.sh\"]", nil,
 			"ENTRYPOINT starts /app/start.sh, which is not a program and names no interpreter: begin it with a line such as #!/bin/sh"},
-		{"a mark before the interpreter", map[string]string{"start.sh": "\ufeff" + start}, "COPY --chmod=755 start.sh /app/\nENTRYPOINT /app/start.sh", nil,
+		{"a byte order mark before the shebang", map[string]string{"start.sh": "\ufeff" + start}, "COPY --chmod=755 start.sh /app/\nENTRYPOINT /app/start.sh", nil,
 			"ENTRYPOINT starts /app/start.sh, which begins with a byte-order mark, so its interpreter is not found: save it as UTF-8 without one"},
 		{"a program of the image", nil, "NOCOPY\nENTRYPOINT [\"/bin/sleep\", \"1\"]", nil, ""},
 
-		{"a link out of what is copied", map[string]string{"api/main": "x", "api/shared@": "../shared", "shared/words": "x"}, "COPY api /app/", nil,
+		{"a link that leaves the copied folder", map[string]string{"api/main": "x", "api/shared@": "../shared", "shared/words": "x"}, "COPY api /app/", nil,
 			"api/shared leads to ../shared, which is not in the pack: COPY that to /shared, or copy the folder above both"},
 		{"a link whose target is copied too", map[string]string{"api/main": "x", "api/shared@": "../shared", "shared/words": "x"}, "COPY api /srv/api/\nCOPY shared /srv/shared/", nil, ""},
-		{"a link that was saved as a text", map[string]string{"api/main": "../x", "api/shared": "../shared", "shared/words": "x"}, "COPY api /app/", nil,
+		{"a link that was saved as a text file", map[string]string{"api/main": "../x", "api/shared": "../shared", "shared/words": "x"}, "COPY api /app/", nil,
 			"api/shared looks like a link to ../shared that was saved as a text file, so its target is missing there in the pack: make it a link again, and COPY both"},
-		{"a link within what is copied", map[string]string{"api/main": "x", "api/lib/again@": "../main", "api/self@": "."}, "COPY api /app/", nil, ""},
-		{"a link to nothing", map[string]string{"api/gone@": "nowhere"}, "COPY api /app/", nil,
+		{"a link within the copied folder", map[string]string{"api/main": "x", "api/lib/again@": "../main", "api/self@": "."}, "COPY api /app/", nil, ""},
+		{"a dangling link", map[string]string{"api/gone@": "nowhere"}, "COPY api /app/", nil,
 			"api/gone leads to nowhere, which is not in the pack: COPY that to /app/nowhere, or copy the folder above both"},
-		{"a link to what a step makes", map[string]string{"api/later@": "made"}, "COPY api /app/\nRUN touch /app/made", nil, ""},
+		{"a link to a file that a step creates", map[string]string{"api/later@": "made"}, "COPY api /app/\nRUN touch /app/made", nil, ""},
 
 		{"a folder that is empty at each start", nil, "NOCOPY\nRUN mkdir -p /run/php && touch /tmp/x && rm /tmp/x\nENTRYPOINT [\"php-fpm8.2\", \"-F\"]", nil,
 			"RUN creates /run/php, which is lost: /run is empty whenever the instance starts; create it at each start: ENTRYPOINT mkdir -p /run/php && exec php-fpm8.2 -F"},
-		{"a folder there for a program that is not root's", nil, "NOCOPY\nRUN mkdir -p /run/php\nUSER www-data\nENTRYPOINT php-fpm8.2 -F", nil,
+		{"a folder in /run for a non-root program", nil, "NOCOPY\nRUN mkdir -p /run/php\nUSER www-data\nENTRYPOINT php-fpm8.2 -F", nil,
 			`RUN creates /run/php, which is lost: /run is empty whenever the instance starts; the line "d /run/php 0755 www-data -" in a file /etc/tmpfiles.d/php.conf creates it at each start`},
-		{"a folder there that a package wants", map[string]string{"php.conf": "d /run/php 0755 www-data www-data - -\n"},
+		{"a folder in /run that tmpfiles.d creates", map[string]string{"php.conf": "d /run/php 0755 www-data www-data - -\n"},
 			"COPY php.conf /usr/lib/tmpfiles.d/\nRUN mkdir -p /run/php", nil, ""},
-		{"a folder there that a service wants", map[string]string{"redis.service": "[Service]\nRuntimeDirectory=redis\n"},
+		{"a folder in /run that a service creates", map[string]string{"redis.service": "[Service]\nRuntimeDirectory=redis\n"},
 			"COPY redis.service /etc/systemd/system/\nRUN mkdir -p /run/redis", nil, ""},
-		{"a file in one", nil, "NOCOPY\nRUN echo x > /dev/shm/a/b || echo x >/dev/shm/c", nil,
+		{"a file in /dev/shm", nil, "NOCOPY\nRUN echo x > /dev/shm/a/b || echo x >/dev/shm/c", nil,
 			"RUN creates /dev/shm/c, which is lost: /dev/shm is empty whenever the instance starts; create it at each start, in ENTRYPOINT"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -85,7 +85,7 @@ func TestCachedStepsRepeatTheirWarnings(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nRUN mkdir /run/x\n"})
 	first, again := p.mustBuild(), p.mustBuild()
 	if again.CachedSteps != 1 || len(again.Warnings) != 1 || again.Warnings[0] != first.Warnings[0] {
-		t.Errorf("%d cached, warnings %q, then %q", again.CachedSteps, first.Warnings, again.Warnings)
+		t.Errorf("%d steps cached; the first build warned %q, the second %q; want the same warning from the cache", again.CachedSteps, first.Warnings, again.Warnings)
 	}
 }
 

@@ -47,6 +47,6 @@ func TestMissingWorkdirIsCreated(t *testing.T) {
 	file := filepath.Join(dir, "file")
 	check(t, os.WriteFile(file, nil, 0o600))
 	if err := makeWorkdir(file, currentAccount()); err == nil {
-		t.Error("a file is taken for a folder")
+		t.Error("a regular file was accepted as the working directory")
 	}
 }

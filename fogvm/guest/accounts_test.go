@@ -42,7 +42,7 @@ func TestApplyUsers(t *testing.T) {
 		t.Errorf("lookup: %+v, %v", acc, err)
 	}
 	if _, err := got.lookupUser("nobody-here"); err == nil {
-		t.Error("an unknown user was found")
+		t.Error("looking up an unknown user succeeded")
 	}
 }
 
@@ -105,12 +105,12 @@ func TestApplyUsersTwice(t *testing.T) {
 		}
 		twice, err := once.addUsers(users, "/bin/sh")
 		if err != nil || twice != once {
-			t.Fatalf("second time differs: %v\n%+v\n%+v", err, once, twice)
+			t.Fatalf("adding the same users again changed the account files: %v\n%+v\n%+v", err, once, twice)
 		}
 		seen := map[string]bool{}
 		for _, l := range splitLines(once.passwd) {
 			if uid := entryField(l, 2); seen[uid] {
-				t.Fatalf("UID %s twice in\n%s", uid, once.passwd)
+				t.Fatalf("UID %s appears twice in\n%s", uid, once.passwd)
 			} else {
 				seen[uid] = true
 			}
@@ -150,6 +150,6 @@ func TestEntrypointAccount(t *testing.T) {
 		}
 	}
 	if _, err := a.entrypointAccount(Config{Settings: run.Settings{User: "gone"}}); err == nil {
-		t.Error("a user without an account runs the entrypoint")
+		t.Error("a user without an account was accepted for the entrypoint")
 	}
 }

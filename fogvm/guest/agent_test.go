@@ -90,7 +90,7 @@ func TestChannel(t *testing.T) {
 
 	statuses <- Status{Phase: PhaseReady, Reason: strings.Repeat("x", 3*MaxReason)}
 	if s := <-heard; s.Phase != PhaseReady || len(s.Reason) > MaxReason {
-		t.Errorf("status %s, reason of %d bytes", s.Phase, len(s.Reason))
+		t.Errorf("the host received phase %s with a reason of %d bytes, want ready and a clipped reason", s.Phase, len(s.Reason))
 	}
 	check(t, errors.Join(c.Configure(Config{Hostname: "h"}), c.Authorize([]string{"k"}), c.SetSecrets([]Secret{{Name: "S", Value: []byte{0, 255}}}), c.SetSecrets(nil), c.SetTime(time.Unix(5, 0)), c.Power(Power{Reboot: true})))
 	for range 6 {
@@ -182,18 +182,18 @@ func TestComputeStatus(t *testing.T) {
 		{"app before its start", condition{configured: true, hasApp: true}, PhaseStarting, ""},
 		{"app up for a second", condition{configured: true, hasApp: true, app: up}, PhaseStarting, ""},
 		{"app up for nine seconds", condition{configured: true, hasApp: true, app: appEvent{running: true, since: now.Add(-9 * time.Second)}}, PhaseStarting, ""},
-		{"up for longer, and still busy", condition{configured: true, hasApp: true, busy: true, app: appEvent{running: true, since: now.Add(-50 * time.Second)}}, PhaseStarting, "it is still busy starting"},
+		{"app up for 50 seconds and still busy", condition{configured: true, hasApp: true, busy: true, app: appEvent{running: true, since: now.Add(-50 * time.Second)}}, PhaseStarting, "it is still busy starting"},
 		{"busy for a minute", condition{configured: true, hasApp: true, busy: true, app: long}, PhaseReady, ""},
-		{"busy since it was ready", condition{configured: true, hasApp: true, busy: true, wasReady: true, app: appEvent{running: true, since: now.Add(-50 * time.Second)}}, PhaseReady, ""},
+		{"busy after it became ready", condition{configured: true, hasApp: true, busy: true, wasReady: true, app: appEvent{running: true, since: now.Add(-50 * time.Second)}}, PhaseReady, ""},
 		{"app up for ten seconds", condition{configured: true, hasApp: true, app: appEvent{running: true, since: now.Add(-settleTime)}}, PhaseReady, ""},
-		{"up for long after a run that failed less than a minute ago", condition{configured: true, hasApp: true, app: again(30 * time.Second), lastExit: "exited"}, PhaseUnhealthy, "exited"},
-		{"its port is open between two failures", condition{configured: true, hasApp: true, app: again(30 * time.Second), hasCheck: true, checked: true, lastExit: "exited"}, PhaseUnhealthy, "exited"},
+		{"app up, but the last failure was less than a minute ago", condition{configured: true, hasApp: true, app: again(30 * time.Second), lastExit: "exited"}, PhaseUnhealthy, "exited"},
+		{"port open less than a minute after a failure", condition{configured: true, hasApp: true, app: again(30 * time.Second), hasCheck: true, checked: true, lastExit: "exited"}, PhaseUnhealthy, "exited"},
 		{"a minute after the last failure", condition{configured: true, hasApp: true, app: again(time.Minute), hasCheck: true, checked: true, lastExit: "exited"}, PhaseReady, ""},
 		{"restarted after a long run", condition{configured: true, hasApp: true, app: appEvent{running: true, since: now, restarts: 1}, hasCheck: true, checked: true, lastExit: "exited"}, PhaseReady, ""},
-		{"its port may open yet", condition{configured: true, hasApp: true, app: up, hasCheck: true, checked: true, checkErr: loopbackError{"on 127.0.0.1 only"}}, PhaseStarting, "waiting: on 127.0.0.1 only"},
-		{"its port is where nobody reaches it", condition{configured: true, hasApp: true, app: long, hasCheck: true, checked: true, checkErr: loopbackError{"on 127.0.0.1 only"}}, PhaseUnhealthy, "on 127.0.0.1 only"},
-		{"another program has its port", condition{configured: true, hasApp: true, app: appEvent{running: true, since: now.Add(-59 * time.Second)}, hasCheck: true, checked: true, checkErr: foreignPortError{"sshd"}}, PhaseStarting, "waiting: sshd"},
-		{"and it does well without", condition{configured: true, hasApp: true, app: long, hasCheck: true, checked: true, checkErr: foreignPortError{"sshd"}}, PhaseReady, "sshd"},
+		{"port open on loopback only, just started", condition{configured: true, hasApp: true, app: up, hasCheck: true, checked: true, checkErr: loopbackError{"on 127.0.0.1 only"}}, PhaseStarting, "waiting: on 127.0.0.1 only"},
+		{"port open on loopback only, up for a minute", condition{configured: true, hasApp: true, app: long, hasCheck: true, checked: true, checkErr: loopbackError{"on 127.0.0.1 only"}}, PhaseUnhealthy, "on 127.0.0.1 only"},
+		{"another program has the port, up for 59 seconds", condition{configured: true, hasApp: true, app: appEvent{running: true, since: now.Add(-59 * time.Second)}, hasCheck: true, checked: true, checkErr: foreignPortError{"sshd"}}, PhaseStarting, "waiting: sshd"},
+		{"another program has the port, up for a minute", condition{configured: true, hasApp: true, app: long, hasCheck: true, checked: true, checkErr: foreignPortError{"sshd"}}, PhaseReady, "sshd"},
 		{"ready with a full disk", condition{configured: true, hasApp: true, app: long, diskProblem: "disk full"}, PhaseReady, "disk full"},
 		{"failing with a full disk", condition{configured: true, hasApp: true, app: appEvent{reason: "exited"}, diskProblem: "disk full"}, PhaseUnhealthy, "disk full; exited"},
 		{"ready with a note", condition{configured: true, hasApp: true, app: long, note: "out of memory"}, PhaseReady, "out of memory"},
@@ -217,10 +217,10 @@ func TestComputeStatus(t *testing.T) {
 			continue
 		}
 		if early, _ := c.c.computeStatus(now.Add(recheck - 1)); early.Phase != s.Phase {
-			t.Errorf("%s: %s before the recheck in %s", c.name, early.Phase, recheck)
+			t.Errorf("%s: the phase changed to %s before the recheck time of %s", c.name, early.Phase, recheck)
 		}
 		if late, _ := c.c.computeStatus(now.Add(recheck)); late.Phase == s.Phase && late.Reason == s.Reason {
-			t.Errorf("%s: nothing new after %s", c.name, recheck)
+			t.Errorf("%s: the status is unchanged at the recheck time of %s", c.name, recheck)
 		}
 	}
 }
@@ -290,7 +290,7 @@ func TestAnOpenPortIsNoticedSoon(t *testing.T) {
 		})
 		check(t, err)
 		if watchHealth(ctx, c, func(error) {}); time.Since(opens) > lightProbe {
-			t.Errorf("it was asked %s after it opened", time.Since(opens))
+			t.Errorf("the open port was noticed only after %s", time.Since(opens))
 		}
 	})
 }

@@ -29,7 +29,7 @@ func TestExplainAllocationFailure(t *testing.T) {
 		}
 	}
 	if got := explainAllocationFailure("MemoryError", 0); strings.Contains(got, " of ") && strings.Contains(got, "MiB") {
-		t.Errorf("of unknown memory: %q", got)
+		t.Errorf("the explanation names a memory size although the size is unknown: %q", got)
 	}
 }
 
@@ -40,6 +40,6 @@ func TestAllocationFailureBecomesExitReason(t *testing.T) {
 		t.Errorf("%q", got)
 	}
 	if got := v.explainExit(runResult{cmd: cmd, code: 0, output: "MemoryError\n"}); got != "" {
-		t.Errorf("after a good end: %q", got)
+		t.Errorf("exit code 0 was explained as %q, want no explanation", got)
 	}
 }

@@ -25,7 +25,7 @@ func TestWaitForDisks(t *testing.T) {
 	for i, serial := range []string{DiskSerial, LayerSerial(0), LayerSerial(2)} {
 		write("block/vd"+string(rune('a'+i))+"/serial", serial)
 		if found, err := waitForDisks(sys, 0, 0); err == nil {
-			t.Errorf("goes on with %v", found)
+			t.Errorf("waitForDisks returned %v before all disks were up", found)
 		}
 	}
 	write("block/vdd/serial", LayerSerial(1))

@@ -46,7 +46,7 @@ func TestReadBridgeLease(t *testing.T) {
 		}
 	}
 	if _, err := ReadBridgeLease(&dhcpv4.DHCPv4{}, netip.Prefix{}); err == nil {
-		t.Error("an empty answer is a lease")
+		t.Error("an empty DHCP reply was accepted as a lease")
 	}
 }
 
@@ -61,7 +61,7 @@ func FuzzDHCPPayload(f *testing.F) {
 	short := append([]byte{}, packet...)
 	short[2], short[3] = 0, 22 // padded: the UDP header is incomplete
 	if _, err := DHCPPayload(short); err == nil {
-		f.Error("a packet that says to be shorter than its headers is read")
+		f.Error("a packet whose length field is shorter than its headers was accepted")
 	}
 	f.Add(short)
 	f.Fuzz(func(t *testing.T, packet []byte) {

@@ -41,7 +41,7 @@ func becomeGuestLike(t *testing.T) *cgroup {
 
 // A program that forks a daemon counts as one run, until the daemon ends.
 func TestDaemonsAreSupervised(t *testing.T) {
-	t.Run("it runs on, and is asked to end", func(t *testing.T) {
+	t.Run("a daemon keeps running until it gets SIGTERM", func(t *testing.T) {
 		g := becomeGuestLike(t)
 		events, out := superviseIn(t, g, RestartAlways, []string{"sh", "-c", `setsid sh -c 'trap "echo bye; exit 0" TERM; echo up; while :; do sleep 0.1; done' & exit 0`},
 			func(_ appEvent, output string) bool { return strings.Contains(output, "went to the background") })
@@ -52,19 +52,19 @@ func TestDaemonsAreSupervised(t *testing.T) {
 			t.Errorf("left: %v", left)
 		}
 	})
-	t.Run("it fails there", func(t *testing.T) {
+	t.Run("a daemon fails in the background", func(t *testing.T) {
 		events, _ := superviseIn(t, becomeGuestLike(t), RestartNever, []string{"sh", "-c", `setsid sh -c 'sleep 1.5; echo no database; exit 3' & exit 0`}, nil)
 		if last := events[len(events)-1]; !last.failed || !strings.Contains(last.reason, "went to the background") || !strings.Contains(last.reason, "code 3): no database") {
 			t.Errorf("%+v", events)
 		}
 	})
-	t.Run("a child that ends soon is no daemon", func(t *testing.T) {
+	t.Run("a short-lived child is not a daemon", func(t *testing.T) {
 		events, out := superviseIn(t, becomeGuestLike(t), RestartOnFailure, []string{"sh", "-c", "(sleep 0.2; echo last) & exit 0"}, nil)
 		if last := events[len(events)-1]; !last.done || out != "last\n" {
 			t.Errorf("%+v, output %q", events, out)
 		}
 	})
-	t.Run("what a failed program has left does not outlive it", func(t *testing.T) {
+	t.Run("the children of a failed program are killed", func(t *testing.T) {
 		g := becomeGuestLike(t)
 		begun := time.Now()
 		events, _ := superviseIn(t, g, RestartNever, []string{"sh", "-c", "setsid sleep 60 & exit 3"}, nil)
@@ -84,14 +84,14 @@ func TestIsBusy(t *testing.T) {
 	}
 	t.Run("waits", func(t *testing.T) {
 		if v, took := run(t, "sleep 0.5"); v.isBusy(time.Now()) {
-			t.Errorf("%s of processor time in half a second are busy", took)
+			t.Errorf("%s of CPU time in half a second counted as busy", took)
 		}
 	})
 	t.Run("computes", func(t *testing.T) {
 		// On a loaded machine, this takes longer than its CPU time.
 		v, took := run(t, "i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done")
 		if took == 0 || !v.isBusy(v.cpuAt.Add(took*3/2)) {
-			t.Errorf("%s of processor time in %s are not busy", took, took*3/2)
+			t.Errorf("%s of CPU time in %s did not count as busy", took, took*3/2)
 		}
 	})
 }

@@ -27,7 +27,7 @@ func FuzzMarkIsFoundInPiecesOfAnySize(f *testing.F) {
 		for piece := range slices.Chunk(stream[:end], int(size)+1) {
 			read += len(piece)
 			if _, found := finder.findMark(piece); found != (read == end) {
-				t.Fatalf("after %d of %d bytes: found is %v", read, end, found)
+				t.Fatalf("after %d of %d bytes, findMark reported found: %v", read, end, found)
 			}
 		}
 	})
@@ -41,7 +41,7 @@ func TestSuccessorDropsWhatWasSentToTheDeadAgent(t *testing.T) {
 		io.Writer
 	}{iotest.OneByteReader(in), &sent}, testMark)
 	if err != nil || in.Len() != 0 || !bytes.Equal(sent.Bytes(), testMark) {
-		t.Errorf("%v; %d bytes are left, and it sent %q", err, in.Len(), &sent)
+		t.Errorf("exchangeMarks: %v; %d bytes unread, sent %q; want all input read and the mark sent", err, in.Len(), &sent)
 	}
 }
 
@@ -73,7 +73,7 @@ func TestChannelOutlivesItsAgents(t *testing.T) {
 			rejoined <- errors.Join(err, exchangeMarks(port, testMark))
 		}()
 		if err := c.Run(t.Context(), func(Status, error) {}); err == nil {
-			t.Fatalf("after %q the dead agent's session ends without an error", remains)
+			t.Fatalf("the agent died after sending %q, but its session ended without an error", remains)
 		}
 		if err := errors.Join(host.AwaitAgent(time.Minute), <-rejoined); err != nil {
 			t.Fatalf("after %q: %v", remains, err)
@@ -82,7 +82,7 @@ func TestChannelOutlivesItsAgents(t *testing.T) {
 		logs, err := c.Logs()
 		check(t, err)
 		if got, err := io.ReadAll(logs); err != nil || string(got) != "log line\n" {
-			t.Fatalf("after %q the successor's log is %q, %v", remains, got, err)
+			t.Fatalf("the agent died after sending %q, and the new agent's log is %q, %v", remains, got, err)
 		}
 	}
 	kill()

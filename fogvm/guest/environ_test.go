@@ -22,7 +22,7 @@ func TestEnvironmentScopes(t *testing.T) {
 		}
 	}
 	if slices.ContainsFunc(got, func(s string) bool { return strings.HasPrefix(s, "D=") || strings.HasPrefix(s, "E=") }) {
-		t.Errorf("a service's variables reach a user: %q", got)
+		t.Errorf("a user's environment contains a service's variables: %q", got)
 	}
 	app := env.forEntrypoint(account{Name: "root"}, Config{Name: "web", Instance: "i", Slot: 3})
 	for _, want := range []string{"D=4", "FORMATION_SLOT=3", "FORMATION_INSTANCE=i"} {
@@ -31,7 +31,7 @@ func TestEnvironmentScopes(t *testing.T) {
 		}
 	}
 	if slices.ContainsFunc(app, func(s string) bool { return strings.HasPrefix(s, "E=") || strings.HasPrefix(s, "B=") }) {
-		t.Errorf("another scope reaches the entrypoint: %q", app)
+		t.Errorf("the entrypoint's environment contains variables of another scope: %q", app)
 	}
 	if got, want := env.defaultsFile("redis"), "E='5 6'\n"; got != want {
 		t.Errorf("defaults: %q, want %q", got, want)
@@ -74,10 +74,10 @@ func TestSSHDConfig(t *testing.T) {
 		}
 	}
 	if strings.Contains(got, "Match User c") || strings.Index(got, "PasswordAuthentication no") > strings.Index(got, "Match") {
-		t.Errorf("wrong order or user:\n%s", got)
+		t.Errorf("the sshd config has a Match block for user c, or one before the global settings:\n%s", got)
 	}
 	if !strings.Contains(sshdConfig(Config{}, env), "PermitRootLogin prohibit-password") {
-		t.Error("a guest without users has no login at all")
+		t.Error("a guest without users does not allow root to log in with a key")
 	}
 }
 
@@ -125,7 +125,7 @@ Match User nl
 	none, err := newEnvironment([]EnvVar{{Key: "BREAK", Value: "x\ny"}})
 	check(t, err)
 	if got := sshdConfig(Config{}, none); strings.Contains(got, "SetEnv") {
-		t.Errorf("a SetEnv without a variable, which sshd refuses:\n%s", got)
+		t.Errorf("the config has a SetEnv without a variable, which sshd refuses:\n%s", got)
 	}
 }
 

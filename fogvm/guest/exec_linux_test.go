@@ -90,7 +90,7 @@ func TestExecThatDoesNotRead(t *testing.T) {
 		}
 		awaitClosed(t, "the end", ended)
 	})
-	t.Run("the client leaves", func(t *testing.T) {
+	t.Run("the client disconnects", func(t *testing.T) {
 		client, ended := execOn(t, "sleep", "9999")
 		input := newEndless()
 		ctx, leave := context.WithCancel(t.Context())
@@ -103,13 +103,13 @@ func TestExecThatDoesNotRead(t *testing.T) {
 		}
 		awaitClosed(t, "the command's end", ended)
 	})
-	t.Run("a client that keeps to no window", func(t *testing.T) {
+	t.Run("the client ignores the flow-control window", func(t *testing.T) {
 		client, ended := execOn(t, "sleep", "9999")
 		go func() { _, _ = io.Copy(io.Discard, client) }()
 		sent := 0
 		for WriteFrame(client, FrameStdin, make([]byte, MaxFrame)) == nil {
 			if sent += MaxFrame; sent > 4*stdinWindow {
-				t.Fatal("the guest keeps all of it")
+				t.Fatal("the guest accepted more than four windows of unread input")
 			}
 		}
 		awaitClosed(t, "the command's end", ended)
@@ -137,7 +137,7 @@ func TestStdinWindow(t *testing.T) {
 			chunk := bytes.Repeat([]byte{byte(i)}, n)
 			sent = append(sent, chunk...)
 			if !box.enqueue(chunk) {
-				t.Fatal("within the window, and refused")
+				t.Fatal("a chunk within the window was refused")
 			}
 		}
 		box.endInput()
@@ -146,7 +146,7 @@ func TestStdinWindow(t *testing.T) {
 			t.Fatalf("%d bytes of %d", len(got), len(sent))
 		}
 		if window.left != stdinWindow {
-			t.Fatalf("credit %d at the end", window.left)
+			t.Fatalf("the window has %d bytes of credit at the end, want the full window", window.left)
 		}
 	})
 }
@@ -171,14 +171,14 @@ func TestFramesOfInputGrowAgain(t *testing.T) {
 				break
 			}
 			if len(sent) == 0 {
-				t.Fatal("nothing is under way, and there is no credit")
+				t.Fatal("the window lacks credit for a full frame although no data is in flight")
 			}
 			window.addCredit(uint32(stdinCost(sent[0])))
 			sent = sent[1:]
 		}
 		size := window.reserveFrame(done)
 		if size != MaxFrame {
-			t.Fatalf("frame %d may have %d bytes", i, size)
+			t.Fatalf("frame %d is limited to %d bytes, want MaxFrame", i, size)
 		}
 		n := size
 		if i < 1000 {

@@ -21,7 +21,7 @@ func TestFrameRoundTrip(t *testing.T) {
 		}
 		got, data, err := ReadFrame(&b)
 		if err != nil || got != kind || !bytes.Equal(data, payload) || b.Len() != 0 {
-			t.Fatalf("type %d, %d bytes, %v, %d left", got, len(data), err, b.Len())
+			t.Fatalf("read back type %d with %d bytes, %v, %d bytes unread; want the written frame", got, len(data), err, b.Len())
 		}
 	})
 }
@@ -67,7 +67,7 @@ func FuzzFrames(f *testing.F) {
 				break
 			}
 			if _, high, ok := frameLimits(kind); !ok || len(payload) > high {
-				t.Fatalf("type %d with %d bytes", kind, len(payload))
+				t.Fatalf("a frame of type %d with %d bytes was accepted, outside the limits", kind, len(payload))
 			}
 			check(t, WriteFrame(&again, kind, payload))
 		}
@@ -87,7 +87,7 @@ func FuzzPreamble(f *testing.F) {
 			t.Fatalf("%q: %v", b, err)
 		}
 		if len(b) == 4 && !bytes.Equal(encodeSize(decodeSize(b)), b) {
-			t.Fatalf("%x does not come back", b)
+			t.Fatalf("window size %x changed in a round trip", b)
 		}
 	})
 }

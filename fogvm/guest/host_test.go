@@ -58,13 +58,13 @@ func TestSendTimesOutIfGuestDoesNotRead(t *testing.T) {
 	select {
 	case n := <-sent:
 		if n == 0 {
-			t.Error("not even one message fits")
+			t.Error("the very first send failed")
 		}
 	case <-time.After(10 * time.Second):
-		t.Fatal("a message waits for the guest for ever")
+		t.Fatal("a send to a guest that does not read blocked for 10 s")
 	}
 	start := time.Now()
 	if err := c.Power(Power{}); err == nil || time.Since(start) > time.Second {
-		t.Errorf("after a torn message: %v in %s", err, time.Since(start))
+		t.Errorf("send after a partly written message: got %v in %s, want an immediate error", err, time.Since(start))
 	}
 }

@@ -18,7 +18,7 @@ import (
 func TestImageEnvironmentIsAContainers(t *testing.T) {
 	cfg := Config{Hostname: "web", Env: []EnvVar{{Key: "discovery.type", Value: "single"}, {Key: "PATH", Value: "/opt"}}}
 	if _, err := newGuestEnvironment(cfg); err == nil {
-		t.Error("a Formfile pack took a name that would break its shell profile")
+		t.Error("a Formfile pack was allowed a variable name that would break its shell profile")
 	}
 	cfg.Image = "web:1"
 	got := appendTools(orPanic(newGuestEnvironment(cfg)).forUser(account{Name: "app", Home: "/srv"}))
@@ -36,7 +36,7 @@ func TestSessionsGetSecretsByAccount(t *testing.T) {
 			return !users.mayReadSecrets(cfg, orPanic(users.lookupUser(name)))
 		})
 		if strings.Join(got, " ") != want {
-			t.Errorf("image %q: %q get secrets, want %s", image, got, want)
+			t.Errorf("image %q: the accounts %q may read secrets, want %s", image, got, want)
 		}
 	}
 	if os.Geteuid() != 0 {
@@ -50,7 +50,7 @@ func TestSessionsGetSecretsByAccount(t *testing.T) {
 			t.Errorf("%v, sshd gets %.300q", err, config)
 		}
 		if !strings.Contains(script, value) || strings.Contains(script, "no.shell") {
-			t.Errorf("login shells get %.300q", script)
+			t.Errorf("the script for login shells has the wrong variables: %.300q", script)
 		}
 	}
 }
@@ -79,17 +79,17 @@ func TestChecksMayFailWhileAProgramStarts(t *testing.T) {
 		ran  time.Duration
 		want Phase
 	}{
-		"in the start period":       {condition{startPeriod: time.Hour, wasReady: true, checkErr: refused}, time.Minute, PhaseStarting},
-		"after the start period":    {condition{startPeriod: time.Hour, wasReady: true, checkErr: refused}, time.Hour, PhaseUnhealthy},
-		"a success ends it":         {condition{startPeriod: time.Hour, wasReady: true, passed: true, checkErr: refused}, time.Minute, PhaseUnhealthy},
-		"an image sets itself up":   {condition{image: true, checkErr: loopback}, 2 * settleTime, PhaseStarting},
-		"it stays on loopback":      {condition{image: true, checkErr: loopback}, steadyRun, PhaseUnhealthy},
-		"a worker opens no port":    {condition{image: true, checkErr: closed}, longestImageStart, PhaseReady},
-		"a database waits for disk": {condition{image: true, checkErr: closed}, 3 * steadyRun, PhaseStarting},
-		"a server has another port": {condition{image: true, checkErr: noOpenPortError{"other", true}}, steadyRun, PhaseReady},
-		"a busy one may still":      {condition{image: true, busy: true, checkErr: closed}, steadyRun, PhaseStarting},
-		"but not for ever":          {condition{image: true, busy: true, checkErr: closed}, longestImageStart, PhaseReady},
-		"a ready worker gets busy":  {condition{image: true, busy: true, wasReady: true, checkErr: closed}, steadyRun, PhaseReady},
+		"in the start period":                   {condition{startPeriod: time.Hour, wasReady: true, checkErr: refused}, time.Minute, PhaseStarting},
+		"after the start period":                {condition{startPeriod: time.Hour, wasReady: true, checkErr: refused}, time.Hour, PhaseUnhealthy},
+		"a passed check ends the start period":  {condition{startPeriod: time.Hour, wasReady: true, passed: true, checkErr: refused}, time.Minute, PhaseUnhealthy},
+		"an image on loopback during its setup": {condition{image: true, checkErr: loopback}, 2 * settleTime, PhaseStarting},
+		"an image that stays on loopback":       {condition{image: true, checkErr: loopback}, steadyRun, PhaseUnhealthy},
+		"a worker opens no port":                {condition{image: true, checkErr: closed}, longestImageStart, PhaseReady},
+		"a database waits for disk":             {condition{image: true, checkErr: closed}, 3 * steadyRun, PhaseStarting},
+		"a server has another port":             {condition{image: true, checkErr: noOpenPortError{"other", true}}, steadyRun, PhaseReady},
+		"a busy app may still open its port":    {condition{image: true, busy: true, checkErr: closed}, steadyRun, PhaseStarting},
+		"a busy app reaches the start limit":    {condition{image: true, busy: true, checkErr: closed}, longestImageStart, PhaseReady},
+		"a ready worker gets busy":              {condition{image: true, busy: true, wasReady: true, checkErr: closed}, steadyRun, PhaseReady},
 	} {
 		now := time.Now()
 		c.configured, c.hasApp, c.hasCheck, c.checked, c.app = true, true, true, true, appEvent{running: true, since: now.Add(-c.ran)}
@@ -124,6 +124,6 @@ func TestPortsOfTheHostNameAreRelayed(t *testing.T) {
 		t.Errorf("%v, %q", err, got)
 	}
 	if err := relays.syncRelays(from, target.Addr(), nil); err != nil || len(relays) > 0 {
-		t.Errorf("after the port was closed: %v, %v", err, relays)
+		t.Errorf("after the port was closed: error %v, relays %v; want none", err, relays)
 	}
 }

@@ -18,7 +18,7 @@ func TestKeyring(t *testing.T) {
 		{"configured", []string{"configure"}, []string{"bob configured"}},
 		{"replaced", []string{"configure", "new"}, []string{"bob configured", "bob new"}},
 		{"replaced during boot", []string{"new", "configure"}, []string{"bob new"}},
-		{"twice during boot", []string{"new", "newer", "configure", "newest"}, []string{"bob newer", "bob newest"}},
+		{"replaced twice during boot", []string{"new", "newer", "configure", "newest"}, []string{"bob newer", "bob newest"}},
 		{"none", []string{"", "configure"}, []string{"bob "}},
 	} {
 		var got []string
@@ -75,6 +75,6 @@ func TestKeyringWritesOneAtATime(t *testing.T) {
 	})
 	all.Wait()
 	if last != k.owner[0] {
-		t.Errorf("wrote %q last, holds %q", last, k.owner[0])
+		t.Errorf("the last key written is %q, but the keyring has %q", last, k.owner[0])
 	}
 }

@@ -48,7 +48,7 @@ func TestMemoryWatchWaitsForTheKernel(t *testing.T) {
 		go m.run(t.Context(), log)
 		began := time.Now()
 		if got := m.awaitKillSince(began); got != "" || time.Since(began) > 0 {
-			t.Errorf("%q after %s, with nothing killed", got, time.Since(began))
+			t.Errorf("awaitKillSince returned %q after %s, want an immediate empty result when nothing was killed", got, time.Since(began))
 		}
 		kills = 1
 		go func() {
@@ -65,7 +65,7 @@ func TestMemoryWatchWaitsForTheKernel(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if got := m.awaitKillSince(time.Now()); got != "" {
-			t.Errorf("a later run was ended by %q", got)
+			t.Errorf("an earlier kill was attributed to a later run: %q", got)
 		}
 		kills = 2 // without a log record
 		if got := m.awaitKillSince(time.Now()); got != "out of memory; raise MEM" {
@@ -89,10 +89,10 @@ func TestDescribeFullDisk(t *testing.T) {
 	}
 	mountUntilCleanup(t, "tmpfs", dir, "size=6m,nr_inodes=100")
 	if got := describeFullDisk(dir, "disk", "DISK"); got != "" {
-		t.Errorf("with 6 MiB left: %q", got)
+		t.Errorf("a disk with 6 MiB free was reported as full: %q", got)
 	}
 	check(t, os.WriteFile(dir+"/log", make([]byte, 3<<20), 0o600))
 	if got := describeFullDisk(dir, "disk", "DISK"); !strings.HasPrefix(got, "its disk is full (") || !strings.Contains(got, "larger DISK") {
-		t.Errorf("with 3 MiB left: %q", got)
+		t.Errorf("a disk with 3 MiB free was described as %q, want a disk-full message", got)
 	}
 }

@@ -79,7 +79,7 @@ func FuzzNews(f *testing.F) {
 			}
 		}
 		if m, err := ReadMeshReport(bytes.NewReader(in)); err == nil && (len(m.Problem) > MaxReason || len(m.Again) > MaxAgain) {
-			t.Fatalf("problem of %d bytes, %d again", len(m.Problem), len(m.Again))
+			t.Fatalf("an oversized report was accepted: Problem has %d bytes, Again has %d entries", len(m.Problem), len(m.Again))
 		}
 	})
 }

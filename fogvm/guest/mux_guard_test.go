@@ -57,7 +57,7 @@ func TestMuxGuard(t *testing.T) {
 			t.Fatalf("error %v", err)
 		}
 		if !bytes.HasPrefix(stream, got) || len(got) > honest+muxHeader-1 || hostile == nil && len(got) != honest {
-			t.Fatalf("%d bytes of %d honest ones", len(got), honest)
+			t.Fatalf("the guard passed %d bytes, want the %d bytes of valid frames unchanged", len(got), honest)
 		}
 	})
 }
@@ -110,7 +110,7 @@ func TestFloodEndsTheChannel(t *testing.T) {
 					t.Error("no error")
 				}
 			case <-time.After(10 * time.Second):
-				t.Error("the flood goes on")
+				t.Error("the flooded channel was still open after 10 s")
 			}
 			if more := runtime.NumGoroutine() - before; more > 10 {
 				t.Errorf("%d goroutines more", more)

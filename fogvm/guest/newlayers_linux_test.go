@@ -48,14 +48,14 @@ func TestCompiledFilesOfOtherLayers(t *testing.T) {
 	}
 	put()
 	if got := boot("one"); !slices.Equal(got, kept) {
-		t.Errorf("a disk of an older version has %v, want %v", got, kept)
+		t.Errorf("after booting a disk of an older version, the files are %v, want %v", got, kept)
 	}
 	put()
 	if got := boot("one"); len(got) != len(kept)+len(stale) {
-		t.Errorf("booted from the same layers it has %v", got)
+		t.Errorf("after a boot with the same layers, the files are %v, want all kept", got)
 	}
 	if got := boot("two"); !slices.Equal(got, kept) {
-		t.Errorf("booted from others it has %v, want %v", got, kept)
+		t.Errorf("after a boot with other layers, the files are %v, want %v", got, kept)
 	}
 }
 
@@ -63,7 +63,7 @@ func TestCompiledFilesOfOtherLayers(t *testing.T) {
 func TestTmpIsEmptied(t *testing.T) {
 	upper := t.TempDir()
 	if err := emptyTmp(upper); err != nil {
-		t.Errorf("nothing was ever written: %v", err)
+		t.Errorf("emptyTmp failed on an empty disk: %v", err)
 	}
 	makeFiles(t, filepath.Join(upper, "tmp/app.lock"), filepath.Join(upper, "tmp/.X11-unix/X0"), filepath.Join(upper, "var/tmp/kept"))
 	check(t, os.Chmod(filepath.Join(upper, "tmp"), fs.ModeSticky|0o777))
@@ -79,7 +79,7 @@ func TestTmpIsEmptied(t *testing.T) {
 	check(t, os.Symlink("var/tmp", filepath.Join(upper, "tmp")))
 	check(t, emptyTmp(upper))
 	if _, err := os.Stat(filepath.Join(upper, "var/tmp/kept")); err != nil {
-		t.Errorf("what /tmp leads to was emptied: %v", err)
+		t.Errorf("emptyTmp followed the /tmp symlink and emptied its target: %v", err)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestUnchangedFileIsNotRewritten(t *testing.T) {
 	before := inode()
 	write("web\n", 0o644)
 	if !os.SameFile(before, inode()) {
-		t.Error("an equal file was written again")
+		t.Error("an unchanged file was rewritten")
 	}
 	write("app\n", 0o644)
 	write("app\n", 0o600)

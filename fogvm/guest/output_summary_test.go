@@ -18,18 +18,18 @@ more information on how to properly start the server.
 		want         string
 	}{
 		{"nothing", "\n\n", 50, ""},
-		{"short output is whole", "one\ntwo\n", 50, "one | two"},
-		{"a long one begins where it tells", "starting\nreading /etc/app.conf\n" + postgres, 100,
+		{"short output is kept whole", "one\ntwo\n", 50, "one | two"},
+		{"long output starts at the error", "starting\nreading /etc/app.conf\n" + postgres, 100,
 			`"root" execution of the PostgreSQL server is not permitted. | The server must be started under an…`},
 		{"Python: the exception, not the code", "Traceback (most recent call last):\n  File \"/app/main.py\", line 1, in <module>\n    raise NetworkError()\nModuleNotFoundError: No module named 'shared'\n", 60,
 			"ModuleNotFoundError: No module named 'shared'"},
 		{"Node: the error, not the stack", "node:internal/modules/cjs/loader:1080\n  throw err;\n  ^\n\nError: Cannot find module 'express'\nRequire stack:\n- /app/server.js\n    at Module._resolveFilename\n", 60,
 			"Error: Cannot find module 'express' | Require stack: | - …"},
-		{"clearer words win", "config not found, taking defaults, which is fine\nlistening soon\nFATAL: no database\n", 30, "FATAL: no database"},
-		{"nothing tells: the end", "one one one\ntwo two two\nthree three\n", 26, "two two two | three three"},
-		{"curl's meter is no reason", "  % Total    % Received % Xferd  Average Speed   Time    Time     Time  Current\n                                 Dload  Upload   Total   Spent    Left  Speed\n" +
+		{"a clearer error line is preferred", "config not found, taking defaults, which is fine\nlistening soon\nFATAL: no database\n", 30, "FATAL: no database"},
+		{"without an error line, the end is kept", "one one one\ntwo two two\nthree three\n", 26, "two two two | three three"},
+		{"curl's progress meter is skipped", "  % Total    % Received % Xferd  Average Speed   Time    Time     Time  Current\n                                 Dload  Upload   Total   Spent    Left  Speed\n" +
 			"\r  0     0    0     0    0     0      0      0 --:--:-- --:--:-- --:--:--     0\ncurl: (7) Failed to connect to localhost port 8080\n", 100, "curl: (7) Failed to connect to localhost port 8080"},
-		{"colours, and what was written over", "10%\r50%\r\x1b[31mbroken\x1b[0m\r\n", 50, "broken"},
+		{"colours and overwritten text are removed", "10%\r50%\r\x1b[31mbroken\x1b[0m\r\n", 50, "broken"},
 	} {
 		if got := summarizeOutput(tc.output, tc.room); got != tc.want {
 			t.Errorf("%s: %q, want %q", tc.name, got, tc.want)
@@ -44,7 +44,7 @@ func FuzzTelling(f *testing.F) {
 		room = 3 + max(0, room)%300
 		got := summarizeOutput(output, room)
 		if len(got) > room || strings.Contains(got, "\n") || utf8.ValidString(output) && !utf8.ValidString(ClipReason(got)) {
-			t.Errorf("%d bytes of room: %q", room, got)
+			t.Errorf("the summary for a limit of %d bytes is too long, has a newline or is invalid UTF-8: %q", room, got)
 		}
 	})
 }

@@ -35,7 +35,7 @@ func TestPreloadedFiles(t *testing.T) {
 		r.readAll(Preload{Programs: []string{"pipe", "loop", "outside", "missing", "server"}}, []string{dir})
 		maps.DeleteFunc(r.seen, func(_ string, read bool) bool { return !read })
 		if got := strings.Join(slices.Sorted(maps.Keys(r.seen)), " "); got != want {
-			t.Errorf("with %d bytes it read %s, want %s", bytes, got, want)
+			t.Errorf("with a limit of %d bytes the preloader read %s, want %s", bytes, got, want)
 		}
 	}
 }

@@ -104,20 +104,20 @@ func superviseIn(t *testing.T, in *cgroup, policy string, argv []string, stop fu
 
 func TestSupervise(t *testing.T) {
 	skipUnlessRoot(t)
-	t.Run("never, failing: the reason has the code and the output's end", func(t *testing.T) {
+	t.Run("restart never: the failure reason has the exit code and last output", func(t *testing.T) {
 		events, out := supervise(t, RestartNever, []string{"sh", "-c", "echo one; echo two >&2; exit 3"}, nil)
 		last := events[len(events)-1]
 		if len(events) != 2 || !last.failed || !strings.Contains(last.reason, "exited with code 3: one | two") || out != "one\ntwo\n" {
 			t.Errorf("%+v, output %q", events, out)
 		}
 	})
-	t.Run("on-failure, succeeding: done", func(t *testing.T) {
+	t.Run("restart on-failure: a successful program is done", func(t *testing.T) {
 		events, _ := supervise(t, RestartOnFailure, []string{"true"}, nil)
 		if last := events[len(events)-1]; !last.done || last.failed {
 			t.Errorf("%+v", events)
 		}
 	})
-	t.Run("always: started again", func(t *testing.T) {
+	t.Run("restart always: the program is restarted", func(t *testing.T) {
 		events, _ := supervise(t, RestartAlways, []string{"true"}, func(e appEvent, _ string) bool { return e.restarts >= 1 })
 		if len(events) < 3 || events[1].running || !strings.Contains(events[1].reason, "next start in 1s") {
 			t.Errorf("%+v", events)
@@ -135,7 +135,7 @@ func TestSupervise(t *testing.T) {
 			t.Errorf("%+v", events)
 		}
 	})
-	t.Run("stopped by the signal that it wants", func(t *testing.T) {
+	t.Run("the configured stop signal is used", func(t *testing.T) {
 		// PostgreSQL waits for its clients on SIGTERM, and ends at once on SIGINT.
 		argv := []string{"sh", "-c", "trap 'echo interrupted; exit' INT; trap 'echo waits' TERM; echo up; while :; do sleep 0.01; done"}
 		up := func(_ appEvent, output string) bool { return strings.Contains(output, "up") }
@@ -144,7 +144,7 @@ func TestSupervise(t *testing.T) {
 			t.Errorf("it said %q", out)
 		}
 	})
-	t.Run("stopped: SIGTERM reaches it", func(t *testing.T) {
+	t.Run("the program gets SIGTERM on stop", func(t *testing.T) {
 		_, out := supervise(t, RestartAlways, []string{"sh", "-c", "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 60 & wait; done"},
 			func(_ appEvent, output string) bool { return output == "up\n" })
 		if out != "up\nbye\n" {
@@ -175,7 +175,7 @@ func TestReapsManyChildren(t *testing.T) {
 					t.Errorf("child %d: code %d", i, exitCode(s))
 				}
 			case <-time.After(20 * time.Second):
-				t.Errorf("child %d: no status", i)
+				t.Errorf("child %d: no exit status within 20 s", i)
 			}
 		})
 	}
@@ -197,9 +197,9 @@ func TestOutputOfAProgram(t *testing.T) {
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, _, err := p.runForOutput(short, sh("sleep 600")); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("one that does not end: %v", err)
+		t.Errorf("program that never exits: got %v, want a timeout", err)
 	}
 	if _, _, err := p.runForOutput(t.Context(), command{argv: []string{"/no/such"}, dir: "/", as: currentAccount()}); err == nil {
-		t.Error("a program that is not there has run")
+		t.Error("running a nonexistent program returned no error")
 	}
 }

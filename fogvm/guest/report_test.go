@@ -43,7 +43,7 @@ func TestReportIsChecked(t *testing.T) {
 			t.Errorf("%s: error %v", c.name, err)
 		}
 		if err != nil && len(err.Error()) > 400 {
-			t.Errorf("%s: an error of %d bytes", c.name, len(err.Error()))
+			t.Errorf("%s: the error text has %d bytes, want at most 400", c.name, len(err.Error()))
 		}
 	}
 }

@@ -45,7 +45,7 @@ nonsense
 			places = append(places, strings.TrimSpace(strings.SplitN(err.Error(), ":", 3)[1]))
 		}
 		if got := strings.Join(places, " "); got != "12 8 10 7 9 11 /run/out/y" {
-			t.Errorf("start %d: wrong are lines %s: %v", start, got, bad)
+			t.Errorf("start %d: errors were reported for the wrong lines, %s: %v", start, got, bad)
 		}
 		for name, want := range map[string]fs.FileMode{
 			"run/db": fs.ModeDir | fs.ModeSetgid | 0o775, "run/db/deep/er": fs.ModeDir | 0o700, "run/db/note": 0o640,

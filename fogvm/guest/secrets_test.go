@@ -35,7 +35,7 @@ func TestSecretStore(t *testing.T) {
 	a, b := Secret{Name: "A", Value: []byte("1\n")}, Secret{Name: "tls.key", Value: []byte{0, 1}}
 	check(t, v.replaceAll([]Secret{a, b}))
 	if _, err := os.Stat(dir); err == nil {
-		t.Fatal("written before it is known for whom")
+		t.Fatal("the secrets folder was created before its owner was known")
 	}
 	check(t, v.setReader(me, secretMode(Config{})))
 	if got, want := formatFolder(t, dir), "A -r-------- \"1\\n\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
@@ -56,13 +56,13 @@ func TestSecretStore(t *testing.T) {
 	}
 	buf := make([]byte, 8)
 	if n, err := old.Read(buf); err != nil || string(buf[:n]) != "1\n" {
-		t.Errorf("an open file changed: %q, %v", buf[:n], err)
+		t.Errorf("an already open secret file changed: %q, %v", buf[:n], err)
 	}
 	if again, err := os.Stat(filepath.Join(dir, "tls.key")); err != nil || !os.SameFile(kept, again) {
 		t.Errorf("a secret that did not change was replaced: %v", err)
 	}
 	if err := v.replaceAll(nil); err != nil || formatFolder(t, dir) != "" {
-		t.Errorf("after all were removed: %v, %s", err, formatFolder(t, dir))
+		t.Errorf("after all secrets were removed: error %v, remaining files: %s", err, formatFolder(t, dir))
 	}
 	bad := []Secret{{Name: "../x"}, {Name: ".x"}, {Name: ""}, {Name: "ok", Value: []byte("v")}}
 	if err := v.replaceAll(bad); err == nil || !strings.Contains(err.Error(), `"../x"`) || formatFolder(t, dir) != "ok -r-------- \"v\"\n" {
@@ -88,7 +88,7 @@ func TestSecretVariables(t *testing.T) {
 		}
 	}
 	if n := len(slices.DeleteFunc(got, func(kv string) bool { return !strings.HasPrefix(kv, "DB=") && !strings.Contains(kv, "x") })); n != 1 {
-		t.Errorf("%d variables of secrets: %q", n, got)
+		t.Errorf("%d variables come from secrets, want 1: %q", n, got)
 	}
 	for what, text := range map[string]string{"/etc/environment": env.environmentFile(), "the profile": env.profileScript()} {
 		if strings.Contains(text, "secret") {
@@ -138,6 +138,6 @@ func TestBundledVariablesChangeWhole(t *testing.T) {
 		}
 	}
 	if got := formatFolder(t, v.dir); got != "A -r--r--r-- \"own\"\n" {
-		t.Errorf("the files of an image:\n%s", got)
+		t.Errorf("wrong secret files for an image:\n%s", got)
 	}
 }

@@ -23,12 +23,12 @@ func TestReachable(t *testing.T) {
 		want string
 	}{
 		{"on all addresses", at("0.0.0.0:8080"), everything, ""},
-		{"on all of IPv6, and so of IPv4", at("[::]:8080"), everything, ""},
+		{"on the IPv6 wildcard, which includes IPv4", at("[::]:8080"), everything, ""},
 		{"on the guest's own address", at("192.168.127.2:8080"), everything, ""},
 		{"on loopback too", at("127.0.0.1:8080", "[::]:8080"), everything, ""},
 		{"on loopback only", at("127.0.0.1:8080"), everything, "port 8080 is open on 127.0.0.1 only, so it is unreachable from outside the VM; make the app listen on 0.0.0.0"},
 		{"on IPv6's loopback", at("[::1]:8080"), everything, "port 8080 is open on ::1 only"},
-		{"on what the hostname means", at("127.0.1.1:8080"), everything, "port 8080 is open on 127.0.1.1 only"},
+		{"on the hostname's loopback address", at("127.0.1.1:8080"), everything, "port 8080 is open on 127.0.1.1 only"},
 		{"nowhere", nil, everything, "tcp port 8080 does not accept connections"},
 		{"on another port", at("0.0.0.0:3000", "[::]:3000", "127.0.0.1:9"), everything, "nothing listens on port 8080, but the app listens on 3000; EXPOSE that"},
 		{"another program on another port", at("0.0.0.0:22"), nothing, "tcp port 8080 does not accept connections"},
@@ -83,9 +83,9 @@ func TestFindsOwnListener(t *testing.T) {
 	want := l.Addr().(*net.TCPAddr).AddrPort()
 	i := slices.IndexFunc(all, func(l listener) bool { return l.at == want })
 	if i < 0 {
-		t.Fatalf("%v is not in %v", want, all)
+		t.Fatalf("the listener %v is missing from %v", want, all)
 	}
 	if name := socketOwnerName(all[i].inode); !strings.HasPrefix("guest.test", name) || name == "" {
-		t.Errorf("it is held by %q", name)
+		t.Errorf("the socket's owner is %q, want the test binary", name)
 	}
 }

@@ -68,7 +68,7 @@ func TestImageSSH(t *testing.T) {
 			writeJSON(theirs, sshRequest{User: "nobody", Run: &sshd.Program{Command: "true"}})
 		}()
 		if err := (&sshLogin{agent: a}).serveRequest(ours); err == nil {
-			t.Error("it was started")
+			t.Error("a request to run a program was accepted before the login")
 		}
 	})
 	t.Run("streams and exit code of an account without a shell", func(t *testing.T) {
@@ -121,7 +121,7 @@ func TestKeysOpenOnlyTheirAccounts(t *testing.T) {
 		owner, bob bool
 	}{{account{Name: "bob", UID: 1000}, true, true}, {account{Name: "postgres", UID: 70}, true, false}, {account{Name: "toor"}, false, false}} {
 		if o, b := k.isAuthorized(c.acc, owner.PublicKey().Marshal()), k.isAuthorized(c.acc, bob.PublicKey().Marshal()); o != c.owner || b != c.bob {
-			t.Errorf("%s: the owner's key %v, bob's %v", c.acc.Name, o, b)
+			t.Errorf("%s: the owner's key is authorized: %v, bob's key: %v", c.acc.Name, o, b)
 		}
 	}
 }

@@ -75,9 +75,9 @@ func TestSenderSendsOnlyChanges(t *testing.T) {
 		want   []string
 	}{
 		{"an honest guest", honest, []string{"all: +a +b +c", "", "+x", "", "all gone"}},
-		{"one that lacks something", again, []string{"all: +a +b +c", "+b", "+x +b", "", "all gone"}},
-		{"one of before", func(map[Name]bool) MeshReport { return MeshReport{} }, []string{"all: +a +b +c", "all: +a +b +c", "all: +x +a +b +c", "all: +a +c", "all:"}},
-		{"one that lost count", func(told map[Name]bool) MeshReport { return MeshReport{Sum: Sum(told), All: true} },
+		{"a guest that requests statements again", again, []string{"all: +a +b +c", "+b", "+x +b", "", "all gone"}},
+		{"an older guest that sends no sum", func(map[Name]bool) MeshReport { return MeshReport{} }, []string{"all: +a +b +c", "all: +a +b +c", "all: +x +a +b +c", "all: +a +c", "all:"}},
+		{"a guest that requests a full round", func(told map[Name]bool) MeshReport { return MeshReport{Sum: Sum(told), All: true} },
 			[]string{"all: +a +b +c", "all: +a +b +c", "all: +x +a +b +c", "all: +a +c", "all:"}},
 	} {
 		host, agent := net.Pipe()
@@ -125,9 +125,9 @@ func TestSenderAfterAnError(t *testing.T) {
 		io.Reader
 		io.Writer
 	}{strings.NewReader(""), io.Discard}, all); err == nil {
-		t.Error("a guest that says nothing has acknowledged")
+		t.Error("the round succeeded although the guest sent no reply")
 	}
 	if teller.acknowledged != nil {
-		t.Errorf("taken for told: %v", teller.acknowledged)
+		t.Errorf("statements still count as acknowledged after a failed round: %v", teller.acknowledged)
 	}
 }

@@ -19,7 +19,7 @@ func TestSystemdFiles(t *testing.T) {
 		"system/nginx.service.d/10-formation.conf":     "[Service]\nEnvironment=\"GREETING=100%% \\\"fog\\\" \\\\o/\"\nEnvironment=\"TWO=a\\nb\"\n",
 	} {
 		if got, ok := files[name]; !ok || got != want {
-			t.Errorf("%s is %q (there: %v), not %q", name, got, ok, want)
+			t.Errorf("%s contains %q (present: %v), want %q", name, got, ok, want)
 		}
 	}
 	for _, name := range []string{
@@ -33,7 +33,7 @@ func TestSystemdFiles(t *testing.T) {
 	}
 	for name := range files {
 		if strings.HasPrefix(name, "/") || strings.Contains(name, "..") {
-			t.Errorf("%s leads out of systemd's folder", name)
+			t.Errorf("the path %s is outside systemd's folder", name)
 		}
 	}
 }

@@ -12,12 +12,12 @@ func TestTaskWaitsForItsSecretsAndRunsOnce(t *testing.T) {
 	a.cond.configured = true
 	check(t, a.prepareTask(Config{Task: &Task{ID: "one", Secrets: 1}}, command{}, a.secrets.envVariables))
 	if s := <-a.statuses; s.Phase != PhaseStarting {
-		t.Errorf("without its secret it is %s", s.Phase)
+		t.Errorf("without its secret the task is %s, want starting", s.Phase)
 	}
 	check(t, a.secrets.replaceAll([]Secret{{Name: "A", Value: []byte("1"), Env: true}}))
 	a.workers.Wait()
 	if s := <-a.statuses; s.Phase != PhaseReady {
-		t.Errorf("with its secret it is %s", s.Phase)
+		t.Errorf("with its secret the task is %s, want ready", s.Phase)
 	}
 	if _, err := a.claimTask("other"); !errors.Is(err, ErrNoTask) {
 		t.Errorf("another task: %v", err)
@@ -31,6 +31,6 @@ func TestTaskWaitsForItsSecretsAndRunsOnce(t *testing.T) {
 	}
 	task.abandon.Reset(0)
 	if s := <-a.statuses; s.Reason != ReasonTaskAbandoned {
-		t.Errorf("in the end: %+v", s)
+		t.Errorf("status after the task was abandoned: %+v, want ReasonTaskAbandoned", s)
 	}
 }

@@ -24,10 +24,10 @@ func TestUnneededUnits(t *testing.T) {
 	}{
 		{"a plain Debian", nil, []string{modules, users, nodes, devices}},
 		{"a module to load", map[string]string{"etc/modules-load.d/modules.conf": "# mine\nnbd\n"}, []string{users, nodes, devices}},
-		{"a user to make", map[string]string{"etc/sysusers.d/app.conf": "u app - -\n"}, []string{modules, nodes, devices}},
+		{"a user to create", map[string]string{"etc/sysusers.d/app.conf": "u app - -\n"}, []string{modules, nodes, devices}},
 		{"a group to join", map[string]string{"usr/lib/sysusers.d/app.conf": "m systemd-network adm\n"}, []string{modules, nodes, devices}},
 		{"a name with a specifier", map[string]string{"run/sysusers.d/app.conf": "u %H - -\n"}, []string{modules, nodes, devices}},
-		{"a device of its own", map[string]string{"etc/tmpfiles.d/mine.conf": "c /dev/mine 0600 - - - 10:1\n"}, []string{modules, users, nodes}},
+		{"a custom device node", map[string]string{"etc/tmpfiles.d/mine.conf": "c /dev/mine 0600 - - - 10:1\n"}, []string{modules, users, nodes}},
 		{"udev", map[string]string{"lib/systemd/systemd-udevd": "x"}, []string{modules, users}},
 		{"no accounts", map[string]string{"etc/passwd": "", "etc/group": ""}, []string{modules, nodes, devices}},
 	} {

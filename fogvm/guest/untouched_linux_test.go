@@ -20,10 +20,10 @@ func TestUntouchedAccountFiles(t *testing.T) {
 		return u["/etc/passwd"]
 	}
 	if !start("root, alice") || !start("root, alice, bob") {
-		t.Error("only the agent has written it")
+		t.Error("a file that only the agent wrote is not marked as untouched")
 	}
 	check(t, os.WriteFile(file, []byte("root, alice, bob, mysql"), 0o644))
 	if start("root, alice, bob, mysql, carol") || start("root, alice") {
-		t.Error("a package has written it too")
+		t.Error("a file that a package also wrote is marked as untouched")
 	}
 }

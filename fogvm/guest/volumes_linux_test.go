@@ -51,7 +51,7 @@ func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 		putFile(t, "two", v.root, "data/sub/x") // the next release
 	}
 	if _, err := v.ensureFolder(run.Volume{Path: "/data/sub/x"}); err == nil {
-		t.Error("a file is no volume")
+		t.Error("a regular file was accepted as a volume")
 	}
 	// A VM that stopped while it filled a volume starts that volume over.
 	half := run.Volume{Path: "/half"}
@@ -61,7 +61,7 @@ func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(v.home, half.Folder(), "y")); err == nil {
-		t.Error("what was left of an interrupted start is in the volume")
+		t.Error("the volume contains a leftover file from an interrupted start")
 	}
 }
 
@@ -81,7 +81,7 @@ func TestEmptyVolumesBelongToTheAppUser(t *testing.T) {
 	for _, uid := range []int{1234, 5678} {
 		check(t, v.chownNew([]run.Volume{one}, account{UID: uid, GID: uid}))
 		if got := owner(); got != 1234 {
-			t.Errorf("it belongs to %d", got)
+			t.Errorf("the volume belongs to UID %d, want 1234", got)
 		}
 	}
 }

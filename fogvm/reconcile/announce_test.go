@@ -67,18 +67,18 @@ func TestPacksAreAnnouncedAgainAndAgain(t *testing.T) {
 		minutes := map[time.Duration]int{}
 		for c, at := range said.said {
 			if first := at[0]; c != late && first > 10*time.Minute || c == late && first > 11*time.Minute {
-				t.Errorf("%s is announced first after %s", c, first)
+				t.Errorf("%s was first announced only after %s", c, first)
 			}
 			for i, a := range at[1:] {
 				if a-at[i] > 24*time.Hour {
-					t.Errorf("%s is not announced for %s", c, a-at[i])
+					t.Errorf("%s had a gap of %s between announcements, want at most 24h", c, a-at[i])
 				}
 				if a > 3*24*time.Hour {
 					minutes[a.Truncate(time.Minute)]++
 				}
 			}
 			if at[len(at)-1] < 6*24*time.Hour {
-				t.Errorf("%s is not announced after %s", c, at[len(at)-1])
+				t.Errorf("%s was last announced at %s, want announcements to continue", c, at[len(at)-1])
 			}
 		}
 		if len(said.said) != 201 {
@@ -86,7 +86,7 @@ func TestPacksAreAnnouncedAgainAndAgain(t *testing.T) {
 		}
 		for minute, n := range minutes {
 			if n > 20 {
-				t.Errorf("%d announcements in one minute, after %s", n, minute)
+				t.Errorf("%d announcements in the minute at %s, want at most 20", n, minute)
 			}
 		}
 	})
@@ -116,6 +116,6 @@ func TestNodeRecordListsNeededPacksFirst(t *testing.T) {
 		t.Errorf("first come %v, want %v", got[:4], want)
 	}
 	if rest := got[4:]; len(got) != 200 || !slices.IsSorted(rest) {
-		t.Errorf("%d packs, the rest sorted: %v", len(got), slices.IsSorted(rest))
+		t.Errorf("%d packs listed (want 200); the remaining packs are sorted: %v", len(got), slices.IsSorted(rest))
 	}
 }

@@ -96,7 +96,7 @@ func TestRebootedHostTakesItsReplicaBack(t *testing.T) {
 		err = errors.Join(err, f.Close())
 	}
 	if err != nil || string(got) != "precious" {
-		t.Errorf("the disk has %q, %v", got, err)
+		t.Errorf("the disk contains %q, want its old data: %v", got, err)
 	}
 	within(t, 20*time.Second, "the other disk is set aside", func() error {
 		if aside := other.vms.AsideDisks(); len(aside) != 1 || len(other.vms.List()) != 0 {

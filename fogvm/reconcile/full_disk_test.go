@@ -47,7 +47,7 @@ func TestVotersThatCannotWriteAreNamed(t *testing.T) {
 		}
 		return nil
 	})
-	within(t, 30*time.Second, "the others know it", func() error {
+	within(t, 30*time.Second, "the holder sees that two voters cannot write", func() error {
 		e := holder.rec.WorldOf(holder.state.View()).Electorates()
 		if len(e) != 1 || len(e[0].Full) != 2 || !e[0].Lost() {
 			return fmt.Errorf("%+v", e)
@@ -57,8 +57,8 @@ func TestVotersThatCannotWriteAreNamed(t *testing.T) {
 	for _, mend := range mends {
 		mend()
 	}
-	f.serves("it runs again", nil)
-	within(t, 30*time.Second, "they take it back", func() error {
+	f.serves("the replica runs again", nil)
+	within(t, 30*time.Second, "the voters stop reporting write errors", func() error {
 		for _, m := range f.ms {
 			if n, _ := holder.state.View().Node(m.key); plan.Unwritable(n.Labels) || m.leases.VoteWriteError() != "" {
 				return fmt.Errorf("%d: %v, %v", m.n, n.Labels, m.leases.VoteWriteError())
@@ -89,14 +89,14 @@ func TestAFullDiskTakesNoReplica(t *testing.T) {
 	must(t, err)
 	db := &owner{t, web.a, id}
 	db.submit(m, raws)
-	within(t, 20*time.Second, "the new instance is looked at", func() error {
+	within(t, 20*time.Second, "the node sees the new instance", func() error {
 		if w := m.rec.World(); len(w.Instances) != 2 {
 			return errors.New("it is not")
 		}
 		return nil
 	})
 	if claims := m.state.View().Claims(id); len(claims) != 0 {
-		t.Errorf("a full node claims %+v", claims)
+		t.Errorf("a node with a full disk claimed %+v", claims)
 	}
 	web.waitReady(m, 1)
 	m.disk.Store(100 << 30)

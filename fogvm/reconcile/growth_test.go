@@ -52,7 +52,7 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 	db.waitReady(m, 1)
 	grow(db, 4, refused)
 	grow(web, 4, has(4))
-	within(t, 20*time.Second, "there is room", func() error {
+	within(t, 20*time.Second, "the replica grows once there is room", func() error {
 		if s := m.vms.List(); s[0].Size.MemoryBytes+s[1].Size.MemoryBytes != 8<<30 {
 			return fmt.Errorf("%+v", s)
 		}
@@ -81,7 +81,7 @@ func TestReplicaServesWhileItsDiskGrows(t *testing.T) {
 	within(t, 20*time.Second, "the disk has grown", func() error {
 		claim, vm := m.state.View().Claims(web.id)[0], m.vms.List()[0]
 		if !claim.Ready || vm.Launches != before.Launches {
-			t.Fatalf("it stopped serving: %+v, %+v", claim, vm)
+			t.Fatalf("the replica stopped serving while its disk grew: %+v, %+v", claim, vm)
 		}
 		if !current() || vm.Size.DiskBytes != 2*before.Size.DiskBytes {
 			return fmt.Errorf("%+v, %+v", claim, vm)

@@ -18,11 +18,11 @@ func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
 	root := &store.Root{Run: store.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd}}
 	g := guestConfig(spec, root, 0)
 	if len(g.Entrypoint) > 0 || g.Init != guest.InitAgent || g.Health == nil {
-		t.Errorf("entrypoint %v, process 1 %s, health %+v", g.Entrypoint, g.Init, g.Health)
+		t.Errorf("entrypoint %v, init %s, health check %+v; want no entrypoint, the agent as init and a health check", g.Entrypoint, g.Init, g.Health)
 	}
 	said, err := exec.Command(g.Health.Command[0], g.Health.Command[1:]...).Output()
 	if want := guest.ReasonRestoringVolumes + "; if that was interrupted, run it again: form restore 'my db'\n"; err == nil || string(said) != want {
-		t.Errorf("its status will say %q, %v", said, err)
+		t.Errorf("the health check printed %q, %v; want it to fail and name the restore command", said, err)
 	}
 	delete(spec.Env, guest.VolumesVariable)
 	if g := guestConfig(spec, root, 0); len(g.Entrypoint) == 0 || g.Init != guest.InitSystemd || g.Health != nil {
@@ -74,7 +74,7 @@ func TestLongRestoreCommandLeavesTheReasonWhole(t *testing.T) {
 		spec := &crdt.Spec{Env: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: command}}
 		argv := guestConfig(spec, &store.Root{}, 0).Health.Command
 		if reason := argv[len(argv)-1]; len(reason) > guest.MaxReason/2 || strings.HasSuffix(reason, command) != shown {
-			t.Errorf("the reason is %q", reason)
+			t.Errorf("the reason is too long, or wrongly shows or omits the command: %q", reason)
 		}
 	}
 }

@@ -89,7 +89,7 @@ func (f *fence) watch() {
 				}
 			}
 			if n > 1 {
-				f.t.Error("two VMs of a fenced instance execute at once")
+				f.t.Error("two VMs of a fenced instance ran at the same time")
 				return
 			}
 		}
@@ -144,7 +144,7 @@ func TestFence(t *testing.T) {
 	paused := boottime.Now()
 	for _, m := range f.ms {
 		if _, executes := f.runs(m); executes {
-			t.Errorf("machine %d ran before the lease of the cut-off one had ended", m.n)
+			t.Errorf("node %d ran the VM before the cut-off node's lease had expired", m.n)
 		}
 	}
 	second := f.serves("a takeover", first)
@@ -158,7 +158,7 @@ func TestFence(t *testing.T) {
 		return nil
 	})
 	if ready, executes := f.runs(second); !ready || !executes {
-		t.Error("the second does not serve any more")
+		t.Error("the second node stopped serving")
 	}
 
 	must(t, second.rec.SetDraining(true))
@@ -177,7 +177,7 @@ func TestFencedReplicaGoesBackToItsData(t *testing.T) {
 		m.hangs.Store(m != host)
 	}
 	host.end.setCut(true)
-	within(t, 60*time.Second, "another node starts it", func() error {
+	within(t, 60*time.Second, "another node starts the replica", func() error {
 		for _, m := range f.ms {
 			if _, executes := f.runs(m); executes && m != host {
 				return nil
@@ -186,7 +186,7 @@ func TestFencedReplicaGoesBackToItsData(t *testing.T) {
 		return errors.New("none does")
 	})
 	host.end.setCut(false)
-	within(t, 60*time.Second, "the host goes on with it", func() error {
+	within(t, 60*time.Second, "the original host resumes the replica", func() error {
 		if ready, executes := f.runs(host); !ready || !executes {
 			return fmt.Errorf("claims %+v", host.state.View().Claims(f.id))
 		}
@@ -198,7 +198,7 @@ func TestFencedReplicaGoesBackToItsData(t *testing.T) {
 		return nil
 	})
 	if now := host.vms.List()[0]; !now.StartedAt.Equal(was.StartedAt) {
-		t.Errorf("it was started again, at %v; its memory was there since %v", now.StartedAt, was.StartedAt)
+		t.Errorf("the VM was restarted at %v, want the VM from %v resumed", now.StartedAt, was.StartedAt)
 	}
 }
 
@@ -207,21 +207,21 @@ func TestFenceWithoutMajority(t *testing.T) {
 	f := newFence(t)
 	holder := f.serves("the replica runs", nil)
 	if s := holder.leases.Stats(); s.Held != 1 || s.Paused != 0 {
-		t.Errorf("of the holder: %+v", s)
+		t.Errorf("the holder's lease stats are %+v, want 1 held and 0 paused", s)
 	}
 	granted := uint64(0)
 	for _, m := range f.ms {
 		granted += m.leases.Stats().Granted
 	}
 	if granted < 2 {
-		t.Errorf("%d votes are counted of a majority of 3", granted)
+		t.Errorf("%d votes were granted, want at least 2 of 3", granted)
 	}
 	for _, m := range f.ms {
 		if m != holder {
 			m.kill()
 		}
 	}
-	within(t, 60*time.Second, "it stands still", func() error {
+	within(t, 60*time.Second, "the replica pauses", func() error {
 		if _, executes := f.runs(holder); executes {
 			return errors.New("it runs")
 		}
@@ -233,10 +233,10 @@ func TestFenceWithoutMajority(t *testing.T) {
 		return nil
 	})
 	if s := holder.leases.Stats(); s.Held != 0 || s.Paused != 1 || s.RenewalsFailed == 0 {
-		t.Errorf("of the one that stands still: %+v", s)
+		t.Errorf("the paused node's lease stats are %+v, want 0 held, 1 paused and failed renewals", s)
 	}
 	f.set(holder, func(s *crdt.Spec) { s.Voters = []stmt.Key{holder.key} })
-	f.serves("it runs by the new voters", nil)
+	f.serves("the replica runs with the new voters", nil)
 }
 
 // The node that is cut off stops its replica and keeps the disk, and the others start one. The
@@ -269,7 +269,7 @@ func TestStopMinority(t *testing.T) {
 		return nil
 	})
 	if ready, executes := f.runs(second); !ready || !executes {
-		t.Error("the second does not serve any more")
+		t.Error("the second node stopped serving")
 	}
 }
 
@@ -292,11 +292,11 @@ func TestHostileHolders(t *testing.T) {
 	with := func(f func(*leaseRequest)) leaseRequest { r := good; f(&r); return r }
 	before := voter.leases.Stats().Denied
 	for name, r := range map[string]leaseRequest{
-		"without a claim":           good,
-		"who says it holds already": with(func(r *leaseRequest) { r.Held = true }),
-		"of other voters":           with(func(r *leaseRequest) { r.Set[0]++ }),
-		"of no instance":            with(func(r *leaseRequest) { r.Instance[0]++ }),
-		"who gives back another's":  with(func(r *leaseRequest) { r.Release = true }),
+		"without a claim":                    good,
+		"that falsely claims the lease":      with(func(r *leaseRequest) { r.Held = true }),
+		"with another set of voters":         with(func(r *leaseRequest) { r.Set[0]++ }),
+		"of an unknown instance":             with(func(r *leaseRequest) { r.Instance[0]++ }),
+		"that releases another node's lease": with(func(r *leaseRequest) { r.Release = true }),
 	} {
 		c, err := thief.end.Open(t.Context(), PeerOf(voter.key), ProtoLease)
 		must(t, err)
@@ -306,7 +306,7 @@ func TestHostileHolders(t *testing.T) {
 		}
 	}
 	if n := voter.leases.Stats().Denied - before; n < 4 { // a release is not counted
-		t.Errorf("%d refusals are counted, of 4", n)
+		t.Errorf("the voter counted %d refusals, want at least 4", n)
 	}
 	for name, b := range map[string][]byte{
 		"nothing": {0, 0, 0, 0}, "much": binary.BigEndian.AppendUint32(nil, maxLeaseFrame+1), "no map": {0, 0, 0, 1, 0xff},
@@ -316,11 +316,11 @@ func TestHostileHolders(t *testing.T) {
 		must(t, err)
 		_, _ = c.Write(b) // the voter may have hung up already
 		if n, err := io.Copy(io.Discard, c); n != 0 {
-			t.Errorf("%s is answered: %d bytes, %v", name, n, err)
+			t.Errorf("the voter answered the malformed request %s: %d bytes, %v", name, n, err)
 		}
 	}
 	if ready, executes := f.runs(holder); !ready || !executes {
-		t.Error("the holder has lost it")
+		t.Error("the real holder stopped serving")
 	}
 }
 
@@ -346,14 +346,14 @@ func TestLeaseIsOfOneMachine(t *testing.T) {
 	}
 	same, err := HostRunID(holder.dir)
 	must(t, err)
-	within(t, 10*time.Second, "the voter's vote", func() error { // two others may have been enough
+	within(t, 10*time.Second, "the voter grants the lease", func() error { // two others may have been enough
 		if a := ask(same); !a.Granted {
 			return errors.New(a.Reason)
 		}
 		return nil
 	})
 	if a := ask(same + 1); a.Granted || !a.Busy || !strings.Contains(a.Reason, "another machine with this node's key") {
-		t.Errorf("another machine with the key: %+v", a)
+		t.Errorf("a second host with the holder's key got %+v, want a refusal as busy", a)
 	}
 }
 
@@ -379,12 +379,12 @@ func TestVotesAreKept(t *testing.T) {
 		for _, bad := range [][]byte{whole[:i], flipped} {
 			must(t, os.WriteFile(path, bad, 0o600))
 			if m, err := loadVotes(dir); m != nil || err != nil {
-				t.Fatalf("%d bytes, spoilt at %d: %+v, %v", len(bad), i, m, err)
+				t.Fatalf("a file of %d bytes, damaged at byte %d, loaded as %+v, %v; want no votes and no error", len(bad), i, m, err)
 			}
 		}
 	}
 	if err := saveVotes(filepath.Join(dir, "none"), want); err == nil {
-		t.Error("kept in a folder that is not there")
+		t.Error("saving votes in a nonexistent folder succeeded")
 	}
 }
 
@@ -454,7 +454,7 @@ func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 	holder.clock.stop(time.Hour)
 	holder.runSteps(1)
 	if holder.rec.Deciding() {
-		t.Fatal("it decides at once")
+		t.Fatal("the node makes decisions immediately after waking")
 	}
 	holder.gate.mu.Lock()
 	writes := holder.gate.writes
@@ -472,20 +472,20 @@ func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 			case s.ID == plan.VMID(f.id, 0) && s.Phase != fogvm.Stopped:
 				return fmt.Errorf("%v: %+v", advanced, s)
 			case s.ID != plan.VMID(f.id, 0) && !s.Ready:
-				t.Fatalf("another VM does not run on: %+v", s)
+				t.Fatalf("an unrelated VM is no longer ready: %+v", s)
 			}
 		}
 		return nil
 	})
 	if n := len(holder.vms.List()); n != 2 || holder.rec.Deciding() {
-		t.Errorf("%d VMs are left of 2, it decides: %v", n, holder.rec.Deciding())
+		t.Errorf("%d VMs remain (want 2); the node makes decisions: %v (want false)", n, holder.rec.Deciding())
 	}
 	holder.gate.mu.Lock()
 	if n := holder.gate.writes; n != writes {
-		t.Errorf("claims were written %d times", n-writes)
+		t.Errorf("the node wrote its claims %d times, want 0", n-writes)
 	}
 	holder.gate.mu.Unlock()
 	holder.end.setMute(false)
 	holder.deciding(true)
-	f.serves("the replica runs again, here or elsewhere", nil)
+	f.serves("the replica runs again on some node", nil)
 }

@@ -23,7 +23,7 @@ func TestMachineRun(t *testing.T) {
 	dir, copied := t.TempDir(), t.TempDir()
 	run := runOf(dir)
 	if again := runOf(dir); again != run {
-		t.Errorf("after a restart: run %d, was %d", again, run)
+		t.Errorf("the run number changed after a restart: %d, was %d", again, run)
 	}
 	text, err := os.ReadFile(filepath.Join(dir, runFile))
 	must(t, err)
@@ -38,13 +38,13 @@ func TestMachineRun(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(copied, runFile), []byte(b), 0o600))
 		other := runOf(copied)
 		if other == run {
-			t.Errorf("%s has the run of the original", what)
+			t.Errorf("%s: the run number equals the original's", what)
 		}
 		if runOf(copied) != other {
-			t.Errorf("%s has another run at each start", what)
+			t.Errorf("%s: the run number changes at each start", what)
 		}
 	}
 	if left, err := os.ReadDir(copied); err != nil || len(left) != 1 {
-		t.Errorf("beside the file there is %v, %v", left, err)
+		t.Errorf("the folder contains %v, want only the run file: %v", left, err)
 	}
 }

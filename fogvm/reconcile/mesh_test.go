@@ -43,13 +43,13 @@ func TestAddressesOfGuests(t *testing.T) {
 		want   string
 	}{
 		{"nobody else", "", nil, nil, nil, first},
-		{"it has one", second, nil, nil, nil, second},
-		{"it has what nobody may give it", "10.0.3.77", nil, nil, nil, first},
-		{"it has no address", "app", nil, nil, nil, first},
-		{"another was admitted earlier", first, []crdt.Claim{thief}, nil, early, second},
-		{"another was admitted later", first, []crdt.Claim{thief}, nil, late, first},
-		{"another claims what it may not", "", []crdt.Claim{{Node: other, Instance: "zzz", Slot: 7, Address: first}}, nil, early, first},
-		{"a node claims what it may not", "", nil, []crdt.Node{{Key: other, Address4: netip.MustParseAddr(first)}}, early, first},
+		{"the guest keeps a valid address", second, nil, nil, nil, second},
+		{"the guest's address is not one of its candidates", "10.0.3.77", nil, nil, nil, first},
+		{"the guest's address is malformed", "app", nil, nil, nil, first},
+		{"a node admitted earlier claims the address", first, []crdt.Claim{thief}, nil, early, second},
+		{"a node admitted later claims the address", first, []crdt.Claim{thief}, nil, late, first},
+		{"another guest claims an address it may not have", "", []crdt.Claim{{Node: other, Instance: "zzz", Slot: 7, Address: first}}, nil, early, first},
+		{"a node claims an address it may not have", "", nil, []crdt.Node{{Key: other, Address4: netip.MustParseAddr(first)}}, early, first},
 	} {
 		w := plan.World{Claims: map[string][]crdt.Claim{}, Nodes: tt.nodes}
 		for _, c := range tt.others {
@@ -65,7 +65,7 @@ func TestAddressesOfGuests(t *testing.T) {
 			t.Errorf("%s: %s, %s, %s; want %s", tt.name, c.Address, c.Address6, c.Endpoint, tt.want)
 		}
 		if d := claims[1]; d.Address+d.Address6+d.Endpoint != "" {
-			t.Errorf("%s: a guest without a key is at %+v", tt.name, d)
+			t.Errorf("%s: a guest without a mesh key has an address: %+v", tt.name, d)
 		}
 	}
 	none := []crdt.Claim{{Node: self, Instance: "app", MeshKey: "key", Address: first, Address6: "fd00::1", Endpoint: "192.0.2.1:1"}}

@@ -58,7 +58,7 @@ func TestFetchesLeavePinsAlone(t *testing.T) {
 		p.setWanted(nil, nil, plan.World{}, true)
 		p.collectGarbage(t.Context())
 		if s.here[c.String()] != users {
-			t.Errorf("pinned=%v: it is here: %v", users, s.here[c.String()])
+			t.Errorf("pinned=%v, but the pack is in the store after GC: %v", users, s.here[c.String()])
 		}
 	}
 }
@@ -70,13 +70,13 @@ func TestBadPacksWaitLong(t *testing.T) {
 		err error
 		bad bool
 	}{
-		"another hash than declared": {fmt.Errorf("fetch: %w", store.ErrCorrupt), true},
-		"too large":                  {fmt.Errorf("fetch: %w", store.ErrTooLarge), true},
-		"too large, says each peer":  {errors.Join(store.ErrNoPeer, store.ErrTooLarge), true},
-		"every peer lies":            {errors.Join(store.ErrNoPeer, store.ErrCorrupt), false},
-		"nobody has it":              {store.ErrNoPeer, false},
-		"disk full":                  {store.ErrNoSpace, false},
-		"unknown":                    {errors.New("no route"), false},
+		"hash mismatch":                 {fmt.Errorf("fetch: %w", store.ErrCorrupt), true},
+		"too large":                     {fmt.Errorf("fetch: %w", store.ErrTooLarge), true},
+		"too large at every peer":       {errors.Join(store.ErrNoPeer, store.ErrTooLarge), true},
+		"every peer sends corrupt data": {errors.Join(store.ErrNoPeer, store.ErrCorrupt), false},
+		"no peer has the pack":          {store.ErrNoPeer, false},
+		"disk full":                     {store.ErrNoSpace, false},
+		"unknown":                       {errors.New("no route"), false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := newLibrary()
@@ -110,7 +110,7 @@ func TestBadPacksWaitLong(t *testing.T) {
 			now += retryBad
 			try(true)
 			if st := p.statusOf([]string{c})[c]; st.State != plan.Complete {
-				t.Errorf("status at last: %+v", st)
+				t.Errorf("the final status is %+v, want complete", st)
 			}
 		})
 	}

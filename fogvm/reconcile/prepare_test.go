@@ -22,7 +22,7 @@ func TestSpareNodePreparesItsVM(t *testing.T) {
 		slices.Reverse(ms)
 	}
 	var expected fogvm.VM
-	within(t, 20*time.Second, "the other node expects the machine", func() error {
+	within(t, 20*time.Second, "the spare node prepares the VM", func() error {
 		vms := ms[1].counted.expected.Load()
 		if vms == nil || len(*vms) != 1 {
 			return fmt.Errorf("it expects %v", vms)
@@ -32,7 +32,7 @@ func TestSpareNodePreparesItsVM(t *testing.T) {
 	})
 	for count, phase := range []crdt.Phase{crdt.PhaseStopped, crdt.PhaseRunning} {
 		o.set(ms[0], func(s *crdt.Spec) { s.Phase = phase })
-		within(t, 20*time.Second, "it expects only what is to run", func() error {
+		within(t, 20*time.Second, "the spare node prepares a VM only for a running instance", func() error {
 			if vms := *ms[1].counted.expected.Load(); len(vms) != count {
 				return fmt.Errorf("%s: it expects %v", phase, vms)
 			}
@@ -40,7 +40,7 @@ func TestSpareNodePreparesItsVM(t *testing.T) {
 		})
 	}
 	ms[0].kill()
-	within(t, 30*time.Second, "it runs what it expected", func() error {
+	within(t, 30*time.Second, "the spare node runs the VM it prepared", func() error {
 		ms[1].rec.mu.Lock()
 		defer ms[1].rec.mu.Unlock()
 		vm := ms[1].rec.applied[expected.ID]

@@ -82,17 +82,17 @@ func TestHintsAreValidated(t *testing.T) {
 	}{
 		{"junk", 3, []byte("junk"), false},
 		{"forged", 3, forged, false},
-		{"by a neighbour that is no member", 9, good, false},
+		{"forwarded by a non-member", 9, good, false},
 		{"a suspicion", 3, good, true},
-		{"the same again", 2, good, false},
-		{"by nobody's member", 2, sign(9, v.Network(), suspect(3), 5, 1), false},
-		{"of nobody's member", 2, sign(2, v.Network(), suspect(9), 5, 2), false},
-		{"of another network", 2, sign(2, stmt.NewNetworkID("x", stmt.Key{}), suspect(3), 5, 2), false},
-		{"of an earlier boot", 2, sign(2, v.Network(), suspect(3), 4, 9), false},
+		{"a duplicate", 2, good, false},
+		{"signed by a non-member", 2, sign(9, v.Network(), suspect(3), 5, 1), false},
+		{"about a non-member", 2, sign(2, v.Network(), suspect(9), 5, 2), false},
+		{"from another network", 2, sign(2, stmt.NewNetworkID("x", stmt.Key{}), suspect(3), 5, 2), false},
+		{"from an earlier boot", 2, sign(2, v.Network(), suspect(3), 4, 9), false},
 		{"out of order", 2, sign(2, v.Network(), suspect(3), 5, 7), true},
-		{"out of order, the earlier", 3, sign(2, v.Network(), suspect(3), 5, 6), true},
-		{"a replay of that", 3, sign(2, v.Network(), suspect(3), 5, 6), false},
-		{"of a boot not heard of yet", 2, sign(2, v.Network(), suspect(1), 6, 1), true},
+		{"out of order, the earlier hint", 3, sign(2, v.Network(), suspect(3), 5, 6), true},
+		{"a replay of the earlier hint", 3, sign(2, v.Network(), suspect(3), 5, 6), false},
+		{"from a boot not seen yet", 2, sign(2, v.Network(), suspect(1), 6, 1), true},
 		{"a contradiction", 2, sign(3, v.Network(), stmt.HintBody{Peer: k(3), Alive: true, Epoch: 5, Count: 1}, 5, 1), true},
 	} {
 		before := len(heard)
@@ -123,7 +123,7 @@ func TestHintsAreBounded(t *testing.T) {
 		send(2, byte(3+i%3), i+1)
 	}
 	if n != hintAuthorBurst {
-		t.Errorf("%d hints of one author at once, want %d", n, hintAuthorBurst)
+		t.Errorf("a burst of %d hints from one author was accepted, want %d", n, hintAuthorBurst)
 	}
 	now += 10 * time.Minute
 	n = 0
@@ -131,7 +131,7 @@ func TestHintsAreBounded(t *testing.T) {
 		send(byte(2+i%3), 5, 1000+i)
 	}
 	if n != hintSubjectBurst {
-		t.Errorf("%d hints about one node at once, want %d", n, hintSubjectBurst)
+		t.Errorf("a burst of %d hints about one node was accepted, want %d", n, hintSubjectBurst)
 	}
 	now += 10 * time.Minute
 	n = 0
@@ -140,7 +140,7 @@ func TestHintsAreBounded(t *testing.T) {
 	}
 	send(2, 3, 5000)
 	if n != 0 {
-		t.Error("a neighbour that floods is heard")
+		t.Error("a hint from a flooding neighbour was accepted")
 	}
 }
 
@@ -184,17 +184,17 @@ func TestSuspectedNodeContradicts(t *testing.T) {
 	raw, err := stmt.SignHint(keyOf(2), v.Network(), stmt.HintBody{Peer: stmt.KeyOf(keyOf(1)), Epoch: 5}, 5, 1)
 	must(t, err)
 	if !p.hints.validateHint(ctx, PeerOf(stmt.KeyOf(keyOf(2))), raw) {
-		t.Fatal("the suspicion is refused")
+		t.Fatal("the hint that suspects the node was refused")
 	}
 	p.handleEvent(ctx, &probes, time.Hour, <-p.events)
 	probes.Wait()
 	if len(b.messages) != 1 {
-		t.Fatalf("%d hints were told", len(b.messages))
+		t.Fatalf("the suspected node published %d hints, want 1", len(b.messages))
 	}
 	var heard []live.Heard
 	other := newHints(keyOf(2), &bus{}, view, func() time.Duration { return time.Hour }, func(e live.Heard) { heard = append(heard, e) })
 	if !other.validateHint(ctx, PeerOf(stmt.KeyOf(keyOf(1))), b.messages[0]) || len(heard) != 1 {
-		t.Fatal("the contradiction is refused")
+		t.Fatal("the node's hint that it is alive was refused or not delivered")
 	}
 	if e := heard[0]; !e.Alive || e.From != e.Peer || e.Incarnation != (live.Incarnation{Epoch: 5, Count: 1}) {
 		t.Errorf("it says %+v", e)

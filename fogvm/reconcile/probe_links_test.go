@@ -21,7 +21,7 @@ func TestLinks(t *testing.T) {
 		{"cut", []time.Duration{fast, lost, lost, lost, lost}, Link{Probes: 5, Lost: 4, Cut: true}},
 		{"not cut yet", []time.Duration{fast, lost, lost, lost}, Link{Probes: 4, Lost: 3}},
 		{"no longer cut", []time.Duration{lost, lost, lost, lost, fast}, Link{Probes: 5, Lost: 4}},
-		{"only the last ones count", append(make([]time.Duration, 30), fast), Link{Probes: 16, Lost: 15}},
+		{"only the last probes count", append(make([]time.Duration, 30), fast), Link{Probes: 16, Lost: 15}},
 	} {
 		l, peer := probeHistory{}, stmt.Key{1}
 		const now = time.Hour
@@ -32,7 +32,7 @@ func TestLinks(t *testing.T) {
 			t.Errorf("%s: %+v, want %+v", tt.name, got, tt.want)
 		}
 		if got := l.summarizeLinks(now + time.Hour); len(got) > 0 {
-			t.Errorf("%s: an hour later %v", tt.name, got)
+			t.Errorf("%s: links an hour later: %v, want none", tt.name, got)
 		}
 	}
 }

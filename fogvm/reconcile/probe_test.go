@@ -43,7 +43,7 @@ func TestProber(t *testing.T) {
 // Contacts between ticks, in any rhythm, do not keep the prober from updating its peer list.
 func TestProberLearnsPeersBetweenContacts(t *testing.T) {
 	m := newMachine(t, newHub(), newLibrary(), 1)
-	within(t, 20*time.Second, "a register in the view", func() error {
+	within(t, 20*time.Second, "the node record appears in the view", func() error {
 		if n := len(m.state.View().Nodes()); n != 1 {
 			return fmt.Errorf("%d", n)
 		}
@@ -70,7 +70,7 @@ func TestProberLearnsPeersBetweenContacts(t *testing.T) {
 		}
 		probes.Wait()
 		if got := p.Live(m.key); got != "alive" {
-			t.Errorf("with %d and then %d contacts between ticks the peer is %s", first, others, got)
+			t.Errorf("with %d and then %d contacts between ticks the peer is %s, want alive", first, others, got)
 		}
 	}
 }

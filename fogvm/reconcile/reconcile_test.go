@@ -258,7 +258,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 	o := ship(t, ms[0], p1, 2)
 	held := o.waitReady(ms[3], 2)
 	if held[0] == held[1] {
-		t.Fatal("two replicas share a machine")
+		t.Fatal("two replicas run on the same node")
 	}
 
 	victim := all[held[0]]
@@ -272,7 +272,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 		return err
 	})
 	victim.start()
-	within(t, 20*time.Second, "the returned machine trims", func() error {
+	within(t, 20*time.Second, "the returned node stops its surplus replica", func() error {
 		if n := len(victim.vms.List()); n != 0 {
 			return fmt.Errorf("%d VMs", n)
 		}
@@ -297,7 +297,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 	held = o.waitReady(witness, 3)
 	drained := all[held[2]]
 	must(t, drained.rec.SetDraining(true))
-	within(t, 20*time.Second, "the drained machine is empty", func() error {
+	within(t, 20*time.Second, "the drained node has no VMs", func() error {
 		if n := len(drained.vms.List()); n != 0 {
 			return fmt.Errorf("%d VMs", n)
 		}
@@ -309,14 +309,14 @@ func TestLifeOfAnInstance(t *testing.T) {
 	// drained.
 	for _, m := range []*machine{victim, drained} {
 		if len(m.vms.AsideDisks()) == 0 {
-			t.Errorf("machine %d has set no disk aside", m.n)
+			t.Errorf("node %d has not set its disk aside", m.n)
 		}
 	}
 	raws, err := o.a.Delete(o.id)
 	must(t, err)
 	o.submit(witness, raws)
 	for _, m := range ms {
-		within(t, 20*time.Second, "nothing is left", func() error {
+		within(t, 20*time.Second, "nothing of the deleted instance is left", func() error {
 			if n, c, d := len(m.vms.List()), len(m.state.View().ClaimsBy(m.key)), len(m.vms.AsideDisks()); n+c+d != 0 {
 				return fmt.Errorf("machine %d: %d VMs, %d claims, %d disks aside", m.n, n, c, d)
 			}
@@ -341,12 +341,12 @@ func TestFetchFailuresShow(t *testing.T) {
 			return nil
 		}
 	}
-	within(t, 20*time.Second, "fetching with a reason", claim(func(c crdt.Claim) bool {
+	within(t, 20*time.Second, "the claim shows why the fetch failed", claim(func(c crdt.Claim) bool {
 		return c.Phase == crdt.ClaimFetching && c.Reason == "no route to origin"
 	}))
 	within(t, 20*time.Second, "failed", claim(func(c crdt.Claim) bool { return c.Phase == crdt.ClaimFailed }))
 	l.setFail(p, nil)
-	within(t, 30*time.Second, "ready after all", claim(func(c crdt.Claim) bool { return c.Ready }))
+	within(t, 30*time.Second, "the replica becomes ready", claim(func(c crdt.Claim) bool { return c.Ready }))
 }
 
 // A running VM, and so its disk, survives when its definition cannot be built again.
@@ -361,14 +361,14 @@ func TestRunningVMOutlivesItsDefinition(t *testing.T) {
 	m.shelf.drop(p)
 	m.rec.Rescan(context.Background())
 	m.rec.Kick()
-	within(t, 20*time.Second, "the claim says why", func() error {
+	within(t, 20*time.Second, "the claim shows the reason", func() error {
 		if c := m.state.View().Claims(o.id)[0]; !c.Ready || !strings.Contains(c.Reason, "pack ") {
 			return fmt.Errorf("%+v", c)
 		}
 		return nil
 	})
 	if now := m.vms.List(); len(now) != 1 || now[0].Launches != first.Launches || !now[0].StartedAt.Equal(first.StartedAt) {
-		t.Errorf("the VM is %+v, was %+v", now, first)
+		t.Errorf("the VM was stopped or restarted: %+v, was %+v", now, first)
 	}
 }
 
@@ -383,7 +383,7 @@ func TestVMsOutliveALostState(t *testing.T) {
 	m.kill()
 	must(t, os.RemoveAll(filepath.Join(m.dir, "state")))
 	m.start()
-	within(t, 30*time.Second, "the VM is known to be of nothing", func() error {
+	within(t, 30*time.Second, "the node plans again and keeps the unknown VM", func() error {
 		m.rec.mu.Lock()
 		defer m.rec.mu.Unlock()
 		if _, kept := m.rec.applied[plan.VMID(o.id, 0)]; !kept || len(m.rec.world.Nodes) == 0 {
@@ -396,12 +396,12 @@ func TestVMsOutliveALostState(t *testing.T) {
 	}
 	m.rec.packs.collectGarbage(context.Background())
 	if !slices.Equal(m.rec.packs.completePacks(), []string{p}) {
-		t.Errorf("its pack is collected; kept are %v", m.rec.packs.completePacks())
+		t.Errorf("GC kept the packs %v, want only the running VM's pack", m.rec.packs.completePacks())
 	}
 	raws, err := o.a.Delete(o.id)
 	must(t, err)
 	o.submit(m, raws)
-	within(t, 20*time.Second, "the VM of what its owner has deleted ends", func() error {
+	within(t, 20*time.Second, "the deleted instance's VM is removed", func() error {
 		if n := len(m.vms.List()); n != 0 {
 			return fmt.Errorf("%d VMs", n)
 		}
@@ -450,7 +450,7 @@ func TestCollectKeepsLeases(t *testing.T) {
 	m.rec.packs.now = func() time.Duration { return boottime.Now() + 2*PackRetention }
 	m.rec.packs.collectGarbage(context.Background())
 	if got := m.rec.packs.completePacks(); !slices.Equal(got, []string{used}) {
-		t.Errorf("kept %v after the lease, want %v", got, used)
+		t.Errorf("GC kept %v after the lease expired, want %v", got, used)
 	}
 }
 

@@ -38,10 +38,10 @@ func TestNodeThatWasTakenOut(t *testing.T) {
 	close(m.out)
 	<-served
 	if vms := m.vms.List(); len(vms) != 1 || !vms[0].Ready {
-		t.Errorf("while somebody is served: %+v", vms)
+		t.Errorf("VMs while clients are still being served: %+v, want one ready VM", vms)
 	}
 	close(end)
-	within(t, 20*time.Second, "its VM is shut down", m.shutDown)
+	within(t, 20*time.Second, "the removed node shuts its VM down", m.shutDown)
 	if m.rec.Deciding() {
 		t.Error("it decides")
 	}
@@ -49,7 +49,7 @@ func TestNodeThatWasTakenOut(t *testing.T) {
 	m.unserve = nil
 	m.start()
 	if err := m.shutDown(); err != nil {
-		t.Errorf("after another start: %v", err)
+		t.Errorf("after the removed node restarted: %v", err)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestNodeThatWasNeverAdmitted(t *testing.T) {
 		return errors.New("it does not")
 	})
 	if n := len(m.vms.List()); m.rec.Deciding() || n != 0 {
-		t.Errorf("it decides %v, and runs %d VMs", m.rec.Deciding(), n)
+		t.Errorf("the unadmitted node makes decisions: %v, and runs %d VMs; want neither", m.rec.Deciding(), n)
 	}
 	m.barred.Store(false)
 	m.rec.Kick()

@@ -17,7 +17,7 @@ import (
 // A host loses power and boots again. No node reports its replica as serving until it does,
 // although all nodes still have the old claims.
 func TestReplicaIsNotReportedRunningAfterPowerCut(t *testing.T) {
-	for name, reboots := range map[string]bool{"the host boots again": true, "formd starts again, and its machines have ended": false} {
+	for name, reboots := range map[string]bool{"the host boots again": true, "formd restarts after its VMs have exited": false} {
 		t.Run(name, func(t *testing.T) {
 			h, l := newHub(), newLibrary()
 			host, other := newMachine(t, h, l, 1), newMachine(t, h, l, 2)
@@ -25,7 +25,7 @@ func TestReplicaIsNotReportedRunningAfterPowerCut(t *testing.T) {
 			web.set(other, func(s *crdt.Spec) { s.Operators = []stmt.Key{host.key} })
 			web.waitReady(other, 1)
 			host.kill()
-			within(t, 20*time.Second, "the other notices", func() error {
+			within(t, 20*time.Second, "the other node sees the host as dead", func() error {
 				if _, dead := other.prober.Dead()[host.key]; !dead {
 					return errors.New("it takes the host for alive")
 				}
@@ -37,7 +37,7 @@ func TestReplicaIsNotReportedRunningAfterPowerCut(t *testing.T) {
 			host.start()
 			serves := func() bool { vms := host.vms.List(); return len(vms) == 1 && vms[0].Ready }
 			said := map[string]bool{}
-			within(t, 30*time.Second, "both say that it serves", func() error {
+			within(t, 30*time.Second, "both nodes report the replica as serving", func() error {
 				waits := 0
 				for _, m := range []*machine{host, other} {
 					v := m.state.View()
@@ -46,7 +46,7 @@ func TestReplicaIsNotReportedRunningAfterPowerCut(t *testing.T) {
 					if word != plan.Success {
 						waits++
 					} else if !serves() {
-						t.Fatalf("machine %d says %s %s, and nothing runs", m.n, word, reason)
+						t.Fatalf("node %d reports %s %s, but no replica is serving", m.n, word, reason)
 					}
 					said[fmt.Sprintf("machine %d: %s: %s", m.n, word, reason)] = true
 				}

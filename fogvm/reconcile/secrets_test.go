@@ -68,7 +68,7 @@ func TestSecretsFollowAReplica(t *testing.T) {
 	for _, m := range ms {
 		if m.key == where[0] || m.key == where[1] {
 			runs = append(runs, m)
-			within(t, 20*time.Second, "the secret in the VM", func() error {
+			within(t, 20*time.Second, "the VM gets the secret", func() error {
 				if got := m.given(o.id); got != "DB="+hunter {
 					return fmt.Errorf("has %q", got)
 				}
@@ -82,7 +82,7 @@ func TestSecretsFollowAReplica(t *testing.T) {
 		t.Error("a node without a claim has the secret")
 	}
 	runs[0].kill()
-	within(t, 30*time.Second, "the replica on the third node", func() error {
+	within(t, 30*time.Second, "the replica moves to the third node", func() error {
 		if got := spare.given(o.id); got != "DB="+hunter {
 			return fmt.Errorf("has %q", got)
 		}
@@ -96,7 +96,7 @@ func TestSecretsFollowAReplica(t *testing.T) {
 			}
 			b, err := os.ReadFile(path)
 			if bytes.Contains(b, []byte(hunter)) || bytes.Contains(b, []byte("aHVudGVyMi")) {
-				t.Errorf("the value is in %s", path)
+				t.Errorf("the secret was found in %s", path)
 			}
 			return err
 		})
@@ -116,7 +116,7 @@ func soleReplica(t *testing.T, f seal.Frame) (o *owner, host, standby, other *ma
 	o = ship(t, ms[0], pack, 1)
 	runs := o.waitReady(ms[0], 1)[0]
 	o.secret(ms[0], "DB", f, runs)
-	within(t, 20*time.Second, "the secret on the host and on one more node", func() error {
+	within(t, 20*time.Second, "the host and one standby have the secret", func() error {
 		host, standby, other = nil, nil, nil
 		for _, m := range ms {
 			secrets, _ := m.vault.Secrets(o.id)
@@ -142,7 +142,7 @@ func soleReplica(t *testing.T, f seal.Frame) (o *owner, host, standby, other *ma
 func TestSecretsOutliveTheOnlyHost(t *testing.T) {
 	o, host, standby, other := soleReplica(t, frameOf(t, hunter))
 	host.kill()
-	within(t, 30*time.Second, "the replica on another node", func() error {
+	within(t, 30*time.Second, "the replica runs on another node", func() error {
 		if a, b := standby.given(o.id), other.given(o.id); a+b != "DB="+hunter {
 			return fmt.Errorf("they have %q and %q", a, b)
 		}
@@ -159,7 +159,7 @@ func TestReceivedSecretsSurvivePowerCut(t *testing.T) {
 	within(t, 20*time.Second, "the file", func() error {
 		text, err := os.ReadFile(file)
 		if err == nil && bytes.Contains(text, []byte(hunter)) {
-			t.Fatal("the secret is on the disk as it is")
+			t.Fatal("the secret is stored on disk in plain text")
 		}
 		return err
 	})
@@ -167,7 +167,7 @@ func TestReceivedSecretsSurvivePowerCut(t *testing.T) {
 		m.kill()
 	}
 	standby.start()
-	within(t, 30*time.Second, "the replica with its secret", func() error {
+	within(t, 30*time.Second, "the replica runs with its secret", func() error {
 		if got := standby.given(o.id); got != "DB="+hunter {
 			return fmt.Errorf("has %q", got)
 		}
@@ -176,7 +176,7 @@ func TestReceivedSecretsSurvivePowerCut(t *testing.T) {
 	raws, err := o.a.Delete(o.id)
 	must(t, err)
 	o.submit(standby, raws)
-	within(t, 20*time.Second, "the file gone with the instance", func() error {
+	within(t, 20*time.Second, "the secrets file is deleted with the instance", func() error {
 		if _, err := os.Stat(file); !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("it is there: %v", err)
 		}
@@ -190,7 +190,7 @@ func TestRecipientServesSecretsWithoutReplica(t *testing.T) {
 	o, host, standby, other := soleReplica(t, frameOf(t, hunter))
 	standby.kill()
 	o.secret(host, "DB", frameOf(t, "new"), other.key)
-	within(t, 30*time.Second, "the new secret on the host", func() error {
+	within(t, 30*time.Second, "the host gets the new secret", func() error {
 		if got := host.given(o.id); got != "DB=new" {
 			return fmt.Errorf("has %q", got)
 		}
@@ -205,7 +205,7 @@ func TestSecretsWaitForTheOwner(t *testing.T) {
 	o, host, standby, second := soleReplica(t, f)
 	standby.kill()
 	host.kill()
-	within(t, 30*time.Second, "the last node waiting", func() error {
+	within(t, 30*time.Second, "the last node waits for the secrets", func() error {
 		for _, c := range second.state.View().Claims(o.id) {
 			if c.Node == second.key && c.Phase == crdt.ClaimClaimed && c.Reason == "waits for its secrets: run form secret sync web" {
 				return nil
@@ -218,10 +218,10 @@ func TestSecretsWaitForTheOwner(t *testing.T) {
 		t.Errorf("status %s: %s", word, reason)
 	}
 	if vms := second.vms.List(); len(vms) != 0 {
-		t.Errorf("something runs without its secrets: %+v", vms)
+		t.Errorf("a VM was created without its secrets: %+v", vms)
 	}
 	o.secret(second, "DB", f, second.key)
-	within(t, 20*time.Second, "the replica on the second node", func() error {
+	within(t, 20*time.Second, "the replica runs on the second node", func() error {
 		if got := second.given(o.id); got != "DB="+hunter {
 			return fmt.Errorf("has %q", got)
 		}
@@ -247,7 +247,7 @@ func TestSecretsAreRefused(t *testing.T) {
 		})
 	}
 	ask("without a claim", o.id, "DB")
-	for what, slot := range map[string]int{"with a claim on a slot beyond the replicas": 1, "with a claim on a slot that another keeps": 0} {
+	for what, slot := range map[string]int{"with a claim on a slot beyond the replicas": 1, "with a claim on a slot that another node holds": 0} {
 		// If the claim were published, the node's own reconciler would withdraw it.
 		w := runs.rec.WorldOf(runs.state.View())
 		w.Claims[o.id] = append(slices.Clone(w.Claims[o.id]), crdt.Claim{Node: other.key, Instance: o.id, Owner: o.a.Owner(), Slot: slot, Phase: crdt.ClaimLaunching})
@@ -261,7 +261,7 @@ func TestSecretsAreRefused(t *testing.T) {
 	f, ok := runs.vault.currentValue(o.id, "DB")
 	box := runs.state.View().Secrets(o.id)[0]
 	if _, err := seal.Open(keyOf(other.n), box.Box, box.Sum); !ok || string(f.Value()) != hunter || !errors.Is(err, seal.ErrNotForUs) {
-		t.Errorf("the other node opens what is not for it: %v", err)
+		t.Errorf("the holder lacks the secret, or the other node's attempt to decrypt it returned %v, want ErrNotForUs", err)
 	}
 }
 
@@ -275,7 +275,7 @@ func TestRequestLimiter(t *testing.T) {
 		}
 	}
 	if n != secretBurst || r.tryBegin(stmt.Key{1}, secretRate-1) || !r.tryBegin(stmt.Key{1}, secretRate) {
-		t.Errorf("%d questions at once, want %d, and one more a second later", n, secretBurst)
+		t.Errorf("a burst of %d requests was allowed, want %d and one more a second later", n, secretBurst)
 	}
 	for range maxServedPerPeer {
 		if !r.tryBegin(stmt.Key{2}, 0) {
@@ -283,13 +283,13 @@ func TestRequestLimiter(t *testing.T) {
 		}
 	}
 	if r.tryBegin(stmt.Key{2}, 0) {
-		t.Error("one peer has all the tokens")
+		t.Error("one peer was allowed too many concurrent requests")
 	}
 	for i := range 2 * maxAskers {
 		r.tryBegin(stmt.Key{3, byte(i), byte(i >> 8)}, 0)
 	}
 	if len(r.rates.buckets) > maxAskers {
-		t.Errorf("%d peers are remembered", len(r.rates.buckets))
+		t.Errorf("the limiter tracks %d peers, more than maxAskers", len(r.rates.buckets))
 	}
 }
 
@@ -317,7 +317,7 @@ func TestHostileAnswers(t *testing.T) {
 		"the value": {func(c net.Conn) error {
 			return errors.Join(writeRecord(c, secretAnswer{Name: "DB", Frame: good}), writeRecord(c, secretAnswer{End: true}))
 		}, true},
-		"the value, then bytes": {func(c net.Conn) error {
+		"the value with trailing bytes": {func(c net.Conn) error {
 			return errors.Join(writeRecord(c, secretAnswer{Name: "DB", Frame: good}), cut(c))
 		}, true},
 		"another value":   {func(c net.Conn) error { return writeRecord(c, secretAnswer{Name: "DB", Frame: frameOf(t, "evil")}) }, false},
@@ -369,7 +369,7 @@ func FuzzSecretQuestion(f *testing.F) {
 		c := &question{in: bytes.NewReader(asked)}
 		_ = v.answerRequest(PeerOf(stmt.KeyOf(keyOf(2))), c)
 		if bytes.Contains(c.out.Bytes(), []byte(hunter)) {
-			t.Fatal("a value is told")
+			t.Fatal("the answer contains the secret")
 		}
 	})
 }

@@ -72,10 +72,10 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 	sleeper.clock.stop(time.Hour)
 	sleeper.runSteps(1) // the first thing that happens after the sleep
 	if sleeper.rec.Deciding() {
-		t.Fatal("it decides at once")
+		t.Fatal("the node makes decisions immediately after waking")
 	}
 	if n := sleeper.wakes.Load(); n != 1 {
-		t.Errorf("its connections were looked at %d times", n)
+		t.Errorf("Config.Woke was called %d times, want 1", n)
 	}
 	sleeper.gate.mu.Lock()
 	writes := sleeper.gate.writes
@@ -84,7 +84,7 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 	// Without that rule it would act: every other node seems dead, and its store has packs that
 	// seem unused.
 	if dead := sleeper.prober.Dead(); len(dead) != 0 {
-		t.Errorf("it believes these dead: %v", dead)
+		t.Errorf("after waking, the node considers these peers dead: %v", dead)
 	}
 	sleeper.shelf.mu.Lock()
 	sleeper.shelf.here[l.add("stray", store.RunConfig{})] = true
@@ -93,27 +93,27 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 	sleeper.runSteps(10)
 	sleeper.gate.mu.Lock()
 	if n := sleeper.gate.writes; n != writes {
-		t.Errorf("claims were written %d times", n-writes)
+		t.Errorf("the node wrote its claims %d times before synchronising", n-writes)
 	}
 	sleeper.gate.mu.Unlock()
 	if n := sleeper.counted.syncs.Load(); n != syncs {
-		t.Errorf("VMs were changed %d times", n-syncs)
+		t.Errorf("the node updated its VMs %d times before synchronising", n-syncs)
 	}
 	if vms := sleeper.vms.List(); len(vms) != 1 || !vms[0].Ready {
-		t.Errorf("the VM does not run on: %+v", vms)
+		t.Errorf("the VM did not keep running: %+v", vms)
 	}
 	sleeper.shelf.mu.Lock()
 	if n := len(sleeper.shelf.here); n != 2 {
-		t.Errorf("%d packs are left of 2", n)
+		t.Errorf("%d packs remain after GC, want 2", n)
 	}
 	sleeper.shelf.mu.Unlock()
 	if sleeper.rec.Deciding() {
-		t.Fatal("it decides without having synchronised")
+		t.Fatal("the node makes decisions before it has synchronised")
 	}
 
 	sleeper.end.setCut(false)
 	sleeper.deciding(true)
-	within(t, 20*time.Second, "the replica that was deleted meanwhile ends", func() error {
+	within(t, 20*time.Second, "the replica that was deleted during the sleep stops", func() error {
 		if n, c := len(sleeper.vms.List()), len(sleeper.state.View().ClaimsBy(sleeper.key)); n+c != 0 {
 			return fmt.Errorf("%d VMs, %d claims", n, c)
 		}
@@ -130,12 +130,12 @@ func TestAloneAfterASleep(t *testing.T) {
 	m.clock.stop(time.Hour)
 	m.runSteps(1)
 	if m.rec.Deciding() {
-		t.Fatal("it decides at once")
+		t.Fatal("the node makes decisions immediately after waking")
 	}
 	m.clock.stop(4 * time.Second)
 	m.runSteps(2)
 	if m.rec.Deciding() {
-		t.Fatal("it decides after 4 s alone")
+		t.Fatal("the node makes decisions after only 4 s without peers")
 	}
 	m.clock.stop(2 * time.Second)
 	m.deciding(true)

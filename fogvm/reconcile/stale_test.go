@@ -19,7 +19,7 @@ func TestATakeoverNeedsOneTry(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	dies, takes := newMachine(t, h, l, 1), newMachine(t, h, l, 2)
 	web := ship(t, dies, l.add("one", store.RunConfig{}), 1)
-	within(t, 30*time.Second, "somebody runs it", func() error {
+	within(t, 30*time.Second, "a node runs the replica", func() error {
 		for _, m := range []*machine{dies, takes} {
 			if vms := m.vms.List(); len(vms) == 1 && vms[0].Ready {
 				return nil
@@ -45,7 +45,7 @@ func TestATakeoverNeedsOneTry(t *testing.T) {
 	for _, claims := range takes.gate.said {
 		has := slices.ContainsFunc(claims, func(c crdt.Claim) bool { return c.Instance == web.id && c.Phase != crdt.ClaimDraining })
 		if claimed && !has {
-			t.Fatalf("it claimed the slot and gave it up again: %+v", takes.gate.said)
+			t.Fatalf("the node claimed the slot and then gave it up: %+v", takes.gate.said)
 		}
 		claimed = claimed || has
 	}
@@ -57,7 +57,7 @@ func TestATakeoverNeedsOneTry(t *testing.T) {
 func TestRestoredNodeTakesNoSlots(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	old, serves := newMachine(t, h, l, 1), newMachine(t, h, l, 2)
-	within(t, 20*time.Second, "both know each other", func() error {
+	within(t, 20*time.Second, "both nodes know each other", func() error {
 		if a, b := len(old.state.View().Nodes()), len(serves.state.View().Nodes()); a != 2 || b != 2 {
 			return fmt.Errorf("%d and %d nodes", a, b)
 		}
@@ -94,14 +94,14 @@ func TestRestoredNodeTakesNoSlots(t *testing.T) {
 		}
 		return nil
 	}
-	within(t, 30*time.Second, "the other runs them all", running)
+	within(t, 30*time.Second, "the other node runs all replicas", running)
 
 	old.late = true
 	old.start()
 	old.deciding(true)
 	old.runSteps(2)
 	if n := len(old.state.View().ClaimsBy(old.key)); n != 0 {
-		t.Errorf("it claims %d slots that another node serves", n)
+		t.Errorf("the restored node claimed %d slots that another node serves", n)
 	}
 	if err := running(); err != nil {
 		t.Error(err)

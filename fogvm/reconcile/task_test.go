@@ -22,10 +22,10 @@ func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
 	}
 	specs, vm := map[string]*crdt.Spec{s.ID: s}, plan.VMID(s.ID, 0)
 	if isTaskVM(specs, vm, s.Owner.String()) {
-		t.Error("a variable alone has the disks discarded")
+		t.Error("isTaskVM is true without the task label, so the disks would be discarded")
 	}
 	s.Labels = map[string]string{plan.TasksLabel: plan.TasksRun}
 	if !isTaskVM(specs, vm, s.Owner.String()) || isTaskVM(specs, vm, "another") {
-		t.Error("the disks of a task, and only of its owner, are to be discarded")
+		t.Error("isTaskVM must be true for the task's owner and false for another owner")
 	}
 }

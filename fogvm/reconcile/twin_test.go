@@ -25,7 +25,7 @@ func TestCopyOfAHost(t *testing.T) {
 	must(t, os.CopyFS(filepath.Join(copied.dir, "state"), os.DirFS(filepath.Join(holder.dir, "state"))))
 	copied.start()
 	t.Cleanup(copied.kill)
-	within(t, 20*time.Second, "one of the two gives way", func() error {
+	within(t, 20*time.Second, "the copy yields to the original host", func() error {
 		select {
 		case <-copied.state.GaveWay():
 			return nil
@@ -35,7 +35,7 @@ func TestCopyOfAHost(t *testing.T) {
 			return errors.New("none does")
 		}
 	})
-	within(t, 10*time.Second, "the host serves, and the copy decides nothing", func() error {
+	within(t, 10*time.Second, "the host serves, and the copy makes no decisions", func() error {
 		// A lease that is renewed late on a busy machine pauses the VM for a moment.
 		if ready, executes := f.runs(holder); !ready || !executes {
 			return errors.New("the host does not serve")
@@ -46,10 +46,10 @@ func TestCopyOfAHost(t *testing.T) {
 		return nil
 	})
 	if n := len(copied.vms.List()); n != 0 {
-		t.Errorf("the copy runs %d VMs", n)
+		t.Errorf("the copied host runs %d VMs, want 0", n)
 	}
 	if holder.state.Twin() == "" || copied.state.Twin() == "" {
-		t.Errorf("told of the other: the host %q, the copy %q", holder.state.Twin(), copied.state.Twin())
+		t.Errorf("both hosts must report a twin: the original reports %q, the copy %q", holder.state.Twin(), copied.state.Twin())
 	}
 }
 

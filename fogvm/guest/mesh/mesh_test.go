@@ -106,7 +106,7 @@ func (b *guestBoot) sendRound(statements [][]byte) guest.MeshReport {
 
 func (b *guestBoot) awaitDeviceState(want string) {
 	b.t.Helper()
-	testwait.UntilNil(b.t, 5*time.Second, "the device's peers", func() error {
+	testwait.UntilNil(b.t, 5*time.Second, "the WireGuard device has the expected peers", func() error {
 		if got := b.dev.String(); got != want {
 			return fmt.Errorf("the device has\n%s\nwant\n%s", got, want)
 		}
@@ -122,7 +122,7 @@ func TestJoin(t *testing.T) {
 		t.Fatal(b.err)
 	}
 	if got := b.dev.private.PublicKey().String(); got != b.key {
-		t.Errorf("told key %s, the device's is %s", b.key, got)
+		t.Errorf("the guest reported the key %s, but its WireGuard device uses %s", b.key, got)
 	}
 	for _, name := range []string{keyFile, pinFile} {
 		if info, err := os.Stat(filepath.Join(dir, name)); err != nil || info.Mode().Perm() != 0o600 {
@@ -134,7 +134,7 @@ func TestJoin(t *testing.T) {
 	me, two := w.pin().identity(), Pin{Node: pub("two"), Instance: w.id, Slot: 1}.identity()
 	laptop := append(append([]byte("d"), pubBytes("olga")...), pubBytes("laptop")...)
 	if got := b.dev.addresses(); len(got) != 1 || got[0] != space.Address6(me) {
-		t.Errorf("before any news the guest has %v", got)
+		t.Errorf("before the first round the guest has the addresses %v, want only its IPv6 address", got)
 	}
 	w.claim("one", crdt.Claim{Slot: 0, MeshKey: b.key, Address: space.Candidate4(me, 0).String()})
 	w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("guest-two")), Address: space.Candidate4(two, 1).String()})
@@ -153,7 +153,7 @@ func TestJoin(t *testing.T) {
 	slices.Sort(lines)
 	b.awaitDeviceState(strings.Join(lines, ""))
 	if got := b.dev.addresses(); len(got) != 2 || got[1] != space.Candidate4(me, 0) {
-		t.Errorf("the guest has %v", got)
+		t.Errorf("the guest has the addresses %v, want its IPv6 and IPv4 address", got)
 	}
 	// A claimed address that is not one of the replica's candidates is ignored.
 	w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("guest-two")), Address: space.Candidate4(me, 0).String()})
@@ -167,7 +167,7 @@ func TestJoin(t *testing.T) {
 	w.claim("one", crdt.Claim{Slot: 0, MeshKey: encodeKey(meshKey("host"))})
 	b.sendRound(w.host.MeshStatements(pub("olga")))
 	if len(b.problems) != 1 || !strings.Contains(b.problems[0], "the wrong mesh key") {
-		t.Errorf("the node claims a key of its own: problems %q", b.problems)
+		t.Errorf("the node claimed the wrong mesh key for the guest: problems %q, want one about the key", b.problems)
 	}
 }
 
@@ -192,11 +192,11 @@ func TestReboot(t *testing.T) {
 		t.Fatalf("key %s, was %s; %v", second.key, first.key, second.err)
 	}
 	if m := second.sendRound(old); m.Peers != 1 || m.Refused == 0 || m.Problem == "" {
-		t.Errorf("a host that tells the past: %+v", m)
+		t.Errorf("the host replayed old statements: report %+v, want them refused", m)
 	}
 	fresh := boot(t, t.TempDir(), w.config())
 	if fresh.err != nil || fresh.key == first.key {
-		t.Errorf("a fresh disk has key %s, %v", fresh.key, fresh.err)
+		t.Errorf("a guest with a fresh disk has the key %s, want a new key: %v", fresh.key, fresh.err)
 	}
 }
 
@@ -252,9 +252,9 @@ func TestStatementRateLimit(t *testing.T) {
 		t.Errorf("a burst waits %s", wait)
 	}
 	if wait := reserveStatements(p, statementsPerSecond, now); wait != time.Second {
-		t.Errorf("what is beyond it waits %s", wait)
+		t.Errorf("statements beyond the burst wait %s, want 1s", wait)
 	}
 	if wait := reserveStatements(p, statementsPerSecond, now.Add(2*time.Second)); wait != 0 {
-		t.Errorf("later it waits %s", wait)
+		t.Errorf("statements sent 2s later wait %s, want no wait", wait)
 	}
 }

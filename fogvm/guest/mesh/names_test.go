@@ -44,7 +44,7 @@ func TestNamesInTheGuest(t *testing.T) {
 		}
 	}()
 	if a := <-at; a != space.DNS4() || !slices.Contains(dev.addresses(), a) {
-		t.Errorf("names are at %s, the interface has %v", a, dev.addresses())
+		t.Errorf("the DNS server listens on %s, want the mesh's DNS address; the interface has %v", a, dev.addresses())
 	}
 	resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "udp4", socket.LocalAddr().String())
@@ -104,6 +104,6 @@ func TestReplaceIfUnchanged(t *testing.T) {
 		}
 	}
 	if err := replaceIfUnchanged(path+".none", "", "x"); err == nil {
-		t.Error("no file, and no error")
+		t.Error("replacing a missing file returned no error")
 	}
 }

@@ -49,7 +49,7 @@ func TestNamesOfAProject(t *testing.T) {
 		}
 	}
 	if b.checkJoined() == nil {
-		t.Error("joined before the node has announced the guest")
+		t.Error("checkJoined succeeded before the node announced the guest")
 	}
 	w.claim("one", crdt.Claim{MeshKey: b.key})
 	two, three := claim("two", 0, crdt.ClaimLaunching), claim("three", 1, crdt.ClaimUnhealthy)
@@ -67,7 +67,7 @@ func TestNamesOfAProject(t *testing.T) {
 	is("my-db.", dns.TypeA, two)
 
 	if b.checkNeighbours() == nil {
-		t.Error("connected without a handshake")
+		t.Error("checkNeighbours succeeded without a handshake")
 	}
 	err := retryUntil(t.Context(), time.Minute, func() error {
 		b.dev.Shake(wg.Key(meshKey("two")), time.Now(), where[0].At)

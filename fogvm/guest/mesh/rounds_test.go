@@ -122,11 +122,11 @@ func TestIncrementalRoundsEqualFullRounds(t *testing.T) {
 				continue // a full guest misses claims, so only removals are checked
 			}
 			if got, want := formatParties(s.v.Parties()), formatParties(dumb.Parties()); got != want {
-				t.Fatalf("round %d: peers %s, told all %s", i, got, want)
+				t.Fatalf("round %d: incremental rounds give the peers %s, full rounds give %s", i, got, want)
 			}
 		}
 		if got, want := sorted(s.v.Lasting()), sorted(dumb.Lasting()); !slices.Equal(got, want) {
-			t.Fatalf("it holds %d statements that last, told all %d", len(got), len(want))
+			t.Fatalf("the lasting statements differ: %d after incremental rounds, %d after full rounds", len(got), len(want))
 		}
 	})
 }
@@ -194,16 +194,16 @@ func TestCostOfRounds(t *testing.T) {
 		w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 		got.revoked = round()
 		if peers != was-2 {
-			t.Errorf("%d peers, of %d two are gone", peers, was)
+			t.Errorf("%d peers remain of %d, want two fewer", peers, was)
 		}
 		measured[instances] = got
-		t.Logf("%d claims: all %d bytes, nothing new %d, a claim %d, a device less %d, a node less %d",
+		t.Logf("%d claims: full round %d bytes, no change %d, one claim %d, device removed %d, node removed %d",
 			len(claims)+2, got.all, got.same, got.claim, got.device, got.revoked)
 	}
 	few, many := measured[1], measured[8]
 	const numbers = 40 // more digits in a report and a clock
 	if many.all < 4*few.all || many.same > few.same+numbers || many.claim > few.claim+numbers || many.revoked > few.revoked+numbers {
-		t.Errorf("of eight times as much %+v, else %+v", many, few)
+		t.Errorf("round sizes with 8 instances %+v, with 1 instance %+v; only the full round should grow", many, few)
 	}
 	if few.same > 300 || few.claim > 2000 || few.revoked > 2000 {
 		t.Errorf("%+v", few)

@@ -19,28 +19,28 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 		change func(w *world)
 		want   string
 	}{
-		{"as it is", func(*world) {}, all},
+		{"no change", func(*world) {}, all},
 		{"a phone", func(w *world) {
 			w.publishAll(w.olga.SetDevice(crdt.Device{Key: pub("phone"), Name: "phone", MeshKey: meshKey("phone")}))
 		}, "laptop=laptop phone=phone app/1=guest-two"},
-		{"the laptop is lost", func(w *world) { w.publishAll(w.olga.RemoveDevice(pub("laptop"))) }, "app/1=guest-two"},
+		{"the laptop is removed", func(w *world) { w.publishAll(w.olga.RemoveDevice(pub("laptop"))) }, "app/1=guest-two"},
 		{"another instance", func(w *world) {
 			id, raws, err := w.olga.Create(crdt.Spec{Name: "db", Replicas: 1})
 			w.publishAll(raws, err)
 			w.claim("three", crdt.Claim{Instance: id, MeshKey: encodeKey(meshKey("guest-three"))})
 		}, ""}, // order depends on the instance's ID: compared below
-		{"the other replica is begun anew", func(w *world) { w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("again"))}) }, "laptop=laptop app/1=again"},
+		{"the other replica gets a new mesh key", func(w *world) { w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("again"))}) }, "laptop=laptop app/1=again"},
 		{"the other replica moves", func(w *world) {
 			w.claim("three", crdt.Claim{Slot: 1, Generation: 2, MeshKey: encodeKey(meshKey("guest-three"))})
 		}, "laptop=laptop app/1=guest-three app/1=guest-two"},
-		{"the other node drops it", func(w *world) {
+		{"the other node drops its claim and is revoked", func(w *world) {
 			w.signClaim("two", crdt.Claim{Slot: 1})
 			check(w.t, w.node["two"].SetClaims(context.Background(), nil))
 			w.publishAll(w.node["two"].MeshStatements(pub("olga")), nil)
 			w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 		}, "laptop=laptop"},
-		{"the other node is taken out", func(w *world) { w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true}) }, "laptop=laptop"},
-		{"only operators of the owner's", func(w *world) {
+		{"the other node is revoked", func(w *world) { w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true}) }, "laptop=laptop"},
+		{"the owner restricts the operators", func(w *world) {
 			w.publishAll(w.olga.Set(w.id, func(s *crdt.Spec) { s.Operators = []stmt.Key{pub("one")} }))
 		}, "laptop=laptop"},
 		{"scaled down", func(w *world) { w.publishAll(w.olga.Set(w.id, func(s *crdt.Spec) { s.Replicas = 1 })) }, "laptop=laptop"},
@@ -50,7 +50,7 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 			w := newWorld(t)
 			v := NewVerifier(w.pin())
 			if got := formatParties(v.Parties()); got != "" {
-				t.Fatalf("before the first round: %s", got)
+				t.Fatalf("peers before the first round: %s, want none", got)
 			}
 			if refused := w.round(v); len(refused) > 0 {
 				t.Fatal(refused)
@@ -66,7 +66,7 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 			w.round(fresh)
 			got, anew := formatParties(v.Parties()), formatParties(fresh.Parties())
 			if got != anew {
-				t.Errorf("%s; told at once %s", got, anew)
+				t.Errorf("the updated verifier has the peers %s, a fresh one has %s", got, anew)
 			}
 			if tt.name != "another instance" && got != tt.want {
 				t.Errorf("%s, want %s", got, tt.want)
@@ -84,43 +84,43 @@ func TestHostsThatLie(t *testing.T) {
 		why   error
 		want  string // "" means unchanged
 	}{
-		{"no statement at all", func(*world) [][]byte { return [][]byte{{}, {0x82}, []byte("a peer, please")} }, stmt.ErrEncoding, ""},
-		{"one that is too large", func(*world) [][]byte { return [][]byte{make([]byte, stmt.MaxStatement+1)} }, stmt.ErrTooLarge, ""},
-		{"a peer, in the owner's name", func(w *world) [][]byte {
+		{"bytes that are not a statement", func(*world) [][]byte { return [][]byte{{}, {0x82}, []byte("a peer, please")} }, stmt.ErrEncoding, ""},
+		{"an oversized statement", func(*world) [][]byte { return [][]byte{make([]byte, stmt.MaxStatement+1)} }, stmt.ErrTooLarge, ""},
+		{"a device with a forged owner signature", func(w *world) [][]byte {
 			return [][]byte{forged(w.t, last(w.author("olga").SetDevice(other)), "")}
 		}, stmt.ErrSignature, ""},
-		{"a peer, in its own name", func(w *world) [][]byte {
+		{"a device signed by the host", func(w *world) [][]byte {
 			return [][]byte{forged(w.t, last(w.author("olga").SetDevice(other)), "one")}
 		}, ErrUnwanted, ""},
-		{"a peer of another owner", func(w *world) [][]byte { return [][]byte{last(w.author("otto").SetDevice(other))} }, ErrUnwanted, ""},
-		{"a peer, as a device says", func(w *world) [][]byte {
+		{"a device of another owner", func(w *world) [][]byte { return [][]byte{last(w.author("otto").SetDevice(other))} }, ErrUnwanted, ""},
+		{"a device signed by another device", func(w *world) [][]byte {
 			return [][]byte{forged(w.t, last(w.author("olga").SetDevice(other)), "laptop")}
 		}, ErrUnwanted, ""},
-		{"a device's key, in the owner's name", func(w *world) [][]byte {
+		{"a device's mesh key with a forged owner signature", func(w *world) [][]byte {
 			d := crdt.Device{Key: pub("laptop"), Name: "laptop", MeshKey: meshKey("spy")}
 			return [][]byte{forged(w.t, last(w.author("olga").SetDevice(d)), "")}
 		}, stmt.ErrSignature, ""},
-		{"another node's claim, in its name", func(w *world) [][]byte {
+		{"another node's claim with a forged signature", func(w *world) [][]byte {
 			return [][]byte{forged(w.t, w.signClaim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("spy"))}), "")}
 		}, stmt.ErrSignature, ""},
-		{"a slot that the owner does not want", func(w *world) [][]byte {
+		{"a claim on a slot beyond the replica count", func(w *world) [][]byte {
 			return [][]byte{w.signClaim("three", crdt.Claim{Slot: 5, MeshKey: encodeKey(meshKey("spy"))})}
 		}, nil, ""},
-		{"another slot for itself", func(w *world) [][]byte {
+		{"the host claims another slot", func(w *world) [][]byte {
 			raw := w.signClaim("one", crdt.Claim{Slot: 1, Generation: 9, MeshKey: encodeKey(meshKey("spy"))})
 			w.claim("one", crdt.Claim{Slot: 0, MeshKey: encodeKey(meshKey("guest-one"))})
 			return [][]byte{raw}
 		}, nil, ""},
-		{"a claim by a stranger", func(w *world) [][]byte {
+		{"a claim by a non-member", func(w *world) [][]byte {
 			w.node["stranger"] = open(w.t, crdt.ReplicaConfig{Key: keyOf("stranger")})
 			return [][]byte{w.signClaim("stranger", crdt.Claim{Slot: 1, Generation: 9, MeshKey: encodeKey(meshKey("spy"))})}
 		}, crdt.ErrNotMember, ""},
-		{"a stranger's admission, in the root's name", func(w *world) [][]byte {
+		{"an admission not signed by the root key", func(w *world) [][]byte {
 			raw, err := stmt.SignMember(keyOf("one"), netID, stmt.MemberBody{Key: pub("stranger"), Role: stmt.RoleNode}, nil, 1, 1)
 			check(w.t, err)
 			return [][]byte{raw}
 		}, stmt.ErrAuthority, ""},
-		{"a spec that lets others run it, by a stranger", func(w *world) [][]byte {
+		{"a spec with more replicas, signed by the host", func(w *world) [][]byte {
 			raws, err := w.author("olga").Set(w.id, func(s *crdt.Spec) { s.Replicas = 64 })
 			return [][]byte{forged(w.t, last(raws, err), "one")}
 		}, ErrUnwanted, ""},
@@ -129,17 +129,17 @@ func TestHostsThatLie(t *testing.T) {
 			check(w.t, err)
 			return [][]byte{last(a.SetDevice(other))}
 		}, stmt.ErrNetwork, ""},
-		{"an older claim", func(w *world) [][]byte {
+		{"a replayed older claim", func(w *world) [][]byte {
 			old := w.host.ClaimStatements(w.id)
 			w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("again"))})
 			return old
 		}, crdt.ErrStale, "laptop=laptop app/1=again"},
-		{"a device that was removed", func(w *world) [][]byte {
+		{"a replay of a removed device", func(w *world) [][]byte {
 			old := w.host.OwnerStatements(pub("olga"))
 			w.publishAll(w.olga.RemoveDevice(pub("laptop")))
 			return old
 		}, crdt.ErrStale, "app/1=guest-two"},
-		{"a node that was taken out", func(w *world) [][]byte {
+		{"a replay of a revoked node", func(w *world) [][]byte {
 			old := w.host.MeshStatements(pub("olga"))
 			return append([][]byte{w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})}, old...)
 		}, crdt.ErrStale, "laptop=laptop"},
@@ -179,7 +179,7 @@ func TestHostsThatWithholdStatements(t *testing.T) {
 	w.round(v)
 	v.End(false)
 	if got := formatParties(v.Parties()); got != "" {
-		t.Errorf("after a round of nothing: %s", got)
+		t.Errorf("peers after an empty round: %s, want none", got)
 	}
 	w.round(v)
 	if got := formatParties(v.Parties()); got != all {
@@ -216,7 +216,7 @@ func TestStoredStatementsAreBounded(t *testing.T) {
 		t.Fatalf("full %v, %d bytes", full, held)
 	}
 	if refused := w.round(v); len(refused) > 0 {
-		t.Errorf("what is held already: %v", refused)
+		t.Errorf("statements that were already stored were refused: %v", refused)
 	}
 	if got := formatParties(v.Parties()); got != all {
 		t.Errorf("%s, want %s", got, all)

@@ -107,7 +107,7 @@ func (h *history) check(what string) {
 		}
 		got, err := os.ReadFile(h.path("out"))
 		if err != nil || !bytes.Equal(got, h.was[step]) {
-			h.t.Fatalf("%s: the disk of step %d differs: %v", what, step, err)
+			h.t.Fatalf("%s: the disk rebuilt for step %d differs from the original: %v", what, step, err)
 		}
 	}
 }
@@ -173,7 +173,7 @@ func TestDisksOfEarlierSteps(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err := os.Stat(h.files[drop]); err == nil {
-				t.Error("the lower file is still there")
+				t.Error("the lower file still exists after the merge")
 			}
 			h.files[drop] = ""
 			h.check(fmt.Sprintf("seed %d, without step %d", seed, drop))
@@ -189,7 +189,7 @@ func TestSmallChangesAndBrokenMerges(t *testing.T) {
 	h.keep("an image of all")
 	var st unix.Stat_t
 	if err := unix.Stat(h.files[1], &st); err != nil || st.Blocks*512 > 3*Size {
-		t.Errorf("a change of 7 bytes takes %d KiB: %v", st.Blocks/2, err)
+		t.Errorf("a change of 7 bytes uses %d KiB: %v", st.Blocks/2, err)
 	}
 	// The first step is deleted and a merge has begun, in either direction.
 	h.was[0] = nil
@@ -205,13 +205,13 @@ func TestSmallChangesAndBrokenMerges(t *testing.T) {
 		if err := errors.Join(into.copyBlock(half.block, from.f, half.block*Size), into.Sync(), into.Close(), from.Close()); err != nil {
 			t.Fatal(err)
 		}
-		h.check("after half a merge")
+		h.check("after an interrupted merge")
 	}
 	if err := Merge(h.files[1], h.files[0]); err != nil {
 		t.Fatal(err)
 	}
 	h.files[0] = ""
-	h.check("after the whole of it")
+	h.check("after the completed merge")
 }
 
 func TestOpenRejectsInvalidFiles(t *testing.T) {
@@ -222,7 +222,7 @@ func TestOpenRejectsInvalidFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Create(good, 3*Size); err == nil {
-		t.Error("a second file replaces the first")
+		t.Error("Create succeeded although the file already exists")
 	}
 	data, err := os.ReadFile(good)
 	if err != nil {
@@ -230,7 +230,7 @@ func TestOpenRejectsInvalidFiles(t *testing.T) {
 	}
 	for what, text := range map[string][]byte{
 		"empty": nil, "cut off": data[:len(data)-1], "too long": append(slices.Clone(data), 0),
-		"of another size": append(slices.Clone(data[:len(data)-8]), 0, 0, 0, 0, 0, 9, 0, 0),
+		"wrong size": append(slices.Clone(data[:len(data)-8]), 0, 0, 0, 0, 0, 9, 0, 0),
 	} {
 		path := filepath.Join(dir, "bad")
 		if err := os.WriteFile(path, text, 0o600); err != nil {
@@ -259,7 +259,7 @@ func FuzzImage(f *testing.F) {
 			return
 		}
 		if binary.BigEndian.Uint64(data[8:]) != 0 {
-			t.Fatal("there is a file below it")
+			t.Fatal("an image with a backing file was accepted")
 		}
 		for _, i := range []int64{0, blockCount(size) / 2, blockCount(size) - 1} {
 			if at, there, err := m.findBlock(i); err == nil && at < 0 && at != zeroBlock || err != nil && there {

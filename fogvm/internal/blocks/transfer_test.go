@@ -47,7 +47,7 @@ func TestSendAndReceive(t *testing.T) {
 			t.Fatal(err)
 		}
 		if size != int64(b.Len()) {
-			t.Errorf("%s: it has %d bytes, and %d were announced", what, b.Len(), size)
+			t.Errorf("%s: Send wrote %d bytes but announced %d", what, b.Len(), size)
 		}
 		if got, err := received(t, b.Bytes(), 1<<20, 1<<20); err != nil || !bytes.Equal(got, h.disk) {
 			t.Errorf("%s: it differs: %v", what, err)
@@ -63,8 +63,8 @@ func TestSendAndReceive(t *testing.T) {
 		}{
 			{"cut off", b.Bytes()[:b.Len()-1], 1 << 20, 1 << 20, "cut off"},
 			{"larger than the disk", b.Bytes(), 9 * Size, 1 << 20, "a disk of"},
-			{"too much for the node", b.Bytes(), 1 << 20, Size, "to spare"},
-			{"in another order", swapped, 1 << 20, 1 << 20, "out of order"},
+			{"not enough free space", b.Bytes(), 1 << 20, Size, "to spare"},
+			{"blocks out of order", swapped, 1 << 20, 1 << 20, "out of order"},
 		} {
 			if _, err := received(t, c.data, c.most, c.room); err == nil || !strings.Contains(err.Error(), c.says) {
 				t.Errorf("%s, %s: %v", what, c.what, err)
@@ -83,7 +83,7 @@ func FuzzReceive(f *testing.F) {
 	f.Add(slices.Concat(head, make([]byte, numberSize+Size)))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if got, err := received(t, data, 1<<20, 1<<20); err == nil && len(got) > 1<<20 {
-			t.Fatalf("a disk of %d bytes", len(got))
+			t.Fatalf("a disk of %d bytes was accepted, above the limit", len(got))
 		}
 	})
 }
