@@ -38,10 +38,10 @@ func TestExportImport(t *testing.T) {
 			}
 			checkPack(t, s, c, layer)
 			if again := exportBytes(t, s, c); !bytes.Equal(again, car) {
-				t.Error("the export of the import is another file")
+				t.Error("exporting the imported pack gave different bytes")
 			}
 			if _, err := s.Import(t.Context(), bytes.NewReader(car)); err != nil {
-				t.Errorf("import of what is here: %v", err)
+				t.Errorf("importing a pack that is already stored failed: %v", err)
 			}
 			checkEmptyOfTmp(t, s)
 		})
@@ -68,13 +68,13 @@ func TestExportWithoutBase(t *testing.T) {
 	}
 	bare := openStore(t, t.TempDir())
 	if _, err := bare.Import(t.Context(), bytes.NewReader(car)); !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrIncomplete) {
-		t.Errorf("import without the base here: %v", err)
+		t.Errorf("import into a store without the base: got %v, want ErrCorrupt or ErrIncomplete", err)
 	}
 	checkStoreEmpty(t, bare)
 	other := openStore(t, t.TempDir())
 	packOf(t, other, "another", randomBytes(102, 1<<10))
 	if _, err := other.Import(t.Context(), bytes.NewReader(car)); err != nil {
-		t.Fatalf("import with the base here: %v", err)
+		t.Fatalf("import into a store that has the base failed: %v", err)
 	}
 	checkPack(t, other, c, layer)
 }
@@ -93,7 +93,7 @@ func checkStoreEmpty(t *testing.T, s *Store) {
 	keys, err := s.Blocks().AllKeysChan(t.Context())
 	check(t, err)
 	for k := range keys {
-		t.Errorf("block %s is there", k)
+		t.Errorf("the store should be empty but has block %s", k)
 	}
 }
 
@@ -111,12 +111,12 @@ func TestChangedCARsAreRefusedWholly(t *testing.T) {
 		bad := bytes.Clone(car)
 		bad[i] ^= 1 << r.IntN(8)
 		if got, err := s.Import(t.Context(), bytes.NewReader(bad)); err == nil {
-			t.Errorf("byte %d changed, and imported as %s", i, got)
+			t.Errorf("the CAR file with byte %d changed was imported as %s", i, got)
 		}
 	}
 	for _, n := range []int{0, 1, 30, 59, len(car) / 2, len(car) - 1} {
 		if _, err := s.Import(t.Context(), bytes.NewReader(car[:n])); !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrIncomplete) {
-			t.Errorf("cut after %d bytes: %v", n, err)
+			t.Errorf("CAR file truncated to %d bytes: got %v, want ErrCorrupt or ErrIncomplete", n, err)
 		}
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -160,7 +160,7 @@ func TestGoCarReadsExports(t *testing.T) {
 		}
 		check(t, err)
 		if n == 0 && b.Cid() != c {
-			t.Errorf("first block is %s", b.Cid())
+			t.Errorf("the first block is %s, want the pack's root", b.Cid())
 		}
 		n++
 	}
@@ -198,6 +198,6 @@ func TestJavaScriptReadsExports(t *testing.T) {
 	}
 	data, err := os.ReadFile(out)
 	if err != nil || !bytes.Equal(data, layer) {
-		t.Errorf("the layer read by UnixFS is another file (%d bytes), %v", len(data), err)
+		t.Errorf("the layer read by UnixFS differs from the original (%d bytes), %v", len(data), err)
 	}
 }

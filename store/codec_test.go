@@ -51,7 +51,7 @@ func TestRootNodeGolden(t *testing.T) {
 	check(t, err)
 	again, _, err := encodeNode(n.pack.toWire(), MaxRoot)
 	if err != nil || !bytes.Equal(again, data) {
-		t.Errorf("decoding and encoding gives other bytes, %v", err)
+		t.Errorf("re-encoding the decoded root gave different bytes, %v", err)
 	}
 }
 
@@ -91,7 +91,7 @@ func TestDigestOfFiles(t *testing.T) {
 		t.Fatalf("read %+v, %v", got, err)
 	}
 	if _, _, err := ReadRoot(plain.Base, data); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("bytes of another root: %v", err)
+		t.Errorf("root data that does not match its CID: got %v, want ErrCorrupt", err)
 	}
 	again := r.Layers[0]
 	again.Root, again.SHA256 = cidOf(cid.Raw, []byte("compressed otherwise")), bytes.Repeat([]byte{8}, 32)
@@ -102,18 +102,18 @@ func TestDigestOfFiles(t *testing.T) {
 		with Entry
 		same bool
 	}{
-		"itself":                                {r.Layers[0], true},
-		"compressed otherwise":                  {again, true},
-		"other files":                           {other, false},
-		"an older pack's":                       {plain.Layers[0], true},
-		"an older pack's, compressed otherwise": {older, false},
+		"itself":                            {r.Layers[0], true},
+		"compressed otherwise":              {again, true},
+		"other files":                       {other, false},
+		"no digest, same image":             {plain.Layers[0], true},
+		"no digest, compressed differently": {older, false},
 	} {
 		if got := SameFiles(r.Layers[:1], []Entry{c.with}); got != c.same {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
 	if SameFiles(r.Layers, append(slices.Clone(r.Layers), again)) {
-		t.Error("one more layer counts as the same")
+		t.Error("SameFiles is true although one list has an extra layer")
 	}
 }
 
@@ -152,7 +152,7 @@ func TestBadRootsAreRefused(t *testing.T) {
 		"vcpu":         func(m map[string]any) { m["run"].(map[any]any)["vcpu"] = 129 },
 		"user name":    func(m map[string]any) { m["run"].(map[any]any)["users"].([]any)[0].(map[any]any)["name"] = "root:x" },
 		"port":         func(m map[string]any) { m["run"].(map[any]any)["expose"].([]any)[0].(map[any]any)["port"] = 0 },
-		"zero in argv": func(m map[string]any) { m["run"].(map[any]any)["entrypoint"] = []string{"a\x00b"} },
+		"NUL in argv":  func(m map[string]any) { m["run"].(map[any]any)["entrypoint"] = []string{"a\x00b"} },
 		"deep":         func(m map[string]any) { m["later"] = deep },
 		"too long":     func(m map[string]any) { m["about"] = strings.Repeat("x", MaxRoot) },
 		"float32":      func(m map[string]any) { m["later"] = float32(1) },
@@ -194,15 +194,15 @@ func TestSignatures(t *testing.T) {
 		return data
 	}
 	for name, b := range map[string][]byte{
-		"of another root": must2(signRoot(other, key)),
-		"by another key":  must2(signRoot(root, testKey("thief"))),
-		"author swapped":  resign(func(w *wireSig) { w.Author = testKey("thief").Public().(ed25519.PublicKey) }),
-		"without domain":  resign(func(w *wireSig) { w.Sig = ed25519.Sign(key, root.Bytes()) }),
-		"root swapped":    resign(func(w *wireSig) { w.Pack = link{other} }),
-		"another kind":    resign(func(w *wireSig) { w.Kind = kindPack }),
-		"cut":             resign(func(w *wireSig) { w.Sig = w.Sig[:63] }),
-		"too long":        append(bytes.Clone(block), make([]byte, MaxSignature)...),
-		"empty":           {},
+		"for another root": must2(signRoot(other, key)),
+		"by another key":   must2(signRoot(root, testKey("thief"))),
+		"author swapped":   resign(func(w *wireSig) { w.Author = testKey("thief").Public().(ed25519.PublicKey) }),
+		"without domain":   resign(func(w *wireSig) { w.Sig = ed25519.Sign(key, root.Bytes()) }),
+		"root swapped":     resign(func(w *wireSig) { w.Pack = link{other} }),
+		"another kind":     resign(func(w *wireSig) { w.Kind = kindPack }),
+		"cut":              resign(func(w *wireSig) { w.Sig = w.Sig[:63] }),
+		"too long":         append(bytes.Clone(block), make([]byte, MaxSignature)...),
+		"empty":            {},
 	} {
 		if err := checkSignature(b, root, pub); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
@@ -221,13 +221,13 @@ func FuzzDecodeRoot(f *testing.F) {
 		pack, _, err := ReadRoot(cidOf(cid.DagCBOR, data), data)
 		if err != nil {
 			if !errors.Is(err, ErrCorrupt) {
-				t.Errorf("error of another kind: %v", err)
+				t.Errorf("got %v, want ErrCorrupt", err)
 			}
 			return
 		}
 		if pack != nil {
 			if _, _, err := encodeNode(pack.toWire(), MaxRoot); err != nil {
-				t.Errorf("decoded but not encodable: %v", err)
+				t.Errorf("the decoded root cannot be encoded again: %v", err)
 			}
 		}
 	})
@@ -248,12 +248,12 @@ func FuzzInterior(f *testing.F) {
 		var sum int64
 		for _, it := range items {
 			if it.size < 1 || it.size > size {
-				t.Fatalf("a part of %d bytes of %d", it.size, size)
+				t.Fatalf("a link of %d bytes was accepted in a node of %d bytes", it.size, size)
 			}
 			sum += it.size
 		}
 		if sum != size || len(items) > MaxLinks {
-			t.Fatalf("%d parts of %d bytes in all, not %d", len(items), sum, size)
+			t.Fatalf("accepted %d links that add up to %d bytes, for a declared size of %d", len(items), sum, size)
 		}
 	})
 }

@@ -56,7 +56,7 @@ func TestFetchLeavesTheReserve(t *testing.T) {
 				t.Fatalf("fetch: %v", err)
 			}
 			if want := "3765828 bytes are needed"; !strings.Contains(err.Error(), want) {
-				t.Errorf("%q does not say %q", err, want)
+				t.Errorf("the error %q does not contain %q", err, want)
 			}
 			if files := onDisk(t, node); len(files) != 0 {
 				t.Errorf("left: %v", files)

@@ -25,7 +25,7 @@ func TestFetchBringsAPackWithItsBase(t *testing.T) {
 
 	p := mustFetch(t, node, c, "origin")
 	if p.Total != p.Done || p.Fetched != p.Total || p.Local != 0 {
-		t.Errorf("progress at the end: %+v", p)
+		t.Errorf("final progress is %+v, want everything fetched from the peer", p)
 	}
 	checkPack(t, node, c, layer)
 	whole, err := node.Complete(t.Context(), c)
@@ -46,10 +46,10 @@ func TestFetchBringsAPackWithItsBase(t *testing.T) {
 
 	before := net.leavesSent("origin")
 	if p := mustFetch(t, node, c, "origin"); p.Fetched != 0 {
-		t.Errorf("a second fetch moved %d bytes", p.Fetched)
+		t.Errorf("the second fetch downloaded %d bytes, want 0", p.Fetched)
 	}
 	if n := net.leavesSent("origin") - before; n != 0 {
-		t.Errorf("a second fetch moved %d leaves", n)
+		t.Errorf("the second fetch downloaded %d leaves, want 0", n)
 	}
 }
 
@@ -63,7 +63,7 @@ func TestFetchWithoutNetworkOrPeer(t *testing.T) {
 	net.join("node", node)
 	net.join("empty", openStore(t, t.TempDir()))
 	if err := node.Fetch(t.Context(), c, FetchOptions{From: []peer.ID{"empty", "nobody"}}); !errors.Is(err, ErrNoPeer) {
-		t.Errorf("no peer has it: %v", err)
+		t.Errorf("fetch of a pack that no peer has: got %v, want ErrNoPeer", err)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestFetchCopiesLocalChunks(t *testing.T) {
 	mustFetch(t, node, packOf(t, origin, "app", old), "origin")
 	p := mustFetch(t, node, packOf(t, origin, "app", updated), "origin")
 	if p.Fetched > 1<<20 || p.Local < 4<<20 {
-		t.Errorf("of %d bytes %d came from the peer and %d from this machine", p.Total, p.Fetched, p.Local)
+		t.Errorf("of %d bytes, %d came from the peer and %d from local images; want most of them local", p.Total, p.Fetched, p.Local)
 	}
 }
 
@@ -121,7 +121,7 @@ func TestFetchResumesAfterAbort(t *testing.T) {
 			r, err := origin.Pack(t.Context(), c)
 			check(t, err)
 			if _, err := node.Path(r.Layers[0]); !errors.Is(err, ErrIncomplete) {
-				t.Errorf("path of half an image: %v", err)
+				t.Errorf("Path of a half-fetched image: got %v, want ErrIncomplete", err)
 			}
 			if reopen {
 				check(t, node.Close())
@@ -132,7 +132,7 @@ func TestFetchResumesAfterAbort(t *testing.T) {
 			}
 			p := mustFetch(t, node, c, "origin")
 			if p.Fetched > p.Total*55/100 {
-				t.Errorf("resumed fetch moved %d of %d bytes", p.Fetched, p.Total)
+				t.Errorf("the resumed fetch downloaded %d of %d bytes, want about half at most", p.Fetched, p.Total)
 			}
 			checkPack(t, node, c, layer)
 		})
@@ -179,7 +179,7 @@ func TestFetchesOfOnePackCoalesce(t *testing.T) {
 	check(t, err)
 	whole := countLeaves(t, node, c)
 	if n := net.leavesSent("origin"); n != whole {
-		t.Errorf("origin sent %d leaves for %d (%d layers)", n, whole, len(r.Layers))
+		t.Errorf("the origin sent %d leaves, want %d (%d layers)", n, whole, len(r.Layers))
 	}
 }
 
@@ -216,7 +216,7 @@ func TestRepeatedChunksAreFetchedOnce(t *testing.T) {
 	c := packOf(t, origin, "zeros", layer, make([]byte, 9<<20))
 	p := mustFetch(t, node, c, "origin")
 	if p.Fetched > 4<<20 {
-		t.Errorf("fetched %d of %d bytes", p.Fetched, p.Total)
+		t.Errorf("fetched %d of %d bytes, want repeated chunks fetched only once", p.Fetched, p.Total)
 	}
 	checkPack(t, node, c, layer, make([]byte, 9<<20))
 }
@@ -231,12 +231,12 @@ func TestHostilePeersDoNotSpoilAFetch(t *testing.T) {
 		return bad, nil
 	}
 	for name, tamper := range map[string]func(cid.Cid, int, []byte) ([]byte, error){
-		"wrong bytes":  flip,
-		"too short":    func(_ cid.Cid, _ int, d []byte) ([]byte, error) { return d[:len(d)-1], nil },
-		"too long":     func(_ cid.Cid, _ int, d []byte) ([]byte, error) { return append(d[:len(d):len(d)], 0), nil },
-		"ends at once": func(cid.Cid, int, []byte) ([]byte, error) { return nil, errors.New("reset") },
-		"has it not":   func(cid.Cid, int, []byte) ([]byte, error) { return nil, nil },
-		"ends at leaf 3": func(_ cid.Cid, i int, d []byte) ([]byte, error) {
+		"wrong bytes":    flip,
+		"too short":      func(_ cid.Cid, _ int, d []byte) ([]byte, error) { return d[:len(d)-1], nil },
+		"too long":       func(_ cid.Cid, _ int, d []byte) ([]byte, error) { return append(d[:len(d):len(d)], 0), nil },
+		"resets at once": func(cid.Cid, int, []byte) ([]byte, error) { return nil, errors.New("reset") },
+		"lacks the data": func(cid.Cid, int, []byte) ([]byte, error) { return nil, nil },
+		"resets at leaf 3": func(_ cid.Cid, i int, d []byte) ([]byte, error) {
 			if i >= 3 {
 				return nil, errors.New("reset")
 			}
@@ -281,10 +281,10 @@ func TestHostileDescriptionsAreRefused(t *testing.T) {
 			t.Errorf("block %d changed: %v", n, err)
 		}
 		if n < 6 && net.leavesSent("liar") != 0 {
-			t.Errorf("block %d changed, and leaves were asked for", n)
+			t.Errorf("block %d was corrupt, but leaves were still requested", n)
 		}
 		if n < 6 && net.broke["liar"] != n+1 {
-			t.Errorf("block %d changed: told of the liar %d times", n, net.broke["liar"])
+			t.Errorf("block %d was corrupt: the lying peer has been reported %d times, want once per corrupt block", n, net.broke["liar"])
 		}
 		if infos, err := fresh.List(t.Context()); n < 6 && (err != nil || len(infos) != 0) {
 			t.Errorf("block %d changed: %v, %v", n, infos, err)
@@ -310,10 +310,10 @@ func TestWrongDeclaredHashLeavesNothing(t *testing.T) {
 		t.Fatalf("fetch: %v", err)
 	}
 	if len(net.broke) != 0 {
-		t.Errorf("the bad pack is its author's fault, not that of %v", net.broke)
+		t.Errorf("peers were blamed for a pack that its author signed with a wrong hash: %v", net.broke)
 	}
 	if _, err := os.Stat(node.partPath(e.Root)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a part is left: %v", err)
+		t.Errorf("the partial download was not removed: %v", err)
 	}
 	if _, err := node.Path(e); !errors.Is(err, ErrNotFound) {
 		t.Errorf("path: %v", err)
@@ -331,13 +331,13 @@ func TestBitswapIsTheFallback(t *testing.T) {
 		return nil, errors.New("no bulk any more")
 	}
 	if err := node.Fetch(ctx, c, FetchOptions{From: []peer.ID{"origin"}}); err == nil {
-		t.Fatal("fetch from a peer that gives nothing")
+		t.Fatal("the fetch succeeded although the peer sent no leaves")
 	}
 	net.get("origin").noBulk = true
 	mustFetch(t, node, c, "origin")
 	checkPack(t, node, c, layer)
 	if n := net.leavesSent("origin"); n != 0 {
-		t.Errorf("%d leaves came over bulk streams", n)
+		t.Errorf("%d leaves came over bulk streams, want 0", n)
 	}
 }
 
@@ -365,7 +365,7 @@ func TestFiveFetchersShare(t *testing.T) {
 	copies := float64(net.leavesSent("origin")) / float64(whole)
 	t.Logf("the origin sent %.2f copies", copies)
 	if copies > 2.5 {
-		t.Errorf("the origin sent %.2f copies", copies)
+		t.Errorf("the origin sent %.2f copies, want at most 2.5", copies)
 	}
 }
 

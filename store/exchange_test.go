@@ -141,7 +141,7 @@ func TestFiveNodesShareOverLibp2p(t *testing.T) {
 		copies := float64(st.BulkSent+st.BitswapSent) / float64(size+100<<10+1000)
 		t.Logf("%d MiB: the origin sent %.2f copies", size>>20, copies)
 		if copies > 2.5 {
-			t.Errorf("%d MiB: the origin sent %.2f copies", size>>20, copies)
+			t.Errorf("%d MiB: the origin sent %.2f copies, want at most 2.5", size>>20, copies)
 		}
 	}
 }

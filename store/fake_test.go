@@ -310,7 +310,7 @@ func checkPack(t testing.TB, s *Store, c cid.Cid, layers ...[]byte) {
 		got, err := os.ReadFile(path)
 		check(t, err)
 		if string(got) != string(want) {
-			t.Errorf("layer %d has other bytes than were put in", i)
+			t.Errorf("layer %d differs from the data that was stored", i)
 		}
 	}
 	if err := s.Verify(t.Context(), c); err != nil {

@@ -35,17 +35,17 @@ func TestGCKeepsWhatIsReferredTo(t *testing.T) {
 	s.cfg.Grace = -time.Hour // nothing is young
 	a, b := packOf(t, s, "a", randomBytes(110, 100<<10)), packOf(t, s, "b", randomBytes(111, 200<<10))
 	if freed := collect(t, s); freed != 0 {
-		t.Errorf("freed %d bytes of pinned packs", freed)
+		t.Errorf("GC freed %d bytes of pinned packs", freed)
 	}
 	check(t, s.Unpin(t.Context(), b))
 	if freed := collect(t, s, b); freed != 0 {
-		t.Errorf("freed %d bytes of a pack that is in use", freed)
+		t.Errorf("GC freed %d bytes of a pack that is in use", freed)
 	}
 	if freed := collect(t, s); freed != 200<<10 {
 		t.Errorf("freed %d bytes", freed)
 	}
 	if _, err := s.Pack(t.Context(), b); !errors.Is(err, ErrNotFound) {
-		t.Errorf("pack after collection: %v", err)
+		t.Errorf("reading the pack after GC: got %v, want ErrNotFound", err)
 	}
 	checkPack(t, s, a, randomBytes(110, 100<<10))
 
@@ -54,7 +54,7 @@ func TestGCKeepsWhatIsReferredTo(t *testing.T) {
 		t.Errorf("removed twice: %v", err)
 	}
 	if freed := collect(t, s); freed != 100<<10 {
-		t.Errorf("freed %d bytes; the base is pinned still", freed)
+		t.Errorf("GC freed %d bytes, want only the layer, because the base is still pinned", freed)
 	}
 	infos, err := s.List(t.Context())
 	if err != nil || len(infos) != 1 || infos[0].Kind != "base" {
@@ -63,11 +63,11 @@ func TestGCKeepsWhatIsReferredTo(t *testing.T) {
 	check(t, s.SetName("debian:12", infos[0].CID, nil))
 	check(t, s.Unpin(t.Context(), infos[0].CID))
 	if freed := collect(t, s); freed != 0 {
-		t.Errorf("freed %d bytes of a named base", freed)
+		t.Errorf("GC freed %d bytes of a named base", freed)
 	}
 	check(t, s.Remove(t.Context(), infos[0].CID))
 	if _, err := s.Resolve("debian:12"); !errors.Is(err, ErrNotFound) {
-		t.Errorf("name of a removed base: %v", err)
+		t.Errorf("resolving the name of a removed base: got %v, want ErrNotFound", err)
 	}
 	collect(t, s)
 	checkStoreEmpty(t, s)
@@ -78,12 +78,12 @@ func TestGCKeepsRecentImages(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	e := addBytes(t, s, randomBytes(112, 50<<10), "layer")
 	if freed := collect(t, s); freed != 0 {
-		t.Errorf("freed %d bytes of a young image", freed)
+		t.Errorf("GC freed %d bytes of an image within its grace period", freed)
 	}
 	s.cfg.Grace = -time.Hour
 	check(t, s.Pin(t.Context(), e.Root))
 	if freed := collect(t, s); freed != 0 {
-		t.Errorf("freed %d bytes of a pinned image", freed)
+		t.Errorf("GC freed %d bytes of a pinned image", freed)
 	}
 	check(t, s.Unpin(t.Context(), e.Root))
 	if freed := collect(t, s); freed != 50<<10 {
@@ -133,7 +133,7 @@ func TestGCContinuesPastUnreadableNodes(t *testing.T) {
 				t.Errorf("freed %d bytes", freed)
 			}
 			if size, err := s.Blocks().GetSize(t.Context(), c); err != nil {
-				t.Errorf("the node named: %d bytes, %v", size, err)
+				t.Errorf("GC did not keep the block that it was told to keep: %d bytes, %v", size, err)
 			}
 			if name != "a damaged root" && imageFiles(t, s) != 4 {
 				t.Errorf("%d images", imageFiles(t, s))
@@ -200,7 +200,7 @@ func TestGCAgainstModel(t *testing.T) {
 		}
 		for c := range kept {
 			if whole, err := s.Complete(t.Context(), c); err != nil || whole != kept[c] {
-				t.Fatalf("round %d: complete %v, %v; kept %v", round, whole, err, kept[c])
+				t.Fatalf("round %d: Complete returned %v, %v; want %v", round, whole, err, kept[c])
 			}
 			check(t, s.Unpin(t.Context(), c))
 		}
@@ -220,14 +220,14 @@ func TestBlocksAreVerifiedOnRead(t *testing.T) {
 		check(t, err)
 		size, err := s.Blocks().GetSize(t.Context(), c)
 		if err != nil || size != len(b.RawData()) {
-			t.Errorf("size %d of %d bytes, %v", size, len(b.RawData()), err)
+			t.Errorf("GetSize returned %d for a block of %d bytes, %v", size, len(b.RawData()), err)
 		}
 		n++
 	}
 	tr, err := readTree(e, s.readNode)
 	check(t, err)
 	if n != tr.NumLeaves()+len(tr.Nodes) {
-		t.Errorf("%d keys for %d leaves and %d nodes", n, tr.NumLeaves(), len(tr.Nodes))
+		t.Errorf("the store lists %d blocks for %d leaves and %d nodes", n, tr.NumLeaves(), len(tr.Nodes))
 	}
 	path, err := s.Path(e)
 	check(t, err)
@@ -237,7 +237,7 @@ func TestBlocksAreVerifiedOnRead(t *testing.T) {
 	check(t, os.Chmod(path, 0o600))
 	check(t, os.WriteFile(path, rot, 0o600))
 	if _, err := s.Blocks().Get(t.Context(), cidOfDigest(cid.Raw, tr.Digest(1))); err == nil {
-		t.Error("a rotten chunk was served")
+		t.Error("a corrupted chunk was served")
 	}
 	if _, err := s.Blocks().Get(t.Context(), cidOfDigest(cid.Raw, tr.Digest(0))); err != nil {
 		t.Errorf("a good chunk: %v", err)

@@ -20,14 +20,14 @@ func TestFetchPinsOnlyOnRequest(t *testing.T) {
 		callers []caller
 		want    bool
 	}{
-		"one that does not":     {false, []caller{{noPin: true}}, false},
-		"one that does":         {false, []caller{{}}, true},
-		"pinned before":         {true, []caller{{noPin: true}}, true},
-		"one of both":           {false, []caller{{noPin: true}, {}}, true},
-		"the other way round":   {false, []caller{{}, {noPin: true}}, true},
-		"who wanted it left":    {false, []caller{{noPin: true}, {leaves: true}}, false},
-		"who wanted none left":  {false, []caller{{}, {noPin: true, leaves: true}}, true},
-		"one left, one did not": {false, []caller{{leaves: true}, {}, {noPin: true}}, true},
+		"one caller, no pin":         {false, []caller{{noPin: true}}, false},
+		"one caller that pins":       {false, []caller{{}}, true},
+		"pinned before":              {true, []caller{{noPin: true}}, true},
+		"second caller pins":         {false, []caller{{noPin: true}, {}}, true},
+		"first caller pins":          {false, []caller{{}, {noPin: true}}, true},
+		"pinning caller cancels":     {false, []caller{{noPin: true}, {leaves: true}}, false},
+		"other caller cancels":       {false, []caller{{}, {noPin: true, leaves: true}}, true},
+		"one of two pinners cancels": {false, []caller{{leaves: true}, {}, {noPin: true}}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			net, origin, node := newOriginAndNode(t)

@@ -26,7 +26,7 @@ func TestSharedStoresTakeTurns(t *testing.T) {
 	builder, reader := openShared(t, dir), openShared(t, dir)
 	first := packOf(t, builder, "hello", randomBytes(1, 10<<10))
 	if list, err := reader.List(t.Context()); err != nil || len(list) != 2 { // the pack and its base
-		t.Fatalf("the reader sees %v, %v", list, err)
+		t.Fatalf("the reader lists %v, %v; want the pack and its base", list, err)
 	}
 	check(t, reader.Remove(t.Context(), first))
 	if _, err := builder.Pack(t.Context(), first); !errors.Is(err, ErrNotFound) {
@@ -58,7 +58,7 @@ func TestBusySharedStoreLetsOthersIn(t *testing.T) {
 	}
 	other := openShared(t, dir)
 	if _, err := other.Pack(t.Context(), c); err != nil {
-		t.Errorf("the other process: %v", err)
+		t.Errorf("the other process could not read from the busy store: %v", err)
 	}
 	close(stop)
 	for range 2 {
@@ -77,10 +77,10 @@ func TestOnlyAProcessAloneCleansUp(t *testing.T) {
 	other, err := Open(Config{Dir: dir, Shared: true})
 	check(t, err)
 	if _, err := os.Stat(onItsWay); err != nil {
-		t.Errorf("opening the store took another process's file: %v", err)
+		t.Errorf("opening the store deleted another process's temporary file: %v", err)
 	}
 	if _, err := other.GC(t.Context(), nil); !errors.Is(err, ErrInUse) {
-		t.Errorf("GC beside another process: %v", err)
+		t.Errorf("GC while another process has the store open: got %v, want ErrInUse", err)
 	}
 	check(t, other.Close())
 	if _, err := builder.GC(t.Context(), nil); err != nil {
@@ -89,6 +89,6 @@ func TestOnlyAProcessAloneCleansUp(t *testing.T) {
 	check(t, builder.Close())
 	openShared(t, dir)
 	if _, err := os.Stat(onItsWay); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("what a crash left is still there: %v", err)
+		t.Errorf("the temporary file left by a crash was not removed: %v", err)
 	}
 }

@@ -40,14 +40,14 @@ func TestHostileTreesAreRefused(t *testing.T) {
 		build func(n interiorNodes) cid.Cid
 		good  bool
 	}{
-		"two chunks":       {2 * k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}) }, true},
-		"the same twice":   {2 * k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{leaf, k}) }, true},
-		"one leaf":         {k, func(interiorNodes) cid.Cid { return leaf }, true},
-		"declared longer":  {3 * k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}) }, false},
-		"declared shorter": {k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}) }, false},
-		"empty chunk":      {k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, 0}) }, false},
-		"tiny chunk":       {k + 2, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, 1}, sizedLink{other, k + 1}) }, false},
-		"huge chunk":       {2 * MaxChunk, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, 2 * MaxChunk}) }, false},
+		"two chunks":           {2 * k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}) }, true},
+		"the same chunk twice": {2 * k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{leaf, k}) }, true},
+		"one leaf":             {k, func(interiorNodes) cid.Cid { return leaf }, true},
+		"declared longer":      {3 * k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}) }, false},
+		"declared shorter":     {k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}) }, false},
+		"empty chunk":          {k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, 0}) }, false},
+		"tiny chunk":           {k + 2, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, 1}, sizedLink{other, k + 1}) }, false},
+		"huge chunk":           {2 * MaxChunk, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, 2 * MaxChunk}) }, false},
 		"huge sizes": {k, func(n interiorNodes) cid.Cid {
 			return interiorNode(t, n, sizedLink{leaf, 1 << 62}, sizedLink{other, 1 << 62})
 		}, false},
@@ -119,7 +119,7 @@ func TestRepeatedNodesAreBounded(t *testing.T) {
 	}
 	e := Entry{Kind: "layer", Root: c, Size: size, SHA256: make([]byte, 32), Format: "raw", Chunker: "size-1048576"}
 	if _, err := readTree(e, nodes.get); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("a million leaves of 128 KiB where chunks are 1 MiB: %v", err)
+		t.Errorf("a million leaves of 128 KiB with a chunk size of 1 MiB: got %v, want ErrCorrupt", err)
 	}
 	if _, err := totalSize([]Entry{e}, 64<<30); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("128 GiB: %v", err)
@@ -131,25 +131,25 @@ func TestAddImage(t *testing.T) {
 	data := randomBytes(150, 3<<20)
 	a, b := addBytes(t, s, data, "layer"), addBytes(t, s, data, "layer")
 	if a.Root != b.Root || string(a.SHA256) != string(b.SHA256) {
-		t.Errorf("the same file as %v and %v", a, b)
+		t.Errorf("adding the same file twice gave different entries: %v and %v", a, b)
 	}
 	if n := imageFiles(t, s); n != 1 {
 		t.Errorf("%d image files", n)
 	}
 	small := addBytes(t, s, []byte("x"), "kernel")
 	if small.Root.Type() != cid.Raw || small.Size != 1 {
-		t.Errorf("a one-byte image: %+v", small)
+		t.Errorf("a one-byte image is %+v, want one raw block", small)
 	}
 	dir := t.TempDir()
 	empty := filepath.Join(dir, "empty")
 	check(t, os.WriteFile(empty, nil, 0o600))
 	for name, path := range map[string]string{"empty": empty, "folder": dir, "absent": filepath.Join(dir, "absent")} {
 		if _, err := s.AddImage(t.Context(), path, "layer", "raw"); err == nil {
-			t.Errorf("%s file was added", name)
+			t.Errorf("AddImage accepted an invalid path: %s", name)
 		}
 	}
 	if _, err := s.AddImage(t.Context(), empty, "No Word", "raw"); err == nil {
-		t.Error("a bad kind was taken")
+		t.Error("AddImage accepted an invalid kind")
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -175,7 +175,7 @@ func TestPutRejectsIncompletePacks(t *testing.T) {
 		t.Errorf("another size: %v", err)
 	}
 	if _, err := s.PutPack(t.Context(), Root{Name: "x", Base: e.Root}, testKey("o")); err == nil {
-		t.Error("an image as base was taken")
+		t.Error("PutPack accepted an image as the base")
 	}
 	if _, err := s.PutPack(t.Context(), Root{Name: "Bad Name", Base: base}, testKey("o")); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("bad name: %v", err)
@@ -184,10 +184,10 @@ func TestPutRejectsIncompletePacks(t *testing.T) {
 	check(t, err)
 	b, err := s.PutPack(t.Context(), Root{Name: "x", Base: base, Layers: []Entry{e}}, testKey("o"))
 	if err != nil || a != b {
-		t.Errorf("the same pack twice: %v and %v, %v", a, b, err)
+		t.Errorf("storing the same pack twice gave %v and %v, %v", a, b, err)
 	}
 	if _, err := s.Base(t.Context(), a); !errors.Is(err, ErrNotFound) {
-		t.Errorf("a pack read as base: %v", err)
+		t.Errorf("reading a pack as a base: got %v, want ErrNotFound", err)
 	}
 }
 
@@ -203,7 +203,7 @@ func TestNames(t *testing.T) {
 	}
 	for _, bad := range []string{"", "Debian", "a/b", "../x", "a:b:c"} {
 		if err := s.SetName(bad, c, nil); err == nil {
-			t.Errorf("name %q was taken", bad)
+			t.Errorf("the invalid name %q was accepted", bad)
 		}
 	}
 	names, err := s.Names()

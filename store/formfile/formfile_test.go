@@ -78,7 +78,7 @@ func checkErrors(t *testing.T, src []byte, err error) {
 	prev := Pos{}
 	for _, e := range list {
 		if e.Line < 1 || e.Line > len(lines) || e.Col < 1 || e.Col > utf8.RuneCountInString(lines[e.Line-1])+1 {
-			t.Errorf("%v: no such place in the file", e)
+			t.Errorf("%v: the error's position is outside the file", e)
 		}
 		if e.Line < prev.Line || e.Line == prev.Line && e.Col < prev.Col {
 			t.Errorf("%v: not sorted", e)
@@ -130,13 +130,13 @@ func TestWorkIsLinear(t *testing.T) {
 		p := newParser("Formfile")
 		p.parseText(src)
 		if p.scannedBytes > 2*len(src) {
-			t.Errorf("%s: %d bytes read for places in %d", name, p.scannedBytes, len(src))
+			t.Errorf("%s: the parser scanned %d bytes to find positions in a file of %d bytes", name, p.scannedBytes, len(src))
 		}
 		if len(p.errs) > MaxErrors || len(p.file.Warnings) > MaxErrors {
 			t.Errorf("%s: %d errors", name, len(p.errs))
 		}
 		if p.errorCount > 2*MaxErrors {
-			t.Errorf("%s: %d errors were made, to show %d", name, p.errorCount, MaxErrors)
+			t.Errorf("%s: the parser produced %d errors, although it shows only %d", name, p.errorCount, MaxErrors)
 		}
 	}
 }
@@ -166,7 +166,7 @@ func TestSecretNeverShows(t *testing.T) {
 	}
 	for _, s := range []string{string(js), fmt.Sprintf("%v %+v %#v %s", f.Users[0], f.Users[0], f.Users[0], f.Users[0].Password), f.Warnings[0].String()} {
 		if strings.Contains(s, "hunter2") {
-			t.Errorf("the password shows in %s", s)
+			t.Errorf("the password appears in %s", s)
 		}
 	}
 }
@@ -223,7 +223,7 @@ func checkBounds(t *testing.T, f *File) {
 		filepath.IsAbs(f.Workdir) && len(f.Users) <= MaxUsers && len(f.Env) <= MaxEnv &&
 		len(f.Expose) <= MaxExpose && len(f.Entrypoint) <= MaxEntrypoint
 	if !ok {
-		t.Errorf("out of bounds: %+v", f)
+		t.Errorf("the parsed file exceeds the documented limits: %+v", f)
 	}
 	for _, s := range f.Steps {
 		if s.Copy == nil {

@@ -24,7 +24,7 @@ func parseOnSample(t *testing.T, text string) *File {
 	t.Helper()
 	img, src := sampleImage(), []byte("NAME a\n"+text)
 	if _, err := Parse("Formfile", src); err != nil {
-		t.Fatalf("without the image: %v", err)
+		t.Fatalf("parsing without the image failed: %v", err)
 	}
 	f, err := ParseOn("Formfile", src, img)
 	if err != nil {
@@ -91,7 +91,7 @@ func TestImplicitCopyOnImages(t *testing.T) {
 		"FROM node:22": false, "FROM node:22\nWORKDIR /app": true, "FROM ./Dockerfile\nWORKDIR /app": false, "FROM ./image.tar": false,
 	} {
 		if got := slices.ContainsFunc(parseOnSample(t, text).Steps, func(s Step) bool { return s.Copy != nil }); got != want {
-			t.Errorf("%q copies the context: %v", text, got)
+			t.Errorf("%q: has an implicit COPY of the context: %v, want the opposite", text, got)
 		}
 	}
 }

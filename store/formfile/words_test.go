@@ -141,9 +141,9 @@ func TestExpansionIsBounded(t *testing.T) {
 	p := newParser("f")
 	p.parseText(src)
 	if p.expanded > maxExpanded+100*MaxValueBytes {
-		t.Errorf("%d bytes were made of %d", p.expanded, len(src))
+		t.Errorf("variable expansion produced %d bytes from a file of %d bytes", p.expanded, len(src))
 	}
 	if _, err := Parse("f", []byte("NAME a\nENV A="+strings.Repeat("${A:-", 10000)+"\n")); err == nil {
-		t.Error("10,000 variables inside each other are accepted")
+		t.Error("10,000 nested variables were accepted")
 	}
 }

@@ -14,7 +14,7 @@ func TestSignal(t *testing.T) {
 	}
 	for n := 1; n <= lastRealTime; n++ {
 		if got, err := Signal(SignalName(n)); got != n || err != nil {
-			t.Errorf("%d is called %s, which is %d, %v", n, SignalName(n), got, err)
+			t.Errorf("signal %d has the name %s, which parses as %d, %v", n, SignalName(n), got, err)
 		}
 	}
 }

@@ -34,7 +34,7 @@ func TestWriteIsAtomic(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(got, contents[0]) && !bytes.Equal(got, contents[1]) && len(got) > 0 {
-			t.Fatalf("%d bytes are none of the contents", len(got))
+			t.Fatalf("read %d bytes that match no complete version of the file", len(got))
 		}
 		select {
 		case err := <-done:
@@ -56,7 +56,7 @@ func checkOnlyFile(t *testing.T, dir, name string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 1 || entries[0].Name() != name {
-		t.Errorf("the folder holds %v, %v", entries, err)
+		t.Errorf("the folder contains %v, want only the written file: %v", entries, err)
 	}
 }
 

@@ -30,7 +30,7 @@ func TestEverySegmentIsAssignedToADownloader(t *testing.T) {
 			}
 		}
 		if len(asked) != segments {
-			t.Errorf("nodes %q ask for %d of %d segments at once", selves, len(asked), segments)
+			t.Errorf("nodes %q together request only %d of %d segments without waiting", selves, len(asked), segments)
 		}
 	}
 }
@@ -53,13 +53,13 @@ func TestNoShareIsLeftToAnUnreachableFetcher(t *testing.T) {
 	away := &remotePeer{id: "away", progressAt: now}
 	w.sched.peers[away.id] = away
 	if _, err := w.openStream(t.Context(), away); err == nil {
-		t.Fatal("opened a stream to a peer that is away")
+		t.Fatal("opening a stream to an unreachable peer succeeded")
 	}
 	if len(w.sched.activeDownloaders(now)) != 0 {
-		t.Error("an unreachable fetcher still has a share")
+		t.Error("an unreachable peer still counts as an active downloader")
 	}
 	w.sched.updatePeer(away, []chunks.Bitmap{{1}}, now)
 	if len(w.sched.activeDownloaders(now)) != 1 {
-		t.Error("the fetcher has no share after it reported progress")
+		t.Error("the peer does not count as an active downloader after it reported progress")
 	}
 }
