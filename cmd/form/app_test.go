@@ -22,7 +22,7 @@ func TestChooseRoute(t *testing.T) {
 	t.Setenv("XDG_STATE_HOME", dir)
 	if os.Geteuid() == 0 {
 		if _, err := os.Stat("/run/formd/api.sock"); err == nil {
-			t.Skip("a formd of this machine has the default socket")
+			t.Skip("a formd on this host is using the default socket")
 		}
 	}
 	k := kit.Config{Hosts: []string{"/host"}}

@@ -41,7 +41,7 @@ func TestUpdateWithoutAPack(t *testing.T) {
 		}
 	}
 	if s := h.spec(id); s.Generation != before.Generation {
-		t.Errorf("a refused update has changed %+v to %+v", before, s)
+		t.Errorf("a refused update changed the spec from %+v to %+v", before, s)
 	}
 }
 
@@ -67,11 +67,11 @@ func TestScaleStartAndRestartCanWait(t *testing.T) {
 	for _, verb := range [][]string{{"scale", "web", "3"}, {"manage", "scale", "web", "2"}, {"manage", "start", "web"}, {"manage", "restart", "web"}} {
 		h.daemon.word, h.daemon.reason = api.StatusFailure, "no node"
 		if code, out, talk := h.form(append(verb, "--wait=all")...); code != api.ExitFailed || !strings.HasPrefix(out, "web: ") || !strings.Contains(talk, "FAILURE { reason: no node }") {
-			t.Errorf("%q of what fails: exit %d, %q, %q", verb, code, out, talk)
+			t.Errorf("%q on a failing instance: exit %d, %q, %q", verb, code, out, talk)
 		}
 		h.daemon.word, h.daemon.reason = api.StatusPending, ""
 		if code, _, talk := h.form(append(verb, "--wait", "--timeout", "1s")...); code != api.ExitTimeout || !strings.Contains(talk, "timed out: web: PENDING") {
-			t.Errorf("%q of what takes long: exit %d, %q", verb, code, talk)
+			t.Errorf("%q on an instance that stays pending: exit %d, %q; want a timeout", verb, code, talk)
 		}
 		before := h.spec(id)
 		if code, _, talk := h.form(append(verb, "--wait=soon")...); code != api.ExitUsage || h.spec(id).Generation != before.Generation {
@@ -82,7 +82,7 @@ func TestScaleStartAndRestartCanWait(t *testing.T) {
 		t.Fatalf("stop: exit %d, %q", code, talk)
 	}
 	if code, out, talk := h.form("scale", "web", "3", "--wait"); code != api.ExitOK || out != "web: scaling to 3\n" || !strings.Contains(talk, "form manage start web --wait") {
-		t.Errorf("of a stopped one: exit %d, %q, %q", code, out, talk)
+		t.Errorf("scale --wait on a stopped instance: exit %d, %q, %q", code, out, talk)
 	}
 }
 
@@ -105,10 +105,10 @@ func TestUpdateSuggestsEnvForBareVariables(t *testing.T) {
 		}
 	}
 	if h.spec(id).Generation != before.Generation {
-		t.Error("a refused update has changed it")
+		t.Error("a refused update changed the spec")
 	}
 	if code, _, talk := h.form("manage", "update", "web", "--env", "FOO=bar"); code != api.ExitOK || h.spec(id).Env["FOO"] != "bar" {
-		t.Errorf("as the hint says: exit %d, %q", code, talk)
+		t.Errorf("the command that the hint suggests did not set FOO: exit %d, %q", code, talk)
 	}
 }
 
@@ -176,7 +176,7 @@ func TestJSONShapes(t *testing.T) {
 		}
 	}
 	if code, out, _ := h.form("manage", "get", "status", somePack); code != api.ExitOK || out != "PENDING\n" {
-		t.Errorf("one instance of a pack: exit %d, %q", code, out)
+		t.Errorf("status by the CID of a pack with one instance: exit %d, %q", code, out)
 	}
 }
 

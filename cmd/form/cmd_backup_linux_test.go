@@ -56,7 +56,7 @@ func TestReleasedVersionsVolumes(t *testing.T) {
 					select {
 					case <-m.Changed():
 					case <-deadline:
-						t.Fatalf("it does not start: %+v", s)
+						t.Fatalf("the VM was not ready within a minute: %+v", s)
 					}
 				}
 				f, err := os.Open(filepath.Join(dir, ".volumes", vm.ID, "disk.raw"))

@@ -46,7 +46,7 @@ func TestImpossibleBackupsAreRefused(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(filepath.Join(dir, "out")); err == nil {
-		t.Error("a backup that failed has left a file")
+		t.Error("a failed backup left its output file behind")
 	}
 }
 
@@ -78,7 +78,7 @@ func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	i, err := c.API().Instance(t.Context(), id)
 	must(t, err)
 	if err := a.restoreVolumes(t.Context(), c, i, instanceRef{name: "db"}, b); err == nil || !strings.Contains(err.Error(), "there is no room") {
-		t.Errorf("the user is told %v", err)
+		t.Errorf("restoreVolumes returned %v, want the node's reason for refusing", err)
 	}
 }
 

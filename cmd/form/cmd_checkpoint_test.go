@@ -38,17 +38,17 @@ func TestCheckpointCommands(t *testing.T) {
 			want = nil
 		}
 		if code != c.code || !slices.Equal(h.daemon.checkpoints, want) {
-			t.Errorf("form checkpoint %s: %d %s; the node was asked for %+v", c.args, code, talk, h.daemon.checkpoints)
+			t.Errorf("form checkpoint %s: exit %d, %s; the node received the requests %+v", c.args, code, talk, h.daemon.checkpoints)
 		}
 	}
 	if got := h.spec(id).Restart; got != before+1 {
-		t.Errorf("it was restarted %d times", got-before)
+		t.Errorf("the instance was restarted %d times, want 1", got-before)
 	}
 
 	// The checkpoints of a stopped instance can be deleted too.
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimStopped, Generation: 1, SpecGeneration: 99, Pack: somePack}}))
 	h.daemon.checkpoints = nil
 	if code, _, talk := h.form("checkpoint", "rm", "db", "old"); code != api.ExitOK || len(h.daemon.checkpoints) != 1 {
-		t.Errorf("of a stopped instance: %d %s; the node was asked for %+v", code, talk, h.daemon.checkpoints)
+		t.Errorf("checkpoint rm on a stopped instance: exit %d, %s; the node received the requests %+v", code, talk, h.daemon.checkpoints)
 	}
 }

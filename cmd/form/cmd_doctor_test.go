@@ -18,13 +18,13 @@ func TestDoctorWithoutKit(t *testing.T) {
 		t.Errorf("exit %d\n%s%s", code, out, talk)
 	}
 	if code, out, talk := h.form("doctor", "--quiet"); code != api.ExitOK || out+talk != "" {
-		t.Errorf("all is well, and cron would send this: exit %d, %q", code, out+talk)
+		t.Errorf("doctor --quiet on a healthy node: exit %d, %q; want exit 0 and no output", code, out+talk)
 	}
 	t.Setenv("FORM_KEY_FILE", filepath.Join(h.dir, "missing.key"))
 	if code, out, _ := h.form("doctor", "-q"); code != api.ExitFailed || !strings.Contains(out, "fail  key") || strings.Contains(out, "ok ") {
 		t.Errorf("--quiet with a failure: exit %d\n%s", code, out)
 	}
 	if code, out, _ := h.form("doctor"); code != api.ExitFailed || !strings.Contains(out, "fail  key") {
-		t.Errorf("a named key is missing: exit %d\n%s", code, out)
+		t.Errorf("doctor with a missing key file: exit %d\n%s", code, out)
 	}
 }

@@ -49,12 +49,12 @@ func TestEvents(t *testing.T) {
 		}
 		for _, want := range tc.has {
 			if !strings.Contains(out, want) {
-				t.Errorf("form %s: no %q in\n%s", tc.args, want, out)
+				t.Errorf("form %s: %q is missing from the output:\n%s", tc.args, want, out)
 			}
 		}
 		for _, other := range tc.not {
 			if strings.Contains(out, other) {
-				t.Errorf("form %s: %q is in\n%s", tc.args, other, out)
+				t.Errorf("form %s: unexpected %q in the output:\n%s", tc.args, other, out)
 			}
 		}
 	}
@@ -95,7 +95,7 @@ func TestEventsAreFollowedOverARestart(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked++
 		if asked == 2 && r.URL.Query().Get("since") == "" {
-			t.Error("it asks again for all there is")
+			t.Error("form requested all events again after reconnecting: the request has no since parameter")
 		}
 		event, err := json.Marshal(history.PastEvent{Time: time.Now(), Text: fmt.Sprint("event ", asked)})
 		if err != nil {

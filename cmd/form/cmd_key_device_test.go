@@ -36,7 +36,7 @@ func TestDevices(t *testing.T) {
 	run("manage delegate web "+ci.String(), api.ExitOK, "web: delegated")
 	run("manage inspect web --json", api.ExitOK, `"delegates": [`, ci.String())
 	if v := h.daemon.View(); !v.SpeaksFor(ci, owner) {
-		t.Fatal("the device does not speak for its owner")
+		t.Fatal("the added device is not authorised to act for its owner")
 	}
 
 	mine := h.owner
@@ -54,7 +54,7 @@ func TestDevices(t *testing.T) {
 	run("manage delegate --remove web "+ci.String(), api.ExitNotAllowed, "needs the owner's key")
 	run("key device rm "+ci.String(), api.ExitNotAllowed, "needs the owner's key")
 	if n := h.spec(other).Replicas; n != 1 {
-		t.Fatalf("%d replicas of the other", n)
+		t.Fatalf("the instance that was not delegated has %d replicas, want 1", n)
 	}
 	t.Setenv("FORM_OWNER", "nonsense")
 	run("ls --mine", api.ExitUsage)
@@ -71,7 +71,7 @@ func TestDevices(t *testing.T) {
 	run("key device rm "+ci.String(), api.ExitNotFound, "form key device ls")
 	run("key device add "+ci.String(), api.ExitUsage, "removed permanently")
 	if h.daemon.View().SpeaksFor(ci, owner) || len(h.spec(web).Delegates) != 0 {
-		t.Fatal("the device still speaks for its owner")
+		t.Fatal("the removed device can still act for its owner, or web still has a delegate")
 	}
 	t.Setenv("FORM_KEY_FILE", file)
 	t.Setenv("FORM_OWNER", owner.String())

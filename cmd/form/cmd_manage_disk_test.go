@@ -86,7 +86,7 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 		{name: "another description", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Description = "hello" })
 		}, keeps: true},
-		{name: "more memory, compressed otherwise", next: func(w *packShelf) string {
+		{name: "more memory, different compression", next: func(w *packShelf) string {
 			return w.pack("two", "a", func(r *store.Root) { r.Run.MemoryBytes *= 2 })
 		}, keeps: true},
 		{name: "a larger disk", next: func(w *packShelf) string {
@@ -95,10 +95,10 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 		{name: "a smaller disk", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, keeps: true, same: true, code: api.ExitUsage, says: "the disk of web has 5 GiB, 2 GiB of it in use, and cannot shrink to 1 GiB\nhint: keep its size in the Formfile: DISK 5G\n"},
-		{name: "a smaller disk that is empty", next: func(w *packShelf) string {
+		{name: "shrinking an empty disk", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, empty: true},
-		{name: "a smaller disk, and a new one", next: func(w *packShelf) string {
+		{name: "a smaller disk with --new-disk", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to get it back together with the current pack: form manage disk restore web\n"},
 		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) },
@@ -138,13 +138,13 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 					t.Errorf("exit %d, says\n%s", code, talk)
 				}
 				if kept := plan.Incarnation(&before, before.Pack) == plan.Incarnation(&after, after.Pack); kept != tc.keeps {
-					t.Errorf("the disk is kept: %v; %+v", kept, after)
+					t.Errorf("disk kept = %v, want the opposite; spec %+v", kept, after)
 				}
 				if same := after.Generation == before.Generation; same != tc.same {
-					t.Errorf("nothing is signed: %v; before %+v, after %+v", same, before, after)
+					t.Errorf("generation unchanged = %v, want the opposite; before %+v, after %+v", same, before, after)
 				}
 				if !tc.same && after.Pack != next {
-					t.Errorf("it runs %s, not %s", after.Pack, next)
+					t.Errorf("the instance has pack %s, want %s", after.Pack, next)
 				}
 			})
 		}
@@ -178,7 +178,7 @@ func TestShipNotesThatReplicasShareNoData(t *testing.T) {
 		{none + " --name one", 0}, // already runs with one replica
 	} {
 		if code, _, talk := h.form(append([]string{"ship"}, strings.Fields(tc.args)...)...); code != api.ExitOK || strings.Count(talk, line) != tc.told {
-			t.Errorf("%s: exit %d, told\n%s", tc.args, code, talk)
+			t.Errorf("%s: exit %d, stderr:\n%s", tc.args, code, talk)
 		}
 	}
 }
@@ -248,7 +248,7 @@ func TestDiskRestore(t *testing.T) {
 			}
 			for _, line := range tc.says {
 				if !strings.Contains(talk, line) {
-					t.Errorf("it does not say %q:\n%s", line, talk)
+					t.Errorf("stderr lacks %q:\n%s", line, talk)
 				}
 			}
 			if tc.disk == "" {
@@ -258,10 +258,10 @@ func TestDiskRestore(t *testing.T) {
 				return
 			}
 			if plan.Incarnation(&s, s.Pack) != tc.disk || s.Pack != tc.pack || s.Env["MODE"] != "canary" {
-				t.Errorf("it runs %+v", s)
+				t.Errorf("the spec has the wrong disk, pack or env: %+v", s)
 			}
 			if s.DiskBytes != 5<<30 {
-				t.Errorf("%d bytes of disk; the disk that came back has 5 GiB and cannot shrink", s.DiskBytes)
+				t.Errorf("the spec has %d bytes of disk, want the restored disk's 5 GiB", s.DiskBytes)
 			}
 			memory, replicas, ports := uint64(256<<20), 1, 0
 			if tc.pack == two {
@@ -271,7 +271,7 @@ func TestDiskRestore(t *testing.T) {
 				ports = 1
 			}
 			if s.MemoryBytes != memory || s.Replicas != replicas || len(s.Expose) != ports {
-				t.Errorf("its settings are not those of its pack: %+v", s)
+				t.Errorf("the instance's settings do not match its pack: %+v", s)
 			}
 		})
 	}
@@ -303,7 +303,7 @@ func TestDisksAreUsableWhereTheReplicaRuns(t *testing.T) {
 		{Disk: api.Disk{Slot: 1}, Node: there}: true,
 	} {
 		if d.isUsable(i) != want {
-			t.Errorf("disk of replica %d on %s: %v", d.Slot, d.Node.Short(), !want)
+			t.Errorf("disk of replica %d on %s: isUsable = %v, want the opposite", d.Slot, d.Node.Short(), !want)
 		}
 	}
 }
@@ -328,10 +328,10 @@ func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
 		older  []nodeDisk
 		hint   string // "" if the rollback succeeds
 	}{
-		{"it is here", one, disk(here, 0, 9), nil, ""},
-		{"it is elsewhere", one, disk(there, 0, 9), nil, "form manage update web " + somePack + " --new-disk"},
-		{"an older one is here", one, disk(there, 0, 9), []nodeDisk{disk(here, 0, 5)}, "form manage disk restore web x"},
-		{"another replica's is there", two, disk(there, 0, 9), []nodeDisk{disk(there, 1, 8)}, ""},
+		{"the latest disk is on the replica's node", one, disk(here, 0, 9), nil, ""},
+		{"the latest disk is on another node", one, disk(there, 0, 9), nil, "form manage update web " + somePack + " --new-disk"},
+		{"only an older disk is on the replica's node", one, disk(there, 0, 9), []nodeDisk{disk(here, 0, 5)}, "form manage disk restore web x"},
+		{"another replica has a disk on its own node", two, disk(there, 0, 9), []nodeDisk{disk(there, 1, 8)}, ""},
 	} {
 		err := a.checkDiskUsable(tt.i, tt.latest, append(tt.older, tt.latest))
 		if tt.hint == "" {
@@ -382,7 +382,7 @@ func TestFormerDisks(t *testing.T) {
 		got = append(got, d.Name)
 	}
 	if !slices.Equal(got, []string{"two", "one"}) {
-		t.Errorf("the former disks are %v", got)
+		t.Errorf("formerDisks = %v, want [two one]", got)
 	}
 }
 

@@ -81,11 +81,11 @@ func TestRemovedOwnerIsToldWhy(t *testing.T) {
 			h.daemon.members = []crdt.Membership{{Key: me, Returns: true}}
 		}
 		if code, out, _ := h.form("doctor"); strings.Contains(out, want) != removed || (code == api.ExitFailed) != removed {
-			t.Errorf("removed %v: doctor exits %d, and says %s", removed, code, out)
+			t.Errorf("owner removed = %v: doctor exited with %d and printed %s", removed, code, out)
 		}
 		for _, args := range [][]string{{"ls"}, {"status", "web"}} {
 			if _, _, talk := h.form(args...); strings.Contains(talk, want) != removed {
-				t.Errorf("removed %v: form %v says %s", removed, args, talk)
+				t.Errorf("owner removed = %v: form %v printed %s", removed, args, talk)
 			}
 		}
 	}

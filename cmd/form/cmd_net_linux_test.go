@@ -41,7 +41,7 @@ type testNode struct {
 func TestHelperNode(t *testing.T) {
 	ip := os.Getenv("FORM_TEST_NODE")
 	if ip == "" {
-		t.Skip("started by other tests")
+		t.Skip("a helper process that only other tests start")
 	}
 	h := newHome(t)
 	h.daemon.ip = ip
@@ -100,7 +100,7 @@ func newLaptop(t *testing.T) *laptop {
 		err = json.Unmarshal([]byte(text), &l.node)
 	}
 	if err != nil || !ok {
-		t.Fatalf("the node says %q, %v", line, err)
+		t.Fatalf("the helper node printed %q, %v; want its description", line, err)
 	}
 	go func() { _, _ = io.Copy(io.Discard, r) }() // the output of go test
 	home := t.TempDir()
@@ -173,15 +173,15 @@ func TestMeshWithoutRights(t *testing.T) {
 	for range 2 {
 		begun := time.Now()
 		if out := form("proxy", "--via", "mesh", "hello."+testSettings.Zone, "80"); !strings.HasSuffix(out, "hello over the mesh") {
-			t.Errorf("the guest says %q", out)
+			t.Errorf("the guest replied %q, want its greeting", out)
 		}
-		t.Logf("a connection, the first with the agent's start: %s", time.Since(begun))
+		t.Logf("connecting took %s (the first connection also starts the agent)", time.Since(begun))
 	}
 	var s agent.Status
 	if err := json.Unmarshal([]byte(form("net", "agent", "status", "--json")), &s); err != nil || len(s.Peers) != 1 || s.Peers[0].Handshake == nil {
 		t.Fatalf("status %+v, %v", s, err)
 	}
-	t.Logf("the agent has %s resident", residentMemory(t, s.PID))
+	t.Logf("the agent's resident memory: %s", residentMemory(t, s.PID))
 	form("net", "agent", "stop")
 }
 
@@ -217,11 +217,11 @@ func TestNetConfigForStandardClients(t *testing.T) {
 	quick("down")
 	peers := l.must("net", "config", "--peers", "phone")
 	if !strings.HasSuffix(text, peers) || strings.Contains(peers, "PrivateKey") || !strings.HasPrefix(peers, "\n# hello/0\n[Peer]\n") {
-		t.Errorf("the peers of the device:\n%s\nits configuration:\n%s", peers, text)
+		t.Errorf("net config --peers printed:\n%s\nwant only the peers of this configuration:\n%s", peers, text)
 	}
 	rotated := l.must("net", "config", "--rotate", "phone")
 	if strings.Contains(rotated, secretOf(text)) || addressOf(rotated) != addressOf(text) || !strings.HasSuffix(rotated, peers) {
-		t.Errorf("with a new key:\n%s\nit was:\n%s", rotated, text)
+		t.Errorf("--rotate should change only the key; after:\n%s\nbefore:\n%s", rotated, text)
 	}
 	quick = newQuick(t, l.ns, name, rotated)
 	quick("up")
@@ -301,13 +301,13 @@ func TestNetJoin(t *testing.T) {
 			t.Errorf("leave says %q", out)
 		}
 		if err := <-ended; err != nil {
-			t.Errorf("join ends with %v", err)
+			t.Errorf("net join failed: %v", err)
 		}
 		if links := l.ns.Run("ip", "-brief", "link"); strings.Contains(links, name) {
-			t.Errorf("it leaves an interface: %s", links)
+			t.Errorf("the interface remains after net leave: %s", links)
 		}
 		if routes := l.ns.Run("ip", "-6", "route"); strings.Contains(routes, name) {
-			t.Errorf("it leaves routes: %s", routes)
+			t.Errorf("routes remain after net leave: %s", routes)
 		}
 	}
 	cmd := l.form(t.Context(), "net", "leave")

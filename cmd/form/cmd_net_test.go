@@ -84,7 +84,7 @@ func TestMeshIsShown(t *testing.T) {
 	b.Reset()
 	writeMesh(&b, api.Mesh{})
 	if b.Len() > 0 {
-		t.Errorf("nothing is shown as %q", b.String())
+		t.Errorf("an empty mesh is printed as %q, want no output", b.String())
 	}
 }
 

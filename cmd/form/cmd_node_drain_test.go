@@ -73,9 +73,9 @@ func TestDrainSaysWhyAReplicaStays(t *testing.T) {
 		return []remainingReplica{{instance: "wide", replica: api.Replica{Slot: 2}, hosts: hosts}}
 	}
 	if got := whyNotMoved(left(here, second), nodes, here); got != "" {
-		t.Errorf("with a free node: %q", got)
+		t.Errorf("whyNotMoved with a free node = %q, want no reason", got)
 	}
 	if got := whyNotMoved(left(here, second, third), nodes, here); !strings.Contains(got, "wide/2 cannot move, because every other node already runs that instance") {
-		t.Errorf("with no free node: %q", got)
+		t.Errorf("whyNotMoved with no free node = %q, want the reason that the replica cannot move", got)
 	}
 }

@@ -69,10 +69,10 @@ func TestNodeOperator(t *testing.T) {
 		}
 	}
 	if want := [][2]stmt.Key{{here, other}, {here, {}}}; !slices.Equal(h.daemon.named, want) {
-		t.Errorf("the root was asked for %v", h.daemon.named)
+		t.Errorf("the node with the root key received the operator assignments %v", h.daemon.named)
 	}
 	if code, out, _ := h.form("key", "device", "ls", "--json"); code != api.ExitOK || out != "[]\n" {
-		t.Errorf("a node among the devices: exit %d, %s", code, out)
+		t.Errorf("key device ls should list no node as a device: exit %d, %s", code, out)
 	}
 }
 
@@ -149,7 +149,7 @@ func TestNodesHaveNames(t *testing.T) {
 		t.Errorf("an ambiguous name: exit %d, %s", code, talk)
 	}
 	if code, _, _ := h.form("node", "status", "web"); code != api.ExitNotFound {
-		t.Errorf("a part of a name means a node: exit %d", code)
+		t.Errorf("node status with only part of a name: exit %d, want not found", code)
 	}
 }
 

@@ -43,7 +43,7 @@ func TestFormWaitsForALockedStore(t *testing.T) {
 	s, err := store.Open(store.Config{Dir: kit.DefaultDir("", os.Getenv).Store()})
 	must(t, err)
 	if code, _, talk := h.form("pack", "ls", "--timeout", "100ms"); code != api.ExitTimeout || !strings.Contains(talk, "another form") {
-		t.Errorf("no time to wait: exit %d, %q", code, talk)
+		t.Errorf("pack ls with a locked store and a short timeout: exit %d, %q", code, talk)
 	}
 	talk := &wordListener{word: "another form process is using the pack store", heard: make(chan struct{})}
 	var out bytes.Buffer
@@ -52,11 +52,11 @@ func TestFormWaitsForALockedStore(t *testing.T) {
 	select {
 	case <-talk.heard:
 	case code := <-done:
-		t.Fatalf("exit %d before the store was free: %q", code, talk.b.String())
+		t.Fatalf("form exited with %d before the store was unlocked: %q", code, talk.b.String())
 	}
 	must(t, s.Close())
 	if code := <-done; code != api.ExitOK || out.String() != "[]\n" {
-		t.Errorf("after the other: exit %d, %q, %q", code, out.String(), talk.b.String())
+		t.Errorf("after the store was unlocked: exit %d, %q, %q", code, out.String(), talk.b.String())
 	}
 }
 
@@ -104,7 +104,7 @@ func TestInspectJSON(t *testing.T) {
 		`"ssh_authorized_keys":[]`, `"password_hash":"[redacted]"`, `"cid":"` + somePack + `"`,
 	} {
 		if strings.Count(string(b), want) != 1 {
-			t.Errorf("not once %s in %s", want, b)
+			t.Errorf("want %s exactly once in %s", want, b)
 		}
 	}
 }
@@ -113,10 +113,10 @@ func TestPasswordHashesAreRedacted(t *testing.T) {
 	p := &store.Root{Salt: []byte("salt"), Run: store.RunConfig{Users: []store.User{{Name: "a", PasswordHash: "$6$x"}, {Name: "b"}}}}
 	h := redactPack(p)
 	if h.Salt != nil || h.Run.Users[0].PasswordHash != "[redacted]" || h.Run.Users[1].PasswordHash != "" {
-		t.Errorf("hidden: %+v", h)
+		t.Errorf("redactPack returned %+v", h)
 	}
 	if p.Run.Users[0].PasswordHash != "$6$x" || p.Salt == nil {
-		t.Error("hidden changed the pack itself")
+		t.Error("redactPack modified the original pack")
 	}
 }
 
@@ -149,7 +149,7 @@ func TestPruneKeepsTheNewestOfEachName(t *testing.T) {
 			got = append(got, i.Added.Day())
 		}
 		if !slices.Equal(got, c.gone) {
-			t.Errorf("keep %d removes those of days %v, want %v", c.keep, got, c.gone)
+			t.Errorf("--keep %d removed the packs of days %v, want %v", c.keep, got, c.gone)
 		}
 	}
 }

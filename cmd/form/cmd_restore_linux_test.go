@@ -36,10 +36,10 @@ func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
 			code, _, talk := h.form(strings.Fields(command)...)
 			t.Log(talk)
 			if reached = h.cut(0) >= n; reached == (code == api.ExitOK) || !reached && n < 3 {
-				t.Fatalf("the network was cut: %v; exit %d", reached, code)
+				t.Fatalf("network cut = %v, exit %d; want at least two cuts, and a failure exactly when the network is cut", reached, code)
 			}
 			if strings.Contains(talk, "error: EOF") {
-				t.Error("the message does not say what has ended")
+				t.Error("form printed a bare EOF error that does not say what ended")
 			}
 			check(h)
 		})
@@ -111,7 +111,7 @@ func TestBackupAndRestoreMentionSecrets(t *testing.T) {
 	h.wantMessage("backup web -o file", api.ExitOK, "file omits the secrets of web: DB;")
 	h.wantMessage("restore file --name copy", api.ExitOK, "starts without secrets", "form secret set copy KEY")
 	if talk := h.wantMessage("restore file", api.ExitOK, ""); strings.Contains(talk, "without secrets") {
-		t.Errorf("an existing instance: %s", talk)
+		t.Errorf("restoring into an existing instance warned about missing secrets: %s", talk)
 	}
 }
 

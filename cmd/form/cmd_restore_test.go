@@ -44,7 +44,7 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	}
 	spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
 	if got := spec.Env[guest.VolumesCommand]; got != "form restore --deleted db" {
-		t.Errorf("its status will name %q", got)
+		t.Errorf("the spec records the resume command %q, want form restore --deleted db", got)
 	}
 
 	h.daemon.refusal, h.daemon.left, h.daemon.checkpoints = nil, nil, nil // the volumes are reserved for the new VM
@@ -55,10 +55,10 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 		t.Fatalf("again: %d %s", code, talk)
 	}
 	if want := []api.CheckpointRequest{{Verb: api.CheckpointInherit, Name: "gone-0"}}; !slices.Equal(h.daemon.checkpoints, want) {
-		t.Errorf("the node was asked for %+v", h.daemon.checkpoints)
+		t.Errorf("the node received the requests %+v, want one to inherit gone-0", h.daemon.checkpoints)
 	}
 	if after := h.spec(spec.ID); len(after.Env) > 0 || after.Restart != spec.Restart+1 {
-		t.Errorf("it starts with %v, restart %d", after.Env, after.Restart)
+		t.Errorf("after the restore the spec has env %v and restart count %d; want no env and one more restart", after.Env, after.Restart)
 	}
 }
 

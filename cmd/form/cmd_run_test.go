@@ -190,7 +190,7 @@ func TestManyTasksReuseAnInstance(t *testing.T) {
 	}
 	h.mu.Unlock()
 	if got := h.runOnce(); got.spec.Env["RIVAL"] != "" {
-		t.Error("the command ran in an instance that two forms had changed")
+		t.Error("the task ran in an instance that another form process changed at the same time")
 	}
 }
 

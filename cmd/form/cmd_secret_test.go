@@ -74,7 +74,7 @@ func TestSecrets(t *testing.T) {
 		return talk
 	}
 	if talk := ok("web: secret DB is set, for 0 nodes", hunter+"\n", "secret", "set", "web", "DB"); !strings.Contains(talk, "form secret sync web") || !strings.Contains(talk, "a replica will wait") {
-		t.Errorf("nobody runs it, and form says %q", talk)
+		t.Errorf("secret set on an instance without replicas printed %q, want a hint to run secret sync", talk)
 	}
 	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3); string(got) != "\x01" {
 		t.Errorf("readers %v, want the owner", got)
@@ -92,15 +92,15 @@ func TestSecrets(t *testing.T) {
 	must(t, os.WriteFile(file, []byte("line\n"+hunter+"\n"), 0o600))
 	ok("web: secret tls.key is set, for 2 nodes", "", "secret", "set", "web", "tls.key", "--from-file", file)
 	if got := secretReaders(t, h.secret(id, "tls.key"), "line\n"+hunter+"\n", 1, 2, 3, 4); string(got) != "\x01\x02\x03" {
-		t.Errorf("readers of a file %v", got)
+		t.Errorf("readers of the secret from a file: %v, want the owner and both nodes", got)
 	}
 	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3, 4); string(got) != "\x01\x02\x03" {
-		t.Errorf("setting one secret left another to %v", got)
+		t.Errorf("after setting another secret, the readers of DB are %v, want the owner and both nodes", got)
 	}
 	ok("DB", "other", "secret", "set", "web", "DB", "--env")
 	ok("DB", hunter, "secret", "set", "web", "DB") // a new value stays a variable
 	if !h.secret(id, "DB").Env {
-		t.Error("a new value is no variable any more")
+		t.Error("setting a new value cleared the secret's --env setting")
 	}
 	ok("DB       ", "", "secret", "ls", "web")
 	_, out, _ := h.form("secret", "ls", "web", "--json")
@@ -116,7 +116,7 @@ func TestSecrets(t *testing.T) {
 	raws := h.daemon.OwnerStatements(stmt.KeyOf(h.owner))
 	for _, b := range append(raws, said.Bytes()) {
 		if bytes.Contains(b, []byte(hunter)) || bytes.Contains(b, []byte("aHVudGVyMi")) {
-			t.Errorf("the value is in %q", b)
+			t.Errorf("the secret's value appears in %q", b)
 		}
 	}
 	ok("web: secret DB is removed", "", "secret", "rm", "web", "DB")

@@ -160,7 +160,7 @@ func TestMistypedNamesRunNoImage(t *testing.T) {
 	u.expect(api.ExitNotFound, "did you mean web?", "ship wep")
 	u.expect(api.ExitNotFound, "redis/Formfile does not exist", "ship redis")
 	if got := u.spec(u.expect(0, "nginx:latest", "ship nginx")).Pack; got != own {
-		t.Errorf("shipped %s in place of the local pack", got)
+		t.Errorf("ship used %s instead of the local pack", got)
 	}
 	if n := u.registry.TotalDownloads(); n > 0 {
 		t.Errorf("%d downloads", n)
@@ -190,7 +190,7 @@ func TestUpdatesKeepEarlierFlags(t *testing.T) {
 	u.expect(0, "", "ship "+flagged.Pack)
 	u.expect(0, "to set them again: form manage update db --command debug --cpus 4", "ship "+plain)
 	if got := u.spec(id).Pack; got != plain {
-		t.Errorf("a CID without flags became %s", got)
+		t.Errorf("shipping a CID without flags gave pack %s, want the same CID", got)
 	}
 }
 
@@ -226,7 +226,7 @@ func TestImagePacksAreShownAndPruned(t *testing.T) {
 	u.expect(0, "freed", "pack prune --keep 0")
 	u.expect(api.ExitNotFound, "", "pack build acme/web:1 --pull never")
 	if again := u.expect(0, "", "pack build acme/web:1 --pull missing"); again != one {
-		t.Errorf("pulled again it is %s, not %s", again, one)
+		t.Errorf("pulling the image again gave pack %s, want %s", again, one)
 	}
 }
 

@@ -47,7 +47,7 @@ func TestShipWithSecrets(t *testing.T) {
 	}
 	id, _ := ship("--secret", "tls.key="+file, "--secret-env", "DB")
 	if len(first) != 2 || first[0].Name != "DB" || !first[0].Env || first[1].Name != "tls.key" || first[1].Env {
-		t.Fatalf("when the instance was first seen it had the secrets %+v", first)
+		t.Fatalf("the instance first appeared with the secrets %+v, want DB as a variable and tls.key as a file", first)
 	}
 	for name, value := range map[string]string{"DB": hunter, "tls.key": "line\n" + hunter + "\n"} {
 		if got := secretReaders(t, h.secret(id, name), value, 1, 2, 3); string(got) != "\x01\x02" {
@@ -58,15 +58,15 @@ func TestShipWithSecrets(t *testing.T) {
 	sum := h.secret(id, "tls.key").Sum
 	again, said := ship("--secret", "tls.key="+file, "--secret-env", "DB")
 	if again != id || !strings.Contains(said, "is already up to date") || h.secret(id, "tls.key").Sum != sum {
-		t.Errorf("the same once more: %s, %q", again, said)
+		t.Errorf("repeating the same ship should change nothing: instance %s, %q", again, said)
 	}
 	must(t, os.WriteFile(file, []byte("other"), 0o600))
 	ship("--secret", "tls.key="+file)
 	if got := secretReaders(t, h.secret(id, "tls.key"), "other", 1, 2, 3); string(got) != "\x01\x02" {
-		t.Errorf("readers of the new value %v", got)
+		t.Errorf("readers of the new value: %v, want the owner and the instance's node", got)
 	}
 	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3); string(got) != "\x01\x02" || !h.secret(id, "DB").Env {
-		t.Errorf("readers of what was not named %v", got)
+		t.Errorf("the secret that this ship did not name should be unchanged; its readers are %v", got)
 	}
 
 	// A new variable needs a restart; a new file does not.
@@ -82,10 +82,10 @@ func TestShipWithSecrets(t *testing.T) {
 	must(t, os.WriteFile(env, []byte("MODE=new\n"), 0o600))
 	_, said = ship("--env-file", env)
 	if restarts() != before+1 || !strings.Contains(said, "keeps variables that this ship does not name: DB\nhint: to remove one: form secret rm web DB") {
-		t.Errorf("%d restarts for a new variable, %q", restarts()-before, said)
+		t.Errorf("a new variable caused %d restarts, want 1 and a hint about DB; stderr %q", restarts()-before, said)
 	}
 	if ship("--env-file", env); restarts() != before+1 {
-		t.Error("the same variables restart the instance")
+		t.Error("shipping unchanged variables restarted the instance")
 	}
 }
 

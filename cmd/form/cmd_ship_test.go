@@ -41,12 +41,12 @@ func TestServeUntilStored(t *testing.T) {
 		warning bool
 	}{
 		{"held", api.StatusSuccess, 1, true, somePack, false, "1 peer has the pack; this machine is no longer needed", false},
-		{"held by all who have claimed so far", api.StatusPending, 1, true, somePack, true, "1 peer has the pack", false},
-		{"held by more", api.StatusFailure, 1, true, somePack, false, "1 peer has the pack; this machine is no longer needed", false},
-		{"nobody wants it", api.StatusSuccess, 0, false, somePack, false, "nothing to wait for", false},
-		{"a failure with nobody left", api.StatusFailure, 0, false, somePack, false, "nothing to wait for", false},
-		{"another ship came between", api.StatusPending, 0, false, other, false, "nothing to wait for", false},
-		{"nobody has claimed it yet", api.StatusPending, 0, false, somePack, true, "no node has claimed a replica yet", true},
+		{"enough nodes have the pack, but the instance is pending", api.StatusPending, 1, true, somePack, true, "1 peer has the pack", false},
+		{"enough nodes have the pack, and the instance has failed", api.StatusFailure, 1, true, somePack, false, "1 peer has the pack; this machine is no longer needed", false},
+		{"no node needs the pack", api.StatusSuccess, 0, false, somePack, false, "nothing to wait for", false},
+		{"the instance has failed, and no node needs the pack", api.StatusFailure, 0, false, somePack, false, "nothing to wait for", false},
+		{"another ship replaced the pack", api.StatusPending, 0, false, other, false, "nothing to wait for", false},
+		{"no node has claimed a replica yet", api.StatusPending, 0, false, somePack, true, "no node has claimed a replica yet", true},
 		{"too few", api.StatusPending, 3, true, somePack, true, "1 peer has the pack, but the target is 3", true},
 		{"it fails", api.StatusFailure, 2, true, somePack, false, "1 peer has the pack, but the target is 2", true},
 	} {
@@ -124,7 +124,7 @@ func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
 	must(t, s.Close())
 	cancel()
 	if err := <-done; !errors.Is(err, context.Canceled) {
-		t.Errorf("it had not waited any more: %v", err)
+		t.Errorf("ship returned %v, want it to be still waiting when cancelled", err)
 	}
 	if n := len(h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))); n != 1 {
 		t.Errorf("%d instances", n)
@@ -237,9 +237,9 @@ func TestShipOverridesCanBeRemoved(t *testing.T) {
 		t.Errorf("env %v, want %v; labels %v", s.Env, want, s.Labels)
 	}
 	if !slices.Equal(s.SSHKeys, []string{"own"}) {
-		t.Errorf("still lets in %q", s.SSHKeys)
+		t.Errorf("the spec has the SSH keys %q, want only own", s.SSHKeys)
 	}
 	if env["A"] != "1" {
-		t.Error("the map of the old spec was changed")
+		t.Error("apply modified the old spec's env map")
 	}
 }

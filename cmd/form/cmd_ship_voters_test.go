@@ -43,7 +43,7 @@ func TestPickVoters(t *testing.T) {
 			t.Errorf("%d of %d nodes: %v, %v", tc.n, tc.nodes, got, err)
 		}
 		if slices.Contains(got, nodes[2].Key) || slices.Contains(got, nodes[3].Key) || slices.Contains(got, nodes[4].Key) {
-			t.Errorf("picks a node that is dead or leaving, or cannot write: %v", got)
+			t.Errorf("pickVoters chose a node that is dead, is leaving, or cannot write: %v", got)
 		}
 	}
 	used := map[stmt.Key]bool{}
@@ -53,7 +53,7 @@ func TestPickVoters(t *testing.T) {
 		used[got[0]] = true
 	}
 	if len(used) < 3 {
-		t.Errorf("20 names share the voters %v", used)
+		t.Errorf("20 instance names used only the voters %v, want at least 3", used)
 	}
 	var racks []api.Node
 	for i := range byte(6) {
@@ -63,15 +63,15 @@ func TestPickVoters(t *testing.T) {
 	for i := range 20 {
 		got, err := pickVoters(racks, voterChoice{n: 3}, fmt.Sprint("app", i))
 		if err != nil || len(got) != 3 || !slices.Contains(got, racks[4].Key) || !slices.Contains(got, racks[5].Key) {
-			t.Errorf("of three racks, two of them with one node: %v, %v", got, err)
+			t.Errorf("voters %v, %v; want one from each of the three racks", got, err)
 		}
 	}
 	if _, err := pickVoters(nil, voterChoice{n: 3}, "web"); err == nil {
-		t.Error("nobody votes, and that is no error")
+		t.Error("pickVoters without nodes returned no error")
 	}
 	var said *cli.Error
 	if _, err := pickVoters(nodes, voterChoice{nodes: []string{stmt.Key{77}.String()}}, "web"); !errors.As(err, &said) || said.Code != api.ExitNotFound {
-		t.Errorf("a voter that is no node: %v", err)
+		t.Errorf("pickVoters with an unknown node: %v, want not found", err)
 	}
 }
 
@@ -88,10 +88,10 @@ func TestUpdateVoters(t *testing.T) {
 		t.Errorf("exit %d, %q, %q: %+v", code, out, talk, s)
 	}
 	if !strings.Contains(talk, "most of the previous voters are unreachable") {
-		t.Errorf("no warning that the former voters may live on: %q", talk)
+		t.Errorf("no warning that the previous voters may be unreachable: %q", talk)
 	}
 	if code, _, talk := h.form("manage", "update", "plain", "--voters", "auto"); code != api.ExitUsage || h.spec(plain).Voters != nil {
-		t.Errorf("voters under keep: exit %d, %q", code, talk)
+		t.Errorf("--voters should be refused with the contract keep: exit %d, %q", code, talk)
 	}
 	if code, _, talk := h.form("manage", "update", "web", "--replicas", "2"); code != api.ExitOK || h.spec(id).Term != 1 {
 		t.Errorf("exit %d, %q: %+v", code, talk, h.spec(id))

@@ -45,10 +45,10 @@ func TestSimIsInterrupted(t *testing.T) {
 		asked int // calls to Err before the interrupt
 		cut   bool
 	}{
-		{"before it begins", nil, 0, true},
-		{"in the midst", nil, 40, true},
-		{"in the second run, which is to give the same", nil, 200, false},
-		{"in the first of many seeds", []string{"--seeds", "1000"}, 40, true},
+		{"before the run starts", nil, 0, true},
+		{"during the run", nil, 40, true},
+		{"during the repeat run", nil, 200, false},
+		{"during the first of many seeds", []string{"--seeds", "1000"}, 40, true},
 	} {
 		t.Run(c.about, func(t *testing.T) {
 			dir := t.TempDir()
@@ -62,7 +62,7 @@ func TestSimIsInterrupted(t *testing.T) {
 				t.Fatalf("exits %d: %s", code, &talk)
 			}
 			if ctx.left > -1 || ctx.left < -40 {
-				t.Errorf("was told %d times to end", -ctx.left)
+				t.Errorf("the run checked its context %d times after the interrupt, want 1 to 40", -ctx.left)
 			}
 			var r sim.Result
 			must(t, json.Unmarshal(out.Bytes(), &r))
@@ -74,12 +74,12 @@ func TestSimIsInterrupted(t *testing.T) {
 			rec, err := record.Read(bytes.NewReader(raw))
 			must(t, err)
 			if end := rec.Lines[len(rec.Lines)-1].End; end.Cut != c.cut || end.Hash != r.Hash {
-				t.Errorf("its recording ends with %+v", end)
+				t.Errorf("the recording ends with %+v: wrong cut flag or hash", end)
 			}
 			page, err := os.ReadFile(html)
 			must(t, err)
 			if strings.Contains(string(page), "The run was cut short") != c.cut || !strings.HasSuffix(strings.TrimSpace(string(page)), "</script>") {
-				t.Error("its page does not say so, or has no end")
+				t.Error("the HTML page is incomplete, or wrong about whether the run was cut short")
 			}
 			if left, err := os.ReadDir(dir); err != nil || len(left) != 2 {
 				t.Errorf("leaves %v, %v", left, err)
@@ -129,7 +129,7 @@ expect: {settle: 1m}
 	must(t, err)
 	rec, err := record.Read(bytes.NewReader(raw))
 	if err != nil || !rec.Lines[len(rec.Lines)-1].End.Cut {
-		t.Errorf("%v: its recording does not say that it was cut short", err)
+		t.Errorf("the recording is unreadable (%v) or not marked as cut short", err)
 	}
 }
 

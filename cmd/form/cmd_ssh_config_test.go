@@ -24,7 +24,7 @@ func TestSSHConfigWithOpenSSH(t *testing.T) {
 	}
 	program, err := exec.LookPath("ssh")
 	if err != nil {
-		t.Skip("no ssh here")
+		t.Skip("ssh is not installed")
 	}
 	dir := t.TempDir()
 	login := testKey(7)
@@ -62,7 +62,7 @@ func TestSSHConfigWithOpenSSH(t *testing.T) {
 		cmd.Stderr = &talk
 		out, err := cmd.Output()
 		if string(out) != want || (err == nil) != (want != "") {
-			t.Errorf("machine %s: %q, %v, want %q:\n%s", to, out, err, want, talk.String())
+			t.Errorf("VM %s: %q, %v, want %q:\n%s", to, out, err, want, talk.String())
 		}
 	}
 }

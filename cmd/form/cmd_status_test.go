@@ -68,9 +68,9 @@ func TestOldReleasesFailureIsTolerated(t *testing.T) {
 		{"the old pack fails", api.Replica{Pack: "old"}, true},
 		{"the new pack fails", api.Replica{Pack: "new"}, false},
 		{"the old pack serves, and the change is refused", api.Replica{Pack: "old", Ready: true}, false},
-		{"a daemon that judges by generation", api.Replica{Pack: "old", Generation: 2}, false},
+		{"the daemon reports the generation", api.Replica{Pack: "old", Generation: 2}, false},
 		{"no pack yet", api.Replica{}, false},
-		{"its node is gone", api.Replica{Pack: "old", Live: "dead"}, false},
+		{"the replica's node is dead", api.Replica{Pack: "old", Live: "dead"}, false},
 	} {
 		if got := mayBeOldFailure(api.Instance{Replicas: []api.Replica{tc.r}}, "new"); got != tc.older {
 			t.Errorf("%s: %v", tc.name, got)
@@ -177,7 +177,7 @@ func TestFailureHints(t *testing.T) {
 		name      string
 		started   int64
 		dead, log bool
-	}{{name: "never ran"}, {name: "ran", started: 1, log: true}, {name: "its node is dead", started: 1, dead: true}} {
+	}{{name: "never ran"}, {name: "ran", started: 1, log: true}, {name: "the replica's node is dead", started: 1, dead: true}} {
 		t.Run(tc.name, func(t *testing.T) {
 			h := newHome(t)
 			id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})

@@ -106,7 +106,7 @@ func TestUpReplacesOnlyChangedServices(t *testing.T) {
 	h.expect("up -d --force-recreate web", 0, "db unchanged, web restarted", "shop-x remains")
 	h.expect("up -d db --remove-orphans", 0, "db unchanged, x deleted")
 	if now := h.service("db"); now.Generation != db.Generation || now.Replicas != 1 {
-		t.Errorf("db was %+v, and is %+v", db, now)
+		t.Errorf("db should be unchanged: before %+v, after %+v", db, now)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestUpReplacesAndRemovesSecrets(t *testing.T) {
 	h.expect("up -d", 0, "web updated")
 	web := h.service("web")
 	if web.Restart != 1 || web.Env["A"] != "" || len(secretReaders(t, h.secret(web.ID, "s"), "two", 1)) != 1 {
-		t.Errorf("after a change of its secret: %+v", web)
+		t.Errorf("web after its secret changed: %+v; want one restart and the new value", web)
 	}
 	h.setServices("web: {image: app:1}")
 	h.expect("up -d", 0, "web updated")
@@ -168,7 +168,7 @@ func TestUpShipsNothingIfOneServiceCannotRun(t *testing.T) {
 	h.expect("up -d --pull often", api.ExitUsage, "", "--pull")
 	h.expect("up -d db --public db", api.ExitUsage, "", "no port to make public")
 	if h.service("db").ID != "" {
-		t.Error("db was shipped")
+		t.Error("db was shipped although form up failed")
 	}
 	t.Setenv("FORM_API", "unix://"+filepath.Join(h.dir, "none"))
 	code, out, talk := h.formWithStdin("services: {web: {image: app:3, pid: host, init: true}}", "up", "-f", "-", "--dry-run", "--json")

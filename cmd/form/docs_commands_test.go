@@ -76,7 +76,7 @@ func TestEveryDocumentedCommandIsRunOrListed(t *testing.T) {
 			run++
 		}
 	}
-	if t.Logf("%d commands run, %d are listed", run, listed); len(unused) > 0 {
-		t.Errorf("no page has these commands of docsNotRun: %v", unused)
+	if t.Logf("%d commands are run, %d are listed in docsNotRun", run, listed); len(unused) > 0 {
+		t.Errorf("docsNotRun lists commands that are on no page: %v", unused)
 	}
 }

@@ -92,7 +92,7 @@ func TestE2ECompose(t *testing.T) {
 		f.eventually(10*time.Minute, "the logs and page "+version, func() error {
 			said := string(imagetest.Must(os.ReadFile(log.Name())))
 			if len(ended) > 0 {
-				t.Fatalf("form up has ended:\n%s", said)
+				t.Fatalf("form up exited early:\n%s", said)
 			}
 			m := regexp.MustCompile(`(\S+) -> web:8080`).FindStringSubmatch(said)
 			if m == nil || !strings.Contains(said, "\ndb | ") {

@@ -25,7 +25,7 @@ ENTRYPOINT ["sh", "/app/app.sh"]
 func TestE2EDiskIsKept(t *testing.T) {
 	t.Parallel()
 	if !hasRealVMs(t) {
-		t.Skip("SKIP: there is no guest to write anything")
+		t.Skip("SKIP: needs a real guest that writes to its disk")
 	}
 	f := newFleet(t, 2)
 	me := f.via(f.nodes[0])
@@ -78,10 +78,10 @@ func TestE2EDiskIsKept(t *testing.T) {
 		ok := t.Run(c.name, func(t *testing.T) {
 			c.change()
 			if talk := ship(t); strings.Contains(talk, "disk") {
-				t.Errorf("it speaks of disks:\n%s", talk)
+				t.Errorf("ship mentioned the disk, although the disk should be kept:\n%s", talk)
 			}
 			if got := in(t, "cat /srv/marker /app/notes; "+c.check); got != "precious\nmine\nyes" {
-				t.Errorf("the guest has %q", got)
+				t.Errorf("the guest printed %q, want its earlier files and the new setting", got)
 			}
 		})
 		if !ok {
@@ -101,10 +101,10 @@ func TestE2EDiskIsKept(t *testing.T) {
 		write("app.sh", "touch /run/up; exec sleep infinity # release 2\n")
 		talk := ship(t)
 		if n := strings.Count(talk, "form manage disk restore keeps"); n != 1 {
-			t.Errorf("the way back is told %d times:\n%s", n, talk)
+			t.Errorf("ship printed the restore command %d times, want once:\n%s", n, talk)
 		}
 		if got := in(t, "ls /srv; tail -c 2 /app/app.sh"); got != "2" {
-			t.Errorf("the guest has %q", got)
+			t.Errorf("the guest printed %q, want an empty /srv and release 2", got)
 		}
 		if out := me.must("manage", "inspect", "keeps"); !strings.Contains(out, "set aside") {
 			t.Errorf("inspect lists no disk that was set aside:\n%s", out)
@@ -128,7 +128,7 @@ func TestE2EDiskIsKept(t *testing.T) {
 		ship(t)
 		_, talk, code := me.run("manage", "disk", "restore", "keeps", "--keep-pack", "--wait", "--timeout", "6m")
 		if code != 0 || !strings.Contains(talk, "may end up mixed") {
-			t.Fatalf("exit %d, it does not warn:\n%s", code, talk)
+			t.Fatalf("disk restore --keep-pack: exit %d; want 0 and a warning about mixed data:\n%s", code, talk)
 		}
 		runs("2")
 	})

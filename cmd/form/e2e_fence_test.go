@@ -196,7 +196,7 @@ func TestE2EFence(t *testing.T) {
 	killed := time.Now()
 	second := next("another VM to run after formd was killed", killed, first)
 	if err := f.nodes[first].checkPaused(); err != nil {
-		t.Errorf("the VM of the killed formd does not say that it is paused: %v", err)
+		t.Errorf("the VM of the killed formd is not reported as paused: %v", err)
 	}
 	f.nodes[first].run()
 	f.eventually(2*time.Minute, "the first VM to end", func() error { return f.nodes[first].checkIdle() })
@@ -207,12 +207,12 @@ func TestE2EFence(t *testing.T) {
 	third := next("another VM to run after the host stood still", stopped.Add(tickPause), second)
 	asleep.signal(syscall.SIGCONT)
 	woke := time.Now()
-	f.eventually(2*time.Minute, "the VM of the host that stood still to end", asleep.checkIdle)
+	f.eventually(2*time.Minute, "the VM of the frozen host to end", asleep.checkIdle)
 	if !w.Since(third, woke) {
-		t.Error("the third VM does not run on")
+		t.Error("the third VM stopped running after the frozen host resumed")
 	}
 	// The guest runs briefly until its shim has read the clock.
-	t.Logf("the VM of the host that stood still went on for %v", w.Forgive(second, woke, woke.Add(pauseLimit)))
+	t.Logf("the VM of the frozen host ran for %v after the host resumed", w.Forgive(second, woke, woke.Add(pauseLimit)))
 }
 
 // pauseLimit is how long a VM may run after its host woke past the lease.
@@ -220,7 +220,7 @@ const pauseLimit = 2 * time.Second
 
 func (m *member) checkIdle() error {
 	if left := m.findProcesses("qemu-system"); len(left) > 0 {
-		return fmt.Errorf("it runs %v", left)
+		return fmt.Errorf("VM processes still run: %v", left)
 	}
 	return nil
 }
@@ -236,6 +236,6 @@ func (w *tickWatch) assertNoOverlap(t *testing.T) {
 		}
 	}
 	if twice := w.Twice(ticker); len(twice) > 0 || len(spans) < 3 {
-		t.Errorf("%d times in which it ran, and at once: %v", len(spans), twice)
+		t.Errorf("the instance ran in %d periods (want at least 3), with the overlaps %v (want none)", len(spans), twice)
 	}
 }

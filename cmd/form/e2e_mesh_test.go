@@ -23,9 +23,9 @@ func (f *fleet) checkMeshClients(t *testing.T, u user) {
 	begun := time.Now()
 	out, talk, code := u.with(request).run("proxy", "hello-server/0", "8080")
 	if code != 0 || !strings.Contains(out, "hello from ") {
-		t.Errorf("a first connection, by whichever way: exit %d: %q %s", code, out, talk)
+		t.Errorf("first connection, by mesh or stream: exit %d: %q %s", code, out, talk)
 	}
-	t.Logf("a first connection by whichever way: %.1f s", time.Since(begun).Seconds())
+	t.Logf("first connection, by mesh or stream: %.1f s", time.Since(begun).Seconds())
 	for slot := range 2 {
 		f.eventually(2*time.Minute, fmt.Sprintf("replica %d to answer over the mesh", slot), func() error {
 			out, talk, code := u.with(request).run("proxy", "--via", "mesh", fmt.Sprintf("hello-server/%d", slot), "8080")
@@ -50,7 +50,7 @@ func (f *fleet) checkMeshClients(t *testing.T, u user) {
 		t.Logf("ssh %s: %.1f s", host, time.Since(begun).Seconds())
 	}
 	if _, err := os.Stat(filepath.Join(u.home, ".ssh", "known_hosts")); err == nil {
-		t.Error("ssh has learned a host key")
+		t.Error("ssh created a known_hosts file")
 	}
 	f.checkUnprivileged(t, u, "bigdog@"+hosts[0])
 	f.checkCopies(t, u)
@@ -61,10 +61,10 @@ func (f *fleet) checkMeshClients(t *testing.T, u user) {
 	}
 	for _, p := range s.Peers {
 		if p.Handshake == nil || p.Received == 0 {
-			t.Errorf("replica %d is not reached by the agent: %+v", p.Slot, p)
+			t.Errorf("the agent has no handshake or no data from replica %d: %+v", p.Slot, p)
 		}
 	}
-	t.Logf("the agent has %s resident", residentMemory(t, s.PID))
+	t.Logf("the agent's resident memory: %s", residentMemory(t, s.PID))
 	u.must("net", "agent", "stop")
 }
 
@@ -85,7 +85,7 @@ func (f *fleet) checkCopies(t *testing.T, u user) {
 		}
 	}
 	if b, err := os.ReadFile(back); err != nil || string(b) != text {
-		t.Errorf("scp brings %d bytes back, %v", len(b), err)
+		t.Errorf("the file that scp copied back differs: %d bytes, %v", len(b), err)
 	}
 	var shell []string // quoted as rsync's -e expects
 	for _, o := range options {
@@ -95,7 +95,7 @@ func (f *fleet) checkCopies(t *testing.T, u user) {
 		t.Errorf("rsync: %v: %s", err, out)
 	}
 	if b, err := os.ReadFile(back + "2"); err != nil || string(b) != text {
-		t.Errorf("rsync brings %d bytes back, %v", len(b), err)
+		t.Errorf("the file that rsync copied back differs: %d bytes, %v", len(b), err)
 	}
 }
 
@@ -109,7 +109,7 @@ func (f *fleet) checkCurl(t *testing.T, u user) {
 	must(t, cmd.Start())
 	var at string
 	if _, err := fmt.Fscanln(out, &at); err != nil {
-		t.Errorf("form forward says nothing: %v", err)
+		t.Errorf("form forward printed no address: %v", err)
 	}
 	page, err := exec.CommandContext(ctx, "curl", "-sS", "--max-time", "60", "http://"+at+"/").CombinedOutput()
 	if err != nil || !strings.Contains(string(page), "hello from ") {

@@ -65,7 +65,7 @@ func TestE2EMutantsAreFound(t *testing.T) {
 	}
 	for _, b := range res.Bad {
 		if w, known := want[b.Of]; !known || !strings.Contains(b.What, w) {
-			t.Errorf("found as well: %v", b)
+			t.Errorf("unexpected violation: %v", b)
 		}
 	}
 	for of, w := range want {
@@ -74,6 +74,6 @@ func TestE2EMutantsAreFound(t *testing.T) {
 		}
 	}
 	if after := hostState(t); after != before {
-		t.Errorf("in the end there is\n%s\nand there was\n%s", after, before)
+		t.Errorf("the host's state changed; after the run:\n%s\nbefore:\n%s", after, before)
 	}
 }

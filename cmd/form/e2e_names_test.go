@@ -30,7 +30,7 @@ func TestE2ENames(t *testing.T) {
 	me.must("net", "config", "--device", "router")
 	f.eventually(30*time.Second, "the node to be a peer of its owner's devices", func() error {
 		if !strings.Contains(me.must("net", "config", "--peers", "router"), "[Peer]") {
-			return errors.New("it is none")
+			return errors.New("the device's configuration has no peer")
 		}
 		return nil
 	})
@@ -48,10 +48,10 @@ func TestE2ENames(t *testing.T) {
 		fill := strings.NewReplacer("IFACE", iface, "SERVER", server).Replace
 		quick("up")
 		if got := told(); got != fill(c.up) {
-			t.Errorf("--dns %s tells\n%swant\n%s", c.way, got, fill(c.up))
+			t.Errorf("on wg-quick up, --dns %s ran\n%swant\n%s", c.way, got, fill(c.up))
 		}
 		own := names.Label(key) + "." + names.Nodes + "." + stmt.DefaultZone
-		f.eventually(30*time.Second, "the node's name", func() error {
+		f.eventually(30*time.Second, "the node's name to resolve", func() error {
 			out, err := near.Output(t.Context(), "dig", "@"+server, "+time=2", "+tries=1", "+short", "AAAA", own)
 			if err == nil && strings.TrimSpace(out) != server {
 				err = fmt.Errorf("%s is %q, want %s", own, out, server)
@@ -59,11 +59,11 @@ func TestE2ENames(t *testing.T) {
 			return err
 		})
 		if out := near.Run("dig", "@"+server, "+time=5", "example.com"); !strings.Contains(out, "status: REFUSED") {
-			t.Errorf("other names are not refused: %s", out)
+			t.Errorf("a query outside the mesh zone was not refused: %s", out)
 		}
 		quick("down")
 		if got := told(); got != fill(c.down) {
-			t.Errorf("in the end --dns %s tells\n%swant\n%s", c.way, got, fill(c.down))
+			t.Errorf("on wg-quick down, --dns %s ran\n%swant\n%s", c.way, got, fill(c.down))
 		}
 	}
 }

@@ -64,7 +64,7 @@ func (f *fleet) checkUnprivileged(t *testing.T, u user, to string) {
 		t.Error(err)
 	}
 	if line, err := bufio.NewReader(out).ReadString('\n'); err != nil || line != "there\n" {
-		t.Errorf("the session says %q, %v", line, err)
+		t.Errorf("the session echoed %q, %v", line, err)
 	}
 	// The session is up: form ssh, ssh, form proxy and the agent are running.
 	own := (&member{f: f, dir: u.home}).findProcesses("")
@@ -78,14 +78,14 @@ func (f *fleet) checkUnprivileged(t *testing.T, u user, to string) {
 		hasNoRights(t, pid, u)
 	}
 	if programs["form"] != 3 || programs["ssh"] != 1 {
-		t.Errorf("a session consists of %v", programs)
+		t.Errorf("the session's processes are %v, want 3 form and 1 ssh", programs)
 	}
 	if err := checkNoDaemon(own); err != nil {
 		t.Error(err)
 	}
-	t.Logf("a session of %v without rights", programs)
+	t.Logf("the unprivileged session's processes: %v", programs)
 	if err := errors.Join(in.Close(), cmd.Wait()); err != nil {
-		t.Errorf("the session ends with %v\n%s", err, &talk)
+		t.Errorf("the session failed: %v\n%s", err, &talk)
 	}
 }
 
@@ -109,10 +109,10 @@ func hasNoRights(t *testing.T, pid int, u user) {
 		}
 	}
 	if len(want) > 0 {
-		t.Errorf("process %d is not as %v:\n%s", pid, want, b)
+		t.Errorf("the status of process %d lacks %v:\n%s", pid, want, b)
 	}
 	if hasOpenFileIn(strconv.Itoa(pid), "/dev/net/tun") {
-		t.Errorf("process %d has an interface", pid)
+		t.Errorf("process %d has /dev/net/tun open", pid)
 	}
 }
 

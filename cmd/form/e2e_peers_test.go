@@ -55,7 +55,7 @@ func (f *fleet) checkMeshPeers(t *testing.T, u user) {
 			f.eventually(time.Minute, fmt.Sprintf("replica %d to answer a plain client at %s", slot, to), func() error {
 				body, err := client.get("http://" + to.String() + "/" + marker)
 				if err == nil && !strings.HasPrefix(body, "hello from ") {
-					err = fmt.Errorf("it says %q", body)
+					err = fmt.Errorf("the replica replied %q", body)
 				}
 				return err
 			})
@@ -66,10 +66,10 @@ func (f *fleet) checkMeshPeers(t *testing.T, u user) {
 	}
 	seen := sniff()
 	if seen.data < 8 || seen.handshakes < 2 {
-		t.Errorf("too little was seen to say anything: %+v", seen)
+		t.Errorf("too few packets were captured to judge: %+v", seen)
 	}
 	if seen.marker || seen.other > 0 {
-		t.Errorf("what the hosts carry is more than WireGuard and QUIC: %+v", seen)
+		t.Errorf("the hosts carried plaintext, or packets other than WireGuard and QUIC: %+v", seen)
 	}
 	t.Logf("on the wire: %+v", seen)
 }
@@ -114,7 +114,7 @@ func newPlainClient(t *testing.T, config string) *plainClient {
 		}
 	}
 	if len(peers) != 2 || len(own) == 0 {
-		t.Fatalf("a configuration for %v with %d peers:\n%s", own, len(peers), strings.ReplaceAll(config, private.String(), "…"))
+		t.Fatalf("the configuration has the addresses %v and %d peers, want an address and 2 peers:\n%s", own, len(peers), strings.ReplaceAll(config, private.String(), "…"))
 	}
 	tun, stack, err := netstack.CreateNetTUN(own, nil, 1280)
 	must(t, err)
@@ -141,7 +141,7 @@ type onTheWire struct {
 // cannot.
 func (f *fleet) sniff(t *testing.T) func() onTheWire {
 	if os.Geteuid() != 0 {
-		t.Skip("what is on the wire is for root to see")
+		t.Skip("capturing packets needs root")
 	}
 	var ports []string
 	for _, m := range f.nodes {
@@ -182,7 +182,7 @@ const pcapHeader = 24
 // readWire counts the datagrams of a capture on an Ethernet-like interface.
 func readWire(t *testing.T, raw []byte) (seen onTheWire) {
 	if len(raw) < pcapHeader || binary.LittleEndian.Uint32(raw) != 0xa1b2c3d4 {
-		t.Fatalf("no capture: %d bytes", len(raw))
+		t.Fatalf("the capture has no valid pcap header: %d bytes", len(raw))
 	}
 	seen.marker = bytes.Contains(raw, []byte("plain-text-that-no-host-may-see"))
 	for raw = raw[pcapHeader:]; len(raw) >= 16; {

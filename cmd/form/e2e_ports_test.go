@@ -32,11 +32,11 @@ func TestE2EClosedPorts(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte("NAME none\nNOCOPY\n"), 0o644))
 	me.must("ship", app, "--replicas", "1")
 	if hasRealVMs(t) {
-		f.eventually(bootTime, "a login that began while the guest boots", func() error {
+		f.eventually(bootTime, "a login attempt while the guest boots", func() error {
 			_, talk, code := me.run("ssh", "root@none", "--", "true")
 			select {
 			case <-node.gone:
-				t.Fatalf("the node has ended:\n%s", node.tail())
+				t.Fatalf("the node exited:\n%s", node.tail())
 			default:
 			}
 			if code != 0 {
@@ -111,6 +111,6 @@ func (r *refusedForward) connect(t *testing.T, n int) {
 	r.end()
 	_ = r.cmd.Wait() // it was interrupted
 	if told := strings.Count(r.talk.String(), "port 9 of none/0 refused the connection"); told != n {
-		t.Errorf("%d of %d connections were explained:\n%.2000s", told, n, &r.talk)
+		t.Errorf("form forward explained %d of %d refused connections:\n%.2000s", told, n, &r.talk)
 	}
 }

@@ -71,11 +71,11 @@ func (s *site) awaitAnswers(t *testing.T, replicas int) {
 		}
 		return nil
 	})
-	t.Logf("%d requests from the public were answered by %v", asked, by)
+	t.Logf("%d public requests were answered by %v", asked, by)
 	var exit *exec.ExitError
 	const untrusted = 60
 	if out, err := s.curl(); !errors.As(err, &exit) || exit.ExitCode() != untrusted {
-		t.Errorf("to who does not trust the ingress's authority: %v: %s", err, out)
+		t.Errorf("curl without the ingress's CA should reject the certificate: %v: %s", err, out)
 	}
 }
 
@@ -95,7 +95,7 @@ func (s *site) keepRequesting(t *testing.T) (end func()) {
 				longest = max(longest, time.Since(began))
 				if err != nil {
 					failed++
-					t.Errorf("request %d of the public: %v", asked, err)
+					t.Errorf("public request %d failed: %v", asked, err)
 				}
 				mu.Unlock()
 				select {
@@ -109,6 +109,6 @@ func (s *site) keepRequesting(t *testing.T) (end func()) {
 	return func() {
 		close(stop)
 		clients.Wait()
-		t.Logf("%d requests from the public, %d failed, the longest took %.1f s", asked, failed, longest.Seconds())
+		t.Logf("%d public requests, %d failed, the longest took %.1f s", asked, failed, longest.Seconds())
 	}
 }

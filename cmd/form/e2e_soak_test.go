@@ -86,7 +86,7 @@ func (r *procRun) awaitLine(t *testing.T, word string) {
 			return
 		}
 	}
-	t.Fatalf("it never says %q:\n%s", word, strings.Join(r.talk, "\n"))
+	t.Fatalf("the run never printed %q:\n%s", word, strings.Join(r.talk, "\n"))
 }
 
 // end waits for the process and returns its error.
@@ -108,7 +108,7 @@ func TestE2ESoak(t *testing.T) {
 	must(t, killed.Process.Kill())
 	_ = killed.end() // it was killed
 	if during := hostState(t); during == before {
-		t.Error("a run that was killed leaves nothing: this test sees too little")
+		t.Error("hostState found no leftovers of a killed run, so this test cannot detect leftovers")
 	}
 
 	dir := t.TempDir()
@@ -121,11 +121,11 @@ func TestE2ESoak(t *testing.T) {
 		t.Errorf("interrupted: %v\n%s", err, strings.Join(interrupted.talk, "\n"))
 	}
 	if after := hostState(t); after != before {
-		t.Errorf("after an interrupt there is\n%s\nand there was\n%s", after, before)
+		t.Errorf("the host's state changed; after the interrupted run:\n%s\nbefore:\n%s", after, before)
 	}
 
 	if rec, _ := readRecording(t, cut); !rec.Lines[len(rec.Lines)-1].End.Cut {
-		t.Error("the recording of what was interrupted does not say so")
+		t.Error("the interrupted run's recording is not marked as cut short")
 	}
 
 	lines, page := filepath.Join(dir, "run.jsonl"), filepath.Join(dir, "run.html")
@@ -137,19 +137,19 @@ func TestE2ESoak(t *testing.T) {
 	}
 	t.Logf("%d steps in %v, %d statements acknowledged, %d attempts unanswered\n\t%s", res.Steps, res.Real, res.Acknowledged, res.Unanswered, strings.Join(res.Notes, "\n\t"))
 	if res.Nodes != 7 || res.Steps < 10 || res.Acknowledged < 10 {
-		t.Errorf("too little happened: %+v", res)
+		t.Errorf("want 7 nodes, at least 10 steps and at least 10 acknowledged statements: %+v", res)
 	}
 	rec, n := readRecording(t, lines)
 	t.Logf("recorded: %v", n)
 	if m := res.Metrics; n["step"] != res.Steps || n["down"] == 0 || n["runs"] == 0 || n["net"] < 2 || n["traffic"] < 50 ||
 		m.Repair.Count == 0 || len(m.Traffic) != 1 || !slices.Equal(rec.Unknown, res.Unknown) {
-		t.Errorf("recorded too little: %v; %+v", n, m)
+		t.Errorf("the recording is incomplete: line counts %v; metrics %+v", n, m)
 	}
 	if drawn, err := os.ReadFile(page); err != nil || !bytes.Contains(drawn, []byte("Tier proc does not see single events, ")) {
-		t.Errorf("its page: %v", err)
+		t.Errorf("the HTML page is unreadable (%v) or does not list what the tier cannot observe", err)
 	}
 	if after := hostState(t); after != before {
-		t.Errorf("in the end there is\n%s\nand there was\n%s", after, before)
+		t.Errorf("the host's state changed; after the run:\n%s\nbefore:\n%s", after, before)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestE2EFarApart(t *testing.T) {
 		t.Errorf("places: %v of %d", rec.At, len(rec.Regions))
 	}
 	if after := hostState(t); after != before {
-		t.Errorf("in the end there is\n%s\nand there was\n%s", after, before)
+		t.Errorf("the host's state changed; after the run:\n%s\nbefore:\n%s", after, before)
 	}
 }
 

@@ -163,7 +163,7 @@ func (m *member) run() {
 	case <-m.gone:
 		t.Fatalf("formd of %s ended before it was ready:\n%s", m.dir, m.tail())
 	case <-time.After(2 * time.Minute):
-		t.Fatalf("formd of %s is not ready:\n%s", m.dir, m.tail())
+		t.Fatalf("formd of %s was not ready within 2 minutes:\n%s", m.dir, m.tail())
 	}
 }
 
@@ -192,7 +192,7 @@ func (m *member) crash() {
 		}
 	}
 	<-m.gone
-	m.f.eventually(time.Minute, "everything of a crashed node to end", func() error {
+	m.f.eventually(time.Minute, "all processes of the crashed node to end", func() error {
 		if left := m.findProcesses(""); len(left) > 0 {
 			return fmt.Errorf("still there: %v", left)
 		}
@@ -248,10 +248,10 @@ func (f *fleet) stop() {
 		select {
 		case <-m.gone:
 		case <-time.After(time.Minute):
-			f.t.Errorf("%s does not end:\n%s", m.dir, m.tail())
+			f.t.Errorf("%s did not exit within a minute:\n%s", m.dir, m.tail())
 		}
 		for _, pid := range m.findProcesses("") {
-			f.t.Errorf("%s leaves process %d behind", m.dir, pid)
+			f.t.Errorf("%s left process %d behind", m.dir, pid)
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
 	}
@@ -259,7 +259,7 @@ func (f *fleet) stop() {
 		for _, m := range f.nodes {
 			f.t.Logf("%s (%s):\n%s", m.dir, m.peer, m.tail())
 		}
-		f.t.Logf("kept for a look: %s", f.dir)
+		f.t.Logf("files kept for inspection in %s", f.dir)
 		return
 	}
 	if err := os.RemoveAll(f.dir); err != nil {

@@ -45,7 +45,7 @@ func TestE2ELine(t *testing.T) {
 	step("build", func(t *testing.T) {
 		cid = lastLine(me.must("pack", "build", app))
 		if again := lastLine(me.must("pack", "build", "--no-cache", app)); again != cid {
-			t.Errorf("two builds of the same differ: %s, %s", cid, again)
+			t.Errorf("two builds of the same app gave different CIDs: %s, %s", cid, again)
 		}
 	})
 	step("ship to a peer that did not build it", func(t *testing.T) {
@@ -137,7 +137,7 @@ func hasRealVMs(t *testing.T) bool {
 	if os.Getenv("FORMATION_DRIVER") != "fake" {
 		return true
 	}
-	t.Log("not checked: FORMATION_DRIVER=fake has no guest to look into")
+	t.Log("not checked: FORMATION_DRIVER=fake has no guest to inspect")
 	return false
 }
 
@@ -197,7 +197,7 @@ func (f *fleet) bothAnswer(t *testing.T, u user, not *member) {
 func (f *fleet) namesInGuests(t *testing.T, u user) {
 	const name = "hello-server.dev.formation.cloud"
 	for slot := range 2 {
-		f.eventually(2*time.Minute, "names in the guest", func() error {
+		f.eventually(2*time.Minute, "names to resolve in the guest", func() error {
 			var want []string
 			for _, r := range u.instance("hello-server").Replicas {
 				if r.Address == nil || r.Address6 == nil {
@@ -244,7 +244,7 @@ func guestFacts(t *testing.T, u user) {
 		t.Errorf("the default user is %q, want the pack's first", out)
 	}
 	if _, _, code := u.run("ssh", "bigdog@hello-server/1", "--", "exit 7"); code != 7 {
-		t.Errorf("ssh passes exit code %d on, want 7", code)
+		t.Errorf("form ssh exited with %d, want the remote command's 7", code)
 	}
 	if out, talk, code := u.run("manage", "exec", "hello-server/0", "--", "sh", "-c", "cat /etc/hostname; exit 3"); code != 3 || out == "" {
 		t.Errorf("exec: %q, exit %d, want 3\n%s", out, code, talk)
@@ -259,7 +259,7 @@ func (f *fleet) pickHost(u user, not ...*member) (*member, api.Replica) {
 			return m, r
 		}
 	}
-	f.t.Fatal("no such replica")
+	f.t.Fatal("no ready replica runs on a suitable node")
 	return nil, api.Replica{}
 }
 
@@ -281,12 +281,12 @@ func (f *fleet) readopt(t *testing.T, u user) {
 	}
 	m.kill()
 	if left := m.findProcesses("qemu-system"); !slices.Equal(left, vms) {
-		t.Fatalf("with formd killed the VMs are %v, were %v", left, vms)
+		t.Fatalf("after formd was killed the VM processes are %v, want %v", left, vms)
 	}
 	m.run()
 	f.eventually(2*time.Minute, "the replica to answer again", func() error { return f.checkAnswers(u, r.Slot) })
 	if left := m.findProcesses("qemu-system"); !slices.Equal(left, vms) {
-		t.Errorf("after the restart the VMs are %v, were %v", left, vms)
+		t.Errorf("after formd restarted the VM processes are %v, want %v", left, vms)
 	}
 	if after := boot(); hasRealVMs(t) && after != before {
 		t.Errorf("the VM was rebooted: boot %s, was %s", after, before)
@@ -305,9 +305,9 @@ func (f *fleet) takeover(t *testing.T, site *site) {
 	begun := time.Now()
 	f.bothAnswer(t, u, dead)
 	asked()
-	t.Logf("the replica of the dead node answers elsewhere after %.1f s", time.Since(begun).Seconds())
+	t.Logf("the dead node's replica answered from another node after %.1f s", time.Since(begun).Seconds())
 	dead.run()
-	f.eventually(5*time.Minute, "the returned node to trim", func() error {
+	f.eventually(5*time.Minute, "the surplus replica to stop after the node returned", func() error {
 		i := u.instance("hello-server")
 		if n := len(i.Replicas); n != 2 {
 			return fmt.Errorf("%d replicas: %+v", n, i.Replicas)
@@ -341,7 +341,7 @@ func (f *fleet) checkPackSurvives(t *testing.T, builder *member) {
 		return nil
 	})
 	if got := u.instance("hello-server"); !slices.ContainsFunc(got.Replicas, func(r api.Replica) bool { return r.Ready && r.Node.String() == fresh.peer }) {
-		t.Errorf("the new machine runs no replica: %+v", got.Replicas)
+		t.Errorf("the new node runs no ready replica: %+v", got.Replicas)
 	}
 	for slot := range 3 {
 		f.eventually(time.Minute, fmt.Sprintf("replica %d to answer", slot), func() error { return f.checkAnswers(u, slot) })

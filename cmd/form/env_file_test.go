@@ -106,10 +106,10 @@ func TestLargeEnvFileIsShippedAsABundle(t *testing.T) {
 	none, err := bundleVariables(nil)
 	have := append([]crdt.Secret{{Name: "OWN", Env: true}}, h.daemon.View().Secrets(id)...)
 	if gone := obsoleteSecrets(have, none); err != nil || len(gone) != 2 || none[0].isCurrent(have, h.owner) || !none[0].isCurrent(nil, h.owner) {
-		t.Errorf("an empty environment removes %v, %v", gone, err)
+		t.Errorf("an empty environment makes %v obsolete (%v), want the bundle's 2 parts", gone, err)
 	}
 	if code, _, talk := h.form("secret", "rm", id, "formation.env.1"); code != 0 || len(h.daemon.View().Secrets(id)) > 0 {
-		t.Errorf("removing one part leaves others: exit %d: %s", code, talk)
+		t.Errorf("secret rm of one part should remove the whole bundle: exit %d: %s", code, talk)
 	}
 }
 

@@ -60,7 +60,7 @@ func TestExplainError(t *testing.T) {
 	}
 	before := &app{}
 	if _, _, code := before.explainError(errors.New("unknown flag: --x")); code != api.ExitUsage {
-		t.Errorf("before a verb has begun: exit %d, want %d", code, api.ExitUsage)
+		t.Errorf("an error before the command started: exit %d, want %d", code, api.ExitUsage)
 	}
 }
 

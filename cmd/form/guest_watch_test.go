@@ -33,21 +33,21 @@ func TestConnectionDetectsThatItsVMIsGone(t *testing.T) {
 		stream, mesh error
 	}{
 		{"nothing has changed", with(func(*api.Replica) {}), nil, nil},
-		{"it is not ready any more", with(func(r *api.Replica) { r.Ready, r.Phase = false, "unhealthy" }), nil, nil},
-		{"its node is suspected", with(func(r *api.Replica) { r.Live = "suspect" }), nil, nil},
-		{"its node is dead", with(func(r *api.Replica) { r.Live = "dead" }), errHostDead, errHostDead},
-		{"another machine has begun", with(func(r *api.Replica) { r.StartedAt = at(2) }), errRestarted, errRestarted},
+		{"the replica is no longer ready", with(func(r *api.Replica) { r.Ready, r.Phase = false, "unhealthy" }), nil, nil},
+		{"the node is suspected", with(func(r *api.Replica) { r.Live = "suspect" }), nil, nil},
+		{"the node is dead", with(func(r *api.Replica) { r.Live = "dead" }), errHostDead, errHostDead},
+		{"a new VM has started", with(func(r *api.Replica) { r.StartedAt = at(2) }), errRestarted, errRestarted},
 		{"the guest has another key", with(func(r *api.Replica) { r.MeshKey = key("b") }), nil, errRestarted},
-		{"the node looks for the key again", with(func(r *api.Replica) { r.MeshKey = nil }), nil, nil},
+		{"the guest's key is temporarily unknown", with(func(r *api.Replica) { r.MeshKey = nil }), nil, nil},
 		// A draining replica serves its connections until it stops.
 		{"a release begins", with(func(r *api.Replica) { r.StartedAt, r.Phase = nil, "launching" }), nil, nil},
-		{"its machine has ended", with(func(r *api.Replica) { r.StartedAt, r.MeshKey = nil, nil }), nil, errStopped},
-		{"another node has it", []api.Replica{{Node: there, Live: "alive"}}, nil, errStopped},
+		{"the VM has stopped", with(func(r *api.Replica) { r.StartedAt, r.MeshKey = nil, nil }), nil, errStopped},
+		{"the replica moved to another node", []api.Replica{{Node: there, Live: "alive"}}, nil, errStopped},
 		{"the instance is deleted", nil, nil, errStopped},
 	} {
 		i := api.Instance{Replicas: c.now}
 		if err := (&guestConn{replica: was}).checkAlive(i); !errors.Is(err, c.stream) {
-			t.Errorf("%s: a connection through its host: %v, want %v", c.name, err, c.stream)
+			t.Errorf("%s: a connection through the host: %v, want %v", c.name, err, c.stream)
 		}
 		if err := (&guestConn{replica: was, mesh: true}).checkAlive(i); !errors.Is(err, c.mesh) {
 			t.Errorf("%s: a connection over the mesh: %v, want %v", c.name, err, c.mesh)
@@ -112,10 +112,10 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	started(2)
 	must(t, client.SetReadDeadline(time.Now().Add(20*time.Second)))
 	if _, err := client.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("the client reads %v, want a reset", err)
+		t.Errorf("the client's read returned %v, want a connection reset", err)
 	}
 	if err := <-ended; !errors.Is(err, errRestarted) {
-		t.Errorf("the user is told %v", err)
+		t.Errorf("the forward ended with %v, want errRestarted", err)
 	}
 }
 

@@ -165,7 +165,7 @@ func TestProxyOverTheMesh(t *testing.T) {
 			t.Fatalf("%s: exit %d, %q\n%s", host, code, out, talk)
 		}
 		if i == 0 {
-			t.Logf("the first connection, with the agent's start: %s", time.Since(begun))
+			t.Logf("the first connection, including the agent's start, took %s", time.Since(begun))
 		}
 	}
 	if code, _, talk := h.form("proxy", "--via", "mesh", "hello", "81"); code != api.ExitFailed || !strings.Contains(talk, "nothing listens on port 81 of hello/0") {
@@ -176,7 +176,7 @@ func TestProxyOverTheMesh(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &s); code != 0 || err != nil || len(s.Peers) != 1 || s.Peers[0].Handshake == nil || s.Peers[0].Address6 != g.address.String() {
 		t.Fatalf("status: exit %d, %v: %s%s", code, err, out, talk)
 	}
-	t.Logf("the agent has %s resident", residentMemory(t, s.PID))
+	t.Logf("the agent's resident memory: %s", residentMemory(t, s.PID))
 	code, out, talk = h.form("key", "device", "ls", "--json")
 	var devices []deviceRow
 	if err := json.Unmarshal([]byte(out), &devices); code != 0 || err != nil || len(devices) != 1 || !devices[0].This || devices[0].Key != s.Device || devices[0].MeshKey == "" {
@@ -213,23 +213,23 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 		device bool // a device exists afterwards
 	}{
 		{"the mesh answers", nil, nil, mesh, 0, true},
-		{"the stream is asked for", []string{"--via", "stream"}, nil, stream, 0, false},
-		{"the mesh is asked for", []string{"--via", "mesh"}, nil, mesh, 0, true},
+		{"--via stream", []string{"--via", "stream"}, nil, stream, 0, false},
+		{"--via mesh", []string{"--via", "mesh"}, nil, mesh, 0, true},
 		{"no agent", nil, func(t *testing.T, _ *home, _ *meshGuest, _ string) { t.Setenv("FORM_AGENT", "off") }, stream, 0, false},
-		{"no agent, and the mesh is asked for", []string{"--via", "mesh"}, func(t *testing.T, _ *home, _ *meshGuest, _ string) { t.Setenv("FORM_AGENT", "off") }, "", api.ExitUsage, false},
-		{"a key that passes by", nil, func(t *testing.T, h *home, _ *meshGuest, _ string) {
+		{"no agent, with --via mesh", []string{"--via", "mesh"}, func(t *testing.T, _ *home, _ *meshGuest, _ string) { t.Setenv("FORM_AGENT", "off") }, "", api.ExitUsage, false},
+		{"a key from FORM_KEY_FILE", nil, func(t *testing.T, h *home, _ *meshGuest, _ string) {
 			t.Setenv("FORM_KEY_FILE", filepath.Join(h.dir, "owner.key"))
 		}, stream, 0, false},
 		{"the guest has no key", nil, func(t *testing.T, h *home, _ *meshGuest, id string) {
 			must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Phase: crdt.ClaimRunning, Ready: true, Generation: 2}}))
 		}, stream, 0, false},
 		{"the guest does not answer", nil, func(_ *testing.T, _ *home, g *meshGuest, _ string) { g.cut() }, stream, 0, true},
-		{"no agent can start", nil, func(t *testing.T, h *home, _ *meshGuest, _ string) {
+		{"the agent cannot start", nil, func(t *testing.T, h *home, _ *meshGuest, _ string) {
 			file := filepath.Join(h.dir, "run") // a file in place of the folder
 			must(t, os.WriteFile(file, nil, 0o600))
 			t.Cleanup(func() { os.Remove(file) })
 		}, stream, 0, true},
-		{"a way that is none", []string{"--via", "magic"}, nil, "", api.ExitUsage, false},
+		{"an unknown --via value", []string{"--via", "magic"}, nil, "", api.ExitUsage, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := newHome(t)
@@ -249,7 +249,7 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 			}
 			_, err := os.Stat(kit.DefaultDir("", os.Getenv).Device())
 			if has := err == nil; has != c.device {
-				t.Errorf("a device has been made: %v, want %v", has, c.device)
+				t.Errorf("device key created = %v, want %v", has, c.device)
 			}
 			if n := len(h.daemon.View().Devices(stmt.KeyOf(h.owner))); n > 0 != c.device {
 				t.Errorf("the owner lists %d devices", n)
@@ -281,14 +281,14 @@ func TestSilentGuest(t *testing.T) {
 	within := time.Now().Add(time.Minute)
 	for !silent() { // a slow machine needs more attempts
 		if time.Now().After(within) {
-			t.Fatal("after a minute nobody knows of it")
+			t.Fatal("the agent did not mark the guest as silent within a minute")
 		}
 	}
 	wait, grace := meshWait, meshGrace
 	meshWait, meshGrace = time.Hour, time.Hour // longer than the test may take
 	t.Cleanup(func() { meshWait, meshGrace = wait, grace })
 	if !silent() {
-		t.Error("it is forgotten without an answer")
+		t.Error("the agent no longer marks the guest as silent, although the guest never answered")
 	}
 }
 
@@ -317,7 +317,7 @@ func TestDeviceKeyCannotRegisterItself(t *testing.T) {
 	code, _, talk := as()
 	hint := fmt.Sprintf("%s --mesh %x", strings.Join(add[2:], " "), public[:])
 	if code != api.ExitNotAllowed || !strings.Contains(talk, hint) {
-		t.Errorf("not listed: exit %d, and no %q: %s", code, hint, talk)
+		t.Errorf("an unregistered device: exit %d; want a refusal with %q in: %s", code, hint, talk)
 	}
 	t.Setenv("FORM_KEY_FILE", filepath.Join(h.dir, "owner.key"))
 	t.Setenv("FORM_OWNER", "")

@@ -63,7 +63,7 @@ func TestFromIsABaseOnlyByATrustedPublisher(t *testing.T) {
 		}
 	}
 	if !strings.Contains(talk.String(), "FROM traefik:3 is treated as an image") {
-		t.Errorf("no warning of the untrusted base:\n%s", talk)
+		t.Errorf("no warning about the untrusted base:\n%s", talk)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestDockerfileBuiltTwiceGivesOneCID(t *testing.T) {
 	u.write("page", "1")
 	first := u.expect(0, "3 steps (0 cached)", "pack build")
 	if again := u.expect(0, "3 steps (0 cached)", "pack build --no-cache"); again != first {
-		t.Errorf("built as %s, then as %s", first, again)
+		t.Errorf("two builds gave different CIDs: %s, then %s", first, again)
 	}
 	u.write("page", "2")
 	if u.expect(0, "3 steps (2 cached)", "pack build") == first {
@@ -134,7 +134,7 @@ func TestImagesAreKeptFromOlderNodes(t *testing.T) {
 	for _, root.Run.Image = range []string{"node:22", ""} {
 		setSpecPack(&spec, cid.MustParse(somePack), &root)
 		if _, required := spec.Labels[plan.ImagesLabel]; required != (root.Run.Image != "") {
-			t.Errorf("with the image %q the instance requires %v", root.Run.Image, spec.Labels)
+			t.Errorf("with the image %q the instance requires the labels %v; want the images label only for an image", root.Run.Image, spec.Labels)
 		}
 	}
 }

@@ -28,7 +28,7 @@ func TestParseRef(t *testing.T) {
 	}
 	for _, in := range []string{"", "@x", "x@", "x/", "x/y", "/0", "-oProxyCommand=x", "a@-b", "-a@b", "x/-1", "x/99999999"} {
 		if got, err := parseRef(in); exitOf(err) != api.ExitUsage {
-			t.Errorf("parseHost(%q) = %+v, %v; want a usage error", in, got, err)
+			t.Errorf("parseRef(%q) = %+v, %v; want a usage error", in, got, err)
 		}
 	}
 }
@@ -61,7 +61,7 @@ func TestMeshNamesResolveInTheNetworksZone(t *testing.T) {
 	}
 	for _, name := range []string{"web", "10.128.0.54", "fd00::1"} {
 		if (instanceRef{name: name}).isDomain() {
-			t.Errorf("%s may be a name of the mesh", name)
+			t.Errorf("isDomain(%s) = true, want false", name)
 		}
 	}
 }

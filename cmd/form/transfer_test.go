@@ -46,14 +46,14 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 	_, err := hand()
 	text, hints, code := (&app{parsed: true}).explainError(err)
 	if code != api.ExitNotAllowed || !strings.Contains(text, "no node in this network accepts") || !strings.Contains(strings.Join(hints, " "), `accept = ["members"]`) {
-		t.Errorf("no node accepts the owner: exit %d, %q, %q", code, text, hints)
+		t.Errorf("when no node accepts the owner: exit %d, %q, %q", code, text, hints)
 	}
 
 	other := *h.daemon
 	other.refuses = nil
 	h.addNode(testKey(8), "annex", serveAPI(t, testKey(8), h.daemon.listenIP(), h.handlerOf(&other)))
 	if talk, err := hand(); err != nil || !strings.Contains(talk, "peer annex already has the pack") {
-		t.Errorf("another node accepts the owner: %v, %s", err, talk)
+		t.Errorf("the pack should go to the node that accepts the owner: %v, %s", err, talk)
 	}
 }
 

@@ -74,13 +74,13 @@ func TestJoinThroughOldMember(t *testing.T) {
 	_, _, a := testNode(t, testTicket(t, root, now.Add(time.Hour), stmt.KeyOf(old)), now)
 	ctx := context.Background()
 	if _, err := a.Admit(ctx, peerOf(stmt.KeyOf(stranger)), memberHello(t, first, stmt.KeyOf(stranger), t0)); !errors.Is(err, stmt.ErrExpired) {
-		t.Errorf("a stranger is admitted by an ended invite: %v", err)
+		t.Errorf("Admit of a stranger with an expired invite: %v, want ErrExpired", err)
 	}
 	if _, err := a.Admit(ctx, peerOf(stmt.KeyOf(stranger)), memberHello(t, first, stmt.KeyOf(old), t0)); err == nil {
-		t.Error("a stranger is admitted by another's admission")
+		t.Error("a stranger was admitted with another node's admission")
 	}
 	if _, err := a.Admit(ctx, peerOf(stmt.KeyOf(old)), memberHello(t, first, stmt.KeyOf(old), t0)); err != nil {
-		t.Errorf("the ticket's peer is refused: %v", err)
+		t.Errorf("the peer that the ticket names was refused: %v", err)
 	}
 }
 
@@ -103,19 +103,19 @@ func TestNewTicketRenewsAdmission(t *testing.T) {
 	}
 	first, _ := load(t0)
 	if !first.First {
-		t.Error("the first start is not told from others")
+		t.Error("First is false on the first start")
 	}
 	later := t0.Add(30 * 24 * time.Hour)
 	if id, expires := load(later); expires != t0.Add(time.Hour).Unix() || id.First {
-		t.Errorf("the old ticket again: admitted until %d, first %v", expires, id.First)
+		t.Errorf("a restart with the old ticket: admitted until %d, First = %v; want the same expiry and false", expires, id.First)
 	}
 	c.Join = testTicket(t, root, later.Add(time.Hour)).String()
 	if id, expires := load(later); expires != later.Add(time.Hour).Unix() || id.nodeKey() != first.nodeKey() {
-		t.Errorf("a new ticket does not renew: admitted until %d", expires)
+		t.Errorf("a new ticket did not renew the admission of the same key: admitted until %d", expires)
 	}
 	c.Join = ""
 	if _, expires := load(later.Add(24 * time.Hour)); expires != later.Add(time.Hour).Unix() {
-		t.Errorf("the renewal is not kept: until %d", expires)
+		t.Errorf("the renewal was lost on restart: admitted until %d", expires)
 	}
 }
 
@@ -204,7 +204,7 @@ func TestRevocationDisconnectsNodesAndClients(t *testing.T) {
 		b := encodeHello(t, phoneHello(client))
 		p := peerOf(stmt.KeyOf(client))
 		if _, err := a.Admit(ctx, p, b); err == nil || !a.sessionOwner(p).IsZero() {
-			t.Errorf("a device is let in %s", when)
+			t.Errorf("a device was admitted %s", when)
 		}
 	}
 	conns := &fakeConns{dropped: make(chan peer.ID, 10)}
@@ -215,7 +215,7 @@ func TestRevocationDisconnectsNodesAndClients(t *testing.T) {
 	client := newKey(t)
 	phoneID = admit(client, phoneHello(client))
 	if got := a.sessionOwner(phoneID); got != stmt.KeyOf(owner) {
-		t.Fatalf("the device speaks for %s", got)
+		t.Fatalf("the device's session belongs to %s, want the owner", got)
 	}
 	for _, p := range []peer.ID{badID, goodID, clientID, phoneID} {
 		conns.open = append(conns.open, p2p.PeerInfo{ID: p})
@@ -250,7 +250,7 @@ func TestRevocationDisconnectsNodesAndClients(t *testing.T) {
 				t.Fatalf("%s is cut, want %s", p, tt.cut)
 			}
 		case <-time.After(10 * time.Second):
-			t.Fatal("a revoked peer stays")
+			t.Fatal("a revoked peer was not disconnected within 10 s")
 		}
 	}
 	cancel()

@@ -34,25 +34,25 @@ func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 		roles   []stmt.Role   // nil: no invite in the ticket
 		expires time.Duration // from now; 0: never
 	}{
-		"root, no wish":     {root, api.InviteRequest{}, 0, both, 24 * time.Hour},
-		"root, all wishes":  {root, api.InviteRequest{Roles: []string{"owner"}, Seconds: 60}, 0, []stmt.Role{stmt.RoleOwner}, time.Minute},
-		"joined, no wish":   {joined(now.Add(48*time.Hour), both...), api.InviteRequest{}, 0, both, 48 * time.Hour},
-		"joined, the same":  {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: []string{"owner", "node"}, Seconds: 3600}, 0, both, time.Hour},
-		"joined, shorter":   {joined(now.Add(time.Hour), both...), api.InviteRequest{Seconds: 7200}, 0, both, time.Hour},
-		"joined, too wide":  {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: []string{"owner"}}, api.ExitNotAllowed, nil, 0},
-		"joined, too small": {joined(now.Add(time.Hour), stmt.RoleNode), api.InviteRequest{Roles: []string{"owner", "node"}}, api.ExitNotAllowed, nil, 0},
-		"joined, too long":  {joined(now.Add(2*time.Hour), both...), api.InviteRequest{Seconds: 3600}, api.ExitNotAllowed, nil, 0},
-		"root, a quota":     {root, api.InviteRequest{Quota: api.Quota(small)}, 0, both, 24 * time.Hour},
-		"root, nodes only":  {root, api.InviteRequest{Roles: []string{"node"}, Quota: api.Quota(small)}, api.ExitUsage, nil, 0},
-		"joined, larger":    {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{Instances: 3}}, 0, both, time.Hour},
-		"joined, smaller":   {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{Instances: 1}}, api.ExitNotAllowed, nil, 0},
-		"joined, otherwise": {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{CPUs: 9}}, api.ExitNotAllowed, nil, 0},
-		"open, a quota":     {open, api.InviteRequest{Quota: api.Quota(small)}, api.ExitUsage, nil, 0},
-		"joined, ended":     {joined(now, both...), api.InviteRequest{}, api.ExitNotAllowed, nil, 0},
-		"no invite":         {&identity{Key: newKey(t), networkFile: networkFile{Name: privateName, Root: root.Root}}, api.InviteRequest{}, api.ExitNotAllowed, nil, 0},
-		"open, no wish":     {open, api.InviteRequest{}, 0, nil, 0},
-		"open, a role":      {open, api.InviteRequest{Roles: []string{"owner"}}, api.ExitUsage, nil, 0},
-		"open, a time":      {open, api.InviteRequest{Seconds: 3600}, api.ExitUsage, nil, 0},
+		"root, defaults":                    {root, api.InviteRequest{}, 0, both, 24 * time.Hour},
+		"root, roles and expiry":            {root, api.InviteRequest{Roles: []string{"owner"}, Seconds: 60}, 0, []stmt.Role{stmt.RoleOwner}, time.Minute},
+		"joined, defaults":                  {joined(now.Add(48*time.Hour), both...), api.InviteRequest{}, 0, both, 48 * time.Hour},
+		"joined, same as its invite":        {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: []string{"owner", "node"}, Seconds: 3600}, 0, both, time.Hour},
+		"joined, shorter":                   {joined(now.Add(time.Hour), both...), api.InviteRequest{Seconds: 7200}, 0, both, time.Hour},
+		"joined, its invite has more roles": {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: []string{"owner"}}, api.ExitNotAllowed, nil, 0},
+		"joined, its invite lacks a role":   {joined(now.Add(time.Hour), stmt.RoleNode), api.InviteRequest{Roles: []string{"owner", "node"}}, api.ExitNotAllowed, nil, 0},
+		"joined, its invite lasts longer":   {joined(now.Add(2*time.Hour), both...), api.InviteRequest{Seconds: 3600}, api.ExitNotAllowed, nil, 0},
+		"root, a quota":                     {root, api.InviteRequest{Quota: api.Quota(small)}, 0, both, 24 * time.Hour},
+		"root, a quota for nodes only":      {root, api.InviteRequest{Roles: []string{"node"}, Quota: api.Quota(small)}, api.ExitUsage, nil, 0},
+		"joined, larger":                    {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{Instances: 3}}, 0, both, time.Hour},
+		"joined, smaller":                   {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{Instances: 1}}, api.ExitNotAllowed, nil, 0},
+		"joined, otherwise":                 {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{CPUs: 9}}, api.ExitNotAllowed, nil, 0},
+		"open, a quota":                     {open, api.InviteRequest{Quota: api.Quota(small)}, api.ExitUsage, nil, 0},
+		"joined, ended":                     {joined(now, both...), api.InviteRequest{}, api.ExitNotAllowed, nil, 0},
+		"no invite":                         {&identity{Key: newKey(t), networkFile: networkFile{Name: privateName, Root: root.Root}}, api.InviteRequest{}, api.ExitNotAllowed, nil, 0},
+		"open, defaults":                    {open, api.InviteRequest{}, 0, nil, 0},
+		"open, a role":                      {open, api.InviteRequest{Roles: []string{"owner"}}, api.ExitUsage, nil, 0},
+		"open, a time":                      {open, api.InviteRequest{Seconds: 3600}, api.ExitUsage, nil, 0},
 	} {
 		o := &operator{id: tc.id, addrs: func() []string { return nil }, now: func() time.Time { return now }}
 		inv, err := o.Invite(context.Background(), tc.ask)
@@ -78,7 +78,7 @@ func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 			want = now.Add(tc.expires)
 		}
 		if !sameRoles(body.Roles, tc.roles) || !inv.Expires.Equal(want) {
-			t.Errorf("%s: admits to %v until %v; want %v until %v", name, body.Roles, inv.Expires, tc.roles, want)
+			t.Errorf("%s: the invite grants %v until %v; want %v until %v", name, body.Roles, inv.Expires, tc.roles, want)
 		}
 	}
 }

@@ -68,7 +68,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 		list, err := p.local.Members(ctx)
 		i := slices.IndexFunc(list, func(m api.Member) bool { return m.Key == key })
 		if err != nil || i < 0 {
-			return api.Member{}, errors.Join(err, errors.New("it is not listed"))
+			return api.Member{}, errors.Join(err, errors.New("the owner is not in the member list"))
 		}
 		return list[i], nil
 	}
@@ -78,13 +78,13 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 	}
 
 	if _, err := other.local.RemoveMember(ctx, key); api.ExitCode(err) != api.ExitNotAllowed {
-		t.Errorf("a node without the root key takes it out: %v", err)
+		t.Errorf("RemoveMember on a node without the root key: %v, want not allowed", err)
 	}
 	if m, err := home.local.RemoveMember(ctx, key); err != nil || !m.Removed || !m.CanReturn || len(m.Roles) != 0 {
 		t.Fatalf("%+v, %v", m, err)
 	}
 	for _, p := range procs {
-		testwait.UntilNil(t, 60*time.Second, "its instance ends", func() error {
+		testwait.UntilNil(t, 60*time.Second, "the removed owner's instance stops", func() error {
 			s, err := p.local.Status(ctx)
 			if err != nil || s.Local != 0 || s.Instances[api.StatusSuccess] != 0 {
 				return fmt.Errorf("%d VMs, %v, %w", s.Local, s.Instances, err)
@@ -93,26 +93,26 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 		})
 	}
 	if _, err := os.Stat(disk); err == nil {
-		t.Error("its disk is still in use")
+		t.Error("the removed owner's disk is still in place")
 	}
 	more, err := au.Set(id, func(s *crdt.Spec) { s.Replicas = 2 })
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := home.local.Submit(ctx, more); api.ExitCode(err) != api.ExitNotAllowed {
-		t.Errorf("it changes its instance: %v", err)
+		t.Errorf("a change by the removed owner: %v, want not allowed", err)
 	}
 	late := newClient(t, c.net)
 	late.owner = c.owner
 	if _, err := late.node.Connect(context.WithoutCancel(ctx), other.addrs[0]); err == nil {
-		t.Error("it connects")
+		t.Error("the removed owner could connect")
 	}
 
 	if _, err := home.local.AdmitMember(ctx, key, api.AdmitRequest{}); err != nil {
 		t.Fatal(err)
 	}
 	for _, p := range procs {
-		testwait.UntilNil(t, 60*time.Second, "it runs again", func() error { return runs(p) })
+		testwait.UntilNil(t, 60*time.Second, "the readmitted owner's instance runs again", func() error { return runs(p) })
 	}
 	back, err := os.Open(disk)
 	if err != nil {
@@ -121,7 +121,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 	defer back.Close()
 	got := make([]byte, 8)
 	if _, err := io.ReadFull(back, got); err != nil || string(got) != "precious" {
-		t.Errorf("its disk has %q, %v", got, err)
+		t.Errorf("the restored disk contains %q, %v; want its earlier data", got, err)
 	}
 }
 

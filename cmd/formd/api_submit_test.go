@@ -28,13 +28,13 @@ func TestChangeWithMissingDependenciesIsPending(t *testing.T) {
 	_, err = sub.Submit(t.Context(), changed...)
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Exit != api.ExitFailed || p.Hint == "" {
-		t.Errorf("before what it builds on: %+v", err)
+		t.Errorf("Submit before the change's dependencies: %+v, want a failure with a hint", err)
 	}
 	if _, err := sub.Submit(t.Context(), made...); err != nil {
 		t.Fatal(err)
 	}
 	if s, there := r.View().Instance(instance); !there || s.Restart != 1 {
-		t.Errorf("once that is there: %+v, %v", s, there)
+		t.Errorf("the change was not applied after its dependencies arrived: %+v, %v", s, there)
 	}
 }
 

@@ -31,14 +31,14 @@ func TestTicketAddresses(t *testing.T) {
 	}
 	local := []string{addr("a", "127.0.0.1")}
 	if got := interleaveAddrs(local, [][]string{{addr("c", "127.0.0.1")}}); len(got) != 2 {
-		t.Errorf("on one machine: %v", got)
+		t.Errorf("with only loopback addresses: %v, want both", got)
 	}
 	var many [][]string
 	for i := range 30 {
 		many = append(many, []string{addr(fmt.Sprint(i), "192.0.2.9"), addr(fmt.Sprint(i), "10.0.0.9")})
 	}
 	if got := interleaveAddrs(own, many); len(got) != stmt.MaxBootstrap || got[0] != own[0] {
-		t.Errorf("of many nodes: %d addresses, first %s", len(got), got[0])
+		t.Errorf("with 30 other nodes: %d addresses, first %s; want MaxBootstrap, own address first", len(got), got[0])
 	}
 }
 
@@ -56,13 +56,13 @@ func TestTicketOutlivesItsNode(t *testing.T) {
 	if !strings.HasSuffix(alone.ready, " members=0") {
 		t.Errorf("ready line %q, want no member", alone.ready)
 	}
-	testwait.UntilNil(t, 30*time.Second, "the log says who does not answer", func() error {
+	testwait.UntilNil(t, 30*time.Second, "the log names the address that does not answer", func() error {
 		if said := alone.stderr.String(); !strings.Contains(said, "no other node of the network answers") || !strings.Contains(said, procs[0].addrs[0]) {
 			return errors.New(said)
 		}
 		return nil
 	})
-	testwait.UntilNil(t, 30*time.Second, "the node decides", func() error {
+	testwait.UntilNil(t, 30*time.Second, "the node starts to make decisions", func() error {
 		if said := alone.stderr.String(); !strings.Contains(said, "acts on its local state") {
 			return errors.New(said)
 		}
@@ -72,7 +72,7 @@ func TestTicketOutlivesItsNode(t *testing.T) {
 		t.Errorf("formd_synchronised is %v on a node that reached nobody", got)
 	}
 	if said := alone.stderr.String(); strings.Contains(said, "synchronised=true") {
-		t.Errorf("it says that it has synchronised:\n%s", said)
+		t.Errorf("the node logged synchronised=true without reaching a peer:\n%s", said)
 	}
 	testwait.UntilNil(t, 90*time.Second, "doctor names the addresses", func() error {
 		checks, err := alone.local.Doctor(t.Context())
@@ -94,7 +94,7 @@ func TestMemberWithoutPeersIsNotSynchronised(t *testing.T) {
 		t.Helper()
 		testwait.UntilNil(t, time.Minute, "formd_synchronised", func() error {
 			if got := procs[1].metrics()["formd_synchronised"]; got != want {
-				return fmt.Errorf("it is %v, want %v", got, want)
+				return fmt.Errorf("the metric is %v, want %v", got, want)
 			}
 			return nil
 		})

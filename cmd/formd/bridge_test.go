@@ -41,6 +41,6 @@ func TestOnlyOperatorsGuestsJoinTheBridge(t *testing.T) {
 	}
 	d.cfg.VMNet = "user"
 	if d.bridgeConfig(id.Full().Prefix4) != nil {
-		t.Error("guests have a card that nobody asked for")
+		t.Error("guests get a bridge interface although VMNet is user")
 	}
 }

@@ -47,7 +47,7 @@ func TestClockWatch(t *testing.T) {
 		c.pollPeers(t.Context(), now)
 	}
 	if asked[wrong] != 5 || asked[right] != 1 || asked[client] != 0 {
-		t.Errorf("asked in five minutes: %v", asked)
+		t.Errorf("clock requests per peer in five minutes: %v", asked)
 	}
 	want := "this host's clock shows 2026-03-01T12:00:00Z, and the peer's shows 2026-02-28T12:00:00Z"
 	if said := log.String(); strings.Count(said, want) != 1 || strings.Count(said, "\n") != 5 {
@@ -56,10 +56,10 @@ func TestClockWatch(t *testing.T) {
 	skew, connected = 0, now
 	c.pollPeers(t.Context(), now.Add(wrongClockRecheckInterval))
 	if asked[right] != 2 {
-		t.Errorf("a peer that has connected anew was asked %d times", asked[right])
+		t.Errorf("a peer that reconnected was asked for its clock %d times, want 2", asked[right])
 	}
 	if got, want := strings.Join(told, ", "), "wrong true, wrong false"; got != want {
-		t.Errorf("the history is told %q, want %q", got, want)
+		t.Errorf("the history received %q, want %q", got, want)
 	}
 }
 
@@ -70,13 +70,13 @@ func TestNodeWithWrongClock(t *testing.T) {
 	wrong.env = []string{"FORMD_TEST_AHEAD=24h"}
 	wrong.start()
 	for _, p := range []*proc{first, wrong} {
-		testwait.UntilNil(t, 60*time.Second, "the log names the clocks", func() error {
+		testwait.UntilNil(t, 60*time.Second, "the log reports that the clocks differ", func() error {
 			if said := p.stderr.String(); !strings.Contains(said, "the clocks of two hosts differ: this host's clock shows 2") {
 				return errors.New(said)
 			}
 			return nil
 		})
-		testwait.UntilNil(t, 30*time.Second, "doctor fails the clock", func() error {
+		testwait.UntilNil(t, 30*time.Second, "doctor's clock check fails", func() error {
 			checks, err := p.local.Doctor(t.Context())
 			if err != nil {
 				return err
@@ -89,14 +89,14 @@ func TestNodeWithWrongClock(t *testing.T) {
 			return fmt.Errorf("%v", checks)
 		})
 	}
-	testwait.UntilNil(t, 30*time.Second, "the metric shows the day", func() error {
+	testwait.UntilNil(t, 30*time.Second, "the metric shows an offset of a day", func() error {
 		if got := wrong.metrics()["formd_clock_offset_seconds"]; math.Abs(got-86400) > maxClockSkew.Seconds() {
 			return fmt.Errorf("an offset of %v s", got)
 		}
 		return nil
 	})
 	if nodes, err := wrong.local.Nodes(t.Context()); err != nil || len(nodes) != 2 {
-		t.Errorf("it knows %v, %v", nodes, err)
+		t.Errorf("the node with the wrong clock lists the nodes %v, %v; want 2", nodes, err)
 	}
 }
 
@@ -113,8 +113,8 @@ func TestMajorityOffset(t *testing.T) {
 		{"one of two is ahead", []time.Duration{0, h}, 0},
 		{"one of two is behind", []time.Duration{0, -h}, 0},
 		{"one is ahead and one behind", []time.Duration{h, -h}, 0},
-		{"this machine is ahead", []time.Duration{-h, -2 * h}, h},
-		{"this machine and a peer are behind", []time.Duration{h, 0, h}, -h},
+		{"this host is ahead", []time.Duration{-h, -2 * h}, h},
+		{"this host and a peer are behind", []time.Duration{h, 0, h}, -h},
 	} {
 		turns := map[peer.ID]peerClock{"silent": {}}
 		for i, skew := range tt.skews {

@@ -29,5 +29,5 @@ func TestRelayedConnectionsBecomeDirect(t *testing.T) {
 			return nil
 		})
 	}
-	t.Logf("%s after they joined", time.Since(in.joined).Round(time.Millisecond))
+	t.Logf("the connection was direct %s after the nodes joined", time.Since(in.joined).Round(time.Millisecond))
 }

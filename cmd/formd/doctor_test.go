@@ -128,7 +128,7 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 			fmt.Fprintf(&all, "fix: %s\n", tt.check.Fix)
 		}
 		if tt.check.State != "ok" && tt.check.Fix == "" {
-			t.Errorf("%s: no fix is named", tt.name)
+			t.Errorf("%s: the check suggests no fix", tt.name)
 		}
 	}
 	golden.Check(t, "testdata/doctor.txt", all.String())
@@ -191,7 +191,7 @@ func TestDoctorNamesEquivocators(t *testing.T) {
 // Doctor compares clock and state with the other node.
 func TestDoctorAsksPeers(t *testing.T) {
 	procs := swarm(t, 2)
-	testwait.UntilNil(t, 60*time.Second, "doctor has compared", func() error {
+	testwait.UntilNil(t, 60*time.Second, "doctor compares clock and state with the peer", func() error {
 		checks, err := procs[0].local.Doctor(context.Background())
 		if err != nil {
 			return err

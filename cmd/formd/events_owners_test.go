@@ -55,7 +55,7 @@ func TestChangesByOwnersAreRecorded(t *testing.T) {
 		},
 		{"stopped", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(2, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })}, "SELF learned that the owner changed web: stop requested"},
 		{"deleted", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{deleted: true}, "SELF learned that the owner deleted web"},
-		{"gone with its owner", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{}, ""},
+		{"removed together with its owner", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{}, ""},
 		{"a secret", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, "SELF learned that the owner of web added the secret PW"},
 		{
 			"a secret with another value", fakeSpecView{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}},
@@ -104,7 +104,7 @@ func TestChangesOfOtherNodesAreRecorded(t *testing.T) {
 		want      string
 	}{
 		{"nothing", same, same, ""},
-		{"less free on its disk", same, func(n *crdt.Node) { n.Total.Disk = 2 }, ""},
+		{"less free disk space", same, func(n *crdt.Node) { n.Total.Disk = 2 }, ""},
 		{"upgraded", same, func(n *crdt.Node) { n.Version = "v2" }, "OTHER runs formd v2 (was v1)"},
 		{"configured", same, func(n *crdt.Node) { n.Total.Memory, n.Region, n.Labels["disk"] = 4<<30, "eu", "ssd" }, "OTHER changed its configuration: memory 4G (was 8G), region eu (was none), label disk=ssd (was none)"},
 		{"copied", same, func(n *crdt.Node) { n.Region, n.Twin = "eu", "?" }, ""},

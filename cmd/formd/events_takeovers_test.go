@@ -42,7 +42,7 @@ func TestTakeoversByOthersAreRecorded(t *testing.T) {
 	c.recordChanges(observation{view: before}, observation{view: before, dead: dead}, time.Hour, true)
 	c.recordChanges(observation{view: before, dead: dead}, observation{view: after, dead: dead}, time.Hour, true)
 	if got := recorded(); got != "OTHER does not answer" {
-		t.Errorf("this node took over, which its planner tells, and the history has\n%s", got)
+		t.Errorf("this node's own takeover is left to its planner to record, but the history has\n%s", got)
 	}
 }
 
@@ -66,7 +66,7 @@ func TestReplicasOfNodesThatLeft(t *testing.T) {
 	c.recordChanges(observation{view: before, nodes: []stmt.Key{lost}}, observation{view: before, nodes: []stmt.Key{lost}}, time.Hour, true)
 	c.recordDecision(start, web)
 	if got := recorded(); got != says {
-		t.Errorf("before it has seen that: %s", got)
+		t.Errorf("before the node observed the removal, the history has: %s", got)
 	}
 }
 

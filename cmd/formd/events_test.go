@@ -122,18 +122,18 @@ func TestChangesOfThisNodeAreRecorded(t *testing.T) {
 		{"synchronised", observation{}, observation{deciding: true, peers: 1}, false, "SELF is synchronised with its peers, and makes decisions"},
 		{"alone", observation{}, observation{deciding: true}, false, "SELF is not connected to any other node, and makes decisions alone"},
 		{"copied", observation{deciding: true}, observation{gaveWay: true}, false, "SELF stopped making decisions: another host runs with this node's key"},
-		{"the copy of this node", observation{}, observation{twins: map[stmt.Key]string{self: "/ip4/10.0.0.9/tcp/4001/p2p/x"}}, false, "SELF keeps running, but another host runs with its key, at /ip4/10.0.0.9/tcp/4001"},
-		{"the copy of another", observation{}, observation{twins: map[stmt.Key]string{other: "?"}}, false, "OTHER keeps running, but another host runs with its key, at an unknown address"},
-		{"a copy that is known", observation{twins: map[stmt.Key]string{other: "?"}}, observation{twins: map[stmt.Key]string{other: "?"}}, false, ""},
+		{"a twin of this node", observation{}, observation{twins: map[stmt.Key]string{self: "/ip4/10.0.0.9/tcp/4001/p2p/x"}}, false, "SELF keeps running, but another host runs with its key, at /ip4/10.0.0.9/tcp/4001"},
+		{"a twin of another node", observation{}, observation{twins: map[stmt.Key]string{other: "?"}}, false, "OTHER keeps running, but another host runs with its key, at an unknown address"},
+		{"a twin that is already known", observation{twins: map[stmt.Key]string{other: "?"}}, observation{twins: map[stmt.Key]string{other: "?"}}, false, ""},
 		{"slept", observation{deciding: true}, observation{slept: 45 * time.Second}, false, "SELF was suspended for 45 s, as when a host sleeps: it makes no decisions until it has synchronised"},
-		{"out of step", observation{deciding: true}, observation{}, false, "SELF is no longer synchronised, and makes no decisions until it is again"},
+		{"no longer synchronised", observation{deciding: true}, observation{}, false, "SELF is no longer synchronised, and makes no decisions until it is again"},
 		{"disk full", observation{}, observation{stateUnwritable: true}, false, "SELF cannot write its state, and acknowledges no changes: the disk is full or broken"},
-		{"votes are not written", observation{}, observation{voteWriteError: "no space left on device"}, false, "SELF cannot write its lease votes, and grants no leases: no space left on device"},
-		{"votes are written", observation{voteWriteError: "full"}, observation{}, false, "SELF can write its lease votes again"},
+		{"votes cannot be written", observation{}, observation{voteWriteError: "no space left on device"}, false, "SELF cannot write its lease votes, and grants no leases: no space left on device"},
+		{"votes can be written again", observation{voteWriteError: "full"}, observation{}, false, "SELF can write its lease votes again"},
 		{"disk free", observation{stateUnwritable: true}, observation{}, false, "SELF can write its state again"},
 		{"a node dies", observation{nodes: both}, observation{nodes: both, dead: map[stmt.Key]time.Duration{other: time.Hour}}, false, "OTHER does not answer"},
-		{"others are silent for a node that was taken out", observation{nodes: both, removed: true}, observation{nodes: both, removed: true, dead: map[stmt.Key]time.Duration{other: time.Hour}}, false, ""},
-		{"it answers again", observation{nodes: both, dead: map[stmt.Key]time.Duration{other: time.Hour}}, observation{nodes: both}, false, "OTHER answers again, after 5 min"},
+		{"a removed node ignores silent peers", observation{nodes: both, removed: true}, observation{nodes: both, removed: true, dead: map[stmt.Key]time.Duration{other: time.Hour}}, false, ""},
+		{"a node answers again", observation{nodes: both, dead: map[stmt.Key]time.Duration{other: time.Hour}}, observation{nodes: both}, false, "OTHER answers again, after 5 min"},
 		{"a node joins", observation{nodes: alone}, observation{nodes: both}, false, "OTHER joined the network"},
 		{"this node joins others", observation{nodes: alone}, observation{nodes: both}, true, ""},
 		{"a node leaves", observation{nodes: both}, observation{nodes: alone}, false, "OTHER was removed from the network"},
@@ -186,8 +186,8 @@ func TestOutageSurvivesARestart(t *testing.T) {
 	}
 	back := observation{nodes: here.nodes, hasAnswered: func(stmt.Key) bool { return true }}
 	for name, looks := range map[string][]observation{
-		"it is found silent again": {here, away(), back},
-		"it is back already":       {here, here, back},
+		"the peer is still silent after the restart": {here, away(), back},
+		"the peer returned during the restart":       {here, here, back},
 	} {
 		dir := t.TempDir()
 		c, _ := newTestRecorder(t, dir)
@@ -297,7 +297,7 @@ func TestFailedStartIsRecorded(t *testing.T) {
 	p.launch()
 	testwait.UntilNil(t, time.Minute, "formd ends", func() error {
 		if !isClosed(p.exited) {
-			return errors.New("it runs")
+			return errors.New("formd is still running")
 		}
 		return nil
 	})

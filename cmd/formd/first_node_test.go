@@ -29,10 +29,10 @@ func TestSocketAcceptsPacksOfItsOwner(t *testing.T) {
 		return err
 	}
 	for name, s := range map[string]stmt.SessionBody{
-		"for another node":           {Client: owner, Server: owner},
-		"for another connection":     {Client: stmt.KeyOf(c.key), Server: p.key},
-		"of a device for its owner":  {Client: stmt.KeyOf(device), Server: p.key, Owner: owner},
-		"for nobody and for no node": {},
+		"for another node":             {Client: owner, Server: owner},
+		"for another connection":       {Client: stmt.KeyOf(c.key), Server: p.key},
+		"of a device for its owner":    {Client: stmt.KeyOf(device), Server: p.key, Owner: owner},
+		"with no client and no server": {},
 	} {
 		if err := present(s); api.ExitCode(err) != api.ExitNotAllowed {
 			t.Errorf("a session %s: %v", name, err)
@@ -43,7 +43,7 @@ func TestSocketAcceptsPacksOfItsOwner(t *testing.T) {
 	}
 	pack := c.pack("")
 	if err := c.to(p).FetchPack(ctx, pack.String(), api.FetchRequest{From: []string{c.node.ID().String()}}, nil); err != nil {
-		t.Fatalf("its pack: %v", err)
+		t.Fatalf("the node did not fetch the owner's pack: %v", err)
 	}
 	if _, err := p.local.Pack(ctx, pack.String()); err != nil {
 		t.Error(err)
@@ -59,7 +59,7 @@ func TestOperatorsPacksAreAccepted(t *testing.T) {
 		name          string
 		owner         stmt.Key
 		runs, isTaken bool
-	}{{"operator", mine, false, true}, {"whom it runs", other, true, true}, {"stranger", stranger, false, false}} {
+	}{{"operator", mine, false, true}, {"accepted owner", other, true, true}, {"stranger", stranger, false, false}} {
 		if a.acceptsInstancesOf(tt.owner) != tt.runs || a.acceptsPacksOf(tt.owner) != tt.isTaken {
 			t.Errorf("%s: runs %v, takes %v", tt.name, a.acceptsInstancesOf(tt.owner), a.acceptsPacksOf(tt.owner))
 		}

@@ -35,7 +35,7 @@ func TestForgetNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := o.state.Submit(ctx, join, register[0].Statement().Raw); err != nil || len(o.state.View().Nodes()) != 1 {
-		t.Fatal("the node is not there", err)
+		t.Fatal("the node was not registered:", err)
 	}
 	asJoined, asOpen := operate(joined), operate(open)
 	if _, err := asJoined.state.Submit(ctx, join); err != nil {
@@ -59,7 +59,7 @@ func TestForgetNode(t *testing.T) {
 		}
 	}
 	if _, _, err := o.state.Admit(ctx, join, stmt.Key{}); err == nil || len(o.state.View().Nodes()) != 0 || o.state.View().IsMember(key, stmt.RoleNode) {
-		t.Errorf("it is back: %v", err)
+		t.Errorf("the forgotten node is a member again; Admit returned %v", err)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 	}
 	n, there := at.state.View().Node(node.nodeKey())
 	if !there {
-		t.Fatal("the node is not there")
+		t.Fatal("the node was not registered")
 	}
 	sub := &submitter{Replica: at.state, id: root, now: time.Now}
 	for _, tt := range []struct {
@@ -121,11 +121,11 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 		}
 		_, err = sub.Submit(ctx, raw)
 		if _, there := at.state.View().Node(node.nodeKey()); there == tt.gone || (err == nil) != tt.gone {
-			t.Errorf("%s: %v, the node is there: %v", tt.name, err, there)
+			t.Errorf("%s: %v, node still listed = %v", tt.name, err, there)
 		}
 	}
 	if _, _, err := at.state.Admit(ctx, node.Admission, stmt.Key{}); err == nil {
-		t.Error("its ticket brings it back")
+		t.Error("the forgotten node was readmitted with its old admission")
 	}
 }
 

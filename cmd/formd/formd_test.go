@@ -69,7 +69,7 @@ func TestShipKillReturn(t *testing.T) {
 			t.Errorf("replica %d answers %q, %v", r.Slot, answer, err)
 		}
 	}
-	testwait.UntilNil(t, 30*time.Second, "the swarm holds the pack", func() error {
+	testwait.UntilNil(t, 30*time.Second, "the swarm stores the pack", func() error {
 		h, err := procs[0].local.Holders(ctx, packID.String())
 		if err != nil || len(h.Nodes) < h.Wanted || h.Wanted != 3 {
 			return fmt.Errorf("%+v, %v", h, err)
@@ -103,7 +103,7 @@ func TestShipKillReturn(t *testing.T) {
 	running(witness)
 
 	victim.start()
-	testwait.UntilNil(t, 60*time.Second, "the returned node trims", func() error {
+	testwait.UntilNil(t, 60*time.Second, "the surplus replica stops after the node returned", func() error {
 		s, err := victim.local.Status(ctx)
 		if err != nil || s.Local != 0 || s.Replicas["running"] != 2 || len(s.Replicas) != 1 {
 			return fmt.Errorf("%+v, %v", s, err)
@@ -136,7 +136,7 @@ func TestShipKillReturn(t *testing.T) {
 					return err
 				}
 			}
-			return fmt.Errorf("told was\n%s", strings.Join(told, "\n"))
+			return fmt.Errorf("the events were\n%s", strings.Join(told, "\n"))
 		})
 	}
 
@@ -156,7 +156,7 @@ func TestShipKillReturn(t *testing.T) {
 		t.Fatalf("delete: %v", err)
 	}
 	for _, p := range procs {
-		testwait.UntilNil(t, 30*time.Second, "nothing is left", func() error {
+		testwait.UntilNil(t, 30*time.Second, "nothing of the deleted instance is left", func() error {
 			s, err := p.local.Status(ctx)
 			if err != nil || s.Local != 0 || len(s.Replicas) != 0 {
 				return fmt.Errorf("%+v, %v", s, err)

@@ -195,7 +195,7 @@ func (p *proc) terminate() int {
 	select {
 	case <-p.exited:
 	case <-time.After(30 * time.Second):
-		p.t.Fatalf("formd does not end:\n%s", p.stderr)
+		p.t.Fatalf("formd did not exit within 30 s of SIGTERM:\n%s", p.stderr)
 	}
 	return p.cmd.ProcessState.ExitCode()
 }

@@ -32,7 +32,7 @@ func TestPacksAreFoundAfterARestart(t *testing.T) {
 	}
 	c.to(first)
 	c.to(second)
-	testwait.UntilNil(t, time.Minute, "a provider of the pack", func() error {
+	testwait.UntilNil(t, time.Minute, "a provider of the pack is found", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		if found, err := c.node.Providers(ctx, pack); len(found) == 0 {

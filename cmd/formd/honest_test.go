@@ -75,7 +75,7 @@ func (h *honest) change() {
 	}), p, func(c *api.Client) error {
 		i, err := c.Instance(context.Background(), h.id)
 		if err == nil && i.Spec.Restart != uint64(h.turn) {
-			err = fmt.Errorf("it has turn %d, not %d", i.Spec.Restart, h.turn)
+			err = fmt.Errorf("the instance has restart count %d, want %d", i.Spec.Restart, h.turn)
 		}
 		return err
 	})
@@ -135,7 +135,7 @@ func (h *honest) delete(id string) {
 
 func isGone(c *api.Client, id string) error {
 	if _, err := c.Instance(context.Background(), id); api.ExitCode(err) != api.ExitNotFound {
-		return fmt.Errorf("it is still there: %v", err)
+		return fmt.Errorf("looking up the deleted instance: %v, want not found", err)
 	}
 	return nil
 }
@@ -200,7 +200,7 @@ func (h *honest) spread(raws [][]byte, at *proc, arrived func(*api.Client) error
 	}
 	for i, p := range h.procs {
 		// The real limit is the number of sessions. The timeout only allows for a loaded host.
-		testwait.UntilNil(h.t, 2*time.Minute, "an honest change arrives", func() error {
+		testwait.UntilNil(h.t, 2*time.Minute, "the honest owner's change arrives", func() error {
 			err := arrived(p.local)
 			if n := sessions(p) - began[i]; err != nil && n > hostileRounds {
 				h.t.Fatalf("%s: after %.0f sessions: %v", p.key, n, err)
@@ -226,6 +226,6 @@ func (p *proc) peakMemory() uint64 {
 			return n << 10
 		}
 	}
-	p.t.Fatal("the kernel tells no peak")
+	p.t.Fatal("the kernel reports no peak memory for the process")
 	return 0
 }

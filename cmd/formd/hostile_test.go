@@ -166,7 +166,7 @@ func TestHostilePeers(t *testing.T) {
 	honest.remove()
 
 	// A node that received the final version need not see the earlier ones.
-	testwait.UntilNil(t, time.Minute, "a node that says two things is counted", func() error {
+	testwait.UntilNil(t, time.Minute, "a node's equivocation is counted", func() error {
 		missing := 0
 		for i, p := range procs {
 			if name := equivocations("node"); p.metrics()[name] == before[i][name] {
@@ -181,17 +181,17 @@ func TestHostilePeers(t *testing.T) {
 	for i, p := range procs {
 		after := p.metrics()
 		grown := func(name string) float64 { return after[name] - before[i][name] }
-		t.Logf("%s: heap %+.1f MiB, resident %.0f MiB, at most %d, %.0f statements held, %.0f wait, refused %.0f", p.key,
+		t.Logf("%s: heap %+.1f MiB, resident %.0f MiB, peak %d MiB, %.0f statements stored, %.0f pending, %.0f refused", p.key,
 			grown("go_memstats_heap_inuse_bytes")/(1<<20), after["process_resident_memory_bytes"]/(1<<20), p.peakMemory()>>20,
 			after["formd_statements_held"], after["formd_statements_pending"], sum(after, "formd_statements_refused_total{"))
 		if g := grown("go_memstats_heap_inuse_bytes"); g > hostileHeap {
 			t.Errorf("%s: the heap grew by %.0f MiB", p.key, g/(1<<20))
 		}
 		if peak := p.peakMemory(); peak > hostilePeak {
-			t.Errorf("%s: it had %d MiB", p.key, peak>>20)
+			t.Errorf("%s: peak memory of %d MiB is over the limit", p.key, peak>>20)
 		}
 		if after["formd_statements_held"] > hostileHeld || after["formd_statements_pending"] > hostileHeld {
-			t.Errorf("%s: %v statements held, %v wait", p.key, after["formd_statements_held"], after["formd_statements_pending"])
+			t.Errorf("%s: too many statements: %v stored, %v pending", p.key, after["formd_statements_held"], after["formd_statements_pending"])
 		}
 		for _, reason := range []string{"signature", "shape", "size", "network", "protocol", "blocks"} {
 			if name := fmt.Sprintf("formd_peer_offences_total{reason=%q}", reason); grown(name) == 0 {
@@ -205,11 +205,11 @@ func TestHostilePeers(t *testing.T) {
 		}
 		for _, reason := range []string{"rate", "stale", "authority"} {
 			if name := fmt.Sprintf("formd_statements_refused_total{reason=%q}", reason); grown(name) == 0 {
-				t.Errorf("%s: nothing is counted as refused for %s", p.key, reason)
+				t.Errorf("%s: no statement is counted as refused for %s", p.key, reason)
 			}
 		}
 		if grown(equivocations("spec")) == 0 {
-			t.Errorf("%s: no spec that says two things is counted", p.key)
+			t.Errorf("%s: no equivocation of a spec is counted", p.key)
 		}
 		for _, reason := range []string{refusedAuthority, refusedSize, refusedShape, refusedTime, refusedRate} {
 			if name := fmt.Sprintf("formd_requests_refused_total{reason=%q}", reason); grown(name) == 0 {
@@ -217,10 +217,10 @@ func TestHostilePeers(t *testing.T) {
 			}
 		}
 		if grown("formd_streams_refused_total") == 0 || after["formd_peers_refused"] == 0 {
-			t.Errorf("%s: %v streams and %v peers refused", p.key, after["formd_streams_refused_total"], after["formd_peers_refused"])
+			t.Errorf("%s: %v streams and %v peers refused, want some of each", p.key, after["formd_streams_refused_total"], after["formd_peers_refused"])
 		}
 		if peers := p.nodePeers(); peers < len(procs)-1 {
-			t.Errorf("%s has %d peers left of %d: it keeps out honest ones", p.key, peers, len(procs)-1)
+			t.Errorf("%s is connected to only %d of %d honest peers", p.key, peers, len(procs)-1)
 		}
 	}
 }
@@ -265,7 +265,7 @@ func checkAttack(t *testing.T, procs []*proc, r attackReport) {
 		case r.Admit && to.Sent == 0:
 			t.Errorf("%s: nothing reached %s", r.Attack, to.Peer)
 		case r.Offence && (!to.Cut || !strings.Contains(to.Again, "broke the rules")):
-			t.Errorf("%s: cut off by %s: %v, and coming back it hears %q", r.Attack, to.Peer, to.Cut, to.Again)
+			t.Errorf("%s: disconnected by %s = %v, reply on reconnecting %q; want a disconnect and a ban", r.Attack, to.Peer, to.Cut, to.Again)
 		}
 		word := "reason=" + r.Reason
 		switch {
@@ -282,7 +282,7 @@ func checkAttack(t *testing.T, procs []*proc, r attackReport) {
 		if r.Frozen == "" {
 			continue
 		}
-		testwait.UntilNil(t, 2*time.Minute, "the instance of an owner that says two things at once is frozen", func() error {
+		testwait.UntilNil(t, 2*time.Minute, "the instance of an equivocating owner is frozen", func() error {
 			i, err := p.local.Instance(context.Background(), r.Frozen)
 			if err == nil && (!i.Spec.Frozen || i.Spec.Restart != 0) {
 				err = fmt.Errorf("%s: frozen %v, restart %d", p.key, i.Spec.Frozen, i.Spec.Restart)

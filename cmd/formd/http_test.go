@@ -29,7 +29,7 @@ func TestListenSocketReplacesOnlySockets(t *testing.T) {
 		}
 	}
 	if b, err := os.ReadFile(at("link")); err != nil || string(b) != "precious" {
-		t.Errorf("the file holds %q, %v", b, err)
+		t.Errorf("the existing file now contains %q, %v; want it untouched", b, err)
 	}
 	dead, err := net.ListenUnix("unix", &net.UnixAddr{Name: at("dead"), Net: "unix"})
 	if err != nil {
@@ -44,7 +44,7 @@ func TestListenSocketReplacesOnlySockets(t *testing.T) {
 			continue
 		}
 		if _, err := listenSocket(at(name)); api.ExitCode(err) != api.ExitFailed {
-			t.Errorf("%s is taken from a formd that answers: %v", name, err)
+			t.Errorf("listening on %s while another formd answers there: %v, want a failure", name, err)
 		}
 		l.Close()
 	}

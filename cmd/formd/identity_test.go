@@ -53,7 +53,7 @@ func TestSettingsAreFixed(t *testing.T) {
 		{"another zone", made, func(c *config.Config) { c.MeshZone = "dev.formation.cloud" }, `--mesh-zone dev.formation.cloud: network "private" has fog.example.org`},
 		{"joined again", joined, func(c *config.Config) { c.MeshZone = "fog.example.org" }, ""},
 		{"joined with another zone", joined, func(c *config.Config) { c.MeshZone = "a.b" }, "has fog.example.org"},
-		{"joining as the ticket says", joined, func(c *config.Config) { c.Data, c.MeshPrefix = t.TempDir(), "100.64.0.0/10" }, ""},
+		{"joining with the ticket's prefix", joined, func(c *config.Config) { c.Data, c.MeshPrefix = t.TempDir(), "100.64.0.0/10" }, ""},
 		{"joining otherwise", joined, func(c *config.Config) { c.Data, c.MeshPrefix = t.TempDir(), "10.0.0.0/8" }, "--mesh-prefix 10.0.0.0/8: the ticket has 100.64.0.0/10"},
 	} {
 		cfg := c.base
@@ -84,10 +84,10 @@ func TestAnUnchangedNetworkIsNotWritten(t *testing.T) {
 	}
 	first := save(networkFile{Name: "a"})
 	if !os.SameFile(first, save(networkFile{Name: "a"})) {
-		t.Error("the same is written again")
+		t.Error("an unchanged network file was rewritten")
 	}
 	if os.SameFile(first, save(networkFile{Name: "b"})) {
-		t.Error("a change is not written")
+		t.Error("a changed network file was not written")
 	}
 }
 
@@ -105,6 +105,6 @@ func TestDamagedIdentityHasAHint(t *testing.T) {
 		}
 	}
 	if got := hintFor(usageProblem(config.Config{Join: "form1cut"}.Validate())); !strings.Contains(got, "copy the whole ticket") {
-		t.Errorf("a ticket that is cut short: %s", got)
+		t.Errorf("the hint for a truncated ticket is: %s", got)
 	}
 }

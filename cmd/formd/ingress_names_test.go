@@ -34,10 +34,10 @@ func TestSiteNames(t *testing.T) {
 		why, name, own string
 		want           bool
 	}{
-		{"its own address", "here.apps.example", "203.0.113.7", true},
+		{"this node's address", "here.apps.example", "203.0.113.7", true},
 		{"one of several nodes", "both.apps.example", "203.0.113.7", true},
-		{"as some resolvers write it", "mapped.apps.example", "203.0.113.7", true},
-		{"its own of two kinds", "six.apps.example", "203.0.113.7 2001:db8::7", true},
+		{"an IPv4-mapped address", "mapped.apps.example", "203.0.113.7", true},
+		{"this node's IPv6 address", "six.apps.example", "203.0.113.7 2001:db8::7", true},
 		{"another's", "there.apps.example", "203.0.113.7", false},
 		{"nobody's", "none.apps.example", "203.0.113.7", false},
 		{"behind a router, the operator's name", "there.apps.example", "192.168.1.2", true},
@@ -66,7 +66,7 @@ func TestSiteNames(t *testing.T) {
 			}
 		}
 		if asked != 1 {
-			t.Errorf("%s: looked up %d times", tt.why, asked)
+			t.Errorf("%s: the name was looked up %d times, want once", tt.why, asked)
 		}
 	}
 }
@@ -81,7 +81,7 @@ func TestOwnAddresses(t *testing.T) {
 	}
 	for _, a := range got {
 		if a.String() == "198.51.100.1" {
-			t.Error("a relay's address counts as the node's")
+			t.Error("a relay's address was counted as the node's own")
 		}
 	}
 }
@@ -104,7 +104,7 @@ func TestOnlyTheConnectedAddressOfANodeCounts(t *testing.T) {
 	defer near.Close()
 	defer far.Close()
 	if isConnAmong(at, near) {
-		t.Error("a connection without an address is at the name's")
+		t.Error("a connection without an IP address matched the name's addresses")
 	}
 }
 
@@ -161,12 +161,12 @@ func TestProofsComeOnlyFromTrustedIngresses(t *testing.T) {
 		asked  int
 		member bool
 	}{
-		{"an address of the name", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/203.0.113.8/tcp/1", `["x.example"]`, 1, true},
-		{"elsewhere than it says", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/198.51.100.1/tcp/1", `[]`, 1, true},
-		{"of one operator, over their LAN", []crdt.Node{node(me, 1, label), node(other, 1, label)}, "/ip4/10.0.0.8/tcp/1", `["x.example"]`, 1, true},
-		{"of another operator", []crdt.Node{node(me, 1, label), node(other, 2, label)}, "/ip4/10.0.0.8/tcp/1", `[]`, 1, true},
+		{"connected at an address of the name", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/203.0.113.8/tcp/1", `["x.example"]`, 1, true},
+		{"connected at another address", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/198.51.100.1/tcp/1", `[]`, 1, true},
+		{"same operator, over the LAN", []crdt.Node{node(me, 1, label), node(other, 1, label)}, "/ip4/10.0.0.8/tcp/1", `["x.example"]`, 1, true},
+		{"another operator", []crdt.Node{node(me, 1, label), node(other, 2, label)}, "/ip4/10.0.0.8/tcp/1", `[]`, 1, true},
 		{"no ingress", []crdt.Node{node(me, 1, label), node(other, 1, nil)}, "/ip4/203.0.113.8/tcp/1", `[]`, 0, true},
-		{"asked by one who is no member", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/203.0.113.8/tcp/1", `[]`, 1, false},
+		{"the requester is not a member", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/203.0.113.8/tcp/1", `[]`, 1, false},
 	} {
 		them := &challengeExchange{self: other, semaphore: make(chan struct{}, 1), nodes: func() []crdt.Node {
 			if !tt.member {
@@ -204,8 +204,8 @@ func TestCertificatesCheck(t *testing.T) {
 		detail string
 		fix    string
 	}{
-		{"the authority is away", nil, "0 of 1 sites have a certificate; web.apps.example: ", "--ingress-http"},
-		{"the name leads elsewhere", ingress.ErrResolvesElsewhere, "0 of 1 sites have a certificate; names that do not resolve to this node: 1; web.apps.example: ", "--ingress-address"},
+		{"the certificate authority is unreachable", nil, "0 of 1 sites have a certificate; web.apps.example: ", "--ingress-http"},
+		{"the name resolves to another host", ingress.ErrResolvesElsewhere, "0 of 1 sites have a certificate; names that do not resolve to this node: 1; web.apps.example: ", "--ingress-address"},
 	} {
 		log := slog.New(slog.DiscardHandler)
 		s := &publicSites{challenges: &challengeExchange{names: &siteResolver{domains: []string{"apps.example"}}}}

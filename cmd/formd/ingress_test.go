@@ -119,7 +119,7 @@ func TestIngress(t *testing.T) {
 			return err
 		})
 	}
-	testwait.UntilNil(t, 20*time.Second, "a cookie of the sticky site", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the sticky site sets a cookie", func() error {
 		r, err := http.NewRequestWithContext(t.Context(), "GET", "http://"+web+"/", nil)
 		if err != nil {
 			return err
@@ -135,7 +135,7 @@ func TestIngress(t *testing.T) {
 		}
 		return errors.Join(err, res.Body.Close())
 	})
-	testwait.UntilNil(t, 20*time.Second, "public URLs, as another node tells them", func() error {
+	testwait.UntilNil(t, 20*time.Second, "another node reports the public URLs", func() error {
 		i, err := first.local.Instance(t.Context(), id)
 		if err != nil {
 			return err
@@ -154,7 +154,7 @@ func TestIngress(t *testing.T) {
 		return nil
 	})
 	if _, err := get("other.example.org"); err == nil || !strings.Contains(err.Error(), "404") {
-		t.Errorf("a site that is not: %v", err)
+		t.Errorf("a request for an unknown site: %v, want 404", err)
 	}
 	if curl, err := exec.LookPath("curl"); err == nil {
 		out, err := exec.Command(curl, "-sS", "--noproxy", "*", "--cacert", filepath.Join(front.dir, "data", "ingress", "ca.crt"),
@@ -163,7 +163,7 @@ func TestIngress(t *testing.T) {
 			t.Errorf("curl: %s, %v", out, err)
 		}
 	}
-	testwait.UntilNil(t, 20*time.Second, "doctor to tell of certificates", func() error {
+	testwait.UntilNil(t, 20*time.Second, "doctor reports the certificates", func() error {
 		for _, c := range front.doctor() {
 			if c.Name == "certificates" && c.State == "ok" && strings.HasPrefix(c.Detail, "3 of 3 sites") {
 				return nil
@@ -176,12 +176,12 @@ func TestIngress(t *testing.T) {
 			testwait.UntilNil(t, 20*time.Second, network, func() error { return checkEcho(network, fmt.Sprintf("127.0.0.1:%d", port)) })
 		}
 	})
-	t.Run("to nodes only", func(t *testing.T) {
+	t.Run("only nodes may open public streams", func(t *testing.T) {
 		host := procOf(first, second, replicas[0].Node)
 		c.to(host)
 		err := c.openPublic(host, api.PublicRequest{Instance: id, Slot: replicas[0].Slot, Port: 8080, Proto: "tcp"})
 		if api.ExitCode(err) != api.ExitNotAllowed {
-			t.Errorf("a client is given: %v", err)
+			t.Errorf("a client opened a public stream: %v, want not allowed", err)
 		}
 	})
 
@@ -223,7 +223,7 @@ func TestIngress(t *testing.T) {
 	if failed.Load() > 0 {
 		t.Errorf("%d of %d requests failed", failed.Load(), asked.Load())
 	}
-	t.Logf("%d requests, %d of them since a host was killed, %d failed", asked.Load(), asked.Load()-before, failed.Load())
+	t.Logf("%d requests, %d of them after a host was killed, %d failed", asked.Load(), asked.Load()-before, failed.Load())
 	figures := front.metrics()
 	for name, least := range map[string]float64{
 		`formd_ingress_requests_total{code="2xx"}`: float64(asked.Load()), `formd_ingress_refused_total{reason="site"}`: 1,
@@ -240,10 +240,10 @@ func TestIngress(t *testing.T) {
 		}
 	}
 	if _, ok := procOf(first, second, replicas[0].Node).metrics()["formd_ingress_sites"]; ok {
-		t.Error("a node that is no ingress says how it does as one")
+		t.Error("a node that is not an ingress serves ingress metrics")
 	}
 	if code := front.terminate(); code != 0 {
-		t.Errorf("the ingress ends with %d", code)
+		t.Errorf("the ingress exited with %d, want 0", code)
 	}
 }
 

@@ -85,7 +85,7 @@ func TestCommandLine(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(none); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a refused configuration has made the data directory: %v", err)
+		t.Errorf("formd created the data directory despite a refused configuration: %v", err)
 	}
 }
 
@@ -195,7 +195,7 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 		t.Fatal(err)
 	}
 	owner := c.to(p) // now it may connect
-	testwait.UntilNil(t, 20*time.Second, "the instance is claimed, and says what it waits for", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the instance is claimed and reports what it waits for", func() error {
 		i, err := owner.Instance(ctx, id)
 		if err != nil || len(i.Replicas) != 1 || i.Status == api.StatusSuccess || i.Replicas[0].Reason == "" {
 			return fmt.Errorf("%+v, %v", i, err)
@@ -218,13 +218,13 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 	}
 	// The socket refuses the owner's routes, and the owner's session refuses the socket's.
 	if err := p.local.Logs(ctx, id, api.LogOptions{}, nil); api.ExitCode(err) != api.ExitNotAllowed {
-		t.Errorf("logs over the socket: %v", err)
+		t.Errorf("logs over the socket: %v, want not allowed", err)
 	}
 	if _, err := owner.Invite(ctx, api.InviteRequest{}); api.ExitCode(err) != api.ExitNotAllowed {
-		t.Errorf("invite over libp2p: %v", err)
+		t.Errorf("invite over libp2p: %v, want not allowed", err)
 	}
 	if err := owner.Logs(ctx, id, api.LogOptions{}, func(api.LogLine) error { return nil }); err != nil {
-		t.Errorf("logs of the owner: %v", err)
+		t.Errorf("the owner could not read the logs: %v", err)
 	}
 }
 
@@ -249,7 +249,7 @@ func TestInviteAndDrain(t *testing.T) {
 	if err := second.local.Drain(ctx, true); err != nil {
 		t.Fatal(err)
 	}
-	testwait.UntilNil(t, 20*time.Second, "the drained node says so", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the node is reported as draining", func() error {
 		nodes, err := first.local.Nodes(ctx)
 		if err != nil {
 			return err
@@ -341,7 +341,7 @@ func TestWebIsReadOnly(t *testing.T) {
 			t.Errorf("%s %s as %q: %d %.200s", tc.method, tc.path, tc.host, status, body)
 		}
 		if kind := header.Get("Content-Type"); status >= 400 && kind != "application/problem+json" {
-			t.Errorf("%s %s as %q: an error of type %q", tc.method, tc.path, tc.host, kind)
+			t.Errorf("%s %s as %q: the error has content type %q, want application/problem+json", tc.method, tc.path, tc.host, kind)
 		}
 		if allow := header.Get("Allow"); (status == 405) != (allow != "") {
 			t.Errorf("%s %s as %q: %d, Allow %q", tc.method, tc.path, tc.host, status, allow)
@@ -358,15 +358,15 @@ func TestBusyDefaultWebPortMovesToTheNext(t *testing.T) {
 	l.Close()
 	if l, _, err := listenWeb(taken.Addr().String(), config.DefaultWeb); err == nil {
 		l.Close()
-		t.Error("an explicit port that is taken is replaced")
+		t.Error("listenWeb succeeded although the explicitly configured port is busy")
 	}
 	if l, moved, err := listenWeb("", "127.0.0.1:3003"); err != nil || !moved || l.Addr().(*net.TCPAddr).Port == gatewayPort {
-		t.Errorf("the gateway's port is taken: %v, moved %v, %v", l, moved, err)
+		t.Errorf("listenWeb should skip the gateway's port: %v, moved %v, %v", l, moved, err)
 	} else {
 		l.Close()
 	}
 	if c := config.Default(config.HostEnv()); c.Web != "" || c.Listen != nil {
-		t.Errorf("the defaults name ports as if they were explicit: %q, %q", c.Web, c.Listen)
+		t.Errorf("the default config sets ports, which then count as explicit: %q, %q", c.Web, c.Listen)
 	}
 	if l, _, err := listenWeb(config.Off, config.DefaultWeb); l != nil || err != nil {
 		t.Errorf("off: %v, %v", l, err)
@@ -385,7 +385,7 @@ func TestStoppedProcessResynchronises(t *testing.T) {
 		return nil
 	})
 	if said("this node slept") != 0 {
-		t.Fatal("it believes that it slept")
+		t.Fatal("the node logged that it slept before it was suspended")
 	}
 	before := said("synchronised=true")
 	signal := func(s syscall.Signal) {

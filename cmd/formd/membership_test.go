@@ -49,21 +49,21 @@ func TestForgottenHostReturns(t *testing.T) {
 	}
 	for range 2 {
 		host.launch()
-		testwait.UntilNil(t, time.Minute, "it says that it is not ready", func() error {
+		testwait.UntilNil(t, time.Minute, "the removed node reports that it is not ready", func() error {
 			if said := host.stderr.String(); !strings.Contains(said, "not ready: this node was removed") {
 				return errors.New(said)
 			}
 			return nil
 		})
 		if len(host.lines) > 0 {
-			t.Errorf("it says %q", <-host.lines)
+			t.Errorf("the removed node printed %q, want no ready line", <-host.lines)
 		}
 		host.waitDoctorFails("removed from its network", "makes no decisions", "disks stay", "empty --data")
 		if said := host.stderr.String(); !strings.Contains(said, "removed from its network") {
-			t.Errorf("the log does not say so:\n%s", said)
+			t.Errorf("the log does not mention the removal:\n%s", said)
 		}
 		if _, err := host.local.Invite(t.Context(), api.InviteRequest{}); api.ExitCode(err) != api.ExitNotAllowed {
-			t.Errorf("it makes a ticket: %v", err)
+			t.Errorf("Invite on a removed node: %v, want not allowed", err)
 		}
 		var past strings.Builder
 		err := host.local.History(t.Context(), api.HistoryOptions{}, func(e history.PastEvent) error {
@@ -71,7 +71,7 @@ func TestForgottenHostReturns(t *testing.T) {
 			return err
 		})
 		if err != nil || !strings.Contains(past.String(), "removed from its network") {
-			t.Errorf("the history does not say so: %v\n%s", err, past.String())
+			t.Errorf("the history does not mention the removal: %v\n%s", err, past.String())
 		}
 		host.kill()
 	}
@@ -99,7 +99,7 @@ func TestForgottenHostServesNobody(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		testwait.UntilNil(t, time.Minute, "the ingress ends", func() error {
+		testwait.UntilNil(t, time.Minute, "the ingress stops serving", func() error {
 			if said := host.stderr.String(); serves() || !strings.Contains(said, "no longer serves any site or port") {
 				return errors.New(said)
 			}
@@ -127,7 +127,7 @@ func TestRevokedTicketAdmitsNobody(t *testing.T) {
 			late := newProc(t, "--join", text)
 			late.launch()
 			late.waitDoctorFails("revoked", "form net invite")
-			testwait.UntilNil(t, 20*time.Second, "the log says why it is not ready", func() error {
+			testwait.UntilNil(t, 20*time.Second, "the log explains why the node is not ready", func() error {
 				if said := late.stderr.String(); !strings.Contains(said, "not ready: ") || !strings.Contains(said, "revoked") {
 					return errors.New(said)
 				}
@@ -138,7 +138,7 @@ func TestRevokedTicketAdmitsNobody(t *testing.T) {
 			}
 			select {
 			case line := <-late.lines:
-				t.Errorf("it says %q", line)
+				t.Errorf("the node with a revoked ticket printed %q, want no ready line", line)
 			default:
 			}
 			late.kill()

@@ -89,11 +89,11 @@ func waitForgotten(t *testing.T, since time.Time, addresses []string, known func
 			m.clean = time.Now()
 		}
 		if m.knew.IsZero() {
-			return errors.New("it does not know")
+			return errors.New("the resolver's node does not know yet that the replica is gone")
 		}
 		return nil
 	}
-	testwait.UntilNil(t, 90*time.Second, "no answer with the dead", func() error {
+	testwait.UntilNil(t, 90*time.Second, "no resolver returns the dead replica's addresses", func() error {
 		var errs []error
 		for i := range all {
 			errs = append(errs, look(i))
@@ -108,10 +108,10 @@ func waitForgotten(t *testing.T, since time.Time, addresses []string, known func
 		}
 	}
 	for i, m := range of {
-		t.Logf("resolver %d: known after %.1f s; the last answer with it was after %.1f s, the first without after %.1f s: nobody keeps it beyond %.1f s", i,
+		t.Logf("resolver %d: knew of the death after %.1f s; last stale answer after %.1f s, first clean answer after %.1f s; caches expire by %.1f s", i,
 			m.knew.Sub(since).Seconds(), max(0, m.seen.Sub(since).Seconds()), m.clean.Sub(since).Seconds(), m.clean.Sub(since).Seconds()+namesTTL)
 		if late := m.clean.Sub(m.knew); late > namesTTL*time.Second {
-			t.Errorf("resolver %d still answered with the dead %s after it knew", i, late)
+			t.Errorf("resolver %d still returned the dead replica %s after its node knew of the death", i, late)
 		}
 	}
 }
@@ -147,7 +147,7 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 	settled := func(replicas int) map[int]api.Replica {
 		t.Helper()
 		var by map[int]api.Replica
-		testwait.UntilNil(t, 90*time.Second, "the name to lead to every replica", func() error {
+		testwait.UntilNil(t, 90*time.Second, "the name resolves to every replica", func() error {
 			i, err := asker.local.Instance(t.Context(), id)
 			if err != nil {
 				return err
@@ -163,7 +163,7 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 			slices.Sort(all)
 			got, err := ask.lookup()
 			if err == nil && (len(by) != replicas || !slices.Equal(got, all)) {
-				err = fmt.Errorf("it leads to %v; the replicas are %+v", got, i.Replicas)
+				err = fmt.Errorf("the name resolves to %v; the replicas are %+v", got, i.Replicas)
 			}
 			return err
 		})
@@ -181,7 +181,7 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 	waitForgotten(t, time.Now(), []string{*stopped.Address, *stopped.Address6}, func(p *proc) error {
 		i, err := p.local.Instance(t.Context(), id)
 		if err == nil && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == 2 }) {
-			err = errors.New("it has three replicas")
+			err = errors.New("the instance still has replica 2")
 		}
 		return err
 	}, ask, resolver{other, name})

@@ -138,10 +138,10 @@ func nodesOnTheMesh(t *testing.T, kind, link string) {
 		return err
 	})
 	if m, err := one.local.Mesh(t.Context()); err != nil || !slices.Equal(m.Overlaps, []string{lan}) || !strings.HasPrefix(m.Address, "172.") {
-		t.Errorf("with %s reached otherwise: %+v, %v", lan, m, err)
+		t.Errorf("the mesh should report its overlap with the route to %s: %+v, %v", lan, m, err)
 	}
 	if got := a.Run("ip", "route", "get", "172.21.0.1"); !strings.Contains(got, "via 192.168.7.2") {
-		t.Errorf("%s is reached by %s", lan, got)
+		t.Errorf("%s is routed by %s, want the LAN gateway", lan, got)
 	}
 	var sockets []string
 	for _, ns := range []*wgtest.Namespace{a, b} {

@@ -52,24 +52,24 @@ func TestNamesOnTheMesh(t *testing.T) {
 	is("back from IPv4", b, of(one)+".", "+short", "-x", address4)
 	is("over TCP", b, one.mesh6().String(), "+tcp", "+short", "AAAA", of(one))
 	if got, err := dig(a, "example.com"); err != nil || !strings.Contains(got, "status: REFUSED") {
-		t.Errorf("dig of another zone: %v: %s", err, got)
+		t.Errorf("dig of another zone: %v: %s; want REFUSED", err, got)
 	}
 	// Queries to the node's own address arrive over the mesh.
 	if got, err := b.Output(t.Context(), "dig", "@"+one.mesh6().String(), "+short", "+time=5", "AAAA", of(one)); err != nil || strings.TrimSpace(got) != one.mesh6().String() {
-		t.Errorf("by the mesh: %v: %s", err, got)
+		t.Errorf("dig over the mesh: %v: %s", err, got)
 	}
 	// Queries from the LAN are ignored, although the host has the address.
 	wire.Run("ip", "route", "add", "10.128.0.53/32", "via", "192.168.8.1")
 	wire.Run("ping", "-n", "-c", "1", "-W", "5", "10.128.0.53")
 	if got, err := dig(wire, "+short", "AAAA", of(one)); err == nil {
-		t.Errorf("a neighbour on the wire was answered: %s", got)
+		t.Errorf("a query from the LAN was answered: %s", got)
 	}
 	two.kill()
 	killed := time.Now()
 	is("no answer for a dead node", a, "", "+short", "AAAA", of(two))
-	t.Logf("no answer %s after its death", time.Since(killed).Round(time.Millisecond))
+	t.Logf("the node's address left DNS %s after the node was killed", time.Since(killed).Round(time.Millisecond))
 	if got, err := dig(a, "AAAA", of(two)); err != nil || !strings.Contains(got, "status: NOERROR") {
-		t.Errorf("the name itself is there: %v: %s", err, got)
+		t.Errorf("dig of the dead node's name: %v: %s; want NOERROR", err, got)
 	}
 	found := false
 	for _, c := range one.doctor() {
@@ -78,7 +78,7 @@ func TestNamesOnTheMesh(t *testing.T) {
 		}
 	}
 	if !found {
-		t.Errorf("doctor says nothing of names: %v", one.doctor())
+		t.Errorf("doctor has no passing names check with the DNS address: %v", one.doctor())
 	}
 }
 
@@ -110,7 +110,7 @@ func TestHostResolverIsSetOnlyWhileFormdRuns(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { n.configureResolver(ctx); close(done) }()
-	testwait.UntilNil(t, 10*time.Second, "resolvconf is told", func() error {
+	testwait.UntilNil(t, 10*time.Second, "resolvconf is called", func() error {
 		c := n.doctorCheck()
 		if strings.Contains(c.Detail, "another network namespace") {
 			t.Skip(c.Detail)
@@ -141,7 +141,7 @@ func TestChoiceOfTheLocalDNSAddress(t *testing.T) {
 		}
 		first, again := n.chooseLocalAddress([]netip.Prefix{netip.MustParsePrefix(tt.inTheWay)}), n.chooseLocalAddress(nil)
 		if !first || again || n.local != tt.local || len(n.extraAddresses()) != tt.more {
-			t.Errorf("with %s in the way: asks at %s, addresses %v", tt.inTheWay, n.local, n.extraAddresses())
+			t.Errorf("with a conflicting route to %s: local DNS address %s, extra addresses %v", tt.inTheWay, n.local, n.extraAddresses())
 		}
 	}
 	if got := strings.Join(reverseDomains(space), " "); !strings.HasSuffix(got, ".d.f.ip6.arpa") || len(strings.Split(got, ".")) != 14 {
@@ -160,7 +160,7 @@ func TestScopes(t *testing.T) {
 	n.setBook(nil, stmt.KeyOf(me), []meshview.Peer{{Party: policy.Party{Owner: stmt.KeyOf(other)}, Address6: laptop}})
 	for at, want := range map[netip.Addr]stmt.Key{laptop: stmt.KeyOf(other), netip.MustParseAddr("10.128.0.53"): stmt.KeyOf(me)} {
 		if got := n.scopeOfClient(at); got != names.Label(want) {
-			t.Errorf("%s asks in the scope of %s", at, got)
+			t.Errorf("client %s got the wrong scope %s", at, got)
 		}
 	}
 	for _, c := range []struct {
@@ -168,7 +168,7 @@ func TestScopes(t *testing.T) {
 		want byte
 	}{{crdt.Node{}, 0}, {crdt.Node{Operator: stmt.Key{1}, Named: []stmt.Key{{2}}}, 1}, {crdt.Node{Named: []stmt.Key{{2}, {3}}}, 2}} {
 		if got := scopeOwner(c.node); got != (stmt.Key{c.want}) {
-			t.Errorf("%+v is run by %v", c.node, got)
+			t.Errorf("scopeOwner(%+v) = %v", c.node, got)
 		}
 	}
 }

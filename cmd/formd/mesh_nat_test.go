@@ -77,7 +77,7 @@ func (p *proc) waitForPath(o *proc, d time.Duration, path string) api.MeshPeer {
 	var v api.MeshPeer
 	testwait.UntilNil(p.t, d, "a path that is "+path, func() (err error) {
 		if v, err = p.meshPeer(o); err == nil && v.Path != path {
-			err = fmt.Errorf("it is %s", v.Path)
+			err = fmt.Errorf("the path is %s", v.Path)
 		}
 		return err
 	})
@@ -156,7 +156,7 @@ func TestNodesPunchThroughNATs(t *testing.T) {
 			break
 		}
 		if try == 3 {
-			t.Fatalf("%s without an answer after UDP was cut, %d pings lost by the return; want at most 7 s, and none", longest, lost)
+			t.Fatalf("no answer for %s after UDP was cut, %d pings lost when UDP returned; want at most 7 s and none", longest, lost)
 		}
 	}
 }
@@ -181,7 +181,7 @@ func (in *internet) cutUDP(t *testing.T) (longest time.Duration, lost int) {
 	in.b.waitForPath(in.a, 40*time.Second, api.PathPunched)
 	in.a.waitForPings(in.b)
 	sent, answered, _ = stop()
-	t.Logf("back: of %d pings %d lost", sent, sent-answered)
+	t.Logf("UDP restored: of %d pings %d lost", sent, sent-answered)
 	return longest, sent - answered
 }
 

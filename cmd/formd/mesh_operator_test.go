@@ -103,7 +103,7 @@ func TestOperatorReachesItsNode(t *testing.T) {
 		return len(strings.Fields(ns.Run("wg", "show", iface, "peers")))
 	}
 	if n := peers(b, iface); n != 0 {
-		t.Errorf("%d nodes are peers by their own word", n)
+		t.Errorf("%d nodes became peers without the owner's confirmation", n)
 	}
 	u.mustRun("node", "operator", mine.key.String())
 	began := time.Now()
@@ -115,9 +115,9 @@ func TestOperatorReachesItsNode(t *testing.T) {
 		return nil
 	}
 	testwait.UntilNil(t, 40*time.Second, "a ping of the node", func() error { return ping(mine.mesh6()) })
-	t.Logf("first ping %s after the owner's word", time.Since(began).Round(time.Millisecond))
+	t.Logf("first ping %s after the owner confirmed", time.Since(began).Round(time.Millisecond))
 	name := names.Label(mine.key) + "." + names.Nodes + "." + names.Zone
-	testwait.UntilNil(t, 20*time.Second, "the node's name", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the node's name resolves", func() error {
 		out, err := b.Output(t.Context(), "dig", "@"+address.String(), "+short", "+time=2", "+tries=1", "AAAA", name)
 		if err == nil && strings.TrimSpace(out) != mine.mesh6().String() {
 			err = fmt.Errorf("%s is %q", name, out)
@@ -125,12 +125,12 @@ func TestOperatorReachesItsNode(t *testing.T) {
 		return err
 	})
 	if n := peers(b, iface); n != 1 {
-		t.Errorf("the device has %d peers, want its own node alone", n)
+		t.Errorf("the device has %d peers, want only its owner's node", n)
 	}
 	if m, err := mine.local.Mesh(t.Context()); err != nil || len(m.Peers) != 1 || m.Peers[0].Kind != "device" || m.Peers[0].Handshake == nil {
-		t.Errorf("the node's peers are %+v, %v", m.Peers, err)
+		t.Errorf("the node's peers are %+v, %v; want one device with a handshake", m.Peers, err)
 	}
 	if m, err := hostile.local.Mesh(t.Context()); err != nil || len(m.Peers) != 0 {
-		t.Errorf("the hostile node's peers are %+v, %v", m.Peers, err)
+		t.Errorf("the hostile node's peers are %+v, %v; want none", m.Peers, err)
 	}
 }

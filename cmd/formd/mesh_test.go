@@ -31,12 +31,12 @@ func TestMeshKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := loadMeshKey(path); api.ExitCode(err) != api.ExitNotAllowed {
-		t.Errorf("a key that the group may read: %v", err)
+		t.Errorf("loading a group-readable key: %v, want not allowed", err)
 	}
 	path = filepath.Join(t.TempDir(), "mesh.key")
 	writeFile(t, path, []byte("AAAA"), 0o600)
 	if _, err := loadMeshKey(path); api.ExitCode(err) != api.ExitFailed {
-		t.Errorf("what is no key: %v", err)
+		t.Errorf("loading a malformed key: %v, want a failure", err)
 	}
 }
 
@@ -82,7 +82,7 @@ func TestUDPAddresses(t *testing.T) {
 func TestMeshStreamsAreBounded(t *testing.T) {
 	m := &mesh{streamSlots: fair.New(1, 1)}
 	if m.streamSlots.Acquire("a", func() {}) == nil {
-		t.Fatal("no place at all")
+		t.Fatal("the first stream slot was refused")
 	}
 	for _, stays := range []bool{true, false} {
 		var refused []error
@@ -90,7 +90,7 @@ func TestMeshStreamsAreBounded(t *testing.T) {
 		ours, theirs := net.Pipe()
 		h(t.Context(), "a", theirs)
 		if _, err := ours.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-			t.Errorf("stays %v: the stream goes on: %v", stays, err)
+			t.Errorf("peer admitted = %v: the stream was not closed: %v", stays, err)
 		}
 		if (len(refused) == 1) != stays {
 			t.Errorf("stays %v: refused: %v", stays, refused)

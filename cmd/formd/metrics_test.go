@@ -27,7 +27,7 @@ func metricRows(t *testing.T) []string {
 	for d := range descs {
 		m := parts.FindStringSubmatch(d.String())
 		if m == nil {
-			t.Fatalf("%s: is described in another form", d)
+			t.Fatalf("cannot parse the metric description %s", d)
 		}
 		name := m[1]
 		if m[3] != "" {
@@ -69,7 +69,7 @@ func TestMetricsAreServed(t *testing.T) {
 	rows := strings.Join(metricRows(t), "")
 	for name := range served {
 		if name, _, _ = strings.Cut(name, "{"); strings.HasPrefix(name, "formd_") && !strings.Contains(rows, "`"+name+"`") && !strings.Contains(rows, "`"+name+"{") {
-			t.Errorf("%s is served and not documented", name)
+			t.Errorf("the metric %s is served but not documented", name)
 		}
 	}
 }

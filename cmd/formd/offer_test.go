@@ -28,11 +28,11 @@ func TestOfferedDiskIsReal(t *testing.T) {
 		set, room, want uint64
 	}{
 		{"nothing is configured", fogvm.DriverQEMU, 0, 40 * gib, 40 * gib},
-		{"less than there is", fogvm.DriverQEMU, 10 * gib, 40 * gib, 10 * gib},
-		{"more than there is", fogvm.DriverQEMU, 100 * gib, 40 * gib, 40 * gib},
+		{"less than the free space", fogvm.DriverQEMU, 10 * gib, 40 * gib, 10 * gib},
+		{"more than the free space", fogvm.DriverQEMU, 100 * gib, 40 * gib, 40 * gib},
 		{"the disk is full", fogvm.DriverQEMU, 100 * gib, 0, 0},
-		{"fake machines write nothing", fogvm.DriverFake, 100 * gib, 40 * gib, 100 * gib},
-		{"and have no room on a full disk", fogvm.DriverFake, 100 * gib, 0, 0},
+		{"fake VMs need no space", fogvm.DriverFake, 100 * gib, 40 * gib, 100 * gib},
+		{"fake VMs on a full disk", fogvm.DriverFake, 100 * gib, 0, 0},
 	} {
 		if got := offeredDisk(config.Config{VMDriver: tc.driver, Disk: config.Size(tc.set)}, tc.room); got != tc.want {
 			t.Errorf("%s: %d, want %d", tc.name, got, tc.want)
@@ -61,7 +61,7 @@ func TestHostKeepsSomeDisk(t *testing.T) {
 	const mib = 1 << 20
 	for free, want := range map[uint64]uint64{0: 0, 64 * mib: 32 * mib, 2048 * mib: 1536 * mib, 10240 * mib: 9216 * mib} {
 		if got := minusHostReserve(free); got != want {
-			t.Errorf("of %d bytes %d are left, want %d", free, got, want)
+			t.Errorf("minusHostReserve(%d) = %d, want %d", free, got, want)
 		}
 	}
 }
@@ -76,15 +76,15 @@ func TestOfferFollowsTheDisk(t *testing.T) {
 	first := o.bytes.Load()
 	o.bytes.Store(first + first/100)
 	if o.updateOffer() {
-		t.Error("a hundredth is news")
+		t.Error("a change of 1 percent updated the offer")
 	}
 	o.bytes.Store(2 * first)
 	if !o.updateOffer() || o.bytes.Load() > first+first/10 {
-		t.Errorf("offers %d bytes, of %d", o.bytes.Load(), first)
+		t.Errorf("the offer is %d bytes, want it corrected to about %d", o.bytes.Load(), first)
 	}
 	writes = false
 	if !o.updateOffer() || o.bytes.Load() != 0 {
-		t.Errorf("offers %d bytes of a disk that takes nothing", o.bytes.Load())
+		t.Errorf("the offer is %d bytes on an unwritable disk, want 0", o.bytes.Load())
 	}
 }
 
@@ -119,11 +119,11 @@ func TestUnwritableVotesAreReported(t *testing.T) {
 	if err := os.Rename(dir, dir+".away"); err != nil {
 		t.Fatal(err)
 	}
-	testwait.UntilNil(t, 2*time.Minute, "the node tells", func() error { return told(0, "fail", "cannot write its lease votes") })
+	testwait.UntilNil(t, 2*time.Minute, "the node reports that it cannot write its votes", func() error { return told(0, "fail", "cannot write its lease votes") })
 	if err := os.Rename(dir+".away", dir); err != nil {
 		t.Fatal(err)
 	}
-	testwait.UntilNil(t, 2*time.Minute, "the end is told", func() error { return told(1, "ok", "can write its lease votes again") })
+	testwait.UntilNil(t, 2*time.Minute, "the node reports that it can write its votes again", func() error { return told(1, "ok", "can write its lease votes again") })
 }
 
 // Data that local VMs have written does not shrink the node's offer.
@@ -144,7 +144,7 @@ func TestOfferCountsOwnDisks(t *testing.T) {
 		t.Errorf("occupied: %d bytes, %v; want %d", got, err, written)
 	}
 	if got, err := allocatedBytes(filepath.Join(c.Data, "absent")); got != 0 || err != nil {
-		t.Errorf("occupied by nothing: %d, %v", got, err)
+		t.Errorf("allocatedBytes of a missing folder = %d, %v; want 0", got, err)
 	}
 	r, err := resourceOffer(c)
 	if err != nil || r.CPUs != 2 || r.Memory != 1<<30 || r.Disk == 0 || r.Disk > 1<<50 {

@@ -47,7 +47,7 @@ func TestClosedPorts(t *testing.T) {
 					var told *api.Problem
 					if !errors.As(err, &told) || told.Exit != api.ExitUnreachable ||
 						!strings.Contains(told.Detail, "port 9 of web/0 refused the connection") || !strings.Contains(told.Detail, "listens on 0.0.0.0:9") {
-						t.Errorf("a client was told: %v", err)
+						t.Errorf("a client got %v, want an error that explains the closed port", err)
 						return
 					}
 				}

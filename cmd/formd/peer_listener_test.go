@@ -81,7 +81,7 @@ func readUntilClosed(t *testing.T, c net.Conn) (text string, after time.Duration
 	began := time.Now()
 	b, err := io.ReadAll(c)
 	if err != nil {
-		t.Errorf("the stream ends with %v", err)
+		t.Errorf("reading the stream failed: %v", err)
 	}
 	return string(b), time.Since(began)
 }
@@ -136,7 +136,7 @@ func TestSlowRequestsEnd(t *testing.T) {
 					t.Errorf("refused %v", by)
 				}
 				if tt.reason != "" && !strings.Contains(refused.log.String(), "reason="+tt.reason) {
-					t.Errorf("the log says %q", refused.log)
+					t.Errorf("the log lacks the reason for the refusal: %q", refused.log)
 				}
 			})
 		})
@@ -187,7 +187,7 @@ func TestStreamsOfTheAPIAreShared(t *testing.T) {
 			t.Errorf("after %v: %q", after, answer)
 		}
 		if _, after := readUntilClosed(t, first); after != 0 {
-			t.Errorf("the oldest stream of the greediest lasts %v more", after)
+			t.Errorf("the busiest peer's oldest stream stayed open for %v more, want it closed at once", after)
 		}
 	})
 }

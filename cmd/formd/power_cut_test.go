@@ -45,7 +45,7 @@ func TestStatusAfterAPowerCut(t *testing.T) {
 		return nil
 	})
 	host.kill()
-	testwait.UntilNil(t, 60*time.Second, "the other notices", func() error {
+	testwait.UntilNil(t, 60*time.Second, "the other node notices the failure", func() error {
 		if i, err := other.local.Instance(t.Context(), id); err != nil || i.Status == api.StatusSuccess {
 			return fmt.Errorf("%s (%s), %v", i.Status, i.Reason, err)
 		}
@@ -66,11 +66,11 @@ func TestStatusAfterAPowerCut(t *testing.T) {
 			for _, r := range i.Replicas {
 				anew = r.StartedAt != nil && r.StartedAt.After(before)
 				if (r.Ready || r.Phase == string(crdt.ClaimRunning)) && !anew {
-					t.Fatalf("%s shows what ended with the power: %+v", p.key.Short(), r)
+					t.Fatalf("%s shows the replica from before the power cut as running: %+v", p.key.Short(), r)
 				}
 			}
 			if i.Status == api.StatusSuccess && !anew {
-				t.Fatalf("%s says %s (%s), and nothing runs", p.key.Short(), i.Status, i.Reason)
+				t.Fatalf("%s reports %s (%s) before the replica has restarted", p.key.Short(), i.Status, i.Reason)
 			}
 			if i.Status == api.StatusSuccess {
 				serve++

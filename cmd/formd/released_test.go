@@ -63,10 +63,10 @@ func TestReleasedVersionsData(t *testing.T) {
 		t.Errorf("packs: %+v, %v", packs, err)
 	}
 	if after := defined(); after != before {
-		t.Errorf("the guest is rebooted, or has another disk: %+v, was %+v", after, before)
+		t.Errorf("the guest was rebooted or got another disk: %+v, was %+v", after, before)
 	}
 	b, err := os.ReadFile(disks[0])
 	if err != nil || string(b[:8]) != "precious" {
-		t.Errorf("its disk begins with %q, %v", b[:min(len(b), 8)], err)
+		t.Errorf("the guest's disk begins with %q, %v; want its earlier data", b[:min(len(b), 8)], err)
 	}
 }

@@ -44,7 +44,7 @@ func TestTicketOfAnotherNetwork(t *testing.T) {
 		_, err = loadIdentity(config.Config{Data: first.Data, Join: ticketOfNewNetwork(t, stmt.RoleNode, time.Hour)}, time.Now())
 		hint := hintFor(err)
 		if api.ExitCode(err) != api.ExitUsage || !strings.Contains(hint, "another --data") || strings.Contains(hint, "remove "+first.Data) != before.Fresh {
-			t.Errorf("created its network: %t; %v; hint: %s", before.Fresh, err, hint)
+			t.Errorf("the node created its own network = %t: %v; hint: %s", before.Fresh, err, hint)
 		}
 		if after, err := loadIdentity(first, time.Now()); err != nil || after.networkID() != before.networkID() {
 			t.Errorf("the node has lost its network: %v", err)

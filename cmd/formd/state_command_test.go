@@ -146,7 +146,7 @@ func TestStateDump(t *testing.T) {
 	}
 	i := slices.IndexFunc(lines, func(d dumpLine) bool { return d.Kind == stmt.KindSpec })
 	if i < 0 || len(lines[i].Instances) != 1 {
-		t.Fatal("no spec, or one about nothing")
+		t.Fatal("the dump has no spec, or the spec does not name exactly one instance")
 	}
 	count := func(keep func(dumpLine) bool) (n int) {
 		for _, d := range lines {

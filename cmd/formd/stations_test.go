@@ -186,14 +186,14 @@ func TestGuestsAreStations(t *testing.T) {
 	phone := wgtest.NewStation(t, lan, 90, "phone")
 	h.sent = func(station string, b []byte, to netip.AddrPort) {
 		if station != vm || to != at {
-			t.Errorf("a datagram of %s for %s", station, to)
+			t.Errorf("unexpected datagram from station %s to %s", station, to)
 		}
 		lan.Deliver(b, node, phone.At)
 	}
 	far := h.claimElsewhere(2, 1, wgtypes.Key{2})
 	h.claim(0)
 	h.start()
-	testwait.UntilNil(t, 20*time.Second, "the guest is a station, and its peer's host is known", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the guest is a station", func() error {
 		stations, hosts := h.behind()
 		if s, ok := stations[vm]; !ok || s.Public != h.guest[vm].Public || len(hosts) != 0 {
 			return fmt.Errorf("stations %v, hosts %v", stations, hosts)
@@ -201,7 +201,7 @@ func TestGuestsAreStations(t *testing.T) {
 		return nil
 	})
 	if n := <-h.news; n == 0 {
-		t.Error("the guest is told nothing")
+		t.Error("the guest was sent no statements")
 	}
 	// Once the guest's claim has its key, the guest gets the peers that the policy allows.
 	c := crdt.Claim{Instance: h.id, Owner: stmt.KeyOf(seedKey(9)), Slot: 0, Phase: crdt.ClaimRunning,
@@ -209,14 +209,14 @@ func TestGuestsAreStations(t *testing.T) {
 	if err := h.state.SetClaims(context.Background(), []crdt.Claim{c}); err != nil {
 		t.Fatal(err)
 	}
-	testwait.UntilNil(t, 20*time.Second, "its peer's host is known", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the host of the guest's peer is known", func() error {
 		if _, hosts := h.behind(); !slices.Equal(hosts, []peer.ID{peer.ID(far.PeerID())}) {
 			return fmt.Errorf("hosts %v", hosts)
 		}
 		return nil
 	})
 	if n := <-h.news; n == 0 {
-		t.Error("the guest is not told of what is new")
+		t.Error("the guest was sent no new statements")
 	}
 	h.guest[vm].Knows(t, phone)
 	phone.Knows(t, h.guest[vm], node)
@@ -225,7 +225,7 @@ func TestGuestsAreStations(t *testing.T) {
 	if err := h.vms.Sync(context.Background(), nil); err != nil {
 		t.Fatal(err)
 	}
-	testwait.UntilNil(t, 20*time.Second, "nobody is left", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the stopped guest is no longer a station", func() error {
 		if stations, hosts := h.behind(); len(stations)+len(hosts) > 0 {
 			return fmt.Errorf("stations %v, hosts %v", stations, hosts)
 		}
@@ -269,7 +269,7 @@ func TestDeadHostsAreNotLocated(t *testing.T) {
 		}
 		s.syncGuests(ctx, h.state.View(), links, &running)
 		if got := len(links[vm].currentLocations()); got != want || len(hosts) != 1 {
-			t.Errorf("%d dead: %d locations, want %d; hosts %v", len(dead), got, want, hosts)
+			t.Errorf("%d dead hosts: %d locations, want %d; hosts %v", len(dead), got, want, hosts)
 		}
 	}
 }

@@ -59,12 +59,12 @@ func TestStreamsBreakWithTheGuest(t *testing.T) {
 			spliceConns(t.Context(), stream, &endingConn{Conn: inner, word: "last word", err: err})
 		}()
 		if got, err := io.ReadAll(client); err != nil || string(got) != "last word" {
-			t.Errorf("%s: the client hears %q, %v", want, got, err)
+			t.Errorf("%s: the client read %q, %v; want the guest's last data", want, got, err)
 		}
 		client.Close()
 		<-done
 		if !slices.Equal(stream.ends[:1], []string{want}) {
-			t.Errorf("the stream ended by %q, want %s", stream.ends, want)
+			t.Errorf("the stream was ended by %q, want %s", stream.ends, want)
 		}
 	}
 }

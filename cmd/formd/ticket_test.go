@@ -16,7 +16,7 @@ import (
 func TestTicketsInFiles(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "ticket")
 	if code, _, errs := command("run", "--data", t.TempDir(), "--join-file", file); code != api.ExitUsage || !strings.Contains(errs, "hint: ") {
-		t.Errorf("without the file: %d, %s", code, errs)
+		t.Errorf("--join-file with a missing file: exit %d, %s", code, errs)
 	}
 	first := newProc(t, "--invite-file", file).start()
 	testwait.UntilNil(t, 10*time.Second, "the log says where the ticket is", func() error {
@@ -26,10 +26,10 @@ func TestTicketsInFiles(t *testing.T) {
 		return nil
 	})
 	if said := first.stderr.String(); strings.Contains(said, "form1") {
-		t.Errorf("the log holds the ticket:\n%s", said)
+		t.Errorf("the log contains the ticket:\n%s", said)
 	}
 	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
-		t.Fatalf("the ticket's file: %v, %v", info, err)
+		t.Fatalf("the ticket file: %v, %v; want mode 0600", info, err)
 	}
 	second := newProc(t, "--join-file", file).start()
 	testwait.UntilNil(t, 30*time.Second, "both nodes know each other", func() error {

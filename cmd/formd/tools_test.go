@@ -21,13 +21,13 @@ func TestANodeWithoutItsProgramsOffersNothing(t *testing.T) {
 	want := crdt.Resources{CPUs: 2, Memory: 1 << 30, Disk: 10 << 30}
 	install("qemu-system-x86_64")
 	if got, err := resourceOffer(c); err != nil || got != (crdt.Resources{}) {
-		t.Errorf("without mkfs.ext4 it offers %+v, %v", got, err)
+		t.Errorf("without mkfs.ext4 the node offers %+v, %v; want nothing", got, err)
 	}
 	if checks := toolChecks(); checks[0].State != "ok" || checks[1].State != "fail" || !strings.Contains(checks[1].Fix, "apt-get install e2fsprogs") {
 		t.Errorf("doctor: %+v", checks)
 	}
 	install("mkfs.ext4")
 	if got, err := resourceOffer(c); err != nil || got != want {
-		t.Errorf("with all of them it offers %+v, %v; want %+v", got, err, want)
+		t.Errorf("with all programs installed the node offers %+v, %v; want %+v", got, err, want)
 	}
 }

@@ -25,7 +25,7 @@ import (
 // reports it on every node. An older copy dates from before a restart of the host, and starts when
 // the swarm is idle.
 func TestCopyOfDataIsNoticed(t *testing.T) {
-	for name, older := range map[string]bool{"a copy of now": false, "an older copy": true} {
+	for name, older := range map[string]bool{"a fresh copy": false, "an older copy": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			other := newProc(t).start()
@@ -40,7 +40,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 			}
 			if older {
 				host.start()
-				testwait.UntilNil(t, 90*time.Second, "the sessions of nodes that met are over", func() error {
+				testwait.UntilNil(t, 90*time.Second, "the initial sync sessions finish", func() error {
 					if n := host.metrics()[`formd_sync_sessions_total{result="ok"}`]; n < 6 {
 						return fmt.Errorf("%v sessions", n)
 					}
@@ -69,21 +69,21 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 						return check.Name == "node key" && strings.Contains(check.Detail, c.says) && strings.Contains(check.Detail, "/ip4/127.0.0.1/")
 					})
 					if i < 0 {
-						return errors.New("doctor does not")
+						return errors.New("doctor does not report the twin")
 					}
 					if c.who == copied && len(checks) != 1 {
-						t.Errorf("doctor on the copy has other advice: %+v", checks)
+						t.Errorf("doctor on the copy should report only one check: %+v", checks)
 					}
 					if !slices.Contains(kindsSince(t, c.who, began), c.event) {
 						return fmt.Errorf("the history has no %s", c.event)
 					}
-					t.Logf("%v after its start: %s: %s", time.Since(began), checks[i].State, checks[i].Detail)
+					t.Logf("%v after the copy started: %s: %s", time.Since(began), checks[i].State, checks[i].Detail)
 					return nil
 				})
 			}
 			for _, decides := range []string{"synchronised=true", "this node acts on its local state"} {
 				if strings.Contains(copied.stderr.String(), decides) {
-					t.Errorf("the copy has decided: %s", decides)
+					t.Errorf("the copy started to make decisions: its log has %s", decides)
 				}
 			}
 			host.terminate()
@@ -91,21 +91,21 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 			testwait.UntilNil(t, 10*time.Second, "the host knows of the copy after a restart", func() error {
 				checks, err := host.local.Doctor(t.Context())
 				if err == nil && !slices.ContainsFunc(checks, func(c api.Check) bool { return c.Name == "node key" }) {
-					err = errors.New("it does not")
+					err = errors.New("doctor has no node key check")
 				}
 				return err
 			})
 			at, _, _ := strings.Cut(host.twin(), "/p2p/")
 			copied.terminate()
 			cleaned := newProc(t, "--join", other.ticket(), "--listen", at).start()
-			testwait.UntilNil(t, 40*time.Second, "the alarm ends once the copy's machine has a key of its own", func() error {
+			testwait.UntilNil(t, 40*time.Second, "the twin warning ends once the copy has its own key", func() error {
 				if twin := host.twin(); twin != "" {
-					return fmt.Errorf("the host still says that another machine runs with its key, at %s", twin)
+					return fmt.Errorf("the node still reports a twin at %s", twin)
 				}
 				return nil
 			})
 			if kinds := kindsSince(t, cleaned, began); slices.Contains(kinds, kindKeyTwice) {
-				t.Errorf("the history of the cleaned machine begins with the alarm about itself: %q", kinds)
+				t.Errorf("the copy with a new key has a twin warning in its history: %q", kinds)
 			}
 		})
 	}
@@ -145,11 +145,11 @@ func TestCopyThatGotItsOwnKey(t *testing.T) {
 		dead  map[stmt.Key]time.Duration
 		want  bool
 	}{
-		"it joined":                       {nodes, at, nil, true},
-		"nobody else is there":            {nodes[:1], at, nil, false},
-		"a node that was there is dead":   {nodes, at, map[stmt.Key]time.Duration{joined: time.Hour}, false},
-		"another port, as behind one NAT": {nodes, "/ip4/10.0.0.7/tcp/40001", nil, false},
-		"its address is not known":        {nodes, "", nil, false},
+		"it joined":                        {nodes, at, nil, true},
+		"no other node has that address":   {nodes[:1], at, nil, false},
+		"the node at that address is dead": {nodes, at, map[stmt.Key]time.Duration{joined: time.Hour}, false},
+		"another port, as behind one NAT":  {nodes, "/ip4/10.0.0.7/tcp/40001", nil, false},
+		"the copy's address is unknown":    {nodes, "", nil, false},
 	} {
 		alive := func(k stmt.Key) bool { _, dead := c.dead[k]; return !dead }
 		if got := hasOwnKey(c.nodes, original, c.at, alive); got != c.want {

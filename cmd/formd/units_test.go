@@ -13,7 +13,7 @@ import (
 func TestUnits(t *testing.T) {
 	for _, needed := range []string{"/lib/systemd/systemd", "/sys/fs/cgroup/systemd"} {
 		if _, err := os.Stat(needed); err != nil || os.Geteuid() != 0 {
-			t.Skipf("no systemd can be started here: it needs root and %s", needed)
+			t.Skipf("cannot start systemd here: needs root and %s", needed)
 		}
 	}
 	dir := t.TempDir()

@@ -263,7 +263,7 @@ func TestInstanceJSONIsTheContract(t *testing.T) {
 		}
 	}
 	if _, ok := list[0]["replicas"].([]any); !ok {
-		t.Errorf("replicas is no array: %v", list[0]["replicas"])
+		t.Errorf("replicas is not an array: %v", list[0]["replicas"])
 	}
 }
 
@@ -346,18 +346,18 @@ func TestProblems(t *testing.T) {
 		err  func() error
 		exit int
 	}{
-		"unknown instance":  {func() error { _, err := c.Instance(ctx, "none"); return err }, ExitNotFound},
-		"bad owner":         {func() error { _, err := c.OwnerStatements(ctx, stmt.Key{}); return err }, ExitNotFound},
-		"no statement":      {func() error { _, err := c.Submit(ctx, nil); return err }, ExitUsage},
-		"forged":            {func() error { _, err := c.Submit(ctx, [][]byte{{1}}); return err }, ExitNotAllowed},
-		"large statement":   {func() error { _, err := c.Submit(ctx, [][]byte{make([]byte, stmt.MaxStatement+1)}); return err }, ExitUsage},
-		"large body":        {func() error { _, err := c.Submit(ctx, [][]byte{make([]byte, MaxBody)}); return err }, ExitUsage},
-		"another's logs":    {func() error { return c.Logs(ctx, id, LogOptions{}, nil) }, ExitNotAllowed},
-		"another's events":  {func() error { return c.Events(ctx, id, nil) }, ExitNotAllowed},
-		"invite":            {func() error { _, err := c.Invite(ctx, InviteRequest{}); return err }, ExitNotAllowed},
-		"pin":               {func() error { return c.FetchPack(ctx, "x", FetchRequest{Pin: true}, nil) }, ExitNotAllowed},
-		"holders of no CID": {func() error { _, err := c.Holders(ctx, "notacid"); return err }, ExitUsage},
-		"pack":              {func() error { _, err := c.Pack(ctx, "none"); return err }, ExitNotFound},
+		"unknown instance":          {func() error { _, err := c.Instance(ctx, "none"); return err }, ExitNotFound},
+		"bad owner":                 {func() error { _, err := c.OwnerStatements(ctx, stmt.Key{}); return err }, ExitNotFound},
+		"no statement":              {func() error { _, err := c.Submit(ctx, nil); return err }, ExitUsage},
+		"forged":                    {func() error { _, err := c.Submit(ctx, [][]byte{{1}}); return err }, ExitNotAllowed},
+		"large statement":           {func() error { _, err := c.Submit(ctx, [][]byte{make([]byte, stmt.MaxStatement+1)}); return err }, ExitUsage},
+		"large body":                {func() error { _, err := c.Submit(ctx, [][]byte{make([]byte, MaxBody)}); return err }, ExitUsage},
+		"another's logs":            {func() error { return c.Logs(ctx, id, LogOptions{}, nil) }, ExitNotAllowed},
+		"another's events":          {func() error { return c.Events(ctx, id, nil) }, ExitNotAllowed},
+		"invite":                    {func() error { _, err := c.Invite(ctx, InviteRequest{}); return err }, ExitNotAllowed},
+		"pin":                       {func() error { return c.FetchPack(ctx, "x", FetchRequest{Pin: true}, nil) }, ExitNotAllowed},
+		"holders of an invalid CID": {func() error { _, err := c.Holders(ctx, "notacid"); return err }, ExitUsage},
+		"pack":                      {func() error { _, err := c.Pack(ctx, "none"); return err }, ExitNotFound},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := tc.err()
@@ -413,12 +413,12 @@ func TestFetchStreamsProgress(t *testing.T) {
 		t.Errorf("%+v", seen)
 	}
 	if !slices.Equal(f.fetched.From, []string{"12D3KooPeer", "other"}) {
-		t.Errorf("asked %q: the caller comes first", f.fetched.From)
+		t.Errorf("the pack was fetched from %q, want the caller first", f.fetched.From)
 	}
 	f.fetch = Problemf(ExitUnreachable, "gone").WithHint("look")
 	var p *Problem
 	if err := c.FetchPack(context.Background(), "bafy", FetchRequest{}, nil); !errors.As(err, &p) || p.Exit != ExitUnreachable || p.Hint != "look" {
-		t.Errorf("a failure inside the stream: %#v", err)
+		t.Errorf("FetchPack returned %#v, want the problem sent in the stream", err)
 	}
 }
 
@@ -506,7 +506,7 @@ func TestHeaders(t *testing.T) {
 		}
 	}
 	if err := WriteHeader(io.Discard, strings.Repeat("x", MaxHeader)); err == nil {
-		t.Error("a header over the limit is written")
+		t.Error("WriteHeader accepted a header over the limit")
 	}
 }
 
@@ -556,9 +556,9 @@ func FuzzReadHeader(f *testing.F) {
 		var req ProxyRequest
 		err := ReadHeader(r, &req)
 		if taken := len(b) - r.Len(); taken > MaxHeader {
-			t.Fatalf("%d bytes are taken", taken)
+			t.Fatalf("ReadHeader consumed %d bytes, more than MaxHeader", taken)
 		} else if end := bytes.IndexByte(b, '\n'); err == nil && taken != end+1 {
-			t.Fatalf("%d bytes are taken of a line of %d", taken, end+1)
+			t.Fatalf("ReadHeader consumed %d bytes, but the line has %d", taken, end+1)
 		}
 	})
 }
@@ -579,7 +579,7 @@ func FuzzBody(f *testing.F) {
 		_, ferr := decodeBody[FetchRequest](read())
 		for _, err := range []error{err, ierr, ferr} {
 			if err != nil && ExitCode(err) != ExitUsage {
-				t.Fatalf("not the sender's mistake: %v", err)
+				t.Fatalf("decodeBody returned %v, want a usage error", err)
 			}
 		}
 		size := 0
@@ -587,7 +587,7 @@ func FuzzBody(f *testing.F) {
 			size += len(raw)
 		}
 		if err == nil && size > len(b) {
-			t.Fatalf("%d bytes of statements in %d", size, len(b))
+			t.Fatalf("decoded %d bytes of statements from a body of only %d", size, len(b))
 		}
 	})
 }

@@ -34,7 +34,7 @@ func TestOnlyTheOwnerListsDisks(t *testing.T) {
 		}
 		if tc.exit == ExitOK {
 			if _, err := c.Disks(context.Background(), "nope"); !errors.As(err, &p) || p.Exit != ExitNotFound {
-				t.Errorf("of no instance: %v", err)
+				t.Errorf("Disks of an unknown instance: %v, want not found", err)
 			}
 		}
 	}

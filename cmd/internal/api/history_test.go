@@ -35,9 +35,9 @@ func TestHistoryIsFilteredByCaller(t *testing.T) {
 	}{
 		{"the socket", socket, HistoryOptions{}, []string{"node", "settings", "mine", "other"}},
 		{"an owner", session, HistoryOptions{}, []string{"node", "mine"}},
-		{"an owner who asks for another's", session, HistoryOptions{Instance: "b"}, nil},
-		{"of one instance", socket, HistoryOptions{Instance: "b"}, []string{"other"}},
-		{"of one node", socket, HistoryOptions{Node: node}, []string{"node", "settings"}},
+		{"an owner asks for another owner's instance", session, HistoryOptions{Instance: "b"}, nil},
+		{"filtered by instance", socket, HistoryOptions{Instance: "b"}, []string{"other"}},
+		{"filtered by node", socket, HistoryOptions{Node: node}, []string{"node", "settings"}},
 		{"of late", socket, HistoryOptions{Since: old.Add(time.Minute)}, []string{"mine", "other"}},
 		{"the last", socket, HistoryOptions{Last: 1}, []string{"other"}},
 	} {

@@ -44,7 +44,7 @@ func TestOpenAPISchemas(t *testing.T) {
 	for _, r := range (&server{}).routes() {
 		name := r.method + " " + r.path
 		if typ, ok := answers[name]; r.path != "/v1/openapi.yaml" && (!ok || documented[name] != typ.Name()) {
-			t.Errorf("%s answers %v, documented as %q", name, typ, documented[name])
+			t.Errorf("%s returns %v, but is documented as %q", name, typ, documented[name])
 		}
 	}
 	want := map[string]map[string]string{}
@@ -55,7 +55,7 @@ func TestOpenAPISchemas(t *testing.T) {
 	got := documentedSchemas(schemas)
 	for name := range got {
 		if want[name] == nil {
-			t.Errorf("schema %s is no answer's", name)
+			t.Errorf("no response uses the documented schema %s", name)
 		}
 	}
 	for name, keys := range want {

@@ -53,7 +53,7 @@ func TestSecretsRoute(t *testing.T) {
 		// The claims are public and verifiable.
 		proof, err := c.ClaimStatements(context.Background(), id)
 		if err != nil || len(proof) != 1 {
-			t.Errorf("%s: %d statements of claims, %v", name, len(proof), err)
+			t.Errorf("%s: %d claim statements, %v; want 1", name, len(proof), err)
 		}
 		for _, path := range []string{"/v1/instances", "/v1/instances/" + id, "/v1/instances/" + id + "/explain", "/v1/owners/" + stmt.KeyOf(key(1)).String() + "/statements"} {
 			got, err := get[any](context.Background(), c, path)
@@ -61,7 +61,7 @@ func TestSecretsRoute(t *testing.T) {
 				t.Fatal(err)
 			}
 			if strings.Contains(fmt.Sprint(got), "hunter2") {
-				t.Errorf("%s tells the value", path)
+				t.Errorf("the response of %s contains the secret's value", path)
 			}
 		}
 	}
@@ -71,6 +71,6 @@ func TestSecretsRoute(t *testing.T) {
 		t.Errorf("none: %v, %v", list, err)
 	}
 	if _, err := c.Secrets(context.Background(), crdt.DocID{9}.String()); ExitCode(err) != ExitNotFound {
-		t.Errorf("of no instance: %v", err)
+		t.Errorf("Secrets of an unknown instance: %v, want not found", err)
 	}
 }

@@ -186,7 +186,7 @@ func TestValidateNamesTheKey(t *testing.T) {
 		c.Join, c.Listen, c.Bootstrap = bad.Join, bad.Listen, bad.Bootstrap
 		c.VMNet, c.Mesh = cmp.Or(bad.VMNet, c.VMNet), cmp.Or(bad.Mesh, c.Mesh)
 		if err := c.Validate(); err == nil {
-			t.Errorf("formd would refuse it, and the check accepts it: %+v", bad)
+			t.Errorf("Validate accepted a config that formd would refuse: %+v", bad)
 		}
 	}
 	c := Default(env(true))
@@ -197,7 +197,7 @@ func TestValidateNamesTheKey(t *testing.T) {
 	}
 	c.Accel, c.Mesh = "x", "y"
 	if err := c.Validate(); err == nil || strings.Count(err.Error(), "\n") != 1 {
-		t.Errorf("two errors are told at once; got %v", err)
+		t.Errorf("Validate should report both errors; got %v", err)
 	}
 }
 
@@ -345,7 +345,7 @@ func TestParseNetworks(t *testing.T) {
 		}
 	}
 	if _, err := ParseNetworks([]string{"fd42:1::/64"}); err == nil || !strings.Contains(err.Error(), "guests have no outbound IPv6") {
-		t.Errorf("an IPv6 network is refused by %v", err)
+		t.Errorf("ParseNetworks of an IPv6 network: %v, want an error that explains why", err)
 	}
 }
 
@@ -375,7 +375,7 @@ func FuzzParse(f *testing.F) {
 			t.Fatal(err)
 		}
 		if _, err := Parse(b, Config{}); err != nil {
-			t.Fatalf("what was read cannot be read again: %v\n%s", err, b)
+			t.Fatalf("an encoded config cannot be parsed again: %v\n%s", err, b)
 		}
 	})
 }

@@ -34,7 +34,7 @@ func TestJoinFile(t *testing.T) {
 	}
 	// A node that has joined starts without the file.
 	if c, err := resolveWith(t, "--join-file", filepath.Join(t.TempDir(), "gone")); err != nil || c.Join != "" {
-		t.Errorf("the file is gone: %q, %v", c.Join, err)
+		t.Errorf("with a missing join file: Join = %q, %v; want no ticket and no error", c.Join, err)
 	}
 }
 
@@ -48,15 +48,15 @@ func TestJoinFileThatMayBeMissing(t *testing.T) {
 	}{
 		{name: "missing"},
 		{name: "there", there: true, want: ticket},
-		{name: "beside another ticket", there: true, join: other, want: other},
-		{name: "beside an open network", there: true, network: "home"},
+		{name: "together with --join", there: true, join: other, want: other},
+		{name: "together with --network", there: true, network: "home"},
 	} {
 		if tt.there {
 			writeFile(t, file, []byte(ticket), 0o600)
 		}
 		c, err := resolveWith(t, "--join-file", "-"+file, "--join", tt.join, "--network", tt.network)
 		if err != nil || c.Join != tt.want || (c.JoinFile != "") != (tt.want == ticket) {
-			t.Errorf("%s: joins by %q of file %q, %v", tt.name, c.Join, c.JoinFile, err)
+			t.Errorf("%s: Join = %q, JoinFile = %q, %v", tt.name, c.Join, c.JoinFile, err)
 		}
 	}
 }

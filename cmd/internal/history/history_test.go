@@ -112,7 +112,7 @@ func TestTheOldestAreDropped(t *testing.T) {
 			}
 		}
 		if size > int64(b.Bytes) {
-			t.Errorf("%s: %d bytes on the disk", name, size)
+			t.Errorf("%s: the files take %d bytes, more than the limit", name, size)
 		}
 	}
 }
@@ -137,7 +137,7 @@ func TestSelectContinuesFromItsCursor(t *testing.T) {
 	_, next, more := l.Select(0, all)
 	select {
 	case <-more:
-		t.Fatal("there is more before anything happened")
+		t.Fatal("Select signalled more events before any was added")
 	default:
 	}
 	add(l, "c")

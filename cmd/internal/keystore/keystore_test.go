@@ -80,11 +80,11 @@ func TestPassphraseIsNormalised(t *testing.T) {
 		}
 	}
 	if IsNormalized(composed) || !IsNormalized(split) || !IsNormalized("") || !IsNormalized("TREZOR") {
-		t.Error("Normal is wrong about a passphrase")
+		t.Error("IsNormalized is wrong about a passphrase")
 	}
 	old, err := ImportUnnormalized(words, composed)
 	if err != nil || hex.EncodeToString(old.Seed()[:4]) != "7d88ee8c" {
-		t.Errorf("the key of the bytes as they are is not to be had (%v)", err)
+		t.Errorf("ImportUnnormalized did not return the key of the unnormalised passphrase (%v)", err)
 	}
 }
 
@@ -113,11 +113,11 @@ func TestWords(t *testing.T) {
 			t.Fatalf("NewMnemonic(%d): %d words, %v", n, len(strings.Fields(w)), err)
 		}
 		if _, err := FromMnemonic(w, ""); err != nil {
-			t.Errorf("new words are not valid: %v", err)
+			t.Errorf("a new mnemonic is not valid: %v", err)
 		}
 		again, err := NewMnemonic(n)
 		if err != nil || again == w {
-			t.Errorf("the same words twice (%v)", err)
+			t.Errorf("NewMnemonic returned the same words twice (%v)", err)
 		}
 	}
 	if _, err := NewMnemonic(15); !errors.Is(err, ErrWords) {
@@ -129,7 +129,7 @@ func TestWords(t *testing.T) {
 			t.Errorf("FromMnemonic(%q): %v, want ErrWords", bad, err)
 		}
 		if err != nil && strings.Contains(err.Error(), "abuot") {
-			t.Errorf("the error shows a word: %v", err)
+			t.Errorf("the error reveals a word of the mnemonic: %v", err)
 		}
 	}
 }
@@ -154,7 +154,7 @@ func TestSaveLoad(t *testing.T) {
 		}
 		ask := give(password)
 		if password == "" {
-			ask = func() ([]byte, error) { t.Error("asked for a password of a plain file"); return nil, nil }
+			ask = func() ([]byte, error) { t.Error("Load asked for a password for an unencrypted file"); return nil, nil }
 		}
 		if got, err := Load(file, ask); err != nil || !got.Equal(key) {
 			t.Errorf("password %q: Load: %v", password, err)
@@ -190,7 +190,7 @@ func TestLoadErrors(t *testing.T) {
 	}
 	stop := errors.New("nobody is there")
 	if _, err := Load(file, func() ([]byte, error) { return nil, stop }); !errors.Is(err, stop) {
-		t.Errorf("the error of password is lost: %v", err)
+		t.Errorf("Load returned %v, want the password callback's error", err)
 	}
 	for name, b := range map[string][]byte{
 		"empty": nil, "text": []byte("hello"), "cut": good[:len(good)-60], "too large": bytes.Repeat([]byte("x"), MaxFile+1),
@@ -231,7 +231,7 @@ func TestImport(t *testing.T) {
 		}
 	}
 	if _, err := Import(seed, "p"); !errors.Is(err, ErrWords) {
-		t.Errorf("a passphrase with a raw seed: %v", err)
+		t.Errorf("Import of a raw seed with a passphrase: %v, want ErrWords", err)
 	}
 }
 
@@ -253,7 +253,7 @@ func TestLoadRefusesExposedFiles(t *testing.T) {
 			t.Errorf("mode %v: %v, want %v", mode, err, want)
 		}
 		if want != nil && !strings.Contains(err.Error(), "chmod 600") {
-			t.Errorf("mode %v: no remedy in %q", mode, err)
+			t.Errorf("mode %v: the error does not suggest chmod 600: %q", mode, err)
 		}
 	}
 }
@@ -271,7 +271,7 @@ func FuzzDecode(f *testing.F) {
 		key, err := decodeKey(b)
 		if err != nil {
 			if !errors.Is(err, ErrFormat) {
-				t.Fatalf("an error of another kind: %v", err)
+				t.Fatalf("decodeKey returned %v, want ErrFormat", err)
 			}
 			return
 		}
@@ -280,7 +280,7 @@ func FuzzDecode(f *testing.F) {
 			t.Fatal(err)
 		}
 		if same, err := decodeKey(again); err != nil || !same.Equal(key) {
-			t.Fatalf("it is another key after writing: %v", err)
+			t.Fatalf("encoding and decoding changed the key: %v", err)
 		}
 	})
 }
@@ -304,7 +304,7 @@ func TestNumberedAndMisspeltWords(t *testing.T) {
 		3. abandon  7. abandon  11. abandon
 		12. about   4. abandon   8. abandon`
 	if k, err := Import(columns, ""); err != nil || !k.Equal(want) {
-		t.Errorf("the numbers do not give the order: %v", err)
+		t.Errorf("Import did not order the words by their numbers: %v", err)
 	}
 	for text, says := range map[string]string{
 		strings.Replace(words, "about", "abuot", 1):             "spelling of word 12",

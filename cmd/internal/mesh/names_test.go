@@ -84,7 +84,7 @@ func TestAddressesInNames(t *testing.T) {
 		t.Errorf("got\n%swant\n%s%v", text, want, problems)
 	}
 	if at := netip.MustParseAddr(w.claims["a"][0].Address); !NewAddressBook(w, s).IsTaken(at, party(&w.claims["a"][1]).Identity()) || NewAddressBook(w, s).IsTaken(at, party(&w.claims["a"][0]).Identity()) {
-		t.Error("taken is said of the wrong one")
+		t.Error("IsTaken should be false for the address's holder and true for the other replica")
 	}
 }
 

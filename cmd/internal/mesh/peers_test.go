@@ -54,7 +54,7 @@ func TestPeersOfANode(t *testing.T) {
 	}
 	w.nodes[2].Address4 = netip.MustParseAddr("10.128.1.1") // not one of its candidates
 	if w.nodes[2].Address4 == first(2) {
-		t.Fatal("choose another address")
+		t.Fatal("test setup: the address is the node's first candidate; choose another")
 	}
 	got := NewAddressBook(w, space).Peers(policy.OfNode(w, key(0)))
 	if len(got) != 3 || got[0].Name != "laptop" || got[0].Host != "" || got[1].Address4 != first(1) || got[2].Address4.IsValid() {
@@ -66,7 +66,7 @@ func TestPeersOfANode(t *testing.T) {
 	want := WireGuardPeers(got)
 	if want[0].Endpoint.IsValid() || want[1].Endpoint != carrier.Address(got[1].Host) || want[1].Keepalive != 0 ||
 		!slices.Equal(want[1].Addresses, []netip.Addr{space.Address6(got[1].Identity()), first(1)}) || len(want[2].Addresses) != 1 {
-		t.Errorf("as the device takes them: %+v", want)
+		t.Errorf("WireGuardPeers returned wrong endpoints or addresses: %+v", want)
 	}
 	// A replica with a better claim takes the address from a node.
 	replica := crdt.Claim{Node: key(2), Instance: "app", Owner: stmt.Key{8}, MeshKey: wg.Key{5}.String()}
@@ -89,7 +89,7 @@ func TestPeersOfANode(t *testing.T) {
 	}
 	w.claims[0].Owner = stmt.Key{1} // the wrong owner
 	if got := NewAddressBook(w, space).ChooseAddress4(key(1), first(1)); got != first(1) {
-		t.Errorf("node 1 moves to %s", got)
+		t.Errorf("node 1 moved to %s because of a claim with the wrong owner", got)
 	}
 }
 
@@ -117,11 +117,11 @@ func TestClaimsSettle(t *testing.T) {
 		seen := map[netip.Addr]string{}
 		for i, v := range w.nodes {
 			if !v.Address4.IsValid() || seen[v.Address4] != "" {
-				t.Fatalf("node %d has %s, as node %s", i, v.Address4, seen[v.Address4])
+				t.Fatalf("node %d has the address %s, which is invalid or also used by node %s", i, v.Address4, seen[v.Address4])
 			}
 			seen[v.Address4] = fmt.Sprint(i)
 			if again := NewAddressBook(w, space).ChooseAddress4(v.Key, v.Address4); again != v.Address4 {
-				t.Fatalf("node %d moves from %s to %s", i, v.Address4, again)
+				t.Fatalf("the address of node %d is not stable: %s, then %s", i, v.Address4, again)
 			}
 		}
 	})

@@ -55,7 +55,7 @@ func TestPublic(t *testing.T) {
 		{"no ingress", []crdt.Node{{Key: key('n', 1)}}, nil, ""},
 		{"one", []crdt.Node{ingressNode(1, own, "/ip4/10.0.0.7/tcp/1", "/ip4/44.0.0.1/udp/1/quic-v1")}, nil,
 			"a https://web.o1.apps.example.org @1 44.0.0.1\na tcp://web.o1.apps.example.org:7000 @1 44.0.0.1\na udp://web.o1.apps.example.org:7001 @1 44.0.0.1"},
-		{"two behind one name, and another with an address alone", []crdt.Node{
+		{"two ingresses share a domain, and a third has only an address", []crdt.Node{
 			ingressNode(3, change(func(c *config.Config) {
 				c.IngressDomain, c.IngressHTTPS, c.IngressPorts = nil, "off", "7000"
 			}), "/ip6/2a00::1/tcp/1"),
@@ -64,18 +64,18 @@ func TestPublic(t *testing.T) {
 				"a tcp://web.o1.apps.example.org:7000 @1 @2 10.0.0.7\na udp://web.o1.apps.example.org:7001 @1 @2 10.0.0.7"},
 		{"other ports", []crdt.Node{ingressNode(1, change(func(c *config.Config) { c.IngressHTTPS, c.IngressPorts = "127.0.0.1:8443", "" }))}, nil,
 			"a https://web.o1.apps.example.org:8443 @1"},
-		{"no sites, and nothing known of it", []crdt.Node{ingressNode(1, change(func(c *config.Config) {
+		{"no usable HTTP port and no known address", []crdt.Node{ingressNode(1, change(func(c *config.Config) {
 			c.IngressHTTP, c.IngressHTTPS, c.IngressDomain = "off", "127.0.0.1:0", nil
 		}))}, nil, ""},
 		{"a long domain", []crdt.Node{ingressNode(1, change(func(c *config.Config) {
 			c.IngressDomain, c.IngressPorts = []string{strings.Repeat("a.", 40) + "org"}, ""
 		}))}, nil, "a https://web.o1.dev.formation.cloud @1"},
-		{"a node that says nonsense", []crdt.Node{{Key: key('n', 1), Addrs: []string{"x", "/dns4/x/tcp/1"}, Labels: map[string]string{
+		{"a node with invalid labels", []crdt.Node{{Key: key('n', 1), Addrs: []string{"x", "/dns4/x/tcp/1"}, Labels: map[string]string{
 			labelDomain: "evil.org/?", labelHTTP: "80", labelHTTPS: "443@evil.org", labelPorts: "1-65535"}}}, nil,
 			"a http://web.o1.dev.formation.cloud @1"},
 		{"what others want", []crdt.Node{ingressNode(1, own)}, func(w *world) { w.add("b", "web", 2, "7001/udp public, 81/tcp public", 3) },
 			"a https://web.o1.apps.example.org @1\na tcp://web.o1.apps.example.org:7000 @1\nb https://web.o2.apps.example.org @1"},
-		{"two of one name", []crdt.Node{ingressNode(1, own)}, func(w *world) { w.add("b", "web", 1, "81/tcp public", 3) },
+		{"two instances with the same name", []crdt.Node{ingressNode(1, own)}, func(w *world) { w.add("b", "web", 1, "81/tcp public", 3) },
 			"a tcp://web.o1.apps.example.org:7000 @1\na udp://web.o1.apps.example.org:7001 @1"},
 	} {
 		w := &world{}
@@ -89,7 +89,7 @@ func TestPublic(t *testing.T) {
 		slices.Reverse(w.specs)
 		slices.Reverse(tt.nodes)
 		if got := urls(PublicURLs(w, tt.nodes, names.Zone)); got != tt.want {
-			t.Errorf("%s, in another order:\n%s", tt.name, got)
+			t.Errorf("%s: the URLs depend on the input order:\n%s", tt.name, got)
 		}
 	}
 }

@@ -76,7 +76,7 @@ func TestRoutes(t *testing.T) {
 		want     string
 		problems string
 	}{
-		{"as it is", func(*world, *Config) {}, "web.o1.zone:80 a/0@1 a/1@2", ""},
+		{"the default setup", func(*world, *Config) {}, "web.o1.zone:80 a/0@1 a/1@2", ""},
 		{"nothing public", func(w *world, _ *Config) { w.specs[0].Expose = []string{"80/tcp", "nonsense"} }, "", ""},
 		{"the first public port", func(w *world, _ *Config) {
 			w.specs[0].Expose = []string{"1/tcp", "53/udp public", "8080/tcp public", "80/tcp public"}
@@ -85,9 +85,9 @@ func TestRoutes(t *testing.T) {
 			"web.example.org:80 a/0@1 a/1@2\nweb.o1.zone:80 a/0@1 a/1@2", ""},
 		{"a node that is dead", func(_ *world, c *Config) { c.IsDead = func(k stmt.Key) bool { return k == key('n', 2) } }, "web.o1.zone:80 a/0@1 a/1@2!", ""},
 		{"a replica that is not ready", func(w *world, _ *Config) { w.claims[0].Ready = false }, "web.o1.zone:80 a/1@2 a/0@1~", ""},
-		{"a node that may not run it", func(w *world, _ *Config) { w.claims[0].Node = key('n', 9) }, "web.o1.zone:80 a/1@2", ""},
-		{"none is ready", func(w *world, _ *Config) { w.claims = nil }, "web.o1.zone:80", ""},
-		{"ports of the range", func(w *world, c *Config) {
+		{"a claim by an ineligible node", func(w *world, _ *Config) { w.claims[0].Node = key('n', 9) }, "web.o1.zone:80 a/1@2", ""},
+		{"no replicas", func(w *world, _ *Config) { w.claims = nil }, "web.o1.zone:80", ""},
+		{"ports in and outside the range", func(w *world, c *Config) {
 			w.specs[0].Expose = []string{"7000/tcp public", "7001/udp public", "7002/tcp public", "7001/tcp", "6999/tcp public"}
 			c.Low, c.High = 7000, 7001
 		}, "tcp/7000:7000 a/0@1 a/1@2\nudp/7001:7001 a/0@1 a/1@2\nweb.o1.zone:7000 a/0@1 a/1@2", ""},
@@ -95,16 +95,16 @@ func TestRoutes(t *testing.T) {
 			w.add("b", "web", 2, "80/tcp public", 3)
 			c.Domains = []string{"example.org"}
 		}, "web.example.org:80 a/0@1 a/1@2\nweb.o1.zone:80 a/0@1 a/1@2\nweb.o2.zone:80 b/0@3", "web.example.org: another owner has that name"},
-		{"two owners, one of the node's", func(w *world, c *Config) {
+		{"two owners, one with priority", func(w *world, c *Config) {
 			w.add("b", "web", 2, "80/tcp public", 3)
 			c.Domains, c.PriorityOwners = []string{"example.org"}, []stmt.Key{key('o', 3), key('o', 2)}
 		}, "web.example.org:80 b/0@3\nweb.o1.zone:80 a/0@1 a/1@2\nweb.o2.zone:80 b/0@3", "web.example.org: another owner has that name"},
-		{"two of one name", func(w *world, c *Config) {
+		{"two instances with the same name", func(w *world, c *Config) {
 			w.add("b", "web", 1, "80/tcp public", 3)
 			w.add("c", "web", 2, "80/tcp public", 3)
 			c.Domains = []string{"example.org"}
 		}, "web.example.org:80 c/0@3\nweb.o2.zone:80 c/0@3", "web: two instances of its owner have that name; web: two instances of its owner have that name"},
-		{"two of one port", func(w *world, c *Config) {
+		{"two instances with the same port", func(w *world, c *Config) {
 			w.add("b", "db", 1, "7000/tcp public", 3)
 			w.add("c", "db", 0, "7000/tcp public, 7000/udp public", 4)
 			w.specs[0].Expose, c.Low, c.High, c.Zones = nil, 7000, 7999, nil
@@ -120,7 +120,7 @@ func TestRoutes(t *testing.T) {
 			t.Errorf("%s: got\n%s\n%v\nwant\n%s", tt.name, text(got), problems, tt.want)
 		}
 		if text(again) != text(got) || !maps.EqualFunc(got.Ports, again.Ports, func(x, y ingress.Service) bool { return x.Port == y.Port }) {
-			t.Errorf("%s: in another order\n%s", tt.name, text(again))
+			t.Errorf("%s: the routes depend on the input order:\n%s", tt.name, text(again))
 		}
 	}
 }
@@ -155,7 +155,7 @@ func TestStickySite(t *testing.T) {
 		t.Errorf("replicas %+v", web.Replicas)
 	}
 	if _, ok := policy.ParsePort(policy.StickyEntry(port)); ok {
-		t.Error("the word is read as a port")
+		t.Error("ParsePort accepted the sticky entry as a port")
 	}
 	if ports := policy.PublicPorts(&w.specs[0]); len(ports) != 1 {
 		t.Errorf("public ports %v", ports)

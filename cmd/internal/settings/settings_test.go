@@ -29,16 +29,16 @@ type sample struct {
 func TestOtherSpellings(t *testing.T) {
 	want := sample{Name: "a", Hosts: []string{"x"}, CPUs: 4, Memory: 5, On: true}
 	for name, text := range map[string]string{
-		"as TOML has it":       "name = \"a\"\nhosts = [\"x\"]\ncpus = 4\nmemory = \"5M\"\non = true\n",
-		"one text for a list":  "name = \"a\"\nhosts = \"x\" # mine\ncpus = 4\nmemory = 5\non = true\n",
-		"single quotes":        "name = 'a'\nhosts = 'x'\ncpus = '4'\nmemory = '5M'\non = 'true'\n",
-		"numbers in quotes":    "name = \"a\"\nhosts = [ \"x\", ]\ncpus = \"4\"\nmemory = \"5\"\non = \"yes\"\n",
-		"as a spreadsheet has": "name = \"a\"\nhosts = [\"x\"]\ncpus = 4.0\nmemory = 5\non = 1\n",
-		"other case":           "Name = \"a\"\nHOSTS = \"x\"\nCpus = \"4\"\nMemory = 5\nON = \"True\"\n",
-		"CR LF and a mark":     "\ufeffname = \"a\"\r\nhosts = \"x\"\r\ncpus = 4\r\nmemory = 5\r\non = true",
-		"tabs and blanks":      "\tname\t=\t\"a\"\t\n  hosts=\"x\"  \ncpus = 4 \t\nmemory = 5\non = true\n",
-		"non-breaking blanks":  "\u00a0name\u00a0=\u00a0\"a\"\u00a0\nhosts = [\"x\"]\ncpus = 4\u202f\nmemory = 5\non = true\n",
-		"several lines":        "name = \"\"\"\na\"\"\"\nhosts = [\n  \"x\", # one\n]\ncpus = 4\nmemory = 5\non = true\n",
+		"plain TOML":          "name = \"a\"\nhosts = [\"x\"]\ncpus = 4\nmemory = \"5M\"\non = true\n",
+		"a string for a list": "name = \"a\"\nhosts = \"x\" # mine\ncpus = 4\nmemory = 5\non = true\n",
+		"single quotes":       "name = 'a'\nhosts = 'x'\ncpus = '4'\nmemory = '5M'\non = 'true'\n",
+		"numbers in quotes":   "name = \"a\"\nhosts = [ \"x\", ]\ncpus = \"4\"\nmemory = \"5\"\non = \"yes\"\n",
+		"spreadsheet numbers": "name = \"a\"\nhosts = [\"x\"]\ncpus = 4.0\nmemory = 5\non = 1\n",
+		"other case":          "Name = \"a\"\nHOSTS = \"x\"\nCpus = \"4\"\nMemory = 5\nON = \"True\"\n",
+		"CR LF and a BOM":     "\ufeffname = \"a\"\r\nhosts = \"x\"\r\ncpus = 4\r\nmemory = 5\r\non = true",
+		"tabs and spaces":     "\tname\t=\t\"a\"\t\n  hosts=\"x\"  \ncpus = 4 \t\nmemory = 5\non = true\n",
+		"non-breaking spaces": "\u00a0name\u00a0=\u00a0\"a\"\u00a0\nhosts = [\"x\"]\ncpus = 4\u202f\nmemory = 5\non = true\n",
+		"several lines":       "name = \"\"\"\na\"\"\"\nhosts = [\n  \"x\", # one\n]\ncpus = 4\nmemory = 5\non = true\n",
 	} {
 		var got sample
 		if err := Decode("f", []byte(text), &got); err != nil || !reflect.DeepEqual(got, want) {
@@ -47,7 +47,7 @@ func TestOtherSpellings(t *testing.T) {
 	}
 	got := sample{Hosts: []string{"old"}}
 	if err := Decode("f", []byte("hosts = \"\"\n"), &got); err != nil || len(got.Hosts) != 0 {
-		t.Errorf("an empty text for a list: %+v, %v", got, err)
+		t.Errorf("an empty string should clear the list: %+v, %v", got, err)
 	}
 }
 

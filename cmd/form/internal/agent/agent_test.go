@@ -60,15 +60,15 @@ func TestJudge(t *testing.T) {
 		want   string
 		err    error
 	}{
-		{"as it is", func(*testing.T, *world, *NodeReport) {}, "app/0@one app/1@two", nil},
+		{"an unmodified report", func(*testing.T, *world, *NodeReport) {}, "app/0@one app/1@two", nil},
 		{"silence", func(_ *testing.T, _ *world, s *NodeReport) { s.Statements = nil }, "", ErrUnlisted},
 		{"another root", func(_ *testing.T, _ *world, s *NodeReport) { s.Root = pub("mallory") }, "", ErrWrongRoot},
 		{"an open network", func(_ *testing.T, _ *world, s *NodeReport) { s.Root = stmt.Key{} }, "", ErrWrongRoot},
-		{"a network of the same root", func(_ *testing.T, _ *world, s *NodeReport) { s.Name = "another" }, "", ErrWrongRoot},
+		{"another network with the same root", func(_ *testing.T, _ *world, s *NodeReport) { s.Name = "another" }, "", ErrWrongRoot},
 		{"a stranger's claim", func(_ *testing.T, w *world, s *NodeReport) {
 			s.Statements = append(s.Statements, w.signClaim("three", 0, func(c *crdt.Claim) { c.Generation = 9 }))
 		}, "app/0@one app/1@two", nil},
-		{"a stranger admitted by itself", func(t *testing.T, w *world, s *NodeReport) {
+		{"a stranger that signed its own admission", func(t *testing.T, w *world, s *NodeReport) {
 			raw, err := stmt.SignMember(keyOf("three"), netID, stmt.MemberBody{Key: pub("three"), Role: stmt.RoleNode}, nil, 1, 99)
 			if err != nil {
 				t.Fatal(err)
@@ -78,13 +78,13 @@ func TestJudge(t *testing.T) {
 		{"a claim in another node's name", func(t *testing.T, w *world, s *NodeReport) {
 			s.Statements = append(s.Statements, broken(w.signClaim("two", 0, func(c *crdt.Claim) { c.Generation = 9 })))
 		}, "app/0@one app/1@two", nil},
-		{"a claim signed by another", func(t *testing.T, w *world, s *NodeReport) {
+		{"a claim signed by another key", func(t *testing.T, w *world, s *NodeReport) {
 			s.Statements = append(s.Statements, forged(t, w.signClaim("two", 0, func(c *crdt.Claim) { c.Generation = 9 }), "mallory"))
 		}, "app/0@one app/1@two", nil},
-		{"no statement at all", func(_ *testing.T, _ *world, s *NodeReport) {
+		{"malformed statements", func(_ *testing.T, _ *world, s *NodeReport) {
 			s.Statements = append(s.Statements, nil, []byte("{}"), make([]byte, stmt.MaxStatement+1))
 		}, "app/0@one app/1@two", nil},
-		{"more than anybody needs", func(_ *testing.T, _ *world, s *NodeReport) {
+		{"too many statements", func(_ *testing.T, _ *world, s *NodeReport) {
 			s.Statements = append(s.Statements, make([][]byte, maxStatements)...)
 		}, "", errAny},
 		{"a replica withheld", func(_ *testing.T, w *world, s *NodeReport) {
@@ -101,7 +101,7 @@ func TestJudge(t *testing.T) {
 			w.submit(w.author().SetDevice(crdt.Device{Key: pub("laptop"), MeshKey: stmt.Key{5}}))
 			*s = w.testimony()
 		}, "", ErrUnlisted},
-		{"a node is taken out", func(_ *testing.T, w *world, s *NodeReport) {
+		{"a node is removed", func(_ *testing.T, w *world, s *NodeReport) {
 			w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 			*s = w.testimony()
 		}, "app/0@one", nil},
@@ -170,7 +170,7 @@ func TestNodesOfTheOwner(t *testing.T) {
 			if p.IsNode() {
 				text = "node " + names[p.Node]
 				if found, ok := findPeer(known.Peers, Target{Node: p.Node}); !ok || found.Key != p.Key || p.Host != peer.ID(p.Node.PeerID()) {
-					t.Errorf("%s: %s is found as %v, %v", when, text, found, ok)
+					t.Errorf("%s: findPeer(%s) = %v, %v", when, text, found, ok)
 				}
 			}
 			got = append(got, text)
@@ -219,13 +219,13 @@ func TestOldStatementsCannotUndoRemoval(t *testing.T) {
 	w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 	for _, s := range []NodeReport{w.testimony(), old, old} {
 		if known, err = judge(s.WithPermanent(known)); err != nil || len(known.Peers) != 1 || known.Peers[0].Node != pub("one") {
-			t.Fatalf("with a node taken out: %v, %v", known.Peers, err)
+			t.Fatalf("after a node was removed: peers %v, %v; want only the other node's replica", known.Peers, err)
 		}
 	}
 	w.submit(w.author().RemoveDevice(pub("laptop")))
 	for _, s := range []NodeReport{w.testimony(), old} {
 		if known, err = judge(s.WithPermanent(known)); !errors.Is(err, ErrUnlisted) || len(known.Peers) > 0 {
-			t.Fatalf("with the laptop removed: %v, %v", known.Peers, err)
+			t.Fatalf("after the laptop was removed: peers %v, %v; want ErrUnlisted", known.Peers, err)
 		}
 	}
 }
@@ -245,11 +245,11 @@ func TestAddresses(t *testing.T) {
 		t.Fatal(peers, err)
 	}
 	if p := peers[1]; p.Address6 != w.address("two", 1) || p.Address4.IsValid() {
-		t.Errorf("it has the addresses %s and %s", p.Address6, p.Address4)
+		t.Errorf("the peer has the addresses %s and %s, want only its derived IPv6 address", p.Address6, p.Address4)
 	}
 	a4 := w.space.Candidate4(identity("one", w.id, 0), 0)
 	if p := peers[0]; p.Address4 != a4 || p.Endpoint != "203.0.113.7:51820" {
-		t.Errorf("the honest one has %s, at %s", p.Address4, p.Endpoint)
+		t.Errorf("the honest peer has the wrong address %s or endpoint %s", p.Address4, p.Endpoint)
 	}
 	for _, c := range []struct {
 		t    Target
@@ -290,7 +290,7 @@ func TestReachAndDial(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	t.Logf("%d connections and 1.6 MB by a fresh agent in %s", forms, time.Since(begun))
+	t.Logf("a new agent carried %d connections and 1.6 MB in %s", forms, time.Since(begun))
 	// A port that is open only on IPv4 is reached too.
 	host.serve(t, 8084, w.address4("one", 0), " by IPv4")
 	if err := echo(ctx, socket, Target{Instance: w.id}, 8084, "hello", " by IPv4"); err != nil {
@@ -301,20 +301,20 @@ func TestReachAndDial(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c, err := p.Dial(ctx, 81); !errors.Is(err, ErrRefused) {
-		t.Errorf("a port on which nothing listens: %v, %v", c, err)
+		t.Errorf("Dial of a closed port = %v, %v; want ErrRefused", c, err)
 	}
 	status, err := StatusOf(ctx, socket)
 	if err != nil || len(status.Peers) != 2 || status.Peers[0].Handshake == nil || status.Peers[0].Received < 800_000 || status.Peers[1].Handshake != nil {
 		t.Errorf("status %+v, %v", status, err)
 	}
 	if p, err := Reach(ctx, socket, Target{Instance: "nobody"}, false); !errors.Is(err, ErrNoPeer) {
-		t.Errorf("nobody is reached: %v, %v", p, err)
+		t.Errorf("Reach of an unknown instance = %v, %v; want ErrNoPeer", p, err)
 	}
 	// For an unreachable host, the client waits until its own timeout.
 	short, stop := context.WithTimeout(ctx, time.Second)
 	defer stop()
 	if p, err := Reach(short, socket, Target{Instance: w.id, Slot: 1}, false); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a dead host is reached: %v, %v", p, err)
+		t.Errorf("Reach of a dead host = %v, %v; want a timeout", p, err)
 	}
 	// An invalid report changes nothing.
 	s.set(nil, NodeReport{Name: "mallory's", Root: pub("mallory")})
@@ -373,7 +373,7 @@ func TestAgentEnds(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := StatusOf(ctx, socket); err == nil {
-		t.Error("an agent that has ended answers")
+		t.Error("the agent still answers after it ended")
 	}
 }
 
@@ -382,11 +382,11 @@ func TestWrongRequests(t *testing.T) {
 	w := newWorld(t)
 	socket, _ := w.agent(&swarm{w: w}, time.Hour)
 	for name, c := range map[string]struct{ say, want string }{
-		"another version": {`{"version":2,"op":"status"}`, "another version"},
-		"unknown request": {`{"version":1,"op":"sing"}`, "unknown request"},
-		"dial at once":    {`{"version":1,"op":"dial","port":22}`, "unknown request"},
-		"no JSON":         {`hello`, ""},
-		"too long":        {strings.Repeat("x", maxLine+2), ""},
+		"another version":           {`{"version":2,"op":"status"}`, "another version"},
+		"unknown request":           {`{"version":1,"op":"sing"}`, "unknown request"},
+		"dial as the first request": {`{"version":1,"op":"dial","port":22}`, "unknown request"},
+		"no JSON":                   {`hello`, ""},
+		"too long":                  {strings.Repeat("x", maxLine+2), ""},
 	} {
 		conn, err := net.Dial("unix", socket)
 		if err != nil {
@@ -428,7 +428,7 @@ func TestPlace(t *testing.T) {
 	other := w.identity()
 	other.Device = pub("phone")
 	if o, err := DefaultLocation(other, env); err != nil || o.Socket() == p.Socket() {
-		t.Errorf("another device has the place %s, %v", o.Socket(), err)
+		t.Errorf("another device got the socket %s, %v; want a socket of its own", o.Socket(), err)
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
@@ -446,7 +446,7 @@ func TestPlace(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p, err := DefaultLocation(w.identity(), env); err == nil {
-		t.Errorf("a folder that others may write: %s", p.Socket())
+		t.Errorf("a group-writable folder was accepted for the socket %s", p.Socket())
 	}
 	deep := filepath.Join(dir, strings.Repeat("x", maxSocketPath))
 	if p, err := DefaultLocation(w.identity(), func(string) string { return deep }); err != nil || len(p.Socket()) > maxSocketPath || strings.HasPrefix(p.Socket(), deep) {
@@ -503,7 +503,7 @@ func TestStart(t *testing.T) {
 		t.Error(err)
 	}
 	if b, err := os.ReadFile(filepath.Join(dir, "told")); err != nil || strings.TrimSpace(string(b)) != `{"a":"b"}` {
-		t.Errorf("it was told %q, %v", b, err)
+		t.Errorf("the program received %q, %v; want the launch parameters", b, err)
 	}
 	for script, want := range map[string]string{"echo no device": "no device", "exit 3": "exited right after it started"} {
 		if err := sh(script); err == nil || !strings.Contains(err.Error(), want) {
@@ -511,7 +511,7 @@ func TestStart(t *testing.T) {
 		}
 	}
 	if err := Start(ctx, []string{filepath.Join(dir, "none")}, nil, log); err == nil {
-		t.Error("a program that is not there has started")
+		t.Error("Start of a missing program returned no error")
 	}
 	var b strings.Builder
 	if err := ReportReady(&b, errors.New("a\nb")); err != nil || b.String() != "a; b\n" {
@@ -522,6 +522,6 @@ func TestStart(t *testing.T) {
 		t.Errorf("%+v, %v", launch, err)
 	}
 	if err := ReadLaunch(strings.NewReader(strings.Repeat(" ", maxLaunch+1)), &launch); err == nil {
-		t.Error("it is told without bound")
+		t.Error("ReadLaunch accepted input longer than maxLaunch")
 	}
 }

@@ -16,16 +16,16 @@ func TestIdleAgentEnds(t *testing.T) {
 		go s.stopWhenIdle(ctx, time.Hour)
 		begun := time.Now()
 		if !s.tryAddConn() {
-			t.Fatal("no room for the first")
+			t.Fatal("the first connection was refused")
 		}
 		time.Sleep(3 * time.Hour)
 		if synctest.Wait(); ctx.Err() != nil {
-			t.Fatalf("it ended while it was needed")
+			t.Fatalf("the agent stopped while a connection was open")
 		}
 		s.removeConn()
 		<-ctx.Done()
 		if took := time.Since(begun); took != 4*time.Hour {
-			t.Errorf("it ended after %s, want an hour after the last has left", took)
+			t.Errorf("the agent stopped after %s, want 4h: an hour after the last connection closed", took)
 		}
 	})
 }

@@ -30,12 +30,12 @@ func TestSilence(t *testing.T) {
 		{"a handshake", func(s *silenceTracker) { s.markSilent(a, 0, time.Time{}) }, 0, then, false},
 		{"another handshake", func(s *silenceTracker) { s.markSilent(a, 0, then) }, 0, then.Add(time.Second), false},
 		{"an answer", func(s *silenceTracker) { s.markSilent(a, 0, then); s.markAnswering(a) }, 0, then, false},
-		{"the oldest of too many", func(s *silenceTracker) {
+		{"over the limit, the oldest peer is forgotten", func(s *silenceTracker) {
 			for i := range maxSilent + 1 {
 				s.markSilent(wg.Key{1, byte(i), byte(i >> 8)}, time.Duration(i), then)
 			}
 		}, 0, then, false},
-		{"the next of too many", func(s *silenceTracker) {
+		{"over the limit, the second oldest peer is kept", func(s *silenceTracker) {
 			s.markSilent(a, 1, then)
 			for i := range maxSilent {
 				s.markSilent(wg.Key{3, byte(i), byte(i >> 8)}, time.Duration(2*i), then)
@@ -48,7 +48,7 @@ func TestSilence(t *testing.T) {
 			t.Errorf("%s: %v", c.name, got)
 		}
 		if _, held := s.peers[a]; held != c.want || len(s.peers) > maxSilent {
-			t.Errorf("%s: it is remembered: %v, with %d", c.name, held, len(s.peers))
+			t.Errorf("%s: peer remembered = %v, %d peers tracked", c.name, held, len(s.peers))
 		}
 	}
 }
@@ -72,17 +72,17 @@ func TestSilentPeerIsNotWaitedFor(t *testing.T) {
 		return err
 	}
 	if err := asks(true); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("of a peer that was never tried: %v", err)
+		t.Fatalf("hasty Reach of a peer that was never tried: %v, want a timeout", err)
 	}
 	err := asks(true)
 	for errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil { // a slow machine may not have sent enough pings
 		err = asks(true)
 	}
 	if !errors.Is(err, ErrSilent) {
-		t.Fatalf("of a peer that does not answer: %v", err)
+		t.Fatalf("hasty Reach of a silent peer: %v, want ErrSilent", err)
 	}
 	if err := asks(false); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("who insists is told %v", err)
+		t.Errorf("patient Reach of a silent peer: %v, want a timeout", err)
 	}
 	host := w.machine("one", 0)
 	host.serve(t, 8080, w.address("one", 0), " from one")

@@ -78,7 +78,7 @@ func TestConnectionToVanishedGuestTimesOut(t *testing.T) {
 	hello := time.AfterFunc(time.Second, func() { _, _ = guest.Write([]byte("x")) }) // Read below sees it
 	defer hello.Stop()
 	if _, err := io.ReadFull(c, make([]byte, 1)); err != nil {
-		t.Fatalf("the connection ended while the guest was there: %v", err)
+		t.Fatalf("the connection ended while the guest was still alive: %v", err)
 	}
 	cut()
 	ended := make(chan error, 1)
@@ -86,10 +86,10 @@ func TestConnectionToVanishedGuestTimesOut(t *testing.T) {
 	select {
 	case err := <-ended:
 		if err == nil {
-			t.Error("something was read from a guest that is gone")
+			t.Error("a read succeeded after the guest was gone")
 		}
 	case <-time.After(10 * time.Second):
-		t.Error("the connection has not ended")
+		t.Error("the connection was still open 10 s after the guest was gone")
 	}
 }
 
@@ -104,7 +104,7 @@ func TestHalfClosedConnectionsEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := guest.Read(make([]byte, 1)); err != io.EOF {
-		t.Fatalf("the guest reads %v, want EOF", err)
+		t.Fatalf("the guest's read returned %v, want EOF", err)
 	}
 	for range 6 { // a guest that keeps sending is read to the end
 		time.Sleep(quiet / 3)
@@ -113,12 +113,12 @@ func TestHalfClosedConnectionsEnd(t *testing.T) {
 		}
 	}
 	if _, err := io.ReadFull(client, make([]byte, 6)); err != nil {
-		t.Errorf("the answer is cut off: %v", err)
+		t.Errorf("the guest's reply was cut off: %v", err)
 	}
 	select {
 	case <-ended:
 	case <-time.After(10 * time.Second):
-		t.Error("the connection has not ended")
+		t.Error("the half-closed connection was still open after 10 s")
 	}
 }
 
@@ -139,13 +139,13 @@ func TestClientsThatHangUpFirst(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := guest.Read(make([]byte, 1)); err != io.EOF {
-		t.Fatalf("the guest reads %v, want EOF", err)
+		t.Fatalf("the guest's read returned %v, want EOF", err)
 	}
 	if err := guest.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-ended; err != nil {
-		t.Errorf("the connection is said to have failed: %v", err)
+		t.Errorf("a client that closed first caused an error: %v", err)
 	}
 }
 

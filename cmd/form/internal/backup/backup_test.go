@@ -89,7 +89,7 @@ func TestVersion1RoundTrip(t *testing.T) {
 	m := Manifest{Name: "db", Slot: 1, Made: time.Unix(1e9, 0).UTC(), Pack: "bafy", Env: map[string]string{"A": "b"}, Replicas: 2}
 	file := write(t, m, stream(t, files...))
 	if bytes.Contains(file, []byte("rows")) {
-		t.Error("names are readable")
+		t.Error("the backup contains a file name in plain text")
 	}
 	got, pack, volumes, err := read(file)
 	m.Version = VersionFiles
@@ -107,14 +107,14 @@ func TestVersion1RoundTrip(t *testing.T) {
 			t.Errorf("%+v has %q, %v", h, text, err)
 		}
 		if h.PAXRecords["SCHILY.xattr.user.a"] != want.header.PAXRecords["SCHILY.xattr.user.a"] {
-			t.Errorf("%s has the attributes %v", h.Name, h.PAXRecords)
+			t.Errorf("%s has the wrong extended attributes: %v", h.Name, h.PAXRecords)
 		}
 		if h.Name == "%2Fdata/same" && h.Linkname != "%2Fdata/rows" || h.Name == "%2Fdata/link" && h.Linkname != "../elsewhere" {
 			t.Errorf("%s leads to %s", h.Name, h.Linkname)
 		}
 	}
 	if _, err := r.Next(); !errors.Is(err, io.EOF) {
-		t.Errorf("there is more: %v", err)
+		t.Errorf("Next after the last entry returned %v, want EOF", err)
 	}
 }
 
@@ -147,16 +147,16 @@ func TestDiskRoundTrip(t *testing.T) {
 		t.Errorf("%q, %v", disk.String(), err)
 	}
 	if err := Write(io.Discard, stmt.KeyOf(owner), m, thePack, 9, strings.NewReader("the disk")); err == nil {
-		t.Error("a disk that is cut off becomes a backup")
+		t.Error("Write accepted a truncated disk")
 	}
 	for n := range file {
 		other := bytes.Clone(file)
 		other[n] ^= 1
 		if _, err := Check(bytes.NewReader(other), owner); err == nil {
-			t.Fatalf("with another byte %d it is whole", n)
+			t.Fatalf("Check accepted the backup with byte %d changed", n)
 		}
 		if _, err := Check(bytes.NewReader(file[:n]), owner); err == nil {
-			t.Fatalf("the first %d of %d bytes are whole", n, len(file))
+			t.Fatalf("Check accepted the backup truncated to %d of %d bytes", n, len(file))
 		}
 	}
 }
@@ -166,12 +166,12 @@ func TestDamageIsDetected(t *testing.T) {
 	file := write(t, Manifest{Name: "db"}, stream(t, files...))
 	for n := range file {
 		if _, _, _, err := read(file[:n]); err == nil {
-			t.Fatalf("the first %d of %d bytes are a backup", n, len(file))
+			t.Fatalf("the file truncated to %d of %d bytes was accepted as a backup", n, len(file))
 		}
 		other := bytes.Clone(file)
 		other[n] ^= 1
 		if _, _, _, err := read(other); err == nil {
-			t.Fatalf("with another byte %d it is a backup", n)
+			t.Fatalf("the file with byte %d changed was accepted as a backup", n)
 		}
 	}
 	stranger := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))

@@ -20,7 +20,7 @@ func TestErrorf(t *testing.T) {
 	}
 	var target *Error
 	if !errors.As(fmt.Errorf("ship: %w", e), &target) || target != e {
-		t.Error("an Error is lost when it is wrapped")
+		t.Error("errors.As does not find a wrapped Error")
 	}
 }
 
@@ -51,7 +51,7 @@ func (broken) Write([]byte) (int, error) { return 0, errors.New("disk full") }
 func TestAnswerThatCannotBeWritten(t *testing.T) {
 	p := NewPrinter(broken{}, io.Discard)
 	if err := p.Event(1, "x"); err == nil || !strings.Contains(err.Error(), "disk full") {
-		t.Errorf("got %v: a lost answer must be an error", err)
+		t.Errorf("got %v, want the write error", err)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestMessagesGoToStderr(t *testing.T) {
 		t.Errorf("stderr %q, want %q", talk.String(), want)
 	}
 	if out.Len() > 0 {
-		t.Errorf("talk on stdout: %q", out.String())
+		t.Errorf("messages were written to stdout: %q", out.String())
 	}
 }
 
@@ -105,7 +105,7 @@ func TestProgress(t *testing.T) {
 		}
 	}
 	if p.task != nil {
-		t.Error("the task is still there")
+		t.Error("the printer still has the finished task")
 	}
 }
 

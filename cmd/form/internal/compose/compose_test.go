@@ -79,7 +79,7 @@ func TestEveryKeyHasARule(t *testing.T) {
 				walk(f.Type, at.with(name))
 			}
 		default:
-			t.Errorf("%s has no rule", at)
+			t.Errorf("the compose key %s has no entry in keyRules", at)
 		}
 	}
 	walk(reflect.TypeFor[types.Project](), nil)

@@ -82,7 +82,7 @@ func TestKeysArriveInThePack(t *testing.T) {
 	} {
 		got := asJSON(t, releaseOf(t, keys, files{"f": "x", "empty/.gitkeep": ""}).Run)
 		if !strings.Contains(got, want) || strings.Contains(plain, want) {
-			t.Errorf("%s\ngives %s\nwant, as a change: %s", keys, got, want)
+			t.Errorf("%s\ngives %s\nwant %s, and only with these keys", keys, got, want)
 		}
 	}
 }
@@ -98,10 +98,10 @@ func TestSecretsStayOutOfThePack(t *testing.T) {
 	} {
 		r := releaseOf(t, keys, files{".env": "PW=hunter2"})
 		if public := asJSON(t, r.Run, r.service); strings.Contains(public, "hunter2") || len(r.Files) > 0 {
-			t.Errorf("%s: members can read %s and %d files", keys, public, len(r.Files))
+			t.Errorf("%s: want no secret and no files in the public pack, got %s and %d files", keys, public, len(r.Files))
 		}
 		if !strings.Contains(fmt.Sprintf("%s %s", r.Variables, r.service.Secrets), "hunter2") {
-			t.Errorf("%s: the value is lost", keys)
+			t.Errorf("%s: the secret value is in neither the variables nor the secrets", keys)
 		}
 	}
 	r := releaseOf(t, `command: [-a, "", "b=$PW"]`, files{".env": "PW=hunter2"})
@@ -112,7 +112,7 @@ func TestSecretsStayOutOfThePack(t *testing.T) {
 	argv, err := run.RevealArguments(r.Run.Entrypoint, env)
 	expectEqual(t, fmt.Sprint("the guest's command, ", err), argv, []string{"/entry", "-a", "", "b=hunter2"})
 	if _, err := run.RevealArguments(r.Run.Entrypoint, nil); err == nil {
-		t.Error("the command runs without its arguments")
+		t.Error("RevealArguments succeeded without the secret arguments")
 	}
 }
 

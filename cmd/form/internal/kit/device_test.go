@@ -41,7 +41,7 @@ func TestDeviceIsMadeOnce(t *testing.T) {
 	}
 	again, made, err := LoadOrCreateDevice(path)
 	if err != nil || made || !again.Equal(key) {
-		t.Errorf("the second time: another key, made %v, %v", made, err)
+		t.Errorf("the second call should load the same key: created = %v, %v", made, err)
 	}
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().Perm() != 0o600 {
@@ -51,6 +51,6 @@ func TestDeviceIsMadeOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := LoadOrCreateDevice(path); !errors.Is(err, keystore.ErrExposed) {
-		t.Errorf("a key that others can read: %v", err)
+		t.Errorf("loading a world-readable key: %v, want ErrExposed", err)
 	}
 }

@@ -38,7 +38,7 @@ func TestDefaultDir(t *testing.T) {
 func TestSaveLoad(t *testing.T) {
 	d := testDir(t)
 	if _, err := Load(d); !errors.Is(err, ErrNoKit) {
-		t.Fatalf("Load without a kit: %v, want ErrNone", err)
+		t.Fatalf("Load without a kit: %v, want ErrNoKit", err)
 	}
 	want := Config{
 		API: "unix:///run/x.sock", Hosts: []string{"/ip4/192.0.2.1/tcp/1/p2p/Q"}, Ticket: "form1x", Owner: "12D3Koo",
@@ -67,8 +67,8 @@ func TestSaveLoad(t *testing.T) {
 
 func TestParseAcceptsEditorEncodings(t *testing.T) {
 	for name, text := range map[string]string{
-		"one text for a list": "hosts = 'h'\nssh-keys = 'k'\nbase-publishers = 'p'\njoin-formnet = 'true'\n",
-		"Windows":             "\ufeffhosts = [\"h\"]\r\nssh-keys = [\"k\"]\r\nbase-publishers = \"p\"\r\njoin-formnet = true\r\n",
+		"a string instead of a list": "hosts = 'h'\nssh-keys = 'k'\nbase-publishers = 'p'\njoin-formnet = 'true'\n",
+		"Windows":                    "\ufeffhosts = [\"h\"]\r\nssh-keys = [\"k\"]\r\nbase-publishers = \"p\"\r\njoin-formnet = true\r\n",
 	} {
 		want := Config{Hosts: []string{"h"}, SSHKeys: []string{"k"}, BasePublishers: []string{"p"}, JoinFormnet: true}
 		if got, err := Parse("f", []byte(text)); err != nil || !reflect.DeepEqual(got, want) {
@@ -144,7 +144,7 @@ func TestSSHKey(t *testing.T) {
 	}
 	parsed, _, _, _, err := ssh.ParseAuthorizedKey(pub)
 	if err != nil || string(parsed.Marshal()) != string(signer.PublicKey().Marshal()) {
-		t.Errorf("the halves do not fit: %v", err)
+		t.Errorf("the public key does not match the private key: %v", err)
 	}
 	// This value was computed independently, with openssl's HMAC. It must never change, so that an
 	// owner has the same SSH key on every device.

@@ -52,7 +52,7 @@ func TestHello(t *testing.T) {
 		{"no ticket", nil, false},
 		{"a ticket without an invite", &stmt.Ticket{Name: "test", Root: stmt.KeyOf(root)}, false},
 		{"an invite", ticketFor(t, root, now.Add(time.Hour)), true},
-		{"an ended invite", ticketFor(t, root, now.Add(-time.Hour)), false},
+		{"an expired invite", ticketFor(t, root, now.Add(-time.Hour)), false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			id := stmt.NewNetworkID("test", stmt.KeyOf(root))
@@ -67,10 +67,10 @@ func TestHello(t *testing.T) {
 			}
 			_, who, _, err := stmt.CheckSession(h.Session, id, stmt.KeyOf(client), stmt.KeyOf(server), now)
 			if err != nil || who != stmt.KeyOf(owner) {
-				t.Errorf("the session speaks for %s, %v", who, err)
+				t.Errorf("the session belongs to %s, %v; want the owner", who, err)
 			}
 			if _, _, _, err := stmt.CheckSession(h.Session, id, stmt.KeyOf(client), stmt.KeyOf(root), now); err == nil {
-				t.Error("the session is good for another server")
+				t.Error("the session was accepted for another server")
 			}
 			if (h.Member != nil) != c.member {
 				t.Fatalf("member statement: %v, want %v", h.Member != nil, c.member)
@@ -229,7 +229,7 @@ func TestDialPeer(t *testing.T) {
 	}
 	gate.mu.Unlock()
 	if opened != 1 {
-		t.Errorf("the key was opened %d times", opened)
+		t.Errorf("the key was opened %d times, want once", opened)
 	}
 	conn, err := c.Proxy(ctx, gate.self, api.ProxyRequest{Instance: "x", Port: 80})
 	if err != nil {
@@ -248,10 +248,10 @@ func TestDialPeer(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := c.Proxy(ctx, gate.self, api.ProxyRequest{Instance: "x", Port: 81}); api.ExitCode(err) != api.ExitFailed || !strings.Contains(fmt.Sprint(err), "refused") {
-		t.Errorf("a port that refuses: %v", err)
+		t.Errorf("Proxy to a closed port: %v, want a refusal", err)
 	}
 	if err := c.Reach(ctx, stmt.KeyOf(newKey(t, 77))); api.ExitCode(err) != api.ExitUnreachable {
-		t.Errorf("a node nobody knows: %v", err)
+		t.Errorf("Reach of an unknown node: %v, want unreachable", err)
 	}
 }
 
@@ -266,7 +266,7 @@ func TestDialErrors(t *testing.T) {
 		cfg  Config
 		want func(error) bool
 	}{
-		{"no way at all", Config{Key: good}, isUnreachable},
+		{"no socket and no peers", Config{Key: good}, isUnreachable},
 		{"no socket", Config{Key: good, API: filepath.Join(t.TempDir(), "s")}, isUnreachable},
 		{"nobody there", Config{Key: good, Peers: away}, isUnreachable},
 		{"not an address", Config{Key: good, Peers: []string{"x"}}, isUnreachable},
