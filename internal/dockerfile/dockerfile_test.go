@@ -50,7 +50,7 @@ func TestStageInheritsItsImageAndUnusedStagesAreNotPulled(t *testing.T) {
 	}
 	steps := c.Plan.Steps()
 	if len(steps) != 2 || !strings.Contains(steps[0].Text, "RUN trigger") || steps[1].Line != 5 || !slices.Contains(steps[1].Run.Env, "TARGETARCH=amd64") {
-		t.Errorf("%d steps, the last is %+v", len(steps), c.Plan)
+		t.Errorf("the plan has %d steps, want the trigger and the step of line 5: %+v", len(steps), c.Plan)
 	}
 }
 
@@ -124,13 +124,13 @@ func FuzzCompile(f *testing.F) {
 		c, err := compile(t, text, Options{})
 		if err != nil {
 			if bad, ok := errors.AsType[*Error](err); !ok || bad.Line < 1 {
-				t.Fatalf("an error without a line: %v", err)
+				t.Fatalf("the error has no line number: %v", err)
 			}
 			return
 		}
 		for _, step := range c.Plan.Steps() {
 			if step.Run != nil && len(step.Run.Args) == 0 {
-				t.Fatalf("line %d runs nothing", step.Line)
+				t.Fatalf("the RUN step of line %d has no command", step.Line)
 			}
 		}
 	})

@@ -86,6 +86,6 @@ func TestConcurrentImportsShareACache(t *testing.T) {
 	}
 	imports.Wait()
 	if layers := listFiles(string(im.Store.(folderStore))); len(layers) != 1 {
-		t.Errorf("the store has %q", layers)
+		t.Errorf("the store has %q, want one layer", layers)
 	}
 }

@@ -40,11 +40,11 @@ func TestOtherUsersGetTheSameLayer(t *testing.T) {
 	if ofRoot := os.Getenv(variable); ofRoot != "" {
 		want := toJSON(layer)
 		if exec.Command("unshare", "--map-root-user", "true").Run() != nil {
-			t.Log("no user namespaces: only the files can be the same")
+			t.Log("no user namespaces: comparing only the files")
 			want = toJSON(layer.Files)
 		}
 		if !strings.Contains(ofRoot, want) {
-			t.Errorf("root has %s, this user %s", ofRoot, want)
+			t.Errorf("the layers differ: root got %s, this user got %s", ofRoot, want)
 		}
 		return
 	}

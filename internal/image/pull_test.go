@@ -86,14 +86,14 @@ func TestLogins(t *testing.T) {
 	helper := writeFile(t, filepath.Join(t.TempDir(), "docker-credential-test"), "#!/bin/sh\necho '{\"Username\":\"me\",\"Secret\":\"secret\"}'\n", 0o755)
 	t.Setenv("PATH", filepath.Dir(helper)+":"+os.Getenv("PATH"))
 	for name, c := range map[string]struct{ docker, podman, refusal string }{
-		"docker":                 {docker: saved(reg.Host, "secret")},
-		"byte-order mark":        {docker: "\ufeff" + saved(reg.Host, "secret") + "\r\n"},
-		"podman beside docker":   {docker: "{}", podman: saved(reg.Host, "secret")},
-		"podman for a namespace": {podman: saved(reg.Host+"/team", "secret")},
-		"credential helper":      {docker: `{"credsStore":"test"}`},
-		"missing helper":         {docker: `{"credsStore":"absent"}`, refusal: "docker-credential-absent"},
-		"wrong password":         {docker: saved(reg.Host, "wrong"), refusal: "saved login"},
-		"not for the mirror":     {docker: saved("origin.invalid", "secret"), refusal: "no login for " + reg.Host},
+		"docker":                            {docker: saved(reg.Host, "secret")},
+		"byte-order mark":                   {docker: "\ufeff" + saved(reg.Host, "secret") + "\r\n"},
+		"podman beside docker":              {docker: "{}", podman: saved(reg.Host, "secret")},
+		"podman for a namespace":            {podman: saved(reg.Host+"/team", "secret")},
+		"credential helper":                 {docker: `{"credsStore":"test"}`},
+		"missing helper":                    {docker: `{"credsStore":"absent"}`, refusal: "docker-credential-absent"},
+		"wrong password":                    {docker: saved(reg.Host, "wrong"), refusal: "saved login"},
+		"a login is not sent to the mirror": {docker: saved("origin.invalid", "secret"), refusal: "no login for " + reg.Host},
 	} {
 		t.Run(name, func(t *testing.T) {
 			im := newImporter(t)
@@ -212,7 +212,7 @@ func TestRefusalsComeBeforeDownloads(t *testing.T) {
 		expectRefusal(t, im, err, ErrInvalid, cause)
 	}
 	if n := requests.Load(); n > 0 {
-		t.Errorf("%d requests for layers", n)
+		t.Errorf("%d layer requests were sent for a refused image, want 0", n)
 	}
 }
 

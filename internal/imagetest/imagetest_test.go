@@ -22,7 +22,7 @@ func TestRegistryNeedsItsLoginAndCountsDownloads(t *testing.T) {
 	plain, zipped := Must(Layer(File("a", "1"))), Must(Gzip(Must(Layer(File("b", "2")))))
 	ref := Must(name.ParseReference(Must(r.Push("web:1", Must(Image(v1.Config{}, plain, zipped))))))
 	if _, err := remote.Image(ref); err == nil || !strings.Contains(err.Error(), "UNAUTHORIZED") {
-		t.Fatalf("pull without a login: %v", err)
+		t.Fatalf("pull without a login: %v, want UNAUTHORIZED", err)
 	}
 	dir := t.TempDir()
 	t.Setenv("DOCKER_CONFIG", dir)
@@ -66,7 +66,7 @@ func TestSavedImagesRunTheirPrograms(t *testing.T) {
 				t.Errorf("%s: %q, %v; want %q", c.command, out, err, c.want)
 			}
 			if _, err := os.Lstat(filepath.Join(root, c.absent)); err == nil {
-				t.Errorf("the image has /%s", c.absent)
+				t.Errorf("the image should not contain /%s", c.absent)
 			}
 		})
 	}

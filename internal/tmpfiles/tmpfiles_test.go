@@ -92,7 +92,7 @@ func TestLoad(t *testing.T) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	if text := fmt.Sprint(bad); len(bad) != 3 || !strings.Contains(text, "a.conf:2: ") || !strings.Contains(text, "larger than 1 MiB") || !strings.Contains(text, "is not a regular file") {
-		t.Errorf("told: %s", text)
+		t.Errorf("wrong errors reported: %s", text)
 	}
 	if items, bad := Load(t.TempDir(), nil); len(items)+len(bad) > 0 {
 		t.Errorf("of nothing: %v %v", items, bad)
@@ -105,7 +105,7 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		items, bad := Parse("x.conf", text, Specifiers{'H': "../.."})
 		if n := strings.Count(text, "\n") + 1; len(items)+len(bad) > n {
-			t.Fatalf("%d items and %d errors of %d lines", len(items), len(bad), n)
+			t.Fatalf("Parse returned %d items and %d errors for only %d lines", len(items), len(bad), n)
 		}
 		for _, i := range items {
 			if path.Clean(i.Path) != i.Path || !isVolatile(i.Path) || strings.Contains(i.Path+i.Target, "\x00") {

@@ -37,14 +37,14 @@ func TestServiceFolders(t *testing.T) {
 		for _, i := range items {
 			got = append(got, i.formatItem())
 			if i.Source != c.name {
-				t.Errorf("%s: the source is %s", c.name, i.Source)
+				t.Errorf("%s: Source = %s, want the unit's name", c.name, i.Source)
 			}
 		}
 		if strings.Join(got, "\n") != c.want {
 			t.Errorf("%s:\n%s\ngot:\n%s\nwant:\n%s", c.name, c.unit, strings.Join(got, "\n"), c.want)
 		}
 		if len(bad) == 0 != (c.bad == "") || c.bad != "" && (!strings.HasPrefix(bad[0].Error(), c.name+": ") || !strings.Contains(bad[0].Error(), c.bad)) {
-			t.Errorf("%s: told %v, want %q", c.name, bad, c.bad)
+			t.Errorf("%s: errors %v, want %q", c.name, bad, c.bad)
 		}
 	}
 }
@@ -93,7 +93,7 @@ func TestLoadServices(t *testing.T) {
 		t.Errorf("got:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 	if len(bad) != 4 { // big, endless, gone, loop
-		t.Errorf("told: %v", bad)
+		t.Errorf("errors %v, want 4", bad)
 	}
 }
 
@@ -109,7 +109,7 @@ func TestTooManyUnits(t *testing.T) {
 	}
 	items, bad := Load(root, nil)
 	if len(items) != 1 || len(bad) != 1 || !strings.Contains(bad[0].Error(), "larger than 4 MiB") {
-		t.Errorf("%v, told %v", items, bad)
+		t.Errorf("items %v, errors %v; want one item and one size error", items, bad)
 	}
 }
 
