@@ -34,12 +34,12 @@ func TestNoPipeEndsEarly(t *testing.T) {
 		read++
 		for i, line := range strings.Split(string(text), "\n") {
 			if early.MatchString(line) {
-				t.Errorf("%s:%d: %s\nread all of it: grep -q PATTERN <<<\"$(COMMAND)\"", path, i+1, strings.TrimSpace(line))
+				t.Errorf("%s:%d: %s\nthis pipe may close before its writer ends; use: grep -q PATTERN <<<\"$(COMMAND)\"", path, i+1, strings.TrimSpace(line))
 			}
 		}
 		return nil
 	})
 	if err != nil || read < 10 {
-		t.Fatalf("%d scripts were read: %v", read, err)
+		t.Fatalf("read %d scripts, want at least 10: %v", read, err)
 	}
 }

@@ -67,7 +67,7 @@ mount -o remount,ro,bind /sys
 		_ = cmd.Wait()
 	})
 	if line, err := bufio.NewReader(out).ReadString('\n'); err != nil || line != "up\n" {
-		t.Fatalf("the machine %s does not start: %q, %v, %s", name, line, err, cmd.Stderr)
+		t.Fatalf("the test host %s did not start: %q, %v, %s", name, line, err, cmd.Stderr)
 	}
 	children, err := os.ReadFile("/proc/" + strconv.Itoa(cmd.Process.Pid) + "/task/" + strconv.Itoa(cmd.Process.Pid) + "/children")
 	if err != nil {
@@ -195,7 +195,7 @@ func TestCheck(t *testing.T) {
 	before := m.state()
 	m.validate("validate", 1, "^missing  bridge .*no interface br0", "^missing  address", "^missing  forwarding", "^missing  guests", "^ok       firewall")
 	if after := m.state(); after != before {
-		t.Errorf("a check has changed\n%s\nto\n%s", before, after)
+		t.Errorf("a check without --fix changed the host from\n%s\nto\n%s", before, after)
 	}
 
 	m.must(`ip link add br7 type bridge; ip link set br7 up; ip addr add 192.168.9.1/24 dev br7; sysctl -q -w net.ipv4.ip_forward=1`)
@@ -222,10 +222,10 @@ func TestFirewall(t *testing.T) {
 		{"without answers", "drop", `iifname "br0" accept;`, "policy drop"},
 		{"another bridge's", "drop", answers + `iifname "br1" accept;`, "policy drop"},
 		{"several", "drop", answers + `iifname { "br1", "br0" } counter accept;`, ""},
-		{"all but one", "drop", answers + `iifname != "wan" log prefix "to wan" accept;`, ""},
-		{"the last rule", "accept", answers + `iifname "wan" accept; counter reject;`, "reject"},
+		{"all interfaces but one", "drop", answers + `iifname != "wan" log prefix "to wan" accept;`, ""},
+		{"rejected by the last rule", "accept", answers + `iifname "wan" accept; counter reject;`, "reject"},
 		{"for some", "accept", `iifname "br0" tcp dport 25 drop; ip saddr 10.0.0.0/8 drop;`, ""},
-		{"in another chain", "accept", `jump more;`, "drop"},
+		{"dropped in another chain", "accept", `jump more;`, "drop"},
 	} {
 		m.must(`nft -f - <<'END'
 			flush ruleset
@@ -299,7 +299,7 @@ func TestFix(t *testing.T) {
 	m.validate("validate --fix", 1, "networkctl reload", "nothing was changed")
 	m.validate("echo no | validate --fix", 1, "nothing was changed")
 	if after := m.state(); after != before {
-		t.Fatalf("without an answer, it has changed\n%s\nto\n%s", before, after)
+		t.Fatalf("--fix without confirmation changed the host from\n%s\nto\n%s", before, after)
 	}
 	m.validate("echo y | validate --fix", 0, "^ok       address     192.168.201.1/24", "^ok       firewall", "^ok       guests .*DHCP", "--undo")
 	m.validate("validate --fix --yes", 0)
@@ -346,7 +346,7 @@ func TestFixOfAnExistingBridge(t *testing.T) {
 	before = m.state()
 	m.validate("validate --fix --yes", 1, "br0 is configured in /etc/systemd/network/lan.network")
 	if after := m.state(); after != before {
-		t.Errorf("what it refuses has changed\n%s\nto\n%s", before, after)
+		t.Errorf("a refused --fix changed the host from\n%s\nto\n%s", before, after)
 	}
 }
 
@@ -363,11 +363,11 @@ func TestUplink(t *testing.T) {
 	m.validate("validate --fix --yes --uplink free", 1, "choose one, such as: --address")
 	m.validate("validate --fix --yes --uplink free --address 192.0.2.8/24", 1, "overlaps with 192.0.2.0/24")
 	if after := m.state(); after != before {
-		t.Fatalf("what it refuses has changed\n%s\nto\n%s", before, after)
+		t.Fatalf("a refused --fix changed the host from\n%s\nto\n%s", before, after)
 	}
 	m.validate("validate --fix --yes --uplink free --address 192.168.7.2/24 --range lan", 0, "^ok       uplink      free connects br0", "^ok       forwarding  not needed")
 	if out, _ := m.sh("ss -Hlun; cat /etc/systemd/network/*"); strings.Contains(out, ":67") || strings.Contains(out, "DHCPServer") {
-		t.Errorf("it serves DHCP on somebody's LAN: %s", out)
+		t.Errorf("the host serves DHCP on the uplink's LAN: %s", out)
 	}
 	m.validate("validate --undo", 0)
 	if after := m.state(); after != before {

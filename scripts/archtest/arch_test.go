@@ -194,7 +194,7 @@ func TestHeavyModulesStayOut(t *testing.T) {
 				continue
 			}
 			if i := slices.IndexFunc(p.Deps, func(d string) bool { return strings.HasPrefix(d, h.module) }); i >= 0 {
-				t.Errorf("%s reaches %s: %s (see: go list -deps ./%s)", pkg, p.Deps[i], h.reason, pkg)
+				t.Errorf("%s depends on %s: %s (see: go list -deps ./%s)", pkg, p.Deps[i], h.reason, pkg)
 			}
 		}
 	}
@@ -214,7 +214,7 @@ var vague = regexp.MustCompile(`^(util|utils|common|helper|helpers|types|misc|ba
 func TestNoVagueNames(t *testing.T) {
 	for _, p := range ours(t) {
 		if name := path.Base(p.ImportPath); vague.MatchString(name) || vague.MatchString(p.Name) {
-			t.Errorf("%s: %q says nothing of what is inside", p.ImportPath, name)
+			t.Errorf("%s: the package name %q is too vague", p.ImportPath, name)
 		}
 	}
 }

@@ -58,6 +58,6 @@ func TestDocumentsHaveNoDeadLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if seen == 0 {
-		t.Error("no link found")
+		t.Error("no links were found in the documents")
 	}
 }

@@ -192,7 +192,7 @@ func TestDecodersAreFuzzed(t *testing.T) {
 				t.Errorf("%s.%s is in the table, but does not exist", dir, d.fn)
 			}
 			if d.fuzz != "" && !targets[d.fuzz] {
-				t.Errorf("%s.%s: there is no %s", dir, d.fn, d.fuzz)
+				t.Errorf("%s.%s: the fuzz target %s does not exist", dir, d.fn, d.fuzz)
 			}
 		}
 	}

@@ -57,6 +57,6 @@ func TestRunFiltersFiguresAndSurvivesFailures(t *testing.T) {
 		t.Errorf("%d rounds, log %q", round, &log)
 	}
 	if err := run(t.Context(), []string{"-run", "nothing"}, &out, &log); err == nil {
-		t.Error("a pattern without a match passed")
+		t.Error("run returned no error for a pattern that matches nothing")
 	}
 }

@@ -29,16 +29,16 @@ func TestUsedMetricsExist(t *testing.T) {
 	for _, path := range []string{"alerts.yaml", "incidents.yaml", "grafana.json"} {
 		names := regexp.MustCompile(`\bformd_\w+`).FindAllString(read(t, path), -1)
 		if len(names) == 0 {
-			t.Errorf("%s asks for nothing", path)
+			t.Errorf("%s uses no formd metric", path)
 		}
 		for _, name := range names {
 			if !documented[name] {
-				t.Errorf("%s: there is no metric %s", path, name)
+				t.Errorf("%s: the metric %s is not in docs/metrics.md", path, name)
 			}
 		}
 	}
 	if !json.Valid([]byte(read(t, "grafana.json"))) {
-		t.Error("grafana.json is no JSON")
+		t.Error("grafana.json is not valid JSON")
 	}
 }
 
@@ -46,7 +46,7 @@ func TestEveryAlertHasAnIncidentAndIsDocumented(t *testing.T) {
 	incidents, page := read(t, "incidents.yaml"), read(t, "../../docs/alerts.md")
 	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(read(t, "alerts.yaml"), -1)
 	if len(alerts) == 0 {
-		t.Fatal("there are no alerts")
+		t.Fatal("alerts.yaml defines no alerts")
 	}
 	for _, m := range alerts {
 		if !strings.Contains(incidents, `ALERTS{alertname="`+m[1]+`",alertstate="firing"}'`) {
