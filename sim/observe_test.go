@@ -42,7 +42,7 @@ expect: {settle: 3m, delivery-p99: 60s, sends: 20}
 	rec, err := record.Read(&out)
 	must(t, err)
 	if !reflect.DeepEqual(rec, r.Recording) {
-		t.Error("what is read is not what was written")
+		t.Error("the recording changed when it was written and read back")
 	}
 	killed, runs, lost, restored := -1, map[string][]int{}, map[string]bool{}, record.Micros(0)
 	var sides, samples, statements int
@@ -52,7 +52,7 @@ expect: {settle: 3m, delivery-p99: 60s, sends: 20}
 			killed = l.Step.Node
 		case l.Node != nil && slices.Contains(l.Node.Is, record.Gone):
 			if l.Node.N != killed || l.At != 20_000_000 {
-				t.Errorf("n%d is gone at %d, the step says n%d", l.Node.N, l.At, killed)
+				t.Errorf("n%d is recorded as gone at %d µs, want n%d at 20 s", l.Node.N, l.At, killed)
 			}
 		case l.Replica != nil:
 			key := l.Replica.Name + "/" + string(rune('0'+l.Replica.Slot))
@@ -76,24 +76,24 @@ expect: {settle: 3m, delivery-p99: 60s, sends: 20}
 	}
 	m := r.Metrics
 	if m.Repair.Count != 1 || m.Repair.Most != restored-20_000_000 {
-		t.Errorf("repair: %+v, by the lines all ran again at %d", m.Repair, restored)
+		t.Errorf("the repair metrics %+v do not match the recording, where all replicas ran again at %d µs", m.Repair, restored)
 	}
 	if len(runs) != 30 {
-		t.Errorf("%d replicas ran, 30 are wanted", len(runs))
+		t.Errorf("%d replicas ran, want 30", len(runs))
 	}
 	for key, on := range runs {
 		if len(on) != 1 || on[0] == killed {
-			t.Errorf("%s runs on %v in the end", key, on)
+			t.Errorf("%s runs on %v at the end, want exactly one live node", key, on)
 		}
 	}
 	if sides != 2 {
-		t.Errorf("%d nodes were cut off, not 2", sides)
+		t.Errorf("%d nodes were cut off, want 2", sides)
 	}
 	if want := int(r.Virtual / time.Second); samples < want-3 || samples > want {
-		t.Errorf("%d samples of traffic in %v", samples, r.Virtual)
+		t.Errorf("%d traffic samples in %v, want about one a second", samples, r.Virtual)
 	}
 	if m.Convergence.Count == 0 || m.Convergence.Count+m.Overtaken+m.Open != statements || m.Convergence.P50 > m.Convergence.P99 {
-		t.Errorf("convergence: %+v, %d overtaken, %d open, %d lines", m.Convergence, m.Overtaken, m.Open, statements)
+		t.Errorf("the convergence metrics are inconsistent: %+v, %d overtaken, %d open, %d statements recorded", m.Convergence, m.Overtaken, m.Open, statements)
 	}
 	if m.Moves == 0 || m.MovedBytes != 0 || m.Sends == 0 { // the node next in line has the pack already
 		t.Errorf("%+v", m)
@@ -133,6 +133,6 @@ func TestDeliveryLimitsAreChecked(t *testing.T) {
 	}
 	s := parsed(t, "about: nothing\nnodes: 10\nschedule: [{at: 2s, do: heal}]\nexpect: {delivery-p99: 1s}\n")
 	if r := Run(t.Context(), expand(t, s, 0, 1), ""); !r.Broke(Delivery) {
-		t.Error("of nothing said it is taken to have come to all")
+		t.Error("a run without statements passed the delivery limit")
 	}
 }

@@ -71,7 +71,7 @@ func TestShippedContractsAreKept(t *testing.T) {
 				t.Errorf("%s, seed %d: %v", contract, seed, b)
 			}
 			if r.Steps != 3 {
-				t.Errorf("%s, seed %d: %d of 3 steps", contract, seed, r.Steps)
+				t.Errorf("%s, seed %d: %d steps ran, want 3", contract, seed, r.Steps)
 			}
 		}
 	}
@@ -168,7 +168,7 @@ func TestMutantsAreNoticed(t *testing.T) {
 				t.Logf("%s: %v", r.Replay(), r.Bad[i])
 				return
 			}
-			t.Errorf("no seed below %d breaks %s by %d steps or fewer", mutantSeeds, c.breaks, few)
+			t.Errorf("no seed below %d breaks %s in %d steps or fewer", mutantSeeds, c.breaks, few)
 		})
 	}
 }
@@ -193,7 +193,7 @@ func TestRunsAreCutAnywhere(t *testing.T) {
 	for asked := range 100 {
 		r := Run(&countdownContext{t.Context(), asked}, expand(t, s, 0, 1), "")
 		if end := r.Recording.Lines[len(r.Recording.Lines)-1].End; !r.Cut || !end.Cut || len(r.Bad) > 0 {
-			t.Errorf("cut when asked for the %dth time: %v, recorded %+v, found %v", asked+1, r.Cut, end, r.Bad)
+			t.Errorf("cancelled at context check %d: Cut = %v, recorded end %+v, violations %v", asked+1, r.Cut, end, r.Bad)
 		}
 	}
 }

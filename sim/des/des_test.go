@@ -60,7 +60,7 @@ func TestEventsComeInOrder(t *testing.T) {
 			}
 			at, some := q.nextTime()
 			if some != (len(want) > 0) || some && at != want[0].at {
-				t.Fatalf("next is at %v (%v) of %d", at, some, len(want))
+				t.Fatalf("nextTime = %v, %v, which does not match the %d queued events", at, some, len(want))
 			}
 			if some && rapid.Bool().Draw(t, "pop") {
 				got := q.pop()
@@ -76,7 +76,7 @@ func TestEventsComeInOrder(t *testing.T) {
 			}
 		}
 		if at, some := q.nextTime(); some {
-			t.Fatalf("something is left, at %v", at)
+			t.Fatalf("the queue still has an event at %v", at)
 		}
 	})
 }
@@ -87,7 +87,7 @@ func TestLinkCounter(t *testing.T) {
 		want := map[int32]uint32{}
 		for _, i := range rapid.SliceOfN(rapid.Int32Range(0, 40), 1, 300).Draw(t, "of") {
 			if want[i]++; got.increment(i) != want[i] {
-				t.Fatalf("%d was counted otherwise than %d times", i, want[i])
+				t.Fatalf("increment(%d) did not return %d", i, want[i])
 			}
 		}
 	})
@@ -99,14 +99,14 @@ func TestAddingANodeChangesNoRandomStream(t *testing.T) {
 	for i := range int32(20) {
 		others := slices.DeleteFunc(slices.Clone(b.nodes[i].links), func(o int32) bool { return o == 20 })
 		if !slices.Equal(a.nodes[i].links, others) {
-			t.Errorf("node %d is linked with %v, and with %v beside one more", i, a.nodes[i].links, others)
+			t.Errorf("node %d has the links %v, but %v after a node is added", i, a.nodes[i].links, others)
 		}
 		if a.nodes[i].key != b.nodes[i].key || a.nodes[i].rng.Uint64() != b.nodes[i].rng.Uint64() {
-			t.Errorf("node %d draws otherwise", i)
+			t.Errorf("adding a node changed the key or random stream of node %d", i)
 		}
 		for o := range int32(20) {
 			if a.net.drawDelay(i, o) != b.net.drawDelay(i, o) {
-				t.Errorf("the link %d-%d draws otherwise", i, o)
+				t.Errorf("adding a node changed the delay of the link %d-%d", i, o)
 			}
 		}
 	}
@@ -123,7 +123,7 @@ func TestRegions(t *testing.T) {
 	for i := range s.Nodes() {
 		in[s.Region(i)]++
 		if s.Region(i) != more.Region(i) {
-			t.Fatalf("n%d is in %s, and in %s beside one more", i, s.Region(i), more.Region(i))
+			t.Fatalf("n%d is in %s, but in %s after a node is added", i, s.Region(i), more.Region(i))
 		}
 	}
 	for r := range regions.Count {
@@ -135,7 +135,7 @@ func TestRegions(t *testing.T) {
 	for i := range int32(200) {
 		least := regions.RoundTrip(s.net.region[i], s.net.region[i+1]) / 2
 		if got := s.net.drawDelay(i, i+1); got < least || got > least+least*15/100 {
-			t.Errorf("a message from %s to %s takes %v, at least %v", s.Region(int(i)), s.Region(int(i+1)), got, least)
+			t.Errorf("a message from %s to %s takes %v, want %v plus at most 15 percent", s.Region(int(i)), s.Region(int(i+1)), got, least)
 		}
 	}
 }
@@ -177,12 +177,12 @@ func TestADeadNodeMovesOnlyItsReplicas(t *testing.T) {
 			s.Crash(victim, true)
 			took, ok := s.RunUntil(2*time.Minute, time.Second, func() bool { return len(s.Unserved()) == 0 })
 			if !ok {
-				t.Fatalf("seed %d: not served after %v: %v", seed, took, s.Unserved())
+				t.Fatalf("seed %d: slots are still unserved after %v: %v", seed, took, s.Unserved())
 			}
 			s.Run(time.Minute)
 			for _, slot := range moved(before, s.Placement()) {
 				if !slices.Contains(before[slot], victim) {
-					t.Errorf("seed %d: %v moved from %v to %v, and n%d died", seed, slot, before[slot], s.Placement()[slot], victim)
+					t.Errorf("seed %d: %v moved from %v to %v, although only n%d died", seed, slot, before[slot], s.Placement()[slot], victim)
 				}
 			}
 			t.Logf("seed %d: %d of %d replicas back after %v, no other moved", seed, own, len(before), took)
@@ -236,10 +236,10 @@ func TestASwitchRebootStaysWithinTheBudget(t *testing.T) {
 		}
 		s.CheckEqualViews()
 		all, _ := s.Takeovers()
-		t.Logf("%d takeovers, at most %d of a node and minute; one runner each %v after", all, s.TakeoverPeak(), took)
+		t.Logf("%d takeovers, at most %d per node and minute; every replica ran once after %v", all, s.TakeoverPeak(), took)
 	})
 	if peak := s.TakeoverPeak(); peak > plan.TakeoverBudget {
-		t.Errorf("%d takeovers of one node in a minute, the budget is %d", peak, plan.TakeoverBudget)
+		t.Errorf("one node made %d takeovers in a minute, the budget is %d", peak, plan.TakeoverBudget)
 	}
 }
 
@@ -262,11 +262,11 @@ func TestChaosEndsInEqualViews(t *testing.T) {
 			}
 			took, ok := s.RunUntil(5*time.Minute, time.Second, func() bool { return len(s.Unserved()) == 0 && s.Converged() })
 			if !ok {
-				t.Errorf("seed %d: %v after healing: converged %v, %v", seed, took, s.Converged(), s.Unserved())
+				t.Errorf("seed %d: %v after healing: converged %v, unserved %v", seed, took, s.Converged(), s.Unserved())
 			}
 			s.CheckEqualViews()
 			s.CheckAcknowledged()
-			t.Logf("seed %d: %v after healing all is well; %d statements acknowledged; seen %v", seed, took, s.Acknowledged(), s.Seen)
+			t.Logf("seed %d: finished %v after healing; %d statements acknowledged; seen %v", seed, took, s.Acknowledged(), s.Seen)
 		})
 		for _, what := range []string{"crash", "partition", "suspend", "a damaged message was refused", "statements repaired by anti-entropy"} {
 			if s.Seen[what] == 0 {
@@ -328,25 +328,25 @@ func TestConnectionsFollowTheNodes(t *testing.T) {
 		s.Run(idleAfter - time.Second)
 		for _, p := range peers {
 			if !s.mesh.Connected(p, victim) {
-				t.Errorf("n%d knows at once that n%d is gone", p, victim)
+				t.Errorf("n%d dropped its connection to the crashed n%d before the idle timeout", p, victim)
 			}
 		}
 		s.Run(10 * time.Second)
 		for _, p := range peers {
 			if s.mesh.Connected(p, victim) || s.mesh.Degree(p) < wantPeers {
-				t.Errorf("n%d has %d peers, the dead one among them: %v", p, s.mesh.Degree(p), s.mesh.Connected(p, victim))
+				t.Errorf("n%d has %d peers, still connected to the dead node = %v; want enough peers, all alive", p, s.mesh.Degree(p), s.mesh.Connected(p, victim))
 			}
 		}
 		s.Start(victim)
 		s.Run(5 * time.Second)
 		if s.mesh.Degree(victim) < wantPeers || len(s.mesh.Of(victim)) == 0 {
-			t.Errorf("the returned node has %d peers and a mesh of %d", s.mesh.Degree(victim), len(s.mesh.Of(victim)))
+			t.Errorf("the restarted node has too few peers: %d connected, %d in its gossip mesh", s.mesh.Degree(victim), len(s.mesh.Of(victim)))
 		}
 	})
 	for i := range int32(nodes) {
 		for _, p := range s.mesh.Of(i) {
 			if !s.mesh.Connected(i, p) || !s.mesh.Connected(p, i) {
-				t.Errorf("n%d meshes with n%d without a connection", i, p)
+				t.Errorf("n%d has n%d in its gossip mesh without a connection", i, p)
 			}
 		}
 	}
@@ -386,7 +386,7 @@ func TestASplitEndsConnections(t *testing.T) {
 		s.Heal()
 		s.Run(redial + 5*time.Second)
 		if during == 0 || after != 0 || few > 0 || over(s) == 0 {
-			t.Errorf("%d connections over a young split, %d over an old one, %d after it; %d nodes with few", during, after, over(s), few)
+			t.Errorf("connections across the partition: %d before the idle timeout (want some), %d after it (want 0), %d after healing (want some); %d nodes had too few peers", during, after, over(s), few)
 		}
 	})
 }

@@ -18,16 +18,16 @@ func TestClock(t *testing.T) {
 		now := c.beganAt + time.Duration(rapid.Int64Range(0, int64(100*time.Hour)).Draw(t, "for"))
 		next := now + time.Duration(rapid.Int64Range(0, int64(time.Second)).Draw(t, "step"))
 		if c.readAt(next) < c.readAt(now) {
-			t.Fatalf("%+v goes back: %v at %v, %v at %v", c, c.readAt(now), now, c.readAt(next), next)
+			t.Fatalf("the clock %+v goes backwards: %v at %v, %v at %v", c, c.readAt(now), now, c.readAt(next), next)
 		}
 		want := c.shows + time.Duration(float64(now-c.beganAt)*(1+float64(c.ppm)/million))
 		if d := (c.readAt(now) - want).Abs(); d > time.Microsecond {
-			t.Fatalf("%+v shows %v at %v, %v off", c, c.readAt(now), now, d)
+			t.Fatalf("the clock %+v shows %v at %v, off by %v", c, c.readAt(now), now, d)
 		}
 		shows := c.readAt(now)
 		when := c.timeOf(shows)
 		if c.readAt(when) < shows || when > c.beganAt && c.readAt(when-1) >= shows {
-			t.Fatalf("%+v shows %v first at %v, where it shows %v; a moment before it shows %v", c, shows, when, c.readAt(when), c.readAt(when-1))
+			t.Fatalf("the clock %+v: timeOf(%v) = %v, but the clock shows %v then and %v a moment before", c, shows, when, c.readAt(when), c.readAt(when-1))
 		}
 	})
 }

@@ -34,7 +34,7 @@ func killAndTimeDeaths(t *testing.T, s *Sim, victims ...int) time.Duration {
 			}
 		}
 		if len(ranked[v]) == 0 {
-			t.Errorf("nobody ranks for the slots of n%d", v)
+			t.Errorf("no live node is ranked to take over the slots of n%d", v)
 		}
 		s.Crash(v, true)
 		s.Run(time.Second)
@@ -51,7 +51,7 @@ func killAndTimeDeaths(t *testing.T, s *Sim, victims ...int) time.Duration {
 		for _, i := range ranked[v] {
 			after, ok := found[i]
 			if !ok || after > 10*time.Second {
-				t.Errorf("n%d ranks for slots of n%d and has confirmed its death after %v (found: %v)", i, v, after, ok)
+				t.Errorf("n%d, a successor of n%d, took %v to confirm the death (confirmed = %v), want at most 10 s", i, v, after, ok)
 			}
 			worst = max(worst, after)
 		}
@@ -68,7 +68,7 @@ func TestADeathIsConfirmedWithinTenSeconds(t *testing.T) {
 			worst = killAndTimeDeaths(t, s, mostLoaded(s, 3)...)
 		})
 		_, wrong := s.Takeovers()
-		t.Logf("seed=11 nodes=%d instances=%d: the last of those ranked confirmed a death after %v", c.nodes, c.instances, worst)
+		t.Logf("seed=11 nodes=%d instances=%d: the slowest successor confirmed a death after %v", c.nodes, c.instances, worst)
 		if wrong > 0 || s.FalseDeaths() > 0 {
 			t.Errorf("%d nodes: %d false takeovers, %d false deaths", c.nodes, wrong, s.FalseDeaths())
 		}
@@ -166,15 +166,15 @@ func checkFlat(t *testing.T, what string, of func(nodes int) load) {
 		}
 		t.Logf("%s: at %d nodes messages × %.2f, bytes × %.2f", what, nodes, m/m1, b/b1)
 		if m/m1 > 1.5 || b/b1 > 1.5 {
-			t.Errorf("%s is not flat: at %d nodes messages × %.2f, bytes × %.2f", what, nodes, m/m1, b/b1)
+			t.Errorf("%s grows with the swarm: at %d nodes messages × %.2f, bytes × %.2f; want at most 1.5", what, nodes, m/m1, b/b1)
 		}
 	}
 }
 
 func TestBackgroundIsFlat(t *testing.T) {
-	checkFlat(t, "background without instances", func(int) load { return load{span: 2 * time.Minute} })
+	checkFlat(t, "background traffic without instances", func(int) load { return load{span: 2 * time.Minute} })
 	if long { // the ranking of as many instances takes a while
-		checkFlat(t, "background with a replica a node", func(nodes int) load {
+		checkFlat(t, "background traffic with one replica per node", func(nodes int) load {
 			return load{Workload: Workload{Instances: nodes, Replicas: 1}, span: time.Minute}
 		})
 	}
@@ -202,7 +202,7 @@ func TestALargeSwarmHeals(t *testing.T) {
 		took, ok := s.RunUntil(2*time.Minute, time.Second, func() bool { return len(s.Unserved()) == 0 && s.Converged() })
 		t.Logf("seed=14: %s: served and converged after %v", what, took)
 		if !ok {
-			t.Errorf("seed=14: %s: after %v: converged %v, %v", what, took, s.Converged(), s.Unserved())
+			t.Errorf("seed=14: %s: after %v: converged %v, unserved %v", what, took, s.Converged(), s.Unserved())
 		}
 	}
 	most := mostLoaded(s, 2)

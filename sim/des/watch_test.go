@@ -64,14 +64,14 @@ func TestWatcherSeesAllAndChangesNothing(t *testing.T) {
 			hashes = append(hashes, s.Hash())
 		}
 		if hashes[0] != hashes[1] {
-			t.Errorf("seed %d: %s, and %s with somebody who looks on", seed, hashes[0], hashes[1])
+			t.Errorf("seed %d: the hash is %s without a Watcher and %s with one", seed, hashes[0], hashes[1])
 		}
 		if len(l.spreads) == 0 || len(l.nets) == 0 || l.fetched == 0 {
-			t.Errorf("seed %d: %d statements, %d networks, %d bytes fetched", seed, len(l.spreads), len(l.nets), l.fetched)
+			t.Errorf("seed %d: the Watcher saw %d statements, %d networks and %d bytes fetched; want some of each", seed, len(l.spreads), len(l.nets), l.fetched)
 		}
 		for _, sp := range l.spreads {
 			if !sp.Open && !(sp.Half <= sp.Most && sp.Most <= sp.All && sp.Half > 0) {
-				t.Errorf("seed %d: half, most and all: %+v", seed, sp)
+				t.Errorf("seed %d: want 0 < Half <= Most <= All: %+v", seed, sp)
 			}
 		}
 	}
@@ -82,17 +82,17 @@ func agrees(t *testing.T, seed uint64, s *Sim, l *ledger) {
 	for i := range s.Nodes() {
 		is := l.is[i]
 		if (is&Up != 0) != s.Up(i) || (is&Gone != 0) != s.Gone(i) || (is&Absent != 0) != s.Awaited(i) || (is&Drains != 0) != s.Draining(i) {
-			t.Fatalf("seed %d at %v: n%d is told to be %b", seed, s.Now(), i, is)
+			t.Fatalf("seed %d at %v: the Watcher has the wrong state for n%d: %b", seed, s.Now(), i, is)
 		}
 	}
 	for slot := range l.runs {
 		if got, want := l.runs[slot], s.Executing(slot); !subset(got, want) {
-			t.Fatalf("seed %d at %v: %v is told to run on %v, and does on %v", seed, s.Now(), slot, got, want)
+			t.Fatalf("seed %d at %v: the Watcher has %v running on %v, but it runs on %v", seed, s.Now(), slot, got, want)
 		}
 	}
 	for slot, on := range s.Placement() {
 		if !subset(slices.DeleteFunc(on, func(i int) bool { return s.nodes[i].isAsleep(s.now) }), l.runs[slot]) {
-			t.Fatalf("seed %d at %v: %v runs on %v, told: %v", seed, s.Now(), slot, on, l.runs[slot])
+			t.Fatalf("seed %d at %v: %v runs on %v, but the Watcher has %v", seed, s.Now(), slot, on, l.runs[slot])
 		}
 	}
 }
@@ -112,13 +112,13 @@ func TestSpread(t *testing.T) {
 	s.Drain(2, true) // changes its node record
 	s.Run(5 * time.Second)
 	if n := len(s.Spreading()); n == 0 || s.Spreading()[0].Half == 0 || s.Spreading()[0].All != 0 {
-		t.Fatalf("with one that is cut off: %+v are on their way", s.Spreading())
+		t.Fatalf("with one node cut off, Spreading = %+v; want a statement that reached half the nodes but not all", s.Spreading())
 	}
 	waited := s.Spreading()[0]
 	s.Crash(9, true)
 	s.Run(2 * time.Second)
 	i := slices.IndexFunc(l.spreads, func(sp Spread) bool { return sp.Kind == waited.Kind && sp.Made == waited.Made })
 	if i < 0 || l.spreads[i].Open || l.spreads[i].Nodes != 9 || l.spreads[i].All < 5*time.Second {
-		t.Errorf("after it went down: %+v", l.spreads)
+		t.Errorf("after the cut-off node crashed, the spreads are %+v; want the statement complete on 9 nodes", l.spreads)
 	}
 }

@@ -98,7 +98,7 @@ func TestAStatementIsEverywhereSoon(t *testing.T) {
 			t.Errorf("loss %v: %d of %d deliveries missing", loss, f.Missing, n*count)
 		}
 		if f.All99 > 250*time.Millisecond || r.PerNode(gossip.Payload) > 8 {
-			t.Errorf("loss %v: all nodes within %v, by %.2f sends a node", loss, f.All99, r.PerNode(gossip.Payload))
+			t.Errorf("loss %v: reaching all nodes took %v (p99) and %.2f sends per node; want at most 250 ms and 8", loss, f.All99, r.PerNode(gossip.Payload))
 		}
 	}
 }
@@ -111,7 +111,7 @@ func TestNearnessMakesTheDifference(t *testing.T) {
 	a, b := with.Run().Spread(), without.Run().Spread()
 	t.Logf("all nodes p99 %v with, %v without; one node p50 %v and %v", a.All99, b.All99, a.One50, b.One50)
 	if a.All99 > b.All99*9/10 || a.One50 > b.One50*9/10 {
-		t.Error("scores by nearness make no difference")
+		t.Error("scoring by nearness made delivery less than 10 percent faster")
 	}
 }
 
@@ -120,11 +120,11 @@ func TestNearnessMakesTheDifference(t *testing.T) {
 func TestSendsAreFlat(t *testing.T) {
 	few, many := withMessages(wan(100, 3), 50, 2*time.Second).Run(), withMessages(wan(800, 3), 50, 2*time.Second).Run()
 	if a, b := few.PerNode(gossip.Payload), many.PerNode(gossip.Payload); b > 1.5*a {
-		t.Errorf("%.2f sends a node and message of 100 nodes, %.2f of 800", a, b)
+		t.Errorf("sends per node and message grow with the swarm: %.2f at 100 nodes, %.2f at 800", a, b)
 	}
 	busy := withMessages(wan(100, 3), 500, 100*time.Millisecond).Run()
 	if a, b := few.PerNode(gossip.IHave), busy.PerNode(gossip.IHave); b > a/5 {
-		t.Errorf("%.2f IHAVE a node and message when little is said, %.2f when twenty times as much is", a, b)
+		t.Errorf("IHAVEs per node and message: %.2f at a low message rate, %.2f at twenty times that rate; want at most a fifth", a, b)
 	}
 }
 
@@ -155,10 +155,10 @@ func TestIWantBringsWhatTheMeshDoesNot(t *testing.T) {
 	r := swarm.Run()
 	f := r.Spread()
 	if f.Missing > 0 || r.Sends[gossip.IWant] == 0 {
-		t.Errorf("%d nodes have not got it, %d IWANT", f.Missing, r.Sends[gossip.IWant])
+		t.Errorf("%d nodes missed the message and %d IWANTs were sent; want none missed and some IWANTs", f.Missing, r.Sends[gossip.IWant])
 	}
 	if f.All99 < 50*time.Millisecond || f.All99 > 2*time.Second {
-		t.Errorf("it took %v, and should have taken a heartbeat or so", f.All99)
+		t.Errorf("delivery took %v, want about one heartbeat", f.All99)
 	}
 }
 
@@ -175,7 +175,7 @@ func TestIDontWantSparesCopies(t *testing.T) {
 		t.Errorf("%.2f copies with IDONTWANT, %.2f without", a, b)
 	}
 	if a, b := with.Spread(), without.Spread(); a.All99 > b.All99*11/10 {
-		t.Errorf("everywhere after %v with IDONTWANT, %v without", a.All99, b.All99)
+		t.Errorf("reaching all nodes took %v with IDONTWANT, %v without", a.All99, b.All99)
 	}
 }
 
@@ -216,7 +216,7 @@ func TestMeshesHold(t *testing.T) {
 		for i := range int32(swarm.Nodes) {
 			for _, p := range r.Meshes[i] {
 				if !linked[[2]int32{i, p}] && !linked[[2]int32{p, i}] {
-					t.Fatalf("%d meshes with %d, to whom it has no connection", i, p)
+					t.Fatalf("node %d has node %d in its gossip mesh without a connection", i, p)
 				}
 			}
 			if len(r.Meshes[i]) > swarm.Dhi+8 { // more outbound peers may graft within a heartbeat

@@ -35,7 +35,7 @@ func swarm(t *testing.T, cfg Config, f func(t *testing.T, s *Swarm)) {
 		f(t, s)
 		t.Logf("seed %d: %v of virtual time in %v", cfg.Seed, s.Now().Round(time.Second), (wallClock(t) - began).Round(10*time.Millisecond))
 	})
-	t.Logf("all ended after %v", (wallClock(t) - began).Round(10*time.Millisecond))
+	t.Logf("the swarm had shut down after %v", (wallClock(t) - began).Round(10*time.Millisecond))
 }
 
 func app(n int) crdt.Spec {
@@ -48,16 +48,16 @@ func TestNodesMeetAndAgree(t *testing.T) {
 		must(t, s.Start(100*time.Millisecond))
 		took, ok := s.RunUntil(time.Minute, time.Second, func() bool { return len(s.Lonely(8)) == 0 && s.Converged() })
 		if !ok {
-			t.Fatalf("after %v: %v have few peers, all agree: %v", took, s.Lonely(8), s.Converged())
+			t.Fatalf("after %v: nodes %v have too few peers, converged = %v", took, s.Lonely(8), s.Converged())
 		}
-		t.Logf("all have 8 peers, and agree, after %v", took)
+		t.Logf("all nodes had 8 peers and had converged after %v", took)
 		id, err := s.Ship(7, app(1))
 		must(t, err)
 		took, ok = s.RunUntil(10*time.Second, 50*time.Millisecond, func() bool { return len(s.Lacking(id)) == 0 })
 		if !ok {
-			t.Fatalf("after %v %v lack what was shipped", took, s.Lacking(id))
+			t.Fatalf("after %v, nodes %v still lack the shipped instance", took, s.Lacking(id))
 		}
-		t.Logf("all have what was shipped after %v", took)
+		t.Logf("all nodes had the shipped instance after %v", took)
 		must(t, errors.Join(s.UnequalViews(), s.Unacknowledged()))
 	})
 }
@@ -73,9 +73,9 @@ func TestHealedPartitionDelivers(t *testing.T) {
 	swarm(t, Config{Nodes: n, Seed: 2, Net: WAN(n, 2)}, func(t *testing.T, s *Swarm) {
 		must(t, s.Start(50*time.Millisecond))
 		if took, ok := s.RunUntil(time.Minute, time.Second, s.Converged); !ok {
-			t.Fatalf("after %v not all agree", took)
+			t.Fatalf("the nodes did not converge within %v", took)
 		}
-		logPhase(t, s, "all have met")
+		logPhase(t, s, "all nodes converged")
 		splits := []time.Duration{66 * time.Second, 3 * time.Minute}
 		if raced {
 			splits = splits[:1]
@@ -87,7 +87,7 @@ func TestHealedPartitionDelivers(t *testing.T) {
 			s.Run(5 * time.Second)
 			for _, id := range apart {
 				if lack := len(s.Lacking(id)); lack < n/2 {
-					t.Errorf("a split for %v was crossed: %d of %d lack what the other half shipped", split, lack, n)
+					t.Errorf("a statement crossed a partition of %v: only %d of %d nodes lack it", split, lack, n)
 				}
 			}
 			logPhase(t, s, "split")
@@ -100,13 +100,13 @@ func TestHealedPartitionDelivers(t *testing.T) {
 			}
 			took, ok := s.RunUntil(within, time.Second, delivered)
 			if !ok {
-				t.Fatalf("%v after a split for %v not all deliver", took, split)
+				t.Fatalf("new statements do not reach all nodes %v after a partition of %v healed", took, split)
 			}
 			agreed, ok := s.RunUntil(within-took, time.Second, s.Converged)
 			if !ok {
-				t.Errorf("%v after a split for %v not all agree", s.Now()-healed, split)
+				t.Errorf("the nodes have not converged %v after a partition of %v healed", s.Now()-healed, split)
 			}
-			t.Logf("after a split for %v all %d deliver within %v and agree after %v", split, n, took, took+agreed)
+			t.Logf("after a partition of %v, statements reached all %d nodes within %v, and the nodes converged after %v", split, n, took, took+agreed)
 			logPhase(t, s, "healed")
 		}
 		must(t, errors.Join(s.UnequalViews(), s.Unacknowledged()))
@@ -119,7 +119,7 @@ func TestCrashedNodesComeBack(t *testing.T) {
 	swarm(t, Config{Nodes: 6, Seed: 3}, func(t *testing.T, s *Swarm) {
 		must(t, s.Start(50*time.Millisecond))
 		if took, ok := s.RunUntil(time.Minute, time.Second, s.Converged); !ok {
-			t.Fatalf("after %v not all agree", took)
+			t.Fatalf("the nodes did not converge within %v", took)
 		}
 		for round := range 4 {
 			i, machine := round%s.Nodes(), round%2 == 1
@@ -129,17 +129,17 @@ func TestCrashedNodesComeBack(t *testing.T) {
 			s.Run(40 * time.Second)
 			must(t, s.Start(0, i))
 			if lacking := s.Lacking(own); slices.Contains(lacking, i) {
-				t.Errorf("node %d (its machine crashed: %v) has lost what it acknowledged", i, machine)
+				t.Errorf("node %d lost a statement that it had acknowledged (host crash = %v)", i, machine)
 			}
 			took, ok := s.RunUntil(30*time.Second, time.Second, func() bool {
 				return len(s.Lacking(missed)) == 0 && len(s.Lacking(own)) == 0
 			})
 			if !ok {
-				t.Errorf("node %d is back for %v; %v lack what it missed", i, took, s.Lacking(missed))
+				t.Errorf("node %d restarted %v ago, but statements are still missing; nodes %v lack the one shipped during the outage", i, took, s.Lacking(missed))
 			}
 		}
 		if _, ok := s.RunUntil(30*time.Second, time.Second, s.Converged); !ok {
-			t.Error("not all agree")
+			t.Error("the nodes did not converge within 30 s")
 		}
 		if err := s.Unacknowledged(); err != nil {
 			t.Error(err)
@@ -152,13 +152,13 @@ func TestLossyNetworkDelivers(t *testing.T) {
 	swarm(t, Config{Nodes: 10, Seed: 4, Net: NetConfig{Loss: 0.1, Duplicate: 0.05, Jitter: 1}}, func(t *testing.T, s *Swarm) {
 		must(t, s.Start(50*time.Millisecond))
 		if took, ok := s.RunUntil(2*time.Minute, time.Second, s.Converged); !ok {
-			t.Fatalf("after %v not all agree", took)
+			t.Fatalf("the nodes did not converge within %v", took)
 		}
 		for k := range 10 {
 			id := ship(t, s, k%s.Nodes())
 			took, ok := s.RunUntil(10*time.Second, 50*time.Millisecond, func() bool { return len(s.Lacking(id)) == 0 })
 			if !ok {
-				t.Errorf("after %v %v lack a statement", took, s.Lacking(id))
+				t.Errorf("after %v, nodes %v still lack a statement", took, s.Lacking(id))
 			}
 		}
 		if lost := s.Traffic().Lost; lost == 0 {

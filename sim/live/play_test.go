@@ -81,10 +81,10 @@ func TestLostAcknowledgementIsFound(t *testing.T) {
 		must(t, s.Start(50*time.Millisecond))
 		ship(t, s, 0)
 		if took, ok := s.RunUntil(time.Minute, time.Second, s.Converged); !ok {
-			t.Fatalf("after %v not all agree", took)
+			t.Fatalf("the nodes did not converge within %v", took)
 		}
 		if err := s.Unacknowledged(); err != nil {
-			t.Errorf("nothing is lost: %v", err)
+			t.Errorf("Unacknowledged reported a loss although nothing was lost: %v", err)
 		}
 		raw, err := stmt.SignMember(s.root, s.id, stmt.MemberBody{Key: stmt.Key{1}, Role: stmt.RoleNode}, nil, 0, 1000)
 		must(t, err)
@@ -92,7 +92,7 @@ func TestLostAcknowledgementIsFound(t *testing.T) {
 		must(t, err)
 		s.acked = append(s.acked, lost)
 		if err := s.Unacknowledged(); err == nil || !strings.Contains(err.Error(), "is lost") {
-			t.Errorf("a statement is lost: %v", err)
+			t.Errorf("Unacknowledged returned %v, want it to report the lost statement", err)
 		}
 	})
 }
@@ -108,7 +108,7 @@ schedule:
 `, 1)
 	err := Refuses(p)
 	if err == nil {
-		t.Fatal("nothing is refused")
+		t.Fatal("Refuses accepted a plan with unsupported steps")
 	}
 	want := "tier live: scenario test is not made for it\n" +
 		"tier live: liars are not supported\n" +
@@ -132,6 +132,6 @@ expect: {settle: 5s}
 	cancel()
 	r := Play(ctx, t, p)
 	if end := r.Recording.Lines[len(r.Recording.Lines)-1].End; !r.Cut || !end.Cut || len(r.Bad) > 0 {
-		t.Errorf("cut %v, recorded %+v, found %v", r.Cut, end, r.Bad)
+		t.Errorf("a cancelled run: Cut = %v, recorded end %+v, violations %v", r.Cut, end, r.Bad)
 	}
 }

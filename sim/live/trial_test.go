@@ -14,7 +14,7 @@ import (
 // %, in the delay to a node and in the sends per node.
 func TestModelOfGossipAgrees(t *testing.T) {
 	if raced {
-		t.Skip("its figures are the same without the race detector, in a tenth of the time")
+		t.Skip("skipped under the race detector: the figures are the same, and take ten times as long")
 	}
 	const n, messages, tolerance = 32, 160, 0.15
 	for name, loss := range map[string]float64{"no loss": 0, "2 % loss": 0.02} {
@@ -53,11 +53,11 @@ func TestModelOfGossipAgrees(t *testing.T) {
 				{"sends", sends(model), sends(real)},
 			} {
 				if math.Abs(c.model-c.real) > tolerance*c.real {
-					t.Errorf("%s: the model says %.4g, hosts %.4g", c.what, c.model, c.real)
+					t.Errorf("%s: the model gives %.4g, real hosts %.4g", c.what, c.model, c.real)
 				}
 			}
 			if ms.Missing+rs.Missing > 0 {
-				t.Errorf("missing: %d by the model, %d by hosts", ms.Missing, rs.Missing)
+				t.Errorf("missing deliveries: %d in the model, %d on real hosts", ms.Missing, rs.Missing)
 			}
 		})
 	}

@@ -59,15 +59,15 @@ func TestTextIsNeverMarkup(t *testing.T) {
 	}
 	page := out.String()
 	if n := strings.Count(page, "</script"); n != 2 {
-		t.Errorf("%d ends of a script, not 2", n)
+		t.Errorf("the page has %d closing script tags, want 2", n)
 	}
 	for _, bad := range []string{"<img", "<script>document"} {
 		if strings.Contains(page, bad) {
-			t.Errorf("%s is in it", bad)
+			t.Errorf("the page contains unescaped %s", bad)
 		}
 	}
 	if m := regexp.MustCompile(`(?i)(src|href)\s*=\s*"?[a-z]*:?//|url\(|@import|fetch\(|XMLHttpRequest`).FindString(page); m != "" {
-		t.Errorf("it asks for something: %s", m)
+		t.Errorf("the page loads an external resource: %s", m)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestUnknownIsLeftOut(t *testing.T) {
 	}
 	all := len(metricRows(r, r.Lines[len(r.Lines)-1].End))
 	if strings.Contains(said(), "does not see") {
-		t.Error("something is unknown of which nobody says so")
+		t.Error("the page lists unobserved data although the recording has none")
 	}
 	for _, c := range []struct {
 		of    string
@@ -96,17 +96,17 @@ func TestUnknownIsLeftOut(t *testing.T) {
 		r.Unknown = []string{c.of}
 		page := said()
 		if n := all - len(metricRows(r, r.Lines[len(r.Lines)-1].End)); n != c.left {
-			t.Errorf("without %s there are %d figures less, not %d", c.of, n, c.left)
+			t.Errorf("with %s unknown, the page omits %d metrics, want %d", c.of, n, c.left)
 		}
 		if unknownTexts[c.of] == "" || !strings.Contains(page, "does not see "+unknownTexts[c.of]) {
-			t.Errorf("it does not say that %s are unknown", c.of)
+			t.Errorf("the page does not say that %s are unknown", c.of)
 		}
 		if hides := strings.Contains(page, "<figure hidden>") || strings.Contains(page, "<div hidden>"); hides != (c.hides != "") || !strings.Contains(page, c.hides) {
-			t.Errorf("without %s it hides %v, want %q", c.of, hides, c.hides)
+			t.Errorf("with %s unknown, the page hides an element = %v, want %q", c.of, hides, c.hides)
 		}
 	}
 	if len(unknownTexts) != len(record.Unknowns) {
-		t.Errorf("%d words for %d things", len(unknownTexts), len(record.Unknowns))
+		t.Errorf("unknownTexts has %d entries, record.Unknowns has %d", len(unknownTexts), len(record.Unknowns))
 	}
 }
 
@@ -172,7 +172,7 @@ func TestInABrowser(t *testing.T) {
 				}
 			}
 			if !strings.Contains(dom, `data-ready="true"`) || strings.Contains(dom, "<title>taken") {
-				t.Errorf("%d nodes at %d µs: the script has not come to its end, or another ran", nodes, us)
+				t.Errorf("%d nodes at %d µs: the page's script did not finish, or an injected script ran", nodes, us)
 			}
 		}
 	}

@@ -112,34 +112,34 @@ func TestWrongAnswersAreFound(t *testing.T) {
 		want   []des.Invariant
 	}{
 		{name: "nothing is wrong"},
-		{"one of two lists no instance", func(i int, a answers) {
+		{"one of two nodes lists no instance", func(i int, a answers) {
 			if i == 1 {
 				a["/v1/instances"] = []any{}
 			}
 		}, []des.Invariant{Agrees, Settles, ListedAsSigned}},
-		{"one of two knows one node less", func(i int, a answers) {
+		{"one of two nodes lists a node too few", func(i int, a answers) {
 			if i == 1 {
 				a["/v1/nodes"] = a["/v1/nodes"].([]map[string]any)[:1]
 			}
 		}, []des.Invariant{Agrees, Settles}},
-		{"all list a replica as lost", func(_ int, a answers) {
+		{"a replica is missing on all nodes", func(_ int, a answers) {
 			a.first()["replicas"] = a.first()["replicas"].([]any)[:1]
 		}, []des.Invariant{Settles}},
 		{"two replicas of one slot", func(_ int, a answers) { a.replica(1)["slot"] = 0 }, []des.Invariant{Settles}},
 		{"a replica that is not ready", func(_ int, a answers) { a.replica(1)["ready"] = false }, []des.Invariant{Settles}},
-		{"a fenced one that runs twice by the list", func(_ int, a answers) {
+		{"a fenced instance with two replicas", func(_ int, a answers) {
 			a.first()["spec"].(map[string]any)["partition"] = crdt.PartitionFence
 		}, []des.Invariant{Settles}},
-		{"a machine that no replica is of", func(i int, a answers) {
+		{"a VM that belongs to no replica", func(i int, a answers) {
 			if i == 1 {
 				a["/v1/status"].(map[string]any)["local_vms"] = 2
 			}
 		}, []des.Invariant{Settles}},
-		{"all list other than was signed", func(_ int, a answers) {
+		{"the listed spec is not the signed one", func(_ int, a answers) {
 			a.first()["spec"].(map[string]any)["restart"] = 1
 		}, []des.Invariant{ListedAsSigned}},
-		{"all list what nobody signed", func(_ int, a answers) { a[ownerPath] = statements{} }, []des.Invariant{des.AckedKept, ListedAsSigned, des.AckedKept, ListedAsSigned}},
-		{"one has lost what was acknowledged", func(i int, a answers) {
+		{"a listed instance has no statements", func(_ int, a answers) { a[ownerPath] = statements{} }, []des.Invariant{des.AckedKept, ListedAsSigned, des.AckedKept, ListedAsSigned}},
+		{"one node lost acknowledged statements", func(i int, a answers) {
 			if i == 1 {
 				a[ownerPath], a["/v1/instances"] = statements{}, []any{}
 			}
@@ -166,7 +166,7 @@ func TestFencesAreChecked(t *testing.T) {
 	}{
 		{"one after the other", true, [][3]float64{{0, 1, 5}, {1, 6, 9}}, nil},
 		{"at once", true, [][3]float64{{0, 1, 5}, {1, 4, 9}}, []des.Invariant{des.FencedOnce}},
-		{"at once, and it may", false, [][3]float64{{0, 1, 5}, {1, 4, 9}}, nil},
+		{"at once, but not fenced", false, [][3]float64{{0, 1, 5}, {1, 4, 9}}, nil},
 		{"never seen", true, nil, []des.Invariant{Settles}},
 	} {
 		r := newFakeSwarm(t, nil)
@@ -224,7 +224,7 @@ func TestLeftoversAreFound(t *testing.T) {
 	}
 	for k, word := range words {
 		if !strings.Contains(r.res.Bad[k].What, word) {
-			t.Errorf("no word of %s: %v", word, r.res.Bad[k])
+			t.Errorf("the violation does not mention %s: %v", word, r.res.Bad[k])
 		}
 	}
 }

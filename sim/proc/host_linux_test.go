@@ -61,7 +61,7 @@ func (h *host) mustLeave(t *testing.T, want ...string) {
 	text := strings.Join(left, "\n")
 	for _, w := range want {
 		if !strings.Contains(text, w) {
-			t.Errorf("no word of %s in what is left:\n%s", w, text)
+			t.Errorf("%s is missing from the leftovers:\n%s", w, text)
 		}
 	}
 	if len(want) == 0 && len(left) > 0 {
@@ -84,7 +84,7 @@ func TestWhatAKilledRunLeavesIsRemoved(t *testing.T) {
 	h.mustLeave(t, all...)
 
 	if swept, err := sweepAbandoned(t.Context()); err != nil || len(swept) > 0 && strings.Contains(strings.Join(swept, " "), h.id) {
-		t.Fatalf("its process lives, and what it has was removed: %v, %v", swept, err)
+		t.Fatalf("sweepAbandoned failed, or removed the resources of a live run: %v, %v", swept, err)
 	}
 	h.mustLeave(t, all...)
 
@@ -145,7 +145,7 @@ func apart(t *testing.T, l *linkConfig) {
 		must(t, runCommand(t.Context(), w.nftRules(), "ip", "netns", "exec", h.namespaceOf(n), "nft", "-f", "-"))
 	}
 	if !reaches(0, 1) || !reaches(1, 2) || !reaches(2, 2) {
-		t.Fatal("they do not reach each other")
+		t.Fatal("the nodes cannot reach each other")
 	}
 	if l != nil {
 		out, err := ping(0, 1, "-c", "60", "-i", "0.05")
@@ -155,22 +155,22 @@ func apart(t *testing.T, l *linkConfig) {
 		}
 		least, err := time.ParseDuration(strings.Split(strings.Fields(out[at:])[3], "/")[0] + "ms")
 		if want := regions.RoundTrip(0, 17); err != nil || least < want {
-			t.Errorf("an answer took %v (%v), and takes %v at least", least, err, want)
+			t.Errorf("the fastest ping took %v (%v), want at least %v", least, err, want)
 		}
 		if !strings.Contains(out, "DUP!") {
-			t.Errorf("none came twice:\n%s", out)
+			t.Errorf("no ping reply was duplicated:\n%s", out)
 		}
 	}
 	has(1, firewall{from: []netip.Addr{nodeAddress(0)}})
 	if reaches(0, 1) || !reaches(2, 1) {
-		t.Error("n0 is to be kept out, and n2 is not")
+		t.Error("the firewall of n1 should block n0 and admit n2")
 	}
 	has(1, firewall{loss: 1})
 	if reaches(2, 1) || !reaches(1, 1) {
-		t.Error("all is lost but what a node says to itself")
+		t.Error("total loss should block n2 but not n1's traffic to itself")
 	}
 	has(1, firewall{})
 	if !reaches(0, 1) {
-		t.Error("the wall is still there")
+		t.Error("n0 cannot reach n1 after the firewall was cleared")
 	}
 }

@@ -68,7 +68,7 @@ func TestReplicaReportsAreRecorded(t *testing.T) {
 	r.applyReports(said)
 	for i, want := range [][]record.Slot{one, nil, nil} {
 		if got := r.observed.Running(i); !reflect.DeepEqual(got, want) {
-			t.Errorf("on n%d runs %v, not %v", i, got, want)
+			t.Errorf("n%d is recorded as running %v, want %v", i, got, want)
 		}
 	}
 }

@@ -56,10 +56,10 @@ sometimes: [crash]
 		p, err := s.Expand(0, 1)
 		must(t, err)
 		if err := Refuse(p, Tier); slices.Contains(s.Tiers, Tier) && err != nil {
-			t.Errorf("it says that it is for this tier: %v", err)
+			t.Errorf("a scenario that lists this tier was refused: %v", err)
 		}
 		if err := Refuse(p, TierVM); slices.Contains(s.Tiers, TierVM) && err != nil {
-			t.Errorf("it says that it is for machines: %v", err)
+			t.Errorf("a scenario that lists the VM tier was refused: %v", err)
 		}
 	}
 	machines := strings.Replace(can, "[proc]", "[vm]\nworkload: {instances: 2, replicas: 2}", 1)
@@ -76,7 +76,7 @@ sometimes: [crash]
 		}
 	}
 	if !slices.IsSorted(verbs) || !slices.IsSorted(countedEvents) {
-		t.Error("verbs or words are not sorted")
+		t.Error("verbs or countedEvents is not sorted")
 	}
 }
 
@@ -113,22 +113,22 @@ func TestLostStatementsAreNoticed(t *testing.T) {
 	o.acked = slices.Concat(made, scaled)
 	specs, err := o.checkStatements(o.acked, network)
 	if err != nil || len(specs) != 1 || specs[0].Replicas != 3 {
-		t.Fatalf("all is there: %v, %v", specs, err)
+		t.Fatalf("checkStatements with all statements = %v, %v; want one spec with 3 replicas", specs, err)
 	}
 	for i := range o.acked {
 		some := slices.Delete(slices.Clone(o.acked), i, i+1)
 		if _, err := o.checkStatements(some, network); err == nil {
-			t.Errorf("statement %d of %d is lost, and it is not noticed", i, len(o.acked))
+			t.Errorf("checkStatements did not notice the loss of statement %d of %d", i, len(o.acked))
 		}
 	}
 	if specs, err = o.checkStatements(nil, network); err == nil || len(specs) > 0 {
-		t.Errorf("nothing is there: %v, %v", specs, err)
+		t.Errorf("checkStatements with no statements = %v, %v; want an error", specs, err)
 	}
 	gone, err := au.Delete(id)
 	must(t, err)
 	o.acked = append(o.acked, gone...)
 	if specs, err = o.checkStatements(gone, network); err != nil || len(specs) > 0 {
-		t.Errorf("it was deleted: %v, %v", specs, err)
+		t.Errorf("checkStatements of a deleted instance = %v, %v; want no spec and no error", specs, err)
 	}
 }
 

@@ -27,9 +27,9 @@ func TestTicks(t *testing.T) {
 		{"one after the other", ticks([4]float64{0, 0, 1, 5}, [4]float64{1, 0, 6, 9}), nil},
 		{"a pause on one node", ticks([4]float64{0, 0, 1, 5}, [4]float64{0, 0, 9, 12}), nil},
 		{"another instance", ticks([4]float64{0, 0, 1, 5}, [4]float64{1, 1, 3, 9}), nil},
-		{"the next begins before the end", ticks([4]float64{0, 0, 1, 5}, [4]float64{1, 0, 4, 9}), []string{"it ran on n0 and n1 at once for 1.1s"}},
+		{"the second span starts before the first ends", ticks([4]float64{0, 0, 1, 5}, [4]float64{1, 0, 4, 9}), []string{"it ran on n0 and n1 at once for 1.1s"}},
 		{"one within the other", ticks([4]float64{0, 0, 1, 9}, [4]float64{1, 0, 4, 5}), []string{"it ran on n0 and n1 at once for 1.1s"}},
-		{"the third by the first", ticks([4]float64{0, 0, 1, 9}, [4]float64{0, 0, 1, 2}, [4]float64{2, 0, 8, 9}), []string{"it ran on n0 and n2 at once for 1.1s"}},
+		{"the third span overlaps the first", ticks([4]float64{0, 0, 1, 9}, [4]float64{0, 0, 1, 2}, [4]float64{2, 0, 8, 9}), []string{"it ran on n0 and n2 at once for 1.1s"}},
 	} {
 		if got := c.of.Twice("a"); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %q, want %q", c.name, got, c.want)
@@ -43,6 +43,6 @@ func TestTicks(t *testing.T) {
 		t.Errorf("forgiven %v, left %v", d, woke.Twice("a"))
 	}
 	if !woke.Since(1, at(19)) || woke.Since(0, at(6)) {
-		t.Error("it is not the last node to run that has ticked last")
+		t.Error("Since should report recent ticks for n1 and none for n0")
 	}
 }

@@ -87,7 +87,7 @@ func TestFramesTakeTime(t *testing.T) {
 		texts[h.node] = append(texts[h.node], h.text)
 		least := half(0, 1)
 		if most := least + time.Duration(regions.Jitter*float64(least)); h.at < least || h.at > most {
-			t.Errorf("%q came to n%d after %v, not between %v and %v", h.text, h.node, h.at, least, most)
+			t.Errorf("%q reached n%d after %v, want between %v and %v", h.text, h.node, h.at, least, most)
 		}
 	}
 	if want := [3][]string{{"all"}, {"a", "b", "c", "d"}, {"all"}}; !slices.EqualFunc(texts[:], want[:], slices.Equal) {
@@ -133,10 +133,10 @@ func TestFramesAreRepeatedAndDamaged(t *testing.T) {
 	}
 	about := func(n int, share float64) bool { return float64(n) > 0.7*share*many && float64(n) < 1.3*share*many }
 	if came, other := count(0, &linkConfig{seed: 3, duplicate: 0.1, damage: 0.1}); !about(came-many, 0.1) || !about(other, 0.11) {
-		t.Errorf("of %d %d came, %d damaged", many, came, other)
+		t.Errorf("%d frames sent, %d received, %d damaged; want about a tenth duplicated and a tenth damaged", many, came, other)
 	}
 	if came, other := count(0x06, &linkConfig{seed: 3, damage: 0.1}); came != many || other != 0 { // ARP
-		t.Errorf("of %d without a checksum %d came, %d damaged", many, came, other)
+		t.Errorf("%d frames without a checksum sent, %d received, %d damaged; want all intact", many, came, other)
 	}
 	got := wiredUp(t, &linkConfig{}, 2, func(w *wire, send func(int, []byte)) {
 		w.setExtraDelay(1, time.Second)
@@ -145,7 +145,7 @@ func TestFramesAreRepeatedAndDamaged(t *testing.T) {
 		}
 	})
 	if len(got) != maxFrames {
-		t.Errorf("%d came where there is room for %d", len(got), maxFrames)
+		t.Errorf("%d frames arrived, want the link's limit of %d", len(got), maxFrames)
 	}
 }
 

@@ -44,7 +44,7 @@ func TestOnlyChangesAreRecorded(t *testing.T) {
 					}
 				}
 				if got := l.Running(n); !slices.Equal(got, want) {
-					t.Fatalf("on node %d runs %v, want %v", n, got, want)
+					t.Fatalf("Running(%d) = %v, want %v", n, got, want)
 				}
 			}
 		}
@@ -103,9 +103,9 @@ func TestFigures(t *testing.T) {
 		t.Errorf("%+v\nwant\n%+v", traffic, want)
 	}
 	if n := len(want.Words(nil)); n != 5 {
-		t.Errorf("%d lines in words: %q", n, want.Words(nil))
+		t.Errorf("Words returned %d lines, want 5: %q", n, want.Words(nil))
 	}
 	if w := want.Words(Unknowns); len(w) != 1 {
-		t.Errorf("of what is unknown it says %q", w)
+		t.Errorf("with everything unknown, Words returned %q, want one line", w)
 	}
 }

@@ -69,7 +69,7 @@ func TestRefused(t *testing.T) {
 	} {
 		raw := strings.Replace(whole.String(), c.from, c.to, 1)
 		if raw == whole.String() {
-			t.Fatalf("%s is not in it", c.from)
+			t.Fatalf("test setup: the recording does not contain %s", c.from)
 		}
 		_, err := Read(strings.NewReader(raw))
 		if c.err == "" {
@@ -84,10 +84,10 @@ func TestRefused(t *testing.T) {
 	}
 	cut := whole.String()[:strings.LastIndex(strings.TrimSpace(whole.String()), "\n")]
 	if _, err := Read(strings.NewReader(cut)); err == nil || !strings.Contains(err.Error(), "no end") {
-		t.Errorf("without its end: %v", err)
+		t.Errorf("Read of a recording without an end line: %v", err)
 	}
 	if _, err := Read(strings.NewReader(whole.String() + "{}")); err == nil || !strings.Contains(err.Error(), "after the end") {
-		t.Errorf("with something after its end: %v", err)
+		t.Errorf("Read of a recording with data after the end line: %v", err)
 	}
 }
 
@@ -116,7 +116,7 @@ func TestLineLimitsFitMaxLines(t *testing.T) {
 		sum += n
 	}
 	if sum > maxLines {
-		t.Errorf("a recording may have %d lines, a reader takes %d", sum, maxLines)
+		t.Errorf("a recording may have %d lines, but Read accepts only %d", sum, maxLines)
 	}
 }
 
@@ -164,7 +164,7 @@ func FuzzRead(f *testing.F) {
 		var out bytes.Buffer
 		must(t, r.Write(&out))
 		if _, err := Read(&out); err != nil {
-			t.Fatalf("what was read is refused when it is written again: %v", err)
+			t.Fatalf("an accepted recording was refused after it was written again: %v", err)
 		}
 	})
 }

@@ -34,7 +34,7 @@ func TestRoundTrips(t *testing.T) {
 	} {
 		a, b := number(t, c.a), number(t, c.b)
 		if got := RoundTrip(a, b); got != c.ms*time.Millisecond || got != RoundTrip(b, a) {
-			t.Errorf("%s to %s takes %v and %v back, want %d ms", c.a, c.b, got, RoundTrip(b, a), c.ms)
+			t.Errorf("the round trip from %s to %s takes %v, and %v in reverse; want %d ms", c.a, c.b, got, RoundTrip(b, a), c.ms)
 		}
 	}
 }
@@ -51,6 +51,6 @@ func TestPickFollowsWeights(t *testing.T) {
 		}
 	}
 	if first, last := Pick(0), Pick(1-1e-16); first != 0 || last != Count-1 {
-		t.Errorf("the ends are %d and %d", first, last)
+		t.Errorf("Pick(0) = %d and Pick(almost 1) = %d, want the first and last regions", first, last)
 	}
 }

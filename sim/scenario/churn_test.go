@@ -26,7 +26,7 @@ func TestLifetimesGiveThePublishedAges(t *testing.T) {
 	}
 	for _, a := range ages[1:] {
 		if got := float64(older[a.days]) / machines; math.Abs(got-a.share) > 0.015 {
-			t.Errorf("%.3f are up for %v days or longer, published are %.2f", got, a.days, a.share)
+			t.Errorf("a share of %.3f of the hosts is up for %v days or longer, want the published %.2f", got, a.days, a.share)
 		}
 	}
 }
@@ -34,10 +34,10 @@ func TestLifetimesGiveThePublishedAges(t *testing.T) {
 func TestAges(t *testing.T) {
 	for _, a := range ages {
 		if got := drawAge(a.share); math.Abs(got-a.days) > 1e-6 {
-			t.Errorf("a share of %v is %v days old, want %v", a.share, got, a.days)
+			t.Errorf("drawAge(%v) = %v days, want %v", a.share, got, a.days)
 		}
 	}
 	if got := drawAge(0.01); !(got > 365) || math.IsInf(got, 0) {
-		t.Errorf("the oldest are %v days old", got)
+		t.Errorf("drawAge(0.01) = %v days, want a finite age above 365", got)
 	}
 }

@@ -34,7 +34,7 @@ func TestVerbsAreDocumented(t *testing.T) {
 	head, rest, ok := strings.Cut(string(raw), "TestVerbsAreDocumented -->\n")
 	_, tail, end := strings.Cut(rest, "<!-- end of verbs -->")
 	if !ok || !end {
-		t.Fatal("no place for the verbs in it")
+		t.Fatal("the page lacks the markers around the table of verbs")
 	}
 	golden.Check(t, file, head+"TestVerbsAreDocumented -->\n"+b.String()+"<!-- end of verbs -->"+tail)
 }

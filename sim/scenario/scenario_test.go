@@ -48,7 +48,7 @@ func TestInvalidScenariosAreExplained(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := Parse("x", bytes.Repeat([]byte("#"), maxFile+1)); err == nil {
-		t.Error("a file without end is read")
+		t.Error("Parse accepted a file larger than maxFile")
 	}
 }
 
@@ -72,7 +72,7 @@ until: 1m
 		must(t, err)
 		again, err := s.Expand(nodes, seed)
 		if err != nil || !bytes.Equal(dump(t, p), dump(t, again)) {
-			t.Fatalf("a plan is not repeated (%v)", err)
+			t.Fatalf("the same nodes and seed gave a different plan (%v)", err)
 		}
 		if len(p.Steps) != 1+3*nodes {
 			t.Fatalf("%d steps", len(p.Steps))
@@ -95,7 +95,7 @@ until: 1m
 		}
 	})
 	if _, err := s.Expand(MaxNodes+1, 1); err == nil {
-		t.Error("too many nodes")
+		t.Error("Expand accepted more than MaxNodes nodes")
 	}
 }
 
@@ -108,7 +108,7 @@ func dump(t *rapid.T, p *Plan) []byte {
 
 func TestVerbsAreSorted(t *testing.T) {
 	if !slices.IsSortedFunc(Verbs, func(a, b Verb) int { return strings.Compare(a.Name, b.Name) }) {
-		t.Error("they are not")
+		t.Error("Verbs is not sorted by name")
 	}
 	for _, v := range Verbs {
 		for _, f := range append(slices.Clone(v.takes), v.needs...) {

@@ -49,6 +49,6 @@ func TestYAMLErrorsAreExplained(t *testing.T) {
 	}
 	s, err := Parse("x", []byte(head+"nodes: 12\ntiers: des\n"))
 	if err != nil || !reflect.DeepEqual(s.Tiers, []string{"des"}) {
-		t.Errorf("a list of one: %+v, %v", s, err)
+		t.Errorf("a single tier should be read as a list of one: %+v, %v", s, err)
 	}
 }
