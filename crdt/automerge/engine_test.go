@@ -162,7 +162,7 @@ func TestClosedDocumentsTakeChanges(t *testing.T) {
 	}
 	e.Drop(crdt.DocID{0})
 	if _, err := e.Values(crdt.DocID{0}); err == nil {
-		t.Fatal("a dropped document has values")
+		t.Fatal("Values succeeded for a dropped document")
 	}
 }
 
@@ -175,10 +175,10 @@ func TestRefusesChangesThatWouldCorrupt(t *testing.T) {
 	bad := ok
 	bad.ID, bad.Seq, bad.Deps, bad.Time = stmt.ID{2}, 2, []stmt.ID{{1}}, -1<<63
 	if err := e.Apply(crdt.DocID{}, bad); err == nil {
-		t.Fatal("a time that poisons the document is accepted")
+		t.Fatal("a change with a timestamp that would corrupt the document was accepted")
 	}
 	if vals, err := e.Values(crdt.DocID{}); err != nil || len(vals) != 1 {
-		t.Fatalf("after the refusal: %v %v", vals, err)
+		t.Fatalf("after the refused change: values %v, error %v; want one value", vals, err)
 	}
 }
 
@@ -228,7 +228,7 @@ func TestStatesAgree(t *testing.T) {
 			s.Env[fmt.Sprint("K", i%3)] = fmt.Sprint(i)
 		}))
 		if got, want := fmt.Sprintf("%+v", am.View().Instances()), fmt.Sprintf("%+v", model.View().Instances()); got != want {
-			t.Fatalf("after %d: automerge %s\nmodel %s", i, got, want)
+			t.Fatalf("the views differ after change %d: automerge %s\nmodel %s", i, got, want)
 		}
 	}
 	if spec, ok := am.View().Instance(ids[0]); !ok || spec.Epoch < 2 {

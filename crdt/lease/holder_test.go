@@ -81,11 +81,11 @@ func TestVotesAreKeptUntilTheVMHasStopped(t *testing.T) {
 		after time.Duration // the round fails this long after until, or after 100 s
 		gives int
 	}{
-		{"the lease still runs", 100 * time.Second, -time.Second, 0},
-		{"it has just ended", 100 * time.Second, 0, 0},
-		{"the keeper may be late", 100 * time.Second, times.Margin - 1, 0},
-		{"the machine has stopped", 100 * time.Second, times.Margin, 1},
-		{"there was no machine", 0, 0, 1},
+		{"the lease has not expired", 100 * time.Second, -time.Second, 0},
+		{"the lease has just expired", 100 * time.Second, 0, 0},
+		{"the shim may still be stopping the VM", 100 * time.Second, times.Margin - 1, 0},
+		{"the VM has stopped", 100 * time.Second, times.Margin, 1},
+		{"there was no VM", 0, 0, 1},
 	} {
 		h := NewHolder(times, Request{Instance: "web", Set: SetOf(0, voters), Holder: stmt.Key{1}}, voters, 7, s.until)
 		now := 100*time.Second + s.after
@@ -95,7 +95,7 @@ func TestVotesAreKeptUntilTheVMHasStopped(t *testing.T) {
 			back = append(back, h.Answer(now, asks[i].To, asks[i].Nonce, a)...)
 		}
 		if len(back) != s.gives {
-			t.Errorf("%s: %d votes are given back, want %d", s.what, len(back), s.gives)
+			t.Errorf("%s: %d votes were released, want %d", s.what, len(back), s.gives)
 		}
 	}
 }

@@ -187,7 +187,7 @@ func (w *world) check(t *rapid.T) {
 		}
 	}
 	if len(run) > 1 {
-		t.Fatalf("%v run at once\n%s", run, w.log.String())
+		t.Fatalf("the VMs on %v run at the same time\n%s", run, w.log.String())
 	}
 }
 
@@ -324,7 +324,7 @@ func TestTwoVMsNeverRunAtOnce(t *testing.T) {
 	})
 	t.Logf("leases held in %d runs, moved %d times", held, moved)
 	if held == 0 || moved == 0 {
-		t.Errorf("held in %d runs, moved %d times: nothing was tested", held, moved)
+		t.Errorf("a lease was held in %d runs and moved %d times: the test needs both to happen", held, moved)
 	}
 }
 
@@ -378,7 +378,7 @@ func TestOneRequesterGetsTheLease(t *testing.T) {
 				}
 			}
 			if now < 0 || holds >= 0 && holds != now {
-				t.Fatalf("held by n%d, before by n%d\n%s", now, holds, w.log.String())
+				t.Fatalf("the lease holder is n%d and was n%d (-1 is no node); want one stable holder\n%s", now, holds, w.log.String())
 			}
 			holds = now
 		}

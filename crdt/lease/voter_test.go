@@ -30,11 +30,11 @@ func TestVoter(t *testing.T) {
 		name  string
 		steps []step
 	}{
-		{"one holder at a time, and its lease and the margin are waited for", []step{
+		{"a second holder waits for the first lease and the margin", []step{
 			{at: 100, r: ask(a, 1), want: true}, {at: 110, r: ask(a, 2), want: true},
 			{at: 144, r: ask(b, 1)}, {at: 145, r: ask(b, 2), want: true}, {at: 146, r: ask(a, 3)},
 		}},
-		{"what is given back is free at once", []step{
+		{"a released lease is free at once", []step{
 			{at: 100, r: ask(a, 1), want: true},
 			{at: 101, why: "of another request", r: with(ask(a, 7), func(r *Request) { r.Release = true })},
 			{at: 101, why: "not the holder", r: with(ask(b, 1), func(r *Request) { r.Release = true })},
@@ -43,36 +43,36 @@ func TestVoter(t *testing.T) {
 			{at: 103, why: "once more, late", r: with(ask(a, 1), func(r *Request) { r.Release = true })},
 			{at: 104, r: ask(a, 2)},
 		}},
-		{"a later claim ends nothing that is held, and nothing before it begins", []step{
+		{"a newer claim blocks new leases of older claims but not renewals", []step{
 			{at: 100, r: ask(a, 1), known: 6}, {at: 100, r: ask(a, 2), known: 5, want: true},
 			{at: 110, r: ask(a, 3), known: 6, want: true}, {at: 145, r: ask(a, 4), known: 6},
 		}},
-		{"a restart forgets nothing", []step{
+		{"a voter remembers its grant after a restart", []step{
 			{at: 100, r: ask(a, 1), want: true}, {at: 101, reboot: "boot", r: ask(b, 1)}, {at: 101, r: ask(a, 2), want: true},
 		}},
-		{"after a reboot only the holder that is on record is granted, for a whole lease", []step{
+		{"after a reboot only the recorded holder gets a grant, for one lease period", []step{
 			{at: 1000, r: ask(a, 1), want: true}, {at: 3, reboot: "next", r: ask(b, 1)}, {at: 4, r: ask(a, 2), want: true},
 			{at: 38, r: ask(b, 2)}, {at: 39, r: ask(b, 3), want: true},
 		}},
-		{"a promise to one machine is none to another with its key", []step{
+		{"a grant to one host does not cover another host with the same key", []step{
 			{at: 100, r: run(ask(a, 1), 7), want: true}, {at: 101, r: run(ask(a, 2), 8)},
 			{at: 102, why: "it does not say which", r: ask(a, 3)},
 			{at: 103, why: "of another machine", r: with(run(ask(a, 1), 8), func(r *Request) { r.Release = true })},
 			{at: 104, why: "formd restarted", r: run(ask(a, 4), 7), want: true}, {at: 105, reboot: "boot", r: run(ask(a, 5), 8)},
 			{at: 138, r: run(ask(a, 6), 8)}, {at: 139, r: run(ask(a, 7), 8), want: true},
 		}},
-		{"a holder that is upgraded goes on", []step{
+		{"an upgraded holder keeps its lease", []step{
 			{at: 100, r: ask(a, 1), want: true}, {at: 110, r: run(ask(a, 2), 7), want: true}, {at: 111, r: run(ask(a, 3), 8)},
 		}},
-		{"who lost its memory grants nobody anything for a whole lease", []step{
+		{"a voter that lost its memory refuses all requests for one lease period", []step{
 			{at: 100, r: ask(a, 1), want: true}, {at: 101, reboot: "boot", lost: true, r: ask(a, 2)}, {at: 102, r: ask(b, 1)},
 			{at: 136, r: ask(b, 2), want: true},
 		}},
-		{"new voters wait for the lease of the former ones, but for its holder", []step{
+		{"new voters wait for the former voters' lease to expire", []step{
 			{at: 100, r: with(ask(b, 1), in2)}, {at: 134, r: with(ask(b, 2), in2)}, {at: 135, r: with(ask(b, 3), in2), want: true},
 			{at: 136, why: "the former term", r: ask(b, 4)},
 		}},
-		{"its holder goes on", []step{
+		{"new voters renew the current holder's lease at once", []step{
 			{at: 100, r: with(ask(a, 1), func(r *Request) { in2(r); r.Held = true }), want: true},
 			{at: 101, r: with(ask(b, 1), func(r *Request) { in2(r); r.Held = true })},
 			{at: 110, why: "it has lost the lease meanwhile", r: with(ask(a, 2), in2)},

@@ -268,7 +268,7 @@ func TestNoFalseDeaths(t *testing.T) {
 					}
 				case Changed:
 					if e.State == Dead {
-						t.Fatalf("seed %d: %s declared dead at %s", seed, name(e.Key), now)
+						t.Fatalf("seed %d: the live node %s was declared dead at %s", seed, name(e.Key), now)
 					}
 					if e.State == Suspect {
 						suspicions++

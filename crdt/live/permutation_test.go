@@ -22,12 +22,12 @@ func TestPermutationYieldsEachIndexOnce(t *testing.T) {
 		}
 		a, b := order(), order()
 		if n > 20 && slices.Equal(a, b) {
-			t.Fatal("two orders are equal")
+			t.Fatal("two permutations with different keys gave the same order")
 		}
 		slices.Sort(a)
 		for i := range n {
 			if len(a) != n || a[i] != i {
-				t.Fatalf("of %d come %v", n, a)
+				t.Fatalf("a permutation of %d yielded %v, want each index once", n, a)
 			}
 		}
 	})

@@ -158,14 +158,14 @@ func TestHintsSpeedDetection(t *testing.T) {
 	slow := 0
 	for i := range with {
 		if with[i] > 10*time.Second {
-			t.Errorf("victim %d: %v with hints", i, with[i])
+			t.Errorf("victim %d: detection with hints took %v, want at most 10 s", i, with[i])
 		}
 		if without[i] > 10*time.Second {
 			slow++
 		}
 	}
 	if slow == 0 {
-		t.Error("all are as fast without hints: the test proves nothing")
+		t.Error("every death was detected within 10 s even without hints: the test proves nothing")
 	}
 }
 
@@ -195,7 +195,7 @@ func TestSwarmHasNoFalseDeathsAndFlatCost(t *testing.T) {
 	}
 	t.Logf("messages per node and second: %.1f of 60, %.1f of 240 nodes", perNode[0], perNode[1])
 	if ratio := perNode[1] / perNode[0]; ratio > 1.5 {
-		t.Errorf("%.2f times as many messages in the larger swarm", ratio)
+		t.Errorf("a node sends %.2f times as many messages in the larger swarm, want at most 1.5", ratio)
 	}
 }
 
@@ -225,9 +225,9 @@ func TestLyingMember(t *testing.T) {
 	}
 	// Each of 39 nodes refutes once a second, and each refutation reaches 39 nodes.
 	if lies := s.messages - before - honest; lies > 39*39*31+honest {
-		t.Errorf("%d messages more for the lies, %d without", lies, honest)
+		t.Errorf("false suspicions caused %d extra messages, which is over the limit; normal traffic is %d", lies, honest)
 	}
 	if told == 0 {
-		t.Error("nobody contradicted")
+		t.Error("no node refuted a false suspicion")
 	}
 }

@@ -34,7 +34,7 @@ func TestLabelsAreReadBack(t *testing.T) {
 		copy(k[:], rapid.SliceOfN(rapid.Byte(), len(k), len(k)).Draw(t, "key"))
 		label := Label(k)
 		if got, ok := ParseLabel(label); len(label) != labelLength || !ok || got != k {
-			t.Fatalf("%q is read as %v, %v", label, got, ok)
+			t.Fatalf("label %q has the wrong length or parses to the wrong key: %v, %v", label, got, ok)
 		}
 	})
 }
@@ -83,7 +83,7 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		if again, ok := Parse(strings.ToUpper(name), Zone); !ok || again != r {
-			t.Errorf("%q is %+v, in capitals %+v", name, r, again)
+			t.Errorf("%q parses as %+v, but in upper case as %+v", name, r, again)
 		}
 	})
 }

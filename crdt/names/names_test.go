@@ -99,21 +99,21 @@ func TestNames(t *testing.T) {
 		slots    string
 		problems int
 	}{
-		{"as it is", func(*world) {}, zero + " (0.app.o1)" + one + " (1.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:" + one + "\n", 0},
-		{"one is not ready", func(w *world) { w.claims[0].Ready = false }, one + " (1.app.o1)", "0.app.o1:\n1.app.o1:" + one + "\n", 0},
-		{"its node is dead", func(w *world) { w.dead[node(2)] = true }, zero + " (0.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:\n", 0},
-		{"none is there", func(w *world) { w.claims = w.claims[2:] }, "", "0.app.o1:\n1.app.o1:\n", 0},
-		{"node 2 may not run it", func(w *world) { w.barred[node(2)] = true }, zero + " (0.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:\n", 0},
-		{"in another's name", func(w *world) { w.claims[1].Owner = owner(2) }, zero + " (0.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:\n", 0},
+		{"no change", func(*world) {}, zero + " (0.app.o1)" + one + " (1.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:" + one + "\n", 0},
+		{"one replica is not ready", func(w *world) { w.claims[0].Ready = false }, one + " (1.app.o1)", "0.app.o1:\n1.app.o1:" + one + "\n", 0},
+		{"a replica's node is dead", func(w *world) { w.dead[node(2)] = true }, zero + " (0.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:\n", 0},
+		{"no replica is claimed", func(w *world) { w.claims = w.claims[2:] }, "", "0.app.o1:\n1.app.o1:\n", 0},
+		{"node 2 may not run the instance", func(w *world) { w.barred[node(2)] = true }, zero + " (0.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:\n", 0},
+		{"a claim names another owner", func(w *world) { w.claims[1].Owner = owner(2) }, zero + " (0.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:\n", 0},
 		{"no guest yet", func(w *world) { w.claims[1].MeshKey = "" }, zero + " (0.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:\n", 0},
-		{"it moves and is not ready yet", func(w *world) {
+		{"a replica is moving and the new one is not ready", func(w *world) {
 			c := claim("a", owner(1), 1, 3, 2)
 			c.Ready = false
 			w.claims = append(w.claims, c)
 		}, zero + " (0.app.o1)" + one + " (1.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:" + one + "\n", 0},
-		{"it has moved", func(w *world) { w.claims = append(w.claims, claim("a", owner(1), 1, 3, 2)) },
+		{"a replica has moved", func(w *world) { w.claims = append(w.claims, claim("a", owner(1), 1, 3, 2)) },
 			zero + " (0.app.o1) 10.128.1.3 fd00::61:103 (1.app.o1)", "0.app.o1:" + zero + "\n1.app.o1: 10.128.1.3 fd00::61:103\n", 0},
-		{"ports that cannot be", func(w *world) {
+		{"invalid and duplicate ports", func(w *world) {
 			w.specs[0].Expose = []string{"8080/tcp", "0/tcp", "08/tcp", "65536/tcp", "80", "80/sctp", "8080/tcp", "/tcp", "53/udp"}
 		}, zero + " (0.app.o1)" + one + " (1.app.o1)", "0.app.o1:" + zero + "\n1.app.o1:" + one + "\n", 0},
 	} {

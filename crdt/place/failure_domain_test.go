@@ -51,7 +51,7 @@ func TestReplicasSpreadOverDomains(t *testing.T) {
 		for a, n := range wanted {
 			for b := range left {
 				if n > wanted[b]+1 {
-					t.Fatalf("%v has %d of %d replicas and %v, with %d nodes left, %d", a, n, s.Replicas, b, left[b], wanted[b])
+					t.Fatalf("uneven spread: domain %v has %d of %d replicas, while domain %v with %d free nodes has %d", a, n, s.Replicas, b, left[b], wanted[b])
 				}
 			}
 		}
@@ -68,7 +68,7 @@ func TestReplicasSpreadOverDomains(t *testing.T) {
 				}
 			}
 			if !slices.Equal(got, want) {
-				t.Fatalf("of %v come %v, drew %v", d, got, want)
+				t.Fatalf("the nodes of domain %v are ordered %v, want the score order %v", d, got, want)
 			}
 		}
 		shuffled := slices.Clone(cands)
@@ -76,7 +76,7 @@ func TestReplicasSpreadOverDomains(t *testing.T) {
 			shuffled[i], shuffled[j] = shuffled[j], shuffled[i]
 		})
 		if got := Order(s, shuffled); !slices.Equal(got, order) {
-			t.Fatalf("another order of the view gives %v, want %v", got, order)
+			t.Fatalf("shuffled candidates give the order %v, want %v", got, order)
 		}
 	})
 }
@@ -91,7 +91,7 @@ func TestDomainsCauseNoExtraMoves(t *testing.T) {
 		before, after := Order(s, cands), Order(s, without(cands, gone))
 		for i, k := range before {
 			if at := slices.Index(after, k); k != gone && at > i {
-				t.Fatalf("%v falls from place %d to %d when %v leaves: %v, then %v", k, i, at, gone, before, after)
+				t.Fatalf("%v drops from rank %d to %d when %v leaves: %v, then %v", k, i, at, gone, before, after)
 			}
 		}
 		wanted := before[:min(s.Replicas, len(before))]
@@ -102,7 +102,7 @@ func TestDomainsCauseNoExtraMoves(t *testing.T) {
 			}
 		}
 		if lost := slices.Contains(wanted, gone); moved > 1 || moved == 1 && !lost {
-			t.Fatalf("%d new nodes are wanted when %v leaves: %v, then %v", moved, gone, before, after)
+			t.Fatalf("%d new nodes are chosen when %v leaves, which is too many: %v, then %v", moved, gone, before, after)
 		}
 	})
 }
@@ -150,7 +150,7 @@ func TestRankSparesDomainsInUse(t *testing.T) {
 		}
 		first := Rank(s, 0, cands, held)[0]
 		if _, holds := held[first]; holds || used[of[first]] != least {
-			t.Fatalf("slot 0 goes to %v of %v with %d replicas, another has %d", first, of[first], used[of[first]], least)
+			t.Fatalf("slot 0 goes to %v in domain %v, which has %d replicas; want a free node in a domain with %d", first, of[first], used[of[first]], least)
 		}
 	})
 }

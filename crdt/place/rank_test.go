@@ -44,7 +44,7 @@ func TestOrderIsStable(t *testing.T) {
 		shuffled := slices.Clone(cands)
 		rng.Shuffle(n, func(i, j int) { shuffled[i], shuffled[j] = shuffled[j], shuffled[i] })
 		if got := Order(s, shuffled); !slices.Equal(got, order) {
-			t.Fatalf("another order of the view gives %v, want %v", got, order)
+			t.Fatalf("shuffled candidates give the order %v, want %v", got, order)
 		}
 		gone := key(rng.IntN(n))
 		want := slices.DeleteFunc(slices.Clone(order), func(k stmt.Key) bool { return k == gone })
@@ -85,7 +85,7 @@ func TestRankSlots(t *testing.T) {
 				t.Fatalf("slot %d moved from %v to %v when %v died", slot, k, ranked[0], dead)
 			}
 			if _, holds := held[ranked[0]]; k == dead && holds && n > min(r, n) {
-				t.Fatalf("slot %d of the dead goes to %v, which holds another, though nodes are free", slot, ranked[0])
+				t.Fatalf("the dead node's slot %d goes to %v, which holds another slot, although other nodes are free", slot, ranked[0])
 			}
 		}
 	})
@@ -102,7 +102,7 @@ func TestWeightsAreProportional(t *testing.T) {
 	for i, share := range []float64{4. / 60, 8. / 60, 16. / 60, 32. / 60} {
 		got := float64(first[key(i)]) / n
 		if tolerance := 5 * math.Sqrt(share*(1-share)/n); math.Abs(got-share) > tolerance {
-			t.Errorf("node %d comes first in %.4f, want %.4f ± %.4f", i, got, share, tolerance)
+			t.Errorf("node %d ranks first for a share of %.4f of the instances, want %.4f ± %.4f", i, got, share, tolerance)
 		}
 	}
 }

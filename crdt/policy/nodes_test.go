@@ -58,23 +58,23 @@ func TestWhoReachesNodes(t *testing.T) {
 		first  string // peers of node 1
 		laptop string // nodes of a's laptop
 	}{
-		{"nobody is named", []crdt.Node{node(1), node(2), node(3)}, nil, "2 3", ""},
+		{"no operator is named", []crdt.Node{node(1), node(2), node(3)}, nil, "2 3", ""},
 		{"in an open network", []crdt.Node{node(1), node(2)}, func(f *fleet) { f.root = stmt.Key{} }, "", ""},
 		{"one operator", []crdt.Node{agreed(node(1), a), agreed(node(2), a), agreed(node(3), b), node(4)}, nil, "laptop1 2", "1 2"},
-		{"the root alone says it", []crdt.Node{operated(node(1), a), operated(node(2), a)}, nil, "2", ""},
-		{"they alone say it", []crdt.Node{naming(node(1), a), naming(node(2), a), node(3)}, nil, "", ""},
-		{"they and the owner", []crdt.Node{naming(node(1), a), naming(node(2), a), naming(node(3), a)}, lists(a, 1, 2), "laptop1", "1 2"},
-		{"the owner alone says it", []crdt.Node{node(1), naming(node(2), b)}, lists(a, 1, 2), "", ""},
-		{"another owner says it", []crdt.Node{naming(node(1), a)}, lists(b, 1), "", ""},
+		{"only the root names the operator", []crdt.Node{operated(node(1), a), operated(node(2), a)}, nil, "2", ""},
+		{"only the nodes name the operator", []crdt.Node{naming(node(1), a), naming(node(2), a), node(3)}, nil, "", ""},
+		{"the nodes name the owner and the owner lists them", []crdt.Node{naming(node(1), a), naming(node(2), a), naming(node(3), a)}, lists(a, 1, 2), "laptop1", "1 2"},
+		{"the owner lists nodes that do not name the owner", []crdt.Node{node(1), naming(node(2), b)}, lists(a, 1, 2), "", ""},
+		{"a different owner lists the node", []crdt.Node{naming(node(1), a)}, lists(b, 1), "", ""},
 		{"as a device", []crdt.Node{naming(node(1), a)}, func(f *fleet) { f.devices[a] = append(f.devices[a], crdt.Device{Key: id('n', 1)}) }, "", ""},
-		{"the root's word and its own", []crdt.Node{naming(operated(node(1), b), a, b), operated(node(2), b)}, lists(a, 1), "laptop1 laptop2 2", "1"},
-		{"the root says another", []crdt.Node{naming(operated(node(1), b), a), operated(node(2), b)}, nil, "2", ""},
-		{"a word that cannot be read", []crdt.Node{{Key: id('n', 1), MeshKey: mesh('n', 1), Operators: []byte{1}}, node(2)}, nil, "", ""},
+		{"the node names the root's operator and an owner who lists it", []crdt.Node{naming(operated(node(1), b), a, b), operated(node(2), b)}, lists(a, 1), "laptop1 laptop2 2", "1"},
+		{"the root names a different operator", []crdt.Node{naming(operated(node(1), b), a), operated(node(2), b)}, nil, "2", ""},
+		{"an unreadable operators list", []crdt.Node{{Key: id('n', 1), MeshKey: mesh('n', 1), Operators: []byte{1}}, node(2)}, nil, "", ""},
 		{"no device", []crdt.Node{{Key: id('n', 1), Operator: a}, agreed(node(2), a)}, nil, "", "2"},
-		{"the other has none", []crdt.Node{agreed(node(1), a), {Key: id('n', 2), Operator: a}}, nil, "laptop1", "1"},
-		{"the laptop has no key", []crdt.Node{agreed(node(1), a)}, func(f *fleet) { f.devices[a][0].MeshKey = stmt.Key{} }, "", ""},
-		{"another's key, taken later", []crdt.Node{node(1), {Key: id('n', 0), MeshKey: mesh('n', 1)}, node(2)}, func(f *fleet) { f.rank[id('n', 0)] = 1 }, "2", ""},
-		{"another's key, had first", []crdt.Node{node(1), {Key: id('n', 7), MeshKey: mesh('n', 1)}, node(2)}, func(f *fleet) { f.rank[id('n', 1)] = 1 }, "", ""},
+		{"the other node has no mesh key", []crdt.Node{agreed(node(1), a), {Key: id('n', 2), Operator: a}}, nil, "laptop1", "1"},
+		{"the laptop has no mesh key", []crdt.Node{agreed(node(1), a)}, func(f *fleet) { f.devices[a][0].MeshKey = stmt.Key{} }, "", ""},
+		{"a later node uses node 1's mesh key", []crdt.Node{node(1), {Key: id('n', 0), MeshKey: mesh('n', 1)}, node(2)}, func(f *fleet) { f.rank[id('n', 0)] = 1 }, "2", ""},
+		{"an earlier node has node 1's mesh key", []crdt.Node{node(1), {Key: id('n', 7), MeshKey: mesh('n', 1)}, node(2)}, func(f *fleet) { f.rank[id('n', 1)] = 1 }, "", ""},
 		{"a laptop's key", []crdt.Node{agreed(node(1), a), agreed(crdt.Node{Key: id('n', 2), MeshKey: mesh('d', 1)}, a)}, nil, "laptop1", "1"},
 	} {
 		f := &fleet{nodes: tt.nodes, devices: map[stmt.Key][]crdt.Device{a: {device(1, 1)}, b: {device(2, 2)}}, root: id('R', 0), rank: map[stmt.Key]uint64{}}
@@ -82,16 +82,16 @@ func TestWhoReachesNodes(t *testing.T) {
 			tt.change(f)
 		}
 		if got := nodeNames(OfNode(f, id('n', 1))); got != tt.first {
-			t.Errorf("%s: node 1 talks with %q, want %q", tt.name, got, tt.first)
+			t.Errorf("%s: the peers of node 1 are %q, want %q", tt.name, got, tt.first)
 		}
 		if got := nodeNames(NodesOf(f, a, id('d', 1))); got != tt.laptop {
-			t.Errorf("%s: a's laptop talks with %q, want %q", tt.name, got, tt.laptop)
+			t.Errorf("%s: the peers of a's laptop are %q, want %q", tt.name, got, tt.laptop)
 		}
 		if got := OfNode(f, id('n', 99)); got != nil {
-			t.Errorf("%s: a node that is not talks with %v", tt.name, got)
+			t.Errorf("%s: an unknown node has the peers %v", tt.name, got)
 		}
 		if got := NodesOf(f, b, id('d', 1)); got != nil {
-			t.Errorf("%s: a's laptop in b's name talks with %v", tt.name, got)
+			t.Errorf("%s: a's laptop, looked up under owner b, has the peers %v", tt.name, got)
 		}
 	}
 }
@@ -144,11 +144,11 @@ func TestNodePeersMatchTheModel(t *testing.T) {
 		for _, x := range f.nodes {
 			peers := OfNode(f, x.Key)
 			if len(peers) > MaxPeers || has(peers, x.MeshKey) {
-				t.Fatalf("%s has %d peers, or itself", x.Key, len(peers))
+				t.Fatalf("%s has too many peers (%d) or is its own peer", x.Key, len(peers))
 			}
 			for _, y := range f.nodes {
 				if got, want := has(peers, y.MeshKey), counts(x) && counts(y) && together(x, y); got != want && counts(y) {
-					t.Fatalf("node %d has node %d: %v, want %v", x.Key[1], y.Key[1], got, want)
+					t.Fatalf("node %d has node %d as a peer: %v, want %v", x.Key[1], y.Key[1], got, want)
 				}
 			}
 			for _, o := range owners[1:] {
@@ -158,7 +158,7 @@ func TestNodePeersMatchTheModel(t *testing.T) {
 					}
 					want := counts(x) && runs(x, o)
 					if has(peers, d.MeshKey) != want || counts(x) && has(NodesOf(f, o, d.Key), x.MeshKey) != want {
-						t.Fatalf("node %d and device %d: want %v both ways", x.Key[1], d.Key[1], want)
+						t.Fatalf("node %d and device %d: want peer = %v in both directions", x.Key[1], d.Key[1], want)
 					}
 				}
 			}
@@ -177,11 +177,11 @@ func TestLargeGroupIsARing(t *testing.T) {
 	for _, i := range []int{0, 1, 1500, len(f.nodes) - 1} {
 		peers := at(i)
 		if len(peers) != 2*ringRadius {
-			t.Fatalf("node %d has %d peers", i, len(peers))
+			t.Fatalf("node %d has %d peers, want 2*ringRadius", i, len(peers))
 		}
 		for _, j := range []int{0, len(peers) / 2, len(peers) - 1} {
 			if !slices.ContainsFunc(OfNode(f, peers[j].Node), func(p Party) bool { return p.Node == f.nodes[i].Key }) {
-				t.Errorf("%s is a peer of node %d, and has it not", peers[j].Node, i)
+				t.Errorf("%s is a peer of node %d, but not the reverse", peers[j].Node, i)
 			}
 		}
 	}

@@ -75,18 +75,18 @@ func TestWhoTalksWithWhom(t *testing.T) {
 		change          func(w *world)
 		device, app, db string // peers of a's laptop, of app/0 on node 1, of db/0 on node 1
 	}{
-		{"as it is", func(*world) {}, "app/0@1 app/1@2 db/0@1", "laptop1 app/1@2 db/0@1", "laptop1 app/0@1 app/1@2"},
+		{"no change", func(*world) {}, "app/0@1 app/1@2 db/0@1", "laptop1 app/1@2 db/0@1", "laptop1 app/0@1 app/1@2"},
 		{"the laptop is removed", func(w *world) { delete(w.devices, a) }, "", "app/1@2 db/0@1", "app/0@1 app/1@2"},
-		{"the laptop has no key", func(w *world) { w.devices[a][0].MeshKey = stmt.Key{} }, "", "app/1@2 db/0@1", "app/0@1 app/1@2"},
-		{"node 2 may not run it", func(w *world) { w.barred[id('n', 2)] = true }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
+		{"the laptop has no mesh key", func(w *world) { w.devices[a][0].MeshKey = stmt.Key{} }, "", "app/1@2 db/0@1", "app/0@1 app/1@2"},
+		{"node 2 may not run the instance", func(w *world) { w.barred[id('n', 2)] = true }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
 		{"scaled down", func(w *world) { w.specs[0].Replicas = 1 }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
 		{"deleted", func(w *world) { w.specs = w.specs[1:] }, "db/0@1", "", "laptop1"},
 		{"the guest is not up", func(w *world) { w.claims[1].MeshKey = "" }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
-		{"no key at all", func(w *world) { w.claims[1].MeshKey = "AAAA" }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
+		{"a malformed mesh key", func(w *world) { w.claims[1].MeshKey = "AAAA" }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
 		{"the zero key", func(w *world) { w.claims[1].MeshKey = text(stmt.Key{}) }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
-		{"a claim in another's name", func(w *world) { w.claims[1].Owner = b }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
+		{"a claim names another owner", func(w *world) { w.claims[1].Owner = b }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
 		{"another's key", func(w *world) { w.claims[2].MeshKey = w.claims[0].MeshKey }, "app/0@1 app/1@2", "laptop1 app/1@2", ""},
-		{"the laptop's key", func(w *world) { w.claims[1].MeshKey = text(mesh('d', 1)) }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
+		{"a claim uses the laptop's mesh key", func(w *world) { w.claims[1].MeshKey = text(mesh('d', 1)) }, "app/0@1 db/0@1", "laptop1 db/0@1", "laptop1 app/0@1"},
 		{"a node claims two slots", func(w *world) { w.claims = append(w.claims, claim("app", a, 1, 1, 9)) }, "app/0@1 app/1@2 db/0@1", "laptop1 app/1@2 db/0@1", "laptop1 app/0@1 app/1@2"},
 		{"a replica moves", func(w *world) { w.claims = append(w.claims, claim("app", a, 1, 3, 2), claim("app", a, 1, 4, 0)) },
 			"app/0@1 app/1@3 app/1@2 db/0@1", "laptop1 app/1@3 app/1@2 db/0@1", "laptop1 app/0@1 app/1@3 app/1@2"},
@@ -98,9 +98,9 @@ func TestWhoTalksWithWhom(t *testing.T) {
 			{"app/0", names(OfReplica(w, a, "app", 0, id('n', 1))), tt.app},
 			{"db/0", names(OfReplica(w, a, "db", 0, id('n', 1))), tt.db},
 			{"b's laptop", names(OfDevice(w, b, id('d', 2))), "web/0@1"},
-			{"b's laptop in a's name", names(OfDevice(w, a, id('d', 2))), ""},
+			{"b's laptop looked up under owner a", names(OfDevice(w, a, id('d', 2))), ""},
 			{"nobody", names(OfDevice(w, a, stmt.Key{})), ""},
-			{"a replica that is not", names(OfReplica(w, a, "app", 0, id('n', 9))), ""},
+			{"an unknown replica", names(OfReplica(w, a, "app", 0, id('n', 9))), ""},
 			{"another's instance", names(OfReplica(w, b, "app", 0, id('n', 1))), ""},
 		} {
 			if x.got != x.want {
@@ -151,13 +151,13 @@ func TestPeersAreMutual(t *testing.T) {
 		for key, ps := range peers {
 			for _, p := range ps {
 				if p.Owner != owner[key] {
-					t.Fatalf("a party of %s reaches %s", owner[key], p.Owner)
+					t.Fatalf("a party of owner %s has a peer of owner %s", owner[key], p.Owner)
 				}
 				if p.Key == key {
 					t.Fatal("a party is its own peer")
 				}
 				if owner[p.Key] == p.Owner && !slices.ContainsFunc(peers[p.Key], func(q Party) bool { return q.Key == key }) {
-					t.Fatalf("%v is a peer, and has none", p)
+					t.Fatalf("%v is the peer of a party, but not the reverse", p)
 				}
 			}
 		}
@@ -170,12 +170,12 @@ func TestIdentitiesDiffer(t *testing.T) {
 	for _, o := range []int{1, 2} {
 		for _, p := range ownerParties(w, id('o', o)) {
 			if seen[string(p.Identity())] {
-				t.Errorf("%v has another's identity", p)
+				t.Errorf("%v has the same identity as another party", p)
 			}
 			seen[string(p.Identity())] = true
 			p.Key = Key{9}
 			if !seen[string(p.Identity())] {
-				t.Error("an identity depends on the key")
+				t.Error("a party's identity changed with its mesh key")
 			}
 		}
 	}
@@ -198,6 +198,6 @@ func TestPeersAreBounded(t *testing.T) {
 	}
 	got := OfReplica(w, a, "app", 0, id('n', 1))
 	if len(got) != MaxPeers || got[0].Device != id('d', 1) {
-		t.Errorf("%d peers, the first is %v", len(got), got[0])
+		t.Errorf("%d peers, the first is %v; want MaxPeers with the owner's device first", len(got), got[0])
 	}
 }

@@ -40,7 +40,7 @@ func TestPublicPorts(t *testing.T) {
 		spec.Expose = append(spec.Expose, fmt.Sprintf("%d/tcp public", 1000+n))
 	}
 	if got := len(PublicPorts(&spec)); got > maxExposed {
-		t.Errorf("%d ports count", got)
+		t.Errorf("PublicPorts returned %d ports, want at most maxExposed", got)
 	}
 }
 
@@ -51,14 +51,14 @@ func TestServing(t *testing.T) {
 		change func(w *world)
 		want   string
 	}{
-		{"as it is", func(*world) {}, "0@1 1@2"},
+		{"no change", func(*world) {}, "0@1 1@2"},
 		{"a guest that is not on the mesh", func(w *world) { w.claims[0].MeshKey = "" }, "0@1 1@2"},
-		{"one is not ready", func(w *world) { w.claims[0].Ready = false }, "1@2"},
-		{"node 2 may not run it", func(w *world) { w.barred[id('n', 2)] = true }, "0@1"},
+		{"one replica is not ready", func(w *world) { w.claims[0].Ready = false }, "1@2"},
+		{"node 2 may not run the instance", func(w *world) { w.barred[id('n', 2)] = true }, "0@1"},
 		{"scaled down", func(w *world) { w.specs[0].Replicas = 1 }, "0@1"},
-		{"a claim in another's name", func(w *world) { w.claims[1].Owner = id('o', 2) }, "0@1"},
+		{"a claim names another owner", func(w *world) { w.claims[1].Owner = id('o', 2) }, "0@1"},
 		{"a replica has moved", func(w *world) { w.claims = append(w.claims, claim("app", a, 1, 3, 2)) }, "0@1 1@3 1@2"},
-		{"many claim a slot", func(w *world) {
+		{"many nodes claim one slot", func(w *world) {
 			for n := range 5 {
 				w.claims = append(w.claims, claim("app", a, 1, 3+n, 2))
 			}
@@ -87,7 +87,7 @@ func FuzzParsePort(f *testing.F) {
 	f.Fuzz(func(t *testing.T, word string) {
 		p, ok := ParsePort(word)
 		if ok && (p.String() != word || p.Number < 1 || p.Number > 65535 || p.Proto != "tcp" && p.Proto != "udp") {
-			t.Fatalf("%q is read as %q", word, p)
+			t.Fatalf("ParsePort accepted the invalid text %q as %q", word, p)
 		}
 	})
 }

@@ -30,7 +30,7 @@ func TestBoxOpensForItsRecipientsAlone(t *testing.T) {
 		t.Fatalf("box: %v, for %v", err, to)
 	}
 	if bytes.Contains(box, []byte("hunter2")) {
-		t.Fatal("the value can be read in the box")
+		t.Fatal("the box contains the value in plain text")
 	}
 	for n := byte(1); n <= 3; n++ {
 		got, err := Open(keyOf(n), box, f.Sum())
@@ -42,16 +42,16 @@ func TestBoxOpensForItsRecipientsAlone(t *testing.T) {
 		t.Errorf("a stranger: %v, want ErrNotForUs", err)
 	}
 	if _, err := Open(keyOf(2), box, [32]byte{1}); !errors.Is(err, ErrDamaged) {
-		t.Errorf("another sum: %v, want ErrDamaged", err)
+		t.Errorf("opening with the wrong checksum: %v, want ErrDamaged", err)
 	}
 	for i := range box {
 		bad := bytes.Clone(box)
 		bad[i] ^= 1
 		if got, err := Open(keyOf(1), bad, f.Sum()); err == nil && string(got.Value()) != "hunter2" {
-			t.Fatalf("byte %d changed: opens as something else", i)
+			t.Fatalf("the box with byte %d changed opened to a different value", i)
 		}
 		if _, err := Open(keyOf(1), box[:i], f.Sum()); err == nil {
-			t.Fatalf("cut at %d: opens", i)
+			t.Fatalf("the box truncated to %d bytes opened without an error", i)
 		}
 	}
 }
@@ -59,14 +59,14 @@ func TestBoxOpensForItsRecipientsAlone(t *testing.T) {
 // The largest box fits the limits of package crdt, and a larger value is refused.
 func TestTheLargestFits(t *testing.T) {
 	if MaxValue != crdt.MaxSecretValue {
-		t.Fatalf("a value has %d bytes here and %d there", MaxValue, crdt.MaxSecretValue)
+		t.Fatalf("seal.MaxValue is %d, but crdt.MaxSecretValue is %d", MaxValue, crdt.MaxSecretValue)
 	}
 	f, err := New(make([]byte, MaxValue))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := New(make([]byte, MaxValue+1)); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("one byte more: %v", err)
+		t.Errorf("a value one byte over MaxValue: got %v, want ErrTooLarge", err)
 	}
 	var nodes []stmt.Key
 	for n := range crdt.MaxRecipients {
@@ -87,10 +87,10 @@ func TestTheLargestFits(t *testing.T) {
 	}
 	raws, err := a.SetSecret(id, crdt.Secret{Name: strings.Repeat("n", crdt.MaxSecretName), Box: box, Sum: f.Sum(), To: to, Env: true})
 	if err != nil {
-		t.Fatalf("a box of %d bytes: %v", len(box), err)
+		t.Fatalf("SetSecret refused the largest box (%d bytes): %v", len(box), err)
 	}
 	if len(raws[0]) > stmt.MaxStatement {
-		t.Errorf("a statement of %d bytes", len(raws[0]))
+		t.Errorf("the statement has %d bytes, want at most MaxStatement", len(raws[0]))
 	}
 }
 
@@ -109,7 +109,7 @@ func TestUselessKeysAreLeftOut(t *testing.T) {
 		t.Error(err)
 	}
 	if _, _, err := Box(f, small, nil); err == nil {
-		t.Error("an owner nobody is")
+		t.Error("Box accepted an owner key of small order")
 	}
 }
 
@@ -127,7 +127,7 @@ func TestFrameDoesNotShowItself(t *testing.T) {
 	held := struct{ F Frame }{f}
 	for _, s := range []string{log.String(), string(j), fmt.Sprint(f), fmt.Sprintf("%v %+v %#v %s %q %x", held, held, held, f, f, f)} {
 		if strings.Contains(s, "hunter2") || strings.Contains(s, "68756e746572") || strings.Contains(s, "aHVudGVy") || strings.Contains(s, "104") {
-			t.Errorf("shows itself: %s", s)
+			t.Errorf("the secret value appears in the output: %s", s)
 		}
 	}
 }
@@ -146,7 +146,7 @@ func FuzzOpen(f *testing.F) {
 	f.Add([]byte("age-encryption.org/v1\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if got, err := Open(keyOf(1), b, frame.Sum()); err == nil && !bytes.Equal(got, frame) {
-			t.Fatal("another frame has the sum")
+			t.Fatal("Open returned a different frame for the same checksum")
 		}
 	})
 }

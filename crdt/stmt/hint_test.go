@@ -26,14 +26,14 @@ func TestHint(t *testing.T) {
 		raw []byte
 		err error
 	}{
-		"suspicion":           {sign(HintBody{Peer: other, Epoch: 2, Count: 1}), nil},
-		"contradiction":       {sign(HintBody{Peer: self, Alive: true, Epoch: 3, Count: 2}), nil},
-		"alive by another":    {sign(HintBody{Peer: other, Alive: true}), ErrShape},
-		"suspicion of itself": {sign(HintBody{Peer: self}), ErrShape},
-		"of nobody":           {sign(HintBody{}), ErrShape},
-		"another kind":        {session, ErrShape},
-		"too large":           {make([]byte, MaxHint+1), ErrTooLarge},
-		"empty":               {nil, ErrEncoding},
+		"suspicion":                     {sign(HintBody{Peer: other, Epoch: 2, Count: 1}), nil},
+		"contradiction":                 {sign(HintBody{Peer: self, Alive: true, Epoch: 3, Count: 2}), nil},
+		"alive hint about another peer": {sign(HintBody{Peer: other, Alive: true}), ErrShape},
+		"a node suspects itself":        {sign(HintBody{Peer: self}), ErrShape},
+		"of nobody":                     {sign(HintBody{}), ErrShape},
+		"another kind":                  {session, ErrShape},
+		"too large":                     {make([]byte, MaxHint+1), ErrTooLarge},
+		"empty":                         {nil, ErrEncoding},
 	} {
 		s, h, err := PeekHint(tc.raw, net)
 		if !errors.Is(err, tc.err) || (err != nil) != (tc.err != nil) {

@@ -47,7 +47,7 @@ func TestNetworkIDHasSettings(t *testing.T) {
 	usual := NewNetworkID("test", root)
 	for _, s := range []Settings{{}, {Prefix4: DefaultPrefix4}, {Zone: DefaultZone}, Settings{}.Full()} {
 		if s.NetworkID("test", root) != usual {
-			t.Errorf("%+v is not as usual", s)
+			t.Errorf("the default settings %+v changed the network ID", s)
 		}
 	}
 	seen := map[NetworkID]Settings{usual: {}}
@@ -57,11 +57,11 @@ func TestNetworkIDHasSettings(t *testing.T) {
 	} {
 		id := s.NetworkID("test", root)
 		if old, ok := seen[id]; ok {
-			t.Errorf("%+v and %+v are one network", s, old)
+			t.Errorf("the settings %+v and %+v give the same network ID", s, old)
 		}
 		seen[id] = s
 		if id == s.NetworkID("tes", root) || id == s.NetworkID("test", Key{}) {
-			t.Errorf("with %+v name and root do not count", s)
+			t.Errorf("with the settings %+v the network ID ignores the name or the root key", s)
 		}
 	}
 }

@@ -59,7 +59,7 @@ func TestNetworkID(t *testing.T) {
 		t.Errorf("Short() = %q", s)
 	}
 	if testNet == NewNetworkID("test", Key{}) || testNet == NewNetworkID("tes", root) {
-		t.Error("other networks have the same ID")
+		t.Error("a different name or root key gives the same network ID")
 	}
 }
 
@@ -91,7 +91,7 @@ func TestSignVerify(t *testing.T) {
 		i := rapid.IntRange(0, len(raw)*8-1).Draw(t, "bit")
 		raw[i/8] ^= 1 << (i % 8)
 		if _, err := Verify(raw, testNet); err == nil {
-			t.Fatalf("bit %d flipped, and it verifies", i)
+			t.Fatalf("the statement still verifies with bit %d flipped", i)
 		}
 	})
 }
@@ -106,7 +106,7 @@ func TestCanonical(t *testing.T) {
 		{"int longer than needed, 4", "1a0000ffff", "head longer"},
 		{"int longer than needed, 8", "1b00000000ffffffff", "head longer"},
 		{"least int", "3b7fffffffffffffff", ""},
-		{"below the least int", "3b8000000000000000", "integer below"},
+		{"below the smallest int", "3b8000000000000000", "integer below"},
 		{"false true null", "83f4f5f6", ""},
 		{"undefined", "f7", "simple value"},
 		{"float", "fb3ff8000000000000", "simple value"},
@@ -124,8 +124,8 @@ func TestCanonical(t *testing.T) {
 		{"map, one key short", "a26161 01", "cut short"},
 		{"bad UTF-8", "61ff", "UTF-8"},
 		{"string cut short", "6261", "cut short"},
-		{"array that lies about its length", "9affffffff", "cut short"},
-		{"bytes that lie", "5b7fffffffffffffff", "cut short"},
+		{"array shorter than its declared length", "9affffffff", "cut short"},
+		{"bytes shorter than their declared length", "5b7fffffffffffffff", "cut short"},
 		{"rest", "0000", "after the value"},
 		{"empty", "", "cut short"},
 		{"deep", strings.Repeat("81", MaxNesting) + "01", ""},
@@ -167,7 +167,7 @@ func TestVerifyRefuses(t *testing.T) {
 		{"no author", func(p *payload) { p.Author = Key{} }, ErrShape},
 		{"no kind", func(p *payload) { p.Kind = "" }, ErrShape},
 		{"strange kind", func(p *payload) { p.Kind = "no\x00de" }, ErrShape},
-		{"body no map", func(p *payload) { p.Body = Raw{0x01} }, ErrShape},
+		{"body is not a map", func(p *payload) { p.Body = Raw{0x01} }, ErrShape},
 		{"time before 1970", func(p *payload) { p.Time = -1 }, ErrShape},
 		{"time after 2100", func(p *payload) { p.Time = MaxTime + 1 }, ErrShape},
 		{"too many dependencies", func(p *payload) {
@@ -183,7 +183,7 @@ func TestVerifyRefuses(t *testing.T) {
 			t.Errorf("%s: %v, want %v", tt.name, err, tt.want)
 		}
 	}
-	t.Run("one kind is not another", func(t *testing.T) {
+	t.Run("a signature for another kind is refused", func(t *testing.T) {
 		p, _ := encMode.Marshal(payload{Kind: "node", Network: testNet, Author: KeyOf(priv("a")), Body: body})
 		raw := appendEnvelope(p, ed25519.Sign(priv("a"), signedBytes("claim", p)))
 		if _, err := Verify(raw, testNet); !errors.Is(err, ErrSignature) {
@@ -194,7 +194,7 @@ func TestVerifyRefuses(t *testing.T) {
 		var m MemberBody
 		b, _ := Marshal(map[string]any{"key": []byte{1, 2, 3}})
 		if err := Unmarshal(b, &m); err == nil {
-			t.Error("padded")
+			t.Error("a three-byte key was accepted")
 		}
 	})
 	t.Run("unknown fields are kept", func(t *testing.T) {
@@ -237,7 +237,7 @@ func TestTicket(t *testing.T) {
 	}
 	for n := len(ticketPrefix); n < len(text); n++ {
 		if _, err := ParseTicket(text[:n]); !errors.Is(err, ErrTicket) || !strings.Contains(err.Error(), "incomplete") {
-			t.Fatalf("cut after %d of %d characters: %v", n, len(text), err)
+			t.Fatalf("a ticket truncated to %d of %d characters: got %v, want an ErrTicket that says incomplete", n, len(text), err)
 		}
 	}
 	joiner := KeyOf(priv("joiner"))
@@ -250,13 +250,13 @@ func TestTicket(t *testing.T) {
 		t.Fatalf("%+v, %v", m, err)
 	}
 	if _, err := got.Join(joiner, RoleNode, now.Add(2*time.Hour)); !errors.Is(err, ErrExpired) {
-		t.Errorf("after the invite's end: %v", err)
+		t.Errorf("Join with an expired invite: got %v, want ErrExpired", err)
 	}
 	if _, err := got.Join(joiner, RoleOperator, now); !errors.Is(err, ErrTicket) {
-		t.Errorf("for a role the invite does not give: %v", err)
+		t.Errorf("Join in a role that the invite does not grant: got %v, want ErrTicket", err)
 	}
 	if _, err := CheckMember(raw, testNet, KeyOf(priv("other root"))); !errors.Is(err, ErrAuthority) {
-		t.Errorf("under another root: %v", err)
+		t.Errorf("CheckMember with another root key: got %v, want ErrAuthority", err)
 	}
 	open := Ticket{Name: "open", Bootstrap: ticket.Bootstrap}
 	if got, err := ParseTicket(open.String()); err != nil || !got.Root.IsZero() {
@@ -265,7 +265,7 @@ func TestTicket(t *testing.T) {
 	forged := ticket
 	forged.InviteSeed = priv("thief").Seed()
 	if _, err := ParseTicket(forged.String()); !errors.Is(err, ErrTicket) {
-		t.Errorf("an invite for another key: %v", err)
+		t.Errorf("a ticket whose seed does not match its invite: got %v, want ErrTicket", err)
 	}
 }
 
@@ -315,22 +315,22 @@ func TestMemberStatements(t *testing.T) {
 		{"by a stranger with an invite", "k", invite.Invite, MemberBody{Key: k, Role: RoleNode}, ErrAuthority},
 		{"revocation by invite", "invite", invite.Invite, MemberBody{Key: k, Revoked: true}, ErrAuthority},
 		{"wildcard by invite", "invite", invite.Invite, MemberBody{Role: RoleOwner, AnyOwner: true}, ErrAuthority},
-		{"a role the invite does not give", "invite", invite.Invite, MemberBody{Key: k, Role: RoleOperator}, ErrAuthority},
+		{"a role that the invite does not grant", "invite", invite.Invite, MemberBody{Key: k, Role: RoleOperator}, ErrAuthority},
 		{"wildcard for nodes", "root", nil, MemberBody{Role: RoleNode, AnyOwner: true}, ErrShape},
 		{"no key", "root", nil, MemberBody{Role: RoleNode}, ErrShape},
 		{"no role", "root", nil, MemberBody{Key: k}, ErrShape},
 		{"revocation by an operator", "op", named("k", "other", "op", "op"), out, nil},
-		{"by another's operator", "op", named("k", "other"), out, ErrAuthority},
-		{"by an operator of another node", "op", named("j", "op"), out, ErrAuthority},
-		{"by an operator, of every role", "op", named("k", "op"), MemberBody{Key: k, Revoked: true}, ErrAuthority},
-		{"by an operator, of an owner", "op", named("k", "op"), MemberBody{Key: k, Role: RoleOwner, Revoked: true}, ErrAuthority},
+		{"revocation by an operator that the admission does not name", "op", named("k", "other"), out, ErrAuthority},
+		{"revocation by an operator of another node", "op", named("j", "op"), out, ErrAuthority},
+		{"an operator revokes every role", "op", named("k", "op"), MemberBody{Key: k, Revoked: true}, ErrAuthority},
+		{"an operator revokes an owner", "op", named("k", "op"), MemberBody{Key: k, Role: RoleOwner, Revoked: true}, ErrAuthority},
 		{"admission by an operator", "op", named("k", "op"), MemberBody{Key: k, Role: RoleNode}, ErrAuthority},
 		{"wildcard by an operator", "op", named("k", "op"), MemberBody{Role: RoleOwner, AnyOwner: true, Revoked: true}, ErrAuthority},
-		{"revocation with an invite of the root's", "invite", invite.Invite, out, ErrAuthority},
+		{"revocation of a node with the root's invite", "invite", invite.Invite, out, ErrAuthority},
 		{"operators out of order", "op", body(high, low), out, ErrShape},
 		{"no operators", "op", body(), out, ErrShape},
 		{"too many operators", "op", body(slices.Repeat([]Key{op}, MaxOperators+1)...), out, ErrShape},
-		{"an operator's word alone", "op", nil, out, ErrAuthority},
+		{"revocation by an operator without proof", "op", nil, out, ErrAuthority},
 	} {
 		raw, err := SignMember(priv(tt.by), testNet, tt.m, tt.via, 0, 0)
 		if err != nil {
@@ -353,7 +353,7 @@ func TestSession(t *testing.T) {
 		t.Fatal(err)
 	}
 	if by, owner, _, err := CheckSession(device, testNet, client, server, now); err != nil || owner != KeyOf(priv("owner")) || by != KeyOf(priv("device")) {
-		t.Fatalf("by a device: %s for %s, %v", by, owner, err)
+		t.Fatalf("a device's session: signed by %s for the owner %s, error %v; want the device and its owner", by, owner, err)
 	}
 	if _, owner, _, err := CheckSession(raw, testNet, client, server, now); err != nil || owner != KeyOf(priv("owner")) {
 		t.Errorf("%v %v", owner, err)
@@ -404,7 +404,7 @@ func FuzzVerify(f *testing.F) {
 			// The hand-written decoder agrees with the library.
 			var p payload
 			if err := Unmarshal(s.payload, &p); err != nil {
-				t.Fatalf("read, but does not decode: %v", err)
+				t.Fatalf("Peek accepted a payload that the CBOR library cannot decode: %v", err)
 			}
 			want := Statement{
 				Kind: Kind(p.Kind), Network: p.Network, Author: p.Author, Epoch: p.Epoch, Seq: p.Seq, Time: p.Time,
@@ -458,11 +458,11 @@ func FuzzCanonical(f *testing.F) {
 			if strings.Contains(err.Error(), "overflow") {
 				return // an integer above 2^63 does not fit an any
 			}
-			t.Fatalf("canonical, but does not decode: %v", err)
+			t.Fatalf("the input passed as canonical but cannot be decoded: %v", err)
 		}
 		again, err := encMode.Marshal(v)
 		if err != nil || !bytes.Equal(again, b) {
-			t.Fatalf("%x encodes again as %x (%v)", b, again, err)
+			t.Fatalf("%x re-encodes as %x (%v)", b, again, err)
 		}
 	})
 }
@@ -484,13 +484,13 @@ func FuzzFields(f *testing.F) {
 			if s, err := Text(value); err == nil {
 				var want string
 				if err := Unmarshal(value, &want); err != nil || s != want {
-					t.Fatalf("text %q of %x, decoded %q (%v)", s, value, want, err)
+					t.Fatalf("Text returned %q for %x, the library decoded %q (%v)", s, value, want, err)
 				}
 			}
 			var list, decoded []Raw
 			if Elements(value, func(v []byte) error { list = append(list, v); return nil }) == nil {
 				if err := Unmarshal(value, &decoded); err != nil || !slices.EqualFunc(list, decoded, sameRaw) {
-					t.Fatalf("elements %x of %x, decoded %x (%v)", list, value, decoded, err)
+					t.Fatalf("Elements returned %x for %x, the library decoded %x (%v)", list, value, decoded, err)
 				}
 			}
 			return nil
@@ -520,7 +520,7 @@ func FuzzTicket(f *testing.F) {
 			return
 		}
 		if _, err := ParseTicket(ticket.String()); err != nil {
-			t.Fatalf("does not parse again: %v", err)
+			t.Fatalf("the re-encoded ticket does not parse: %v", err)
 		}
 	})
 }

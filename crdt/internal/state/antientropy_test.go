@@ -48,9 +48,9 @@ func TestCatchUpCost(t *testing.T) {
 		if diff := diffIndex(a, b); diff != "" {
 			t.Fatalf("not equal: %s", diff)
 		}
-		t.Logf("%d bytes moved for %d changed (%.2f)", moved, changed, float64(moved)/float64(changed))
+		t.Logf("transferred %d bytes for %d bytes of changes (ratio %.2f)", moved, changed, float64(moved)/float64(changed))
 		if moved > 3*changed {
-			t.Errorf("%d bytes moved for %d changed", moved, changed)
+			t.Errorf("transferred %d bytes for %d bytes of changes, want at most 3 times as many", moved, changed)
 		}
 	}
 }
@@ -90,21 +90,21 @@ func TestSnapshotResumes(t *testing.T) {
 	}()
 	s := &Session{Conn: line, idx: empty.currentIndex(), BeforeFrame: func(int) {}, Apply: func(raws [][]byte) error { applyAll(empty, raws); return nil }}
 	if _, err := s.Initiate(); err == nil {
-		t.Fatal("the line did not break")
+		t.Fatal("the session succeeded although its connection should have broken")
 	}
 	if err := <-done; err == nil {
-		t.Fatal("the responder takes a broken session for a whole one")
+		t.Fatal("the responder reported success for a broken session")
 	}
 	if n := len(empty.currentIndex().items); n < 300 || n > 700 {
-		t.Fatalf("%d statements have arrived", n)
+		t.Fatalf("%d statements arrived before the connection broke, want 300 to 700", n)
 	}
 	moved := s.BytesMoved + countBytes(t, empty, full)
 	if diff := diffIndex(empty, full); diff != "" {
 		t.Fatalf("not equal: %s", diff)
 	}
-	t.Logf("%d bytes moved for %d of statements (%.2f)", moved, size, float64(moved)/float64(size))
+	t.Logf("transferred %d bytes for %d bytes of statements (ratio %.2f)", moved, size, float64(moved)/float64(size))
 	if float64(moved) > 1.3*float64(size) {
-		t.Errorf("%d bytes moved for %d of statements", moved, size)
+		t.Errorf("transferred %d bytes for %d bytes of statements, want at most 1.3 times as many", moved, size)
 	}
 }
 
@@ -132,23 +132,23 @@ func TestProtocolViolationsEndTheSession(t *testing.T) {
 		say     []aeFrame
 		then    aeFrame // then this frame, forever
 	}{
-		{"buckets of too many bits", true, []aeFrame{hello, {Bits: maxAEBits + 1, Buckets: make([]byte, 1000)}}, aeFrame{}},
-		{"buckets of negative bits", true, []aeFrame{hello, {Bits: -1, Buckets: wrong}}, aeFrame{}},
+		{"bucket bit count too large", true, []aeFrame{hello, {Bits: maxAEBits + 1, Buckets: make([]byte, 1000)}}, aeFrame{}},
+		{"negative bucket bit count", true, []aeFrame{hello, {Bits: -1, Buckets: wrong}}, aeFrame{}},
 		{"too few buckets", true, []aeFrame{hello, {Bits: 3, Buckets: wrong}}, aeFrame{}},
-		{"too many further bits", true, []aeFrame{hello, {Bits: 0, Buckets: wrong[:8]}, {Bits: 62, Buckets: wrong, More: true}}, aeFrame{}},
+		{"sub-bucket bit count too large", true, []aeFrame{hello, {Bits: 0, Buckets: wrong[:8]}, {Bits: 62, Buckets: wrong, More: true}}, aeFrame{}},
 		{"endless buckets", true, []aeFrame{hello, {Bits: 0, Buckets: wrong[:8]}, {Bits: maxSubBits, Buckets: make([]byte, aeBatch), More: true}}, aeFrame{Buckets: make([]byte, aeBatch), More: true}},
-		{"buckets without end and content", true, []aeFrame{hello, {Bits: 0, Buckets: wrong[:8]}, {Bits: 4, More: true}}, aeFrame{More: true}},
+		{"endless empty bucket frames", true, []aeFrame{hello, {Bits: 0, Buckets: wrong[:8]}, {Bits: 4, More: true}}, aeFrame{More: true}},
 		{"endless wants", true, []aeFrame{hello, {Buckets: wrong[:8]}, {Buckets: wrong[:8]}}, aeFrame{Want: make([]shortID, 3000), More: true}},
 		{"endless statements", true, []aeFrame{hello, {Buckets: wrong[:8]}, {Buckets: wrong[:8]}}, aeFrame{Raws: batch, More: true}},
-		{"frames of nothing", true, []aeFrame{hello, {Buckets: wrong[:8]}, {Buckets: wrong[:8]}}, aeFrame{More: true}},
-		{"a bitmap of another size", false, []aeFrame{{Count: 70, Digest: wrong}, {Differ: make([]byte, 7)}}, aeFrame{}},
+		{"endless empty frames", true, []aeFrame{hello, {Buckets: wrong[:8]}, {Buckets: wrong[:8]}}, aeFrame{More: true}},
+		{"a bitmap of the wrong size", false, []aeFrame{{Count: 70, Digest: wrong}, {Differ: make([]byte, 7)}}, aeFrame{}},
 		{"endless entries", false, []aeFrame{{Count: 70, Digest: wrong}, {Differ: all(3)}, {Differ: all(5), Entries: entries, More: true}}, aeFrame{Entries: entries, More: true}},
 		{"statements that were not asked for", false, []aeFrame{{Count: 70, Digest: wrong}, {Differ: all(3)}, {Differ: all(5)}}, aeFrame{Raws: batch, More: true}},
-		{"a snapshot without end", false, []aeFrame{{Count: 1 << 40, Digest: wrong}}, aeFrame{Raws: batch, More: true}},
-		{"wants of who may not ask", false, []aeFrame{{Count: 70, Digest: wrong}, {Differ: all(3)}, {Differ: all(5)}}, aeFrame{Want: make([]shortID, 3000), More: true}},
-		{"a snapshot of wants", false, []aeFrame{{Count: 1 << 40, Digest: wrong}}, aeFrame{Want: make([]shortID, 3000), More: true}},
+		{"an endless snapshot", false, []aeFrame{{Count: 1 << 40, Digest: wrong}}, aeFrame{Raws: batch, More: true}},
+		{"wants from the side that may not send them", false, []aeFrame{{Count: 70, Digest: wrong}, {Differ: all(3)}, {Differ: all(5)}}, aeFrame{Want: make([]shortID, 3000), More: true}},
+		{"wants in place of a snapshot", false, []aeFrame{{Count: 1 << 40, Digest: wrong}}, aeFrame{Want: make([]shortID, 3000), More: true}},
 		{"wants after a snapshot", true, []aeFrame{hello, {Snapshot: true}}, aeFrame{Want: make([]shortID, 3000), More: true}},
-		{"a snapshot of nothing", false, []aeFrame{{Count: 1 << 40, Digest: wrong}}, aeFrame{More: true}},
+		{"a snapshot of endless empty frames", false, []aeFrame{{Count: 1 << 40, Digest: wrong}}, aeFrame{More: true}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			ca, cb := net.Pipe()
@@ -254,15 +254,15 @@ func TestAntiEntropyCost(t *testing.T) {
 	}
 	moved := countBytes(t, empty, full)
 	if len(empty.currentIndex().items) != 300 {
-		t.Fatalf("the empty peer has %d of 300", len(empty.currentIndex().items))
+		t.Fatalf("the empty peer received %d of 300 statements", len(empty.currentIndex().items))
 	}
 	if float64(moved) > 1.35*float64(size) {
-		t.Errorf("%d bytes moved for %d of statements (%.2f)", moved, size, float64(moved)/float64(size))
+		t.Errorf("transferred %d bytes for %d bytes of statements (ratio %.2f, want at most 1.35)", moved, size, float64(moved)/float64(size))
 	}
 	if moved := countBytes(t, empty, full); moved > 200 {
-		t.Errorf("%d bytes moved between equals", moved)
+		t.Errorf("peers with equal state transferred %d bytes, want at most 200", moved)
 	}
-	t.Logf("%d bytes for %d of statements", moved, size)
+	t.Logf("transferred %d bytes for %d bytes of statements", moved, size)
 }
 
 func countBytes(t *testing.T, a, b *State) int {

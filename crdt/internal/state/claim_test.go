@@ -28,11 +28,11 @@ func TestFloor(t *testing.T) {
 			_, _ = s.Apply(all[(first+i)%len(all)], time.Time{}) // a void claim is stale
 		}
 		if got := s.View().ClaimsBy(pub("n1")); len(got) != 2 || got[0].Seq+got[1].Seq != 6 || len(s.View().ClaimsBy(pub("n2"))) != 1 || heldClaims(s) != 3 {
-			t.Errorf("from %d on: %+v count, %d claims are held", first, got, heldClaims(s))
+			t.Errorf("order starting at statement %d: n1's claims are %+v and %d claims are stored; want 2 of n1 and 1 of n2", first, got, heldClaims(s))
 		}
 		for _, raw := range [][]byte{old, grave} {
 			if _, err := s.Apply(raw, time.Time{}); !errors.Is(err, ErrStale) {
-				t.Errorf("from %d on: a void claim: %v", first, err)
+				t.Errorf("order starting at statement %d: applying a claim below the floor returned %v, want ErrStale", first, err)
 			}
 		}
 	}

@@ -36,18 +36,18 @@ func TestDelegate(t *testing.T) {
 	want := func(s *State, replicas int, epoch uint64) {
 		t.Helper()
 		if got, ok := s.View().Instance(id); !ok || got.Replicas != replicas || got.Epoch != epoch {
-			t.Fatalf("%+v, want %d replicas in epoch %d", got, replicas, epoch)
+			t.Fatalf("the instance is %+v, want %d replicas in epoch %d", got, replicas, epoch)
 		}
 	}
 	s := w.state()
 	applyAll(s, w.raws)
 	if got, _ := s.View().Instance(id); got.ChangedBy != pub("olga") {
-		t.Errorf("olga's own instance was changed by %s", got.ChangedBy)
+		t.Errorf("ChangedBy is %s, want the owner olga", got.ChangedBy)
 	}
 	applyAll(s, [][]byte{change})
 	want(s, 3, 1)
 	if got, _ := s.View().Instance(id); got.ChangedBy != pub("dee") {
-		t.Errorf("dee's change is by %s", got.ChangedBy)
+		t.Errorf("ChangedBy is %s, want the delegate dee", got.ChangedBy)
 	}
 	early := w.state()
 	applyAll(early, append([][]byte{change}, w.raws...))
@@ -85,12 +85,12 @@ func TestDelegate(t *testing.T) {
 	}{
 		{"a stranger's change", "eve", 1, another, stmt.ErrAuthority},
 		{"a delegate's root", "dee", 2, func(b *specBody) { b.Root = stmt.ID{} }, ErrInvalid},
-		{"a delegate's change that makes delegates", "dee", 1, func(b *specBody) { b.Delegates = []stmt.Key{pub("eve")} }, ErrInvalid},
+		{"a delegate's change that adds delegates", "dee", 1, func(b *specBody) { b.Delegates = []stmt.Key{pub("eve")} }, ErrInvalid},
 		{"a delegate's change of the voters", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []Op{{Key: keyVoters, Value: []byte{0xf6}}} }, ErrInvalid},
 		{"a delegate's change of the contract", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []Op{{Key: keyPartition, Value: []byte{0xf6}}} }, ErrInvalid},
 		{"a delegate's change of the term", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = append([]Op{{Key: keyTerm, Value: []byte{1}}}, b.Ops...) }, ErrInvalid},
 		{"the owner as its own delegate", "olga", 1, another, ErrInvalid},
-		{"a change that names an owner who is no member", "dee", 1, func(b *specBody) { b.Owner = pub("eve") }, ErrNotMember},
+		{"a change that names a non-member as owner", "dee", 1, func(b *specBody) { b.Owner = pub("eve") }, ErrNotMember},
 		{"an old epoch", "dee", 0, another, ErrStale},
 	} {
 		if err := forge(tt.by, tt.epoch, tt.alter); !errors.Is(err, tt.want) {
@@ -111,10 +111,10 @@ func TestDelegate(t *testing.T) {
 		t.Fatalf("delegates %v", got.Delegates)
 	}
 	if err := forge("dee", 2, func(b *specBody) { b.Root = mustID(t, raws[0], w) }); !errors.Is(err, stmt.ErrAuthority) {
-		t.Errorf("under a root that does not list it: %v", err)
+		t.Errorf("a delegate's change under a root that does not list the delegate: got %v, want ErrAuthority", err)
 	}
 	if _, err := s.Apply(change, time.Time{}); !errors.Is(err, ErrStale) {
-		t.Errorf("its old change again: %v", err)
+		t.Errorf("replaying the delegate's old change: got %v, want ErrStale", err)
 	}
 	want(s, 4, 2)
 }
@@ -148,7 +148,7 @@ func TestDelegateNeedsTheOwner(t *testing.T) {
 		}
 	}
 	if _, err := w.delegate("eve", "olga", w.raws).Set(id, func(s *Spec) { s.Replicas = 9 }); !errors.Is(err, stmt.ErrAuthority) {
-		t.Errorf("another's: %v", err)
+		t.Errorf("a change by a key that is not a delegate: got %v, want ErrAuthority", err)
 	}
 	many := make([]stmt.Key, MaxDelegates+1)
 	for i := range many {
@@ -167,7 +167,7 @@ func TestDelegateNeedsTheOwner(t *testing.T) {
 	}
 	d = w.delegate("dee", "olga", append(w.raws, raws...))
 	if _, err := d.Set(id, func(s *Spec) { s.Replicas = 5 }); err != nil {
-		t.Errorf("after a re-root: %v", err)
+		t.Errorf("the delegate cannot change the instance after a re-root: %v", err)
 	}
 }
 
@@ -190,7 +190,7 @@ func TestStrangersDoNotFillPending(t *testing.T) {
 		}
 	}
 	if s.Pending() != maxPendingDelegated {
-		t.Fatalf("%d are set aside", s.Pending())
+		t.Fatalf("%d statements are pending, want maxPendingDelegated", s.Pending())
 	}
 	a := w.author("olga", w.raws)
 	own, err := a.Set(id, func(s *Spec) { s.Region = "eu" })
@@ -199,7 +199,7 @@ func TestStrangersDoNotFillPending(t *testing.T) {
 	}
 	applyAll(s, append(own, w.raws...))
 	if got, _ := s.View().Instance(id); got.Region != "eu" || got.Replicas != 1 || s.Pending() != 0 {
-		t.Fatalf("%+v, %d set aside", got, s.Pending())
+		t.Fatalf("the instance is %+v with %d statements pending; want region eu, 1 replica and none pending", got, s.Pending())
 	}
 }
 
@@ -222,7 +222,7 @@ func TestDelegateEquivocates(t *testing.T) {
 		s := w.state()
 		applyAll(s, shuffled(t, all))
 		if got, _ := s.View().Instance(id); !got.Frozen || got.Replicas != 1 {
-			t.Fatalf("not frozen at its root: %+v", got)
+			t.Fatalf("the document is not frozen at its root after the equivocation: %+v", got)
 		}
 		raws, err := w.author("olga", s.OwnerStatements(pub("olga"))).Set(id, func(s *Spec) { s.Delegates = nil })
 		if err != nil {
@@ -230,7 +230,7 @@ func TestDelegateEquivocates(t *testing.T) {
 		}
 		applyAll(s, raws)
 		if got, _ := s.View().Instance(id); got.Frozen || len(got.Delegates) != 0 {
-			t.Fatalf("the owner cannot end it: %+v", got)
+			t.Fatalf("the owner's new epoch left the document frozen or kept the delegate: %+v", got)
 		}
 	})
 }
@@ -254,10 +254,10 @@ func TestRemovedDeviceChangesNothing(t *testing.T) {
 	ids, raws, err := a.Undelegate(pub("dee"))
 	sign(raws, err)
 	if len(ids) != 1 || ids[0] != id {
-		t.Fatalf("it was a delegate of %v", ids)
+		t.Fatalf("Undelegate returned the instances %v, want only the delegated one", ids)
 	}
 	for name, order := range map[string][][]byte{
-		"at once": append(append(w.raws, before), all...), "with what it signed since first": append(append(append(w.raws, before), after...), all...),
+		"at once": append(append(w.raws, before), all...), "the device's later changes arrive first": append(append(append(w.raws, before), after...), all...),
 	} {
 		s := w.state()
 		applyAll(s, order)
@@ -266,6 +266,6 @@ func TestRemovedDeviceChangesNothing(t *testing.T) {
 		}
 	}
 	if _, err := a.Set(id, func(s *Spec) { s.Delegates = []stmt.Key{pub("dee")} }); !errors.Is(err, ErrInvalid) {
-		t.Errorf("it is named again: %v", err)
+		t.Errorf("naming a removed device as delegate: got %v, want ErrInvalid", err)
 	}
 }

@@ -41,7 +41,7 @@ func TestDevices(t *testing.T) {
 	}
 	for key, want := range map[string]bool{"phone": true, "ci": true, "olga": true, "eve": false} {
 		if before.SpeaksFor(pub(key), pub("olga")) != want || before.SpeaksFor(pub(key), pub("otto")) {
-			t.Errorf("%s speaks for an owner: want %v of olga", key, want)
+			t.Errorf("SpeaksFor is wrong for %s: want %v for olga and false for otto", key, want)
 		}
 	}
 	do(a.RemoveDevice(phone))
@@ -52,7 +52,7 @@ func TestDevices(t *testing.T) {
 		applyAll(s, all)
 	}
 	if !before.SpeaksFor(phone, pub("olga")) {
-		t.Error("a View that was given out has changed")
+		t.Error("an earlier View changed when later statements were applied")
 	}
 	for name, f := range map[string]func() ([][]byte, error){
 		"a removed one":  func() ([][]byte, error) { return a.SetDevice(Device{Key: phone}) },
@@ -71,7 +71,7 @@ func TestDevices(t *testing.T) {
 	// A device loses its rights with its owner.
 	applyAll(s, [][]byte{w.member(stmt.MemberBody{Key: pub("olga"), Revoked: true})})
 	if v := s.View(); v.SpeaksFor(pub("ci"), pub("olga")) || len(v.Devices(pub("olga"))) != 0 {
-		t.Error("a device of a revoked owner speaks")
+		t.Error("a revoked owner's device is still listed or may still act for the owner")
 	}
 }
 
@@ -105,16 +105,16 @@ func TestOwnNodes(t *testing.T) {
 	do(a.SetDevice(Device{Key: pub("n1"), Name: "attic", Node: true}))
 	v := s.View()
 	if v.SpeaksFor(pub("n1"), pub("olga")) || !v.SpeaksFor(pub("phone"), pub("olga")) {
-		t.Error("a node speaks for its owner, or the phone does not")
+		t.Error("a listed node may act for its owner, or the owner's phone may not")
 	}
 	if _, err := a.SetDevice(Device{Key: pub("n1")}); !errors.Is(err, ErrInvalid) {
-		t.Errorf("a node as a device: %v", err)
+		t.Errorf("listing a node as a device: got %v, want ErrInvalid", err)
 	}
 	if _, err := a.SetDevice(Device{Key: pub("phone"), Node: true}); !errors.Is(err, ErrInvalid) {
-		t.Errorf("a device as a node: %v", err)
+		t.Errorf("listing a device as a node: got %v, want ErrInvalid", err)
 	}
 	if _, err := a.SetDevice(Device{Key: pub("n3"), MeshKey: pub("mesh"), Node: true}); !errors.Is(err, ErrInvalid) {
-		t.Errorf("a node with a mesh key: %v", err)
+		t.Errorf("listing a node with a mesh key: got %v, want ErrInvalid", err)
 	}
 	told := func() string {
 		fresh := w.state()
@@ -134,11 +134,11 @@ func TestOwnNodes(t *testing.T) {
 		return out
 	}
 	if got := told(); !strings.Contains(got, "n1") || !strings.Contains(got, "n2") || strings.Contains(got, "mallory") {
-		t.Errorf("told of%s", got)
+		t.Errorf("DeviceStatements includes the nodes [%s ], want n1 and n2 only", got)
 	}
 	do(a.RemoveDevice(pub("n1")))
 	if got := told(); got != " n2" {
-		t.Errorf("with n1 removed told of%s", got)
+		t.Errorf("after n1 was removed, DeviceStatements includes the nodes [%s ], want only n2", got)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestManyDevices(t *testing.T) {
 		t.Fatalf("%d devices", n)
 	}
 	if _, ok := s.View().Instance(id); !ok || len(s.owners[pub("olga")].stmts) > 65 {
-		t.Fatalf("instance there: %v, %d owner statements", ok, len(s.owners[pub("olga")].stmts))
+		t.Fatalf("instance exists: %v, %d owner statements; want true and at most 65", ok, len(s.owners[pub("olga")].stmts))
 	}
 	for i := range MaxDevices - 20 {
 		if _, err := a.SetDevice(Device{Key: pub(fmt.Sprint("more", i))}); err != nil {
@@ -182,7 +182,7 @@ func TestManyDevices(t *testing.T) {
 		}
 	}
 	if _, err := a.SetDevice(Device{Key: pub("last")}); !errors.Is(err, ErrQuota) {
-		t.Fatalf("one too many: %v", err)
+		t.Fatalf("adding a device over the limit: got %v, want ErrQuota", err)
 	}
 }
 

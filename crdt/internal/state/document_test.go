@@ -70,7 +70,7 @@ func TestDocumentBoundConverges(t *testing.T) {
 			size += len(ch.raw)
 		}
 		if size != d.bytes || size > MaxDocBytes+stmt.MaxStatement || ref.ids.len() != len(d.order)+2 {
-			t.Fatalf("%d bytes, said to be %d, in %d changes", size, d.bytes, len(d.order))
+			t.Fatalf("wrong document size or ID count: %d bytes stored, %d bytes recorded, %d changes", size, d.bytes, len(d.order))
 		}
 		over = over || len(d.order) < len(raws)-2
 		want := render(ref.View())
@@ -94,12 +94,12 @@ func TestDocumentBoundConverges(t *testing.T) {
 		for _, s := range states {
 			applyAll(s, raws)
 			if got := render(s.View()); got != want {
-				t.Fatalf("by anti-entropy:%s", diffLines(want, got))
+				t.Fatalf("the view differs after anti-entropy:%s", diffLines(want, got))
 			}
 		}
 	})
 	if !over {
-		t.Error("no document was over its bound")
+		t.Error("no generated document exceeded the size limit: the test proves nothing")
 	}
 }
 
@@ -127,14 +127,14 @@ func TestDocumentBound(t *testing.T) {
 	}
 	d := s.docs.get(id)
 	if d.bytes > MaxDocBytes+stmt.MaxStatement || d.seenBytes > 2*MaxDocBytes+stmt.MaxStatement || refused == 0 {
-		t.Errorf("%d bytes held, %d noted, %d refused", d.bytes, d.seenBytes, refused)
+		t.Errorf("%d bytes stored, %d bytes of seen changes, %d changes refused; want both sizes within their limits and some refusals", d.bytes, d.seenBytes, refused)
 	}
 	noted := len(d.root.raw)
 	for _, r := range d.seen {
 		noted += len(r.raw)
 	}
 	if noted != d.seenBytes {
-		t.Errorf("%d bytes noted, said to be %d", noted, d.seenBytes)
+		t.Errorf("the seen changes total %d bytes, but seenBytes is %d", noted, d.seenBytes)
 	}
 }
 
@@ -215,7 +215,7 @@ func TestRootReadsAsInTheModel(t *testing.T) {
 		}
 		want, err := m.Values(DocID{})
 		if got := opMap(c.rootValues()); err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
-			t.Fatalf("root reads as %v, in the model %v (%v)", got, want, err)
+			t.Fatalf("the root's values are %v, the model's are %v (%v)", got, want, err)
 		}
 	})
 }
@@ -251,7 +251,7 @@ func TestDocumentsReadAsInTheModel(t *testing.T) {
 			}
 			vals, err := s.mergedValues(d)
 			if got := opMap(vals); err != nil || len(got) != len(vals) || fmt.Sprint(got) != fmt.Sprint(want) {
-				t.Fatalf("%s, %d changes: %v (%v), in the model %v", id, len(d.order), got, err, want)
+				t.Fatalf("document %s with %d changes: values %v (%v), the model has %v", id, len(d.order), got, err, want)
 			}
 			switch {
 			case len(d.order) == 1:
@@ -264,7 +264,7 @@ func TestDocumentsReadAsInTheModel(t *testing.T) {
 		}
 	})
 	if roots == 0 || lines == 0 || merged == 0 {
-		t.Errorf("%d roots, %d lines, %d merged: not every way was taken", roots, lines, merged)
+		t.Errorf("generated %d lone roots, %d linear histories and %d merged documents; want some of each", roots, lines, merged)
 	}
 }
 

@@ -36,21 +36,21 @@ func TestForget(t *testing.T) {
 	applyAll(other, w.raws)
 	equal := func() bool { return digestOf(s.currentIndex().items) == digestOf(other.currentIndex().items) }
 	if !s.Forget(pub("n2")) || s.Forget(pub("n2")) || s.Forget(pub("n9")) {
-		t.Fatal("Forget says something else than it does")
+		t.Fatal("Forget should return true once for a known node, and false for a forgotten or unknown node")
 	}
 	if v := s.View(); len(v.Nodes()) != 1 || len(v.Claims(id)) != 0 || len(v.ClaimsBy(pub("n2"))) != 0 {
-		t.Fatalf("a forgotten node counts: %s", render(v))
+		t.Fatalf("a forgotten node or its claims are still in the view: %s", render(v))
 	}
 	applyAll(s, w.raws)
 	if v := s.View(); len(v.Nodes()) != 1 || len(v.Claims(id)) != 0 {
-		t.Fatal("a replay brings it back")
+		t.Fatal("replaying old statements restored the forgotten node or its claims")
 	}
 	if !equal() || s.Fingerprint() != other.Fingerprint() {
 		t.Fatalf("digests differ: %s", diffIndex(other, s))
 	}
 	for _, raw := range s.Held() {
 		if st, err := stmt.Peek(raw, w.net); err != nil || st.Author == pub("n2") {
-			t.Fatalf("bytes of a forgotten node are kept (%v)", err)
+			t.Fatalf("a forgotten node's statement is still stored, or a stored statement is unreadable (%v)", err)
 		}
 	}
 	// A session brings the node's other statements back.
@@ -60,7 +60,7 @@ func TestForget(t *testing.T) {
 
 	stale := newWorld(t).node("n2", 1, 1, Node{Version: "another one"})
 	if _, err := s.Apply(stale, time.Time{}); !errors.Is(err, ErrStale) {
-		t.Fatalf("what is not later: %v", err)
+		t.Fatalf("a forgotten node's record that is not newer: got %v, want ErrStale", err)
 	}
 	for _, later := range [][]byte{
 		newWorld(t).node("n2", 1, 4, Node{}),
@@ -74,13 +74,13 @@ func TestForget(t *testing.T) {
 			}
 		}
 		if got, want := render(s.View()), render(other.View()); got != want || len(s.forgotten) != 0 {
-			t.Fatalf("back, it looks otherwise:%s", diffLines(want, got))
+			t.Fatalf("after the node returned, the views differ or the node is still marked as forgotten:%s", diffLines(want, got))
 		}
 		s.Forget(pub("n2"))
 	}
 	s.Remember(pub("n2"))
 	if err := converse(s, other); err != nil || !equal() || len(s.View().Nodes()) != 2 {
-		t.Fatalf("remembered: %v %s", err, diffIndex(s, other))
+		t.Fatalf("the node's state was not restored after Remember: %v %s", err, diffIndex(s, other))
 	}
 }
 

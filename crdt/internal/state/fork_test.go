@@ -66,7 +66,7 @@ func (o *grown) same(t *rapid.T, want *State, i int) {
 		step(want)
 	}
 	if got, want := render(o.View()), render(want.View()); got != want {
-		t.Fatalf("fork %d has another view%s", i, diffLines(want, got))
+		t.Fatalf("the view of fork %d differs from a rebuilt state's%s", i, diffLines(want, got))
 	}
 	for key, owner := range want.owners { // any order: independent
 		for _, st := range owner.stmts { // any order: independent
@@ -78,7 +78,7 @@ func (o *grown) same(t *rapid.T, want *State, i int) {
 		}
 	}
 	if digestOf(o.currentIndex().items) != digestOf(want.currentIndex().items) {
-		t.Fatalf("fork %d holds other statements: %s", i, diffIndex(want, o.State))
+		t.Fatalf("the statements of fork %d differ from a rebuilt state's: %s", i, diffIndex(want, o.State))
 	}
 	var sum stmt.ID
 	n := 0
@@ -92,7 +92,7 @@ func (o *grown) same(t *rapid.T, want *State, i int) {
 		t.Fatalf("fork %d: the fingerprint or number of its %d IDs (%d) is wrong", i, n, o.ids.len())
 	}
 	if got, want := o.Pending(), want.Pending(); got != want {
-		t.Fatalf("fork %d: %d statements are set aside, not %d", i, got, want)
+		t.Fatalf("fork %d: %d statements are pending, want %d", i, got, want)
 	}
 }
 
@@ -116,7 +116,7 @@ func TestForkCopiesEveryField(t *testing.T) {
 	}
 	applyAll(f, [][]byte{w.node("n1", 1, 1, Node{})})
 	if !f.View().Deleted(pub("olga"), gone) {
-		t.Error("what was deleted before the fork is not known after it")
+		t.Error("the fork lost a deletion from before the fork")
 	}
 	// A new field of State must be set in Fork or listed here.
 	notShared := []string{"collect", "news", "queueOmissions", "omitted", "queueConflicts", "conflicts", "provenConflicts"}
@@ -128,7 +128,7 @@ func TestForkCopiesEveryField(t *testing.T) {
 		name := reflect.TypeFor[State]().Field(i).Name
 		set := strings.Contains(string(src), " "+name+": ") || strings.Contains(string(src), "\t"+name+": ")
 		if !set && !slices.Contains(notShared, name) && !strings.HasPrefix(name, "dirty") {
-			t.Errorf("Fork says nothing of State.%s", name)
+			t.Errorf("Fork does not set State.%s, and notShared does not list the field", name)
 		}
 	}
 }
@@ -179,7 +179,7 @@ func TestForkDoesNotModifySharedData(t *testing.T) {
 		}
 		owners := func(s *State) int { return len(s.OwnerStatements(pub("olga"))) }
 		if digestOf(s.buildIndex(nil).items) != digestOf(want.buildIndex(nil).items) || render(s.View()) != render(want.View()) || owners(s) != owners(want) {
-			t.Errorf("%s shows in the State that was forked", name)
+			t.Errorf("applying %s to the fork changed the original State", name)
 		}
 	}
 }
@@ -217,7 +217,7 @@ func TestOverlayMapBehavesLikeAMap(t *testing.T) {
 			got := map[int]int{}
 			for k, v := range l.all() {
 				if _, twice := got[k]; twice {
-					t.Fatalf("%d is there twice", k)
+					t.Fatalf("the iterator yielded key %d twice", k)
 				}
 				got[k] = v
 			}

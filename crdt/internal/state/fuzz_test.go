@@ -124,10 +124,10 @@ func FuzzAntiEntropy(f *testing.F) {
 			if respond {
 				_ = ses.Respond() // any error is fine
 			} else if _, err := ses.Initiate(); err == nil && len(b) == 0 {
-				t.Fatal("a silent peer is a good one")
+				t.Fatal("Initiate succeeded although the peer sent nothing")
 			}
 			if ses.BytesMoved > 2*len(b)+9*maxAESub+maxAEFrame {
-				t.Fatalf("%d bytes moved for %d of the peer", ses.BytesMoved, len(b))
+				t.Fatalf("the session transferred %d bytes for only %d bytes of peer input", ses.BytesMoved, len(b))
 			}
 		}
 	})

@@ -19,10 +19,10 @@ func TestIncrementalIndexMatchesFullBuild(t *testing.T) {
 			old := s.idx
 			got, want := s.currentIndex(), s.buildIndex(nil)
 			if fmt.Sprintf("%+v", got.items) != fmt.Sprintf("%+v", want.items) || fmt.Sprint(got.byID) != fmt.Sprint(want.byID) {
-				t.Fatalf("index %+v, from nothing %+v", got.items, want.items)
+				t.Fatalf("the incremental index is %+v, the full rebuild is %+v", got.items, want.items)
 			}
 			if got.totalDigest() != want.totalDigest() {
-				t.Fatal("the digests differ")
+				t.Fatal("the digests of the incremental index and the full rebuild differ")
 			}
 			if size, want := (Local{s}).StoredBytes(8), int64(len(slices.Concat(got.rawStatements()...))+8*len(got.rawStatements())); size != want {
 				t.Fatalf("log size %d, want %d", size, want)
@@ -52,7 +52,7 @@ func TestIncrementalIndexMatchesFullBuild(t *testing.T) {
 		check()
 	})
 	if kept == 0 || dropped == 0 {
-		t.Errorf("%d items were kept, %d dropped", kept, dropped)
+		t.Errorf("%d items were kept and %d dropped: the test needs both to happen", kept, dropped)
 	}
 }
 

@@ -55,7 +55,7 @@ func TestSessionsConvergeOverQuotas(t *testing.T) {
 func settle(t *testing.T, rt *rapid.T, states []*State) {
 	for round, quiet := 0, 0; quiet < len(states); round++ {
 		if round > 12*len(states) {
-			rt.Fatalf("no end of it: %s", diffIndex(states[0], states[1]))
+			rt.Fatalf("the states did not converge: %s", diffIndex(states[0], states[1]))
 		}
 		a, b := states[round%len(states)], states[(round+1)%len(states)]
 		before := a.changes + b.changes
@@ -118,10 +118,10 @@ func TestQuotasHoldTheLowestNames(t *testing.T) {
 			t.Errorf("%s: bases %+v", name, b)
 		}
 		if s.docs.get(docs[0]) == nil || s.docs.get(rest[0]) == nil || len(s.docsOf[pub("olga")]) != 2 {
-			t.Errorf("%s: the listed document and the lowest of the others are not the ones held", name)
+			t.Errorf("%s: want exactly two stored documents: the listed one and the lowest of the others", name)
 		}
 		if len(s.View().Claims(id)) != 1 {
-			t.Errorf("%s: what one author says beyond its bounds costs another's", name)
+			t.Errorf("%s: an author that exceeded its limits evicted another author's claim", name)
 		}
 	}
 }

@@ -37,15 +37,15 @@ func TestQuota(t *testing.T) {
 	}{
 		{"a stranger", nil, stmt.Quota{}},
 		{"an invite", [][]byte{small("olga")}, stmt.Quota{Instances: 2, Memory: 1 << 30, CPUs: 4}},
-		{"two invites: the larger of each", [][]byte{small("olga"), large("olga")}, stmt.Quota{Instances: 5, CPUs: 4}},
-		{"an invite without a bound", [][]byte{small("olga"), free("olga")}, stmt.Quota{}},
-		{"the root before invites", [][]byte{large("olga"), root(stmt.RoleOwner, four)}, four},
-		{"the root's last word", [][]byte{root(stmt.RoleOwner, six), root(stmt.RoleOwner, four)}, four},
-		{"the root lifts it", [][]byte{root(stmt.RoleOwner, four), root(stmt.RoleOwner, stmt.Quota{})}, stmt.Quota{}},
-		{"two roles by the root", [][]byte{root(stmt.RoleOwner, four), root(stmt.RoleOperator, six)}, stmt.Quota{Instances: 6}},
-		{"a node's admission bounds no owner", [][]byte{small("olga"), root(stmt.RoleNode, four)}, stmt.Quota{Instances: 2, Memory: 1 << 30, CPUs: 4}},
+		{"two invites: the larger of each limit applies", [][]byte{small("olga"), large("olga")}, stmt.Quota{Instances: 5, CPUs: 4}},
+		{"an invite without a quota", [][]byte{small("olga"), free("olga")}, stmt.Quota{}},
+		{"the root's admission overrides an invite", [][]byte{large("olga"), root(stmt.RoleOwner, four)}, four},
+		{"the root's latest admission applies", [][]byte{root(stmt.RoleOwner, six), root(stmt.RoleOwner, four)}, four},
+		{"the root removes the quota", [][]byte{root(stmt.RoleOwner, four), root(stmt.RoleOwner, stmt.Quota{})}, stmt.Quota{}},
+		{"the root admits the key in two roles", [][]byte{root(stmt.RoleOwner, four), root(stmt.RoleOperator, six)}, stmt.Quota{Instances: 6}},
+		{"the quota of a node admission does not apply to the owner", [][]byte{small("olga"), root(stmt.RoleNode, four)}, stmt.Quota{Instances: 2, Memory: 1 << 30, CPUs: 4}},
 		{"any owner", [][]byte{anyOwner(four)}, four},
-		{"any owner, and an invite without a bound", [][]byte{anyOwner(four), free("olga")}, stmt.Quota{}},
+		{"any owner, and an invite without a quota", [][]byte{anyOwner(four), free("olga")}, stmt.Quota{}},
 		{"any owner, and an invite", [][]byte{anyOwner(four), small("olga")}, stmt.Quota{Instances: 2, Memory: 1 << 30, CPUs: 4}},
 	} {
 		orders := [][][]byte{tt.raws, {}}
@@ -63,11 +63,11 @@ func TestQuota(t *testing.T) {
 				t.Errorf("%s: %+v %v, want %+v", tt.name, got, bounded, tt.want)
 			}
 			if _, bounded := s.View().Quota(w.root); bounded {
-				t.Errorf("%s: the root is bounded", tt.name)
+				t.Errorf("%s: the root key has a quota", tt.name)
 			}
 		}
 	}
 	if _, err := stmt.CheckMember(root(stmt.RoleOwner, stmt.Quota{Instances: -1}), w.net, w.root); err == nil {
-		t.Error("a negative quota is taken")
+		t.Error("a negative quota was accepted")
 	}
 }

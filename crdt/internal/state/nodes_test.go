@@ -36,7 +36,7 @@ func TestNodeOnTheMesh(t *testing.T) {
 				want = 0 // signed by another node
 			}
 			if got.MeshKey != n.MeshKey || got.Address4 != n.Address4 || len(got.Named) != want || !slices.Equal(got.Operators, tc.by) {
-				t.Errorf("%d bytes of operators: %+v", len(tc.by), got)
+				t.Errorf("with %d bytes of operators, the node record has a wrong mesh key, address or operators: %+v", len(tc.by), got)
 			}
 		}
 	}
@@ -46,7 +46,7 @@ func TestNodeOnTheMesh(t *testing.T) {
 	}
 	body, err := stmt.Marshal(map[string][]byte{"mesh4": {10, 129, 2}})
 	if _, err := s.Apply(w.register("n1", stmt.KindNode, 1, 1, body, err), testNow); !errors.Is(err, ErrInvalid) {
-		t.Errorf("an address of three bytes: %v", err)
+		t.Errorf("a three-byte mesh address: got %v, want ErrInvalid", err)
 	}
 }
 

@@ -44,11 +44,11 @@ func TestOwnerStatementsAreOrdered(t *testing.T) {
 			t.Fatalf("not transitive: %+v, %+v, %+v", a, b, c)
 		}
 		if a.subsumes(b) && b.subsumes(a) && fmt.Sprint(a) != fmt.Sprint(b) {
-			t.Fatalf("each subsumes the other: %+v, %+v", a, b)
+			t.Fatalf("two different statements subsume each other: %+v, %+v", a, b)
 		}
 		x, y := of(1, a), of(2, b)
 		if x.covers(y) && compareOwnerStmts(x, y) >= 0 || y.covers(x) && compareOwnerStmts(y, x) >= 0 {
-			t.Fatalf("what covers another does not come before it: %+v, %+v", a, b)
+			t.Fatalf("a statement that covers another does not sort before it: %+v, %+v", a, b)
 		}
 		if compareOwnerStmts(x, y) != -compareOwnerStmts(y, x) {
 			t.Fatalf("no order: %+v, %+v", a, b)
@@ -85,7 +85,7 @@ func TestOwnerQuotaConverges(t *testing.T) {
 		applyAll(s, w.raws)
 		o := s.owners[pub("olga")]
 		if len(o.stmts) > w.most.owner || s.ids.len() != len(o.stmts)+1 {
-			t.Fatalf("%d statements are held, %d IDs", len(o.stmts), s.ids.len())
+			t.Fatalf("%d owner statements and %d IDs are stored; want statements within the limit, and one more ID than statements", len(o.stmts), s.ids.len())
 		}
 	})
 }
@@ -103,13 +103,13 @@ func TestDeletedStaysDeletedOverQuota(t *testing.T) {
 			if o := s.owners[pub("olga")]; o != nil {
 				for d := range o.live {
 					if dead[d] {
-						rt.Fatalf("%s: %s lives again", when, d)
+						rt.Fatalf("%s: the deleted instance %s is live again", when, d)
 					}
 				}
 			}
 			for _, d := range s.devicesOf(pub("olga")) {
 				if gone[d.Key] {
-					rt.Fatalf("%s: device %s is back", when, d.Key)
+					rt.Fatalf("%s: the removed device %s is listed again", when, d.Key)
 				}
 			}
 		}
@@ -165,7 +165,7 @@ func TestClosedOwnerOpensAgain(t *testing.T) {
 	s := w.state()
 	applyAll(s, w.raws)
 	if o := s.owners[pub("olga")]; !o.closed || len(o.live) != 0 {
-		t.Fatalf("%d of too many statements leave the owner open", len(o.stmts))
+		t.Fatalf("an owner over the statement limit is not closed or has live instances (%d statements stored)", len(o.stmts))
 	}
 	r := Local{s}
 	if got := r.ClosedOwners(); !slices.Equal(got, []stmt.Key{pub("olga")}) {
@@ -177,11 +177,11 @@ func TestClosedOwnerOpensAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if changed, err := s.Apply(page, testNow); !changed || err != nil {
-		t.Fatalf("the page that joins them all: %v", err)
+		t.Fatalf("the page that merges all owner statements was not applied: %v", err)
 	}
 	o := s.owners[pub("olga")]
 	if o.closed || len(o.stmts) != 1 || len(o.live) != 5 || !o.dead[ids[0]] || !o.dead[ids[3]] {
-		t.Fatalf("%d statements, %d live, %d dead", len(o.stmts), len(o.live), len(o.dead))
+		t.Fatalf("the owner did not reopen as expected: %d statements, %d live and %d deleted instances; want 1 statement, 5 live and the deletions kept", len(o.stmts), len(o.live), len(o.dead))
 	}
 	if got := r.ClosedOwners(); len(got) != 0 {
 		t.Errorf("still closed: %v", got)
@@ -220,7 +220,7 @@ func TestIncrementalOwnerMatchesFullMerge(t *testing.T) {
 			live, dead, over := maps.Clone(o.live), maps.Clone(o.dead), o.over
 			s.refreshOwner(pub("olga"), o)
 			if !maps.Equal(live, o.live) || !maps.Equal(dead, o.dead) || over != o.over {
-				rt.Fatalf("live %v, dead %v, over %v; all together %v, %v, %v", live, dead, over, o.live, o.dead, o.over)
+				rt.Fatalf("incremental result: live %v, dead %v, over %v; full merge: %v, %v, %v", live, dead, over, o.live, o.dead, o.over)
 			}
 		}
 	})
@@ -239,7 +239,7 @@ func TestSubsumingStatementCoversAllPages(t *testing.T) {
 	for _, a := range bodies {
 		for _, b := range bodies {
 			if a.subsumes(b) && b.pageBits()&^a.pageBits() != 0 {
-				t.Fatalf("%v subsumes %v, but has pages %b of %b", a, b, a.pageBits(), b.pageBits())
+				t.Fatalf("%v subsumes %v, but its page bits %b do not include all of %b", a, b, a.pageBits(), b.pageBits())
 			}
 		}
 	}

@@ -26,7 +26,7 @@ func TestMeshStatementsReproduceTheOwnersView(t *testing.T) {
 					t.Fatal(err)
 				}
 				if !Concerns(st, owner) {
-					t.Fatalf("a %s statement of %s is none of this owner's", st.Kind, st.Author)
+					t.Fatalf("MeshStatements includes a %s statement by %s that does not concern this owner", st.Kind, st.Author)
 				}
 				if _, err := fresh.Apply(raw, time.Time{}); err != nil {
 					t.Fatalf("a %s statement of %s: %v", st.Kind, st.Author, err)
@@ -76,6 +76,6 @@ func TestMeshStatementsIncludeRemovals(t *testing.T) {
 	applyAll(fresh, created)
 	applyAll(fresh, s.MeshStatements(pub("olga")))
 	if len(fresh.View().Instances()) != 0 {
-		t.Error("the owner's end is not told")
+		t.Error("MeshStatements omits the owner's revocation: the instances still exist")
 	}
 }

@@ -139,20 +139,20 @@ func TestOnlyTheOwnerSetsSecrets(t *testing.T) {
 	eve.Box = []byte("eve")
 	applyAll(s, [][]byte{w.signSecret("eve", 9, 9, eve)})
 	if got := s.View().Secrets(id); len(got) != 1 || string(got[0].Box) == "eve" {
-		t.Fatalf("another owner set %+v", got)
+		t.Fatalf("another owner's statement changed the secrets: %+v", got)
 	}
 	for what, spoil := range map[string]func(*secretBody){
-		"no name":                 func(b *secretBody) { b.Name = "" },
-		"a path":                  func(b *secretBody) { b.Name = "../x" },
-		"a hidden name":           func(b *secretBody) { b.Name = ".x" },
-		"an option":               func(b *secretBody) { b.Name = "-x" },
-		"a long name":             func(b *secretBody) { b.Name = strings.Repeat("x", MaxSecretName+1) },
-		"no box":                  func(b *secretBody) { b.Box = nil },
-		"a large box":             func(b *secretBody) { b.Box = make([]byte, maxSecretBox+1) },
-		"no sum":                  func(b *secretBody) { b.Sum = stmt.ID{} },
-		"removed, with a value":   func(b *secretBody) { b.Gone = true },
-		"recipients out of order": func(b *secretBody) { b.To = []stmt.Key{{2}, {1}} },
-		"nobody as recipient":     func(b *secretBody) { b.To = []stmt.Key{{}} },
+		"no name":                   func(b *secretBody) { b.Name = "" },
+		"a path":                    func(b *secretBody) { b.Name = "../x" },
+		"a hidden name":             func(b *secretBody) { b.Name = ".x" },
+		"an option":                 func(b *secretBody) { b.Name = "-x" },
+		"a long name":               func(b *secretBody) { b.Name = strings.Repeat("x", MaxSecretName+1) },
+		"no box":                    func(b *secretBody) { b.Box = nil },
+		"a large box":               func(b *secretBody) { b.Box = make([]byte, maxSecretBox+1) },
+		"no sum":                    func(b *secretBody) { b.Sum = stmt.ID{} },
+		"removed, with a value":     func(b *secretBody) { b.Gone = true },
+		"recipients out of order":   func(b *secretBody) { b.To = []stmt.Key{{2}, {1}} },
+		"the zero key as recipient": func(b *secretBody) { b.To = []stmt.Key{{}} },
 		"many recipients": func(b *secretBody) {
 			b.To = nil
 			for i := range MaxRecipients + 1 {
@@ -176,7 +176,7 @@ func TestOnlyTheOwnerSetsSecrets(t *testing.T) {
 	}
 	applyAll(s, [][]byte{w.member(stmt.MemberBody{Key: pub("olga"), Revoked: true})})
 	if got := s.View().Secrets(id); len(got) != 0 || len(s.secrets) != 0 {
-		t.Errorf("secrets of a revoked owner: %+v, %d held", got, len(s.secrets))
+		t.Errorf("a revoked owner's secrets remain: %+v in the view, %d stored", got, len(s.secrets))
 	}
 }
 
@@ -192,10 +192,10 @@ func TestSecretsEndWithTheirInstance(t *testing.T) {
 	applyAll(s, all)
 	applyAll(s, all)
 	if len(s.secrets) != 0 || len(s.OwnerStatements(pub("olga"))) != 1 {
-		t.Errorf("%d instances' secrets and %d statements are held", len(s.secrets), len(s.OwnerStatements(pub("olga"))))
+		t.Errorf("after the deletion, secrets of %d instances and %d owner statements are stored; want 0 and 1", len(s.secrets), len(s.OwnerStatements(pub("olga"))))
 	}
 	if _, err := a.SetSecret(id, someSecret("KEY", 2)); !errors.Is(err, ErrNotFound) {
-		t.Errorf("a secret of a deleted instance: %v", err)
+		t.Errorf("setting a secret on a deleted instance: got %v, want ErrNotFound", err)
 	}
 }
 
@@ -220,11 +220,11 @@ func TestSecretNamesAreBounded(t *testing.T) {
 		applyAll(s, w.raws) // resend what did not fit in pending
 		got := s.View().Secrets(id)
 		if len(got) != MaxSecrets || got[0].Name != "n000" || got[MaxSecrets-1].Name != fmt.Sprintf("n%03d", MaxSecrets-1) {
-			t.Fatalf("%d secrets count", len(got))
+			t.Fatalf("the view has %d secrets, want the lowest MaxSecrets", len(got))
 		}
 		held := s.storedSecrets(mustDoc(t, id))
 		if len(held) != maxSecretNames || held[maxSecretNames-1].secret.Name != fmt.Sprintf("n%03d", maxSecretNames-1) {
-			t.Fatalf("%d names are held", len(held))
+			t.Fatalf("%d secret names are stored, want the lowest maxSecretNames", len(held))
 		}
 		if s.ids.len() != len(s.currentIndex().items) {
 			t.Fatalf("%d IDs, %d statements", s.ids.len(), len(s.currentIndex().items))
@@ -286,10 +286,10 @@ func TestSecretsOfOneOwnerAreBounded(t *testing.T) {
 			return cmp.Or(compareDocs(a.id, b.id), strings.Compare(a.name, b.name))
 		})
 		if !slices.Equal(held, all[:maxOwnerSecrets]) {
-			t.Fatalf("seed %d: %d names held, and not the first", seed, len(held))
+			t.Fatalf("seed %d: the %d stored secret names are not the lowest maxOwnerSecrets", seed, len(held))
 		}
 		if s.ids.len() != len(s.currentIndex().items) {
-			t.Fatalf("seed %d: %d IDs, %d statements", seed, s.ids.len(), len(s.currentIndex().items))
+			t.Fatalf("seed %d: %d IDs for %d statements, want equal numbers", seed, s.ids.len(), len(s.currentIndex().items))
 		}
 	}
 }
@@ -317,17 +317,17 @@ func TestAuthorsSecrets(t *testing.T) {
 	b := w.author("olga", raws) // another device
 	must(b.SetSecret(id, someSecret("A", 2)))
 	if got := b.Secrets(id); len(got) != 1 || got[0].Sum != [32]byte{2} {
-		t.Errorf("after a removal and a new value: %+v", got)
+		t.Errorf("after a removal and a new value the secrets are %+v, want only the new value", got)
 	}
 	for i := range MaxSecrets - 1 {
 		must(b.SetSecret(id, someSecret(fmt.Sprintf("B%02d", i), 1)))
 	}
 	if _, err := b.SetSecret(id, someSecret("C", 1)); !errors.Is(err, ErrQuota) {
-		t.Errorf("one more: %v", err)
+		t.Errorf("a secret over the limit: got %v, want ErrQuota", err)
 	}
 	must(b.SetSecret(id, someSecret("B00", 3))) // replacing a value adds no secret
 	if got := w.author("olga", raws).Secrets(id); len(got) != MaxSecrets {
-		t.Errorf("another device sees %d secrets", len(got))
+		t.Errorf("another device sees %d secrets, want MaxSecrets", len(got))
 	}
 	huge := someSecret("B00", 1)
 	huge.Box = make([]byte, maxSecretBox+1)
@@ -416,7 +416,7 @@ func TestMeshStatementsProveAnOwnersMesh(t *testing.T) {
 				t.Errorf("%d instances, want one", n)
 			}
 			if len(got.InstancesOf(pub("otto")))+len(got.Devices(pub("otto")))+len(got.Claims(ids["otto"])) > 0 {
-				t.Error("it tells of another owner")
+				t.Error("MeshStatements includes another owner's instances, devices or claims")
 			}
 		})
 	}

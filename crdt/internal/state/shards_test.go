@@ -34,7 +34,7 @@ func TestShardsAreIndependentMaps(t *testing.T) {
 	}
 	for i, p := range append(live, frozen...) {
 		if !maps.Equal(maps.Collect(p.got.all()), p.want) {
-			t.Fatalf("copy %d lists other entries than its model", i)
+			t.Fatalf("the entries of copy %d differ from its model's", i)
 		}
 		for k := range keys {
 			want, held := p.want[k]

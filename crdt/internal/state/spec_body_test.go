@@ -108,7 +108,7 @@ func TestOpsBetweenSpecs(t *testing.T) {
 			t.Fatal(err)
 		}
 		if same := fmt.Sprint(opMap(full(old))) == fmt.Sprint(opMap(full(now))); same != (len(ops) == 0) {
-			t.Fatalf("%d ops between %+v and %+v", len(ops), old, now)
+			t.Fatalf("%d ops between %+v and %+v; want none exactly if the specs are equal", len(ops), old, now)
 		}
 		got, want := specFrom(valuesAfter(full(old), ops)), specFrom(full(now))
 		if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) {

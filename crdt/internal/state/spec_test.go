@@ -66,11 +66,11 @@ func TestValuesOutOfBounds(t *testing.T) {
 			s := w.state()
 			applyAll(s, w.raws)
 			if !s.ids.has(mustID(t, raw, w)) {
-				t.Fatalf("%s = %v: the statement is refused", tt.key, v)
+				t.Fatalf("%s = %v: the whole statement was refused", tt.key, v)
 			}
 			spec, ok := s.View().Instance(id.String())
 			if !ok || spec.Env["A"] != "1" {
-				t.Fatalf("%s = %v hides the instance", tt.key, v)
+				t.Fatalf("%s = %v: the instance or its other values are missing from the view", tt.key, v)
 			}
 			return &spec
 		}
@@ -80,7 +80,7 @@ func TestValuesOutOfBounds(t *testing.T) {
 			}
 		}
 		if s := read(tt.good); tt.zero(s) || len(s.Unknown) != 0 {
-			t.Errorf("%s = %v does not count: %+v", tt.key, tt.good, s)
+			t.Errorf("the valid value %s = %v was ignored: %+v", tt.key, tt.good, s)
 		}
 		if tt.sign == nil {
 			continue
@@ -88,7 +88,7 @@ func TestValuesOutOfBounds(t *testing.T) {
 		spec := Spec{Name: "a"}
 		tt.sign(&spec)
 		if _, _, err := newWorld(t).author("olga", nil).Create(spec); err == nil {
-			t.Errorf("an Author signs %s out of bounds", tt.key)
+			t.Errorf("Create accepted an out-of-range %s", tt.key)
 		}
 	}
 }

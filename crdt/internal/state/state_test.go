@@ -40,17 +40,17 @@ func checkConverges(t *rapid.T, w *world, deliveries int) {
 			}
 		}
 		if got := render(s.View()); got != want {
-			t.Fatalf("order %d gives another view%s\n%s", i, diffLines(want, got), diffIndex(ref, s))
+			t.Fatalf("delivery order %d gives a different view%s\n%s", i, diffLines(want, got), diffIndex(ref, s))
 		}
 		if digestOf(s.currentIndex().items) != digestOf(ref.currentIndex().items) {
-			t.Fatalf("order %d holds other statements: %s", i, diffIndex(ref, s))
+			t.Fatalf("delivery order %d stores different statements: %s", i, diffIndex(ref, s))
 		}
 	}
 	// The stored statements are enough to rebuild the same state.
 	s := w.state()
 	applyAll(s, ref.currentIndex().rawStatements())
 	if got := render(s.View()); got != want {
-		t.Fatalf("snapshot gives another view%s", diffLines(want, got))
+		t.Fatalf("a state rebuilt from the stored statements has a different view%s", diffLines(want, got))
 	}
 }
 
@@ -75,7 +75,7 @@ func TestDeletedStaysDeleted(t *testing.T) {
 	applyAll(s, w.raws)
 	applyAll(s, created)
 	if _, ok := s.View().Instance(id); !ok {
-		t.Fatal("the instance is not there before it is deleted")
+		t.Fatal("the instance is missing before its deletion")
 	}
 	applyAll(s, deleted)
 	for range 3 {
@@ -105,7 +105,7 @@ func TestOnlyTheAuthorCounts(t *testing.T) {
 	applyAll(s, append(w.raws, raws...))
 	before := render(s.View())
 
-	t.Run("another owner's change of my instance", func(t *testing.T) {
+	t.Run("a change by an owner who does not own the instance", func(t *testing.T) {
 		w.admit("eve", stmt.RoleOwner)
 		applyAll(s, w.raws)
 		st, _ := stmt.Peek(raws[1], w.net)
@@ -115,13 +115,13 @@ func TestOnlyTheAuthorCounts(t *testing.T) {
 		}
 		applyAll(s, [][]byte{forged})
 		if got, _ := s.View().Instance(id); got.Epoch != 1 || got.Owner != pub("olga") {
-			t.Fatalf("eve changed it: %+v", got)
+			t.Fatalf("eve's forged statement changed olga's instance: %+v", got)
 		}
 	})
 	t.Run("a claim that names another owner", func(t *testing.T) {
 		applyAll(s, [][]byte{w.claim("n1", 1, 1, Claim{Instance: id, Owner: pub("eve"), Phase: ClaimRunning}, false)})
 		if c := s.View().Claims(id); len(c) != 0 {
-			t.Fatalf("it counts: %+v", c)
+			t.Fatalf("a claim that names another owner is in the view: %+v", c)
 		}
 	})
 	t.Run("a stranger's register", func(t *testing.T) {
@@ -130,7 +130,7 @@ func TestOnlyTheAuthorCounts(t *testing.T) {
 			t.Fatalf("%v, want ErrNotMember", err)
 		}
 	})
-	t.Run("a member's revocation of another", func(t *testing.T) {
+	t.Run("one member revokes another", func(t *testing.T) {
 		raw, err := stmt.SignMember(keyOf("eve"), w.net, stmt.MemberBody{Key: pub("olga"), Revoked: true}, nil, 0, 0)
 		if err != nil {
 			t.Fatal(err)
@@ -177,30 +177,30 @@ func TestMembership(t *testing.T) {
 			t.Fatalf("join: %v %v", changed, err)
 		}
 		if len(s.View().Nodes()) != 1 {
-			t.Fatal("the register that waited for its author's admission is not there")
+			t.Fatal("the pending node record was not applied after its author's admission")
 		}
 	})
-	t.Run("an invite that is over admits nobody new", func(t *testing.T) {
+	t.Run("an expired invite admits no new key", func(t *testing.T) {
 		s := w.state()
 		if _, err := s.Apply(join, testNow.Add(2*time.Hour)); !errors.Is(err, stmt.ErrExpired) {
 			t.Fatalf("%v, want ErrExpired", err)
 		}
 		if changed, err := s.Apply(join, time.Time{}); !changed || err != nil {
-			t.Fatalf("relayed by a member: %v %v", changed, err)
+			t.Fatalf("an admission relayed by a member was not applied: changed %v, error %v", changed, err)
 		}
 	})
-	t.Run("revocation wins, before and after", func(t *testing.T) {
+	t.Run("a revocation wins in any order of arrival", func(t *testing.T) {
 		revoke := w.member(stmt.MemberBody{Key: pub("n1"), Revoked: true})
 		again := w.admit("n1", stmt.RoleNode)
 		for _, order := range [][][]byte{{join, node, revoke, again}, {revoke, again, join, node}} {
 			s := w.state()
 			applyAll(s, order)
 			if v := s.View(); v.IsMember(pub("n1"), stmt.RoleNode) || len(v.Nodes()) != 0 {
-				t.Fatal("a revoked node counts")
+				t.Fatal("a revoked node is still a member or still in the view")
 			}
 		}
 	})
-	t.Run("revoking an invite ends whom it admitted", func(t *testing.T) {
+	t.Run("revoking an invite removes the members that it admitted", func(t *testing.T) {
 		s := w.state()
 		applyAll(s, [][]byte{join, node, w.member(stmt.MemberBody{Key: pub("invite"), Revoked: true})})
 		if s.View().IsMember(pub("n1"), stmt.RoleNode) {
@@ -208,10 +208,10 @@ func TestMembership(t *testing.T) {
 		}
 		applyAll(s, [][]byte{w.admit("n1", stmt.RoleNode)})
 		if len(s.View().Nodes()) != 1 {
-			t.Fatal("admitted by the root, but its register did not come back")
+			t.Fatal("the node record did not return after the root admitted the node")
 		}
 	})
-	t.Run("an operator takes its node out for good", func(t *testing.T) {
+	t.Run("an operator revokes its node permanently", func(t *testing.T) {
 		out := w.disown("op", "n1")
 		lower := w.disown("ann", "n1")
 		again := w.admit("n1", stmt.RoleNode)
@@ -219,22 +219,22 @@ func TestMembership(t *testing.T) {
 			s := w.state()
 			applyAll(s, order)
 			if v := s.View(); v.IsMember(pub("n1"), stmt.RoleNode) || len(v.Nodes()) != 0 || !v.Revoked(pub("n1")) {
-				t.Fatal("the node counts")
+				t.Fatal("the node that its operator revoked is still a member, in the view, or not marked as revoked")
 			}
 			if n := len(s.currentIndex().items); n != 3 {
-				t.Fatalf("%d statements are held: two admissions and one revocation are all there is", n)
+				t.Fatalf("%d statements are stored, want two admissions and one revocation", n)
 			}
 			applyAll(s, [][]byte{w.admit("n1", stmt.RoleOwner)})
 			if !s.View().IsMember(pub("n1"), stmt.RoleOwner) {
-				t.Fatal("its operator has taken its other role as well")
+				t.Fatal("the operator's revocation of the node also blocked the key's owner role")
 			}
 			applyAll(s, [][]byte{w.member(stmt.MemberBody{Key: pub("n1"), Revoked: true})})
 			if n := len(s.currentIndex().items); n != 1 {
-				t.Fatalf("%d statements are held where the root's word is all there is", n)
+				t.Fatalf("%d statements are stored, want only the root's revocation", n)
 			}
 		}
 	})
-	t.Run("an operator of no member is waited for, within bounds", func(t *testing.T) {
+	t.Run("an operator's revocations of non-members stay pending, up to a limit", func(t *testing.T) {
 		s := w.state()
 		if _, err := s.Apply(w.disown("op", "n1"), testNow); !errors.Is(err, ErrNotMember) || len(s.currentIndex().items) != 0 {
 			t.Fatalf("%v, %d held", err, len(s.currentIndex().items))
@@ -243,7 +243,7 @@ func TestMembership(t *testing.T) {
 	t.Run("wildcard", func(t *testing.T) {
 		s := w.state()
 		if s.View().OwnerAllowed(pub("anyone")) {
-			t.Fatal("anyone is an owner")
+			t.Fatal("an unknown key is allowed as owner without a wildcard")
 		}
 		applyAll(s, [][]byte{w.member(stmt.MemberBody{AnyOwner: true, Role: stmt.RoleOwner})})
 		if v := s.View(); !v.OwnerAllowed(pub("anyone")) || v.IsMember(pub("anyone"), stmt.RoleNode) {
@@ -255,7 +255,7 @@ func TestMembership(t *testing.T) {
 		applyAll(s, [][]byte{w.member(stmt.MemberBody{Key: pub("n2"), Role: stmt.RoleNode, Operator: pub("op")}), w.admit("n3", stmt.RoleNode)})
 		spec := &Spec{Operators: []stmt.Key{pub("op")}}
 		if v := s.View(); !v.MayRun(spec, pub("n2")) || v.MayRun(spec, pub("n3")) {
-			t.Fatal("the operators list is not followed")
+			t.Fatal("MayRun does not follow the spec's operators list")
 		}
 	})
 }
@@ -300,12 +300,12 @@ func TestEquivocationFreezes(t *testing.T) {
 			applyAll(s, shuffled(t, set))
 			spec, ok := s.View().Instance(id)
 			if !ok || !spec.Frozen || spec.Replicas != 1 || spec.Region != "" {
-				t.Fatalf("not frozen at its root: %+v", spec)
+				t.Fatalf("the document is not frozen at its root after the equivocation: %+v", spec)
 			}
 			fresh := w.state()
 			applyAll(fresh, s.currentIndex().rawStatements())
 			if got, _ := fresh.View().Instance(id); !got.Frozen {
-				t.Fatal("the proof does not convince a new replica")
+				t.Fatal("a new state replica did not freeze the document on receiving the stored statements")
 			}
 			if digestOf(fresh.currentIndex().items) != digestOf(s.currentIndex().items) {
 				t.Fatal("digests of two frozen replicas differ")
@@ -317,7 +317,7 @@ func TestEquivocationFreezes(t *testing.T) {
 			}
 			applyAll(s, raws)
 			if got, _ := s.View().Instance(id); got.Frozen || got.Replicas != 3 || got.Epoch != 2 {
-				t.Fatalf("a higher epoch does not end it: %+v", got)
+				t.Fatalf("a higher epoch did not unfreeze the document with the new values: %+v", got)
 			}
 		}
 	})
@@ -344,7 +344,7 @@ func TestReroot(t *testing.T) {
 		}
 		applyAll(s, raws)
 		if n := len(s.docs.get(mustDoc(t, id)).order); n > RerootChanges {
-			t.Fatalf("%d changes are held after %d", n, i)
+			t.Fatalf("%d changes are stored after change %d, want at most RerootChanges", n, i)
 		}
 	}
 	got, _ := s.View().Instance(id)
@@ -378,7 +378,7 @@ func TestBurstIsReRooted(t *testing.T) {
 		}
 		applyAll(s, append(raws, raws...))
 		if n := len(s.docs.get(doc).order); n > burstChanges+1 || i > burstChanges && n != 1 {
-			t.Fatalf("%d statements are held after %d changes", n, i+1)
+			t.Fatalf("%d statements are stored after a burst of %d changes: the document was not re-rooted", n, i+1)
 		}
 	}
 	got, _ := s.View().Instance(id)
@@ -393,17 +393,17 @@ func TestBurstIsReRooted(t *testing.T) {
 	}
 	applyAll(s, raws)
 	if n := len(s.docs.get(doc).order); n != 2 {
-		t.Errorf("%d statements after a change by another device", n)
+		t.Errorf("%d statements are stored after a change by another device, want 2", n)
 	}
 	// A change on an epoch that the burst has ended is reported.
 	if raws, err = behind.Set(id, func(s *Spec) { s.Replicas = 7 }); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.Apply(raws[0], testNow); !errors.Is(err, ErrStale) {
-		t.Errorf("a change of an epoch that is over: %v", err)
+		t.Errorf("a change in a superseded epoch: got %v, want ErrStale", err)
 	}
 	if len(s.omitted) != 1 || s.omitted[0].ID != mustID(t, raws[0], w) {
-		t.Errorf("told of %+v", s.omitted)
+		t.Errorf("the reported omissions are %+v, want only the stale change", s.omitted)
 	}
 }
 

@@ -35,14 +35,14 @@ func TestClaimsOfAnEarlierBootHaveEnded(t *testing.T) {
 				return
 			}
 		}
-		t.Fatal("it never decides")
+		t.Fatal("the node did not become active within 20 s")
 	}
 	expect := func(when string, want bool, states ...*State) {
 		t.Helper()
 		for i, s := range states {
 			v := s.View()
 			if got := v.ClaimsBy(pub("n1")); len(got) != 1 || v.IsFromEarlierBoot(got[0]) != want {
-				t.Errorf("%s: state %d has %+v, ended: %v", when, i, got, !want)
+				t.Errorf("%s: state %d has the claims %+v; want one claim, and IsFromEarlierBoot must not be %v", when, i, got, !want)
 			}
 		}
 	}
@@ -75,7 +75,7 @@ func TestClaimsOfAnEarlierBootHaveEnded(t *testing.T) {
 		booted.sync(now)
 	}
 	if !copied.regs.GaveWay() || booted.regs.GaveWay() {
-		t.Fatal("the original gave way")
+		t.Fatal("the original yielded to the copy, or the copy did not yield")
 	}
 	expect("a copy has given way", false, booted.state, peer)
 }
@@ -181,14 +181,14 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 	t.Run("a first start", func(t *testing.T) {
 		peer := fresh()
 		if at := together(1, 3, begin(t, w, 7, 0, genesis, peer)); at[0] != 1 {
-			t.Errorf("it decides after %d s", at[0])
+			t.Errorf("the node became active after %d s (0 is never), want 1 s", at[0])
 		}
 	})
 	for name, c := range map[string]struct {
 		old    bool
 		before uint64 // the run before the original's last start
 	}{
-		"a copy of now":                          {false, 5},
+		"a copy of the current disk":             {false, 5},
 		"a copy from before the last start":      {true, 5},
 		"a copy from before formd was restarted": {true, 7},
 	} {
@@ -200,7 +200,7 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 			original := begin(t, w, 7, stored, disk, peer)
 			together(10, 10, original)
 			if !original.decides {
-				t.Fatal("the original does not come back after a reboot")
+				t.Fatal("the original did not become active after a reboot")
 			}
 			if !c.old {
 				disk, stored = original.state.Held(), original.regs.Epoch()
@@ -208,23 +208,23 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 			clone := begin(t, w, 8, stored, disk, peer)
 			at := together(20, 20, original, clone)
 			if !original.decides || original.regs.GaveWay() || clone.decides || at[1] != 0 || !clone.regs.GaveWay() {
-				t.Errorf("the original decides %v, the copy %v, first after %d s", original.decides, clone.decides, at[1])
+				t.Errorf("original active: %v, copy active: %v (first after %d s); want the original to continue and the copy to yield", original.decides, clone.decides, at[1])
 			}
 			if n, _ := peer.View().Node(pub("n1")); n.Twin != "here" {
-				t.Errorf("others are told of a twin at %q", n.Twin)
+				t.Errorf("the node record reports a twin at %q, want \"here\"", n.Twin)
 			}
 			was := epochOf(peer)
 			if together(40, 20, original, clone); epochOf(peer) != was {
-				t.Errorf("epochs rise for ever: %d, was %d", epochOf(peer), was)
+				t.Errorf("the epoch keeps rising: %d, was %d", epochOf(peer), was)
 			}
 			// The operator ends the original and starts the other again.
 			clone = begin(t, w, 8, clone.regs.Epoch(), clone.state.Held(), peer)
 			if at := together(60, 10, clone); at[0] == 0 {
-				t.Error("the copy does not go on when it is alone")
+				t.Error("the copy did not become active after the original stopped")
 			}
 		})
 	}
-	t.Run("a copy that is asked before it has heard of the original", func(t *testing.T) {
+	t.Run("a copy that publishes before it learns of the original", func(t *testing.T) {
 		peer := fresh()
 		before := begin(t, w, 7, 0, genesis, peer)
 		together(1, 2, before)
@@ -241,18 +241,18 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 		}
 		together(11, 20, original, clone)
 		if !original.decides || !clone.regs.GaveWay() {
-			t.Errorf("the original decides %v, the copy gave way: %v", original.decides, clone.regs.GaveWay())
+			t.Errorf("original active: %v, copy yielded: %v; want both true", original.decides, clone.regs.GaveWay())
 		}
 		if n, _ := peer.View().Node(pub("n1")); n.Twin != "here" {
-			t.Errorf("others are told of a twin at %q", n.Twin)
+			t.Errorf("the node record reports a twin at %q, want \"here\"", n.Twin)
 		}
 	})
-	t.Run("copies that start at once", func(t *testing.T) {
+	t.Run("two copies that start at the same time", func(t *testing.T) {
 		peer := fresh()
 		a, b := begin(t, w, 7, 0, genesis, peer), begin(t, w, 8, 0, genesis, peer)
 		together(1, 20, a, b)
 		if a.decides == b.decides {
-			t.Errorf("both decide: %v", a.decides)
+			t.Errorf("both copies have active = %v, want exactly one active", a.decides)
 		}
 	})
 	t.Run("a restart of formd", func(t *testing.T) {
@@ -260,10 +260,10 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 		r := begin(t, w, 7, 0, genesis, peer)
 		together(1, 2, r)
 		if at := together(10, 2, begin(t, w, 7, r.regs.Epoch(), r.state.Held(), peer)); at[0] != 1 {
-			t.Errorf("it decides after %d s", at[0])
+			t.Errorf("the node became active after %d s (0 is never), want 1 s", at[0])
 		}
 	})
-	t.Run("one machine with an old backup, and with a new disk", func(t *testing.T) {
+	t.Run("one host with an old backup, and with a new disk", func(t *testing.T) {
 		peer := fresh()
 		first := begin(t, w, 5, 0, genesis, peer)
 		together(1, 2, first)
@@ -276,11 +276,11 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 			was := epochOf(peer)
 			back := begin(t, w, 20+uint64(i), 0, disk, peer)
 			if at := together(30, 10, back); at[0] == 0 || epochOf(peer) <= was {
-				t.Errorf("disk %d: it decides after %d s, epoch %d after %d", i, at[0], epochOf(peer), was)
+				t.Errorf("disk %d: the node became active after %d s (0 is never) with epoch %d; want it active with an epoch above %d", i, at[0], epochOf(peer), was)
 			}
 		}
 	})
-	t.Run("a machine that ran the key long ago, beside the one that does now", func(t *testing.T) {
+	t.Run("the key's former host starts beside its current host", func(t *testing.T) {
 		peer := fresh()
 		old := begin(t, w, 7, 0, genesis, peer)
 		together(1, 2, old)
@@ -289,17 +289,17 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 		again := begin(t, w, 7, old.regs.Epoch(), old.state.Held(), peer) // in the same boot
 		together(30, 20, moved, again)
 		if !moved.decides || again.decides {
-			t.Errorf("the one that ran decides %v, the old one %v", moved.decides, again.decides)
+			t.Errorf("current host active: %v, former host active: %v; want true, false", moved.decides, again.decides)
 		}
 	})
-	t.Run("a copy of a released version", func(t *testing.T) {
+	t.Run("a copy of a node that runs an older version", func(t *testing.T) {
 		peer := fresh()
 		released := begin(t, w, 0, 0, genesis, peer)
 		together(1, 2, released)
 		clone := begin(t, w, 8, released.regs.Epoch(), released.state.Held(), peer)
 		together(10, 60, released, clone)
 		if !released.decides || clone.decides {
-			t.Errorf("the released one decides %v, the copy %v", released.decides, clone.decides)
+			t.Errorf("older version active: %v, copy active: %v; want true, false", released.decides, clone.decides)
 		}
 	})
 }

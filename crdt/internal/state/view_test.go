@@ -30,15 +30,15 @@ func TestNodesFollowTheRegisters(t *testing.T) {
 			slices.SortFunc(want, func(a, b Node) int { return a.Key.Compare(b.Key) })
 			got := v.Nodes()
 			if !reflect.DeepEqual(got, want) {
-				t.Fatalf("the nodes are %v, and should be %v", got, want)
+				t.Fatalf("the nodes are %v, want %v", got, want)
 			}
 			for i := range want {
 				if r := s.nodes.get(want[i].Key); r == nil || want[i].Seq != r.node.Seq || want[i].Operator != v.OperatorOf(want[i].Key) {
-					t.Fatalf("%v is not what the register says", want[i])
+					t.Fatalf("node %v does not match its stored record", want[i])
 				}
 			}
 			if reflect.DeepEqual(got, last) && len(got) > 0 && &got[0] != &last[0] {
-				t.Fatal("a list that did not change was made anew")
+				t.Fatal("Nodes returned a new slice although no node changed")
 			}
 			last = got
 		}
@@ -71,10 +71,10 @@ func TestViewsReportDeletions(t *testing.T) {
 			for i, dead := range was.dead {
 				id := DocID{byte(i)}.String()
 				if got := was.view.Deleted(pub("olga"), id); got != dead {
-					t.Fatalf("view %d has %s as deleted: %v, want %v", n, id, got, dead)
+					t.Fatalf("view %d: Deleted(%s) = %v, want %v", n, id, got, dead)
 				}
 				if was.view.Deleted(pub("otto"), id) {
-					t.Fatalf("view %d has %s as deleted by another", n, id)
+					t.Fatalf("view %d reports %s as deleted by another owner", n, id)
 				}
 			}
 		}

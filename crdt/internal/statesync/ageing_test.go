@@ -50,14 +50,14 @@ func TestAge(t *testing.T) {
 	r = again(r)
 	days(2, dead...)
 	if len(r.View().Nodes()) != 2 {
-		t.Fatal("forgotten before its time")
+		t.Fatal("the dead node was forgotten too early")
 	}
 	changed := r.changed
 	days(1, dead...)
 	select {
 	case <-changed:
 	default:
-		t.Error("nobody is told of the new view")
+		t.Error("watchers were not notified of the new view")
 	}
 	check := func(when string) {
 		t.Helper()
@@ -75,15 +75,15 @@ func TestAge(t *testing.T) {
 	r = again(r)
 	check("after the log was compacted")
 	if _, err := r.Submit(ctx, newWorld(t).node("n2", 2, 1, state.Node{})); err != nil || len(r.View().Nodes()) != 2 {
-		t.Fatalf("it came back, and is not there (%v)", err)
+		t.Fatalf("the forgotten node published a new record but is not in the view (%v)", err)
 	}
 	r = again(r)
 	if len(r.View().Nodes()) != 2 || len(r.Forgotten()) != 0 {
-		t.Fatal("a restart forgets who came back")
+		t.Fatal("the node that returned is forgotten again after a restart")
 	}
 	days(7, dead...)
 	if len(r.Forgotten()) != 1 {
-		t.Fatal("it is not forgotten a second time")
+		t.Fatal("the node was not forgotten after being dead for another week")
 	}
 	// A permanent revocation removes the forgotten node too.
 	if _, err := r.Submit(ctx, w.member(stmt.MemberBody{Key: pub("n2"), Role: stmt.RoleNode, Revoked: true})); err != nil {
@@ -91,11 +91,11 @@ func TestAge(t *testing.T) {
 	}
 	r = again(r)
 	if len(r.Forgotten()) != 0 {
-		t.Fatal("a husk of a revoked node is kept")
+		t.Fatal("a revoked node is still listed as forgotten")
 	}
 	disk.dir[ageingName].data[7] ^= 1
 	if r = again(r); len(r.ageing.dead) != 0 {
-		t.Fatal("a damaged file is believed")
+		t.Fatal("the entries of a damaged ageing file were loaded")
 	}
 }
 

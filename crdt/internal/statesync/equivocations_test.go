@@ -72,14 +72,14 @@ func TestEquivocatingRegisters(t *testing.T) {
 		r = open()
 		check("after a restart")
 		if n := r.Stats().Equivocations; len(n) != 0 {
-			t.Errorf("after a restart %v are counted as new", n)
+			t.Errorf("after a restart the stored equivocations %v are counted as new", n)
 		}
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if views[0] != views[1] {
-		t.Errorf("the order matters: %s", diffLines(views[0], views[1]))
+		t.Errorf("the view depends on the order of arrival: %s", diffLines(views[0], views[1]))
 	}
 }
 
@@ -152,9 +152,9 @@ func TestOneStatementPerRegisterAndSession(t *testing.T) {
 		{"claim", [][]byte{claim(0, 3), claim(0, 4)}, true},
 		{"base", [][]byte{w.base("n1", 1, "a"), w.base("n1", 2, "a")}, true},
 		{"secret", [][]byte{secret("A", 1), secret("A", 2)}, true},
-		{"registers of other names", [][]byte{claim(0, 5), claim(1, 6), w.base("n1", 3, "a"), w.base("n1", 1, "b"), w.node("n1", 1, 7, state.Node{}), secret("A", 3), secret("B", 3)}, false},
-		{"the same again", [][]byte{claim(2, 8), claim(2, 8)}, false},
-		{"what is no register", created, false},
+		{"different registers", [][]byte{claim(0, 5), claim(1, 6), w.base("n1", 3, "a"), w.base("n1", 1, "b"), w.node("n1", 1, 7, state.Node{}), secret("A", 3), secret("B", 3)}, false},
+		{"the same statement twice", [][]byte{claim(2, 8), claim(2, 8)}, false},
+		{"statements that are not registers", created, false},
 	} {
 		s := r.newSession(t.Context(), nil, &sessionSlot{peer: "p"})
 		var err error
@@ -183,7 +183,7 @@ func FuzzEquivocations(f *testing.F) {
 		f.Fatal(err)
 	}
 	if _, err := decodeEquivocations(none, w.net); err == nil {
-		f.Fatal("one statement twice is taken for a proof")
+		f.Fatal("two copies of one statement were accepted as proof of equivocation")
 	}
 	f.Add([]byte{})
 	f.Add(one)
@@ -192,7 +192,7 @@ func FuzzEquivocations(f *testing.F) {
 		list, err := decodeEquivocations(b, w.net)
 		for _, e := range list {
 			if err != nil || string(e.Raws[0]) == string(e.Raws[1]) || e.Author.IsZero() {
-				t.Fatalf("a proof of nothing: %+v, %v", e, err)
+				t.Fatalf("decodeEquivocations returned an invalid proof: %+v, %v", e, err)
 			}
 		}
 	})

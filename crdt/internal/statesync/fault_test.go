@@ -210,7 +210,7 @@ func workload(t *testing.T, fsys fileSystem, w *world, steps [][][]byte) (acked,
 			err := r.log.rewriteWith(r.state.Held())
 			r.mu.Unlock()
 			if err != nil && !errors.Is(err, errLogFailed) && !errors.Is(err, errNotReplaced) {
-				t.Errorf("compact: %v does not say that the log has failed", err)
+				t.Errorf("compaction returned %v, want errLogFailed or errNotReplaced", err)
 			}
 		}
 	}
@@ -263,17 +263,17 @@ func checkRecovered(t *testing.T, what string, disk *memFS, w *world, acked, tri
 			known = known || string(k) == string(raw)
 		}
 		if !known {
-			t.Fatalf("%s: a statement that nobody made is held", what)
+			t.Fatalf("%s: the recovered state contains a statement that was never submitted", what)
 		}
 	}
 	for _, raw := range acked {
 		if changed, err := r.state.Apply(raw, testNow); changed || (err != nil && !errors.Is(err, state.ErrStale)) {
 			st, _ := stmt.Peek(raw, w.net)
-			t.Fatalf("%s: acknowledged %s statement is lost (%v)", what, st.Kind, err)
+			t.Fatalf("%s: an acknowledged %s statement was lost (%v)", what, st.Kind, err)
 		}
 	}
 	if err := r.SetNode(context.Background(), state.Node{Version: "after"}); err == nil && r.own.StoredEpoch <= epoch {
-		t.Fatalf("%s: epoch %d after %d was published", what, r.own.StoredEpoch, epoch)
+		t.Fatalf("%s: the new epoch %d is not above the published epoch %d", what, r.own.StoredEpoch, epoch)
 	}
 }
 
@@ -304,7 +304,7 @@ func TestBitRot(t *testing.T) {
 			t.Fatalf("byte %d: %v", i, err)
 		}
 		if got := string(fsys.dir[cutName].data); got != string(data[len(data)-len(got):]) || r.Recovered() != LogCut {
-			t.Fatalf("byte %d: what was cut off is not kept", i)
+			t.Fatalf("byte %d: the log was not reported as cut, or its removed tail was not saved", i)
 		}
 		want := 0
 		for _, e := range ends {
@@ -313,10 +313,10 @@ func TestBitRot(t *testing.T) {
 			}
 		}
 		if got := len(r.View().Members()); got != want {
-			t.Fatalf("byte %d: %d members, want the %d before it", i, got, want)
+			t.Fatalf("byte %d: %d members, want the %d stored before the damaged byte", i, got, want)
 		}
 		if err := r.SetNode(context.Background(), state.Node{}); err != nil && !errors.Is(err, state.ErrNotMember) {
-			t.Fatalf("byte %d: the log does not go on: %v", i, err)
+			t.Fatalf("byte %d: writing to the recovered log failed: %v", i, err)
 		}
 	}
 }
@@ -363,7 +363,7 @@ func TestFaultWhileRecovering(t *testing.T) {
 					fsys.failAt, fsys.fault = at, kind
 					first, ferr := open(fsys)
 					if ferr == nil && render(first.View()) != want {
-						t.Fatalf("operation %d, fault %d: opened with another state:%s", at, kind, diffLines(want, render(first.View())))
+						t.Fatalf("operation %d, fault %d: the replica opened with the wrong state:%s", at, kind, diffLines(want, render(first.View())))
 					}
 					again, err := open(fsys.reboot())
 					if err != nil {
@@ -373,7 +373,7 @@ func TestFaultWhileRecovering(t *testing.T) {
 						t.Fatalf("operation %d, fault %d:%s", at, kind, diffLines(want, got))
 					}
 					if !again.mustSync.Load() {
-						t.Fatalf("operation %d, fault %d: the loss is forgotten", at, kind)
+						t.Fatalf("operation %d, fault %d: after a reboot the replica no longer knows that it lost statements", at, kind)
 					}
 				}
 			}
@@ -397,7 +397,7 @@ func TestUnreadableLogIsLeftAlone(t *testing.T) {
 			fsys.failAt, fsys.fault = at, kind
 			r, err := openReplica(ReplicaConfig{Key: keyOf("n1"), Network: w.net, Root: w.root, Engine: state.NewModel()}, fsys)
 			if err == nil && r.Recovered() != LogWhole {
-				t.Errorf("operation %d, fault %d: the log is %s", at, kind, r.Recovered())
+				t.Errorf("operation %d, fault %d: recovery reported %s, want LogWhole", at, kind, r.Recovered())
 			}
 			if got := fsys.dir[logName]; got == nil || string(got.data) != string(log) {
 				t.Errorf("operation %d, fault %d: the log was changed", at, kind)
@@ -427,13 +427,13 @@ func TestBitRotBesideTheLog(t *testing.T) {
 					t.Fatalf("%s, bit %d: %v", name, bit, err)
 				}
 				if !r.mustSync.Load() {
-					t.Errorf("%s, bit %d, log lost %v: does not wait for its peers", name, bit, lost)
+					t.Errorf("%s, bit %d, log lost %v: the replica does not wait to synchronise with its peers", name, bit, lost)
 				}
 				if lost {
 					continue
 				}
 				if err := r.SetNode(context.Background(), state.Node{}); err != nil || r.own.StoredEpoch <= 17 {
-					t.Errorf("%s, bit %d: epoch %d after 17 was used (%v)", name, bit, r.own.StoredEpoch, err)
+					t.Errorf("%s, bit %d: the new epoch is %d, want one above the used epoch 17 (%v)", name, bit, r.own.StoredEpoch, err)
 				}
 			}
 		}

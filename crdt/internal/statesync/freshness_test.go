@@ -26,30 +26,30 @@ func TestFreshness(t *testing.T) {
 	f := freshness{resync: make(chan struct{}, 1)}
 	start := f.waitFor(0)
 	if isClosed(start) || len(f.resync) != 0 || f.waitFor(0) != start {
-		t.Fatal("fresh before any session")
+		t.Fatal("before any session, waitFor(0) should return one open channel and request no resync")
 	}
 	f.advanceTo(0)
 	if !isClosed(start) || !isClosed(f.waitFor(0)) {
-		t.Fatal("not fresh after a session")
+		t.Fatal("the state is not fresh after a session")
 	}
 	five, seven := f.waitFor(5*time.Second), f.waitFor(7*time.Second)
 	if isClosed(five) || len(f.resync) != 1 {
-		t.Fatal("what was held before a sleep counts")
+		t.Fatal("after a sleep the old state counts as fresh, or no resync was requested")
 	}
 	if since, waits := f.earliestWait(); !waits || since != 5*time.Second {
 		t.Errorf("longest wait: %v, %v", since, waits)
 	}
 	f.advanceTo(6 * time.Second)
 	if !isClosed(five) || isClosed(seven) {
-		t.Error("a session that began between two waits ends the first alone")
+		t.Error("a session that began between two waits should end only the first wait")
 	}
 	f.advanceTo(3 * time.Second) // a slow, earlier session
 	if !isClosed(f.waitFor(6*time.Second)) || isClosed(seven) {
-		t.Error("an old session undoes a newer one")
+		t.Error("a slow, earlier session changed which waits have ended")
 	}
 	f.advanceTo(7 * time.Second)
 	if _, waits := f.earliestWait(); !isClosed(seven) || waits {
-		t.Error("the last wait does not end")
+		t.Error("the last wait did not end after a new enough session")
 	}
 }
 
@@ -104,11 +104,11 @@ func TestResynchronise(t *testing.T) {
 		return len(r.outgoing.running) > 0 || r.Stats().FailedSessions > failed
 	})
 	if isClosed(again) {
-		t.Fatal("synchronised with nobody")
+		t.Fatal("the replica counts as synchronised although no peer answered")
 	}
 	n.setCut(pub("mute"), true)
 	if r.shouldGiveUp(0, aloneAfter+1) || !r.shouldGiveUp(0, giveUpAfter+1) {
-		t.Error("it does not wait for the peers it had to be back")
+		t.Error("a replica that lost its peers should give up after giveUpAfter, not after aloneAfter")
 	}
 	clock.Store(int64(woke + giveUpAfter + 1))
 	testwait.Until(t, waitLimit, "alone", func() bool { return isClosed(again) })

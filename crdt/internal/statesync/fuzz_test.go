@@ -27,10 +27,10 @@ func FuzzLog(f *testing.F) {
 			t.Fatalf("good %d of %d, %v", good, len(b), err)
 		}
 		if good > 0 && !bytes.Equal(again, b[:good]) {
-			t.Fatal("what was read is not what was there")
+			t.Fatal("the records read do not re-encode to the input bytes")
 		}
 		if cut == nil && good != int64(len(b)) {
-			t.Fatalf("%d of %d bytes read, and nothing said", good, len(b))
+			t.Fatalf("only %d of %d bytes were read, but no cut was reported", good, len(b))
 		}
 	})
 }
@@ -47,7 +47,7 @@ func FuzzGossip(f *testing.F) {
 			return
 		}
 		if again, err := encodeGossip(raws); err != nil || (len(again) > len(b)) {
-			t.Fatalf("does not encode again: %v", err)
+			t.Fatalf("the decoded message failed to re-encode, or grew: %v", err)
 		}
 	})
 }

@@ -46,10 +46,10 @@ func TestReceiveGossip(t *testing.T) {
 		want bool
 	}{
 		{"news", msg(admit), true},
-		{"the same again", msg(admit), false},
-		{"a forged statement beside good news", msg(w.admit("n6", stmt.RoleNode), forged), false},
+		{"the same statement again", msg(admit), false},
+		{"a forged statement beside a valid new one", msg(w.admit("n6", stmt.RoleNode), forged), false},
 		{"a register before its author's admission", msg(early), false},
-		{"an admission by an invite that is over", msg(expired), false},
+		{"an admission by an expired invite", msg(expired), false},
 		{"no message", []byte{0x01}, false},
 		{"nothing", msg(), false},
 		{"too large", make([]byte, MaxGossip+1), false},
@@ -59,19 +59,19 @@ func TestReceiveGossip(t *testing.T) {
 		}
 	}
 	if r.receiveGossip(ctx, peer.ID(pub("n3").PeerID()), msg(w.admit("n7", stmt.RoleNode))) {
-		t.Error("a neighbour that is no member is heard")
+		t.Error("gossip from a non-member was accepted")
 	}
 	if _, err := r.Submit(ctx, w.member(stmt.MemberBody{Key: pub("n9"), Revoked: true})); err != nil {
 		t.Fatal(err)
 	}
 	if r.receiveGossip(ctx, from, msg(w.admit("n8", stmt.RoleNode))) {
-		t.Error("a revoked neighbour is heard")
+		t.Error("gossip from a revoked neighbour was accepted")
 	}
 	if !r.receiveGossip(ctx, r.self, msg(admit)) {
-		t.Error("own messages are not passed on")
+		t.Error("the node's own message was not forwarded")
 	}
 	if v := r.View(); v.IsMember(pub("n3"), stmt.RoleNode) || v.IsMember(pub("n5"), stmt.RoleNode) || !v.IsMember(pub("n2"), stmt.RoleNode) {
-		t.Error("the wrong ones are members")
+		t.Error("wrong members: want n2, and neither n3 nor n5")
 	}
 }
 
@@ -80,17 +80,17 @@ func TestRates(t *testing.T) {
 	now := testNow
 	for i := range 5 {
 		if !r.allow("a", 1, now) {
-			t.Fatalf("burst ends after %d", i)
+			t.Fatalf("the limiter allowed only %d requests of a burst of 5", i)
 		}
 	}
 	if r.allow("a", 1, now) {
-		t.Error("more than the burst")
+		t.Error("the limiter allowed more than the burst")
 	}
 	if !r.allow("b", 1, now) {
-		t.Error("one neighbour spends another's tokens")
+		t.Error("one neighbour used up another's tokens")
 	}
 	if now = now.Add(100 * time.Millisecond); !r.allow("a", 1, now) || r.allow("a", 1, now) {
-		t.Error("a tenth of a second does not give one token of ten a second")
+		t.Error("at 10 tokens a second, 100 ms did not refill exactly one token")
 	}
 	for i := range 2 * maxRateCounters {
 		r.allow(string(rune(i)), 1, now)
@@ -104,20 +104,20 @@ func TestRates(t *testing.T) {
 func TestRateLimiterKeepsEmptyBuckets(t *testing.T) {
 	r := newRateLimiter[int](1, 10)
 	if !r.allow(-1, 10, testNow) || r.allow(-1, 1, testNow) {
-		t.Fatal("the burst does not bound")
+		t.Fatal("the limiter did not allow exactly the burst of 10")
 	}
 	for i := range 3 * maxRateCounters {
 		if !r.allow(i, 1, testNow) {
-			t.Fatalf("name %d has no burst of its own", i)
+			t.Fatalf("the first request of new key %d was refused", i)
 		}
 	}
 	if len(r.tokens) != maxRateCounters {
-		t.Errorf("%d names are kept", len(r.tokens))
+		t.Errorf("the limiter tracks %d keys, want maxRateCounters", len(r.tokens))
 	}
 	if r.allow(-1, 1, testNow) {
-		t.Error("what one has taken is forgotten for names that have taken less")
+		t.Error("a flood of new keys reset an empty bucket")
 	}
 	if !r.allow(-1, 1, testNow.Add(time.Second)) {
-		t.Error("it gets no more with time")
+		t.Error("the empty bucket did not refill after a second")
 	}
 }

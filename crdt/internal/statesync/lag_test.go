@@ -12,7 +12,7 @@ import (
 func TestLag(t *testing.T) {
 	var c syncHistory
 	if l := c.lagAt(time.Hour); l != (Lag{Last: -1}) {
-		t.Errorf("before any session: %+v", l)
+		t.Errorf("the lag before any session is %+v, want only Last = -1", l)
 	}
 	const m = time.Minute
 	for i := range 7 {
@@ -24,12 +24,12 @@ func TestLag(t *testing.T) {
 	}
 	c.recordSession("a", false, 9*m)
 	if l := c.lagAt(9 * m); l.Differ != 0 || l.For != 0 || l.Last != 0 {
-		t.Errorf("after they were equal: %+v", l)
+		t.Errorf("the lag after a session without differences is %+v, want none", l)
 	}
 	for i := range 2 * maxCompared {
 		c.recordSession(peer.ID(fmt.Sprint(i)), false, time.Hour)
 	}
 	if l := c.lagAt(time.Hour); l.Peers > maxCompared {
-		t.Errorf("%d peers are remembered", l.Peers)
+		t.Errorf("the history tracks %d peers, want at most maxCompared", l.Peers)
 	}
 }

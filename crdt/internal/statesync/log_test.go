@@ -51,7 +51,7 @@ func TestCompactsOverRestarts(t *testing.T) {
 		}
 	}
 	if most > 2*compactAbove {
-		t.Errorf("the log grew to %d bytes", most)
+		t.Errorf("the log grew to %d bytes, want at most twice compactAbove", most)
 	}
 }
 
@@ -74,23 +74,23 @@ func TestDiskFull(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := r.Submit(ctx, w.admit("n2", stmt.RoleNode)); err == nil {
-			t.Fatal("acknowledged on a full disk")
+			t.Fatal("Submit succeeded on a full disk")
 		}
 		if !r.View().IsMember(pub("n2"), stmt.RoleNode) || r.backlog.size > maxBacklog || r.backlog.rewrite != much {
-			t.Fatalf("backlog of %d bytes, rewrite %v", r.backlog.size, r.backlog.rewrite)
+			t.Fatalf("on a full disk the statement was not merged, or the backlog is wrong: %d bytes, rewrite %v", r.backlog.size, r.backlog.rewrite)
 		}
 		now := time.Now()
 		r.liveSize = -1 << 40 // compaction is due by size as well
 		for range 3 {
 			if err := r.flushLog(); err != nil {
-				t.Fatalf("a full disk ends the node: %v", err)
+				t.Fatalf("flushLog returned a fatal error on a full disk: %v", err)
 			}
 		}
 		if r.log.sizeBytes() != before || (much && !r.backlog.retry.After(now)) {
-			t.Fatalf("log of %d bytes, retry at %v", r.log.sizeBytes(), r.backlog.retry)
+			t.Fatalf("on a full disk the log changed size or no retry was scheduled: %d bytes, retry at %v", r.log.sizeBytes(), r.backlog.retry)
 		}
 		if tmp := fsys.dir[logName+".tmp"]; tmp != nil && len(tmp.data) > 0 {
-			t.Error("half a log keeps the disk full")
+			t.Error("a partly written temporary log was left on the full disk")
 		}
 		fsys.full = false
 		r.backlog.retry = time.Time{}
@@ -102,7 +102,7 @@ func TestDiskFull(t *testing.T) {
 		}
 		want := render(r.View())
 		if got := render(w.open(t, fsys.reboot(), true).View()); got != want {
-			t.Fatalf("after the restart:%s", diffLines(want, got))
+			t.Fatalf("the view differs after the restart:%s", diffLines(want, got))
 		}
 	}
 }
@@ -136,12 +136,12 @@ func TestRecovered(t *testing.T) {
 		must      bool
 	}{
 		{"first start", nil, "", false, LogAbsent, false},
-		{"the log is gone", nil, "", true, LogAbsent, true},
-		{"the log is gone, the epoch is not", nil, "3\n", false, LogAbsent, true},
+		{"the log is missing", nil, "", true, LogAbsent, true},
+		{"the log is missing but the epoch file exists", nil, "3\n", false, LogAbsent, true},
 		{"half a header", []byte(logMagic[:5]), "", true, LogAbsent, true},
 		{"whole", log, "3\n", true, LogWhole, false},
 		{"torn", torn(log), "3\n", true, LogCut, true},
-		{"torn, of a node that is alone", torn(alone), "3\n", true, LogCut, false},
+		{"torn log on the only node", torn(alone), "3\n", true, LogCut, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			fsys := newMemFS(1)
@@ -196,7 +196,7 @@ func TestSessionRestoresLostState(t *testing.T) {
 	r = open()
 	defer r.Close()
 	if r.mustSync.Load() {
-		t.Error("the next start waits again")
+		t.Error("the next start waits for a peer although a session has restored the state")
 	}
 }
 
@@ -219,7 +219,7 @@ func TestCompactsInTime(t *testing.T) {
 	} {
 		r.compacted = now.Add(-tt.ago)
 		if got := tt.size >= r.maxLogSize(now); got != tt.want {
-			t.Errorf("%d bytes of %d, %s after the last: %v", tt.size, r.liveSize, tt.ago, got)
+			t.Errorf("log of %d bytes with %d live, %s after the last compaction: compaction due is wrongly %v", tt.size, r.liveSize, tt.ago, got)
 		}
 	}
 }

@@ -37,17 +37,17 @@ func TestInviteBoundsJoining(t *testing.T) {
 		t.Errorf("a member that lost its disk cannot start: %v", err)
 	}
 	if _, err := old.Submit(ctx, admission("late")); !errors.Is(err, stmt.ErrExpired) {
-		t.Errorf("an ended invite admits another: %v", err)
+		t.Errorf("a new key with an expired invite: got %v, want ErrExpired", err)
 	}
 	fresh := open("fresh", after)
 	if _, _, err := fresh.Admit(ctx, admission("old"), stmt.Key{}); !errors.Is(err, stmt.ErrExpired) {
-		t.Errorf("an ended invite admits whom nobody vouches for: %v", err)
+		t.Errorf("an expired invite for a key that the ticket does not name: got %v, want ErrExpired", err)
 	}
 	if _, _, err := fresh.Admit(ctx, admission("late"), pub("old")); !errors.Is(err, stmt.ErrExpired) {
-		t.Errorf("vouching for one admits another: %v", err)
+		t.Errorf("an expired invite, when the ticket names a different key: got %v, want ErrExpired", err)
 	}
 	if key, role, err := fresh.Admit(ctx, admission("old"), pub("old")); err != nil || key != pub("old") || role != stmt.RoleNode {
-		t.Errorf("a newcomer does not let in whom its ticket names: %v", err)
+		t.Errorf("a newcomer did not admit the node that its ticket names: %v", err)
 	}
 	if _, _, err := fresh.Admit(ctx, admission("old"), stmt.Key{}); err != nil {
 		t.Errorf("a member is refused: %v", err)
@@ -56,7 +56,7 @@ func TestInviteBoundsJoining(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := fresh.Admit(ctx, admission("old"), pub("old")); err == nil {
-		t.Error("vouching overrides a revocation")
+		t.Error("a revoked key was admitted because the ticket names it")
 	}
 }
 
@@ -127,7 +127,7 @@ func TestOwnerIsRemovedAndReadmitted(t *testing.T) {
 			applyAll(s, held)
 		}
 		if _, there := s.View().Instance(id); there != in {
-			t.Errorf("%s: another replica sees the instance: %v", when, there)
+			t.Errorf("%s: on another replica, instance exists is wrongly %v", when, there)
 		}
 	}
 	check("at first", true, stmt.Quota{})
@@ -157,7 +157,7 @@ func TestOwnerIsRemovedAndReadmitted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := r.AdmitOwner(ctx, pub("olga"), stmt.RoleOwner, few); !errors.Is(err, state.ErrStale) {
-		t.Errorf("one who was revoked for good comes back: %v", err)
+		t.Errorf("readmitting a permanently revoked owner: got %v, want ErrStale", err)
 	}
 }
 
@@ -187,10 +187,10 @@ func TestInviteIsRevoked(t *testing.T) {
 	}
 	is(true)
 	if _, err := r.Submit(ctx, join("otto", stmt.RoleOwner)); !errors.Is(err, stmt.ErrExpired) {
-		t.Errorf("it admits another: %v", err)
+		t.Errorf("a new owner with a stopped invite: got %v, want ErrExpired", err)
 	}
 	if _, _, err := r.Admit(ctx, join("nick", stmt.RoleNode), stmt.Key{}); !errors.Is(err, stmt.ErrExpired) {
-		t.Errorf("it admits another node: %v", err)
+		t.Errorf("a new node with a stopped invite: got %v, want ErrExpired", err)
 	}
 	if _, _, err := r.Admit(ctx, join("nora", stmt.RoleNode), stmt.Key{}); err != nil {
 		t.Errorf("a member is refused: %v", err)
@@ -207,7 +207,7 @@ func TestInviteIsRevoked(t *testing.T) {
 	}
 	is(false)
 	if err := r.AdmitOwner(ctx, pub("olga"), stmt.RoleOwner, stmt.Quota{}); err != nil || !r.View().OwnerAllowed(pub("olga")) {
-		t.Errorf("the root cannot admit one of them again: %v", err)
+		t.Errorf("the root cannot readmit an owner whose invite was revoked: %v", err)
 	}
 }
 
@@ -239,7 +239,7 @@ func TestNamesOfBasesOutliveTheirNode(t *testing.T) {
 			t.Errorf("%s: %+v", tt.name, got)
 		}
 		if _, err := r.Submit(ctx, w.must(stmt.SignBase(keyOf("nora"), w.net, stmt.BaseBody{Name: "debian:12", CID: "evil"}, 1, 8))); err == nil {
-			t.Errorf("%s: a node that is out names a base", tt.name)
+			t.Errorf("%s: a base name from a removed node was accepted", tt.name)
 		}
 		if err := r.RevokeMember(ctx, pub("nora")); err != nil || len(r.View().Bases()) != 0 {
 			t.Errorf("%s: %v, %+v", tt.name, err, r.View().Bases())

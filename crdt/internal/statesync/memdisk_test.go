@@ -47,10 +47,10 @@ func TestDiskLosesWhatWasNotSynced(t *testing.T) {
 	f := write(d)
 	next := d.Kill()
 	if got := contentOf(t, next, "log"); string(got) != "synced.not synced" {
-		t.Errorf("after a kill the file holds %q", got)
+		t.Errorf("after a kill the file contains %q, want all written data", got)
 	}
 	if _, err := f.Write([]byte("x")); !errors.Is(err, errDiskOff) {
-		t.Errorf("a killed process still writes: %v", err)
+		t.Errorf("a write after the kill returned %v, want errDiskOff", err)
 	}
 	lost := 0
 	for seed := range uint64(100) {
@@ -58,14 +58,14 @@ func TestDiskLosesWhatWasNotSynced(t *testing.T) {
 		write(d)
 		got := contentOf(t, d.LosePower(rand.New(rand.NewPCG(seed, 0))), "log")
 		if !bytes.HasPrefix(got, []byte("synced.")) {
-			t.Fatalf("seed %d: power was lost, and %q is left", seed, got)
+			t.Fatalf("seed %d: a power loss lost synced data; the file contains %q", seed, got)
 		}
 		if string(got) != "synced.not synced" {
 			lost++
 		}
 	}
 	if lost < 50 {
-		t.Errorf("of 100 losses of power %d lost something", lost)
+		t.Errorf("only %d of 100 power losses lost unsynced data, want at least 50", lost)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestReplicaOnADisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Open(cfg); err == nil {
-		t.Error("two replicas share a disk")
+		t.Error("a second replica opened a disk that is in use")
 	}
 	if _, err := r.Submit(t.Context(), w.admit("n1", stmt.RoleNode), w.admit("n2", stmt.RoleNode)); err != nil {
 		t.Fatal(err)
@@ -89,7 +89,7 @@ func TestReplicaOnADisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r.Fingerprint() != want {
-		t.Error("what was acknowledged is not there after a loss of power")
+		t.Error("the acknowledged state did not survive a power loss")
 	}
 	if err := r.Close(); err != nil {
 		t.Error(err)

@@ -136,7 +136,7 @@ func TestOmissionsAreBounded(t *testing.T) {
 		of[k.Doc] += len(k.Raw)
 	}
 	if all > maxOmitted || all < maxOmitted/2 {
-		t.Errorf("%d bytes in all", all)
+		t.Errorf("the omissions total %d bytes, want between half of maxOmitted and maxOmitted", all)
 	}
 	for id, n := range of {
 		if n > maxOmittedPerInstance {
@@ -171,7 +171,7 @@ func FuzzOmitted(f *testing.F) {
 		list, err := decodeOmitted(b, w.net)
 		for _, k := range list {
 			if err == nil && k.id == (stmt.ID{}) {
-				t.Fatal("a statement without an ID")
+				t.Fatal("decodeOmitted returned a statement without an ID")
 			}
 		}
 	})

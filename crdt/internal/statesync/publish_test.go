@@ -68,11 +68,11 @@ func TestOneBadClaim(t *testing.T) {
 		switch c.Instance {
 		case inst(1):
 			if c.Pack != testPack || len(c.Reason) != maxReason || c.SSHHostKey != "" || c.Endpoint != "" {
-				t.Errorf("cut to %+v", c)
+				t.Errorf("the oversized claim was shrunk wrongly: %+v", c)
 			}
 		case inst(2):
 			if c.SSHHostKey != wide || c.MeshKey != wide || c.Reason == "" {
-				t.Errorf("the reason is not what gives way: %+v", c)
+				t.Errorf("the oversized claim should keep its keys and a shortened reason: %+v", c)
 			}
 		}
 	}
@@ -109,7 +109,7 @@ func TestLargeNodeRegister(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, _ = r.View().Node(pub("n1")); len(got.Holds) != noderecord.MaxHolds || len(got.Addrs) != 3 {
-		t.Errorf("%d holds, %d addresses published", len(got.Holds), len(got.Addrs))
+		t.Errorf("the record lists %d packs and %d addresses, want MaxHolds and 3", len(got.Holds), len(got.Addrs))
 	}
 	n.Labels = map[string]string{"a": strings.Repeat("x", 9000), "b": "kept"}
 	if err := r.SetNode(ctx, n); err != nil {
@@ -161,7 +161,7 @@ func TestTombstonesStayFew(t *testing.T) {
 	}
 	follow()
 	if n := len(slices.DeleteFunc(bodiesOf(r.state.State, stmt.KindClaim), func(b registerBody) bool { return !b.Gone })); n != maxTombstones+1 || heldClaims(peer) != n+2 {
-		t.Fatalf("%d tombstones, the peer holds %d claims", n, heldClaims(peer))
+		t.Fatalf("%d tombstones, and the peer stores %d claims; want maxTombstones+1, and two more claims than tombstones", n, heldClaims(peer))
 	}
 	past := r.state.Held()
 	for range 2 {
@@ -171,15 +171,15 @@ func TestTombstonesStayFew(t *testing.T) {
 		follow()
 	}
 	if heldClaims(r.state.State) != 2 || heldClaims(peer) != 2 {
-		t.Fatalf("%d claims are held, %d by the peer", heldClaims(r.state.State), heldClaims(peer))
+		t.Fatalf("after pruning the node stores %d claims and the peer %d, want 2 each", heldClaims(r.state.State), heldClaims(peer))
 	}
 	applyAll(peer, past)
 	if heldClaims(peer) != 2 {
-		t.Fatal("the past comes back")
+		t.Fatal("replaying old statements restored pruned claims")
 	}
 	size := r.log.sizeBytes()
 	if err := errors.Join(r.pruneTombstones(ctx), r.pruneTombstones(ctx), r.SetNode(ctx, state.Node{Version: "1"}), r.SetClaims(ctx, live)); err != nil || r.log.sizeBytes() != size {
-		t.Fatalf("tidying what is tidy writes %d bytes (%v)", r.log.sizeBytes()-size, err)
+		t.Fatalf("pruning and publishing with nothing changed wrote %d bytes (%v)", r.log.sizeBytes()-size, err)
 	}
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
@@ -195,7 +195,7 @@ func TestTombstonesStayFew(t *testing.T) {
 	}
 	follow()
 	if n := bodiesOf(r.state.State, stmt.KindNode)[0]; n.Floor.Epoch != 2 {
-		t.Fatalf("the floor of the second run is %+v", n.Floor)
+		t.Fatalf("the floor after the restart is %+v, want epoch 2", n.Floor)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestFaultWhileTheFloorRises(t *testing.T) {
 	}
 	faults := clean.ops - before
 	if faults < 4 {
-		t.Fatalf("raising the floor takes %d operations", faults)
+		t.Fatalf("raising the floor took %d disk operations, want at least 4", faults)
 	}
 	for at := 1; at <= faults; at++ {
 		for kind := range faultCount {
@@ -233,7 +233,7 @@ func TestFaultWhileTheFloorRises(t *testing.T) {
 				t.Fatalf("%s: %v", what, err)
 			}
 			if n := bodiesOf(r.state.State, stmt.KindNode)[0]; heldClaims(r.state.State) != 2 || n.Floor.Epoch != 2 {
-				t.Fatalf("%s: %d claims are held above %+v", what, heldClaims(r.state.State), n.Floor)
+				t.Fatalf("%s: %d claims are stored with the floor %+v, want 2 claims and epoch 2", what, heldClaims(r.state.State), n.Floor)
 			}
 		}
 	}

@@ -26,7 +26,7 @@ func TestRefusals(t *testing.T) {
 		Logger: slog.New(slog.NewTextHandler(&log, nil)),
 		Offence: func(p peer.ID, reason Reason) {
 			if p != from {
-				t.Errorf("%s is blamed for %s", p, reason)
+				t.Errorf("the wrong peer %s was reported for the offence %s", p, reason)
 			}
 			offences[reason]++
 		},
@@ -75,16 +75,16 @@ func TestRefusals(t *testing.T) {
 		want Reason
 	}{
 		{"a forged register", from, [][]byte{flip(sign("n2", node))}, RefusedSignature},
-		{"of another network", from, [][]byte{sign("n2", elsewhere)}, RefusedNetwork},
+		{"a statement of another network", from, [][]byte{sign("n2", elsewhere)}, RefusedNetwork},
 		{"too large", from, [][]byte{make([]byte, stmt.MaxStatement+1)}, RefusedSize},
 		{"no statement", from, [][]byte{{0xa0}}, RefusedShape},
 		{"nested", from, [][]byte{bytes.Repeat([]byte{0x81}, 1000)}, RefusedShape},
 		{"an admission by a node", from, [][]byte{member("n2", stmt.MemberBody{Key: pub("n3"), Role: stmt.RoleNode})}, RefusedAuthority},
-		{"a role of a later version", from, [][]byte{member("root", stmt.MemberBody{Key: pub("n3"), Role: "king"})}, RefusedInvalid},
-		{"a kind of a later version", from, [][]byte{sign("n2", kind)}, RefusedInvalid},
-		{"a register of a stranger", from, [][]byte{sign("n9", node)}, RefusedStranger},
-		{"what is superseded", from, [][]byte{sign("n2", old)}, RefusedStale},
-		{"from no member", stranger, [][]byte{sign("n2", node)}, RefusedSender},
+		{"an unknown role", from, [][]byte{member("root", stmt.MemberBody{Key: pub("n3"), Role: "king"})}, RefusedInvalid},
+		{"an unknown statement kind", from, [][]byte{sign("n2", kind)}, RefusedInvalid},
+		{"a register by a non-member", from, [][]byte{sign("n9", node)}, RefusedStranger},
+		{"a superseded statement", from, [][]byte{sign("n2", old)}, RefusedStale},
+		{"sent by a non-member", stranger, [][]byte{sign("n2", node)}, RefusedSender},
 	} {
 		log.Reset()
 		before := r.Stats()
@@ -94,18 +94,18 @@ func TestRefusals(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r.receiveGossip(ctx, tt.from, msg) {
-			t.Errorf("%s: passed on", tt.name)
+			t.Errorf("%s: the message was forwarded", tt.name)
 		}
 		after := r.Stats()
 		if after.RefusedBy[tt.want] != before.RefusedBy[tt.want]+1 || after.Refused != before.Refused+1 {
-			t.Errorf("%s: counted as %v, was %v", tt.name, after.RefusedBy, before.RefusedBy)
+			t.Errorf("%s: the refusal counts are %v and were %v; want one more, for the expected reason", tt.name, after.RefusedBy, before.RefusedBy)
 		}
 		if got := offences[tt.want] - said; (got == 1) != tt.want.Offence() {
 			t.Errorf("%s: %d offences", tt.name, got)
 		}
 		named := strings.Contains(log.String(), "peer="+tt.from.String()) && strings.Contains(log.String(), "reason="+tt.want.String())
 		if named != (tt.want < RefusedFrozen) {
-			t.Errorf("%s: the log says %q", tt.name, log.String())
+			t.Errorf("%s: the log wrongly names or omits the peer and reason: %q", tt.name, log.String())
 		}
 	}
 	log.Reset()
@@ -117,7 +117,7 @@ func TestRefusals(t *testing.T) {
 		r.receiveGossip(ctx, from, forged)
 	}
 	if n := strings.Count(log.String(), "\n"); n > logBurst || offences[RefusedSignature] != 101 {
-		t.Errorf("%d lines of log about %d offences", n, offences[RefusedSignature])
+		t.Errorf("%d log lines for %d offences, want at most logBurst lines and 101 offences", n, offences[RefusedSignature])
 	}
 }
 
@@ -158,7 +158,7 @@ func TestFloodsAreCut(t *testing.T) {
 		t.Errorf("%d applied, refused %v", st.Applied, st.RefusedBy)
 	}
 	if send("n2", [][]byte{w.node("n2", 1, seq+1, state.Node{Version: "own"})}); w.versionOf(r, "n2") != "own" {
-		t.Error("the author itself is not heard any more")
+		t.Error("the author's own statement was not applied after a neighbour's flood")
 	}
 	const burst = 10 * maxGossipStmts
 	r.limits.statements = newRateLimiter[peer.ID](1, burst)
@@ -171,7 +171,7 @@ func TestFloodsAreCut(t *testing.T) {
 		send("n3", raws)
 	}
 	if n := r.Stats().RefusedBy[RefusedStranger]; n != burst {
-		t.Errorf("%d statements of invented authors are looked at", n)
+		t.Errorf("%d statements of invented authors passed the rate limit, want exactly the burst", n)
 	}
 }
 

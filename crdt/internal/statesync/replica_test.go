@@ -215,7 +215,7 @@ func TestReplicasConverge(t *testing.T) {
 				t.Fatal(err)
 			}
 			n.setCut(pub("n3"), false)
-			testwait.Until(t, waitLimit, "the claim everywhere", func() bool {
+			testwait.Until(t, waitLimit, "the claim reaches every replica", func() bool {
 				return !slices.ContainsFunc(rs, func(r *Replica) bool { return len(r.View().Claims(id)) != 1 })
 			})
 			raws, err = a.Delete(id)
@@ -225,7 +225,7 @@ func TestReplicasConverge(t *testing.T) {
 			if _, err := rs[2].Submit(ctx, raws...); err != nil {
 				t.Fatal(err)
 			}
-			testwait.Until(t, waitLimit, "the deletion everywhere, and equal views", func() bool {
+			testwait.Until(t, waitLimit, "the deletion reaches every replica, and the views are equal", func() bool {
 				return len(rs[3].View().Instances()) == 0 && sameViews(rs...)()
 			})
 		})
@@ -247,7 +247,7 @@ func TestRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Open(r.cfg); err == nil {
-		t.Fatal("a directory in use is opened twice")
+		t.Fatal("Open succeeded on a directory that is in use")
 	}
 	two := []state.Claim{{Instance: id, Slot: 0, Phase: state.ClaimRunning}, {Instance: id, Slot: 1, Phase: state.ClaimRunning}}
 	if err := r.SetClaims(ctx, two); err != nil {
@@ -258,7 +258,7 @@ func TestRestart(t *testing.T) {
 	}
 	before, size := render(r.View()), r.Stats().LogBytes
 	if err := r.SetClaims(ctx, two); err != nil || r.Stats().LogBytes != size {
-		t.Fatalf("the same claims again are written again (%v)", err)
+		t.Fatalf("setting unchanged claims failed or wrote to the log (%v)", err)
 	}
 	stop()
 
@@ -274,7 +274,7 @@ func TestRestart(t *testing.T) {
 	}
 	v := r.View()
 	if c := v.Claims(id); len(c) != 1 || c[0].Slot != 0 || c[0].Epoch != 1 {
-		t.Fatalf("claims after restart: %+v", c)
+		t.Fatalf("the claims after the restart are %+v, want one for slot 0 in epoch 1", c)
 	}
 	if node, _ := v.Node(pub("n1")); node.Epoch != 2 {
 		t.Fatalf("node register of epoch %d after restart, want 2", node.Epoch)
@@ -323,7 +323,7 @@ func TestLostDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.setCut(pub("n1"), false)
-	testwait.Until(t, waitLimit, "the peer hears the new life of n1", func() bool {
+	testwait.Until(t, waitLimit, "the peer receives the state of the restarted n1", func() bool {
 		node, ok := keep.View().Node(pub("n1"))
 		return ok && node.Version == "new" && node.Epoch == 4 && len(keep.View().ClaimsBy(pub("n1"))) == 0
 	})
@@ -346,7 +346,7 @@ func TestWatch(t *testing.T) {
 	last := uint64(0)
 	for v := range ch {
 		if v.Version() < last {
-			t.Fatal("an older view after a newer one")
+			t.Fatal("Watch sent an older view after a newer one")
 		}
 		if last = v.Version(); len(v.Members()) == 20 {
 			break
@@ -408,7 +408,7 @@ func TestRunCancelledWhileSubscribing(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := r.Run(c.ctx); (err != nil) != c.fail {
-			t.Errorf("told to end %v: %v", c.ctx.Err() != nil, err)
+			t.Errorf("context cancelled: %v; Run wrongly returned %v", c.ctx.Err() != nil, err)
 		}
 	}
 }

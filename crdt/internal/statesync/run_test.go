@@ -42,7 +42,7 @@ func TestSilentPeers(t *testing.T) {
 		t.Fatal(err)
 	}
 	r, _ := start(t, w, n, "n2", t.TempDir())
-	testwait.Until(t, waitLimit, "what the honest peer holds", func() bool { return len(r.View().Members()) == 7 })
+	testwait.Until(t, waitLimit, "the honest peer's statements arrive", func() bool { return len(r.View().Members()) == 7 })
 }
 
 // A peer that always claims to have more, but sends nothing, is asked only once.
@@ -117,7 +117,7 @@ func TestSessionsAreForMembers(t *testing.T) {
 		return err == nil
 	}
 	if serves() || len(asked) > 0 {
-		t.Error("a session with a peer that is no member")
+		t.Error("the replica served or started a session with a non-member")
 	}
 	if _, err := r.Submit(ctx, w.admit("eve", stmt.RoleNode)); err != nil {
 		t.Fatal(err)
@@ -125,7 +125,7 @@ func TestSessionsAreForMembers(t *testing.T) {
 	if !serves() {
 		t.Error("a member is not served")
 	}
-	testwait.Until(t, waitLimit, "the member is asked", func() bool { return len(asked) > 0 })
+	testwait.Until(t, waitLimit, "the replica starts a session with the member", func() bool { return len(asked) > 0 })
 	if _, err := r.Submit(ctx, w.member(stmt.MemberBody{Key: pub("eve"), Revoked: true})); err != nil {
 		t.Fatal(err)
 	}
@@ -143,18 +143,18 @@ func TestNewcomers(t *testing.T) {
 	}
 	n.markStarted("a", now) // there was no room for b
 	if got := n.duePeers(peers, now); !slices.Equal(got, []peer.ID{"b"}) {
-		t.Errorf("due %v, want the one that was not started", got)
+		t.Errorf("the due peers are %v, want only the one whose session did not start", got)
 	}
 	now = now.Add(time.Minute)
 	if got := n.duePeers(peers, now); !slices.Equal(got, []peer.ID{"b", "a"}) {
-		t.Errorf("due %v, want the one with fewer sessions first", got)
+		t.Errorf("the due peers are %v, want the one with fewer sessions first", got)
 	}
 	for range len(newcomerDelays) {
 		n.markStarted("a", now)
 		now = now.Add(time.Minute)
 	}
 	if got := n.duePeers(peers, now); slices.Contains(got, "a") {
-		t.Errorf("due %v after all its sessions", got)
+		t.Errorf("the due peers %v still include a, which has had all its sessions", got)
 	}
 }
 
@@ -163,11 +163,11 @@ func TestSessionSlots(t *testing.T) {
 	begin := func(p peer.ID, most int) *sessionSlot { return d.acquire(p, most, func() {}) }
 	a := begin("a", 2)
 	if a == nil || begin("a", 2) != nil || begin("b", 2) == nil || begin("c", 2) != nil {
-		t.Error("not one a peer, and two in all")
+		t.Error("want at most one session per peer, and two in total")
 	}
 	d.release(a)
 	if begin("c", 2) == nil {
-		t.Error("no room after one has ended")
+		t.Error("a released session slot was not available again")
 	}
 }
 
@@ -181,17 +181,17 @@ func TestSessionSlotsAreShared(t *testing.T) {
 	slow.began, good.began = slow.began.Add(-2*preemptLead), good.began.Add(-time.Hour)
 	d.addCredit(good, int(time.Hour/creditPerStatement))
 	if begin("new") == nil || stopped["slow"] != 1 || stopped["good"] != 0 {
-		t.Fatalf("stopped %v, want the slow one", stopped)
+		t.Fatalf("the stopped sessions are %v, want only the slow peer's", stopped)
 	}
 	d.release(slow) // its goroutine ends later, which must not end another session
 	if len(d.running) != 2 || d.running["new"] == nil {
 		t.Fatalf("%d sessions", len(d.running))
 	}
 	if begin("slow") != nil {
-		t.Error("the slow one is back at once, for another that had less time")
+		t.Error("the slow peer at once regained a slot from a peer that had used less time")
 	}
 	if s := begin("newest"); s != nil || stopped["new"] != 0 {
-		t.Error("a session ends for a peer that had about as much time")
+		t.Error("a new peer displaced a session that had used about as little time")
 	}
 }
 
@@ -213,7 +213,7 @@ func TestColludingPeers(t *testing.T) {
 		defer a.Close()
 		go r.serveSession(ctx, p, b)
 	}
-	testwait.Until(t, waitLimit, "every session is taken", func() bool {
+	testwait.Until(t, waitLimit, "all session slots are in use", func() bool {
 		r.incoming.mu.Lock()
 		defer r.incoming.mu.Unlock()
 		return len(r.incoming.running) == maxSessions

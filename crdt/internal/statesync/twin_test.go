@@ -41,7 +41,7 @@ func TestRegistersGoBySessionsAfterATwin(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := r.takeUrgent(); got != c.hurries {
-			t.Errorf("%+v: it hurries: %v", c, got)
+			t.Errorf("%+v: takeUrgent() = %v, want the opposite", c, got)
 		}
 	}
 }

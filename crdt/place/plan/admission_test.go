@@ -115,12 +115,12 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 	word, reason := Status(c.world(c.node(1)), &spec)
 	said += word + " { " + reason + " }\n"
 	if boots() != 1 {
-		t.Errorf("the replica booted %d times", boots())
+		t.Errorf("the replica booted %d times, want 1", boots())
 	}
 	c.remove("db")
 	c.run(20 * time.Second)
 	if word, reason := Status(c.world(c.node(1)), &spec); word != Success || boots() != 2 {
-		t.Errorf("%s { %s } with room, and %d boots", word, reason, boots())
+		t.Errorf("with room to grow, the status is %s { %s } after %d boots; want SUCCESS and 2 boots", word, reason, boots())
 	}
 	for _, n := range c.nodes {
 		said = strings.ReplaceAll(strings.ReplaceAll(said, n.key.String(), c.name(n.key)), n.key.Short(), c.name(n.key))

@@ -24,7 +24,7 @@ func TestDecisionsHaveReasons(t *testing.T) {
 		before, event func(c *cluster)
 		want          []string // decisions after event; H is the first holder of web/0, O another node
 	}{
-		{"an instance is new", 1, func(*cluster) {}, shipped(1), []string{"H started web/0"}},
+		{"a new instance starts", 1, func(*cluster) {}, shipped(1), []string{"H started web/0"}},
 		{"nothing happens", 2, shipped(2), func(c *cluster) { c.run(time.Minute) }, nil},
 		{"a node dies and returns with the data", 2, shipped(1), func(c *cluster) {
 			victim := c.holder("web", 0)
@@ -47,14 +47,14 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			"O took over web/0: H had not answered for 10 s",
 			"H stopped a surplus replica web/0, which O runs",
 		}},
-		{"its node drains", 2, shipped(1), func(c *cluster) {
+		{"the holder drains", 2, shipped(1), func(c *cluster) {
 			c.node(c.holder("web", 0)).reg.Draining = true
 			c.run(time.Minute)
 		}, []string{
 			"O took over web/0 from H: that node is draining",
 			"H handed web/0 over to O",
 		}},
-		{"its owner stops it, starts it, changes it and deletes it", 1, shipped(1), func(c *cluster) {
+		{"the owner stops, starts, changes and deletes the instance", 1, shipped(1), func(c *cluster) {
 			c.change("web", "stops", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
 			c.run(10 * time.Second)
 			c.change("web", "starts", func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })
@@ -69,7 +69,7 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			"H restarted web/0: its owner changed it",
 			"H gave up web/0: the instance was deleted",
 		}},
-		{"delegates change it", 1, shipped(1), func(c *cluster) {
+		{"delegates change the instance", 1, shipped(1), func(c *cluster) {
 			c.change("web", "restarts", func(s *crdt.Spec) { s.Restart++; s.ChangedBy = stmt.Key{77} })
 			c.run(10 * time.Second)
 			c.change("web", "stops", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped; s.ChangedBy = stmt.Key{78} })
@@ -78,12 +78,12 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			"H restarted web/0: its owner's device ci changed it",
 			"H stopped web/0: the delegate " + stmt.Key{78}.Short() + " stopped it",
 		}},
-		{"its owner is taken out", 1, shipped(1), func(c *cluster) {
+		{"the owner is removed from the network", 1, shipped(1), func(c *cluster) {
 			c.ownerOut = true
 			c.remove("web")
 			c.run(10 * time.Second)
 		}, []string{"H gave up web/0: its owner was taken out of the network"}},
-		{"its owner wants fewer replicas", 1, shipped(1), func(c *cluster) {
+		{"the owner wants fewer replicas", 1, shipped(1), func(c *cluster) {
 			c.change("web", "scales to 0", func(s *crdt.Spec) { s.Replicas = 0 })
 			c.run(10 * time.Second)
 		}, []string{"H gave up web/0: scaled down"}},

@@ -120,7 +120,7 @@ func TestEqualDigestsGiveEqualPlans(t *testing.T) {
 				stamp, known := in.Digest()
 				in.World = fresh
 				if of, _ := in.Digest(); of != stamp {
-					t.Fatalf("node %d: the stamp is %x, of nothing %x", n, stamp, of)
+					t.Fatalf("node %d: the digest is %x with the updated index and %x with a new index", n, stamp, of)
 				}
 				if !known {
 					continue
@@ -129,7 +129,7 @@ func TestEqualDigestsGiveEqualPlans(t *testing.T) {
 				now := decided{Plan(in), Interest(w, in.Self)}
 				was, again := seen[asked{in.Self, stamp}]
 				if again && !reflect.DeepEqual(now, was) {
-					t.Fatalf("node %d decides\n%+v\nand by the same stamp decided\n%+v", n, now, was)
+					t.Fatalf("node %d planned\n%+v\nbut with the same digest had planned\n%+v", n, now, was)
 				}
 				if again {
 					rested++
@@ -140,7 +140,7 @@ func TestEqualDigestsGiveEqualPlans(t *testing.T) {
 		}
 	})
 	if rested == 0 {
-		t.Error("nobody ever had the same stamp twice")
+		t.Error("no node had the same digest twice: the test proves nothing")
 	}
 }
 
@@ -172,6 +172,6 @@ func TestDigestIgnoresUnrelatedChanges(t *testing.T) {
 		}
 	}
 	if most := 3 + interestDepth + 2*s.Replicas; changed == 0 || changed > most {
-		t.Errorf("a claim concerns %d of 200 nodes, and at most %d should have to look", changed, most)
+		t.Errorf("one claim changed the digests of %d of 200 nodes, want 1 to %d", changed, most)
 	}
 }

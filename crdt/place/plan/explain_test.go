@@ -128,7 +128,7 @@ func TestExplainChangesNothing(t *testing.T) {
 			t.Errorf("n%d says\n%s\nthen\n%s", n.id, first, again)
 		}
 		if after := fmt.Sprint(Plan(in)); after != before {
-			t.Errorf("n%d decides\n%s\nafter it has explained\n%s", n.id, before, after)
+			t.Errorf("Explain changed the plan of n%d from\n%s\nto\n%s", n.id, before, after)
 		}
 	}
 }

@@ -162,11 +162,11 @@ func TestServingNodeKeepsReplicaAcrossUpgrade(t *testing.T) {
 		w.Claims["web"] = []crdt.Claim{former, served}
 		w.Claims["web"] = append([]crdt.Claim{former}, decide(2).Claims...)
 		if c := w.Claims["web"][1]; c.Ready || c.Generation != 3 {
-			t.Errorf("%s: the node that served claims %+v", contract, c)
+			t.Errorf("%s: the serving node's claim is %+v, want generation 3 and not ready", contract, c)
 		}
 		for _, c := range decide(1).Claims {
 			if c.Phase != crdt.ClaimDraining {
-				t.Errorf("%s: the former host claims %+v", contract, c)
+				t.Errorf("%s: the former host's claim is %+v, want only draining claims", contract, c)
 			}
 		}
 	}

@@ -23,11 +23,11 @@ func TestNamesOfOlderVersionsStay(t *testing.T) {
 		t.Errorf("incarnation %q, was %q", got, want)
 	}
 	if got, want := RestartToken(&s), uint64(3555384802388642722); got != want {
-		t.Errorf("restart token %d, was %d", got, want)
+		t.Errorf("the restart token is %d, but older versions computed %d", got, want)
 	}
 	s.Partition = crdt.PartitionFence
 	if got, want := RestartToken(&s), uint64(16127570937677171844); got != want {
-		t.Errorf("restart token of a fenced instance %d, was %d", got, want)
+		t.Errorf("the restart token of a fenced instance is %d, but older versions computed %d", got, want)
 	}
 }
 
@@ -45,29 +45,29 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 		s := next
 		change(&s)
 		if got := Incarnation(&s, s.Pack); got != present {
-			t.Errorf("%s: the disk is called %q, was %q", what, got, present)
+			t.Errorf("%s: the disk name changed to %q from %q", what, got, present)
 		}
 		if same := RestartToken(&s) == RestartToken(&next); same != (what == "nothing") {
-			t.Errorf("%s: boots again: %v", what, !same)
+			t.Errorf("%s: restart token changed: %v, want the opposite", what, !same)
 		}
 	}
 
 	next.Recreate++ // by a version of form that does not know names
 	fresh := Incarnation(&next, next.Pack)
 	if fresh == present {
-		t.Fatal("an older form cannot have the disk replaced")
+		t.Fatal("raising Recreate, as an older form does, did not give a new disk name")
 	}
 	next.Recreate++
 	if again := Incarnation(&next, next.Pack); again == present || again == fresh {
-		t.Fatalf("asked a second time, the disk is %q as before", again)
+		t.Fatalf("raising Recreate again reused the disk name %q", again)
 	}
 	next.NameDisk(present)
 	if got := Incarnation(&next, next.Pack); got != present {
-		t.Fatalf("the first disk, named again, is called %q", got)
+		t.Fatalf("naming the first disk again gave the different name %q", got)
 	}
 	next.NameDisk(fresh)
 	if got := Incarnation(&next, next.Pack); got != fresh {
-		t.Fatalf("the second disk, named again, is called %q, was %q", got, fresh)
+		t.Fatalf("naming the second disk again gave %q, want %q", got, fresh)
 	}
 }
 
@@ -90,12 +90,12 @@ func TestDiskDoesNotShrink(t *testing.T) {
 	c.change("web", "restarts", func(s *crdt.Spec) { s.Restart++ })
 	c.run(10 * time.Second)
 	if got := c.node(1).vms[VMID("web", 0)]; got != vm || vm.boots != 2 {
-		t.Errorf("after a restart: booted %d times, the same disk: %v", vm.boots, got == vm)
+		t.Errorf("after a restart: %d boots, same disk: %v; want 2 boots on the same disk", vm.boots, got == vm)
 	}
 	c.ship("web", 1, "p2") // and 5 GiB again
 	c.run(20 * time.Second)
 	if got := c.node(1).vms[VMID("web", 0)]; got != vm || vm.boots != 3 || reason() != "" {
-		t.Errorf("with another pack: booted %d times, the same disk: %v, %q", vm.boots, got == vm, reason())
+		t.Errorf("with another pack: %d boots, same disk: %v, reason %q; want 3 boots on the same disk and no reason", vm.boots, got == vm, reason())
 	}
 	for _, b := range append(c.bad, c.settled()...) {
 		t.Error(b)
@@ -125,12 +125,12 @@ func TestReleaseKeepsOldVMOnTheMesh(t *testing.T) {
 		key   string
 		ready bool
 	}{
-		{"the old machine still runs", was, "old", false},
-		{"it shuts down", stops, "old", false},
-		{"it has stopped", stopped, "", false},
-		{"it has failed", failed, "", false},
-		{"the new one boots", boots, "", false},
-		{"the new one serves", serves, "new", true},
+		{"the old VM still runs", was, "old", false},
+		{"the old VM is shutting down", stops, "old", false},
+		{"the old VM has stopped", stopped, "", false},
+		{"the old VM has failed", failed, "", false},
+		{"the new VM is booting", boots, "", false},
+		{"the new VM serves", serves, "new", true},
 	} {
 		in.VMs = map[string]VMStatus{"web-0": tc.vm}
 		out := Plan(in)
@@ -138,7 +138,7 @@ func TestReleaseKeepsOldVMOnTheMesh(t *testing.T) {
 			t.Fatalf("%s: claims %+v, VMs %+v", tc.name, out.Claims, out.VMs)
 		}
 		if c := out.Claims[0]; c.MeshKey != tc.key || c.Ready != tc.ready {
-			t.Errorf("%s: its claim has the mesh key %q, ready %v; want %q, %v", tc.name, c.MeshKey, c.Ready, tc.key, tc.ready)
+			t.Errorf("%s: the claim has the mesh key %q, ready %v; want %q, %v", tc.name, c.MeshKey, c.Ready, tc.key, tc.ready)
 		}
 	}
 }

@@ -23,11 +23,11 @@ func TestUpdatedIndexEqualsNewIndex(t *testing.T) {
 				got, want any
 			}{
 				{"claims, ranks and packs", next.index.relevant, fresh.index.relevant}, {"interest", next.index.watched, fresh.index.watched},
-				{"what concerns all", next.index.global, fresh.index.global}, {"who drains", next.index.anyDraining, fresh.index.anyDraining},
+				{"global inputs", next.index.global, fresh.index.global}, {"who drains", next.index.anyDraining, fresh.index.anyDraining},
 				{"strays", next.index.strays, fresh.index.strays},
 			} {
 				if !reflect.DeepEqual(c.got, c.want) {
-					t.Fatalf("%s: %v, and of nothing %v", c.what, c.got, c.want)
+					t.Fatalf("%s: the updated index has %v, a new index has %v", c.what, c.got, c.want)
 				}
 			}
 			before = next
@@ -45,9 +45,9 @@ func TestIndexReusesUnchangedEntries(t *testing.T) {
 	w.Claims[id] = slices.Clone(w.Claims[id])
 	next := w.WithIndex(before)
 	if next.index.entries[7].relevantTo != nil {
-		t.Error("an instance that did not change was looked at")
+		t.Error("the index entry of an unchanged instance was recomputed")
 	}
 	if len(next.index.entries[3].relevantTo) == 0 || !isSameSlice(next.index.entries[3].claims, w.Claims[id]) {
-		t.Error("one that changed was not")
+		t.Error("the index entry of a changed instance was not recomputed")
 	}
 }

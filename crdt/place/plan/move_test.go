@@ -91,11 +91,11 @@ func TestRebalancingEnds(t *testing.T) {
 		windows := replicas/MoveBudget + 6
 		total, to := c.moved(time.Duration(windows)*2*c.hysteresis, time.Second)
 		if total > replicas {
-			t.Fatalf("%d moves of %d replicas\n%s", total, replicas, c.log.String())
+			t.Fatalf("%d moves for %d replicas, want at most one each\n%s", total, replicas, c.log.String())
 		}
 		for n, k := range to {
 			if k > MoveBudget*2*windows {
-				t.Fatalf("%d moves to n%d in %d windows", k, n, 2*windows)
+				t.Fatalf("%d moves to n%d in %d windows exceed MoveBudget", k, n, 2*windows)
 			}
 		}
 		if bad := append(c.bad, c.settled()...); len(bad) > 0 {
@@ -118,11 +118,11 @@ func TestRebalancingEnds(t *testing.T) {
 			slices.SortFunc(got, stmt.Key.Compare)
 			slices.SortFunc(want, stmt.Key.Compare)
 			if !slices.Equal(got, want) {
-				t.Fatalf("%s is on %v, wanted on %v\n%s", s.ID, got, want, c.log.String())
+				t.Fatalf("%s runs on %v, want %v\n%s", s.ID, got, want, c.log.String())
 			}
 		}
 		if again, _ := c.moved(3*c.hysteresis, time.Second); again > 0 {
-			t.Fatalf("%d moves more\n%s", again, c.log.String())
+			t.Fatalf("%d more moves after rebalancing should have ended\n%s", again, c.log.String())
 		}
 	})
 }
@@ -141,23 +141,23 @@ func TestMoveBudget(t *testing.T) {
 	c.run(20 * time.Second)
 	c.add(3).reg.Total = c.nodes[0].reg.Total
 	if k, _ := c.moved(55*time.Second, time.Second); k != 0 {
-		t.Fatalf("%d replicas moved within the window", k)
+		t.Fatalf("%d replicas moved before the first window ended", k)
 	}
 	total := 0
 	for range 6 {
 		k, to := c.moved(time.Minute, time.Second)
 		if k > MoveBudget || k != to[3] {
-			t.Fatalf("%d moves in a window, %v by node", k, to)
+			t.Fatalf("%d moves in one window, by node %v; want at most MoveBudget, all to n3", k, to)
 		}
 		total += k
 		for id := range c.specs {
 			if slices.Contains(c.serving(id), 0) {
-				t.Fatalf("a replica of %s is served by nobody\n%s", id, c.log.String())
+				t.Fatalf("no node serves one replica of %s\n%s", id, c.log.String())
 			}
 		}
 	}
 	if total < 10 {
-		t.Fatalf("n3 has taken %d of 80 replicas over", total)
+		t.Fatalf("only %d of 80 replicas moved to n3, want at least 10", total)
 	}
 }
 
@@ -175,7 +175,7 @@ func TestMovesOnlyWhatIsSteady(t *testing.T) {
 		{"another claim", func(in *Input, s *crdt.Spec) {
 			in.World.Claims["web"] = append(in.World.Claims["web"], claimOf(4, 0, crdt.ClaimDraining, false))
 		}, false},
-		{"a claim of the dead", func(in *Input, s *crdt.Spec) {
+		{"a dead node's claim", func(in *Input, s *crdt.Spec) {
 			in.World.Claims["web"] = append(in.World.Claims["web"], claimOf(4, 0, crdt.ClaimRunning, true))
 			in.World.Dead[stmt.Key{4}] = 1
 		}, true},
@@ -207,7 +207,7 @@ func TestMovesOnlyWhatIsSteady(t *testing.T) {
 				claimOf(order[2][0], 0, crdt.ClaimRunning, true), claimOf(order[1][0], 1, crdt.ClaimRunning, true),
 			}
 			if in.Self != (stmt.Key{1}) {
-				t.Fatal("the table is written for node 1 in front")
+				t.Fatal("the test cases assume that node 1 ranks first")
 			}
 			tc.change(&in, s)
 			out := Plan(in)

@@ -141,7 +141,7 @@ func TestContractsThatCannotBeKept(t *testing.T) {
 			t.Errorf("%s: %s, %s", contract, word, reason)
 		}
 		if h := c.holder("web", 0); h != 0 {
-			t.Errorf("%s: n%d runs it", contract, h)
+			t.Errorf("%s: n%d holds the slot, want no holder", contract, h)
 		}
 	}
 }
@@ -183,7 +183,7 @@ func TestIsolated(t *testing.T) {
 		for _, v := range Isolated(w, stmt.Key{1}, vms) {
 			run = append(run, v.Run)
 			if !v.Keep {
-				t.Errorf("%s is not left as it is", v.ID)
+				t.Errorf("VM %s does not have Keep set", v.ID)
 			}
 		}
 		if len(run) != len(tc.run) || len(run) == 2 && (run[0] != tc.run[0] || run[1] != tc.run[1]) {
@@ -192,6 +192,6 @@ func TestIsolated(t *testing.T) {
 	}
 	vms["web-0"] = VMStatus{Phase: VMStopped}
 	if got := Isolated(w, stmt.Key{1}, vms); got != nil {
-		t.Errorf("what is stopped already is stopped again: %+v", got)
+		t.Errorf("Isolated returned %+v for a VM that is already stopped, want nil", got)
 	}
 }

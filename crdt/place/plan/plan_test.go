@@ -362,7 +362,7 @@ func checkScenarios(t *testing.T, scenarios []scenario) {
 			jumpy.jumps = time.Hour
 			sc.run(jumpy)
 			if got := jumpy.log.String(); got != c.log.String()[:before] {
-				t.Errorf("with jumping wall clocks:\n%s", got)
+				t.Errorf("the scenario's log differs when wall clocks jump:\n%s", got)
 			}
 		})
 	}
@@ -484,7 +484,7 @@ func TestNobodyTakesOverInTheMomentOfReunion(t *testing.T) {
 	for after, want := range map[time.Duration]int{time.Second: 0, 9 * time.Second: 0, time.Minute: 1} {
 		in.Now = now + after
 		if out := Plan(in); len(out.Claims) != want {
-			t.Errorf("%v after they met: claims %+v", after, out.Claims)
+			t.Errorf("%v after the partition healed, the number of claims is wrong: %+v", after, out.Claims)
 		}
 	}
 }

@@ -87,7 +87,7 @@ func TestQuotaHolds(t *testing.T) {
 		for k, over := range over {
 			// A change that is refused counts as all that was left.
 			if !changes && exceededLimit(add(sum, k), q) == "" {
-				t.Fatalf("%v is %s, and would fit beside %+v", k, over.why, sum)
+				t.Fatalf("%v was refused (%s) although it fits in the quota beside %+v", k, over.why, sum)
 			}
 		}
 		shuffled := w
@@ -99,7 +99,7 @@ func TestQuotaHolds(t *testing.T) {
 			shuffled.Claims[id] = cs
 		}
 		if again := slotsWithinQuota(shuffled); !maps.Equal(again, got) {
-			t.Fatalf("another order of claims gives %v, not %v", again, got)
+			t.Fatalf("shuffled claims give %v, want %v", again, got)
 		}
 		more := w
 		more.Instances = append([]crdt.Spec{{ID: "A", Owner: stmt.Key{99}, Replicas: 4, Phase: crdt.PhaseRunning}}, w.Instances...)
@@ -109,7 +109,7 @@ func TestQuotaHolds(t *testing.T) {
 		after := slotsWithinQuota(more)
 		for _, sh := range w.quotaShares(stmt.Key{99}) {
 			if k := (Slot{sh.spec.ID, sh.slot}); sh.class == shareRuns && got[k] && !after[k] {
-				t.Fatalf("%v loses its share to what is new", k)
+				t.Fatalf("the running slot %v lost its quota share to a new replica", k)
 			}
 		}
 	})
@@ -129,7 +129,7 @@ func TestStatusNamesTheQuota(t *testing.T) {
 	}{
 		{"all over", stmt.Quota{Memory: 1 << 20}, nil, ReplicaCounts{2, 0, 2}, Failure, "replica 0 is over its owner's quota: 1 MiB of memory allowed"},
 		{"one over", stmt.Quota{Replicas: 1}, []crdt.Claim{claimOf(1, 0, running, true)}, ReplicaCounts{2, 1, 1}, Success, "1 of 2 replicas ready: replica 1 is over its owner's quota: 1 replica allowed"},
-		{"one on its way", stmt.Quota{CPUs: 1}, []crdt.Claim{claimOf(1, 0, crdt.ClaimFetching, false)}, ReplicaCounts{2, 0, 1}, Pending, "replica 0 is fetching"},
+		{"one replica is fetching", stmt.Quota{CPUs: 1}, []crdt.Claim{claimOf(1, 0, crdt.ClaimFetching, false)}, ReplicaCounts{2, 0, 1}, Pending, "replica 0 is fetching"},
 		{"a change", stmt.Quota{Disk: 1 << 20}, []crdt.Claim{older}, ReplicaCounts{2, 1, 1}, Failure, "the change cannot be rolled out: replica 0 is over its owner's quota: 1 MiB of disk allowed"},
 		{"no bound", stmt.Quota{}, []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, ReplicaCounts{2, 2, 0}, Success, ""},
 	} {
@@ -144,7 +144,7 @@ func TestStatusNamesTheQuota(t *testing.T) {
 			t.Errorf("%s: counts %+v, want %+v", tc.name, got, tc.counts)
 		}
 		if got := w.WantedHolders("p1"); (got == 0) != (tc.name == "all over" || tc.name == "a change" && got == 0) {
-			t.Errorf("%s: %d nodes are to hold the pack", tc.name, got)
+			t.Errorf("%s: WantedHolders wrongly returned %d", tc.name, got)
 		}
 	}
 }

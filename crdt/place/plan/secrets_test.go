@@ -26,14 +26,14 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 		reason  string
 		ready   bool
 	}{
-		{"known, nothing here", "", VMStatus{}, "run", crdt.ClaimLaunching, "", false},
+		{"secrets known, no VM yet", "", VMStatus{}, "run", crdt.ClaimLaunching, "", false},
 		{"nothing here", why, VMStatus{}, "none", crdt.ClaimClaimed, why, false},
-		{"it runs as wanted", why, VMStatus{Incarnation: inc, Restart: token, Phase: VMRunning, Ready: true}, "run", crdt.ClaimRunning, why, true},
-		{"it is unhealthy", why, VMStatus{Incarnation: inc, Restart: token, Phase: VMUnhealthy, Reason: "ill"}, "run", crdt.ClaimUnhealthy, "ill", false},
-		{"it is to be restarted", why, VMStatus{Incarnation: inc, Restart: token + 1, Phase: VMRunning, Ready: true}, "keep", crdt.ClaimRunning, why, true},
-		{"it is to be replaced", why, VMStatus{Incarnation: "old", Restart: token, Phase: VMRunning, Ready: true}, "keep", crdt.ClaimRunning, why, true},
-		{"known, it is to be replaced", "", VMStatus{Incarnation: "old", Restart: token, Phase: VMRunning, Ready: true}, "run", crdt.ClaimLaunching, "", false},
-		{"it was stopped", why, VMStatus{Incarnation: inc, Restart: token, Phase: VMStopped}, "halt", crdt.ClaimClaimed, why, false},
+		{"the VM runs as specified", why, VMStatus{Incarnation: inc, Restart: token, Phase: VMRunning, Ready: true}, "run", crdt.ClaimRunning, why, true},
+		{"the VM is unhealthy", why, VMStatus{Incarnation: inc, Restart: token, Phase: VMUnhealthy, Reason: "ill"}, "run", crdt.ClaimUnhealthy, "ill", false},
+		{"the VM needs a restart", why, VMStatus{Incarnation: inc, Restart: token + 1, Phase: VMRunning, Ready: true}, "keep", crdt.ClaimRunning, why, true},
+		{"the VM needs replacing", why, VMStatus{Incarnation: "old", Restart: token, Phase: VMRunning, Ready: true}, "keep", crdt.ClaimRunning, why, true},
+		{"secrets known, the VM needs replacing", "", VMStatus{Incarnation: "old", Restart: token, Phase: VMRunning, Ready: true}, "run", crdt.ClaimLaunching, "", false},
+		{"the VM was stopped", why, VMStatus{Incarnation: inc, Restart: token, Phase: VMStopped}, "halt", crdt.ClaimClaimed, why, false},
 	} {
 		in := Input{
 			Now: time.Hour, Self: self, Packs: map[string]PackStatus{"p2": {State: Complete}}, VMs: map[string]VMStatus{},
@@ -93,10 +93,10 @@ func TestKeeps(t *testing.T) {
 		{"the one", []crdt.Claim{claim(1, 0, 1, crdt.ClaimRunning)}, 1},
 		{"the later generation", []crdt.Claim{claim(1, 0, 1, crdt.ClaimRunning), claim(2, 0, 2, crdt.ClaimClaimed)}, 2},
 		{"a failed one", []crdt.Claim{claim(1, 0, 1, crdt.ClaimFailed)}, 0},
-		{"one that drains", []crdt.Claim{claim(1, 0, 1, crdt.ClaimDraining)}, 0},
+		{"a draining claim", []crdt.Claim{claim(1, 0, 1, crdt.ClaimDraining)}, 0},
 		{"a dead one", []crdt.Claim{claim(3, 0, 1, crdt.ClaimRunning)}, 0},
-		{"one that may not", []crdt.Claim{claim(4, 0, 9, crdt.ClaimRunning)}, 0},
-		{"beyond the replicas", []crdt.Claim{claim(1, 1, 1, crdt.ClaimRunning)}, 0},
+		{"a claim by a node that may not run the instance", []crdt.Claim{claim(4, 0, 9, crdt.ClaimRunning)}, 0},
+		{"a slot beyond the replica count", []crdt.Claim{claim(1, 1, 1, crdt.ClaimRunning)}, 0},
 	} {
 		w.Claims = map[string][]crdt.Claim{"web": tc.claims}
 		for n := byte(1); n <= 5; n++ {
@@ -121,12 +121,12 @@ func TestNodeKeepsOneSlotOfAnInstance(t *testing.T) {
 	}
 	for slot, want := range []byte{2, 3, 4} {
 		if h := w.slotHolders(&spec, w.Claims["web"], slot); len(h) == 0 || h[0].Node != (stmt.Key{want}) {
-			t.Errorf("slot %d is kept by %v, want node %d", slot, h, want)
+			t.Errorf("the holders of slot %d are %v, want node %d first", slot, h, want)
 		}
 	}
 	// Once the claim on its lowest slot stops counting, the claim on the next one counts.
 	w.Claims["web"][1].Phase = crdt.ClaimFailed
 	if h := w.slotHolders(&spec, w.Claims["web"], 1); h[0].Node != (stmt.Key{2}) {
-		t.Errorf("slot 1 is kept by %v", h)
+		t.Errorf("the holders of slot 1 are %v, want node 2 first", h)
 	}
 }

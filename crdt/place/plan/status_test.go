@@ -41,25 +41,25 @@ func TestStatus(t *testing.T) {
 		reason string // contained
 	}{
 		{"nothing yet", nil, nil, Pending, "0 of 2 replicas ready: replica 0 waits for a node"},
-		{"one on its way", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, crdt.ClaimFetching, false)}, nil, Pending, "replica 1 is fetching"},
+		{"one replica is fetching", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, crdt.ClaimFetching, false)}, nil, Pending, "replica 1 is fetching"},
 		{"all ready", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, nil, Success, ""},
 		{"a node short", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *crdt.Spec) {
 			w.Nodes = w.Nodes[:1]
 		}, Success, "1 of 2 replicas ready: no other node is available"},
-		{"the others do not fit", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *crdt.Spec) {
+		{"the other replicas do not fit", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *crdt.Spec) {
 			w.Nodes[1].Total.Memory, w.Nodes[2].Labels = 1, map[string]string{AcceptLabel: "keys:"}
 		}, Success, "does not accept this owner's instances"},
-		{"one failed, another may take it", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, failed, false)}, nil, Pending, "replica 1 waits for a node"},
+		{"one replica failed and another node can run it", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, failed, false)}, nil, Pending, "replica 1 waits for a node"},
 		{"failed everywhere", []crdt.Claim{claimOf(1, 0, failed, false), claimOf(2, 1, failed, false), claimOf(3, 0, failed, false)}, func(_ *World, _ *crdt.Spec) {}, Failure, "replica 0 failed: no reason given"},
 		{"unhealthy from the start", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, func(w *World, _ *crdt.Spec) {
 			w.Claims["web"][0].Reason = "exit code 1"
 		}, Failure, "replica 0 is unhealthy: exit code 1"},
-		{"one serves, one is unhealthy", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, nil, Success, "1 of 2 replicas ready: replica 1 is unhealthy"},
+		{"one replica serves and one is unhealthy", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, nil, Success, "1 of 2 replicas ready: replica 1 is unhealthy"},
 		{"node died, not taken over yet", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(w *World, _ *crdt.Spec) {
 			w.Dead[stmt.Key{2}] = 1 * time.Second
 		}, Pending, "replica 1 waits for a node"},
 		{"no node at all fits", nil, func(_ *World, s *crdt.Spec) { s.MemoryBytes = 200_000 << 20 }, Failure, "no node is eligible: "},
-		{"label nobody has", nil, func(_ *World, s *crdt.Spec) { s.Labels = map[string]string{"disk": "ssd"} }, Failure, "label disk=ssd missing"},
+		{"no node has the label", nil, func(_ *World, s *crdt.Spec) { s.Labels = map[string]string{"disk": "ssd"} }, Failure, "label disk=ssd missing"},
 		{"rollout under way", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(_ *World, s *crdt.Spec) {
 			s.Generation = 4
 		}, Pending, "replica 0 waits for its turn"},
@@ -68,19 +68,19 @@ func TestStatus(t *testing.T) {
 			s.Generation = 4
 			w.Claims["web"][0].SpecGeneration, w.Claims["web"][0].Reason = 4, "boom"
 		}, Failure, "cannot be rolled out: replica 0 failed: boom"},
-		{"the release before failed, its successor has not begun", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, func(w *World, s *crdt.Spec) {
+		{"the previous release failed and the next has not begun", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, func(w *World, s *crdt.Spec) {
 			s.Generation = 4
 			w.Claims["web"][0].Reason = "entrypoint exited with code 3"
 		}, Pending, "replica 0 on " + stmt.Key{1}.Short() + " is about to start the new release"},
-		{"the release before fails until the next pack is there", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
+		{"the previous release fails until the next pack arrives", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
 			s.Generation = 4
 			w.Claims["web"][0].Reason = reasonFetchesNext + ": 3 of 8 MiB"
 		}, Pending, "fetches its next pack: 3 of 8 MiB"},
-		{"the release before failed, and the change is refused", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
+		{"the previous release failed and the change is refused", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
 			s.Generation = 4
 			w.Claims["web"][0].Reason = reasonChangeRefused + "no room"
 		}, Failure, "cannot be rolled out: replica 0 on " + stmt.Key{1}.Short() + ": no room"},
-		{"all serve, and one has a full disk", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(w *World, _ *crdt.Spec) {
+		{"all replicas serve and one has a full disk", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(w *World, _ *crdt.Spec) {
 			w.Claims["web"][1].Reason = "its disk is full"
 		}, Success, "replica 1: its disk is full"},
 		{"stopped", []crdt.Claim{claimOf(1, 0, crdt.ClaimStopped, false)}, func(_ *World, s *crdt.Spec) { s.Phase = crdt.PhaseStopped }, Success, "stopped"},
@@ -146,7 +146,7 @@ func TestAdmissionCountsOwnClaims(t *testing.T) {
 	}
 	out := Plan(Input{Now: 100 * time.Second, Self: stmt.Key{1}, World: w})
 	if len(out.Claims) != 2 {
-		t.Errorf("%d claims of 1 GiB in 2.5 GiB", len(out.Claims))
+		t.Errorf("a node with 2.5 GiB made %d claims of 1 GiB, want 2", len(out.Claims))
 	}
 }
 
@@ -170,7 +170,7 @@ func TestTakeoverBudget(t *testing.T) {
 	seen.Repairs = nil // those of spare packs would expire sooner
 	out := Plan(Input{Now: now, Self: stmt.Key{1}, World: w, Timers: seen})
 	if len(out.Claims) != TakeoverBudget || out.Wake != now+time.Minute {
-		t.Errorf("%d takeovers at once, wake after %v", len(out.Claims), out.Wake-now)
+		t.Errorf("%d takeovers at once, wake after %v; want TakeoverBudget and 1m", len(out.Claims), out.Wake-now)
 	}
 }
 
@@ -196,7 +196,7 @@ func TestFreeCapacity(t *testing.T) {
 	s.VCPU, s.MemoryBytes, s.DiskBytes = 9, 9<<30, 9<<30
 	w.Claims["web"] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true)}
 	if got := w.Free(w.Nodes[0]); got != (crdt.Resources{Disk: 1 << 30}) {
-		t.Errorf("free beside a claim over the total: %+v", got)
+		t.Errorf("the free capacity with a claim above the node's total is %+v, want only 1 GiB of disk", got)
 	}
 }
 
@@ -242,12 +242,12 @@ func TestStrayVMsOfDeletedInstances(t *testing.T) {
 		deleted func(stmt.Key, string) bool
 		kept    bool
 	}{
-		{"nothing is known", owner, nil, true},
+		{"no information on deletions", owner, nil, true},
 		{"nothing was deleted", owner, func(stmt.Key, string) bool { return false }, true},
-		{"by its owner", owner, says(owner, "web"), false},
-		{"another of its owner's", owner, says(owner, "db"), true},
-		{"by somebody else", owner, says(other, "web"), true},
-		{"its owner is not known", stmt.Key{}, func(stmt.Key, string) bool { return true }, true},
+		{"deleted by its owner", owner, says(owner, "web"), false},
+		{"the owner deleted another instance", owner, says(owner, "db"), true},
+		{"deleted by another owner", owner, says(other, "web"), true},
+		{"the VM's owner is unknown", stmt.Key{}, func(stmt.Key, string) bool { return true }, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			w, _ := world3()
@@ -265,7 +265,7 @@ func TestStrayVMsOfDeletedInstances(t *testing.T) {
 func TestInterestIsBounded(t *testing.T) {
 	w, _ := world3()
 	if got := Interest(w, stmt.Key{1}); len(got) != 2 {
-		t.Errorf("in a small swarm everybody: %v", got)
+		t.Errorf("in a swarm of three, a node watches %v, want both other nodes", got)
 	}
 	for i := range byte(100) {
 		w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{i + 10}, Total: w.Nodes[0].Total})
@@ -275,13 +275,13 @@ func TestInterestIsBounded(t *testing.T) {
 	for _, n := range w.Nodes {
 		switch k := len(Interest(w, n.Key)); {
 		case k > 2:
-			t.Errorf("%v watches %d nodes for one instance", n.Key, k)
+			t.Errorf("%v watches %d nodes for one instance, want at most 2", n.Key, k)
 		case k > 0:
 			watching++
 		}
 	}
 	if watching < 2 || watching > interestDepth+2 {
-		t.Errorf("%d of %d nodes watch the instance", watching, len(w.Nodes))
+		t.Errorf("%d of %d nodes watch the instance, want 2 to interestDepth+2", watching, len(w.Nodes))
 	}
 }
 
@@ -292,7 +292,7 @@ func TestWantedHolders(t *testing.T) {
 		c.run(20 * time.Second)
 		w := c.world(c.nodes[0])
 		if got := w.WantedHolders("p1"); got != want {
-			t.Errorf("%d nodes, 2 replicas: %d holders wanted, want %d", nodes, got, want)
+			t.Errorf("%d nodes, 2 replicas: WantedHolders = %d, want %d", nodes, got, want)
 		}
 		have := 0
 		for _, n := range c.nodes {
@@ -301,7 +301,7 @@ func TestWantedHolders(t *testing.T) {
 			}
 		}
 		if have != want {
-			t.Errorf("%d nodes, 2 replicas: %d hold the pack, want %d", nodes, have, want)
+			t.Errorf("%d nodes, 2 replicas: %d nodes store the pack, want %d", nodes, have, want)
 		}
 	}
 }
@@ -322,15 +322,15 @@ func TestStatusOfStaleClaims(t *testing.T) {
 		doubted = byte(node)
 		word, reason := Status(w, s)
 		if got := word + " " + reason; !strings.HasPrefix(got, want) || node > 0 && !strings.HasSuffix(got, ": "+StaleRestarted) {
-			t.Errorf("node %d is in doubt: %s", node, got)
+			t.Errorf("with the claim of node %d stale, the status is wrong: %s", node, got)
 		}
 		if sum, want := w.CountReplicas(), 2-min(node, 1); sum.Ready != want {
-			t.Errorf("node %d is in doubt: %d replicas count as ready, want %d", node, sum.Ready, want)
+			t.Errorf("with the claim of node %d stale, %d replicas count as ready, want %d", node, sum.Ready, want)
 		}
 	}
 	doubted = 1
 	w.Claims["web"][0] = claimOf(1, 0, crdt.ClaimFailed, false)
 	if got := w.WithoutStale(w.Claims["web"]); got[0].Phase != crdt.ClaimFailed {
-		t.Errorf("a failure is told as %+v", got[0])
+		t.Errorf("WithoutStale changed a failed claim to %+v", got[0])
 	}
 }

@@ -46,7 +46,7 @@ func TestDeathMovesOnlyItsReplicas(t *testing.T) {
 	for id, at := range c.placed() {
 		switch {
 		case before[id] == 0 || at == 0:
-			t.Errorf("%s is served by nobody", id)
+			t.Errorf("no node serves %s, before or after the death", id)
 		case before[id] == victim:
 			lost++
 		case at != before[id]:
@@ -54,7 +54,7 @@ func TestDeathMovesOnlyItsReplicas(t *testing.T) {
 		}
 	}
 	if lost == 0 {
-		t.Fatal("the dead node served nothing")
+		t.Fatal("the killed node served no replica: the test proves nothing")
 	}
 	t.Logf("%d of %d replicas moved", lost, len(before))
 }
@@ -111,7 +111,7 @@ func TestSwitchRebootStaysWithinTheBudget(t *testing.T) {
 				}
 			}
 			if most == 0 || most > TakeoverBudget {
-				t.Errorf("a node took %d slots over in a minute, the budget is %d", most, TakeoverBudget)
+				t.Errorf("the most takeovers by one node in a minute was %d, want 1 to %d", most, TakeoverBudget)
 			}
 			// A pack turns out larger than guessed only after its fetch has started.
 			if over := maxGuesses * max(0, bytes-guessedPackBytes); bytesMost > RepairBytes+over {
@@ -123,10 +123,10 @@ func TestSwitchRebootStaysWithinTheBudget(t *testing.T) {
 					moved++
 				}
 				if before[id] > 2 && at != before[id] {
-					t.Errorf("%s was on n%d, which never went away, and is on n%d", id, before[id], at)
+					t.Errorf("%s moved from n%d, which never went down, to n%d", id, before[id], at)
 				}
 			}
-			t.Logf("%d of %d replicas moved in 3 minutes; at most %d slots and %d MiB a node and minute", moved, len(before), most, bytesMost>>20)
+			t.Logf("%d of %d replicas moved in 3 minutes; at most %d slots and %d MiB per node and minute", moved, len(before), most, bytesMost>>20)
 			for id := 1; id <= 2; id++ {
 				c.start(id)
 			}
@@ -153,7 +153,7 @@ func TestRepairBytes(t *testing.T) {
 		{"more than the budget", 3 * RepairBytes, Absent, 1},
 		{"not known", 0, Absent, maxGuesses},
 		{"here", 3 * RepairBytes, Complete, 10},
-		{"on its way", 3 * RepairBytes, Fetching, 10},
+		{"already being fetched", 3 * RepairBytes, Fetching, 10},
 	} {
 		w, _ := world3()
 		w.Nodes[0].Total = crdt.Resources{CPUs: 100, Memory: 1 << 40, Disk: 1 << 40}

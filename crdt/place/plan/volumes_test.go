@@ -29,7 +29,7 @@ func TestNobodyTakesOverVolumes(t *testing.T) {
 	c.kill(home, true)
 	c.run(20 * time.Minute)
 	if got := c.serving("db"); got[0] != 0 {
-		t.Fatalf("n%d has the volumes and is dead, and %v serve\n%s", home, got, c.log.String())
+		t.Fatalf("n%d has the volumes and is dead, but the nodes %v serve the replica\n%s", home, got, c.log.String())
 	}
 	spec := c.specs["db"]
 	word, reason := Status(c.world(other), &spec)
@@ -42,7 +42,7 @@ func TestNobodyTakesOverVolumes(t *testing.T) {
 	c.start(home)
 	c.run(time.Minute)
 	if got := c.serving("db"); !slices.Equal(got, []int{home}) {
-		t.Errorf("n%d is back, and %v serve\n%s", home, got, c.log.String())
+		t.Errorf("n%d has the volumes and is back, but the serving nodes are %v\n%s", home, got, c.log.String())
 	}
 	if len(c.bad) > 0 {
 		t.Errorf("%v", c.bad)
@@ -61,11 +61,11 @@ func TestReplicaWithVolumesDoesNotMove(t *testing.T) {
 	c.add(5).reg.Labels = drained.reg.Labels
 	c.run(10 * time.Minute)
 	if got := c.serving("db"); !slices.Equal(got, before) {
-		t.Fatalf("it ran on %v, and runs on %v\n%s", before, got, c.log.String())
+		t.Fatalf("the replica with volumes moved from %v to %v\n%s", before, got, c.log.String())
 	}
 	for _, cl := range drained.claims {
 		if !strings.Contains(cl.Reason, "its volumes are here") {
-			t.Errorf("the drained node says %q", cl.Reason)
+			t.Errorf("the draining node's reason is %q, want it to mention the volumes", cl.Reason)
 		}
 	}
 	c.fails["broken"] = true
@@ -74,7 +74,7 @@ func TestReplicaWithVolumesDoesNotMove(t *testing.T) {
 	c.change("db", "ships one that works", func(s *crdt.Spec) { s.Pack = "q"; s.NameDisk("newer") })
 	c.run(time.Minute)
 	if got := c.serving("db"); !slices.Equal(got, before) {
-		t.Errorf("after a broken release it runs on %v\n%s", got, c.log.String())
+		t.Errorf("after a broken release the replica moved to %v\n%s", got, c.log.String())
 	}
 }
 
@@ -86,10 +86,10 @@ func TestForgottenNodeHasNoVolumes(t *testing.T) {
 	c.run(time.Minute)
 	spec, w := c.specs["db"], c.world(c.node(3-home))
 	if _, waits := w.deadVolumeHolder(&spec, w.Claims["db"], 0); !waits {
-		t.Fatal("nobody waits for the dead node")
+		t.Fatal("the replica does not wait for the dead node that has its volumes")
 	}
 	w.Nodes = slices.DeleteFunc(slices.Clone(w.Nodes), func(n crdt.Node) bool { return n.Key == c.node(home).key })
 	if _, waits := w.deadVolumeHolder(&spec, w.Claims["db"], 0); waits {
-		t.Error("it is still waited for")
+		t.Error("the replica still waits for a node that was removed")
 	}
 }
