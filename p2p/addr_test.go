@@ -22,10 +22,10 @@ func TestInnerAddresses(t *testing.T) {
 			t.Errorf("%s is inside: %v", text, got)
 		}
 		if got := len(withoutPrefixes(inner, []ma.Multiaddr{a})) == 0; got != want {
-			t.Errorf("%s is left out: %v", text, got)
+			t.Errorf("withoutPrefixes removed %s: %v, want the opposite", text, got)
 		}
 		if isInPrefixes(nil, a) {
-			t.Errorf("%s is inside of nothing", text)
+			t.Errorf("%s matches an empty list of prefixes", text)
 		}
 	}
 }

@@ -31,10 +31,10 @@ func TestBookDialsBootstrapFirstAndBacksOff(t *testing.T) {
 	}
 	dial, _ := b.planDials(t0)
 	if len(dial) != maxDials || dial[0].ID != testPeerInfo(1).ID {
-		t.Fatalf("first plan dials %v", dial)
+		t.Fatalf("the first plan dials %v, want maxDials peers with the bootstrap peer first", dial)
 	}
 	if again, _ := b.planDials(t0); len(again) != 0 {
-		t.Errorf("a second plan dials %v beside the running ones", again)
+		t.Errorf("a second plan dials %v while the first dials are still running", again)
 	}
 	var waits []time.Duration
 	now := t0
@@ -56,10 +56,10 @@ func TestBookRedialsALostPeerAtOnce(t *testing.T) {
 	b.markDisconnected(testPeerInfo(1).ID, t0)
 	_, wake := b.planDials(t0)
 	if wait := wake.Sub(t0); wait <= 0 || wait > time.Second {
-		t.Errorf("lost peer is tried after %v", wait)
+		t.Errorf("a lost peer is redialled after %v, want within 1 s", wait)
 	}
 	if dial, _ := b.planDials(wake); len(dial) != 1 {
-		t.Errorf("nothing dialled at %v", wake)
+		t.Errorf("the lost peer is not dialled at the wake time %v", wake)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestBookSleepsWhenAllAreConnected(t *testing.T) {
 	b.markConnected(testPeerInfo(1), t0)
 	b.markConnected(testPeerInfo(2), t0)
 	if dial, wake := b.planDials(t0); len(dial) != 0 || !wake.IsZero() {
-		t.Errorf("plan of a connected book: %v, wake %v", dial, wake)
+		t.Errorf("with all peers connected, the plan dials %v and wakes at %v; want neither", dial, wake)
 	}
 }
 
@@ -87,12 +87,12 @@ func TestBookExploresWhenWellConnected(t *testing.T) {
 			b.markDialFailed(d.ID, now, false)
 		}
 		if wake.IsZero() || wake.Sub(now) > 30*time.Second {
-			t.Fatalf("next look after %v", wake.Sub(now))
+			t.Fatalf("the next wake-up is after %v, want within 30 s", wake.Sub(now))
 		}
 		now = wake
 	}
 	if dialled == 0 {
-		t.Error("the lost half of a partition is never tried")
+		t.Error("the peers on the other side of a partition are never dialled")
 	}
 }
 
@@ -115,7 +115,7 @@ func TestBookForgets(t *testing.T) {
 		b.markDialFailed(testPeerInfo(1).ID, t0.Add(10*forgetAfter), true)
 	}
 	if b.entries[testPeerInfo(1).ID] == nil {
-		t.Error("a configured peer is forgotten")
+		t.Error("a bootstrap peer was dropped from the address book")
 	}
 }
 
@@ -148,22 +148,22 @@ func TestBookProperties(t *testing.T) {
 				dial, wake := b.planDials(now)
 				for _, d := range dial {
 					if b.entries[d.ID].connected || dialing[d.ID] || len(d.Addrs) == 0 {
-						t.Fatalf("dials %v: connected %v, already dialled %v", d, b.entries[d.ID].connected, dialing[d.ID])
+						t.Fatalf("the plan dials %v, which has no address or is busy: connected %v, being dialled %v", d, b.entries[d.ID].connected, dialing[d.ID])
 					}
 					dialing[d.ID] = true
 				}
 				if len(dialing) > maxDials {
-					t.Fatalf("%d dials at once", len(dialing))
+					t.Fatalf("%d dials at once, want at most maxDials", len(dialing))
 				}
 				if !wake.IsZero() && wake.Before(now) {
-					t.Fatalf("wakes in the past: %v before %v", wake, now)
+					t.Fatalf("the wake time %v is before the current time %v", wake, now)
 				}
 			}
 			if len(b.entries) > maxBook {
-				t.Fatalf("book has %d entries", len(b.entries))
+				t.Fatalf("the address book has %d entries, want at most maxBook", len(b.entries))
 			}
 			if b.entries[testPeerInfo(0).ID] == nil {
-				t.Fatal("the configured peer is gone")
+				t.Fatal("the bootstrap peer was dropped from the address book")
 			}
 		}
 		// Saved peers can be loaded again.

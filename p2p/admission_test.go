@@ -75,7 +75,7 @@ func TestRefusalTellsTheReason(t *testing.T) {
 					t.Error("a refused peer counts as a peer")
 				}
 				// If one side admitted the peer, it has called Gone since.
-				eventually(t, "Gone is told", func() bool { return !ac.has(b.ID()) && !bc.has(a.ID()) })
+				eventually(t, "Gone is called on both sides", func() bool { return !ac.has(b.ID()) && !bc.has(a.ID()) })
 			})
 		}
 	}
@@ -118,7 +118,7 @@ func TestStrangerCanUseNothing(t *testing.T) {
 	}
 	protocols, err := h.Peerstore().GetProtocols(a.ID())
 	if err != nil || len(protocols) < 10 {
-		t.Fatalf("identify told %v, %v", protocols, err)
+		t.Fatalf("identify returned the protocols %v (error %v), want at least 10", protocols, err)
 	}
 	open := map[protocol.ID]bool{"/ipfs/id/1.0.0": true, "/ipfs/id/push/1.0.0": true, "/ipfs/ping/1.0.0": true, helloID(testNet): true}
 	tried := 0
@@ -136,7 +136,7 @@ func TestStrangerCanUseNothing(t *testing.T) {
 		}
 	}
 	if tried < 10 {
-		t.Errorf("tried only %d of %v", tried, protocols)
+		t.Errorf("the test tried only %d of the protocols %v, want at least 10", tried, protocols)
 	}
 	// Gossip that a stranger publishes on the network's topic does not arrive.
 	ps, err := pubsub.NewGossipSub(ctxT(t), h, pubsub.WithMessageSignaturePolicy(pubsub.StrictNoSign), pubsub.WithNoAuthor())
@@ -165,7 +165,7 @@ func TestStrangerCanUseNothing(t *testing.T) {
 		return len(a.inner.Network().ConnsToPeer(h.ID())) == 0
 	})
 	if served.Load() != 0 || len(a.Peers()) != 0 || ac.has(h.ID()) {
-		t.Errorf("strangers were served %d times", served.Load())
+		t.Errorf("a stranger was served (%d times), listed as a peer or admitted", served.Load())
 	}
 	if a.dht.RoutingTable().Size() != 0 {
 		t.Error("a stranger is in the routing table")
@@ -190,7 +190,7 @@ func TestWeHoldOurStreamsUntilThePeerAdmitsUs(t *testing.T) {
 	check(t, err)
 	check(t, writeHello(s, []byte("sesame"), false))
 	if _, refused, err := readVerdict(s); err != nil || refused {
-		t.Fatalf("good word refused: %v %v", refused, err)
+		t.Fatalf("a hello with the right password failed: refused %v, error %v", refused, err)
 	}
 	if _, err := a.Open(ctxT(t), h.ID(), "api/1"); !errors.Is(err, ErrRefused) {
 		t.Errorf("Open to a peer that gives no verdict: %v, want ErrRefused", err)
@@ -218,7 +218,7 @@ func TestGoneComesOnceWithTheLastConnection(t *testing.T) {
 	check(t, c2.Close())
 	eventually(t, "one connection left", func() bool { return len(a.inner.Network().ConnsToPeer(b.ID())) == 1 })
 	if ac.left(b.ID()) != 0 || len(a.Peers()) != 1 {
-		t.Error("Gone, or not a peer, with a connection left")
+		t.Error("Gone was called or the peer was dropped while one connection remained")
 	}
 	stopB()
 	eventually(t, "Gone", func() bool { return ac.left(b.ID()) == 1 })

@@ -12,9 +12,9 @@ func TestAvoidedPeers(t *testing.T) {
 	shy, _ := start(t, nobody)
 	other, _ := start(t, nil)
 	if _, err := shy.Connect(t.Context(), tcpAddr(t, other)); err == nil {
-		t.Error("a peer that is avoided was dialled")
+		t.Error("the node connected to a peer that it avoids")
 	}
 	if _, err := other.Connect(t.Context(), tcpAddr(t, shy)); err == nil {
-		t.Error("a peer that is avoided was let in")
+		t.Error("the node accepted a connection from a peer that it avoids")
 	}
 }

@@ -42,13 +42,13 @@ func TestLostPeersDoNotStopDialling(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 					defer cancel()
 					if err := a.inner.Connect(ctx, lost); err == nil {
-						t.Error("connected to nobody")
+						t.Error("connecting to a nonexistent peer succeeded")
 					}
 				})
 			}
 			dials.Wait()
 			if _, err := a.Connect(ctxT(t), quicAddr(t, b)); err != nil {
-				t.Errorf("a peer that is there, after 120 dials of lost ones: %v", err)
+				t.Errorf("connecting to a live peer failed after 120 dials to lost peers: %v", err)
 			}
 		})
 	}

@@ -51,7 +51,7 @@ func TestBlocksAreFoundAndExchanged(t *testing.T) {
 	check(t, err)
 	got, err := s.GetBlock(ctxT(t), b.Cid())
 	if err != nil || !bytes.Equal(got.RawData(), b.RawData()) {
-		t.Fatalf("block by bitswap: %v", err)
+		t.Fatalf("bitswap did not deliver the right block: %v", err)
 	}
 	bulk, err := far.Bulk(ctxT(t), a.ID())
 	check(t, err)

@@ -35,21 +35,21 @@ func TestStraighten(t *testing.T) {
 	check(t, err)
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(n))
 	if err := a.ConnectDirect(ctxT(t), b.ID(), at); err == nil {
-		t.Error("straightened while no path is there")
+		t.Error("ConnectDirect succeeded although no direct path exists")
 	}
 	met.Store(true)
 	check(t, a.ConnectDirect(ctxT(t), b.ID(), at))
-	eventually(t, "nobody is relayed", func() bool { return len(a.RelayedPeers()) == 0 && len(b.RelayedPeers()) == 0 })
+	eventually(t, "neither node uses the relay", func() bool { return len(a.RelayedPeers()) == 0 && len(b.RelayedPeers()) == 0 })
 	s, err := a.Open(ctxT(t), b.ID(), "echo")
 	check(t, err)
 	if s.(streamConn).Relayed() {
-		t.Error("a stream goes through the relay, and there is a path")
+		t.Error("a stream uses the relay although a direct path exists")
 	}
 	apart, err := a.OpenWithoutUDP(ctxT(t), b.ID(), "echo")
 	check(t, err)
 	// By now they may have met by TCP too.
 	if by := apart.(streamConn).Conn(); !isRelayed(by) && !hasProtocol(by.RemoteMultiaddr(), ma.P_TCP) {
-		t.Errorf("what stands in for datagrams goes by %s", by.RemoteMultiaddr())
+		t.Errorf("a stream from OpenWithoutUDP uses %s, want the relay or TCP", by.RemoteMultiaddr())
 	}
 	if err := errors.Join(s.Close(), apart.Close()); err != nil {
 		t.Error(err)

@@ -101,7 +101,7 @@ func TestRejectedMessagesAreNotForwarded(t *testing.T) {
 	ec.mu.Unlock()
 	// Junk reaches b and is not forwarded, although c subscribes to the topic.
 	check(t, a.Publish(ctxT(t), "news/1", []byte("junk")))
-	eventually(t, "b hears the junk", func() bool { return eb.times("junk") > 0 })
+	eventually(t, "b receives the junk", func() bool { return eb.times("junk") > 0 })
 	publishUntilHeard(t, a, "news/1", "more", eb, ec) // all earlier messages have arrived by now
 	if ec.times("junk") != 0 {
 		t.Error("junk was relayed")
@@ -110,7 +110,7 @@ func TestRejectedMessagesAreNotForwarded(t *testing.T) {
 		t.Error("a node's own messages came back to its validator")
 	}
 	if eb.times("junk") != 1 {
-		t.Errorf("the same bytes were shown %d times", eb.times("junk"))
+		t.Errorf("the validator saw the same message %d times, want 1", eb.times("junk"))
 	}
 	if err := b.Subscribe(ctxT(t), "news/1", nil); !errors.Is(err, ErrSubscribed) {
 		t.Errorf("second Subscribe: %v, want ErrSubscribed", err)
@@ -144,11 +144,11 @@ func TestOversizeGossip(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "what is within the limit is heard", func() bool {
+	eventually(t, "the messages within the limit arrive", func() bool {
 		return eb.times("by hand") == 1 && eb.times("by hand, too") == 1
 	})
 	if eb.times(string(over)) != 0 {
-		t.Error("an oversize message was shown to the validator")
+		t.Error("an oversize message reached the validator")
 	}
 }
 
@@ -197,7 +197,7 @@ func TestReputationIsLenientAndDecays(t *testing.T) {
 	}
 	_, limits := scoreParams(r, newRTTTable())
 	if r.peerScore("junk") > limits.GraylistThreshold {
-		t.Error("a thousand refused messages do not silence a peer")
+		t.Error("a thousand refused messages did not get the peer graylisted")
 	}
 	now = now.Add(2 * reputationHalfLife)
 	if got := r.peerScore("junk"); got != -250 {
@@ -205,12 +205,12 @@ func TestReputationIsLenientAndDecays(t *testing.T) {
 	}
 	now = now.Add(20 * time.Minute)
 	if got := r.peerScore("junk"); got != 0 {
-		t.Errorf("score is never forgotten: %v", got)
+		t.Errorf("the score is still %v after 20 more minutes, want 0", got)
 	}
 	for i := range 2 * maxReputations {
 		r.countMessage(peer.ID(fmt.Sprint(i)), false)
 	}
 	if len(r.peers) > maxReputations {
-		t.Errorf("table grew to %d", len(r.peers))
+		t.Errorf("the reputation table grew to %d peers, want at most maxReputations", len(r.peers))
 	}
 }

@@ -61,7 +61,7 @@ func TestCloseDoesNotWaitForASilentPeer(t *testing.T) {
 			select {
 			case <-done:
 			case <-time.After(10 * time.Second):
-				t.Fatalf("%s: Close waits for the peer's answer, or has the Read wait for it", name)
+				t.Fatalf("%s: Close or Read blocks on a peer that does not answer", name)
 			}
 		}
 		s.once.Do(func() { close(s.ended) })

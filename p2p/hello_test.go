@@ -16,12 +16,12 @@ func TestHelloRoundTrip(t *testing.T) {
 			check(t, writeHello(&b, want, client))
 			got, c, err := readHello(&b)
 			if err != nil || !bytes.Equal(got, want) || c != client || b.Len() != 0 {
-				t.Errorf("%d bytes, client %v: %d bytes, %v, %v", size, client, len(got), c, err)
+				t.Errorf("wrote a hello of %d bytes, client %v; read %d bytes, client %v, error %v", size, client, len(got), c, err)
 			}
 		}
 	}
 	if err := writeHello(&bytes.Buffer{}, make([]byte, MaxHello+1), false); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("too long a hello: %v", err)
+		t.Errorf("writing an oversize hello: got %v, want ErrTooLarge", err)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestProofOfARefusal(t *testing.T) {
 			t.Errorf("%q, %v, %v", reason, refused, err)
 		}
 		if got, err := readProof(&b); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("%d bytes arrive as %d, %v", len(want), len(got), err)
+			t.Errorf("a proof of %d bytes was read back wrongly: %d bytes, error %v", len(want), len(got), err)
 		}
 	}
 }
@@ -64,16 +64,16 @@ func FuzzHello(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if hello, client, err := readHello(bytes.NewReader(b)); err == nil {
 			if len(hello) > MaxHello {
-				t.Fatalf("a hello of %d bytes", len(hello))
+				t.Fatalf("readHello accepted %d bytes, more than MaxHello", len(hello))
 			}
 			var again bytes.Buffer
 			check(t, writeHello(&again, hello, client))
 			if back, c, err := readHello(&again); err != nil || c != client || !bytes.Equal(back, hello) {
-				t.Fatalf("does not come back: %v", err)
+				t.Fatalf("the hello did not survive a write and a read: %v", err)
 			}
 		}
 		if proof, err := readProof(bytes.NewReader(b)); err == nil && len(proof) > MaxProof {
-			t.Fatalf("a proof of %d bytes", len(proof))
+			t.Fatalf("readProof accepted %d bytes, more than MaxProof", len(proof))
 		}
 		if reason, _, err := readVerdict(bytes.NewReader(b)); err == nil {
 			if len(reason) > MaxReason || !utf8.ValidString(reason) || strings.ContainsAny(reason, "\n\r\x1b\x00") {

@@ -41,7 +41,7 @@ func TestSmallHostsAcceptManyConnections(t *testing.T) {
 				defer c.Done()
 				for range 4 { // what the multiplexer reserves for each stream of an idle member
 					if err := c.PeerScope().ReserveMemory(256<<10, network.ReservationPriorityAlways); err != nil {
-						t.Fatalf("streams of connection %d: %v", i+1, err)
+						t.Fatalf("reserving stream memory for connection %d failed: %v", i+1, err)
 					}
 				}
 			}
@@ -60,10 +60,10 @@ func TestLibrarySeesTheLimit(t *testing.T) {
 	defer rm.Close()
 	l, ok := rm.(connmgr.GetConnLimiter)
 	if !ok {
-		t.Fatal("the library cannot ask for the limit")
+		t.Fatal("the resource manager does not implement GetConnLimiter")
 	}
 	if err := conns.CheckLimit(l); err != nil {
-		t.Errorf("of this machine: %v", err)
+		t.Errorf("CheckLimit failed with this host's limits: %v", err)
 	}
 	small, err := trimmer.NewConnManager(1, l.GetConnLimit()+1)
 	check(t, err)
@@ -116,18 +116,18 @@ func TestPeersInUseAreNotTrimmed(t *testing.T) {
 		client("probe/1", "probe/1", "probe/1")
 	}
 	hub.inner.ConnManager().TrimOpenConns(t.Context())
-	eventually(t, "the others are trimmed", func() bool { return len(hub.inner.Network().Conns()) <= 3 }) // two, and the one in use
+	eventually(t, "the idle peers are trimmed", func() bool { return len(hub.inner.Network().Conns()) <= 3 }) // two, and the one in use
 	if err := works(session); err != nil {
-		t.Errorf("the session in use was cut: %v", err)
+		t.Errorf("trimming broke the active session: %v", err)
 	}
 	protected := func() bool { return hub.inner.ConnManager().IsProtected(user.ID(), "") }
 	if !protected() {
-		t.Error("the user is not protected")
+		t.Error("the client with an active stream is not protected from trimming")
 	}
 	if err := session.Close(); err != nil {
 		t.Error(err)
 	}
-	eventually(t, "the end of the protection", func() bool { return !protected() })
+	eventually(t, "the protection ends", func() bool { return !protected() })
 }
 
 // Strangers that keep streams open cannot fill a node with protected peers.
@@ -159,7 +159,7 @@ func TestFewPeersAreProtected(t *testing.T) {
 		}
 	}
 	if !u.addStream("late") {
-		t.Error("no room after the others have gone")
+		t.Error("a new peer was not protected after the others closed their streams")
 	}
 }
 

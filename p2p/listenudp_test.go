@@ -29,7 +29,7 @@ func TestListenUDPSuppliesQUICSockets(t *testing.T) {
 	t.Cleanup(func() { // runs after the nodes' cleanup
 		for i := range open {
 			if n := open[i].Load(); n != 0 {
-				t.Errorf("node %d has ended and left %d sockets open", i, n)
+				t.Errorf("node %d stopped but left %d sockets open", i, n)
 			}
 		}
 	})
@@ -50,7 +50,7 @@ func TestListenUDPSuppliesQUICSockets(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "the nodes meet", func() bool {
+	eventually(t, "the nodes connect", func() bool {
 		return len(nodes[0].Peers()) == 1 && len(nodes[1].Peers()) == 1
 	})
 	for i := range reads {

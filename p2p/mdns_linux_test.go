@@ -47,20 +47,20 @@ func mdnsInside(t *testing.T, where string) {
 	if where == "loopback" {
 		b, _ := start(t, lan) // multicast finds no peer, which is not an error
 		if _, err := a.Connect(ctxT(t), tcpAddr(t, b)); err != nil {
-			t.Errorf("connect beside a LAN that is not there: %v", err)
+			t.Errorf("Connect failed on a host without a LAN: %v", err)
 		}
 		return
 	}
 	b, _ := start(t, lan)
 	began := time.Now()
-	eventually(t, "they find each other", func() bool { return len(a.Peers()) == 1 && len(b.Peers()) == 1 })
+	eventually(t, "the nodes find each other", func() bool { return len(a.Peers()) == 1 && len(b.Peers()) == 1 })
 	t.Logf("found in %v", time.Since(began))
 	if st := other.Stats(); len(other.Peers()) != 0 || st.Known != 0 {
-		t.Errorf("another network's node is found: %+v", st)
+		t.Errorf("the node of another network found peers: %+v", st)
 	}
 	other.redial.mu.Lock()
 	defer other.redial.mu.Unlock()
 	if n := len(other.redial.book.entries); n != 0 {
-		t.Errorf("the other network's node was told of %d peers", n)
+		t.Errorf("the address book of the other network's node has %d entries, want 0", n)
 	}
 }

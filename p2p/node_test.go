@@ -171,10 +171,10 @@ func TestAddrsShareOneFreePort(t *testing.T) {
 		}
 	}
 	if len(ports) != 2 || ports[0] != ports[1] || ports[0] == "0" {
-		t.Errorf("ports %v, want TCP and QUIC on one", ports)
+		t.Errorf("the ports are %v, want one port for both TCP and QUIC", ports)
 	}
 	if err := n.Run(ended); err != nil {
-		t.Errorf("Run with an ended context: %v", err)
+		t.Errorf("Run with a cancelled context: %v", err)
 	}
 	if err := n.Run(ended); err == nil {
 		t.Error("second Run succeeded")
@@ -216,17 +216,17 @@ func listenNothing(string, *net.UDPAddr) (net.PacketConn, error) {
 func TestConfigIsValidated(t *testing.T) {
 	good := Config{Key: newKey(t), Network: testNet, Admission: newFakeAdmission(""), Listen: []string{"/ip4/127.0.0.1/tcp/0"}}
 	for name, edit := range map[string]func(*Config){
-		"no key":              func(c *Config) { c.Key = nil },
-		"no network":          func(c *Config) { c.Network = "" },
-		"network with slash":  func(c *Config) { c.Network = "a/b" },
-		"no admission":        func(c *Config) { c.Admission = nil },
-		"nothing to listen":   func(c *Config) { c.Listen = nil },
-		"listen on websocket": func(c *Config) { c.Listen = []string{"/ip4/127.0.0.1/tcp/0/ws"} },
-		"listen on a name":    func(c *Config) { c.Listen = []string{"/dns4/localhost/tcp/0"} },
-		"bootstrap, no peer":  func(c *Config) { c.Bootstrap = []string{"/ip4/127.0.0.1/tcp/1"} },
-		"announce nonsense":   func(c *Config) { c.Announce = []string{"x"} },
-		"simulated by nobody": func(c *Config) { c.Listen, c.Simulated = []string{"/ip4/127.0.0.1/udp/1/quic-v1"}, true },
-		"simulated TCP":       func(c *Config) { c.ListenUDP, c.Simulated = listenNothing, true },
+		"no key":                              func(c *Config) { c.Key = nil },
+		"no network":                          func(c *Config) { c.Network = "" },
+		"network with slash":                  func(c *Config) { c.Network = "a/b" },
+		"no admission":                        func(c *Config) { c.Admission = nil },
+		"no listen address":                   func(c *Config) { c.Listen = nil },
+		"listen on websocket":                 func(c *Config) { c.Listen = []string{"/ip4/127.0.0.1/tcp/0/ws"} },
+		"listen on a DNS name":                func(c *Config) { c.Listen = []string{"/dns4/localhost/tcp/0"} },
+		"bootstrap address without a peer ID": func(c *Config) { c.Bootstrap = []string{"/ip4/127.0.0.1/tcp/1"} },
+		"announce nonsense":                   func(c *Config) { c.Announce = []string{"x"} },
+		"Simulated without ListenUDP":         func(c *Config) { c.Listen, c.Simulated = []string{"/ip4/127.0.0.1/udp/1/quic-v1"}, true },
+		"simulated TCP":                       func(c *Config) { c.ListenUDP, c.Simulated = listenNothing, true },
 		"simulated anywhere": func(c *Config) {
 			c.ListenUDP, c.Simulated, c.Listen = listenNothing, true, []string{"/ip4/0.0.0.0/udp/1/quic-v1"}
 		},
@@ -372,7 +372,7 @@ func TestClientUsesStreamsButIsNoPeer(t *testing.T) {
 	}
 	eventually(t, "server sees the client", func() bool { return a.Stats().Clients == 1 })
 	if len(a.Peers()) != 0 || a.dht.RoutingTable().Find(cl.ID()) != "" {
-		t.Errorf("server takes the client for a peer: %v", a.Peers())
+		t.Errorf("the server treats the client as a peer: %v", a.Peers())
 	}
 	if err := cl.Publish(ctxT(t), "x", nil); !errors.Is(err, ErrClientOnly) {
 		t.Errorf("client Publish: %v", err)
@@ -394,7 +394,7 @@ func TestForcedClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the peer is a client", func() bool { return a.Stats().Clients == 1 })
-	eventually(t, "the other side takes part", func() bool { return len(b.Peers()) == 1 && b.dht.RoutingTable().Find(a.ID()) != "" })
+	eventually(t, "the other side still treats the node as a peer", func() bool { return len(b.Peers()) == 1 && b.dht.RoutingTable().Find(a.ID()) != "" })
 	check(t, a.Publish(ctxT(t), "x/1", []byte("from a")))
 	if len(a.Peers()) != 0 || a.dht.RoutingTable().Find(b.ID()) != "" {
 		t.Errorf("the client counts as a peer: %v", a.Peers())
@@ -403,7 +403,7 @@ func TestForcedClient(t *testing.T) {
 	told := a.gossip.host.out[b.ID()] != nil
 	a.gossip.host.mu.Unlock()
 	if told || eb.times("from a") != 0 {
-		t.Error("a client is gossiped to")
+		t.Error("the node sent gossip to a client")
 	}
 }
 

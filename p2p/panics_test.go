@@ -40,10 +40,10 @@ func TestPanicEndsOneRequest(t *testing.T) {
 	}
 	eventually(t, "they meet", func() bool { return len(b.PeerInfo()) > 0 })
 	if got := ask("!"); got != "" {
-		t.Errorf("a broken handler answered %q", got)
+		t.Errorf("a handler that panicked answered %q", got)
 	}
 	if got := ask("?"); got != "?" {
-		t.Errorf("the next stream got %q", got)
+		t.Errorf("the stream after the panic got %q, want \"?\"", got)
 	}
 	heard := listenTo(t, a, "news", func(msg string) bool {
 		if msg[0] == '!' {

@@ -21,36 +21,36 @@ func TestPenalties(t *testing.T) {
 		return out
 	}
 	if offend(banScore-1) || p.remainingBan("a") != 0 {
-		t.Fatal("out too early")
+		t.Fatal("the peer was banned before it reached banScore")
 	}
 	if out, fresh := p.addOffence("a", "size"); !out || !fresh {
-		t.Fatal("not out in the end")
+		t.Fatal("the peer was not newly banned on reaching banScore")
 	}
 	if out, fresh := p.addOffence("a", "size"); !out || fresh {
-		t.Fatal("out twice")
+		t.Fatal("a further offence should leave the peer banned without starting a new ban")
 	}
 	if d := p.remainingBan("a"); d < penaltyHalfLife || d > 2*penaltyHalfLife {
-		t.Errorf("out for %v", d)
+		t.Errorf("the ban lasts %v, want 1 to 2 half-lives", d)
 	}
 	if n, by := p.banStats(); n != 1 || by["shape"] != banScore-1 || by["size"] != 2 {
-		t.Errorf("%d are out, %v", n, by)
+		t.Errorf("wrong ban statistics: %d peers banned, offences %v", n, by)
 	}
 	if p.remainingBan("b") != 0 {
-		t.Error("another is out")
+		t.Error("a peer without offences is banned")
 	}
 	now = now.Add(p.remainingBan("a") + time.Second)
 	if p.remainingBan("a") != 0 {
-		t.Error("out for ever")
+		t.Error("the ban did not expire")
 	}
 	if !offend(banScore - unbanScore + 1) {
-		t.Error("nothing is remembered")
+		t.Error("earlier offences did not count towards a second ban")
 	}
 	if offend(1000); p.remainingBan("a") > 3*penaltyHalfLife {
-		t.Errorf("out for %v after very many", p.remainingBan("a"))
+		t.Errorf("after 1000 offences the ban lasts %v, want at most 3 half-lives", p.remainingBan("a"))
 	}
 	now = now.Add(24 * time.Hour)
 	if offend(banScore-1) || p.remainingBan("a") != 0 {
-		t.Error("a day does not heal")
+		t.Error("offences from a day ago still count")
 	}
 	// Many fake peers do not evict the banned one.
 	offend(10)
@@ -58,7 +58,7 @@ func TestPenalties(t *testing.T) {
 		p.addOffence(peer.ID(fmt.Sprint(i)), "shape")
 	}
 	if len(p.peers) > penaltyPeers || p.remainingBan("a") == 0 {
-		t.Errorf("%d remembered, a is out for %v", len(p.peers), p.remainingBan("a"))
+		t.Errorf("%d peers are tracked and a is banned for %v; want at most penaltyPeers, with a still banned", len(p.peers), p.remainingBan("a"))
 	}
 }
 
@@ -72,18 +72,18 @@ func TestRepeatOffendersAreBanned(t *testing.T) {
 	eventually(t, "both are peers", func() bool { return len(a.Peers()) == 1 && len(b.Peers()) == 1 })
 	a.Offence(b.ID(), "shape")
 	if len(a.Peers()) != 1 {
-		t.Fatal("one offence is not forgiven")
+		t.Fatal("the peer was disconnected after a single offence")
 	}
 	for range int(banScore) {
 		a.Offence(b.ID(), "shape")
 	}
-	eventually(t, "it is cut off", func() bool { return len(a.Peers()) == 0 && len(b.Peers()) == 0 })
+	eventually(t, "the offender is disconnected", func() bool { return len(a.Peers()) == 0 && len(b.Peers()) == 0 })
 	var refused *RefusedError
 	if _, err := b.Connect(ctxT(t), tcpAddr(t, a)); !errors.As(err, &refused) || !refused.ByPeer || !strings.Contains(refused.Reason, "broke the rules") {
-		t.Errorf("it comes back: %v", err)
+		t.Errorf("the banned peer's Connect returned %v, want a refusal with the reason", err)
 	}
 	if _, err := a.Connect(ctxT(t), tcpAddr(t, b)); err == nil {
-		t.Error("it is dialled")
+		t.Error("the node connected to a banned peer")
 	}
 	if st := a.Stats(); st.Refused != 1 || st.Offences["shape"] != uint64(banScore)+1 {
 		t.Errorf("refused %d, offences %v", st.Refused, st.Offences)

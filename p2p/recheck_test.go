@@ -87,13 +87,13 @@ func TestRecheckReplacesDeadConnections(t *testing.T) {
 		return len(over(p)) > 0
 	}
 	if !dead(a.ID()) {
-		t.Fatal("a and b are connected beside the road")
+		t.Fatal("a and b are not connected only through the proxy")
 	}
 	kept := over(c.ID())[0]
 
 	road.swallows.Store(true)
 	b.Recheck()
-	eventually(t, "a connection that lives", func() bool {
+	eventually(t, "a working connection to a", func() bool {
 		for _, c := range over(a.ID()) {
 			if _, err := pingConn(ctxT(t), c, 1); err == nil {
 				return len(b.Peers()) == 2
@@ -102,10 +102,10 @@ func TestRecheckReplacesDeadConnections(t *testing.T) {
 		return false
 	})
 	if dead(a.ID()) {
-		t.Error("the dead connection is left")
+		t.Error("Recheck left only dead connections to the peer")
 	}
 	if kept.IsClosed() {
-		t.Error("a connection that lives was closed")
+		t.Error("Recheck closed a working connection")
 	}
 }
 
@@ -116,10 +116,10 @@ func TestRecheckResetsBackoff(t *testing.T) {
 		b.markDialFailed(testPeerInfo(1).ID, t0, false)
 	}
 	if dial, _ := b.planDials(t0); len(dial) != 0 {
-		t.Fatalf("due after failures: %v", dial)
+		t.Fatalf("the plan dials %v during the backoff", dial)
 	}
 	b.resetBackoff(t0)
 	if dial, _ := b.planDials(t0); len(dial) != 1 || dial[0].ID != testPeerInfo(1).ID {
-		t.Fatalf("due after a sleep: %v", dial)
+		t.Fatalf("after the backoff was reset the plan dials %v, want peer 1", dial)
 	}
 }

@@ -93,14 +93,14 @@ func TestPartitionHeals(t *testing.T) {
 	check(t, c.Publish(ctxT(t), "p/1", []byte("lost")))
 	publishUntilHeard(t, a, "p/1", "meanwhile", ears[1])
 	if ears[0].times("lost") != 0 {
-		t.Fatal("the partition leaks")
+		t.Fatal("a message crossed the partition")
 	}
 
 	healed := time.Now()
 	fw.heal()
 	eventually(t, "full mesh again", mesh(2))
 	if took := time.Since(healed); took > 5*time.Second { // backoffMax is 0.3 s here
-		t.Errorf("re-peering took %v", took)
+		t.Errorf("reconnecting after the partition took %v, want at most 5 s", took)
 	}
 	publishUntilHeard(t, c, "p/1", "after", ears[0], ears[1])
 	publishUntilHeard(t, a, "p/1", "back", ears[1], ears[2])
@@ -174,7 +174,7 @@ func TestOnlyGivenAddressesAreDialled(t *testing.T) {
 		}
 	}
 	if len(fw.dialled) == 0 {
-		t.Error("the recorder saw nothing")
+		t.Error("no dial was recorded: the test proves nothing")
 	}
 }
 

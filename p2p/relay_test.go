@@ -43,7 +43,7 @@ func relayedUntil(t *testing.T, ends int, edit func(*Config), met *atomic.Bool) 
 			c.Key, c.Bootstrap = key, []string{relay.Addrs()[0]}
 			c.allowed = func(p peer.ID, a ma.Multiaddr, _ bool) bool { return !apart[p] || isRelayAddr(a) || met.Load() }
 		})
-		eventually(t, "the relay is met", func() bool { return len(n.Peers()) >= 1 && supportsRelay(n.inner, relay.ID()) })
+		eventually(t, "the node connects to the relay", func() bool { return len(n.Peers()) >= 1 && supportsRelay(n.inner, relay.ID()) })
 		nodes = append(nodes, n)
 	}
 	tell, err := nodes[ends-1].inner.EventBus().Emitter(new(event.EvtLocalReachabilityChanged), eventbus.Stateful)
@@ -57,7 +57,7 @@ func relayedUntil(t *testing.T, ends int, edit func(*Config), met *atomic.Bool) 
 func openRelayed(t *testing.T, from *Node, to peer.ID, protocol string) net.Conn {
 	t.Helper()
 	var c net.Conn
-	eventually(t, "a stream to who cannot be dialled", func() bool {
+	eventually(t, "a stream opens to the peer that cannot be dialled", func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		clearDialBackoff(from.inner, to)
@@ -67,7 +67,7 @@ func openRelayed(t *testing.T, from *Node, to peer.ID, protocol string) net.Conn
 	})
 	t.Cleanup(func() { _ = c.Close() })
 	if r, ok := c.(interface{ Relayed() bool }); !ok || !r.Relayed() {
-		t.Error("the stream goes straight")
+		t.Error("the stream is direct, want a relayed one")
 	}
 	return c
 }
@@ -91,11 +91,11 @@ func TestReachedThroughAMember(t *testing.T) {
 	}
 	for _, n := range ends {
 		if got := n.Outside(); len(got) != 1 || got[0] != relay.ID() {
-			t.Errorf("outside of it are %v", got)
+			t.Errorf("Outside() = %v, want only the relay", got)
 		}
 	}
 	if got := relay.Outside(); len(got) != 0 {
-		t.Errorf("the relay has dialled nobody, and has %v outside", got)
+		t.Errorf("the relay's Outside() = %v, want none because the relay dialled no peer", got)
 	}
 }
 
@@ -128,18 +128,18 @@ func TestRelayBudget(t *testing.T) {
 	const much = 2 << 20
 	begun := time.Now()
 	if err := send(greedy, much); err != nil {
-		t.Errorf("the greedy: %v", err)
+		t.Errorf("the greedy member's transfer failed: %v", err)
 	}
 	least := time.Duration((much - each.burst) / each.rate * float64(time.Second))
 	if took := time.Since(begun); took < least {
-		t.Errorf("over a budget of %v/s, %v bytes in %v, before %v", each.rate, much, took, least)
+		t.Errorf("with a budget of %v bytes/s, %v bytes were relayed in %v, want at least %v", each.rate, much, took, least)
 	}
 	waited := relay.Stats().Relay.Waited
 	if err := send(modest, 256<<10); err != nil {
-		t.Errorf("the modest: %v", err)
+		t.Errorf("the modest member's transfer failed: %v", err)
 	}
 	if s := relay.Stats().Relay; waited == 0 || s.Waited-waited > 64<<10 { // the greedy member's acknowledgements may wait
-		t.Errorf("%d bytes waited for the greedy one, then %+v", waited, s)
+		t.Errorf("%d bytes were delayed for the greedy member, then the stats are %+v; want delays only for the greedy member", waited, s)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestRelayMeter(t *testing.T) {
 				}
 			}
 			if own <= each.burst && together <= all.burst && wait > 0 {
-				t.Fatalf("%d waits %v within its burst", p, wait)
+				t.Fatalf("member %d was delayed by %v within its burst", p, wait)
 			}
 		}
 		for _, last := range passed {
@@ -186,7 +186,7 @@ func TestRelayMeter(t *testing.T) {
 			}
 			const rounded = 1e-3
 			if own > each.burst+each.rate*since+rounded || together > all.burst+all.rate*since+rounded {
-				t.Fatalf("in %vs %v bytes of %d passed, %v of all", since, own, last.of, together)
+				t.Fatalf("over budget: in %vs the relay passed %v bytes of member %d and %v in total", since, own, last.of, together)
 			}
 		}
 	})
@@ -204,14 +204,14 @@ func TestRelayAccountsAreBounded(t *testing.T) {
 		t.Errorf("%d accounts", len(m.of))
 	}
 	if m.chargeSender("greedy", 1) == 0 {
-		t.Error("what the greedy one owes is forgotten")
+		t.Error("a flood of new members reset the greedy member's debt")
 	}
 	if m.chargeSender("late", 1) == 0 {
-		t.Error("those beyond the bound owe nothing together")
+		t.Error("a member beyond the account limit was not charged to the shared account")
 	}
 	now = now.Add(time.Minute)
 	if m.chargeSender("later", 5) > 0 || len(m.of) > 2 {
-		t.Errorf("%d accounts when all but one have paid", len(m.of))
+		t.Errorf("after a minute a new member was delayed or paid-up accounts remain (%d accounts, want at most 2)", len(m.of))
 	}
 }
 
@@ -225,7 +225,7 @@ func TestRelayCountsStrangersOnly(t *testing.T) {
 		t.Fatal("an absent node was reached")
 	}
 	if (relayACL{relay.gate, relay.relayed}).AllowConnect(absent, nil, member.ID()) {
-		t.Error("a stranger gets a circuit")
+		t.Error("the relay allowed a stranger to open a circuit")
 	}
 	if got := relay.Stats().Relay.Refused["authority"]; got != 1 {
 		t.Errorf("%d refusals, want the stranger's only", got)

@@ -32,11 +32,11 @@ func TestCertificateIsAlwaysValid(t *testing.T) {
 	check(t, err)
 	for _, year := range []int{1971, 2026, 2300} {
 		if at := time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC); at.Before(cert.NotBefore) || at.After(cert.NotAfter) {
-			t.Errorf("not valid in %d: from %s to %s", year, cert.NotBefore, cert.NotAfter)
+			t.Errorf("the certificate is not valid in %d: it is valid from %s to %s", year, cert.NotBefore, cert.NotAfter)
 		}
 	}
 	if got, err := libp2ptls.PubKeyFromCertChain([]*x509.Certificate{cert}); err != nil || !got.Equals(key.GetPublic()) {
-		t.Errorf("it proves %v, %v", got, err)
+		t.Errorf("the certificate proves the key %v (error %v), want the node's key", got, err)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestPeerWithWrongClock(t *testing.T) {
 		n.redial.dialPeer(at("/quic-v1"))
 	}
 	if said := log.String(); strings.Count(said, "the clocks of two hosts differ") != 1 || !strings.Contains(said, "is before") {
-		t.Errorf("the log does not name the clocks once:\n%s", said)
+		t.Errorf("the log should report the clock skew exactly once:\n%s", said)
 	}
 	n.inner.Peerstore().ClearAddrs(other.ID())
 	clearDialBackoff(n.inner, other.ID())

@@ -37,7 +37,7 @@ func TestStallsAreBoundedAndExpire(t *testing.T) {
 	}
 	now = now.Add(stallMemory)
 	if s.containsAny(first, now) {
-		t.Error("an old stall still counts")
+		t.Error("a stall did not expire after stallMemory")
 	}
 	if s.add(addr(1), now); len(s.at) != 1 {
 		t.Errorf("%d addresses are kept, want the new one only", len(s.at))

@@ -42,7 +42,7 @@ func TestDescribeHaveRead(t *testing.T) {
 	}
 	want := []byte{0b01111111, 0xff, 0b1111}
 	if len(maps) != 1 || !bytes.Equal(maps[0], want) || len(others) != 0 {
-		t.Errorf("have after describe: %x, %v", maps, others)
+		t.Errorf("Have after Describe returned the wrong bitmaps or peers: %x, %v", maps, others)
 	}
 	maps, _, err = st.Have(t.Context(), []cid.Cid{testCID([]byte("unknown")), entry})
 	check(t, err)
@@ -73,17 +73,17 @@ func TestDownloadersLearnOfEachOther(t *testing.T) {
 		return others
 	}
 	if o := ask(a); len(o) != 0 {
-		t.Errorf("the first is told of %v", o)
+		t.Errorf("the first downloader received the peers %v, want none", o)
 	}
 	if o := ask(b); !slices.Equal(o, []peer.ID{a.host.ID()}) {
-		t.Errorf("the second is told of %v", o)
+		t.Errorf("the second downloader received the peers %v, want only the first", o)
 	}
 	// The addresses in the response make the other downloader reachable.
 	st, err := b.Bulk(t.Context(), a.host.ID())
 	check(t, err)
 	st.Close()
 	if o := ask(a); !slices.Equal(o, []peer.ID{b.host.ID()}) {
-		t.Errorf("asking again, the first is told of %v", o)
+		t.Errorf("on its second request the first downloader received the peers %v, want only the second", o)
 	}
 }
 
@@ -120,15 +120,15 @@ func TestHostileAnswersEndTheStream(t *testing.T) {
 		answer func(s network.Stream)
 		want   error
 	}{
-		"truncated frame":     {func(s network.Stream) { _, _ = s.Write(frame(1000, leaf[:10])) }, io.ErrUnexpectedEOF},
-		"longer than asked":   {func(s network.Stream) { _, _ = s.Write(frame(1001, append(leaf, 1))) }, ErrProtocol},
-		"shorter than asked":  {func(s network.Stream) { _, _ = s.Write(frame(999, leaf[:999])) }, ErrProtocol},
-		"as long as can be":   {func(s network.Stream) { _, _ = s.Write(frame(^uint32(0), leaf)) }, ErrProtocol},
-		"nothing":             {func(s network.Stream) {}, io.ErrUnexpectedEOF},
-		"silence":             {func(s network.Stream) { _, _ = io.Copy(io.Discard, s) }, ErrStalled},
-		"stops in the middle": {func(s network.Stream) { _, _ = s.Write(frame(1000, leaf[:500])); _, _ = io.Copy(io.Discard, s) }, ErrStalled},
-		"reset":               {func(s network.Stream) { _ = s.Reset() }, network.ErrReset},
-		"endless":             {endless, nil}, // the client reads what it requested, then closes
+		"truncated frame":             {func(s network.Stream) { _, _ = s.Write(frame(1000, leaf[:10])) }, io.ErrUnexpectedEOF},
+		"leaf longer than requested":  {func(s network.Stream) { _, _ = s.Write(frame(1001, append(leaf, 1))) }, ErrProtocol},
+		"leaf shorter than requested": {func(s network.Stream) { _, _ = s.Write(frame(999, leaf[:999])) }, ErrProtocol},
+		"maximum frame length":        {func(s network.Stream) { _, _ = s.Write(frame(^uint32(0), leaf)) }, ErrProtocol},
+		"nothing":                     {func(s network.Stream) {}, io.ErrUnexpectedEOF},
+		"silence":                     {func(s network.Stream) { _, _ = io.Copy(io.Discard, s) }, ErrStalled},
+		"stops in the middle":         {func(s network.Stream) { _, _ = s.Write(frame(1000, leaf[:500])); _, _ = io.Copy(io.Discard, s) }, ErrStalled},
+		"reset":                       {func(s network.Stream) { _ = s.Reset() }, network.ErrReset},
+		"endless":                     {endless, nil}, // the client reads what it requested, then closes
 	} {
 		t.Run("read/"+name, func(t *testing.T) {
 			client, evil := hostile(t, tt.answer)
@@ -149,12 +149,12 @@ func TestHostileAnswersEndTheStream(t *testing.T) {
 	for name, answer := range map[string]func(s network.Stream){
 		"endless blocks": endless,
 		"frame too long": func(s network.Stream) { _, _ = s.Write(frame(maxFrame+1, leaf)) },
-		"block too many": func(s network.Stream) {
+		"one block too many": func(s network.Stream) {
 			for range 3 {
 				_, _ = s.Write(frame(1000, leaf))
 			}
 		},
-		"nonsense after it": func(s network.Stream) {
+		"data after the last block": func(s network.Stream) {
 			for range 2 {
 				_, _ = s.Write(frame(1000, leaf))
 			}
@@ -209,7 +209,7 @@ func TestHostileRequests(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err := io.ReadAll(s); !errors.Is(err, network.ErrReset) {
-				t.Errorf("stream ended with %v", err)
+				t.Errorf("the stream ended with %v, want a reset", err)
 			}
 		})
 	}
@@ -221,7 +221,7 @@ func TestProtocolViolatorsAreReported(t *testing.T) {
 	broke := make(chan peer.ID, 16)
 	server, evil := newPeer(t, func(p peer.ID, err error) {
 		if !errors.Is(err, ErrProtocol) {
-			t.Errorf("%s is named for %v", p, err)
+			t.Errorf("%s was reported for %v, want only ErrProtocol", p, err)
 		}
 		broke <- p
 	}), newHost(t)
@@ -234,7 +234,7 @@ func TestProtocolViolatorsAreReported(t *testing.T) {
 		}
 		check(t, err)
 		if p := <-broke; p != evil.ID() {
-			t.Errorf("%s is named", p)
+			t.Errorf("the wrong peer %s was reported", p)
 		}
 		_ = s.Reset()
 	}
@@ -250,10 +250,10 @@ func TestProtocolViolatorsAreReported(t *testing.T) {
 		t.Error(err)
 	}
 	if p := <-broke; p != evil.ID() {
-		t.Errorf("%s is named", p)
+		t.Errorf("the wrong peer %s was reported", p)
 	}
 	if len(broke) != 0 {
-		t.Errorf("%d more are named", len(broke))
+		t.Errorf("%d more peers were reported, want none", len(broke))
 	}
 }
 
@@ -262,7 +262,7 @@ func TestHostileWants(t *testing.T) {
 	named := 0
 	w := bitswapTracer{func(p peer.ID, err error) {
 		if p != "evil" || !errors.Is(err, ErrProtocol) {
-			t.Errorf("%s is named for %v", p, err)
+			t.Errorf("%s was reported for %v, want the peer evil and ErrProtocol", p, err)
 		}
 		named++
 	}}
@@ -290,7 +290,7 @@ func TestHostileWants(t *testing.T) {
 	} {
 		named = 0
 		if w.MessageReceived("evil", tt.m); named != tt.want {
-			t.Errorf("%d wants: named %d times", len(tt.m.Wantlist()), named)
+			t.Errorf("a message with %d wants was reported the wrong number of times: %d", len(tt.m.Wantlist()), named)
 		}
 	}
 }
@@ -314,10 +314,10 @@ func TestRecentIsBounded(t *testing.T) {
 		r.recordRequest([]cid.Cid{c}, peer.ID(binary.BigEndian.AppendUint32(nil, uint32(i))), later, true)
 	}
 	if o := r.recordRequest([]cid.Cid{c}, "z", later, true); len(o) != maxOthers {
-		t.Errorf("told of %d peers", len(o))
+		t.Errorf("recordRequest returned %d peers, want maxOthers", len(o))
 	}
 	if o := r.recordRequest([]cid.Cid{c}, "z", later.Add(2*recentTime), true); len(o) != 0 {
-		t.Errorf("told of %d peers that have gone", len(o))
+		t.Errorf("recordRequest returned %d expired peers", len(o))
 	}
 }
 
@@ -364,7 +364,7 @@ func FuzzDecodeHave(f *testing.F) {
 			return
 		}
 		if again := encodeHave(maps, others); !bytes.Equal(again, b) {
-			t.Errorf("%x decodes to what encodes as %x", b, again)
+			t.Errorf("%x re-encodes as %x", b, again)
 		}
 	})
 }

@@ -92,7 +92,7 @@ func readAll(t testing.TB, st Stream, entry cid.Cid, leaves [][]byte, run int) (
 		return entry, first, asked - first, true
 	}, func() []byte { return make([]byte, len(leaves[got])) }, func(data []byte) error {
 		if !bytes.Equal(data, leaves[got]) {
-			t.Errorf("leaf %d has other bytes", got)
+			t.Errorf("leaf %d has the wrong content", got)
 		}
 		got++
 		return nil

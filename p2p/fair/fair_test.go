@@ -18,7 +18,7 @@ func TestPlacesAreShared(t *testing.T) {
 		}
 	}
 	if enter("a") != nil {
-		t.Error("one stream too many for a")
+		t.Error("peer a got a stream above its limit")
 	}
 	for i := range maxStreams - maxPeerStreams {
 		if enter(peer.ID([]byte{byte(i)})) == nil {
@@ -28,21 +28,21 @@ func TestPlacesAreShared(t *testing.T) {
 	// All places are in use. The peer with the most gives them up until the shares are equal.
 	for i := range maxPeerStreams - 1 {
 		if enter(peer.ID([]byte{'b', byte(i)})) == nil {
-			t.Fatal("a peer that holds many keeps another out")
+			t.Fatal("a new peer was refused while peer a has more than its share")
 		}
 		if p := <-dropped; p != "a" {
-			t.Errorf("%q gave way", p)
+			t.Errorf("a stream of %q was dropped, want one of a", p)
 		}
 	}
 	if enter("c") != nil || len(l.peers["a"]) != 1 || l.Taken() != maxStreams {
-		t.Errorf("one stream too many: %d of a, %d in all", len(l.peers["a"]), l.Taken())
+		t.Errorf("with equal shares, a further stream was admitted or the counts are wrong: %d for a, %d in total", len(l.peers["a"]), l.Taken())
 	}
 	l.Release(places[0]) // already lost to another peer
 	if l.Taken() != maxStreams || enter("c") != nil {
-		t.Error("a place is given back twice")
+		t.Error("releasing a place that another peer had taken over freed it")
 	}
 	l.Release(places[maxPeerStreams-1])
 	if enter("c") == nil {
-		t.Error("a free place is refused")
+		t.Error("a stream was refused although a place is free")
 	}
 }

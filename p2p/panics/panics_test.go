@@ -27,7 +27,7 @@ func TestContain(t *testing.T) {
 		return nil
 	}
 	if err := serve(); err == nil || strings.Contains(err.Error(), "nil map") {
-		t.Errorf("the client is told %v", err)
+		t.Errorf("the caller got %v, want an error that hides the panic's text", err)
 	}
 	if got := log.String(); !strings.Contains(got, "nil map") || !strings.Contains(got, "breaksHere") {
 		t.Errorf("log: %s", got)
@@ -52,9 +52,9 @@ func TestContainedCleanup(t *testing.T) {
 func TestContainWithoutPanic(t *testing.T) {
 	before := Counts()[DNS]
 	func() {
-		defer Contain(DNS, func(error) { t.Error("called after an orderly end") })
+		defer Contain(DNS, func(error) { t.Error("the callback was called without a panic") })
 	}()
 	if Counts()[DNS] != before {
-		t.Error("counted an orderly end")
+		t.Error("a normal return was counted as a panic")
 	}
 }
