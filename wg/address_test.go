@@ -63,10 +63,10 @@ func TestCandidatesAreHostAddressesInThePrefix(t *testing.T) {
 		a := p.Candidate4(id, i)
 		last := a.As4()[3]
 		if !p.Contains(a) || last == 0 || last == 255 || netip.PrefixFrom(p.Prefix4().Addr(), 24).Contains(a) {
-			t.Errorf("candidate %d in %s is %s", i, p.Prefix4(), a)
+			t.Errorf("candidate %d in %s is %s, which is not a usable host address", i, p.Prefix4(), a)
 		}
 		if !p.MayClaim(a, id) {
-			t.Errorf("%s may not be claimed", a)
+			t.Errorf("MayClaim refuses the identity's own candidate %s", a)
 		}
 		if six := p.Address6(id); !p.Contains(six) || six == p.Address6(append(id, 0)) {
 			t.Errorf("IPv6 address %s", six)
@@ -92,19 +92,19 @@ func TestEveryIdentityGetsAnAddress(t *testing.T) {
 			shuffled := rapid.Permutation(claims).Draw(t, "order")
 			for a, i := range p.Resolve(shuffled) {
 				if !bytes.Equal(shuffled[i].Identity, claims[won[a]].Identity) {
-					t.Fatalf("%s depends on the order", a)
+					t.Fatalf("the winner of %s depends on the order of the claims", a)
 				}
 			}
 			if len(won) == n {
 				return
 			}
 			if round == Candidates*n {
-				t.Fatalf("%d of %d have an address after %d rounds", len(won), n, round)
+				t.Fatalf("only %d of %d identities have an address after %d rounds", len(won), n, round)
 			}
 			for i := range claims {
 				a, ok := p.Choose(claims[i].Identity, claims[i].Address, func(a netip.Addr) bool { j, taken := won[a]; return taken && j != i })
 				if !ok {
-					t.Fatalf("no address is left for %d", i)
+					t.Fatalf("no address is left for identity %d", i)
 				}
 				claims[i].Address = a
 			}
@@ -117,17 +117,17 @@ func TestResolve(t *testing.T) {
 	a, b := identity(1), identity(2)
 	mine := p.Candidate4(a, 0)
 	if won := p.Resolve([]Claim{{mine, b, 0}}); len(won) != 0 {
-		t.Errorf("an address that is not a candidate was won: %v", won)
+		t.Errorf("an identity won an address that is not one of its candidates: %v", won)
 	}
 	if won := p.Resolve([]Claim{{mine, b, 0}, {mine, a, 9}}); won[mine] != 1 || len(won) != 1 {
-		t.Errorf("somebody without the right to it took an address: %v", won)
+		t.Errorf("the address should go only to the identity that may claim it; winners: %v", won)
 	}
 	for i := range Candidates {
 		if got, ok := p.Choose(a, p.Candidate4(a, i), func(netip.Addr) bool { return false }); !ok || got != p.Candidate4(a, i) {
-			t.Errorf("left candidate %d for %s", i, got)
+			t.Errorf("Choose gave up the free candidate %d and returned %s", i, got)
 		}
 	}
 	if got, ok := p.Choose(a, mine, func(netip.Addr) bool { return true }); ok {
-		t.Errorf("chose %s, which is taken", got)
+		t.Errorf("Choose returned %s although every address is taken", got)
 	}
 }

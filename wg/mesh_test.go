@@ -333,7 +333,7 @@ func TestSetConvergesFromAnyState(t *testing.T) {
 				old, known := before[p.Key]
 				same := known && slices.Equal(old.addresses, have[p.Key].addresses) && old.endpoint == want[i].Endpoint && old.keepalive == want[i].Keepalive
 				if same && slices.Contains(touched, shortKey(p.Key)) {
-					t.Fatalf("peer %s was touched for nothing", shortKey(p.Key))
+					t.Fatalf("the unchanged peer %s was reconfigured", shortKey(p.Key))
 				}
 			}
 		}

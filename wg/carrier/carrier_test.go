@@ -100,7 +100,7 @@ func (w *world) join(n byte, socket *Socket, home netip.Addr) *node {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- v.carrier.Run(ctx) }()
-	w.until("it accepts streams", func() bool {
+	w.until("the carrier accepts streams", func() bool {
 		v.carrier.mu.RLock()
 		defer v.carrier.mu.RUnlock()
 		return v.carrier.ctx != nil
@@ -192,7 +192,7 @@ func TestStreamFirstThenDirectPath(t *testing.T) {
 	a.echo(b, 1<<18)
 	b.echo(a, 1<<18)
 	if !a.hasDirectPath(b) || !b.hasDirectPath(a) {
-		t.Error("they no longer send straight")
+		t.Error("a node lost its direct path")
 	}
 }
 
@@ -202,7 +202,7 @@ func TestStreamCarriesEverythingWithoutUDP(t *testing.T) {
 	w.knowEachOther()
 	a.echo(b, 1<<18)
 	if a.hasDirectPath(b) || b.hasDirectPath(a) {
-		t.Error("they send straight to where nobody is known to be")
+		t.Error("a node has a direct path although no UDP address is known")
 	}
 	if peers, err := a.device.Peers(); err != nil || peers[0].Endpoint != Address(b.id) {
 		t.Errorf("WireGuard sees %v, %v", peers, err)
@@ -283,7 +283,7 @@ func TestStationsOfOneHost(t *testing.T) {
 	node.Echo(t, one)
 	one.Echo(t, node)
 	if n := len(a.carrier.Paths()); n != 0 {
-		t.Errorf("%d sessions with hosts", n)
+		t.Errorf("traffic within one host created %d sessions with hosts, want 0", n)
 	}
 }
 
@@ -331,7 +331,7 @@ func TestSocketOutlivesDevice(t *testing.T) {
 	w.knowEachOther()
 	b.echo(a, 1<<16)
 	if _, err := embedded.Open(embedded.Config{TUN: mustTUN(t), Bind: a.carrier.Bind(), Key: private}); err == nil {
-		t.Error("two devices share the socket")
+		t.Error("a second device opened on a socket that is in use")
 	}
 	if _, err := share.WriteTo([]byte("\xc3back"), sender.LocalAddr()); err != nil {
 		t.Error(err)
@@ -352,13 +352,13 @@ func TestSocketOutlivesDevice(t *testing.T) {
 	}
 	var timeout net.Error
 	if err := <-done; !errors.As(err, &timeout) || !timeout.Timeout() {
-		t.Errorf("a read past its deadline: %v", err)
+		t.Errorf("a read past its deadline returned %v, want a timeout", err)
 	}
 	if err := share.Close(); err != nil {
 		t.Error(err)
 	}
 	if _, _, err := share.ReadFrom(buf); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("a read after Close: %v", err)
+		t.Errorf("a read after Close returned %v, want net.ErrClosed", err)
 	}
 	share = a.quic() // it can be opened again after Close
 	hear()
@@ -399,7 +399,7 @@ func TestQUICBesideWireGuard(t *testing.T) {
 	}
 	conns := hosts[0].Network().ConnsToPeer(hosts[1].ID())
 	if from := fmt.Sprint(conns[0].LocalMultiaddr()); !strings.Contains(from, fmt.Sprintf("/udp/%d/", a.socket.Port())) {
-		t.Errorf("QUIC goes by %s, not by the shared port", from)
+		t.Errorf("QUIC uses %s, want the shared port", from)
 	}
 	done := make(chan error)
 	go func() {
@@ -421,7 +421,7 @@ func TestQUICBesideWireGuard(t *testing.T) {
 	}()
 	a.echo(b, 1<<18)
 	if err := <-done; err != nil {
-		t.Error("beside it, QUIC: ", err)
+		t.Error("the QUIC transfer beside WireGuard failed: ", err)
 	}
 }
 
@@ -440,11 +440,11 @@ func TestUnlistedHostsLeaveRoomForListedOnes(t *testing.T) {
 	a.carrier.SetHosts([]peer.ID{"wanted"})
 	for i := range maxUnlistedHosts + 1 {
 		if h := a.carrier.ensureSession(peer.ID(fmt.Sprint("stranger", i))); (h != nil) != (i < maxUnlistedHosts) {
-			t.Fatalf("stranger %d has a session: %v", i, h != nil)
+			t.Fatalf("unlisted host %d has a session: %v; want sessions for only the first maxUnlistedHosts", i, h != nil)
 		}
 	}
 	if a.carrier.hostAt(Address("wanted")) == nil || a.carrier.hostAt(Address("other")) != nil {
-		t.Error("the wanted host has no place, or another has one")
+		t.Error("the listed host is not found at its address, or an unknown host is")
 	}
 }
 
@@ -466,7 +466,7 @@ func TestSourceAddressMapsToVerifiedHost(t *testing.T) {
 	c.publishSources()
 	for port, want := range map[uint16]netip.AddrPort{1: x, 2: x, 3: at(3), 4: y, 5: at(5)} {
 		if got := c.resolveHost(&endpoint{to: at(port)}).to; got != want {
-			t.Errorf("what is sent to %s goes to %s, not %s", at(port), got, want)
+			t.Errorf("a datagram for %s goes to %s, want %s", at(port), got, want)
 		}
 	}
 }
@@ -486,6 +486,6 @@ func TestRealAddressFallsBackToStream(t *testing.T) {
 	for _, v := range w.nodes { // block all UDP, including probes
 		v.socket.handler.Store(&handler{probe: func([]byte, netip.AddrPort) {}, datagram: func(_ []byte, from netip.AddrPort) (netip.AddrPort, bool) { return from, false }})
 	}
-	w.until("none sends straight", func() bool { return !a.hasDirectPath(b) && !b.hasDirectPath(a) })
+	w.until("neither node has a direct path", func() bool { return !a.hasDirectPath(b) && !b.hasDirectPath(a) })
 	a.echo(b, 1<<10)
 }

@@ -68,7 +68,7 @@ func TestPunchedPath(t *testing.T) {
 	in.witness = []peer.ID{in.public.id}
 	in.mu.Unlock()
 	in.a.echo(in.b, 16)
-	in.until("both ends send straight", func() bool { return in.a.hasDirectPath(in.b) && in.b.hasDirectPath(in.a) })
+	in.until("both nodes have a direct path", func() bool { return in.a.hasDirectPath(in.b) && in.b.hasDirectPath(in.a) })
 	for _, p := range in.a.carrier.Paths() {
 		if want := p.Host == in.b.id; p.Punched != want || !p.Straight.IsValid() {
 			t.Errorf("a reaches %s by %+v", p.Host, p)
@@ -76,17 +76,17 @@ func TestPunchedPath(t *testing.T) {
 	}
 	in.a.echo(in.b, 1<<18)
 	if !in.a.hasDirectPath(in.b) {
-		t.Error("a bulk transfer left the punched path")
+		t.Error("the punched path was lost during a bulk transfer")
 	}
 	stop := in.keepBusy(in.a, in.b)
 	in.natA.Run("nft", "insert rule ip filter forward meta l4proto udp drop")
 	cut := time.Now()
-	in.until("both ends have left the path", func() bool { return !in.a.hasDirectPath(in.b) && !in.b.hasDirectPath(in.a) })
-	t.Logf("left the path after %s", time.Since(cut))
+	in.until("both nodes give up the direct path", func() bool { return !in.a.hasDirectPath(in.b) && !in.b.hasDirectPath(in.a) })
+	t.Logf("the direct path was given up after %s", time.Since(cut))
 	in.a.echo(in.b, 1<<16)
 	in.natA.Run("nft", "flush chain ip filter forward")
 	in.natA.Run("nft", "add rule ip filter forward iifname wan0 ct state new drop")
-	in.until("both ends are back", func() bool { return in.a.hasDirectPath(in.b) && in.b.hasDirectPath(in.a) })
+	in.until("both nodes have a direct path again", func() bool { return in.a.hasDirectPath(in.b) && in.b.hasDirectPath(in.a) })
 	in.a.echo(in.b, 1<<16)
 	stop()
 }
@@ -96,9 +96,9 @@ func TestNoPathBetweenSymmetricNATs(t *testing.T) {
 	in.a.echo(in.public, 16)
 	in.b.echo(in.public, 16)
 	in.a.echo(in.b, 1<<16)
-	in.until("the public node is reached straight", func() bool { return in.a.hasDirectPath(in.public) && in.b.hasDirectPath(in.public) })
+	in.until("both nodes have a direct path to the public node", func() bool { return in.a.hasDirectPath(in.public) && in.b.hasDirectPath(in.public) })
 	if in.a.hasDirectPath(in.b) || in.b.hasDirectPath(in.a) {
-		t.Error("a path was found through NATs that have none")
+		t.Error("a direct path was reported between two symmetric NATs")
 	}
 }
 

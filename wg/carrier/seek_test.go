@@ -10,7 +10,7 @@ func TestSeek(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.add(0, true), w.add(1, true)
 	var at netip.AddrPort
-	w.until("a path is proved", func() (proved bool) {
+	w.until("a direct path is verified", func() (proved bool) {
 		at, proved = a.carrier.FindDirectPath(b.id)
 		return proved
 	})
@@ -18,6 +18,6 @@ func TestSeek(t *testing.T) {
 		t.Errorf("the path leads to %s, want %s", at, b.announced[0])
 	}
 	if at, proved := a.carrier.FindDirectPath("nobody"); proved {
-		t.Errorf("a path to nobody leads to %s", at)
+		t.Errorf("FindDirectPath returned %s for an unknown host", at)
 	}
 }

@@ -75,7 +75,7 @@ func TestPathIsFoundWhereOneSideIsKnown(t *testing.T) {
 	p.run(time.Second, true)
 	for i, s := range p.side {
 		if !s.hasDirectPath(p.now) {
-			t.Errorf("side %d goes by %v", i, s.currentRoute(p.now))
+			t.Errorf("side %d has no direct path; its route is %v", i, s.currentRoute(p.now))
 		}
 	}
 }
@@ -90,14 +90,14 @@ func TestCutAndReturn(t *testing.T) {
 	p.run(Trust+2*tickInterval, true)
 	for i, s := range p.side {
 		if r := s.currentRoute(p.now); r.direct.IsValid() || !r.stream {
-			t.Errorf("side %d goes by %v after UDP was cut\n%s", i, r, &p.trail)
+			t.Errorf("side %d has the route %v after UDP was cut, want only the stream\n%s", i, r, &p.trail)
 		}
 	}
 	cut = false
 	p.run(busyProbeInterval+2*tickInterval, true)
 	for i, s := range p.side {
 		if !s.hasDirectPath(p.now) {
-			t.Errorf("side %d is not back: %v\n%s", i, s.currentRoute(p.now), &p.trail)
+			t.Errorf("side %d did not return to the direct path: %v\n%s", i, s.currentRoute(p.now), &p.trail)
 		}
 	}
 }
@@ -116,7 +116,7 @@ func TestBothBehindNATs(t *testing.T) {
 	p.run(2*time.Second, true)
 	for i, s := range p.side {
 		if r := s.currentRoute(p.now); r.direct != outer[1-i] || r.stream {
-			t.Errorf("side %d goes by %v\n%s", i, r, &p.trail)
+			t.Errorf("side %d has the route %v, want only the direct path to the other NAT\n%s", i, r, &p.trail)
 		}
 	}
 }
@@ -129,7 +129,7 @@ func TestIdleHostIsProbedRarely(t *testing.T) {
 	p.sent = 0
 	p.run(time.Minute, false)
 	if p.sent > 4*4 { // a probe and an echo each way every 20 s, and the first
-		t.Errorf("%d datagrams in an idle minute", p.sent)
+		t.Errorf("%d datagrams were sent in an idle minute, want at most 16", p.sent)
 	}
 	for _, s := range p.side {
 		if r := s.currentRoute(p.now); !r.direct.IsValid() {
@@ -139,7 +139,7 @@ func TestIdleHostIsProbedRarely(t *testing.T) {
 	p.run(busyProbeInterval, true) // traffic causes the path to be verified again
 	for i, s := range p.side {
 		if !s.hasDirectPath(p.now) {
-			t.Errorf("side %d goes by %v", i, s.currentRoute(p.now))
+			t.Errorf("side %d has no direct path after traffic resumed; its route is %v", i, s.currentRoute(p.now))
 		}
 	}
 }
@@ -150,16 +150,16 @@ func TestForgedProbes(t *testing.T) {
 	stranger := netip.MustParseAddrPort("203.0.113.9:9")
 	good := s.ours.sealProbe(probe{kind: kindProbe, number: 5})
 	if echo, _, ok := s.receiveProbe(0, good, stranger); !ok || len(echo) != len(good) {
-		t.Fatal("a good probe was refused, or amplified")
+		t.Fatal("a valid probe was refused, or its echo has a different size")
 	}
 	if _, _, ok := s.receiveProbe(0, good, p.home[1]); ok {
-		t.Error("a probe counted twice")
+		t.Error("a replayed probe was accepted")
 	}
 	other := probeSecret{s.ours.session, [32]byte{9}}
 	for name, b := range map[string][]byte{
 		"another key":                other.sealProbe(probe{kind: kindProbe, number: 6}),
 		"another session":            probeSecret{77, s.ours.key}.sealProbe(probe{kind: kindProbe, number: 6}),
-		"an echo to nothing":         s.ours.sealProbe(probe{kind: kindEcho, number: 6}),
+		"an echo without a probe":    s.ours.sealProbe(probe{kind: kindEcho, number: 6}),
 		"an unknown kind":            s.ours.sealProbe(probe{kind: 3, number: 6}),
 		"a probe with a flipped bit": flip(s.ours.sealProbe(probe{kind: kindProbe, number: 6})),
 		"a short one":                good[:probeSize-1],
@@ -170,7 +170,7 @@ func TestForgedProbes(t *testing.T) {
 		}
 	}
 	if s.currentRoute(0).direct.IsValid() {
-		t.Error("a path is trusted that was never proved")
+		t.Error("a path that was never verified is in use")
 	}
 }
 
@@ -197,7 +197,7 @@ func TestCandidatesAreBounded(t *testing.T) {
 		}
 	}
 	if !p.side[0].hasDirectPath(p.now) {
-		t.Errorf("the path that works is gone: %v", p.side[0].currentRoute(p.now))
+		t.Errorf("the working path was evicted; the route is %v", p.side[0].currentRoute(p.now))
 	}
 	p.side[0].addCandidates([]netip.AddrPort{{}, netip.MustParseAddrPort("0.0.0.0:5"), netip.MustParseAddrPort("192.0.2.7:0"),
 		netip.MustParseAddrPort("224.0.0.1:5"), Address("somebody")}, true)

@@ -175,16 +175,16 @@ func TestRotationAndHealth(t *testing.T) {
 		first[m.Answer[0].(*dns.A).A.String()]++
 	}
 	if len(first) != 3 || first["10.128.1.0"] != 3 {
-		t.Errorf("first came %v", first)
+		t.Errorf("the answers do not rotate evenly; counts of first addresses: %v", first)
 	}
 	mustSet(t, s, hello(true, false, true))
 	for range 3 {
 		if got := ask(s, "hello.dev.formation.cloud.", dns.TypeA); strings.Contains(got, "10.128.1.1") {
-			t.Errorf("a dead replica is named: %s", got)
+			t.Errorf("the answer includes an unhealthy replica: %s", got)
 		}
 	}
 	if got := ask(s, "1.1.128.10.in-addr.arpa.", dns.TypePTR); got != "NXDOMAIN aa (SOA 128.10.in-addr.arpa.)" {
-		t.Errorf("its address: %s", got)
+		t.Errorf("the reverse lookup returned %s, want NXDOMAIN", got)
 	}
 }
 
@@ -198,7 +198,7 @@ func TestInvalidNamesAreSkipped(t *testing.T) {
 		t.Errorf("got  %v\nwant %s", err, want)
 	}
 	if got := ask(s, "hello.dev.formation.cloud.", dns.TypeA); got != "NOERROR aa 5 IN A 10.128.1.0" {
-		t.Errorf("the good name: %s", got)
+		t.Errorf("the valid name has the wrong answer: %s", got)
 	}
 	for _, zone := range []string{"", ".", "a..b"} {
 		if _, err := New(Config{Zone: zone}); err == nil {
@@ -262,7 +262,7 @@ func TestDig(t *testing.T) {
 		t.Errorf("dig of another zone says %q", got)
 	}
 	if got := dig("+noedns", "+ignore", "many.dev.formation.cloud"); !strings.Contains(got, " tc ") && !strings.Contains(got, " tc;") {
-		t.Errorf("an answer longer than 512 bytes is not cut: %q", got)
+		t.Errorf("an answer longer than 512 bytes is not marked as truncated: %q", got)
 	}
 	if got := dig("+noedns", "+short", "many.dev.formation.cloud"); strings.Count(got, "10.128.1.") != 64 {
 		t.Errorf("over TCP: %q", got)

@@ -68,13 +68,13 @@ func TestForwardingToUpstream(t *testing.T) {
 				t.Errorf("%s by %s: %s, want %s", tt.name, network, got, tt.want)
 			}
 			if len(r.Answer) > 0 && !strings.EqualFold(r.Answer[0].Header().Name, tt.name) {
-				t.Errorf("%s by %s: the answer is about %s", tt.name, network, r.Answer[0].Header().Name)
+				t.Errorf("%s over %s: the answer is for the name %s", tt.name, network, r.Answer[0].Header().Name)
 			}
 		}
 	}
 	for asker, want := range map[string]bool{"10.128.0.53": true, "127.0.0.1": true, "172.17.0.2": true, "10.128.1.1": false} {
 		if got := s.mayForward(netip.MustParseAddr(asker)); got != want {
-			t.Errorf("questions of %s are passed on: %v", asker, got)
+			t.Errorf("mayForward(%s) = %v, want the opposite", asker, got)
 		}
 	}
 }
@@ -95,22 +95,22 @@ func TestQueriesWaitDuringWarmUp(t *testing.T) {
 		return text(r), time.Since(began)
 	}
 	if got, took := ask("me.dev.formation.cloud."); got != "NOERROR aa 5 IN A 10.128.1.1" || took >= maxNameWait {
-		t.Errorf("a known name: %s after %v", got, took)
+		t.Errorf("a known name: got %s after %v, want its address without a wait", got, took)
 	}
 	if got, took := ask("example.org."); got != "REFUSED" || took >= maxNameWait {
-		t.Errorf("another zone: %s after %v", got, took)
+		t.Errorf("a name in another zone: got %s after %v, want REFUSED without a wait", got, took)
 	}
 	learnt := make(chan error, 1)
 	time.AfterFunc(4*namePollInterval, func() {
 		learnt <- s.Set([]Name{{Name: "db.owner", Targets: []Target{{Addr4: netip.MustParseAddr("10.128.1.2")}}}})
 	})
 	if got, took := ask("db.dev.formation.cloud."); got != "NOERROR aa 5 IN A 10.128.1.2" || took < 4*namePollInterval {
-		t.Errorf("a name that is learnt: %s after %v", got, took)
+		t.Errorf("a name added during the query: got %s after %v, want its address once it is added", got, took)
 	}
 	if err := <-learnt; err != nil {
 		t.Error(err)
 	}
 	if got, took := ask("none.dev.formation.cloud."); got != "NXDOMAIN aa (SOA)" || took < maxNameWait {
-		t.Errorf("no name: %s after %v", got, took)
+		t.Errorf("an unknown name: got %s after %v, want NXDOMAIN after maxNameWait", got, took)
 	}
 }

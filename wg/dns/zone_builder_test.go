@@ -29,7 +29,7 @@ func TestSetConvergesFromAnyState(t *testing.T) {
 		}
 		mustSet(t, fresh, names)
 		if got, want := dump(s.zone.Load()), dump(fresh.zone.Load()); fmt.Sprint(got) != fmt.Sprint(want) {
-			t.Fatalf("after the last of them, %v, the zone is\n%v\nwant\n%v", names, got, want)
+			t.Fatalf("after the last Set, of %v, the zone is\n%v\nwant\n%v", names, got, want)
 		}
 	})
 }
@@ -101,11 +101,11 @@ func TestChangingOneNameOfTenThousandRebuildsOne(t *testing.T) {
 	for _, name := range made {
 		// The name, its service, and the child counts of their parents.
 		if !dns.IsSubDomain("app777.owner.dev.formation.cloud.", name) && name != "owner.dev.formation.cloud." {
-			t.Errorf("%s was made anew", name)
+			t.Errorf("the unchanged name %s was rebuilt", name)
 		}
 	}
 	if len(made) == 0 || len(made) > 4 || copied > 4 {
-		t.Errorf("made anew: %v, in %d parts", made, copied)
+		t.Errorf("rebuilt the names %v and copied %d parts; want 1 to 4 names and at most 4 parts", made, copied)
 	}
 	if got := ask(s, "app777.owner.dev.formation.cloud.", dns.TypeA); !strings.Contains(got, "10.128.1.251") {
 		t.Error(got)
@@ -150,7 +150,7 @@ func TestScope(t *testing.T) {
 	for scope, want := range map[string]string{"": "0.hello.one.", "one": "0.hello.", "two": "0.hello.one."} {
 		m := s.answerQuery(new(dns.Msg).SetQuestion("1.1.128.10.in-addr.arpa.", dns.TypePTR), scope)
 		if got := m.Answer[0].(*dns.PTR).Ptr; got != want+"dev.formation.cloud." {
-			t.Errorf("in the scope of %q the address is %s", scope, got)
+			t.Errorf("in the scope of %q the reverse lookup returned the wrong name %s", scope, got)
 		}
 	}
 }

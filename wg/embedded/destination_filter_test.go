@@ -54,7 +54,7 @@ func TestOnlyOwnAddresses(t *testing.T) {
 		s := &sink{}
 		o := &embedded.DestinationFilter{Device: s}
 		if n, err := o.Write(tt.bufs, 3); n != len(tt.bufs) || err != nil || s.got != "" {
-			t.Errorf("before Set: %q written, %d, %v", s.got, n, err)
+			t.Errorf("before Set the filter passed %q and returned %d, %v; want all packets dropped without an error", s.got, n, err)
 		}
 		o.Set([]netip.Addr{netip.MustParseAddr("10.129.0.1"), netip.MustParseAddr("fd00::1")})
 		if n, err := o.Write(tt.bufs, 3); n != len(tt.bufs) || err != nil || s.got != tt.want {

@@ -62,13 +62,13 @@ func TestControlSocket(t *testing.T) {
 		t.Errorf("wg set: %v: %s", err, out)
 	}
 	if peers, err := a.Peers(); err != nil || len(peers) != 0 {
-		t.Errorf("after wg removed the peer: %v, %v", peers, err)
+		t.Errorf("after wg removed the peer, Peers() = %v, %v; want none", peers, err)
 	}
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
 	if _, err := os.Stat(embedded.ControlDir + "/" + name + ".sock"); !os.IsNotExist(err) {
-		t.Errorf("the socket is left: %v", err)
+		t.Errorf("the control socket was not removed: %v", err)
 	}
 }

@@ -83,7 +83,7 @@ func TestPeersCanOnlyReply(t *testing.T) {
 		{"a late answer", dns, embedded.ReplyTimeout + 1, ip(udp, them, us, 53, 4000, 0), false},
 		{"from another port", dns, 0, ip(udp, them, us, 54, 4000, 0), false},
 		{"to another port", dns, 0, ip(udp, them, us, 53, 4001, 0), false},
-		{"from somebody else", dns, 0, ip(udp, "fd00::3", us, 53, 4000, 0), false},
+		{"from another address", dns, 0, ip(udp, "fd00::3", us, 53, 4000, 0), false},
 		{"a ping", nil, 0, ip(icmp6, them, us, 0x8000, 0, 0), true},
 		{"a ping over IPv4", nil, 0, ip(icmp, peer, us4, 0x0800, 0, 0), true},
 		{"another protocol", nil, 0, ip(132, them, us, 1, 1, 0), false},
@@ -133,10 +133,10 @@ func TestFlowsAreLimited(t *testing.T) {
 		}
 	}
 	if p.got != 4096 {
-		t.Errorf("%d of %d are answered, want 4096", p.got, many)
+		t.Errorf("replies passed for %d of %d flows, want 4096", p.got, many)
 	}
 	if _, err := a.Write([][]byte{ip(17, them, us, 53, many-1, 0)}, 0); err != nil || p.got != 4097 {
-		t.Errorf("the latest is not answered: %v %s", err, fmt.Sprint(p.got))
+		t.Errorf("the reply to the newest flow did not pass: error %v, %s replies passed", err, fmt.Sprint(p.got))
 	}
 }
 
@@ -151,7 +151,7 @@ func FuzzAnswers(f *testing.F) {
 			t.Fatal(n, err)
 		}
 		if p.got == 1 && len(b) > 9 && (b[0]>>4 == 6 && b[6] == 17 || b[0]>>4 == 4 && b[9] == 17) {
-			t.Fatal("a datagram that nobody has asked for")
+			t.Fatal("an unsolicited UDP datagram passed the filter")
 		}
 	})
 }

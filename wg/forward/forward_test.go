@@ -96,11 +96,11 @@ func TestDatagramsReachTheirStation(t *testing.T) {
 	table.Set(map[string][32]byte{"a": {3}, "b": {2}})
 	expect("after a's key has changed", data(7), remotes[0], "b")
 	if table.Out(message(initiation, initiationSize, 9), "c", remotes[0]) {
-		t.Error("a stranger may send")
+		t.Error("an unknown station was allowed to send")
 	}
 	for name, b := range map[string][]byte{"nothing": nil, "QUIC": message(0xc3, 1200), "short": message(transport, 31, 7), "odd": message(transport, 33, 7), "long initiation": message(initiation, 149)} {
 		if _, ok := table.In(b, remotes[0]); ok || table.Out(b, "b", remotes[0]) {
-			t.Errorf("%s passed for WireGuard", name)
+			t.Errorf("the datagram %s was accepted as WireGuard", name)
 		}
 	}
 }
@@ -128,24 +128,24 @@ func TestFloodOfInitiations(t *testing.T) {
 	for range 10 * trialBurst {
 		before := table.trials.TokensAt(epoch.Add(now))
 		if name, ok := table.In(initiationFor([32]byte{9}, r), remotes[1]); ok {
-			t.Fatalf("initiation for nobody went to %q", name)
+			t.Fatalf("an initiation for an unknown key went to %q", name)
 		}
 		if table.trials.TokensAt(epoch.Add(now)) < before {
 			looked++
 		}
 	}
 	if looked > trialBurst {
-		t.Errorf("%d initiations were looked at, at once", looked)
+		t.Errorf("%d initiations of the flood were examined, want at most trialBurst", looked)
 	}
 	if _, ok := table.In(initiationFor([32]byte{1}, r), remotes[2]); ok {
-		t.Error("a stranger came through the flood: the bound does not hold")
+		t.Error("an initiation from a new address passed during the flood, despite the rate limit")
 	}
 	if name, _ := table.In(initiationFor([32]byte{2}, r), remotes[0]); name != "b" {
-		t.Error("who had shaken hands is held up")
+		t.Error("the flood blocked an address that had already sent a valid initiation")
 	}
 	now = time.Second
 	if name, _ := table.In(initiationFor([32]byte{1}, r), remotes[2]); name != "a" {
-		t.Error("a second later a stranger is still held up")
+		t.Error("an initiation from a new address is still blocked a second after the flood")
 	}
 }
 
@@ -159,15 +159,15 @@ func TestIndicesAreBounded(t *testing.T) {
 		table.Out(message(initiation, initiationSize, i), "a", remotes[i%3])
 	}
 	if n := len(table.indices); n > maxIndices+1 {
-		t.Errorf("%d indices are held", n)
+		t.Errorf("the table has %d indices, want at most maxIndices+1", n)
 	}
 	if name, _ := table.In(message(transport, 32, 1<<31), remotes[0]); name != "b" {
-		t.Error("another station's index is gone")
+		t.Error("one station's flood evicted another station's index")
 	}
 	now = 3 * indexLifetime
 	table.Out(message(initiation, initiationSize, 5), "a", remotes[0])
 	if n := len(table.indices); n != 2 {
-		t.Errorf("%d indices are held after their life", n)
+		t.Errorf("the table has %d indices after the old ones expired, want 2", n)
 	}
 }
 
@@ -180,7 +180,7 @@ func FuzzDatagram(f *testing.F) {
 	f.Fuzz(func(t *testing.T, out, in []byte) {
 		may := table.Out(out, "a", remotes[0])
 		if may != Is(out) {
-			t.Errorf("%x may be sent: %v", out, may)
+			t.Errorf("Out(%x) = %v, which disagrees with Is", out, may)
 		}
 		if name, ok := table.In(in, remotes[0]); ok && (name != "a" || !Is(in)) {
 			t.Errorf("%x went to %q", in, name)

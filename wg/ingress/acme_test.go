@@ -148,7 +148,7 @@ func (s *acmeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/pem-certificate-chain")
 		_, _ = w.Write(s.issued)
 	default:
-		s.t.Errorf("ACME: %s is asked for", r.URL.Path)
+		s.t.Errorf("ACME: unexpected request for %s", r.URL.Path)
 		w.WriteHeader(404)
 	}
 }
@@ -241,7 +241,7 @@ func (s *acmeServer) finalize(payload []byte) {
 		csr, err = x509.ParseCertificateRequest(der)
 	}
 	if err != nil || !s.proven || fmt.Sprint(csr.DNSNames) != "["+s.name+"]" {
-		s.t.Errorf("ACME: finalize, proven %v: %v", s.proven, err)
+		s.t.Errorf("ACME: finalize has a bad CSR or came before the challenge (challenge passed: %v): %v", s.proven, err)
 		return
 	}
 	begin := time.Now().Add(-time.Minute - s.age)
@@ -379,7 +379,7 @@ func TestACME(t *testing.T) {
 				t.Errorf("names %v", first.DNSNames)
 			}
 			if _, err := dialTLS(s.https, "y.example", s.roots); err == nil {
-				t.Error("there is a certificate for a site that is not served")
+				t.Error("the TLS handshake succeeded for a site that is not served")
 			}
 			got := s.certificates.Stats(s.Sites())
 			if want := (CertStats{Obtained: 1, Refused: 1, Held: 1, Expires: first.NotAfter}); got != want {
@@ -391,7 +391,7 @@ func TestACME(t *testing.T) {
 				}
 			})
 			if status, body := s.get("x.example", "/.well-known/acme-challenge/other"); status != 200 || !strings.HasPrefix(body, "a: ") {
-				t.Errorf("a path of the site's own: %d %q", status, body)
+				t.Errorf("an unknown challenge path returned %d %q, want the site's own response", status, body)
 			}
 		})
 	}
@@ -406,17 +406,17 @@ func TestRenewal(t *testing.T) {
 	other := s.shown("w.example")
 	for _, c := range []*x509.Certificate{old, other} {
 		if left := time.Until(c.NotAfter); left > acmeLife/9 {
-			t.Fatalf("%v are left", left)
+			t.Fatalf("the certificate has %v left, want it close to expiry", left)
 		}
 	}
 
 	s.with(func(ca *acmeServer) { ca.age = 0 })
 	if c := s.shown("x.example"); !c.Equal(old) {
-		t.Error("a client waited for the renewal")
+		t.Error("the client did not get the old certificate during the renewal")
 	}
 	testwait.Until(t, 30*time.Second, "the new certificate", func() bool { return !s.shown("x.example").Equal(old) })
 	if left := time.Until(s.shown("x.example").NotAfter); left < acmeLife*9/10 {
-		t.Errorf("the new one has %v left", left)
+		t.Errorf("the renewed certificate has only %v left", left)
 	}
 	if got := s.certificates.Stats(s.Sites()); got.Held != 2 || !got.Expires.Equal(other.NotAfter) || got.Failed > 0 {
 		t.Errorf("counted %+v", got)
@@ -426,11 +426,11 @@ func TestRenewal(t *testing.T) {
 	failed := func() uint64 { return s.certificates.Stats(nil).Failed }
 	testwait.Until(t, 30*time.Second, "a renewal to fail", func() bool {
 		if c := s.shown("w.example"); !c.Equal(other) {
-			t.Fatal("another certificate, of an authority that is away")
+			t.Fatal("the certificate changed while the authority was down")
 		}
 		return failed() > 0
 	})
 	if c := s.shown("w.example"); !c.Equal(other) {
-		t.Error("another certificate, of an authority that is away")
+		t.Error("the certificate changed after a failed renewal")
 	}
 }

@@ -33,7 +33,7 @@ func curl(t *testing.T, f *front, https string, args ...string) (string, error) 
 	t.Helper()
 	tool, err := exec.LookPath("curl")
 	if err != nil {
-		t.Skip("curl is not there")
+		t.Skip("curl is not installed")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -68,10 +68,10 @@ func TestCurl(t *testing.T) {
 		}
 	}
 	if got, err := curl(t, f, https, "https://x.example/"); err == nil {
-		t.Errorf("a client that does not know the authority trusts it: %q", got)
+		t.Errorf("curl succeeded without the authority's certificate: %q", got)
 	}
 	if got, err := curl(t, f, https, "--cacert", ca, "https://y.example/"); err == nil {
-		t.Errorf("there is a certificate for a site that is not served: %q", got)
+		t.Errorf("curl succeeded over HTTPS for a site that is not served: %q", got)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestAuthority(t *testing.T) {
 	}
 	b, err := openAuthority(dir)
 	if err != nil || b.id != a.id {
-		t.Fatalf("another authority after a restart: %v", err)
+		t.Fatalf("reopening the folder did not give the same authority: %v", err)
 	}
 	if info, err := os.Stat(filepath.Join(dir, authorityKeyFile)); err != nil || info.Mode() != 0o600 {
 		t.Errorf("%v, %v", info.Mode(), err)
@@ -99,27 +99,27 @@ func TestAuthority(t *testing.T) {
 		t.Fatal(err)
 	}
 	if leaf.IsCA || fmt.Sprint(leaf.DNSNames) != "[x.example]" || leaf.NotAfter.Sub(leaf.NotBefore) > 32*24*time.Hour {
-		t.Errorf("CA %v, names %v, until %v", leaf.IsCA, leaf.DNSNames, leaf.NotAfter)
+		t.Errorf("the certificate has CA %v, names %v, expiry %v; want a leaf for x.example of at most 32 days", leaf.IsCA, leaf.DNSNames, leaf.NotAfter)
 	}
 	other, err := openAuthority(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if other.id == a.id {
-		t.Error("two authorities are one")
+		t.Error("the authorities of two folders have the same ID")
 	}
 	if err := os.Remove(filepath.Join(dir, authorityKeyFile)); err != nil {
 		t.Fatal(err)
 	}
 	if again, err := openAuthority(dir); err != nil || again.id == a.id {
-		t.Errorf("without its key: %v, %v", again, err)
+		t.Errorf("with the key file removed, openAuthority returned %v, %v; want a new authority", again, err)
 	}
 	for _, bad := range []string{"", "nonsense", "-----BEGIN EC PRIVATE KEY-----\nAAAA\n-----END EC PRIVATE KEY-----\n"} {
 		if err := os.WriteFile(filepath.Join(dir, authorityKeyFile), []byte(bad), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := openAuthority(dir); err == nil {
-			t.Errorf("%q passes for a key", bad)
+			t.Errorf("%q was accepted as the authority's key", bad)
 		}
 	}
 }

@@ -213,7 +213,7 @@ func (f *front) outlast() {
 	}
 	var timeout net.Error
 	if _, err := io.Copy(io.Discard, c); errors.As(err, &timeout) && timeout.Timeout() {
-		f.t.Fatal("a client that stalls is not cut")
+		f.t.Fatal("a stalling client was not disconnected")
 	}
 }
 

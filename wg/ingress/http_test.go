@@ -46,7 +46,7 @@ func TestSites(t *testing.T) {
 	}
 	f.Set(Desired{})
 	if status, _ := f.get("a.example", "/"); status != 404 {
-		t.Errorf("what is not served any more: %d", status)
+		t.Errorf("a removed site returned status %d, want 404", status)
 	}
 }
 
@@ -141,14 +141,14 @@ func TestKilledReplica(t *testing.T) {
 	}
 	answers.Delete("a")
 	rs["a"].revive()
-	testwait.Until(t, 20*time.Second, "a to be taken in again", func() bool {
+	testwait.Until(t, 20*time.Second, "replica a to get requests again", func() bool {
 		_, ok := answers.Load("a")
 		return ok || t.Failed()
 	})
 	close(stop)
 	clients.Wait()
 	if f.Stats().Repeated == 0 {
-		t.Error("nothing had to be repeated: the test shows nothing")
+		t.Error("no request was retried: the test proves nothing")
 	}
 	if f.Stats().Failed["http"] != 0 {
 		t.Errorf("%d requests failed", f.Stats().Failed["http"])
@@ -189,7 +189,7 @@ func TestUnsafeRequestsAreNotRetried(t *testing.T) {
 		}
 	}
 	if rs["dead"].dialled() == 0 {
-		t.Error("the dead replica was never asked")
+		t.Error("the dead replica was never dialled: the test proves nothing")
 	}
 }
 
@@ -210,7 +210,7 @@ func TestFailedReplicaIsAvoided(t *testing.T) {
 		}
 	}
 	if more := rs["a"].dialled() - before; more > 5 {
-		t.Errorf("a dead replica was asked %d times for 100 requests", more)
+		t.Errorf("a dead replica was dialled %d times for 100 requests, want at most 5", more)
 	}
 	rs["a"].revive()
 	testwait.Until(t, 20*time.Second, "a to answer again", func() bool {
@@ -240,7 +240,7 @@ func TestRequestsGoToLeastBusyReplica(t *testing.T) {
 	all.Wait()
 	for i := range busy {
 		if n := busy[i].Load(); n != 10 {
-			t.Errorf("replica %d had %d of 30", i, n)
+			t.Errorf("replica %d received %d of 30 requests, want 10", i, n)
 		}
 	}
 }
@@ -276,13 +276,13 @@ func TestDrain(t *testing.T) {
 		}
 		return out
 	}
-	t.Run("listed no more", func(t *testing.T) {
+	t.Run("an unlisted replica finishes its request", func(t *testing.T) {
 		f := run(t, rs, nil)
 		f.serves("x.example", 80, "a")
 		out := ask(f, "POST")
 		f.serves("x.example", 80, "b")
 		if _, body := f.get("x.example", "/"); body != "b" {
-			t.Errorf("a new request went to %s", body)
+			t.Errorf("a new request went to %s, want b", body)
 		}
 		select {
 		case body := <-out:
@@ -291,16 +291,16 @@ func TestDrain(t *testing.T) {
 		}
 		release <- struct{}{}
 		if body := <-out; body != "a" {
-			t.Errorf("the old request: %s", body)
+			t.Errorf("the open request got %s, want a's answer", body)
 		}
 	})
-	t.Run("not within its time", func(t *testing.T) {
+	t.Run("the drain timeout expires", func(t *testing.T) {
 		f := run(t, rs, func(c *Config) { c.Limits.Drain = 50 * time.Millisecond })
 		f.serves("x.example", 80, "a")
 		out := ask(f, "POST")
 		f.serves("x.example", 80, "b")
 		if body := <-out; body != "504 Gateway Timeout" {
-			t.Errorf("the old request: %s", body)
+			t.Errorf("the open request got %s, want 504 Gateway Timeout", body)
 		}
 	})
 	t.Run("gone", func(t *testing.T) {
@@ -309,7 +309,7 @@ func TestDrain(t *testing.T) {
 		out := ask(f, "GET")
 		f.Set(Desired{Sites: map[string]Service{"x.example": {Port: 80, Replicas: []Replica{{ID: "a", Gone: true}, {ID: "b"}}}}})
 		if body := <-out; body != "b" {
-			t.Errorf("the old request: %s", body)
+			t.Errorf("the open request got %s, want b's answer", body)
 		}
 		if _, body := f.get("x.example", "/"); body != "b" {
 			t.Errorf("a new request: %s", body)
@@ -318,10 +318,10 @@ func TestDrain(t *testing.T) {
 		for range len(arrived) {
 		}
 		if _, body := f.get("x.example", "/"); body != "a" {
-			t.Errorf("after it came back: %s", body)
+			t.Errorf("after replica a was listed again, a request got %s, want a's answer", body)
 		}
 	})
-	t.Run("gone, and no other", func(t *testing.T) {
+	t.Run("the only replica is gone", func(t *testing.T) {
 		f := run(t, rs, nil)
 		f.serves("x.example", 80, "a")
 		out := ask(f, "GET")
@@ -363,7 +363,7 @@ func TestShutdown(t *testing.T) {
 	testwait.Until(t, 10*time.Second, "the listener to close", func() bool { return !isListening(f.address) })
 	select {
 	case err := <-ended:
-		t.Fatalf("it ended with a request under way: %v", err)
+		t.Fatalf("the ingress stopped while a request was open: %v", err)
 	default:
 	}
 	close(release)
@@ -380,7 +380,7 @@ func TestShutdown(t *testing.T) {
 		t.Error(err)
 	}
 	if <-out == nil {
-		t.Error("the request ended well")
+		t.Error("a request that outlasted the grace period succeeded")
 	}
 }
 
@@ -409,14 +409,14 @@ func TestLimits(t *testing.T) {
 		_, err := io.Copy(io.Discard, c)
 		var timeout net.Error
 		if errors.As(err, &timeout) && timeout.Timeout() {
-			t.Errorf("%s: it waits", what)
+			t.Errorf("%s: the ingress did not close the connection", what)
 		}
 		_ = c.Close()
 	}
 	ends("a header that does not end", open("GET / HTTP/1.1\r\nHost: x.example\r\n"))
 	ends("a body that does not come", open("POST / HTTP/1.1\r\nHost: x.example\r\nContent-Length: 10\r\n\r\nabc"))
 	stalled := open("GET /big HTTP/1.1\r\nHost: x.example\r\n\r\n")
-	testwait.Until(t, 20*time.Second, "the client that takes nothing to be cut", func() bool {
+	testwait.Until(t, 20*time.Second, "the client that reads nothing to be disconnected", func() bool {
 		_, err := stalled.Write([]byte("x")) // fails once the ingress has disconnected
 		return err != nil
 	})
@@ -428,7 +428,7 @@ func TestLimits(t *testing.T) {
 		t.Errorf("a long header: %q, %v", buf, err)
 	}
 	_ = r.Close()
-	testwait.Until(t, 10*time.Second, "places to be free again", func() bool {
+	testwait.Until(t, 10*time.Second, "the connection slots to be free again", func() bool {
 		f.limiter.mu.Lock()
 		defer f.limiter.mu.Unlock()
 		return f.limiter.taken == 0
@@ -443,12 +443,12 @@ func TestLimits(t *testing.T) {
 		return err != nil
 	})
 	if f.Stats().Refused["connections_of_one"] == 0 {
-		t.Error("no refusal is counted")
+		t.Error("the refused connection was not counted")
 	}
 	for _, c := range hold {
 		_ = c.Close()
 	}
-	testwait.Until(t, 10*time.Second, "a connection when others have ended", func() bool {
+	testwait.Until(t, 10*time.Second, "a connection to succeed after the others closed", func() bool {
 		_, _, err := f.request(kept, "GET", "x.example", "/", "")
 		return err == nil
 	})

@@ -29,7 +29,7 @@ func TestSlowAuthority(t *testing.T) {
 	defer c.Close()
 	var timeout net.Error
 	if _, err := c.Read(make([]byte, 1)); errors.As(err, &timeout) && timeout.Timeout() {
-		t.Error("a client that says nothing is not cut")
+		t.Error("a client that sends nothing was not disconnected")
 	}
 }
 
@@ -40,11 +40,11 @@ func TestRefusedOrder(t *testing.T) {
 	began := time.Now()
 	for range 5 {
 		if _, err := dialTLS(s.https, "x.example", s.roots); err == nil {
-			t.Fatal("there is a certificate")
+			t.Fatal("the TLS handshake succeeded although the authority refuses orders")
 		}
 	}
 	if took := time.Since(began); took > 15*time.Second {
-		t.Errorf("five clients waited %v", took)
+		t.Errorf("five clients waited %v in total, want them to fail at once", took)
 	}
 	s.with(func(ca *acmeServer) {
 		if ca.orders["x.example"] != 1 {
@@ -77,10 +77,10 @@ func TestNoOrderForNameThatResolvesElsewhere(t *testing.T) {
 		}
 	})
 	if _, err := dialTLS(s.https, "w.example", s.roots); err == nil {
-		t.Error("there is a certificate for a name that leads elsewhere")
+		t.Error("the TLS handshake succeeded for a name that resolves to another host")
 	}
 	s.certificates.SetSites(map[string]string{"x.example": "olga", "w.example": "olga"})
-	testwait.Until(t, 20*time.Second, "the certificate that is wanted", func() bool { return s.certificates.Stats(s.Sites()).Held == 1 })
+	testwait.Until(t, 20*time.Second, "the certificate of the wanted name", func() bool { return s.certificates.Stats(s.Sites()).Held == 1 })
 	s.with(func(ca *acmeServer) {
 		if got := fmt.Sprint(ca.orders); got != "map[x.example:1]" {
 			t.Errorf("ordered %s", got)
@@ -101,7 +101,7 @@ func TestBudget(t *testing.T) {
 	}
 	for i := range MaxNamesPerOwner {
 		if !b.trySpend("olga", fmt.Sprint(i), now) {
-			t.Fatalf("name %d is refused", i)
+			t.Fatalf("name %d was refused within the owner's limit", i)
 		}
 	}
 	for _, tt := range []struct {
@@ -138,20 +138,20 @@ func TestBudget(t *testing.T) {
 		}
 	}
 	if err := c.spendBudget("free", false); !errors.Is(err, errOrderDeferred) {
-		t.Errorf("a name that nobody asked for, with few left: %v", err)
+		t.Errorf("ordering a name that no client requested, with little budget left: got %v, want errOrderDeferred", err)
 	}
 	if err := c.spendBudget("free", true); err != nil {
 		t.Error(err)
 	}
 	c.Close()
 	if b, err = openBudget(dir); err != nil || len(b["olga"]) != MaxNamesPerOwner {
-		t.Errorf("after a restart %d names, %v", len(b["olga"]), err)
+		t.Errorf("after a restart the budget has %d names (error %v), want MaxNamesPerOwner", len(b["olga"]), err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, budgetFile), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if c, err = NewCertificates(c.cfg); err != nil {
-		t.Fatalf("with a damaged file: %v", err)
+		t.Fatalf("NewCertificates failed with a damaged budget file: %v", err)
 	}
 	c.Close()
 }
@@ -183,7 +183,7 @@ func TestNodeAnswersAnotherNodesChallenge(t *testing.T) {
 		}
 	}
 	if _, body := s.get("nobody.example", path); asked["nobody.example"] != 0 || strings.Contains(body, thumb) {
-		t.Errorf("others are asked about a name that is not served: %q", body)
+		t.Errorf("a challenge for a name that is not served was forwarded or answered: %q", body)
 	}
 
 	s = startACME(t, true, func(_ *Config, cc *CertConfig) { cc.FetchChallenges = ask })
@@ -194,7 +194,7 @@ func TestNodeAnswersAnotherNodesChallenge(t *testing.T) {
 	}
 	defer c.Close()
 	if cert := c.ConnectionState().PeerCertificates[0]; fmt.Sprint(cert.DNSNames) != "[x.example]" || !strings.Contains(fmt.Sprint(cert.Extensions), "1.3.6.1.5.5.7.1.31") {
-		t.Errorf("shown is %v with %v", cert.DNSNames, cert.Extensions)
+		t.Errorf("the certificate has the names %v and extensions %v, want a TLS-ALPN challenge for x.example", cert.DNSNames, cert.Extensions)
 	}
 }
 
@@ -207,10 +207,10 @@ func TestPendingChallengeIsShared(t *testing.T) {
 	})
 	s.shown("x.example")
 	if !strings.Contains(string(heard), acmeToken+"."+s.ca.thumb) || strings.Contains(string(heard), "url") {
-		t.Errorf("heard %q", heard)
+		t.Errorf("the shared challenge is %q, want the key authorization and no URL", heard)
 	}
 	if left := s.certificates.PendingChallenge(t.Context(), "x.example"); left != nil {
-		t.Errorf("after it %q", left)
+		t.Errorf("the challenge %q is still pending after the order", left)
 	}
 }
 
@@ -223,7 +223,7 @@ func TestFewNamesLeft(t *testing.T) {
 	}
 	s.certificates.mu.Unlock()
 	s.certificates.SetSites(map[string]string{"x.example": ""})
-	testwait.Until(t, 20*time.Second, "the name to be looked at", func() bool {
+	testwait.Until(t, 20*time.Second, "the name to be considered for an order", func() bool {
 		return errors.Is(s.certificates.missingError("x.example"), errOrderDeferred)
 	})
 	if got := s.certificates.Missing(); got != nil {

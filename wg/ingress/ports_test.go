@@ -45,13 +45,13 @@ func TestTCPPort(t *testing.T) {
 	old, oldr, _ := dialTCP(t, address)
 	set("b") // a drains
 	if _, _, who := dialTCP(t, address); who != "b" {
-		t.Errorf("%q has the new connection", who)
+		t.Errorf("the new connection went to %q, want b", who)
 	}
 	if _, err := io.WriteString(old, "still\n"); err != nil {
 		t.Fatal(err)
 	}
 	if line, err := oldr.ReadString('\n'); err != nil || line != "still\n" {
-		t.Errorf("the old connection: %q, %v", line, err)
+		t.Errorf("the connection to the draining replica returned %q, %v; want the echo", line, err)
 	}
 	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: {Port: 9000, Replicas: []Replica{{ID: "a"}, {ID: "b", Gone: true}}}}})
 	f.Set(Desired{})
@@ -69,7 +69,7 @@ func TestDeadReplicaResetsItsClients(t *testing.T) {
 	_, r, _ := dialTCP(t, address)
 	rs["a"].kill()
 	if rest, err := io.ReadAll(r); !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("the client reads %q, %v", rest, err)
+		t.Errorf("the client read %q, %v; want a connection reset", rest, err)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestSilentConnectionEnds(t *testing.T) {
 	f := run(t, replicas{"a": echoReplica(t, "a")}, func(c *Config) { c.Limits.Silence = 100 * time.Millisecond })
 	port := freePort(t)
 	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, "a")}})
-	testwait.Until(t, 20*time.Second, "a connection, and its end", func() bool {
+	testwait.Until(t, 20*time.Second, "an idle connection to open and be closed", func() bool {
 		c, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 		if err != nil {
 			return false
@@ -153,7 +153,7 @@ func TestUDPPort(t *testing.T) {
 	}
 	f.Set(Desired{Ports: map[Port]Service{{"udp", port}: {Port: 53, Replicas: []Replica{{ID: "a", Gone: true}, {ID: "b"}}}}})
 	if got := sendUntilAnswered(t, one, "pong", 20*time.Second); got != "b pong" {
-		t.Errorf("after a is gone: %q", got)
+		t.Errorf("after replica a is gone the answer is %q, want one from b", got)
 	}
 	two, three := open(), open()
 	if got := sendUntilAnswered(t, two, "two", 20*time.Second); got != "b two" {
@@ -163,7 +163,7 @@ func TestUDPPort(t *testing.T) {
 		return sendUntilAnswered(t, one, "1", time.Second) != "" && sendUntilAnswered(t, two, "2", time.Second) != "" && sendUntilAnswered(t, three, "3", 100*time.Millisecond) == ""
 	})
 	if f.Stats().Refused["flows_of_one"] == 0 {
-		t.Error("no refusal is counted")
+		t.Error("the refused flow was not counted")
 	}
 	if got := sendUntilAnswered(t, three, "three", 20*time.Second); got != "b three" { // the others are idle
 		t.Errorf("%q", got)
@@ -198,7 +198,7 @@ func TestDatagrams(t *testing.T) {
 		}
 	})
 	if WriteDatagram(io.Discard, make([]byte, MaxDatagram+1)) == nil {
-		t.Error("a datagram that is too long")
+		t.Error("WriteDatagram accepted more than MaxDatagram bytes")
 	}
 }
 
@@ -219,7 +219,7 @@ func FuzzDatagrams(f *testing.F) {
 			}
 		}
 		if !bytes.HasPrefix(stream, again.Bytes()) {
-			t.Fatalf("%x is written as %x", stream, again.Bytes())
+			t.Fatalf("%x re-encodes as %x", stream, again.Bytes())
 		}
 	})
 }

@@ -155,25 +155,25 @@ func TestStats(t *testing.T) {
 		{"a good one", func() { answer(ask("GET", "x.example", "/200")) }, "requests 2xx 1"},
 		{"elsewhere", func() { answer(ask("GET", "x.example", "/302")) }, "requests 3xx 1"},
 		{"not there", func() { answer(ask("POST", "x.example", "/404")) }, "requests 4xx 1"},
-		{"its own error", func() { answer(ask("GET", "x.example", "/500")) }, "requests 5xx 1"},
-		{"a class that is not", func() { answer(ask("GET", "x.example", "/999")) }, "requests 5xx 1"},
+		{"the replica returns 500", func() { answer(ask("GET", "x.example", "/500")) }, "requests 5xx 1"},
+		{"an invalid status class", func() { answer(ask("GET", "x.example", "/999")) }, "requests 5xx 1"},
 		{"hints first", func() { answer(ask("GET", "x.example", "/hints")) }, "requests 2xx 1"},
 		{"another protocol", func() { answer(ask("GET", "x.example", "/switch", "Connection: Upgrade\r\nUpgrade: echo\r\n")) }, "requests 1xx 1"},
 		{"broken off", func() { _, _ = io.Copy(io.Discard, ask("POST", "x.example", "/cut")) }, "requests broken 1"},
 		{"no replica", func() { answer(ask("GET", "none.example", "/200")) }, "requests 5xx 1, failed http 1"},
 		{"no site", func() { answer(ask("GET", "y.example", "/200")) }, "refused site 1"},
-		{"no place", func() {
+		{"no free request slot", func() {
 			held = ask("GET", "x.example", "/hold")
-			testwait.Until(t, 20*time.Second, "the place to be taken", func() bool { return len(f.requestSlots) == 1 })
+			testwait.Until(t, 20*time.Second, "the request slot to be in use", func() bool { return len(f.requestSlots) == 1 })
 			answer(ask("GET", "x.example", "/200"))
 		}, "refused requests 1"},
 		{"the client leaves", func() { _ = held.Close() }, "requests none 1"},
 		{"a port", func() { held = dial("tcp", tcp); line(held) }, "open tcp 1"},
-		{"which is left", func() { _ = held.Close() }, ""},
+		{"the port's client disconnects", func() { _ = held.Close() }, ""},
 		{"a port without replicas", func() { _ = dial("tcp", dead) }, "failed tcp 1"},
 		{"datagrams", func() { held = dial("udp", udp); say(held) }, "open udp 1"},
-		{"of another", func() { say(dial("udp", udp)) }, "refused flows_of_one 1, open udp 1"},
-		{"and without replicas", func() { say(dial("udp", dead)) }, "failed udp 1, open udp 1"},
+		{"datagrams from a second socket", func() { say(dial("udp", udp)) }, "refused flows_of_one 1, open udp 1"},
+		{"datagrams to a port without replicas", func() { say(dial("udp", dead)) }, "failed udp 1, open udp 1"},
 	} {
 		before := f.Stats()
 		tt.do()

@@ -51,12 +51,12 @@ func TestSticky(t *testing.T) {
 		spread[first] = true
 		for range 3 {
 			if now := where(c); now != first {
-				t.Fatalf("a client that was on %s is sent to %s", first, now)
+				t.Fatalf("a sticky client moved from %s to %s", first, now)
 			}
 		}
 	}
 	if len(spread) != 3 {
-		t.Errorf("40 clients are on %v", spread)
+		t.Errorf("40 clients went to %v, want all 3 replicas", spread)
 	}
 
 	c := visitor()
@@ -64,7 +64,7 @@ func TestSticky(t *testing.T) {
 	rs[first].kill()
 	second := where(c)
 	if second == first {
-		t.Fatal("a dead replica answers")
+		t.Fatal("the client still got an answer from the dead replica")
 	}
 	rs[first].revive()
 	for _, b := range f.allBackends() {
@@ -72,12 +72,12 @@ func TestSticky(t *testing.T) {
 	}
 	for range 10 {
 		if now := where(c); now != second {
-			t.Fatalf("its replica died, and it went to %s; with %s back it is sent to %s", second, first, now)
+			t.Fatalf("the client had failed over to %s, but after %s returned it was sent to %s", second, first, now)
 		}
 	}
 	f.stickTo(true, first)
 	if now := where(c); now != first {
-		t.Errorf("%s is the only one, and %s answers", first, now)
+		t.Errorf("%s is the only replica, but %s answered", first, now)
 	}
 }
 
@@ -108,14 +108,14 @@ func TestStickyCookie(t *testing.T) {
 	f.stickTo(true, "a", "b")
 	for range 10 {
 		if body, set := ask("1"); !strings.HasPrefix(body, "b:") || set != "" {
-			t.Fatalf("back to b: %q, and %q", body, set)
+			t.Fatalf("with b's cookie: body %q, Set-Cookie %q; want b's answer and no new cookie", body, set)
 		}
 	}
 	for _, forged := range []string{"", "2", "7", "other", "r3", "127.0.0.1:80", "00", "-1", strings.Repeat("1", 4000)} {
 		body, set := ask(forged)
 		want := map[byte]string{'a': "0", 'b': "1"}[body[0]]
 		if want == "" || set != StickyCookie+"="+want+"; Path=/; HttpOnly" {
-			t.Errorf("%.20q leads to %q, with %q", forged, body, set)
+			t.Errorf("the invalid cookie %.20q gave the body %q and Set-Cookie %q; want a new cookie for the replica that answered", forged, body, set)
 		}
 	}
 	f.stickTo(false, "a", "b")
@@ -150,7 +150,7 @@ func TestStickyUpgrade(t *testing.T) {
 			t.Fatal(res, err)
 		}
 		if line, err := r.ReadString('\n'); err != nil || line != string("ab"[want])+"\n" {
-			t.Errorf("with %d it talks to %q, %v", want, line, err)
+			t.Errorf("with cookie %d the upgraded connection reached the wrong replica: %q, %v", want, line, err)
 		}
 		_ = c.Close()
 	}

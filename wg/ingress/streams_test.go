@@ -59,7 +59,7 @@ func TestWebSocket(t *testing.T) {
 		t.Error(err)
 	}
 	if _, _, err := old.ReadMessage(); err == nil {
-		t.Error("a WebSocket outlives the ingress")
+		t.Error("a WebSocket stayed open after the ingress stopped")
 	}
 }
 
@@ -72,7 +72,7 @@ func TestHTTP2(t *testing.T) {
 			return
 		}
 		if r.ProtoMajor != 2 || r.Header.Get("Te") != "trailers" {
-			t.Errorf("gRPC came by %s with %v", r.Proto, r.Header)
+			t.Errorf("the gRPC request arrived over %s with the headers %v, want HTTP/2 and Te: trailers", r.Proto, r.Header)
 		}
 		w.Header().Set("Content-Type", "application/grpc")
 		w.Header().Set("Trailer", "Grpc-Status")

@@ -61,18 +61,18 @@ func TestSlowAnswer(t *testing.T) {
 		}
 		status, body := f.get("x.example", "/report")
 		if status != http.StatusGatewayTimeout || !strings.Contains(body, "300ms") || !strings.Contains(body, AnswerLimit) {
-			t.Errorf("the client gets %d %q", status, body)
+			t.Errorf("the client got %d %q, want a 504 that names the limit", status, body)
 		}
 		if got := begun.Load(); got != n+1 {
-			t.Errorf("%d requests for a report: it was begun %d times", n+1, got)
+			t.Errorf("%d slow requests were sent, but the replicas received %d", n+1, got)
 		}
 	}
 	if !strings.Contains(log.String(), "limit="+AnswerLimit) || !strings.Contains(log.String(), "host=x.example") {
-		t.Errorf("the log says %s", log.String())
+		t.Errorf("the log does not name the limit and the host: %s", log.String())
 	}
 	for _, b := range f.allBackends() {
 		if _, out, _ := b.currentLoad(); out {
-			t.Errorf("%s is left out for being slow", b.replica)
+			t.Errorf("%s was marked unhealthy for a slow answer", b.replica)
 		}
 	}
 	if f.Stats().Repeated != 0 {
@@ -107,7 +107,7 @@ func TestBusyReplica(t *testing.T) {
 	}
 	close(release)
 	if body := <-answer; body != "report" {
-		t.Errorf("the client of the busy one gets %q", body)
+		t.Errorf("the busy replica's client got %q, want the report", body)
 	}
 }
 

@@ -50,7 +50,7 @@ func mustOpen(t *testing.T, ns place, cfg Config) *Device {
 	err := ns.Do(func() (err error) { d, err = Open(cfg); return err })
 	if errors.Is(err, ErrUnsupported) {
 		if name := linkOf(t, ns, cfg.Name); name != "" {
-			t.Errorf("%v, and %s is there", err, name)
+			t.Errorf("Open failed with %v but left a %s interface behind", err, name)
 		}
 		t.Skip(err)
 	}
@@ -90,7 +90,7 @@ func TestDeviceConforms(t *testing.T) {
 		t.Error(err)
 	}
 	if kind := linkOf(t, ns, "form0"); kind != "" {
-		t.Errorf("after Close the %s interface is there", kind)
+		t.Errorf("the %s interface still exists after Close", kind)
 	}
 }
 
@@ -110,10 +110,10 @@ func TestOpenAgain(t *testing.T) {
 		t.Error(err)
 	}
 	if err := first.Close(); err != nil {
-		t.Errorf("of a device that is gone: %v", err)
+		t.Errorf("closing a device whose interface is gone failed: %v", err)
 	}
 	if _, err := first.Peers(); err == nil {
-		t.Error("a closed device has peers")
+		t.Error("Peers succeeded on a closed device")
 	}
 }
 
@@ -132,7 +132,7 @@ func TestForeignInterfaceIsNotTouched(t *testing.T) {
 		t.Errorf("opened %v: %v", d, err)
 	}
 	if kind := linkOf(t, ns, "form0"); kind != "veth" {
-		t.Errorf("the interface is %q", kind)
+		t.Errorf("the foreign interface is now of type %q, want veth", kind)
 	}
 }
 

@@ -158,7 +158,7 @@ func (s *station) run() {
 			s.t.Error(err)
 		}
 		if kind := linkOf(s.t, s.netns, "form0"); kind != "" {
-			s.t.Errorf("after Close the %s interface is there", kind)
+			s.t.Errorf("the %s interface still exists after Close", kind)
 		}
 	})
 }
@@ -263,7 +263,7 @@ func supported(t *testing.T) {
 	})
 	if errors.Is(err, ErrUnsupported) || errors.Is(err, ErrNoFilter) {
 		if kind := linkOf(t, r, "form0"); kind != "" {
-			t.Errorf("%v, and %s is there", err, kind)
+			t.Errorf("OpenNamespaced failed with %v but left a %s interface behind", err, kind)
 		}
 		t.Skip(err)
 	}
@@ -306,10 +306,10 @@ func TestApart(t *testing.T) {
 	own := a.listen(t, a.inner)
 
 	a.netns.echo(t, b.inner, "by whatever path")
-	testwait.Until(t, time.Minute, "both send straight", func() bool { return a.hasDirectPath() && b.hasDirectPath() })
+	testwait.Until(t, time.Minute, "both nodes have a direct path", func() bool { return a.hasDirectPath() && b.hasDirectPath() })
 	a.netns.echo(t, b.inner, "straight")
 	if at := a.endpoint(b.key.PublicKey()); at != carrier.Address(b.id) {
-		t.Errorf("the peer is at %s", at)
+		t.Errorf("the peer's endpoint is %s, want its carrier address", at)
 	}
 	cable := func(up bool) {
 		a.must(t, func() error {
@@ -326,7 +326,7 @@ func TestApart(t *testing.T) {
 	cable(false)
 	a.netns.echo(t, b.inner, "by the stream")
 	if a.hasDirectPath() {
-		t.Error("straight without a cable")
+		t.Error("a direct path is reported while the link is down")
 	}
 	cable(true)
 	testwait.Until(t, time.Minute, "straight again", func() bool { a.netns.echo(t, b.inner, "any"); return a.hasDirectPath() && b.hasDirectPath() })
@@ -337,7 +337,7 @@ func TestApart(t *testing.T) {
 	phoneRoute(t, b.netns, a.inner)
 	b.netns.echo(t, a.inner, "by the phone")
 	if at := a.endpoint(phone); at != netip.AddrPortFrom(b.at.Addr(), phonePort) {
-		t.Errorf("the phone is at %s", at)
+		t.Errorf("the phone's endpoint is %s, want its real address", at)
 	}
 	phoneRoute(t, b.netns, netip.Addr{})
 
@@ -357,7 +357,7 @@ func TestApart(t *testing.T) {
 	b.netns.echo(t, a.inner, "after what must not come") // takes the same path
 	select {
 	case text := <-inside.heard:
-		t.Errorf("heard %q at an address that is not the mesh's", text)
+		t.Errorf("received %q at an address outside the mesh", text)
 	default:
 	}
 	if err := a.dev.Own([]netip.Addr{hidden}); err != nil {
@@ -448,17 +448,17 @@ func TestApartIsSwept(t *testing.T) {
 	_ = cmd.Wait() // it was killed
 	for mark, want := range map[string]string{"me and more": "", "": ""} {
 		if got := swept(t, r, mark); got != want {
-			t.Errorf("of %q: %q", mark, got)
+			t.Errorf("Sweep with the foreign mark %q removed %q", mark, got)
 		}
 	}
 	if kind := linkOf(t, r, "form1"); kind != "wireguard" {
-		t.Errorf("the killed process has left %q", kind)
+		t.Errorf("the killed process's interface is of type %q, want wireguard", kind)
 	}
 	if got := swept(t, r, "me"); got != "form1" {
 		t.Errorf("swept %q", got)
 	}
 	if kind := linkOf(t, r, "form1"); kind != "" {
-		t.Errorf("%s is there", kind)
+		t.Errorf("the %s interface still exists after Sweep", kind)
 	}
 
 	var d *NamespacedDevice
@@ -468,7 +468,7 @@ func TestApartIsSwept(t *testing.T) {
 	})
 	select {
 	case <-d.Done():
-		t.Error("missed an interface that is there")
+		t.Error("Done fired although the interface exists")
 	default:
 	}
 	if got := swept(t, r, "me"); got != "form1" {

@@ -44,7 +44,7 @@ func TestRemotesAgainstLists(t *testing.T) {
 				real := netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, 1}), rapid.Uint16Range(1, 9).Draw(t, "port"))
 				at, ok := r.toVirtual(real)
 				if old, known := d.place[real]; !ok || known && at != old || !known && slices.Contains(places, at) {
-					t.Fatalf("%s is at %s (%v), was at %s (%v)", real, at, ok, old, known)
+					t.Fatalf("toVirtual(%s) = %s (ok %v), earlier %s (known %v); want a stable and unique address", real, at, ok, old, known)
 				}
 				d.place[real] = at
 				d.put(real, d.list(real))
@@ -70,7 +70,7 @@ func TestRemotesAgainstLists(t *testing.T) {
 			}
 		}
 		if len(r.byReal) != len(d.place) || len(r.byVirtual) != len(d.place) {
-			t.Fatalf("%d and %d are remembered, want %d", len(r.byReal), len(r.byVirtual), len(d.place))
+			t.Fatalf("byReal has %d entries and byVirtual %d, want %d", len(r.byReal), len(r.byVirtual), len(d.place))
 		}
 	})
 }
@@ -85,7 +85,7 @@ func TestIdentityMappedAddresses(t *testing.T) {
 		at, ok := r.toVirtual(a)
 		back, known := r.toReal(at, true)
 		if !ok || !known || back != a || at == a != same || at.Port() != remotePort || !at.Addr().Is6() {
-			t.Errorf("%s is at %s (%v), who is %s (%v)", in, at, ok, back, known)
+			t.Errorf("wrong mapping: %s maps to %s (ok %v), which maps back to %s (ok %v)", in, at, ok, back, known)
 		}
 	}
 	for _, none := range []string{"[100::1]:1", "[100::1]:7"} {
@@ -94,6 +94,6 @@ func TestIdentityMappedAddresses(t *testing.T) {
 		}
 	}
 	if at, ok := r.toVirtual(netip.AddrPort{}); ok {
-		t.Errorf("nobody is at %s", at)
+		t.Errorf("the zero address was mapped to %s", at)
 	}
 }

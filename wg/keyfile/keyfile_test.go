@@ -17,7 +17,7 @@ func TestLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again, err := Load(path); err != nil || again != first {
-		t.Errorf("the second start has another key (%v)", err)
+		t.Errorf("the second Load did not return the same key (%v)", err)
 	}
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("mode %v, %v", info.Mode(), err)
@@ -48,7 +48,7 @@ func TestLoad(t *testing.T) {
 			t.Errorf("%q of mode %04o: %v", tt.text, tt.mode, err)
 		}
 		if left, err := os.ReadFile(path); err != nil || string(left) != tt.text {
-			t.Errorf("%q: it was changed to %q (%v)", tt.text, left, err)
+			t.Errorf("Load changed the key file from %q to %q (%v)", tt.text, left, err)
 		}
 	}
 }

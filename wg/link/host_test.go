@@ -44,11 +44,11 @@ func TestHostKeepsWhatIsBehindItsRouter(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(got) != 0 { // doctor would warn about it
-			t.Errorf("%s: in the way is %v", tt.name, got)
+			t.Errorf("%s: Set reported the conflicts %v, want none", tt.name, got)
 		}
 		for to, dev := range map[string]string{tt.elsewhere: "lan", tt.mesh: "form0"} {
 			if route := n.Run("ip", "route", "get", to); !slices.Contains(strings.Fields(route), dev) {
-				t.Errorf("%s: %s goes by %s", tt.name, to, route)
+				t.Errorf("%s: the route to %s uses the wrong interface: %s", tt.name, to, route)
 			}
 		}
 	}

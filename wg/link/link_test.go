@@ -29,15 +29,15 @@ func addrs(text string) (out []netip.Addr) {
 func TestRoutes(t *testing.T) {
 	const mesh, peers = "10.128.0.0/9 fd5b:995c:5fb7::/48", "10.128.1.1 10.138.0.7 10.200.0.1 fd5b:995c:5fb7::1"
 	for _, tt := range []struct{ name, foreign, routes, inTheWay string }{
-		{"nothing is in the way", "192.168.0.0/24 10.0.0.0/24 fd00::/64", mesh, ""},
-		{"a cloud's subnet inside", "10.138.0.0/20", "10.128.1.1/32 10.200.0.1/32 fd5b:995c:5fb7::/48", "10.138.0.0/20"},
-		{"all of 10/8 is somewhere else", "10.0.0.0/8", "fd5b:995c:5fb7::/48", "10.0.0.0/8"},
-		{"this machine has a peer's address", "10.200.0.1/32", "10.128.1.1/32 10.138.0.7/32 fd5b:995c:5fb7::/48", "10.200.0.1/32"},
+		{"no conflict", "192.168.0.0/24 10.0.0.0/24 fd00::/64", mesh, ""},
+		{"a cloud subnet inside the mesh prefix", "10.138.0.0/20", "10.128.1.1/32 10.200.0.1/32 fd5b:995c:5fb7::/48", "10.138.0.0/20"},
+		{"all of 10/8 is routed elsewhere", "10.0.0.0/8", "fd5b:995c:5fb7::/48", "10.0.0.0/8"},
+		{"the host has a peer's address", "10.200.0.1/32", "10.128.1.1/32 10.138.0.7/32 fd5b:995c:5fb7::/48", "10.200.0.1/32"},
 		{"the same prefix twice", "10.138.0.0/20 10.138.0.0/20 10.200.0.0/30", "10.128.1.1/32 fd5b:995c:5fb7::/48", "10.138.0.0/20 10.200.0.0/30"},
 	} {
 		routes, inTheWay := Routes(prefixes(mesh), addrs(peers), prefixes(tt.foreign))
 		if !slices.Equal(routes, prefixes(tt.routes)) || !slices.Equal(inTheWay, prefixes(tt.inTheWay)) {
-			t.Errorf("%s: routes %v, in the way %v", tt.name, routes, inTheWay)
+			t.Errorf("%s: wrong routes %v or conflicts %v", tt.name, routes, inTheWay)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func TestSet(t *testing.T) {
 	}
 	for range 2 {
 		if got := set(); !slices.Equal(got, prefixes("10.138.0.0/20 10.138.0.5/32")) {
-			t.Errorf("in the way is %v", got)
+			t.Errorf("Set reported the conflicts %v, want 10.138.0.0/20 and 10.138.0.5/32", got)
 		}
 		if got, want := look(), "10.128.9.9/32 | fd5b:995c:5fb7::9/128 | 10.128.1.1 | fd5b:995c:5fb7::/48 | 10.138.0.0/20 | "; got != want {
 			t.Errorf("got  %s\nwant %s", got, want)
@@ -86,7 +86,7 @@ func TestSet(t *testing.T) {
 		for range 2 { // the order in which they were added does not matter
 			set()
 			if got := n.Run("ip", "route", "get", "10.128.1.1"); !strings.Contains(got, " src "+want+" ") {
-				t.Errorf("the source is %s, want %s", got, want)
+				t.Errorf("the route is %s, want the source %s", got, want)
 			}
 		}
 	}
@@ -98,7 +98,7 @@ func TestSet(t *testing.T) {
 	n.Run("ip", "address", "add", "192.0.2.1/32", "dev", "form0")
 	c.Addresses = addrs("10.128.9.8")
 	if got := set(); len(got) != 0 {
-		t.Errorf("in the way is %v", got)
+		t.Errorf("Set reported the conflicts %v, want none", got)
 	}
 	n.Run("ip", "link", "add", "lan", "type", "veth", "peer", "name", "far")
 	if got, want := look(), "10.128.9.8/32 | | 10.128.0.0/9 | fd5b:995c:5fb7::/48 | | "; got != want {
@@ -109,6 +109,6 @@ func TestSet(t *testing.T) {
 	}
 	c.Name = "none"
 	if err := n.Do(func() error { _, err := Set(c); return err }); err == nil || !strings.Contains(err.Error(), "interface none") {
-		t.Errorf("of no interface: %v", err)
+		t.Errorf("Set on a missing interface returned %v, want an error that names the interface", err)
 	}
 }

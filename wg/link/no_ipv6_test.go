@@ -32,12 +32,12 @@ func TestSetWithoutIPv6(t *testing.T) {
 			t.Errorf("the routes: %s", got)
 		}
 		if told != i+1 {
-			t.Errorf("told %d times after %d calls", told, i+1)
+			t.Errorf("NoIPv6 was called %d times after %d calls of Set", told, i+1)
 		}
 	}
 	n.Run("sysctl", "-w", "net.ipv6.conf.all.disable_ipv6=0", "net.ipv6.conf.form0.disable_ipv6=0")
 	set()
 	if got := n.Run("ip", "-6", "route"); told != 2 || !strings.Contains(got, "fd5b:995c:5fb7::/48 dev form0") {
-		t.Errorf("switched on again, told %d times: %s", told, got)
+		t.Errorf("with IPv6 enabled again, NoIPv6 was called %d times in total, want 2 and an IPv6 route: %s", told, got)
 	}
 }

@@ -71,7 +71,7 @@ func TestInsideResolvconf(t *testing.T) {
 	}
 	before := read()
 	if got := readNameservers("/etc"); len(got) != 1 || got[0] != "192.0.2.1" {
-		t.Fatalf("to begin with, %q", before)
+		t.Fatalf("the initial resolv.conf is %q, want only the name server 192.0.2.1", before)
 	}
 	state := filepath.Join(t.TempDir(), "set")
 	r, err := New(Config{State: state})
@@ -90,6 +90,6 @@ func TestInsideResolvconf(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := next.Undo(context.Background()); err != nil || read() != before {
-		t.Errorf("taken back: %v\n%s", err, read())
+		t.Errorf("Undo did not restore resolv.conf: %v\n%s", err, read())
 	}
 }

@@ -94,9 +94,9 @@ func TestRealResolved(t *testing.T) {
 		}
 	}
 	for name, conf := range map[string]string{
-		"as Debian has it":            "",
-		"DNSSEC and DNS-over-TLS":     "DNSSEC=yes\nDNSOverTLS=yes",
-		"DNSSEC where the server can": "DNSSEC=allow-downgrade",
+		"Debian's defaults":             "",
+		"DNSSEC and DNS-over-TLS":       "DNSSEC=yes\nDNSOverTLS=yes",
+		"DNSSEC with downgrade allowed": "DNSSEC=allow-downgrade",
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -281,7 +281,7 @@ func TestInsideResolved(t *testing.T) {
 		}
 		m, e := mesh.take(), elsewhere.take()
 		if m[ours] != set || m[nobodys] != set || e[ours] == set || e[nobodys] == set || m[elses] {
-			t.Errorf("%s: the mesh was asked for %v, and elsewhere for %v", when, m, e)
+			t.Errorf("%s: queries went to the wrong server: the mesh received %v, the other server %v", when, m, e)
 		}
 	}
 	dies := func() {
@@ -297,7 +297,7 @@ func TestInsideResolved(t *testing.T) {
 		}
 		line, err := bufio.NewReader(out).ReadString('\n')
 		if err != nil || line != "set by systemd-resolved, <nil>\n" {
-			t.Errorf("it says %q, %v", line, err)
+			t.Errorf("the child process printed %q (error %v), want success with systemd-resolved", line, err)
 		}
 		if err := cmd.Process.Kill(); err != nil {
 			t.Error(err)
@@ -310,7 +310,7 @@ func TestInsideResolved(t *testing.T) {
 			t.Error(err)
 		}
 		if _, err := os.Stat(state); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("it still remembers: %v", err)
+			t.Errorf("the state file was not removed by Undo: %v", err)
 		}
 	}
 

@@ -102,20 +102,20 @@ func TestSet(t *testing.T) {
 		calls    string
 		undo     string // the calls that Undo then makes
 	}{
-		{name: "resolved, by its own file", commands: map[string]string{"resolvectl": ""}, etc: map[string]string{"resolv.conf": "search x\nnameserver 127.0.0.53\n"},
+		{name: "resolved, named in resolv.conf", commands: map[string]string{"resolvectl": ""}, etc: map[string]string{"resolv.conf": "search x\nnameserver 127.0.0.53\n"},
 			by: "systemd-resolved", calls: resolved, undo: "resolvectl revert lo"},
-		{name: "resolved, by the C library's switch", commands: map[string]string{"resolvectl": ""}, etc: map[string]string{"nsswitch.conf": "passwd: files\nhosts: files resolve [!UNAVAIL=return] dns\n"},
+		{name: "resolved, named in nsswitch.conf", commands: map[string]string{"resolvectl": ""}, etc: map[string]string{"nsswitch.conf": "passwd: files\nhosts: files resolve [!UNAVAIL=return] dns\n"},
 			by: "systemd-resolved", calls: resolved, undo: "resolvectl revert lo"},
-		{name: "resolved before resolvconf", commands: map[string]string{"resolvectl": "", "resolvconf": first}, etc: map[string]string{"resolv.conf": "nameserver 127.0.0.53\n"},
+		{name: "resolved is preferred to resolvconf", commands: map[string]string{"resolvectl": "", "resolvconf": first}, etc: map[string]string{"resolv.conf": "nameserver 127.0.0.53\n"},
 			by: "systemd-resolved", calls: resolved, undo: "resolvectl revert lo"},
-		{name: "resolved that nobody asks", commands: map[string]string{"resolvectl": ""}, etc: map[string]string{"resolv.conf": "nameserver 192.0.2.1\n", "nsswitch.conf": "hosts: files dns\n#hosts: resolve\n"},
+		{name: "resolved that the host does not use", commands: map[string]string{"resolvectl": ""}, etc: map[string]string{"resolv.conf": "nameserver 192.0.2.1\n", "nsswitch.conf": "hosts: files dns\n#hosts: resolve\n"},
 			err: "splitdns: " + errNoService.Error(), calls: strings.TrimSpace(asked)},
 		{name: "resolved that does not run", commands: map[string]string{"resolvectl": "exit 1", "resolvconf": first}, etc: map[string]string{"resolv.conf": "nameserver 127.0.0.53\n"},
 			by: "resolvconf", calls: asked + added, undo: "resolvconf -d tun0.lo"},
 		{name: "resolved that refuses", commands: map[string]string{"resolvectl": `case "$1" in domain) echo denied; exit 1;; esac`, "resolvconf": first}, etc: map[string]string{"resolv.conf": "nameserver 127.0.0.53\n"},
 			by: "resolvconf", calls: strings.Replace(resolved, "resolvectl default-route lo false", "resolvectl revert lo\n"+added, 1), undo: "resolvconf -d tun0.lo"},
 		{name: "openresolv", commands: map[string]string{"resolvconf": first}, by: "resolvconf", calls: added, undo: "resolvconf -d tun0.lo"},
-		{name: "resolvconf that puts another first", commands: map[string]string{"resolvconf": `echo "nameserver 192.0.2.1" >ETC/resolv.conf`},
+		{name: "resolvconf that puts another server first", commands: map[string]string{"resolvconf": `echo "nameserver 192.0.2.1" >ETC/resolv.conf`},
 			err: "splitdns: resolvconf: it puts other servers before 10.128.0.53: 192.0.2.1", calls: added + "\nresolvconf -d tun0.lo"},
 		{name: "resolvconf that fails", commands: map[string]string{"resolvconf": `case "$1" in -a) echo broken; exit 3;; esac`},
 			err: "splitdns: resolvconf: resolvconf -a tun0.lo: exit status 3: broken", calls: added + "\nresolvconf -d tun0.lo"},
@@ -134,14 +134,14 @@ func TestSet(t *testing.T) {
 				t.Errorf("calls:\n%s\nwant:\n%s", got, tt.calls)
 			}
 			if m.remembers() != (tt.by != "") {
-				t.Errorf("remembers: %v", m.remembers())
+				t.Errorf("state file exists: %v, want the opposite", m.remembers())
 			}
 			m.again() // as after a crash
 			if err := m.undo(); err != nil || m.calls() != tt.undo || m.remembers() {
-				t.Errorf("taken back: %v", err)
+				t.Errorf("Undo failed, ran the wrong commands or left the state file: %v", err)
 			}
 			if err := m.undo(); err != nil || m.calls() != "" {
-				t.Errorf("taken back twice: %v", err)
+				t.Errorf("a second Undo failed or ran commands: %v", err)
 			}
 		})
 	}
@@ -217,7 +217,7 @@ func TestInvalidWantIsRejected(t *testing.T) {
 		}
 	}
 	if _, err := New(Config{}); err == nil {
-		t.Error("a resolver that cannot remember")
+		t.Error("New accepted a Config without a state file")
 	}
 }
 
