@@ -69,7 +69,7 @@ func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 			defer client.Close()
 			got := make([]byte, len(said))
 			if _, err := io.ReadFull(client, got); err != nil || string(got) != said {
-				t.Fatalf("it hears %q, %v", got, err)
+				t.Fatalf("the client read %q, %v", got, err)
 			}
 			if _, err := client.Write([]byte{1}); err != nil {
 				t.Fatal(err)

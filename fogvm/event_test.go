@@ -60,7 +60,7 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 				t.Errorf("got %+v, want %s, %s", e, want, cause)
 			}
 		case <-time.After(time.Minute):
-			t.Fatalf("not told: %s", want)
+			t.Fatalf("no event arrived, want %s", want)
 		}
 		return e
 	}
@@ -121,6 +121,6 @@ func TestRebootsEmitEvents(t *testing.T) {
 		w.applyStatus(s)
 	}
 	if len(told) != 1 || told[0] != Rebooted {
-		t.Errorf("told %v", told)
+		t.Errorf("events %v, want one reboot", told)
 	}
 }

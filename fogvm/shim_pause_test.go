@@ -75,7 +75,7 @@ func TestPausedVMIsResumed(t *testing.T) {
 		select {
 		case reason = <-told:
 		case <-time.After(10 * time.Second):
-			t.Fatalf("told only %q", all)
+			t.Fatalf("only these reasons were reported: %q", all)
 		}
 		all = append(all, reason)
 		st := s.currentStatus()
@@ -86,7 +86,7 @@ func TestPausedVMIsResumed(t *testing.T) {
 			break
 		}
 		if !strings.HasPrefix(reason, why) {
-			t.Errorf("told %q", reason)
+			t.Errorf("the reported reason is %q", reason)
 		}
 	}
 	cancel()

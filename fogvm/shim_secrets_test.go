@@ -110,12 +110,12 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	}
 	want := `{"secrets":[{"name":"DB","value":"` + hunter + `","env":true}]}`
 	if got := nextOf(t, told, "secrets"); got != want {
-		t.Errorf("told %s", got)
+		t.Errorf("the agent received %s", got)
 	}
 	for m := ""; !strings.HasPrefix(m, `{"config"`); { // the set may be sent twice
 		m = <-told
 		if m == "" || strings.HasPrefix(m, `{"secrets"`) && m != want || strings.HasPrefix(m, `{"config"`) && strings.Contains(m, hunter) {
-			t.Fatalf("told %q", m)
+			t.Fatalf("the agent received %q", m)
 		}
 	}
 	again := toldGuest(t, s)

@@ -111,7 +111,7 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 			m = r.manage(t)
 			m.sync(t, r.vm)
 			if s, _ := m.status("web-0"); !ready(s) {
-				t.Errorf("it runs: %+v", s)
+				t.Errorf("the VM is not ready: %+v", s)
 			}
 			r.cfg.Fake.Kill("web-0", "crash")
 			m.await(t, r, "web-0", "failed", func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, specFile) })

@@ -23,7 +23,7 @@ func TestParseRef(t *testing.T) {
 		"abcdefghijklmnopqrstuvwxyz234567": {text: "abcdefghijklmnopqrstuvwxyz234567", name: "abcdefghijklmnopqrstuvwxyz234567", slot: -1},
 	} {
 		if got, err := parseRef(in); err != nil || got != want {
-			t.Errorf("parseHost(%q) = %+v, %v; want %+v", in, got, err, want)
+			t.Errorf("parseRef(%q) = %+v, %v; want %+v", in, got, err, want)
 		}
 	}
 	for _, in := range []string{"", "@x", "x@", "x/", "x/y", "/0", "-oProxyCommand=x", "a@-b", "-a@b", "x/-1", "x/99999999"} {

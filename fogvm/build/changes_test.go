@@ -55,7 +55,7 @@ func TestChangesBecomeALayer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if files.Deleted != 1 || files.Files != 3 || len(files.Warnings) != 2 || !strings.Contains(files.Warnings[0], "password of alice") {
-		t.Errorf("it says %+v", files)
+		t.Errorf("the summary of the changes is %+v", files)
 	}
 	got := map[string]string{}
 	for r := tar.NewReader(&out); ; {

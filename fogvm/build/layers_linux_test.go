@@ -106,7 +106,7 @@ func TestUnknownPackagesNeverReachAptGet(t *testing.T) {
 		t.Fatalf("got %v", err)
 	}
 	if !strings.HasSuffix(step.Tail, "E: Unable to locate package tre.\nE: Unable to locate package gone\n") || strings.Contains(step.Tail, "apt-get -q -y") {
-		t.Errorf("it said:\n%s", step.Tail)
+		t.Errorf("the step's output ends with:\n%s", step.Tail)
 	}
 	p.write(map[string]string{"Formfile": "NAME a\nNOCOPY\nINSTALL python3 g++\n"})
 	p.mustBuild()

@@ -378,7 +378,7 @@ func TestOutputBufferDropsOldestBytes(t *testing.T) {
 
 func TestGuestWithoutAnEntrypointIsNotReadyWhileItIsSetUp(t *testing.T) {
 	if s, _ := (condition{configured: true, applying: true}).computeStatus(time.Now()); s.Phase != PhaseStarting {
-		t.Errorf("it is %s", s.Phase)
+		t.Errorf("the phase is %s, want starting", s.Phase)
 	}
 }
 

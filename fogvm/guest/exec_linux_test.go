@@ -101,7 +101,7 @@ func TestExecThatDoesNotRead(t *testing.T) {
 		if _, err := RunExec(ctx, client, ExecIO{Stdin: input, Stdout: io.Discard, Stderr: io.Discard}); !errors.Is(err, context.Canceled) {
 			t.Errorf("got %v", err)
 		}
-		awaitClosed(t, "the command's end", ended)
+		awaitClosed(t, "the command exits", ended)
 	})
 	t.Run("the client ignores the flow-control window", func(t *testing.T) {
 		client, ended := execOn(t, "sleep", "9999")
@@ -112,7 +112,7 @@ func TestExecThatDoesNotRead(t *testing.T) {
 				t.Fatal("the guest accepted more than four windows of unread input")
 			}
 		}
-		awaitClosed(t, "the command's end", ended)
+		awaitClosed(t, "the command exits", ended)
 	})
 }
 

@@ -61,7 +61,7 @@ func TestMemoryWatchWaitsForTheKernel(t *testing.T) {
 		}
 		synctest.Wait()
 		if said != m.lastKillSince(began) || said == "" {
-			t.Errorf("told %q", said)
+			t.Errorf("the kill was reported as %q", said)
 		}
 		time.Sleep(time.Second)
 		if got := m.awaitKillSince(time.Now()); got != "" {

@@ -141,7 +141,7 @@ func TestSupervise(t *testing.T) {
 		up := func(_ appEvent, output string) bool { return strings.Contains(output, "up") }
 		_, out := superviseIn(t, nil, RestartAlways, argv, up, func(e *supervisor) { e.stopSignal = syscall.SIGINT })
 		if out != "up\ninterrupted\n" {
-			t.Errorf("it said %q", out)
+			t.Errorf("the program printed %q", out)
 		}
 	})
 	t.Run("the program gets SIGTERM on stop", func(t *testing.T) {

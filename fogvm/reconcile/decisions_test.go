@@ -23,6 +23,6 @@ func TestDecisionsAreReportedOnce(t *testing.T) {
 		r.reportDecisions(decisions)
 	}
 	if want := (Replica{Instance: "i", Slot: 1, Name: "web", Owner: owner}); len(told) != 2 || told[0] != want {
-		t.Errorf("told %+v, want %+v twice", told, want)
+		t.Errorf("reported %+v, want %+v twice", told, want)
 	}
 }

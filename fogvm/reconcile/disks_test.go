@@ -40,7 +40,7 @@ func TestPackOfADiskIsKept(t *testing.T) {
 		m.rec.packs.collectGarbage(context.Background())
 		slices.Sort(want)
 		if got := slices.Sorted(slices.Values(m.rec.packs.completePacks())); !slices.Equal(got, want) {
-			t.Errorf("it holds %v, want %v", got, want)
+			t.Errorf("the node stores the packs %v, want %v", got, want)
 		}
 	}
 	holds(one, two)

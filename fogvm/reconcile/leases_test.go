@@ -151,7 +151,7 @@ func TestFence(t *testing.T) {
 	t.Logf("taken over %v after the pause", boottime.Now()-paused)
 
 	first.end.setCut(false)
-	within(t, 60*time.Second, "the first gives up", func() error {
+	within(t, 60*time.Second, "the first node gives up the slot", func() error {
 		if n := len(first.vms.List()); n != 0 {
 			return fmt.Errorf("%+v; claims %+v; dead %v", first.vms.List(), first.state.View().Claims(f.id), first.prober.Dead())
 		}
@@ -262,7 +262,7 @@ func TestStopMinority(t *testing.T) {
 	}
 	second := f.serves("the majority takes over", first)
 	first.end.setCut(false)
-	within(t, 60*time.Second, "the first gives up", func() error {
+	within(t, 60*time.Second, "the first node gives up the slot", func() error {
 		if vms := first.vms.List(); len(vms) != 0 {
 			return fmt.Errorf("%+v", vms)
 		}

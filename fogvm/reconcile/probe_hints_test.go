@@ -197,6 +197,6 @@ func TestSuspectedNodeContradicts(t *testing.T) {
 		t.Fatal("the node's hint that it is alive was refused or not delivered")
 	}
 	if e := heard[0]; !e.Alive || e.From != e.Peer || e.Incarnation != (live.Incarnation{Epoch: 5, Count: 1}) {
-		t.Errorf("it says %+v", e)
+		t.Errorf("the delivered hint is %+v", e)
 	}
 }

@@ -43,7 +43,7 @@ func TestNodeThatWasTakenOut(t *testing.T) {
 	close(end)
 	within(t, 20*time.Second, "the removed node shuts its VM down", m.shutDown)
 	if m.rec.Deciding() {
-		t.Error("it decides")
+		t.Error("the removed node still plans")
 	}
 	m.kill()
 	m.unserve = nil

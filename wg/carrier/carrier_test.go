@@ -180,7 +180,7 @@ func TestStreamFirstThenDirectPath(t *testing.T) {
 	a, b := w.add(0, true), w.add(1, false) // b is found by its probes
 	w.knowEachOther()
 	a.echo(b, 16)
-	w.until("both send straight", func() bool { return a.hasDirectPath(b) && b.hasDirectPath(a) })
+	w.until("both nodes have a direct path", func() bool { return a.hasDirectPath(b) && b.hasDirectPath(a) })
 	w.mu.Lock()
 	w.refused = true
 	for _, v := range w.nodes {
@@ -477,7 +477,7 @@ func TestRealAddressFallsBackToStream(t *testing.T) {
 	a, b := w.add(0, true), w.add(1, true)
 	w.knowEachOther()
 	a.echo(b, 16)
-	w.until("both send straight", func() bool { return a.hasDirectPath(b) && b.hasDirectPath(a) })
+	w.until("both nodes have a direct path", func() bool { return a.hasDirectPath(b) && b.hasDirectPath(a) })
 	for v, o := range map[*node]*node{a: b, b: a} {
 		if err := v.device.Configure([]wgtypes.PeerConfig{{PublicKey: o.public, Endpoint: net.UDPAddrFromAddrPort(o.announced[0])}}); err != nil {
 			t.Fatal(err)
