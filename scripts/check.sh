@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# The quick half of the tests: what is wrong without running a swarm.
+# Runs the static checks and the unit tests, which need no running swarm.
 #
-#   scripts/check.sh           all of it, ending in the count
-#   EVENTS=DIR …               events go to DIR, and the caller counts
+#   scripts/check.sh           run all, and print the number of passed and failed tests
+#   EVENTS=DIR …               write the test events to DIR; the caller counts them
 . "$(dirname "$0")/env.sh"
 
 command -v go >/dev/null || scripts/setup.sh
@@ -43,16 +43,16 @@ step tidy go mod tidy -diff
 step vet go vet -tags e2e ./...
 step typednil go vet -tags e2e -vettool="$typednil" ./...
 step staticcheck "$staticcheck" -tags e2e ./...
-# Virtual hours, a thousand nodes and decisions run in one goroutine, where -race finds
-# nothing, and slowly under it. Real hosts in virtual time take ten times as long.
+# These packages run without -race. The simulator and the planner use one goroutine, so -race would
+# only slow them down. sim/live takes ten times as long with it.
 single='/(sim|sim/(chance|des|gossip|live|regions|scenario)|crdt/place/plan)$'
 mapfile -t packages < <(go list ./... | grep -Ev "$single")
 mapfile -t pure < <(go list ./... | grep -E "$single")
 "$count" go "$events/unit.json" -race -timeout 20m "${packages[@]}" || failed=1
 "$count" go "$events/sim.json" -timeout 20m "${pure[@]}" || failed=1
-# A few of them for a minute show races of what is around them.
+# One short run of sim/live still finds races in the code that drives its hosts.
 "$count" go "$events/hosts.json" -race -timeout 5m -run '^TestPlayReportsViolations$' ./sim/live || failed=1
-# As long take twenty transfers of 256 MiB, of which -race sees shorter ones.
+# Twenty transfers of 256 MiB are too slow with -race, which checks shorter transfers above.
 [ -z "${FORMATION_SLOW:-}" ] ||
 	"$count" go "$events/transfers.json" -timeout 20m -run '^TestTransfersAreComplete$' ./p2p/exchange || failed=1
 

@@ -1,11 +1,10 @@
 #!/bin/sh
-# Runs once inside the bootstrap, after the packages are in place and while apt
-# still knows the archive. $1 is the root of the new system, ARCH its Debian
-# architecture. What lands in $1/.formation is taken out again by the splitter.
+# mmdebstrap runs this hook after it has installed the packages, while apt can still use the
+# archive. $1 is the root of the new system, and ARCH is its Debian architecture. The files in
+# $1/.formation do not enter the root file system: split.go moves them out.
 #
-# The kernel is unpacked rather than installed: its package wants an initramfs
-# generator, a boot loader's hooks and 100 MB beside the root filesystem, and
-# none of that is used by a guest that is booted with -kernel and -initrd.
+# The hook unpacks the kernel instead of installing it. Its package needs an initramfs generator,
+# a boot loader's hooks and 100 MB more, and a guest that boots with -kernel and -initrd uses none.
 set -eu
 root=$1
 side=$root/.formation
@@ -30,7 +29,7 @@ sha256sum "$side"/deb/*.deb | cut -d ' ' -f 1 >"$side/kernel-sha256"
 in_root dpkg-query -W -f '${Package} ${Version} ${Architecture}\n' | LC_ALL=C sort >"$side/packages"
 rm -rf "$side/deb"
 
-# The guest's own sources: the public archive, whatever mirror built this.
+# The guest uses the public archive, even if this build uses a mirror.
 cat >"$root/etc/apt/sources.list" <<SOURCES
 deb http://deb.debian.org/debian $SUITE main
 deb http://deb.debian.org/debian $SUITE-updates main
@@ -39,7 +38,7 @@ SOURCES
 rm -f "$root"/etc/apt/sources.list.d/*.list "$root"/etc/apt/sources.list.d/*.sources \
 	"$root"/etc/apt/preferences.d/formation-build
 
-# sshd: keys only unless the guest agent says otherwise. sshd keeps the first
+# sshd accepts only keys, unless the agent allows passwords. sshd keeps the first
 # value it reads, so a drop-in that sorts before this one overrides it.
 cat >"$root/etc/ssh/sshd_config.d/50-formation.conf" <<'SSHD'
 PasswordAuthentication no
@@ -49,11 +48,11 @@ UseDNS no
 PrintMotd no
 SSHD
 chmod 0644 "$root/etc/ssh/sshd_config.d/50-formation.conf" "$root/etc/apt/sources.list"
-# Host keys are born in the guest; a key in an image would be everybody's key.
+# Each guest generates its host keys. All guests would share a key in the base.
 rm -f "$root"/etc/ssh/ssh_host_*
 
-# What a machine without a keyboard, that is replaced rather than upgraded, has no use
-# for. Disabled, and not masked: whoever wants one of them enables it.
+# A guest has no keyboard, and is replaced instead of upgraded, so it needs none of these units.
+# They are disabled and not masked, so that a Formfile can enable them.
 for unit in apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer getty@tty1.service; do
 	in_root systemctl --quiet disable "$unit" || echo "no unit $unit" >&2
 done

@@ -1,10 +1,9 @@
 #!/bin/sh
-# Runs before the first package is unpacked. $1 is the root of the new system,
-# ARCH its Debian architecture.
+# mmdebstrap runs this hook before it unpacks the first package. $1 is the root of the new system,
+# and ARCH is its Debian architecture.
 #
-# /usr is merged from the start, by links: without them apt pulls the usrmerge
-# package and with it 48 MB of perl. The pin makes the solver take usr-is-merged,
-# which only checks the result.
+# The links merge /usr from the start. Without them, apt installs usrmerge and 48 MB of perl. The
+# pin makes apt choose usr-is-merged instead, which only checks the result.
 set -eu
 root=$1
 links="bin sbin lib"

@@ -74,7 +74,7 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: 'ALERTS{alertname="FormationNodeDown",alertstate="firing",instance="n2",job="formation",severity="page"}', value: 1}
-  # That alert does not hide a second node, which only its peers miss.
+  # The alert for the power cut does not hide a second node, which only its peers miss.
   - interval: 1m
     input_series:
       - {series: 'up{instance="n2",job="formation"}', values: '1x9 0x20'}
@@ -127,7 +127,7 @@ tests:
       - expr: 'ALERTS{alertname="FormationStateNotWritable",alertstate="firing"}'
         eval_time: 12m
         exp_samples: [{labels: 'ALERTS{alertname="FormationStateNotWritable",alertstate="firing",instance="n1",job="formation",severity="page"}', value: 1}]
-  # It fills at 1 GB a minute.
+  # The disk fills at 1 GB a minute.
   - interval: 1m
     input_series:
       - {series: 'formd_data_free_bytes{instance="n1",job="formation"}', values: '20e9-1e9x18 1e9x20'}

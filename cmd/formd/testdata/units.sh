@@ -1,7 +1,7 @@
 #!/bin/bash
 # Runs the units of scripts/package under a systemd of its own, for TestUnits: in
 # mount and process namespaces, as a user's manager, with $1/formd in place of
-# formd. $1/log says what was asked of it, in order.
+# formd. $1/log records the calls of that program, in order.
 set -eu
 dir=$1
 mount -t tmpfs tmpfs /run
@@ -9,7 +9,7 @@ mkdir -p /run/systemd/system "$dir/run" "$dir/config/systemd/user"
 chmod 700 "$dir/run"
 export HOME=$dir XDG_RUNTIME_DIR=$dir/run XDG_CONFIG_HOME=$dir/config
 for unit in formd formd-guests; do
-	# RequiresMountsFor is of system units only.
+	# Only system units can have RequiresMountsFor.
 	sed "s|/usr/bin/formd|$dir/formd|; s/^Type=notify/Type=simple/; /^RequiresMountsFor/d" \
 		"../../scripts/package/$unit.service" >"$dir/config/systemd/user/$unit.service"
 done

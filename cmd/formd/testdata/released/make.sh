@@ -12,7 +12,7 @@ export HOME=$dir/home FORM_PASSWORD=fixture FORM_API=unix://$dir/s XDG_RUNTIME_D
 unset XDG_CONFIG_HOME XDG_DATA_HOME XDG_CACHE_HOME XDG_STATE_HOME FORM_CONFIG FORM_PEER FORM_TICKET FORM_KEY_FILE
 mkdir -p "$HOME" "$XDG_RUNTIME_DIR"
 pack=$(cd "$here" && HOME=/root go run pack.go "$dir/pack.car")
-# The invite has ended by the time that anybody opens this: members stay members.
+# The invite will have expired when a test opens the fixture; members must stay members.
 "$bin/formd" run --data "$dir/node" --api "$FORM_API" --vm-driver fake --web off --metrics off --no-mdns --no-portmap --mesh off \
 	--listen /ip4/127.0.0.1/tcp/0 --memory 4G --disk 50G --cpus 4 --accept any >"$dir/out" 2>"$dir/err" &
 node=$!
