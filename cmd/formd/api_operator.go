@@ -42,7 +42,7 @@ func (o *operator) NameOperator(ctx context.Context, node, owner stmt.Key) error
 		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("to list the nodes: form node ls")
 	case o.id.RootKey == nil:
 		return api.Problemf(api.ExitNotAllowed, "this node does not have the network's root key, so it cannot assign an operator").
-			WithHint("run the command on a node that has the root key, or let the owner confirm the node: form node operator NODE; " + restoreRootHint)
+			WithHint("run the command on a node that has the root key, or let the owner confirm the node: form node operator " + v.ShowNode(node) + "; " + restoreRootHint)
 	}
 	return o.state.NameOperator(ctx, node, owner)
 }

@@ -63,9 +63,9 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 		add("votes", "fail", "cannot write lease votes, so this node grants no leases, and replicas with PARTITION fence that need its vote pause: "+why,
 			"free some space or repair the disk under --data; formd recovers without a restart")
 	}
-	if n := len(h.state.OmittedInstances()); n > 0 {
-		add("left out", "warn", fmt.Sprintf("%d instances began a new epoch that left out a concurrent change", n),
-			"form manage inspect INSTANCE shows the change; repeat it if you still want it")
+	if ids := slices.Sorted(maps.Keys(h.state.OmittedInstances())); len(ids) > 0 {
+		add("left out", "warn", countNoun(len(ids), "instance")+" began a new epoch that left out a concurrent change",
+			"the owner can see such a change with form manage inspect "+ids[0]+", and repeat it if it is still wanted")
 	}
 	out = append(out, twinChecks(h.state, h.id.nodeKey(), dead)...)
 	if list := h.state.Equivocations(); len(list) > 0 {
@@ -73,7 +73,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	}
 	if gone := h.state.Forgotten(); len(gone) > 0 {
 		add("forgotten", "warn", fmt.Sprintf("dead for a week and no longer counted: %s", summariseKeys(gone, stmt.Key.String)),
-			"if the node will not return, run form node forget NODE on a node that has the root key, or with its operator's key")
+			forgetFix(gone[0].String())+" (on a node that has the root key, or with its operator's key)")
 	}
 	if h.rec.Deciding() {
 		out = append(out, swarmChecks(h.rec.WorldOf(h.state.View()), h.state.ClosedOwners(), show)...)
@@ -130,7 +130,7 @@ func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, s
 	case rank(e) == 0:
 		c.State, c.Fix = "fail", "another host runs with this node's key or with a copy of --data: stop one of them and give it an empty --data"
 	case rank(e) == 1:
-		c.Fix = "two hosts used its key, or it is dishonest: ask its operator, or run form node forget NODE on a node that has the root key"
+		c.Fix = "two hosts used its key, or it is dishonest: ask its operator, or run form node forget " + show(e.Author) + " on a node that has the root key"
 	default:
 		c.Fix = "the owner's next form manage update resolves this; a device that was restored from a backup needs nothing else"
 	}
@@ -268,9 +268,12 @@ func reachabilityCheck(dead map[stmt.Key]time.Duration, members int, seen []peer
 	if len(dead) == 0 {
 		return api.Check{Name: "nodes", State: "ok", Detail: "every node that this node probes answers"}
 	}
+	silent := slices.SortedFunc(maps.Keys(dead), stmt.Key.Compare)
 	var cut []string
-	for _, k := range slices.SortedFunc(maps.Keys(dead), stmt.Key.Compare) {
+	var firstCut stmt.Key
+	for _, k := range silent {
 		if i := slices.IndexFunc(seen, func(w peerReport) bool { return w.live[k] }); i >= 0 {
+			firstCut = cmp.Or(firstCut, k)
 			cut = append(cut, fmt.Sprintf("%s (reached by %s)", show(k), show(seen[i].peer)))
 		}
 	}
@@ -279,13 +282,21 @@ func reachabilityCheck(dead map[stmt.Key]time.Duration, members int, seen []peer
 			Fix: "check this host's network first, then formd on the other hosts"}
 	}
 	if len(cut) == 0 {
-		return api.Check{Name: "nodes", State: "warn", Detail: "no answer from " + summariseKeys(slices.SortedFunc(maps.Keys(dead), stmt.Key.Compare), show),
-			Fix: "start formd there again; if the host will not return: form node forget NODE"}
+		return api.Check{Name: "nodes", State: "warn", Detail: "no answer from " + summariseKeys(silent, show),
+			Fix: "start formd there again; " + forgetFix(show(silent[0]))}
 	}
 	return api.Check{
 		Name: "nodes", State: "warn", Detail: fmt.Sprintf("this node cannot reach %s that others can: %s", countNoun(len(cut), "node"), strings.Join(cut[:min(len(cut), 3)], ", ")),
-		Fix: "check the routes and firewalls between this host and the addresses that form node status NODE shows",
+		Fix: routesFix(show(firstCut)),
 	}
+}
+
+func forgetFix(node string) string {
+	return fmt.Sprintf("if %[1]s will not return: form node forget %[1]s", node)
+}
+
+func routesFix(node string) string {
+	return "check the routes and firewalls between this host and the addresses that form node status " + node + " shows"
 }
 
 // diskChecks checks the file systems that the node writes to.

@@ -44,7 +44,7 @@ func linksCheck(links map[stmt.Key]reconcile.Link, alive func(stmt.Key) bool, sh
 	switch {
 	case len(cut) > 0:
 		c.State, c.Detail = "warn", fmt.Sprintf("no answer on the direct path to %s, which other nodes reach", summariseKeys(cut, show))
-		c.Fix = "check the routes and firewalls between this host and the addresses that form node status NODE shows"
+		c.Fix = routesFix(show(cut[0]))
 	case len(bad) > 0:
 		c.State, c.Detail = "warn", fmt.Sprintf("bad links to %s: of the last %s, %d got no answer and %d took more than a second", summariseKeys(bad, show), countNoun(sum.Probes, "probe"), sum.Lost, sum.Slow)
 		c.Fix = "look for packet loss between the hosts with ping or mtr; form peers shows the round-trip times"
