@@ -70,7 +70,7 @@ type RunConfig struct {
 	Expose      []Port   `json:"expose,omitempty" cbor:"expose,omitempty"`         // in Formfile order
 	Health      *Health  `json:"health,omitempty" cbor:"health,omitempty"`         // nil: ready when its ports listen, or after 10 s without ports
 	Restart     string   `json:"restart,omitempty" cbor:"restart,omitempty"`       // always | on-failure | never
-	Init        string   `json:"init,omitempty" cbor:"init,omitempty"`             // agent | systemd (no guest supports systemd yet)
+	Init        string   `json:"init,omitempty" cbor:"init,omitempty"`             // agent | systemd
 	Partition   string   `json:"partition,omitempty" cbor:"partition,omitempty"`   // keep | stop-minority | fence
 	Replicas    int      `json:"replicas,omitempty" cbor:"replicas,omitempty"`     // 1–64; 0: chosen when the pack is shipped
 	GPU         []GPU    `json:"gpu,omitempty" cbor:"gpu,omitempty"`               // requested devices
