@@ -35,7 +35,7 @@ type Config struct {
 	Init string `json:"init,omitempty"`
 	// Mesh is the guest's identity on the mesh, or nil if the guest does not join it.
 	Mesh *MeshConfig `json:"mesh,omitempty"`
-	// Task is set in a guest of form run.
+	// Task is set if "form run" started this guest to run one command.
 	Task *Task `json:"task,omitempty"`
 
 	run.Settings // shared with the Formfile and the pack

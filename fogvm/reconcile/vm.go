@@ -242,7 +242,7 @@ func guestConfig(s *crdt.Spec, root *store.Root, slot int) guest.Config {
 		reason := guest.ReasonRestoringVolumes
 		if again := s.Env[guest.VolumesCommand]; again != "" {
 			reason += "; if that was interrupted, run it again"
-			// The guest cuts a longer text at its start, which form restore waits for.
+			// The guest would cut off the start of a longer text, and "form restore" looks for that start.
 			if whole := reason + ": " + again; len(whole) <= guest.MaxReason/2 {
 				reason = whole
 			}

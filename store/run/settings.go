@@ -12,7 +12,8 @@ import (
 
 // Settings describe how an instance runs. formfile.File, store.RunConfig and guest.Config embed
 // them, and each stage copies them unchanged. A new Formfile instruction for the guest therefore
-// needs one field here, with its limits in Check; see store/formfile/instructions.go for the rest.
+// needs one field here, with its limits in Check. The guest reads the field from its Config, as
+// fogvm/guest/entrypoint_linux.go does with StopSignal.
 //
 // Every key must have omitempty, so that a pack that does not use the setting keeps its CID.
 type Settings struct {

@@ -139,7 +139,7 @@ func (p *planner) vacancyDecision(s *crdt.Spec, claims []crdt.Claim, slot int) D
 func (p *planner) supersededDecision(s *crdt.Spec, c, holder crdt.Claim) Decision {
 	d := Decision{Slot: Slot{c.Instance, c.Slot}, Change: Trimmed, Other: holder.Node}
 	switch {
-	case hasSingleReplica(s) && c.Generation%2 == 0 && holder.Generation%2 == 1:
+	case hasSingleReplica(s) && c.Generation%2 == 0 && holder.Generation%2 == 1: // odd: has the data; see takeback.go
 		d.Change, d.Reason = GaveBack, "that node has the replica's data"
 	case strings.HasPrefix(c.Reason, reasonHandsOver):
 		d.Change = HandedOver

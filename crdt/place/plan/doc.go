@@ -1,6 +1,7 @@
 // Package plan decides which replicas one node runs, which packs it fetches and which claims it
 // publishes. Plan is a pure function of what the node knows: it uses no clock, randomness,
-// goroutine, disk or network.
+// goroutine, disk or network. A slot is the number of a replica. A node signs a claim to run a slot,
+// and the holder is the node whose claim counts.
 //
 // Guarantees, for nodes with equal views:
 //

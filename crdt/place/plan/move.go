@@ -95,7 +95,7 @@ func (p *planner) findMove(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from
 // requires:
 //
 //   - Every slot serves the current spec on one node that may keep it, and there is no other claim.
-//   - The partition contract is "keep". No other lets two nodes run a slot during a move.
+//   - The partition contract is "keep". The other contracts forbid two replicas of one slot.
 //   - The instance has several replicas and no volumes. Otherwise its data exists nowhere else.
 func (w World) steadyHolders(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Claim, bool) {
 	if s.Replicas < 2 || hasVolumes(s) || s.Partition != "" && s.Partition != "keep" {
