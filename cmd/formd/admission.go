@@ -27,15 +27,15 @@ type memberState interface {
 // admission accepts connections from member nodes, and from clients that present a session of an
 // admitted owner. It remembers which owner each client acts for.
 type admission struct {
-	network stmt.NetworkID
-	self    stmt.Key
-	hello   []byte
-	now     func() time.Time
-	vouched map[stmt.Key]bool // peers whose membership may rest on an expired invite
-	gaveWay <-chan struct{}   // closed when this node yields to its twin; it then admits nobody
-	removed <-chan struct{}   // closed when this node is removed; it then admits only member nodes
+	network       stmt.NetworkID
+	self          stmt.Key
+	hello         []byte
+	now           func() time.Time
+	vouched       map[stmt.Key]bool // peers whose membership may rest on an expired invite
+	yieldedToTwin <-chan struct{}   // closed when this node yields to its twin; it then admits nobody
+	removed       <-chan struct{}   // closed when this node is removed; it then admits only member nodes
 
-	answeredTwin atomic.Bool // after gaveWay: the last reply to the twin no longer needs a connection
+	answeredTwin atomic.Bool // after yieldedToTwin: the last reply to the twin no longer needs a connection
 
 	state    memberState
 	mu       sync.Mutex
@@ -114,7 +114,7 @@ func (a *admission) attachRevocation(err error, key stmt.Key, member []byte) err
 }
 
 func (a *admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (client bool, err error) {
-	if isClosed(a.gaveWay) {
+	if isClosed(a.yieldedToTwin) {
 		return false, errKeyUsedTwice
 	}
 	state := a.state
@@ -196,7 +196,7 @@ func (a *admission) sessionOwner(p peer.ID) stmt.Key {
 
 // mayStay reports whether a peer is still a member node, or a client that may act for its owner.
 func (a *admission) mayStay(v *crdt.View, p peer.ID) bool {
-	if isClosed(a.gaveWay) {
+	if isClosed(a.yieldedToTwin) {
 		return false
 	}
 	a.mu.Lock()
@@ -244,7 +244,7 @@ func (a *admission) dropRevokedPeers(ctx context.Context, views <-chan *crdt.Vie
 				continue
 			}
 			why := "its membership was revoked, or its owner removed it as a device"
-			if isClosed(a.gaveWay) {
+			if isClosed(a.yieldedToTwin) {
 				if !a.answeredTwin.Load() {
 					continue // leaveToTwin drops the peer after it has sent the reply
 				}

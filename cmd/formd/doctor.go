@@ -28,7 +28,7 @@ import (
 
 // Doctor checks the node for common problems.
 func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
-	if isClosed(h.state.GaveWay()) {
+	if isClosed(h.state.YieldedToTwin()) {
 		// This host is a twin that has left the network. The usual advice for a node without peers,
 		// to wait or to forget the node, would harm the original.
 		return twinChecks(h.state, h.id.nodeKey(), nil)

@@ -121,7 +121,7 @@ func TestChangesOfThisNodeAreRecorded(t *testing.T) {
 		{"nothing", observation{deciding: true, nodes: both}, observation{deciding: true, nodes: both}, false, ""},
 		{"synchronised", observation{}, observation{deciding: true, peers: 1}, false, "SELF is synchronised with its peers, and makes decisions"},
 		{"alone", observation{}, observation{deciding: true}, false, "SELF is not connected to any other node, and makes decisions alone"},
-		{"copied", observation{deciding: true}, observation{gaveWay: true}, false, "SELF stopped making decisions: another host runs with this node's key"},
+		{"copied", observation{deciding: true}, observation{yieldedToTwin: true}, false, "SELF stopped making decisions: another host runs with this node's key"},
 		{"a twin of this node", observation{}, observation{twins: map[stmt.Key]string{self: "/ip4/10.0.0.9/tcp/4001/p2p/x"}}, false, "SELF keeps running, but another host runs with its key, at /ip4/10.0.0.9/tcp/4001"},
 		{"a twin of another node", observation{}, observation{twins: map[stmt.Key]string{other: "?"}}, false, "OTHER keeps running, but another host runs with its key, at an unknown address"},
 		{"a twin that is already known", observation{twins: map[stmt.Key]string{other: "?"}}, observation{twins: map[stmt.Key]string{other: "?"}}, false, ""},

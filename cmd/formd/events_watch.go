@@ -20,23 +20,23 @@ import (
 
 // observation is the state of the node at one moment. Events are differences between two of them.
 type observation struct {
-	deciding, stateUnwritable, gaveWay bool
-	removed                            bool                       // reportRemoval records this
-	voteWriteError                     string                     // why lease votes cannot be written; empty if they can
-	slept                              time.Duration              // how long the host or formd was suspended before this observation
-	peers                              int                        // number of connected nodes
-	dead                               map[stmt.Key]time.Duration // when each node died, as time since boot
-	hasAnswered                        func(stmt.Key) bool        // reports whether a node has answered; nil means that none has
-	nodes                              []stmt.Key                 // sorted
-	leasesHeld                         map[string]bool            // whether each requested lease is held, by instance
-	leaseRefusals                      map[string]string          // why a lease is not held
-	twins                              map[stmt.Key]string        // the address of each node's twin
-	owners                             map[stmt.Key]string        // each owner's quota, as text
-	revokedInvites                     map[stmt.Key]bool          // revoked invites
-	overQuota                          map[stmt.Key]plan.Overrun  // owners that exceed their quotas
-	specs                              specView                   // nil disables events about specs and node records
-	view                               claimView                  // nil disables events about replicas on other nodes
-	nodeName                           func(stmt.Key) string      // formats node names; nil selects eventRecorder.nodeName
+	deciding, stateUnwritable, yieldedToTwin bool
+	removed                                  bool                       // reportRemoval records this
+	voteWriteError                           string                     // why lease votes cannot be written; empty if they can
+	slept                                    time.Duration              // how long the host or formd was suspended before this observation
+	peers                                    int                        // number of connected nodes
+	dead                                     map[stmt.Key]time.Duration // when each node died, as time since boot
+	hasAnswered                              func(stmt.Key) bool        // reports whether a node has answered; nil means that none has
+	nodes                                    []stmt.Key                 // sorted
+	leasesHeld                               map[string]bool            // whether each requested lease is held, by instance
+	leaseRefusals                            map[string]string          // why a lease is not held
+	twins                                    map[stmt.Key]string        // the address of each node's twin
+	owners                                   map[stmt.Key]string        // each owner's quota, as text
+	revokedInvites                           map[stmt.Key]bool          // revoked invites
+	overQuota                                map[stmt.Key]plan.Overrun  // owners that exceed their quotas
+	specs                                    specView                   // nil disables events about specs and node records
+	view                                     claimView                  // nil disables events about replicas on other nodes
+	nodeName                                 func(stmt.Key) string      // formats node names; nil selects eventRecorder.nodeName
 }
 
 func (d *formd) observeNode() observation {
@@ -49,7 +49,7 @@ func (d *formd) observeNode() observation {
 	if at := d.state.Twin(); at != "" {
 		s.twins[d.id.nodeKey()] = at
 	}
-	s.gaveWay = isClosed(d.state.GaveWay()) // read after Twin, so that a node that gave way is never reported as still running
+	s.yieldedToTwin = isClosed(d.state.YieldedToTwin()) // read after Twin, so that a node that gave way is never reported as still running
 	s.removed = isClosed(d.membership.removed)
 	nodes := v.Nodes()
 	for _, n := range nodes {
@@ -87,9 +87,9 @@ func (c *eventRecorder) watchNode(ctx context.Context, observe func() observatio
 // still learning about existing nodes, so it does not record them as joining.
 func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, ready bool) {
 	switch {
-	case now.gaveWay && !last.gaveWay:
+	case now.yieldedToTwin && !last.yieldedToTwin:
 		c.record(history.PastEvent{Kind: kindGaveWay, Text: "stopped making decisions: another host runs with this node's key"})
-	case now.gaveWay, now.removed:
+	case now.yieldedToTwin, now.removed:
 	case now.slept > 0:
 		c.record(history.PastEvent{Kind: kindUnsynced, Text: fmt.Sprintf("was suspended for %s, as when a host sleeps: it makes no decisions until it has synchronised", plan.FormatDuration(now.slept))})
 	case now.deciding && !last.deciding && now.peers == 0:
@@ -101,7 +101,7 @@ func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, r
 	}
 	for k, at := range now.twins {
 		e := history.PastEvent{Kind: kindKeyTwice, Node: k, Text: "keeps running, but another host runs with its key, at " + displayAddr(at)}
-		if last.twins[k] != at && !now.gaveWay && !c.isTwinRecorded(e) {
+		if last.twins[k] != at && !now.yieldedToTwin && !c.isTwinRecorded(e) {
 			c.record(e)
 		}
 	}
@@ -117,7 +117,7 @@ func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, r
 	case now.voteWriteError == "" && last.voteWriteError != "":
 		c.record(history.PastEvent{Kind: kindDiskFree, Text: "can write its lease votes again"})
 	}
-	if now.gaveWay || now.removed {
+	if now.yieldedToTwin || now.removed {
 		now.dead = nil // other nodes are not expected to answer this node
 	}
 	c.summariseFlaps()
@@ -137,7 +137,7 @@ func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, r
 		return !there
 	}
 	for k, since := range last.dead {
-		if _, still := now.dead[k]; !still && !isMissing(k, now.nodes) && !now.gaveWay && !now.removed {
+		if _, still := now.dead[k]; !still && !isMissing(k, now.nodes) && !now.yieldedToTwin && !now.removed {
 			if now.hasAnswered != nil && !now.hasAnswered(k) { // this host slept and has not probed it yet
 				c.carryOverOutage(k, at-since)
 				continue

@@ -129,7 +129,7 @@ const (
 
 // run serves until ctx ends, or until the node is removed or yields to its twin. It then accepts no
 // new connections, and running requests get a short time to finish.
-func (s *publicSites) run(ctx context.Context, views <-chan *crdt.View, takenOut, gaveWay <-chan struct{}) error {
+func (s *publicSites) run(ctx context.Context, views <-chan *crdt.View, takenOut, yieldedToTwin <-chan struct{}) error {
 	defer close(s.ended)
 	serving, end := context.WithCancel(ctx)
 	defer end()
@@ -141,7 +141,7 @@ func (s *publicSites) run(ctx context.Context, views <-chan *crdt.View, takenOut
 		case <-serving.Done():
 			return nil
 		case <-takenOut:
-		case <-gaveWay:
+		case <-yieldedToTwin:
 		}
 		s.log.Warn("this node has left its network and no longer serves any site or port")
 		end()

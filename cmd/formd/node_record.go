@@ -12,8 +12,8 @@ import (
 )
 
 // buildNodeRecord returns the record that this node publishes. Fill in a new field of crdt.Node here.
-// The reconciler publishes the record, and updates the values that change at run time: addresses,
-// stored packs, draining, mesh identity, disk offer and its own labels.
+// Values that change at run time, such as addresses and stored packs, are filled in by publishNode
+// in fogvm/reconcile/node_record.go.
 func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	n := crdt.Node{Key: d.id.nodeKey(), Name: resolveNodeName(d.cfg.Name), Region: d.cfg.Region, Version: versionText()}
 	n.Accel, _ = d.vms.Accel()

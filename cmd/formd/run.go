@@ -229,7 +229,7 @@ func (d *formd) openNetwork() (err error) {
 	if d.admission, err = newAdmission(d.id, d.state, d.now); err != nil {
 		return err
 	}
-	d.admission.gaveWay, d.admission.removed = d.state.GaveWay(), d.membership.removed
+	d.admission.yieldedToTwin, d.admission.removed = d.state.YieldedToTwin(), d.membership.removed
 	c := p2p.Config{
 		// Use the full ID: a client that knows only an address reads the network ID from the
 		// protocol names, and signs its session for that network.
@@ -313,7 +313,7 @@ func (d *formd) openReconciler() (err error) {
 		return err
 	}
 	d.leases, err = reconcile.NewLeases(reconcile.LeasesConfig{
-		Self: d.id.nodeKey(), Streams: d.node, View: d.state.View, VMs: d.vms, Dir: d.dataPath("leases"), Run: d.run, GaveWay: d.state.GaveWay(),
+		Self: d.id.nodeKey(), Streams: d.node, View: d.state.View, VMs: d.vms, Dir: d.dataPath("leases"), Run: d.run, YieldedToTwin: d.state.YieldedToTwin(),
 		Ready: func() bool { return d.rec.Deciding() }, Logger: d.log.With("part", "leases"),
 	})
 	if err != nil {
@@ -332,7 +332,7 @@ func (d *formd) openReconciler() (err error) {
 		Logger: d.log.With("part", "secrets"),
 	})
 	d.rec, err = reconcile.New(reconcile.Config{
-		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), GaveWay: d.state.GaveWay(), TakenOut: d.membership.removed, Unserve: d.waitForIngressEnd, Barred: d.membership.isBarred, Content: d.store, Keeper: d.store, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases,
+		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: d.store, Keeper: d.store, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases,
 		Dir: d.dataPath("reconcile"), Node: d.record, Disk: d.disk.bytes.Load, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.publishedIdentity, GuestMesh: d.guestMesh(), Accepts: d.accept.acceptsInstancesOf,
 		AcceptLabel: d.accept.policyLabel, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),
 		Hysteresis: planHysteresis(d.cfg), Woke: d.node.Recheck, CutOff: d.isCutOff, Decided: d.recorder.recordDecision,
@@ -405,7 +405,7 @@ func (d *formd) serve(ctx context.Context) error {
 	}
 	if d.sites != nil {
 		above.Go(func() error {
-			return wrapPartError("ingress", d.sites.run(workCtx, d.state.Watch(workCtx), d.membership.removed, d.state.GaveWay()))
+			return wrapPartError("ingress", d.sites.run(workCtx, d.state.Watch(workCtx), d.membership.removed, d.state.YieldedToTwin()))
 		})
 	}
 	above.Go(func() error { return d.announceReady(workCtx) })

@@ -32,7 +32,7 @@ const answerTimeout = 5 * time.Second
 type twinState interface {
 	View() *crdt.View
 	Twin() string
-	GaveWay() <-chan struct{}
+	YieldedToTwin() <-chan struct{}
 }
 
 // leaveToTwin ends all connections once this node has yielded, because traffic to its key is meant
@@ -41,7 +41,7 @@ func (d *formd) leaveToTwin(ctx context.Context) {
 	select {
 	case <-ctx.Done():
 		return
-	case <-d.state.GaveWay():
+	case <-d.state.YieldedToTwin():
 	}
 	actx, cancel := context.WithTimeout(ctx, answerTimeout)
 	if err := d.state.AnswerTwin(actx); err != nil {
@@ -99,12 +99,12 @@ func twinChecks(s twinState, self stmt.Key, dead map[stmt.Key]time.Duration) (ou
 	const name = "node key"
 	answers := func(k stmt.Key) bool { _, away := dead[k]; return !away }
 	nodes := s.View().Nodes()
-	if at := s.Twin(); at != "" && (isClosed(s.GaveWay()) || !hasOwnKey(nodes, self, at, answers)) {
+	if at := s.Twin(); at != "" && (isClosed(s.YieldedToTwin()) || !hasOwnKey(nodes, self, at, answers)) {
 		c := api.Check{
 			Name: name, State: "fail", Detail: fmt.Sprintf("another host runs with this node's key, at %s; this host keeps running", displayAddr(at)),
 			Fix: "on the other host: stop formd, run formd guests stop to end its VMs, then give it an empty --data and its own ticket. This check passes 15 minutes after the last sign of that host",
 		}
-		if isClosed(s.GaveWay()) {
+		if isClosed(s.YieldedToTwin()) {
 			c.Detail = fmt.Sprintf("another host keeps running with this node's key, at %s; this host has left the network and makes no decisions", displayAddr(at))
 			c.Fix = "on this host: stop formd, run formd guests stop to end its VMs, then give it an empty --data and its own ticket. " +
 				"Or, to keep this host: stop formd and its VMs on the other host in the same way, and restart formd here"

@@ -170,11 +170,11 @@ func (c *oneConnection) Drop(peer.ID, string) error { c.dropped = true; return n
 
 // A copy that yielded keeps its connections until it has sent its last reply.
 func TestCopyAnswersBeforeItDropsPeers(t *testing.T) {
-	gaveWay := make(chan struct{})
-	close(gaveWay)
+	yieldedToTwin := make(chan struct{})
+	close(yieldedToTwin)
 	for _, answered := range []bool{false, true} {
 		node := &oneConnection{}
-		a := &admission{gaveWay: gaveWay, state: node}
+		a := &admission{yieldedToTwin: yieldedToTwin, state: node}
 		a.answeredTwin.Store(answered)
 		views := make(chan *crdt.View, 1)
 		views <- node.View()

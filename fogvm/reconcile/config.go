@@ -89,19 +89,19 @@ type Config struct {
 	// Leases lets fenced instances run. Without it they wait forever.
 	Leases Leaser
 
-	// GaveWay is closed when this node yields to a twin, another host with its key. The Reconciler
+	// YieldedToTwin is closed when this node yields to a twin, another host with its key. The Reconciler
 	// then stops planning and leaves the VMs as they are. It may be nil.
-	GaveWay <-chan struct{}
+	YieldedToTwin <-chan struct{}
 
-	// TakenOut is closed when this node is removed from its network. The Reconciler then stops
+	// Removed is closed when this node is removed from its network. The Reconciler then stops
 	// planning and shuts the VMs down; their disks stay. It may be nil.
-	TakenOut <-chan struct{}
-	// Unserve, if not nil, is called after TakenOut is closed and before the VMs are shut down. It
+	Removed <-chan struct{}
+	// Unserve, if not nil, is called after Removed is closed and before the VMs are shut down. It
 	// returns when no traffic reaches the VMs any more, or when ctx ends.
 	Unserve func(ctx context.Context)
-	// Barred reports whether peers refuse this node and none has ever admitted it. The Reconciler
+	// NeverAdmitted reports whether peers refuse this node and none has ever admitted it. The Reconciler
 	// plans nothing while that is so. It may be nil.
-	Barred func() bool
+	NeverAdmitted func() bool
 
 	// Loaded is the state that an earlier run left, or nil.
 	Loaded *crdt.View

@@ -48,13 +48,13 @@ type LeasesConfig struct {
 	// Run is the result of HostRunID, by which voters tell this host from a twin. It is 0 if
 	// unknown.
 	Run uint64
-	// GaveWay is closed when this node yields to a twin, another host with its key. No lease is
+	// YieldedToTwin is closed when this node yields to a twin, another host with its key. No lease is
 	// requested or renewed after that, and fenced VMs pause. It may be nil.
-	GaveWay <-chan struct{}
-	Times   lease.Times          // zero: lease.DefaultTimes
-	Boot    string               // the boot ID; "": the kernel's
-	Now     func() time.Duration // since boot; nil: boottime.Now
-	Logger  *slog.Logger
+	YieldedToTwin <-chan struct{}
+	Times         lease.Times          // zero: lease.DefaultTimes
+	Boot          string               // the boot ID; "": the kernel's
+	Now           func() time.Duration // since boot; nil: boottime.Now
+	Logger        *slog.Logger
 }
 
 // Leases votes on the leases of fenced instances, and holds the leases of those that this node
@@ -219,7 +219,7 @@ func (l *Leases) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-l.cfg.GaveWay:
+		case <-l.cfg.YieldedToTwin:
 			l.keepPaused(ctx, tick.C)
 			return nil
 		case <-tick.C:

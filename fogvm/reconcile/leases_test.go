@@ -301,7 +301,7 @@ func TestHostileHolders(t *testing.T) {
 		c, err := thief.end.Open(t.Context(), PeerOf(voter.key), ProtoLease)
 		must(t, err)
 		var a leaseAnswer
-		if err := errors.Join(writeRecord(c, r), readLeaseFrame(c, &a), c.Close()); err != nil || a.Granted || a.Reason == "" {
+		if err := errors.Join(writeMessage(c, r), readLeaseFrame(c, &a), c.Close()); err != nil || a.Granted || a.Reason == "" {
 			t.Errorf("a holder %s: %+v, %v", name, a, err)
 		}
 	}
@@ -341,7 +341,7 @@ func TestLeaseIsOfOneMachine(t *testing.T) {
 		c, err := holder.end.Open(t.Context(), PeerOf(voter.key), ProtoLease)
 		must(t, err)
 		r := leaseRequest{Instance: doc, Set: lease.SetOf(spec.Term, spec.Voters), Nonce: 7, Held: true, Run: run}
-		must(t, errors.Join(writeRecord(c, r), readLeaseFrame(c, &a), c.Close()))
+		must(t, errors.Join(writeMessage(c, r), readLeaseFrame(c, &a), c.Close()))
 		return a
 	}
 	same, err := HostRunID(holder.dir)
@@ -407,7 +407,7 @@ func TestLeaseFrames(t *testing.T) {
 		{"later", leaseAnswer{Later: true, Reason: "a later claim on the slot is known"}},
 	} {
 		var b bytes.Buffer
-		must(t, writeRecord(&b, v.frame))
+		must(t, writeMessage(&b, v.frame))
 		fmt.Fprintf(&out, "%s: %x\n", v.name, b.Bytes())
 	}
 	golden.Check(t, "testdata/lease-frames.txt", out.String())
@@ -416,7 +416,7 @@ func TestLeaseFrames(t *testing.T) {
 // FuzzLeaseFrame: a frame is refused, or means one request.
 func FuzzLeaseFrame(f *testing.F) {
 	var b bytes.Buffer
-	if err := writeRecord(&b, leaseRequest{Nonce: 7, Held: true}); err != nil {
+	if err := writeMessage(&b, leaseRequest{Nonce: 7, Held: true}); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b.Bytes())
@@ -428,7 +428,7 @@ func FuzzLeaseFrame(f *testing.F) {
 			return
 		}
 		var again bytes.Buffer
-		must(t, writeRecord(&again, r))
+		must(t, writeMessage(&again, r))
 		if err := readLeaseFrame(&again, &same); err != nil || same != r {
 			t.Fatalf("%+v, read again %+v, %v", r, same, err)
 		}

@@ -71,7 +71,7 @@ func (l *Leases) askVoter(ctx context.Context, a lease.Ask) (lease.Answer, error
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
 	var answer leaseAnswer
-	if err := errors.Join(writeRecord(c, r), readLeaseFrame(c, &answer)); err != nil {
+	if err := errors.Join(writeMessage(c, r), readLeaseFrame(c, &answer)); err != nil {
 		return lease.Answer{}, err
 	}
 	return lease.Answer{Granted: answer.Granted, Busy: answer.Busy, Later: answer.Later, Reason: answer.Reason[:min(len(answer.Reason), maxReason)]}, nil
@@ -97,7 +97,7 @@ func (l *Leases) serveVote(ctx context.Context, from peer.ID, c net.Conn) {
 		return
 	}
 	a := l.answerAndCount(k, r)
-	_ = writeRecord(c, leaseAnswer{Granted: a.Granted, Busy: a.Busy, Later: a.Later, Reason: a.Reason}) // the holder retries
+	_ = writeMessage(c, leaseAnswer{Granted: a.Granted, Busy: a.Busy, Later: a.Later, Reason: a.Reason}) // the holder retries
 }
 
 // answerAndCount answers a request, and counts the answer unless the request was a release.
@@ -148,7 +148,7 @@ func diskErrorText(err error) string {
 	return "its disk fails"
 }
 
-func readLeaseFrame(r io.Reader, v any) error { return readRecord(r, maxLeaseFrame, v) }
+func readLeaseFrame(r io.Reader, v any) error { return readMessage(r, maxLeaseFrame, v) }
 
 const votesFile = "votes"
 

@@ -1,7 +1,7 @@
 // Package reconcile is the main loop of a node. It connects the shared state, the store and the
-// VMs: view → claim → fetch → launch → report. Package plan makes the decisions; this package
-// gathers its input and carries out its output. It also drives the probes (Prober), the leases
-// (Leases) and the exchange of secrets (Vault).
+// VMs: view → claim → fetch → launch → report. Package crdt/place/plan makes the decisions; this
+// package gathers its input and carries out its output. It also drives the probes (Prober), the
+// leases (Leases) and the exchange of secrets (Vault).
 //
 // Guarantees:
 //
@@ -230,15 +230,15 @@ func (r *Reconciler) loop(ctx context.Context) error {
 	if r.cfg.Vault != nil {
 		secrets = r.cfg.Vault.Changed()
 	}
-	barred := false
+	refused := false
 	for {
 		select {
-		case <-r.cfg.TakenOut:
+		case <-r.cfg.Removed:
 			return r.shutDownAfterRemoval(ctx)
 		default:
 		}
-		if barred && !r.cfg.Barred() {
-			barred, synced = false, r.cfg.State.Synced(r.wokeAt)
+		if refused && !r.cfg.NeverAdmitted() {
+			refused, synced = false, r.cfg.State.Synced(r.wokeAt)
 		}
 		if r.handleSleep() {
 			synced = r.cfg.State.Synced(r.wokeAt)
@@ -264,15 +264,15 @@ func (r *Reconciler) loop(ctx context.Context) error {
 			if !ok {
 				return nil
 			}
-		case <-r.cfg.TakenOut: // handled at the top of the loop
+		case <-r.cfg.Removed: // handled at the top of the loop
 		case <-synced:
-			if barred = r.cfg.Barred != nil && r.cfg.Barred(); barred {
+			if refused = r.cfg.NeverAdmitted != nil && r.cfg.NeverAdmitted(); refused {
 				synced = nil
 				continue
 			}
 			synced = nil
 			r.setDeciding(true)
-		case <-r.cfg.GaveWay:
+		case <-r.cfg.YieldedToTwin:
 			r.setDeciding(false)
 			r.cfg.VMs.Hold()
 			<-ctx.Done()
@@ -480,38 +480,4 @@ func relevantPacks(w plan.World, self stmt.Key) []string {
 	}
 	slices.Sort(out)
 	return slices.Compact(out)
-}
-
-// publishNode publishes this node's record if it has changed. used is the sum of its replicas'
-// resources.
-func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error {
-	n := r.cfg.Node
-	if r.cfg.Disk != nil {
-		n.Total.Disk = max(r.cfg.Disk(), used.Disk)
-	}
-	n.Key, n.Addrs, n.Holds = r.cfg.Self, r.cfg.Addrs(), r.packs.completePacks()
-	r.mu.Lock()
-	n.Draining = r.draining
-	r.mu.Unlock()
-	if r.cfg.Mesh != nil {
-		n.MeshKey, n.Address4 = r.cfg.Mesh()
-	}
-	labels := map[string]string{plan.DisksLabel: plan.DisksKept, plan.VolumesLabel: plan.VolumesKept, plan.TasksLabel: plan.TasksRun, plan.ImagesLabel: plan.ImagesRun}
-	if r.cfg.AcceptLabel != nil {
-		labels[plan.AcceptLabel] = r.cfg.AcceptLabel()
-	}
-	if r.cfg.Writes != nil && !r.cfg.Writes() {
-		labels[plan.WritesLabel] = plan.WritesNothing
-	}
-	maps.Copy(labels, n.Labels)
-	n.Labels = labels
-	text := fmt.Sprint(n) // maps are printed in key order
-	if text == r.lastRecord {
-		return nil
-	}
-	if err := r.cfg.State.SetNode(ctx, n); err != nil {
-		return fmt.Errorf("publish node: %w", err)
-	}
-	r.lastRecord = text
-	return nil
 }

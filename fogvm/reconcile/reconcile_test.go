@@ -53,9 +53,9 @@ type machine struct {
 	fake    *fogvm.Fake
 	forged  atomic.Pointer[plan.World] // the World that the vault gets instead of the real one
 	leases  *Leases
-	out     chan struct{} // see Config.TakenOut; nil: never
+	out     chan struct{} // see Config.Removed; nil: never
 	unserve func(context.Context)
-	barred  atomic.Bool   // see Config.Barred
+	barred  atomic.Bool   // see Config.NeverAdmitted
 	disk    atomic.Uint64 // that it offers now
 	hangs   atomic.Bool   // VMs that start now do not become ready
 	wakes   atomic.Int64  // calls of Config.Woke
@@ -112,14 +112,14 @@ func (m *machine) start() {
 	m.counted = &counters{VMs: m.vms, Liveness: m.prober}
 	must(os.MkdirAll(filepath.Join(m.dir, "leases"), 0o700))
 	m.leases, err = NewLeases(LeasesConfig{
-		Run: run, GaveWay: m.state.GaveWay(),
+		Run: run, YieldedToTwin: m.state.YieldedToTwin(),
 		Self: m.key, Streams: m.end, View: m.state.View, VMs: m.vms, Dir: filepath.Join(m.dir, "leases"),
 		Ready: func() bool { return m.rec.Deciding() }, Times: testLeases,
 	})
 	must(err)
 	m.rec, err = New(Config{
 		Disk: m.disk.Load, Writes: func() bool { return m.leases.VoteWriteError() == "" },
-		GaveWay: m.state.GaveWay(), TakenOut: m.out, Unserve: m.unserve, Barred: m.barred.Load,
+		YieldedToTwin: m.state.YieldedToTwin(), Removed: m.out, Unserve: m.unserve, NeverAdmitted: m.barred.Load,
 		Now: m.clock.now, Woke: func() { m.wakes.Add(1) },
 		Self: m.key, State: m.gate, View: m.state.View, Loaded: m.state.View(), Content: m.shelf, Keeper: m.shelf,
 		VMs: countedVMs{m.counted}, Liveness: countedLiveness{m.counted}, Vault: m.vault, Leases: m.leases,

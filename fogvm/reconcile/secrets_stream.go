@@ -70,13 +70,13 @@ func (v *SecretStore) askNode(ctx context.Context, node stmt.Key, instance strin
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
-	if err := writeRecord(c, secretRequest{doc, names}); err != nil {
+	if err := writeMessage(c, secretRequest{doc, names}); err != nil {
 		return nil, err
 	}
 	out := map[string][]byte{}
 	for {
 		var a secretAnswer
-		if err := readRecord(c, maxSecretAnswer, &a); err != nil {
+		if err := readMessage(c, maxSecretAnswer, &a); err != nil {
 			return out, err
 		}
 		_, twice := out[a.Name]
@@ -108,7 +108,7 @@ func (v *SecretStore) answerRequest(from peer.ID, c net.Conn) error {
 		return err
 	}
 	refuse := func(text string, err error) error {
-		return errors.Join(err, writeRecord(c, secretAnswer{Refused: text}))
+		return errors.Join(err, writeMessage(c, secretAnswer{Refused: text}))
 	}
 	select {
 	case v.serveSlots <- struct{}{}:
@@ -121,7 +121,7 @@ func (v *SecretStore) answerRequest(from peer.ID, c net.Conn) error {
 	}
 	defer v.rates.end(asker)
 	var req secretRequest
-	if err := readRecord(c, maxSecretRequest, &req); err != nil {
+	if err := readMessage(c, maxSecretRequest, &req); err != nil {
 		return refuse(refusalMalformed, err)
 	}
 	if len(req.Names) == 0 || len(req.Names) > crdt.MaxSecrets {
@@ -133,12 +133,12 @@ func (v *SecretStore) answerRequest(from peer.ID, c net.Conn) error {
 	}
 	for _, n := range req.Names {
 		if f, ok := v.currentValue(id, n); ok {
-			if err := writeRecord(c, secretAnswer{Name: n, Frame: f}); err != nil {
+			if err := writeMessage(c, secretAnswer{Name: n, Frame: f}); err != nil {
 				return err
 			}
 		}
 	}
-	return writeRecord(c, secretAnswer{End: true})
+	return writeMessage(c, secretAnswer{End: true})
 }
 
 // checkEntitled returns an error unless node may have the instance's secrets. It must be a member,

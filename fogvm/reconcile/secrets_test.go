@@ -315,22 +315,22 @@ func TestHostileAnswers(t *testing.T) {
 		want bool
 	}{
 		"the value": {func(c net.Conn) error {
-			return errors.Join(writeRecord(c, secretAnswer{Name: "DB", Frame: good}), writeRecord(c, secretAnswer{End: true}))
+			return errors.Join(writeMessage(c, secretAnswer{Name: "DB", Frame: good}), writeMessage(c, secretAnswer{End: true}))
 		}, true},
 		"the value with trailing bytes": {func(c net.Conn) error {
-			return errors.Join(writeRecord(c, secretAnswer{Name: "DB", Frame: good}), cut(c))
+			return errors.Join(writeMessage(c, secretAnswer{Name: "DB", Frame: good}), cut(c))
 		}, true},
-		"another value":   {func(c net.Conn) error { return writeRecord(c, secretAnswer{Name: "DB", Frame: frameOf(t, "evil")}) }, false},
-		"no frame":        {func(c net.Conn) error { return writeRecord(c, secretAnswer{Name: "DB"}) }, false},
-		"another name":    {func(c net.Conn) error { return writeRecord(c, secretAnswer{Name: "XX", Frame: good}) }, false},
+		"another value":   {func(c net.Conn) error { return writeMessage(c, secretAnswer{Name: "DB", Frame: frameOf(t, "evil")}) }, false},
+		"no frame":        {func(c net.Conn) error { return writeMessage(c, secretAnswer{Name: "DB"}) }, false},
+		"another name":    {func(c net.Conn) error { return writeMessage(c, secretAnswer{Name: "XX", Frame: good}) }, false},
 		"a large record":  {func(c net.Conn) error { _, err := c.Write([]byte{0xff, 0xff, 0xff, 0xff}); return err }, false},
 		"an empty record": {func(c net.Conn) error { _, err := c.Write(make([]byte, 4)); return err }, false},
-		"a refusal":       {func(c net.Conn) error { return writeRecord(c, secretAnswer{Refused: strings.Repeat("x", 4096)}) }, false},
+		"a refusal":       {func(c net.Conn) error { return writeMessage(c, secretAnswer{Refused: strings.Repeat("x", 4096)}) }, false},
 		"nothing":         {func(net.Conn) error { return nil }, false},
 	} {
 		v := NewSecretStore(SecretStoreConfig{Key: keyOf(1), Streams: pipes{func(c net.Conn) {
 			var req secretRequest
-			if err := readRecord(c, maxSecretRequest, &req); err == nil {
+			if err := readMessage(c, maxSecretRequest, &req); err == nil {
 				_ = tc.say(c) // the vault may have hung up
 			}
 		}}})
@@ -354,7 +354,7 @@ func cut(c net.Conn) error {
 // For any request, the answer ends and contains no value.
 func FuzzSecretQuestion(f *testing.F) {
 	var b bytes.Buffer
-	if err := writeRecord(&b, secretRequest{crdt.DocID{7}, []string{"DB"}}); err != nil {
+	if err := writeMessage(&b, secretRequest{crdt.DocID{7}, []string{"DB"}}); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b.Bytes())

@@ -27,9 +27,9 @@ func TestCopyOfAHost(t *testing.T) {
 	t.Cleanup(copied.kill)
 	within(t, 20*time.Second, "the copy yields to the original host", func() error {
 		select {
-		case <-copied.state.GaveWay():
+		case <-copied.state.YieldedToTwin():
 			return nil
-		case <-holder.state.GaveWay():
+		case <-holder.state.YieldedToTwin():
 			return errors.New("it is the host")
 		default:
 			return errors.New("none does")
@@ -75,17 +75,17 @@ func (v *heldVM) List() []fogvm.Status {
 
 // A node that yields to a twin pauses its fenced VMs without waiting for their leases to end.
 func TestFencedVMsPauseWhenTheNodeGivesWay(t *testing.T) {
-	vm, gaveWay := &heldVM{until: boottime.Now() + time.Hour}, make(chan struct{})
+	vm, yieldedToTwin := &heldVM{until: boottime.Now() + time.Hour}, make(chan struct{})
 	view := crdt.NewState(network, stmt.Key{}, crdt.NewModel()).View()
 	l, err := NewLeases(LeasesConfig{
 		Streams: newHub().join(stmt.Key{}), View: func() *crdt.View { return view }, VMs: vm, Dir: t.TempDir(),
-		Ready: func() bool { return false }, GaveWay: gaveWay,
+		Ready: func() bool { return false }, YieldedToTwin: yieldedToTwin,
 	})
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- l.Run(ctx) }()
-	close(gaveWay)
+	close(yieldedToTwin)
 	within(t, 10*time.Second, "the VM pauses", func() error {
 		if vm.List()[0].HeldUntil != 0 {
 			return errors.New("it runs")

@@ -71,7 +71,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm/guest", "parseDeviceNodes", "", "a file of the guest's own kernel"},
 	{"fogvm/guest", "readToolConfig", "", "the guest's own configuration files"},
 	{"fogvm/reconcile", "readLeaseFrame", "FuzzLeaseFrame", ""},
-	{"fogvm/reconcile", "readRecord", "FuzzSecretQuestion", ""},
+	{"fogvm/reconcile", "readMessage", "FuzzSecretQuestion", ""},
 	{"fogvm/reconcile", "readRun", "", "a file that formd wrote"},
 	{"wg/carrier", "parseGreeting", "FuzzGreeting", ""},
 	{"wg/carrier", "readFrame", "FuzzFrame", ""},

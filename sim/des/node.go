@@ -310,7 +310,7 @@ func (n *node) receiveBatch(b batch) mergeResult {
 		n.schedule(groupCommit, evFlush, 0, 0, nil)
 	}
 	for i, v := range b.vs {
-		if v.Statement().Author != n.key || n.isLiar || n.regs.GaveWay() {
+		if v.Statement().Author != n.key || n.isLiar || n.regs.YieldedToTwin() {
 			continue
 		}
 		vs, err := n.regs.Notice(n.shared.state, v, out.errs[i])
@@ -321,7 +321,7 @@ func (n *node) receiveBatch(b batch) mergeResult {
 			n.sim.Seen["a node found newer registers of itself"]++
 			n.commitStatements(vs, nil)
 		}
-		if n.regs.GaveWay() {
+		if n.regs.YieldedToTwin() {
 			n.sim.Do(0, func() { n.sim.retireTwin(n) })
 		}
 	}

@@ -40,7 +40,7 @@ func (n *node) reconcileOnce() {
 		n.mustReplan = true
 		return
 	}
-	if n.forgetRemovedVMs(); n.isLiar || n.regs.GaveWay() {
+	if n.forgetRemovedVMs(); n.isLiar || n.regs.YieldedToTwin() {
 		return
 	}
 	in := n.planInput()

@@ -1,5 +1,6 @@
 // Package noderecord defines what a node publishes about itself, and how that is encoded. Package
-// state merges the records; CONTRIBUTING.md has the three steps to add a field.
+// state merges the records, cmd/formd/node_record.go fills this node's record, and
+// cmd/internal/api/node.go shows records to users. CONTRIBUTING.md has the steps to add a field.
 package noderecord
 
 import (
@@ -12,8 +13,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Node is a node record: the register in which a node describes itself. Only Key may write it.
-// Records are compared by their encoded bodies, so a change of any field is published.
+// Node is the record in which a node describes itself. Only Key may write it, and the newest version
+// counts. Records are compared by their encoded bodies, so a change of any field is published.
 type Node struct {
 	Key      stmt.Key
 	Name     string   // DNS label that the node chose, not unique; "" = none
@@ -27,22 +28,23 @@ type Node struct {
 	Draining bool
 	Restarts uint64
 	Holds    []string // CIDs of the packs and bases stored completely; at most MaxHolds are published
-	// Operator is the operator that the root named for the node. The View fills it; SetNode ignores
-	// it.
+	// Operator is the operator that the network's root key assigned to the node. The View fills it;
+	// SetNode ignores it.
 	Operator stmt.Key
 	// Operators is the raw statement in which the node names the keys that may remove it (see
-	// [stmt.OperatorsOf]). If it is nil, only the root may.
+	// [stmt.OperatorsOf]). If it is nil, only the root key may.
 	Operators []byte
 	// Named are the keys in Operators. The View fills it; SetNode ignores it.
 	Named []stmt.Key
-	// MeshKey is the WireGuard public key of the node's own station. Address4 is the IPv4 address
-	// that the node claims on the mesh; another claimant may win it. Both are zero if unset.
+	// MeshKey is the WireGuard public key of the node itself. Address4 is the IPv4 address that the
+	// node claims on the mesh; another claimant may win it. Both are zero if unset.
 	MeshKey  stmt.Key
 	Address4 netip.Addr
 	// Twin is the multiaddr of another host that runs with this node's key, or "?" if its address
-	// is unknown. It is empty if no twin is known. The Replica of the host that continues fills it.
+	// is unknown. It is empty if no twin is known. Package state fills it, on the host that keeps
+	// the key.
 	Twin string
-	// Epoch (the boot epoch) and Seq are the version of the register. The Replica fills them.
+	// Epoch (the boot epoch) and Seq are the version of the record. Package state fills them.
 	Epoch, Seq uint64
 
 	run RunInfo
@@ -61,7 +63,7 @@ type RunInfo struct {
 	Run   uint64 `cbor:"run,omitempty"`   // the run's ID; 0 in older versions
 	Over  uint64 `cbor:"over,omitempty"`  // the run whose record this one replaced; 0: none
 	OverE uint64 `cbor:"overe,omitempty"` // the boot epoch of that record
-	Since uint64 `cbor:"since,omitempty"` // the boot epoch in which the run began to decide; 0: not yet
+	Since uint64 `cbor:"since,omitempty"` // the boot epoch in which the run began to claim slots; 0: not yet
 	Twin  string `cbor:"twin,omitempty"`  // the twin's address; "?" if unknown
 }
 
@@ -102,16 +104,16 @@ type nodeBody struct {
 	Restarts uint64            `cbor:"restarts,omitempty"`
 	Holds    []string          `cbor:"holds,omitempty"`
 	Floor    Version           `cbor:"floor,omitzero"`
-	By       []byte            `cbor:"by,omitempty"`
+	By       []byte            `cbor:"by,omitempty"` // Node.Operators
 	Mesh     stmt.Key          `cbor:"mesh,omitzero"`
 	Mesh4    []byte            `cbor:"mesh4,omitempty"`
 	RunInfo
 }
 
-// Encode encodes a node record that voids the node's claims before floor. A node without a
-// record is invisible to others, so Encode shrinks a record that is too large. It drops the
-// last holds first, because they only speed up fetches, then the last addresses, then the longest
-// labels.
+// Encode encodes a node record. Nodes that receive it drop this node's claims with a version below
+// floor. A node without a record is invisible to others, so Encode shrinks a record that is too
+// large. It drops the last holds first, because they only speed up fetches, then the last
+// addresses, then the longest labels.
 func Encode(n Node, floor Version, run RunInfo) ([]byte, error) {
 	b := nodeBody{
 		Name: n.Name, Addrs: n.Addrs[:min(len(n.Addrs), MaxAddrs)], CPUs: n.Total.CPUs, Memory: n.Total.Memory, Disk: n.Total.Disk,

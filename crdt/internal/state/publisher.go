@@ -92,7 +92,7 @@ func (o *Publisher) Observe(s *State, self stmt.Key, st *stmt.Statement, err err
 		o.Status.observeForeign(held.node) // the stored record, because its signature was verified
 	}
 	o.seen = max(o.seen, st.Epoch)
-	return o.epoch > 0 && (!o.Status.GaveWay || o.Status.OwesAnswer)
+	return o.epoch > 0 && (!o.Status.YieldedToTwin || o.Status.OwesAnswer)
 }
 
 // SignTwinAnswer signs the record with which a run that gave way tells its twin about itself,
@@ -283,9 +283,9 @@ func (r *Registers) MayDecide(began, now time.Duration, alone bool) bool {
 	return ok
 }
 
-// GaveWay reports whether a twin continues with the node's key. This run then publishes nothing
-// more.
-func (r *Registers) GaveWay() bool { return r.own.Status.GaveWay }
+// YieldedToTwin reports whether a twin continues with the node's key. This run then publishes
+// nothing more.
+func (r *Registers) YieldedToTwin() bool { return r.own.Status.YieldedToTwin }
 
 // Further passes all later bodies through f before they are signed. The simulator uses it to add
 // the fields of a later version.
@@ -316,7 +316,7 @@ func (r *Registers) Notice(s *State, v stmt.Verified, applied error) ([]stmt.Ver
 	if !r.own.Observe(s, r.self, v.Statement(), applied) {
 		return nil, nil
 	}
-	if r.own.Status.GaveWay {
+	if r.own.Status.YieldedToTwin {
 		return r.verifyAll(r.own.SignTwinAnswer(s, r.self, r.signerFor(s)))
 	}
 	out, err := r.own.SignNodeChange(s, r.self, r.signerFor(s))

@@ -74,7 +74,7 @@ type RunStatus struct {
 	delivered        bool // a peer has the question
 	deliveredAt      time.Duration
 	Urgent           bool // the peers must get the record at once
-	GaveWay          bool
+	YieldedToTwin    bool
 	OwesAnswer       bool   // it gave way to a twin that does not know of it yet
 	anonymousRecords int    // see maxAnonymousRecords
 	TwinSigns        uint64 // number of signs that a twin is alive
@@ -108,22 +108,22 @@ func (o *RunStatus) takeOverFrom(n *Node) {
 
 // observeForeign examines a verified record with this node's key that this process did not write.
 func (o *RunStatus) observeForeign(n *Node) {
-	if o.Run == 0 || o.GaveWay {
+	if o.Run == 0 || o.YieldedToTwin {
 		return
 	}
 	o.resumed = true
 	if runOf(n).Run == 0 && o.firstEpoch != 0 {
 		if o.anonymousRecords++; o.anonymousRecords > maxAnonymousRecords {
 			o.recordTwin(n)
-			o.GaveWay = true
+			o.YieldedToTwin = true
 		}
 		return
 	}
 	answers := runOf(n).Run != o.Run && runOf(n).Over == o.Run && o.firstEpoch != 0 && runOf(n).OverE >= o.firstEpoch
 	if o.takeOverFrom(n); answers {
 		o.recordTwin(n)
-		o.GaveWay = runOf(n).winsOver(o.runInfo)
-		o.OwesAnswer = o.GaveWay && runOf(n).Twin == ""
+		o.YieldedToTwin = runOf(n).winsOver(o.runInfo)
+		o.OwesAnswer = o.YieldedToTwin && runOf(n).Twin == ""
 	}
 }
 
@@ -156,7 +156,7 @@ func (o *RunStatus) stampQuestion(now time.Duration) {
 func (o *Publisher) AwaitsAnswer(now time.Duration) bool {
 	r := &o.Status
 	r.stampQuestion(now)
-	return !r.GaveWay && r.Run != 0 && r.Since == 0 && r.Over != 0 && r.currentQuestion() == r.lastQuestion && (!r.delivered || now >= r.deliveredAt+answerTime)
+	return !r.YieldedToTwin && r.Run != 0 && r.Since == 0 && r.Over != 0 && r.currentQuestion() == r.lastQuestion && (!r.delivered || now >= r.deliveredAt+answerTime)
 }
 
 // MayDecide reports whether the run may act on the state that peers had at began, because no twin
@@ -166,7 +166,7 @@ func (o *Publisher) MayDecide(began, now time.Duration, alone bool) (ok, news bo
 	r := &o.Status
 	r.stampQuestion(now)
 	switch {
-	case r.GaveWay:
+	case r.YieldedToTwin:
 		return false, false
 	case r.Run == 0 || r.Since != 0 || o.epoch == 0:
 		r.recalled = false
@@ -215,7 +215,7 @@ func (o *Publisher) IsAsking() bool {
 
 // ForgetTwin clears the twin's address on the host that continues, and reports whether there was one.
 func (o *Publisher) ForgetTwin() bool {
-	if o.Status.Twin == "" || o.Status.GaveWay {
+	if o.Status.Twin == "" || o.Status.YieldedToTwin {
 		return false
 	}
 	o.Status.Twin = ""

@@ -74,7 +74,7 @@ func TestClaimsOfAnEarlierBootHaveEnded(t *testing.T) {
 		copied.sync(now)
 		booted.sync(now)
 	}
-	if !copied.regs.GaveWay() || booted.regs.GaveWay() {
+	if !copied.regs.YieldedToTwin() || booted.regs.YieldedToTwin() {
 		t.Fatal("the original yielded to the copy, or the copy did not yield")
 	}
 	expect("a copy has given way", false, booted.state, peer)
@@ -135,7 +135,7 @@ func (r *keyRun) sync(now time.Duration) {
 	for _, raw := range r.state.Held() {
 		_, _ = r.apply(r.peer, raw) // older statements are refused
 	}
-	if r.regs.GaveWay() {
+	if r.regs.YieldedToTwin() {
 		r.decides = false
 		return
 	}
@@ -207,7 +207,7 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 			}
 			clone := begin(t, w, 8, stored, disk, peer)
 			at := together(20, 20, original, clone)
-			if !original.decides || original.regs.GaveWay() || clone.decides || at[1] != 0 || !clone.regs.GaveWay() {
+			if !original.decides || original.regs.YieldedToTwin() || clone.decides || at[1] != 0 || !clone.regs.YieldedToTwin() {
 				t.Errorf("original active: %v, copy active: %v (first after %d s); want the original to continue and the copy to yield", original.decides, clone.decides, at[1])
 			}
 			if n, _ := peer.View().Node(pub("n1")); n.Twin != "here" {
@@ -240,8 +240,8 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 			_, _ = clone.apply(peer, raw)
 		}
 		together(11, 20, original, clone)
-		if !original.decides || !clone.regs.GaveWay() {
-			t.Errorf("original active: %v, copy yielded: %v; want both true", original.decides, clone.regs.GaveWay())
+		if !original.decides || !clone.regs.YieldedToTwin() {
+			t.Errorf("original active: %v, copy yielded: %v; want both true", original.decides, clone.regs.YieldedToTwin())
 		}
 		if n, _ := peer.View().Node(pub("n1")); n.Twin != "here" {
 			t.Errorf("the node record reports a twin at %q, want \"here\"", n.Twin)

@@ -41,20 +41,20 @@ func (r *Replica) saveEpoch(epoch uint64) error {
 // earlier run got further than the disk recorded, this run takes a higher epoch and publishes
 // everything again. It also logs signs of a twin. The caller holds mu.
 func (r *Replica) observeOwn(st *stmt.Statement, err error) {
-	signs, gone := r.own.Status.TwinSigns, r.own.Status.GaveWay
+	signs, gone := r.own.Status.TwinSigns, r.own.Status.YieldedToTwin
 	if r.own.Observe(r.state.State, r.key, st, err) {
 		wakeup.Send(r.republish)
 	}
 	if r.own.Status.TwinSigns != signs {
 		r.twinSeen = r.cfg.Boot()
 		what := "another host runs with this node's key; this host keeps running"
-		if r.own.Status.GaveWay {
+		if r.own.Status.YieldedToTwin {
 			what = "another host keeps running with this node's key; this host makes no more decisions"
 		}
 		r.cfg.Logger.Error(what, "address", r.own.Status.Twin)
 	}
-	if r.own.Status.GaveWay && !gone {
-		close(r.gaveWay)
+	if r.own.Status.YieldedToTwin && !gone {
+		close(r.yieldedToTwin)
 	}
 }
 
@@ -131,7 +131,7 @@ func (r *Replica) republishOwn(ctx context.Context) error {
 // updateOwn is like commitOwn, but returns ErrGaveWay if this node gave way.
 func (r *Replica) updateOwn(ctx context.Context, changes func() ([]*stmt.Statement, error)) error {
 	return r.commitOwn(ctx, func() ([]*stmt.Statement, error) {
-		if r.own.Status.GaveWay {
+		if r.own.Status.YieldedToTwin {
 			return nil, state.ErrGaveWay
 		}
 		return changes()

@@ -93,15 +93,15 @@ type Replica struct {
 	recovery Recovery    // how Open found the log
 	mustSync atomic.Bool // state was lost, and no session has restored it yet
 
-	fresh     freshness
-	republish chan struct{} // wakes the loop that publishes this node's registers again
-	gaveWay   chan struct{} // see GaveWay
-	twinSeen  time.Duration // when a twin last gave a sign, by cfg.Boot
-	limits    peerLimits
-	history   syncHistory
-	outgoing  sessionSlots // sessions that this node started
-	incoming  sessionSlots // sessions that peers started
-	stats     counters
+	fresh         freshness
+	republish     chan struct{} // wakes the loop that publishes this node's registers again
+	yieldedToTwin chan struct{} // see YieldedToTwin
+	twinSeen      time.Duration // when a twin last gave a sign, by cfg.Boot
+	limits        peerLimits
+	history       syncHistory
+	outgoing      sessionSlots // sessions that this node started
+	incoming      sessionSlots // sessions that peers started
+	stats         counters
 }
 
 // Open loads the state in cfg.Dir. It cuts a damaged log at the first bad frame, with a warning;
@@ -151,7 +151,7 @@ func openReplica(cfg ReplicaConfig, fsys fileSystem) (*Replica, error) {
 	r := &Replica{
 		cfg: cfg, key: key, self: peer.ID(key.PeerID()), fsys: fsys,
 		state:   state.NewLocal(cfg.Network, cfg.Root, cfg.Engine),
-		changed: make(chan struct{}), republish: make(chan struct{}, 1), gaveWay: make(chan struct{}),
+		changed: make(chan struct{}), republish: make(chan struct{}, 1), yieldedToTwin: make(chan struct{}),
 		fresh:  freshness{resync: make(chan struct{}, 1)},
 		limits: newPeerLimits(),
 	}

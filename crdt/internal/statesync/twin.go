@@ -55,9 +55,9 @@ func (r *Replica) mayHaveTwin() bool {
 	return r.own.IsAsking() && r.state.KnowsOtherNodes(r.key)
 }
 
-// GaveWay is closed when a twin continues with this node's key. From then on this node publishes
-// nothing, and must decide nothing.
-func (r *Replica) GaveWay() <-chan struct{} { return r.gaveWay }
+// YieldedToTwin is closed when a twin continues with this node's key. From then on this node
+// publishes nothing, and must decide nothing.
+func (r *Replica) YieldedToTwin() <-chan struct{} { return r.yieldedToTwin }
 
 // Twin returns the address of another host that runs with this node's key, as in Node.Twin. It is
 // empty if there was no sign of one in the last 15 minutes.

@@ -66,7 +66,7 @@ func TestAnswerToATwinWaitsForASession(t *testing.T) {
 				}
 			}
 			r.own.SetNode(state.Node{Version: "answer"})
-			r.own.Status.GaveWay, r.own.Status.OwesAnswer = true, true
+			r.own.Status.YieldedToTwin, r.own.Status.OwesAnswer = true, true
 			sessions, with := &r.outgoing, other.key
 			if busy == "peer" {
 				sessions, with = &other.incoming, r.key

@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// writeRecord writes r as CBOR, after its length in four bytes.
-func writeRecord(w io.Writer, r any) error {
+// writeMessage writes r as CBOR, after its length in four bytes.
+func writeMessage(w io.Writer, r any) error {
 	b, err := stmt.Marshal(r)
 	if err != nil {
 		return err
@@ -18,14 +18,14 @@ func writeRecord(w io.Writer, r any) error {
 	return err
 }
 
-func readRecord(r io.Reader, limit int, into any) error {
+func readMessage(r io.Reader, limit int, into any) error {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return err
 	}
 	n := binary.BigEndian.Uint32(head[:])
 	if n == 0 || n > uint32(limit) {
-		return fmt.Errorf("record of %d bytes; want 1 to %d", n, limit)
+		return fmt.Errorf("message of %d bytes; want 1 to %d", n, limit)
 	}
 	b := make([]byte, n)
 	if _, err := io.ReadFull(r, b); err != nil {

@@ -1,0 +1,44 @@
+package reconcile
+
+import (
+	"context"
+	"fmt"
+	"maps"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+)
+
+// publishNode adds the values that change at run time to Config.Node, and publishes the record if it
+// has changed. used is the sum of the resources of this node's replicas.
+func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error {
+	n := r.cfg.Node
+	if r.cfg.Disk != nil {
+		n.Total.Disk = max(r.cfg.Disk(), used.Disk)
+	}
+	n.Key, n.Addrs, n.Holds = r.cfg.Self, r.cfg.Addrs(), r.packs.completePacks()
+	r.mu.Lock()
+	n.Draining = r.draining
+	r.mu.Unlock()
+	if r.cfg.Mesh != nil {
+		n.MeshKey, n.Address4 = r.cfg.Mesh()
+	}
+	labels := map[string]string{plan.DisksLabel: plan.DisksKept, plan.VolumesLabel: plan.VolumesKept, plan.TasksLabel: plan.TasksRun, plan.ImagesLabel: plan.ImagesRun}
+	if r.cfg.AcceptLabel != nil {
+		labels[plan.AcceptLabel] = r.cfg.AcceptLabel()
+	}
+	if r.cfg.Writes != nil && !r.cfg.Writes() {
+		labels[plan.WritesLabel] = plan.WritesNothing
+	}
+	maps.Copy(labels, n.Labels)
+	n.Labels = labels
+	text := fmt.Sprint(n) // maps are printed in key order
+	if text == r.lastRecord {
+		return nil
+	}
+	if err := r.cfg.State.SetNode(ctx, n); err != nil {
+		return fmt.Errorf("publish node: %w", err)
+	}
+	r.lastRecord = text
+	return nil
+}
