@@ -153,7 +153,7 @@ func sameRoles(a, b []stmt.Role) bool {
 	return slices.Equal(set(a), set(b))
 }
 
-// MadeInvites lists the invites that this node created.
+// CreatedInvites lists the invites that this node created.
 func (o *operator) CreatedInvites() ([]stmt.InviteBody, error) {
 	return o.id.createdInvites.listInvites()
 }

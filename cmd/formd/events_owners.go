@@ -179,8 +179,6 @@ func deviceChanges(owner stmt.Key, was, is []crdt.Device) (out []history.PastEve
 	return out
 }
 
-// inviteState lists the network's invites.
-
 func revokedInvites(s *crdt.Replica) map[stmt.Key]bool {
 	out := map[stmt.Key]bool{}
 	for _, i := range s.Invites() {

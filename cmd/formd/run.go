@@ -94,7 +94,7 @@ type formd struct {
 	started        time.Time
 
 	lock       *os.File
-	run        uint64     // see reconcile.MachineRun
+	run        uint64     // see reconcile.HostRunID
 	owners     ownerCache // used only by observeNode
 	limits     limitCache // used only by observeNode
 	history    *history.Log

@@ -68,7 +68,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		probe := cmd
 		// Run outside the application's cgroup, where the check would look like a daemon.
 		probe.argv, probe.env, probe.group = argv, variables(), nil
-		return a.runCheck(ctx, lendShell(probe))
+		return a.runCheck(ctx, withToolboxShell(probe))
 	}, diag.checkPort)
 	if err != nil {
 		return err
@@ -114,7 +114,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		}
 		app.out = io.MultiWriter(log, a.output)
 		if cmd.image {
-			if err := a.proxyProcessOne(app); err != nil {
+			if err := a.forwardPID1ToApp(app); err != nil {
 				return err
 			}
 		}

@@ -74,8 +74,8 @@ func becomeFirstProcess(args []string) error {
 	return fmt.Errorf("start %s: %w", path, syscall.Exec(path, args[1:], os.Environ()))
 }
 
-// lendShell gives a command the toolbox's shell and tools if it names a shell that the image lacks.
-func lendShell(c command) command {
+// withToolboxShell gives a command the toolbox's shell and tools if it names a shell that the image lacks.
+func withToolboxShell(c command) command {
 	if name := c.argv[0]; c.image && (name == "/bin/sh" || name == "/bin/bash") && !isProgram(name) {
 		c.argv, c.env = append([]string{toolPath(filepath.Base(name))}, c.argv[1:]...), appendTools(c.env)
 	}
@@ -92,9 +92,9 @@ func appendTools(env []string) []string {
 	return env
 }
 
-// proxyProcessOne passes signals for process 1 to an image's entrypoint, and adds output that is
+// forwardPID1ToApp passes signals for process 1 to an image's entrypoint, and adds output that is
 // written to process 1 to the entrypoint's log.
-func (a *agent) proxyProcessOne(app *supervisor) error {
+func (a *agent) forwardPID1ToApp(app *supervisor) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.imageApp = app

@@ -42,7 +42,7 @@ func (a *agent) sessionCommand(req ExecRequest) (command, error) {
 	} else if req.Workdir != "" {
 		return cmd, fmt.Errorf("workdir %s is not a folder in the guest", req.Workdir)
 	}
-	return lendShell(cmd), nil
+	return withToolboxShell(cmd), nil
 }
 
 // findSessionUser resolves the user of an exec request. In an image, name may have any form that

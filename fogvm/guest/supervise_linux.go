@@ -130,7 +130,7 @@ func (e *supervisor) runOnce(ctx context.Context, grace func() time.Duration, st
 	if e.env != nil {
 		end.cmd.env = e.env()
 	}
-	end.cmd = lendShell(end.cmd)
+	end.cmd = withToolboxShell(end.cmd)
 	r, w, err := e.unit.newOutput()
 	if err != nil {
 		end.err = err

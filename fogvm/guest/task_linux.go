@@ -70,5 +70,5 @@ func (a *agent) startTask(t *awaitedTask, req ExecRequest) (*execSession, error)
 	if cmd.image {
 		cmd.env = appendTools(cmd.env)
 	}
-	return a.startSession(lendShell(cmd), req)
+	return a.startSession(withToolboxShell(cmd), req)
 }

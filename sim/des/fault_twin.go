@@ -15,7 +15,7 @@ type diskCopy struct {
 	disk
 }
 
-// runID identifies the host until its next boot, like reconcile.MachineRun. It is 0 in runs without
+// runID identifies the host until its next boot, like reconcile.HostRunID. It is 0 in runs without
 // twins, which do not need it.
 func (n *node) runID() uint64 {
 	if !n.sim.cfg.Copies {

@@ -33,8 +33,8 @@ type Node struct {
 	Holds      []string          `json:"holds"`     // CIDs that it stores completely
 	// Operator is the key that the root key assigned the node to, or zero.
 	Operator stmt.Key `json:"operator,omitzero"`
-	// Operators are the keys that may remove the node from the network. Operated is the raw
-	// statement in which the node names them.
+	// Operators are the keys that may remove the node from the network. OperatorsStatement is the
+	// raw statement in which the node names them.
 	Operators          []stmt.Key `json:"operators"`
 	OperatorsStatement []byte     `json:"operated,omitempty"`
 	// Equivocations are the proven cases in which the node signed two different statements for one

@@ -1,6 +1,7 @@
 // Package noderecord defines what a node publishes about itself, and how that is encoded. Package
-// state merges the records, cmd/formd/node_record.go fills this node's record, and
-// cmd/internal/api/node.go shows records to users. CONTRIBUTING.md has the steps to add a field.
+// state merges the records, node_record.go in cmd/formd and in fogvm/reconcile fills this node's
+// record, and cmd/internal/api/node.go shows records to users. Other packages know Node as
+// crdt.Node. CONTRIBUTING.md has the steps to add a field.
 package noderecord
 
 import (
@@ -24,9 +25,9 @@ type Node struct {
 	Region   string
 	Version  string
 	Accel    string // kvm | tcg
-	GPU      string // "model:n"; "" = none
+	GPU      string // "model:n"; "" = none. formd offers no GPU
 	Draining bool
-	Restarts uint64
+	Restarts uint64   // formd leaves it 0
 	Holds    []string // CIDs of the packs and bases stored completely; at most MaxHolds are published
 	// Operator is the operator that the network's root key assigned to the node. The View fills it;
 	// SetNode ignores it.
@@ -41,8 +42,8 @@ type Node struct {
 	MeshKey  stmt.Key
 	Address4 netip.Addr
 	// Twin is the multiaddr of another host that runs with this node's key, or "?" if its address
-	// is unknown. It is empty if no twin is known. Package state fills it, on the host that keeps
-	// the key.
+	// is unknown. It is empty if no twin is known. Package state fills it, on the host that does
+	// not yield to its twin.
 	Twin string
 	// Epoch (the boot epoch) and Seq are the version of the record. Package state fills them.
 	Epoch, Seq uint64
@@ -70,7 +71,7 @@ type RunInfo struct {
 // RunOf returns the run that wrote a decoded record.
 func RunOf(n *Node) RunInfo { return n.run }
 
-// Version is the (epoch, seq) of one of a node's registers. The zero value precedes all of them.
+// Version is the (epoch, seq) of a node's record or claim. The zero value precedes all of them.
 type Version struct {
 	_     struct{} `cbor:",toarray"`
 	Epoch uint64

@@ -6,8 +6,8 @@
 // Guarantees, for nodes with equal views:
 //
 //   - They rank every slot alike, and a node claims a slot only in its turn.
-//   - They agree on which of several claims on a slot is the holder's, and the holder never gives
-//     way to a claim that it outranks.
+//   - They agree on which of several claims on a slot is the holder's, and the holder never loses
+//     its slot to a lower claim.
 //   - No node claims two slots of one instance.
 //   - Nothing flaps. Equal inputs give equal outputs, even if time passes, until Output.Wake. A
 //     running replica keeps its slot until the ranking has preferred another node for
@@ -22,11 +22,12 @@
 //	takeover_budget.go  limits the takeovers of one node
 //	takeback.go         a node returns with the only copy of the data
 //	move.go             the ranking prefers another node
+//	slots.go            the node may not run the replica any more; which claim is the holder's
 //	drain.go            the node is draining
 //	own_claim.go        the replica is scaled down, forbidden or surplus
 //	orphan.go           the instance no longer exists
-//	partition.go        the node sees too few voters
-//	fence.go            the replica waits for its lease; see also lease_*.go
+//	partition.go        the node is on the smaller side of a partition
+//	fence.go            PARTITION fence: the replica needs a lease to run; see also lease_*.go
 //	quota.go            the owner is over its quota
 //	capacity.go         the node has no room
 //	volumes.go          why a replica with volumes stays where it is

@@ -28,7 +28,7 @@ const maxTries = 6
 
 // tryMove claims a slot that another node serves, if the ranking has preferred this node for a full
 // Hysteresis. It reports whether it did. The other node serves until the new replica is ready (see
-// planSurplus).
+// planSurplus). busy is true if this node already has a claim on the instance.
 func (p *planner) tryMove(s *crdt.Spec, claims []crdt.Claim, busy bool) bool {
 	if p.Hysteresis < 0 || busy || !p.acceptsOwner(s) {
 		return false

@@ -17,7 +17,7 @@ import (
 // settles at once if no claim with the data is left, because that node was drained or removed from
 // the network.
 //
-// Under a contract that counts voters, the new node settles as soon as its replica is ready: the
+// With PARTITION stop-minority or fence, the new node settles as soon as its replica is ready: the
 // majority agreed to the takeover, and what the replica has served must not disappear. Until then
 // the first node takes the slot back. Under fence the lease then passes between the nodes as in a
 // move: one releases it once its VM has stopped, and the other starts no VM without it.
