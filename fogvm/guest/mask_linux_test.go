@@ -18,3 +18,16 @@ func TestReasonsHideSecrets(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreIsNotReportedAsAFailedCheck(t *testing.T) {
+	a := &agent{procs: startReaper(t), secrets: &secretStore{}}
+	for output, want := range map[string]string{
+		ReasonRestoringVolumes: ReasonRestoringVolumes,
+		"no such table":        "health check exited with code 1: no such table",
+	} {
+		check := command{argv: []string{"/bin/sh", "-c", `echo "$0"; exit 1`, output}, dir: "/", as: currentAccount()}
+		if err := a.runCheck(t.Context(), check); err == nil || err.Error() != want {
+			t.Errorf("a check that prints %q is reported as %v, want %q", output, err, want)
+		}
+	}
+}
