@@ -39,7 +39,7 @@ func (m *Manager) checkpointRelease(ctx context.Context, w *worker) error {
 	take := func(limit time.Duration, op string) (string, error) {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
-		return m.autoCheckpoint(ctx, w.id, AutoRelease, "what there was before another pack", op)
+		return m.autoCheckpoint(ctx, w.id, AutoRelease, "saved before the release of another pack", op)
 	}
 	waiting, cancel := context.WithTimeout(ctx, releaseCopyTimeout)
 	defer cancel()

@@ -123,7 +123,7 @@ func (m *Manager) restoreVolumes(dir string, note volumesNote) error {
 		return fmt.Errorf("restore checkpoint %s: %w", note.ReturnTo, errors.Join(err, os.RemoveAll(next)))
 	}
 	crashPoint("checkpoint written to a disk")
-	if err := m.moveDiskToCheckpoint(dir, dir, Checkpoint{VM: note.VM, Why: "what there was before the return to " + note.ReturnTo}); err != nil {
+	if err := m.moveDiskToCheckpoint(dir, dir, Checkpoint{VM: note.VM, Why: "saved before a restore from " + note.ReturnTo}); err != nil {
 		return errors.Join(err, os.Remove(next))
 	}
 	crashPoint("saved the current volumes as a checkpoint")

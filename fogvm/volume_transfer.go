@@ -57,7 +57,7 @@ func (m *Manager) takeOverVolumes(id string) error {
 		note.For = ""
 		return errors.Join(err, saveVolumesNote(from, note))
 	}
-	if err := m.moveDiskToCheckpoint(dir, from, Checkpoint{VM: id, Why: "what there was before the volumes of " + note.Name}); err != nil {
+	if err := m.moveDiskToCheckpoint(dir, from, Checkpoint{VM: id, Why: "saved before a restore from the deleted instance " + note.Name}); err != nil {
 		return err
 	}
 	crashPoint("saved the current volumes as a checkpoint")

@@ -266,7 +266,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 	}
 	if w.have != nil && w.have.VM.Incarnation != want.Incarnation {
 		w.m.checkpointBeforeRelease(ctx, w, want)
-		if err := w.clearRunDir(ctx, "its owner wants another disk"); err != nil {
+		if err := w.clearRunDir(ctx, "an update replaced it"); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
 		w.resetBackoff()

@@ -160,7 +160,11 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 	if err != nil {
 		return errors.Join(err, ctx.Err())
 	}
-	a.p.Note("%s: the pack and the volumes (%s) of %s, from %s", o.out, cli.FormatBytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime))
+	base := ""
+	if o.to == nil && !o.noBase {
+		base = "; the file also contains the pack's base, which --no-base omits"
+	}
+	a.p.Note("%s: the pack and the volumes (%s) of %s, from %s%s", o.out, cli.FormatBytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime), base)
 	a.noteOmittedSecrets(ctx, c, i, o.out)
 	return a.dropBackups(ctx, c, i, r, name)
 }

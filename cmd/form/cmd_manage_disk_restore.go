@@ -76,10 +76,13 @@ func (a *app) runDiskRestore(ctx context.Context, arg string, o diskRestoreOptio
 		return err
 	}
 	// The change is signed, even if the wait fails.
+	done := "restoring disk "
 	if err == nil && o.wait != "" {
-		err = a.waitUntilReady(ctx, c, i.ID, pack, o.wait == waitAll)
+		if err = a.waitUntilReady(ctx, c, i.ID, pack, o.wait == waitAll); err == nil {
+			done = "restored disk "
+		}
 	}
-	return errors.Join(a.answerChange(i, "bringing disk "+disk+" back"), err)
+	return errors.Join(a.answerChange(i, done+disk), err)
 }
 
 // restoreDisk signs the change to an earlier disk and its pack. It returns their names if the

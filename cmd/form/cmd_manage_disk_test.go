@@ -100,9 +100,9 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 		}, empty: true},
 		{name: "a smaller disk with --new-disk", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
-		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to get it back together with the current pack: form manage disk restore web\n"},
+		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to undo this release and get the old disk back: form manage disk restore web\n"},
 		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) },
-			says: "web has different files, so its disk is replaced by an empty one; to get it back together with the current pack: form manage disk restore web; to keep it next time: --keep-disk\n"},
+			says: "web has different files, so its disk is replaced by an empty one; to undo this release and get the old disk back: form manage disk restore web; to keep it next time: --keep-disk\n"},
 		{name: "other files on an empty disk", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, empty: true},
 		{name: "other files, disk kept", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk", keeps: true,
 			says: "warning: files that web has changed stay on its disk, and all others come from the new pack; if the pack contains a database's initial data, the database may end up mixed\nhint: to be safe, export the data, ship with --new-disk, and import the data again\n"},
@@ -204,7 +204,7 @@ func TestDiskRestore(t *testing.T) {
 	}
 	at := func(sec int64) *time.Time { v := time.Unix(sec, 0).UTC(); return &v }
 	aside := func(name, pack string, since int64) api.Disk {
-		return api.Disk{Name: name, State: api.DiskAside, Bytes: 5 << 30, HasData: true, Pack: pack, Since: at(since), Until: at(since + 7*86400), Reason: "its owner wants another disk"}
+		return api.Disk{Name: name, State: api.DiskAside, Bytes: 5 << 30, HasData: true, Pack: pack, Since: at(since), Until: at(since + 7*86400), Reason: "an update replaced it"}
 	}
 	h.daemon.disks = []api.Disk{
 		{Name: "now", State: api.DiskInUse, Bytes: 1 << 30, HasData: true, Pack: two},

@@ -280,7 +280,8 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 		return e.Hint("to check their sizes: form manage disk ls %s", i.Name)
 	}
 	task.Done()
-	if _, isNew := pendingRestoreOf(i); isNew {
+	_, isNew := pendingRestoreOf(i)
+	if isNew {
 		a.noteNoSecrets(ctx, c, i)
 	}
 	if err := a.signChange(signCtx, c, i, markVolumesFilled); err != nil {
@@ -295,7 +296,9 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 			return err
 		}
 	}
-	a.p.Note("the previous volumes are saved as a checkpoint: form checkpoint ls %s", i.Name)
+	if !isNew {
+		a.p.Note("the previous volumes are saved as a checkpoint: form checkpoint ls %s", i.Name)
+	}
 	return a.answerChange(i, "restored from "+b.Manifest.Made.Local().Format(time.DateTime))
 }
 
@@ -384,7 +387,7 @@ func (a *app) sendFiles(ctx context.Context, c *swarm.Conn, i api.Instance, h in
 		return err
 	}
 	kept := "before-restore-" + time.Now().UTC().Format("20060102-150405")
-	if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "what there was before a backup was restored"}); err != nil {
+	if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "saved before form restore"}); err != nil {
 		return err
 	}
 	return a.runInGuest(ctx, c, i, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)

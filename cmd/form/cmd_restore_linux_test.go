@@ -109,7 +109,9 @@ func TestBackupAndRestoreMentionSecrets(t *testing.T) {
 	}
 	h.formWithStdin(hunter, "secret", "set", "web", "DB")
 	h.wantMessage("backup web -o file", api.ExitOK, "file omits the secrets of web: DB;")
-	h.wantMessage("restore file --name copy", api.ExitOK, "starts without secrets", "form secret set copy KEY")
+	if talk := h.wantMessage("restore file --name copy", api.ExitOK, "starts without secrets", "form secret set copy KEY"); strings.Contains(talk, "previous volumes") {
+		t.Errorf("a new instance has no previous volumes: %s", talk)
+	}
 	if talk := h.wantMessage("restore file", api.ExitOK, ""); strings.Contains(talk, "without secrets") {
 		t.Errorf("restoring into an existing instance warned about missing secrets: %s", talk)
 	}
@@ -132,4 +134,14 @@ func TestRestoreAfterANodeIsLost(t *testing.T) {
 	must(t, h.daemon.SetClaims(t.Context(), waiting)) // until the next statement arrives
 	h.wantMessage("restore file --timeout 1m", api.ExitOK, "re-encrypted 1 secret of web for 1 node")
 	h.hasRows("web", 5)
+}
+
+// The base is usually far larger than the volumes, whose size the note shows.
+func TestBackupMentionsItsBase(t *testing.T) {
+	h := newDataHome(t)
+	t.Chdir(h.dir)
+	h.wantMessage("backup web -o file", api.ExitOK, "also contains the pack's base")
+	if talk := h.wantMessage("backup web -o file --no-base", api.ExitOK, "the pack and the volumes"); strings.Contains(talk, "base") {
+		t.Errorf("with --no-base: %s", talk)
+	}
 }

@@ -117,14 +117,14 @@ func (a *app) noteRecreated(ctx context.Context, c *swarm.Conn, i api.Instance) 
 // replacedDiskNote announces that a disk is replaced. files means that the cause is a pack with
 // different files, and otherPack that the pack changes too.
 func replacedDiskNote(name string, files, otherPack bool) string {
-	what, back, keep := "the disk of "+name+" is", "it back", ""
+	what, back, keep := "the disk of "+name+" is", "get it back", ""
 	if files {
 		what, keep = name+" has different files, so its disk is", "; to keep it next time: --keep-disk"
 	}
 	if otherPack {
-		back = "it back together with the current pack"
+		back = "undo this release and get the old disk back"
 	}
-	return fmt.Sprintf("%s replaced by an empty one; to get %s: form manage disk restore %s%s", what, back, name, keep)
+	return fmt.Sprintf("%s replaced by an empty one; to %s: form manage disk restore %s%s", what, back, name, keep)
 }
 
 // refuseSmallerDisk fails if a disk that is kept would have to shrink.
