@@ -65,7 +65,7 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 					for _, d := range list {
 						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), formatTime(d.Since), cli.FormatBytes(d.Used), a.nodeName(d.Node), d.Reason})
 					}
-					cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "TAKES", "NODE", "WHY"}, rows)
+					cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "WHY"}, rows)
 				})
 			})
 		},

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // packShelf is the user's store, with packs on one base.
@@ -408,4 +409,20 @@ func TestRollbackAfterAChangeOfSettings(t *testing.T) {
 	}
 	h.daemon.disks = append(h.daemon.disks, api.Disk{Name: "old", State: api.DiskAside, Pack: zeroth, Bytes: 5 << 30, HasData: true})
 	h.wantMessage("manage rollback web", api.ExitOK, "going back to pack "+shortCID(zeroth), "skips releases that changed only settings")
+}
+
+func TestReleaseWithVolumesSaysThatTheyStay(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	h.daemon.word = api.StatusSuccess
+	withVolume := func(r *store.Root) { r.Run.Volumes = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}} }
+	w := h.shelf()
+	first, next := w.pack("one", "a", withVolume), w.pack("two", "b", withVolume)
+	w.close()
+	h.wantMessage("ship "+first, api.ExitOK, "")
+	spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Holds: []string{first}, Addrs: h.daemon.addrs}))
+	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}))
+	h.daemon.disks = []api.Disk{{Name: "x", State: api.DiskInUse, Bytes: 5 << 30, Used: 2 << 30, HasData: true}}
+	h.wantMessage("ship "+next, api.ExitOK, "web keeps its volumes;", "hint: to undo this release: form manage rollback web\n")
 }

@@ -25,6 +25,8 @@ func newManageDeleteCommand(a *app) *cobra.Command {
 	var o deleteOptions
 	c := &cobra.Command{
 		Use: "delete INSTANCE...", Aliases: []string{"rm"}, Short: "delete instances and their disks",
+		Long: `Deletes instances and their disks. Nodes keep the volumes for seven days, and
+form restore --deleted brings them back.`,
 		Args: argsBetween(1, -1, "one INSTANCE or more"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runDelete(cmd.Context(), args, o) },
 	}

@@ -101,9 +101,9 @@ others come from the new pack. That suits an app that created its own data. If t
 a database's initial data, the database may end up mixed; in that case export the data, ship
 with --new-disk, and import the data again.
 
-form waits until enough peers have stored the pack; after that, the swarm no longer needs this
-machine. --wait also waits until a replica is ready and every eligible node is used. --wait=all
-waits until every replica is ready.
+form waits until enough peers have stored the pack; after that, the swarm no longer needs the
+copy that form has, so a laptop can go offline. --wait also waits until a replica is ready and
+every eligible node is used. --wait=all waits until every replica is ready.
 
 --secret sets a secret before the instance starts. form then also waits until nodes have claimed
 the replicas, and encrypts the secret for them. Values come from files or standard input, never

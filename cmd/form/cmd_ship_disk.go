@@ -84,7 +84,10 @@ func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id 
 	if !keep {
 		choice.note = replacedDiskNote(old.Name, !o.newDisk, old.Pack != choice.pack.String())
 		if old.Labels[plan.VolumesLabel] == plan.VolumesKept {
-			choice.note = "the volumes of " + old.Name + " stay; " + choice.note
+			choice.note = fmt.Sprintf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: form manage disk ls %[1]s", old.Name)
+			if old.Pack != choice.pack.String() {
+				choice.note += "\nhint: to undo this release: form manage rollback " + old.Name
+			}
 		}
 		return choice, nil
 	}

@@ -100,7 +100,7 @@ func TestShipWarnsOfUndeliveredSecrets(t *testing.T) {
 	if code != api.ExitOK || !strings.Contains(talk, "no node has received the secrets") {
 		t.Fatalf("exit %d, %q, %q", code, out, talk)
 	}
-	if strings.Contains(talk, "this machine is no longer needed") {
+	if strings.Contains(talk, "the swarm no longer needs the copy that form has") {
 		t.Errorf("and says %q", talk)
 	}
 	mine := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))

@@ -40,9 +40,9 @@ func TestServeUntilStored(t *testing.T) {
 		says    string
 		warning bool
 	}{
-		{"held", api.StatusSuccess, 1, true, somePack, false, "1 peer has the pack; this machine is no longer needed", false},
+		{"held", api.StatusSuccess, 1, true, somePack, false, "1 peer has the pack; the swarm no longer needs the copy that form has", false},
 		{"enough nodes have the pack, but the instance is pending", api.StatusPending, 1, true, somePack, true, "1 peer has the pack", false},
-		{"enough nodes have the pack, and the instance has failed", api.StatusFailure, 1, true, somePack, false, "1 peer has the pack; this machine is no longer needed", false},
+		{"enough nodes have the pack, and the instance has failed", api.StatusFailure, 1, true, somePack, false, "1 peer has the pack; the swarm no longer needs the copy that form has", false},
 		{"no node needs the pack", api.StatusSuccess, 0, false, somePack, false, "nothing to wait for", false},
 		{"the instance has failed, and no node needs the pack", api.StatusFailure, 0, false, somePack, false, "nothing to wait for", false},
 		{"another ship replaced the pack", api.StatusPending, 0, false, other, false, "nothing to wait for", false},

@@ -81,7 +81,7 @@ func (a *app) serveUntilStored(ctx context.Context, c *swarm.Conn, id cid.Cid, i
 	case h.Wanted > 0 && len(h.Nodes) >= h.Wanted && k.isPending():
 		a.p.Note("%s the pack", peersHoldText(len(h.Nodes)))
 	case h.Wanted > 0 && len(h.Nodes) >= h.Wanted:
-		a.p.Note("%s the pack; this machine is no longer needed", peersHoldText(len(h.Nodes)))
+		a.p.Note("%s the pack; the swarm no longer needs the copy that form has", peersHoldText(len(h.Nodes)))
 	case h.Wanted == 0 && err == nil:
 		a.p.Note("no peer needs the pack, so there is nothing to wait for")
 	case h.Wanted == 0:

@@ -185,7 +185,7 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			} else if strings.HasPrefix(best.Reason, reasonFetchesNext) {
 				first(&t.busy, "replica %d on %s %s", slot, w.nodeName(best.Node), best.Reason)
 			} else {
-				first(&t.busy, "replica %d on %s is about to start the new release", slot, w.nodeName(best.Node))
+				first(&t.busy, "replica %d on %s is about to restart for the latest change", slot, w.nodeName(best.Node))
 			}
 		case best.Phase == crdt.ClaimFailed:
 			first(&t.broken, "replica %d failed: %s", slot, cmp.Or(best.Reason, "no reason given"))

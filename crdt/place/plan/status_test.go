@@ -71,7 +71,7 @@ func TestStatus(t *testing.T) {
 		{"the previous release failed and the next has not begun", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, func(w *World, s *crdt.Spec) {
 			s.Generation = 4
 			w.Claims["web"][0].Reason = "entrypoint exited with code 3"
-		}, Pending, "replica 0 on " + stmt.Key{1}.Short() + " is about to start the new release"},
+		}, Pending, "replica 0 on " + stmt.Key{1}.Short() + " is about to restart for the latest change"},
 		{"the previous release fails until the next pack arrives", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
 			s.Generation = 4
 			w.Claims["web"][0].Reason = reasonFetchesNext + ": 3 of 8 MiB"
