@@ -141,10 +141,11 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 	var left []remainingReplica
 	printed := ""
 	err := poll(ctx, func() (bool, error) {
-		var err error
-		if left, err = replicasOn(ctx, c, node, false); err != nil {
-			return false, err
+		now, err := replicasOn(ctx, c, node, false)
+		if err != nil {
+			return false, err // left stays, so that a timeout can list it
 		}
+		left = now
 		line := countText(len(left), "replica") + " left"
 		nodes, err := c.API().Nodes(ctx)
 		if err != nil {
