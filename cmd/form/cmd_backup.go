@@ -125,7 +125,7 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 	if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form backup"}); err != nil {
 		return err
 	}
-	var size int64
+	var size, fileSize int64
 	write := func(w io.Writer) error {
 		disk, err := c.Volumes(ctx, r.Node, api.VolumesRequest{Instance: i.ID, Slot: r.Slot, Checkpoint: name})
 		if err != nil {
@@ -150,7 +150,7 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 	case o.out == "-":
 		err = write(a.stdout)
 	default:
-		_, err = writeAtomically(o.out, write)
+		fileSize, err = writeAtomically(o.out, write)
 	}
 	task.Done()
 	if ctx.Err() == nil && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)) {
@@ -160,11 +160,14 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 	if err != nil {
 		return errors.Join(err, ctx.Err())
 	}
-	base := ""
+	more := ""
 	if o.to == nil && !o.noBase {
-		base = "; the file also contains the pack's base, which --no-base omits"
+		more = "; the file also contains the pack's base, which --no-base omits"
 	}
-	a.p.Note("%s: the pack and the volumes (%s) of %s, from %s%s", o.out, cli.FormatBytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime), base)
+	if fileSize > 0 {
+		more += "; in all " + cli.FormatBytes(uint64(fileSize))
+	}
+	a.p.Note("%s: the pack and the volumes (%s) of %s, from %s%s", o.out, cli.FormatBytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime), more)
 	a.noteOmittedSecrets(ctx, c, i, o.out)
 	return a.dropBackups(ctx, c, i, r, name)
 }

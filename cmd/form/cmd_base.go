@@ -360,7 +360,7 @@ func (a *app) publishBase(ctx context.Context, s *store.Store, name string, id c
 	if err := a.checkLocalPublisher(ctx, c); err != nil {
 		return err
 	}
-	if err := a.pushToEntry(ctx, c, id); err != nil {
+	if err := a.pushToEntry(ctx, c, id, "base"); err != nil {
 		return err
 	}
 	if _, err := c.API().ImportBase(ctx, api.BaseRequest{Name: name, CID: id.String()}); err != nil {

@@ -24,7 +24,10 @@ func newForwardCommand(a *app) *cobra.Command {
 interrupt it. The listening address is printed on stdout.
 
 LOCAL defaults to PORT, or to a free port if PORT is in use. LOCAL 0 always picks a free
-port. Each new connection goes to a replica that answers, unless HOST names one.`,
+port. Each new connection goes to a replica that answers, unless HOST names one.
+
+The forward survives releases and moves. If you delete the instance and create another with the
+same name, start form forward again.`,
 		Example: "  form forward 8080 hello-server\n  form forward 9000:8080 hello-server/1",
 		Args:    argsBetween(2, 2, "a [LOCAL:]PORT and a HOST"),
 		RunE: func(cmd *cobra.Command, args []string) error {

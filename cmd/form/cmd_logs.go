@@ -24,7 +24,10 @@ func newManageLogsCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "logs INSTANCE[/N]", Short: "print an instance's output",
 		Long: `Prints the output of an instance's entrypoint: of all replicas, or with /N of one. If there
-are several replicas, each line starts with the replica's name.`,
+are several replicas, each line starts with the replica's name.
+
+A replica's node keeps the last 4 to 8 MiB, across restarts. The log starts empty whenever the
+replica gets a new disk, as after a release with other files or a move to another node.`,
 		Args: argsBetween(1, 1, "one INSTANCE or replica (name/0)"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.tail < 0 {

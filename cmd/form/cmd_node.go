@@ -30,7 +30,8 @@ func newNodeLsCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "list the nodes of the swarm", Args: noArgs(),
 		Long: `Lists the nodes by name. If several have the same name, the end of the peer ID tells them
-apart. MEMORY and DISK show how much of a node's offer is free.`,
+apart. STATE is "here" for the node that form is connected to. MEMORY and DISK show how much of a
+node's offer is free.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
 				nodes, err := c.API().Nodes(cmd.Context())

@@ -111,7 +111,7 @@ func (a *app) unblockReplica(ctx context.Context, c *swarm.Conn, i api.Instance,
 func (a *app) noteNoSecrets(ctx context.Context, c *swarm.Conn, i api.Instance) {
 	if list, err := listSecrets(ctx, c, i); err != nil || len(list) == 0 {
 		a.p.Note("%s is a new instance, so its app starts without secrets, such as passwords\n"+
-			"hint: to set one: form secret set %[1]s KEY (add --env for a variable), then form manage restart %[1]s", i.Name)
+			"hint: to set one, also while this command waits: form secret set %[1]s KEY (add --env for a variable), then form manage restart %[1]s", i.Name)
 	}
 }
 

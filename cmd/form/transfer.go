@@ -154,7 +154,7 @@ const maxPushTries = 8
 // pushPack makes a node fetch a pack from this process. It asks the entry node. If that node
 // refuses the owner's packs, pushPack tries nodes that accept them.
 func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
-	refused := a.pushToEntry(ctx, c, id)
+	refused := a.pushToEntry(ctx, c, id, "pack")
 	if api.ExitCode(refused) != api.ExitNotAllowed {
 		return refused
 	}
@@ -180,7 +180,7 @@ func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 	for _, node := range others[:min(len(others), maxPushTries)] {
 		peer, err := c.APIOf(ctx, node)
 		if err == nil {
-			err = a.pushToNode(ctx, c, peer, node, id)
+			err = a.pushToNode(ctx, c, peer, node, id, "pack")
 		}
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -191,7 +191,7 @@ func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 	return errors.Join(errs...)
 }
 
-func (a *app) pushToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
+func (a *app) pushToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid, kind string) error {
 	_, entry, err := c.EntryPeer(ctx)
 	if err != nil {
 		return err
@@ -200,11 +200,12 @@ func (a *app) pushToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid) error 
 	if err != nil {
 		return err
 	}
-	return a.pushToNode(ctx, c, peer, peerKey(entry), id)
+	return a.pushToNode(ctx, c, peer, peerKey(entry), id, kind)
 }
 
-// pushToNode makes one node fetch a pack, preferably from this process. peer is that node's client.
-func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, node stmt.Key, id cid.Cid) error {
+// pushToNode makes one node fetch id, preferably from this process. peer is that node's client, and
+// kind is "pack" or "base".
+func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, node stmt.Key, id cid.Cid, kind string) error {
 	task := a.p.Start("sending " + shortCID(id.String()))
 	defer task.Done()
 	self, _, err := c.EntryPeer(ctx)
@@ -221,10 +222,10 @@ func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, n
 		return err
 	}
 	if last.Total <= 0 {
-		a.p.Note("peer %s already has the pack", a.nodeName(node))
+		a.p.Note("peer %s already has the %s", a.nodeName(node), kind)
 		return nil
 	}
-	a.p.Note("peer %s has the pack: %s, of which %s was transferred", a.nodeName(node), cli.FormatBytes(uint64(last.Total)), cli.FormatBytes(uint64(max(last.Moved, 0))))
+	a.p.Note("peer %s has the %s: %s, of which %s was transferred", a.nodeName(node), kind, cli.FormatBytes(uint64(last.Total)), cli.FormatBytes(uint64(max(last.Moved, 0))))
 	return nil
 }
 

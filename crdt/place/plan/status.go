@@ -169,6 +169,8 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			} else if why, refused := strings.CutPrefix(best.Reason, reasonChangeRefused); refused {
 				first(&t.rolling, "replica %d keeps its old settings", slot)
 				first(&t.broken, "replica %d on %s: %s", slot, w.nodeName(best.Node), why)
+			} else if s.Replicas == 1 {
+				first(&t.rolling, "replica %d has not applied the latest change yet", slot)
 			} else {
 				first(&t.rolling, "replica %d waits for its turn in the rollout", slot)
 			}
