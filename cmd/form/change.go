@@ -67,11 +67,21 @@ func (a *app) changeAndWait(ctx context.Context, arg, done string, wait waitFlag
 		case stopped:
 			a.p.Warn("%s is stopped, so there is nothing to wait for\nhint: form manage start %s --wait", i.Name, i.Name)
 		default:
-			err = a.waitUntilReady(ctx, c, i.ID, i.Pack, wait == waitAll)
+			return a.waitAndAnswer(ctx, c, i, done, wait)
 		}
-		// The change is signed, even if the wait failed.
-		return errors.Join(a.answerChange(i, done), err)
+		return a.answerChange(i, done)
 	})
+}
+
+// waitAndAnswer waits for a signed change, and reports the change even if the wait fails. doing
+// starts with a regular verb in "-ing". After a successful wait, people read its past tense; the
+// value in --json stays the same.
+func (a *app) waitAndAnswer(ctx context.Context, c *swarm.Conn, i api.Instance, doing string, wait waitFlag) error {
+	err := a.waitUntilReady(ctx, c, i.ID, i.Pack, wait == waitAll)
+	if err == nil && !a.p.JSON {
+		doing = strings.Replace(doing, "ing", "ed", 1)
+	}
+	return errors.Join(a.answerChange(i, doing), err)
 }
 
 // warnQuota warns if the owner's quota blocks a change. The change is already signed, so a failed

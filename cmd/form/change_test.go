@@ -193,3 +193,19 @@ func TestIgnoredChangeIsNotReportedAsDone(t *testing.T) {
 		}
 	}
 }
+
+func TestChangeThatWasAwaitedIsReportedInThePastTense(t *testing.T) {
+	h := newHome(t)
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.daemon.word = api.StatusSuccess
+	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Pack: h.spec(id).Pack}}))
+	for command, want := range map[string]string{
+		"manage restart web":        "web: restarted\n",
+		"scale web 1":               "web: scaled to 1\n",
+		"manage restart web --json": `"restarting"`,
+	} {
+		if code, out, talk := h.form(strings.Fields(command + " --wait --timeout 20s")...); code != api.ExitOK || !strings.Contains(out, want) {
+			t.Errorf("form %s: exit %d, %q, %q; want %q", command, code, out, talk, want)
+		}
+	}
+}

@@ -124,6 +124,9 @@ func (a *app) serveForward(ctx context.Context, c *swarm.Conn, l net.Listener, i
 // because the replicas may have moved.
 func (a *app) forwardConn(ctx context.Context, c *swarm.Conn, id string, h instanceRef, port int, local net.Conn, guests *guestWatch) (err error) {
 	i, err := c.API().Instance(ctx, id)
+	if api.ExitCode(err) == api.ExitNotFound {
+		return fmt.Errorf("%s was deleted; to reach a new instance of that name, start form forward again", h.text)
+	}
 	if err != nil {
 		return err
 	}

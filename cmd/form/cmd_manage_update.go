@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"os"
 	"regexp"
 	"slices"
@@ -116,10 +115,9 @@ func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptio
 			return err
 		}
 		if o.wait != "" {
-			err = a.waitUntilReady(ctx, c, i.ID, i.Pack, o.wait == waitAll)
+			return a.waitAndAnswer(ctx, c, i, done, waitFlag(o.wait))
 		}
-		// The change is signed, even if the wait failed.
-		return errors.Join(a.answerChange(i, done), err)
+		return a.answerChange(i, done)
 	})
 }
 

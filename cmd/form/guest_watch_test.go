@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -129,5 +130,16 @@ func TestParseForward(t *testing.T) {
 		if l, p, err := parseForward(in); exitOf(err) != api.ExitUsage {
 			t.Errorf("parseForward(%q) = %d, %d, %v; want a usage error", in, l, p, err)
 		}
+	}
+}
+
+func TestForwardToADeletedInstanceSaysWhatToDo(t *testing.T) {
+	h := newHome(t)
+	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
+	h.wantMessage("rm db", api.ExitOK, "")
+	a, c, _ := h.app()
+	err := a.forwardConn(t.Context(), c, id, instanceRef{text: "db", name: "db", slot: -1}, 5432, nil, nil)
+	if err == nil || !strings.Contains(err.Error(), "db was deleted; to reach a new instance of that name, start form forward again") {
+		t.Errorf("got %v", err)
 	}
 }
