@@ -17,9 +17,10 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -93,7 +94,7 @@ func (a *app) findTicket(c kit.Config) (*stmt.Ticket, error) {
 	}
 	t, err := stmt.ParseTicket(text)
 	if err != nil {
-		return nil, cli.Errorf(api.ExitUsage, "ticket from %s: %w", from, err).
+		return nil, usererr.Errorf(api.ExitUsage, "ticket from %s: %w", from, err).
 			Hint("to get a ticket, run this on a node that has the root key: form net invite")
 	}
 	return &t, nil
@@ -218,15 +219,15 @@ func expandTickets(peers []string, t *stmt.Ticket) ([]string, *stmt.Ticket, erro
 		case strings.HasPrefix(p, "form1"):
 			pt, err := stmt.ParseTicket(p)
 			if err != nil {
-				return nil, nil, cli.Errorf(api.ExitUsage, "--peer: %w", err)
+				return nil, nil, usererr.Errorf(api.ExitUsage, "--peer: %w", err)
 			}
 			if len(pt.Bootstrap) == 0 {
-				return nil, nil, cli.Errorf(api.ExitUsage, "--peer: the ticket contains no address").
+				return nil, nil, usererr.Errorf(api.ExitUsage, "--peer: the ticket contains no address").
 					Hint("pass a node's multiaddr with --peer, and the ticket with --ticket")
 			}
 			t, out = &pt, append(out, pt.Bootstrap...)
 		default:
-			return nil, nil, cli.Errorf(api.ExitUsage, "--peer: %q is neither a multiaddr (/ip4/…/p2p/12D3Koo…) nor a ticket (form1…)", p).
+			return nil, nil, usererr.Errorf(api.ExitUsage, "--peer: %q is neither a multiaddr (/ip4/…/p2p/12D3Koo…) nor a ticket (form1…)", p).
 				Hint("formd prints its multiaddr when it is ready; form node status also shows it")
 		}
 	}

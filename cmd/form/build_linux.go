@@ -16,8 +16,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/base"
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/internal/dockerfile"
@@ -52,7 +53,7 @@ func (a *app) buildFormfile(ctx context.Context, s *store.Store, in buildInput, 
 			a.p.Raw(w) // the Formfile's own warnings were printed before
 		}
 	}
-	a.p.Note("built %s: %s (%d cached), %s", in.file.Name, countText(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
+	a.p.Note("built %s: %s (%d cached), %s", in.file.Name, phrase.Count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
 	return res.CID, nil
 }
 
@@ -77,7 +78,7 @@ func (a *app) pruneSteps(ctx context.Context, since time.Time) error {
 		return err
 	}
 	if freed > 0 {
-		a.p.Note("freed %s of cached build steps", cli.FormatBytes(uint64(freed)))
+		a.p.Note("freed %s of cached build steps", phrase.Bytes(uint64(freed)))
 	}
 	return nil
 }
@@ -91,17 +92,17 @@ func explainBuildError(ctx context.Context, err error) error {
 	var context *build.ContextError
 	switch {
 	case errors.As(err, &context):
-		return cli.Errorf(api.ExitUsage, "%w", err).Hint("%s", context.Hint())
+		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("%s", context.Hint())
 	case errors.As(err, &step):
 		text := step.Error()
 		if t := strings.TrimSpace(step.Tail); t != "" {
 			text += "\n  | " + strings.ReplaceAll(t, "\n", "\n  | ")
 		}
-		return cli.Errorf(api.ExitFailed, "%s", text).Hint("%s", step.Hint())
+		return usererr.Errorf(api.ExitFailed, "%s", text).Hint("%s", step.Hint())
 	case errors.Is(err, build.ErrDownload):
-		return cli.Errorf(api.ExitFailed, "%w", err).Hint("check the address and this machine's network; HTTPS_PROXY sets a proxy")
+		return usererr.Errorf(api.ExitFailed, "%w", err).Hint("check the address and this machine's network; HTTPS_PROXY sets a proxy")
 	case errors.Is(err, build.ErrUnsupported):
-		return cli.Errorf(api.ExitFailed, "%w", err).
+		return usererr.Errorf(api.ExitFailed, "%w", err).
 			Hint("build on another machine and ship from there, or copy the pack with form pack export and form pack import")
 	}
 	return err
@@ -182,7 +183,7 @@ func (a *app) buildDockerfile(ctx context.Context, s *store.Store, b dockerBuild
 	for _, w := range res.Warnings {
 		a.p.Warn("%s", w)
 	}
-	a.p.Note("built %s: %s (%d cached), %s", name, countText(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
+	a.p.Note("built %s: %s (%d cached), %s", name, phrase.Count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
 	origin := "Dockerfile on " + cmp.Or(compiled.Base, "scratch")
 	return &image.Image{Name: origin[:min(len(origin), runcfg.MaxImageName)], Config: compiled.Config, Layers: res.Layers}, nil
 }

@@ -11,8 +11,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
 )
 
@@ -45,7 +46,7 @@ func (o *buildOptions) addFlags(f *pflag.FlagSet) {
 func readPullPolicy(flag string, otherwise image.PullPolicy) (image.PullPolicy, error) {
 	policy := cmp.Or(image.PullPolicy(flag), otherwise)
 	if !slices.Contains([]image.PullPolicy{image.PullAlways, image.PullMissing, image.PullNever}, policy) {
-		return "", cli.Errorf(api.ExitUsage, "--pull: %q is not always, missing or never", flag).Hint("to look for a newer image: --pull always")
+		return "", usererr.Errorf(api.ExitUsage, "--pull: %q is not always, missing or never", flag).Hint("to look for a newer image: --pull always")
 	}
 	return policy, nil
 }
@@ -57,7 +58,7 @@ func readBuildArgs(list []string) (map[string]string, error) {
 	for _, arg := range list {
 		name, value, set := strings.Cut(arg, "=")
 		if name == "" {
-			return nil, cli.Errorf(api.ExitUsage, "--build-arg has no name").Hint("for example: --build-arg VERSION=1.2")
+			return nil, usererr.Errorf(api.ExitUsage, "--build-arg has no name").Hint("for example: --build-arg VERSION=1.2")
 		}
 		if !set {
 			value, set = os.LookupEnv(name)
@@ -74,19 +75,19 @@ func readBuildSecrets(list []string) (map[string][]byte, error) {
 	for _, arg := range list {
 		id, file, variable, ok := parseBuildSecret(arg)
 		if !ok { // do not print the argument: it may be the secret
-			return nil, cli.Errorf(api.ExitUsage, "a build secret needs an id, and one file or variable to read it from").
+			return nil, usererr.Errorf(api.ExitUsage, "a build secret needs an id, and one file or variable to read it from").
 				Hint("for example: --build-secret id=token,src=token.txt, or --build-secret id=token,env=TOKEN").
 				Hint("to give a secret to the running instance: form ship --secret token=token.txt")
 		}
 		if _, twice := secrets[id]; twice {
-			return nil, cli.Errorf(api.ExitUsage, "build secret %s is given twice", id)
+			return nil, usererr.Errorf(api.ExitUsage, "build secret %s is given twice", id)
 		}
 		value, err := readBuildSecret(id, file, variable)
 		if err != nil {
 			return nil, err
 		}
 		if len(value) > maxBuildSecret {
-			return nil, cli.Errorf(api.ExitUsage, "build secret %s is larger than %s", id, cli.FormatBytes(maxBuildSecret))
+			return nil, usererr.Errorf(api.ExitUsage, "build secret %s is larger than %s", id, phrase.Bytes(maxBuildSecret))
 		}
 		secrets[id] = value
 	}
@@ -116,7 +117,7 @@ func readBuildSecret(id, file, variable string) ([]byte, error) {
 	if variable != "" {
 		value, set := os.LookupEnv(variable)
 		if !set {
-			return nil, cli.Errorf(api.ExitUsage, "build secret %s: its environment variable is not set", id).
+			return nil, usererr.Errorf(api.ExitUsage, "build secret %s: its environment variable is not set", id).
 				Hint("export the variable, and write its name without $")
 		}
 		return []byte(value), nil
@@ -145,11 +146,11 @@ func checkSecretFlags(arg string, o secretFlags) error {
 	for _, flag := range slices.Concat(o.files, o.vars) {
 		_, file, named := strings.Cut(flag, "=")
 		if arg == "-" && (!named || file == "-") {
-			return cli.Errorf(api.ExitUsage, "standard input cannot carry both the image and a secret").
+			return usererr.Errorf(api.ExitUsage, "standard input cannot carry both the image and a secret").
 				Hint("read the secret from a file, as in --secret token=token.txt")
 		}
 		if _, err := os.Stat(file); err != nil && dockerSecret.MatchString(flag) {
-			return cli.Errorf(api.ExitUsage, "--secret of form ship gives a secret to the running instance, not to the build").
+			return usererr.Errorf(api.ExitUsage, "--secret of form ship gives a secret to the running instance, not to the build").
 				Hint("for RUN --mount=type=secret, use --build-secret instead")
 		}
 	}

@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -107,7 +107,7 @@ func (w *waitFlag) addFlag(f *pflag.FlagSet) {
 
 func (w waitFlag) check() error {
 	if w != "" && w != waitReady && w != waitAll {
-		return cli.Errorf(api.ExitUsage, "--wait: %q is neither %q nor %q", string(w), waitReady, waitAll)
+		return usererr.Errorf(api.ExitUsage, "--wait: %q is neither %q nor %q", string(w), waitReady, waitAll)
 	}
 	return nil
 }
@@ -135,9 +135,9 @@ func (a *app) signChange(ctx context.Context, c *swarm.Conn, i api.Instance, mut
 func explainSignError(doing, name string, err error) error {
 	switch {
 	case errors.Is(err, crdt.ErrNotOwner):
-		return cli.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
 	case errors.Is(err, stmt.ErrAuthority):
-		return cli.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner can make this key a delegate, by adding it to: form manage delegate %s", name)
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner can make this key a delegate, by adding it to: form manage delegate %s", name)
 	}
 	return fmt.Errorf("%s: %w", doing, err)
 }
@@ -146,7 +146,7 @@ func explainSignError(doing, name string, err error) error {
 func (a *app) requireOwner(i api.Instance) error {
 	me, err := a.ownerKey()
 	if err != nil && a.hasNoKitOrKey() {
-		return cli.Errorf(api.ExitNotFound, "%s belongs to %s; this command needs that owner's key, and this machine has no key", i.Name, i.Owner).
+		return usererr.Errorf(api.ExitNotFound, "%s belongs to %s; this command needs that owner's key, and this machine has no key", i.Name, i.Owner).
 			Hint("run it on the machine with the owner's kit, or set FORM_KEY_FILE").
 			Hint("on a node, these work without a key: form ls, form status %s, form manage explain %s", i.Name, i.Name)
 	}
@@ -154,7 +154,7 @@ func (a *app) requireOwner(i api.Instance) error {
 		return err
 	}
 	if i.Owner != me {
-		return cli.Errorf(api.ExitNotAllowed, "%s (%s) belongs to %s, and you are %s", i.Name, i.ID, i.Owner, me).
+		return usererr.Errorf(api.ExitNotAllowed, "%s (%s) belongs to %s, and you are %s", i.Name, i.ID, i.Owner, me).
 			Hint("use the owner's key: set --config or FORM_KEY_FILE")
 	}
 	return nil

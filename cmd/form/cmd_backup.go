@@ -15,10 +15,12 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/backup"
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
 
@@ -59,13 +61,13 @@ func addObsoletePauseFlag(c *cobra.Command) {
 
 func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error {
 	if o.out == "" {
-		return cli.Errorf(api.ExitUsage, "form backup needs an output file").Hint("form backup %s -o %s.backup", arg, arg)
+		return usererr.Errorf(api.ExitUsage, "form backup needs an output file").Hint("form backup %s -o %s.backup", arg, arg)
 	}
 	if info, err := os.Stat(o.out); err == nil && info.IsDir() {
-		return cli.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("form backup %s -o %s", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))
+		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("form backup %s -o %s", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))
 	}
 	if o.out == "-" && cli.IsTerminal(a.stdout) {
-		return cli.Errorf(api.ExitUsage, "a backup is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")
+		return usererr.Errorf(api.ExitUsage, "a backup is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")
 	}
 	h, err := parseRef(arg)
 	if err != nil {
@@ -97,7 +99,7 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 		return err
 	}
 	if len(root.Run.Volumes) == 0 {
-		return cli.Errorf(api.ExitFailed, "%s has no volumes to back up", i.Name).
+		return usererr.Errorf(api.ExitFailed, "%s has no volumes to back up", i.Name).
 			Hint("declare its data folders in the Formfile, for example: VOLUME /var/lib/postgresql").
 			Hint("to save its software: form pack export %s -o %s.car", i.Pack, i.Name)
 	}
@@ -154,7 +156,7 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 	}
 	task.Done()
 	if ctx.Err() == nil && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)) {
-		return cli.Errorf(api.ExitFailed, "the connection to %s ended before the volumes of %s were read", a.nodeName(r.Node), i.Name).
+		return usererr.Errorf(api.ExitFailed, "the connection to %s ended before the volumes of %s were read", a.nodeName(r.Node), i.Name).
 			Hint("run the same command again")
 	}
 	if err != nil {
@@ -165,9 +167,9 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 		more = "; the file also contains the pack's base, which --no-base omits"
 	}
 	if fileSize > 0 {
-		more += "; in all " + cli.FormatBytes(uint64(fileSize))
+		more += "; in all " + phrase.Bytes(uint64(fileSize))
 	}
-	a.p.Note("%s: the pack and the volumes (%s) of %s, from %s%s", o.out, cli.FormatBytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime), more)
+	a.p.Note("%s: the pack and the volumes (%s) of %s, from %s%s", o.out, phrase.Bytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime), more)
 	a.noteOmittedSecrets(ctx, c, i, o.out)
 	return a.dropBackups(ctx, c, i, r, name)
 }
@@ -201,12 +203,12 @@ func (a *app) volumeReplica(i api.Instance, slot int) (api.Replica, error) {
 			continue
 		}
 		if r.Live == "dead" {
-			return r, cli.Errorf(api.ExitUnreachable, "the volumes of %s/%d are on node %s, which does not answer", i.Name, slot, a.nodeName(r.Node)).
+			return r, usererr.Errorf(api.ExitUnreachable, "the volumes of %s/%d are on node %s, which does not answer", i.Name, slot, a.nodeName(r.Node)).
 				Hint("start that node again")
 		}
 		return r, nil
 	}
-	return api.Replica{}, cli.Errorf(api.ExitNotFound, "no node runs %s/%d", i.Name, slot).Hint("form status %s", i.Name)
+	return api.Replica{}, usererr.Errorf(api.ExitNotFound, "no node runs %s/%d", i.Name, slot).Hint("form status %s", i.Name)
 }
 
 // dropBackups deletes the checkpoints of earlier backups, except the one named keep ("" means the

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/form/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/backup"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	settings "github.com/formthefog/formation/store/run"

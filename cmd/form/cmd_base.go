@@ -13,11 +13,12 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/spell"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
@@ -64,7 +65,7 @@ publishes its name to the network.`,
 
 func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) error {
 	if formfile.IsContainerImage(o.name) {
-		return cli.Errorf(api.ExitUsage, "form base build makes a Debian system, but %s names a container image", o.name).
+		return usererr.Errorf(api.ExitUsage, "form base build makes a Debian system, but %s names a container image", o.name).
 			Hint("form base build --name %s", formfile.DefaultFrom).
 			Hint("an image needs no base; write FROM %s in the Formfile", o.name)
 	}
@@ -189,13 +190,13 @@ func (a *app) importBase(ctx context.Context, s *store.Store, arg string, o base
 		}
 		b, err := s.Base(ctx, id)
 		if err != nil {
-			return id, "", cli.Errorf(api.ExitUsage, "%s contains no base: %w", arg, err).Hint("if it contains a pack: form pack import %s", arg)
+			return id, "", usererr.Errorf(api.ExitUsage, "%s contains no base: %w", arg, err).Hint("if it contains a pack: form pack import %s", arg)
 		}
 		name = cmp.Or(o.name, b.Name)
 		return id, name, s.SetName(name, id, nil)
 	}
 	if o.name != "" {
-		return id, "", cli.Errorf(api.ExitUsage, "--name applies only to a base from a file, and %s is not a file", arg)
+		return id, "", usererr.Errorf(api.ExitUsage, "--name applies only to a base from a file, and %s is not a file", arg)
 	}
 	id, err = a.fetchBase(ctx, s, arg, o.trust)
 	return id, arg, err
@@ -231,7 +232,7 @@ func (a *app) explainMissingBase(from string, ferr error) error {
 		return fmt.Errorf("base %s is not on this machine: %w", from, ferr)
 	}
 	why, hints, _ := a.explainError(ferr)
-	e := cli.Errorf(api.ExitNotFound, "base %q is not on this machine, and could not be fetched: %s", from, why).
+	e := usererr.Errorf(api.ExitNotFound, "base %q is not on this machine, and could not be fetched: %s", from, why).
 		Hint("to build it: form base build --name %s", from).
 		Hint(importBaseHint).
 		Hint("or fetch it from a peer that has it: add --peer to form base import %s", from)
@@ -293,11 +294,11 @@ func (a *app) resolveBase(ctx context.Context, c *swarm.Conn, name string, trust
 		others = append(others, b)
 	}
 	if len(others) > 0 {
-		return api.Base{}, cli.Errorf(api.ExitNotAllowed, "base %s is published by %s, which is not a trusted publisher", name, others[0].Publisher).
+		return api.Base{}, usererr.Errorf(api.ExitNotAllowed, "base %s is published by %s, which is not a trusted publisher", name, others[0].Publisher).
 			Hint("to trust that key: form base import %s --trust %s", name, others[0].Publisher).
 			Hint("or pass the swarm's ticket, which lists its publishers, with --ticket")
 	}
-	e := cli.Errorf(api.ExitNotFound, "the swarm publishes no base %q", name)
+	e := usererr.Errorf(api.ExitNotFound, "the swarm publishes no base %q", name)
 	if near := spell.Nearest(name, published); near != "" {
 		e.Hint("did you mean %s?", near)
 	}
@@ -323,7 +324,7 @@ func (a *app) trustedPublishers(more []string) ([]stmt.Key, error) {
 	for _, s := range append(slices.Clone(k.BasePublishers), more...) {
 		key, err := stmt.ParseKey(s)
 		if err != nil {
-			return nil, cli.Errorf(api.ExitUsage, "publisher: %w", err)
+			return nil, usererr.Errorf(api.ExitUsage, "publisher: %w", err)
 		}
 		out = append(out, key)
 	}
@@ -343,7 +344,7 @@ func (a *app) checkCanPublish(ctx context.Context, s *store.Store) (err error) {
 // checkLocalPublisher fails unless c leads to a local formd that accepts this user's packs.
 func (a *app) checkLocalPublisher(ctx context.Context, c *swarm.Conn) error {
 	if !c.IsLocal() {
-		return cli.Errorf(api.ExitNotAllowed, "--publish needs a formd on this machine").
+		return usererr.Errorf(api.ExitNotAllowed, "--publish needs a formd on this machine").
 			Hint("name its socket with --api, for example: --api unix:///run/formd/api.sock")
 	}
 	_, err := c.OwnerAPI(ctx)
@@ -366,6 +367,6 @@ func (a *app) publishBase(ctx context.Context, s *store.Store, name string, id c
 	if _, err := c.API().ImportBase(ctx, api.BaseRequest{Name: name, CID: id.String()}); err != nil {
 		return err
 	}
-	a.p.Note("published %s as %s", shortCID(id.String()), name)
+	a.p.Note("published %s as %s", phrase.ShortCID(id.String()), name)
 	return nil
 }

@@ -13,8 +13,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 )
 
@@ -63,7 +65,7 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 				return a.p.PrintResult(append([]nodeDisk{}, list...), func(w io.Writer) {
 					rows := [][]string{}
 					for _, d := range list {
-						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), formatTime(d.Since), cli.FormatBytes(d.Used), a.nodeName(d.Node), d.Reason})
+						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), formatTime(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), d.Reason})
 					}
 					cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "WHY"}, rows)
 				})
@@ -138,12 +140,12 @@ func (a *app) requestCheckpoint(ctx context.Context, c *swarm.Conn, i api.Instan
 	case r.Live == "dead" && (a.exitCode(err) == api.ExitTimeout || a.exitCode(err) == api.ExitUnreachable):
 		return a.explainSilentNode(i, r, err)
 	case strings.Contains(err.Error(), "QEMU is gone"), strings.Contains(err.Error(), "it ended meanwhile"):
-		return cli.Errorf(api.ExitFailed, "the VM of %s/%d stopped while its volumes were being copied", i.Name, r.Slot).
+		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped while its volumes were being copied", i.Name, r.Slot).
 			Hint("run the command again; to see why the VM stopped: form events %s", i.Name)
 	case strings.Contains(err.Error(), "no such endpoint"):
-		return cli.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", a.nodeName(r.Node)).Hint("upgrade formd on that node")
+		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", a.nodeName(r.Node)).Hint("upgrade formd on that node")
 	}
-	return cli.Errorf(a.exitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, a.nodeName(r.Node), err).
+	return usererr.Errorf(a.exitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, a.nodeName(r.Node), err).
 		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
 }
 
@@ -162,7 +164,7 @@ func (a *app) requestCheckpoints(ctx context.Context, c *swarm.Conn, i api.Insta
 		}
 	}
 	if len(done) == 0 {
-		return nil, cli.Errorf(api.ExitNotFound, "%w", missing).Hint("to list the checkpoints: form checkpoint ls %s", i.Name)
+		return nil, usererr.Errorf(api.ExitNotFound, "%w", missing).Hint("to list the checkpoints: form checkpoint ls %s", i.Name)
 	}
 	return done, nil
 }

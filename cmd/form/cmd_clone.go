@@ -9,8 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -42,13 +43,13 @@ func (a *app) runClone(ctx context.Context, from, to string, env []string, o bac
 		return err
 	}
 	if !stmt.IsLabel(to) {
-		return cli.Errorf(api.ExitUsage, "%.80q is not a valid instance name", to).Hint("use at most 63 lower-case letters, digits and hyphens")
+		return usererr.Errorf(api.ExitUsage, "%.80q is not a valid instance name", to).Hint("use at most 63 lower-case letters, digits and hyphens")
 	}
 	c, err := a.connect(ctx, nil)
 	if err != nil {
 		return err
 	}
-	command := commandLine("form", "clone", from, to)
+	command := phrase.CommandLine("form", "clone", from, to)
 	var there api.Instance
 	h, err := parseRef(to)
 	if err == nil {
@@ -58,7 +59,7 @@ func (a *app) runClone(ctx context.Context, from, to string, env []string, o bac
 	if err = errors.Join(err, c.Close()); err == nil && waits && by.command == command {
 		a.p.Note("%s exists without its volumes; resuming the interrupted clone", to)
 	} else if err == nil {
-		return cli.Errorf(api.ExitUsage, "instance %s already exists", to).Hint("choose another name, or delete that one first: form rm %s", to)
+		return usererr.Errorf(api.ExitUsage, "instance %s already exists", to).Hint("choose another name, or delete that one first: form rm %s", to)
 	} else if a.exitCode(err) != api.ExitNotFound {
 		return err
 	}

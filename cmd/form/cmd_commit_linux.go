@@ -14,9 +14,10 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
@@ -28,7 +29,7 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 		return err
 	}
 	if o.readyWithin < 0 {
-		return cli.Errorf(api.ExitUsage, "--ready-within %s is negative", o.readyWithin).Hint("for example: --ready-within 5m")
+		return usererr.Errorf(api.ExitUsage, "--ready-within %s is negative", o.readyWithin).Hint("for example: --ready-within 5m")
 	}
 	if o.dryRun {
 		return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
@@ -76,7 +77,7 @@ func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid
 	case err == nil:
 		return nil
 	case errors.Is(err, errOvertaken):
-		return cli.Errorf(api.ExitFailed, "another commit or release changed %s in the meantime; this commit is kept, but does not run", i.Name).
+		return usererr.Errorf(api.ExitFailed, "another commit or release changed %s in the meantime; this commit is kept, but does not run", i.Name).
 			Hint("to see both: form manage history %s", i.Name).
 			Hint("to run this commit instead, without the other's changes: form manage update %s %s", i.Name, id)
 	case !errors.As(err, new(releaseFailure)): // a lost connection does not mean that the pack is bad
@@ -91,7 +92,7 @@ func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid
 	// The edited replica gets its edited disk back and may never become ready, so do not wait.
 	o.swap, o.wait = &packSwap{from: id.String(), disk: swap.formerDisk}, ""
 	_, back := a.shipAndFollow(ctx, parent, o)
-	return errors.Join(cli.Errorf(api.ExitFailed, "%s was not changed, because the committed pack does not run", i.Name).
+	return errors.Join(usererr.Errorf(api.ExitFailed, "%s was not changed, because the committed pack does not run", i.Name).
 		Hint("the edited replica restarts with your edits; fix them and commit again").
 		Hint("or drop the edits (volumes stay, and the disks are kept for a week): form manage update %s %s --new-disk", i.Name, parent).
 		Hint("the pack is kept: form pack inspect %s", id), back)
@@ -126,7 +127,7 @@ func (a *app) checkNotReplaced(ctx context.Context, c *swarm.Conn, i api.Instanc
 	if err != nil || now.Pack == parent {
 		return err
 	}
-	return cli.Errorf(api.ExitFailed, "another commit or release is replacing %s; your changes stay on its previous disk for a week", h.text).
+	return usererr.Errorf(api.ExitFailed, "another commit or release is replacing %s; your changes stay on its previous disk for a week", h.text).
 		Hint("when that has finished, restore the disk and commit again: form manage disk restore %s", i.Name)
 }
 
@@ -145,7 +146,7 @@ func (a *app) commitChanges(ctx context.Context, c *swarm.Conn, s *store.Store, 
 	}
 	const baseLayers = 2 // the modules and the root file system
 	if len(root.Layers) >= guest.MaxLowers-baseLayers {
-		return cid.Undef, cli.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
 			Hint("add the changes to its Formfile and ship that instead")
 	}
 	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.message, Store: s, Key: key,
@@ -163,10 +164,10 @@ func (a *app) commitChanges(ctx context.Context, c *swarm.Conn, s *store.Store, 
 	task.Done()
 	switch {
 	case errors.Is(err, build.ErrNoChanges):
-		return cid.Undef, cli.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name).
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name).
 			Hint("changes from before the last commit or release are on an earlier disk: form manage disk ls %s", i.Name)
 	case errors.Is(err, build.ErrUnsupported):
-		return cid.Undef, cli.Errorf(api.ExitFailed, "%w", err)
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "%w", err)
 	case err != nil:
 		return cid.Undef, err
 	}
@@ -194,7 +195,7 @@ func (a *app) listChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h 
 	}
 	return files, a.p.PrintResult(list, func(w io.Writer) {
 		for _, f := range list {
-			mark := cli.FormatBytes(uint64(f.Bytes))
+			mark := phrase.Bytes(uint64(f.Bytes))
 			if f.Deleted {
 				mark = "deleted"
 			}
@@ -211,7 +212,7 @@ func (a *app) noteChanges(f build.ChangedFiles) {
 	for _, w := range f.Warnings {
 		a.p.Warn("%s", w)
 	}
-	a.p.Note("changed: %s, %s; deleted: %d", countText(f.Files, "file"), cli.FormatBytes(uint64(f.Bytes)), f.Deleted)
+	a.p.Note("changed: %s, %s; deleted: %d", phrase.Count(f.Files, "file"), phrase.Bytes(uint64(f.Bytes)), f.Deleted)
 }
 
 // readChanges calls use with a tar stream of a replica's changes. If pause is true, the app is
@@ -223,7 +224,7 @@ func (a *app) readChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h 
 	}
 	err := a.readGuest(ctx, c, i, h, req, use)
 	if errors.Is(err, errPauseExpired) {
-		return cli.Errorf(api.ExitFailed, "cannot read the changes in %s: %w", i.Name, err).
+		return usererr.Errorf(api.ExitFailed, "cannot read the changes in %s: %w", i.Name, err).
 			Hint("to list the changes: form commit %s --dry-run", h.text).
 			Hint("or stop its databases by hand, then commit without a pause: form commit %s --no-pause", h.text)
 	}

@@ -14,12 +14,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/keystore"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/tools"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 // States of a check.
@@ -82,7 +83,7 @@ func (a *app) runDoctor(ctx context.Context) error {
 		}
 	}
 	if failed > 0 {
-		return cli.Errorf(api.ExitFailed, "%s failed", countText(failed, "check")).Hint("apply the fixes above, starting with the first")
+		return usererr.Errorf(api.ExitFailed, "%s failed", phrase.Count(failed, "check")).Hint("apply the fixes above, starting with the first")
 	}
 	return nil
 }

@@ -7,10 +7,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/compose"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/store"
 )
@@ -45,14 +45,14 @@ func (a *app) readProjectNames(ctx context.Context, o compose.Options) (p *compo
 	if o.Name != "" && len(o.Files) == 0 {
 		name, err := compose.ProjectLabel(o.Name)
 		if err != nil {
-			return nil, false, cli.Errorf(api.ExitUsage, "%w", err)
+			return nil, false, usererr.Errorf(api.ExitUsage, "%w", err)
 		}
 		return &compose.Project{Name: name, DockerName: o.Name}, true, nil
 	}
 	if p, err = a.loadProject(ctx, o, compose.LoadNames); err == nil && p.IsRefused() {
 		err = a.reportFindings(p.Findings)
 	}
-	if e, ok := errors.AsType[*cli.Error](err); ok {
+	if e, ok := errors.AsType[*usererr.Error](err); ok {
 		e.Hint("or name the project with -p alone, which needs no file")
 	}
 	return p, false, err

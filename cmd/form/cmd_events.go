@@ -12,10 +12,10 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -39,7 +39,7 @@ the events of your instances and of nodes.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.since < 0 {
-				return cli.Errorf(api.ExitUsage, "--since: %s is negative", o.since)
+				return usererr.Errorf(api.ExitUsage, "--since: %s is negative", o.since)
 			}
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
 				name := argOr(args, 0, "")
@@ -82,7 +82,7 @@ func (a *app) runEvents(ctx context.Context, c *swarm.Conn, name string, o event
 		return err
 	}
 	if len(found) == 0 && p.deleted != "" {
-		return cli.Errorf(api.ExitNotFound, "you have no instance %q, and no event in this period names it", name).
+		return usererr.Errorf(api.ExitNotFound, "you have no instance %q, and no event in this period names it", name).
 			Hint("to list your instances: form ls; to look further back, add --since 0").
 			Hint("the nodes that ran it may know more; run this on them: form events %s", name)
 	}
@@ -179,7 +179,7 @@ func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history
 		case i > 0:
 			p.a.p.Note("could not read a node's history: %v", err)
 		case p.a.exitCode(err) == api.ExitNotFound:
-			return nil, cli.Errorf(api.ExitNotFound, "this node runs an older version of formd, which keeps no history").
+			return nil, usererr.Errorf(api.ExitNotFound, "this node runs an older version of formd, which keeps no history").
 				Hint("upgrade formd; to follow new events until then: form manage events")
 		default:
 			return nil, err

@@ -11,10 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/agent"
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 func newForwardCommand(a *app) *cobra.Command {
@@ -34,7 +34,7 @@ same name, start form forward again.`,
 			local, port, err := parseForward(args[0])
 			if err != nil {
 				if _, _, swapped := parseForward(args[1]); swapped == nil {
-					return cli.Errorf(api.ExitUsage, "%w", err).Hint("the port comes first: form forward %s %s", args[1], args[0])
+					return usererr.Errorf(api.ExitUsage, "%w", err).Hint("the port comes first: form forward %s %s", args[1], args[0])
 				}
 				return err
 			}
@@ -55,7 +55,7 @@ func parseForward(s string) (local, port int, err error) {
 		return -1, port, err
 	}
 	if local, err = strconv.Atoi(l); err != nil || local < 0 || local > 65535 {
-		return 0, 0, cli.Errorf(api.ExitUsage, "%q is not a local port (0–65535)", l)
+		return 0, 0, usererr.Errorf(api.ExitUsage, "%q is not a local port (0–65535)", l)
 	}
 	port, err = parsePort(p)
 	return local, port, err
@@ -71,7 +71,7 @@ func listenLocal(local, port int) (net.Listener, error) {
 		l, err = net.Listen("tcp", "127.0.0.1:0")
 	}
 	if err != nil {
-		return nil, cli.Errorf(api.ExitFailed, "listen: %w", err).Hint("to pick a free local port, write the port as 0:%d", port)
+		return nil, usererr.Errorf(api.ExitFailed, "listen: %w", err).Hint("to pick a free local port, write the port as 0:%d", port)
 	}
 	return l, nil
 }

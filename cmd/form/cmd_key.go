@@ -18,6 +18,8 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/keystore"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -136,7 +138,7 @@ func (a *app) runKeyImport(file string, o keyOptions) error {
 // generateKey returns n recovery words and the key derived from them.
 func generateKey(n int) (words string, key ed25519.PrivateKey, err error) {
 	if n != 12 && n != 24 {
-		return "", nil, cli.Errorf(api.ExitUsage, "--words: %d is neither 12 nor 24", n)
+		return "", nil, usererr.Errorf(api.ExitUsage, "--words: %d is neither 12 nor 24", n)
 	}
 	if words, err = keystore.NewMnemonic(n); err != nil {
 		return "", nil, err
@@ -151,10 +153,10 @@ const legacyImport = "form key import --passphrase-bytes --force"
 func (o keyOptions) legacyImportCommand(file string) string {
 	command := legacyImport
 	if o.out != "" {
-		command += " --out " + shellWord(o.out)
+		command += " --out " + phrase.ShellWord(o.out)
 	}
 	if file != "-" {
-		command += " " + shellWord(file)
+		command += " " + phrase.ShellWord(file)
 	}
 	return command
 }
@@ -195,7 +197,7 @@ func (a *app) keyFromBytes(words string) (ed25519.PrivateKey, error) {
 }
 
 func explainBadWords(err error) error {
-	return cli.Errorf(api.ExitUsage, "%w", err).Hint("enter the 12 or 24 English words in order, separated by spaces, or a seed of 64 hexadecimal digits")
+	return usererr.Errorf(api.ExitUsage, "%w", err).Hint("enter the 12 or 24 English words in order, separated by spaces, or a seed of 64 hexadecimal digits")
 }
 
 func (a *app) readWords(file string) (string, error) {
@@ -250,7 +252,7 @@ func (a *app) newKeyPath(o keyOptions) (path string, own *kit.Config, err error)
 	case err != nil:
 		return "", nil, err
 	case !o.force:
-		return "", nil, cli.Errorf(api.ExitFailed, "a key already exists: %s", path).
+		return "", nil, usererr.Errorf(api.ExitFailed, "a key already exists: %s", path).
 			Hint("use --out to write another file").Hint("use --force to replace the key, if you have its recovery words")
 	}
 	return path, own, nil

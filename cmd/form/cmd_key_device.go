@@ -11,8 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -110,7 +111,7 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 func parseDeviceKey(text string) (stmt.Key, error) {
 	k, err := stmt.ParseKey(text)
 	if err != nil {
-		return k, cli.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the device: form key show")
+		return k, usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the device: form key show")
 	}
 	return k, nil
 }
@@ -121,9 +122,9 @@ func (a *app) changeDevice(ctx context.Context, key stmt.Key, done string, sign 
 		raws, err := sign(au)
 		switch {
 		case errors.Is(err, crdt.ErrNotFound):
-			return cli.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: form key device ls")
+			return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: form key device ls")
 		case errors.Is(err, crdt.ErrInvalid):
-			return cli.Errorf(api.ExitUsage, "%w", err)
+			return usererr.Errorf(api.ExitUsage, "%w", err)
 		case err != nil:
 			return explainSignError("change a device", "", err)
 		}
@@ -154,7 +155,7 @@ func (a *app) removeDevice(ctx context.Context, key stmt.Key) error {
 		case err != nil:
 			return explainSignError("remove the device from the delegates", "", err)
 		case gone != nil && len(ids) == 0:
-			return cli.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: form key device ls")
+			return usererr.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: form key device ls")
 		}
 		for batch := range slices.Chunk(append(raws, more...), submitBatch) {
 			if _, err := c.API().Submit(ctx, batch); err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -83,7 +84,7 @@ settings that you pass.`,
 func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) bool) error {
 	a.assumeYes = o.yes
 	if !o.yes && !a.isInteractive() {
-		return cli.Errorf(api.ExitUsage, "form kit init asks questions, but standard input or standard error is not a terminal").
+		return usererr.Errorf(api.ExitUsage, "form kit init asks questions, but standard input or standard error is not a terminal").
 			Hint("to use the defaults: form kit init --yes").Hint("to see the flag for each question: form kit init --help")
 	}
 	dir := a.kitDir()
@@ -129,14 +130,14 @@ func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) b
 func (o *kitOptions) check(haveKey bool) error {
 	switch {
 	case !slices.Contains([]string{keyNew, keyImport, keyNone, keyKeep}, o.key):
-		return cli.Errorf(api.ExitUsage, "--key: %q is not new, import or none", o.key)
+		return usererr.Errorf(api.ExitUsage, "--key: %q is not new, import or none", o.key)
 	case haveKey && !o.force && (o.key == keyNew || o.key == keyImport):
-		return cli.Errorf(api.ExitFailed, "a key already exists; if you replace it, only its recovery words can bring it back").
+		return usererr.Errorf(api.ExitFailed, "a key already exists; if you replace it, only its recovery words can bring it back").
 			Hint("to keep it, omit --key").Hint("to replace it, add --force")
 	case o.key == keyImport && o.wordFile == "" && o.entered == "":
-		return cli.Errorf(api.ExitUsage, "--key import needs the recovery words").Hint("name a file with --words-file, or use --words-file - for standard input")
+		return usererr.Errorf(api.ExitUsage, "--key import needs the recovery words").Hint("name a file with --words-file, or use --words-file - for standard input")
 	case o.words != 12 && o.words != 24:
-		return cli.Errorf(api.ExitUsage, "--words: %d is neither 12 nor 24", o.words)
+		return usererr.Errorf(api.ExitUsage, "--words: %d is neither 12 nor 24", o.words)
 	}
 	for _, h := range o.hosts {
 		if err := checkHost(h); err != nil {
@@ -154,7 +155,7 @@ func checkAPI(s string) error {
 	if s == "" || strings.HasPrefix(s, "/") || strings.HasPrefix(s, "unix://") && len(s) > len("unix://") {
 		return nil
 	}
-	return cli.Errorf(api.ExitUsage, "%q is not unix:///PATH", s).Hint("to connect to a multiaddr, use --peer")
+	return usererr.Errorf(api.ExitUsage, "%q is not unix:///PATH", s).Hint("to connect to a multiaddr, use --peer")
 }
 
 func checkTicket(s string) error {
@@ -162,14 +163,14 @@ func checkTicket(s string) error {
 		return nil
 	}
 	if _, err := stmt.ParseTicket(s); err != nil {
-		return cli.Errorf(api.ExitUsage, "%w", err).Hint("to get a ticket, run this on a node that has the root key: form net invite")
+		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get a ticket, run this on a node that has the root key: form net invite")
 	}
 	return nil
 }
 
 func checkHost(s string) error {
 	if _, err := peer.AddrInfoFromString(s); err != nil {
-		return cli.Errorf(api.ExitUsage, "%q is not a multiaddr that ends in /p2p/12D3Koo…", s).
+		return usererr.Errorf(api.ExitUsage, "%q is not a multiaddr that ends in /p2p/12D3Koo…", s).
 			Hint("formd prints its multiaddr when it is ready; form node status also shows it")
 	}
 	return nil

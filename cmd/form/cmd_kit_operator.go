@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 type operatorOptions struct {
@@ -58,14 +59,14 @@ func (a *app) formdConfigPath() string {
 func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 	a.assumeYes = o.yes
 	if !o.yes && !a.isInteractive() {
-		return cli.Errorf(api.ExitUsage, "form kit operator config asks questions, but standard input or standard error is not a terminal").
+		return usererr.Errorf(api.ExitUsage, "form kit operator config asks questions, but standard input or standard error is not a terminal").
 			Hint("to use your flags and the defaults: form kit operator config --yes")
 	}
 	if o.out == "" {
 		o.out = a.formdConfigPath()
 	}
 	if _, err := os.Lstat(o.out); err == nil && !o.force {
-		return cli.Errorf(api.ExitFailed, "%s exists", o.out).Hint("to replace it, add --force").Hint("to check it: formd config check %s", o.out)
+		return usererr.Errorf(api.ExitFailed, "%s exists", o.out).Hint("to replace it, add --force").Hint("to check it: formd config check %s", o.out)
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -78,7 +79,7 @@ func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 		return err
 	}
 	if err := o.conf.Validate(); err != nil {
-		return cli.Errorf(api.ExitUsage, "%w", err).Hint("for the valid values: form kit operator config --help")
+		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("for the valid values: form kit operator config --help")
 	}
 	b, err := config.Encode(o.conf)
 	if err != nil {
@@ -108,7 +109,7 @@ func (a *app) defaultOperator(o *operatorOptions) error {
 		return err
 	}
 	owner, err := a.ownerKey()
-	var userErr *cli.Error
+	var userErr *usererr.Error
 	if errors.As(err, &userErr) && userErr.Code == api.ExitNotFound && a.getenv("FORM_KEY_FILE") == "" {
 		words, key, kerr := generateKey(24)
 		if kerr != nil {

@@ -9,9 +9,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 type logsOptions struct {
@@ -31,7 +31,7 @@ replica gets a new disk, as after a release with other files or a move to anothe
 		Args: argsBetween(1, 1, "one INSTANCE or replica (name/0)"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.tail < 0 {
-				return cli.Errorf(api.ExitUsage, "--tail: %d is negative", o.tail)
+				return usererr.Errorf(api.ExitUsage, "--tail: %d is negative", o.tail)
 			}
 			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
 				return a.runLogs(cmd.Context(), c, i, h, o)
@@ -62,7 +62,7 @@ func (a *app) runLogs(ctx context.Context, c *swarm.Conn, i api.Instance, h inst
 	slices.SortFunc(list, func(x, y api.Replica) int { return x.Slot - y.Slot })
 	one := func(ctx context.Context, r api.Replica) error {
 		if r.Live == "dead" {
-			return cli.Errorf(api.ExitUnreachable, "the log is on node %s, which does not answer", a.nodeName(r.Node)).
+			return usererr.Errorf(api.ExitUnreachable, "the log is on node %s, which does not answer", a.nodeName(r.Node)).
 				Hint("start that node again; to check the instance: form status %s", i.Name)
 		}
 		node, err := c.APIOf(ctx, r.Node)

@@ -9,8 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -58,7 +59,7 @@ func (a *app) runLs(ctx context.Context, c *swarm.Conn, o lsOptions) (err error)
 		}
 		var rows [][]string
 		for _, i := range list {
-			row := []string{i.Name, i.ID, i.Status, readinessText(i), shortCID(i.Pack), a.nodesOf(i)}
+			row := []string{i.Name, i.ID, i.Status, readinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
 			if o.all {
 				row = append(row, i.Owner.Short())
 			}

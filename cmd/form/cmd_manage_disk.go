@@ -14,8 +14,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -62,9 +63,9 @@ func (a *app) writeDisks(w io.Writer, disks []nodeDisk) {
 	for _, d := range disks {
 		used := ""
 		if d.Used > 0 {
-			used = cli.FormatBytes(d.Used)
+			used = phrase.Bytes(d.Used)
 		}
-		rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), d.State, cli.FormatBytes(d.Bytes), used, shortCID(d.Pack), a.nodeName(d.Node), formatTime(d.Since), formatTime(d.Until), d.Reason})
+		rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), d.State, phrase.Bytes(d.Bytes), used, phrase.ShortCID(d.Pack), a.nodeName(d.Node), formatTime(d.Since), formatTime(d.Until), d.Reason})
 	}
 	cli.Table(w, []string{"DISK", "REPLICA", "STATE", "SIZE", "USED", "PACK", "NODE", "SINCE", "UNTIL", "REASON"}, rows)
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/store"
 )
@@ -154,7 +154,7 @@ func (a *app) restoreDisk(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 func packOfDisk(i api.Instance, back []nodeDisk) (string, error) {
 	known := slices.DeleteFunc(slices.Clone(back), func(d nodeDisk) bool { return d.Pack == "" })
 	if len(known) == 0 {
-		return "", cli.Errorf(api.ExitFailed, "the pack that disk %s ran with is unknown, because an older version of formd did not record it", back[0].Name).
+		return "", usererr.Errorf(api.ExitFailed, "the pack that disk %s ran with is unknown, because an older version of formd did not record it", back[0].Name).
 			Hint("if %s does not run that pack, run form ship in the pack's folder", i.Name).
 			Hint("then restore only the disk: form manage disk restore %s %s --keep-pack", i.Name, back[0].Name)
 	}
@@ -192,9 +192,9 @@ func (a *app) findPack(ctx context.Context, c *swarm.Conn, s *store.Store, i api
 		return nil, false, ctx.Err()
 	}
 	if root == nil {
-		e := cli.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which no reachable node has", back[0].Name, pack)
+		e := usererr.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which no reachable node has", back[0].Name, pack)
 		if err != nil {
-			e = cli.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which is unavailable: %w", back[0].Name, pack, err)
+			e = usererr.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which is unavailable: %w", back[0].Name, pack, err)
 		}
 		return nil, false, e.Hint("build the same files again: run form ship in their folder").
 			Hint("then restore only the disk: form manage disk restore %s %s --keep-pack", i.Name, back[0].Name)
@@ -269,14 +269,14 @@ func (a *app) pickDisks(all []nodeDisk, i api.Instance, name string) ([]nodeDisk
 	}
 	switch {
 	case name != "" && len(aside) == 0 && slices.ContainsFunc(all, func(d nodeDisk) bool { return d.Name == name }):
-		return nil, cli.Errorf(api.ExitUsage, "%s already uses disk %s", i.Name, name)
+		return nil, usererr.Errorf(api.ExitUsage, "%s already uses disk %s", i.Name, name)
 	case name != "" && len(aside) == 0 && len(names) > 0:
-		return nil, cli.Errorf(api.ExitNotFound, "no disk %q of %s is set aside; these are: %s", name, i.Name, strings.Join(names, ", "))
+		return nil, usererr.Errorf(api.ExitNotFound, "no disk %q of %s is set aside; these are: %s", name, i.Name, strings.Join(names, ", "))
 	case len(aside) == 0:
-		return nil, cli.Errorf(api.ExitNotFound, "no disk of %s is set aside", i.Name).Hint("to list the disks: form manage disk ls %s", i.Name)
+		return nil, usererr.Errorf(api.ExitNotFound, "no disk of %s is set aside", i.Name).Hint("to list the disks: form manage disk ls %s", i.Name)
 	case len(here) == 0:
 		d := aside[0]
-		return nil, cli.Errorf(api.ExitFailed, "disk %s of replica %d is on node %s, but the replica runs on another node", d.Name, d.Slot, a.nodeName(d.Node)).
+		return nil, usererr.Errorf(api.ExitFailed, "disk %s of replica %d is on node %s, but the replica runs on another node", d.Name, d.Slot, a.nodeName(d.Node)).
 			Hint("you can restore it once that node runs the replica again: form manage explain %s", i.Name)
 	}
 	latest := slices.MaxFunc(here, func(x, y nodeDisk) int { return compareTimes(x.Since, y.Since) })

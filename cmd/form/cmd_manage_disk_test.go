@@ -14,9 +14,10 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -341,7 +342,7 @@ func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
 			}
 			continue
 		}
-		var told *cli.Error
+		var told *usererr.Error
 		if !errors.As(err, &told) || !strings.Contains(strings.Join(told.Hints, "\n"), tt.hint) {
 			t.Errorf("%s: %v, %+v", tt.name, err, told)
 		}
@@ -408,7 +409,7 @@ func TestRollbackAfterAChangeOfSettings(t *testing.T) {
 		t.Errorf("after the update: %+v; at first: %+v", now, spec)
 	}
 	h.daemon.disks = append(h.daemon.disks, api.Disk{Name: "old", State: api.DiskAside, Pack: zeroth, Bytes: 5 << 30, HasData: true})
-	h.wantMessage("manage rollback web", api.ExitOK, "going back to pack "+shortCID(zeroth), "skips releases that changed only settings")
+	h.wantMessage("manage rollback web", api.ExitOK, "going back to pack "+phrase.ShortCID(zeroth), "skips releases that changed only settings")
 }
 
 func TestReleaseWithVolumesSaysThatTheyStay(t *testing.T) {

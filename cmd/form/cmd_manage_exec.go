@@ -12,8 +12,9 @@ import (
 	"golang.org/x/term"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
@@ -70,14 +71,14 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h inst
 	r := guest.ExecRequest{Argv: argv, Env: o.env, User: cmp.Or(o.user, h.user), Workdir: o.workdir, Task: o.task}
 	for _, kv := range o.env {
 		if k, _, ok := strings.Cut(kv, "="); !ok || k == "" {
-			return cli.Errorf(api.ExitUsage, "--env %q is not K=V", kv)
+			return usererr.Errorf(api.ExitUsage, "--env %q is not K=V", kv)
 		}
 	}
 	var terminal *os.File
 	if o.tty {
 		f, ok := a.stdin.(*os.File)
 		if !ok || !cli.IsTerminal(f) {
-			return cli.Errorf(api.ExitUsage, "--tty: standard input is not a terminal")
+			return usererr.Errorf(api.ExitUsage, "--tty: standard input is not a terminal")
 		}
 		terminal = f
 		r.TTY = true
@@ -111,19 +112,19 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h inst
 		code, err := guest.RunExec(ctx, conn, stdio)
 		if err != nil && o.task != "" && strings.Contains(err.Error(), notInPath) {
 			a.p.Fail(fmt.Sprintf("there is no program %q in the pack", argv[0]), []string{fmt.Sprintf("to run a shell command: form run %s -- sh -c '…'", i.Name)})
-			return cli.ExitStatus(exitNoProgram)
+			return usererr.ExitStatus(exitNoProgram)
 		}
 		if err != nil && strings.Contains(err.Error(), notInPath) {
 			a.p.Fail(fmt.Sprintf("there is no program %q in %s", argv[0], i.Name), []string{
 				fmt.Sprintf("to run a shell command: form manage exec %s -- sh -c '…'", i.Name),
 				fmt.Sprintf("to add the program, use INSTALL in the Formfile, or install it by hand: form ssh root@%s", i.Name)})
-			return cli.ExitStatus(exitNoProgram)
+			return usererr.ExitStatus(exitNoProgram)
 		}
 		if err != nil {
 			return err
 		}
 		if code != 0 {
-			return cli.ExitStatus(code)
+			return usererr.ExitStatus(code)
 		}
 		return nil
 	})

@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -64,7 +64,7 @@ func (a *app) writeExplain(w io.Writer, x api.Explain) {
 	nodes("nodes that may not", x.Excluded)
 	b := x.Budget
 	fmt.Fprintf(w, "\nthis node, last minute: %d of %d takeovers, %s of %s takeover downloads\n",
-		b.Takeovers, b.MaxTakeovers, cli.FormatBytes(uint64(b.RepairBytes)), cli.FormatBytes(uint64(b.MaxRepairBytes)))
+		b.Takeovers, b.MaxTakeovers, phrase.Bytes(uint64(b.RepairBytes)), phrase.Bytes(uint64(b.MaxRepairBytes)))
 	if b.Window >= 0 {
 		fmt.Fprintf(w, "this node, last %v: %d of %d moves\n", time.Duration(b.Window)*time.Second, b.Moves, b.MaxMoves)
 	}

@@ -11,8 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -82,7 +83,7 @@ func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i a
 	}
 	err = a.p.PrintResult(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
 	for n, d := range formerReleases(ctx, s, disks.disks, i.Pack) {
-		a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", shortCID(d.Pack), formatTime(d.Since), i.Name, n+1)
+		a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", phrase.ShortCID(d.Pack), formatTime(d.Since), i.Name, n+1)
 	}
 	if n := slices.IndexFunc(steps, func(st historyEntry) bool { return len(st.Others) > 0 }); n >= 0 {
 		a.p.Note("to run a kept commit instead: form manage update %s %s", i.Name, steps[n].Others[0].Pack)

@@ -12,8 +12,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
 )
 
 func newManageInspectCommand(a *app) *cobra.Command {
@@ -43,7 +44,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 		if n == 0 {
 			return ""
 		}
-		return cli.FormatBytes(n)
+		return phrase.Bytes(n)
 	}
 	vcpu := ""
 	if i.Spec.VCPU > 0 {

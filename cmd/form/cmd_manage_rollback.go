@@ -10,9 +10,10 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
 
@@ -44,7 +45,7 @@ of that release, if the node still has it. Their current content becomes a check
 			if len(args) == 2 {
 				n, err := strconv.Atoi(args[1])
 				if err != nil || n < 1 {
-					return cli.Errorf(api.ExitUsage, "%q is not a valid number of releases", args[1]).Hint("to go back one release: form manage rollback %s", args[0])
+					return usererr.Errorf(api.ExitUsage, "%q is not a valid number of releases", args[1]).Hint("to go back one release: form manage rollback %s", args[0])
 				}
 				back = n
 			}
@@ -91,8 +92,8 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 		pack = parents[back-1]
 	default:
 		a.noteSilentNodes(disks)
-		return cli.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
-			i.Name, countText(back, "release"), max(len(former), len(parents))).
+		return usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
+			i.Name, phrase.Count(back, "release"), max(len(former), len(parents))).
 			Hint("to undo a change of settings, ship the earlier Formfile again").
 			Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
 			Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
@@ -111,7 +112,7 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 		if err := a.checkDiskUsable(i, former[back-1], disks.disks); err != nil {
 			return err
 		}
-		a.p.Note("going back to pack %s, which ran until %s; rollback skips releases that changed only settings", shortCID(pack), formatTime(former[back-1].Since))
+		a.p.Note("going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(pack), formatTime(former[back-1].Since))
 		return a.runDiskRestore(ctx, i.Name, diskRestoreOptions{disk: disk, wait: wait})
 	}
 	if disk != "" { // this disk contains the changes to undo
@@ -133,7 +134,7 @@ func (a *app) checkDiskUsable(i api.Instance, latest nodeDisk, all []nodeDisk) e
 	if latest.isUsable(i) || older != nil && i.Desired.Replicas > 1 {
 		return nil
 	}
-	err := cli.Errorf(api.ExitFailed, "the disk of that release is on %s, but %s runs on another node now", a.nodeName(latest.Node), i.Name)
+	err := usererr.Errorf(api.ExitFailed, "the disk of that release is on %s, but %s runs on another node now", a.nodeName(latest.Node), i.Name)
 	if older != nil {
 		err.Hint("the current node has an older disk, set aside at %s: form manage disk restore %s %s", older.Since.Local().Format(time.DateTime), i.Name, latest.Name)
 	}
@@ -194,7 +195,7 @@ func (a *app) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map
 	return a.withWholeInstance(ctx, i.Name, func(c *swarm.Conn, i api.Instance) error {
 		for _, r := range i.Replicas {
 			if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
-				return cli.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
+				return usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
 					Hint("to list the checkpoints: form checkpoint ls %s", i.Name).
 					Hint("to roll back without changing the volumes, omit --volumes")
 			}

@@ -9,9 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 )
 
@@ -61,7 +62,7 @@ func (a *app) runUpdate(ctx context.Context, instance, pack string, o shipOption
 func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptions) error {
 	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "pull", "target", "build-arg", "build-secret", "reset"} {
 		if o.given(f) && (f != "new-disk" || o.overrides.isEmpty()) {
-			return cli.Errorf(api.ExitUsage, "--%s applies only when you name a pack to ship", f).
+			return usererr.Errorf(api.ExitUsage, "--%s applies only when you name a pack to ship", f).
 				Hint("to ship the current folder: form manage update %s .", instance)
 		}
 	}
@@ -135,9 +136,9 @@ func refuseBareVariables(cmd *cobra.Command, args []string) error {
 		flag := "--env " + w
 		if m[2] != "-" {
 			_, value, _ := strings.Cut(w, "=")
-			flag = "--env " + m[1] + "=" + shellWord(value)
+			flag = "--env " + m[1] + "=" + phrase.ShellWord(value)
 			if f := cmd.Flags().Lookup(m[1]); f != nil {
-				flag = "--" + f.Name + "=" + shellWord(value)
+				flag = "--" + f.Name + "=" + phrase.ShellWord(value)
 			}
 		}
 		flags, words = append(flags, flag), append(words, w)
@@ -145,6 +146,6 @@ func refuseBareVariables(cmd *cobra.Command, args []string) error {
 	if len(words) == 0 {
 		return nil
 	}
-	return cli.Errorf(api.ExitUsage, "%s: neither a CID nor a folder; use --env to change variables", strings.Join(words, " ")).
+	return usererr.Errorf(api.ExitUsage, "%s: neither a CID nor a folder; use --env to change variables", strings.Join(words, " ")).
 		Hint("%s %s %s", cmd.CommandPath(), args[0], strings.Join(flags, " "))
 }

@@ -12,8 +12,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -114,9 +116,9 @@ func usageText(n, bound int) string {
 
 func byteUsageText(n, bound uint64) string {
 	if bound == 0 {
-		return cli.FormatBytes(n)
+		return phrase.Bytes(n)
 	}
-	return cli.FormatBytes(n) + "/" + cli.FormatBytes(bound)
+	return phrase.Bytes(n) + "/" + phrase.Bytes(bound)
 }
 
 // findMember returns the member with this peer ID, end of a peer ID, or node name.
@@ -133,11 +135,11 @@ func (a *app) findMember(ctx context.Context, c *swarm.Conn, name string) (api.M
 	}
 	switch len(found) {
 	case 0:
-		return api.Member{}, cli.Errorf(api.ExitNotFound, "%q is not a member of this network", name).Hint("to list the members: form member ls")
+		return api.Member{}, usererr.Errorf(api.ExitNotFound, "%q is not a member of this network", name).Hint("to list the members: form member ls")
 	case 1:
 		return found[0], nil
 	}
-	return api.Member{}, cli.Errorf(api.ExitUsage, "%q matches %d members", name, len(found)).Hint("use the whole peer ID: form member ls")
+	return api.Member{}, usererr.Errorf(api.ExitUsage, "%q matches %d members", name, len(found)).Hint("use the whole peer ID: form member ls")
 }
 
 type quotaFlags struct{ api.Quota }
@@ -200,7 +202,7 @@ the current ones, or after a removal those of its ticket.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			key, err := stmt.ParseKey(args[0])
 			if err != nil {
-				return cli.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the owner's machine: form key show")
+				return usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the owner's machine: form key show")
 			}
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
 				if q.anyGiven(cmd.Flags().Changed) {
@@ -275,7 +277,7 @@ its local socket.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given := cmd.Flags().Changed
 			if !q.anyGiven(given) {
-				return cli.Errorf(api.ExitUsage, "no limit was given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("to see the current limits: form member ls")
+				return usererr.Errorf(api.ExitUsage, "no limit was given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("to see the current limits: form member ls")
 			}
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
 				m, err := a.findMember(cmd.Context(), c, args[0])
@@ -287,7 +289,7 @@ its local socket.`,
 				case slices.Contains(m.Roles, string(stmt.RoleOperator)):
 					r.Role = string(stmt.RoleOperator)
 				case !slices.Contains(m.Roles, string(stmt.RoleOwner)):
-					return cli.Errorf(api.ExitUsage, "%s is not an owner", m.Key).Hint("to admit it: form member add %s", m.Key)
+					return usererr.Errorf(api.ExitUsage, "%s is not an owner", m.Key).Hint("to admit it: form member add %s", m.Key)
 				}
 				if over := exceededLimits(m.Usage, r.Quota); len(over) > 0 {
 					a.p.Warn("this owner has %s; replicas over the limit will stop", strings.Join(over, ", "))
@@ -313,7 +315,7 @@ func exceededLimits(uses, most api.Quota) (over []string) {
 	}{
 		{"instances", uint64(uses.Instances), uint64(most.Instances), nil}, {"replicas", uint64(uses.Replicas), uint64(most.Replicas), nil},
 		{"virtual CPUs", uint64(uses.CPUs), uint64(most.CPUs), nil},
-		{"of memory", uses.Memory, most.Memory, cli.FormatBytes}, {"of disk", uses.Disk, most.Disk, cli.FormatBytes},
+		{"of memory", uses.Memory, most.Memory, phrase.Bytes}, {"of disk", uses.Disk, most.Disk, phrase.Bytes},
 	} {
 		if x.may == 0 || x.uses <= x.may {
 			continue
@@ -380,8 +382,8 @@ func (a *app) runMemberRm(ctx context.Context, c *swarm.Conn, name string, o for
 		for _, i := range list {
 			names = append(names, i.Name)
 		}
-		a.p.Note("%s of this owner will stop: %s", countText(len(list), "instance"), strings.Join(names, ", "))
-		title = fmt.Sprintf("Remove %s from the network, and stop %s?", m.Key, countText(len(list), "instance"))
+		a.p.Note("%s of this owner will stop: %s", phrase.Count(len(list), "instance"), strings.Join(names, ", "))
+		title = fmt.Sprintf("Remove %s from the network, and stop %s?", m.Key, phrase.Count(len(list), "instance"))
 	}
 	if ok, err := a.confirm(ctx, title, "Remove", "Keep", o.yes); err != nil || !ok {
 		return err

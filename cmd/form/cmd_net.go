@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -86,7 +87,7 @@ func writeMesh(w io.Writer, m api.Mesh) {
 			name = p.Node.String()
 		}
 		rows = append(rows, []string{name, p.Address6, p.Address, p.Path, p.Endpoint, latencyText(p.Latency), formatTime(p.Handshake),
-			cli.FormatBytes(uint64(p.Received)), cli.FormatBytes(uint64(p.Sent))})
+			phrase.Bytes(uint64(p.Received)), phrase.Bytes(uint64(p.Sent))})
 	}
 	if len(rows) > 0 {
 		fmt.Fprintln(w)

@@ -13,11 +13,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/agent"
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -57,7 +59,7 @@ func writeAgentStatus(w io.Writer, s agent.Status) {
 		if p.Instance == "" {
 			name = "node " + p.Node.String()
 		}
-		rows = append(rows, []string{name, p.Address6, p.Address, formatTime(p.Handshake), cli.FormatBytes(uint64(p.Received)), cli.FormatBytes(uint64(p.Sent))})
+		rows = append(rows, []string{name, p.Address6, p.Address, formatTime(p.Handshake), phrase.Bytes(uint64(p.Received)), phrase.Bytes(uint64(p.Sent))})
 	}
 	cli.Table(w, []string{"PEER", "ADDRESS", "IPV4", "HANDSHAKE", "RECEIVED", "SENT"}, rows)
 }
@@ -81,7 +83,7 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 
 // withAgent calls f with the running mesh agent of this machine's device. It never starts one.
 func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error {
-	none := cli.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("form ssh, form proxy and form forward start one when they need it")
+	none := usererr.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("form ssh, form proxy and form forward start one when they need it")
 	err := a.withSwarm(ctx, func(c *swarm.Conn) error {
 		id, err := a.deviceIdentity(ctx, c)
 		if err != nil {
@@ -138,7 +140,7 @@ func (a *app) deviceKey() (stmt.Key, error) {
 	}
 	key, err := kit.LoadDevice(a.kitDir().Device())
 	if err != nil {
-		return stmt.Key{}, cli.Errorf(api.ExitNotFound, "%w: %s does not exist", errNoDevice, a.kitDir().Device()).
+		return stmt.Key{}, usererr.Errorf(api.ExitNotFound, "%w: %s does not exist", errNoDevice, a.kitDir().Device()).
 			Hint("form ssh, form proxy and form forward create the device at their first connection over the mesh")
 	}
 	return stmt.KeyOf(key), nil
@@ -198,12 +200,12 @@ func (a *app) agentIdleTimeout() time.Duration {
 
 func (l agentLaunch) agentConfig(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err error) {
 	if len(l.Seed) != ed25519.SeedSize {
-		return cfg, nil, cli.Errorf(api.ExitUsage, "only form itself can start an agent")
+		return cfg, nil, usererr.Errorf(api.ExitUsage, "only form itself can start an agent")
 	}
 	key := ed25519.NewKeyFromSeed(l.Seed)
 	network, err := hex.DecodeString(l.Network)
 	if err != nil || len(network) != len(cfg.Network) {
-		return cfg, nil, cli.Errorf(api.ExitUsage, "%q is not a network ID", l.Network)
+		return cfg, nil, usererr.Errorf(api.ExitUsage, "%q is not a network ID", l.Network)
 	}
 	cfg = agent.Config{
 		Identity: agent.Identity{Network: stmt.NetworkID(network), Settings: l.Settings, Owner: l.Owner, Device: stmt.KeyOf(key)}, Now: agent.Boottime, Log: log,

@@ -14,10 +14,10 @@ import (
 	"github.com/spf13/cobra"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"github.com/formthefog/formation/cmd/form/internal/agent"
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg"
@@ -48,16 +48,16 @@ old one after 15 seconds at the latest.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if peersOf != "" && name != "" {
-				return cli.Errorf(api.ExitUsage, "--device creates a device, and --peers needs an existing one; use only one of them")
+				return usererr.Errorf(api.ExitUsage, "--device creates a device, and --peers needs an existing one; use only one of them")
 			}
 			if dns != "" && dns != dnsAll && dns != dnsMesh {
-				return cli.Errorf(api.ExitUsage, "--dns: %q is neither all nor mesh", dns)
+				return usererr.Errorf(api.ExitUsage, "--dns: %q is neither all nor mesh", dns)
 			}
 			if dns != "" && peersOf != "" {
-				return cli.Errorf(api.ExitUsage, "--dns has no effect with --peers, which prints only peers")
+				return usererr.Errorf(api.ExitUsage, "--dns has no effect with --peers, which prints only peers")
 			}
 			if rotated != "" && (name != "" || peersOf != "") {
-				return cli.Errorf(api.ExitUsage, "--rotate cannot be combined with --device or --peers")
+				return usererr.Errorf(api.ExitUsage, "--rotate cannot be combined with --device or --peers")
 			}
 			return a.withAuthor(cmd.Context(), func(c *swarm.Conn, au *crdt.Author) error {
 				if peersOf != "" {
@@ -119,14 +119,14 @@ func (a *app) runNetRotate(ctx context.Context, c *swarm.Conn, au *crdt.Author, 
 		return err
 	}
 	if d.MeshKey.IsZero() {
-		return cli.Errorf(api.ExitUsage, "%s has no mesh key", d.Key).Hint("to create a device that has one: form net config --device phone")
+		return usererr.Errorf(api.ExitUsage, "%s has no mesh key", d.Key).Hint("to create a device that has one: form net config --device phone")
 	}
 	own, err := a.deviceKeys()
 	if err != nil {
 		return err
 	}
 	if slices.Contains(own, d.Key) {
-		return cli.Errorf(api.ExitUsage, "%s is this machine's own device; its WireGuard key is derived from its device key", d.Key).
+		return usererr.Errorf(api.ExitUsage, "%s is this machine's own device; its WireGuard key is derived from its device key", d.Key).
 			Hint("to get a new key, replace the device: run form net agent stop and form key device rm %s, then delete %s or %s", d.Key, a.kitDir().Device(), a.kitDir().Interface())
 	}
 	return a.issueMeshKey(ctx, c, au, d, dns)
@@ -142,9 +142,9 @@ func (a *app) issueMeshKey(ctx context.Context, c *swarm.Conn, au *crdt.Author, 
 	raws, err := au.SetDevice(d)
 	switch {
 	case errors.Is(err, crdt.ErrInvalid):
-		return cli.Errorf(api.ExitUsage, "%w", err)
+		return usererr.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, crdt.ErrQuota):
-		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
+		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
 	case err != nil:
 		return explainSignError("create a device", "", err)
 	}
@@ -180,7 +180,7 @@ func findDevice(au *crdt.Author, device string) (crdt.Device, error) {
 	devices := au.Devices()
 	i := slices.IndexFunc(devices, func(d crdt.Device) bool { return !d.Node && (d.Key.String() == device || d.Name == device) })
 	if i < 0 {
-		return crdt.Device{}, cli.Errorf(api.ExitNotFound, "no device %q", device).Hint("to list your devices: form key device ls")
+		return crdt.Device{}, usererr.Errorf(api.ExitNotFound, "no device %q", device).Hint("to list your devices: form key device ls")
 	}
 	return devices[i], nil
 }

@@ -13,8 +13,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -77,8 +79,8 @@ func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, membe
 		for _, k := range inv.Members {
 			keys = append(keys, k.Short())
 		}
-		a.p.Note("%s joined with this ticket: %s", countText(len(keys), "member"), strings.Join(keys, ", "))
-		if ok, err := a.confirm(ctx, fmt.Sprintf("Revoke the ticket, and remove %s?", countText(len(keys), "member")), "Revoke", "Keep", yes); err != nil || !ok {
+		a.p.Note("%s joined with this ticket: %s", phrase.Count(len(keys), "member"), strings.Join(keys, ", "))
+		if ok, err := a.confirm(ctx, fmt.Sprintf("Revoke the ticket, and remove %s?", phrase.Count(len(keys), "member")), "Revoke", "Keep", yes); err != nil || !ok {
 			return err
 		}
 	}
@@ -88,10 +90,10 @@ func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, membe
 	}
 	a.p.Note("the ticket is revoked; nobody else can join with it")
 	if members && len(inv.Members) > 0 {
-		a.p.Note("removed %s that joined with it", countText(len(inv.Members), "member"))
+		a.p.Note("removed %s that joined with it", phrase.Count(len(inv.Members), "member"))
 	}
 	if !members && len(inv.Members) > 0 {
-		a.p.Note("%s joined with it and will stay; to remove them too: form net invite rm --members %s", countText(len(inv.Members), "member"), inv.Invite)
+		a.p.Note("%s joined with it and will stay; to remove them too: form net invite rm --members %s", phrase.Count(len(inv.Members), "member"), inv.Invite)
 	}
 	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Invite) })
 }
@@ -106,13 +108,13 @@ func (a *app) findInvite(ctx context.Context, c *swarm.Conn, name string) (api.I
 	if strings.HasPrefix(name, "form1") {
 		t, err := stmt.ParseTicket(name)
 		if err != nil {
-			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "%w", err)
+			return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "%w", err)
 		}
 		if len(t.InviteSeed) == 0 {
-			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "the ticket has no invite, because its network is open")
+			return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "the ticket has no invite, because its network is open")
 		}
 		if network, err := c.Network(ctx); err != nil || network != t.Network() {
-			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "the ticket is for another network, %q", t.Name)
+			return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "the ticket is for another network, %q", t.Name)
 		}
 		name = stmt.KeyOf(ed25519.NewKeyFromSeed(t.InviteSeed)).String()
 	}
@@ -126,11 +128,11 @@ func (a *app) findInvite(ctx context.Context, c *swarm.Conn, name string) (api.I
 		return found[0], nil
 	}
 	if len(found) > 1 {
-		return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "%q matches %d tickets", name, len(found)).Hint("use the whole key: form net invite ls")
+		return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "%q matches %d tickets", name, len(found)).Hint("use the whole key: form net invite ls")
 	}
 	key, err := stmt.ParseKey(name)
 	if err != nil {
-		return api.InviteInfo{}, cli.Errorf(api.ExitNotFound, "this node knows no ticket %q", name).Hint("to list the tickets: form net invite ls").Hint("or pass the whole ticket")
+		return api.InviteInfo{}, usererr.Errorf(api.ExitNotFound, "this node knows no ticket %q", name).Hint("to list the tickets: form net invite ls").Hint("or pass the whole ticket")
 	}
 	return api.InviteInfo{Invite: key}, nil
 }
@@ -165,7 +167,7 @@ By default there are no limits.`,
 			if !cmd.Flags().Changed("ttl") {
 				o.ttl = 0
 			} else if o.ttl < time.Minute {
-				return cli.Errorf(api.ExitUsage, "--ttl: %s is less than a minute", o.ttl)
+				return usererr.Errorf(api.ExitUsage, "--ttl: %s is less than a minute", o.ttl)
 			}
 			return a.runInvite(cmd.Context(), o)
 		},
@@ -186,19 +188,19 @@ By default there are no limits.`,
 func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	for _, r := range o.roles {
 		if !slices.Contains([]stmt.Role{stmt.RoleNode, stmt.RoleOperator, stmt.RoleOwner}, stmt.Role(r)) {
-			return cli.Errorf(api.ExitUsage, "--role: %q is not node, operator or owner", r)
+			return usererr.Errorf(api.ExitUsage, "--role: %q is not node, operator or owner", r)
 		}
 	}
 	var operators []stmt.Key
 	for _, word := range o.operators {
 		k, err := stmt.ParseKey(word)
 		if err != nil {
-			return cli.Errorf(api.ExitUsage, "--operator: %w", err).Hint("use a peer ID, as form key show prints it")
+			return usererr.Errorf(api.ExitUsage, "--operator: %w", err).Hint("use a peer ID, as form key show prints it")
 		}
 		operators = append(operators, k)
 	}
 	if q := o.quota; q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0 {
-		return cli.Errorf(api.ExitUsage, "a --max flag must not be negative")
+		return usererr.Errorf(api.ExitUsage, "a --max flag must not be negative")
 	}
 	c, err := a.connect(ctx, nil)
 	if err != nil {
@@ -227,7 +229,7 @@ func (b *byteSize) String() string {
 	if *b == 0 {
 		return ""
 	}
-	return cli.FormatBytes(uint64(*b))
+	return phrase.Bytes(uint64(*b))
 }
 
 func (b *byteSize) Type() string { return "SIZE" }

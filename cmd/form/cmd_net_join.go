@@ -13,11 +13,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/agent"
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -83,7 +83,7 @@ func checkInterface(name string) error {
 		ok = ok && (r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_')
 	}
 	if !ok {
-		return cli.Errorf(api.ExitUsage, "--interface: %q is not a valid name; use at most %d letters, digits, - and _", name, maxInterfaceName)
+		return usererr.Errorf(api.ExitUsage, "--interface: %q is not a valid name; use at most %d letters, digits, - and _", name, maxInterfaceName)
 	}
 	return nil
 }
@@ -100,7 +100,7 @@ gone. The device stays registered for the next time; form key device rm revokes 
 }
 
 func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
-	none := cli.Errorf(api.ExitNotFound, "this machine has not joined").Hint("form net join")
+	none := usererr.Errorf(api.ExitNotFound, "this machine has not joined").Hint("form net join")
 	d, err := a.loadInterfaceDevice(ctx, c)
 	if errors.Is(err, fs.ErrNotExist) {
 		return none
@@ -168,7 +168,7 @@ func (a *app) needsRootError(verb string, more ...string) error {
 	for _, m := range more {
 		line += " " + m
 	}
-	return cli.Errorf(api.ExitNotAllowed, "managing a network interface needs root").Hint("%s", line)
+	return usererr.Errorf(api.ExitNotAllowed, "managing a network interface needs root").Hint("%s", line)
 }
 
 func (a *app) runNetJoin(ctx context.Context, o joinOptions) error {

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.zx2c4.com/wireguard/tun"
 
-	"github.com/formthefog/formation/cmd/form/internal/agent"
+	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/wg/dns"
 	"github.com/formthefog/formation/wg/embedded"

@@ -17,8 +17,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/form/internal/agent"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
+	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/crdt"

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -51,7 +51,7 @@ changes elsewhere into a pack.`,
 
 func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err error) {
 	if name != "" && !stmt.IsLabel(name) {
-		return cli.Errorf(api.ExitUsage, "%.80q is not a valid instance name", name).Hint("use at most 63 lower-case letters, digits and hyphens")
+		return usererr.Errorf(api.ExitUsage, "%.80q is not a valid instance name", name).Hint("use at most 63 lower-case letters, digits and hyphens")
 	}
 	if name, err = a.freeName(ctx, name); err != nil {
 		return err
@@ -104,7 +104,7 @@ func (a *app) freeName(ctx context.Context, name string) (free string, err error
 		case err != nil:
 			return "", err
 		case name != "":
-			return "", cli.Errorf(api.ExitUsage, "instance %s already exists", name).Hint("log in: form ssh %s", name).Hint("or choose another name")
+			return "", usererr.Errorf(api.ExitUsage, "instance %s already exists", name).Hint("log in: form ssh %s", name).Hint("or choose another name")
 		}
 	}
 }
@@ -120,7 +120,7 @@ func (o serverOptions) renderFormfile(name string) (text string, err error) {
 	}
 	for _, l := range lines {
 		if strings.ContainsAny(l[0], "\r\n\\") {
-			return "", cli.Errorf(api.ExitUsage, "%s: the value must not contain a line break or a backslash", l[1])
+			return "", usererr.Errorf(api.ExitUsage, "%s: the value must not contain a line break or a backslash", l[1])
 		}
 		text += l[0] + "\n"
 	}
@@ -128,7 +128,7 @@ func (o serverOptions) renderFormfile(name string) (text string, err error) {
 	var bad formfile.ErrorList
 	if errors.As(err, &bad) && len(bad) > 0 {
 		e := bad[0]
-		wrong := cli.Errorf(api.ExitUsage, "%s: %s", lines[e.Line-1][1], e.Msg)
+		wrong := usererr.Errorf(api.ExitUsage, "%s: %s", lines[e.Line-1][1], e.Msg)
 		if e.Hint != "" {
 			wrong.Hint("%s", e.Hint)
 		}

@@ -12,9 +12,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -67,9 +69,9 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 // freeOf returns "free of total". Older nodes report only the total.
 func freeOf(free *uint64, total uint64) string {
 	if free == nil {
-		return cli.FormatBytes(total)
+		return phrase.Bytes(total)
 	}
-	return cli.FormatBytes(*free) + " of " + cli.FormatBytes(total)
+	return phrase.Bytes(*free) + " of " + phrase.Bytes(total)
 }
 
 func hostAddrs(addrs []string) []string {
@@ -179,7 +181,7 @@ func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 	cli.Pairs(w, append([][2]string{
 		{"name", n.Name}, {"node", n.Key.String()}, {"state", nodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
 		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)},
-		{"holds", countText(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
+		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
 		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
 		{"equivocated", equivocationsText(n.Equivocations)}, {"twin at", n.Twin},
 	}, more...)...)
@@ -238,7 +240,7 @@ func findNode(nodes []api.Node, word string) (api.Node, error) {
 	}
 	switch len(found) {
 	case 0:
-		return api.Node{}, cli.Errorf(api.ExitNotFound, "no node %q in the swarm", word).Hint("to list the nodes: form node ls")
+		return api.Node{}, usererr.Errorf(api.ExitNotFound, "no node %q in the swarm", word).Hint("to list the nodes: form node ls")
 	case 1:
 		return found[0], nil
 	}
@@ -250,7 +252,7 @@ func findNode(nodes []api.Node, word string) (api.Node, error) {
 		}
 		b.WriteString("  " + nodeStateText(n))
 	}
-	return api.Node{}, cli.Errorf(api.ExitUsage, "%q matches %d nodes:%s", word, len(found), b.String()).Hint("use the whole peer ID")
+	return api.Node{}, usererr.Errorf(api.ExitUsage, "%q matches %d nodes:%s", word, len(found), b.String()).Hint("use the whole peer ID")
 }
 
 // minIDSuffix is the shortest end of a peer ID that can name a node.

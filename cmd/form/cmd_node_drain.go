@@ -10,9 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -146,7 +147,7 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 			return false, err // left stays, so that a timeout can list it
 		}
 		left = now
-		line := countText(len(left), "replica") + " left"
+		line := phrase.Count(len(left), "replica") + " left"
 		nodes, err := c.API().Nodes(ctx)
 		if err != nil {
 			return false, err
@@ -163,7 +164,7 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 	})
 	task.Done()
 	if err == nil && len(left) > 0 {
-		return cli.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", countText(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
+		return usererr.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", phrase.Count(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
 			Hint("they shut down with this machine, and start again with it")
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -171,7 +172,7 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 		for _, l := range left {
 			text += fmt.Sprintf("\n  %s/%d is %s: %s", l.instance, l.replica.Slot, l.replica.Phase, l.replica.Reason)
 		}
-		return cli.Errorf(api.ExitTimeout, "%s", text).Hint("the drain continues without form").Hint("form manage explain shows why an instance's replica stays")
+		return usererr.Errorf(api.ExitTimeout, "%s", text).Hint("the drain continues without form").Hint("form manage explain shows why an instance's replica stays")
 	}
 	return err
 }

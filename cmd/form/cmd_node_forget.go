@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -57,7 +57,7 @@ func (a *app) runForget(ctx context.Context, c *swarm.Conn, name string, o forge
 		n = api.Node{Key: key, Live: "dead"}
 	}
 	if !o.force && (n.Self || n.Live == "alive") {
-		return cli.Errorf(api.ExitFailed, "node %s is alive", a.nodeName(n.Key)).
+		return usererr.Errorf(api.ExitFailed, "node %s is alive", a.nodeName(n.Key)).
 			Hint("first move its replicas, by running this on the node: form node drain").Hint("to remove it permanently anyway, add --force")
 	}
 	bases, err := a.basesToKeep(ctx, c, n.Key, o.dropBases)
@@ -101,7 +101,7 @@ func (a *app) forgetAsOperator(ctx context.Context, c *swarm.Conn, n api.Node, b
 		return api.Forgotten{}, fmt.Errorf("operators of %s: %w", n.Key, err)
 	}
 	if !slices.Contains(keys, stmt.KeyOf(key)) {
-		return api.Forgotten{}, cli.Errorf(api.ExitNotAllowed, "your key is not an operator of %s", a.nodeName(n.Key)).
+		return api.Forgotten{}, usererr.Errorf(api.ExitNotAllowed, "your key is not an operator of %s", a.nodeName(n.Key)).
 			Hint("to see its operators: form node status %s", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/operators/maintenance.md")
 	}
 	raw, err := stmt.SignMember(key, network, stmt.MemberBody{Key: n.Key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases), n.OperatorsStatement, 0, 0)

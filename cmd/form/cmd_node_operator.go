@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -36,7 +36,7 @@ to remove the assignment.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {
 				if remove {
-					return cli.Errorf(api.ExitUsage, "--remove withdraws your own confirmation, and takes no OWNER").Hint("to remove the root key's assignment: form node operator %s %s", args[0], noOperator)
+					return usererr.Errorf(api.ExitUsage, "--remove withdraws your own confirmation, and takes no OWNER").Hint("to remove the root key's assignment: form node operator %s %s", args[0], noOperator)
 				}
 				return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runAssignOperator(cmd.Context(), c, args[0], args[1]) })
 			}
@@ -76,7 +76,7 @@ func (a *app) runAssignOperator(ctx context.Context, c *swarm.Conn, node, owner 
 	var op stmt.Key
 	if owner != noOperator {
 		if op, err = stmt.ParseKey(owner); err != nil {
-			return cli.Errorf(api.ExitUsage, "%w", err).Hint("use an owner's peer ID, as form key show prints it, or %s", noOperator)
+			return usererr.Errorf(api.ExitUsage, "%w", err).Hint("use an owner's peer ID, as form key show prints it, or %s", noOperator)
 		}
 	}
 	if err := c.API().NameOperator(ctx, n.Key, op); err != nil {
@@ -106,7 +106,7 @@ func (a *app) runConfirmOperator(ctx context.Context, c *swarm.Conn, au *crdt.Au
 	var raws [][]byte
 	switch {
 	case remove && !listed:
-		return cli.Errorf(api.ExitNotFound, "you have not confirmed that you operate %s", a.nodeName(n.Key))
+		return usererr.Errorf(api.ExitNotFound, "you have not confirmed that you operate %s", a.nodeName(n.Key))
 	case remove:
 		answer.Operator = stmt.Key{}
 		raws, err = au.RemoveDevice(n.Key)
@@ -115,9 +115,9 @@ func (a *app) runConfirmOperator(ctx context.Context, c *swarm.Conn, au *crdt.Au
 	}
 	switch {
 	case errors.Is(err, crdt.ErrInvalid):
-		return cli.Errorf(api.ExitUsage, "%w", err)
+		return usererr.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, crdt.ErrQuota):
-		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("withdraw the confirmation of a node that is gone, with form node operator --remove")
+		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("withdraw the confirmation of a node that is gone, with form node operator --remove")
 	case err != nil:
 		return explainSignError("confirm that you operate a node", "", err)
 	}

@@ -14,7 +14,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/spell"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
 
@@ -45,7 +47,7 @@ func resolvePack(ctx context.Context, s *store.Store, arg string) (cid.Cid, erro
 	case 1:
 		return found[0].CID, nil
 	case 0:
-		e := cli.Errorf(api.ExitNotFound, "no pack %q on this machine", arg)
+		e := usererr.Errorf(api.ExitNotFound, "no pack %q on this machine", arg)
 		if near := spell.Nearest(arg, all); near != "" {
 			e.Hint("did you mean %s?", near)
 		}
@@ -55,9 +57,9 @@ func resolvePack(ctx context.Context, s *store.Store, arg string) (cid.Cid, erro
 	sortNewestFirst(found)
 	fmt.Fprintf(&b, "%q matches %d packs, newest first:", arg, len(found))
 	for _, i := range found {
-		fmt.Fprintf(&b, "\n  %s  %s  %s ago", i.CID, i.Kind, ageText(i.Added))
+		fmt.Fprintf(&b, "\n  %s  %s  %s ago", i.CID, i.Kind, phrase.Age(i.Added))
 	}
-	e := cli.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the CID")
+	e := usererr.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the CID")
 	if len(found) > defaultKeepPacks {
 		e.Hint("to keep the newest %d of each name and remove the rest: form pack prune", defaultKeepPacks)
 	}
@@ -103,7 +105,7 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 		if i.Kind != kind {
 			continue
 		}
-		st := storeRow{CID: i.CID.String(), Kind: i.Kind, Name: i.Name, Size: i.Size, Complete: i.Complete, Added: formatTime(&i.Added), age: ageText(i.Added)}
+		st := storeRow{CID: i.CID.String(), Kind: i.Kind, Name: i.Name, Size: i.Size, Complete: i.Complete, Added: formatTime(&i.Added), age: phrase.Age(i.Added)}
 		if i.Base.Defined() {
 			st.Base = i.Base.String()
 		}
@@ -138,7 +140,7 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 				name = strings.Join(st.Names, " ")
 			}
 			image, _, _ := strings.Cut(st.Image, "@")
-			rows = append(rows, []string{name, st.CID, cli.FormatBytes(uint64(st.Size)), state, st.age, image}[:len(header)])
+			rows = append(rows, []string{name, st.CID, phrase.Bytes(uint64(st.Size)), state, st.age, image}[:len(header)])
 		}
 		cli.Table(w, header, rows)
 	})
@@ -202,7 +204,7 @@ func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
 	if err != nil {
 		return err
 	}
-	a.p.Note("freed %s", cli.FormatBytes(uint64(freed)))
+	a.p.Note("freed %s", phrase.Bytes(uint64(freed)))
 	return nil
 }
 
@@ -210,7 +212,7 @@ func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
 func refuseNeededBases(list []store.Info, gone []cid.Cid) error {
 	for _, i := range list {
 		if i.Base.Defined() && slices.Contains(gone, i.Base) && !slices.Contains(gone, i.CID) {
-			return cli.Errorf(api.ExitFailed, "%s is the base of the local pack %s (%s)", i.Base, i.Name, i.CID).
+			return usererr.Errorf(api.ExitFailed, "%s is the base of the local pack %s (%s)", i.Base, i.Name, i.CID).
 				Hint("to remove the pack too: form pack rm %s %s", i.Base, i.CID).Hint("to remove only the base, add --force")
 		}
 	}
@@ -223,7 +225,7 @@ func newPackPullCommand(a *app) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := cid.Decode(args[0])
 			if err != nil {
-				return cli.Errorf(api.ExitUsage, "%q is not a CID", args[0]).Hint("form ls shows the packs of instances")
+				return usererr.Errorf(api.ExitUsage, "%q is not a CID", args[0]).Hint("form ls shows the packs of instances")
 			}
 			return a.withStore(cmd.Context(), func(s *store.Store) error {
 				if err := a.pullPack(cmd.Context(), s, id); err != nil {
@@ -269,9 +271,9 @@ func (a *app) importCAR(ctx context.Context, s *store.Store, file string) (cid.C
 	err = fmt.Errorf("import %s: %w", file, err)
 	switch {
 	case errors.Is(err, store.ErrCorrupt), errors.Is(err, store.ErrTooLarge):
-		return cid.Undef, cli.Errorf(api.ExitUsage, "%w", err).Hint("the file is not a complete CAR file of a pack; export or download it again")
+		return cid.Undef, usererr.Errorf(api.ExitUsage, "%w", err).Hint("the file is not a complete CAR file of a pack; export or download it again")
 	case errors.Is(err, store.ErrIncomplete):
-		return cid.Undef, cli.Errorf(api.ExitUsage, "%w", err).
+		return cid.Undef, usererr.Errorf(api.ExitUsage, "%w", err).
 			Hint("the file contains a pack without its base; import the base first, or export the pack without --no-base")
 	}
 	return cid.Undef, err

@@ -9,8 +9,8 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -138,10 +138,10 @@ func readContext(arg string, o buildOptions) (in buildInput, err error) {
 func (o buildOptions) refuseUnused(source string, dockerfile, hasSteps bool) error {
 	switch {
 	case !dockerfile && (o.target != "" || len(o.buildArgs) > 0):
-		return cli.Errorf(api.ExitUsage, "--build-arg and --target need a Dockerfile, but %s does not use one", source).
+		return usererr.Errorf(api.ExitUsage, "--build-arg and --target need a Dockerfile, but %s does not use one", source).
 			Hint("omit them, or name the Dockerfile: -f Dockerfile")
 	case !hasSteps && len(o.buildSecrets) > 0:
-		return cli.Errorf(api.ExitUsage, "%s is already built, so no step can use a build secret", source).
+		return usererr.Errorf(api.ExitUsage, "%s is already built, so no step can use a build secret", source).
 			Hint("to give a secret to the running instance: form ship --secret token=token.txt")
 	}
 	return nil

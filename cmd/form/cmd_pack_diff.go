@@ -10,7 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/store"
 )
 
@@ -72,12 +72,12 @@ func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string) 
 			fmt.Fprintf(w, "~ %s: %s -> %s\n", f.Field, f.From, f.To)
 		}
 		for _, l := range d.Removed {
-			fmt.Fprintf(w, "- layer %s (%s)\n", l.Root, cli.FormatBytes(uint64(l.Size)))
+			fmt.Fprintf(w, "- layer %s (%s)\n", l.Root, phrase.Bytes(uint64(l.Size)))
 		}
 		for _, l := range d.Added {
-			fmt.Fprintf(w, "+ layer %s (%s)\n", l.Root, cli.FormatBytes(uint64(l.Size)))
+			fmt.Fprintf(w, "+ layer %s (%s)\n", l.Root, phrase.Bytes(uint64(l.Size)))
 		}
-		fmt.Fprintf(w, "  %s shared\n", countText(d.Shared, "layer"))
+		fmt.Fprintf(w, "  %s shared\n", phrase.Count(d.Shared, "layer"))
 	})
 }
 
@@ -120,7 +120,7 @@ func packFields(p *store.Root) [][2]string {
 	}
 	return append([][2]string{
 		{"name", p.Name}, {"description", p.Description}, {"base", p.Base.String()}, {"author", authorOf(p.Author)},
-		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", cli.FormatBytes(r.MemoryBytes)}, {"disk", cli.FormatBytes(r.DiskBytes)},
+		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)}, {"disk", phrase.Bytes(r.DiskBytes)},
 		{"users", strings.Join(users, " ")}, {"env", fmt.Sprintf("%v", r.Env)}, {"workdir", r.Workdir},
 		{"entrypoint", quoteArgs(r.Entrypoint)}, {"expose", fmt.Sprintf("%v", r.Expose)}, {"health", health},
 		{"restart", r.Restart}, {"init", r.Init}, {"partition", r.Partition}, {"replicas", fmt.Sprint(r.Replicas)},

@@ -12,6 +12,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/whole"
 )
@@ -47,11 +49,11 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 		opts = append(opts, store.WithoutBase())
 	}
 	if o.out == "" {
-		return cli.Errorf(api.ExitUsage, "form pack export needs an output file").Hint("form pack export %s -o %s.car", arg, arg)
+		return usererr.Errorf(api.ExitUsage, "form pack export needs an output file").Hint("form pack export %s -o %s.car", arg, arg)
 	}
 	if o.out == "-" {
 		if cli.IsTerminal(a.stdout) {
-			return cli.Errorf(api.ExitUsage, "a CAR file is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")
+			return usererr.Errorf(api.ExitUsage, "a CAR file is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")
 		}
 		return s.Export(ctx, id, a.stdout, opts...)
 	}
@@ -62,7 +64,7 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 		return err
 	}
 	task.Done()
-	a.p.Note("%s: %s", o.out, cli.FormatBytes(uint64(size)))
+	a.p.Note("%s: %s", o.out, phrase.Bytes(uint64(size)))
 	return a.answerCID(id)
 }
 

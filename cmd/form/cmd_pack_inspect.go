@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -96,8 +97,8 @@ func writePack(w io.Writer, id cid.Cid, p *store.Root) {
 		{"cid", id.String()}, {"kind", "pack"}, {"name", p.Name},
 		{"description", p.Description}, {"author", authorOf(p.Author)},
 		{"base", p.Base.String()}, {"parent", parent}, {"message", p.Message},
-		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", cli.FormatBytes(r.MemoryBytes)},
-		{"disk", cli.FormatBytes(r.DiskBytes)}, {"replicas", replicas},
+		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)},
+		{"disk", phrase.Bytes(r.DiskBytes)}, {"replicas", replicas},
 		{"users", strings.Join(users, " ")}, {"env", strings.Join(env, " ")},
 		{"workdir", r.Workdir}, {"entrypoint", quoteArgs(r.Entrypoint)},
 		{"expose", strings.Join(expose, " ")}, {"restart", r.Restart},
@@ -112,7 +113,7 @@ func writePack(w io.Writer, id cid.Cid, p *store.Root) {
 func writeEntries(w io.Writer, entries ...store.Entry) {
 	var rows [][]string
 	for _, e := range entries {
-		rows = append(rows, []string{e.Kind, e.Root.String(), cli.FormatBytes(uint64(e.Size)), e.Format})
+		rows = append(rows, []string{e.Kind, e.Root.String(), phrase.Bytes(uint64(e.Size)), e.Format})
 	}
 	cli.Table(w, []string{"ENTRY", "ROOT", "SIZE", "FORMAT"}, rows)
 }

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
 
@@ -38,7 +38,7 @@ stay, and the nodes of the swarm keep their packs.`, defaultKeepPacks),
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.keep < 0 {
-				return cli.Errorf(api.ExitUsage, "--keep must be 0 or more, not %d", o.keep)
+				return usererr.Errorf(api.ExitUsage, "--keep must be 0 or more, not %d", o.keep)
 			}
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPrune(cmd.Context(), s, o) })
 		},

@@ -9,8 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -30,7 +31,7 @@ next to the Formfile, or in DIR if you use -f.`,
 			isDir := err == nil && info.IsDir()
 			switch {
 			case file != "" && !isDir:
-				return cli.Errorf(api.ExitUsage, "%s is not a folder", name).Hint("form pack validate . -f %s, or form pack validate %s", file, file)
+				return usererr.Errorf(api.ExitUsage, "%s is not a folder", name).Hint("form pack validate . -f %s, or form pack validate %s", file, file)
 			case !isDir:
 				name, file = filepath.Dir(name), name
 			}
@@ -58,7 +59,7 @@ func validateSource(src packSource) ([]*formfile.Warning, error) {
 	case sourceDockerfile:
 		return nil, checkDockerfile(src.name)
 	case sourceArchive:
-		return nil, cli.Errorf(api.ExitUsage, "%s is an image, and has no text to validate", src.name).Hint("importing an image checks it: form pack build %s", src.name)
+		return nil, usererr.Errorf(api.ExitUsage, "%s is an image, and has no text to validate", src.name).Hint("importing an image checks it: form pack build %s", src.name)
 	}
 	text, err := readFormfileText(src.name)
 	if err != nil {
@@ -105,7 +106,7 @@ func (a *app) runValidate(src packSource) error {
 	if err != nil || v.OK {
 		return err
 	}
-	e := cli.Errorf(api.ExitUsage, "%s: %s", file, countText(len(v.Errors), "error"))
+	e := usererr.Errorf(api.ExitUsage, "%s: %s", file, phrase.Count(len(v.Errors), "error"))
 	for _, fe := range v.Errors {
 		if fe.Hint != "" {
 			e.Hint("line %d: %s", fe.Line, fe.Hint)

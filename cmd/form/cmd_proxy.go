@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 func newProxyCommand(a *app) *cobra.Command {
@@ -49,7 +49,7 @@ through a stream to the replica's host.`,
 func parsePort(s string) (int, error) {
 	p, err := strconv.Atoi(s)
 	if err != nil || p < 1 || p > 65535 {
-		return 0, cli.Errorf(api.ExitUsage, "%q is not a port (1–65535)", s)
+		return 0, usererr.Errorf(api.ExitUsage, "%q is not a port (1–65535)", s)
 	}
 	return p, nil
 }

@@ -15,10 +15,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/backup"
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
 )
@@ -52,7 +53,7 @@ instance returns with its pack and volumes, but without its secrets and settings
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.deleted != "" {
 				if len(args) > 0 {
-					return cli.Errorf(api.ExitUsage, "--deleted takes no file").Hint("form restore --deleted %s", o.deleted)
+					return usererr.Errorf(api.ExitUsage, "--deleted takes no file").Hint("form restore --deleted %s", o.deleted)
 				}
 				return a.runRestoreDeleted(cmd.Context(), o.deleted, o.name)
 			}
@@ -117,9 +118,9 @@ func (a *app) restoreFrom(ctx context.Context, in io.Reader, file string, o rest
 		return err
 	}
 	if o.command == "" {
-		o.command = commandLine("form", "restore", file)
+		o.command = phrase.CommandLine("form", "restore", file)
 		if o.name != b.Manifest.Name {
-			o.command = commandLine("form", "restore", file, "--name", o.name)
+			o.command = phrase.CommandLine("form", "restore", file, "--name", o.name)
 		}
 	}
 	if err := a.prepareRestoreTarget(ctx, b.Manifest, h, o); err != nil {
@@ -142,9 +143,9 @@ func addEnvFlag(c *cobra.Command, env *[]string) {
 
 func explainBackupError(file string, err error) error {
 	if errors.Is(err, backup.ErrWrongOwner) {
-		return cli.Errorf(api.ExitNotAllowed, "%s: %w", file, err).Hint("use the key that made the backup: restore it with form key import, or set FORM_CONFIG to its kit")
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", file, err).Hint("use the key that made the backup: restore it with form key import, or set FORM_CONFIG to its kit")
 	}
-	return cli.Errorf(api.ExitUsage, "%s: %w; nothing was changed", file, err).Hint("the file may be truncated; check its size, or use another backup")
+	return usererr.Errorf(api.ExitUsage, "%s: %w; nothing was changed", file, err).Hint("the file may be truncated; check its size, or use another backup")
 }
 
 func (a *app) importBackupPack(ctx context.Context, b *backup.File) error {
@@ -180,7 +181,7 @@ func (a *app) prepareRestoreTarget(ctx context.Context, m backup.Manifest, h ins
 		}
 		ok, err := a.confirm(ctx, fmt.Sprintf("Replace the volumes of %s with the backup from %s?", i.Name, m.Made.Local().Format(time.DateTime)), "Replace", "Keep", opts.yes)
 		if err == nil && !ok {
-			err = cli.ExitStatus(api.ExitOK)
+			err = usererr.ExitStatus(api.ExitOK)
 		}
 		return err
 	case a.exitCode(err) != api.ExitNotFound:
@@ -221,7 +222,7 @@ func (a *app) shipWithoutVolumes(ctx context.Context, pack string, o shipOptions
 			}
 			progress.report(i)
 			if judge.hasFailed(i, i.Pack, time.Now()) {
-				return false, cli.Errorf(api.ExitFailed, "%s", statusText(i)).Hint("to see why: form manage explain %s", i.Name)
+				return false, usererr.Errorf(api.ExitFailed, "%s", statusText(i)).Hint("to see why: form manage explain %s", i.Name)
 			}
 			return allVMsUp(i), nil
 		})
@@ -247,7 +248,7 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 	task := a.p.Start(fmt.Sprintf("writing the volumes of %s/%d", i.Name, h.slot))
 	defer task.Done()
 	r, err := a.volumeReplica(i, h.slot)
-	if e := (*cli.Error)(nil); errors.As(err, &e) && r.Live == "dead" {
+	if e := (*usererr.Error)(nil); errors.As(err, &e) && r.Live == "dead" {
 		return e.Hint("if the node is lost for good, give up its volumes and then restore again: form node forget %s", r.Node)
 	}
 	if err != nil {
@@ -273,7 +274,7 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 		}
 	}
 	if err != nil {
-		e := cli.Errorf(a.exitCode(err), "the volumes of %s are unchanged: %w", i.Name, err)
+		e := usererr.Errorf(a.exitCode(err), "the volumes of %s are unchanged: %w", i.Name, err)
 		if e.Code == api.ExitNotFound { // the node has no VM for the replica yet
 			return e.Hint("run the command again once the replica has started; to see what it waits for: form manage explain %s", i.Name)
 		}
@@ -285,7 +286,7 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 		a.noteNoSecrets(ctx, c, i)
 	}
 	if err := a.signChange(signCtx, c, i, markVolumesFilled); err != nil {
-		return cli.Errorf(a.exitCode(err), "restart %s with its new volumes: %w", i.Name, err).Hint("run the same command again")
+		return usererr.Errorf(a.exitCode(err), "restart %s with its new volumes: %w", i.Name, err).Hint("run the same command again")
 	}
 	if err := a.waitUntilReady(ctx, c, i.ID, i.Pack, true); err != nil {
 		a.noteRestoreContinues(ctx, i, err)

@@ -12,9 +12,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -73,9 +74,9 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 		return err
 	}
 	name = cmp.Or(name, h.name)
-	by := pendingRestore{command: commandLine("form", "restore", "--deleted", arg)}
+	by := pendingRestore{command: phrase.CommandLine("form", "restore", "--deleted", arg)}
 	if name != h.name {
-		by.command = commandLine("form", "restore", "--deleted", arg, "--name", name)
+		by.command = phrase.CommandLine("form", "restore", "--deleted", arg, "--name", name)
 	}
 	ship := shipOptions{name: name}
 	pack, err := a.findInterruptedRestore(ctx, name, &by)
@@ -111,7 +112,7 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 			s.Operators = nil // the volumes keep the replica on that node
 		})
 		if err != nil {
-			return cli.Errorf(a.exitCode(err), "start %s with its volumes: %w", i.Name, err).Hint("run the same command again")
+			return usererr.Errorf(a.exitCode(err), "start %s with its volumes: %w", i.Name, err).Hint("run the same command again")
 		}
 		if isService, err := a.isComposeService(ctx, c, i.Pack); isService || err != nil {
 			if isService {
@@ -176,7 +177,7 @@ func (a *app) findDeleted(ctx context.Context, h instanceRef, name string) (foun
 	}
 	defer closeKeepingError(c, &err)
 	if _, _, err := a.findInstance(ctx, c, instanceRef{name: name, slot: -1}); err == nil {
-		return found, cli.Errorf(api.ExitUsage, "instance %s already exists", name).
+		return found, usererr.Errorf(api.ExitUsage, "instance %s already exists", name).
 			Hint("if a restore of it was interrupted, the nodes have finished it: form status %s", name).
 			Hint("to restore under another name: form restore --deleted %s --name %[1]s-old", h.name)
 	} else if a.exitCode(err) != api.ExitNotFound {
@@ -198,7 +199,7 @@ func (a *app) findDeleted(ctx context.Context, h instanceRef, name string) (foun
 	for _, v := range all {
 		if h.ownedVolumes(v) {
 			if v.Pack == "" {
-				return found, cli.Errorf(api.ExitFailed, "the pack of %s is unknown", h.name)
+				return found, usererr.Errorf(api.ExitFailed, "the pack of %s is unknown", h.name)
 			}
 			if v.Since != nil {
 				a.p.Note("using the volumes of %s, deleted at %s; for another instance of this name, pass its ID and --name", v.ID, v.Since.Format(time.RFC3339))
@@ -207,7 +208,7 @@ func (a *app) findDeleted(ctx context.Context, h instanceRef, name string) (foun
 		}
 		others = append(others, fmt.Sprintf("%s/%d on %s", v.Name, v.Slot, a.nodeName(v.node)))
 	}
-	e := cli.Errorf(api.ExitNotFound, "no reachable node has volumes of a deleted instance %s", h.name)
+	e := usererr.Errorf(api.ExitNotFound, "no reachable node has volumes of a deleted instance %s", h.name)
 	if len(others) > 0 {
 		e = e.Hint("the nodes have volumes of these deleted instances: %s", strings.Join(others[:min(len(others), 10)], ", "))
 	}

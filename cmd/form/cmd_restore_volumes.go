@@ -9,9 +9,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
@@ -67,7 +67,7 @@ func requirePending(i api.Instance) error {
 	if _, waits := pendingRestoreOf(i); waits {
 		return nil
 	}
-	return cli.Errorf(api.ExitFailed, "another command has restored %s in the meantime", i.Name).Hint("to check it: form status %s", i.Name)
+	return usererr.Errorf(api.ExitFailed, "another command has restored %s in the meantime", i.Name).Hint("to check it: form status %s", i.Name)
 }
 
 // unblockReplica re-encrypts the secrets that a slot's replica waits for, as it does after its
@@ -100,7 +100,7 @@ func (a *app) unblockReplica(ctx context.Context, c *swarm.Conn, i api.Instance,
 	})
 	if err != nil {
 		why, _, code := a.explainError(err)
-		return i, cli.Errorf(code, "%s/%d has not started, so its volumes are unchanged: %s", i.Name, slot, why).
+		return i, usererr.Errorf(code, "%s/%d has not started, so its volumes are unchanged: %s", i.Name, slot, why).
 			Hint("give it its secrets, and then run this command again: form secret sync %s", i.Name)
 	}
 	return i, nil
@@ -169,7 +169,7 @@ func (a *app) checkVolumesMatch(ctx context.Context, i api.Instance, backup stri
 		}
 		switch left := missingFrom(from, have); {
 		case len(left) == len(from):
-			return cli.Errorf(api.ExitUsage, "the backup has volumes for %s, but %s has volumes for %s; there is nothing to restore", strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).
+			return usererr.Errorf(api.ExitUsage, "the backup has volumes for %s, but %s has volumes for %s; there is nothing to restore", strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).
 				Hint("to restore the backup as a separate instance, add --name with a new name")
 		case len(left) > 0:
 			a.p.Warn("%s has no volume for %s, which is in the backup", i.Name, strings.Join(left, ", "))

@@ -16,9 +16,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
@@ -63,7 +64,7 @@ The command runs at most once, and ends when form ends.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			// Without the dashes, form would parse the command's flags, such as -e, as its own.
 			if cmd.ArgsLenAtDash() != 1 {
-				return cli.Errorf(api.ExitUsage, "put -- between the instance and the command").
+				return usererr.Errorf(api.ExitUsage, "put -- between the instance and the command").
 					Hint("form run %s -- %s", args[0], strings.Join(args[1:], " "))
 			}
 			return a.runTask(cmd.Context(), args[0], args[1:], o)
@@ -85,7 +86,7 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 	}
 	for _, kv := range o.env {
 		if k, _, ok := strings.Cut(kv, "="); !ok || !storerun.IsImageVariable(k) {
-			return cli.Errorf(api.ExitUsage, "--env %.80q is not K=V", k)
+			return usererr.Errorf(api.ExitUsage, "--env %.80q is not K=V", k)
 		}
 		r.exec.env = append(r.exec.env, kv)
 	}
@@ -109,7 +110,7 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 			return err
 		}
 		if task, ok := guest.ParseTask(i.Spec.Env); ok {
-			return cli.Errorf(api.ExitUsage, "%s is a task, not an app's instance", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
+			return usererr.Errorf(api.ExitUsage, "%s is a task, not an app's instance", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
 		}
 		if r.source = i; o.pack != "" {
 			if err := a.withStore(ctx, func(s *store.Store) error { return a.pushTaskPack(ctx, s, o.pack, &r) }); err != nil {
@@ -138,10 +139,10 @@ func parseTaskSize(flag, text, unit string, least, most config.Size) (uint64, er
 	}
 	size, err := config.ParseSize(text)
 	if err != nil {
-		return 0, cli.Errorf(api.ExitUsage, "%s: %w", flag, err)
+		return 0, usererr.Errorf(api.ExitUsage, "%s: %w", flag, err)
 	}
 	if size < least || size > most {
-		return 0, cli.Errorf(api.ExitUsage, "%s: %s is not between %s and %s", flag, text, least, most)
+		return 0, usererr.Errorf(api.ExitUsage, "%s: %s is not between %s and %s", flag, text, least, most)
 	}
 	return uint64(size), nil
 }
@@ -220,11 +221,11 @@ func (a *app) attemptTask(ctx context.Context, c *swarm.Conn, r taskRequest, reu
 	}
 	r.exec.task, i.Name = t.ID, r.source.Name
 	err = a.runExec(ctx, c, i, instanceRef{slot: -1}, r.argv, r.exec)
-	var status cli.ExitStatus
+	var status usererr.ExitStatus
 	if err == nil || errors.As(err, &status) || ctx.Err() != nil {
 		return err
 	}
-	return cli.Errorf(a.exitCode(err), "the task of %s did not finish: %w", r.source.Name, err).
+	return usererr.Errorf(a.exitCode(err), "the task of %s did not finish: %w", r.source.Name, err).
 		Hint("form does not retry it; before you run it again, check whether it did part of its work")
 }
 
@@ -256,7 +257,7 @@ func (a *app) awaitTask(ctx context.Context, c *swarm.Conn, t signedTask) (i api
 		}
 		reason := cmp.Or(i.Reason, "no node has started it")
 		if judge.hasFailed(i, i.Pack, time.Now()) || time.Since(judge.begun) > taskStartLimit {
-			return false, cli.Errorf(api.ExitFailed, "the task's VM did not start, and the command has not run: %s", reason).
+			return false, usererr.Errorf(api.ExitFailed, "the task's VM did not start, and the command has not run: %s", reason).
 				Hint("a task needs free capacity on an up-to-date node; check form node ls, or ask for less with --memory and --disk")
 		}
 		progress.Title("starting " + t.spec.Name + ": " + reason)

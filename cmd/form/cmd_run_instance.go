@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
@@ -106,7 +106,7 @@ func (a *app) signTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse 
 	}
 	t.spec, _ = findSpec(au, id)
 	if !au.HasRoomForSecrets(id, secrets) {
-		return t, cli.Errorf(api.ExitFailed, "your instances have too many secrets to copy the %d of %s for a task", len(secrets), source.Name).
+		return t, usererr.Errorf(api.ExitFailed, "your instances have too many secrets to copy the %d of %s for a task", len(secrets), source.Name).
 			Hint("wait for other tasks to end, or delete instances that you do not need: form ls")
 	}
 	copies, err := a.openSecrets(secrets)

@@ -15,8 +15,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -68,7 +70,7 @@ next starts, for example after form manage restart.`,
 			for i, arg := range args {
 				// The text after = may be the secret, so do not print it.
 				if key, _, both := strings.Cut(arg, "="); both {
-					return cli.Errorf(api.ExitUsage, "a value on the command line can be read by every user of this machine").
+					return usererr.Errorf(api.ExitUsage, "a value on the command line can be read by every user of this machine").
 						Hint("type it, or pipe it in: form secret set %s %s", args[1-i], key)
 				}
 			}
@@ -123,7 +125,7 @@ replicas now.`,
 					return err
 				}
 				p.warnNoRecipients()
-				return a.answerChange(p.inst, fmt.Sprintf("%d of %d secrets encrypted again, for %s", n, len(p.author.Secrets(p.inst.ID)), countText(len(p.nodes), "node")))
+				return a.answerChange(p.inst, fmt.Sprintf("%d of %d secrets encrypted again, for %s", n, len(p.author.Secrets(p.inst.ID)), phrase.Count(len(p.nodes), "node")))
 			})
 		},
 	}
@@ -132,14 +134,14 @@ replicas now.`,
 func checkSecret(key string, value []byte, env bool) error {
 	switch {
 	case !crdt.SecretName(key):
-		return cli.Errorf(api.ExitUsage, "%.80q is not a valid secret name", key).
+		return usererr.Errorf(api.ExitUsage, "%.80q is not a valid secret name", key).
 			Hint("use 1 to %d letters, digits, _ . and -, and do not start with . or -", crdt.MaxSecretName)
 	case len(value) > crdt.MaxSecretValue:
-		return cli.Errorf(api.ExitUsage, "the value is longer than %d bytes", crdt.MaxSecretValue)
+		return usererr.Errorf(api.ExitUsage, "the value is longer than %d bytes", crdt.MaxSecretValue)
 	case env && !envKey.MatchString(key):
-		return cli.Errorf(api.ExitUsage, "%q is not a valid variable name; use letters, digits and _, and do not start with a digit", key)
+		return usererr.Errorf(api.ExitUsage, "%q is not a valid variable name; use letters, digits and _, and do not start with a digit", key)
 	case env && bytes.IndexByte(value, 0) >= 0:
-		return cli.Errorf(api.ExitUsage, "a variable's value cannot contain a zero byte")
+		return usererr.Errorf(api.ExitUsage, "a variable's value cannot contain a zero byte")
 	}
 	return nil
 }
@@ -153,7 +155,7 @@ func (a *app) readSecretValue(key string, o secretOptions) ([]byte, error) {
 	if cli.IsTerminal(a.stdin) {
 		text, err := a.readPassword("value of " + key + ": ")
 		if err == nil && text == "" {
-			err = cli.Errorf(api.ExitUsage, "no value was typed").Hint("to set an empty value, use an empty file: %s", flag)
+			err = usererr.Errorf(api.ExitUsage, "no value was typed").Hint("to set an empty value, use an empty file: %s", flag)
 		}
 		return []byte(text), err
 	}
@@ -163,7 +165,7 @@ func (a *app) readSecretValue(key string, o secretOptions) ([]byte, error) {
 	}
 	b = bytes.TrimSuffix(bytes.TrimSuffix(b, []byte("\n")), []byte("\r"))
 	if len(b) == 0 {
-		return nil, cli.Errorf(api.ExitUsage, "standard input contains no value").
+		return nil, usererr.Errorf(api.ExitUsage, "standard input contains no value").
 			Hint("pipe the value into %s, or use %s", command, flag)
 	}
 	return b, nil
@@ -205,7 +207,7 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 			return fmt.Errorf("%s is set, but the other secrets could not be re-encrypted: %w", key, err)
 		}
 		p.warnNoRecipients()
-		return a.answerChange(p.inst, fmt.Sprintf("secret %s is set, for %s", key, countText(len(p.nodes), "node")))
+		return a.answerChange(p.inst, fmt.Sprintf("secret %s is set, for %s", key, phrase.Count(len(p.nodes), "node")))
 	})
 }
 
@@ -224,7 +226,7 @@ func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) er
 			if s.Env {
 				env = "yes"
 			}
-			rows = append(rows, []string{s.Name, s.SetAt.Format(time.RFC3339), countText(len(s.Nodes), "node"), env})
+			rows = append(rows, []string{s.Name, s.SetAt.Format(time.RFC3339), phrase.Count(len(s.Nodes), "node"), env})
 		}
 		cli.Table(w, []string{"NAME", "SET", "FOR", "ENV"}, rows)
 	})
@@ -304,7 +306,7 @@ func (p *secretWriter) findRecipients(ctx context.Context) ([]stmt.Key, error) {
 		return nil, err
 	}
 	if self.Network.NetworkID() != network {
-		return nil, cli.Errorf(api.ExitNotAllowed, "the peer reports a root key that does not belong to network %s", network.Short()).
+		return nil, usererr.Errorf(api.ExitNotAllowed, "the peer reports a root key that does not belong to network %s", network.Short()).
 			Hint("do not trust this peer; choose another with --peer")
 	}
 	raws, err := p.conn.API().ClaimStatements(ctx, p.inst.ID)
@@ -418,7 +420,7 @@ func (a *app) resyncSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, 
 		return false, errors.Join(errors.New("encrypt its secrets for the nodes that run it now"), err)
 	}
 	if n > 0 {
-		a.p.Note("re-encrypted %s of %s for %s", countText(n, "secret"), i.Name, countText(len(p.nodes), "node"))
+		a.p.Note("re-encrypted %s of %s for %s", phrase.Count(n, "secret"), i.Name, phrase.Count(len(p.nodes), "node"))
 	}
 	return n > 0, nil
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -331,7 +331,7 @@ func findUpdateTarget(mine []crdt.Spec, id, name string) (string, error) {
 	switch len(found) {
 	case 0:
 		if id != "" {
-			return "", cli.Errorf(api.ExitNotFound, "instance %s is deleted", id)
+			return "", usererr.Errorf(api.ExitNotFound, "instance %s is deleted", id)
 		}
 		return "", nil
 	case 1:
@@ -342,7 +342,7 @@ func findUpdateTarget(mine []crdt.Spec, id, name string) (string, error) {
 	for _, s := range found {
 		b.WriteString("\n  " + s.ID)
 	}
-	return "", cli.Errorf(api.ExitUsage, "%s", b.String()).
+	return "", usererr.Errorf(api.ExitUsage, "%s", b.String()).
 		Hint("to update one, pass its ID and the pack to form manage update").Hint("or create another instance with --name")
 }
 

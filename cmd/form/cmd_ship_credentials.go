@@ -14,8 +14,8 @@ import (
 	"github.com/moby/patternmatcher"
 	"github.com/moby/patternmatcher/ignorefile"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/textfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -48,7 +48,7 @@ func (a *app) warnDockerfileCredentials(src packSource) error {
 	name := cmp.Or(firstExisting("", src.name+".dockerignore"), filepath.Join(src.dir, ".dockerignore"))
 	matcher, err := readIgnorePatterns(name)
 	if err != nil {
-		return cli.Errorf(api.ExitUsage, "%s: %w", name, err)
+		return usererr.Errorf(api.ExitUsage, "%s: %w", name, err)
 	}
 	ignored := func(path string, isDir bool) bool {
 		out, err := matcher.MatchesOrParentMatches(path)

@@ -9,9 +9,10 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
@@ -139,9 +140,9 @@ func refuseSmallerDisk(old crdt.Spec, want uint64, disks diskSurvey) error {
 	}
 	inUse := ""
 	if used > 0 {
-		inUse = fmt.Sprintf(", %s of it in use", cli.FormatBytes(used))
+		inUse = fmt.Sprintf(", %s of it in use", phrase.Bytes(used))
 	}
-	return cli.Errorf(api.ExitUsage, "the disk of %s has %s%s, and cannot shrink to %s", old.Name, cli.FormatBytes(size), inUse, cli.FormatBytes(want)).
+	return usererr.Errorf(api.ExitUsage, "the disk of %s has %s%s, and cannot shrink to %s", old.Name, phrase.Bytes(size), inUse, phrase.Bytes(want)).
 		Hint("keep its size in the Formfile: DISK %s", formfileSize(size)).
 		Hint("or with a flag: --disk %s", formfileSize(size)).
 		Hint("or start with an empty disk, and keep the current one for a week: --new-disk")

@@ -14,10 +14,10 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
@@ -58,16 +58,16 @@ func (e mapEdits) applyTo(old map[string]string) map[string]string {
 // readShipOverrides validates every flag, before anything is built or dialled.
 func (a *app) readShipOverrides(o shipOptions) (w shipOverrides, err error) {
 	if o.given("replicas") && (o.replicas < 1 || o.replicas > crdt.MaxReplicas) {
-		return w, cli.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", o.replicas, crdt.MaxReplicas)
+		return w, usererr.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", o.replicas, crdt.MaxReplicas)
 	}
 	if err := waitFlag(o.wait).check(); err != nil {
 		return w, err
 	}
 	if o.keepDisk && o.newDisk {
-		return w, cli.Errorf(api.ExitUsage, "--keep-disk and --new-disk cannot be combined")
+		return w, usererr.Errorf(api.ExitUsage, "--keep-disk and --new-disk cannot be combined")
 	}
 	if o.hold < 0 {
-		return w, cli.Errorf(api.ExitUsage, "--hold: %s is negative", o.hold)
+		return w, usererr.Errorf(api.ExitUsage, "--hold: %s is negative", o.hold)
 	}
 	if o.name != "" && !instanceName.MatchString(o.name) {
 		return w, invalidNameError(o.name)
@@ -80,7 +80,7 @@ func (a *app) readShipOverrides(o shipOptions) (w shipOverrides, err error) {
 		return w, err
 	}
 	if len(o.region) > maxRegion {
-		return w, cli.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(o.region), maxRegion)
+		return w, usererr.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(o.region), maxRegion)
 	}
 	if o.given("region") {
 		w.region = &o.region
@@ -102,7 +102,7 @@ func (a *app) readShipOverrides(o shipOptions) (w shipOverrides, err error) {
 var instanceName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 func invalidNameError(name string) error {
-	e := cli.Errorf(api.ExitUsage, "--name: %.80q is not a valid name; use at most 63 lower-case letters, digits and hyphens", name)
+	e := usererr.Errorf(api.ExitUsage, "--name: %.80q is not a valid name; use at most 63 lower-case letters, digits and hyphens", name)
 	like := strings.Trim(regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(name), "-"), "-")
 	if instanceName.MatchString(like) {
 		e.Hint("--name %s", like)
@@ -162,13 +162,13 @@ func parseEdits(flag string, list []string, check func(k, v string) error) (mapE
 		if !set {
 			var ok bool
 			if k, ok = strings.CutSuffix(w, "-"); !ok || k == "" {
-				return e, cli.Errorf(api.ExitUsage, "%s %q is neither K=V nor K- (to remove K)", flag, w)
+				return e, usererr.Errorf(api.ExitUsage, "%s %q is neither K=V nor K- (to remove K)", flag, w)
 			}
 			e.drop = append(e.drop, k)
 			continue
 		}
 		if err := check(k, v); err != nil {
-			return e, cli.Errorf(api.ExitUsage, "%s: %w", flag, err)
+			return e, usererr.Errorf(api.ExitUsage, "%s: %w", flag, err)
 		}
 		e.set[k] = v
 	}
@@ -212,7 +212,7 @@ func readSSHKeys(s string) ([]string, error) {
 	b, err := os.ReadFile(s)
 	if err != nil {
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, cli.Errorf(api.ExitUsage, "SSH key %q is neither a public key nor a file", s)
+			return nil, usererr.Errorf(api.ExitUsage, "SSH key %q is neither a public key nor a file", s)
 		}
 		return nil, fmt.Errorf("SSH key: %w", err)
 	}
@@ -222,11 +222,11 @@ func readSSHKeys(s string) ([]string, error) {
 			continue
 		}
 		if strings.Contains(l, "PRIVATE KEY") {
-			return nil, cli.Errorf(api.ExitUsage, "%s is a private key, and must not leave this machine", s).Hint("use its public key: %s.pub", s)
+			return nil, usererr.Errorf(api.ExitUsage, "%s is a private key, and must not leave this machine", s).Hint("use its public key: %s.pub", s)
 		}
 		key, err := kit.ParseAuthorizedKey(l)
 		if err != nil {
-			return nil, cli.Errorf(api.ExitUsage, "%s: %w", s, err)
+			return nil, usererr.Errorf(api.ExitUsage, "%s: %w", s, err)
 		}
 		out = append(out, key)
 	}

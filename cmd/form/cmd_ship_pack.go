@@ -8,9 +8,10 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
@@ -97,7 +98,7 @@ func (a *app) earlierOverrides(ctx context.Context, c *swarm.Conn, s *store.Stor
 		return nil, ctx.Err()
 	}
 	if spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
-		return nil, cli.Errorf(api.ExitFailed, "%s has volumes, but the pack that declares them cannot be found", spec.Name).
+		return nil, usererr.Errorf(api.ExitFailed, "%s has volumes, but the pack that declares them cannot be found", spec.Name).
 			Hint("try again when its node answers, or repeat its --volume and other flags and add --reset")
 	}
 	a.p.Warn("the current pack of %s cannot be found, so flags of earlier ships, such as --memory, are lost", spec.Name)
@@ -118,9 +119,9 @@ func (a *app) warnLostSettings(name string, present, next *store.Root, o shipOpt
 		return
 	}
 	if next.Run.MemoryBytes < present.Run.MemoryBytes && next.Run.Image != "" && o.overrides.index("memory") < 0 {
-		a.p.Warn("the memory of %s shrinks to %s\nhint: to keep it: form manage update %s --memory %s", name, cli.FormatBytes(next.Run.MemoryBytes), name, formfileSize(present.Run.MemoryBytes))
+		a.p.Warn("the memory of %s shrinks to %s\nhint: to keep it: form manage update %s --memory %s", name, phrase.Bytes(next.Run.MemoryBytes), name, formfileSize(present.Run.MemoryBytes))
 	}
 	if next.Run.VCPU < present.Run.VCPU && next.Run.Image != "" && o.overrides.index("cpus") < 0 {
-		a.p.Warn("%s shrinks to %s\nhint: to keep the current number: form manage update %s --cpus %d", name, countText(next.Run.VCPU, "virtual CPU"), name, present.Run.VCPU)
+		a.p.Warn("%s shrinks to %s\nhint: to keep the current number: form manage update %s --cpus %d", name, phrase.Count(next.Run.VCPU, "virtual CPU"), name, present.Run.VCPU)
 	}
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -50,12 +51,12 @@ func (a *app) readSecrets(o secretFlags) ([]shipSecret, error) {
 		case err != nil:
 			return nil, err
 		case slices.ContainsFunc(out, func(o shipSecret) bool { return o.name == name }):
-			return nil, cli.Errorf(api.ExitUsage, "secret %s is given twice", name)
+			return nil, usererr.Errorf(api.ExitUsage, "secret %s is given twice", name)
 		case named && file == "":
-			return nil, cli.Errorf(api.ExitUsage, "--secret %s= names no file", name).
+			return nil, usererr.Errorf(api.ExitUsage, "--secret %s= names no file", name).
 				Hint("to read the value from standard input: --secret %s", name)
 		case !named && stdin != "" && !cli.IsTerminal(a.stdin):
-			return nil, cli.Errorf(api.ExitUsage, "both %s and %s read standard input, which can carry only one value", stdin, name).
+			return nil, usererr.Errorf(api.ExitUsage, "both %s and %s read standard input, which can carry only one value", stdin, name).
 				Hint("read one from a file: --secret %s=FILE", name)
 		case !named:
 			stdin = name
@@ -67,7 +68,7 @@ func (a *app) readSecrets(o secretFlags) ([]shipSecret, error) {
 		return nil, err
 	}
 	if n := len(out) + countSecrets(fromFiles); n > crdt.MaxSecrets {
-		return nil, cli.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", n, crdt.MaxSecrets)
+		return nil, usererr.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", n, crdt.MaxSecrets)
 	}
 	for i := range out {
 		c := &out[i]
@@ -99,7 +100,7 @@ func readEnvFiles(files []string, flags []shipSecret) (out []shipSecret, err err
 				return nil, err
 			}
 			if slices.ContainsFunc(flags, func(o shipSecret) bool { return o.name == v.name }) {
-				return nil, cli.Errorf(api.ExitUsage, "secret %s is given twice: by a flag and by %s", v.name, file)
+				return nil, usererr.Errorf(api.ExitUsage, "secret %s is given twice: by a flag and by %s", v.name, file)
 			}
 			values[v.name] = v.value
 		}

@@ -6,9 +6,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -33,22 +33,22 @@ func parseVoters(text string, given bool) (voterChoice, error) {
 	}
 	if n, err := strconv.Atoi(text); err == nil {
 		if n < 1 || n > crdt.MaxVoters || n%2 == 0 {
-			return w, cli.Errorf(api.ExitUsage, "--voters: %d is not an odd number between 1 and %d", n, crdt.MaxVoters)
+			return w, usererr.Errorf(api.ExitUsage, "--voters: %d is not an odd number between 1 and %d", n, crdt.MaxVoters)
 		}
 		w.n = n
 		return w, nil
 	}
 	for word := range strings.SplitSeq(text, ",") {
 		if word == "" || word[0] == '-' {
-			return w, cli.Errorf(api.ExitUsage, "--voters: %q is not auto, a number or a node", word).Hint("to list the nodes: form node ls")
+			return w, usererr.Errorf(api.ExitUsage, "--voters: %q is not auto, a number or a node", word).Hint("to list the nodes: form node ls")
 		}
 		if slices.Contains(w.nodes, word) {
-			return w, cli.Errorf(api.ExitUsage, "--voters: %s is named twice", word)
+			return w, usererr.Errorf(api.ExitUsage, "--voters: %s is named twice", word)
 		}
 		w.nodes = append(w.nodes, word)
 	}
 	if len(w.nodes)%2 == 0 || len(w.nodes) > crdt.MaxVoters {
-		return w, cli.Errorf(api.ExitUsage, "--voters: %d nodes were named; a majority needs an odd number, and at most %d", len(w.nodes), crdt.MaxVoters)
+		return w, usererr.Errorf(api.ExitUsage, "--voters: %d nodes were named; a majority needs an odd number, and at most %d", len(w.nodes), crdt.MaxVoters)
 	}
 	return w, nil
 }
@@ -58,7 +58,7 @@ func parseVoters(text string, given bool) (voterChoice, error) {
 func (a *app) chooseVoters(ctx context.Context, c *swarm.Conn, w voterChoice, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
 	if contract != crdt.PartitionStopMinority && contract != crdt.PartitionFence {
 		if w.given {
-			return nil, cli.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).
+			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).
 				Hint("add PARTITION stop-minority or PARTITION fence to its Formfile")
 		}
 		return nil, nil
@@ -89,7 +89,7 @@ func pickVoters(nodes []api.Node, w voterChoice, name string) ([]stmt.Key, error
 				return nil, err
 			}
 			if slices.Contains(keys, n.Key) {
-				return nil, cli.Errorf(api.ExitUsage, "--voters: %s is named twice", n.Key)
+				return nil, usererr.Errorf(api.ExitUsage, "--voters: %s is named twice", n.Key)
 			}
 			keys = append(keys, n.Key)
 		}
@@ -106,7 +106,7 @@ func pickVoters(nodes []api.Node, w voterChoice, name string) ([]stmt.Key, error
 	}
 	order := place.Order(crdt.Spec{ID: name, VCPU: 1, MemoryBytes: 1, DiskBytes: 1}, live)
 	if len(order) == 0 {
-		return nil, cli.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).Hint("to list the nodes: form node ls").Hint("or name the voters with --voters")
+		return nil, usererr.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).Hint("to list the nodes: form node ls").Hint("or name the voters with --voters")
 	}
 	n := min(w.n, len(order))
 	return order[:n-(n+1)%2], nil // an odd number

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -69,7 +69,7 @@ func TestPickVoters(t *testing.T) {
 	if _, err := pickVoters(nil, voterChoice{n: 3}, "web"); err == nil {
 		t.Error("pickVoters without nodes returned no error")
 	}
-	var said *cli.Error
+	var said *usererr.Error
 	if _, err := pickVoters(nodes, voterChoice{nodes: []string{stmt.Key{77}.String()}}, "web"); !errors.As(err, &said) || said.Code != api.ExitNotFound {
 		t.Errorf("pickVoters with an unknown node: %v, want not found", err)
 	}

@@ -9,9 +9,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 )
 
@@ -134,7 +134,7 @@ func (a *app) waitWithin(ctx context.Context, c *swarm.Conn, inst, pack string, 
 			// The node that received the release knows it, but shortly afterwards another peer may
 			// still report the previous one.
 			if seen || time.Since(judge.begun) > propagationGrace {
-				return false, cli.Errorf(api.ExitFailed, "%w: %s runs %s", errOvertaken, i.Name, i.Pack).
+				return false, usererr.Errorf(api.ExitFailed, "%w: %s runs %s", errOvertaken, i.Name, i.Pack).
 					Hint("to check that release: form status %s", i.Name)
 			}
 			return false, nil
@@ -162,7 +162,7 @@ func (a *app) waitWithin(ctx context.Context, c *swarm.Conn, inst, pack string, 
 		if all { // --watch would not wait for every replica
 			follow = "to check each replica: form manage inspect"
 		}
-		return cli.Errorf(api.ExitTimeout, "timed out: %s", progress.line).
+		return usererr.Errorf(api.ExitTimeout, "timed out: %s", progress.line).
 			Hint("the rollout continues without form; %s %s", follow, inst).
 			Hint("to see why: form manage explain %s", inst)
 	}
@@ -170,7 +170,7 @@ func (a *app) waitWithin(ctx context.Context, c *swarm.Conn, inst, pack string, 
 		return err
 	}
 	if i.Status == api.StatusFailure {
-		e := cli.Errorf(api.ExitFailed, "%w", releaseFailure(statusText(i)))
+		e := usererr.Errorf(api.ExitFailed, "%w", releaseFailure(statusText(i)))
 		if hasLog(i) {
 			e.Hint("to see its output: form logs %s", i.Name)
 		}

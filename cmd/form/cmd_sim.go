@@ -16,8 +16,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/sim"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/page"
@@ -83,17 +83,17 @@ func (f *simFlags) loadPlan(cmd *cobra.Command, name string) (*scenario.Plan, er
 		return nil, err
 	}
 	if cmd.Flags().Changed("nodes") && (f.nodes < scenario.MinNodes || f.nodes > scenario.MaxNodes) {
-		return nil, cli.Errorf(api.ExitUsage, "--nodes: %d is not between %d and %d", f.nodes, scenario.MinNodes, scenario.MaxNodes)
+		return nil, usererr.Errorf(api.ExitUsage, "--nodes: %d is not between %d and %d", f.nodes, scenario.MinNodes, scenario.MaxNodes)
 	}
 	p, err := s.Expand(f.nodes, f.seed)
 	if err != nil {
-		return nil, cli.Errorf(api.ExitUsage, "%v", err)
+		return nil, usererr.Errorf(api.ExitUsage, "%v", err)
 	}
 	switch {
 	case f.span < 0:
-		return nil, cli.Errorf(api.ExitUsage, "--for: %v is negative", f.span)
+		return nil, usererr.Errorf(api.ExitUsage, "--for: %v is negative", f.span)
 	case f.span > p.End:
-		return nil, cli.Errorf(api.ExitUsage, "--for: %v is longer than the scenario, which lasts %v", f.span, p.End)
+		return nil, usererr.Errorf(api.ExitUsage, "--for: %v is longer than the scenario, which lasts %v", f.span, p.End)
 	case f.span > 0:
 		p = p.Until(f.span)
 	}
@@ -107,13 +107,13 @@ func findScenario(name string) (*scenario.Scenario, error) {
 	if !strings.HasSuffix(name, ".yaml") {
 		s, err := sim.Find(name)
 		if err != nil {
-			return nil, cli.Errorf(api.ExitNotFound, "%v", err).Hint("choose a name from form sim list, or a file that ends in .yaml")
+			return nil, usererr.Errorf(api.ExitNotFound, "%v", err).Hint("choose a name from form sim list, or a file that ends in .yaml")
 		}
 		return s, nil
 	}
 	f, err := os.Open(name)
 	if err != nil {
-		return nil, cli.Errorf(api.ExitNotFound, "%v", err)
+		return nil, usererr.Errorf(api.ExitNotFound, "%v", err)
 	}
 	defer func() { _ = f.Close() }() // read-only
 	raw, err := io.ReadAll(io.LimitReader(f, maxScenario))
@@ -122,7 +122,7 @@ func findScenario(name string) (*scenario.Scenario, error) {
 	}
 	s, err := scenario.Parse(name, raw)
 	if err != nil {
-		return nil, cli.Errorf(api.ExitUsage, "%v", err)
+		return nil, usererr.Errorf(api.ExitUsage, "%v", err)
 	}
 	return s, nil
 }
@@ -157,7 +157,7 @@ what the VMs write. It also needs QEMU.`,
 				f.seed = rand.Uint64()
 			}
 			if seeds < 1 || seeds > maxSeeds {
-				return cli.Errorf(api.ExitUsage, "--seeds: %d is not between 1 and %d", seeds, maxSeeds)
+				return usererr.Errorf(api.ExitUsage, "--seeds: %d is not between 1 and %d", seeds, maxSeeds)
 			}
 			for range seeds {
 				p, err := f.loadPlan(cmd, args[0])
@@ -191,7 +191,7 @@ the steps.`,
 		Args: argsBetween(1, 1, "SCENARIO"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("seed") {
-				return cli.Errorf(api.ExitUsage, "replay needs --seed").Hint("form sim run prints the seed of each run")
+				return usererr.Errorf(api.ExitUsage, "replay needs --seed").Hint("form sim run prints the seed of each run")
 			}
 			p, err := f.loadPlan(cmd, args[0])
 			if err != nil {
@@ -225,7 +225,7 @@ func parseStepList(only string, steps int) ([]int, error) {
 	for _, word := range strings.Split(only, ",") {
 		n, err := strconv.Atoi(word)
 		if err != nil || n < 0 || n >= steps {
-			return nil, cli.Errorf(api.ExitUsage, "--only: %q is not a step between 0 and %d", word, steps-1).Hint("for example: --only 3,7,12, or --only none")
+			return nil, usererr.Errorf(api.ExitUsage, "--only: %q is not a step between 0 and %d", word, steps-1).Hint("for example: --only 3,7,12, or --only none")
 		}
 		keep = append(keep, n)
 	}
@@ -250,7 +250,7 @@ func writeSimFile(name string, write func(io.Writer) error) error {
 	if is, err := os.Stat(name); err == nil && !is.Mode().IsRegular() {
 		out, err := os.OpenFile(name, os.O_WRONLY, 0)
 		if err != nil {
-			return cli.Errorf(api.ExitUsage, "%v", err)
+			return usererr.Errorf(api.ExitUsage, "%v", err)
 		}
 		return errors.Join(write(out), out.Close())
 	}
@@ -259,7 +259,7 @@ func writeSimFile(name string, write func(io.Writer) error) error {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	if err := whole.Write(name, b.Bytes(), 0o644); err != nil {
-		return cli.Errorf(api.ExitUsage, "%v", err)
+		return usererr.Errorf(api.ExitUsage, "%v", err)
 	}
 	return nil
 }
@@ -290,7 +290,7 @@ func (a *app) runSim(ctx context.Context, p *scenario.Plan, f *simFlags, shrink 
 	if f.span > 0 {
 		replay += fmt.Sprintf(" --for %v", f.span)
 	}
-	return cli.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).Hint("%s", replay)
+	return usererr.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).Hint("%s", replay)
 }
 
 // reportSimulation prints the result of a run in any tier: r with --json, or else "ok", "cut" or

@@ -19,8 +19,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/sim/live"
 	"github.com/formthefog/formation/sim/record"
 	"github.com/formthefog/formation/sim/scenario"
@@ -102,7 +102,7 @@ func (a *app) runLive(ctx context.Context, p *scenario.Plan, f *simFlags) error 
 	if err := a.reportSimulation(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
 		return cmp.Or(err, ctx.Err())
 	}
-	return cli.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).Hint("the same seed may pass next time, because the hosts in this tier are real")
+	return usererr.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).Hint("the same seed may pass next time, because the hosts in this tier are real")
 }
 
 func playLive(ctx context.Context, p *scenario.Plan, span time.Duration) (*live.Result, error) {

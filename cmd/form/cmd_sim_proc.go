@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/sim/live"
 	"github.com/formthefog/formation/sim/proc"
 	"github.com/formthefog/formation/sim/scenario"
@@ -35,12 +35,12 @@ func (a *app) simulate(ctx context.Context, p *scenario.Plan, f *simFlags, shrin
 		return a.runProc(ctx, p, f, "")
 	case tierVM:
 		if f.base == "" {
-			return cli.Errorf(api.ExitUsage, "--tier %s needs a base for the VMs; name its CAR file with --base", tierVM).
+			return usererr.Errorf(api.ExitUsage, "--tier %s needs a base for the VMs; name its CAR file with --base", tierVM).
 				Hint("in the source tree, run scripts/base.sh and pass --base .cache/base.car")
 		}
 		return a.runProc(ctx, p, f, f.base)
 	}
-	return cli.Errorf(api.ExitUsage, "--tier: %q is not one of %s", f.tier, strings.Join(scenario.Tiers, ", "))
+	return usererr.Errorf(api.ExitUsage, "--tier: %q is not one of %s", f.tier, strings.Join(scenario.Tiers, ", "))
 }
 
 func capableTiers(p *scenario.Plan) (tiers []string) {
@@ -65,7 +65,7 @@ func capableTiers(p *scenario.Plan) (tiers []string) {
 
 // unsupportedTierError adds the tiers that can run the plan as hints.
 func unsupportedTierError(p *scenario.Plan, why error) error {
-	err := cli.Errorf(api.ExitUsage, "%v", why)
+	err := usererr.Errorf(api.ExitUsage, "%v", why)
 	for _, t := range capableTiers(p) {
 		err = err.Hint("--tier %s can run it", t)
 	}
@@ -93,7 +93,7 @@ func (a *app) runProc(ctx context.Context, p *scenario.Plan, f *simFlags, base s
 	r, err := proc.Run(ctx, proc.Config{Plan: p, Formd: []string{formd}, Base: base, Logs: logs, Note: a.p.Note})
 	switch {
 	case errors.Is(err, proc.ErrUnable):
-		return cli.Errorf(api.ExitNotAllowed, "%v", err).Hint("sudo form sim run %s --tier %s", p.Name, f.tier)
+		return usererr.Errorf(api.ExitNotAllowed, "%v", err).Hint("sudo form sim run %s --tier %s", p.Name, f.tier)
 	case err != nil:
 		return err
 	}
@@ -104,7 +104,7 @@ func (a *app) runProc(ctx context.Context, p *scenario.Plan, f *simFlags, base s
 	if err := a.reportSimulation(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
 		return cmp.Or(err, ctx.Err())
 	}
-	return cli.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).
+	return usererr.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).
 		Hint("to run the same schedule again, which may give another result: %s", r.Replay())
 }
 
@@ -119,7 +119,7 @@ func findFormd() (string, error) {
 	}
 	path, err := exec.LookPath("formd")
 	if err != nil {
-		return "", cli.Errorf(api.ExitNotFound, "formd is neither next to form nor on PATH").Hint("make build")
+		return "", usererr.Errorf(api.ExitNotFound, "formd is neither next to form nor on PATH").Hint("make build")
 	}
 	return filepath.Abs(path)
 }

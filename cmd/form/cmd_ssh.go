@@ -14,10 +14,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
 )
@@ -65,7 +65,7 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h insta
 	}
 	ssh, err := exec.LookPath("ssh")
 	if err != nil {
-		return cli.Errorf(api.ExitFailed, "ssh is not installed on this machine").Hint("install OpenSSH's client: apt install openssh-client")
+		return usererr.Errorf(api.ExitFailed, "ssh is not installed on this machine").Hint("install OpenSSH's client: apt install openssh-client")
 	}
 	list, err := reachableReplicas(i, h)
 	if err != nil {
@@ -108,7 +108,7 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h insta
 		known: known, key: dir.SSHKey(), command: command, opts: o,
 	})
 	err = a.runProgram(ctx, ssh, argv)
-	if status := cli.ExitStatus(0); errors.As(err, &status) && status == exitSSHError {
+	if status := usererr.ExitStatus(0); errors.As(err, &status) && status == exitSSHError {
 		a.explainLogin(ctx, c, i, r, h.user)
 	}
 	return err
@@ -156,7 +156,7 @@ func firstWithHostKey(i api.Instance, list []api.Replica) (api.Replica, string, 
 			return r, clean, nil
 		}
 	}
-	return api.Replica{}, "", cli.Errorf(api.ExitFailed, "%s has not published an SSH host key: it is still booting, or its base has no sshd", i.Name).
+	return api.Replica{}, "", usererr.Errorf(api.ExitFailed, "%s has not published an SSH host key: it is still booting, or its base has no sshd", i.Name).
 		Hint("to wait until it is ready: form status --watch %s", i.Name).
 		Hint("to get a shell without SSH: form manage exec -it %s -- bash", i.Name)
 }
@@ -166,7 +166,7 @@ func firstWithHostKey(i api.Instance, list []api.Replica) (api.Replica, string, 
 func (a *app) firstUser(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (string, error) {
 	pack, err := describeReplicaPack(ctx, c, i, r)
 	if err != nil {
-		return "", cli.Errorf(api.ExitCode(err), "cannot find the first user of pack %s: %w", i.Pack, err).
+		return "", usererr.Errorf(api.ExitCode(err), "cannot find the first user of pack %s: %w", i.Pack, err).
 			Hint("name a user, for example: form ssh root@%s", i.Name)
 	}
 	if len(pack.Users) == 0 {
@@ -299,7 +299,7 @@ func writeKnownHosts(dir, content string) (name string, err error) {
 	return filepath.Abs(f.Name())
 }
 
-// runProgram runs a program on form's own streams, and returns its exit code as a cli.ExitStatus.
+// runProgram runs a program on form's own streams, and returns its exit code as a usererr.ExitStatus.
 func (a *app) runProgram(ctx context.Context, path string, argv []string) error {
 	cmd := exec.CommandContext(ctx, path, argv...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.stdin, a.stdout, a.stderr
@@ -310,7 +310,7 @@ func (a *app) runProgram(ctx context.Context, path string, argv []string) error 
 	var exit *exec.ExitError
 	if errors.As(err, &exit) && ctx.Err() == nil {
 		if code := exit.ExitCode(); code >= 0 {
-			return cli.ExitStatus(code)
+			return usererr.ExitStatus(code)
 		}
 	}
 	if err != nil && ctx.Err() != nil {

@@ -11,10 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 func newSSHConfigCommand(a *app) *cobra.Command {
@@ -92,7 +92,7 @@ func (a *app) namedOrAllInstances(ctx context.Context, c *swarm.Conn, names []st
 	if len(names) == 0 {
 		list, err := c.API().Instances(ctx, &owner)
 		if err == nil && len(list) == 0 {
-			err = cli.Errorf(api.ExitNotFound, "you have no instances").Hint("to create one: form ship")
+			err = usererr.Errorf(api.ExitNotFound, "you have no instances").Hint("to create one: form ship")
 		}
 		return list, err
 	}
@@ -151,7 +151,7 @@ func (a *app) standaloneFlags() ([]string, error) {
 	}
 	for _, p := range peers {
 		if !strings.HasPrefix(p, "/") {
-			return nil, cli.Errorf(api.ExitUsage, "a ticket is a secret, and must not be written into the SSH configuration").
+			return nil, usererr.Errorf(api.ExitUsage, "a ticket is a secret, and must not be written into the SSH configuration").
 				Hint("store it in the kit instead, with form kit init --ticket")
 		}
 		out = append(out, "--peer", p)
@@ -206,7 +206,7 @@ func sshBlock(t sshTarget) string {
 // which one it will reach.
 func (a *app) printHostKeys(ctx context.Context, args []string, name string) error {
 	if len(args) != 1 {
-		return cli.Errorf(api.ExitUsage, "--host-keys-as takes one INSTANCE")
+		return usererr.Errorf(api.ExitUsage, "--host-keys-as takes one INSTANCE")
 	}
 	return a.withInstance(ctx, args[0], func(_ *swarm.Conn, i api.Instance, h instanceRef) error {
 		list, err := reachableReplicas(i, h)

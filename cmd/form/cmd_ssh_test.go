@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -44,7 +44,7 @@ func TestRefusedLogin(t *testing.T) {
 		h.daemon.packs = c.packs
 		a, conn, talk := h.app()
 		err := a.runSSH(t.Context(), conn, web, instanceRef{user: c.user, slot: -1}, nil, sshOptions{})
-		if status := cli.ExitStatus(0); !errors.As(err, &status) || status.Error() != "exit status "+c.exit {
+		if status := usererr.ExitStatus(0); !errors.As(err, &status) || status.Error() != "exit status "+c.exit {
 			t.Errorf("%+v: %v", c, err)
 		}
 		if c.want == nil && talk.Len() > 0 {

@@ -12,8 +12,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 type statusOptions struct{ watch bool }
@@ -72,7 +74,7 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 	}
 	for _, i := range list {
 		if i.Status == api.StatusFailure {
-			return cli.ExitStatus(api.ExitFailed)
+			return usererr.ExitStatus(api.ExitFailed)
 		}
 	}
 	return nil
@@ -104,7 +106,7 @@ func (a *app) findForStatus(ctx context.Context, c *swarm.Conn, arg string) ([]a
 		}
 	}
 	if len(list) == 0 {
-		return nil, cli.Errorf(api.ExitNotFound, "none of your instances runs pack %s", arg).
+		return nil, usererr.Errorf(api.ExitNotFound, "none of your instances runs pack %s", arg).
 			Hint("to ship it: form ship %s", arg).Hint("to list your instances: form ls")
 	}
 	return list, nil
@@ -193,8 +195,8 @@ func (a *app) runSwarmStatus(ctx context.Context) error {
 				[2]string{"peers", fmt.Sprint(s.Peers)}, [2]string{"instances", tallyText(s.Instances)},
 				[2]string{"replicas", tallyText(s.Replicas)}, [2]string{"VMs here", fmt.Sprint(s.Local)},
 				[2]string{"cpus", fmt.Sprintf("%d free of %d", s.Capacity.FreeCPUs, s.Capacity.CPUs)},
-				[2]string{"memory", fmt.Sprintf("%s free of %s", cli.FormatBytes(s.Capacity.FreeMemory), cli.FormatBytes(s.Capacity.Memory))},
-				[2]string{"disk", fmt.Sprintf("%s free of %s", cli.FormatBytes(s.Capacity.FreeDisk), cli.FormatBytes(s.Capacity.Disk))})
+				[2]string{"memory", fmt.Sprintf("%s free of %s", phrase.Bytes(s.Capacity.FreeMemory), phrase.Bytes(s.Capacity.Memory))},
+				[2]string{"disk", fmt.Sprintf("%s free of %s", phrase.Bytes(s.Capacity.FreeDisk), phrase.Bytes(s.Capacity.Disk))})
 		})
 	})
 }

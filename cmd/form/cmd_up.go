@@ -13,9 +13,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/compose"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 )
@@ -76,7 +78,7 @@ func (o upOptions) pullPolicy(file image.PullPolicy) image.PullPolicy {
 
 func (a *app) runUp(ctx context.Context, o upOptions) error {
 	if !slices.Contains([]image.PullPolicy{image.PullAlways, image.PullMissing, image.PullNever}, o.pullPolicy(image.PullMissing)) {
-		return cli.Errorf(api.ExitUsage, "--pull: %q is not always, missing, never or policy", o.pull)
+		return usererr.Errorf(api.ExitUsage, "--pull: %q is not always, missing, never or policy", o.pull)
 	}
 	p, err := a.loadProject(ctx, o.project, compose.Load)
 	if err != nil {
@@ -172,7 +174,7 @@ func writeProject(w io.Writer, p *compose.Project) {
 			after = append(after, dep.Service)
 		}
 		cell := func(list ...string) string { return cmp.Or(strings.Join(list, ","), "-") }
-		rows = append(rows, []string{s.Instance, cell(from), strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), cli.FormatBytes(s.MemoryBytes), cell(ports...), cell(volumes...), cell(after...)})
+		rows = append(rows, []string{s.Instance, cell(from), strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), phrase.Bytes(s.MemoryBytes), cell(ports...), cell(volumes...), cell(after...)})
 	}
 	if len(rows) > 0 {
 		cli.Table(w, []string{"INSTANCE", "FROM", "REPLICAS", "VCPU", "MEMORY", "PORTS", "VOLUMES", "AFTER"}, rows)

@@ -9,9 +9,10 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/compose"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/seal"
@@ -106,10 +107,10 @@ func (d *deployment) matchInstances(ctx context.Context) error {
 			switch {
 			case spec.Name != s.Instance:
 			case at < 0:
-				return cli.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", spec.Name, d.project.DockerName).
+				return usererr.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", spec.Name, d.project.DockerName).
 					Hint("choose another project name: form up -p %s2", d.project.Name)
 			case s.id != "":
-				return cli.Errorf(api.ExitUsage, "your instances %s and %s are both called %s; nothing was changed", s.id, spec.ID, spec.Name).
+				return usererr.Errorf(api.ExitUsage, "your instances %s and %s are both called %s; nothing was changed", s.id, spec.ID, spec.Name).
 					Hint("delete one of them by its ID with form rm")
 			default:
 				s.old, s.id = d.present[at], spec.ID
@@ -185,7 +186,7 @@ func (d *deployment) prepareService(ctx context.Context, s *upService) ([]compos
 		return nil, err
 	}
 	s.disk, err = d.app.withoutNotes(io.Discard).chooseDisk(ctx, d.conn, d.store, pack, s.root, s.shipOptions())
-	if e, ok := errors.AsType[*cli.Error](err); ok && e.Code == api.ExitUsage { // the disk would shrink
+	if e, ok := errors.AsType[*usererr.Error](err); ok && e.Code == api.ExitUsage { // the disk would shrink
 		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
 	}
 	if s.disk.note != "" && !s.disk.mixesFiles && s.old.Env[keepDiskVariable] != "" {
@@ -237,7 +238,7 @@ func (d *deployment) makeOverrides(s *upService, r *compose.Release) (w shipOver
 		w.secrets = append(w.secrets, shipSecret{name: name, frame: frame})
 	}
 	if n := countSecrets(w.secrets); n > crdt.MaxSecrets {
-		return w, cli.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
+		return w, usererr.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
 			Hint("move large values that are not secret into configs")
 	}
 	if old := d.packs[s.Instance]; old != nil {

@@ -12,10 +12,10 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/compose"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
@@ -46,11 +46,11 @@ func (a *app) loadProject(ctx context.Context, o compose.Options, load func(cont
 	case err == nil || ctx.Err() != nil:
 		return p, err
 	case errors.Is(err, compose.ErrNoFile):
-		return nil, cli.Errorf(api.ExitNotFound, "%w", err).Hint("change to the project's folder, or name its file with -f")
+		return nil, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("change to the project's folder, or name its file with -f")
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, cli.Errorf(api.ExitNotFound, "%w", err).Hint("check the paths of -f, --env-file and COMPOSE_FILE")
+		return nil, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("check the paths of -f, --env-file and COMPOSE_FILE")
 	}
-	return nil, cli.Errorf(api.ExitUsage, "%w", err)
+	return nil, usererr.Errorf(api.ExitUsage, "%w", err)
 }
 
 // readMountIgnore reads the .formignore of a mounted folder. A .dockerignore does not apply
@@ -72,7 +72,7 @@ func (a *app) reportFindings(list []compose.Finding) (err error) {
 			a.p.Raw(f.String())
 		}
 		if f.Level == compose.Refusal {
-			err = cli.Errorf(api.ExitUsage, "the project has errors; nothing was changed").
+			err = usererr.Errorf(api.ExitUsage, "the project has errors; nothing was changed").
 				Hint("correct the lines above, in place or in a compose.override.yaml")
 		}
 	}

@@ -12,8 +12,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
 )
@@ -48,7 +49,7 @@ func (d *deployment) startServices(ctx context.Context) error {
 		d.app.p.Note("services that were shipped keep running; run form up again to continue")
 		return err
 	}
-	failure := &cli.Error{Code: api.ExitFailed}
+	failure := &usererr.Error{Code: api.ExitFailed}
 	for _, s := range d.services {
 		switch {
 		case s.err == nil:
@@ -57,7 +58,7 @@ func (d *deployment) startServices(ctx context.Context) error {
 		default:
 			failure.Text = strings.TrimSpace(fmt.Sprintf("%s\n%s: %v", failure.Text, s.Name, s.err))
 			failure.Code = max(failure.Code, api.ExitCode(s.err))
-			if e, ok := errors.AsType[*cli.Error](s.err); ok {
+			if e, ok := errors.AsType[*usererr.Error](s.err); ok {
 				failure.Code, failure.Hints = max(failure.Code, e.Code), append(failure.Hints, e.Hints...)
 			}
 		}
@@ -168,7 +169,7 @@ func (d *deployment) shipService(ctx context.Context, s *upService, restart bool
 			return err
 		}
 		if slices.ContainsFunc(au.Instances(), func(o crdt.Spec) bool { return o.Name == s.Instance }) {
-			return cli.Errorf(api.ExitFailed, "another command has created %s in the meantime", s.Instance).Hint("run form up again")
+			return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime", s.Instance).Hint("run form up again")
 		}
 	}
 	id, err := a.signShip(ctx, d.conn, s.disk.pack, s.root, s.want, s.disk, s.shipOptions())
@@ -240,7 +241,7 @@ func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 			return false, err
 		}
 		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
-			return false, cli.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("form status %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("form status %s", i.Name)
 		}
 		if _, err := keeper.update(ctx, i); err != nil {
 			return false, err
@@ -280,8 +281,8 @@ func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 }
 
 // describeFailure adds the end of an instance's log to the reason for its failure.
-func (d *deployment) describeFailure(ctx context.Context, i api.Instance, reason string) *cli.Error {
-	e := cli.Errorf(api.ExitFailed, "%s", reason).Hint("to see its placement: form manage explain %s", i.Name)
+func (d *deployment) describeFailure(ctx context.Context, i api.Instance, reason string) *usererr.Error {
+	e := usererr.Errorf(api.ExitFailed, "%s", reason).Hint("to see its placement: form manage explain %s", i.Name)
 	if strings.Contains(reason, "memory") {
 		e.Hint("mem_limit sets the memory of a service; the default is 1 GiB")
 	}

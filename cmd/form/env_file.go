@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/internal/textfile"
@@ -33,15 +33,15 @@ func readEnvFile(name string) ([]envVar, error) {
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
 	if len(b) > maxEnvFile {
-		return nil, cli.Errorf(api.ExitUsage, "%s is larger than %d KiB", name, maxEnvFile>>10)
+		return nil, usererr.Errorf(api.ExitUsage, "%s is larger than %d KiB", name, maxEnvFile>>10)
 	}
 	text, err := textfile.Read(b)
 	if err != nil {
-		return nil, cli.Errorf(api.ExitUsage, "%s:%w", name, err)
+		return nil, usererr.Errorf(api.ExitUsage, "%s:%w", name, err)
 	}
 	vars, err := parseEnvFile(text)
 	if err != nil {
-		return nil, cli.Errorf(api.ExitUsage, "%s:%w", name, err).
+		return nil, usererr.Errorf(api.ExitUsage, "%s:%w", name, err).
 			Hint("write one NAME=VALUE per line; values are not expanded")
 	}
 	return vars, nil
@@ -141,7 +141,7 @@ func bundleVariables(vars map[string]string) ([]shipSecret, error) {
 	}
 	parts, err := storerun.PackVariables(vars, crdt.MaxSecretValue)
 	if err != nil {
-		return nil, cli.Errorf(api.ExitUsage, "%w", err)
+		return nil, usererr.Errorf(api.ExitUsage, "%w", err)
 	}
 	out := make([]shipSecret, len(parts))
 	for n, part := range parts {

@@ -13,12 +13,12 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/spell"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
@@ -31,7 +31,7 @@ func (a *app) reportError(err error) int {
 	if err == nil {
 		return api.ExitOK
 	}
-	var status cli.ExitStatus
+	var status usererr.ExitStatus
 	if errors.As(err, &status) {
 		return int(status)
 	}
@@ -48,7 +48,7 @@ func (a *app) reportError(err error) int {
 // errors of other packages.
 func (a *app) explainError(err error) (text string, hints []string, code int) {
 	var (
-		userErr     *cli.Error
+		userErr     *usererr.Error
 		problem     *api.Problem
 		unreachable *swarm.UnreachableError
 		key         *swarm.KeyError
@@ -231,10 +231,10 @@ func explainFlagError(cmd *cobra.Command, err error) error {
 	usage := cmd.CommandPath() + " --help"
 	switch {
 	case errors.As(err, &unknown) && unknown.GetSpecifiedShortnames() != "" && strings.Trim(unknown.GetSpecifiedShortnames(), "0123456789") == "":
-		return cli.Errorf(api.ExitUsage, "-%s is read as a flag, which %s does not have; numbers must not be negative",
+		return usererr.Errorf(api.ExitUsage, "-%s is read as a flag, which %s does not have; numbers must not be negative",
 			unknown.GetSpecifiedShortnames(), cmd.CommandPath()).Hint("for usage: %s", usage)
 	case errors.As(err, &unknown):
-		e := cli.Errorf(api.ExitUsage, "%w", err)
+		e := usererr.Errorf(api.ExitUsage, "%w", err)
 		if near := spell.Nearest(unknown.GetSpecifiedName(), flagNames(cmd)); near != "" && unknown.GetSpecifiedShortnames() == "" {
 			e.Hint("did you mean --%s?", near)
 		}
@@ -243,12 +243,12 @@ func explainFlagError(cmd *cobra.Command, err error) error {
 		f := invalid.GetFlag()
 		want, known := flagValues[f.Value.Type()]
 		if !known {
-			return cli.Errorf(api.ExitUsage, "--%s %q: %w", f.Name, invalid.GetValue(), errors.Unwrap(err)).Hint("for usage: %s", usage)
+			return usererr.Errorf(api.ExitUsage, "--%s %q: %w", f.Name, invalid.GetValue(), errors.Unwrap(err)).Hint("for usage: %s", usage)
 		}
-		return cli.Errorf(api.ExitUsage, "--%s takes %s, not %q", f.Name, want, invalid.GetValue()).Hint("for usage: %s", usage)
+		return usererr.Errorf(api.ExitUsage, "--%s takes %s, not %q", f.Name, want, invalid.GetValue()).Hint("for usage: %s", usage)
 	case errors.As(err, &missing):
 		f := missing.GetFlag()
-		return cli.Errorf(api.ExitUsage, "--%s needs a value", f.Name).Hint("--%s: %s", f.Name, f.Usage)
+		return usererr.Errorf(api.ExitUsage, "--%s needs a value", f.Name).Hint("--%s: %s", f.Name, f.Usage)
 	}
 	return fmt.Errorf("%w", err)
 }

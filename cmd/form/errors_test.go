@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -30,14 +30,14 @@ func TestExplainError(t *testing.T) {
 		want int
 		text string
 	}{
-		{cli.Errorf(5, "no"), 5, "no"},
+		{usererr.Errorf(5, "no"), 5, "no"},
 		{fmt.Errorf("x: %w", api.Problemf(api.ExitNotFound, "gone")), 3, "gone"},
 		{fmt.Errorf("x: %w", context.DeadlineExceeded), 6, "timed out"},
 		{fmt.Errorf("x: %w", context.Canceled), 1, "interrupted"},
 		{formfile.ErrorList{{File: "F", Line: 1, Col: 2, Msg: "bad"}}, 2, "F:1:2: bad"},
 		{&swarm.UnreachableError{Peers: []string{"/ip4/x"}, Err: errors.New("dial")}, 4, "peer /ip4/x does not answer: dial"},
 		{&swarm.UnreachableError{Socket: "/nonexistent/s", Err: errors.New("dial")}, 4, "no formd answers on /nonexistent/s: there is no such socket"},
-		{&swarm.KeyError{Err: cli.Errorf(3, "there is no key yet")}, 3, "there is no key yet"},
+		{&swarm.KeyError{Err: usererr.Errorf(3, "there is no key yet")}, 3, "there is no key yet"},
 		{fmt.Errorf("pack: %w", store.ErrNotFound), 3, "pack: not found"},
 		{fmt.Errorf("import: %w", store.ErrCorrupt), 1, "import: corrupt"},
 		{path(os.ErrNotExist), 3, "open f: file does not exist"},

@@ -10,9 +10,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
 )
@@ -23,7 +23,7 @@ func requireOneReplica(i api.Instance, h instanceRef, verb string) error {
 	if h.slot >= 0 || i.Desired.Replicas < 2 {
 		return nil
 	}
-	return cli.Errorf(api.ExitUsage, "%s has %d replicas; name one of them", i.Name, i.Desired.Replicas).
+	return usererr.Errorf(api.ExitUsage, "%s has %d replicas; name one of them", i.Name, i.Desired.Replicas).
 		Hint("form %s %s/0", verb, i.Name)
 }
 

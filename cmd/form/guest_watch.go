@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 type guestConn struct {
@@ -124,7 +124,7 @@ var (
 func (g *guestConn) checkAlive(i api.Instance) error {
 	if err := g.goneReason(i); err != nil {
 		instance, _, _ := strings.Cut(g.name, "/")
-		return cli.Errorf(api.ExitUnreachable, "%s: %w", g.name, err).Hint("connect again when it is ready: form status %s", instance)
+		return usererr.Errorf(api.ExitUnreachable, "%s: %w", g.name, err).Hint("connect again when it is ready: form status %s", instance)
 	}
 	return nil
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/distribution/reference"
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -34,7 +34,7 @@ func parseMirrors(text string) (map[string]string, error) {
 		}
 		m := mirrorEntry.FindStringSubmatch(entry)
 		if m == nil { // do not print the entry: it may contain a password
-			return nil, cli.Errorf(api.ExitUsage, "%s: entry %d is not of the form registry=mirror", mirrorsVariable, i+1).
+			return nil, usererr.Errorf(api.ExitUsage, "%s: entry %d is not of the form registry=mirror", mirrorsVariable, i+1).
 				Hint("for example: %s='docker.io=mirror.example.org,*=127.0.0.1:5000'", mirrorsVariable)
 		}
 		mirrors[m[1]] = m[2]
@@ -94,22 +94,22 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 	}
 	switch {
 	case errors.Is(err, image.ErrNotFound) && policy == image.PullNever:
-		return cli.Errorf(api.ExitNotFound, "%w", err).Hint("to pull it from the registry, add --pull missing")
+		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to pull it from the registry, add --pull missing")
 	case errors.Is(err, image.ErrNotFound):
-		return cli.Errorf(api.ExitNotFound, "%w", err).Hint("check the name and the tag").
+		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("check the name and the tag").
 			Hint("for an image that only your Docker has: docker save %s | form ship -", ref)
 	case errors.Is(err, image.ErrDenied):
-		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("log in: %s", login).
+		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("log in: %s", login).
 			Hint("check the name too: many registries refuse access to images that do not exist")
 	case errors.As(err, &x509.UnknownAuthorityError{}):
-		return cli.Errorf(api.ExitUnreachable, "%w", err).Hint("if the registry uses a private certificate authority, set SSL_CERT_FILE to its certificate")
+		return usererr.Errorf(api.ExitUnreachable, "%w", err).Hint("if the registry uses a private certificate authority, set SSL_CERT_FILE to its certificate")
 	case errors.Is(err, image.ErrRateLimit):
-		return cli.Errorf(api.ExitUnreachable, "%w", err).Hint("set %s to use a mirror", mirrorsVariable)
+		return usererr.Errorf(api.ExitUnreachable, "%w", err).Hint("set %s to use a mirror", mirrorsVariable)
 	case errors.Is(err, image.ErrUnreachable):
-		return cli.Errorf(api.ExitUnreachable, "%w", err).
+		return usererr.Errorf(api.ExitUnreachable, "%w", err).
 			Hint("check the network; HTTPS_PROXY sets a proxy, and %s a mirror", mirrorsVariable)
 	case errors.Is(err, image.ErrInvalid):
-		return cli.Errorf(api.ExitUsage, "%w", err).Hint("if other tools can pull it, check for a proxy that changes the registry's answers")
+		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("if other tools can pull it, check for a proxy that changes the registry's answers")
 	}
 	return err
 }
@@ -125,9 +125,9 @@ func (a *app) loadImage(ctx context.Context, s *store.Store, path string) (*imag
 	const hint = "write one image to a file, for example: docker save -o image.tar web:latest"
 	switch {
 	case errors.Is(err, image.ErrNotFound):
-		return nil, cli.Errorf(api.ExitNotFound, "%w", err).Hint(hint)
+		return nil, usererr.Errorf(api.ExitNotFound, "%w", err).Hint(hint)
 	case errors.Is(err, image.ErrInvalid):
-		return nil, cli.Errorf(api.ExitUsage, "%w", err).Hint(hint)
+		return nil, usererr.Errorf(api.ExitUsage, "%w", err).Hint(hint)
 	}
 	return img, err
 }

@@ -16,11 +16,11 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/form/internal/agent"
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg"
@@ -66,7 +66,7 @@ func (a *app) shouldTryMesh(r api.Replica) (bool, error) {
 	off := a.getenv("FORM_AGENT") == "off"
 	switch {
 	case a.via == viaMesh && off:
-		return false, cli.Errorf(api.ExitUsage, "--via mesh needs the mesh agent, but FORM_AGENT is off").Hint("to connect without the agent, use --via stream")
+		return false, usererr.Errorf(api.ExitUsage, "--via mesh needs the mesh agent, but FORM_AGENT is off").Hint("to connect without the agent, use --via stream")
 	case a.via == viaMesh:
 		return true, nil
 	}
@@ -164,7 +164,7 @@ func (a *app) registerDevice(ctx context.Context, c *swarm.Conn, d ownDevice, na
 	self := stmt.KeyOf(d.key)
 	want := crdt.Device{Key: self, Name: name, MeshKey: stmt.Key(d.mesh.PublicKey())}
 	if d.delegated {
-		return cli.Errorf(api.ExitNotAllowed, "this key is not the owner's, so it cannot register itself on the mesh").
+		return usererr.Errorf(api.ExitNotAllowed, "this key is not the owner's, so it cannot register itself on the mesh").
 			Hint("ask the owner to run: form key device add %s --mesh %x", self, want.MeshKey[:])
 	}
 	au, err := a.loadAuthor(ctx, c)
@@ -181,9 +181,9 @@ func (a *app) registerDevice(ctx context.Context, c *swarm.Conn, d ownDevice, na
 	raws, err := au.SetDevice(want)
 	switch {
 	case errors.Is(err, crdt.ErrInvalid):
-		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("to make this machine a new device, delete its key: %s", a.kitDir().Device())
+		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("to make this machine a new device, delete its key: %s", a.kitDir().Device())
 	case errors.Is(err, crdt.ErrQuota):
-		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
+		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
 	case err != nil:
 		return explainSignError("register this machine as a device", "", err)
 	}
@@ -301,7 +301,7 @@ func (a *app) dialReplica(ctx context.Context, c *swarm.Conn, i api.Instance, r 
 	case ctx.Err() != nil:
 		return nil, false, ctx.Err()
 	case errors.Is(err, agent.ErrRefused) && a.via == viaMesh:
-		return nil, false, cli.Errorf(api.ExitFailed, "nothing listens on port %d of %s/%d on the mesh", port, i.Name, r.Slot).
+		return nil, false, usererr.Errorf(api.ExitFailed, "nothing listens on port %d of %s/%d on the mesh", port, i.Name, r.Slot).
 			Hint("if the app listens on another address, use --via stream")
 	case a.via == viaMesh:
 		return nil, false, meshError(i, r, err)
@@ -312,11 +312,11 @@ func (a *app) dialReplica(ctx context.Context, c *swarm.Conn, i api.Instance, r 
 }
 
 func meshError(i api.Instance, r api.Replica, err error) error {
-	var known *cli.Error
+	var known *usererr.Error
 	if errors.As(err, &known) {
 		return err
 	}
-	e := cli.Errorf(api.ExitUnreachable, "cannot reach %s/%d over the mesh: %w", i.Name, r.Slot, err)
+	e := usererr.Errorf(api.ExitUnreachable, "cannot reach %s/%d over the mesh: %w", i.Name, r.Slot, err)
 	if r.MeshKey == nil {
 		e.Hint("its guest has no mesh key: it is still booting, or its base has no WireGuard")
 	}

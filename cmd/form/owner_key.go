@@ -14,10 +14,10 @@ import (
 	"github.com/charmbracelet/huh"
 	"golang.org/x/term"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/keystore"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -52,9 +52,9 @@ func (a *app) openKey() (ed25519.PrivateKey, error) {
 
 func (a *app) missingKeyError(path string) error {
 	if a.getenv("FORM_KEY_FILE") != "" {
-		return cli.Errorf(api.ExitNotFound, "FORM_KEY_FILE: %s does not exist", path)
+		return usererr.Errorf(api.ExitNotFound, "FORM_KEY_FILE: %s does not exist", path)
 	}
-	e := cli.Errorf(api.ExitNotFound, "there is no key yet (%s)", path)
+	e := usererr.Errorf(api.ExitNotFound, "there is no key yet (%s)", path)
 	return e.Hint("to create one: form kit init").Hint("or set FORM_KEY_FILE to an existing key")
 }
 
@@ -67,7 +67,7 @@ func (a *app) ownerFromEnv() (stmt.Key, error) {
 	}
 	k, err := stmt.ParseKey(text)
 	if err != nil {
-		return k, cli.Errorf(api.ExitUsage, "FORM_OWNER: %w", err).Hint("set it to the peer ID that form key show prints on the owner's machine")
+		return k, usererr.Errorf(api.ExitUsage, "FORM_OWNER: %w", err).Hint("set it to the peer ID that form key show prints on the owner's machine")
 	}
 	return k, nil
 }
@@ -98,7 +98,7 @@ func (a *app) ownerKey() (stmt.Key, error) {
 		if c.Owner != "" {
 			k, err := stmt.ParseKey(c.Owner)
 			if err != nil {
-				return k, cli.Errorf(api.ExitUsage, "owner in %s: %w", a.kitDir().File(), err)
+				return k, usererr.Errorf(api.ExitUsage, "owner in %s: %w", a.kitDir().File(), err)
 			}
 			return k, nil
 		}
@@ -137,7 +137,7 @@ func (a *app) explainMissingPassword(path string, err error) error {
 	if a.getenv("FORM_PASSWORD_FILE") != "" {
 		next = "correct or unset FORM_PASSWORD_FILE"
 	}
-	return cli.Errorf(api.ExitNotFound, "cannot decrypt %s: %w", path, err).Hint("%s; %s", next, lostPasswordHint)
+	return usererr.Errorf(api.ExitNotFound, "cannot decrypt %s: %w", path, err).Hint("%s; %s", next, lostPasswordHint)
 }
 
 // findPassword returns the password of an existing key. It tries FORM_PASSWORD, FORM_PASSWORD_FILE,
@@ -148,7 +148,7 @@ func (a *app) findPassword(path string, c kit.Config) ([]byte, error) {
 		return []byte(given), a.explainMissingPassword(path, err)
 	}
 	if !a.isInteractive() {
-		return nil, cli.Errorf(api.ExitNotAllowed, "%s is encrypted, and there is no terminal to ask for its password", path).
+		return nil, usererr.Errorf(api.ExitNotAllowed, "%s is encrypted, and there is no terminal to ask for its password", path).
 			Hint("set FORM_PASSWORD, or set FORM_PASSWORD_FILE to a file that contains the password").Hint(lostPasswordHint)
 	}
 	if a.typedPassword, err = a.readPassword("password of " + path + ": "); err != nil {
@@ -180,7 +180,7 @@ func readPasswordFile(file string) (string, error) {
 	}
 	p := strings.TrimRight(string(b), "\r\n")
 	if p == "" {
-		return "", cli.Errorf(api.ExitUsage, "password file %s is empty", file)
+		return "", usererr.Errorf(api.ExitUsage, "password file %s is empty", file)
 	}
 	return p, nil
 }
@@ -202,7 +202,7 @@ func readLimited(r io.Reader, name string) ([]byte, error) {
 		return nil, err
 	}
 	if len(b) > most {
-		return nil, cli.Errorf(api.ExitUsage, "%s is larger than %d bytes", name, most)
+		return nil, usererr.Errorf(api.ExitUsage, "%s is larger than %d bytes", name, most)
 	}
 	return b, nil
 }
@@ -210,7 +210,7 @@ func readLimited(r io.Reader, name string) ([]byte, error) {
 func (a *app) readPassword(prompt string) (string, error) {
 	f, ok := a.stdin.(*os.File)
 	if !ok {
-		return "", cli.Errorf(api.ExitUsage, "standard input is not a terminal")
+		return "", usererr.Errorf(api.ExitUsage, "standard input is not a terminal")
 	}
 	if _, err := fmt.Fprint(a.stderr, prompt); err != nil {
 		return "", fmt.Errorf("ask for the password: %w", err)
@@ -261,7 +261,7 @@ func (a *app) newPassword(p keyProtection, beside string) (password, file string
 		return a.askNewPassword()
 	}
 	if _, err := os.Lstat(beside); err == nil && !p.force {
-		return "", "", cli.Errorf(api.ExitFailed, "a password file already exists: %s", beside).
+		return "", "", usererr.Errorf(api.ExitFailed, "a password file already exists: %s", beside).
 			Hint("give the new key its own password with FORM_PASSWORD or --password-file").Hint("use --force to replace the file, if no key needs it any more")
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", "", err

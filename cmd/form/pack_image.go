@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/dockerfile"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
@@ -41,7 +42,7 @@ func (a *app) obtainImage(ctx context.Context, s *store.Store, src packSource, i
 // the final command, so finishPack prints them.
 func (a *app) draftImagePack(ctx context.Context, s *store.Store, in buildInput) (d packDraft, err error) {
 	if in.source.name == "-" && cli.IsTerminal(a.stdin) {
-		return d, cli.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | %s -", a.command)
+		return d, usererr.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | %s -", a.command)
 	}
 	// A missing key or base is reported before the download.
 	if _, err := a.openKey(); err != nil {
@@ -61,7 +62,7 @@ func (a *app) draftImagePack(ctx context.Context, s *store.Store, in buildInput)
 		}
 	}
 	if root.Name == "" {
-		return d, cli.Errorf(api.ExitUsage, "neither the image nor its folder has a valid instance name").Hint("choose one, such as --name web")
+		return d, usererr.Errorf(api.ExitUsage, "neither the image nor its folder has a valid instance name").Hint("choose one, such as --name web")
 	}
 	root.Layers = img.Layers
 	if root.Run, _, err = readImageConfig(*img, nil); err != nil {
@@ -87,7 +88,7 @@ func readImageConfig(img image.Image, command []string) (cfg store.RunConfig, no
 		img.Config.Entrypoint, img.Config.Cmd = command, nil
 	}
 	if cfg, notes, err = img.RunConfig(); err != nil {
-		return cfg, nil, cli.Errorf(api.ExitUsage, "%w", err).Hint("correct the setting in a Dockerfile that starts FROM this image")
+		return cfg, nil, usererr.Errorf(api.ExitUsage, "%w", err).Hint("correct the setting in a Dockerfile that starts FROM this image")
 	}
 	return cfg, notes, nil
 }
@@ -172,7 +173,7 @@ func (a *app) pullUnlessBase(ctx context.Context, s *store.Store, name string, p
 		return img, err
 	}
 	err, pullErr := a.explainMissingBase(name, swarmErr), err
-	if e := (*cli.Error)(nil); errors.As(err, &e) {
+	if e := (*usererr.Error)(nil); errors.As(err, &e) {
 		e.Text += fmt.Sprintf("\nno image of that name could be pulled either: %v", pullErr)
 	}
 	return nil, err
@@ -230,7 +231,7 @@ func checkDockerfile(name string) error {
 func readDockerfile(name string) (text []byte, err error) {
 	text, err = readFileStart(name, dockerfile.MaxBytes+1)
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, cli.Errorf(api.ExitNotFound, "Dockerfile %s does not exist", name).Hint("check the path, including upper and lower case")
+		return nil, usererr.Errorf(api.ExitNotFound, "Dockerfile %s does not exist", name).Hint("check the path, including upper and lower case")
 	}
 	return text, err
 }
@@ -242,8 +243,8 @@ func explainDockerfile(err error) error {
 	if !ok {
 		return err
 	}
-	if pull, ok := errors.AsType[*cli.Error](err); ok {
-		return &cli.Error{Code: pull.Code, Text: bad.Error(), Hints: pull.Hints, Err: err}
+	if pull, ok := errors.AsType[*usererr.Error](err); ok {
+		return &usererr.Error{Code: pull.Code, Text: bad.Error(), Hints: pull.Hints, Err: err}
 	}
 	return formfile.ErrorList{{File: bad.File, Line: bad.Line, Col: 1, Msg: bad.Err.Error()}}
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/google/shlex"
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	storerun "github.com/formthefog/formation/store/run"
@@ -208,7 +208,7 @@ func recordedOverrides(cfg store.RunConfig) (o overrides, err error) {
 		err = o.add(strings.TrimPrefix(words[0], "--"), words[1])
 	}
 	if err != nil || len(words) > 0 {
-		return nil, cli.Errorf(api.ExitUsage, "cannot read the flags that the pack was made with: %.200q", packLabel(cfg, flagsLabel)).
+		return nil, usererr.Errorf(api.ExitUsage, "cannot read the flags that the pack was made with: %.200q", packLabel(cfg, flagsLabel)).
 			Hint("ship its folder or image with --reset, and repeat the flags that it needs")
 	}
 	return o, nil
@@ -234,10 +234,10 @@ func (o overrides) apply(cfg *store.RunConfig) (note string, err error) {
 	}
 	setPackLabel(cfg, flagsLabel, all.String())
 	if err := cfg.Settings.Check(); err != nil {
-		return "", cli.Errorf(api.ExitUsage, "--volume: %w", err)
+		return "", usererr.Errorf(api.ExitUsage, "--volume: %w", err)
 	}
 	if len(cfg.Expose) > formfile.MaxExpose {
-		return "", cli.Errorf(api.ExitUsage, "--expose and --public: %d ports exceed the limit of %d", len(cfg.Expose), formfile.MaxExpose)
+		return "", usererr.Errorf(api.ExitUsage, "--expose and --public: %d ports exceed the limit of %d", len(cfg.Expose), formfile.MaxExpose)
 	}
 	return note, nil
 }
@@ -283,7 +283,7 @@ func (o overrides) replaceCommand(cfg *store.RunConfig) error {
 		return nil
 	case label != "":
 		if json.Unmarshal([]byte(label), &words) != nil || len(words) == 3 && words[1] == "-c" && strings.HasSuffix(words[0], "sh") && !strings.Contains(words[2], "$@") {
-			return cli.Errorf(api.ExitUsage, "--command would have no effect: the image's ENTRYPOINT %.200s takes no arguments", label).
+			return usererr.Errorf(api.ExitUsage, "--command would have no effect: the image's ENTRYPOINT %.200s takes no arguments", label).
 				Hint("replace the ENTRYPOINT too: --entrypoint ''")
 		}
 	}

@@ -14,9 +14,10 @@ import (
 
 	"github.com/distribution/reference"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/spell"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -44,7 +45,7 @@ func findSource(arg, file string) (packSource, error) {
 	case err != nil && looksLikeImage(arg):
 		src.kind = sourceRegistry
 		if _, err := reference.ParseNormalizedNamed(arg); err != nil {
-			return src, cli.Errorf(api.ExitNotFound, "%s is neither a folder nor a valid image name: %w", arg, err).
+			return src, usererr.Errorf(api.ExitNotFound, "%s is neither a folder nor a valid image name: %w", arg, err).
 				Hint("an image name looks like node:22 or ghcr.io/acme/web:1.0")
 		}
 	case errors.Is(err, fs.ErrNotExist):
@@ -59,11 +60,11 @@ func findSource(arg, file string) (packSource, error) {
 	case isYAML(arg):
 		return src, refuseCompose(api.ExitUsage, arg)
 	default:
-		return src, cli.Errorf(api.ExitUsage, "%s is not a folder, a Dockerfile or an image file", arg).
+		return src, usererr.Errorf(api.ExitUsage, "%s is not a folder, a Dockerfile or an image file", arg).
 			Hint("for a Formfile with another name: form pack build -f %s", arg)
 	}
 	if file != "" {
-		return src, cli.Errorf(api.ExitUsage, "-f applies only to a folder, and %s is not a folder", arg).Hint("omit -f")
+		return src, usererr.Errorf(api.ExitUsage, "-f applies only to a folder, and %s is not a folder", arg).Hint("omit -f")
 	}
 	return src, nil
 }
@@ -74,7 +75,7 @@ func findInFolder(dir, file string) (packSource, error) {
 	case file == "":
 	case isDockerfile(file):
 		if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-			return packSource{}, cli.Errorf(api.ExitNotFound, "%s does not exist", file).Hint("the path of -f is relative to the current folder")
+			return packSource{}, usererr.Errorf(api.ExitNotFound, "%s does not exist", file).Hint("the path of -f is relative to the current folder")
 		}
 		return packSource{sourceDockerfile, file, dir}, nil
 	case isYAML(file) && strings.Contains(filepath.Base(file), "compose"):
@@ -117,8 +118,8 @@ func firstExisting(dir string, names ...string) string {
 func isYAML(name string) bool { return filepath.Ext(name) == ".yaml" || filepath.Ext(name) == ".yml" }
 
 func refuseCompose(code int, file string) error {
-	return cli.Errorf(code, "a pack is built from a Formfile or a Dockerfile, and not from a compose file such as %s", file).
-		Hint("to run its services: form up -f %s", shellWord(file))
+	return usererr.Errorf(code, "a pack is built from a Formfile or a Dockerfile, and not from a compose file such as %s", file).
+		Hint("to run its services: form up -f %s", phrase.ShellWord(file))
 }
 
 // peekFile returns the first n bytes of a regular file, or nil. The code that later reads the whole
@@ -169,14 +170,14 @@ func looksLikeImage(arg string) bool {
 
 func missingPathError(arg string) error {
 	if formfile.IsArchiveName(arg) || formfile.IsDockerfileName(arg) {
-		return hintMeanings(cli.Errorf(api.ExitNotFound, "there is no file %s", arg), arg, nil).Hint("check the path, which is relative to the current folder")
+		return hintMeanings(usererr.Errorf(api.ExitNotFound, "there is no file %s", arg), arg, nil).Hint("check the path, which is relative to the current folder")
 	}
-	return hintMeanings(cli.Errorf(api.ExitNotFound, "there is no folder %s", arg), arg, nil).
+	return hintMeanings(usererr.Errorf(api.ExitNotFound, "there is no folder %s", arg), arg, nil).
 		Hint("name a folder that contains a Formfile or a Dockerfile; the default is the current folder")
 }
 
 // hintMeanings suggests the path, the pack or the image that an unknown argument may mean.
-func hintMeanings(e *cli.Error, arg string, packs []string) *cli.Error {
+func hintMeanings(e *usererr.Error, arg string, packs []string) *usererr.Error {
 	dir, base := filepath.Split(arg)
 	names := slices.Clone(packs)
 	if entries, err := os.ReadDir(filepath.Clean(dir)); err == nil {
@@ -221,7 +222,7 @@ func namesLocalPack(ctx context.Context, s *store.Store, arg string) (bool, erro
 	if looksLikeImage(arg) {
 		return false, nil
 	}
-	return false, hintMeanings(cli.Errorf(api.ExitNotFound, "%q is not a folder, a CID or a local pack", arg), arg, names).
+	return false, hintMeanings(usererr.Errorf(api.ExitNotFound, "%q is not a folder, a CID or a local pack", arg), arg, names).
 		Hint("to build a pack first, run this in its folder: form pack build").Hint("to list the local packs: form pack ls")
 }
 
@@ -287,10 +288,10 @@ func readFormfileText(file string) ([]byte, error) {
 	f, err := os.Open(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		if other := findMisnamed(file); other != "" {
-			return nil, cli.Errorf(api.ExitNotFound, "%s does not exist, but %s does", file, other).
+			return nil, usererr.Errorf(api.ExitNotFound, "%s does not exist, but %s does", file, other).
 				Hint("some editors add an extension or change the case: mv %s %s", other, file)
 		}
-		return nil, cli.Errorf(api.ExitNotFound, "%s does not exist", file).
+		return nil, usererr.Errorf(api.ExitNotFound, "%s does not exist", file).
 			Hint("use -f to name another Formfile or a Dockerfile, or write one: see docs/tutorial.md")
 	}
 	if err != nil {

@@ -10,10 +10,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/spell"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -32,7 +32,7 @@ func parseRef(s string) (instanceRef, error) {
 	h := instanceRef{slot: -1, name: s}
 	if u, rest, ok := strings.Cut(h.name, "@"); ok {
 		if u == "" || strings.HasPrefix(u, "-") {
-			return h, cli.Errorf(api.ExitUsage, "%q: no user before the @", s)
+			return h, usererr.Errorf(api.ExitUsage, "%q: no user before the @", s)
 		}
 		h.user, h.name = u, rest
 	}
@@ -40,13 +40,13 @@ func parseRef(s string) (instanceRef, error) {
 	if n, slot, ok := strings.Cut(h.name, "/"); ok {
 		v, err := strconv.ParseUint(slot, 10, 16)
 		if err != nil {
-			return h, cli.Errorf(api.ExitUsage, "%q: the replica after the / must be a number, as in name/0", s)
+			return h, usererr.Errorf(api.ExitUsage, "%q: the replica after the / must be a number, as in name/0", s)
 		}
 		h.name, h.slot = n, int(v)
 	}
 	h.name = strings.TrimSuffix(strings.ToLower(h.name), ".")
 	if h.name == "" || strings.HasPrefix(h.name, "-") {
-		return h, cli.Errorf(api.ExitUsage, "%q is not an instance name", s).
+		return h, usererr.Errorf(api.ExitUsage, "%q is not an instance name", s).
 			Hint("use an instance's name, its ID, or a replica such as web/0; to list them: form ls")
 	}
 	return h, nil
@@ -59,7 +59,7 @@ func (h instanceRef) inZone(zone string) (instanceRef, error) {
 		return h, nil
 	}
 	if h.slot >= 0 && ref.Slot >= 0 {
-		return h, cli.Errorf(api.ExitUsage, "%q names two replicas", h.text)
+		return h, usererr.Errorf(api.ExitUsage, "%q names two replicas", h.text)
 	}
 	h.name, h.owner, h.slot = ref.App, ref.Owner, max(h.slot, ref.Slot)
 	return h, nil
@@ -84,10 +84,10 @@ func parseWholeRef(s string) (instanceRef, error) {
 func (h instanceRef) requireWhole() error {
 	switch {
 	case h.slot >= 0:
-		return cli.Errorf(api.ExitUsage, "%s names one replica, but this command acts on the whole instance", h.text).
+		return usererr.Errorf(api.ExitUsage, "%s names one replica, but this command acts on the whole instance", h.text).
 			Hint("omit /%d, and write just %s", h.slot, h.name)
 	case h.user != "":
-		return cli.Errorf(api.ExitUsage, "%s@%s names a user, but this command acts on the whole instance", h.user, h.text).
+		return usererr.Errorf(api.ExitUsage, "%s@%s names a user, but this command acts on the whole instance", h.user, h.text).
 			Hint("omit %s@, and write just %s", h.user, h.name)
 	}
 	return nil
@@ -174,7 +174,7 @@ func (a *app) findForeign(ctx context.Context, c *swarm.Conn, h instanceRef, min
 			return api.Instance{}, ambiguousInstanceError(h.text, found)
 		}
 	}
-	e := cli.Errorf(api.ExitNotFound, "you have no instance %q", h.name)
+	e := usererr.Errorf(api.ExitNotFound, "you have no instance %q", h.name)
 	if me, err := a.ownerKey(); err == nil && len(mine) == 0 {
 		if why := a.removalNotice(ctx, c, me); why != "" {
 			return api.Instance{}, e.Hint("%s", why)
@@ -235,7 +235,7 @@ func ambiguousInstanceError(what string, found []api.Instance) error {
 	for _, i := range found {
 		fmt.Fprintf(&b, "\n  %s  %s  %s", i.ID, i.Name, i.Status)
 	}
-	return cli.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the ID")
+	return usererr.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the ID")
 }
 
 // reachableReplicas returns the replicas that may answer, best first: ready before running, and
@@ -257,7 +257,7 @@ func reachableReplicas(i api.Instance, h instanceRef) ([]api.Replica, error) {
 		return out, nil
 	}
 	if h.slot >= 0 && !slots[h.slot] && h.slot >= i.Desired.Replicas {
-		return nil, cli.Errorf(api.ExitNotFound, "%s has no replica %d; its number of replicas is %d", i.Name, h.slot, i.Desired.Replicas).
+		return nil, usererr.Errorf(api.ExitNotFound, "%s has no replica %d; its number of replicas is %d", i.Name, h.slot, i.Desired.Replicas).
 			Hint("form manage inspect %s", i.Name)
 	}
 	what := i.Name
@@ -265,9 +265,9 @@ func reachableReplicas(i api.Instance, h instanceRef) ([]api.Replica, error) {
 		what = fmt.Sprintf("%s/%d", i.Name, h.slot)
 	}
 	if i.Desired.Phase == "stopped" {
-		return nil, cli.Errorf(api.ExitFailed, "%s is stopped", what).Hint("form manage start %s", i.Name)
+		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped", what).Hint("form manage start %s", i.Name)
 	}
-	return nil, cli.Errorf(api.ExitFailed, "%s is not running: %s", what, statusText(i)).
+	return nil, usererr.Errorf(api.ExitFailed, "%s is not running: %s", what, statusText(i)).
 		Hint("to see why: form manage explain %s", i.Name)
 }
 
@@ -327,7 +327,7 @@ func (a *app) explainSilentNode(i api.Instance, r api.Replica, err error) error 
 	if code != api.ExitTimeout && code != api.ExitUnreachable {
 		return err
 	}
-	e := cli.Errorf(code, "%s/%d is on node %s, which does not answer", i.Name, r.Slot, a.nodeName(r.Node))
+	e := usererr.Errorf(code, "%s/%d is on node %s, which does not answer", i.Name, r.Slot, a.nodeName(r.Node))
 	e.Err = err
 	return e.Hint("start that node again; to check the instance: form status %s", i.Name)
 }

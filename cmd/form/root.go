@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/tree"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 const rootLong = `form builds packs, ships them to a swarm and manages the instances that run there.
@@ -121,7 +121,7 @@ func argsBetween(low, high int, what string) cobra.PositionalArgs {
 		if len(args) >= low && (high < 0 || len(args) <= high) {
 			return nil
 		}
-		return cli.Errorf(api.ExitUsage, "%s takes %s; %d given", cmd.CommandPath(), what, len(args)).
+		return usererr.Errorf(api.ExitUsage, "%s takes %s; %d given", cmd.CommandPath(), what, len(args)).
 			Hint("usage: %s", cmd.UseLine())
 	}
 }
@@ -143,7 +143,7 @@ func newUnavailableCommand(use, short, needs, instead string) *cobra.Command {
 		Use: use, Short: short + " (not in this version)", Args: cobra.ArbitraryArgs,
 		FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true}, // accept any flag
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return cli.Errorf(api.ExitFailed, "%s needs %s, which this version of Formation does not have", cmd.CommandPath(), needs).
+			return usererr.Errorf(api.ExitFailed, "%s needs %s, which this version of Formation does not have", cmd.CommandPath(), needs).
 				Hint("%s", instead)
 		},
 	}

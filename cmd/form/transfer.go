@@ -12,9 +12,10 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
@@ -26,7 +27,7 @@ var _ store.Fetcher = (*p2p.Node)(nil)
 // fetchPack downloads a pack or base into s. It asks the entry node, the nodes that advertise the
 // pack, and any other peers that it learns of through them.
 func (a *app) fetchPack(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.Cid) error {
-	task := a.p.Start("fetching " + shortCID(id.String()))
+	task := a.p.Start("fetching " + phrase.ShortCID(id.String()))
 	defer task.Done()
 	node, entry, err := c.EntryPeer(ctx)
 	if err != nil {
@@ -172,7 +173,7 @@ func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 	}
 	others := acceptingNodes(nodes, owner, peerKey(entry))
 	if len(others) == 0 {
-		return cli.Errorf(api.ExitNotAllowed, "no node in this network accepts the packs of %s", owner).
+		return usererr.Errorf(api.ExitNotAllowed, "no node in this network accepts the packs of %s", owner).
 			Hint("an operator can change that on a node: %s, then run: %s", acceptMembers, restartFormd)
 	}
 	a.p.Note("node %s does not accept your packs; trying others that do", a.nodeName(peerKey(entry)))
@@ -206,7 +207,7 @@ func (a *app) pushToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid, kind s
 // pushToNode makes one node fetch id, preferably from this process. peer is that node's client, and
 // kind is "pack" or "base".
 func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, node stmt.Key, id cid.Cid, kind string) error {
-	task := a.p.Start("sending " + shortCID(id.String()))
+	task := a.p.Start("sending " + phrase.ShortCID(id.String()))
 	defer task.Done()
 	self, _, err := c.EntryPeer(ctx)
 	if err != nil {
@@ -225,7 +226,7 @@ func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, n
 		a.p.Note("peer %s already has the %s", a.nodeName(node), kind)
 		return nil
 	}
-	a.p.Note("peer %s has the %s: %s, of which %s was transferred", a.nodeName(node), kind, cli.FormatBytes(uint64(last.Total)), cli.FormatBytes(uint64(max(last.Moved, 0))))
+	a.p.Note("peer %s has the %s: %s, of which %s was transferred", a.nodeName(node), kind, phrase.Bytes(uint64(last.Total)), phrase.Bytes(uint64(max(last.Moved, 0))))
 	return nil
 }
 

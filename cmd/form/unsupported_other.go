@@ -8,8 +8,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -34,7 +34,7 @@ func loadExcluder(string) (func(path string, isDir bool) bool, error) {
 func checkContext(buildInput) (formfile.ErrorList, error) { return nil, nil } // the build checks it
 
 func errNotLinux() error {
-	return cli.Errorf(api.ExitFailed, "packs can be built only on Linux, because the build runs in a Linux sandbox").
+	return usererr.Errorf(api.ExitFailed, "packs can be built only on Linux, because the build runs in a Linux sandbox").
 		Hint("build on a Linux machine; then ship the CID from here, or copy the pack with form pack export and form pack import")
 }
 
@@ -45,7 +45,7 @@ func (a *app) buildDockerfile(context.Context, *store.Store, dockerBuild) (*imag
 }
 
 func (a *app) runInterface(context.Context, agentLaunch, joinOptions, func(joinAnswer) error) error {
-	return cli.Errorf(api.ExitFailed, "form net join works only on Linux").
+	return usererr.Errorf(api.ExitFailed, "form net join works only on Linux").
 		Hint("use the WireGuard app instead: form net config --device laptop")
 }
 

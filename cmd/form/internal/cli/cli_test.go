@@ -5,24 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"strings"
 	"testing"
 )
-
-func TestErrorf(t *testing.T) {
-	e := Errorf(3, "read %s: %w", "x", fs.ErrNotExist).Hint("try %d", 1).Hint("2%%")
-	if e.Error() != "read x: file does not exist" || !errors.Is(e, fs.ErrNotExist) || e.Code != 3 {
-		t.Errorf("got %q, code %d, is not-exist %v", e.Error(), e.Code, errors.Is(e, fs.ErrNotExist))
-	}
-	if got := fmt.Sprint(e.Hints); got != "[try 1 2%]" {
-		t.Errorf("hints %s", got)
-	}
-	var target *Error
-	if !errors.As(fmt.Errorf("ship: %w", e), &target) || target != e {
-		t.Error("errors.As does not find a wrapped Error")
-	}
-}
 
 func TestAnswer(t *testing.T) {
 	type v struct {
@@ -119,15 +104,5 @@ func TestTables(t *testing.T) {
 	Pairs(&b, [2]string{"a", "1"}, [2]string{"empty and long", ""}, [2]string{"bcd", "2"})
 	if want := "a:    1\nbcd:  2\n"; b.String() != want {
 		t.Errorf("pairs %q, want %q", b.String(), want)
-	}
-}
-
-func TestBytes(t *testing.T) {
-	for n, want := range map[uint64]string{
-		0: "0 B", 1023: "1023 B", 1024: "1 KiB", 1536: "1.5 KiB", 512 << 20: "512 MiB", 5 << 30: "5 GiB", 1<<64 - 1: "16 EiB",
-	} {
-		if got := FormatBytes(n); got != want {
-			t.Errorf("Bytes(%d) = %q, want %q", n, got, want)
-		}
 	}
 }

@@ -1,3 +1,10 @@
+// Package cli writes form's output. It has one printer for results, messages and errors.
+//
+// Rules:
+//   - stdout carries only the result, and stderr all messages.
+//   - Progress is drawn only on a terminal.
+//   - --json changes the format of a result, never its content.
+//   - An error tells the user what to do next.
 package cli
 
 import (
@@ -22,6 +29,8 @@ type Printer struct {
 	err  io.Writer
 	tty  bool // err is a terminal
 	task *Task
+
+	steps sync.Map // the *Task of each running progress.Step
 }
 
 // NewPrinter returns a Printer that writes results to out and messages to err.
@@ -153,17 +162,4 @@ func Pairs(w io.Writer, pairs ...[2]string) {
 			fmt.Fprintf(w, "%-*s  %s\n", width+1, p[0]+":", p[1])
 		}
 	}
-}
-
-// FormatBytes formats a size in binary units, such as "1.5 MiB".
-func FormatBytes(n uint64) string {
-	const units = "KMGTPE"
-	if n < 1024 {
-		return fmt.Sprintf("%d B", n)
-	}
-	v, i := float64(n)/1024, 0
-	for v >= 1024 && i < len(units)-1 {
-		v, i = v/1024, i+1
-	}
-	return strings.TrimSuffix(fmt.Sprintf("%.1f", v), ".0") + " " + units[i:i+1] + "iB"
 }

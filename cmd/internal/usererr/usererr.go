@@ -1,12 +1,5 @@
-// Package cli writes form's output. It has one printer for results and messages, and one error type
-// with a text, an exit code and hints.
-//
-// Rules:
-//   - stdout carries only the result, and stderr all messages.
-//   - Progress is drawn only on a terminal.
-//   - --json changes the format of a result, never its content.
-//   - An error tells the user what to do next.
-package cli
+// Package usererr has the error that a user reads: a text, hints and an exit code. It prints nothing.
+package usererr
 
 import (
 	"fmt"
