@@ -93,7 +93,7 @@ func tryKVM(qemu string, uid, gid uint32) error {
 	ctx, cancel := context.WithTimeout(context.Background(), kvmProbeTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none",
-		"-machine", "q35", "-accel", "kvm", "-cpu", "host", "-m", "16M", "-bios", "/proc/self/fd/3",
+		"-machine", "q35", "-accel", "kvm", "-cpu", "host"+noNesting, "-m", "16M", "-bios", "/proc/self/fd/3",
 		"-device", fmt.Sprintf("isa-debug-exit,iobase=%#x,iosize=1", probePort))
 	cmd.Dir, cmd.ExtraFiles = "/", []*os.File{rom}
 	cmd.SysProcAttr = qemuUser(uid, gid, "kvm")

@@ -56,6 +56,14 @@ func kernelCommandLine(init string) string {
 // before QEMU starts.
 const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 
+// noNesting keeps guests from running VMs of their own, for which the host's kernel would emulate
+// much more of the processor.
+const noNesting = ",vmx=off,svm=off"
+
+// machineType has page merging turned off. The host would otherwise merge equal pages of different
+// guests, and one guest could find out another's data by timing its writes.
+const machineType = "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump-guest-core=off,mem-merge=off"
+
 // qemuArgv returns QEMU's command line. It is a pure function.
 func qemuArgv(spec shimSpec, fd descriptors) []string {
 	qemu, accel, vm := spec.QEMU, spec.Accel, spec.VM
@@ -65,9 +73,9 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		// QEMU has fsrm from version 8 on, and Linux hangs in its boot with fsrm and no erms.
 		cpu, acceleration = "max,erms=off,fsrm=off,la57=off", "tcg,thread=multi,tb-size="+strconv.Itoa(translationBuffer>>20)
 	}
-	machine, kernelLine := "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump-guest-core=off", kernelCommandLine(vm.Guest.Init)
+	machine, kernelLine := machineType, kernelCommandLine(vm.Guest.Init)
 	if fd.ram != 0 {
-		machine += ",mem-merge=off,memory-backend=ram" // page merging would leak other guests' data by timing
+		machine += ",memory-backend=ram"
 		kernelLine = kernelArgs + " " + guest.TemplateVariable + "=1"
 	}
 	if accel == "tcg" && spec.CounterKHz != 0 {
@@ -82,7 +90,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		"-nodefaults", "-no-user-config", "-no-reboot",
 		"-machine", machine,
 		"-accel", acceleration,
-		"-cpu", cpu,
+		"-cpu", cpu + noNesting,
 		"-m", fmt.Sprintf("%dM", vm.MemoryBytes>>20),
 		"-rtc", "base=utc",
 		"-sandbox", sandbox,
@@ -104,7 +112,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		} else {
 			add("-incoming", "defer")
 		}
-		add("-object", "memory-backend-file", "id=ram", fmt.Sprintf("size=%dM", vm.MemoryBytes>>20), fmt.Sprintf("mem-path=/proc/self/fd/%d", fd.ram), "share="+share)
+		add("-object", "memory-backend-file", "id=ram", fmt.Sprintf("size=%dM", vm.MemoryBytes>>20), fmt.Sprintf("mem-path=/proc/self/fd/%d", fd.ram), "share="+share, "merge=off")
 	}
 
 	add("-chardev", "socket", "id=qmp", fmt.Sprintf("fd=%d", fd.qmp))

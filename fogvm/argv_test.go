@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -53,6 +54,26 @@ func TestEmulatedGuestGetsTheTSCRate(t *testing.T) {
 		argv := strings.Join(qemuArgv(shimSpec{Accel: accel, CounterKHz: 2400000}, descriptors{}), " ")
 		if strings.Contains(argv, " tsc_early_khz=2400000 ") != want {
 			t.Errorf("%s: %s", accel, argv)
+		}
+	}
+}
+
+func TestNoGuestGetsPageMergingOrNestedVirtualisation(t *testing.T) {
+	for how, fd := range map[string]descriptors{"booted": {}, "from a template": {ram: 9}, "making a template": {ram: 9, template: true}} {
+		want := map[string][]string{"-machine": {"mem-merge=off"}, "-cpu": {"vmx=off", "svm=off"}}
+		if fd.ram != 0 {
+			want["-object"] = []string{"memory-backend-file", "merge=off"}
+		}
+		for _, accel := range []string{"kvm", "tcg"} {
+			argv := qemuArgv(shimSpec{QEMU: "qemu", Accel: accel}, fd)
+			for option, settings := range want {
+				got := strings.Split(argv[slices.Index(argv, option)+1], ",")
+				for _, setting := range settings {
+					if !slices.Contains(got, setting) {
+						t.Errorf("%s, %s: %s %v lacks %s", how, accel, option, got, setting)
+					}
+				}
+			}
 		}
 	}
 }

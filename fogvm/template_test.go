@@ -59,9 +59,10 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		if s.Template != from {
 			t.Errorf("%s started from %q, want %q", id, s.Template, from)
 		}
-		disks := m.shellIn(t, id, "cd /sys/block; cat vda/serial vda/size vdb/serial vdb/size vd[ab]/queue/write_cache")
-		if want := fmt.Sprintf("%s%d\n%s%d\nwrite back\nwrite back", guest.DiskSerial, r.vm.DiskBytes/512, guest.VolumesSerial, MinDisk/512); disks != want {
-			t.Errorf("%s: its first disks are %q, want %q", id, disks, want)
+		checkMemoryIsNotMerged(t, s)
+		serials := m.shellIn(t, id, "cd /sys/block; cat vda/serial vda/size vdb/serial vdb/size vd[ab]/queue/write_cache")
+		if want := fmt.Sprintf("%s%d\n%s%d\nwrite back\nwrite back", guest.DiskSerial, r.vm.DiskBytes/512, guest.VolumesSerial, MinDisk/512); serials != want {
+			t.Errorf("%s: its first disks are %q, want %q", id, serials, want)
 		}
 		before := time.Now().Unix()
 		said := strings.Split(m.shellIn(t, id, "date +%s; cat /proc/sys/kernel/random/boot_id /etc/machine-id; od -N16 -An -tx1 /dev/urandom"), "\n")

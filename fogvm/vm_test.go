@@ -43,6 +43,7 @@ func TestInsideTheGuest(t *testing.T) {
 
 	for _, c := range []struct{ name, script, want string }{
 		{"vcpus", "nproc", "2"},
+		{"no nested virtualisation", `grep ^flags /proc/cpuinfo | grep -cvwE 'vmx|svm'`, "2"},
 		{"memory blocks", `size=$(cat /sys/devices/system/memory/block_size_bytes); echo $(( $(grep -l online /sys/devices/system/memory/memory*/state | wc -l) * 0x$size ))`, strconv.Itoa(640 << 20)},
 		{"disk", `for d in /sys/block/vd*; do [ "$(cat $d/serial)" = disk ] && echo $(( $(cat $d/size) * 512 )); done; true`, strconv.Itoa(1 << 30)},
 		{"hostname", "hostname; getent hosts web | awk '{print $1}'", "web\n127.0.1.1"},
@@ -69,6 +70,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 			t.Errorf("%s: code %d, got %q, want %q", c.name, code, strings.TrimSpace(out), c.want)
 		}
 	}
+	checkMemoryIsNotMerged(t, status)
 	t.Run("exec as a user", func(t *testing.T) {
 		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "id -un; pwd; echo $BONE; exit 7"}, User: "bigdog"})
 		if code != 7 || out != "bigdog\n/home/bigdog\ntwo words\n" {
@@ -192,6 +194,19 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 	})
 	m.sync(t)
 	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
+}
+
+// checkMemoryIsNotMerged fails if QEMU lets the host merge any of its pages with those of others.
+func checkMemoryIsNotMerged(t *testing.T, s Status) {
+	t.Helper()
+	smaps, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps", s.PID))
+	must(t, err)
+	if !regexp.MustCompile(fmt.Sprintf(`(?m)^Size: +%d kB$`, s.Size.MemoryBytes>>10)).Match(smaps) {
+		t.Errorf("%s: no mapping of QEMU has the size of the guest's memory", s.ID)
+	}
+	if flags := regexp.MustCompile(`(?m)^VmFlags:.* mg\b.*`).Find(smaps); flags != nil {
+		t.Errorf("%s: the host may merge QEMU's pages: %s", s.ID, flags)
+	}
 }
 
 // hunterValue is a secret that the tests search for in places where it must not appear.
