@@ -1,9 +1,6 @@
 package main
 
 import (
-	"cmp"
-	"fmt"
-	"io"
 	"os"
 	"regexp"
 	"slices"
@@ -11,131 +8,55 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store"
 )
 
-// maxBuildSecret limits the size of one build secret, as in BuildKit.
-const maxBuildSecret = 500 << 10
-
-type buildOptions struct {
-	file         string
-	noCache      bool
-	verbose      bool
-	pull         string
-	target       string
-	buildArgs    []string
-	buildSecrets []string
-	overrides    overrides
-	generated    bool // form wrote the Formfile itself, so its warnings are of no use to the user
+func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
+	f.StringVarP(&o.File, "file", "f", "", "the Formfile or Dockerfile (default DIR/Formfile, else DIR/Dockerfile)")
+	f.BoolVar(&o.NoCache, "no-cache", false, "run every build step again")
+	f.BoolVarP(&o.Verbose, "verbose", "v", false, "show the output of the build steps")
+	f.StringVar(&o.Pull, "pull", "", "when to pull from the registry: always, missing or never (default: always for an IMAGE, missing for a FROM)")
+	f.StringVar(&o.Target, "target", "", "the stage of the Dockerfile to build (default: the last)")
+	f.StringArrayVar(&o.BuildArgs, "build-arg", nil, "set an ARG of the Dockerfile: K=V, or K to use the value from the environment (repeatable)")
+	f.StringArrayVar(&o.BuildSecrets, "build-secret", nil, "id=ID,src=FILE or id=ID,env=NAME: a secret for RUN --mount=type=secret, kept out of the pack (repeatable)")
+	for flag, usage := range map[string]string{
+		"memory":     "memory `SIZE`, such as 1G (default: the Formfile's, else 512M)",
+		"cpus":       "number `N` of virtual CPUs (default: the Formfile's, else 1)",
+		"disk":       "disk `SIZE` (default: the Formfile's, else 5G)",
+		"expose":     "`PORT`[/udp] that other instances may reach (repeatable)",
+		"public":     "`PORT`[/udp] that anyone may reach through ingress nodes (repeatable)",
+		"volume":     "`PATH`[:SIZE]: a folder that outlives releases (default 5G; repeatable)",
+		"command":    "`WORDS` that replace the CMD of an image, or the ENTRYPOINT of a Formfile",
+		"entrypoint": "`WORDS` that replace the ENTRYPOINT of an image, and drop its CMD",
+	} {
+		f.Func(flag, usage, func(value string) error { return o.Overrides.Add(flag, value) })
+	}
 }
 
-func (o *buildOptions) addFlags(f *pflag.FlagSet) {
-	f.StringVarP(&o.file, "file", "f", "", "the Formfile or Dockerfile (default DIR/Formfile, else DIR/Dockerfile)")
-	f.BoolVar(&o.noCache, "no-cache", false, "run every build step again")
-	f.BoolVarP(&o.verbose, "verbose", "v", false, "show the output of the build steps")
-	f.StringVar(&o.pull, "pull", "", "when to pull from the registry: always, missing or never (default: always for an IMAGE, missing for a FROM)")
-	f.StringVar(&o.target, "target", "", "the stage of the Dockerfile to build (default: the last)")
-	f.StringArrayVar(&o.buildArgs, "build-arg", nil, "set an ARG of the Dockerfile: K=V, or K to use the value from the environment (repeatable)")
-	f.StringArrayVar(&o.buildSecrets, "build-secret", nil, "id=ID,src=FILE or id=ID,env=NAME: a secret for RUN --mount=type=secret, kept out of the pack (repeatable)")
-	o.overrides.addFlags(f)
+// completeRequest adds the source, and this process's input and environment, to the flags of a build.
+func (a *app) completeRequest(r packer.Request, source string) (packer.Request, error) {
+	if source == "-" && cli.IsTerminal(a.stdin) {
+		return r, usererr.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | %s -", a.command)
+	}
+	r.Source, r.Stdin, r.Env = source, a.stdin, map[string]string{}
+	for _, kv := range os.Environ() {
+		k, v, _ := strings.Cut(kv, "=")
+		r.Env[k] = v
+	}
+	return r, nil
 }
 
-func readPullPolicy(flag string, otherwise image.PullPolicy) (image.PullPolicy, error) {
-	policy := cmp.Or(image.PullPolicy(flag), otherwise)
-	if !slices.Contains([]image.PullPolicy{image.PullAlways, image.PullMissing, image.PullNever}, policy) {
-		return "", usererr.Errorf(api.ExitUsage, "--pull: %q is not always, missing or never", flag).Hint("to look for a newer image: --pull always")
+// packer returns a Packer for s. It connects only when it needs a base. trust names publishers of
+// bases in addition to those of the kit and the ticket.
+func (a *app) packer(s *store.Store, trust ...string) *packer.Packer {
+	return &packer.Packer{
+		Store: s, CacheDir: a.kitDir().Cache, Key: a.openKey, Swarm: baseSource{a, s, trust},
+		Mirrors: a.getenv(packer.MirrorsVariable), Logger: a.logger(),
 	}
-	return policy, nil
-}
-
-// readBuildArgs parses --build-arg. As in Docker, a bare name that is not set in the environment
-// leaves the ARG at its default.
-func readBuildArgs(list []string) (map[string]string, error) {
-	args := map[string]string{}
-	for _, arg := range list {
-		name, value, set := strings.Cut(arg, "=")
-		if name == "" {
-			return nil, usererr.Errorf(api.ExitUsage, "--build-arg has no name").Hint("for example: --build-arg VERSION=1.2")
-		}
-		if !set {
-			value, set = os.LookupEnv(name)
-		}
-		if set {
-			args[name] = value
-		}
-	}
-	return args, nil
-}
-
-func readBuildSecrets(list []string) (map[string][]byte, error) {
-	secrets := map[string][]byte{}
-	for _, arg := range list {
-		id, file, variable, ok := parseBuildSecret(arg)
-		if !ok { // do not print the argument: it may be the secret
-			return nil, usererr.Errorf(api.ExitUsage, "a build secret needs an id, and one file or variable to read it from").
-				Hint("for example: --build-secret id=token,src=token.txt, or --build-secret id=token,env=TOKEN").
-				Hint("to give a secret to the running instance: form ship --secret token=token.txt")
-		}
-		if _, twice := secrets[id]; twice {
-			return nil, usererr.Errorf(api.ExitUsage, "build secret %s is given twice", id)
-		}
-		value, err := readBuildSecret(id, file, variable)
-		if err != nil {
-			return nil, err
-		}
-		if len(value) > maxBuildSecret {
-			return nil, usererr.Errorf(api.ExitUsage, "build secret %s is larger than %s", id, phrase.Bytes(maxBuildSecret))
-		}
-		secrets[id] = value
-	}
-	return secrets, nil
-}
-
-// parseBuildSecret reads the argument of docker build --secret.
-func parseBuildSecret(arg string) (id, file, variable string, ok bool) {
-	var kind string
-	keys := map[string]*string{"id": &id, "src": &file, "source": &file, "env": &variable, "type": &kind}
-	for field := range strings.SplitSeq(arg, ",") {
-		key, value, _ := strings.Cut(field, "=")
-		to := keys[key]
-		if to == nil || *to != "" || value == "" {
-			return "", "", "", false
-		}
-		*to = value
-	}
-	ok = id != "" && (file == "" || variable == "") && (kind == "" || kind == "env" || kind == "file" && variable == "")
-	if _, set := os.LookupEnv(id); kind == "env" || variable != "" || kind == "" && file == "" && set {
-		return id, "", cmp.Or(variable, file, id), ok
-	}
-	return id, cmp.Or(file, id), "", ok
-}
-
-func readBuildSecret(id, file, variable string) ([]byte, error) {
-	if variable != "" {
-		value, set := os.LookupEnv(variable)
-		if !set {
-			return nil, usererr.Errorf(api.ExitUsage, "build secret %s: its environment variable is not set", id).
-				Hint("export the variable, and write its name without $")
-		}
-		return []byte(value), nil
-	}
-	value, err := readFileStart(file, maxBuildSecret+1)
-	if err != nil {
-		return nil, fmt.Errorf("build secret %s: %w", id, err)
-	}
-	return value, nil
-}
-
-func readFileStart(name string, n int64) ([]byte, error) {
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, n))
 }
 
 var dockerSecret = regexp.MustCompile(`^((type|src|source|env)=.*,)?id=`)

@@ -3,36 +3,28 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/spell"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
 
 type baseOptions struct {
-	name     string
-	suite    string
-	mirror   string
-	security string
-	publish  bool
-	trust    []string
-	from     string // folder that contains an assembled base
+	packer.BaseRequest
+	publish bool
+	trust   []string
 }
 
 func newBaseCommand(a *app) *cobra.Command {
@@ -53,36 +45,33 @@ publishes its name to the network.`,
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.name, "name", formfile.DefaultFrom, "name of the base")
-	f.StringVar(&o.suite, "suite", "", "Debian suite (default: derived from --name)")
-	f.StringVar(&o.mirror, "mirror", "", "URL of the Debian archive or of a snapshot (default: the public archive)")
-	f.StringVar(&o.security, "security-mirror", "", "URL of the security archive (default: the mirror's if it has one, else the public one)")
+	f.StringVar(&o.Name, "name", formfile.DefaultFrom, "name of the base")
+	f.StringVar(&o.Suite, "suite", "", "Debian suite (default: derived from --name)")
+	f.StringVar(&o.Mirror, "mirror", "", "URL of the Debian archive or of a snapshot (default: the public archive)")
+	f.StringVar(&o.SecurityMirror, "security-mirror", "", "URL of the security archive (default: the mirror's if it has one, else the public one)")
 	f.BoolVar(&o.publish, "publish", false, "send the base to the local formd and publish its name")
-	f.StringVar(&o.from, "assembled", "", "folder that already contains the files of the base (scripts/assemble)")
+	f.StringVar(&o.Assembled, "assembled", "", "folder that already contains the files of the base (scripts/assemble)")
 	f.Lookup("assembled").Hidden = true
 	return c
 }
 
 func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) error {
-	if formfile.IsContainerImage(o.name) {
-		return usererr.Errorf(api.ExitUsage, "form base build makes a Debian system, but %s names a container image", o.name).
+	if formfile.IsContainerImage(o.Name) {
+		return usererr.Errorf(api.ExitUsage, "form base build makes a Debian system, but %s names a container image", o.Name).
 			Hint("form base build --name %s", formfile.DefaultFrom).
-			Hint("an image needs no base; write FROM %s in the Formfile", o.name)
+			Hint("an image needs no base; write FROM %s in the Formfile", o.Name)
 	}
 	if o.publish {
 		if err := a.checkCanPublish(ctx, s); err != nil {
 			return err
 		}
 	}
-	id, err := a.buildBase(ctx, s, o)
+	id, err := a.packer(s).BuildBase(ctx, o.BaseRequest)
 	if err != nil {
 		return err
 	}
-	if err := s.SetName(o.name, id, nil); err != nil {
-		return fmt.Errorf("name the base: %w", err)
-	}
 	if o.publish {
-		if err := a.publishBase(ctx, s, o.name, id); err != nil {
+		if err := a.publishBase(ctx, s, o.Name, id); err != nil {
 			return err
 		}
 	}
@@ -115,16 +104,13 @@ func (a *app) localTicket(ctx context.Context, c kit.Config) string {
 func (a *app) prepareBase(ctx context.Context) error {
 	return a.withStore(ctx, func(s *store.Store) error {
 		name := formfile.DefaultFrom
-		if _, err := a.ensureBase(ctx, s, name); err == nil || ctx.Err() != nil {
+		if _, err := a.packer(s).EnsureBase(ctx, name); err == nil || ctx.Err() != nil {
 			return err
 		}
 		a.p.Note("the swarm has no base %s yet; building it from the Debian archive, which takes a few minutes", name)
-		id, err := a.buildBase(ctx, s, baseOptions{name: name})
+		id, err := a.packer(s).BuildBase(ctx, packer.BaseRequest{Name: name})
 		if err != nil {
 			return err
-		}
-		if err := s.SetName(name, id, nil); err != nil {
-			return fmt.Errorf("name the base: %w", err)
 		}
 		if err := a.publishBase(ctx, s, name, id); err != nil {
 			why, _, _ := a.explainError(err)
@@ -156,7 +142,7 @@ local formd or --trust.`,
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.name, "name", "", "name for a base from a file (default: the name in the file)")
+	f.StringVar(&o.Name, "name", "", "name for a base from a file (default: the name in the file)")
 	f.BoolVar(&o.publish, "publish", false, "send the base to the local formd and publish its name")
 	f.StringArrayVar(&o.trust, "trust", nil, "trust the base names that this key publishes (repeatable)")
 	return c
@@ -192,120 +178,51 @@ func (a *app) importBase(ctx context.Context, s *store.Store, arg string, o base
 		if err != nil {
 			return id, "", usererr.Errorf(api.ExitUsage, "%s contains no base: %w", arg, err).Hint("if it contains a pack: form pack import %s", arg)
 		}
-		name = cmp.Or(o.name, b.Name)
+		name = cmp.Or(o.Name, b.Name)
 		return id, name, s.SetName(name, id, nil)
 	}
-	if o.name != "" {
+	if o.Name != "" {
 		return id, "", usererr.Errorf(api.ExitUsage, "--name applies only to a base from a file, and %s is not a file", arg)
 	}
-	id, err = a.fetchBase(ctx, s, arg, o.trust)
+	id, err = a.packer(s, o.trust...).FetchBase(ctx, arg)
 	return id, arg, err
 }
 
-// ensureBase returns the base that FROM names, after fetching whatever s lacks of it.
-func (a *app) ensureBase(ctx context.Context, s *store.Store, from string) (cid.Cid, error) {
-	if id, err := cid.Decode(from); err == nil {
-		return id, a.pullPack(ctx, s, id)
-	}
-	id, err := s.Resolve(from)
-	if err == nil {
-		ok, err := s.Complete(ctx, id)
-		if err != nil || ok {
-			return id, err
-		}
-		return id, a.pullPack(ctx, s, id)
-	}
-	if !errors.Is(err, store.ErrNotFound) {
-		return cid.Undef, err
-	}
-	a.p.Note("base %s is not on this machine; asking the swarm for it", from)
-	id, ferr := a.fetchBase(ctx, s, from, nil)
-	if ferr == nil || ctx.Err() != nil {
-		return id, ferr
-	}
-	return cid.Undef, a.explainMissingBase(from, ferr)
+// baseSource is the packer.Swarm of form. It connects for each call.
+type baseSource struct {
+	a     *app
+	store *store.Store
+	trust []string
 }
 
-// explainMissingBase turns ferr, the error of fetching a base, into advice on how to get the base.
-func (a *app) explainMissingBase(from string, ferr error) error {
-	if refused := (*p2p.RefusedError)(nil); errors.As(ferr, &refused) { // building the base would not help
-		return fmt.Errorf("base %s is not on this machine: %w", from, ferr)
-	}
-	why, hints, _ := a.explainError(ferr)
-	e := usererr.Errorf(api.ExitNotFound, "base %q is not on this machine, and could not be fetched: %s", from, why).
-		Hint("to build it: form base build --name %s", from).
-		Hint(importBaseHint).
-		Hint("or fetch it from a peer that has it: add --peer to form base import %s", from)
-	var u *swarm.UnreachableError
-	if !errors.As(ferr, &u) {
-		for _, h := range hints {
-			if !strings.Contains(h, "form base build") && h != importBaseHint { // both are given above
-				e.Hints = append(e.Hints, h)
-			}
-		}
-	}
-	return e
-}
-
-// fetchBase looks a name up among the swarm's publishers and fetches the base.
-func (a *app) fetchBase(ctx context.Context, s *store.Store, name string, trust []string) (id cid.Cid, err error) {
-	c, err := a.connect(ctx, s)
+// Bases also trusts the publishers that a local formd trusts.
+func (b baseSource) Bases(ctx context.Context) (_ []api.Base, err error) {
+	c, err := b.a.connect(ctx, b.store)
 	if err != nil {
-		return cid.Undef, err
+		return nil, err
 	}
 	defer closeKeepingError(c, &err)
-	b, err := a.resolveBase(ctx, c, name, trust)
+	trusted, err := b.a.trustedPublishers(b.trust)
 	if err != nil {
-		return cid.Undef, err
-	}
-	if id, err = cid.Decode(b.CID); err != nil {
-		return cid.Undef, fmt.Errorf("base %s: %w", name, err)
-	}
-	if err := a.fetchPack(ctx, c, s, id); err != nil {
-		return cid.Undef, err
-	}
-	if _, err := s.Base(ctx, id); err != nil {
-		return cid.Undef, fmt.Errorf("base %s: %w", name, err)
-	}
-	return id, s.SetName(name, id, b.Publisher[:])
-}
-
-// resolveBase returns the base that a trusted publisher offers under name. The publishers that a
-// local formd trusts count as trusted too.
-func (a *app) resolveBase(ctx context.Context, c *swarm.Conn, name string, trust []string) (api.Base, error) {
-	trusted, err := a.trustedPublishers(trust)
-	if err != nil {
-		return api.Base{}, err
+		return nil, err
 	}
 	all, err := c.API().Bases(ctx)
-	if err != nil {
-		return api.Base{}, err
+	for n, base := range all {
+		all[n].Trusted = c.IsLocal() && base.Trusted || slices.Contains(trusted, base.Publisher)
 	}
-	var others []api.Base
-	var published []string
-	for _, b := range all {
-		published = append(published, b.Name)
-		if b.Name != name {
-			continue
-		}
-		if c.IsLocal() && b.Trusted || slices.Contains(trusted, b.Publisher) {
-			return b, nil
-		}
-		others = append(others, b)
-	}
-	if len(others) > 0 {
-		return api.Base{}, usererr.Errorf(api.ExitNotAllowed, "base %s is published by %s, which is not a trusted publisher", name, others[0].Publisher).
-			Hint("to trust that key: form base import %s --trust %s", name, others[0].Publisher).
-			Hint("or pass the swarm's ticket, which lists its publishers, with --ticket")
-	}
-	e := usererr.Errorf(api.ExitNotFound, "the swarm publishes no base %q", name)
-	if near := spell.Nearest(name, published); near != "" {
-		e.Hint("did you mean %s?", near)
-	}
-	return api.Base{}, e.Hint("to build it: form base build --name %s", name).Hint(importBaseHint)
+	return all, err
 }
 
-const importBaseHint = "or, if you have it as a .car file: form base import FILE"
+func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) (err error) {
+	c, err := b.a.connect(ctx, b.store)
+	if err != nil {
+		return err
+	}
+	defer closeKeepingError(c, &err)
+	return b.a.fetchPack(ctx, c, b.store, id)
+}
+
+func (b baseSource) Explain(err error) (string, []string, int) { return b.a.explainError(err) }
 
 // trustedPublishers returns the keys whose base names count: those of the current connection's
 // ticket, those of the kit, and more.

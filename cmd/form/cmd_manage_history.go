@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -125,7 +126,7 @@ func (a *app) addOtherCommits(ctx context.Context, c *swarm.Conn, s *store.Store
 		return err
 	}
 	var packs []string
-	sortNewestFirst(local)
+	packer.SortNewestFirst(local)
 	for _, p := range local {
 		if p.Kind == "pack" {
 			packs = append(packs, p.CID.String())

@@ -61,12 +61,12 @@ func (a *app) runUpdate(ctx context.Context, instance, pack string, o shipOption
 // replicas with empty disks.
 func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptions) error {
 	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "pull", "target", "build-arg", "build-secret", "reset"} {
-		if o.given(f) && (f != "new-disk" || o.overrides.isEmpty()) {
+		if o.given(f) && (f != "new-disk" || len(o.build.Overrides) == 0) {
 			return usererr.Errorf(api.ExitUsage, "--%s applies only when you name a pack to ship", f).
 				Hint("to ship the current folder: form manage update %s .", instance)
 		}
 	}
-	if !o.overrides.isEmpty() { // these settings are stored in the pack
+	if len(o.build.Overrides) > 0 { // these settings are stored in the pack
 		return a.withWholeInstance(ctx, instance, func(_ *swarm.Conn, i api.Instance) error {
 			o.inPlace = true
 			return a.runUpdate(ctx, i.ID, i.Pack, o)

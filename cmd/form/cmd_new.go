@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/formfile"
@@ -71,7 +72,7 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 	if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
 		return err
 	}
-	if err := a.runShip(ctx, dir, shipOptions{buildOptions: buildOptions{generated: true}, wait: waitReady, hold: defaultHold, voters: "auto", given: func(string) bool { return false }}); err != nil {
+	if err := a.runShip(ctx, dir, shipOptions{build: packer.Request{Generated: true}, wait: waitReady, hold: defaultHold, voters: "auto", given: func(string) bool { return false }}); err != nil {
 		return err
 	}
 	a.p.Note("log in: form ssh %s", name)

@@ -14,8 +14,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/spell"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -24,46 +24,6 @@ func newPackCommand(a *app) *cobra.Command {
 	return newGroupCommand("pack", "build, inspect and share packs",
 		newPackValidateCommand(a), newPackBuildCommand(a), newShipCommand(a), newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
 		newPackDiffCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
-}
-
-// resolvePack returns the pack that arg names: by its CID, a prefix of its CID, or a unique name.
-func resolvePack(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
-	if id, err := cid.Decode(arg); err == nil {
-		return id, nil
-	}
-	list, err := s.List(ctx)
-	if err != nil {
-		return cid.Undef, err
-	}
-	var found []store.Info
-	var all []string
-	for _, i := range list {
-		all = append(all, i.Name)
-		if i.Name == arg || len(arg) >= 8 && strings.HasPrefix(i.CID.String(), arg) {
-			found = append(found, i)
-		}
-	}
-	switch len(found) {
-	case 1:
-		return found[0].CID, nil
-	case 0:
-		e := usererr.Errorf(api.ExitNotFound, "no pack %q on this machine", arg)
-		if near := spell.Nearest(arg, all); near != "" {
-			e.Hint("did you mean %s?", near)
-		}
-		return cid.Undef, e.Hint("to list the packs and bases: form pack ls, form base ls")
-	}
-	var b strings.Builder
-	sortNewestFirst(found)
-	fmt.Fprintf(&b, "%q matches %d packs, newest first:", arg, len(found))
-	for _, i := range found {
-		fmt.Fprintf(&b, "\n  %s  %s  %s ago", i.CID, i.Kind, phrase.Age(i.Added))
-	}
-	e := usererr.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the CID")
-	if len(found) > defaultKeepPacks {
-		e.Hint("to keep the newest %d of each name and remove the rest: form pack prune", defaultKeepPacks)
-	}
-	return cid.Undef, e
 }
 
 func newPackLsCommand(a *app) *cobra.Command {
@@ -94,7 +54,7 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 	if err != nil {
 		return err
 	}
-	sortNewestFirst(list)
+	packer.SortNewestFirst(list)
 	slices.SortStableFunc(list, func(x, y store.Info) int { return strings.Compare(x.Name, y.Name) })
 	names, err := s.Names()
 	if err != nil {
@@ -165,7 +125,7 @@ copies. A base that a local pack needs is removed only together with that pack, 
 func (a *app) runPackRm(ctx context.Context, s *store.Store, args []string, force bool) error {
 	var gone []cid.Cid
 	for _, arg := range args {
-		id, err := resolvePack(ctx, s, arg)
+		id, err := packer.Resolve(ctx, s, arg)
 		if err != nil {
 			return err
 		}
@@ -228,7 +188,7 @@ func newPackPullCommand(a *app) *cobra.Command {
 				return usererr.Errorf(api.ExitUsage, "%q is not a CID", args[0]).Hint("form ls shows the packs of instances")
 			}
 			return a.withStore(cmd.Context(), func(s *store.Store) error {
-				if err := a.pullPack(cmd.Context(), s, id); err != nil {
+				if err := a.packer(s).EnsurePack(cmd.Context(), id); err != nil {
 					return err
 				}
 				return a.answerCID(id)

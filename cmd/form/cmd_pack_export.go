@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
@@ -40,7 +41,7 @@ IPFS tools can read the file. "-o -" writes to standard output.`,
 }
 
 func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o exportOptions) error {
-	id, err := resolvePack(ctx, s, arg)
+	id, err := packer.Resolve(ctx, s, arg)
 	if err != nil {
 		return err
 	}

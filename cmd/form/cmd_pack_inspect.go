@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -26,7 +27,7 @@ func newPackInspectCommand(a *app) *cobra.Command {
 }
 
 func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) error {
-	id, err := resolvePack(ctx, s, arg)
+	id, err := packer.Resolve(ctx, s, arg)
 	if err != nil {
 		return err
 	}

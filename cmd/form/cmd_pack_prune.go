@@ -11,12 +11,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
-
-// defaultKeepPacks is the default of --keep.
-const defaultKeepPacks = 3
 
 // inUseTimeout limits the time to ask the swarm which packs are running.
 const inUseTimeout = 10 * time.Second
@@ -27,14 +25,14 @@ type pruneOptions struct {
 }
 
 func newPackPruneCommand(a *app) *cobra.Command {
-	o := pruneOptions{keep: defaultKeepPacks}
+	o := pruneOptions{keep: packer.DefaultKeep}
 	c := &cobra.Command{
 		Use: "prune", Short: "remove unused packs from this machine",
 		Long: fmt.Sprintf(`Removes packs from your local store and frees their space. It keeps the newest packs of each
 name (--keep, default %d) and, if the swarm is reachable, the packs that your instances run.
 
 It also removes the cached build steps and image layers that no remaining pack uses. Bases
-stay, and the nodes of the swarm keep their packs.`, defaultKeepPacks),
+stay, and the nodes of the swarm keep their packs.`, packer.DefaultKeep),
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.keep < 0 {
@@ -83,10 +81,7 @@ func (a *app) runPrune(ctx context.Context, s *store.Store, o pruneOptions) erro
 		if err := a.freeSpace(ctx, s); err != nil {
 			return err
 		}
-		if err := a.pruneImageCache(s); err != nil {
-			return err
-		}
-		if err := a.pruneSteps(ctx, oldestPack(list, old)); err != nil {
+		if err := a.packer(s).Prune(ctx, oldestPack(list, old)); err != nil {
 			return err
 		}
 	}
@@ -101,7 +96,7 @@ func (a *app) runPrune(ctx context.Context, s *store.Store, o pruneOptions) erro
 // special treatment, because only form manage history needs it.
 func surplusPacks(list []store.Info, keep int) []store.Info {
 	packs := slices.DeleteFunc(slices.Clone(list), func(i store.Info) bool { return i.Kind != "pack" })
-	sortNewestFirst(packs)
+	packer.SortNewestFirst(packs)
 	seen := map[string]int{}
 	return slices.DeleteFunc(packs, func(i store.Info) bool {
 		seen[i.Name]++
@@ -142,8 +137,4 @@ func (a *app) runningPacks(ctx context.Context) (running map[string]bool, err er
 		}
 	}
 	return running, err
-}
-
-func sortNewestFirst(list []store.Info) {
-	slices.SortStableFunc(list, func(x, y store.Info) int { return y.Added.Compare(x.Added) })
 }

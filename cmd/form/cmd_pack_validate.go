@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -10,9 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/store/formfile"
 )
 
 func newPackValidateCommand(a *app) *cobra.Command {
@@ -35,69 +34,24 @@ next to the Formfile, or in DIR if you use -f.`,
 			case !isDir:
 				name, file = filepath.Dir(name), name
 			}
-			src, err := findInFolder(name, file)
+			v, err := packer.Validate(name, file)
 			if err != nil {
 				return err
 			}
-			return a.runValidate(src)
+			return a.printValidation(v)
 		},
 	}
 	c.Flags().StringVarP(&file, "file", "f", "", "the Formfile, if it is outside the folder that is built")
 	return c
 }
 
-type validation struct {
-	File     string              `json:"file"`
-	OK       bool                `json:"ok"`
-	Errors   formfile.ErrorList  `json:"errors"`
-	Warnings []*formfile.Warning `json:"warnings"`
-}
-
-// validateSource checks a Dockerfile, or a Formfile and the Dockerfile that it builds on.
-func validateSource(src packSource) ([]*formfile.Warning, error) {
-	switch src.kind {
-	case sourceDockerfile:
-		return nil, checkDockerfile(src.name)
-	case sourceArchive:
-		return nil, usererr.Errorf(api.ExitUsage, "%s is an image, and has no text to validate", src.name).Hint("importing an image checks it: form pack build %s", src.name)
-	}
-	text, err := readFormfileText(src.name)
-	if err != nil {
-		return nil, err
-	}
-	f, err := formfile.Parse(src.name, text)
-	if err != nil {
-		return nil, err
-	}
-	missing, err := contextWarnings(src.dir, src.name, f)
-	if err != nil {
-		return nil, err
-	}
-	warnings := append(f.Warnings, missing...)
-	from, err := findFromFile(src.dir, f)
-	if absent := formfile.ErrorList(nil); errors.As(err, &absent) {
-		return append(warnings, neededByBuild(absent)...), nil
-	}
-	if from.kind == sourceDockerfile {
-		err = checkDockerfile(from.name)
-	}
-	return warnings, err
-}
-
-func (a *app) runValidate(src packSource) error {
-	file := src.name
-	warnings, err := validateSource(src)
-	v := validation{File: file, Errors: formfile.ErrorList{}, Warnings: orEmpty(warnings)}
-	if err != nil && !errors.As(err, &v.Errors) {
-		return err
-	}
-	v.OK = len(v.Errors) == 0
+func (a *app) printValidation(v packer.Validation) error {
 	for _, w := range v.Warnings {
 		a.p.Raw(w.String())
 	}
-	err = a.p.PrintResult(v, func(w io.Writer) {
+	err := a.p.PrintResult(v, func(w io.Writer) {
 		if v.OK {
-			fmt.Fprintf(w, "%s: ok\n", file)
+			fmt.Fprintf(w, "%s: ok\n", v.File)
 		}
 		for _, e := range v.Errors {
 			fmt.Fprintln(w, e.Error())
@@ -106,42 +60,17 @@ func (a *app) runValidate(src packSource) error {
 	if err != nil || v.OK {
 		return err
 	}
-	e := usererr.Errorf(api.ExitUsage, "%s: %s", file, phrase.Count(len(v.Errors), "error"))
+	e := usererr.Errorf(api.ExitUsage, "%s: %s", v.File, phrase.Count(len(v.Errors), "error"))
 	for _, fe := range v.Errors {
 		if fe.Hint != "" {
 			e.Hint("line %d: %s", fe.Line, fe.Hint)
 		}
 	}
-	if len(e.Hints) == 0 && src.kind == sourceDockerfile {
+	if len(e.Hints) == 0 && v.Dockerfile {
 		e.Hint("the supported Dockerfile features are listed in docs/images.md")
 	}
 	if len(e.Hints) == 0 {
 		e.Hint("the Formfile language is described in docs/formfile.md")
 	}
 	return e
-}
-
-// contextWarnings lists the files that a build would miss in its folder. They are not errors,
-// because a script may create them before the build. A Formfile from a pipe has no folder.
-func contextWarnings(dir, file string, f *formfile.File) (out []*formfile.Warning, err error) {
-	info, err := os.Stat(file)
-	if err != nil || !info.Mode().IsRegular() {
-		return nil, err
-	}
-	in := buildInput{file: f}
-	if in.dir, err = filepath.Abs(dir); err == nil {
-		in.formfile, err = filepath.Abs(file)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("validate: %w", err)
-	}
-	missing, err := checkContext(in)
-	return neededByBuild(missing), err
-}
-
-func neededByBuild(missing formfile.ErrorList) (out []*formfile.Warning) {
-	for _, e := range missing {
-		out = append(out, &formfile.Warning{File: e.File, Line: e.Line, Col: e.Col, Msg: e.Msg + "; the build needs it"})
-	}
-	return out
 }

@@ -188,7 +188,7 @@ func (a *app) inheritProject(ctx context.Context, c *swarm.Conn, s *store.Store,
 	next.Run.Project, next.Run.Aliases, next.Run.MemoryBytes = service.Project, service.Aliases, service.MemoryBytes
 	next.Run.User, next.Run.Workdir = cmp.Or(service.User, next.Run.User), cmp.Or(service.Workdir, next.Run.Workdir)
 	r.root = &next
-	r.pack, err = a.signPack(ctx, s, next)
+	r.pack, err = a.packer(s).Sign(ctx, next)
 	return err
 }
 

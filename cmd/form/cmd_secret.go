@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -149,7 +150,7 @@ func checkSecret(key string, value []byte, env bool) error {
 // readSecretValue never takes the value from an argument, which other users could see.
 func (a *app) readSecretValue(key string, o secretOptions) ([]byte, error) {
 	if o.file != "" {
-		return readFileStart(o.file, crdt.MaxSecretValue+1)
+		return packer.ReadFileStart(o.file, crdt.MaxSecretValue+1)
 	}
 	command, flag := o.inputHints(key)
 	if cli.IsTerminal(a.stdin) {

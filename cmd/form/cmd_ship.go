@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -31,7 +32,7 @@ const (
 )
 
 type shipOptions struct {
-	buildOptions
+	build    packer.Request
 	name     string
 	replicas int
 	to       []string
@@ -57,7 +58,7 @@ type shipOptions struct {
 }
 
 func (o *shipOptions) addFlags(f *pflag.FlagSet) {
-	o.buildOptions.addFlags(f)
+	addBuildFlags(f, &o.build)
 	if !o.update {
 		f.StringVar(&o.name, "name", "", "name of the instance (default: the pack's)")
 		f.StringArrayVar(&o.to, "to", nil, "peer to ship to: a multiaddr or a ticket, like --peer (repeatable)")
@@ -202,7 +203,7 @@ func (a *app) shipFrom(ctx context.Context, s *store.Store, arg string, want shi
 	if err != nil {
 		return t, fmt.Errorf("pack %s: %w", t.pack, err)
 	}
-	a.warnPackCredentials(root)
+	packer.WarnCredentials(ctx, root)
 	own, err := a.ownSSHKey()
 	if err != nil {
 		return t, err

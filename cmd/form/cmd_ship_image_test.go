@@ -14,6 +14,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/imagetest"
 	"github.com/formthefog/formation/store"
@@ -38,7 +39,7 @@ func newShipper(t *testing.T, registry *imagetest.Registry) *shipper {
 	w := u.shelf()
 	defer w.close()
 	must(u.t, w.s.SetName(formfile.DefaultFrom, w.base, nil))
-	t.Setenv(mirrorsVariable, "*="+registry.Host)
+	t.Setenv(packer.MirrorsVariable, "*="+registry.Host)
 	t.Setenv("DOCKER_CONFIG", u.dir)
 	t.Chdir(t.TempDir())
 	return u
@@ -54,7 +55,7 @@ func serverImage(release string) v1.Image {
 	return imagetest.Must(imagetest.Image(v1.Config{
 		Entrypoint: []string{"/start"}, Cmd: []string{"serve"}, Env: []string{"PATH=/opt/bin", "PORT=80"},
 		ExposedPorts: map[string]struct{}{"80/tcp": {}}, Healthcheck: &v1.HealthConfig{Test: []string{"CMD", "/check"}},
-		Labels: map[string]string{flagsLabel: "--public 80"}, // must never count as the owner's flags
+		Labels: map[string]string{packer.FlagsLabel: "--public 80"}, // must never count as the owner's flags
 	}, imagetest.Must(imagetest.Layer(imagetest.Program("start", release)))))
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -69,8 +70,8 @@ func (a *app) readShipOverrides(o shipOptions) (w shipOverrides, err error) {
 	if o.hold < 0 {
 		return w, usererr.Errorf(api.ExitUsage, "--hold: %s is negative", o.hold)
 	}
-	if o.name != "" && !instanceName.MatchString(o.name) {
-		return w, invalidNameError(o.name)
+	if err := packer.CheckName(o.name); err != nil {
+		return w, err
 	}
 	w.replicas = o.replicas
 	if w.env, err = parseEdits("--env", o.env, checkEnv); err != nil {
@@ -97,17 +98,6 @@ func (a *app) readShipOverrides(o shipOptions) (w shipOverrides, err error) {
 	// Read the secrets last, because this may prompt on the terminal.
 	w.secrets, err = a.readSecrets(o.secrets)
 	return w, err
-}
-
-var instanceName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
-
-func invalidNameError(name string) error {
-	e := usererr.Errorf(api.ExitUsage, "--name: %.80q is not a valid name; use at most 63 lower-case letters, digits and hyphens", name)
-	like := strings.Trim(regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(name), "-"), "-")
-	if instanceName.MatchString(like) {
-		e.Hint("--name %s", like)
-	}
-	return e
 }
 
 // validate signs a trial spec with a throwaway key. This finds settings that do not fit into a

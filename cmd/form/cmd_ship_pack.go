@@ -9,76 +9,55 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 )
 
-// packToShip returns the pack that arg names. It builds a folder and imports an image. The draft of
-// an existing pack has no root yet, because the pack may have to come from the swarm.
-func (a *app) packToShip(ctx context.Context, s *store.Store, arg string, o shipOptions) (d packDraft, err error) {
-	exists := true
-	if _, notCID := cid.Decode(arg); notCID != nil {
-		if exists, err = namesLocalPack(ctx, s, arg); err != nil {
-			return d, err
-		}
+func (a *app) packToShip(ctx context.Context, s *store.Store, arg string, o shipOptions) (packer.Draft, error) {
+	r, err := a.completeRequest(o.build, arg)
+	if err != nil {
+		return packer.Draft{}, err
 	}
-	if !exists {
-		in, err := readContext(arg, o.buildOptions)
-		if err != nil {
-			return d, err
-		}
-		in.name, in.ships = o.name, true
-		return a.draftPack(ctx, s, in)
-	}
-	if err := o.refuseUnused(arg, false, false); err != nil {
-		return d, err
-	}
-	if _, err := readPullPolicy(o.pull, image.PullNever); err != nil {
-		return d, err
-	}
-	if looksLikeImage(arg) {
-		a.p.Note("%s is the name of a local pack; for the registry's image, write %s:latest", arg, arg)
-	}
-	d.id, err = resolvePack(ctx, s, arg)
-	return d, err
+	r.Name = o.name
+	return a.packer(s).Draft(ctx, r)
 }
 
 // completePack makes a draft complete in s, and applies the flags of this and earlier ships. An
 // existing pack without flags is shipped unchanged, which a rollback relies on.
-func (a *app) completePack(ctx context.Context, c *swarm.Conn, s *store.Store, d packDraft, o shipOptions) (cid.Cid, error) {
-	if d.root == nil {
-		here, err := s.Complete(ctx, d.id)
+func (a *app) completePack(ctx context.Context, c *swarm.Conn, s *store.Store, d packer.Draft, o shipOptions) (cid.Cid, error) {
+	if d.Root == nil {
+		here, err := s.Complete(ctx, d.ID)
 		if errors.Is(err, store.ErrNotFound) || err == nil && !here {
-			err = a.fetchPack(ctx, c, s, d.id)
+			err = a.fetchPack(ctx, c, s, d.ID)
 		}
-		if err != nil || o.overrides.isEmpty() {
-			return d.id, err
+		if err != nil || len(o.build.Overrides) == 0 {
+			return d.ID, err
 		}
-		if d.root, err = s.Pack(ctx, d.id); err != nil {
-			return cid.Undef, fmt.Errorf("pack %s: %w", d.id, err)
+		if d.Root, err = s.Pack(ctx, d.ID); err != nil {
+			return cid.Undef, fmt.Errorf("pack %s: %w", d.ID, err)
 		}
 	}
-	own, err := recordedOverrides(d.root.Run)
+	own, err := packer.RecordedOverrides(d.Root.Run)
 	if err != nil {
 		return cid.Undef, err
 	}
-	earlier, err := a.earlierOverrides(ctx, c, s, d.root, o)
+	earlier, err := a.earlierOverrides(ctx, c, s, d.Root, o)
 	if err != nil {
 		return cid.Undef, err
 	}
-	earlier = earlier.except(own)
-	if kept := earlier.except(o.overrides); !kept.isEmpty() {
-		a.p.Note("%s keeps the flags of earlier ships: %s\nhint: --reset drops them", o.instanceNameFor(d.root), kept)
+	earlier = earlier.Except(own)
+	if kept := earlier.Except(o.build.Overrides); len(kept) > 0 {
+		a.p.Note("%s keeps the flags of earlier ships: %s\nhint: --reset drops them", o.instanceNameFor(d.Root), kept)
 	}
-	return a.finishPack(ctx, s, d, o.name, earlier.mergedWith(o.overrides))
+	return a.packer(s).Finish(ctx, d, o.name, earlier.MergedWith(o.build.Overrides))
 }
 
 // earlierOverrides returns the flags that the instance's current pack was made with.
-func (a *app) earlierOverrides(ctx context.Context, c *swarm.Conn, s *store.Store, next *store.Root, o shipOptions) (overrides, error) {
+func (a *app) earlierOverrides(ctx context.Context, c *swarm.Conn, s *store.Store, next *store.Root, o shipOptions) (packer.Overrides, error) {
 	if o.reset {
 		return nil, nil
 	}
@@ -92,7 +71,7 @@ func (a *app) earlierOverrides(ctx context.Context, c *swarm.Conn, s *store.Stor
 	}
 	spec, _ := findSpec(au, inst)
 	if present := a.findRoot(ctx, c, s, spec.Pack); present != nil {
-		return recordedOverrides(present.Run)
+		return packer.RecordedOverrides(present.Run)
 	}
 	if ctx.Err() != nil || next.Run.Image == "" {
 		return nil, ctx.Err()
@@ -114,14 +93,14 @@ func (a *app) warnLostSettings(name string, present, next *store.Root, o shipOpt
 	if o.reset {
 		return
 	}
-	if flags := packLabel(present.Run, flagsLabel); flags != "" && packLabel(next.Run, flagsLabel) == "" {
+	if flags := packer.Label(present.Run, packer.FlagsLabel); flags != "" && packer.Label(next.Run, packer.FlagsLabel) == "" {
 		a.p.Warn("%s ran with flags that this pack does not have\nhint: to set them again: form manage update %s %s", name, name, flags)
 		return
 	}
-	if next.Run.MemoryBytes < present.Run.MemoryBytes && next.Run.Image != "" && o.overrides.index("memory") < 0 {
+	if next.Run.MemoryBytes < present.Run.MemoryBytes && next.Run.Image != "" && !o.build.Overrides.Has("memory") {
 		a.p.Warn("the memory of %s shrinks to %s\nhint: to keep it: form manage update %s --memory %s", name, phrase.Bytes(next.Run.MemoryBytes), name, formfileSize(present.Run.MemoryBytes))
 	}
-	if next.Run.VCPU < present.Run.VCPU && next.Run.Image != "" && o.overrides.index("cpus") < 0 {
+	if next.Run.VCPU < present.Run.VCPU && next.Run.Image != "" && !o.build.Overrides.Has("cpus") {
 		a.p.Warn("%s shrinks to %s\nhint: to keep the current number: form manage update %s --cpus %d", name, phrase.Count(next.Run.VCPU, "virtual CPU"), name, present.Run.VCPU)
 	}
 }

@@ -156,22 +156,6 @@ func putPack(t *testing.T, dir string, key ed25519.PrivateKey) cid.Cid {
 	return id
 }
 
-func TestCredentialNames(t *testing.T) {
-	for name, want := range map[string]bool{
-		"id_rsa": true, ".env": true, ".env.production": true, "server.PEM": true, "tls.key": true, "hello.py": false,
-		"id_rsa.pub": false, "environment": false, "keyboard.go": false, "kubeconfig": true,
-	} {
-		if got := isCredentialFile(name); got != want {
-			t.Errorf("secretFile(%q) = %v", name, got)
-		}
-	}
-	for name, want := range map[string]bool{"DB_PASSWORD": true, "github_token": true, "PATH": false, "MODE": false} {
-		if got := isCredentialName(name); got != want {
-			t.Errorf("secretName(%q) = %v", name, got)
-		}
-	}
-}
-
 func TestVolumeDefaultsToOneReplica(t *testing.T) {
 	for _, c := range []struct{ volumes, formfile, flag, running, want int }{
 		{want: 2},

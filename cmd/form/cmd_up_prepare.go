@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -138,16 +139,16 @@ func (d *deployment) obtainImage(ctx context.Context, s *upService) (img *image.
 	switch img = d.images[source]; {
 	case img != nil:
 	case b == nil:
-		img, err = d.app.pullImage(ctx, d.store, s.Image, d.options.pullPolicy(s.Pull))
+		img, err = d.app.packer(d.store).PullImage(ctx, s.Image, d.options.pullPolicy(s.Pull))
 	default:
 		pull := image.PullMissing
 		if b.Pull {
 			pull = image.PullAlways
 		}
 		d.app.p.Note("building %s", s.Name)
-		img, err = d.app.buildDockerfile(ctx, d.store, dockerBuild{
-			dir: b.Context, file: b.Dockerfile, inline: b.Inline, target: b.Target, args: b.Args, secrets: b.Secrets,
-			pull: d.options.pullPolicy(pull), noCache: b.NoCache || d.options.noCache,
+		img, err = d.app.packer(d.store).BuildDockerfile(ctx, packer.DockerBuild{
+			Dir: b.Context, File: b.Dockerfile, Inline: b.Inline, Target: b.Target, Args: b.Args, Secrets: b.Secrets,
+			Pull: d.options.pullPolicy(pull), NoCache: b.NoCache || d.options.noCache,
 		})
 	}
 	d.images[source] = img
@@ -164,18 +165,14 @@ func (d *deployment) prepareService(ctx context.Context, s *upService) ([]compos
 		return []compose.Finding{s.Finding(compose.Refusal, "image", err.Error())}, nil
 	}
 	if len(r.Files) > 0 {
-		im, err := d.app.newImporter(d.store)
-		if err != nil {
-			return nil, err
-		}
-		if img, err = im.AddFiles(ctx, img, r.Files); err != nil {
+		if img, err = d.app.packer(d.store).AddFiles(ctx, img, r.Files); err != nil {
 			return nil, err
 		}
 	}
 	if err := d.compareRelease(s, r, img); err != nil {
 		return nil, err
 	}
-	pack, err := d.app.putImagePack(ctx, d.store, s.Instance, img, r.Run)
+	pack, err := d.app.packer(d.store).PutImage(ctx, s.Instance, img, r.Run)
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -40,7 +41,7 @@ func addProjectFlags(f *pflag.FlagSet, o *compose.Options) {
 
 func (a *app) loadProject(ctx context.Context, o compose.Options, load func(context.Context, compose.Options) (*compose.Project, error)) (*compose.Project, error) {
 	o.Stdin, o.Environ, o.Arch = a.stdin, os.Environ(), runtime.GOARCH
-	o.IsCredential, o.Excluder = isCredentialFile, readMountIgnore
+	o.IsCredential, o.Excluder = packer.IsCredentialFile, readMountIgnore
 	p, err := load(ctx, o)
 	switch {
 	case err == nil || ctx.Err() != nil:
@@ -62,7 +63,7 @@ func readMountIgnore(dir string) (func(string, bool) bool, error) {
 	if runtime.GOOS != "linux" {
 		return nil, errors.New("form reads its .formignore only on Linux")
 	}
-	return loadExcluder(dir)
+	return packer.LoadExcluder(dir)
 }
 
 // reportFindings prints findings, and fails if one is a refusal.

@@ -15,6 +15,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/imagetest"
@@ -53,7 +54,7 @@ func newComposeHome(t *testing.T) *composeHome {
 	}
 	registry := imagetest.NewRegistry()
 	t.Cleanup(registry.Close)
-	t.Setenv(mirrorsVariable, "*="+registry.Host)
+	t.Setenv(packer.MirrorsVariable, "*="+registry.Host)
 	for _, tag := range []string{"1", "2"} {
 		layer := imagetest.Must(imagetest.Layer(imagetest.Program("app", tag)))
 		imagetest.Must(registry.Push("library/app:"+tag, imagetest.Must(imagetest.Image(v1.Config{Cmd: []string{"/app"}}, layer))))

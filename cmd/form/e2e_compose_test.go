@@ -16,6 +16,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/internal/imagetest"
 )
 
@@ -53,7 +54,7 @@ func TestE2ECompose(t *testing.T) {
 	base := requireEnv(t, "FORMATION_BASE")
 	f := newFleet(t, 1, "--mesh", "userspace")
 	u := f.as(f.nodes[0])
-	u.extra = append(u.extra, mirrorsVariable+"=*="+serveShopImages(t))
+	u.extra = append(u.extra, packer.MirrorsVariable+"=*="+serveShopImages(t))
 	u.must("kit", "init", "--yes")
 	u.must("base", "import", base)
 	dir := t.TempDir()

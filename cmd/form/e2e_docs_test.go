@@ -23,6 +23,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/internal/doctest"
 	"github.com/formthefog/formation/internal/imagetest"
 	"github.com/formthefog/formation/internal/testwait"
@@ -120,7 +121,7 @@ func newDocsHost(t *testing.T, name, files string, gateway http.Handler) *docsHo
 	const proxy = "127.0.0.1:3128"
 	h := &docsHost{t: t, ns: wgtest.NewNamespace(t, "docs-"+name), dir: imagetest.Must(os.MkdirTemp("", "form-docs-"))} // a socket's path must be short
 	h.env = []string{"NAME=" + name, "HOME=" + h.dir, "PATH=" + requireEnv(t, "FORMATION_BIN") + ":" + os.Getenv("PATH"), "FILES=" + files,
-		"REPO=" + imagetest.Must(filepath.Abs("../..")), "http_proxy=http://" + proxy, "no_proxy=localhost", mirrorsVariable + "=*=http://" + proxy}
+		"REPO=" + imagetest.Must(filepath.Abs("../..")), "http_proxy=http://" + proxy, "no_proxy=localhost", packer.MirrorsVariable + "=*=http://" + proxy}
 	var listener net.Listener
 	if err := h.ns.Do(func() (err error) { listener, err = net.Listen("tcp", proxy); return err }); err != nil {
 		t.Fatal(err)

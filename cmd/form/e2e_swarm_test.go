@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -80,7 +81,7 @@ func emptyFleet(t *testing.T) *fleet {
 			f.env = append(f.env, kv)
 		}
 	}
-	f.env = append(f.env, "HOME="+f.home(), mirrorsVariable+"="+noRegistry, "FORM_PASSWORD=correct-horse", "XDG_RUNTIME_DIR="+filepath.Join(dir, "run"))
+	f.env = append(f.env, "HOME="+f.home(), packer.MirrorsVariable+"="+noRegistry, "FORM_PASSWORD=correct-horse", "XDG_RUNTIME_DIR="+filepath.Join(dir, "run"))
 	t.Cleanup(f.stop)
 	return f
 }

@@ -73,9 +73,14 @@ func TestSocketPermissionHints(t *testing.T) {
 
 func TestMissingBaseNamesImport(t *testing.T) {
 	h := newHome(t)
-	a, c, _ := h.app()
-	_, unpublished := a.resolveBase(t.Context(), c, "none:1", nil)
-	for _, err := range []error{unpublished, a.explainMissingBase("none:1", unpublished), a.explainMissingBase("none:1", &swarm.UnreachableError{})} {
+	a, _, _ := h.app()
+	w := h.shelf()
+	defer w.close()
+	_, unpublished := a.packer(w.s).FetchBase(t.Context(), "none:1")
+	_, missing := a.packer(w.s).EnsureBase(t.Context(), "none:1")
+	a.flags.api = "unix://" + h.socket() + "-none"
+	_, unreachable := a.packer(w.s).EnsureBase(t.Context(), "none:1")
+	for _, err := range []error{unpublished, missing, unreachable} {
 		if _, hints, _ := a.explainError(err); strings.Count(strings.Join(hints, "\n"), "form base import FILE") != 1 {
 			t.Errorf("%v: %q", err, hints)
 		}

@@ -17,12 +17,13 @@ import (
 	"syscall"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/tools"
 )
 
 func main() {
-	sandboxMain()
+	packer.SandboxMain()
 	if err := tools.AddSbinToPath(); err != nil {
 		fmt.Fprintln(os.Stderr, "form: PATH:", err)
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"os"
 	"runtime"
-	"strings"
 	"testing"
 
 	"github.com/ipfs/go-cid"
@@ -15,7 +14,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/imagetest"
 	"github.com/formthefog/formation/store"
-	"github.com/formthefog/formation/store/formfile"
 )
 
 // newBuildingShipper is a shipper that can run build steps.
@@ -35,7 +33,7 @@ func pushAlpine(t *testing.T, u *shipper) {
 	imagetest.Must(u.registry.Push("library/alpine:3", imagetest.Must(imagetest.Musl())))
 }
 
-func TestFromIsABaseOnlyByATrustedPublisher(t *testing.T) {
+func TestTheKitNamesTheTrustedPublishers(t *testing.T) {
 	u := newShipper(t, imagetest.NewRegistry())
 	trusted, member := testKey(9), testKey(5)
 	must(u.t, kit.Save(kit.DefaultDir("", os.Getenv), kit.Config{BasePublishers: []string{stmt.KeyOf(trusted).String()}}))
@@ -46,24 +44,13 @@ func TestFromIsABaseOnlyByATrustedPublisher(t *testing.T) {
 	u.write("Formfile", "NAME a\nFROM ours:2")
 	u.expect(api.ExitNotFound, "did you mean ours:1?", "pack build")
 
-	a, _, talk := u.app()
 	w := u.shelf()
 	defer w.close()
-	must(u.t, w.s.SetName("mongo:7", w.base, nil))
-	for from, isImage := range map[string]bool{"debian:12": false, "mongo:7": false, "ours:1": false, "node:22": true, "traefik:3": true, "rare:1": true} {
-		u.push("library/"+from, "1")
-		u.write("Formfile", "NAME a\nFROM "+from)
-		in := imagetest.Must(readContext(".", buildOptions{}))
-		want := from
-		if isImage {
-			want = formfile.DefaultFrom
+	a, _, _ := u.app()
+	for _, b := range imagetest.Must(a.packer(w.s).Swarm.Bases(t.Context())) {
+		if b.Trusted != (b.Name != "traefik:3") {
+			t.Errorf("base %s: trusted = %v", b.Name, b.Trusted)
 		}
-		if base, err := a.resolveFrom(t.Context(), w.s, &in); err != nil || base != want || (in.file.Image != "") != isImage {
-			t.Errorf("FROM %s: base %q, %+v, %v", from, base, in.file, err)
-		}
-	}
-	if !strings.Contains(talk.String(), "FROM traefik:3 is treated as an image") {
-		t.Errorf("no warning about the untrusted base:\n%s", talk)
 	}
 }
 

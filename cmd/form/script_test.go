@@ -13,6 +13,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -20,11 +21,11 @@ import (
 const noRegistry = "*=127.0.0.1:0"
 
 func TestMain(m *testing.M) {
-	sandboxMain() // form commit starts this binary to write a layer
+	packer.SandboxMain() // form commit starts this binary to write a layer
 	if os.Getenv("FORM_TEST_MAIN") != "" {
 		main() // run as form, for a test or one of its child processes
 	}
-	if err := os.Setenv(mirrorsVariable, noRegistry); err != nil {
+	if err := os.Setenv(packer.MirrorsVariable, noRegistry); err != nil {
 		panic(err)
 	}
 	testscript.Main(m, map[string]func(){"form": main})
@@ -39,7 +40,7 @@ func TestScript(t *testing.T) {
 				e.Setenv(v, "")
 			}
 			e.Setenv("HOME", filepath.Join(e.WorkDir, "home"))
-			e.Setenv(mirrorsVariable, noRegistry)
+			e.Setenv(packer.MirrorsVariable, noRegistry)
 			// A daemon that happens to run on this machine must not answer.
 			e.Setenv("FORM_API", "unix://"+filepath.Join(e.WorkDir, "none.sock"))
 			for name, lasts := range map[string]time.Duration{"TICKET": time.Hour, "ENDED_TICKET": -time.Hour} {

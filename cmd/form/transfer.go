@@ -66,19 +66,6 @@ func (a *app) fetchPack(ctx context.Context, c *swarm.Conn, s *store.Store, id c
 // maxSources is the number of nodes that a fetch asks at once.
 const maxSources = 4
 
-// pullPack connects and fetches a pack or base, unless s already has all of it.
-func (a *app) pullPack(ctx context.Context, s *store.Store, id cid.Cid) (err error) {
-	if ok, err := s.Complete(ctx, id); err != nil || ok {
-		return err
-	}
-	c, err := a.connect(ctx, s)
-	if err != nil {
-		return err
-	}
-	defer closeKeepingError(c, &err)
-	return a.fetchPack(ctx, c, s, id)
-}
-
 // rootTimeout limits the time to fetch one root block from the swarm.
 const rootTimeout = 10 * time.Second
 

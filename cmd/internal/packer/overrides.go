@@ -1,4 +1,4 @@
-package main
+package packer
 
 import (
 	"cmp"
@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/google/shlex"
-	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -25,10 +24,11 @@ const (
 	shipLabels      = "formation.ship."
 	pulledLabel     = shipLabels + "pulled"     // the reference of the image that the pack runs
 	entrypointLabel = shipLabels + "entrypoint" // JSON: the arguments that precede a --command
-	flagsLabel      = shipLabels + "flags"      // the overrides, as on a command line
+	FlagsLabel      = shipLabels + "flags"      // the overrides, as on a command line
 )
 
-func packLabel(cfg store.RunConfig, key string) string {
+// Label returns the value of a pack's label, or "".
+func Label(cfg store.RunConfig, key string) string {
 	for _, l := range cfg.Labels {
 		if l.Key == key {
 			return l.Value
@@ -56,25 +56,13 @@ type override struct {
 	words  []string   // of --command and --entrypoint
 }
 
-// overrides are sorted by flag, so that the order on the command line does not change the pack.
-type overrides []override
+// Overrides change the settings of a pack, as --memory and similar flags do. They are sorted by
+// flag, so that the order on the command line does not change the pack.
+type Overrides []override
 
-func (o *overrides) addFlags(f *pflag.FlagSet) {
-	for flag, usage := range map[string]string{
-		"memory":     "memory `SIZE`, such as 1G (default: the Formfile's, else 512M)",
-		"cpus":       "number `N` of virtual CPUs (default: the Formfile's, else 1)",
-		"disk":       "disk `SIZE` (default: the Formfile's, else 5G)",
-		"expose":     "`PORT`[/udp] that other instances may reach (repeatable)",
-		"public":     "`PORT`[/udp] that anyone may reach through ingress nodes (repeatable)",
-		"volume":     "`PATH`[:SIZE]: a folder that outlives releases (default 5G; repeatable)",
-		"command":    "`WORDS` that replace the CMD of an image, or the ENTRYPOINT of a Formfile",
-		"entrypoint": "`WORDS` that replace the ENTRYPOINT of an image, and drop its CMD",
-	} {
-		f.Func(flag, usage, func(value string) error { return o.add(flag, value) })
-	}
-}
-
-func (o *overrides) add(flag, value string) (err error) {
+// Add validates and adds one override. flag is memory, cpus, disk, expose, public, volume, command
+// or entrypoint.
+func (o *Overrides) Add(flag, value string) (err error) {
 	v := override{flag: flag, value: value, setting: flag}
 	switch flag {
 	case "command", "entrypoint":
@@ -88,7 +76,7 @@ func (o *overrides) add(flag, value string) (err error) {
 		err = v.parseAsInstruction(flag, value)
 	}
 	if err == nil {
-		*o = o.mergedWith(overrides{v})
+		*o = o.MergedWith(Overrides{v})
 	}
 	return err
 }
@@ -163,14 +151,17 @@ func parseCommandFlag(text string) (words []string, err error) {
 	return words, err
 }
 
-func (o overrides) isEmpty() bool { return len(o) == 0 }
+// Has reports whether o contains the flag.
+func (o Overrides) Has(flag string) bool {
+	return slices.ContainsFunc(o, func(v override) bool { return v.flag == flag })
+}
 
-func (o overrides) index(setting string) int {
+func (o Overrides) index(setting string) int {
 	return slices.IndexFunc(o, func(v override) bool { return v.setting == setting })
 }
 
-// mergedWith returns o and later together. For the same setting, later wins.
-func (o overrides) mergedWith(later overrides) overrides {
+// MergedWith returns o and later together. For the same setting, later wins.
+func (o Overrides) MergedWith(later Overrides) Overrides {
 	out := slices.Clone(o)
 	for _, v := range later {
 		switch at := out.index(v.setting); {
@@ -184,13 +175,13 @@ func (o overrides) mergedWith(later overrides) overrides {
 	return out
 }
 
-// except returns o without the settings in others.
-func (o overrides) except(others overrides) overrides {
+// Except returns o without the settings in others.
+func (o Overrides) Except(others Overrides) Overrides {
 	return slices.DeleteFunc(slices.Clone(o), func(v override) bool { return others.index(v.setting) >= 0 })
 }
 
 // String formats the overrides as command-line flags.
-func (o overrides) String() string {
+func (o Overrides) String() string {
 	var words []string
 	for _, v := range o {
 		value := v.value
@@ -202,25 +193,26 @@ func (o overrides) String() string {
 	return strings.Join(words, " ")
 }
 
-func recordedOverrides(cfg store.RunConfig) (o overrides, err error) {
-	words, err := shlex.Split(packLabel(cfg, flagsLabel))
+// RecordedOverrides returns the overrides that a pack was made with.
+func RecordedOverrides(cfg store.RunConfig) (o Overrides, err error) {
+	words, err := shlex.Split(Label(cfg, FlagsLabel))
 	for ; err == nil && len(words) >= 2; words = words[2:] {
-		err = o.add(strings.TrimPrefix(words[0], "--"), words[1])
+		err = o.Add(strings.TrimPrefix(words[0], "--"), words[1])
 	}
 	if err != nil || len(words) > 0 {
-		return nil, usererr.Errorf(api.ExitUsage, "cannot read the flags that the pack was made with: %.200q", packLabel(cfg, flagsLabel)).
+		return nil, usererr.Errorf(api.ExitUsage, "cannot read the flags that the pack was made with: %.200q", Label(cfg, FlagsLabel)).
 			Hint("ship its folder or image with --reset, and repeat the flags that it needs")
 	}
 	return o, nil
 }
 
 // apply changes a pack's settings and records the flags. The note is for the user.
-func (o overrides) apply(cfg *store.RunConfig) (note string, err error) {
-	recorded, err := recordedOverrides(*cfg)
+func (o Overrides) apply(cfg *store.RunConfig) (note string, err error) {
+	recorded, err := RecordedOverrides(*cfg)
 	if err != nil {
 		return "", err
 	}
-	all := recorded.mergedWith(o)
+	all := recorded.MergedWith(o)
 	cfg.Expose, cfg.Volumes = slices.Clone(cfg.Expose), slices.Clone(cfg.Volumes)
 	original := cfg.Entrypoint
 	if err := all.replaceCommand(cfg); err != nil {
@@ -232,7 +224,7 @@ func (o overrides) apply(cfg *store.RunConfig) (note string, err error) {
 	for _, v := range all {
 		v.applyTo(cfg)
 	}
-	setPackLabel(cfg, flagsLabel, all.String())
+	setPackLabel(cfg, FlagsLabel, all.String())
 	if err := cfg.Settings.Check(); err != nil {
 		return "", usererr.Errorf(api.ExitUsage, "--volume: %w", err)
 	}
@@ -273,10 +265,10 @@ func (v override) namesPort(p store.Port) bool {
 }
 
 // replaceCommand applies --entrypoint and --command as docker run does.
-func (o overrides) replaceCommand(cfg *store.RunConfig) error {
+func (o Overrides) replaceCommand(cfg *store.RunConfig) error {
 	entrypoint, command := o.index("entrypoint"), o.index("command")
 	var words []string
-	switch label := packLabel(*cfg, entrypointLabel); {
+	switch label := Label(*cfg, entrypointLabel); {
 	case entrypoint >= 0:
 		words = o[entrypoint].words
 	case command < 0:
@@ -296,7 +288,7 @@ func (o overrides) replaceCommand(cfg *store.RunConfig) error {
 
 // dropReadiness removes the ports and the health check of a replaced command; with them, a worker
 // would never become ready. A port that a flag names stays, and so does its health check.
-func (o overrides) dropReadiness(cfg *store.RunConfig) (note string) {
+func (o Overrides) dropReadiness(cfg *store.RunConfig) (note string) {
 	var dropped []string
 	keep := ""
 	cfg.Expose = slices.DeleteFunc(cfg.Expose, func(p store.Port) bool {

@@ -1,27 +1,27 @@
-package main
+package packer
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
-	"fmt"
+	"io"
 	"path/filepath"
 	"regexp"
 	"runtime"
 	"strings"
 
 	"github.com/distribution/reference"
-	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
-	"github.com/formthefog/formation/store/formfile"
 )
 
-// mirrorsVariable maps registries to their mirrors.
-const mirrorsVariable = "FORM_REGISTRY_MIRRORS"
+// MirrorsVariable is the environment variable that maps registries to their mirrors.
+const MirrorsVariable = "FORM_REGISTRY_MIRRORS"
 
 var mirrorEntry = regexp.MustCompile(`^([^\s=/]+)\s*=\s*([^\s=@]+)$`)
 
@@ -34,29 +34,29 @@ func parseMirrors(text string) (map[string]string, error) {
 		}
 		m := mirrorEntry.FindStringSubmatch(entry)
 		if m == nil { // do not print the entry: it may contain a password
-			return nil, usererr.Errorf(api.ExitUsage, "%s: entry %d is not of the form registry=mirror", mirrorsVariable, i+1).
-				Hint("for example: %s='docker.io=mirror.example.org,*=127.0.0.1:5000'", mirrorsVariable)
+			return nil, usererr.Errorf(api.ExitUsage, "%s: entry %d is not of the form registry=mirror", MirrorsVariable, i+1).
+				Hint("for example: %s='docker.io=mirror.example.org,*=127.0.0.1:5000'", MirrorsVariable)
 		}
 		mirrors[m[1]] = m[2]
 	}
 	return mirrors, nil
 }
 
-func (a *app) newImporter(s *store.Store) (*image.Importer, error) {
-	mirrors, err := parseMirrors(a.getenv(mirrorsVariable))
+func (p *Packer) newImporter() (*image.Importer, error) {
+	mirrors, err := parseMirrors(p.Mirrors)
 	if err != nil {
 		return nil, err
 	}
-	return &image.Importer{Store: s, CacheDir: filepath.Join(a.kitDir().Cache, "images"), Arch: runtime.GOARCH, Mirrors: mirrors}, nil
+	return &image.Importer{Store: p.Store, CacheDir: filepath.Join(p.CacheDir, "images"), Arch: runtime.GOARCH, Mirrors: mirrors}, nil
 }
 
-// importImage runs one import with a progress bar, and prints the name of the image.
-func (a *app) importImage(ctx context.Context, s *store.Store, title string, read func(*image.Importer) (*image.Image, error)) (*image.Image, error) {
-	im, err := a.newImporter(s)
+// importImage runs one import as a step, and emits the name of the image.
+func (p *Packer) importImage(ctx context.Context, title string, read func(*image.Importer) (*image.Image, error)) (*image.Image, error) {
+	im, err := p.newImporter()
 	if err != nil {
 		return nil, err
 	}
-	task := a.p.Start(title)
+	task := progress.Start(ctx, KindImage, title)
 	im.Progress = func(_ string, done, total int64) { task.Progress(done, total) }
 	img, err := read(im)
 	task.Done()
@@ -66,13 +66,13 @@ func (a *app) importImage(ctx context.Context, s *store.Store, title string, rea
 	if err != nil {
 		return nil, err
 	}
-	a.p.Note("using image %s", img.Name)
+	progress.Note(ctx, KindImage, "using image %s", img.Name)
 	return img, nil
 }
 
-// pullImage imports an image of a registry. Its error has an exit code and hints.
-func (a *app) pullImage(ctx context.Context, s *store.Store, ref string, policy image.PullPolicy) (*image.Image, error) {
-	img, err := a.importImage(ctx, s, "pulling "+ref, func(im *image.Importer) (*image.Image, error) {
+// PullImage imports an image of a registry. Its error has an exit code and hints.
+func (p *Packer) PullImage(ctx context.Context, ref string, policy image.PullPolicy) (*image.Image, error) {
+	img, err := p.importImage(ctx, "pulling "+ref, func(im *image.Importer) (*image.Image, error) {
 		img, err := im.Pull(ctx, ref, policy)
 		if policy != image.PullAlways || !errors.Is(err, image.ErrUnreachable) {
 			return img, err
@@ -81,7 +81,7 @@ func (a *app) pullImage(ctx context.Context, s *store.Store, ref string, policy 
 		if cacheErr != nil {
 			return nil, err // the registry's error is the useful one
 		}
-		a.p.Warn("%v; using the copy that was pulled earlier", err)
+		progress.Warn(ctx, KindImage, "%v; using the copy that was pulled earlier", err)
 		return known, nil
 	})
 	return img, explainPull(err, ref, policy)
@@ -104,10 +104,10 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 	case errors.As(err, &x509.UnknownAuthorityError{}):
 		return usererr.Errorf(api.ExitUnreachable, "%w", err).Hint("if the registry uses a private certificate authority, set SSL_CERT_FILE to its certificate")
 	case errors.Is(err, image.ErrRateLimit):
-		return usererr.Errorf(api.ExitUnreachable, "%w", err).Hint("set %s to use a mirror", mirrorsVariable)
+		return usererr.Errorf(api.ExitUnreachable, "%w", err).Hint("set %s to use a mirror", MirrorsVariable)
 	case errors.Is(err, image.ErrUnreachable):
 		return usererr.Errorf(api.ExitUnreachable, "%w", err).
-			Hint("check the network; HTTPS_PROXY sets a proxy, and %s a mirror", mirrorsVariable)
+			Hint("check the network; HTTPS_PROXY sets a proxy, and %s a mirror", MirrorsVariable)
 	case errors.Is(err, image.ErrInvalid):
 		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("if other tools can pull it, check for a proxy that changes the registry's answers")
 	}
@@ -115,10 +115,10 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 }
 
 // loadImage imports an image file or an OCI layout, or standard input for "-".
-func (a *app) loadImage(ctx context.Context, s *store.Store, path string) (*image.Image, error) {
-	img, err := a.importImage(ctx, s, "reading the image", func(im *image.Importer) (*image.Image, error) {
+func (p *Packer) loadImage(ctx context.Context, path string, stdin io.Reader) (*image.Image, error) {
+	img, err := p.importImage(ctx, "reading the image", func(im *image.Importer) (*image.Image, error) {
 		if path == "-" {
-			return im.Read(ctx, a.stdin)
+			return im.Read(ctx, cmp.Or[io.Reader](stdin, strings.NewReader("")))
 		}
 		return im.Load(ctx, path)
 	})
@@ -132,32 +132,32 @@ func (a *app) loadImage(ctx context.Context, s *store.Store, path string) (*imag
 	return img, err
 }
 
-// pruneImageCache forgets the images whose layers the store no longer has.
-func (a *app) pruneImageCache(s *store.Store) error {
-	im, err := a.newImporter(s)
-	if err == nil {
-		_, err = im.Prune()
+// readImageConfig returns an image's run configuration, with command in place of its own if command
+// is set. The notes name the settings that Formation does not support.
+func readImageConfig(img image.Image, command []string) (cfg store.RunConfig, notes []string, err error) {
+	if len(command) > 0 {
+		img.Config.Entrypoint, img.Config.Cmd = command, nil
 	}
-	return err
+	if cfg, notes, err = img.RunConfig(); err != nil {
+		return cfg, nil, usererr.Errorf(api.ExitUsage, "%w", err).Hint("correct the setting in a Dockerfile that starts FROM this image")
+	}
+	return cfg, notes, nil
 }
 
-// putImagePack signs a pack that runs the image with cfg, on the default base's kernel.
-func (a *app) putImagePack(ctx context.Context, s *store.Store, name string, img *image.Image, cfg store.RunConfig) (cid.Cid, error) {
-	base, err := a.ensureBase(ctx, s, formfile.DefaultFrom)
-	if err != nil {
-		return cid.Undef, err
+// noteImageConfig calls readImageConfig and emits the notes.
+func noteImageConfig(ctx context.Context, img *image.Image, command []string) (store.RunConfig, error) {
+	cfg, notes, err := readImageConfig(*img, command)
+	for _, note := range notes {
+		progress.Note(ctx, KindSettings, "%s", note)
 	}
-	if cfg.Image == "" {
-		cfg.Image = img.Name
-	}
-	return a.signPack(ctx, s, store.Root{Name: name, Base: base, Layers: img.Layers, Run: cfg})
+	return cfg, err
 }
 
-// signPack stores a pack with this user as its author.
-func (a *app) signPack(ctx context.Context, s *store.Store, root store.Root) (cid.Cid, error) {
-	key, err := a.openKey()
+// AddFiles returns an image with copies of local files on top of img.
+func (p *Packer) AddFiles(ctx context.Context, img *image.Image, files []image.File) (*image.Image, error) {
+	im, err := p.newImporter()
 	if err != nil {
-		return cid.Undef, fmt.Errorf("sign pack %s: %w", root.Name, err)
+		return nil, err
 	}
-	return s.PutPack(ctx, root, key)
+	return im.AddFiles(ctx, img, files)
 }

@@ -1,7 +1,8 @@
-package main
+package packer
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -15,6 +16,7 @@ import (
 	"github.com/moby/patternmatcher/ignorefile"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/textfile"
 	"github.com/formthefog/formation/store"
@@ -24,8 +26,8 @@ import (
 // maxScan limits the number of files that are searched for credentials.
 const maxScan = 20000
 
-func (a *app) warnFormfileCredentials(in buildInput) error {
-	ignored, err := loadExcluder(in.dir)
+func warnFormfileCredentials(ctx context.Context, in buildInput) error {
+	ignored, err := LoadExcluder(in.dir)
 	if err != nil {
 		return err
 	}
@@ -35,14 +37,14 @@ func (a *app) warnFormfileCredentials(in buildInput) error {
 			sources = append(sources, st.Copy.Sources...)
 		}
 	}
-	return a.warnCredentials(in.dir, sources, ignored, ".formignore")
+	return warnCredentialFiles(ctx, in.dir, sources, ignored, ".formignore")
 }
 
 // warnDockerfileCredentials checks the names of the files that any stage of a Dockerfile copies.
-func (a *app) warnDockerfileCredentials(src packSource) error {
+func (p *Packer) warnDockerfileCredentials(ctx context.Context, src packSource) error {
 	sources, err := copiedSources(src.name)
 	if err != nil {
-		a.logger().Debug("cannot look for credentials", "err", err) // the build reports it, with its line
+		p.logger().Debug("cannot look for credentials", "err", err) // the build reports it, with its line
 		return nil
 	}
 	name := cmp.Or(firstExisting("", src.name+".dockerignore"), filepath.Join(src.dir, ".dockerignore"))
@@ -54,7 +56,7 @@ func (a *app) warnDockerfileCredentials(src packSource) error {
 		out, err := matcher.MatchesOrParentMatches(path)
 		return err == nil && out && !(isDir && matcher.Exclusions())
 	}
-	return a.warnCredentials(src.dir, sources, ignored, filepath.Base(name))
+	return warnCredentialFiles(ctx, src.dir, sources, ignored, filepath.Base(name))
 }
 
 func readIgnorePatterns(name string) (*patternmatcher.PatternMatcher, error) {
@@ -91,8 +93,8 @@ func copiedSources(dockerfile string) (sources []string, err error) {
 	return sources, nil
 }
 
-// warnCredentials warns about files below the sources whose names suggest a credential.
-func (a *app) warnCredentials(dir string, sources []string, ignored func(path string, isDir bool) bool, ignoreFile string) error {
+// warnCredentialFiles warns about files below the sources whose names suggest a credential.
+func warnCredentialFiles(ctx context.Context, dir string, sources []string, ignored func(path string, isDir bool) bool, ignoreFile string) error {
 	var found []string
 	seen := 0
 	visit := func(p string, d fs.DirEntry, err error) error {
@@ -106,7 +108,7 @@ func (a *app) warnCredentials(dir string, sources []string, ignored func(path st
 			if d.IsDir() {
 				return fs.SkipDir
 			}
-		case !d.IsDir() && isCredentialFile(d.Name()):
+		case !d.IsDir() && IsCredentialFile(d.Name()):
 			found = append(found, rel)
 		}
 		return nil
@@ -125,22 +127,22 @@ func (a *app) warnCredentials(dir string, sources []string, ignored func(path st
 	if len(found) > 0 {
 		slices.Sort(found)
 		found = slices.Compact(found)
-		a.p.Warn("these files look like credentials, and every member of the swarm can read a pack: %s\nhint: to leave them out, list them in %s", strings.Join(found[:min(len(found), 8)], ", "), ignoreFile)
+		progress.Warn(ctx, KindCredentials, "these files look like credentials, and every member of the swarm can read a pack: %s\nhint: to leave them out, list them in %s", strings.Join(found[:min(len(found), 8)], ", "), ignoreFile)
 	}
 	return nil
 }
 
-// warnPackCredentials warns about credentials in a pack's settings, which every member can read.
-func (a *app) warnPackCredentials(root *store.Root) {
+// WarnCredentials warns about credentials in a pack's settings, which every member can read.
+func WarnCredentials(ctx context.Context, root *store.Root) {
 	for _, u := range root.Run.Users {
 		if u.PasswordHash != "" {
-			a.p.Warn("the pack contains a password hash (user %s), and every member of the swarm can read it\nhint: remove passwd: from USER, and log in with an SSH key instead", u.Name)
+			progress.Warn(ctx, KindCredentials, "the pack contains a password hash (user %s), and every member of the swarm can read it\nhint: remove passwd: from USER, and log in with an SSH key instead", u.Name)
 			break
 		}
 	}
 	for _, e := range root.Run.Env {
 		if isCredentialName(e.Key) && e.Value != "" {
-			a.p.Warn("ENV %s looks like a credential, and every member of the swarm can read it\nhint: remove it, and set it as a secret instead: form ship --secret-env %s", e.Key, e.Key)
+			progress.Warn(ctx, KindCredentials, "ENV %s looks like a credential, and every member of the swarm can read it\nhint: remove it, and set it as a secret instead: form ship --secret-env %s", e.Key, e.Key)
 		}
 	}
 }
@@ -155,8 +157,8 @@ func isCredentialName(key string) bool {
 	return false
 }
 
-// isCredentialFile reports whether files with this name usually contain a credential.
-func isCredentialFile(name string) bool {
+// IsCredentialFile reports whether files with this name usually contain a credential.
+func IsCredentialFile(name string) bool {
 	switch name = strings.ToLower(name); name {
 	case ".env", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".git-credentials", ".htpasswd", "credentials", "credentials.json", "kubeconfig",
 		"id_rsa", "id_ecdsa", "id_ed25519", "id_dsa", "key.age", "secrets.yaml", "secrets.yml", "secrets.json":

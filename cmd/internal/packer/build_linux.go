@@ -1,6 +1,6 @@
 //go:build linux
 
-package main
+package packer
 
 import (
 	"cmp"
@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -18,31 +17,31 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/base"
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/internal/dockerfile"
 	"github.com/formthefog/formation/internal/image"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	runcfg "github.com/formthefog/formation/store/run"
 )
 
-// sandboxMain runs a build step and never returns, if this process was started as a build sandbox.
-func sandboxMain() { build.SandboxMain() }
+// SandboxMain runs a build step and never returns, if this process was started as a build sandbox.
+func SandboxMain() { build.SandboxMain() }
 
-// buildFormfile executes a Formfile. The base must be complete in s.
-func (a *app) buildFormfile(ctx context.Context, s *store.Store, in buildInput, baseID cid.Cid) (cid.Cid, error) {
-	key, err := a.openKey()
+// buildFormfile executes a Formfile. The base must be complete in the store.
+func (p *Packer) buildFormfile(ctx context.Context, in buildInput, baseID cid.Cid) (cid.Cid, error) {
+	key, err := p.Key()
 	if err != nil {
 		return cid.Undef, err
 	}
-	task := a.p.Start("building " + in.file.Name)
+	task := progress.Start(ctx, KindBuild, "building "+in.file.Name)
 	defer task.Done()
 	res, err := build.Build(ctx, build.Options{
-		Context: in.dir, File: in.file, Formfile: in.inContext(), Store: s, Base: baseID, Image: in.layers, Secrets: in.secrets,
-		CacheDir: filepath.Join(a.kitDir().Cache, "build"), NoCache: in.noCache, Key: key,
-		Reporter: a.buildReporter(in.verbose), Logger: a.logger(),
+		Context: in.dir, File: in.file, Formfile: in.inContext(), Store: p.Store, Base: baseID, Image: in.layers, Secrets: in.secrets,
+		CacheDir: p.stepCache(), NoCache: in.noCache, Key: key,
+		Reporter: newReporter(ctx, in.verbose), Logger: p.logger(),
 	})
 	task.Done()
 	if err != nil {
@@ -50,17 +49,17 @@ func (a *app) buildFormfile(ctx context.Context, s *store.Store, in buildInput, 
 	}
 	for _, w := range res.Warnings {
 		if !slices.ContainsFunc(in.file.Warnings, func(f *formfile.Warning) bool { return f.String() == w }) {
-			a.p.Raw(w) // the Formfile's own warnings were printed before
+			emitDiagnostic(ctx, w) // the Formfile's own warnings were emitted before
 		}
 	}
-	a.p.Note("built %s: %s (%d cached), %s", in.file.Name, phrase.Count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
+	progress.Note(ctx, KindBuild, "built %s: %s (%d cached), %s", in.file.Name, phrase.Count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
 	return res.CID, nil
 }
 
-// buildReporter prints the steps, and with verbose also their output. Without verbose, the output
+// newReporter emits the steps, and with verbose also their output. Without verbose, the output
 // appears only in the error of a failed step.
-func (a *app) buildReporter(verbose bool) build.Reporter {
-	r := build.TextReporter(a.p.MessageWriter())
+func newReporter(ctx context.Context, verbose bool) build.Reporter {
+	r := build.TextReporter(progress.Output(ctx, KindBuild))
 	if verbose {
 		return r
 	}
@@ -72,13 +71,13 @@ type stepsOnly struct{ build.Reporter }
 func (stepsOnly) Output([]byte) {}
 
 // pruneSteps removes the cached build steps that no build has used since the given time.
-func (a *app) pruneSteps(ctx context.Context, since time.Time) error {
-	freed, err := build.PruneCache(ctx, filepath.Join(a.kitDir().Cache, "build"), since)
+func (p *Packer) pruneSteps(ctx context.Context, since time.Time) error {
+	freed, err := build.PruneCache(ctx, p.stepCache(), since)
 	if err != nil {
 		return err
 	}
 	if freed > 0 {
-		a.p.Note("freed %s of cached build steps", phrase.Bytes(uint64(freed)))
+		progress.Note(ctx, KindPrune, "freed %s of cached build steps", phrase.Bytes(uint64(freed)))
 	}
 	return nil
 }
@@ -117,8 +116,8 @@ func checkContext(in buildInput) (out formfile.ErrorList, err error) {
 	return out, err
 }
 
-// loadExcluder returns a function that reports whether a build omits a file of dir.
-func loadExcluder(dir string) (func(path string, isDir bool) bool, error) {
+// LoadExcluder returns a function that reports whether a build omits a file of dir.
+func LoadExcluder(dir string) (func(path string, isDir bool) bool, error) {
 	out, err := build.Excluder(dir)
 	if err != nil {
 		return nil, explainBuildError(context.Background(), err)
@@ -126,22 +125,22 @@ func loadExcluder(dir string) (func(path string, isDir bool) bool, error) {
 	return out, nil
 }
 
-func (a *app) buildBase(ctx context.Context, s *store.Store, o baseOptions) (id cid.Cid, err error) {
-	key, err := a.openKey()
+func (p *Packer) buildBase(ctx context.Context, o BaseRequest) (id cid.Cid, err error) {
+	key, err := p.Key()
 	if err != nil {
 		return cid.Undef, err
 	}
-	cache := a.kitDir().Cache
+	cache := p.CacheDir
 	if err := os.MkdirAll(cache, 0o700); err != nil {
 		return cid.Undef, fmt.Errorf("base: %w", err)
 	}
-	task := a.p.Start("building base " + o.name)
+	task := progress.Start(ctx, KindBase, "building base "+o.Name)
 	defer task.Done()
 	options := base.Options{
-		Name: o.name, Suite: o.suite, Arch: runtime.GOARCH, Mirror: o.mirror, SecurityMirror: o.security, WorkDir: cache, Store: s, Key: key, Out: a.p.MessageWriter(),
+		Name: o.Name, Suite: o.Suite, Arch: runtime.GOARCH, Mirror: o.Mirror, SecurityMirror: o.SecurityMirror, WorkDir: cache, Store: p.Store, Key: key, Out: progress.Output(ctx, KindBase),
 	}
-	if o.from != "" {
-		id, _, err = base.BuildFrom(ctx, options, o.from)
+	if o.Assembled != "" {
+		id, _, err = base.BuildFrom(ctx, options, o.Assembled)
 	} else {
 		id, _, err = base.Build(ctx, options)
 	}
@@ -151,39 +150,39 @@ func (a *app) buildBase(ctx context.Context, s *store.Store, o baseOptions) (id 
 	return id, err
 }
 
-// buildDockerfile builds an image. Its error has an exit code and hints.
-func (a *app) buildDockerfile(ctx context.Context, s *store.Store, b dockerBuild) (_ *image.Image, err error) {
-	name, text := cmp.Or(b.file, "Dockerfile"), b.inline
+// BuildDockerfile builds an image. Its error has an exit code and hints.
+func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.Image, err error) {
+	name, text := cmp.Or(b.File, "Dockerfile"), b.Inline
 	if len(text) == 0 {
 		if text, err = readDockerfile(name); err != nil {
 			return nil, err
 		}
 	}
 	compiled, err := dockerfile.Compile(ctx, name, text, dockerfile.Options{
-		Target: b.target, Args: b.args, Arch: runtime.GOARCH,
+		Target: b.Target, Args: b.Args, Arch: runtime.GOARCH,
 		Pull: func(ctx context.Context, ref string) (*image.Image, error) {
-			return a.pullImage(ctx, s, ref, cmp.Or(b.pull, image.PullMissing))
+			return p.PullImage(ctx, ref, cmp.Or(b.Pull, image.PullMissing))
 		},
 	})
 	if err != nil {
 		return nil, cmp.Or(ctx.Err(), explainDockerfile(err))
 	}
 	for _, w := range compiled.Warnings {
-		a.p.Raw(w)
+		emitDiagnostic(ctx, w)
 	}
-	task := a.p.Start("building " + name)
+	task := progress.Start(ctx, KindBuild, "building "+name)
 	res, err := build.BuildImage(ctx, build.ImageOptions{
-		Plan: compiled.Plan, Dockerfile: name, Context: b.dir, Store: s, CacheDir: filepath.Join(a.kitDir().Cache, "build"),
-		NoCache: b.noCache, Secrets: b.secrets, Reporter: a.buildReporter(b.verbose),
+		Plan: compiled.Plan, Dockerfile: name, Context: b.Dir, Store: p.Store, CacheDir: p.stepCache(),
+		NoCache: b.NoCache, Secrets: b.Secrets, Reporter: newReporter(ctx, b.Verbose),
 	})
 	task.Done()
 	if err != nil {
 		return nil, explainBuildError(ctx, err)
 	}
 	for _, w := range res.Warnings {
-		a.p.Warn("%s", w)
+		progress.Warn(ctx, KindBuild, "%s", w)
 	}
-	a.p.Note("built %s: %s (%d cached), %s", name, phrase.Count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
+	progress.Note(ctx, KindBuild, "built %s: %s (%d cached), %s", name, phrase.Count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
 	origin := "Dockerfile on " + cmp.Or(compiled.Base, "scratch")
 	return &image.Image{Name: origin[:min(len(origin), runcfg.MaxImageName)], Config: compiled.Config, Layers: res.Layers}, nil
 }

@@ -1,8 +1,7 @@
-package main
+package packer
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -18,7 +17,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/spell"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -128,7 +126,7 @@ func peekFile(name string, n int64) []byte {
 	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() {
 		return nil // a pipe can be read only once
 	}
-	start, err := readFileStart(name, n)
+	start, err := ReadFileStart(name, n)
 	if err != nil {
 		return nil
 	}
@@ -192,38 +190,6 @@ func hintMeanings(e *usererr.Error, arg string, packs []string) *usererr.Error {
 		e.Hint("if you mean an image in a registry, add its tag: %s:latest", arg)
 	}
 	return e
-}
-
-// namesLocalPack reports whether an argument that is not a path means a pack in s.
-func namesLocalPack(ctx context.Context, s *store.Store, arg string) (bool, error) {
-	if _, err := os.Stat(arg); err == nil || arg == "-" || strings.ContainsAny(arg, "/.:@") {
-		return false, nil
-	}
-	list, err := s.List(ctx)
-	if err != nil {
-		return false, err
-	}
-	var names []string
-	for _, i := range list {
-		names = append(names, i.Name)
-		if len(arg) >= 8 && strings.HasPrefix(i.CID.String(), arg) {
-			return true, nil
-		}
-	}
-	sortNewestFirst(list)
-	if at := slices.IndexFunc(list, func(i store.Info) bool { return i.Kind == "pack" && i.Name == arg }); at >= 0 {
-		root, err := s.Pack(ctx, list[at].CID)
-		if err != nil {
-			return false, err
-		}
-		// The pack that "form ship nginx" left must not hide the image from the next ship.
-		return !looksLikeImage(arg) || root.Parent != nil || packLabel(root.Run, pulledLabel) != normalReference(arg), nil
-	}
-	if looksLikeImage(arg) {
-		return false, nil
-	}
-	return false, hintMeanings(usererr.Errorf(api.ExitNotFound, "%q is not a folder, a CID or a local pack", arg), arg, names).
-		Hint("to build a pack first, run this in its folder: form pack build").Hint("to list the local packs: form pack ls")
 }
 
 // normalReference returns the canonical spelling of an image's name.

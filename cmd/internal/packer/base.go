@@ -1,0 +1,135 @@
+package packer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/spell"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/p2p"
+	"github.com/formthefog/formation/store"
+)
+
+// BaseRequest describes a base to build from the Debian archive. Only Name is required.
+type BaseRequest struct {
+	Name, Suite, Mirror, SecurityMirror string
+	Assembled                           string // a folder that already contains the base's files
+}
+
+// BuildBase builds a base, and gives it its name in the store.
+func (p *Packer) BuildBase(ctx context.Context, r BaseRequest) (cid.Cid, error) {
+	id, err := p.buildBase(ctx, r)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if err := p.Store.SetName(r.Name, id, nil); err != nil {
+		return cid.Undef, fmt.Errorf("name the base: %w", err)
+	}
+	return id, nil
+}
+
+// EnsureBase returns the base that FROM names, after fetching whatever the store lacks of it.
+func (p *Packer) EnsureBase(ctx context.Context, from string) (cid.Cid, error) {
+	if id, err := cid.Decode(from); err == nil {
+		return id, p.EnsurePack(ctx, id)
+	}
+	id, err := p.Store.Resolve(from)
+	if err == nil {
+		return id, p.EnsurePack(ctx, id)
+	}
+	if !errors.Is(err, store.ErrNotFound) {
+		return cid.Undef, err
+	}
+	progress.Note(ctx, KindBase, "base %s is not on this machine; asking the swarm for it", from)
+	id, ferr := p.FetchBase(ctx, from)
+	if ferr == nil || ctx.Err() != nil {
+		return id, ferr
+	}
+	return cid.Undef, p.explainMissingBase(from, ferr)
+}
+
+// EnsurePack fetches a pack or a base, unless the store already has all of it.
+func (p *Packer) EnsurePack(ctx context.Context, id cid.Cid) error {
+	if ok, err := p.Store.Complete(ctx, id); err != nil || ok {
+		return err
+	}
+	return p.Swarm.FetchPack(ctx, id)
+}
+
+// explainMissingBase turns ferr, the error of fetching a base, into advice on how to get the base.
+func (p *Packer) explainMissingBase(from string, ferr error) error {
+	if refused := (*p2p.RefusedError)(nil); errors.As(ferr, &refused) { // building the base would not help
+		return fmt.Errorf("base %s is not on this machine: %w", from, ferr)
+	}
+	why, hints, _ := p.Swarm.Explain(ferr)
+	e := usererr.Errorf(api.ExitNotFound, "base %q is not on this machine, and could not be fetched: %s", from, why).
+		Hint("to build it: form base build --name %s", from).
+		Hint(importBaseHint).
+		Hint("or fetch it from a peer that has it: add --peer to form base import %s", from)
+	var u *swarm.UnreachableError
+	if !errors.As(ferr, &u) {
+		for _, h := range hints {
+			if !strings.Contains(h, "form base build") && h != importBaseHint { // both are given above
+				e.Hints = append(e.Hints, h)
+			}
+		}
+	}
+	return e
+}
+
+// FetchBase looks a name up among the swarm's publishers and fetches the base.
+func (p *Packer) FetchBase(ctx context.Context, name string) (id cid.Cid, err error) {
+	b, err := p.resolveBase(ctx, name)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if id, err = cid.Decode(b.CID); err != nil {
+		return cid.Undef, fmt.Errorf("base %s: %w", name, err)
+	}
+	if err := p.Swarm.FetchPack(ctx, id); err != nil {
+		return cid.Undef, err
+	}
+	if _, err := p.Store.Base(ctx, id); err != nil {
+		return cid.Undef, fmt.Errorf("base %s: %w", name, err)
+	}
+	return id, p.Store.SetName(name, id, b.Publisher[:])
+}
+
+// resolveBase returns the base that a trusted publisher offers under name.
+func (p *Packer) resolveBase(ctx context.Context, name string) (api.Base, error) {
+	all, err := p.Swarm.Bases(ctx)
+	if err != nil {
+		return api.Base{}, err
+	}
+	var others []api.Base
+	var published []string
+	for _, b := range all {
+		published = append(published, b.Name)
+		if b.Name != name {
+			continue
+		}
+		if b.Trusted {
+			return b, nil
+		}
+		others = append(others, b)
+	}
+	if len(others) > 0 {
+		return api.Base{}, usererr.Errorf(api.ExitNotAllowed, "base %s is published by %s, which is not a trusted publisher", name, others[0].Publisher).
+			Hint("to trust that key: form base import %s --trust %s", name, others[0].Publisher).
+			Hint("or pass the swarm's ticket, which lists its publishers, with --ticket")
+	}
+	e := usererr.Errorf(api.ExitNotFound, "the swarm publishes no base %q", name)
+	if near := spell.Nearest(name, published); near != "" {
+		e.Hint("did you mean %s?", near)
+	}
+	return api.Base{}, e.Hint("to build it: form base build --name %s", name).Hint(importBaseHint)
+}
+
+const importBaseHint = "or, if you have it as a .car file: form base import FILE"

@@ -1,0 +1,55 @@
+package packer
+
+import (
+	"errors"
+	"os"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/dockerfile"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// DockerBuild describes the build of a Dockerfile.
+type DockerBuild struct {
+	Dir     string            // the build context
+	File    string            // path of the Dockerfile, as messages show it
+	Inline  []byte            // the text, if there is no such file
+	Target  string            // the stage to build; "" means the last
+	Args    map[string]string // values of ARG
+	Secrets map[string][]byte // by ID
+	Pull    image.PullPolicy
+	NoCache bool
+	Verbose bool
+}
+
+// checkDockerfile checks the text of a Dockerfile, without pulling any image.
+func checkDockerfile(name string) error {
+	text, err := readDockerfile(name)
+	if err != nil {
+		return err
+	}
+	return explainDockerfile(dockerfile.Check(name, text))
+}
+
+func readDockerfile(name string) (text []byte, err error) {
+	text, err = ReadFileStart(name, dockerfile.MaxBytes+1)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, usererr.Errorf(api.ExitNotFound, "Dockerfile %s does not exist", name).Hint("check the path, including upper and lower case")
+	}
+	return text, err
+}
+
+// explainDockerfile formats a Dockerfile's error like a Formfile's. A failed pull keeps its exit
+// code.
+func explainDockerfile(err error) error {
+	bad, ok := errors.AsType[*dockerfile.Error](err)
+	if !ok {
+		return err
+	}
+	if pull, ok := errors.AsType[*usererr.Error](err); ok {
+		return &usererr.Error{Code: pull.Code, Text: bad.Error(), Hints: pull.Hints, Err: err}
+	}
+	return formfile.ErrorList{{File: bad.File, Line: bad.Line, Col: 1, Msg: bad.Err.Error()}}
+}

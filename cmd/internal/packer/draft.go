@@ -1,0 +1,200 @@
+package packer
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// Build makes the pack that r describes.
+func (p *Packer) Build(ctx context.Context, r Request) (cid.Cid, error) {
+	if err := CheckName(r.Name); err != nil {
+		return cid.Undef, err
+	}
+	in, err := readContext(r)
+	if err != nil {
+		return cid.Undef, err
+	}
+	d, err := p.draftPack(ctx, in)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if len(r.Overrides) > 0 { // form ship NAME must then mean this pack, not the plain image
+		setPackLabel(&d.Root.Run, pulledLabel, "")
+	}
+	if r.Name != "" && r.Name != d.Root.Name {
+		d.ID = cid.Undef
+	}
+	return p.Finish(ctx, d, r.Name, r.Overrides)
+}
+
+// Draft is a pack before flags such as --memory are applied.
+type Draft struct {
+	ID    cid.Cid // Undef until Root is stored
+	Root  *store.Root
+	image *image.Image // set for a new pack without a Formfile
+}
+
+// Draft is the first half of Build, for a pack that will be shipped: it warns about credentials,
+// and leaves r.Overrides to Finish. r.Source may also be a CID or the name of a local pack. The
+// draft then has no Root, because the pack may have to come from the swarm.
+func (p *Packer) Draft(ctx context.Context, r Request) (d Draft, err error) {
+	exists := true
+	if _, notCID := cid.Decode(r.Source); notCID != nil {
+		if exists, err = namesLocalPack(ctx, p.Store, r.Source); err != nil {
+			return d, err
+		}
+	}
+	if !exists {
+		in, err := readContext(r)
+		if err != nil {
+			return d, err
+		}
+		in.ships = true
+		return p.draftPack(ctx, in)
+	}
+	if err := r.refuseUnused(r.Source, false, false); err != nil {
+		return d, err
+	}
+	if _, err := readPullPolicy(r.Pull, image.PullNever); err != nil {
+		return d, err
+	}
+	if looksLikeImage(r.Source) {
+		progress.Note(ctx, KindSource, "%s is the name of a local pack; for the registry's image, write %[1]s:latest", r.Source)
+	}
+	d.ID, err = Resolve(ctx, p.Store, r.Source)
+	return d, err
+}
+
+func (p *Packer) draftPack(ctx context.Context, in buildInput) (d Draft, err error) {
+	if in.source.kind != sourceFormfile {
+		return p.draftImagePack(ctx, in)
+	}
+	if d.ID, err = p.runBuild(ctx, in); err != nil {
+		return d, err
+	}
+	d.Root, err = p.Store.Pack(ctx, d.ID)
+	return d, err
+}
+
+// draftImagePack drafts a pack that has no Formfile. The notes about its image depend on
+// the final command, so Finish emits them.
+func (p *Packer) draftImagePack(ctx context.Context, in buildInput) (d Draft, err error) {
+	// A missing key or base is reported before the download.
+	if _, err := p.Key(); err != nil {
+		return d, err
+	}
+	root := &store.Root{Name: in.name}
+	if root.Base, err = p.EnsureBase(ctx, formfile.DefaultFrom); err != nil {
+		return d, err
+	}
+	img, err := p.obtainImage(ctx, in.source, in)
+	if err != nil {
+		return d, err
+	}
+	if root.Name == "" {
+		if root.Name, err = in.source.defaultName(img.Name); err != nil {
+			return d, err
+		}
+	}
+	if root.Name == "" {
+		return d, usererr.Errorf(api.ExitUsage, "neither the image nor its folder has a valid instance name").Hint("choose one, such as --name web")
+	}
+	root.Layers = img.Layers
+	if root.Run, _, err = readImageConfig(*img, nil); err != nil {
+		return d, err
+	}
+	if in.source.kind == sourceRegistry {
+		setPackLabel(&root.Run, pulledLabel, normalReference(in.source.name))
+	}
+	if words := img.Config.Entrypoint; len(words) > 0 && words[0] != "" {
+		text, err := json.Marshal(words)
+		if err != nil {
+			return d, err
+		}
+		setPackLabel(&root.Run, entrypointLabel, string(text))
+	}
+	return Draft{Root: root, image: img}, nil
+}
+
+// Finish applies the overrides to a draft and stores it. A stored draft without overrides is
+// returned unchanged.
+func (p *Packer) Finish(ctx context.Context, d Draft, name string, o Overrides) (cid.Cid, error) {
+	if d.ID.Defined() && len(o) == 0 {
+		return d.ID, nil
+	}
+	root := *d.Root
+	root.Name = cmp.Or(name, root.Name)
+	note, err := o.apply(&root.Run)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if d.image != nil {
+		cfg, err := noteImageConfig(ctx, d.image, root.Run.Entrypoint)
+		if err != nil {
+			return cid.Undef, err
+		}
+		if len(cfg.Entrypoint) == 0 { // as with --command bash
+			root.Run.Entrypoint = nil
+		}
+	}
+	if note != "" {
+		progress.Note(ctx, KindSettings, "%s", note)
+	}
+	return p.Sign(ctx, root)
+}
+
+// runBuild gets the base and the image that a Formfile needs, and builds it.
+func (p *Packer) runBuild(ctx context.Context, in buildInput) (cid.Cid, error) {
+	if _, err := p.Key(); err != nil {
+		return cid.Undef, err // the key is needed to sign the pack
+	}
+	from, err := p.resolveFrom(ctx, &in)
+	if err != nil {
+		return cid.Undef, err
+	}
+	for _, w := range in.file.Warnings {
+		emitDiagnostic(ctx, w.String())
+	}
+	if in.ships {
+		if err := warnFormfileCredentials(ctx, in); err != nil {
+			return cid.Undef, err
+		}
+	}
+	base, err := p.EnsureBase(ctx, from)
+	if err != nil {
+		return cid.Undef, err
+	}
+	return p.buildFormfile(ctx, in, base)
+}
+
+// PutImage signs a pack that runs the image with cfg, on the default base's kernel.
+func (p *Packer) PutImage(ctx context.Context, name string, img *image.Image, cfg store.RunConfig) (cid.Cid, error) {
+	base, err := p.EnsureBase(ctx, formfile.DefaultFrom)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if cfg.Image == "" {
+		cfg.Image = img.Name
+	}
+	return p.Sign(ctx, store.Root{Name: name, Base: base, Layers: img.Layers, Run: cfg})
+}
+
+// Sign stores a pack with this user as its author.
+func (p *Packer) Sign(ctx context.Context, root store.Root) (cid.Cid, error) {
+	key, err := p.Key()
+	if err != nil {
+		return cid.Undef, fmt.Errorf("sign pack %s: %w", root.Name, err)
+	}
+	return p.Store.PutPack(ctx, root, key)
+}
