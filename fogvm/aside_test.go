@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -180,15 +181,12 @@ func TestSetAsideDisksExpireAfterAWeek(t *testing.T) {
 	m.end(t)
 	left := func(free func(aside uint64) uint64, after time.Duration) []string {
 		t.Helper()
-		m.Manager.now = func() time.Time { return time.Now().Add(after) }
-		m.Manager.free = func() (uint64, error) {
-			var sum uint64
-			for _, d := range m.Manager.listAside() {
-				sum += d.Used
-			}
-			return free(sum), nil
-		}
-		if err := m.tidyOnce(); err != nil {
+		m.now.Store(func() time.Time { return time.Now().Add(after) })
+		m.free.Store(func() (uint64, error) {
+			usage, err := MeasureDisk(r.cfg.Dir)
+			return free(usage.Reclaimable), err
+		})
+		if err := m.disks.Tidy(); err != nil {
 			t.Fatal(err)
 		}
 		return asideNames(m.Manager)
@@ -205,17 +203,6 @@ func TestSetAsideDisksExpireAfterAWeek(t *testing.T) {
 	}
 	if got := left(plenty, AsideRetention+time.Minute); len(got) != 0 {
 		t.Errorf("after a week: %v", got)
-	}
-}
-
-// An owner who replaces a disk repeatedly cannot evict the disks of other VMs.
-func TestNewestDiskOfEachVMIsEvictedLast(t *testing.T) {
-	at := func(vm string, minute int) AsideDisk {
-		return AsideDisk{VM: vm, Since: time.Unix(int64(minute)*60, 0)}
-	}
-	got := sortForEviction([]AsideDisk{at("db", 1), at("busy", 2), at("busy", 3), at("busy", 4), at("web", 5)})
-	if want := []AsideDisk{at("busy", 2), at("busy", 3), at("db", 1), at("busy", 4), at("web", 5)}; !slices.Equal(got, want) {
-		t.Errorf("disks are evicted in the wrong order: %v", got)
 	}
 }
 
@@ -286,7 +273,7 @@ func TestDisksSurviveACrashAtEachStep(t *testing.T) {
 	type snapshot struct{ what, dir string }
 	var shots []snapshot
 	during := ""
-	crashPoint = func(what string) {
+	durable.CrashPoint = func(what string) {
 		if during == "" {
 			return
 		}
@@ -294,7 +281,7 @@ func TestDisksSurviveACrashAtEachStep(t *testing.T) {
 		copyVMs(t, dir, r.cfg.Dir)
 		shots = append(shots, snapshot{during + ": " + what, dir})
 	}
-	t.Cleanup(func() { crashPoint = func(string) {} })
+	t.Cleanup(func() { durable.CrashPoint = func(string) {} })
 	step := func(name string, v VM, word string) {
 		t.Helper()
 		during = name
@@ -314,7 +301,7 @@ func TestDisksSurviveACrashAtEachStep(t *testing.T) {
 	step("the first again", vm("first", MinDisk), "")
 	step("a larger one", vm("first", 2*MinDisk), "")
 	m.end(t)
-	crashPoint = func(string) {}
+	durable.CrashPoint = func(string) {}
 	if len(shots) < 12 {
 		t.Errorf("only %d moments", len(shots))
 	}

@@ -47,7 +47,7 @@ func TestSecondConcurrentRestoreIsRefused(t *testing.T) {
 	if err := c.m.RequestRestore("web-0", "two"); err != nil {
 		t.Errorf("a restore was refused after the first one had finished: %v", err)
 	}
-	c.m.Manager.now = func() time.Time { return time.Now().Add(restoreSignTimeout) }
+	c.m.now.Store(func() time.Time { return time.Now().Add(30 * time.Second) })
 	if err := c.m.RequestRestore("web-0", "one"); err != nil {
 		t.Errorf("a restore was refused after an interrupted one had expired: %v", err)
 	}
@@ -64,8 +64,8 @@ func TestRestoreWithoutRestartChangesNothing(t *testing.T) {
 	}
 	c.m.await(t, c.rig, "web-0", "up again", func(s Status) bool { return ready(s) && s.Launches == 2 })
 	c.expect(t, "now")
-	c.m.Manager.now = func() time.Time { return time.Now().Add(restoreExpiry) }
-	if err := c.m.tidyOnce(); err != nil {
+	c.m.now.Store(func() time.Time { return time.Now().Add(5 * time.Minute) })
+	if err := c.m.disks.Tidy(); err != nil {
 		t.Fatal(err)
 	}
 	c.restart(t)

@@ -117,48 +117,9 @@ func TestInvalidCheckpointRequestsAreRefused(t *testing.T) {
 	if err := m.TakeCheckpoint(t.Context(), "web-0", "one", ""); err == nil {
 		t.Error("a second checkpoint with the same name was accepted")
 	}
-	m.Manager.free = func() (uint64, error) { return 1, nil }
+	m.free.Store(func() (uint64, error) { return 1, nil })
 	if err := m.TakeCheckpoint(t.Context(), "web-0", "two", ""); err == nil || !strings.Contains(err.Error(), "to spare") {
 		t.Errorf("checkpoint on a full disk: got %v, want an error about free space", err)
-	}
-}
-
-func TestRestoreSurvivesACrashAtEachStep(t *testing.T) {
-	for _, moment := range []string{"before anything", "the copy is there", "the present ones are a checkpoint"} {
-		r, _ := volumeRig(t)
-		m := r.manage(t)
-		dir := m.volumesOf("web-0")
-		file := func(path string, text string) {
-			t.Helper()
-			must(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)))
-		}
-		file(filepath.Join(dir, checkpointsDir, "one", diskFile), "first")
-		file(filepath.Join(dir, diskFile), "later")
-		if moment != "before anything" {
-			file(filepath.Join(dir, diskFile+".next"), "fir")
-		}
-		if moment == "the present ones are a checkpoint" {
-			kept := filepath.Join(dir, checkpointsDir, "before-1", diskFile)
-			file(kept, "")
-			must(t, os.Rename(filepath.Join(dir, diskFile), kept))
-		}
-		if err := m.RequestRestore("web-0", "one"); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := m.prepareVolumes(r.vm, "olga"); err != nil {
-			t.Fatalf("%s: %v", moment, err)
-		}
-		if got, err := os.ReadFile(filepath.Join(dir, diskFile)); err != nil || string(got) != "first" {
-			t.Errorf("%s: the volumes contain %q, want the restored data: %v", moment, got, err)
-		}
-		found := false
-		for _, name := range names(t, m.Manager, "web-0") {
-			got, err := os.ReadFile(filepath.Join(dir, checkpointsDir, name, diskFile))
-			found = found || err == nil && string(got) == "later"
-		}
-		if !found {
-			t.Errorf("%s: the data that the restore replaced is in none of the checkpoints %v", moment, names(t, m.Manager, "web-0"))
-		}
 	}
 }
 

@@ -10,10 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/fogvm/internal/disks"
 )
 
 // sinceBitmap names QEMU's bitmap of the blocks that changed since the last copy.
@@ -190,9 +189,9 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (wh
 	if filepath.Base(r.Name) != r.Name {
 		return false, fmt.Errorf("%q is not a file name", r.Name)
 	}
-	disk := filepath.Join(volumeDir(s.dir), diskFile)
+	disk := filepath.Join(disks.VolumeDir(s.dir), diskFile)
 	if !m.tracksChangesSince(r.Since) {
-		if err := checkCopyFits(disk, r.Room); err != nil {
+		if err := disks.CheckCopyFits(disk, r.Room); err != nil {
 			return false, err
 		}
 	}
@@ -200,7 +199,7 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (wh
 	if err != nil {
 		return false, err
 	}
-	path := filepath.Join(volumeDir(s.dir), r.Name)
+	path := filepath.Join(disks.VolumeDir(s.dir), r.Name)
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
 	if err != nil {
 		return false, err
@@ -210,14 +209,6 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (wh
 		return false, errors.Join(err, os.Remove(path))
 	}
 	return whole, nil
-}
-
-func checkCopyFits(disk string, room uint64) error {
-	used, err := allocatedBytes(disk)
-	if err == nil && used > room {
-		err = fmt.Errorf("a full copy needs %d MiB, and the disk of its node has %d MiB to spare", used>>20, room>>20)
-	}
-	return err
 }
 
 func (s *shim) syncVolumes(ctx context.Context) error {
@@ -237,56 +228,4 @@ func (s *shim) runInGuest(ctx context.Context, argv []string) error {
 		err = fmt.Errorf("exit code %d", code)
 	}
 	return err
-}
-
-// copyFile copies a file and preserves its holes. It uses a reflink if the file system can.
-func copyFile(to, from string) error {
-	in, err := os.Open(from)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	info, err := in.Stat()
-	if err != nil {
-		return err
-	}
-	out, err := os.OpenFile(to, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	if unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) != nil {
-		err = copyData(out, in, info.Size())
-	}
-	if err == nil {
-		err = syncFile(out)
-	}
-	return errors.Join(err, out.Close())
-}
-
-func copyData(out, in *os.File, size int64) error {
-	if err := out.Truncate(size); err != nil {
-		return err
-	}
-	for at := int64(0); at < size; {
-		begin, err := unix.Seek(int(in.Fd()), at, unix.SEEK_DATA)
-		if errors.Is(err, unix.ENXIO) {
-			return nil // the rest is a hole
-		}
-		if err != nil {
-			return fmt.Errorf("find data: %w", err)
-		}
-		if at, err = unix.Seek(int(in.Fd()), begin, unix.SEEK_HOLE); err != nil {
-			return fmt.Errorf("find holes: %w", err)
-		}
-		if _, err := in.Seek(begin, io.SeekStart); err != nil {
-			return err
-		}
-		if _, err := out.Seek(begin, io.SeekStart); err != nil {
-			return err
-		}
-		if _, err := io.CopyN(out, in, at-begin); err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -11,7 +11,7 @@ import (
 func TestWorkThatDoesNotFitIsRefusedEarly(t *testing.T) {
 	h := newTableHost(t, t.TempDir())
 	h.backUp("rows-4")
-	h.free = func() (uint64, error) { return 8 << 10, nil }
+	h.disks.Free = func() (uint64, error) { return 8 << 10, nil }
 	refused := func(what string, err error) {
 		t.Helper()
 		if err == nil || !strings.Contains(err.Error(), "to spare") {
@@ -34,7 +34,7 @@ func TestFullDiskDeletesVolumesOfDeletedInstances(t *testing.T) {
 	h.replace("new-0")
 	h.insert(5)
 	must(h.t, fill())
-	must(h.t, h.tidyOnce())
+	must(h.t, h.disks.Tidy())
 	noGarbage(h)
 	flow{rows: 5}.finished(h)
 }
@@ -54,19 +54,19 @@ func TestDiskUsageCountsCheckpointsAndDisksSetAside(t *testing.T) {
 	grows("checkpoints that were asked for", true)
 	h.insert(20)
 	grows("rows of a VM that runs", false)
-	must(h.t, h.takePeriodicCheckpoint(t.Context(), "web-0"))
+	must(h.t, h.disks.TakePeriodicCheckpoint(t.Context(), "web-0"))
 	grows("an automatic checkpoint", true)
 	must(h.t, h.release("second", "2"))
 	grows("a disk set aside", true)
 	if u, err := MeasureDisk(h.cfg.Dir); err != nil || u.Promised != 2*MinDisk || u.Retained == 0 || u.Reclaimable == 0 {
 		t.Errorf("%+v, %v", u, err)
 	}
-	must(h.t, h.markVolumesLeft("web-0"))
+	must(h.t, h.disks.MarkVolumesLeft("web-0"))
 	grows("volumes whose replica left", true)
-	must(h.t, os.Truncate(filepath.Join(h.volumesOf("web-0"), checkpointsDir, "rows-3", changesFile), 1))
+	must(h.t, os.Truncate(filepath.Join(h.disks.VolumesOf("web-0"), checkpointsDir, "rows-3", changesFile), 1))
 	grows("a damaged checkpoint", false)
 	h.replace("new-0")
-	must(h.t, h.tidyOnce())
+	must(h.t, h.disks.Tidy())
 	if grows("a deleted instance", false); last != 0 {
 		t.Errorf("a deleted instance still counts as using %d bytes", last)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -88,7 +89,7 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 	next(Ended, CauseAsked)
 
 	// The replica leaves this node, and returns to the disk that it left.
-	must(t, errors.Join(markData(filepath.Join(m.cfg.Dir, "web-0")), m.Sync(ctx, nil)))
+	must(t, errors.Join(disks.MarkData(filepath.Join(m.cfg.Dir, "web-0")), m.Sync(ctx, nil)))
 	testwait.Until(t, time.Minute, "disk set aside", func() bool { return len(m.AsideDisks()) == 1 })
 	vm.Run = true
 	if err := m.Sync(ctx, []VM{vm}); err != nil {

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // FakeClosedPort is a TCP port that is closed in every fake VM, unless Fake.Serve is set.
@@ -121,7 +123,7 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM,
 		return nil, run.StartError
 	}
 	if vm.VolumeBytes > 0 {
-		if err := fakeDisk(filepath.Join(volumeDir(dir), diskFile), vm.VolumeBytes); err != nil {
+		if err := fakeDisk(filepath.Join(disks.VolumeDir(dir), diskFile), vm.VolumeBytes); err != nil {
 			return nil, err
 		}
 	}
@@ -129,13 +131,13 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM,
 	if err != nil {
 		return nil, err
 	}
-	crashPoint("disk there")
+	durable.CrashPoint("disk there")
 	if err := errors.Join(disk.Truncate(int64(vm.DiskBytes)), disk.Close(),
 		os.WriteFile(filepath.Join(dir, appLog), fmt.Appendf(nil, "%s started\n", vm.ID), 0o600),
-		writeJSONFile(filepath.Join(dir, specFile), shimSpec{VM: vm})); err != nil {
+		durable.WriteJSON(filepath.Join(dir, specFile), shimSpec{VM: vm})); err != nil {
 		return nil, err
 	}
-	crashPoint("defined")
+	durable.CrashPoint("defined")
 	key, err := guest.NewHostKey()
 	if err != nil {
 		return nil, err
@@ -320,7 +322,7 @@ func (v *fakeVM) call(_ context.Context, req shimRequest) error {
 func (v *fakeVM) growDisks(to growth) error {
 	err := fakeDisk(filepath.Join(v.dir, diskFile), to.DiskBytes)
 	if err == nil && to.VolumeBytes > 0 {
-		err = fakeDisk(filepath.Join(volumeDir(v.dir), diskFile), to.VolumeBytes)
+		err = fakeDisk(filepath.Join(disks.VolumeDir(v.dir), diskFile), to.VolumeBytes)
 	}
 	if err == nil {
 		v.updateStatus(func(s *Status) { s.Restart = to.Restart })
@@ -363,10 +365,10 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 }
 
 func (v *fakeVM) copyVolumes(req shimRequest) shimReply {
-	dir, reply := volumeDir(v.dir), shimReply{Whole: true, Raw: true}
-	err := checkCopyFits(filepath.Join(dir, diskFile), req.Room)
+	dir, reply := disks.VolumeDir(v.dir), shimReply{Whole: true, Raw: true}
+	err := disks.CheckCopyFits(filepath.Join(dir, diskFile), req.Room)
 	if err == nil {
-		err = copyFile(filepath.Join(dir, req.Name), filepath.Join(dir, diskFile))
+		err = durable.CopyFile(filepath.Join(dir, req.Name), filepath.Join(dir, diskFile))
 	}
 	if err != nil {
 		reply.Error = err.Error()

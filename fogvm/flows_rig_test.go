@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -47,7 +49,7 @@ func newTableHost(t *testing.T, dir string) *tableHost {
 func (h *tableHost) boot(dir string) {
 	m, err := New(Config{Dir: dir, Driver: DriverFake, Fake: &Fake{}, CheckpointEvery: time.Hour, Logger: testLogger(h.t)})
 	must(h.t, err)
-	m.now = func() time.Time { return h.clock }
+	m.disks.Now = func() time.Time { return h.clock }
 	m.SetDeletedFunc(func(id, _ string) bool { return h.deleted[id] })
 	h.Manager = m
 }
@@ -81,7 +83,7 @@ func (h *tableHost) replace(id string) {
 	must(h.t, h.converge())
 }
 
-func (h *tableHost) volumes() string { return filepath.Join(h.volumesOf(h.vm.ID), diskFile) }
+func (h *tableHost) volumes() string { return filepath.Join(h.disks.VolumesOf(h.vm.ID), diskFile) }
 
 func (h *tableHost) insert(upTo int) { must(h.t, writeRows(h.volumes(), upTo)) }
 
@@ -123,7 +125,7 @@ func (h *tableHost) checkpointRows() map[string]int {
 	h.t.Helper()
 	out, disk := map[string]int{}, filepath.Join(h.t.TempDir(), "disk")
 	for _, name := range names(h.t, h.Manager, h.vm.ID) {
-		must(h.t, writeCheckpoint(disk, h.volumesOf(h.vm.ID), name))
+		must(h.t, disks.WriteCheckpoint(disk, h.disks.VolumesOf(h.vm.ID), name))
 		out[name] = h.rows(disk)
 		if n, ok := strings.CutPrefix(name, "rows-"); ok && n != strconv.Itoa(out[name]) {
 			h.t.Errorf("checkpoint %s has %d rows, want the number in its name", name, out[name])
@@ -176,26 +178,26 @@ func smallDisk(t *testing.T) (dir string, fill, empty func() error) {
 
 // eachStep calls at before flow, and at each of its crash points and syncs.
 func eachStep(flow func() error, at func(n int, what string)) error {
-	n, inside, sync := 0, false, syncFile
-	crashPoint = func(what string) {
+	n, inside, sync := 0, false, durable.SyncFile
+	durable.CrashPoint = func(what string) {
 		if !inside {
 			inside = true
 			at(n, what)
 			n, inside = n+1, false
 		}
 	}
-	syncFile = func(f *os.File) error {
-		crashPoint("sync of " + strings.TrimRight(filepath.Base(f.Name()), "-0123456789"))
+	durable.SyncFile = func(f *os.File) error {
+		durable.CrashPoint("sync of " + strings.TrimRight(filepath.Base(f.Name()), "-0123456789"))
 		return sync(f)
 	}
-	defer func() { crashPoint, syncFile = func(string) {}, sync }()
-	crashPoint("the beginning")
+	defer func() { durable.CrashPoint, durable.SyncFile = func(string) {}, sync }()
+	durable.CrashPoint("the beginning")
 	return flow()
 }
 
 // tempInMemory puts the folders of subtests in memory, where thousands of syncs cost nothing.
 func tempInMemory(t *testing.T) {
-	if free, err := freeBytes("/dev/shm"); err == nil && free > 32<<20 {
+	if free, err := disks.FreeBytes("/dev/shm"); err == nil && free > 32<<20 {
 		t.Setenv("TMPDIR", "/dev/shm")
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // A flow is a node's part of one command. After a fault the owner runs it again.
@@ -75,13 +76,14 @@ func firstDiskIsBack(h *tableHost) {
 
 // makeGarbage leaves an expired disk, expired volumes and expired checkpoints below rows-11.
 func makeGarbage(h *tableHost) {
-	must(h.t, h.takePeriodicCheckpoint(h.t.Context(), h.vm.ID))
+	must(h.t, h.disks.TakePeriodicCheckpoint(h.t.Context(), h.vm.ID))
 	must(h.t, h.release("second", "2"))
 	h.insert(10)
-	must(h.t, h.takePeriodicCheckpoint(h.t.Context(), h.vm.ID))
+	must(h.t, h.disks.TakePeriodicCheckpoint(h.t.Context(), h.vm.ID))
 	h.insert(11)
 	must(h.t, h.TakeCheckpoint(h.t.Context(), h.vm.ID, "rows-11", ""))
-	must(h.t, saveVolumesNote(h.volumesOf("old-0"), volumesNote{VM: "old-0", Left: h.clock, Deleted: h.clock}))
+	must(h.t, os.Mkdir(h.disks.VolumesOf("old-0"), 0o700))
+	must(h.t, durable.SaveJSON(filepath.Join(h.disks.VolumesOf("old-0"), "volumes.json"), map[string]any{"vm": "old-0", "left": h.clock, "deleted": h.clock}))
 	h.deleted["old-0"], h.clock = true, h.clock.Add(AsideRetention+time.Hour)
 }
 
@@ -122,7 +124,7 @@ var flows = []flow{
 			return h.converge()
 		}},
 	{name: "garbage collection", prepare: makeGarbage, rows: 11, kept: []int{3, 4, 8, 11}, check: noGarbage,
-		run: func(h *tableHost) error { return errors.Join(h.pruneCheckpoints(), h.tidyOnce()) }},
+		run: func(h *tableHost) error { return errors.Join(h.disks.PruneCheckpoints(), h.disks.Tidy()) }},
 }
 
 func (f flow) host(t *testing.T, dir string) *tableHost {

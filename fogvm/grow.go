@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/disks"
 )
 
 // Disks and volumes grow while the guest runs. Each step is idempotent. If one fails, the VM is
@@ -48,10 +49,11 @@ func (w *worker) growOnline(ctx context.Context, want VM) bool {
 	if w.have.VM.Restart == want.Restart || !w.currentStatus().Ready || !onlyGrows(w.have.VM, want) {
 		return true
 	}
-	if !w.m.copying.TryLock() {
+	unlock, ok := w.m.disks.TryLock(w.id)
+	if !ok {
 		return false
 	}
-	defer w.m.copying.Unlock()
+	defer unlock()
 	if err := w.growDisks(ctx, want); err != nil {
 		w.m.log.Warn("cannot grow the disks of the running VM; restarting it", "instance", w.id, "err", err)
 	}
@@ -64,7 +66,7 @@ func (w *worker) growDisks(ctx context.Context, want VM) error {
 		return err
 	}
 	if want.VolumeBytes > 0 {
-		if err := w.m.noteVolumesPack(want); err != nil {
+		if err := w.m.disks.NoteVolumesPack(w.id, want.Pack); err != nil {
 			return err
 		}
 	}
@@ -75,25 +77,13 @@ func (w *worker) growDisks(ctx context.Context, want VM) error {
 	return nil
 }
 
-// noteVolumesPack records the pack that the volumes of a running VM belong to now.
-func (m *Manager) noteVolumesPack(vm VM) error {
-	m.asideMu.Lock()
-	defer m.asideMu.Unlock()
-	note, err := readVolumesNote(m.volumesOf(vm.ID))
-	if err != nil {
-		return err
-	}
-	note.Pack = vm.Pack
-	return saveVolumesNote(m.volumesOf(vm.ID), note)
-}
-
 // growDisks makes QEMU enlarge the disks, and the guest enlarge its file systems.
 func (s *shim) growDisks(ctx context.Context, to growth) error {
 	ctx, cancel := context.WithTimeout(ctx, growTimeout)
 	defer cancel()
 	err := s.growDisk(ctx, s.dir, guest.DiskSerial, to.DiskBytes)
 	if err == nil && to.VolumeBytes > 0 {
-		err = s.growDisk(ctx, volumeDir(s.dir), guest.VolumesSerial, to.VolumeBytes)
+		err = s.growDisk(ctx, disks.VolumeDir(s.dir), guest.VolumesSerial, to.VolumeBytes)
 	}
 	if err == nil {
 		s.updateStatus(func(st *Status) { st.Restart = to.Restart })
@@ -115,7 +105,7 @@ func (s *shim) growDisk(ctx context.Context, dir, serial string, size uint64) er
 	}
 	size = max(size, uint64(info.Size()))
 	// The new size must be durable before a file system relies on it.
-	if err := growDisk(filepath.Join(dir, diskFile), size); err != nil {
+	if err := disks.GrowDisk(filepath.Join(dir, diskFile), size); err != nil {
 		return err
 	}
 	if err := m.qmp.executeWith(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {

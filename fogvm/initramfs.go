@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 
 	"github.com/u-root/u-root/pkg/cpio"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // ensureInitramfs returns the path of the guest's initramfs in cacheDir, and builds it if
@@ -92,7 +94,7 @@ func writeInitramfs(w io.Writer, guestBinary, modules string) error {
 // cleanCache removes the initramfs files that are not in keep. Keep only files that a running VM
 // uses: only that proves that the host has not crashed since they were written.
 func cleanCache(cacheDir string, keep map[string]bool) error {
-	entries, err := readDirIfExists(cacheDir)
+	entries, err := durable.ReadDirIfExists(cacheDir)
 	if err != nil {
 		return err
 	}

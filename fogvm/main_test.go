@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -146,6 +147,8 @@ type managed struct {
 	*Manager
 	stop context.CancelFunc
 	done chan error
+	// The clock and the free space of its disks, which a test may replace while the Manager runs.
+	now, free atomic.Value
 }
 
 func (r rig) manage(t testing.TB) *managed {
@@ -161,6 +164,10 @@ func runManager(t testing.TB, m *Manager) *managed {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	x := &managed{Manager: m, stop: cancel, done: make(chan error, 1)}
+	x.now.Store(m.disks.Now)
+	x.free.Store(m.disks.Free)
+	m.disks.Now = func() time.Time { return x.now.Load().(func() time.Time)() }
+	m.disks.Free = func() (uint64, error) { return x.free.Load().(func() (uint64, error))() }
 	go func() { x.done <- m.Run(ctx) }()
 	t.Cleanup(func() { x.end(t) })
 	return x

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -26,6 +27,7 @@ type Manager struct {
 	cfg     Config
 	log     *slog.Logger
 	hyp     hypervisor
+	disks   *disks.Store
 	changed chan struct{}
 	wake    chan struct{} // desired changed; buffered
 
@@ -36,14 +38,6 @@ type Manager struct {
 	draining  bool              // Shutdown: stop everything, keep disks
 	workers   map[string]*worker
 	isDeleted func(id, owner string) bool // see Discard; nil before its first call
-
-	copying         sync.Mutex             // held while checkpoints are made, deleted or read
-	receiving       sync.Mutex             // held while a checkpoint arrives
-	lastAutoAttempt map[string]time.Time   // by VM: the last attempt at an automatic checkpoint; guarded by mu
-	asideMu         sync.Mutex             // held while disks move into or out of asideDir
-	tidy            chan struct{}          // wakes tidyAside; buffered
-	now             func() time.Time       // time.Now, except in tests
-	free            func() (uint64, error) // free bytes in Config.Dir's file system
 }
 
 // New checks the configuration, prepares Dir, and finds the VMs that an earlier
@@ -61,8 +55,8 @@ func New(cfg Config) (*Manager, error) {
 		cfg.Backoff = time.Second
 	}
 	m := &Manager{cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
-		invalid: map[string]Status{}, workers: map[string]*worker{}, lastAutoAttempt: map[string]time.Time{}, tidy: make(chan struct{}, 1), now: time.Now,
-		free: func() (uint64, error) { return freeBytes(dir) }}
+		invalid: map[string]Status{}, workers: map[string]*worker{}}
+	m.disks = disks.NewStore(disks.Options{Dir: dir, CheckpointEvery: cfg.CheckpointEvery, Host: diskHost{m}, Logger: cfg.Logger})
 	switch cfg.Driver {
 	case "", DriverQEMU:
 		m.hyp, err = newQEMU(cfg)
@@ -92,13 +86,13 @@ func (m *Manager) adoptRunDirs() error {
 	var loads errgroup.Group
 	loads.SetLimit(scanAtOnce)
 	for _, e := range entries {
-		if e.IsDir() && idPattern.MatchString(e.Name()) {
+		if e.IsDir() && disks.IDPattern.MatchString(e.Name()) {
 			w := newWorker(m, e.Name())
 			m.workers[w.id] = w
 			loads.Go(func() error { w.loadStatus(); return nil })
 		}
 	}
-	if err := errors.Join(loads.Wait(), m.removePartialCopies()); err != nil {
+	if err := errors.Join(loads.Wait(), m.disks.RemovePartialCopies()); err != nil {
 		return err
 	}
 	inUse := map[string]bool{}
@@ -120,9 +114,8 @@ func (m *Manager) adoptRunDirs() error {
 func (m *Manager) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	running := map[*worker]bool{}
-	group.Go(func() error { m.tidyAside(ctx); return nil })
+	group.Go(func() error { return m.disks.Run(ctx) })
 	group.Go(func() error { m.maintainTemplates(ctx); return nil })
-	group.Go(func() error { m.runAutoCheckpoints(ctx); return nil })
 	for {
 		m.mu.Lock()
 		for id, w := range m.workers {
@@ -216,7 +209,7 @@ func (m *Manager) Hold() {
 
 // validateDesired is Validate, except that a VM that is not to run needs only a valid ID.
 func (v *VM) validateDesired() error {
-	if !v.Run && idPattern.MatchString(v.ID) {
+	if !v.Run && disks.IDPattern.MatchString(v.ID) {
 		return nil
 	}
 	return v.Validate()

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/internal/disks"
 )
 
 // qemuProcess is one run of QEMU, which is one boot of the guest.
@@ -104,7 +106,7 @@ func startQEMU(dir string, spec shimSpec, bridge *openCard, from *template, stde
 		}
 	}
 	if spec.VM.VolumeBytes > 0 && !fd.template {
-		err = errors.Join(err, open(&fd.volumes, filepath.Join(volumeDir(dir), diskFile), os.O_RDWR, false))
+		err = errors.Join(err, open(&fd.volumes, filepath.Join(disks.VolumeDir(dir), diskFile), os.O_RDWR, false))
 	}
 	for i, path := range spec.VM.Lowers {
 		err = errors.Join(err, open(&fd.lowers[i], path, os.O_RDONLY, false))

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -155,7 +156,7 @@ func openShimFiles(dir string) (*shim, func(), error) {
 	if err := unix.Flock(lock, unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fail(fmt.Errorf("another shim runs %s: %w", dir, err))
 	}
-	if err := readJSONFile(filepath.Join(dir, specFile), &s.spec); err != nil {
+	if err := durable.ReadJSON(filepath.Join(dir, specFile), &s.spec); err != nil {
 		return fail(err)
 	}
 	logFile, err := guest.OpenRotatingFile(filepath.Join(dir, shimLog), 1<<20)
@@ -362,7 +363,7 @@ func (s *shim) updateStatus(change func(*Status)) {
 	if s.status == before {
 		return
 	}
-	if err := writeJSONFile(filepath.Join(s.dir, stateFile), s.status); err != nil {
+	if err := durable.WriteJSON(filepath.Join(s.dir, stateFile), s.status); err != nil {
 		s.log.Error("cannot save the state", "err", err)
 	}
 	for w := range s.watchers {

@@ -21,6 +21,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/tsc"
 )
 
@@ -87,9 +89,11 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (runningV
 	}
 	var image string
 	prepare, prepareCtx := errgroup.WithContext(ctx)
-	prepare.Go(func() error { return makeDisk(prepareCtx, filepath.Join(dir, diskFile), vm.DiskBytes) })
+	prepare.Go(func() error { return disks.MakeDisk(prepareCtx, filepath.Join(dir, diskFile), vm.DiskBytes) })
 	if vm.VolumeBytes > 0 {
-		prepare.Go(func() error { return makeDisk(prepareCtx, filepath.Join(volumeDir(dir), diskFile), vm.VolumeBytes) })
+		prepare.Go(func() error {
+			return disks.MakeDisk(prepareCtx, filepath.Join(disks.VolumeDir(dir), diskFile), vm.VolumeBytes)
+		})
 	}
 	prepare.Go(func() (err error) {
 		image, err = ensureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd)
@@ -114,7 +118,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (runningV
 		spec.Template, spec.TemplateID, spec.TemplateOf = true, from.id, from.of
 		q.log.Info("VM starts from a template", "instance", vm.ID, "of", from.of)
 	}
-	if err := saveJSONFile(filepath.Join(dir, specFile), spec); err != nil {
+	if err := durable.SaveJSON(filepath.Join(dir, specFile), spec); err != nil {
 		return nil, err
 	}
 	if err := q.launchShim(ctx, dir, from); err != nil {
@@ -181,7 +185,7 @@ func (q *qemuHypervisor) adopt(ctx context.Context, dir string) (runningVM, erro
 	if err == nil {
 		c.Close()
 		var spec shimSpec
-		if err := readJSONFile(filepath.Join(dir, specFile), &spec); err != nil {
+		if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil {
 			q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
 		}
 		return q.newHandle(dir, spec), nil
@@ -237,7 +241,7 @@ const killTimeout = 10 * time.Second
 // killShim kills the shim that has locked dir, and waits until it is gone.
 func killShim(ctx context.Context, dir string) error {
 	var last Status
-	if err := readJSONFile(filepath.Join(dir, stateFile), &last); err != nil {
+	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err != nil {
 		return err
 	}
 	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", last.ShimPID))
@@ -289,7 +293,7 @@ func isShimGone(dir string) bool {
 func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 	var errs []error
 	var last Status
-	if err := readJSONFile(filepath.Join(dir, stateFile), &last); err == nil && last.PID != 0 {
+	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err == nil && last.PID != 0 {
 		if parentPID(last.PID) == last.ShimPID {
 			return nil // dir is a copy, and the original's VM runs on this host
 		}
@@ -299,7 +303,7 @@ func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 		errs = append(errs, err)
 	}
 	var spec shimSpec
-	if err := readJSONFile(filepath.Join(dir, specFile), &spec); err == nil {
+	if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err == nil {
 		// Creating the cgroup again under the same name gives us a handle to remove it.
 		group, err := newCgroup(cgroupRoot, cgroupName(dir), spec.VM)
 		if err == nil || len(group.folders) > 0 {
@@ -403,7 +407,7 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 		// The shim is gone. If it exited normally, its final status is on disk.
 		last := Status{Phase: Failed, Reason: "the VM's shim died"}
 		var saved Status
-		if err := readJSONFile(filepath.Join(i.dir, stateFile), &saved); err == nil {
+		if err := durable.ReadJSON(filepath.Join(i.dir, stateFile), &saved); err == nil {
 			if saved.ShimPID == 0 {
 				last = saved
 			} else {

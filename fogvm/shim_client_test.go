@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // badShimVerb makes this test binary a broken shim: "mute" accepts no connection, and "stubborn"
@@ -30,7 +32,7 @@ func runBadShim(kind, dir string) error {
 		return err
 	}
 	defer l.Close()
-	if err := writeJSONFile(filepath.Join(dir, stateFile), Status{ID: "bad-0", ShimPID: os.Getpid()}); err != nil {
+	if err := durable.WriteJSON(filepath.Join(dir, stateFile), Status{ID: "bad-0", ShimPID: os.Getpid()}); err != nil {
 		return err
 	}
 	fmt.Println("up")
@@ -266,7 +268,7 @@ func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 		if err := qemu.Start(); err != nil {
 			t.Fatal(err)
 		}
-		must(t, writeJSONFile(filepath.Join(dir, stateFile), Status{ID: "web-0", PID: qemu.Process.Pid, ShimPID: c.shim}))
+		must(t, durable.WriteJSON(filepath.Join(dir, stateFile), Status{ID: "web-0", PID: qemu.Process.Pid, ShimPID: c.shim}))
 		if err := new(qemuHypervisor).cleanUpDeadShim(dir); err != nil {
 			t.Error(err)
 		}

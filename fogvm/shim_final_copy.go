@@ -5,14 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/disks"
 )
 
 // Before a release the volumes are copied while the old program runs. The final copy captures the
 // program's later writes: QEMU stays paused after the guest's shutdown, and copies the changed
 // blocks.
-
-// finalCopyTimeout limits the final copy, during which the app is down.
-const finalCopyTimeout = 10 * time.Second
 
 type finalCopy struct {
 	ask  shimRequest
@@ -59,7 +58,7 @@ func (s *shim) finalCopyStep(m *qemuProcess, last *finalCopy) stopStep {
 	over := make(chan struct{})
 	return stopStep{"last copy", func() error {
 		defer close(over)
-		ctx, cancel := context.WithTimeout(context.Background(), finalCopyTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), disks.FinalCopyTimeout)
 		defer cancel()
 		m.mu.Lock()
 		m.frozen = true
@@ -78,5 +77,5 @@ func (s *shim) finalCopyStep(m *qemuProcess, last *finalCopy) stopStep {
 		}
 		last.done <- reply
 		return err
-	}, finalCopyTimeout + time.Second, over}
+	}, disks.FinalCopyTimeout + time.Second, over}
 }

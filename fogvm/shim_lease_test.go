@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -81,7 +82,7 @@ exec qemu-system-x86_64 -name guest=web-0 -nodefaults -no-user-config -display n
 `)
 	vm := VM{ID: "web-0", Incarnation: "1", Run: true, Fenced: true, Kernel: rom, Lowers: []string{rom}, VCPU: 1, MemoryBytes: MinMemory, DiskBytes: MinDisk}
 	file(diskFile, "")
-	must(t, saveJSONFile(filepath.Join(dir, specFile), shimSpec{VM: vm, QEMU: script, Accel: "tcg", Initramfs: rom, StopTimeout: time.Second}))
+	must(t, durable.SaveJSON(filepath.Join(dir, specFile), shimSpec{VM: vm, QEMU: script, Accel: "tcg", Initramfs: rom, StopTimeout: time.Second}))
 	q := &qemuHypervisor{cfg: Config{ShimCommand: []string{os.Args[0], shimVerb}}, log: testLogger(t)}
 	k := &ticker{t: t, dir: dir, inst: q.newHandle(dir, shimSpec{})}
 	t.Cleanup(func() {
@@ -108,7 +109,7 @@ func (k *ticker) ticks() int {
 
 func (k *ticker) status() Status {
 	var s Status
-	if err := readJSONFile(filepath.Join(k.dir, stateFile), &s); err != nil && !os.IsNotExist(err) {
+	if err := durable.ReadJSON(filepath.Join(k.dir, stateFile), &s); err != nil && !os.IsNotExist(err) {
 		k.t.Fatal(err)
 	}
 	return s

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // The events of QEMU 7.2 when a write finds no space.
@@ -131,7 +132,7 @@ func TestVMOnAFullHost(t *testing.T) {
 		}
 	}()
 	// The folder must belong to this VM, or the Manager would delete the mount point.
-	must(t, saveJSONFile(filepath.Join(small, specFile), shimSpec{VM: r.vm}))
+	must(t, durable.SaveJSON(filepath.Join(small, specFile), shimSpec{VM: r.vm}))
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	before := m.await(t, r, "web-0", "ready", ready)

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -97,7 +98,7 @@ const hunter = "aHVudGVyMg==" // "hunter2", as it would be in a file of JSON
 func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	s := &shim{dir: t.TempDir(), log: testLogger(t), secretsArrived: make(chan struct{})}
 	s.spec = shimSpec{VM: VM{ID: "web-0", AwaitSecrets: true, Secrets: []guest.Secret{{Name: "DB", Value: []byte("hunter2")}}}}
-	must(t, saveJSONFile(filepath.Join(s.dir, specFile), s.spec))
+	must(t, durable.SaveJSON(filepath.Join(s.dir, specFile), s.spec))
 	told := toldGuest(t, s)
 	testwait.Until(t, 20*time.Second, "the reason", func() bool { return s.currentStatus().Reason == "waits for its secrets" })
 	select {

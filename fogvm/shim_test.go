@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -26,7 +27,7 @@ func TestReasonsAreBounded(t *testing.T) {
 	s := &shim{dir: t.TempDir(), log: testLogger(t)}
 	s.updateStatus(func(st *Status) { st.Reason = "the guest's kernel panicked: " + strings.Repeat("\x1b[31m", 4000) })
 	var saved Status
-	if err := readJSONFile(filepath.Join(s.dir, stateFile), &saved); err != nil {
+	if err := durable.ReadJSON(filepath.Join(s.dir, stateFile), &saved); err != nil {
 		t.Fatal(err)
 	}
 	if n := len(saved.Reason); n == 0 || n > guest.MaxReason || strings.Contains(saved.Reason, "\x1b") {

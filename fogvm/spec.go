@@ -1,21 +1,17 @@
 package fogvm
 
 import (
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/disks"
 )
 
 // Files of a run directory.
 const (
-	specFile   = "vm.json"    // shimSpec: what to run; written by the Manager
-	stateFile  = "state.json" // Status: written by the shim
-	diskFile   = "disk.raw"
+	specFile   = disks.DefinitionFile // shimSpec: what to run; written by the Manager
+	stateFile  = "state.json"         // Status: written by the shim
+	diskFile   = disks.DiskFile
 	lockFile   = "shim.lock" // locked by the live shim
 	shimLog    = "shim.log"
 	consoleLog = "console.log"
@@ -47,73 +43,3 @@ type shimSpec struct {
 
 // makesTemplate reports whether the VM runs only to be saved as a template.
 func (s shimSpec) makesTemplate() bool { return s.VM.DiskBytes == 0 }
-
-// writeJSONFile replaces a file atomically, but not durably. That suits the shim's state, which is
-// meaningless after a host crash.
-func writeJSONFile(path string, v any) error {
-	return replaceJSONFile(path, v, func(*os.File) error { return nil })
-}
-
-// saveJSONFile replaces a file durably: after a host crash it has the old or the new content.
-func saveJSONFile(path string, v any) error {
-	if err := replaceJSONFile(path, v, syncFile); err != nil {
-		return err
-	}
-	return syncFolder(filepath.Dir(path))
-}
-
-func replaceJSONFile(path string, v any, complete func(*os.File) error) error {
-	data, err := json.Marshal(v)
-	if err != nil {
-		return err
-	}
-	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
-	if err != nil {
-		return err
-	}
-	_, err = tmp.Write(data)
-	if err == nil {
-		err = complete(tmp)
-	}
-	err = errors.Join(err, tmp.Close())
-	if err == nil {
-		err = os.Rename(tmp.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(fmt.Errorf("write %s: %w", filepath.Base(path), err), os.Remove(tmp.Name()))
-	}
-	return nil
-}
-
-// syncFile is a variable so that tests can inspect the files at each sync.
-var syncFile = (*os.File).Sync
-
-func syncFolder(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(syncFile(f), f.Close()); err != nil {
-		return fmt.Errorf("sync %s: %w", filepath.Base(dir), err)
-	}
-	return nil
-}
-
-func readJSONFile(path string, v any) error {
-	data, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal(data, v); err != nil {
-		return fmt.Errorf("read %s: %w", filepath.Base(path), err)
-	}
-	return nil
-}
-
-func readDirIfExists(dir string) ([]os.DirEntry, error) {
-	entries, err := os.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	return entries, err
-}

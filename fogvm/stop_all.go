@@ -10,13 +10,16 @@ import (
 	"sync"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // StopAll gracefully shuts down every VM in dir, a Manager's Config.Dir, and returns the IDs of
 // those that were running. It is meant for a host's shutdown. No Manager may be running, because it
 // would restart the VMs. A guest that exceeds its stop timeout is killed. Disks are kept.
 func StopAll(ctx context.Context, dir string, log *slog.Logger) ([]string, error) {
-	entries, err := readDirIfExists(dir)
+	entries, err := durable.ReadDirIfExists(dir)
 	if err != nil {
 		return nil, fmt.Errorf("stop VMs: %w", err)
 	}
@@ -28,7 +31,7 @@ func StopAll(ctx context.Context, dir string, log *slog.Logger) ([]string, error
 	var group errgroup.Group
 	group.SetLimit(max(4, 2*runtime.NumCPU()))
 	for _, e := range entries {
-		if !e.IsDir() || !idPattern.MatchString(e.Name()) {
+		if !e.IsDir() || !disks.IDPattern.MatchString(e.Name()) {
 			continue
 		}
 		group.Go(func() error {
@@ -54,7 +57,7 @@ func (q *qemuHypervisor) stopFolder(ctx context.Context, dir string) (ran bool, 
 		return false, err
 	}
 	var spec shimSpec
-	if err := readJSONFile(filepath.Join(dir, specFile), &spec); err != nil {
+	if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil {
 		q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
 	}
 	return true, q.newHandle(dir, spec).stop(ctx, false)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 const templateInterval = 5 * time.Second
@@ -137,7 +139,7 @@ func (q *qemuHypervisor) templatesInUse() (map[string]uint64, error) {
 			continue
 		}
 		var spec shimSpec
-		if err := readJSONFile(filepath.Join(dir, specFile), &spec); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("%s: %w", e.Name(), err)
 		}
 		if spec.Template {

@@ -301,35 +301,6 @@ func TestFollowLogsAcrossRotation(t *testing.T) {
 	}
 }
 
-// TestDiskIsExactAndReproducible needs mkfs.ext4, as the QEMU driver does.
-func TestDiskIsExactAndReproducible(t *testing.T) {
-	dir := t.TempDir()
-	var disks [2][]byte
-	for i := range disks {
-		path := filepath.Join(dir, "disk", string(rune('a'+i)))
-		must(t, os.MkdirAll(filepath.Dir(path), 0o700))
-		if err := makeDisk(t.Context(), path, 64<<20); err != nil {
-			t.Fatal(err)
-		}
-		data, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		disks[i] = data
-	}
-	if len(disks[0]) != 64<<20 || !bytes.Equal(disks[0], disks[1]) {
-		t.Errorf("sizes %d, %d; equal %v", len(disks[0]), len(disks[1]), bytes.Equal(disks[0], disks[1]))
-	}
-	// An existing disk keeps its content, regardless of the requested size.
-	for _, c := range []struct{ wish, size int }{{128 << 20, 128 << 20}, {64 << 20, 128 << 20}} {
-		err := makeDisk(t.Context(), filepath.Join(dir, "disk", "a"), uint64(c.wish))
-		data, readErr := os.ReadFile(filepath.Join(dir, "disk", "a"))
-		if err := errors.Join(err, readErr); err != nil || len(data) != c.size || !bytes.Equal(data[:64<<20], disks[1]) {
-			t.Errorf("requesting %d bytes left a disk of %d bytes with the wrong size or content: %v", c.wish, len(data), err)
-		}
-	}
-}
-
 // The socket has mode 0600, and no path length limit.
 func TestShimSocketInADeepFolder(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), strings.Repeat("deep/", 40))

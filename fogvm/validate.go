@@ -3,9 +3,9 @@ package fogvm
 import (
 	"errors"
 	"fmt"
-	"regexp"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/disks"
 )
 
 // Bounds of a VM.
@@ -17,12 +17,10 @@ const (
 	MaxLogBytes = 4 << 20 // per log file; one predecessor of the same size is kept
 )
 
-var idPattern = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,127}$`)
-
 // Validate checks the bounds stated at VM's fields.
 func (v *VM) Validate() error {
 	switch {
-	case !idPattern.MatchString(v.ID):
+	case !disks.IDPattern.MatchString(v.ID):
 		return fmt.Errorf("VM ID %q: want 1 to 128 of [A-Za-z0-9._-], not starting with a dot", v.ID)
 	case v.VCPU < 1 || v.VCPU > MaxVCPU:
 		return fmt.Errorf("%d vCPUs: want 1 to %d", v.VCPU, MaxVCPU)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 func TestVMOnABridge(t *testing.T) {
@@ -107,7 +108,7 @@ func TestBridgeRulesAreSwept(t *testing.T) {
 	x.wiredGuest(card, nil)
 	dir := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(dir, "web-0"), 0o700))
-	must(t, writeJSONFile(filepath.Join(dir, "web-0", specFile), shimSpec{VM: VM{ID: "web-0"}, Bridge: card}))
+	must(t, durable.WriteJSON(filepath.Join(dir, "web-0", specFile), shimSpec{VM: VM{ID: "web-0"}, Bridge: card}))
 	if rules := x.host.Run("nft", "list", "ruleset"); !strings.Contains(rules, card.tapName()) {
 		t.Fatalf("the setup created no nftables rules for the guest: %q", rules)
 	}

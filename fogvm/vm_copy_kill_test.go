@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store/run"
 )
@@ -51,7 +52,7 @@ func TestKillDuringACopyLosesNoRow(t *testing.T) {
 		insert()
 		taken := make(chan error, 1)
 		go func() { taken <- m.TakeCheckpoint(t.Context(), "web-0", victim, "") }()
-		image := filepath.Join(m.volumesOf("web-0"), copiedDisk)
+		image := filepath.Join(m.disks.VolumesOf("web-0"), copiedDisk)
 		for deadline := time.Now().Add(r.patience); len(taken) == 0 && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 			if info, err := os.Stat(image); err == nil && info.Size() > 1<<20 {
 				break
@@ -72,7 +73,7 @@ func TestKillDuringACopyLosesNoRow(t *testing.T) {
 	}
 	insert()
 	disk := filepath.Join(t.TempDir(), "disk")
-	if err := writeCheckpoint(disk, m.volumesOf("web-0"), "last"); err != nil {
+	if err := disks.WriteCheckpoint(disk, m.disks.VolumesOf("web-0"), "last"); err != nil {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command("e2fsck", "-p", "-E", "journal_only", disk).CombinedOutput(); err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store/run"
 )
@@ -71,12 +72,12 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			}
 			// The first copy is made while the program runs; the log is gone with the old disk.
 			var last []string
-			crashPoint = func(what string) {
+			durable.CrashPoint = func(what string) {
 				if what == "stopped" && last == nil {
 					last = confirmed()
 				}
 			}
-			t.Cleanup(func() { crashPoint = func(string) {} })
+			t.Cleanup(func() { durable.CrashPoint = func(string) {} })
 			second := r.vm
 			second.Pack, second.Incarnation, second.Fenced, second.Restart = "second", "second", false, r.vm.Restart+1
 			second.Guest.Entrypoint = []string{"sleep", "infinity"}

@@ -10,6 +10,16 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
+// Names in a data folder. They were released, so the tests spell them out.
+const (
+	volumesDir      = ".volumes"
+	checkpointsDir  = "checkpoints"
+	changesFile     = "changes"
+	copiedDisk      = ".copy"
+	receivingPrefix = ".taken-"
+	trashPrefix     = ".gone-"
+)
+
 // volumeRig returns a rig with a volume, and the path of its disk.
 func volumeRig(t *testing.T) (rig, string) {
 	r := small(t)
@@ -56,12 +66,12 @@ func TestVolumesOutliveDisks(t *testing.T) {
 		v := m.UnusedVolumes()
 		return len(m.List()) == 0 && len(v) == 1 && v[0].VM == "web-0" && v[0].Owner == "olga" && v[0].Bytes == 2*MinDisk && !v[0].Since.IsZero() && v[0].Until.IsZero()
 	})
-	m.Manager.now = func() time.Time { return time.Now().Add(100 * AsideRetention) }
-	m.Manager.free = func() (uint64, error) { return 0, nil }
-	if err := m.tidyOnce(); err != nil || len(m.UnusedVolumes()) != 1 {
+	m.now.Store(func() time.Time { return time.Now().Add(100 * AsideRetention) })
+	m.free.Store(func() (uint64, error) { return 0, nil })
+	if err := m.disks.Tidy(); err != nil || len(m.UnusedVolumes()) != 1 {
 		t.Errorf("tidying failed or deleted the volumes of an existing instance: %v", err)
 	}
-	m.Manager.now = time.Now
+	m.now.Store(time.Now)
 	up("after its return", func(*VM) {})
 	if got := m.UnusedVolumes(); len(got) > 0 {
 		t.Errorf("volumes in use are listed as unused: %+v", got)
@@ -89,32 +99,21 @@ func TestVolumesOfADeletedInstanceExpireAfterAWeek(t *testing.T) {
 			m.SetDeletedFunc(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
 			m.sync(t)
 			testwait.Until(t, r.patience, "the VM is removed", func() bool { return len(m.List()) == 0 })
-			if err := m.tidyOnce(); err != nil {
+			if err := m.disks.Tidy(); err != nil {
 				t.Fatal(err)
 			}
 			if got := m.UnusedVolumes(); len(got) != 1 || got[0].Until.IsZero() {
 				t.Fatalf("unused volumes right after the instance was deleted: %+v, want one entry with an expiry time", got)
 			}
 			m.end(t)
-			m.Manager.now = func() time.Time { return time.Now().Add(c.after) }
-			m.Manager.free = func() (uint64, error) { return c.free, nil }
-			if err := m.tidyOnce(); err != nil {
+			m.now.Store(func() time.Time { return time.Now().Add(c.after) })
+			m.free.Store(func() (uint64, error) { return c.free, nil })
+			if err := m.disks.Tidy(); err != nil {
 				t.Fatal(err)
 			}
 			if got := m.UnusedVolumes(); len(got) != c.left {
 				t.Errorf("left: %+v", got)
 			}
 		})
-	}
-}
-
-func TestVolumesAreRefusedToAnotherOwner(t *testing.T) {
-	r, _ := volumeRig(t)
-	m := r.manage(t)
-	if _, err := m.prepareVolumes(r.vm, "olga"); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := m.prepareVolumes(r.vm, "otto"); err == nil {
-		t.Error("owner otto was given the volumes of owner olga")
 	}
 }

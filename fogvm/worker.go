@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -41,6 +43,9 @@ type worker struct {
 	hasVolumes bool
 	cause      string // the last failure; "" once the VM has run again
 }
+
+// leftNode is the reason for setting a disk aside when Sync no longer lists its VM.
+const leftNode = "its replica left this node"
 
 // A run of steadyRun or longer resets the back-off.
 const steadyRun = time.Minute
@@ -83,7 +88,7 @@ func (w *worker) inspectRunDir(ctx context.Context) error {
 		return nil
 	}
 	spec := new(shimSpec)
-	readErr := readJSONFile(filepath.Join(w.dir, specFile), spec)
+	readErr := durable.ReadJSON(filepath.Join(w.dir, specFile), spec)
 	switch {
 	case readErr == nil:
 		w.setDefinition(spec)
@@ -142,7 +147,7 @@ func (w *worker) setDefinition(spec *shimSpec) {
 		size, pack, w.owner = sizeOf(spec.VM), spec.VM.Pack, cmp.Or(spec.VM.OwnerKey, w.owner)
 	}
 	data := spec != nil && diskHasData(w.dir)
-	kept := volumesHaveData(volumeDir(w.dir))
+	kept := disks.HasData(disks.VolumeDir(w.dir))
 	w.mu.Lock()
 	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
@@ -217,10 +222,10 @@ func (w *worker) notePack(pack string) error {
 
 func (w *worker) updateDefinition(change func(*VM)) error {
 	file, spec := filepath.Join(w.dir, specFile), new(shimSpec)
-	err := readJSONFile(file, spec)
+	err := durable.ReadJSON(file, spec)
 	if err == nil {
 		change(&spec.VM)
-		err = saveJSONFile(file, spec)
+		err = durable.SaveJSON(file, spec)
 	}
 	if err != nil {
 		return fmt.Errorf("save the VM's definition: %w", err)
@@ -239,7 +244,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		if err := w.clearRunDir(ctx, leftNode); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
-		if err := w.m.markVolumesLeft(w.id); err != nil {
+		if err := w.m.disks.MarkVolumesLeft(w.id); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
 		return true, 0, nil
@@ -265,7 +270,9 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		return false, 0, nil
 	}
 	if w.have != nil && w.have.VM.Incarnation != want.Incarnation {
-		w.m.checkpointBeforeRelease(ctx, w, want)
+		if w.have.VM.VolumeBytes > 0 && w.have.VM.Pack != want.Pack {
+			w.m.disks.CheckpointBeforeRelease(ctx, w.id)
+		}
 		if err := w.clearRunDir(ctx, "an update replaced it"); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
@@ -316,17 +323,17 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 		return fmt.Errorf("start VM: %w", err)
 	}
 	if diskHasData(w.dir) {
-		if err := markData(w.dir); err != nil { // the start overwrites the evidence
+		if err := disks.MarkData(w.dir); err != nil { // the start overwrites the evidence
 			return fmt.Errorf("start VM: %w", err)
 		}
 	}
-	crashPoint("about to start")
+	durable.CrashPoint("about to start")
 	// A disk grows, and never shrinks.
 	if info, err := os.Stat(filepath.Join(w.dir, diskFile)); err == nil {
 		want.DiskBytes = max(want.DiskBytes, uint64(info.Size()))
 	}
 	if want.VolumeBytes > 0 {
-		size, err := w.m.prepareVolumes(want, w.owner)
+		size, err := w.m.disks.PrepareVolumes(ctx, startOf(want, w.owner))
 		if err != nil {
 			return fmt.Errorf("start VM: %w", err)
 		}
@@ -345,20 +352,29 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 	return nil
 }
 
+func startOf(vm VM, owner string) disks.Start {
+	return disks.Start{ID: vm.ID, Owner: owner, Hostname: vm.Guest.Hostname, Pack: vm.Pack, StartID: disks.StartID(vm.Incarnation, vm.Restart)}
+}
+
 // findDisk clears a run directory without a definition, and restores any set-aside disk.
 func (w *worker) findDisk(ctx context.Context, want VM) error {
 	if err := w.clearRunDir(ctx, "its definition was lost"); err != nil {
 		return err
 	}
-	back, err := w.m.bringBack(w.dir, want)
-	if back != nil {
-		w.setDefinition(back)
-		var note asideNote
-		if err := readJSONFile(filepath.Join(w.dir, asideFile), &note); err == nil { // the event needs the note's time
-			w.m.emitEvent(Event{ID: w.id, Kind: DiskRestored, Reason: note.Since.UTC().Format(time.RFC3339)})
-		}
+	found, since, err := w.m.disks.BringBack(w.id, want.Incarnation)
+	back := new(shimSpec)
+	if found {
+		err = durable.ReadJSON(filepath.Join(w.dir, specFile), back)
 	}
-	return err
+	if err != nil || !found {
+		w.unsure = err != nil // the disk may be back
+		return err
+	}
+	w.setDefinition(back)
+	if !since.IsZero() {
+		w.m.emitEvent(Event{ID: w.id, Kind: DiskRestored, Reason: since.UTC().Format(time.RFC3339)})
+	}
+	return nil
 }
 
 func (w *worker) stopVM(ctx context.Context) error {
@@ -387,17 +403,16 @@ func (w *worker) clearRunDir(ctx context.Context, why string) error {
 	if err := w.stopVM(ctx); err != nil {
 		return err
 	}
-	crashPoint("stopped")
+	durable.CrashPoint("stopped")
 	if diskHasData(w.dir) && !w.m.isDiscarded(w.id, w.owner) {
-		vm := VM{ID: w.id}
+		incarnation := ""
 		if w.have != nil {
-			vm = w.have.VM
+			incarnation = w.have.VM.Incarnation
 		}
-		vm.OwnerKey = w.owner
-		if err := w.m.setAside(w.dir, vm, why); err != nil {
+		if err := w.m.disks.SetAside(w.id, incarnation, w.owner, why); err != nil {
 			return err
 		}
-	} else if err := w.m.removeDir(w.dir); err != nil {
+	} else if err := w.m.disks.RemoveDir(w.dir); err != nil {
 		return fmt.Errorf("delete VM: %w", err)
 	}
 	w.setDefinition(nil)

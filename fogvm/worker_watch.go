@@ -4,8 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -75,9 +80,9 @@ func (w *worker) markHasData() {
 	if known {
 		return
 	}
-	err := markData(w.dir)
+	err := disks.MarkData(w.dir)
 	if volumes {
-		err = errors.Join(err, markData(volumeDir(w.dir)))
+		err = errors.Join(err, disks.MarkData(disks.VolumeDir(w.dir)))
 	}
 	if err != nil {
 		w.m.log.Error("disk", "instance", w.id, "err", err)
@@ -132,4 +137,24 @@ func (w *worker) recordFailure(reason string) time.Duration {
 		st.Reason, w.cause = reason, reason
 	})
 	return delay
+}
+
+// diskHasData reports whether a guest ran long enough to leave data on a run directory's disk: it
+// became ready, or was up for a minute. If an error prevents the check, it returns true.
+func diskHasData(dir string) bool {
+	disk, err := os.Stat(filepath.Join(dir, diskFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return false
+	}
+	if err != nil || disks.HasData(dir) {
+		return true
+	}
+	var last Status
+	switch err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); {
+	case errors.Is(err, fs.ErrNotExist):
+		return false
+	case err != nil:
+		return true
+	}
+	return !last.ReadyAt.IsZero() || !last.AgentAt.IsZero() && disk.ModTime().Sub(last.AgentAt) >= steadyRun
 }

@@ -1,4 +1,4 @@
-package fogvm
+package disks
 
 import (
 	"context"
@@ -9,18 +9,20 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// makeDisk creates a sparse ext4 image of size bytes, which gets its name only when it is complete
+// MakeDisk creates a sparse ext4 image of size bytes, which gets its name only when it is complete
 // and synced. An existing image is enlarged if necessary. The guest then grows the file system,
 // which the host never reads.
-func makeDisk(ctx context.Context, path string, size uint64) error {
+func MakeDisk(ctx context.Context, path string, size uint64) error {
 	info, err := os.Stat(path)
 	if err == nil {
 		if uint64(info.Size()) >= size {
 			return nil
 		}
-		return growDisk(path, size)
+		return GrowDisk(path, size)
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("make disk: %w", err)
@@ -36,31 +38,32 @@ func makeDisk(ctx context.Context, path string, size uint64) error {
 	}
 	// Without the sync, a host crash could leave an image of zeros under the final name.
 	if err == nil {
-		err = syncFile(f)
+		err = durable.SyncFile(f)
 	}
 	err = errors.Join(err, f.Close())
 	if err == nil {
-		crashPoint("new disk made")
+		durable.CrashPoint("new disk made")
 		err = os.Rename(tmp, path)
-		crashPoint("new disk named")
+		durable.CrashPoint("new disk named")
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("make disk: %w", err), os.Remove(tmp))
 	}
-	if err := syncFolder(filepath.Dir(path)); err != nil {
+	if err := durable.SyncFolder(filepath.Dir(path)); err != nil {
 		return fmt.Errorf("make disk: %w", err)
 	}
 	return nil
 }
 
-func growDisk(path string, size uint64) error {
+// GrowDisk sets the size of a disk durably.
+func GrowDisk(path string, size uint64) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return fmt.Errorf("grow disk: %w", err)
 	}
 	err = f.Truncate(int64(size))
-	crashPoint("grown")
-	if err := errors.Join(err, syncFile(f), f.Close()); err != nil {
+	durable.CrashPoint("grown")
+	if err := errors.Join(err, durable.SyncFile(f), f.Close()); err != nil {
 		return fmt.Errorf("grow disk: %w", err)
 	}
 	return nil
@@ -86,4 +89,22 @@ func mkfsArgs(path string) []string {
 		"-E", "hash_seed=6f8c1a52-5d0e-4c1b-9d52-0f0a6d61696e,lazy_itable_init=1,lazy_journal_init=1,discard,root_owner=0:0",
 		path,
 	}
+}
+
+// MarkData records that a guest has left data on the disk in dir.
+func MarkData(dir string) error {
+	f, err := os.OpenFile(filepath.Join(dir, dataFile), os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return fmt.Errorf("mark disk: %w", err)
+	}
+	if err := errors.Join(f.Close(), durable.SyncFolder(dir)); err != nil {
+		return fmt.Errorf("mark disk: %w", err)
+	}
+	return nil
+}
+
+// HasData reports whether MarkData was called for dir. An error counts as true.
+func HasData(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, dataFile))
+	return !errors.Is(err, fs.ErrNotExist)
 }

@@ -1,7 +1,8 @@
-package fogvm
+package disks
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -9,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // The disk with a VM's volumes is outside its run directory, in a folder named after the VM. It
@@ -28,7 +31,7 @@ type volumesNote struct {
 	Left    time.Time `json:"left,omitzero"`    // when the VM left this host
 	Deleted time.Time `json:"deleted,omitzero"` // when the instance was seen to be deleted
 	// ReturnTo is the checkpoint to restore at the next start that the owner requests. Asked is the
-	// time of the request, and Unlike the VM's startID at that time.
+	// time of the request, and Unlike the VM's StartID at that time.
 	ReturnTo string    `json:"return_to,omitempty"`
 	Asked    time.Time `json:"asked,omitzero"`
 	Unlike   string    `json:"unlike,omitempty"`
@@ -55,45 +58,51 @@ type UnusedVolumes struct {
 	dir string
 }
 
-// volumeDir returns the volumes folder of the VM whose run directory is dir.
-func volumeDir(dir string) string {
+// VolumeDir returns the volumes folder of the VM whose run directory is dir.
+func VolumeDir(dir string) string {
 	return filepath.Join(filepath.Dir(dir), volumesDir, filepath.Base(dir))
 }
 
-// prepareVolumes prepares the folder for a VM's start, and returns the size of its existing disk.
-func (m *Manager) prepareVolumes(vm VM, owner string) (size uint64, err error) {
-	dir := m.volumesOf(vm.ID)
-	if err := m.takeOverVolumes(vm.ID); err != nil {
+// Start describes a VM that is about to start.
+type Start struct {
+	ID, Owner, Hostname, Pack string
+	StartID                   string // see the function StartID
+}
+
+// PrepareVolumes prepares the folder for a VM's start, and returns the size of its existing disk.
+func (s *Store) PrepareVolumes(ctx context.Context, vm Start) (size uint64, err error) {
+	dir := s.VolumesOf(vm.ID)
+	if err := s.takeOverVolumes(ctx, vm.ID); err != nil {
 		return 0, err
 	}
 	note, err := readVolumesNote(dir)
 	if err != nil {
 		return 0, err
 	}
-	if note.Owner != "" && owner != "" && note.Owner != owner {
+	if note.Owner != "" && vm.Owner != "" && note.Owner != vm.Owner {
 		return 0, fmt.Errorf("the volumes of %s belong to another owner", vm.ID)
 	}
-	want := volumesNote{VM: vm.ID, Owner: cmp.Or(owner, note.Owner), Name: vm.Guest.Hostname, Pack: vm.Pack, From: note.From}
+	want := volumesNote{VM: vm.ID, Owner: cmp.Or(vm.Owner, note.Owner), Name: vm.Hostname, Pack: vm.Pack, From: note.From}
 	if note.For == vm.ID {
 		want.From = note.VM
 	}
 	switch {
 	case note.ReturnTo == "":
-	case note.Unlike == startID(vm): // a restart that the owner did not request
+	case note.Unlike == vm.StartID: // a restart that the owner did not request
 		want.ReturnTo, want.Asked, want.Unlike = note.ReturnTo, note.Asked, note.Unlike
 	default:
-		if err := m.restoreVolumes(dir, note); err != nil {
+		if err := s.restoreVolumes(ctx, vm.ID, note); err != nil {
 			return 0, err
 		}
 	}
-	m.asideMu.Lock()
-	defer m.asideMu.Unlock()
+	s.asideMu.Lock()
+	defer s.asideMu.Unlock()
 	if note != want {
 		if err := saveVolumesNote(dir, want); err != nil {
 			return 0, err
 		}
 	}
-	info, err := os.Stat(filepath.Join(dir, diskFile))
+	info, err := os.Stat(filepath.Join(dir, DiskFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
@@ -103,10 +112,11 @@ func (m *Manager) prepareVolumes(vm VM, owner string) (size uint64, err error) {
 	return uint64(info.Size()), nil
 }
 
-func (m *Manager) markVolumesLeft(id string) error {
-	m.asideMu.Lock()
-	defer m.asideMu.Unlock()
-	dir := volumeDir(filepath.Join(m.cfg.Dir, id))
+// MarkVolumesLeft records that a VM has left this host.
+func (s *Store) MarkVolumesLeft(id string) error {
+	s.asideMu.Lock()
+	defer s.asideMu.Unlock()
+	dir := s.VolumesOf(id)
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -114,12 +124,12 @@ func (m *Manager) markVolumesLeft(id string) error {
 	if err != nil || !note.Left.IsZero() {
 		return err
 	}
-	note.VM, note.Left = id, m.now()
+	note.VM, note.Left = id, s.Now()
 	return saveVolumesNote(dir, note)
 }
 
 func readVolumesNote(dir string) (note volumesNote, err error) {
-	err = readJSONFile(filepath.Join(dir, volumesFile), &note)
+	err = durable.ReadJSON(filepath.Join(dir, volumesFile), &note)
 	if errors.Is(err, fs.ErrNotExist) {
 		return note, nil
 	}
@@ -132,10 +142,10 @@ func readVolumesNote(dir string) (note volumesNote, err error) {
 func saveVolumesNote(dir string, note volumesNote) error {
 	err := os.MkdirAll(dir, 0o700)
 	if err == nil {
-		err = saveJSONFile(filepath.Join(dir, volumesFile), note)
+		err = durable.SaveJSON(filepath.Join(dir, volumesFile), note)
 	}
 	if err == nil {
-		err = syncFolder(filepath.Dir(dir))
+		err = durable.SyncFolder(filepath.Dir(dir))
 	}
 	if err != nil {
 		return fmt.Errorf("volumes: %w", err)
@@ -143,41 +153,35 @@ func saveVolumesNote(dir string, note volumesNote) error {
 	return nil
 }
 
-// volumesHaveData reports whether a guest has left data there. An error counts as true.
-func volumesHaveData(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, dataFile))
-	return !errors.Is(err, fs.ErrNotExist)
-}
-
 // UnusedVolumes lists the unused volumes on this host, by VM. It reads the file system.
-func (m *Manager) UnusedVolumes() []UnusedVolumes {
-	m.asideMu.Lock()
-	defer m.asideMu.Unlock()
-	out, err := m.unusedVolumes()
+func (s *Store) UnusedVolumes() []UnusedVolumes {
+	s.asideMu.Lock()
+	defer s.asideMu.Unlock()
+	out, err := s.unusedVolumes()
 	if err != nil {
-		m.log.Error("cannot list unused volumes", "err", err)
+		s.log.Error("cannot list unused volumes", "err", err)
 	}
-	for _, s := range m.List() { // VMs whose current pack has no volumes
-		if !s.HasVolumes || s.Size.VolumeBytes > 0 || s.Size.DiskBytes == 0 {
+	for _, r := range s.host.Replicas() { // VMs whose current pack has no volumes
+		if !r.HasVolumes || r.VolumeBytes > 0 || r.DiskBytes == 0 {
 			continue
 		}
-		v := UnusedVolumes{VM: s.ID, Here: true}
-		v.Bytes, v.Used = diskSizes(filepath.Join(m.volumesOf(s.ID), diskFile))
+		v := UnusedVolumes{VM: r.ID, Here: true}
+		v.Bytes, v.Used = diskSizes(filepath.Join(s.VolumesOf(r.ID), DiskFile))
 		out = append(out, v)
 	}
 	return out
 }
 
-func (m *Manager) unusedVolumes() ([]UnusedVolumes, error) {
-	root := filepath.Join(m.cfg.Dir, volumesDir)
-	entries, err := readDirIfExists(root)
+func (s *Store) unusedVolumes() ([]UnusedVolumes, error) {
+	root := filepath.Join(s.dir, volumesDir)
+	entries, err := durable.ReadDirIfExists(root)
 	if err != nil {
 		return nil, fmt.Errorf("volumes: %w", err)
 	}
 	var out []UnusedVolumes
 	var errs []error
 	for _, e := range entries {
-		if _, err := m.findWorker(e.Name()); err == nil || !e.IsDir() {
+		if _, err := s.host.FindReplica(e.Name()); err == nil || !e.IsDir() {
 			continue // its VM is here
 		}
 		v := UnusedVolumes{VM: e.Name(), dir: filepath.Join(root, e.Name())}
@@ -187,14 +191,14 @@ func (m *Manager) unusedVolumes() ([]UnusedVolumes, error) {
 			continue
 		}
 		v.Owner, v.Since, v.Name, v.Pack = note.Owner, note.Left, note.Name, note.Pack
-		if note.For != "" && !m.isDiscarded(note.For, note.Owner) {
+		if note.For != "" && !s.host.IsDeleted(note.For, note.Owner) {
 			continue // another VM is about to take them over
 		}
 		if !note.Deleted.IsZero() {
 			v.Until = note.Deleted.Add(AsideRetention)
 		}
-		v.Gone = !note.Deleted.IsZero() || m.isDiscarded(v.VM, v.Owner)
-		v.Bytes, v.Used = diskSizes(filepath.Join(v.dir, diskFile))
+		v.Gone = !note.Deleted.IsZero() || s.host.IsDeleted(v.VM, v.Owner)
+		v.Bytes, v.Used = diskSizes(filepath.Join(v.dir, DiskFile))
 		out = append(out, v)
 	}
 	return out, errors.Join(errs...)
@@ -202,26 +206,26 @@ func (m *Manager) unusedVolumes() ([]UnusedVolumes, error) {
 
 // tidyVolumes deletes the expired volumes of deleted instances. If the host's disk is nearly full,
 // it deletes them earlier, oldest first.
-func (m *Manager) tidyVolumes() error {
-	all, err := m.unusedVolumes()
+func (s *Store) tidyVolumes() error {
+	all, err := s.unusedVolumes()
 	errs := []error{err}
 	var sum uint64
 	var gone []UnusedVolumes
 	for _, v := range all {
-		if !m.isDiscarded(v.VM, v.Owner) {
+		if !s.host.IsDeleted(v.VM, v.Owner) {
 			continue
 		}
 		if v.Until.IsZero() {
 			note, err := readVolumesNote(v.dir)
 			if err == nil {
-				note.Deleted = m.now()
+				note.Deleted = s.Now()
 				err = saveVolumesNote(v.dir, note)
 			}
 			if err != nil && !isDiskFull(err) { // on a full disk, go on and free their space
 				errs = append(errs, err)
 				continue
 			}
-			m.log.Info("keeping the volumes of a deleted instance until they expire", "instance", v.VM, "days", int(AsideRetention.Hours()/24))
+			s.log.Info("keeping the volumes of a deleted instance until they expire", "instance", v.VM, "days", int(AsideRetention.Hours()/24))
 			v.Until = note.Deleted.Add(AsideRetention)
 		}
 		sum += v.Used
@@ -230,8 +234,8 @@ func (m *Manager) tidyVolumes() error {
 	slices.SortFunc(gone, func(a, b UnusedVolumes) int { return a.Until.Compare(b.Until) })
 	for _, v := range gone {
 		why := "they have expired"
-		if m.now().Before(v.Until) {
-			free, err := m.free()
+		if s.Now().Before(v.Until) {
+			free, err := s.Free()
 			if err != nil {
 				return errors.Join(append(errs, err)...)
 			}
@@ -241,8 +245,20 @@ func (m *Manager) tidyVolumes() error {
 			why = "the host's disk is nearly full"
 		}
 		sum -= v.Used
-		m.log.Info("deleting the volumes of a deleted instance", "instance", v.VM, "since", v.Since, "why", why)
-		errs = append(errs, m.removeDirLocked(v.dir))
+		s.log.Info("deleting the volumes of a deleted instance", "instance", v.VM, "since", v.Since, "why", why)
+		errs = append(errs, s.removeDirLocked(v.dir))
 	}
 	return errors.Join(errs...)
+}
+
+// NoteVolumesPack records the pack that the volumes of a running VM belong to now.
+func (s *Store) NoteVolumesPack(id, pack string) error {
+	s.asideMu.Lock()
+	defer s.asideMu.Unlock()
+	note, err := readVolumesNote(s.VolumesOf(id))
+	if err != nil {
+		return err
+	}
+	note.Pack = pack
+	return saveVolumesNote(s.VolumesOf(id), note)
 }

@@ -1,12 +1,15 @@
-package fogvm
+package disks
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // ErrNoVolumes means that the requested volumes are not available for another VM.
@@ -14,19 +17,19 @@ var ErrNoVolumes = errors.New("no volumes of that VM are left on this node")
 
 // TransferVolumes moves another VM's volumes to a VM at its next start. Both must have the same owner, and
 // the source VM must have left this host. The replaced volumes become a checkpoint.
-func (m *Manager) TransferVolumes(from, to, owner string) error {
-	m.asideMu.Lock()
-	defer m.asideMu.Unlock()
-	if note, err := readVolumesNote(m.volumesOf(to)); err == nil && note.From == from && note.Owner == owner {
+func (s *Store) TransferVolumes(from, to, owner string) error {
+	s.asideMu.Lock()
+	defer s.asideMu.Unlock()
+	if note, err := readVolumesNote(s.VolumesOf(to)); err == nil && note.From == from && note.Owner == owner {
 		return nil // it has them already
 	}
-	if _, note, err := m.findPendingTransfer(to); err == nil && note.VM == from && note.Owner == owner {
+	if _, note, err := s.findPendingTransfer(to); err == nil && note.VM == from && note.Owner == owner {
 		return nil // it is about to have them
 	}
-	if have, err := openCheckpoints(m.volumesOf(to)); err != nil || len(have) > 0 {
+	if have, err := openCheckpoints(s.VolumesOf(to)); err != nil || len(have) > 0 {
 		return errors.Join(fmt.Errorf("%s has its own checkpoints: only a new VM can take over the volumes of another", to), err)
 	}
-	unused, err := m.unusedVolumes()
+	unused, err := s.unusedVolumes()
 	for _, v := range unused {
 		if v.VM != from || v.Owner != owner || owner == "" {
 			continue
@@ -42,40 +45,43 @@ func (m *Manager) TransferVolumes(from, to, owner string) error {
 }
 
 // takeOverVolumes carries out a pending transfer before a VM starts. It can rerun after a crash.
-func (m *Manager) takeOverVolumes(id string) error {
-	dir := m.volumesOf(id)
-	from, note, err := m.findPendingTransfer(id)
+func (s *Store) takeOverVolumes(ctx context.Context, id string) error {
+	dir := s.VolumesOf(id)
+	from, note, err := s.findPendingTransfer(id)
 	if err != nil || from == "" || from == dir {
 		return err // no transfer is pending, or the rename is done
 	}
-	m.copying.Lock()
-	defer m.copying.Unlock()
+	unlock, err := s.lock(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	// The VM's folder is about to be deleted. If it has gained checkpoints since the request, keep
 	// them and cancel the transfer, which can be requested again.
 	if have, err := openCheckpoints(dir); err != nil || len(have) > 0 {
-		m.log.Warn("volumes are not taken over: the VM has its own checkpoints", "instance", id, "from", note.VM, "err", err)
+		s.log.Warn("volumes are not taken over: the VM has its own checkpoints", "instance", id, "from", note.VM, "err", err)
 		note.For = ""
 		return errors.Join(err, saveVolumesNote(from, note))
 	}
-	if err := m.moveDiskToCheckpoint(dir, from, Checkpoint{VM: id, Why: "saved before a restore from the deleted instance " + note.Name}); err != nil {
+	if err := s.moveDiskToCheckpoint(dir, from, Checkpoint{VM: id, Why: "saved before a restore from the deleted instance " + note.Name}); err != nil {
 		return err
 	}
-	crashPoint("saved the current volumes as a checkpoint")
-	if err := m.removeDir(dir); err != nil {
+	durable.CrashPoint("saved the current volumes as a checkpoint")
+	if err := s.RemoveDir(dir); err != nil {
 		return err
 	}
 	if err := os.Rename(from, dir); err != nil {
 		return fmt.Errorf("volumes: %w", err)
 	}
-	crashPoint("volumes taken over")
-	m.log.Info("volumes taken over", "instance", id, "from", note.VM)
-	return syncFolder(filepath.Dir(dir))
+	durable.CrashPoint("volumes taken over")
+	s.log.Info("volumes taken over", "instance", id, "from", note.VM)
+	return durable.SyncFolder(filepath.Dir(dir))
 }
 
 // findPendingTransfer returns the folder of the volumes that a VM is to take over, or "".
-func (m *Manager) findPendingTransfer(id string) (dir string, note volumesNote, err error) {
-	root := filepath.Join(m.cfg.Dir, volumesDir)
-	entries, err := readDirIfExists(root)
+func (s *Store) findPendingTransfer(id string) (dir string, note volumesNote, err error) {
+	root := filepath.Join(s.dir, volumesDir)
+	entries, err := durable.ReadDirIfExists(root)
 	if err != nil {
 		return "", note, fmt.Errorf("volumes: %w", err)
 	}
@@ -89,12 +95,12 @@ func (m *Manager) findPendingTransfer(id string) (dir string, note volumesNote, 
 }
 
 // moveDiskToCheckpoint moves the disk in the folder from, if any, into a new checkpoint below to.
-func (m *Manager) moveDiskToCheckpoint(from, to string, c Checkpoint) error {
-	present := filepath.Join(from, diskFile)
+func (s *Store) moveDiskToCheckpoint(from, to string, c Checkpoint) error {
+	present := filepath.Join(from, DiskFile)
 	if _, err := os.Stat(present); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	c.Made = m.now().UTC()
+	c.Made = s.Now().UTC()
 	var kept string // a valid checkpoint once it contains the disk
 	// An earlier restore in the same second must keep its checkpoint.
 	for at := c.Made; ; at = at.Add(time.Second) {
@@ -106,15 +112,15 @@ func (m *Manager) moveDiskToCheckpoint(from, to string, c Checkpoint) error {
 			return err
 		}
 	}
-	err := errors.Join(os.MkdirAll(kept, 0o700), saveJSONFile(filepath.Join(kept, checkpointFile), c))
+	err := errors.Join(os.MkdirAll(kept, 0o700), durable.SaveJSON(filepath.Join(kept, checkpointFile), c))
 	if err == nil {
-		err = syncFolder(filepath.Dir(kept))
+		err = durable.SyncFolder(filepath.Dir(kept))
 	}
 	if err == nil {
-		err = os.Rename(present, filepath.Join(kept, diskFile))
+		err = os.Rename(present, filepath.Join(kept, DiskFile))
 	}
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(kept))
 	}
-	return syncFolder(kept)
+	return durable.SyncFolder(kept)
 }

@@ -1,4 +1,4 @@
-package fogvm
+package disks
 
 import (
 	"context"
@@ -10,12 +10,13 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // SendCheckpoint writes a checkpoint's disk to w, for ReceiveCheckpoint. It first calls size with
 // the number of bytes that it will write.
-func (m *Manager) SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error {
-	from, err := m.openCheckpoint(ctx, id, name)
+func (s *Store) SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error {
+	from, err := s.openCheckpoint(ctx, id, name)
 	if err != nil {
 		return err
 	}
@@ -24,12 +25,13 @@ func (m *Manager) SendCheckpoint(ctx context.Context, id, name string, w io.Writ
 
 // openCheckpoint opens a checkpoint's disk. The result stays valid even if the checkpoint is
 // deleted: its files are open, and merges skip pinned files.
-func (m *Manager) openCheckpoint(ctx context.Context, id, name string) (blocks.Source, error) {
-	if err := m.lockCopying(ctx); err != nil {
+func (s *Store) openCheckpoint(ctx context.Context, id, name string) (blocks.Source, error) {
+	unlock, err := s.lock(ctx, id)
+	if err != nil {
 		return nil, err
 	}
-	defer m.copying.Unlock()
-	c, all, err := findCheckpoint(m.volumesOf(id), name)
+	defer unlock()
+	c, all, err := findCheckpoint(s.VolumesOf(id), name)
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +45,7 @@ func (m *Manager) openCheckpoint(ctx context.Context, id, name string) (blocks.S
 		}
 		return stack, nil
 	}
-	disk, err := blocks.OpenDisk(filepath.Join(c.dir, diskFile))
+	disk, err := blocks.OpenDisk(filepath.Join(c.dir, DiskFile))
 	if err != nil {
 		return nil, err
 	}
@@ -52,27 +54,27 @@ func (m *Manager) openCheckpoint(ctx context.Context, id, name string) (blocks.S
 
 // ReceiveCheckpoint creates a checkpoint from the output of SendCheckpoint. It refuses a disk that
 // is larger than the VM's volumes.
-func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) (err error) {
+func (s *Store) ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) (err error) {
 	if !checkpointName.MatchString(name) {
 		return fmt.Errorf("%w: %q", ErrCheckpointName, name)
 	}
-	w, err := m.findWorker(id)
+	replica, err := s.host.FindReplica(id)
 	if err != nil {
 		return err
 	}
-	size := w.currentStatus().Size.VolumeBytes
+	size := replica.VolumeBytes
 	if size == 0 {
 		return fmt.Errorf("%s has no volumes", id)
 	}
-	if !m.receiving.TryLock() { // two at once could exceed the free space
+	if !s.receiving.TryLock() { // two at once could exceed the free space
 		return errors.New("the node is receiving another backup: try again later")
 	}
-	defer m.receiving.Unlock()
-	free, err := m.free()
+	defer s.receiving.Unlock()
+	spare, err := s.spareBytes()
 	if err != nil {
 		return err
 	}
-	dir := filepath.Join(m.volumesOf(id), checkpointsDir)
+	dir := filepath.Join(s.VolumesOf(id), checkpointsDir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -81,26 +83,27 @@ func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(part)) }()
-	disk, err := os.OpenFile(filepath.Join(part, diskFile), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	disk, err := os.OpenFile(filepath.Join(part, DiskFile), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	// Allow only half of the space, because a restore writes the disk a second time.
-	err = blocks.Receive(ctx, disk, r, int64(size), (free-free/asideReserve)/2)
+	err = blocks.Receive(ctx, disk, r, int64(size), spare/2)
 	if err == nil {
-		err = syncFile(disk)
+		err = durable.SyncFile(disk)
 	}
 	err = errors.Join(err, disk.Close())
 	if err == nil {
-		err = saveJSONFile(filepath.Join(part, checkpointFile), Checkpoint{VM: id, Name: name, Made: m.now().UTC(), Why: why})
+		err = durable.SaveJSON(filepath.Join(part, checkpointFile), Checkpoint{VM: id, Name: name, Made: s.Now().UTC(), Why: why})
 	}
 	if err != nil {
 		return err
 	}
-	if err := m.lockCopying(ctx); err != nil {
+	unlock, err := s.lock(ctx, id)
+	if err != nil {
 		return err
 	}
-	defer m.copying.Unlock()
+	defer unlock()
 	at := filepath.Join(dir, name)
 	if _, err := os.Lstat(at); err == nil {
 		return fmt.Errorf("%w: %s already exists", ErrCheckpointName, name)
@@ -108,22 +111,23 @@ func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r
 	if err := os.Rename(part, at); err != nil {
 		return err
 	}
-	return syncFolder(dir)
+	return durable.SyncFolder(dir)
 }
 
 const receivingPrefix = ".taken-"
 
-// removePartialCopies deletes the unfinished copies and transfers of an earlier Manager.
-func (m *Manager) removePartialCopies() error {
-	root := filepath.Join(m.cfg.Dir, volumesDir)
-	entries, err := readDirIfExists(root)
+// RemovePartialCopies deletes the unfinished copies and transfers of an earlier Store. Call it
+// before any other method.
+func (s *Store) RemovePartialCopies() error {
+	root := filepath.Join(s.dir, volumesDir)
+	entries, err := durable.ReadDirIfExists(root)
 	errs := []error{err}
 	for _, e := range entries {
 		for _, name := range []string{copiedDisk, nextDisk} {
 			errs = append(errs, os.RemoveAll(filepath.Join(root, e.Name(), name)))
 		}
 		dir := filepath.Join(root, e.Name(), checkpointsDir)
-		parts, err := readDirIfExists(dir)
+		parts, err := durable.ReadDirIfExists(dir)
 		errs = append(errs, err)
 		for _, p := range parts {
 			if strings.HasPrefix(p.Name(), receivingPrefix) || p.Name() == newCheckpoint {

@@ -1,4 +1,4 @@
-package fogvm
+package disks
 
 import (
 	"errors"
@@ -11,9 +11,10 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// A checkpoint's folder contains either a whole disk (diskFile) or the blocks changed since the
+// A checkpoint's folder contains either a whole disk (DiskFile) or the blocks changed since the
 // previous checkpoint (changesFile). Checkpoints with changes form a chain, ordered by Seq. When
 // one is deleted, the next takes over its files as changesFile.1, .2 and so on, newest first, and
 // then merges them into one file.
@@ -27,7 +28,7 @@ const (
 type checkpointNote struct {
 	Checkpoint
 	Seq     int    `json:"seq,omitempty"`
-	Mark    string `json:"mark,omitempty"`    // identifies its copy; see shimRequest.Since
+	Mark    string `json:"mark,omitempty"`    // identifies its copy; see CopyRequest.Since
 	Dropped bool   `json:"dropped,omitempty"` // deleted, but later checkpoints may need its files
 }
 
@@ -43,7 +44,7 @@ func (c savedCheckpoint) isChained() bool { return len(c.files) > 0 }
 // The chained ones come first, newest first.
 func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 	root := filepath.Join(volumes, checkpointsDir)
-	entries, err := readDirIfExists(root)
+	entries, err := durable.ReadDirIfExists(root)
 	if err != nil {
 		return nil, fmt.Errorf("checkpoints: %w", err)
 	}
@@ -68,7 +69,7 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 			}
 			c.Bytes = uint64(size)
 		} else {
-			of = []string{filepath.Join(c.dir, diskFile)}
+			of = []string{filepath.Join(c.dir, DiskFile)}
 			info, err := os.Stat(of[0])
 			if err != nil {
 				continue // incomplete
@@ -89,8 +90,8 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 }
 
 func readCheckpointNote(dir string) (note checkpointNote, err error) {
-	err = readJSONFile(filepath.Join(dir, checkpointFile), &note)
-	if errors.Is(err, fs.ErrNotExist) && readJSONFile(filepath.Join(dir, droppedFile), &note) == nil {
+	err = durable.ReadJSON(filepath.Join(dir, checkpointFile), &note)
+	if errors.Is(err, fs.ErrNotExist) && durable.ReadJSON(filepath.Join(dir, droppedFile), &note) == nil {
 		note.Dropped = true
 		return note, nil
 	}
@@ -144,13 +145,14 @@ func filesBelow(all []savedCheckpoint, top *savedCheckpoint) (out []string) {
 	return out
 }
 
-func writeCheckpoint(to, volumes, name string) error {
+// WriteCheckpoint writes the disk of a checkpoint in the folder volumes to the file to.
+func WriteCheckpoint(to, volumes, name string) error {
 	c, all, err := findCheckpoint(volumes, name)
 	if err != nil {
 		return err
 	}
 	if !c.isChained() {
-		return copyFile(to, filepath.Join(c.dir, diskFile))
+		return durable.CopyFile(to, filepath.Join(c.dir, DiskFile))
 	}
 	stack, err := blocks.OpenStack(filesBelow(all, &c))
 	if err != nil {
@@ -159,35 +161,35 @@ func writeCheckpoint(to, volumes, name string) error {
 	out, err := os.OpenFile(to, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err == nil {
 		err = stack.Write(out)
-		err = errors.Join(err, syncFile(out), out.Close())
+		err = errors.Join(err, durable.SyncFile(out), out.Close())
 	}
 	return errors.Join(err, stack.Close())
 }
 
-// dropCheckpoint needs m.copying.
-func (m *Manager) dropCheckpoint(volumes, name string) error {
+// dropCheckpoint needs the replica's lock.
+func (s *Store) dropCheckpoint(volumes, name string) error {
 	c, _, err := findCheckpoint(volumes, name)
 	if err != nil {
 		return err
 	}
 	if !c.isChained() {
-		return m.removeDir(c.dir)
+		return s.RemoveDir(c.dir)
 	}
 	c.Dropped = true
 	note := filepath.Join(c.dir, checkpointFile)
-	if err = saveJSONFile(note, c.checkpointNote); isDiskFull(err) {
-		err = errors.Join(os.Rename(note, filepath.Join(c.dir, droppedFile)), syncFolder(c.dir))
+	if err = durable.SaveJSON(note, c.checkpointNote); isDiskFull(err) {
+		err = errors.Join(os.Rename(note, filepath.Join(c.dir, droppedFile)), durable.SyncFolder(c.dir))
 	}
 	if err != nil {
 		return err
 	}
-	crashPoint("checkpoint given up")
-	return m.compactCheckpoints(volumes)
+	durable.CrashPoint("checkpoint given up")
+	return s.compactCheckpoints(volumes)
 }
 
 // compactCheckpoints deletes dropped checkpoints and passes their files to the next newer ones. The
 // content of all other checkpoints is intact after every step.
-func (m *Manager) compactCheckpoints(volumes string) error {
+func (s *Store) compactCheckpoints(volumes string) error {
 	all, err := openCheckpoints(volumes)
 	if err != nil {
 		return err
@@ -210,7 +212,7 @@ func (m *Manager) compactCheckpoints(volumes string) error {
 				return fmt.Errorf("checkpoint %s: %w", c.Name, err)
 			}
 		}
-		if err := m.removeDir(c.dir); err != nil {
+		if err := s.RemoveDir(c.dir); err != nil {
 			return err
 		}
 	}
@@ -219,7 +221,7 @@ func (m *Manager) compactCheckpoints(volumes string) error {
 
 // removeEmptyCheckpoints frees the names of folders that an interruption left without data.
 func removeEmptyCheckpoints(volumes string) error {
-	entries, err := readDirIfExists(filepath.Join(volumes, checkpointsDir))
+	entries, err := durable.ReadDirIfExists(filepath.Join(volumes, checkpointsDir))
 	errs := []error{err}
 	for _, e := range entries {
 		if !checkpointName.MatchString(e.Name()) {
@@ -227,7 +229,7 @@ func removeEmptyCheckpoints(volumes string) error {
 		}
 		dir := filepath.Join(volumes, checkpointsDir, e.Name())
 		files, err := changesIn(dir)
-		if _, diskErr := os.Lstat(filepath.Join(dir, diskFile)); err == nil && len(files) == 0 && errors.Is(diskErr, fs.ErrNotExist) {
+		if _, diskErr := os.Lstat(filepath.Join(dir, DiskFile)); err == nil && len(files) == 0 && errors.Is(diskErr, fs.ErrNotExist) {
 			err = os.RemoveAll(dir)
 		}
 		errs = append(errs, err)
@@ -250,7 +252,7 @@ func inheritChanges(to, from string) error {
 		if err := os.Rename(path, filepath.Join(to, changesFile+"."+strconv.Itoa(n))); err != nil {
 			return err
 		}
-		crashPoint("its file is the next one's")
+		durable.CrashPoint("its file is the next one's")
 	}
 	return mergeChanges(to)
 }
@@ -268,7 +270,7 @@ func mergeChanges(dir string) error {
 		if err != nil {
 			return err
 		}
-		crashPoint("files merged")
+		durable.CrashPoint("files merged")
 	}
-	return syncFolder(dir)
+	return durable.SyncFolder(dir)
 }

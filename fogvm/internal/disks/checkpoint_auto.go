@@ -1,4 +1,4 @@
-package fogvm
+package disks
 
 import (
 	"context"
@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The host makes automatic checkpoints of each VM with volumes: one per Config.CheckpointEvery, and
+// The host makes automatic checkpoints of each VM with volumes: one per Options.CheckpointEvery, and
 // one before each release of another pack. It keeps all periodic ones for a day, and each day's
 // last for autoDays. It keeps the newest autoReleases release checkpoints. Together they may use
 // 1/autoShare of the space that would be free without them; the oldest are deleted first.
@@ -25,11 +25,11 @@ const (
 	autoInterval = time.Minute
 )
 
-func (m *Manager) runAutoCheckpoints(ctx context.Context) {
-	if m.cfg.CheckpointEvery <= 0 {
+func (s *Store) runAutoCheckpoints(ctx context.Context) {
+	if s.checkpointEvery <= 0 {
 		return
 	}
-	tick := time.NewTicker(min(autoInterval, m.cfg.CheckpointEvery))
+	tick := time.NewTicker(min(autoInterval, s.checkpointEvery))
 	defer tick.Stop()
 	for {
 		select {
@@ -37,83 +37,86 @@ func (m *Manager) runAutoCheckpoints(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		m.takeDueCheckpoints(ctx)
+		s.TakeDueCheckpoints(ctx)
 	}
 }
 
-func (m *Manager) takeDueCheckpoints(ctx context.Context) {
-	for _, s := range m.List() {
-		if !s.HasVolumes || s.Phase != Running || ctx.Err() != nil {
+// TakeDueCheckpoints makes the periodic checkpoints that are due, and then calls PruneCheckpoints.
+func (s *Store) TakeDueCheckpoints(ctx context.Context) {
+	for _, r := range s.host.Replicas() {
+		if !r.HasVolumes || !r.Running || ctx.Err() != nil {
 			continue
 		}
-		list, err := m.Checkpoints(s.ID)
-		if err == nil && !m.isCheckpointDue(list, s) {
+		list, err := s.Checkpoints(r.ID)
+		if err == nil && !s.isCheckpointDue(list, r) {
 			continue
 		}
 		if err == nil {
-			err = m.takePeriodicCheckpoint(ctx, s.ID)
+			err = s.TakePeriodicCheckpoint(ctx, r.ID)
 		}
 		if err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot make an automatic checkpoint", "instance", s.ID, "err", err)
+			s.log.Warn("cannot make an automatic checkpoint", "instance", r.ID, "err", err)
 		}
 	}
-	if err := m.pruneCheckpoints(); err != nil {
-		m.log.Warn("checkpoints", "err", err)
+	if err := s.PruneCheckpoints(); err != nil {
+		s.log.Warn("checkpoints", "err", err)
 	}
 }
 
-func (m *Manager) takePeriodicCheckpoint(ctx context.Context, id string) error {
-	if err := m.lockCopying(ctx); err != nil {
+// TakePeriodicCheckpoint makes a periodic checkpoint, even if none is due.
+func (s *Store) TakePeriodicCheckpoint(ctx context.Context, id string) error {
+	unlock, err := s.lock(ctx, id)
+	if err != nil {
 		return err
 	}
-	defer m.copying.Unlock()
-	_, err := m.autoCheckpoint(ctx, id, AutoPeriodic, "made every "+m.cfg.CheckpointEvery.String(), opCopy)
+	defer unlock()
+	_, err = s.autoCheckpoint(ctx, id, AutoPeriodic, "made every "+s.checkpointEvery.String(), false)
 	return err
 }
 
 // isCheckpointDue reports whether CheckpointEvery has passed since the VM's start, its last
 // periodic checkpoint and the last attempt.
-func (m *Manager) isCheckpointDue(list []Checkpoint, s Status) bool {
-	since := s.StartedAt
+func (s *Store) isCheckpointDue(list []Checkpoint, r Replica) bool {
+	since := r.StartedAt
 	for _, c := range list {
 		if c.Auto == AutoPeriodic && c.Made.After(since) {
 			since = c.Made
 		}
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.lastAutoAttempt[s.ID].After(since) {
-		since = m.lastAutoAttempt[s.ID]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.lastAutoAttempt[r.ID].After(since) {
+		since = s.lastAutoAttempt[r.ID]
 	}
-	return m.now().Sub(since) >= m.cfg.CheckpointEvery
+	return s.Now().Sub(since) >= s.checkpointEvery
 }
 
 // autoCheckpoint makes an automatic checkpoint and returns its name. It returns "" if there is no
-// space or nothing has changed. It needs m.copying; see takeCheckpoint for op.
-func (m *Manager) autoCheckpoint(ctx context.Context, id, auto, why, op string) (name string, err error) {
-	now := m.now().UTC()
-	m.mu.Lock()
-	m.lastAutoAttempt[id] = now
-	m.mu.Unlock()
-	have, err := openCheckpoints(m.volumesOf(id))
+// space or nothing has changed. It needs the replica's lock; see takeCheckpoint for stop.
+func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, stop bool) (name string, err error) {
+	now := s.Now().UTC()
+	s.mu.Lock()
+	s.lastAutoAttempt[id] = now
+	s.mu.Unlock()
+	have, err := openCheckpoints(s.VolumesOf(id))
 	if err != nil {
 		return "", err
 	}
 	if !slices.ContainsFunc(have, savedCheckpoint.isChained) { // the first checkpoint contains the whole disk
-		used, err := allocatedBytes(filepath.Join(m.volumesOf(id), diskFile))
+		used, err := allocatedBytes(filepath.Join(s.VolumesOf(id), DiskFile))
 		if err != nil {
 			return "", err
 		}
-		_, sum, err := m.autoCheckpoints()
+		_, sum, err := s.autoCheckpoints()
 		if err != nil {
 			return "", err
 		}
-		free, err := m.free()
+		free, err := s.Free()
 		if err != nil {
 			return "", err
 		}
 		if sum+used > (free+sum)/autoShare {
-			m.log.Info("the volumes are too large for automatic checkpoints on this host", "instance", id, "needs", used, "free", free)
+			s.log.Info("the volumes are too large for automatic checkpoints on this host", "instance", id, "needs", used, "free", free)
 			return "", nil
 		}
 	}
@@ -124,7 +127,7 @@ func (m *Manager) autoCheckpoint(ctx context.Context, id, auto, why, op string) 
 		}
 		now = now.Add(time.Second)
 	}
-	made, err := m.takeCheckpoint(ctx, Checkpoint{VM: id, Name: name, Why: why, Auto: auto}, op)
+	made, err := s.takeCheckpoint(ctx, Checkpoint{VM: id, Name: name, Why: why, Auto: auto}, stop)
 	if err != nil || !made {
 		return "", err
 	}
@@ -132,9 +135,9 @@ func (m *Manager) autoCheckpoint(ctx context.Context, id, auto, why, op string) 
 }
 
 // autoCheckpoints lists the automatic checkpoints of all VMs, oldest first, and sums their bytes.
-func (m *Manager) autoCheckpoints() (out []Checkpoint, sum uint64, err error) {
-	for _, s := range m.List() {
-		list, err := m.Checkpoints(s.ID)
+func (s *Store) autoCheckpoints() (out []Checkpoint, sum uint64, err error) {
+	for _, r := range s.host.Replicas() {
+		list, err := s.Checkpoints(r.ID)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -148,35 +151,35 @@ func (m *Manager) autoCheckpoints() (out []Checkpoint, sum uint64, err error) {
 	return out, sum, nil
 }
 
-// pruneCheckpoints deletes expired automatic checkpoints, then the oldest until the rest fit.
-func (m *Manager) pruneCheckpoints() error {
-	list, _, err := m.autoCheckpoints()
+// PruneCheckpoints deletes expired automatic checkpoints, then the oldest until the rest fit.
+func (s *Store) PruneCheckpoints() error {
+	list, _, err := s.autoCheckpoints()
 	if err != nil {
 		return err
 	}
-	for _, c := range expiredCheckpoints(list, m.now()) {
-		if err := m.dropAuto(c, "it has expired"); err != nil {
+	for _, c := range expiredCheckpoints(list, s.Now()) {
+		if err := s.dropAuto(c, "it has expired"); err != nil {
 			return err
 		}
 	}
 	for {
-		list, sum, err := m.autoCheckpoints()
+		list, sum, err := s.autoCheckpoints()
 		if err != nil || len(list) == 0 {
 			return err
 		}
-		free, err := m.free()
+		free, err := s.Free()
 		if err != nil || sum <= (free+sum)/autoShare {
 			return err
 		}
-		if err := m.dropAuto(list[0], "automatic checkpoints use too much of the host's disk"); err != nil {
+		if err := s.dropAuto(list[0], "automatic checkpoints use too much of the host's disk"); err != nil {
 			return err
 		}
 	}
 }
 
-func (m *Manager) dropAuto(c Checkpoint, why string) error {
-	m.log.Info("deleting a checkpoint", "instance", c.VM, "checkpoint", c.Name, "made", c.Made, "why", why)
-	return m.DropCheckpoint(c.VM, c.Name)
+func (s *Store) dropAuto(c Checkpoint, why string) error {
+	s.log.Info("deleting a checkpoint", "instance", c.VM, "checkpoint", c.Name, "made", c.Made, "why", why)
+	return s.DropCheckpoint(c.VM, c.Name)
 }
 
 // expiredCheckpoints expects list to be sorted oldest first.

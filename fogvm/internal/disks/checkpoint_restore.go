@@ -1,6 +1,7 @@
-package fogvm
+package disks
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
 // A restore has two steps: the client names a checkpoint, then the owner signs a restart. The
@@ -23,28 +25,30 @@ const (
 // ErrRestoreInProgress means that another restore of the same volumes is under way.
 var ErrRestoreInProgress = errors.New("another restore of these volumes is under way")
 
-// startID identifies the start of a VM that its owner has requested.
-func startID(vm VM) string { return vm.Incarnation + "/" + strconv.FormatUint(vm.Restart, 10) }
+// StartID identifies the start of a VM that its owner has requested.
+func StartID(incarnation string, restart uint64) string {
+	return incarnation + "/" + strconv.FormatUint(restart, 10)
+}
 
 // RequestRestore restores a VM's volumes from a checkpoint at the next start that its owner requests. The
 // replaced content becomes a checkpoint. The request expires unless such a start is requested
 // within five minutes. An empty name cancels the request.
-func (m *Manager) RequestRestore(id, name string) error {
-	dir := m.volumesOf(id)
+func (s *Store) RequestRestore(id, name string) error {
+	dir := s.VolumesOf(id)
 	if name != "" {
-		if err := m.checkRoomToRestore(dir, name); err != nil {
+		if err := s.checkRoomToRestore(dir, name); err != nil {
 			return err
 		}
 	}
-	m.asideMu.Lock()
-	defer m.asideMu.Unlock()
+	s.asideMu.Lock()
+	defer s.asideMu.Unlock()
 	note, err := readVolumesNote(dir)
 	if err != nil {
 		return err
 	}
 	if name != "" && note.ReturnTo != "" && note.ReturnTo != name {
-		ago := m.now().Sub(note.Asked)
-		if start := m.desiredStartID(id); ago < restoreExpiry && note.Unlike != "" && start != "" && start != note.Unlike {
+		ago := s.Now().Sub(note.Asked)
+		if start := s.host.DesiredStart(id); ago < restoreExpiry && note.Unlike != "" && start != "" && start != note.Unlike {
 			return fmt.Errorf("%w: the restart that has begun restores checkpoint %s", ErrRestoreInProgress, note.ReturnTo)
 		}
 		if ago < restoreSignTimeout {
@@ -53,15 +57,15 @@ func (m *Manager) RequestRestore(id, name string) error {
 	}
 	note.ReturnTo, note.Asked, note.Unlike = name, time.Time{}, ""
 	if name != "" {
-		note.Asked = m.now()
-		note.Unlike = m.desiredStartID(id)
+		note.Asked = s.Now()
+		note.Unlike = s.host.DesiredStart(id)
 	}
 	return saveVolumesNote(dir, note)
 }
 
 // checkRoomToRestore returns an error if the checkpoint's disk does not fit beside the current
 // disk. Otherwise the VM would be stopped for the restore, and could not start again.
-func (m *Manager) checkRoomToRestore(volumes, name string) error {
+func (s *Store) checkRoomToRestore(volumes, name string) error {
 	c, all, err := findCheckpoint(volumes, name)
 	if err != nil {
 		return err
@@ -77,37 +81,27 @@ func (m *Manager) checkRoomToRestore(volumes, name string) error {
 			return err
 		}
 	}
-	free, err := m.free()
-	if spare := free - free/asideReserve; err == nil && need > spare {
+	spare, err := s.spareBytes()
+	if err == nil && need > spare {
 		err = fmt.Errorf("restoring checkpoint %s needs %d MiB, and the disk of its node has %d MiB to spare", name, need>>20, spare>>20)
 	}
 	return err
 }
 
-// desiredStartID returns the startID of the desired VM, or "" if Sync does not list it.
-func (m *Manager) desiredStartID(id string) string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if vm, listed := m.desired[id]; listed {
-		return startID(vm)
-	}
-	return ""
-}
-
 // expireRestores cancels restore requests that no restart has followed. It needs asideMu.
-func (m *Manager) expireRestores() error {
+func (s *Store) expireRestores() error {
 	var errs []error
-	for _, s := range m.List() {
-		dir := m.volumesOf(s.ID)
+	for _, r := range s.host.Replicas() {
+		dir := s.VolumesOf(r.ID)
 		note, err := readVolumesNote(dir)
-		if err != nil || note.ReturnTo == "" || note.Unlike == "" || m.now().Sub(note.Asked) < restoreExpiry {
+		if err != nil || note.ReturnTo == "" || note.Unlike == "" || s.Now().Sub(note.Asked) < restoreExpiry {
 			errs = append(errs, err)
 			continue
 		}
-		if m.desiredStartID(s.ID) != note.Unlike {
+		if s.host.DesiredStart(r.ID) != note.Unlike {
 			continue // the next start restores it
 		}
-		m.log.Info("a restore was not finished: the volumes stay as they are", "instance", s.ID, "checkpoint", note.ReturnTo)
+		s.log.Info("a restore was not finished: the volumes stay as they are", "instance", r.ID, "checkpoint", note.ReturnTo)
 		note.ReturnTo, note.Asked, note.Unlike = "", time.Time{}, ""
 		errs = append(errs, saveVolumesNote(dir, note))
 	}
@@ -115,22 +109,26 @@ func (m *Manager) expireRestores() error {
 }
 
 // restoreVolumes replaces a stopped VM's volumes with a checkpoint. It can rerun after a crash.
-func (m *Manager) restoreVolumes(dir string, note volumesNote) error {
-	m.copying.Lock()
-	defer m.copying.Unlock()
-	present, next := filepath.Join(dir, diskFile), filepath.Join(dir, nextDisk)
-	if err := writeCheckpoint(next, dir, note.ReturnTo); err != nil {
+func (s *Store) restoreVolumes(ctx context.Context, id string, note volumesNote) error {
+	unlock, err := s.lock(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	dir := s.VolumesOf(id)
+	present, next := filepath.Join(dir, DiskFile), filepath.Join(dir, nextDisk)
+	if err := WriteCheckpoint(next, dir, note.ReturnTo); err != nil {
 		return fmt.Errorf("restore checkpoint %s: %w", note.ReturnTo, errors.Join(err, os.RemoveAll(next)))
 	}
-	crashPoint("checkpoint written to a disk")
-	if err := m.moveDiskToCheckpoint(dir, dir, Checkpoint{VM: note.VM, Why: "saved before a restore from " + note.ReturnTo}); err != nil {
+	durable.CrashPoint("checkpoint written to a disk")
+	if err := s.moveDiskToCheckpoint(dir, dir, Checkpoint{VM: note.VM, Why: "saved before a restore from " + note.ReturnTo}); err != nil {
 		return errors.Join(err, os.Remove(next))
 	}
-	crashPoint("saved the current volumes as a checkpoint")
+	durable.CrashPoint("saved the current volumes as a checkpoint")
 	if err := os.Rename(next, present); err != nil {
 		return err
 	}
-	crashPoint("volumes returned")
-	m.log.Info("volumes restored from a checkpoint", "instance", note.VM, "checkpoint", note.ReturnTo)
-	return syncFolder(dir)
+	durable.CrashPoint("volumes returned")
+	s.log.Info("volumes restored from a checkpoint", "instance", note.VM, "checkpoint", note.ReturnTo)
+	return durable.SyncFolder(dir)
 }

@@ -1,4 +1,4 @@
-package fogvm
+package disks
 
 import (
 	"errors"
@@ -28,14 +28,14 @@ func MeasureDisk(dir string) (DiskUsage, error) {
 	var m diskMeter
 	disks := map[string]uint64{} // the largest of each VM
 	for _, run := range m.listDir(dir) {
-		if id := filepath.Base(run); idPattern.MatchString(id) {
+		if id := filepath.Base(run); IDPattern.MatchString(id) {
 			disks[id] = m.diskSize(run)
 		}
 	}
 	for _, run := range m.listDir(filepath.Join(dir, asideDir)) {
 		id, _, _ := strings.Cut(filepath.Base(run), "+")
 		disks[id] = max(disks[id], m.diskSize(run))
-		m.Reclaimable += m.sumAllocated(filepath.Join(run, diskFile))
+		m.Reclaimable += m.sumAllocated(filepath.Join(run, DiskFile))
 	}
 	for _, size := range disks {
 		m.Promised += size
@@ -69,7 +69,7 @@ func (m *diskMeter) listDir(dir string) (paths []string) {
 }
 
 func (m *diskMeter) diskSize(dir string) uint64 {
-	if info, err := os.Stat(filepath.Join(dir, diskFile)); m.checkErr(err) {
+	if info, err := os.Stat(filepath.Join(dir, DiskFile)); m.checkErr(err) {
 		return uint64(info.Size())
 	}
 	return 0
@@ -93,7 +93,7 @@ func (m *diskMeter) addVolumes(dir string) {
 	case inUse:
 		m.Promised += m.diskSize(dir)
 	default:
-		m.Retained += m.sumAllocated(filepath.Join(dir, diskFile))
+		m.Retained += m.sumAllocated(filepath.Join(dir, DiskFile))
 	}
 	for _, checkpoint := range m.listDir(filepath.Join(dir, checkpointsDir)) {
 		used := m.sumAllocated(m.listDir(checkpoint)...)

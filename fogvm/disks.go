@@ -1,0 +1,99 @@
+package fogvm
+
+import (
+	"context"
+	"io"
+
+	"github.com/formthefog/formation/fogvm/internal/disks"
+)
+
+// The Manager's disks.Store keeps volumes, checkpoints and set-aside disks. This file makes it
+// available to other programs.
+
+type (
+	// Checkpoint describes the saved content of a VM's volumes.
+	Checkpoint = disks.Checkpoint
+	// AsideDisk is a set-aside disk. Sync restores it for a VM with the same ID and Incarnation.
+	AsideDisk = disks.AsideDisk
+	// UnusedVolumes are volumes that no VM on this host uses.
+	UnusedVolumes = disks.UnusedVolumes
+	// DiskUsage is the space used below a Manager's Dir, in bytes.
+	DiskUsage = disks.DiskUsage
+)
+
+// Limits of checkpoints and set-aside disks, and the values of Checkpoint.Auto.
+const (
+	MaxCheckpoints = disks.MaxCheckpoints // requested ones, of one VM
+	AsideRetention = disks.AsideRetention // how long a disk that was set aside is kept
+	AutoPeriodic   = disks.AutoPeriodic
+	AutoRelease    = disks.AutoRelease
+)
+
+// Errors of the methods in this file.
+var (
+	ErrNoCheckpoint      = disks.ErrNoCheckpoint      // no checkpoint has the given name
+	ErrCheckpointName    = disks.ErrCheckpointName    // the name is invalid or already in use
+	ErrRestoreInProgress = disks.ErrRestoreInProgress // another restore of the same volumes is under way
+	ErrNoVolumes         = disks.ErrNoVolumes         // the volumes are not available for another VM
+)
+
+// MeasureDisk reads the sizes of the files below a Manager's Dir, which may be in use.
+func MeasureDisk(dir string) (DiskUsage, error) { return disks.MeasureDisk(dir) }
+
+// TakeCheckpoint saves the current content of a VM's volumes. The guest keeps running.
+func (m *Manager) TakeCheckpoint(ctx context.Context, id, name, why string) error {
+	return m.disks.TakeCheckpoint(ctx, id, name, why)
+}
+
+// Checkpoints lists a VM's checkpoints, oldest first.
+func (m *Manager) Checkpoints(id string) ([]Checkpoint, error) { return m.disks.Checkpoints(id) }
+
+// DropCheckpoint deletes a checkpoint. Later checkpoints keep the blocks that they need from it.
+func (m *Manager) DropCheckpoint(id, name string) error { return m.disks.DropCheckpoint(id, name) }
+
+// RequestRestore restores a VM's volumes from a checkpoint at the next start that its owner
+// requests, if that is within five minutes. The replaced content becomes a checkpoint. An empty name
+// cancels the request.
+func (m *Manager) RequestRestore(id, name string) error { return m.disks.RequestRestore(id, name) }
+
+// SendCheckpoint writes a checkpoint's disk to w, for ReceiveCheckpoint. It first calls size with
+// the number of bytes that it will write.
+func (m *Manager) SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error {
+	return m.disks.SendCheckpoint(ctx, id, name, w, size)
+}
+
+// ReceiveCheckpoint creates a checkpoint from the output of SendCheckpoint. It refuses a disk that
+// is larger than the VM's volumes.
+func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) error {
+	return m.disks.ReceiveCheckpoint(ctx, id, name, why, r)
+}
+
+// TransferVolumes moves another VM's volumes to a VM at its next start. Both must have the same
+// owner, and the source VM must have left this host. The replaced volumes become a checkpoint.
+func (m *Manager) TransferVolumes(from, to, owner string) error {
+	return m.disks.TransferVolumes(from, to, owner)
+}
+
+// UnusedVolumes lists the unused volumes on this host, by VM. It reads the file system.
+func (m *Manager) UnusedVolumes() []UnusedVolumes { return m.disks.UnusedVolumes() }
+
+// AsideDisks lists the set-aside disks of this host, by VM and age. It reads the file system.
+func (m *Manager) AsideDisks() []AsideDisk { return m.disks.AsideDisks() }
+
+// SetDeletedFunc sets the function that reports, for a VM's ID and VM.OwnerKey, whether the owner has
+// deleted the instance. The disks of such VMs are deleted, including those already set aside. The
+// disk of any other VM that Sync does not list is set aside. Each call replaces the previous
+// function; before the first call no instance counts as deleted.
+func (m *Manager) SetDeletedFunc(gone func(id, owner string) bool) {
+	m.mu.Lock()
+	m.isDeleted = gone
+	m.mu.Unlock()
+	m.disks.TidySoon()
+}
+
+func (m *Manager) isDiscarded(id, owner string) bool {
+	m.mu.Lock()
+	gone := m.isDeleted
+	m.mu.Unlock()
+	return gone != nil && gone(id, owner)
+}

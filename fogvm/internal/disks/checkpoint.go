@@ -1,0 +1,243 @@
+package disks
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
+)
+
+// A checkpoint is the content of a VM's volumes at one moment. Each is a folder that gets its name
+// only when it is complete. checkpoint_files.go describes the files in it.
+
+const (
+	checkpointsDir = "checkpoints" // in the folder of a VM's volumes
+	checkpointFile = "checkpoint.json"
+	// MaxCheckpoints limits the requested checkpoints of one VM. Checkpoints of replaced volumes,
+	// whose names start with beforePrefix, do not count.
+	MaxCheckpoints = 16
+	beforePrefix   = "before-"
+)
+
+// Names of work in progress.
+const (
+	newCheckpoint = ".new"             // in checkpointsDir
+	copiedDisk    = ".copy"            // beside the disk: QEMU's copy of it
+	nextDisk      = DiskFile + ".next" // beside the disk: its replacement
+)
+
+var checkpointName = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,39}$`)
+
+// Checkpoint describes the saved content of a VM's volumes.
+type Checkpoint struct {
+	VM   string    `json:"vm"` // its ID
+	Name string    `json:"name"`
+	Made time.Time `json:"made"`
+	Why  string    `json:"why,omitempty"`
+	// Auto is AutoPeriodic or AutoRelease for an automatic checkpoint, and empty for a requested one.
+	Auto string `json:"auto,omitempty"`
+	// Pack is the VM.Pack that ran at the time; empty: unknown.
+	Pack string `json:"pack,omitempty"`
+
+	Bytes uint64 `json:"-"` // the size of the disk
+	Used  uint64 `json:"-"` // bytes allocated on the host
+}
+
+var (
+	// ErrNoCheckpoint means that no checkpoint has the given name.
+	ErrNoCheckpoint = errors.New("no such checkpoint")
+	// ErrCheckpointName means that the name is invalid or already in use.
+	ErrCheckpointName = errors.New("choose another name for the checkpoint")
+)
+
+// TakeCheckpoint saves the current content of a VM's volumes. The guest keeps running.
+func (s *Store) TakeCheckpoint(ctx context.Context, id, name, why string) error {
+	if !checkpointName.MatchString(name) {
+		return fmt.Errorf("%w: %q must be 1 to 40 of a-z, 0-9, . and -, starting with a letter or digit", ErrCheckpointName, name)
+	}
+	unlock, err := s.lock(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	_, err = s.takeCheckpoint(ctx, Checkpoint{VM: id, Name: name, Why: why}, false)
+	return err
+}
+
+// takeCheckpoint needs the replica's lock. If stop is true, it also stops the VM and saves the
+// final content. It skips an automatic checkpoint if nothing has changed since the newest one.
+func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, stop bool) (made bool, err error) {
+	replica, err := s.host.FindReplica(c.VM)
+	if err != nil {
+		return false, err
+	}
+	dir := s.VolumesOf(c.VM)
+	if err := s.compactCheckpoints(dir); err != nil {
+		return false, err
+	}
+	have, err := openCheckpoints(dir)
+	if err != nil {
+		return false, err
+	}
+	asked := 0
+	for _, old := range have {
+		if old.Name == c.Name {
+			return false, fmt.Errorf("%w: %s already exists", ErrCheckpointName, c.Name)
+		}
+		if old.Auto == "" && !strings.HasPrefix(old.Name, beforePrefix) {
+			asked++
+		}
+	}
+	if c.Auto == "" && asked >= MaxCheckpoints {
+		return false, fmt.Errorf("the limit of %d checkpoints is reached: delete one", asked)
+	}
+	if _, err := os.Stat(filepath.Join(dir, DiskFile)); err != nil {
+		return false, fmt.Errorf("the VM has no volumes on this node: %w", err)
+	}
+	room, err := s.spareBytes()
+	if err != nil {
+		return false, err
+	}
+	part := filepath.Join(dir, checkpointsDir, newCheckpoint)
+	if err := errors.Join(os.RemoveAll(part), os.MkdirAll(part, 0o700)); err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(part)) }() // a complete one has been renamed
+	next := checkpointNote{Checkpoint: c, Seq: 1, Mark: rand.Text()}
+	next.Made, next.Pack = s.Now().UTC(), replica.Pack
+	ask := CopyRequest{Name: copiedDisk, Mark: next.Mark, Room: room, Stop: stop}
+	if i := slices.IndexFunc(have, savedCheckpoint.isChained); i >= 0 {
+		next.Seq, ask.Since = have[i].Seq+1, have[i].Mark
+	}
+	copied, err := s.writeChanges(ctx, filepath.Join(part, changesFile), c.VM, ask, have)
+	if err != nil {
+		return false, fmt.Errorf("copy the volumes: %w", err)
+	}
+	durable.CrashPoint("volumes copied")
+	if c.Auto != "" && next.Seq > 1 {
+		_, changed, err := blocks.Stat(filepath.Join(part, changesFile))
+		if err != nil {
+			return false, err
+		}
+		if !changed { // the newest checkpoint is current, and becomes the base of the next copy
+			newest := have[0].checkpointNote
+			newest.Mark = next.Mark
+			return false, durable.SaveJSON(filepath.Join(have[0].dir, checkpointFile), newest)
+		}
+	}
+	err = durable.SaveJSON(filepath.Join(part, checkpointFile), next)
+	if err == nil {
+		err = os.Rename(part, filepath.Join(dir, checkpointsDir, c.Name))
+	}
+	durable.CrashPoint("checkpoint named")
+	if err == nil {
+		err = durable.SyncFolder(filepath.Join(dir, checkpointsDir))
+	}
+	if err == nil {
+		s.log.Info("checkpoint", "instance", c.VM, "checkpoint", c.Name, "why", c.Why, "whole", copied.Whole)
+	}
+	return err == nil, err
+}
+
+// writeChanges writes to path how a VM's volumes differ from its newest checkpoint.
+func (s *Store) writeChanges(ctx context.Context, path, id string, ask CopyRequest, have []savedCheckpoint) (Copy, error) {
+	before, err := s.host.FindReplica(id)
+	if err != nil {
+		return Copy{}, err
+	}
+	disk, image := filepath.Join(s.VolumesOf(id), DiskFile), filepath.Join(s.VolumesOf(id), ask.Name)
+	info, err := os.Stat(disk)
+	if err := errors.Join(err, os.RemoveAll(image)); err != nil {
+		return Copy{}, err
+	}
+	if before.VM == nil {
+		err := changesFromDisk(ctx, path, disk, have, ask.Room)
+		if after, gone := s.host.FindReplica(id); gone == nil && (after.Launches != before.Launches || after.VM != nil) {
+			err = errors.Join(err, errors.New("the VM started during the copy: try again"))
+		}
+		return Copy{Whole: true}, err
+	}
+	copied, err := before.VM.CopyVolumes(ctx, ask)
+	if err == nil {
+		err = changesFromCopy(ctx, path, image, info.Size(), copied, have)
+	}
+	return copied, errors.Join(err, os.RemoveAll(image))
+}
+
+// changesFromCopy writes a changes file from a copy of the disk.
+func changesFromCopy(ctx context.Context, path, image string, size int64, copied Copy, have []savedCheckpoint) error {
+	from, err := os.OpenFile(image, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	var below blocks.Stack
+	if copied.Whole {
+		below, err = blocks.OpenStack(filesBelow(have, nil))
+	}
+	switch {
+	case err != nil:
+	case copied.Raw:
+		err = blocks.CreateFromDisk(ctx, path, from, below)
+	default:
+		err = blocks.CreateFromImage(ctx, path, from, size, copied.Whole, below)
+	}
+	return errors.Join(err, below.Close(), from.Close())
+}
+
+// changesFromDisk writes a changes file from a disk that is not in use.
+func changesFromDisk(ctx context.Context, path, disk string, have []savedCheckpoint, room uint64) error {
+	if !slices.ContainsFunc(have, savedCheckpoint.isChained) { // the first checkpoint contains the whole disk
+		if err := CheckCopyFits(disk, room); err != nil {
+			return err
+		}
+	}
+	from, err := os.Open(disk)
+	if err != nil {
+		return err
+	}
+	below, err := blocks.OpenStack(filesBelow(have, nil))
+	if err == nil {
+		err = blocks.CreateFromDisk(ctx, path, from, below)
+	}
+	return errors.Join(err, below.Close(), from.Close())
+}
+
+// Checkpoints lists a VM's checkpoints, oldest first.
+func (s *Store) Checkpoints(id string) ([]Checkpoint, error) {
+	have, err := openCheckpoints(s.VolumesOf(id))
+	if err != nil {
+		return nil, err
+	}
+	var out []Checkpoint
+	for _, c := range have {
+		if !c.Dropped {
+			c.VM = id
+			out = append(out, c.Checkpoint)
+		}
+	}
+	slices.SortStableFunc(out, func(a, b Checkpoint) int { return a.Made.Compare(b.Made) })
+	return out, nil
+}
+
+// DropCheckpoint deletes a checkpoint. Later checkpoints keep the blocks that they need from it.
+func (s *Store) DropCheckpoint(id, name string) error {
+	unlock, err := s.lock(context.Background(), id)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	dir := s.VolumesOf(id)
+	if note, err := readVolumesNote(dir); err == nil && name != "" && note.ReturnTo == name {
+		return fmt.Errorf("checkpoint %s is needed for a restore at the next start", name)
+	}
+	return s.dropCheckpoint(dir, name)
+}

@@ -1,0 +1,92 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"time"
+)
+
+// A release checkpoint contains everything that the old program wrote before it ended. Most data is
+// copied while the program runs. Then the VM stops and its shim copies the rest; see
+// CopyRequest.Stop. If the shim or QEMU is too old for that and the disk is small, the Store
+// compares the disk with the checkpoint instead.
+
+const (
+	// releaseCopyTimeout limits each of the two copies.
+	releaseCopyTimeout = 5 * time.Minute
+	// FinalCopyTimeout limits the final copy, during which the app is down.
+	FinalCopyTimeout = 10 * time.Second
+	// maxOfflineCopy is the most data that is read while the VM is down.
+	maxOfflineCopy = 2 << 30
+)
+
+// CheckpointBeforeRelease saves a VM's volumes before it changes to another pack, and stops the VM
+// to do so. A failure does not prevent the release. Only the one who starts and stops the VM may
+// call it.
+func (s *Store) CheckpointBeforeRelease(ctx context.Context, id string) {
+	if s.checkpointEvery <= 0 || !s.isInUse(id) && !HasData(s.VolumesOf(id)) {
+		return
+	}
+	if note, err := readVolumesNote(s.VolumesOf(id)); err == nil && note.ReturnTo != "" {
+		return // the pending restore saves the current content anyway
+	}
+	if err := s.checkpointRelease(ctx, id); err != nil && ctx.Err() == nil {
+		s.log.Warn("the checkpoint before the release is incomplete", "instance", id, "err", err)
+	}
+}
+
+func (s *Store) checkpointRelease(ctx context.Context, id string) error {
+	take := func(limit time.Duration, stop bool) (string, error) {
+		ctx, cancel := context.WithTimeout(ctx, limit)
+		defer cancel()
+		return s.autoCheckpoint(ctx, id, AutoRelease, "saved before the release of another pack", stop)
+	}
+	waiting, cancel := context.WithTimeout(ctx, releaseCopyTimeout)
+	defer cancel()
+	unlock, err := s.lock(waiting, id)
+	if err != nil {
+		return err
+	}
+	// Keep the lock while the guest stops: the final copy builds on the first.
+	defer unlock()
+	if !s.isInUse(id) {
+		_, err := s.checkpointAtRest(id, take)
+		return err
+	}
+	first, err := take(releaseCopyTimeout, false)
+	if err != nil {
+		return err
+	}
+	last, err := take(releaseCopyTimeout, true)
+	if err != nil && !s.isInUse(id) && ctx.Err() == nil {
+		s.log.Info("cannot make the final copy of the volumes", "instance", id, "err", err)
+		last, err = s.checkpointAtRest(id, take)
+	}
+	if err != nil || first == "" || last == "" {
+		return err
+	}
+	return s.dropCheckpoint(s.VolumesOf(id), first) // the final checkpoint inherits its blocks
+}
+
+// checkpointAtRest makes a checkpoint of a stopped VM's volumes, if that is quick enough.
+func (s *Store) checkpointAtRest(id string, take func(time.Duration, bool) (string, error)) (string, error) {
+	used, err := allocatedBytes(filepath.Join(s.VolumesOf(id), DiskFile))
+	if err != nil {
+		return "", err
+	}
+	if used > maxOfflineCopy {
+		return "", fmt.Errorf("the volumes contain %d MiB: too much to read while the VM is down", used>>20)
+	}
+	name, err := take(FinalCopyTimeout, false)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("reading the volumes took more than %s: %w", FinalCopyTimeout, err)
+	}
+	return name, err
+}
+
+func (s *Store) isInUse(id string) bool {
+	r, err := s.host.FindReplica(id)
+	return err == nil && r.VM != nil
+}

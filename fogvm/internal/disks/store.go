@@ -1,0 +1,125 @@
+// Package disks keeps the files that hold the data of a node's VMs: volumes, their checkpoints, and
+// disks that were set aside. It starts no VM. It learns about VMs through Host, and asks a running
+// one for a copy of its volumes through RunningVM.
+//
+// Guarantees:
+//   - After a crash at any step, the volumes have their old or their new content, and every
+//     checkpoint that was complete is intact.
+//   - Volumes are deleted only after their instance was deleted. A restore saves the content that
+//     it replaces as a checkpoint.
+//   - The names of files and folders never change, because older shims use them too.
+//
+// It does not guarantee that set-aside disks and automatic checkpoints stay: they are deleted early
+// when the host's disk is nearly full. It never reads the file system inside a disk.
+package disks
+
+import (
+	"context"
+	"log/slog"
+	"path/filepath"
+	"regexp"
+	"sync"
+	"time"
+)
+
+// Files that the Store shares with the Manager and the shim.
+const (
+	DiskFile       = "disk.raw" // in a run directory, a folder of volumes, or a checkpoint
+	DefinitionFile = "vm.json"  // in a run directory; see definition
+)
+
+// IDPattern matches the IDs of VMs, which are also the names of their folders.
+var IDPattern = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,127}$`)
+
+// Host tells a Store about the VMs of its node. Its methods must not call the Store.
+type Host interface {
+	// Replicas lists the VMs that are desired or still exist.
+	Replicas() []Replica
+	// FindReplica returns an error if the VM is not on this host.
+	FindReplica(id string) (Replica, error)
+	// DesiredStart returns the StartID that the VM's owner asks for now, or "" if none is known.
+	DesiredStart(id string) string
+	// IsDeleted reports whether the owner has deleted the VM's instance.
+	IsDeleted(id, owner string) bool
+}
+
+// Replica is the state of one VM at one moment.
+type Replica struct {
+	ID                     string
+	Pack                   string // of its last start
+	DiskBytes, VolumeBytes uint64 // of its last start; 0: none
+	HasVolumes             bool   // a guest has left data in its volumes
+	Running                bool   // it has booted, and is not failing
+	StartedAt              time.Time
+	Launches               int       // grows before each start
+	VM                     RunningVM // nil: no process uses its disks
+}
+
+// RunningVM is a VM whose disks are in use, so that only it can copy them.
+type RunningVM interface {
+	// CopyVolumes returns when the copy is complete.
+	CopyVolumes(ctx context.Context, r CopyRequest) (Copy, error)
+}
+
+// CopyRequest asks a running VM for a copy of its volumes.
+type CopyRequest struct {
+	Name string // the file to create, in the folder of the volumes
+	// Mark identifies this copy. If Since is the Mark of the VM's last copy, the VM may copy only
+	// the later changes.
+	Since, Mark string
+	Room        uint64 // the VM refuses a whole copy that needs more bytes
+	Stop        bool   // stop the VM, and copy the final content
+}
+
+// Copy describes the file that a VM wrote.
+type Copy struct {
+	Whole bool // the whole disk, not only the changes
+	Raw   bool // a raw disk, not a qcow2 image
+}
+
+// Options configure a Store.
+type Options struct {
+	Dir             string        // absolute; contains one run directory per VM
+	CheckpointEvery time.Duration // 0 disables automatic checkpoints
+	Host            Host
+	Logger          *slog.Logger
+}
+
+// Store manages the disks below one folder. It is safe for concurrent use.
+type Store struct {
+	// Now and Free, the free bytes of the file system, are replaced only by tests, before Run.
+	Now  func() time.Time
+	Free func() (uint64, error)
+
+	dir             string
+	checkpointEvery time.Duration
+	host            Host
+	log             *slog.Logger
+	tidy            chan struct{} // wakes tidyAside; buffered
+
+	copying   chan struct{} // full while checkpoints are made, deleted or read
+	receiving sync.Mutex    // held while a checkpoint arrives
+	asideMu   sync.Mutex    // held while folders move, or the note of any volumes changes
+
+	mu              sync.Mutex
+	lastAutoAttempt map[string]time.Time // by VM: the last attempt at an automatic checkpoint
+}
+
+// NewStore returns a Store. It does not touch any file.
+func NewStore(o Options) *Store {
+	return &Store{Now: time.Now, Free: func() (uint64, error) { return FreeBytes(o.Dir) },
+		dir: o.Dir, checkpointEvery: o.CheckpointEvery, host: o.Host, log: o.Logger,
+		tidy: make(chan struct{}, 1), copying: make(chan struct{}, 1), lastAutoAttempt: map[string]time.Time{}}
+}
+
+// Run makes automatic checkpoints and deletes what has expired. It returns nil when ctx ends.
+func (s *Store) Run(ctx context.Context) error {
+	var loops sync.WaitGroup
+	loops.Go(func() { s.tidyAside(ctx) })
+	loops.Go(func() { s.runAutoCheckpoints(ctx) })
+	loops.Wait()
+	return nil
+}
+
+// VolumesOf returns the folder of a VM's volumes.
+func (s *Store) VolumesOf(id string) string { return VolumeDir(filepath.Join(s.dir, id)) }
