@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -103,10 +104,6 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, stop bool) (ma
 	if _, err := os.Stat(filepath.Join(dir, DiskFile)); err != nil {
 		return false, fmt.Errorf("the VM has no volumes on this node: %w", err)
 	}
-	room, err := s.spareBytes()
-	if err != nil {
-		return false, err
-	}
 	part := filepath.Join(dir, checkpointsDir, newCheckpoint)
 	if err := errors.Join(os.RemoveAll(part), os.MkdirAll(part, 0o700)); err != nil {
 		return false, err
@@ -114,11 +111,11 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, stop bool) (ma
 	defer func() { err = errors.Join(err, os.RemoveAll(part)) }() // a complete one has been renamed
 	next := checkpointNote{Checkpoint: c, Seq: 1, Mark: rand.Text()}
 	next.Made, next.Pack = s.Now().UTC(), replica.Pack
-	ask := CopyRequest{Name: copiedDisk, Mark: next.Mark, Room: room, Stop: stop}
+	ask := CopyRequest{Name: copiedDisk, Mark: next.Mark, Stop: stop}
 	if i := slices.IndexFunc(have, savedCheckpoint.isChained); i >= 0 {
 		next.Seq, ask.Since = have[i].Seq+1, have[i].Mark
 	}
-	copied, err := s.writeChanges(ctx, filepath.Join(part, changesFile), c.VM, ask, have)
+	copied, err := s.writeChangesIfRoom(ctx, filepath.Join(part, changesFile), c.VM, ask, have)
 	if err != nil {
 		return false, fmt.Errorf("copy the volumes: %w", err)
 	}
@@ -148,72 +145,13 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, stop bool) (ma
 	return err == nil, err
 }
 
-// writeChanges writes to path how a VM's volumes differ from its newest checkpoint.
-func (s *Store) writeChanges(ctx context.Context, path, id string, ask CopyRequest, have []savedCheckpoint) (Copy, error) {
-	before, err := s.host.FindReplica(id)
-	if err != nil {
-		return Copy{}, err
-	}
-	disk, image := filepath.Join(s.VolumesOf(id), DiskFile), filepath.Join(s.VolumesOf(id), ask.Name)
-	info, err := os.Stat(disk)
-	if err := errors.Join(err, os.RemoveAll(image)); err != nil {
-		return Copy{}, err
-	}
-	if before.VM == nil {
-		err := changesFromDisk(ctx, path, disk, have, ask.Room)
-		if after, gone := s.host.FindReplica(id); gone == nil && (after.Launches != before.Launches || after.VM != nil) {
-			err = errors.Join(err, errors.New("the VM started during the copy: try again"))
-		}
-		return Copy{Whole: true}, err
-	}
-	copied, err := before.VM.CopyVolumes(ctx, ask)
-	if err == nil {
-		err = changesFromCopy(ctx, path, image, info.Size(), copied, have)
-	}
-	return copied, errors.Join(err, os.RemoveAll(image))
-}
-
-// changesFromCopy writes a changes file from a copy of the disk.
-func changesFromCopy(ctx context.Context, path, image string, size int64, copied Copy, have []savedCheckpoint) error {
-	from, err := os.OpenFile(image, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	var below blocks.Stack
-	if copied.Whole {
-		below, err = blocks.OpenStack(filesBelow(have, nil))
-	}
-	switch {
-	case err != nil:
-	case copied.Raw:
-		err = blocks.CreateFromDisk(ctx, path, from, below)
-	default:
-		err = blocks.CreateFromImage(ctx, path, from, size, copied.Whole, below)
-	}
-	return errors.Join(err, below.Close(), from.Close())
-}
-
-// changesFromDisk writes a changes file from a disk that is not in use.
-func changesFromDisk(ctx context.Context, path, disk string, have []savedCheckpoint, room uint64) error {
-	if !slices.ContainsFunc(have, savedCheckpoint.isChained) { // the first checkpoint contains the whole disk
-		if err := CheckCopyFits(disk, room); err != nil {
-			return err
-		}
-	}
-	from, err := os.Open(disk)
-	if err != nil {
-		return err
-	}
-	below, err := blocks.OpenStack(filesBelow(have, nil))
-	if err == nil {
-		err = blocks.CreateFromDisk(ctx, path, from, below)
-	}
-	return errors.Join(err, below.Close(), from.Close())
-}
-
 // Checkpoints lists a VM's checkpoints, oldest first.
 func (s *Store) Checkpoints(id string) ([]Checkpoint, error) {
 	have, err := openCheckpoints(s.VolumesOf(id))
+	// Listing does not wait for the replica's lock, so a deletion may move files meanwhile.
+	for try := 0; errors.Is(err, fs.ErrNotExist) && try < 2*MaxCheckpoints; try++ {
+		have, err = openCheckpoints(s.VolumesOf(id))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -235,6 +173,11 @@ func (s *Store) DropCheckpoint(id, name string) error {
 		return err
 	}
 	defer unlock()
+	return s.dropUnlessNeeded(id, name)
+}
+
+// dropUnlessNeeded needs the replica's lock.
+func (s *Store) dropUnlessNeeded(id, name string) error {
 	dir := s.VolumesOf(id)
 	if note, err := readVolumesNote(dir); err == nil && name != "" && note.ReturnTo == name {
 		return fmt.Errorf("checkpoint %s is needed for a restore at the next start", name)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -31,46 +32,55 @@ func (s *Store) runAutoCheckpoints(ctx context.Context) {
 	}
 	tick := time.NewTicker(min(autoInterval, s.checkpointEvery))
 	defer tick.Stop()
+	var rounds sync.WaitGroup
+	defer rounds.Wait()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
 		}
-		s.TakeDueCheckpoints(ctx)
+		rounds.Go(func() { s.TakeDueCheckpoints(ctx) }) // a long copy must not delay the next round
 	}
 }
 
-// TakeDueCheckpoints makes the periodic checkpoints that are due, and then calls PruneCheckpoints.
+// TakeDueCheckpoints makes the periodic checkpoints that are due, all at once, and then calls
+// PruneCheckpoints.
 func (s *Store) TakeDueCheckpoints(ctx context.Context) {
+	var copies sync.WaitGroup
 	for _, r := range s.host.Replicas() {
-		if !r.HasVolumes || !r.Running || ctx.Err() != nil {
+		if !r.HasVolumes || !r.Running {
 			continue
 		}
-		list, err := s.Checkpoints(r.ID)
-		if err == nil && !s.isCheckpointDue(list, r) {
-			continue
-		}
-		if err == nil {
-			err = s.TakePeriodicCheckpoint(ctx, r.ID)
-		}
-		if err != nil && ctx.Err() == nil {
-			s.log.Warn("cannot make an automatic checkpoint", "instance", r.ID, "err", err)
-		}
+		copies.Go(func() {
+			if err := s.takeIfDue(ctx, r); err != nil && ctx.Err() == nil {
+				s.log.Warn("cannot make an automatic checkpoint", "instance", r.ID, "err", err)
+			}
+		})
 	}
+	copies.Wait()
 	if err := s.PruneCheckpoints(); err != nil {
 		s.log.Warn("checkpoints", "err", err)
 	}
 }
 
-// TakePeriodicCheckpoint makes a periodic checkpoint, even if none is due.
-func (s *Store) TakePeriodicCheckpoint(ctx context.Context, id string) error {
-	unlock, err := s.lock(ctx, id)
-	if err != nil {
+func (s *Store) takeIfDue(ctx context.Context, r Replica) error {
+	list, err := s.Checkpoints(r.ID)
+	if err != nil || !s.isCheckpointDue(list, r) {
 		return err
 	}
+	return s.TakePeriodicCheckpoint(ctx, r.ID)
+}
+
+// TakePeriodicCheckpoint makes a periodic checkpoint, even if none is due. It leaves a VM whose
+// volumes are busy to a later call.
+func (s *Store) TakePeriodicCheckpoint(ctx context.Context, id string) error {
+	unlock, ok := s.TryLock(id)
+	if !ok {
+		return nil
+	}
 	defer unlock()
-	_, err = s.autoCheckpoint(ctx, id, AutoPeriodic, "made every "+s.checkpointEvery.String(), false)
+	_, err := s.autoCheckpoint(ctx, id, AutoPeriodic, "made every "+s.checkpointEvery.String(), false)
 	return err
 }
 
@@ -107,18 +117,10 @@ func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, stop b
 		if err != nil {
 			return "", err
 		}
-		_, sum, err := s.autoCheckpoints()
-		if err != nil {
+		if ok, err := s.admitFirstAuto(id, used); !ok {
 			return "", err
 		}
-		free, err := s.Free()
-		if err != nil {
-			return "", err
-		}
-		if sum+used > (free+sum)/autoShare {
-			s.log.Info("the volumes are too large for automatic checkpoints on this host", "instance", id, "needs", used, "free", free)
-			return "", nil
-		}
+		defer s.firstAuto.Add(-int64(used))
 	}
 	for { // two checkpoints may fall in the same second
 		name = auto + "-" + now.Format("20060102-150405")
@@ -132,6 +134,27 @@ func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, stop b
 		return "", err
 	}
 	return name, nil
+}
+
+// admitFirstAuto adds bytes to firstAuto, if they fit into the share of automatic checkpoints.
+func (s *Store) admitFirstAuto(id string, bytes uint64) (ok bool, err error) {
+	s.admitting.Lock()
+	defer s.admitting.Unlock()
+	others := uint64(s.firstAuto.Load())
+	_, sum, err := s.autoCheckpoints()
+	if err != nil {
+		return false, err
+	}
+	free, err := s.Free()
+	if err != nil {
+		return false, err
+	}
+	if sum+others+bytes > (free+sum)/autoShare {
+		s.log.Info("the volumes are too large for automatic checkpoints on this host", "instance", id, "needs", bytes, "free", free)
+		return false, nil
+	}
+	s.firstAuto.Add(int64(bytes))
+	return true, nil
 }
 
 // autoCheckpoints lists the automatic checkpoints of all VMs, oldest first, and sums their bytes.
@@ -151,14 +174,18 @@ func (s *Store) autoCheckpoints() (out []Checkpoint, sum uint64, err error) {
 	return out, sum, nil
 }
 
-// PruneCheckpoints deletes expired automatic checkpoints, then the oldest until the rest fit.
+// PruneCheckpoints deletes expired automatic checkpoints, then the oldest until the rest fit. It
+// waits for no copy: what a busy VM must give up is left to a later call, and no other VM loses a
+// newer checkpoint instead.
 func (s *Store) PruneCheckpoints() error {
+	s.pruning.Lock() // two at once would both free the same missing space
+	defer s.pruning.Unlock()
 	list, _, err := s.autoCheckpoints()
 	if err != nil {
 		return err
 	}
 	for _, c := range expiredCheckpoints(list, s.Now()) {
-		if err := s.dropAuto(c, "it has expired"); err != nil {
+		if _, err := s.dropAuto(c, "it has expired"); err != nil {
 			return err
 		}
 	}
@@ -167,19 +194,25 @@ func (s *Store) PruneCheckpoints() error {
 		if err != nil || len(list) == 0 {
 			return err
 		}
-		free, err := s.Free()
+		free, err := s.freeWithoutCopies()
 		if err != nil || sum <= (free+sum)/autoShare {
 			return err
 		}
-		if err := s.dropAuto(list[0], "automatic checkpoints use too much of the host's disk"); err != nil {
+		if dropped, err := s.dropAuto(list[0], "automatic checkpoints use too much of the host's disk"); !dropped {
 			return err
 		}
 	}
 }
 
-func (s *Store) dropAuto(c Checkpoint, why string) error {
+func (s *Store) dropAuto(c Checkpoint, why string) (dropped bool, err error) {
+	unlock, ok := s.TryLock(c.VM)
+	if !ok {
+		return false, nil
+	}
+	defer unlock()
 	s.log.Info("deleting a checkpoint", "instance", c.VM, "checkpoint", c.Name, "made", c.Made, "why", why)
-	return s.DropCheckpoint(c.VM, c.Name)
+	err = s.dropUnlessNeeded(c.VM, c.Name)
+	return err == nil, err
 }
 
 // expiredCheckpoints expects list to be sorted oldest first.

@@ -66,26 +66,29 @@ func (s *Store) RequestRestore(id, name string) error {
 // checkRoomToRestore returns an error if the checkpoint's disk does not fit beside the current
 // disk. Otherwise the VM would be stopped for the restore, and could not start again.
 func (s *Store) checkRoomToRestore(volumes, name string) error {
-	c, all, err := findCheckpoint(volumes, name)
+	need, err := bytesToRestore(volumes, name)
 	if err != nil {
 		return err
-	}
-	need := c.Used
-	if c.isChained() {
-		stack, err := blocks.OpenStack(filesBelow(all, &c))
-		if err != nil {
-			return err
-		}
-		need, err = stack.MaxAllocation()
-		if err := errors.Join(err, stack.Close()); err != nil {
-			return err
-		}
 	}
 	spare, err := s.spareBytes()
 	if err == nil && need > spare {
 		err = fmt.Errorf("restoring checkpoint %s needs %d MiB, and the disk of its node has %d MiB to spare", name, need>>20, spare>>20)
 	}
 	return err
+}
+
+// bytesToRestore returns the most space that the disk of a checkpoint needs.
+func bytesToRestore(volumes, name string) (uint64, error) {
+	c, all, err := findCheckpoint(volumes, name)
+	if err != nil || !c.isChained() {
+		return c.Used, err
+	}
+	stack, err := blocks.OpenStack(filesBelow(all, &c))
+	if err != nil {
+		return 0, err
+	}
+	need, err := stack.MaxAllocation()
+	return need, errors.Join(err, stack.Close())
 }
 
 // expireRestores cancels restore requests that no restart has followed. It needs asideMu.
@@ -116,6 +119,15 @@ func (s *Store) restoreVolumes(ctx context.Context, id string, note volumesNote)
 	}
 	defer unlock()
 	dir := s.VolumesOf(id)
+	need, err := bytesToRestore(dir, note.ReturnTo)
+	if err != nil {
+		return fmt.Errorf("restore checkpoint %s: %w", note.ReturnTo, err)
+	}
+	space, err := s.waitForRoom(ctx, need)
+	if err != nil {
+		return err
+	}
+	defer space.release()
 	present, next := filepath.Join(dir, DiskFile), filepath.Join(dir, nextDisk)
 	if err := WriteCheckpoint(next, dir, note.ReturnTo); err != nil {
 		return fmt.Errorf("restore checkpoint %s: %w", note.ReturnTo, errors.Join(err, os.RemoveAll(next)))

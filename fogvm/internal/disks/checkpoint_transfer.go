@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
@@ -74,6 +75,13 @@ func (s *Store) ReceiveCheckpoint(ctx context.Context, id, name, why string, r i
 	if err != nil {
 		return err
 	}
+	// Allow only half of the space, because a restore writes the disk a second time.
+	space, err := s.waitForRoom(ctx, min(size, spare/2))
+	if err != nil {
+		return err
+	}
+	release := sync.OnceFunc(space.release)
+	defer release()
 	dir := filepath.Join(s.VolumesOf(id), checkpointsDir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -87,8 +95,7 @@ func (s *Store) ReceiveCheckpoint(ctx context.Context, id, name, why string, r i
 	if err != nil {
 		return err
 	}
-	// Allow only half of the space, because a restore writes the disk a second time.
-	err = blocks.Receive(ctx, disk, r, int64(size), spare/2)
+	err = blocks.Receive(ctx, disk, r, int64(size), min(space.room, spare/2))
 	if err == nil {
 		err = durable.SyncFile(disk)
 	}
@@ -99,6 +106,7 @@ func (s *Store) ReceiveCheckpoint(ctx context.Context, id, name, why string, r i
 	if err != nil {
 		return err
 	}
+	release() // the holder of the lock may be waiting for room
 	unlock, err := s.lock(ctx, id)
 	if err != nil {
 		return err

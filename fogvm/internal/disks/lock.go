@@ -5,26 +5,45 @@ import (
 	"fmt"
 )
 
-// TryLock keeps the Store from copying or replacing a VM's volumes until unlock is called. It
-// returns false if the Store is working on volumes now.
-func (s *Store) TryLock(string) (unlock func(), ok bool) {
-	select {
-	case s.copying <- struct{}{}:
-		return func() { <-s.copying }, true
-	default:
-		return nil, false
-	}
+// Each replica has a lock, which is held while its checkpoints are made, deleted or opened, and
+// while its volumes are replaced or resized. A copy may hold it for minutes. Code that holds asideMu
+// must therefore not wait for a replica's lock.
+
+// TryLock keeps the Store from copying, replacing or deleting a VM's volumes until unlock is called.
+// It returns false if the Store is working on those volumes now.
+func (s *Store) TryLock(id string) (unlock func(), ok bool) {
+	unlock, busy := s.lockIfFree(id)
+	return unlock, busy == nil
 }
 
-// lock waits for the lock, or gives up when ctx ends. A copy may hold the lock for minutes.
-func (s *Store) lock(ctx context.Context, id string) (unlock func(), err error) {
-	if unlock, ok := s.TryLock(id); ok {
-		return unlock, nil
+// lockIfFree takes a replica's lock, or returns a channel that closes when the lock is released.
+func (s *Store) lockIfFree(id string) (unlock func(), busy <-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if busy, held := s.locked[id]; held {
+		return nil, busy
 	}
-	select {
-	case s.copying <- struct{}{}:
-		return func() { <-s.copying }, nil
-	case <-ctx.Done():
-		return nil, fmt.Errorf("other volumes are being copied: %w", ctx.Err())
+	released := make(chan struct{})
+	s.locked[id] = released
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.locked, id)
+		close(released)
+	}, nil
+}
+
+// lock waits for a replica's lock, or gives up when ctx ends.
+func (s *Store) lock(ctx context.Context, id string) (unlock func(), err error) {
+	for {
+		unlock, busy := s.lockIfFree(id)
+		if busy == nil {
+			return unlock, nil
+		}
+		select {
+		case <-busy:
+		case <-ctx.Done():
+			return nil, fmt.Errorf("the volumes of %s are being copied: %w", id, ctx.Err())
+		}
 	}
 }

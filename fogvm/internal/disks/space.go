@@ -1,14 +1,91 @@
 package disks
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"sync"
 
 	"golang.org/x/sys/unix"
 )
 
-// spareBytes returns the free space that copies may use.
+// reservations is the space that copies in progress may still fill. It covers the whole node, so
+// that two copies never count on the same free bytes.
+type reservations struct {
+	mu       sync.Mutex
+	bytes    uint64
+	released chan struct{} // closes at the next release; nil: nobody waits
+}
+
+// reservation is the share of one copy.
+type reservation struct {
+	room    uint64 // the spare bytes that no other copy has reserved
+	release func()
+	// crowded is not nil if the copy lacks room only because of other copies. It closes when one of
+	// them ends.
+	crowded <-chan struct{}
+}
+
+// reserve reserves need bytes if there is room for them. Otherwise it reserves nothing.
+func (s *Store) reserve(need uint64) (reservation, error) {
+	all := &s.space
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	spare, err := s.spareBytes()
+	if err != nil {
+		return reservation{}, err
+	}
+	r := reservation{room: spare - min(spare, all.bytes), release: func() {}}
+	switch {
+	case need > spare+all.bytes: // the other copies may have written all their bytes already
+	case need > r.room:
+		if all.released == nil {
+			all.released = make(chan struct{})
+		}
+		r.crowded = all.released
+	default:
+		all.bytes += need
+		r.release = func() { all.release(need) }
+	}
+	return r, nil
+}
+
+func (r *reservations) release(bytes uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.bytes -= bytes
+	if r.released != nil {
+		close(r.released)
+		r.released = nil
+	}
+}
+
+// waitForRoom is like reserve, but waits while only other copies are in the way.
+func (s *Store) waitForRoom(ctx context.Context, need uint64) (reservation, error) {
+	for {
+		r, err := s.reserve(need)
+		if err != nil || r.crowded == nil {
+			return r, err
+		}
+		select {
+		case <-r.crowded:
+		case <-ctx.Done():
+			return reservation{}, fmt.Errorf("other volumes are being copied, and the disk of the node has no room for one more copy: %w", ctx.Err())
+		}
+	}
+}
+
+// freeWithoutCopies counts reserved bytes as free, so that nothing is deleted early for the
+// temporary files of a copy.
+func (s *Store) freeWithoutCopies() (uint64, error) {
+	s.space.mu.Lock()
+	defer s.space.mu.Unlock()
+	free, err := s.Free()
+	return free + s.space.bytes, err
+}
+
+// spareBytes returns the free space that all copies together may use.
 func (s *Store) spareBytes() (uint64, error) {
 	free, err := s.Free()
 	return free - free/asideReserve, err

@@ -7,6 +7,7 @@
 //     checkpoint that was complete is intact.
 //   - Volumes are deleted only after their instance was deleted. A restore saves the content that
 //     it replaces as a checkpoint.
+//   - A copy of one VM's volumes delays that of another only if both do not fit on the host's disk.
 //   - The names of files and folders never change, because older shims use them too.
 //
 // It does not guarantee that set-aside disks and automatic checkpoints stay: they are deleted early
@@ -19,6 +20,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -97,19 +99,24 @@ type Store struct {
 	log             *slog.Logger
 	tidy            chan struct{} // wakes tidyAside; buffered
 
-	copying   chan struct{} // full while checkpoints are made, deleted or read
-	receiving sync.Mutex    // held while a checkpoint arrives
-	asideMu   sync.Mutex    // held while folders move, or the note of any volumes changes
+	pruning   sync.Mutex // held by PruneCheckpoints
+	receiving sync.Mutex // held while a checkpoint arrives
+	asideMu   sync.Mutex // held while folders move, or the note of any volumes changes
+
+	space     reservations
+	admitting sync.Mutex   // held by admitFirstAuto
+	firstAuto atomic.Int64 // bytes of the first automatic checkpoints that are being made
 
 	mu              sync.Mutex
-	lastAutoAttempt map[string]time.Time // by VM: the last attempt at an automatic checkpoint
+	locked          map[string]chan struct{} // by VM; see lock.go
+	lastAutoAttempt map[string]time.Time     // by VM: the last attempt at an automatic checkpoint
 }
 
 // NewStore returns a Store. It does not touch any file.
 func NewStore(o Options) *Store {
 	return &Store{Now: time.Now, Free: func() (uint64, error) { return FreeBytes(o.Dir) },
 		dir: o.Dir, checkpointEvery: o.CheckpointEvery, host: o.Host, log: o.Logger,
-		tidy: make(chan struct{}, 1), copying: make(chan struct{}, 1), lastAutoAttempt: map[string]time.Time{}}
+		tidy: make(chan struct{}, 1), locked: map[string]chan struct{}{}, lastAutoAttempt: map[string]time.Time{}}
 }
 
 // Run makes automatic checkpoints and deletes what has expired. It returns nil when ctx ends.

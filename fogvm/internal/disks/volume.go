@@ -245,8 +245,13 @@ func (s *Store) tidyVolumes() error {
 			why = "the host's disk is nearly full"
 		}
 		sum -= v.Used
+		unlock, ok := s.TryLock(v.VM)
+		if !ok {
+			break // the next call deletes these volumes, rather than this call newer ones
+		}
 		s.log.Info("deleting the volumes of a deleted instance", "instance", v.VM, "since", v.Since, "why", why)
 		errs = append(errs, s.removeDirLocked(v.dir))
+		unlock()
 	}
 	return errors.Join(errs...)
 }

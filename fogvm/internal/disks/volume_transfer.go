@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
@@ -51,11 +52,13 @@ func (s *Store) takeOverVolumes(ctx context.Context, id string) error {
 	if err != nil || from == "" || from == dir {
 		return err // no transfer is pending, or the rename is done
 	}
-	unlock, err := s.lock(ctx, id)
-	if err != nil {
-		return err
+	for _, vm := range slices.Sorted(slices.Values([]string{id, filepath.Base(from)})) { // one order avoids deadlocks
+		unlock, err := s.lock(ctx, vm)
+		if err != nil {
+			return err
+		}
+		defer unlock()
 	}
-	defer unlock()
 	// The VM's folder is about to be deleted. If it has gained checkpoints since the request, keep
 	// them and cancel the transfer, which can be requested again.
 	if have, err := openCheckpoints(dir); err != nil || len(have) > 0 {
