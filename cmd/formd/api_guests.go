@@ -15,8 +15,21 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
+// hostedVMs is the part of *fogvm.Manager that the API uses.
+type hostedVMs interface {
+	List() []fogvm.Status
+	Logs(ctx context.Context, id string, o fogvm.LogOptions) (io.ReadCloser, error)
+	AsideDisks() []fogvm.AsideDisk
+	UnusedVolumes() []fogvm.UnusedVolumes
+	Checkpoints(id string) ([]fogvm.Checkpoint, error)
+	TakeCheckpoint(ctx context.Context, id, name, why string) error
+	RequestRestore(id, name string) error
+	DropCheckpoint(id, name string) error
+	TransferVolumes(from, to, owner string) error
+}
+
 // guestService implements api.Guests with the VM manager.
-type guestService struct{ vms guestVMs }
+type guestService struct{ vms hostedVMs }
 
 // Logs returns the entrypoint's output of one replica.
 func (g guestService) Logs(ctx context.Context, instance string, o api.LogOptions) (io.ReadCloser, error) {
@@ -48,19 +61,11 @@ func (g guestService) Disks(instance string) []api.Disk {
 			}
 		}
 	}
-	keeper, ok := g.vms.(interface {
-		AsideDisks() []fogvm.AsideDisk
-		UnusedVolumes() []fogvm.UnusedVolumes
-		Checkpoints(id string) ([]fogvm.Checkpoint, error)
-	})
-	if !ok {
-		return out
-	}
 	for _, d := range slices.Clone(out) {
 		if d.State != api.DiskVolumes {
 			continue
 		}
-		list, err := keeper.Checkpoints(plan.VMID(instance, d.Slot))
+		list, err := g.vms.Checkpoints(plan.VMID(instance, d.Slot))
 		if err != nil {
 			continue // the error is logged when the disk is used
 		}
@@ -69,7 +74,7 @@ func (g guestService) Disks(instance string) []api.Disk {
 			out = append(out, api.Disk{Slot: d.Slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, Used: c.Used, HasData: true, Since: &made, Reason: c.Why, Pack: c.Pack})
 		}
 	}
-	for _, v := range keeper.UnusedVolumes() {
+	for _, v := range g.vms.UnusedVolumes() {
 		if slot, ok := slotOf(v.VM, instance); ok {
 			d := api.Disk{Slot: slot, Name: volumesName, State: api.DiskVolumesLeft, Bytes: v.Bytes, Used: v.Used, HasData: true, Reason: "its replica left this node"}
 			if v.Here {
@@ -84,7 +89,7 @@ func (g guestService) Disks(instance string) []api.Disk {
 			out = append(out, d)
 		}
 	}
-	for _, d := range keeper.AsideDisks() {
+	for _, d := range g.vms.AsideDisks() {
 		if slot, ok := slotOf(d.VM, instance); ok {
 			since, until := d.Since.UTC(), d.Until.UTC()
 			out = append(out, api.Disk{
@@ -105,25 +110,16 @@ func slotOf(vm, instance string) (slot int, ok bool) {
 
 // Checkpoint applies r to the volumes of a replica on this node.
 func (g guestService) Checkpoint(ctx context.Context, owner stmt.Key, instance string, r api.CheckpointRequest) error {
-	keeper, ok := g.vms.(interface {
-		TakeCheckpoint(ctx context.Context, id, name, why string) error
-		RequestRestore(id, name string) error
-		DropCheckpoint(id, name string) error
-		TransferVolumes(from, to, owner string) error
-	})
-	if !ok {
-		return api.Problemf(api.ExitFailed, "this node does not support checkpoints")
-	}
 	vm, err := plan.VMID(instance, r.Slot), error(nil)
 	switch r.Verb {
 	case api.CheckpointTake:
-		err = keeper.TakeCheckpoint(ctx, vm, r.Name, r.Why)
+		err = g.vms.TakeCheckpoint(ctx, vm, r.Name, r.Why)
 	case api.CheckpointReturn:
-		err = keeper.RequestRestore(vm, r.Name)
+		err = g.vms.RequestRestore(vm, r.Name)
 	case api.CheckpointDrop:
-		err = keeper.DropCheckpoint(vm, r.Name)
+		err = g.vms.DropCheckpoint(vm, r.Name)
 	case api.CheckpointInherit:
-		err = keeper.TransferVolumes(r.Name, vm, owner.String())
+		err = g.vms.TransferVolumes(r.Name, vm, owner.String())
 	default:
 		return api.Problemf(api.ExitUsage, "%q is not one of %s, %s, %s and %s", r.Verb, api.CheckpointTake, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
 	}
@@ -145,12 +141,8 @@ func checkpointProblem(err error) error {
 
 // LeftVolumes lists the volumes that an owner's deleted instances left on this node.
 func (g guestService) LeftVolumes(owner stmt.Key) []api.LeftVolumes {
-	keeper, ok := g.vms.(interface{ UnusedVolumes() []fogvm.UnusedVolumes })
-	if !ok {
-		return nil
-	}
 	var out []api.LeftVolumes
-	for _, v := range keeper.UnusedVolumes() {
+	for _, v := range g.vms.UnusedVolumes() {
 		instance := v.VM[:max(0, strings.LastIndexByte(v.VM, '-'))]
 		slot, ok := slotOf(v.VM, instance)
 		if !ok || v.Owner != owner.String() || !v.Gone {

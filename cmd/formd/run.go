@@ -313,7 +313,7 @@ func (d *formd) openReconciler() (err error) {
 		return err
 	}
 	d.leases, err = reconcile.NewLeases(reconcile.LeasesConfig{
-		Self: d.id.nodeKey(), Streams: d.node, View: d.state.View, VMs: d.vms, Dir: d.dataPath("leases"), Run: d.run, YieldedToTwin: d.state.YieldedToTwin(),
+		Self: d.id.nodeKey(), Streams: d.node, View: d.state.View, VMs: d.vms, Pause: d.vms.Pause, Dir: d.dataPath("leases"), Run: d.run, YieldedToTwin: d.state.YieldedToTwin(),
 		Ready: func() bool { return d.rec.Deciding() }, Logger: d.log.With("part", "leases"),
 	})
 	if err != nil {
@@ -333,6 +333,7 @@ func (d *formd) openReconciler() (err error) {
 	})
 	d.rec, err = reconcile.New(reconcile.Config{
 		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: d.store, Keeper: d.store, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases,
+		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		Dir: d.dataPath("reconcile"), Node: d.record, Disk: d.disk.bytes.Load, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.publishedIdentity, GuestMesh: d.guestMesh(), Accepts: d.accept.acceptsInstancesOf,
 		AcceptLabel: d.accept.policyLabel, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),
 		Hysteresis: planHysteresis(d.cfg), Woke: d.node.Recheck, CutOff: d.isCutOff, Decided: d.recorder.recordDecision,

@@ -27,7 +27,8 @@ import (
 type guestVMs interface {
 	Dial(ctx context.Context, id string, port int) (net.Conn, error)
 	Exec(ctx context.Context, id string, req guest.ExecRequest, conn net.Conn) error
-	Logs(ctx context.Context, id string, o fogvm.LogOptions) (io.ReadCloser, error)
+	SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error
+	ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) error
 	List() []fogvm.Status
 }
 

@@ -86,6 +86,11 @@ type Config struct {
 	Liveness Liveness
 	Dir      string // stores the drain flag and the VM definitions
 
+	// These are methods of *fogvm.Manager. nil means the method of VMs, if it has one.
+	SetDeletedFunc func(gone func(id, owner string) bool) // without it, the disks of deleted instances stay
+	AsideDisks     func() []fogvm.AsideDisk               // without it, the packs of set-aside disks are collected
+	SetStandbyVMs  func(vms []fogvm.VM)                   // without it, no takeover is prepared
+
 	// Leases lets fenced instances run. Without it they wait forever.
 	Leases Leaser
 

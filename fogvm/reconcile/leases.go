@@ -27,13 +27,6 @@ type FencedVMs interface {
 	List() []fogvm.Status
 }
 
-// pauser is an optional part of FencedVMs. Without it, a VM pauses only when its lease ends.
-type pauser interface {
-	Pause(ctx context.Context, id string) error
-}
-
-var _ pauser = (*fogvm.Manager)(nil)
-
 // LeasesConfig configures Leases. The fields of the first group are required.
 type LeasesConfig struct {
 	Self    stmt.Key
@@ -44,6 +37,10 @@ type LeasesConfig struct {
 	// Ready reports whether the state is synchronised. Until then the node grants no lease, because
 	// it may not know the current voters.
 	Ready func() bool
+
+	// Pause is the method of *fogvm.Manager. Without it, a VM pauses only when its lease ends. nil
+	// means the method of VMs, if it has one.
+	Pause func(ctx context.Context, id string) error
 
 	// Run is the result of HostRunID, by which voters tell this host from a twin. It is 0 if
 	// unknown.
@@ -102,6 +99,7 @@ const (
 
 // NewLeases loads the votes of an earlier run. Call Run to start it.
 func NewLeases(cfg LeasesConfig) (*Leases, error) {
+	cfg.takeMethodsOfVMs()
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Now == nil {
 		cfg.Now = boottime.Now
@@ -231,14 +229,13 @@ func (l *Leases) Run(ctx context.Context) error {
 // keepPaused pauses fenced VMs repeatedly until ctx ends, because an extension may still be on its
 // way to one.
 func (l *Leases) keepPaused(ctx context.Context, tick <-chan time.Time) {
-	vms, canPause := l.cfg.VMs.(pauser)
 	for {
 		for _, s := range l.cfg.VMs.List() {
-			if !canPause || !s.Fenced || s.ShimPID == 0 || s.HeldUntil <= l.cfg.Now() {
+			if l.cfg.Pause == nil || !s.Fenced || s.ShimPID == 0 || s.HeldUntil <= l.cfg.Now() {
 				continue
 			}
 			ctx, cancel := context.WithTimeout(ctx, extendTimeout)
-			if err := vms.Pause(ctx, s.ID); err != nil && !errors.Is(err, fogvm.ErrNotRunning) && !errors.Is(err, fogvm.ErrNotFound) {
+			if err := l.cfg.Pause(ctx, s.ID); err != nil && !errors.Is(err, fogvm.ErrNotRunning) && !errors.Is(err, fogvm.ErrNotFound) {
 				l.log.Warn("cannot pause a VM before its lease ends", "vm", s.ID, "err", err)
 			}
 			cancel()

@@ -46,7 +46,8 @@ type packCache struct {
 	content Content
 	keeper  Keeper
 	vms     VMs
-	now     func() time.Duration // since boot
+	aside   func() []fogvm.AsideDisk // may be nil
+	now     func() time.Duration     // since boot
 	log     *slog.Logger
 	woke    func() time.Duration // when the host last woke from sleep
 	changed func()
@@ -76,7 +77,7 @@ type fetchState struct {
 
 func newPacks(cfg Config, woke func() time.Duration, changed func()) *packCache {
 	return &packCache{
-		content: cfg.Content, keeper: cfg.Keeper, vms: cfg.VMs, now: cfg.Now, log: cfg.Logger, woke: woke, changed: changed,
+		content: cfg.Content, keeper: cfg.Keeper, vms: cfg.VMs, aside: cfg.AsideDisks, now: cfg.Now, log: cfg.Logger, woke: woke, changed: changed,
 		work: make(chan struct{}, 1), found: make(chan struct{}, 1), slots: make(chan struct{}, Fetching),
 		complete: map[string]bool{}, state: map[string]*fetchState{}, bytes: map[string]int64{}, leases: map[string]time.Duration{},
 	}
@@ -340,9 +341,6 @@ func (p *packCache) collectGarbage(ctx context.Context) {
 	p.scanStore(ctx)
 }
 
-// asideLister is implemented by VMs that set disks aside.
-type asideLister interface{ AsideDisks() []fogvm.AsideDisk }
-
 // packsOfDisks returns the packs that the disks on this node last ran with. A disk fits only that
 // pack's files, so its owner may want both back.
 func (p *packCache) packsOfDisks() []string {
@@ -354,8 +352,8 @@ func (p *packCache) packsOfDisks() []string {
 		out = append(out, s.Pack)
 	}
 	// List these second: a disk that is replaced meanwhile moves from the first list to this one.
-	if m, ok := p.vms.(asideLister); ok {
-		for _, d := range m.AsideDisks() {
+	if p.aside != nil {
+		for _, d := range p.aside() {
 			out = append(out, d.Pack)
 		}
 	}

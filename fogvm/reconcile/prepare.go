@@ -9,9 +9,6 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
-// vmPreparer is implemented by VMs that can prepare the start of a VM.
-type vmPreparer interface{ SetStandbyVMs(vms []fogvm.VM) }
-
 // releaseKey identifies the inputs of a VM's definition.
 type releaseKey struct {
 	instance, pack string
@@ -21,8 +18,7 @@ type releaseKey struct {
 // prepareSpares tells the VM manager which VMs this node may have to start: those of the instances
 // in spare whose packs are complete. spare is sorted.
 func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []string) {
-	hypervisor, ok := r.cfg.VMs.(vmPreparer)
-	if !ok {
+	if r.cfg.SetStandbyVMs == nil {
 		return
 	}
 	var vms []fogvm.VM
@@ -48,5 +44,5 @@ func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []st
 		}
 	}
 	r.expected = expected
-	hypervisor.SetStandbyVMs(vms)
+	r.cfg.SetStandbyVMs(vms)
 }

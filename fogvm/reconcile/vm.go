@@ -120,8 +120,8 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 	if changed {
 		r.Kick()
 	}
-	if d, ok := r.cfg.VMs.(diskDiscarder); ok {
-		d.SetDeletedFunc(func(id, owner string) bool {
+	if r.cfg.SetDeletedFunc != nil {
+		r.cfg.SetDeletedFunc(func(id, owner string) bool {
 			k, err := stmt.ParseKey(owner)
 			if err != nil {
 				k = before[id].Owner // an older version defined it, without OwnerKey
@@ -133,12 +133,6 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 		return fmt.Errorf("sync VMs: %w", err)
 	}
 	return nil
-}
-
-// diskDiscarder is implemented by VMs that set disks aside. It deletes the disks of deleted
-// instances for good.
-type diskDiscarder interface {
-	SetDeletedFunc(gone func(id, owner string) bool)
 }
 
 // vmDefinition is a VM as it was last defined, with its instance's owner. The state no longer has
