@@ -205,18 +205,19 @@ components:
   schemas:
     Problem:
       type: object
-      required: [type, title, status, detail, exit]
+      required: [type, title, status, detail, code, exit]
       properties:
         type: {type: string}
         title: {type: string}
         status: {type: integer}
         detail: {type: string}
+        code: {type: string, description: "the error for programs; see docs/codes.md"}
         exit: {type: integer, description: the exit code form ends with}
         hint: {type: string}
         nodes: {type: array, items: {type: string}}
     Instance:
       type: object
-      required: [id, name, owner, pack, generation, status, reason, desired, replicas, public]
+      required: [id, name, owner, pack, generation, status, reason, code, desired, replicas, public]
       properties:
         id: {type: string}
         name: {type: string}
@@ -225,6 +226,7 @@ components:
         generation: {type: integer}
         status: {enum: [PENDING, SUCCESS, FAILURE]}
         reason: {type: string}
+        code: {type: string, description: "the reason for programs; see docs/codes.md"}
         desired: {$ref: "#/components/schemas/Desired"}
         replicas: {type: array, items: {$ref: "#/components/schemas/Replica"}}
         public: {type: array, description: its public URLs, items: {$ref: "#/components/schemas/PublicURL"}}
@@ -254,6 +256,8 @@ components:
         phase: {enum: [claimed, fetching, launching, running, unhealthy, draining, stopped, failed]}
         ready: {type: boolean}
         reason: {type: string}
+        code: {type: string, description: "the reason for programs; see docs/codes.md"}
+        exit_code: {type: integer, description: "of a crashed app, or 128 + the signal that killed it; absent if there is none, or it is unknown"}
         pack: {type: string}
         generation: {type: integer, description: "the spec generation that phase, ready and reason refer to; an older release's state does not apply to the newest"}
         address: {type: [string, "null"]}
@@ -357,6 +361,7 @@ components:
         labels: {type: object, additionalProperties: {type: string}}
         region: {type: string}
         version: {type: string}
+        features: {type: array, items: {type: string}, description: "see docs/codes.md"}
         accel: {type: string}
         draining: {type: boolean}
         restarts: {type: integer}
@@ -562,6 +567,7 @@ components:
         name: {type: string}
         status: {enum: [PENDING, SUCCESS, FAILURE]}
         reason: {type: string}
+        code: {type: string, description: "the reason for programs; see docs/codes.md"}
         eligible: {type: array, items: {$ref: "#/components/schemas/ExplainNode"}}
         excluded: {type: array, items: {$ref: "#/components/schemas/ExplainNode"}}
         slots: {type: array, items: {$ref: "#/components/schemas/ExplainSlot"}}
@@ -608,6 +614,7 @@ components:
         slot: {type: integer}
         phase: {type: string}
         detail: {type: string}
+        code: {type: string, description: "of a replica's reason in detail; see docs/codes.md"}
     PastEvent:
       type: object
       description: One entry of a node's history. Later versions may add kinds.

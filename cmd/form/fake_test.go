@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -166,11 +167,12 @@ func (d *daemon) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error) 
 	return d.Replica.Submit(ctx, raws...)
 }
 
-func (d *daemon) Status(v *crdt.View, s crdt.Spec) (word, reason string) {
+func (d *daemon) Status(v *crdt.View, s crdt.Spec) (word, reason string, code codes.Code) {
+	word, reason = d.word, d.reason
 	if d.status != nil {
-		return d.status(v, s)
+		word, reason = d.status(v, s)
 	}
-	return d.word, d.reason
+	return word, reason, codes.FromText(reason).Code
 }
 
 func (d *daemon) Claims(v *crdt.View, id string) []crdt.Claim {

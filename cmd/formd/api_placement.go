@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
@@ -37,8 +38,8 @@ func (p *placement) worldOf(v *crdt.View) plan.World {
 	return p.world
 }
 
-func (p *placement) Status(v *crdt.View, s crdt.Spec) (word, reason string) {
-	return plan.Status(p.worldOf(v), &s)
+func (p *placement) Status(v *crdt.View, s crdt.Spec) (word, reason string, code codes.Code) {
+	return plan.StatusWithCode(p.worldOf(v), &s)
 }
 
 func (p *placement) Claims(v *crdt.View, instance string) []crdt.Claim {

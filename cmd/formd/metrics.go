@@ -134,7 +134,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	status := map[string]int{api.StatusPending: 0, api.StatusSuccess: 0, api.StatusFailure: 0}
 	for _, spec := range v.Instances() {
-		word, _ := c.placement.Status(v, spec)
+		word, _, _ := c.placement.Status(v, spec)
 		status[word]++
 	}
 	for word, n := range status {

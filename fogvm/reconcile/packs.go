@@ -15,6 +15,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
@@ -90,7 +91,7 @@ func (p *packCache) statusOf(cids []string) map[string]plan.PackStatus {
 	for _, c := range cids {
 		s := plan.PackStatus{Bytes: p.bytes[c]}
 		if f := p.state[c]; f != nil {
-			s.Reason, s.Attempts = f.reason, f.attempts
+			s.Reason, s.Code, s.Attempts = f.reason, codes.FetchFailed, f.attempts
 			switch {
 			case f.running:
 				s.State = plan.Fetching

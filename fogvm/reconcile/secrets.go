@@ -10,11 +10,11 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -219,7 +219,7 @@ func secretSources(view *crdt.View, w plan.World, id string, self stmt.Key) []st
 		switch {
 		case c.Ready:
 			return 0
-		case strings.HasPrefix(c.Reason, crdt.AwaitsSecrets):
+		case c.Why().Code == codes.AwaitsSecrets:
 			return 2
 		}
 		return 1
@@ -270,7 +270,7 @@ func sameKeys(a, b []stmt.Key) bool {
 	return slices.Equal(slices.SortedFunc(slices.Values(a), stmt.Key.Compare), slices.SortedFunc(slices.Values(b), stmt.Key.Compare))
 }
 
-// claimReason describes the missing secrets for a claim. Other versions match on the prefix
+// claimReason describes the missing secrets for a claim. Older versions match on the prefix
 // crdt.AwaitsSecrets.
 func (q *secretFetch) claimReason(instance string, old bool) string {
 	what := crdt.AwaitsSecrets

@@ -136,7 +136,7 @@ func forbiddenImports(rules []rule, pkg string, imports []string) (found []strin
 	for _, i := range imports {
 		target, own := strings.CutPrefix(i, module)
 		targetRule, _ := ruleFor(rules, target)
-		if own && !strings.HasPrefix(target, pkg+"/internal/") && !strings.HasPrefix(targetRule.purpose, "**common**") &&
+		if own && !strings.HasPrefix(target, pkg+"/internal/") && !strings.Contains(targetRule.purpose, "**common**") &&
 			!slices.ContainsFunc(r.may, func(p string) bool { return matches(p, target) }) {
 			found = append(found, fmt.Sprintf("%s imports %s, which ARCHITECTURE.md does not allow (%s)", pkg, target, r.purpose))
 		}

@@ -5,10 +5,10 @@ import (
 	"encoding/binary"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -154,7 +154,7 @@ func (s *Sim) checkPlan(n *node, in plan.Input, out plan.Output) {
 			s.countTakeover(n, in.World, cl)
 			continue
 		}
-		if spec, _ := n.currentView().view.Instance(cl.Instance); back[slot] || len(spec.Voters) > 0 || strings.HasPrefix(cl.Reason, "hands over") {
+		if spec, _ := n.currentView().view.Instance(cl.Instance); back[slot] || len(spec.Voters) > 0 || cl.Why().Code == codes.HandsOver {
 			continue // decided by votes or disks, which no view shows, or being handed over
 		}
 		knows.slot = slot

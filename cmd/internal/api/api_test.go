@@ -23,6 +23,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -49,7 +50,9 @@ func (f *fake) Select(from uint64, match func(*history.PastEvent) bool) ([]histo
 	return f.past.Select(from, match)
 }
 
-func (f *fake) Status(*crdt.View, crdt.Spec) (string, string) { return f.word, "why" }
+func (f *fake) Status(*crdt.View, crdt.Spec) (string, string, codes.Code) {
+	return f.word, "why", codes.Other
+}
 func (f *fake) Explain(*crdt.View, crdt.Spec) Explain {
 	return Explain{Slots: []ExplainSlot{{Slot: 0}}}
 }

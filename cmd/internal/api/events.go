@@ -61,12 +61,12 @@ func diffSnapshots(a, b snapshot, now time.Time) []Event {
 	}
 	for k, c := range b.claims {
 		old, was := a.claims[k]
-		if was && old.Phase == c.Phase && old.Ready == c.Ready && old.Reason == c.Reason {
+		if was && old.Phase == c.Phase && old.Ready == c.Ready && old.Reason == c.Reason && old.Why() == c.Why() {
 			continue
 		}
 		out = append(out, Event{
 			Time: now, Kind: "replica.phase", Instance: k.instance, Node: k.node.String(), Slot: k.slot,
-			Phase: string(c.Phase), Detail: c.Reason,
+			Phase: string(c.Phase), Detail: c.Reason, Code: c.Why().Code,
 		})
 	}
 	for k, c := range a.claims {

@@ -15,6 +15,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -50,6 +51,7 @@ type Instance struct {
 	Generation uint64      `json:"generation"`
 	Status     string      `json:"status"` // PENDING, SUCCESS or FAILURE
 	Reason     string      `json:"reason"`
+	Code       codes.Code  `json:"code"` // of the cause that Reason names; never empty
 	Desired    Desired     `json:"desired"`
 	Replicas   []Replica   `json:"replicas"` // sorted by slot, then node; never null
 	Public     []PublicURL `json:"public"`   // never null
@@ -109,6 +111,8 @@ type Replica struct {
 	Phase      string     `json:"phase"`
 	Ready      bool       `json:"ready"`
 	Reason     string     `json:"reason"`
+	Code       codes.Code `json:"code"`                // never empty
+	ExitCode   int        `json:"exit_code,omitempty"` // of a crashed app, or 128 + its signal
 	Pack       string     `json:"pack"`
 	Generation uint64     `json:"generation"` // the spec generation that Phase, Ready and Reason refer to
 	Address    *string    `json:"address"`
@@ -325,6 +329,7 @@ type Explain struct {
 	Name     string        `json:"name"`
 	Status   string        `json:"status"`
 	Reason   string        `json:"reason"`
+	Code     codes.Code    `json:"code"`
 	Eligible []ExplainNode `json:"eligible"`
 	Excluded []ExplainNode `json:"excluded"` // with the reason
 	Slots    []ExplainSlot `json:"slots"`
@@ -372,13 +377,14 @@ type LogLine struct {
 // Event is one change an owner may watch. Kind is one of instance.created,
 // instance.changed, instance.deleted, replica.phase, replica.gone.
 type Event struct {
-	Time     time.Time `json:"time"`
-	Kind     string    `json:"kind"`
-	Instance string    `json:"instance,omitempty"`
-	Node     string    `json:"node,omitempty"`
-	Slot     int       `json:"slot"`
-	Phase    string    `json:"phase,omitempty"`
-	Detail   string    `json:"detail,omitempty"`
+	Time     time.Time  `json:"time"`
+	Kind     string     `json:"kind"`
+	Instance string     `json:"instance,omitempty"`
+	Node     string     `json:"node,omitempty"`
+	Slot     int        `json:"slot"`
+	Phase    string     `json:"phase,omitempty"`
+	Detail   string     `json:"detail,omitempty"`
+	Code     codes.Code `json:"code,omitempty"` // of a replica's reason in Detail
 }
 
 // NodeOperator names the operator that the root key assigns a node to.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -24,6 +25,7 @@ type Node struct {
 	Labels     map[string]string `json:"labels"`
 	Region     string            `json:"region"`
 	Version    string            `json:"version"`
+	Features   []string          `json:"features"` // see Supports; never null
 	Accel      string            `json:"accel"`
 	Draining   bool              `json:"draining"`
 	Restarts   uint64            `json:"restarts"`
@@ -52,7 +54,7 @@ func NodeFromRecord(n crdt.Node, network stmt.NetworkID) Node {
 		CPUs: n.Total.CPUs, Memory: n.Total.Memory, Disk: n.Total.Disk,
 		Labels: map[string]string{}, Region: n.Region, Version: n.Version, Accel: n.Accel,
 		Draining: n.Draining, Restarts: n.Restarts, Holds: append([]string{}, n.Holds...),
-		Operator: n.Operator, Operators: []stmt.Key{}, Twin: n.Twin,
+		Operator: n.Operator, Operators: []stmt.Key{}, Twin: n.Twin, Features: plan.FeaturesOf(n.Labels),
 	}
 	maps.Copy(out.Labels, n.Labels)
 	if keys, err := stmt.OperatorsOf(n.Operators, network, n.Key); err == nil {
@@ -101,6 +103,7 @@ func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
 	if n, ok := s.State.View().Node(self.Node.Key); ok {
 		self.Node = s.describeNode(s.State.View(), n, self.Node.Key)
 	}
+	self.Node.Features = strings.Split(plan.OwnFeatures, ",") // the record may be missing, or from before an upgrade
 	if !c.Local {
 		self.API, self.DataDir = "", ""
 	}

@@ -1,12 +1,15 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // Exit codes of form and formd.
@@ -23,12 +26,13 @@ const (
 // Problem is an application/problem+json error (RFC 9457). It adds the exit code for the command
 // line and, optionally, a hint about the next step.
 type Problem struct {
-	Type   string `json:"type"`  // always about:blank
-	Title  string `json:"title"` // the status text
-	Status int    `json:"status"`
-	Detail string `json:"detail"`
-	Exit   int    `json:"exit"`
-	Hint   string `json:"hint,omitempty"`
+	Type   string     `json:"type"`  // always about:blank
+	Title  string     `json:"title"` // the status text
+	Status int        `json:"status"`
+	Detail string     `json:"detail"`
+	Code   codes.Code `json:"code"` // never empty
+	Exit   int        `json:"exit"`
+	Hint   string     `json:"hint,omitempty"`
 	// Nodes names the nodes to ask instead, when this one cannot answer.
 	Nodes []string `json:"nodes,omitempty"`
 }
@@ -41,7 +45,19 @@ func (p *Problem) Error() string {
 	return p.Title
 }
 
-// Problemf returns a Problem with an exit code and the HTTP status that corresponds to it.
+// ErrorCode returns p.Code, for codes.Of.
+func (p *Problem) ErrorCode() codes.Code { return p.Code }
+
+// CodeOfExit returns the code of an error about which only the exit code is known.
+func CodeOfExit(exit int) codes.Code {
+	return cmp.Or(map[int]codes.Code{
+		ExitUsage: codes.InvalidInput, ExitNotFound: codes.NotFound, ExitUnreachable: codes.Unreachable,
+		ExitNotAllowed: codes.NotAllowed, ExitTimeout: codes.TimedOut,
+	}[exit], codes.Failed)
+}
+
+// Problemf returns a Problem with an exit code and the HTTP status that corresponds to it. If an
+// argument is an error with a code, the Problem has that code too.
 func Problemf(exit int, format string, args ...any) *Problem {
 	status := http.StatusInternalServerError
 	switch exit {
@@ -56,9 +72,15 @@ func Problemf(exit int, format string, args ...any) *Problem {
 	case ExitTimeout:
 		status = http.StatusGatewayTimeout
 	}
+	code := CodeOfExit(exit)
+	for _, arg := range args {
+		if err, ok := arg.(error); ok && codes.Of(err) != codes.Other {
+			code = codes.Of(err)
+		}
+	}
 	return &Problem{
 		Type: "about:blank", Title: http.StatusText(status), Status: status,
-		Detail: fmt.Sprintf(format, args...), Exit: exit,
+		Detail: fmt.Sprintf(format, args...), Code: code, Exit: exit,
 	}
 }
 
@@ -76,6 +98,13 @@ func (p *Problem) withStatus(status int) *Problem {
 func (p *Problem) WithHint(hint string) *Problem {
 	q := *p
 	q.Hint = hint
+	return &q
+}
+
+// WithCode returns a copy of p with a more precise code.
+func (p *Problem) WithCode(c codes.Code) *Problem {
+	q := *p
+	q.Code = c
 	return &q
 }
 

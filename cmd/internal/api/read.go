@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -32,7 +33,7 @@ func (s *server) handleStatus(w http.ResponseWriter, r *http.Request) error {
 		}
 	}
 	for _, spec := range v.Instances() {
-		word, _ := s.Placement.Status(v, spec)
+		word, _, _ := s.Placement.Status(v, spec)
 		out.Instances[word]++
 		for _, rep := range s.visibleReplicas(v, spec) {
 			out.Replicas[rep.Phase]++
@@ -102,7 +103,8 @@ func (s *server) handleExplain(w http.ResponseWriter, r *http.Request) error {
 	}
 	out := s.Placement.Explain(v, spec)
 	out.ID, out.Name = spec.ID, spec.Name
-	out.Status, out.Reason = s.Placement.Status(v, spec)
+	out.Status, out.Reason, out.Code = s.Placement.Status(v, spec)
+	out.Code = statusCode(out.Code, out.Reason)
 	all := s.visibleReplicas(v, spec)
 	for i := range out.Slots {
 		out.Slots[i].Claims = []Replica{}
@@ -116,10 +118,10 @@ func (s *server) handleExplain(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (s *server) convertInstance(v *crdt.View, spec crdt.Spec) Instance {
-	word, reason := s.Placement.Status(v, spec)
+	word, reason, code := s.Placement.Status(v, spec)
 	return Instance{
 		ID: spec.ID, Name: spec.Name, Owner: spec.Owner, Pack: spec.Pack, Generation: spec.Generation,
-		Status: word, Reason: reason,
+		Status: word, Reason: reason, Code: statusCode(code, reason),
 		Desired:  Desired{Replicas: spec.Replicas, Phase: string(spec.Phase)},
 		Replicas: s.visibleReplicas(v, spec),
 		Public:   append([]PublicURL{}, s.PublicURLs(v, spec.ID)...),
@@ -153,9 +155,11 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel),
 			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
 		}
+		why := c.Why()
 		if live == "dead" {
-			rep.Phase, rep.Ready, rep.Reason = "unhealthy", false, "its node does not answer"
+			rep.Phase, rep.Ready, rep.Reason, why = "unhealthy", false, "its node does not answer", codes.Why{Code: codes.NodeSilent}
 		}
+		rep.Code, rep.ExitCode = cmp.Or(why.Code, phaseCode(c.Phase, c.Ready)), why.ExitCode
 		out = append(out, rep)
 	}
 	slices.SortFunc(out, func(a, b Replica) int {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -34,9 +35,9 @@ type StatementSource interface {
 
 // Placement evaluates instances. Its results depend only on the view and this node's probes.
 type Placement interface {
-	// Status returns PENDING, SUCCESS or FAILURE, and the reason.
-	Status(v *crdt.View, s crdt.Spec) (word, reason string)
-	// Explain fills everything but ID, Name, Status and Reason.
+	// Status returns PENDING, SUCCESS or FAILURE, the reason, and its code.
+	Status(v *crdt.View, s crdt.Spec) (word, reason string, code codes.Code)
+	// Explain fills everything but ID, Name, Status, Reason and Code.
 	Explain(v *crdt.View, s crdt.Spec) Explain
 	// Claims returns the claims on an instance, as far as they are known to be current.
 	Claims(v *crdt.View, instance string) []crdt.Claim
@@ -167,8 +168,8 @@ func NewHandler(c Config) http.Handler {
 		})
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		// form, in other versions too, matches on "no such endpoint".
-		WriteProblem(w, Problemf(ExitNotFound, "%s %s: no such endpoint; see /v1/openapi.yaml", r.Method, r.URL.Path))
+		// Older versions of form match on "no such endpoint".
+		WriteProblem(w, Problemf(ExitNotFound, "%s %s: no such endpoint; see /v1/openapi.yaml", r.Method, r.URL.Path).WithCode(codes.NoEndpoint))
 	})
 	return mux
 }

@@ -2,9 +2,12 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // MaxHeader limits the JSON line that opens a proxy or exec stream, in bytes.
@@ -50,9 +53,10 @@ type VolumesRequest struct {
 
 // VolumesReply carries the size of the disk that follows, or an error.
 type VolumesReply struct {
-	Size  int64  `json:"size,omitempty"`
-	Error string `json:"error,omitempty"`
-	Exit  int    `json:"exit,omitempty"`
+	Size  int64      `json:"size,omitempty"`
+	Error string     `json:"error,omitempty"`
+	Exit  int        `json:"exit,omitempty"`
+	Code  codes.Code `json:"-"` // see WriteHeader
 }
 
 // Err returns the reply's error as a Problem, or nil.
@@ -60,21 +64,33 @@ func (r VolumesReply) Err() error {
 	if r.Error == "" {
 		return nil
 	}
-	return StreamReply{Error: r.Error, Exit: r.Exit}.Err()
+	return StreamReply{Error: r.Error, Exit: r.Exit, Code: r.Code}.Err()
 }
 
 // StreamReply answers a ProxyRequest, PublicRequest, ExecRequest or VolumesRequest.
 type StreamReply struct {
-	OK    bool   `json:"ok"`
-	Error string `json:"error,omitempty"`
-	Exit  int    `json:"exit,omitempty"` // an exit code of this package
+	OK    bool       `json:"ok"`
+	Error string     `json:"error,omitempty"`
+	Exit  int        `json:"exit,omitempty"` // an exit code of this package
+	Code  codes.Code `json:"-"`              // see WriteHeader
 }
 
-// WriteHeader writes v as one JSON line of at most MaxHeader bytes.
+// WriteHeader writes v as one JSON line of at most MaxHeader bytes. The code of a reply follows on the
+// same line as a JSON string: older versions refuse an unknown field, but ignore a second value.
 func WriteHeader(w io.Writer, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("stream header: %w", err)
+	}
+	var code codes.Code
+	switch r := v.(type) {
+	case StreamReply:
+		code = r.Code
+	case VolumesReply:
+		code = r.Code
+	}
+	if code.IsValid() {
+		b = fmt.Appendf(b, " %q", code)
 	}
 	if len(b)+1 > MaxHeader {
 		return Problemf(ExitUsage, "the stream header has %d bytes; at most %d are allowed", len(b), MaxHeader-1)
@@ -105,6 +121,13 @@ func ReadHeader(r io.Reader, v any) error {
 	if err := dec.Decode(v); err != nil {
 		return Problemf(ExitUsage, "stream header: %v", err)
 	}
+	// Without a readable code, Err derives one from the text.
+	switch r := v.(type) {
+	case *StreamReply:
+		_ = dec.Decode(&r.Code)
+	case *VolumesReply:
+		_ = dec.Decode(&r.Code)
+	}
 	return nil
 }
 
@@ -113,9 +136,7 @@ func (r StreamReply) Err() error {
 	if r.OK {
 		return nil
 	}
-	exit := r.Exit
-	if exit == 0 {
-		exit = ExitFailed
-	}
-	return Problemf(exit, "%s", r.Error)
+	p := Problemf(cmp.Or(r.Exit, ExitFailed), "%s", r.Error).WithCode(r.Code)
+	fillCodes(p)
+	return p
 }

@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 	"unsafe"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -36,6 +37,19 @@ type Claim struct {
 	ReadyAt        int64 // Unix seconds, 0 = not yet
 	// Epoch (the boot epoch) and Seq are the version of the register. The Replica fills them.
 	Epoch, Seq uint64
+	// Explicit is the code of Reason where the text does not imply it, and zero otherwise. Use Why and
+	// SetReason.
+	Explicit codes.Why
+}
+
+// Why returns the code of the claim's reason, from a node of any version. It is zero without a reason.
+func (c Claim) Why() codes.Why { return c.Explicit.Or(c.Reason) }
+
+// SetReason sets the reason and its code. A zero code means the one that the text implies.
+func (c *Claim) SetReason(why codes.Why, text string) {
+	if c.Reason, c.Explicit = text, why; why.Code == "" || text == "" || why == codes.FromText(text) {
+		c.Explicit = codes.Why{}
+	}
 }
 
 // ClaimPhase is a node's progress with a slot that it claims.
@@ -79,6 +93,7 @@ type claimBody struct {
 	Phase          sharedText `cbor:"phase,omitempty"`
 	Ready          bool       `cbor:"ready,omitempty"`
 	Reason         sharedText `cbor:"reason,omitempty"`
+	Code           claimCode  `cbor:"code,omitzero"`
 	Pack           sharedText `cbor:"pack,omitempty"`
 	Address        sharedText `cbor:"addr,omitempty"`
 	Address6       sharedText `cbor:"addr6,omitempty"`
@@ -89,6 +104,22 @@ type claimBody struct {
 	SpecGeneration uint64     `cbor:"specgen,omitempty"`
 	StartedAt      int64      `cbor:"started,omitempty"`
 	ReadyAt        int64      `cbor:"readyat,omitempty"`
+}
+
+// claimCode is the code of a claim whose reason does not imply it.
+type claimCode struct {
+	Code     codes.Code `cbor:"name"`
+	ExitCode int        `cbor:"exit,omitempty"`
+}
+
+// UnmarshalCBOR reads a value of another shape as no code. Older nodes accept and relay a claim
+// with any value here, and refusing that claim would count as their offence.
+func (c *claimCode) UnmarshalCBOR(b []byte) error {
+	type plain claimCode
+	if stmt.Unmarshal(b, (*plain)(c)) != nil {
+		*c = claimCode{}
+	}
+	return nil
 }
 
 // claimKey identifies a claim register. It includes the owner, because an owner's deletion drops
@@ -115,7 +146,15 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt,
 		}
 	}
+	why := c.Why()
+	if !gone && why != codes.FromText(string(b.Reason)) {
+		b.Code = claimCode(why)
+	}
 	out, err := stmt.Marshal(b)
+	if err == nil && len(out) > MaxClaim && b.Reason != "" { // a shorter text may no longer imply the code
+		b.Code = claimCode(why)
+		out, err = stmt.Marshal(b)
+	}
 	if over := len(out) - MaxClaim; err == nil && over > 0 && b.Reason != "" {
 		b.Reason = sharedText(cutText(string(b.Reason), max(len(b.Reason)-over, 0)))
 		out, err = stmt.Marshal(b)
@@ -153,13 +192,17 @@ func decodeClaim(st *stmt.Statement) (*claimBody, error) {
 }
 
 func (b *claimBody) toClaim(r rec) Claim {
-	return Claim{
+	c := Claim{
 		Node: r.author, Instance: b.Instance.String(), Owner: b.Owner, Slot: b.Slot, Generation: b.Generation,
 		Phase: ClaimPhase(b.Phase), Ready: b.Ready, Reason: string(b.Reason), Pack: string(b.Pack), Address: string(b.Address),
 		Address6: string(b.Address6), MeshKey: string(b.MeshKey), SSHHostKey: string(b.SSHHostKey), Endpoint: string(b.Endpoint),
 		Accel: string(b.Accel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
 		Epoch: r.epoch, Seq: r.seq,
 	}
+	if b.Code.Code != "" {
+		c.SetReason(codes.Why(b.Code).Or(c.Reason), c.Reason)
+	}
+	return c
 }
 
 // cutText returns s as valid UTF-8 of at most n bytes.

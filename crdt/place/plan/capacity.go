@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -103,13 +104,13 @@ func (p *planner) refuseChange(s *crdt.Spec, c crdt.Claim, why string) bool {
 	case !exists:
 		return false
 	case s.Partition == crdt.PartitionFence && !vm.Fenced:
-		p.releaseClaim(c, reasonChangeRefused+why) // its shim would not pause it
+		p.releaseClaim(c, codes.ChangeRefused, reasonChangeRefused+why) // its shim would not pause it
 		return false
 	case s.Partition == crdt.PartitionFence:
 		p.requestLease(s, c)
 	}
 	p.keep[c.Pack] = true
-	p.retainVM(c, vm, reasonChangeRefused+why)
+	p.retainVM(c, vm, codes.ChangeRefused, reasonChangeRefused+why)
 	return true
 }
 

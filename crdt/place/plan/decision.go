@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -141,7 +142,7 @@ func (p *planner) supersededDecision(s *crdt.Spec, c, holder crdt.Claim) Decisio
 	switch {
 	case hasSingleReplica(s) && c.Generation%2 == 0 && holder.Generation%2 == 1: // odd: has the data; see takeback.go
 		d.Change, d.Reason = GaveBack, "that node has the replica's data"
-	case strings.HasPrefix(c.Reason, reasonHandsOver):
+	case c.Why().Code == codes.HandsOver:
 		d.Change = HandedOver
 	}
 	return d
@@ -223,5 +224,5 @@ func (w World) removalReason(c crdt.Claim) string {
 
 // isStoppingOrStopped reports whether the VM of a claim is stopped or being stopped.
 func isStoppingOrStopped(c *crdt.Claim) bool {
-	return c.Phase == crdt.ClaimStopped || c.Phase == crdt.ClaimRunning && strings.HasPrefix(c.Reason, reasonStopping)
+	return c.Phase == crdt.ClaimStopped || c.Phase == crdt.ClaimRunning && c.Why().Code == codes.Stopping
 }

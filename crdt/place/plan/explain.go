@@ -3,10 +3,10 @@ package plan
 import (
 	"cmp"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -105,7 +105,7 @@ func (p *planner) explainHeld(e *SlotWhy, s *crdt.Spec, claims, holders []crdt.C
 	}
 	if over := p.excessOf(s, e.Slot); over.why != "" {
 		e.addLine("%s", over.why)
-	} else if strings.HasPrefix(holder.Reason, reasonChangeRefused) && holder.SpecGeneration < s.Generation {
+	} else if holder.Why().Code == codes.ChangeRefused && holder.SpecGeneration < s.Generation {
 		e.addLine("it keeps its old settings: %s", holder.Reason)
 	}
 	to, from, ok := p.findMove(s, claims)

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -57,11 +58,9 @@ func (p *planner) awaitLease(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists boo
 	if exists {
 		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 	}
-	c.Phase, c.Reason = crdt.ClaimLaunching, reasonAwaitsLease
+	c.Phase = crdt.ClaimLaunching
+	setReason(&c, codes.AwaitsLease, reasonAwaitsLease+withSeparator(": ", lease.Reason))
 	clearVMState(&c, vm)
-	if lease.Reason != "" {
-		c.Reason += ": " + lease.Reason
-	}
 	p.out.Claims = append(p.out.Claims, c)
 	return true
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -135,7 +136,7 @@ func (p *planner) abandonFailedMove(s *crdt.Spec, c crdt.Claim, holders []crdt.C
 			return false
 		}
 		p.recordReason(Decision{Slot: Slot{c.Instance, c.Slot}, Other: o.Node, Reason: "it did not become ready here"})
-		p.releaseClaim(c, fmt.Sprintf(reasonMoveFailed, o.Node))
+		p.releaseClaim(c, codes.Released, fmt.Sprintf(reasonMoveFailed, o.Node))
 		return true
 	}
 	return false

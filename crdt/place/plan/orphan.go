@@ -4,6 +4,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -13,7 +14,7 @@ func (p *planner) planOrphans() {
 	p.oldClaims = p.World.Own(p.Self)
 	for _, c := range p.oldClaims {
 		if !live(c.Instance) {
-			p.releaseClaim(c, p.World.removalReason(c))
+			p.releaseClaim(c, codes.Released, p.World.removalReason(c))
 		}
 	}
 	for _, id := range sortedKeys(p.VMs) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 )
 
@@ -14,16 +15,16 @@ import (
 func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, kept bool) bool {
 	switch {
 	case kept:
-		p.releaseClaim(c, reasonSecondSlot)
+		p.releaseClaim(c, codes.Released, reasonSecondSlot)
 		return false
 	case unsupportedReason(s) != "":
-		p.releaseClaim(c, unsupportedReason(s))
+		p.releaseClaim(c, codes.Unsupported, unsupportedReason(s))
 		return false
 	case !p.World.MayRun(s, p.Self) || !p.acceptsOwner(s):
-		p.releaseClaim(c, reasonForbidden)
+		p.releaseClaim(c, codes.Released, reasonForbidden)
 		return false
 	case c.Slot >= s.Replicas:
-		p.releaseClaim(c, reasonScaledDown)
+		p.releaseClaim(c, codes.Released, reasonScaledDown)
 		return false
 	}
 	if why := place.OutOfBounds(*s); why != "" && s.Phase != crdt.PhaseStopped {
@@ -32,7 +33,7 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 	if over := p.excessOf(s, c.Slot); over.change {
 		return p.refuseChange(s, c, over.why)
 	} else if over.why != "" {
-		p.releaseClaim(c, over.why)
+		p.releaseClaim(c, codes.OverQuota, over.why)
 		return false
 	}
 	if c.Phase == crdt.ClaimDraining {
@@ -64,9 +65,9 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 	}
 	p.settleWhenDue(s, claims, &p.out.Claims[len(p.out.Claims)-1])
 	if o := &p.out.Claims[len(p.out.Claims)-1]; p.self != nil && p.self.Draining && o.Ready && o.Reason == "" {
-		o.Reason = reasonDraining
+		setReason(o, codes.NodeDraining, reasonDraining)
 		if p.World.isPinnedByVolumes(s, *o) {
-			o.Reason = reasonDrainingVolumes
+			setReason(o, codes.NodeDraining, reasonDrainingVolumes)
 		}
 	}
 	return true
@@ -86,14 +87,14 @@ func (p *planner) planSurplus(s *crdt.Spec, c, holder crdt.Claim) bool {
 			p.requestLease(s, c)
 		}
 		p.observeVM(&c, vm)
-		c.Reason = reasonHandsOver + holder.Node.String()
+		setReason(&c, codes.HandsOver, reasonHandsOver+holder.Node.String())
 		p.out.Claims = append(p.out.Claims, c)
 		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, true))
 		p.keep[c.Pack] = true
 		return true
 	}
 	p.recordReason(p.supersededDecision(s, c, holder))
-	p.releaseClaim(c, fmt.Sprintf(reasonSurplus, p.World.nodeName(holder.Node)))
+	p.releaseClaim(c, codes.Released, fmt.Sprintf(reasonSurplus, p.World.nodeName(holder.Node)))
 	return false
 }
 
@@ -116,7 +117,7 @@ func (p *planner) keepFailedClaim(c crdt.Claim) {
 
 // releaseClaim gives up a claim. The VM is no longer wanted, and the claim stays in phase
 // "draining" until the VM is gone.
-func (p *planner) releaseClaim(c crdt.Claim, reason string) {
+func (p *planner) releaseClaim(c crdt.Claim, code codes.Code, reason string) {
 	slot := Slot{c.Instance, c.Slot}
 	if _, recorded := p.reasons[slot]; !recorded {
 		p.recordReason(Decision{Slot: slot, Reason: reason})
@@ -124,6 +125,7 @@ func (p *planner) releaseClaim(c crdt.Claim, reason string) {
 	if _, exists := p.VMs[VMID(c.Instance, c.Slot)]; !exists {
 		return
 	}
-	c.Phase, c.Ready, c.Reason = crdt.ClaimDraining, false, reason
+	c.Phase, c.Ready = crdt.ClaimDraining, false
+	setReason(&c, code, reason)
 	p.out.Claims = append(p.out.Claims, c)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -123,16 +124,17 @@ func (p *planner) haltForMinority(s *crdt.Spec, c crdt.Claim, why string) {
 	p.keep[c.Pack], p.keep[s.Pack] = true, true
 	if exists && vm.Fenced && vm.Phase != VMStopped && s.Partition == crdt.PartitionFence {
 		p.requestLease(s, c)
-		p.retainVM(c, vm, why)
+		p.retainVM(c, vm, codes.NoMajority, why)
 		if o := &p.out.Claims[len(p.out.Claims)-1]; o.Phase == crdt.ClaimUnhealthy {
-			o.Phase, o.Reason = crdt.ClaimStopped, why
+			o.Phase = crdt.ClaimStopped
 		}
 		return
 	}
 	p.stopVM(s, c, vm, exists)
 	o := &p.out.Claims[len(p.out.Claims)-1]
 	if o.Reason != "" {
-		why = o.Reason + ": " + why
+		setReason(o, codes.Stopping, o.Reason+": "+why)
+	} else {
+		setReason(o, codes.NoMajority, why)
 	}
-	o.Reason = why
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -107,6 +108,7 @@ type VMStatus struct {
 	Booted      bool // its agent has answered since StartedAt
 	Ready       bool
 	Reason      string
+	Why         codes.Why // of Reason; zero: the one that its text implies
 	Accel       string
 	StartedAt   int64 // Unix seconds, 0 = not yet
 	ReadyAt     int64
@@ -156,9 +158,10 @@ const (
 // PackStatus is the state of a pack on this host.
 type PackStatus struct {
 	State    PackState
-	Reason   string // why the last attempt failed
-	Attempts int    // consecutive failed attempts
-	Bytes    int64  // total size to fetch; 0: not known yet
+	Reason   string     // why the last attempt failed
+	Code     codes.Code // of Reason
+	Attempts int        // consecutive failed attempts
+	Bytes    int64      // total size to fetch; 0: not known yet
 }
 
 // fetchAttempts is the number of failed fetches after which a claim changes from "fetching" to

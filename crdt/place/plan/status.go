@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 )
 
@@ -25,35 +26,42 @@ const (
 //   - FAILURE: no replica serves and nothing is left to try, or a change cannot be rolled out.
 //   - PENDING: anything else.
 func Status(w World, s *crdt.Spec) (word, reason string) {
+	word, reason, _ = StatusWithCode(w, s)
+	return word, reason
+}
+
+// StatusWithCode is Status with the code of the reason. If the reason quotes a replica's, the code is
+// that replica's too.
+func StatusWithCode(w World, s *crdt.Spec) (word, reason string, code codes.Code) {
 	s = activeSpec(s)
 	if r := unsupportedReason(s); r != "" {
-		return Failure, r
+		return Failure, r, codes.Unsupported
 	}
 	if s.Phase == crdt.PhaseStopped {
 		return stoppedStatus(w, s)
 	}
 	if why := place.OutOfBounds(*s); why != "" {
-		return Failure, why
+		return Failure, why, codes.Unsupported
 	}
 	if why := w.lostMajorityReason(s); why != "" {
-		return Pending, "this side of the partition " + why + ", too few to run it here; it runs on the side with the majority, if there is one"
+		return Pending, "this side of the partition " + why + ", too few to run it here; it runs on the side with the majority, if there is one", codes.NoMajority
 	}
 	t := w.summarizeSlots(s)
 	switch {
 	case t.ready == s.Replicas && t.current == s.Replicas:
-		return Success, t.note
-	case t.rolling != "" && t.broken != "":
-		return Failure, "the change cannot be rolled out: " + t.broken
-	case t.busy != "":
-		return Pending, t.readyPrefix(s) + t.busy
-	case t.vacant != "":
-		return Pending, t.readyPrefix(s) + t.vacant
-	case t.rolling != "":
-		return Pending, t.readyPrefix(s) + t.rolling
-	case t.ready > 0:
-		return Success, t.readyPrefix(s) + t.missingReason(w, s, "no other node") + withSeparator("; ", t.note)
+		return Success, t.note.text, cmp.Or(t.note.code, codes.Ready)
+	case t.rolling.text != "" && t.broken.text != "":
+		return Failure, "the change cannot be rolled out: " + t.broken.text, t.broken.code
 	}
-	return Failure, t.missingReason(w, s, "no node")
+	if next := cmp.Or(t.busy, t.vacant, t.rolling); next.text != "" {
+		return Pending, t.readyPrefix(s) + next.text, next.code
+	}
+	if t.ready > 0 {
+		missing := t.missingReason(w, s, "no other node")
+		return Success, t.readyPrefix(s) + missing.text + withSeparator("; ", t.note.text), missing.code
+	}
+	missing := t.missingReason(w, s, "no node")
+	return Failure, missing.text, missing.code
 }
 
 func withSeparator(separator, text string) string {
@@ -63,44 +71,50 @@ func withSeparator(separator, text string) string {
 	return separator + text
 }
 
-func stoppedStatus(w World, s *crdt.Spec) (string, string) {
+func stoppedStatus(w World, s *crdt.Spec) (string, string, codes.Code) {
 	for _, c := range w.Claims[s.ID] {
 		if !w.isDead(c.Node) && c.Phase != crdt.ClaimStopped && c.Phase != crdt.ClaimFailed {
-			return Pending, fmt.Sprintf("replica %d is stopping", c.Slot)
+			return Pending, fmt.Sprintf("replica %d is stopping", c.Slot), codes.Stopping
 		}
 	}
-	return Success, "stopped"
+	return Success, "stopped", codes.Stopped
 }
 
-// slotSummary counts the slots of an instance. Each text describes the first slot of its kind, and
+// cause is a reason with its code.
+type cause struct {
+	code codes.Code
+	text string
+}
+
+// slotSummary counts the slots of an instance. Each cause describes the first slot of its kind, and
 // is empty if there is none.
 type slotSummary struct {
-	ready       int    // slots with a replica that serves
-	current     int    // ready slots at the current spec
-	busy        string // a slot that is starting
-	vacant      string // a vacant slot that some node may still claim
-	broken      string // a slot that failed or is unhealthy
-	rolling     string // a slot that serves an older spec
-	note        string // a slot that serves, though something is wrong with it
-	quota       string // a slot over its owner's quota; it also counts as broken
-	unplaceable string // a vacant slot that no node can claim
+	ready       int   // slots with a replica that serves
+	current     int   // ready slots at the current spec
+	busy        cause // a slot that is starting
+	vacant      cause // a vacant slot that some node may still claim
+	broken      cause // a slot that failed or is unhealthy
+	rolling     cause // a slot that serves an older spec
+	note        cause // a slot that serves, though something is wrong with it
+	quota       cause // a slot over its owner's quota; it also counts as broken
+	unplaceable cause // a vacant slot that no node can claim
 }
 
 // missingReason explains why replicas are missing. It names every cause that needs a remedy of its
 // own. nobody is as in shortageReason.
-func (t slotSummary) missingReason(w World, s *crdt.Spec, nobody string) string {
-	if t.broken == "" {
+func (t slotSummary) missingReason(w World, s *crdt.Spec, nobody string) cause {
+	if t.broken.text == "" {
 		return w.shortageReason(s, nobody)
 	}
-	text := t.broken
+	text := t.broken.text
 	if t.quota != t.broken {
-		text += withSeparator("; ", t.quota)
+		text += withSeparator("; ", t.quota.text)
 	}
 	// If no replica runs, the failure already explains why the nodes claim no other slot.
-	if t.unplaceable != "" && (t.ready > 0 || t.quota == t.broken) {
-		text += "; " + t.unplaceable + ", and " + w.shortageReason(s, nobody)
+	if t.unplaceable.text != "" && (t.ready > 0 || t.quota == t.broken) {
+		text += "; " + t.unplaceable.text + ", and " + w.shortageReason(s, nobody).text
 	}
-	return text
+	return cause{cmp.Or(t.quota.code, t.broken.code), text}
 }
 
 func (t slotSummary) readyPrefix(s *crdt.Spec) string {
@@ -126,7 +140,8 @@ func (w World) WithoutStale(claims []crdt.Claim) []crdt.Claim {
 			continue
 		}
 		if why := w.Stale(*c); why != "" {
-			c.Phase, c.Ready, c.Reason, c.StartedAt, c.ReadyAt = crdt.ClaimClaimed, false, why, 0, 0
+			c.Phase, c.Ready, c.StartedAt, c.ReadyAt = crdt.ClaimClaimed, false, 0, 0
+			setReason(c, codes.Unconfirmed, why)
 		}
 	}
 	return out
@@ -135,9 +150,9 @@ func (w World) WithoutStale(claims []crdt.Claim) []crdt.Claim {
 func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 	claims := w.WithoutStale(w.Claims[s.ID])
 	var t slotSummary
-	first := func(to *string, format string, args ...any) {
-		if *to == "" {
-			*to = fmt.Sprintf(format, args...)
+	first := func(to *cause, code codes.Code, format string, args ...any) {
+		if to.text == "" {
+			*to = cause{code, fmt.Sprintf(format, args...)}
 		}
 	}
 	p := planner{Input: Input{World: w}, used: w.usageByNode()}
@@ -147,58 +162,62 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 	}
 	for slot := range s.Replicas {
 		best, ok := w.displayedClaim(s, claims, slot)
-		over := p.excessOf(s, slot)
+		code, over := best.Why().Code, p.excessOf(s, slot)
+		refusal := strings.TrimPrefix(best.Reason, reasonChangeRefused)
 		node, stranded := w.deadVolumeHolder(s, claims, slot)
 		switch {
 		case over.why != "":
 			if ok && best.Ready {
 				t.ready++
 				if over.change {
-					first(&t.rolling, "replica %d keeps its old settings", slot)
+					first(&t.rolling, codes.ChangeRefused, "replica %d keeps its old settings", slot)
 				}
 			}
-			first(&t.broken, "replica %d is %s", slot, over.why)
-			first(&t.quota, "replica %d is %s", slot, over.why)
+			first(&t.broken, codes.OverQuota, "replica %d is %s", slot, over.why)
+			first(&t.quota, codes.OverQuota, "replica %d is %s", slot, over.why)
 		case ok && best.Ready:
 			t.ready++
 			if best.SpecGeneration >= s.Generation {
 				t.current++
 				if best.Reason != "" {
-					first(&t.note, "replica %d: %s", slot, best.Reason)
+					first(&t.note, code, "replica %d: %s", slot, best.Reason)
 				}
-			} else if why, refused := strings.CutPrefix(best.Reason, reasonChangeRefused); refused {
-				first(&t.rolling, "replica %d keeps its old settings", slot)
-				first(&t.broken, "replica %d on %s: %s", slot, w.nodeName(best.Node), why)
+			} else if code == codes.ChangeRefused {
+				first(&t.rolling, codes.ChangeRefused, "replica %d keeps its old settings", slot)
+				first(&t.broken, code, "replica %d on %s: %s", slot, w.nodeName(best.Node), refusal)
 			} else if s.Replicas == 1 {
-				first(&t.rolling, "replica %d has not applied the latest change yet", slot)
+				first(&t.rolling, codes.AwaitsRollout, "replica %d has not applied the latest change yet", slot)
 			} else {
-				first(&t.rolling, "replica %d waits for its turn in the rollout", slot)
+				first(&t.rolling, codes.AwaitsRollout, "replica %d waits for its turn in the rollout", slot)
 			}
 		case stranded:
-			first(&t.broken, "replica %d waits for %s, which has its volumes and does not answer", slot, w.nodeName(node))
+			first(&t.broken, codes.NodeSilent, "replica %d waits for %s, which has its volumes and does not answer", slot, w.nodeName(node))
 		case takers[slot]:
-			first(&t.vacant, "replica %d waits for a node", slot)
+			first(&t.vacant, codes.AwaitsNode, "replica %d waits for a node", slot)
 		case !ok || isOutdatedFailure(s, best):
-			first(&t.unplaceable, "replica %d has no node", slot)
+			first(&t.unplaceable, codes.NoNode, "replica %d has no node", slot)
 		case best.SpecGeneration < s.Generation:
 			// The state of the previous release tells nothing about this one.
-			if why, refused := strings.CutPrefix(best.Reason, reasonChangeRefused); refused {
-				first(&t.broken, "replica %d on %s: %s", slot, w.nodeName(best.Node), why)
-			} else if strings.HasPrefix(best.Reason, reasonFetchesNext) {
-				first(&t.busy, "replica %d on %s %s", slot, w.nodeName(best.Node), best.Reason)
+			if code == codes.ChangeRefused {
+				first(&t.broken, code, "replica %d on %s: %s", slot, w.nodeName(best.Node), refusal)
+			} else if code == codes.FetchesPack {
+				first(&t.busy, code, "replica %d on %s %s", slot, w.nodeName(best.Node), best.Reason)
 			} else {
-				first(&t.busy, "replica %d on %s is about to restart for the latest change", slot, w.nodeName(best.Node))
+				first(&t.busy, codes.AwaitsRollout, "replica %d on %s is about to restart for the latest change", slot, w.nodeName(best.Node))
 			}
 		case best.Phase == crdt.ClaimFailed:
-			first(&t.broken, "replica %d failed: %s", slot, cmp.Or(best.Reason, "no reason given"))
+			first(&t.broken, cmp.Or(code, codes.Other), "replica %d failed: %s", slot, cmp.Or(best.Reason, "no reason given"))
 		case best.Phase == crdt.ClaimUnhealthy:
-			first(&t.broken, "replica %d is unhealthy: %s", slot, cmp.Or(best.Reason, "no reason given"))
+			first(&t.broken, cmp.Or(code, codes.Other), "replica %d is unhealthy: %s", slot, cmp.Or(best.Reason, "no reason given"))
 		default:
 			text := fmt.Sprintf("replica %d is %s on %s", slot, best.Phase, w.nodeName(best.Node))
 			if best.Reason != "" {
 				text += ": " + best.Reason
 			}
-			first(&t.busy, "%s", text)
+			if code == "" || code == codes.Other {
+				code = codes.Starting
+			}
+			first(&t.busy, code, "%s", text)
 		}
 	}
 	return t
@@ -228,7 +247,8 @@ func (w World) displayedClaim(s *crdt.Spec, claims []crdt.Claim, slot int) (best
 
 // shortageReason explains why no further node can run a replica. nobody is "no node" or "no other
 // node". Nodes that the spec allows, but that lack capacity, are listed first.
-func (w World) shortageReason(s *crdt.Spec, nobody string) string {
+func (w World) shortageReason(s *crdt.Spec, nobody string) cause {
+	code, used := codes.NoNode, w.usageByNode()
 	var why, elsewhere []string
 	small := *s
 	small.VCPU, small.MemoryBytes, small.DiskBytes = 1, 1, 1
@@ -244,15 +264,18 @@ func (w World) shortageReason(s *crdt.Spec, nobody string) string {
 			elsewhere = append(elsewhere, text)
 		} else {
 			why = append(why, text)
+			if n != nil && w.isAvailable(n) && used[n.Key].Memory+place.Need(*s).Memory > n.Total.Memory {
+				code = codes.NoMemory
+			}
 		}
 	}
 	why = append(why, elsewhere...)
 	if len(why) == 0 {
-		return nobody + " is available"
+		return cause{code, nobody + " is available"}
 	}
 	const most = 4
 	if len(why) > most {
 		why = append(why[:most], fmt.Sprintf("and %d more", len(why)-most))
 	}
-	return nobody + " is eligible: " + strings.Join(why, "; ")
+	return cause{code, nobody + " is eligible: " + strings.Join(why, "; ")}
 }

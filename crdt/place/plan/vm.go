@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // VMID is the host-unique name of a replica's VM.
@@ -82,7 +83,7 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	}
 	if !current && exists && vm.Ready && !p.isRolloutTurn(s, claims, c) {
 		p.fetchPack(s.Pack, true)
-		p.retainVM(c, vm, reasonAwaitsRollout)
+		p.retainVM(c, vm, codes.AwaitsRollout, reasonAwaitsRollout)
 		return true
 	}
 	if why := p.tryReserve(s, c); why != "" {
@@ -119,14 +120,18 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	case current:
 		p.observeVM(&c, vm)
 		if l := p.Leases[s.ID]; !vm.Ready && vm.Reason != "" && l.Reason != "" { // it is paused
-			c.Reason += ": " + l.Reason
+			c.SetReason(vm.Why, vm.Reason+": "+l.Reason)
 		}
-		c.Reason = cmp.Or(c.Reason, p.Secrets[s.ID], kept)
+		if c.Reason == "" && p.Secrets[s.ID] != "" {
+			setReason(&c, codes.AwaitsSecrets, p.Secrets[s.ID])
+		}
+		c.Reason = cmp.Or(c.Reason, kept)
 	case vm.Ready && vm.Incarnation == incarnation && vm.Settings == SettingsToken(s):
 		c = before // it serves while its disks grow, or until it is stopped
 		p.observeVM(&c, vm)
 	default:
-		c.Phase, c.Reason = crdt.ClaimLaunching, ""
+		c.Phase = crdt.ClaimLaunching
+		setReason(&c, "", "")
 		clearVMState(&c, vm)
 	}
 	p.out.Claims = append(p.out.Claims, c)
@@ -172,9 +177,9 @@ func unchangedVM(c crdt.Claim, vm VMStatus, run bool) VM {
 }
 
 // retainVM leaves a VM as it is, and sets the reason of its claim.
-func (p *planner) retainVM(c crdt.Claim, vm VMStatus, reason string) {
+func (p *planner) retainVM(c crdt.Claim, vm VMStatus, code codes.Code, reason string) {
 	p.observeVM(&c, vm)
-	c.Reason = reason // the old VM's reason tells nothing about the change
+	setReason(&c, code, reason) // the old VM's reason tells nothing about the change
 	p.out.Claims = append(p.out.Claims, c)
 	p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, true))
 }
@@ -184,14 +189,11 @@ func (p *planner) awaitPack(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool
 	p.fetchPack(s.Pack, true)
 	pack := p.Packs[s.Pack]
 	if exists {
-		reason := reasonFetchesNext
-		if pack.Reason != "" {
-			reason += ": " + pack.Reason
-		}
-		p.retainVM(c, vm, reason)
+		p.retainVM(c, vm, codes.FetchesPack, reasonFetchesNext+withSeparator(": ", pack.Reason))
 		return
 	}
-	c.Pack, c.SpecGeneration, c.Ready, c.Reason = s.Pack, s.Generation, false, pack.Reason
+	c.Pack, c.SpecGeneration, c.Ready = s.Pack, s.Generation, false
+	setReason(&c, pack.Code, pack.Reason)
 	c.StartedAt, c.ReadyAt = 0, 0
 	c.Phase = crdt.ClaimFetching
 	if pack.Attempts >= fetchAttempts {
@@ -203,7 +205,7 @@ func (p *planner) awaitPack(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool
 // awaitSecrets starts no VM while secrets of the instance are missing. A running VM keeps running.
 func (p *planner) awaitSecrets(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 	if exists && vm.Phase != VMStopped {
-		p.retainVM(c, vm, p.Secrets[s.ID])
+		p.retainVM(c, vm, codes.AwaitsSecrets, p.Secrets[s.ID])
 		return
 	}
 	if exists {
@@ -211,19 +213,22 @@ func (p *planner) awaitSecrets(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists b
 	} else {
 		c.Pack = s.Pack
 	}
-	c.Phase, c.Reason, c.SpecGeneration = crdt.ClaimClaimed, p.Secrets[s.ID], s.Generation
+	c.Phase, c.SpecGeneration = crdt.ClaimClaimed, s.Generation
+	setReason(&c, codes.AwaitsSecrets, p.Secrets[s.ID])
 	clearVMState(&c, vm)
 	p.out.Claims = append(p.out.Claims, c)
 }
 
 // stopVM shuts the VM down and keeps its disk, or reports in the claim that it is stopped.
 func (p *planner) stopVM(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
-	c.Ready, c.Reason, c.ReadyAt, c.Phase = false, "", 0, crdt.ClaimStopped
+	c.Ready, c.ReadyAt, c.Phase = false, 0, crdt.ClaimStopped
+	setReason(&c, "", "")
 	if exists {
 		c.SpecGeneration = s.Generation
 		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 		if vm.Phase != VMStopped {
-			c.Phase, c.Reason = crdt.ClaimRunning, reasonStopping
+			c.Phase = crdt.ClaimRunning
+			setReason(&c, codes.Stopping, reasonStopping)
 		}
 	}
 	p.out.Claims = append(p.out.Claims, c)
@@ -234,14 +239,17 @@ func (p *planner) stopVM(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 const bootLimit = 10 * time.Minute
 
 func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
-	c.Ready, c.Reason, c.Accel = vm.Ready, vm.Reason, vm.Accel
+	c.Ready, c.Accel = vm.Ready, vm.Accel
+	c.SetReason(vm.Why, vm.Reason)
 	c.StartedAt, c.ReadyAt = vm.StartedAt, vm.ReadyAt
 	c.SSHHostKey, c.MeshKey = vm.SSHHostKey, vm.MeshKey
 	if vm.Phase == VMLaunching && vm.StartedAt != 0 && !vm.Booted {
 		boot := Boot{VMID(c.Instance, c.Slot), vm.StartedAt}
 		end := firstSeen(p.Timers.Boots, p.out.Timers.Boots, boot, p.Now) + bootLimit
 		if p.Now >= end {
-			c.Phase, c.Reason = failurePhase(vm), cmp.Or(vm.Reason, fmt.Sprintf(reasonBootTimeout, bootLimit))
+			if c.Phase = failurePhase(vm); vm.Reason == "" {
+				setReason(c, codes.BootFailed, fmt.Sprintf(reasonBootTimeout, bootLimit))
+			}
 			return
 		}
 		p.wakeAt(end)

@@ -1,11 +1,18 @@
 package plan
 
+import (
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+)
+
 // This file has the texts that Plan writes to Claim.Reason. A claim is a signed statement, so these
 // bytes reach nodes of other versions, and the simulator's hashes depend on them. Reword them only
 // with care. Reasons also quote the errors of VMs, fetches, secrets and leases, and the results of
 // unsupportedReason, tooFewVotersReason, overQuota and shrinkRefusal.
 
-// Code in this and other versions matches on these prefixes. They must never change.
+func setReason(c *crdt.Claim, code codes.Code, text string) { c.SetReason(codes.Why{Code: code}, text) }
+
+// Versions without codes match on these prefixes.
 const (
 	reasonHandsOver     = "hands over to "          // the replica serves until the new holder is ready
 	reasonStopping      = "stopping"                // the VM is shutting down

@@ -1,0 +1,90 @@
+package api
+
+import (
+	"context"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+)
+
+// HasCode reports whether the instance has the code, or one of its replicas on a live node has.
+func (i Instance) HasCode(c codes.Code) bool {
+	return i.Code == c || slices.ContainsFunc(i.Replicas, func(r Replica) bool { return r.Code == c && r.Live != "dead" })
+}
+
+// Supports reports whether the node has a feature, such as plan.FeatureDisks.
+func (n Node) Supports(feature string) bool { return slices.Contains(n.Features, feature) }
+
+// Supports asks the answering node whether it has a feature.
+func (c *Client) Supports(ctx context.Context, feature string) (bool, error) {
+	self, err := c.Node(ctx)
+	return self.Node.Supports(feature), err
+}
+
+// fillCodes adds the codes and features that an older node leaves out of an answer. Client calls it
+// on everything that it decodes, so its callers never read a text.
+func fillCodes(answer any) {
+	switch a := answer.(type) {
+	case *Instance:
+		a.Code = statusCode(a.Code, a.Reason)
+		fillEach(a.Replicas)
+	case *Replica:
+		why := codes.Why{Code: a.Code, ExitCode: a.ExitCode}.Or(a.Reason)
+		if why.Code == "" {
+			why.Code = phaseCode(crdt.ClaimPhase(a.Phase), a.Ready)
+		}
+		a.Code, a.ExitCode = why.Code, why.ExitCode
+	case *Explain:
+		a.Code = statusCode(a.Code, a.Reason)
+		for _, slot := range a.Slots {
+			fillEach(slot.Claims)
+		}
+	case *Event:
+		if a.Kind == "replica.phase" {
+			a.Code = a.Code.Or(a.Detail)
+		}
+	case *Problem:
+		if a.Code = a.Code.Or(a.Detail); a.Code == "" || a.Code == codes.Other {
+			a.Code = CodeOfExit(a.Exit)
+		}
+	case *Node:
+		if a.Features == nil {
+			a.Features = plan.FeaturesOf(a.Labels)
+		}
+	case *Self:
+		fillCodes(&a.Node)
+	case *[]Instance:
+		fillEach(*a)
+	case *[]Node:
+		fillEach(*a)
+	}
+}
+
+func fillEach[T any](list []T) {
+	for i := range list {
+		fillCodes(&list[i])
+	}
+}
+
+// statusCode returns the code of an instance's status. Only a SUCCESS may lack a reason.
+func statusCode(c codes.Code, reason string) codes.Code {
+	if c = c.Or(reason); c == "" {
+		return codes.Ready
+	}
+	return c
+}
+
+// phaseCode returns the code of a replica that gives no reason.
+func phaseCode(phase crdt.ClaimPhase, ready bool) codes.Code {
+	switch {
+	case ready:
+		return codes.Ready
+	case phase == crdt.ClaimStopped:
+		return codes.Stopped
+	case phase == crdt.ClaimClaimed, phase == crdt.ClaimFetching, phase == crdt.ClaimLaunching:
+		return codes.Starting
+	}
+	return codes.Other
+}

@@ -1,0 +1,31 @@
+package plan
+
+import "strings"
+
+// FeaturesLabel is the node label that lists a node's features, separated by commas. It is a label,
+// because older nodes show their clients the labels of other nodes, but no unknown fields.
+const FeaturesLabel = "formd.features"
+
+// The features that a node may have. docs/codes.md describes them.
+const (
+	FeatureDisks       = "disks"       // it lists its disks, and sets replaced ones aside
+	FeatureCheckpoints = "checkpoints" // also backups, and the volumes of deleted instances
+	FeatureHistory     = "history"
+	FeatureCodes       = "codes"
+)
+
+// OwnFeatures is the value of FeaturesLabel for a node of this version.
+const OwnFeatures = unlistedFeatures + "," + FeatureCodes
+
+// unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
+// version ca4f58d, which has none of them.
+const unlistedFeatures = FeatureDisks + "," + FeatureCheckpoints + "," + FeatureHistory
+
+// FeaturesOf returns the features of a node with these labels, of any version. It never returns nil.
+func FeaturesOf(labels map[string]string) []string {
+	list := labels[FeaturesLabel]
+	if list == "" && labels[VolumesLabel] == VolumesKept {
+		list = unlistedFeatures
+	}
+	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' })
+}
