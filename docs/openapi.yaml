@@ -8,7 +8,8 @@ info:
     public, signed state. Writes carry statements that an owner signed, so the
     API cannot forge anything. The transport identifies the caller: the unix
     socket belongs to the node's operator, and a libp2p connection acts for the
-    owner whose session it presented. Errors are application/problem+json, with
+    owner whose session it presented. "Owner's session" includes a session that
+    one of the owner's limited keys signed. Errors are application/problem+json, with
     the command line's exit code in "exit". A body has at most 1 MiB, except in
     streams.
 paths:
@@ -103,7 +104,7 @@ paths:
       responses: {"200": {description: disks, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Disk"}}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/checkpoints:
     post:
-      summary: Create, restore or delete a checkpoint of a replica on this node (owner's session only); the disks endpoint lists the checkpoints
+      summary: Create, restore or delete a checkpoint of a replica on this node (only a session that the owner's own key signed); the disks endpoint lists the checkpoints
       parameters: [{$ref: "#/components/parameters/id"}]
       requestBody:
         content: {application/json: {schema: {type: object, required: [slot, verb, name], properties: {slot: {type: integer, minimum: 0}, verb: {enum: [take, return, drop, inherit], description: "return and inherit take effect at the replica's next start"}, name: {type: string, description: "1 to 40 characters of a-z, 0-9, - and .; for inherit, the id of a LeftVolumes"}, why: {type: string, maxLength: 200}}}}}
@@ -169,7 +170,7 @@ paths:
       responses: {"200": {description: holders, content: {application/json: {schema: {$ref: "#/components/schemas/Holders"}}}}}
   /v1/packs/{cid}/fetch:
     post:
-      summary: Make the node fetch a pack; progress as server-sent events (unix socket, or an owner's session)
+      summary: Make the node fetch a pack; progress as server-sent events (unix socket, or a session of an owner or a delegate)
       parameters: [{$ref: "#/components/parameters/cid"}]
       requestBody:
         content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}}}}}
@@ -620,12 +621,13 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of access to a replica: exec, terminal, volumes, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}
         owner: {type: string, description: of the instance}
         slot: {type: integer, description: "the replica, or -1 for the whole instance"}
+        signer: {type: string, description: the key that signed the session of an access to a replica}
         text: {type: string, description: "what happened, in one line for people"}
         operator: {type: boolean, description: only the node's operator sees the event}
     FetchProgress:

@@ -34,7 +34,8 @@ form key show prints it on that device.
 
 On the device, set FORM_KEY_FILE to its key file and FORM_OWNER to your peer ID. form then
 sees what you see. It can change only the instances that you delegate to it with
-form manage delegate.`,
+form manage delegate. It cannot run commands in instances or read their volumes. With
+--mesh, it reaches every port of your instances.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d := crdt.Device{Name: name}

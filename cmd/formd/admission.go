@@ -12,6 +12,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
@@ -171,6 +172,10 @@ func (a *admission) admitSession(v *crdt.View, from peer.ID, key stmt.Key, raw [
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	// Otherwise a second connection could keep the streams of a revoked key open.
+	if old, ok := a.sessions[from]; ok && (old.signer != by || old.owner != owner) {
+		return fmt.Errorf("session: %w: this peer is already connected with the session of another key", stmt.ErrAuthority)
+	}
 	a.sessions[from] = session{by, owner, time.Unix(body.Expires, 0)}
 	return nil
 }
@@ -182,17 +187,26 @@ func (a *admission) Gone(p peer.ID) {
 	delete(a.sessions, p)
 }
 
-// sessionOwner returns the owner that a connected peer acts for. It returns zero if there is no
-// session, the session has expired, or the owner or the device was removed.
-func (a *admission) sessionOwner(p peer.ID) stmt.Key {
+// callerOf identifies a connected peer. The result has no owner if there is no session, the session
+// has expired, or the owner or the device was removed.
+func (a *admission) callerOf(p peer.ID) api.Caller {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	s, ok := a.sessions[p]
-	if !ok || a.now().After(s.expires) || !a.state.View().SpeaksFor(s.signer, s.owner) {
-		return stmt.Key{}
+	s, client := a.sessions[p]
+	c, v := api.Caller{Peer: p.String()}, a.state.View()
+	if !client {
+		key, err := stmt.KeyOfPeerID(string(p))
+		c.Node = err == nil && v.IsMember(key, stmt.RoleNode)
+	} else if !a.now().After(s.expires) && v.SpeaksFor(s.signer, s.owner) {
+		if c.Owner = s.owner; s.signer != s.owner {
+			c.Device = s.signer
+		}
 	}
-	return s.owner
+	return c
 }
+
+// sessionOwner returns the owner that a peer acts for, for display. Access rules need callerOf.
+func (a *admission) sessionOwner(p peer.ID) stmt.Key { return a.callerOf(p).Owner }
 
 // mayStay reports whether a peer is still a member node, or a client that may act for its owner.
 func (a *admission) mayStay(v *crdt.View, p peer.ID) bool {

@@ -28,7 +28,8 @@ func (d *formd) openAPI() error {
 	}}
 	place := &placement{self: d.id.nodeKey(), rec: d.rec, prober: d.prober}
 	vms := guestService{d.vms}
-	refused := newRefusalLog(d.log.With("part", "api"), d.now)
+	refused := d.streams.refused
+	d.uses = &useRecorder{events: d.recorder, view: d.state.View, budgets: map[useSource]*useBudget{}}
 	d.metrics = newMetricsRegistry(newCollector(d.node, d.mesh, d.state, place, vms, d.leases.Stats, d.admission.refusalCounts, refused.counts))
 	d.metrics.MustRegister(twinMetric(d.state), nodeCollector{
 		self: d.id.nodeKey(), version: versionText(), data: d.cfg.Data, state: d.state, isDiskWritable: d.isDiskWritable, synchronised: d.isSynchronised,
@@ -43,7 +44,7 @@ func (d *formd) openAPI() error {
 		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free,
 		Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
-		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"),
+		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record,
 		OnRefusal: func(ctx context.Context, err error) {
 			if p, reason := callingPeer(ctx), refusalReason(err); p != "" && reason != "" {
 				refused.recordRefusal(p, reason, err)
@@ -51,10 +52,7 @@ func (d *formd) openAPI() error {
 		},
 	})
 	d.peers = newPeerListener(refused.recordRefusal)
-	d.addServer(httpServer(h, func(ctx context.Context) api.Caller {
-		p := callingPeer(ctx)
-		return api.Caller{Peer: p.String(), Owner: d.admission.sessionOwner(p)}
-	}, d.log), d.peers)
+	d.addServer(httpServer(h, func(ctx context.Context) api.Caller { return d.admission.callerOf(callingPeer(ctx)) }, d.log), d.peers)
 	socket, err := listenSocket(d.cfg.Socket())
 	if err != nil {
 		return err
@@ -83,13 +81,13 @@ func (d *formd) openAPI() error {
 		d.addServer(httpServer(mux, public, d.log), l)
 	}
 	host.warnings = append([]string{}, d.warnings...)
-	streams := &guestStreams{vms: d.vms, view: d.state.View, owner: d.admission.sessionOwner, refused: refused.recordRefusal, log: d.log.With("part", "streams")}
-	d.node.Handle(api.Proto, d.peers.handleStream)
+	streams := &guestStreams{vms: d.vms, state: d.state, caller: d.admission.callerOf, record: d.uses.record, refused: refused.recordRefusal, log: d.log.With("part", "streams")}
+	d.streams.Handle(api.Proto, d.peers.handleStream)
 	d.node.Handle(api.ProtoProxy, streams.handleProxy)
 	d.node.Handle(api.ProtoExec, streams.handleExec)
 	d.node.Handle(api.ProtoVolumes, streams.handleVolumes)
 	d.public = &publicPorts{vms: d.vms, view: d.state.View, streams: streams, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}
 	d.node.Handle(api.ProtoPublic, d.public.handleStream)
-	d.node.Handle(protoMesh, d.mesh.streamHandler(func(p peer.ID) bool { return d.admission.mayStay(d.state.View(), p) }, refused.recordRefusal))
+	d.streams.Handle(protoMesh, d.mesh.streamHandler(func(p peer.ID) bool { return d.admission.mayStay(d.state.View(), p) }, refused.recordRefusal))
 	return nil
 }

@@ -221,9 +221,11 @@ type client struct {
 	t     *testing.T
 	owner ed25519.PrivateKey
 	key   ed25519.PrivateKey
-	net   stmt.NetworkID
-	node  *p2p.Node
-	store *store.Store
+	// actsFor is set if owner is a limited key of that owner.
+	actsFor stmt.Key
+	net     stmt.NetworkID
+	node    *p2p.Node
+	store   *store.Store
 }
 
 func newClient(t *testing.T, network stmt.NetworkID) *client {
@@ -269,7 +271,7 @@ func (c *client) Hello(to peer.ID) ([]byte, error) {
 		return nil, err
 	}
 	s, err := stmt.SignSession(c.owner, c.net, stmt.SessionBody{
-		Client: stmt.KeyOf(c.key), Server: server, Expires: time.Now().Add(time.Hour).Unix(),
+		Client: stmt.KeyOf(c.key), Server: server, Expires: time.Now().Add(time.Hour).Unix(), Owner: c.actsFor,
 	})
 	if err != nil {
 		return nil, err

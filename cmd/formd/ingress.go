@@ -90,7 +90,7 @@ func (s *publicSites) setUpChallenges(d *formd, cc *ingress.CertConfig) {
 	s.challenges = &challengeExchange{self: d.id.nodeKey(), node: d.node, nodes: func() []crdt.Node { return memberNodes(d.state.View()) }, names: names, semaphore: make(chan struct{}, maxProofs),
 		begun: func(ctx context.Context, name string) []byte { return s.certificates.PendingChallenge(ctx, name) }}
 	cc.CheckDNS, cc.FetchChallenges = names.checkResolvesHere, s.challenges.fetchProofs
-	d.node.Handle(protoProof, s.challenges.handleStream)
+	d.streams.Handle(protoProof, s.challenges.handleStream)
 }
 
 func (s *publicSites) listen(address string) (net.Listener, error) {

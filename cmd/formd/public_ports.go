@@ -17,7 +17,6 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/p2p/fair"
 )
 
@@ -82,8 +81,8 @@ func (p *publicPorts) handleStream(ctx context.Context, from peer.ID, c net.Conn
 	var req api.PublicRequest
 	var inner net.Conn
 	ok := p.streams.acceptStream(from, c, &req, func() (err error) {
-		if k, err := reconcile.KeyOf(from); err != nil || !p.view().IsMember(k, stmt.RoleNode) {
-			return api.Problemf(api.ExitNotAllowed, "%s is not a node of this network", from)
+		if err := api.CheckStream(api.ProtoPublic, p.streams.caller(from), p.view(), nil); err != nil {
+			return err
 		}
 		inner, err = p.dialPort(ctx, req)
 		return err

@@ -108,11 +108,13 @@ type formd struct {
 	node       *p2p.Node
 	mesh       *mesh
 	vms        *fogvm.Manager
+	streams    checkedStreams
 	prober     *reconcile.Prober
 	secrets    *reconcile.SecretStore
 	leases     *reconcile.Leases
 	rec        *reconcile.Reconciler
 	clocks     *clockWatch
+	uses       *useRecorder
 	disk       *diskOffer
 	record     crdt.Node
 	warnings   []string
@@ -302,18 +304,19 @@ func (d *formd) openVMs() error {
 func (d *formd) openReconciler() (err error) {
 	d.membership.peers = d.node
 	d.store.SetFetcher(fetcher{d.node})
-	d.state.SetTransport(d.node, d.node)
+	d.streams = checkedStreams{Node: d.node, view: d.state.View, caller: d.admission.callerOf, refused: newRefusalLog(d.log.With("part", "api"), d.now)}
+	d.state.SetTransport(d.node, d.streams)
 	if d.record, err = d.buildNodeRecord(); err != nil {
 		return err
 	}
 	d.prober = reconcile.NewProber(reconcile.ProberConfig{
-		Self: d.id.nodeKey(), Streams: d.node, View: d.state.View, Key: d.id.Key, Gossip: d.node, Logger: d.log.With("part", "live"),
+		Self: d.id.nodeKey(), Streams: d.streams, View: d.state.View, Key: d.id.Key, Gossip: d.node, Logger: d.log.With("part", "live"),
 	})
 	if err := os.MkdirAll(d.dataPath("leases"), 0o700); err != nil {
 		return err
 	}
 	d.leases, err = reconcile.NewLeases(reconcile.LeasesConfig{
-		Self: d.id.nodeKey(), Streams: d.node, View: d.state.View, VMs: d.vms, Pause: d.vms.Pause, Dir: d.dataPath("leases"), Run: d.run, YieldedToTwin: d.state.YieldedToTwin(),
+		Self: d.id.nodeKey(), Streams: d.streams, View: d.state.View, VMs: d.vms, Pause: d.vms.Pause, Dir: d.dataPath("leases"), Run: d.run, YieldedToTwin: d.state.YieldedToTwin(),
 		Ready: func() bool { return d.rec.Deciding() }, Logger: d.log.With("part", "leases"),
 	})
 	if err != nil {
@@ -322,7 +325,7 @@ func (d *formd) openReconciler() (err error) {
 	d.disk = &diskOffer{cfg: d.cfg, isDiskWritable: d.isDiskWritable, log: d.log}
 	d.disk.bytes.Store(d.record.Total.Disk)
 	d.secrets = reconcile.NewSecretStore(reconcile.SecretStoreConfig{
-		Key: d.id.Key, Streams: d.node, View: d.state.View, Dir: d.dataPath("secrets"),
+		Key: d.id.Key, Streams: d.streams, View: d.state.View, Dir: d.dataPath("secrets"),
 		World: func() plan.World {
 			if !d.rec.Deciding() {
 				return plan.World{} // placement is not known yet
@@ -399,6 +402,7 @@ func (d *formd) serve(ctx context.Context) error {
 		above.Go(func() error { d.disk.run(workCtx, d.rec.Kick); return nil })
 	}
 	above.Go(func() error { d.recorder.watchNode(workCtx, d.observeNode); return nil })
+	above.Go(func() error { d.uses.run(workCtx); return nil })
 	above.Go(func() error { d.clocks.run(workCtx); return nil })
 	above.Go(func() error { d.upgradeRelayedConns(workCtx); return nil })
 	for _, s := range d.servers {

@@ -15,9 +15,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/p2p/panics"
@@ -32,11 +29,12 @@ type guestVMs interface {
 	List() []fogvm.Status
 }
 
-// guestStreams serves proxy, exec and volumes streams to the owner of an instance.
+// guestStreams serves proxy, exec and volumes streams.
 type guestStreams struct {
-	vms   guestVMs
-	view  func() *crdt.View
-	owner func(peer.ID) stmt.Key
+	vms    guestVMs
+	state  api.State
+	caller func(peer.ID) api.Caller
+	record func(api.Use)
 	// refused is called for each refused stream.
 	refused func(from peer.ID, reason string, err error)
 	log     *slog.Logger
@@ -44,22 +42,6 @@ type guestStreams struct {
 
 // headerTimeout limits how long a stream may take to send its request.
 const headerTimeout = 10 * time.Second
-
-// authoriseVM returns the ID of a replica's VM if the peer may reach it. Errors are Problems.
-func (g *guestStreams) authoriseVM(from peer.ID, instance string, slot int) (string, error) {
-	spec, ok := g.view().Instance(instance)
-	if !ok {
-		return "", api.Problemf(api.ExitNotFound, "no instance %s", instance)
-	}
-	if owner := g.owner(from); owner.IsZero() || owner != spec.Owner {
-		return "", api.Problemf(api.ExitNotAllowed, "this connection has no session of the owner of %s", spec.Name)
-	}
-	id := plan.VMID(instance, slot)
-	if !slices.ContainsFunc(g.vms.List(), func(s fogvm.Status) bool { return s.ID == id }) {
-		return "", api.Problemf(api.ExitNotFound, "replica %d of %s does not run on this node", slot, spec.Name)
-	}
-	return id, nil
-}
 
 // acceptStream reads a stream's header, calls prepare, and replies with the result. It reports
 // whether the stream continues.
@@ -72,31 +54,37 @@ func (g *guestStreams) acceptStream(from peer.ID, c net.Conn, header any, prepar
 	if err == nil {
 		err = prepare()
 	}
-	reply := api.StreamReply{OK: err == nil}
 	if err != nil {
-		reply.Error, reply.Exit = err.Error(), api.ExitCode(err)
 		g.log.Debug("guest stream refused", "peer", from, "err", err)
 		if reason := refusalReason(err); reason != "" {
 			g.refused(from, reason, err)
 		}
 	}
 	// prepare may have been slow, so the reply gets a new deadline.
-	if !deadline(time.Now().Add(headerTimeout)) || api.WriteHeader(c, reply) != nil {
+	if !deadline(time.Now().Add(headerTimeout)) || api.WriteHeader(c, api.ReplyOf(err)) != nil {
 		return false
 	}
 	return err == nil && deadline(time.Time{})
 }
+
+const sshPort = 22
 
 // handleProxy serves api.ProtoProxy.
 func (g *guestStreams) handleProxy(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	var req api.ProxyRequest
 	var inner net.Conn
+	var caller api.Caller
 	ok := g.acceptStream(from, c, &req, func() error {
 		if req.Port < 1 || req.Port > 65535 {
 			return api.Problemf(api.ExitUsage, "%d is not a TCP port", req.Port)
 		}
-		id, err := g.authoriseVM(from, req.Instance, req.Slot)
+		caller = g.caller(from)
+		use := api.Use{Caller: caller, Slot: req.Slot, Kind: api.UsePort, Action: fmt.Sprintf("connect to port %d of", req.Port)}
+		if req.Port == sshPort || req.Port == guest.SpareSSHPort {
+			use.Kind, use.Action = api.UseTerminal, "connect to the SSH server of"
+		}
+		id, err := g.authoriseVM(api.ProtoProxy, req.Instance, use)
 		if err != nil {
 			return err
 		}
@@ -111,6 +99,8 @@ func (g *guestStreams) handleProxy(ctx context.Context, from peer.ID, c net.Conn
 		defer inner.Close()
 	}
 	if ok {
+		ctx, cancel := g.whileAllowed(ctx, api.ProtoProxy, caller)
+		defer cancel()
 		spliceConns(ctx, c, inner)
 	}
 }
@@ -118,7 +108,7 @@ func (g *guestStreams) handleProxy(ctx context.Context, from peer.ID, c net.Conn
 // dialProblem explains why a guest's port is unreachable, and what to do.
 func (g *guestStreams) dialProblem(req api.ProxyRequest, vm string, err error) error {
 	name := req.Instance
-	if spec, ok := g.view().Instance(req.Instance); ok {
+	if spec, ok := g.state.View().Instance(req.Instance); ok {
 		name = spec.Name
 	}
 	port := fmt.Sprintf("port %d of %s/%d", req.Port, name, req.Slot)
@@ -146,7 +136,11 @@ func (g *guestStreams) handleExec(ctx context.Context, from peer.ID, c net.Conn)
 		if len(cmd.Argv) == 0 {
 			return api.Problemf(api.ExitUsage, "exec: no command")
 		}
-		id, err = g.authoriseVM(from, req.Instance, req.Slot)
+		use := api.Use{Caller: g.caller(from), Slot: req.Slot, Kind: api.UseExec, Action: "run " + programName(cmd.Argv[0]) + " in"}
+		if cmd.TTY {
+			use.Kind, use.Action = api.UseTerminal, "open a terminal with "+programName(cmd.Argv[0])+" in"
+		}
+		id, err = g.authoriseVM(api.ProtoExec, req.Instance, use)
 		return err
 	})
 	if !ok {

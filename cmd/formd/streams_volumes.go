@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -17,7 +18,12 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 	var req api.VolumesRequest
 	var id string
 	if !g.acceptStream(from, c, &req, func() (err error) {
-		id, err = g.authoriseVM(from, req.Instance, req.Slot)
+		action := "download the checkpoint %.40q of"
+		if req.Receive {
+			action = "upload the checkpoint %.40q to"
+		}
+		use := api.Use{Caller: g.caller(from), Slot: req.Slot, Kind: api.UseVolumes, Action: fmt.Sprintf(action, req.Checkpoint)}
+		id, err = g.authoriseVM(api.ProtoVolumes, req.Instance, use)
 		return err
 	}) {
 		return

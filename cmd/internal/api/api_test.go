@@ -41,6 +41,7 @@ type fake struct {
 	named   [2]stmt.Key
 	disks   map[string][]Disk // by instance
 	past    History
+	uses    chan Use // if set, receives the recorded uses
 }
 
 func (f *fake) Select(from uint64, match func(*history.PastEvent) bool) ([]history.PastEvent, uint64, <-chan struct{}) {
@@ -146,6 +147,11 @@ func serve(t *testing.T, c Caller) (*fake, *Client, string) {
 	h := NewHandler(Config{
 		State: f, Statements: f, Placement: f, Packs: f, Host: f, Guests: f, Operator: f, Root: f, Memberships: f, Admissions: f, History: f, Version: "v", OpenAPI: doc, Now: time.Now,
 		Mesh: func() Mesh { return Mesh{} },
+		OnUse: func(u Use) {
+			if f.uses != nil {
+				f.uses <- u
+			}
+		},
 	})
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h.ServeHTTP(w, r.WithContext(WithCaller(r.Context(), c)))
@@ -214,7 +220,7 @@ func TestAccess(t *testing.T) {
 	}
 	may := map[access][]string{
 		public: {"web", "socket", "peer", "session"}, member: {"socket", "peer", "session"},
-		local: {"socket"}, owner_: {"session"}, localOrOwner: {"socket", "session"},
+		local: {"socket"}, owner_: {"session"}, reader: {"session"}, localOrReader: {"socket", "session"}, shipper: {"socket", "session"},
 	}
 	for name, c := range callers {
 		_, _, url := serve(t, c)

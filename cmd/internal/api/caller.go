@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -12,9 +13,16 @@ type Caller struct {
 	Local bool
 	// Peer is the libp2p peer ID; empty on the unix socket and the web address.
 	Peer string
-	// Owner is the key whose session the connection presented; zero for none.
+	// Node is true for a libp2p peer that is a member node and presented no session.
+	Node bool
+	// Owner is the owner that the connection's session acts for; zero for none.
 	Owner stmt.Key
+	// Device is the limited key that signed the session; zero if the owner's own key did.
+	Device stmt.Key
 }
+
+// Signer returns the key that signed the caller's session, or zero if there is no session.
+func (c Caller) Signer() stmt.Key { return cmp.Or(c.Device, c.Owner) }
 
 type callerKey struct{}
 
@@ -27,34 +35,4 @@ func WithCaller(ctx context.Context, c Caller) context.Context {
 func CallerOf(ctx context.Context) Caller {
 	c, _ := ctx.Value(callerKey{}).(Caller)
 	return c
-}
-
-// access is the class of callers that may use a route.
-type access int
-
-const (
-	public       access = iota // every admitted caller
-	member                     // the unix socket and libp2p connections
-	local                      // the unix socket only: the node's operator
-	owner                      // an owner's session; the handler checks who owns each instance
-	localOrOwner               // the unix socket, which sees everything, or an owner's session
-)
-
-func (a access) checkCaller(c Caller) error {
-	switch {
-	case a == public, a == local && c.Local, a == owner && !c.Owner.IsZero():
-		return nil
-	case a == member && (c.Local || c.Peer != ""), a == localOrOwner && (c.Local || !c.Owner.IsZero()):
-		return nil
-	case a == local:
-		return Problemf(ExitNotAllowed, "only the node's own operator may do this").
-			WithHint("run the command on the node's host, over its unix socket")
-	case a == owner:
-		return Problemf(ExitNotAllowed, "this request needs a connection with the owner's session").
-			WithHint("connect over libp2p with --peer; the unix socket does not prove ownership")
-	}
-	if a == localOrOwner {
-		return Problemf(ExitNotAllowed, "this request needs the node's unix socket or a connection with an owner's session")
-	}
-	return Problemf(ExitNotAllowed, "this address only answers reads of public state")
 }

@@ -92,8 +92,8 @@ type Root interface {
 	NameOperator(ctx context.Context, node, operator stmt.Key) error
 }
 
-// Config holds the handler's dependencies. History, Metrics, Pprof, Refused, Logger, Now, Public
-// and Free are optional.
+// Config holds the handler's dependencies. History, Metrics, Pprof, OnRefusal, OnUse, Logger, Now,
+// PublicURLs and FreeCapacity are optional.
 type Config struct {
 	State       State
 	Statements  StatementSource
@@ -121,7 +121,9 @@ type Config struct {
 	Now        func() time.Time
 	// OnRefusal is called with the request's context whenever the response is a Problem.
 	OnRefusal func(ctx context.Context, err error)
-	Logger    *slog.Logger
+	// OnUse is called for each request for an instance that needs the owner's own key.
+	OnUse  func(Use)
+	Logger *slog.Logger
 }
 
 type server struct{ Config }
@@ -142,6 +144,9 @@ func NewHandler(c Config) http.Handler {
 	}
 	if c.OnRefusal == nil {
 		c.OnRefusal = func(context.Context, error) {}
+	}
+	if c.OnUse == nil {
+		c.OnUse = func(Use) {}
 	}
 	s := &server{c}
 	mux := http.NewServeMux()
@@ -213,20 +218,20 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}", public, s.handleInstance},
 		{"GET", "/v1/instances/{id}/explain", public, s.handleExplain},
 		{"GET", "/v1/instances/{id}/claims", public, s.handleClaimStatements},
-		{"GET", "/v1/instances/{id}/secrets", owner, s.handleSecrets},
-		{"GET", "/v1/instances/{id}/disks", owner, s.handleDisks},
+		{"GET", "/v1/instances/{id}/secrets", reader, s.handleSecrets},
+		{"GET", "/v1/instances/{id}/disks", reader, s.handleDisks},
 		{"POST", "/v1/instances/{id}/checkpoints", owner, s.handleCheckpoint},
-		{"GET", "/v1/volumes", owner, s.handleLeftVolumes},
-		{"GET", "/v1/instances/{id}/logs", owner, s.handleLogs},
-		{"GET", "/v1/events", owner, s.handleEvents},
-		{"GET", "/v1/history", localOrOwner, s.handleHistory},
+		{"GET", "/v1/volumes", reader, s.handleLeftVolumes},
+		{"GET", "/v1/instances/{id}/logs", reader, s.handleLogs},
+		{"GET", "/v1/events", reader, s.handleEvents},
+		{"GET", "/v1/history", localOrReader, s.handleHistory},
 		{"GET", "/v1/owners/{key}/statements", public, withPathKey(s.handleOwnerStatements)},
 		{"GET", "/v1/owners/{key}/mesh", public, withPathKey(s.handleMeshStatements)},
 		{"POST", "/v1/statements", member, s.handleSubmit},
 		{"GET", "/v1/packs", public, s.handlePacks},
 		{"GET", "/v1/packs/{cid}", public, s.handlePack},
 		{"GET", "/v1/packs/{cid}/holders", public, s.handleHolders},
-		{"POST", "/v1/packs/{cid}/fetch", member, s.handleFetch},
+		{"POST", "/v1/packs/{cid}/fetch", shipper, s.handleFetch},
 		{"GET", "/v1/bases", public, s.handleBases},
 		{"POST", "/v1/bases", local, s.handleNameBase},
 		{"GET", "/v1/invites", member, s.handleInvites},
@@ -249,12 +254,12 @@ func withPathKey(handle func(http.ResponseWriter, *http.Request, stmt.Key) error
 func (s *server) routeHandler(r route) http.HandlerFunc {
 	return func(w http.ResponseWriter, req *http.Request) {
 		w.Header().Set("Date", s.Now().UTC().Format(http.TimeFormat)) // nodes compare their clocks with this header
-		if err := r.access.checkCaller(CallerOf(req.Context())); err != nil {
+		req.Body = http.MaxBytesReader(w, req.Body, MaxBody)
+		if err := s.authorise(r.access, req); err != nil {
 			s.OnRefusal(req.Context(), err)
 			WriteProblem(w, err)
 			return
 		}
-		req.Body = http.MaxBytesReader(w, req.Body, MaxBody)
 		if err := r.serve(w, req); err != nil {
 			s.Logger.Debug("api request failed", "method", r.method, "path", req.URL.Path, "err", err)
 			s.OnRefusal(req.Context(), err)

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/formthefog/formation/crdt/codes"
 )
@@ -136,7 +137,25 @@ func (r StreamReply) Err() error {
 	if r.OK {
 		return nil
 	}
-	p := Problemf(cmp.Or(r.Exit, ExitFailed), "%s", r.Error).WithCode(r.Code)
+	detail, hint, _ := strings.Cut(r.Error, hintPrefix)
+	p := Problemf(cmp.Or(r.Exit, ExitFailed), "%s", detail).WithHint(hint).WithCode(r.Code)
 	fillCodes(p)
 	return p
+}
+
+// hintPrefix separates a hint from the text of StreamReply.Error. Released versions of form refuse
+// a reply with a new field, and print this text as an error and its hint.
+const hintPrefix = "\nhint: "
+
+// ReplyOf returns the StreamReply that reports err, which may be nil.
+func ReplyOf(err error) StreamReply {
+	if err == nil {
+		return StreamReply{OK: true}
+	}
+	p := asProblem(err)
+	r := StreamReply{Error: err.Error(), Exit: ExitCode(err), Code: p.Code}
+	if p.Hint != "" {
+		r.Error += hintPrefix + p.Hint
+	}
+	return r
 }

@@ -84,9 +84,6 @@ func (s *server) handleFetch(w http.ResponseWriter, r *http.Request) error {
 	if req.Pin && !c.Local {
 		return Problemf(ExitNotAllowed, "only the node's own operator may pin")
 	}
-	if !c.Local && c.Owner.IsZero() {
-		return Problemf(ExitNotAllowed, "a fetch needs a connection with an owner's session")
-	}
 	if len(req.From) > 64 {
 		return Problemf(ExitUsage, "%d peers to fetch from; at most 64 are allowed", len(req.From))
 	}

@@ -39,6 +39,8 @@ type PastEvent struct {
 	Name     string   `json:"name,omitempty"`
 	Owner    stmt.Key `json:"owner,omitzero"`
 	Slot     int      `json:"slot"`
+	// Signer is the key that signed the session of an exec, a terminal or an access to volumes.
+	Signer stmt.Key `json:"signer,omitzero"`
 	// Text describes the event for people, in one line.
 	Text string `json:"text"`
 	// OperatorOnly reports that only the node's operator may see the event.

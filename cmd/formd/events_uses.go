@@ -1,0 +1,125 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"regexp"
+	"sync"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// A key gets useBurst events at once, and one more per useInterval. Further uses are only counted,
+// so that a loop cannot push everything else out of the history.
+const (
+	useBurst    = 100
+	useInterval = time.Minute
+)
+
+// useRecorder records execs, terminals and accesses to volumes. It is safe for concurrent use.
+type useRecorder struct {
+	events *eventRecorder
+	view   func() *crdt.View
+
+	mu      sync.Mutex
+	budgets map[useSource]*useBudget
+}
+
+// useSource identifies a budget. Keys cost nothing, so all strangers share the zero signer.
+type useSource struct {
+	signer  stmt.Key
+	refused bool
+}
+
+type useBudget struct {
+	spent   int
+	skipped int               // uses without an event of their own
+	last    history.PastEvent // the latest of those
+}
+
+func (u *useRecorder) record(use api.Use) {
+	spec, signer := use.Instance, use.Caller.Signer()
+	e := history.PastEvent{Kind: use.Kind, Instance: spec.ID, Name: spec.Name, Owner: spec.Owner, Slot: use.Slot, Signer: signer}
+	what := fmt.Sprintf("%s %s %s/%d", u.describeSigner(use), use.Action, spec.Name, use.Slot)
+	if use.Refused { // refusalLog logs these
+		e.Kind, e.Text = e.Kind+"-refused", "refused to let "+what
+	} else {
+		e.Text = "let " + what
+		u.events.log.Info("this node "+e.Text, "instance", spec.ID, "instance_name", spec.Name, "slot", use.Slot)
+	}
+	source := useSource{refused: use.Refused}
+	if use.Caller.Owner == spec.Owner {
+		source.signer = signer
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	b := u.budgets[source]
+	if b == nil {
+		b = &useBudget{}
+		u.budgets[source] = b
+	}
+	if b.spent == useBurst {
+		b.skipped, b.last = b.skipped+1, e
+		return
+	}
+	b.spent++
+	u.events.record(e)
+}
+
+func (u *useRecorder) describeSigner(use api.Use) string {
+	switch c := use.Caller; {
+	case c.Owner.IsZero():
+		return "a caller without a session"
+	case c.Owner != use.Instance.Owner:
+		return fmt.Sprintf("the key %s of another owner", c.Signer())
+	case c.Device.IsZero():
+		return fmt.Sprintf("the owner's key %s", c.Owner)
+	}
+	for _, d := range u.view().Devices(use.Caller.Owner) {
+		if d.Key == use.Caller.Device && d.Name != "" {
+			return fmt.Sprintf("the limited key %s (%s)", d.Key, d.Name)
+		}
+	}
+	return fmt.Sprintf("the limited key %s", use.Caller.Device)
+}
+
+// run renews the budgets until ctx ends.
+func (u *useRecorder) run(ctx context.Context) {
+	for ctx.Err() == nil {
+		sleepOrDone(ctx, useInterval)
+		u.renewBudgets()
+	}
+}
+
+// renewBudgets gives each source one more event. A source with skipped uses spends it on their count.
+func (u *useRecorder) renewBudgets() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for source, b := range u.budgets {
+		if b.skipped > 1 {
+			b.last.Text += fmt.Sprintf(" (the last of %d requests within a minute)", b.skipped)
+		}
+		if b.skipped > 0 {
+			u.events.record(b.last)
+			b.skipped = 0
+		} else if b.spent--; b.spent == 0 {
+			delete(u.budgets, source)
+		}
+	}
+}
+
+var plainProgram = regexp.MustCompile(`^[\w./+-]{1,100}$`)
+
+// programName names a command's program for an event. Arguments may contain secrets, and so may a
+// whole command line that was passed as the program.
+func programName(program string) string {
+	if !plainProgram.MatchString(program) {
+		return "a command"
+	}
+	return path.Base(program)
+}

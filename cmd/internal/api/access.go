@@ -1,0 +1,177 @@
+package api
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"path"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+)
+
+// access is the rule that says which callers may use a route or a stream. The zero value refuses
+// everybody.
+type access int
+
+const (
+	public        access = iota + 1 // every admitted caller
+	member                          // the unix socket and libp2p connections
+	nodes                           // other nodes; the handler checks what each node is entitled to
+	local                           // the unix socket only: the node's operator
+	localOrReader                   // the unix socket, which sees everything, or any session
+	shipper                         // the unix socket, an owner's own key, or a delegate of an instance
+
+	// The rules below need a session. If the request names an instance, the session must act for
+	// that instance's owner.
+	reader     // the owner's own key, or any of its limited keys
+	meshDevice // the owner's own key, or a limited key that reaches the same ports over the mesh
+	owner      // the owner's own key only; each request becomes an event
+)
+
+// streamRules has the rule of every libp2p protocol that formd serves, except those of package p2p,
+// which carry only public data. The rules of HTTP requests are in server.routes.
+var streamRules = map[string]access{
+	Proto:             member,
+	"wg/1":            member, // WireGuard itself answers only the peers that the mesh policy allows
+	ProtoProxy:        meshDevice,
+	ProtoExec:         owner,
+	ProtoVolumes:      owner,
+	ProtoPublic:       nodes,
+	"ae/1":            nodes,
+	"ingress-proof/1": nodes,
+	"lease/1":         nodes,
+	"probe/1":         nodes,
+	"probe-via/1":     nodes,
+	"secret/1":        nodes,
+}
+
+// CheckStream returns a Problem unless c may use a libp2p protocol. spec is the instance that the
+// stream names, or nil. A protocol without a rule is refused.
+func CheckStream(proto string, c Caller, v *crdt.View, spec *crdt.Spec) error {
+	return streamRules[proto].check(c, v, spec)
+}
+
+// check returns a Problem unless the rule admits c. spec is the instance that the request names, or
+// nil.
+func (a access) check(c Caller, v *crdt.View, spec *crdt.Spec) error {
+	if err := a.checkCaller(c); err != nil {
+		return err
+	}
+	if a >= reader && spec != nil && spec.Owner != c.Owner {
+		return Problemf(ExitNotAllowed, "instance %s belongs to another owner", spec.ID).WithHint(useOwnerKey)
+	}
+	if c.Device.IsZero() {
+		return nil
+	}
+	return a.checkLimitedKey(c, v)
+}
+
+const useOwnerKey = "use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER"
+
+// checkCaller checks how the caller is connected.
+func (a access) checkCaller(c Caller) error {
+	session := !c.Owner.IsZero()
+	switch {
+	case a == public, a == member && (c.Local || c.Peer != ""), a == nodes && c.Node, a == local && c.Local:
+		return nil
+	case (a == localOrReader || a == shipper) && (c.Local || session), a >= reader && session:
+		return nil
+	case a == member:
+		return Problemf(ExitNotAllowed, "this address only answers reads of public state")
+	case a == nodes:
+		return Problemf(ExitNotAllowed, "%s is not a node of this network", c.Peer)
+	case a == local:
+		return Problemf(ExitNotAllowed, "only the node's own operator may do this").
+			WithHint("run the command on the node's host, over its unix socket")
+	case a == localOrReader, a == shipper:
+		return Problemf(ExitNotAllowed, "this request needs the node's unix socket or a connection with an owner's session")
+	case a >= reader:
+		return Problemf(ExitNotAllowed, "this request needs a connection with the owner's session").
+			WithHint("connect over libp2p with --peer; the unix socket does not prove ownership")
+	}
+	return Problemf(ExitNotAllowed, "this request has no access rule").WithHint("please report this, with formd's log")
+}
+
+// checkLimitedKey is the one place that decides what a limited key may do for its owner.
+func (a access) checkLimitedKey(c Caller, v *crdt.View) error {
+	switch a {
+	case public, member, localOrReader, reader:
+		return nil
+	case shipper:
+		if slices.ContainsFunc(v.InstancesOf(c.Owner), func(s crdt.Spec) bool { return slices.Contains(s.Delegates, c.Device) }) {
+			return nil
+		}
+		return Problemf(ExitNotAllowed, "the limited key %s may not send packs, because it is not a delegate of any instance", c.Device).
+			WithHint("the owner can make this key a delegate; see form manage delegate --help")
+	case meshDevice:
+		if slices.ContainsFunc(v.Devices(c.Owner), func(d crdt.Device) bool { return d.Key == c.Device && !d.MeshKey.IsZero() }) {
+			return nil
+		}
+		return Problemf(ExitNotAllowed, "the limited key %s may not connect to the ports of instances, because it is not on the mesh", c.Device).
+			WithHint("use the owner's key, or repeat the command with --via mesh to see how the owner adds this key to the mesh")
+	}
+	return Problemf(ExitNotAllowed, "the limited key %s may not run commands in instances, or read or change their volumes and checkpoints", c.Device).
+		WithHint(useOwnerKey)
+}
+
+// Kinds of a Use. They are also the kinds of its event.
+const (
+	UseExec     = "exec"
+	UseTerminal = "terminal"
+	UsePort     = "port"
+	UseVolumes  = "volumes"
+)
+
+// Use is an attempt to get inside a replica or at its data. The node records it for the owner.
+type Use struct {
+	Caller   Caller
+	Instance crdt.Spec
+	Slot     int
+	Kind     string
+	Action   string // such as "run psql in"; the replica's name follows
+	Refused  bool
+}
+
+// authorise applies a route's rule to a request, and reports the request if the rule demands that.
+func (s *server) authorise(rule access, r *http.Request) error {
+	c, v := CallerOf(r.Context()), s.State.View()
+	spec, named := v.Instance(r.PathValue("id"))
+	if !named {
+		return rule.check(c, v, nil)
+	}
+	err := rule.check(c, v, &spec)
+	if rule == owner {
+		slot, action := describeRequest(r)
+		s.OnUse(Use{Caller: c, Instance: spec, Slot: slot, Kind: UseVolumes, Action: action, Refused: err != nil})
+	}
+	return err
+}
+
+var checkpointActions = map[string]string{
+	CheckpointTake:    "create the checkpoint %.40q of",
+	CheckpointReturn:  "restore the checkpoint %.40q of",
+	CheckpointDrop:    "delete the checkpoint %.40q of",
+	CheckpointInherit: "give the volumes %.80q to",
+}
+
+// describeRequest says what a request for volumes asks for. It leaves the body for the handler.
+func describeRequest(r *http.Request) (slot int, action string) {
+	body := bufio.NewReader(r.Body)
+	r.Body = io.NopCloser(body)
+	start, _ := body.Peek(body.Size()) // the handler gets the same error when it reads
+	var req CheckpointRequest
+	format := ""
+	if json.Unmarshal(start, &req) == nil {
+		format = checkpointActions[req.Verb]
+	}
+	switch {
+	case format == "":
+		return req.Slot, fmt.Sprintf("send a %q request for", path.Base(r.URL.Path))
+	case req.Verb == CheckpointReturn && req.Name == "":
+		return req.Slot, "cancel the restore of"
+	}
+	return req.Slot, fmt.Sprintf(format, req.Name)
+}
