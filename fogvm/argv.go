@@ -9,6 +9,7 @@ import (
 	"github.com/containers/podman/v5/pkg/machine/qemu/command"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 )
 
 // descriptors are the file descriptors that QEMU inherits. QEMU opens none of a VM's files by path.
@@ -26,9 +27,6 @@ type descriptors struct {
 	ram      int
 	template bool
 }
-
-// macAddress is the same for every guest: each shim's network has exactly one.
-const macAddress = "5a:94:ef:e4:0c:ee"
 
 // kernelArgs are passed to every guest's kernel.
 //
@@ -124,7 +122,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	add("-device", "virtserialport", "chardev=agent", "name="+guest.PortName)
 	add("-device", "virtio-rng-pci")
 	add("-netdev", "socket", "id=nic", fmt.Sprintf("fd=%d", fd.nic))
-	add("-device", "virtio-net-pci", "netdev=nic", "mac="+macAddress, "romfile=")
+	add("-device", "virtio-net-pci", "netdev=nic", "mac="+guestnet.GuestMAC, "romfile=")
 	if fd.bridge != 0 { // must come second: the guest finds its first NIC by order
 		add("-netdev", "tap", "id=bridge", fmt.Sprintf("fd=%d", fd.bridge))
 		add("-device", "virtio-net-pci", "netdev=bridge", "mac="+fd.bridgeMAC, "romfile=", "addr=0xf") // the disks keep their slots

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/internal/golden"
 )
 
@@ -22,7 +23,7 @@ func TestArgvGolden(t *testing.T) {
 // The guest finds the mesh through its first NIC.
 func TestArgvPutsTheBridgeNICSecond(t *testing.T) {
 	all := strings.Join(qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: VM{ID: "web-0"}}, descriptors{nic: 6, bridge: 13, bridgeMAC: "02:00:00:00:00:01"}), " ")
-	first := strings.Index(all, "mac="+macAddress)
+	first := strings.Index(all, "mac="+guestnet.GuestMAC)
 	second := strings.Index(all, "-netdev tap,id=bridge,fd=13 -device virtio-net-pci,netdev=bridge,mac=02:00:00:00:00:01,romfile=")
 	if first < 0 || second < first {
 		t.Errorf("the bridge NIC is missing or comes before the first NIC: %s", all)

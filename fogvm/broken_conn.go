@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 )
 
 // A connection into a guest passes through a unix socket between the shim and the Manager. Such a
@@ -74,3 +76,6 @@ func abortConn(c net.Conn) {
 	}
 	c.Close()
 }
+
+// relay is guestnet.Relay for a connection that may understand the mark.
+func relay(a, b net.Conn) { guestnet.Relay(a, b, abortConn) }

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 )
 
 // FakeClosedPort is a TCP port that is closed in every fake VM, unless Fake.Serve is set.
@@ -392,7 +393,7 @@ func (f *Fake) meshOf(vm VM) (serve func(*MeshPort), key string) {
 	default:
 		rand.Read(public[:])
 	}
-	return serve, keyText(public)
+	return serve, guestnet.KeyText(public)
 }
 
 // serveNews receives rounds of statements without verifying them.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,10 +40,6 @@ func TestMain(m *testing.M) {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
-		return
-	}
-	if len(os.Args) == 3 && os.Args[1] == checkerVerb {
-		fmt.Print((&Bridge{Name: os.Args[2], Mesh: netip.MustParsePrefix("10.128.0.0/9")}).Check())
 		return
 	}
 	if len(os.Args) == 3 && os.Args[1] == renewerVerb {

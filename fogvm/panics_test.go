@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -16,7 +17,7 @@ func TestPanicInAShimEndsOnlyOneRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	// A network without a stack panics on a dial.
-	stop := serveShim(t, l, &network{})
+	stop := serveShim(t, l, &guestnet.Network{})
 	inst := quickShims(t, 5*time.Second).newHandle(dir, shimSpec{})
 	if c, err := inst.open(t.Context(), shimRequest{Op: opDial, Port: 80}); err == nil || c != nil {
 		t.Errorf("connection %v, error %v", c, err)

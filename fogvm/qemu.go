@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 )
 
 // qemuProcess is one run of QEMU, which is one boot of the guest.
@@ -53,7 +54,7 @@ type qemuProcess struct {
 // startQEMU launches QEMU, which gets SIGKILL when the calling process ends. It takes ownership of
 // the tap file of bridge, which may be nil. The VM resumes the template from, or boots if from is
 // nil. If spec has no disk, the VM boots in order to fill that template.
-func startQEMU(dir string, spec shimSpec, bridge *openCard, from *template, stderr io.Writer) (*qemuProcess, error) {
+func startQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *template, stderr io.Writer) (*qemuProcess, error) {
 	var inherited, ours []*os.File
 	closeFiles := func(files []*os.File) {
 		for _, f := range files {
@@ -68,7 +69,7 @@ func startQEMU(dir string, spec shimSpec, bridge *openCard, from *template, stde
 	}
 	var fd descriptors
 	if bridge != nil {
-		fd.bridge, fd.bridgeMAC = inherit(bridge.tap), bridge.macAddress(guestSide)
+		fd.bridge, fd.bridgeMAC = inherit(bridge.Tap), bridge.GuestMAC()
 	}
 	for _, into := range []*int{&fd.qmp, &fd.console, &fd.agent, &fd.nic} {
 		mine, theirs, err := socketPair()

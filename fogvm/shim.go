@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -47,17 +48,17 @@ type shim struct {
 	mu        sync.Mutex
 	status    Status
 	watchers  map[chan struct{}]struct{}
-	agent     *guest.Conn  // nil while no agent is connected
-	net       *network     // nil while QEMU is not running
-	qemu      *qemuProcess // nil while QEMU is not running
-	keys      []string     // the owner's latest SSH keys
-	rebooted  bool         // a client requested a reboot of this run
-	finalCopy *finalCopy   // the copy of the volumes to make after the shutdown; nil: none
+	agent     *guest.Conn       // nil while no agent is connected
+	net       *guestnet.Network // nil while QEMU is not running
+	qemu      *qemuProcess      // nil while QEMU is not running
+	keys      []string          // the owner's latest SSH keys
+	rebooted  bool              // a client requested a reboot of this run
+	finalCopy *finalCopy        // the copy of the volumes to make after the shutdown; nil: none
 
 	from *template // the template to resume; nil: boot
 
 	fence fence
-	mesh  shimMesh
+	mesh  guestnet.Mesh
 
 	secretsMu      sync.Mutex     // orders the sending of secrets; lock before mu
 	secrets        []guest.Secret // the latest; never written to disk
@@ -208,18 +209,17 @@ func (s *shim) run(ctx context.Context) (reason string) {
 }
 
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
-	vn, err := newNetwork(defaultLimits, s.spec.Egress, s.log)
+	vn, err := guestnet.NewNetwork(s.spec.Egress, s.log)
 	if err != nil {
 		return false, err.Error()
 	}
-	defer vn.close()
+	defer vn.Close()
+	zone := ""
 	if mesh := s.spec.VM.Guest.Mesh; mesh != nil {
-		zone := mesh.Full().Zone
-		vn.names.meshZone.Store(&zone)
+		zone = mesh.Full().Zone
 	}
-	vn.mesh = &s.mesh
-	s.mesh.setWriter(vn.wire)
-	defer s.mesh.setWriter(nil)
+	leaveMesh := vn.JoinMesh(&s.mesh, zone)
+	defer leaveMesh()
 	group := s.makeCgroup()
 	defer func() {
 		if err := group.remove(); err != nil {
@@ -246,7 +246,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 	var parts sync.WaitGroup
 	parts.Go(func() { _, _ = io.Copy(consoleTail, m.console) }) // ends with QEMU
 	parts.Go(func() {
-		if err := vn.serve(runCtx, m.nic); err != nil && runCtx.Err() == nil {
+		if err := vn.Serve(runCtx, m.nic); err != nil && runCtx.Err() == nil {
 			s.log.Info("network ended", "err", err)
 		}
 	})

@@ -106,7 +106,7 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 	if err := errors.Join(conn.SetTime(time.Now()), s.sendSecrets(conn), conn.Configure(cfg)); err != nil {
 		return fmt.Errorf("configure guest: %w", err)
 	}
-	if where := s.mesh.currentLocations(); len(where) > 0 {
+	if where := s.mesh.Locations(); len(where) > 0 {
 		if err := conn.Locate(where); err != nil {
 			return err
 		}

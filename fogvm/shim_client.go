@@ -23,6 +23,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/tsc"
 )
 
@@ -108,7 +109,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (runningV
 	}
 	accel, _ := q.accelerator()
 	spec := shimSpec{VM: vm, QEMU: binary, Accel: accel, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, Initramfs: image, UID: uid, GID: gid,
-		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: q.cfg.Bridge.cardFor(vm.ID, vm.OwnerKey)}
+		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)}
 	from, err := q.openTemplate(vm, accel)
 	if err != nil {
 		q.log.Warn("cannot look up the VM's template; booting it", "instance", vm.ID, "err", err)
@@ -310,7 +311,7 @@ func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 			errs = append(errs, group.remove())
 		}
 		if spec.Bridge != nil {
-			errs = append(errs, spec.Bridge.removeRules())
+			errs = append(errs, spec.Bridge.RemoveRules())
 		}
 	}
 	return errors.Join(errs...)

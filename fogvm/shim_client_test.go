@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 )
 
 // badShimVerb makes this test binary a broken shim: "mute" accepts no connection, and "stubborn"
@@ -283,7 +284,7 @@ func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 }
 
 // serveShim runs a shim without a VM on l, until stop is called. n may be nil.
-func serveShim(t *testing.T, l net.Listener, n *network) (stop func()) {
+func serveShim(t *testing.T, l net.Listener, n *guestnet.Network) (stop func()) {
 	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{}), net: n}
 	ctx, cancel := context.WithCancel(t.Context())
 	served := make(chan struct{})

@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -19,7 +18,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 )
 
 const shimSocket = "shim.sock"
@@ -94,7 +93,7 @@ type shimRequest struct {
 const (
 	opStatus  = "status" // a line of JSON Status now and at each change
 	opDial    = "dial"   // the bytes of a TCP connection to guest port Port
-	opDialUDP = "udp"    // datagrams to and from guest port Port, see relayDatagrams
+	opDialUDP = "udp"    // datagrams to and from guest port Port, see guestnet.RelayDatagrams
 	opExec    = "exec"   // exec frames
 	// opStop ends the VM; the connection closes when the shim exits. With a Mark, the shim first
 	// copies the changes between Since and the guest's shutdown, like opCopy. Shims of released
@@ -130,7 +129,7 @@ func newLineConn(c net.Conn) *lineConn { return &lineConn{Conn: c, r: bufio.NewR
 func (l *lineConn) Read(p []byte) (int, error) { return l.r.Read(p) }
 
 // CloseWrite half-closes the connection.
-func (l *lineConn) CloseWrite() error { return closeWrite(l.Conn) }
+func (l *lineConn) CloseWrite() error { return guestnet.CloseWrite(l.Conn) }
 
 func (l *lineConn) readLine(v any) error {
 	var line []byte
@@ -207,39 +206,6 @@ func openShim(ctx context.Context, dir string, req shimRequest) (*lineConn, erro
 	}
 	raw.Close()
 	return nil, fmt.Errorf("%s: %w", req.Op, err)
-}
-
-func closeWrite(c net.Conn) error {
-	if h, ok := c.(interface{ CloseWrite() error }); ok {
-		return h.CloseWrite()
-	}
-	return c.Close()
-}
-
-// relay moves bytes both ways until both directions have ended, passing half
-// closes on, and closes both ends.
-func relay(a, b net.Conn) {
-	var both sync.WaitGroup
-	move := func(to, from net.Conn) {
-		defer panics.Contain(panics.Stream, func(error) {
-			defer b.Close()
-			a.Close()
-		})
-		_, err := io.Copy(to, from)
-		if err != nil {
-			// If one direction breaks, end the other too.
-			abortConn(a)
-			abortConn(b)
-			return
-		}
-		// The peer may be gone already, which the other direction notices.
-		_ = closeWrite(to)
-	}
-	both.Go(func() { move(a, b) })
-	both.Go(func() { move(b, a) })
-	both.Wait()
-	a.Close()
-	b.Close()
 }
 
 // relayOne moves bytes one way until either end is done; the caller closes.

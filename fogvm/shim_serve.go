@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -64,7 +65,7 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 			relay(client, guest)
 		})
 	case opDialUDP:
-		s.serveRelay(c, func() (net.Conn, error) { return s.dialUDP(req.Port) }, relayDatagrams)
+		s.serveRelay(c, func() (net.Conn, error) { return s.dialUDP(req.Port) }, guestnet.RelayDatagrams)
 	case opExec:
 		s.serveRelay(c, func() (net.Conn, error) { return s.openExec(req.Exec) }, relayExec)
 	case opStop:
@@ -139,7 +140,7 @@ func (s *shim) dialTCP(ctx context.Context, port int) (net.Conn, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	return n.dialTCP(ctx, port)
+	return n.DialTCP(ctx, port)
 }
 
 func (s *shim) dialUDP(port int) (net.Conn, error) {
@@ -149,7 +150,7 @@ func (s *shim) dialUDP(port int) (net.Conn, error) {
 	if n == nil {
 		return nil, ErrNotRunning
 	}
-	return n.dialUDP(port)
+	return n.DialUDP(port)
 }
 
 func (s *shim) connectedAgent() (*guest.Conn, error) {

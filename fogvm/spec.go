@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
 )
 
 // Files of a run directory.
@@ -34,7 +35,7 @@ type shimSpec struct {
 	// Egress is Config.Egress.
 	Egress []netip.Prefix `json:"egress,omitempty"`
 	// Bridge is the guest's second network card; nil: it has none.
-	Bridge *bridgeCard `json:"bridge,omitempty"`
+	Bridge *guestnet.Card `json:"bridge,omitempty"`
 	// Template is true if the shim inherits a template; see shimMemoryFD.
 	Template   bool     `json:"template,omitempty"`
 	TemplateID string   `json:"template_id,omitempty"`

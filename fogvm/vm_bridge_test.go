@@ -5,15 +5,71 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/insomniacslk/dhcp/dhcpv4"
+	"github.com/insomniacslk/dhcp/dhcpv4/server4"
+
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/wg/wgtest"
 )
+
+// Hosts on the operator's network.
+const (
+	lanMachine   = "192.168.77.9" // also the DHCP server
+	allowedByLAN = "192.168.77.10"
+	leasedToVM   = "192.168.77.50"
+)
+
+// operatorLAN is a host with the bridge br0, and another machine that listens on port 9000.
+type operatorLAN struct{ host, lan *wgtest.Namespace }
+
+func newOperatorLAN(t *testing.T) operatorLAN {
+	x := operatorLAN{wgtest.NewNamespace(t, "host"), wgtest.NewNamespace(t, "lan")}
+	wgtest.Link(x.host, "lan0", "192.0.2.1/32", x.lan, "eth0", lanMachine+"/24")
+	for _, step := range []string{"link add br0 type bridge", "address flush dev lan0", "link set lan0 master br0", "address add 192.168.77.1/24 dev br0", "link set br0 up"} {
+		x.host.Run(strings.Fields("ip " + step)...)
+	}
+	x.lan.Run("ip", "address", "add", allowedByLAN+"/24", "dev", "eth0")
+	var dhcp *server4.Server
+	must(t, x.lan.Do(func() error {
+		l, err := net.Listen("tcp4", ":9000")
+		if err != nil {
+			return err
+		}
+		t.Cleanup(func() { l.Close() })
+		dhcp, err = server4.NewServer("eth0", &net.UDPAddr{IP: net.IPv4zero, Port: 67}, func(conn net.PacketConn, peer net.Addr, m *dhcpv4.DHCPv4) {
+			kind, server := dhcpv4.MessageTypeOffer, net.ParseIP(lanMachine).To4()
+			if m.MessageType() == dhcpv4.MessageTypeRequest {
+				kind = dhcpv4.MessageTypeAck
+			}
+			reply, err := dhcpv4.NewReplyFromRequest(m, dhcpv4.WithMessageType(kind), dhcpv4.WithYourIP(net.ParseIP(leasedToVM).To4()),
+				dhcpv4.WithServerIP(server), dhcpv4.WithNetmask(net.CIDRMask(24, 32)), dhcpv4.WithRouter(server), dhcpv4.WithDNS(server),
+				dhcpv4.WithOption(dhcpv4.OptServerIdentifier(server)), dhcpv4.WithLeaseTime(3600))
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			_, _ = conn.WriteTo(reply.ToBytes(), peer) // the client asks again
+		})
+		return err
+	}))
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = dhcp.Serve() }) // until it is closed
+	t.Cleanup(func() {
+		dhcp.Close()
+		serving.Wait()
+	})
+	return x
+}
 
 func TestVMOnABridge(t *testing.T) {
 	t.Run("booted", func(t *testing.T) { vmOnABridge(t, "") })
@@ -23,21 +79,19 @@ func TestVMOnABridge(t *testing.T) {
 func vmOnABridge(t *testing.T, from Template) {
 	r := qemuRig(t)
 	r.cfg.Templates = "on"
-	x := newOperatorLAN(t, time.Hour)
-	x.serve(x.lan, lanMachine, 9000)
-	x.serve(x.lan, allowedByLAN, 9000)
+	x := newOperatorLAN(t)
 	r.cfg.ShimCommand = append(x.host.Command(t.Context()).Args, os.Args[0], shimVerb)
-	r.cfg.Egress = mustParsePrefixes(allowedByLAN + "/32")
+	r.cfg.Egress = []netip.Prefix{netip.MustParsePrefix(allowedByLAN + "/32")}
 	r.cfg.Bridge = &Bridge{Name: "br0", Node: "n", Serves: func(owner string) bool { return owner == "operator" }}
 	r.vm.OwnerKey = "operator"
 	r.vm.Guest.Entrypoint = []string{"python3", "-c", `import signal, socket
 both = [socket.create_server(("", port)) for port in (8080, 8081)]
 signal.pause()`}
 	var manager *Manager
-	x.do(x.host, func() (err error) {
+	must(t, x.host.Do(func() (err error) {
 		manager, err = New(r.cfg)
 		return err
-	})
+	}))
 	m := runManager(t, manager)
 	if from != "" {
 		m.makeTemplateNow(t, r.vm, from)
@@ -103,13 +157,19 @@ func runSweeper(dir string) error {
 
 // A killed shim has left its guest's rules behind.
 func TestBridgeRulesAreSwept(t *testing.T) {
-	x := newOperatorLAN(t, time.Hour)
-	card := (&Bridge{Name: "br0", Node: "n"}).cardNamed("web-0")
-	x.wiredGuest(card, nil)
+	x := newOperatorLAN(t)
+	card := guestnet.CardFor(&Bridge{Name: "br0", Node: "n", Serves: func(string) bool { return true }}, "web-0", "operator")
+	must(t, x.host.Do(func() error {
+		open, err := card.Open(nil, nil)
+		if err == nil {
+			t.Cleanup(func() { open.Tap.Close() })
+		}
+		return err
+	}))
 	dir := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(dir, "web-0"), 0o700))
 	must(t, durable.WriteJSON(filepath.Join(dir, "web-0", specFile), shimSpec{VM: VM{ID: "web-0"}, Bridge: card}))
-	if rules := x.host.Run("nft", "list", "ruleset"); !strings.Contains(rules, card.tapName()) {
+	if rules := x.host.Run("nft", "list", "ruleset"); !strings.Contains(rules, card.Number) {
 		t.Fatalf("the setup created no nftables rules for the guest: %q", rules)
 	}
 	x.host.Run(os.Args[0], sweeperVerb, dir)

@@ -1,8 +1,7 @@
-package fogvm
+package guestnet
 
 import (
 	"bufio"
-	"context"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
@@ -135,18 +134,5 @@ func meshAddressOf(b []byte) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom16([16]byte(b)).Unmap(), binary.BigEndian.Uint16(b[16:]))
 }
 
-// Mesh opens the port of a guest's WireGuard, and closes the previous one.
-func (m *Manager) Mesh(ctx context.Context, id string) (*MeshPort, error) {
-	c, err := m.openStream(ctx, id, shimRequest{Op: opMesh})
-	if err != nil {
-		return nil, err
-	}
-	return NewMeshPort(c), nil
-}
-
-// MeshNews opens the stream that sends statements to a guest. It ends when the guest reboots.
-func (m *Manager) MeshNews(ctx context.Context, id string) (net.Conn, error) {
-	return m.openStream(ctx, id, shimRequest{Op: opMeshNews})
-}
-
-func keyText(key [32]byte) string { return base64.StdEncoding.EncodeToString(key[:]) }
+// KeyText returns a WireGuard key in its usual form.
+func KeyText(key [32]byte) string { return base64.StdEncoding.EncodeToString(key[:]) }

@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"cmp"
@@ -69,17 +69,17 @@ table bridge %[1]s {
 // rules returns nft commands that replace the card's rules. The LAN can reach the exposed ports.
 // The guest can connect to the allowed networks only; it reaches the internet through its first
 // NIC.
-func (c *bridgeCard) rules(expose []guest.Port, allowed []netip.Prefix) string {
+func (c *Card) rules(expose []guest.Port, allowed []netip.Prefix) string {
 	ports := map[string][]string{}
 	for _, p := range expose {
 		proto := cmp.Or(p.Proto, "tcp")
 		ports[proto] = append(ports[proto], strconv.Itoa(p.Port))
 	}
-	return c.deleteRulesCommands() + fmt.Sprintf(bridgeRules, c.tapName(), c.macAddress(guestSide), "0x"+strings.ReplaceAll(c.macAddress(guestSide), ":", ""),
+	return c.deleteRulesCommands() + fmt.Sprintf(bridgeRules, c.tapName(), c.GuestMAC(), "0x"+strings.ReplaceAll(c.GuestMAC(), ":", ""),
 		nftElements(ports["tcp"]), nftElements(ports["udp"]), nftElements(ipv4Texts(allowed)), strings.Join(ipv4Texts(neverRouted), ", "))
 }
 
-func (c *bridgeCard) deleteRulesCommands() string {
+func (c *Card) deleteRulesCommands() string {
 	var b strings.Builder
 	for _, family := range []string{"netdev", "bridge"} {
 		fmt.Fprintf(&b, "add table %[1]s %[2]s\ndelete table %[1]s %[2]s\n", family, c.tapName())
@@ -88,7 +88,7 @@ func (c *bridgeCard) deleteRulesCommands() string {
 }
 
 // addressRules allows the guest to send from address a only. A zero address allows none.
-func (c *bridgeCard) addressRules(a netip.Addr) string {
+func (c *Card) addressRules(a netip.Addr) string {
 	out := "flush set bridge " + c.tapName() + " leased_address\n"
 	if a.IsValid() {
 		out += "add element bridge " + c.tapName() + " leased_address { " + a.String() + " }\n"

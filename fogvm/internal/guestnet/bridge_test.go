@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"context"
@@ -175,12 +175,12 @@ const (
 )
 
 // wiredGuest returns a namespace that stands in for a VM, linked to the card's tap device.
-func (x *operatorLAN) wiredGuest(card *bridgeCard, expose []guest.Port, allowed ...string) *wgtest.Namespace {
+func (x *operatorLAN) wiredGuest(card *Card, expose []guest.Port, allowed ...string) *wgtest.Namespace {
 	x.t.Helper()
 	ns := wgtest.NewNamespace(x.t, "guest")
 	wgtest.Link(x.host, card.tapName(), "192.0.2.1/32", ns, guest.BridgeInterface, "192.0.2.2/32")
 	ns.Run("ip", "address", "flush", "dev", guest.BridgeInterface)
-	ns.Run("ip", "link", "set", guest.BridgeInterface, "address", card.macAddress(guestSide))
+	ns.Run("ip", "link", "set", guest.BridgeInterface, "address", card.GuestMAC())
 	x.do(x.host, func() error { return card.attachToBridge(expose, mustParsePrefixes(allowed...)) })
 	return ns
 }
@@ -204,13 +204,13 @@ func TestGuestOnABridge(t *testing.T) {
 		problem string
 	}
 	words := make(chan word, 100)
-	var watch *leaseWatch
+	var watch *LeaseWatch
 	x.do(x.host, func() (err error) {
-		watch, err = card.watchLease(func(a netip.Prefix, problem string) { words <- word{a, problem} })
+		watch, err = card.WatchLease(func(a netip.Prefix, problem string) { words <- word{a, problem} })
 		return err
 	})
 	parts.Go(func() {
-		if err := x.host.Do(func() error { return watch.run(ctx) }); err != nil {
+		if err := x.host.Do(func() error { return watch.Run(ctx) }); err != nil {
 			t.Error(err)
 		}
 	})
@@ -279,7 +279,7 @@ func TestGuestOnABridge(t *testing.T) {
 		vm.Run("ip", "address", "del", "192.168.77.66/24", "dev", guest.BridgeInterface)
 	})
 	t.Run("the guest cannot forge its own DHCP lease", func(t *testing.T) {
-		ack, err := dhcpv4.New(dhcpv4.WithHwAddr(net.HardwareAddr(hardware(t, card.macAddress(guestSide)))), dhcpv4.WithMessageType(dhcpv4.MessageTypeAck),
+		ack, err := dhcpv4.New(dhcpv4.WithHwAddr(net.HardwareAddr(hardware(t, card.GuestMAC()))), dhcpv4.WithMessageType(dhcpv4.MessageTypeAck),
 			dhcpv4.WithYourIP(net.IPv4(192, 168, 77, 66).To4()), dhcpv4.WithNetmask(net.CIDRMask(24, 32)), dhcpv4.WithLeaseTime(3600))
 		if err != nil {
 			t.Fatal(err)
@@ -316,7 +316,7 @@ func TestGuestOnABridge(t *testing.T) {
 		}
 		testwait.Until(t, soon, "the guest drops the expired address", func() bool { return !strings.Contains(vm.Run("ip", "address"), leasedToVM) })
 	})
-	x.do(x.host, card.removeRules)
+	x.do(x.host, card.RemoveRules)
 	if left := x.host.Run("nft", "list", "ruleset"); left != "" {
 		t.Errorf("nftables rules were not removed:\n%s", left)
 	}
@@ -349,8 +349,8 @@ func hardware(t *testing.T, text string) tcpip.LinkAddress {
 
 // forgedFrames makes the guest send ARP requests for .200, .201, …, all but the last with a forged
 // sender. A bridge keeps frames in order.
-func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *bridgeCard) {
-	own, other := hardware(t, card.macAddress(guestSide)), hardware(t, "02:00:00:00:00:01")
+func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *Card) {
+	own, other := hardware(t, card.GuestMAC()), hardware(t, "02:00:00:00:00:01")
 	lan, out := x.raw(t, x.lan, "eth0", unix.ETH_P_ARP), x.raw(t, vm, guest.BridgeInterface, unix.ETH_P_ARP)
 	const first = 200
 	asks := []struct {
@@ -402,7 +402,7 @@ func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *bri
 
 // reservedFrame sends the host a datagram to a reserved MAC address, which bypasses a bridge's
 // rules. Then the guest sends the host a permitted answer.
-func (x *operatorLAN) reservedFrame(t *testing.T, vm *wgtest.Namespace, card *bridgeCard) {
+func (x *operatorLAN) reservedFrame(t *testing.T, vm *wgtest.Namespace, card *Card) {
 	var host net.PacketConn
 	x.do(x.host, func() (err error) {
 		host, err = net.ListenPacket("udp4", bridgeHost+":0")
@@ -412,7 +412,7 @@ func (x *operatorLAN) reservedFrame(t *testing.T, vm *wgtest.Namespace, card *br
 	const text = "past"
 	frame := make([]byte, header.EthernetMinimumSize+header.IPv4MinimumSize+header.UDPMinimumSize+len(text))
 	reserved := hardware(t, "01:80:c2:00:00:0e")
-	header.Ethernet(frame).Encode(&header.EthernetFields{SrcAddr: hardware(t, card.macAddress(guestSide)), DstAddr: reserved, Type: header.IPv4ProtocolNumber})
+	header.Ethernet(frame).Encode(&header.EthernetFields{SrcAddr: hardware(t, card.GuestMAC()), DstAddr: reserved, Type: header.IPv4ProtocolNumber})
 	ip := header.IPv4(frame[header.EthernetMinimumSize:])
 	src, dst := tcpip.AddrFrom4(netip.MustParseAddr(leasedToVM).As4()), tcpip.AddrFrom4(netip.MustParseAddr(bridgeHost).As4())
 	ip.Encode(&header.IPv4Fields{TotalLength: uint16(len(ip)), TTL: 64, Protocol: uint8(header.UDPProtocolNumber), SrcAddr: src, DstAddr: dst})
@@ -450,27 +450,35 @@ func TestCardsOnABridge(t *testing.T) {
 	seen := map[string]bool{}
 	for _, node := range []string{"a", "b"} {
 		for _, id := range []string{"web-0", "web-1", "db-0"} {
-			card := on(node).cardFor(id, "operator")
-			mac, err := net.ParseMAC(card.macAddress(guestSide))
+			card := CardFor(on(node), id, "operator")
+			mac, err := net.ParseMAC(card.GuestMAC())
 			if err != nil || seen[mac.String()] || len(card.tapName()) > 15 {
 				t.Errorf("%s on %s: duplicate or invalid MAC address %s, or interface name %s is too long: %v", id, node, mac, card.tapName(), err)
 			}
 			seen[mac.String()] = true
-			if again := on(node).cardFor(id, "operator"); *again != *card {
+			if again := CardFor(on(node), id, "operator"); *again != *card {
 				t.Errorf("%s on %s: the NIC changed between calls: %+v, was %+v", id, node, again, card)
 			}
 		}
 	}
-	if card := on("a").cardFor("web-0", "stranger"); card != nil {
+	if card := CardFor(on("a"), "web-0", "stranger"); card != nil {
 		t.Errorf("another owner's guest got a bridge NIC: %+v", card)
 	}
-	if card := (*Bridge)(nil).cardFor("web-0", "operator"); card != nil {
+	if card := CardFor((*Bridge)(nil), "web-0", "operator"); card != nil {
 		t.Errorf("a guest got a bridge NIC on a host without a bridge: %+v", card)
 	}
 }
 
 // checkerVerb makes this test binary print the result of Bridge.Check.
 const checkerVerb = "fogvm-test-checker"
+
+func TestMain(m *testing.M) {
+	if len(os.Args) == 3 && os.Args[1] == checkerVerb {
+		fmt.Print((&Bridge{Name: os.Args[2], Mesh: netip.MustParsePrefix("10.128.0.0/9")}).Check())
+		return
+	}
+	os.Exit(m.Run())
+}
 
 func TestCheckRejectsUnusableBridges(t *testing.T) {
 	ns := wgtest.NewNamespace(t, "host")

@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"context"
@@ -157,7 +157,7 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 		outside.Close()
 	})
 	defer stop()
-	relay(inside, outside)
+	Relay(inside, outside, func(c net.Conn) { c.Close() })
 }
 
 // openUDP is called by the goroutine that reads the guest's frames.

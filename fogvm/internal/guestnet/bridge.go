@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"crypto/sha256"
@@ -74,16 +74,16 @@ func (b *Bridge) Check() error {
 }
 
 // tryOpen sets the card up as for a guest, and removes it again.
-func (c *bridgeCard) tryOpen() error {
-	card, err := c.open(nil, nil)
+func (c *Card) tryOpen() error {
+	card, err := c.Open(nil, nil)
 	if err != nil {
 		return err
 	}
-	watch, err := card.watchLease(nil)
+	watch, err := card.WatchLease(nil)
 	if err == nil {
 		err = watch.conn.Close()
 	}
-	return errors.Join(err, card.close())
+	return errors.Join(err, card.Close())
 }
 
 func bridgeScript() string {
@@ -94,15 +94,15 @@ func bridgeScript() string {
 	return "scripts/" + name
 }
 
-// cardFor returns a VM's card, or nil if the VM does not join the bridge.
-func (b *Bridge) cardFor(id, owner string) *bridgeCard {
+// CardFor returns a VM's card, or nil if the VM does not join the bridge. b may be nil.
+func CardFor(b *Bridge, id, owner string) *Card {
 	if b == nil || !b.Serves(owner) {
 		return nil
 	}
 	return b.cardNamed(id)
 }
 
-func (b *Bridge) cardNamed(id string) *bridgeCard {
+func (b *Bridge) cardNamed(id string) *Card {
 	sum := sha256.Sum256([]byte("formation bridge card\x00" + b.Node + "\x00" + id))
-	return &bridgeCard{Bridge: b.Name, Number: hex.EncodeToString(sum[:5]), Mesh: b.Mesh}
+	return &Card{Bridge: b.Name, Number: hex.EncodeToString(sum[:5]), Mesh: b.Mesh}
 }

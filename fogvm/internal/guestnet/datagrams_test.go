@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"encoding/binary"
@@ -16,7 +16,7 @@ import (
 // Datagrams reach a guest's port and return. The flow ends with the stream, or on invalid framing.
 func TestDatagramsIntoGuest(t *testing.T) {
 	n, s := guestStack(t, defaultLimits, nil)
-	defer n.close()
+	defer n.Close()
 	echo, err := gonet.DialUDP(s, &tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(guestAddress.As4()), Port: 53}, nil, ipv4.ProtocolNumber)
 	if err != nil {
 		t.Fatal(err)
@@ -35,7 +35,7 @@ func TestDatagramsIntoGuest(t *testing.T) {
 		}
 	}()
 	open := func() (net.Conn, chan struct{}) {
-		flow, err := n.dialUDP(53)
+		flow, err := n.DialUDP(53)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -43,7 +43,7 @@ func TestDatagramsIntoGuest(t *testing.T) {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			relayDatagrams(far, flow)
+			RelayDatagrams(far, flow)
 		}()
 		if err := near.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
 			t.Fatal(err)
@@ -69,7 +69,7 @@ func TestDatagramsIntoGuest(t *testing.T) {
 	<-ended
 	stream.Close()
 	for _, port := range []int{0, -1, 65536} {
-		if c, err := n.dialUDP(port); err == nil {
+		if c, err := n.DialUDP(port); err == nil {
 			c.Close()
 			t.Errorf("port %d", port)
 		}

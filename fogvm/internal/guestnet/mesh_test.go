@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"bytes"
@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
@@ -178,19 +179,18 @@ func TestOnlyWholeDatagramsOfTheMesh(t *testing.T) {
 // meshRig is a guest with a stack of its own, and the shim's part in its mesh.
 type meshRig struct {
 	t     *testing.T
-	shim  *shim
+	mesh  *Mesh
 	guest *gonet.UDPConn // at guest.MeshPort
 }
 
 func newMeshRig(t *testing.T) *meshRig {
-	n, err := newNetwork(defaultLimits, nil, testLogger(t))
+	n, err := newNetwork(defaultLimits, nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(n.close)
-	s := &shim{dir: t.TempDir(), log: testLogger(t)}
-	n.mesh = &s.mesh
-	s.mesh.setWriter(n.wire)
+	t.Cleanup(n.Close)
+	mesh := new(Mesh)
+	t.Cleanup(n.JoinMesh(mesh, ""))
 	at := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(guestAddress.As4()), Port: guest.MeshPort}
 	c, err := gonet.DialUDP(guestOn(t, n), &at, nil, ipv4.ProtocolNumber)
 	if err != nil {
@@ -202,28 +202,24 @@ func newMeshRig(t *testing.T) *meshRig {
 		defer n.wire.mu.Unlock()
 		return n.wire.nic != nil
 	})
-	return &meshRig{t, s, c}
+	return &meshRig{t, mesh, c}
 }
 
 func (r *meshRig) formd() *MeshPort {
 	r.t.Helper()
 	ours, theirs := net.Pipe()
-	done := make(chan struct{})
+	attached, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
 		defer theirs.Close()
-		r.shim.serveMesh(context.Background(), newLineConn(theirs))
+		r.mesh.Serve(context.Background(), theirs, func() bool { close(attached); return true }, func([]guest.Location) {})
 	}()
 	r.t.Cleanup(func() {
 		ours.Close()
 		<-done
 	})
-	c := newLineConn(ours)
-	var reply shimReply
-	if err := c.readLine(&reply); err != nil || reply.Error != "" {
-		r.t.Fatal(err, reply)
-	}
-	return NewMeshPort(c)
+	<-attached
+	return NewMeshPort(ours)
 }
 
 // hears expects a datagram at the guest and returns its sender.
@@ -268,9 +264,9 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 	if err := port.Locate([]MeshLocation{{Key: [32]byte{1}, At: host}}); err != nil {
 		t.Fatal(err)
 	}
-	testwait.Until(t, time.Minute, "the shim stores the peer's location", func() bool { return len(r.shim.mesh.currentLocations()) == 1 })
-	told := r.shim.mesh.currentLocations()[0]
-	if _, err := r.guest.WriteTo([]byte("peer"), net.UDPAddrFromAddrPort(told.At)); err != nil || told.Key != keyText([32]byte{1}) {
+	testwait.Until(t, time.Minute, "the shim stores the peer's location", func() bool { return len(r.mesh.Locations()) == 1 })
+	told := r.mesh.Locations()[0]
+	if _, err := r.guest.WriteTo([]byte("peer"), net.UDPAddrFromAddrPort(told.At)); err != nil || told.Key != KeyText([32]byte{1}) {
 		t.Fatal(err, told)
 	}
 	receives(t, port, "peer", host)
@@ -307,15 +303,15 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 func TestDatagramsOfTheMeshAreDropped(t *testing.T) {
 	r := newMeshRig(t)
 	r.formd()
-	at, _ := r.shim.mesh.table.virtualAddress(addrPort("203.0.113.9:4242"))
+	at, _ := r.mesh.table.virtualAddress(addrPort("203.0.113.9:4242"))
 	frame := fromGuest("x", at)
 	for range 3 * maxMeshQueue {
-		if !r.shim.mesh.interceptFrame(slices.Clone(frame)) {
+		if !r.mesh.interceptFrame(slices.Clone(frame)) {
 			t.Fatal("a mesh frame was not intercepted while formd was not reading")
 		}
 	}
 	next := r.formd()
-	if !r.shim.mesh.interceptFrame(slices.Clone(frame)) {
+	if !r.mesh.interceptFrame(slices.Clone(frame)) {
 		t.Fatal("a mesh frame was not intercepted after a new formd connected")
 	}
 	receives(t, next, "x", addrPort("203.0.113.9:4242"))

@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"context"
@@ -44,7 +44,7 @@ func (n *nicWriter) DeliverNetworkPacket(_ tcpip.NetworkProtocolNumber, pkt *sta
 
 // guestStack is a network with a guest on it that has a TCP/IP stack, and whose
 // outgoing connections all lead to the loopback addresses given.
-func guestStack(t *testing.T, limits forwardLimits, outside map[string]string) (*network, *stack.Stack) {
+func guestStack(t *testing.T, limits forwardLimits, outside map[string]string) (*Network, *stack.Stack) {
 	t.Helper()
 	n, err := newNetwork(limits, nil, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -64,17 +64,17 @@ func guestStack(t *testing.T, limits forwardLimits, outside map[string]string) (
 func noHost() ([]netip.Prefix, error) { return nil, nil }
 
 // guestOn is the TCP/IP stack of a guest on n.
-func guestOn(t *testing.T, n *network) *stack.Stack {
+func guestOn(t *testing.T, n *Network) *stack.Stack {
 	t.Helper()
 	host, nic := net.Pipe()
 	served := make(chan error, 1)
-	go func() { served <- n.serve(context.Background(), host) }()
+	go func() { served <- n.Serve(context.Background(), host) }()
 
 	s := stack.New(stack.Options{
 		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, arp.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},
 	})
-	link, err := tap.NewLinkEndpoint(false, mtu, macAddress, guest.Address, nil)
+	link, err := tap.NewLinkEndpoint(false, mtu, GuestMAC, guest.Address, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -199,7 +199,7 @@ func echoed(c net.Conn, wait time.Duration) bool {
 // Flows above the limit are dropped until an older flow is idle. Active flows stay.
 func TestUDPFlowsAreBounded(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 3, udpIdle: time.Second}, echoes(t))
-	defer n.close()
+	defer n.Close()
 	var flows []net.Conn
 	for port := range uint16(4) {
 		to := somewhere(1000 + port)
@@ -228,7 +228,7 @@ func TestUDPFlowsAreBounded(t *testing.T) {
 
 func TestTCPConnectionsAreBounded(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 2, udp: 1, udpIdle: time.Second}, echoes(t))
-	defer n.close()
+	defer n.Close()
 	open := func() (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
@@ -290,7 +290,7 @@ func TestClosingTheNetworkLeavesNothing(t *testing.T) {
 			closed := make(chan struct{})
 			go func() {
 				defer close(closed)
-				n.close()
+				n.Close()
 			}()
 			select {
 			case <-closed:
@@ -314,7 +314,7 @@ func TestHalfOpenConnectionDoesNotBlockClose(t *testing.T) {
 	n.forward.host = noHost
 	host, nic := net.Pipe()
 	served := make(chan error, 1)
-	go func() { served <- n.serve(context.Background(), host) }()
+	go func() { served <- n.Serve(context.Background(), host) }()
 	go func() { _, _ = io.Copy(io.Discard, nic) }()
 	frame := make([]byte, 14+20+20)
 	gateway, err := net.ParseMAC(gatewayMAC)
@@ -335,7 +335,7 @@ func TestHalfOpenConnectionDoesNotBlockClose(t *testing.T) {
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
-		n.close()
+		n.Close()
 	}()
 	select {
 	case <-closed:

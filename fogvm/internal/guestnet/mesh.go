@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"context"
@@ -13,9 +13,9 @@ import (
 // maxMeshQueue limits the guest's datagrams that wait for formd. Further ones are dropped.
 const maxMeshQueue = 512
 
-// shimMesh relays mesh datagrams between the guest's NIC and formd. It outlives both QEMU and
+// Mesh relays mesh datagrams between the guest's NIC and formd. It outlives both QEMU and
 // formd, and drops datagrams for a side that is absent. The zero value is ready to use.
-type shimMesh struct {
+type Mesh struct {
 	mu    sync.Mutex
 	table addressTable
 	wire  *frameWriter     // nil while QEMU is not running
@@ -33,14 +33,14 @@ type meshOut struct {
 	to netip.AddrPort
 }
 
-func (m *shimMesh) setWriter(w *frameWriter) {
+func (m *Mesh) setWriter(w *frameWriter) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.wire = w
 }
 
 // interceptFrame takes ownership of a frame for the mesh, and then returns true. It never blocks.
-func (m *shimMesh) interceptFrame(frame []byte) bool {
+func (m *Mesh) interceptFrame(frame []byte) bool {
 	if !isForMesh(frame) {
 		return false
 	}
@@ -61,7 +61,7 @@ func (m *shimMesh) interceptFrame(frame []byte) bool {
 	return true
 }
 
-func (m *shimMesh) deliverToGuest(buf, b []byte, from netip.AddrPort) []byte {
+func (m *Mesh) deliverToGuest(buf, b []byte, from netip.AddrPort) []byte {
 	m.mu.Lock()
 	at, ok := m.table.virtualAddress(from)
 	w := m.wire
@@ -75,7 +75,7 @@ func (m *shimMesh) deliverToGuest(buf, b []byte, from netip.AddrPort) []byte {
 }
 
 // setLocations stores the addresses of peers, and returns them translated to virtual addresses.
-func (m *shimMesh) setLocations(where []MeshLocation) []guest.Location {
+func (m *Mesh) setLocations(where []MeshLocation) []guest.Location {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	reals := make([]netip.AddrPort, len(where))
@@ -86,20 +86,21 @@ func (m *shimMesh) setLocations(where []MeshLocation) []guest.Location {
 	m.where = nil
 	for _, l := range where {
 		if at, ok := m.table.virtualAddress(l.At); ok {
-			m.where = append(m.where, guest.Location{Key: keyText(l.Key), At: at})
+			m.where = append(m.where, guest.Location{Key: KeyText(l.Key), At: at})
 		}
 	}
 	return m.where
 }
 
-func (m *shimMesh) currentLocations() []guest.Location {
+// Locations returns the virtual addresses of the guest's peers.
+func (m *Mesh) Locations() []guest.Location {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.where
 }
 
 // attachFormd makes c the only connection from formd.
-func (m *shimMesh) attachFormd(c net.Conn) *meshQueue {
+func (m *Mesh) attachFormd(c net.Conn) *meshQueue {
 	q := &meshQueue{c, make(chan meshOut, maxMeshQueue)}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -110,7 +111,7 @@ func (m *shimMesh) attachFormd(c net.Conn) *meshQueue {
 	return q
 }
 
-func (m *shimMesh) detachFormd(q *meshQueue) {
+func (m *Mesh) detachFormd(q *meshQueue) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.port == q {
@@ -118,10 +119,12 @@ func (m *shimMesh) detachFormd(q *meshQueue) {
 	}
 }
 
-func (s *shim) serveMesh(ctx context.Context, c *lineConn) {
-	q := s.mesh.attachFormd(c) // before the reply, so that no datagram after it is lost
-	defer s.mesh.detachFormd(q)
-	if !s.sendReply(c, nil) {
+// Serve relays the frames of formd's MeshPort on c, until c ends or another call replaces it. It
+// first calls reply, and returns if that fails. It calls located with each new list of peers.
+func (m *Mesh) Serve(ctx context.Context, c net.Conn, reply func() bool, located func([]guest.Location)) {
+	q := m.attachFormd(c) // before the reply, so that no datagram after it is lost
+	defer m.detachFormd(q)
+	if !reply() {
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -150,28 +153,9 @@ func (s *shim) serveMesh(ctx context.Context, c *lineConn) {
 		case err != nil:
 			return
 		case from.IsValid():
-			buf = s.mesh.deliverToGuest(buf, b, from)
+			buf = m.deliverToGuest(buf, b, from)
 		default:
-			s.sendLocations(s.mesh.setLocations(where))
+			located(m.setLocations(where))
 		}
 	}
-}
-
-// sendLocations does nothing without an agent, which gets the locations when it connects.
-func (s *shim) sendLocations(where []guest.Location) {
-	agent, err := s.connectedAgent()
-	if err != nil {
-		return
-	}
-	if err := agent.Locate(where); err != nil {
-		s.log.Warn("cannot send the addresses of peers to the guest", "err", err)
-	}
-}
-
-func (s *shim) openStatementStream() (net.Conn, error) {
-	agent, err := s.connectedAgent()
-	if err != nil {
-		return nil, err
-	}
-	return agent.Mesh()
 }

@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"context"
@@ -39,10 +39,10 @@ var dhcpFrames = []bpf.Instruction{
 	bpf.RetConstant{Val: 0},
 }
 
-// leaseWatch learns the guest's address by watching DHCP on the tap device, because the guest's own
+// LeaseWatch learns the guest's address by watching DHCP on the tap device, because the guest's own
 // report cannot be trusted. It allows the guest to send from that address only.
-type leaseWatch struct {
-	card *bridgeCard
+type LeaseWatch struct {
+	card *Card
 	conn *packet.Conn
 	mac  net.HardwareAddr
 	// onChange receives each new address, or the reason why there is none.
@@ -53,12 +53,13 @@ type leaseWatch struct {
 	asked   bool // the guest's request is still unanswered
 }
 
-func (c *bridgeCard) watchLease(onChange func(netip.Prefix, string)) (*leaseWatch, error) {
+// WatchLease starts to record the DHCP packets of an open card. Run must follow.
+func (c *Card) WatchLease(onChange func(netip.Prefix, string)) (*LeaseWatch, error) {
 	filter, err := bpf.Assemble(dhcpFrames)
 	if err != nil {
 		return nil, err
 	}
-	mac, err := net.ParseMAC(c.macAddress(guestSide))
+	mac, err := net.ParseMAC(c.GuestMAC())
 	if err != nil {
 		return nil, err
 	}
@@ -70,10 +71,11 @@ func (c *bridgeCard) watchLease(onChange func(netip.Prefix, string)) (*leaseWatc
 	if err != nil {
 		return nil, fmt.Errorf("watch DHCP on %s: %w", c.tapName(), err)
 	}
-	return &leaseWatch{card: c, conn: conn, mac: mac, onChange: onChange}, nil
+	return &LeaseWatch{card: c, conn: conn, mac: mac, onChange: onChange}, nil
 }
 
-func (w *leaseWatch) run(ctx context.Context) error {
+// Run follows the lease until ctx ends or the card disappears.
+func (w *LeaseWatch) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { w.conn.Close() })
 	defer stop()
 	defer w.conn.Close()
@@ -96,7 +98,7 @@ func (w *leaseWatch) run(ctx context.Context) error {
 }
 
 // handlePacket handles one untrusted packet.
-func (w *leaseWatch) handlePacket(frame []byte) error {
+func (w *LeaseWatch) handlePacket(frame []byte) error {
 	payload, err := guest.DHCPPayload(frame)
 	if err != nil {
 		return nil
@@ -127,13 +129,13 @@ func (w *leaseWatch) handlePacket(frame []byte) error {
 }
 
 // handleTimeout withdraws the address: no server answered, or the guest did not renew its lease.
-func (w *leaseWatch) handleTimeout() error {
+func (w *LeaseWatch) handleTimeout() error {
 	w.asked = false
 	return errors.Join(w.conn.SetReadDeadline(time.Time{}),
 		w.setAddress(netip.Prefix{}, fmt.Sprintf("no DHCP server answers on %s, so the guest has no address there", w.card.Bridge)))
 }
 
-func (w *leaseWatch) setAddress(address netip.Prefix, problem string) error {
+func (w *LeaseWatch) setAddress(address netip.Prefix, problem string) error {
 	if address != w.address {
 		if err := runNFT(w.card.addressRules(address.Addr())); err != nil {
 			return err

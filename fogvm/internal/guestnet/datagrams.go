@@ -1,7 +1,6 @@
-package fogvm
+package guestnet
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -20,7 +19,8 @@ import (
 // maxUDP is the largest UDP payload over IPv4.
 const maxUDP = 1<<16 - 1 - 20 - 8
 
-func (n *network) dialUDP(port int) (net.Conn, error) {
+// DialUDP opens a flow to a port of the guest.
+func (n *Network) DialUDP(port int) (net.Conn, error) {
 	if port < 1 || port > 65535 {
 		return nil, fmt.Errorf("port %d: want 1 to 65535", port)
 	}
@@ -35,9 +35,9 @@ func (n *network) dialUDP(port int) (net.Conn, error) {
 // datagramIdle ends a silent UDP flow into the guest, whose client may have disappeared.
 const datagramIdle = 5 * time.Minute
 
-// relayDatagrams copies datagrams between a UDP flow and a stream, where each has a two-byte length
+// RelayDatagrams copies datagrams between a UDP flow and a stream, where each has a two-byte length
 // prefix. It closes both when either ends.
-func relayDatagrams(stream, flow net.Conn) {
+func RelayDatagrams(stream, flow net.Conn) {
 	var both sync.WaitGroup
 	move := func(next func() error) {
 		defer panics.Contain(panics.Packet, nil)
@@ -80,11 +80,4 @@ func relayDatagrams(stream, flow net.Conn) {
 		})
 	})
 	both.Wait()
-}
-
-// DialUDP opens a UDP flow to a port of the guest. On the returned stream each datagram has a
-// two-byte big-endian length prefix. DialUDP cannot tell whether anything listens on the port. The
-// flow ends after five minutes without a datagram to the guest.
-func (m *Manager) DialUDP(ctx context.Context, id string, port int) (net.Conn, error) {
-	return m.openStream(ctx, id, shimRequest{Op: opDialUDP, Port: port})
 }

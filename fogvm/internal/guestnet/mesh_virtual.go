@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"cmp"

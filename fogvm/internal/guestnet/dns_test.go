@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"context"
@@ -49,7 +49,7 @@ func TestDNSQueriesAreBounded(t *testing.T) {
 	// Each query is a few goroutines in Go's resolver. Those of refused queries end soon.
 	testwait.Until(t, 10*time.Second, "the goroutines of refused queries exit", func() bool { return runtime.NumGoroutine()-before <= 8*maxQueries })
 	start := time.Now()
-	n.close()
+	n.Close()
 	if took := time.Since(start); took > 3*time.Second {
 		t.Errorf("closing took %s", took)
 	}
@@ -57,7 +57,7 @@ func TestDNSQueriesAreBounded(t *testing.T) {
 
 // hostResolver installs a test name server. shop.test has an address, mail.test has only a mail
 // server, and broken.test fails.
-func hostResolver(t *testing.T, n *network) {
+func hostResolver(t *testing.T, n *Network) {
 	t.Helper()
 	pc, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -97,7 +97,7 @@ func hostResolver(t *testing.T, n *network) {
 // Only a name that does not exist gives NXDOMAIN, because mail servers bounce mail for those.
 func TestGuestsGetTheNameServersAnswer(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 1, udpIdle: time.Second}, nil)
-	defer n.close()
+	defer n.Close()
 	hostResolver(t, n)
 	zone := "mesh.test"
 	n.names.meshZone.Store(&zone)

@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"bytes"
@@ -88,7 +88,7 @@ func TestMayReach(t *testing.T) {
 // tenant is a guest of a host at 203.0.113.5/24, in a network namespace with one LAN neighbour.
 // Every address echoes.
 type tenant struct {
-	*network
+	*Network
 	t     *testing.T
 	ns    *wgtest.Namespace
 	stack *stack.Stack
@@ -108,10 +108,10 @@ func newTenant(t *testing.T, allowed ...string) *tenant {
 	listen(t, x.ns)
 	listen(t, lan)
 	var err error
-	if x.network, err = newNetwork(defaultLimits, mustParsePrefixes(allowed...), slog.New(slog.NewTextHandler(&x.log, nil))); err != nil {
+	if x.Network, err = newNetwork(defaultLimits, mustParsePrefixes(allowed...), slog.New(slog.NewTextHandler(&x.log, nil))); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(x.close)
+	t.Cleanup(x.Close)
 	x.forward.dial = func(ctx context.Context, network, address string) (c net.Conn, err error) {
 		err = x.ns.Do(func() (err error) {
 			c, err = (&net.Dialer{}).DialContext(ctx, network, address)
@@ -126,7 +126,7 @@ func newTenant(t *testing.T, allowed ...string) *tenant {
 		})
 		return all, err
 	}
-	x.stack = guestOn(t, x.network)
+	x.stack = guestOn(t, x.Network)
 	return x
 }
 
@@ -222,11 +222,11 @@ func TestGuestReachesOnlyAllowedNetworks(t *testing.T) {
 }
 
 // syn returns the flags that answer a handmade SYN; a kernel sends none to its own address.
-func syn(t *testing.T, n *network, to string) header.TCPFlags {
+func syn(t *testing.T, n *Network, to string) header.TCPFlags {
 	t.Helper()
 	host, nic := net.Pipe()
 	served := make(chan error, 1)
-	go func() { served <- n.serve(context.Background(), host) }()
+	go func() { served <- n.Serve(context.Background(), host) }()
 	defer func() {
 		nic.Close()
 		<-served
@@ -296,13 +296,13 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer other.close()
+	defer other.Close()
 	l, err := gonet.ListenTCP(guestOn(t, other), tcpip.FullAddress{Port: echoPort}, ipv4.ProtocolNumber)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if c, err := other.dialTCP(t.Context(), echoPort); err != nil {
+	if c, err := other.DialTCP(t.Context(), echoPort); err != nil {
 		t.Fatalf("the other guest does not answer its own host: %v", err)
 	} else {
 		c.Close()
@@ -311,7 +311,7 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer spoof.close()
+	defer spoof.Close()
 	spoof.forward.dial, spoof.forward.host = x.forward.dial, x.forward.host
 	if got := syn(t, spoof, guest.Address); got&header.TCPFlagSyn != 0 {
 		t.Errorf("a SYN to the address that all guests share was accepted: flags %v", got)
@@ -336,13 +336,13 @@ func TestGuestReachesNoLoopback(t *testing.T) {
 		if got := syn(t, n, a); got&header.TCPFlagSyn != 0 {
 			t.Errorf("%s answers %v", a, got)
 		}
-		n.close()
+		n.Close()
 	}
 }
 
 func TestEgressRulesApplyToUDP(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 8, udpIdle: time.Minute}, echoes(t))
-	defer n.close()
+	defer n.Close()
 	for address, want := range map[string]bool{"8.8.8.8": true, "192.168.1.1": false, "169.254.169.254": false, "198.18.0.1": false} {
 		to := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(netip.MustParseAddr(address).As4()), Port: 53}
 		c, err := gonet.DialUDP(s, nil, &to, ipv4.ProtocolNumber)

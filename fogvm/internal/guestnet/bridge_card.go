@@ -1,4 +1,4 @@
-package fogvm
+package guestnet
 
 import (
 	"errors"
@@ -15,7 +15,8 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-type bridgeCard struct {
+// Card is a guest's network card on a bridge. It is saved in the VM's definition.
+type Card struct {
 	Bridge string       `json:"bridge"`
 	Number string       `json:"number"` // ten hexadecimal digits, unique to this guest
 	Mesh   netip.Prefix `json:"mesh,omitzero"`
@@ -28,7 +29,7 @@ const (
 	hostSide = "fe"
 )
 
-func (c *bridgeCard) macAddress(side string) string {
+func (c *Card) macAddress(side string) string {
 	all := side + c.Number
 	parts := make([]string, 0, 6)
 	for ; all != ""; all = all[2:] {
@@ -37,30 +38,34 @@ func (c *bridgeCard) macAddress(side string) string {
 	return strings.Join(parts, ":")
 }
 
-// tapName returns the name of the host's tap device, and of the card's nftables tables.
-func (c *bridgeCard) tapName() string { return "formd" + c.Number }
+// GuestMAC returns the MAC address that the guest must use.
+func (c *Card) GuestMAC() string { return c.macAddress(guestSide) }
 
-type openCard struct {
-	*bridgeCard
-	tap *os.File // the device disappears when its last descriptor closes
+// tapName returns the name of the host's tap device, and of the card's nftables tables.
+func (c *Card) tapName() string { return "formd" + c.Number }
+
+// OpenCard is a Card whose tap device and rules exist.
+type OpenCard struct {
+	*Card
+	Tap *os.File // the device disappears when its last descriptor closes
 }
 
-// open creates the card and attaches it to the bridge. Its rules let the LAN reach the ports in
+// Open creates the card and attaches it to the bridge. Its rules let the LAN reach the ports in
 // expose, and let the guest connect to the networks in allowed.
-func (c *bridgeCard) open(expose []guest.Port, allowed []netip.Prefix) (*openCard, error) {
+func (c *Card) Open(expose []guest.Port, allowed []netip.Prefix) (*OpenCard, error) {
 	tap, err := openTap(c.tapName())
 	if err != nil {
 		return nil, err
 	}
-	out := &openCard{c, tap}
+	out := &OpenCard{c, tap}
 	if err := c.attachToBridge(expose, allowed); err != nil {
-		return nil, errors.Join(err, out.close())
+		return nil, errors.Join(err, out.Close())
 	}
 	return out, nil
 }
 
 // attachToBridge installs the rules first, so that they apply from the first frame.
-func (c *bridgeCard) attachToBridge(expose []guest.Port, allowed []netip.Prefix) error {
+func (c *Card) attachToBridge(expose []guest.Port, allowed []netip.Prefix) error {
 	if err := runNFT(c.rules(expose, allowed)); err != nil {
 		return err
 	}
@@ -94,7 +99,7 @@ func openTap(name string) (*os.File, error) {
 
 // makeBridgePort adds the tap device to the bridge. MAC learning is off, or the guest could attract
 // the traffic of other hosts by using their addresses.
-func (c *bridgeCard) makeBridgePort(bridge netlink.Link) error {
+func (c *Card) makeBridgePort(bridge netlink.Link) error {
 	tap, err := netlink.LinkByName(c.tapName())
 	if err != nil {
 		return err
@@ -103,7 +108,7 @@ func (c *bridgeCard) makeBridgePort(bridge netlink.Link) error {
 	if err != nil {
 		return err
 	}
-	inside, err := net.ParseMAC(c.macAddress(guestSide))
+	inside, err := net.ParseMAC(c.GuestMAC())
 	if err != nil {
 		return err
 	}
@@ -128,15 +133,17 @@ func (c *bridgeCard) makeBridgePort(bridge netlink.Link) error {
 	return nil
 }
 
-func (o *openCard) close() error {
-	err := o.tap.Close()
+// Close removes the tap device and the rules.
+func (o *OpenCard) Close() error {
+	err := o.Tap.Close()
 	if errors.Is(err, os.ErrClosed) {
 		err = nil // it was handed to QEMU
 	}
-	return errors.Join(err, o.removeRules())
+	return errors.Join(err, o.RemoveRules())
 }
 
-func (c *bridgeCard) removeRules() error { return runNFT(c.deleteRulesCommands()) }
+// RemoveRules deletes the card's rules, if they exist.
+func (c *Card) RemoveRules() error { return runNFT(c.deleteRulesCommands()) }
 
 // runNFT applies the commands atomically.
 func runNFT(commands string) error {
@@ -144,7 +151,13 @@ func runNFT(commands string) error {
 	cmd.Stdin = strings.NewReader(commands)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("nft: %w: %s", err, lastLine(string(out), "rror"))
+		why := ""
+		for line := range strings.Lines(string(out)) { // the other lines repeat the commands
+			if strings.Contains(line, "rror") {
+				why = strings.TrimSpace(line)
+			}
+		}
+		return fmt.Errorf("nft: %w: %s", err, why)
 	}
 	return nil
 }
