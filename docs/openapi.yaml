@@ -130,6 +130,11 @@ paths:
       summary: Changes of the caller's instances, as server-sent events (owner's session only)
       parameters: [{name: instance, in: query, schema: {type: string}}]
       responses: {"200": {description: events, content: {text/event-stream: {schema: {$ref: "#/components/schemas/Event"}}}}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/events/status:
+    get:
+      summary: "For waiting: a server-sent event at once, and another whenever an instance's status, its replicas or the holders of its pack change (unix socket, or a session)"
+      parameters: [{name: instance, in: query, description: "the instance's ID; without it, any instance", schema: {type: string}}]
+      responses: {"200": {description: events of the kind status.changed, content: {text/event-stream: {schema: {$ref: "#/components/schemas/Event"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/history:
     get:
       summary: The node's history, oldest first, as server-sent events (the unix socket sees all events; an owner's session sees those about its instances and about nodes)
@@ -609,7 +614,7 @@ components:
       type: object
       properties:
         time: {type: string, format: date-time}
-        kind: {enum: [instance.created, instance.changed, instance.deleted, replica.phase, replica.gone]}
+        kind: {enum: [instance.created, instance.changed, instance.deleted, replica.phase, replica.gone, status.changed]}
         instance: {type: string}
         node: {type: string}
         slot: {type: integer}

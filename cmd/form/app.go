@@ -5,12 +5,10 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/charmbracelet/huh"
@@ -18,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -39,12 +38,12 @@ type app struct {
 	parsed        bool   // the command line was accepted, so later errors are not usage errors
 	openedKey     ed25519.PrivateKey
 	typedPassword string                // set if the user typed the key's password
-	usedTicket    *stmt.Ticket          // of the latest connection; nil if it used none
 	via           via                   // --via of the commands that connect to guests
-	nodeNames     func() crdt.NodeNames // from the latest connection; nil before the first
+	store         *client.Store         // nil until it is needed
+	client        *client.Client        // nil before the first connection
+	nodeNames     func(stmt.Key) string // nil before the first connection
 
 	assumeYes bool // use the defaults instead of asking
-	anyOwner  bool // on a node's own socket, also match the names of other owners' instances
 }
 
 type globalFlags struct {
@@ -147,66 +146,66 @@ func (a *app) chooseRoute(k kit.Config, t *stmt.Ticket) (socket string, peers []
 	return socket, peers, nil
 }
 
-// swarmRoute lists the ways into the swarm: first a daemon's socket, if set, then peers.
-type swarmRoute struct {
-	socket string
-	peers  []string
-	ticket *stmt.Ticket // may be nil
-}
-
-func (a *app) findRoute() (w swarmRoute, err error) {
+func (a *app) findRoute() (w swarm.Route, err error) {
 	k, err := a.loadKit()
 	if err != nil {
 		return w, err
 	}
-	if w.ticket, err = a.findTicket(k); err != nil {
+	if w.Ticket, err = a.findTicket(k); err != nil {
 		return w, err
 	}
-	if w.socket, w.peers, err = a.chooseRoute(k, w.ticket); err != nil {
+	if w.Socket, w.Peers, err = a.chooseRoute(k, w.Ticket); err != nil {
 		return w, err
 	}
-	w.peers, w.ticket, err = expandTickets(w.peers, w.ticket)
+	w.Peers, w.Ticket, err = expandTickets(w.Peers, w.Ticket)
 	return w, err
 }
 
-// dial connects by the socket, or else by the peers. It calls note when it falls back to the peers.
-func (w swarmRoute) dial(ctx context.Context, cfg swarm.Config, note func(format string, args ...any)) (*swarm.Conn, error) {
-	cfg.Ticket = w.ticket
-	if w.socket != "" {
-		cfg.API = w.socket
-		c, err := swarm.Dial(ctx, cfg)
-		if err == nil || len(w.peers) == 0 || ctx.Err() != nil {
-			return c, err
-		}
-		note("no formd answers on %s; trying the kit's hosts", w.socket)
+// connect returns the client of this run of form. It connects at the first call; run closes it.
+func (a *app) connect(ctx context.Context) (*client.Client, error) {
+	if a.client != nil {
+		return a.client, nil
 	}
-	cfg.API, cfg.Peers = "", w.peers
-	return swarm.Dial(ctx, cfg)
-}
-
-// connect opens a connection to the swarm. If packs is not nil, the connection serves its blocks to
-// peers and can fetch into it.
-func (a *app) connect(ctx context.Context, packs *store.Store) (*swarm.Conn, error) {
-	w, err := a.findRoute()
+	route, err := a.findRoute()
 	if err != nil {
 		return nil, err
 	}
-	task := a.p.Start("connecting")
-	defer task.Done()
-	a.usedTicket = w.ticket
-	speaksFor, err := a.ownerFromEnv()
+	actsFor, err := a.ownerFromEnv()
 	if err != nil {
 		return nil, err
 	}
-	cfg := swarm.Config{Key: a.openKey, Owner: speaksFor, Logger: a.logger()}
-	if packs != nil {
-		cfg.Blocks, cfg.Source = packs.Blocks(), packs.Source()
-	}
-	c, err := w.dial(ctx, cfg, a.p.Note)
+	c, err := client.Dial(ctx, client.Config{
+		Route: route, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), Store: a.packStore(), Logger: a.logger(),
+	})
 	if err == nil {
-		a.nodeNames = sync.OnceValue(func() crdt.NodeNames { return fetchNodeNames(ctx, c) })
+		a.client, a.nodeNames = c, func(k stmt.Key) string { return c.NodeName(ctx, k) }
 	}
 	return c, err
+}
+
+func (a *app) withSwarm(ctx context.Context, f func(*client.Client) error) error {
+	c, err := a.connect(ctx)
+	if err != nil {
+		return err
+	}
+	return f(c)
+}
+
+func (a *app) packStore() *client.Store {
+	if a.store == nil {
+		a.store = &client.Store{Dir: a.kitDir().Store(), Logger: a.logger()}
+	}
+	return a.store
+}
+
+func (a *app) withStore(ctx context.Context, f func(*store.Store) error) error {
+	return a.packStore().Use(ctx, f)
+}
+
+func (a *app) withStoreAndSwarm(ctx context.Context, f func(*store.Store, *client.Client) error) error {
+	return a.withStore(ctx, func(s *store.Store) error {
+		return a.withSwarm(ctx, func(c *client.Client) error { return f(s, c) })
+	})
 }
 
 // expandTickets replaces each ticket among peers with the addresses in it.
@@ -234,23 +233,14 @@ func expandTickets(peers []string, t *stmt.Ticket) ([]string, *stmt.Ticket, erro
 	return out, t, nil
 }
 
-func (a *app) withSwarm(ctx context.Context, f func(*swarm.Conn) error) (err error) {
-	c, err := a.connect(ctx, nil)
-	if err != nil {
-		return err
-	}
-	defer closeKeepingError(c, &err)
-	return f(c)
-}
-
 // withInstance connects, resolves arg to an instance and calls f.
-func (a *app) withInstance(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance, instanceRef) error) error {
-	h, err := parseRef(arg)
+func (a *app) withInstance(ctx context.Context, arg string, f func(*client.Client, api.Instance, client.Ref) error) error {
+	h, err := client.ParseRef(arg)
 	if err != nil {
 		return err
 	}
-	return a.withSwarm(ctx, func(c *swarm.Conn) error {
-		i, h, err := a.findInstance(ctx, c, h)
+	return a.withSwarm(ctx, func(c *client.Client) error {
+		i, h, err := c.Find(ctx, h)
 		if err != nil {
 			return err
 		}
@@ -260,12 +250,12 @@ func (a *app) withInstance(ctx context.Context, arg string, f func(*swarm.Conn, 
 
 // withWholeInstance is withInstance for commands that act on all replicas. It refuses a replica or
 // a user in arg, which the command would ignore.
-func (a *app) withWholeInstance(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance) error) error {
-	if _, err := parseWholeRef(arg); err != nil {
+func (a *app) withWholeInstance(ctx context.Context, arg string, f func(*client.Client, api.Instance) error) error {
+	if _, err := client.ParseWholeRef(arg); err != nil {
 		return err
 	}
-	return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
-		if err := h.requireWhole(); err != nil {
+	return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
+		if err := h.RequireWhole(); err != nil {
 			return err
 		}
 		return f(c, i)
@@ -280,54 +270,14 @@ func closeKeepingError(c io.Closer, err *error) {
 }
 
 // withAuthor connects and calls f with the Author that signs for the owner.
-func (a *app) withAuthor(ctx context.Context, f func(*swarm.Conn, *crdt.Author) error) error {
-	return a.withSwarm(ctx, func(c *swarm.Conn) error {
-		au, err := a.loadAuthor(ctx, c)
+func (a *app) withAuthor(ctx context.Context, f func(*client.Client, *crdt.Author) error) error {
+	return a.withSwarm(ctx, func(c *client.Client) error {
+		au, err := c.LoadAuthor(ctx)
 		if err != nil {
 			return err
 		}
 		return f(c, au)
 	})
-}
-
-// Time limits for getting the store's lock: per attempt, and in total.
-const (
-	lockTry  = 500 * time.Millisecond
-	lockWait = 5 * time.Minute
-)
-
-// openStore opens the user's pack store. Several form processes can share it, so a build blocks
-// nobody. Older versions lock the store exclusively; openStore waits up to lockWait for them.
-func (a *app) openStore(ctx context.Context) (*store.Store, error) {
-	d := a.kitDir()
-	if err := os.MkdirAll(d.Data, 0o700); err != nil {
-		return nil, fmt.Errorf("packs: %w", err)
-	}
-	for waited := time.Duration(0); ; waited += lockTry {
-		// GC runs only when no other process has the store open, so recent images need no grace
-		// period.
-		s, err := store.Open(store.Config{Dir: d.Store(), Shared: true, Grace: time.Nanosecond, LockWait: lockTry, Logger: a.logger()})
-		switch {
-		case err == nil:
-			return s, nil
-		case !errors.Is(err, store.ErrLocked) || waited >= lockWait:
-			return nil, fmt.Errorf("open %s: %w", d.Store(), err)
-		case waited == 0:
-			a.p.Note("another form process is using the pack store; waiting at most %s", lockWait)
-		}
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
-		}
-	}
-}
-
-func (a *app) withStore(ctx context.Context, f func(*store.Store) error) (err error) {
-	s, err := a.openStore(ctx)
-	if err != nil {
-		return err
-	}
-	defer closeKeepingError(s, &err)
-	return f(s)
 }
 
 // confirm asks the question in title. It returns true without asking if yes is set or there is no
@@ -344,16 +294,4 @@ func (a *app) confirm(ctx context.Context, title, do, leave string, yes bool) (b
 		a.p.Note("nothing was done")
 	}
 	return yes, nil
-}
-
-// withStoreAndSwarm calls f with the store and a connection that serves it.
-func (a *app) withStoreAndSwarm(ctx context.Context, f func(*store.Store, *swarm.Conn) error) error {
-	return a.withStore(ctx, func(s *store.Store) (err error) {
-		c, err := a.connect(ctx, s)
-		if err != nil {
-			return err
-		}
-		defer closeKeepingError(c, &err)
-		return f(s, c)
-	})
 }

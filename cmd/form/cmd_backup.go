@@ -18,8 +18,8 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -69,23 +69,23 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 	if o.out == "-" && cli.IsTerminal(a.stdout) {
 		return usererr.Errorf(api.ExitUsage, "a backup is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")
 	}
-	h, err := parseRef(arg)
+	h, err := client.ParseRef(arg)
 	if err != nil {
 		return err
 	}
-	return a.withStoreAndSwarm(ctx, func(s *store.Store, c *swarm.Conn) (err error) {
-		i, h, err := a.findInstance(ctx, c, h)
+	return a.withStoreAndSwarm(ctx, func(s *store.Store, c *client.Client) (err error) {
+		i, h, err := c.Find(ctx, h)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(a.requireOwner(i), requireOneReplica(i, h, "backup")); err != nil {
+		if err := errors.Join(c.RequireOwner(i), client.RequireOneReplica(i, h, "backup")); err != nil {
 			return err
 		}
 		return a.writeBackup(ctx, c, s, i, h, o)
 	})
 }
 
-func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, h instanceRef, o backupOptions) error {
+func (a *app) writeBackup(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, h client.Ref, o backupOptions) error {
 	owner, err := a.ownerKey()
 	if err != nil {
 		return err
@@ -94,7 +94,7 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 	if err != nil {
 		return err
 	}
-	root, err := a.ensurePack(ctx, c, s, id)
+	root, err := c.EnsurePack(ctx, s, id)
 	if err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 	for _, k := range volumesVariables {
 		delete(env, k)
 	}
-	m := backup.Manifest{Name: i.Name, Slot: max(h.slot, 0), Made: time.Now().UTC().Truncate(time.Second), Pack: i.Pack, Env: env, Replicas: i.Desired.Replicas}
+	m := backup.Manifest{Name: i.Name, Slot: max(h.Slot, 0), Made: time.Now().UTC().Truncate(time.Second), Pack: i.Pack, Env: env, Replicas: i.Desired.Replicas}
 	r, err := a.volumeReplica(i, m.Slot)
 	if err != nil {
 		return err
@@ -175,8 +175,8 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 }
 
 // noteOmittedSecrets names the secrets of an instance, which its backup does not contain.
-func (a *app) noteOmittedSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, file string) {
-	list, err := listSecrets(ctx, c, i)
+func (a *app) noteOmittedSecrets(ctx context.Context, c *client.Client, i api.Instance, file string) {
+	list, err := c.Secrets(ctx, i)
 	if err != nil { // the backup is complete, so this is no reason to fail
 		a.p.Note("%s omits any secrets of %s; to list them: form secret ls %[2]s", file, i.Name)
 		return
@@ -213,8 +213,8 @@ func (a *app) volumeReplica(i api.Instance, slot int) (api.Replica, error) {
 
 // dropBackups deletes the checkpoints of earlier backups, except the one named keep ("" means the
 // latest). It also keeps very recent ones, which another backup may be about to read.
-func (a *app) dropBackups(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, keep string) error {
-	list, err := disksOn(ctx, c, r.Node, i.ID)
+func (a *app) dropBackups(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, keep string) error {
+	list, err := c.DisksOn(ctx, r.Node, i.ID)
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
@@ -77,7 +78,7 @@ func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	a, c, _ := h.app()
 	i, err := c.API().Instance(t.Context(), id)
 	must(t, err)
-	if err := a.restoreVolumes(t.Context(), c, i, instanceRef{name: "db"}, b); err == nil || !strings.Contains(err.Error(), "there is no room") {
+	if err := a.restoreVolumes(t.Context(), c, i, client.Ref{Name: "db"}, b); err == nil || !strings.Contains(err.Error(), "there is no room") {
 		t.Errorf("restoreVolumes returned %v, want the node's reason for refusing", err)
 	}
 }

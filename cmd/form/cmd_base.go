@@ -12,9 +12,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -188,7 +188,7 @@ func (a *app) importBase(ctx context.Context, s *store.Store, arg string, o base
 	return id, arg, err
 }
 
-// baseSource is the packer.Swarm of form. It connects for each call.
+// baseSource is the packer.Swarm of form. It connects at the first call.
 type baseSource struct {
 	a     *app
 	store *store.Store
@@ -197,11 +197,10 @@ type baseSource struct {
 
 // Bases also trusts the publishers that a local formd trusts.
 func (b baseSource) Bases(ctx context.Context) (_ []api.Base, err error) {
-	c, err := b.a.connect(ctx, b.store)
+	c, err := b.a.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer closeKeepingError(c, &err)
 	trusted, err := b.a.trustedPublishers(b.trust)
 	if err != nil {
 		return nil, err
@@ -214,12 +213,11 @@ func (b baseSource) Bases(ctx context.Context) (_ []api.Base, err error) {
 }
 
 func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) (err error) {
-	c, err := b.a.connect(ctx, b.store)
+	c, err := b.a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeKeepingError(c, &err)
-	return b.a.fetchPack(ctx, c, b.store, id)
+	return c.FetchPack(ctx, b.store, id)
 }
 
 func (b baseSource) Explain(err error) (string, []string, int) { return b.a.explainError(err) }
@@ -232,7 +230,8 @@ func (a *app) trustedPublishers(more []string) ([]stmt.Key, error) {
 		return nil, err
 	}
 	var out []stmt.Key
-	if t := a.usedTicket; t != nil {
+	if a.client != nil && a.client.Ticket() != nil {
+		t := a.client.Ticket()
 		out = append(out, t.BasePublishers...)
 		if !t.Root.IsZero() {
 			out = append(out, t.Root)
@@ -250,16 +249,15 @@ func (a *app) trustedPublishers(more []string) ([]stmt.Key, error) {
 
 // checkCanPublish fails if publishBase would be refused. Call it before a build of several minutes.
 func (a *app) checkCanPublish(ctx context.Context, s *store.Store) (err error) {
-	c, err := a.connect(ctx, s)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeKeepingError(c, &err)
 	return a.checkLocalPublisher(ctx, c)
 }
 
 // checkLocalPublisher fails unless c leads to a local formd that accepts this user's packs.
-func (a *app) checkLocalPublisher(ctx context.Context, c *swarm.Conn) error {
+func (a *app) checkLocalPublisher(ctx context.Context, c *client.Client) error {
 	if !c.IsLocal() {
 		return usererr.Errorf(api.ExitNotAllowed, "--publish needs a formd on this machine").
 			Hint("name its socket with --api, for example: --api unix:///run/formd/api.sock")
@@ -270,15 +268,14 @@ func (a *app) checkLocalPublisher(ctx context.Context, c *swarm.Conn) error {
 
 // publishBase makes the local formd fetch a base from s and publish its name.
 func (a *app) publishBase(ctx context.Context, s *store.Store, name string, id cid.Cid) (err error) {
-	c, err := a.connect(ctx, s)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeKeepingError(c, &err)
 	if err := a.checkLocalPublisher(ctx, c); err != nil {
 		return err
 	}
-	if err := a.pushToEntry(ctx, c, id, "base"); err != nil {
+	if err := c.PushToEntry(ctx, id, "base"); err != nil {
 		return err
 	}
 	if _, err := c.API().ImportBase(ctx, api.BaseRequest{Name: name, CID: id.String()}); err != nil {

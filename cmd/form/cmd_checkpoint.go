@@ -14,8 +14,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 )
@@ -36,7 +36,7 @@ A checkpoint is lost if its node's disk is lost. To get a file, use form backup.
 		Args: argsBetween(1, 2, "an INSTANCE and at most one CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))
-			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *swarm.Conn, i api.Instance, slots []api.Replica) error {
+			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *client.Client, i api.Instance, slots []api.Replica) error {
 				for _, r := range slots {
 					if err := a.requestCheckpoint(cmd.Context(), c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form checkpoint create"}); err != nil {
 						return err
@@ -52,17 +52,17 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls INSTANCE", Aliases: []string{"list"}, Short: "list the checkpoints of an instance", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
-				if err := a.requireOwner(i); err != nil {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				if err := c.RequireOwner(i); err != nil {
 					return err
 				}
-				all, err := a.surveyDisks(cmd.Context(), c, i, false, surveyTimeout)
+				all, err := c.SurveyDisks(cmd.Context(), i, false, client.SurveyTimeout)
 				if err != nil {
 					return err
 				}
-				a.noteSilentNodes(all)
-				list := slices.DeleteFunc(all.disks, func(d nodeDisk) bool { return d.State != api.DiskCheckpoint })
-				return a.p.PrintResult(append([]nodeDisk{}, list...), func(w io.Writer) {
+				c.NoteSilentNodes(cmd.Context(), all)
+				list := slices.DeleteFunc(all.Disks, func(d client.NodeDisk) bool { return d.State != api.DiskCheckpoint })
+				return a.p.PrintResult(append([]client.NodeDisk{}, list...), func(w io.Writer) {
 					rows := [][]string{}
 					for _, d := range list {
 						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), formatTime(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), d.Reason})
@@ -83,7 +83,7 @@ current content of the volumes becomes a checkpoint too, so nothing is lost. The
 not change; to return to an earlier pack, use form manage rollback.`,
 		Args: argsBetween(2, 2, "an INSTANCE and a CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withVolumeReplicas(cmd.Context(), args[0], false, func(c *swarm.Conn, i api.Instance, slots []api.Replica) error {
+			return a.withVolumeReplicas(cmd.Context(), args[0], false, func(c *client.Client, i api.Instance, slots []api.Replica) error {
 				return a.restoreCheckpoint(cmd.Context(), c, i, slots, args[1], yes)
 			})
 		},
@@ -96,7 +96,7 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm INSTANCE[/N] CHECKPOINT", Short: "delete a checkpoint", Args: argsBetween(2, 2, "an INSTANCE and a CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *swarm.Conn, i api.Instance, slots []api.Replica) error {
+			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *client.Client, i api.Instance, slots []api.Replica) error {
 				if _, err := a.requestCheckpoints(cmd.Context(), c, i, slots, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: args[1]}); err != nil {
 					return err
 				}
@@ -108,15 +108,15 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 
 // withVolumeReplicas calls f with the replicas that arg names: one or all of one of the user's
 // instances. If stopped is true and none runs, f gets the stopped ones, which have volumes too.
-func (a *app) withVolumeReplicas(ctx context.Context, arg string, stopped bool, f func(*swarm.Conn, api.Instance, []api.Replica) error) error {
-	return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
-		if err := a.requireOwner(i); err != nil {
+func (a *app) withVolumeReplicas(ctx context.Context, arg string, stopped bool, f func(*client.Client, api.Instance, []api.Replica) error) error {
+	return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
+		if err := c.RequireOwner(i); err != nil {
 			return err
 		}
-		slots, err := reachableReplicas(i, h)
+		slots, err := client.ReachableReplicas(i, h)
 		if err != nil && stopped {
 			slots = slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool {
-				return r.Phase != string(crdt.ClaimStopped) || r.Live == "dead" || h.slot >= 0 && r.Slot != h.slot
+				return r.Phase != string(crdt.ClaimStopped) || r.Live == "dead" || h.Slot >= 0 && r.Slot != h.Slot
 			})
 		}
 		if len(slots) == 0 {
@@ -128,7 +128,7 @@ func (a *app) withVolumeReplicas(ctx context.Context, arg string, stopped bool, 
 
 // requestCheckpoint sends req to a replica's node. It matches on phrases in formd's errors, so
 // every version of formd must keep them.
-func (a *app) requestCheckpoint(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, req api.CheckpointRequest) error {
+func (a *app) requestCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, req api.CheckpointRequest) error {
 	node, err := c.APIOf(ctx, r.Node)
 	if err == nil {
 		req.Slot = r.Slot
@@ -137,27 +137,27 @@ func (a *app) requestCheckpoint(ctx context.Context, c *swarm.Conn, i api.Instan
 	switch {
 	case err == nil:
 		return nil
-	case r.Live == "dead" && (a.exitCode(err) == api.ExitTimeout || a.exitCode(err) == api.ExitUnreachable):
-		return a.explainSilentNode(i, r, err)
+	case r.Live == "dead" && (client.ExitCode(err) == api.ExitTimeout || client.ExitCode(err) == api.ExitUnreachable):
+		return c.ExplainSilentNode(ctx, i, r, err)
 	case strings.Contains(err.Error(), "QEMU is gone"), strings.Contains(err.Error(), "it ended meanwhile"):
 		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped while its volumes were being copied", i.Name, r.Slot).
 			Hint("run the command again; to see why the VM stopped: form events %s", i.Name)
 	case strings.Contains(err.Error(), "no such endpoint"):
 		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", a.nodeName(r.Node)).Hint("upgrade formd on that node")
 	}
-	return usererr.Errorf(a.exitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, a.nodeName(r.Node), err).
+	return usererr.Errorf(client.ExitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, a.nodeName(r.Node), err).
 		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
 }
 
 // requestCheckpoints sends req for each replica, and returns the replicas that have the checkpoint.
 // It fails if none has it.
-func (a *app) requestCheckpoints(ctx context.Context, c *swarm.Conn, i api.Instance, slots []api.Replica, req api.CheckpointRequest) (done []api.Replica, err error) {
+func (a *app) requestCheckpoints(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, req api.CheckpointRequest) (done []api.Replica, err error) {
 	var missing error
 	for _, r := range slots {
 		switch err := a.requestCheckpoint(ctx, c, i, r, req); {
 		case err == nil:
 			done = append(done, r)
-		case a.exitCode(err) == api.ExitNotFound:
+		case client.ExitCode(err) == api.ExitNotFound:
 			missing = err
 		default:
 			return done, err
@@ -169,7 +169,7 @@ func (a *app) requestCheckpoints(ctx context.Context, c *swarm.Conn, i api.Insta
 	return done, nil
 }
 
-func (a *app) restoreCheckpoint(ctx context.Context, c *swarm.Conn, i api.Instance, slots []api.Replica, name string, yes bool) error {
+func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, name string, yes bool) error {
 	ok, err := a.confirm(ctx, fmt.Sprintf("Start %s with the volumes of checkpoint %s?", i.Name, name), "Restore", "Keep", yes)
 	if err != nil || !ok {
 		return err
@@ -178,7 +178,7 @@ func (a *app) restoreCheckpoint(ctx context.Context, c *swarm.Conn, i api.Instan
 	defer cancel()
 	done, err := a.requestCheckpoints(signCtx, c, i, slots, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: name})
 	if err == nil {
-		err = a.signChange(signCtx, c, i, func(s *crdt.Spec) { s.Restart++ })
+		err = c.Change(signCtx, i, func(s *crdt.Spec) { s.Restart++ })
 	}
 	if err != nil && len(done) > 0 {
 		// Cancel the request, or a later restart would bring back the old data unexpectedly.
@@ -188,7 +188,7 @@ func (a *app) restoreCheckpoint(ctx context.Context, c *swarm.Conn, i api.Instan
 	if err != nil {
 		return err
 	}
-	err = a.waitUntilReady(ctx, c, i.ID, i.Pack, true)
+	err = c.WaitReady(ctx, i.ID, client.Ready{Pack: i.Pack, All: true})
 	if left := a.noteRestoreContinues(ctx, i, err); left {
 		return err
 	}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -10,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -39,28 +39,28 @@ override it with --env.`,
 }
 
 func (a *app) runClone(ctx context.Context, from, to string, env []string, o backupOptions) (err error) {
-	if _, err := parseWholeRef(to); err != nil {
+	if _, err := client.ParseWholeRef(to); err != nil {
 		return err
 	}
 	if !stmt.IsLabel(to) {
 		return usererr.Errorf(api.ExitUsage, "%.80q is not a valid instance name", to).Hint("use at most 63 lower-case letters, digits and hyphens")
 	}
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
 	command := phrase.CommandLine("form", "clone", from, to)
 	var there api.Instance
-	h, err := parseRef(to)
+	h, err := client.ParseRef(to)
 	if err == nil {
-		there, _, err = a.findInstance(ctx, c, h)
+		there, _, err = c.Find(ctx, h)
 	}
 	by, waits := pendingRestoreOf(there)
-	if err = errors.Join(err, c.Close()); err == nil && waits && by.command == command {
+	if err == nil && waits && by.command == command {
 		a.p.Note("%s exists without its volumes; resuming the interrupted clone", to)
 	} else if err == nil {
 		return usererr.Errorf(api.ExitUsage, "instance %s already exists", to).Hint("choose another name, or delete that one first: form rm %s", to)
-	} else if a.exitCode(err) != api.ExitNotFound {
+	} else if client.ExitCode(err) != api.ExitNotFound {
 		return err
 	}
 	dir := filepath.Join(a.kitDir().Cache, "clone")

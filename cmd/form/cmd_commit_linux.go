@@ -15,8 +15,8 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -24,7 +24,7 @@ import (
 )
 
 func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error {
-	h, err := parseRef(arg)
+	h, err := client.ParseRef(arg)
 	if err != nil {
 		return err
 	}
@@ -32,8 +32,8 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 		return usererr.Errorf(api.ExitUsage, "--ready-within %s is negative", o.readyWithin).Hint("for example: --ready-within 5m")
 	}
 	if o.dryRun {
-		return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
-			if err := errors.Join(a.requireOwner(i), requireOneReplica(i, h, "commit")); err != nil {
+		return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
+			if err := errors.Join(c.RequireOwner(i), client.RequireOneReplica(i, h, "commit")); err != nil {
 				return err
 			}
 			files, err := a.listChanges(ctx, c, i, h)
@@ -46,11 +46,11 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 	var i api.Instance
 	var id cid.Cid
 	var parent string
-	err = a.withStoreAndSwarm(ctx, func(s *store.Store, c *swarm.Conn) (err error) {
-		if i, h, err = a.findInstance(ctx, c, h); err != nil {
+	err = a.withStoreAndSwarm(ctx, func(s *store.Store, c *client.Client) (err error) {
+		if i, h, err = c.Find(ctx, h); err != nil {
 			return err
 		}
-		if err := errors.Join(a.requireOwner(i), requireOneReplica(i, h, "commit")); err != nil {
+		if err := errors.Join(c.RequireOwner(i), client.RequireOneReplica(i, h, "commit")); err != nil {
 			return err
 		}
 		if parent, err = a.replicaPack(ctx, c, i, h); err != nil {
@@ -71,16 +71,16 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid.Cid, readyWithin time.Duration) error {
 	swap := &packSwap{from: parent}
 	o := shipOptions{update: true, id: i.ID, name: i.Name, newDisk: true, swap: swap, hold: defaultHold, wait: waitAll, given: func(string) bool { return false }}
-	o.deadline = newReadyDeadline(i, readyWithin)
+	o.readyWithin = cmp.Or(readyWithin, client.ReadyLimit(i))
 	inst, err := a.shipAndFollow(ctx, id.String(), o)
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, errOvertaken):
+	case errors.Is(err, client.ErrOvertaken):
 		return usererr.Errorf(api.ExitFailed, "another commit or release changed %s in the meantime; this commit is kept, but does not run", i.Name).
 			Hint("to see both: form manage history %s", i.Name).
 			Hint("to run this commit instead, without the other's changes: form manage update %s %s", i.Name, id)
-	case !errors.As(err, new(releaseFailure)): // a lost connection does not mean that the pack is bad
+	case !errors.As(err, new(client.ReleaseFailure)): // a lost connection does not mean that the pack is bad
 		if inst != "" {
 			a.p.Note("the rollout continues without form, and is not undone if it fails: form status %s", i.Name)
 		} else {
@@ -100,10 +100,10 @@ func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid
 
 // replicaPack returns the pack that a replica's changes apply to. During a release, it differs from
 // the instance's pack.
-func (a *app) replicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef) (pack string, err error) {
-	err = a.tryReplicas(i, h, func(r api.Replica) error {
+func (a *app) replicaPack(ctx context.Context, c *client.Client, i api.Instance, h client.Ref) (pack string, err error) {
+	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
 		pack = cmp.Or(r.Pack, i.Pack) // older nodes report no disks
-		disks, err := disksOn(ctx, c, r.Node, i.ID)
+		disks, err := c.DisksOn(ctx, r.Node, i.ID)
 		if err != nil && !strings.Contains(err.Error(), "no such endpoint") {
 			return err
 		}
@@ -119,7 +119,7 @@ func (a *app) replicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, h 
 
 // checkNotReplaced fails if a release replaced the replica while its changes were being read. If
 // the read failed, a change of the instance's pack counts as its cause.
-func (a *app) checkNotReplaced(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, parent string, read bool) error {
+func (a *app) checkNotReplaced(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, parent string, read bool) error {
 	now, err := c.API().Instance(ctx, i.ID)
 	if err == nil && read {
 		now.Pack, err = a.replicaPack(ctx, c, i, h)
@@ -127,11 +127,11 @@ func (a *app) checkNotReplaced(ctx context.Context, c *swarm.Conn, i api.Instanc
 	if err != nil || now.Pack == parent {
 		return err
 	}
-	return usererr.Errorf(api.ExitFailed, "another commit or release is replacing %s; your changes stay on its previous disk for a week", h.text).
+	return usererr.Errorf(api.ExitFailed, "another commit or release is replacing %s; your changes stay on its previous disk for a week", h.Text).
 		Hint("when that has finished, restore the disk and commit again: form manage disk restore %s", i.Name)
 }
 
-func (a *app) commitChanges(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, h instanceRef, onto string, opts commitOptions) (id cid.Cid, err error) {
+func (a *app) commitChanges(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, h client.Ref, onto string, opts commitOptions) (id cid.Cid, err error) {
 	key, err := a.openKey()
 	if err != nil {
 		return cid.Undef, err
@@ -140,7 +140,7 @@ func (a *app) commitChanges(ctx context.Context, c *swarm.Conn, s *store.Store, 
 	if err != nil {
 		return cid.Undef, fmt.Errorf("pack of %s: %w", i.Name, err)
 	}
-	root, err := a.ensurePack(ctx, c, s, parent)
+	root, err := c.EnsurePack(ctx, s, parent)
 	if err != nil {
 		return cid.Undef, err
 	}
@@ -176,7 +176,7 @@ func (a *app) commitChanges(ctx context.Context, c *swarm.Conn, s *store.Store, 
 }
 
 // listChanges prints the files that a commit would include.
-func (a *app) listChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef) (files build.ChangedFiles, err error) {
+func (a *app) listChanges(ctx context.Context, c *client.Client, i api.Instance, h client.Ref) (files build.ChangedFiles, err error) {
 	type changed struct {
 		Path    string `json:"path"`
 		Bytes   int64  `json:"bytes"`
@@ -217,16 +217,16 @@ func (a *app) noteChanges(f build.ChangedFiles) {
 
 // readChanges calls use with a tar stream of a replica's changes. If pause is true, the app is
 // paused.
-func (a *app) readChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, pause bool, use func(io.Reader) error) error {
+func (a *app) readChanges(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, pause bool, use func(io.Reader) error) error {
 	req := guest.ExecRequest{Argv: guest.ReadChangesCommand(pause)}
-	if pause && countReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
+	if pause && client.CountReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
 		req.Env = []string{guest.WithdrawEnv}
 	}
-	err := a.readGuest(ctx, c, i, h, req, use)
-	if errors.Is(err, errPauseExpired) {
+	err := c.ReadGuest(ctx, i, h, req, use)
+	if errors.Is(err, client.ErrPauseExpired) {
 		return usererr.Errorf(api.ExitFailed, "cannot read the changes in %s: %w", i.Name, err).
-			Hint("to list the changes: form commit %s --dry-run", h.text).
-			Hint("or stop its databases by hand, then commit without a pause: form commit %s --no-pause", h.text)
+			Hint("to list the changes: form commit %s --dry-run", h.Text).
+			Hint("or stop its databases by hand, then commit without a pause: form commit %s --no-pause", h.Text)
 	}
 	return err
 }

@@ -16,9 +16,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/tools"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
@@ -195,11 +195,10 @@ func checkBuild() api.Check {
 
 // checkNode runs the node's checks. local reports whether the node is on this machine.
 func (a *app) checkNode(ctx context.Context) (checks []api.Check, local bool, err error) {
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return nil, false, err
 	}
-	defer closeKeepingError(c, &err)
 	self, err := c.API().Node(ctx)
 	if err != nil {
 		return nil, c.IsLocal(), err
@@ -216,7 +215,7 @@ func (a *app) checkNode(ctx context.Context) (checks []api.Check, local bool, er
 
 // checkMembership fails if the network has removed the owner. A node's socket still answers such an
 // owner, so no other check notices. It never asks for a password.
-func (a *app) checkMembership(ctx context.Context, c *swarm.Conn) []api.Check {
+func (a *app) checkMembership(ctx context.Context, c *client.Client) []api.Check {
 	if a.openedKey == nil {
 		if k, err := a.loadKit(); err != nil || k.Owner == "" || a.getenv("FORM_KEY_FILE") != "" {
 			return nil // finding the owner would need the key's password
@@ -226,7 +225,7 @@ func (a *app) checkMembership(ctx context.Context, c *swarm.Conn) []api.Check {
 	if err != nil {
 		return []api.Check{{Name: "member", State: checkWarn, Detail: "not checked: " + err.Error()}}
 	}
-	detail, fix, _ := strings.Cut(a.removalNotice(ctx, c, owner), "; ")
+	detail, fix, _ := strings.Cut(c.RemovalNotice(ctx, owner), "; ")
 	if detail == "" {
 		return nil
 	}

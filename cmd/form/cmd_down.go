@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/store"
@@ -63,8 +63,8 @@ func (a *app) runDown(ctx context.Context, o downOptions) error {
 	if err != nil {
 		return err
 	}
-	return a.withStoreAndSwarm(ctx, func(s *store.Store, c *swarm.Conn) (err error) {
-		au, err := a.loadAuthor(ctx, c)
+	return a.withStoreAndSwarm(ctx, func(s *store.Store, c *client.Client) (err error) {
+		au, err := c.LoadAuthor(ctx)
 		if err != nil {
 			return err
 		}
@@ -93,8 +93,8 @@ func (a *app) warnOrphan(i projectInstance) {
 
 // takeDown stops the instances that have data, unless deleteData is set, and deletes the
 // others. It signs all changes before it submits one.
-func (a *app) takeDown(ctx context.Context, c *swarm.Conn, list []projectInstance, deleteData bool) ([]serviceChange, error) {
-	au, err := a.loadAuthor(ctx, c)
+func (a *app) takeDown(ctx context.Context, c *client.Client, list []projectInstance, deleteData bool) ([]serviceChange, error) {
+	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +110,7 @@ func (a *app) takeDown(ctx context.Context, c *swarm.Conn, list []projectInstanc
 			raws, err = au.Delete(i.ID)
 		}
 		if err != nil {
-			return nil, explainSignError("take down "+i.Name, i.Name, err)
+			return nil, client.ExplainSignError("take down "+i.Name, i.Name, err)
 		}
 		all, done = append(all, raws...), append(done, serviceChange{Service: i.service, change: change{i.ID, i.Name, action}})
 	}
@@ -129,7 +129,7 @@ func (a *app) takeDown(ctx context.Context, c *swarm.Conn, list []projectInstanc
 	return done, nil
 }
 
-func (a *app) awaitStopped(ctx context.Context, c *swarm.Conn, list []serviceChange) error {
+func (a *app) awaitStopped(ctx context.Context, c *client.Client, list []serviceChange) error {
 	task := a.p.Start("stopping")
 	defer task.Done()
 	return poll(ctx, func() (bool, error) {

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/history"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -41,7 +41,7 @@ the events of your instances and of nodes.`,
 			if o.since < 0 {
 				return usererr.Errorf(api.ExitUsage, "--since: %s is negative", o.since)
 			}
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				name := argOr(args, 0, "")
 				return a.runEvents(cmd.Context(), c, name, o)
 			})
@@ -52,26 +52,26 @@ the events of your instances and of nodes.`,
 	return c
 }
 
-func (a *app) runEvents(ctx context.Context, c *swarm.Conn, name string, o eventsOptions) error {
+func (a *app) runEvents(ctx context.Context, c *client.Client, name string, o eventsOptions) error {
 	ask := api.HistoryOptions{}
 	if o.since > 0 {
 		ask.Since = time.Now().Add(-o.since)
 	}
 	p := &eventReader{a: a, sources: []*api.Client{c.API()}, shown: map[string]bool{}}
 	if name != "" {
-		if _, err := parseWholeRef(name); err != nil {
+		if _, err := client.ParseWholeRef(name); err != nil {
 			return err
 		}
-		h, err := parseRef(name)
+		h, err := client.ParseRef(name)
 		if err != nil {
 			return err
 		}
-		i, _, err := a.findInstance(ctx, c, h)
+		i, _, err := c.Find(ctx, h)
 		switch {
 		case err == nil:
 			ask.Instance = i.ID
 			p.addHosts(ctx, c, i)
-		case a.exitCode(err) == api.ExitNotFound:
+		case client.ExitCode(err) == api.ExitNotFound:
 			p.deleted = name
 		default:
 			return err
@@ -136,8 +136,8 @@ func (p *eventReader) isDuplicate(e history.PastEvent) bool {
 
 // addHosts adds the nodes that run one of the user's instances as sources. It skips unreachable
 // nodes: the histories of the others show why they are down.
-func (p *eventReader) addHosts(ctx context.Context, c *swarm.Conn, i api.Instance) {
-	if p.a.requireOwner(i) != nil {
+func (p *eventReader) addHosts(ctx context.Context, c *client.Client, i api.Instance) {
+	if c.RequireOwner(i) != nil {
 		return
 	}
 	self, err := c.API().Node(ctx)
@@ -178,7 +178,7 @@ func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history
 		case err == nil:
 		case i > 0:
 			p.a.p.Note("could not read a node's history: %v", err)
-		case p.a.exitCode(err) == api.ExitNotFound:
+		case client.ExitCode(err) == api.ExitNotFound:
 			return nil, usererr.Errorf(api.ExitNotFound, "this node runs an older version of formd, which keeps no history").
 				Hint("upgrade formd; to follow new events until then: form manage events")
 		default:
@@ -204,7 +204,7 @@ func (p *eventReader) followNode(ctx context.Context, s *api.Client, o api.Histo
 		if ctx.Err() != nil {
 			return false, ctx.Err()
 		}
-		if err != nil && slices.Contains([]int{api.ExitUsage, api.ExitNotFound, api.ExitNotAllowed}, p.a.exitCode(err)) {
+		if err != nil && slices.Contains([]int{api.ExitUsage, api.ExitNotFound, api.ExitNotAllowed}, client.ExitCode(err)) {
 			return false, err
 		}
 		o.Since, o.Last = last, 0
@@ -270,7 +270,7 @@ const recentEventCount = 5
 
 // recentEvents returns the latest events that match o. It ignores errors, because the events are
 // only an addition to another command's output.
-func (a *app) recentEvents(ctx context.Context, c *swarm.Conn, o api.HistoryOptions) []history.PastEvent {
+func (a *app) recentEvents(ctx context.Context, c *client.Client, o api.HistoryOptions) []history.PastEvent {
 	o.Last = recentEventCount
 	p := &eventReader{a: a, sources: []*api.Client{c.API()}}
 	found, err := p.read(ctx, o)
@@ -298,16 +298,16 @@ past events and their reasons, use form events.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runManageEvents(cmd.Context(), c, "") })
+				return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runManageEvents(cmd.Context(), c, "") })
 			}
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				return a.runManageEvents(cmd.Context(), c, i.ID)
 			})
 		},
 	}
 }
 
-func (a *app) runManageEvents(ctx context.Context, c *swarm.Conn, instance string) error {
+func (a *app) runManageEvents(ctx context.Context, c *client.Client, instance string) error {
 	owner, err := c.OwnerAPI(ctx)
 	if err != nil {
 		return err

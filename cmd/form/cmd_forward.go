@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
@@ -38,7 +38,7 @@ same name, start form forward again.`,
 				}
 				return err
 			}
-			return a.withInstance(cmd.Context(), args[1], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
+			return a.withInstance(cmd.Context(), args[1], func(c *client.Client, i api.Instance, h client.Ref) error {
 				return a.runForward(cmd.Context(), c, i, h, local, port)
 			})
 		},
@@ -76,8 +76,8 @@ func listenLocal(local, port int) (net.Listener, error) {
 	return l, nil
 }
 
-func (a *app) runForward(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, local, port int) error {
-	if err := a.requireOwner(i); err != nil {
+func (a *app) runForward(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, local, port int) error {
+	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
 	l, err := listenLocal(local, port)
@@ -92,12 +92,12 @@ func (a *app) runForward(ctx context.Context, c *swarm.Conn, i api.Instance, h i
 	if err := a.p.Event(v, v.Listen); err != nil {
 		return errors.Join(err, l.Close())
 	}
-	a.p.Note("forwarding to port %d of %s; press Ctrl-C to stop", port, h.text)
+	a.p.Note("forwarding to port %d of %s; press Ctrl-C to stop", port, h.Text)
 	return a.serveForward(ctx, c, l, i.ID, h, port)
 }
 
 // serveForward passes the connections of l to a port of an instance until ctx ends.
-func (a *app) serveForward(ctx context.Context, c *swarm.Conn, l net.Listener, id string, h instanceRef, port int) error {
+func (a *app) serveForward(ctx context.Context, c *client.Client, l net.Listener, id string, h client.Ref, port int) error {
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
 	guests := a.watchGuests(ctx, c, id)
@@ -122,10 +122,10 @@ func (a *app) serveForward(ctx context.Context, c *swarm.Conn, l net.Listener, i
 
 // forwardConn serves one connection, which the caller closes. It looks the instance up again,
 // because the replicas may have moved.
-func (a *app) forwardConn(ctx context.Context, c *swarm.Conn, id string, h instanceRef, port int, local net.Conn, guests *guestWatch) (err error) {
+func (a *app) forwardConn(ctx context.Context, c *client.Client, id string, h client.Ref, port int, local net.Conn, guests *guestWatch) (err error) {
 	i, err := c.API().Instance(ctx, id)
 	if api.ExitCode(err) == api.ExitNotFound {
-		return fmt.Errorf("%s was deleted; to reach a new instance of that name, start form forward again", h.text)
+		return fmt.Errorf("%s was deleted; to reach a new instance of that name, start form forward again", h.Text)
 	}
 	if err != nil {
 		return err

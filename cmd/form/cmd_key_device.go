@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -77,7 +77,7 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "list your devices", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withAuthor(cmd.Context(), func(_ *swarm.Conn, au *crdt.Author) error {
+			return a.withAuthor(cmd.Context(), func(_ *client.Client, au *crdt.Author) error {
 				list := []deviceRow{}
 				self, err := a.deviceKeys()
 				if err != nil {
@@ -119,7 +119,7 @@ func parseDeviceKey(text string) (stmt.Key, error) {
 
 // changeDevice signs and submits a change to the owner's devices.
 func (a *app) changeDevice(ctx context.Context, key stmt.Key, done string, sign func(*crdt.Author) ([][]byte, error)) error {
-	return a.withAuthor(ctx, func(c *swarm.Conn, au *crdt.Author) error {
+	return a.withAuthor(ctx, func(c *client.Client, au *crdt.Author) error {
 		raws, err := sign(au)
 		switch {
 		case errors.Is(err, crdt.ErrNotFound):
@@ -127,7 +127,7 @@ func (a *app) changeDevice(ctx context.Context, key stmt.Key, done string, sign 
 		case errors.Is(err, crdt.ErrInvalid):
 			return usererr.Errorf(api.ExitUsage, "%w", err)
 		case err != nil:
-			return explainSignError("change a device", "", err)
+			return client.ExplainSignError("change a device", "", err)
 		}
 		if _, err := c.API().Submit(ctx, raws); err != nil {
 			return err
@@ -146,15 +146,15 @@ const submitBatch = 64
 
 // removeDevice revokes a device and removes it from the delegates of all instances.
 func (a *app) removeDevice(ctx context.Context, key stmt.Key) error {
-	return a.withAuthor(ctx, func(c *swarm.Conn, au *crdt.Author) error {
+	return a.withAuthor(ctx, func(c *client.Client, au *crdt.Author) error {
 		raws, gone := au.RemoveDevice(key)
 		if gone != nil && !errors.Is(gone, crdt.ErrNotFound) {
-			return explainSignError("remove a device", "", gone)
+			return client.ExplainSignError("remove a device", "", gone)
 		}
 		ids, more, err := au.Undelegate(key)
 		switch {
 		case err != nil:
-			return explainSignError("remove the device from the delegates", "", err)
+			return client.ExplainSignError("remove the device from the delegates", "", err)
 		case gone != nil && len(ids) == 0:
 			return usererr.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: form key device ls")
 		}

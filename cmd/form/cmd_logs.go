@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
@@ -33,7 +33,7 @@ replica gets a new disk, as after a release with other files or a move to anothe
 			if o.tail < 0 {
 				return usererr.Errorf(api.ExitUsage, "--tail: %d is negative", o.tail)
 			}
-			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
+			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				return a.runLogs(cmd.Context(), c, i, h, o)
 			})
 		},
@@ -43,20 +43,20 @@ replica gets a new disk, as after a release with other files or a move to anothe
 	return c
 }
 
-func (a *app) runLogs(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, o logsOptions) error {
-	if err := a.requireOwner(i); err != nil {
+func (a *app) runLogs(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, o logsOptions) error {
+	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
-	list, err := reachableReplicas(i, h)
+	list, err := client.ReachableReplicas(i, h)
 	if err != nil { // a replica that has failed permanently still has a log
 		list = slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool {
-			return r.Phase != "failed" || r.StartedAt == nil || h.slot >= 0 && r.Slot != h.slot
+			return r.Phase != "failed" || r.StartedAt == nil || h.Slot >= 0 && r.Slot != h.Slot
 		})
 	}
 	if len(list) == 0 {
 		return err
 	}
-	if h.slot >= 0 {
+	if h.Slot >= 0 {
 		list = list[:1]
 	}
 	slices.SortFunc(list, func(x, y api.Replica) int { return x.Slot - y.Slot })

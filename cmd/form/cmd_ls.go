@@ -10,8 +10,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -23,17 +23,17 @@ func newManageLsCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "list instances", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runLs(cmd.Context(), c, o) })
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runLs(cmd.Context(), c, o) })
 		},
 	}
 	c.Flags().BoolVarP(&o.all, "all", "a", false, "include other owners' instances")
 	return c
 }
 
-func (a *app) runLs(ctx context.Context, c *swarm.Conn, o lsOptions) (err error) {
+func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err error) {
 	var owner *stmt.Key // nil means all owners
 	if !o.all {
-		if owner, err = a.ownerFilter(c); err != nil {
+		if owner, err = c.OwnerFilter(); err != nil {
 			return err
 		}
 		o.all = owner == nil
@@ -45,7 +45,7 @@ func (a *app) runLs(ctx context.Context, c *swarm.Conn, o lsOptions) (err error)
 	list = orEmpty(list)
 	slices.SortStableFunc(list, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
 	if len(list) == 0 && owner != nil {
-		if why := a.removalNotice(ctx, c, *owner); why != "" {
+		if why := c.RemovalNotice(ctx, *owner); why != "" {
 			a.p.Note("%s", why)
 		}
 	}
@@ -59,7 +59,7 @@ func (a *app) runLs(ctx context.Context, c *swarm.Conn, o lsOptions) (err error)
 		}
 		var rows [][]string
 		for _, i := range list {
-			row := []string{i.Name, i.ID, i.Status, readinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
+			row := []string{i.Name, i.ID, i.Status, client.ReadinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
 			if o.all {
 				row = append(row, i.Owner.Short())
 			}
@@ -83,7 +83,7 @@ func (a *app) nodesOf(i api.Instance) string {
 func (a *app) noteShortages(list []api.Instance) {
 	for _, i := range list {
 		if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) &&
-			i.Spec.Partition != crdt.PartitionFence && countReadySlots(i, i.Pack) < i.Desired.Replicas {
+			i.Spec.Partition != crdt.PartitionFence && client.CountReadySlots(i, i.Pack) < i.Desired.Replicas {
 			a.p.Note("%s: %s", i.Name, i.Reason)
 		}
 	}

@@ -4,18 +4,16 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func newManageCommand(a *app) *cobra.Command {
@@ -30,7 +28,7 @@ func newManageStopCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "stop INSTANCE", Short: "stop an instance's VMs and keep their disks", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeInstance(cmd.Context(), args[0], "stopping", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+			return a.changeInstance(cmd.Context(), args[0], "stopping", "", false, (*client.Client).Stop)
 		},
 	}
 }
@@ -40,7 +38,7 @@ func newManageStartCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "start INSTANCE", Short: "start a stopped instance", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeAndWait(cmd.Context(), args[0], "starting", wait, func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })
+			return a.changeInstance(cmd.Context(), args[0], "starting", wait, true, (*client.Client).Start)
 		},
 	}
 	wait.addFlag(c.Flags())
@@ -52,10 +50,7 @@ func newManageRestartCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "restart INSTANCE", Short: "reboot an instance's VMs and keep their disks", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeAndWait(cmd.Context(), args[0], "restarting", wait, func(s *crdt.Spec) {
-				s.Phase = crdt.PhaseRunning
-				s.Restart++
-			})
+			return a.changeInstance(cmd.Context(), args[0], "restarting", wait, true, (*client.Client).Restart)
 		},
 	}
 	wait.addFlag(c.Flags())
@@ -78,7 +73,8 @@ func newManageScaleCommand(a *app) *cobra.Command {
 				}
 				return e.Hint("for example: %s %s 3", cmd.CommandPath(), args[0])
 			}
-			return a.changeAndWait(cmd.Context(), args[0], fmt.Sprintf("scaling to %d", n), wait, func(s *crdt.Spec) { s.Replicas = n })
+			return a.changeInstance(cmd.Context(), args[0], fmt.Sprintf("scaling to %d", n), wait, false,
+				func(c *client.Client, ctx context.Context, i api.Instance) error { return c.Scale(ctx, i, n) })
 		},
 	}
 	wait.addFlag(c.Flags())
@@ -106,12 +102,10 @@ FORM_KEY_FILE and FORM_OWNER.`,
 			if remove {
 				done = "delegate removed"
 			}
-			return a.changeInstance(cmd.Context(), args[0], done, func(s *crdt.Spec) {
-				s.Delegates = slices.DeleteFunc(s.Delegates, func(k stmt.Key) bool { return k == key })
-				if !remove {
-					s.Delegates = append(s.Delegates, key)
-				}
-			})
+			return a.changeInstance(cmd.Context(), args[0], done, "", false,
+				func(c *client.Client, ctx context.Context, i api.Instance) error {
+					return c.Delegate(ctx, i, key, !remove)
+				})
 		},
 	}
 	c.Flags().BoolVar(&remove, "remove", false, "remove the delegate")
@@ -126,7 +120,7 @@ tcp or udp. The URLs come from the swarm's ingress nodes. --json also lists thos
 the addresses that the DNS names must point to.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(_ *swarm.Conn, i api.Instance) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(_ *client.Client, i api.Instance) error {
 				if len(i.Public) == 0 {
 					a.p.Note("%s", explainNoURLs(i))
 				}
@@ -159,7 +153,7 @@ func (a *app) publicPairs(i api.Instance) (out [][2]string) {
 	return out
 }
 
-func (a *app) notePublicURLs(ctx context.Context, c *swarm.Conn, inst string) {
+func (a *app) notePublicURLs(ctx context.Context, c *client.Client, inst string) {
 	i, err := c.API().Instance(ctx, inst)
 	if err != nil {
 		a.p.Warn("could not read the public URLs: %v", err)

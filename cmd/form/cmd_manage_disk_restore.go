@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/store"
@@ -51,34 +51,31 @@ initial data, the database may end up with a mix of both.`,
 }
 
 func (a *app) runDiskRestore(ctx context.Context, arg string, o diskRestoreOptions) (err error) {
-	h, err := parseWholeRef(arg)
+	h, err := client.ParseWholeRef(arg)
 	if err != nil {
 		return err
 	}
-	var c *swarm.Conn
+	var c *client.Client
 	var i api.Instance
 	var disk, pack string // as signed
 	// As in form ship, close the store before waiting: other form processes may need it.
 	err = a.withStore(ctx, func(s *store.Store) (err error) {
-		if c, err = a.connect(ctx, s); err != nil {
+		if c, err = a.connect(ctx); err != nil {
 			return err
 		}
-		if i, err = a.findWholeInstance(ctx, c, h); err != nil {
+		if i, err = c.FindWhole(ctx, h); err != nil {
 			return err
 		}
 		disk, pack, err = a.restoreDisk(ctx, c, s, i, o)
 		return err
 	})
-	if c != nil {
-		defer closeKeepingError(c, &err)
-	}
 	if disk == "" {
 		return err
 	}
 	// The change is signed, even if the wait fails.
 	done := "restoring disk "
 	if err == nil && o.wait != "" {
-		if err = a.waitUntilReady(ctx, c, i.ID, pack, o.wait == waitAll); err == nil {
+		if err = c.WaitReady(ctx, i.ID, client.Ready{Pack: pack, All: o.wait == waitAll}); err == nil {
 			done = "restored disk "
 		}
 	}
@@ -87,17 +84,17 @@ func (a *app) runDiskRestore(ctx context.Context, arg string, o diskRestoreOptio
 
 // restoreDisk signs the change to an earlier disk and its pack. It returns their names if the
 // change was signed, even with an error.
-func (a *app) restoreDisk(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, o diskRestoreOptions) (disk, pack string, err error) {
-	if err := a.requireOwner(i); err != nil {
+func (a *app) restoreDisk(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, o diskRestoreOptions) (disk, pack string, err error) {
+	if err := c.RequireOwner(i); err != nil {
 		return "", "", err
 	}
-	disks, err := a.surveyDisks(ctx, c, i, true, surveyTimeout)
+	disks, err := c.SurveyDisks(ctx, i, true, client.SurveyTimeout)
 	if err != nil {
 		return "", "", err
 	}
-	back, err := a.pickDisks(disks.disks, i, o.disk)
+	back, err := a.pickDisks(disks.Disks, i, o.disk)
 	if err != nil {
-		a.noteSilentNodes(disks)
+		c.NoteSilentNodes(ctx, disks)
 		return "", "", err
 	}
 	disk, pack = back[0].Name, i.Pack
@@ -116,25 +113,25 @@ func (a *app) restoreDisk(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 			return "", "", err
 		}
 		volumes = root.Run.VolumeBytes()
-	} else if root := a.findRoot(ctx, c, s, pack); root != nil {
+	} else if root := c.FindRoot(ctx, s, pack); root != nil {
 		volumes = root.Run.VolumeBytes()
 	}
 	if err := a.warnOtherPack(ctx, c, s, i, back, pack, o.keepPack); err != nil {
 		return "", "", err
 	}
 	for _, r := range i.Replicas {
-		has := func(d nodeDisk) bool { return d.Slot == r.Slot && d.Name == disk } // set aside, or still in use
-		if !slices.ContainsFunc(disks.disks, has) {
+		has := func(d client.NodeDisk) bool { return d.Slot == r.Slot && d.Name == disk } // set aside, or still in use
+		if !slices.ContainsFunc(disks.Disks, has) {
 			a.p.Warn("replica %d on %s has no such disk, and starts with an empty one", r.Slot, a.nodeName(r.Node))
 		}
 	}
 	if pack != i.Pack {
 		a.p.Note("%s returns to the pack that disk %s ran with; to run the current pack on this disk later: form manage update %s %s --keep-disk", i.Name, disk, i.Name, i.Pack)
 	}
-	if now := slices.IndexFunc(disks.disks, func(d nodeDisk) bool { return d.State == api.DiskInUse && d.HasData }); now >= 0 {
-		a.p.Note("the current disk is set aside; to go back to it: form manage disk restore %s %s", i.Name, disks.disks[now].Name)
+	if now := slices.IndexFunc(disks.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskInUse && d.HasData }); now >= 0 {
+		a.p.Note("the current disk is set aside; to go back to it: form manage disk restore %s %s", i.Name, disks.Disks[now].Name)
 	}
-	err = a.signChange(ctx, c, i, func(s *crdt.Spec) {
+	err = c.Change(ctx, i, func(s *crdt.Spec) {
 		change(s)
 		s.NameDisk(disk)
 		for _, d := range back {
@@ -145,25 +142,25 @@ func (a *app) restoreDisk(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 		return "", "", err
 	}
 	if handed {
-		err = a.serveUntilStored(ctx, c, cid.MustParse(pack), i.ID, nil, defaultHold)
+		err = c.ServeUntilStored(ctx, cid.MustParse(pack), i.ID, nil, defaultHold)
 	}
 	return disk, pack, err
 }
 
 // packOfDisk returns the last pack that ran on the disks.
-func packOfDisk(i api.Instance, back []nodeDisk) (string, error) {
-	known := slices.DeleteFunc(slices.Clone(back), func(d nodeDisk) bool { return d.Pack == "" })
+func packOfDisk(i api.Instance, back []client.NodeDisk) (string, error) {
+	known := slices.DeleteFunc(slices.Clone(back), func(d client.NodeDisk) bool { return d.Pack == "" })
 	if len(known) == 0 {
 		return "", usererr.Errorf(api.ExitFailed, "the pack that disk %s ran with is unknown, because an older version of formd did not record it", back[0].Name).
 			Hint("if %s does not run that pack, run form ship in the pack's folder", i.Name).
 			Hint("then restore only the disk: form manage disk restore %s %s --keep-pack", i.Name, back[0].Name)
 	}
-	return slices.MaxFunc(known, func(x, y nodeDisk) int { return compareTimes(x.Since, y.Since) }).Pack, nil
+	return slices.MaxFunc(known, func(x, y client.NodeDisk) int { return client.CompareTimes(x.Since, y.Since) }).Pack, nil
 }
 
 // findPack reads the root of a pack that is being restored. If the nodes with the disks lack the
 // pack and the local store has it, findPack sends it and reports handed.
-func (a *app) findPack(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, back []nodeDisk, pack string) (root *store.Root, handed bool, err error) {
+func (a *app) findPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, back []client.NodeDisk, pack string) (root *store.Root, handed bool, err error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return nil, false, fmt.Errorf("the pack of disk %s: %w", back[0].Name, err)
@@ -172,7 +169,7 @@ func (a *app) findPack(ctx context.Context, c *swarm.Conn, s *store.Store, i api
 	if err != nil {
 		return nil, false, err
 	}
-	if !slices.ContainsFunc(back, func(d nodeDisk) bool { return slices.Contains(holders.Nodes, d.Node) }) {
+	if !slices.ContainsFunc(back, func(d client.NodeDisk) bool { return slices.Contains(holders.Nodes, d.Node) }) {
 		if handed, err = s.Complete(ctx, id); errors.Is(err, store.ErrNotFound) {
 			err = nil
 		}
@@ -181,12 +178,12 @@ func (a *app) findPack(ctx context.Context, c *swarm.Conn, s *store.Store, i api
 		}
 	}
 	if handed {
-		if err := a.pushPack(ctx, c, id); err != nil {
+		if err := c.PushPack(ctx, id); err != nil {
 			return nil, false, err
 		}
 	}
 	if handed || len(holders.Nodes) > 0 {
-		root, _, err = a.readRoot(ctx, c, s, id, id)
+		root, _, err = c.ReadRoot(ctx, s, id, id)
 	}
 	if ctx.Err() != nil {
 		return nil, false, ctx.Err()
@@ -204,14 +201,14 @@ func (a *app) findPack(ctx context.Context, c *swarm.Conn, s *store.Store, i api
 
 // earlierPackChange returns the change to a spec that restores an earlier pack with its settings.
 // Settings that the owner made outside the pack stay.
-func (a *app) earlierPackChange(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*crdt.Spec), error) {
+func (a *app) earlierPackChange(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*crdt.Spec), error) {
 	voters, err := a.chooseVoters(ctx, c, voterChoice{n: defaultVoters}, root.Run.Partition, i.Name, i.Spec.Voters)
 	if err != nil {
 		return nil, err
 	}
 	replicas := i.Desired.Replicas
 	// If the number differs from the current pack's, the owner chose it, and it stays.
-	if now := a.findRoot(ctx, c, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == replicas {
+	if now := c.FindRoot(ctx, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == replicas {
 		replicas = root.Run.Replicas
 	}
 	return func(s *crdt.Spec) {
@@ -222,12 +219,12 @@ func (a *app) earlierPackChange(ctx context.Context, c *swarm.Conn, s *store.Sto
 
 // warnOtherPack warns if a disk is restored under different files than it ran with, or under files
 // that cannot be compared.
-func (a *app) warnOtherPack(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, back []nodeDisk, pack string, asked bool) error {
+func (a *app) warnOtherPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, back []client.NodeDisk, pack string, asked bool) error {
 	for _, d := range back {
 		if d.Pack == pack {
 			continue
 		}
-		if root := a.findRoot(ctx, c, s, pack); root != nil && d.Pack != "" {
+		if root := c.FindRoot(ctx, s, pack); root != nil && d.Pack != "" {
 			if files, err := a.comparePacks(ctx, c, s, d.Pack, cid.MustParse(pack), root); err == nil && (files == sameFiles || files == samePack) {
 				continue
 			}
@@ -252,8 +249,8 @@ func (a *app) warnMixed(name, whose, hint string) {
 
 // pickDisks returns the set-aside disks with the given name, or with the latest one's name if name
 // is empty. It considers only disks on the node that runs their replica.
-func (a *app) pickDisks(all []nodeDisk, i api.Instance, name string) ([]nodeDisk, error) {
-	var aside, here []nodeDisk
+func (a *app) pickDisks(all []client.NodeDisk, i api.Instance, name string) ([]client.NodeDisk, error) {
+	var aside, here []client.NodeDisk
 	var names []string
 	for _, d := range all {
 		if d.State != api.DiskAside || name != "" && d.Name != name {
@@ -263,12 +260,12 @@ func (a *app) pickDisks(all []nodeDisk, i api.Instance, name string) ([]nodeDisk
 			continue
 		}
 		aside = append(aside, d)
-		if d.isUsable(i) {
+		if d.IsUsable(i) {
 			here = append(here, d)
 		}
 	}
 	switch {
-	case name != "" && len(aside) == 0 && slices.ContainsFunc(all, func(d nodeDisk) bool { return d.Name == name }):
+	case name != "" && len(aside) == 0 && slices.ContainsFunc(all, func(d client.NodeDisk) bool { return d.Name == name }):
 		return nil, usererr.Errorf(api.ExitUsage, "%s already uses disk %s", i.Name, name)
 	case name != "" && len(aside) == 0 && len(names) > 0:
 		return nil, usererr.Errorf(api.ExitNotFound, "no disk %q of %s is set aside; these are: %s", name, i.Name, strings.Join(names, ", "))
@@ -279,19 +276,6 @@ func (a *app) pickDisks(all []nodeDisk, i api.Instance, name string) ([]nodeDisk
 		return nil, usererr.Errorf(api.ExitFailed, "disk %s of replica %d is on node %s, but the replica runs on another node", d.Name, d.Slot, a.nodeName(d.Node)).
 			Hint("you can restore it once that node runs the replica again: form manage explain %s", i.Name)
 	}
-	latest := slices.MaxFunc(here, func(x, y nodeDisk) int { return compareTimes(x.Since, y.Since) })
-	return slices.DeleteFunc(here, func(d nodeDisk) bool { return d.Name != latest.Name }), nil
-}
-
-// isUsable reports whether the disk's replica runs on the disk's node, or nowhere yet. Disks do not
-// move between nodes.
-func (d nodeDisk) isUsable(i api.Instance) bool {
-	runs := false
-	for _, r := range i.Replicas {
-		if r.Slot == d.Slot && r.Node == d.Node {
-			return true
-		}
-		runs = runs || r.Slot == d.Slot
-	}
-	return !runs
+	latest := slices.MaxFunc(here, func(x, y client.NodeDisk) int { return client.CompareTimes(x.Since, y.Since) })
+	return slices.DeleteFunc(here, func(d client.NodeDisk) bool { return d.Name != latest.Name }), nil
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -287,8 +288,8 @@ func TestDiskRestore(t *testing.T) {
 		t.Errorf("inspect: exit %d, %s%s", code, out, talk)
 	}
 	var got struct {
-		ID    string     `json:"id"`
-		Disks []nodeDisk `json:"disks"`
+		ID    string            `json:"id"`
+		Disks []client.NodeDisk `json:"disks"`
 	}
 	if code, out, talk = h.form("manage", "inspect", "web", "--json"); code != api.ExitOK || json.Unmarshal([]byte(out), &got) != nil || got.ID != id || len(got.Disks) != 7 || got.Disks[1].Pack != one {
 		t.Errorf("inspect --json: exit %d, %s%s", code, out, talk)
@@ -299,13 +300,13 @@ func TestDiskRestore(t *testing.T) {
 func TestDisksAreUsableWhereTheReplicaRuns(t *testing.T) {
 	here, there := stmt.Key{1}, stmt.Key{2}
 	i := api.Instance{Replicas: []api.Replica{{Slot: 0, Node: here}}}
-	for d, want := range map[nodeDisk]bool{
+	for d, want := range map[client.NodeDisk]bool{
 		{Disk: api.Disk{Slot: 0}, Node: here}:  true,
 		{Disk: api.Disk{Slot: 0}, Node: there}: false,
 		{Disk: api.Disk{Slot: 1}, Node: there}: true,
 	} {
-		if d.isUsable(i) != want {
-			t.Errorf("disk of replica %d on %s: isUsable = %v, want the opposite", d.Slot, d.Node.Short(), !want)
+		if d.IsUsable(i) != want {
+			t.Errorf("disk of replica %d on %s: IsUsable = %v, want the opposite", d.Slot, d.Node.Short(), !want)
 		}
 	}
 }
@@ -315,9 +316,9 @@ func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
 	h := newHome(t)
 	a, _, _ := h.app()
 	here, there := stmt.Key{1}, stmt.Key{2}
-	disk := func(node stmt.Key, slot int, since int64) nodeDisk {
+	disk := func(node stmt.Key, slot int, since int64) client.NodeDisk {
 		at := time.Unix(since, 0)
-		return nodeDisk{Node: node, Disk: api.Disk{Name: "x", State: api.DiskAside, Slot: slot, Since: &at, Pack: somePack}}
+		return client.NodeDisk{Node: node, Disk: api.Disk{Name: "x", State: api.DiskAside, Slot: slot, Since: &at, Pack: somePack}}
 	}
 	one := api.Instance{Name: "web", Replicas: []api.Replica{{Node: here}}}
 	one.Desired.Replicas = 1
@@ -326,14 +327,14 @@ func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		i      api.Instance
-		latest nodeDisk
-		older  []nodeDisk
+		latest client.NodeDisk
+		older  []client.NodeDisk
 		hint   string // "" if the rollback succeeds
 	}{
 		{"the latest disk is on the replica's node", one, disk(here, 0, 9), nil, ""},
 		{"the latest disk is on another node", one, disk(there, 0, 9), nil, "form manage update web " + somePack + " --new-disk"},
-		{"only an older disk is on the replica's node", one, disk(there, 0, 9), []nodeDisk{disk(here, 0, 5)}, "form manage disk restore web x"},
-		{"another replica has a disk on its own node", two, disk(there, 0, 9), []nodeDisk{disk(there, 1, 8)}, ""},
+		{"only an older disk is on the replica's node", one, disk(there, 0, 9), []client.NodeDisk{disk(here, 0, 5)}, "form manage disk restore web x"},
+		{"another replica has a disk on its own node", two, disk(there, 0, 9), []client.NodeDisk{disk(there, 1, 8)}, ""},
 	} {
 		err := a.checkDiskUsable(tt.i, tt.latest, append(tt.older, tt.latest))
 		if tt.hint == "" {
@@ -354,10 +355,10 @@ func TestLatestCheckpointsOfARelease(t *testing.T) {
 		at := time.Date(2026, 1, 1, hour, 0, 0, 0, time.UTC)
 		return &at
 	}
-	checkpoint := func(slot int, name, pack string, hour int) nodeDisk {
-		return nodeDisk{Disk: api.Disk{Slot: slot, Name: name, Pack: pack, State: api.DiskCheckpoint, Since: at(hour)}}
+	checkpoint := func(slot int, name, pack string, hour int) client.NodeDisk {
+		return client.NodeDisk{Disk: api.Disk{Slot: slot, Name: name, Pack: pack, State: api.DiskCheckpoint, Since: at(hour)}}
 	}
-	all := []nodeDisk{
+	all := []client.NodeDisk{
 		checkpoint(0, "early", "v1", 1), checkpoint(0, "last", "v1", 3), checkpoint(0, "hour", "v1", 2), checkpoint(0, "later", "v2", 4),
 		checkpoint(1, "other", "v1", 2), checkpoint(2, "unknown", "", 2), {Disk: api.Disk{Slot: 3, Pack: "v1", State: api.DiskAside, Since: at(9)}},
 	}
@@ -369,11 +370,11 @@ func TestLatestCheckpointsOfARelease(t *testing.T) {
 
 // Going back N releases counts distinct packs, newest first, whichever replica had the disk.
 func TestFormerDisks(t *testing.T) {
-	disk := func(name, pack, state string, hour int) nodeDisk {
+	disk := func(name, pack, state string, hour int) client.NodeDisk {
 		at := time.Date(2026, 1, 1, hour, 0, 0, 0, time.UTC)
-		return nodeDisk{Disk: api.Disk{Name: name, Pack: pack, State: state, Since: &at}}
+		return client.NodeDisk{Disk: api.Disk{Name: name, Pack: pack, State: state, Since: &at}}
 	}
-	all := []nodeDisk{
+	all := []client.NodeDisk{
 		disk("now", "v3", api.DiskInUse, 9),
 		disk("one", "v1", api.DiskAside, 3), disk("two", "v2", api.DiskAside, 8), disk("two", "v2", api.DiskAside, 7),
 		disk("hourly", "v2", api.DiskCheckpoint, 9), disk("small", "smaller", api.DiskCheckpoint, 9),

@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/guest"
 )
@@ -46,8 +46,8 @@ with docker exec. Common tools that the image lacks, such as sh and ls, are prov
   form manage exec -it hello-server/1 -- bash`,
 		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
-				if err := a.requireOwner(i); err != nil {
+			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
+				if err := c.RequireOwner(i); err != nil {
 					return err
 				}
 				return a.runExec(cmd.Context(), c, i, h, args[1:], o)
@@ -64,11 +64,11 @@ with docker exec. Common tools that the image lacks, such as sh and ls, are prov
 	return c
 }
 
-func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, argv []string, o execOptions) error {
+func (a *app) runExec(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, argv []string, o execOptions) error {
 	if argv[0] == "--" && len(argv) > 1 {
 		argv = argv[1:]
 	}
-	r := guest.ExecRequest{Argv: argv, Env: o.env, User: cmp.Or(o.user, h.user), Workdir: o.workdir, Task: o.task}
+	r := guest.ExecRequest{Argv: argv, Env: o.env, User: cmp.Or(o.user, h.User), Workdir: o.workdir, Task: o.task}
 	for _, kv := range o.env {
 		if k, _, ok := strings.Cut(kv, "="); !ok || k == "" {
 			return usererr.Errorf(api.ExitUsage, "--env %q is not K=V", kv)
@@ -94,7 +94,7 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h inst
 	if o.stdin || o.tty {
 		stdio.Stdin = a.stdin
 	}
-	return a.tryReplicas(i, h, func(rep api.Replica) error {
+	return c.TryReplicas(ctx, i, h, func(rep api.Replica) error {
 		conn, err := c.Exec(ctx, rep.Node, api.ExecRequest{Instance: i.ID, Slot: rep.Slot, Exec: body})
 		if err != nil {
 			return err

@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -22,8 +22,16 @@ func newManageExplainCommand(a *app) *cobra.Command {
 		Long: `Explains why each replica runs where it does, or why it does not run. On a node's own
 machine, INSTANCE may also name another owner's instance, unless one of yours has that name.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.anyOwner = true
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+			h, err := client.ParseWholeRef(args[0])
+			if err != nil {
+				return err
+			}
+			h.AnyOwner = true
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+				i, err := c.FindWhole(cmd.Context(), h)
+				if err != nil {
+					return err
+				}
 				x, err := c.API().Explain(cmd.Context(), i.ID)
 				if err != nil {
 					return err

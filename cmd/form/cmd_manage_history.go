@@ -12,9 +12,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -47,14 +47,14 @@ changed only settings keeps the disks, so the pack before it is not named; form 
 the packs on this machine.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runHistory(cmd.Context(), c, s, i) })
 			})
 		},
 	}
 }
 
-func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance) error {
+func (a *app) runHistory(ctx context.Context, c *client.Client, s *store.Store, i api.Instance) error {
 	steps := []historyEntry{}
 	for at := i.Pack; at != "" && len(steps) < 1000; {
 		st, err := a.readHistoryEntry(ctx, c, s, at)
@@ -64,7 +64,7 @@ func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i a
 		st.Running = len(steps) == 0
 		steps, at = append(steps, st), st.parent
 	}
-	disks, err := a.surveyDisks(ctx, c, i, false, briefSurveyTimeout)
+	disks, err := c.SurveyDisks(ctx, i, false, client.BriefSurveyTimeout)
 	if err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i a
 		rows = append(rows, []string{st.Pack, state, st.Name, st.Message})
 	}
 	err = a.p.PrintResult(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
-	for n, d := range formerReleases(ctx, s, disks.disks, i.Pack) {
+	for n, d := range formerReleases(ctx, s, disks.Disks, i.Pack) {
 		a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", phrase.ShortCID(d.Pack), formatTime(d.Since), i.Name, n+1)
 	}
 	if n := slices.IndexFunc(steps, func(st historyEntry) bool { return len(st.Others) > 0 }); n >= 0 {
@@ -93,7 +93,7 @@ func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i a
 }
 
 // readHistoryEntry describes a pack. For an unavailable pack, the entry has only the CID.
-func (a *app) readHistoryEntry(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) (historyEntry, error) {
+func (a *app) readHistoryEntry(ctx context.Context, c *client.Client, s *store.Store, pack string) (historyEntry, error) {
 	st := historyEntry{Pack: pack}
 	id, err := cid.Decode(pack)
 	if err != nil {
@@ -103,7 +103,7 @@ func (a *app) readHistoryEntry(ctx context.Context, c *swarm.Conn, s *store.Stor
 	if errors.Is(err, store.ErrNotFound) { // made on another device
 		var holders api.Holders
 		if holders, err = c.API().Holders(ctx, pack); err == nil && len(holders.Nodes) > 0 {
-			root = a.findRoot(ctx, c, s, pack)
+			root = c.FindRoot(ctx, s, pack)
 		}
 	}
 	if err != nil {
@@ -120,7 +120,7 @@ func (a *app) readHistoryEntry(ctx context.Context, c *swarm.Conn, s *store.Stor
 }
 
 // addOtherCommits fills in Others of each entry, from the local store and the replicas' disks.
-func (a *app) addOtherCommits(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, disks diskSurvey, steps []historyEntry) error {
+func (a *app) addOtherCommits(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, disks client.DiskSurvey, steps []historyEntry) error {
 	local, err := s.List(ctx)
 	if err != nil {
 		return err
@@ -132,7 +132,7 @@ func (a *app) addOtherCommits(ctx context.Context, c *swarm.Conn, s *store.Store
 			packs = append(packs, p.CID.String())
 		}
 	}
-	for _, d := range formerDisks(disks.disks, i.Pack) {
+	for _, d := range formerDisks(disks.Disks, i.Pack) {
 		if !slices.Contains(packs, d.Pack) {
 			packs = append(packs, d.Pack)
 		}

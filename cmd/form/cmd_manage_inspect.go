@@ -13,15 +13,15 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 )
 
 func newManageInspectCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "inspect INSTANCE", Short: "show the details of an instance", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				i, err := c.API().Instance(cmd.Context(), i.ID) // has more details than the list
 				if err != nil {
 					return err
@@ -61,7 +61,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 	}
 	cli.Pairs(w, append([][2]string{
 		{"name", i.Name}, {"id", i.ID}, {"owner", i.Owner.String()},
-		{"status", statusText(i)}, {"reason", reasonUnlessFailure(i)}, {"pack", i.Pack},
+		{"status", client.StatusText(i)}, {"reason", reasonUnlessFailure(i)}, {"pack", i.Pack},
 		{"generation", strconv.FormatUint(i.Generation, 10)},
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
 		{"vcpu", vcpu}, {"memory", size(i.Spec.MemoryBytes)}, {"disk", size(i.Spec.DiskBytes)},
@@ -98,22 +98,22 @@ func reasonUnlessFailure(i api.Instance) string {
 // inspectedInstance adds the details that only the owner may see.
 type inspectedInstance struct {
 	api.Instance
-	Disks []nodeDisk `json:"disks,omitempty"`
+	Disks []client.NodeDisk `json:"disks,omitempty"`
 }
 
 // inspectInstance adds the disks if the user owns the instance. It skips nodes that do not answer.
-func (a *app) inspectInstance(ctx context.Context, c *swarm.Conn, i api.Instance) (inspectedInstance, error) {
+func (a *app) inspectInstance(ctx context.Context, c *client.Client, i api.Instance) (inspectedInstance, error) {
 	out := inspectedInstance{Instance: i}
-	if a.requireOwner(i) != nil {
+	if c.RequireOwner(i) != nil {
 		return out, nil
 	}
-	disks, err := a.surveyDisks(ctx, c, i, true, briefSurveyTimeout)
-	out.Disks = disks.disks
+	disks, err := c.SurveyDisks(ctx, i, true, client.BriefSurveyTimeout)
+	out.Disks = disks.Disks
 	return out, err
 }
 
 func (a *app) writeSetAsideDisks(w io.Writer, i inspectedInstance) {
-	aside := slices.DeleteFunc(slices.Clone(i.Disks), func(d nodeDisk) bool { return d.State != api.DiskAside })
+	aside := slices.DeleteFunc(slices.Clone(i.Disks), func(d client.NodeDisk) bool { return d.State != api.DiskAside })
 	if len(aside) == 0 {
 		return
 	}

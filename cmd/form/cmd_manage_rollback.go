@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -62,23 +62,23 @@ of that release, if the node still has it. Their current content becomes a check
 
 func (a *app) runRollback(ctx context.Context, arg string, back int, wait string, volumes bool) (err error) {
 	var i api.Instance
-	var disks diskSurvey
-	err = a.withWholeInstance(ctx, arg, func(c *swarm.Conn, found api.Instance) (err error) {
-		if err := a.requireOwner(found); err != nil {
+	var disks client.DiskSurvey
+	err = a.withWholeInstance(ctx, arg, func(c *client.Client, found api.Instance) (err error) {
+		if err := c.RequireOwner(found); err != nil {
 			return err
 		}
 		i = found
-		disks, err = a.surveyDisks(ctx, c, i, true, surveyTimeout)
+		disks, err = c.SurveyDisks(ctx, i, true, client.SurveyTimeout)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	var former []nodeDisk
+	var former []client.NodeDisk
 	var parents []string
 	err = a.withStore(ctx, func(s *store.Store) error {
 		parents = commitAncestors(ctx, s, i.Pack)
-		former = formerReleases(ctx, s, disks.disks, i.Pack)
+		former = formerReleases(ctx, s, disks.Disks, i.Pack)
 		return ctx.Err()
 	})
 	if err != nil {
@@ -91,7 +91,7 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 	case back <= len(parents):
 		pack = parents[back-1]
 	default:
-		a.noteSilentNodes(disks)
+		a.client.NoteSilentNodes(ctx, disks)
 		return usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
 			i.Name, phrase.Count(back, "release"), max(len(former), len(parents))).
 			Hint("to undo a change of settings, ship the earlier Formfile again").
@@ -99,7 +99,7 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 			Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
 	}
 	if volumes {
-		if err := a.scheduleVolumeRollback(ctx, i, latestCheckpoints(disks.disks, pack)); err != nil {
+		if err := a.scheduleVolumeRollback(ctx, i, latestCheckpoints(disks.Disks, pack)); err != nil {
 			return err
 		}
 		defer func() {
@@ -109,7 +109,7 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 		}()
 	}
 	if disk != "" && !slices.Contains(parents, pack) {
-		if err := a.checkDiskUsable(i, former[back-1], disks.disks); err != nil {
+		if err := a.checkDiskUsable(i, former[back-1], disks.Disks); err != nil {
 			return err
 		}
 		a.p.Note("going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(pack), formatTime(former[back-1].Since))
@@ -124,14 +124,14 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 // checkDiskUsable refuses a rollback if the release's latest disk is not on the node that runs the
 // instance. Otherwise an older disk of that release could be restored unnoticed. With several
 // replicas, one usable disk is enough.
-func (a *app) checkDiskUsable(i api.Instance, latest nodeDisk, all []nodeDisk) error {
-	var older *nodeDisk
+func (a *app) checkDiskUsable(i api.Instance, latest client.NodeDisk, all []client.NodeDisk) error {
+	var older *client.NodeDisk
 	for _, d := range all {
-		if d.Name == latest.Name && d.State == api.DiskAside && d.isUsable(i) && (older == nil || compareTimes(d.Since, older.Since) > 0) {
+		if d.Name == latest.Name && d.State == api.DiskAside && d.IsUsable(i) && (older == nil || client.CompareTimes(d.Since, older.Since) > 0) {
 			older = &d
 		}
 	}
-	if latest.isUsable(i) || older != nil && i.Desired.Replicas > 1 {
+	if latest.IsUsable(i) || older != nil && i.Desired.Replicas > 1 {
 		return nil
 	}
 	err := usererr.Errorf(api.ExitFailed, "the disk of that release is on %s, but %s runs on another node now", a.nodeName(latest.Node), i.Name)
@@ -157,20 +157,20 @@ func commitAncestors(ctx context.Context, s *store.Store, pack string) (out []st
 
 // formerReleases returns the formerDisks that form manage rollback counts. It omits the disks of
 // commits that descend from the current pack.
-func formerReleases(ctx context.Context, s *store.Store, all []nodeDisk, present string) []nodeDisk {
-	return slices.DeleteFunc(formerDisks(all, present), func(d nodeDisk) bool {
+func formerReleases(ctx context.Context, s *store.Store, all []client.NodeDisk, present string) []client.NodeDisk {
+	return slices.DeleteFunc(formerDisks(all, present), func(d client.NodeDisk) bool {
 		return slices.Contains(commitAncestors(ctx, s, d.Pack), present)
 	})
 }
 
 // formerDisks returns one set-aside disk for each earlier pack, newest first. It omits disks of the
 // current pack.
-func formerDisks(all []nodeDisk, present string) []nodeDisk {
-	aside := slices.DeleteFunc(slices.Clone(all), func(d nodeDisk) bool { return d.State != api.DiskAside || d.Pack == "" || d.Pack == present })
-	slices.SortStableFunc(aside, func(x, y nodeDisk) int { return -compareTimes(x.Since, y.Since) })
-	var out []nodeDisk
+func formerDisks(all []client.NodeDisk, present string) []client.NodeDisk {
+	aside := slices.DeleteFunc(slices.Clone(all), func(d client.NodeDisk) bool { return d.State != api.DiskAside || d.Pack == "" || d.Pack == present })
+	slices.SortStableFunc(aside, func(x, y client.NodeDisk) int { return -client.CompareTimes(x.Since, y.Since) })
+	var out []client.NodeDisk
 	for _, d := range aside {
-		if !slices.ContainsFunc(out, func(o nodeDisk) bool { return o.Pack == d.Pack }) {
+		if !slices.ContainsFunc(out, func(o client.NodeDisk) bool { return o.Pack == d.Pack }) {
 			out = append(out, d)
 		}
 	}
@@ -178,11 +178,11 @@ func formerDisks(all []nodeDisk, present string) []nodeDisk {
 }
 
 // latestCheckpoints returns, by slot, the latest checkpoint that was made while pack ran.
-func latestCheckpoints(all []nodeDisk, pack string) map[int]nodeDisk {
-	out := map[int]nodeDisk{}
+func latestCheckpoints(all []client.NodeDisk, pack string) map[int]client.NodeDisk {
+	out := map[int]client.NodeDisk{}
 	for _, d := range all {
 		last, found := out[d.Slot]
-		if d.State == api.DiskCheckpoint && d.Pack == pack && pack != "" && (!found || compareTimes(d.Since, last.Since) > 0) {
+		if d.State == api.DiskCheckpoint && d.Pack == pack && pack != "" && (!found || client.CompareTimes(d.Since, last.Since) > 0) {
 			out[d.Slot] = d
 		}
 	}
@@ -191,8 +191,8 @@ func latestCheckpoints(all []nodeDisk, pack string) map[int]nodeDisk {
 
 // scheduleVolumeRollback makes each replica use its checkpoint at its next start. It succeeds for
 // all replicas or for none.
-func (a *app) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map[int]nodeDisk) error {
-	return a.withWholeInstance(ctx, i.Name, func(c *swarm.Conn, i api.Instance) error {
+func (a *app) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map[int]client.NodeDisk) error {
+	return a.withWholeInstance(ctx, i.Name, func(c *client.Client, i api.Instance) error {
 		for _, r := range i.Replicas {
 			if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
 				return usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
@@ -212,7 +212,7 @@ func (a *app) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map
 
 // undoVolumeRollback cancels scheduleVolumeRollback, unless the instance has switched to pack.
 func (a *app) undoVolumeRollback(ctx context.Context, i api.Instance, pack string) error {
-	return a.withWholeInstance(ctx, i.Name, func(c *swarm.Conn, i api.Instance) error {
+	return a.withWholeInstance(ctx, i.Name, func(c *client.Client, i api.Instance) error {
 		if i.Pack == pack {
 			return nil
 		}
@@ -220,7 +220,7 @@ func (a *app) undoVolumeRollback(ctx context.Context, i api.Instance, pack strin
 	})
 }
 
-func (a *app) cancelVolumeRollback(ctx context.Context, c *swarm.Conn, i api.Instance) (err error) {
+func (a *app) cancelVolumeRollback(ctx context.Context, c *client.Client, i api.Instance) (err error) {
 	for _, r := range i.Replicas {
 		err = errors.Join(err, a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn}))
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -165,10 +166,10 @@ func TestCommandsNameADeadHost(t *testing.T) {
 			t.Errorf("%s: exit %d: %s", command, code, talk)
 		}
 	}
-	a, _, _ := h.app()
+	a, c, _ := h.app()
 	for live, want := range map[string]string{"dead": "does not answer", "suspect": "does not answer", "alive": "timed out"} {
 		i := api.Instance{Name: "web", Replicas: []api.Replica{{Phase: "running", Live: live}}}
-		text, _, code := a.explainError(a.tryReplicas(i, instanceRef{}, func(api.Replica) error { return context.DeadlineExceeded }))
+		text, _, code := a.explainError(c.TryReplicas(t.Context(), i, client.Ref{}, func(api.Replica) error { return context.DeadlineExceeded }))
 		if code != api.ExitTimeout || !strings.Contains(text, want) {
 			t.Errorf("%s: exit %d: %s", live, code, text)
 		}

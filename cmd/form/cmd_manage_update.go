@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 )
@@ -48,8 +48,8 @@ The instance always keeps its ID.`,
 }
 
 func (a *app) runUpdate(ctx context.Context, instance, pack string, o shipOptions) error {
-	return a.withWholeInstance(ctx, instance, func(_ *swarm.Conn, i api.Instance) error {
-		if err := a.requireOwner(i); err != nil {
+	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
+		if err := c.RequireOwner(i); err != nil {
 			return err
 		}
 		o.id, o.name = i.ID, i.Name
@@ -67,7 +67,7 @@ func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptio
 		}
 	}
 	if len(o.build.Overrides) > 0 { // these settings are stored in the pack
-		return a.withWholeInstance(ctx, instance, func(_ *swarm.Conn, i api.Instance) error {
+		return a.withWholeInstance(ctx, instance, func(_ *client.Client, i api.Instance) error {
 			o.inPlace = true
 			return a.runUpdate(ctx, i.ID, i.Pack, o)
 		})
@@ -93,7 +93,7 @@ func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptio
 			s.Recreate++
 		}
 	}
-	return a.withWholeInstance(ctx, instance, func(c *swarm.Conn, i api.Instance) error {
+	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
 		voters := i.Spec.Voters
 		if want.voters.given {
 			var err error
@@ -106,7 +106,7 @@ func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptio
 				return err
 			}
 		}
-		err := a.signChange(ctx, c, i, func(s *crdt.Spec) {
+		err := c.Change(ctx, i, func(s *crdt.Spec) {
 			mutate(s)
 			if want.voters.given {
 				s.Voters = voters

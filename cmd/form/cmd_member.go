@@ -13,8 +13,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -31,7 +31,7 @@ expires, and the resources that its instances use next to its quota. A member st
 ticket expires. Removed keys are listed too.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				list, err := c.API().Members(cmd.Context())
 				if err != nil {
 					return err
@@ -40,22 +40,6 @@ ticket expires. Removed keys are listed too.`,
 			})
 		},
 	}
-}
-
-// removalNotice explains to a removed owner why the instances are gone. It returns "" if the owner
-// was not removed or the node cannot tell. checkMembership splits the text at "; ".
-func (a *app) removalNotice(ctx context.Context, c *swarm.Conn, owner stmt.Key) string {
-	list, err := c.API().Members(ctx)
-	if err != nil {
-		a.logger().Debug("members", "err", err)
-		return ""
-	}
-	if !slices.ContainsFunc(list, func(m api.Member) bool {
-		return m.Key == owner && (m.Removed || m.CanReturn) && !slices.Contains(m.Roles, string(stmt.RoleOwner))
-	}) {
-		return ""
-	}
-	return "your key was removed from this network, so your instances do not run; to bring them back, run this on a node that has the root key: form member add " + owner.String()
 }
 
 func (a *app) writeMembers(w io.Writer, list []api.Member) {
@@ -122,7 +106,7 @@ func byteUsageText(n, bound uint64) string {
 }
 
 // findMember returns the member with this peer ID, end of a peer ID, or node name.
-func (a *app) findMember(ctx context.Context, c *swarm.Conn, name string) (api.Member, error) {
+func (a *app) findMember(ctx context.Context, c *client.Client, name string) (api.Member, error) {
 	list, err := c.API().Members(ctx)
 	if err != nil {
 		return api.Member{}, err
@@ -204,7 +188,7 @@ the current ones, or after a removal those of its ticket.`,
 			if err != nil {
 				return usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the owner's machine: form key show")
 			}
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				if q.anyGiven(cmd.Flags().Changed) {
 					return a.admitMember(cmd.Context(), c, key, api.AdmitRequest{Role: role, Quota: q.Quota})
 				}
@@ -232,7 +216,7 @@ the current ones, or after a removal those of its ticket.`,
 
 // previousQuota returns the limits that applied to an owner so far. For a removed owner, the
 // network forgets the limits that the root key set, but keeps those of the owner's tickets.
-func (a *app) previousQuota(ctx context.Context, c *swarm.Conn, key stmt.Key) (q api.Quota, byTicket bool, err error) {
+func (a *app) previousQuota(ctx context.Context, c *client.Client, key stmt.Key) (q api.Quota, byTicket bool, err error) {
 	list, err := c.API().Members(ctx)
 	if err != nil {
 		return q, false, err
@@ -279,7 +263,7 @@ its local socket.`,
 			if !q.anyGiven(given) {
 				return usererr.Errorf(api.ExitUsage, "no limit was given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("to see the current limits: form member ls")
 			}
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				m, err := a.findMember(cmd.Context(), c, args[0])
 				if err != nil {
 					return err
@@ -328,7 +312,7 @@ func exceededLimits(uses, most api.Quota) (over []string) {
 	return over
 }
 
-func (a *app) admitMember(ctx context.Context, c *swarm.Conn, key stmt.Key, r api.AdmitRequest) error {
+func (a *app) admitMember(ctx context.Context, c *client.Client, key stmt.Key, r api.AdmitRequest) error {
 	m, err := c.API().AdmitMember(ctx, key, r)
 	if err != nil {
 		return err
@@ -350,7 +334,7 @@ KEY is a peer ID or the end of one. Run this command on a node that has the root
 its local socket.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runMemberRm(cmd.Context(), c, args[0], o) })
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runMemberRm(cmd.Context(), c, args[0], o) })
 		},
 	}
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
@@ -358,7 +342,7 @@ its local socket.`,
 	return c
 }
 
-func (a *app) runMemberRm(ctx context.Context, c *swarm.Conn, name string, o forgetOptions) error {
+func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o forgetOptions) error {
 	m, err := a.findMember(ctx, c, name)
 	if err != nil {
 		return err
@@ -436,7 +420,7 @@ func exactSize(n uint64) string {
 
 // noteTickets names the removed member's tickets that are still valid. Anyone who has such a ticket
 // can join again with a new key.
-func (a *app) noteTickets(ctx context.Context, c *swarm.Conn, m api.Member) error {
+func (a *app) noteTickets(ctx context.Context, c *client.Client, m api.Member) error {
 	list, err := c.API().Invites(ctx)
 	if err != nil {
 		return err

@@ -23,11 +23,10 @@ func newNetStatusCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "show the network and the node's connections", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			c, err := a.connect(cmd.Context(), nil)
+			c, err := a.connect(cmd.Context())
 			if err != nil {
 				return err
 			}
-			defer closeKeepingError(c, &err)
 			self, err := c.API().Node(cmd.Context())
 			if err != nil {
 				return err

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -84,7 +85,7 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 // withAgent calls f with the running mesh agent of this machine's device. It never starts one.
 func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error {
 	none := usererr.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("form ssh, form proxy and form forward start one when they need it")
-	err := a.withSwarm(ctx, func(c *swarm.Conn) error {
+	err := a.withSwarm(ctx, func(c *client.Client) error {
 		id, err := a.deviceIdentity(ctx, c)
 		if err != nil {
 			return err
@@ -122,7 +123,7 @@ func (a *app) findOnlyAgent(ctx context.Context) (p agent.Location, found bool) 
 }
 
 // deviceIdentity returns the identity of this machine's device. It never creates one.
-func (a *app) deviceIdentity(ctx context.Context, c *swarm.Conn) (id agent.Identity, err error) {
+func (a *app) deviceIdentity(ctx context.Context, c *client.Client) (id agent.Identity, err error) {
 	if id.Owner, err = a.ownerKey(); err != nil {
 		return id, err
 	}
@@ -219,14 +220,14 @@ func (l agentLaunch) agentConfig(log *slog.Logger) (cfg agent.Config, way *swarm
 		if err != nil {
 			return cfg, nil, fmt.Errorf("ticket: %w", err)
 		}
-		w.ticket = &t
+		w.Ticket = &t
 	}
 	device := swarm.NewDevice(l.Owner, func(ctx context.Context) (*swarm.Conn, error) {
 		c := swarm.Config{Key: func() (ed25519.PrivateKey, error) { return key, nil }, Owner: l.Owner, Logger: log}
-		return w.dial(ctx, c, func(format string, args ...any) { log.Info(fmt.Sprintf(format, args...)) })
+		return w.Dial(ctx, c, func(format string, args ...any) { log.Info(fmt.Sprintf(format, args...)) })
 	})
 	cfg.Swarm = device
 	return cfg, device, nil
 }
 
-func (l agentLaunch) route() swarmRoute { return swarmRoute{socket: l.Socket, peers: l.Peers} }
+func (l agentLaunch) route() swarm.Route { return swarm.Route{Socket: l.Socket, Peers: l.Peers} }

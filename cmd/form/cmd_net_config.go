@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -59,7 +60,7 @@ old one after 15 seconds at the latest.`,
 			if rotated != "" && (name != "" || peersOf != "") {
 				return usererr.Errorf(api.ExitUsage, "--rotate cannot be combined with --device or --peers")
 			}
-			return a.withAuthor(cmd.Context(), func(c *swarm.Conn, au *crdt.Author) error {
+			return a.withAuthor(cmd.Context(), func(c *client.Client, au *crdt.Author) error {
 				if peersOf != "" {
 					return a.runNetPeers(cmd.Context(), c, au, peersOf)
 				}
@@ -102,7 +103,7 @@ type wgPeer struct {
 	Endpoint   string   `json:"endpoint,omitempty"`
 }
 
-func (a *app) runNetConfig(ctx context.Context, c *swarm.Conn, au *crdt.Author, name, dns string) error {
+func (a *app) runNetConfig(ctx context.Context, c *client.Client, au *crdt.Author, name, dns string) error {
 	// Such a device never opens a libp2p session, so it does not need the private key.
 	public, _, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -113,7 +114,7 @@ func (a *app) runNetConfig(ctx context.Context, c *swarm.Conn, au *crdt.Author, 
 
 // runNetRotate gives a device a new WireGuard key. It refuses this machine's own devices, whose
 // WireGuard keys are derived from their device keys.
-func (a *app) runNetRotate(ctx context.Context, c *swarm.Conn, au *crdt.Author, device, dns string) error {
+func (a *app) runNetRotate(ctx context.Context, c *client.Client, au *crdt.Author, device, dns string) error {
 	d, err := findDevice(au, device)
 	if err != nil {
 		return err
@@ -133,7 +134,7 @@ func (a *app) runNetRotate(ctx context.Context, c *swarm.Conn, au *crdt.Author, 
 }
 
 // issueMeshKey gives a device a new WireGuard key, registers it and prints its configuration.
-func (a *app) issueMeshKey(ctx context.Context, c *swarm.Conn, au *crdt.Author, d crdt.Device, dns string) error {
+func (a *app) issueMeshKey(ctx context.Context, c *client.Client, au *crdt.Author, d crdt.Device, dns string) error {
 	key, err := wgtypes.GeneratePrivateKey()
 	if err != nil {
 		return fmt.Errorf("generate a key: %w", err)
@@ -146,7 +147,7 @@ func (a *app) issueMeshKey(ctx context.Context, c *swarm.Conn, au *crdt.Author, 
 	case errors.Is(err, crdt.ErrQuota):
 		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
 	case err != nil:
-		return explainSignError("create a device", "", err)
+		return client.ExplainSignError("create a device", "", err)
 	}
 	if _, err := c.API().Submit(ctx, raws); err != nil {
 		return err
@@ -163,7 +164,7 @@ func (a *app) issueMeshKey(ctx context.Context, c *swarm.Conn, au *crdt.Author, 
 	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprint(w, v) })
 }
 
-func (a *app) runNetPeers(ctx context.Context, c *swarm.Conn, au *crdt.Author, device string) error {
+func (a *app) runNetPeers(ctx context.Context, c *client.Client, au *crdt.Author, device string) error {
 	d, err := findDevice(au, device)
 	if err != nil {
 		return err
@@ -187,7 +188,7 @@ func findDevice(au *crdt.Author, device string) (crdt.Device, error) {
 
 // buildWGConfig returns a registered device's configuration, without the private key. It verifies
 // the peers' identities locally, but takes their endpoints from the nodes unverified.
-func (a *app) buildWGConfig(ctx context.Context, c *swarm.Conn, owner stmt.Key, d crdt.Device) (wgConfig, error) {
+func (a *app) buildWGConfig(ctx context.Context, c *client.Client, owner stmt.Key, d crdt.Device) (wgConfig, error) {
 	network, settings, err := c.NetworkSettings(ctx)
 	if err != nil {
 		return wgConfig{}, err

@@ -14,8 +14,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -27,7 +27,7 @@ func newNetInviteLsCommand(a *app) *cobra.Command {
 were revoked. Each ticket is identified by the key of its invite.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				list, err := c.API().Invites(cmd.Context())
 				if err != nil {
 					return err
@@ -61,7 +61,7 @@ Nodes of the first version ignore a plain revocation, and admit newcomers until 
 expires. They do obey a revocation with --members.`,
 		Args: argsBetween(1, 1, "one TICKET"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runInviteRm(cmd.Context(), c, args[0], members, yes) })
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runInviteRm(cmd.Context(), c, args[0], members, yes) })
 		},
 	}
 	c.Flags().BoolVar(&members, "members", false, "also remove the members that joined with the ticket")
@@ -69,7 +69,7 @@ expires. They do obey a revocation with --members.`,
 	return c
 }
 
-func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, members, yes bool) error {
+func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, members, yes bool) error {
 	inv, err := a.findInvite(ctx, c, name)
 	if err != nil {
 		return err
@@ -100,7 +100,7 @@ func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, membe
 
 // findInvite resolves name, which is a ticket, an invite's key or the end of that key. The node
 // need not know a ticket or a whole key.
-func (a *app) findInvite(ctx context.Context, c *swarm.Conn, name string) (api.InviteInfo, error) {
+func (a *app) findInvite(ctx context.Context, c *client.Client, name string) (api.InviteInfo, error) {
 	list, err := c.API().Invites(ctx)
 	if err != nil {
 		return api.InviteInfo{}, err
@@ -202,11 +202,10 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	if q := o.quota; q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0 {
 		return usererr.Errorf(api.ExitUsage, "a --max flag must not be negative")
 	}
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeKeepingError(c, &err)
 	inv, err := c.API().Invite(ctx, api.InviteRequest{Roles: o.roles, Seconds: int64(o.ttl / time.Second), Quota: o.quota, Operators: operators})
 	if err != nil {
 		return err
@@ -217,7 +216,7 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	}
 	a.p.Note("anyone who has this ticket can join %s", until)
 	if slices.Contains(o.roles, string(stmt.RoleOwner)) && !slices.Contains(o.roles, string(stmt.RoleNode)) {
-		a.warnNoHost(ctx, c)
+		c.WarnNoHost(ctx)
 	}
 	return a.p.PrintResult(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
 }

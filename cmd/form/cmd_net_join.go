@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -94,12 +94,12 @@ func newNetLeaveCommand(a *app) *cobra.Command {
 		Long: `Stops form net join, in the foreground or the background, and waits until its interface is
 gone. The device stays registered for the next time; form key device rm revokes it.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runNetLeave(cmd.Context(), c) })
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runNetLeave(cmd.Context(), c) })
 		},
 	}
 }
 
-func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
+func (a *app) runNetLeave(ctx context.Context, c *client.Client) error {
 	none := usererr.Errorf(api.ExitNotFound, "this machine has not joined").Hint("form net join")
 	d, err := a.loadInterfaceDevice(ctx, c)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -134,7 +134,7 @@ func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
 
 // loadInterfaceDevice returns the device of this machine's interface. If there is none, the error
 // wraps fs.ErrNotExist.
-func (a *app) loadInterfaceDevice(ctx context.Context, c *swarm.Conn) (d ownDevice, err error) {
+func (a *app) loadInterfaceDevice(ctx context.Context, c *client.Client) (d ownDevice, err error) {
 	if d.owner, err = a.ownerKey(); err != nil {
 		return d, err
 	}
@@ -250,7 +250,7 @@ func (a *app) joinLaunch(ctx context.Context) (l agentLaunch, err error) {
 	if err != nil {
 		return l, err
 	}
-	do := func(c *swarm.Conn) error {
+	do := func(c *client.Client) error {
 		d, err := a.ensureInterfaceDevice(ctx, c)
 		if err != nil {
 			return err
@@ -266,7 +266,7 @@ func (a *app) joinLaunch(ctx context.Context) (l agentLaunch, err error) {
 	if err != nil {
 		return l, err
 	}
-	c, err := w.dial(ctx, swarm.Config{Key: func() (ed25519.PrivateKey, error) { return key, nil }, Owner: owner, Logger: a.logger()}, a.p.Note)
+	c, err := client.Dial(ctx, client.Config{Route: w, Key: func() (ed25519.PrivateKey, error) { return key, nil }, ActsFor: owner, Logger: a.logger()})
 	if err != nil {
 		return l, err
 	}
@@ -275,7 +275,7 @@ func (a *app) joinLaunch(ctx context.Context) (l agentLaunch, err error) {
 }
 
 // ensureInterfaceDevice returns the interface's device. It creates and registers one if necessary.
-func (a *app) ensureInterfaceDevice(ctx context.Context, c *swarm.Conn) (ownDevice, error) {
+func (a *app) ensureInterfaceDevice(ctx context.Context, c *client.Client) (ownDevice, error) {
 	d, err := a.loadInterfaceDevice(ctx, c)
 	if errors.Is(err, fs.ErrNotExist) {
 		d.key, _, err = kit.LoadOrCreateDevice(a.kitDir().Interface())
@@ -301,12 +301,12 @@ func (a *app) ensureInterfaceDevice(ctx context.Context, c *swarm.Conn) (ownDevi
 
 // isRegistered reports whether the owner has registered the device, according to the node. A false
 // answer can only keep the interface from working.
-func isRegistered(ctx context.Context, c *swarm.Conn, d ownDevice) (bool, error) {
+func isRegistered(ctx context.Context, c *client.Client, d ownDevice) (bool, error) {
 	raws, err := c.API().OwnerStatements(ctx, d.owner)
 	if err != nil {
 		return false, err
 	}
-	for _, o := range viewOf(d.network, stmt.Key{}, raws).Devices(d.owner) {
+	for _, o := range client.ViewOf(d.network, stmt.Key{}, raws).Devices(d.owner) {
 		if o.Key == stmt.KeyOf(d.key) && o.MeshKey == stmt.Key(d.mesh.PublicKey()) {
 			return true, nil
 		}

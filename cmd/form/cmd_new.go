@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -83,11 +84,10 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 // freeName returns name, and fails if the caller has such an instance. For an empty name, it
 // returns the first unused default name.
 func (a *app) freeName(ctx context.Context, name string) (free string, err error) {
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return "", err
 	}
-	defer closeKeepingError(c, &err)
 	for n := 1; ; n++ {
 		free := name
 		if free == "" {
@@ -95,12 +95,12 @@ func (a *app) freeName(ctx context.Context, name string) (free string, err error
 				free = fmt.Sprintf("server-%d", n)
 			}
 		}
-		h, err := parseRef(free)
+		h, err := client.ParseRef(free)
 		if err != nil {
 			return "", err
 		}
-		switch _, _, err := a.findInstance(ctx, c, h); {
-		case err != nil && a.exitCode(err) == api.ExitNotFound:
+		switch _, _, err := c.Find(ctx, h); {
+		case err != nil && client.ExitCode(err) == api.ExitNotFound:
 			return free, nil
 		case err != nil:
 			return "", err

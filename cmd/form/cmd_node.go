@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"maps"
@@ -13,11 +12,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
-	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -35,7 +32,7 @@ func newNodeLsCommand(a *app) *cobra.Command {
 apart. STATE is "here" for the node that form is connected to. MEMORY and DISK show how much of a
 node's offer is free.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				nodes, err := c.API().Nodes(cmd.Context())
 				if err != nil {
 					return err
@@ -55,7 +52,7 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 	}
 	var rows [][]string
 	for _, n := range nodes {
-		row := []string{a.nodeName(n.Key), nodeStateText(n), fmt.Sprint(n.CPUs), freeOf(n.FreeMemory, n.Memory), freeOf(n.FreeDisk, n.Disk),
+		row := []string{a.nodeName(n.Key), client.NodeStateText(n), fmt.Sprint(n.CPUs), freeOf(n.FreeMemory, n.Memory), freeOf(n.FreeDisk, n.Disk),
 			n.Accel, fmt.Sprint(n.Instances), n.Region, nodeLabels(n.Labels), n.Version}
 		if wide {
 			row = append(row, n.Key.String(), strings.Join(hostAddrs(n.Addrs), " "))
@@ -85,23 +82,6 @@ func hostAddrs(addrs []string) []string {
 	return out
 }
 
-func nodeStateText(n api.Node) string {
-	s := n.Live
-	if n.Self {
-		s = "here"
-	}
-	if n.Draining {
-		s += ", draining"
-	}
-	if plan.Unwritable(n.Labels) {
-		s += ", cannot write its disk"
-	}
-	if n.Twin != "" {
-		s += ", two hosts run with its key"
-	}
-	return s
-}
-
 func labelText(m map[string]string) string {
 	var out []string
 	for _, k := range slices.Sorted(maps.Keys(m)) {
@@ -128,13 +108,13 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 		Long: "Shows the connected node, or NODE: a name, a peer ID or the end of a peer ID.",
 		Args: argsBetween(0, 1, "at most one NODE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				self, err := c.API().Node(cmd.Context())
 				if err != nil {
 					return err
 				}
 				if len(args) == 1 {
-					n, err := a.lookUpNode(cmd.Context(), c, args[0])
+					n, err := c.FindNode(cmd.Context(), args[0])
 					if err != nil {
 						return err
 					}
@@ -179,7 +159,7 @@ func equivocationsText(list []api.Equivocation) string {
 
 func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 	cli.Pairs(w, append([][2]string{
-		{"name", n.Name}, {"node", n.Key.String()}, {"state", nodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
+		{"name", n.Name}, {"node", n.Key.String()}, {"state", client.NodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
 		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)},
 		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
 		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
@@ -195,76 +175,5 @@ func (a *app) nodeName(k stmt.Key) string {
 	if a.nodeNames == nil {
 		return k.Short()
 	}
-	return a.nodeNames().Show(k)
-}
-
-// fetchNodeNames ignores errors: nodes are then shown by their keys, and the command's own request
-// reports the error.
-func fetchNodeNames(ctx context.Context, c *swarm.Conn) crdt.NodeNames {
-	list, err := c.API().NodeNames(ctx)
-	if err != nil {
-		return crdt.NodeNames{}
-	}
-	return indexNodeNames(list)
-}
-
-func indexNodeNames(list []api.NodeName) crdt.NodeNames {
-	return crdt.NameNodes(func(yield func(stmt.Key, string) bool) {
-		for _, n := range list {
-			if !yield(n.Key, n.Name) {
-				return
-			}
-		}
-	})
-}
-
-func (a *app) lookUpNode(ctx context.Context, c *swarm.Conn, word string) (api.Node, error) {
-	nodes, err := c.API().Nodes(ctx)
-	if err != nil {
-		return api.Node{}, err
-	}
-	return findNode(nodes, word)
-}
-
-// findNode returns the node that word names: by name, by peer ID, by the end of a peer ID, or as
-// NAME…END, the form in which duplicate names are shown.
-func findNode(nodes []api.Node, word string) (api.Node, error) {
-	var found []api.Node
-	for _, n := range nodes {
-		if n.Key.String() == word {
-			return n, nil
-		}
-		if nodeMatches(n, word) {
-			found = append(found, n)
-		}
-	}
-	switch len(found) {
-	case 0:
-		return api.Node{}, usererr.Errorf(api.ExitNotFound, "no node %q in the swarm", word).Hint("to list the nodes: form node ls")
-	case 1:
-		return found[0], nil
-	}
-	var b strings.Builder
-	for _, n := range found {
-		b.WriteString("\n  " + n.Key.String())
-		if stmt.IsLabel(n.Name) {
-			b.WriteString("  " + n.Name)
-		}
-		b.WriteString("  " + nodeStateText(n))
-	}
-	return api.Node{}, usererr.Errorf(api.ExitUsage, "%q matches %d nodes:%s", word, len(found), b.String()).Hint("use the whole peer ID")
-}
-
-// minIDSuffix is the shortest end of a peer ID that can name a node.
-const minIDSuffix = 4
-
-func nodeMatches(n api.Node, word string) bool {
-	name, end, both := strings.Cut(word, "…")
-	if !both {
-		name, end = "", word
-	}
-	if word != "" && word == n.Name {
-		return true
-	}
-	return len(end) >= minIDSuffix && strings.HasSuffix(n.Key.String(), end) && (name == "" || name == n.Name)
+	return a.nodeNames(k)
 }

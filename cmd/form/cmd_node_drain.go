@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -30,7 +30,7 @@ accepts no new replicas until form node undrain, even after a restart.
 --wait returns when no replica runs here any more; stopped replicas do not count. Replicas
 with volumes never move. If only those are left, --wait names them and fails.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runDrain(cmd.Context(), c, on, wait) })
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runDrain(cmd.Context(), c, on, wait) })
 		},
 	}
 	if on {
@@ -41,7 +41,7 @@ with volumes never move. If only those are left, --wait names them and fails.`,
 	return c
 }
 
-func (a *app) runDrain(ctx context.Context, c *swarm.Conn, on, wait bool) error {
+func (a *app) runDrain(ctx context.Context, c *client.Client, on, wait bool) error {
 	if err := c.API().Drain(ctx, on); err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ type remainingReplica struct {
 
 // replicasOn lists the running replicas on a node. With idle, it includes stopped and failed ones,
 // whose volumes are on the node too.
-func replicasOn(ctx context.Context, c *swarm.Conn, node stmt.Key, idle bool) ([]remainingReplica, error) {
+func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool) ([]remainingReplica, error) {
 	list, err := c.API().Instances(ctx, nil)
 	if err != nil {
 		return nil, err
@@ -136,7 +136,7 @@ func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) strin
 	return why
 }
 
-func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) error {
+func (a *app) waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
 	task := a.p.Start("draining")
 	defer task.Done()
 	var left []remainingReplica

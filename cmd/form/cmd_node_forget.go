@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -37,7 +37,7 @@ Base names that the node published stay valid, because other nodes have the file
 longer trust the node, add --drop-bases to withdraw those names too.`,
 		Args: argsBetween(1, 1, "one NODE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runForget(cmd.Context(), c, args[0], o) })
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runForget(cmd.Context(), c, args[0], o) })
 		},
 	}
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
@@ -46,8 +46,8 @@ longer trust the node, add --drop-bases to withdraw those names too.`,
 	return c
 }
 
-func (a *app) runForget(ctx context.Context, c *swarm.Conn, name string, o forgetOptions) error {
-	n, err := a.lookUpNode(ctx, c, name)
+func (a *app) runForget(ctx context.Context, c *client.Client, name string, o forgetOptions) error {
+	n, err := c.FindNode(ctx, name)
 	if err != nil {
 		// A node that has been dead for a long time is no longer listed.
 		key, perr := stmt.ParseKey(name)
@@ -87,7 +87,7 @@ func (a *app) runForget(ctx context.Context, c *swarm.Conn, name string, o forge
 }
 
 // forgetAsOperator revokes a node with its operator's key. The names in bases stay published.
-func (a *app) forgetAsOperator(ctx context.Context, c *swarm.Conn, n api.Node, bases []stmt.BaseBody) (api.Forgotten, error) {
+func (a *app) forgetAsOperator(ctx context.Context, c *client.Client, n api.Node, bases []stmt.BaseBody) (api.Forgotten, error) {
 	key, err := a.openKey()
 	if err != nil {
 		return api.Forgotten{}, err
@@ -115,7 +115,7 @@ func (a *app) forgetAsOperator(ctx context.Context, c *swarm.Conn, n api.Node, b
 // basesToKeep returns the base names that stay published when a node is forgotten, at most
 // stmt.MaxBases, or none with drop. It also prints what happens to each: a base is lost if no other
 // node has it.
-func (a *app) basesToKeep(ctx context.Context, c *swarm.Conn, node stmt.Key, drop bool) ([]stmt.BaseBody, error) {
+func (a *app) basesToKeep(ctx context.Context, c *client.Client, node stmt.Key, drop bool) ([]stmt.BaseBody, error) {
 	all, err := c.API().Bases(ctx)
 	if err != nil {
 		return nil, err

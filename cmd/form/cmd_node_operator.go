@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -38,9 +38,9 @@ to remove the assignment.`,
 				if remove {
 					return usererr.Errorf(api.ExitUsage, "--remove withdraws your own confirmation, and takes no OWNER").Hint("to remove the root key's assignment: form node operator %s %s", args[0], noOperator)
 				}
-				return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runAssignOperator(cmd.Context(), c, args[0], args[1]) })
+				return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runAssignOperator(cmd.Context(), c, args[0], args[1]) })
 			}
-			return a.withAuthor(cmd.Context(), func(c *swarm.Conn, au *crdt.Author) error {
+			return a.withAuthor(cmd.Context(), func(c *client.Client, au *crdt.Author) error {
 				return a.runConfirmOperator(cmd.Context(), c, au, args[0], remove)
 			})
 		},
@@ -68,8 +68,8 @@ func operatorText(k stmt.Key) string {
 	return k.String()
 }
 
-func (a *app) runAssignOperator(ctx context.Context, c *swarm.Conn, node, owner string) error {
-	n, err := a.lookUpNode(ctx, c, node)
+func (a *app) runAssignOperator(ctx context.Context, c *client.Client, node, owner string) error {
+	n, err := c.FindNode(ctx, node)
 	if err != nil {
 		return err
 	}
@@ -92,8 +92,8 @@ func (a *app) warnUnconfirmedOperator(n api.Node, op stmt.Key) {
 	}
 }
 
-func (a *app) runConfirmOperator(ctx context.Context, c *swarm.Conn, au *crdt.Author, name string, remove bool) error {
-	n, err := a.lookUpNode(ctx, c, name)
+func (a *app) runConfirmOperator(ctx context.Context, c *client.Client, au *crdt.Author, name string, remove bool) error {
+	n, err := c.FindNode(ctx, name)
 	if err != nil {
 		key, perr := stmt.ParseKey(name) // the node may be gone or unknown
 		if perr != nil || !remove {
@@ -119,7 +119,7 @@ func (a *app) runConfirmOperator(ctx context.Context, c *swarm.Conn, au *crdt.Au
 	case errors.Is(err, crdt.ErrQuota):
 		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("withdraw the confirmation of a node that is gone, with form node operator --remove")
 	case err != nil:
-		return explainSignError("confirm that you operate a node", "", err)
+		return client.ExplainSignError("confirm that you operate a node", "", err)
 	}
 	if len(raws) > 0 {
 		if _, err := c.API().Submit(ctx, raws); err != nil {

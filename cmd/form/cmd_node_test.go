@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -170,7 +171,7 @@ func TestNodeLabels(t *testing.T) {
 // After a machine was reinstalled, two nodes have its name. The error shows which is the old one.
 func TestAmbiguousNodeShowsStates(t *testing.T) {
 	old, fresh := stmt.KeyOf(testKey(1)), stmt.KeyOf(testKey(2))
-	_, err := findNode([]api.Node{{Key: old, Name: "web1", Live: "dead"}, {Key: fresh, Name: "web1", Live: "alive"}}, "web1")
+	_, err := client.MatchNode([]api.Node{{Key: old, Name: "web1", Live: "dead"}, {Key: fresh, Name: "web1", Live: "alive"}}, "web1")
 	if err == nil || !strings.Contains(err.Error(), old.String()+"  web1  dead") {
 		t.Errorf("got %v", err)
 	}

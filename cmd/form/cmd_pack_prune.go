@@ -123,11 +123,10 @@ func (a *app) runningPacks(ctx context.Context) (running map[string]bool, err er
 	if err != nil {
 		return nil, err
 	}
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer closeKeepingError(c, &err)
 	list, err := c.API().Instances(ctx, &owner)
 	running = map[string]bool{}
 	for _, i := range list {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,7 +17,7 @@ func newPeersCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "peers", Short: "list the node's connections to its peers", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				peers, err := c.API().Peers(cmd.Context())
 				if err != nil {
 					return err

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
@@ -31,7 +31,7 @@ through a stream to the replica's host.`,
 			if err != nil {
 				return err
 			}
-			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
+			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				conn, err := a.dialGuest(cmd.Context(), c, i, h, port)
 				if err != nil {
 					return err
@@ -55,11 +55,11 @@ func parsePort(s string) (int, error) {
 }
 
 // dialGuest connects to a port of the best replica that answers.
-func (a *app) dialGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, port int) (conn *guestConn, err error) {
-	if err := a.requireOwner(i); err != nil {
+func (a *app) dialGuest(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, port int) (conn *guestConn, err error) {
+	if err := c.RequireOwner(i); err != nil {
 		return nil, err
 	}
-	err = a.tryReplicas(i, h, func(r api.Replica) error {
+	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
 		raw, mesh, err := a.dialReplica(ctx, c, i, r, h, port)
 		if err == nil {
 			conn = &guestConn{Conn: raw, name: fmt.Sprintf("%s/%d", i.Name, r.Slot), replica: r, mesh: mesh}

@@ -17,8 +17,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
@@ -110,7 +110,7 @@ func (a *app) restoreFrom(ctx context.Context, in io.Reader, file string, o rest
 		return explainBackupError(file, err)
 	}
 	o.name = cmp.Or(o.name, b.Manifest.Name)
-	h, err := parseRef(o.name)
+	h, err := client.ParseRef(o.name)
 	if err != nil {
 		return err
 	}
@@ -126,11 +126,11 @@ func (a *app) restoreFrom(ctx context.Context, in io.Reader, file string, o rest
 	if err := a.prepareRestoreTarget(ctx, b.Manifest, h, o); err != nil {
 		return err
 	}
-	return a.withInstance(ctx, o.name, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
-		if h.slot < 0 {
-			h.slot = min(b.Manifest.Slot, i.Desired.Replicas-1)
+	return a.withInstance(ctx, o.name, func(c *client.Client, i api.Instance, h client.Ref) error {
+		if h.Slot < 0 {
+			h.Slot = min(b.Manifest.Slot, i.Desired.Replicas-1)
 		}
-		if i, err = a.unblockReplica(ctx, c, i, h.slot); err != nil {
+		if i, err = a.unblockReplica(ctx, c, i, h.Slot); err != nil {
 			return err
 		}
 		return a.restoreVolumes(ctx, c, i, h, b)
@@ -164,13 +164,12 @@ func (a *app) importBackupPack(ctx context.Context, b *backup.File) error {
 
 // prepareRestoreTarget ships an instance to receive the volumes. If one exists, it asks for
 // confirmation instead.
-func (a *app) prepareRestoreTarget(ctx context.Context, m backup.Manifest, h instanceRef, opts restoreOptions) (err error) {
-	c, err := a.connect(ctx, nil)
+func (a *app) prepareRestoreTarget(ctx context.Context, m backup.Manifest, h client.Ref, opts restoreOptions) (err error) {
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	i, _, err := a.findInstance(ctx, c, h)
-	err = errors.Join(err, c.Close())
+	i, _, err := c.Find(ctx, h)
 	_, waits := pendingRestoreOf(i)
 	switch {
 	case err == nil && waits: // the command was interrupted
@@ -184,10 +183,10 @@ func (a *app) prepareRestoreTarget(ctx context.Context, m backup.Manifest, h ins
 			err = usererr.ExitStatus(api.ExitOK)
 		}
 		return err
-	case a.exitCode(err) != api.ExitNotFound:
+	case client.ExitCode(err) != api.ExitNotFound:
 		return err
 	}
-	o := shipOptions{name: h.name, replicas: m.Replicas}
+	o := shipOptions{name: h.Name, replicas: m.Replicas}
 	for k, v := range m.Env {
 		if !slices.ContainsFunc(opts.env, func(w string) bool { return w == k+"-" || strings.HasPrefix(w, k+"=") }) {
 			o.env = append(o.env, k+"="+v)
@@ -212,21 +211,16 @@ func (a *app) shipWithoutVolumes(ctx context.Context, pack string, o shipOptions
 		return err
 	}
 	a.p.Note("%s starts its app once its volumes are restored; if this command is interrupted, run it again", o.name)
-	task := a.p.Start("waiting")
-	defer task.Done()
-	progress, judge := progressReporter{a: a, task: task}, failureJudge{begun: time.Now()}
-	return a.withInstance(ctx, id, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
-		return poll(ctx, func() (done bool, err error) {
-			if i, err = c.API().Instance(ctx, i.ID); err != nil {
-				return false, err
-			}
-			progress.report(i)
-			if judge.hasFailed(i, i.Pack, time.Now()) {
-				return false, usererr.Errorf(api.ExitFailed, "%s", statusText(i)).Hint("to see why: form manage explain %s", i.Name)
-			}
-			return allVMsUp(i), nil
-		})
+	report := a.client.NewReporter(ctx, "waiting")
+	defer report.Done()
+	_, err = a.client.Wait(ctx, id, func(w *client.Waiting, i api.Instance) (bool, error) {
+		report.Report(ctx, i)
+		if w.HasFailed(i) {
+			return false, usererr.Errorf(api.ExitFailed, "%s", client.StatusText(i)).Hint("to see why: form manage explain %s", i.Name)
+		}
+		return allVMsUp(i), nil
 	})
+	return err
 }
 
 // allVMsUp reports whether every replica has a VM that accepts commands.
@@ -241,13 +235,13 @@ func allVMsUp(i api.Instance) bool {
 }
 
 // restoreVolumes restarts a replica with the backup's volumes.
-func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, b *backup.File) error {
-	if err := a.requireOwner(i); err != nil {
+func (a *app) restoreVolumes(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, b *backup.File) error {
+	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
-	task := a.p.Start(fmt.Sprintf("writing the volumes of %s/%d", i.Name, h.slot))
+	task := a.p.Start(fmt.Sprintf("writing the volumes of %s/%d", i.Name, h.Slot))
 	defer task.Done()
-	r, err := a.volumeReplica(i, h.slot)
+	r, err := a.volumeReplica(i, h.Slot)
 	if e := (*usererr.Error)(nil); errors.As(err, &e) && r.Live == "dead" {
 		return e.Hint("if the node is lost for good, give up its volumes and then restore again: form node forget %s", r.Node)
 	}
@@ -274,7 +268,7 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 		}
 	}
 	if err != nil {
-		e := usererr.Errorf(a.exitCode(err), "the volumes of %s are unchanged: %w", i.Name, err)
+		e := usererr.Errorf(client.ExitCode(err), "the volumes of %s are unchanged: %w", i.Name, err)
 		if e.Code == api.ExitNotFound { // the node has no VM for the replica yet
 			return e.Hint("run the command again once the replica has started; to see what it waits for: form manage explain %s", i.Name)
 		}
@@ -285,10 +279,10 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 	if isNew {
 		a.noteNoSecrets(ctx, c, i)
 	}
-	if err := a.signChange(signCtx, c, i, markVolumesFilled); err != nil {
-		return usererr.Errorf(a.exitCode(err), "restart %s with its new volumes: %w", i.Name, err).Hint("run the same command again")
+	if err := c.Change(signCtx, i, markVolumesFilled); err != nil {
+		return usererr.Errorf(client.ExitCode(err), "restart %s with its new volumes: %w", i.Name, err).Hint("run the same command again")
 	}
-	if err := a.waitUntilReady(ctx, c, i.ID, i.Pack, true); err != nil {
+	if err := c.WaitReady(ctx, i.ID, client.Ready{Pack: i.Pack, All: true}); err != nil {
 		a.noteRestoreContinues(ctx, i, err)
 		return err
 	}
@@ -307,8 +301,8 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 const restoredPrefix = "restored-"
 
 // dropRestored deletes the checkpoints that interrupted restores left behind.
-func (a *app) dropRestored(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) error {
-	list, err := disksOn(ctx, c, r.Node, i.ID)
+func (a *app) dropRestored(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) error {
+	list, err := c.DisksOn(ctx, r.Node, i.ID)
 	if err != nil {
 		return err
 	}
@@ -323,7 +317,7 @@ func (a *app) dropRestored(ctx context.Context, c *swarm.Conn, i api.Instance, r
 }
 
 // sendDisk uploads the backup's disk as a checkpoint, and returns the checkpoint's name.
-func (a *app) sendDisk(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, b *backup.File) (name string, err error) {
+func (a *app) sendDisk(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, b *backup.File) (name string, err error) {
 	if err := a.dropRestored(ctx, c, i, r); err != nil {
 		return "", err
 	}
@@ -367,7 +361,7 @@ func (a *app) sendDisk(ctx context.Context, c *swarm.Conn, i api.Instance, r api
 
 // sendFiles sends the files of a version 1 backup to the guest. They replace the current files at
 // its next start.
-func (a *app) sendFiles(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, r api.Replica, b *backup.File) error {
+func (a *app) sendFiles(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, r api.Replica, b *backup.File) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -379,7 +373,7 @@ func (a *app) sendFiles(ctx context.Context, c *swarm.Conn, i api.Instance, h in
 		out.CloseWithError(err)
 		sent <- err
 	}()
-	err := a.runInGuest(ctx, c, i, h, guest.ExecRequest{Argv: guest.WriteVolumesCommand()}, in, io.Discard)
+	err := c.RunInGuest(ctx, i, h, guest.ExecRequest{Argv: guest.WriteVolumesCommand()}, in, io.Discard)
 	in.CloseWithError(errors.New("the guest has stopped reading"))
 	if e := <-sent; err == nil {
 		err = e // the backup is damaged
@@ -391,5 +385,5 @@ func (a *app) sendFiles(ctx context.Context, c *swarm.Conn, i api.Instance, h in
 	if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "saved before form restore"}); err != nil {
 		return err
 	}
-	return a.runInGuest(ctx, c, i, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)
+	return c.RunInGuest(ctx, i, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)
 }

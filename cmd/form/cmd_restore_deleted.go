@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -28,7 +28,7 @@ type deletedVolumes struct {
 }
 
 // surveyDeleted asks the live nodes for volumes of the user's deleted instances, newest first.
-func (a *app) surveyDeleted(ctx context.Context, c *swarm.Conn, limit time.Duration) ([]deletedVolumes, error) {
+func (a *app) surveyDeleted(ctx context.Context, c *client.Client, limit time.Duration) ([]deletedVolumes, error) {
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
 		return nil, err
@@ -63,19 +63,19 @@ func (a *app) surveyDeleted(ctx context.Context, c *swarm.Conn, limit time.Durat
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	slices.SortFunc(out, func(x, y deletedVolumes) int { return -compareTimes(x.Since, y.Since) })
+	slices.SortFunc(out, func(x, y deletedVolumes) int { return -client.CompareTimes(x.Since, y.Since) })
 	return out, ctx.Err()
 }
 
 // runRestoreDeleted ships the pack of a deleted instance again, and gives it the volumes.
 func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
-	h, err := parseRef(arg)
+	h, err := client.ParseRef(arg)
 	if err != nil {
 		return err
 	}
-	name = cmp.Or(name, h.name)
+	name = cmp.Or(name, h.Name)
 	by := pendingRestore{command: phrase.CommandLine("form", "restore", "--deleted", arg)}
-	if name != h.name {
+	if name != h.Name {
 		by.command = phrase.CommandLine("form", "restore", "--deleted", arg, "--name", name)
 	}
 	ship := shipOptions{name: name}
@@ -94,7 +94,7 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 	if err := a.shipWithoutVolumes(ctx, pack, ship, by); err != nil {
 		return err
 	}
-	return a.withWholeInstance(ctx, name, func(c *swarm.Conn, i api.Instance) error {
+	return a.withWholeInstance(ctx, name, func(c *client.Client, i api.Instance) error {
 		if err := requirePending(i); err != nil {
 			return err
 		}
@@ -107,12 +107,12 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 			}
 			where = a.nodeName(r.Node)
 		}
-		err := a.signChange(signCtx, c, i, func(s *crdt.Spec) {
+		err := c.Change(signCtx, i, func(s *crdt.Spec) {
 			markVolumesFilled(s)
 			s.Operators = nil // the volumes keep the replica on that node
 		})
 		if err != nil {
-			return usererr.Errorf(a.exitCode(err), "start %s with its volumes: %w", i.Name, err).Hint("run the same command again")
+			return usererr.Errorf(client.ExitCode(err), "start %s with its volumes: %w", i.Name, err).Hint("run the same command again")
 		}
 		if isService, err := a.isComposeService(ctx, c, i.Pack); isService || err != nil {
 			if isService {
@@ -121,16 +121,16 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 			return errors.Join(a.answerChange(i, "restored, with its volumes on "+where), err)
 		}
 		a.noteNoSecrets(ctx, c, i)
-		if err = a.waitUntilReady(ctx, c, i.ID, i.Pack, true); a.noteRestoreContinues(ctx, i, err) {
+		if err = c.WaitReady(ctx, i.ID, client.Ready{Pack: i.Pack, All: true}); a.noteRestoreContinues(ctx, i, err) {
 			return err
 		}
 		return errors.Join(a.answerChange(i, "restored, with its volumes on "+where), err)
 	})
 }
 
-func (a *app) isComposeService(ctx context.Context, c *swarm.Conn, pack string) (is bool, err error) {
+func (a *app) isComposeService(ctx context.Context, c *client.Client, pack string) (is bool, err error) {
 	err = a.withStore(ctx, func(s *store.Store) error {
-		root := a.findRoot(ctx, c, s, pack)
+		root := c.FindRoot(ctx, s, pack)
 		is = root != nil && root.Run.Project != ""
 		return nil
 	})
@@ -140,14 +140,13 @@ func (a *app) isComposeService(ctx context.Context, c *swarm.Conn, pack string) 
 // findInterruptedRestore returns the pack of an instance that the same command shipped and that
 // still waits for its volumes, or "" if there is none. It fills in by.source.
 func (a *app) findInterruptedRestore(ctx context.Context, name string, by *pendingRestore) (pack string, err error) {
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return "", err
 	}
-	defer closeKeepingError(c, &err)
-	i, _, err := a.findInstance(ctx, c, instanceRef{name: name, slot: -1})
+	i, _, err := c.Find(ctx, client.Ref{Name: name, Slot: -1})
 	if err != nil {
-		if a.exitCode(err) == api.ExitNotFound {
+		if client.ExitCode(err) == api.ExitNotFound {
 			err = nil
 		}
 		return "", err
@@ -163,43 +162,42 @@ func (a *app) findInterruptedRestore(ctx context.Context, name string, by *pendi
 const shutdownWait = 130 * time.Second
 
 // ownedVolumes reports whether h names the instance that had these volumes.
-func (h instanceRef) ownedVolumes(v deletedVolumes) bool {
+func ownedVolumes(h client.Ref, v deletedVolumes) bool {
 	id := v.ID[:strings.LastIndexByte(v.ID, '-')]
-	return (v.Name == h.name || id == h.name) && (h.slot < 0 || v.Slot == h.slot)
+	return (v.Name == h.Name || id == h.Name) && (h.Slot < 0 || v.Slot == h.Slot)
 }
 
 // findDeleted finds the volumes of the deleted instance h. It fails if an instance called name
 // exists.
-func (a *app) findDeleted(ctx context.Context, h instanceRef, name string) (found deletedVolumes, err error) {
-	c, err := a.connect(ctx, nil)
+func (a *app) findDeleted(ctx context.Context, h client.Ref, name string) (found deletedVolumes, err error) {
+	c, err := a.connect(ctx)
 	if err != nil {
 		return found, err
 	}
-	defer closeKeepingError(c, &err)
-	if _, _, err := a.findInstance(ctx, c, instanceRef{name: name, slot: -1}); err == nil {
+	if _, _, err := c.Find(ctx, client.Ref{Name: name, Slot: -1}); err == nil {
 		return found, usererr.Errorf(api.ExitUsage, "instance %s already exists", name).
 			Hint("if a restore of it was interrupted, the nodes have finished it: form status %s", name).
-			Hint("to restore under another name: form restore --deleted %s --name %[1]s-old", h.name)
-	} else if a.exitCode(err) != api.ExitNotFound {
+			Hint("to restore under another name: form restore --deleted %s --name %[1]s-old", h.Name)
+	} else if client.ExitCode(err) != api.ExitNotFound {
 		return found, err
 	}
-	task := a.p.Start("looking for the volumes of " + h.name)
+	task := a.p.Start("looking for the volumes of " + h.Name)
 	defer task.Done()
 	var all []deletedVolumes
 	began := time.Now()
 	// Right after the deletion, the VM may still be shutting down; a database can be slow.
 	err = poll(ctx, func() (done bool, err error) {
-		all, err = a.surveyDeleted(ctx, c, surveyTimeout)
-		return time.Since(began) > shutdownWait || slices.ContainsFunc(all, h.ownedVolumes), err
+		all, err = a.surveyDeleted(ctx, c, client.SurveyTimeout)
+		return time.Since(began) > shutdownWait || slices.ContainsFunc(all, func(v deletedVolumes) bool { return ownedVolumes(h, v) }), err
 	})
 	if err != nil {
 		return found, err
 	}
 	var others []string
 	for _, v := range all {
-		if h.ownedVolumes(v) {
+		if ownedVolumes(h, v) {
 			if v.Pack == "" {
-				return found, usererr.Errorf(api.ExitFailed, "the pack of %s is unknown", h.name)
+				return found, usererr.Errorf(api.ExitFailed, "the pack of %s is unknown", h.Name)
 			}
 			if v.Since != nil {
 				a.p.Note("using the volumes of %s, deleted at %s; for another instance of this name, pass its ID and --name", v.ID, v.Since.Format(time.RFC3339))
@@ -208,7 +206,7 @@ func (a *app) findDeleted(ctx context.Context, h instanceRef, name string) (foun
 		}
 		others = append(others, fmt.Sprintf("%s/%d on %s", v.Name, v.Slot, a.nodeName(v.node)))
 	}
-	e := usererr.Errorf(api.ExitNotFound, "no reachable node has volumes of a deleted instance %s", h.name)
+	e := usererr.Errorf(api.ExitNotFound, "no reachable node has volumes of a deleted instance %s", h.Name)
 	if len(others) > 0 {
 		e = e.Hint("the nodes have volumes of these deleted instances: %s", strings.Join(others[:min(len(others), 10)], ", "))
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -52,7 +52,7 @@ func markVolumesFilled(s *crdt.Spec) {
 }
 
 // checkStillPending fails if another command has filled the volumes since i was read.
-func (a *app) checkStillPending(ctx context.Context, c *swarm.Conn, i api.Instance) error {
+func (a *app) checkStillPending(ctx context.Context, c *client.Client, i api.Instance) error {
 	if _, waited := pendingRestoreOf(i); !waited {
 		return nil
 	}
@@ -73,7 +73,7 @@ func requirePending(i api.Instance) error {
 // unblockReplica re-encrypts the secrets that a slot's replica waits for, as it does after its
 // previous node is lost. It then waits for the replica's VM, because a node accepts volumes only for
 // a VM. It returns the instance's latest state.
-func (a *app) unblockReplica(ctx context.Context, c *swarm.Conn, i api.Instance, slot int) (api.Instance, error) {
+func (a *app) unblockReplica(ctx context.Context, c *client.Client, i api.Instance, slot int) (api.Instance, error) {
 	unstarted := func() (api.Replica, bool) {
 		r, err := a.volumeReplica(i, slot)
 		return r, err == nil && !r.Ready && r.StartedAt == nil && i.Desired.Phase != string(crdt.PhaseStopped)
@@ -81,19 +81,14 @@ func (a *app) unblockReplica(ctx context.Context, c *swarm.Conn, i api.Instance,
 	if r, ok := unstarted(); !ok || !strings.Contains(r.Reason, crdt.AwaitsSecrets) {
 		return i, nil
 	}
-	task := a.p.Start("waiting")
-	defer task.Done()
-	progress := progressReporter{a: a, task: task}
-	err := poll(ctx, func() (bool, error) {
-		now, err := c.API().Instance(ctx, i.ID)
-		if err != nil {
-			return false, err
-		}
+	report := c.NewReporter(ctx, "waiting")
+	defer report.Done()
+	_, err := c.Wait(ctx, i.ID, func(_ *client.Waiting, now api.Instance) (bool, error) {
 		i = now
-		progress.report(i)
+		report.Report(ctx, i)
 		r, ok := unstarted()
 		if ok && strings.Contains(r.Reason, crdt.AwaitsSecrets) {
-			_, err := a.resyncSecrets(ctx, c, i, r.Reason)
+			_, err := c.ResyncSecrets(ctx, i, r.Reason)
 			return false, err
 		}
 		return !ok || r.Phase != string(crdt.ClaimFetching) && r.Phase != string(crdt.ClaimLaunching), nil
@@ -108,8 +103,8 @@ func (a *app) unblockReplica(ctx context.Context, c *swarm.Conn, i api.Instance,
 
 // noteNoSecrets tells the user that an instance that a restore has created has no secrets, unless
 // the user has set some in the meantime.
-func (a *app) noteNoSecrets(ctx context.Context, c *swarm.Conn, i api.Instance) {
-	if list, err := listSecrets(ctx, c, i); err != nil || len(list) == 0 {
+func (a *app) noteNoSecrets(ctx context.Context, c *client.Client, i api.Instance) {
+	if list, err := c.Secrets(ctx, i); err != nil || len(list) == 0 {
 		a.p.Note("%s is a new instance, so its app starts without secrets, such as passwords\n"+
 			"hint: to set one, also while this command waits: form secret set %[1]s KEY (add --env for a variable), then form manage restart %[1]s", i.Name)
 	}
@@ -126,7 +121,7 @@ func uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) 
 // noteRestoreContinues reports whether err only stopped form from waiting. If so, it tells the user
 // that the nodes will finish the restore.
 func (a *app) noteRestoreContinues(ctx context.Context, i api.Instance, err error) bool {
-	if err == nil || ctx.Err() == nil && a.exitCode(err) != api.ExitUnreachable {
+	if err == nil || ctx.Err() == nil && client.ExitCode(err) != api.ExitUnreachable {
 		return false
 	}
 	a.p.Note("the restore continues without form: form status %s", i.Name)

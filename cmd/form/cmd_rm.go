@@ -9,8 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/cmd/internal/client"
 )
 
 func newRmCommand(a *app) *cobra.Command {
@@ -35,19 +34,18 @@ form restore --deleted brings them back.`,
 }
 
 func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (err error) {
-	var hosts []instanceRef
+	var hosts []client.Ref
 	for _, arg := range args {
-		h, err := parseWholeRef(arg)
+		h, err := client.ParseWholeRef(arg)
 		if err != nil {
 			return err
 		}
 		hosts = append(hosts, h)
 	}
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeKeepingError(c, &err)
 	list, err := a.findOwnInstances(ctx, c, hosts)
 	if err != nil {
 		if len(hosts) > 1 {
@@ -58,38 +56,24 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 	if ok, err := a.confirmDelete(ctx, list, o); err != nil || !ok {
 		return err
 	}
-	au, err := a.loadAuthor(ctx, c)
-	if err != nil {
+	n, err := c.Delete(ctx, list...)
+	if n == 0 {
 		return err
 	}
-	done := []change{}
-	for _, i := range list {
-		raws, err := au.Delete(i.ID)
-		if err == nil {
-			_, err = c.API().Submit(ctx, raws)
-		}
-		if err != nil {
-			err = explainSignError("delete "+i.Name, i.Name, err)
-			if len(done) > 0 { // report the deletions that succeeded
-				err = errors.Join(a.answerChanges(done), err)
-			}
-			return err
-		}
+	var done []change
+	for _, i := range list[:n] {
 		done = append(done, change{i.ID, i.Name, "deleted"})
-		if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
-			a.p.Note("nodes keep the volumes of %s for seven days: form restore --deleted %s", i.Name, i.Name)
-		}
 	}
-	return a.answerChanges(done)
+	return errors.Join(a.answerChanges(done), err)
 }
 
 // findOwnInstances resolves hosts to instances of the caller, without duplicates.
-func (a *app) findOwnInstances(ctx context.Context, c *swarm.Conn, hosts []instanceRef) ([]api.Instance, error) {
+func (a *app) findOwnInstances(ctx context.Context, c *client.Client, hosts []client.Ref) ([]api.Instance, error) {
 	var list []api.Instance
 	for _, h := range hosts {
-		i, err := a.findWholeInstance(ctx, c, h)
+		i, err := c.FindWhole(ctx, h)
 		if err == nil {
-			err = a.requireOwner(i)
+			err = c.RequireOwner(i)
 		}
 		if err != nil {
 			return nil, err

@@ -17,8 +17,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -105,8 +105,8 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
 		defer stop()
 	}
-	return a.withWholeInstance(ctx, name, func(c *swarm.Conn, i api.Instance) (err error) {
-		if err := a.requireOwner(i); err != nil {
+	return a.withWholeInstance(ctx, name, func(c *client.Client, i api.Instance) (err error) {
+		if err := c.RequireOwner(i); err != nil {
 			return err
 		}
 		if task, ok := guest.ParseTask(i.Spec.Env); ok {
@@ -154,11 +154,10 @@ func (a *app) pushTaskPack(ctx context.Context, s *store.Store, arg string, r *t
 	if err != nil {
 		return err
 	}
-	c, err := a.connect(ctx, s)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeKeepingError(c, &err)
 	if r.pack, err = a.completePack(ctx, c, s, draft, o); err != nil {
 		return err
 	}
@@ -168,16 +167,16 @@ func (a *app) pushTaskPack(ctx context.Context, s *store.Store, arg string, r *t
 	if err := a.inheritProject(ctx, c, s, r); err != nil {
 		return err
 	}
-	return a.pushPack(ctx, c, r.pack)
+	return c.PushPack(ctx, r.pack)
 }
 
 // inheritProject gives the next image of a compose service the names, user and working folder of
 // the service. They come from the compose file, so the image alone lacks them.
-func (a *app) inheritProject(ctx context.Context, c *swarm.Conn, s *store.Store, r *taskRequest) error {
+func (a *app) inheritProject(ctx context.Context, c *client.Client, s *store.Store, r *taskRequest) error {
 	if r.root.Run.Image == "" || r.root.Run.Project != "" {
 		return nil
 	}
-	present, err := a.readPackRoot(ctx, c, s, r.source.Pack)
+	present, err := c.ReadPackRoot(ctx, s, r.source.Pack)
 	if err != nil {
 		return fmt.Errorf("read the pack of %s: %w", r.source.Name, err)
 	}
@@ -196,10 +195,10 @@ func (a *app) inheritProject(ctx context.Context, c *swarm.Conn, s *store.Store,
 var errTaskContested = errors.New("the task's instance was changed before the command started")
 
 // attemptTask gets an instance for the task, runs the command there and releases the instance.
-func (a *app) attemptTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse bool) error {
+func (a *app) attemptTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) error {
 	t, err := a.signTask(ctx, c, r, reuse)
 	if err != nil {
-		return explainSignError("start a task of "+r.source.Name, r.source.Name, err)
+		return client.ExplainSignError("start a task of "+r.source.Name, r.source.Name, err)
 	}
 	// A submission that returns an error may still have arrived.
 	defer func() {
@@ -220,48 +219,46 @@ func (a *app) attemptTask(ctx context.Context, c *swarm.Conn, r taskRequest, reu
 		return err
 	}
 	r.exec.task, i.Name = t.ID, r.source.Name
-	err = a.runExec(ctx, c, i, instanceRef{slot: -1}, r.argv, r.exec)
+	err = a.runExec(ctx, c, i, client.Ref{Slot: -1}, r.argv, r.exec)
 	var status usererr.ExitStatus
 	if err == nil || errors.As(err, &status) || ctx.Err() != nil {
 		return err
 	}
-	return usererr.Errorf(a.exitCode(err), "the task of %s did not finish: %w", r.source.Name, err).
+	return usererr.Errorf(client.ExitCode(err), "the task of %s did not finish: %w", r.source.Name, err).
 		Hint("form does not retry it; before you run it again, check whether it did part of its work")
 }
 
 // awaitTask waits until a VM is ready for the command. The instance that it returns has only that
 // replica, so that the command is never sent to a second one.
-func (a *app) awaitTask(ctx context.Context, c *swarm.Conn, t signedTask) (i api.Instance, err error) {
+func (a *app) awaitTask(ctx context.Context, c *client.Client, t signedTask) (i api.Instance, err error) {
 	progress := a.p.Start("starting " + t.spec.Name)
 	defer progress.Done()
-	var keeper *secretDelivery
+	var keeper *client.SecretDelivery
 	if t.Secrets > 0 {
-		keeper = &secretDelivery{a: a, conn: c}
+		keeper = c.NewSecretDelivery()
 	}
-	judge := failureJudge{begun: time.Now()}
-	err = poll(ctx, func() (bool, error) {
-		if i, err = c.API().Instance(ctx, t.spec.ID); err != nil {
-			return false, err
-		}
+	var ready api.Replica
+	i, err = c.Wait(ctx, t.spec.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
 		if now, _ := guest.ParseTask(i.Spec.Env); t.reused && (now.ID != t.ID || i.Generation != t.spec.Generation) {
 			return false, errTaskContested
 		}
-		if _, err := keeper.update(ctx, i); err != nil {
+		if _, err := keeper.Update(ctx, i); err != nil {
 			return false, err
 		}
 		for _, r := range i.Replicas {
 			if r.Ready && r.Generation >= t.spec.Generation && r.Live != "dead" {
-				i.Replicas = []api.Replica{r}
+				ready = r
 				return true, nil
 			}
 		}
 		reason := cmp.Or(i.Reason, "no node has started it")
-		if judge.hasFailed(i, i.Pack, time.Now()) || time.Since(judge.begun) > taskStartLimit {
+		if w.HasFailed(i) || w.Passed(w.Begun, taskStartLimit) {
 			return false, usererr.Errorf(api.ExitFailed, "the task's VM did not start, and the command has not run: %s", reason).
 				Hint("a task needs free capacity on an up-to-date node; check form node ls, or ask for less with --memory and --disk")
 		}
 		progress.Title("starting " + t.spec.Name + ": " + reason)
 		return false, nil
 	})
+	i.Replicas = []api.Replica{ready}
 	return i, err
 }

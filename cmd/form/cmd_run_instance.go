@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -82,12 +82,12 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 }
 
 // signTask signs an instance for a task, with copies of the source's secrets.
-func (a *app) signTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse bool) (t signedTask, err error) {
-	au, err := a.loadAuthor(ctx, c)
+func (a *app) signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) (t signedTask, err error) {
+	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return t, err
 	}
-	source, ok := findSpec(au, r.source.ID)
+	source, ok := client.FindSpec(au, r.source.ID)
 	if !ok {
 		return t, crdt.ErrNotFound
 	}
@@ -104,7 +104,7 @@ func (a *app) signTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse 
 	if err != nil {
 		return t, err
 	}
-	t.spec, _ = findSpec(au, id)
+	t.spec, _ = client.FindSpec(au, id)
 	if !au.HasRoomForSecrets(id, secrets) {
 		return t, usererr.Errorf(api.ExitFailed, "your instances have too many secrets to copy the %d of %s for a task", len(secrets), source.Name).
 			Hint("wait for other tasks to end, or delete instances that you do not need: form ls")
@@ -113,39 +113,40 @@ func (a *app) signTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse 
 	if err != nil {
 		return t, err
 	}
-	raws, err := a.signSecrets(ctx, c, au, id, true, copies)
+	raws, err := c.SignSecrets(ctx, au, id, true, copies)
 	t.statements = append(t.statements, raws...)
 	return t, err
 }
 
-func (a *app) openSecrets(secrets []crdt.Secret) ([]shipSecret, error) {
+func (a *app) openSecrets(secrets []crdt.Secret) ([]client.Secret, error) {
 	key, err := a.openKey()
 	if err != nil {
 		return nil, err
 	}
-	out := make([]shipSecret, len(secrets))
+	out := make([]client.Secret, len(secrets))
 	for n, s := range secrets {
-		out[n] = shipSecret{name: s.Name, env: s.Env}
-		if out[n].frame, err = seal.Open(key, s.Box, s.Sum); err != nil {
+		frame, err := seal.Open(key, s.Box, s.Sum)
+		if err != nil {
 			return nil, fmt.Errorf("secret %s: %w", s.Name, err)
 		}
+		out[n] = client.Secret{Name: s.Name, Value: frame.Value(), Env: s.Env}
 	}
 	return out, nil
 }
 
 // releaseTask deletes a task's instance or makes it idle, unless another task has reused it.
-func (a *app) releaseTask(ctx context.Context, c *swarm.Conn, instance, task string) error {
-	au, err := a.loadAuthor(ctx, c)
+func (a *app) releaseTask(ctx context.Context, c *client.Client, instance, task string) error {
+	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return err
 	}
-	spec, _ := findSpec(au, instance)
+	spec, _ := client.FindSpec(au, instance)
 	t, ok := taskOf(spec.Env, spec.Labels)
 	if !ok || t.ID != task {
 		return nil
 	}
 	var raws [][]byte
-	if _, lives := findSpec(au, t.Source); lives && au.NumDeletions() >= taskDeletions && len(listIdleTasks(au, t.Source)) < maxIdleTasks {
+	if _, lives := client.FindSpec(au, t.Source); lives && au.NumDeletions() >= taskDeletions && len(listIdleTasks(au, t.Source)) < maxIdleTasks {
 		raws, err = signIdleTask(au, instance)
 	} else {
 		raws, err = au.Delete(instance)
@@ -170,7 +171,7 @@ func signIdleTask(au *crdt.Author, instance string) (raws [][]byte, err error) {
 }
 
 // sweepTasks releases the tasks of killed form processes, and the idle tasks of deleted instances.
-func (a *app) sweepTasks(ctx context.Context, c *swarm.Conn, owner stmt.Key) error {
+func (a *app) sweepTasks(ctx context.Context, c *client.Client, owner stmt.Key) error {
 	all, err := c.API().Instances(ctx, &owner)
 	if err != nil {
 		return err
@@ -199,7 +200,7 @@ func isAbandoned(i api.Instance, age time.Duration) bool {
 		case r.Live == "dead" || r.Generation < i.Generation:
 		case strings.Contains(r.Reason, guest.ReasonTaskAbandoned):
 			reported = true
-		case r.Ready || r.ReadyAt != nil && replicaRank(r) < notRunning:
+		case r.Ready || r.ReadyAt != nil && client.ReplicaRank(r) < client.NotRunning:
 			return false
 		}
 	}

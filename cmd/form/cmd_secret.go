@@ -2,13 +2,9 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"crypto/ed25519"
-	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -16,13 +12,11 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/seal"
-	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func newSecretCommand(a *app) *cobra.Command {
@@ -87,7 +81,7 @@ func newSecretLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls INSTANCE", Short: "list an instance's secrets, without their values", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				return a.runSecretLs(cmd.Context(), c, i)
 			})
 		},
@@ -98,15 +92,11 @@ func newSecretRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm INSTANCE KEY", Short: "remove a secret from an instance", Args: argsBetween(2, 2, "an INSTANCE and a KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSecretWriter(cmd.Context(), args[0], func(p *secretWriter) error {
-				raws, err := p.removeSecret(args[1])
-				if err != nil {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				if err := c.RemoveSecret(cmd.Context(), i, args[1]); err != nil {
 					return err
 				}
-				if err := p.submit(cmd.Context(), raws); err != nil {
-					return err
-				}
-				return a.answerChange(p.inst, "secret "+args[1]+" is removed")
+				return a.answerChange(i, "secret "+args[1]+" is removed")
 			})
 		},
 	}
@@ -120,31 +110,15 @@ command decrypts the secrets with your key, and encrypts them for the nodes that
 replicas now.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSecretWriter(cmd.Context(), args[0], func(p *secretWriter) error {
-				n, err := p.reencrypt(cmd.Context(), "")
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				n, err := c.SyncSecrets(cmd.Context(), i)
 				if err != nil {
 					return err
 				}
-				p.warnNoRecipients()
-				return a.answerChange(p.inst, fmt.Sprintf("%d of %d secrets encrypted again, for %s", n, len(p.author.Secrets(p.inst.ID)), phrase.Count(len(p.nodes), "node")))
+				return a.answerChange(i, fmt.Sprintf("%d of %d secrets encrypted again, for %s", n.Encrypted, n.Secrets, phrase.Count(n.Nodes, "node")))
 			})
 		},
 	}
-}
-
-func checkSecret(key string, value []byte, env bool) error {
-	switch {
-	case !crdt.SecretName(key):
-		return usererr.Errorf(api.ExitUsage, "%.80q is not a valid secret name", key).
-			Hint("use 1 to %d letters, digits, _ . and -, and do not start with . or -", crdt.MaxSecretName)
-	case len(value) > crdt.MaxSecretValue:
-		return usererr.Errorf(api.ExitUsage, "the value is longer than %d bytes", crdt.MaxSecretValue)
-	case env && !envKey.MatchString(key):
-		return usererr.Errorf(api.ExitUsage, "%q is not a valid variable name; use letters, digits and _, and do not start with a digit", key)
-	case env && bytes.IndexByte(value, 0) >= 0:
-		return usererr.Errorf(api.ExitUsage, "a variable's value cannot contain a zero byte")
-	}
-	return nil
 }
 
 // readSecretValue never takes the value from an argument, which other users could see.
@@ -173,50 +147,27 @@ func (a *app) readSecretValue(key string, o secretOptions) ([]byte, error) {
 }
 
 func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOptions) error {
-	if err := checkSecret(key, nil, o.env); err != nil {
+	if err := client.CheckSecret(key, nil, o.env); err != nil {
 		return err
 	}
 	value, err := a.readSecretValue(key, o)
 	if err == nil {
-		err = checkSecret(key, value, o.env)
+		err = client.CheckSecret(key, value, o.env)
 	}
 	if err != nil {
 		return err
 	}
-	frame, err := seal.New(value)
-	if err != nil {
-		return err
-	}
-	return a.withSecretWriter(ctx, instance, func(p *secretWriter) error {
-		env := o.env
-		for _, c := range p.author.Secrets(p.inst.ID) {
-			if c.Name == key && !o.envGiven {
-				env = c.Env // keep the setting
-			}
-		}
-		if err := checkSecret(key, value, env); err != nil {
-			return err
-		}
-		raws, err := p.sealSecret(key, env, frame)
+	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
+		nodes, err := c.SetSecret(ctx, i, key, value, ifGiven(o.envGiven, o.env))
 		if err != nil {
 			return err
 		}
-		if err := p.submit(ctx, raws); err != nil {
-			return err
-		}
-		if _, err := p.reencrypt(ctx, key); err != nil {
-			return fmt.Errorf("%s is set, but the other secrets could not be re-encrypted: %w", key, err)
-		}
-		p.warnNoRecipients()
-		return a.answerChange(p.inst, fmt.Sprintf("secret %s is set, for %s", key, phrase.Count(len(p.nodes), "node")))
+		return a.answerChange(i, fmt.Sprintf("secret %s is set, for %s", key, phrase.Count(nodes, "node")))
 	})
 }
 
-func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) error {
-	if err := a.requireOwner(i); err != nil {
-		return err
-	}
-	list, err := listSecrets(ctx, c, i)
+func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance) error {
+	list, err := c.Secrets(ctx, i)
 	if err != nil {
 		return err
 	}
@@ -231,197 +182,4 @@ func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) er
 		}
 		cli.Table(w, []string{"NAME", "SET", "FOR", "ENV"}, rows)
 	})
-}
-
-// listSecrets returns an instance's secrets, without their values.
-func listSecrets(ctx context.Context, c *swarm.Conn, i api.Instance) ([]api.Secret, error) {
-	network, err := c.Network(ctx)
-	if err != nil {
-		return nil, err
-	}
-	raws, err := c.API().OwnerStatements(ctx, i.Owner)
-	if err != nil {
-		return nil, err
-	}
-	// These are the owner's own statements, so the view needs no root key to check membership.
-	return api.SecretsOf(viewOf(network, stmt.Key{}, raws), i.ID), nil
-}
-
-// viewOf merges statements into a view, and skips those that do not verify.
-func viewOf(network stmt.NetworkID, root stmt.Key, raws ...[][]byte) *crdt.View {
-	s := crdt.NewState(network, root, crdt.NewModel())
-	for _, raw := range slices.Concat(raws...) {
-		// A peer may send stale or irrelevant statements.
-		_, _ = s.Apply(raw, time.Time{})
-	}
-	return s.View()
-}
-
-// secretWriter signs the secrets of one instance.
-type secretWriter struct {
-	a      *app
-	conn   *swarm.Conn
-	inst   api.Instance
-	key    ed25519.PrivateKey
-	author *crdt.Author
-	nodes  []stmt.Key // the recipients, besides the owner
-}
-
-func (a *app) withSecretWriter(ctx context.Context, instance string, f func(*secretWriter) error) error {
-	return a.withWholeInstance(ctx, instance, func(c *swarm.Conn, i api.Instance) error {
-		p, err := a.newSecretWriter(ctx, c, i)
-		if err != nil {
-			return err
-		}
-		return f(p)
-	})
-}
-
-func (a *app) newSecretWriter(ctx context.Context, c *swarm.Conn, i api.Instance) (*secretWriter, error) {
-	if err := a.requireOwner(i); err != nil {
-		return nil, err
-	}
-	au, err := a.loadAuthor(ctx, c)
-	if err != nil {
-		return nil, err
-	}
-	key, err := a.openKey()
-	if err != nil {
-		return nil, err
-	}
-	p := &secretWriter{a: a, conn: c, inst: i, key: key, author: au}
-	p.nodes, err = p.findRecipients(ctx)
-	return p, err
-}
-
-// findRecipients returns the nodes that run the instance, ready ones first. It verifies their
-// membership and their signed claims, and trusts the connected peer only about which nodes are
-// dead.
-func (p *secretWriter) findRecipients(ctx context.Context) ([]stmt.Key, error) {
-	network, err := p.conn.Network(ctx)
-	if err != nil {
-		return nil, err
-	}
-	self, err := p.conn.API().Node(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if self.Network.NetworkID() != network {
-		return nil, usererr.Errorf(api.ExitNotAllowed, "the peer reports a root key that does not belong to network %s", network.Short()).
-			Hint("do not trust this peer; choose another with --peer")
-	}
-	raws, err := p.conn.API().ClaimStatements(ctx, p.inst.ID)
-	if err != nil {
-		return nil, err
-	}
-	mine := p.author.Instances()
-	at := slices.IndexFunc(mine, func(s crdt.Spec) bool { return s.ID == p.inst.ID })
-	if at < 0 {
-		return nil, fmt.Errorf("%s: %w", p.inst.Name, crdt.ErrNotFound)
-	}
-	v := viewOf(network, self.Network.Root, raws)
-	claims := slices.DeleteFunc(slices.Clone(v.Claims(p.inst.ID)), func(c crdt.Claim) bool {
-		return c.Owner != p.inst.Owner || c.Slot >= mine[at].Replicas || c.Phase == crdt.ClaimFailed || c.Phase == crdt.ClaimDraining ||
-			!v.MayRun(&mine[at], c.Node) || p.isDead(c.Node)
-	})
-	slices.SortStableFunc(claims, func(a, b crdt.Claim) int {
-		unready := func(c crdt.Claim) int {
-			if c.Ready {
-				return 0
-			}
-			return 1
-		}
-		return cmp.Compare(unready(a), unready(b))
-	})
-	var out []stmt.Key
-	for _, c := range claims {
-		if !slices.Contains(out, c.Node) && len(out) < crdt.MaxRecipients {
-			out = append(out, c.Node)
-		}
-	}
-	return out, nil
-}
-
-func (p *secretWriter) isDead(node stmt.Key) bool {
-	return slices.ContainsFunc(p.inst.Replicas, func(r api.Replica) bool { return r.Node == node && r.Live == "dead" })
-}
-
-// sealSecret encrypts one secret for the current recipients.
-func (p *secretWriter) sealSecret(name string, env bool, frame seal.Frame) ([][]byte, error) {
-	box, to, err := seal.Box(frame, p.inst.Owner, p.nodes)
-	if err != nil {
-		return nil, err
-	}
-	return p.author.SetSecret(p.inst.ID, crdt.Secret{Name: name, Env: env, Box: box, Sum: frame.Sum(), To: to})
-}
-
-// reencrypt encrypts again each secret whose recipients are out of date, except the one named skip.
-// It returns their number.
-func (p *secretWriter) reencrypt(ctx context.Context, skip string) (n int, err error) {
-	want := slices.SortedFunc(slices.Values(p.nodes), stmt.Key.Compare)
-	var raws [][]byte
-	for _, c := range p.author.Secrets(p.inst.ID) {
-		if c.Name == skip || slices.Equal(c.To, want) {
-			continue
-		}
-		frame, err := seal.Open(p.key, c.Box, c.Sum)
-		if err != nil {
-			return n, fmt.Errorf("secret %s: %w", c.Name, err)
-		}
-		more, err := p.sealSecret(c.Name, c.Env, frame)
-		if err != nil {
-			return n, fmt.Errorf("secret %s: %w", c.Name, err)
-		}
-		raws = append(raws, more...)
-		n++
-	}
-	if len(raws) == 0 {
-		return 0, nil
-	}
-	return n, p.submit(ctx, raws)
-}
-
-// maxSubmit limits the raw statements in one request, so that their base64 form fits into MaxBody.
-const maxSubmit = api.MaxBody / 2
-
-func (p *secretWriter) submit(ctx context.Context, raws [][]byte) error {
-	for len(raws) > 0 {
-		size, n := 0, 0
-		for n < len(raws) && size+len(raws[n]) <= maxSubmit {
-			size += len(raws[n])
-			n++
-		}
-		if _, err := p.conn.API().Submit(ctx, raws[:n]); err != nil {
-			return err
-		}
-		raws = raws[n:]
-	}
-	return nil
-}
-
-func (p *secretWriter) warnNoRecipients() {
-	if len(p.nodes) == 0 {
-		p.a.p.Warn("no node runs %s now, so only you can read its secrets; a replica will wait for them and not start until you sync them\n"+
-			"hint: once a node has claimed a replica: form secret sync %[1]s", p.inst.Name)
-	}
-}
-
-// resyncSecrets re-encrypts an instance's secrets if reason, from its status, shows that it waits
-// for them. It reports whether it encrypted any.
-func (a *app) resyncSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, reason string) (bool, error) {
-	if !strings.Contains(reason, crdt.AwaitsSecrets) {
-		return false, nil
-	}
-	p, err := a.newSecretWriter(ctx, c, i)
-	if err != nil {
-		return false, err
-	}
-	n, err := p.reencrypt(ctx, "")
-	if err != nil {
-		return false, errors.Join(errors.New("encrypt its secrets for the nodes that run it now"), err)
-	}
-	if n > 0 {
-		a.p.Note("re-encrypted %s of %s for %s", phrase.Count(n, "secret"), i.Name, phrase.Count(len(p.nodes), "node"))
-	}
-	return n > 0, nil
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -32,24 +32,24 @@ const (
 )
 
 type shipOptions struct {
-	build    packer.Request
-	name     string
-	replicas int
-	to       []string
-	wait     string
-	hold     time.Duration
-	sshKeys  []string
-	env      []string
-	labels   []string
-	region   string
-	voters   string
-	secrets  secretFlags
-	keepDisk bool
-	newDisk  bool
-	reset    bool           // drop the overrides of earlier ships
-	swap     *packSwap      // set by form commit
-	deadline *readyDeadline // set by form commit
-	nodes    []stmt.Key     // if set, only these nodes may run the instance
+	build       packer.Request
+	name        string
+	replicas    int
+	to          []string
+	wait        string
+	hold        time.Duration
+	sshKeys     []string
+	env         []string
+	labels      []string
+	region      string
+	voters      string
+	secrets     secretFlags
+	keepDisk    bool
+	newDisk     bool
+	reset       bool          // drop the overrides of earlier ships
+	swap        *packSwap     // set by form commit
+	readyWithin time.Duration // set by form commit
+	nodes       []stmt.Key    // if set, only these nodes may run the instance
 
 	update  bool              // manage update: the instance exists and keeps its name
 	inPlace bool              // manage update without a pack: change only what the flags name
@@ -145,9 +145,6 @@ func (a *app) runShip(ctx context.Context, arg string, o shipOptions) (err error
 		t, err = a.shipFrom(ctx, s, arg, want, o)
 		return err
 	})
-	if t.conn != nil {
-		defer closeKeepingError(t.conn, &err)
-	}
 	if t.inst == "" {
 		return err
 	}
@@ -170,9 +167,6 @@ func (a *app) shipAndFollow(ctx context.Context, pack string, o shipOptions) (in
 		t, err = a.shipFrom(ctx, s, pack, want, o)
 		return err
 	})
-	if t.conn != nil {
-		defer closeKeepingError(t.conn, &err)
-	}
 	if err == nil {
 		err = a.followShipment(ctx, t, o)
 	}
@@ -181,7 +175,7 @@ func (a *app) shipAndFollow(ctx context.Context, pack string, o shipOptions) (in
 
 // shipment is the result of a ship. inst is "" until the instance is signed.
 type shipment struct {
-	conn *swarm.Conn // the caller must close it
+	conn *client.Client // the caller must close it
 	pack cid.Cid
 	inst string
 }
@@ -193,7 +187,7 @@ func (a *app) shipFrom(ctx context.Context, s *store.Store, arg string, want shi
 	if err != nil {
 		return t, err
 	}
-	if t.conn, err = a.connect(ctx, s); err != nil {
+	if t.conn, err = a.connect(ctx); err != nil {
 		return t, err
 	}
 	if t.pack, err = a.completePack(ctx, t.conn, s, draft, o); err != nil {
@@ -214,23 +208,23 @@ func (a *app) shipFrom(ctx context.Context, s *store.Store, arg string, want shi
 		return t, err
 	}
 	t.pack = disk.pack
-	if err := a.pushPack(ctx, t.conn, t.pack); err != nil {
+	if err := t.conn.PushPack(ctx, t.pack); err != nil {
 		return t, err
 	}
 	if t.inst, err = a.signShip(ctx, t.conn, t.pack, root, want, disk, o); err != nil {
 		return t, err
 	}
 	a.p.Note("shipped: %s", t.inst)
-	var keeper *secretDelivery
-	if countSecrets(want.secrets) > 0 {
-		keeper = &secretDelivery{a: a, conn: t.conn}
+	var keeper *client.SecretDelivery
+	if client.CountSecrets(want.secrets) > 0 {
+		keeper = t.conn.NewSecretDelivery()
 	}
-	return t, a.serveUntilStored(ctx, t.conn, t.pack, t.inst, keeper, o.hold)
+	return t, t.conn.ServeUntilStored(ctx, t.pack, t.inst, keeper, o.hold)
 }
 
 // signShip signs and submits the instance's statements.
-func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *store.Root, want shipOverrides, disk diskChoice, o shipOptions) (string, error) {
-	au, err := a.loadAuthor(ctx, c)
+func (a *app) signShip(ctx context.Context, c *client.Client, id cid.Cid, root *store.Root, want shipOverrides, disk diskChoice, o shipOptions) (string, error) {
+	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -239,7 +233,7 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 	if err != nil {
 		return "", err
 	}
-	current, _ := findSpec(au, old)
+	current, _ := client.FindSpec(au, old)
 	voters, err := a.chooseVoters(ctx, c, want.voters, root.Run.Partition, name, current.Voters)
 	if err != nil {
 		return "", err
@@ -261,16 +255,16 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 		replicas = spec.Replicas
 		old, raws, err = au.Create(spec)
 	} else if o.swap != nil {
-		if raws, err = o.swap.sign(au, old, disk); errors.Is(err, errOvertaken) {
+		if raws, err = o.swap.sign(au, old, disk); errors.Is(err, client.ErrOvertaken) {
 			return "", err
 		}
 		a.p.Note("updating %s (%s)", name, old)
 	} else {
 		have := au.Secrets(old)
 		if len(o.secrets.envFiles) > 0 {
-			a.noteKeptVariables(name, have, want.secrets)
+			c.NoteKeptVariables(ctx, name, have, want.secrets)
 		}
-		restart, kerr := a.changesVariables(have, want.secrets)
+		restart, kerr := c.ChangesVariables(have, want.secrets)
 		if kerr != nil {
 			return "", kerr
 		}
@@ -293,11 +287,11 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 		a.p.Note("updating %s (%s)", name, old)
 	}
 	if err != nil {
-		return "", explainSignError("sign "+name, name, err)
+		return "", client.ExplainSignError("sign "+name, name, err)
 	}
-	secrets, err := a.signSecrets(ctx, c, au, old, fresh, want.secrets)
+	secrets, err := c.SignSecrets(ctx, au, old, fresh, want.secrets)
 	if err != nil {
-		return "", explainSignError("sign the secrets of "+name, name, err)
+		return "", client.ExplainSignError("sign the secrets of "+name, name, err)
 	}
 	a.noteReplicas(o.swap != nil || want.replicas > 0 || root.Run.Replicas > 0, replicas)
 	// Submit both together, so that no node has the change without its secrets for long. For a
@@ -347,7 +341,7 @@ func findUpdateTarget(mine []crdt.Spec, id, name string) (string, error) {
 		Hint("to update one, pass its ID and the pack to form manage update").Hint("or create another instance with --name")
 }
 
-func (a *app) answerInstance(ctx context.Context, c *swarm.Conn, inst string) error {
+func (a *app) answerInstance(ctx context.Context, c *client.Client, inst string) error {
 	// The wait may have used up the timeout.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
@@ -360,4 +354,12 @@ func (a *app) answerInstance(ctx context.Context, c *swarm.Conn, inst string) er
 		return err
 	}
 	return a.p.PrintResult(i, func(io.Writer) {})
+}
+
+// followShipment waits for the replicas with --wait, and otherwise warns about any shortage.
+func (a *app) followShipment(ctx context.Context, t shipment, o shipOptions) error {
+	if o.wait != "" {
+		return t.conn.WaitReady(ctx, t.inst, client.Ready{Pack: t.pack.String(), All: o.wait == waitAll, Within: o.readyWithin})
+	}
+	return t.conn.WarnShortage(ctx, t.inst)
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -38,9 +38,9 @@ func newDiskName() string { return strings.ToLower(rand.Text()[:10]) }
 
 // chooseDisk compares the new pack with the running one. If the files are the same, the replicas
 // keep their disks; otherwise they get empty ones. --keep-disk and --new-disk override this.
-func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.Cid, root *store.Root, o shipOptions) (diskChoice, error) {
+func (a *app) chooseDisk(ctx context.Context, c *client.Client, s *store.Store, id cid.Cid, root *store.Root, o shipOptions) (diskChoice, error) {
 	choice := diskChoice{pack: id, name: newDiskName()}
-	au, err := a.loadAuthor(ctx, c)
+	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return choice, err
 	}
@@ -48,11 +48,11 @@ func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id 
 	if err != nil || inst == "" {
 		return choice, err
 	}
-	old, _ := findSpec(au, inst)
+	old, _ := client.FindSpec(au, inst)
 	present := plan.Incarnation(&old, old.Pack)
 	files := sameFiles
 	if old.Pack != id.String() {
-		before := a.findRoot(ctx, c, s, old.Pack)
+		before := c.FindRoot(ctx, s, old.Pack)
 		if files, err = a.compareRoots(ctx, c, s, old.Pack, before, id, root); err != nil {
 			return choice, err
 		}
@@ -72,11 +72,11 @@ func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id 
 	if err != nil {
 		return choice, err
 	}
-	disks, err := a.surveyDisks(ctx, c, i, false, surveyTimeout)
+	disks, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
 	if err != nil {
 		return choice, err
 	}
-	if !disks.hasData() {
+	if !disks.HasData() {
 		return choice, nil // no data to keep
 	}
 	if choice.pack.String() != old.Pack {
@@ -99,20 +99,20 @@ func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id 
 	return choice, refuseSmallerDisk(old, root.Run.DiskBytes, disks)
 }
 
-func (a *app) warnOldNodes(s diskSurvey) {
-	for _, n := range s.outdated {
+func (a *app) warnOldNodes(s client.DiskSurvey) {
+	for _, n := range s.Outdated {
 		a.p.Warn("node %s runs an older version of formd, which deletes a replica's data with each new pack or disk\nhint: upgrade formd on that node first", a.nodeName(n))
 	}
 }
 
 // noteRecreated explains how to restore the disks that an update without a pack replaces.
-func (a *app) noteRecreated(ctx context.Context, c *swarm.Conn, i api.Instance) error {
-	disks, err := a.surveyDisks(ctx, c, i, false, briefSurveyTimeout)
+func (a *app) noteRecreated(ctx context.Context, c *client.Client, i api.Instance) error {
+	disks, err := c.SurveyDisks(ctx, i, false, client.BriefSurveyTimeout)
 	if err != nil {
 		return err
 	}
 	a.warnOldNodes(disks)
-	if disks.hasData() && len(disks.outdated) == 0 {
+	if disks.HasData() && len(disks.Outdated) == 0 {
 		a.p.Note("%s", replacedDiskNote(i.Name, false, false))
 	}
 	return nil
@@ -132,9 +132,9 @@ func replacedDiskNote(name string, files, otherPack bool) string {
 }
 
 // refuseSmallerDisk fails if a disk that is kept would have to shrink.
-func refuseSmallerDisk(old crdt.Spec, want uint64, disks diskSurvey) error {
-	size, used := disks.largestDisk()
-	size = max(size, old.DiskBytes-min(old.DiskBytes, disks.largestVolumeDisk()))
+func refuseSmallerDisk(old crdt.Spec, want uint64, disks client.DiskSurvey) error {
+	size, used := disks.LargestDisk()
+	size = max(size, old.DiskBytes-min(old.DiskBytes, disks.LargestVolumeDisk()))
 	if want >= size {
 		return nil
 	}
@@ -164,12 +164,12 @@ const (
 )
 
 // comparePacks compares an instance's current or earlier pack with its next one.
-func (a *app) comparePacks(ctx context.Context, c *swarm.Conn, s *store.Store, present string, next cid.Cid, root *store.Root) (int, error) {
-	return a.compareRoots(ctx, c, s, present, a.findRoot(ctx, c, s, present), next, root)
+func (a *app) comparePacks(ctx context.Context, c *client.Client, s *store.Store, present string, next cid.Cid, root *store.Root) (int, error) {
+	return a.compareRoots(ctx, c, s, present, c.FindRoot(ctx, s, present), next, root)
 }
 
 // compareRoots is comparePacks for a caller that has the current pack's root, or nil if unknown.
-func (a *app) compareRoots(ctx context.Context, c *swarm.Conn, s *store.Store, present string, old *store.Root, next cid.Cid, root *store.Root) (int, error) {
+func (a *app) compareRoots(ctx context.Context, c *client.Client, s *store.Store, present string, old *store.Root, next cid.Cid, root *store.Root) (int, error) {
 	id, err := cid.Decode(present)
 	if err != nil || old == nil {
 		return unknownFiles, ctx.Err()
@@ -182,14 +182,14 @@ func (a *app) compareRoots(ctx context.Context, c *swarm.Conn, s *store.Store, p
 		return sameFiles, nil // the base provides only the kernel and tools
 	}
 	if old.Base != root.Base {
-		_, base, err := a.readRoot(ctx, c, s, root.Base, next)
+		_, base, err := c.ReadRoot(ctx, s, root.Base, next)
 		if err != nil {
 			return otherFiles, fmt.Errorf("base %s: %w", root.Base, err)
 		}
 		if base == nil {
 			return otherFiles, fmt.Errorf("base %s is a pack", root.Base)
 		}
-		_, oldBase, err := a.readRoot(ctx, c, s, old.Base, id)
+		_, oldBase, err := c.ReadRoot(ctx, s, old.Base, id)
 		if err != nil || oldBase == nil {
 			return unknownFiles, ctx.Err()
 		}

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"maps"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -16,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -34,7 +34,7 @@ type shipOverrides struct {
 	region   *string // nil means no change
 	sshKeys  []string
 	voters   voterChoice
-	secrets  []shipSecret
+	secrets  []client.Secret
 }
 
 // mapEdits are the changes that K=V and K- flags make to a map.
@@ -126,11 +126,9 @@ func (w shipOverrides) validate(name string) error {
 // maxRegion is the longest region a node may have, in bytes.
 const maxRegion = 63
 
-var envKey = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
-
 func checkEnv(k, v string) error {
 	switch {
-	case !envKey.MatchString(k):
+	case !client.VariableName.MatchString(k):
 		return fmt.Errorf("%q is not a valid variable name; use letters, digits and _, and do not start with a digit", k)
 	case strings.ContainsRune(v, 0):
 		return fmt.Errorf("the value of %s contains a zero byte", k)

@@ -9,9 +9,9 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
@@ -28,11 +28,11 @@ func (a *app) packToShip(ctx context.Context, s *store.Store, arg string, o ship
 
 // completePack makes a draft complete in s, and applies the flags of this and earlier ships. An
 // existing pack without flags is shipped unchanged, which a rollback relies on.
-func (a *app) completePack(ctx context.Context, c *swarm.Conn, s *store.Store, d packer.Draft, o shipOptions) (cid.Cid, error) {
+func (a *app) completePack(ctx context.Context, c *client.Client, s *store.Store, d packer.Draft, o shipOptions) (cid.Cid, error) {
 	if d.Root == nil {
 		here, err := s.Complete(ctx, d.ID)
 		if errors.Is(err, store.ErrNotFound) || err == nil && !here {
-			err = a.fetchPack(ctx, c, s, d.ID)
+			err = c.FetchPack(ctx, s, d.ID)
 		}
 		if err != nil || len(o.build.Overrides) == 0 {
 			return d.ID, err
@@ -57,11 +57,11 @@ func (a *app) completePack(ctx context.Context, c *swarm.Conn, s *store.Store, d
 }
 
 // earlierOverrides returns the flags that the instance's current pack was made with.
-func (a *app) earlierOverrides(ctx context.Context, c *swarm.Conn, s *store.Store, next *store.Root, o shipOptions) (packer.Overrides, error) {
+func (a *app) earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, next *store.Root, o shipOptions) (packer.Overrides, error) {
 	if o.reset {
 		return nil, nil
 	}
-	au, err := a.loadAuthor(ctx, c)
+	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -69,8 +69,8 @@ func (a *app) earlierOverrides(ctx context.Context, c *swarm.Conn, s *store.Stor
 	if err != nil || inst == "" {
 		return nil, err
 	}
-	spec, _ := findSpec(au, inst)
-	if present := a.findRoot(ctx, c, s, spec.Pack); present != nil {
+	spec, _ := client.FindSpec(au, inst)
+	if present := c.FindRoot(ctx, s, spec.Pack); present != nil {
 		return packer.RecordedOverrides(present.Run)
 	}
 	if ctx.Err() != nil || next.Run.Image == "" {

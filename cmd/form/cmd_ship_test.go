@@ -55,8 +55,8 @@ func TestServeUntilStored(t *testing.T) {
 			h.daemon.word, h.daemon.wanted = tc.word, tc.wanted
 			inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 			if tc.pack != somePack {
-				a, c, _ := h.app()
-				must(t, a.signChange(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }))
+				_, c, _ := h.app()
+				must(t, c.Change(context.Background(), api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }))
 			}
 			if tc.holds {
 				n := crdt.Node{Holds: []string{somePack}}
@@ -68,7 +68,7 @@ func TestServeUntilStored(t *testing.T) {
 				limit = 50 * time.Millisecond
 			}
 			begun := time.Now()
-			err := a.serveUntilStored(context.Background(), c, cid.MustParse(somePack), inst, nil, limit)
+			err := c.ServeUntilStored(a.observed(t.Context()), cid.MustParse(somePack), inst, nil, limit)
 			if took := time.Since(begun); err != nil || took > 20*time.Second || tc.stays && took < limit {
 				t.Errorf("after %s: %v", took, err)
 			}
@@ -93,8 +93,8 @@ func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
 		}
 	}
 	a, c, talk := h.app()
-	must(t, a.serveUntilStored(context.Background(), c, cid.MustParse(somePack), inst, nil, 3*pollInterval/2))
-	if want := fmt.Sprintf("%s the pack, but the target is 3", peersHoldText(0)); !strings.Contains(talk.String(), want) {
+	must(t, c.ServeUntilStored(a.observed(t.Context()), cid.MustParse(somePack), inst, nil, 3*pollInterval/2))
+	if want := "0 peers have the pack, but the target is 3"; !strings.Contains(talk.String(), want) {
 		t.Errorf("says %q, want %q", talk, want)
 	}
 }
@@ -112,7 +112,7 @@ func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		done <- a.runShip(ctx, id.String(), shipOptions{wait: waitReady, hold: time.Minute, given: func(string) bool { return false }})
+		done <- a.runShip(a.observed(ctx), id.String(), shipOptions{wait: waitReady, hold: time.Minute, given: func(string) bool { return false }})
 	}()
 	select {
 	case <-talk.heard:

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
@@ -55,7 +55,7 @@ func parseVoters(text string, given bool) (voterChoice, error) {
 
 // chooseVoters returns an instance's voters under a partition contract; old are its current ones.
 // The contract keep has no voters.
-func (a *app) chooseVoters(ctx context.Context, c *swarm.Conn, w voterChoice, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
+func (a *app) chooseVoters(ctx context.Context, c *client.Client, w voterChoice, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
 	if contract != crdt.PartitionStopMinority && contract != crdt.PartitionFence {
 		if w.given {
 			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).
@@ -84,7 +84,7 @@ func pickVoters(nodes []api.Node, w voterChoice, name string) ([]stmt.Key, error
 	if w.nodes != nil {
 		var keys []stmt.Key
 		for _, word := range w.nodes {
-			n, err := findNode(nodes, word)
+			n, err := client.MatchNode(nodes, word)
 			if err != nil {
 				return nil, err
 			}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -45,7 +45,7 @@ A container image needs neither an SSH server nor a shell; the guest provides bo
   form ssh hello-server -o ForwardAgent=yes`,
 		Args: argsBetween(1, -1, "a HOST"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
+			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				return a.runSSH(cmd.Context(), c, i, h, args[1:], o)
 			})
 		},
@@ -59,15 +59,15 @@ A container image needs neither an SSH server nor a shell; the guest provides bo
 	return c
 }
 
-func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, command []string, o sshOptions) error {
-	if err := a.requireOwner(i); err != nil {
+func (a *app) runSSH(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, command []string, o sshOptions) error {
+	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
 	ssh, err := exec.LookPath("ssh")
 	if err != nil {
 		return usererr.Errorf(api.ExitFailed, "ssh is not installed on this machine").Hint("install OpenSSH's client: apt install openssh-client")
 	}
-	list, err := reachableReplicas(i, h)
+	list, err := client.ReachableReplicas(i, h)
 	if err != nil {
 		return err
 	}
@@ -75,14 +75,14 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h insta
 	if err != nil {
 		return err
 	}
-	if h.user == "" {
-		if h.user, err = a.firstUser(ctx, c, i, r); err != nil {
-			return a.explainSilentNode(i, r, err)
+	if h.User == "" {
+		if h.User, err = a.firstUser(ctx, c, i, r); err != nil {
+			return c.ExplainSilentNode(ctx, i, r, err)
 		}
 	}
 	port, err := findSSHPort(ctx, c, i, r)
 	if err != nil {
-		return a.explainSilentNode(i, r, err)
+		return c.ExplainSilentNode(ctx, i, r, err)
 	}
 	key, err := a.openKey()
 	if err != nil {
@@ -104,12 +104,12 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h insta
 		return fmt.Errorf("find this program: %w", err)
 	}
 	argv := sshArgs(sshCall{
-		self: self, global: a.inheritedFlags(), via: a.via, instance: i.ID, slot: r.Slot, user: h.user, alias: alias, port: port,
+		self: self, global: a.inheritedFlags(), via: a.via, instance: i.ID, slot: r.Slot, user: h.User, alias: alias, port: port,
 		known: known, key: dir.SSHKey(), command: command, opts: o,
 	})
 	err = a.runProgram(ctx, ssh, argv)
 	if status := usererr.ExitStatus(0); errors.As(err, &status) && status == exitSSHError {
-		a.explainLogin(ctx, c, i, r, h.user)
+		a.explainLogin(ctx, c, i, r, h.User)
 	}
 	return err
 }
@@ -118,7 +118,7 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h insta
 const exitSSHError = 255
 
 // explainLogin lists the users that can log in, if the user of a failed login is not one of them.
-func (a *app) explainLogin(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, user string) {
+func (a *app) explainLogin(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, user string) {
 	pack, err := describeReplicaPack(ctx, c, i, r)
 	users := pack.Users
 	if slices.Contains(users, user) || err == nil && len(users) == 0 && user == "root" {
@@ -163,7 +163,7 @@ func firstWithHostKey(i api.Instance, list []api.Replica) (api.Replica, string, 
 
 // firstUser returns the pack's first USER, or else root. It asks the replica's node, because this
 // machine may not have the pack.
-func (a *app) firstUser(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (string, error) {
+func (a *app) firstUser(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) (string, error) {
 	pack, err := describeReplicaPack(ctx, c, i, r)
 	if err != nil {
 		return "", usererr.Errorf(api.ExitCode(err), "cannot find the first user of pack %s: %w", i.Pack, err).
@@ -175,7 +175,7 @@ func (a *app) firstUser(ctx context.Context, c *swarm.Conn, i api.Instance, r ap
 	return pack.Users[0], nil
 }
 
-func describeReplicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (api.Pack, error) {
+func describeReplicaPack(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) (api.Pack, error) {
 	node, err := c.APIOf(ctx, r.Node)
 	if err != nil {
 		return api.Pack{}, err
@@ -185,7 +185,7 @@ func describeReplicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, r a
 
 // findSSHPort returns the port for logins. A container image that exposes port 22 uses that port
 // itself.
-func findSSHPort(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (string, error) {
+func findSSHPort(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) (string, error) {
 	if !slices.ContainsFunc(i.Spec.Expose, func(word string) bool {
 		p, ok := policy.ParsePort(word)
 		return word == sshPort || ok && p.Number == 22 && p.Proto == "tcp"

@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
@@ -45,15 +45,14 @@ configuration needs OpenSSH 8.5 or later.`,
 
 func (a *app) runSSHConfig(ctx context.Context, names []string) (err error) {
 	for _, n := range names {
-		if _, err := parseWholeRef(n); err != nil {
+		if _, err := client.ParseWholeRef(n); err != nil {
 			return err
 		}
 	}
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeKeepingError(c, &err)
 	list, err := a.namedOrAllInstances(ctx, c, names)
 	if err != nil {
 		return err
@@ -84,7 +83,7 @@ func (a *app) runSSHConfig(ctx context.Context, names []string) (err error) {
 }
 
 // namedOrAllInstances returns the named instances, or all of the caller's if names is empty.
-func (a *app) namedOrAllInstances(ctx context.Context, c *swarm.Conn, names []string) ([]api.Instance, error) {
+func (a *app) namedOrAllInstances(ctx context.Context, c *client.Client, names []string) ([]api.Instance, error) {
 	owner, err := a.ownerKey()
 	if err != nil {
 		return nil, err
@@ -98,13 +97,13 @@ func (a *app) namedOrAllInstances(ctx context.Context, c *swarm.Conn, names []st
 	}
 	var list []api.Instance
 	for _, n := range names {
-		h, err := parseRef(n)
+		h, err := client.ParseRef(n)
 		if err != nil {
 			return nil, err
 		}
-		i, _, err := a.findInstance(ctx, c, h)
+		i, _, err := c.Find(ctx, h)
 		if err == nil {
-			err = a.requireOwner(i)
+			err = c.RequireOwner(i)
 		}
 		if err != nil {
 			return nil, err
@@ -115,7 +114,7 @@ func (a *app) namedOrAllInstances(ctx context.Context, c *swarm.Conn, names []st
 }
 
 // findLogin returns the default user and the port of an instance; "" leaves them to ssh.
-func (a *app) findLogin(ctx context.Context, c *swarm.Conn, i api.Instance) (user, port string) {
+func (a *app) findLogin(ctx context.Context, c *client.Client, i api.Instance) (user, port string) {
 	for _, r := range i.Replicas {
 		if user, err := a.firstUser(ctx, c, i, r); err == nil {
 			if port, err := findSSHPort(ctx, c, i, r); err == nil {
@@ -208,8 +207,8 @@ func (a *app) printHostKeys(ctx context.Context, args []string, name string) err
 	if len(args) != 1 {
 		return usererr.Errorf(api.ExitUsage, "--host-keys-as takes one INSTANCE")
 	}
-	return a.withInstance(ctx, args[0], func(_ *swarm.Conn, i api.Instance, h instanceRef) error {
-		list, err := reachableReplicas(i, h)
+	return a.withInstance(ctx, args[0], func(_ *client.Client, i api.Instance, h client.Ref) error {
+		list, err := client.ReachableReplicas(i, h)
 		if err != nil {
 			return err
 		}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -43,7 +44,7 @@ func TestRefusedLogin(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(bin, "ssh"), []byte("#!/bin/sh\nexit "+c.exit+"\n"), 0o755))
 		h.daemon.packs = c.packs
 		a, conn, talk := h.app()
-		err := a.runSSH(t.Context(), conn, web, instanceRef{user: c.user, slot: -1}, nil, sshOptions{})
+		err := a.runSSH(t.Context(), conn, web, client.Ref{User: c.user, Slot: -1}, nil, sshOptions{})
 		if status := usererr.ExitStatus(0); !errors.As(err, &status) || status.Error() != "exit status "+c.exit {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -13,8 +13,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
@@ -54,11 +54,10 @@ func newStatusCommand(a *app) *cobra.Command {
 }
 
 func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (err error) {
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeKeepingError(c, &err)
 	list, err := a.findForStatus(ctx, c, arg)
 	if err != nil {
 		return err
@@ -82,16 +81,16 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 
 // findForStatus returns the instance that arg names, or for a CID all of the caller's instances
 // that run the pack.
-func (a *app) findForStatus(ctx context.Context, c *swarm.Conn, arg string) ([]api.Instance, error) {
+func (a *app) findForStatus(ctx context.Context, c *client.Client, arg string) ([]api.Instance, error) {
 	if _, err := cid.Decode(arg); err != nil {
-		h, err := parseWholeRef(arg)
+		h, err := client.ParseWholeRef(arg)
 		if err != nil {
 			return nil, err
 		}
-		i, err := a.findWholeInstance(ctx, c, h)
+		i, err := c.FindWhole(ctx, h)
 		return []api.Instance{i}, err
 	}
-	owner, err := a.ownerFilter(c)
+	owner, err := c.OwnerFilter()
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +135,7 @@ func (a *app) printStatus(list []api.Instance, ofPack bool) error {
 			if len(list) > 1 {
 				fmt.Fprintf(w, "%s ", i.ID)
 			}
-			fmt.Fprintln(w, statusText(i))
+			fmt.Fprintln(w, client.StatusText(i))
 		}
 	})
 }
@@ -153,7 +152,7 @@ func (a *app) noteReasons(list []api.Instance) {
 		}
 		switch {
 		case i.Status != api.StatusFailure:
-		case hasLog(i):
+		case client.HasLog(i):
 			a.p.Note("hint: to see its output: form logs %s", i.Name)
 		default:
 			a.p.Note("hint: to see why: form manage explain %s", i.Name)
@@ -161,11 +160,14 @@ func (a *app) noteReasons(list []api.Instance) {
 	}
 }
 
-func (a *app) watchStatus(ctx context.Context, c *swarm.Conn, arg string, list []api.Instance) ([]api.Instance, error) {
-	task := a.p.Start("waiting")
-	defer task.Done()
-	progress := map[string]*progressReporter{} // by instance
-	err := poll(ctx, func() (bool, error) {
+func (a *app) watchStatus(ctx context.Context, c *client.Client, arg string, list []api.Instance) ([]api.Instance, error) {
+	report := c.NewReporter(ctx, "waiting")
+	defer report.Done()
+	only := list[0].ID
+	if _, err := cid.Decode(arg); err == nil {
+		only = ""
+	}
+	err := c.Watch(ctx, only, func(*client.Waiting) (bool, error) {
 		var err error
 		if list, err = a.findForStatus(ctx, c, arg); err != nil {
 			return false, err
@@ -173,10 +175,7 @@ func (a *app) watchStatus(ctx context.Context, c *swarm.Conn, arg string, list [
 		decided := true
 		for _, i := range list {
 			decided = decided && i.Status != api.StatusPending
-			if progress[i.ID] == nil {
-				progress[i.ID] = &progressReporter{a: a, task: task}
-			}
-			progress[i.ID].report(i)
+			report.Report(ctx, i)
 		}
 		return decided, nil
 	})
@@ -184,7 +183,7 @@ func (a *app) watchStatus(ctx context.Context, c *swarm.Conn, arg string, list [
 }
 
 func (a *app) runSwarmStatus(ctx context.Context) error {
-	return a.withSwarm(ctx, func(c *swarm.Conn) error {
+	return a.withSwarm(ctx, func(c *client.Client) error {
 		s, err := c.API().Status(ctx)
 		if err != nil {
 			return err

@@ -1,14 +1,12 @@
 package main
 
 import (
-	"bytes"
-	"io"
 	"strings"
+	"sync/atomic"
 	"testing"
-	"time"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -41,90 +39,14 @@ func TestStatusSaysTheReason(t *testing.T) {
 	}
 }
 
-// Slots are called replicas: "0 launching" reads as a count.
-func TestProgressLineNamesReplicas(t *testing.T) {
-	a, b := stmt.Key{1}, stmt.Key{2}
-	i := api.Instance{Name: "web", Status: api.StatusPending, Desired: api.Desired{Replicas: 2}, Replicas: []api.Replica{
-		{Slot: 0, Node: a, Phase: "launching"}, {Slot: 1, Node: b, Phase: "fetching"},
-	}}
-	want := "web: PENDING, 0/2 ready; replica 0 is launching on " + a.Short() + "; replica 1 is fetching on " + b.Short()
-	if got := (&app{}).progressLine(i); got != want {
-		t.Errorf("%q, want %q", got, want)
-	}
-	i.Reason = "0 of 2 replicas ready: replica 0 is launching"
-	if got, want := (&app{}).progressLine(i), "web: PENDING, 0/2 ready ("+i.Reason+")"; got != want {
-		t.Errorf("%q, want %q", got, want)
-	}
-}
-
-// A daemon that omits a replica's generation may report the previous release's failure for a new
-// one.
-func TestOldReleasesFailureIsTolerated(t *testing.T) {
-	for _, tc := range []struct {
-		name  string
-		r     api.Replica
-		older bool
-	}{
-		{"the old pack fails", api.Replica{Pack: "old"}, true},
-		{"the new pack fails", api.Replica{Pack: "new"}, false},
-		{"the old pack serves, and the change is refused", api.Replica{Pack: "old", Ready: true}, false},
-		{"the daemon reports the generation", api.Replica{Pack: "old", Generation: 2}, false},
-		{"no pack yet", api.Replica{}, false},
-		{"the replica's node is dead", api.Replica{Pack: "old", Live: "dead"}, false},
-	} {
-		if got := mayBeOldFailure(api.Instance{Replicas: []api.Replica{tc.r}}, "new"); got != tc.older {
-			t.Errorf("%s: %v", tc.name, got)
-		}
-	}
-}
-
-// form keeps waiting for an app that exits until its database answers, but gives up on one that
-// never starts.
-func TestRestartingAppGetsAGracePeriod(t *testing.T) {
-	restarting := api.Instance{Status: api.StatusFailure, Replicas: []api.Replica{{Phase: "unhealthy", Pack: "new", Generation: 1}}}
-	given := api.Instance{Status: api.StatusFailure, Replicas: []api.Replica{{Phase: "failed", Pack: "new", Generation: 1}}}
-	begun := time.Unix(1000, 0)
-	j := failureJudge{begun: begun}
-	for _, tc := range []struct {
-		after  time.Duration
-		i      api.Instance
-		failed bool
-	}{
-		{time.Minute, restarting, false},
-		{time.Minute + 20*time.Second, restarting, false},
-		{time.Minute + 25*time.Second, api.Instance{Status: api.StatusPending}, false},
-		{time.Minute + 35*time.Second, restarting, false},
-		{time.Minute + 35*time.Second + time.Minute, restarting, false}, // as long as a guest reports a failed start
-		{time.Minute + 35*time.Second + restartGrace, restarting, true},
-		{4 * time.Minute, api.Instance{Status: api.StatusSuccess}, false},
-		{4*time.Minute + time.Second, given, true},
-	} {
-		if got := j.hasFailed(tc.i, "new", begun.Add(tc.after)); got != tc.failed {
-			t.Errorf("%s of %s after %s: %v", tc.i.Status, "new", tc.after, got)
-		}
-	}
-}
-
-// A health check measures a different time at each attempt, which must not print a new line.
-func TestProgressIgnoresMeasurements(t *testing.T) {
-	var talk bytes.Buffer
-	p := progressReporter{a: &app{p: cli.NewPrinter(io.Discard, &talk)}}
-	for _, reason := range []string{"no answer after 250 ms", "no answer after 1.3 s", "no answer after 250 ms", "400 Bad Request"} {
-		p.report(api.Instance{Name: "web", Status: api.StatusPending, Reason: reason})
-	}
-	if got := strings.Count(talk.String(), "\n"); got != 2 {
-		t.Errorf("%d lines, want 2:\n%s", got, talk.String())
-	}
-}
-
 // If two people ship at once, the overtaken release fails instead of waiting for ever.
 func TestOvertakenReleaseEnds(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	h.daemon.word = api.StatusPending
-	asked := 0
+	var asked atomic.Int32
 	h.daemon.status = func(*crdt.View, crdt.Spec) (string, string) {
-		if asked++; asked == 3 { // the update is waiting by now
+		if asked.Add(1) == 3 { // the update is waiting by now
 			a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 			if err != nil {
 				t.Error(err)
@@ -165,7 +87,7 @@ func TestStatusText(t *testing.T) {
 		{api.StatusPending, "fetching", "PENDING"}, {api.StatusSuccess, "short", "SUCCESS"},
 		{api.StatusFailure, "exec format error", "FAILURE { reason: exec format error }"}, {api.StatusFailure, "", "FAILURE { reason:  }"},
 	} {
-		if got := statusText(api.Instance{Status: c.status, Reason: c.reason}); got != c.want {
+		if got := client.StatusText(api.Instance{Status: c.status, Reason: c.reason}); got != c.want {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

@@ -14,9 +14,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
@@ -93,7 +93,7 @@ func (a *app) runUp(ctx context.Context, o upOptions) error {
 	}
 	d := &deployment{app: a, options: o, project: p}
 	// The store is closed before the logs are followed, which may take days.
-	err = a.withStoreAndSwarm(ctx, func(s *store.Store, c *swarm.Conn) (err error) {
+	err = a.withStoreAndSwarm(ctx, func(s *store.Store, c *client.Client) (err error) {
 		d.store, d.conn = s, c
 		if err := d.prepareServices(ctx); err != nil {
 			return err

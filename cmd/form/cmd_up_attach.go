@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt"
 )
 
@@ -24,11 +24,10 @@ var errProjectEnded = errors.New("all services have ended")
 
 // attachServices shows logs and forwards ports until ctx ends or no service runs.
 func (a *app) attachServices(ctx context.Context, project string, services []*upService) (err error) {
-	c, err := a.connect(ctx, nil)
+	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeKeepingError(c, &err)
 	a.p.Note("Ctrl-C stops the logs and port forwards; to stop the services: form down -p %s", project)
 	g, gctx := errgroup.WithContext(ctx)
 	for _, s := range services {
@@ -59,7 +58,7 @@ func awaitRetry(ctx context.Context) bool {
 
 // watchServices re-encrypts secrets for replicas that have moved. It returns errProjectEnded once
 // all services are stopped or deleted.
-func (a *app) watchServices(ctx context.Context, c *swarm.Conn, services []*upService) error {
+func (a *app) watchServices(ctx context.Context, c *client.Client, services []*upService) error {
 	warned := false
 	for awaitRetry(ctx) {
 		running := false
@@ -70,7 +69,7 @@ func (a *app) watchServices(ctx context.Context, c *swarm.Conn, services []*upSe
 				continue
 			}
 			if running = running || i.Desired.Phase != string(crdt.PhaseStopped); err == nil {
-				_, err = a.resyncSecrets(ctx, c, i, i.Reason)
+				_, err = c.ResyncSecrets(ctx, i, i.Reason)
 			}
 			if err != nil {
 				failure = err
@@ -87,7 +86,7 @@ func (a *app) watchServices(ctx context.Context, c *swarm.Conn, services []*upSe
 	return ctx.Err()
 }
 
-func (a *app) forwardService(ctx context.Context, c *swarm.Conn, s *upService, port compose.Port) error {
+func (a *app) forwardService(ctx context.Context, c *client.Client, s *upService, port compose.Port) error {
 	l, err := listenLocal(port.Local, port.Target)
 	if err != nil {
 		a.p.Warn("%s cannot use local port %d, and gets a free one: %v", s.Name, port.Local, err)
@@ -103,11 +102,11 @@ func (a *app) forwardService(ctx context.Context, c *swarm.Conn, s *upService, p
 	if err := a.p.Event(v, fmt.Sprintf("%s -> %s:%d", v.Listen, s.Name, v.Port)); err != nil {
 		return errors.Join(err, l.Close())
 	}
-	return a.serveForward(ctx, c, l, s.id, instanceRef{text: s.Instance, name: s.Instance, slot: -1}, port.Target)
+	return a.serveForward(ctx, c, l, s.id, client.Ref{Text: s.Instance, Name: s.Instance, Slot: -1}, port.Target)
 }
 
 // followReplica prints the log of a slot across restarts and moves.
-func (a *app) followReplica(ctx context.Context, c *swarm.Conn, s *upService, slot int) error {
+func (a *app) followReplica(ctx context.Context, c *client.Client, s *upService, slot int) error {
 	label := s.Name
 	if s.Replicas > 1 {
 		label = fmt.Sprintf("%s/%d", s.Name, slot)
@@ -135,12 +134,12 @@ func (a *app) followReplica(ctx context.Context, c *swarm.Conn, s *upService, sl
 	}
 }
 
-func streamLog(ctx context.Context, c *swarm.Conn, id string, slot int, line func(api.LogLine) error) error {
+func streamLog(ctx context.Context, c *client.Client, id string, slot int, line func(api.LogLine) error) error {
 	i, err := c.API().Instance(ctx, id)
 	if err != nil {
 		return err
 	}
-	list, err := reachableReplicas(i, instanceRef{slot: slot})
+	list, err := client.ReachableReplicas(i, client.Ref{Slot: slot})
 	if err != nil {
 		return err
 	}

@@ -10,13 +10,13 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -27,7 +27,7 @@ type deployment struct {
 	options upOptions
 	project *compose.Project
 	store   *store.Store
-	conn    *swarm.Conn
+	conn    *client.Client
 
 	present  []projectInstance      // before this run
 	packs    map[string]*store.Root // of present, by name; only those that could be read
@@ -73,9 +73,6 @@ func (d *deployment) prepareServices(ctx context.Context) error {
 	if err := d.matchInstances(ctx); err != nil {
 		return err
 	}
-	// Fetching the base replaces nodeNames with a function whose connection it then closes.
-	names := d.app.nodeNames
-	defer func() { d.app.nodeNames = names }()
 	d.images = map[imageSource]*image.Image{}
 	var findings []compose.Finding
 	for _, s := range d.services {
@@ -95,7 +92,7 @@ func (d *deployment) prepareServices(ctx context.Context) error {
 // matchInstances finds the instance of each service. It fails if an unrelated instance has the
 // name.
 func (d *deployment) matchInstances(ctx context.Context) error {
-	au, err := d.app.loadAuthor(ctx, d.conn)
+	au, err := d.conn.LoadAuthor(ctx)
 	if err != nil {
 		return err
 	}
@@ -182,7 +179,7 @@ func (d *deployment) prepareService(ctx context.Context, s *upService) ([]compos
 	if s.want, err = d.makeOverrides(s, r); err != nil {
 		return nil, err
 	}
-	s.disk, err = d.app.withoutNotes(io.Discard).chooseDisk(ctx, d.conn, d.store, pack, s.root, s.shipOptions())
+	s.disk, err = d.app.withoutNotes(io.Discard).chooseDisk(progress.WithObserver(ctx, nil), d.conn, d.store, pack, s.root, s.shipOptions())
 	if e, ok := errors.AsType[*usererr.Error](err); ok && e.Code == api.ExitUsage { // the disk would shrink
 		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
 	}
@@ -212,7 +209,7 @@ func (d *deployment) compareRelease(s *upService, r *compose.Release, img *image
 // makeOverrides collects the settings of an instance that are not in its pack.
 func (d *deployment) makeOverrides(s *upService, r *compose.Release) (w shipOverrides, err error) {
 	o := s.shipOptions()
-	o.env = []string{projectVariable + "=" + d.project.DockerName, serviceVariable + "=" + s.Name, keepDiskVariable + "-"}
+	o.env = []string{projectVariable + "=" + d.project.DockerName, client.ServiceVariable + "=" + s.Name, keepDiskVariable + "-"}
 	if r.WritesCopies {
 		o.env = append(o.env, keepDiskVariable+"=1")
 	}
@@ -224,24 +221,20 @@ func (d *deployment) makeOverrides(s *upService, r *compose.Release) (w shipOver
 		return w, err
 	}
 	w.sshKeys = w.authorizedKeys(own)
-	if w.secrets, err = bundleVariables(r.Variables); err != nil {
+	if w.secrets, err = client.BundleVariables(r.Variables); err != nil {
 		return w, err
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Secrets)) {
-		frame, err := seal.New(s.Secrets[name])
-		if err != nil {
-			return w, err
-		}
-		w.secrets = append(w.secrets, shipSecret{name: name, frame: frame})
+		w.secrets = append(w.secrets, client.Secret{Name: name, Value: s.Secrets[name]})
 	}
-	if n := countSecrets(w.secrets); n > crdt.MaxSecrets {
+	if n := client.CountSecrets(w.secrets); n > crdt.MaxSecrets {
 		return w, usererr.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
 			Hint("move large values that are not secret into configs")
 	}
 	if old := d.packs[s.Instance]; old != nil {
 		for _, m := range old.Run.Mounts {
 			if _, stays := s.Secrets[m.Source]; m.Kind == storerun.MountSecret && !stays {
-				w.secrets = append(w.secrets, shipSecret{name: m.Source, remove: true})
+				w.secrets = append(w.secrets, client.Secret{Name: m.Source, Remove: true})
 			}
 		}
 	}

@@ -13,9 +13,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -27,7 +27,6 @@ import (
 // works even while the nodes that have the pack are down.
 const (
 	projectVariable = "FORM_PROJECT"
-	serviceVariable = "FORM_SERVICE"
 	// keepDiskVariable is set if the disk has writable copies of the user's files.
 	keepDiskVariable = "FORM_KEEP_DISK"
 )
@@ -90,11 +89,11 @@ func (i projectInstance) hasData() bool    { return i.hasVolumes() || i.Env[keep
 
 // findProject selects a project's instances from the owner's, sorted by name. A clone or a task has
 // the variables of its original, but a different name.
-func (a *app) findProject(ctx context.Context, c *swarm.Conn, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance) {
+func (a *app) findProject(ctx context.Context, c *client.Client, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance) {
 	project := p.Name
 	for _, spec := range mine {
 		rest, ok := strings.CutPrefix(spec.Name, project+"-")
-		switch marked, service := spec.Env[projectVariable], spec.Env[serviceVariable]; {
+		switch marked, service := spec.Env[projectVariable], spec.Env[client.ServiceVariable]; {
 		case !ok:
 		case marked == p.DockerName && storerun.ServiceInstance(project, service) == spec.Name:
 			out = append(out, projectInstance{spec, service})
@@ -111,8 +110,8 @@ func (a *app) findProject(ctx context.Context, c *swarm.Conn, s *store.Store, mi
 	return out
 }
 
-func (a *app) readPackOf(ctx context.Context, c *swarm.Conn, s *store.Store, spec crdt.Spec) (*store.Root, error) {
-	root, err := a.readPackRoot(ctx, c, s, spec.Pack)
+func (a *app) readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec crdt.Spec) (*store.Root, error) {
+	root, err := c.ReadPackRoot(ctx, s, spec.Pack)
 	if err == nil && root == nil {
 		err = errors.New("it is a base")
 	}

@@ -13,7 +13,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -99,7 +101,7 @@ func (d *deployment) awaitHolders(ctx context.Context) error {
 	for n, s := range d.services {
 		if s.Replicas > 0 && s.err == nil && s.old.Pack != s.disk.pack.String() {
 			all.Go(func() {
-				errs[n] = d.app.withoutNotes(rawWriter{d.app.p}).serveUntilStored(ctx, d.conn, s.disk.pack, s.id, nil, defaultHold)
+				errs[n] = d.conn.ServeUntilStored(progress.WithObserver(ctx, d.app.withoutNotes(rawWriter{d.app.p}).p.Observe), s.disk.pack, s.id, nil, defaultHold)
 			})
 		}
 	}
@@ -155,16 +157,17 @@ func (d *deployment) changeSpec(ctx context.Context, s *upService, mutate func(*
 	if err != nil {
 		return err
 	}
-	return d.app.signChange(ctx, d.conn, i, mutate)
+	return d.conn.Change(ctx, i, mutate)
 }
 
 func (d *deployment) shipService(ctx context.Context, s *upService, restart bool) error {
 	a := d.app.withoutNotes(io.Discard)
-	if err := a.pushPack(ctx, d.conn, s.disk.pack); err != nil {
+	ctx = progress.WithObserver(ctx, nil)
+	if err := d.conn.PushPack(ctx, s.disk.pack); err != nil {
 		return err
 	}
 	if s.id == "" { // signShip would update an instance that took the name during the builds
-		au, err := a.loadAuthor(ctx, d.conn)
+		au, err := d.conn.LoadAuthor(ctx)
 		if err != nil {
 			return err
 		}
@@ -210,7 +213,7 @@ func readServiceProgress(i api.Instance) (p serviceProgress) {
 		if !r.Ready && strings.Contains(r.Reason, reasonExited) && !strings.Contains(r.Reason, reasonCompleted) {
 			p.crash = r.Reason
 		}
-		working = working || replicaRank(r) < notRunning && !strings.Contains(r.Reason, reasonCompleted)
+		working = working || client.ReplicaRank(r) < client.NotRunning && !strings.Contains(r.Reason, reasonCompleted)
 	}
 	p.completed = p.ready && !working
 	return p
@@ -228,31 +231,30 @@ func (s *upService) readyTimeout() time.Duration {
 // awaitService follows a service until it is ready, or a job until it has completed.
 func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 	a, pack := d.app, s.disk.pack.String()
-	var keeper *secretDelivery
-	if countSecrets(s.want.secrets) > 0 {
-		keeper = &secretDelivery{a: a, conn: d.conn}
+	var keeper *client.SecretDelivery
+	if client.CountSecrets(s.want.secrets) > 0 {
+		keeper = d.conn.NewSecretDelivery()
 	}
-	judge := failureJudge{begun: time.Now()}
 	var startedAt time.Time
-	shown, firstCrash := "", ""
-	return poll(ctx, func() (bool, error) {
-		i, err := d.conn.API().Instance(ctx, s.id)
-		if err != nil {
-			return false, err
+	firstCrash := ""
+	// The states of all services appear as lines, also on a terminal.
+	report := d.conn.NewReporter(progress.WithObserver(ctx, func(e progress.Event) {
+		if e.Type == progress.TypeState {
+			progress.Note(ctx, e.Kind, "%s", e.Text)
 		}
+	}), "waiting")
+	defer report.Done()
+	_, err := d.conn.Wait(ctx, s.id, func(w *client.Waiting, i api.Instance) (bool, error) {
 		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
 			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("form status %s", i.Name)
 		}
-		if _, err := keeper.update(ctx, i); err != nil {
+		if _, err := keeper.Update(ctx, i); err != nil {
 			return false, err
 		}
-		if _, err := a.resyncSecrets(ctx, d.conn, i, i.Reason); err != nil {
+		if _, err := d.conn.ResyncSecrets(ctx, i, i.Reason); err != nil {
 			return false, err
 		}
-		if line := a.progressLine(i); measurement.ReplaceAllString(line, "") != shown {
-			shown = measurement.ReplaceAllString(line, "")
-			a.p.Note("%s", line)
-		}
+		report.Report(ctx, i)
 		p := readServiceProgress(i)
 		if p.started && startedAt.IsZero() {
 			startedAt = time.Now()
@@ -271,13 +273,14 @@ func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 				a.p.Warn("no ingress node serves %s yet\nhint: form manage get urls %s", s.Name, i.Name)
 			}
 			return true, nil
-		case judge.hasFailed(i, pack, time.Now()):
+		case w.HasFailed(i):
 			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to stop it: form manage stop %s", i.Name)
-		case p.started && !s.Job && a.flags.timeout == 0 && time.Since(startedAt) > s.readyTimeout():
+		case p.started && !s.Job && a.flags.timeout == 0 && w.Passed(startedAt, s.readyTimeout()):
 			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.readyTimeout(), i.Reason)).Hint("to wait longer: --timeout 1h")
 		}
 		return false, nil
 	})
+	return err
 }
 
 // describeFailure adds the end of an instance's log to the reason for its failure.

@@ -15,6 +15,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -152,8 +153,8 @@ func TestDownKeepsData(t *testing.T) {
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {
 	h := newComposeHome(t)
 	h.addInstance(crdt.Spec{Name: "shop-web"})
-	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{projectVariable: "shop", serviceVariable: "db"}})
-	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{projectVariable: "shop-a", serviceVariable: "b"}})
+	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{projectVariable: "shop", client.ServiceVariable: "db"}})
+	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{projectVariable: "shop-a", client.ServiceVariable: "b"}})
 	for _, name := range []string{"web", "clone", "a-b"} {
 		h.setServices(dbService, name+": {image: app:1}")
 		h.expect("up -d", api.ExitUsage, "", "does not belong to the project")

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/cmd/internal/client"
 )
 
 func TestEnvFiles(t *testing.T) {
@@ -72,7 +72,7 @@ func FuzzParseEnvFile(f *testing.F) {
 		}
 		seen := map[string]bool{}
 		for _, v := range vars {
-			if seen[v.name] || !envKey.MatchString(v.name) || !strings.Contains(text, v.value) {
+			if seen[v.name] || !client.VariableName.MatchString(v.name) || !strings.Contains(text, v.value) {
 				t.Errorf("%q gives %q=%q", text, v.name, v.value)
 			}
 			seen[v.name] = true
@@ -103,11 +103,6 @@ func TestLargeEnvFileIsShippedAsABundle(t *testing.T) {
 			t.Errorf("%+v: %d secrets, %d restarts", step, n, restarts)
 		}
 	}
-	none, err := bundleVariables(nil)
-	have := append([]crdt.Secret{{Name: "OWN", Env: true}}, h.daemon.View().Secrets(id)...)
-	if gone := obsoleteSecrets(have, none); err != nil || len(gone) != 2 || none[0].isCurrent(have, h.owner) || !none[0].isCurrent(nil, h.owner) {
-		t.Errorf("an empty environment makes %v obsolete (%v), want the bundle's 2 parts", gone, err)
-	}
 	if code, _, talk := h.form("secret", "rm", id, "formation.env.1"); code != 0 || len(h.daemon.View().Secrets(id)) > 0 {
 		t.Errorf("secret rm of one part should remove the whole bundle: exit %d: %s", code, talk)
 	}
@@ -115,7 +110,7 @@ func TestLargeEnvFileIsShippedAsABundle(t *testing.T) {
 
 func TestBadVariablesAreRefusedWithoutTheirValues(t *testing.T) {
 	for name, value := range map[string]string{"two words": hunter, "ZERO": hunter + "\x00", "HUGE": strings.Repeat(hunter, 1<<17)} {
-		_, err := bundleVariables(map[string]string{name: value})
+		_, err := client.BundleVariables(map[string]string{name: value})
 		if err == nil || !strings.Contains(err.Error(), name) || strings.Contains(err.Error(), hunter) {
 			t.Errorf("%s: %.200v", name, err)
 		}

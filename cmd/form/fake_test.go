@@ -13,17 +13,20 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/keystore"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // somePack is a CID that no node has.
@@ -230,6 +233,8 @@ type home struct {
 	owner  ed25519.PrivateKey
 	daemon *daemon
 	past   *history.Log // of the daemon
+
+	commands, streams atomic.Int32 // running commands, and their streams of status events
 }
 
 func newHome(t *testing.T) *home {
@@ -274,6 +279,10 @@ func newHome(t *testing.T) *home {
 func (h *home) handlerOf(d *daemon) http.Handler {
 	handler := api.NewHandler(api.Config{History: h.past, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public, Now: time.Now})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/v1/events/status" {
+			h.streams.Add(1)
+			defer h.streams.Add(-1)
+		}
 		handler.ServeHTTP(w, r.WithContext(api.WithCaller(r.Context(), api.Caller{Local: true, Owner: stmt.KeyOf(h.owner)})))
 	})
 }
@@ -286,7 +295,11 @@ func (h *home) form(args ...string) (code int, stdout, stderr string) {
 
 func (h *home) formWithStdin(stdin string, args ...string) (code int, stdout, stderr string) {
 	var out, talk bytes.Buffer
+	h.commands.Add(1)
 	code = run(args, strings.NewReader(stdin), &out, &talk)
+	h.commands.Add(-1)
+	// A stream reads the daemon's fields, which the test may change next.
+	testwait.Until(h.t, time.Minute, "the daemon to end its streams", func() bool { return h.commands.Load() > 0 || h.streams.Load() == 0 })
 	return code, out.String(), talk.String()
 }
 
@@ -318,14 +331,19 @@ func (h *home) spec(id string) crdt.Spec {
 }
 
 // app returns a connected app and the buffer that receives its stderr.
-func (h *home) app() (*app, *swarm.Conn, *bytes.Buffer) {
+func (h *home) app() (*app, *client.Client, *bytes.Buffer) {
 	h.t.Helper()
 	var talk bytes.Buffer
 	a := &app{p: cli.NewPrinter(io.Discard, &talk), stdin: strings.NewReader(""), stdout: io.Discard, stderr: &talk, getenv: os.Getenv, parsed: true}
-	c, err := a.connect(context.Background(), nil)
+	c, err := a.connect(context.Background())
 	must(h.t, err)
 	h.t.Cleanup(func() { closeKeepingError(c, &err) })
 	return a, c, &talk
+}
+
+// observed returns a context whose events a prints.
+func (a *app) observed(ctx context.Context) context.Context {
+	return progress.WithObserver(ctx, a.p.Observe)
 }
 
 // must fails the test on an error in its set-up.

@@ -1,33 +1,11 @@
 package main
 
 import (
-	"fmt"
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
-
-// readinessText returns "ready/desired", and marks a stopped instance.
-func readinessText(i api.Instance) string {
-	ready := map[int]bool{}
-	for _, r := range i.Replicas {
-		if r.Ready {
-			ready[r.Slot] = true
-		}
-	}
-	wanted := i.Desired.Replicas
-	if i.Spec.Partition == crdt.PartitionFence {
-		wanted = min(wanted, 1) // the others are standbys
-	}
-	s := fmt.Sprintf("%d/%d", len(ready), wanted)
-	if i.Desired.Phase == "stopped" {
-		s += " stopped"
-	}
-	return s
-}
 
 func stringOrEmpty(s *string) string {
 	if s == nil {
@@ -41,14 +19,6 @@ func formatTime(t *time.Time) string {
 		return ""
 	}
 	return t.UTC().Format(time.RFC3339)
-}
-
-// statusText is the exact output of `form manage get status`. Scripts depend on it.
-func statusText(i api.Instance) string {
-	if i.Status == api.StatusFailure {
-		return fmt.Sprintf("FAILURE { reason: %s }", i.Reason)
-	}
-	return i.Status
 }
 
 // orEmpty turns nil into an empty slice, which JSON encodes as [] instead of null.
@@ -65,4 +35,12 @@ func keysText(keys []stmt.Key) string {
 		out = append(out, k.String())
 	}
 	return strings.Join(out, " ")
+}
+
+// ifGiven returns a flag's value, or nil if the flag was not given.
+func ifGiven[T any](given bool, value T) *T {
+	if !given {
+		return nil
+	}
+	return &value
 }

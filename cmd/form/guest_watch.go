@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
@@ -43,7 +43,7 @@ type guestWatch struct {
 // guestPollInterval is how often a command with open connections checks the replicas.
 var guestPollInterval = 3 * time.Second
 
-func (a *app) watchGuests(ctx context.Context, c *swarm.Conn, id string) *guestWatch {
+func (a *app) watchGuests(ctx context.Context, c *client.Client, id string) *guestWatch {
 	w := &guestWatch{
 		getInstance: func(ctx context.Context) (api.Instance, error) { return c.API().Instance(ctx, id) },
 		interval:    guestPollInterval, log: a.logger(), conns: map[*guestConn]context.CancelCauseFunc{},

@@ -13,6 +13,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
@@ -92,17 +93,17 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	l, err := listenLocal(0, 5432)
 	must(t, err)
 	defer l.Close()
-	client, err := net.Dial("tcp", l.Addr().String())
+	user, err := net.Dial("tcp", l.Addr().String())
 	must(t, err)
-	defer client.Close()
+	defer user.Close()
 	local, err := l.Accept()
 	must(t, err)
 	defer local.Close()
 	ended := make(chan error, 1)
 	go func() {
-		ended <- a.forwardConn(t.Context(), c, id, instanceRef{name: "db", slot: -1}, 5432, local, a.watchGuests(t.Context(), c, id))
+		ended <- a.forwardConn(t.Context(), c, id, client.Ref{Name: "db", Slot: -1}, 5432, local, a.watchGuests(t.Context(), c, id))
 	}()
-	if _, err := client.Write([]byte("SELECT 1")); err != nil {
+	if _, err := user.Write([]byte("SELECT 1")); err != nil {
 		t.Fatal(err)
 	}
 	select {
@@ -111,8 +112,8 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 		t.Fatalf("the connection ended early: %v", err)
 	}
 	started(2)
-	must(t, client.SetReadDeadline(time.Now().Add(20*time.Second)))
-	if _, err := client.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+	must(t, user.SetReadDeadline(time.Now().Add(20*time.Second)))
+	if _, err := user.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client's read returned %v, want a connection reset", err)
 	}
 	if err := <-ended; !errors.Is(err, errRestarted) {
@@ -138,7 +139,7 @@ func TestForwardToADeletedInstanceSaysWhatToDo(t *testing.T) {
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	h.wantMessage("rm db", api.ExitOK, "")
 	a, c, _ := h.app()
-	err := a.forwardConn(t.Context(), c, id, instanceRef{text: "db", name: "db", slot: -1}, 5432, nil, nil)
+	err := a.forwardConn(t.Context(), c, id, client.Ref{Text: "db", Name: "db", Slot: -1}, 5432, nil, nil)
 	if err == nil || !strings.Contains(err.Error(), "db was deleted; to reach a new instance of that name, start form forward again") {
 		t.Errorf("got %v", err)
 	}

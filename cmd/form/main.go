@@ -47,6 +47,9 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	root.SetOut(stdout)
 	root.SetErr(stderr)
 	cmd, err := root.ExecuteContextC(progress.WithObserver(ctx, a.p.Observe))
+	if a.client != nil {
+		closeKeepingError(a.client, &err)
+	}
 	a.command = cmd.CommandPath()
 	return a.reportError(err)
 }

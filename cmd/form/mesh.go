@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -106,7 +107,7 @@ func (a *app) deviceKeys() (keys []stmt.Key, err error) {
 var errNoDevice = errors.New("this machine is not a device on the mesh")
 
 // ensureDevice returns this machine's device. It creates and registers one if necessary.
-func (a *app) ensureDevice(ctx context.Context, c *swarm.Conn) (d ownDevice, err error) {
+func (a *app) ensureDevice(ctx context.Context, c *client.Client) (d ownDevice, err error) {
 	if d.owner, err = a.ownerKey(); err != nil {
 		return d, err
 	}
@@ -160,14 +161,18 @@ func deviceName(hostname func() (string, error)) string {
 }
 
 // registerDevice adds a device and its mesh key to the owner's devices, unless it is there already.
-func (a *app) registerDevice(ctx context.Context, c *swarm.Conn, d ownDevice, name string) error {
+func (a *app) registerDevice(ctx context.Context, c *client.Client, d ownDevice, name string) error {
 	self := stmt.KeyOf(d.key)
 	want := crdt.Device{Key: self, Name: name, MeshKey: stmt.Key(d.mesh.PublicKey())}
 	if d.delegated {
 		return usererr.Errorf(api.ExitNotAllowed, "this key is not the owner's, so it cannot register itself on the mesh").
 			Hint("ask the owner to run: form key device add %s --mesh %x", self, want.MeshKey[:])
 	}
-	au, err := a.loadAuthor(ctx, c)
+	signer, err := a.openKey() // c may have connected with the device's key
+	if err != nil {
+		return err
+	}
+	au, err := c.LoadAuthorWith(ctx, signer)
 	if err != nil {
 		return err
 	}
@@ -185,7 +190,7 @@ func (a *app) registerDevice(ctx context.Context, c *swarm.Conn, d ownDevice, na
 	case errors.Is(err, crdt.ErrQuota):
 		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
 	case err != nil:
-		return explainSignError("register this machine as a device", "", err)
+		return client.ExplainSignError("register this machine as a device", "", err)
 	}
 	_, err = c.API().Submit(ctx, raws)
 	return err
@@ -203,10 +208,10 @@ type agentLaunch struct {
 	Seed  []byte   `json:"seed"` // of the device's key
 }
 
-func newAgentLaunch(w swarmRoute, d ownDevice) agentLaunch {
-	l := agentLaunch{Socket: w.socket, Peers: w.peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
-	if w.ticket != nil {
-		l.Ticket = w.ticket.String()
+func newAgentLaunch(w swarm.Route, d ownDevice) agentLaunch {
+	l := agentLaunch{Socket: w.Socket, Peers: w.Peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
+	if w.Ticket != nil {
+		l.Ticket = w.Ticket.String()
 	}
 	return l
 }
@@ -243,7 +248,7 @@ func (a *app) ensureAgent(ctx context.Context, d ownDevice) (agent.Location, err
 
 // meshPath finds a path to a replica over the mesh. If the nodes do not know the device, it
 // registers the device again.
-func (a *app) meshPath(ctx context.Context, c *swarm.Conn, d ownDevice, t agent.Target, hasty bool) (*agent.Path, error) {
+func (a *app) meshPath(ctx context.Context, c *client.Client, d ownDevice, t agent.Target, hasty bool) (*agent.Path, error) {
 	reach := func() (*agent.Path, error) {
 		place, err := a.ensureAgent(ctx, d)
 		if err != nil {
@@ -263,9 +268,9 @@ func (a *app) meshPath(ctx context.Context, c *swarm.Conn, d ownDevice, t agent.
 
 // meshTarget identifies a replica for the mesh agent. If the user typed an address, the replica
 // must have that address.
-func meshTarget(i api.Instance, r api.Replica, h instanceRef) agent.Target {
+func meshTarget(i api.Instance, r api.Replica, h client.Ref) agent.Target {
 	t := agent.Target{Instance: i.ID, Slot: r.Slot, Node: r.Node}
-	if at, err := netip.ParseAddr(h.name); err == nil {
+	if at, err := netip.ParseAddr(h.Name); err == nil {
 		t.Address = at
 	}
 	return t
@@ -274,7 +279,7 @@ func meshTarget(i api.Instance, r api.Replica, h instanceRef) agent.Target {
 // dialReplica connects to a port of one replica, by the path that --via selects. With auto, it
 // probes the mesh and the replica's host at once, but makes only one connection to the guest: over
 // the mesh if that answers in time. byMesh reports which path it used.
-func (a *app) dialReplica(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, h instanceRef, port int) (conn net.Conn, byMesh bool, err error) {
+func (a *app) dialReplica(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, h client.Ref, port int) (conn net.Conn, byMesh bool, err error) {
 	stream := func() (net.Conn, bool, error) {
 		conn, err := c.Proxy(ctx, r.Node, api.ProxyRequest{Instance: i.ID, Slot: r.Slot, Port: port})
 		return conn, false, err
@@ -327,7 +332,7 @@ var errMeshSlow = errors.New("the mesh did not answer in time")
 
 // dialMesh connects over the mesh. With --via auto, it gives up meshGrace after libp2p has reached
 // the host, or at once if the replica has recently been silent on the mesh.
-func (a *app) dialMesh(ctx context.Context, c *swarm.Conn, d ownDevice, t agent.Target, port int) (net.Conn, error) {
+func (a *app) dialMesh(ctx context.Context, c *client.Client, d ownDevice, t agent.Target, port int) (net.Conn, error) {
 	wait := forcedMeshWait
 	if a.via == viaAuto {
 		wait = meshWait

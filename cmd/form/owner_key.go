@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -125,8 +126,6 @@ func (a *app) passwordFile(path string, c kit.Config) string {
 	return c.PasswordPath(a.kitDir())
 }
 
-const lostPasswordHint = "if the password is lost, restore the key from its recovery words: form key import --force"
-
 // explainMissingPassword adds the ways back to the key at path, if err means that its password file
 // does not exist. Other errors are returned as is.
 func (a *app) explainMissingPassword(path string, err error) error {
@@ -137,7 +136,7 @@ func (a *app) explainMissingPassword(path string, err error) error {
 	if a.getenv("FORM_PASSWORD_FILE") != "" {
 		next = "correct or unset FORM_PASSWORD_FILE"
 	}
-	return usererr.Errorf(api.ExitNotFound, "cannot decrypt %s: %w", path, err).Hint("%s; %s", next, lostPasswordHint)
+	return usererr.Errorf(api.ExitNotFound, "cannot decrypt %s: %w", path, err).Hint("%s; %s", next, client.LostPasswordHint)
 }
 
 // findPassword returns the password of an existing key. It tries FORM_PASSWORD, FORM_PASSWORD_FILE,
@@ -149,7 +148,7 @@ func (a *app) findPassword(path string, c kit.Config) ([]byte, error) {
 	}
 	if !a.isInteractive() {
 		return nil, usererr.Errorf(api.ExitNotAllowed, "%s is encrypted, and there is no terminal to ask for its password", path).
-			Hint("set FORM_PASSWORD, or set FORM_PASSWORD_FILE to a file that contains the password").Hint(lostPasswordHint)
+			Hint("set FORM_PASSWORD, or set FORM_PASSWORD_FILE to a file that contains the password").Hint(client.LostPasswordHint)
 	}
 	if a.typedPassword, err = a.readPassword("password of " + path + ": "); err != nil {
 		return nil, err

@@ -39,7 +39,7 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 		a, c, talk := h.app()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		err := a.pushPack(ctx, c, cid.MustParse(somePack))
+		err := c.PushPack(a.observed(ctx), cid.MustParse(somePack))
 		return talk.String(), err
 	}
 

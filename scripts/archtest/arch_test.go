@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -215,6 +216,27 @@ func TestNoVagueNames(t *testing.T) {
 	for _, p := range ours(t) {
 		if name := path.Base(p.ImportPath); vague.MatchString(name) || vague.MatchString(p.Name) {
 			t.Errorf("%s: the package name %q is too vague", p.ImportPath, name)
+		}
+	}
+}
+
+// frontEndOnly matches what reads the state of one process: its flags, terminal, environment or
+// working directory.
+var frontEndOnly = regexp.MustCompile(`"(flag|golang.org/x/term|github.com/(spf13|charmbracelet|schollz)/[^"]*|[^"]*/cmd/form/[^"]*)"|` +
+	`\bos\.(Getenv|LookupEnv|Environ|ExpandEnv|Getwd|Chdir|UserHomeDir|Args|Exit|Stdin|Stdout|Stderr)\b|\bfilepath\.Abs\b|\bfmt\.Print`)
+
+func TestClientServesEveryFrontEnd(t *testing.T) {
+	files, err := filepath.Glob("../../cmd/internal/client/*.go")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("%d files: %v", len(files), err)
+	}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if found := frontEndOnly.Find(text); found != nil && !strings.HasSuffix(file, "_test.go") {
+			t.Errorf("%s uses %s; the client gets its settings as arguments, and reports by package progress", file, found)
 		}
 	}
 }

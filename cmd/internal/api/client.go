@@ -140,6 +140,13 @@ func (c *Client) Events(ctx context.Context, instance string, event func(Event) 
 	return stream(ctx, c, http.MethodGet, path, nil, event)
 }
 
+// StatusEvents calls event at once, and again whenever an instance's status, its replicas or the
+// holders of its pack change. An empty instance selects all instances, without holders. An older
+// formd answers with ExitNotFound.
+func (c *Client) StatusEvents(ctx context.Context, instance string, event func(Event) error) error {
+	return stream(ctx, c, http.MethodGet, "/v1/events/status?instance="+url.QueryEscape(instance), nil, event)
+}
+
 // History calls event for each event in the answering node's history, oldest first. The unix socket
 // sees all events. An owner's session sees the events about its instances and about nodes.
 func (c *Client) History(ctx context.Context, o HistoryOptions, event func(history.PastEvent) error) error {

@@ -375,7 +375,7 @@ type LogLine struct {
 }
 
 // Event is one change an owner may watch. Kind is one of instance.created,
-// instance.changed, instance.deleted, replica.phase, replica.gone.
+// instance.changed, instance.deleted, replica.phase, replica.gone, status.changed.
 type Event struct {
 	Time     time.Time  `json:"time"`
 	Kind     string     `json:"kind"`

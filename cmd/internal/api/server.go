@@ -224,6 +224,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/volumes", reader, s.handleLeftVolumes},
 		{"GET", "/v1/instances/{id}/logs", reader, s.handleLogs},
 		{"GET", "/v1/events", reader, s.handleEvents},
+		{"GET", "/v1/events/status", localOrReader, s.handleStatusEvents},
 		{"GET", "/v1/history", localOrReader, s.handleHistory},
 		{"GET", "/v1/owners/{key}/statements", public, withPathKey(s.handleOwnerStatements)},
 		{"GET", "/v1/owners/{key}/mesh", public, withPathKey(s.handleMeshStatements)},

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -66,13 +67,17 @@ func (s *server) handleHolders(w http.ResponseWriter, r *http.Request) error {
 	if _, err := cid.Decode(c); err != nil {
 		return Problemf(ExitUsage, "%q is not a CID: %v", c, err)
 	}
+	return replyJSON(w, s.holdersOf(v, c))
+}
+
+func (s *server) holdersOf(v *crdt.View, c string) Holders {
 	out := Holders{CID: c, Nodes: []stmt.Key{}, Wanted: s.Placement.WantedHolders(v, c)}
 	for _, n := range v.Nodes() {
 		if slices.Contains(n.Holds, c) {
 			out.Nodes = append(out.Nodes, n.Key)
 		}
 	}
-	return replyJSON(w, out)
+	return out
 }
 
 func (s *server) handleFetch(w http.ResponseWriter, r *http.Request) error {

@@ -1,4 +1,4 @@
-package main
+package client
 
 import (
 	"cmp"
@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -24,10 +25,10 @@ import (
 
 var _ store.Fetcher = (*p2p.Node)(nil)
 
-// fetchPack downloads a pack or base into s. It asks the entry node, the nodes that advertise the
+// FetchPack downloads a pack or base into s. It asks the entry node, the nodes that advertise the
 // pack, and any other peers that it learns of through them.
-func (a *app) fetchPack(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.Cid) error {
-	task := a.p.Start("fetching " + phrase.ShortCID(id.String()))
+func (c *Client) FetchPack(ctx context.Context, s *store.Store, id cid.Cid) error {
+	task := progress.Start(ctx, KindFetch, "fetching "+phrase.ShortCID(id.String()))
 	defer task.Done()
 	node, entry, err := c.EntryPeer(ctx)
 	if err != nil {
@@ -69,9 +70,9 @@ const maxSources = 4
 // rootTimeout limits the time to fetch one root block from the swarm.
 const rootTimeout = 10 * time.Second
 
-// readRoot reads the root block id, which belongs to the pack of or to its base. It tries the local
+// ReadRoot reads the root block id, which belongs to the pack of or to its base. It tries the local
 // store first, then the nodes that have the pack.
-func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, of cid.Cid) (*store.Root, *store.Base, error) {
+func (c *Client) ReadRoot(ctx context.Context, s *store.Store, id, of cid.Cid) (*store.Root, *store.Base, error) {
 	if pack, err := s.Pack(ctx, id); err == nil {
 		return pack, nil, nil
 	} else if base, err := s.Base(ctx, id); err == nil {
@@ -115,21 +116,21 @@ func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, o
 	return store.ReadRoot(id, block.RawData())
 }
 
-// readPackRoot is readRoot for a pack's CID in text form. It returns nil for a base.
-func (a *app) readPackRoot(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) (*store.Root, error) {
+// ReadPackRoot is ReadRoot for a pack's CID in text form. It returns nil for a base.
+func (c *Client) ReadPackRoot(ctx context.Context, s *store.Store, pack string) (*store.Root, error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return nil, err
 	}
-	root, _, err := a.readRoot(ctx, c, s, id, id)
+	root, _, err := c.ReadRoot(ctx, s, id, id)
 	return root, err
 }
 
-// findRoot returns a pack's root from s or the swarm, or nil if it is unavailable.
-func (a *app) findRoot(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) *store.Root {
-	root, err := a.readPackRoot(ctx, c, s, pack)
+// FindRoot returns a pack's root from s or the swarm, or nil if it is unavailable.
+func (c *Client) FindRoot(ctx context.Context, s *store.Store, pack string) *store.Root {
+	root, err := c.ReadPackRoot(ctx, s, pack)
 	if err != nil {
-		a.logger().Debug("cannot read a pack's root", "pack", pack, "err", err)
+		c.cfg.Logger.Debug("cannot read a pack's root", "pack", pack, "err", err)
 		return nil
 	}
 	return root
@@ -139,10 +140,10 @@ func (a *app) findRoot(ctx context.Context, c *swarm.Conn, s *store.Store, pack 
 // it.
 const maxPushTries = 8
 
-// pushPack makes a node fetch a pack from this process. It asks the entry node. If that node
-// refuses the owner's packs, pushPack tries nodes that accept them.
-func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
-	refused := a.pushToEntry(ctx, c, id, "pack")
+// PushPack makes a node fetch a pack from this process. It asks the entry node. If that node
+// refuses the owner's packs, PushPack tries nodes that accept them.
+func (c *Client) PushPack(ctx context.Context, id cid.Cid) error {
+	refused := c.PushToEntry(ctx, id, "pack")
 	if api.ExitCode(refused) != api.ExitNotAllowed {
 		return refused
 	}
@@ -150,7 +151,7 @@ func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 	if err != nil {
 		return err
 	}
-	owner, err := a.ownerKey()
+	owner, err := c.Owner()
 	if err != nil {
 		return err
 	}
@@ -163,23 +164,24 @@ func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 		return usererr.Errorf(api.ExitNotAllowed, "no node in this network accepts the packs of %s", owner).
 			Hint("an operator can change that on a node: %s, then run: %s", acceptMembers, restartFormd)
 	}
-	a.p.Note("node %s does not accept your packs; trying others that do", a.nodeName(peerKey(entry)))
+	progress.Note(ctx, KindSend, "node %s does not accept your packs; trying others that do", c.NodeName(ctx, peerKey(entry)))
 	var errs []error
 	for _, node := range others[:min(len(others), maxPushTries)] {
 		peer, err := c.APIOf(ctx, node)
 		if err == nil {
-			err = a.pushToNode(ctx, c, peer, node, id, "pack")
+			err = c.pushToNode(ctx, peer, node, id, "pack")
 		}
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		a.p.Note("node %s: %v", a.nodeName(node), err)
+		progress.Note(ctx, KindSend, "node %s: %v", c.NodeName(ctx, node), err)
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }
 
-func (a *app) pushToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid, kind string) error {
+// PushToEntry makes the entry node fetch id from this process. kind is "pack" or "base".
+func (c *Client) PushToEntry(ctx context.Context, id cid.Cid, kind string) error {
 	_, entry, err := c.EntryPeer(ctx)
 	if err != nil {
 		return err
@@ -188,13 +190,13 @@ func (a *app) pushToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid, kind s
 	if err != nil {
 		return err
 	}
-	return a.pushToNode(ctx, c, peer, peerKey(entry), id, kind)
+	return c.pushToNode(ctx, peer, peerKey(entry), id, kind)
 }
 
 // pushToNode makes one node fetch id, preferably from this process. peer is that node's client, and
 // kind is "pack" or "base".
-func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, node stmt.Key, id cid.Cid, kind string) error {
-	task := a.p.Start("sending " + phrase.ShortCID(id.String()))
+func (c *Client) pushToNode(ctx context.Context, peer *api.Client, node stmt.Key, id cid.Cid, kind string) error {
+	task := progress.Start(ctx, KindSend, "sending "+phrase.ShortCID(id.String()))
 	defer task.Done()
 	self, _, err := c.EntryPeer(ctx)
 	if err != nil {
@@ -210,10 +212,10 @@ func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, n
 		return err
 	}
 	if last.Total <= 0 {
-		a.p.Note("peer %s already has the %s", a.nodeName(node), kind)
+		progress.Note(ctx, KindSend, "peer %s already has the %s", c.NodeName(ctx, node), kind)
 		return nil
 	}
-	a.p.Note("peer %s has the %s: %s, of which %s was transferred", a.nodeName(node), kind, phrase.Bytes(uint64(last.Total)), phrase.Bytes(uint64(max(last.Moved, 0))))
+	progress.Note(ctx, KindSend, "peer %s has the %s: %s, of which %s was transferred", c.NodeName(ctx, node), kind, phrase.Bytes(uint64(last.Total)), phrase.Bytes(uint64(max(last.Moved, 0))))
 	return nil
 }
 
@@ -246,15 +248,15 @@ const (
 	restartFormd  = "sudo systemctl restart formd"
 )
 
-// warnNoHost warns if no node would run a new owner's instances. The ticket is valid either way, so
+// WarnNoHost warns if no node would run a new owner's instances. The ticket is valid either way, so
 // a failed check is only a warning.
-func (a *app) warnNoHost(ctx context.Context, c *swarm.Conn) {
+func (c *Client) WarnNoHost(ctx context.Context) {
 	nodes, err := c.API().Nodes(ctx)
 	switch {
 	case err != nil:
-		a.p.Warn("could not check whether a node accepts the instances of members: %v", err)
+		progress.Warn(ctx, KindSend, "could not check whether a node accepts the instances of members: %v", err)
 	case len(acceptingNodes(nodes, stmt.Key{}, stmt.Key{})) == 0:
-		a.p.Warn("no node accepts the instances of members yet, so this owner cannot ship; on a node that should run them, %s, then run: %s",
+		progress.Warn(ctx, KindSend, "no node accepts the instances of members yet, so this owner cannot ship; on a node that should run them, %s, then run: %s",
 			acceptMembers, restartFormd)
 	}
 }
@@ -266,4 +268,20 @@ func peerKey(p peer.ID) stmt.Key {
 		return stmt.Key{}
 	}
 	return k
+}
+
+// EnsurePack returns a pack's root, after fetching whatever s lacks of the pack.
+func (c *Client) EnsurePack(ctx context.Context, s *store.Store, id cid.Cid) (*store.Root, error) {
+	if ok, err := s.Complete(ctx, id); err != nil && !errors.Is(err, store.ErrNotFound) {
+		return nil, err
+	} else if !ok {
+		if err := c.FetchPack(ctx, s, id); err != nil {
+			return nil, err
+		}
+	}
+	root, err := s.Pack(ctx, id)
+	if err != nil {
+		return nil, fmt.Errorf("pack %s: %w", id, err)
+	}
+	return root, nil
 }

@@ -1,0 +1,172 @@
+package client
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// LoadAuthor returns an Author that knows the owner's current statements and signs with the
+// caller's key.
+func (c *Client) LoadAuthor(ctx context.Context) (*crdt.Author, error) {
+	key, err := c.Key()
+	if err != nil {
+		return nil, err
+	}
+	return c.LoadAuthorWith(ctx, key)
+}
+
+// LoadAuthorWith is LoadAuthor for another key than the one that the Client connects with.
+func (c *Client) LoadAuthorWith(ctx context.Context, key ed25519.PrivateKey) (*crdt.Author, error) {
+	network, err := c.Network(ctx)
+	if err != nil {
+		return nil, err
+	}
+	owner, err := c.Owner()
+	if err != nil {
+		return nil, err
+	}
+	raws, err := c.API().OwnerStatements(ctx, owner)
+	if err != nil {
+		return nil, err
+	}
+	au, err := crdt.NewDelegate(key, owner, network, raws)
+	if err != nil {
+		return nil, fmt.Errorf("read your existing instances: %w", err)
+	}
+	return au, nil
+}
+
+// WarnQuota warns if the owner's quota blocks a change. The change is already signed, so a failed
+// check is not an error. It matches on a phrase that nodes of every version put in the reason.
+func (c *Client) WarnQuota(ctx context.Context, instance string) {
+	i, err := c.API().Instance(ctx, instance)
+	if err != nil {
+		c.cfg.Logger.Debug("cannot read the status after a change", "err", err)
+		return
+	}
+	if strings.Contains(i.Reason, "its owner's quota") {
+		progress.Warn(ctx, KindQuota, "%s: %s", i.Name, i.Reason)
+	}
+}
+
+// Change signs and submits what mutate changes in the spec of one of the caller's instances.
+func (c *Client) Change(ctx context.Context, i api.Instance, mutate func(*crdt.Spec)) error {
+	if err := c.RequireOwner(i); err != nil {
+		return err
+	}
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return err
+	}
+	raws, err := au.Set(i.ID, mutate)
+	if err != nil {
+		return ExplainSignError("sign the change of "+i.Name, i.Name, err)
+	}
+	if len(raws) == 0 {
+		return nil // nothing changes
+	}
+	_, err = c.API().Submit(ctx, raws)
+	return err
+}
+
+// ExplainSignError adds a hint for a device or delegate whose key may not sign the change.
+func ExplainSignError(doing, name string, err error) error {
+	switch {
+	case errors.Is(err, crdt.ErrNotOwner):
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
+	case errors.Is(err, stmt.ErrAuthority):
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner can make this key a delegate, by adding it to: form manage delegate %s", name)
+	}
+	return fmt.Errorf("%s: %w", doing, err)
+}
+
+// RequireOwner fails unless the caller is, or acts for, the instance's owner.
+func (c *Client) RequireOwner(i api.Instance) error {
+	me, err := c.Owner()
+	if err != nil && c.cfg.Keyless {
+		return usererr.Errorf(api.ExitNotFound, "%s belongs to %s; this command needs that owner's key, and this machine has no key", i.Name, i.Owner).
+			Hint("run it on the machine with the owner's kit, or set FORM_KEY_FILE").
+			Hint("on a node, these work without a key: form ls, form status %s, form manage explain %s", i.Name, i.Name)
+	}
+	if err != nil {
+		return err
+	}
+	if i.Owner != me {
+		return usererr.Errorf(api.ExitNotAllowed, "%s (%s) belongs to %s, and you are %s", i.Name, i.ID, i.Owner, me).
+			Hint("use the owner's key: set --config or FORM_KEY_FILE")
+	}
+	return nil
+}
+
+// FindSpec returns the spec of one of the author's instances.
+func FindSpec(au *crdt.Author, id string) (crdt.Spec, bool) {
+	for _, s := range au.Instances() {
+		if s.ID == id {
+			return s, true
+		}
+	}
+	return crdt.Spec{}, false
+}
+
+// Stop stops an instance's VMs and keeps their disks.
+func (c *Client) Stop(ctx context.Context, i api.Instance) error {
+	return c.Change(ctx, i, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+}
+
+// Start starts a stopped instance.
+func (c *Client) Start(ctx context.Context, i api.Instance) error {
+	return c.Change(ctx, i, func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })
+}
+
+// Restart reboots an instance's VMs and keeps their disks.
+func (c *Client) Restart(ctx context.Context, i api.Instance) error {
+	return c.Change(ctx, i, func(s *crdt.Spec) { s.Phase, s.Restart = crdt.PhaseRunning, s.Restart+1 })
+}
+
+// Scale sets the number of replicas. A stopped instance stays stopped.
+func (c *Client) Scale(ctx context.Context, i api.Instance, replicas int) error {
+	return c.Change(ctx, i, func(s *crdt.Spec) { s.Replicas = replicas })
+}
+
+// Delegate lets a key change an instance, or with allow false no longer.
+func (c *Client) Delegate(ctx context.Context, i api.Instance, key stmt.Key, allow bool) error {
+	return c.Change(ctx, i, func(s *crdt.Spec) {
+		s.Delegates = slices.DeleteFunc(s.Delegates, func(k stmt.Key) bool { return k == key })
+		if allow {
+			s.Delegates = append(s.Delegates, key)
+		}
+	})
+}
+
+// Delete deletes instances and their disks, in order. It returns how many it has deleted, also with
+// an error.
+func (c *Client) Delete(ctx context.Context, list ...api.Instance) (deleted int, err error) {
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return 0, err
+	}
+	for n, i := range list {
+		raws, err := au.Delete(i.ID)
+		if err == nil {
+			_, err = c.API().Submit(ctx, raws)
+		}
+		if err != nil {
+			return n, ExplainSignError("delete "+i.Name, i.Name, err)
+		}
+		if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
+			progress.Note(ctx, KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %s", i.Name, i.Name)
+		}
+	}
+	return len(list), nil
+}

@@ -1,0 +1,144 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// CheckSecret fails if a name or a value cannot be a secret, or with env a variable.
+func CheckSecret(key string, value []byte, env bool) error {
+	switch {
+	case !crdt.SecretName(key):
+		return usererr.Errorf(api.ExitUsage, "%.80q is not a valid secret name", key).
+			Hint("use 1 to %d letters, digits, _ . and -, and do not start with . or -", crdt.MaxSecretName)
+	case len(value) > crdt.MaxSecretValue:
+		return usererr.Errorf(api.ExitUsage, "the value is longer than %d bytes", crdt.MaxSecretValue)
+	case env && !VariableName.MatchString(key):
+		return usererr.Errorf(api.ExitUsage, "%q is not a valid variable name; use letters, digits and _, and do not start with a digit", key)
+	case env && bytes.IndexByte(value, 0) >= 0:
+		return usererr.Errorf(api.ExitUsage, "a variable's value cannot contain a zero byte")
+	}
+	return nil
+}
+
+// Secrets returns an instance's secrets, without their values.
+func (c *Client) Secrets(ctx context.Context, i api.Instance) ([]api.Secret, error) {
+	if err := c.RequireOwner(i); err != nil {
+		return nil, err
+	}
+	network, err := c.Network(ctx)
+	if err != nil {
+		return nil, err
+	}
+	raws, err := c.API().OwnerStatements(ctx, i.Owner)
+	if err != nil {
+		return nil, err
+	}
+	// These are the owner's own statements, so the view needs no root key to check membership.
+	return api.SecretsOf(ViewOf(network, stmt.Key{}, raws), i.ID), nil
+}
+
+// ViewOf merges statements into a view, and skips those that do not verify.
+func ViewOf(network stmt.NetworkID, root stmt.Key, raws ...[][]byte) *crdt.View {
+	s := crdt.NewState(network, root, crdt.NewModel())
+	for _, raw := range slices.Concat(raws...) {
+		// A peer may send stale or irrelevant statements.
+		_, _ = s.Apply(raw, time.Time{})
+	}
+	return s.View()
+}
+
+// ResyncSecrets re-encrypts an instance's secrets if reason, from its status, shows that it waits
+// for them. It reports whether it encrypted any.
+func (c *Client) ResyncSecrets(ctx context.Context, i api.Instance, reason string) (bool, error) {
+	if !strings.Contains(reason, crdt.AwaitsSecrets) {
+		return false, nil
+	}
+	p, err := c.newSecretWriter(ctx, i)
+	if err != nil {
+		return false, err
+	}
+	n, err := p.reencrypt(ctx, "")
+	if err != nil {
+		return false, errors.Join(errors.New("encrypt its secrets for the nodes that run it now"), err)
+	}
+	if n > 0 {
+		progress.Note(ctx, KindSecrets, "re-encrypted %s of %s for %s", phrase.Count(n, "secret"), i.Name, phrase.Count(len(p.nodes), "node"))
+	}
+	return n > 0, nil
+}
+
+// VariableName matches the names that an environment variable may have.
+var VariableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
+
+// SetSecret sets a secret, and returns the number of nodes that can read it. env says whether the
+// entrypoint also gets it as a variable; nil keeps that setting.
+func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, value []byte, env *bool) (nodes int, err error) {
+	p, err := c.newSecretWriter(ctx, i)
+	if err != nil {
+		return 0, err
+	}
+	s := Secret{Name: name, Value: value}
+	s.Env = slices.ContainsFunc(p.author.Secrets(i.ID), func(o crdt.Secret) bool { return o.Name == name && o.Env })
+	if env != nil {
+		s.Env = *env
+	}
+	if err := CheckSecret(name, value, s.Env); err != nil {
+		return 0, err
+	}
+	raws, err := p.sealValue(s)
+	if err != nil {
+		return 0, err
+	}
+	if err := p.submit(ctx, raws); err != nil {
+		return 0, err
+	}
+	if _, err := p.reencrypt(ctx, name); err != nil {
+		return 0, fmt.Errorf("%s is set, but the other secrets could not be re-encrypted: %w", name, err)
+	}
+	p.warnNoRecipients(ctx)
+	return len(p.nodes), nil
+}
+
+// RemoveSecret removes a secret.
+func (c *Client) RemoveSecret(ctx context.Context, i api.Instance, name string) error {
+	p, err := c.newSecretWriter(ctx, i)
+	if err != nil {
+		return err
+	}
+	raws, err := p.removeSecret(name)
+	if err != nil {
+		return err
+	}
+	return p.submit(ctx, raws)
+}
+
+// Synced counts what SyncSecrets has done.
+type Synced struct{ Encrypted, Secrets, Nodes int }
+
+// SyncSecrets encrypts an instance's secrets for the nodes that run it now.
+func (c *Client) SyncSecrets(ctx context.Context, i api.Instance) (Synced, error) {
+	p, err := c.newSecretWriter(ctx, i)
+	if err != nil {
+		return Synced{}, err
+	}
+	n, err := p.reencrypt(ctx, "")
+	if err != nil {
+		return Synced{}, err
+	}
+	p.warnNoRecipients(ctx)
+	return Synced{Encrypted: n, Secrets: len(p.author.Secrets(i.ID)), Nodes: len(p.nodes)}, nil
+}

@@ -1,0 +1,16 @@
+package client
+
+import (
+	"testing"
+
+	"github.com/formthefog/formation/crdt"
+)
+
+func TestEmptyEnvironmentRemovesTheBundle(t *testing.T) {
+	t.Parallel()
+	none, err := BundleVariables(nil)
+	have := []crdt.Secret{{Name: "OWN", Env: true}, {Name: "formation.env.0", Env: true}, {Name: "formation.env.1", Env: true}}
+	if gone := obsoleteSecrets(have, none); err != nil || len(gone) != 2 || none[0].isCurrent(have, ownerKey) || !none[0].isCurrent(nil, ownerKey) {
+		t.Errorf("an empty environment makes %v obsolete (%v), want the bundle's 2 parts", gone, err)
+	}
+}

@@ -1,0 +1,162 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// NoteSilentNodes names the nodes whose disks are missing from a survey.
+func (c *Client) NoteSilentNodes(ctx context.Context, s DiskSurvey) {
+	for _, n := range s.Silent {
+		progress.Note(ctx, KindSilent, "node %s does not answer; it may have more disks", c.NodeName(ctx, n))
+	}
+	for _, n := range s.Outdated {
+		progress.Note(ctx, KindOldNode, "node %s runs an older version of formd, which does not set disks aside", c.NodeName(ctx, n))
+	}
+}
+
+const (
+	// SurveyTimeout limits the wait for nodes to list their disks. BriefSurveyTimeout applies when
+	// the disks are only a part of a command's output.
+	SurveyTimeout      = 15 * time.Second
+	BriefSurveyTimeout = 3 * time.Second
+	// maxSurveyNodes limits the nodes asked. Nodes that run a replica are always asked.
+	maxSurveyNodes = 64
+)
+
+// NodeDisk is a disk and the node that has it.
+type NodeDisk struct {
+	Node stmt.Key `json:"node"`
+	api.Disk
+}
+
+// DiskSurvey is what the nodes report about an instance's disks.
+type DiskSurvey struct {
+	Disks    []NodeDisk
+	Silent   []stmt.Key // did not answer
+	Outdated []stmt.Key // run a version that deletes a replaced disk at once
+}
+
+// SurveyDisks asks the nodes that run a replica for their disks. With everywhere, it also asks
+// other live nodes, which may have run one before. Older versions of formd answer "no such
+// endpoint".
+func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere bool, limit time.Duration) (DiskSurvey, error) {
+	var nodes []stmt.Key
+	for _, r := range i.Replicas {
+		if !slices.Contains(nodes, r.Node) {
+			nodes = append(nodes, r.Node)
+		}
+	}
+	if everywhere {
+		all, err := c.API().Nodes(ctx)
+		if err != nil {
+			return DiskSurvey{}, err
+		}
+		for _, n := range all {
+			if n.Live == "alive" && !slices.Contains(nodes, n.Key) && len(nodes) < maxSurveyNodes {
+				nodes = append(nodes, n.Key)
+			}
+		}
+	}
+	var mu sync.Mutex
+	var out DiskSurvey
+	ask, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	var g errgroup.Group
+	g.SetLimit(16)
+	for _, n := range nodes {
+		g.Go(func() error {
+			list, err := c.DisksOn(ask, n, i.ID)
+			mu.Lock()
+			defer mu.Unlock()
+			switch {
+			case err != nil && strings.Contains(err.Error(), "no such endpoint"):
+				out.Outdated = append(out.Outdated, n)
+			case err != nil:
+				out.Silent = append(out.Silent, n)
+			}
+			for _, d := range list {
+				out.Disks = append(out.Disks, NodeDisk{n, d})
+			}
+			return nil
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return out, err
+	}
+	slices.SortFunc(out.Disks, func(x, y NodeDisk) int {
+		return cmp.Or(cmp.Compare(x.Slot, y.Slot), -cmp.Compare(x.State, y.State), -CompareTimes(x.Since, y.Since), x.Node.Compare(y.Node))
+	})
+	return out, ctx.Err()
+}
+
+// DisksOn lists an instance's disks on one node.
+func (c *Client) DisksOn(ctx context.Context, node stmt.Key, instance string) ([]api.Disk, error) {
+	n, err := c.APIOf(ctx, node)
+	if err != nil {
+		return nil, err
+	}
+	return n.Disks(ctx, instance)
+}
+
+// CompareTimes compares two times; nil is the earliest.
+func CompareTimes(x, y *time.Time) int {
+	var a, b time.Time
+	if x != nil {
+		a = *x
+	}
+	if y != nil {
+		b = *y
+	}
+	return a.Compare(b)
+}
+
+// HasData reports whether a replica may have data on its disk. It assumes so for a node that gave
+// no answer.
+func (s DiskSurvey) HasData() bool {
+	return len(s.Silent) > 0 || len(s.Outdated) > 0 || slices.ContainsFunc(s.Disks, func(d NodeDisk) bool {
+		return d.State == api.DiskInUse && d.HasData
+	})
+}
+
+// LargestDisk returns the largest size and the largest usage among the disks in use.
+func (s DiskSurvey) LargestDisk() (size, used uint64) {
+	for _, d := range s.Disks {
+		if d.State == api.DiskInUse {
+			size, used = max(size, d.Bytes), max(used, d.Used)
+		}
+	}
+	return size, used
+}
+
+func (s DiskSurvey) LargestVolumeDisk() (size uint64) {
+	for _, d := range s.Disks {
+		if d.State == api.DiskVolumes {
+			size = max(size, d.Bytes)
+		}
+	}
+	return size
+}
+
+// IsUsable reports whether the disk's replica runs on the disk's node, or nowhere yet. Disks do not
+// move between nodes.
+func (d NodeDisk) IsUsable(i api.Instance) bool {
+	runs := false
+	for _, r := range i.Replicas {
+		if r.Slot == d.Slot && r.Node == d.Node {
+			return true
+		}
+		runs = runs || r.Slot == d.Slot
+	}
+	return !runs
+}

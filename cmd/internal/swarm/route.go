@@ -1,0 +1,29 @@
+package swarm
+
+import (
+	"context"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Route lists the ways into a swarm: first a daemon's socket, if set, then peers.
+type Route struct {
+	Socket string
+	Peers  []string
+	Ticket *stmt.Ticket // may be nil
+}
+
+// Dial connects by the socket, or else by the peers. It calls note when it falls back to the peers.
+func (r Route) Dial(ctx context.Context, cfg Config, note func(format string, args ...any)) (*Conn, error) {
+	cfg.Ticket = r.Ticket
+	if r.Socket != "" {
+		cfg.API = r.Socket
+		c, err := Dial(ctx, cfg)
+		if err == nil || len(r.Peers) == 0 || ctx.Err() != nil {
+			return c, err
+		}
+		note("no formd answers on %s; trying the kit's hosts", r.Socket)
+	}
+	cfg.API, cfg.Peers = "", r.Peers
+	return Dial(ctx, cfg)
+}
