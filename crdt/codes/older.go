@@ -29,7 +29,7 @@ var phrases = []struct {
 	{AwaitsSecrets, []string{"waits for its secrets", "has older values of secrets"}},
 	{Checking, []string{"waiting: "}},
 	{PortUnreachable, []string{"the program runs, but ", "so it is unreachable from outside the VM"}},
-	{CheckFailed, []string{"health check", "does not accept connections", "nothing listens on port ", "^GET /", "unhealthy: GET /"}},
+	{CheckFailed, []string{"health check", "does not accept connections", "nothing listens on port ", "(sent with Host ", "not an HTTP answer"}},
 	{VMKilled, []string{"QEMU ended by ", "QEMU ended: signal:"}},
 	{QEMUEnded, []string{"QEMU ended"}},
 	{KernelPanic, []string{"the guest's kernel panicked"}},

@@ -51,7 +51,7 @@ func StatusWithCode(w World, s *crdt.Spec) (word, reason string, code codes.Code
 	case t.ready == s.Replicas && t.current == s.Replicas:
 		return Success, t.note.text, cmp.Or(t.note.code, codes.Ready)
 	case t.rolling.text != "" && t.broken.text != "":
-		return Failure, "the change cannot be rolled out: " + t.broken.text, t.broken.code
+		return Failure, "the change cannot be rolled out: " + t.broken.text, orIfVague(t.broken.code, codes.ChangeRefused)
 	}
 	if next := cmp.Or(t.busy, t.vacant, t.rolling); next.text != "" {
 		return Pending, t.readyPrefix(s) + next.text, next.code
@@ -62,6 +62,14 @@ func StatusWithCode(w World, s *crdt.Spec) (word, reason string, code codes.Code
 	}
 	missing := t.missingReason(w, s, "no node")
 	return Failure, missing.text, missing.code
+}
+
+// orIfVague returns code, or otherwise if code tells nothing.
+func orIfVague(code, otherwise codes.Code) codes.Code {
+	if code == "" || code == codes.Other {
+		return otherwise
+	}
+	return code
 }
 
 func withSeparator(separator, text string) string {
@@ -214,10 +222,7 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			if best.Reason != "" {
 				text += ": " + best.Reason
 			}
-			if code == "" || code == codes.Other {
-				code = codes.Starting
-			}
-			first(&t.busy, code, "%s", text)
+			first(&t.busy, orIfVague(code, codes.Starting), "%s", text)
 		}
 	}
 	return t

@@ -1,11 +1,13 @@
 package plan
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -98,6 +100,11 @@ func TestStatus(t *testing.T) {
 			word, reason := Status(w, s)
 			if word != tc.word || !strings.Contains(reason, tc.reason) || (tc.reason == "") != (reason == "") {
 				t.Errorf("%s { %s }, want %s { …%s… }", word, reason, tc.word, tc.reason)
+			}
+			// An older node sends the same text without the code.
+			_, _, code := StatusWithCode(w, s)
+			if implied := cmp.Or(codes.FromText(reason).Code, codes.Ready); code != implied {
+				t.Errorf("%q has the code %q, but implies %q", reason, code, implied)
 			}
 		})
 	}

@@ -1,0 +1,75 @@
+package state
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func claimWith(why codes.Why, text string) Claim {
+	c := Claim{Instance: DocID{1}.String(), Owner: pub("olga")}
+	c.SetReason(why, text)
+	return c
+}
+
+func encoded(t *testing.T, c Claim) []byte {
+	t.Helper()
+	body, err := EncodeClaim(c, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return body
+}
+
+func decodedWhy(t *testing.T, body []byte) codes.Why {
+	t.Helper()
+	b, err := decodeClaim(&stmt.Statement{Body: body})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b.toClaim(rec{}).Why()
+}
+
+func TestClaimOmitsTheCodeThatItsTextImplies(t *testing.T) {
+	const text = "entrypoint exited with code 3"
+	crash := codes.Why{Code: codes.Exited, ExitCode: 3}
+	body := encoded(t, claimWith(crash, text))
+	if older := encoded(t, claimWith(codes.Why{}, text)); !bytes.Equal(body, older) || bytes.Contains(body, []byte("\x64code")) || decodedWhy(t, body) != crash {
+		t.Errorf("the body is %q and means %v; an older node sends %q", body, decodedWhy(t, body), older)
+	}
+}
+
+func TestClaimKeepsItsCodeWhateverItsText(t *testing.T) {
+	crash, long := codes.Why{Code: codes.Killed, ExitCode: 137}, strings.Repeat("x", 200)
+	crowded := claimWith(crash, long+"entrypoint was killed by signal 9")
+	crowded.Pack, crowded.MeshKey, crowded.SSHHostKey, crowded.Endpoint = long, long, long, long
+	for name, c := range map[string]Claim{
+		"reworded":            claimWith(crash, "the app was shot"),
+		"misleading":          claimWith(crash, "stopping"),
+		"cut to its limit":    claimWith(crash, long+long+"entrypoint was killed by signal 9"),
+		"cut to fit the body": crowded,
+	} {
+		if got := decodedWhy(t, encoded(t, c)); got != crash {
+			t.Errorf("%s: the code arrives as %v", name, got)
+		}
+	}
+}
+
+// Older nodes accept any value in a field that they do not know, so this version must too.
+func TestClaimWithAnInvalidCodeCountsByItsText(t *testing.T) {
+	for _, code := range []any{
+		7, "exited", []int{1}, map[string]any{"name": 7}, map[string]any{"name": "\x1b[2J"}, map[string]any{"name": strings.Repeat("a", 33)},
+		map[string]any{"name": "exited", "exit": 256}, map[string]any{"name": "exited", "exit": "x"},
+	} {
+		body, err := stmt.Marshal(map[string]any{"inst": DocID{1}, "slot": 0, "owner": pub("olga"), "reason": "stopping", "code": code})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := decodedWhy(t, body); got != (codes.Why{Code: codes.Stopping}) {
+			t.Errorf("the code %v arrives as %v", code, got)
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package plan
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+)
+
+// A claim's code decides. Its text may be reworded, or look like another reason.
+func TestStatusFollowsCodesNotTexts(t *testing.T) {
+	for _, c := range []struct {
+		code codes.Code
+		text string
+		word string
+		want codes.Code
+	}{
+		{codes.ChangeRefused, "no room for that", Failure, codes.ChangeRefused},
+		{"", reasonChangeRefused + "no room", Failure, codes.ChangeRefused}, // from an older node
+		{codes.Other, reasonChangeRefused + "says the app", Pending, codes.AwaitsRollout},
+	} {
+		w, s := world3()
+		old := claimOf(1, 0, crdt.ClaimRunning, true)
+		old.SpecGeneration--
+		setReason(&old, c.code, c.text)
+		w.Claims["web"] = []crdt.Claim{old, claimOf(2, 1, crdt.ClaimRunning, true)}
+		if word, reason, code := StatusWithCode(w, s); word != c.word || code != c.want {
+			t.Errorf("%q %q: %s %s { %s }, want %s %s", c.code, c.text, word, code, reason, c.word, c.want)
+		}
+	}
+}
+
+// Older nodes pass on only these texts.
+func TestTextsOfClaimsImplyTheirCodes(t *testing.T) {
+	for code, texts := range map[codes.Code][]string{
+		codes.HandsOver: {reasonHandsOver}, codes.Stopping: {reasonStopping}, codes.ChangeRefused: {reasonChangeRefused + reasonNoMemory},
+		codes.FetchesPack: {reasonFetchesNext}, codes.AwaitsLease: {reasonAwaitsLease}, codes.AwaitsRollout: {reasonAwaitsRollout},
+		codes.NodeDraining: {reasonDraining, reasonDrainingVolumes}, codes.BootFailed: {reasonBootTimeout},
+		codes.Unconfirmed: {StaleRestarted, StaleReturned}, codes.AwaitsSecrets: {crdt.AwaitsSecrets},
+		codes.Released: {reasonSurplus, reasonMoveFailed, reasonSecondSlot, reasonForbidden, reasonScaledDown, reasonDeleted, reasonOwnerRemoved},
+	} {
+		for _, text := range texts {
+			if got := codes.FromText(text).Code; got != code {
+				t.Errorf("%q implies %q, want %q", text, got, code)
+			}
+		}
+	}
+}
+
+func TestFeaturesOfEachVersion(t *testing.T) {
+	for version, c := range map[string]struct {
+		labels map[string]string
+		want   []string
+	}{
+		"ca4f58d":  {map[string]string{"formd.accept": "any"}, []string{}},
+		"acb620b3": {map[string]string{"formd.disks": "kept", "formd.volumes": VolumesKept}, []string{"disks", "checkpoints", "history"}},
+		"later":    {map[string]string{"formd.volumes": VolumesKept, "formd.features": "codes,x"}, []string{"codes", "x"}},
+	} {
+		if got := FeaturesOf(c.labels); got == nil || !slices.Equal(got, c.want) {
+			t.Errorf("%s has the features %#v, want %q", version, got, c.want)
+		}
+	}
+}
