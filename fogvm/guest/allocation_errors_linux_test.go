@@ -36,10 +36,10 @@ func TestExplainAllocationFailure(t *testing.T) {
 // A failed allocation is reported like an out-of-memory kill, unless the program exits with 0.
 func TestAllocationFailureBecomesExitReason(t *testing.T) {
 	v, cmd := &diagnoser{}, command{argv: []string{"/bin/true"}, dir: "/"}
-	if got := v.explainExit(runResult{cmd: cmd, code: 1, output: "MemoryError\n"}); got != "out of memory: the app could not allocate more (MemoryError); raise MEM" {
+	if _, got := v.explainExit(runResult{cmd: cmd, code: 1, output: "MemoryError\n"}); got != "out of memory: the app could not allocate more (MemoryError); raise MEM" {
 		t.Errorf("%q", got)
 	}
-	if got := v.explainExit(runResult{cmd: cmd, code: 0, output: "MemoryError\n"}); got != "" {
+	if _, got := v.explainExit(runResult{cmd: cmd, code: 0, output: "MemoryError\n"}); got != "" {
 		t.Errorf("exit code 0 was explained as %q, want no explanation", got)
 	}
 }

@@ -1,6 +1,9 @@
 package guest
 
-import "github.com/formthefog/formation/store/run"
+import (
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/store/run"
+)
 
 // Config describes a guest's users and what it runs. The host sends it once per boot, after the
 // agent's hello. It is JSON of at most MaxConfigBytes on the control channel, never on the network.
@@ -146,6 +149,8 @@ type Status struct {
 	Phase Phase `json:"phase"`
 	// Reason is for a user to read; empty when all is well. At most MaxReason bytes.
 	Reason string `json:"reason,omitempty"`
+	// Why is the code of Reason. Older agents give none.
+	Why codes.Why `json:"why,omitzero"`
 	// Restarts counts the entrypoint's restarts since this boot.
 	Restarts int `json:"restarts,omitempty"`
 	// SSHHostKey is the guest's host key, "ssh-ed25519 AAAA…"; empty without an SSH server.
@@ -176,6 +181,8 @@ type ExecRequest struct {
 	// Task is the ID of the guest's Task. The command then runs as the entrypoint would, and
 	// User and Workdir are ignored.
 	Task string `json:"task,omitempty"`
+	// Codes is true if the client understands FrameCode, as RunExec does.
+	Codes bool `json:"codes,omitempty"`
 }
 
 // WindowSize is a terminal's size in characters.

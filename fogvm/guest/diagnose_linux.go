@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // diagnoser inspects the VM to find out why the application fails or cannot be reached.
@@ -36,35 +38,35 @@ func (d *diagnoser) isBusy(now time.Time) bool {
 }
 
 // explainExit returns why a run of the application ended, with a fix, or "" if that is unknown.
-func (d *diagnoser) explainExit(end runResult) string {
+func (d *diagnoser) explainExit(end runResult) (codes.Code, string) {
 	if end.err != nil {
 		if text := explainStartFailure(end.cmd); text != "" {
-			return "entrypoint could not start: " + text
+			return codes.CouldNotStart, "entrypoint could not start: " + text
 		}
-		return ""
+		return "", ""
 	}
 	if text := d.explainOOMKill(end); text != "" {
-		return text
+		return codes.OutOfMemory, text
 	}
 	if end.code == 0 {
-		return ""
+		return "", ""
 	}
 	const notExecutable, notFound = 126, 127
 	if text := explainScriptFailure(end.cmd); text != "" && (end.code == notExecutable || end.code == notFound || strings.Contains(text, "line endings")) {
-		return "entrypoint could not start: " + text
+		return codes.CouldNotStart, "entrypoint could not start: " + text
 	}
 	total := uint64(0)
 	if d.memory != nil {
 		total = d.memory.total
 	}
 	if text := explainAllocationFailure(end.output, total); text != "" {
-		return text
+		return codes.OutOfMemory, text
 	}
 	output := strings.ToLower(end.output)
 	if strings.Contains(output, "address already in use") || strings.Contains(output, "eaddrinuse") {
-		return d.explainPortConflict(output)
+		return codes.PortInUse, d.explainPortConflict(output)
 	}
-	return ""
+	return "", ""
 }
 
 // explainOOMKill returns a reason if the kernel killed the run for lack of memory, or killed one of

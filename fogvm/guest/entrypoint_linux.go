@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -142,7 +143,7 @@ func (a *agent) startServices() {
 	a.workers.Go(func() {
 		if err := a.systemd.awaitServices(a.appCtx); err != nil {
 			if a.appCtx.Err() == nil {
-				a.onAppEvent(appEvent{reason: "the VM's services did not start: " + err.Error()})
+				a.onAppEvent(appEvent{why: codes.Why{Code: codes.CouldNotStart}, reason: "the VM's services did not start: " + err.Error()})
 			}
 			return
 		}
@@ -171,7 +172,7 @@ func (a *agent) runCheck(ctx context.Context, cmd command) error {
 	case err != nil:
 		return fmt.Errorf("health check: %w", err)
 	case code != 0 && strings.HasPrefix(output, ReasonRestoringVolumes): // the node's check, not the app's
-		return errors.New(summarizeOutput(output, MaxReason/2))
+		return codes.AwaitsData.Wrap(errors.New(summarizeOutput(output, MaxReason/2)))
 	case code != 0:
 		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, summarizeOutput(a.secrets.maskSecrets(output), MaxReason/2)), ": "))
 	}
@@ -185,7 +186,7 @@ func (a *agent) onAppEvent(e appEvent) {
 		c.app = e
 		c.checked, c.passed, c.checkErr = false, false, nil
 		if !e.running {
-			c.lastExit = e.cause + " (restarted)"
+			c.lastWhy, c.lastExit = e.why, e.cause+" (restarted)"
 		}
 		if a.stopCheck != nil {
 			a.stopCheck()
@@ -220,18 +221,18 @@ func (a *agent) refreshStatus() {
 	a.mu.Lock()
 	diag, healthcheck := a.diagnoser, a.hasHealthcheck
 	a.mu.Unlock()
-	note := ""
+	code, note := codes.OutOfMemory, ""
 	if a.memory != nil {
 		note = a.memory.lastKillSince(time.Now().Add(-oomNoticeTime))
 	}
 	if note == "" {
-		note = a.systemd.failedUnitsReason()
+		code, note = codes.Other, a.systemd.failedUnitsReason()
 	}
 	if note == "" && diag != nil && healthcheck {
-		note = diag.explainLoopbackPort()
+		code, note = codes.PortUnreachable, diag.explainLoopbackPort()
 	}
 	disk, busy := cmp.Or(describeFullDisk(diskHome, "disk", "DISK"), describeFullDisk(volumesHome, "volume disk", "VOLUME")), diag != nil && diag.isBusy(time.Now())
-	a.updateCondition(func(c *condition) { c.diskProblem, c.note, c.busy = disk, note, busy })
+	a.updateCondition(func(c *condition) { c.diskProblem, c.noteCode, c.note, c.busy = disk, code, note, busy })
 }
 
 // oomNoticeTime is how long the status of a healthy guest mentions an out-of-memory kill.

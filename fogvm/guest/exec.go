@@ -8,6 +8,8 @@ import (
 	"io"
 	"net"
 	"sync"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // ExecIO is a client's side of a command. Stdin may be nil (empty input).
@@ -33,6 +35,7 @@ func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err er
 	window := newStdinCredit()
 	go out.copyStdin(stdio.Stdin, window, done)
 	go out.copyEvents(done, stdio.Resize, stdio.Signals)
+	var cause codes.Code
 	for {
 		t, payload, err := ReadFrame(conn)
 		if err != nil {
@@ -53,8 +56,10 @@ func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err er
 			window.addCredit(binary.BigEndian.Uint32(payload))
 		case FrameExit:
 			return int(int32(binary.BigEndian.Uint32(payload))), nil
+		case FrameCode:
+			cause = codes.Code(payload)
 		case FrameError:
-			return 0, fmt.Errorf("exec: %s", payload)
+			return 0, cause.Or(string(payload)).Wrap(fmt.Errorf("exec: %s", payload))
 		default:
 			err = fmt.Errorf("%w: type %d from the guest", ErrFrame, t)
 		}

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -62,6 +63,9 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 	s, err := start(req)
 	if err != nil {
 		// If the write fails, the client is gone and needs no reason.
+		if req.Codes {
+			_ = out.write(FrameCode, []byte(codes.Of(err)))
+		}
 		_ = out.write(FrameError, []byte(keepEnd(err.Error(), maxExecError)))
 		return
 	}

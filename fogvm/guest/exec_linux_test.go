@@ -36,6 +36,11 @@ func (e *endless) Read(p []byte) (int, error) {
 // execOn runs a command as the agent does. ended closes when the command is completely gone.
 func execOn(t *testing.T, argv ...string) (client net.Conn, ended <-chan struct{}) {
 	t.Helper()
+	return execRequestOn(t, ExecRequest{Argv: argv, Workdir: "/"})
+}
+
+func execRequestOn(t *testing.T, req ExecRequest) (client net.Conn, ended <-chan struct{}) {
+	t.Helper()
 	skipUnlessRoot(t)
 	a := newAgent(slog.New(slog.DiscardHandler), nil)
 	a.procs = startReaper(t)
@@ -45,7 +50,7 @@ func execOn(t *testing.T, argv ...string) (client net.Conn, ended <-chan struct{
 	go func() {
 		defer close(done)
 		defer stream.Close()
-		a.serveExec(ctx, ExecRequest{Argv: argv, Workdir: "/"}, stream)
+		a.serveExec(ctx, req, stream)
 	}()
 	t.Cleanup(func() {
 		client.Close()

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // FrameType identifies the content of a frame.
@@ -23,6 +25,7 @@ const (
 	FrameExit   FrameType = 8  // exit code: int32, big endian; the last frame
 	FrameError  FrameType = 9  // text: the command could not be run; the last frame
 	FrameTaken  FrameType = 10 // more stdin credit in bytes: uint32, big endian (see stdinWindow)
+	FrameCode   FrameType = 11 // text: the code of the FrameError that follows; only if ExecRequest.Codes is set
 )
 
 const (
@@ -42,6 +45,8 @@ func frameLimits(t FrameType) (low, high int, ok bool) {
 		return 0, MaxFrame, true
 	case FrameError:
 		return 0, maxExecError, true
+	case FrameCode:
+		return 1, codes.MaxLength, true
 	case FrameEOF:
 		return 0, 0, true
 	case FrameResize, FrameExit, FrameTaken:

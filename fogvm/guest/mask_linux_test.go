@@ -13,7 +13,7 @@ func TestReasonsHideSecrets(t *testing.T) {
 		"password hunter22 is wrong on 5432":           "password *** is wrong on 5432",
 		"bad key: second line":                         "bad key: ***",
 	} {
-		if got := app.exitReason(runResult{code: 1, output: output}); got != "entrypoint exited with code 1: "+want {
+		if _, got := app.exitReason(runResult{code: 1, output: output}); got != "entrypoint exited with code 1: "+want {
 			t.Errorf("%q becomes %q", output, got)
 		}
 	}

@@ -14,6 +14,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // processes starts children and reaps all of them, including the orphans that process 1 inherits.
@@ -218,7 +220,7 @@ func lookPath(name string, env []string, dir string) (string, error) {
 			return file, nil
 		}
 	}
-	return "", fmt.Errorf("%s: not found in PATH (%s)", name, path)
+	return "", codes.NoProgram.Wrap(fmt.Errorf("%s: not found in PATH (%s)", name, path))
 }
 
 // exitCode is the shell's convention: 128 + signal for a signal.

@@ -24,6 +24,7 @@ func (s Status) sanitized() (Status, error) {
 	s.MeshKey, err2 = validateMeshKey(s.MeshKey)
 	s.Disk = s.Disk.sanitized()
 	s.Reason, s.MeshProblem = ClipReason(s.Reason), ClipReason(s.MeshProblem)
+	s.Why = s.Why.Or(s.Reason)
 	return s, errors.Join(err1, err2)
 }
 

@@ -3,6 +3,8 @@ package guest
 import (
 	"errors"
 	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // settleTime is how long an application without checks has to run to be ready.
@@ -17,6 +19,7 @@ type appEvent struct {
 	failed   bool      // it failed and will not be restarted
 	done     bool      // it succeeded and will not be restarted
 	reason   string    // why it is not running, and when it restarts
+	why      codes.Why // of reason and cause
 	cause    string    // reason without the restart time
 }
 
@@ -30,13 +33,15 @@ type condition struct {
 	hasApp      bool
 	app         appEvent
 	hasCheck    bool
-	checked     bool   // the check has a result for this run of the application
-	checkErr    error  // the check's last result
-	wasReady    bool   // ready at some time since boot
-	lastExit    string // the cause of the last restart
-	diskProblem string // set if a disk is full
-	busy        bool   // the application uses more than half a CPU
-	note        string // a warning to show while the guest is ready
+	checked     bool      // the check has a result for this run of the application
+	checkErr    error     // the check's last result
+	wasReady    bool      // ready at some time since boot
+	lastExit    string    // the cause of the last restart
+	lastWhy     codes.Why // of lastExit
+	diskProblem string    // set if a disk is full
+	busy        bool      // the application uses more than half a CPU
+	note        string    // a warning to show while the guest is ready
+	noteCode    codes.Code
 
 	image       bool          // the application is a container image's
 	startPeriod time.Duration // see run.Settings
@@ -60,19 +65,24 @@ func (c condition) startGrace() time.Duration {
 }
 
 // computeStatus returns the status at time now. If time alone can change that status, recheck is
-// the delay until then. Other versions of form match on the prefix "waiting: ".
+// the delay until then. Older versions of form match on the prefix "waiting: ".
 //
 // After a run that was shorter than steadyRun, the application is not ready for steadyRun, even if
 // its checks pass. Otherwise it would look healthy between two crashes.
 func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration) {
 	s.Restarts = c.app.restarts
-	starting := func(reason string) {
-		s.Phase, s.Reason = PhaseStarting, reason
+	set := func(phase Phase, code codes.Code, reason string) {
+		if s.Phase, s.Why.Code, s.Reason = phase, code, reason; code != "" && codes.Of(c.checkErr) == codes.AwaitsData {
+			s.Why.Code = codes.AwaitsData
+		}
+	}
+	starting := func(code codes.Code, reason string) {
+		set(PhaseStarting, code, reason)
 		// A crashing application must not look like a fresh start after each crash.
 		if c.app.restarts > 0 && c.lastExit != "" {
 			s.Phase = PhaseUnhealthy
 			if reason == "" {
-				s.Reason = c.lastExit
+				s.Why, s.Reason = c.lastWhy, c.lastExit
 			}
 		}
 	}
@@ -84,74 +94,73 @@ func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration
 	case c.stopping:
 		s.Phase = PhaseStopping
 	case c.configErr != nil:
-		s.Phase, s.Reason = PhaseFailed, c.configErr.Error()
+		set(PhaseFailed, codes.Other, c.configErr.Error())
 	case !c.configured, c.applying:
 		s.Phase = PhaseStarting
 	case c.withdrawn > 0:
-		s.Phase, s.Reason = PhaseStarting, "form commit is reading its changes"
+		set(PhaseStarting, codes.Starting, "form commit is reading its changes")
 	case c.hasApp && c.app.failed:
-		s.Phase, s.Reason = PhaseFailed, c.app.reason
+		s.Phase, s.Why, s.Reason = PhaseFailed, c.app.why, c.app.reason
 	case c.hasApp && c.app.done:
-		s.Phase, s.Reason = PhaseReady, c.app.reason
+		s.Phase, s.Why, s.Reason = PhaseReady, c.app.why, c.app.reason
 	case c.hasApp && !c.app.running && c.app.reason == "":
 		s.Phase = PhaseStarting
 	case c.hasApp && !c.app.running:
-		s.Phase, s.Reason = PhaseUnhealthy, c.app.reason
+		s.Phase, s.Why, s.Reason = PhaseUnhealthy, c.app.why, c.app.reason
 	case c.hasApp && !c.app.failedAt.IsZero() && loop > 0:
-		s.Phase, s.Reason = PhaseUnhealthy, c.lastExit
+		s.Phase, s.Why, s.Reason = PhaseUnhealthy, c.lastWhy, c.lastExit
 		recheck = loop
 	case c.hasCheck && !c.checked:
-		starting("")
+		starting("", "")
 	case c.hasCheck && c.checkErr == nil:
 		s.Phase = PhaseReady
 	case c.hasCheck && !c.passed && ran < c.startGrace():
-		s.Phase, s.Reason = PhaseStarting, "waiting: "+c.checkErr.Error()
+		set(PhaseStarting, codes.Checking, "waiting: "+c.checkErr.Error())
 		recheck = c.startGrace() - ran
 	case errors.As(c.checkErr, &noOpenPortError{}):
-		s.Phase, s.Reason = PhaseReady, "the program runs, but "+c.checkErr.Error()
+		set(PhaseReady, codes.PortUnreachable, "the program runs, but "+c.checkErr.Error())
 	case errors.As(c.checkErr, &broken):
-		if starting("waiting: " + broken.text); ran >= settleTime {
-			s.Phase, s.Reason = PhaseUnhealthy, broken.text
+		if starting(codes.Checking, "waiting: "+broken.text); ran >= settleTime {
+			set(PhaseUnhealthy, codes.PortUnreachable, broken.text)
 		} else {
 			recheck = settleTime - ran
 		}
 	case errors.As(c.checkErr, &other):
-		if starting("waiting: " + other.text); ran >= steadyRun {
-			s.Phase, s.Reason = PhaseReady, other.text
+		if starting(codes.Checking, "waiting: "+other.text); ran >= steadyRun {
+			set(PhaseReady, codes.PortInUse, other.text)
 		} else {
 			recheck = steadyRun - ran
 		}
 	case c.hasCheck && c.wasReady:
-		s.Phase, s.Reason = PhaseUnhealthy, c.checkErr.Error()
+		set(PhaseUnhealthy, codes.CheckFailed, c.checkErr.Error())
 	case c.hasCheck:
-		starting("waiting: " + c.checkErr.Error())
+		starting(codes.Checking, "waiting: "+c.checkErr.Error())
 	case c.hasApp && ran < settleTime:
-		starting("")
+		starting("", "")
 		recheck = settleTime - ran
 	case c.hasApp && c.busy && ran < steadyRun && !c.wasReady:
 		// In an emulated VM, a starting database takes longer than settleTime to fail.
-		starting("it is still busy starting")
+		starting(codes.Starting, "it is still busy starting")
 		recheck = steadyRun - ran
 	default:
 		s.Phase = PhaseReady
 	}
 	if c.configured && !c.stopping {
-		s.Reason = c.reasonWithWarnings(s)
+		c.addWarnings(&s)
 	}
 	return s, recheck
 }
 
-// reasonWithWarnings returns the reason of s, combined with the disk problem or the note.
-func (c condition) reasonWithWarnings(s Status) string {
-	reason := s.Reason
-	if reason == "" && s.Phase == PhaseReady {
-		reason = c.note
+// addWarnings adds the disk problem or the note to the reason of s.
+func (c condition) addWarnings(s *Status) {
+	if s.Reason == "" && s.Phase == PhaseReady && c.note != "" {
+		s.Why.Code, s.Reason = c.noteCode, c.note
 	}
 	switch {
 	case c.diskProblem == "":
-		return reason
-	case reason == "":
-		return c.diskProblem
+	case s.Reason == "":
+		s.Why.Code, s.Reason = codes.DiskFull, c.diskProblem
+	default:
+		s.Reason = keepStart(c.diskProblem+"; "+s.Reason, MaxReason)
 	}
-	return keepStart(c.diskProblem+"; "+reason, MaxReason)
 }

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // When the agent beside systemd dies, systemd starts a successor. Services and the entrypoint keep
@@ -74,11 +76,12 @@ type savedRun struct {
 	Restarts              int
 	Running, Done, Failed bool
 	Reason                string
+	Why                   codes.Why
 }
 
 func (u *appUnit) saveRun(pid int, e appEvent) {
 	path := filepath.Join(u.dir, runFile)
-	text, err := json.Marshal(savedRun{pid, e.since, e.restarts, e.running, e.done, e.failed, e.reason})
+	text, err := json.Marshal(savedRun{pid, e.since, e.restarts, e.running, e.done, e.failed, e.reason, e.why})
 	if err == nil {
 		err = os.WriteFile(path+".new", text, 0o600)
 	}

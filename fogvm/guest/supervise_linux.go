@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // supervisor keeps a program running according to its restart policy.
@@ -25,7 +27,7 @@ type supervisor struct {
 	report     func(appEvent)
 	stopSignal syscall.Signal // 0 means SIGTERM
 	// explain returns why a run ended, or "" if that is unknown. It may be nil.
-	explain func(runResult) string
+	explain func(runResult) (codes.Code, string)
 	// unit is the program's systemd unit, or nil.
 	unit *appUnit
 }
@@ -47,7 +49,7 @@ type runResult struct {
 func (e *supervisor) run(ctx context.Context, grace func() time.Duration) {
 	before := e.unit.loadRun()
 	if before.Done || before.Failed {
-		e.report(appEvent{restarts: before.Restarts, done: before.Done, failed: before.Failed, reason: before.Reason})
+		e.report(appEvent{restarts: before.Restarts, done: before.Done, failed: before.Failed, why: before.Why, reason: before.Reason})
 		return
 	}
 	failures, restarts := 0, before.Restarts
@@ -78,13 +80,13 @@ func (e *supervisor) run(ctx context.Context, grace func() time.Duration) {
 		}
 		failures++
 		again, delay := decideRestart(e.policy, end.code, failures)
+		why, text := e.exitReason(end)
 		if !again {
-			e.report(appEvent{restarts: restarts, done: end.code == 0, failed: end.code != 0, reason: e.exitReason(end)})
+			e.report(appEvent{restarts: restarts, done: end.code == 0, failed: end.code != 0, why: why, reason: text})
 			return
 		}
-		why := e.exitReason(end)
 		next := fmt.Sprintf(" (next start in %s)", delay)
-		e.report(appEvent{restarts: restarts, failedAt: failed, cause: why, reason: keepStart(why, MaxReason-len(next)) + next})
+		e.report(appEvent{restarts: restarts, failedAt: failed, why: why, cause: text, reason: keepStart(text, MaxReason-len(next)) + next})
 		if !sleep(ctx, delay) {
 			return
 		}
@@ -93,34 +95,42 @@ func (e *supervisor) run(ctx context.Context, grace func() time.Duration) {
 }
 
 // exitReason returns the status reason for a run that has ended: the cause if it is known, or else
-// the exit code and the output. Other versions of form match on "entrypoint exited with code".
-func (e *supervisor) exitReason(end runResult) string {
+// the exit code and the output. Older versions of form match on "entrypoint exited with code".
+func (e *supervisor) exitReason(end runResult) (codes.Why, string) {
+	why := codes.Why{Code: codes.Exited}
+	if end.err == nil && end.code != unknownCode {
+		why.ExitCode = end.code
+	}
 	if e.explain != nil {
-		if text := e.explain(end); text != "" {
-			return keepStart(text, MaxReason)
+		if code, text := e.explain(end); text != "" {
+			why.Code = code
+			return why, keepStart(text, MaxReason)
 		}
 	}
-	why := fmt.Sprintf("entrypoint exited with code %d", end.code)
+	text := fmt.Sprintf("entrypoint exited with code %d", end.code)
 	switch {
 	case end.err != nil:
-		return keepStart("entrypoint could not start: "+end.err.Error(), MaxReason)
+		return codes.Why{Code: codes.CouldNotStart}, keepStart("entrypoint could not start: "+end.err.Error(), MaxReason)
 	case end.code == unknownCode:
-		why = "entrypoint ended (its exit code is unknown, because the agent was restarted)"
+		text = "entrypoint ended (its exit code is unknown, because the agent was restarted)"
 	case end.forked:
-		why = fmt.Sprintf("%s (the background process exited with code %d)", describeDaemonized(end.cmd.argv), end.code)
+		text = fmt.Sprintf("%s (the background process exited with code %d)", describeDaemonized(end.cmd.argv), end.code)
 	case end.code > 128:
-		why = fmt.Sprintf("entrypoint was killed by signal %d", end.code-128)
+		why.Code, text = codes.Killed, fmt.Sprintf("entrypoint was killed by signal %d", end.code-128)
 	case end.code == 0 && e.policy != RestartOnFailure && e.policy != RestartNever:
-		why += "; if it is meant to exit, use RESTART on-failure"
+		text += "; if it is meant to exit, use RESTART on-failure"
+	}
+	if end.code == 0 {
+		return codes.Why{Code: codes.Completed}, text
 	}
 	if e.mask != nil {
 		end.output = e.mask(end.output)
 	}
 	const next = len(" (next start in 30s)")
-	if summary := summarizeOutput(end.output, MaxReason-next-len(why)-len(": ")); summary != "" && end.code != 0 {
-		why += ": " + summary
+	if summary := summarizeOutput(end.output, MaxReason-next-len(text)-len(": ")); summary != "" {
+		text += ": " + summary
 	}
-	return why
+	return why, text
 }
 
 // runOnce runs the program until it exits. When ctx ends, the program gets its stop signal, and

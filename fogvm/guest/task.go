@@ -9,7 +9,7 @@ import (
 // Its value is a Task as text.
 const TaskVariable = "FORMATION_TASK"
 
-// ReasonTaskAbandoned is the reason of a task's guest that form no longer uses. Other versions of form
+// ReasonTaskAbandoned is the reason of a task's guest that form no longer uses. Older versions of form
 // match on it.
 const ReasonTaskAbandoned = "the task is over; the next form run removes it"
 

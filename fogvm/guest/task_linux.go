@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 const (
@@ -39,10 +41,10 @@ func (a *agent) prepareTask(cfg Config, cmd command, variables func() []string) 
 		cmd.env = variables()
 		abandon := time.AfterFunc(taskWaitTime, func() {
 			a.task.Store(nil)
-			a.onAppEvent(appEvent{done: true, reason: ReasonTaskAbandoned})
+			a.onAppEvent(appEvent{done: true, why: codes.Why{Code: codes.TaskAbandoned}, reason: ReasonTaskAbandoned})
 		})
 		a.task.Store(&awaitedTask{id: cfg.Task.ID, cmd: cmd, abandon: abandon})
-		a.onAppEvent(appEvent{done: true, reason: "a task of form run"})
+		a.onAppEvent(appEvent{done: true, why: codes.Why{Code: codes.Other}, reason: "a task of form run"})
 	})
 	return nil
 }
