@@ -19,6 +19,8 @@ import (
 	"github.com/libp2p/go-libp2p/p2p/net/swarm"
 	"github.com/libp2p/go-libp2p/p2p/protocol/ping"
 	msmux "github.com/multiformats/go-multistream"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // rawHost returns a plain libp2p host that follows none of this package's rules.
@@ -67,6 +69,9 @@ func TestRefusalTellsTheReason(t *testing.T) {
 				}
 				if refused.ByPeer != tc.byPeer || refused.Peer != a.ID() || !strings.Contains(refused.Reason, "wrong word") {
 					t.Errorf("refusal %+v", refused)
+				}
+				if tc.byPeer && (codes.Of(err) != codes.NodeNotMember || !b.IsRefusedWith(codes.NodeNotMember) || b.IsRefusedWith(codes.NotDevice)) {
+					t.Errorf("the refusal's code arrives as %q", codes.Of(err))
 				}
 				eventually(t, "connection closed", func() bool {
 					return len(a.inner.Network().Conns()) == 0 && len(b.inner.Network().Conns()) == 0

@@ -16,6 +16,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/p2p/exchange"
 )
 
@@ -58,8 +59,12 @@ var (
 type RefusedError struct {
 	Peer   peer.ID
 	Reason string
-	ByPeer bool // the peer refused this node, not the reverse
+	ByPeer bool       // the peer refused this node, not the reverse
+	Code   codes.Code // of Reason, if ByPeer is set
 }
+
+// ErrorCode returns e.Code, for codes.Of.
+func (e *RefusedError) ErrorCode() codes.Code { return e.Code }
 
 func (e *RefusedError) Error() string {
 	if e.ByPeer {

@@ -15,6 +15,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"github.com/libp2p/go-libp2p/core/protocol"
 	msmux "github.com/multiformats/go-multistream"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // The hello exchange. Each side opens one stream per connection and sends
@@ -25,9 +27,10 @@ import (
 //
 //	code(1): 1 admitted, 2 refused   length(2) reason(length ≤ MaxReason)
 //
-// A refusal may be followed by a proof, which older versions leave unread:
+// A refusal may be followed by a proof, which may be empty, and then by the code of its reason.
+// Older versions leave the code unread, and the oldest also the proof:
 //
-//	length(2) proof(length ≤ MaxProof)
+//	length(2) proof(length ≤ MaxProof)   code of package codes, up to the end of the stream
 //
 // The transport's handshake binds the connection to both peer IDs, so a hello needs no nonce.
 const (
@@ -87,9 +90,13 @@ func writeVerdict(w io.Writer, refusal error) error {
 	}
 	b := append([]byte{code}, binary.BigEndian.AppendUint16(nil, uint16(len(reason)))...)
 	b = append(b, reason...)
-	var proven *ProvenError
-	if errors.As(refusal, &proven) && len(proven.Proof) > 0 && len(proven.Proof) <= MaxProof {
-		b = append(binary.BigEndian.AppendUint16(b, uint16(len(proven.Proof))), proven.Proof...)
+	if refusal != nil {
+		var proof []byte
+		if proven, ok := errors.AsType[*ProvenError](refusal); ok && len(proven.Proof) <= MaxProof {
+			proof = proven.Proof
+		}
+		b = append(binary.BigEndian.AppendUint16(b, uint16(len(proof))), proof...)
+		b = append(b, codes.Of(refusal)...)
 	}
 	_, err := w.Write(b)
 	return err
@@ -214,10 +221,16 @@ func (n *Node) sendHello(ctx context.Context, c network.Conn, pr *connState) err
 	}
 	if refused {
 		n.log.Warn("refused by peer", "peer", p, "reason", reason)
-		n.refusals.add(p, reason)
-		err := &RefusedError{Peer: p, Reason: reason, ByPeer: true}
-		n.gate.recordRefusal(c, err) // the peer closes the connection as soon as s is closed
-		n.deliverProof(s, p)
+		record := func(code codes.Code) error {
+			err := &RefusedError{Peer: p, Reason: reason, ByPeer: true, Code: code.Or(reason)}
+			n.refusals.add(err)
+			n.gate.recordRefusal(c, err)
+			return err
+		}
+		err := record("") // the connection may close before the rest is read
+		if code := n.readRefusalEnd(s, p); code != "" {
+			err = record(code)
+		}
 		return err
 	}
 	n.refusals.remove(p)
@@ -225,17 +238,22 @@ func (n *Node) sendHello(ctx context.Context, c network.Conn, pr *connState) err
 	return nil
 }
 
-// deliverProof passes the proof of a peer's refusal to Config.Refused.
-func (n *Node) deliverProof(s io.Reader, p peer.ID) {
-	if n.cfg.Refused == nil {
-		return
-	}
-	switch proof, err := readProof(s); {
-	case err != nil:
-		n.log.Debug("no proof of a refusal", "peer", p, "err", err)
-	case len(proof) > 0:
+// readRefusalEnd passes the proof of a peer's refusal to Config.Refused. It returns the refusal's
+// code, or "".
+func (n *Node) readRefusalEnd(s io.Reader, p peer.ID) codes.Code {
+	proof, err := readProof(s)
+	if len(proof) > 0 && n.cfg.Refused != nil {
 		n.cfg.Refused(p, proof)
 	}
+	var code []byte
+	if err == nil {
+		code, err = io.ReadAll(io.LimitReader(s, codes.MaxLength+1))
+	}
+	if err != nil {
+		n.log.Debug("cannot read the end of a refusal", "peer", p, "err", err)
+		return ""
+	}
+	return codes.Code(code)
 }
 
 // serveHello admits or refuses the peer that opened s.

@@ -21,6 +21,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -48,7 +49,7 @@ func (c *fakeAdmission) Admit(_ context.Context, from peer.ID, hello []byte) (cl
 		c.onAdmit()
 	}
 	if string(hello) != c.want {
-		return false, fmt.Errorf("wrong word %q", hello)
+		return false, codes.NodeNotMember.Wrap(fmt.Errorf("wrong word %q", hello))
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 )
@@ -98,8 +99,8 @@ func admissionReason(err error) string {
 	return "stranger"
 }
 
-// notMemberPhrase is part of every refusal of a non-member node. The doctor of the refused node
-// matches on it, in other versions too, so it must not change.
+// notMemberPhrase is part of every refusal of a non-member node. The doctor of older versions
+// matches on it.
 const notMemberPhrase = "is not a member of this network"
 
 // errNodeRemoved is the refusal that a removed node sends.
@@ -128,7 +129,7 @@ func (a *admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (
 		return false, err
 	}
 	if v := state.View(); len(h.Session) == 0 && v.Revoked(key) && !v.IsMember(key, stmt.RoleNode) {
-		return false, a.attachRevocation(fmt.Errorf("%s %s any more: it was removed; to join again it needs an empty --data and a new ticket", key, notMemberPhrase), key, nil)
+		return false, a.attachRevocation(codes.NodeNotMember.Wrap(fmt.Errorf("%s %s any more: it was removed; to join again it needs an empty --data and a new ticket", key, notMemberPhrase)), key, nil)
 	}
 	if isClosed(a.removed) && (len(h.Session) > 0 || !state.View().IsMember(key, stmt.RoleNode)) {
 		return false, errNodeRemoved // members may still connect and learn of the removal
@@ -142,14 +143,14 @@ func (a *admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (
 		// session of a removed owner, with a better reason.
 		_, _, err := state.Admit(ctx, h.Member, vouched)
 		if err != nil && !errors.Is(err, crdt.ErrStale) && !(len(h.Session) > 0 && errors.Is(err, crdt.ErrNotMember)) {
-			return false, a.attachRevocation(fmt.Errorf("membership: %w", err), key, h.Member)
+			return false, a.attachRevocation(codes.BadMembership.Wrap(fmt.Errorf("membership: %w", err)), key, h.Member)
 		}
 	}
 	if len(h.Session) > 0 {
 		return true, a.admitSession(state.View(), from, key, h.Session)
 	}
 	if !state.View().IsMember(key, stmt.RoleNode) {
-		return false, a.attachRevocation(fmt.Errorf("%s %s; it needs a ticket to join", key, notMemberPhrase), key, h.Member)
+		return false, a.attachRevocation(codes.NodeNotMember.Wrap(fmt.Errorf("%s %s; it needs a ticket to join", key, notMemberPhrase)), key, h.Member)
 	}
 	return false, nil
 }
@@ -159,16 +160,16 @@ func (a *admission) admitSession(v *crdt.View, from peer.ID, key stmt.Key, raw [
 	if err != nil {
 		return fmt.Errorf("session: %w", err)
 	}
-	// form, in other versions too, matches on "form member add", "a ticket admits it" and
+	// Older versions of form match on "form member add", "a ticket admits it" and
 	// "form key device add" in these refusals.
 	if v.Revoked(owner) && !v.OwnerAllowed(owner) {
-		return fmt.Errorf("owner %s was removed from this network; to readmit it, run on the node with the root key: form member add", owner)
+		return codes.OwnerRemoved.Wrap(fmt.Errorf("owner %s was removed from this network; to readmit it, run on the node with the root key: form member add", owner))
 	}
 	if !v.OwnerAllowed(owner) {
-		return fmt.Errorf("owner %s is not a member of this network; a ticket admits it", owner)
+		return codes.OwnerUnknown.Wrap(fmt.Errorf("owner %s is not a member of this network; a ticket admits it", owner))
 	}
 	if !v.SpeaksFor(by, owner) {
-		return fmt.Errorf("%s is not a device of owner %s, or was removed; the owner can add it: form key device add", by, owner)
+		return codes.NotDevice.Wrap(fmt.Errorf("%s is not a device of owner %s, or was removed; the owner can add it: form key device add", by, owner))
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -29,7 +30,7 @@ type connectivity struct {
 
 // isRefusedAsNonMember reports whether any peer refuses this node as not a member.
 func (h *hostInfo) isRefusedAsNonMember() bool {
-	return h.id.Admission != nil && slices.ContainsFunc(h.node.RefusalReasons(), func(reason string) bool { return strings.Contains(reason, notMemberPhrase) })
+	return h.id.Admission != nil && h.node.IsRefusedWith(codes.NodeNotMember)
 }
 
 func (h *hostInfo) currentConnectivity() connectivity {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 )
@@ -151,7 +152,7 @@ var refusedInvite = regexp.MustCompile(`^the invite of \w+`)
 // the text of a Go error, in which a revoked invite also counts as expired. Other reasons are
 // returned unchanged.
 func explainRefusal(reason string) string {
-	if !strings.HasPrefix(reason, "membership: ") {
+	if codes.FromText(reason).Code != codes.BadMembership {
 		return reason
 	}
 	text := refusedInvite.ReplaceAllString(trimErrorChain(reason), "the invite in the ticket")
