@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 )
 
@@ -67,8 +68,8 @@ func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (dis
 	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw}, err
 }
 
-// copyVolumes asks a shim for a copy and waits until the copy is complete. cmd/form matches on the
-// phrase "it ended meanwhile", also in other versions.
+// copyVolumes asks a shim for a copy and waits until the copy is complete. Older versions of form
+// match on the phrase "it ended meanwhile".
 func copyVolumes(ctx context.Context, inst runningVM, ask shimRequest) (done shimReply, err error) {
 	conn, err := inst.open(ctx, ask)
 	if err != nil {
@@ -82,10 +83,7 @@ func copyVolumes(ctx context.Context, inst runningVM, ask shimRequest) (done shi
 		c = newLineConn(conn)
 	}
 	if err := c.readLine(&done); err != nil {
-		return done, errors.Join(ctx.Err(), fmt.Errorf("it ended meanwhile: %w", err))
+		return done, errors.Join(ctx.Err(), codes.VMEnded.Wrap(fmt.Errorf("it ended meanwhile: %w", err)))
 	}
-	if done.Error != "" {
-		return done, errors.New(done.Error)
-	}
-	return done, nil
+	return done, done.err()
 }

@@ -1,13 +1,16 @@
 package fogvm
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"os/exec"
-	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // Event describes something that happened to a VM on this host.
@@ -59,7 +62,7 @@ const (
 // Causes lists every Cause.
 var Causes = []Cause{CauseAsked, CauseSignal, CauseQEMU, CausePanic, CausePowerOff, CauseBoot, CauseOther}
 
-// Prefixes of the reason that a shim gives when its VM ends. Other versions match on them.
+// Prefixes of the reason that a shim gives when its VM ends. Older versions match on them.
 const (
 	endedBySignal = "QEMU ended by "
 	endedQEMU     = "QEMU ended"
@@ -70,30 +73,23 @@ const (
 	endedSecrets  = "its secrets did not come"
 )
 
-// causeOf derives the cause from a shim's reason, because older shims report only the text.
-func causeOf(reason string) Cause {
-	for _, c := range []struct {
-		begin string
-		cause Cause
-	}{
-		{endedBySignal, CauseSignal}, {endedQEMU + ": signal:", CauseSignal}, {endedQEMU, CauseQEMU}, {endedPanic, CausePanic},
-		{endedPowerOff, CausePowerOff}, {endedReset, CausePowerOff}, {endedNoBoot, CauseBoot}, {endedSecrets, CauseBoot},
-	} {
-		if strings.HasPrefix(reason, c.begin) {
-			return c.cause
-		}
-	}
-	return CauseOther
+// causeOf classifies the code with which a VM ended.
+func causeOf(code codes.Code) Cause {
+	return cmp.Or(map[codes.Code]Cause{
+		codes.VMKilled: CauseSignal, codes.QEMUEnded: CauseQEMU, codes.KernelPanic: CausePanic,
+		codes.PoweredOff: CausePowerOff, codes.BootFailed: CauseBoot,
+	}[code], CauseOther)
 }
 
-func describeExit(exit error) string {
+// describeExit explains the error with which QEMU's process ended.
+func describeExit(exit error) error {
 	var e *exec.ExitError
 	if errors.As(exit, &e) {
 		if s, ok := e.Sys().(syscall.WaitStatus); ok && s.Signaled() {
-			return endedBySignal + unix.SignalName(s.Signal())
+			return codes.VMKilled.Wrap(errors.New(endedBySignal + unix.SignalName(s.Signal())))
 		}
 	}
-	return endedQEMU + ": " + exit.Error()
+	return codes.QEMUEnded.Wrap(fmt.Errorf("%s: %w", endedQEMU, exit))
 }
 
 func (m *Manager) emitEvent(e Event) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/internal/testwait"
@@ -19,8 +20,8 @@ func TestShimReasonsMapToCauses(t *testing.T) {
 	killed := exec.Command("sh", "-c", "kill -9 $$").Run()
 	failed := exec.Command("sh", "-c", "exit 3").Run()
 	for reason, want := range map[string]Cause{
-		describeExit(killed):                          CauseSignal,
-		describeExit(failed):                          CauseQEMU,
+		describeExit(killed).Error():                  CauseSignal,
+		describeExit(failed).Error():                  CauseQEMU,
 		"QEMU ended: signal: killed":                  CauseSignal,
 		"QEMU ended":                                  CauseQEMU,
 		"the guest's kernel panicked: Kernel panic":   CausePanic,
@@ -28,11 +29,14 @@ func TestShimReasonsMapToCauses(t *testing.T) {
 		"the guest did not come up within 10m0s":      CauseBoot,
 		"the VM's shim died":                          CauseOther,
 	} {
-		if got := causeOf(reason); got != want {
+		if got := causeOf(codes.FromText(reason).Code); got != want {
 			t.Errorf("%q: cause %s, want %s", reason, got, want)
 		}
 	}
-	if got := describeExit(killed); got != "QEMU ended by SIGKILL" {
+	if codes.Of(describeExit(killed)) != codes.VMKilled || codes.Of(describeExit(failed)) != codes.QEMUEnded {
+		t.Errorf("the codes are %q and %q", codes.Of(describeExit(killed)), codes.Of(describeExit(failed)))
+	}
+	if got := describeExit(killed).Error(); got != "QEMU ended by SIGKILL" {
 		t.Errorf("killed: %q", got)
 	}
 }

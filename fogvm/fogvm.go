@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
@@ -91,6 +92,8 @@ type Status struct {
 	Ready   bool   `json:"ready"`
 	// Reason is a text for users: "entrypoint exited with code 2: …".
 	Reason string `json:"reason,omitempty"`
+	// Why is the code of Reason. The Manager derives it if an older shim gives none.
+	Why codes.Why `json:"why,omitzero"`
 	// Accel is "kvm", "tcg" or "fake"; empty before the first launch.
 	Accel string `json:"accel,omitempty"`
 	// Template is the kind of template that this run started from; empty: it booted.
@@ -136,6 +139,10 @@ type Status struct {
 	Volumes guest.DiskUse `json:"volumes,omitzero"`
 	// HasVolumes is like HasData, for the volumes on this host.
 	HasVolumes bool `json:"has_volumes,omitempty"`
+}
+
+func (s *Status) setReason(code codes.Code, text string) {
+	s.Why, s.Reason = codes.Why{Code: code}, text
 }
 
 // Size is the resources that a VM uses on its host.

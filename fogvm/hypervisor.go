@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"net"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // ErrPortClosed means that the guest refused the connection.
-var ErrPortClosed = errors.New("nothing listens on that port")
+var ErrPortClosed = codes.PortClosed.Wrap(errors.New("nothing listens on that port"))
 
 // hypervisor starts VMs that outlive the caller. dir is the VM's existing run directory. A
 // hypervisor stores only caches outside it.

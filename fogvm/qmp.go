@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -97,8 +98,8 @@ func (q *qmpClient) failPending() {
 	q.waiting = nil
 }
 
-// errQMPGone means that QEMU closed the monitor. All versions of cmd/form match on its text.
-var errQMPGone = errors.New("qmp: QEMU is gone")
+// errQMPGone means that QEMU closed the monitor. Older versions of form match on its text.
+var errQMPGone = codes.VMEnded.Wrap(errors.New("qmp: QEMU is gone"))
 
 func (q *qmpClient) execute(ctx context.Context, name string) error {
 	return q.executeIf(ctx, name, func() error { return nil })

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
@@ -92,11 +93,13 @@ func RunShim(ctx context.Context, dir string) error {
 	serving.Go(func() { s.serve(ctx, listener) })
 	serving.Go(func() { s.watchFolder(ctx) })
 	reportStartup(nil)
-	reason := s.run(ctx)
+	failure := s.run(ctx)
 	s.updateStatus(func(st *Status) {
-		st.Phase, st.Ready, st.Reason, st.PID, st.ShimPID, st.HeldUntil = Stopped, false, reason, 0, 0, 0
-		if reason != "" {
+		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Stopped, false, 0, 0, 0
+		st.setReason("", "")
+		if failure != nil {
 			st.Phase = Failed
+			st.setReason(codes.Of(failure), failure.Error())
 		}
 	})
 	close(s.ended)
@@ -188,8 +191,8 @@ func openShimFiles(dir string) (*shim, func(), error) {
 	}, nil
 }
 
-// run boots the VM, also after each reboot. It returns why the VM ended; "": a requested stop.
-func (s *shim) run(ctx context.Context) (reason string) {
+// run boots the VM, also after each reboot. It returns why the VM ended; nil: a requested stop.
+func (s *shim) run(ctx context.Context) error {
 	for {
 		s.updateStatus(func(st *Status) {
 			*st = Status{ID: st.ID, Incarnation: st.Incarnation, Restart: st.Restart, Accel: st.Accel, ShimPID: st.ShimPID,
@@ -208,10 +211,10 @@ func (s *shim) run(ctx context.Context) (reason string) {
 	}
 }
 
-func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
+func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	vn, err := guestnet.NewNetwork(s.spec.Egress, s.log)
 	if err != nil {
-		return false, err.Error()
+		return false, err
 	}
 	defer vn.Close()
 	zone := ""
@@ -230,7 +233,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 	defer s.closeBridge(bridge)
 	m, err := startQEMU(s.dir, s.spec, bridge, s.from, &logLines{log: s.log, source: "qemu"})
 	if err != nil {
-		return false, err.Error()
+		return false, err
 	}
 	if err := group.addProcess(m.pid); err != nil {
 		s.log.Warn("VM runs outside its cgroup", "err", err)
@@ -277,28 +280,28 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 	m.close()
 	switch {
 	case asked:
-		return false, ""
+		return false, nil
 	case m.from != nil && !agentSeen && (!hung || !s.spec.VM.Fenced || m.hasResumed()): // a fenced VM may never have had a lease
 		why := exitReason(m, exit, consoleTail.String())
 		if hung {
-			why = fmt.Sprintf("%s within %v", endedNoBoot, templateWakeTimeout)
+			why = fmt.Errorf("%s within %v", endedNoBoot, templateWakeTimeout)
 		}
 		s.log.Warn("the VM did not start from its template; booting it", "reason", why)
 		if err := s.from.close(); err != nil {
 			s.log.Warn("cannot close the template", "err", err)
 		}
 		s.from, s.waited = nil, 0
-		return true, ""
+		return true, nil
 	case hung && !agentSeen && s.waited < s.totalTimeout:
 		s.log.Warn("the guest did not come up; booting it again", "after", s.waited)
 		s.fallBackToEmulation()
-		return true, ""
+		return true, nil
 	case hung && !s.hasSecrets():
-		return false, fmt.Sprintf("%s within %v", endedSecrets, s.totalTimeout)
+		return false, codes.BootFailed.Wrap(fmt.Errorf("%s within %v", endedSecrets, s.totalTimeout))
 	case hung:
-		return false, fmt.Sprintf("%s within %v", endedNoBoot, s.totalTimeout)
+		return false, codes.BootFailed.Wrap(fmt.Errorf("%s within %v", endedNoBoot, s.totalTimeout))
 	case rebooted, m.shutdownReason() == "guest-reset" && agentSeen && !showsKernelPanic(consoleTail.String()):
-		return true, ""
+		return true, nil
 	}
 	return false, exitReason(m, exit, consoleTail.String())
 }
@@ -412,25 +415,25 @@ func (s *shim) makeCgroup() *cgroup {
 
 func showsKernelPanic(console string) bool { return strings.Contains(console, "Kernel panic") }
 
-func exitReason(m *qemuProcess, exit error, console string) string {
+func exitReason(m *qemuProcess, exit error, console string) error {
 	switch reason := m.shutdownReason(); {
 	case m.killReason() != "":
-		return m.killReason()
+		return errors.New(m.killReason())
 	case showsKernelPanic(console):
-		return endedPanic + ": " + lastLine(console, "Kernel panic")
+		return codes.KernelPanic.Wrap(errors.New(endedPanic + ": " + lastLine(console, "Kernel panic")))
 	case reason == "guest-shutdown":
 		if line := lastLine(console, "level=ERROR"); line != "" {
-			return endedPowerOff + ": " + line
+			return codes.PoweredOff.Wrap(errors.New(endedPowerOff + ": " + line))
 		}
-		return endedPowerOff
+		return codes.PoweredOff.Wrap(errors.New(endedPowerOff))
 	case reason == "guest-reset":
-		return endedReset + ": " + lastLine(console, "")
+		return codes.PoweredOff.Wrap(errors.New(endedReset + ": " + lastLine(console, "")))
 	case exit == nil:
-		return endedQEMU
+		return codes.QEMUEnded.Wrap(errors.New(endedQEMU))
 	default:
 		out := describeExit(exit)
 		if line := lastLine(m.stderr.String(), ""); line != "" {
-			out += ": " + line
+			out = fmt.Errorf("%w: %s", out, line)
 		}
 		return out
 	}

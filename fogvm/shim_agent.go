@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -129,7 +130,8 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 func (s *shim) onAgentSilent() {
 	s.updateStatus(func(st *Status) {
 		if st.Phase == Running {
-			st.Phase, st.Ready, st.Reason = Unhealthy, false, fmt.Sprintf("the guest's agent has been silent for %s", 3*guest.StatusInterval)
+			st.Phase, st.Ready = Unhealthy, false
+			st.setReason(codes.AgentSilent, fmt.Sprintf("the guest's agent has been silent for %s", 3*guest.StatusInterval))
 		}
 	})
 }
@@ -174,7 +176,7 @@ func (s *shim) applyGuestStatus(g guest.Status) {
 		if st.Phase == Stopping {
 			return
 		}
-		st.Reason, st.Ready = g.Reason, g.Phase == guest.PhaseReady
+		st.Why, st.Reason, st.Ready = g.Why, g.Reason, g.Phase == guest.PhaseReady
 		switch g.Phase {
 		case guest.PhaseStarting:
 			st.Phase = Launching

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
@@ -412,7 +413,8 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 			if saved.ShimPID == 0 {
 				last = saved
 			} else {
-				saved.Phase, saved.Ready, saved.Reason, saved.HeldUntil = Failed, false, last.Reason, 0
+				saved.Phase, saved.Ready, saved.HeldUntil = Failed, false, 0
+				saved.setReason(codes.Other, last.Reason)
 				last = saved
 			}
 		}

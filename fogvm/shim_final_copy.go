@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 )
 
@@ -18,7 +19,9 @@ type finalCopy struct {
 	done chan shimReply // buffered
 }
 
-func (l *finalCopy) replyError(err error) { l.done <- shimReply{Error: err.Error()} }
+func (l *finalCopy) replyError(err error) {
+	l.done <- shimReply{Error: err.Error(), Code: codes.Of(err)}
+}
 
 // requestFinalCopy makes the next stop take a final copy. The channel delivers the result. It
 // delivers nothing if a stop is already under way, or if the VM exits on its own.
@@ -73,7 +76,7 @@ func (s *shim) finalCopyStep(m *qemuProcess, last *finalCopy) stopStep {
 		}
 		if err != nil {
 			err = fmt.Errorf("the last copy of the volumes: %w", err)
-			reply.Error = err.Error()
+			reply.setError(err)
 		}
 		last.done <- reply
 		return err

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -124,9 +125,11 @@ func (s *shim) showPause(reason string) {
 		switch {
 		case st.Phase == Stopping:
 		case reason != "":
-			st.Phase, st.Ready, st.Reason = Unhealthy, false, reason
+			st.Phase, st.Ready = Unhealthy, false
+			st.setReason(codes.Paused, reason)
 		case st.AgentAt.IsZero():
-			st.Phase, st.Reason = Launching, ""
+			st.Phase = Launching
+			st.setReason("", "")
 		}
 	})
 }

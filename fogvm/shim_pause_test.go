@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
@@ -104,8 +105,8 @@ func TestPauseIsShown(t *testing.T) {
 		reason string
 		want   Status
 	}{
-		{"paused while serving", Status{Phase: Running, Ready: true}, "full", Status{Phase: Unhealthy, Reason: "full"}},
-		{"paused while booting", Status{Phase: Launching}, "full", Status{Phase: Unhealthy, Reason: "full"}},
+		{"paused while serving", Status{Phase: Running, Ready: true}, "full", Status{Phase: Unhealthy, Reason: "full", Why: codes.Why{Code: codes.Paused}}},
+		{"paused while booting", Status{Phase: Launching}, "full", Status{Phase: Unhealthy, Reason: "full", Why: codes.Why{Code: codes.Paused}}},
 		{"resumed while booting", Status{Phase: Unhealthy, Reason: "full"}, "", Status{Phase: Launching}},
 		{"resumed, status left to the agent", Status{Phase: Unhealthy, Reason: "full", AgentAt: time.Unix(1, 0)}, "", Status{Phase: Unhealthy, Reason: "full", AgentAt: time.Unix(1, 0)}},
 		{"paused while stopping", Status{Phase: Stopping}, "full", Status{Phase: Stopping}},

@@ -10,13 +10,12 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
-	"gvisor.dev/gvisor/pkg/tcpip"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 )
@@ -110,9 +109,25 @@ const (
 )
 
 type shimReply struct {
-	Error string `json:"error,omitempty"`
-	Whole bool   `json:"whole,omitempty"` // a full copy, not only the changes
-	Raw   bool   `json:"raw,omitempty"`   // a raw disk, not a qcow2 image
+	Error string     `json:"error,omitempty"`
+	Code  codes.Code `json:"code,omitempty"`  // of Error; older shims give none
+	Whole bool       `json:"whole,omitempty"` // a full copy, not only the changes
+	Raw   bool       `json:"raw,omitempty"`   // a raw disk, not a qcow2 image
+}
+
+// setError puts err, which may be nil, in the reply.
+func (r *shimReply) setError(err error) {
+	if err != nil {
+		r.Error, r.Code = err.Error(), codes.Of(err)
+	}
+}
+
+// err returns the reply's error with its code, or nil.
+func (r shimReply) err() error {
+	if r.Error == "" {
+		return nil
+	}
+	return r.Code.Or(r.Error).Wrap(errors.New(r.Error))
 }
 
 const maxShimLine = guest.MaxConfigBytes
@@ -171,9 +186,6 @@ func (r shimRequest) replyTimeout() time.Duration {
 	return shimTimeout
 }
 
-// refusedByGuest is the network stack's error text, which is all that older shims report.
-var refusedByGuest = (&tcpip.ErrConnectionRefused{}).String()
-
 // openShim sends a request to the shim of dir, and returns the connection after a successful reply.
 // It returns ErrNotRunning if it cannot reach a shim.
 func openShim(ctx context.Context, dir string, req shimRequest) (*lineConn, error) {
@@ -197,10 +209,10 @@ func openShim(ctx context.Context, dir string, req shimRequest) (*lineConn, erro
 		err = asked.Err()
 	case err != nil:
 		err = fmt.Errorf("%w: %w", ErrNotRunning, err)
-	case strings.Contains(reply.Error, refusedByGuest):
+	case codes.Of(reply.err()) == codes.PortClosed:
 		err = fmt.Errorf("%w: %s", ErrPortClosed, reply.Error)
 	case reply.Error != "":
-		err = errors.New(reply.Error)
+		err = reply.err()
 	default:
 		return c, nil
 	}

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
@@ -28,7 +29,7 @@ func (s *shim) awaitSecrets(ctx context.Context) bool {
 	if s.hasSecrets() {
 		return true
 	}
-	s.updateStatus(func(st *Status) { st.Reason = "waits for its secrets" })
+	s.updateStatus(func(st *Status) { st.setReason(codes.AwaitsSecrets, "waits for its secrets") })
 	select {
 	case <-s.secretsArrived:
 		return true

@@ -83,9 +83,8 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 	case opCopy:
 		if s.sendReply(c, nil) {
 			reply, err := shimReply{}, error(nil)
-			if reply.Whole, err = s.copyVolumes(ctx, req); err != nil {
-				reply.Error = err.Error()
-			}
+			reply.Whole, err = s.copyVolumes(ctx, req)
+			reply.setError(err)
 			_ = c.writeLine(reply) // the client may be gone
 		}
 	case opGrow:
@@ -101,9 +100,7 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 // sendReply answers a request, and reports whether the connection stays in use.
 func (s *shim) sendReply(c *lineConn, err error) bool {
 	var r shimReply
-	if err != nil {
-		r.Error = err.Error()
-	}
+	r.setError(err)
 	return c.writeLine(r) == nil && err == nil
 }
 

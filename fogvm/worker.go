@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
@@ -128,8 +129,9 @@ func (w *worker) currentStatus() Status {
 	s := w.status
 	s.Size, s.HasData, s.HasVolumes, s.Pack, s.Settings = w.size, w.hasData, w.hasVolumes, w.pack, w.settings
 	if s.Phase == Launching && s.Reason == "" && w.cause != "" {
-		s.Reason = guest.ClipReason("it starts again after a failure: " + w.cause)
+		s.setReason(codes.VMRestarting, guest.ClipReason("it starts again after a failure: "+w.cause))
 	}
+	s.Why = s.Why.Or(s.Reason)
 	return s
 }
 
@@ -256,7 +258,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		if w.currentVM() != nil {
 			return false, w.backOff(), err // a running VM reports its own status
 		}
-		return false, w.recordFailure(err.Error()), err
+		return false, w.recordFailure(codes.Of(err), err.Error()), err
 	}
 	w.owner = cmp.Or(want.OwnerKey, w.owner)
 	if !want.Run {
@@ -297,7 +299,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		return false, wait, nil
 	}
 	if err := w.startVM(ctx, want); err != nil {
-		delay := w.recordFailure(err.Error())
+		delay := w.recordFailure(codes.Of(err), err.Error())
 		w.m.emitEvent(Event{ID: w.id, Kind: NotStarted, Reason: err.Error(), Retry: delay})
 		return false, delay, err
 	}

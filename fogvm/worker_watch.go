@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -110,7 +111,8 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 	if !s.StartedAt.IsZero() && time.Since(s.StartedAt) > steadyRun {
 		w.failures = 0
 	}
-	w.m.emitEvent(Event{ID: w.id, Kind: Ended, Reason: s.Reason, Cause: causeOf(s.Reason), Retry: w.recordFailure(s.Reason)})
+	code := s.Why.Or(s.Reason).Code
+	w.m.emitEvent(Event{ID: w.id, Kind: Ended, Reason: s.Reason, Cause: causeOf(code), Retry: w.recordFailure(code, s.Reason)})
 }
 
 // backOff counts a failure and returns how long to wait after it.
@@ -129,12 +131,13 @@ func (w *worker) resetBackoff() {
 	w.cause = ""
 }
 
-func (w *worker) recordFailure(reason string) time.Duration {
+func (w *worker) recordFailure(code codes.Code, reason string) time.Duration {
 	delay := w.backOff()
 	reason = cmp.Or(reason, "the VM ended")
 	w.updateStatus(func(st *Status) {
 		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Failed, false, 0, 0, 0
-		st.Reason, w.cause = reason, reason
+		st.setReason(code, reason)
+		w.cause = reason
 	})
 	return delay
 }

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/p2p/panics"
@@ -118,7 +119,7 @@ func (g *guestStreams) dialProblem(req api.ProxyRequest, vm string, err error) e
 	case starting && (closed || errors.Is(err, fogvm.ErrNotRunning) || errors.Is(err, context.DeadlineExceeded)):
 		return api.Problemf(api.ExitUnreachable, "%s is not open yet: the guest is starting; try again when \"form status %s\" prints SUCCESS", port, name)
 	case closed:
-		return api.Problemf(api.ExitUnreachable, "%s refused the connection: no program in the guest listens on 0.0.0.0:%d; start one that does, or choose another port", port, req.Port)
+		return api.Problemf(api.ExitUnreachable, "%s refused the connection: no program in the guest listens on 0.0.0.0:%d; start one that does, or choose another port", port, req.Port).WithCode(codes.PortClosed)
 	}
 	return api.Problemf(api.ExitUnreachable, "%s: %v", port, err)
 }

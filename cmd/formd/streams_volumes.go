@@ -8,6 +8,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // handleVolumes serves api.ProtoVolumes.
@@ -49,6 +50,6 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 	if !replied {
 		problem := checkpointProblem(err)
 		// The write fails if the other side is gone.
-		_ = sendReply(api.VolumesReply{Error: problem.Error(), Exit: api.ExitCode(problem)})
+		_ = sendReply(api.VolumesReply{Error: problem.Error(), Exit: api.ExitCode(problem), Code: codes.Of(problem)})
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
@@ -36,7 +37,7 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 		out[s.ID] = plan.VMStatus{
 			Incarnation: s.Incarnation, Restart: s.Restart, Settings: s.Settings, Phase: plan.VMPhase(s.Phase), Ready: s.Ready,
 			Booted: !s.AgentAt.IsZero(),
-			Reason: s.Reason, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
+			Reason: s.Reason, Why: s.Why, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
 			SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, Fenced: s.Fenced,
 			Size:    crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
 			HasData: s.HasData, HasVolumes: s.HasVolumes, DiskUsed: s.Disk.Used,
@@ -60,7 +61,7 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 			out[id] = vm
 			continue
 		}
-		out[id] = plan.VMStatus{Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason, Size: vm.Size, Owner: vm.Owner, HasData: vm.HasData, HasVolumes: vm.HasVolumes}
+		out[id] = plan.VMStatus{Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason, Why: codes.Why{Code: codes.Other}, Size: vm.Size, Owner: vm.Owner, HasData: vm.HasData, HasVolumes: vm.HasVolumes}
 	}
 	return out
 }

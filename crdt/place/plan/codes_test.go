@@ -62,3 +62,15 @@ func TestFeaturesOfEachVersion(t *testing.T) {
 		}
 	}
 }
+
+func TestClaimHasTheCodeOfItsVMUntilTheNextReason(t *testing.T) {
+	var p planner
+	var c crdt.Claim
+	crash := codes.Why{Code: codes.Killed, ExitCode: 139}
+	if p.observeVM(&c, VMStatus{Phase: VMUnhealthy, Reason: "reworded", Why: crash}); c.Why() != crash {
+		t.Errorf("the claim has the code %v", c.Why())
+	}
+	if p.observeVM(&c, VMStatus{Phase: VMRunning, Ready: true}); c.Why() != (codes.Why{}) {
+		t.Errorf("the claim of a ready VM has the code %v", c.Why())
+	}
+}

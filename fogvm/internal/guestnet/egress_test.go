@@ -20,6 +20,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/stack"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -306,6 +307,9 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 		t.Fatalf("the other guest does not answer its own host: %v", err)
 	} else {
 		c.Close()
+	}
+	if _, err := other.DialTCP(t.Context(), echoPort+1); codes.Of(err) != codes.PortClosed {
+		t.Errorf("a closed port gives %v, with the code %q", err, codes.Of(err))
 	}
 	spoof, err := newNetwork(defaultLimits, nil, slog.New(slog.DiscardHandler))
 	if err != nil {

@@ -27,6 +27,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -251,6 +252,10 @@ func (n *Network) DialTCP(ctx context.Context, port int) (net.Conn, error) {
 	}
 	to := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(guestAddress.As4()), Port: uint16(port)}
 	c, err := gonet.DialContextTCP(ctx, n.stack, to, ipv4.ProtocolNumber)
+	// gonet keeps only the text of the stack's error.
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Err.Error() == (&tcpip.ErrConnectionRefused{}).String() {
+		err = codes.PortClosed.Wrap(err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("guest port %d: %w", port, err)
 	}
