@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -49,6 +50,7 @@ type app struct {
 type globalFlags struct {
 	api     string
 	peers   []string
+	to      []string // more peers, from form ship
 	ticket  string
 	config  string
 	json    bool
@@ -120,8 +122,8 @@ func inviteExpiry(t *stmt.Ticket) (time.Time, error) {
 // chooseRoute decides how to reach the swarm. In order of precedence: --peer, --api, FORM_API,
 // FORM_PEER, the kit's socket or the default socket, and last the peers of the kit and the ticket.
 func (a *app) chooseRoute(k kit.Config, t *stmt.Ticket) (socket string, peers []string, err error) {
-	if len(a.flags.peers) > 0 {
-		return "", a.flags.peers, nil
+	if given := slices.Concat(a.flags.peers, a.flags.to); len(given) > 0 {
+		return "", given, nil
 	}
 	if s := cmp.Or(a.flags.api, a.getenv("FORM_API")); s != "" {
 		if err := checkAPI(s); err != nil {
@@ -175,7 +177,8 @@ func (a *app) connect(ctx context.Context) (*client.Client, error) {
 		return nil, err
 	}
 	c, err := client.Dial(ctx, client.Config{
-		Route: route, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), Store: a.packStore(), Logger: a.logger(),
+		Route: route, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(),
+		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(),
 	})
 	if err == nil {
 		a.client, a.nodeNames = c, func(k stmt.Key) string { return c.NodeName(ctx, k) }

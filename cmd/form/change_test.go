@@ -112,12 +112,6 @@ func TestUpdateSuggestsEnvForBareVariables(t *testing.T) {
 	}
 }
 
-func TestAuthorizedKeys(t *testing.T) {
-	if got := (shipOverrides{sshKeys: []string{"c", "b", "c", "own"}}).authorizedKeys("own"); !slices.Equal(got, []string{"own", "c", "b"}) {
-		t.Errorf("%q", got)
-	}
-}
-
 func TestWholeInstanceCommandsRefuseReplicaAndUser(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})

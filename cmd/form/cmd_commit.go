@@ -1,14 +1,9 @@
 package main
 
 import (
-	"cmp"
 	"time"
 
 	"github.com/spf13/cobra"
-
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 type commitOptions struct {
@@ -53,30 +48,4 @@ history lists both, and form manage update switches between them.`,
 	c.Flags().BoolVar(&o.noPause, "no-pause", false, "keep the app running while the changes are read")
 	c.Flags().DurationVar(&o.readyWithin, "ready-within", 0, "undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
 	return c
-}
-
-// packSwap replaces an instance's pack and disk, provided that the instance still has the expected
-// pack. The rest of the spec does not change.
-type packSwap struct {
-	from       string // the pack that the instance must still have
-	disk       string // the disk to run with; "" means a new one
-	formerDisk string // set by sign
-}
-
-// sign signs the change. It returns client.ErrOvertaken if the instance no longer has the pack p.from.
-func (p *packSwap) sign(au *crdt.Author, instance string, to diskChoice) ([][]byte, error) {
-	overtaken := false
-	raws, err := au.Set(instance, func(s *crdt.Spec) {
-		if s.Pack != p.from {
-			overtaken = true
-			return
-		}
-		p.formerDisk = plan.Incarnation(s, s.Pack)
-		s.Pack = to.pack.String()
-		s.NameDisk(cmp.Or(p.disk, to.name))
-	})
-	if overtaken {
-		return nil, client.ErrOvertaken
-	}
-	return raws, err
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
@@ -69,10 +70,12 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 
 // rollOut replaces the instance's pack, parent, with id. If id fails to run, it restores parent.
 func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid.Cid, readyWithin time.Duration) error {
-	swap := &packSwap{from: parent}
-	o := shipOptions{update: true, id: i.ID, name: i.Name, newDisk: true, swap: swap, hold: defaultHold, wait: waitAll, given: func(string) bool { return false }}
-	o.readyWithin = cmp.Or(readyWithin, client.ReadyLimit(i))
-	inst, err := a.shipAndFollow(ctx, id.String(), o)
+	c := a.client
+	r := client.ShipRequest{Pack: id, Instance: i.ID, NewDisk: true, Swap: &client.Swap{From: parent}}
+	done, err := c.Ship(ctx, r)
+	if err == nil {
+		err = c.WaitReady(ctx, i.ID, client.Ready{Pack: done.Plan.Pack.String(), All: true, Within: cmp.Or(readyWithin, client.ReadyLimit(i))})
+	}
 	switch {
 	case err == nil:
 		return nil
@@ -81,7 +84,7 @@ func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid
 			Hint("to see both: form manage history %s", i.Name).
 			Hint("to run this commit instead, without the other's changes: form manage update %s %s", i.Name, id)
 	case !errors.As(err, new(client.ReleaseFailure)): // a lost connection does not mean that the pack is bad
-		if inst != "" {
+		if done.ID != "" {
 			a.p.Note("the rollout continues without form, and is not undone if it fails: form status %s", i.Name)
 		} else {
 			a.p.Note("the commit is kept; to run it: form manage update %s %s", i.Name, id)
@@ -90,8 +93,11 @@ func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid
 	}
 	a.p.Warn("the new pack does not run, so %s returns to its previous pack: %v", i.Name, err)
 	// The edited replica gets its edited disk back and may never become ready, so do not wait.
-	o.swap, o.wait = &packSwap{from: id.String(), disk: swap.formerDisk}, ""
-	_, back := a.shipAndFollow(ctx, parent, o)
+	r.Pack, r.Swap = cid.MustParse(parent), &client.Swap{From: id.String(), Disk: plan.Incarnation(&done.Plan.Before, parent)}
+	_, back := c.Ship(ctx, r)
+	if back == nil {
+		back = c.WarnShortage(ctx, i.ID)
+	}
 	return errors.Join(usererr.Errorf(api.ExitFailed, "%s was not changed, because the committed pack does not run", i.Name).
 		Hint("the edited replica restarts with your edits; fix them and commit again").
 		Hint("or drop the edits (volumes stay, and the disks are kept for a week): form manage update %s %s --new-disk", i.Name, parent).

@@ -142,7 +142,7 @@ func (a *app) restoreDisk(ctx context.Context, c *client.Client, s *store.Store,
 		return "", "", err
 	}
 	if handed {
-		err = c.ServeUntilStored(ctx, cid.MustParse(pack), i.ID, nil, defaultHold)
+		err = c.ServeUntilStored(ctx, cid.MustParse(pack), i.ID, nil, client.DefaultHold)
 	}
 	return disk, pack, err
 }
@@ -202,7 +202,7 @@ func (a *app) findPack(ctx context.Context, c *client.Client, s *store.Store, i 
 // earlierPackChange returns the change to a spec that restores an earlier pack with its settings.
 // Settings that the owner made outside the pack stay.
 func (a *app) earlierPackChange(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*crdt.Spec), error) {
-	voters, err := a.chooseVoters(ctx, c, voterChoice{n: defaultVoters}, root.Run.Partition, i.Name, i.Spec.Voters)
+	voters, err := c.ChooseVoters(ctx, client.Voters{}, root.Run.Partition, i.Name, i.Spec.Voters)
 	if err != nil {
 		return nil, err
 	}
@@ -212,7 +212,7 @@ func (a *app) earlierPackChange(ctx context.Context, c *client.Client, s *store.
 		replicas = root.Run.Replicas
 	}
 	return func(s *crdt.Spec) {
-		setSpecPack(s, cid.MustParse(pack), root)
+		client.SetSpecPack(s, cid.MustParse(pack), root)
 		s.Replicas, s.Voters = replicas, voters
 	}, ctx.Err()
 }
@@ -225,7 +225,7 @@ func (a *app) warnOtherPack(ctx context.Context, c *client.Client, s *store.Stor
 			continue
 		}
 		if root := c.FindRoot(ctx, s, pack); root != nil && d.Pack != "" {
-			if files, err := a.comparePacks(ctx, c, s, d.Pack, cid.MustParse(pack), root); err == nil && (files == sameFiles || files == samePack) {
+			if files, err := c.ComparePacks(ctx, s, d.Pack, cid.MustParse(pack), root); err == nil && (files == client.SameFiles || files == client.SamePack) {
 				continue
 			}
 		}
@@ -236,15 +236,10 @@ func (a *app) warnOtherPack(ctx context.Context, c *client.Client, s *store.Stor
 		case asked:
 			hint = "to be safe, restore the disk's own pack too: omit --keep-pack"
 		}
-		a.warnMixed(i.Name, "the current pack", hint)
+		client.WarnMixed(ctx, i.Name, "the current pack", hint)
 		break
 	}
 	return ctx.Err()
-}
-
-// warnMixed explains what happens to a disk under a pack with different files.
-func (a *app) warnMixed(name, whose, hint string) {
-	a.p.Warn("files that %s has changed stay on its disk, and all others come from %s; if the pack contains a database's initial data, the database may end up mixed\nhint: %s", name, whose, hint)
 }
 
 // pickDisks returns the set-aside disks with the given name, or with the latest one's name if name

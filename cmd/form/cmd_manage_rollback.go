@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
@@ -118,7 +119,7 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 	if disk != "" { // this disk contains the changes to undo
 		a.p.Note("the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form manage disk restore %s %s", i.Name, disk)
 	}
-	return a.runUpdate(ctx, i.Name, pack, shipOptions{update: true, newDisk: true, hold: defaultHold, wait: wait, given: func(string) bool { return false }})
+	return a.runShip(ctx, pack, packer.Request{}, client.ShipRequest{Instance: i.ID, Name: i.Name, NewDisk: true}, waitFlag(wait))
 }
 
 // checkDiskUsable refuses a rollback if the release's latest disk is not on the node that runs the

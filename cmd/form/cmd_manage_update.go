@@ -13,7 +13,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt"
 )
 
 func newManageUpdateCommand(a *app) *cobra.Command {
@@ -37,86 +36,47 @@ The instance always keeps its ID.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.given = cmd.Flags().Changed
-			if len(args) == 2 {
-				return a.runUpdate(cmd.Context(), args[0], args[1], o)
-			}
-			return a.runUpdateInPlace(cmd.Context(), args[0], o)
+			return a.runUpdate(cmd.Context(), args[0], args[1:], o)
 		},
 	}
 	o.addFlags(c.Flags())
 	return c
 }
 
-func (a *app) runUpdate(ctx context.Context, instance, pack string, o shipOptions) error {
-	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
-		if err := c.RequireOwner(i); err != nil {
-			return err
-		}
-		o.id, o.name = i.ID, i.Name
-		return a.runShip(ctx, pack, o)
-	})
-}
-
-// runUpdateInPlace keeps an instance's pack and applies the flags. Without flags, it recreates the
-// replicas with empty disks.
-func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptions) error {
+// runUpdate ships a pack to an instance, if one is named. Otherwise it applies the flags, and
+// without flags it recreates the replicas with empty disks.
+func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o shipOptions) error {
+	inPlace, inPack := len(pack) == 0, len(o.build.Overrides) > 0 // such settings are stored in the pack
 	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "pull", "target", "build-arg", "build-secret", "reset"} {
-		if o.given(f) && (f != "new-disk" || len(o.build.Overrides) == 0) {
+		if inPlace && o.given(f) && (f != "new-disk" || !inPack) {
 			return usererr.Errorf(api.ExitUsage, "--%s applies only when you name a pack to ship", f).
 				Hint("to ship the current folder: form manage update %s .", instance)
 		}
 	}
-	if len(o.build.Overrides) > 0 { // these settings are stored in the pack
-		return a.withWholeInstance(ctx, instance, func(_ *client.Client, i api.Instance) error {
-			o.inPlace = true
-			return a.runUpdate(ctx, i.ID, i.Pack, o)
-		})
-	}
-	want, err := a.readShipOverrides(o)
+	r, err := a.readShipRequest(o)
 	if err != nil {
 		return err
 	}
-	done, mutate := "updating", func(s *crdt.Spec) { want.applyFlags(s) }
-	switch {
-	case o.given("ssh-key"):
-		own, err := a.ownSSHKey()
-		if err != nil {
+	r.InPlace, r.KeepSSHKeys = inPlace, inPlace && !o.given("ssh-key")
+	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
+		if err := c.RequireOwner(i); err != nil {
 			return err
 		}
-		mutate = func(s *crdt.Spec) {
-			want.applyFlags(s)
-			s.SSHKeys = want.authorizedKeys(own)
+		done := "updating"
+		switch {
+		case !inPlace || inPack:
+			r.Instance, r.Name = i.ID, i.Name
+			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.build, r, o.wait)
+		case slices.ContainsFunc([]string{"replicas", "env", "label", "region", "voters", "ssh-key"}, o.given):
+			err = c.Update(ctx, i, r.Settings)
+		default:
+			done, err = "recreating", c.Recreate(ctx, i)
 		}
-	case !slices.ContainsFunc([]string{"replicas", "env", "label", "region", "voters"}, o.given):
-		done, mutate = "recreating", func(s *crdt.Spec) {
-			s.Phase = crdt.PhaseRunning
-			s.Recreate++
-		}
-	}
-	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
-		voters := i.Spec.Voters
-		if want.voters.given {
-			var err error
-			if voters, err = a.chooseVoters(ctx, c, want.voters, i.Spec.Partition, i.Name, voters); err != nil {
-				return err
-			}
-		}
-		if done == "recreating" {
-			if err := a.noteRecreated(ctx, c, i); err != nil {
-				return err
-			}
-		}
-		err := c.Change(ctx, i, func(s *crdt.Spec) {
-			mutate(s)
-			if want.voters.given {
-				s.Voters = voters
-			}
-		})
 		if err != nil {
 			return err
 		}
 		if o.wait != "" {
-			return a.waitAndAnswer(ctx, c, i, done, waitFlag(o.wait))
+			return a.waitAndAnswer(ctx, c, i, done, o.wait)
 		}
 		return a.answerChange(i, done)
 	})

@@ -73,7 +73,7 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 	if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
 		return err
 	}
-	if err := a.runShip(ctx, dir, shipOptions{build: packer.Request{Generated: true}, wait: waitReady, hold: defaultHold, voters: "auto", given: func(string) bool { return false }}); err != nil {
+	if err := a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{}, waitReady); err != nil {
 		return err
 	}
 	a.p.Note("log in: form ssh %s", name)

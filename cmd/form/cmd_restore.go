@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -204,9 +205,19 @@ func (a *app) prepareRestoreTarget(ctx context.Context, m backup.Manifest, h cli
 // shipWithoutVolumes ships a pack whose app starts only after markVolumesFilled, and waits until
 // the VMs are up.
 func (a *app) shipWithoutVolumes(ctx context.Context, pack string, o shipOptions, by pendingRestore) error {
-	o.hold, o.given = defaultHold, func(string) bool { return false }
-	o.env = append(o.env, by.env()...)
-	id, err := a.shipAndFollow(ctx, pack, o)
+	packID, err := cid.Decode(pack)
+	if err != nil {
+		return err
+	}
+	r := client.ShipRequest{Pack: packID, Name: o.name, Nodes: o.nodes, Settings: client.Settings{Replicas: o.replicas}}
+	if r.Env, err = client.ParseEdits("--env", append(o.env, by.env()...)); err != nil {
+		return err
+	}
+	done, err := a.client.Ship(ctx, r)
+	id := done.ID
+	if err == nil {
+		err = a.client.WarnShortage(ctx, id)
+	}
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -69,7 +70,7 @@ func TestVolumesThatAnotherPackLacks(t *testing.T) {
 		{[]string{"/data"}, nil, []string{"/data"}},
 		{nil, []string{"/data"}, nil},
 	} {
-		if got := missingFrom(c.some, c.others); !slices.Equal(got, c.want) {
+		if got := client.MissingFrom(c.some, c.others); !slices.Equal(got, c.want) {
 			t.Errorf("%v without %v: %v", c.some, c.others, got)
 		}
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"slices"
 	"strings"
 	"time"
 
@@ -15,7 +14,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 // A new instance that a restore fills waits for its volumes. Its environment records the command
@@ -88,7 +86,7 @@ func (a *app) unblockReplica(ctx context.Context, c *client.Client, i api.Instan
 		report.Report(ctx, i)
 		r, ok := unstarted()
 		if ok && strings.Contains(r.Reason, crdt.AwaitsSecrets) {
-			_, err := c.ResyncSecrets(ctx, i, r.Reason)
+			_, err := c.ResyncSecrets(ctx, i)
 			return false, err
 		}
 		return !ok || r.Phase != string(crdt.ClaimFetching) && r.Phase != string(crdt.ClaimLaunching), nil
@@ -138,19 +136,7 @@ func volumePaths(ctx context.Context, s *store.Store, pack string) (paths []stri
 	if err != nil {
 		return nil, false
 	}
-	return pathsOf(root.Run.Volumes), true
-}
-
-func pathsOf(volumes []storerun.Volume) (paths []string) {
-	for _, v := range volumes {
-		paths = append(paths, v.Path)
-	}
-	return paths
-}
-
-// missingFrom returns the paths in some that are not in others.
-func missingFrom(some, others []string) []string {
-	return slices.DeleteFunc(slices.Clone(some), func(p string) bool { return slices.Contains(others, p) })
+	return client.PathsOf(root.Run.Volumes), true
 }
 
 // checkVolumesMatch refuses a backup that shares no volume with the instance, and warns about those
@@ -162,7 +148,7 @@ func (a *app) checkVolumesMatch(ctx context.Context, i api.Instance, backup stri
 		if !known || !ok {
 			return nil // the guest checks it later
 		}
-		switch left := missingFrom(from, have); {
+		switch left := client.MissingFrom(from, have); {
 		case len(left) == len(from):
 			return usererr.Errorf(api.ExitUsage, "the backup has volumes for %s, but %s has volumes for %s; there is nothing to restore", strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).
 				Hint("to restore the backup as a separate instance, add --name with a new name")

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -149,8 +150,7 @@ func parseTaskSize(flag, text, unit string, least, most config.Size) (uint64, er
 
 // pushTaskPack builds or finds the pack of --pack, and makes a node fetch it.
 func (a *app) pushTaskPack(ctx context.Context, s *store.Store, arg string, r *taskRequest) (err error) {
-	o := shipOptions{name: r.source.Name, id: r.source.ID, given: func(string) bool { return false }}
-	draft, err := a.packToShip(ctx, s, arg, o)
+	draft, err := a.draftPack(ctx, s, arg, packer.Request{Name: r.source.Name})
 	if err != nil {
 		return err
 	}
@@ -158,11 +158,8 @@ func (a *app) pushTaskPack(ctx context.Context, s *store.Store, arg string, r *t
 	if err != nil {
 		return err
 	}
-	if r.pack, err = a.completePack(ctx, c, s, draft, o); err != nil {
+	if r.pack, r.root, err = c.CompletePack(ctx, client.ShipRequest{Draft: draft, Name: r.source.Name, Instance: r.source.ID}); err != nil {
 		return err
-	}
-	if r.root, err = s.Pack(ctx, r.pack); err != nil {
-		return fmt.Errorf("pack %s: %w", r.pack, err)
 	}
 	if err := a.inheritProject(ctx, c, s, r); err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/imagetest"
@@ -91,7 +92,7 @@ func (u *shipper) packOf(instance string) *store.Root {
 func (u *shipper) expectSettings(instance, want string) {
 	u.t.Helper()
 	r := u.packOf(instance).Run
-	got := fmt.Sprintf("%d %s %s %v %v %v health=%v", r.VCPU, formfileSize(r.MemoryBytes), formfileSize(r.DiskBytes), r.Volumes, u.spec(instance).Expose, r.Entrypoint, r.Health != nil)
+	got := fmt.Sprintf("%d %s %s %v %v %v health=%v", r.VCPU, client.FormfileSize(r.MemoryBytes), client.FormfileSize(r.DiskBytes), r.Volumes, u.spec(instance).Expose, r.Entrypoint, r.Health != nil)
 	if got != want {
 		u.t.Errorf("got  %s\nwant %s", got, want)
 	}
@@ -233,7 +234,7 @@ func TestImagePacksAreShownAndPruned(t *testing.T) {
 
 func TestFilesOfImagePacksDoNotDependOnTheBase(t *testing.T) {
 	h := newHome(t)
-	a, c, _ := h.app()
+	_, c, _ := h.app()
 	w := h.shelf()
 	defer w.close()
 	newer := imagetest.Must(w.s.PutBase(t.Context(), store.Base{Name: "test:2", Kernel: w.image("kernel", "k2"), Rootfs: w.image("rootfs", "r2")}, h.owner))
@@ -241,10 +242,10 @@ func TestFilesOfImagePacksDoNotDependOnTheBase(t *testing.T) {
 		from, to string
 		base     cid.Cid
 		want     int
-	}{{"node", "node", newer, sameFiles}, {"", "", newer, otherFiles}, {"", "node", w.base, otherFiles}, {"node", "", w.base, otherFiles}} {
+	}{{"node", "node", newer, client.SameFiles}, {"", "", newer, client.OtherFiles}, {"", "node", w.base, client.OtherFiles}, {"node", "", w.base, client.OtherFiles}} {
 		present := w.pack("one", "a", func(r *store.Root) { r.Run.Image = tc.from })
 		next := cid.MustParse(w.pack("one", "a", func(r *store.Root) { r.Run.Image, r.Base = tc.to, tc.base }))
-		if got, err := a.comparePacks(t.Context(), c, w.s, present, next, imagetest.Must(w.s.Pack(t.Context(), next))); err != nil || got != tc.want {
+		if got, err := c.ComparePacks(t.Context(), w.s, present, next, imagetest.Must(w.s.Pack(t.Context(), next))); err != nil || got != tc.want {
 			t.Errorf("%+v: %d, %v", tc, got, err)
 		}
 	}

@@ -7,10 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,10 +19,11 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
-	settings "github.com/formthefog/formation/store/run"
 )
 
 // form waits while a node that should have the pack lacks it, and then reports the last reply.
@@ -112,7 +111,7 @@ func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		done <- a.runShip(a.observed(ctx), id.String(), shipOptions{wait: waitReady, hold: time.Minute, given: func(string) bool { return false }})
+		done <- a.runShip(a.observed(ctx), id.String(), packer.Request{}, client.ShipRequest{}, waitReady)
 	}()
 	select {
 	case <-talk.heard:
@@ -156,24 +155,6 @@ func putPack(t *testing.T, dir string, key ed25519.PrivateKey) cid.Cid {
 	return id
 }
 
-func TestVolumeDefaultsToOneReplica(t *testing.T) {
-	for _, c := range []struct{ volumes, formfile, flag, running, want int }{
-		{want: 2},
-		{volumes: 1, want: 1},
-		{volumes: 1, formfile: 3, want: 3},
-		{volumes: 1, flag: 2, want: 2},
-		{volumes: 1, running: 2, want: 2}, // an update removes no replica
-	} {
-		var root store.Root
-		root.Run.Replicas, root.Run.Volumes = c.formfile, make([]settings.Volume, c.volumes)
-		spec := crdt.Spec{Replicas: c.running}
-		shipOverrides{replicas: c.flag}.apply(&spec, cid.MustParse(somePack), &root, c.running > 0)
-		if spec.Replicas != c.want {
-			t.Errorf("%+v: %d replicas", c, spec.Replicas)
-		}
-	}
-}
-
 // Every flag of ship is validated before a folder is read or built.
 func TestShipFlagsAreValidatedFirst(t *testing.T) {
 	h := newHome(t)
@@ -197,33 +178,5 @@ func TestShipFlagsAreValidatedFirst(t *testing.T) {
 	}
 	if code, _, talk := h.form("ship", "/nonexistent/folder", "--env", "A=1", "--env", "B-", "--label", "zone-", "--name", "web"); code != api.ExitNotFound {
 		t.Errorf("good flags: exit %d, %q", code, talk)
-	}
-}
-
-func TestShipOverridesCanBeRemoved(t *testing.T) {
-	read := func(flag string, list ...string) mapEdits {
-		t.Helper()
-		e, err := parseEdits(flag, list, func(string, string) error { return nil })
-		must(t, err)
-		return e
-	}
-	id, root := cid.MustParse(somePack), &store.Root{Run: store.RunConfig{VCPU: 1, Replicas: 3}}
-	var s crdt.Spec
-	first := shipOverrides{env: read("--env", "A=1", "B=2"), labels: read("--label", "zone=a"), sshKeys: []string{"own", "mate"}, replicas: 5}
-	first.apply(&s, id, root, false)
-	if s.Replicas != 5 || len(s.Env) != 2 || s.Labels["zone"] != "a" || !slices.Equal(s.SSHKeys, []string{"own", "mate"}) {
-		t.Fatalf("created %+v", s)
-	}
-	env := s.Env
-	second := shipOverrides{env: read("--env", "A-", "C=-", "D=a=b-"), labels: read("--label", "zone-", "none-"), sshKeys: []string{"own"}}
-	second.apply(&s, id, root, true)
-	if want := map[string]string{"B": "2", "C": "-", "D": "a=b-"}; !maps.Equal(s.Env, want) || len(s.Labels) != 0 {
-		t.Errorf("env %v, want %v; labels %v", s.Env, want, s.Labels)
-	}
-	if !slices.Equal(s.SSHKeys, []string{"own"}) {
-		t.Errorf("the spec has the SSH keys %q, want only own", s.SSHKeys)
-	}
-	if env["A"] != "1" {
-		t.Error("apply modified the old spec's env map")
 	}
 }

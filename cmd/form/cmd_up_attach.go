@@ -69,7 +69,7 @@ func (a *app) watchServices(ctx context.Context, c *client.Client, services []*u
 				continue
 			}
 			if running = running || i.Desired.Phase != string(crdt.PhaseStopped); err == nil {
-				_, err = c.ResyncSecrets(ctx, i, i.Reason)
+				_, err = c.ResyncSecrets(ctx, i)
 			}
 			if err != nil {
 				failure = err

@@ -46,17 +46,13 @@ type upService struct {
 	*compose.Service
 	old  projectInstance // zero for a new service
 	root *store.Root
-	want shipOverrides
-	disk diskChoice
+	want client.ShipRequest
+	plan *client.ShipPlan
 
 	started  chan struct{} // closed once its app runs; id and done are final then
 	finished chan struct{} // closed once it is ready or has failed; err is final then
 	id, done string
 	err      error
-}
-
-func (s *upService) shipOptions() shipOptions {
-	return shipOptions{name: s.Instance, id: s.old.ID, replicas: s.Replicas, voters: "auto", given: func(string) bool { return false }}
 }
 
 // withoutNotes returns a copy of a that prints only warnings, to w. The notes of a ship mention
@@ -179,11 +175,12 @@ func (d *deployment) prepareService(ctx context.Context, s *upService) ([]compos
 	if s.want, err = d.makeOverrides(s, r); err != nil {
 		return nil, err
 	}
-	s.disk, err = d.app.withoutNotes(io.Discard).chooseDisk(progress.WithObserver(ctx, nil), d.conn, d.store, pack, s.root, s.shipOptions())
-	if e, ok := errors.AsType[*usererr.Error](err); ok && e.Code == api.ExitUsage { // the disk would shrink
+	s.want.Pack = pack
+	s.plan, err = d.conn.PlanShip(progress.WithObserver(ctx, nil), s.want)
+	if e, ok := errors.AsType[*usererr.Error](err); ok && errors.Is(err, client.ErrDiskShrinks) {
 		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
 	}
-	if s.disk.note != "" && !s.disk.mixesFiles && s.old.Env[keepDiskVariable] != "" {
+	if err == nil && s.plan.ReplacesDisk && s.old.Env[keepDiskVariable] != "" {
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "volumes",
 			"new copies replace the files that the service wrote outside volumes; to get them back within seven days: form manage disk restore "+s.Instance))
 	}
@@ -207,34 +204,30 @@ func (d *deployment) compareRelease(s *upService, r *compose.Release, img *image
 }
 
 // makeOverrides collects the settings of an instance that are not in its pack.
-func (d *deployment) makeOverrides(s *upService, r *compose.Release) (w shipOverrides, err error) {
-	o := s.shipOptions()
-	o.env = []string{projectVariable + "=" + d.project.DockerName, client.ServiceVariable + "=" + s.Name, keepDiskVariable + "-"}
+func (d *deployment) makeOverrides(s *upService, r *compose.Release) (w client.ShipRequest, err error) {
+	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == ""}
+	w.Replicas = s.Replicas
+	w.Env = client.Edits{Set: map[string]string{projectVariable: d.project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable}}
 	if r.WritesCopies {
-		o.env = append(o.env, keepDiskVariable+"=1")
+		w.Env.Set[keepDiskVariable] = "1"
 	}
-	if w, err = d.app.readShipOverrides(o); err != nil {
+	if err := w.Check(); err != nil {
 		return w, err
 	}
-	own, err := d.app.ownSSHKey()
-	if err != nil {
-		return w, err
-	}
-	w.sshKeys = w.authorizedKeys(own)
-	if w.secrets, err = client.BundleVariables(r.Variables); err != nil {
+	if w.Secrets, err = client.BundleVariables(r.Variables); err != nil {
 		return w, err
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Secrets)) {
-		w.secrets = append(w.secrets, client.Secret{Name: name, Value: s.Secrets[name]})
+		w.Secrets = append(w.Secrets, client.Secret{Name: name, Value: s.Secrets[name]})
 	}
-	if n := client.CountSecrets(w.secrets); n > crdt.MaxSecrets {
+	if n := client.CountSecrets(w.Secrets); n > crdt.MaxSecrets {
 		return w, usererr.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
 			Hint("move large values that are not secret into configs")
 	}
 	if old := d.packs[s.Instance]; old != nil {
 		for _, m := range old.Run.Mounts {
 			if _, stays := s.Secrets[m.Source]; m.Kind == storerun.MountSecret && !stays {
-				w.secrets = append(w.secrets, client.Secret{Name: m.Source, Remove: true})
+				w.Secrets = append(w.Secrets, client.Secret{Name: m.Source, Remove: true})
 			}
 		}
 	}

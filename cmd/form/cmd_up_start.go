@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -99,9 +98,9 @@ func (d *deployment) awaitHolders(ctx context.Context) error {
 	errs := make([]error, len(d.services))
 	var all sync.WaitGroup
 	for n, s := range d.services {
-		if s.Replicas > 0 && s.err == nil && s.old.Pack != s.disk.pack.String() {
+		if s.Replicas > 0 && s.err == nil && s.old.Pack != s.plan.Pack.String() {
 			all.Go(func() {
-				errs[n] = d.conn.ServeUntilStored(progress.WithObserver(ctx, d.app.withoutNotes(rawWriter{d.app.p}).p.Observe), s.disk.pack, s.id, nil, defaultHold)
+				errs[n] = d.conn.ServeUntilStored(progress.WithObserver(ctx, d.app.withoutNotes(rawWriter{d.app.p}).p.Observe), s.plan.Pack, s.id, nil, client.DefaultHold)
 			})
 		}
 	}
@@ -161,24 +160,15 @@ func (d *deployment) changeSpec(ctx context.Context, s *upService, mutate func(*
 }
 
 func (d *deployment) shipService(ctx context.Context, s *upService, restart bool) error {
-	a := d.app.withoutNotes(io.Discard)
-	ctx = progress.WithObserver(ctx, nil)
-	if err := d.conn.PushPack(ctx, s.disk.pack); err != nil {
-		return err
+	done, err := d.conn.ApplyOrReplan(progress.WithObserver(ctx, nil), s.plan)
+	if errors.Is(err, client.ErrNameTaken) {
+		return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime", s.Instance).Hint("run form up again")
 	}
-	if s.id == "" { // signShip would update an instance that took the name during the builds
-		au, err := d.conn.LoadAuthor(ctx)
-		if err != nil {
-			return err
-		}
-		if slices.ContainsFunc(au.Instances(), func(o crdt.Spec) bool { return o.Name == s.Instance }) {
-			return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime", s.Instance).Hint("run form up again")
-		}
-	}
-	id, err := a.signShip(ctx, d.conn, s.disk.pack, s.root, s.want, s.disk, s.shipOptions())
 	if err != nil {
 		return err
 	}
+	id := done.ID
+	s.plan = done.Plan
 	s.id, s.done = id, "updated"
 	i, err := d.conn.API().Instance(ctx, id)
 	switch {
@@ -230,9 +220,9 @@ func (s *upService) readyTimeout() time.Duration {
 
 // awaitService follows a service until it is ready, or a job until it has completed.
 func (d *deployment) awaitService(ctx context.Context, s *upService) error {
-	a, pack := d.app, s.disk.pack.String()
+	a, pack := d.app, s.plan.Pack.String()
 	var keeper *client.SecretDelivery
-	if client.CountSecrets(s.want.secrets) > 0 {
+	if client.CountSecrets(s.want.Secrets) > 0 {
 		keeper = d.conn.NewSecretDelivery()
 	}
 	var startedAt time.Time
@@ -251,7 +241,7 @@ func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 		if _, err := keeper.Update(ctx, i); err != nil {
 			return false, err
 		}
-		if _, err := d.conn.ResyncSecrets(ctx, i, i.Reason); err != nil {
+		if _, err := d.conn.ResyncSecrets(ctx, i); err != nil {
 			return false, err
 		}
 		report.Report(ctx, i)

@@ -6,12 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -48,14 +48,14 @@ func (c *Client) LoadAuthorWith(ctx context.Context, key ed25519.PrivateKey) (*c
 }
 
 // WarnQuota warns if the owner's quota blocks a change. The change is already signed, so a failed
-// check is not an error. It matches on a phrase that nodes of every version put in the reason.
+// check is not an error.
 func (c *Client) WarnQuota(ctx context.Context, instance string) {
 	i, err := c.API().Instance(ctx, instance)
 	if err != nil {
 		c.cfg.Logger.Debug("cannot read the status after a change", "err", err)
 		return
 	}
-	if strings.Contains(i.Reason, "its owner's quota") {
+	if i.Code == codes.OverQuota {
 		progress.Warn(ctx, KindQuota, "%s: %s", i.Name, i.Reason)
 	}
 }

@@ -42,6 +42,8 @@ type Config struct {
 	ActsFor stmt.Key
 	// Keyless says that the caller has no key. On a node's socket it can still read all instances.
 	Keyless bool
+	// SSHKeys returns further keys that may log in to every instance that is shipped. It may be nil.
+	SSHKeys func() ([]string, error)
 	// Store has the caller's packs. Verbs that send or fetch a pack need it.
 	Store  *Store
 	Logger *slog.Logger // may be nil
@@ -136,5 +138,8 @@ const (
 	KindSilent   progress.Kind = "silent"   // a node does not answer
 	KindOldNode  progress.Kind = "old-node" // a node's formd is too old for something
 	KindDisk     progress.Kind = "disk"     // what happens to a disk or a volume
-	KindSecrets  progress.Kind = "secrets"  // which nodes can read the secrets
+	KindShip     progress.Kind = "ship"     // an instance is signed
+	KindSettings progress.Kind = "settings" // an update keeps or loses a setting of earlier ships
+	KindVoters   progress.Kind = "voters"
+	KindSecrets  progress.Kind = "secrets" // which nodes can read the secrets
 )

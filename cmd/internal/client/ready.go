@@ -70,7 +70,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 			w.checkAgainAt(since.Add(deadline.limit))
 		}
 		if i.Status == api.StatusPending {
-			if _, err := c.ResyncSecrets(ctx, i, i.Reason); err != nil {
+			if _, err := c.ResyncSecrets(ctx, i); err != nil {
 				return false, err
 			}
 		}

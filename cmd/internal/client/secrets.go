@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -15,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -61,10 +61,10 @@ func ViewOf(network stmt.NetworkID, root stmt.Key, raws ...[][]byte) *crdt.View 
 	return s.View()
 }
 
-// ResyncSecrets re-encrypts an instance's secrets if reason, from its status, shows that it waits
-// for them. It reports whether it encrypted any.
-func (c *Client) ResyncSecrets(ctx context.Context, i api.Instance, reason string) (bool, error) {
-	if !strings.Contains(reason, crdt.AwaitsSecrets) {
+// ResyncSecrets re-encrypts an instance's secrets if a replica waits for them.
+// It reports whether it encrypted any.
+func (c *Client) ResyncSecrets(ctx context.Context, i api.Instance) (bool, error) {
+	if !i.HasCode(codes.AwaitsSecrets) {
 		return false, nil
 	}
 	p, err := c.newSecretWriter(ctx, i)

@@ -73,19 +73,32 @@ func (c Secret) isCurrent(have []crdt.Secret, key ed25519.PrivateKey) bool {
 	return err == nil && bytes.Equal(old.Value(), c.Value)
 }
 
-// ChangesVariables reports whether a ship changes a secret variable. The app sees the new value
-// only after a restart.
-func (c *Client) ChangesVariables(have []crdt.Secret, list []Secret) (bool, error) {
-	if !slices.ContainsFunc(list, func(c Secret) bool { return c.Env }) {
-		return false, nil
-	}
+// planSecrets notes the secrets that a ship changes. restart reports whether one is a variable of
+// an existing instance: the app sees the new value only after a restart.
+func (c *Client) planSecrets(ctx context.Context, p *ShipPlan, au *crdt.Author) (restart bool, err error) {
 	key, err := c.Key()
-	return slices.ContainsFunc(list, func(c Secret) bool { return c.Env && !c.isCurrent(have, key) }), err
+	if err != nil {
+		return false, err
+	}
+	list := p.request.Secrets
+	p.had = au.Secrets(p.Before.ID)
+	p.Secrets = obsoleteSecrets(p.had, list)
+	for _, s := range list {
+		changes := !s.isCurrent(p.had, key)
+		if changes && !s.Remove {
+			p.Secrets = append(p.Secrets, s.Name)
+		}
+		restart = restart || changes && s.Env && !p.IsNew()
+	}
+	if p.request.AllVariables {
+		noteKeptVariables(ctx, p.Before.Name, p.had, list)
+	}
+	return restart, nil
 }
 
-// NoteKeptVariables names the instance's variables that the ship's files lack. The user may have
+// noteKeptVariables names the instance's variables that the ship's files lack. The user may have
 // deleted their lines and expect them to go.
-func (c *Client) NoteKeptVariables(ctx context.Context, name string, have []crdt.Secret, list []Secret) {
+func noteKeptVariables(ctx context.Context, name string, have []crdt.Secret, list []Secret) {
 	var left []string
 	obsolete := obsoleteSecrets(have, list)
 	for _, s := range have {

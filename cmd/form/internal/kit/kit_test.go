@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/crypto/ssh"
+
+	"github.com/formthefog/formation/cmd/internal/keystore"
 )
 
 func testDir(t *testing.T) Dir {
@@ -134,11 +136,11 @@ func TestSSHKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, err := SSHKey(owner)
+	key, err := keystore.SSHKey(owner)
 	if err != nil {
 		t.Fatal(err)
 	}
-	line, err := AuthorizedKey(key)
+	line, err := keystore.AuthorizedKey(key)
 	if err != nil || string(pub) != line+"\n" {
 		t.Errorf("public key %q, want %q (%v)", pub, line, err)
 	}

@@ -3,9 +3,7 @@ package kit
 import (
 	"bytes"
 	"crypto/ed25519"
-	"crypto/hkdf"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -13,37 +11,17 @@ import (
 	"os"
 
 	"golang.org/x/crypto/ssh"
+
+	"github.com/formthefog/formation/cmd/internal/keystore"
 )
-
-// sshInfo separates the SSH key from every other use of the owner's key.
-const sshInfo = "formation/ssh-login/1"
-
-// SSHKey derives the owner's SSH key by HKDF-SHA256, so that the recovery words also restore SSH
-// logins on every device. The owner's key cannot be computed from the result.
-func SSHKey(owner ed25519.PrivateKey) (ed25519.PrivateKey, error) {
-	seed, err := hkdf.Key(sha256.New, owner.Seed(), nil, sshInfo, ed25519.SeedSize)
-	if err != nil {
-		return nil, fmt.Errorf("derive the SSH key: %w", err)
-	}
-	return ed25519.NewKeyFromSeed(seed), nil
-}
-
-// AuthorizedKey returns the public key as an authorized_keys line, without a newline.
-func AuthorizedKey(key ed25519.PrivateKey) (string, error) {
-	pub, err := ssh.NewPublicKey(key.Public())
-	if err != nil {
-		return "", fmt.Errorf("SSH public key: %w", err)
-	}
-	return string(bytes.TrimSpace(ssh.MarshalAuthorizedKey(pub))) + " form-kit", nil
-}
 
 // WriteSSHKey writes the owner's SSH key pair to path and path.pub, unless both are up to date.
 func WriteSSHKey(path string, owner ed25519.PrivateKey) error {
-	key, err := SSHKey(owner)
+	key, err := keystore.SSHKey(owner)
 	if err != nil {
 		return err
 	}
-	line, err := AuthorizedKey(key)
+	line, err := keystore.AuthorizedKey(key)
 	if err != nil {
 		return err
 	}

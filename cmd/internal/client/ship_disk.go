@@ -1,8 +1,9 @@
-package main
+package client
 
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"reflect"
 	"strings"
@@ -10,8 +11,8 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -23,7 +24,8 @@ type diskChoice struct {
 	pack       cid.Cid // the current pack, if the new one differs only in its compression
 	name       string  // of the disk
 	note       string  // printed before anything is signed; may be ""
-	mixesFiles bool    // a disk with data is kept under different files; see warnMixed
+	replaces   bool    // a disk with data is set aside
+	mixesFiles bool    // a disk with data is kept under different files; see WarnMixed
 }
 
 // apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
@@ -38,41 +40,35 @@ func newDiskName() string { return strings.ToLower(rand.Text()[:10]) }
 
 // chooseDisk compares the new pack with the running one. If the files are the same, the replicas
 // keep their disks; otherwise they get empty ones. --keep-disk and --new-disk override this.
-func (a *app) chooseDisk(ctx context.Context, c *client.Client, s *store.Store, id cid.Cid, root *store.Root, o shipOptions) (diskChoice, error) {
-	choice := diskChoice{pack: id, name: newDiskName()}
-	au, err := c.LoadAuthor(ctx)
-	if err != nil {
-		return choice, err
+func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, id cid.Cid, root *store.Root, o ShipRequest) (choice diskChoice, err error) {
+	choice = diskChoice{pack: id, name: newDiskName()}
+	if old.ID == "" {
+		return choice, nil
 	}
-	inst, err := findUpdateTarget(au.Instances(), o.id, o.instanceNameFor(root))
-	if err != nil || inst == "" {
-		return choice, err
-	}
-	old, _ := client.FindSpec(au, inst)
 	present := plan.Incarnation(&old, old.Pack)
-	files := sameFiles
+	files := SameFiles
 	if old.Pack != id.String() {
 		before := c.FindRoot(ctx, s, old.Pack)
-		if files, err = a.compareRoots(ctx, c, s, old.Pack, before, id, root); err != nil {
+		if files, err = c.compareRoots(ctx, s, old.Pack, before, id, root); err != nil {
 			return choice, err
 		}
 		if before != nil {
-			a.warnLostSettings(old.Name, before, root, o)
+			warnLostSettings(ctx, old.Name, before, root, o)
 		}
 	}
-	keep := !o.newDisk && (o.keepDisk || files != otherFiles)
-	if files == samePack {
+	keep := !o.NewDisk && (o.KeepDisk || files != OtherFiles)
+	if files == SamePack {
 		choice.pack = cid.MustParse(old.Pack)
 	}
-	if keep && old.DiskBytes <= root.Run.HostDisk() && (old.Pack == id.String() || files == samePack) {
+	if keep && old.DiskBytes <= root.Run.HostDisk() && (old.Pack == id.String() || files == SamePack) {
 		choice.name = present
 		return choice, nil
 	}
-	i, err := c.API().Instance(ctx, inst)
+	i, err := c.API().Instance(ctx, old.ID)
 	if err != nil {
 		return choice, err
 	}
-	disks, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
+	disks, err := c.SurveyDisks(ctx, i, false, SurveyTimeout)
 	if err != nil {
 		return choice, err
 	}
@@ -80,10 +76,11 @@ func (a *app) chooseDisk(ctx context.Context, c *client.Client, s *store.Store, 
 		return choice, nil // no data to keep
 	}
 	if choice.pack.String() != old.Pack {
-		a.warnOldNodes(disks)
+		c.warnOldNodes(ctx, disks)
 	}
 	if !keep {
-		choice.note = replacedDiskNote(old.Name, !o.newDisk, old.Pack != choice.pack.String())
+		choice.replaces = true
+		choice.note = replacedDiskNote(old.Name, !o.NewDisk, old.Pack != choice.pack.String())
 		if old.Labels[plan.VolumesLabel] == plan.VolumesKept {
 			choice.note = fmt.Sprintf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: form manage disk ls %[1]s", old.Name)
 			if old.Pack != choice.pack.String() {
@@ -92,30 +89,30 @@ func (a *app) chooseDisk(ctx context.Context, c *client.Client, s *store.Store, 
 		}
 		return choice, nil
 	}
-	choice.name, choice.mixesFiles = present, files == otherFiles || files == unknownFiles
-	if files == unknownFiles && !o.keepDisk {
+	choice.name, choice.mixesFiles = present, files == OtherFiles || files == UnknownFiles
+	if files == UnknownFiles && !o.KeepDisk {
 		choice.note = fmt.Sprintf("the current pack of %s cannot be found, so the files cannot be compared and the disk is kept; use --new-disk for an empty one", old.Name)
 	}
 	return choice, refuseSmallerDisk(old, root.Run.DiskBytes, disks)
 }
 
-func (a *app) warnOldNodes(s client.DiskSurvey) {
+func (c *Client) warnOldNodes(ctx context.Context, s DiskSurvey) {
 	for _, n := range s.Outdated {
-		a.p.Warn("node %s runs an older version of formd, which deletes a replica's data with each new pack or disk\nhint: upgrade formd on that node first", a.nodeName(n))
+		progress.Warn(ctx, KindOldNode, "node %s runs an older version of formd, which deletes a replica's data with each new pack or disk\nhint: upgrade formd on that node first", c.NodeName(ctx, n))
 	}
 }
 
-// noteRecreated explains how to restore the disks that an update without a pack replaces.
-func (a *app) noteRecreated(ctx context.Context, c *client.Client, i api.Instance) error {
-	disks, err := c.SurveyDisks(ctx, i, false, client.BriefSurveyTimeout)
+// Recreate starts an instance's replicas again with empty disks. The old disks are set aside.
+func (c *Client) Recreate(ctx context.Context, i api.Instance) error {
+	disks, err := c.SurveyDisks(ctx, i, false, BriefSurveyTimeout)
 	if err != nil {
 		return err
 	}
-	a.warnOldNodes(disks)
+	c.warnOldNodes(ctx, disks)
 	if disks.HasData() && len(disks.Outdated) == 0 {
-		a.p.Note("%s", replacedDiskNote(i.Name, false, false))
+		progress.Note(ctx, KindDisk, "%s", replacedDiskNote(i.Name, false, false))
 	}
-	return nil
+	return c.Change(ctx, i, func(s *crdt.Spec) { s.Phase, s.Recreate = crdt.PhaseRunning, s.Recreate+1 })
 }
 
 // replacedDiskNote announces that a disk is replaced. files means that the cause is a pack with
@@ -131,8 +128,11 @@ func replacedDiskNote(name string, files, otherPack bool) string {
 	return fmt.Sprintf("%s replaced by an empty one; to %s: form manage disk restore %s%s", what, back, name, keep)
 }
 
+// ErrDiskShrinks means that a ship would keep a disk that is larger than the pack allows.
+var ErrDiskShrinks = errors.New("cannot shrink")
+
 // refuseSmallerDisk fails if a disk that is kept would have to shrink.
-func refuseSmallerDisk(old crdt.Spec, want uint64, disks client.DiskSurvey) error {
+func refuseSmallerDisk(old crdt.Spec, want uint64, disks DiskSurvey) error {
 	size, used := disks.LargestDisk()
 	size = max(size, old.DiskBytes-min(old.DiskBytes, disks.LargestVolumeDisk()))
 	if want >= size {
@@ -142,13 +142,14 @@ func refuseSmallerDisk(old crdt.Spec, want uint64, disks client.DiskSurvey) erro
 	if used > 0 {
 		inUse = fmt.Sprintf(", %s of it in use", phrase.Bytes(used))
 	}
-	return usererr.Errorf(api.ExitUsage, "the disk of %s has %s%s, and cannot shrink to %s", old.Name, phrase.Bytes(size), inUse, phrase.Bytes(want)).
-		Hint("keep its size in the Formfile: DISK %s", formfileSize(size)).
-		Hint("or with a flag: --disk %s", formfileSize(size)).
+	return usererr.Errorf(api.ExitUsage, "the disk of %s has %s%s, and %w to %s", old.Name, phrase.Bytes(size), inUse, ErrDiskShrinks, phrase.Bytes(want)).
+		Hint("keep its size in the Formfile: DISK %s", FormfileSize(size)).
+		Hint("or with a flag: --disk %s", FormfileSize(size)).
 		Hint("or start with an empty disk, and keep the current one for a week: --new-disk")
 }
 
-func formfileSize(n uint64) string {
+// FormfileSize writes a size as a Formfile does.
+func FormfileSize(n uint64) string {
 	if n%(1<<30) == 0 {
 		return fmt.Sprintf("%dG", n>>30)
 	}
@@ -157,44 +158,44 @@ func formfileSize(n uint64) string {
 
 // Results of comparing the files of two packs.
 const (
-	otherFiles = iota
-	unknownFiles
-	sameFiles
-	samePack // everything is the same, except perhaps compression and author
+	OtherFiles = iota
+	UnknownFiles
+	SameFiles
+	SamePack // everything is the same, except perhaps compression and author
 )
 
-// comparePacks compares an instance's current or earlier pack with its next one.
-func (a *app) comparePacks(ctx context.Context, c *client.Client, s *store.Store, present string, next cid.Cid, root *store.Root) (int, error) {
-	return a.compareRoots(ctx, c, s, present, c.FindRoot(ctx, s, present), next, root)
+// ComparePacks compares an instance's current or earlier pack with its next one.
+func (c *Client) ComparePacks(ctx context.Context, s *store.Store, present string, next cid.Cid, root *store.Root) (int, error) {
+	return c.compareRoots(ctx, s, present, c.FindRoot(ctx, s, present), next, root)
 }
 
-// compareRoots is comparePacks for a caller that has the current pack's root, or nil if unknown.
-func (a *app) compareRoots(ctx context.Context, c *client.Client, s *store.Store, present string, old *store.Root, next cid.Cid, root *store.Root) (int, error) {
+// compareRoots is ComparePacks for a caller that has the current pack's root, or nil if unknown.
+func (c *Client) compareRoots(ctx context.Context, s *store.Store, present string, old *store.Root, next cid.Cid, root *store.Root) (int, error) {
 	id, err := cid.Decode(present)
 	if err != nil || old == nil {
-		return unknownFiles, ctx.Err()
+		return UnknownFiles, ctx.Err()
 	}
 	isImage := root.Run.Image != ""
 	if !store.SameFiles(old.Layers, root.Layers) || isImage != (old.Run.Image != "") {
-		return otherFiles, nil
+		return OtherFiles, nil
 	}
 	if isImage && old.Base != root.Base {
-		return sameFiles, nil // the base provides only the kernel and tools
+		return SameFiles, nil // the base provides only the kernel and tools
 	}
 	if old.Base != root.Base {
 		_, base, err := c.ReadRoot(ctx, s, root.Base, next)
 		if err != nil {
-			return otherFiles, fmt.Errorf("base %s: %w", root.Base, err)
+			return OtherFiles, fmt.Errorf("base %s: %w", root.Base, err)
 		}
 		if base == nil {
-			return otherFiles, fmt.Errorf("base %s is a pack", root.Base)
+			return OtherFiles, fmt.Errorf("base %s is a pack", root.Base)
 		}
 		_, oldBase, err := c.ReadRoot(ctx, s, old.Base, id)
 		if err != nil || oldBase == nil {
-			return unknownFiles, ctx.Err()
+			return UnknownFiles, ctx.Err()
 		}
 		if !base.SameFiles(oldBase) {
-			return otherFiles, nil
+			return OtherFiles, nil
 		}
 	}
 	x, y := *old, *root
@@ -202,22 +203,20 @@ func (a *app) compareRoots(ctx context.Context, c *client.Client, s *store.Store
 		r.Base, r.Layers, r.Author = cid.Undef, nil, nil
 	}
 	if !reflect.DeepEqual(x, y) {
-		return sameFiles, nil
+		return SameFiles, nil
 	}
 	// If no node has the current pack any more, the equivalent new pack should replace it.
 	holders, err := c.API().Holders(ctx, present)
 	if err != nil {
-		return sameFiles, err
+		return SameFiles, err
 	}
 	if len(holders.Nodes) == 0 {
-		return sameFiles, nil
+		return SameFiles, nil
 	}
-	return samePack, nil
+	return SamePack, nil
 }
 
-// noteReplicas warns a user who chose no number of replicas that they do not share data.
-func (a *app) noteReplicas(asked bool, n int) {
-	if !asked && n > 1 {
-		a.p.Note("%d replicas, each with its own disk; for an app that stores data, set REPLICAS 1", n)
-	}
+// WarnMixed explains what happens to a disk under a pack with different files.
+func WarnMixed(ctx context.Context, name, whose, hint string) {
+	progress.Warn(ctx, KindDisk, "files that %s has changed stay on its disk, and all others come from %s; if the pack contains a database's initial data, the database may end up mixed\nhint: %s", name, whose, hint)
 }

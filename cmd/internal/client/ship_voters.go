@@ -1,13 +1,14 @@
-package main
+package client
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
@@ -18,52 +19,53 @@ import (
 // defaultVoters lets one voter fail.
 const defaultVoters = 3
 
-// voterChoice is the parsed --voters.
-type voterChoice struct {
-	given bool
-	n     int      // the number to pick, if nodes is nil
-	nodes []string // as the user named them
+// Voters chooses the voters of an instance. The zero value keeps the current ones, or picks three.
+type Voters struct {
+	Count int      // how many to pick, if Nodes is nil
+	Nodes []string // by name or peer ID
 }
 
-// parseVoters parses "auto", a number, or a list of nodes.
-func parseVoters(text string, given bool) (voterChoice, error) {
-	w := voterChoice{given: given, n: defaultVoters}
-	if !given || text == "auto" {
+func (w Voters) isGiven() bool { return w.Count > 0 || w.Nodes != nil }
+
+// ParseVoters parses "auto", a number, or a list of nodes.
+func ParseVoters(text string) (Voters, error) {
+	w := Voters{Count: defaultVoters}
+	if text == "auto" {
 		return w, nil
 	}
 	if n, err := strconv.Atoi(text); err == nil {
 		if n < 1 || n > crdt.MaxVoters || n%2 == 0 {
 			return w, usererr.Errorf(api.ExitUsage, "--voters: %d is not an odd number between 1 and %d", n, crdt.MaxVoters)
 		}
-		w.n = n
+		w.Count = n
 		return w, nil
 	}
 	for word := range strings.SplitSeq(text, ",") {
 		if word == "" || word[0] == '-' {
 			return w, usererr.Errorf(api.ExitUsage, "--voters: %q is not auto, a number or a node", word).Hint("to list the nodes: form node ls")
 		}
-		if slices.Contains(w.nodes, word) {
+		if slices.Contains(w.Nodes, word) {
 			return w, usererr.Errorf(api.ExitUsage, "--voters: %s is named twice", word)
 		}
-		w.nodes = append(w.nodes, word)
+		w.Nodes = append(w.Nodes, word)
 	}
-	if len(w.nodes)%2 == 0 || len(w.nodes) > crdt.MaxVoters {
-		return w, usererr.Errorf(api.ExitUsage, "--voters: %d nodes were named; a majority needs an odd number, and at most %d", len(w.nodes), crdt.MaxVoters)
+	if len(w.Nodes)%2 == 0 || len(w.Nodes) > crdt.MaxVoters {
+		return w, usererr.Errorf(api.ExitUsage, "--voters: %d nodes were named; a majority needs an odd number, and at most %d", len(w.Nodes), crdt.MaxVoters)
 	}
 	return w, nil
 }
 
-// chooseVoters returns an instance's voters under a partition contract; old are its current ones.
+// ChooseVoters returns an instance's voters under a partition contract; old are its current ones.
 // The contract keep has no voters.
-func (a *app) chooseVoters(ctx context.Context, c *client.Client, w voterChoice, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
+func (c *Client) ChooseVoters(ctx context.Context, w Voters, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
 	if contract != crdt.PartitionStopMinority && contract != crdt.PartitionFence {
-		if w.given {
+		if w.isGiven() {
 			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).
 				Hint("add PARTITION stop-minority or PARTITION fence to its Formfile")
 		}
 		return nil, nil
 	}
-	if !w.given && len(old) > 0 {
+	if !w.isGiven() && len(old) > 0 {
 		return old, nil
 	}
 	nodes, err := c.API().Nodes(ctx)
@@ -74,17 +76,17 @@ func (a *app) chooseVoters(ctx context.Context, c *client.Client, w voterChoice,
 	if err != nil {
 		return nil, err
 	}
-	a.warnVoters(nodes, picked, old, contract, name)
+	c.warnVoters(ctx, nodes, picked, old, contract, name)
 	return picked, nil
 }
 
 // pickVoters returns the nodes that w names. If w names none, it picks live nodes that can write
 // their votes to disk. The order depends on name, so that no node votes on every instance.
-func pickVoters(nodes []api.Node, w voterChoice, name string) ([]stmt.Key, error) {
-	if w.nodes != nil {
+func pickVoters(nodes []api.Node, w Voters, name string) ([]stmt.Key, error) {
+	if w.Nodes != nil {
 		var keys []stmt.Key
-		for _, word := range w.nodes {
-			n, err := client.MatchNode(nodes, word)
+		for _, word := range w.Nodes {
+			n, err := MatchNode(nodes, word)
 			if err != nil {
 				return nil, err
 			}
@@ -108,23 +110,23 @@ func pickVoters(nodes []api.Node, w voterChoice, name string) ([]stmt.Key, error
 	if len(order) == 0 {
 		return nil, usererr.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).Hint("to list the nodes: form node ls").Hint("or name the voters with --voters")
 	}
-	n := min(w.n, len(order))
+	n := min(cmp.Or(w.Count, defaultVoters), len(order))
 	return order[:n-(n+1)%2], nil // an odd number
 }
 
 // warnVoters prints the voters, and warns about the risks of that choice.
-func (a *app) warnVoters(nodes []api.Node, picked, old []stmt.Key, contract, name string) {
+func (c *Client) warnVoters(ctx context.Context, nodes []api.Node, picked, old []stmt.Key, contract, name string) {
 	names := make([]string, 0, len(picked))
 	for _, k := range picked {
-		names = append(names, a.nodeName(k))
+		names = append(names, c.NodeName(ctx, k))
 	}
-	a.p.Note("voters: %s", strings.Join(names, " "))
+	progress.Note(ctx, KindVoters, "voters: %s", strings.Join(names, " "))
 	if len(picked) < defaultVoters {
-		a.p.Warn("only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: form manage update %s --voters auto", len(picked), len(nodes), name)
+		progress.Warn(ctx, KindVoters, "only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: form manage update %s --voters auto", len(picked), len(nodes), name)
 	}
 	for _, n := range nodes {
 		if slices.Contains(picked, n.Key) && plan.Unwritable(n.Labels) {
-			a.p.Warn("%s cannot write its votes to disk, and so grants no lease; free some space on it", a.nodeName(n.Key))
+			progress.Warn(ctx, KindVoters, "%s cannot write its votes to disk, and so grants no lease; free some space on it", c.NodeName(ctx, n.Key))
 		}
 	}
 	alive := 0
@@ -134,6 +136,6 @@ func (a *app) warnVoters(nodes []api.Node, picked, old []stmt.Key, contract, nam
 		}
 	}
 	if contract == crdt.PartitionFence && len(old) > 0 && 2*alive <= len(old) {
-		a.p.Warn("most of the previous voters are unreachable; if they are still alive and miss this change, they may let a second replica run")
+		progress.Warn(ctx, KindVoters, "most of the previous voters are unreachable; if they are still alive and miss this change, they may let a second replica run")
 	}
 }

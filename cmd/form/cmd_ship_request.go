@@ -1,0 +1,97 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/form/internal/kit"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+)
+
+// readShipRequest validates every flag, before anything is built or dialled.
+func (a *app) readShipRequest(o shipOptions) (r client.ShipRequest, err error) {
+	if o.given("replicas") && o.replicas == 0 {
+		return r, usererr.Errorf(api.ExitUsage, "--replicas: 0 is not between 1 and %d", crdt.MaxReplicas)
+	}
+	if err := o.wait.check(); err != nil {
+		return r, err
+	}
+	r = client.ShipRequest{
+		Overrides: o.build.Overrides, Reset: o.reset, Name: o.name, AllVariables: len(o.secrets.envFiles) > 0,
+		KeepDisk: o.keepDisk, NewDisk: o.newDisk, Hold: &o.hold,
+		Settings: client.Settings{Replicas: o.replicas, Region: ifGiven(o.given("region"), o.region)},
+	}
+	if r.Env, err = client.ParseEdits("--env", o.env); err != nil {
+		return r, err
+	}
+	if r.Labels, err = client.ParseEdits("--label", o.labels); err != nil {
+		return r, err
+	}
+	if o.given("voters") {
+		if r.Voters, err = client.ParseVoters(o.voters); err != nil {
+			return r, err
+		}
+	}
+	if r.SSHKeys, err = a.extraSSHKeys(o.sshKeys); err != nil {
+		return r, err
+	}
+	if err := r.Check(); err != nil {
+		return r, err
+	}
+	// Read the secrets last, because this may prompt on the terminal.
+	r.Secrets, err = a.readSecrets(o.secrets)
+	return r, err
+}
+
+// extraSSHKeys returns the keys that may log in besides the kit's own: those in the kit's
+// configuration, and those in more.
+func (a *app) extraSSHKeys(more []string) (out []string, err error) {
+	k, err := a.loadKit()
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range append(slices.Clone(k.SSHKeys), more...) {
+		lines, err := readSSHKeys(s)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, lines...)
+	}
+	return out, nil
+}
+
+// readSSHKeys accepts one public key, or the name of a file of keys.
+func readSSHKeys(s string) ([]string, error) {
+	if key, err := kit.ParseAuthorizedKey(s); err == nil {
+		return []string{key}, nil
+	}
+	b, err := os.ReadFile(s)
+	if err != nil {
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, usererr.Errorf(api.ExitUsage, "SSH key %q is neither a public key nor a file", s)
+		}
+		return nil, fmt.Errorf("SSH key: %w", err)
+	}
+	var out []string
+	for l := range strings.SplitSeq(string(b), "\n") {
+		if l = strings.TrimSpace(l); l == "" || strings.HasPrefix(l, "#") {
+			continue
+		}
+		if strings.Contains(l, "PRIVATE KEY") {
+			return nil, usererr.Errorf(api.ExitUsage, "%s is a private key, and must not leave this machine", s).Hint("use its public key: %s.pub", s)
+		}
+		key, err := kit.ParseAuthorizedKey(l)
+		if err != nil {
+			return nil, usererr.Errorf(api.ExitUsage, "%s: %w", s, err)
+		}
+		out = append(out, key)
+	}
+	return out, nil
+}

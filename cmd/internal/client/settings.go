@@ -1,0 +1,252 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/keystore"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+)
+
+// defaultReplicas applies when neither the request nor the pack sets the number.
+const defaultReplicas = 2
+
+// Settings are what an owner sets outside the pack. Zero values change nothing, except for SSHKeys.
+type Settings struct {
+	Replicas    int
+	Env, Labels Edits
+	Region      *string
+	Voters      Voters
+	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
+	// earlier ships, or a key that was removed could log in for ever.
+	SSHKeys     []string
+	KeepSSHKeys bool // the instance keeps its keys instead
+}
+
+// Edits are changes to a map.
+type Edits struct {
+	Set  map[string]string
+	Drop []string
+}
+
+// ApplyTo returns an edited copy of old.
+func (e Edits) ApplyTo(old map[string]string) map[string]string {
+	out := maps.Clone(old)
+	if out == nil {
+		out = map[string]string{}
+	}
+	for _, k := range e.Drop {
+		delete(out, k)
+	}
+	maps.Copy(out, e.Set)
+	return out
+}
+
+// check also signs a trial spec with a throwaway key. This finds settings that do not fit into a
+// statement before anything is built.
+func (w Settings) check(name string) error {
+	if w.Replicas < 0 || w.Replicas > crdt.MaxReplicas {
+		return usererr.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", w.Replicas, crdt.MaxReplicas)
+	}
+	if err := cmp.Or(w.Env.check("--env", checkEnv), w.Labels.check("--label", checkLabel)); err != nil {
+		return err
+	}
+	if w.Region != nil && len(*w.Region) > maxRegion {
+		return usererr.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(*w.Region), maxRegion)
+	}
+	what := "--name, --env, --label, --ssh-key"
+	if name == "" {
+		name = "x"
+	}
+	_, key, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		return fmt.Errorf("validate the flags: %w", err)
+	}
+	au, err := crdt.NewAuthor(key, stmt.NetworkID{}, nil)
+	if err != nil {
+		return fmt.Errorf("validate the flags: %w", err)
+	}
+	spec := crdt.Spec{Name: name}
+	w.change(&spec)
+	if _, _, err = au.Create(spec); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	return nil
+}
+
+// maxRegion is the longest region a node may have, in bytes.
+const maxRegion = 63
+
+func checkEnv(k, v string) error {
+	switch {
+	case !VariableName.MatchString(k):
+		return fmt.Errorf("%q is not a valid variable name; use letters, digits and _, and do not start with a digit", k)
+	case strings.ContainsRune(v, 0):
+		return fmt.Errorf("the value of %s contains a zero byte", k)
+	}
+	return nil
+}
+
+// checkLabel refuses a label that no node could have.
+func checkLabel(k, v string) error {
+	_, err := config.ParseLabels([]string{k + "=" + v})
+	return err
+}
+
+func (e Edits) check(flag string, valid func(k, v string) error) error {
+	for _, k := range slices.Sorted(maps.Keys(e.Set)) {
+		if err := valid(k, e.Set[k]); err != nil {
+			return usererr.Errorf(api.ExitUsage, "%s: %w", flag, err)
+		}
+	}
+	return nil
+}
+
+// ParseEdits parses K=V, and K- to remove K. Errors name the flag.
+func ParseEdits(flag string, list []string) (Edits, error) {
+	e := Edits{Set: map[string]string{}}
+	for _, w := range list {
+		k, v, set := strings.Cut(w, "=")
+		if !set {
+			var ok bool
+			if k, ok = strings.CutSuffix(w, "-"); !ok || k == "" {
+				return e, usererr.Errorf(api.ExitUsage, "%s %q is neither K=V nor K- (to remove K)", flag, w)
+			}
+			e.Drop = append(e.Drop, k)
+			continue
+		}
+		e.Set[k] = v
+	}
+	return e, nil
+}
+
+// release writes the pack and the settings into a spec. An update keeps the settings that it does
+// not mention.
+func (r ShipRequest) release(s *crdt.Spec, id cid.Cid, root *store.Root, update bool) {
+	SetSpecPack(s, id, root)
+	if !update || !r.InPlace {
+		s.Phase = crdt.PhaseRunning
+		switch {
+		case root.Run.Replicas > 0:
+			s.Replicas = root.Run.Replicas
+		case update && s.Replicas > 0:
+		case len(root.Run.Volumes) > 0:
+			s.Replicas = 1 // two replicas would be two separate databases
+		default:
+			s.Replicas = defaultReplicas
+		}
+	}
+	r.Settings.change(s)
+}
+
+// SetSpecPack writes a pack and its settings into a spec, except the number of replicas.
+func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
+	s.Pack = id.String()
+	s.VCPU, s.MemoryBytes, s.DiskBytes = root.Run.VCPU, root.Run.MemoryBytes, root.Run.HostDisk()
+	s.Labels = maps.Clone(s.Labels)
+	delete(s.Labels, plan.VolumesLabel)
+	if len(root.Run.Volumes) > 0 {
+		if s.Labels == nil {
+			s.Labels = map[string]string{}
+		}
+		s.Labels[plan.VolumesLabel] = plan.VolumesKept
+	}
+	delete(s.Labels, plan.ImagesLabel)
+	if root.Run.Image != "" {
+		s.Labels = Edits{Set: map[string]string{plan.ImagesLabel: plan.ImagesRun}}.ApplyTo(s.Labels)
+	}
+	s.Partition = root.Run.Partition
+	var sticky []string
+	s.Expose = nil
+	for _, p := range root.Run.Expose {
+		port := policy.Port{Number: p.Port, Proto: p.Proto, Public: p.Public}
+		s.Expose = append(s.Expose, port.String())
+		if p.Sticky {
+			sticky = append(sticky, policy.StickyEntry(port))
+		}
+	}
+	s.Expose = append(s.Expose, sticky...)
+	var gpus []string
+	for _, g := range root.Run.GPU {
+		gpus = append(gpus, fmt.Sprintf("%s:%d", g.Model, g.Count))
+	}
+	s.GPU = strings.Join(gpus, ",")
+}
+
+// change writes the settings into a spec, except the voters.
+func (w Settings) change(s *crdt.Spec) {
+	if w.Replicas > 0 {
+		s.Replicas = w.Replicas
+	}
+	s.Env, s.Labels = w.Env.ApplyTo(s.Env), w.Labels.ApplyTo(s.Labels)
+	if w.Region != nil {
+		s.Region = *w.Region
+	}
+	if !w.KeepSSHKeys {
+		s.SSHKeys = w.SSHKeys
+	}
+}
+
+// authorizedKeys returns the caller's SSH key, those of Config.SSHKeys, and more.
+func (c *Client) authorizedKeys(more []string) ([]string, error) {
+	key, err := c.Key()
+	if err == nil {
+		key, err = keystore.SSHKey(key)
+	}
+	if err != nil {
+		return nil, err
+	}
+	own, err := keystore.AuthorizedKey(key)
+	var always []string
+	if err == nil && c.cfg.SSHKeys != nil {
+		always, err = c.cfg.SSHKeys()
+	}
+	return joinKeys(own, slices.Concat(always, more)), err
+}
+
+// joinKeys returns own followed by the other keys, without duplicates.
+func joinKeys(own string, others []string) []string {
+	keys := []string{own}
+	for _, k := range others {
+		if !slices.Contains(keys, k) {
+			keys = append(keys, k)
+		}
+	}
+	return keys
+}
+
+// Update changes an instance's settings, and keeps its pack and its disks.
+func (c *Client) Update(ctx context.Context, i api.Instance, w Settings) (err error) {
+	if err := cmp.Or(w.check(i.Name), c.RequireOwner(i)); err != nil {
+		return err
+	}
+	if w.SSHKeys, err = c.authorizedKeys(w.SSHKeys); err != nil {
+		return err
+	}
+	var voters []stmt.Key
+	if w.Voters.isGiven() {
+		if voters, err = c.ChooseVoters(ctx, w.Voters, i.Spec.Partition, i.Name, i.Spec.Voters); err != nil {
+			return err
+		}
+	}
+	return c.Change(ctx, i, func(s *crdt.Spec) {
+		if w.change(s); voters != nil {
+			s.Voters = voters
+		}
+	})
+}

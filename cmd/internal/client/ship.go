@@ -1,0 +1,324 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// DefaultHold is how long a ship waits for the swarm to store its pack.
+const DefaultHold = 3 * time.Minute
+
+// ShipRequest says what to run. Only Pack or Draft is required.
+type ShipRequest struct {
+	Pack  cid.Cid      // in the store, or else in the swarm
+	Draft packer.Draft // used if Pack is undefined
+	// Overrides change the pack's settings. An update also keeps those of earlier ships, unless
+	// Reset is set. An existing pack without Overrides is shipped unchanged.
+	Overrides packer.Overrides
+	Reset     bool
+
+	Name     string // of the instance to create or update; "" means the pack's
+	Instance string // the ID of the instance to update; "" finds it by its name
+	New      bool   // fail with ErrNameTaken rather than update an instance
+	// Spec is the complete spec of a new instance, as from a backup. It implies New. The pack's
+	// settings do not change it, but Name, Settings and the pack's CID do. Without a Disk or
+	// Voters, it gets new ones.
+	Spec *crdt.Spec
+	// Swap changes only an instance's pack and disk.
+	Swap *Swap
+
+	Settings
+	Secrets []Secret
+	// AllVariables says that Secrets has all variables that the caller knows of, as from a file. A
+	// note names the instance's other variables.
+	AllVariables bool
+	Nodes        []stmt.Key // if set, only these nodes may run a new instance
+	// An update keeps the disks if the pack's files are the same. These two override that.
+	KeepDisk, NewDisk bool
+	InPlace           bool           // an update keeps the instance's phase and number of replicas
+	Hold              *time.Duration // for Ship; nil means DefaultHold
+}
+
+// Swap is a ship that fails with ErrOvertaken unless the instance still has a certain pack.
+type Swap struct {
+	From string // that pack
+	Disk string // the disk to run with; "" means the one that a ship would choose
+}
+
+// Check finds the mistakes that need neither the pack nor the swarm. PlanShip calls it too.
+func (r ShipRequest) Check() error {
+	switch {
+	case r.KeepDisk && r.NewDisk:
+		return usererr.Errorf(api.ExitUsage, "--keep-disk and --new-disk cannot be combined")
+	case r.Hold != nil && *r.Hold < 0:
+		return usererr.Errorf(api.ExitUsage, "--hold: %s is negative", *r.Hold)
+	}
+	if err := packer.CheckName(r.Name); err != nil {
+		return err
+	}
+	for _, s := range r.Secrets {
+		if err := CheckSecret(s.Name, s.Value, s.Env && !storerun.IsVariablesSecret(s.Name)); err != nil {
+			return err
+		}
+	}
+	return r.Settings.check(r.Name)
+}
+
+// ShipPlan is what a ship would change. Its fields are for reading.
+type ShipPlan struct {
+	Before, After crdt.Spec // Before.ID is "" for a new instance
+	Pack          cid.Cid
+	Root          *store.Root
+	ReplacesDisk  bool     // replicas that have data start with empty disks; the old ones are set aside
+	MixesFiles    bool     // a disk with data is kept under different files
+	Secrets       []string // the names of those that are set to a new value or removed
+	// Notices are the notes and warnings that the planning emitted.
+	Notices []progress.Event
+
+	request ShipRequest
+	change  func(*crdt.Spec)
+	had     []crdt.Secret
+	author  atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
+}
+
+// IsNew reports whether the plan creates an instance.
+func (p *ShipPlan) IsNew() bool { return p.Before.ID == "" }
+
+var (
+	// ErrStalePlan means that the instance has changed since the plan was made.
+	ErrStalePlan = errors.New("another command has changed it in the meantime")
+	// ErrNameTaken means that a ship must create an instance, but one of that name exists.
+	ErrNameTaken = errors.New("an instance of that name exists already")
+)
+
+// Shipment is the result of a ship.
+type Shipment struct {
+	ID   string    // of the instance; "" if nothing was signed
+	Plan *ShipPlan // as it was applied
+}
+
+// Ship plans and applies a request. It then serves the pack until enough nodes have it, and gives
+// the secrets to the nodes that claim the replicas. If that fails, it returns the Shipment and the
+// error. It does not wait for the app; see [Client.WaitReady].
+func (c *Client) Ship(ctx context.Context, r ShipRequest) (done Shipment, err error) {
+	err = c.WithStore(ctx, func(*store.Store) error {
+		p, err := c.PlanShip(ctx, r)
+		if err != nil {
+			return err
+		}
+		if done, err = c.ApplyOrReplan(ctx, p); err != nil {
+			return err
+		}
+		return c.Serve(ctx, done)
+	})
+	return done, err
+}
+
+// Serve is the part of Ship that follows Apply.
+func (c *Client) Serve(ctx context.Context, done Shipment) error {
+	r, hold := done.Plan.request, DefaultHold
+	if r.Hold != nil {
+		hold = *r.Hold
+	}
+	var delivery *SecretDelivery
+	if CountSecrets(r.Secrets) > 0 {
+		delivery = c.NewSecretDelivery()
+	}
+	return c.WithStore(ctx, func(*store.Store) error { return c.ServeUntilStored(ctx, done.Plan.Pack, done.ID, delivery, hold) })
+}
+
+// PlanShip works out what a request would change. It changes nothing in the swarm.
+func (c *Client) PlanShip(ctx context.Context, r ShipRequest) (*ShipPlan, error) {
+	if err := r.Check(); err != nil {
+		return nil, err
+	}
+	p, caller := &ShipPlan{request: r}, ctx
+	var mu sync.Mutex
+	ctx = progress.WithObserver(ctx, func(e progress.Event) {
+		if e.Type == progress.TypeNote || e.Type == progress.TypeWarning {
+			mu.Lock()
+			p.Notices = append(p.Notices, e)
+			mu.Unlock()
+		}
+		progress.Emit(caller, e)
+	})
+	if err := c.WithStore(ctx, func(s *store.Store) error { return c.fillPlan(ctx, s, p) }); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) error {
+	r := p.request
+	au, name, err := c.planPack(ctx, s, p)
+	if err != nil {
+		return err
+	}
+	p.author.Store(au)
+	packer.WarnCredentials(ctx, p.Root)
+	if r.Swap != nil && p.Before.Pack != r.Swap.From {
+		return ErrOvertaken
+	}
+	if r.SSHKeys, err = c.authorizedKeys(r.SSHKeys); err != nil {
+		return err
+	}
+	disk, err := c.chooseDisk(ctx, s, p.Before, p.Pack, p.Root, r)
+	if err != nil {
+		return err
+	}
+	p.Pack, p.ReplacesDisk, p.MixesFiles = disk.pack, disk.replaces, disk.mixesFiles
+	base := *cmp.Or(r.Spec, &p.Before)
+	voters, err := c.ChooseVoters(ctx, r.Voters, p.Root.Run.Partition, name, base.Voters)
+	if err != nil {
+		return err
+	}
+	if disk.note != "" && r.Swap == nil {
+		progress.Note(ctx, KindDisk, "%s", disk.note)
+	}
+	if disk.mixesFiles {
+		WarnMixed(ctx, name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")
+	}
+	restart, err := c.planSecrets(ctx, p, au)
+	if err != nil {
+		return err
+	}
+	p.change = func(s *crdt.Spec) {
+		switch {
+		case r.Swap != nil:
+			s.Pack = disk.pack.String()
+			s.NameDisk(cmp.Or(r.Swap.Disk, disk.name))
+			return
+		case r.Spec != nil:
+			*s = base
+			s.Pack = disk.pack.String()
+			r.Settings.change(s)
+		default:
+			r.release(s, disk.pack, p.Root, !p.IsNew())
+		}
+		if p.IsNew() {
+			s.Name, s.Operators = name, append(slices.Clone(s.Operators), r.Nodes...)
+		}
+		if restart {
+			s.Restart++
+		}
+		if s.Voters = voters; r.Spec == nil || r.Spec.Disk == "" {
+			disk.apply(s)
+		}
+	}
+	p.After = p.Before
+	p.change(&p.After)
+	return nil
+}
+
+// Apply sends a plan's pack to a node, and signs the plan. If the instance has changed since the
+// plan was made, it signs nothing, and the error wraps ErrStalePlan. The nodes may still need the
+// caller afterwards; see [Client.Serve].
+func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
+	if err := c.WithStore(ctx, func(*store.Store) error { return c.PushPack(ctx, p.Pack) }); err != nil {
+		return Shipment{}, err
+	}
+	au, err := c.confirmPlan(ctx, p)
+	if err != nil {
+		return Shipment{}, err
+	}
+	r, name, id := p.request, p.After.Name, p.Before.ID
+	var raws [][]byte
+	if p.IsNew() {
+		var spec crdt.Spec
+		p.change(&spec)
+		id, raws, err = au.Create(spec)
+	} else {
+		raws, err = au.Set(id, p.change)
+		progress.Note(ctx, KindShip, "updating %s (%s)", name, id)
+	}
+	if err != nil {
+		return Shipment{}, ExplainSignError("sign "+name, name, err)
+	}
+	secrets, err := c.SignSecrets(ctx, au, id, p.IsNew(), r.Secrets)
+	if err != nil {
+		return Shipment{}, ExplainSignError("sign the secrets of "+name, name, err)
+	}
+	if chosen := r.Swap != nil || r.Spec != nil || r.Replicas > 0 || p.Root.Run.Replicas > 0; !chosen && p.After.Replicas > 1 {
+		progress.Note(ctx, KindDisk, "%d replicas, each with its own disk; for an app that stores data, set REPLICAS 1", p.After.Replicas)
+	}
+	// Submit both together, so that no node has the change without its secrets for long. For a
+	// running instance the secrets go first, because the change may restart it to pick them up.
+	if p.IsNew() {
+		raws = append(raws, secrets...)
+	} else {
+		raws = append(secrets, raws...)
+	}
+	if len(raws) == 0 {
+		progress.Note(ctx, KindShip, "%s is already up to date", name)
+	} else if _, err := c.API().Submit(ctx, raws); err != nil {
+		return Shipment{}, err
+	}
+	progress.Note(ctx, KindShip, "shipped: %s", id)
+	return Shipment{ID: id, Plan: p}, nil
+}
+
+// maxReplans limits how often ApplyOrReplan follows the changes of others.
+const maxReplans = 5
+
+// ApplyOrReplan is Apply for a caller that has shown the plan to nobody. It plans again if the plan
+// is stale.
+func (c *Client) ApplyOrReplan(ctx context.Context, p *ShipPlan) (Shipment, error) {
+	for replans := 0; ; replans++ {
+		done, err := c.Apply(ctx, p)
+		if !errors.Is(err, ErrStalePlan) || replans == maxReplans {
+			return done, err
+		}
+		if p, err = c.PlanShip(ctx, p.request); err != nil {
+			return Shipment{}, err
+		}
+	}
+}
+
+// confirmPlan returns an Author for a plan that is still current. It downloads the owner's
+// statements again only if the instance seems to have changed, or if its secrets matter: they have
+// no generation.
+func (c *Client) confirmPlan(ctx context.Context, p *ShipPlan) (*crdt.Author, error) {
+	au, withSecrets := p.author.Swap(nil), !p.IsNew() && len(p.request.Secrets) > 0
+	if au != nil && !withSecrets {
+		if same, err := c.seemsUnchanged(ctx, au.Owner(), p); same || err != nil {
+			return au, err
+		}
+	}
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	now, err := findUpdateTarget(au.Instances(), p.Before.ID, p.After.Name)
+	if err != nil {
+		return nil, err
+	}
+	sameSecret := func(x, y crdt.Secret) bool { return x.Name == y.Name && x.Env == y.Env && x.Sum == y.Sum }
+	if now.ID != p.Before.ID || now.Generation != p.Before.Generation || withSecrets && !slices.EqualFunc(au.Secrets(now.ID), p.had, sameSecret) {
+		return nil, usererr.Errorf(api.ExitFailed, "%s was not shipped: %w", p.After.Name, ErrStalePlan).Hint("check it, and ship again: form status %s", p.After.Name)
+	}
+	return au, nil
+}
+
+func (c *Client) seemsUnchanged(ctx context.Context, owner stmt.Key, p *ShipPlan) (bool, error) {
+	mine, err := c.API().Instances(ctx, &owner)
+	if p.IsNew() {
+		return !slices.ContainsFunc(mine, func(i api.Instance) bool { return i.Name == p.After.Name }), err
+	}
+	return slices.ContainsFunc(mine, func(i api.Instance) bool { return i.ID == p.Before.ID && i.Generation == p.Before.Generation }), err
+}
