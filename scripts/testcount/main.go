@@ -3,7 +3,7 @@
 //
 //	testcount go FILE [ARGS...]      run go test -json ARGS..., and write the events to FILE
 //	testcount step FILE NAME CMD...  run any command as one test
-//	testcount sum FILE...            print the line; exit 1 if anything failed
+//	testcount sum FILE...            print the times, then the line; exit 1 if anything failed
 //
 // While a tier runs, testcount prints one line per package and the output of failed tests. A test
 // and each of its subtests count as one, as go test -v lists them. A package that does not build or
@@ -19,6 +19,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"time"
 )
@@ -61,8 +62,11 @@ type event struct {
 	Elapsed    float64 `json:",omitempty"`
 	Output     string  `json:",omitempty"`
 
-	FailedBuild string `json:",omitempty"`
+	FailedBuild string  `json:",omitempty"`
+	CPU         float64 `json:",omitempty"` // seconds; only for actionStep
 }
+
+func (e event) name() string { return strings.TrimSuffix(e.Package+" "+e.Test, " ") }
 
 func goTest(file string, args []string) error {
 	out, err := os.Create(file)
@@ -76,6 +80,7 @@ func goTest(file string, args []string) error {
 	if err != nil {
 		return err
 	}
+	start := time.Now()
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -86,6 +91,9 @@ func goTest(file string, args []string) error {
 		_, _ = io.Copy(out, stream)
 	}
 	waitErr := cmd.Wait()
+	if err := recordTime(out, "go test: "+strings.TrimSuffix(filepath.Base(file), ".json"), start, cmd); err != nil {
+		return err
+	}
 	switch {
 	case readErr != nil:
 		return readErr
@@ -114,7 +122,7 @@ func runStep(file, name string, command []string) error {
 		fmt.Printf("%s\n%s: %v\n", bytes.TrimRight(text, "\n"), name, runErr)
 	}
 	fmt.Printf("%s\t%s\t%.1fs\n", mark, name, time.Since(start).Seconds())
-	if err := recordResult(out, name, runErr == nil, string(text)); err != nil {
+	if err := errors.Join(recordResult(out, name, runErr == nil, string(text)), recordTime(out, name, start, cmd)); err != nil {
 		return err
 	}
 	if runErr != nil {
@@ -135,6 +143,15 @@ func recordResult(w io.Writer, name string, passed bool, output string) error {
 	)
 }
 
+// recordTime records how long a command ran, and the CPU time of the command and its children.
+func recordTime(w io.Writer, name string, start time.Time, cmd *exec.Cmd) error {
+	e := event{Time: time.Now(), Action: actionStep, Test: name, Elapsed: time.Since(start).Seconds()}
+	if p := cmd.ProcessState; p != nil { // nil if the command did not start
+		e.CPU = (p.UserTime() + p.SystemTime()).Seconds()
+	}
+	return json.NewEncoder(w).Encode(e)
+}
+
 func printSummary(w io.Writer, files []string) error {
 	c := newCounter(io.Discard)
 	for _, name := range files {
@@ -148,6 +165,7 @@ func printSummary(w io.Writer, files []string) error {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
+	c.times.print(w)
 	for _, name := range c.failures {
 		fmt.Fprintf(w, "failed: %s\n", name)
 	}
@@ -171,10 +189,11 @@ type resultCounter struct {
 	failures, skips         []string
 	output                  map[string]*strings.Builder // by package and test
 	failedIn                map[string]int              // by package
+	times                   timings
 }
 
 func newCounter(w io.Writer) *resultCounter {
-	return &resultCounter{w: w, output: map[string]*strings.Builder{}, failedIn: map[string]int{}}
+	return &resultCounter{w: w, output: map[string]*strings.Builder{}, failedIn: map[string]int{}, times: timings{parallel: map[string]bool{}}}
 }
 
 func (c *resultCounter) readEvents(r io.Reader) error {
@@ -200,7 +219,8 @@ func (c *resultCounter) readEvents(r io.Reader) error {
 }
 
 func (c *resultCounter) addEvent(e event) {
-	name := strings.TrimSuffix(e.Package+" "+e.Test, " ")
+	c.times.add(e)
+	name := e.name()
 	switch e.Action {
 	case "output", "build-output":
 		key := name

@@ -3,9 +3,12 @@ package main
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -29,9 +32,9 @@ func TestCountsARealRun(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	cmd := exec.Command("go", "test", "-json", "./...")
+	cmd := exec.Command("go", "test", "-json", "-vet=off", "-mod=mod", "./...")
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "GOFLAGS=-mod=mod", "GOWORK=off")
+	cmd.Env = append(os.Environ(), "GOWORK=off") // other GOFLAGS would compile the standard library again
 	stream, err := cmd.Output()
 	if exit := (*exec.ExitError)(nil); err != nil && !errors.As(err, &exit) {
 		t.Fatal(err)
@@ -70,8 +73,36 @@ func TestStepsCount(t *testing.T) {
 	if err := printSummary(&out, []string{file}); !errors.Is(err, errFailed) {
 		t.Errorf("sum: %v", err)
 	}
-	if want := "failed: check bad\n1 passed, 1 failed, 0 skipped\n"; out.String() != want {
-		t.Errorf("got %q, want %q", &out, want)
+	steps := regexp.MustCompile(`(?s)^.*steps:\n +[0-9.]+s  good \(\d+s of CPU\)\n +[0-9.]+s  bad \(\d+s of CPU\)\n`)
+	if want := "failed: check bad\n1 passed, 1 failed, 0 skipped\n"; steps.ReplaceAllString(out.String(), "") != want || !steps.Match(out.Bytes()) {
+		t.Errorf("got %q, want the times of both steps and then %q", &out, want)
+	}
+}
+
+func TestSummaryListsTheSlowest(t *testing.T) {
+	events := []event{
+		{Action: "pass", Package: "a", Test: "TestTable/in_turn", Elapsed: 80},
+		{Action: "pause", Package: "a", Test: "TestTable/parallel"},
+		{Action: "pass", Package: "a", Test: "TestTable/parallel", Elapsed: 70},
+		{Action: "fail", Package: "a", Test: "TestTable", Elapsed: 90},
+		{Action: "fail", Package: "a", Elapsed: 160},
+		{Action: "pass", Package: "b", Elapsed: 465},
+	}
+	want := "slowest tests:\n    90.0s  a TestTable\n    70.0s  a TestTable/parallel\n"
+	for n := 1; n <= 30; n++ {
+		events = append(events, event{Action: "pass", Package: "b", Test: fmt.Sprint("Test", n), Elapsed: float64(n)})
+	}
+	for n := 30; n > 12; n-- {
+		want += fmt.Sprintf("    %d.0s  b Test%[1]d\n", n)
+	}
+	want += "slowest packages:\n   465.0s  b\n   160.0s  a\nsteps:\n"
+	c := newCounter(io.Discard)
+	for _, e := range events {
+		c.addEvent(e)
+	}
+	var out strings.Builder
+	if c.times.print(&out); out.String() != want {
+		t.Errorf("got\n%swant\n%s", &out, want)
 	}
 }
 
