@@ -267,7 +267,12 @@ func TestHostileDescriptionsAreRefused(t *testing.T) {
 	net.join("node", node)
 	c := packOf(t, origin, "hello", randomBytes(80, 3<<20))
 	mustFetch(t, liar, c, "origin")
-	for n := range 7 { // root, signature, base, signature, interior nodes
+	blocks := 0 // root, signature, base, signature, interior nodes
+	_, err := liar.Source().Describe(t.Context(), c, func([]byte) error { blocks++; return nil })
+	if err != nil || blocks < 6 {
+		t.Fatalf("the description has %d blocks, want at least 6: %v", blocks, err)
+	}
+	for n := range blocks {
 		net.get("liar").describe = func(i int, data []byte) []byte {
 			if i == n {
 				data[len(data)-1] ^= 1
@@ -277,16 +282,16 @@ func TestHostileDescriptionsAreRefused(t *testing.T) {
 		fresh := openStore(t, t.TempDir())
 		net.join("fresh", fresh)
 		err := fresh.Fetch(t.Context(), c, FetchOptions{From: []peer.ID{"liar"}})
-		if n < 6 && !errors.Is(err, ErrCorrupt) {
+		if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("block %d changed: %v", n, err)
 		}
-		if n < 6 && net.leavesSent("liar") != 0 {
+		if net.leavesSent("liar") != 0 {
 			t.Errorf("block %d was corrupt, but leaves were still requested", n)
 		}
-		if n < 6 && net.broke["liar"] != n+1 {
+		if net.broke["liar"] != n+1 {
 			t.Errorf("block %d was corrupt: the lying peer has been reported %d times, want once per corrupt block", n, net.broke["liar"])
 		}
-		if infos, err := fresh.List(t.Context()); n < 6 && (err != nil || len(infos) != 0) {
+		if infos, err := fresh.List(t.Context()); err != nil || len(infos) != 0 {
 			t.Errorf("block %d changed: %v, %v", n, infos, err)
 		}
 	}

@@ -148,9 +148,12 @@ func TestLogsOfADeadHost(t *testing.T) {
 func (h *home) wantMessage(command string, code int, texts ...string) string {
 	h.t.Helper()
 	got, _, talk := h.form(strings.Fields(command)...)
+	if got != code {
+		h.t.Errorf("form %s: exit %d, want %d:\n%s", command, got, code, talk)
+	}
 	for _, text := range texts {
-		if got != code || !strings.Contains(talk, text) {
-			h.t.Errorf("form %s: exit %d; want %d and %q in:\n%s", command, got, code, text, talk)
+		if !strings.Contains(talk, text) {
+			h.t.Errorf("form %s: want %q in:\n%s", command, text, talk)
 		}
 	}
 	return talk

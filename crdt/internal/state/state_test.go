@@ -239,6 +239,21 @@ func TestMembership(t *testing.T) {
 		if _, err := s.Apply(w.disown("op", "n1"), testNow); !errors.Is(err, ErrNotMember) || len(s.currentIndex().items) != 0 {
 			t.Fatalf("%v, %d held", err, len(s.currentIndex().items))
 		}
+		if n := s.Pending(); n != 1 {
+			t.Fatalf("%d statements are pending, want the revocation", n)
+		}
+		for i := range maxPendingPerKey {
+			if _, err := s.Apply(w.disown(fmt.Sprint("op", i), "n1"), testNow); !errors.Is(err, ErrNotMember) {
+				t.Fatalf("revocation %d: %v, want ErrNotMember", i, err)
+			}
+		}
+		if n := s.Pending(); n != maxPendingDelegated {
+			t.Fatalf("%d revocations are pending, want the limit of %d", n, maxPendingDelegated)
+		}
+		applyAll(s, [][]byte{join})
+		if !s.View().Revoked(pub("n1")) || s.Pending() != 0 {
+			t.Fatalf("the node's admission did not apply its pending revocations; %d are still pending", s.Pending())
+		}
 	})
 	t.Run("wildcard", func(t *testing.T) {
 		s := w.state()

@@ -120,18 +120,19 @@ func TestStatusNamesTheQuota(t *testing.T) {
 	older := claimOf(1, 0, running, true)
 	older.SpecGeneration = 2
 	for _, tc := range []struct {
-		name   string
-		quota  stmt.Quota
-		claims []crdt.Claim
-		counts ReplicaCounts // wanted, ready, over quota
-		word   string
-		reason string
+		name    string
+		quota   stmt.Quota
+		claims  []crdt.Claim
+		counts  ReplicaCounts // wanted, ready, over quota
+		holders int           // of the pack: the nodes of replicas, and a spare unless all replicas are over the quota
+		word    string
+		reason  string
 	}{
-		{"all over", stmt.Quota{Memory: 1 << 20}, nil, ReplicaCounts{2, 0, 2}, Failure, "replica 0 is over its owner's quota: 1 MiB of memory allowed"},
-		{"one over", stmt.Quota{Replicas: 1}, []crdt.Claim{claimOf(1, 0, running, true)}, ReplicaCounts{2, 1, 1}, Success, "1 of 2 replicas ready: replica 1 is over its owner's quota: 1 replica allowed"},
-		{"one replica is fetching", stmt.Quota{CPUs: 1}, []crdt.Claim{claimOf(1, 0, crdt.ClaimFetching, false)}, ReplicaCounts{2, 0, 1}, Pending, "replica 0 is fetching"},
-		{"a change", stmt.Quota{Disk: 1 << 20}, []crdt.Claim{older}, ReplicaCounts{2, 1, 1}, Failure, "the change cannot be rolled out: replica 0 is over its owner's quota: 1 MiB of disk allowed"},
-		{"no bound", stmt.Quota{}, []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, ReplicaCounts{2, 2, 0}, Success, ""},
+		{"all over", stmt.Quota{Memory: 1 << 20}, nil, ReplicaCounts{2, 0, 2}, 0, Failure, "replica 0 is over its owner's quota: 1 MiB of memory allowed"},
+		{"one over", stmt.Quota{Replicas: 1}, []crdt.Claim{claimOf(1, 0, running, true)}, ReplicaCounts{2, 1, 1}, 2, Success, "1 of 2 replicas ready: replica 1 is over its owner's quota: 1 replica allowed"},
+		{"one replica is fetching", stmt.Quota{CPUs: 1}, []crdt.Claim{claimOf(1, 0, crdt.ClaimFetching, false)}, ReplicaCounts{2, 0, 1}, 2, Pending, "replica 0 is fetching"},
+		{"a change", stmt.Quota{Disk: 1 << 20}, []crdt.Claim{older}, ReplicaCounts{2, 1, 1}, 1, Failure, "the change cannot be rolled out: replica 0 is over its owner's quota: 1 MiB of disk allowed"},
+		{"no bound", stmt.Quota{}, []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, ReplicaCounts{2, 2, 0}, 3, Success, ""},
 	} {
 		w, s := world3()
 		w.Claims["web"] = tc.claims
@@ -143,8 +144,8 @@ func TestStatusNamesTheQuota(t *testing.T) {
 		if got := w.CountReplicas(); got != tc.counts {
 			t.Errorf("%s: counts %+v, want %+v", tc.name, got, tc.counts)
 		}
-		if got := w.WantedHolders("p1"); (got == 0) != (tc.name == "all over" || tc.name == "a change" && got == 0) {
-			t.Errorf("%s: WantedHolders wrongly returned %d", tc.name, got)
+		if got := w.WantedHolders("p1"); got != tc.holders {
+			t.Errorf("%s: WantedHolders returned %d, want %d", tc.name, got, tc.holders)
 		}
 	}
 }

@@ -33,11 +33,9 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 		{"the other replica moves", func(w *world) {
 			w.claim("three", crdt.Claim{Slot: 1, Generation: 2, MeshKey: encodeKey(meshKey("guest-three"))})
 		}, "laptop=laptop app/1=guest-three app/1=guest-two"},
-		{"the other node drops its claim and is revoked", func(w *world) {
-			w.signClaim("two", crdt.Claim{Slot: 1})
+		{"the other node drops its claim", func(w *world) {
 			check(w.t, w.node["two"].SetClaims(context.Background(), nil))
-			w.publishAll(w.node["two"].MeshStatements(pub("olga")), nil)
-			w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
+			w.publishAll(w.node["two"].Held(), nil)
 		}, "laptop=laptop"},
 		{"the other node is revoked", func(w *world) { w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true}) }, "laptop=laptop"},
 		{"the owner restricts the operators", func(w *world) {
