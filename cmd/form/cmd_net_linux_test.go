@@ -234,7 +234,7 @@ func TestNetConfigForStandardClients(t *testing.T) {
 }
 
 // newQuick prepares wg-quick with a configuration in a namespace, using WireGuard in user space.
-func newQuick(t *testing.T, ns *wgtest.Namespace, name, text string) (quick func(verb string)) {
+func newQuick(t *testing.T, ns *wgtest.Namespace, name, text string, env ...string) (quick func(verb string)) {
 	t.Helper()
 	dir := t.TempDir()
 	userspace := filepath.Join(dir, "wireguard-go")
@@ -246,7 +246,7 @@ func newQuick(t *testing.T, ns *wgtest.Namespace, name, text string) (quick func
 	return func(verb string) {
 		t.Helper()
 		cmd := ns.Command(t.Context(), "wg-quick", verb, conf)
-		cmd.Env = append(os.Environ(), "WG_QUICK_USERSPACE_IMPLEMENTATION="+userspace)
+		cmd.Env = append(append(os.Environ(), env...), "WG_QUICK_USERSPACE_IMPLEMENTATION="+userspace)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("wg-quick %s: %v\n%s\n%s", verb, err, out, text)
 		}

@@ -12,16 +12,20 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/tools/txtar"
+
+	"github.com/formthefog/formation/internal/testtier"
 )
 
-// appsAtOnce is how many applications are built and booted side by side.
-const appsAtOnce = 4
+// everydayApps run for every change. They use the features that no other test runs on real VMs.
+// make test-all also runs the other applications.
+var everydayApps = []string{"daemon", "full", "services", "volume", "writer"}
 
 // TestE2EApps runs real software as its users would. Each file in testdata/apps is a folder with a
 // Formfile, preceded by one step per line:
@@ -50,25 +54,28 @@ func TestE2EApps(t *testing.T) {
 		return
 	}
 	me := f.via(f.nodes[0])
-	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
+	me.setUp()
 	files, err := filepath.Glob(filepath.Join("testdata", "apps", "*.txtar"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no applications: %v", err)
 	}
-	places := make(chan struct{}, appsAtOnce)
-	t.Run("apps", func(t *testing.T) {
-		for _, file := range files {
-			t.Run(strings.TrimSuffix(filepath.Base(file), ".txtar"), func(t *testing.T) {
-				t.Parallel()
-				places <- struct{}{}
-				defer func() { <-places }()
-				mine := *f // report failures on this subtest
-				mine.t = t
-				runApp(t, mine.via(f.nodes[0]), file)
-			})
+	for _, name := range everydayApps {
+		if file := filepath.Join("testdata", "apps", name+".txtar"); !slices.Contains(files, file) {
+			t.Fatalf("%s is missing", file)
 		}
-	})
+	}
+	for _, file := range files {
+		name := strings.TrimSuffix(filepath.Base(file), ".txtar")
+		t.Run(name, func(t *testing.T) {
+			if !slices.Contains(everydayApps, name) {
+				testtier.NeedAll(t)
+			}
+			t.Parallel()
+			mine := *f // report failures on this subtest
+			mine.t = t
+			runApp(t, mine.via(f.nodes[0]), file)
+		})
+	}
 }
 
 // appStep is one line before the files.

@@ -48,6 +48,7 @@ volumes: {rows: }
 // TestE2ECompose: a web service finds its database by name. The rows survive a new web image,
 // and form down.
 func TestE2ECompose(t *testing.T) {
+	t.Parallel()
 	if !hasRealVMs(t) {
 		t.Skip("needs guests")
 	}
@@ -55,7 +56,7 @@ func TestE2ECompose(t *testing.T) {
 	f := newFleet(t, 1, "--mesh", "userspace")
 	u := f.as(f.nodes[0])
 	u.extra = append(u.extra, packer.MirrorsVariable+"=*="+serveShopImages(t))
-	u.must("kit", "init", "--yes")
+	u.must("kit", "init", "--yes", "--no-password")
 	u.must("base", "import", base)
 	dir := t.TempDir()
 	u.extra = append(u.extra, "COMPOSE_FILE="+filepath.Join(dir, "compose.yaml"))

@@ -29,8 +29,7 @@ func TestE2EDiskIsKept(t *testing.T) {
 	}
 	f := newFleet(t, 2)
 	me := f.via(f.nodes[0])
-	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
+	me.setUp()
 	dir := t.TempDir()
 	formfile := diskFormfile
 	write := func(name, text string) {

@@ -66,6 +66,7 @@ func TestE2EDocs(t *testing.T) {
 	commands, fixtures := doctest.Read(t, "../.."), readDocsFixtures(t)
 	for _, page := range slices.Sorted(maps.Keys(fixtures)) {
 		t.Run(filepath.Base(page), func(t *testing.T) {
+			t.Parallel()
 			hosts := map[string]*docsHost{"alpha": newDocsHost(t, "alpha", files, gateway), "beta": newDocsHost(t, "beta", files, gateway)}
 			wgtest.Link(hosts["alpha"].ns, "eth0", "192.168.77.1/24", hosts["beta"].ns, "eth0", "192.168.77.2/24")
 			for _, c := range slices.Concat(fixtures[page], commands) {
@@ -119,7 +120,7 @@ exec bash -o pipefail`
 
 func newDocsHost(t *testing.T, name, files string, gateway http.Handler) *docsHost {
 	const proxy = "127.0.0.1:3128"
-	h := &docsHost{t: t, ns: wgtest.NewNamespace(t, "docs-"+name), dir: imagetest.Must(os.MkdirTemp("", "form-docs-"))} // a socket's path must be short
+	h := &docsHost{t: t, ns: wgtest.NewNamespace(t, filepath.Base(t.Name())+"-"+name), dir: imagetest.Must(os.MkdirTemp("", "form-docs-"))} // a socket's path must be short
 	h.env = []string{"NAME=" + name, "HOME=" + h.dir, "PATH=" + requireEnv(t, "FORMATION_BIN") + ":" + os.Getenv("PATH"), "FILES=" + files,
 		"REPO=" + imagetest.Must(filepath.Abs("../..")), "http_proxy=http://" + proxy, "no_proxy=localhost", packer.MirrorsVariable + "=*=http://" + proxy}
 	var listener net.Listener

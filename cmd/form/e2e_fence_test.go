@@ -17,26 +17,31 @@ import (
 	"github.com/formthefog/formation/sim/proc"
 )
 
-// tickingROM is firmware that writes dots to the serial console for ever.
+// tickingROM is firmware that writes a dot to the serial console at each timer interrupt, 100 times
+// a second. It sleeps in between, and so leaves the CPU to other tests.
 func tickingROM() []byte {
 	rom := make([]byte, 64<<10)
 	copy(rom, []byte{
-		0xba, 0xf8, 0x03, // mov dx, COM1
-		0xb0, '.', //        mov al, '.'
-		0xee,             // out dx, al
-		0xbb, 0x20, 0x00, // mov bx, 32
-		0xb9, 0xff, 0xff, // mov cx, 65535
-		0x49, 0x75, 0xfd, // dec cx; jnz
-		0x4b, 0x75, 0xf7, // dec bx; jnz
-		0xeb, 0xec, //       jmp 0
+		0xcf,                               // 0: iret
+		0xc7, 0x06, 0x22, 0x00, 0x00, 0xf0, // 1: point interrupt 8 to f000:0
+		0xb0, 0x13, 0xe6, 0x20, //             initialise the interrupt controller:
+		0xb0, 0x08, 0xe6, 0x21, //             the timer is interrupt 8,
+		0xb0, 0x03, 0xe6, 0x21, //             which needs no acknowledgement
+		0xb0, 0x34, 0xe6, 0x43, //             start the timer,
+		0xb0, 0x2e, 0xe6, 0x40, 0xe6, 0x40, // with a period of 10 ms
+		0xba, 0xf8, 0x03, //                   mov dx, COM1
+		0xb0, '.', //                          mov al, '.'
+		0xfb,       //                         sti
+		0xee, 0xf4, //                         out dx, al; hlt
+		0xeb, 0xfc, //                         jmp to out
 	})
-	copy(rom[0xfff0:], []byte{0xe9, 0x0d, 0x00}) // jmp 0
+	copy(rom[0xfff0:], []byte{0xea, 0x01, 0x00, 0x00, 0xf0}) // jmp f000:1
 	return rom
 }
 
-// tickingQEMU puts a fake qemu-system-x86_64 first on PATH. It keeps the arguments that the shim
+// tickingQEMU returns a folder with a fake qemu-system-x86_64. It keeps the arguments that the shim
 // needs (monitor, console, -S) and runs tickingROM, which needs no boot.
-func tickingQEMU(t *testing.T) {
+func tickingQEMU(t *testing.T) string {
 	real, err := exec.LookPath("qemu-system-x86_64")
 	must(t, err)
 	dir, err := os.MkdirTemp("", "form-qemu-")
@@ -48,7 +53,7 @@ s=
 for a in "$@"; do [ "$a" = -S ] && s=-S; done
 case "$*" in
 *guest=template*) exit 1 ;;
-*-name\ guest=*) exec ` + real + ` -name guest=ticker -nodefaults -no-user-config -display none -machine q35 -accel tcg -m 16M -bios ` + rom + ` \
+*-name\ guest=*) exec ` + real + ` -name guest=ticker -nodefaults -no-user-config -display none -machine q35 -cpu qemu64,-apic -accel tcg -m 16M -bios ` + rom + ` \
 	-chardev socket,id=qmp,fd=3 -mon chardev=qmp,mode=control -chardev socket,id=console,fd=4 -serial chardev:console $s ;;
 *) exec ` + real + ` "$@" ;;
 esac
@@ -56,7 +61,7 @@ esac
 	err = errors.Join(os.Chmod(dir, 0o755), os.WriteFile(rom, tickingROM(), 0o644),
 		os.WriteFile(filepath.Join(dir, "qemu-system-x86_64"), []byte(script), 0o755))
 	must(t, err)
-	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	return dir
 }
 
 // tickWatch detects which nodes' VMs tick, from the console logs that their shims write.
@@ -161,14 +166,15 @@ func (m *member) signal(s syscall.Signal) {
 // consoles, not by status reports, and uses real shims and the default lease. It kills the holder's
 // formd, and then freezes and resumes the holder's whole host.
 func TestE2EFence(t *testing.T) {
+	t.Parallel()
 	if !hasRealVMs(t) {
 		return
 	}
-	tickingQEMU(t)
-	f := newFleet(t, 3, "--accel", "tcg", "--takeover-delay", "1s")
+	qemu, f := tickingQEMU(t), emptyFleet(t)
+	f.path = qemu + ":" + f.path
+	f.startNodes(3, "--accel", "tcg", "--takeover-delay", "1s")
 	me := f.via(f.nodes[0])
-	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
+	me.setUp()
 	app := t.TempDir()
 	form := "NAME ticker\nNOCOPY\nPARTITION fence\nREPLICAS 3\nMEM 256\nDISK 1\nENTRYPOINT [\"/bin/true\"]\n"
 	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte(form), 0o644))

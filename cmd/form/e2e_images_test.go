@@ -42,8 +42,7 @@ func TestE2EImages(t *testing.T) {
 	}
 	f := newFleet(t, 1)
 	me := f.as(f.nodes[0])
-	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
+	me.setUp()
 	expect := func(want string, args ...string) {
 		t.Helper()
 		if got := strings.TrimSpace(me.must(args...)); got != want {

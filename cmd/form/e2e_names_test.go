@@ -19,10 +19,11 @@ import (
 // TestE2ENames: a standard client with a configuration from form net config resolves names through
 // its owner's node, over the mesh. wg-quick accepts both values of --dns.
 func TestE2ENames(t *testing.T) {
+	t.Parallel()
 	far, near := wgtest.NewNamespace(t, "node"), wgtest.NewNamespace(t, "laptop")
 	wgtest.Link(far, "eth0", "10.9.0.1/24", near, "eth0", "10.9.0.2/24")
 	f := emptyFleet(t)
-	f.user().must("kit", "init", "--yes")
+	f.user().must("kit", "init", "--yes", "--no-password")
 	owner := strings.Fields(f.user().must("key", "show"))[2]
 	m := f.startIn(far, "--mesh", "userspace", "--vm-driver", "fake", "--operator", owner)
 	me := f.as(m)
@@ -36,7 +37,7 @@ func TestE2ENames(t *testing.T) {
 	})
 	key, err := stmt.ParseKey(m.peer)
 	must(t, err)
-	told := fakeResolvers(t)
+	resolvers, told := fakeResolvers(t)
 	for i, c := range []struct{ way, up, down string }{
 		{"mesh", "resolvectl dns IFACE SERVER\nresolvectl dnssec IFACE no\nresolvectl dnsovertls IFACE no\nresolvectl domain IFACE ~dev.formation.cloud\nresolvectl default-route IFACE false\n", ""},
 		{"all", "resolvconf -a IFACE -m 0 -x <nameserver SERVER> <search dev.formation.cloud>\n", "resolvconf -d IFACE -f\n"},
@@ -44,7 +45,7 @@ func TestE2ENames(t *testing.T) {
 		text := me.must("net", "config", "--device", "laptop-"+c.way, "--dns", c.way)
 		server := nodeAddress(t, text)
 		iface := fmt.Sprintf("fn%d%d", i, os.Getpid()%1_000_000)
-		quick := newQuick(t, near, iface, text)
+		quick := newQuick(t, near, iface, text, "PATH="+resolvers+":"+os.Getenv("PATH"))
 		fill := strings.NewReplacer("IFACE", iface, "SERVER", server).Replace
 		quick("up")
 		if got := told(); got != fill(c.up) {
@@ -68,17 +69,16 @@ func TestE2ENames(t *testing.T) {
 	}
 }
 
-// fakeResolvers puts a resolvectl and a resolvconf first on PATH that record their arguments. told
-// returns and clears the record.
-func fakeResolvers(t *testing.T) (told func() string) {
-	dir := t.TempDir()
+// fakeResolvers returns a folder with a resolvectl and a resolvconf that record their arguments.
+// told returns and clears the record.
+func fakeResolvers(t *testing.T) (dir string, told func() string) {
+	dir = t.TempDir()
 	calls := filepath.Join(dir, "calls")
 	for name, stdin := range map[string]string{"resolvectl": "", "resolvconf": "[ \"$1\" != -a ] || while read -r l; do in=\"$in <$l>\"; done\n"} {
 		script := fmt.Sprintf("#!/bin/sh\nin=\n%secho \"%s $*$in\" >>%s\n", stdin, name, calls)
 		must(t, os.WriteFile(filepath.Join(dir, name), []byte(script), 0o755))
 	}
-	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-	return func() string {
+	return dir, func() string {
 		b, err := os.ReadFile(calls)
 		if err == nil {
 			err = os.Remove(calls)

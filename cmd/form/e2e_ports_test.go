@@ -26,8 +26,7 @@ func TestE2EClosedPorts(t *testing.T) {
 	f := newFleet(t, 1)
 	node := f.nodes[0]
 	me := f.via(node)
-	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
+	me.setUp()
 	app := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte("NAME none\nNOCOPY\n"), 0o644))
 	me.must("ship", app, "--replicas", "1")

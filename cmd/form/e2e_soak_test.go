@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/sim/proc"
 	"github.com/formthefog/formation/sim/record"
 )
@@ -101,6 +102,7 @@ func (r *procRun) end() error {
 // run is killed and one is interrupted. Only the killed run may leave anything behind, and the next
 // run must remove it.
 func TestE2ESoak(t *testing.T) {
+	testtier.NeedAll(t)
 	requireRoot(t)
 	before := hostState(t)
 	killed := startProc(t, "soak")

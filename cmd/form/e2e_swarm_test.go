@@ -33,6 +33,7 @@ type fleet struct {
 	dir    string
 	ticket string
 	env    []string // of form
+	path   string   // PATH of formd
 	nodes  []*member
 }
 
@@ -60,7 +61,10 @@ func requireEnv(t *testing.T, name string) string {
 
 // newFleet starts n nodes with these flags. FORMATION_DRIVER=fake runs the test without VMs.
 func newFleet(t *testing.T, n int, flags ...string) *fleet {
-	f := emptyFleet(t)
+	return emptyFleet(t).startNodes(n, flags...)
+}
+
+func (f *fleet) startNodes(n int, flags ...string) *fleet {
 	f.start(append([]string{"--accept", "any"}, flags...)...)
 	f.ticket = strings.TrimSpace(f.as(f.nodes[0]).must("net", "invite"))
 	for range n - 1 {
@@ -75,7 +79,7 @@ func emptyFleet(t *testing.T) *fleet {
 		err = os.Chmod(dir, 0o711) // an unprivileged user has a home inside
 	}
 	must(t, err)
-	f := &fleet{t: t, bin: requireEnv(t, "FORMATION_BIN"), dir: dir}
+	f := &fleet{t: t, bin: requireEnv(t, "FORMATION_BIN"), dir: dir, path: os.Getenv("PATH")}
 	for _, kv := range os.Environ() {
 		if !strings.HasPrefix(kv, "FORM_") && !strings.HasPrefix(kv, "XDG_") && !strings.HasPrefix(kv, "HOME=") {
 			f.env = append(f.env, kv)
@@ -125,6 +129,7 @@ func (m *member) run() {
 	if m.ns != nil { // ip execs its command, so the process is formd
 		m.cmd = m.ns.Command(context.Background(), argv...)
 	}
+	m.cmd.Env = append(os.Environ(), "PATH="+m.f.path)
 	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	log, err := os.OpenFile(filepath.Join(m.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -347,6 +352,14 @@ func (u user) must(args ...string) string {
 		u.f.t.Fatalf("form %s: exit %d\n%s%s", strings.Join(args, " "), code, out, talk)
 	}
 	return out
+}
+
+// setUp creates the user's kit and imports the base. The key has no password, because every command
+// would spend most of its time on decrypting it.
+func (u user) setUp() {
+	u.f.t.Helper()
+	u.must("kit", "init", "--yes", "--no-password", "--ticket", u.f.ticket)
+	u.must("base", "import", requireEnv(u.f.t, "FORMATION_BASE"))
 }
 
 func lastLine(s string) string {
