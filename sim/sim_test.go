@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/scenario"
 )
@@ -39,10 +40,16 @@ func expand(t *testing.T, s *scenario.Scenario, nodes int, seed uint64) *scenari
 // repeatedScenarios run twice even in a short test. Together they have every kind of event.
 var repeatedScenarios = []string{"byzantine", "chaos", "node-dies"}
 
+// slowScenarios together take more CPU than all others.
+var slowScenarios = []string{"chaos", "churn-threefold", "disk-full", "half-out-of-sight", "rolling-partition"}
+
 // Every scenario runs, keeps its invariants, and repeats itself.
 func TestScenarios(t *testing.T) {
 	for _, s := range Library() {
 		t.Run(s.Name, func(t *testing.T) {
+			if !long && slices.Contains(slowScenarios, s.Name) {
+				testtier.NeedSlow(t)
+			}
 			t.Parallel()
 			for seed := range seeds() {
 				p := expand(t, s, 0, seed)
@@ -79,6 +86,7 @@ func TestShippedContractsAreKept(t *testing.T) {
 
 // These seeds once exposed a bug in the code or in the model.
 func TestSeedsThatBroke(t *testing.T) {
+	testtier.NeedSlow(t)
 	for _, c := range []struct {
 		scenario string
 		seed     uint64
@@ -149,7 +157,9 @@ var mutants = []mutation{
 }
 
 // Each mutant breaks its invariant within a hundred seeds, and the run shrinks to a few faults.
+// Shrinking repeats a run many times, so only make test-all shrinks more than one scenario's runs.
 func TestMutantsAreNoticed(t *testing.T) {
+	testtier.NeedSlow(t)
 	for _, c := range mutants {
 		t.Run(string(c.mutant)+"/"+string(c.breaks), func(t *testing.T) {
 			t.Parallel()
@@ -159,6 +169,9 @@ func TestMutantsAreNoticed(t *testing.T) {
 				p := expand(t, s, 0, seed)
 				if !runUntil(t.Context(), p, c.mutant, c.breaks).Broke(c.breaks) {
 					continue
+				}
+				if !testtier.All() && c.scenario != "node-dies" {
+					return
 				}
 				r := Shrink(t.Context(), p, c.mutant, c.breaks, shrinkRuns)
 				if r == nil || len(r.Only) > few {

@@ -22,6 +22,7 @@ import (
 	"github.com/multiformats/go-multihash"
 	"github.com/u-root/u-root/pkg/cpio"
 
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/store"
 )
 
@@ -309,9 +310,7 @@ func (f *fakeStore) PutBase(_ context.Context, b store.Base, _ ed25519.PrivateKe
 
 // The test builds twice from the real archive, to check the package's guarantee.
 func TestTwoBuildsAreOne(t *testing.T) {
-	if os.Getenv("FORMATION_SLOW") == "" {
-		t.Skip("set FORMATION_SLOW=1 to run this test: it bootstraps twice from the network and takes minutes")
-	}
+	testtier.NeedAll(t) // it bootstraps twice from the network, and takes minutes
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	var bases [2]store.Base
 	for i := range bases {

@@ -3,19 +3,20 @@ package exchange
 import (
 	"bytes"
 	"context"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 // transfers returns the number of transfers, and the count and size of their blocks. The libraries'
 // defaults lose blocks beyond about 75 streams or 1,024 wants. The quick tier just exceeds both.
-// The slow tier, without the race detector, runs twenty transfers of 64 KiB blocks.
+// make test-all, without the race detector, runs twenty transfers of 64 KiB blocks.
 func transfers() (rounds, count, size int) {
-	if os.Getenv("FORMATION_SLOW") != "" && !raced {
+	if testtier.All() && !raced {
 		return 20, 4200, 64 << 10
 	}
 	return 1, 1200, 16 << 10

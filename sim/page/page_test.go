@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/sim/record"
 )
 
@@ -145,6 +146,7 @@ func stateAt(r *record.Recording, us record.Micros) map[string]string {
 
 // At each time, a browser shows what the recording has, without errors.
 func TestInABrowser(t *testing.T) {
+	testtier.NeedSlow(t)
 	browser, err := exec.LookPath("chromium")
 	if err != nil {
 		t.Skip("no chromium: scripts/setup.sh test")

@@ -17,17 +17,18 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testtier"
 )
 
-// TestMain lowers rapid's number of cases, because a thousand take ten minutes under -race on two
-// busy cores. FORMATION_SLOW=1 or -rapid.checks raise it.
+// TestMain lowers rapid's number of cases, because each one signs and merges a long history.
+// make test and -rapid.checks raise it.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	asked := false
 	flag.Visit(func(f *flag.Flag) { asked = asked || f.Name == "rapid.checks" })
 	if !asked {
 		n := "20"
-		if os.Getenv("FORMATION_SLOW") == "1" {
+		if testtier.Slow() {
 			n = "60"
 		}
 		if err := flag.Set("rapid.checks", n); err != nil {
