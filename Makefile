@@ -18,7 +18,7 @@ GOBUILD := GOMAXPROCS=1 $(GOBUILD) -p $(shell nproc) -tags netgo,osusergo '-gcfl
 	-ldflags "-s -w -X main.version=$(VERSION)"
 endif
 
-.PHONY: help build guest assemble deb setup up down demo fresh test check e2e fuzz sim sim-vm soak bench clean
+.PHONY: help build guest assemble deb setup up down demo fresh test test-all check e2e fuzz sim sim-vm soak bench clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1	\2/p' $(MAKEFILE_LIST)
@@ -55,10 +55,13 @@ fresh: ## run both README commands on a bare Debian root, also as a user and fro
 	@scripts/fresh.sh --user "make demo"
 	@scripts/fresh.sh --deb
 
-test: ## run every test tier that fits in CI
+test: ## run make check, the slow tests and the end-to-end tests, as CI does
 	@scripts/test.sh
 
-check: ## check format, vet, staticcheck, architecture and go.mod; run unit tests with -race
+test-all: ## run make test and the tests that only a release needs
+	@FORMATION_ALL=1 scripts/test.sh
+
+check: ## check format, vet, staticcheck, architecture and go.mod; run the quick tests
 	@scripts/check.sh
 
 e2e: ## run the end-to-end tests on real VMs

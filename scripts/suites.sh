@@ -1,0 +1,85 @@
+# The parts of make check and make test. scripts/check.sh and scripts/test.sh source this file.
+# shellcheck shell=bash
+
+# A program that was built with -race would sleep for a second when it exits.
+export GORACE="atexit_sleep_ms=0 ${GORACE:-}"
+count=$CACHE/bin/testcount
+failed=0
+
+# These packages run without -race. They use one goroutine, so -race would only slow them down;
+# sim/live takes ten times as long with it. None of their tests waits for the real clock.
+computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt/(internal/state|lease|live|place|place/plan|stmt)|cmd/internal/keystore|scripts/(archtest|vet))$'
+
+# start_counting DIR empties the folder for the results.
+start_counting() {
+	events=$1
+	rm -rf "$events"
+	mkdir -p "$events"
+	go build -o "$count" ./scripts/testcount
+}
+
+# finish_counting waits for the background job, prints the summary and exits.
+finish_counting() {
+	[ -z "${computing_job:-}" ] || wait "$computing_job" || failed=1
+	"$count" sum "$events"/*.json || failed=1
+	exit $failed
+}
+
+# step NAME COMMAND... runs a command as one test.
+step() { "$count" step "$events/steps.json" "$@" || failed=1; }
+
+# run_tests NAME ARGS... runs go test. Its own vet would repeat a part of check_source.
+run_tests() { "$count" go "$events/$1.json" -vet=off "${@:2}" || failed=1; }
+
+# start_computing_tests runs them in the background with the lowest priority. They use the CPU while
+# other tests wait, and do not make those miss a deadline.
+start_computing_tests() {
+	local packages
+	mapfile -t packages < <(go list ./... | grep -E "$computing")
+	(
+		trap - INT # a background job would ignore Ctrl-C
+		renice -n 19 -p "$BASHPID" >/dev/null
+		GOGC=400 run_tests computing -timeout 90m "${packages[@]}"
+		# One short run of sim/live still finds races in the code that drives its hosts.
+		run_tests hosts -race -timeout 30m -run '^TestPlayReportsViolations$' ./sim/live
+		exit $failed
+	) &
+	computing_job=$!
+}
+
+unformatted() {
+	local files
+	files=$(find . -path './.?*' -prune -o -name node_modules -prune -o -name '*.go' -print | xargs gofmt -l)
+	[ -z "$files" ] || {
+		echo "gofmt -w these:"
+		echo "$files"
+		return 1
+	}
+}
+export -f unformatted
+
+check_source() {
+	local goversion staticcheck
+	# staticcheck must be built by the Go that go.mod names, or it cannot read its export data.
+	goversion=$(go env GOVERSION)
+	staticcheck=$CACHE/bin/staticcheck-0.8.2-$goversion
+	if [ ! -x "$staticcheck" ]; then
+		say "check: building staticcheck (once)"
+		GOTOOLCHAIN=$goversion GOBIN=$CACHE/bin go install honnef.co/go/tools/cmd/staticcheck@v0.8.2
+		mv "$CACHE/bin/staticcheck" "$staticcheck"
+	fi
+	go build -o "$CACHE/bin/vet" ./scripts/vet
+
+	step gofmt bash -euo pipefail -c unformatted
+	step tidy go mod tidy -diff
+	step vet go vet -tags e2e -vettool="$CACHE/bin/vet" ./...
+	step staticcheck "$staticcheck" -tags e2e ./...
+}
+
+# run_unit_tests runs all other packages. Only tests that mostly wait call t.Parallel, so four of
+# them fit on two cores.
+run_unit_tests() {
+	local packages
+	mapfile -t packages < <(go list ./... | grep -Ev "$computing")
+	run_tests unit -race -parallel 4 -timeout 20m "${packages[@]}"
+}

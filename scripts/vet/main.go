@@ -1,0 +1,21 @@
+// Command vet has the checks of go vet, and the check typednil. One tool for both lets go vet read
+// the dependencies only once:
+//
+//	go vet -vettool=.cache/bin/vet ./...
+//
+// typednil finds nil pointers that are converted to interfaces, which are then not nil:
+//
+//	func open() (net.Conn, error) {
+//		return openShim() // returns (*lineConn, error)
+//	}
+//
+// When openShim fails, the caller of open gets a non-nil net.Conn that panics when it is closed.
+// Go's compiler, vet and staticcheck accept this.
+package main
+
+import (
+	"golang.org/x/tools/go/analysis/suite/vet"
+	"golang.org/x/tools/go/analysis/unitchecker"
+)
+
+func main() { unitchecker.Main(append(vet.Suite, analyzer)...) }
