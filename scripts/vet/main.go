@@ -14,8 +14,15 @@
 package main
 
 import (
+	"slices"
+
+	"golang.org/x/tools/go/analysis"
 	"golang.org/x/tools/go/analysis/suite/vet"
 	"golang.org/x/tools/go/analysis/unitchecker"
 )
 
-func main() { unitchecker.Main(append(vet.Suite, analyzer)...) }
+func main() {
+	// The suite is newer than Go's own vet, which does not have scannererr.
+	checks := slices.DeleteFunc(vet.Suite, func(a *analysis.Analyzer) bool { return a.Name == "scannererr" })
+	unitchecker.Main(append(checks, analyzer)...)
+}
