@@ -416,17 +416,17 @@ func (s *shim) makeCgroup() *cgroup {
 func showsKernelPanic(console string) bool { return strings.Contains(console, "Kernel panic") }
 
 func exitReason(m *qemuProcess, exit error, console string) error {
-	switch reason := m.shutdownReason(); {
+	switch shutdown := m.shutdownReason(); {
 	case m.killReason() != "":
 		return errors.New(m.killReason())
 	case showsKernelPanic(console):
 		return codes.KernelPanic.Wrap(errors.New(endedPanic + ": " + lastLine(console, "Kernel panic")))
-	case reason == "guest-shutdown":
+	case shutdown == "guest-shutdown":
 		if line := lastLine(console, "level=ERROR"); line != "" {
 			return codes.PoweredOff.Wrap(errors.New(endedPowerOff + ": " + line))
 		}
 		return codes.PoweredOff.Wrap(errors.New(endedPowerOff))
-	case reason == "guest-reset":
+	case shutdown == "guest-reset":
 		return codes.PoweredOff.Wrap(errors.New(endedReset + ": " + lastLine(console, "")))
 	case exit == nil:
 		return codes.QEMUEnded.Wrap(errors.New(endedQEMU))

@@ -110,7 +110,7 @@ func (a *app) replicaPack(ctx context.Context, c *client.Client, i api.Instance,
 	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
 		pack = cmp.Or(r.Pack, i.Pack) // older nodes report no disks
 		disks, err := c.DisksOn(ctx, r.Node, i.ID)
-		if err != nil && !strings.Contains(err.Error(), "no such endpoint") {
+		if err != nil && !errors.Is(err, client.ErrOutdated) {
 			return err
 		}
 		for _, d := range disks {

@@ -168,6 +168,14 @@ const hostTimeout = 5 * time.Second
 func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history.PastEvent, error) {
 	var out []history.PastEvent
 	for i, s := range p.sources {
+		if i == 0 {
+			if has, err := s.Supports(ctx, plan.FeatureHistory); err != nil {
+				return nil, err
+			} else if !has {
+				return nil, usererr.Errorf(api.ExitNotFound, "this node runs an older version of formd, which keeps no history").
+					Hint("upgrade formd; to follow new events until then: form manage events")
+			}
+		}
 		err := s.History(ctx, o, func(e history.PastEvent) error {
 			if p.deleted == "" || e.Name == p.deleted || e.Instance == p.deleted {
 				out = append(out, e)
@@ -178,9 +186,6 @@ func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history
 		case err == nil:
 		case i > 0:
 			p.a.p.Note("could not read a node's history: %v", err)
-		case client.ExitCode(err) == api.ExitNotFound:
-			return nil, usererr.Errorf(api.ExitNotFound, "this node runs an older version of formd, which keeps no history").
-				Hint("upgrade formd; to follow new events until then: form manage events")
 		default:
 			return nil, err
 		}

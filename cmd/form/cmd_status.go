@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 type statusOptions struct{ watch bool }
@@ -115,15 +116,16 @@ func (a *app) findForStatus(ctx context.Context, c *client.Client, arg string) (
 // and an object for a named instance.
 func (a *app) printStatus(list []api.Instance, ofPack bool) error {
 	type status struct {
-		ID     string `json:"id"`
-		Name   string `json:"name"`
-		Pack   string `json:"pack"`
-		Status string `json:"status"`
-		Reason string `json:"reason"`
+		ID     string     `json:"id"`
+		Name   string     `json:"name"`
+		Pack   string     `json:"pack"`
+		Status string     `json:"status"`
+		Reason string     `json:"reason"`
+		Code   codes.Code `json:"code"`
 	}
 	out := make([]status, 0, len(list))
 	for _, i := range list {
-		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason})
+		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code})
 	}
 	var v any = out
 	if !ofPack {

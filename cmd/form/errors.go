@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/spell"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -67,10 +68,9 @@ func (a *app) defaultHint(code int) string {
 	return "run form doctor to look for the cause, or add --debug for details"
 }
 
-// refusedHints returns the hints for a refused connection. It matches on phrases in the peer's
-// reason, so every version of formd must keep them.
+// refusedHints returns the hints for a refused connection.
 func (a *app) refusedHints(r *p2p.RefusedError) []string {
-	if !r.ByPeer || strings.Contains(r.Reason, "form member add") || strings.Contains(r.Reason, "form key device add") { // the reason has its own hint
+	if !r.ByPeer || r.Code == codes.OwnerRemoved || r.Code == codes.NotDevice { // the reason has its own hint
 		return nil
 	}
 	wanted := "a private network needs its ticket: pass --ticket, set FORM_TICKET, or store it with form kit init --ticket"
@@ -83,7 +83,7 @@ func (a *app) refusedHints(r *p2p.RefusedError) []string {
 		}
 	}
 	hints := []string{wanted, "to get a ticket, run this on a node that has the root key: form net invite --role owner"}
-	if kitErr == nil && c.Owner != "" && strings.Contains(r.Reason, "a ticket admits it") {
+	if kitErr == nil && c.Owner != "" && r.Code == codes.OwnerUnknown {
 		hints = append(hints, "or add your key on that node, without a ticket: form member add "+c.Owner)
 	}
 	return hints

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/ed25519"
+	"fmt"
 	"net"
 	"net/http"
 	"os"
@@ -48,12 +49,13 @@ type node struct {
 	api.Placement
 	api.Host
 	api.Guests
-	t      *testing.T
-	state  *crdt.Replica
-	dir    string
-	addrs  []string
-	status atomic.Value // of every instance, as if probes had changed it
-	old    atomic.Bool  // it has no stream of status events
+	t           *testing.T
+	state       *crdt.Replica
+	dir         string
+	addrs       []string
+	status      atomic.Value // of every instance, as if probes had changed it
+	old         atomic.Bool  // it has no stream of status events
+	featureless atomic.Bool  // it describes itself as the first version does
 
 	mu      sync.Mutex
 	paths   []string             // of the requests so far
@@ -107,6 +109,10 @@ func (n *node) serve(l net.Listener, caller api.Caller) {
 			}
 		}
 		n.mu.Unlock()
+		if r.URL.Path == "/v1/node" && n.featureless.Load() {
+			fmt.Fprint(w, `{"node": {"labels": {}}}`)
+			return
+		}
 		handler.ServeHTTP(w, r.WithContext(ctx))
 	})}
 	go func() { _ = server.Serve(l) }() // ends with Close

@@ -3,8 +3,8 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -48,8 +49,7 @@ type DiskSurvey struct {
 }
 
 // SurveyDisks asks the nodes that run a replica for their disks. With everywhere, it also asks
-// other live nodes, which may have run one before. Older versions of formd answer "no such
-// endpoint".
+// other live nodes, which may have run one before.
 func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere bool, limit time.Duration) (DiskSurvey, error) {
 	var nodes []stmt.Key
 	for _, r := range i.Replicas {
@@ -80,7 +80,7 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
-			case err != nil && strings.Contains(err.Error(), "no such endpoint"):
+			case errors.Is(err, ErrOutdated):
 				out.Outdated = append(out.Outdated, n)
 			case err != nil:
 				out.Silent = append(out.Silent, n)
@@ -100,9 +100,9 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 	return out, ctx.Err()
 }
 
-// DisksOn lists an instance's disks on one node.
+// DisksOn lists an instance's disks on one node. It returns ErrOutdated if the node cannot.
 func (c *Client) DisksOn(ctx context.Context, node stmt.Key, instance string) ([]api.Disk, error) {
-	n, err := c.APIOf(ctx, node)
+	n, err := c.APIWith(ctx, node, plan.FeatureDisks)
 	if err != nil {
 		return nil, err
 	}
