@@ -124,7 +124,7 @@ func (a *app) writeBackup(ctx context.Context, c *client.Client, s *store.Store,
 	// The checkpoint is kept, so that the next backup copies only the changes. The random suffix
 	// separates two backups that start in the same second.
 	name := backupPrefix + m.Made.Format("20060102-150405") + "-" + strings.ToLower(rand.Text()[:4])
-	if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form backup"}); err != nil {
+	if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form backup"}); err != nil {
 		return err
 	}
 	var size, fileSize int64
@@ -230,7 +230,7 @@ func (a *app) dropBackups(ctx context.Context, c *client.Client, i api.Instance,
 		if d.Name == keep || d.Since != nil && time.Since(*d.Since) < backupReadDelay {
 			continue
 		}
-		if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name}); err != nil {
+		if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name}); err != nil {
 			return err
 		}
 	}

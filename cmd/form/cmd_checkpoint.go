@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -38,7 +37,7 @@ A checkpoint is lost if its node's disk is lost. To get a file, use form backup.
 			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))
 			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *client.Client, i api.Instance, slots []api.Replica) error {
 				for _, r := range slots {
-					if err := a.requestCheckpoint(cmd.Context(), c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form checkpoint create"}); err != nil {
+					if err := c.RequestCheckpoint(cmd.Context(), i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form checkpoint create"}); err != nil {
 						return err
 					}
 				}
@@ -65,7 +64,7 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 				return a.p.PrintResult(append([]client.NodeDisk{}, list...), func(w io.Writer) {
 					rows := [][]string{}
 					for _, d := range list {
-						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), formatTime(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), d.Reason})
+						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), phrase.Time(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), d.Reason})
 					}
 					cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "WHY"}, rows)
 				})
@@ -126,35 +125,12 @@ func (a *app) withVolumeReplicas(ctx context.Context, arg string, stopped bool, 
 	})
 }
 
-// requestCheckpoint sends req to a replica's node. It matches on phrases in formd's errors, so
-// every version of formd must keep them.
-func (a *app) requestCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, req api.CheckpointRequest) error {
-	node, err := c.APIOf(ctx, r.Node)
-	if err == nil {
-		req.Slot = r.Slot
-		err = node.Checkpoint(ctx, i.ID, req)
-	}
-	switch {
-	case err == nil:
-		return nil
-	case r.Live == "dead" && (client.ExitCode(err) == api.ExitTimeout || client.ExitCode(err) == api.ExitUnreachable):
-		return c.ExplainSilentNode(ctx, i, r, err)
-	case strings.Contains(err.Error(), "QEMU is gone"), strings.Contains(err.Error(), "it ended meanwhile"):
-		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped while its volumes were being copied", i.Name, r.Slot).
-			Hint("run the command again; to see why the VM stopped: form events %s", i.Name)
-	case strings.Contains(err.Error(), "no such endpoint"):
-		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", a.nodeName(r.Node)).Hint("upgrade formd on that node")
-	}
-	return usererr.Errorf(client.ExitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, a.nodeName(r.Node), err).
-		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
-}
-
 // requestCheckpoints sends req for each replica, and returns the replicas that have the checkpoint.
 // It fails if none has it.
 func (a *app) requestCheckpoints(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, req api.CheckpointRequest) (done []api.Replica, err error) {
 	var missing error
 	for _, r := range slots {
-		switch err := a.requestCheckpoint(ctx, c, i, r, req); {
+		switch err := c.RequestCheckpoint(ctx, i, r, req); {
 		case err == nil:
 			done = append(done, r)
 		case client.ExitCode(err) == api.ExitNotFound:

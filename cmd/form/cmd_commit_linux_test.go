@@ -10,6 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/store"
 )
@@ -20,7 +21,7 @@ func skipUnlessCanCommit(t *testing.T) {
 	}
 }
 
-func (h *dataHome) history() (steps []historyEntry) {
+func (h *dataHome) history() (steps []client.HistoryEntry) {
 	must(h.t, json.Unmarshal([]byte(h.succeeds("manage", "history", "web", "--json")), &steps))
 	return steps
 }

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"io"
 	"strconv"
 
@@ -26,10 +28,7 @@ restores that pack too.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				if err := c.RequireOwner(i); err != nil {
-					return err
-				}
-				disks, err := c.SurveyDisks(cmd.Context(), i, true, client.SurveyTimeout)
+				disks, err := c.Disks(cmd.Context(), i)
 				if err != nil {
 					return err
 				}
@@ -47,7 +46,51 @@ func (a *app) writeDisks(w io.Writer, disks []client.NodeDisk) {
 		if d.Used > 0 {
 			used = phrase.Bytes(d.Used)
 		}
-		rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), d.State, phrase.Bytes(d.Bytes), used, phrase.ShortCID(d.Pack), a.nodeName(d.Node), formatTime(d.Since), formatTime(d.Until), d.Reason})
+		rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), d.State, phrase.Bytes(d.Bytes), used, phrase.ShortCID(d.Pack), a.nodeName(d.Node), phrase.Time(d.Since), phrase.Time(d.Until), d.Reason})
 	}
 	cli.Table(w, []string{"DISK", "REPLICA", "STATE", "SIZE", "USED", "PACK", "NODE", "SINCE", "UNTIL", "REASON"}, rows)
+}
+
+func newManageDiskRestoreCommand(a *app) *cobra.Command {
+	var r client.DiskRestoreRequest
+	var wait waitFlag
+	c := &cobra.Command{
+		Use: "restore INSTANCE [DISK]", Short: "restore a disk that was set aside, with its pack",
+		Long: `Reboots the replicas of an instance with a disk that was set aside: DISK, or else the
+latest. The instance also returns to the pack that ran on that disk, and to the pack's
+settings. The current disk is set aside in turn, so nothing is lost.
+
+--keep-pack restores only the disk, under the current pack. Files that the replicas changed
+then come from the disk, and all others from the pack. If the pack contains a database's
+initial data, the database may end up with a mix of both.`,
+		Example: `  form manage disk restore web
+  form manage disk restore web k2x7qm4dpa --wait`,
+		Args: argsBetween(1, 2, "an INSTANCE and at most one DISK"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := wait.check(); err != nil {
+				return err
+			}
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				r.Instance, r.Disk, r.Wait, r.All = i, argOr(args, 1, ""), wait != "", wait == waitAll
+				done, err := c.RestoreDisk(cmd.Context(), r)
+				return a.answerReverted(cmd.Context(), c, i, done, r.Wait, err)
+			})
+		},
+	}
+	c.Flags().BoolVar(&r.KeepPack, "keep-pack", false, "keep the current pack and restore only the disk")
+	wait.addFlag(c.Flags())
+	return c
+}
+
+// answerReverted prints a change that was signed, also if the wait for it has failed with err.
+func (a *app) answerReverted(ctx context.Context, c *client.Client, i api.Instance, done client.Reverted, waited bool, err error) error {
+	switch {
+	case done.Pack == "":
+		return err
+	case done.Disk == "":
+		return errors.Join(a.answerInstance(ctx, c, i.ID), err)
+	case waited && err == nil:
+		return a.answerChange(i, "restored disk "+done.Disk)
+	}
+	return errors.Join(a.answerChange(i, "restoring disk "+done.Disk), err)
 }

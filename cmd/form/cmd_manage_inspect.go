@@ -83,7 +83,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 		if r.Ready {
 			ready = "yes"
 		}
-		rows = append(rows, []string{strconv.Itoa(r.Slot), r.Phase, ready, a.nodeName(r.Node), stringOrEmpty(r.Accel), formatTime(r.StartedAt), stringOrEmpty(r.Address), r.Reason})
+		rows = append(rows, []string{strconv.Itoa(r.Slot), r.Phase, ready, a.nodeName(r.Node), stringOrEmpty(r.Accel), phrase.Time(r.StartedAt), stringOrEmpty(r.Address), r.Reason})
 	}
 	cli.Table(w, []string{"REPLICA", "PHASE", "READY", "NODE", "ACCEL", "STARTED", "ADDRESS", "REASON"}, rows)
 }

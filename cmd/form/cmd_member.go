@@ -428,7 +428,7 @@ func (a *app) noteTickets(ctx context.Context, c *client.Client, m api.Member) e
 	for _, i := range list {
 		came := slices.ContainsFunc(m.Admissions, func(ad api.MemberAdmission) bool { return ad.Invite != nil && *ad.Invite == i.Invite })
 		if came && !i.Revoked && i.Expires != nil && i.Expires.After(time.Now()) {
-			a.p.Note("its ticket is valid until %s, so the same person can join with a new key; to revoke it: form net invite rm %s", formatTime(i.Expires), i.Invite)
+			a.p.Note("its ticket is valid until %s, so the same person can join with a new key; to revoke it: form net invite rm %s", phrase.Time(i.Expires), i.Invite)
 		}
 	}
 	return nil

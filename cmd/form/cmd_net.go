@@ -85,7 +85,7 @@ func writeMesh(w io.Writer, m api.Mesh) {
 		if p.Kind == "node" {
 			name = p.Node.String()
 		}
-		rows = append(rows, []string{name, p.Address6, p.Address, p.Path, p.Endpoint, latencyText(p.Latency), formatTime(p.Handshake),
+		rows = append(rows, []string{name, p.Address6, p.Address, p.Path, p.Endpoint, latencyText(p.Latency), phrase.Time(p.Handshake),
 			phrase.Bytes(uint64(p.Received)), phrase.Bytes(uint64(p.Sent))})
 	}
 	if len(rows) > 0 {

@@ -49,7 +49,7 @@ func newNetAgentStatusCommand(a *app) *cobra.Command {
 }
 
 func writeAgentStatus(w io.Writer, s agent.Status) {
-	cli.Pairs(w, [2]string{"process", strconv.Itoa(s.PID)}, [2]string{"since", formatTime(&s.Since)}, [2]string{"device", s.Device.String()},
+	cli.Pairs(w, [2]string{"process", strconv.Itoa(s.PID)}, [2]string{"since", phrase.Time(&s.Since)}, [2]string{"device", s.Device.String()},
 		[2]string{"mesh key", s.MeshKey}, [2]string{"address", s.Address}, [2]string{"connections", strconv.Itoa(s.Connections)})
 	if s.Error != "" {
 		cli.Pairs(w, [2]string{"problem", s.Error})
@@ -60,7 +60,7 @@ func writeAgentStatus(w io.Writer, s agent.Status) {
 		if p.Instance == "" {
 			name = "node " + p.Node.String()
 		}
-		rows = append(rows, []string{name, p.Address6, p.Address, formatTime(p.Handshake), phrase.Bytes(uint64(p.Received)), phrase.Bytes(uint64(p.Sent))})
+		rows = append(rows, []string{name, p.Address6, p.Address, phrase.Time(p.Handshake), phrase.Bytes(uint64(p.Received)), phrase.Bytes(uint64(p.Sent))})
 	}
 	cli.Table(w, []string{"PEER", "ADDRESS", "IPV4", "HANDSHAKE", "RECEIVED", "SENT"}, rows)
 }

@@ -39,7 +39,7 @@ were revoked. Each ticket is identified by the key of its invite.`,
 						if i.Revoked {
 							state = "revoked"
 						}
-						rows = append(rows, []string{i.Invite.String(), strings.Join(i.Roles, ", "), formatTime(i.Expires), fmt.Sprint(len(i.Members)), state})
+						rows = append(rows, []string{i.Invite.String(), strings.Join(i.Roles, ", "), phrase.Time(i.Expires), fmt.Sprint(len(i.Members)), state})
 					}
 					cli.Table(w, []string{"TICKET", "ROLES", "ENDS", "JOINED", ""}, rows)
 				})
@@ -212,7 +212,7 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	}
 	until := "at any time, because the network is open"
 	if !inv.Expires.IsZero() {
-		until = "until " + formatTime(&inv.Expires)
+		until = "until " + phrase.Time(&inv.Expires)
 	}
 	a.p.Note("anyone who has this ticket can join %s", until)
 	if slices.Contains(o.roles, string(stmt.RoleOwner)) && !slices.Contains(o.roles, string(stmt.RoleNode)) {

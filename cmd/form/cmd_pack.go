@@ -65,7 +65,7 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 		if i.Kind != kind {
 			continue
 		}
-		st := storeRow{CID: i.CID.String(), Kind: i.Kind, Name: i.Name, Size: i.Size, Complete: i.Complete, Added: formatTime(&i.Added), age: phrase.Age(i.Added)}
+		st := storeRow{CID: i.CID.String(), Kind: i.Kind, Name: i.Name, Size: i.Size, Complete: i.Complete, Added: phrase.Time(&i.Added), age: phrase.Age(i.Added)}
 		if i.Base.Defined() {
 			st.Base = i.Base.String()
 		}

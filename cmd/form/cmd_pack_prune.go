@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -75,7 +76,7 @@ func (a *app) runPrune(ctx context.Context, s *store.Store, o pruneOptions) erro
 				return fmt.Errorf("%s: %w", i.CID, err)
 			}
 		}
-		out = append(out, prunedPack{i.CID.String(), i.Name, formatTime(&i.Added)})
+		out = append(out, prunedPack{i.CID.String(), i.Name, phrase.Time(&i.Added)})
 	}
 	if !o.dryRun {
 		if err := a.freeSpace(ctx, s); err != nil {

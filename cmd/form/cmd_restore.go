@@ -274,8 +274,8 @@ func (a *app) restoreVolumes(ctx context.Context, c *client.Client, i api.Instan
 	signCtx, cancel := uninterruptible(ctx)
 	defer cancel()
 	if err == nil && made != "" {
-		if err = a.requestCheckpoint(signCtx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: made}); err != nil {
-			err = errors.Join(err, a.requestCheckpoint(signCtx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: made}))
+		if err = c.RequestCheckpoint(signCtx, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: made}); err != nil {
+			err = errors.Join(err, c.RequestCheckpoint(signCtx, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: made}))
 		}
 	}
 	if err != nil {
@@ -298,7 +298,7 @@ func (a *app) restoreVolumes(ctx context.Context, c *client.Client, i api.Instan
 		return err
 	}
 	if made != "" { // its data is in the volumes now
-		if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: made}); err != nil {
+		if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: made}); err != nil {
 			return err
 		}
 	}
@@ -322,7 +322,7 @@ func (a *app) dropRestored(ctx context.Context, c *client.Client, i api.Instance
 			continue
 		}
 		// The node refuses if another restore is about to use the checkpoint, which is fine.
-		_ = a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name})
+		_ = c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name})
 	}
 	return ctx.Err()
 }
@@ -393,7 +393,7 @@ func (a *app) sendFiles(ctx context.Context, c *client.Client, i api.Instance, h
 		return err
 	}
 	kept := "before-restore-" + time.Now().UTC().Format("20060102-150405")
-	if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "saved before form restore"}); err != nil {
+	if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "saved before form restore"}); err != nil {
 		return err
 	}
 	return c.RunInGuest(ctx, i, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)

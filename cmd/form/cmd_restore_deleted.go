@@ -102,7 +102,7 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 		defer cancel()
 		where := ""
 		for _, r := range i.Replicas {
-			if err := a.requestCheckpoint(signCtx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointInherit, Name: by.source}); err != nil {
+			if err := c.RequestCheckpoint(signCtx, i, r, api.CheckpointRequest{Verb: api.CheckpointInherit, Name: by.source}); err != nil {
 				return err
 			}
 			where = a.nodeName(r.Node)

@@ -2,7 +2,6 @@ package main
 
 import (
 	"strings"
-	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -12,13 +11,6 @@ func stringOrEmpty(s *string) string {
 		return ""
 	}
 	return *s
-}
-
-func formatTime(t *time.Time) string {
-	if t == nil || t.IsZero() {
-		return ""
-	}
-	return t.UTC().Format(time.RFC3339)
 }
 
 // orEmpty turns nil into an empty slice, which JSON encodes as [] instead of null.

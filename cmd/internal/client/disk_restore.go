@@ -1,0 +1,250 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/store"
+)
+
+// DiskRestoreRequest names a disk that was set aside.
+type DiskRestoreRequest struct {
+	Instance api.Instance
+	Disk     string // "" means the latest
+	KeepPack bool   // restore only the disk, and not the pack that ran on it
+	// Wait waits until a replica is ready, or with All until every replica is.
+	Wait, All bool
+}
+
+// Reverted is what an instance has returned to. Pack is "" if nothing was signed. It is set also
+// with an error that happened after the signing.
+type Reverted struct {
+	Pack string
+	Disk string // "" if the replicas got empty disks
+}
+
+// RestoreDisk reboots an instance's replicas with a disk that was set aside. Their current disks are
+// set aside in turn.
+func (c *Client) RestoreDisk(ctx context.Context, r DiskRestoreRequest) (Reverted, error) {
+	disks, err := c.Disks(ctx, r.Instance)
+	if err != nil {
+		return Reverted{}, err
+	}
+	return c.restoreDisk(ctx, r, disks)
+}
+
+// Disks lists the disks of one of the caller's instances, on all nodes.
+func (c *Client) Disks(ctx context.Context, i api.Instance) (DiskSurvey, error) {
+	if err := c.RequireOwner(i); err != nil {
+		return DiskSurvey{}, err
+	}
+	return c.SurveyDisks(ctx, i, true, SurveyTimeout)
+}
+
+func (c *Client) restoreDisk(ctx context.Context, r DiskRestoreRequest, disks DiskSurvey) (done Reverted, err error) {
+	// Close the store before waiting: other processes may need it.
+	err = c.WithStore(ctx, func(s *store.Store) (err error) {
+		done.Disk, done.Pack, err = c.signDiskRestore(ctx, s, r, disks)
+		return err
+	})
+	if err == nil && r.Wait {
+		err = c.WaitReady(ctx, r.Instance.ID, Ready{Pack: done.Pack, All: r.All})
+	}
+	return done, err
+}
+
+// signDiskRestore signs the change to an earlier disk and its pack. It returns their names if the
+// change was signed, even with an error.
+func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRestoreRequest, disks DiskSurvey) (disk, pack string, err error) {
+	i := o.Instance
+	back, err := c.pickDisks(ctx, disks.Disks, i, o.Disk)
+	if err != nil {
+		c.NoteSilentNodes(ctx, disks)
+		return "", "", err
+	}
+	disk, pack = back[0].Name, i.Pack
+	if !o.KeepPack {
+		if pack, err = packOfDisk(i, back); err != nil {
+			return "", "", err
+		}
+	}
+	change, handed, volumes := func(*crdt.Spec) {}, false, uint64(0)
+	if pack != i.Pack {
+		var root *store.Root
+		if root, handed, err = c.findPack(ctx, s, i, back, pack); err != nil {
+			return "", "", err
+		}
+		if change, err = c.earlierPackChange(ctx, s, i, pack, root); err != nil {
+			return "", "", err
+		}
+		volumes = root.Run.VolumeBytes()
+	} else if root := c.FindRoot(ctx, s, pack); root != nil {
+		volumes = root.Run.VolumeBytes()
+	}
+	if err := c.warnOtherPack(ctx, s, i, back, pack, o.KeepPack); err != nil {
+		return "", "", err
+	}
+	for _, r := range i.Replicas {
+		has := func(d NodeDisk) bool { return d.Slot == r.Slot && d.Name == disk } // set aside, or still in use
+		if !slices.ContainsFunc(disks.Disks, has) {
+			progress.Warn(ctx, KindDisk, "replica %d on %s has no such disk, and starts with an empty one", r.Slot, c.NodeName(ctx, r.Node))
+		}
+	}
+	if pack != i.Pack {
+		progress.Note(ctx, KindDisk, "%s returns to the pack that disk %s ran with; to run the current pack on this disk later: form manage update %s %s --keep-disk", i.Name, disk, i.Name, i.Pack)
+	}
+	if now := slices.IndexFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskInUse && d.HasData }); now >= 0 {
+		progress.Note(ctx, KindDisk, "the current disk is set aside; to go back to it: form manage disk restore %s %s", i.Name, disks.Disks[now].Name)
+	}
+	err = c.Change(ctx, i, func(s *crdt.Spec) {
+		change(s)
+		s.NameDisk(disk)
+		for _, d := range back {
+			s.DiskBytes = max(s.DiskBytes, d.Bytes+volumes) // a disk cannot shrink
+		}
+	})
+	if err != nil {
+		return "", "", err
+	}
+	if handed {
+		err = c.ServeUntilStored(ctx, cid.MustParse(pack), i.ID, nil, DefaultHold)
+	}
+	return disk, pack, err
+}
+
+// packOfDisk returns the last pack that ran on the disks.
+func packOfDisk(i api.Instance, back []NodeDisk) (string, error) {
+	known := slices.DeleteFunc(slices.Clone(back), func(d NodeDisk) bool { return d.Pack == "" })
+	if len(known) == 0 {
+		return "", usererr.Errorf(api.ExitFailed, "the pack that disk %s ran with is unknown, because an older version of formd did not record it", back[0].Name).
+			Hint("if %s does not run that pack, run form ship in the pack's folder", i.Name).
+			Hint("then restore only the disk: form manage disk restore %s %s --keep-pack", i.Name, back[0].Name)
+	}
+	return slices.MaxFunc(known, func(x, y NodeDisk) int { return CompareTimes(x.Since, y.Since) }).Pack, nil
+}
+
+// findPack reads the root of a pack that is being restored. If the nodes with the disks lack the
+// pack and the local store has it, findPack sends it and reports handed.
+func (c *Client) findPack(ctx context.Context, s *store.Store, i api.Instance, back []NodeDisk, pack string) (root *store.Root, handed bool, err error) {
+	id, err := cid.Decode(pack)
+	if err != nil {
+		return nil, false, fmt.Errorf("the pack of disk %s: %w", back[0].Name, err)
+	}
+	holders, err := c.API().Holders(ctx, pack)
+	if err != nil {
+		return nil, false, err
+	}
+	if !slices.ContainsFunc(back, func(d NodeDisk) bool { return slices.Contains(holders.Nodes, d.Node) }) {
+		if handed, err = s.Complete(ctx, id); errors.Is(err, store.ErrNotFound) {
+			err = nil
+		}
+		if err != nil {
+			return nil, false, err
+		}
+	}
+	if handed {
+		if err := c.PushPack(ctx, id); err != nil {
+			return nil, false, err
+		}
+	}
+	if handed || len(holders.Nodes) > 0 {
+		root, _, err = c.ReadRoot(ctx, s, id, id)
+	}
+	if ctx.Err() != nil {
+		return nil, false, ctx.Err()
+	}
+	if root == nil {
+		e := usererr.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which no reachable node has", back[0].Name, pack)
+		if err != nil {
+			e = usererr.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which is unavailable: %w", back[0].Name, pack, err)
+		}
+		return nil, false, e.Hint("build the same files again: run form ship in their folder").
+			Hint("then restore only the disk: form manage disk restore %s %s --keep-pack", i.Name, back[0].Name)
+	}
+	return root, handed, nil
+}
+
+// earlierPackChange returns the change to a spec that restores an earlier pack with its settings.
+// Settings that the owner made outside the pack stay.
+func (c *Client) earlierPackChange(ctx context.Context, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*crdt.Spec), error) {
+	voters, err := c.ChooseVoters(ctx, Voters{}, root.Run.Partition, i.Name, i.Spec.Voters)
+	if err != nil {
+		return nil, err
+	}
+	replicas := i.Desired.Replicas
+	// If the number differs from the current pack's, the owner chose it, and it stays.
+	if now := c.FindRoot(ctx, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == replicas {
+		replicas = root.Run.Replicas
+	}
+	return func(s *crdt.Spec) {
+		SetSpecPack(s, cid.MustParse(pack), root)
+		s.Replicas, s.Voters = replicas, voters
+	}, ctx.Err()
+}
+
+// warnOtherPack warns if a disk is restored under different files than it ran with, or under files
+// that cannot be compared.
+func (c *Client) warnOtherPack(ctx context.Context, s *store.Store, i api.Instance, back []NodeDisk, pack string, asked bool) error {
+	for _, d := range back {
+		if d.Pack == pack {
+			continue
+		}
+		if root := c.FindRoot(ctx, s, pack); root != nil && d.Pack != "" {
+			if files, err := c.ComparePacks(ctx, s, d.Pack, cid.MustParse(pack), root); err == nil && (files == SameFiles || files == SamePack) {
+				continue
+			}
+		}
+		hint := fmt.Sprintf("the replicas ran different packs; to see which: form manage disk ls %s", i.Name)
+		switch {
+		case asked && d.Pack == "":
+			hint = fmt.Sprintf("the disk's pack is unknown; to be safe, first ship that pack to %s", i.Name)
+		case asked:
+			hint = "to be safe, restore the disk's own pack too: omit --keep-pack"
+		}
+		WarnMixed(ctx, i.Name, "the current pack", hint)
+		break
+	}
+	return ctx.Err()
+}
+
+// pickDisks returns the set-aside disks with the given name, or with the latest one's name if name
+// is empty. It considers only disks on the node that runs their replica.
+func (c *Client) pickDisks(ctx context.Context, all []NodeDisk, i api.Instance, name string) ([]NodeDisk, error) {
+	var aside, here []NodeDisk
+	var names []string
+	for _, d := range all {
+		if d.State != api.DiskAside || name != "" && d.Name != name {
+			if !slices.Contains(names, d.Name) && d.State == api.DiskAside {
+				names = append(names, d.Name)
+			}
+			continue
+		}
+		aside = append(aside, d)
+		if d.IsUsable(i) {
+			here = append(here, d)
+		}
+	}
+	switch {
+	case name != "" && len(aside) == 0 && slices.ContainsFunc(all, func(d NodeDisk) bool { return d.Name == name }):
+		return nil, usererr.Errorf(api.ExitUsage, "%s already uses disk %s", i.Name, name)
+	case name != "" && len(aside) == 0 && len(names) > 0:
+		return nil, usererr.Errorf(api.ExitNotFound, "no disk %q of %s is set aside; these are: %s", name, i.Name, strings.Join(names, ", "))
+	case len(aside) == 0:
+		return nil, usererr.Errorf(api.ExitNotFound, "no disk of %s is set aside", i.Name).Hint("to list the disks: form manage disk ls %s", i.Name)
+	case len(here) == 0:
+		d := aside[0]
+		return nil, usererr.Errorf(api.ExitFailed, "disk %s of replica %d is on node %s, but the replica runs on another node", d.Name, d.Slot, c.NodeName(ctx, d.Node)).
+			Hint("you can restore it once that node runs the replica again: form manage explain %s", i.Name)
+	}
+	latest := slices.MaxFunc(here, func(x, y NodeDisk) int { return CompareTimes(x.Since, y.Since) })
+	return slices.DeleteFunc(here, func(d NodeDisk) bool { return d.Name != latest.Name }), nil
+}

@@ -1,0 +1,198 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/store"
+)
+
+// RollbackRequest says how far an instance goes back.
+type RollbackRequest struct {
+	Instance api.Instance
+	Back     int  // the number of releases that replaced the disks; 0 means 1
+	Volumes  bool // the volumes return to their content at the end of that release
+	// Wait waits until a replica is ready, or with All until every replica is.
+	Wait, All bool
+}
+
+// Rollback returns an instance to an earlier pack, and to the disks that ran with it. Undoing a
+// commit gives empty disks, because the earlier ones contain the committed changes.
+func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted, err error) {
+	i, back := r.Instance, cmp.Or(r.Back, 1)
+	if back < 0 {
+		return done, usererr.Errorf(api.ExitUsage, "%d is not a valid number of releases", back)
+	}
+	disks, err := c.Disks(ctx, i)
+	if err != nil {
+		return done, err
+	}
+	var former []NodeDisk
+	var parents []string
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		parents, former = commitAncestors(ctx, s, i.Pack), formerReleases(ctx, s, disks.Disks, i.Pack)
+		return ctx.Err()
+	})
+	if err != nil {
+		return done, err
+	}
+	var to NodeDisk // has no name if only the pack remains
+	switch {
+	case back <= len(former):
+		to = former[back-1]
+	case back <= len(parents):
+		to.Pack = parents[back-1]
+	default:
+		c.NoteSilentNodes(ctx, disks)
+		return done, usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
+			i.Name, phrase.Count(back, "release"), max(len(former), len(parents))).
+			Hint("to undo a change of settings, ship the earlier Formfile again").
+			Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
+			Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
+	}
+	if r.Volumes {
+		if err := c.scheduleVolumeRollback(ctx, i, latestCheckpoints(disks.Disks, to.Pack)); err != nil {
+			return done, err
+		}
+		defer func() {
+			if err != nil {
+				err = errors.Join(err, c.undoVolumeRollback(context.WithoutCancel(ctx), i.ID, to.Pack))
+			}
+		}()
+	}
+	if to.Name != "" && !slices.Contains(parents, to.Pack) {
+		if err := c.checkDiskUsable(ctx, i, to, disks.Disks); err != nil {
+			return done, err
+		}
+		progress.Note(ctx, KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(to.Pack), phrase.Time(to.Since))
+		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, Wait: r.Wait, All: r.All}, disks)
+	}
+	if to.Name != "" { // this disk contains the changes to undo
+		progress.Note(ctx, KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form manage disk restore %s %s", i.Name, to.Name)
+	}
+	return c.shipOnEmptyDisks(ctx, r, to.Pack)
+}
+
+func (c *Client) shipOnEmptyDisks(ctx context.Context, r RollbackRequest, pack string) (Reverted, error) {
+	id, err := cid.Decode(pack)
+	if err != nil {
+		return Reverted{}, fmt.Errorf("pack %s: %w", pack, err)
+	}
+	shipped, err := c.Ship(ctx, ShipRequest{Pack: id, Instance: r.Instance.ID, NewDisk: true})
+	if shipped.ID == "" {
+		return Reverted{}, err
+	}
+	done := Reverted{Pack: shipped.Plan.Pack.String()}
+	switch {
+	case err != nil:
+		return done, err
+	case r.Wait:
+		return done, c.WaitReady(ctx, shipped.ID, Ready{Pack: done.Pack, All: r.All})
+	}
+	return done, c.WarnShortage(ctx, shipped.ID)
+}
+
+// checkDiskUsable refuses a rollback if the release's latest disk is not on the node that runs the
+// instance. Otherwise an older disk of that release could be restored unnoticed. With several
+// replicas, one usable disk is enough.
+func (c *Client) checkDiskUsable(ctx context.Context, i api.Instance, latest NodeDisk, all []NodeDisk) error {
+	var older *NodeDisk
+	for _, d := range all {
+		if d.Name == latest.Name && d.State == api.DiskAside && d.IsUsable(i) && (older == nil || CompareTimes(d.Since, older.Since) > 0) {
+			older = &d
+		}
+	}
+	if latest.IsUsable(i) || older != nil && i.Desired.Replicas > 1 {
+		return nil
+	}
+	err := usererr.Errorf(api.ExitFailed, "the disk of that release is on %s, but %s runs on another node now", c.NodeName(ctx, latest.Node), i.Name)
+	if older != nil {
+		err.Hint("the current node has an older disk, set aside at %s: form manage disk restore %s %s", older.Since.Local().Format(time.DateTime), i.Name, latest.Name)
+	}
+	return err.Hint("or return to the pack with an empty disk; the current disk is kept for a week: form manage update %s %s --new-disk", i.Name, latest.Pack)
+}
+
+// latestCheckpoints returns, by slot, the latest checkpoint that was made while pack ran.
+func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
+	out := map[int]NodeDisk{}
+	for _, d := range all {
+		last, found := out[d.Slot]
+		if d.State == api.DiskCheckpoint && d.Pack == pack && pack != "" && (!found || CompareTimes(d.Since, last.Since) > 0) {
+			out[d.Slot] = d
+		}
+	}
+	return out
+}
+
+// scheduleVolumeRollback makes each replica use its checkpoint at its next start. It succeeds for
+// all replicas or for none.
+func (c *Client) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map[int]NodeDisk) error {
+	i, err := c.API().Instance(ctx, i.ID) // a replica may have moved during the survey
+	if err != nil {
+		return err
+	}
+	for _, r := range i.Replicas {
+		if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
+			return usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
+				Hint("to list the checkpoints: form checkpoint ls %s", i.Name).
+				Hint("to roll back without changing the volumes, omit --volumes")
+		}
+	}
+	for n, r := range i.Replicas {
+		if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: to[r.Slot].Name}); err != nil {
+			i.Replicas = i.Replicas[:n] // another restore may be under way in the others
+			return errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
+		}
+	}
+	return nil
+}
+
+// undoVolumeRollback cancels scheduleVolumeRollback, unless the instance has switched to pack.
+func (c *Client) undoVolumeRollback(ctx context.Context, id, pack string) error {
+	i, err := c.API().Instance(ctx, id)
+	if err != nil || i.Pack == pack {
+		return err
+	}
+	return c.cancelVolumeRollback(ctx, i)
+}
+
+func (c *Client) cancelVolumeRollback(ctx context.Context, i api.Instance) (err error) {
+	for _, r := range i.Replicas {
+		err = errors.Join(err, c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn}))
+	}
+	return err
+}
+
+// RequestCheckpoint sends req to a replica's node.
+func (c *Client) RequestCheckpoint(ctx context.Context, i api.Instance, r api.Replica, req api.CheckpointRequest) error {
+	node, err := c.APIWith(ctx, r.Node, plan.FeatureCheckpoints)
+	if err == nil {
+		req.Slot = r.Slot
+		err = node.Checkpoint(ctx, i.ID, req)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case r.Live == "dead" && (ExitCode(err) == api.ExitTimeout || ExitCode(err) == api.ExitUnreachable):
+		return c.ExplainSilentNode(ctx, i, r, err)
+	case codes.Of(err) == codes.VMEnded:
+		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped while its volumes were being copied", i.Name, r.Slot).
+			Hint("run the command again; to see why the VM stopped: form events %s", i.Name)
+	case errors.Is(err, ErrOutdated):
+		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", c.NodeName(ctx, r.Node)).Hint("upgrade formd on that node")
+	}
+	return usererr.Errorf(ExitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, c.NodeName(ctx, r.Node), err).
+		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
+}
