@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -176,9 +177,14 @@ func (a *app) connect(ctx context.Context) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	k, err := a.loadKit()
+	if err != nil {
+		return nil, err
+	}
 	c, err := client.Dial(ctx, client.Config{
 		Route: route, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(),
 		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(),
+		CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Publishers: k.BasePublishers,
 	})
 	if err == nil {
 		a.client, a.nodeNames = c, func(k stmt.Key) string { return c.NodeName(ctx, k) }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
@@ -16,7 +15,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -195,24 +193,15 @@ type baseSource struct {
 	trust []string
 }
 
-// Bases also trusts the publishers that a local formd trusts.
-func (b baseSource) Bases(ctx context.Context) (_ []api.Base, err error) {
+func (b baseSource) Bases(ctx context.Context) ([]api.Base, error) {
 	c, err := b.a.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	trusted, err := b.a.trustedPublishers(b.trust)
-	if err != nil {
-		return nil, err
-	}
-	all, err := c.API().Bases(ctx)
-	for n, base := range all {
-		all[n].Trusted = c.IsLocal() && base.Trusted || slices.Contains(trusted, base.Publisher)
-	}
-	return all, err
+	return c.Bases(ctx, b.trust...)
 }
 
-func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) (err error) {
+func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) error {
 	c, err := b.a.connect(ctx)
 	if err != nil {
 		return err
@@ -221,31 +210,6 @@ func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) (err error) {
 }
 
 func (b baseSource) Explain(err error) (string, []string, int) { return b.a.explainError(err) }
-
-// trustedPublishers returns the keys whose base names count: those of the current connection's
-// ticket, those of the kit, and more.
-func (a *app) trustedPublishers(more []string) ([]stmt.Key, error) {
-	k, err := a.loadKit()
-	if err != nil {
-		return nil, err
-	}
-	var out []stmt.Key
-	if a.client != nil && a.client.Ticket() != nil {
-		t := a.client.Ticket()
-		out = append(out, t.BasePublishers...)
-		if !t.Root.IsZero() {
-			out = append(out, t.Root)
-		}
-	}
-	for _, s := range append(slices.Clone(k.BasePublishers), more...) {
-		key, err := stmt.ParseKey(s)
-		if err != nil {
-			return nil, usererr.Errorf(api.ExitUsage, "publisher: %w", err)
-		}
-		out = append(out, key)
-	}
-	return out, nil
-}
 
 // checkCanPublish fails if publishBase would be refused. Call it before a build of several minutes.
 func (a *app) checkCanPublish(ctx context.Context, s *store.Store) (err error) {

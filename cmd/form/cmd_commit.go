@@ -1,20 +1,24 @@
 package main
 
 import (
-	"time"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"unicode"
 
 	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 )
 
-type commitOptions struct {
-	message     string
-	dryRun      bool
-	noPause     bool          // the app keeps running while the changes are read
-	readyWithin time.Duration // see newReadyDeadline
-}
-
 func newCommitCommand(a *app) *cobra.Command {
-	var o commitOptions
+	var r client.CommitRequest
+	var dryRun bool
 	c := &cobra.Command{
 		Use: "commit INSTANCE[/N]", Short: "make a pack from the changes in a running instance",
 		Long: `Makes a new pack from an instance's current pack and the changes in one replica: packages,
@@ -41,11 +45,47 @@ history lists both, and form manage update switches between them.`,
   form commit web/0 --dry-run
   form commit web/0 -m "nginx with brotli"`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runCommit(cmd.Context(), args[0], o) },
+		RunE: func(cmd *cobra.Command, args []string) error { return a.runCommit(cmd.Context(), args[0], r, dryRun) },
 	}
-	c.Flags().StringVarP(&o.message, "message", "m", "", "description of the change, shown by form manage history")
-	c.Flags().BoolVar(&o.dryRun, "dry-run", false, "only list the files that the pack would include")
-	c.Flags().BoolVar(&o.noPause, "no-pause", false, "keep the app running while the changes are read")
-	c.Flags().DurationVar(&o.readyWithin, "ready-within", 0, "undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
+	c.Flags().StringVarP(&r.Message, "message", "m", "", "description of the change, shown by form manage history")
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "only list the files that the pack would include")
+	c.Flags().BoolVar(&r.NoPause, "no-pause", false, "keep the app running while the changes are read")
+	c.Flags().DurationVar(&r.ReadyWithin, "ready-within", 0, "undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
 	return c
+}
+
+func (a *app) runCommit(ctx context.Context, arg string, r client.CommitRequest, dryRun bool) error {
+	if err := r.Check(); err != nil {
+		return err
+	}
+	return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
+		r.Instance, r.Replica = i, h
+		if !dryRun {
+			id, err := c.Commit(ctx, r)
+			if !id.Defined() {
+				return err
+			}
+			return errors.Join(err, a.answerCID(id))
+		}
+		changes, err := c.PlanCommit(ctx, r)
+		if err != nil {
+			return err
+		}
+		defer changes.Report(ctx)
+		return a.p.PrintResult(changes.List, func(w io.Writer) { writeChangedFiles(w, changes.List) })
+	})
+}
+
+func writeChangedFiles(w io.Writer, list []client.ChangedFile) {
+	for _, f := range list {
+		mark := phrase.Bytes(uint64(f.Bytes))
+		if f.Deleted {
+			mark = "deleted"
+		}
+		name := f.Path
+		if strings.ContainsFunc(name, unicode.IsControl) {
+			name = strconv.Quote(name)
+		}
+		fmt.Fprintf(w, "%10s  %s\n", mark, name)
+	}
 }

@@ -6,11 +6,8 @@ import (
 	"context"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
-
-func (a *app) runCommit(context.Context, string, commitOptions) error { return packer.NotLinuxError() }
 
 func (a *app) runInterface(context.Context, agentLaunch, joinOptions, func(joinAnswer) error) error {
 	return usererr.Errorf(api.ExitFailed, "form net join works only on Linux").

@@ -47,6 +47,11 @@ type Config struct {
 	// Store has the caller's packs. Verbs that send or fetch a pack need it.
 	Store  *Store
 	Logger *slog.Logger // may be nil
+
+	// For [Client.Packer]:
+	CacheDir   string   // "" means a folder beside the store
+	Mirrors    string   // see packer.MirrorsVariable
+	Publishers []string // keys whose names of bases count, besides those of the ticket
 }
 
 // Client acts for one owner, over one connection to a swarm. The caller must close it.

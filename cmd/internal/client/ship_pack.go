@@ -74,8 +74,7 @@ func (c *Client) planPack(ctx context.Context, s *store.Store, p *ShipPlan) (au 
 	if kept := earlier.Except(r.Overrides); len(kept) > 0 {
 		progress.Note(ctx, KindSettings, "%s keeps the flags of earlier ships: %s\nhint: --reset drops them", name, kept)
 	}
-	signer := &packer.Packer{Store: s, Key: c.Key, Logger: c.cfg.Logger}
-	if p.Pack, err = signer.Finish(ctx, d, r.Name, earlier.MergedWith(r.Overrides)); err != nil {
+	if p.Pack, err = c.Packer(s).Finish(ctx, d, r.Name, earlier.MergedWith(r.Overrides)); err != nil {
 		return nil, "", err
 	}
 	if p.Root, err = s.Pack(ctx, p.Pack); err != nil {

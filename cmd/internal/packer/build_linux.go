@@ -40,7 +40,7 @@ func (p *Packer) buildFormfile(ctx context.Context, in buildInput, baseID cid.Ci
 	defer task.Done()
 	res, err := build.Build(ctx, build.Options{
 		Context: in.dir, File: in.file, Formfile: in.inContext(), Store: p.Store, Base: baseID, Image: in.layers, Secrets: in.secrets,
-		CacheDir: p.stepCache(), NoCache: in.noCache, Key: key,
+		CacheDir: p.StepCache(), NoCache: in.noCache, Key: key,
 		Reporter: newReporter(ctx, in.verbose), Logger: p.logger(),
 	})
 	task.Done()
@@ -72,7 +72,7 @@ func (stepsOnly) Output([]byte) {}
 
 // pruneSteps removes the cached build steps that no build has used since the given time.
 func (p *Packer) pruneSteps(ctx context.Context, since time.Time) error {
-	freed, err := build.PruneCache(ctx, p.stepCache(), since)
+	freed, err := build.PruneCache(ctx, p.StepCache(), since)
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.I
 	}
 	task := progress.Start(ctx, KindBuild, "building "+name)
 	res, err := build.BuildImage(ctx, build.ImageOptions{
-		Plan: compiled.Plan, Dockerfile: name, Context: b.Dir, Store: p.Store, CacheDir: p.stepCache(),
+		Plan: compiled.Plan, Dockerfile: name, Context: b.Dir, Store: p.Store, CacheDir: p.StepCache(),
 		NoCache: b.NoCache, Secrets: b.Secrets, Reporter: newReporter(ctx, b.Verbose),
 	})
 	task.Done()

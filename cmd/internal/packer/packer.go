@@ -54,7 +54,8 @@ const (
 
 func (p *Packer) logger() *slog.Logger { return cmp.Or(p.Logger, slog.New(slog.DiscardHandler)) }
 
-func (p *Packer) stepCache() string { return filepath.Join(p.CacheDir, "build") }
+// StepCache returns the folder of the cached build steps.
+func (p *Packer) StepCache() string { return filepath.Join(p.CacheDir, "build") }
 
 // emitDiagnostic emits a warning of a build that names its file and line.
 func emitDiagnostic(ctx context.Context, text string) {

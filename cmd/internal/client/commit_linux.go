@@ -1,0 +1,198 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store"
+)
+
+// Commit makes a pack from the changes in a replica, and updates the replicas one at a time. If the
+// pack does not run, the instance returns to its earlier pack. Once the pack is made, Commit returns
+// its CID also with an error. The program must call packer.SandboxMain.
+func (c *Client) Commit(ctx context.Context, r CommitRequest) (id cid.Cid, err error) {
+	i, h := r.Instance, r.Replica
+	if err := r.Check(); err != nil {
+		return cid.Undef, err
+	}
+	if err := errors.Join(c.RequireOwner(i), RequireOneReplica(i, h, "commit")); err != nil {
+		return cid.Undef, err
+	}
+	parent, err := c.replicaPack(ctx, i, h)
+	if err != nil {
+		return cid.Undef, err
+	}
+	err = c.WithStore(ctx, func(s *store.Store) (err error) {
+		if id, err = c.commitChanges(ctx, s, r, parent); ctx.Err() != nil {
+			return cmp.Or(err, ctx.Err())
+		}
+		return errors.Join(c.checkNotReplaced(ctx, i, h, parent, err == nil), err)
+	})
+	if err != nil {
+		return cid.Undef, err
+	}
+	return id, c.rollOut(ctx, i, parent, id, r.ReadyWithin)
+}
+
+// PlanCommit lists the files that Commit would include. It does not pause the app.
+func (c *Client) PlanCommit(ctx context.Context, r CommitRequest) (found Changes, err error) {
+	if err := errors.Join(c.RequireOwner(r.Instance), RequireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
+		return found, err
+	}
+	list := []ChangedFile{}
+	look := build.Changes{IsGuestFile: guest.IsWrittenByAgent, OnFile: func(name string, size int64, deleted bool) {
+		list = append(list, ChangedFile{name, size, deleted})
+	}}
+	err = c.readChanges(ctx, r.Instance, r.Replica, false, func(changes io.Reader) error {
+		files, err := look.Summarize(changes)
+		found = summarize(files)
+		return err
+	})
+	found.List = list
+	return found, err
+}
+
+func summarize(f build.ChangedFiles) Changes {
+	return Changes{Files: f.Files, Deleted: f.Deleted, Bytes: f.Bytes, Warnings: f.Warnings}
+}
+
+// rollOut replaces the instance's pack, parent, with id. If id fails to run, it restores parent.
+func (c *Client) rollOut(ctx context.Context, i api.Instance, parent string, id cid.Cid, readyWithin time.Duration) error {
+	r := ShipRequest{Pack: id, Instance: i.ID, NewDisk: true, Swap: &Swap{From: parent}}
+	done, err := c.Ship(ctx, r)
+	if err == nil {
+		err = c.WaitReady(ctx, i.ID, Ready{Pack: done.Plan.Pack.String(), All: true, Within: cmp.Or(readyWithin, ReadyLimit(i))})
+	}
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, ErrOvertaken):
+		return usererr.Errorf(api.ExitFailed, "another commit or release changed %s in the meantime; this commit is kept, but does not run", i.Name).
+			Hint("to see both: form manage history %s", i.Name).
+			Hint("to run this commit instead, without the other's changes: form manage update %s %s", i.Name, id)
+	case !errors.As(err, new(ReleaseFailure)): // a lost connection does not mean that the pack is bad
+		if done.ID != "" {
+			progress.Note(ctx, KindCommit, "the rollout continues without form, and is not undone if it fails: form status %s", i.Name)
+		} else {
+			progress.Note(ctx, KindCommit, "the commit is kept; to run it: form manage update %s %s", i.Name, id)
+		}
+		return err
+	}
+	progress.Warn(ctx, KindCommit, "the new pack does not run, so %s returns to its previous pack: %v", i.Name, err)
+	// The edited replica gets its edited disk back and may never become ready, so do not wait.
+	r.Pack, r.Swap = cid.MustParse(parent), &Swap{From: id.String(), Disk: plan.Incarnation(&done.Plan.Before, parent)}
+	_, back := c.Ship(ctx, r)
+	if back == nil {
+		back = c.WarnShortage(ctx, i.ID)
+	}
+	return errors.Join(usererr.Errorf(api.ExitFailed, "%s was not changed, because the committed pack does not run", i.Name).
+		Hint("the edited replica restarts with your edits; fix them and commit again").
+		Hint("or drop the edits (volumes stay, and the disks are kept for a week): form manage update %s %s --new-disk", i.Name, parent).
+		Hint("the pack is kept: form pack inspect %s", id), back)
+}
+
+// replicaPack returns the pack that a replica's changes apply to. During a release, it differs from
+// the instance's pack.
+func (c *Client) replicaPack(ctx context.Context, i api.Instance, h Ref) (pack string, err error) {
+	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
+		pack = cmp.Or(r.Pack, i.Pack) // older nodes report no disks
+		disks, err := c.DisksOn(ctx, r.Node, i.ID)
+		if err != nil && !errors.Is(err, ErrOutdated) {
+			return err
+		}
+		for _, d := range disks {
+			if d.State == api.DiskInUse && d.Slot == r.Slot {
+				pack = cmp.Or(d.Pack, pack)
+			}
+		}
+		return nil
+	})
+	return pack, err
+}
+
+// checkNotReplaced fails if a release replaced the replica while its changes were being read. If
+// the read failed, a change of the instance's pack counts as its cause.
+func (c *Client) checkNotReplaced(ctx context.Context, i api.Instance, h Ref, parent string, read bool) error {
+	now, err := c.API().Instance(ctx, i.ID)
+	if err == nil && read {
+		now.Pack, err = c.replicaPack(ctx, i, h)
+	}
+	if err != nil || now.Pack == parent {
+		return err
+	}
+	return usererr.Errorf(api.ExitFailed, "another commit or release is replacing %s; your changes stay on its previous disk for a week", h.Text).
+		Hint("when that has finished, restore the disk and commit again: form manage disk restore %s", i.Name)
+}
+
+func (c *Client) commitChanges(ctx context.Context, s *store.Store, opts CommitRequest, onto string) (id cid.Cid, err error) {
+	i, h := opts.Instance, opts.Replica
+	key, err := c.Key()
+	if err != nil {
+		return cid.Undef, err
+	}
+	parent, err := cid.Decode(onto)
+	if err != nil {
+		return cid.Undef, fmt.Errorf("pack of %s: %w", i.Name, err)
+	}
+	root, err := c.EnsurePack(ctx, s, parent)
+	if err != nil {
+		return cid.Undef, err
+	}
+	const baseLayers = 2 // the modules and the root file system
+	if len(root.Layers) >= guest.MaxLowers-baseLayers {
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
+			Hint("add the changes to its Formfile and ship that instead")
+	}
+	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.Message, Store: s, Key: key,
+		CacheDir: c.Packer(s).StepCache(), Changes: build.Changes{IsGuestFile: guest.IsWrittenByAgent}}
+	for _, u := range root.Run.Users {
+		o.Changes.Logins = append(o.Changes.Logins, u.Name)
+	}
+	task := progress.Start(ctx, KindCommit, "reading the changes in "+i.Name)
+	defer task.Done()
+	var files build.ChangedFiles
+	err = c.readChanges(ctx, i, h, !opts.NoPause, func(changes io.Reader) (err error) {
+		id, files, err = build.Commit(ctx, o, changes)
+		return err
+	})
+	task.Done()
+	switch {
+	case errors.Is(err, build.ErrNoChanges):
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name).
+			Hint("changes from before the last commit or release are on an earlier disk: form manage disk ls %s", i.Name)
+	case errors.Is(err, build.ErrUnsupported):
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "%w", err)
+	case err != nil:
+		return cid.Undef, err
+	}
+	summarize(files).Report(ctx)
+	return id, nil
+}
+
+// readChanges calls use with a tar stream of a replica's changes. If pause is true, the app is
+// paused.
+func (c *Client) readChanges(ctx context.Context, i api.Instance, h Ref, pause bool, use func(io.Reader) error) error {
+	req := guest.ExecRequest{Argv: guest.ReadChangesCommand(pause)}
+	if pause && CountReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
+		req.Env = []string{guest.WithdrawEnv}
+	}
+	err := c.ReadGuest(ctx, i, h, req, use)
+	if errors.Is(err, ErrPauseExpired) {
+		return usererr.Errorf(api.ExitFailed, "cannot read the changes in %s: %w", i.Name, err).
+			Hint("to list the changes: form commit %s --dry-run", h.Text).
+			Hint("or stop its databases by hand, then commit without a pause: form commit %s --no-pause", h.Text)
+	}
+	return err
+}

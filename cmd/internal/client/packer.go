@@ -1,0 +1,59 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+)
+
+// Packer returns a Packer that writes to s, signs with the caller's key, and fetches bases over
+// this connection. Use it inside [Client.WithStore].
+func (c *Client) Packer(s *store.Store) *packer.Packer {
+	return &packer.Packer{
+		Store: s, CacheDir: cmp.Or(c.cfg.CacheDir, c.cfg.Store.Dir+"-cache"), Key: c.Key, Swarm: baseSource{c, s},
+		Mirrors: c.cfg.Mirrors, Logger: c.cfg.Logger,
+	}
+}
+
+type baseSource struct {
+	c     *Client
+	store *store.Store
+}
+
+func (b baseSource) Bases(ctx context.Context) ([]api.Base, error) { return b.c.Bases(ctx) }
+func (baseSource) Explain(err error) (string, []string, int)       { return Explain(err) }
+
+func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) error {
+	return b.c.FetchPack(ctx, b.store, id)
+}
+
+// Bases lists the published bases. A base is Trusted if the ticket, Config.Publishers, more or a
+// local formd names its publisher.
+func (c *Client) Bases(ctx context.Context, more ...string) ([]api.Base, error) {
+	var trusted []stmt.Key
+	if t := c.Ticket(); t != nil {
+		if trusted = slices.Clone(t.BasePublishers); !t.Root.IsZero() {
+			trusted = append(trusted, t.Root)
+		}
+	}
+	for _, text := range slices.Concat(c.cfg.Publishers, more) {
+		key, err := stmt.ParseKey(text)
+		if err != nil {
+			return nil, usererr.Errorf(api.ExitUsage, "publisher: %w", err)
+		}
+		trusted = append(trusted, key)
+	}
+	all, err := c.API().Bases(ctx)
+	for n, b := range all {
+		all[n].Trusted = c.IsLocal() && b.Trusted || slices.Contains(trusted, b.Publisher)
+	}
+	return all, err
+}
