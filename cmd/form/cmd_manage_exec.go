@@ -1,9 +1,6 @@
 package main
 
 import (
-	"cmp"
-	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 	"strings"
@@ -18,18 +15,12 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-const (
-	exitNoProgram = 127                 // a shell's exit code for an unknown program
-	notInPath     = "not found in PATH" // part of the agent's error, in every version
-)
-
 type execOptions struct {
 	tty     bool
 	stdin   bool
 	user    string
 	workdir string
 	env     []string
-	task    string // the task's ID, for form run
 }
 
 func newManageExecCommand(a *app) *cobra.Command {
@@ -50,7 +41,11 @@ with docker exec. Common tools that the image lacks, such as sh and ls, are prov
 				if err := c.RequireOwner(i); err != nil {
 					return err
 				}
-				return a.runExec(cmd.Context(), c, i, h, args[1:], o)
+				command, err := a.makeCommand(args[1:], o)
+				if err != nil {
+					return err
+				}
+				return exitWith(c.RunCommand(cmd.Context(), i, h, command))
 			})
 		},
 	}
@@ -64,77 +59,53 @@ with docker exec. Common tools that the image lacks, such as sh and ls, are prov
 	return c
 }
 
-func (a *app) runExec(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, argv []string, o execOptions) error {
+// makeCommand connects a command for a guest to this process's input and output.
+func (a *app) makeCommand(argv []string, o execOptions) (c client.Command, err error) {
 	if argv[0] == "--" && len(argv) > 1 {
 		argv = argv[1:]
 	}
-	r := guest.ExecRequest{Argv: argv, Env: o.env, User: cmp.Or(o.user, h.User), Workdir: o.workdir, Task: o.task}
+	c.ExecRequest = guest.ExecRequest{Argv: argv, Env: o.env, User: o.user, Workdir: o.workdir, TTY: o.tty}
 	for _, kv := range o.env {
 		if k, _, ok := strings.Cut(kv, "="); !ok || k == "" {
-			return usererr.Errorf(api.ExitUsage, "--env %q is not K=V", kv)
+			return c, usererr.Errorf(api.ExitUsage, "--env %q is not K=V", kv)
 		}
 	}
-	var terminal *os.File
-	if o.tty {
-		f, ok := a.stdin.(*os.File)
-		if !ok || !cli.IsTerminal(f) {
-			return usererr.Errorf(api.ExitUsage, "--tty: standard input is not a terminal")
-		}
-		terminal = f
-		r.TTY = true
-		if w, ht, err := term.GetSize(int(f.Fd())); err == nil {
-			r.Size = guest.WindowSize{Rows: uint16(ht), Cols: uint16(w)}
-		}
-	}
-	body, err := json.Marshal(r)
-	if err != nil {
-		return fmt.Errorf("exec: %w", err)
-	}
-	stdio := guest.ExecIO{Stdout: a.stdout, Stderr: a.stderr}
+	c.IO = guest.ExecIO{Stdout: a.stdout, Stderr: a.stderr}
 	if o.stdin || o.tty {
-		stdio.Stdin = a.stdin
+		c.IO.Stdin = a.stdin
 	}
-	return c.TryReplicas(ctx, i, h, func(rep api.Replica) error {
-		conn, err := c.Exec(ctx, rep.Node, api.ExecRequest{Instance: i.ID, Slot: rep.Slot, Exec: body})
-		if err != nil {
-			return err
-		}
+	if !o.tty {
+		return c, nil
+	}
+	terminal, ok := a.stdin.(*os.File)
+	if !ok || !cli.IsTerminal(terminal) {
+		return c, usererr.Errorf(api.ExitUsage, "--tty: standard input is not a terminal")
+	}
+	if w, ht, err := term.GetSize(int(terminal.Fd())); err == nil {
+		c.Size = guest.WindowSize{Rows: uint16(ht), Cols: uint16(w)}
+	}
+	c.Attach = func(stdio *guest.ExecIO) (func(), error) {
 		restore, err := rawTerminal(terminal)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		defer restore()
-		if terminal != nil {
-			sizes, stop := windowSizes(terminal)
-			defer stop()
-			stdio.Resize = sizes
-		}
-		code, err := guest.RunExec(ctx, conn, stdio)
-		if err != nil && o.task != "" && strings.Contains(err.Error(), notInPath) {
-			a.p.Fail(fmt.Sprintf("there is no program %q in the pack", argv[0]), []string{fmt.Sprintf("to run a shell command: form run %s -- sh -c '…'", i.Name)})
-			return usererr.ExitStatus(exitNoProgram)
-		}
-		if err != nil && strings.Contains(err.Error(), notInPath) {
-			a.p.Fail(fmt.Sprintf("there is no program %q in %s", argv[0], i.Name), []string{
-				fmt.Sprintf("to run a shell command: form manage exec %s -- sh -c '…'", i.Name),
-				fmt.Sprintf("to add the program, use INSTALL in the Formfile, or install it by hand: form ssh root@%s", i.Name)})
-			return usererr.ExitStatus(exitNoProgram)
-		}
-		if err != nil {
-			return err
-		}
-		if code != 0 {
-			return usererr.ExitStatus(code)
-		}
-		return nil
-	})
+		sizes, stop := windowSizes(terminal)
+		stdio.Resize = sizes
+		return func() { stop(); restore() }, nil
+	}
+	return c, nil
 }
 
-// rawTerminal puts f into raw mode until restore is called. f may be nil.
-func rawTerminal(f *os.File) (restore func(), err error) {
-	if f == nil {
-		return func() {}, nil
+// exitWith passes on the exit code of a command in a guest.
+func exitWith(code int, err error) error {
+	if err == nil && code != 0 {
+		return usererr.ExitStatus(code)
 	}
+	return err
+}
+
+// rawTerminal puts f into raw mode until restore is called.
+func rawTerminal(f *os.File) (restore func(), err error) {
 	state, err := term.MakeRaw(int(f.Fd()))
 	if err != nil {
 		return nil, fmt.Errorf("terminal: %w", err)

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
@@ -58,3 +61,55 @@ func (c *Client) ReadGuest(ctx context.Context, i api.Instance, h Ref, req guest
 	}
 	return err
 }
+
+// Command is a program to run in a guest, with its input and output.
+type Command struct {
+	guest.ExecRequest
+	IO guest.ExecIO
+	// Attach may be nil. It is called once the guest is reached, for example to put a terminal into
+	// raw mode. The function that it returns is called when the command has ended.
+	Attach func(*guest.ExecIO) (detach func(), err error)
+}
+
+// exitNoProgram is a shell's exit code for an unknown program.
+const exitNoProgram = 127
+
+// RunCommand runs a command in the first replica that answers, and returns its exit code.
+func (c *Client) RunCommand(ctx context.Context, i api.Instance, h Ref, cmd Command) (exit int, err error) {
+	exit, err = c.runCommand(ctx, i, h, cmd)
+	if codes.Of(err) == codes.NoProgram {
+		err = usererr.Errorf(exitNoProgram, "there is no program %q in %s", cmd.Argv[0], i.Name).
+			Hint("to run a shell command: form manage exec %s -- sh -c '…'", i.Name).
+			Hint("to add the program, use INSTALL in the Formfile, or install it by hand: form ssh root@%s", i.Name)
+	}
+	return exit, err
+}
+
+func (c *Client) runCommand(ctx context.Context, i api.Instance, h Ref, cmd Command) (exit int, err error) {
+	if len(cmd.Argv) == 0 {
+		return 0, errNoCommand()
+	}
+	cmd.User, cmd.Codes = cmp.Or(cmd.User, h.User), true
+	body, err := json.Marshal(cmd.ExecRequest)
+	if err != nil {
+		return 0, fmt.Errorf("exec: %w", err)
+	}
+	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
+		conn, err := c.Exec(ctx, r.Node, api.ExecRequest{Instance: i.ID, Slot: r.Slot, Exec: body})
+		if err != nil {
+			return err
+		}
+		if cmd.Attach != nil {
+			detach, err := cmd.Attach(&cmd.IO)
+			if err != nil {
+				return errors.Join(err, conn.Close())
+			}
+			defer detach()
+		}
+		exit, err = guest.RunExec(ctx, conn, cmd.IO)
+		return err
+	})
+	return exit, err
+}
+
+func errNoCommand() error { return usererr.Errorf(api.ExitUsage, "the request names no command") }

@@ -1,4 +1,4 @@
-package main
+package client
 
 import (
 	"cmp"
@@ -12,27 +12,28 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// taskDeletions is the number of deleted instances from which an owner's tasks stop deleting
+// MaxTaskDeletions is the number of deleted instances from which an owner's tasks stop deleting
 // theirs. The shared state keeps every deletion and has room for about 20,000, which one task a
 // minute would fill in two weeks. From this number on, a finished task's instance stays idle,
-// without replicas or secrets, and a later task reuses it. Tests lower the number.
-var taskDeletions = 1000
+// without replicas or secrets, and a later task reuses it.
+const MaxTaskDeletions = 1000
 
 const (
 	maxIdleTasks = 16 // per instance
 	// taskReuseTries is how often a task competes for an idle instance before it makes a new one.
 	taskReuseTries = 5
-	// taskDisk limits a task's default disk size when the instance's size includes volumes.
-	taskDisk = 5 << 30
+	// TaskDisk limits a task's default disk size when the instance's size includes volumes.
+	TaskDisk = 5 << 30
 )
 
 type signedTask struct {
@@ -42,9 +43,9 @@ type signedTask struct {
 	reused     bool
 }
 
-// taskOf reads the task from an instance's variables and labels. It returns false for other
+// TaskOf reads the task from an instance's variables and labels. It returns false for other
 // instances.
-func taskOf(env, labels map[string]string) (guest.Task, bool) {
+func TaskOf(env, labels map[string]string) (guest.Task, bool) {
 	t, ok := guest.ParseTask(env)
 	return t, ok && labels[plan.TasksLabel] == plan.TasksRun
 }
@@ -52,7 +53,7 @@ func taskOf(env, labels map[string]string) (guest.Task, bool) {
 // listIdleTasks lists the instances that wait for another task of source.
 func listIdleTasks(au *crdt.Author, source string) (idle []crdt.Spec) {
 	for _, s := range au.Instances() {
-		if t, ok := taskOf(s.Env, s.Labels); ok && t.Source == source && s.Replicas == 0 {
+		if t, ok := TaskOf(s.Env, s.Labels); ok && t.Source == source && s.Replicas == 0 {
 			idle = append(idle, s)
 		}
 	}
@@ -69,25 +70,25 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, DiskBytes: source.DiskBytes, GPU: source.GPU,
 		Region: source.Region, Operators: source.Operators,
 	}
-	s.Env = client.Edits{Set: map[string]string{guest.TaskVariable: t.String()}, Drop: []string{guest.VolumesVariable, guest.VolumesCommand}}.ApplyTo(source.Env)
-	s.Labels = client.Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel}}.ApplyTo(source.Labels)
+	s.Env = Edits{Set: map[string]string{guest.TaskVariable: t.String()}, Drop: []string{guest.VolumesVariable, guest.VolumesCommand}}.ApplyTo(source.Env)
+	s.Labels = Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel}}.ApplyTo(source.Labels)
 	if r.root != nil {
 		s.Pack, s.VCPU, s.MemoryBytes, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.MemoryBytes, r.root.Run.DiskBytes
 	} else if source.Labels[plan.VolumesLabel] != "" {
-		s.DiskBytes = min(s.DiskBytes, taskDisk)
+		s.DiskBytes = min(s.DiskBytes, TaskDisk)
 	}
-	s.MemoryBytes, s.DiskBytes = cmp.Or(r.memory, s.MemoryBytes), cmp.Or(r.disk, s.DiskBytes)
+	s.MemoryBytes, s.DiskBytes = cmp.Or(r.Memory, s.MemoryBytes), cmp.Or(r.Disk, s.DiskBytes)
 	s.NameDisk(t.ID)
 	return s
 }
 
 // signTask signs an instance for a task, with copies of the source's secrets.
-func (a *app) signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) (t signedTask, err error) {
+func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t signedTask, err error) {
 	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return t, err
 	}
-	source, ok := client.FindSpec(au, r.source.ID)
+	source, ok := FindSpec(au, r.Instance.ID)
 	if !ok {
 		return t, crdt.ErrNotFound
 	}
@@ -104,12 +105,12 @@ func (a *app) signTask(ctx context.Context, c *client.Client, r taskRequest, reu
 	if err != nil {
 		return t, err
 	}
-	t.spec, _ = client.FindSpec(au, id)
+	t.spec, _ = FindSpec(au, id)
 	if !au.HasRoomForSecrets(id, secrets) {
 		return t, usererr.Errorf(api.ExitFailed, "your instances have too many secrets to copy the %d of %s for a task", len(secrets), source.Name).
 			Hint("wait for other tasks to end, or delete instances that you do not need: form ls")
 	}
-	copies, err := a.openSecrets(secrets)
+	copies, err := c.openSecrets(secrets)
 	if err != nil {
 		return t, err
 	}
@@ -118,35 +119,35 @@ func (a *app) signTask(ctx context.Context, c *client.Client, r taskRequest, reu
 	return t, err
 }
 
-func (a *app) openSecrets(secrets []crdt.Secret) ([]client.Secret, error) {
-	key, err := a.openKey()
+func (c *Client) openSecrets(secrets []crdt.Secret) ([]Secret, error) {
+	key, err := c.Key()
 	if err != nil {
 		return nil, err
 	}
-	out := make([]client.Secret, len(secrets))
+	out := make([]Secret, len(secrets))
 	for n, s := range secrets {
 		frame, err := seal.Open(key, s.Box, s.Sum)
 		if err != nil {
 			return nil, fmt.Errorf("secret %s: %w", s.Name, err)
 		}
-		out[n] = client.Secret{Name: s.Name, Value: frame.Value(), Env: s.Env}
+		out[n] = Secret{Name: s.Name, Value: frame.Value(), Env: s.Env}
 	}
 	return out, nil
 }
 
 // releaseTask deletes a task's instance or makes it idle, unless another task has reused it.
-func (a *app) releaseTask(ctx context.Context, c *client.Client, instance, task string) error {
+func (c *Client) releaseTask(ctx context.Context, instance, task string, maxDeletions int) error {
 	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return err
 	}
-	spec, _ := client.FindSpec(au, instance)
-	t, ok := taskOf(spec.Env, spec.Labels)
+	spec, _ := FindSpec(au, instance)
+	t, ok := TaskOf(spec.Env, spec.Labels)
 	if !ok || t.ID != task {
 		return nil
 	}
 	var raws [][]byte
-	if _, lives := client.FindSpec(au, t.Source); lives && au.NumDeletions() >= taskDeletions && len(listIdleTasks(au, t.Source)) < maxIdleTasks {
+	if _, lives := FindSpec(au, t.Source); lives && au.NumDeletions() >= maxDeletions && len(listIdleTasks(au, t.Source)) < maxIdleTasks {
 		raws, err = signIdleTask(au, instance)
 	} else {
 		raws, err = au.Delete(instance)
@@ -171,21 +172,21 @@ func signIdleTask(au *crdt.Author, instance string) (raws [][]byte, err error) {
 }
 
 // sweepTasks releases the tasks of killed form processes, and the idle tasks of deleted instances.
-func (a *app) sweepTasks(ctx context.Context, c *client.Client, owner stmt.Key) error {
+func (c *Client) sweepTasks(ctx context.Context, owner stmt.Key, maxDeletions int) error {
 	all, err := c.API().Instances(ctx, &owner)
 	if err != nil {
 		return err
 	}
 	var errs []error
 	for _, i := range all {
-		t, ok := taskOf(i.Spec.Env, i.Spec.Labels)
+		t, ok := TaskOf(i.Spec.Env, i.Spec.Labels)
 		if !ok {
 			continue
 		}
 		idle, orphan := i.Desired.Replicas == 0, !slices.ContainsFunc(all, func(o api.Instance) bool { return o.ID == t.Source })
 		if idle && orphan || !idle && isAbandoned(i, time.Since(time.Unix(t.Created, 0))) {
-			a.p.Note("removing %s, which an earlier task left behind", i.Name)
-			errs = append(errs, a.releaseTask(ctx, c, i.ID, t.ID))
+			progress.Note(ctx, KindTask, "removing %s, which an earlier task left behind", i.Name)
+			errs = append(errs, c.releaseTask(ctx, i.ID, t.ID, maxDeletions))
 		}
 	}
 	return errors.Join(errs...)
@@ -198,9 +199,9 @@ func isAbandoned(i api.Instance, age time.Duration) bool {
 	for _, r := range i.Replicas {
 		switch {
 		case r.Live == "dead" || r.Generation < i.Generation:
-		case strings.Contains(r.Reason, guest.ReasonTaskAbandoned):
+		case r.Code == codes.TaskAbandoned:
 			reported = true
-		case r.Ready || r.ReadyAt != nil && client.ReplicaRank(r) < client.NotRunning:
+		case r.Ready || r.ReadyAt != nil && ReplicaRank(r) < NotRunning:
 			return false
 		}
 	}
