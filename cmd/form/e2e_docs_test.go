@@ -120,7 +120,7 @@ exec bash -o pipefail`
 
 func newDocsHost(t *testing.T, name, files string, gateway http.Handler) *docsHost {
 	const proxy = "127.0.0.1:3128"
-	h := &docsHost{t: t, ns: wgtest.NewNamespace(t, filepath.Base(t.Name())+"-"+name), dir: imagetest.Must(os.MkdirTemp("", "form-docs-"))} // a socket's path must be short
+	h := &docsHost{t: t, ns: wgtest.NewNamespace(t, "docs-"+name), dir: imagetest.Must(os.MkdirTemp("", "form-docs-"))} // a socket's path must be short
 	h.env = []string{"NAME=" + name, "HOME=" + h.dir, "PATH=" + requireEnv(t, "FORMATION_BIN") + ":" + os.Getenv("PATH"), "FILES=" + files,
 		"REPO=" + imagetest.Must(filepath.Abs("../..")), "http_proxy=http://" + proxy, "no_proxy=localhost", packer.MirrorsVariable + "=*=http://" + proxy}
 	var listener net.Listener

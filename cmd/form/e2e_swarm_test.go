@@ -127,7 +127,7 @@ func (m *member) run() {
 	argv := slices.Concat([]string{filepath.Join(m.f.bin, "formd")}, args, m.args)
 	m.cmd = exec.Command(argv[0], argv[1:]...)
 	if m.ns != nil { // ip execs its command, so the process is formd
-		m.cmd = m.ns.Command(context.Background(), argv...)
+		m.cmd = m.ns.Command(context.Background(), append(wgtest.HideControlSockets(), argv...)...)
 	}
 	m.cmd.Env = append(os.Environ(), "PATH="+m.f.path)
 	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}

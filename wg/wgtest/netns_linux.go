@@ -10,13 +10,19 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/wg/embedded"
 )
 
 // NetNS is a network namespace that this process has created.
 type NetNS struct{ name string }
+
+// namespaces numbers the namespaces, so that parallel tests may use the same name.
+var namespaces atomic.Int64
 
 const namespaceDir = "/run/netns"
 
@@ -26,7 +32,7 @@ func AddNetNS(ctx context.Context, name string) (*NetNS, error) {
 	if err := removeStaleNamespaces(); err != nil {
 		return nil, err
 	}
-	n := &NetNS{name: fmt.Sprintf("formtest-%d-%s", os.Getpid(), name)}
+	n := &NetNS{name: fmt.Sprintf("formtest-%d-%d-%s", os.Getpid(), namespaces.Add(1), name)}
 	if _, err := commandOutput(ctx, "ip", "netns", "add", n.name); err != nil {
 		return nil, err
 	}
@@ -76,6 +82,12 @@ func commandOutput(ctx context.Context, args ...string) (string, error) {
 // Command returns a command that will run in the namespace.
 func (n *NetNS) Command(ctx context.Context, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", n.name}, args...)...)
+}
+
+// HideControlSockets returns a prefix for the arguments of [NetNS.Command]. It gives the command its
+// own folder of WireGuard control sockets, so that parallel tests may use one interface name.
+func HideControlSockets() []string {
+	return []string{"sh", "-c", `mkdir -p "$0" && mount -t tmpfs tmpfs "$0" && exec "$@"`, embedded.ControlDir}
 }
 
 // Output runs a command in the namespace and returns its output.
