@@ -197,7 +197,7 @@ func TestRelayAccountsAreBounded(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	m := newRelayMeter(budget{1, 10}, budget{1e9, 1e9}, func() time.Time { return now })
 	m.chargeSender("greedy", 1e6)
-	for i := range 3 * maxRelayAccounts {
+	for i := range maxRelayAccounts + 100 { // each member beyond the limit makes the meter read all accounts
 		m.chargeSender(peer.ID(fmt.Sprint(i)), 5)
 	}
 	if len(m.of) > maxRelayAccounts {

@@ -21,6 +21,7 @@ import (
 // A removed owner cannot connect or change anything, and its instances stop. Readmitting the owner
 // restores the instances with their disks.
 func TestOwnerLeavesAndComesBack(t *testing.T) {
+	t.Parallel()
 	procs := swarm(t, 2)
 	home, other := procs[0], procs[1]
 	ctx := t.Context()
@@ -127,6 +128,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 
 // A ticket is listed from its creation. Revoking it stops new joins and keeps its members.
 func TestRevokedTicket(t *testing.T) {
+	t.Parallel()
 	home := newProc(t).start()
 	ctx := t.Context()
 	inv := home.createInvite(api.InviteRequest{Roles: []string{"owner"}})

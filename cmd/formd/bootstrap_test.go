@@ -44,6 +44,7 @@ func TestTicketAddresses(t *testing.T) {
 
 // A ticket works after its node is gone. A node that reaches nobody reports that, not a sync.
 func TestTicketOutlivesItsNode(t *testing.T) {
+	t.Parallel()
 	procs := swarm(t, 2)
 	invite := procs[0].createInvite(api.InviteRequest{})
 	lonely := procs[0].ticket() // created while the network had one node
@@ -89,6 +90,7 @@ func TestTicketOutlivesItsNode(t *testing.T) {
 }
 
 func TestMemberWithoutPeersIsNotSynchronised(t *testing.T) {
+	t.Parallel()
 	procs := swarm(t, 2)
 	await := func(want float64) {
 		t.Helper()

@@ -65,6 +65,7 @@ func TestClockWatch(t *testing.T) {
 
 // A host whose clock is a day ahead stays a member. Both logs show both times, and doctor fails.
 func TestNodeWithWrongClock(t *testing.T) {
+	t.Parallel()
 	first := newProc(t).start()
 	wrong := newProc(t, "--join", first.ticket())
 	wrong.env = []string{"FORMD_TEST_AHEAD=24h"}

@@ -12,6 +12,7 @@ import (
 
 // Two nodes behind NATs meet through a relay and then connect directly.
 func TestRelayedConnectionsBecomeDirect(t *testing.T) {
+	t.Parallel()
 	in := newInternet(t, "")
 	for _, c := range []struct{ from, to *proc }{{in.a, in.b}, {in.b, in.a}} {
 		testwait.UntilNil(t, time.Minute, "a direct connection", func() error {

@@ -190,6 +190,7 @@ func TestDoctorNamesEquivocators(t *testing.T) {
 
 // Doctor compares clock and state with the other node.
 func TestDoctorAsksPeers(t *testing.T) {
+	t.Parallel()
 	procs := swarm(t, 2)
 	testwait.UntilNil(t, 60*time.Second, "doctor compares clock and state with the peer", func() error {
 		checks, err := procs[0].local.Doctor(context.Background())

@@ -10,6 +10,7 @@ import (
 
 // On a new network, an owner's session on the unix socket is enough to ship packs.
 func TestSocketAcceptsPacksOfItsOwner(t *testing.T) {
+	t.Parallel()
 	p := newProc(t).start()
 	ctx := t.Context()
 	c := newClient(t, p.describe().Network.NetworkID())

@@ -21,6 +21,7 @@ var errFound = errors.New("told")
 // The main path on three real processes: a pack is shipped, and replicas run on two nodes. A killed
 // node's replica returns on the third, and the restarted node stops its surplus.
 func TestShipKillReturn(t *testing.T) {
+	t.Parallel()
 	procs := swarm(t, 3)
 	byKey := map[stmt.Key]*proc{}
 	for _, p := range procs {

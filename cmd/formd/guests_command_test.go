@@ -11,6 +11,7 @@ import (
 
 // formd guests stop works only on a stopped node, and fails for a wrong folder.
 func TestGuestsStop(t *testing.T) {
+	t.Parallel()
 	p := newProc(t).start()
 	data := filepath.Join(p.dir, "data")
 	stop := func(dir string) (int, string) {

@@ -13,6 +13,7 @@ import (
 
 // A restart drops other nodes' announcements. Packs are still found after all nodes restart.
 func TestPacksAreFoundAfterARestart(t *testing.T) {
+	t.Parallel()
 	first := newProc(t, "--accept", "any").start()
 	second := newProc(t, "--join", first.ticket(), "--accept", "any").start()
 	c := newClient(t, first.describe().Network.NetworkID())

@@ -19,6 +19,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -88,9 +89,7 @@ func buildHostile(t *testing.T) string {
 // Attacking peers are refused, logged, counted and, for clear violations, blocked. An honest owner
 // keeps working meanwhile.
 func TestHostilePeers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("attacks take half a minute")
-	}
+	testtier.NeedSlow(t)
 	program := buildHostile(t)
 	procs := swarm(t, 3)
 	ctx := context.Background()

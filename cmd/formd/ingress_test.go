@@ -287,6 +287,7 @@ func (c *client) openPublic(p *proc, r api.PublicRequest) error {
 }
 
 func TestNodesReachOnlyPublicPorts(t *testing.T) {
+	t.Parallel()
 	p := newProc(t, "--network", "test-public", "--accept", "any").start()
 	c := newClient(t, p.describe().Network.NetworkID()) // anybody is a node here
 	id := ship(t, c, p, 1, "8080/tcp public", "53/udp public", "9000/tcp")

@@ -154,6 +154,7 @@ func TestPathsAndPortsInUseAreRefused(t *testing.T) {
 }
 
 func TestSecretsAreOnlyForTheUser(t *testing.T) {
+	t.Parallel()
 	p := newProc(t).start()
 	for _, name := range []string{"node.key", "root.key", "network.json"} {
 		info, err := os.Stat(filepath.Join(p.dir, "data", name))
@@ -168,6 +169,7 @@ func TestSecretsAreOnlyForTheUser(t *testing.T) {
 
 // An open network needs its name alone; anyone is a member.
 func TestOpenNetwork(t *testing.T) {
+	t.Parallel()
 	a := newProc(t, "--network", "fog").start()
 	b := newProc(t, "--network", "fog", "--bootstrap", a.addrs[0]).start()
 	a.waitForNodes(20*time.Second, 2)
@@ -179,6 +181,7 @@ func TestOpenNetwork(t *testing.T) {
 
 // An owner on the unix socket becomes an operator and a member, and its instances are accepted.
 func TestTheSocketAdmitsItsOwner(t *testing.T) {
+	t.Parallel()
 	p := newProc(t).start()
 	ctx := context.Background()
 	c := newClient(t, p.describe().Network.NetworkID())
@@ -239,6 +242,7 @@ func packOfInstance(t *testing.T, c *api.Client, id string) string {
 
 // A ticket admits a node while its invite lasts, and a draining node publishes that.
 func TestInviteAndDrain(t *testing.T) {
+	t.Parallel()
 	first := newProc(t).start()
 	ctx := context.Background()
 	inv, err := first.local.Invite(ctx, api.InviteRequest{Seconds: 3600, Roles: []string{"node"}})
@@ -273,6 +277,7 @@ func TestInviteAndDrain(t *testing.T) {
 }
 
 func TestShortDrainIsInTheHistoryOnce(t *testing.T) {
+	t.Parallel()
 	p := newProc(t, "--name", "ash").start()
 	for _, draining := range []bool{true, true, false} {
 		if err := p.local.Drain(t.Context(), draining); err != nil {
@@ -296,6 +301,7 @@ func TestShortDrainIsInTheHistoryOnce(t *testing.T) {
 
 // The web address answers reads of public state, under a local name only.
 func TestWebIsReadOnly(t *testing.T) {
+	t.Parallel()
 	p := newProc(t, "--web", "127.0.0.1:0", "--metrics", "127.0.0.1:0").start()
 	self := p.describe()
 	do := func(method, base, path, host string) (int, http.Header, string) {
@@ -375,6 +381,7 @@ func TestBusyDefaultWebPortMovesToTheNext(t *testing.T) {
 
 // A suspended formd synchronises before it decides again. Its VMs and claims are unchanged.
 func TestStoppedProcessResynchronises(t *testing.T) {
+	t.Parallel()
 	procs := swarm(t, 2)
 	p := procs[1]
 	said := func(word string) int { return strings.Count(p.stderr.String(), word) }

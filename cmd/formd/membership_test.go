@@ -39,6 +39,7 @@ func (p *proc) waitDoctorFails(words ...string) {
 // A node that was removed while it was down gets the proof when it returns. It then makes no
 // decisions and admits nobody, even after a restart.
 func TestForgottenHostReturns(t *testing.T) {
+	t.Parallel()
 	first := newProc(t).start()
 	ticket := first.ticket()
 	host := newProc(t, "--join", ticket).start()
@@ -112,6 +113,7 @@ func TestForgottenHostServesNobody(t *testing.T) {
 
 // A node with a revoked ticket does not become ready, and logs why. A new ticket admits it.
 func TestRevokedTicketAdmitsNobody(t *testing.T) {
+	t.Parallel()
 	for name, members := range map[string]bool{"the ticket": false, "the ticket with its members": true} {
 		t.Run(name, func(t *testing.T) {
 			first := newProc(t).start()
@@ -151,6 +153,7 @@ func TestRevokedTicketAdmitsNobody(t *testing.T) {
 
 // A ticket that has expired by the network's clock admits nobody, and doctor reports that.
 func TestExpiredTicketAdmitsNobody(t *testing.T) {
+	t.Parallel()
 	first := newProc(t)
 	first.env = []string{"FORMD_TEST_AHEAD=48h"}
 	first.start()

@@ -118,6 +118,7 @@ func waitForgotten(t *testing.T, since time.Time, addresses []string, known func
 
 // DNS drops a replica that was stopped or whose node was killed, within the TTL of learning it.
 func TestNamesForgetDeadReplicas(t *testing.T) {
+	t.Parallel()
 	lan := newLAN(t, 4)
 	owner := newKey(t)
 	asker := newProcIn(t, lan[0], "--accept", "owner:"+stmt.KeyOf(newKey(t)).String()).start() // runs nothing

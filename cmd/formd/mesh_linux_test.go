@@ -28,7 +28,7 @@ import (
 func newProcIn(t *testing.T, ns *wgtest.Namespace, args ...string) *proc {
 	t.Helper()
 	p := newProc(t)
-	p.ns = ns
+	p.ns, p.wrap = ns, wgtest.HideControlSockets()
 	p.args = append([]string{"run", "--data", filepath.Join(p.dir, "data"), "--api", "unix://" + p.socket(),
 		"--vm-driver", "fake", "--web", "off", "--no-mdns", "--no-portmap", "--mesh", "userspace",
 		"--listen", "/ip4/0.0.0.0/tcp/4001", "--listen", "/ip4/0.0.0.0/udp/4001/quic-v1",
@@ -110,8 +110,12 @@ func nodesOnTheMesh(t *testing.T, kind, link string) {
 	wgtest.Link(a, "lan", "192.168.7.1/24", b, "lan", "192.168.7.2/24")
 	const lan = "172.21.0.0/16"
 	a.Run("ip", "route", "add", lan, "via", "192.168.7.2")
-	one := newProcIn(t, a, "--accept", "any", "--mesh", kind, "--mesh-prefix", "172.16.0.0/12", "--mesh-zone", "fog.example.org").start()
-	two := newProcIn(t, b, "--join", one.ticket(), "--mesh", kind).start()
+	one := newProcIn(t, a, "--accept", "any", "--mesh", kind, "--mesh-prefix", "172.16.0.0/12", "--mesh-zone", "fog.example.org")
+	one.wrap = nil // the test looks at the control sockets
+	one.start()
+	two := newProcIn(t, b, "--join", one.ticket(), "--mesh", kind)
+	two.wrap = nil
+	two.start()
 	began := time.Now()
 	testwait.UntilNil(t, 30*time.Second, "a ping over the mesh", func() error { return one.ping(two.mesh6()) })
 	t.Logf("first ping %s after the second node was ready", time.Since(began).Round(time.Millisecond))
@@ -170,6 +174,7 @@ func nodesOnTheMesh(t *testing.T, kind, link string) {
 
 // Without the right to create an interface, auto runs without one, and an explicit mode fails.
 func TestWithoutTheRightToAnInterface(t *testing.T) {
+	t.Parallel()
 	ns := wgtest.NewNamespace(t, "plain")
 	bare := []string{"setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin"}
 	p := newProcIn(t, ns, "--mesh", "auto")

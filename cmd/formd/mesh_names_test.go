@@ -25,6 +25,7 @@ import (
 
 // A node serves DNS to its host, and omits dead nodes from the answers.
 func TestNamesOnTheMesh(t *testing.T) {
+	t.Parallel()
 	a, b := wgtest.NewNamespace(t, "a"), wgtest.NewNamespace(t, "b")
 	wire := wgtest.NewNamespace(t, "wire")
 	wgtest.Link(a, "lan", "192.168.7.1/24", b, "lan", "192.168.7.2/24")

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -136,7 +137,8 @@ var pingLine = regexp.MustCompile(`(?m)^\[([0-9.]+)\] .*icmp_seq=(\d+)`)
 
 // Two nodes punch through port-preserving NATs. They fall back to the relay while UDP is cut, and
 // return without loss.
-func TestNodesPunchThroughNATs(t *testing.T) {
+func TestNodesPunchThroughNATs(t *testing.T) { // not parallel, because it times the fallback
+	testtier.NeedSlow(t)
 	in := newInternet(t, "")
 	testwait.UntilNil(t, 30*time.Second, "a ping over the mesh", func() error { return in.a.ping(in.b.mesh6()) })
 	t.Logf("join to first ping: %s", time.Since(in.joined).Round(time.Millisecond))
@@ -186,6 +188,7 @@ func (in *internet) cutUDP(t *testing.T) (longest time.Duration, lost int) {
 }
 
 func TestNodesBehindSymmetricNATsAreRelayed(t *testing.T) {
+	t.Parallel()
 	in := newInternet(t, "fully-random")
 	testwait.UntilNil(t, 30*time.Second, "a ping over the mesh", func() error { return in.a.ping(in.b.mesh6()) })
 	t.Logf("join to first ping: %s", time.Since(in.joined).Round(time.Millisecond))

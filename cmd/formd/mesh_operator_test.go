@@ -85,6 +85,7 @@ func (u *user) joinMesh() (iface string, address netip.Addr) {
 
 // A node and its operator's devices become peers only after both sides have confirmed.
 func TestOperatorReachesItsNode(t *testing.T) {
+	t.Parallel()
 	a, b, c := wgtest.NewNamespace(t, "a"), wgtest.NewNamespace(t, "b"), wgtest.NewNamespace(t, "c")
 	wgtest.Link(a, "lan", "192.168.7.1/24", b, "lan", "192.168.7.2/24")
 	wgtest.Link(a, "side", "192.168.8.1/24", c, "side", "192.168.8.2/24")

@@ -130,6 +130,7 @@ func newMeshed(t *testing.T, c *client) *meshed {
 
 // An admitted owner's client finds a direct path to the port that the node shares with QUIC.
 func TestClientReachesTheMeshPort(t *testing.T) {
+	t.Parallel()
 	p := newProc(t, "--accept", "any").start()
 	c := newClient(t, p.describe().Network.NetworkID())
 	c.to(p)

@@ -55,6 +55,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 
 // docs/metrics.md lists exactly the metrics that a running node serves.
 func TestMetricsAreServed(t *testing.T) {
+	t.Parallel()
 	p := newProc(t).start()
 	served := p.metrics()
 	for name, want := range map[string]float64{

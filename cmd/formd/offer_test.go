@@ -90,6 +90,7 @@ func TestOfferFollowsTheDisk(t *testing.T) {
 
 // A node that cannot write its lease votes reports that everywhere and offers no disk meanwhile.
 func TestUnwritableVotesAreReported(t *testing.T) {
+	t.Parallel()
 	p := newProc(t).start()
 	dir := filepath.Join(p.dir, "data", "leases")
 	told := func(writable float64, state, event string) error {

@@ -19,6 +19,7 @@ import (
 
 // A thousand requests for a closed port each get a reason and a fix, and the node keeps serving.
 func TestClosedPorts(t *testing.T) {
+	t.Parallel()
 	p := newProc(t, "--accept", "any").start()
 	ctx := t.Context()
 	network := p.describe().Network.NetworkID()

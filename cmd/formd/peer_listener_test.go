@@ -200,10 +200,11 @@ func TestRefusalLogIsRateLimited(t *testing.T) {
 			r.recordRefusal("p", refusedRate, errTooManyAPIStreams)
 		}
 		r.recordRefusal("p", refusedTime, errNoRequest)
-		for i := range 2 * maxLoggedRefusals {
+		const peers = maxLoggedRefusals + 100 // each one beyond the limit makes the list read all others
+		for i := range peers {
 			r.recordRefusal(peer.ID(fmt.Sprint(i)), refusedRate, errTooManyAPIStreams)
 		}
-		if by := r.counts(); by[refusedRate] != 100+2*maxLoggedRefusals || by[refusedTime] != 1 {
+		if by := r.counts(); by[refusedRate] != 100+peers || by[refusedTime] != 1 {
 			t.Errorf("counted %v", by)
 		}
 		if n := strings.Count(r.log.String(), "\n"); n != maxLoggedRefusals {

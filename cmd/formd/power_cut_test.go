@@ -16,6 +16,7 @@ import (
 
 // After a power cut, no node shows the host's replica as running until it has started again.
 func TestStatusAfterAPowerCut(t *testing.T) {
+	t.Parallel()
 	procs := swarm(t, 2)
 	host, other := procs[1], procs[0]
 	c := newClient(t, host.describe().Network.NetworkID())

@@ -16,6 +16,7 @@ import (
 // The data directory of a released formd (see testdata/released/make.sh) opens with the same
 // identity and disks, and no guest reboots.
 func TestReleasedVersionsData(t *testing.T) {
+	t.Parallel()
 	p := newProc(t, "--accept", "any") // as the fixture was made
 	if out, err := exec.Command("tar", "-C", p.dir, "-xzf", "testdata/released/data.tar.gz").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -14,6 +14,7 @@ import (
 
 // A network grows without a ticket in a log or on a command line.
 func TestTicketsInFiles(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "ticket")
 	if code, _, errs := command("run", "--data", t.TempDir(), "--join-file", file); code != api.ExitUsage || !strings.Contains(errs, "hint: ") {
 		t.Errorf("--join-file with a missing file: exit %d, %s", code, errs)

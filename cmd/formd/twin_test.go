@@ -25,6 +25,7 @@ import (
 // reports it on every node. An older copy dates from before a restart of the host, and starts when
 // the swarm is idle.
 func TestCopyOfDataIsNoticed(t *testing.T) {
+	t.Parallel()
 	for name, older := range map[string]bool{"a fresh copy": false, "an older copy": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -19,6 +19,7 @@ import (
 // A disk that is set aside fits only the files of its pack. Both are kept until the owner deletes
 // the instance.
 func TestPackOfADiskIsKept(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	one, two := l.add("one", store.RunConfig{}), l.add("two", store.RunConfig{})
 	m := newMachine(t, h, l, 1)

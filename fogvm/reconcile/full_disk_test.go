@@ -71,6 +71,7 @@ func TestVotersThatCannotWriteAreNamed(t *testing.T) {
 // A node whose disk fills up offers only what its replicas have. They stay, and no other replica
 // arrives until there is room.
 func TestAFullDiskTakesNoReplica(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
 	m := newMachine(t, h, l, 1)

@@ -16,6 +16,7 @@ import (
 // A replica keeps its size while its node has no room for a larger one, and grows when there is
 // room. The new size then counts.
 func TestGrowthWaitsForRoom(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
 	m := newMachine(t, h, l, 1)
@@ -61,6 +62,7 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 }
 
 func TestReplicaServesWhileItsDiskGrows(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	m := newMachine(t, h, l, 1)
 	web := ship(t, m, l.add("one", store.RunConfig{}), 1)

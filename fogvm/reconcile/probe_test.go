@@ -42,6 +42,7 @@ func TestProber(t *testing.T) {
 
 // Contacts between ticks, in any rhythm, do not keep the prober from updating its peer list.
 func TestProberLearnsPeersBetweenContacts(t *testing.T) {
+	t.Parallel()
 	m := newMachine(t, newHub(), newLibrary(), 1)
 	within(t, 20*time.Second, "the node record appears in the view", func() error {
 		if n := len(m.state.View().Nodes()); n != 1 {

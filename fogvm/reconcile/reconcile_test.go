@@ -327,6 +327,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 
 // A failed fetch is retried and shows its reason. After a few attempts the node gives up the slot.
 func TestFetchFailuresShow(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
 	l.setFail(p, errors.New("no route to origin"))
@@ -351,6 +352,7 @@ func TestFetchFailuresShow(t *testing.T) {
 
 // A running VM, and so its disk, survives when its definition cannot be built again.
 func TestRunningVMOutlivesItsDefinition(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
 	m := newMachine(t, h, l, 1)
@@ -375,6 +377,7 @@ func TestRunningVMOutlivesItsDefinition(t *testing.T) {
 // A node that lost its state keeps its VMs, which peers or the owner may still know. A node that
 // learns of a deletion during its absence ends them.
 func TestVMsOutliveALostState(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
 	m := newMachine(t, h, l, 1)
@@ -411,6 +414,7 @@ func TestVMsOutliveALostState(t *testing.T) {
 
 // While claims cannot be published, no VM starts, but unwanted VMs still end.
 func TestUnpublishedClaims(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
 	m := newMachine(t, h, l, 1)
@@ -434,6 +438,7 @@ func TestUnpublishedClaims(t *testing.T) {
 
 // Packs that are not claimed, spare, leased or pinned are collected.
 func TestCollectKeepsLeases(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	m := newMachine(t, h, l, 1)
 	used, leased := l.add("used", store.RunConfig{}), l.add("leased", store.RunConfig{})
@@ -456,6 +461,7 @@ func TestCollectKeepsLeases(t *testing.T) {
 
 // The drain flag outlives a restart.
 func TestDrainIsKept(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	m := newMachine(t, h, l, 1)
 	drains := func(want bool) {

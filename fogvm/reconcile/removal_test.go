@@ -55,6 +55,7 @@ func TestNodeThatWasTakenOut(t *testing.T) {
 
 // A node that no peer has admitted decides nothing while peers refuse it.
 func TestNodeThatWasNeverAdmitted(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	pack := l.add("one", store.RunConfig{})
 	newMachine(t, h, l, 1)

@@ -385,6 +385,7 @@ func (q *question) Read(p []byte) (int, error)  { return q.in.Read(p) }
 func (q *question) Write(p []byte) (int, error) { return q.out.Write(p) }
 
 func TestPartialBundleIsWithheld(t *testing.T) {
+	t.Parallel()
 	h, l := newHub(), newLibrary()
 	pack := l.add("web", store.RunConfig{})
 	m := newMachine(t, h, l, 1)

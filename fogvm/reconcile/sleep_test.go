@@ -123,6 +123,7 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 
 // A node that slept and has no peer to synchronise with continues alone, as after a start.
 func TestAloneAfterASleep(t *testing.T) {
+	t.Parallel()
 	m := newMachine(t, newHub(), newLibrary(), 1)
 	m.deciding(true)
 	o := ship(t, m, m.lib.add("one", store.RunConfig{}), 1)
