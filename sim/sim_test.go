@@ -47,7 +47,7 @@ var slowScenarios = []string{"chaos", "churn-threefold", "disk-full", "half-out-
 func TestScenarios(t *testing.T) {
 	for _, s := range Library() {
 		t.Run(s.Name, func(t *testing.T) {
-			if !long && slices.Contains(slowScenarios, s.Name) {
+			if slices.Contains(slowScenarios, s.Name) {
 				testtier.NeedSlow(t)
 			}
 			t.Parallel()

@@ -7,8 +7,10 @@ import (
 	"testing"
 )
 
-// Slow reports whether the slow tests run.
-func Slow() bool { return os.Getenv("FORMATION_SLOW") != "" || All() }
+// Slow reports whether the slow tests run. FORMATION_LONG makes some of them larger.
+func Slow() bool {
+	return os.Getenv("FORMATION_SLOW") != "" || os.Getenv("FORMATION_LONG") != "" || All()
+}
 
 // All reports whether the tests for a release run.
 func All() bool { return os.Getenv("FORMATION_ALL") != "" }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/sim/regions"
 )
 
@@ -215,6 +216,7 @@ func TestARestartWithinTheDelayMovesNothing(t *testing.T) {
 
 // A switch takes a third of the fleet away for a while.
 func TestASwitchRebootStaysWithinTheBudget(t *testing.T) {
+	testtier.NeedSlow(t)
 	const nodes = 15
 	s := runTwice(t, Config{Seed: 3, Nodes: nodes, Net: lossy}, func(s *Sim) {
 		s.Boot(Workload{Instances: 20, Replicas: 3})
@@ -247,6 +249,7 @@ func TestASwitchRebootStaysWithinTheBudget(t *testing.T) {
 // partitioned. In the end all views are equal, every replica runs once, and no acknowledged
 // statement is lost.
 func TestChaosEndsInEqualViews(t *testing.T) {
+	testtier.NeedSlow(t)
 	for seed := range uint64(4) {
 		s := runTwice(t, Config{Seed: seed, Nodes: 12, Net: NetConfig{Loss: 0.2, Duplicate: 0.1, Damage: 0.05}}, func(s *Sim) {
 			s.Boot(Workload{Instances: 8, Replicas: 2})

@@ -7,13 +7,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 // long enables the tests that take many minutes of CPU.
 var long = os.Getenv("FORMATION_LONG") != ""
 
 // cheap reduces the number of nodes under the race detector, which is slow and has nothing to find
-// in one goroutine. check.sh also runs the tests without it.
+// in one goroutine. make test runs the tests without it.
 func cheap(nodes int) int {
 	if raced {
 		return min(nodes, 100)
@@ -60,6 +62,7 @@ func killAndTimeDeaths(t *testing.T, s *Sim, victims ...int) time.Duration {
 }
 
 func TestADeathIsConfirmedWithinTenSeconds(t *testing.T) {
+	testtier.NeedSlow(t)
 	for _, c := range []struct{ nodes, instances int }{{100, 200}, {1000, 500}} {
 		var worst time.Duration
 		c.nodes = cheap(c.nodes)
@@ -87,6 +90,7 @@ func mostLoaded(s *Sim, k int) []int {
 // No node is confirmed dead in a virtual hour with 2 % loss, in which every node stalls for half a
 // second twice a minute.
 func TestLossAndStallsKillNobody(t *testing.T) {
+	testtier.NeedSlow(t)
 	cases := []struct {
 		nodes, instances int
 		d                time.Duration
@@ -172,6 +176,7 @@ func checkFlat(t *testing.T, what string, of func(nodes int) load) {
 }
 
 func TestBackgroundIsFlat(t *testing.T) {
+	testtier.NeedSlow(t)
 	checkFlat(t, "background traffic without instances", func(int) load { return load{span: 2 * time.Minute} })
 	if long { // the ranking of as many instances takes a while
 		checkFlat(t, "background traffic with one replica per node", func(nodes int) load {
@@ -182,6 +187,7 @@ func TestBackgroundIsFlat(t *testing.T) {
 
 // A node's traffic depends on the rate of changes in the swarm, not on the number of nodes.
 func TestWorkIsFlat(t *testing.T) {
+	testtier.NeedSlow(t)
 	checkFlat(t, "work", func(int) load {
 		return load{Workload: Workload{Instances: 50, Replicas: 1}, every: 2 * time.Second, span: 30 * time.Second}
 	})
@@ -191,6 +197,7 @@ func TestWorkIsFlat(t *testing.T) {
 // what it may. Each time, every replica ends up running once. FORMATION_LONG=1 uses a thousand
 // nodes.
 func TestALargeSwarmHeals(t *testing.T) {
+	testtier.NeedSlow(t)
 	nodes := 100
 	if long {
 		nodes = cheap(1000)

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/sim/des"
 )
 
@@ -65,6 +66,7 @@ func TestNodesMeetAndAgree(t *testing.T) {
 // A partition lasts until its connections have died. Within 30 seconds of the heal, the halves
 // reconnect and all hosts have all statements.
 func TestHealedPartitionDelivers(t *testing.T) {
+	testtier.NeedSlow(t)
 	const within = 30 * time.Second
 	n := *hosts
 	if raced {

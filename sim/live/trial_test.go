@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/sim/gossip"
 	"github.com/formthefog/formation/sim/regions"
 )
@@ -13,6 +14,7 @@ import (
 // With the same connections, delays and messages, the gossip model and real hosts agree within 15
 // %, in the delay to a node and in the sends per node.
 func TestModelOfGossipAgrees(t *testing.T) {
+	testtier.NeedSlow(t)
 	if raced {
 		t.Skip("skipped under the race detector: the figures are the same, and take ten times as long")
 	}

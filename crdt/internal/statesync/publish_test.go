@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/internal/noderecord"
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 // These repeat limits of package state.
@@ -202,6 +203,7 @@ func TestTombstonesStayFew(t *testing.T) {
 // After any fault while the floor is raised, the claims survive a reboot and the next attempt
 // succeeds.
 func TestFaultWhileTheFloorRises(t *testing.T) {
+	testtier.NeedSlow(t)
 	w, ctx := newWorld(t), context.Background()
 	w.admit("n1", stmt.RoleNode)
 	raise := func(r *Replica) error { return errors.Join(r.pruneTombstones(ctx), r.pruneTombstones(ctx)) }
