@@ -76,10 +76,11 @@ check_source() {
 	step staticcheck "$staticcheck" -tags e2e ./...
 }
 
-# run_unit_tests runs all other packages. Only tests that mostly wait call t.Parallel, so four of
-# them fit on two cores.
+# run_unit_tests runs all other packages. Their tests wait much of the time, so there is one package
+# more than cores. The packages are compiled first, so that no compiler makes a test miss a deadline.
 run_unit_tests() {
 	local packages
 	mapfile -t packages < <(go list ./... | grep -Ev "$computing")
-	run_tests unit -race -parallel 4 -timeout 20m "${packages[@]}"
+	step compile-with-race go list -race -export -test -deps -f '{{""}}' "${packages[@]}"
+	run_tests unit -race -p $(($(nproc) + 1)) -parallel 4 -timeout 20m "${packages[@]}"
 }
