@@ -100,7 +100,7 @@ func (a *app) runForward(ctx context.Context, c *client.Client, i api.Instance, 
 func (a *app) serveForward(ctx context.Context, c *client.Client, l net.Listener, id string, h client.Ref, port int) error {
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
-	guests := a.watchGuests(ctx, c, id)
+	guests := c.WatchGuests(ctx, id, guestPollInterval)
 	var open sync.WaitGroup
 	defer open.Wait()
 	for {
@@ -122,7 +122,7 @@ func (a *app) serveForward(ctx context.Context, c *client.Client, l net.Listener
 
 // forwardConn serves one connection, which the caller closes. It looks the instance up again,
 // because the replicas may have moved.
-func (a *app) forwardConn(ctx context.Context, c *client.Client, id string, h client.Ref, port int, local net.Conn, guests *guestWatch) (err error) {
+func (a *app) forwardConn(ctx context.Context, c *client.Client, id string, h client.Ref, port int, local net.Conn, guests *client.GuestWatch) (err error) {
 	i, err := c.API().Instance(ctx, id)
 	if api.ExitCode(err) == api.ExitNotFound {
 		return fmt.Errorf("%s was deleted; to reach a new instance of that name, start form forward again", h.Text)
@@ -134,7 +134,7 @@ func (a *app) forwardConn(ctx context.Context, c *client.Client, id string, h cl
 	if err != nil {
 		return err
 	}
-	ctx, done := guests.trackConn(ctx, remote)
+	ctx, done := guests.Track(ctx, remote)
 	defer done()
 	stop := context.AfterFunc(ctx, func() { agent.Abort(local) })
 	defer stop()

@@ -1,12 +1,9 @@
 package main
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -48,7 +45,16 @@ form manage delegate. It cannot run commands in instances or read their volumes.
 					return err
 				}
 			}
-			return a.changeDevice(cmd.Context(), d.Key, "listed", func(au *crdt.Author) ([][]byte, error) { return au.SetDevice(d) })
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+				if err := c.SetDevice(cmd.Context(), d); err != nil {
+					return err
+				}
+				v := struct {
+					Key  stmt.Key `json:"key"`
+					Done string   `json:"done"`
+				}{d.Key, "listed"}
+				return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: listed\n", d.Key) })
+			})
 		},
 	}
 	c.Flags().StringVar(&name, "name", "", "name of the device (a DNS label)")
@@ -68,7 +74,18 @@ lost device that turns up needs a new key. KEY may also be a delegate that is no
 			if err != nil {
 				return err
 			}
-			return a.removeDevice(cmd.Context(), key)
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+				ids, err := c.RemoveDevice(cmd.Context(), key)
+				if err != nil {
+					return err
+				}
+				v := struct {
+					Key       stmt.Key `json:"key"`
+					Done      string   `json:"done"`
+					Instances []string `json:"instances"` // those that had it as a delegate
+				}{key, "removed", orEmpty(ids)}
+				return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: removed\n", key) })
+			})
 		},
 	}
 }
@@ -77,7 +94,11 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "list your devices", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withAuthor(cmd.Context(), func(_ *client.Client, au *crdt.Author) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+				au, err := c.LoadAuthor(cmd.Context())
+				if err != nil {
+					return err
+				}
 				list := []deviceRow{}
 				self, err := a.deviceKeys()
 				if err != nil {
@@ -115,68 +136,4 @@ func parseDeviceKey(text string) (stmt.Key, error) {
 		return k, usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the device: form key show")
 	}
 	return k, nil
-}
-
-// changeDevice signs and submits a change to the owner's devices.
-func (a *app) changeDevice(ctx context.Context, key stmt.Key, done string, sign func(*crdt.Author) ([][]byte, error)) error {
-	return a.withAuthor(ctx, func(c *client.Client, au *crdt.Author) error {
-		raws, err := sign(au)
-		switch {
-		case errors.Is(err, crdt.ErrNotFound):
-			return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: form key device ls")
-		case errors.Is(err, crdt.ErrInvalid):
-			return usererr.Errorf(api.ExitUsage, "%w", err)
-		case err != nil:
-			return client.ExplainSignError("change a device", "", err)
-		}
-		if _, err := c.API().Submit(ctx, raws); err != nil {
-			return err
-		}
-		v := struct {
-			Key  stmt.Key `json:"key"`
-			Done string   `json:"done"`
-		}{key, done}
-		return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: %s\n", key, done) })
-	})
-}
-
-// submitBatch is the number of statements per request. Even the largest statements then fit the
-// size limit of a request.
-const submitBatch = 64
-
-// removeDevice revokes a device and removes it from the delegates of all instances.
-func (a *app) removeDevice(ctx context.Context, key stmt.Key) error {
-	return a.withAuthor(ctx, func(c *client.Client, au *crdt.Author) error {
-		raws, gone := au.RemoveDevice(key)
-		if gone != nil && !errors.Is(gone, crdt.ErrNotFound) {
-			return client.ExplainSignError("remove a device", "", gone)
-		}
-		ids, more, err := au.Undelegate(key)
-		switch {
-		case err != nil:
-			return client.ExplainSignError("remove the device from the delegates", "", err)
-		case gone != nil && len(ids) == 0:
-			return usererr.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: form key device ls")
-		}
-		for batch := range slices.Chunk(append(raws, more...), submitBatch) {
-			if _, err := c.API().Submit(ctx, batch); err != nil {
-				return err
-			}
-		}
-		v := struct {
-			Key       stmt.Key `json:"key"`
-			Done      string   `json:"done"`
-			Instances []string `json:"instances"` // those that had it as a delegate
-		}{key, "removed", append([]string{}, ids...)}
-		if len(ids) > 0 {
-			var names []string
-			for _, s := range au.Instances() {
-				if slices.Contains(ids, s.ID) {
-					names = append(names, s.Name)
-				}
-			}
-			a.p.Note("the key is no longer a delegate of %s", strings.Join(names, ", "))
-		}
-		return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: removed\n", key) })
-	})
 }

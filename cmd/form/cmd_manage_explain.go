@@ -39,7 +39,7 @@ machine, INSTANCE may also name another owner's instance, unless one of yours ha
 				answer := struct {
 					api.Explain
 					Lately []history.PastEvent `json:"lately"`
-				}{x, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Instance: i.ID})}
+				}{x, c.RecentEvents(cmd.Context(), api.HistoryOptions{Instance: i.ID})}
 				return a.p.PrintResult(answer, func(w io.Writer) {
 					a.writeExplain(w, x)
 					writeRecentEvents(w, answer.Lately)

@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -36,29 +34,21 @@ ticket expires. Removed keys are listed too.`,
 				if err != nil {
 					return err
 				}
-				return a.p.PrintResult(list, func(w io.Writer) { a.writeMembers(w, list) })
+				return a.p.PrintResult(list, func(w io.Writer) { writeMembers(cmd.Context(), c, w, list) })
 			})
 		},
 	}
 }
 
-func (a *app) writeMembers(w io.Writer, list []api.Member) {
+func writeMembers(ctx context.Context, c *client.Client, w io.Writer, list []api.Member) {
 	var rows [][]string
 	for _, m := range list {
 		rows = append(rows, []string{
-			m.Key.String(), a.memberNodeName(m), rolesText(m), admittedText(m.Admissions), usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
+			m.Key.String(), c.MemberNodeName(ctx, m), rolesText(m), admittedText(m.Admissions), usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
 			usageText(m.Usage.CPUs, m.Quota.CPUs), byteUsageText(m.Usage.Memory, m.Quota.Memory), byteUsageText(m.Usage.Disk, m.Quota.Disk),
 		})
 	}
 	cli.Table(w, []string{"MEMBER", "MACHINE", "ROLES", "ADMITTED BY", "INSTANCES", "REPLICAS", "CPUS", "MEMORY", "DISK"}, rows)
-}
-
-// memberNodeName returns a member's node name, or "" if the member is not a node or has no name.
-func (a *app) memberNodeName(m api.Member) string {
-	if name := a.nodeName(m.Key); name != m.Key.Short() && slices.Contains(m.Roles, string(stmt.RoleNode)) {
-		return name
-	}
-	return ""
 }
 
 func rolesText(m api.Member) string {
@@ -103,27 +93,6 @@ func byteUsageText(n, bound uint64) string {
 		return phrase.Bytes(n)
 	}
 	return phrase.Bytes(n) + "/" + phrase.Bytes(bound)
-}
-
-// findMember returns the member with this peer ID, end of a peer ID, or node name.
-func (a *app) findMember(ctx context.Context, c *client.Client, name string) (api.Member, error) {
-	list, err := c.API().Members(ctx)
-	if err != nil {
-		return api.Member{}, err
-	}
-	var found []api.Member
-	for _, m := range list {
-		if id := m.Key.String(); id == name || len(name) >= 4 && strings.HasSuffix(id, strings.TrimPrefix(name, "…")) || name != "" && name == a.memberNodeName(m) {
-			found = append(found, m)
-		}
-	}
-	switch len(found) {
-	case 0:
-		return api.Member{}, usererr.Errorf(api.ExitNotFound, "%q is not a member of this network", name).Hint("to list the members: form member ls")
-	case 1:
-		return found[0], nil
-	}
-	return api.Member{}, usererr.Errorf(api.ExitUsage, "%q matches %d members", name, len(found)).Hint("use the whole peer ID: form member ls")
 }
 
 type quotaFlags struct{ api.Quota }
@@ -192,7 +161,7 @@ the current ones, or after a removal those of its ticket.`,
 				if q.anyGiven(cmd.Flags().Changed) {
 					return a.admitMember(cmd.Context(), c, key, api.AdmitRequest{Role: role, Quota: q.Quota})
 				}
-				bounds, byTicket, err := a.previousQuota(cmd.Context(), c, key)
+				bounds, byTicket, err := c.PreviousQuota(cmd.Context(), key)
 				if err != nil {
 					return err
 				}
@@ -214,37 +183,6 @@ the current ones, or after a removal those of its ticket.`,
 	return c
 }
 
-// previousQuota returns the limits that applied to an owner so far. For a removed owner, the
-// network forgets the limits that the root key set, but keeps those of the owner's tickets.
-func (a *app) previousQuota(ctx context.Context, c *client.Client, key stmt.Key) (q api.Quota, byTicket bool, err error) {
-	list, err := c.API().Members(ctx)
-	if err != nil {
-		return q, false, err
-	}
-	at := slices.IndexFunc(list, func(m api.Member) bool { return m.Key == key })
-	if at < 0 {
-		return q, false, nil
-	}
-	isOwner := func(role string) bool { return role == string(stmt.RoleOwner) || role == string(stmt.RoleOperator) }
-	if slices.ContainsFunc(list[at].Roles, isOwner) {
-		return list[at].Quota, false, nil
-	}
-	invites, err := c.API().Invites(ctx)
-	if err != nil {
-		return q, false, err
-	}
-	for _, i := range invites {
-		if !slices.Contains(i.Members, key) || !slices.ContainsFunc(i.Roles, isOwner) {
-			continue
-		}
-		if !byTicket {
-			q, byTicket = i.Quota, true
-		}
-		q = api.Quota(stmt.Quota(q).Join(stmt.Quota(i.Quota)))
-	}
-	return q, byTicket, nil
-}
-
 func newMemberQuotaCommand(a *app) *cobra.Command {
 	var q quotaFlags
 	var yes bool
@@ -264,7 +202,7 @@ its local socket.`,
 				return usererr.Errorf(api.ExitUsage, "no limit was given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("to see the current limits: form member ls")
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				m, err := a.findMember(cmd.Context(), c, args[0])
+				m, err := c.FindMember(cmd.Context(), args[0])
 				if err != nil {
 					return err
 				}
@@ -275,7 +213,7 @@ its local socket.`,
 				case !slices.Contains(m.Roles, string(stmt.RoleOwner)):
 					return usererr.Errorf(api.ExitUsage, "%s is not an owner", m.Key).Hint("to admit it: form member add %s", m.Key)
 				}
-				if over := exceededLimits(m.Usage, r.Quota); len(over) > 0 {
+				if over := client.ExceededLimits(m.Usage, r.Quota); len(over) > 0 {
 					a.p.Warn("this owner has %s; replicas over the limit will stop", strings.Join(over, ", "))
 					if ok, err := a.confirm(cmd.Context(), "Lower the limits, and stop the replicas over them?", "Lower", "Keep", yes); err != nil || !ok {
 						return err
@@ -290,34 +228,12 @@ its local socket.`,
 	return c
 }
 
-// exceededLimits describes each limit in most that uses exceeds.
-func exceededLimits(uses, most api.Quota) (over []string) {
-	for _, x := range []struct {
-		what      string
-		uses, may uint64
-		show      func(uint64) string
-	}{
-		{"instances", uint64(uses.Instances), uint64(most.Instances), nil}, {"replicas", uint64(uses.Replicas), uint64(most.Replicas), nil},
-		{"virtual CPUs", uint64(uses.CPUs), uint64(most.CPUs), nil},
-		{"of memory", uses.Memory, most.Memory, phrase.Bytes}, {"of disk", uses.Disk, most.Disk, phrase.Bytes},
-	} {
-		if x.may == 0 || x.uses <= x.may {
-			continue
-		}
-		if x.show == nil {
-			x.show = func(n uint64) string { return strconv.FormatUint(n, 10) }
-		}
-		over = append(over, fmt.Sprintf("%s %s and may have %s", x.show(x.uses), x.what, x.show(x.may)))
-	}
-	return over
-}
-
 func (a *app) admitMember(ctx context.Context, c *client.Client, key stmt.Key, r api.AdmitRequest) error {
 	m, err := c.API().AdmitMember(ctx, key, r)
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(m, func(w io.Writer) { a.writeMembers(w, []api.Member{m}) })
+	return a.p.PrintResult(m, func(w io.Writer) { writeMembers(ctx, c, w, []api.Member{m}) })
 }
 
 func newMemberRmCommand(a *app) *cobra.Command {
@@ -343,7 +259,7 @@ its local socket.`,
 }
 
 func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o forgetOptions) error {
-	m, err := a.findMember(ctx, c, name)
+	m, err := c.FindMember(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -380,7 +296,7 @@ func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o 
 	if len(list) > 0 {
 		a.p.Note("nodes keep the disks for 7 days; to bring everything back: form member add %s%s", m.Key, quotaArgs(m.Quota))
 	}
-	if err := a.noteTickets(ctx, c, m); err != nil {
+	if err := c.NoteTickets(ctx, m); err != nil {
 		return err
 	}
 	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Key) })
@@ -416,20 +332,4 @@ func exactSize(n uint64) string {
 		}
 	}
 	return fmt.Sprintf("%dK", (n+1023)>>10)
-}
-
-// noteTickets names the removed member's tickets that are still valid. Anyone who has such a ticket
-// can join again with a new key.
-func (a *app) noteTickets(ctx context.Context, c *client.Client, m api.Member) error {
-	list, err := c.API().Invites(ctx)
-	if err != nil {
-		return err
-	}
-	for _, i := range list {
-		came := slices.ContainsFunc(m.Admissions, func(ad api.MemberAdmission) bool { return ad.Invite != nil && *ad.Invite == i.Invite })
-		if came && !i.Revoked && i.Expires != nil && i.Expires.After(time.Now()) {
-			a.p.Note("its ticket is valid until %s, so the same person can join with a new key; to revoke it: form net invite rm %s", phrase.Time(i.Expires), i.Invite)
-		}
-	}
-	return nil
 }

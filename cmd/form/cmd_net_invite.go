@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/ed25519"
 	"fmt"
 	"io"
 	"slices"
@@ -70,7 +69,7 @@ expires. They do obey a revocation with --members.`,
 }
 
 func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, members, yes bool) error {
-	inv, err := a.findInvite(ctx, c, name)
+	inv, err := c.FindInvite(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -96,45 +95,6 @@ func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, me
 		a.p.Note("%s joined with it and will stay; to remove them too: form net invite rm --members %s", phrase.Count(len(inv.Members), "member"), inv.Invite)
 	}
 	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Invite) })
-}
-
-// findInvite resolves name, which is a ticket, an invite's key or the end of that key. The node
-// need not know a ticket or a whole key.
-func (a *app) findInvite(ctx context.Context, c *client.Client, name string) (api.InviteInfo, error) {
-	list, err := c.API().Invites(ctx)
-	if err != nil {
-		return api.InviteInfo{}, err
-	}
-	if strings.HasPrefix(name, "form1") {
-		t, err := stmt.ParseTicket(name)
-		if err != nil {
-			return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "%w", err)
-		}
-		if len(t.InviteSeed) == 0 {
-			return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "the ticket has no invite, because its network is open")
-		}
-		if network, err := c.Network(ctx); err != nil || network != t.Network() {
-			return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "the ticket is for another network, %q", t.Name)
-		}
-		name = stmt.KeyOf(ed25519.NewKeyFromSeed(t.InviteSeed)).String()
-	}
-	var found []api.InviteInfo
-	for _, i := range list {
-		if id := i.Invite.String(); id == name || len(name) >= 4 && strings.HasSuffix(id, strings.TrimPrefix(name, "…")) {
-			found = append(found, i)
-		}
-	}
-	if len(found) == 1 {
-		return found[0], nil
-	}
-	if len(found) > 1 {
-		return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "%q matches %d tickets", name, len(found)).Hint("use the whole key: form net invite ls")
-	}
-	key, err := stmt.ParseKey(name)
-	if err != nil {
-		return api.InviteInfo{}, usererr.Errorf(api.ExitNotFound, "this node knows no ticket %q", name).Hint("to list the tickets: form net invite ls").Hint("or pass the whole ticket")
-	}
-	return api.InviteInfo{Invite: key}, nil
 }
 
 type inviteOptions struct {

@@ -123,7 +123,7 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 						v := struct {
 							Node   api.Node            `json:"node"`
 							Lately []history.PastEvent `json:"lately"`
-						}{n, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Node: n.Key})}
+						}{n, c.RecentEvents(cmd.Context(), api.HistoryOptions{Node: n.Key})}
 						return a.p.PrintResult(v, func(w io.Writer) {
 							writeNode(w, n)
 							writeRecentEvents(w, v.Lately)
@@ -133,7 +133,7 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 				v := struct {
 					api.Self
 					Lately []history.PastEvent `json:"lately"`
-				}{self, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Node: self.Node.Key})}
+				}{self, c.RecentEvents(cmd.Context(), api.HistoryOptions{Node: self.Node.Key})}
 				return a.p.PrintResult(v, func(w io.Writer) {
 					defer func() { writeRecentEvents(w, v.Lately) }()
 					writeNode(w, self.Node,

@@ -2,21 +2,12 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func newNodeDrainCommand(a *app, on bool) *cobra.Command {
@@ -42,27 +33,14 @@ with volumes never move. If only those are left, --wait names them and fails.`,
 }
 
 func (a *app) runDrain(ctx context.Context, c *client.Client, on, wait bool) error {
-	if err := c.API().Drain(ctx, on); err != nil {
+	left, err := c.Drain(ctx, on, wait)
+	if err != nil {
 		return err
 	}
 	v := struct {
 		Draining bool `json:"draining"`
 		Left     int  `json:"left"` // replicas that still run here
-	}{Draining: on}
-	self, err := c.API().Node(ctx)
-	if err != nil {
-		return err
-	}
-	if wait {
-		if err := a.waitDrained(ctx, c, self.Node.Key); err != nil {
-			return err
-		}
-	}
-	left, err := replicasOn(ctx, c, self.Node.Key, false)
-	if err != nil {
-		return err
-	}
-	v.Left = len(left)
+	}{on, left}
 	return a.p.PrintResult(v, func(w io.Writer) {
 		switch {
 		case !on:
@@ -73,106 +51,4 @@ func (a *app) runDrain(ctx context.Context, c *client.Client, on, wait bool) err
 			fmt.Fprintln(w, "draining")
 		}
 	})
-}
-
-type remainingReplica struct {
-	instance string // name
-	volumes  bool   // it has volumes, so it cannot move
-	replica  api.Replica
-	hosts    []stmt.Key // all nodes with a replica of the instance, including this one
-}
-
-// replicasOn lists the running replicas on a node. With idle, it includes stopped and failed ones,
-// whose volumes are on the node too.
-func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool) ([]remainingReplica, error) {
-	list, err := c.API().Instances(ctx, nil)
-	if err != nil {
-		return nil, err
-	}
-	var out []remainingReplica
-	for _, i := range list {
-		var hosts []stmt.Key
-		for _, r := range i.Replicas {
-			hosts = append(hosts, r.Node)
-		}
-		for _, r := range i.Replicas {
-			runs := r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
-			if r.Node == node && (runs || idle) {
-				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "", r, hosts})
-			}
-		}
-	}
-	return out, nil
-}
-
-func namesWithVolumes(left []remainingReplica) (names []string) {
-	for _, l := range left {
-		if l.volumes {
-			names = append(names, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
-		}
-	}
-	return names
-}
-
-// whyNotMoved explains which replicas cannot move, as the end of a sentence. It may return "".
-func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) string {
-	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return n.Key == from || n.Live != "alive" || n.Draining })
-	if len(nodes) == 0 {
-		return ", and no other node accepts replicas: all are draining or down"
-	}
-	var stuck []string
-	for _, l := range left {
-		if !l.volumes && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) }) {
-			stuck = append(stuck, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
-		}
-	}
-	why := ""
-	if len(stuck) > 0 {
-		why = fmt.Sprintf("; %s cannot move, because every other node already runs that instance: scale it down, or add a node", strings.Join(stuck, ", "))
-	}
-	if names := namesWithVolumes(left); len(names) > 0 {
-		why += fmt.Sprintf("; %s cannot move, because volumes stay on their node", strings.Join(names, ", "))
-	}
-	return why
-}
-
-func (a *app) waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
-	task := a.p.Start("draining")
-	defer task.Done()
-	var left []remainingReplica
-	printed := ""
-	err := poll(ctx, func() (bool, error) {
-		now, err := replicasOn(ctx, c, node, false)
-		if err != nil {
-			return false, err // left stays, so that a timeout can list it
-		}
-		left = now
-		line := phrase.Count(len(left), "replica") + " left"
-		nodes, err := c.API().Nodes(ctx)
-		if err != nil {
-			return false, err
-		}
-		line += whyNotMoved(left, nodes, node)
-		if line != printed && len(left) > 0 {
-			printed = line
-			task.Title(line)
-			if !a.p.HasTerminal() {
-				a.p.Note("%s", line)
-			}
-		}
-		return !slices.ContainsFunc(left, func(l remainingReplica) bool { return !l.volumes }), nil
-	})
-	task.Done()
-	if err == nil && len(left) > 0 {
-		return usererr.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", phrase.Count(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
-			Hint("they shut down with this machine, and start again with it")
-	}
-	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		text := "timed out: " + printed
-		for _, l := range left {
-			text += fmt.Sprintf("\n  %s/%d is %s: %s", l.instance, l.replica.Slot, l.replica.Phase, l.replica.Reason)
-		}
-		return usererr.Errorf(api.ExitTimeout, "%s", text).Hint("the drain continues without form").Hint("form manage explain shows why an instance's replica stays")
-	}
-	return err
 }

@@ -2,17 +2,14 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -40,8 +37,12 @@ to remove the assignment.`,
 				}
 				return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runAssignOperator(cmd.Context(), c, args[0], args[1]) })
 			}
-			return a.withAuthor(cmd.Context(), func(c *client.Client, au *crdt.Author) error {
-				return a.runConfirmOperator(cmd.Context(), c, au, args[0], remove)
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+				node, operator, err := c.ConfirmOperator(cmd.Context(), args[0], remove)
+				if err != nil {
+					return err
+				}
+				return a.answerOperator(nodeOperator{node, operator, "owner"})
 			})
 		},
 	}
@@ -79,53 +80,8 @@ func (a *app) runAssignOperator(ctx context.Context, c *client.Client, node, own
 			return usererr.Errorf(api.ExitUsage, "%w", err).Hint("use an owner's peer ID, as form key show prints it, or %s", noOperator)
 		}
 	}
-	if err := c.API().NameOperator(ctx, n.Key, op); err != nil {
+	if err := c.AssignOperator(ctx, n, op); err != nil {
 		return err
 	}
-	a.warnUnconfirmedOperator(n, op)
 	return a.answerOperator(nodeOperator{n.Key, op, "root"})
-}
-
-func (a *app) warnUnconfirmedOperator(n api.Node, op stmt.Key) {
-	if !op.IsZero() && !slices.Contains(n.Operators, op) {
-		a.p.Warn("the node does not name this operator, so it is not a peer of the operator's devices\nhint: on the node: formd run --operator %s", op)
-	}
-}
-
-func (a *app) runConfirmOperator(ctx context.Context, c *client.Client, au *crdt.Author, name string, remove bool) error {
-	n, err := c.FindNode(ctx, name)
-	if err != nil {
-		key, perr := stmt.ParseKey(name) // the node may be gone or unknown
-		if perr != nil || !remove {
-			return err
-		}
-		n.Key = key
-	}
-	answer := nodeOperator{n.Key, au.Owner(), "owner"}
-	listed := slices.ContainsFunc(au.Devices(), func(d crdt.Device) bool { return d.Node && d.Key == n.Key })
-	var raws [][]byte
-	switch {
-	case remove && !listed:
-		return usererr.Errorf(api.ExitNotFound, "you have not confirmed that you operate %s", a.nodeName(n.Key))
-	case remove:
-		answer.Operator = stmt.Key{}
-		raws, err = au.RemoveDevice(n.Key)
-	case !listed:
-		raws, err = au.SetDevice(crdt.Device{Key: n.Key, Node: true})
-	}
-	switch {
-	case errors.Is(err, crdt.ErrInvalid):
-		return usererr.Errorf(api.ExitUsage, "%w", err)
-	case errors.Is(err, crdt.ErrQuota):
-		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("withdraw the confirmation of a node that is gone, with form node operator --remove")
-	case err != nil:
-		return client.ExplainSignError("confirm that you operate a node", "", err)
-	}
-	if len(raws) > 0 {
-		if _, err := c.API().Submit(ctx, raws); err != nil {
-			return err
-		}
-	}
-	a.warnUnconfirmedOperator(n, answer.Operator)
-	return a.answerOperator(answer)
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"strconv"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -36,7 +37,7 @@ through a stream to the replica's host.`,
 				if err != nil {
 					return err
 				}
-				ctx, done := a.watchGuests(cmd.Context(), c, i.ID).trackConn(cmd.Context(), conn)
+				ctx, done := c.WatchGuests(cmd.Context(), i.ID, guestPollInterval).Track(cmd.Context(), conn)
 				defer done()
 				return pipeStdio(ctx, conn, a.stdin, a.stdout)
 			})
@@ -55,14 +56,14 @@ func parsePort(s string) (int, error) {
 }
 
 // dialGuest connects to a port of the best replica that answers.
-func (a *app) dialGuest(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, port int) (conn *guestConn, err error) {
+func (a *app) dialGuest(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, port int) (conn *client.GuestConn, err error) {
 	if err := c.RequireOwner(i); err != nil {
 		return nil, err
 	}
 	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
 		raw, mesh, err := a.dialReplica(ctx, c, i, r, h, port)
 		if err == nil {
-			conn = &guestConn{Conn: raw, name: fmt.Sprintf("%s/%d", i.Name, r.Slot), replica: r, mesh: mesh}
+			conn = &client.GuestConn{Conn: raw, Name: fmt.Sprintf("%s/%d", i.Name, r.Slot), Replica: r, Mesh: mesh}
 		}
 		return err
 	})
@@ -97,3 +98,6 @@ func pipeStdio(ctx context.Context, conn net.Conn, in io.Reader, out io.Writer) 
 	}
 	return err
 }
+
+// guestPollInterval is how often a command with open connections checks the replicas.
+var guestPollInterval = 3 * time.Second

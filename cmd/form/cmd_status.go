@@ -59,12 +59,12 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 	if err != nil {
 		return err
 	}
-	list, err := a.findForStatus(ctx, c, arg)
+	list, err := c.FindByRefOrPack(ctx, arg)
 	if err != nil {
 		return err
 	}
 	if o.watch {
-		if list, err = a.watchStatus(ctx, c, arg, list); err != nil {
+		if list, err = c.WaitForStatus(ctx, arg, list); err != nil {
 			return err
 		}
 	}
@@ -78,38 +78,6 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 		}
 	}
 	return nil
-}
-
-// findForStatus returns the instance that arg names, or for a CID all of the caller's instances
-// that run the pack.
-func (a *app) findForStatus(ctx context.Context, c *client.Client, arg string) ([]api.Instance, error) {
-	if _, err := cid.Decode(arg); err != nil {
-		h, err := client.ParseWholeRef(arg)
-		if err != nil {
-			return nil, err
-		}
-		i, err := c.FindWhole(ctx, h)
-		return []api.Instance{i}, err
-	}
-	owner, err := c.OwnerFilter()
-	if err != nil {
-		return nil, err
-	}
-	all, err := c.API().Instances(ctx, owner)
-	if err != nil {
-		return nil, err
-	}
-	var list []api.Instance
-	for _, i := range all {
-		if i.Pack == arg {
-			list = append(list, i)
-		}
-	}
-	if len(list) == 0 {
-		return nil, usererr.Errorf(api.ExitNotFound, "none of your instances runs pack %s", arg).
-			Hint("to ship it: form ship %s", arg).Hint("to list your instances: form ls")
-	}
-	return list, nil
 }
 
 // printStatus prints the status of instances. With --json, the result is always a list for a pack,
@@ -160,28 +128,6 @@ func (a *app) noteReasons(list []api.Instance) {
 			a.p.Note("hint: to see why: form manage explain %s", i.Name)
 		}
 	}
-}
-
-func (a *app) watchStatus(ctx context.Context, c *client.Client, arg string, list []api.Instance) ([]api.Instance, error) {
-	report := c.NewReporter(ctx, "waiting")
-	defer report.Done()
-	only := list[0].ID
-	if _, err := cid.Decode(arg); err == nil {
-		only = ""
-	}
-	err := c.Watch(ctx, only, func(*client.Waiting) (bool, error) {
-		var err error
-		if list, err = a.findForStatus(ctx, c, arg); err != nil {
-			return false, err
-		}
-		decided := true
-		for _, i := range list {
-			decided = decided && i.Status != api.StatusPending
-			report.Report(ctx, i)
-		}
-		return decided, nil
-	})
-	return list, err
 }
 
 func (a *app) runSwarmStatus(ctx context.Context) error {

@@ -65,7 +65,7 @@ func (a *app) watchServices(ctx context.Context, c *client.Client, services []*u
 		var failure error
 		for _, s := range services {
 			i, err := c.API().Instance(ctx, s.id)
-			if isNotFound(err) {
+			if api.ExitCode(err) == api.ExitNotFound {
 				continue
 			}
 			if running = running || i.Desired.Phase != string(crdt.PhaseStopped); err == nil {

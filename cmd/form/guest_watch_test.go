@@ -19,44 +19,6 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-func TestConnectionDetectsThatItsVMIsGone(t *testing.T) {
-	at := func(sec int64) *time.Time { t := time.Unix(sec, 0); return &t }
-	key := func(s string) *string { return &s }
-	here, there := stmt.Key{1}, stmt.Key{2}
-	was := api.Replica{Node: here, Live: "alive", StartedAt: at(1), MeshKey: key("a")}
-	with := func(change func(*api.Replica)) []api.Replica {
-		r := was
-		change(&r)
-		return []api.Replica{{Node: here, Slot: 1, Live: "dead"}, r}
-	}
-	for _, c := range []struct {
-		name         string
-		now          []api.Replica
-		stream, mesh error
-	}{
-		{"nothing has changed", with(func(*api.Replica) {}), nil, nil},
-		{"the replica is no longer ready", with(func(r *api.Replica) { r.Ready, r.Phase = false, "unhealthy" }), nil, nil},
-		{"the node is suspected", with(func(r *api.Replica) { r.Live = "suspect" }), nil, nil},
-		{"the node is dead", with(func(r *api.Replica) { r.Live = "dead" }), errHostDead, errHostDead},
-		{"a new VM has started", with(func(r *api.Replica) { r.StartedAt = at(2) }), errRestarted, errRestarted},
-		{"the guest has another key", with(func(r *api.Replica) { r.MeshKey = key("b") }), nil, errRestarted},
-		{"the guest's key is temporarily unknown", with(func(r *api.Replica) { r.MeshKey = nil }), nil, nil},
-		// A draining replica serves its connections until it stops.
-		{"a release begins", with(func(r *api.Replica) { r.StartedAt, r.Phase = nil, "launching" }), nil, nil},
-		{"the VM has stopped", with(func(r *api.Replica) { r.StartedAt, r.MeshKey = nil, nil }), nil, errStopped},
-		{"the replica moved to another node", []api.Replica{{Node: there, Live: "alive"}}, nil, errStopped},
-		{"the instance is deleted", nil, nil, errStopped},
-	} {
-		i := api.Instance{Replicas: c.now}
-		if err := (&guestConn{replica: was}).checkAlive(i); !errors.Is(err, c.stream) {
-			t.Errorf("%s: a connection through the host: %v, want %v", c.name, err, c.stream)
-		}
-		if err := (&guestConn{replica: was, mesh: true}).checkAlive(i); !errors.Is(err, c.mesh) {
-			t.Errorf("%s: a connection over the mesh: %v, want %v", c.name, err, c.mesh)
-		}
-	}
-}
-
 // A client that waits for a reply is disconnected when the VM is gone, although the VM sends
 // nothing.
 func TestForwardEndsWithTheGuest(t *testing.T) {
@@ -101,7 +63,7 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	defer local.Close()
 	ended := make(chan error, 1)
 	go func() {
-		ended <- a.forwardConn(t.Context(), c, id, client.Ref{Name: "db", Slot: -1}, 5432, local, a.watchGuests(t.Context(), c, id))
+		ended <- a.forwardConn(t.Context(), c, id, client.Ref{Name: "db", Slot: -1}, 5432, local, c.WatchGuests(t.Context(), id, guestPollInterval))
 	}()
 	if _, err := user.Write([]byte("SELECT 1")); err != nil {
 		t.Fatal(err)
@@ -116,7 +78,7 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	if _, err := user.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client's read returned %v, want a connection reset", err)
 	}
-	if err := <-ended; !errors.Is(err, errRestarted) {
+	if err := <-ended; !errors.Is(err, client.ErrRestarted) {
 		t.Errorf("the forward ended with %v, want errRestarted", err)
 	}
 }

@@ -146,5 +146,7 @@ const (
 	KindShip     progress.Kind = "ship"     // an instance is signed
 	KindSettings progress.Kind = "settings" // an update keeps or loses a setting of earlier ships
 	KindVoters   progress.Kind = "voters"
+	KindMembers  progress.Kind = "members" // what a change to the network's nodes, members or devices entails
+	KindNoEvents progress.Kind = "no-events"
 	KindSecrets  progress.Kind = "secrets" // which nodes can read the secrets
 )

@@ -238,21 +238,5 @@ func ambiguousInstanceError(what string, found []api.Instance) error {
 	return usererr.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the ID")
 }
 
-// RemovalNotice explains to a removed owner why the instances are gone. It returns "" if the owner
-// was not removed or the node cannot tell. form doctor splits the text at "; ".
-func (c *Client) RemovalNotice(ctx context.Context, owner stmt.Key) string {
-	list, err := c.API().Members(ctx)
-	if err != nil {
-		c.cfg.Logger.Debug("members", "err", err)
-		return ""
-	}
-	if !slices.ContainsFunc(list, func(m api.Member) bool {
-		return m.Key == owner && (m.Removed || m.CanReturn) && !slices.Contains(m.Roles, string(stmt.RoleOwner))
-	}) {
-		return ""
-	}
-	return "your key was removed from this network, so your instances do not run; to bring them back, run this on a node that has the root key: form member add " + owner.String()
-}
-
 // ServiceVariable names the compose service of an instance, in its environment.
 const ServiceVariable = "FORM_SERVICE"

@@ -1,0 +1,247 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// EventsRequest selects events from the histories of nodes.
+type EventsRequest struct {
+	Instance string        // a reference, or the name of a deleted instance; "" means all that the connected node has
+	Since    time.Duration // how far to look back; 0 means no limit
+	Follow   bool          // also deliver new events, until the context ends
+}
+
+// Events calls event for each past event, oldest first. For an instance, it also asks the nodes that
+// run it, and delivers an event that several have recorded only once.
+func (c *Client) Events(ctx context.Context, o EventsRequest, event func(history.PastEvent) error) error {
+	name, ask := o.Instance, api.HistoryOptions{}
+	if o.Since > 0 {
+		ask.Since = time.Now().Add(-o.Since)
+	}
+	p := &eventReader{deliver: event, sources: []*api.Client{c.API()}, shown: map[string]bool{}}
+	if name != "" {
+		h, err := ParseWholeRef(name)
+		if err != nil {
+			return err
+		}
+		i, _, err := c.Find(ctx, h)
+		switch {
+		case err == nil:
+			ask.Instance = i.ID
+			p.addHosts(ctx, c, i)
+		case ExitCode(err) == api.ExitNotFound:
+			p.deleted = name
+		default:
+			return err
+		}
+	}
+	found, err := p.read(ctx, ask)
+	if err != nil {
+		return err
+	}
+	if len(found) == 0 && p.deleted != "" {
+		return usererr.Errorf(api.ExitNotFound, "you have no instance %q, and no event in this period names it", name).
+			Hint("to list your instances: form ls; to look further back, add --since 0").
+			Hint("the nodes that ran it may know more; run this on them: form events %s", name)
+	}
+	if len(found) == 0 && name != "" {
+		progress.Note(ctx, KindNoEvents, "the nodes that answered have no event of %s in this period; to see which nodes run it and keep its events: form manage explain %s", name, name)
+	}
+	for _, e := range found {
+		if err := p.deliverOnce(e); err != nil {
+			return err
+		}
+	}
+	if !o.Follow {
+		return nil
+	}
+	return p.follow(ctx, ask)
+}
+
+// eventReader merges the histories of several nodes.
+type eventReader struct {
+	deliver    func(history.PastEvent) error
+	sources    []*api.Client
+	deleted    string          // if set, the name or ID of a deleted instance; other events are skipped
+	shown      map[string]bool // events that were delivered
+	reportedAt map[string]time.Time
+}
+
+// duplicateWindow is the longest time between two nodes' reports of the same change.
+const duplicateWindow = 10 * time.Second
+
+// isDuplicate reports whether another node has already reported the event. Every node records
+// takeovers and an owner's changes, and one line for each is enough.
+func (p *eventReader) isDuplicate(e history.PastEvent) bool {
+	takeover := e.Kind == string(plan.TookOver)
+	if e.Instance == "" || e.Slot >= 0 && !takeover {
+		return false
+	}
+	_, news, _ := strings.Cut(e.Text, " ") // without the node's name
+	if takeover {                          // each node words a takeover differently
+		news = fmt.Sprintf("%s %s/%d", e.Node, e.Instance, e.Slot)
+	}
+	at, known := p.reportedAt[news]
+	if known && e.Time.Sub(at).Abs() < duplicateWindow {
+		return true
+	}
+	if p.reportedAt == nil {
+		p.reportedAt = map[string]time.Time{}
+	}
+	p.reportedAt[news] = e.Time
+	return false
+}
+
+// addHosts adds the nodes that run one of the user's instances as sources. It skips unreachable
+// nodes: the histories of the others show why they are down.
+func (p *eventReader) addHosts(ctx context.Context, c *Client, i api.Instance) {
+	if c.RequireOwner(i) != nil {
+		return
+	}
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return // the next request fails too, and reports the error
+	}
+	asked := map[stmt.Key]bool{self.Node.Key: true}
+	for _, r := range i.Replicas {
+		if asked[r.Node] {
+			continue
+		}
+		asked[r.Node] = true
+		ctx, cancel := context.WithTimeout(ctx, hostTimeout)
+		node, err := c.APIOf(ctx, r.Node)
+		cancel()
+		if err != nil {
+			progress.Note(ctx, KindSilent, "%s does not answer, so its history is missing", c.NodeName(ctx, r.Node))
+			continue
+		}
+		p.sources = append(p.sources, node)
+	}
+}
+
+// hostTimeout limits the time to connect to each additional node.
+const hostTimeout = 5 * time.Second
+
+// read returns the recorded events, oldest first.
+func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history.PastEvent, error) {
+	if has, err := p.sources[0].Supports(ctx, plan.FeatureHistory); err != nil {
+		return nil, err
+	} else if !has {
+		return nil, usererr.Errorf(api.ExitNotFound, "this node runs an older version of formd, which keeps no history").
+			Hint("upgrade formd; to follow new events until then: form manage events")
+	}
+	var out []history.PastEvent
+	for i, s := range p.sources {
+		err := s.History(ctx, o, func(e history.PastEvent) error {
+			if p.deleted == "" || e.Name == p.deleted || e.Instance == p.deleted {
+				out = append(out, e)
+			}
+			return nil
+		})
+		switch {
+		case err == nil:
+		case i > 0:
+			progress.Note(ctx, KindSilent, "could not read a node's history: %v", err)
+		default:
+			return nil, err
+		}
+	}
+	slices.SortStableFunc(out, func(x, y history.PastEvent) int { return x.Time.Compare(y.Time) })
+	if o.Last > 0 && len(out) > o.Last {
+		out = out[len(out)-o.Last:]
+	}
+	return out, nil
+}
+
+// followNode passes one node's events to event until ctx ends. If the node restarts, for example
+// for an upgrade, followNode asks again from the last event.
+func (p *eventReader) followNode(ctx context.Context, s *api.Client, o api.HistoryOptions, event func(history.PastEvent) error) error {
+	last := time.Now()
+	for {
+		err := s.History(ctx, o, func(e history.PastEvent) error {
+			last = e.Time
+			return event(e)
+		})
+		if ctx.Err() == nil && slices.Contains([]int{api.ExitUsage, api.ExitNotFound, api.ExitNotAllowed}, ExitCode(err)) {
+			return err
+		}
+		o.Since, o.Last = last, 0
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(reopenPause):
+		}
+	}
+}
+
+// follow delivers new events until ctx ends.
+func (p *eventReader) follow(ctx context.Context, o api.HistoryOptions) error {
+	o.Follow = true
+	events := make(chan history.PastEvent)
+	g, ctx := errgroup.WithContext(ctx)
+	for _, s := range p.sources {
+		g.Go(func() error {
+			return p.followNode(ctx, s, o, func(e history.PastEvent) error {
+				select {
+				case events <- e:
+					return nil
+				case <-ctx.Done():
+					return ctx.Err()
+				}
+			})
+		})
+	}
+	g.Go(func() error {
+		for {
+			select {
+			case <-ctx.Done():
+				return ctx.Err()
+			case e := <-events:
+				if p.deleted != "" && e.Name != p.deleted && e.Instance != p.deleted {
+					continue
+				}
+				if err := p.deliverOnce(e); err != nil {
+					return err
+				}
+			}
+		}
+	})
+	return g.Wait()
+}
+
+func (p *eventReader) deliverOnce(e history.PastEvent) error {
+	id := e.Time.String() + e.Text
+	if p.shown[id] || p.isDuplicate(e) {
+		return nil
+	}
+	p.shown[id] = true
+	return p.deliver(e)
+}
+
+// recentEventCount is the number of events that other commands show.
+const recentEventCount = 5
+
+// RecentEvents returns the latest events that match o. It ignores errors, because the events are
+// only an addition to another command's output.
+func (c *Client) RecentEvents(ctx context.Context, o api.HistoryOptions) []history.PastEvent {
+	o.Last = recentEventCount
+	p := &eventReader{sources: []*api.Client{c.API()}}
+	found, err := p.read(ctx, o)
+	if err != nil {
+		c.cfg.Logger.Debug("history", "err", err)
+	}
+	return append([]history.PastEvent{}, found...)
+}

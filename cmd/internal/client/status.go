@@ -1,0 +1,66 @@
+package client
+
+import (
+	"context"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+)
+
+// FindByRefOrPack returns the instance that arg names, or for a CID all of the caller's instances
+// that run the pack.
+func (c *Client) FindByRefOrPack(ctx context.Context, arg string) ([]api.Instance, error) {
+	if _, err := cid.Decode(arg); err != nil {
+		h, err := ParseWholeRef(arg)
+		if err != nil {
+			return nil, err
+		}
+		i, err := c.FindWhole(ctx, h)
+		return []api.Instance{i}, err
+	}
+	owner, err := c.OwnerFilter()
+	if err != nil {
+		return nil, err
+	}
+	all, err := c.API().Instances(ctx, owner)
+	if err != nil {
+		return nil, err
+	}
+	var list []api.Instance
+	for _, i := range all {
+		if i.Pack == arg {
+			list = append(list, i)
+		}
+	}
+	if len(list) == 0 {
+		return nil, usererr.Errorf(api.ExitNotFound, "none of your instances runs pack %s", arg).
+			Hint("to ship it: form ship %s", arg).Hint("to list your instances: form ls")
+	}
+	return list, nil
+}
+
+// WaitForStatus waits until none of the instances in list, from FindByRefOrPack, is pending. It
+// returns their latest states.
+func (c *Client) WaitForStatus(ctx context.Context, arg string, list []api.Instance) ([]api.Instance, error) {
+	report := c.NewReporter(ctx, "waiting")
+	defer report.Done()
+	only := list[0].ID
+	if _, err := cid.Decode(arg); err == nil {
+		only = ""
+	}
+	err := c.Watch(ctx, only, func(*Waiting) (bool, error) {
+		var err error
+		if list, err = c.FindByRefOrPack(ctx, arg); err != nil {
+			return false, err
+		}
+		decided := true
+		for _, i := range list {
+			decided = decided && i.Status != api.StatusPending
+			report.Report(ctx, i)
+		}
+		return decided, nil
+	})
+	return list, err
+}
