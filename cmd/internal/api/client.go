@@ -141,8 +141,8 @@ func (c *Client) Events(ctx context.Context, instance string, event func(Event) 
 }
 
 // StatusEvents calls event at once, and again whenever an instance's status, its replicas or the
-// holders of its pack change. An empty instance selects all instances, without holders. An older
-// formd answers with ExitNotFound.
+// holders of its pack change. An empty instance selects all instances, without holders. The node
+// must have plan.FeatureStatusEvents.
 func (c *Client) StatusEvents(ctx context.Context, instance string, event func(Event) error) error {
 	return stream(ctx, c, http.MethodGet, "/v1/events/status?instance="+url.QueryEscape(instance), nil, event)
 }

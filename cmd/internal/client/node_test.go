@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/ed25519"
+	"encoding/json"
 	"fmt"
 	"net"
 	"net/http"
@@ -54,7 +55,7 @@ type node struct {
 	dir         string
 	addrs       []string
 	status      atomic.Value // of every instance, as if probes had changed it
-	old         atomic.Bool  // it has no stream of status events
+	old         atomic.Bool  // it lists no features
 	featureless atomic.Bool  // it describes itself as the first version does
 
 	mu      sync.Mutex
@@ -104,13 +105,14 @@ func (n *node) serve(l net.Listener, caller api.Caller) {
 		n.paths = append(n.paths, r.URL.Path)
 		if r.URL.Path == "/v1/events/status" {
 			n.streams = append(n.streams, drop)
-			if n.old.Load() {
-				r.URL.Path = "/v1/unknown"
-			}
 		}
 		n.mu.Unlock()
 		if r.URL.Path == "/v1/node" && n.featureless.Load() {
 			fmt.Fprint(w, `{"node": {"labels": {}}}`)
+			return
+		}
+		if r.URL.Path == "/v1/node" && n.old.Load() {
+			_ = json.NewEncoder(w).Encode(n.Self(caller)) // the client reports a broken answer
 			return
 		}
 		handler.ServeHTTP(w, r.WithContext(ctx))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -120,13 +121,16 @@ func (c *Client) followChanges(ctx context.Context, id string, changed chan<- st
 		if c.streams.Add(1) > maxStreams {
 			return errors.New("too many waits have a stream")
 		}
-		err := c.API().StatusEvents(ctx, id, func(api.Event) error {
-			recheck.Reset(statusSilence)
-			wakeup.Send(changed)
-			return nil
-		})
-		recheck.Reset(eventsSilence)
-		if !session || api.ExitCode(err) != api.ExitNotFound {
+		has, err := c.API().Supports(ctx, plan.FeatureStatusEvents)
+		if has {
+			defer recheck.Reset(eventsSilence)
+			return c.API().StatusEvents(ctx, id, func(api.Event) error {
+				recheck.Reset(statusSilence)
+				wakeup.Send(changed)
+				return nil
+			})
+		}
+		if err != nil || !session {
 			return err
 		}
 		owner, err := c.OwnerAPI(ctx) // an older node has events only for an owner's session

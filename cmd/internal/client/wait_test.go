@@ -83,7 +83,7 @@ func TestWaitOnAnOlderNode(t *testing.T) {
 		n.status.Store(api.StatusSuccess)
 		n.runReplica(id)
 		must(t, <-ended)
-		if streams := n.requests("/v1/events"); keyIsOpen && streams != 1 || !keyIsOpen && (streams != 0 || c.key != nil) {
+		if streams := n.requests("/v1/events"); n.requests("/events/status") > 0 || keyIsOpen && streams != 1 || !keyIsOpen && (streams != 0 || c.key != nil) {
 			t.Errorf("key open before %v, after %v: %d streams", keyIsOpen, c.key != nil, streams)
 		}
 	}

@@ -8,14 +8,15 @@ const FeaturesLabel = "formd.features"
 
 // The features that a node may have. docs/codes.md describes them.
 const (
-	FeatureDisks       = "disks"       // it lists its disks, and sets replaced ones aside
-	FeatureCheckpoints = "checkpoints" // also backups, and the volumes of deleted instances
-	FeatureHistory     = "history"
-	FeatureCodes       = "codes"
+	FeatureDisks        = "disks"       // it lists its disks, and sets replaced ones aside
+	FeatureCheckpoints  = "checkpoints" // also backups, and the volumes of deleted instances
+	FeatureHistory      = "history"
+	FeatureStatusEvents = "status-events" // GET /v1/events/status
+	FeatureCodes        = "codes"
 )
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
-const OwnFeatures = unlistedFeatures + "," + FeatureCodes
+const OwnFeatures = unlistedFeatures + "," + FeatureCodes + "," + FeatureStatusEvents
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.
