@@ -30,6 +30,7 @@ type (
 	Phase        = state.Phase
 	ClaimPhase   = state.ClaimPhase
 	Spec         = state.Spec
+	Restore      = state.Restore
 	Resources    = state.Resources
 	Node         = state.Node
 	Claim        = state.Claim
@@ -99,6 +100,8 @@ const (
 	MaxSecretName         = state.MaxSecretName
 	MaxSecretValue        = state.MaxSecretValue
 	MaxRecipients         = state.MaxRecipients
+	MaxRestoreCommand     = state.MaxRestoreCommand
+	UnknownSecrets        = state.UnknownSecrets
 )
 
 // Constants of package statesync, which documents them.

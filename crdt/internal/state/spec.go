@@ -48,6 +48,12 @@ type Spec struct {
 	Term uint64
 	GPU  string // "model[:n]"; "" = none
 
+	// Restores are the unfinished restores, by slot.
+	Restores map[int]Restore
+	// HeldFor lists secrets that the owner has yet to set. While it is not empty, the replicas run
+	// no program of the pack.
+	HeldFor []string
+
 	// Delegates are other keys that may change the instance. They cannot delete it or change its
 	// delegates. An Author sorts them.
 	Delegates []stmt.Key
@@ -208,6 +214,8 @@ func (s *Spec) validate() error {
 		return fmt.Errorf("%w: restart %d, recreate %d", ErrInvalid, s.Restart, s.Recreate)
 	case !isValidWord(s.Region) || !isValidWord(s.Partition) || !isValidWord(s.GPU):
 		return fmt.Errorf("%w: region, partition or GPU of more than %d bytes", ErrInvalid, MaxWord)
+	case !isValidHold(s.HeldFor):
+		return fmt.Errorf("%w: held for the secrets %.80q", ErrInvalid, s.HeldFor)
 	case s.Phase != "" && s.Phase != PhaseRunning && s.Phase != PhaseStopped:
 		return fmt.Errorf("%w: phase %q", ErrInvalid, s.Phase)
 	}
@@ -225,6 +233,6 @@ func (s *Spec) clone() Spec {
 	c.Env, c.Labels, c.Unknown = maps.Clone(s.Env), maps.Clone(s.Labels), maps.Clone(s.Unknown)
 	c.Delegates = slices.Clone(s.Delegates)
 	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
-	c.Voters = slices.Clone(s.Voters)
+	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
 	return c
 }

@@ -31,9 +31,11 @@ const (
 	keyVoters     = "voters"
 	keyTerm       = "term"
 	keyGPU        = "gpu"
+	keyHeldFor    = "heldfor"
 	keyCritical   = "critical" // keys that a node must know to claim the instance
 	prefixEnv     = "env/"
 	prefixLabel   = "label/"
+	prefixRestore = "restore/"
 )
 
 const maxKey = 160 // bytes of one key of a document
@@ -118,6 +120,11 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Term, raw, stmt.Uint, isValidCounter)
 	case keyGPU:
 		return setIfValid(&s.GPU, raw, stmt.Text, isValidWord)
+	case keyHeldFor:
+		return setIfValid(&s.HeldFor, raw, readTexts, isValidHold)
+	}
+	if strings.HasPrefix(k, prefixRestore) {
+		return s.readRestore(k, raw)
 	}
 	if name, ok := strings.CutPrefix(k, prefixEnv); ok {
 		return setText(&s.Env, name, raw, anyPair)
@@ -179,6 +186,8 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	diffList(&d, keyVoters, old.Voters, s.Voters)
 	d.diffUint(keyTerm, old.Term, s.Term)
 	d.diffText(keyGPU, old.GPU, s.GPU)
+	diffList(&d, keyHeldFor, old.HeldFor, s.HeldFor)
+	d.diffRestores(old.Restores, s.Restores)
 	d.diffMap(prefixEnv, old.Env, s.Env)
 	d.diffMap(prefixLabel, old.Labels, s.Labels)
 	for k, v := range s.Unknown { // any order: sorted at the end

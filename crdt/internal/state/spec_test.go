@@ -55,6 +55,9 @@ func TestValuesOutOfBounds(t *testing.T) {
 		{keyVoters, []any{[]stmt.Key{}, []stmt.Key{{1}, {2}}, []stmt.Key{{1}, {2}, {1}}, []stmt.Key{{}}, tooMany, "n1", []any{[]byte("short")}}, tooMany[:MaxVoters],
 			func(s *Spec) bool { return len(s.Voters) == 0 }, func(s *Spec) { s.Voters = tooMany }},
 		{keyTerm, []any{-1, ^uint64(0)}, 5, func(s *Spec) bool { return s.Term == 0 }, nil},
+		{prefixRestore + "1", []any{"r1", Restore{}, Restore{ID: "../r1"}, Restore{ID: "r1", Command: long + long + long}}, Restore{ID: "r1", Command: "form restore f"},
+			func(s *Spec) bool { return len(s.Restores) == 0 }, func(s *Spec) { s.Restores = map[int]Restore{MaxReplicas: {ID: "r1"}} }},
+		{keyHeldFor, []any{"DB", []string{"a/b"}}, []string{"DB", UnknownSecrets}, func(s *Spec) bool { return len(s.HeldFor) == 0 }, func(s *Spec) { s.HeldFor = []string{""} }},
 		{keySSH, []any{[]any{"key", 1}}, []string{"key"}, func(s *Spec) bool { return len(s.SSHKeys) == 0 }, nil},
 	} {
 		read := func(v any) *Spec {
