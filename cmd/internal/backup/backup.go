@@ -1,9 +1,9 @@
 // Package backup reads and writes backup files. A backup contains an instance's volumes, which
-// cannot be rebuilt, and the pack that the instance ran.
+// cannot be rebuilt, the pack that the instance ran, its settings and its secrets.
 //
 // The file is encrypted to the instance's owner. It contains a gzipped tar stream:
 //
-//	backup.json   the Manifest
+//	backup.json   the Manifest, with the secrets
 //	pack.car      the pack, as form pack export writes it
 //	volumes.disk  the disk with the volumes, as a node sends it
 //
@@ -43,6 +43,34 @@ type Manifest struct {
 	Pack     string            `json:"pack"` // its CID
 	Env      map[string]string `json:"env,omitempty"`
 	Replicas int               `json:"replicas"`
+	// Settings is nil in a backup of an older form, which recorded not even the names of secrets.
+	Settings *Settings `json:"settings,omitempty"`
+	// Secrets is empty if the backup omits them. They are not in a Manifest's JSON, which is printed.
+	Secrets []Secret `json:"-"`
+}
+
+// Settings are the settings of an instance that its pack does not determine.
+type Settings struct {
+	Labels    map[string]string `json:"labels,omitempty"`
+	Region    string            `json:"region,omitempty"`
+	SSHKeys   []string          `json:"ssh_keys,omitempty"`
+	Operators []stmt.Key        `json:"operators,omitempty"`
+	Voters    int               `json:"voters,omitempty"` // only their number: the nodes may be gone
+	// SecretNames lists the instance's secrets, also if the backup omits their values.
+	SecretNames []string `json:"secret_names,omitempty"`
+}
+
+// Secret is a secret of the instance, with its value.
+type Secret struct {
+	Name  string `json:"name"`
+	Env   bool   `json:"env,omitempty"`
+	Value []byte `json:"value"`
+}
+
+// storedManifest is the content of backup.json.
+type storedManifest struct {
+	Manifest
+	Secrets []Secret `json:"secrets,omitempty"`
 }
 
 const (
@@ -87,7 +115,7 @@ func writeParts(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) er
 		return err
 	}
 	to := tar.NewWriter(packed)
-	text, err := json.Marshal(m)
+	text, err := json.Marshal(storedManifest{m, m.Secrets})
 	if err != nil {
 		return err
 	}
@@ -151,9 +179,12 @@ func Open(r io.Reader, key ed25519.PrivateKey) (*File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	if err := json.NewDecoder(bytes.NewReader(text)).Decode(&f.Manifest); err != nil {
+	var stored storedManifest
+	if err := json.NewDecoder(bytes.NewReader(text)).Decode(&stored); err != nil {
 		return nil, fmt.Errorf("%w: its manifest: %w", ErrDamaged, err)
 	}
+	f.Manifest = stored.Manifest
+	f.Manifest.Secrets = stored.Secrets
 	if f.Manifest.Version < VersionFiles || f.Manifest.Version > VersionDisk {
 		return nil, fmt.Errorf("it has version %d, and this form reads %d and %d: use a newer form", f.Manifest.Version, VersionFiles, VersionDisk)
 	}
