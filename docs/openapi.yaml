@@ -291,6 +291,8 @@ components:
         partition: {type: string}
         voters: {type: array, items: {type: string}}
         delegates: {type: array, items: {type: string}}
+        restoring: {type: array, items: {type: integer}, description: the slots that have an unfinished restore}
+        held_for: {type: array, items: {type: string}, description: "the secrets that must be set before the app starts; * stands for unknown ones"}
         frozen: {type: boolean, description: "two different statements were signed for one change; the spec stays as it was at the start of its epoch until the owner changes it"}
         gpu: {type: string}
     Desired:
@@ -529,9 +531,11 @@ components:
         until: {type: [string, "null"], format: date-time, description: when the node deletes it at the latest}
         reason: {type: string}
         pack: {type: string, description: "CID of the pack that last ran with it; empty if unknown"}
+        restored: {type: string, description: the ID of the last restore whose data the node has put into these volumes}
     LeftVolumes:
       type: object
       properties:
+        secrets: {type: array, items: {type: string}, description: the names of the secrets that the instance had}
         id: {type: string, description: "the name to pass with the verb inherit"}
         name: {type: string, description: of the instance}
         slot: {type: integer}

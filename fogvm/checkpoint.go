@@ -46,6 +46,13 @@ func (h diskHost) DesiredStart(id string) string {
 	return ""
 }
 
+func (h diskHost) DesiredRestore(id string) (string, bool) {
+	h.m.mu.Lock()
+	defer h.m.mu.Unlock()
+	vm, listed := h.m.desired[id]
+	return vm.Restore, listed
+}
+
 func (h diskHost) IsDeleted(id, owner string) bool { return h.m.isDiscarded(id, owner) }
 
 // volumeCopier gets copies of a running VM's volumes from its shim.

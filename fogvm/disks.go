@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // The Manager's disks.Store keeps volumes, checkpoints and set-aside disks. This file makes it
@@ -68,9 +69,29 @@ func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r
 	return m.disks.ReceiveCheckpoint(ctx, id, name, why, r)
 }
 
-// TransferVolumes moves another VM's volumes to a VM at its next start. Both must have the same
-// owner, and the source VM must have left this host. The replaced volumes become a checkpoint.
+// ReceiveRestore stores the output of SendCheckpoint as the data of a restore; see VM.Restore. The
+// data is deleted after an hour unless the VM names that restore.
+func (m *Manager) ReceiveRestore(ctx context.Context, id, restore string, r io.Reader) error {
+	w, err := m.findWorker(id)
+	if err != nil {
+		return err
+	}
+	defer m.wakeWorker(id)
+	want, _, _ := m.desiredVM(id) // a VM that waits for its data has no size yet
+	return m.disks.ReceiveRestore(ctx, id, restore, max(want.VolumeBytes, w.currentStatus().Size.VolumeBytes), r)
+}
+
+func (m *Manager) wakeWorker(id string) {
+	if w, err := m.findWorker(id); err == nil {
+		wakeup.Send(w.wake)
+	}
+}
+
+// TransferVolumes moves another VM's volumes to a VM at its next start, or as the data of its
+// VM.Restore. Both must have the same owner, and the source VM must have left this host. The
+// replaced volumes become a checkpoint.
 func (m *Manager) TransferVolumes(from, to, owner string) error {
+	defer m.wakeWorker(to)
 	return m.disks.TransferVolumes(from, to, owner)
 }
 

@@ -39,7 +39,8 @@ const (
 	Rebooted   EventKind = "rebooted"    // the guest rebooted itself
 	NewSecrets EventKind = "new-secrets" // the running guest received changed secrets
 
-	DiskRestored EventKind = "disk-back" // it uses a disk that was set aside here
+	DiskRestored    EventKind = "disk-back"        // it uses a disk that was set aside here
+	VolumesRestored EventKind = "volumes-restored" // its volumes got the data of VM.Restore
 
 	OnBridge    EventKind = "on-bridge"     // the operator's network gave its guest an address
 	NotOnBridge EventKind = "not-on-bridge" // the network gave no address, or withdrew it

@@ -206,6 +206,8 @@ func (v *fakeVM) playScript(onEnd func()) {
 		v.setLease(0)
 	}
 	switch {
+	case v.vm.Guest.Hold != nil:
+		v.updateStatus(func(s *Status) { s.Why.Code, s.Reason = v.vm.Guest.Hold.Code, v.vm.Guest.Hold.Reason })
 	case v.run.Unhealthy != "":
 		v.updateStatus(func(s *Status) { s.Phase, s.Reason = Unhealthy, v.run.Unhealthy })
 	case v.run.ReadyAfter == 0:

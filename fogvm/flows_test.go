@@ -114,6 +114,25 @@ var flows = []flow{
 		prepare: func(h *tableHost) { must(h.t, h.release("second", "2")) },
 		run:     func(h *tableHost) error { return h.release("first", "1") }},
 	{name: "restore", prepare: func(h *tableHost) { h.backUp("rows-4") }, run: restoreBackup, rows: 4, kept: []int{3, 4, 8, 9}},
+	{name: "restore that the spec names", prepare: func(h *tableHost) { h.backUp("rows-4") }, rows: 4, kept: []int{3, 4, 8, 9},
+		run: func(h *tableHost) error {
+			if err := h.upload("r1"); err != nil {
+				return err
+			}
+			h.vm.Restore = "r1"
+			return h.converge()
+		},
+		check: func(h *tableHost) { h.wantRestored("r1", 4) }},
+	{name: "restore --deleted that the spec names", rows: 9, kept: []int{0, 3, 4, 8},
+		prepare: func(h *tableHost) { h.replace("new-0") },
+		run: func(h *tableHost) error {
+			if err := h.TransferVolumes("web-0", "new-0", "olga"); err != nil {
+				return err
+			}
+			h.vm.Restore = "web-0"
+			return h.converge()
+		},
+		check: func(h *tableHost) { h.wantRestored("web-0", 9) }},
 	{name: "restore --deleted", rows: 9, kept: []int{0, 3, 4, 8},
 		prepare: func(h *tableHost) { h.replace("new-0") },
 		run: func(h *tableHost) error {

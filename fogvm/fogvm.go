@@ -56,6 +56,11 @@ type VM struct {
 	// volumes. That disk belongs to the VM's ID, regardless of Incarnation.
 	VolumeBytes uint64 `json:"volume_bytes,omitempty"`
 
+	// Restore is the ID of a restore that the volumes must have; "": none. Once its data has arrived
+	// (see Manager.ReceiveRestore), the VM restarts with that data. Until then, a VM whose volumes
+	// have no data does not start.
+	Restore string `json:"restore,omitempty"`
+
 	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.
 	Fenced bool `json:"fenced,omitempty"`
 
@@ -67,6 +72,8 @@ type VM struct {
 	// change. Manager and shim keep them in memory only. nil means unknown: a running guest keeps
 	// the secrets that it has.
 	Secrets []guest.Secret `json:"-"`
+	// MissingSecrets names the secrets that the app needs beyond Secrets. See UnusedVolumes.Secrets.
+	MissingSecrets []string `json:"missing_secrets,omitempty"`
 }
 
 // Phase is the stage of a VM's life on this host.
@@ -139,6 +146,8 @@ type Status struct {
 	Volumes guest.DiskUse `json:"volumes,omitzero"`
 	// HasVolumes is like HasData, for the volumes on this host.
 	HasVolumes bool `json:"has_volumes,omitempty"`
+	// Restored is the last VM.Restore whose data was put into those volumes.
+	Restored string `json:"restored,omitempty"`
 }
 
 func (s *Status) setReason(code codes.Code, text string) {

@@ -221,7 +221,11 @@ func (m *Manager) desiredVM(id string) (vm VM, listed, known bool) {
 	defer m.mu.Unlock()
 	vm, listed = m.desired[id]
 	if m.draining {
-		return VM{ID: id, Incarnation: m.workers[id].currentStatus().Incarnation}, true, true
+		vm = VM{ID: id}
+		if w := m.workers[id]; w != nil {
+			vm.Incarnation = w.currentStatus().Incarnation
+		}
+		return vm, true, true
 	}
 	_, faulty := m.invalid[id]
 	return vm, listed, m.desired != nil && (listed || !faulty)

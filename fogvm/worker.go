@@ -36,12 +36,13 @@ type worker struct {
 
 	mu         sync.Mutex
 	inst       runningVM // nil: not running
-	status     Status    // except Size, HasData, HasVolumes, Pack and Settings
+	status     Status    // except Size, HasData, HasVolumes, Restored, Pack and Settings
 	size       Size      // of have
 	pack       string    // of have
 	settings   uint64    // of have
 	hasData    bool
 	hasVolumes bool
+	restored   string
 	cause      string // the last failure; "" once the VM has run again
 }
 
@@ -128,6 +129,7 @@ func (w *worker) currentStatus() Status {
 	defer w.mu.Unlock()
 	s := w.status
 	s.Size, s.HasData, s.HasVolumes, s.Pack, s.Settings = w.size, w.hasData, w.hasVolumes, w.pack, w.settings
+	s.Restored = w.restored
 	if s.Phase == Launching && s.Reason == "" && w.cause != "" {
 		s.setReason(codes.VMRestarting, guest.ClipReason("it starts again after a failure: "+w.cause))
 	}
@@ -149,9 +151,10 @@ func (w *worker) setDefinition(spec *shimSpec) {
 		size, pack, w.owner = sizeOf(spec.VM), spec.VM.Pack, cmp.Or(spec.VM.OwnerKey, w.owner)
 	}
 	data := spec != nil && diskHasData(w.dir)
-	kept := disks.HasData(disks.VolumeDir(w.dir))
+	kept, restored := disks.HasData(disks.VolumeDir(w.dir)), w.m.disks.Restored(w.id)
 	w.mu.Lock()
-	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack
+	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack || w.restored != restored
+	w.restored = restored
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
 	w.mu.Unlock()
 	if differs {
@@ -261,6 +264,13 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		return false, w.recordFailure(codes.Of(err), err.Error()), err
 	}
 	w.owner = cmp.Or(want.OwnerKey, w.owner)
+	if waits, err := w.restoreVolumes(ctx, want); err != nil && w.currentVM() == nil {
+		return false, w.recordFailure(codes.Other, err.Error()), err
+	} else if err != nil {
+		return false, w.backOff(), err
+	} else if waits {
+		return false, 0, nil
+	}
 	if !want.Run {
 		if err := w.stopVM(ctx); err != nil {
 			return false, w.m.cfg.Backoff, err
@@ -285,7 +295,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 			return false, w.m.cfg.Backoff, nil
 		}
 		if w.have.VM.Restart == want.Restart {
-			if err := errors.Join(w.notePack(want.Pack), w.syncSSHKeys(ctx, want.Guest.SSHKeys), w.syncSecrets(ctx, want.Secrets)); err != nil {
+			if err := errors.Join(w.notePack(want.Pack), w.syncSSHKeys(ctx, want.Guest.SSHKeys), w.syncSecrets(ctx, want)); err != nil {
 				return false, w.m.cfg.Backoff, err
 			}
 			return false, 0, nil
@@ -303,7 +313,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		w.m.emitEvent(Event{ID: w.id, Kind: NotStarted, Reason: err.Error(), Retry: delay})
 		return false, delay, err
 	}
-	if err := w.syncSecrets(ctx, want.Secrets); err != nil {
+	if err := w.syncSecrets(ctx, want); err != nil {
 		return false, w.m.cfg.Backoff, err
 	}
 	return false, 0, nil

@@ -38,7 +38,8 @@ func changedSecrets(before, after []guest.Secret) string {
 }
 
 // syncSecrets sends secrets to the running guest, unless they are nil or it already has them.
-func (w *worker) syncSecrets(ctx context.Context, secrets []guest.Secret) error {
+func (w *worker) syncSecrets(ctx context.Context, want VM) error {
+	secrets := want.Secrets
 	if secrets == nil || w.secrets != nil && guest.EqualSecrets(*w.secrets, secrets) {
 		return nil
 	}
@@ -49,5 +50,13 @@ func (w *worker) syncSecrets(ctx context.Context, secrets []guest.Secret) error 
 		w.m.emitEvent(Event{ID: w.id, Kind: NewSecrets, Reason: changedSecrets(*w.secrets, secrets)})
 	}
 	w.secrets = &secrets
-	return nil
+	if want.VolumeBytes == 0 {
+		return nil
+	}
+	names := slices.Clone(want.MissingSecrets)
+	for _, s := range secrets {
+		names = append(names, s.Name)
+	}
+	slices.Sort(names)
+	return w.m.disks.NoteVolumesSecrets(w.id, slices.Compact(names))
 }

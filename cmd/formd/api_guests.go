@@ -56,7 +56,7 @@ func (g guestService) Disks(instance string) []api.Disk {
 			})
 			if s.Size.VolumeBytes > 0 {
 				out = append(out, api.Disk{
-					Slot: slot, Name: volumesName, State: api.DiskVolumes, Bytes: s.Size.VolumeBytes, Used: s.Volumes.Used, HasData: s.HasVolumes,
+					Slot: slot, Name: volumesName, State: api.DiskVolumes, Bytes: s.Size.VolumeBytes, Used: s.Volumes.Used, HasData: s.HasVolumes, Restored: s.Restored,
 				})
 			}
 		}
@@ -153,7 +153,7 @@ func (g guestService) LeftVolumes(owner stmt.Key) []api.LeftVolumes {
 		if !v.Until.IsZero() {
 			until = v.Until.UTC()
 		}
-		out = append(out, api.LeftVolumes{ID: v.VM, Name: cmp.Or(v.Name, instance), Slot: slot, Pack: v.Pack, Bytes: v.Bytes, Used: v.Used, Since: &since, Until: &until})
+		out = append(out, api.LeftVolumes{ID: v.VM, Name: cmp.Or(v.Name, instance), Slot: slot, Pack: v.Pack, Bytes: v.Bytes, Used: v.Used, Since: &since, Until: &until, Secrets: strings.Fields(v.Secrets)})
 	}
 	return out
 }

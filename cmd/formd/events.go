@@ -38,6 +38,7 @@ const (
 	kindRebooted     = "vm-rebooted"
 	kindSecrets      = "secrets-changed"
 	kindDiskBack     = "disk-back"
+	kindRestored     = "restored"
 	kindBridged      = "vm-on-bridge"
 	kindUnbridged    = "vm-not-on-bridge"
 	kindNodeDead     = "node-dead"
@@ -181,6 +182,8 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 		e.Kind, e.Text = kindSecrets, fmt.Sprintf("gave %s its changed secrets: %s", replicaName(r), v.Reason)
 	case fogvm.DiskRestored:
 		e.Kind, e.Text = kindDiskBack, fmt.Sprintf("runs %s with the disk that it had here until %s", replicaName(r), v.Reason)
+	case fogvm.VolumesRestored:
+		e.Kind, e.Text = kindRestored, "restored the volumes of "+replicaName(r)
 	case fogvm.OnBridge:
 		e.Kind, e.Text = kindBridged, fmt.Sprintf("connected %s to its bridge, at %s", replicaName(r), v.Reason)
 	case fogvm.NotOnBridge:
@@ -211,7 +214,7 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 	}
 	switch v.Kind {
 	case fogvm.Started:
-	case fogvm.OnBridge, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskRestored:
+	case fogvm.OnBridge, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskRestored, fogvm.VolumesRestored:
 		c.log.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot)
 	default:
 		c.log.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "cause", v.Cause)

@@ -130,6 +130,13 @@ func specChanges(was, is crdt.Spec) string {
 	changed(!maps.Equal(was.Env, is.Env), "its environment")
 	changed(!slices.Equal(was.SSHKeys, is.SSHKeys), "its SSH keys")
 	changed(!slices.Equal(was.Expose, is.Expose), "its ports")
+	for _, slot := range slices.Sorted(maps.Keys(is.Restores)) {
+		changed(was.Restores[slot].ID != is.Restores[slot].ID, "restore of replica %d requested", slot)
+	}
+	changed(len(was.HeldFor) > 0 && len(is.HeldFor) == 0, "its app may start")
+	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)
+	delete(was.Labels, plan.RestoresLabel) // the end of a restore removes it
+	delete(is.Labels, plan.RestoresLabel)
 	changed(!maps.Equal(was.Labels, is.Labels) || was.Region != is.Region || !slices.Equal(was.Operators, is.Operators), "the nodes that may run it")
 	changed(was.Partition != is.Partition, "its partition contract")
 	changed(!slices.Equal(was.Voters, is.Voters), "its voters")

@@ -27,6 +27,7 @@ type guestVMs interface {
 	Exec(ctx context.Context, id string, req guest.ExecRequest, conn net.Conn) error
 	SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error
 	ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) error
+	ReceiveRestore(ctx context.Context, id, restore string, r io.Reader) error
 	List() []fogvm.Status
 }
 

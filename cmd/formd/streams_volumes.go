@@ -20,7 +20,9 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 	var id string
 	if !g.acceptStream(from, c, &req, func() (err error) {
 		action := "download the checkpoint %.40q of"
-		if req.Receive {
+		if req.Restore {
+			action = "upload the data of the restore %.40q to"
+		} else if req.Receive {
 			action = "upload the checkpoint %.40q to"
 		}
 		use := api.Use{Caller: g.caller(from), Slot: req.Slot, Kind: api.UseVolumes, Action: fmt.Sprintf(action, req.Checkpoint)}
@@ -35,13 +37,16 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 		return api.WriteHeader(c, r)
 	}
 	var err error
-	if req.Receive {
+	switch {
+	case req.Restore:
+		err = g.vms.ReceiveRestore(ctx, id, req.Checkpoint, c)
+	case req.Receive:
 		err = g.vms.ReceiveCheckpoint(ctx, id, req.Checkpoint, req.Why, c)
-		if err == nil {
-			err = sendReply(api.VolumesReply{})
-		}
-	} else {
+	default:
 		err = g.vms.SendCheckpoint(ctx, id, req.Checkpoint, c, func(size int64) error { return sendReply(api.VolumesReply{Size: size}) })
+	}
+	if err == nil && !replied {
+		err = sendReply(api.VolumesReply{})
 	}
 	if err == nil {
 		return

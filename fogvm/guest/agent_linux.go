@@ -198,7 +198,7 @@ func (a *agent) configure(cfg Config) {
 	a.cond.configured, a.cond.applying = true, true
 	a.config = cfg
 	a.cond.image, a.cond.startPeriod = cfg.Image != "", time.Duration(cfg.StartPeriod)*time.Second
-	a.cond.hasApp = len(cfg.Entrypoint) > 0 || a.systemd != nil
+	a.cond.hasApp, a.cond.hold = len(cfg.Entrypoint) > 0 || a.systemd != nil, cfg.Hold
 	a.mu.Unlock()
 	if err := panics.Contained(panics.Guest, func() error { return a.applyConfig(cfg) })(); err != nil {
 		a.log.Error("configure", "err", err)

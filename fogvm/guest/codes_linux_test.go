@@ -64,7 +64,7 @@ func TestChecksAndWarningsHaveCodes(t *testing.T) {
 		{condition{checkErr: loopback}, codes.PortUnreachable},
 		{condition{checkErr: noOpenPortError{text: closed.Error()}}, codes.PortUnreachable},
 		{condition{checkErr: foreignPortError{describeSSHConflict(22)}}, codes.PortInUse},
-		{condition{checkErr: codes.AwaitsData.Wrap(errors.New(ReasonRestoringVolumes))}, codes.AwaitsData},
+		{condition{hold: &Hold{Code: codes.AwaitsData, Reason: ReasonRestoringVolumes}}, codes.AwaitsData},
 		{condition{withdrawn: 1}, codes.Starting},
 		{condition{note: kill, noteCode: codes.OutOfMemory}, codes.OutOfMemory},
 		{condition{diskProblem: "its disk is full (1 GiB); delete files"}, codes.DiskFull},

@@ -40,8 +40,16 @@ type Config struct {
 	Mesh *MeshConfig `json:"mesh,omitempty"`
 	// Task is set if "form run" started this guest to run one command.
 	Task *Task `json:"task,omitempty"`
+	// Hold, if set, keeps the guest from becoming ready. The node then sets no Entrypoint.
+	Hold *Hold `json:"hold,omitempty"`
 
 	run.Settings // shared with the Formfile and the pack
+}
+
+// Hold tells why a guest must not run its app yet.
+type Hold struct {
+	Code   codes.Code `json:"code"`
+	Reason string     `json:"reason"`
 }
 
 // Values of Config.Restart and Config.Init.
@@ -103,7 +111,7 @@ const (
 )
 
 // VolumesVariable is set to VolumesAwaited in an instance's environment until its volumes are
-// filled. Meanwhile the VM runs no program of the pack, so that none initializes empty folders.
+// filled, if the node or form is too old for crdt.Spec.Restores. Meanwhile the VM runs no program of the pack, so that none initializes empty folders.
 const (
 	VolumesVariable = "FORMATION_VOLUMES"
 	VolumesAwaited  = "awaited"

@@ -171,8 +171,6 @@ func (a *agent) runCheck(ctx context.Context, cmd command) error {
 		return errors.New("health check timed out")
 	case err != nil:
 		return fmt.Errorf("health check: %w", err)
-	case code != 0 && strings.HasPrefix(output, ReasonRestoringVolumes): // the node's check, not the app's
-		return codes.AwaitsData.Wrap(errors.New(summarizeOutput(output, MaxReason/2)))
 	case code != 0:
 		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, summarizeOutput(a.secrets.maskSecrets(output), MaxReason/2)), ": "))
 	}

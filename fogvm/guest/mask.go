@@ -12,9 +12,6 @@ const shortestMasked = 6
 // maskSecrets hides the secrets in a program's output before it enters a status, which every
 // member can read. It finds each line of a value, and the password of a URL.
 func (v *secretStore) maskSecrets(output string) string {
-	if strings.HasPrefix(output, ReasonRestoringVolumes) {
-		return output // the node's own text, which form restore waits for
-	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	var words []string

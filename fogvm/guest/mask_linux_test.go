@@ -1,6 +1,11 @@
 package guest
 
-import "testing"
+import (
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
+)
 
 func TestReasonsHideSecrets(t *testing.T) {
 	v := &secretStore{
@@ -20,9 +25,16 @@ func TestReasonsHideSecrets(t *testing.T) {
 }
 
 func TestRestoreIsNotReportedAsAFailedCheck(t *testing.T) {
+	held := condition{configured: true, hold: &Hold{Code: codes.AwaitsData, Reason: ReasonRestoringVolumes}}
+	if s, _ := held.computeStatus(time.Now()); s.Phase != PhaseStarting || s.Reason != ReasonRestoringVolumes {
+		t.Errorf("a held guest has the status %+v; want it to be starting, with the node's reason", s)
+	}
+}
+
+func TestFailedCheckIsReportedWithItsOutput(t *testing.T) {
 	a := &agent{procs: startReaper(t), secrets: &secretStore{}}
 	for output, want := range map[string]string{
-		ReasonRestoringVolumes: ReasonRestoringVolumes,
+		ReasonRestoringVolumes: "health check exited with code 1: " + ReasonRestoringVolumes, // an app cannot pose as the node
 		"no such table":        "health check exited with code 1: no such table",
 	} {
 		check := command{argv: []string{"/bin/sh", "-c", `echo "$0"; exit 1`, output}, dir: "/", as: currentAccount()}

@@ -30,6 +30,7 @@ type condition struct {
 	applying    bool // the configuration has arrived, but is not applied yet
 	withdrawn   int  // number of running commands with WithdrawEnv
 	stopping    bool
+	hold        *Hold
 	hasApp      bool
 	app         appEvent
 	hasCheck    bool
@@ -72,9 +73,7 @@ func (c condition) startGrace() time.Duration {
 func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration) {
 	s.Restarts = c.app.restarts
 	set := func(phase Phase, code codes.Code, reason string) {
-		if s.Phase, s.Why.Code, s.Reason = phase, code, reason; code != "" && codes.Of(c.checkErr) == codes.AwaitsData {
-			s.Why.Code = codes.AwaitsData
-		}
+		s.Phase, s.Why.Code, s.Reason = phase, code, reason
 	}
 	starting := func(code codes.Code, reason string) {
 		set(PhaseStarting, code, reason)
@@ -97,6 +96,8 @@ func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration
 		set(PhaseFailed, codes.Other, c.configErr.Error())
 	case !c.configured, c.applying:
 		s.Phase = PhaseStarting
+	case c.hold != nil:
+		set(PhaseStarting, c.hold.Code, keepStart(c.hold.Reason, MaxReason))
 	case c.withdrawn > 0:
 		set(PhaseStarting, codes.Starting, "form commit is reading its changes")
 	case c.hasApp && c.app.failed:

@@ -1,11 +1,11 @@
 package reconcile
 
 import (
-	"os/exec"
 	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/runtest"
 	"github.com/formthefog/formation/store"
@@ -17,16 +17,28 @@ func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
 	spec := &crdt.Spec{ID: "id", Name: "db", Env: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: "form restore 'my db'"}}
 	root := &store.Root{Run: store.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd}}
 	g := guestConfig(spec, root, 0)
-	if len(g.Entrypoint) > 0 || g.Init != guest.InitAgent || g.Health == nil {
-		t.Errorf("entrypoint %v, init %s, health check %+v; want no entrypoint, the agent as init and a health check", g.Entrypoint, g.Init, g.Health)
+	if len(g.Entrypoint) > 0 || g.Init != guest.InitAgent || g.Hold == nil {
+		t.Fatalf("entrypoint %v, init %s, hold %+v; want no entrypoint, the agent as init and a hold", g.Entrypoint, g.Init, g.Hold)
 	}
-	said, err := exec.Command(g.Health.Command[0], g.Health.Command[1:]...).Output()
-	if want := guest.ReasonRestoringVolumes + "; if that was interrupted, run it again: form restore 'my db'\n"; err == nil || string(said) != want {
-		t.Errorf("the health check printed %q, %v; want it to fail and name the restore command", said, err)
+	if want := (guest.Hold{Code: codes.AwaitsData, Reason: guest.ReasonRestoringVolumes + "; if that was interrupted, run it again: form restore 'my db'"}); *g.Hold != want {
+		t.Errorf("the hold is %+v; want it to name the restore command", g.Hold)
 	}
 	delete(spec.Env, guest.VolumesVariable)
-	if g := guestConfig(spec, root, 0); len(g.Entrypoint) == 0 || g.Init != guest.InitSystemd || g.Health != nil {
+	if g := guestConfig(spec, root, 0); len(g.Entrypoint) == 0 || g.Init != guest.InitSystemd || g.Health != nil || g.Hold != nil {
 		t.Errorf("afterwards: %+v", g)
+	}
+}
+
+func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
+	root := &store.Root{Run: store.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd, Health: &store.Health{Kind: "cmd", Command: []string{"check"}}}}
+	for says, names := range map[string][]string{
+		"set: DB, the variables from its compose file": {"DB", run.VariablesSecret(0), run.VariablesSecret(1)},
+		"form manage start db":                         {crdt.UnknownSecrets},
+	} {
+		g := guestConfig(&crdt.Spec{Name: "db", HeldFor: names}, root, 0)
+		if len(g.Entrypoint) > 0 || g.Health != nil || g.Init != guest.InitAgent || g.Hold == nil || g.Hold.Code != codes.Held || !strings.Contains(g.Hold.Reason, says) {
+			t.Errorf("held for %v: the guest gets %+v with the hold %+v; want no program, and %q", names, g, g.Hold, says)
+		}
 	}
 }
 
@@ -64,6 +76,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"Expose.Sticky": "it is for ingress nodes, which have it from the owner's spec",
 	}, func(c store.RunConfig) any { return convert(c) }, all, command)
 	runtest.CheckComplete(t, runtest.Exceptions{
+		"Hold": "it comes from the owner's spec",
 		"Task": "define adds it from the owner's spec",
 		"Mesh": "sync adds it: it is the node's and the owner's, and in no pack",
 	}, convert(all), convert(command))
@@ -72,8 +85,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 func TestLongRestoreCommandLeavesTheReasonWhole(t *testing.T) {
 	for command, shown := range map[string]bool{"form restore f": true, "form restore " + strings.Repeat("folder/", 30): false} {
 		spec := &crdt.Spec{Env: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: command}}
-		argv := guestConfig(spec, &store.Root{}, 0).Health.Command
-		if reason := argv[len(argv)-1]; len(reason) > guest.MaxReason/2 || strings.HasSuffix(reason, command) != shown {
+		if reason := guestConfig(spec, &store.Root{}, 0).Hold.Reason; len(reason) > guest.MaxReason/2 || strings.HasSuffix(reason, command) != shown {
 			t.Errorf("the reason is too long, or wrongly shows or omits the command: %q", reason)
 		}
 	}

@@ -24,7 +24,7 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 		n.MeshKey, n.Address4 = r.cfg.Mesh()
 	}
 	labels := map[string]string{plan.DisksLabel: plan.DisksKept, plan.VolumesLabel: plan.VolumesKept, plan.TasksLabel: plan.TasksRun, plan.ImagesLabel: plan.ImagesRun}
-	labels[plan.FeaturesLabel] = plan.OwnFeatures
+	labels[plan.FeaturesLabel], labels[plan.RestoresLabel] = plan.OwnFeatures, plan.RestoresRun
 	if r.cfg.AcceptLabel != nil {
 		labels[plan.AcceptLabel] = r.cfg.AcceptLabel()
 	}

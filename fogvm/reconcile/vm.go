@@ -100,6 +100,9 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 			}
 		}
 		vm.Run = v.Run
+		if s := specs[v.Instance]; s != nil { // a restore waits for no rollout, and also fills a stopped VM
+			vm.Restore, vm.MissingSecrets = s.Restores[v.Slot.Slot].ID, s.HeldFor
+		}
 		if !vm.Owner.IsZero() {
 			vm.OwnerKey = vm.Owner.String()
 		}
@@ -232,17 +235,8 @@ func guestConfig(s *crdt.Spec, root *store.Root, slot int) guest.Config {
 	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
 		g.Env = append(g.Env, guest.EnvVar{Key: k, Value: s.Env[k]})
 	}
-	if s.Env[guest.VolumesVariable] == guest.VolumesAwaited {
-		g.Entrypoint, g.Mounts, g.Init = nil, nil, guest.InitAgent
-		reason := guest.ReasonRestoringVolumes
-		if again := s.Env[guest.VolumesCommand]; again != "" {
-			reason += "; if that was interrupted, run it again"
-			// The guest would cut off the start of a longer text, and "form restore" looks for that start.
-			if whole := reason + ": " + again; len(whole) <= guest.MaxReason/2 {
-				reason = whole
-			}
-		}
-		g.Health = &guest.Health{Kind: guest.HealthCommand, Command: []string{"/bin/sh", "-c", `echo "$0"; exit 1`, reason}, IntervalSeconds: 10, TimeoutSeconds: 5, Retries: 1}
+	if g.Hold = holdOf(s); g.Hold != nil {
+		g.Entrypoint, g.Mounts, g.Health, g.Init = nil, nil, nil, guest.InitAgent
 	}
 	return g
 }

@@ -75,3 +75,12 @@ func UnpackVariables(parts map[string][]byte) ([]string, error) {
 	}
 	return nil, ErrPartialVariables
 }
+
+// DescribeSecrets returns the names of secrets for people, who never chose those of a bundle.
+func DescribeSecrets(names []string) []string {
+	out := slices.DeleteFunc(slices.Clone(names), IsVariablesSecret)
+	if len(out) < len(names) {
+		out = append(out, "the variables from its compose file or --env-file")
+	}
+	return out
+}

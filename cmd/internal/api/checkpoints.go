@@ -61,6 +61,8 @@ type LeftVolumes struct {
 	Used  uint64     `json:"used_bytes"`
 	Since *time.Time `json:"since"` // when the replica left the node
 	Until *time.Time `json:"until"` // when the node deletes them at the latest
+	// Secrets names the secrets that the instance had. Older nodes do not record them.
+	Secrets []string `json:"secrets,omitempty"`
 }
 
 func (s *server) handleLeftVolumes(w http.ResponseWriter, r *http.Request) error {

@@ -32,6 +32,8 @@ type Disk struct {
 	Reason  string     `json:"reason"`
 	// Pack is the CID of the pack that last ran with the disk, or empty. The disk fits that pack.
 	Pack string `json:"pack"`
+	// Restored is the ID of the last restore whose data the node has put into these volumes.
+	Restored string `json:"restored,omitempty"`
 }
 
 func (s *server) handleDisks(w http.ResponseWriter, r *http.Request) error {

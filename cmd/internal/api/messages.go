@@ -99,6 +99,10 @@ type Spec struct {
 	Voters      []stmt.Key        `json:"voters,omitempty"` // the partition contract needs a majority of them
 	GPU         string            `json:"gpu,omitempty"`
 	Delegates   []stmt.Key        `json:"delegates,omitempty"` // other keys that may change the instance
+	// Restoring lists the slots that have an unfinished restore.
+	Restoring []int `json:"restoring,omitempty"`
+	// HeldFor lists the secrets that must be set before the app starts; "*" stands for unknown ones.
+	HeldFor []string `json:"held_for,omitempty"`
 	// Frozen reports that two different statements were signed for one change. The spec then stays
 	// as it was at the start of its epoch, until a change by the owner begins the next epoch.
 	Frozen bool `json:"frozen,omitempty"`

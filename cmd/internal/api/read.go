@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"maps"
 	"net/http"
 	"slices"
 	"time"
@@ -127,6 +128,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec) Instance {
 		Public:   append([]PublicURL{}, s.PublicURLs(v, spec.ID)...),
 		Spec: Spec{
 			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, DiskBytes: spec.DiskBytes,
+			Restoring: slices.Sorted(maps.Keys(spec.Restores)), HeldFor: spec.HeldFor,
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
 			Frozen: spec.Frozen,

@@ -50,6 +50,9 @@ type VolumesRequest struct {
 	Checkpoint string `json:"checkpoint"`
 	Receive    bool   `json:"receive,omitempty"` // the client sends, and the host stores a new checkpoint
 	Why        string `json:"why,omitempty"`
+	// Restore is like Receive, but the host stores the data of the restore whose ID is Checkpoint.
+	// A host without plan.FeatureRestores refuses the field.
+	Restore bool `json:"restore,omitempty"`
 }
 
 // VolumesReply carries the size of the disk that follows, or an error.

@@ -13,10 +13,11 @@ const (
 	FeatureHistory      = "history"
 	FeatureStatusEvents = "status-events" // GET /v1/events/status
 	FeatureCodes        = "codes"
+	FeatureRestores     = "restores" // it carries out the restores in a spec
 )
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
-const OwnFeatures = unlistedFeatures + "," + FeatureCodes + "," + FeatureStatusEvents
+const OwnFeatures = unlistedFeatures + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.

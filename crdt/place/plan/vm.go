@@ -49,6 +49,9 @@ func RestartToken(s *crdt.Spec) uint64 {
 	if s.Partition == crdt.PartitionFence {
 		fmt.Fprint(h, "\x00fence")
 	}
+	if len(s.HeldFor) > 0 {
+		fmt.Fprint(h, "\x00held")
+	}
 	if name, _ := s.DiskName(); name != "" { // otherwise a new pack or size means a new disk
 		fmt.Fprintf(h, "\x00%s\x00%d", s.Pack, s.DiskBytes)
 	}
@@ -119,6 +122,7 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	switch {
 	case current:
 		p.observeVM(&c, vm)
+		reportAwaitedData(s, &c, vm)
 		if l := p.Leases[s.ID]; !vm.Ready && vm.Reason != "" && l.Reason != "" { // it is paused
 			c.SetReason(vm.Why, vm.Reason+": "+l.Reason)
 		}
@@ -214,6 +218,9 @@ func (p *planner) awaitSecrets(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists b
 		c.Pack = s.Pack
 	}
 	c.Phase, c.SpecGeneration = crdt.ClaimClaimed, s.Generation
+	if vm.HasVolumes {
+		c.Phase = crdt.ClaimLaunching // keeps the replica with its volumes
+	}
 	setReason(&c, codes.AwaitsSecrets, p.Secrets[s.ID])
 	clearVMState(&c, vm)
 	p.out.Claims = append(p.out.Claims, c)

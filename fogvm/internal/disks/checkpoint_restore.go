@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// A restore has two steps: the client names a checkpoint, then the owner signs a restart. The
+// The restore of a checkpoint has two steps: the client names a checkpoint, then the owner signs a restart. The
 // second step may never happen, so the request applies only to a restart, and it expires.
 
 const (
@@ -91,10 +91,12 @@ func bytesToRestore(volumes, name string) (uint64, error) {
 	return need, errors.Join(err, stack.Close())
 }
 
-// expireRestores cancels restore requests that no restart has followed. It needs asideMu.
+// expireRestores cancels restore requests that no restart has followed, and deletes uploads that no
+// spec has named. It needs asideMu.
 func (s *Store) expireRestores() error {
 	var errs []error
 	for _, r := range s.host.Replicas() {
+		errs = append(errs, s.expireUploads(r.ID, uploadExpiry))
 		dir := s.VolumesOf(r.ID)
 		note, err := readVolumesNote(dir)
 		if err != nil || note.ReturnTo == "" || note.Unlike == "" || s.Now().Sub(note.Asked) < restoreExpiry {
@@ -142,5 +144,5 @@ func (s *Store) restoreVolumes(ctx context.Context, id string, note volumesNote)
 	}
 	durable.CrashPoint("volumes returned")
 	s.log.Info("volumes restored from a checkpoint", "instance", note.VM, "checkpoint", note.ReturnTo)
-	return durable.SyncFolder(dir)
+	return MarkData(dir) // keeps the replica here even if its app never starts; it also syncs the folder
 }

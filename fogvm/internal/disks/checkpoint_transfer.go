@@ -82,28 +82,12 @@ func (s *Store) ReceiveCheckpoint(ctx context.Context, id, name, why string, r i
 	}
 	release := sync.OnceFunc(space.release)
 	defer release()
-	dir := filepath.Join(s.VolumesOf(id), checkpointsDir)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	part, err := os.MkdirTemp(dir, receivingPrefix+"*")
+	part, err := receiveDisk(ctx, s.VolumesOf(id), r, size, min(space.room, spare/2))
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(part)) }()
-	disk, err := os.OpenFile(filepath.Join(part, DiskFile), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	err = blocks.Receive(ctx, disk, r, int64(size), min(space.room, spare/2))
-	if err == nil {
-		err = durable.SyncFile(disk)
-	}
-	err = errors.Join(err, disk.Close())
-	if err == nil {
-		err = durable.SaveJSON(filepath.Join(part, checkpointFile), Checkpoint{VM: id, Name: name, Made: s.Now().UTC(), Why: why})
-	}
-	if err != nil {
+	if err := durable.SaveJSON(filepath.Join(part, checkpointFile), Checkpoint{VM: id, Name: name, Made: s.Now().UTC(), Why: why}); err != nil {
 		return err
 	}
 	release() // the holder of the lock may be waiting for room
@@ -112,6 +96,7 @@ func (s *Store) ReceiveCheckpoint(ctx context.Context, id, name, why string, r i
 		return err
 	}
 	defer unlock()
+	dir := filepath.Dir(part)
 	at := filepath.Join(dir, name)
 	if _, err := os.Lstat(at); err == nil {
 		return fmt.Errorf("%w: %s already exists", ErrCheckpointName, name)

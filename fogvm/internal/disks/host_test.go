@@ -51,6 +51,8 @@ func (h *testHost) FindReplica(id string) (Replica, error) {
 
 func (h *testHost) DesiredStart(string) string { return StartID("1", 0) }
 
+func (h *testHost) DesiredRestore(string) (string, bool) { return "wanted", true }
+
 func (h *testHost) IsDeleted(id, _ string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

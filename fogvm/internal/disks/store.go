@@ -41,6 +41,9 @@ type Host interface {
 	FindReplica(id string) (Replica, error)
 	// DesiredStart returns the StartID that the VM's owner asks for now, or "" if none is known.
 	DesiredStart(id string) string
+	// DesiredRestore returns the ID of the restore that the VM's owner asks for now, or "". known is
+	// false if the host does not know the owner's wish yet.
+	DesiredRestore(id string) (restore string, known bool)
 	// IsDeleted reports whether the owner has deleted the VM's instance.
 	IsDeleted(id, owner string) bool
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
@@ -39,6 +40,8 @@ type volumesNote struct {
 	For string `json:"for,omitempty"`
 	// From is the VM that had these volumes before.
 	From string `json:"from,omitempty"`
+	// Secrets names the secrets that the app needs, separated by spaces.
+	Secrets string `json:"secrets,omitempty"`
 }
 
 // UnusedVolumes are volumes that no VM on this host uses.
@@ -54,6 +57,8 @@ type UnusedVolumes struct {
 	Until time.Time
 	Gone  bool // the instance was deleted
 	Here  bool // the VM is here, and its pack has no volumes
+	// Secrets names the secrets that the app needed, separated by spaces.
+	Secrets string
 
 	dir string
 }
@@ -72,6 +77,9 @@ type Start struct {
 // PrepareVolumes prepares the folder for a VM's start, and returns the size of its existing disk.
 func (s *Store) PrepareVolumes(ctx context.Context, vm Start) (size uint64, err error) {
 	dir := s.VolumesOf(vm.ID)
+	if err := s.finishRestore(ctx, vm.ID); err != nil {
+		return 0, err
+	}
 	if err := s.takeOverVolumes(ctx, vm.ID); err != nil {
 		return 0, err
 	}
@@ -82,7 +90,7 @@ func (s *Store) PrepareVolumes(ctx context.Context, vm Start) (size uint64, err 
 	if note.Owner != "" && vm.Owner != "" && note.Owner != vm.Owner {
 		return 0, fmt.Errorf("the volumes of %s belong to another owner", vm.ID)
 	}
-	want := volumesNote{VM: vm.ID, Owner: cmp.Or(vm.Owner, note.Owner), Name: vm.Hostname, Pack: vm.Pack, From: note.From}
+	want := volumesNote{VM: vm.ID, Owner: cmp.Or(vm.Owner, note.Owner), Name: vm.Hostname, Pack: vm.Pack, From: note.From, Secrets: note.Secrets}
 	if note.For == vm.ID {
 		want.From = note.VM
 	}
@@ -190,7 +198,7 @@ func (s *Store) unusedVolumes() ([]UnusedVolumes, error) {
 			errs = append(errs, err) // the owner is unknown, so keep them
 			continue
 		}
-		v.Owner, v.Since, v.Name, v.Pack = note.Owner, note.Left, note.Name, note.Pack
+		v.Owner, v.Since, v.Name, v.Pack, v.Secrets = note.Owner, note.Left, note.Name, note.Pack, note.Secrets
 		if note.For != "" && !s.host.IsDeleted(note.For, note.Owner) {
 			continue // another VM is about to take them over
 		}
@@ -258,12 +266,22 @@ func (s *Store) tidyVolumes() error {
 
 // NoteVolumesPack records the pack that the volumes of a running VM belong to now.
 func (s *Store) NoteVolumesPack(id, pack string) error {
+	return s.changeVolumesNote(id, func(n *volumesNote) { n.Pack = pack })
+}
+
+// NoteVolumesSecrets records the names of the secrets that a running VM's app needs. Secrets are
+// deleted with their instance, and a later restore must not start the app without them.
+func (s *Store) NoteVolumesSecrets(id string, names []string) error {
+	return s.changeVolumesNote(id, func(n *volumesNote) { n.Secrets = strings.Join(names, " ") })
+}
+
+func (s *Store) changeVolumesNote(id string, change func(*volumesNote)) error {
 	s.asideMu.Lock()
 	defer s.asideMu.Unlock()
 	note, err := readVolumesNote(s.VolumesOf(id))
-	if err != nil {
+	before := note
+	if change(&note); err != nil || note == before {
 		return err
 	}
-	note.Pack = pack
 	return saveVolumesNote(s.VolumesOf(id), note)
 }

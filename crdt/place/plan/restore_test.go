@@ -1,0 +1,54 @@
+package plan
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// A replica is pinned to its node from the moment that its data is there, and not before.
+func TestRestoredReplicaStaysWithItsData(t *testing.T) {
+	self, labels := stmt.Key{1}, map[string]string{VolumesLabel: VolumesKept}
+	spec := crdt.Spec{
+		ID: "db", Name: "db", Owner: stmt.Key{99}, Pack: "p", Replicas: 1, Phase: crdt.PhaseRunning, Generation: 1, Labels: labels,
+		VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30, Restores: map[int]crdt.Restore{0: {ID: "r1", Command: "form restore f"}},
+	}
+	for _, tc := range []struct {
+		name, secrets string
+		vm            VMStatus
+		pinned        bool
+		says          string
+	}{
+		{"it waits for its data", "", VMStatus{Phase: VMLaunching, Why: codes.Why{Code: codes.AwaitsData}, Reason: "waits"}, false, "run it again: form restore f"},
+		{"its data has arrived", "", VMStatus{Phase: VMLaunching, HasVolumes: true}, true, ""},
+		{"its app fails at the first start", "", VMStatus{Phase: VMFailed, HasVolumes: true, Reason: "no password"}, true, "no password"},
+		{"its node lacks the secrets", crdt.AwaitsSecrets, VMStatus{Phase: VMStopped, HasVolumes: true}, true, crdt.AwaitsSecrets},
+	} {
+		tc.vm.Incarnation, tc.vm.Restart = Incarnation(&spec, "p"), RestartToken(&spec)
+		w := World{
+			Instances: []crdt.Spec{spec},
+			Nodes:     []crdt.Node{{Key: self, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}},
+			Claims:    map[string][]crdt.Claim{"db": {{Node: self, Instance: "db", Owner: spec.Owner, Generation: 1, Phase: crdt.ClaimLaunching, Pack: "p", SpecGeneration: 1}}},
+			MayRun:    func(*crdt.Spec, stmt.Key) bool { return true },
+		}
+		out := Plan(Input{Now: time.Hour, Self: self, World: w, Packs: map[string]PackStatus{"p": {State: Complete}},
+			VMs: map[string]VMStatus{VMID("db", 0): tc.vm}, Secrets: map[string]string{"db": tc.secrets}})
+		if len(out.Claims) != 1 || !w.holdsSlot(&spec, out.Claims[0]) || w.isPinnedByVolumes(&spec, out.Claims[0]) != tc.pinned || !strings.Contains(out.Claims[0].Reason, tc.says) {
+			t.Errorf("%s: the claims are %+v; want one that holds the slot, with pinned = %v and the reason %q", tc.name, out.Claims, tc.pinned, tc.says)
+		}
+	}
+}
+
+func TestEndOfAHoldRestartsTheReplicaButEndOfARestoreDoesNot(t *testing.T) {
+	plain := RestartToken(&crdt.Spec{})
+	if RestartToken(&crdt.Spec{HeldFor: []string{"DB"}}) == plain {
+		t.Error("a held guest would not restart to run its app")
+	}
+	if RestartToken(&crdt.Spec{Restores: map[int]crdt.Restore{0: {ID: "r1"}}}) != plain {
+		t.Error("a restored replica would boot a second time")
+	}
+}

@@ -1,0 +1,207 @@
+package disks
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
+)
+
+// A restore replaces a VM's volumes with data from elsewhere: an upload, or the volumes of a deleted
+// instance (see TransferVolumes). The ID of the latter kind is that of the VM that left the volumes.
+// The data changes nothing until the owner's spec names the restore.
+// The VM's worker then calls ApplyRestore.
+
+// Files in the folder of a VM's volumes.
+const (
+	restoreFile  = "restore.json" // restoreNote
+	uploadPrefix = "upload-"      // followed by the restore's ID
+)
+
+// uploadExpiry is how long an upload waits for the spec that names it. A later upload ends the wait
+// after restoreExpiry, because it is usually the same command again and needs the space.
+const uploadExpiry = time.Hour
+
+// restoreNote names the latest restore of the volumes.
+type restoreNote struct {
+	ID string `json:"id"`
+	// Unfinished means that the disk may be missing, because its replacement has begun.
+	Unfinished bool `json:"unfinished,omitempty"`
+}
+
+func readRestoreNote(dir string) (note restoreNote, err error) {
+	if err := durable.ReadJSON(filepath.Join(dir, restoreFile), &note); !errors.Is(err, fs.ErrNotExist) {
+		return note, err
+	}
+	return note, nil
+}
+
+// Restored returns the ID of the latest finished restore of a VM's volumes, or "".
+func (s *Store) Restored(id string) string {
+	note, err := readRestoreNote(s.VolumesOf(id))
+	if err != nil || note.Unfinished { // PrepareVolumes reports the error
+		return ""
+	}
+	return note.ID
+}
+
+// ReceiveRestore stores the output of SendCheckpoint as the data of a restore. It refuses a disk of
+// more than size bytes.
+func (s *Store) ReceiveRestore(ctx context.Context, id, restore string, size uint64, r io.Reader) (err error) {
+	if !stmt.IsLabel(restore) {
+		return fmt.Errorf("%w: %.80q does not name a restore", ErrCheckpointName, restore)
+	}
+	if size == 0 {
+		return fmt.Errorf("%s has no volumes", id)
+	}
+	if err := s.expireUploads(id, restoreExpiry); err != nil {
+		return err
+	}
+	spare, err := s.spareBytes()
+	if err != nil {
+		return err
+	}
+	space, err := s.waitForRoom(ctx, min(size, spare))
+	if err != nil {
+		return err
+	}
+	defer space.release()
+	dir := s.VolumesOf(id)
+	part, err := receiveDisk(ctx, dir, r, size, space.room)
+	if err != nil {
+		return err
+	}
+	err = os.Rename(filepath.Join(part, DiskFile), filepath.Join(dir, uploadPrefix+restore))
+	return errors.Join(err, os.RemoveAll(part), durable.SyncFolder(dir), durable.SyncFolder(filepath.Dir(dir)))
+}
+
+// receiveDisk writes a disk into a new folder below a VM's volumes, and returns that folder.
+// RemovePartialCopies deletes it after a crash.
+func receiveDisk(ctx context.Context, volumes string, r io.Reader, size, room uint64) (part string, err error) {
+	dir := filepath.Join(volumes, checkpointsDir)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", err
+	}
+	if part, err = os.MkdirTemp(dir, receivingPrefix+"*"); err != nil {
+		return "", err
+	}
+	disk, err := os.OpenFile(filepath.Join(part, DiskFile), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err == nil {
+		if err = blocks.Receive(ctx, disk, r, int64(size), room); err == nil {
+			err = durable.SyncFile(disk)
+		}
+		err = errors.Join(err, disk.Close())
+	}
+	if err != nil {
+		return "", errors.Join(err, os.RemoveAll(part))
+	}
+	return part, nil
+}
+
+// expireUploads deletes a VM's uploads that are older than age, unless they are needed.
+func (s *Store) expireUploads(id string, age time.Duration) error {
+	dir := s.VolumesOf(id)
+	wanted, known := s.host.DesiredRestore(id)
+	note, err := readRestoreNote(dir)
+	if err != nil || !known {
+		return err
+	}
+	entries, err := durable.ReadDirIfExists(dir)
+	for _, e := range entries {
+		isUpload, _ := filepath.Match(uploadPrefix+"*", e.Name()) // the pattern is valid
+		if !isUpload || e.Name() == uploadPrefix+wanted || e.Name() == uploadPrefix+note.ID {
+			continue
+		}
+		if info, statErr := e.Info(); statErr == nil && s.Now().Sub(info.ModTime()) >= age {
+			s.log.Info("deleting the upload of a restore that was never signed", "instance", id, "file", e.Name())
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}
+
+// HasRestoreData reports whether ApplyRestore has the data that it needs.
+func (s *Store) HasRestoreData(id, restore string) (bool, error) {
+	dir := s.VolumesOf(id)
+	if note, err := readRestoreNote(dir); err != nil || note.ID == restore {
+		return err == nil, err
+	}
+	if _, err := os.Stat(filepath.Join(dir, uploadPrefix+restore)); !errors.Is(err, fs.ErrNotExist) {
+		return err == nil, err
+	}
+	return s.inheritsFrom(id, restore)
+}
+
+// inheritsFrom reports whether a VM has the volumes of another, or is about to take them over.
+func (s *Store) inheritsFrom(id, source string) (bool, error) {
+	own, err := readVolumesNote(s.VolumesOf(id))
+	if err != nil || own.From == source {
+		return err == nil, err
+	}
+	from, note, err := s.findPendingTransfer(id)
+	return from != "" && note.VM == source, err
+}
+
+// ApplyRestore puts the data of a restore into the volumes of a stopped VM. Their previous content
+// becomes a checkpoint. It only renames files, and can rerun after a crash.
+func (s *Store) ApplyRestore(ctx context.Context, id, restore string) error {
+	dir := s.VolumesOf(id)
+	if err := s.finishRestore(ctx, id); err != nil || s.Restored(id) == restore {
+		return err
+	}
+	_, err := os.Stat(filepath.Join(dir, uploadPrefix+restore))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = s.takeOverVolumes(ctx, id)
+		if has, readErr := s.inheritsFrom(id, restore); err == nil && !has { // the transfer was cancelled
+			err = cmp.Or(readErr, ErrNoVolumes)
+		}
+	}
+	if err == nil {
+		err = durable.SaveJSON(filepath.Join(dir, restoreFile), restoreNote{ID: restore, Unfinished: true})
+	}
+	if err != nil {
+		return err
+	}
+	durable.CrashPoint("restore begun")
+	return s.finishRestore(ctx, id)
+}
+
+// finishRestore does the rest of an unfinished restore, even if the owner no longer asks for it.
+func (s *Store) finishRestore(ctx context.Context, id string) error {
+	dir := s.VolumesOf(id)
+	note, err := readRestoreNote(dir)
+	if err != nil || !note.Unfinished {
+		return err
+	}
+	unlock, err := s.lock(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	upload := filepath.Join(dir, uploadPrefix+note.ID)
+	if _, err := os.Stat(upload); !errors.Is(err, fs.ErrNotExist) {
+		if err := s.moveDiskToCheckpoint(dir, dir, Checkpoint{VM: id, Why: "saved before a restore from a backup"}); err != nil {
+			return err
+		}
+		durable.CrashPoint("saved the current volumes as a checkpoint")
+		if err := os.Rename(upload, filepath.Join(dir, DiskFile)); err != nil {
+			return err
+		}
+		durable.CrashPoint("upload in place")
+	}
+	// MarkData also syncs the folder. An earlier request for a checkpoint must not undo this restore.
+	if err := errors.Join(MarkData(dir), s.RequestRestore(id, "")); err != nil {
+		return err
+	}
+	s.log.Info("volumes restored", "instance", id, "restore", note.ID)
+	return durable.SaveJSON(filepath.Join(dir, restoreFile), restoreNote{ID: note.ID})
+}

@@ -1,0 +1,44 @@
+package fogvm
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/formthefog/formation/crdt/codes"
+)
+
+// restoreVolumes carries out want.Restore if its data is here, and stops the VM to do so. waits is
+// true if the VM has no data at all, and so must not start. A VM with data of its own keeps running
+// until the restore's data arrives.
+func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err error) {
+	status := w.currentStatus()
+	if want.Restore == "" || want.Restore == status.Restored {
+		return false, nil
+	}
+	arrived, err := w.m.disks.HasRestoreData(w.id, want.Restore)
+	if err == nil && !arrived {
+		if waits = want.Run && !status.HasVolumes && w.currentVM() == nil; waits {
+			w.updateStatus(func(st *Status) {
+				*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
+				st.Why, st.Reason = codes.Why{Code: codes.AwaitsData}, "waits for its data"
+			})
+		}
+		return waits, nil
+	}
+	if err == nil {
+		err = w.stopVM(ctx)
+	}
+	if err == nil {
+		err = w.m.disks.ApplyRestore(ctx, w.id, want.Restore)
+	}
+	if err != nil {
+		return false, fmt.Errorf("restore the volumes: %w", err)
+	}
+	w.resetBackoff()
+	w.updateStatus(func(st *Status) {
+		*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
+	})
+	w.setDefinition(w.have) // reads what the volumes have now
+	w.m.emitEvent(Event{ID: w.id, Kind: VolumesRestored})
+	return false, nil
+}
