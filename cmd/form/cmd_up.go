@@ -6,16 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/deploy"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
@@ -23,13 +26,10 @@ import (
 )
 
 type upOptions struct {
-	project       compose.Options
-	pull          string
-	detach        bool
-	noCache       bool
-	recreate      bool
-	removeOrphans bool
-	dryRun        bool
+	deploy.UpRequest
+	project        compose.Options
+	pull           string
+	detach, dryRun bool
 }
 
 func newUpCommand(a *app) *cobra.Command {
@@ -47,7 +47,7 @@ Variables are sent as secrets. Mounted files from this machine are copied into t
 members of the swarm can read. --dry-run lists every difference from Docker.`,
 		Example: "  form up --dry-run\n  form up\n  form up -d --public web\n  form up -f compose.yaml -f compose.prod.yaml -p shop",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o.project.Services = args
+			o.project.Services, o.Only = args, args
 			return a.runUp(cmd.Context(), o)
 		},
 	}
@@ -57,60 +57,63 @@ members of the swarm can read. --dry-run lists every difference from Docker.`,
 	f.BoolVar(&o.detach, "wait", false, "the same as --detach")
 	f.BoolVar(&o.project.Build, "build", false, "fail if a Dockerfile is missing; changed sources are always built")
 	f.StringVar(&o.pull, "pull", "policy", "when to pull images: always, missing, never, or policy (as the file says)")
-	f.BoolVar(&o.noCache, "no-cache", false, "run every build step again")
-	f.BoolVar(&o.recreate, "force-recreate", false, "restart the named services, or all, even if they are unchanged")
-	f.BoolVar(&o.removeOrphans, "remove-orphans", false, "take down services that are no longer in the file; their volumes stay")
+	f.BoolVar(&o.NoCache, "no-cache", false, "run every build step again")
+	f.BoolVar(&o.Recreate, "force-recreate", false, "restart the named services, or all, even if they are unchanged")
+	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "take down services that are no longer in the file; their volumes stay")
 	f.StringArrayVar(&o.project.Public, "public", nil, "make this service's first port public through ingress nodes (repeatable)")
 	f.BoolVar(&o.dryRun, "dry-run", false, "only show the services and all findings; needs no swarm and no image")
 	return c
 }
 
-func (o upOptions) recreates(service string) bool {
-	return o.recreate && (len(o.project.Services) == 0 || slices.Contains(o.project.Services, service))
+func addProjectFlags(f *pflag.FlagSet, o *compose.Options) {
+	f.StringArrayVarP(&o.Files, "file", "f", nil, "compose file, or - for standard input; later ones override (repeatable)")
+	f.StringVarP(&o.Name, "project-name", "p", "", "name of the project (default: the file's, else its folder's)")
+	f.StringArrayVar(&o.Profiles, "profile", nil, "profile to enable (repeatable)")
+	f.StringArrayVar(&o.EnvFiles, "env-file", nil, "values for the file's ${VARIABLES}, in place of .env (repeatable)")
 }
 
-func (o upOptions) pullPolicy(file image.PullPolicy) image.PullPolicy {
-	if o.pull == "policy" {
-		return file
-	}
-	return image.PullPolicy(o.pull)
-}
-
-func (a *app) runUp(ctx context.Context, o upOptions) error {
-	if !slices.Contains([]image.PullPolicy{image.PullAlways, image.PullMissing, image.PullNever}, o.pullPolicy(image.PullMissing)) {
+func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
+	if !slices.Contains([]image.PullPolicy{image.PullAlways, image.PullMissing, image.PullNever, "policy"}, image.PullPolicy(o.pull)) {
 		return usererr.Errorf(api.ExitUsage, "--pull: %q is not always, missing, never or policy", o.pull)
 	}
-	p, err := a.loadProject(ctx, o.project, compose.Load)
-	if err != nil {
+	if o.pull != "policy" {
+		o.Pull = image.PullPolicy(o.pull)
+	}
+	o.project.Stdin, o.project.Environ = a.stdin, os.Environ()
+	if o.Project, err = deploy.Load(ctx, o.project); err != nil {
 		return err
 	}
-	err = a.reportFindings(p.Findings)
+	err = deploy.ReportFindings(ctx, o.Project.Findings)
 	if o.dryRun {
-		return errors.Join(err, a.p.PrintResult(p, func(w io.Writer) { writeProject(w, p) }))
+		return errors.Join(err, a.p.PrintResult(o.Project, func(w io.Writer) { writeProject(w, o.Project) }))
 	}
 	if err != nil {
 		return err
 	}
-	d := &deployment{app: a, options: o, project: p}
+	var done deploy.Result
 	// The store is closed before the logs are followed, which may take days.
-	err = a.withStoreAndSwarm(ctx, func(s *store.Store, c *client.Client) (err error) {
-		d.store, d.conn = s, c
-		if err := d.prepareServices(ctx); err != nil {
+	err = a.withStoreAndSwarm(ctx, func(_ *store.Store, c *client.Client) error {
+		up, err := deploy.PlanUp(ctx, c, o.UpRequest)
+		if err != nil {
 			return err
 		}
-		if err = d.startServices(ctx); err == nil {
-			err = d.handleOrphans(ctx)
+		if done, err = up.Apply(ctx); o.detach {
+			return errors.Join(err, a.printServiceChanges(done.Changes))
 		}
-		return errors.Join(err, d.printAnswer())
+		for _, one := range done.Changes { // further events follow
+			if printErr := a.p.Event(one, one.String()); printErr != nil {
+				return errors.Join(err, printErr)
+			}
+		}
+		return err
 	})
 	if err != nil {
 		return err
 	}
-	running := slices.DeleteFunc(d.services, func(s *upService) bool { return s.Replicas == 0 || s.err != nil })
 	if !o.detach {
-		return a.attachServices(ctx, p.Name, running)
+		return a.attachServices(ctx, o.Project.Name, done.Running)
 	}
-	for _, s := range running {
+	for _, s := range done.Running {
 		for _, port := range s.Ports {
 			a.p.Note("to reach %s from this machine: form forward %d:%d %s", s.Name, port.Local, port.Target, s.Instance)
 		}
@@ -118,39 +121,12 @@ func (a *app) runUp(ctx context.Context, o upOptions) error {
 	return nil
 }
 
-type serviceChange struct {
-	Service string `json:"service"`
-	change
-	Error string `json:"error,omitempty"`
-}
-
-func (a *app) printServiceChanges(list []serviceChange) error {
+func (a *app) printServiceChanges(list []deploy.Change) error {
 	return a.p.PrintResult(list, func(w io.Writer) {
 		for _, c := range list {
-			fmt.Fprintln(w, c.change)
+			fmt.Fprintln(w, c)
 		}
 	})
-}
-
-func (d *deployment) printAnswer() error {
-	var list []serviceChange
-	for _, s := range d.services {
-		c := serviceChange{Service: s.Name, change: change{s.id, s.Instance, s.done}}
-		if s.err != nil {
-			c.Error = s.err.Error()
-		}
-		list = append(list, c)
-	}
-	list = append(list, d.removed...)
-	if d.options.detach {
-		return d.app.printServiceChanges(list)
-	}
-	for _, c := range list { // further events follow
-		if err := d.app.p.Event(c, c.String()); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func writeProject(w io.Writer, p *compose.Project) {

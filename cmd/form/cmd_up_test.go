@@ -1,10 +1,16 @@
 package main
 
 import (
+	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/ed25519"
 	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,8 +22,12 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/deploy"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/imagetest"
 	"github.com/formthefog/formation/store"
@@ -153,8 +163,8 @@ func TestDownKeepsData(t *testing.T) {
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {
 	h := newComposeHome(t)
 	h.addInstance(crdt.Spec{Name: "shop-web"})
-	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{projectVariable: "shop", client.ServiceVariable: "db"}})
-	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{projectVariable: "shop-a", client.ServiceVariable: "b"}})
+	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{deploy.ProjectVariable: "shop", client.ServiceVariable: "db"}})
+	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{deploy.ProjectVariable: "shop-a", client.ServiceVariable: "b"}})
 	for _, name := range []string{"web", "clone", "a-b"} {
 		h.setServices(dbService, name+": {image: app:1}")
 		h.expect("up -d", api.ExitUsage, "", "does not belong to the project")
@@ -230,4 +240,124 @@ func TestProjectsThatDifferByAnUnderscoreAreTwo(t *testing.T) {
 	h.expect("up -d -p a-b", api.ExitUsage, "", "does not belong to the project a-b")
 	h.expect("down -v -p a-b", 0, "")
 	h.expect("down -v -p a_b", 0, "a-b-db deleted")
+}
+
+// The app crashes once, and is ready after its restart.
+func TestUpRecognisesEveryKindOfCrash(t *testing.T) {
+	h := newComposeHome(t)
+	crashes := map[string]codes.Why{
+		"entrypoint exited with code 3":                  {}, // as an older node reports them
+		"entrypoint was killed by signal 11":             {},
+		"entrypoint could not start: /app: no such file": {},
+		"words that no version has used":                 {Code: codes.Killed, ExitCode: 139},
+	}
+	var services, answer, warnings []string
+	for n, reason := range slices.Sorted(maps.Keys(crashes)) {
+		claim, name := crdt.Claim{Phase: crdt.ClaimLaunching}, fmt.Sprint("s", n)
+		claim.SetReason(crashes[reason].Or(reason), reason)
+		h.states.Store("shop-"+name, claim)
+		services, answer = append(services, name+": {image: app:1, restart: always}"), append(answer, "shop-"+name)
+		warnings = append(warnings, name+" failed at first and was restarted, so its set-up may be incomplete: "+reason)
+	}
+	h.setServices(services...)
+	var mu sync.Mutex
+	var crashed []string
+	ctx := progress.WithObserver(t.Context(), func(e progress.Event) {
+		name, _, _ := strings.Cut(e.Text, ":")
+		mu.Lock()
+		defer mu.Unlock()
+		switch e.Kind {
+		case client.KindWait: // form has seen the crash
+			h.states.Delete(name)
+		case deploy.KindCrash:
+			crashed = append(crashed, strings.Split(e.Text, "\n")[0])
+		}
+	})
+	if _, err := h.planUp(deploy.UpRequest{}).Apply(ctx); err != nil {
+		t.Fatal(err)
+	}
+	if slices.Sort(crashed); !slices.Equal(crashed, warnings) {
+		t.Errorf("got the warnings %q, want %q", crashed, warnings)
+	}
+
+	for n, reason := range slices.Sorted(maps.Keys(crashes)) {
+		claim := crdt.Claim{Phase: crdt.ClaimLaunching}
+		claim.SetReason(crashes[reason].Or(reason), reason)
+		h.states.Store(answer[n], claim)
+		h.setServices(fmt.Sprintf("s%d: {image: app:1}", n), fmt.Sprintf("web: {image: app:1, depends_on: {s%d: {condition: service_completed_successfully}}}", n))
+		h.expect("up -d", api.ExitFailed, fmt.Sprintf("s%d updated, web skipped", n), reason, "run form up to try again")
+	}
+}
+
+func (h *composeHome) planUp(r deploy.UpRequest) *deploy.Plan {
+	h.t.Helper()
+	_, c, _ := h.app()
+	r.Project = imagetest.Must(deploy.Load(h.t.Context(), compose.Options{}))
+	p, err := deploy.PlanUp(h.t.Context(), c, r)
+	must(h.t, err)
+	return p
+}
+
+func TestUpDoesWhatItsPlanSays(t *testing.T) {
+	h := newComposeHome(t)
+	const web = "web: {image: app:1, ports: ['90:90', '80:80', '53:53/udp'], environment: {A: %s}}"
+	for _, step := range []struct {
+		services []string
+		request  deploy.UpRequest
+		want     string
+	}{
+		{[]string{dbService, fmt.Sprintf(web, "a"), "x: {image: app:1}"}, deploy.UpRequest{}, "[shop-db: created shop-web: created shop-x: created]"},
+		{[]string{dbService, fmt.Sprintf(web, "a"), "x: {image: app:2}"}, deploy.UpRequest{Recreate: true, Only: []string{"db"}}, "[shop-db: restarted shop-web: unchanged shop-x: updated]"},
+		{[]string{fmt.Sprintf(web, "b")}, deploy.UpRequest{RemoveOrphans: true}, "[shop-web: updated shop-db: stopped shop-x: deleted]"},
+		{[]string{dbService, "web: {image: app:1, scale: 0}", "y: {image: app:1, scale: 0}"}, deploy.UpRequest{}, "[shop-db: started shop-web: stopped shop-y: skipped]"},
+	} {
+		h.setServices(step.services...)
+		before := len(h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+		p := h.planUp(step.request)
+		if got := fmt.Sprint(p.Changes); got != step.want || len(h.daemon.OwnerStatements(stmt.KeyOf(h.owner))) != before {
+			t.Errorf("planned %s, want %s and no statement", got, step.want)
+		}
+		if done, err := p.Apply(t.Context()); err != nil || fmt.Sprint(done.Changes) != step.want {
+			t.Errorf("did %v, %v; want %s", done.Changes, err, step.want)
+		}
+		if _, err := p.Apply(t.Context()); err == nil {
+			t.Error("the plan was applied twice")
+		}
+	}
+}
+
+func TestOldPlanDeletesNoData(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("db: {image: app:1}")
+	h.expect("up -d", 0, "db created")
+	_, c, _ := h.app()
+	down, err := deploy.PlanDown(t.Context(), c, deploy.DownRequest{Project: &compose.Project{Name: "shop", DockerName: "shop"}, All: true})
+	must(t, err)
+	h.setServices(dbService)
+	h.expect("up -d", 0, "db updated")
+	if err := down.Apply(t.Context()); !errors.Is(err, client.ErrStalePlan) || h.service("db").ID == "" {
+		t.Errorf("applying %v after db got a volume: %v", down.Changes, err)
+	}
+}
+
+func TestAttachedUpShowsEachLineOnceAndEndsWithItsServices(t *testing.T) {
+	h := newComposeHome(t)
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
+	h.setServices("web: {image: app:1}")
+	r, w := io.Pipe()
+	var talk bytes.Buffer
+	code := make(chan int, 1)
+	go func() {
+		defer w.Close()
+		code <- run([]string{"up", "--timeout", "1m"}, strings.NewReader(""), w, &talk)
+	}()
+	var lines []string
+	for out := bufio.NewScanner(r); out.Scan(); {
+		if lines = append(lines, out.Text()); len(lines) == 2 {
+			h.expect("down", 0, "web deleted")
+		}
+	}
+	if exit := <-code; exit != 0 || !slices.Equal(lines, []string{"shop-web: created", "web | last words"}) || !strings.Contains(talk.String(), "all services have ended") {
+		t.Errorf("exit %d, %q, and:\n%s", exit, lines, &talk)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -99,6 +100,11 @@ type ShipPlan struct {
 
 // IsNew reports whether the plan creates an instance.
 func (p *ShipPlan) IsNew() bool { return p.Before.ID == "" }
+
+// ChangesSpec reports whether the plan changes more than secrets.
+func (p *ShipPlan) ChangesSpec() bool {
+	return fmt.Sprint(p.Before) != fmt.Sprint(p.After) // in print, an empty map or list equals nil
+}
 
 var (
 	// ErrStalePlan means that the instance has changed since the plan was made.

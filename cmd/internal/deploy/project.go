@@ -1,4 +1,9 @@
-package main
+// Package deploy runs a compose project on a swarm, and takes it down again. It is the part of the
+// client that handles several instances at once, and gives the same guarantees.
+//
+// PlanUp and PlanDown change nothing in the swarm, so a front end can show their plans first.
+// Applying a plan is not atomic: services that were shipped keep running if another one fails.
+package deploy
 
 import (
 	"context"
@@ -10,36 +15,70 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/spf13/pflag"
-
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
+// The kinds of the events that this package emits itself.
+const (
+	KindFinding progress.Kind = "finding" // a remark on a line of a compose file
+	KindService progress.Kind = "service" // what happens to a service
+	KindCrash   progress.Kind = "crash"   // a service became ready only after a restart
+	KindOrphan  progress.Kind = "orphan"  // an instance's service is no longer in the file
+)
+
+// Action is what happens to a service's instance. The values appear in --json.
+type Action string
+
+// The actions.
+const (
+	Skipped   Action = "skipped" // it has no replicas and no instance, or a dependency has failed
+	Created   Action = "created"
+	Updated   Action = "updated"
+	Started   Action = "started" // it was stopped
+	Restarted Action = "restarted"
+	Unchanged Action = "unchanged"
+	Stopped   Action = "stopped"
+	Deleted   Action = "deleted"
+)
+
+// Change is what a plan will do to a service, or what it has done.
+type Change struct {
+	Service string     `json:"service"`
+	ID      string     `json:"id"` // "" if the service has no instance
+	Name    string     `json:"name"`
+	Done    Action     `json:"done"`
+	Error   string     `json:"error,omitempty"`
+	Code    codes.Code `json:"code,omitempty"` // of Error
+}
+
+func (c Change) String() string { return c.Name + ": " + string(c.Done) }
+
 // These variables of a spec mark an instance as a service. Every node has the spec, so form down
 // works even while the nodes that have the pack are down.
 const (
-	projectVariable = "FORM_PROJECT"
+	ProjectVariable = "FORM_PROJECT"
 	// keepDiskVariable is set if the disk has writable copies of the user's files.
 	keepDiskVariable = "FORM_KEEP_DISK"
 )
 
-func addProjectFlags(f *pflag.FlagSet, o *compose.Options) {
-	f.StringArrayVarP(&o.Files, "file", "f", nil, "compose file, or - for standard input; later ones override (repeatable)")
-	f.StringVarP(&o.Name, "project-name", "p", "", "name of the project (default: the file's, else its folder's)")
-	f.StringArrayVar(&o.Profiles, "profile", nil, "profile to enable (repeatable)")
-	f.StringArrayVar(&o.EnvFiles, "env-file", nil, "values for the file's ${VARIABLES}, in place of .env (repeatable)")
+// Load reads a project. The caller sets o.Stdin and o.Environ. Mistakes that have a line in a file
+// are among the project's findings; see ReportFindings.
+func Load(ctx context.Context, o compose.Options) (*compose.Project, error) {
+	return loadProject(ctx, o, compose.Load)
 }
 
-func (a *app) loadProject(ctx context.Context, o compose.Options, load func(context.Context, compose.Options) (*compose.Project, error)) (*compose.Project, error) {
-	o.Stdin, o.Environ, o.Arch = a.stdin, os.Environ(), runtime.GOARCH
+func loadProject(ctx context.Context, o compose.Options, load func(context.Context, compose.Options) (*compose.Project, error)) (*compose.Project, error) {
+	o.Arch = runtime.GOARCH
 	o.IsCredential, o.Excluder = packer.IsCredentialFile, readMountIgnore
 	p, err := load(ctx, o)
 	switch {
@@ -65,18 +104,24 @@ func readMountIgnore(dir string) (func(string, bool) bool, error) {
 	return packer.LoadExcluder(dir)
 }
 
-// reportFindings prints findings, and fails if one is a refusal.
-func (a *app) reportFindings(list []compose.Finding) (err error) {
+// ReportFindings emits findings, and fails if one is a refusal.
+func ReportFindings(ctx context.Context, list []compose.Finding) (err error) {
 	for _, f := range list {
-		if f.Level != compose.Note || !a.p.Quiet {
-			a.p.Raw(f.String())
-		}
+		emitFinding(ctx, f)
 		if f.Level == compose.Refusal {
 			err = usererr.Errorf(api.ExitUsage, "the project has errors; nothing was changed").
 				Hint("correct the lines above, in place or in a compose.override.yaml")
 		}
 	}
 	return err
+}
+
+func emitFinding(ctx context.Context, f compose.Finding) {
+	e := progress.Event{Type: progress.TypeDiagnostic, Kind: KindFinding, Text: f.String()}
+	if f.Level == compose.Note {
+		e.Type = progress.TypeNote
+	}
+	progress.Emit(ctx, e)
 }
 
 type projectInstance struct {
@@ -89,18 +134,18 @@ func (i projectInstance) hasData() bool    { return i.hasVolumes() || i.Env[keep
 
 // findProject selects a project's instances from the owner's, sorted by name. A clone or a task has
 // the variables of its original, but a different name.
-func (a *app) findProject(ctx context.Context, c *client.Client, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance) {
+func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance) {
 	project := p.Name
 	for _, spec := range mine {
 		rest, ok := strings.CutPrefix(spec.Name, project+"-")
-		switch marked, service := spec.Env[projectVariable], spec.Env[client.ServiceVariable]; {
+		switch marked, service := spec.Env[ProjectVariable], spec.Env[client.ServiceVariable]; {
 		case !ok:
 		case marked == p.DockerName && storerun.ServiceInstance(project, service) == spec.Name:
 			out = append(out, projectInstance{spec, service})
 		case marked == "" && spec.Labels[plan.VolumesLabel] == plan.VolumesKept:
 			// An instance from form restore has the pack, but not the variables.
-			if root, err := a.readPackOf(ctx, c, s, spec); err != nil {
-				a.p.Warn("skipping %s, because its pack cannot be read: %v", spec.Name, err)
+			if root, err := readPackOf(ctx, c, s, spec); err != nil {
+				progress.Warn(ctx, KindService, "skipping %s, because its pack cannot be read: %v", spec.Name, err)
 			} else if root.Run.Project == project && root.Name == spec.Name {
 				out = append(out, projectInstance{spec, rest})
 			}
@@ -110,7 +155,7 @@ func (a *app) findProject(ctx context.Context, c *client.Client, s *store.Store,
 	return out
 }
 
-func (a *app) readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec crdt.Spec) (*store.Root, error) {
+func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec crdt.Spec) (*store.Root, error) {
 	root, err := c.ReadPackRoot(ctx, s, spec.Pack)
 	if err == nil && root == nil {
 		err = errors.New("it is a base")

@@ -1,0 +1,149 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/store"
+)
+
+// DownRequest says what to take down.
+type DownRequest struct {
+	Project *compose.Project // from LoadNames
+	All     bool             // also the services that are not in the file
+	Volumes bool             // delete the instances that have data, instead of stopping them
+}
+
+// DownPlan lists the instances to stop or delete.
+type DownPlan struct {
+	Changes []Change // never nil
+
+	client     *client.Client
+	instances  []projectInstance // one for each change
+	deleteData bool
+}
+
+// LoadNames finds the project to take down. whole is true if no file limits its services.
+func LoadNames(ctx context.Context, o compose.Options) (p *compose.Project, whole bool, err error) {
+	if o.Name != "" && len(o.Files) == 0 {
+		name, err := compose.ProjectLabel(o.Name)
+		if err != nil {
+			return nil, false, usererr.Errorf(api.ExitUsage, "%w", err)
+		}
+		return &compose.Project{Name: name, DockerName: o.Name}, true, nil
+	}
+	if p, err = loadProject(ctx, o, compose.LoadNames); err == nil && p.IsRefused() {
+		err = ReportFindings(ctx, p.Findings)
+	}
+	if e, ok := errors.AsType[*usererr.Error](err); ok {
+		e.Hint("or name the project with -p alone, which needs no file")
+	}
+	return p, false, err
+}
+
+func warnOrphan(ctx context.Context, i projectInstance) {
+	progress.Warn(ctx, KindOrphan, "service %s is no longer in the file, but its instance %s remains\nhint: to take it down, add --remove-orphans", i.service, i.Name)
+}
+
+// PlanDown finds the instances of a project. It changes nothing.
+func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, error) {
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var list []projectInstance
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		for _, i := range findProject(ctx, c, s, au.Instances(), r.Project) {
+			if r.All || slices.Contains(r.Project.DeclaredInstances, i.Name) {
+				list = append(list, i)
+			} else {
+				warnOrphan(ctx, i)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if len(list) == 0 {
+		progress.Warn(ctx, KindService, "no service of project %s has an instance\nhint: to list your instances: form ls", r.Project.Name)
+	}
+	return planTakeDown(c, list, r.Volumes), nil
+}
+
+// planTakeDown stops the instances that have data, unless deleteData is set, and deletes the others.
+func planTakeDown(c *client.Client, list []projectInstance, deleteData bool) *DownPlan {
+	p := &DownPlan{Changes: []Change{}, client: c, instances: list, deleteData: deleteData}
+	for _, i := range list {
+		p.Changes = append(p.Changes, Change{Service: i.service, ID: i.ID, Name: i.Name, Done: Deleted})
+		if p.keeps(i) {
+			p.Changes[len(p.Changes)-1].Done = Stopped
+		}
+	}
+	return p
+}
+
+func (p *DownPlan) keeps(i projectInstance) bool { return i.hasData() && !p.deleteData }
+
+// Apply signs all changes before it submits one. It signs nothing if an instance that the plan
+// deletes has got data since; the error then wraps client.ErrStalePlan.
+func (p *DownPlan) Apply(ctx context.Context) error {
+	au, err := p.client.LoadAuthor(ctx)
+	if err != nil {
+		return err
+	}
+	var all [][]byte
+	for _, i := range p.instances {
+		var raws [][]byte
+		switch now, _ := client.FindSpec(au, i.ID); {
+		case p.keeps(i):
+			raws, err = au.Set(i.ID, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+		case p.keeps(projectInstance{Spec: now}):
+			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, client.ErrStalePlan).Hint("it has data now; run the command again to stop it")
+		default:
+			raws, err = au.Delete(i.ID)
+		}
+		if err != nil {
+			return client.ExplainSignError("take down "+i.Name, i.Name, err)
+		}
+		all = append(all, raws...)
+	}
+	if len(all) > 0 {
+		if _, err := p.client.API().Submit(ctx, all); err != nil {
+			return err
+		}
+	}
+	for _, i := range p.instances {
+		if p.keeps(i) {
+			progress.Note(ctx, client.KindDisk, "%s keeps its data; to delete it: form rm %s", i.Name, i.Name)
+		} else if i.hasVolumes() {
+			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %s --name %[1]s", i.Name, i.ID)
+		}
+	}
+	return nil
+}
+
+// Wait follows Apply, and returns once the VMs of the stopped instances have ended.
+func (p *DownPlan) Wait(ctx context.Context) error {
+	step := progress.Start(ctx, KindService, "stopping")
+	defer step.Done()
+	for _, i := range p.instances {
+		if !p.keeps(i) {
+			continue
+		}
+		_, err := p.client.Wait(ctx, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
+			return i.Status != api.StatusPending || i.Desired.Phase != string(crdt.PhaseStopped), nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

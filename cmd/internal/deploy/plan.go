@@ -1,0 +1,282 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// UpRequest says how to run a project.
+type UpRequest struct {
+	Project       *compose.Project // from Load
+	Pull          image.PullPolicy // "" means the policy of each service
+	NoCache       bool
+	Recreate      bool     // restart the services even if they are unchanged
+	Only          []string // if set, Recreate applies only to these services
+	RemoveOrphans bool     // take down the services that are no longer in the file
+}
+
+func (r UpRequest) recreates(service string) bool {
+	return r.Recreate && (len(r.Only) == 0 || slices.Contains(r.Only, service))
+}
+
+// Plan is a project whose packs are built and checked. It can be applied once.
+type Plan struct {
+	// Changes has an entry for each service, and for each orphan that will be taken down. Apply also
+	// restarts a failed job, and a service whose depends_on asks for that.
+	Changes  []Change
+	Findings []compose.Finding // about the images and the present instances
+
+	client   *client.Client
+	request  UpRequest
+	packer   *packer.Packer         // only during PlanUp, while the store is open
+	present  []projectInstance      // before this run
+	packs    map[string]*store.Root // of present, by name; only those that could be read
+	images   map[imageSource]*image.Image
+	services []*service
+	orphans  []projectInstance
+	applied  atomic.Bool
+}
+
+// PlanUp builds every pack and makes every check. It changes nothing in the swarm.
+func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
+	if r.Project.IsRefused() {
+		return nil, ReportFindings(ctx, r.Project.Findings)
+	}
+	d := &Plan{client: c, request: r, images: map[imageSource]*image.Image{}}
+	err := c.WithStore(ctx, func(s *store.Store) error {
+		d.packer = c.Packer(s)
+		return d.prepareServices(ctx)
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range d.services {
+		d.Changes = append(d.Changes, Change{Service: s.Name, ID: s.id, Name: s.Instance, Done: d.predictAction(s)})
+	}
+	d.orphans = slices.DeleteFunc(slices.Clone(d.present), func(i projectInstance) bool {
+		return slices.Contains(r.Project.DeclaredInstances, i.Name) || i.Phase == crdt.PhaseStopped && i.hasData()
+	})
+	if r.RemoveOrphans {
+		d.Changes = append(d.Changes, planTakeDown(c, d.orphans, false).Changes...)
+	}
+	return d, nil
+}
+
+func (d *Plan) predictAction(s *service) Action {
+	switch {
+	case s.Replicas == 0 && s.id == "":
+		return Skipped
+	case s.Replicas == 0:
+		return Stopped
+	case s.id == "":
+		return Created
+	case s.old.Phase == crdt.PhaseStopped:
+		return Started
+	case s.plan.ChangesSpec():
+		return Updated
+	case d.request.recreates(s.Name):
+		return Restarted
+	}
+	return Unchanged
+}
+
+func (d *Plan) prepareServices(ctx context.Context) error {
+	if err := d.matchInstances(ctx); err != nil {
+		return err
+	}
+	for _, s := range d.services {
+		if s.Replicas == 0 {
+			continue
+		}
+		more, err := d.prepareService(ctx, s)
+		if err != nil {
+			emitFinding(ctx, s.Finding(compose.Refusal, "image", "cannot be prepared, so nothing was shipped"))
+			return err
+		}
+		d.Findings = append(d.Findings, more...)
+	}
+	return ReportFindings(ctx, d.Findings)
+}
+
+type imageSource struct {
+	ref   string
+	build *compose.Build
+}
+
+// service is the state of one service of a Plan.
+type service struct {
+	*compose.Service
+	old  projectInstance // zero for a new service
+	want client.ShipRequest
+	plan *client.ShipPlan // nil without replicas
+
+	started  chan struct{} // closed once its app runs; id and done are final then
+	finished chan struct{} // closed once it is ready or has failed; err is final then
+	id       string
+	done     Action
+	err      error
+}
+
+// matchInstances finds the instance of each service. It fails if an unrelated instance has the
+// name.
+func (d *Plan) matchInstances(ctx context.Context) error {
+	au, err := d.client.LoadAuthor(ctx)
+	if err != nil {
+		return err
+	}
+	mine := au.Instances()
+	d.present = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project)
+	for _, declared := range d.request.Project.Services {
+		s := &service{Service: declared, done: Skipped, started: make(chan struct{}), finished: make(chan struct{})}
+		for _, spec := range mine {
+			at := slices.IndexFunc(d.present, func(i projectInstance) bool { return i.ID == spec.ID })
+			switch {
+			case spec.Name != s.Instance:
+			case at < 0:
+				return usererr.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", spec.Name, d.request.Project.DockerName).
+					Hint("choose another project name: form up -p %s2", d.request.Project.Name)
+			case s.id != "":
+				return usererr.Errorf(api.ExitUsage, "your instances %s and %s are both called %s; nothing was changed", s.id, spec.ID, spec.Name).
+					Hint("delete one of them by its ID with form rm")
+			default:
+				s.old, s.id = d.present[at], spec.ID
+			}
+		}
+		d.services = append(d.services, s)
+	}
+	d.packs = map[string]*store.Root{}
+	for _, i := range d.present {
+		if root, err := readPackOf(ctx, d.client, d.packer.Store, i.Spec); err == nil {
+			d.packs[i.Name] = root
+		} else if ctx.Err() == nil {
+			progress.Warn(ctx, KindService, "the pack of %s cannot be read, so its volumes are not compared with the file: %v", i.Name, err)
+		}
+	}
+	return ctx.Err()
+}
+
+// obtainImage pulls or builds a service's image, once for all services that share it.
+func (d *Plan) obtainImage(ctx context.Context, s *service) (img *image.Image, err error) {
+	b, source := s.Build, imageSource{build: s.Build}
+	if b == nil {
+		source.ref = s.Image
+	}
+	switch img = d.images[source]; {
+	case img != nil:
+	case b == nil:
+		img, err = d.packer.PullImage(ctx, s.Image, cmp.Or(d.request.Pull, s.Pull))
+	default:
+		pull := image.PullMissing
+		if b.Pull {
+			pull = image.PullAlways
+		}
+		progress.Note(ctx, KindService, "building %s", s.Name)
+		img, err = d.packer.BuildDockerfile(ctx, packer.DockerBuild{
+			Dir: b.Context, File: b.Dockerfile, Inline: b.Inline, Target: b.Target, Args: b.Args, Secrets: b.Secrets,
+			Pull: cmp.Or(d.request.Pull, pull), NoCache: b.NoCache || d.request.NoCache,
+		})
+	}
+	d.images[source] = img
+	return img, err
+}
+
+func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Finding, error) {
+	img, err := d.obtainImage(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	r, err := s.NewRelease(img)
+	if err != nil {
+		return []compose.Finding{s.Finding(compose.Refusal, "image", err.Error())}, nil
+	}
+	if len(r.Files) > 0 {
+		if img, err = d.packer.AddFiles(ctx, img, r.Files); err != nil {
+			return nil, err
+		}
+	}
+	if err := d.compareRelease(s, r, img); err != nil {
+		return nil, err
+	}
+	pack, err := d.packer.PutImage(ctx, s.Instance, img, r.Run)
+	if err != nil {
+		return nil, err
+	}
+	if s.want, err = d.makeShipRequest(s, r); err != nil {
+		return nil, err
+	}
+	s.want.Pack = pack
+	// The notes of a ship mention Formfiles and flags that a compose project does not have.
+	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, nil), s.want)
+	if e, ok := errors.AsType[*usererr.Error](err); ok && errors.Is(err, client.ErrDiskShrinks) {
+		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
+	}
+	if err == nil && s.plan.ReplacesDisk && s.old.Env[keepDiskVariable] != "" {
+		r.Findings = append(r.Findings, s.Finding(compose.Warning, "volumes",
+			"new copies replace the files that the service wrote outside volumes; to get them back within seven days: form manage disk restore "+s.Instance))
+	}
+	return r.Findings, err
+}
+
+// compareRelease adapts a release to the instance that it updates.
+func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) error {
+	r.CompareVolumes(d.packs)
+	if s.old.hasVolumes() {
+		r.KeepVolumeDisk()
+	}
+	if !s.Public && len(policy.PublicPorts(&s.old.Spec)) > 0 {
+		r.Findings = append(r.Findings, s.Finding(compose.Warning, "ports",
+			fmt.Sprintf("the service is no longer public; repeat --public %s, or set x-formation: {public: true}", s.Name)))
+	}
+	if old := d.packs[s.Instance]; old != nil && store.SameFiles(old.Layers, img.Layers) && !d.request.recreates(s.Name) {
+		return r.KeepAliases(old.Run)
+	}
+	return nil
+}
+
+// makeShipRequest collects the settings of an instance that are not in its pack.
+func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipRequest, err error) {
+	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == ""}
+	w.Replicas = s.Replicas
+	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable}}
+	if r.WritesCopies {
+		w.Env.Set[keepDiskVariable] = "1"
+	}
+	if err := w.Check(); err != nil {
+		return w, err
+	}
+	if w.Secrets, err = client.BundleVariables(r.Variables); err != nil {
+		return w, err
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Secrets)) {
+		w.Secrets = append(w.Secrets, client.Secret{Name: name, Value: s.Secrets[name]})
+	}
+	if n := client.CountSecrets(w.Secrets); n > crdt.MaxSecrets {
+		return w, usererr.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
+			Hint("move large values that are not secret into configs")
+	}
+	if old := d.packs[s.Instance]; old != nil {
+		for _, m := range old.Run.Mounts {
+			if _, stays := s.Secrets[m.Source]; m.Kind == storerun.MountSecret && !stays {
+				w.Secrets = append(w.Secrets, client.Secret{Name: m.Source, Remove: true})
+			}
+		}
+	}
+	return w, nil
+}
