@@ -80,7 +80,8 @@ check_source() {
 # more than cores. The packages are compiled first, so that no compiler makes a test miss a deadline.
 run_unit_tests() {
 	local packages
-	mapfile -t packages < <(go list ./... | grep -Ev "$computing")
+	# The two longest packages start first.
+	mapfile -t packages < <(go list ./fogvm ./cmd/formd ./... | grep -Ev "$computing")
 	step compile-with-race go list -race -export -test -deps -f '{{""}}' "${packages[@]}"
 	run_tests unit -race -p $(($(nproc) + 1)) -parallel 4 -timeout 20m "${packages[@]}"
 }
