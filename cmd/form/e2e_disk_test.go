@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 const diskFormfile = `NAME keeps
@@ -59,7 +61,7 @@ func TestE2EDiskIsKept(t *testing.T) {
 	instead := func(old, text string) func() {
 		return func() { formfile = strings.Replace(formfile, old, text, 1) }
 	}
-	for _, c := range []struct {
+	changes := []struct {
 		name   string
 		change func()
 		check  string // prints yes once the change has taken effect
@@ -73,17 +75,27 @@ func TestE2EDiskIsKept(t *testing.T) {
 		{"HEALTHCHECK", instead("--interval=1s", "--interval=2s"), "echo yes"},
 		{"ENTRYPOINT", instead(`["sh", "/app/app.sh"]`, `["sh", "-e", "/app/app.sh"]`), "echo yes"},
 		{"a larger DISK", instead("DISK 1G", "DISK 2G"), "test $(df -m --output=size / | tail -n 1) -gt 1500 && echo yes"},
-	} {
-		ok := t.Run(c.name, func(t *testing.T) {
+	}
+	perShip := len(changes) // each ship costs a boot
+	if testtier.All() {
+		perShip = 1
+	}
+	for group := range slices.Chunk(changes, perShip) {
+		for _, c := range group {
 			c.change()
-			if talk := ship(t); strings.Contains(talk, "disk") {
-				t.Errorf("ship mentioned the disk, although the disk should be kept:\n%s", talk)
-			}
-			if got := in(t, "cat /srv/marker /app/notes; "+c.check); got != "precious\nmine\nyes" {
-				t.Errorf("the guest printed %q, want its earlier files and the new setting", got)
-			}
-		})
-		if !ok {
+		}
+		talk := ship(t)
+		for _, c := range group {
+			t.Run(c.name, func(t *testing.T) {
+				if strings.Contains(talk, "disk") {
+					t.Errorf("ship mentioned the disk, although the disk should be kept:\n%s", talk)
+				}
+				if got := in(t, "cat /srv/marker /app/notes; "+c.check); got != "precious\nmine\nyes" {
+					t.Errorf("the guest printed %q, want its earlier files and the new setting", got)
+				}
+			})
+		}
+		if t.Failed() {
 			return
 		}
 	}
