@@ -78,6 +78,19 @@ func TestServeUntilStored(t *testing.T) {
 	}
 }
 
+// A fenced instance runs one replica, so form does not wait for claims on the other slots.
+func TestServeUntilStoredAwaitsOneFencedReplica(t *testing.T) {
+	h := newHome(t)
+	h.daemon.wanted = 1
+	inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 3, Partition: crdt.PartitionFence, Voters: []stmt.Key{stmt.KeyOf(testKey(2))}})
+	h.addClaim(testKey(2), inst, 0, crdt.ClaimFetching)
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Holds: []string{somePack}}))
+	_, c, _ := h.app()
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	must(t, c.ServeUntilStored(ctx, cid.MustParse(somePack), inst, nil, time.Hour))
+}
+
 // A request that times out must not count as a reply with no holders.
 func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
 	h := newHome(t)

@@ -36,7 +36,7 @@ func (c *Client) ServeUntilStored(ctx context.Context, id cid.Cid, inst string, 
 			return false, err
 		}
 		// h is computed from the claims, so it is too low while slots may still be claimed.
-		settled := i.Status != api.StatusPending || countClaimedSlots(i) >= i.Desired.Replicas
+		settled := i.Status != api.StatusPending || countClaimedSlots(i) >= countWantedSlots(i)
 		enough := settled && given && len(h.Nodes) >= h.Wanted
 		return enough || i.Status == api.StatusFailure || i.Pack != id.String(), nil
 	})

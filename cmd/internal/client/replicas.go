@@ -135,11 +135,7 @@ func ReadinessText(i api.Instance) string {
 			ready[r.Slot] = true
 		}
 	}
-	wanted := i.Desired.Replicas
-	if i.Spec.Partition == crdt.PartitionFence {
-		wanted = min(wanted, 1) // the others are standbys
-	}
-	s := fmt.Sprintf("%d/%d", len(ready), wanted)
+	s := fmt.Sprintf("%d/%d", len(ready), countWantedSlots(i))
 	if i.Desired.Phase == "stopped" {
 		s += " stopped"
 	}
@@ -152,6 +148,14 @@ func StatusText(i api.Instance) string {
 		return fmt.Sprintf("FAILURE { reason: %s }", i.Reason)
 	}
 	return i.Status
+}
+
+// countWantedSlots returns how many replicas should run.
+func countWantedSlots(i api.Instance) int {
+	if i.Spec.Partition == crdt.PartitionFence {
+		return min(i.Desired.Replicas, 1) // the others are standbys
+	}
+	return i.Desired.Replicas
 }
 
 func countClaimedSlots(i api.Instance) int {
