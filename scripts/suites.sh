@@ -76,12 +76,15 @@ check_source() {
 	step staticcheck "$staticcheck" -tags e2e ./...
 }
 
-# run_unit_tests runs all other packages. Their tests wait much of the time, so there is one package
-# more than cores. The packages are compiled first, so that no compiler makes a test miss a deadline.
+# run_unit_tests runs all other packages. They are compiled first, so that no compiler makes a test
+# miss a deadline.
 run_unit_tests() {
-	local packages
+	local packages at_once
+	at_once=$(nproc)
+	# The quick tests wait much of the time. Some slow tests measure speed, and need a core.
+	[ -n "${FORMATION_SLOW:-}" ] || at_once=$((at_once + 1))
 	# The two longest packages start first.
 	mapfile -t packages < <(go list ./fogvm ./cmd/formd ./... | grep -Ev "$computing")
 	step compile-with-race go list -race -export -test -deps -f '{{""}}' "${packages[@]}"
-	run_tests unit -race -p $(($(nproc) + 1)) -parallel 4 -timeout 20m "${packages[@]}"
+	run_tests unit -race -p "$at_once" -parallel 4 -timeout 20m "${packages[@]}"
 }

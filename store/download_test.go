@@ -16,6 +16,8 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 func TestFetchBringsAPackWithItsBase(t *testing.T) {
@@ -95,6 +97,7 @@ func TestFetchCopiesLocalChunks(t *testing.T) {
 }
 
 func TestFetchResumesAfterAbort(t *testing.T) {
+	testtier.NeedSlow(t)
 	for _, reopen := range []bool{false, true} {
 		t.Run(fmt.Sprintf("reopen=%v", reopen), func(t *testing.T) {
 			net := newFakeNet()
@@ -222,6 +225,7 @@ func TestRepeatedChunksAreFetchedOnce(t *testing.T) {
 }
 
 func TestHostilePeersDoNotSpoilAFetch(t *testing.T) {
+	testtier.NeedSlow(t)
 	flip := func(_ cid.Cid, _ int, data []byte) ([]byte, error) {
 		if data == nil {
 			return nil, nil
@@ -347,6 +351,7 @@ func TestBitswapIsTheFallback(t *testing.T) {
 }
 
 func TestFiveFetchersShare(t *testing.T) {
+	testtier.NeedSlow(t)
 	net := newFakeNet()
 	origin := openStore(t, t.TempDir())
 	net.join("origin", origin)

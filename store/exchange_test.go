@@ -17,6 +17,7 @@ import (
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
 	"github.com/libp2p/go-libp2p/p2p/transport/tcp"
 
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p/exchange"
 	"github.com/formthefog/formation/store"
@@ -114,6 +115,7 @@ func TestFetchOverLibp2p(t *testing.T) {
 
 // Five nodes asking for one pack at once: the origin sends at most 2.5 copies.
 func TestFiveNodesShareOverLibp2p(t *testing.T) {
+	testtier.NeedSlow(t)
 	for _, size := range []int{4 << 20, 24 << 20} {
 		origin := newNetPeer(t)
 		c := origin.pack(t, size)
