@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
@@ -87,6 +88,17 @@ func (a *app) runSSH(ctx context.Context, c *client.Client, i api.Instance, h cl
 	key, err := a.openKey()
 	if err != nil {
 		return err
+	}
+	if stmt.KeyOf(key) != i.Owner { // a limited key; ssh would turn a refusal into its own exit code
+		number, err := parsePort(port)
+		if err != nil {
+			return err
+		}
+		conn, err := a.dialGuest(ctx, c, i, client.Ref{Slot: r.Slot}, number)
+		if err != nil {
+			return err
+		}
+		conn.Close()
 	}
 	dir := a.kitDir()
 	if err := kit.WriteSSHKey(dir.SSHKey(), key); err != nil {

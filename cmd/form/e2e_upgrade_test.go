@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 // releasedCommit is the latest release.
@@ -49,9 +50,7 @@ ENTRYPOINT ["sh", "/app/app.sh"]
 // keeps running through the upgrade, and its checkpoints and backups restore. The steps build on
 // each other, and the first failure ends the test.
 func TestE2EUpgrade(t *testing.T) {
-	if os.Getenv("FORMATION_ALL") == "" {
-		t.Skip("only make test-all runs this test")
-	}
+	testtier.NeedAll(t)
 	t.Parallel()
 	if !hasRealVMs(t) {
 		t.Skip("SKIP: needs a real guest that outlives its formd")
@@ -150,9 +149,17 @@ func TestE2EUpgrade(t *testing.T) {
 		ci.extra = append(ci.extra, "FORM_OWNER="+oldForm.instance("db").Owner.String(), "FORM_AGENT=off")
 		for _, ci.form = range []string{oldForm.form, newForm.form} {
 			reads(ci, "release-2")
-			for _, command := range []string{"manage exec db -- cat /run/secrets/TOKEN", "checkpoint rm db first", "proxy db 22", "backup db -o -"} {
+			for _, command := range []string{"manage exec db -- cat /run/secrets/TOKEN", "checkpoint rm db first", "proxy db 22", "backup db -o -", "ssh db -- id"} {
+				isOld := ci.form == oldForm.form
+				if isOld && strings.HasPrefix(command, "ssh") {
+					continue // it exits with the code of ssh
+				}
+				hint := "\nhint: use the owner's key"
+				if isOld && !strings.HasPrefix(command, "manage exec") {
+					hint = "\nhint: " // it has its own hints for checkpoints
+				}
 				out, talk, code := ci.run(strings.Fields(command)...)
-				if code != api.ExitNotAllowed || out != "" || !strings.Contains(talk, "limited key") || !strings.Contains(talk, "\nhint: use the owner's key") {
+				if code != api.ExitNotAllowed || out != "" || !strings.Contains(talk, "limited key") || !strings.Contains(talk, hint) {
 					t.Errorf("%s %s: exit %d, %q\n%s", ci.form, command, code, out, talk)
 				}
 			}

@@ -192,6 +192,8 @@ func (c *Client) RequestCheckpoint(ctx context.Context, i api.Instance, r api.Re
 			Hint("run the command again; to see why the VM stopped: form events %s", i.Name)
 	case errors.Is(err, ErrOutdated):
 		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", c.NodeName(ctx, r.Node)).Hint("upgrade formd on that node")
+	case api.ExitCode(err) == api.ExitNotAllowed:
+		return err // the node's hint says which key may do this
 	}
 	return usererr.Errorf(ExitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, c.NodeName(ctx, r.Node), err).
 		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
