@@ -202,9 +202,16 @@ func (w Settings) change(s *crdt.Spec) {
 	}
 }
 
-// authorizedKeys returns the caller's SSH key, those of Config.SSHKeys, and more.
-func (c *Client) authorizedKeys(more []string) ([]string, error) {
+// authorizedKeys returns the caller's SSH key, those of Config.SSHKeys, and more. A limited key
+// only adds more to the keys that the instance has, or its ship would lock the owner out.
+func (c *Client) authorizedKeys(has, more []string) ([]string, error) {
 	key, err := c.Key()
+	if err == nil && !c.cfg.ActsFor.IsZero() && c.cfg.ActsFor != stmt.KeyOf(key) {
+		if all := slices.Concat(has, more); len(all) > 0 {
+			return joinKeys(all[0], all), nil
+		}
+		return nil, nil
+	}
 	if err == nil {
 		key, err = keystore.SSHKey(key)
 	}
@@ -235,7 +242,7 @@ func (c *Client) Update(ctx context.Context, i api.Instance, w Settings) (err er
 	if err := cmp.Or(w.check(i.Name), c.RequireOwner(i)); err != nil {
 		return err
 	}
-	if w.SSHKeys, err = c.authorizedKeys(w.SSHKeys); err != nil {
+	if w.SSHKeys, err = c.authorizedKeys(i.Spec.SSHKeys, w.SSHKeys); err != nil {
 		return err
 	}
 	var voters []stmt.Key

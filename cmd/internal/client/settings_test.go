@@ -1,13 +1,16 @@
 package client
 
 import (
+	"crypto/ed25519"
 	"maps"
 	"slices"
 	"testing"
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -64,5 +67,31 @@ func TestAuthorizedKeys(t *testing.T) {
 	t.Parallel()
 	if got := joinKeys("own", []string{"c", "b", "c", "own"}); !slices.Equal(got, []string{"own", "c", "b"}) {
 		t.Errorf("%q", got)
+	}
+}
+
+func TestDelegateKeepsTheOwnersSSHKeys(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	owner := n.dial()
+	first, second := putPack(t, owner, "one"), putPack(t, owner, "two")
+	i, err := owner.API().Instance(t.Context(), shipNow(t, owner, ShipRequest{Pack: first}))
+	must(t, err)
+	must(t, owner.Delegate(t.Context(), i, stmt.KeyOf(testKey(7)), true))
+	cfg := owner.cfg
+	cfg.Key, cfg.ActsFor = func() (ed25519.PrivateKey, error) { return testKey(7), nil }, i.Owner
+	ci, err := Dial(t.Context(), cfg)
+	must(t, err)
+	defer func() { must(t, ci.Close()) }()
+
+	shipNow(t, ci, ShipRequest{Pack: second})
+	if s := n.instances()[0]; s.Pack != second.String() || len(s.SSHKeys) != 1 || !slices.Equal(s.SSHKeys, i.Spec.SSHKeys) {
+		t.Errorf("after the delegate's ship, %s has the keys %q, want %q", s.Pack, s.SSHKeys, i.Spec.SSHKeys)
+	}
+	more, err := keystore.AuthorizedKey(testKey(8))
+	must(t, err)
+	must(t, ci.Update(t.Context(), i, Settings{SSHKeys: []string{more}}))
+	if got := n.instances()[0].SSHKeys; len(got) != 2 || !slices.Contains(got, more) || !slices.Contains(got, i.Spec.SSHKeys[0]) {
+		t.Errorf("after the delegate added a key: %q", got)
 	}
 }

@@ -181,7 +181,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if r.Swap != nil && p.Before.Pack != r.Swap.From {
 		return ErrOvertaken
 	}
-	if r.SSHKeys, err = c.authorizedKeys(r.SSHKeys); err != nil {
+	if r.SSHKeys, err = c.authorizedKeys(p.Before.SSHKeys, r.SSHKeys); err != nil {
 		return err
 	}
 	disk, err := c.chooseDisk(ctx, s, p.Before, p.Pack, p.Root, r)
