@@ -186,6 +186,7 @@ func (x *operatorLAN) wiredGuest(card *Card, expose []guest.Port, allowed ...str
 }
 
 func TestGuestOnABridge(t *testing.T) {
+	t.Parallel()
 	x := newOperatorLAN(t, time.Hour)
 	card := (&Bridge{Name: "br0", Node: "n"}).cardNamed("web-0")
 	vm := x.wiredGuest(card, []guest.Port{{Port: 80}, {Port: 53, Proto: "udp"}}, allowedByLAN+"/32")

@@ -4,12 +4,15 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -222,57 +225,79 @@ func TestGuestReachesOnlyAllowedNetworks(t *testing.T) {
 	x.mustNotReach("203.0.113.5", "192.168.1.1", "169.254.169.253")
 }
 
-// syn returns the flags that answer a handmade SYN; a kernel sends none to its own address.
-func syn(t *testing.T, n *Network, to string) header.TCPFlags {
-	t.Helper()
-	host, nic := net.Pipe()
-	served := make(chan error, 1)
-	go func() { served <- n.Serve(context.Background(), host) }()
-	defer func() {
-		nic.Close()
-		<-served
-	}()
+// synFrame is a handmade SYN from the guest, with QEMU's length prefix.
+func synFrame(fromPort uint16, to string) []byte {
 	frame := make([]byte, 14+20+20)
-	gateway, err := net.ParseMAC(gatewayMAC)
-	if err != nil {
-		t.Fatal(err)
-	}
-	header.Ethernet(frame).Encode(&header.EthernetFields{SrcAddr: tcpip.LinkAddress(guestMAC[:]), DstAddr: tcpip.LinkAddress(gateway), Type: ipv4.ProtocolNumber})
+	header.Ethernet(frame).Encode(&header.EthernetFields{SrcAddr: tcpip.LinkAddress(guestMAC[:]), DstAddr: gatewayLink, Type: ipv4.ProtocolNumber})
 	src, dst := tcpip.AddrFrom4(guestAddress.As4()), tcpip.AddrFrom4(netip.MustParseAddr(to).As4())
 	packet := header.IPv4(frame[14:])
 	packet.Encode(&header.IPv4Fields{TotalLength: 40, TTL: 64, Protocol: uint8(tcp.ProtocolNumber), SrcAddr: src, DstAddr: dst})
 	packet.SetChecksum(^packet.CalculateChecksum())
 	segment := header.TCP(frame[34:])
-	segment.Encode(&header.TCPFields{SrcPort: 1, DstPort: echoPort, DataOffset: 20, Flags: header.TCPFlagSyn, WindowSize: 1000})
+	segment.Encode(&header.TCPFields{SrcPort: fromPort, DstPort: echoPort, DataOffset: 20, Flags: header.TCPFlagSyn, WindowSize: 1000})
 	segment.SetChecksum(^segment.CalculateChecksum(header.PseudoHeaderChecksum(tcp.ProtocolNumber, src, dst, 20)))
-	if err := nic.SetDeadline(time.Now().Add(2 * time.Second)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := nic.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(frame))), frame...)); err != nil {
-		t.Fatal(err)
-	}
-	for {
-		var size [4]byte
-		if _, err := io.ReadFull(nic, size[:]); err != nil {
+	return append(binary.BigEndian.AppendUint32(nil, uint32(len(frame))), frame...)
+}
+
+// syn returns the flags that answer a handmade SYN, or 0; a kernel sends none to its own address.
+// A second SYN follows it, to the tenant's internet. That one must be accepted, because silence
+// proves nothing on a dead network.
+func syn(t *testing.T, n *Network, to string) (flags header.TCPFlags) {
+	t.Helper()
+	const probePort, controlPort = 1, 2
+	host, nic := net.Pipe()
+	var parts sync.WaitGroup
+	defer parts.Wait()
+	defer nic.Close()
+	parts.Go(func() { _ = n.Serve(context.Background(), host) }) // ends with the NIC
+	// The stack may write an answer before it reads the next frame, so another goroutine sends.
+	out := make(chan []byte, 100)
+	defer close(out)
+	parts.Go(func() {
+		for frame := range out {
+			_, _ = nic.Write(frame) // a lost frame shows as a missing answer
+		}
+	})
+	out <- synFrame(probePort, to)
+	out <- synFrame(controlPort, "8.8.8.8")
+	accepted := false
+	for deadline := time.Now().Add(20 * time.Second); !accepted || flags == 0; {
+		answer, err := readFrame(nic, deadline)
+		switch {
+		case accepted && errors.Is(err, os.ErrDeadlineExceeded):
 			return 0
-		}
-		answer := make([]byte, binary.BigEndian.Uint32(size[:]))
-		if _, err := io.ReadFull(nic, answer); err != nil {
-			t.Fatal(err)
-		}
-		if len(answer) >= 54 && header.Ethernet(answer).Type() == ipv4.ProtocolNumber && answer[23] == uint8(tcp.ProtocolNumber) {
-			return header.TCP(answer[34:]).Flags()
-		}
-		if len(answer) >= 42 && header.Ethernet(answer).Type() == header.ARPProtocolNumber && header.ARP(answer[14:]).Op() == header.ARPRequest {
-			if err := answerARP(nic, answer[14:]); err != nil {
-				t.Fatal(err)
+		case err != nil:
+			t.Fatalf("waiting for the answers to a SYN to %s and to one to the internet: %v", to, err)
+		case len(answer) >= 42 && header.Ethernet(answer).Type() == header.ARPProtocolNumber && header.ARP(answer[14:]).Op() == header.ARPRequest:
+			out <- answerARP(answer[14:])
+		case len(answer) < 54 || header.Ethernet(answer).Type() != ipv4.ProtocolNumber || answer[23] != uint8(tcp.ProtocolNumber):
+		case header.TCP(answer[34:]).DestinationPort() == probePort:
+			flags |= header.TCP(answer[34:]).Flags()
+		case !accepted:
+			if got := header.TCP(answer[34:]).Flags(); got != header.TCPFlagSyn|header.TCPFlagAck {
+				t.Fatalf("a SYN to the internet was answered with flags %v, want SYN and ACK", got)
 			}
+			accepted, deadline = true, time.Now().Add(2*time.Second)
 		}
 	}
+	return flags
+}
+
+func readFrame(nic net.Conn, deadline time.Time) ([]byte, error) {
+	var size [4]byte
+	if err := nic.SetReadDeadline(deadline); err != nil {
+		return nil, err
+	}
+	if _, err := io.ReadFull(nic, size[:]); err != nil {
+		return nil, err
+	}
+	frame := make([]byte, binary.BigEndian.Uint32(size[:]))
+	_, err := io.ReadFull(nic, frame)
+	return frame, err
 }
 
 // answerARP answers an ARP request as the guest.
-func answerARP(nic net.Conn, question header.ARP) error {
+func answerARP(question header.ARP) []byte {
 	reply := make([]byte, 14+28)
 	header.Ethernet(reply).Encode(&header.EthernetFields{SrcAddr: tcpip.LinkAddress(guestMAC[:]), DstAddr: tcpip.LinkAddress(question.HardwareAddressSender()), Type: header.ARPProtocolNumber})
 	a := header.ARP(reply[14:])
@@ -282,12 +307,12 @@ func answerARP(nic net.Conn, question header.ARP) error {
 	copy(a.ProtocolAddressSender(), question.ProtocolAddressTarget())
 	copy(a.HardwareAddressTarget(), question.HardwareAddressSender())
 	copy(a.ProtocolAddressTarget(), question.ProtocolAddressSender())
-	_, err := nic.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(reply))), reply...))
-	return err
+	return append(binary.BigEndian.AppendUint32(nil, uint32(len(reply))), reply...)
 }
 
 // Every guest has the same address, on its own network.
 func TestGuestReachesNoOtherGuest(t *testing.T) {
+	t.Parallel()
 	x := newTenant(t)
 	x.ns.Run("ip", "address", "add", guest.Address+"/32", "dev", "lo")
 	x.ns.Run("ip", "address", "add", guest.Gateway+"/32", "dev", "lo")
@@ -311,40 +336,41 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 	if _, err := other.DialTCP(t.Context(), echoPort+1); codes.Of(err) != codes.PortClosed {
 		t.Errorf("a closed port gives %v, with the code %q", err, codes.Of(err))
 	}
-	spoof, err := newNetwork(defaultLimits, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
+	if got := syn(t, x.neighbour(), guest.Address); got != header.TCPFlagRst|header.TCPFlagAck {
+		t.Errorf("a SYN to the address that all guests share was answered with flags %v, want a refusal", got)
 	}
-	defer spoof.Close()
-	spoof.forward.dial, spoof.forward.host = x.forward.dial, x.forward.host
-	if got := syn(t, spoof, guest.Address); got&header.TCPFlagSyn != 0 {
-		t.Errorf("a SYN to the address that all guests share was accepted: flags %v", got)
-	}
-	if got := syn(t, spoof, "8.8.8.8"); got != 0 && got&header.TCPFlagSyn == 0 {
+	if got := syn(t, x.neighbour(), "8.8.8.8"); got&header.TCPFlagSyn == 0 {
 		t.Errorf("a SYN to the internet was answered with flags %v, want SYN", got)
 	}
 }
 
+// neighbour returns the network of one more guest on the tenant's host.
+func (x *tenant) neighbour(allowed ...string) *Network {
+	n, err := newNetwork(defaultLimits, mustParsePrefixes(allowed...), slog.New(slog.DiscardHandler))
+	if err != nil {
+		x.t.Fatal(err)
+	}
+	x.t.Cleanup(n.Close)
+	n.forward.dial, n.forward.host = x.forward.dial, x.forward.host
+	return n
+}
+
 // Neither a handmade packet nor an allowed network reaches it.
 func TestGuestReachesNoLoopback(t *testing.T) {
+	t.Parallel()
 	x := newTenant(t, "0.0.0.0/0")
 	if !x.reaches("203.0.113.9") {
 		t.Fatal("the guest cannot reach an address although all networks are allowed")
 	}
 	for _, a := range []string{"127.0.0.1", "127.3.2.1", "0.0.0.0"} {
-		n, err := newNetwork(defaultLimits, mustParsePrefixes("0.0.0.0/0"), slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
-		n.forward.dial, n.forward.host = x.forward.dial, x.forward.host
-		if got := syn(t, n, a); got&header.TCPFlagSyn != 0 {
+		if got := syn(t, x.neighbour("0.0.0.0/0"), a); got&header.TCPFlagSyn != 0 {
 			t.Errorf("%s answers %v", a, got)
 		}
-		n.Close()
 	}
 }
 
 func TestEgressRulesApplyToUDP(t *testing.T) {
+	t.Parallel()
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 8, udpIdle: time.Minute}, echoes(t))
 	defer n.Close()
 	for address, want := range map[string]bool{"8.8.8.8": true, "192.168.1.1": false, "169.254.169.254": false, "198.18.0.1": false} {

@@ -198,6 +198,7 @@ func echoed(c net.Conn, wait time.Duration) bool {
 
 // Flows above the limit are dropped until an older flow is idle. Active flows stay.
 func TestUDPFlowsAreBounded(t *testing.T) {
+	t.Parallel()
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 3, udpIdle: time.Second}, echoes(t))
 	defer n.Close()
 	var flows []net.Conn
