@@ -139,7 +139,7 @@ func TestVolumesTransferToANewVMOfTheSameOwner(t *testing.T) {
 		if _, err := again.PrepareVolumes(t.Context(), startOf(heir, "olga")); err != nil {
 			t.Fatalf("moment %d: %v", i, err)
 		}
-		got, err := os.ReadFile(filepath.Join(again.VolumesOf("new-0"), diskFile))
+		got, err := readStart(filepath.Join(again.VolumesOf("new-0"), diskFile))
 		if err != nil || string(got[:8]) != "precious" {
 			t.Errorf("crash point %d: the volumes contain %q, want the old VM's data: %v", i, got[:min(8, len(got))], err)
 		}

@@ -2,7 +2,6 @@ package fogvm
 
 import (
 	"errors"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -28,7 +27,7 @@ func (c *chain) restart(t *testing.T) {
 
 func (c *chain) expect(t *testing.T, word string) {
 	t.Helper()
-	if got, err := os.ReadFile(c.file); err != nil || !strings.HasPrefix(string(got[:16]), word) {
+	if got, err := readStart(c.file); err != nil || !strings.HasPrefix(string(got[:16]), word) {
 		t.Errorf("the volumes contain %q, want %q: %v", got[:16], word, err)
 	}
 }
@@ -96,7 +95,7 @@ func TestVolumeTransferIsIdempotent(t *testing.T) {
 		c.m.await(t, c.rig, "new-0", "ready again", func(s Status) bool { return ready(s) && s.Restart == heir.Restart })
 		ask()
 	}
-	got, err := os.ReadFile(strings.Replace(c.file, "web-0", "new-0", 1))
+	got, err := readStart(strings.Replace(c.file, "web-0", "new-0", 1))
 	if err != nil || string(got[:8]) != "precious" {
 		t.Errorf("the volumes contain %q, want the old VM's data: %v", got[:8], err)
 	}

@@ -46,7 +46,7 @@ func TestCheckpoints(t *testing.T) {
 	}
 	has := func(word string) {
 		t.Helper()
-		if got, err := os.ReadFile(file); err != nil || string(got[:5]) != word {
+		if got, err := readStart(file); err != nil || string(got[:5]) != word {
 			t.Errorf("the volumes contain %q, want %q: %v", got[:5], word, err)
 		}
 	}
@@ -125,6 +125,7 @@ func TestInvalidCheckpointRequestsAreRefused(t *testing.T) {
 
 // QEMU copies a disk in use, and later only its changes. Each copy reproduces the disk exactly.
 func TestQEMUCopiesADisk(t *testing.T) {
+	t.Parallel()
 	binary, err := exec.LookPath("qemu-system-x86_64")
 	if err != nil {
 		t.Skip("needs QEMU: apt-get install qemu-system-x86")

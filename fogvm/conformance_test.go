@@ -18,13 +18,16 @@ import (
 
 func TestConformanceFake(t *testing.T) { conformance(t, fakeRig) }
 
-func TestConformanceQEMU(t *testing.T) { conformance(t, qemuRig) }
+func TestConformanceQEMU(t *testing.T) {
+	t.Parallel()
+	conformance(t, quickRig)
+}
 
 // conformance is the suite that every driver must pass.
 func conformance(t *testing.T, newRig func(testing.TB) rig) {
-	t.Run("a VM's life", func(t *testing.T) { testLife(t, newRig(t)) })
-	t.Run("a new Manager adopts without a reboot", func(t *testing.T) { testAdopt(t, newRig(t)) })
-	t.Run("a new incarnation has an empty disk", func(t *testing.T) { testIncarnation(t, newRig(t)) })
+	t.Run("a VM's life", func(t *testing.T) { t.Parallel(); testLife(t, newRig(t)) })
+	t.Run("a new Manager adopts without a reboot", func(t *testing.T) { t.Parallel(); testAdopt(t, newRig(t)) })
+	t.Run("a new incarnation has an empty disk", func(t *testing.T) { t.Parallel(); testIncarnation(t, newRig(t)) })
 }
 
 func testLife(t *testing.T, r rig) {

@@ -47,7 +47,8 @@ func TestOnlyLargerDisksNeedNoRestart(t *testing.T) {
 
 // The guest can use the space at once, and checkpoints from before and after are intact.
 func TestDisksGrowWhileTheGuestRuns(t *testing.T) {
-	r := qemuRig(t)
+	t.Parallel()
+	r := quickRig(t)
 	vm := withVolume(r.vm, 64<<20)
 	vm.Settings, vm.Guest.Entrypoint, vm.Guest.Expose = 7, nil, nil
 	m := r.manage(t)

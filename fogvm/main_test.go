@@ -46,7 +46,13 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, runRenewer(os.Args[2]))
 		os.Exit(1)
 	}
-	os.Exit(m.Run())
+	var err error
+	if binDir, err = os.MkdirTemp("", "form-guest-*"); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	defer os.RemoveAll(binDir)
+	m.Run()
 }
 
 func testLogger(t testing.TB) *slog.Logger {
@@ -63,6 +69,7 @@ type rig struct {
 	// patience limits a boot.
 	patience time.Duration
 	real     bool
+	quick    bool // see quickRig
 }
 
 func fakeRig(t testing.TB) rig {
@@ -74,12 +81,11 @@ func fakeRig(t testing.TB) rig {
 	}
 }
 
+// binDir holds the programs that the tests build.
+var binDir string
+
 var guestBinary = sync.OnceValues(func() (string, error) {
-	dir, err := os.MkdirTemp("", "form-guest-*")
-	if err != nil {
-		return "", err
-	}
-	path := filepath.Join(dir, "form-guest")
+	path := filepath.Join(binDir, "form-guest")
 	cmd := exec.Command("go", "build", "-trimpath", "-ldflags=-s -w", "-o", path, "github.com/formthefog/formation/cmd/form-guest")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -105,14 +111,15 @@ func qemuRig(t testing.TB) rig {
 		t.Fatal(err)
 	}
 	lowers = append(lowers, filepath.Join(base, "rootfs.sqfs"))
+	// A deep folder: longer than a unix socket's path may be.
+	dir := filepath.Join(t.TempDir(), "a-data-directory-with-a-long-name", "and-another-one-below-it-so-that-sun-path-is-exceeded", "vms")
+	t.Cleanup(func() { killVMs(t, dir) })
 	return rig{
-		// A deep folder: longer than a unix socket's path may be.
-		cfg: Config{Dir: filepath.Join(t.TempDir(), "a-data-directory-with-a-long-name", "and-another-one-below-it-so-that-sun-path-is-exceeded", "vms"),
-			Driver: DriverQEMU, ShimCommand: []string{os.Args[0], shimVerb}, GuestBinary: binary, Templates: "off",
+		cfg: Config{Dir: dir, Driver: DriverQEMU, ShimCommand: []string{os.Args[0], shimVerb}, GuestBinary: binary, Templates: "off",
 			Backoff: 100 * time.Millisecond, Logger: testLogger(t)},
 		vm: VM{ID: "web-0", Incarnation: "1", Run: true, Kernel: filepath.Join(base, "vmlinuz"),
 			Initrd: filepath.Join(base, "modules.cpio"), Lowers: lowers,
-			VCPU: 2, MemoryBytes: 512 << 20, DiskBytes: 1 << 30,
+			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30,
 			Guest: guest.Config{Hostname: "web", Name: "web", Instance: "abc",
 				Users:      []guest.User{{Name: "bigdog", Sudo: true, DisableRoot: true}},
 				Env:        []guest.EnvVar{{Key: "GREETING", Value: "hello 'fog'"}, {Scope: "user:bigdog", Key: "BONE", Value: "two words"}},
@@ -151,6 +158,9 @@ func (r rig) manage(t testing.TB) *managed {
 	m, err := New(r.cfg)
 	if err != nil {
 		t.Fatal(err)
+	}
+	if r.quick {
+		lendTemplate(t, m, r.vm)
 	}
 	return runManager(t, m)
 }

@@ -180,6 +180,7 @@ func TestNewRefuses(t *testing.T) {
 
 // After any sequence of Syncs, crashes and Manager restarts, the VMs match the last Sync.
 func TestConverges(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "")
 		if err != nil {

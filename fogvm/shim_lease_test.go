@@ -146,6 +146,7 @@ func (k *ticker) endsBy(until time.Duration) {
 // A real VM starts paused, runs while its lease lasts, pauses at its end, and resumes after a
 // renewal. It also pauses if the host has slept past the end.
 func TestLeaseIsEnforced(t *testing.T) {
+	t.Parallel()
 	k := newTicker(t)
 	ctx := context.Background()
 	if err := k.inst.q.launchShim(ctx, k.dir, nil); err != nil {
@@ -198,6 +199,7 @@ func TestLeaseIsEnforced(t *testing.T) {
 
 // The daemon that renews the lease is killed, and the VM still pauses.
 func TestLeaseOutlivesTheDaemon(t *testing.T) {
+	t.Parallel()
 	k := newTicker(t)
 	daemon := exec.Command(os.Args[0], renewerVerb, k.dir)
 	var said strings.Builder
@@ -221,6 +223,7 @@ func TestLeaseOutlivesTheDaemon(t *testing.T) {
 }
 
 func TestVMThatCannotPauseIsKilled(t *testing.T) {
+	t.Parallel()
 	cmd := exec.Command("sleep", "1000")
 	must(t, cmd.Start())
 	ours, theirs := net.Pipe() // a monitor that reads nothing

@@ -120,7 +120,8 @@ func TestPauseIsShown(t *testing.T) {
 
 // A real VM waits until the host has space again, and loses nothing.
 func TestVMOnAFullHost(t *testing.T) {
-	r := qemuRig(t)
+	t.Parallel()
+	r := quickRig(t)
 	must(t, os.MkdirAll(r.cfg.Dir, 0o711))
 	small := filepath.Join(r.cfg.Dir, "web-0")
 	must(t, os.Mkdir(small, 0o700))

@@ -28,6 +28,7 @@ func hostGoesDown(t *testing.T, s Status) {
 
 // QEMU ignores the signal, and the shim runs its stop steps. This VM has no agent.
 func TestShimStopsItsVMOnSIGTERM(t *testing.T) {
+	t.Parallel()
 	k := newTicker(t)
 	if err := k.inst.q.launchShim(t.Context(), k.dir, nil); err != nil {
 		t.Fatal(err)
@@ -65,7 +66,8 @@ while True:
 // The app is asked to stop, and unsynced writes survive. This holds whether the host signals every
 // process or calls StopAll first.
 func TestGuestShutsDownGracefullyWithItsHost(t *testing.T) {
-	r := qemuRig(t)
+	t.Parallel()
+	r := quickRig(t)
 	r.vm.Guest.Entrypoint = []string{"python3", "-c", orderlyScript}
 	for _, c := range []struct {
 		name string

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -46,6 +47,7 @@ func TestVMsStartFromATemplate(t *testing.T) {
 	m.makeTemplateNow(t, r.vm, BaseTemplate)
 	m.makeTemplateNow(t, r.vm, PackTemplate)
 	m.SetStandbyVMs([]VM{r.vm})
+	t.Parallel() // only now: a pack's template gets a tenth of the CPU time of the other tests' VMs
 	named := func(id string) VM {
 		vm := r.vm
 		vm.ID = id
@@ -130,6 +132,8 @@ func TestVMsStartFromATemplate(t *testing.T) {
 
 // A guest is charged twice for the memory that it is the first to touch: see template.
 func TestAGuestFromATemplateUsesAllItsMemory(t *testing.T) {
+	testtier.NeedAll(t)
+	t.Parallel()
 	r := qemuRig(t)
 	r.cfg.Templates, r.vm.VCPU, r.vm.MemoryBytes, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = "on", 1, 1<<30, nil, nil
 	m := r.manage(t)
@@ -145,6 +149,7 @@ func TestAGuestFromATemplateUsesAllItsMemory(t *testing.T) {
 }
 
 func TestVMBootsWhenItsTemplateFails(t *testing.T) {
+	t.Parallel()
 	r := qemuRig(t)
 	r.cfg.Templates, r.vm.VCPU, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = "on", 1, nil, nil
 	m := r.manage(t)

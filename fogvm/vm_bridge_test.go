@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -72,13 +73,21 @@ func newOperatorLAN(t *testing.T) operatorLAN {
 }
 
 func TestVMOnABridge(t *testing.T) {
-	t.Run("booted", func(t *testing.T) { vmOnABridge(t, "") })
-	t.Run("from a template", func(t *testing.T) { vmOnABridge(t, PackTemplate) })
+	t.Parallel()
+	vmOnABridge(t, "")
+}
+
+// Beside the VMs of parallel tests, a pack's template would get too little CPU time.
+func TestVMFromATemplateOnABridge(t *testing.T) {
+	testtier.NeedAll(t)
+	vmOnABridge(t, PackTemplate)
 }
 
 func vmOnABridge(t *testing.T, from Template) {
 	r := qemuRig(t)
-	r.cfg.Templates = "on"
+	if from != "" {
+		r.cfg.Templates = "on"
+	}
 	x := newOperatorLAN(t)
 	r.cfg.ShimCommand = append(x.host.Command(t.Context()).Args, os.Args[0], shimVerb)
 	r.cfg.Egress = []netip.Prefix{netip.MustParsePrefix(allowedByLAN + "/32")}
@@ -157,6 +166,7 @@ func runSweeper(dir string) error {
 
 // A killed shim has left its guest's rules behind.
 func TestBridgeRulesAreSwept(t *testing.T) {
+	t.Parallel()
 	x := newOperatorLAN(t)
 	card := guestnet.CardFor(&Bridge{Name: "br0", Node: "n", Serves: func(string) bool { return true }}, "web-0", "operator")
 	must(t, x.host.Do(func() error {

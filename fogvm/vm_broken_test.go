@@ -24,7 +24,8 @@ while True:
 
 // The client reads the data sent so far, and then gets a reset instead of EOF.
 func TestDeadVMBreaksItsConnections(t *testing.T) {
-	r := qemuRig(t)
+	t.Parallel()
+	r := quickRig(t)
 	r.vm.Guest.Entrypoint = []string{"python3", "-c", halfAnswer}
 	m := r.manage(t)
 	m.sync(t, r.vm)

@@ -19,7 +19,8 @@ import (
 // QEMU, and then the shim, is killed during a copy of the volumes. The VM boots again with every
 // confirmed row, and a later checkpoint has them all.
 func TestKillDuringACopyLosesNoRow(t *testing.T) {
-	r := qemuRig(t)
+	t.Parallel()
+	r := quickRig(t)
 	r.vm.VolumeBytes, r.vm.Guest.Volumes = 256<<20, []run.Volume{{Path: "/data", Bytes: 256 << 20}}
 	m := r.manage(t)
 	t.Cleanup(func() {

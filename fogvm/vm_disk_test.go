@@ -15,9 +15,11 @@ import (
 // A guest's files survive a full disk, a larger disk and a change of layers. Debian's temporary
 // folders are empty after a start.
 func TestGuestDisk(t *testing.T) {
-	r := qemuRig(t)
+	t.Parallel()
+	r := quickRig(t)
 	r.vm.DiskBytes = 256 << 20
 	r.vm.Guest.Entrypoint, r.vm.Guest.Expose = []string{"sleep", "infinity"}, nil
+	r.vm.Guest.Health = readyAtOnce
 	m := r.manage(t)
 	restart := func(what string) Status {
 		t.Helper()
@@ -77,7 +79,8 @@ func TestGuestDisk(t *testing.T) {
 
 // A commit over a slow line must not keep the guest's programs waiting.
 func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
-	r := qemuRig(t)
+	t.Parallel()
+	r := quickRig(t)
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "ready", ready)

@@ -15,7 +15,7 @@ import (
 
 // imageRig runs a container image that has these layers.
 func imageRig(t *testing.T, layers ...string) rig {
-	r := qemuRig(t)
+	r := quickRig(t)
 	base := filepath.Dir(r.vm.Kernel)
 	r.vm.Lowers, r.vm.Toolbox = append(layers, filepath.Join(base, "modules.sqfs"), filepath.Join(base, "rootfs.sqfs")), 2
 	r.vm.VCPU, r.cfg.StopTimeout = 1, r.patience
@@ -47,6 +47,7 @@ func (r rig) awaitLog(t *testing.T, text string) {
 
 // The image has the most layers possible, and no shell, C library or accounts.
 func TestImageFindsWhatContainersHave(t *testing.T) {
+	t.Parallel()
 	layer := makeLayer(t, "busybox f 755 0 0 cat /bin/busybox",
 		"etc d 755 0 0", "etc/resolv.conf s 777 0 0 /missing/resolv.conf", "etc/hosts s 777 0 0 hosts",
 		"run d 755 0 0", "run/db d 2775 70 71", "run/formation s 777 0 0 /etc", "sys f 644 0 0 true",

@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store/run"
 )
@@ -41,13 +41,33 @@ while True:
 
 // For a fenced VM without a lease, the checkpoint has the content at its pause.
 func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
+	t.Parallel()
 	for _, fenced := range []bool{false, true} {
 		t.Run(fmt.Sprintf("fenced=%v", fenced), func(t *testing.T) {
-			r := qemuRig(t)
+			if fenced {
+				testtier.NeedAll(t)
+			}
+			t.Parallel()
+			r := quickRig(t)
 			r.cfg.CheckpointEvery = time.Hour
 			r.vm.OwnerKey, r.vm.Pack, r.vm.Fenced = "olga", "first", fenced
 			r.vm.VolumeBytes, r.vm.Guest.Volumes = 256<<20, []run.Volume{{Path: "/data", Bytes: 256 << 20}}
 			r.vm.Guest.Entrypoint, r.vm.Guest.Expose = []string{"python3", "-c", countingScript}, nil
+			r.vm.Guest.Health = readyAtOnce
+			confirmed := func() []string {
+				log, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", appLog))
+				if err != nil {
+					t.Error(err)
+				}
+				return strings.Fields(strings.ReplaceAll(string(log), "confirmed", ""))
+			}
+			// The first copy is made while the program runs; the log is gone with the old disk.
+			var last []string
+			r.cfg.OnEvent = func(e Event) {
+				if e.Kind == Ended && last == nil {
+					last = confirmed()
+				}
+			}
 			m := r.manage(t)
 			m.sync(t, r.vm)
 			if fenced {
@@ -57,27 +77,12 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 				}
 			}
 			m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
-			confirmed := func() []string {
-				log, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", appLog))
-				if err != nil {
-					t.Error(err)
-				}
-				return strings.Fields(strings.ReplaceAll(string(log), "confirmed", ""))
-			}
 			testwait.Until(t, time.Minute, "some numbers", func() bool { return len(confirmed()) > 20 })
 			if fenced {
 				if err := m.Pause(t.Context(), "web-0"); err != nil {
 					t.Fatal(err)
 				}
 			}
-			// The first copy is made while the program runs; the log is gone with the old disk.
-			var last []string
-			durable.CrashPoint = func(what string) {
-				if what == "stopped" && last == nil {
-					last = confirmed()
-				}
-			}
-			t.Cleanup(func() { durable.CrashPoint = func(string) {} })
 			second := r.vm
 			second.Pack, second.Incarnation, second.Fenced, second.Restart = "second", "second", false, r.vm.Restart+1
 			second.Guest.Entrypoint = []string{"sleep", "infinity"}

@@ -27,7 +27,8 @@ func (x *managed) shellIn(t testing.TB, id, script string) string {
 
 // The VM and its entrypoint keep running, and a new agent takes over all functions.
 func TestAgentDiesBesideSystemd(t *testing.T) {
-	r := qemuRig(t)
+	t.Parallel()
+	r := quickRig(t)
 	r.cfg.StopTimeout = r.patience
 	r.vm.Guest.Init, r.vm.Guest.Settings = guest.InitSystemd, run.Settings{StopSignal: "SIGUSR1"}
 	r.vm.Guest.Entrypoint = []string{"sh", "-c", `trap 'echo asked to end; exit' USR1; echo $$ >/run/app.pid

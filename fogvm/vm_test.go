@@ -20,10 +20,12 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
 func TestInsideTheGuest(t *testing.T) {
+	t.Parallel()
 	r := qemuRig(t)
 	_, private, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -36,7 +38,7 @@ func TestInsideTheGuest(t *testing.T) {
 	r.vm.Guest.SSHKeys = []string{string(ssh.MarshalAuthorizedKey(signer.PublicKey()))}
 	r.vm.Guest.Env = append(r.vm.Guest.Env, guest.EnvVar{Key: "COLOR", Value: `#fff "x" \y`})
 	r.vm.AwaitSecrets, r.vm.Secrets = true, []guest.Secret{{Name: "DB", Value: []byte(hunterValue), Env: true}, {Name: "tls.key", Value: []byte("a\nb\n")}}
-	r.vm.MemoryBytes = 640 << 20
+	r.vm.VCPU, r.vm.MemoryBytes = 2, 640<<20
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	status := m.await(t, r, "web-0", "ready", ready)
@@ -248,7 +250,8 @@ func sshRun(m *managed, id, user string, key ssh.Signer, hostKey, command string
 
 // The test kills each process of a real VM in turn.
 func TestKill9(t *testing.T) {
-	r := qemuRig(t)
+	t.Parallel()
+	r := quickRig(t)
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	first := m.await(t, r, "web-0", "ready", ready)
@@ -333,6 +336,7 @@ func kill(t testing.TB, pid int) {
 }
 
 func TestFailureReasonsOfRealGuests(t *testing.T) {
+	t.Parallel()
 	r := qemuRig(t)
 	m := r.manage(t)
 	broken := func(id string, change func(*VM)) VM {
@@ -361,6 +365,9 @@ func TestFailureReasonsOfRealGuests(t *testing.T) {
 		{broken("memory-0", runs(guest.RestartNever, 8080, "sh", "-c", "tail /dev/zero; exit 1")), Failed, "^out of memory: tail used [0-9]+ MiB of 256 MiB; raise MEM$"},
 		{broken("loopback-0", runs("", 8080, "python3", "-m", "http.server", "--bind", "127.0.0.1", "8080")), Unhealthy, "^port 8080 is open on 127.0.0.1 only, .* 0.0.0.0$"},
 		{broken("ssh-0", runs(guest.RestartNever, 22, "python3", "-c", "import socket, time; time.sleep(5); socket.create_server(('', 22))")), Failed, "^port 22 is used by the VM's SSH server; "},
+	}
+	if !testtier.All() { // one that fails, and one that the kernel kills
+		cases = append(cases[:1], cases[3])
 	}
 	for len(cases) > 0 { // two at a time, because an emulating host has few CPUs
 		now := cases[:min(2, len(cases))]

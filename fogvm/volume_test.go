@@ -1,6 +1,8 @@
 package fogvm
 
 import (
+	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -39,7 +41,7 @@ func TestVolumesOutliveDisks(t *testing.T) {
 		r.vm.Restart++
 		m.sync(t, r.vm)
 		m.await(t, r, "web-0", "ready "+what, func(s Status) bool { return ready(s) && s.Restart == r.vm.Restart && s.HasVolumes })
-		if got, err := os.ReadFile(file); err != nil || string(got[:8]) != "precious" {
+		if got, err := readStart(file); err != nil || string(got[:8]) != "precious" {
 			t.Fatalf("%s: the volumes contain %q, want their old data: %v", what, got[:min(len(got), 8)], err)
 		}
 	}
@@ -116,4 +118,15 @@ func TestVolumesOfADeletedInstanceExpireAfterAWeek(t *testing.T) {
 			}
 		})
 	}
+}
+
+// readStart returns the first bytes of a disk, most of which is a hole.
+func readStart(disk string) ([]byte, error) {
+	f, err := os.Open(disk)
+	if err != nil {
+		return nil, err
+	}
+	start := make([]byte, 64)
+	_, err = io.ReadFull(f, start)
+	return start, errors.Join(err, f.Close())
 }
