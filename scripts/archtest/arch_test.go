@@ -226,9 +226,13 @@ var frontEndOnly = regexp.MustCompile(`"(flag|golang.org/x/term|github.com/(spf1
 	`\bos\.(Getenv|LookupEnv|Environ|ExpandEnv|Getwd|Chdir|UserHomeDir|Args|Exit|Stdin|Stdout|Stderr)\b|\bfilepath\.Abs\b|\bfmt\.Print`)
 
 func TestClientServesEveryFrontEnd(t *testing.T) {
-	files, err := filepath.Glob("../../cmd/internal/client/*.go")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("%d files: %v", len(files), err)
+	var files []string
+	for _, name := range []string{"client", "deploy"} {
+		more, err := filepath.Glob("../../cmd/internal/" + name + "/*.go")
+		if err != nil || len(more) == 0 {
+			t.Fatalf("%s: %d files: %v", name, len(more), err)
+		}
+		files = append(files, more...)
 	}
 	for _, file := range files {
 		text, err := os.ReadFile(file)

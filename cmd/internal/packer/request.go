@@ -18,6 +18,7 @@ import (
 )
 
 // Request says what to make a pack from. Its fields match the flags of form pack build.
+// Relative paths start at the working directory.
 type Request struct {
 	Source    string // a folder, a Dockerfile, an image file, an image's name, or "-" for Stdin
 	File      string // the Formfile or Dockerfile of a folder; "" means the usual names
