@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	settings "github.com/formthefog/formation/store/run"
@@ -94,9 +95,10 @@ func TestReleasedVersionsBackups(t *testing.T) {
 	must(h.t, err)
 	b, err := backup.Open(bytes.NewReader(data), h.owner)
 	must(h.t, err)
-	a, _, _ := h.app()
+	_, c, _ := h.app()
 	var stream bytes.Buffer
-	must(h.t, errors.Join(a.importBackupPack(t.Context(), b), b.Volumes(&stream)))
+	_, err = c.PlanRestore(t.Context(), b, client.RestoreTarget{Name: "other"}) // imports the pack
+	must(h.t, errors.Join(err, b.Volumes(&stream)))
 	files, folder := tar.NewReader(&stream), settings.Volume{Path: "/data"}.Folder()
 	for _, want := range [][2]string{{folder + "/", ""}, {folder + "/rows", "rrrrrrrrr"}} {
 		header, err := files.Next()

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -20,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
+	"github.com/formthefog/formation/store"
 )
 
 // An impossible backup or restore fails at once, with a hint.
@@ -55,6 +57,9 @@ func TestImpossibleBackupsAreRefused(t *testing.T) {
 // the failed write.
 func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	h := newHome(t)
+	w := h.shelf()
+	pack := w.pack("one", "a", func(*store.Root) {})
+	w.close()
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1}}))
 	h.daemon.listen(t, func(n *p2p.Node) {
@@ -69,17 +74,16 @@ func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	disk := make([]byte, 4<<20)
 	rand.NewChaCha8([32]byte{}).Read(disk)
 	var file bytes.Buffer
-	must(t, backup.Write(&file, stmt.KeyOf(h.owner), backup.Manifest{Name: "db"}, func(io.Writer) error { return nil }, int64(len(disk)), bytes.NewReader(disk)))
+	_, c, _ := h.app()
+	must(t, c.Change(t.Context(), api.Instance{ID: id, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = pack }))
+	must(t, c.WithStore(t.Context(), func(s *store.Store) error {
+		export := func(w io.Writer) error { return s.Export(t.Context(), cid.MustParse(pack), w) }
+		return backup.Write(&file, stmt.KeyOf(h.owner), backup.Manifest{Name: "db", Pack: pack}, export, int64(len(disk)), bytes.NewReader(disk))
+	}))
 	b, err := backup.Open(&file, h.owner)
-	if err == nil {
-		_, err = b.Pack()
-	}
 	must(t, err)
-	a, c, _ := h.app()
-	i, err := c.API().Instance(t.Context(), id)
-	must(t, err)
-	if err := a.restoreVolumes(t.Context(), c, i, client.Ref{Name: "db"}, b); err == nil || !strings.Contains(err.Error(), "there is no room") {
-		t.Errorf("restoreVolumes returned %v, want the node's reason for refusing", err)
+	if _, err := c.Restore(t.Context(), b, client.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), "there is no room") {
+		t.Errorf("Restore returned %v, want the node's reason for refusing", err)
 	}
 }
 

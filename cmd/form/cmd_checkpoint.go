@@ -15,8 +15,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt"
 )
 
 func newCheckpointCommand(a *app) *cobra.Command {
@@ -36,10 +34,8 @@ A checkpoint is lost if its node's disk is lost. To get a file, use form backup.
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))
 			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *client.Client, i api.Instance, slots []api.Replica) error {
-				for _, r := range slots {
-					if err := c.RequestCheckpoint(cmd.Context(), i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form checkpoint create"}); err != nil {
-						return err
-					}
+				if err := c.CreateCheckpoint(cmd.Context(), i, slots, name); err != nil {
+					return err
 				}
 				return a.p.PrintResult(map[string]string{"checkpoint": name}, func(w io.Writer) { fmt.Fprintln(w, name) })
 			})
@@ -96,7 +92,7 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 		Use: "rm INSTANCE[/N] CHECKPOINT", Short: "delete a checkpoint", Args: argsBetween(2, 2, "an INSTANCE and a CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *client.Client, i api.Instance, slots []api.Replica) error {
-				if _, err := a.requestCheckpoints(cmd.Context(), c, i, slots, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: args[1]}); err != nil {
+				if err := c.DeleteCheckpoint(cmd.Context(), i, slots, args[1]); err != nil {
 					return err
 				}
 				return a.answerChange(i, "checkpoint "+args[1]+" is deleted")
@@ -105,44 +101,15 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 	}
 }
 
-// withVolumeReplicas calls f with the replicas that arg names: one or all of one of the user's
-// instances. If stopped is true and none runs, f gets the stopped ones, which have volumes too.
+// withVolumeReplicas calls f with the replicas that arg names; see client.VolumeReplicas.
 func (a *app) withVolumeReplicas(ctx context.Context, arg string, stopped bool, f func(*client.Client, api.Instance, []api.Replica) error) error {
 	return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
-		if err := c.RequireOwner(i); err != nil {
-			return err
-		}
-		slots, err := client.ReachableReplicas(i, h)
-		if err != nil && stopped {
-			slots = slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool {
-				return r.Phase != string(crdt.ClaimStopped) || r.Live == "dead" || h.Slot >= 0 && r.Slot != h.Slot
-			})
-		}
-		if len(slots) == 0 {
+		slots, err := c.VolumeReplicas(i, h, stopped)
+		if err != nil {
 			return err
 		}
 		return f(c, i, slots)
 	})
-}
-
-// requestCheckpoints sends req for each replica, and returns the replicas that have the checkpoint.
-// It fails if none has it.
-func (a *app) requestCheckpoints(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, req api.CheckpointRequest) (done []api.Replica, err error) {
-	var missing error
-	for _, r := range slots {
-		switch err := c.RequestCheckpoint(ctx, i, r, req); {
-		case err == nil:
-			done = append(done, r)
-		case client.ExitCode(err) == api.ExitNotFound:
-			missing = err
-		default:
-			return done, err
-		}
-	}
-	if len(done) == 0 {
-		return nil, usererr.Errorf(api.ExitNotFound, "%w", missing).Hint("to list the checkpoints: form checkpoint ls %s", i.Name)
-	}
-	return done, nil
 }
 
 func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, name string, yes bool) error {
@@ -150,26 +117,9 @@ func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Ins
 	if err != nil || !ok {
 		return err
 	}
-	signCtx, cancel := uninterruptible(ctx)
-	defer cancel()
-	done, err := a.requestCheckpoints(signCtx, c, i, slots, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: name})
-	if err == nil {
-		err = c.Change(signCtx, i, func(s *crdt.Spec) { s.Restart++ })
-	}
-	if err != nil && len(done) > 0 {
-		// Cancel the request, or a later restart would bring back the old data unexpectedly.
-		_, undone := a.requestCheckpoints(signCtx, c, i, done, api.CheckpointRequest{Verb: api.CheckpointReturn})
-		err = errors.Join(err, undone)
-	}
-	if err != nil {
+	restored, err := c.RestoreCheckpoint(ctx, i, slots, name)
+	if !restored {
 		return err
-	}
-	err = c.WaitReady(ctx, i.ID, client.Ready{Pack: i.Pack, All: true})
-	if left := a.noteRestoreContinues(ctx, i, err); left {
-		return err
-	}
-	for _, r := range done {
-		a.p.Note("the previous volumes of %s/%d are saved as a checkpoint: form checkpoint ls %s", i.Name, r.Slot, i.Name)
 	}
 	return errors.Join(a.answerChange(i, "restored checkpoint "+name), err)
 }

@@ -108,11 +108,15 @@ func TestBackupAndRestoreMentionSecrets(t *testing.T) {
 		t.Errorf("without secrets: %s", talk)
 	}
 	h.formWithStdin(hunter, "secret", "set", "web", "DB")
-	h.wantMessage("backup web -o file", api.ExitOK, "file omits the secrets of web: DB;")
-	if talk := h.wantMessage("restore file --name copy", api.ExitOK, "starts without secrets", "form secret set copy KEY"); strings.Contains(talk, "previous volumes") {
+	h.wantMessage("backup web -o file", api.ExitOK, "file contains the secrets of web, which only your key can read: DB")
+	if _, shown, _ := h.form("restore", "--check", "--json", "file"); !strings.Contains(shown, `"DB"`) || strings.Contains(shown, `"value"`) {
+		t.Errorf("restore --check --json should name the secret without its value: %s", shown)
+	}
+	h.wantMessage("backup web -o file --no-secrets", api.ExitOK, "file omits the secrets of web: DB;")
+	if talk := h.wantMessage("restore file --name copy", api.ExitOK, "held until these secrets are set: DB", "form secret set copy DB"); strings.Contains(talk, "previous volumes") {
 		t.Errorf("a new instance has no previous volumes: %s", talk)
 	}
-	if talk := h.wantMessage("restore file", api.ExitOK, ""); strings.Contains(talk, "without secrets") {
+	if talk := h.wantMessage("restore file", api.ExitOK, ""); strings.Contains(talk, "secrets") {
 		t.Errorf("restoring into an existing instance warned about missing secrets: %s", talk)
 	}
 }

@@ -12,7 +12,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
 
@@ -35,8 +34,7 @@ type shipOptions struct {
 	secrets  secretFlags
 	keepDisk bool
 	newDisk  bool
-	reset    bool       // drop the overrides of earlier ships
-	nodes    []stmt.Key // if set, only these nodes may run the instance
+	reset    bool // drop the overrides of earlier ships
 
 	update bool              // manage update: the instance exists and keeps its name
 	given  func(string) bool // whether a flag was given

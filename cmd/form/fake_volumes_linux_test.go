@@ -134,7 +134,11 @@ func (h *dataHome) reconcile() error {
 				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk}
 			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
 			want = append(want, vm)
-			claims = append(claims, crdt.Claim{Instance: s.ID, Slot: slot, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, Generation: 1})
+			claim := crdt.Claim{Instance: s.ID, Slot: slot, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, Generation: 1}
+			if len(s.HeldFor) > 0 { // as an older node reports it
+				claim.Ready, claim.Reason, claim.SpecGeneration = false, guest.ReasonRestoringVolumes, s.Generation
+			}
+			claims = append(claims, claim)
 		}
 	}
 	ctx, cancel := context.WithTimeout(h.t.Context(), time.Minute)

@@ -62,6 +62,11 @@ func (c *Client) WarnQuota(ctx context.Context, instance string) {
 
 // Change signs and submits what mutate changes in the spec of one of the caller's instances.
 func (c *Client) Change(ctx context.Context, i api.Instance, mutate func(*crdt.Spec)) error {
+	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, _ []crdt.Secret) { mutate(s) })
+}
+
+// changeWithSecrets is Change for a mutate that depends on the instance's secrets.
+func (c *Client) changeWithSecrets(ctx context.Context, i api.Instance, mutate func(*crdt.Spec, []crdt.Secret)) error {
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
@@ -69,7 +74,8 @@ func (c *Client) Change(ctx context.Context, i api.Instance, mutate func(*crdt.S
 	if err != nil {
 		return err
 	}
-	raws, err := au.Set(i.ID, mutate)
+	secrets := au.Secrets(i.ID)
+	raws, err := au.Set(i.ID, func(s *crdt.Spec) { mutate(s, secrets) })
 	if err != nil {
 		return ExplainSignError("sign the change of "+i.Name, i.Name, err)
 	}
@@ -124,14 +130,22 @@ func (c *Client) Stop(ctx context.Context, i api.Instance) error {
 	return c.Change(ctx, i, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
 }
 
-// Start starts a stopped instance.
+// Start starts a stopped instance, or an app that is held for secrets whose names are unknown.
 func (c *Client) Start(ctx context.Context, i api.Instance) error {
-	return c.Change(ctx, i, func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })
+	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, have []crdt.Secret) {
+		s.Phase = crdt.PhaseRunning
+		updateHold(s, have, []Secret{{Name: crdt.UnknownSecrets}})
+		warnHeld(ctx, i.Name, namesNotIn(s.HeldFor, have))
+	})
 }
 
 // Restart reboots an instance's VMs and keeps their disks.
 func (c *Client) Restart(ctx context.Context, i api.Instance) error {
-	return c.Change(ctx, i, func(s *crdt.Spec) { s.Phase, s.Restart = crdt.PhaseRunning, s.Restart+1 })
+	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, have []crdt.Secret) {
+		s.Phase, s.Restart = crdt.PhaseRunning, s.Restart+1
+		updateHold(s, have, nil)
+		warnHeld(ctx, i.Name, namesNotIn(s.HeldFor, have))
+	})
 }
 
 // Scale sets the number of replicas. A stopped instance stays stopped.

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // ErrOvertaken means that the owner has shipped something else in the meantime.
@@ -68,6 +69,9 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		}
 		for _, since := range deadline.seen {
 			w.checkAgainAt(since.Add(deadline.limit))
+		}
+		if len(i.Spec.HeldFor) > 0 && i.HasCode(codes.Held) { // only the owner can end this wait
+			return false, usererr.Errorf(api.ExitFailed, "%w", codes.Held.Wrap(errors.New(StatusText(i)))).Hint("to set a secret: form secret set %s KEY", i.Name)
 		}
 		if i.Status == api.StatusPending {
 			if _, err := c.ResyncSecrets(ctx, i); err != nil {

@@ -14,8 +14,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 )
 
@@ -173,28 +171,4 @@ func (c *Client) cancelVolumeRollback(ctx context.Context, i api.Instance) (err 
 		err = errors.Join(err, c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn}))
 	}
 	return err
-}
-
-// RequestCheckpoint sends req to a replica's node.
-func (c *Client) RequestCheckpoint(ctx context.Context, i api.Instance, r api.Replica, req api.CheckpointRequest) error {
-	node, err := c.APIWith(ctx, r.Node, plan.FeatureCheckpoints)
-	if err == nil {
-		req.Slot = r.Slot
-		err = node.Checkpoint(ctx, i.ID, req)
-	}
-	switch {
-	case err == nil:
-		return nil
-	case r.Live == "dead" && (ExitCode(err) == api.ExitTimeout || ExitCode(err) == api.ExitUnreachable):
-		return c.ExplainSilentNode(ctx, i, r, err)
-	case codes.Of(err) == codes.VMEnded:
-		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped while its volumes were being copied", i.Name, r.Slot).
-			Hint("run the command again; to see why the VM stopped: form events %s", i.Name)
-	case errors.Is(err, ErrOutdated):
-		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", c.NodeName(ctx, r.Node)).Hint("upgrade formd on that node")
-	case api.ExitCode(err) == api.ExitNotAllowed:
-		return err // the node's hint says which key may do this
-	}
-	return usererr.Errorf(ExitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, c.NodeName(ctx, r.Node), err).
-		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
 }

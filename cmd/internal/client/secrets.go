@@ -110,20 +110,26 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 		return 0, fmt.Errorf("%s is set, but the other secrets could not be re-encrypted: %w", name, err)
 	}
 	p.warnNoRecipients(ctx)
-	return len(p.nodes), nil
+	return len(p.nodes), p.afterSecretChange(ctx, "")
 }
 
-// RemoveSecret removes a secret.
+// RemoveSecret removes a secret, or stops holding the app for one that is missing.
 func (c *Client) RemoveSecret(ctx context.Context, i api.Instance, name string) error {
 	p, err := c.newSecretWriter(ctx, i)
 	if err != nil {
 		return err
 	}
 	raws, err := p.removeSecret(name)
+	if spec, _ := FindSpec(p.author, i.ID); errors.Is(err, crdt.ErrNoSecret) && slices.Contains(spec.HeldFor, name) {
+		err = nil
+	}
+	if err == nil {
+		err = p.submit(ctx, raws)
+	}
 	if err != nil {
 		return err
 	}
-	return p.submit(ctx, raws)
+	return p.afterSecretChange(ctx, name)
 }
 
 // Synced counts what SyncSecrets has done.

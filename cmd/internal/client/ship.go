@@ -223,6 +223,9 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		if restart {
 			s.Restart++
 		}
+		if !p.IsNew() && len(r.Secrets) > 0 {
+			updateHold(s, p.had, r.Secrets)
+		}
 		if s.Voters = voters; r.Spec == nil || r.Spec.Disk == "" {
 			disk.apply(s)
 		}

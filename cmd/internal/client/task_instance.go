@@ -70,7 +70,7 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, DiskBytes: source.DiskBytes, GPU: source.GPU,
 		Region: source.Region, Operators: source.Operators,
 	}
-	s.Env = Edits{Set: map[string]string{guest.TaskVariable: t.String()}, Drop: []string{guest.VolumesVariable, guest.VolumesCommand}}.ApplyTo(source.Env)
+	s.Env = Edits{Set: map[string]string{guest.TaskVariable: t.String()}, Drop: volumesVariables}.ApplyTo(source.Env)
 	s.Labels = Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel}}.ApplyTo(source.Labels)
 	if r.root != nil {
 		s.Pack, s.VCPU, s.MemoryBytes, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.MemoryBytes, r.root.Run.DiskBytes

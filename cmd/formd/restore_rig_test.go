@@ -1,0 +1,212 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	route "github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// dataRig is two real nodes with fake VMs, and an owner who uses the client. An app's rows are bytes
+// in the file of its volumes.
+type dataRig struct {
+	t     *testing.T
+	ctx   context.Context
+	procs []*proc
+	key   ed25519.PrivateKey
+	cfg   verbs.Config
+	pack  cid.Cid // has the volume /data
+	c     *verbs.Client
+}
+
+func newDataRig(t *testing.T) *dataRig {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
+	t.Cleanup(cancel)
+	r := &dataRig{t: t, ctx: ctx, procs: swarm(t, 2), key: newKey(t)}
+	r.cfg = verbs.Config{
+		Route: route.Route{Socket: r.procs[0].socket()}, Store: &verbs.Store{Dir: t.TempDir()},
+		Key: func() (ed25519.PrivateKey, error) { return r.key, nil },
+	}
+	r.pack = r.packWith("/data")
+	r.dial()
+	return r
+}
+
+func (r *dataRig) must(err error) {
+	r.t.Helper()
+	if err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r *dataRig) dial() {
+	c, err := verbs.Dial(r.ctx, r.cfg)
+	r.must(err)
+	r.t.Cleanup(func() { _ = c.Close() }) // its nodes may be gone
+	r.c = c
+}
+
+func (r *dataRig) packWith(volume string, entrypoint ...string) (id cid.Cid) {
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		root, err := s.Pack(r.ctx, (&client{t: r.t, owner: r.key, store: s}).pack("data"))
+		if err != nil {
+			return err
+		}
+		root.Run.Volumes, root.Run.Entrypoint = []storerun.Volume{{Path: volume, Bytes: 1 << 30}}, append(root.Run.Entrypoint, entrypoint...)
+		id, err = s.PutPack(r.ctx, *root, r.key)
+		return err
+	}))
+	return id
+}
+
+// shipWithRows runs the instance db, and writes five rows.
+func (r *dataRig) shipWithRows(settings verbs.Settings, secrets ...verbs.Secret) {
+	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Settings: settings, Secrets: secrets})
+	r.must(err)
+	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	r.write("db", 5)
+}
+
+func (r *dataRig) find(name string) (api.Instance, error) {
+	return r.c.FindWhole(r.ctx, verbs.Ref{Text: name, Name: name, Slot: -1})
+}
+
+func (r *dataRig) instance(name string) api.Instance {
+	r.t.Helper()
+	i, err := r.find(name)
+	r.must(err)
+	return i
+}
+
+func (r *dataRig) procOf(node stmt.Key) *proc {
+	return r.procs[slices.IndexFunc(r.procs, func(p *proc) bool { return p.key == node })]
+}
+
+func (r *dataRig) volumesFile(i api.Instance, node stmt.Key) string {
+	return filepath.Join(r.procOf(node).dir, "data", "vms", ".volumes", plan.VMID(i.ID, 0), "disk.raw")
+}
+
+func (r *dataRig) write(name string, rows int) {
+	i := r.instance(name)
+	f, err := os.OpenFile(r.volumesFile(i, i.Replicas[0].Node), os.O_WRONLY, 0)
+	r.must(err)
+	_, err = f.WriteAt(bytes.Repeat([]byte{'r'}, rows), 0)
+	r.must(errors.Join(err, f.Close()))
+}
+
+// wantRows fails unless each VM of an instance that has started has one of these numbers of rows.
+// It returns how many such VMs there are.
+func (r *dataRig) wantRows(name string, want ...int) (started int) {
+	r.t.Helper()
+	i, err := r.find(name)
+	if err != nil && verbs.ExitCode(err) == api.ExitNotFound {
+		return 0
+	}
+	r.must(err)
+	for _, replica := range i.Replicas {
+		if replica.StartedAt == nil && replica.Phase != "stopped" {
+			continue
+		}
+		var f *os.File
+		testwait.UntilNil(r.t, time.Minute, "a swap of the volumes to end", func() (err error) {
+			f, err = os.Open(r.volumesFile(i, replica.Node))
+			return err
+		})
+		data, err := io.ReadAll(io.LimitReader(f, 1<<10))
+		r.must(errors.Join(err, f.Close()))
+		if n := bytes.Count(data, []byte{'r'}); !slices.Contains(want, n) {
+			r.t.Fatalf("%s has started on %s with %d rows, want %v", name, replica.Node, n, want)
+		}
+		started++
+	}
+	return started
+}
+
+// hasRows fails unless exactly one VM of an instance has started, and has these rows.
+func (r *dataRig) hasRows(name string, rows int) {
+	r.t.Helper()
+	if n := r.wantRows(name, rows); n != 1 {
+		r.t.Fatalf("%d VMs of %s have started, want 1", n, name)
+	}
+}
+
+func (r *dataRig) backUp(noSecrets bool) []byte {
+	var file bytes.Buffer
+	_, err := r.c.Backup(r.ctx, verbs.BackupRequest{Instance: verbs.Ref{Name: "db"}, To: &file, NoSecrets: noSecrets})
+	r.must(err)
+	return file.Bytes()
+}
+
+func (r *dataRig) restore(ctx context.Context, file []byte, to verbs.RestoreTarget) (verbs.Restored, error) {
+	b, err := verbs.OpenBackup(bytes.NewBuffer(file), "the backup", r.key) // like a pipe, it cannot seek
+	if err != nil {
+		return verbs.Restored{}, err
+	}
+	return r.c.Restore(ctx, b, to)
+}
+
+func (r *dataRig) remove(name string) {
+	_, err := r.c.Delete(r.ctx, r.instance(name))
+	r.must(err)
+}
+
+// killAll kills and restarts every formd, on its old ports. Fake VMs die with their formd.
+func (r *dataRig) killAll() {
+	for _, p := range r.procs {
+		p.kill()
+	}
+	for _, p := range r.procs {
+		for n, arg := range p.args {
+			at := slices.IndexFunc(p.addrs, func(a string) bool { return strings.Contains(a, "/tcp/") == strings.Contains(arg, "/tcp/") })
+			if strings.HasPrefix(arg, "/ip4/") {
+				p.args[n], _, _ = strings.Cut(p.addrs[at], "/p2p/")
+			}
+		}
+		p.start()
+	}
+}
+
+func (r *dataRig) waitForCode(name string, code codes.Code) {
+	r.t.Helper()
+	testwait.UntilNil(r.t, time.Minute, fmt.Sprintf("%s to have the code %s", name, code), func() error {
+		if i := r.instance(name); i.Code != code {
+			return fmt.Errorf("%s: %s", i.Code, i.Reason)
+		}
+		return nil
+	})
+}
+
+// waitUntilBack waits until each node reaches the other, and connects again.
+func (r *dataRig) waitUntilBack() {
+	for _, p := range r.procs {
+		testwait.UntilNil(r.t, time.Minute, "the nodes to meet again", func() error {
+			nodes, err := p.local.Nodes(r.ctx)
+			if err == nil && slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Live != "alive" }) {
+				err = fmt.Errorf("%+v", nodes)
+			}
+			return err
+		})
+	}
+	r.dial()
+}

@@ -1,0 +1,283 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+func TestClientAloneShipsBacksUpAndRestores(t *testing.T) {
+	r := newDataRig(t)
+	done, err := shipBackUpAndRestore(r.ctx, r.cfg, r.pack, func(id string) { r.write(id, 5) })
+	r.must(err)
+	r.hasRows("copy", 5)
+	if i := done.Instance; i.Status != api.StatusSuccess || len(i.Spec.Env)+len(i.Spec.Restoring)+len(i.Spec.HeldFor) > 0 || !maps.Equal(i.Spec.Labels, r.instance("db").Spec.Labels) {
+		t.Errorf("the copy is %+v; want it ready, and nothing of the restore left in its spec", i)
+	}
+	var starts int
+	r.must(r.procOf(done.Node).local.History(r.ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
+		if e.Instance == done.Instance.ID && e.Kind == kindVMStarted {
+			starts++
+		}
+		return nil
+	}))
+	if starts != 1 {
+		t.Errorf("the copy's VM started %d times, want once", starts)
+	}
+}
+
+var password = verbs.Secret{Name: "PASSWORD", Value: []byte("tulip-42")}
+
+// secretsOf returns the values of an instance's secrets, and the variables of its bundle.
+func (r *dataRig) secretsOf(name string) (out []string) {
+	done, err := r.c.Backup(r.ctx, verbs.BackupRequest{Instance: verbs.Ref{Name: name}, To: io.Discard})
+	r.must(err)
+	parts := map[string][]byte{}
+	for _, s := range done.Secrets {
+		if storerun.IsVariablesSecret(s.Name) {
+			parts[s.Name] = s.Value
+		} else {
+			out = append(out, s.Name+"="+string(s.Value))
+		}
+	}
+	bundled, err := storerun.UnpackVariables(parts)
+	r.must(err)
+	return append(out, bundled...)
+}
+
+func TestCopiesStartAsTheOriginalWas(t *testing.T) {
+	r := newDataRig(t)
+	bundle, err := verbs.BundleVariables(map[string]string{"QUEUE": "production", "MAIL": "on"})
+	r.must(err)
+	const friend = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBVbxQ4PjMGYqKGGgPuTmn0Q0sPz6S1xkUVvWJ0Bd4Zs friend"
+	r.shipWithRows(verbs.Settings{Env: verbs.Edits{Set: map[string]string{"MODE": "live"}}, SSHKeys: []string{friend}}, append(bundle, password)...)
+	r.must(r.c.Delegate(r.ctx, r.instance("db"), stmt.KeyOf(newKey(t)), true))
+	original, file := r.instance("db").Spec, r.backUp(false)
+
+	_, err = r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, verbs.RestoreTarget{Name: "test", Env: verbs.Edits{Set: map[string]string{"QUEUE": "test"}}}, false)
+	r.must(err)
+	r.hasRows("test", 5)
+	if got, want := r.secretsOf("test"), []string{"PASSWORD=tulip-42", "MAIL=on"}; !slices.Equal(got, want) || r.instance("test").Spec.Env["QUEUE"] != "test" {
+		t.Errorf("the clone's secrets are %v, want %v: a secret would hide the variable that overrides it", got, want)
+	}
+
+	r.remove("db")
+	_, err = r.restore(r.ctx, file, verbs.RestoreTarget{})
+	r.must(err)
+	r.hasRows("db", 5)
+	if got, want := r.secretsOf("db"), []string{"PASSWORD=tulip-42", "MAIL=on", "QUEUE=production"}; !slices.Equal(got, want) {
+		t.Errorf("the restored secrets are %v, want %v", got, want)
+	}
+	if s := r.instance("db").Spec; !maps.Equal(s.Env, original.Env) || !slices.Equal(s.SSHKeys, original.SSHKeys) || len(s.Delegates) > 0 {
+		t.Errorf("the restored settings are %+v; want those of %+v, without the delegate", s, original)
+	}
+}
+
+// withoutSettings rewrites a backup as an older form would have written it.
+func (r *dataRig) withoutSettings(file []byte) []byte {
+	b, err := backup.Open(bytes.NewReader(file), r.key)
+	r.must(err)
+	var disk, out bytes.Buffer
+	_, err = b.Pack()
+	r.must(err)
+	r.must(b.Disk(&disk))
+	b.Manifest.Settings, b.Manifest.Secrets = nil, nil
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		return backup.Write(&out, stmt.KeyOf(r.key), b.Manifest, func(w io.Writer) error { return s.Export(r.ctx, r.pack, w) }, int64(disk.Len()), &disk)
+	}))
+	return out.Bytes()
+}
+
+func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
+	r := newDataRig(t)
+	token := verbs.Secret{Name: "TOKEN", Value: []byte("t")}
+	r.shipWithRows(verbs.Settings{}, password, token)
+	named := r.backUp(true)
+	old := r.withoutSettings(named)
+	if b, err := backup.Open(bytes.NewReader(named), r.key); err != nil || len(b.Manifest.Secrets) > 0 {
+		t.Fatalf("a backup without secrets has some: %v", err)
+	}
+	held := func(done verbs.Restored, err error) func(...string) {
+		r.must(err)
+		return func(want ...string) {
+			t.Helper()
+			r.hasRows(done.Instance.Name, 5)
+			if !slices.Equal(done.HeldFor, want) || done.Instance.Code != codes.Held {
+				t.Fatalf("%s has the code %s and is held for %v, want %v", done.Instance.Name, done.Instance.Code, done.HeldFor, want)
+			}
+		}
+	}
+	set := func(name string, s verbs.Secret) {
+		_, err := r.c.SetSecret(r.ctx, r.instance(name), s.Name, s.Value, nil)
+		r.must(err)
+	}
+	stillHeld := func(name, after string) {
+		t.Helper()
+		if len(r.instance(name).Spec.HeldFor) == 0 {
+			t.Fatalf("%s is no longer held after %s", name, after)
+		}
+	}
+
+	held(r.restore(r.ctx, named, verbs.RestoreTarget{Name: "named"}))("PASSWORD", "TOKEN")
+	set("named", token)
+	r.must(r.c.Start(r.ctx, r.instance("named")))
+	stillHeld("named", "one of two secrets and a start")
+	r.waitForCode("named", codes.Held)
+	if err := r.c.WaitReady(r.ctx, r.instance("named").ID, verbs.Ready{Pack: r.pack.String()}); codes.Of(err) != codes.Held {
+		t.Errorf("a wait for the held app ends with %v, want the code %s", err, codes.Held)
+	}
+	set("named", password)
+	r.waitForCode("named", codes.Ready)
+
+	held(r.restore(r.ctx, old, verbs.RestoreTarget{Name: "beside"}))("PASSWORD", "TOKEN") // as db has them
+	set("beside", password)
+	r.must(r.c.RemoveSecret(r.ctx, r.instance("beside"), "TOKEN"))
+	r.waitForCode("beside", codes.Ready)
+
+	r.remove("db")
+	held(r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{Name: "back"}))("PASSWORD", "TOKEN")
+	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "back", Secrets: []verbs.Secret{password, token}})
+	r.must(err)
+	r.waitForCode("back", codes.Ready)
+	r.hasRows("back", 5)
+
+	held(r.restore(r.ctx, old, verbs.RestoreTarget{}))(crdt.UnknownSecrets)
+	r.must(r.c.Restart(r.ctx, r.instance("db")))
+	stillHeld("db", "a restart without any secret")
+	set("db", token)
+	stillHeld("db", "one secret, which may not be the password")
+	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.waitForCode("db", codes.Ready)
+	r.hasRows("db", 5)
+}
+
+func TestRestoreIntoAnExistingInstance(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{})
+	file := r.backUp(false)
+	r.write("db", 7)
+
+	// The disk is whole, but the end of the file is missing.
+	if _, err := r.restore(r.ctx, file[:len(file)-1], verbs.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), "not a complete backup") {
+		t.Errorf("a truncated backup: %v", err)
+	}
+	r.hasRows("db", 7)
+
+	r.must(r.c.Stop(r.ctx, r.instance("db")))
+	done, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
+	r.must(err)
+	r.hasRows("db", 5)
+	kept, err := filepath.Glob(filepath.Join(filepath.Dir(r.volumesFile(done.Instance, done.Node)), "checkpoints", "before-*", "disk.raw"))
+	if err != nil || len(kept) != 1 || done.Instance.Code != codes.Stopped {
+		t.Fatalf("the instance is %s, with the checkpoints %v; want it stopped, with one of the replaced rows: %v", done.Instance.Code, kept, err)
+	}
+	f, err := os.Open(kept[0])
+	r.must(err)
+	defer f.Close()
+	if rows, err := io.ReadAll(io.LimitReader(f, 8)); err != nil || string(rows) != "rrrrrrr\x00" {
+		t.Errorf("the checkpoint has %q, want the seven replaced rows: %v", rows, err)
+	}
+}
+
+// atStep calls fault at a call's nth event. reached tells afterwards whether there were so many.
+func atStep(ctx context.Context, n int, fault func()) (_ context.Context, reached func() bool) {
+	var mu sync.Mutex
+	return progress.WithObserver(ctx, func(progress.Event) {
+			mu.Lock()
+			defer mu.Unlock()
+			if n--; n == 0 {
+				fault()
+			}
+		}), func() bool {
+			mu.Lock()
+			defer mu.Unlock()
+			return n <= 0
+		}
+}
+
+// Whatever happens at whichever step: success means that the data is there, the app never starts
+// empty, and a repetition finishes the work.
+func TestRestoreSurvivesAFaultAtEachStep(t *testing.T) {
+	testtier.NeedSlow(t)
+	t.Parallel()
+	faults := map[string]func(r *dataRig, name string, n int, cancel func()){
+		"the client ends": func(_ *dataRig, _ string, _ int, cancel func()) { cancel() },
+		"formd is killed": func(r *dataRig, _ string, _ int, _ func()) { r.killAll() },
+		"another pack is shipped": func(r *dataRig, name string, n int, _ func()) {
+			if i, err := r.find(name); err == nil {
+				_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.packWith("/data", strings.Repeat("x", n)), Instance: i.ID, Secrets: []verbs.Secret{password}})
+				r.must(err)
+			}
+		},
+	}
+	for what, fault := range faults {
+		for _, name := range []string{"db", "new", "clone"} {
+			// A clone differs from "new" only in its source, and each restart of formd takes nine seconds.
+			if !testtier.All() && (name == "clone" || what == "formd is killed") {
+				continue
+			}
+			t.Run(what+"/"+name, func(t *testing.T) {
+				r := newDataRig(t)
+				r.shipWithRows(verbs.Settings{}, password)
+				file := r.backUp(false)
+				restore := func(ctx context.Context) (err error) {
+					if to := (verbs.RestoreTarget{Name: name}); name == "clone" {
+						_, err = r.c.Clone(ctx, verbs.Ref{Name: "db"}, to, false)
+					} else {
+						_, err = r.restore(ctx, file, to)
+					}
+					return err
+				}
+				for n, more := 1, true; more; n++ {
+					before := 5
+					if name == "db" {
+						before = 7
+						r.write("db", before)
+					}
+					ctx, cancel := context.WithCancel(r.ctx)
+					ctx, reached := atStep(ctx, n, func() { fault(r, name, n, cancel) })
+					err := restore(ctx)
+					cancel()
+					more = reached()
+					t.Logf("step %d: %v", n, err)
+					if !more && n < 4 || err != nil && (!more || what == "another pack is shipped") {
+						t.Fatalf("step %d was reached: %v; the restore returned %v", n, more, err)
+					}
+					if what == "formd is killed" {
+						r.waitUntilBack()
+					}
+					if r.wantRows(name, 5, before); err != nil {
+						err = restore(r.ctx)
+					}
+					if name == "clone" && verbs.ExitCode(err) == api.ExitUsage { // the node has finished it
+						err = nil
+					}
+					r.must(err)
+					r.must(r.c.WaitReady(r.ctx, r.instance(name).ID, verbs.Ready{Pack: r.instance(name).Pack}))
+					if r.hasRows(name, 5); name != "db" {
+						r.remove(name)
+					}
+				}
+			})
+		}
+	}
+}

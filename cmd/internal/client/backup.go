@@ -1,0 +1,238 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+)
+
+// BackupRequest asks for a backup of one replica.
+type BackupRequest struct {
+	Instance  Ref
+	To        io.Writer
+	NoBase    bool // omit the pack's base
+	NoSecrets bool // record only the names of the secrets
+}
+
+// Backup describes a backup that was written.
+type Backup struct {
+	backup.Manifest
+	VolumeBytes int64 // before compression
+	// Complete is true if BackupRequest.To has the whole backup. It may be true beside an error
+	// from the clean-up on the node.
+	Complete bool
+}
+
+// Backup writes a replica's volumes, with the instance's pack, settings and secrets, encrypted to
+// the owner. The app keeps running.
+func (c *Client) Backup(ctx context.Context, r BackupRequest) (done Backup, err error) {
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		from, err := c.takeSnapshot(ctx, s, r.Instance, r.NoSecrets, "backup")
+		if err != nil {
+			return err
+		}
+		var opts []store.ExportOption
+		if r.NoBase {
+			opts = append(opts, store.WithoutBase())
+		}
+		step := progress.Start(ctx, KindBackup, "reading the volumes of "+from.inst.Name)
+		defer step.Done()
+		if err := c.readSnapshot(ctx, from, func(size int64, disk io.Reader) error {
+			done.Manifest, done.VolumeBytes = from.manifest, size
+			return backup.Write(r.To, from.inst.Owner, from.manifest, func(w io.Writer) error { return s.Export(ctx, from.pack, w, opts...) }, size, disk)
+		}); err != nil {
+			return err
+		}
+		done.Complete = true
+		return c.dropBackups(ctx, from.inst, from.replica, from.checkpoint)
+	})
+	return done, err
+}
+
+// snapshot is an instance at one moment: a checkpoint on its node, and what a backup says about it.
+type snapshot struct {
+	inst       api.Instance
+	replica    api.Replica
+	pack       cid.Cid
+	checkpoint string
+	manifest   backup.Manifest
+}
+
+func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecrets bool, verb string) (from snapshot, err error) {
+	i, h, err := c.Find(ctx, h)
+	if err != nil {
+		return from, err
+	}
+	if err := cmp.Or(c.RequireOwner(i), c.requireOwnersKey(verb), RequireOneReplica(i, h, verb)); err != nil {
+		return from, err
+	}
+	au, spec, err := c.loadSpec(ctx, i)
+	if err != nil {
+		return from, err
+	}
+	from.inst, from.manifest = i, describeSpec(spec, max(h.Slot, 0))
+	if from.pack, err = cid.Decode(spec.Pack); err != nil {
+		return from, err
+	}
+	root, err := c.EnsurePack(ctx, s, from.pack)
+	if err != nil {
+		return from, err
+	}
+	if len(root.Run.Volumes) == 0 {
+		return from, usererr.Errorf(api.ExitFailed, "%s has no volumes to back up", i.Name).
+			Hint("declare its data folders in the Formfile, for example: VOLUME /var/lib/postgresql").
+			Hint("to save its software: form pack export %s -o %s.car", i.Pack, i.Name)
+	}
+	if awaitsData(spec, i, from.manifest.Slot) {
+		return from, usererr.Errorf(api.ExitFailed, "%s has no data yet, because its restore has not finished", i.Name).Hint("form status %s", i.Name)
+	}
+	secrets, err := c.openSecrets(au.Secrets(i.ID))
+	if err != nil {
+		return from, err
+	}
+	for _, s := range secrets {
+		if !slices.Contains(from.manifest.Settings.SecretNames, s.Name) {
+			from.manifest.Settings.SecretNames = append(from.manifest.Settings.SecretNames, s.Name)
+		}
+		if !noSecrets {
+			from.manifest.Secrets = append(from.manifest.Secrets, backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value})
+		}
+	}
+	if from.replica, err = c.volumeReplica(ctx, i, from.manifest.Slot); err != nil {
+		return from, err
+	}
+	step := progress.Start(ctx, KindBackup, "saving the volumes of "+i.Name)
+	defer step.Done()
+	if err := c.dropBackups(ctx, i, from.replica, ""); err != nil { // left by failed backups
+		return from, err
+	}
+	// The checkpoint is kept, so that the next backup copies only the changes.
+	from.checkpoint = stampedName(backupPrefix, from.manifest.Made)
+	return from, c.RequestCheckpoint(ctx, i, from.replica, api.CheckpointRequest{Verb: api.CheckpointTake, Name: from.checkpoint, Why: "form " + verb})
+}
+
+// describeSpec returns the manifest of a backup, without the secrets that the instance has. It omits
+// the delegates: a file must not give back a right that the owner has revoked since.
+func describeSpec(s crdt.Spec, slot int) backup.Manifest {
+	labels := maps.Clone(s.Labels)
+	maps.DeleteFunc(labels, func(k, _ string) bool { return strings.HasPrefix(k, config.ReservedLabel) })
+	return backup.Manifest{
+		Name: s.Name, Slot: slot, Made: time.Now().UTC().Truncate(time.Second), Pack: s.Pack, Replicas: s.Replicas,
+		Env: Edits{Drop: volumesVariables}.ApplyTo(s.Env),
+		Settings: &backup.Settings{
+			Labels: labels, Region: s.Region, SSHKeys: s.SSHKeys, Operators: s.Operators, Voters: len(s.Voters), SecretNames: slices.Clone(s.HeldFor),
+		},
+	}
+}
+
+// readSnapshot calls use with the disk of a snapshot, which has size bytes.
+func (c *Client) readSnapshot(ctx context.Context, from snapshot, use func(size int64, disk io.Reader) error) error {
+	disk, err := c.Volumes(ctx, from.replica.Node, api.VolumesRequest{Instance: from.inst.ID, Slot: from.replica.Slot, Checkpoint: from.checkpoint})
+	if err == nil {
+		defer disk.Close() // read-only
+		stop := context.AfterFunc(ctx, func() { disk.Close() })
+		defer stop()
+		var reply api.VolumesReply
+		if err = cmp.Or(api.ReadHeader(disk, &reply), reply.Err()); err == nil {
+			err = use(reply.Size, disk)
+		}
+	}
+	switch {
+	case err == nil:
+		return nil
+	case ctx.Err() == nil && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)):
+		return usererr.Errorf(api.ExitFailed, "the connection to %s ended before the volumes of %s were read", c.NodeName(ctx, from.replica.Node), from.inst.Name).
+			Hint("run the same command again")
+	}
+	return errors.Join(err, ctx.Err())
+}
+
+// requireOwnersKey refuses a limited key before it signs anything. Hosts would refuse it later.
+func (c *Client) requireOwnersKey(verb string) error {
+	key, err := c.Key()
+	if err == nil && !c.cfg.ActsFor.IsZero() && c.cfg.ActsFor != stmt.KeyOf(key) {
+		return usererr.Errorf(api.ExitNotAllowed, "a %s needs the owner's own key, and this is a limited key", verb).
+			Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
+	}
+	return err
+}
+
+// loadSpec returns an instance's spec from the owner's statements. An older node's api.Instance
+// omits the keys that it does not know.
+func (c *Client) loadSpec(ctx context.Context, i api.Instance) (*crdt.Author, crdt.Spec, error) {
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return nil, crdt.Spec{}, err
+	}
+	spec, ok := FindSpec(au, i.ID)
+	if !ok {
+		err = fmt.Errorf("%s: %w", i.Name, crdt.ErrNotFound)
+	}
+	return au, spec, err
+}
+
+// backupPrefix starts the name of each checkpoint that a backup or clone creates.
+const backupPrefix = "backup-"
+
+// backupReadDelay is the longest time between creating a backup's checkpoint and reading it.
+const backupReadDelay = 10 * time.Second
+
+// volumeReplica returns the replica that has a slot's volumes. It may be stopped.
+func (c *Client) volumeReplica(ctx context.Context, i api.Instance, slot int) (api.Replica, error) {
+	at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot && holdsSlot(r) })
+	if at < 0 {
+		at = slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot })
+	}
+	switch {
+	case at < 0:
+		return api.Replica{}, usererr.Errorf(api.ExitNotFound, "no node runs %s/%d", i.Name, slot).Hint("form status %s", i.Name)
+	case i.Replicas[at].Live == "dead":
+		return i.Replicas[at], usererr.Errorf(api.ExitUnreachable, "the volumes of %s/%d are on node %s, which does not answer", i.Name, slot, c.NodeName(ctx, i.Replicas[at].Node)).
+			Hint("start that node again")
+	}
+	return i.Replicas[at], nil
+}
+
+func holdsSlot(r api.Replica) bool {
+	return r.Live != "dead" && r.Phase != string(crdt.ClaimFailed) && r.Phase != string(crdt.ClaimDraining)
+}
+
+// dropBackups deletes the checkpoints of earlier backups, except the one named keep ("" means the
+// latest). It also keeps very recent ones, which another backup may be about to read.
+func (c *Client) dropBackups(ctx context.Context, i api.Instance, r api.Replica, keep string) error {
+	list, err := c.checkpointsNamed(ctx, i, r, backupPrefix)
+	if err != nil {
+		return err
+	}
+	if keep == "" {
+		for _, d := range list {
+			keep = max(keep, d.Name) // the names sort by time
+		}
+	}
+	for _, d := range list {
+		if d.Name == keep || d.Since != nil && time.Since(*d.Since) < backupReadDelay {
+			continue
+		}
+		if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,152 @@
+package client
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+)
+
+// VolumeReplicas returns the replicas that h names: one or all of one of the caller's instances. If
+// stopped is true and none runs, it returns the stopped ones, which have volumes too.
+func (c *Client) VolumeReplicas(i api.Instance, h Ref, stopped bool) ([]api.Replica, error) {
+	if err := c.RequireOwner(i); err != nil {
+		return nil, err
+	}
+	slots, err := ReachableReplicas(i, h)
+	if err != nil && stopped {
+		slots = slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool {
+			return r.Phase != string(crdt.ClaimStopped) || r.Live == "dead" || h.Slot >= 0 && r.Slot != h.Slot
+		})
+	}
+	if len(slots) == 0 {
+		return nil, err
+	}
+	return slots, nil
+}
+
+// CreateCheckpoint saves the volumes of replicas under a name. The app keeps running.
+func (c *Client) CreateCheckpoint(ctx context.Context, i api.Instance, replicas []api.Replica, name string) error {
+	for _, r := range replicas {
+		if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form checkpoint create"}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// DeleteCheckpoint deletes a checkpoint of each replica that has it. It fails if none has it.
+func (c *Client) DeleteCheckpoint(ctx context.Context, i api.Instance, replicas []api.Replica, name string) error {
+	_, err := c.requestCheckpoints(ctx, i, replicas, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: name})
+	return err
+}
+
+// RestoreCheckpoint restarts each replica that has a checkpoint with that content, and waits until
+// the instance is ready. restored is true once the nodes carry the restore out, also with an error.
+func (c *Client) RestoreCheckpoint(ctx context.Context, i api.Instance, replicas []api.Replica, name string) (restored bool, err error) {
+	signCtx, cancel := uninterruptible(ctx)
+	defer cancel()
+	done, err := c.requestCheckpoints(signCtx, i, replicas, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: name})
+	if err == nil {
+		err = c.Change(signCtx, i, func(s *crdt.Spec) { s.Restart++ })
+	}
+	if err != nil && len(done) > 0 {
+		// Cancel the request, or a later restart would bring back the old data unexpectedly.
+		_, undone := c.requestCheckpoints(signCtx, i, done, api.CheckpointRequest{Verb: api.CheckpointReturn})
+		err = errors.Join(err, undone)
+	}
+	if err != nil {
+		return false, err
+	}
+	if err = c.WaitReady(ctx, i.ID, Ready{Pack: i.Pack, All: true}); noteRestoreContinues(ctx, i, err) {
+		return false, err
+	}
+	for _, r := range done {
+		progress.Note(ctx, KindRestore, "the previous volumes of %s/%d are saved as a checkpoint: form checkpoint ls %s", i.Name, r.Slot, i.Name)
+	}
+	return true, err
+}
+
+// RequestCheckpoint sends req to a replica's node.
+func (c *Client) RequestCheckpoint(ctx context.Context, i api.Instance, r api.Replica, req api.CheckpointRequest) error {
+	node, err := c.APIWith(ctx, r.Node, plan.FeatureCheckpoints)
+	if err == nil {
+		req.Slot = r.Slot
+		err = node.Checkpoint(ctx, i.ID, req)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case r.Live == "dead" && (ExitCode(err) == api.ExitTimeout || ExitCode(err) == api.ExitUnreachable):
+		return c.ExplainSilentNode(ctx, i, r, err)
+	case codes.Of(err) == codes.VMEnded:
+		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped while its volumes were being copied", i.Name, r.Slot).
+			Hint("run the command again; to see why the VM stopped: form events %s", i.Name)
+	case errors.Is(err, ErrOutdated):
+		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", c.NodeName(ctx, r.Node)).Hint("upgrade formd on that node")
+	case ExitCode(err) == api.ExitNotAllowed:
+		return err // the node's hint says which key may do this
+	}
+	return usererr.Errorf(ExitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, c.NodeName(ctx, r.Node), err).
+		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
+}
+
+// requestCheckpoints sends req for each replica, and returns the replicas that have the checkpoint.
+// It fails if none has it.
+func (c *Client) requestCheckpoints(ctx context.Context, i api.Instance, slots []api.Replica, req api.CheckpointRequest) (done []api.Replica, err error) {
+	var missing error
+	for _, r := range slots {
+		switch err := c.RequestCheckpoint(ctx, i, r, req); {
+		case err == nil:
+			done = append(done, r)
+		case ExitCode(err) == api.ExitNotFound:
+			missing = err
+		default:
+			return done, err
+		}
+	}
+	if len(done) == 0 {
+		return nil, usererr.Errorf(api.ExitNotFound, "%w", missing).Hint("to list the checkpoints: form checkpoint ls %s", i.Name)
+	}
+	return done, nil
+}
+
+// checkpointsNamed lists the checkpoints of a replica whose names start with prefix.
+func (c *Client) checkpointsNamed(ctx context.Context, i api.Instance, r api.Replica, prefix string) ([]api.Disk, error) {
+	list, err := c.DisksOn(ctx, r.Node, i.ID)
+	return slices.DeleteFunc(list, func(d api.Disk) bool {
+		return d.State != api.DiskCheckpoint || d.Slot != r.Slot || !strings.HasPrefix(d.Name, prefix)
+	}), err
+}
+
+// stampedName returns a name that sorts by time. Its random end separates two of the same second.
+func stampedName(prefix string, at time.Time) string {
+	return prefix + at.UTC().Format("20060102-150405") + "-" + strings.ToLower(rand.Text()[:4])
+}
+
+// signTimeout limits the time between asking a node to switch volumes and signing the change that
+// makes it do so. An interrupt does not cancel these two steps.
+const signTimeout = time.Minute
+
+func uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), signTimeout)
+}
+
+// noteRestoreContinues reports whether err only ended the caller's wait. If so, it tells the user
+// that the nodes will finish the restore.
+func noteRestoreContinues(ctx context.Context, i api.Instance, err error) bool {
+	if err == nil || ctx.Err() == nil && ExitCode(err) != api.ExitUnreachable {
+		return false
+	}
+	progress.Note(ctx, KindRestore, "the restore continues without form: form status %s", i.Name)
+	return true
+}

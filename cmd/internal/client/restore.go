@@ -1,0 +1,498 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// A restore, a clone and the return of a deleted instance are one operation:
+//
+//  1. A new instance is created with a spec that says "waits for its data".
+//  2. The replica's node gets the data. This changes nothing yet.
+//  3. The owner signs the restore's ID into the spec, unless step 1 did. From here on the node needs
+//     nobody: it stops the VM, swaps the volumes, and starts the app.
+//  4. The node confirms the ID, and the client takes it out of the spec.
+//
+// restore_older.go has the steps for nodes that cannot do this.
+
+// The kinds of the events of backups and restores.
+const (
+	KindBackup  progress.Kind = "backup"
+	KindRestore progress.Kind = "restore"
+	KindHeld    progress.Kind = "held" // an app does not start until its secrets are set
+)
+
+// Restored is the result of a restore whose data is in the replica's volumes.
+type Restored struct {
+	Instance api.Instance
+	Node     stmt.Key  // has the volumes
+	Made     time.Time // of the data; zero for a deleted instance
+	HeldFor  []string  // as in crdt.Spec; the app runs only if it is empty
+}
+
+// Restore is PlanRestore and ApplyRestore.
+func (c *Client) Restore(ctx context.Context, b *backup.File, to RestoreTarget) (Restored, error) {
+	p, err := c.PlanRestore(ctx, b, to)
+	if err != nil {
+		return Restored{}, err
+	}
+	return c.ApplyRestore(ctx, p)
+}
+
+// ApplyRestore carries out a plan, once. It succeeds only if the replica has the data on the node
+// that runs it, and its app is ready, held or stopped. After an error, repeat the whole restore.
+func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restored, err error) {
+	job := &restoreJob{Client: c, plan: p, inst: p.Instance, entry: crdt.Restore{ID: stampedName("", time.Now()), Command: p.command()}}
+	if p.deleted != nil {
+		job.entry.ID = p.deleted.ID
+	}
+	if !p.Replaces {
+		if err := job.prepareInstance(ctx); err != nil {
+			return done, err
+		}
+	}
+	if err := job.awaitHost(ctx); err != nil {
+		return done, err
+	}
+	carriesOut, err := c.carryOutRestores(ctx, job.host.Node)
+	if err != nil {
+		return done, err
+	}
+	if carriesOut && p.files == nil {
+		err = job.restoreOnNode(ctx)
+	} else {
+		err = job.restoreStepByStep(ctx)
+	}
+	if err != nil {
+		return done, err
+	}
+	return job.report(ctx)
+}
+
+// restoreJob is one run of ApplyRestore.
+type restoreJob struct {
+	*Client
+	plan  *RestorePlan
+	entry crdt.Restore
+	inst  api.Instance // as last read
+	host  api.Replica  // gets the data
+	held  []string     // Spec.HeldFor, as last signed
+}
+
+// command returns RestoreTarget.Command as it fits into a spec.
+func (p *RestorePlan) command() string {
+	if c := p.target.Command; c != "" && len(c) <= crdt.MaxRestoreCommand && utf8.ValidString(c) {
+		return c
+	}
+	return "the same command"
+}
+
+// pendingRestore returns the restore that a spec names for a slot, in either form, or the zero value.
+func pendingRestore(s crdt.Spec, slot int) crdt.Restore {
+	if waitsByVariables(s) {
+		return crdt.Restore{ID: s.Env[guest.VolumesSource], Command: s.Env[guest.VolumesCommand]}
+	}
+	return s.Restores[slot]
+}
+
+// awaitsData reports whether a replica belongs to an unfinished restore, and has never run its app.
+func awaitsData(s crdt.Spec, i api.Instance, slot int) bool {
+	return waitsByVariables(s) || s.Restores[slot].ID != "" && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Slot == slot && (r.Ready || r.StartedAt != nil || r.Phase == string(crdt.ClaimStopped))
+	})
+}
+
+// carryOutRestores reports whether a node has plan.FeatureRestores. The zero key stands for all live
+// nodes.
+func (c *Client) carryOutRestores(ctx context.Context, node stmt.Key) (bool, error) {
+	nodes, err := c.API().Nodes(ctx)
+	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Key != node && (!node.IsZero() || n.Live == "dead") })
+	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureRestores) }), err
+}
+
+// prepareInstance creates the instance, or completes one that an interrupted restore has left. Its
+// app cannot start before it has the data.
+func (j *restoreJob) prepareInstance(ctx context.Context) error {
+	p, only := j.plan, stmt.Key{}
+	if p.deleted != nil {
+		only = p.deleted.node
+	}
+	inSpec, err := j.carryOutRestores(ctx, only)
+	if err != nil {
+		return err
+	}
+	mark := func(s *crdt.Spec) {
+		if inSpec && p.files == nil && s.Env[guest.VolumesVariable] == "" {
+			j.nameRestore(s)
+			s.Labels = Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
+		} else {
+			delete(s.Restores, p.Slot)
+			s.Env = j.waitingVariables().ApplyTo(s.Env)
+		}
+	}
+	if j.inst.ID != "" {
+		return j.resumeInstance(ctx, mark)
+	}
+	saved := cmp.Or(p.Source.Settings, &backup.Settings{})
+	spec := crdt.Spec{
+		Name: p.Name, Phase: crdt.PhaseRunning, Replicas: max(p.Source.Replicas, 1), Env: p.Source.Env,
+		Labels: saved.Labels, Region: saved.Region, Operators: saved.Operators, HeldFor: p.HeldFor,
+	}
+	r := ShipRequest{Spec: &spec, Secrets: p.secrets, Settings: Settings{
+		Env: p.target.Env, Labels: p.target.Labels, Region: p.target.Region, SSHKeys: saved.SSHKeys, Voters: Voters{Count: saved.Voters},
+	}}
+	if p.deleted != nil {
+		r.Nodes = []stmt.Key{only}
+	}
+	if r.Pack, err = cid.Decode(p.Source.Pack); err != nil {
+		return err
+	}
+	return j.WithStore(ctx, func(s *store.Store) error {
+		root, err := j.EnsurePack(ctx, s, r.Pack)
+		if err != nil {
+			return err
+		}
+		SetSpecPack(&spec, r.Pack, root)
+		mark(&spec)
+		shipped, err := j.Ship(ctx, r)
+		if errors.Is(err, ErrNameTaken) {
+			return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime; nothing was restored", p.Name).Hint("run the same command again")
+		}
+		if j.inst = (api.Instance{ID: shipped.ID, Name: p.Name}); err == nil {
+			progress.Note(ctx, KindRestore, "%s starts its app once its volumes are restored; if this command is interrupted, run it again", p.Name)
+		}
+		return err
+	})
+}
+
+// resumeInstance gives a waiting instance the secrets that it lacks and the settings of this restore.
+func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) error {
+	w, err := j.newSecretWriter(ctx, j.inst)
+	if err != nil {
+		return err
+	}
+	have, to := w.author.Secrets(j.inst.ID), j.plan.target
+	hasBundle := slices.ContainsFunc(have, func(s crdt.Secret) bool { return storerun.IsVariablesSecret(s.Name) })
+	raws, err := w.sealAll(slices.DeleteFunc(slices.Clone(j.plan.secrets), func(s Secret) bool {
+		given := slices.ContainsFunc(to.Secrets, func(o Secret) bool { return o.Name == s.Name })
+		return !given && (hasBundle && storerun.IsVariablesSecret(s.Name) || slices.ContainsFunc(have, func(o crdt.Secret) bool { return o.Name == s.Name }))
+	}))
+	if err == nil {
+		err = w.submit(ctx, raws)
+	}
+	if err != nil {
+		return err
+	}
+	return j.changeWithSecrets(ctx, j.inst, func(s *crdt.Spec, have []crdt.Secret) {
+		Settings{Env: to.Env, Labels: to.Labels, Region: to.Region, KeepSSHKeys: true}.change(s)
+		s.HeldFor = stillMissing(j.plan.HeldFor, have, nil)
+		mark(s)
+	})
+}
+
+func (j *restoreJob) nameRestore(s *crdt.Spec) {
+	if s.Restores == nil {
+		s.Restores = map[int]crdt.Restore{}
+	}
+	s.Restores[j.plan.Slot] = j.entry
+}
+
+// follow waits for goal, reports the instance's state, and gives its secrets to nodes that lack them.
+func (j *restoreJob) follow(ctx context.Context, goal Goal) error {
+	report := j.NewReporter(ctx, "waiting")
+	defer report.Done()
+	_, err := j.Wait(ctx, j.inst.ID, func(w *Waiting, i api.Instance) (bool, error) {
+		j.inst = i
+		if done, err := goal(w, i); done || err != nil {
+			return done, err
+		}
+		report.Report(ctx, i)
+		_, err := j.ResyncSecrets(ctx, i)
+		return false, err
+	})
+	return err
+}
+
+// awaitHost waits until the replica has a VM on some node, because a node accepts data only for a VM.
+func (j *restoreJob) awaitHost(ctx context.Context) error {
+	return j.follow(ctx, func(w *Waiting, i api.Instance) (bool, error) {
+		r, err := j.volumeReplica(ctx, i, j.plan.Slot)
+		j.host = r
+		defined := r.Ready || r.Code == codes.AwaitsData || r.Code == codes.Held || r.Phase == string(crdt.ClaimStopped) ||
+			j.plan.Replaces && (r.StartedAt != nil || r.Phase == string(crdt.ClaimUnhealthy))
+		e, _ := errors.AsType[*usererr.Error](err)
+		switch {
+		case err == nil && defined && holdsSlot(r):
+			return true, nil
+		case err == nil && w.HasFailed(i), r.Node.IsZero() && i.Status == api.StatusFailure:
+			return false, usererr.Errorf(api.ExitFailed, "%s; nothing was restored", StatusText(i)).Hint("to see why: form manage explain %s", i.Name).
+				Hint("to let a new instance run on other nodes, run the command again with --label KEY- or --region ''")
+		case err == nil || i.Status == api.StatusPending:
+			return false, nil
+		case r.Live == "dead" && e != nil:
+			return false, e.Hint("if the node is lost for good, give up its volumes and then restore again: form node forget %s", r.Node)
+		}
+		return false, err
+	})
+}
+
+// restoreOnNode does steps 2 to 4, and waits for the app.
+func (j *restoreJob) restoreOnNode(ctx context.Context) error {
+	var err error
+	if j.plan.deleted == nil {
+		err = j.upload(ctx, api.VolumesRequest{Checkpoint: j.entry.ID, Restore: true})
+	}
+	if err != nil {
+		return j.explainUnchanged(ctx, err)
+	}
+	signCtx, cancel := uninterruptible(ctx)
+	defer cancel()
+	if from := j.plan.deleted; from != nil {
+		if err := j.RequestCheckpoint(signCtx, j.inst, j.host, api.CheckpointRequest{Verb: api.CheckpointInherit, Name: from.ID}); err != nil {
+			return err
+		}
+	}
+	if err := j.sign(signCtx, func(s *crdt.Spec) {
+		j.nameRestore(s)
+		s.Env = Edits{Drop: volumesVariables}.ApplyTo(s.Env)
+	}); err != nil {
+		return err
+	}
+	if err = j.awaitData(ctx); err == nil {
+		err = j.sign(ctx, j.finishRestore)
+	}
+	if err == nil {
+		err = j.awaitApp(ctx)
+	}
+	if err != nil {
+		noteRestoreContinues(ctx, j.inst, err)
+		return err
+	}
+	if has, err := j.hostHasData(ctx); err != nil || has {
+		return err
+	}
+	return j.overtakenError()
+}
+
+// sign changes the spec. It tries again if another device has just begun a new epoch of the spec.
+func (j *restoreJob) sign(ctx context.Context, mutate func(*crdt.Spec)) (err error) {
+	for range maxReplans {
+		err = j.Change(ctx, j.inst, func(s *crdt.Spec) {
+			mutate(s)
+			j.held = s.HeldFor
+		})
+		if err == nil || ExitCode(err) != api.ExitFailed || ctx.Err() != nil {
+			break
+		}
+	}
+	if err != nil {
+		return usererr.Errorf(ExitCode(err), "sign the restore of %s: %w", j.inst.Name, err).Hint("run the same command again")
+	}
+	return nil
+}
+
+func (j *restoreJob) finishRestore(s *crdt.Spec) {
+	if s.Restores[j.plan.Slot].ID == j.entry.ID {
+		delete(s.Restores, j.plan.Slot)
+	}
+	if j.plan.deleted != nil {
+		s.Operators = nil // the volumes keep the replica on that node
+	}
+	dropRestoresLabel(s)
+}
+
+// confirmPause is the time between two questions to the node. A stopped replica's claim does not
+// change when its volumes do.
+const confirmPause = 500 * time.Millisecond
+
+// awaitData waits until the node confirms the restore, and its claim keeps the replica there.
+func (j *restoreJob) awaitData(ctx context.Context) error {
+	var checked uint64 // the generation whose spec was last seen to name the restore
+	return j.follow(ctx, func(w *Waiting, i api.Instance) (bool, error) {
+		r, err := j.hostReplica(ctx, i)
+		if err != nil {
+			return false, err
+		}
+		w.checkAgainAt(time.Now().Add(confirmPause))
+		has, err := j.hostHasData(ctx)
+		switch {
+		case err != nil && ExitCode(err) != api.ExitUnreachable && ExitCode(err) != api.ExitFailed:
+			return false, err // otherwise formd may be restarting
+		case has:
+			return r.Phase != string(crdt.ClaimClaimed) && r.Phase != string(crdt.ClaimFetching), nil
+		case w.HasFailed(i) && w.Passed(w.Begun, restartGrace): // the app may have been failing before
+			return false, usererr.Errorf(api.ExitFailed, "%s; its node keeps trying to restore it", StatusText(i)).Hint("to see why: form events %s", i.Name)
+		case checked == i.Generation:
+			return false, nil
+		}
+		_, spec, err := j.loadSpec(ctx, i)
+		if checked = i.Generation; err == nil && spec.Restores[j.plan.Slot].ID != j.entry.ID {
+			err = j.overtakenError()
+		}
+		return false, err
+	})
+}
+
+func (j *restoreJob) overtakenError() error {
+	return usererr.Errorf(api.ExitFailed, "another command has changed or restored %s in the meantime, so it may not have this data", j.inst.Name).
+		Hint("check it, and run the same command again: form events %s", j.inst.Name)
+}
+
+func (j *restoreJob) hostHasData(ctx context.Context) (bool, error) {
+	list, err := j.DisksOn(ctx, j.host.Node, j.inst.ID)
+	return slices.ContainsFunc(list, func(d api.Disk) bool { return d.Slot == j.plan.Slot && d.Restored == j.entry.ID }), err
+}
+
+// hostReplica fails unless the node that got the data still has the replica.
+func (j *restoreJob) hostReplica(ctx context.Context, i api.Instance) (api.Replica, error) {
+	r, err := j.volumeReplica(ctx, i, j.plan.Slot)
+	if r.Node != j.host.Node || r.Live != "dead" && !holdsSlot(r) {
+		return r, usererr.Errorf(api.ExitFailed, "%s/%d has left node %s, which got its data, so it is not restored", i.Name, j.plan.Slot, j.NodeName(ctx, j.host.Node)).
+			Hint("to see why: form events %s", i.Name).Hint("then run the same command again")
+	}
+	return r, err
+}
+
+// awaitApp waits until the replica is ready, held or stopped under the latest spec, whatever its pack.
+func (j *restoreJob) awaitApp(ctx context.Context) error {
+	return j.follow(ctx, func(w *Waiting, i api.Instance) (bool, error) {
+		r, err := j.hostReplica(ctx, i)
+		if err != nil {
+			return false, err
+		}
+		if r.Phase == string(crdt.ClaimUnhealthy) { // the other replicas do not count
+			i.Status = api.StatusFailure
+		}
+		isHeld := r.Code == codes.Held || r.Code == codes.AwaitsData && len(j.held) > 0 // the latter from an older node
+		switch {
+		case i.Desired.Phase == string(crdt.PhaseStopped) && r.Phase == string(crdt.ClaimStopped), isHeld && r.Generation >= i.Generation:
+			return true, nil
+		case r.Ready && i.Status == api.StatusSuccess:
+			j.held = nil // another command may have ended the hold
+			return true, nil
+		case w.HasFailed(i):
+			return false, usererr.Errorf(api.ExitFailed, "the volumes of %s are restored, but it is not ready: %w", i.Name, ReleaseFailure(cmp.Or(i.Reason, r.Reason))).
+				Hint("to see its output: form logs %s", i.Name).Hint("to see why: form manage explain %s", i.Name)
+		}
+		return false, nil
+	})
+}
+
+// report checks that no other command has made the restore useless, and tells its outcome.
+func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
+	p, i := j.plan, j.inst
+	if p.Instance.ID == "" { // two commands that create the same name at once both succeed
+		if _, err := j.FindWhole(ctx, Ref{Text: p.Name, Name: p.Name, Slot: -1}); err != nil {
+			return done, usererr.Errorf(api.ExitFailed, "%s has the data, but: %w", i.ID, err).Hint("delete the other instance by its ID, with form rm")
+		}
+	}
+	if planned := cmp.Or(p.Instance.Pack, p.Source.Pack); i.Pack != planned {
+		if err := j.WithStore(ctx, func(s *store.Store) error { return j.checkVolumesMatch(ctx, s, i, p.Source.Pack) }); err != nil {
+			return done, err
+		}
+	}
+	if p.Replaces {
+		progress.Note(ctx, KindRestore, "the previous volumes are saved as a checkpoint: form checkpoint ls %s", i.Name)
+	}
+	if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) {
+		progress.Warn(ctx, KindShortage, "%s: %s", i.Name, i.Reason)
+	}
+	warnHeld(ctx, i.Name, j.held)
+	return Restored{Instance: i, Node: j.host.Node, Made: p.Source.Made, HeldFor: j.held}, nil
+}
+
+// upload sends the disk to the replica's node.
+func (j *restoreJob) upload(ctx context.Context, req api.VolumesRequest) error {
+	step := progress.Start(ctx, KindRestore, fmt.Sprintf("writing the volumes of %s/%d", j.inst.Name, j.plan.Slot))
+	defer step.Done()
+	req.Instance, req.Slot = j.inst.ID, j.plan.Slot
+	to, err := j.Volumes(ctx, j.host.Node, req)
+	if err != nil {
+		return err
+	}
+	defer to.Close() // the node's reply confirms the upload
+	stop := context.AfterFunc(ctx, func() { to.Close() })
+	defer stop()
+	sent := make(chan error, 1)
+	go func() {
+		// The node acts as soon as it has the whole disk. So its last byte waits until the source has
+		// proved complete.
+		all := &lastByteKeeper{to: to}
+		err := j.plan.writeDisk(all)
+		if err == nil {
+			_, all.err = to.Write(all.last)
+		}
+		if w, ok := to.(interface{ CloseWrite() error }); ok && err == nil && all.err == nil {
+			all.err = w.CloseWrite()
+		}
+		if all.err != nil {
+			err = nil // the node's reply has the reason
+		} else if err != nil {
+			to.Close() // the node must not wait for the rest
+		}
+		sent <- err
+	}()
+	var reply api.VolumesReply
+	if err = api.ReadHeader(to, &reply); err == nil { // the node may reply before everything is sent
+		err = reply.Err()
+	}
+	if err != nil {
+		to.Close()
+	}
+	err = cmp.Or(<-sent, err)
+	if errors.Is(err, io.EOF) && !errors.Is(err, backup.ErrDamaged) {
+		return errors.New("the connection to a node ended during the transfer")
+	}
+	return err
+}
+
+// lastByteKeeper passes on all but the last byte that was written.
+type lastByteKeeper struct {
+	to   io.Writer
+	last []byte
+	err  error // of to
+}
+
+func (k *lastByteKeeper) Write(p []byte) (int, error) {
+	if len(p) == 0 {
+		return 0, nil
+	}
+	all := append(k.last, p...)
+	if _, k.err = k.to.Write(all[:len(all)-1]); k.err != nil {
+		return 0, k.err
+	}
+	k.last = append(all[:0], p[len(p)-1])
+	return len(p), nil
+}
+
+func (j *restoreJob) explainUnchanged(ctx context.Context, err error) error {
+	name := j.inst.Name
+	if ctx.Err() != nil {
+		return fmt.Errorf("the restore of %s was not finished: %w", name, ctx.Err())
+	}
+	e := usererr.Errorf(ExitCode(err), "the volumes of %s are unchanged: %w", name, err)
+	if e.Code == api.ExitNotFound { // the node has no VM for the replica yet
+		return e.Hint("run the command again once the replica has started; to see what it waits for: form manage explain %s", name)
+	}
+	return e.Hint("run the same command again; to check their sizes first: form manage disk ls %s", name)
+}

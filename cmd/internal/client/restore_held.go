@@ -1,0 +1,93 @@
+package client
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// A restored app that lacks secrets is held: it may open its data to everybody if it starts without
+// its password. See crdt.Spec.HeldFor.
+
+// stillMissing returns held, or nil once each of its secrets is in have or is decided by given.
+// Unknown secrets count as complete as soon as there is any, so pass have only if the owner says so.
+func stillMissing(held []string, have []crdt.Secret, given []Secret) []string {
+	var names []string
+	for _, s := range have {
+		names = append(names, s.Name)
+	}
+	for _, s := range given {
+		names = append(names, s.Name)
+	}
+	for _, name := range held {
+		if !slices.ContainsFunc(names, func(n string) bool {
+			return n == name || name == crdt.UnknownSecrets || storerun.IsVariablesSecret(name) && storerun.IsVariablesSecret(n)
+		}) {
+			return held
+		}
+	}
+	return nil
+}
+
+// updateHold lets the app start if its secrets are complete; see stillMissing.
+func updateHold(s *crdt.Spec, have []crdt.Secret, given []Secret) {
+	if len(s.HeldFor) == 0 {
+		return
+	}
+	if s.HeldFor = stillMissing(s.HeldFor, have, given); len(s.HeldFor) == 0 && !waitsByVariables(*s) {
+		s.Env = Edits{Drop: volumesVariables}.ApplyTo(s.Env)
+	}
+	dropRestoresLabel(s)
+}
+
+func dropRestoresLabel(s *crdt.Spec) {
+	if len(s.HeldFor) == 0 && len(s.Restores) == 0 {
+		s.Labels = Edits{Drop: []string{plan.RestoresLabel}}.ApplyTo(s.Labels)
+	}
+}
+
+// afterSecretChange updates the hold of an instance whose secret was set, or is not wanted. One
+// secret does not end a hold for unknown ones.
+func (p *secretWriter) afterSecretChange(ctx context.Context, unwanted string) error {
+	spec, _ := FindSpec(p.author, p.inst.ID)
+	if len(spec.HeldFor) == 0 {
+		return nil
+	}
+	var missing []string
+	err := p.conn.changeWithSecrets(ctx, p.inst, func(s *crdt.Spec, have []crdt.Secret) {
+		if !slices.Contains(s.HeldFor, crdt.UnknownSecrets) {
+			updateHold(s, have, []Secret{{Name: unwanted}})
+			s.HeldFor = MissingFrom(s.HeldFor, []string{unwanted})
+		}
+		missing = namesNotIn(s.HeldFor, have)
+	})
+	if err == nil && len(missing) == 0 {
+		progress.Note(ctx, KindHeld, "%s has all its secrets now, so its app starts", p.inst.Name)
+	}
+	warnHeld(ctx, p.inst.Name, missing)
+	return err
+}
+
+func namesNotIn(names []string, have []crdt.Secret) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return slices.ContainsFunc(have, func(s crdt.Secret) bool { return s.Name == name })
+	})
+}
+
+func warnHeld(ctx context.Context, name string, missing []string) {
+	switch {
+	case slices.Contains(missing, crdt.UnknownSecrets):
+		progress.Warn(ctx, KindHeld, "the app of %s is held, because its backup is too old to name the secrets that it needs\n"+
+			"hint: for a compose service: form up\nhint: otherwise set each secret (add --env for a variable): form secret set %[1]s KEY\n"+
+			"hint: once all are set, or if it needs none: form manage start %[1]s", name)
+	case len(missing) > 0:
+		progress.Warn(ctx, KindHeld, "the app of %s is held until these secrets are set: %s\n"+
+			"hint: for a compose service: form up\nhint: otherwise set each (add --env for a variable): form secret set %[1]s %[3]s\n"+
+			"hint: if it no longer needs one: form secret rm %[1]s %[3]s", name, strings.Join(storerun.DescribeSecrets(missing), ", "), missing[0])
+	}
+}

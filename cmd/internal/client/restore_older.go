@@ -1,0 +1,139 @@
+package client
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+// The client leads a restore step by step if the node is too old to carry it out, or if the backup
+// has files that a guest must unpack. A new instance then waits for its data by three variables of
+// its environment, which every version of formd obeys.
+
+var volumesVariables = []string{guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource}
+
+func (j *restoreJob) waitingVariables() Edits {
+	e := Edits{Set: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: j.entry.Command}, Drop: volumesVariables}
+	if j.plan.deleted != nil {
+		e.Set[guest.VolumesSource] = j.entry.ID
+	}
+	return e
+}
+
+func waitsByVariables(s crdt.Spec) bool {
+	return s.Env[guest.VolumesVariable] == guest.VolumesAwaited && s.Env[guest.VolumesCommand] != ""
+}
+
+// restoredPrefix starts the name of each checkpoint that is made from a backup.
+const restoredPrefix = "restored-"
+
+// restoreStepByStep gives the node the data for the replica's next start, and signs a restart.
+func (j *restoreJob) restoreStepByStep(ctx context.Context) (err error) {
+	var next, drop api.CheckpointRequest
+	switch p := j.plan; {
+	case p.deleted != nil:
+		next = api.CheckpointRequest{Verb: api.CheckpointInherit, Name: p.deleted.ID}
+	case p.files != nil:
+		err = j.sendFiles(ctx)
+	default:
+		name := restoredPrefix + j.entry.ID
+		next, drop = api.CheckpointRequest{Verb: api.CheckpointReturn, Name: name}, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: name}
+		if err = j.dropRestored(ctx); err == nil {
+			err = j.upload(ctx, api.VolumesRequest{Checkpoint: name, Receive: true, Why: "form restore"})
+		}
+	}
+	if err == nil && !j.plan.Replaces {
+		err = j.checkStillPending(ctx)
+	}
+	if err = cmp.Or(err, ctx.Err()); err != nil {
+		return j.explainUnchanged(ctx, err)
+	}
+	request := func(ctx context.Context, r api.CheckpointRequest) error {
+		if r.Verb == "" {
+			return nil
+		}
+		return j.RequestCheckpoint(ctx, j.inst, j.host, r)
+	}
+	signCtx, cancel := uninterruptible(ctx)
+	defer cancel()
+	if err := request(signCtx, next); err != nil {
+		return j.explainUnchanged(signCtx, errors.Join(err, request(signCtx, drop)))
+	}
+	if err := j.sign(signCtx, func(s *crdt.Spec) {
+		s.Restart++
+		j.finishRestore(s)
+		ended := volumesVariables
+		if len(s.HeldFor) > 0 {
+			ended = ended[1:] // an older node holds the app only by the first
+		}
+		s.Env = Edits{Drop: ended}.ApplyTo(s.Env)
+	}); err != nil {
+		return err
+	}
+	if err := j.awaitApp(ctx); err != nil {
+		noteRestoreContinues(ctx, j.inst, err)
+		return err
+	}
+	if j.inst.Desired.Phase == string(crdt.PhaseStopped) {
+		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its node restores it only at a start", j.inst.Name).
+			Hint("start it, and run the same command again: form manage start %s", j.inst.Name)
+	}
+	return request(ctx, drop) // its data is in the volumes now
+}
+
+// checkStillPending fails if another command has filled the volumes since the plan was made.
+func (j *restoreJob) checkStillPending(ctx context.Context) error {
+	_, spec, err := j.loadSpec(ctx, j.inst)
+	if err == nil && pendingRestore(spec, j.plan.Slot) == (crdt.Restore{}) {
+		return fmt.Errorf("another command has restored %s in the meantime", j.inst.Name)
+	}
+	return err
+}
+
+// dropRestored deletes the checkpoints that interrupted restores left behind.
+func (j *restoreJob) dropRestored(ctx context.Context) error {
+	list, err := j.checkpointsNamed(ctx, j.inst, j.host, restoredPrefix)
+	for _, d := range list {
+		if d.Since != nil && time.Since(*d.Since) >= signTimeout {
+			// The node refuses if another restore is about to use the checkpoint, which is fine.
+			_ = j.RequestCheckpoint(ctx, j.inst, j.host, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name})
+		}
+	}
+	return cmp.Or(err, ctx.Err())
+}
+
+// sendFiles sends the files of a version 1 backup to the guest. They replace the current files at
+// its next start.
+func (j *restoreJob) sendFiles(ctx context.Context) error {
+	in, out := io.Pipe()
+	sent := make(chan error, 1)
+	go func() {
+		buffered := bufio.NewWriterSize(out, 64<<10) // batches headers and small files
+		err := j.plan.files.Volumes(buffered)
+		if err == nil {
+			err = buffered.Flush()
+		}
+		out.CloseWithError(err)
+		sent <- err
+	}()
+	h := Ref{Text: j.inst.Name, Name: j.inst.Name, Slot: j.plan.Slot}
+	err := j.RunInGuest(ctx, j.inst, h, guest.ExecRequest{Argv: guest.WriteVolumesCommand()}, in, io.Discard)
+	in.CloseWithError(errors.New("the guest has stopped reading"))
+	if err := cmp.Or(err, <-sent); err != nil { // the latter if the backup is damaged
+		return err
+	}
+	kept := "before-restore-" + time.Now().UTC().Format("20060102-150405")
+	if err := j.RequestCheckpoint(ctx, j.inst, j.host, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "saved before form restore"}); err != nil {
+		return err
+	}
+	return j.RunInGuest(ctx, j.inst, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)
+}

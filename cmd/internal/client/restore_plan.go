@@ -1,0 +1,328 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// RestoreTarget names the replica that gets the data of a restore.
+type RestoreTarget struct {
+	Name string // NAME or NAME/N; "" means the source's
+	// Env, Labels and Region change the settings that a new instance gets from the source. Secrets
+	// add to the source's secrets, or replace them.
+	Env, Labels Edits
+	Region      *string
+	Secrets     []Secret
+	// Command tells people how to repeat the restore. The instance's status shows it while the
+	// replica waits for its data. A clone resumes only if it is the same.
+	Command string
+}
+
+// RestorePlan is what a restore would change. Its fields are for reading.
+type RestorePlan struct {
+	Source   backup.Manifest
+	Instance api.Instance // its ID is "" if the restore creates it
+	Name     string
+	Slot     int
+	// Replaces is true if the replica may have data, which then becomes a checkpoint.
+	Replaces bool
+	// HeldFor names the secrets that a new instance lacks. Its app does not start without them.
+	HeldFor []string
+
+	target  RestoreTarget
+	secrets []Secret // of a new instance
+	// Exactly one of these three has the data.
+	writeDisk func(io.Writer) error
+	files     *backup.File // of version 1
+	deleted   *deletedVolumes
+}
+
+// CheckBackup reads a backup to its end, and returns an error unless it is complete and made for
+// key. label names it in errors.
+func CheckBackup(r io.Reader, label string, key ed25519.PrivateKey) (backup.Manifest, error) {
+	m, err := backup.Check(r, key)
+	return m, explainBackupError(label, err)
+}
+
+// OpenBackup opens a backup for PlanRestore. If r can seek, it first checks the whole backup, so
+// that a damaged one changes nothing.
+func OpenBackup(r io.Reader, label string, key ed25519.PrivateKey) (*backup.File, error) {
+	if again, ok := r.(io.Seeker); ok {
+		if start, err := again.Seek(0, io.SeekCurrent); err == nil { // a pipe cannot seek
+			if _, err := CheckBackup(r, label, key); err != nil {
+				return nil, err
+			}
+			if _, err := again.Seek(start, io.SeekStart); err != nil {
+				return nil, err
+			}
+		}
+	}
+	b, err := backup.Open(r, key)
+	return b, explainBackupError(label, err)
+}
+
+func explainBackupError(label string, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, backup.ErrWrongOwner):
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", label, err).Hint("use the key that made the backup: restore it with form key import, or set FORM_CONFIG to its kit")
+	}
+	return usererr.Errorf(api.ExitUsage, "%s: %w; nothing was changed", label, err).Hint("the file may be truncated; check its size, or use another backup")
+}
+
+// PlanRestore works out how a backup would be restored. It puts the backup's pack into the store,
+// and changes nothing in the swarm. An existing instance keeps its pack, settings and secrets.
+func (c *Client) PlanRestore(ctx context.Context, b *backup.File, to RestoreTarget) (*RestorePlan, error) {
+	p := &RestorePlan{Source: b.Manifest, target: to, writeDisk: b.Disk}
+	if b.Manifest.Version == backup.VersionFiles {
+		p.writeDisk, p.files = nil, b
+	}
+	err := c.WithStore(ctx, func(s *store.Store) error {
+		if err := c.findTarget(ctx, p); err != nil {
+			return err
+		}
+		if err := importBackupPack(ctx, s, b); err != nil {
+			return err
+		}
+		if p.Instance.ID == "" {
+			return nil
+		}
+		return c.checkVolumesMatch(ctx, s, p.Instance, p.Source.Pack)
+	})
+	if err == nil {
+		err = c.planNewInstance(ctx, p)
+	}
+	return p, err
+}
+
+func importBackupPack(ctx context.Context, s *store.Store, b *backup.File) error {
+	car, err := b.Pack()
+	if err != nil {
+		return err
+	}
+	id, err := s.Import(ctx, car)
+	if err == nil && id.String() != b.Manifest.Pack {
+		err = fmt.Errorf("the backup contains pack %s, but its manifest names %s", id, b.Manifest.Pack)
+	}
+	return err
+}
+
+// Clone creates an instance with the pack, settings and secrets of another, and with a copy of one
+// replica's volumes. With noSecrets, its app is held until the owner has set other secrets.
+func (c *Client) Clone(ctx context.Context, from Ref, to RestoreTarget, noSecrets bool) (done Restored, err error) {
+	if !stmt.IsLabel(to.Name) {
+		return done, usererr.Errorf(api.ExitUsage, "%.80q is not a valid instance name", to.Name).Hint("use at most 63 lower-case letters, digits and hyphens")
+	}
+	p := &RestorePlan{target: to}
+	if _, err := c.findResumable(ctx, p); err != nil {
+		return done, err
+	}
+	var source snapshot
+	if err := c.WithStore(ctx, func(s *store.Store) (err error) {
+		source, err = c.takeSnapshot(ctx, s, from, noSecrets, "clone")
+		return err
+	}); err != nil {
+		return done, err
+	}
+	p.Source, p.Slot = source.manifest, source.manifest.Slot
+	// The node keeps an open checkpoint readable, even if a backup deletes it meanwhile.
+	var restoreErr error
+	err = c.readSnapshot(ctx, source, func(size int64, disk io.Reader) error {
+		p.writeDisk = func(w io.Writer) error {
+			_, err := io.CopyN(w, disk, size)
+			return err
+		}
+		if restoreErr = c.planNewInstance(ctx, p); restoreErr == nil {
+			done, restoreErr = c.ApplyRestore(ctx, p)
+		}
+		return nil
+	})
+	if err := cmp.Or(restoreErr, err); err != nil {
+		return done, err
+	}
+	return done, c.dropBackups(ctx, source.inst, source.replica, source.checkpoint)
+}
+
+// findTarget sets the plan's Name, Slot, Instance and Replaces.
+func (c *Client) findTarget(ctx context.Context, p *RestorePlan) error {
+	to := p.target
+	h, err := ParseRef(cmp.Or(to.Name, p.Source.Name))
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(c.requireOwnersKey("restore"), Settings{Env: to.Env, Labels: to.Labels, Region: to.Region}.check("")); err != nil {
+		return err
+	}
+	i, h, err := c.Find(ctx, h)
+	replicas := max(p.Source.Replicas, 1)
+	switch {
+	case err == nil:
+		p.Instance, h.Name, replicas = i, i.Name, i.Desired.Replicas
+	case ExitCode(err) != api.ExitNotFound:
+		return err
+	}
+	if p.Name, p.Slot = h.Name, h.Slot; h.Slot < 0 {
+		p.Slot = max(min(p.Source.Slot, replicas-1), 0)
+	}
+	if p.Slot >= replicas {
+		return usererr.Errorf(api.ExitNotFound, "%s has no replica %d", p.Name, p.Slot).Hint("name one of its %s, counted from 0", phrase.Count(replicas, "replica"))
+	}
+	if p.Instance.ID == "" {
+		return nil
+	}
+	if err := c.RequireOwner(i); err != nil {
+		return err
+	}
+	_, spec, err := c.loadSpec(ctx, i)
+	p.Replaces = !awaitsData(spec, i, p.Slot)
+	return err
+}
+
+// findResumable is findTarget for a restore that must create its instance. It accepts an instance
+// that the same command has left without data, and returns that restore.
+func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restore, error) {
+	if err := c.findTarget(ctx, p); err != nil || p.Instance.ID == "" {
+		return crdt.Restore{}, err
+	}
+	_, spec, err := c.loadSpec(ctx, p.Instance)
+	if err != nil {
+		return crdt.Restore{}, err
+	}
+	for slot := range spec.Replicas {
+		if r := pendingRestore(spec, slot); awaitsData(spec, p.Instance, slot) && r.Command == p.command() {
+			progress.Note(ctx, KindRestore, "%s exists without its volumes; resuming the interrupted command", p.Name)
+			p.Replaces = false
+			return r, nil
+		}
+	}
+	return crdt.Restore{}, usererr.Errorf(api.ExitUsage, "instance %s already exists", p.Name).
+		Hint("if a command that created it was interrupted, the nodes have finished it: form status %s", p.Name).
+		Hint("choose another name, or delete that one first: form rm %s", p.Name)
+}
+
+// planNewInstance sets the secrets of an instance that has no data yet, and those that it lacks.
+func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error) {
+	to := p.target
+	if p.Replaces {
+		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(to.Secrets) > 0 || to.Region != nil {
+			progress.Warn(ctx, KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: form manage update %[1]s, form secret set %[1]s", p.Name)
+		}
+		return nil
+	}
+	needed, err := c.neededSecrets(ctx, p.Source)
+	if err != nil {
+		return err
+	}
+	// A secret variable would hide the variable of the same name.
+	overridden := slices.AppendSeq(slices.Clone(to.Env.Drop), maps.Keys(to.Env.Set))
+	if p.secrets, err = mergeSecrets(p.Source.Secrets, overridden, to.Secrets); err != nil {
+		return err
+	}
+	needed = slices.DeleteFunc(slices.Clone(needed), func(name string) bool {
+		return slices.Contains(overridden, name) || slices.ContainsFunc(p.Source.Secrets, func(s backup.Secret) bool { return s.Name == name })
+	})
+	p.HeldFor = stillMissing(needed, nil, to.Secrets)
+	return nil
+}
+
+// neededSecrets names the secrets that the app of a backup had. An older backup does not list them.
+// Then only an instance of the same name and pack can tell.
+func (c *Client) neededSecrets(ctx context.Context, m backup.Manifest) ([]string, error) {
+	if m.Settings != nil {
+		return m.Settings.SecretNames, nil
+	}
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range au.Instances() {
+		if s.Name == m.Name && s.Pack == m.Pack && pendingRestore(s, m.Slot) == (crdt.Restore{}) {
+			names := slices.Clone(s.HeldFor)
+			for _, secret := range au.Secrets(s.ID) {
+				names = append(names, secret.Name)
+			}
+			return slices.Compact(slices.Sorted(slices.Values(names))), nil
+		}
+	}
+	return []string{crdt.UnknownSecrets}, nil
+}
+
+// mergeSecrets returns the secrets of a backup without the variables in drop, and then those in more.
+func mergeSecrets(saved []backup.Secret, drop []string, more []Secret) (out []Secret, err error) {
+	isReplaced := func(name string) bool {
+		return slices.ContainsFunc(more, func(s Secret) bool { return s.Name == name })
+	}
+	parts := map[string][]byte{}
+	for _, s := range saved {
+		switch {
+		case s.Env && storerun.IsVariablesSecret(s.Name):
+			parts[s.Name] = s.Value
+		case !isReplaced(s.Name) && !(s.Env && slices.Contains(drop, s.Name)):
+			out = append(out, Secret{Name: s.Name, Env: s.Env, Value: s.Value})
+		}
+	}
+	given := map[string][]byte{}
+	for _, s := range more {
+		if s.Env && storerun.IsVariablesSecret(s.Name) {
+			given[s.Name] = s.Value
+		} else if !s.Remove {
+			out = append(out, s)
+		}
+	}
+	old, err := storerun.UnpackVariables(parts)
+	newer, newErr := storerun.UnpackVariables(given)
+	if err := cmp.Or(err, newErr); err != nil {
+		return nil, err
+	}
+	variables := map[string]string{}
+	for n, entry := range slices.Concat(old, newer) {
+		if k, v, _ := strings.Cut(entry, "="); n >= len(old) || !slices.Contains(drop, k) {
+			variables[k] = v
+		}
+	}
+	if len(variables) == 0 {
+		return out, nil
+	}
+	bundle, err := BundleVariables(variables)
+	return append(out, bundle...), err
+}
+
+// checkVolumesMatch refuses a backup that shares no volume with the instance, and warns about those
+// of its volumes that the instance lacks.
+func (c *Client) checkVolumesMatch(ctx context.Context, s *store.Store, i api.Instance, saved string) error {
+	if i.Pack == saved {
+		return nil
+	}
+	own, source := c.FindRoot(ctx, s, i.Pack), c.FindRoot(ctx, s, saved)
+	if own == nil || source == nil {
+		return usererr.Errorf(api.ExitUnreachable, "the pack of %s cannot be read, so nobody can tell whether it has the backup's volumes", i.Name).
+			Hint("to restore the backup as a separate instance, add --name with a new name")
+	}
+	have, from := PathsOf(own.Run.Volumes), PathsOf(source.Run.Volumes)
+	switch left := MissingFrom(from, have); {
+	case len(left) == len(from):
+		return usererr.Errorf(api.ExitUsage, "the backup has volumes for %s, but %s has volumes for %s; there is nothing to restore", strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).
+			Hint("to restore the backup as a separate instance, add --name with a new name")
+	case len(left) > 0:
+		progress.Warn(ctx, KindRestore, "%s has no volume for %s, which is in the backup", i.Name, strings.Join(left, ", "))
+	}
+	return nil
+}
