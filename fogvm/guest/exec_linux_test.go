@@ -9,6 +9,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os/signal"
 	"syscall"
 	"testing"
 	"time"
@@ -83,6 +84,7 @@ func TestExecPassesInput(t *testing.T) {
 // A command that does not read its input still gets signals, and ends with its client.
 func TestExecThatDoesNotRead(t *testing.T) {
 	t.Run("a signal", func(t *testing.T) {
+		handleInterrupts(t)
 		client, ended := execOn(t, "sleep", "9999")
 		input, signals := newEndless(), make(chan byte)
 		go func() {
@@ -208,4 +210,11 @@ func TestSyncVolumesStartsNoProgram(t *testing.T) {
 			t.Errorf("%s: code %d, %v, want %d", home, code, err, want)
 		}
 	}
+}
+
+// handleInterrupts lets the test's children receive SIGINT. A shell's background job ignores that
+// signal, and its children would too.
+func handleInterrupts(t *testing.T) {
+	_, stop := signal.NotifyContext(t.Context(), syscall.SIGINT)
+	t.Cleanup(stop)
 }

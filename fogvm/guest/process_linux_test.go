@@ -136,6 +136,7 @@ func TestSupervise(t *testing.T) {
 		}
 	})
 	t.Run("the configured stop signal is used", func(t *testing.T) {
+		handleInterrupts(t)
 		// PostgreSQL waits for its clients on SIGTERM, and ends at once on SIGINT.
 		argv := []string{"sh", "-c", "trap 'echo interrupted; exit' INT; trap 'echo waits' TERM; echo up; while :; do sleep 0.01; done"}
 		up := func(_ appEvent, output string) bool { return strings.Contains(output, "up") }
