@@ -105,7 +105,7 @@ func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
 		}
 	}
 	a, c, talk := h.app()
-	must(t, c.ServeUntilStored(a.observed(t.Context()), cid.MustParse(somePack), inst, nil, 3*pollInterval/2))
+	must(t, c.ServeUntilStored(a.observed(t.Context()), cid.MustParse(somePack), inst, nil, 750*time.Millisecond))
 	if want := "0 peers have the pack, but the target is 3"; !strings.Contains(talk.String(), want) {
 		t.Errorf("says %q, want %q", talk, want)
 	}

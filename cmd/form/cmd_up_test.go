@@ -17,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
@@ -30,6 +31,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -203,8 +205,10 @@ func TestUpWaitsForEachCondition(t *testing.T) {
 		h.expect("up -d", 0, "a created, b created, c created, db created, job created")
 	}()
 	awaitOnly := func(shipped, waiting string) {
-		err := poll(ctx, func() (bool, error) { return h.service(shipped).ID != "" && h.service("job").ID != "", nil })
-		if err != nil || h.service(waiting).ID != "" {
+		testwait.Until(t, 2*time.Minute, shipped+" and job to be shipped, or form up to end", func() bool {
+			return ctx.Err() != nil || h.service(shipped).ID != "" && h.service("job").ID != ""
+		})
+		if err := ctx.Err(); err != nil || h.service(waiting).ID != "" {
 			t.Errorf("want %s shipped and %s waiting: %v", shipped, waiting, err)
 		}
 	}
