@@ -389,7 +389,7 @@ func TestVMsOutliveALostState(t *testing.T) {
 	within(t, 30*time.Second, "the node plans again and keeps the unknown VM", func() error {
 		m.rec.mu.Lock()
 		defer m.rec.mu.Unlock()
-		if _, kept := m.rec.applied[plan.VMID(o.id, 0)]; !kept || len(m.rec.world.Nodes) == 0 {
+		if _, kept := m.rec.applied[plan.VMID(o.id, 0)]; !kept || len(m.rec.world.Nodes) == 0 || len(m.rec.lastTimers.Stray) == 0 {
 			return errors.New("not yet")
 		}
 		return nil
