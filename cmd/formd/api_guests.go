@@ -50,15 +50,16 @@ const volumesName = "-"
 func (g guestService) Disks(instance string) []api.Disk {
 	var out []api.Disk
 	for _, s := range g.vms.List() {
-		if slot, ok := slotOf(s.ID, instance); ok && s.Size.DiskBytes > 0 {
+		slot, ok := slotOf(s.ID, instance)
+		if ok && s.Size.DiskBytes > 0 {
 			out = append(out, api.Disk{
 				Slot: slot, Name: s.Incarnation, State: api.DiskInUse, Bytes: s.Size.DiskBytes, Used: s.Disk.Used, HasData: s.HasData, Pack: s.Pack,
 			})
-			if s.Size.VolumeBytes > 0 {
-				out = append(out, api.Disk{
-					Slot: slot, Name: volumesName, State: api.DiskVolumes, Bytes: s.Size.VolumeBytes, Used: s.Volumes.Used, HasData: s.HasVolumes, Restored: s.Restored,
-				})
-			}
+		}
+		if ok && (s.Size.VolumeBytes > 0 || s.Size.DiskBytes == 0 && s.HasVolumes) { // a restore may precede the first start
+			out = append(out, api.Disk{
+				Slot: slot, Name: volumesName, State: api.DiskVolumes, Bytes: s.Size.VolumeBytes, Used: s.Volumes.Used, HasData: s.HasVolumes, Restored: s.Restored,
+			})
 		}
 	}
 	for _, d := range slices.Clone(out) {

@@ -198,6 +198,29 @@ func TestRestoreIntoAnExistingInstance(t *testing.T) {
 	}
 }
 
+func TestRestoreOfAnInstanceThatIsStoppedMeanwhile(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{})
+	file := r.backUp(false)
+	stop := sync.OnceFunc(func() {
+		r.must(r.c.Stop(r.ctx, r.instance("copy")))
+		r.waitForCode("copy", codes.Stopped)
+	})
+	ctx := progress.WithObserver(r.ctx, func(e progress.Event) {
+		if e.Kind == verbs.KindRestore && e.Type != progress.TypeNote { // the upload begins
+			stop()
+		}
+	})
+	done, err := r.restore(ctx, file, verbs.RestoreTarget{Name: "copy"})
+	if r.must(err); done.Instance.Code != codes.Stopped {
+		t.Errorf("the copy is %s, want stopped", done.Instance.Code)
+	}
+	r.hasRows("copy", 5)
+	r.must(r.c.Start(r.ctx, r.instance("copy")))
+	r.waitForCode("copy", codes.Ready)
+	r.hasRows("copy", 5)
+}
+
 // atStep calls fault at a call's nth event. reached tells afterwards whether there were so many.
 func atStep(ctx context.Context, n int, fault func()) (_ context.Context, reached func() bool) {
 	var mu sync.Mutex

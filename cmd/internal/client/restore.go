@@ -340,6 +340,8 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 			return false, err // otherwise formd may be restarting
 		case has:
 			return r.Phase != string(crdt.ClaimClaimed) && r.Phase != string(crdt.ClaimFetching), nil
+		case i.Spec.Labels[plan.VolumesLabel] == "": // a pack without volumes was shipped
+			return false, j.overtakenError()
 		case w.HasFailed(i) && w.Passed(w.Begun, restartGrace): // the app may have been failing before
 			return false, usererr.Errorf(api.ExitFailed, "%s; its node keeps trying to restore it", StatusText(i)).Hint("to see why: form events %s", i.Name)
 		case checked == i.Generation:
