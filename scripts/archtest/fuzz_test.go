@@ -92,6 +92,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm/internal/durable", "ReadJSON", "", "files that formd and the shim wrote; a VM is validated when it starts"},
 	{"fogvm/internal/disks", "readVolumesNote", "", "a file that formd wrote, read by durable.ReadJSON"},
 	{"fogvm/internal/disks", "readCheckpointNote", "", "a file that formd wrote, read by durable.ReadJSON"},
+	{"fogvm/internal/disks", "readRestoreNote", "", "a file that formd wrote, read by durable.ReadJSON"},
 	{"fogvm", "readExistingLog", "", "bounds a log, and interprets nothing"},
 	{"fogvm/internal/durable", "ReadDirIfExists", "", "lists a folder"},
 	{"fogvm/build", "parseIgnore", "FuzzIgnore", ""},
