@@ -4,13 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"slices"
 	"time"
 	"unicode/utf8"
-
-	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
@@ -20,9 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 // A restore, a clone and the return of a deleted instance are one operation:
@@ -107,116 +101,6 @@ func (p *RestorePlan) command() string {
 	return "the same command"
 }
 
-// pendingRestore returns the restore that a spec names for a slot, in either form, or the zero value.
-func pendingRestore(s crdt.Spec, slot int) crdt.Restore {
-	if waitsByVariables(s) {
-		return crdt.Restore{ID: s.Env[guest.VolumesSource], Command: s.Env[guest.VolumesCommand]}
-	}
-	return s.Restores[slot]
-}
-
-// awaitsData reports whether a replica belongs to an unfinished restore, and has never run its app.
-func awaitsData(s crdt.Spec, i api.Instance, slot int) bool {
-	return waitsByVariables(s) || s.Restores[slot].ID != "" && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
-		return r.Slot == slot && (r.Ready || r.StartedAt != nil || r.Phase == string(crdt.ClaimStopped))
-	})
-}
-
-// carryOutRestores reports whether a node has plan.FeatureRestores. The zero key stands for all live
-// nodes.
-func (c *Client) carryOutRestores(ctx context.Context, node stmt.Key) (bool, error) {
-	nodes, err := c.API().Nodes(ctx)
-	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Key != node && (!node.IsZero() || n.Live == "dead") })
-	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureRestores) }), err
-}
-
-// prepareInstance creates the instance, or completes one that an interrupted restore has left. Its
-// app cannot start before it has the data.
-func (j *restoreJob) prepareInstance(ctx context.Context) error {
-	p, only := j.plan, stmt.Key{}
-	if p.deleted != nil {
-		only = p.deleted.node
-	}
-	inSpec, err := j.carryOutRestores(ctx, only)
-	if err != nil {
-		return err
-	}
-	mark := func(s *crdt.Spec) {
-		if inSpec && p.files == nil && s.Env[guest.VolumesVariable] == "" {
-			j.nameRestore(s)
-			s.Labels = Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
-		} else {
-			delete(s.Restores, p.Slot)
-			s.Env = j.waitingVariables().ApplyTo(s.Env)
-		}
-	}
-	if j.inst.ID != "" {
-		return j.resumeInstance(ctx, mark)
-	}
-	saved := cmp.Or(p.Source.Settings, &backup.Settings{})
-	spec := crdt.Spec{
-		Name: p.Name, Phase: crdt.PhaseRunning, Replicas: max(p.Source.Replicas, 1), Env: p.Source.Env,
-		Labels: saved.Labels, Region: saved.Region, Operators: saved.Operators, HeldFor: p.HeldFor,
-	}
-	r := ShipRequest{Spec: &spec, Secrets: p.secrets, Settings: Settings{
-		Env: p.target.Env, Labels: p.target.Labels, Region: p.target.Region, SSHKeys: saved.SSHKeys, Voters: Voters{Count: saved.Voters},
-	}}
-	if p.deleted != nil {
-		r.Nodes = []stmt.Key{only}
-	}
-	if r.Pack, err = cid.Decode(p.Source.Pack); err != nil {
-		return err
-	}
-	return j.WithStore(ctx, func(s *store.Store) error {
-		root, err := j.EnsurePack(ctx, s, r.Pack)
-		if err != nil {
-			return err
-		}
-		SetSpecPack(&spec, r.Pack, root)
-		mark(&spec)
-		shipped, err := j.Ship(ctx, r)
-		if errors.Is(err, ErrNameTaken) {
-			return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime; nothing was restored", p.Name).Hint("run the same command again")
-		}
-		if j.inst = (api.Instance{ID: shipped.ID, Name: p.Name}); err == nil {
-			progress.Note(ctx, KindRestore, "%s starts its app once its volumes are restored; if this command is interrupted, run it again", p.Name)
-		}
-		return err
-	})
-}
-
-// resumeInstance gives a waiting instance the secrets that it lacks and the settings of this restore.
-func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) error {
-	w, err := j.newSecretWriter(ctx, j.inst)
-	if err != nil {
-		return err
-	}
-	have, to := w.author.Secrets(j.inst.ID), j.plan.target
-	hasBundle := slices.ContainsFunc(have, func(s crdt.Secret) bool { return storerun.IsVariablesSecret(s.Name) })
-	raws, err := w.sealAll(slices.DeleteFunc(slices.Clone(j.plan.secrets), func(s Secret) bool {
-		given := slices.ContainsFunc(to.Secrets, func(o Secret) bool { return o.Name == s.Name })
-		return !given && (hasBundle && storerun.IsVariablesSecret(s.Name) || slices.ContainsFunc(have, func(o crdt.Secret) bool { return o.Name == s.Name }))
-	}))
-	if err == nil {
-		err = w.submit(ctx, raws)
-	}
-	if err != nil {
-		return err
-	}
-	return j.changeWithSecrets(ctx, j.inst, func(s *crdt.Spec, have []crdt.Secret) {
-		Settings{Env: to.Env, Labels: to.Labels, Region: to.Region, KeepSSHKeys: true}.change(s)
-		s.HeldFor = stillMissing(j.plan.HeldFor, have, nil)
-		mark(s)
-	})
-}
-
-func (j *restoreJob) nameRestore(s *crdt.Spec) {
-	if s.Restores == nil {
-		s.Restores = map[int]crdt.Restore{}
-	}
-	s.Restores[j.plan.Slot] = j.entry
-}
-
 // follow waits for goal, reports the instance's state, and gives its secrets to nodes that lack them.
 func (j *restoreJob) follow(ctx context.Context, goal Goal) error {
 	report := j.NewReporter(ctx, "waiting")
@@ -243,7 +127,8 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 		e, _ := errors.AsType[*usererr.Error](err)
 		switch {
 		case err == nil && defined && holdsSlot(r):
-			return true, nil
+			w.checkAgainAt(time.Now().Add(confirmPause))
+			return j.hostKnowsSecrets(ctx)
 		case err == nil && w.HasFailed(i), r.Node.IsZero() && i.Status == api.StatusFailure:
 			return false, usererr.Errorf(api.ExitFailed, "%s; nothing was restored", StatusText(i)).Hint("to see why: form manage explain %s", i.Name).
 				Hint("to let a new instance run on other nodes, run the command again with --label KEY- or --region ''")
@@ -254,6 +139,24 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 		}
 		return false, err
 	})
+}
+
+// hostKnowsSecrets reports whether the node has heard of a new instance's secrets. They travel apart
+// from the spec, and the node would start the app as soon as it has the data.
+func (j *restoreJob) hostKnowsSecrets(ctx context.Context) (bool, error) {
+	if len(j.plan.secrets) == 0 {
+		return true, nil
+	}
+	signed, err := j.Secrets(ctx, j.inst)
+	if err != nil {
+		return false, err
+	}
+	node, err := j.APIOf(ctx, j.host.Node)
+	if err != nil {
+		return false, err
+	}
+	known, err := node.Secrets(ctx, j.inst.ID)
+	return len(known) >= len(signed), err
 }
 
 // restoreOnNode does steps 2 to 4, and waits for the app.
@@ -421,80 +324,4 @@ func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
 	}
 	warnHeld(ctx, i.Name, j.held)
 	return Restored{Instance: i, Node: j.host.Node, Made: p.Source.Made, HeldFor: j.held}, nil
-}
-
-// upload sends the disk to the replica's node.
-func (j *restoreJob) upload(ctx context.Context, req api.VolumesRequest) error {
-	step := progress.Start(ctx, KindRestore, fmt.Sprintf("writing the volumes of %s/%d", j.inst.Name, j.plan.Slot))
-	defer step.Done()
-	req.Instance, req.Slot = j.inst.ID, j.plan.Slot
-	to, err := j.Volumes(ctx, j.host.Node, req)
-	if err != nil {
-		return err
-	}
-	defer to.Close() // the node's reply confirms the upload
-	stop := context.AfterFunc(ctx, func() { to.Close() })
-	defer stop()
-	sent := make(chan error, 1)
-	go func() {
-		// The node acts as soon as it has the whole disk. So its last byte waits until the source has
-		// proved complete.
-		all := &lastByteKeeper{to: to}
-		err := j.plan.writeDisk(all)
-		if err == nil {
-			_, all.err = to.Write(all.last)
-		}
-		if w, ok := to.(interface{ CloseWrite() error }); ok && err == nil && all.err == nil {
-			all.err = w.CloseWrite()
-		}
-		if all.err != nil {
-			err = nil // the node's reply has the reason
-		} else if err != nil {
-			to.Close() // the node must not wait for the rest
-		}
-		sent <- err
-	}()
-	var reply api.VolumesReply
-	if err = api.ReadHeader(to, &reply); err == nil { // the node may reply before everything is sent
-		err = reply.Err()
-	}
-	if err != nil {
-		to.Close()
-	}
-	err = cmp.Or(<-sent, err)
-	if errors.Is(err, io.EOF) && !errors.Is(err, backup.ErrDamaged) {
-		return errors.New("the connection to a node ended during the transfer")
-	}
-	return err
-}
-
-// lastByteKeeper passes on all but the last byte that was written.
-type lastByteKeeper struct {
-	to   io.Writer
-	last []byte
-	err  error // of to
-}
-
-func (k *lastByteKeeper) Write(p []byte) (int, error) {
-	if len(p) == 0 {
-		return 0, nil
-	}
-	all := append(k.last, p...)
-	if _, k.err = k.to.Write(all[:len(all)-1]); k.err != nil {
-		return 0, k.err
-	}
-	k.last = append(all[:0], p[len(p)-1])
-	return len(p), nil
-}
-
-func (j *restoreJob) explainUnchanged(ctx context.Context, err error) error {
-	name := j.inst.Name
-	if ctx.Err() != nil {
-		return fmt.Errorf("the restore of %s was not finished: %w", name, ctx.Err())
-	}
-	e := usererr.Errorf(ExitCode(err), "the volumes of %s are unchanged: %w", name, err)
-	if e.Code == api.ExitNotFound { // the node has no VM for the replica yet
-		return e.Hint("run the command again once the replica has started; to see what it waits for: form manage explain %s", name)
-	}
-	return e.Hint("run the same command again; to check their sizes first: form manage disk ls %s", name)
 }

@@ -91,13 +91,13 @@ func (c *Client) surveyDeleted(ctx context.Context) ([]deletedVolumes, error) {
 			continue
 		}
 		g.Go(func() error {
+			var list []api.LeftVolumes
 			node, err := c.APIOf(ask, n.Key)
-			if err != nil {
-				return nil // the node keeps the volumes until it is back
+			if err == nil {
+				list, err = node.LeftVolumes(ask)
 			}
-			list, err := node.LeftVolumes(ask)
-			if err != nil {
-				return nil // older versions keep none
+			if err != nil { // it keeps the volumes until it is back, or is too old to keep any
+				c.cfg.Logger.Debug("cannot list the volumes of deleted instances", "node", n.Key, "err", err)
 			}
 			mu.Lock()
 			defer mu.Unlock()

@@ -1,0 +1,131 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// pendingRestore returns the restore that a spec names for a slot, in either form, or the zero value.
+func pendingRestore(s crdt.Spec, slot int) crdt.Restore {
+	if waitsByVariables(s) {
+		return crdt.Restore{ID: s.Env[guest.VolumesSource], Command: s.Env[guest.VolumesCommand]}
+	}
+	return s.Restores[slot]
+}
+
+// awaitsData reports whether a replica belongs to an unfinished restore, and has never run its app.
+func awaitsData(s crdt.Spec, i api.Instance, slot int) bool {
+	return waitsByVariables(s) || s.Restores[slot].ID != "" && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Slot == slot && (r.Ready || r.StartedAt != nil || r.Phase == string(crdt.ClaimStopped))
+	})
+}
+
+// carryOutRestores reports whether a node has plan.FeatureRestores. The zero key stands for all live
+// nodes.
+func (c *Client) carryOutRestores(ctx context.Context, node stmt.Key) (bool, error) {
+	nodes, err := c.API().Nodes(ctx)
+	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Key != node && (!node.IsZero() || n.Live == "dead") })
+	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureRestores) }), err
+}
+
+// prepareInstance creates the instance, or completes one that an interrupted restore has left. Its
+// app cannot start before it has the data.
+func (j *restoreJob) prepareInstance(ctx context.Context) error {
+	p, only := j.plan, stmt.Key{}
+	if p.deleted != nil {
+		only = p.deleted.node
+	}
+	inSpec, err := j.carryOutRestores(ctx, only)
+	if err != nil {
+		return err
+	}
+	mark := func(s *crdt.Spec) {
+		if inSpec && p.files == nil && s.Env[guest.VolumesVariable] == "" {
+			j.nameRestore(s)
+			s.Labels = Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
+		} else {
+			delete(s.Restores, p.Slot)
+			s.Env = j.waitingVariables().ApplyTo(s.Env)
+		}
+	}
+	if j.inst.ID != "" {
+		return j.resumeInstance(ctx, mark)
+	}
+	saved := cmp.Or(p.Source.Settings, &backup.Settings{})
+	spec := crdt.Spec{
+		Name: p.Name, Phase: crdt.PhaseRunning, Replicas: max(p.Source.Replicas, 1), Env: p.Source.Env,
+		Labels: saved.Labels, Region: saved.Region, Operators: saved.Operators, HeldFor: p.HeldFor,
+	}
+	r := ShipRequest{Spec: &spec, Secrets: p.secrets, Settings: Settings{
+		Env: p.target.Env, Labels: p.target.Labels, Region: p.target.Region, SSHKeys: saved.SSHKeys, Voters: Voters{Count: saved.Voters},
+	}}
+	if p.deleted != nil {
+		r.Nodes = []stmt.Key{only}
+	}
+	if r.Pack, err = cid.Decode(p.Source.Pack); err != nil {
+		return err
+	}
+	return j.WithStore(ctx, func(s *store.Store) error {
+		root, err := j.EnsurePack(ctx, s, r.Pack)
+		if err != nil {
+			return err
+		}
+		SetSpecPack(&spec, r.Pack, root)
+		mark(&spec)
+		shipped, err := j.Ship(ctx, r)
+		if errors.Is(err, ErrNameTaken) {
+			return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime; nothing was restored", p.Name).Hint("run the same command again")
+		}
+		if j.inst = (api.Instance{ID: shipped.ID, Name: p.Name}); err == nil {
+			progress.Note(ctx, KindRestore, "%s starts its app once its volumes are restored; if this command is interrupted, run it again", p.Name)
+		}
+		return err
+	})
+}
+
+// resumeInstance gives a waiting instance the secrets that it lacks and the settings of this restore.
+func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) error {
+	w, err := j.newSecretWriter(ctx, j.inst)
+	if err != nil {
+		return err
+	}
+	have, to := w.author.Secrets(j.inst.ID), j.plan.target
+	hasBundle := slices.ContainsFunc(have, func(s crdt.Secret) bool { return storerun.IsVariablesSecret(s.Name) })
+	raws, err := w.sealAll(slices.DeleteFunc(slices.Clone(j.plan.secrets), func(s Secret) bool {
+		given := slices.ContainsFunc(to.Secrets, func(o Secret) bool { return o.Name == s.Name })
+		return !given && (hasBundle && storerun.IsVariablesSecret(s.Name) || slices.ContainsFunc(have, func(o crdt.Secret) bool { return o.Name == s.Name }))
+	}))
+	if err == nil {
+		err = w.submit(ctx, raws)
+	}
+	if err != nil {
+		return err
+	}
+	return j.changeWithSecrets(ctx, j.inst, func(s *crdt.Spec, have []crdt.Secret) {
+		Settings{Env: to.Env, Labels: to.Labels, Region: to.Region, KeepSSHKeys: true}.change(s)
+		s.HeldFor = stillMissing(j.plan.HeldFor, have, nil)
+		mark(s)
+	})
+}
+
+func (j *restoreJob) nameRestore(s *crdt.Spec) {
+	if s.Restores == nil {
+		s.Restores = map[int]crdt.Restore{}
+	}
+	s.Restores[j.plan.Slot] = j.entry
+}
