@@ -40,13 +40,15 @@ func (a *app) changeInstance(ctx context.Context, arg, done string, wait waitFla
 	})
 }
 
-// waitAndAnswer waits for a signed change, and reports the change even if the wait fails. doing
-// starts with a regular verb in "-ing". After a successful wait, people read its past tense; the
-// value in --json stays the same.
+// pastTense has the words for a change that has been rolled out.
+var pastTense = strings.NewReplacer("starting", "started", "restarting", "restarted", "scaling", "scaled", "updating", "updated", "recreating", "recreated")
+
+// waitAndAnswer waits for a signed change, and reports the change even if the wait fails. After a
+// successful wait, people read the past tense of doing; the value in --json stays the same.
 func (a *app) waitAndAnswer(ctx context.Context, c *client.Client, i api.Instance, doing string, wait waitFlag) error {
 	err := c.WaitReady(ctx, i.ID, client.Ready{Pack: i.Pack, All: wait == waitAll})
 	if err == nil && !a.p.JSON {
-		doing = strings.Replace(doing, "ing", "ed", 1)
+		doing = pastTense.Replace(doing)
 	}
 	return errors.Join(a.answerChange(i, doing), err)
 }
