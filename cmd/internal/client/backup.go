@@ -80,7 +80,7 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if err != nil {
 		return from, err
 	}
-	if err := cmp.Or(c.RequireOwner(i), c.requireOwnersKey(verb), RequireOneReplica(i, h, verb)); err != nil {
+	if err := cmp.Or(c.RequireOwner(i), c.requireOwnersKey(verb), requireOneReplica(i, h, verb)); err != nil {
 		return from, err
 	}
 	au, spec, err := c.loadSpec(ctx, i)

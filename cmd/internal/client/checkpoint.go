@@ -122,7 +122,7 @@ func (c *Client) requestCheckpoints(ctx context.Context, i api.Instance, slots [
 
 // checkpointsNamed lists the checkpoints of a replica whose names start with prefix.
 func (c *Client) checkpointsNamed(ctx context.Context, i api.Instance, r api.Replica, prefix string) ([]api.Disk, error) {
-	list, err := c.DisksOn(ctx, r.Node, i.ID)
+	list, err := c.disksOn(ctx, r.Node, i.ID)
 	return slices.DeleteFunc(list, func(d api.Disk) bool {
 		return d.State != api.DiskCheckpoint || d.Slot != r.Slot || !strings.HasPrefix(d.Name, prefix)
 	}), err

@@ -27,7 +27,7 @@ func (c *Client) Commit(ctx context.Context, r CommitRequest) (id cid.Cid, err e
 	if err := r.Check(); err != nil {
 		return cid.Undef, err
 	}
-	if err := errors.Join(c.RequireOwner(i), RequireOneReplica(i, h, "commit")); err != nil {
+	if err := errors.Join(c.RequireOwner(i), requireOneReplica(i, h, "commit")); err != nil {
 		return cid.Undef, err
 	}
 	parent, err := c.replicaPack(ctx, i, h)
@@ -48,7 +48,7 @@ func (c *Client) Commit(ctx context.Context, r CommitRequest) (id cid.Cid, err e
 
 // PlanCommit lists the files that Commit would include. It does not pause the app.
 func (c *Client) PlanCommit(ctx context.Context, r CommitRequest) (found Changes, err error) {
-	if err := errors.Join(c.RequireOwner(r.Instance), RequireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
+	if err := errors.Join(c.RequireOwner(r.Instance), requireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
 		return found, err
 	}
 	list := []ChangedFile{}
@@ -108,7 +108,7 @@ func (c *Client) rollOut(ctx context.Context, i api.Instance, parent string, id 
 func (c *Client) replicaPack(ctx context.Context, i api.Instance, h Ref) (pack string, err error) {
 	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
 		pack = cmp.Or(r.Pack, i.Pack) // older nodes report no disks
-		disks, err := c.DisksOn(ctx, r.Node, i.ID)
+		disks, err := c.disksOn(ctx, r.Node, i.ID)
 		if err != nil && !errors.Is(err, ErrOutdated) {
 			return err
 		}
@@ -188,7 +188,7 @@ func (c *Client) readChanges(ctx context.Context, i api.Instance, h Ref, pause b
 	if pause && CountReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
 		req.Env = []string{guest.WithdrawEnv}
 	}
-	err := c.ReadGuest(ctx, i, h, req, use)
+	err := c.readGuest(ctx, i, h, req, use)
 	if errors.Is(err, ErrPauseExpired) {
 		return usererr.Errorf(api.ExitFailed, "cannot read the changes in %s: %w", i.Name, err).
 			Hint("to list the changes: form commit %s --dry-run", h.Text).

@@ -87,7 +87,7 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 			return "", "", err
 		}
 		volumes = root.Run.VolumeBytes()
-	} else if root := c.FindRoot(ctx, s, pack); root != nil {
+	} else if root := c.findRoot(ctx, s, pack); root != nil {
 		volumes = root.Run.VolumeBytes()
 	}
 	if err := c.warnOtherPack(ctx, s, i, back, pack, o.KeepPack); err != nil {
@@ -129,7 +129,7 @@ func packOfDisk(i api.Instance, back []NodeDisk) (string, error) {
 			Hint("if %s does not run that pack, run form ship in the pack's folder", i.Name).
 			Hint("then restore only the disk: form manage disk restore %s %s --keep-pack", i.Name, back[0].Name)
 	}
-	return slices.MaxFunc(known, func(x, y NodeDisk) int { return CompareTimes(x.Since, y.Since) }).Pack, nil
+	return slices.MaxFunc(known, func(x, y NodeDisk) int { return compareTimes(x.Since, y.Since) }).Pack, nil
 }
 
 // findPack reads the root of a pack that is being restored. If the nodes with the disks lack the
@@ -157,7 +157,7 @@ func (c *Client) findPack(ctx context.Context, s *store.Store, i api.Instance, b
 		}
 	}
 	if handed || len(holders.Nodes) > 0 {
-		root, _, err = c.ReadRoot(ctx, s, id, id)
+		root, _, err = c.readRoot(ctx, s, id, id)
 	}
 	if ctx.Err() != nil {
 		return nil, false, ctx.Err()
@@ -176,13 +176,13 @@ func (c *Client) findPack(ctx context.Context, s *store.Store, i api.Instance, b
 // earlierPackChange returns the change to a spec that restores an earlier pack with its settings.
 // Settings that the owner made outside the pack stay.
 func (c *Client) earlierPackChange(ctx context.Context, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*crdt.Spec), error) {
-	voters, err := c.ChooseVoters(ctx, Voters{}, root.Run.Partition, i.Name, i.Spec.Voters)
+	voters, err := c.chooseVoters(ctx, Voters{}, root.Run.Partition, i.Name, i.Spec.Voters)
 	if err != nil {
 		return nil, err
 	}
 	replicas := i.Desired.Replicas
 	// If the number differs from the current pack's, the owner chose it, and it stays.
-	if now := c.FindRoot(ctx, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == replicas {
+	if now := c.findRoot(ctx, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == replicas {
 		replicas = root.Run.Replicas
 	}
 	return func(s *crdt.Spec) {
@@ -198,7 +198,7 @@ func (c *Client) warnOtherPack(ctx context.Context, s *store.Store, i api.Instan
 		if d.Pack == pack {
 			continue
 		}
-		if root := c.FindRoot(ctx, s, pack); root != nil && d.Pack != "" {
+		if root := c.findRoot(ctx, s, pack); root != nil && d.Pack != "" {
 			if files, err := c.ComparePacks(ctx, s, d.Pack, cid.MustParse(pack), root); err == nil && (files == SameFiles || files == SamePack) {
 				continue
 			}
@@ -210,7 +210,7 @@ func (c *Client) warnOtherPack(ctx context.Context, s *store.Store, i api.Instan
 		case asked:
 			hint = "to be safe, restore the disk's own pack too: omit --keep-pack"
 		}
-		WarnMixed(ctx, i.Name, "the current pack", hint)
+		warnMixed(ctx, i.Name, "the current pack", hint)
 		break
 	}
 	return ctx.Err()
@@ -245,6 +245,6 @@ func (c *Client) pickDisks(ctx context.Context, all []NodeDisk, i api.Instance, 
 		return nil, usererr.Errorf(api.ExitFailed, "disk %s of replica %d is on node %s, but the replica runs on another node", d.Name, d.Slot, c.NodeName(ctx, d.Node)).
 			Hint("you can restore it once that node runs the replica again: form manage explain %s", i.Name)
 	}
-	latest := slices.MaxFunc(here, func(x, y NodeDisk) int { return CompareTimes(x.Since, y.Since) })
+	latest := slices.MaxFunc(here, func(x, y NodeDisk) int { return compareTimes(x.Since, y.Since) })
 	return slices.DeleteFunc(here, func(d NodeDisk) bool { return d.Name != latest.Name }), nil
 }

@@ -18,8 +18,8 @@ import (
 // ErrPauseExpired means that the app's pause ended before all changes were read.
 var ErrPauseExpired = errors.New("reading takes longer than the one minute for which the app may be paused")
 
-// RunInGuest runs a maintenance command from package guest in a replica.
-func (c *Client) RunInGuest(ctx context.Context, i api.Instance, h Ref, req guest.ExecRequest, stdin io.Reader, stdout io.Writer) error {
+// runInGuest runs a maintenance command from package guest in a replica.
+func (c *Client) runInGuest(ctx context.Context, i api.Instance, h Ref, req guest.ExecRequest, stdin io.Reader, stdout io.Writer) error {
 	req.Env = append([]string{guest.MaintenanceEnv}, req.Env...)
 	body, err := json.Marshal(req)
 	if err != nil {
@@ -44,12 +44,12 @@ func (c *Client) RunInGuest(ctx context.Context, i api.Instance, h Ref, req gues
 	})
 }
 
-// ReadGuest calls use with the output of such a command. On error, the output was incomplete.
-func (c *Client) ReadGuest(ctx context.Context, i api.Instance, h Ref, req guest.ExecRequest, use func(io.Reader) error) error {
+// readGuest calls use with the output of such a command. On error, the output was incomplete.
+func (c *Client) readGuest(ctx context.Context, i api.Instance, h Ref, req guest.ExecRequest, use func(io.Reader) error) error {
 	r, w := io.Pipe()
 	ended := make(chan error, 1)
 	go func() {
-		err := c.RunInGuest(ctx, i, h, req, nil, w)
+		err := c.runInGuest(ctx, i, h, req, nil, w)
 		w.CloseWithError(err) // nil means EOF
 		ended <- err
 	}()

@@ -70,7 +70,7 @@ func (c *Client) readHistoryEntry(ctx context.Context, s *store.Store, pack stri
 	if errors.Is(err, store.ErrNotFound) { // made on another device
 		var holders api.Holders
 		if holders, err = c.API().Holders(ctx, pack); err == nil && len(holders.Nodes) > 0 {
-			root = c.FindRoot(ctx, s, pack)
+			root = c.findRoot(ctx, s, pack)
 		}
 	}
 	if err != nil {
@@ -148,7 +148,7 @@ func formerReleases(ctx context.Context, s *store.Store, all []NodeDisk, present
 // current pack.
 func formerDisks(all []NodeDisk, present string) []NodeDisk {
 	aside := slices.DeleteFunc(slices.Clone(all), func(d NodeDisk) bool { return d.State != api.DiskAside || d.Pack == "" || d.Pack == present })
-	slices.SortStableFunc(aside, func(x, y NodeDisk) int { return -CompareTimes(x.Since, y.Since) })
+	slices.SortStableFunc(aside, func(x, y NodeDisk) int { return -compareTimes(x.Since, y.Since) })
 	var out []NodeDisk
 	for _, d := range aside {
 		if !slices.ContainsFunc(out, func(o NodeDisk) bool { return o.Pack == d.Pack }) {

@@ -30,8 +30,8 @@ func NodeStateText(n api.Node) string {
 	return s
 }
 
-// IndexNodeNames makes the display names of nodes.
-func IndexNodeNames(list []api.NodeName) crdt.NodeNames {
+// indexNodeNames makes the display names of nodes.
+func indexNodeNames(list []api.NodeName) crdt.NodeNames {
 	return crdt.NameNodes(func(yield func(stmt.Key, string) bool) {
 		for _, n := range list {
 			if !yield(n.Key, n.Name) {
@@ -104,7 +104,7 @@ func (c *Client) NodeName(ctx context.Context, k stmt.Key) string {
 	if time.Since(c.namesAt) > namesLifetime {
 		list, err := c.API().NodeNames(ctx)
 		if err == nil {
-			c.names = IndexNodeNames(list)
+			c.names = indexNodeNames(list)
 		}
 		if ctx.Err() == nil {
 			c.namesAt = time.Now()

@@ -117,9 +117,9 @@ func HasLog(i api.Instance) bool {
 	})
 }
 
-// RequireOneReplica fails if the instance has several replicas and h names none. Their files may
+// requireOneReplica fails if the instance has several replicas and h names none. Their files may
 // differ, so form must not guess.
-func RequireOneReplica(i api.Instance, h Ref, verb string) error {
+func requireOneReplica(i api.Instance, h Ref, verb string) error {
 	if h.Slot >= 0 || i.Desired.Replicas < 2 {
 		return nil
 	}

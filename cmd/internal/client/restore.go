@@ -264,7 +264,7 @@ func (j *restoreJob) overtakenError() error {
 }
 
 func (j *restoreJob) hostHasData(ctx context.Context) (bool, error) {
-	list, err := j.DisksOn(ctx, j.host.Node, j.inst.ID)
+	list, err := j.disksOn(ctx, j.host.Node, j.inst.ID)
 	return slices.ContainsFunc(list, func(d api.Disk) bool { return d.Slot == j.plan.Slot && d.Restored == j.entry.ID }), err
 }
 

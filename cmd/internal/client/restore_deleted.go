@@ -67,7 +67,7 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 
 func (c *Client) isComposeService(ctx context.Context, pack string) (is bool) {
 	_ = c.WithStore(ctx, func(s *store.Store) error { // the ship that follows reports a broken store
-		root := c.FindRoot(ctx, s, pack)
+		root := c.findRoot(ctx, s, pack)
 		is = root != nil && root.Run.Project != ""
 		return nil
 	})
@@ -110,7 +110,7 @@ func (c *Client) surveyDeleted(ctx context.Context) ([]deletedVolumes, error) {
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	slices.SortFunc(out, func(x, y deletedVolumes) int { return -CompareTimes(x.Since, y.Since) })
+	slices.SortFunc(out, func(x, y deletedVolumes) int { return -compareTimes(x.Since, y.Since) })
 	return out, ctx.Err()
 }
 

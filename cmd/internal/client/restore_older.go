@@ -126,7 +126,7 @@ func (j *restoreJob) sendFiles(ctx context.Context) error {
 		sent <- err
 	}()
 	h := Ref{Text: j.inst.Name, Name: j.inst.Name, Slot: j.plan.Slot}
-	err := j.RunInGuest(ctx, j.inst, h, guest.ExecRequest{Argv: guest.WriteVolumesCommand()}, in, io.Discard)
+	err := j.runInGuest(ctx, j.inst, h, guest.ExecRequest{Argv: guest.WriteVolumesCommand()}, in, io.Discard)
 	in.CloseWithError(errors.New("the guest has stopped reading"))
 	if err := cmp.Or(err, <-sent); err != nil { // the latter if the backup is damaged
 		return err
@@ -135,5 +135,5 @@ func (j *restoreJob) sendFiles(ctx context.Context) error {
 	if err := j.RequestCheckpoint(ctx, j.inst, j.host, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "saved before form restore"}); err != nil {
 		return err
 	}
-	return j.RunInGuest(ctx, j.inst, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)
+	return j.runInGuest(ctx, j.inst, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)
 }

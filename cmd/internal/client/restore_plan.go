@@ -311,12 +311,12 @@ func (c *Client) checkVolumesMatch(ctx context.Context, s *store.Store, i api.In
 	if i.Pack == saved {
 		return nil
 	}
-	own, source := c.FindRoot(ctx, s, i.Pack), c.FindRoot(ctx, s, saved)
+	own, source := c.findRoot(ctx, s, i.Pack), c.findRoot(ctx, s, saved)
 	if own == nil || source == nil {
 		return usererr.Errorf(api.ExitUnreachable, "the pack of %s cannot be read, so nobody can tell whether it has the backup's volumes", i.Name).
 			Hint("to restore the backup as a separate instance, add --name with a new name")
 	}
-	have, from := PathsOf(own.Run.Volumes), PathsOf(source.Run.Volumes)
+	have, from := pathsOf(own.Run.Volumes), pathsOf(source.Run.Volumes)
 	switch left := MissingFrom(from, have); {
 	case len(left) == len(from):
 		return usererr.Errorf(api.ExitUsage, "the backup has volumes for %s, but %s has volumes for %s; there is nothing to restore", strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).

@@ -108,7 +108,7 @@ func (c *Client) shipOnEmptyDisks(ctx context.Context, r RollbackRequest, pack s
 func (c *Client) checkDiskUsable(ctx context.Context, i api.Instance, latest NodeDisk, all []NodeDisk) error {
 	var older *NodeDisk
 	for _, d := range all {
-		if d.Name == latest.Name && d.State == api.DiskAside && d.IsUsable(i) && (older == nil || CompareTimes(d.Since, older.Since) > 0) {
+		if d.Name == latest.Name && d.State == api.DiskAside && d.IsUsable(i) && (older == nil || compareTimes(d.Since, older.Since) > 0) {
 			older = &d
 		}
 	}
@@ -127,7 +127,7 @@ func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
 	out := map[int]NodeDisk{}
 	for _, d := range all {
 		last, found := out[d.Slot]
-		if d.State == api.DiskCheckpoint && d.Pack == pack && pack != "" && (!found || CompareTimes(d.Since, last.Since) > 0) {
+		if d.State == api.DiskCheckpoint && d.Pack == pack && pack != "" && (!found || compareTimes(d.Since, last.Since) > 0) {
 			out[d.Slot] = d
 		}
 	}

@@ -247,7 +247,7 @@ func (c *Client) Update(ctx context.Context, i api.Instance, w Settings) (err er
 	}
 	var voters []stmt.Key
 	if w.Voters.isGiven() {
-		if voters, err = c.ChooseVoters(ctx, w.Voters, i.Spec.Partition, i.Name, i.Spec.Voters); err != nil {
+		if voters, err = c.chooseVoters(ctx, w.Voters, i.Spec.Partition, i.Name, i.Spec.Voters); err != nil {
 			return err
 		}
 	}

@@ -190,7 +190,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	}
 	p.Pack, p.ReplacesDisk, p.MixesFiles = disk.pack, disk.replaces, disk.mixesFiles
 	base := *cmp.Or(r.Spec, &p.Before)
-	voters, err := c.ChooseVoters(ctx, r.Voters, p.Root.Run.Partition, name, base.Voters)
+	voters, err := c.chooseVoters(ctx, r.Voters, p.Root.Run.Partition, name, base.Voters)
 	if err != nil {
 		return err
 	}
@@ -198,7 +198,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		progress.Note(ctx, KindDisk, "%s", disk.note)
 	}
 	if disk.mixesFiles {
-		WarnMixed(ctx, name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")
+		warnMixed(ctx, name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")
 	}
 	restart, err := c.planSecrets(ctx, p, au)
 	if err != nil {
@@ -259,7 +259,7 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 	if err != nil {
 		return Shipment{}, ExplainSignError("sign "+name, name, err)
 	}
-	secrets, err := c.SignSecrets(ctx, au, id, p.IsNew(), r.Secrets)
+	secrets, err := c.signSecrets(ctx, au, id, p.IsNew(), r.Secrets)
 	if err != nil {
 		return Shipment{}, ExplainSignError("sign the secrets of "+name, name, err)
 	}

@@ -25,7 +25,7 @@ type diskChoice struct {
 	name       string  // of the disk
 	note       string  // printed before anything is signed; may be ""
 	replaces   bool    // a disk with data is set aside
-	mixesFiles bool    // a disk with data is kept under different files; see WarnMixed
+	mixesFiles bool    // a disk with data is kept under different files; see warnMixed
 }
 
 // apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
@@ -48,7 +48,7 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 	present := plan.Incarnation(&old, old.Pack)
 	files := SameFiles
 	if old.Pack != id.String() {
-		before := c.FindRoot(ctx, s, old.Pack)
+		before := c.findRoot(ctx, s, old.Pack)
 		if files, err = c.compareRoots(ctx, s, old.Pack, before, id, root); err != nil {
 			return choice, err
 		}
@@ -166,7 +166,7 @@ const (
 
 // ComparePacks compares an instance's current or earlier pack with its next one.
 func (c *Client) ComparePacks(ctx context.Context, s *store.Store, present string, next cid.Cid, root *store.Root) (int, error) {
-	return c.compareRoots(ctx, s, present, c.FindRoot(ctx, s, present), next, root)
+	return c.compareRoots(ctx, s, present, c.findRoot(ctx, s, present), next, root)
 }
 
 // compareRoots is ComparePacks for a caller that has the current pack's root, or nil if unknown.
@@ -183,14 +183,14 @@ func (c *Client) compareRoots(ctx context.Context, s *store.Store, present strin
 		return SameFiles, nil // the base provides only the kernel and tools
 	}
 	if old.Base != root.Base {
-		_, base, err := c.ReadRoot(ctx, s, root.Base, next)
+		_, base, err := c.readRoot(ctx, s, root.Base, next)
 		if err != nil {
 			return OtherFiles, fmt.Errorf("base %s: %w", root.Base, err)
 		}
 		if base == nil {
 			return OtherFiles, fmt.Errorf("base %s is a pack", root.Base)
 		}
-		_, oldBase, err := c.ReadRoot(ctx, s, old.Base, id)
+		_, oldBase, err := c.readRoot(ctx, s, old.Base, id)
 		if err != nil || oldBase == nil {
 			return UnknownFiles, ctx.Err()
 		}
@@ -216,7 +216,7 @@ func (c *Client) compareRoots(ctx context.Context, s *store.Store, present strin
 	return SamePack, nil
 }
 
-// WarnMixed explains what happens to a disk under a pack with different files.
-func WarnMixed(ctx context.Context, name, whose, hint string) {
+// warnMixed explains what happens to a disk under a pack with different files.
+func warnMixed(ctx context.Context, name, whose, hint string) {
 	progress.Warn(ctx, KindDisk, "files that %s has changed stay on its disk, and all others come from %s; if the pack contains a database's initial data, the database may end up mixed\nhint: %s", name, whose, hint)
 }

@@ -85,7 +85,7 @@ func (c *Client) planPack(ctx context.Context, s *store.Store, p *ShipPlan) (au 
 
 // earlierOverrides returns the overrides that an instance's current pack was made with.
 func (c *Client) earlierOverrides(ctx context.Context, s *store.Store, spec crdt.Spec, next *store.Root) (packer.Overrides, error) {
-	if present := c.FindRoot(ctx, s, spec.Pack); present != nil {
+	if present := c.findRoot(ctx, s, spec.Pack); present != nil {
 		return packer.RecordedOverrides(present.Run)
 	}
 	if ctx.Err() != nil || next.Run.Image == "" {
@@ -102,7 +102,7 @@ func (c *Client) earlierOverrides(ctx context.Context, s *store.Store, spec crdt
 // warnLostSettings warns about settings that the next pack drops although the user did not ask for
 // it.
 func warnLostSettings(ctx context.Context, name string, present, next *store.Root, o ShipRequest) {
-	if left := MissingFrom(PathsOf(present.Run.Volumes), PathsOf(next.Run.Volumes)); len(left) > 0 {
+	if left := MissingFrom(pathsOf(present.Run.Volumes), pathsOf(next.Run.Volumes)); len(left) > 0 {
 		progress.Warn(ctx, KindSettings, "%s no longer has VOLUME %s; the data stays on its node, but the app cannot see it\nhint: to get it back, name the folder again in the Formfile or with --volume", name, strings.Join(left, ", "))
 	}
 	if o.Reset {
@@ -146,8 +146,8 @@ func findUpdateTarget(mine []crdt.Spec, id, name string) (none crdt.Spec, _ erro
 		Hint("to update one, pass its ID and the pack to form manage update").Hint("or create another instance with --name")
 }
 
-// PathsOf returns the paths of volumes.
-func PathsOf(volumes []storerun.Volume) (paths []string) {
+// pathsOf returns the paths of volumes.
+func pathsOf(volumes []storerun.Volume) (paths []string) {
 	for _, v := range volumes {
 		paths = append(paths, v.Path)
 	}

@@ -112,9 +112,9 @@ func noteKeptVariables(ctx context.Context, name string, have []crdt.Secret, lis
 	}
 }
 
-// SignSecrets signs a ship's secrets for an instance that au knows. fresh means that the instance
+// signSecrets signs a ship's secrets for an instance that au knows. fresh means that the instance
 // has not been submitted yet.
-func (c *Client) SignSecrets(ctx context.Context, au *crdt.Author, inst string, fresh bool, list []Secret) ([][]byte, error) {
+func (c *Client) signSecrets(ctx context.Context, au *crdt.Author, inst string, fresh bool, list []Secret) ([][]byte, error) {
 	if len(list) == 0 {
 		return nil, nil
 	}

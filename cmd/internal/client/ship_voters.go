@@ -55,9 +55,9 @@ func ParseVoters(text string) (Voters, error) {
 	return w, nil
 }
 
-// ChooseVoters returns an instance's voters under a partition contract; old are its current ones.
+// chooseVoters returns an instance's voters under a partition contract; old are its current ones.
 // The contract keep has no voters.
-func (c *Client) ChooseVoters(ctx context.Context, w Voters, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
+func (c *Client) chooseVoters(ctx context.Context, w Voters, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
 	if contract != crdt.PartitionStopMinority && contract != crdt.PartitionFence {
 		if w.isGiven() {
 			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).

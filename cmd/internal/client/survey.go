@@ -76,7 +76,7 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 	g.SetLimit(16)
 	for _, n := range nodes {
 		g.Go(func() error {
-			list, err := c.DisksOn(ask, n, i.ID)
+			list, err := c.disksOn(ask, n, i.ID)
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
@@ -95,13 +95,13 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 		return out, err
 	}
 	slices.SortFunc(out.Disks, func(x, y NodeDisk) int {
-		return cmp.Or(cmp.Compare(x.Slot, y.Slot), -cmp.Compare(x.State, y.State), -CompareTimes(x.Since, y.Since), x.Node.Compare(y.Node))
+		return cmp.Or(cmp.Compare(x.Slot, y.Slot), -cmp.Compare(x.State, y.State), -compareTimes(x.Since, y.Since), x.Node.Compare(y.Node))
 	})
 	return out, ctx.Err()
 }
 
-// DisksOn lists an instance's disks on one node. It returns ErrOutdated if the node cannot.
-func (c *Client) DisksOn(ctx context.Context, node stmt.Key, instance string) ([]api.Disk, error) {
+// disksOn lists an instance's disks on one node. It returns ErrOutdated if the node cannot.
+func (c *Client) disksOn(ctx context.Context, node stmt.Key, instance string) ([]api.Disk, error) {
 	n, err := c.APIWith(ctx, node, plan.FeatureDisks)
 	if err != nil {
 		return nil, err
@@ -109,8 +109,8 @@ func (c *Client) DisksOn(ctx context.Context, node stmt.Key, instance string) ([
 	return n.Disks(ctx, instance)
 }
 
-// CompareTimes compares two times; nil is the earliest.
-func CompareTimes(x, y *time.Time) int {
+// compareTimes compares two times; nil is the earliest.
+func compareTimes(x, y *time.Time) int {
 	var a, b time.Time
 	if x != nil {
 		a = *x

@@ -114,7 +114,7 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 	if err != nil {
 		return t, err
 	}
-	raws, err := c.SignSecrets(ctx, au, id, true, copies)
+	raws, err := c.signSecrets(ctx, au, id, true, copies)
 	t.statements = append(t.statements, raws...)
 	return t, err
 }

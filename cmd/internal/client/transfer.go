@@ -70,9 +70,9 @@ const maxSources = 4
 // rootTimeout limits the time to fetch one root block from the swarm.
 const rootTimeout = 10 * time.Second
 
-// ReadRoot reads the root block id, which belongs to the pack of or to its base. It tries the local
+// readRoot reads the root block id, which belongs to the pack of or to its base. It tries the local
 // store first, then the nodes that have the pack.
-func (c *Client) ReadRoot(ctx context.Context, s *store.Store, id, of cid.Cid) (*store.Root, *store.Base, error) {
+func (c *Client) readRoot(ctx context.Context, s *store.Store, id, of cid.Cid) (*store.Root, *store.Base, error) {
 	if pack, err := s.Pack(ctx, id); err == nil {
 		return pack, nil, nil
 	} else if base, err := s.Base(ctx, id); err == nil {
@@ -116,18 +116,18 @@ func (c *Client) ReadRoot(ctx context.Context, s *store.Store, id, of cid.Cid) (
 	return store.ReadRoot(id, block.RawData())
 }
 
-// ReadPackRoot is ReadRoot for a pack's CID in text form. It returns nil for a base.
+// ReadPackRoot is readRoot for a pack's CID in text form. It returns nil for a base.
 func (c *Client) ReadPackRoot(ctx context.Context, s *store.Store, pack string) (*store.Root, error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return nil, err
 	}
-	root, _, err := c.ReadRoot(ctx, s, id, id)
+	root, _, err := c.readRoot(ctx, s, id, id)
 	return root, err
 }
 
-// FindRoot returns a pack's root from s or the swarm, or nil if it is unavailable.
-func (c *Client) FindRoot(ctx context.Context, s *store.Store, pack string) *store.Root {
+// findRoot returns a pack's root from s or the swarm, or nil if it is unavailable.
+func (c *Client) findRoot(ctx context.Context, s *store.Store, pack string) *store.Root {
 	root, err := c.ReadPackRoot(ctx, s, pack)
 	if err != nil {
 		c.cfg.Logger.Debug("cannot read a pack's root", "pack", pack, "err", err)
