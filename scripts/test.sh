@@ -10,6 +10,8 @@ exec </dev/null
 
 only=${1:-}
 all=${FORMATION_ALL:-}
+e2e_limit=55m
+[ -z "$all" ] || e2e_limit=3h
 scripts/setup.sh test
 start_counting "$CACHE/test"
 
@@ -46,5 +48,5 @@ if [ -z "$only" ]; then
 fi
 # These tests run the programs in bin/, so -race would check little more than the tests themselves.
 FORMATION_BIN=$ROOT/bin FORMATION_BASE=$BASE_CAR \
-	run_tests e2e -tags e2e -run '^TestE2E' -count 1 ${all:+-race} -parallel 4 -timeout 55m ./cmd/form
+	run_tests e2e -tags e2e -run '^TestE2E' -count 1 ${all:+-race} -parallel 4 -timeout "$e2e_limit" ./cmd/form
 finish_counting

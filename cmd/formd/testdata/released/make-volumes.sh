@@ -19,7 +19,7 @@ formd run --name released --data "$dir/node" --api "$FORM_API" --vm-driver fake 
 	--listen /ip4/127.0.0.1/tcp/0 --memory 4G --disk 50G --cpus 4 --accept any >out 2>err &
 node=$!
 until grep -qs ^ready out; do kill -0 "$node"; sleep 0.2; done
-ci=$(FORM_KEY_FILE=ci.key form key new --no-password 2>/dev/null | grep -om1 '12D3[[:alnum:]]*')
+ci=$(FORM_KEY_FILE=ci.key form key new --no-password 2>/dev/null | grep -o '12D3[[:alnum:]]*' | sed -n 1p)
 export FORM_KEY_FILE=$dir/owner.key
 form key new --no-password >/dev/null 2>&1
 form pack import pack.car
