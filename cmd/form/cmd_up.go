@@ -93,11 +93,11 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 	var done deploy.Result
 	// The store is closed before the logs are followed, which may take days.
 	err = a.withStoreAndSwarm(ctx, func(_ *store.Store, c *client.Client) error {
-		up, err := deploy.PlanUp(ctx, c, o.UpRequest)
-		if err != nil {
+		result, planned, err := deploy.Up(ctx, c, o.UpRequest)
+		if !planned {
 			return err
 		}
-		if done, err = up.Apply(ctx); o.detach {
+		if done = result; o.detach {
 			return errors.Join(err, a.printServiceChanges(done.Changes))
 		}
 		for _, one := range done.Changes { // further events follow

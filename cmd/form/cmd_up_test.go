@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -300,6 +301,30 @@ func (h *composeHome) planUp(r deploy.UpRequest) *deploy.Plan {
 	p, err := deploy.PlanUp(h.t.Context(), c, r)
 	must(h.t, err)
 	return p
+}
+
+// A restore may create a service's instance while form up builds or sends its pack.
+func TestUpUpdatesAnInstanceThatAppearsMeanwhile(t *testing.T) {
+	for _, moment := range []progress.Type{progress.TypeNote, progress.TypeStart} {
+		t.Run(string(moment), func(t *testing.T) {
+			h := newComposeHome(t)
+			h.setServices("x: {image: app:1}")
+			other := h.planUp(deploy.UpRequest{})
+			var created atomic.Bool
+			ctx := progress.WithObserver(t.Context(), func(e progress.Event) {
+				// A note comes from the planning, and this step from the start of Apply.
+				if e.Type == moment && (moment == progress.TypeNote || e.Text == "starting shop") && !created.Swap(true) {
+					_, err := other.Apply(t.Context())
+					must(t, err)
+				}
+			})
+			_, c, _ := h.app()
+			done, _, err := deploy.Up(ctx, c, deploy.UpRequest{Project: imagetest.Must(deploy.Load(t.Context(), compose.Options{}))})
+			if got := fmt.Sprint(done.Changes); err != nil || !created.Load() || got != "[shop-x: unchanged]" {
+				t.Errorf("the other command ran: %v; up returned %s, %v", created.Load(), got, err)
+			}
+		})
+	}
 }
 
 func TestUpDoesWhatItsPlanSays(t *testing.T) {

@@ -87,7 +87,9 @@ func (d *Plan) startServices(ctx context.Context) error {
 			progress.Warn(ctx, KindService, "%s, which is not required: %v", s.Name, s.err)
 		default:
 			failure.Text = strings.TrimSpace(fmt.Sprintf("%s\n%s: %v", failure.Text, s.Name, s.err))
-			failure.Code = max(failure.Code, api.ExitCode(s.err))
+			if failure.Code = max(failure.Code, api.ExitCode(s.err)); errors.Is(s.err, client.ErrNameTaken) {
+				failure.Err = client.ErrNameTaken
+			}
 			if e, ok := errors.AsType[*usererr.Error](s.err); ok {
 				failure.Code, failure.Hints = max(failure.Code, e.Code), append(failure.Hints, e.Hints...)
 			}
@@ -188,7 +190,7 @@ func (d *Plan) changeSpec(ctx context.Context, s *service, mutate func(*crdt.Spe
 func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error {
 	done, err := d.client.ApplyOrReplan(progress.WithObserver(ctx, nil), s.plan)
 	if errors.Is(err, client.ErrNameTaken) {
-		return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime", s.Instance).Hint("run form up again")
+		return nameTakenError(s, err)
 	}
 	if err != nil {
 		return err
@@ -210,4 +212,26 @@ func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error 
 		s.done = Unchanged
 	}
 	return err
+}
+
+func nameTakenError(s *service, err error) error {
+	e := usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime", s.Instance).Hint("run form up again")
+	e.Err = err
+	return e
+}
+
+// Up plans and applies a request. If another command, such as a restore, creates one of the instances
+// meanwhile, Up plans once more and updates that instance. planned is false if nothing was applied.
+func Up(ctx context.Context, c *client.Client, r UpRequest) (done Result, planned bool, err error) {
+	for range 2 {
+		var p *Plan
+		if p, err = PlanUp(ctx, c, r); err == nil {
+			planned = true
+			done, err = p.Apply(ctx)
+		}
+		if !errors.Is(err, client.ErrNameTaken) {
+			break
+		}
+	}
+	return done, planned, err
 }

@@ -106,7 +106,9 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 			continue
 		}
 		more, err := d.prepareService(ctx, s)
-		if err != nil {
+		if errors.Is(err, client.ErrNameTaken) {
+			return nameTakenError(s, err)
+		} else if err != nil {
 			emitFinding(ctx, s.Finding(compose.Refusal, "image", "cannot be prepared, so nothing was shipped"))
 			return err
 		}
