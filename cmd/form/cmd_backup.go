@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -101,5 +102,8 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 	} else if names != "" {
 		a.p.Note("%s omits the secrets of %s: %s; keep their values elsewhere, because a new instance needs them set again", o.out, done.Name, names)
 	}
-	return cleanUp
+	if o.out == "-" || !a.p.JSON {
+		return cleanUp
+	}
+	return errors.Join(a.p.PrintResult(done.Manifest, nil), cleanUp)
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -33,7 +34,23 @@ func (a *app) reportError(err error) int {
 		hints = []string{a.defaultHint(code)}
 	}
 	a.p.Fail(text, hints)
+	if a.flags.json { // standard output stays empty, as scripts expect
+		answer := failure{Code: client.Code(err), Text: text, Hints: append([]string{}, hints...), Exit: code}
+		if code != client.ExitCode(err) {
+			answer.Code = api.CodeOfExit(code)
+		}
+		line, _ := json.Marshal(map[string]failure{"error": answer}) // texts and numbers always encode
+		a.p.Raw(string(line))
+	}
 	return code
+}
+
+// failure is an error in --json.
+type failure struct {
+	Code  codes.Code `json:"code"`
+	Text  string     `json:"text"`
+	Hints []string   `json:"hints"`
+	Exit  int        `json:"exit"`
 }
 
 // explainError is client.Explain with what only form knows: its kit and its command line.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -83,6 +85,18 @@ func TestMissingBaseNamesImport(t *testing.T) {
 	for _, err := range []error{unpublished, missing, unreachable} {
 		if _, hints, _ := a.explainError(err); strings.Count(strings.Join(hints, "\n"), "form base import FILE") != 1 {
 			t.Errorf("%v: %q", err, hints)
+		}
+	}
+}
+
+func TestErrorsHaveACodeInJSON(t *testing.T) {
+	h := newHome(t)
+	for args, want := range map[string]codes.Code{"status nosuch": codes.NotFound, "scale nosuch": codes.InvalidInput} {
+		exit, out, talk := h.form(append([]string{"--json"}, strings.Fields(args)...)...)
+		var got struct{ Error failure }
+		err := json.Unmarshal([]byte(talk[strings.LastIndex(strings.TrimSpace(talk), "\n")+1:]), &got)
+		if err != nil || out != "" || got.Error.Code != want || got.Error.Exit != exit || !strings.Contains(talk, "error: "+got.Error.Text) {
+			t.Errorf("form %s: exit %d, output %q and the messages %s; want no output, and the code %q in the last line", args, exit, out, talk, want)
 		}
 	}
 }
