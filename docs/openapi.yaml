@@ -292,7 +292,7 @@ components:
         voters: {type: array, items: {type: string}}
         delegates: {type: array, items: {type: string}}
         restoring: {type: array, items: {type: integer}, description: the slots that have an unfinished restore}
-        held_for: {type: array, items: {type: string}, description: "the secrets that must be set before the app starts; * stands for unknown ones"}
+        held_for: {type: array, items: {type: string}, description: "the secrets that must be set before the app starts; $ marks a variable, and * stands for unknown ones"}
         frozen: {type: boolean, description: "two different statements were signed for one change; the spec stays as it was at the start of its epoch until the owner changes it"}
         gpu: {type: string}
     Desired:

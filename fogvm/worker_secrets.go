@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store/run"
 )
 
 // syncSSHKeys sends the owner's keys to the running guest, unless it is known to have them. The
@@ -55,7 +56,7 @@ func (w *worker) syncSecrets(ctx context.Context, want VM) error {
 	}
 	names := slices.Clone(want.MissingSecrets)
 	for _, s := range secrets {
-		names = append(names, s.Name)
+		names = append(names, run.NeededSecret(s.Name, s.Env))
 	}
 	slices.Sort(names)
 	return w.m.disks.NoteVolumesSecrets(w.id, slices.Compact(names))

@@ -50,6 +50,10 @@ func TestDevices(t *testing.T) {
 	}
 	run("manage scale other 3", api.ExitNotAllowed, "not a delegate", "hint: the owner can make this key a delegate, by adding it to: form manage delegate other")
 	run("manage delete --yes web", api.ExitNotAllowed, "needs the owner's key")
+	if code, _, talk := h.formWithStdin("value", "secret", "set", "web", "DB"); code != api.ExitNotAllowed || !strings.Contains(talk, "unset FORM_OWNER") {
+		t.Errorf("a limited key sets a secret: exit %d, %s", code, talk)
+	}
+	run("clone web/0 copy", api.ExitNotAllowed, "needs the owner's own key")
 	run("manage delegate web "+ci.String(), api.ExitOK) // already a delegate
 	run("manage delegate --remove web "+ci.String(), api.ExitNotAllowed, "needs the owner's key")
 	run("key device rm "+ci.String(), api.ExitNotAllowed, "needs the owner's key")

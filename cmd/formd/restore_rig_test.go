@@ -103,13 +103,13 @@ func (r *dataRig) procOf(node stmt.Key) *proc {
 	return r.procs[slices.IndexFunc(r.procs, func(p *proc) bool { return p.key == node })]
 }
 
-func (r *dataRig) volumesFile(i api.Instance, node stmt.Key) string {
-	return filepath.Join(r.procOf(node).dir, "data", "vms", ".volumes", plan.VMID(i.ID, 0), "disk.raw")
+func (r *dataRig) volumesFile(i api.Instance, replica api.Replica) string {
+	return filepath.Join(r.procOf(replica.Node).dir, "data", "vms", ".volumes", plan.VMID(i.ID, replica.Slot), "disk.raw")
 }
 
 func (r *dataRig) write(name string, rows int) {
 	i := r.instance(name)
-	f, err := os.OpenFile(r.volumesFile(i, i.Replicas[0].Node), os.O_WRONLY, 0)
+	f, err := os.OpenFile(r.volumesFile(i, i.Replicas[slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == 0 })]), os.O_WRONLY, 0)
 	r.must(err)
 	_, err = f.WriteAt(bytes.Repeat([]byte{'r'}, rows), 0)
 	r.must(errors.Join(err, f.Close()))
@@ -130,7 +130,7 @@ func (r *dataRig) wantRows(name string, want ...int) (started int) {
 		}
 		var f *os.File
 		testwait.UntilNil(r.t, time.Minute, "a swap of the volumes to end", func() (err error) {
-			f, err = os.Open(r.volumesFile(i, replica.Node))
+			f, err = os.Open(r.volumesFile(i, replica))
 			return err
 		})
 		data, err := io.ReadAll(io.LimitReader(f, 1<<10))

@@ -109,7 +109,7 @@ func (r *dataRig) withoutSettings(file []byte) []byte {
 
 func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 	r := newDataRig(t)
-	token := verbs.Secret{Name: "TOKEN", Value: []byte("t")}
+	token := verbs.Secret{Name: "TOKEN", Value: []byte("t"), Env: true}
 	r.shipWithRows(verbs.Settings{}, password, token)
 	named := r.backUp(true)
 	old := r.withoutSettings(named)
@@ -137,7 +137,7 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 		}
 	}
 
-	held(r.restore(r.ctx, named, verbs.RestoreTarget{Name: "named"}))("PASSWORD", "TOKEN")
+	held(r.restore(r.ctx, named, verbs.RestoreTarget{Name: "named"}))("PASSWORD", "$TOKEN")
 	set("named", token)
 	r.must(r.c.Start(r.ctx, r.instance("named")))
 	stillHeld("named", "one of two secrets and a start")
@@ -147,15 +147,21 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 	}
 	set("named", password)
 	r.waitForCode("named", codes.Ready)
+	if list, err := r.c.Secrets(r.ctx, r.instance("named")); err != nil || len(list) != 2 || list[0].Env || !list[1].Env {
+		t.Errorf("the secrets are %+v; want TOKEN to be a variable again, and PASSWORD a file: %v", list, err)
+	}
 
-	held(r.restore(r.ctx, old, verbs.RestoreTarget{Name: "beside"}))("PASSWORD", "TOKEN") // as db has them
+	held(r.restore(r.ctx, old, verbs.RestoreTarget{Name: "beside"}))("$TOKEN", "PASSWORD") // as db has them
 	set("beside", password)
 	r.must(r.c.RemoveSecret(r.ctx, r.instance("beside"), "TOKEN"))
 	r.waitForCode("beside", codes.Ready)
 
 	r.remove("db")
-	held(r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{Name: "back"}))("PASSWORD", "TOKEN")
-	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "back", Secrets: []verbs.Secret{password, token}})
+	held(r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{Name: "back"}))("$TOKEN", "PASSWORD")
+	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "back", Secrets: []verbs.Secret{password, {Name: "TOKEN", Value: token.Value}}})
+	r.must(err)
+	stillHeld("back", "a ship with a file in place of its variable")
+	_, err = r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "back", Secrets: []verbs.Secret{token}})
 	r.must(err)
 	r.waitForCode("back", codes.Ready)
 	r.hasRows("back", 5)
@@ -165,6 +171,9 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 	stillHeld("db", "a restart without any secret")
 	set("db", token)
 	stillHeld("db", "one secret, which may not be the password")
+	r.must(r.c.Stop(r.ctx, r.instance("db")))
+	r.must(r.c.Start(r.ctx, r.instance("db")))
+	stillHeld("db", "a stop and its start")
 	r.must(r.c.Start(r.ctx, r.instance("db")))
 	r.waitForCode("db", codes.Ready)
 	r.hasRows("db", 5)
@@ -186,7 +195,7 @@ func TestRestoreIntoAnExistingInstance(t *testing.T) {
 	done, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
 	r.must(err)
 	r.hasRows("db", 5)
-	kept, err := filepath.Glob(filepath.Join(filepath.Dir(r.volumesFile(done.Instance, done.Node)), "checkpoints", "before-*", "disk.raw"))
+	kept, err := filepath.Glob(filepath.Join(filepath.Dir(r.volumesFile(done.Instance, api.Replica{Node: done.Node})), "checkpoints", "before-*", "disk.raw"))
 	if err != nil || len(kept) != 1 || done.Instance.Code != codes.Stopped {
 		t.Fatalf("the instance is %s, with the checkpoints %v; want it stopped, with one of the replaced rows: %v", done.Instance.Code, kept, err)
 	}
@@ -219,6 +228,28 @@ func TestRestoreOfAnInstanceThatIsStoppedMeanwhile(t *testing.T) {
 	r.must(r.c.Start(r.ctx, r.instance("copy")))
 	r.waitForCode("copy", codes.Ready)
 	r.hasRows("copy", 5)
+}
+
+func TestOtherReplicasDoNotStartEmpty(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{Replicas: 2})
+	file := r.backUp(false)
+	for _, name := range []string{"filled", "emptied"} {
+		done, err := r.restore(r.ctx, file, verbs.RestoreTarget{Name: name})
+		r.must(err)
+		r.waitForCode(name, codes.AwaitsData)
+		if r.hasRows(name, 5); !slices.Equal(done.Instance.Spec.Restoring, []int{1}) {
+			t.Fatalf("the slots %v wait for their data, want slot 1", done.Instance.Spec.Restoring)
+		}
+	}
+	_, err := r.restore(r.ctx, file, verbs.RestoreTarget{Name: "filled/1"})
+	if r.must(err); r.wantRows("filled", 5) != 2 {
+		t.Error("both replicas should run with the rows")
+	}
+	r.must(r.c.Start(r.ctx, r.instance("emptied")))
+	if r.waitForCode("emptied", codes.Ready); r.wantRows("emptied", 5, 0) != 2 {
+		t.Error("both replicas should run")
+	}
 }
 
 // atStep calls fault at a call's nth event. reached tells afterwards whether there were so many.

@@ -76,7 +76,16 @@ func UnpackVariables(parts map[string][]byte) ([]string, error) {
 	return nil, ErrPartialVariables
 }
 
-// DescribeSecrets returns the names of secrets for people, who never chose those of a bundle.
+// NeededSecret names a secret in a list of those that an app needs. A variable gets a "$" in front,
+// because the app would not see a file of the same name.
+func NeededSecret(name string, env bool) string {
+	if env && !IsVariablesSecret(name) {
+		return "$" + name
+	}
+	return name
+}
+
+// DescribeSecrets returns such a list for people, who never chose the names of a bundle.
 func DescribeSecrets(names []string) []string {
 	out := slices.DeleteFunc(slices.Clone(names), IsVariablesSecret)
 	if len(out) < len(names) {

@@ -56,7 +56,8 @@ type Settings struct {
 	SSHKeys   []string          `json:"ssh_keys,omitempty"`
 	Operators []stmt.Key        `json:"operators,omitempty"`
 	Voters    int               `json:"voters,omitempty"` // only their number: the nodes may be gone
-	// SecretNames lists the instance's secrets, also if the backup omits their values.
+	// SecretNames lists the instance's secrets as run.NeededSecret names them, also if the backup
+	// omits their values.
 	SecretNames []string `json:"secret_names,omitempty"`
 }
 

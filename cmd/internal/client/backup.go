@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // BackupRequest asks for a backup of one replica.
@@ -108,8 +109,8 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 		return from, err
 	}
 	for _, s := range secrets {
-		if !slices.Contains(from.manifest.Settings.SecretNames, s.Name) {
-			from.manifest.Settings.SecretNames = append(from.manifest.Settings.SecretNames, s.Name)
+		if name := storerun.NeededSecret(s.Name, s.Env); !slices.Contains(from.manifest.Settings.SecretNames, name) {
+			from.manifest.Settings.SecretNames = append(from.manifest.Settings.SecretNames, name)
 		}
 		if !noSecrets {
 			from.manifest.Secrets = append(from.manifest.Secrets, backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value})
@@ -169,7 +170,7 @@ func (c *Client) requireOwnersKey(verb string) error {
 	key, err := c.Key()
 	if err == nil && !c.cfg.ActsFor.IsZero() && c.cfg.ActsFor != stmt.KeyOf(key) {
 		return usererr.Errorf(api.ExitNotAllowed, "a %s needs the owner's own key, and this is a limited key", verb).
-			Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
+			Hint(useOwnersKey)
 	}
 	return err
 }

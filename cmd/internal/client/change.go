@@ -5,6 +5,7 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -90,7 +91,7 @@ func (c *Client) changeWithSecrets(ctx context.Context, i api.Instance, mutate f
 func ExplainSignError(doing, name string, err error) error {
 	switch {
 	case errors.Is(err, crdt.ErrNotOwner):
-		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint(useOwnersKey)
 	case errors.Is(err, stmt.ErrAuthority):
 		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner can make this key a delegate, by adding it to: form manage delegate %s", name)
 	}
@@ -130,11 +131,16 @@ func (c *Client) Stop(ctx context.Context, i api.Instance) error {
 	return c.Change(ctx, i, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
 }
 
-// Start starts a stopped instance, or an app that is held for secrets whose names are unknown.
+// Start starts a stopped instance. For one that is not stopped, it ends the waits that only the owner
+// can judge: for secrets whose names are unknown, and for the backups of further replicas.
 func (c *Client) Start(ctx context.Context, i api.Instance) error {
 	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, have []crdt.Secret) {
+		if s.Phase != crdt.PhaseStopped {
+			maps.DeleteFunc(s.Restores, func(_ int, r crdt.Restore) bool { return r == notBegun })
+			updateHold(s, have, []Secret{{Name: crdt.UnknownSecrets}})
+			dropRestoresLabel(s)
+		}
 		s.Phase = crdt.PhaseRunning
-		updateHold(s, have, []Secret{{Name: crdt.UnknownSecrets}})
 		warnHeld(ctx, i.Name, namesNotIn(s.HeldFor, have))
 	})
 }

@@ -72,6 +72,8 @@ func Explain(err error) (text string, hints []string, code int) {
 		return text, []string{"to list the packs and bases on this machine: form pack ls, form base ls"}, api.ExitNotFound
 	case errors.Is(err, store.ErrNoPeer):
 		return text, []string{"no reachable peer has it; to check the connections: form peers, form node ls"}, api.ExitNotFound
+	case errors.Is(err, crdt.ErrNotOwner):
+		return text, []string{useOwnersKey}, api.ExitNotAllowed
 	case errors.Is(err, stmt.ErrAuthority), errors.Is(err, stmt.ErrExpired):
 		return text, nil, api.ExitNotAllowed
 	case errors.Is(err, crdt.ErrInvalid), errors.Is(err, stmt.ErrTooLarge):
@@ -152,3 +154,5 @@ func ExitCode(err error) int {
 	_, _, code := Explain(err)
 	return cmp.Or(code, api.ExitFailed)
 }
+
+const useOwnersKey = "use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER"

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 	"unicode/utf8"
@@ -86,11 +87,12 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 // restoreJob is one run of ApplyRestore.
 type restoreJob struct {
 	*Client
-	plan  *RestorePlan
-	entry crdt.Restore
-	inst  api.Instance // as last read
-	host  api.Replica  // gets the data
-	held  []string     // Spec.HeldFor, as last signed
+	plan    *RestorePlan
+	entry   crdt.Restore
+	inst    api.Instance // as last read
+	host    api.Replica  // gets the data
+	waiting []int        // the slots whose restore has not begun, as last signed
+	held    []string     // Spec.HeldFor, as last signed
 }
 
 // command returns RestoreTarget.Command as it fits into a spec.
@@ -203,6 +205,7 @@ func (j *restoreJob) sign(ctx context.Context, mutate func(*crdt.Spec)) (err err
 		err = j.Change(ctx, j.inst, func(s *crdt.Spec) {
 			mutate(s)
 			j.held = s.HeldFor
+			j.waiting = slices.DeleteFunc(slices.Sorted(maps.Keys(s.Restores)), func(slot int) bool { return s.Restores[slot] != notBegun })
 		})
 		if err == nil || ExitCode(err) != api.ExitFailed || ctx.Err() != nil {
 			break
@@ -292,7 +295,8 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 		switch {
 		case i.Desired.Phase == string(crdt.PhaseStopped) && r.Phase == string(crdt.ClaimStopped), isHeld && r.Generation >= i.Generation:
 			return true, nil
-		case r.Ready && i.Status == api.StatusSuccess:
+		case r.Ready && i.Status == api.StatusSuccess,
+			len(j.waiting) > 0 && r.Generation >= i.Generation && (r.Ready || r.Code == codes.Checking): // it may need the others to be ready
 			j.held = nil // another command may have ended the hold
 			return true, nil
 		case w.HasFailed(i):
@@ -322,6 +326,7 @@ func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
 	if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) {
 		progress.Warn(ctx, KindShortage, "%s: %s", i.Name, i.Reason)
 	}
+	j.warnOtherReplicas(ctx)
 	warnHeld(ctx, i.Name, j.held)
 	return Restored{Instance: i, Node: j.host.Node, Made: p.Source.Made, HeldFor: j.held}, nil
 }

@@ -34,7 +34,9 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 	p := &RestorePlan{target: to}
 	pending, err := c.findResumable(ctx, p)
 	if e, ok := errors.AsType[*usererr.Error](err); ok && p.Instance.ID != "" {
-		e.Hint("to restore under another name: form restore --deleted %s --name %[1]s-old", h.Name)
+		if left, _ := c.surveyDeleted(ctx); slices.ContainsFunc(left, h.ownedVolumes) { // an error only loses a hint
+			e.Hint("to restore under another name: form restore --deleted %s --name %[1]s-old", h.Name)
+		}
 	}
 	if err != nil {
 		return Restored{}, err
@@ -128,11 +130,17 @@ func (c *Client) findDeleted(ctx context.Context, h Ref) (found deletedVolumes, 
 	step := progress.Start(ctx, KindRestore, "looking for the volumes of "+h.Name)
 	defer step.Done()
 	var all []deletedVolumes
+	explain := sync.OnceFunc(func() {
+		step.State(fmt.Sprintf("no node has volumes of %s yet; waiting up to %s, in case its VM is still shutting down", h.Name, shutdownWait))
+	})
 	// Right after the deletion, the VM may still be shutting down. No event tells when it has.
 	err = c.Watch(ctx, "", func(w *Waiting) (done bool, err error) {
 		all, err = c.surveyDeleted(ctx)
 		w.checkAgainAt(time.Now().Add(confirmPause))
-		return w.Passed(w.Begun, shutdownWait) || slices.ContainsFunc(all, h.ownedVolumes), err
+		if done = w.Passed(w.Begun, shutdownWait) || slices.ContainsFunc(all, h.ownedVolumes); !done && err == nil {
+			explain()
+		}
+		return done, err
 	})
 	if err != nil {
 		return found, err

@@ -17,21 +17,21 @@ import (
 // stillMissing returns held, or nil once each of its secrets is in have or is decided by given.
 // Unknown secrets count as complete as soon as there is any, so pass have only if the owner says so.
 func stillMissing(held []string, have []crdt.Secret, given []Secret) []string {
-	var names []string
+	all := slices.Clone(given)
 	for _, s := range have {
-		names = append(names, s.Name)
-	}
-	for _, s := range given {
-		names = append(names, s.Name)
+		all = append(all, Secret{Name: s.Name, Env: s.Env})
 	}
 	for _, name := range held {
-		if !slices.ContainsFunc(names, func(n string) bool {
-			return n == name || name == crdt.UnknownSecrets || storerun.IsVariablesSecret(name) && storerun.IsVariablesSecret(n)
-		}) {
+		if !slices.ContainsFunc(all, func(s Secret) bool { return s.provides(name) || name == crdt.UnknownSecrets }) {
 			return held
 		}
 	}
 	return nil
+}
+
+// provides reports whether s sets or gives up an entry of crdt.Spec.HeldFor.
+func (s Secret) provides(needed string) bool {
+	return needed == s.Name || needed == "$"+s.Name && (s.Env || s.Remove) || storerun.IsVariablesSecret(needed) && storerun.IsVariablesSecret(s.Name)
 }
 
 // updateHold lets the app start if its secrets are complete; see stillMissing.
@@ -61,8 +61,9 @@ func (p *secretWriter) afterSecretChange(ctx context.Context, unwanted string) e
 	var missing []string
 	err := p.conn.changeWithSecrets(ctx, p.inst, func(s *crdt.Spec, have []crdt.Secret) {
 		if !slices.Contains(s.HeldFor, crdt.UnknownSecrets) {
-			updateHold(s, have, []Secret{{Name: unwanted}})
-			s.HeldFor = MissingFrom(s.HeldFor, []string{unwanted})
+			removed := Secret{Name: unwanted, Remove: true}
+			updateHold(s, have, []Secret{removed})
+			s.HeldFor = slices.DeleteFunc(s.HeldFor, removed.provides)
 		}
 		missing = namesNotIn(s.HeldFor, have)
 	})
@@ -75,7 +76,7 @@ func (p *secretWriter) afterSecretChange(ctx context.Context, unwanted string) e
 
 func namesNotIn(names []string, have []crdt.Secret) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return slices.ContainsFunc(have, func(s crdt.Secret) bool { return s.Name == name })
+		return slices.ContainsFunc(have, func(s crdt.Secret) bool { return Secret{Name: s.Name, Env: s.Env}.provides(name) })
 	})
 }
 
@@ -86,8 +87,12 @@ func warnHeld(ctx context.Context, name string, missing []string) {
 			"hint: for a compose service: form up\nhint: otherwise set each secret (add --env for a variable): form secret set %[1]s KEY\n"+
 			"hint: once all are set, or if it needs none: form manage start %[1]s", name)
 	case len(missing) > 0:
-		progress.Warn(ctx, KindHeld, "the app of %s is held until these secrets are set: %s\n"+
-			"hint: for a compose service: form up\nhint: otherwise set each (add --env for a variable): form secret set %[1]s %[3]s\n"+
-			"hint: if it no longer needs one: form secret rm %[1]s %[3]s", name, strings.Join(storerun.DescribeSecrets(missing), ", "), missing[0])
+		first := strings.TrimPrefix(missing[0], "$")
+		set := "form secret set " + name + " " + first
+		if storerun.IsVariablesSecret(first) {
+			set = "form up, or form ship --env-file FILE"
+		}
+		progress.Warn(ctx, KindHeld, "the app of %s is held until these secrets are set: %s\nhint: to set one: %s\nhint: if it no longer needs that one: form secret rm %[1]s %[4]s",
+			name, strings.Join(storerun.DescribeSecrets(missing), ", "), set, first)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -86,7 +87,9 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 			return err
 		}
 		SetSpecPack(&spec, r.Pack, root)
-		mark(&spec)
+		if mark(&spec); len(spec.Restores) > 0 {
+			holdOtherReplicas(&spec)
+		}
 		shipped, err := j.Ship(ctx, r)
 		if errors.Is(err, ErrNameTaken) {
 			return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime; nothing was restored", p.Name).Hint("run the same command again")
@@ -96,6 +99,33 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 		}
 		return err
 	})
+}
+
+// notBegun is the restore of a replica that waits for a backup of its own.
+var notBegun = crdt.Restore{ID: "not-begun"}
+
+// maxHeldKeys leaves room for the other keys of a spec.
+const maxHeldKeys = crdt.MaxOps - 24
+
+// holdOtherReplicas keeps the replicas that a backup does not contain from starting empty.
+func holdOtherReplicas(s *crdt.Spec) {
+	for slot := range s.Replicas {
+		if _, named := s.Restores[slot]; !named && len(s.Restores)+len(s.Env)+len(s.Labels) < maxHeldKeys {
+			s.Restores[slot] = notBegun
+		}
+	}
+}
+
+// warnOtherReplicas tells what becomes of the replicas that a restore has not filled.
+func (j *restoreJob) warnOtherReplicas(ctx context.Context) {
+	i, others := j.inst, j.inst.Desired.Replicas-1
+	if len(j.waiting) > 0 {
+		progress.Warn(ctx, KindRestore, "each replica has its own volumes; %s/%d and any others without data wait for theirs\n"+
+			"hint: restore a backup into each: form restore FILE --name %[1]s/%[2]d\nhint: or start them empty: form manage start %[1]s", i.Name, j.waiting[0])
+	}
+	if j.plan.Instance.ID == "" && len(j.waiting) < others {
+		progress.Warn(ctx, KindRestore, "only %s/%d has the data; %s started with empty volumes", i.Name, j.plan.Slot, phrase.Count(others-len(j.waiting), "other replica"))
+	}
 }
 
 // resumeInstance gives a waiting instance the secrets that it lacks and the settings of this restore.

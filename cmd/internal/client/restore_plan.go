@@ -231,15 +231,21 @@ func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error
 	if err != nil {
 		return err
 	}
+	given := slices.Clone(to.Secrets)
+	for n, s := range given { // a variable stays a variable
+		given[n].Env = s.Env || slices.Contains(needed, "$"+s.Name)
+	}
 	// A secret variable would hide the variable of the same name.
 	overridden := slices.AppendSeq(slices.Clone(to.Env.Drop), maps.Keys(to.Env.Set))
-	if p.secrets, err = mergeSecrets(p.Source.Secrets, overridden, to.Secrets); err != nil {
+	if p.secrets, err = mergeSecrets(p.Source.Secrets, overridden, given); err != nil {
 		return err
 	}
 	needed = slices.DeleteFunc(slices.Clone(needed), func(name string) bool {
-		return slices.Contains(overridden, name) || slices.ContainsFunc(p.Source.Secrets, func(s backup.Secret) bool { return s.Name == name })
+		variable, isVariable := strings.CutPrefix(name, "$")
+		return isVariable && slices.Contains(overridden, variable) ||
+			slices.ContainsFunc(p.Source.Secrets, func(s backup.Secret) bool { return storerun.NeededSecret(s.Name, s.Env) == name })
 	})
-	p.HeldFor = stillMissing(needed, nil, to.Secrets)
+	p.HeldFor = stillMissing(needed, nil, given)
 	return nil
 }
 
@@ -257,7 +263,7 @@ func (c *Client) neededSecrets(ctx context.Context, m backup.Manifest) ([]string
 		if s.Name == m.Name && s.Pack == m.Pack && pendingRestore(s, m.Slot) == (crdt.Restore{}) {
 			names := slices.Clone(s.HeldFor)
 			for _, secret := range au.Secrets(s.ID) {
-				names = append(names, secret.Name)
+				names = append(names, storerun.NeededSecret(secret.Name, secret.Env))
 			}
 			return slices.Compact(slices.Sorted(slices.Values(names))), nil
 		}

@@ -92,7 +92,8 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 		return 0, err
 	}
 	s := Secret{Name: name, Value: value}
-	s.Env = slices.ContainsFunc(p.author.Secrets(i.ID), func(o crdt.Secret) bool { return o.Name == name && o.Env })
+	spec, _ := FindSpec(p.author, i.ID)
+	s.Env = slices.Contains(spec.HeldFor, "$"+name) || slices.ContainsFunc(p.author.Secrets(i.ID), func(o crdt.Secret) bool { return o.Name == name && o.Env })
 	if env != nil {
 		s.Env = *env
 	}
@@ -120,7 +121,7 @@ func (c *Client) RemoveSecret(ctx context.Context, i api.Instance, name string) 
 		return err
 	}
 	raws, err := p.removeSecret(name)
-	if spec, _ := FindSpec(p.author, i.ID); errors.Is(err, crdt.ErrNoSecret) && slices.Contains(spec.HeldFor, name) {
+	if spec, _ := FindSpec(p.author, i.ID); errors.Is(err, crdt.ErrNoSecret) && slices.ContainsFunc(spec.HeldFor, Secret{Name: name, Remove: true}.provides) {
 		err = nil
 	}
 	if err == nil {

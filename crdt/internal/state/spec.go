@@ -50,8 +50,8 @@ type Spec struct {
 
 	// Restores are the unfinished restores, by slot.
 	Restores map[int]Restore
-	// HeldFor lists secrets that the owner has yet to set. While it is not empty, the replicas run
-	// no program of the pack.
+	// HeldFor lists secrets that the owner has yet to set; "$" in front marks a variable. While it
+	// is not empty, the replicas run no program of the pack.
 	HeldFor []string
 
 	// Delegates are other keys that may change the instance. They cannot delete it or change its

@@ -15,7 +15,8 @@ type Restore struct {
 	// ID is a DNS label that no other restore of the instance has. The owner uploads the data under
 	// this name, or hands over the volumes of the deleted VM that had this ID.
 	ID string `cbor:"id"`
-	// Command tells people how to repeat a restore that was interrupted.
+	// Command tells people how to repeat a restore that was interrupted. It is empty if the restore
+	// has yet to begin.
 	Command string `cbor:"command,omitempty"`
 }
 
@@ -31,7 +32,7 @@ func (r Restore) isValid(slot int) bool {
 }
 
 func isValidHold(names []string) bool {
-	return len(names) <= MaxSecrets && !slices.ContainsFunc(names, func(n string) bool { return n != UnknownSecrets && !SecretName(n) })
+	return len(names) <= MaxSecrets && !slices.ContainsFunc(names, func(n string) bool { return n != UnknownSecrets && !SecretName(strings.TrimPrefix(n, "$")) })
 }
 
 // readRestore sets the restore of the slot that key names, and reports whether both are valid.

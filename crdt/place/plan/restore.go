@@ -19,5 +19,9 @@ func reportAwaitedData(s *crdt.Spec, c *crdt.Claim, vm VMStatus) {
 		return
 	}
 	c.Phase = crdt.ClaimClaimed
-	setReason(c, codes.AwaitsData, vm.Reason+withSeparator("; if its restore was interrupted, run it again: ", s.Restores[c.Slot].Command))
+	remedy := "; restore a backup of this replica, or start it empty: form manage start " + s.Name
+	if again := s.Restores[c.Slot].Command; again != "" {
+		remedy = "; if its restore was interrupted, run it again: " + again
+	}
+	setReason(c, codes.AwaitsData, vm.Reason+remedy)
 }
