@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // FakeClosedPort is a TCP port that is closed in every fake VM, unless Fake.Serve is set.
@@ -289,12 +290,8 @@ func (v *fakeVM) watch(ctx context.Context) <-chan Status {
 }
 
 func (v *fakeVM) stop(ctx context.Context, _ bool) error {
-	if v.run.StopAfter > 0 {
-		select {
-		case <-time.After(v.run.StopAfter):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	if v.run.StopAfter > 0 && !wakeup.Sleep(ctx, v.run.StopAfter) {
+		return ctx.Err()
 	}
 	v.terminate("")
 	return nil

@@ -9,6 +9,8 @@ import (
 	"io/fs"
 	"os"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const followInterval = 200 * time.Millisecond
@@ -36,10 +38,8 @@ func openLogs(ctx context.Context, path string, o LogOptions) (io.ReadCloser, er
 			if err != nil {
 				break
 			}
-			select {
-			case <-ctx.Done():
+			if !wakeup.Sleep(ctx, followInterval) {
 				err = io.EOF
-			case <-time.After(followInterval):
 			}
 		}
 		w.CloseWithError(err)

@@ -379,14 +379,7 @@ const folderInterval = 5 * time.Second
 // watchFolder stops a VM whose run directory was deleted. No Manager could find that VM again, and
 // its disk is gone.
 func (s *shim) watchFolder(ctx context.Context) {
-	tick := time.NewTicker(folderInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for range wakeup.Every(ctx, folderInterval) {
 		if _, err := os.Lstat(filepath.Join(s.dir, lockFile)); errors.Is(err, os.ErrNotExist) {
 			s.log.Error("the run directory is gone; ending the VM")
 			s.requestStop(true)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -152,19 +153,12 @@ func (s *shim) copyLogs(ctx context.Context, conn *guest.Conn) {
 
 // syncClock sets the guest's clock every minute, because the host may have been suspended.
 func (s *shim) syncClock(ctx context.Context, conn *guest.Conn) {
-	tick := time.NewTicker(time.Minute)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			if err := conn.SetTime(time.Now()); err != nil {
-				if ctx.Err() == nil {
-					s.log.Warn("cannot set the guest's clock; giving up", "err", err)
-				}
-				return
+	for range wakeup.Every(ctx, time.Minute) {
+		if err := conn.SetTime(time.Now()); err != nil {
+			if ctx.Err() == nil {
+				s.log.Warn("cannot set the guest's clock; giving up", "err", err)
 			}
+			return
 		}
 	}
 }

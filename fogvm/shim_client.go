@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/tsc"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 type qemuHypervisor struct {
@@ -209,10 +210,8 @@ func openShimWithRetry(ctx context.Context, dir string, req shimRequest) (*lineC
 		if err == nil || time.Now().After(last) || isShimGone(dir) {
 			return c, err
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, 20*time.Millisecond) {
 			return nil, ctx.Err()
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
@@ -260,10 +259,8 @@ func killShim(ctx context.Context, dir string) error {
 
 func waitShimGone(ctx context.Context, dir string) error {
 	for !isShimGone(dir) {
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, 5*time.Millisecond) {
 			return ctx.Err()
-		case <-time.After(5 * time.Millisecond):
 		}
 	}
 	return nil
@@ -400,10 +397,8 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 				stop()
 				c.Close()
 			}
-			select {
-			case <-ctx.Done():
+			if !wakeup.Sleep(ctx, 20*time.Millisecond) {
 				return
-			case <-time.After(20 * time.Millisecond):
 			}
 		}
 		// The shim is gone. If it exited normally, its final status is on disk.

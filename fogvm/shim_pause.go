@@ -57,12 +57,7 @@ func (m *qemuProcess) onEvent(e qmpEvent) {
 
 // hasResumed reports whether a VM from a template has started to run.
 func (m *qemuProcess) hasResumed() bool {
-	select {
-	case <-m.resumed:
-		return true
-	default:
-		return false
-	}
+	return wakeup.IsClosed(m.resumed)
 }
 
 // pauseReason is empty while the VM runs.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // hasSecrets reports whether the secrets have arrived, or the guest does not wait for any.
@@ -16,12 +17,7 @@ func (s *shim) hasSecrets() bool {
 	if s.secretsArrived == nil {
 		return true
 	}
-	select {
-	case <-s.secretsArrived:
-		return true
-	default:
-		return false
-	}
+	return wakeup.IsClosed(s.secretsArrived)
 }
 
 // awaitSecrets returns false if ctx ends first. The boot timeout limits the wait.

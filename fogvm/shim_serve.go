@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -33,10 +34,7 @@ func (s *shim) serve(ctx context.Context, l net.Listener) {
 			// socket is the only way to stop the VM.
 			pause = min(max(2*pause, 5*time.Millisecond), time.Second)
 			s.log.Error("accept", "err", err, "pause", pause)
-			select {
-			case <-time.After(pause):
-			case <-ctx.Done():
-			}
+			wakeup.Sleep(ctx, pause)
 			continue
 		}
 		pause = 0

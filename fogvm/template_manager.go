@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const templateInterval = 5 * time.Second
@@ -56,20 +57,13 @@ func (m *Manager) maintainTemplates(ctx context.Context) {
 		return
 	}
 	defer q.templates.close()
-	tick := time.NewTicker(templateInterval)
-	defer tick.Stop()
 	isWanted := func(kind string) bool {
 		vms, _ := m.startableVMs()
 		wanted, _ := q.recipesOfAll(vms) // the next round reports the error
 		return slices.ContainsFunc(wanted, func(r templateRecipe) bool { return r.key == kind })
 	}
 	lastLogged := ""
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for range wakeup.Every(ctx, templateInterval) {
 		vms, known := m.startableVMs()
 		if !known {
 			continue

@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -125,10 +127,8 @@ func (p *templatePool) updateTemplates(ctx context.Context, wanted []templateRec
 	go func() {
 		defer cancel()
 		for isWanted(k.key) {
-			select {
-			case <-ctx.Done():
+			if !wakeup.Sleep(ctx, time.Second) {
 				return
-			case <-time.After(time.Second):
 			}
 		}
 	}()

@@ -7,6 +7,8 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/network"
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -70,20 +72,14 @@ func (n *rttTable) isStale(p peer.ID, now time.Time) bool {
 
 // remeasurePeers periodically measures peers, one at a time. peerUp measures new ones.
 func (n *Node) remeasurePeers(ctx context.Context) error {
-	t := time.NewTicker(measureInterval / 10)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-t.C:
-		}
+	for range wakeup.Every(ctx, measureInterval/10) {
 		for _, a := range n.gate.admittedPeers() {
 			if !a.client && n.rtts.isStale(a.id, time.Now()) && ctx.Err() == nil {
 				n.measureRTT(a.id, a.best)
 			}
 		}
 	}
+	return nil
 }
 
 // measureRTT records the fastest of a few pings, because the first may wait for the stream to open.

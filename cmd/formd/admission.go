@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -116,7 +117,7 @@ func (a *admission) attachRevocation(err error, key stmt.Key, member []byte) err
 }
 
 func (a *admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (client bool, err error) {
-	if isClosed(a.yieldedToTwin) {
+	if wakeup.IsClosed(a.yieldedToTwin) {
 		return false, errKeyUsedTwice
 	}
 	state := a.state
@@ -131,7 +132,7 @@ func (a *admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (
 	if v := state.View(); len(h.Session) == 0 && v.Revoked(key) && !v.IsMember(key, stmt.RoleNode) {
 		return false, a.attachRevocation(codes.NodeNotMember.Wrap(fmt.Errorf("%s %s any more: it was removed; to join again it needs an empty --data and a new ticket", key, notMemberPhrase)), key, nil)
 	}
-	if isClosed(a.removed) && (len(h.Session) > 0 || !state.View().IsMember(key, stmt.RoleNode)) {
+	if wakeup.IsClosed(a.removed) && (len(h.Session) > 0 || !state.View().IsMember(key, stmt.RoleNode)) {
 		return false, errNodeRemoved // members may still connect and learn of the removal
 	}
 	if len(h.Member) > 0 {
@@ -211,7 +212,7 @@ func (a *admission) sessionOwner(p peer.ID) stmt.Key { return a.callerOf(p).Owne
 
 // mayStay reports whether a peer is still a member node, or a client that may act for its owner.
 func (a *admission) mayStay(v *crdt.View, p peer.ID) bool {
-	if isClosed(a.yieldedToTwin) {
+	if wakeup.IsClosed(a.yieldedToTwin) {
 		return false
 	}
 	a.mu.Lock()
@@ -259,7 +260,7 @@ func (a *admission) dropRevokedPeers(ctx context.Context, views <-chan *crdt.Vie
 				continue
 			}
 			why := "its membership was revoked, or its owner removed it as a device"
-			if isClosed(a.yieldedToTwin) {
+			if wakeup.IsClosed(a.yieldedToTwin) {
 				if !a.answeredTwin.Load() {
 					continue // leaveToTwin drops the peer after it has sent the reply
 				}

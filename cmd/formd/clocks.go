@@ -9,6 +9,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -47,7 +48,7 @@ type peerClock struct {
 }
 
 func (c *clockWatch) run(ctx context.Context) {
-	for now := range everyTick(ctx, clockPollInterval) {
+	for now := range wakeup.Every(ctx, clockPollInterval) {
 		c.pollPeers(ctx, now)
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const ageInterval = 10 * time.Minute
@@ -16,7 +17,7 @@ const ageInterval = 10 * time.Minute
 // counts as at most one extra interval, because no node was probed then.
 func (d *formd) ageDeadNodes(ctx context.Context) {
 	last := boottime.Now()
-	for range everyTick(ctx, ageInterval) {
+	for range wakeup.Every(ctx, ageInterval) {
 		now := boottime.Now()
 		dead := slices.SortedFunc(maps.Keys(d.prober.Dead()), stmt.Key.Compare)
 		if err := d.state.Age(dead, min(now-last, 2*ageInterval)); err != nil {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -30,7 +32,7 @@ type pathSearch struct {
 // NATs, on the socket that QUIC shares.
 func (d *formd) upgradeRelayedConns(ctx context.Context) {
 	searches := map[peer.ID]*pathSearch{}
-	for now := range everyTick(ctx, relayCheckInterval) {
+	for now := range wakeup.Every(ctx, relayCheckInterval) {
 		relayed := d.node.RelayedPeers()
 		maps.DeleteFunc(searches, func(p peer.ID, _ *pathSearch) bool { return !slices.Contains(relayed, p) })
 		for _, p := range relayed {

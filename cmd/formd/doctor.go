@@ -24,11 +24,12 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Doctor checks the node for common problems.
 func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
-	if isClosed(h.state.YieldedToTwin()) {
+	if wakeup.IsClosed(h.state.YieldedToTwin()) {
 		// This host is a twin that has left the network. The usual advice for a node without peers,
 		// to wait or to forget the node, would harm the original.
 		return twinChecks(h.state, h.id.nodeKey(), nil)
@@ -83,7 +84,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	if h.mesh.names != nil {
 		out = append(out, h.mesh.names.doctorCheck())
 	}
-	if s := h.sites(); s != nil && s.certificates != nil && !isClosed(s.ended) {
+	if s := h.sites(); s != nil && s.certificates != nil && !wakeup.IsClosed(s.ended) {
 		out = append(out, s.certificatesCheck())
 	}
 	if h.id.RootKey != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // newTestRecorder starts a run in a data directory. recorded returns the recorded events.
@@ -296,7 +297,7 @@ func TestFailedStartIsRecorded(t *testing.T) {
 	p := newProc(t, "--metrics", taken.Addr().String())
 	p.launch()
 	testwait.UntilNil(t, time.Minute, "formd ends", func() error {
-		if !isClosed(p.exited) {
+		if !wakeup.IsClosed(p.exited) {
 			return errors.New("formd is still running")
 		}
 		return nil

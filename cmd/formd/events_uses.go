@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // A key gets useBurst events at once, and one more per useInterval. Further uses are only counted,
@@ -91,7 +92,7 @@ func (u *useRecorder) describeSigner(use api.Use) string {
 // run renews the budgets until ctx ends.
 func (u *useRecorder) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		sleepOrDone(ctx, useInterval)
+		wakeup.Sleep(ctx, useInterval)
 		u.renewBudgets()
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // observation is the state of the node at one moment. Events are differences between two of them.
@@ -49,8 +50,8 @@ func (d *formd) observeNode() observation {
 	if at := d.state.Twin(); at != "" {
 		s.twins[d.id.nodeKey()] = at
 	}
-	s.yieldedToTwin = isClosed(d.state.YieldedToTwin()) // read after Twin, so that a node that gave way is never reported as still running
-	s.removed = isClosed(d.membership.removed)
+	s.yieldedToTwin = wakeup.IsClosed(d.state.YieldedToTwin()) // read after Twin, so that a node that gave way is never reported as still running
+	s.removed = wakeup.IsClosed(d.membership.removed)
 	nodes := v.Nodes()
 	for _, n := range nodes {
 		if n.Twin != "" && n.Key != d.id.nodeKey() && !hasOwnKey(nodes, n.Key, n.Twin, d.isAlive) {
@@ -71,7 +72,7 @@ func (c *eventRecorder) watchNode(ctx context.Context, observe func() observatio
 	c.openOutages = c.loadOpenOutages()
 	last, at := observe(), boottime.Now()
 	ready := false // the node has synchronised at least once
-	for range everyTick(ctx, observeInterval) {
+	for range wakeup.Every(ctx, observeInterval) {
 		woke := boottime.Now()
 		now := observe()
 		if now.slept = woke - at; now.slept < boottime.Gap {

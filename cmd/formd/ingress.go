@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -200,7 +201,7 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 			}
 			logged = problems
 		}
-		if !sleepOrDone(ctx, routesPause) {
+		if !wakeup.Sleep(ctx, routesPause) {
 			return
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // revocations is the part of *crdt.Replica that knows about removed keys.
@@ -77,7 +78,7 @@ func (s *ownMembership) handleRefusalProof(by peer.ID, proof []byte) {
 
 // isBarred reports whether no peer has ever admitted this node, and some peer refuses it.
 func (s *ownMembership) isBarred() bool {
-	return s.awaitsAdmission.Load() && (isClosed(s.removed) || len(s.peers.Peers()) == 0 && len(s.peers.RefusalReasons()) > 0)
+	return s.awaitsAdmission.Load() && (wakeup.IsClosed(s.removed) || len(s.peers.Peers()) == 0 && len(s.peers.RefusalReasons()) > 0)
 }
 
 // describeProblem returns why the node is not a member and the remedy, or two empty strings.
@@ -86,7 +87,7 @@ func (s *ownMembership) describeProblem() (detail, fix string) {
 		stopped = "the node makes no decisions, and its VMs are shut down; their disks stay under --data"
 		renew   = "get a new ticket with form net invite on a node of the network, then restart formd with it: --join-file FILE or --join TICKET"
 	)
-	out, refused := isClosed(s.removed), s.peers.RefusalReasons()
+	out, refused := wakeup.IsClosed(s.removed), s.peers.RefusalReasons()
 	switch {
 	case out && s.state.View().Revoked(s.id.nodeKey()):
 		return "this node was removed from its network, and its key cannot rejoin: " + stopped,
@@ -149,19 +150,19 @@ func (d *formd) reportRemoval(ctx context.Context) {
 
 // waitUntilAdmitted waits while this node is removed or barred. It returns false if ctx ends first.
 func (d *formd) waitUntilAdmitted(ctx context.Context) bool {
-	excluded := func() bool { return d.membership.isBarred() || isClosed(d.membership.removed) }
+	excluded := func() bool { return d.membership.isBarred() || wakeup.IsClosed(d.membership.removed) }
 	if !excluded() {
 		return true
 	}
 	detail, fix := d.membership.describeProblem()
-	if !isClosed(d.membership.removed) { // otherwise reportRemoval logs it
+	if !wakeup.IsClosed(d.membership.removed) { // otherwise reportRemoval logs it
 		d.log.Error(detail, "fix", fix)
 	}
 	fmt.Fprintf(d.stderr, "formd: not ready: %s; %s\n", detail, fix)
 	// systemd would kill a service that never reports ready, and then doctor could not be asked.
 	d.notifySystemd("STATUS=not ready: " + detail + "\n" + daemon.SdNotifyReady)
 	for excluded() {
-		if !sleepOrDone(ctx, admissionPollInterval) {
+		if !wakeup.Sleep(ctx, admissionPollInterval) {
 			return false
 		}
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg"
 	meshdns "github.com/formthefog/formation/wg/dns"
 	"github.com/formthefog/formation/wg/splitdns"
@@ -179,7 +180,7 @@ func (n *meshNames) syncNames(ctx context.Context, dead func() map[stmt.Key]time
 	var last *meshview.AddressBook
 	var lastDead map[stmt.Key]time.Duration
 	logged := ""
-	for wait := time.Duration(0); sleepOrDone(ctx, wait); {
+	for wait := time.Duration(0); wakeup.Sleep(ctx, wait); {
 		wait = namesInterval
 		n.mu.Lock()
 		book := n.book

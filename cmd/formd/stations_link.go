@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -48,7 +49,7 @@ func (l *guestLink) retryForever(ctx context.Context, what string, do func() err
 		if ctx.Err() == nil {
 			l.s.log.Debug("mesh: cannot reach a guest", "vm", l.id, "what", what, "err", err)
 		}
-		sleepOrDone(ctx, linkRetry)
+		wakeup.Sleep(ctx, linkRetry)
 	}
 }
 
@@ -100,7 +101,7 @@ func (l *guestLink) sendStatements(ctx context.Context, stream net.Conn) error {
 			problem = report.Problem
 			l.s.log.Info("mesh: a guest refuses a statement", "vm", l.id, "refused", report.Refused, "reason", problem)
 		}
-		sleepOrDone(ctx, statementsPause)
+		wakeup.Sleep(ctx, statementsPause)
 		select {
 		case <-l.bundleChanged:
 		case <-ctx.Done():

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -164,7 +165,7 @@ func abortConn(ctx context.Context, c net.Conn) error {
 	if !ok {
 		return c.Close()
 	}
-	sleepOrDone(ctx, resetDelay)
+	wakeup.Sleep(ctx, resetDelay)
 	return stream.Reset()
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // A twin is another host that runs with this node's key, usually from a copy of --data. Package
@@ -61,7 +62,7 @@ const twinCheckInterval = 5 * time.Second
 // clearResolvedTwin clears the twin alarm once the other host has joined with its own key.
 // Following the alarm's advice would then destroy a healthy node.
 func (d *formd) clearResolvedTwin(ctx context.Context) {
-	for range everyTick(ctx, twinCheckInterval) {
+	for range wakeup.Every(ctx, twinCheckInterval) {
 		if at := d.state.Twin(); at != "" && hasOwnKey(d.state.View().Nodes(), d.id.nodeKey(), at, d.isAlive) {
 			d.log.Info("the other host that ran with this node's key now has its own key", "address", displayAddr(at))
 			d.state.ForgetTwin()
@@ -99,12 +100,12 @@ func twinChecks(s twinState, self stmt.Key, dead map[stmt.Key]time.Duration) (ou
 	const name = "node key"
 	answers := func(k stmt.Key) bool { _, away := dead[k]; return !away }
 	nodes := s.View().Nodes()
-	if at := s.Twin(); at != "" && (isClosed(s.YieldedToTwin()) || !hasOwnKey(nodes, self, at, answers)) {
+	if at := s.Twin(); at != "" && (wakeup.IsClosed(s.YieldedToTwin()) || !hasOwnKey(nodes, self, at, answers)) {
 		c := api.Check{
 			Name: name, State: "fail", Detail: fmt.Sprintf("another host runs with this node's key, at %s; this host keeps running", displayAddr(at)),
 			Fix: "on the other host: stop formd, run formd guests stop to end its VMs, then give it an empty --data and its own ticket. This check passes 15 minutes after the last sign of that host",
 		}
-		if isClosed(s.YieldedToTwin()) {
+		if wakeup.IsClosed(s.YieldedToTwin()) {
 			c.Detail = fmt.Sprintf("another host keeps running with this node's key, at %s; this host has left the network and makes no decisions", displayAddr(at))
 			c.Fix = "on this host: stop formd, run formd guests stop to end its VMs, then give it an empty --data and its own ticket. " +
 				"Or, to keep this host: stop formd and its VMs on the other host in the same way, and restart formd here"

@@ -51,14 +51,7 @@ func (v *SleepDetector) Changed() <-chan struct{} { return v.changed }
 
 // Run polls until ctx ends. Without it, a long pause between calls of Woke counts as sleep.
 func (v *SleepDetector) Run(ctx context.Context) {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			v.Woke()
-		}
+	for range wakeup.Every(ctx, pollInterval) {
+		v.Woke()
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -124,19 +125,8 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 
 // sendHeartbeats repeats the status, so that the host knows that the agent is alive.
 func (a *agent) sendHeartbeats(ctx context.Context) {
-	repeatEvery(ctx, StatusInterval/2, a.refreshStatus)
-}
-
-func repeatEvery(ctx context.Context, interval time.Duration, do func()) {
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			do()
-		}
+	for range wakeup.Every(ctx, StatusInterval/2) {
+		a.refreshStatus()
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -57,7 +58,7 @@ func KeepBridgeAddress(ctx context.Context, name string, mesh netip.Prefix, log 
 	b := &bridgeAddress{card: card, mesh: mesh, log: log}
 	for {
 		pause := b.acquireOrRenew(ctx)
-		if !sleep(ctx, pause) {
+		if !wakeup.Sleep(ctx, pause) {
 			return nil
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -46,7 +47,7 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 	if slices.Contains(req.Env, WithdrawEnv) {
 		a.updateCondition(func(c *condition) { c.withdrawn++ })
 		defer a.updateCondition(func(c *condition) { c.withdrawn-- })
-		if !sleep(ctx, withdrawTime) {
+		if !wakeup.Sleep(ctx, withdrawTime) {
 			return
 		}
 	}

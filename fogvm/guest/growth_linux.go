@@ -12,6 +12,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // resizeFS is ext4's EXT4_IOC_RESIZE_FS: _IOW('f', 16, __u64).
@@ -61,7 +63,7 @@ func fillGrownDisk(ctx context.Context, serial, size string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for deviceSize(dir, 0) < want {
-		if !sleep(ctx, 10*time.Millisecond) {
+		if !wakeup.Sleep(ctx, 10*time.Millisecond) {
 			return fmt.Errorf("disk %s has not grown to %d bytes: %w", serial, want, ctx.Err())
 		}
 	}

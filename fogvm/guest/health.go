@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Checks run often until their first success, and then at their interval.
@@ -215,16 +217,6 @@ func equalExceptDurations(a, b error) bool {
 	return slices.Equal(words(a), words(b))
 }
 
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
 // watchHealth probes until ctx ends. It reports every success, and every failure before the first
 // success. After that it reports a failure only if there were c.retries in a row.
 func watchHealth(ctx context.Context, c *healthCheck, report func(err error)) {
@@ -258,7 +250,7 @@ func watchHealth(ctx context.Context, c *healthCheck, report func(err error)) {
 				report(err)
 			}
 		}
-		if !sleep(ctx, wait) {
+		if !wakeup.Sleep(ctx, wait) {
 			return
 		}
 	}

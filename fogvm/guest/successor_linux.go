@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // When the agent beside systemd dies, systemd starts a successor. Services and the entrypoint keep
@@ -157,7 +158,7 @@ func (e *supervisor) resumeRun(ctx context.Context, run savedRun, grace func() t
 	}
 	awaitEnd := func(ctx context.Context) {
 		for ctx.Err() == nil && runs() {
-			sleep(ctx, 250*time.Millisecond)
+			wakeup.Sleep(ctx, 250*time.Millisecond)
 		}
 	}
 	if runs() {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // supervisor keeps a program running according to its restart policy.
@@ -87,7 +88,7 @@ func (e *supervisor) run(ctx context.Context, grace func() time.Duration) {
 		}
 		next := fmt.Sprintf(" (next start in %s)", delay)
 		e.report(appEvent{restarts: restarts, failedAt: failed, why: why, cause: text, reason: keepStart(text, MaxReason-len(next)) + next})
-		if !sleep(ctx, delay) {
+		if !wakeup.Sleep(ctx, delay) {
 			return
 		}
 		restarts++

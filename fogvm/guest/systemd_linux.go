@@ -21,6 +21,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -210,7 +212,7 @@ func (s *systemd) awaitServices(ctx context.Context) error {
 		if _, err := os.Stat(systemdRun + "/private"); err == nil {
 			break
 		}
-		if !sleep(ctx, 50*time.Millisecond) {
+		if !wakeup.Sleep(ctx, 50*time.Millisecond) {
 			return ctx.Err()
 		}
 	}
@@ -236,7 +238,9 @@ func (s *systemd) runSystemctl(ctx context.Context, args ...string) (output stri
 const unitPollInterval = 30 * time.Second
 
 func (s *systemd) watchUnits(ctx context.Context) {
-	repeatEvery(ctx, unitPollInterval, func() { s.pollFailedUnits(ctx) })
+	for range wakeup.Every(ctx, unitPollInterval) {
+		s.pollFailedUnits(ctx)
+	}
 }
 
 func (s *systemd) pollFailedUnits(ctx context.Context) {
@@ -302,7 +306,7 @@ func (u *appUnit) awaitRunning(ctx context.Context, waiting func(reason string))
 			reported = true
 			waiting("the entrypoint is stopped; in the VM, run: systemctl start entrypoint")
 		}
-		if !sleep(ctx, 200*time.Millisecond) {
+		if !wakeup.Sleep(ctx, 200*time.Millisecond) {
 			return false
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -34,7 +35,7 @@ func (a *agent) prepareTask(cfg Config, cmd command, variables func() []string) 
 		a.awaitMesh(cfg)
 		// The node may learn of the instance before it has all the secrets.
 		for a.secrets.receivedCount() < cfg.Task.Secrets {
-			if !sleep(a.appCtx, 50*time.Millisecond) {
+			if !wakeup.Sleep(a.appCtx, 50*time.Millisecond) {
 				return
 			}
 		}

@@ -31,6 +31,8 @@ var impure = map[string][]string{
 	"net":          {"*"},
 	"net/http":     {"*"},
 	"syscall":      {"*"},
+
+	module + "internal/wakeup": {"Sleep", "Every"},
 }
 
 // anyOrder marks a loop over a map whose result does not depend on the order, where orderless

@@ -14,6 +14,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // answerAttacks send hostile answers to a node's requests.
@@ -87,7 +88,7 @@ func answerSessions(first []byte, then func(*attacker, network.Stream)) attackFu
 			}
 		}, func(n *atomic.Int64) { // a node opens three sessions to a new peer within seconds
 			for ctx.Err() == nil && n.Load() < 3 {
-				sleepContext(ctx, 50*time.Millisecond)
+				wakeup.Sleep(ctx, 50*time.Millisecond)
 			}
 		})
 	}

@@ -16,6 +16,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"github.com/libp2p/go-libp2p/core/protocol"
 	"github.com/multiformats/go-multihash"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // blockAttacks send hostile requests for blocks.
@@ -110,7 +112,7 @@ func bulkTrickle(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int)
 			sent++
 		}
 	}
-	sleepContext(ctx, time.Second) // meanwhile honest peers need streams
+	wakeup.Sleep(ctx, time.Second) // meanwhile honest peers need streams
 	return sent
 }
 

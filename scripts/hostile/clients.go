@@ -11,6 +11,8 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/network"
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // clientAttacks target the HTTP API and the streams to guests, as an admitted owner.
@@ -125,7 +127,7 @@ func manyStreams(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int)
 			sent++
 		}
 	}
-	sleepContext(ctx, time.Second) // meanwhile honest clients send requests
+	wakeup.Sleep(ctx, time.Second) // meanwhile honest clients send requests
 	return sent
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const batchSize = 64 // statements per message
@@ -100,15 +101,8 @@ func slowSessions(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int
 			sent++
 		}
 	}
-	sleepContext(ctx, 3*time.Second) // meanwhile honest peers need sessions
+	wakeup.Sleep(ctx, 3*time.Second) // meanwhile honest peers need sessions
 	return sent
-}
-
-func sleepContext(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
 
 // floodStreams opens streams of every protocol and leaves them idle.

@@ -31,6 +31,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // attackTimeout limits an attack on one node. offenceTimeout applies instead if the node should
@@ -217,10 +218,8 @@ func (a attack) runOnTarget(ctx context.Context, l *attacker, n int, to peer.Add
 		}
 		// The node may still be closing the old connection. Retry until it gives a verdict.
 		out.Again = err.Error()
-		select {
-		case <-actx.Done():
+		if !wakeup.Sleep(actx, 100*time.Millisecond) {
 			return out
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

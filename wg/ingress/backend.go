@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -248,18 +249,11 @@ const probeInterval = 250 * time.Millisecond
 
 // probeFailedBackends tests whether failed replicas accept connections again, until ctx ends.
 func (g *Ingress) probeFailedBackends(ctx context.Context) {
-	tick := time.NewTicker(probeInterval)
-	defer tick.Stop()
 	var running sync.WaitGroup
 	defer running.Wait()
 	slots := make(chan struct{}, 16)
 	asking := sync.Map{}
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for range wakeup.Every(ctx, probeInterval) {
 		for _, b := range g.allBackends() {
 			if !b.isProbeDue(time.Now()) {
 				continue

@@ -15,6 +15,8 @@ import (
 
 	"github.com/caddyserver/certmagic"
 	"golang.org/x/sync/singleflight"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // alpnChallenge is the ALPN protocol of the TLS challenge (RFC 8737).
@@ -158,10 +160,8 @@ func (c *Certificates) awaitOtherNodes(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(ctx, otherNodesTimeout)
 	defer cancel()
 	for len(c.files.peers.fetchPending(ctx, name)) > 0 {
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, otherNodesTimeout/20) {
 			return
-		case <-time.After(otherNodesTimeout / 20):
 		}
 	}
 }

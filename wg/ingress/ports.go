@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -109,12 +110,10 @@ func (g *Ingress) acceptAll(base context.Context, l net.Listener, p Port, servin
 		}
 		if err != nil { // for example, out of file descriptors
 			pause = min(max(2*pause, 5*time.Millisecond), time.Second)
-			select {
-			case <-time.After(pause):
-				continue
-			case <-base.Done():
+			if !wakeup.Sleep(base, pause) {
 				return
 			}
+			continue
 		}
 		pause = 0
 		serving.Go(func() { g.serveConn(base, c, p) })

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // EventsRequest selects events from the histories of nodes.
@@ -179,10 +180,8 @@ func (p *eventReader) followNode(ctx context.Context, s *api.Client, o api.Histo
 			return err
 		}
 		o.Since, o.Last = last, 0
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, reopenPause) {
 			return ctx.Err()
-		case <-time.After(reopenPause):
 		}
 	}
 }

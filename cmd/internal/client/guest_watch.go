@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // GuestConn is a connection to a port of a replica.
@@ -67,14 +68,7 @@ func (w *GuestWatch) Track(ctx context.Context, g *GuestConn) (context.Context, 
 }
 
 func (w *GuestWatch) run(ctx context.Context) {
-	tick := time.NewTicker(w.interval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for range wakeup.Every(ctx, w.interval) {
 		if w.isIdle() {
 			continue
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // LogsRequest selects the lines of a log.
@@ -97,10 +98,8 @@ func (c *Client) FollowLog(ctx context.Context, id string, slot, tail int, line 
 			return lineErr
 		}
 		c.cfg.Logger.Debug("log stream ended", "instance", id, "slot", slot, "err", err) // normal at each restart
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, time.Second) {
 			return nil
-		case <-time.After(time.Second):
 		}
 	}
 }

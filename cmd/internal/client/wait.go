@@ -142,12 +142,10 @@ func (c *Client) followChanges(ctx context.Context, id string, changed chan<- st
 	}
 	for {
 		err := follow()
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, reopenPause) {
 			return
-		case <-time.After(reopenPause):
-			c.cfg.Logger.Debug("no stream of events", "err", err)
-			wakeup.Send(changed)
 		}
+		c.cfg.Logger.Debug("no stream of events", "err", err)
+		wakeup.Send(changed)
 	}
 }

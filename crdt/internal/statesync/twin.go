@@ -124,10 +124,8 @@ func (r *Replica) deliverAnswer(ctx context.Context, p peer.ID) error {
 		if began && err == nil || failures == answerAttempts {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, answerRetry) {
 			return ctx.Err()
-		case <-time.After(answerRetry):
 		}
 	}
 }

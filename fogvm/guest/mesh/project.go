@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/run"
 	"github.com/formthefog/formation/wg"
 )
@@ -115,10 +116,8 @@ func retryUntil(ctx context.Context, limit time.Duration, check func() error) er
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, pollInterval) {
 			return err
-		case <-time.After(pollInterval):
 		}
 	}
 }

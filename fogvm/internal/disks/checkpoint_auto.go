@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // The host makes automatic checkpoints of each VM with volumes: one per Options.CheckpointEvery, and
@@ -30,16 +32,9 @@ func (s *Store) runAutoCheckpoints(ctx context.Context) {
 	if s.checkpointEvery <= 0 {
 		return
 	}
-	tick := time.NewTicker(min(autoInterval, s.checkpointEvery))
-	defer tick.Stop()
 	var rounds sync.WaitGroup
 	defer rounds.Wait()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for range wakeup.Every(ctx, min(autoInterval, s.checkpointEvery)) {
 		rounds.Go(func() { s.TakeDueCheckpoints(ctx) }) // a long copy must not delay the next round
 	}
 }

@@ -59,10 +59,7 @@ func (t *transfer) runBitswapSession(ctx context.Context) error {
 	ses, err := t.job.Network.Session(ctx, from)
 	if err != nil {
 		t.job.Log.Debug("no bitswap session", "pack", t.job.Root, "err", err)
-		select {
-		case <-time.After(t.job.Stall):
-		case <-ctx.Done():
-		}
+		wakeup.Sleep(ctx, t.job.Stall)
 		return errStalled
 	}
 	alive := make(chan struct{}, 1)

@@ -11,6 +11,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store/internal/chunks"
 )
@@ -36,9 +37,7 @@ func (t *transfer) runPeer(ctx context.Context, p *remotePeer) {
 		if t.job.FetchedBytes.Load() > began {
 			pause = 100 * time.Millisecond
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, pause) {
 			return
 		}
 	}
@@ -133,9 +132,7 @@ func (t *transfer) keepPolling(ctx context.Context, p *remotePeer) error {
 			pause = pollOrigin
 		}
 		t.mu.Unlock()
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, pause) {
 			return nil
 		}
 		if talk == nil {

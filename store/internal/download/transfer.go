@@ -12,6 +12,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store/internal/chunks"
 )
@@ -234,15 +235,8 @@ func (t *transfer) countLeaf(a receivedLeaf) {
 }
 
 func (t *transfer) saveCheckpoints(ctx context.Context) error {
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
 	last, lastBytes := time.Now(), t.job.FetchedBytes.Load()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for range wakeup.Every(ctx, 100*time.Millisecond) {
 		for _, p := range t.parts {
 			if err := p.startWriteback(); err != nil {
 				return err
@@ -262,6 +256,7 @@ func (t *transfer) saveCheckpoints(ctx context.Context) error {
 			}
 		}
 	}
+	return nil
 }
 
 // acquireBuffer waits for a buffer for a leaf of n bytes. It returns nil if ctx ends.
