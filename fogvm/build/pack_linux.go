@@ -30,7 +30,6 @@ import (
 // Untrusted commands wrote the directories that it walks. It never follows a symlink: it descends
 // only where lstat reports a directory, and no process runs in them any more.
 type packer struct {
-	low     string // the file system below, "" when an opaque directory hides it
 	started int64
 	latest  int64 // the time of new files
 	docker  bool  // see packRequest
@@ -55,7 +54,7 @@ type packEntry struct {
 }
 
 func packLayer(req *packRequest, low string, userns bool) (reply, error) {
-	p := &packer{low: low, started: req.Started, latest: cmp.Or(req.Latest, Epoch), docker: req.Docker, userns: userns, inodes: map[[2]uint64]string{}}
+	p := &packer{started: req.Started, latest: cmp.Or(req.Latest, Epoch), docker: req.Docker, userns: userns, inodes: map[[2]uint64]string{}}
 	if err := p.packChildren("", req.Uppers, low); err != nil {
 		return reply{}, fmt.Errorf("pack layer: %w", err)
 	}

@@ -57,7 +57,6 @@ type network struct {
 	cut    map[pair]bool
 	extra  []time.Duration // extra delay of each slow node
 	total  [Classes]Traffic
-	lost   uint64
 	behind map[int32]bool   // nodes behind a NAT
 	relays func(int32) bool // whether a node can be a relay
 	ver    uint64           // raised when reachability changes
@@ -140,7 +139,6 @@ func (s *Sim) sendDatagram(class Class, size int, e event) {
 	n := s.net
 	n.countTraffic(class, size)
 	if !n.canReach(e.from, e.node) || n.drawChance(n.Loss, e.from, e.node) {
-		n.lost++
 		return
 	}
 	e.at = s.now + n.drawDelay(e.from, e.node)

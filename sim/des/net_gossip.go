@@ -18,7 +18,6 @@ func (c gossipEnv) Send(p gossip.Packet, size int) (time.Duration, bool) {
 	}
 	if !s.net.canReachBothWays(p.From, p.To) {
 		s.net.countTraffic(class, size)
-		s.net.lost++
 		return 0, false
 	}
 	d := s.streamDelay(class, size, p.From, p.To)

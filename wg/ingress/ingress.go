@@ -120,7 +120,6 @@ type Ingress struct {
 	plain, grpc http.RoundTripper
 
 	mu              sync.Mutex
-	desired         Desired
 	sites           map[string]*service
 	ports           map[Port]*service
 	backends        map[backendKey]*backend
@@ -151,7 +150,6 @@ func New(c Config) (*Ingress, error) {
 func (g *Ingress) Set(d Desired) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.desired = d
 	kept := map[backendKey]bool{}
 	g.sites, g.ports = map[string]*service{}, map[Port]*service{}
 	for name, s := range d.Sites {

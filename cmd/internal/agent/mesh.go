@@ -368,9 +368,6 @@ func (m *Mesh) Reach(ctx context.Context, t Target, hasty bool) (*ReachedPeer, e
 // Close releases the path. Connections from Dial keep it alive on their own.
 func (r *ReachedPeer) Close() { r.done() }
 
-// Peer returns the peer that was reached.
-func (r *ReachedPeer) Peer() Peer { return r.peer }
-
 // Dial connects to a TCP port of the peer over IPv6, or over IPv4 if that is refused. The
 // connection supports CloseWrite. The error is ErrRefused if nothing listens.
 func (r *ReachedPeer) Dial(ctx context.Context, port uint16) (net.Conn, error) {

@@ -16,7 +16,6 @@ import (
 // offset. It supports only the features that QEMU uses in a new image; above all, no backing file.
 type qcow2Image struct {
 	r      io.ReaderAt
-	size   int64
 	tables []uint64 // offsets of the L2 tables; 0: none of the table's clusters is allocated
 	at     int64    // of the L2 table that was read last
 	table  []byte
@@ -52,7 +51,7 @@ func openImage(r io.ReaderAt, size int64) (*qcow2Image, error) {
 	if _, err := r.ReadAt(first, int64(u64(40)&offsetMask)); err != nil {
 		return nil, fmt.Errorf("read the L1 table: %w", err)
 	}
-	m := &qcow2Image{r: r, size: size, tables: make([]uint64, tables), table: make([]byte, Size)}
+	m := &qcow2Image{r: r, tables: make([]uint64, tables), table: make([]byte, Size)}
 	for i := range m.tables {
 		m.tables[i] = binary.BigEndian.Uint64(first[i*8:]) & offsetMask
 	}
