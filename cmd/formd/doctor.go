@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -65,7 +66,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 			"free some space or repair the disk under --data; formd recovers without a restart")
 	}
 	if ids := slices.Sorted(maps.Keys(h.state.OmittedInstances())); len(ids) > 0 {
-		add("left out", "warn", countNoun(len(ids), "instance")+" began a new epoch that left out a concurrent change",
+		add("left out", "warn", phrase.Count(len(ids), "instance")+" began a new epoch that left out a concurrent change",
 			"the owner can see such a change with form manage inspect "+ids[0]+", and repeat it if it is still wanted")
 	}
 	out = append(out, twinChecks(h.state, h.id.nodeKey(), dead)...)
@@ -279,7 +280,7 @@ func reachabilityCheck(dead map[stmt.Key]time.Duration, members int, seen []peer
 		}
 	}
 	if len(cut) == 0 && len(dead) > members/2 {
-		return api.Check{Name: "nodes", State: "warn", Detail: fmt.Sprintf("no answer from %d of %s: this host may be the one that is cut off", len(dead), countNoun(members, "other node")),
+		return api.Check{Name: "nodes", State: "warn", Detail: fmt.Sprintf("no answer from %d of %s: this host may be the one that is cut off", len(dead), phrase.Count(members, "other node")),
 			Fix: "check this host's network first, then formd on the other hosts"}
 	}
 	if len(cut) == 0 {
@@ -287,7 +288,7 @@ func reachabilityCheck(dead map[stmt.Key]time.Duration, members int, seen []peer
 			Fix: "start formd there again; " + forgetFix(show(silent[0]))}
 	}
 	return api.Check{
-		Name: "nodes", State: "warn", Detail: fmt.Sprintf("this node cannot reach %s that others can: %s", countNoun(len(cut), "node"), strings.Join(cut[:min(len(cut), 3)], ", ")),
+		Name: "nodes", State: "warn", Detail: fmt.Sprintf("this node cannot reach %s that others can: %s", phrase.Count(len(cut), "node"), strings.Join(cut[:min(len(cut), 3)], ", ")),
 		Fix: routesFix(show(firstCut)),
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
 )
@@ -36,7 +37,7 @@ func linksCheck(links map[stmt.Key]reconcile.Link, alive func(stmt.Key) bool, sh
 	}
 	slices.SortFunc(cut, stmt.Key.Compare)
 	slices.SortFunc(bad, stmt.Key.Compare)
-	c := api.Check{Name: "links", State: "ok", Detail: "good links to " + countNoun(probed, "node")}
+	c := api.Check{Name: "links", State: "ok", Detail: "good links to " + phrase.Count(probed, "node")}
 	if probed == 0 {
 		c.Detail = "no other node to probe"
 	}
@@ -46,7 +47,7 @@ func linksCheck(links map[stmt.Key]reconcile.Link, alive func(stmt.Key) bool, sh
 		c.State, c.Detail = "warn", fmt.Sprintf("no answer on the direct path to %s, which other nodes reach", summariseKeys(cut, show))
 		c.Fix = routesFix(show(cut[0]))
 	case len(bad) > 0:
-		c.State, c.Detail = "warn", fmt.Sprintf("bad links to %s: of the last %s, %d got no answer and %d took more than a second", summariseKeys(bad, show), countNoun(sum.Probes, "probe"), sum.Lost, sum.Slow)
+		c.State, c.Detail = "warn", fmt.Sprintf("bad links to %s: of the last %s, %d got no answer and %d took more than a second", summariseKeys(bad, show), phrase.Count(sum.Probes, "probe"), sum.Lost, sum.Slow)
 		c.Fix = "look for packet loss between the hosts with ping or mtr; form peers shows the round-trip times"
 	}
 	if own {

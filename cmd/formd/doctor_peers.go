@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -51,7 +52,7 @@ func peersCheck(r connectivity) api.Check {
 		c.State, c.Detail = "fail", "peers claim that this node was removed from its network, but send no proof, so the node keeps running"
 		c.Fix = "to join again, start formd with an empty --data and a new ticket: formd run --data DIR --join TICKET"
 	case r.peers > 0:
-		c.Detail = "connected to " + countNoun(r.peers, "node")
+		c.Detail = "connected to " + phrase.Count(r.peers, "node")
 	case r.others <= 0 && len(r.bootstrap) == 0:
 		c.Detail, c.Fix = "this node is alone in its network", "to invite another node: form net invite"
 	case r.uptime < startupGrace:
@@ -65,7 +66,7 @@ func peersCheck(r connectivity) api.Check {
 		c.Detail = "no other node answers at the addresses from the ticket or --bootstrap: " + strings.Join(r.bootstrap[:min(len(r.bootstrap), 4)], ", ")
 		c.Fix = "check that formd runs there and that its port is reachable from here; if they are gone, restart with a new ticket: formd run --join TICKET"
 	default:
-		c.State, c.Detail = "fail", "no connection to any of "+countNoun(r.others, "other node")
+		c.State, c.Detail = "fail", "no connection to any of "+phrase.Count(r.others, "other node")
 		c.Fix = "check the network, and that the ports of those nodes are reachable"
 	}
 	return c
@@ -109,7 +110,7 @@ func clockCheck(seen []peerReport, now time.Time, show func(stmt.Key) string) ap
 		}
 	}
 	if len(seen) > 0 {
-		c.Detail = fmt.Sprintf("within %s of %s", maxClockSkew, countNoun(len(seen), "peer"))
+		c.Detail = fmt.Sprintf("within %s of %s", maxClockSkew, phrase.Count(len(seen), "peer"))
 	}
 	if len(off) == 0 {
 		return c

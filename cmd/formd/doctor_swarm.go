@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -37,7 +38,7 @@ func votersCheck(list []plan.VoterHealth, show func(stmt.Key) string) api.Check 
 		}
 	}
 	if len(lacking) == 0 {
-		return api.Check{Name: "voters", State: "ok", Detail: "the voters of " + countNoun(len(list), "instance") + " are available"}
+		return api.Check{Name: "voters", State: "ok", Detail: "the voters of " + phrase.Count(len(list), "instance") + " are available"}
 	}
 	rank := func(e plan.VoterHealth) int {
 		if e.Lost() {
@@ -75,7 +76,7 @@ func votersCheck(list []plan.VoterHealth, show func(stmt.Key) string) api.Check 
 		}
 	}
 	if n := len(lacking) - 1; n > 0 {
-		c.Detail += fmt.Sprintf("; voters are also missing for %s", countNoun(n, "other instance"))
+		c.Detail += fmt.Sprintf("; voters are also missing for %s", phrase.Count(n, "other instance"))
 	}
 	return c
 }
@@ -83,9 +84,9 @@ func votersCheck(list []plan.VoterHealth, show func(stmt.Key) string) api.Check 
 func quotaCheck(list []plan.Overrun) api.Check {
 	o := slices.MaxFunc(list, func(a, b plan.Overrun) int { return cmp.Compare(a.Over, b.Over) })
 	c := api.Check{Name: "quotas", State: "warn"}
-	c.Detail = fmt.Sprintf("%d of %s of owner %s may not run as specified: %s", o.Over, countNoun(o.All, "replica"), o.Owner, o.Why)
+	c.Detail = fmt.Sprintf("%d of %s of owner %s may not run as specified: %s", o.Over, phrase.Count(o.All, "replica"), o.Owner, o.Why)
 	if n := len(list) - 1; n > 0 {
-		c.Detail += fmt.Sprintf("; also over quota: %s", countNoun(n, "other owner"))
+		c.Detail += fmt.Sprintf("; also over quota: %s", phrase.Count(n, "other owner"))
 	}
 	c.Fix = "the owner can delete or shrink instances (form manage delete, scale, update); or raise the quota on a node that has the root key: form member quota " + o.Owner.String() + " --max-replicas N (or another --max-… flag)"
 	return c
@@ -95,7 +96,7 @@ func closedOwnersCheck(list []stmt.Key) api.Check {
 	c := api.Check{Name: "closed owners", State: "warn"}
 	c.Detail = fmt.Sprintf("owner %s has signed more owner statements than nodes keep, so all its instances and devices are ignored", list[0])
 	if n := len(list) - 1; n > 0 {
-		c.Detail += fmt.Sprintf("; also affected: %s", countNoun(n, "other owner"))
+		c.Detail += fmt.Sprintf("; also affected: %s", phrase.Count(n, "other owner"))
 	}
 	c.Fix = "the owner should ship a new instance (form ship --name NAME), which merges those statements into one, and stop any other program that signs with its key"
 	return c
@@ -111,11 +112,4 @@ func summariseKeys(keys []stmt.Key, show func(stmt.Key) string) string {
 		words = append(words, fmt.Sprintf("%d more", n))
 	}
 	return strings.Join(words, ", ")
-}
-
-func countNoun(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

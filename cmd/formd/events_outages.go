@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -88,7 +89,7 @@ func (c *eventRecorder) summariseFlaps() {
 			continue
 		}
 		if f.unreported > 0 {
-			text := fmt.Sprintf("answers steadily again, after %s; the last began %s ago", countNoun(f.unreported, "more short outage"), plan.FormatDuration(quiet))
+			text := fmt.Sprintf("answers steadily again, after %s; the last began %s ago", phrase.Count(f.unreported, "more short outage"), plan.FormatDuration(quiet))
 			c.record(history.PastEvent{Kind: kindNodeAlive, Node: k, Text: text})
 		}
 		delete(c.flaps, k)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -63,7 +64,7 @@ func (c *eventRecorder) recordSpecChanges(before, after observation) {
 		switch {
 		case len(was) == 0 || len(is) > 0 && is[0].ID < was[0].ID:
 			s := is[0]
-			addEvent(s, kindCreated, fmt.Sprintf("learned of the new instance %s of owner %s: %s", s.Name, s.Owner.Short(), countNoun(s.Replicas, "replica")))
+			addEvent(s, kindCreated, fmt.Sprintf("learned of the new instance %s of owner %s: %s", s.Name, s.Owner.Short(), phrase.Count(s.Replicas, "replica")))
 			is = is[1:]
 		case len(is) == 0 || was[0].ID < is[0].ID:
 			if s := was[0]; now.Deleted(s.Owner, s.ID) {
@@ -118,13 +119,13 @@ func specChanges(was, is crdt.Spec) string {
 			out = append(out, fmt.Sprintf(text, args...))
 		}
 	}
-	changed(was.Replicas != is.Replicas, "%s (was %d)", countNoun(is.Replicas, "replica"), was.Replicas)
+	changed(was.Replicas != is.Replicas, "%s (was %d)", phrase.Count(is.Replicas, "replica"), was.Replicas)
 	changed(was.Phase != is.Phase && is.Phase == crdt.PhaseStopped, "stop requested")
 	changed(was.Phase != is.Phase && is.Phase != crdt.PhaseStopped, "start requested")
 	changed(was.Pack != is.Pack, "new pack")
 	changed(was.Restart < is.Restart, "restart requested")
 	changed(was.Recreate < is.Recreate, "new replicas requested")
-	changed(was.VCPU != is.VCPU, "%s (was %d)", countNoun(is.VCPU, "vCPU"), was.VCPU)
+	changed(was.VCPU != is.VCPU, "%s (was %d)", phrase.Count(is.VCPU, "vCPU"), was.VCPU)
 	changed(was.MemoryBytes != is.MemoryBytes, "%s of memory (was %s)", config.Size(is.MemoryBytes), config.Size(was.MemoryBytes))
 	changed(was.DiskBytes != is.DiskBytes, "%s of disk (was %s)", config.Size(is.DiskBytes), config.Size(was.DiskBytes))
 	changed(!maps.Equal(was.Env, is.Env), "its environment")
@@ -208,7 +209,7 @@ func (c *eventRecorder) recordRevokedTickets(last, now map[stmt.Key]bool) {
 func (c *eventRecorder) recordQuotaOverruns(last, now map[stmt.Key]plan.Overrun) {
 	for _, k := range slices.SortedFunc(maps.Keys(now), stmt.Key.Compare) {
 		if o := now[k]; o.Over > last[k].Over {
-			c.record(history.PastEvent{Kind: kindOverQuota, OperatorOnly: true, Text: fmt.Sprintf("learned that %d of %s of owner %s may not run: %s", o.Over, countNoun(o.All, "replica"), k.Short(), o.Why)})
+			c.record(history.PastEvent{Kind: kindOverQuota, OperatorOnly: true, Text: fmt.Sprintf("learned that %d of %s of owner %s may not run: %s", o.Over, phrase.Count(o.All, "replica"), k.Short(), o.Why)})
 		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(last), stmt.Key.Compare) {
@@ -312,7 +313,7 @@ func quotaText(q stmt.Quota) string {
 		what string
 	}{{q.Instances, "instance"}, {q.Replicas, "replica"}, {q.CPUs, "CPU"}} {
 		if w.n > 0 {
-			words = append(words, countNoun(w.n, w.what))
+			words = append(words, phrase.Count(w.n, w.what))
 		}
 	}
 	if q.Memory > 0 {
