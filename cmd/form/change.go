@@ -82,7 +82,8 @@ func (a *app) answerChange(i api.Instance, done string) error {
 	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, v) })
 }
 
-func (a *app) answerChanges(list []change) error {
+// answerLines prints a list, with one line for each item.
+func answerLines[T fmt.Stringer](a *app, list []T) error {
 	return a.p.PrintResult(list, func(w io.Writer) {
 		for _, v := range list {
 			fmt.Fprintln(w, v)

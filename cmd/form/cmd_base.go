@@ -60,7 +60,7 @@ func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) e
 			Hint("an image needs no base; write FROM %s in the Formfile", o.Name)
 	}
 	if o.publish {
-		if err := a.checkCanPublish(ctx, s); err != nil {
+		if _, err := a.connectPublisher(ctx); err != nil {
 			return err
 		}
 	}
@@ -69,7 +69,7 @@ func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) e
 		return err
 	}
 	if o.publish {
-		if err := a.publishBase(ctx, s, o.Name, id); err != nil {
+		if err := a.publishBase(ctx, o.Name, id); err != nil {
 			return err
 		}
 	}
@@ -110,7 +110,7 @@ func (a *app) prepareBase(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := a.publishBase(ctx, s, name, id); err != nil {
+		if err := a.publishBase(ctx, name, id); err != nil {
 			why, _, _ := a.explainError(err)
 			a.p.Note("the base was not published, so only this machine has it: %s", why)
 		}
@@ -148,7 +148,7 @@ local formd or --trust.`,
 
 func (a *app) runBaseImport(ctx context.Context, s *store.Store, arg string, o baseOptions) error {
 	if o.publish {
-		if err := a.checkCanPublish(ctx, s); err != nil {
+		if _, err := a.connectPublisher(ctx); err != nil {
 			return err
 		}
 	}
@@ -157,7 +157,7 @@ func (a *app) runBaseImport(ctx context.Context, s *store.Store, arg string, o b
 		return err
 	}
 	if o.publish {
-		if err := a.publishBase(ctx, s, name, id); err != nil {
+		if err := a.publishBase(ctx, name, id); err != nil {
 			return err
 		}
 	}
@@ -211,32 +211,25 @@ func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) error {
 
 func (b baseSource) Explain(err error) (string, []string, int) { return b.a.explainError(err) }
 
-// checkCanPublish fails if publishBase would be refused. Call it before a build of several minutes.
-func (a *app) checkCanPublish(ctx context.Context, s *store.Store) (err error) {
+// connectPublisher returns the client if it leads to a local formd that accepts this user's packs.
+// Call it before a build of several minutes, to learn whether publishBase would be refused.
+func (a *app) connectPublisher(ctx context.Context) (*client.Client, error) {
 	c, err := a.connect(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return a.checkLocalPublisher(ctx, c)
-}
-
-// checkLocalPublisher fails unless c leads to a local formd that accepts this user's packs.
-func (a *app) checkLocalPublisher(ctx context.Context, c *client.Client) error {
 	if !c.IsLocal() {
-		return usererr.Errorf(api.ExitNotAllowed, "--publish needs a formd on this machine").
+		return nil, usererr.Errorf(api.ExitNotAllowed, "--publish needs a formd on this machine").
 			Hint("name its socket with --api, for example: --api unix:///run/formd/api.sock")
 	}
-	_, err := c.OwnerAPI(ctx)
-	return err
+	_, err = c.OwnerAPI(ctx)
+	return c, err
 }
 
-// publishBase makes the local formd fetch a base from s and publish its name.
-func (a *app) publishBase(ctx context.Context, s *store.Store, name string, id cid.Cid) (err error) {
-	c, err := a.connect(ctx)
+// publishBase makes the local formd fetch a base from the open store and publish its name.
+func (a *app) publishBase(ctx context.Context, name string, id cid.Cid) error {
+	c, err := a.connectPublisher(ctx)
 	if err != nil {
-		return err
-	}
-	if err := a.checkLocalPublisher(ctx, c); err != nil {
 		return err
 	}
 	if err := c.PushToEntry(ctx, id, "base"); err != nil {

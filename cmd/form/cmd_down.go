@@ -47,6 +47,6 @@ func (a *app) runDown(ctx context.Context, o compose.Options, r deploy.DownReque
 		if err := down.Apply(ctx); err != nil {
 			return err
 		}
-		return errors.Join(down.Wait(ctx), a.printServiceChanges(down.Changes))
+		return errors.Join(down.Wait(ctx), answerLines(a, down.Changes))
 	})
 }

@@ -64,7 +64,7 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 	for _, i := range list[:n] {
 		done = append(done, change{i.ID, i.Name, "deleted"})
 	}
-	return errors.Join(a.answerChanges(done), err)
+	return errors.Join(answerLines(a, done), err)
 }
 
 // findOwnInstances resolves hosts to instances of the caller, without duplicates.

@@ -98,7 +98,7 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 			return err
 		}
 		if done = result; o.detach {
-			return errors.Join(err, a.printServiceChanges(done.Changes))
+			return errors.Join(err, answerLines(a, done.Changes))
 		}
 		for _, one := range done.Changes { // further events follow
 			if printErr := a.p.Event(one, one.String()); printErr != nil {
@@ -119,14 +119,6 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 		}
 	}
 	return nil
-}
-
-func (a *app) printServiceChanges(list []deploy.Change) error {
-	return a.p.PrintResult(list, func(w io.Writer) {
-		for _, c := range list {
-			fmt.Fprintln(w, c)
-		}
-	})
 }
 
 func writeProject(w io.Writer, p *compose.Project) {
