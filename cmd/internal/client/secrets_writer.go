@@ -62,15 +62,14 @@ func (p *secretWriter) findRecipients(ctx context.Context) ([]stmt.Key, error) {
 	if err != nil {
 		return nil, err
 	}
-	mine := p.author.Instances()
-	at := slices.IndexFunc(mine, func(s crdt.Spec) bool { return s.ID == p.inst.ID })
-	if at < 0 {
+	spec, ok := FindSpec(p.author, p.inst.ID)
+	if !ok {
 		return nil, fmt.Errorf("%s: %w", p.inst.Name, crdt.ErrNotFound)
 	}
 	v := ViewOf(network, self.Network.Root, raws)
 	claims := slices.DeleteFunc(slices.Clone(v.Claims(p.inst.ID)), func(c crdt.Claim) bool {
-		return c.Owner != p.inst.Owner || c.Slot >= mine[at].Replicas || c.Phase == crdt.ClaimFailed || c.Phase == crdt.ClaimDraining ||
-			!v.MayRun(&mine[at], c.Node) || p.isDead(c.Node)
+		return c.Owner != p.inst.Owner || c.Slot >= spec.Replicas || c.Phase == crdt.ClaimFailed || c.Phase == crdt.ClaimDraining ||
+			!v.MayRun(&spec, c.Node) || p.isDead(c.Node)
 	})
 	slices.SortStableFunc(claims, func(a, b crdt.Claim) int {
 		unready := func(c crdt.Claim) int {

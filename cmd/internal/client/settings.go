@@ -161,10 +161,7 @@ func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	s.Labels = maps.Clone(s.Labels)
 	delete(s.Labels, plan.VolumesLabel)
 	if len(root.Run.Volumes) > 0 {
-		if s.Labels == nil {
-			s.Labels = map[string]string{}
-		}
-		s.Labels[plan.VolumesLabel] = plan.VolumesKept
+		s.Labels = Edits{Set: map[string]string{plan.VolumesLabel: plan.VolumesKept}}.ApplyTo(s.Labels)
 	}
 	delete(s.Labels, plan.ImagesLabel)
 	if root.Run.Image != "" {

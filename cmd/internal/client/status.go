@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"slices"
 
 	"github.com/ipfs/go-cid"
 
@@ -28,12 +29,7 @@ func (c *Client) FindByRefOrPack(ctx context.Context, arg string) ([]api.Instanc
 	if err != nil {
 		return nil, err
 	}
-	var list []api.Instance
-	for _, i := range all {
-		if i.Pack == arg {
-			list = append(list, i)
-		}
-	}
+	list := slices.DeleteFunc(all, func(i api.Instance) bool { return i.Pack != arg })
 	if len(list) == 0 {
 		return nil, usererr.Errorf(api.ExitNotFound, "none of your instances runs pack %s", arg).
 			Hint("to ship it: form ship %s", arg).Hint("to list your instances: form ls")
