@@ -86,9 +86,7 @@ func New(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	n := &Node{
 		cfg: cfg, tune: cfg.tune.withDefaults(), log: cfg.Logger,
 		ready: make(chan struct{}), joined: make(chan struct{}, 1), gate: newGate(), penalties: newPenalties(time.Now), rtts: newRTTTable(), loggedAt: make(map[peer.ID]time.Time), bytes: metrics.NewBandwidthCounter(),

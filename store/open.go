@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,14 +54,12 @@ func Open(cfg Config) (*Store, error) {
 	if cfg.Dir == "" {
 		return nil, errors.New("store: Dir is required")
 	}
-	orDefault(&cfg.MaxPack, defaultMaxPack)
-	orDefault(&cfg.Grace, defaultGrace)
-	orDefault(&cfg.Stall, defaultStall)
-	orDefault(&cfg.Recheck, defaultRecheck)
-	orDefault(&cfg.LockWait, defaultLockWait)
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.MaxPack = cmp.Or(cfg.MaxPack, defaultMaxPack)
+	cfg.Grace = cmp.Or(cfg.Grace, defaultGrace)
+	cfg.Stall = cmp.Or(cfg.Stall, defaultStall)
+	cfg.Recheck = cmp.Or(cfg.Recheck, defaultRecheck)
+	cfg.LockWait = cmp.Or(cfg.LockWait, defaultLockWait)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	// Hypervisors run as other users. They may open an image by its path, but not list the folder.
 	for _, d := range []string{cfg.Dir, filepath.Join(cfg.Dir, "images")} {
 		if err := os.MkdirAll(d, 0o711); err != nil {
@@ -81,13 +80,6 @@ func Open(cfg Config) (*Store, error) {
 		return nil, errors.Join(fmt.Errorf("open store: %w", err), s.Close())
 	}
 	return s, nil
-}
-
-func orDefault[T comparable](v *T, def T) {
-	var zero T
-	if *v == zero {
-		*v = def
-	}
 }
 
 // Close cancels running fetches, waits for them, and releases the folder.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"encoding/json"
@@ -94,9 +95,7 @@ func (o *operator) createTicket(r api.InviteRequest, roles []stmt.Role) (api.Inv
 	if len(roles) == 0 {
 		roles = []stmt.Role{stmt.RoleNode, stmt.RoleOwner}
 	}
-	if ttl == 0 {
-		ttl = defaultInviteTTL
-	}
+	ttl = cmp.Or(ttl, defaultInviteTTL)
 	return o.id.signInvite(o.addrs(), stmt.InviteBody{Roles: roles, Expires: o.now().Add(ttl).Unix(), Quota: quota})
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -88,10 +89,7 @@ func (o *operator) Forget(ctx context.Context, node stmt.Key, dropBases bool) er
 
 // AdmitOwner admits an owner with the root key, or changes its quota.
 func (o *operator) AdmitOwner(ctx context.Context, owner stmt.Key, r api.AdmitRequest) error {
-	role, q := stmt.Role(r.Role), stmt.Quota(r.Quota)
-	if role == "" {
-		role = stmt.RoleOwner
-	}
+	role, q := cmp.Or(stmt.Role(r.Role), stmt.RoleOwner), stmt.Quota(r.Quota)
 	switch {
 	case role != stmt.RoleOwner && role != stmt.RoleOperator:
 		return api.Problemf(api.ExitUsage, "%q is not owner or operator", r.Role).WithHint("a node joins with a ticket: form net invite --role node")

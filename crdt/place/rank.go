@@ -21,6 +21,7 @@
 package place
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -243,15 +244,9 @@ const (
 // so no field is zero and sums cannot overflow.
 func Need(spec crdt.Spec) crdt.Resources {
 	r := crdt.Resources{CPUs: spec.VCPU, Memory: spec.MemoryBytes, Disk: spec.DiskBytes}
-	if r.CPUs == 0 {
-		r.CPUs = DefaultVCPU
-	}
-	if r.Memory == 0 {
-		r.Memory = DefaultMemory
-	}
-	if r.Disk == 0 {
-		r.Disk = DefaultDisk
-	}
+	r.CPUs = cmp.Or(r.CPUs, DefaultVCPU)
+	r.Memory = cmp.Or(r.Memory, DefaultMemory)
+	r.Disk = cmp.Or(r.Disk, DefaultDisk)
 	return crdt.Resources{
 		CPUs: min(max(r.CPUs, 1), crdt.MaxVCPU), Memory: min(r.Memory, crdt.MaxMemory), Disk: min(r.Disk, crdt.MaxDisk),
 	}

@@ -60,12 +60,7 @@ func PublicPorts(spec *crdt.Spec) (out []Port) {
 
 // IsPublic reports whether a port of an instance is public.
 func IsPublic(spec *crdt.Spec, proto string, number int) bool {
-	for _, p := range PublicPorts(spec) {
-		if p.Proto == proto && p.Number == number {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(PublicPorts(spec), func(p Port) bool { return p.Proto == proto && p.Number == number })
 }
 
 // Place is where a replica runs.

@@ -1,6 +1,7 @@
 package stmt
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -40,9 +41,7 @@ func (s Settings) Full() Settings {
 	if s.Prefix4 == (netip.Prefix{}) {
 		s.Prefix4 = DefaultPrefix4
 	}
-	if s.Zone == "" {
-		s.Zone = DefaultZone
-	}
+	s.Zone = cmp.Or(s.Zone, DefaultZone)
 	return s
 }
 

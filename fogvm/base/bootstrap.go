@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -146,12 +147,7 @@ func (t *tail) String() string {
 }
 
 func (t *tail) hasError() bool {
-	for _, line := range t.lines {
-		if strings.HasPrefix(line, "E: ") {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(t.lines, func(line string) bool { return strings.HasPrefix(line, "E: ") })
 }
 
 // maxRelease bounds how much of an InRelease file is read; its Date is in the

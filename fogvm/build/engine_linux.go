@@ -89,9 +89,7 @@ func (o *Options) validateAndFill() error {
 	if o.Reporter == nil {
 		o.Reporter = silentReporter{}
 	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	o.maxLayers = cmp.Or(o.maxLayers, max(1, min(MaxLayers, maxImagePackLayers-len(o.Image))))
 	o.CacheBytes = cmp.Or(o.CacheBytes, defaultCacheBytes)
 	return nil

@@ -1,6 +1,7 @@
 package exchange
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -82,9 +83,7 @@ func New(cfg Config) (*Exchange, error) {
 	if cfg.Stall <= 0 {
 		cfg.Stall = defaultStall
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	for _, f := range []*func(peer.ID, error){&cfg.Broke, &cfg.Full} {
 		if *f == nil {
 			*f = func(peer.ID, error) {}

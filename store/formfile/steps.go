@@ -1,6 +1,7 @@
 package formfile
 
 import (
+	"cmp"
 	"encoding/json"
 	"path"
 	"regexp"
@@ -32,10 +33,7 @@ func (p *parser) addStep(in *instr, s Step) {
 	if s.Op == OpInstall {
 		s.Text = in.name + " " + strings.Join(s.Install, " ")
 	}
-	s.Workdir = p.workdir
-	if s.Workdir == "" {
-		s.Workdir = DefaultWorkdir
-	}
+	s.Workdir = cmp.Or(p.workdir, DefaultWorkdir)
 	s.Env = slices.Clip(p.sysEnv)
 	s.User, s.UserPos = p.file.User, p.file.UserPos
 	p.file.Steps = append(p.file.Steps, s)

@@ -1,6 +1,7 @@
 package carrier
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -103,9 +104,7 @@ func New(cfg Config) (*Carrier, error) {
 	if cfg.Seen == nil {
 		cfg.Seen = func(peer.ID) []netip.AddrPort { return nil }
 	}
-	if cfg.Log == nil {
-		cfg.Log = slog.Default()
-	}
+	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	c := &Carrier{cfg: cfg, table: forward.New(cfg.Now), wake: make(chan struct{}, 1), injected: make(chan injectedDatagram, maxInjected),
 		names: map[netip.AddrPort]peer.ID{}, hosts: map[netip.AddrPort]*host{}, sessions: map[uint64]*host{}}
 	if cfg.Self != "" {

@@ -9,6 +9,7 @@
 package embedded
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -38,9 +39,7 @@ type Config struct {
 
 // Open starts a device without peers.
 func Open(cfg Config) (*Device, error) {
-	if cfg.Log == nil {
-		cfg.Log = slog.Default()
-	}
+	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	name, err := cfg.TUN.Name()
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("wg: TUN device: %w", err), cfg.TUN.Close())

@@ -17,6 +17,7 @@
 package splitdns
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -83,9 +84,7 @@ func New(cfg Config) (*Resolver, error) {
 	if cfg.State == "" {
 		return nil, errors.New("splitdns: Config.State must be set")
 	}
-	if cfg.Etc == "" {
-		cfg.Etc = "/etc"
-	}
+	cfg.Etc = cmp.Or(cfg.Etc, "/etc")
 	return &Resolver{cfg}, nil
 }
 

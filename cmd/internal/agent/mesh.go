@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,9 +93,7 @@ type Mesh struct {
 
 // New opens the device and its UDP port. The caller must call [Mesh.Run], which releases them.
 func New(cfg Config) (*Mesh, error) {
-	if cfg.Log == nil {
-		cfg.Log = slog.New(slog.DiscardHandler)
-	}
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	space, err := wg.NewSpace(cfg.Network, cfg.Full().Prefix4)
 	if err != nil {
 		return nil, err

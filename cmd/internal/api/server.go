@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"io"
@@ -130,9 +131,7 @@ type server struct{ Config }
 
 // NewHandler returns the API's handler. It is safe for concurrent use and trusts only CallerOf.
 func NewHandler(c Config) http.Handler {
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Now == nil {
 		c.Now = time.Now
 	}

@@ -149,12 +149,8 @@ func WarnCredentials(ctx context.Context, root *store.Root) {
 
 func isCredentialName(key string) bool {
 	key = strings.ToUpper(key)
-	for _, w := range []string{"PASSWORD", "PASSWD", "SECRET", "TOKEN", "API_KEY", "APIKEY", "PRIVATE_KEY", "CREDENTIAL"} {
-		if strings.Contains(key, w) {
-			return true
-		}
-	}
-	return false
+	words := []string{"PASSWORD", "PASSWD", "SECRET", "TOKEN", "API_KEY", "APIKEY", "PRIVATE_KEY", "CREDENTIAL"}
+	return slices.ContainsFunc(words, func(w string) bool { return strings.Contains(key, w) })
 }
 
 // IsCredentialFile reports whether files with this name usually contain a credential.

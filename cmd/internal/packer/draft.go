@@ -184,9 +184,7 @@ func (p *Packer) PutImage(ctx context.Context, name string, img *image.Image, cf
 	if err != nil {
 		return cid.Undef, err
 	}
-	if cfg.Image == "" {
-		cfg.Image = img.Name
-	}
+	cfg.Image = cmp.Or(cfg.Image, img.Name)
 	return p.Sign(ctx, store.Root{Name: name, Base: base, Layers: img.Layers, Run: cfg})
 }
 

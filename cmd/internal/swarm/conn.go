@@ -9,6 +9,7 @@
 package swarm
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -74,9 +75,7 @@ type Conn struct {
 // Dial connects to the local daemon or a peer. The error is an *UnreachableError if none answers.
 func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 	c := &Conn{cfg: cfg, key: sync.OnceValues(cfg.Key), apis: map[peer.ID]*api.Client{}}
-	if c.cfg.Logger == nil {
-		c.cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.cfg.Logger = cmp.Or(c.cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.API == "" {
 		if err := c.dialPeers(ctx); err != nil {
 			return nil, errors.Join(err, c.Close())

@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -63,9 +64,7 @@ func (s *Spec) setValues(vals []Op) {
 	for _, op := range vals {
 		s.setValue(op.Key, op.Value)
 	}
-	if s.Phase == "" {
-		s.Phase = PhaseRunning
-	}
+	s.Phase = cmp.Or(s.Phase, PhaseRunning)
 	s.setCritical()
 }
 

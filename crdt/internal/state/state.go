@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -87,23 +88,15 @@ var (
 // Transient reports whether an error of Apply only means that two replicas have different
 // statements. A gossip message with such a statement is still valid.
 func Transient(err error) bool {
-	for _, e := range []error{ErrGaveWay, ErrStale, ErrNotMember, ErrPending, ErrQuota, ErrFrozen} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return false
+	errs := []error{ErrGaveWay, ErrStale, ErrNotMember, ErrPending, ErrQuota, ErrFrozen}
+	return slices.ContainsFunc(errs, func(e error) bool { return errors.Is(err, e) })
 }
 
 // IsBenign reports whether an error in a peer's statement can occur between honest replicas, which
 // may have different statements or run different versions.
 func IsBenign(err error) bool {
-	for _, e := range []error{ErrStale, ErrNotMember, ErrPending, ErrQuota, ErrFrozen, ErrInvalid, stmt.ErrExpired, stmt.ErrAuthority} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return false
+	errs := []error{ErrStale, ErrNotMember, ErrPending, ErrQuota, ErrFrozen, ErrInvalid, stmt.ErrExpired, stmt.ErrAuthority}
+	return slices.ContainsFunc(errs, func(e error) bool { return errors.Is(err, e) })
 }
 
 // NewState returns the empty state of a network. A zero root makes the network open: every key has

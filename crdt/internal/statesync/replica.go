@@ -1,6 +1,7 @@
 package statesync
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"errors"
 	"fmt"
@@ -137,9 +138,7 @@ func openReplica(cfg ReplicaConfig, fsys fileSystem) (*Replica, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Boot == nil {
 		opened := time.Now()
 		cfg.Boot = func() time.Duration { return time.Since(opened) }
