@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"io"
 
-	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/form/internal/backup"
 	"github.com/formthefog/formation/fogvm"
 )
 

@@ -12,7 +12,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/form/internal/backup"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/store/run"
