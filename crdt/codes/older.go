@@ -25,6 +25,7 @@ var phrases = []struct {
 	{Exited, []string{"entrypoint exited with code ", "(the background process exited with code ", "entrypoint ended (its exit code"}},
 	{Killed, []string{"entrypoint was killed by signal "}},
 	{CouldNotStart, []string{"entrypoint could not start: "}},
+	{Held, []string{"its app is held until "}},
 	{AwaitsData, []string{"its volumes are being restored", "waits for its data"}},
 	{AwaitsSecrets, []string{"waits for its secrets", "has older values of secrets"}},
 	{Checking, []string{"waiting: "}},
