@@ -142,37 +142,44 @@ func TestE2ERestoreSurvivesKills(t *testing.T) {
 			}
 		},
 	} {
-		for _, exists := range []bool{false, true} {
-			for step, lines := 1, 1; step <= lines; step++ {
-				if exists {
-					k.write("later")
-				} else {
-					k.must("down", "-v")
+		t.Run(what, func(t *testing.T) {
+			mine, own := *k.f, k // report failures on this subtest
+			mine.t, own.t, own.f = t, t, &mine
+			for _, exists := range []bool{false, true} {
+				for step := 1; own.restoreWithKill(exists, step, kill); step++ {
 				}
-				var err error
-				lines, err = k.restoreWith(func(n int, form *os.Process) {
-					if n == step {
-						kill(form)
-					}
-				})
-				t.Logf("RESULT: %s killed at message %d of %d (the instance exists: %v): %v", what, step, lines, exists, err)
-				if err != nil {
-					k.f.eventually(10*time.Minute, "the repeated restore", func() error {
-						if _, talk, code := k.run("restore", k.backup); code != 0 {
-							return fmt.Errorf("exit %d: %s", code, talk)
-						}
-						return nil
-					})
-					lines = max(lines, step)
-				}
-				k.f.eventually(5*time.Minute, "the app", func() error {
-					if _, talk, code := k.run("manage", "exec", "keep-db", "--", "/bin/busybox", "wget", "-qO-", "http://127.0.0.1:8000/note"); code != 0 {
-						return errors.New(talk)
-					}
-					return nil
-				})
-				k.serves("keep-db")
 			}
+		})
+	}
+}
+
+// restoreWithKill calls kill at a restore's message number step, and reports whether there were so
+// many. A restore that fails is repeated.
+func (k keeper) restoreWithKill(exists bool, step int, kill func(form *os.Process)) (reached bool) {
+	if exists {
+		k.write("later")
+	} else {
+		k.must("down", "-v")
+	}
+	lines, err := k.restoreWith(func(n int, form *os.Process) {
+		if n == step {
+			kill(form)
+		}
+	})
+	k.t.Logf("RESULT: killed at message %d of %d (the instance exists: %v): %v", step, lines, exists, err)
+	succeeds := func(args ...string) func() error {
+		return func() error {
+			if _, talk, code := k.run(args...); code != 0 {
+				return fmt.Errorf("exit %d: %s", code, talk)
+			}
+			return nil
 		}
 	}
+	if err != nil {
+		k.f.eventually(10*time.Minute, "the repeated restore", succeeds("restore", k.backup))
+	}
+	// A kill at the last message may hit the app after the restore has seen it ready.
+	k.f.eventually(5*time.Minute, "the app", succeeds("manage", "exec", "keep-db", "--", "/bin/busybox", "wget", "-qO-", "http://127.0.0.1:8000/note"))
+	k.serves("keep-db")
+	return lines >= step
 }
