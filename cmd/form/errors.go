@@ -35,18 +35,18 @@ func (a *app) reportError(err error) int {
 	}
 	a.p.Fail(text, hints)
 	if a.flags.json { // standard output stays empty, as scripts expect
-		answer := failure{Code: client.Code(err), Text: text, Hints: append([]string{}, hints...), Exit: code}
+		answer := jsonError{Code: client.Code(err), Text: text, Hints: append([]string{}, hints...), Exit: code}
 		if code != client.ExitCode(err) {
 			answer.Code = api.CodeOfExit(code)
 		}
-		line, _ := json.Marshal(map[string]failure{"error": answer}) // texts and numbers always encode
+		line, _ := json.Marshal(map[string]jsonError{"error": answer}) // texts and numbers always encode
 		a.p.Raw(string(line))
 	}
 	return code
 }
 
-// failure is an error in --json.
-type failure struct {
+// jsonError is an error in --json.
+type jsonError struct {
 	Code  codes.Code `json:"code"`
 	Text  string     `json:"text"`
 	Hints []string   `json:"hints"`

@@ -93,7 +93,7 @@ func TestErrorsHaveACodeInJSON(t *testing.T) {
 	h := newHome(t)
 	for args, want := range map[string]codes.Code{"status nosuch": codes.NotFound, "scale nosuch": codes.InvalidInput} {
 		exit, out, talk := h.form(append([]string{"--json"}, strings.Fields(args)...)...)
-		var got struct{ Error failure }
+		var got struct{ Error jsonError }
 		err := json.Unmarshal([]byte(talk[strings.LastIndex(strings.TrimSpace(talk), "\n")+1:]), &got)
 		if err != nil || out != "" || got.Error.Code != want || got.Error.Exit != exit || !strings.Contains(talk, "error: "+got.Error.Text) {
 			t.Errorf("form %s: exit %d, output %q and the messages %s; want no output, and the code %q in the last line", args, exit, out, talk, want)
