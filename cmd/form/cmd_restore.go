@@ -43,6 +43,7 @@ func (o *targetFlags) addFlags(f *pflag.FlagSet) {
 // readTarget reads the flags and the secrets. words are the arguments that repeat the command.
 func (a *app) readTarget(cmd *cobra.Command, o targetFlags, name string, words ...string) (to client.RestoreTarget, err error) {
 	to = client.RestoreTarget{Name: name, Region: ifGiven(cmd.Flags().Changed("region"), o.region), Command: phrase.CommandLine(append([]string{"form"}, words...)...)}
+	to.AllVariables = len(o.secrets.envFiles) > 0
 	if to.Env, err = client.ParseEdits("--env", o.env); err != nil {
 		return to, err
 	}
@@ -57,9 +58,9 @@ func newRestoreCommand(a *app) *cobra.Command {
 	var o restoreOptions
 	c := &cobra.Command{
 		Use: "restore FILE | --deleted INSTANCE", Short: "restore a backup or a deleted instance",
-		Long: `Restores a file that form backup wrote. If you have no instance of that name, the command creates
-it with the backup's pack, settings and secrets. Its app starts only once it has its data. If the
-backup lacks secrets, the app also waits until you have set them.
+		Long: `Restores a file that form backup wrote; - reads standard input. If you have no instance of that
+name, the command creates it with the backup's pack, settings and secrets. Its app starts only once
+it has its data. If the backup lacks secrets, the app also waits until you have set them.
 
 An existing instance keeps its pack, settings and secrets, and gets only the volumes. The replica
 restarts, and the previous content of its volumes becomes a checkpoint. The node needs space for

@@ -10,7 +10,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
@@ -21,6 +23,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -78,6 +81,15 @@ func TestCopiesStartAsTheOriginalWas(t *testing.T) {
 	r.hasRows("test", 5)
 	if got, want := r.secretsOf("test"), []string{"PASSWORD=tulip-42", "MAIL=on"}; !slices.Equal(got, want) || r.instance("test").Spec.Env["QUEUE"] != "test" {
 		t.Errorf("the clone's secrets are %v, want %v: a secret would hide the variable that overrides it", got, want)
+	}
+
+	own := verbs.RestoreTarget{Name: "held", Secrets: []verbs.Secret{password, {Name: "QUEUE", Value: []byte("test"), Env: true}}}
+	if done, err := r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, own, true); err != nil || len(done.HeldFor) == 0 {
+		t.Errorf("one variable should not replace the bundle of a clone without secrets: %v", err)
+	}
+	own.Name, own.AllVariables = "own", true
+	if done, err := r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, own, true); err != nil || len(done.HeldFor) > 0 {
+		t.Errorf("a file of variables should replace the bundle, but the clone is held for %v: %v", done.HeldFor, err)
 	}
 
 	r.remove("db")
@@ -228,6 +240,74 @@ func TestRestoreOfAnInstanceThatIsStoppedMeanwhile(t *testing.T) {
 	r.must(r.c.Start(r.ctx, r.instance("copy")))
 	r.waitForCode("copy", codes.Ready)
 	r.hasRows("copy", 5)
+}
+
+func TestBackupWithoutItsBaseOnAnotherMachine(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{})
+	var file bytes.Buffer
+	_, err := r.c.Backup(r.ctx, verbs.BackupRequest{Instance: verbs.Ref{Name: "db"}, To: &file, NoBase: true})
+	r.must(err)
+	r.cfg.Store = &verbs.Store{Dir: t.TempDir()}
+	r.dial()
+	_, err = r.restore(r.ctx, file.Bytes(), verbs.RestoreTarget{Name: "copy"})
+	r.must(err)
+	r.hasRows("copy", 5)
+
+	r.cfg.Route.Socket, r.cfg.Store = swarm(t, 1)[0].socket(), &verbs.Store{Dir: t.TempDir()}
+	r.dial()
+	if _, err := r.restore(r.ctx, file.Bytes(), verbs.RestoreTarget{}); verbs.ExitCode(err) != api.ExitNotFound || !strings.Contains(err.Error(), "lacks the base") {
+		t.Errorf("in a network without the base: %v", err)
+	}
+}
+
+// The status shows the command without its flags, so the repetition must not undo them.
+func TestResumedCloneKeepsTheFirstCommandsChoices(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{}, password)
+	ctx, cancel := context.WithCancel(r.ctx)
+	defer cancel()
+	ctx = progress.WithObserver(ctx, func(e progress.Event) {
+		if e.Kind == verbs.KindRestore { // the instance exists
+			cancel()
+		}
+	})
+	if _, err := r.c.Clone(ctx, verbs.Ref{Name: "db"}, verbs.RestoreTarget{Name: "test"}, true); err == nil {
+		t.Fatal("the interrupted clone succeeded")
+	}
+	done, err := r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, verbs.RestoreTarget{Name: "test"}, false)
+	r.must(err)
+	if r.hasRows("test", 5); len(r.secretsOf("test")) > 0 || !slices.Equal(done.HeldFor, []string{"PASSWORD"}) {
+		t.Errorf("the clone has the secrets %v, and is held for %v; want it held without any", r.secretsOf("test"), done.HeldFor)
+	}
+}
+
+func TestRestoreOfADeletedInstanceNamesEarlierOnes(t *testing.T) {
+	r := newDataRig(t)
+	var ids []string
+	for range 2 {
+		r.shipWithRows(verbs.Settings{})
+		i := r.instance("db")
+		ids = append(ids, i.ID)
+		r.remove("db")
+		testwait.Until(t, time.Minute, "the node to keep the volumes", func() bool {
+			node, err := r.c.APIOf(r.ctx, i.Replicas[0].Node)
+			r.must(err)
+			left, err := node.LeftVolumes(r.ctx)
+			return err == nil && slices.ContainsFunc(left, func(v api.LeftVolumes) bool { return v.ID == i.ID+"-0" })
+		})
+	}
+	var warned atomic.Bool
+	ctx := progress.WithObserver(r.ctx, func(e progress.Event) {
+		if e.Type == progress.TypeWarning && strings.Contains(e.Text, "form restore --deleted "+ids[0]) {
+			warned.Store(true)
+		}
+	})
+	_, err := r.c.RestoreDeleted(ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
+	if r.must(err); !warned.Load() {
+		t.Error("no warning names the earlier instance")
+	}
+	r.hasRows("db", 5)
 }
 
 func TestOtherReplicasDoNotStartEmpty(t *testing.T) {

@@ -141,7 +141,7 @@ func (c *Client) Start(ctx context.Context, i api.Instance) error {
 			dropRestoresLabel(s)
 		}
 		s.Phase = crdt.PhaseRunning
-		warnHeld(ctx, i.Name, namesNotIn(s.HeldFor, have))
+		warnHeld(ctx, i, namesNotIn(s.HeldFor, have))
 	})
 }
 
@@ -150,7 +150,7 @@ func (c *Client) Restart(ctx context.Context, i api.Instance) error {
 	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, have []crdt.Secret) {
 		s.Phase, s.Restart = crdt.PhaseRunning, s.Restart+1
 		updateHold(s, have, nil)
-		warnHeld(ctx, i.Name, namesNotIn(s.HeldFor, have))
+		warnHeld(ctx, i, namesNotIn(s.HeldFor, have))
 	})
 }
 

@@ -132,8 +132,11 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 			w.checkAgainAt(time.Now().Add(confirmPause))
 			return j.hostKnowsSecrets(ctx)
 		case err == nil && w.HasFailed(i), r.Node.IsZero() && i.Status == api.StatusFailure:
-			return false, usererr.Errorf(api.ExitFailed, "%s; nothing was restored", StatusText(i)).Hint("to see why: form manage explain %s", i.Name).
-				Hint("to let a new instance run on other nodes, run the command again with --label KEY- or --region ''")
+			e := usererr.Errorf(api.ExitFailed, "%s; nothing was restored", StatusText(i)).Hint("to see why: form manage explain %s", i.Name)
+			if j.plan.deleted == nil && r.Node.IsZero() {
+				e.Hint("if no node has its labels or region, drop them, and run the command again: form manage update %s --label KEY- --region ''", i.Name)
+			}
+			return false, e
 		case err == nil || i.Status == api.StatusPending:
 			return false, nil
 		case r.Live == "dead" && e != nil:
@@ -327,6 +330,6 @@ func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
 		progress.Warn(ctx, KindShortage, "%s: %s", i.Name, i.Reason)
 	}
 	j.warnOtherReplicas(ctx)
-	warnHeld(ctx, i.Name, j.held)
+	warnHeld(ctx, i, j.held)
 	return Restored{Instance: i, Node: j.host.Node, Made: p.Source.Made, HeldFor: j.held}, nil
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -121,9 +122,10 @@ const shutdownWait = 130 * time.Second
 
 // ownedVolumes reports whether h names the instance that had these volumes.
 func (h Ref) ownedVolumes(v deletedVolumes) bool {
-	id := v.ID[:max(strings.LastIndexByte(v.ID, '-'), 0)]
-	return (v.Name == h.Name || id == h.Name) && (h.Slot < 0 || v.Slot == h.Slot)
+	return (v.Name == h.Name || v.instanceID() == h.Name) && (h.Slot < 0 || v.Slot == h.Slot)
 }
+
+func (v deletedVolumes) instanceID() string { return v.ID[:max(strings.LastIndexByte(v.ID, '-'), 0)] }
 
 // findDeleted finds the volumes of the deleted instance h.
 func (c *Client) findDeleted(ctx context.Context, h Ref) (found deletedVolumes, err error) {
@@ -146,8 +148,14 @@ func (c *Client) findDeleted(ctx context.Context, h Ref) (found deletedVolumes, 
 		return found, err
 	}
 	var others []string
-	for _, v := range all {
+	for n, v := range all {
 		if h.ownedVolumes(v) {
+			for _, older := range all[n+1:] {
+				if id := older.instanceID(); h.ownedVolumes(older) && id != v.instanceID() {
+					progress.Warn(ctx, KindRestore, "an earlier %s, deleted at %s, also left volumes (%s)\nhint: to restore those: form restore --deleted %s --name %[1]s-old",
+						older.Name, phrase.Time(older.Since), phrase.Bytes(older.Used), id)
+				}
+			}
 			if v.Pack == "" {
 				return found, usererr.Errorf(api.ExitFailed, "the pack of %s is unknown", h.Name)
 			}

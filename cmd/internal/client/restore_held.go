@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -31,7 +32,18 @@ func stillMissing(held []string, have []crdt.Secret, given []Secret) []string {
 
 // provides reports whether s sets or gives up an entry of crdt.Spec.HeldFor.
 func (s Secret) provides(needed string) bool {
-	return needed == s.Name || needed == "$"+s.Name && (s.Env || s.Remove) || storerun.IsVariablesSecret(needed) && storerun.IsVariablesSecret(s.Name)
+	if storerun.IsVariablesSecret(needed) {
+		return storerun.IsVariablesSecret(s.Name) && (s.Env || s.Remove)
+	}
+	return needed == s.Name || needed == "$"+s.Name && (s.Env || s.Remove)
+}
+
+// withAllVariables lets a file of variables stand for a bundle, whose variables have no known names.
+func withAllVariables(given []Secret, all bool) []Secret {
+	if !all {
+		return given
+	}
+	return append(slices.Clone(given), Secret{Name: storerun.VariablesSecret(0), Remove: true})
 }
 
 // updateHold lets the app start if its secrets are complete; see stillMissing.
@@ -70,7 +82,7 @@ func (p *secretWriter) afterSecretChange(ctx context.Context, unwanted string) e
 	if err == nil && len(missing) == 0 {
 		progress.Note(ctx, KindHeld, "%s has all its secrets now, so its app starts", p.inst.Name)
 	}
-	warnHeld(ctx, p.inst.Name, missing)
+	warnHeld(ctx, p.inst, missing)
 	return err
 }
 
@@ -80,8 +92,8 @@ func namesNotIn(names []string, have []crdt.Secret) []string {
 	})
 }
 
-func warnHeld(ctx context.Context, name string, missing []string) {
-	switch {
+func warnHeld(ctx context.Context, i api.Instance, missing []string) {
+	switch name := i.Name; {
 	case slices.Contains(missing, crdt.UnknownSecrets):
 		progress.Warn(ctx, KindHeld, "the app of %s is held, because its backup is too old to name the secrets that it needs\n"+
 			"hint: for a compose service: form up\nhint: otherwise set each secret (add --env for a variable): form secret set %[1]s KEY\n"+
@@ -90,7 +102,7 @@ func warnHeld(ctx context.Context, name string, missing []string) {
 		first := strings.TrimPrefix(missing[0], "$")
 		set := "form secret set " + name + " " + first
 		if storerun.IsVariablesSecret(first) {
-			set = "form up, or form ship --env-file FILE"
+			set = "form up for the service itself; for a copy, with all its variables in FILE: form ship " + i.Pack + " --name " + name + " --env-file FILE"
 		}
 		progress.Warn(ctx, KindHeld, "the app of %s is held until these secrets are set: %s\nhint: to set one: %s\nhint: if it no longer needs that one: form secret rm %[1]s %[4]s",
 			name, strings.Join(storerun.DescribeSecrets(missing), ", "), set, first)

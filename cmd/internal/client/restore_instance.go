@@ -18,7 +18,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 // pendingRestore returns the restore that a spec names for a slot, in either form, or the zero value.
@@ -128,18 +127,21 @@ func (j *restoreJob) warnOtherReplicas(ctx context.Context) {
 	}
 }
 
-// resumeInstance gives a waiting instance the secrets that it lacks and the settings of this restore.
+// resumeInstance applies the options of this restore to a waiting instance. The command that created
+// the instance has decided which of the source's secrets it gets. Only an older form has not.
 func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) error {
 	w, err := j.newSecretWriter(ctx, j.inst)
 	if err != nil {
 		return err
 	}
-	have, to := w.author.Secrets(j.inst.ID), j.plan.target
-	hasBundle := slices.ContainsFunc(have, func(s crdt.Secret) bool { return storerun.IsVariablesSecret(s.Name) })
-	raws, err := w.sealAll(slices.DeleteFunc(slices.Clone(j.plan.secrets), func(s Secret) bool {
-		given := slices.ContainsFunc(to.Secrets, func(o Secret) bool { return o.Name == s.Name })
-		return !given && (hasBundle && storerun.IsVariablesSecret(s.Name) || slices.ContainsFunc(have, func(o crdt.Secret) bool { return o.Name == s.Name }))
-	}))
+	spec, _ := FindSpec(w.author, j.inst.ID)
+	to := j.plan.target
+	undecided := len(spec.Restores)+len(spec.HeldFor)+len(w.author.Secrets(spec.ID)) == 0
+	secrets := slices.DeleteFunc(slices.Clone(j.plan.secrets), func(s Secret) bool {
+		_, isPublic := spec.Env[s.Name]
+		return (!undecided || isPublic) && !slices.ContainsFunc(to.Secrets, func(given Secret) bool { return given.provides(s.Name) })
+	})
+	raws, err := w.sealAll(secrets)
 	if err == nil {
 		err = w.submit(ctx, raws)
 	}
@@ -148,7 +150,11 @@ func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) 
 	}
 	return j.changeWithSecrets(ctx, j.inst, func(s *crdt.Spec, have []crdt.Secret) {
 		Settings{Env: to.Env, Labels: to.Labels, Region: to.Region, KeepSSHKeys: true}.change(s)
-		s.HeldFor = stillMissing(j.plan.HeldFor, have, nil)
+		if undecided {
+			s.HeldFor = j.plan.HeldFor
+		} else if len(secrets) > 0 {
+			updateHold(s, have, withAllVariables(nil, to.AllVariables))
+		}
 		mark(s)
 	})
 }

@@ -30,6 +30,8 @@ type RestoreTarget struct {
 	Env, Labels Edits
 	Region      *string
 	Secrets     []Secret
+	// AllVariables says that Secrets has every secret variable that the app needs, as from a file.
+	AllVariables bool
 	// Command tells people how to repeat the restore. The instance's status shows it while the
 	// replica waits for its data. A clone resumes only if it is the same.
 	Command string
@@ -99,7 +101,7 @@ func (c *Client) PlanRestore(ctx context.Context, b *backup.File, to RestoreTarg
 		if err := c.findTarget(ctx, p); err != nil {
 			return err
 		}
-		if err := importBackupPack(ctx, s, b); err != nil {
+		if err := c.importBackupPack(ctx, s, b); err != nil {
 			return err
 		}
 		if p.Instance.ID == "" {
@@ -113,12 +115,19 @@ func (c *Client) PlanRestore(ctx context.Context, b *backup.File, to RestoreTarg
 	return p, err
 }
 
-func importBackupPack(ctx context.Context, s *store.Store, b *backup.File) error {
+func (c *Client) importBackupPack(ctx context.Context, s *store.Store, b *backup.File) error {
 	car, err := b.Pack()
 	if err != nil {
 		return err
 	}
 	id, err := s.Import(ctx, car)
+	if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete) {
+		if c.findRoot(ctx, s, b.Manifest.Pack) != nil {
+			return nil // the swarm has the pack
+		}
+		return usererr.Errorf(api.ExitNotFound, "the backup was made with --no-base, and this machine lacks the base of its pack; nothing was changed").
+			Hint("import that base first, with form base import, or restore a backup that contains it")
+	}
 	if err == nil && id.String() != b.Manifest.Pack {
 		err = fmt.Errorf("the backup contains pack %s, but its manifest names %s", id, b.Manifest.Pack)
 	}
@@ -245,7 +254,7 @@ func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error
 		return isVariable && slices.Contains(overridden, variable) ||
 			slices.ContainsFunc(p.Source.Secrets, func(s backup.Secret) bool { return storerun.NeededSecret(s.Name, s.Env) == name })
 	})
-	p.HeldFor = stillMissing(needed, nil, given)
+	p.HeldFor = stillMissing(needed, nil, withAllVariables(given, to.AllVariables))
 	return nil
 }
 

@@ -53,7 +53,7 @@ func (j *restoreJob) upload(ctx context.Context, req api.VolumesRequest) error {
 	}
 	err = cmp.Or(<-sent, err)
 	if errors.Is(err, io.EOF) && !errors.Is(err, backup.ErrDamaged) {
-		return errors.New("the connection to a node ended during the transfer")
+		return usererr.Errorf(api.ExitUnreachable, "the connection to a node ended during the transfer")
 	}
 	return err
 }
@@ -83,8 +83,14 @@ func (j *restoreJob) explainUnchanged(ctx context.Context, err error) error {
 		return fmt.Errorf("the restore of %s was not finished: %w", name, ctx.Err())
 	}
 	e := usererr.Errorf(ExitCode(err), "the volumes of %s are unchanged: %w", name, err)
-	if e.Code == api.ExitNotFound { // the node has no VM for the replica yet
+	switch {
+	case errors.Is(err, backup.ErrDamaged):
+		e.Code = api.ExitUsage
+		return e.Hint("the backup may be truncated; check its size, or use another one")
+	case e.Code == api.ExitNotFound: // the node has no VM for the replica yet
 		return e.Hint("run the command again once the replica has started; to see what it waits for: form manage explain %s", name)
+	case e.Code == api.ExitUnreachable:
+		return e.Hint("run the same command again")
 	}
-	return e.Hint("run the same command again; to check their sizes first: form manage disk ls %s", name)
+	return e.Hint("they must be as large as the backup's were; to check their size: form manage disk ls %s", name).Hint("or restore into a new instance, with --name")
 }

@@ -224,7 +224,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 			s.Restart++
 		}
 		if !p.IsNew() && len(r.Secrets) > 0 {
-			updateHold(s, p.had, r.Secrets)
+			updateHold(s, p.had, withAllVariables(r.Secrets, r.AllVariables))
 		}
 		if s.Voters = voters; r.Spec == nil || r.Spec.Disk == "" {
 			disk.apply(s)
