@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 	"unicode/utf8"
@@ -208,7 +207,7 @@ func (j *restoreJob) sign(ctx context.Context, mutate func(*crdt.Spec)) (err err
 		err = j.Change(ctx, j.inst, func(s *crdt.Spec) {
 			mutate(s)
 			j.held = s.HeldFor
-			j.waiting = slices.DeleteFunc(slices.Sorted(maps.Keys(s.Restores)), func(slot int) bool { return s.Restores[slot] != notBegun })
+			j.waiting = waitingSlots(*s)
 		})
 		if err == nil || ExitCode(err) != api.ExitFailed || ctx.Err() != nil {
 			break

@@ -108,6 +108,9 @@ const maxHeldKeys = crdt.MaxOps - 24
 
 // holdOtherReplicas keeps the replicas that a backup does not contain from starting empty.
 func holdOtherReplicas(s *crdt.Spec) {
+	if s.Partition == crdt.PartitionFence { // the others are standbys, which have no volumes
+		return
+	}
 	for slot := range s.Replicas {
 		if _, named := s.Restores[slot]; !named && len(s.Restores)+len(s.Env)+len(s.Labels) < maxHeldKeys {
 			s.Restores[slot] = notBegun
@@ -115,9 +118,19 @@ func holdOtherReplicas(s *crdt.Spec) {
 	}
 }
 
+// waitingSlots returns the replicas whose restore has not begun.
+func waitingSlots(s crdt.Spec) (slots []int) {
+	for slot := range s.Replicas {
+		if s.Restores[slot] == notBegun {
+			slots = append(slots, slot)
+		}
+	}
+	return slots
+}
+
 // warnOtherReplicas tells what becomes of the replicas that a restore has not filled.
 func (j *restoreJob) warnOtherReplicas(ctx context.Context) {
-	i, others := j.inst, j.inst.Desired.Replicas-1
+	i, others := j.inst, countWantedSlots(j.inst)-1
 	if len(j.waiting) > 0 {
 		progress.Warn(ctx, KindRestore, "each replica has its own volumes; %s/%d and any others without data wait for theirs\n"+
 			"hint: restore a backup into each: form restore FILE --name %[1]s/%[2]d\nhint: or start them empty: form manage start %[1]s", i.Name, j.waiting[0])
