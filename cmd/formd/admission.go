@@ -196,10 +196,9 @@ func (a *admission) callerOf(p peer.ID) api.Caller {
 	defer a.mu.Unlock()
 	s, client := a.sessions[p]
 	c, v := api.Caller{Peer: p.String()}, a.state.View()
-	if !client {
-		key, err := stmt.KeyOfPeerID(string(p))
-		c.Node = err == nil && v.IsMember(key, stmt.RoleNode)
-	} else if !a.now().After(s.expires) && v.SpeaksFor(s.signer, s.owner) {
+	key, err := stmt.KeyOfPeerID(string(p))
+	c.Node = err == nil && v.IsMember(key, stmt.RoleNode)
+	if client && !a.now().After(s.expires) && v.SpeaksFor(s.signer, s.owner) {
 		if c.Owner = s.owner; s.signer != s.owner {
 			c.Device = s.signer
 		}

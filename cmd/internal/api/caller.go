@@ -13,7 +13,7 @@ type Caller struct {
 	Local bool
 	// Peer is the libp2p peer ID; empty on the unix socket and the web address.
 	Peer string
-	// Node is true for a libp2p peer that is a member node and presented no session.
+	// Node is true for a libp2p peer whose key is a member node. In an open network, every key is.
 	Node bool
 	// Owner is the owner that the connection's session acts for; zero for none.
 	Owner stmt.Key
