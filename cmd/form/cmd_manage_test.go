@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -57,7 +58,7 @@ this node, last 5m0s: 1 of 4 moves
 	if err := json.Unmarshal([]byte(out), &back); code != api.ExitOK || err != nil {
 		t.Fatalf("%d %v %s", code, err, talk)
 	}
-	x.ID, x.Name, x.Status, x.Reason = id, "web", api.StatusPending, "0 of 1 replicas ready"
+	x.ID, x.Name, x.Status, x.Reason, x.Code = id, "web", api.StatusPending, "0 of 1 replicas ready", codes.Other
 	if !reflect.DeepEqual(back, x) {
 		t.Errorf("--json:\n%+v\nwant\n%+v", back, x)
 	}
