@@ -30,11 +30,12 @@ func (a *app) reportError(err error) int {
 		return int(status)
 	}
 	text, hints, code := a.explainError(err)
-	if len(hints) == 0 && !errors.Is(err, context.Canceled) {
+	interrupted := errors.Is(err, context.Canceled) // whoever did that needs no hint and no code
+	if len(hints) == 0 && !interrupted {
 		hints = []string{a.defaultHint(code)}
 	}
 	a.p.Fail(text, hints)
-	if a.flags.json { // standard output stays empty, as scripts expect
+	if a.flags.json && !interrupted { // standard output stays empty, as scripts expect
 		answer := jsonError{Code: client.Code(err), Text: text, Hints: append([]string{}, hints...), Exit: code}
 		if code != client.ExitCode(err) {
 			answer.Code = api.CodeOfExit(code)
