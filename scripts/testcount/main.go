@@ -20,6 +20,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 )
@@ -166,11 +167,11 @@ func printSummary(w io.Writer, files []string) error {
 		}
 	}
 	c.times.print(w)
-	for _, name := range c.failures {
-		fmt.Fprintf(w, "failed: %s\n", name)
-	}
 	for _, name := range c.skips {
 		fmt.Fprintf(w, "skipped: %s\n", name)
+	}
+	for _, name := range c.failures { // last, because a CI service may show only the end
+		fmt.Fprintf(w, "failed: %s\n%s", name, c.messages[name])
 	}
 	fmt.Fprintf(w, "%d passed, %d failed, %d skipped\n", c.passed, c.failed, c.skipped)
 	if c.failed > 0 {
@@ -188,12 +189,13 @@ type resultCounter struct {
 	passed, failed, skipped int
 	failures, skips         []string
 	output                  map[string]*strings.Builder // by package and test
+	messages                map[string]string           // of failed tests; see lastMessages
 	failedIn                map[string]int              // by package
 	times                   timings
 }
 
 func newCounter(w io.Writer) *resultCounter {
-	return &resultCounter{w: w, output: map[string]*strings.Builder{}, failedIn: map[string]int{}, times: timings{parallel: map[string]bool{}}}
+	return &resultCounter{w: w, output: map[string]*strings.Builder{}, messages: map[string]string{}, failedIn: map[string]int{}, times: timings{parallel: map[string]bool{}}}
 }
 
 func (c *resultCounter) readEvents(r io.Reader) error {
@@ -250,6 +252,9 @@ func (c *resultCounter) addEvent(e event) {
 		c.failed++
 		c.failedIn[e.Package]++
 		c.failures = append(c.failures, name)
+		if text := c.output[name]; text != nil {
+			c.messages[name] = lastMessages(text.String())
+		}
 		c.printOutput(name)
 	}
 	delete(c.output, name)
@@ -271,6 +276,20 @@ func (c *resultCounter) endPackage(e event) {
 		fmt.Fprintf(c.w, "FAIL\t%s\t%.1fs\n", e.Package, e.Elapsed)
 	}
 	delete(c.output, e.Package)
+}
+
+// messageStart matches the first line of a call of t.Log or t.Error.
+var messageStart = regexp.MustCompile(`(?m)^ +\w+\.go:\d+: .{0,300}`)
+
+// lastMessages shortens a failed test's output, in which the logs of daemons often bury the reason.
+func lastMessages(output string) string {
+	const most = 20
+	var b strings.Builder
+	lines := messageStart.FindAllString(output, -1)
+	for _, line := range lines[max(0, len(lines)-most):] {
+		fmt.Fprintln(&b, line)
+	}
+	return b.String()
 }
 
 func (c *resultCounter) printOutput(key string) {

@@ -19,7 +19,7 @@ func TestCountsARealRun(t *testing.T) {
 	for name, text := range map[string]string{
 		"go.mod":          "module m\n\ngo 1.21\n",
 		"a/a_test.go":     "package a\nimport \"testing\"\nfunc TestOK(t *testing.T) { t.Run(\"sub\", func(*testing.T) {}) }\nfunc TestSkip(t *testing.T) { t.Skip(\"no\") }\n",
-		"b/b_test.go":     "package b\nimport \"testing\"\nfunc TestBad(t *testing.T) { t.Error(\"because of this\") }\n",
+		"b/b_test.go":     "package b\nimport \"testing\"\nfunc TestBad(t *testing.T) { t.Error(\"because of this\"); t.Log(\"the log:\\nnoise\") }\n",
 		"c/c_test.go":     "package c\nimport \"testing\"\nfunc TestC(t *testing.T) { undefined() }\n",
 		"d/d_test.go":     "package d\nimport (\"os\"; \"testing\")\nfunc TestMain(m *testing.M) { os.Exit(3) }\n",
 		"none/nothing.go": "package none\n",
@@ -55,6 +55,9 @@ func TestCountsARealRun(t *testing.T) {
 	var out bytes.Buffer
 	if err := printSummary(&out, []string{file}); !errors.Is(err, errFailed) {
 		t.Errorf("sum: %v, want errFailed", err)
+	}
+	if want := "failed: m/b TestBad\n    b_test.go:3: because of this\n    b_test.go:3: the log:\n"; !strings.Contains(out.String(), want) || strings.Contains(out.String(), "noise") {
+		t.Errorf("got %q, want it to contain %q, and no further lines of the log", &out, want)
 	}
 	if want := "2 passed, 3 failed, 1 skipped\n"; !strings.HasSuffix(out.String(), want) {
 		t.Errorf("got %q, want it to end in %q", &out, want)
