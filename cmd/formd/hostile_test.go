@@ -47,28 +47,36 @@ type attackReport struct {
 	}
 }
 
-// metrics returns the node's metrics after a garbage collection.
-func (p *proc) metrics() map[string]float64 {
+// get returns a page from the node's socket.
+func (p *proc) get(path string) string {
 	p.t.Helper()
 	c := http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", p.socket())
 	}}, Timeout: time.Minute}
 	defer c.CloseIdleConnections()
-	get := func(path string) string {
-		res, err := c.Get("http://formd" + path)
-		if err != nil {
-			p.t.Fatal(err)
-		}
-		defer res.Body.Close()
-		b, err := io.ReadAll(res.Body)
-		if err != nil || res.StatusCode != http.StatusOK {
-			p.t.Fatalf("%s: %s, %v", path, res.Status, err)
-		}
-		return string(b)
+	res, err := c.Get("http://formd" + path)
+	if err != nil {
+		p.t.Fatal(err)
 	}
-	get("/debug/pprof/heap?gc=1")
+	defer res.Body.Close()
+	b, err := io.ReadAll(res.Body)
+	if err != nil || res.StatusCode != http.StatusOK {
+		p.t.Fatalf("%s: %s, %v", path, res.Status, err)
+	}
+	return string(b)
+}
+
+// metricsAfterGC is for metrics of memory.
+func (p *proc) metricsAfterGC() map[string]float64 {
+	p.t.Helper()
+	p.get("/debug/pprof/heap?gc=1")
+	return p.metrics()
+}
+
+func (p *proc) metrics() map[string]float64 {
+	p.t.Helper()
 	out := map[string]float64{}
-	for line := range strings.Lines(get("/metrics")) {
+	for line := range strings.Lines(p.get("/metrics")) {
 		name, value, ok := strings.Cut(strings.TrimSpace(line), " ")
 		if v, err := strconv.ParseFloat(value, 64); ok && err == nil {
 			out[name] = v
@@ -108,7 +116,7 @@ func TestHostilePeers(t *testing.T) {
 	honest.change()
 	before := make([]map[string]float64, len(procs))
 	for i, p := range procs {
-		before[i] = p.metrics()
+		before[i] = p.metricsAfterGC()
 	}
 
 	deleted, said := honest.createAndDelete()
@@ -178,7 +186,7 @@ func TestHostilePeers(t *testing.T) {
 		return nil
 	})
 	for i, p := range procs {
-		after := p.metrics()
+		after := p.metricsAfterGC()
 		grown := func(name string) float64 { return after[name] - before[i][name] }
 		t.Logf("%s: heap %+.1f MiB, resident %.0f MiB, peak %d MiB, %.0f statements stored, %.0f pending, %.0f refused", p.key,
 			grown("go_memstats_heap_inuse_bytes")/(1<<20), after["process_resident_memory_bytes"]/(1<<20), p.peakMemory()>>20,

@@ -173,15 +173,7 @@ func (a attack) run(ctx context.Context, t stmt.Ticket, p attackInputs, targets 
 	}
 	var all sync.WaitGroup
 	for i, to := range targets {
-		all.Go(func() {
-			limit := attackTimeout
-			if a.offence {
-				limit = offenceTimeout
-			}
-			actx, cancel := context.WithTimeout(ctx, limit)
-			defer cancel()
-			r.Targets[i] = a.runOnTarget(actx, l, i, to)
-		})
+		all.Go(func() { r.Targets[i] = a.runOnTarget(ctx, l, i, to) })
 	}
 	all.Wait()
 	if a.freezes {
@@ -193,33 +185,38 @@ func (a attack) run(ctx context.Context, t stmt.Ticket, p attackInputs, targets 
 
 // runOnTarget attacks one node and records what happens to the connection.
 func (a attack) runOnTarget(ctx context.Context, l *attacker, n int, to peer.AddrInfo) targetResult {
-	out := targetResult{Peer: to.ID}
-	refusal, err := l.joinNode(ctx, to)
-	if err != nil {
-		refusal = err.Error()
-	}
-	out.Refusal, out.Admitted = refusal, refusal == ""
-	if !out.Admitted || a.execute == nil {
+	out := targetResult{Peer: to.ID, Refusal: l.awaitVerdict(ctx, to)}
+	if out.Admitted = out.Refusal == ""; !out.Admitted || a.execute == nil {
 		return out
 	}
-	out.Sent = a.execute(ctx, l, n, to.ID)
+	limit := attackTimeout
+	if a.offence {
+		limit = offenceTimeout
+	}
+	actx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	out.Sent = a.execute(actx, l, n, to.ID)
 	if !a.offence {
-		l.flushGossip(ctx, to.ID)
-		return out
+		l.flushGossip(actx, to.ID)
+	} else if out.Cut = l.awaitDisconnect(actx, to.ID); out.Cut {
+		out.Again = l.awaitVerdict(ctx, to)
 	}
-	if out.Cut = l.awaitDisconnect(ctx, to.ID); !out.Cut {
-		return out
-	}
-	actx, cancel := context.WithTimeout(context.WithoutCancel(ctx), attackTimeout)
+	return out
+}
+
+// awaitVerdict joins a node, and returns its refusal, or "". It tries again, as honest peers do,
+// while the node gives no verdict: it may still be closing an old connection, or be so busy with the
+// last flood that the hello times out.
+func (l *attacker) awaitVerdict(ctx context.Context, to peer.AddrInfo) string {
+	ctx, cancel := context.WithTimeout(ctx, offenceTimeout)
 	defer cancel()
 	for {
-		if out.Again, err = l.joinNode(actx, to); err == nil {
-			return out
+		refusal, err := l.joinNode(ctx, to)
+		if err == nil {
+			return refusal
 		}
-		// The node may still be closing the old connection. Retry until it gives a verdict.
-		out.Again = err.Error()
-		if !wakeup.Sleep(actx, 100*time.Millisecond) {
-			return out
+		if !wakeup.Sleep(ctx, 100*time.Millisecond) {
+			return err.Error()
 		}
 	}
 }
