@@ -87,7 +87,10 @@ func TestImageSSH(t *testing.T) {
 		s := orPanic(client.NewSession())
 		out := bufio.NewReader(orPanic(s.StdoutPipe()))
 		line := func() string { return strings.TrimSpace(orPanic(out.ReadString('\n'))) }
-		if err := errors.Join(s.RequestPty("vt100", 0, 0, nil), s.Start(`trap 'stty size' WINCH; echo $$; echo $TERM $(stty size); while sleep 0.05; do :; done`)); err != nil {
+		defer time.AfterFunc(time.Minute, func() { s.Close() }).Stop()
+		// Not bash: it blocks SIGWINCH for good if that signal arrives at the wrong moment.
+		const script = `exec dash -c 'trap "stty size" WINCH; echo $$; echo $TERM $(stty size); while sleep 0.05; do :; done'`
+		if err := errors.Join(s.RequestPty("vt100", 0, 0, nil), s.Start(script)); err != nil {
 			t.Fatal(err)
 		}
 		pid, first := orPanic(strconv.Atoi(line())), line()
