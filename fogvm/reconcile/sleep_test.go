@@ -11,9 +11,10 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
+// runSteps returns after n steps that began after the call. One more may already be under way.
 func (m *machine) runSteps(n int) {
 	m.t.Helper()
-	for range n {
+	for range n + 1 {
 		before := m.counted.steps.Load()
 		m.rec.Kick()
 		within(m.t, 20*time.Second, "a look", func() error {
