@@ -57,7 +57,7 @@ func addObsoletePauseFlag(c *cobra.Command) {
 
 func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error {
 	if o.out == "" {
-		return usererr.Errorf(api.ExitUsage, "form backup needs an output file").Hint("form backup %s -o %s.backup", arg, arg)
+		return usererr.Errorf(api.ExitUsage, "form backup needs an output file").Hint("form backup %s -o %s.backup", arg, strings.ReplaceAll(arg, "/", "-"))
 	}
 	if info, err := os.Stat(o.out); err == nil && info.IsDir() {
 		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("form backup %s -o %s", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -13,14 +12,13 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 // atEachCut runs a command repeatedly, with the network cut from its first step on, then from its
 // second, and so on. No clean-up reaches the node, so this also covers a kill -9 of form.
 func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
-	if os.Getenv("FORMATION_SLOW") == "" {
-		t.Skip("set FORMATION_SLOW=1")
-	}
+	testtier.NeedSlow(t)
 	var shm unix.Statfs_t
 	if unix.Statfs("/dev/shm", &shm) == nil && shm.Bavail*uint64(shm.Bsize) > 32<<20 {
 		t.Setenv("TMPDIR", "/dev/shm") // thousands of syncs cost nothing there
@@ -37,6 +35,9 @@ func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
 			t.Log(talk)
 			if reached = h.cut(0) >= n; reached == (code == api.ExitOK) || !reached && n < 3 {
 				t.Fatalf("network cut = %v, exit %d; want at least two cuts, and a failure exactly when the network is cut", reached, code)
+			}
+			if code == api.ExitNotFound {
+				t.Error("form took a network failure to mean that something does not exist")
 			}
 			if strings.Contains(talk, "error: EOF") {
 				t.Error("form printed a bare EOF error that does not say what ended")

@@ -6,15 +6,35 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
+
+// The node that may have the right volumes is down. Older ones of that name are offered, not taken.
+func TestRestoreOfADeletedInstanceNamesADeadNode(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
+	h.addNode(testKey(2), "beta", nil)
+	h.daemon.dead = stmt.KeyOf(testKey(2))
+	deleted := time.Now().Add(-time.Hour)
+	h.daemon.left = []api.LeftVolumes{{ID: "earlier-0", Name: "db", Pack: somePack, Since: &deleted}}
+	for _, id := range []string{"earlier", "last"} {
+		h.past.Add(history.PastEvent{Time: deleted, Kind: "instance-deleted", Instance: id, Name: "db", Owner: stmt.KeyOf(h.owner), Slot: -1})
+	}
+	h.wantMessage("restore --deleted db", api.ExitUnreachable, "does not answer: beta", "form restore --deleted earlier/0 --name db-old")
+	if created := h.daemon.View().Instances(); len(created) > 0 {
+		t.Errorf("the refused restore created %+v", created)
+	}
+}
 
 // An interrupted restore of a deleted instance is finished by the same command, and by no other.
 func TestInterruptedRestoreResumes(t *testing.T) {

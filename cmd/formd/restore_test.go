@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -88,6 +89,10 @@ func TestCopiesStartAsTheOriginalWas(t *testing.T) {
 		t.Errorf("one variable should not replace the bundle of a clone without secrets: %v", err)
 	}
 	own.Name, own.AllVariables = "own", true
+	if _, err := r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, own, true); verbs.ExitCode(err) != api.ExitUsage || !strings.Contains(err.Error(), "had: MAIL;") {
+		t.Errorf("a file without MAIL should be refused, but the clone returned %v", err)
+	}
+	own.Secrets = append(own.Secrets, verbs.Secret{Name: "MAIL", Env: true})
 	if done, err := r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, own, true); err != nil || len(done.HeldFor) > 0 {
 		t.Errorf("a file of variables should replace the bundle, but the clone is held for %v: %v", done.HeldFor, err)
 	}
@@ -308,6 +313,64 @@ func TestRestoreOfADeletedInstanceNamesEarlierOnes(t *testing.T) {
 		t.Error("no warning names the earlier instance")
 	}
 	r.hasRows("db", 5)
+}
+
+// Other volumes of that name are at hand, while those that the user means are on a stopped node.
+func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
+	for _, other := range []string{"another replica", "an earlier instance"} {
+		t.Run(other, func(t *testing.T) {
+			r := newDataRig(t)
+			hostOf := func(slot int) *proc {
+				replicas := r.instance("db").Replicas
+				return r.procOf(replicas[slices.IndexFunc(replicas, func(c api.Replica) bool { return c.Slot == slot })].Node)
+			}
+			var near *proc
+			if other == "an earlier instance" {
+				r.shipWithRows(verbs.Settings{})
+				near = hostOf(0)
+				r.write("db", 9)
+				r.remove("db")
+				r.must(near.local.Drain(r.ctx, true))
+				for _, p := range r.procs {
+					testwait.Until(t, time.Minute, "every node to know of the drain", func() bool {
+						nodes, err := p.local.Nodes(r.ctx)
+						return err == nil && slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Draining })
+					})
+				}
+				r.shipWithRows(verbs.Settings{})
+			} else {
+				r.shipWithRows(verbs.Settings{Replicas: 2})
+				r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String(), All: true}))
+				near = hostOf(1)
+			}
+			far, id := hostOf(0), r.instance("db").ID
+			r.cfg.Route.Socket = near.socket()
+			r.dial()
+			testwait.Until(t, time.Minute, "the history to have the instance", func() (has bool) {
+				r.must(near.local.History(r.ctx, api.HistoryOptions{Instance: id}, func(history.PastEvent) error { has = true; return nil }))
+				return has
+			})
+			r.must(far.cmd.Process.Signal(syscall.SIGSTOP))
+			r.remove("db")
+			testwait.Until(t, time.Minute, "the near node to keep volumes", func() bool {
+				node, err := r.c.APIOf(r.ctx, near.key)
+				r.must(err)
+				left, err := node.LeftVolumes(r.ctx)
+				return err == nil && len(left) > 0
+			})
+			var waited atomic.Bool
+			ctx := progress.WithObserver(r.ctx, func(e progress.Event) {
+				if strings.Contains(e.Text, "not found yet") && !waited.Swap(true) {
+					r.must(far.cmd.Process.Signal(syscall.SIGCONT))
+				}
+			})
+			done, err := r.c.RestoreDeleted(ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
+			if r.must(err); !waited.Load() || done.Node != far.key {
+				t.Fatalf("waited: %v; restored on %s, want %s", waited.Load(), done.Node, far.key)
+			}
+			r.hasRows("db", 5)
+		})
+	}
 }
 
 func TestOtherReplicasDoNotStartEmpty(t *testing.T) {

@@ -59,6 +59,8 @@ type Settings struct {
 	// SecretNames lists the instance's secrets as run.NeededSecret names them, also if the backup
 	// omits their values.
 	SecretNames []string `json:"secret_names,omitempty"`
+	// Variables names the variables in the instance's bundle, also if the backup omits their values.
+	Variables []string `json:"variables,omitempty"`
 }
 
 // Secret is a secret of the instance, with its value.

@@ -108,13 +108,25 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if err != nil {
 		return from, err
 	}
+	bundle := map[string][]byte{}
 	for _, s := range secrets {
+		if s.Env && storerun.IsVariablesSecret(s.Name) {
+			bundle[s.Name] = s.Value
+		}
 		if name := storerun.NeededSecret(s.Name, s.Env); !slices.Contains(from.manifest.Settings.SecretNames, name) {
 			from.manifest.Settings.SecretNames = append(from.manifest.Settings.SecretNames, name)
 		}
 		if !noSecrets {
 			from.manifest.Secrets = append(from.manifest.Secrets, backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value})
 		}
+	}
+	variables, err := storerun.UnpackVariables(bundle)
+	if err != nil {
+		return from, err
+	}
+	for _, entry := range variables {
+		name, _, _ := strings.Cut(entry, "=")
+		from.manifest.Settings.Variables = append(from.manifest.Settings.Variables, name)
 	}
 	if from.replica, err = c.volumeReplica(ctx, i, from.manifest.Slot); err != nil {
 		return from, err

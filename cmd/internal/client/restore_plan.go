@@ -126,7 +126,8 @@ func (c *Client) importBackupPack(ctx context.Context, s *store.Store, b *backup
 			return nil // the swarm has the pack
 		}
 		return usererr.Errorf(api.ExitNotFound, "the backup was made with --no-base, and this machine lacks the base of its pack; nothing was changed").
-			Hint("import that base first, with form base import, or restore a backup that contains it")
+			Hint("if the pack has the swarm's default base: form base import default").
+			Hint("otherwise give that command the base's FILE.car, or restore a backup that contains the base")
 	}
 	if err == nil && id.String() != b.Manifest.Pack {
 		err = fmt.Errorf("the backup contains pack %s, but its manifest names %s", id, b.Manifest.Pack)
@@ -254,6 +255,15 @@ func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error
 		return isVariable && slices.Contains(overridden, variable) ||
 			slices.ContainsFunc(p.Source.Secrets, func(s backup.Secret) bool { return storerun.NeededSecret(s.Name, s.Env) == name })
 	})
+	if to.AllVariables && p.Source.Settings != nil && slices.ContainsFunc(needed, storerun.IsVariablesSecret) {
+		lacking := slices.DeleteFunc(slices.Clone(p.Source.Settings.Variables), func(name string) bool {
+			return slices.Contains(overridden, name) || slices.ContainsFunc(given, func(s Secret) bool { return s.Env && s.Name == name })
+		})
+		if len(lacking) > 0 {
+			return usererr.Errorf(api.ExitUsage, "--env-file lacks variables that the app had: %s; nothing was changed", strings.Join(lacking, ", ")).
+				Hint("add them to the file; if the app no longer needs one, give it an empty value: %s=", lacking[0])
+		}
+	}
 	p.HeldFor = stillMissing(needed, nil, withAllVariables(given, to.AllVariables))
 	return nil
 }

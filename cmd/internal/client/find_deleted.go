@@ -1,0 +1,196 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// shutdownWait is a little longer than a VM may take to shut down.
+const shutdownWait = 130 * time.Second
+
+// deletedVolumes are the volumes of a deleted instance, with their node.
+type deletedVolumes struct {
+	node stmt.Key
+	api.LeftVolumes
+}
+
+func (v deletedVolumes) instanceID() string { return v.ID[:max(strings.LastIndexByte(v.ID, '-'), 0)] }
+
+// ownedVolumes reports whether h names the instance that had these volumes.
+func (h Ref) ownedVolumes(v deletedVolumes) bool {
+	return (v.Name == h.Name || v.instanceID() == h.Name) && (h.Slot < 0 || v.Slot == h.Slot)
+}
+
+// findDeleted finds the volumes of the last deleted instance that h names: those of replica 0,
+// unless h names another. It settles for other volumes of that name only when every node has
+// answered, and no VM can still be shutting down.
+func (c *Client) findDeleted(ctx context.Context, h Ref) (deletedVolumes, error) {
+	step := progress.Start(ctx, KindRestore, "looking for the volumes of "+h.Name)
+	defer step.Done()
+	last, err := c.lastEventOfDeleted(ctx, h.Name)
+	if err != nil {
+		return deletedVolumes{}, err
+	}
+	var all, named []deletedVolumes
+	var silent []string
+	var wanted bool // whether named[0] is what the user means
+	explain := sync.OnceFunc(func() {
+		step.State(fmt.Sprintf("the volumes of %s are not found yet; waiting up to %s, in case its VM is still shutting down", h.Name, shutdownWait))
+	})
+	// Right after the deletion, the VM may still be shutting down. No event tells when it has.
+	err = c.Watch(ctx, "", func(w *Waiting) (done bool, err error) {
+		if all, silent, err = c.surveyDeleted(ctx); err != nil {
+			return false, err
+		}
+		w.checkAgainAt(time.Now().Add(confirmPause))
+		if named = slices.DeleteFunc(slices.Clone(all), func(v deletedVolumes) bool { return !h.ownedVolumes(v) }); len(named) > 0 {
+			id := cmp.Or(last.Instance, named[0].instanceID())
+			slices.SortStableFunc(named, func(x, y deletedVolumes) int { return x.rank(id) - y.rank(id) })
+		}
+		wanted = len(named) > 0 && named[0].Slot == max(h.Slot, 0) && (last.Instance == "" || named[0].instanceID() == last.Instance)
+		longAgo := last.Instance != "" && time.Since(last.Time) > shutdownWait
+		if done = wanted || longAgo && len(silent) > 0 || w.Passed(w.Begun, shutdownWait); !done {
+			explain()
+		}
+		return done, nil
+	})
+	switch {
+	case err != nil:
+		return deletedVolumes{}, err
+	case !wanted && len(silent) > 0:
+		e := usererr.Errorf(api.ExitUnreachable, "the volumes of %s may be on a node that does not answer: %s", h.Name, strings.Join(silent[:min(len(silent), 10)], ", ")).
+			Hint("start that node, and try again")
+		for _, v := range named {
+			e.Hint("%s", v.offer())
+		}
+		return deletedVolumes{}, e
+	case len(named) == 0:
+		return deletedVolumes{}, c.noVolumesError(ctx, h, all)
+	}
+	v := named[0]
+	if v.Pack == "" {
+		return v, usererr.Errorf(api.ExitFailed, "the pack of %s is unknown", h.Name)
+	}
+	for _, other := range named[1:] {
+		progress.Warn(ctx, KindRestore, "%s also left other volumes\nhint: %s", h.Name, other.offer())
+	}
+	if v.Since != nil {
+		progress.Note(ctx, KindRestore, "using the volumes of %s, deleted at %s; for another instance of this name, pass its ID and --name", v.ID, v.Since.Format(time.RFC3339))
+	}
+	return v, nil
+}
+
+// rank puts the replicas of one instance first, in the order of their slots.
+func (v deletedVolumes) rank(instance string) int {
+	if v.instanceID() == instance {
+		return v.Slot
+	}
+	return crdt.MaxReplicas
+}
+
+// offer describes the volumes, with the command that restores them.
+func (v deletedVolumes) offer() string {
+	return fmt.Sprintf("to restore replica %d of the instance deleted at %s (%s): form restore --deleted %s/%[1]d --name %[5]s-old",
+		v.Slot, phrase.Time(v.Since), phrase.Bytes(v.Used), v.instanceID(), v.Name)
+}
+
+func (c *Client) noVolumesError(ctx context.Context, h Ref, all []deletedVolumes) error {
+	e := usererr.Errorf(api.ExitNotFound, "no reachable node has volumes of a deleted instance %s", h.Name)
+	var others []string
+	for _, v := range all[:min(len(all), 10)] {
+		others = append(others, fmt.Sprintf("%s/%d on %s", v.Name, v.Slot, c.NodeName(ctx, v.node)))
+	}
+	if len(others) > 0 {
+		e.Hint("the nodes have volumes of these deleted instances: %s", strings.Join(others, ", "))
+	}
+	return e.Hint("if you have a backup, pass its file to form restore instead")
+}
+
+// lastEventOfDeleted returns the latest event of the user's last deleted instance with this name or
+// ID. Every node records the events of all instances. The result is zero if this node has none.
+func (c *Client) lastEventOfDeleted(ctx context.Context, name string) (last history.PastEvent, err error) {
+	owner, err := c.Owner()
+	if err != nil {
+		return last, err
+	}
+	author, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return last, err
+	}
+	alive, seen := map[string]bool{}, map[string]bool{}
+	for _, s := range author.Instances() {
+		alive[s.ID] = true
+	}
+	err = c.API().History(ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
+		// A replica may report its end long after the deletion, so only events of the whole instance count.
+		if e.Owner != owner || e.Slot >= 0 || alive[e.Instance] || e.Name != name && e.Instance != name {
+			return nil
+		}
+		// A node records the changes of one second in any order, so a deletion may follow the
+		// creation of the next instance of that name.
+		if e.Kind != "instance-deleted" || !seen[e.Instance] || e.Instance == last.Instance {
+			last, seen[e.Instance] = e, true
+		}
+		return nil
+	})
+	if ExitCode(err) == api.ExitNotFound { // the first version keeps no history
+		err = nil
+	}
+	return last, err
+}
+
+// surveyDeleted asks the nodes for volumes of the user's deleted instances, newest first. silent
+// names the nodes that did not answer. It is an error if no node answers.
+func (c *Client) surveyDeleted(ctx context.Context) (all []deletedVolumes, silent []string, err error) {
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	ask, cancel := context.WithTimeout(ctx, SurveyTimeout)
+	defer cancel()
+	lists, errs := make([][]api.LeftVolumes, len(nodes)), make([]error, len(nodes))
+	var g errgroup.Group
+	g.SetLimit(16)
+	for i, n := range nodes {
+		g.Go(func() error {
+			var node *api.Client
+			if n.Live != "alive" {
+				errs[i] = fmt.Errorf("it is %s", n.Live)
+			} else if node, errs[i] = c.APIOf(ask, n.Key); errs[i] == nil {
+				lists[i], errs[i] = node.LeftVolumes(ask)
+			}
+			return nil
+		})
+	}
+	if err := cmp.Or(g.Wait(), ctx.Err()); err != nil {
+		return nil, nil, err
+	}
+	for i, n := range nodes {
+		if errs[i] != nil && ExitCode(errs[i]) != api.ExitNotFound { // the first version keeps no volumes
+			silent = append(silent, fmt.Sprintf("%s (%v)", c.NodeName(ctx, n.Key), errs[i]))
+		}
+		for _, v := range lists[i] {
+			all = append(all, deletedVolumes{n.Key, v})
+		}
+	}
+	if len(silent) > 0 && len(silent) == len(nodes) {
+		return nil, nil, usererr.Errorf(api.ExitUnreachable, "no node lists the volumes of deleted instances: %s", silent[0]).Hint("check the nodes with form node ls, and try again")
+	}
+	slices.SortFunc(all, func(x, y deletedVolumes) int { return -compareTimes(x.Since, y.Since) })
+	return all, silent, nil
+}
