@@ -37,10 +37,11 @@ func TestGuestDisk(t *testing.T) {
 		}
 		return strings.TrimSpace(out)
 	}
+	const fill = "fallocate -l 180M /root/fill; cat /dev/zero >>/root/fill" // writing is slow under emulation
 	const look = `cat /root/marker; ls -A /tmp /var/tmp /app/__pycache__ 2>/dev/null | tr '\n' ' '; stat -c %a /tmp`
 	restart("at first")
 	sh(`echo precious >/root/marker; touch /tmp/app.lock /var/tmp/kept; mkdir /app/__pycache__; touch /app/__pycache__/main.pyc
-		cat /dev/zero >/root/fill; touch /root/more; sync; true`)
+		` + fill + `; touch /root/more; sync; true`)
 
 	full := restart("with a full disk")
 	if got := sh(look); got != "precious\n/app/__pycache__: main.pyc  /tmp:  /var/tmp: kept 1777" {
@@ -54,7 +55,7 @@ func TestGuestDisk(t *testing.T) {
 	}
 
 	r.vm.Guest.Hostname = "other"
-	sh(`cat /dev/zero >/root/fill; sync; true`)
+	sh(fill + `; sync; true`)
 	restart("with a full disk and another name")
 	if got := sh(`hostname; cat /etc/hostname; getent hosts other | tr -s ' '`); got != "other\nother\n127.0.1.1 other" {
 		t.Errorf("host name after renaming the guest on a full disk: %q", got)
@@ -65,7 +66,7 @@ func TestGuestDisk(t *testing.T) {
 	if grown.Disk.Bytes < 900<<20 || grown.Disk.Used > 300<<20 {
 		t.Errorf("the enlarged disk is reported as %+v", grown.Disk)
 	}
-	sh(`head -c 400M /dev/zero >/root/much && sync`)
+	sh(`fallocate -l 380M /root/much && head -c 20M /dev/zero >>/root/much && sync`)
 
 	copied := filepath.Join(t.TempDir(), "another-layer.sqfs")
 	layer, err := os.ReadFile(r.vm.Lowers[0])

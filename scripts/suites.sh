@@ -10,6 +10,13 @@ failed=0
 # sim/live takes ten times as long with it. None of their tests waits for the real clock.
 computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt/(internal/state|lease|live|place|place/plan|stmt)|cmd/internal/keystore|scripts/(archtest|vet))$'
 
+# The race detector makes these libraries ten times slower, and they only compute on their arguments.
+race=(-race)
+for package in crypto/internal/fips140/{edwards25519/...,nistec/...,mlkem,bigmod} crypto/ecdh \
+	filippo.io/edwards25519/... golang.org/x/crypto/{scrypt,blake2s} regexp/...; do
+	race+=("-gcflags=$package=-dwarf=false -race=false")
+done
+
 # start_counting DIR empties the folder for the results.
 start_counting() {
 	events=$1
@@ -41,7 +48,7 @@ start_computing_tests() {
 		renice -n 19 -p "$BASHPID" >/dev/null
 		GOGC=400 run_tests computing -timeout 90m "${packages[@]}"
 		# One short run of sim/live still finds races in the code that drives its hosts.
-		run_tests hosts -race -timeout 30m -run '^TestPlayReportsViolations$' ./sim/live
+		run_tests hosts "${race[@]}" -timeout 30m -run '^TestPlayReportsViolations$' ./sim/live
 		exit $failed
 	) &
 	computing_job=$!
@@ -83,8 +90,8 @@ run_unit_tests() {
 	at_once=$(nproc)
 	# The quick tests wait much of the time. Some slow tests measure speed, and need a core.
 	[ -n "${FORMATION_SLOW:-}" ] || at_once=$((at_once + 1))
-	# The two longest packages start first.
-	mapfile -t packages < <(go list ./fogvm ./cmd/formd ./... | grep -Ev "$computing")
-	step compile-with-race go list -race -export -test -deps -f '{{""}}' "${packages[@]}"
-	run_tests unit -race -p "$at_once" -parallel 4 -timeout 20m "${packages[@]}"
+	# The longest packages start first.
+	mapfile -t packages < <(go list ./fogvm ./cmd/formd ./fogvm/reconcile ./cmd/form ./... | grep -Ev "$computing")
+	step compile-with-race go list "${race[@]}" -export -test -deps -f '{{""}}' "${packages[@]}"
+	run_tests unit "${race[@]}" -p "$at_once" -parallel 4 -timeout 20m "${packages[@]}"
 }

@@ -48,5 +48,5 @@ if [ -z "$only" ]; then
 fi
 # These tests run the programs in bin/, so -race would check little more than the tests themselves.
 FORMATION_BIN=$ROOT/bin FORMATION_BASE=$BASE_CAR \
-	run_tests e2e -tags e2e -run '^TestE2E' -count 1 ${all:+-race} -parallel 4 -timeout "$e2e_limit" ./cmd/form
+	run_tests e2e -tags e2e -run '^TestE2E' -count 1 ${all:+"${race[@]}"} -parallel 4 -timeout "$e2e_limit" ./cmd/form
 finish_counting

@@ -25,7 +25,7 @@ import (
 
 // everydayApps run for every change. They use the features that no other test runs on real VMs.
 // make test-all also runs the other applications.
-var everydayApps = []string{"daemon", "full", "services", "ssh-port", "volume"}
+var everydayApps = []string{"daemon", "full", "notes", "services", "ssh-port"}
 
 // TestE2EApps runs real software as its users would. Each file in testdata/apps is a folder with a
 // Formfile, preceded by one step per line:

@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/internal/doctest"
 	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -44,6 +45,9 @@ var docsReplacer = strings.NewReplacer(
 
 // docsServers maps patterns of commands that keep running to what they print once they work.
 var docsServers = map[string]string{"^formd run": "ready peer=", "^form forward": "127.0.0.1:8080", "^form events -f": "web", "^form up$": " -> web:80"}
+
+// releasePages boot many VMs for features that other tests run on real VMs too.
+var releasePages = []string{"docs/data.md", "docs/tasks.md"}
 
 // TestE2EDocs runs the blocks of each page as a reader would paste them into a shell.
 func TestE2EDocs(t *testing.T) {
@@ -66,6 +70,9 @@ func TestE2EDocs(t *testing.T) {
 	commands, fixtures := doctest.Read(t, "../.."), readDocsFixtures(t)
 	for _, page := range slices.Sorted(maps.Keys(fixtures)) {
 		t.Run(filepath.Base(page), func(t *testing.T) {
+			if slices.Contains(releasePages, page) {
+				testtier.NeedAll(t)
+			}
 			t.Parallel()
 			hosts := map[string]*docsHost{"alpha": newDocsHost(t, "alpha", files, gateway), "beta": newDocsHost(t, "beta", files, gateway)}
 			wgtest.Link(hosts["alpha"].ns, "eth0", "192.168.77.1/24", hosts["beta"].ns, "eth0", "192.168.77.2/24")
@@ -112,6 +119,7 @@ mount --bind ~/lib /var/lib
 mount -t tmpfs tmpfs /run && mkdir /run/upper /run/work
 mount -t overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work overlay /etc
 rm -rf /etc/formd /etc/resolv.conf /etc/hosts && mkdir /etc/formd
+[ -n "$TEMPLATES" ] || echo 'vm-templates = "off"' >/etc/formd/formd.toml # see fleet.templates
 echo nameserver 127.0.0.1 >/etc/resolv.conf
 echo 127.0.0.1 localhost $NAME >/etc/hosts && echo $NAME >/proc/sys/kernel/hostname
 stop() { local pid=${!1}; unset $1; [ -z "$pid" ] || { [ ! -e /proc/$pid ] || kill $pid; wait $pid; }; }
@@ -123,6 +131,9 @@ func newDocsHost(t *testing.T, name, files string, gateway http.Handler) *docsHo
 	h := &docsHost{t: t, ns: wgtest.NewNamespace(t, "docs-"+name), dir: imagetest.Must(os.MkdirTemp("", "form-docs-"))} // a socket's path must be short
 	h.env = []string{"NAME=" + name, "HOME=" + h.dir, "PATH=" + requireEnv(t, "FORMATION_BIN") + ":" + os.Getenv("PATH"), "FILES=" + files,
 		"REPO=" + imagetest.Must(filepath.Abs("../..")), "http_proxy=http://" + proxy, "no_proxy=localhost", packer.MirrorsVariable + "=*=http://" + proxy}
+	if testtier.All() {
+		h.env = append(h.env, "TEMPLATES=1")
+	}
 	var listener net.Listener
 	if err := h.ns.Do(func() (err error) { listener, err = net.Listen("tcp", proxy); return err }); err != nil {
 		t.Fatal(err)

@@ -44,7 +44,9 @@ func newKeeper(t *testing.T) keeper {
 	if !hasRealVMs(t) {
 		t.Skip("needs guests")
 	}
-	f, dir := newFleet(t, 2), t.TempDir()
+	f, dir := emptyFleet(t), t.TempDir()
+	f.templates = true
+	f.startNodes(2)
 	k := keeper{f.as(f.nodes[0]), t, filepath.Join(dir, "db.backup")}
 	k.extra = append(k.extra, "COMPOSE_FILE="+filepath.Join(dir, "compose.yaml"))
 	k.setUp()

@@ -21,6 +21,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -35,6 +36,9 @@ type fleet struct {
 	env    []string // of form
 	path   string   // PATH of formd
 	nodes  []*member
+	// templates lets the nodes make VM templates, as they do by default. For most packs that takes
+	// more CPU time than a test's few boots, so in make test only TestE2ERestore has them.
+	templates bool
 }
 
 // member is one formd.
@@ -79,7 +83,7 @@ func emptyFleet(t *testing.T) *fleet {
 		err = os.Chmod(dir, 0o711) // an unprivileged user has a home inside
 	}
 	must(t, err)
-	f := &fleet{t: t, bin: requireEnv(t, "FORMATION_BIN"), dir: dir, path: os.Getenv("PATH")}
+	f := &fleet{t: t, bin: requireEnv(t, "FORMATION_BIN"), dir: dir, path: os.Getenv("PATH"), templates: testtier.All()}
 	for _, kv := range os.Environ() {
 		if !strings.HasPrefix(kv, "FORM_") && !strings.HasPrefix(kv, "XDG_") && !strings.HasPrefix(kv, "HOME=") {
 			f.env = append(f.env, kv)
@@ -120,6 +124,9 @@ func (m *member) run() {
 	}
 	for _, a := range m.at {
 		args = append(args, "--listen", a)
+	}
+	if !m.f.templates {
+		args = append(args, "--vm-templates", "off")
 	}
 	if d := os.Getenv("FORMATION_DRIVER"); d != "" {
 		args = append(args, "--vm-driver", d)

@@ -9,11 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 // bootTime limits the fetch and boot of a guest, under emulation on a busy machine.
@@ -25,6 +27,7 @@ const request = "GET / HTTP/1.0\r\n\r\n"
 // survive the loss of their hosts, of the builder and of the shipper. The steps build on each
 // other, and the first failure ends the test.
 func TestE2ELine(t *testing.T) {
+	t.Parallel()
 	f := newFleet(t, 1)
 	entry, site := f.addIngress(t) // has built nothing
 	f.start("--join", f.ticket, "--accept", "any")
@@ -39,7 +42,8 @@ func TestE2ELine(t *testing.T) {
 		f.t = t
 	}
 	step("kit and base", func(*testing.T) {
-		me.must("kit", "init", "--yes", "--ticket", f.ticket)
+		// Decrypting a key would take most of each command's time.
+		me.must("kit", "init", "--yes", "--ticket", f.ticket, "--no-password="+strconv.FormatBool(!testtier.All()))
 		me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	})
 	step("build", func(t *testing.T) {

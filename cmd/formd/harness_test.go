@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
@@ -85,9 +86,11 @@ var quietArgs = []string{
 	"--memory", "4G", "--disk", "50G", "--cpus", "4",
 }
 
-// newProc prepares a node in its own directory, whose path is short enough for a socket.
+// newProc prepares a node in its own directory, whose path is short enough for a socket. A test
+// with real processes is a slow test.
 func newProc(t *testing.T, args ...string) *proc {
 	t.Helper()
+	testtier.NeedSlow(t)
 	dir, err := os.MkdirTemp("", "formd-")
 	if err != nil {
 		t.Fatal(err)

@@ -66,8 +66,7 @@ func TestReleasedVersionsData(t *testing.T) {
 	if after := defined(); after != before {
 		t.Errorf("the guest was rebooted or got another disk: %+v, was %+v", after, before)
 	}
-	b, err := os.ReadFile(disks[0])
-	if err != nil || string(b[:8]) != "precious" {
-		t.Errorf("the guest's disk begins with %q, %v; want its earlier data", b[:min(len(b), 8)], err)
+	if b, err := exec.Command("head", "-c", "8", disks[0]).Output(); err != nil || string(b) != "precious" {
+		t.Errorf("the guest's disk begins with %q, %v; want its earlier data", b, err)
 	}
 }
