@@ -34,6 +34,13 @@ func TestRestoreOfADeletedInstanceNamesADeadNode(t *testing.T) {
 	if created := h.daemon.View().Instances(); len(created) > 0 {
 		t.Errorf("the refused restore created %+v", created)
 	}
+
+	// An instance that was too brief for the history is still the last one.
+	later := deleted.Add(time.Minute)
+	h.daemon.left = []api.LeftVolumes{{ID: "last-0", Name: "db", Pack: somePack, Since: &deleted}, {ID: "brief-0", Name: "db", Pack: somePack, Since: &later}}
+	if _, _, talk := h.form("restore", "--deleted", "db", "--timeout", "30s"); !strings.Contains(talk, "using the volumes of brief-0") {
+		t.Errorf("form did not choose the newest volumes: %s", talk)
+	}
 }
 
 // An interrupted restore of a deleted instance is finished by the same command, and by no other.

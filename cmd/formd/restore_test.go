@@ -343,11 +343,14 @@ func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
 				r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String(), All: true}))
 				near = hostOf(1)
 			}
-			far, id := hostOf(0), r.instance("db").ID
+			far, id, helper := hostOf(0), r.instance("db").ID, stmt.KeyOf(newKey(t))
 			r.cfg.Route.Socket = near.socket()
 			r.dial()
 			testwait.Until(t, time.Minute, "the history to have the instance", func() (has bool) {
 				r.must(near.local.History(r.ctx, api.HistoryOptions{Instance: id}, func(history.PastEvent) error { has = true; return nil }))
+				if !has { // a node records no changes during its first second
+					r.must(r.c.Delegate(r.ctx, r.instance("db"), helper, len(r.instance("db").Spec.Delegates) == 0))
+				}
 				return has
 			})
 			r.must(far.cmd.Process.Signal(syscall.SIGSTOP))

@@ -42,7 +42,7 @@ func (h Ref) ownedVolumes(v deletedVolumes) bool {
 func (c *Client) findDeleted(ctx context.Context, h Ref) (deletedVolumes, error) {
 	step := progress.Start(ctx, KindRestore, "looking for the volumes of "+h.Name)
 	defer step.Done()
-	last, err := c.lastEventOfDeleted(ctx, h.Name)
+	last, recorded, err := c.lastEventOfDeleted(ctx, h.Name)
 	if err != nil {
 		return deletedVolumes{}, err
 	}
@@ -58,11 +58,16 @@ func (c *Client) findDeleted(ctx context.Context, h Ref) (deletedVolumes, error)
 			return false, err
 		}
 		w.checkAgainAt(time.Now().Add(confirmPause))
-		if named = slices.DeleteFunc(slices.Clone(all), func(v deletedVolumes) bool { return !h.ownedVolumes(v) }); len(named) > 0 {
-			id := cmp.Or(last.Instance, named[0].instanceID())
-			slices.SortStableFunc(named, func(x, y deletedVolumes) int { return x.rank(id) - y.rank(id) })
+		named = slices.DeleteFunc(slices.Clone(all), func(v deletedVolumes) bool { return !h.ownedVolumes(v) })
+		id := last.Instance
+		// The history lacks an instance that came and went between two observations of the node.
+		// Newer volumes than those of the last recorded instance prove that.
+		isLast := func(v deletedVolumes) bool { return v.instanceID() == last.Instance }
+		if len(named) > 0 && !recorded[named[0].instanceID()] && (id == "" || slices.ContainsFunc(named, isLast)) {
+			id = named[0].instanceID()
 		}
-		wanted = len(named) > 0 && named[0].Slot == max(h.Slot, 0) && (last.Instance == "" || named[0].instanceID() == last.Instance)
+		slices.SortStableFunc(named, func(x, y deletedVolumes) int { return x.rank(id) - y.rank(id) })
+		wanted = len(named) > 0 && named[0].Slot == max(h.Slot, 0) && named[0].instanceID() == id
 		longAgo := last.Instance != "" && time.Since(last.Time) > shutdownWait
 		if done = wanted || longAgo && len(silent) > 0 || w.Passed(w.Begun, shutdownWait); !done {
 			explain()
@@ -122,17 +127,18 @@ func (c *Client) noVolumesError(ctx context.Context, h Ref, all []deletedVolumes
 }
 
 // lastEventOfDeleted returns the latest event of the user's last deleted instance with this name or
-// ID. Every node records the events of all instances. The result is zero if this node has none.
-func (c *Client) lastEventOfDeleted(ctx context.Context, name string) (last history.PastEvent, err error) {
+// ID, and the IDs of all such instances that have events. Every node records the events of all
+// instances. last is zero if this node has none.
+func (c *Client) lastEventOfDeleted(ctx context.Context, name string) (last history.PastEvent, recorded map[string]bool, err error) {
 	owner, err := c.Owner()
 	if err != nil {
-		return last, err
+		return last, nil, err
 	}
 	author, err := c.LoadAuthor(ctx)
 	if err != nil {
-		return last, err
+		return last, nil, err
 	}
-	alive, seen := map[string]bool{}, map[string]bool{}
+	alive, recorded := map[string]bool{}, map[string]bool{}
 	for _, s := range author.Instances() {
 		alive[s.ID] = true
 	}
@@ -143,15 +149,16 @@ func (c *Client) lastEventOfDeleted(ctx context.Context, name string) (last hist
 		}
 		// A node records the changes of one second in any order, so a deletion may follow the
 		// creation of the next instance of that name.
-		if e.Kind != "instance-deleted" || !seen[e.Instance] || e.Instance == last.Instance {
-			last, seen[e.Instance] = e, true
+		const deleted = "instance-deleted"
+		if recorded[e.Instance] = true; e.Kind != deleted || last.Kind == deleted || e.Instance == last.Instance || e.Time.Sub(last.Time) > time.Second {
+			last = e
 		}
 		return nil
 	})
 	if ExitCode(err) == api.ExitNotFound { // the first version keeps no history
 		err = nil
 	}
-	return last, err
+	return last, recorded, err
 }
 
 // surveyDeleted asks the nodes for volumes of the user's deleted instances, newest first. silent
