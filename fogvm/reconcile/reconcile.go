@@ -62,6 +62,7 @@ type Reconciler struct {
 	world        plan.World
 	lastTimers   plan.Timers // of the last plan; read-only
 	hasPublished bool        // this process has published claims
+	publishedIn  uint64      // the view's version after the first claims were published
 
 	// Owned by the loop.
 	ranks      plan.Ranks
@@ -164,7 +165,7 @@ func (r *Reconciler) staleCheck(v *crdt.View) func(crdt.Claim) string {
 	detector, _ := r.cfg.Liveness.(returnDetector)
 	return func(c crdt.Claim) string {
 		switch {
-		case c.Node == r.cfg.Self && r.isLeftoverClaim(c, vms), c.Node != r.cfg.Self && v.IsFromEarlierBoot(c):
+		case c.Node == r.cfg.Self && r.isLeftoverClaim(v, c, vms), c.Node != r.cfg.Self && v.IsFromEarlierBoot(c):
 			return plan.StaleRestarted
 		case c.Node != r.cfg.Self && detector != nil && detector.Returned(c.Node):
 			return plan.StaleReturned
@@ -174,9 +175,9 @@ func (r *Reconciler) staleCheck(v *crdt.View) func(crdt.Claim) string {
 }
 
 // isLeftoverClaim reports whether an earlier process published c, and its VM does not run.
-func (r *Reconciler) isLeftoverClaim(c crdt.Claim, vms func() map[string]plan.VMStatus) bool {
+func (r *Reconciler) isLeftoverClaim(v *crdt.View, c crdt.Claim, vms func() map[string]plan.VMStatus) bool {
 	r.mu.Lock()
-	claimed := r.hasPublished
+	claimed := r.hasPublished && v.Version() >= r.publishedIn // an older view still has the leftovers
 	r.mu.Unlock()
 	if claimed {
 		return false
@@ -413,8 +414,11 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 		claimErr = fmt.Errorf("publish claims: %w", claimErr)
 		out.VMs = r.existingVMs(out.VMs)
 	} else {
+		version := r.cfg.View().Version()
 		r.mu.Lock()
-		r.hasPublished = true
+		if !r.hasPublished {
+			r.hasPublished, r.publishedIn = true, version
+		}
 		r.mu.Unlock()
 		r.reportDecisions(out.Decisions)
 	}
