@@ -261,7 +261,8 @@ func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error
 		})
 		if len(lacking) > 0 {
 			return usererr.Errorf(api.ExitUsage, "--env-file lacks variables that the app had: %s; nothing was changed", strings.Join(lacking, ", ")).
-				Hint("add them to the file; if the app no longer needs one, give it an empty value: %s=", lacking[0])
+				Hint("add them to the file; a variable that the app no longer needs may be empty").
+				Hint("FORM_ARGUMENT_0, FORM_ARGUMENT_1 and so on, if listed, must be the arguments of the service's command in the compose file")
 		}
 	}
 	p.HeldFor = stillMissing(needed, nil, withAllVariables(given, to.AllVariables))
