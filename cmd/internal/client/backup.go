@@ -121,8 +121,8 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 		}
 	}
 	variables, err := storerun.UnpackVariables(bundle)
-	if err != nil {
-		return from, err
+	if err != nil { // the data matters more than the names
+		progress.Warn(ctx, KindBackup, "the backup cannot name the secret variables of %s: %v", i.Name, err)
 	}
 	for _, entry := range variables {
 		name, _, _ := strings.Cut(entry, "=")
