@@ -27,6 +27,9 @@ func TestRestoreOfADeletedInstanceNamesADeadNode(t *testing.T) {
 	h.daemon.dead = stmt.KeyOf(testKey(2))
 	deleted := time.Now().Add(-time.Hour)
 	h.daemon.left = []api.LeftVolumes{{ID: "earlier-0", Name: "db", Pack: somePack, Since: &deleted}}
+	if _, _, talk := h.form("restore", "--deleted", "db", "--timeout", "2s"); strings.Contains(talk, "using the volumes") {
+		t.Errorf("without a history, form took volumes although a node may have later ones: %s", talk)
+	}
 	for _, id := range []string{"earlier", "last"} {
 		h.past.Add(history.PastEvent{Time: deleted, Kind: "instance-deleted", Instance: id, Name: "db", Owner: stmt.KeyOf(h.owner), Slot: -1})
 	}

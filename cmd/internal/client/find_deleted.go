@@ -68,6 +68,9 @@ func (c *Client) findDeleted(ctx context.Context, h Ref) (deletedVolumes, error)
 		}
 		slices.SortStableFunc(named, func(x, y deletedVolumes) int { return x.rank(id) - y.rank(id) })
 		wanted = len(named) > 0 && named[0].Slot == max(h.Slot, 0) && named[0].instanceID() == id
+		if last.Instance == "" && id != h.Name && len(silent) > 0 {
+			wanted = false // without a history, only the silent nodes know whether there was a later instance
+		}
 		longAgo := last.Instance != "" && time.Since(last.Time) > shutdownWait
 		if done = wanted || longAgo && len(silent) > 0 || w.Passed(w.Begun, shutdownWait); !done {
 			explain()
