@@ -2,6 +2,7 @@ package exchange
 
 import (
 	"github.com/ipfs/boxo/bitswap"
+	"github.com/ipfs/boxo/bitswap/client"
 	"github.com/ipfs/boxo/bitswap/network/bsnet"
 	"github.com/libp2p/go-libp2p/core/protocol"
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
@@ -25,6 +26,16 @@ const (
 	workers       = 4
 )
 
+// answerTimeout returns how long the client waits for a block before it assumes that the peer lacks
+// the block. The library's minimum is 50 ms, which a busy peer exceeds. The session then drops that
+// peer, and never asks again if it was the only one. Half the stall timeout leaves time to ask
+// another peer.
+func answerTimeout() *client.DontHaveTimeoutConfig {
+	cfg := client.DefaultDontHaveTimeoutConfig()
+	cfg.MinTimeout = defaultStall / 2
+	return cfg
+}
+
 // bitswapOptions were measured on one host: a third faster, and 10 MiB smaller at the client, than
 // 8 workers with 512 KiB messages.
 func bitswapOptions() []bitswap.Option {
@@ -35,6 +46,7 @@ func bitswapOptions() []bitswap.Option {
 		bitswap.MaxQueuedWantlistEntriesPerPeer(maxQueuedWants),
 		bitswap.WithTargetMessageSize(targetMessage),
 		bitswap.WithoutDuplicatedBlockStats(),
+		bitswap.WithClientOption(client.WithDontHaveTimeoutConfig(answerTimeout())),
 	}
 }
 
