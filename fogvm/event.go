@@ -39,6 +39,8 @@ const (
 	Rebooted   EventKind = "rebooted"    // the guest rebooted itself
 	NewSecrets EventKind = "new-secrets" // the running guest received changed secrets
 
+	ProgramKilled EventKind = "program-killed" // a program did not stop in time
+
 	DiskRestored    EventKind = "disk-back"        // it uses a disk that was set aside here
 	VolumesRestored EventKind = "volumes-restored" // its volumes got the data of VM.Restore
 

@@ -26,8 +26,8 @@ type VM struct {
 	Pack string `json:"pack,omitempty"`
 	// Run false stops the VM and keeps its disk.
 	Run bool `json:"run"`
-	// StopTimeout is how long the guest may take to shut down; its programs get half of it. Zero
-	// means Config.StopTimeout. A change applies from the next start.
+	// StopTimeout is how long the guest may take to shut down; its programs get Guest.StopTimeout,
+	// or else half of it. Zero means Config.StopTimeout. A change applies from the next start.
 	StopTimeout time.Duration `json:"stop_timeout,omitempty"`
 	// Restart triggers a restart when it changes. The VM keeps its disk, and starts with the
 	// current values of the other fields: other layers, more memory, a larger disk.
@@ -117,6 +117,9 @@ type Status struct {
 	// AgentAt is when the guest's agent first answered in this run.
 	AgentAt time.Time `json:"agent_at,omitzero"`
 	ReadyAt time.Time `json:"ready_at,omitzero"`
+
+	// KilledAfter is set if this run's programs did not stop in time: it is the time that they had.
+	KilledAfter time.Duration `json:"killed_after,omitempty"`
 
 	// If Fenced is true, the VM runs only until HeldUntil, a time since the host's boot (package
 	// boottime). HeldUntil is 0 without a lease.

@@ -164,6 +164,10 @@ func (s *shim) syncClock(ctx context.Context, conn *guest.Conn) {
 }
 
 func (s *shim) applyGuestStatus(g guest.Status) {
+	if g.Overdue {
+		grace, _ := s.spec.stopTimes()
+		s.noteOverdue(grace)
+	}
 	s.updateStatus(func(st *Status) {
 		st.SSHHostKey, st.MeshKey, st.MeshProblem, st.Restarts = g.SSHHostKey, g.MeshKey, g.MeshProblem, g.Restarts
 		st.Disk, st.Volumes = g.Disk, g.Volumes

@@ -187,7 +187,8 @@ func (s *shim) rebootGuest() error {
 	s.mu.Lock()
 	s.rebooted = true
 	s.mu.Unlock()
-	return agent.Power(guest.Power{Reboot: true, GraceSeconds: max(1, int(s.spec.StopTimeout.Seconds()/2))})
+	grace, _ := s.spec.stopTimes()
+	return agent.Power(guest.Power{Reboot: true, GraceSeconds: int(grace.Seconds())})
 }
 
 // serveStop requests a stop, and keeps the connection open until the VM has ended.

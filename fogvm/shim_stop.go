@@ -80,8 +80,10 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 		}
 	}
 	if !force && agent != nil {
-		grace := guest.Power{GraceSeconds: max(1, int(limit.Seconds()/2))}
-		steps = append(steps, stopStep{"agent", func() error { return agent.Power(grace) }, limit * 3 / 4, halted})
+		grace, shutdown := s.spec.stopTimes()
+		ask := guest.Power{GraceSeconds: int(grace.Seconds())}
+		steps = append(steps, stopStep{"agent", func() error { return agent.Power(ask) }, shutdown, halted},
+			stopStep{"timeout", func() error { s.noteOverdue(shutdown); return nil }, 0, halted})
 	}
 	if !force {
 		press := func() error {

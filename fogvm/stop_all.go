@@ -8,8 +8,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"sync"
-
-	"golang.org/x/sync/errgroup"
+	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
@@ -27,14 +26,20 @@ func StopAll(ctx context.Context, dir string, log *slog.Logger) ([]string, error
 	var mu sync.Mutex
 	var stopped []string
 	var failed []error
-	// If all emulated guests shut down at once on a few cores, they would time out.
-	var group errgroup.Group
-	group.SetLimit(max(4, 2*runtime.NumCPU()))
+	// If all emulated guests shut down at once on a few cores, they would time out. A guest with a
+	// long STOPTIMEOUT gives its turn up after a while, or the others could miss the host's shutdown.
+	const longestTurn = 30 * time.Second
+	var group sync.WaitGroup
+	turns := make(chan struct{}, max(4, 2*runtime.NumCPU()))
 	for _, e := range entries {
 		if !e.IsDir() || !disks.IDPattern.MatchString(e.Name()) {
 			continue
 		}
-		group.Go(func() error {
+		turns <- struct{}{}
+		group.Go(func() {
+			endTurn := sync.OnceFunc(func() { <-turns })
+			defer endTurn()
+			defer time.AfterFunc(longestTurn, endTurn).Stop()
 			ran, err := q.stopFolder(ctx, filepath.Join(dir, e.Name()))
 			mu.Lock()
 			defer mu.Unlock()
@@ -43,11 +48,9 @@ func StopAll(ctx context.Context, dir string, log *slog.Logger) ([]string, error
 			} else if ran {
 				stopped = append(stopped, e.Name())
 			}
-			return nil
 		})
 	}
-	// Errors are collected in failed, so that one VM does not hinder the others.
-	_ = group.Wait()
+	group.Wait()
 	return stopped, errors.Join(failed...)
 }
 

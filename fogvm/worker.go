@@ -283,7 +283,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 	}
 	if w.have != nil && w.have.VM.Incarnation != want.Incarnation {
 		if w.have.VM.VolumeBytes > 0 && w.have.VM.Pack != want.Pack {
-			w.m.disks.CheckpointBeforeRelease(ctx, w.id)
+			w.m.disks.CheckpointBeforeRelease(ctx, w.id, w.have.VM.StopTimeout)
 		}
 		if err := w.clearRunDir(ctx, "an update replaced it"); err != nil {
 			return false, w.m.cfg.Backoff, err
@@ -399,6 +399,7 @@ func (w *worker) stopVM(ctx context.Context) error {
 		return fmt.Errorf("stop VM: %w", err)
 	}
 	w.setCurrentVM(nil)
+	w.m.emitIfKilled(w.id, w.dir)
 	w.m.emitEvent(Event{ID: w.id, Kind: Ended, Cause: CauseAsked})
 	w.m.log.Info("VM stopped", "instance", w.id)
 	return nil

@@ -41,6 +41,8 @@ services:
     ports: [8080]
     volumes: [./app:/app, /app/modules]
     tmpfs: /scratch
+    extra_hosts: [legacy=192.0.2.7]
+    sysctls: {net.core.somaxconn: 777}
     mem_limit: 192m
 volumes: {rows: }
 `
@@ -106,6 +108,7 @@ func TestE2ECompose(t *testing.T) {
 	awaitPage("1")
 	query(":1", "RPUSH rows first")
 	inWeb("source key module", "echo >>/app/source; grep -q '/scratch tmpfs' /proc/mounts; cat /app/source /app/tls.key /app/modules/m")
+	inWeb("777 192.0.2.7 legacy", "cat /proc/sys/net/core/somaxconn; grep legacy /etc/hosts")
 
 	write(".env", "PASSWORD=hunter2\nVERSION=2\n")
 	boot := []string{"manage", "exec", "shop-db", "--", "cat", "/proc/sys/kernel/random/boot_id"}

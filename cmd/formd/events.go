@@ -178,6 +178,8 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 		e.Kind, e.Text = kindVMFailed, fmt.Sprintf("could not start %s: %s%s", replicaName(r), v.Reason, retry)
 	case fogvm.Rebooted:
 		e.Kind, e.Text = kindRebooted, fmt.Sprintf("saw %s reboot itself", replicaName(r))
+	case fogvm.ProgramKilled:
+		e.Kind, e.Text = history.KindProgramKilled, fmt.Sprintf("killed the program of %s: %s", replicaName(r), v.Reason)
 	case fogvm.NewSecrets:
 		e.Kind, e.Text = kindSecrets, fmt.Sprintf("gave %s its changed secrets: %s", replicaName(r), v.Reason)
 	case fogvm.DiskRestored:
@@ -197,7 +199,7 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 	c.mu.Unlock()
 	if v.Kind == fogvm.Started {
 		report = !suppressed
-	} else {
+	} else if v.Kind != fogvm.ProgramKilled { // each follows a stop, and form looks for it
 		missed, report = c.repeats.shouldReportBurst(e.Kind + v.ID + v.Reason)
 	}
 	c.mu.Lock()

@@ -37,6 +37,7 @@ ENTRYPOINT ["/srv/a"]
 `, `NAME web
 FROM scratch
 NOCOPY
+STOPTIMEOUT 5m
 RUN echo \x
 ENV X=\x
 INIT agent
@@ -71,6 +72,8 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"FromPos":        "it is for messages",
 		"Project":        composeOnly,
 		"Aliases":        composeOnly,
+		"Hosts":          composeOnly,
+		"Sysctls":        composeOnly,
 		"Mounts":         composeOnly,
 		"InitWritten":    "without it the builder may choose another INIT, see checkInit",
 		"Steps":          "the builder executes them",
@@ -81,5 +84,5 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"Env.Pos":        "it is for messages",
 		"UserPos":        "it is for messages",
 	}, func(f formfile.File) any { return convert(f) }, files...)
-	runtest.CheckComplete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Mounts": composeOnly}, packs...)
+	runtest.CheckComplete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Hosts": composeOnly, "Sysctls": composeOnly, "Mounts": composeOnly}, packs...)
 }

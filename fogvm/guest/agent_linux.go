@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -250,6 +251,7 @@ func (a *agent) setUpVM(cfg Config, env environment) error {
 	for _, step := range []func() error{
 		func() error { return applyHostname(cfg) },
 		applyMachineID,
+		func() error { return applySysctls("/proc/sys", cfg.Sysctls) },
 		func() error { return a.volumes.mountAll(cfg.Volumes) },
 		func() error { return applyUsers(cfg) },
 		a.makeRuntimeFiles,
@@ -274,7 +276,8 @@ func (a *agent) joinMesh(cfg Config) {
 		a.publishStatus()
 	}
 	defer panics.Contain(panics.Guest, func(err error) { problem(err.Error()) })
-	key, err := a.mesh.Start(a.appCtx, cfg, problem)
+	// Programs that are stopping still need their peers and names, so the mesh ends with the VM.
+	key, err := a.mesh.Start(context.WithoutCancel(a.appCtx), cfg, problem)
 	if err != nil {
 		problem(err.Error())
 		return
@@ -321,8 +324,8 @@ func (a *agent) publishStatus() {
 func (a *agent) stopPrograms(p Power) {
 	a.updateCondition(func(c *condition) {
 		c.stopping = true
-		if p.GraceSeconds > 0 {
-			a.grace = time.Duration(p.GraceSeconds) * time.Second
+		if seconds := cmp.Or(p.GraceSeconds, a.config.StopTimeout); seconds > 0 {
+			a.grace = time.Duration(seconds) * time.Second
 		}
 	})
 	a.stopApp()

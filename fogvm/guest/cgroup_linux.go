@@ -59,18 +59,18 @@ func (g *cgroup) cpuTime() time.Duration {
 }
 
 // terminate sends SIGTERM to all processes, and SIGKILL after grace. It gives up on a process that
-// is stuck in the kernel.
-func (g *cgroup) terminate(grace time.Duration) {
+// is stuck in the kernel. It reports whether it sent SIGKILL.
+func (g *cgroup) terminate(grace time.Duration) (killed bool) {
 	deadline := time.Now().Add(grace)
 	asked := map[int]bool{}
 	for {
 		left := g.listPIDs()
 		if len(left) == 0 || time.Since(deadline) > 2*time.Second {
-			return
+			return killed
 		}
 		sig := unix.SIGTERM
 		if time.Now().After(deadline) {
-			sig = unix.SIGKILL
+			sig, killed = unix.SIGKILL, true
 		}
 		for _, pid := range left {
 			if !asked[pid] || sig == unix.SIGKILL {

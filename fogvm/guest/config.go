@@ -161,6 +161,8 @@ type Status struct {
 	Why codes.Why `json:"why,omitzero"`
 	// Restarts counts the entrypoint's restarts since this boot.
 	Restarts int `json:"restarts,omitempty"`
+	// Overdue is true once the agent has killed a program that did not stop in time.
+	Overdue bool `json:"overdue,omitempty"`
 	// SSHHostKey is the guest's host key, "ssh-ed25519 AAAA…"; empty without an SSH server.
 	SSHHostKey string `json:"ssh_host_key,omitempty"`
 	// Disk and Volumes are the usage of the two writable disks; zero means unknown.

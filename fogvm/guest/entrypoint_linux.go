@@ -101,6 +101,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		stopSignal: syscall.Signal(stopSignal),
 		procs:      a.procs, cmd: cmd, env: variables, policy: cfg.Restart, tail: newOutputBuffer(tailBytes),
 		report: a.onAppEvent, explain: diag.explainExit, unit: unit,
+		overdue: func() { a.updateCondition(func(c *condition) { c.overdue = true }) },
 	}
 	if unit != nil {
 		app.out = io.MultiWriter(unit.out, a.output)

@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/formthefog/formation/store/run"
 )
 
 // hostAddress makes the host name of an image's guest resolve to its mesh address, because programs
@@ -17,6 +19,7 @@ import (
 // reaches a guest at Address, so hostAddress relays such ports from there.
 type hostAddress struct {
 	name     string
+	extra    []run.Host
 	reserved netip.Prefix // the mesh range of the resolver, whose address every guest also has
 
 	mu     sync.Mutex
@@ -31,7 +34,7 @@ func (a *agent) joinMeshFirst(cfg Config) {
 		base.Close()
 	}
 	a.joinMesh(cfg)
-	a.address.Store(&hostAddress{name: cfg.Hostname, reserved: netip.PrefixFrom(cfg.Mesh.Full().Prefix4.Addr(), 24), relays: portRelays{}})
+	a.address.Store(&hostAddress{name: cfg.Hostname, extra: cfg.Hosts, reserved: netip.PrefixFrom(cfg.Mesh.Full().Prefix4.Addr(), 24), relays: portRelays{}})
 	a.syncAddress()
 }
 
@@ -53,7 +56,7 @@ func (h *hostAddress) syncHostsAndRelays() error {
 	}
 	if at != h.at { // nothing listens on a new address yet
 		h.at = at
-		return writeImageHosts(h.name, at.String())
+		return writeImageHosts(h.name, at.String(), h.extra)
 	}
 	all, err := findTCPListeners()
 	if err != nil {

@@ -10,6 +10,8 @@ import (
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/store/run"
+
 	"github.com/formthefog/formation/fogvm/guest/internal/toolbox"
 )
 
@@ -116,6 +118,10 @@ func tuneForImage() error {
 
 // writeImageHosts replaces /etc/hosts, as a container runtime does. Programs listen on the
 // address of their host name, so that must not be a loopback address.
-func writeImageHosts(hostname, address string) error {
-	return writeFile("/etc/hosts", localHosts+address+"\t"+hostname+"\n", 0o644)
+func writeImageHosts(hostname, address string, extra []run.Host) error {
+	text := localHosts
+	for _, h := range extra {
+		text += h.Address + "\t" + h.Name + "\n"
+	}
+	return writeFile("/etc/hosts", text+address+"\t"+hostname+"\n", 0o644)
 }

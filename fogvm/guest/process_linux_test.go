@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func skipUnlessRoot(t *testing.T) {
@@ -152,6 +154,28 @@ func TestSupervise(t *testing.T) {
 			t.Errorf("output %q", out)
 		}
 	})
+}
+
+func TestOnlyAProgramThatOutlastsItsGraceIsReported(t *testing.T) {
+	skipUnlessRoot(t)
+	for onTerm, grace := range map[string]time.Duration{"": 50 * time.Millisecond, "exit 0": time.Minute} {
+		t.Run(onTerm, func(t *testing.T) {
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			var out lockedBuffer
+			overdue := false
+			e := &supervisor{procs: startReaper(t), out: &out, tail: newOutputBuffer(tailBytes), overdue: func() { overdue = true },
+				cmd: command{argv: []string{"sh", "-c", "trap '" + onTerm + "' TERM; echo up; while :; do sleep 0.01; done"},
+					env: []string{"PATH=" + defaultPath}, dir: "/", as: currentAccount()}}
+			e.runOnce(ctx, func() time.Duration { return grace }, func() {
+				testwait.Until(t, time.Minute, "the program to start", func() bool { return out.String() != "" })
+				stop()
+			})
+			if want := onTerm == ""; overdue != want || strings.Contains(out.String(), "was killed") != want {
+				t.Errorf("overdue: %v, output: %q", overdue, out.String())
+			}
+		})
+	}
 }
 
 // Each exit status reaches its own receiver, while other children are reaped too.

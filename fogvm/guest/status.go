@@ -30,6 +30,7 @@ type condition struct {
 	applying    bool // the configuration has arrived, but is not applied yet
 	withdrawn   int  // number of running commands with WithdrawEnv
 	stopping    bool
+	overdue     bool // see Status.Overdue
 	hold        *Hold
 	hasApp      bool
 	app         appEvent
@@ -91,7 +92,7 @@ func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration
 	var other foreignPortError
 	switch {
 	case c.stopping:
-		s.Phase = PhaseStopping
+		s.Phase, s.Overdue = PhaseStopping, c.overdue
 	case c.configErr != nil:
 		set(PhaseFailed, codes.Other, c.configErr.Error())
 	case !c.configured, c.applying:

@@ -172,7 +172,9 @@ func (e *supervisor) resumeRun(ctx context.Context, run savedRun, grace func() t
 		defer cancel()
 		awaitEnd(stopping)
 	}
-	e.cmd.group.terminate(time.Until(limit))
+	if e.cmd.group.terminate(time.Until(limit)) && ctx.Err() != nil {
+		e.reportOverdue(grace())
+	}
 	end.output = finishCopy()
 	return end
 }

@@ -29,6 +29,8 @@ type supervisor struct {
 	stopSignal syscall.Signal // 0 means SIGTERM
 	// explain returns why a run ended, or "" if that is unknown. It may be nil.
 	explain func(runResult) (codes.Code, string)
+	// overdue is called when a program is killed because it did not stop in time. It may be nil.
+	overdue func()
 	// unit is the program's systemd unit, or nil.
 	unit *appUnit
 }
@@ -157,6 +159,7 @@ func (e *supervisor) runOnce(ctx context.Context, grace func() time.Duration, st
 	finishCopy := e.copyOutput(r)
 	started()
 	var limit time.Time
+	killed := false
 	select {
 	case status := <-exited:
 		if end.code = exitCode(status); end.code == 0 && time.Since(end.began) < forkTime {
@@ -168,15 +171,22 @@ func (e *supervisor) runOnce(ctx context.Context, grace func() time.Duration, st
 		limit = time.Now().Add(timeout)
 		e.askToStop(pid)
 		end.code = exitCode(awaitExit(pid, exited, timeout))
-		if !time.Now().Before(limit) {
-			fmt.Fprintf(e.out, "[the entrypoint was killed: it was still running %s after its stop signal]\n", timeout)
-		}
+		killed = end.code == 128+int(syscall.SIGKILL) && !time.Now().Before(limit)
 	}
 	// A remaining process may be a database, so it gets SIGTERM before SIGKILL.
-	e.cmd.group.terminate(time.Until(limit))
+	if left := e.cmd.group.terminate(time.Until(limit)); ctx.Err() != nil && (killed || left) {
+		e.reportOverdue(grace())
+	}
 	end.output = finishCopy()
 	killGroup(pid, syscall.SIGKILL)
 	return end
+}
+
+func (e *supervisor) reportOverdue(grace time.Duration) {
+	fmt.Fprintf(e.out, "[the entrypoint was killed: it was still running %s after its stop signal]\n", grace)
+	if e.overdue != nil {
+		e.overdue()
+	}
 }
 
 // copyOutput forwards the output of a run. finish closes r and returns the end of the output.

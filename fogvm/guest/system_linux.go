@@ -143,7 +143,7 @@ func applyHostname(cfg Config) error {
 		return err
 	}
 	if cfg.Image != "" {
-		return writeImageHosts(cfg.Hostname, Address)
+		return writeImageHosts(cfg.Hostname, Address, cfg.Hosts)
 	}
 	hosts, err := os.ReadFile("/etc/hosts")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

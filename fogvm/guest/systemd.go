@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -53,7 +54,7 @@ const (
 // to /dev/null. The files do not outlive the boot, and a commit does not include them.
 func systemdFiles(cfg Config, env environment, generators []string) map[string]string {
 	files := map[string]string{
-		"system.conf.d/10-formation.conf": "[Manager]\nShowStatus=no\nDefaultTimeoutStopSec=45s\n",
+		"system.conf.d/10-formation.conf": fmt.Sprintf("[Manager]\nShowStatus=no\nDefaultTimeoutStopSec=%ds\n", cmp.Or(cfg.StopTimeout, 45)),
 		// The agent keeps its state on this mount until the VM is down.
 		"system/run-formation-disk.mount.d/10-formation.conf": "[Unit]\nDefaultDependencies=no\n",
 		"system/" + entrypointUnit: "[Unit]\nDescription=ENTRYPOINT of the Formfile\n" +

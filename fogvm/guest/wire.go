@@ -57,7 +57,8 @@ type toHost struct {
 // Power asks the guest to power off or reboot.
 type Power struct {
 	Reboot bool `json:"reboot,omitempty"`
-	// GraceSeconds is the entrypoint's time between SIGTERM and SIGKILL; 0 means 10.
+	// GraceSeconds is the entrypoint's time between SIGTERM and SIGKILL; 0 means the
+	// StopTimeout of its Config, or else 10.
 	GraceSeconds int `json:"grace_s,omitempty"`
 }
 

@@ -64,6 +64,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 	command := store.RunConfig{Health: &store.Health{Kind: "cmd", Command: []string{"true"}}}
 	command.Settings = run.Settings{
 		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
+		Hosts: []run.Host{{Name: "old", Address: "10.1.2.3"}}, Sysctls: []run.Sysctl{{Name: "vm.swappiness", Value: "1"}},
 		Mounts: []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3}},
 	}
 	runtest.FillScalars(&command.Settings)

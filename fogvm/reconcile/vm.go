@@ -181,9 +181,7 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 		Settings: plan.SettingsToken(s), Guest: guestConfig(s, root, v.Slot.Slot),
 	}
 	vm.Guest.Task = task
-	if s.Partition == "" || s.Partition == crdt.PartitionKeep {
-		vm.StopTimeout = keepStopTimeout
-	}
+	setStopTimeout(&vm, s.Partition)
 	if vm.Kernel, err = content.Path(base.Kernel); err != nil {
 		return fogvm.VM{}, fmt.Errorf("kernel: %w", err)
 	}
@@ -206,11 +204,6 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 	}
 	return vm, nil
 }
-
-// keepStopTimeout is how long a guest may take to shut down under the contract "keep"; a database
-// may have much to save. The other contracts promise when a replica has stopped
-// (docs/partitions.md).
-const keepStopTimeout = 2 * time.Minute
 
 // guestConfig returns the pack's run configuration, with the spec's environment, ports and keys
 // added.

@@ -49,6 +49,7 @@ func init() {
 		"HEALTHCHECK": {(*parser).parseHealth, once, "HEALTHCHECK --interval=10s HTTP 8080/healthz"},
 		"RESTART":     {(*parser).parseRestart, once, "RESTART on-failure"},
 		"STOPSIGNAL":  {(*parser).parseStopSignal, once, "STOPSIGNAL SIGINT"},
+		"STOPTIMEOUT": {(*parser).parseStopTimeout, once, "STOPTIMEOUT 5m"},
 		"INIT":        {(*parser).parseInit, once, "INIT agent"},
 		"REPLICAS":    {(*parser).parseReplicas, once, "REPLICAS 2"},
 		"PARTITION":   {(*parser).parsePartition, once, "PARTITION keep"},

@@ -254,6 +254,7 @@ func (p *parser) finishFile() {
 	p.checkRunAs()
 	p.checkVolumes()
 	p.checkInit()
+	p.checkStopTimeout()
 	if _, ok := p.seen["NAME"]; !ok {
 		p.errorf(Pos{1, 1}, "NAME is missing").hint("NAME my-app")
 	}

@@ -3,6 +3,7 @@
 package run
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"regexp"
@@ -24,6 +25,8 @@ type Settings struct {
 	Volumes []Volume `json:"volumes,omitempty" cbor:"volumes,omitempty"`
 	// StopSignal asks the entrypoint to exit, in the form of SignalName. Empty: SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty" cbor:"stop_signal,omitempty"`
+	// StopTimeout is the time from the stop signal to SIGKILL, in seconds. 0: the node's default.
+	StopTimeout int `json:"stop_timeout_s,omitempty" cbor:"stop_timeout_s,omitempty"`
 	// StartPeriod is the time after a start, in seconds, in which failed health checks do not count.
 	StartPeriod int `json:"start_period_s,omitempty" cbor:"start_period_s,omitempty"`
 	// Image is the display name of the container image or Dockerfile that the pack was made from.
@@ -35,6 +38,10 @@ type Settings struct {
 	Project string `json:"project,omitempty" cbor:"project,omitempty"`
 	// Aliases are further host names for instances of the owner.
 	Aliases []Alias `json:"aliases,omitempty" cbor:"aliases,omitempty"`
+	// Hosts are added to /etc/hosts of an image.
+	Hosts []Host `json:"hosts,omitempty" cbor:"hosts,omitempty"`
+	// Sysctls are set before any program starts.
+	Sysctls []Sysctl `json:"sysctls,omitempty" cbor:"sysctls,omitempty"`
 	// Mounts are the copied files, secret files and tmpfs folders of a compose service.
 	Mounts []Mount `json:"mounts,omitempty" cbor:"mounts,omitempty"`
 }
@@ -57,6 +64,12 @@ func (s Settings) Check() error {
 		if _, err := Signal(s.StopSignal); err != nil {
 			return fmt.Errorf("STOPSIGNAL: %w", err)
 		}
+	}
+	if s.StopTimeout < 0 || s.StopTimeout > MaxStopTimeout {
+		return fmt.Errorf("a stop timeout of %d seconds is out of range; the maximum is one hour", s.StopTimeout)
+	}
+	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls)); err != nil {
+		return err
 	}
 	if s.StartPeriod < 0 || s.StartPeriod > MaxStartPeriod {
 		return fmt.Errorf("a start period of %d seconds is out of range; the maximum is 24 hours", s.StartPeriod)

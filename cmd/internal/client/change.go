@@ -83,6 +83,7 @@ func (c *Client) changeWithSecrets(ctx context.Context, i api.Instance, mutate f
 	if len(raws) == 0 {
 		return nil // nothing changes
 	}
+	c.ExpectStop(i.ID)
 	_, err = c.API().Submit(ctx, raws)
 	return err
 }

@@ -63,7 +63,8 @@ type Client struct {
 	key    ed25519.PrivateKey
 	keyErr error
 
-	streams atomic.Int32 // of events, for waits
+	streams   atomic.Int32 // of events, for waits
+	changedAt sync.Map     // time.Time by instance ID; see ExpectStop
 
 	namesMu sync.Mutex
 	names   crdt.NodeNames

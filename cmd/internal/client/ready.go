@@ -99,6 +99,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 	if err != nil {
 		return err
 	}
+	c.WarnKilled(ctx, i)
 	if i.Status == api.StatusFailure {
 		e := usererr.Errorf(api.ExitFailed, "%w", ReleaseFailure(StatusText(i)))
 		if HasLog(i) {

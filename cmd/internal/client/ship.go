@@ -272,6 +272,7 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 		raws = append(raws, secrets...)
 	} else {
 		raws = append(secrets, raws...)
+		c.ExpectStop(id)
 	}
 	if len(raws) == 0 {
 		progress.Note(ctx, KindShip, "%s is already up to date", name)

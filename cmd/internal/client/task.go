@@ -102,6 +102,7 @@ func (c *Client) inheritProject(ctx context.Context, s *store.Store, r *taskRequ
 	}
 	next, service := *r.root, present.Run
 	next.Run.Project, next.Run.Aliases, next.Run.MemoryBytes = service.Project, service.Aliases, service.MemoryBytes
+	next.Run.Hosts, next.Run.Sysctls = service.Hosts, service.Sysctls
 	next.Run.User, next.Run.Workdir = cmp.Or(service.User, next.Run.User), cmp.Or(service.Workdir, next.Run.Workdir)
 	r.root = &next
 	r.pack, err = c.Packer(s).Sign(ctx, next)

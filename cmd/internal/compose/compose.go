@@ -86,6 +86,7 @@ type Service struct {
 
 	project    string
 	config     types.ServiceConfig
+	system     systemSettings
 	siblings   types.Services
 	sources    *sources
 	variables  map[string]string

@@ -35,6 +35,7 @@ var keyRules = func() map[string]keyRule {
 	carry(s, `profiles extends image pull_policy platform command entrypoint user working_dir stop_signal
 		environment env_file restart scale attach container_name hostname links networks.aliases network_mode
 		ipc cpus cpu_count mem_limit mem_reservation shm_size tmpfs expose`)
+	carry(s, "stop_grace_period extra_hosts sysctls")
 	carry(s+".depends_on", "condition restart required")
 	carry(s+".healthcheck", "test timeout interval retries start_period disable")
 	carry(s+".ports", "target published protocol host_ip mode")
@@ -56,7 +57,6 @@ var keyRules = func() map[string]keyRule {
 	note(s, "stdin_open tty", "use form ssh for a terminal")
 	note(s, "develop", "run form up again after a change")
 	note(s, "pull_refresh_after", "use form up --pull always")
-	note(s, "stop_grace_period", "the node decides how long a program may take to stop")
 	note(s, "healthcheck.start_interval", "the check runs every second until it first passes")
 	note(s, "read_only", "the root file system is writable")
 	note(s, "labels label_file annotations deploy.labels build.labels ports.name ports.app_protocol volumes.volume.labels", "no program reads such labels here")
@@ -76,8 +76,8 @@ var keyRules = func() map[string]keyRule {
 	warn("networks", "internal", oneNetwork+", and can reach the internet")
 	warn(s, "mac_address networks.ipv4_address networks.ipv6_address networks.link_local_ips networks.mac_address",
 		"the swarm assigns addresses; use the service's name")
-	warn(s, "dns dns_opt dns_search domainname extra_hosts external_links build.extra_hosts", "only the names of your instances and public names resolve")
-	warn(s, "sysctls umask group_add", "set it in the image or in its entrypoint")
+	warn(s, "dns dns_opt dns_search domainname external_links build.extra_hosts", "only the names of your instances and public names resolve")
+	warn(s, "umask group_add", "set it in the image or in its entrypoint")
 	warn(s, "deploy.placement", "choose nodes with form manage update --label")
 	warn(s, "build.no_cache_filter", "use form up --no-cache")
 	warn(s, "pre_stop", "the program only gets its stop signal")

@@ -124,6 +124,7 @@ func (t *translator) translateProcess(s *Service) {
 	s.config.User = strings.TrimSuffix(c.User, ":") // "${UID}:${GID}" with neither set
 	t.checkSettings(s.key("user"), run.Settings{User: s.config.User})
 	t.checkSettings(s.key("stop_signal"), run.Settings{StopSignal: c.StopSignal})
+	t.translateSystem(s)
 	if h := c.HealthCheck; h != nil && h.StartPeriod != nil {
 		t.checkSettings(s.key("healthcheck", "start_period"), run.Settings{StartPeriod: int(time.Duration(*h.StartPeriod).Seconds())})
 	}

@@ -104,6 +104,7 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 		var raws [][]byte
 		switch now, _ := client.FindSpec(au, i.ID); {
 		case p.keeps(i):
+			p.client.ExpectStop(i.ID)
 			raws, err = au.Set(i.ID, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
 		case p.keeps(projectInstance{Spec: now}):
 			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, client.ErrStalePlan).Hint("it has data now; run the command again to stop it")
@@ -138,12 +139,13 @@ func (p *DownPlan) Wait(ctx context.Context) error {
 		if !p.keeps(i) {
 			continue
 		}
-		_, err := p.client.Wait(ctx, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
+		last, err := p.client.Wait(ctx, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
 			return i.Status != api.StatusPending || i.Desired.Phase != string(crdt.PhaseStopped), nil
 		})
 		if err != nil {
 			return err
 		}
+		p.client.WarnKilled(ctx, last)
 	}
 	return nil
 }

@@ -72,7 +72,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		}
 	}), "waiting")
 	defer report.Done()
-	_, err := d.client.Wait(ctx, s.id, func(w *client.Waiting, i api.Instance) (bool, error) {
+	last, err := d.client.Wait(ctx, s.id, func(w *client.Waiting, i api.Instance) (bool, error) {
 		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
 			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("form status %s", i.Name)
 		}
@@ -110,6 +110,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		}
 		return false, nil
 	})
+	d.client.WarnKilled(ctx, last)
 	return err
 }
 

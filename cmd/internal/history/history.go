@@ -27,6 +27,9 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
+// KindProgramKilled is the kind of the event about a program that did not stop in time.
+const KindProgramKilled = "program-killed"
+
 // PastEvent is one entry of a node's history.
 type PastEvent struct {
 	Time time.Time `json:"time"`

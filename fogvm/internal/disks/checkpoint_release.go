@@ -25,19 +25,19 @@ const (
 // CheckpointBeforeRelease saves a VM's volumes before it changes to another pack, and stops the VM
 // to do so. A failure does not prevent the release. Only the one who starts and stops the VM may
 // call it.
-func (s *Store) CheckpointBeforeRelease(ctx context.Context, id string) {
+func (s *Store) CheckpointBeforeRelease(ctx context.Context, id string, stopTimeout time.Duration) {
 	if s.checkpointEvery <= 0 || !s.isInUse(id) && !HasData(s.VolumesOf(id)) {
 		return
 	}
 	if note, err := readVolumesNote(s.VolumesOf(id)); err == nil && note.ReturnTo != "" {
 		return // the pending restore saves the current content anyway
 	}
-	if err := s.checkpointRelease(ctx, id); err != nil && ctx.Err() == nil {
+	if err := s.checkpointRelease(ctx, id, stopTimeout); err != nil && ctx.Err() == nil {
 		s.log.Warn("the checkpoint before the release is incomplete", "instance", id, "err", err)
 	}
 }
 
-func (s *Store) checkpointRelease(ctx context.Context, id string) error {
+func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout time.Duration) error {
 	take := func(limit time.Duration, stop bool) (string, error) {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
@@ -59,7 +59,7 @@ func (s *Store) checkpointRelease(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	last, err := take(releaseCopyTimeout, true)
+	last, err := take(stopTimeout+releaseCopyTimeout, true)
 	if err != nil && !s.isInUse(id) && ctx.Err() == nil {
 		s.log.Info("cannot make the final copy of the volumes", "instance", id, "err", err)
 		last, err = s.checkpointAtRest(id, take)

@@ -1,0 +1,41 @@
+package fogvm
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
+)
+
+// stopTimes divides the VM's StopTimeout. The entrypoint is killed after grace, and the guest must
+// have powered off after shutdown. The rest is for the shim's later steps.
+func (s shimSpec) stopTimes() (grace, shutdown time.Duration) {
+	shutdown = s.StopTimeout - min(s.StopTimeout/4, 30*time.Second)
+	if own := time.Duration(s.VM.Guest.StopTimeout) * time.Second; own > 0 && own < shutdown {
+		return own, shutdown
+	}
+	return max(time.Second, s.StopTimeout/2), shutdown
+}
+
+// noteOverdue records that a program was still running after limit, and was killed.
+func (s *shim) noteOverdue(limit time.Duration) {
+	s.updateStatus(func(st *Status) {
+		if st.KilledAfter == 0 {
+			st.KilledAfter = limit
+		}
+	})
+}
+
+// emitIfKilled reports if the last stop of the VM in a run directory killed a program.
+func (m *Manager) emitIfKilled(id, dir string) {
+	var last Status
+	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		m.log.Warn("cannot read how the VM ended", "instance", id, "err", err)
+	}
+	if last.KilledAfter > 0 {
+		m.emitEvent(Event{ID: id, Kind: ProgramKilled, Reason: fmt.Sprintf("it was still running %s after its stop signal", last.KilledAfter)})
+	}
+}
