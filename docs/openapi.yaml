@@ -120,9 +120,12 @@ paths:
         - {$ref: "#/components/parameters/id"}
         - {name: slot, in: query, schema: {type: integer, minimum: 0, default: 0}}
         - {name: tail, in: query, schema: {type: integer, minimum: 0}}
-        - {name: follow, in: query, schema: {type: boolean}}
+        - {name: follow, in: query, description: keep sending new lines until the replica leaves this node, schema: {type: boolean}}
+        - {name: since, in: query, description: only lines at or after this time, schema: {type: string, format: date-time}}
+        - {name: pack, in: query, description: "of the stored lines, only those of this pack's latest start", schema: {type: string}}
+        - {name: left, in: query, description: "the lines of all replicas that have left this node; slot and follow are ignored", schema: {type: boolean}}
       responses:
-        "200": {description: "events {slot, text}", content: {text/event-stream: {schema: {$ref: "#/components/schemas/LogLine"}}}}
+        "200": {description: "events {slot, text, time}, oldest first, across releases", content: {text/event-stream: {schema: {$ref: "#/components/schemas/LogLine"}}}}
         "403": {$ref: "#/components/responses/Problem"}
         "421": {description: "the replica runs elsewhere; the nodes field lists the nodes to ask", content: {application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}}}
   /v1/events:
@@ -614,6 +617,7 @@ components:
       properties:
         slot: {type: integer}
         text: {type: string}
+        time: {type: string, format: date-time, description: when the node received the line; missing if an older version did}
     Event:
       type: object
       properties:

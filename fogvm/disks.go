@@ -110,6 +110,7 @@ func (m *Manager) SetDeletedFunc(gone func(id, owner string) bool) {
 	m.isDeleted = gone
 	m.mu.Unlock()
 	m.disks.TidySoon()
+	wakeup.Send(m.deletions)
 }
 
 func (m *Manager) isDiscarded(id, owner string) bool {

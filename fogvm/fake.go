@@ -3,6 +3,7 @@ package fogvm
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -64,6 +65,7 @@ type FakeRun struct {
 	DieAfter   time.Duration // crashes after this time, with DieReason; 0: never
 	DieReason  string
 	StopAfter  time.Duration // time a stop takes
+	Output     string        // what the entrypoint prints; the default is "ID started\n"
 }
 
 func newFake(f *Fake) (hypervisor, error) {
@@ -135,7 +137,7 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM,
 	}
 	durable.CrashPoint("disk there")
 	if err := errors.Join(disk.Truncate(int64(vm.DiskBytes)), disk.Close(),
-		os.WriteFile(filepath.Join(dir, appLog), fmt.Appendf(nil, "%s started\n", vm.ID), 0o600),
+		writeFakeLog(dir, vm, cmp.Or(run.Output, vm.ID+" started\n")),
 		durable.WriteJSON(filepath.Join(dir, specFile), shimSpec{VM: vm})); err != nil {
 		return nil, err
 	}
@@ -162,6 +164,15 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM,
 		}
 	})
 	return v, nil
+}
+
+func writeFakeLog(dir string, vm VM, output string) error {
+	log, err := openAppLog(dir, vm)
+	if err != nil {
+		return err
+	}
+	_, err = io.WriteString(log, output)
+	return errors.Join(err, log.Close())
 }
 
 func fakeDisk(path string, size uint64) error {

@@ -169,11 +169,15 @@ type Size struct {
 type LogOptions struct {
 	// Console asks for the serial console instead of the entrypoint's output.
 	Console bool
-	// Tail is the number of last lines; 0 means everything kept (at most
-	// 2 × MaxLogBytes), negative means none (only useful with Follow).
+	// Tail is the number of last lines; 0 means everything kept, negative means none (only useful
+	// with Follow).
 	Tail int
 	// Follow keeps the reader open for new output until the context ends.
 	Follow bool
+	// Since omits earlier lines.
+	Since time.Time
+	// Pack limits the existing lines to those of the latest start of this VM.Pack.
+	Pack string
 }
 
 // Driver names for Config.Driver.

@@ -1,149 +1,155 @@
 package fogvm
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
+	"iter"
+	"path/filepath"
+	"slices"
 	"time"
 
-	"github.com/formthefog/formation/internal/wakeup"
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
 )
 
-const followInterval = 200 * time.Millisecond
+// keptLogsDir, in a Manager's Dir, has the logs of run directories that are gone.
+const keptLogsDir = ".logs"
 
-// openLogs reads the previous log file, the current one and, with o.Follow, new output.
-func openLogs(ctx context.Context, path string, o LogOptions) (io.ReadCloser, error) {
-	kept, f, err := readExistingLog(path)
-	if err != nil {
-		return nil, fmt.Errorf("read log: %w", err)
+// LogLine is one line of output. Its Time is zero if the shim of a released version wrote it.
+type LogLine = vmlog.Line
+
+// LogLines returns the output of the entrypoint, or of the console, from the host's files. The
+// entrypoint's output includes that of earlier VMs with this ID, in order of time. An error in
+// reading is the last element. With o.Follow, the lines end when ctx does, or when the VM has left
+// this host.
+func (m *Manager) LogLines(ctx context.Context, id string, o LogOptions) (iter.Seq2[LogLine, error], error) {
+	if _, err := m.findWorker(id); err != nil {
+		return nil, err
 	}
-	kept = lastLines(kept, o.Tail)
-	if !o.Follow {
-		if f != nil {
-			f.Close()
-		}
-		return io.NopCloser(bytes.NewReader(kept)), nil
+	q := vmlog.Query{Since: o.Since, Tail: o.Tail, Pack: o.Pack, Files: func() ([]vmlog.File, error) { return m.listLogFiles(id) }}
+	if o.Console {
+		q.Files = func() ([]vmlog.File, error) { return vmlog.FilesAt(filepath.Join(m.cfg.Dir, id, consoleLog), 0), nil }
+	}
+	if o.Follow {
+		q.Follow = func() bool { return m.hasWorker(id) }
+	}
+	return vmlog.Read(ctx, q), nil
+}
+
+// LeftLogs returns, by ID, the entrypoint's output of the VMs that have left this host. It ignores
+// o.Console and o.Follow. The host keeps such output for AsideRetention.
+func (m *Manager) LeftLogs(ctx context.Context, o LogOptions) (map[string]iter.Seq2[LogLine, error], error) {
+	ids, err := m.keptLogs.Replicas()
+	logs := map[string]iter.Seq2[LogLine, error]{}
+	for _, id := range slices.DeleteFunc(ids, m.hasWorker) {
+		logs[id] = vmlog.Read(ctx, vmlog.Query{Since: o.Since, Tail: o.Tail, Pack: o.Pack, Files: func() ([]vmlog.File, error) { return m.keptLogs.Files(id) }})
+	}
+	return logs, err
+}
+
+// Logs is LogLines as plain text, without times. The caller closes the reader.
+func (m *Manager) Logs(ctx context.Context, id string, o LogOptions) (io.ReadCloser, error) {
+	reading, cancel := context.WithCancel(ctx)
+	lines, err := m.LogLines(reading, id, o)
+	if err != nil {
+		cancel()
+		return nil, err
 	}
 	r, w := io.Pipe()
+	if o.Follow {
+		context.AfterFunc(reading, func() { w.Close() })
+	}
 	go func() {
-		tail := &tailer{path: path, f: f}
-		defer tail.close()
-		_, err := w.Write(kept)
-		for err == nil {
-			err = tail.copyNew(w)
-			if err != nil {
-				break
+		defer w.Close()
+		for l, err := range lines {
+			if err == nil {
+				_, err = io.WriteString(w, l.Text+"\n")
 			}
-			if !wakeup.Sleep(ctx, followInterval) {
-				err = io.EOF
+			if err != nil {
+				w.CloseWithError(err)
+				return
 			}
 		}
-		w.CloseWithError(err)
 	}()
-	stop := context.AfterFunc(ctx, func() { w.CloseWithError(io.EOF) })
-	return &logReader{PipeReader: r, stop: stop}, nil
+	return logReader{r, cancel}, nil
 }
 
 type logReader struct {
 	*io.PipeReader
-	stop func() bool
+	cancel context.CancelFunc
 }
 
-func (l *logReader) Close() error {
-	l.stop()
+func (l logReader) Close() error {
+	l.cancel()
 	return l.PipeReader.Close()
 }
 
-// readExistingLog returns the log's content and the current file, positioned after that content.
-// The file is nil if it does not exist yet.
-func readExistingLog(path string) ([]byte, *os.File, error) {
-	old, err := os.ReadFile(path + ".1")
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, err
-	}
-	f, err := os.Open(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return old, nil, nil
-	}
-	if err != nil {
-		return nil, nil, err
-	}
-	now, err := io.ReadAll(io.LimitReader(f, MaxLogBytes))
-	if err != nil {
-		return nil, nil, errors.Join(err, f.Close())
-	}
-	return append(old, now...), f, nil
+func (m *Manager) hasWorker(id string) bool {
+	_, err := m.findWorker(id)
+	return err == nil
 }
 
-// lastLines keeps the last n lines; all when n is 0, none when negative.
-func lastLines(data []byte, n int) []byte {
-	if n == 0 {
-		return data
+// listLogFiles lists the logs of a replica: of a release that starts beside its VM, of that VM, and
+// of its earlier VMs.
+func (m *Manager) listLogFiles(id string) ([]vmlog.File, error) {
+	dir := filepath.Join(m.cfg.Dir, id)
+	next, _ := logFilesIn(dir + ".next")
+	current, _ := logFilesIn(dir)
+	kept, err := m.keptLogs.Files(id)
+	return slices.Concat(next, current, kept), err
+}
+
+func logFilesIn(runDir string) (files []vmlog.File, owner string) {
+	var spec shimSpec
+	_ = durable.ReadJSON(filepath.Join(runDir, specFile), &spec) // a log is readable without a definition
+	return vmlog.FilesAt(filepath.Join(runDir, appLog), logStartOf(spec.VM)), spec.VM.OwnerKey
+}
+
+func logStartOf(vm VM) vmlog.Start {
+	return vmlog.StartOf(vm.Pack, fmt.Sprint(disks.StartID(vm.Incarnation, vm.Restart), vm.Settings))
+}
+
+func openAppLog(runDir string, vm VM) (*vmlog.Writer, error) {
+	return vmlog.OpenWriter(filepath.Join(runDir, appLog), logStartOf(vm))
+}
+
+// keepLogs takes the entrypoint's output out of the run directory of a stopped VM. Call it before
+// that directory is set aside or deleted; it may be repeated. It only logs a failure, so that a full
+// disk can still be freed.
+func (m *Manager) keepLogs(id, runDir string) {
+	files, owner := logFilesIn(runDir)
+	want, _, _ := m.desiredVM(id)
+	owner = cmp.Or(owner, want.OwnerKey)
+	var err error
+	if m.isDiscarded(id, owner) {
+		err = m.keptLogs.Remove(id)
+	} else {
+		err = m.keptLogs.Keep(id, owner, files)
 	}
-	if n < 0 {
-		return nil
+	if err != nil {
+		m.log.Warn("cannot keep the log of an earlier VM", "instance", id, "err", err)
 	}
-	end := len(bytes.TrimSuffix(data, []byte("\n")))
-	for i := end - 1; i >= 0; i-- {
-		if data[i] == '\n' {
-			if n--; n == 0 {
-				return data[i+1:]
-			}
+}
+
+// tidyLogs deletes the kept logs of deleted instances, and of replicas that have left long ago.
+func (m *Manager) tidyLogs(ctx context.Context) {
+	tick := time.NewTicker(time.Hour)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		case <-m.deletions:
 		}
-	}
-	return data
-}
-
-// tailer follows a file across its rotations.
-type tailer struct {
-	path string
-	f    *os.File
-}
-
-func (t *tailer) copyNew(w io.Writer) error {
-	if t.f != nil {
-		if _, err := io.Copy(w, t.f); err != nil {
-			return err
-		}
-	}
-	current, err := os.Stat(t.path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	if t.f != nil {
-		mine, err := t.f.Stat()
+		err := m.keptLogs.Tidy(func(id, owner string, changed time.Time) bool {
+			return m.isDiscarded(id, owner) || !m.hasWorker(id) && time.Since(changed) > AsideRetention
+		})
 		if err != nil {
-			return err
+			m.log.Warn("cannot clean up old logs", "err", err)
 		}
-		if os.SameFile(mine, current) {
-			return nil
-		}
-		// The log was rotated. Copy what was written to the old file since the copy above.
-		if _, err := io.Copy(w, t.f); err != nil {
-			return err
-		}
-		t.f.Close()
-	}
-	if t.f, err = os.Open(t.path); err != nil {
-		t.f = nil
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		return err
-	}
-	_, err = io.Copy(w, t.f)
-	return err
-}
-
-func (t *tailer) close() {
-	if t.f != nil {
-		t.f.Close()
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -30,6 +30,9 @@ type Manager struct {
 	disks   *disks.Store
 	changed chan struct{}
 	wake    chan struct{} // desired changed; buffered
+
+	keptLogs  vmlog.Archive
+	deletions chan struct{} // wakes tidyLogs; buffered
 
 	mu        sync.Mutex
 	desired   map[string]VM     // nil until the next Sync: VMs are left alone
@@ -56,6 +59,7 @@ func New(cfg Config) (*Manager, error) {
 	}
 	m := &Manager{cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
 		invalid: map[string]Status{}, workers: map[string]*worker{}}
+	m.keptLogs.Dir, m.deletions = filepath.Join(dir, keptLogsDir), make(chan struct{}, 1)
 	m.disks = disks.NewStore(disks.Options{Dir: dir, CheckpointEvery: cfg.CheckpointEvery, Host: diskHost{m}, Logger: cfg.Logger})
 	switch cfg.Driver {
 	case "", DriverQEMU:
@@ -115,6 +119,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	running := map[*worker]bool{}
 	group.Go(func() error { return m.disks.Run(ctx) })
+	group.Go(func() error { m.tidyLogs(ctx); return nil })
 	group.Go(func() error { m.maintainTemplates(ctx); return nil })
 	for {
 		m.mu.Lock()
@@ -381,18 +386,4 @@ func (m *Manager) Pause(ctx context.Context, id string) error {
 		return fmt.Errorf("pause %s: %w", id, err)
 	}
 	return nil
-}
-
-// Logs reads the entrypoint's or the console's output from the host's files, so it also works for a
-// stopped VM. The caller closes the reader.
-func (m *Manager) Logs(ctx context.Context, id string, o LogOptions) (io.ReadCloser, error) {
-	w, err := m.findWorker(id)
-	if err != nil {
-		return nil, err
-	}
-	name := appLog
-	if o.Console {
-		name = consoleLog
-	}
-	return openLogs(ctx, filepath.Join(w.dir, name), o)
 }

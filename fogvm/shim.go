@@ -39,7 +39,7 @@ type shim struct {
 	spec         shimSpec
 	log          *slog.Logger
 	console      *guest.RotatingFile
-	app          *guest.RotatingFile
+	app          io.WriteCloser
 	stop         chan bool // requests a stop; true skips the guest's shutdown
 	ended        chan struct{}
 	totalTimeout time.Duration // for all boot attempts together
@@ -170,7 +170,7 @@ func openShimFiles(dir string) (*shim, func(), error) {
 	if s.console, err = guest.OpenRotatingFile(filepath.Join(dir, consoleLog), MaxLogBytes); err != nil {
 		return fail(err)
 	}
-	if s.app, err = guest.OpenRotatingFile(filepath.Join(dir, appLog), MaxLogBytes); err != nil {
+	if s.app, err = openAppLog(dir, s.spec.VM); err != nil {
 		return fail(err)
 	}
 	s.log = slog.New(slog.NewTextHandler(logFile, nil))

@@ -154,51 +154,6 @@ func TestInitramfs(t *testing.T) {
 	}
 }
 
-func TestLastLines(t *testing.T) {
-	for _, c := range []struct {
-		data string
-		n    int
-		want string
-	}{
-		{"a\nb\nc\n", 2, "b\nc\n"}, {"a\nb\nc", 2, "b\nc"}, {"a\nb\n", 5, "a\nb\n"},
-		{"a\nb\n", 0, "a\nb\n"}, {"a\nb\n", -1, ""}, {"", 3, ""}, {"\n\n\n", 1, "\n"},
-	} {
-		if got := string(lastLines([]byte(c.data), c.n)); got != c.want {
-			t.Errorf("lastN(%q, %d) = %q, want %q", c.data, c.n, got, c.want)
-		}
-	}
-}
-
-// A follower sees every byte once, in order.
-func TestFollowLogsAcrossRotation(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "app.log")
-	f, err := guest.OpenRotatingFile(path, 64)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	r, err := openLogs(ctx, path, LogOptions{Follow: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer r.Close()
-	for _, line := range []string{"one " + strings.Repeat("x", 40) + "\n", "two " + strings.Repeat("y", 40) + "\n", "three\n"} {
-		if _, err := f.Write([]byte(line)); err != nil {
-			t.Fatal(err)
-		}
-		got := make([]byte, len(line))
-		if _, err := io.ReadFull(r, got); err != nil || string(got) != line {
-			t.Fatalf("got %q, %v; want %q", got, err, line)
-		}
-	}
-	cancel()
-	if rest, err := io.ReadAll(r); err != nil || len(rest) != 0 {
-		t.Errorf("after cancelling, the log reader returned %q, %v; want EOF", rest, err)
-	}
-}
-
 // The socket has mode 0600, and no path length limit.
 func TestShimSocketInADeepFolder(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), strings.Repeat("deep/", 40))

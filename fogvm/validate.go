@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
 )
 
 // Bounds of a VM.
@@ -14,7 +15,7 @@ const (
 	MinMemory   = 128 << 20
 	MaxMemory   = 256000 << 20
 	MinDisk     = 64 << 20
-	MaxLogBytes = 4 << 20 // per log file; one predecessor of the same size is kept
+	MaxLogBytes = vmlog.MaxFileBytes // per log file; one predecessor of the same size is kept
 )
 
 // Validate checks the bounds stated at VM's fields.

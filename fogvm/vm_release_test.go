@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -59,9 +60,13 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 				if err != nil {
 					t.Error(err)
 				}
-				return strings.Fields(strings.ReplaceAll(string(log), "confirmed", ""))
+				var numbers []string
+				for _, found := range regexp.MustCompile(`confirmed (\d+)`).FindAllStringSubmatch(string(log), -1) {
+					numbers = append(numbers, found[1])
+				}
+				return numbers
 			}
-			// The first copy is made while the program runs; the log is gone with the old disk.
+			// The first copy is made while the program runs; the log leaves with the old disk.
 			var last []string
 			r.cfg.OnEvent = func(e Event) {
 				if e.Kind == Ended && last == nil {

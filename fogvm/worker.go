@@ -417,6 +417,7 @@ func (w *worker) clearRunDir(ctx context.Context, why string) error {
 		return err
 	}
 	durable.CrashPoint("stopped")
+	w.m.keepLogs(w.id, w.dir)
 	if diskHasData(w.dir) && !w.m.isDiscarded(w.id, w.owner) {
 		incarnation := ""
 		if w.have != nil {

@@ -6,6 +6,7 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"io"
+	"iter"
 	"log/slog"
 	"net"
 	"net/http"
@@ -196,11 +197,15 @@ func (d *daemon) Fetch(context.Context, stmt.Key, string, api.FetchRequest, func
 	return d.refuses // nil means that it has the pack already
 }
 
-func (d *daemon) Logs(context.Context, string, api.LogOptions) (io.ReadCloser, error) {
-	if d.log != "" {
-		return io.NopCloser(strings.NewReader(d.log)), nil
+func (d *daemon) Logs(_ context.Context, _ string, o api.LogOptions) (iter.Seq2[api.LogLine, error], error) {
+	if d.log == "" {
+		return nil, errors.New("not here")
 	}
-	return nil, errors.New("not here")
+	return func(yield func(api.LogLine, error) bool) {
+		if !o.Left {
+			yield(api.LogLine{Slot: o.Slot, Text: strings.TrimSpace(d.log)}, nil)
+		}
+	}, nil
 }
 
 func (d *daemon) NameBase(context.Context, api.BaseRequest) (api.Base, error) {

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,7 +18,8 @@ import (
 // hostedVMs is the part of *fogvm.Manager that the API uses.
 type hostedVMs interface {
 	List() []fogvm.Status
-	Logs(ctx context.Context, id string, o fogvm.LogOptions) (io.ReadCloser, error)
+	LogLines(ctx context.Context, id string, o fogvm.LogOptions) (iter.Seq2[fogvm.LogLine, error], error)
+	LeftLogs(ctx context.Context, o fogvm.LogOptions) (map[string]iter.Seq2[fogvm.LogLine, error], error)
 	AsideDisks() []fogvm.AsideDisk
 	UnusedVolumes() []fogvm.UnusedVolumes
 	Checkpoints(id string) ([]fogvm.Checkpoint, error)
@@ -30,15 +31,6 @@ type hostedVMs interface {
 
 // guestService implements api.Guests with the VM manager.
 type guestService struct{ vms hostedVMs }
-
-// Logs returns the entrypoint's output of one replica.
-func (g guestService) Logs(ctx context.Context, instance string, o api.LogOptions) (io.ReadCloser, error) {
-	r, err := g.vms.Logs(ctx, plan.VMID(instance, o.Slot), fogvm.LogOptions{Tail: o.Tail, Follow: o.Follow})
-	if errors.Is(err, fogvm.ErrNotFound) {
-		return nil, api.Problemf(api.ExitNotFound, "%v", err)
-	}
-	return r, err
-}
 
 // Count returns the number of VMs.
 func (g guestService) Count() int { return len(g.vms.List()) }

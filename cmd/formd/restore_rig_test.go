@@ -74,6 +74,9 @@ func (r *dataRig) packWith(volume string, entrypoint ...string) (id cid.Cid) {
 			return err
 		}
 		root.Run.Volumes, root.Run.Entrypoint = []storerun.Volume{{Path: volume, Bytes: 1 << 30}}, append(root.Run.Entrypoint, entrypoint...)
+		if volume == "" {
+			root.Run.Volumes = nil
+		}
 		id, err = s.PutPack(r.ctx, *root, r.key)
 		return err
 	}))

@@ -50,19 +50,24 @@ func (r *RotatingFile) open() error {
 }
 
 // Write appends p, and rotates first if p would exceed the limit. The only error is os.ErrClosed.
-func (r *RotatingFile) Write(p []byte) (int, error) {
+func (r *RotatingFile) Write(p []byte) (int, error) { return r.write(p, true) }
+
+// Continue is Write without rotation, for the rest of a record that must stay in one file.
+func (r *RotatingFile) Continue(p []byte) (int, error) { return r.write(p, false) }
+
+func (r *RotatingFile) write(p []byte, mayRotate bool) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {
 		return 0, os.ErrClosed
 	}
-	if err := r.append(p); err != nil {
+	if err := r.append(p, mayRotate); err != nil {
 		r.lost += int64(len(p))
 	}
 	return len(p), nil
 }
 
-func (r *RotatingFile) append(p []byte) error {
+func (r *RotatingFile) append(p []byte, mayRotate bool) error {
 	if r.f == nil {
 		if err := r.open(); err != nil {
 			return err
@@ -71,7 +76,7 @@ func (r *RotatingFile) append(p []byte) error {
 	if r.lost > 0 {
 		p = append(fmt.Appendf(nil, "\n[%d bytes of output lost]\n", r.lost), p...)
 	}
-	if r.size > 0 && r.size+int64(len(p)) > r.max {
+	if mayRotate && r.size > 0 && r.size+int64(len(p)) > r.max {
 		if err := r.rotate(); err != nil {
 			return err
 		}

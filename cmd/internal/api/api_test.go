@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -32,7 +33,7 @@ type fake struct {
 	t *testing.T
 	*crdt.Replica
 	bus     *bus
-	logs    string
+	logs    error // ends the log
 	here    bool
 	fetched FetchRequest
 	fetch   error
@@ -104,11 +105,15 @@ func (f *fake) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error) {
 	return ids, err
 }
 
-func (f *fake) Logs(context.Context, string, LogOptions) (io.ReadCloser, error) {
+func (f *fake) Logs(_ context.Context, _ string, o LogOptions) (iter.Seq2[LogLine, error], error) {
 	if !f.here {
 		return nil, Problemf(ExitNotFound, "not here")
 	}
-	return io.NopCloser(strings.NewReader(f.logs)), nil
+	return func(yield func(LogLine, error) bool) {
+		if yield(LogLine{Slot: o.Slot, Text: fmt.Sprint(o.Pack, o.Tail, o.Left), Time: o.Since}, nil) && f.logs != nil {
+			yield(LogLine{}, f.logs)
+		}
+	}, nil
 }
 
 func (f *fake) Fetch(_ context.Context, _ stmt.Key, _ string, r FetchRequest, progress func(FetchProgress)) error {
@@ -434,20 +439,14 @@ func TestFetchStreamsProgress(t *testing.T) {
 func TestLogs(t *testing.T) {
 	f, c, _ := serve(t, Caller{Peer: "p", Owner: stmt.KeyOf(key(1))})
 	_, id := f.create(key(1))
-	f.here, f.logs = true, "one\ntwo\n"+strings.Repeat("x", maxLogLine+10)+"\nlast without newline"
-	var got []string
-	err := c.Logs(context.Background(), id, LogOptions{Slot: 1}, func(l LogLine) error {
-		if l.Slot != 1 {
-			return fmt.Errorf("slot %d", l.Slot)
+	ask := LogOptions{Slot: 1, Pack: "pack", Tail: 3, Left: true, Since: time.Unix(1e9, 7).UTC()}
+	for _, end := range []error{nil, Problemf(ExitFailed, "unreadable")} {
+		f.here, f.logs = true, end
+		var got []LogLine
+		err := c.Logs(context.Background(), id, ask, func(l LogLine) error { got = append(got, l); return nil })
+		if ExitCode(err) != ExitCode(end) || !slices.Equal(got, []LogLine{{Slot: 1, Text: "pack3 true", Time: ask.Since}}) {
+			t.Errorf("got %v, %v; want the error %v", got, err, end)
 		}
-		got = append(got, l.Text)
-		return nil
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if strings.Join(got[:2], "|") != "one|two" || strings.Join(got[2:4], "") != strings.Repeat("x", maxLogLine+10) || got[4] != "last without newline" {
-		t.Errorf("%d lines: %.60q", len(got), got)
 	}
 	f.here = false
 	f.claim(key(12), crdt.Claim{Instance: id, Slot: 1, Generation: 1, Phase: crdt.ClaimRunning})

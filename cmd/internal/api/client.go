@@ -110,26 +110,6 @@ func (c *Client) Explain(ctx context.Context, id string) (Explain, error) {
 	return get[Explain](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/explain")
 }
 
-// LogOptions selects log lines of one replica.
-type LogOptions struct {
-	Slot   int
-	Follow bool
-	Tail   int // start with this many of the latest lines; 0 means all stored lines
-}
-
-// Logs calls line for each log line of a replica on the answering node. It needs the owner's
-// session. If the replica runs elsewhere, the Problem's Nodes lists the nodes to ask.
-func (c *Client) Logs(ctx context.Context, id string, o LogOptions, line func(LogLine) error) error {
-	q := url.Values{"slot": {strconv.Itoa(o.Slot)}}
-	if o.Follow {
-		q.Set("follow", "true")
-	}
-	if o.Tail > 0 {
-		q.Set("tail", strconv.Itoa(o.Tail))
-	}
-	return stream(ctx, c, http.MethodGet, "/v1/instances/"+url.PathEscape(id)+"/logs?"+q.Encode(), nil, line)
-}
-
 // Events calls event for each change to the session owner's instances, until ctx ends. An empty
 // instance selects all of them.
 func (c *Client) Events(ctx context.Context, instance string, event func(Event) error) error {

@@ -372,12 +372,6 @@ type ExplainSlot struct {
 	Claims []Replica `json:"claims"`
 }
 
-// LogLine is one line of a guest's log.
-type LogLine struct {
-	Slot int    `json:"slot"`
-	Text string `json:"text"`
-}
-
 // Event is one change an owner may watch. Kind is one of instance.created,
 // instance.changed, instance.deleted, replica.phase, replica.gone, status.changed.
 type Event struct {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"io"
+	"iter"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -65,9 +66,9 @@ type Host interface {
 
 // Guests gives access to the VMs of this node.
 type Guests interface {
-	// Logs returns the entrypoint's output, which the caller must close. If the replica is not on
+	// Logs returns the entrypoint's output; an error in reading comes last. If the replica is not on
 	// this node, the error is a Problem with ExitNotFound.
-	Logs(ctx context.Context, instance string, o LogOptions) (io.ReadCloser, error)
+	Logs(ctx context.Context, instance string, o LogOptions) (iter.Seq2[LogLine, error], error)
 	// Disks lists the disks of an instance on this node, whether in use or set aside.
 	Disks(instance string) []Disk
 	// Checkpoint applies r to the volumes of one of owner's replicas on this node.

@@ -1,19 +1,13 @@
 package api
 
 import (
-	"bufio"
-	"errors"
-	"io"
 	"net/http"
 	"slices"
-	"strconv"
-	"time"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/p2p/panics"
 )
 
 func (s *server) handleSubmit(w http.ResponseWriter, r *http.Request) error {
@@ -178,88 +172,4 @@ func (s *server) handleNameOperator(w http.ResponseWriter, r *http.Request, key 
 		return err
 	}
 	return replyJSON(w, req)
-}
-
-// maxLogLine is the length in bytes at which log lines are split.
-const maxLogLine = 16 << 10
-
-func (s *server) handleLogs(w http.ResponseWriter, r *http.Request) error {
-	v := s.State.View()
-	spec, err := s.findOwnInstance(v, r)
-	if err != nil {
-		return err
-	}
-	o := LogOptions{Follow: r.URL.Query().Get("follow") == "true"}
-	for key, to := range map[string]*int{"slot": &o.Slot, "tail": &o.Tail} {
-		if q := r.URL.Query().Get(key); q != "" {
-			if *to, err = strconv.Atoi(q); err != nil || *to < 0 {
-				return Problemf(ExitUsage, "%s: %q is not a whole number of 0 or more", key, q)
-			}
-		}
-	}
-	src, err := s.Guests.Logs(r.Context(), spec.ID, o)
-	if ExitCode(err) == ExitNotFound {
-		p := Problemf(ExitNotFound, "replica %d of %s does not run on this node", o.Slot, spec.Name).withStatus(http.StatusMisdirectedRequest)
-		for _, c := range v.Claims(spec.ID) {
-			if c.Slot == o.Slot {
-				p.Nodes = append(p.Nodes, c.Node.String())
-			}
-		}
-		return p.WithHint("send the request to the node that runs the replica")
-	}
-	if err != nil {
-		return err
-	}
-	defer src.Close()
-	e := newEventWriter(w)
-	e.sendFinalError(copyLines(r, e, src, o.Slot))
-	return nil
-}
-
-// copyLines sends each line of src as an event, and a comment when idle.
-func copyLines(r *http.Request, e *eventWriter, src io.Reader, slot int) error {
-	ctx := r.Context()
-	lines := make(chan string)
-	failed := make(chan error, 1)
-	go func() {
-		defer panics.Contain(panics.HTTP, func(err error) { failed <- err })
-		br := bufio.NewReaderSize(src, maxLogLine)
-		for {
-			b, err := br.ReadSlice('\n')
-			if len(b) > 0 {
-				if b[len(b)-1] == '\n' {
-					b = b[:len(b)-1]
-				}
-				select {
-				case lines <- string(b):
-				case <-ctx.Done():
-					failed <- ctx.Err()
-					return
-				}
-			}
-			if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
-				failed <- err
-				return
-			}
-		}
-	}()
-	idle := time.NewTicker(keepAlive)
-	defer idle.Stop()
-	for {
-		select {
-		case l := <-lines:
-			if err := e.send("", LogLine{Slot: slot, Text: l}); err != nil {
-				return err
-			}
-		case err := <-failed:
-			if errors.Is(err, io.EOF) || ctx.Err() != nil {
-				return nil
-			}
-			return err
-		case <-idle.C:
-			if err := e.sendKeepAlive(); err != nil {
-				return err
-			}
-		}
-	}
 }

@@ -1,10 +1,13 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -12,112 +15,217 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/internal/wakeup"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // LogsRequest selects the lines of a log.
 type LogsRequest struct {
-	Follow bool // also deliver new lines, until the context ends
-	Tail   int  // start with this many of the latest lines; 0 means all
+	Follow bool      // also deliver new lines, until the context ends or the instance is deleted
+	Tail   int       // start with this many of the latest lines of each replica; 0 means all
+	Since  time.Time // omit earlier lines
+	ByTime bool      // merge the replicas' lines by time, instead of one replica after the other
 }
 
-// Logs calls line with the output of the replicas that h selects; several says that there is more
-// than one. With Follow, the calls for different replicas may overlap.
+// logSource is the log of one slot on one node.
+type logSource struct {
+	node stmt.Key
+	slot int
+}
+
+// pastLog is what a source has stored, oldest first.
+type pastLog struct {
+	logSource
+	lines []api.LogLine
+}
+
+// Logs calls line with the output of the replicas that h selects, across releases, restarts and
+// moves; several says that there is more than one replica. The calls do not overlap.
 func (c *Client) Logs(ctx context.Context, i api.Instance, h Ref, o LogsRequest, line func(l api.LogLine, several bool) error) error {
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
-	list, err := ReachableReplicas(i, h)
-	if err != nil { // a replica that has failed permanently still has a log
-		list = slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool {
-			return r.Phase != "failed" || r.StartedAt == nil || h.Slot >= 0 && r.Slot != h.Slot
-		})
+	ask := api.LogOptions{Tail: o.Tail, Since: o.Since}
+	slots := map[int]bool{}
+	var holders []api.Replica
+	for _, r := range i.Replicas {
+		if h.Slot < 0 || r.Slot == h.Slot {
+			holders, slots[r.Slot] = append(holders, r), true
+		}
 	}
-	if len(list) == 0 {
+	// A slot beyond the instance's replicas is shown only on request.
+	left := slices.DeleteFunc(c.readLeftLogs(ctx, i, ask), func(p pastLog) bool {
+		return p.slot != h.Slot && (h.Slot >= 0 || p.slot >= i.Desired.Replicas && !slots[p.slot])
+	})
+	for _, p := range left {
+		slots[p.slot] = true
+	}
+	past, err := c.readHeldLogs(ctx, i, holders, ask, len(left) > 0)
+	if err != nil {
 		return err
 	}
-	if h.Slot >= 0 {
-		list = list[:1]
+	past = append(left, past...)
+	if _, err := ReachableReplicas(i, h); err != nil && !slices.ContainsFunc(past, func(p pastLog) bool { return len(p.lines) > 0 }) && (len(past) == 0 || !HasLog(i)) {
+		return err
 	}
-	slices.SortFunc(list, func(x, y api.Replica) int { return x.Slot - y.Slot })
-	one := func(ctx context.Context, r api.Replica) error {
-		if r.Live == "dead" {
-			return usererr.Errorf(api.ExitUnreachable, "the log is on node %s, which does not answer", c.NodeName(ctx, r.Node)).
-				Hint("start that node again; to check the instance: form status %s", i.Name)
-		}
-		node, err := c.APIOf(ctx, r.Node)
-		if err != nil {
+	emit := func(l api.LogLine) error {
+		slots[l.Slot] = true
+		return line(l, len(slots) > 1)
+	}
+	for _, l := range mergeLogs(past, o.Tail, o.ByTime) {
+		if err := emit(l); err != nil {
 			return err
 		}
-		opts := api.LogOptions{Slot: r.Slot, Follow: o.Follow, Tail: o.Tail}
-		return node.Logs(ctx, i.ID, opts, func(l api.LogLine) error { return line(l, len(list) > 1) })
 	}
-	if o.Follow {
-		g, gctx := errgroup.WithContext(ctx)
-		for _, r := range list {
-			g.Go(func() error { return one(gctx, r) })
-		}
-		return g.Wait()
+	if !o.Follow {
+		return nil
 	}
-	var errs []error
-	for _, r := range list {
-		if err := one(ctx, r); err != nil {
-			if ctx.Err() != nil {
-				return err
-			}
-			errs = append(errs, fmt.Errorf("%s/%d: %w", i.Name, r.Slot, err))
+	f := newLogFollower(c, i.ID, h.Slot, emit)
+	for _, p := range past {
+		for _, l := range p.lines {
+			f.cursor(p.logSource).advance(l)
 		}
 	}
-	if len(errs) == len(list) {
-		return errors.Join(errs...)
+	return f.run(ctx, func(api.Instance) api.LogOptions { return api.LogOptions{Since: o.Since} })
+}
+
+// maxPastLogBytes limits what one node can make the client hold in memory. It is above the size of
+// the log files of a replica.
+const maxPastLogBytes = 64 << 20
+
+// readPastLogs reads a node's answer, and counts its size in used.
+func readPastLogs(ctx context.Context, node *api.Client, key stmt.Key, id string, o api.LogOptions, used *atomic.Int64) ([]pastLog, error) {
+	logs := []pastLog{{logSource: logSource{key, o.Slot}}}
+	err := node.Logs(ctx, id, o, func(l api.LogLine) error {
+		if used.Add(int64(len(l.Text))+8) > maxPastLogBytes {
+			return errors.New("the log is too long; --tail or --since selects a part")
+		}
+		if !o.Left {
+			l.Slot = o.Slot
+		}
+		if l.Slot != logs[len(logs)-1].slot {
+			logs = append(logs, pastLog{logSource: logSource{key, l.Slot}})
+		}
+		last := &logs[len(logs)-1]
+		last.lines = append(last.lines, l)
+		return nil
+	})
+	return logs, err
+}
+
+// readHeldLogs asks the nodes that hold replicas. It fails if all of them fail, unless optional.
+func (c *Client) readHeldLogs(ctx context.Context, i api.Instance, holders []api.Replica, o api.LogOptions, optional bool) ([]pastLog, error) {
+	logs, errs := make([][]pastLog, len(holders)), make([]error, len(holders))
+	var g errgroup.Group
+	g.SetLimit(8)
+	for n, r := range holders {
+		g.Go(func() error {
+			logs[n], errs[n] = c.readHeldLog(ctx, i, r, o)
+			return ctx.Err()
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	past := slices.Concat(logs...)
+	if len(past) == 0 && !optional {
+		return nil, errors.Join(errs...)
 	}
 	for _, err := range errs {
-		progress.Warn(ctx, KindSilent, "%v", err)
+		if err != nil {
+			progress.Warn(ctx, KindSilent, "%v", err)
+		}
 	}
-	return nil
+	return past, nil
 }
 
-// FollowLog calls line with the last tail lines of a slot's log and with each new one, across
-// restarts and moves. It returns line's error, or nil when ctx ends.
-func (c *Client) FollowLog(ctx context.Context, id string, slot, tail int, line func(api.LogLine) error) error {
-	var recent []string
-	var lineErr error
-	for {
-		repeated := recent // a new stream begins with lines that were passed on already
-		err := c.streamLog(ctx, id, api.LogOptions{Slot: slot, Follow: true, Tail: tail}, func(l api.LogLine) error {
-			if at := slices.Index(repeated, l.Text); at >= 0 {
-				repeated = repeated[at+1:]
-				return nil
+func (c *Client) readHeldLog(ctx context.Context, i api.Instance, r api.Replica, o api.LogOptions) (logs []pastLog, err error) {
+	var node *api.Client
+	if r.Live == "dead" {
+		err = usererr.Errorf(api.ExitUnreachable, "the log is on node %s, which does not answer", c.NodeName(ctx, r.Node)).
+			Hint("start that node again; to check the instance: form status %s", i.Name)
+	} else if node, err = c.APIOf(ctx, r.Node); err == nil {
+		o.Slot = r.Slot
+		logs, err = readPastLogs(ctx, node, r.Node, i.ID, o, new(atomic.Int64))
+	}
+	switch {
+	case err == nil:
+		return logs, nil
+	case api.ExitCode(err) == api.ExitNotFound: // the node has no VM yet, or none any more
+		return nil, nil
+	}
+	return nil, fmt.Errorf("%s/%d: %w", i.Name, r.Slot, err)
+}
+
+// readLeftLogs asks live nodes for the logs of replicas that they ran earlier. The state does not
+// say which nodes those are, so a node that does not answer at once is skipped.
+func (c *Client) readLeftLogs(ctx context.Context, i api.Instance, o api.LogOptions) (past []pastLog) {
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		progress.Warn(ctx, KindSilent, "cannot look for earlier logs on other nodes: %v", err)
+	}
+	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Live != "alive" || !n.Supports(plan.FeatureLogTimes) })
+	o.Left = true
+	var mu sync.Mutex
+	var used atomic.Int64
+	var asking sync.WaitGroup
+	for _, n := range nodes[:min(len(nodes), maxSurveyNodes)] {
+		asking.Go(func() {
+			logs, err := c.readLeftLogsOn(ctx, n.Key, i.ID, o, &used)
+			if err != nil && ctx.Err() == nil && api.ExitCode(err) != api.ExitNotFound {
+				progress.Note(ctx, KindSilent, "node %s may have earlier lines: %v", c.NodeName(ctx, n.Key), err)
 			}
-			recent = append(recent, l.Text)
-			repeated, recent = nil, recent[max(0, len(recent)-max(tail, 0)):]
-			lineErr = line(l)
-			return lineErr
+			mu.Lock()
+			defer mu.Unlock()
+			past = append(past, slices.DeleteFunc(logs, func(p pastLog) bool { return len(p.lines) == 0 })...)
 		})
-		if lineErr != nil {
-			return lineErr
-		}
-		c.cfg.Logger.Debug("log stream ended", "instance", id, "slot", slot, "err", err) // normal at each restart
-		if !wakeup.Sleep(ctx, time.Second) {
-			return nil
-		}
 	}
+	asking.Wait()
+	return past
 }
 
-// streamLog waits until the slot has a VM, and reads its log.
-func (c *Client) streamLog(ctx context.Context, id string, o api.LogOptions, line func(api.LogLine) error) error {
-	var running []api.Replica
-	_, err := c.Wait(ctx, id, func(_ *Waiting, i api.Instance) (bool, error) {
-		var none error
-		running, none = ReachableReplicas(i, Ref{Slot: o.Slot})
-		return none == nil, nil
+func (c *Client) readLeftLogsOn(ctx context.Context, key stmt.Key, id string, o api.LogOptions, used *atomic.Int64) ([]pastLog, error) {
+	brief, cancel := context.WithTimeout(ctx, BriefSurveyTimeout)
+	defer cancel()
+	node, err := c.APIWith(brief, key, plan.FeatureLogTimes)
+	if err != nil {
+		return nil, errors.New("it does not answer")
+	}
+	ctx, cancel = context.WithTimeout(ctx, SurveyTimeout)
+	defer cancel()
+	return readPastLogs(ctx, node, key, id, o, used)
+}
+
+// mergeLogs orders the lines of each slot by time, and keeps the last tail of them. The lines of one
+// source keep their order.
+func mergeLogs(past []pastLog, tail int, byTime bool) []api.LogLine {
+	type entry struct {
+		*api.LogLine
+		at time.Time
+	}
+	var entries []entry
+	for _, p := range past {
+		var at time.Time
+		for n := range p.lines {
+			if p.lines[n].Time.After(at) {
+				at = p.lines[n].Time
+			}
+			entries = append(entries, entry{&p.lines[n], at})
+		}
+	}
+	slices.SortStableFunc(entries, func(a, b entry) int {
+		if byTime {
+			return a.at.Compare(b.at)
+		}
+		return cmp.Or(cmp.Compare(a.Slot, b.Slot), a.at.Compare(b.at))
 	})
-	if err != nil {
-		return err
+	var lines []api.LogLine
+	count := map[int]int{}
+	for _, e := range slices.Backward(entries) {
+		if count[e.Slot]++; tail == 0 || count[e.Slot] <= tail {
+			lines = append(lines, *e.LogLine)
+		}
 	}
-	node, err := c.APIOf(ctx, running[0].Node)
-	if err != nil {
-		return err
-	}
-	return node.Logs(ctx, id, o, line)
+	slices.Reverse(lines)
+	return lines
 }

@@ -128,7 +128,7 @@ func (d *Plan) describeFailure(ctx context.Context, i api.Instance, reason strin
 	defer cancel()
 	node, err := d.client.APIOf(ctx, i.Replicas[at].Node)
 	if err == nil {
-		err = node.Logs(ctx, i.ID, api.LogOptions{Slot: i.Replicas[at].Slot, Tail: failureLines}, func(l api.LogLine) error {
+		err = node.Logs(ctx, i.ID, api.LogOptions{Slot: i.Replicas[at].Slot, Tail: failureLines, Pack: i.Pack}, func(l api.LogLine) error {
 			e.Text += "\n  | " + l.Text
 			return nil
 		})

@@ -11,13 +11,14 @@ const (
 	FeatureDisks        = "disks"       // it lists its disks, and sets replaced ones aside
 	FeatureCheckpoints  = "checkpoints" // also backups, and the volumes of deleted instances
 	FeatureHistory      = "history"
+	FeatureLogTimes     = "log-times"     // its logs have times, and outlive releases
 	FeatureStatusEvents = "status-events" // GET /v1/events/status
 	FeatureCodes        = "codes"
 	FeatureRestores     = "restores" // it carries out the restores in a spec
 )
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
-const OwnFeatures = unlistedFeatures + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores
+const OwnFeatures = unlistedFeatures + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.

@@ -1,0 +1,60 @@
+package main
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/internal/testwait"
+)
+
+// Each fake VM prints one line.
+func TestLogsGoOnAcrossReleasesAndMoves(t *testing.T) {
+	r := newDataRig(t)
+	all := verbs.Ref{Slot: -1}
+	ship := func(version string) {
+		pack := r.packWith("", version)
+		shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: pack, Name: "site", Settings: verbs.Settings{Replicas: 1}})
+		r.must(err)
+		r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: pack.String()}))
+	}
+	read := func(o verbs.LogsRequest) (lines []api.LogLine) {
+		r.must(r.c.Logs(r.ctx, r.instance("site"), all, o, func(l api.LogLine, _ bool) error { lines = append(lines, l); return nil }))
+		return lines
+	}
+	ship("1")
+	ctx, cancel := context.WithCancel(r.ctx)
+	defer cancel()
+	site, followed, ended := r.instance("site"), make(chan api.LogLine, 100), make(chan error, 1)
+	go func() {
+		defer close(followed)
+		ended <- r.c.Logs(ctx, site, all, verbs.LogsRequest{Follow: true}, func(l api.LogLine, _ bool) error { followed <- l; return nil })
+	}()
+	want := []api.LogLine{<-followed}
+	ship("2")
+	want = append(want, <-followed)
+	first := r.instance("site").Replicas[0].Node
+	r.must(r.procOf(first).local.Drain(r.ctx, true))
+	testwait.Until(t, 5*time.Minute, "the replica has moved", func() bool {
+		replicas := r.instance("site").Replicas
+		return len(replicas) == 1 && replicas[0].Node != first && replicas[0].Ready
+	})
+	want = append(want, <-followed)
+	if !want[0].Time.Before(want[1].Time) || !want[1].Time.Before(want[2].Time) {
+		t.Fatalf("followed %v", want)
+	}
+	testwait.Until(t, time.Minute, "the log has the lines of both nodes", func() bool { return slices.Equal(read(verbs.LogsRequest{}), want) })
+	for _, o := range []verbs.LogsRequest{{Tail: 2}, {Since: want[1].Time}} {
+		if got := read(o); !slices.Equal(got, want[1:]) {
+			t.Errorf("%+v: %v, want %v", o, got, want[1:])
+		}
+	}
+	r.remove("site")
+	if l, more := <-followed; more || ctx.Err() != nil {
+		t.Errorf("after the deletion: %v, %v", l, ctx.Err())
+	}
+	r.must(<-ended)
+}
