@@ -47,6 +47,7 @@ rsync|rsync|copies over form proxy
 curl|curl|tests the ingress with an independent client
 chromium|chromium|renders the pages of simulated runs
 prometheus|promtool|checks the example alerts
+docker-registry|docker-registry|tests pulls against a real registry
 "
 fi
 if [ "${1:-}" = test ] || [ "${1:-}" = images ]; then
@@ -138,12 +139,16 @@ if ! apt install -y --no-install-recommends "${missing[@]}"; then
 	tail -n 20 "$log" >&2
 	die "apt-get could not install ${missing[*]}" "the whole log is $log" "on Ubuntu these are in the universe component"
 fi
-# The tests need only promtool. The server in the same package would listen on port 9090.
-case " ${missing[*]} " in
-*" prometheus "*)
-	if [ -d /run/systemd/system ]; then
-		"${as_root[@]}" systemctl disable --now prometheus >>"$log" 2>&1 || say "setup: the Prometheus server is running; stop it with: systemctl disable --now prometheus"
-	fi
-	;;
-esac
+# The tests need only the programs of these packages. Their servers would listen on ports 9090 and 5000.
+for server in prometheus docker-registry; do
+	case " ${missing[*]} " in
+	*" $server "*)
+		if [ -d /run/systemd/system ]; then
+			"${as_root[@]}" systemctl disable --now "$server" >>"$log" 2>&1 || say "setup: the server $server is running; stop it with: systemctl disable --now $server"
+		elif [ -x "/etc/init.d/$server" ]; then
+			"${as_root[@]}" sh -c 'update-rc.d "$0" disable && "/etc/init.d/$0" stop' "$server" >>"$log" 2>&1 || say "setup: the server $server may be running; stop it with: service $server stop"
+		fi
+		;;
+	esac
+done
 say "setup: done in $(since "$start") s"

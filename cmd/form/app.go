@@ -184,7 +184,7 @@ func (a *app) connect(ctx context.Context) (*client.Client, error) {
 	c, err := client.Dial(ctx, client.Config{
 		Route: route, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(),
 		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(),
-		CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Publishers: k.BasePublishers,
+		CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
 	})
 	if err == nil {
 		a.client, a.nodeNames = c, func(k stmt.Key) string { return c.NodeName(ctx, k) }

@@ -55,7 +55,7 @@ func (a *app) completeRequest(r packer.Request, source string) (packer.Request, 
 func (a *app) packer(s *store.Store, trust ...string) *packer.Packer {
 	return &packer.Packer{
 		Store: s, CacheDir: a.kitDir().Cache, Key: a.openKey, Swarm: baseSource{a, s, trust},
-		Mirrors: a.getenv(packer.MirrorsVariable), Logger: a.logger(),
+		Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Logger: a.logger(),
 	}
 }
 

@@ -17,14 +17,16 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// The cache contains no file content, only small files that are named after their keys:
+// The files of the cache are named after their keys:
 //
 //	name ARCH REFERENCE   a record of the image that a tag or a digest resolved to
 //	stack DIFFID...       a record of an image's converted layers
 //	layer HASH            a record of the layer that a diff was converted to
 //	listing DIFFID        the entries of a source layer, from which diffs are computed
+//	blob DIGEST           a layer as it was downloaded by a pull that then failed
 //
-// Each file starts with the SHA-256 of the rest. The rest is gob, as file names need not be UTF-8.
+// Except for blobs, each file starts with the SHA-256 of the rest. The rest is gob, as file names
+// need not be UTF-8.
 
 // cacheVersion must change whenever a layer would be converted differently.
 const cacheVersion = 3
@@ -32,7 +34,7 @@ const cacheVersion = 3
 // abandonedAfter is the age at which a temporary file must be from a killed process.
 const abandonedAfter = time.Hour
 
-var cacheFile = regexp.MustCompile(`^(name|stack|layer|listing)-[0-9a-f]{64}$`)
+var cacheFile = regexp.MustCompile(`^(name|stack|layer|listing|blob)-[0-9a-f]{64}$`)
 var tempFile = regexp.MustCompile(`^\.(import|[a-z]+-[0-9a-f]{64})-[0-9]+$`)
 
 // cacheRecord is valid as long as the store has all its layers.
@@ -91,8 +93,9 @@ func (im *Importer) hasLayers(layers []store.Entry) bool {
 	return true
 }
 
-// Prune removes the cache files for layers that the store no longer has, and returns their size in
-// bytes. Call it after the store's garbage collection. It is safe during an import.
+// Prune removes the cache files for layers that the store no longer has and those of failed pulls, and
+// returns their size in bytes. Call it after the store's garbage collection. It is safe during
+// an import.
 func (im *Importer) Prune() (freed int64, err error) {
 	needed := map[string]bool{}
 	records, err := im.removeCacheFiles(func(path string, info fs.FileInfo) bool {
@@ -100,7 +103,7 @@ func (im *Importer) Prune() (freed int64, err error) {
 			return isAbandoned(path, info)
 		}
 		var r cacheRecord
-		if !decodeCacheFile(path, &r) || !im.hasLayers(r.Layers) {
+		if isKeptLayer(info) || !decodeCacheFile(path, &r) || !im.hasLayers(r.Layers) {
 			return true
 		}
 		for _, diffID := range r.Sources {
@@ -118,7 +121,8 @@ func (im *Importer) Prune() (freed int64, err error) {
 }
 
 func isAbandoned(_ string, info fs.FileInfo) bool {
-	return tempFile.MatchString(info.Name()) && time.Since(info.ModTime()) > abandonedAfter
+	age := time.Since(info.ModTime())
+	return tempFile.MatchString(info.Name()) && age > abandonedAfter || isKeptLayer(info) && age > keptFor
 }
 
 func (im *Importer) removeCacheFiles(unwanted func(path string, info fs.FileInfo) bool) (freed int64, err error) {

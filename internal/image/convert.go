@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
 	"github.com/formthefog/formation/store"
 )
 
@@ -19,8 +21,9 @@ const parallelDownloads = 3
 
 // sourceLayer is an unconverted layer in a registry or a file.
 type sourceLayer struct {
-	diffID string // the claimed digest of the uncompressed layer
-	size   int64  // as stored
+	diffID string        // the claimed digest of the uncompressed layer
+	size   int64         // as stored
+	blob   v1.Descriptor // zero in a file of docker save
 	open   func(context.Context) (io.ReadCloser, error)
 }
 
@@ -191,6 +194,9 @@ func (c *conversion) applyInput(ctx context.Context, t *tree, in *layerInput) er
 }
 
 func (c *conversion) convertDiff(ctx context.Context, source string, d diff, b *budget) (err error) {
+	if n := len(d.devices); n > 0 {
+		c.notify("device files outside /dev are left out (%d, the first is %.200q); a program that needs one must create it with mknod", n, "/"+d.devices[0])
+	}
 	if d.hidesAll {
 		c.dropOutputs()
 	}
@@ -252,21 +258,30 @@ func pushLayer(stack []store.Entry, top store.Entry) []store.Entry {
 	return append([]store.Entry{top}, slices.DeleteFunc(slices.Clone(stack), top.SameFiles)...)
 }
 
-// storeLayer copies a converted layer to a named file, and hands that file to the store.
-func (im *Importer) storeLayer(ctx context.Context, image *spool, files store.Digest) (e store.Entry, err error) {
-	if _, err := image.Seek(0, io.SeekStart); err != nil {
-		return e, err
+// moveToFile moves the content of a spool to a named temporary file.
+func (im *Importer) moveToFile(s *spool) (path string, err error) {
+	if _, err := s.Seek(0, io.SeekStart); err != nil {
+		return "", err
 	}
 	f, err := im.createTemp()
 	if err != nil {
+		return "", err
+	}
+	_, err = io.Copy(f, s.File)
+	if err = errors.Join(err, f.Close(), s.Truncate(0)); err != nil {
+		return "", errors.Join(err, os.Remove(f.Name()))
+	}
+	return f.Name(), nil
+}
+
+// storeLayer hands a converted layer to the store.
+func (im *Importer) storeLayer(ctx context.Context, image *spool, files store.Digest) (e store.Entry, err error) {
+	path, err := im.moveToFile(image)
+	if err != nil {
 		return e, err
 	}
-	_, err = io.Copy(f, image.File)
-	if err = errors.Join(err, f.Close(), image.Truncate(0)); err == nil {
-		e, err = im.Store.AddImage(ctx, f.Name(), "layer", "squashfs")
-	}
-	if err != nil {
-		return e, errors.Join(err, ignoreMissing(os.Remove(f.Name())))
+	if e, err = im.Store.AddImage(ctx, path, "layer", "squashfs"); err != nil {
+		return e, errors.Join(err, ignoreMissing(os.Remove(path)))
 	}
 	e.Files = files
 	return e, nil

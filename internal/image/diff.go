@@ -28,6 +28,8 @@ type diff struct {
 	entries []entry
 	// hidesAll means an opaque root. Overlayfs ignores that mark, so lower layers must be left out.
 	hidesAll bool
+	// devices are left out, because a build without root could not unpack them.
+	devices []string
 }
 
 // takeDiff returns the changes since its last call.
@@ -53,6 +55,11 @@ func (d *diff) addFolder(folder *node, dir string, since int, covered bool, file
 	slices.Sort(names)
 	for _, base := range slices.Compact(names) {
 		n, name := folder.children[base], path.Join(dir, base)
+		if n != nil && (n.Type == tar.TypeChar || n.Type == tar.TypeBlock) {
+			if d.devices, n = append(d.devices, name), nil; covered || !folder.removed[base] {
+				continue
+			}
+		}
 		if n == nil {
 			d.entries = append(d.entries, entry{Name: name, Type: tar.TypeChar, Time: fixedTime})
 			continue

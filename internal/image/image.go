@@ -1,7 +1,8 @@
 // Package image turns container images into layers of the store.
 //
-// Every byte is checked against its digest, and nothing enters the store or the cache before the
-// whole image is converted. No entry of an image becomes a local file: content passes through
+// Every byte is checked against its digest, and nothing enters the store before the whole image is
+// converted. A login travels unencrypted only to loopback and to hosts that the user has listed.
+// No entry of an image becomes a local file: content passes through
 // unnamed temporary files. Several processes may share a cache.
 //
 // Not guaranteed: that an image comes from its claimed author; signatures are not checked.
@@ -67,6 +68,12 @@ type Importer struct {
 	Arch     string // as GOARCH
 	// Mirrors maps a registry to its mirror. A key is "docker.io", another host, or "*" for all.
 	Mirrors map[string]string
+	// Insecure names the hosts that need no TLS and no trusted certificate, in addition to those in
+	// the settings of Docker and Podman. Loopback needs no TLS either.
+	Insecure HostList
+	// Notify, if not nil, receives sentences for the user: why an import waits, and what it leaves
+	// out. Calls may overlap.
+	Notify func(text string)
 	// Progress, if not nil, receives the bytes read so far. Calls for one image never overlap.
 	Progress func(name string, done, total int64)
 
@@ -74,6 +81,12 @@ type Importer struct {
 }
 
 func (im *Importer) arch() string { return cmp.Or(im.Arch, runtime.GOARCH) }
+
+func (im *Importer) notify(format string, args ...any) {
+	if im.Notify != nil {
+		im.Notify(fmt.Sprintf(format, args...))
+	}
+}
 
 func invalidf(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", ErrInvalid, fmt.Errorf(format, args...))

@@ -114,7 +114,6 @@ func parseHeader(h *tar.Header) (e entry, keep bool, err error) {
 		if isOverlayWhiteout(h) || isKernelPath(name) {
 			return e, false, nil
 		}
-		return e, false, invalidf("%.200q is a device outside /dev; remove it in the step that makes it", name)
 	case tar.TypeFifo:
 	default:
 		return e, false, invalidf("%.200q has the unknown type %q", name, h.Typeflag)

@@ -2,7 +2,9 @@ package image
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"net"
 	"sync/atomic"
 	"time"
 )
@@ -24,10 +26,11 @@ const (
 	stallTimeout = 30 * time.Second
 )
 
-// limits lets tests reach the limits with small images.
+// limits lets tests reach the limits with small images, and stand in for any host.
 type limits struct {
 	bytes, entries int64
-	stall          time.Duration
+	stall, delay   time.Duration
+	dial           func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // quota counts usage against one limit. It is safe for concurrent use.

@@ -14,6 +14,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
 var (
@@ -22,13 +24,26 @@ var (
 )
 
 // Load imports a file that docker save wrote, or an OCI layout as a folder or a file. The
-// image's name is its saved tag, or "image", with the digest of its configuration.
+// image's name is its saved tag, or "image", with the digest of its configuration. PATH:TAG chooses
+// one of several images.
 func (im *Importer) Load(ctx context.Context, path string) (*Image, error) {
-	img, err := im.loadPath(ctx, path)
+	file, tag := SplitTag(path)
+	img, err := im.loadPath(ctx, file, tag)
 	return img, wrapWithName(ctx, path, err)
 }
 
-func (im *Importer) loadPath(ctx context.Context, path string) (*Image, error) {
+// SplitTag splits PATH:TAG at the last colon that follows an existing path. The tag may be a whole
+// name such as acme/web:1. If arg itself exists, or no such path does, the tag is "".
+func SplitTag(arg string) (path, tag string) {
+	for end := len(arg); end > 0; end = strings.LastIndexByte(arg[:end], ':') {
+		if _, err := os.Stat(arg[:end]); err == nil {
+			return arg[:end], strings.TrimPrefix(arg[end:], ":")
+		}
+	}
+	return arg, ""
+}
+
+func (im *Importer) loadPath(ctx context.Context, path, tag string) (*Image, error) {
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w: %w", ErrNotFound, fs.ErrNotExist)
@@ -47,18 +62,22 @@ func (im *Importer) loadPath(ctx context.Context, path string) (*Image, error) {
 			return nil, err
 		}
 		defer root.Close()
-		return im.loadArchive(ctx, openFolder(root))
+		return im.loadArchive(ctx, openFolder(root), tag)
 	}
 	if info.Mode().IsRegular() {
-		if img, err := im.loadTar(ctx, f, info.Size()); !errors.Is(err, errNotTar) {
+		if img, err := im.loadTar(ctx, f, info.Size(), tag); !errors.Is(err, errNotTar) {
 			return img, err
 		}
 	}
-	return im.Read(ctx, f) // compressed, or a pipe
+	return im.readStream(ctx, f, tag) // compressed, or a pipe
 }
 
 // Read is like Load for a stream. If ctx ends first, one read of r may still be pending.
 func (im *Importer) Read(ctx context.Context, r io.Reader) (*Image, error) {
+	return im.readStream(ctx, r, "")
+}
+
+func (im *Importer) readStream(ctx context.Context, r io.Reader, tag string) (*Image, error) {
 	file, err := im.newSpool() // the manifest usually comes last
 	if err != nil {
 		return nil, err
@@ -76,7 +95,7 @@ func (im *Importer) Read(ctx context.Context, r io.Reader) (*Image, error) {
 	if err != nil {
 		return nil, wrapReadError("the file", err)
 	}
-	return im.loadTar(ctx, file, file.size)
+	return im.loadTar(ctx, file, file.size, tag)
 }
 
 // copyTar decompresses a stream, and stops early if it is not a tar file.
@@ -100,22 +119,22 @@ func copyTar(w io.Writer, r io.Reader, b *budget) error {
 	return err
 }
 
-func (im *Importer) loadTar(ctx context.Context, file io.ReaderAt, size int64) (*Image, error) {
+func (im *Importer) loadTar(ctx context.Context, file io.ReaderAt, size int64, tag string) (*Image, error) {
 	a, err := openTar(ctx, io.NewSectionReader(file, 0, size), im.limits.newBudget())
 	if err != nil {
 		return nil, err
 	}
-	return im.loadArchive(ctx, a)
+	return im.loadArchive(ctx, a, tag)
 }
 
 // loadArchive prefers Docker's manifest.json, which has the tags. Newer files also have an
 // index.json, which may lead to further platforms.
-func (im *Importer) loadArchive(ctx context.Context, a archive) (*Image, error) {
-	img, err := im.loadDockerSave(ctx, a)
+func (im *Importer) loadArchive(ctx context.Context, a archive, tag string) (*Image, error) {
+	img, err := im.loadDockerSave(ctx, a, tag)
 	if !errors.Is(err, ErrNotFound) && !errors.Is(err, errPlatform) {
 		return img, err
 	}
-	img, layoutErr := im.loadLayout(ctx, a)
+	img, layoutErr := im.loadLayout(ctx, a, tag)
 	switch {
 	case layoutErr == nil:
 		return img, nil
@@ -127,28 +146,32 @@ func (im *Importer) loadArchive(ctx context.Context, a archive) (*Image, error) 
 	return nil, layoutErr
 }
 
-func (im *Importer) loadDockerSave(ctx context.Context, a archive) (*Image, error) {
+func (im *Importer) loadDockerSave(ctx context.Context, a archive, wanted string) (*Image, error) {
 	data, err := a.readFile("manifest.json")
 	if err != nil {
 		return nil, err
 	}
-	var saved []struct {
+	type savedImage struct {
 		Config           string
 		RepoTags, Layers []string
 	}
+	var saved []savedImage
 	if err := json.Unmarshal(data, &saved); err != nil {
 		return nil, wrapReadError("its manifest.json", err)
 	}
 	if len(saved) == 0 {
 		return nil, invalidf("its manifest.json lists no image")
 	}
-	var tags []string
+	saved, tags, err := chooseTagged(saved, wanted, func(s savedImage) []string { return s.RepoTags })
+	if err != nil {
+		return nil, err
+	}
 	configs := map[string]bool{}
 	for _, s := range saved {
-		tags, configs[s.Config] = append(tags, s.RepoTags...), true
+		configs[s.Config] = true
 	}
 	if len(configs) > 1 {
-		return nil, refuseSeveral(len(configs), tags)
+		return nil, &ChoiceError{images: len(configs), Tags: tags}
 	}
 	src, err := describeSaved(a, saved[0].Config, saved[0].Layers)
 	if err != nil {
@@ -187,7 +210,7 @@ func describeSaved(a archive, config string, layers []string) (src sourceImage, 
 	return src, nil
 }
 
-func (im *Importer) loadLayout(ctx context.Context, a archive) (*Image, error) {
+func (im *Importer) loadLayout(ctx context.Context, a archive, wanted string) (*Image, error) {
 	data, err := a.readFile("index.json")
 	if err != nil {
 		return nil, err
@@ -196,33 +219,37 @@ func (im *Importer) loadLayout(ctx context.Context, a archive) (*Image, error) {
 	if err := json.Unmarshal(data, &index); err != nil {
 		return nil, wrapReadError("its index.json", err)
 	}
-	var tags []string
+	listed := len(index.Manifests)
+	chosen, tags, err := chooseTagged(slices.DeleteFunc(index.Manifests, isAttestation), wanted, func(d v1.Descriptor) []string {
+		return []string{cmp.Or(d.Annotations["io.containerd.image.name"], d.Annotations["org.opencontainers.image.ref.name"])}
+	})
+	if err != nil {
+		return nil, err
+	}
 	digests, platforms := map[string]bool{}, map[string]bool{}
-	for _, d := range slices.DeleteFunc(index.Manifests, isAttestation) {
+	for _, d := range chosen {
 		digests[d.Digest.Hex] = true
 		if d.Platform != nil {
 			platforms[d.Platform.String()] = true
 		}
-		if tag := cmp.Or(d.Annotations["io.containerd.image.name"], d.Annotations["org.opencontainers.image.ref.name"]); tag != "" {
-			tags = append(tags, tag)
-		}
 	}
 	if len(digests) > max(1, len(platforms)) {
-		return nil, refuseSeveral(len(digests), tags)
+		return nil, &ChoiceError{images: len(digests), Tags: tags}
+	}
+	if len(chosen) > 0 && len(chosen) < listed {
+		if data, err = json.Marshal(v1.IndexManifest{Manifests: chosen}); err != nil {
+			return nil, err
+		}
 	}
 	src, err := im.resolveManifest(ctx, a, data)
 	if err != nil {
 		return nil, err
 	}
 	tag := cmp.Or(tags...)
-	if tag != "" && !strings.ContainsAny(tag, ":/") { // a bare tag, such as "latest"
+	if tag != "" && isBareTag(tag) {
 		tag = "image:" + tag
 	}
 	return im.importSaved(ctx, tag, src)
-}
-
-func refuseSeveral(n int, tags []string) error {
-	return invalidf("it contains %d images (%.300q); save only one of them", n, cmp.Or(strings.Join(tags, ", "), "untagged"))
 }
 
 func (im *Importer) importSaved(ctx context.Context, tag string, src sourceImage) (*Image, error) {

@@ -142,3 +142,28 @@ func TestCancellationEndsASilentStream(t *testing.T) {
 	_, err := im.Read(ctx, r)
 	expectRefusal(t, im, err, context.Canceled, "")
 }
+
+func TestTagChoosesOneOfSeveralImages(t *testing.T) {
+	var l layout
+	var index v1.IndexManifest
+	var saved []map[string]any
+	for _, tag := range []string{"one", "two"} {
+		layer := makeTar(file("tag", tag))
+		m := v1.Manifest{SchemaVersion: 2, Layers: []v1.Descriptor{l.addBlob(types.OCILayer, string(layer))}, Config: l.addBlob(types.OCIConfigJSON, listSaved(layer)[0].Content)}
+		d := l.addBlob(types.OCIManifestSchema1, toJSON(m))
+		d.Annotations = map[string]string{"org.opencontainers.image.ref.name": tag}
+		index.Manifests = append(index.Manifests, d)
+		saved = append(saved, map[string]any{"Config": "blobs/sha256/" + m.Config.Digest.Hex, "RepoTags": []string{"web:" + tag}, "Layers": []string{"blobs/sha256/" + m.Layers[0].Digest.Hex}})
+	}
+	dir := writeFolder(t, append(l.files, file("index.json", toJSON(index))))
+	tarFile := writeFile(t, filepath.Join(t.TempDir(), "a:b.tgz"), string(gzipBytes(makeTar(append(l.files, file("manifest.json", toJSON(saved)))...))), 0o644)
+	for arg, refusal := range map[string]string{dir: `2 images ("one, two")`, dir + ":wo": `only "one, two"`, tarFile + ":other:two": `only "web:one, web:two"`} {
+		im := newImporter(t)
+		_, err := im.Load(t.Context(), arg)
+		expectRefusal(t, im, err, ErrInvalid, refusal)
+	}
+	for arg, want := range map[string]string{dir + ":one": "one", dir + ":two": "two", tarFile + ":two": "two", tarFile + ":docker.io/library/web:one": "one"} {
+		im := newImporter(t)
+		expectTop(t, im, must(im.Load(t.Context(), arg)), "tag="+want)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/docker/cli/cli/config/configfile"
@@ -16,42 +17,45 @@ import (
 	"github.com/formthefog/formation/internal/textfile"
 )
 
+// pathBelow returns a path in the folder that a variable names, or "" if the variable is not set.
+func pathBelow(variable, file string) string {
+	if dir := os.Getenv(variable); dir != "" {
+		return filepath.Join(dir, file)
+	}
+	return ""
+}
+
+func dockerFolder() string { return cmp.Or(os.Getenv("DOCKER_CONFIG"), pathBelow("HOME", ".docker")) }
+
 // listLoginFiles returns the files of docker login and podman login. authn.DefaultKeychain reads
 // only the first that exists, and so misses Podman's logins if Docker is installed too.
 func listLoginFiles() []string {
-	below := func(variable, file string) string {
-		if dir := os.Getenv(variable); dir != "" {
-			return filepath.Join(dir, file)
-		}
-		return ""
-	}
 	return []string{
 		os.Getenv("REGISTRY_AUTH_FILE"),
-		cmp.Or(below("DOCKER_CONFIG", "config.json"), below("HOME", ".docker/config.json")),
-		cmp.Or(below("XDG_RUNTIME_DIR", "containers/auth.json"), fmt.Sprintf("/run/containers/%d/auth.json", os.Getuid())),
-		cmp.Or(below("XDG_CONFIG_HOME", "containers/auth.json"), below("HOME", ".config/containers/auth.json")),
+		cmp.Or(pathBelow("DOCKER_CONFIG", "config.json"), pathBelow("HOME", ".docker/config.json")),
+		cmp.Or(pathBelow("XDG_RUNTIME_DIR", "containers/auth.json"), fmt.Sprintf("/run/containers/%d/auth.json", os.Getuid())),
+		cmp.Or(pathBelow("XDG_CONFIG_HOME", "containers/auth.json"), pathBelow("HOME", ".config/containers/auth.json")),
 	}
 }
 
-type login struct {
-	auth authn.Authenticator
+type logins struct {
+	saved []authn.AuthConfig // in the order of listLoginFiles, without repetitions
 	// problem is why a login could not be read. Public images need none, so it is only
 	// reported when the registry refuses access.
 	problem error
 }
 
-// findLogin stops waiting for a credential helper when ctx ends.
-func findLogin(ctx context.Context, repo name.Repository) (login, error) {
-	found := make(chan login, 1)
+// findLogins stops waiting for a credential helper when ctx ends.
+func findLogins(ctx context.Context, repo name.Repository) (logins, error) {
+	found := make(chan logins, 1)
 	go func() {
-		l := login{auth: authn.Anonymous}
+		var l logins
 		for _, file := range listLoginFiles() {
 			auth, err := readLogin(file, repo)
 			if err != nil {
 				l.problem = cmp.Or(l.problem, fmt.Errorf("the logins in %s cannot be read: %w", file, err))
-			} else if auth != (authn.AuthConfig{}) {
-				l = login{auth: authn.FromConfig(auth)}
-				break
+			} else if auth != (authn.AuthConfig{}) && !slices.Contains(l.saved, auth) {
+				l.saved = append(l.saved, auth)
 			}
 		}
 		found <- l
@@ -60,7 +64,7 @@ func findLogin(ctx context.Context, repo name.Repository) (login, error) {
 	case l := <-found:
 		return l, nil
 	case <-ctx.Done():
-		return login{}, ctx.Err()
+		return logins{}, ctx.Err()
 	}
 }
 

@@ -139,7 +139,7 @@ func describeImage(ctx context.Context, src blobSource, m manifest) (img sourceI
 		if kind := string(d.MediaType); kind != "" && !strings.Contains(kind, ".tar") || strings.HasSuffix(kind, "+encrypted") {
 			return img, invalidf("it has a layer of type %.100q, which is not a readable file system", kind)
 		}
-		img.layers = append(img.layers, sourceLayer{size: d.Size, open: func(ctx context.Context) (io.ReadCloser, error) {
+		img.layers = append(img.layers, sourceLayer{size: d.Size, blob: d, open: func(ctx context.Context) (io.ReadCloser, error) {
 			return openVerified(ctx, src.openBlob, d)
 		}})
 	}
@@ -212,6 +212,14 @@ func openVerified(ctx context.Context, open opener, d v1.Descriptor) (io.ReadClo
 		return nil, err
 	}
 	return &verifyingReader{ReadCloser: r, want: d, sum: sum}, nil
+}
+
+func verifyContent(ctx context.Context, r io.Reader, d v1.Descriptor) error {
+	verified, err := openVerified(ctx, func(context.Context, v1.Hash) (io.ReadCloser, error) { return io.NopCloser(contextReader{ctx, r}), nil }, d)
+	if err == nil {
+		_, err = io.Copy(io.Discard, verified)
+	}
+	return err
 }
 
 // verifyingReader reports the end of a blob only if its size and digest are right.

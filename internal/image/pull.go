@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -36,25 +37,31 @@ func (im *Importer) pullImage(ctx context.Context, label string, ref name.Refere
 	if err != nil {
 		return nil, err
 	}
-	defer reg.close()
-	top, err := reg.fetchManifest(ctx, ref.Identifier())
+	defer reg.transport.close()
+	var r cacheRecord
+	var top []byte
+	var known bool
+	lookUp := func(digest string) bool {
+		r, known = im.loadRecord(im.nameKey(ref.Context().Digest(digest)))
+		return known
+	}
+	err = reg.logIn(ctx, func() (err error) {
+		if !pinned {
+			if digest, err := reg.resolveTag(ctx, ref.Identifier()); err != nil || lookUp(digest) {
+				return err
+			}
+		}
+		top, err = reg.fetchManifest(ctx, ref.Identifier())
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
-	digest := digestOf(top)
-	digestKey := im.nameKey(ref.Context().Digest(digest))
-	r, ok := im.loadRecord(digestKey)
-	if !ok {
-		src, err := im.resolveManifest(ctx, reg, top)
-		if err != nil {
+	if !known && !lookUp(digestOf(top)) {
+		if r, err = im.downloadImage(ctx, label, reg, top); err != nil {
 			return nil, err
 		}
-		img, err := im.importImage(ctx, label, src)
-		if err != nil {
-			return nil, err
-		}
-		r = cacheRecord{Layers: img.Layers, Digest: digest, Config: src.config}
-		if err := im.writeCache(digestKey, r); err != nil {
+		if err := im.writeCache(im.nameKey(ref.Context().Digest(r.Digest)), r); err != nil {
 			return nil, err
 		}
 	}
@@ -62,6 +69,19 @@ func (im *Importer) pullImage(ctx context.Context, label string, ref name.Refere
 		return nil, err
 	}
 	return r.makeImage(ref)
+}
+
+func (im *Importer) downloadImage(ctx context.Context, label string, reg *registry, top []byte) (cacheRecord, error) {
+	src, err := im.resolveManifest(ctx, reg, top)
+	if err != nil {
+		return cacheRecord{}, err
+	}
+	kept := im.keepLayers(src.layers)
+	img, err := im.importImage(ctx, label, src)
+	if err := errors.Join(err, kept.finish(err)); err != nil {
+		return cacheRecord{}, err
+	}
+	return cacheRecord{Layers: img.Layers, Digest: digestOf(top), Config: src.config}, nil
 }
 
 func (im *Importer) nameKey(ref name.Reference) string { return "name " + im.arch() + " " + ref.Name() }
@@ -88,21 +108,17 @@ func normalizeHost(host string) string {
 
 // chooseRepository returns the mirror's repository if there is a mirror, or else repo. A mirror is
 // HOST[:PORT][/PREFIX], with http:// before it if it has no TLS.
-func (im *Importer) chooseRepository(repo name.Repository) (name.Repository, error) {
+func (im *Importer) chooseRepository(repo name.Repository) (_ name.Repository, plain bool, _ error) {
 	host := repo.RegistryStr()
 	mirror := cmp.Or(im.Mirrors[normalizeHost(host)], im.Mirrors[host], im.Mirrors["*"])
 	if mirror == "" {
-		return repo, nil
+		return repo, false, nil
 	}
-	options := []name.Option{name.StrictValidation}
 	address, plain := strings.CutPrefix(strings.TrimPrefix(mirror, "https://"), "http://")
-	if plain {
-		options = append(options, name.Insecure)
-	}
 	address, prefix, _ := strings.Cut(address, "/")
-	reg, err := name.NewRegistry(address, options...)
+	reg, err := name.NewRegistry(address, name.StrictValidation)
 	if err != nil {
-		return repo, fmt.Errorf("the mirror of %s is not an address such as mirror.example.org:5000", normalizeHost(host))
+		return repo, false, fmt.Errorf("the mirror of %s is not an address such as mirror.example.org:5000", normalizeHost(host))
 	}
-	return reg.Repo(prefix, repo.RepositoryStr()), nil
+	return reg.Repo(prefix, repo.RepositoryStr()), plain, nil
 }

@@ -3,7 +3,6 @@ package image
 import (
 	"bytes"
 	"context"
-	"encoding/base64"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -80,15 +79,14 @@ func TestLogins(t *testing.T) {
 	reg := imagetest.NewPrivateRegistry("me", "secret")
 	defer reg.Close()
 	must(reg.Push("team/web:1", makeImage()))
-	saved := func(key, password string) string {
-		return fmt.Sprintf(`{"auths":{%q:{"auth":%q}}}`, key, base64.StdEncoding.EncodeToString([]byte("me:"+password)))
-	}
+	saved := formatLogin
 	helper := writeFile(t, filepath.Join(t.TempDir(), "docker-credential-test"), "#!/bin/sh\necho '{\"Username\":\"me\",\"Secret\":\"secret\"}'\n", 0o755)
 	t.Setenv("PATH", filepath.Dir(helper)+":"+os.Getenv("PATH"))
 	for name, c := range map[string]struct{ docker, podman, refusal string }{
 		"docker":                            {docker: saved(reg.Host, "secret")},
 		"byte-order mark":                   {docker: "\ufeff" + saved(reg.Host, "secret") + "\r\n"},
 		"podman beside docker":              {docker: "{}", podman: saved(reg.Host, "secret")},
+		"podman beside an old login":        {docker: saved(reg.Host, "old"), podman: saved(reg.Host, "secret")},
 		"podman for a namespace":            {podman: saved(reg.Host+"/team", "secret")},
 		"credential helper":                 {docker: `{"credsStore":"test"}`},
 		"missing helper":                    {docker: `{"credsStore":"absent"}`, refusal: "docker-credential-absent"},
@@ -109,24 +107,32 @@ func TestLogins(t *testing.T) {
 	}
 }
 
-// serveLayout serves the files of makeLayout as a registry, and returns the reference.
-// Requests whose path ends in suffix go to fault.
-func serveLayout(t *testing.T, files items, suffix string, fault http.HandlerFunc) string {
+// layoutHandler serves the files of makeLayout as a registry. The tag is index.json.
+func layoutHandler(files items) http.HandlerFunc {
 	content := map[string]string{"v2": "{}"}
 	for _, f := range files {
 		content[path.Base(f.Name)] = f.Content
 	}
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, suffix) {
-			fault(w, r)
-		} else if text, ok := content[strings.TrimPrefix(path.Base(r.URL.Path), "sha256:")]; ok {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if text, ok := content[strings.TrimPrefix(path.Base(r.URL.Path), "sha256:")]; ok {
 			fmt.Fprint(w, text)
 		} else {
 			http.NotFound(w, r)
 		}
-	}))
-	t.Cleanup(server.Close)
-	return server.Listener.Addr().String() + "/web:index.json"
+	}
+}
+
+// serveLayout starts a layoutHandler, and returns the reference. Requests whose path ends in suffix
+// go to fault.
+func serveLayout(t *testing.T, files items, suffix string, fault http.HandlerFunc) string {
+	_, port := startServer(t, httptest.NewServer, func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, suffix) {
+			fault(w, r)
+		} else {
+			layoutHandler(files)(w, r)
+		}
+	})
+	return "127.0.0.1" + port + "/web:index.json"
 }
 
 func sendHalf(w http.ResponseWriter, _ *http.Request) {
@@ -149,6 +155,8 @@ func TestRegistryFaultsAreExplained(t *testing.T) {
 	}{
 		{"index.json", http.NotFound, ErrNotFound, "web:index.json"},
 		{"index.json", answer(429, ""), ErrRateLimit, "docker login"},
+		{"index.json", answerWith(429, "3600"), ErrRateLimit, "try again in 1h0m0s"},
+		{layer, answer(503, ""), ErrUnreachable, "503"},
 		{"/v2/", answer(501, ""), ErrUnreachable, "501"},
 		{"index.json", answer(200, strings.Repeat(" ", maxDocument)), ErrInvalid, "too large"},
 		{path.Base(files[2].Name), answer(200, "{}"), ErrInvalid, "does not match"},
@@ -157,11 +165,11 @@ func TestRegistryFaultsAreExplained(t *testing.T) {
 		{layer, func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, r.URL.Path, http.StatusFound) }, ErrUnreachable, "redirects"},
 		{layer, sendHalf, ErrUnreachable, "EOF"},
 		{layer, http.NotFound, ErrInvalid, "is missing"},
-		{layer, answer(200, string(plainLayer[:len(plainLayer)-1])), ErrInvalid, "damaged"},
+		{layer, answer(200, string(plainLayer[:len(plainLayer)-1])), ErrInvalid, "does not match that digest"},
 	} {
 		im := newImporter(t)
 		if c.cause == "timed out" {
-			im.limits.stall = 500 * time.Millisecond
+			im.limits.stall = 200 * time.Millisecond
 		}
 		_, err := im.Pull(t.Context(), serveLayout(t, files, c.suffix, c.fault), PullMissing)
 		expectRefusal(t, im, err, c.kind, c.cause)
@@ -237,5 +245,6 @@ func TestInterruptedImportLeavesNothing(t *testing.T) {
 	})
 	im.Mirrors = map[string]string{reg.Host: "http://" + path.Dir(proxy)}
 	_, err := im.Pull(ctx, ref, PullMissing)
+	must(im.Prune()) // the finished layer was kept
 	expectRefusal(t, im, err, context.Canceled, "")
 }

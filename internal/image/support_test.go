@@ -14,6 +14,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/ipfs/go-cid"
@@ -77,7 +78,7 @@ func newImporter(t *testing.T) *Importer {
 	}
 	t.Setenv("REGISTRY_AUTH_FILE", "")
 	t.Setenv("DOCKER_AUTH_CONFIG", "")
-	return &Importer{Store: folderStore(t.TempDir()), CacheDir: filepath.Join(t.TempDir(), "cache"), Arch: runtime.GOARCH}
+	return &Importer{Store: folderStore(t.TempDir()), CacheDir: filepath.Join(t.TempDir(), "cache"), Arch: runtime.GOARCH, limits: limits{delay: time.Millisecond}}
 }
 
 func makeTar(entries ...imagetest.Entry) []byte {

@@ -51,6 +51,7 @@ type Config struct {
 	// For [Client.Packer]:
 	CacheDir   string   // "" means a folder beside the store
 	Mirrors    string   // see packer.MirrorsVariable
+	Insecure   string   // see packer.InsecureVariable
 	Publishers []string // keys whose names of bases count, besides those of the ticket
 }
 

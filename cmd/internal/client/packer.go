@@ -19,7 +19,7 @@ import (
 func (c *Client) Packer(s *store.Store) *packer.Packer {
 	return &packer.Packer{
 		Store: s, CacheDir: cmp.Or(c.cfg.CacheDir, c.cfg.Store.Dir+"-cache"), Key: c.Key, Swarm: baseSource{c, s},
-		Mirrors: c.cfg.Mirrors, Logger: c.cfg.Logger,
+		Mirrors: c.cfg.Mirrors, Insecure: c.cfg.Insecure, Logger: c.cfg.Logger,
 	}
 }
 

@@ -47,6 +47,8 @@ func findFromFile(dir string, f *formfile.File) (packSource, error) {
 	}
 	name := filepath.Join(dir, filepath.FromSlash(f.From))
 	switch info, err := os.Stat(name); {
+	case isTaggedFile(name):
+		return packSource{kind: sourceArchive, name: name}, nil
 	case errors.Is(err, fs.ErrNotExist):
 		return packSource{}, refuse("the context has no such file", "the path is relative to the folder that is built")
 	case err != nil:

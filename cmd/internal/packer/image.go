@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io"
 	"path/filepath"
 	"regexp"
@@ -14,6 +15,7 @@ import (
 	"github.com/distribution/reference"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
@@ -22,6 +24,9 @@ import (
 
 // MirrorsVariable is the environment variable that maps registries to their mirrors.
 const MirrorsVariable = "FORM_REGISTRY_MIRRORS"
+
+// InsecureVariable is the environment variable that lists the registries that need no TLS.
+const InsecureVariable = "FORM_INSECURE_REGISTRIES"
 
 var mirrorEntry = regexp.MustCompile(`^([^\s=/]+)\s*=\s*([^\s=@]+)$`)
 
@@ -47,7 +52,12 @@ func (p *Packer) newImporter() (*image.Importer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &image.Importer{Store: p.Store, CacheDir: filepath.Join(p.CacheDir, "images"), Arch: runtime.GOARCH, Mirrors: mirrors}, nil
+	insecure, err := image.ParseHostList(p.Insecure)
+	if err != nil {
+		return nil, usererr.Errorf(api.ExitUsage, "%s: %w", InsecureVariable, err).
+			Hint("for example: %s=registry.lan:5000,10.1.0.0/16", InsecureVariable)
+	}
+	return &image.Importer{Store: p.Store, CacheDir: filepath.Join(p.CacheDir, "images"), Arch: runtime.GOARCH, Mirrors: mirrors, Insecure: insecure}, nil
 }
 
 // importImage runs one import as a step, and emits the name of the image.
@@ -58,6 +68,7 @@ func (p *Packer) importImage(ctx context.Context, title string, read func(*image
 	}
 	task := progress.Start(ctx, KindImage, title)
 	im.Progress = func(_ string, done, total int64) { task.Progress(done, total) }
+	im.Notify = func(text string) { progress.Note(ctx, KindImage, "%s", text) }
 	img, err := read(im)
 	task.Done()
 	if ctx.Err() != nil {
@@ -74,7 +85,7 @@ func (p *Packer) importImage(ctx context.Context, title string, read func(*image
 func (p *Packer) PullImage(ctx context.Context, ref string, policy image.PullPolicy) (*image.Image, error) {
 	img, err := p.importImage(ctx, "pulling "+ref, func(im *image.Importer) (*image.Image, error) {
 		img, err := im.Pull(ctx, ref, policy)
-		if policy != image.PullAlways || !errors.Is(err, image.ErrUnreachable) {
+		if _, refused := errors.AsType[*image.InsecureError](err); refused || policy != image.PullAlways || !errors.Is(err, image.ErrUnreachable) {
 			return img, err
 		}
 		known, cacheErr := im.Pull(ctx, ref, image.PullNever)
@@ -92,6 +103,19 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 	if named, err := reference.ParseNormalizedNamed(ref); err == nil {
 		login += " " + reference.Domain(named)
 	}
+	const trust = "if you trust the network between here and there: export %s=%s"
+	if e, ok := errors.AsType[*image.InsecureError](err); ok {
+		return usererr.Errorf(api.ExitUnreachable, "%w", err).Hint(trust, InsecureVariable, phrase.ShellWord(e.Host))
+	}
+	if e, ok := errors.AsType[*image.CertificateError](err); ok {
+		explained := usererr.Errorf(api.ExitUnreachable, "%w", err)
+		if errors.As(err, &x509.UnknownAuthorityError{}) {
+			explained.Hint("save the certificate of its authority as ~/.config/containers/certs.d/%s/ca.crt, or name that file in SSL_CERT_FILE", e.Host)
+		} else {
+			explained.Hint("check this computer's clock, and the names and dates in the certificate")
+		}
+		return explained.Hint(trust, InsecureVariable, phrase.ShellWord(e.Host))
+	}
 	switch {
 	case errors.Is(err, image.ErrNotFound) && policy == image.PullNever:
 		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to pull it from the registry, add --pull missing")
@@ -101,13 +125,12 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 	case errors.Is(err, image.ErrDenied):
 		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("log in: %s", login).
 			Hint("check the name too: many registries refuse access to images that do not exist")
-	case errors.As(err, &x509.UnknownAuthorityError{}):
-		return usererr.Errorf(api.ExitUnreachable, "%w", err).Hint("if the registry uses a private certificate authority, set SSL_CERT_FILE to its certificate")
 	case errors.Is(err, image.ErrRateLimit):
 		return usererr.Errorf(api.ExitUnreachable, "%w", err).Hint("set %s to use a mirror", MirrorsVariable)
 	case errors.Is(err, image.ErrUnreachable):
 		return usererr.Errorf(api.ExitUnreachable, "%w", err).
-			Hint("check the network; HTTPS_PROXY sets a proxy, and %s a mirror", MirrorsVariable)
+			Hint("check the network; HTTPS_PROXY sets a proxy, and %s a mirror", MirrorsVariable).
+			Hint("a registry without TLS must be listed in %s", InsecureVariable)
 	case errors.Is(err, image.ErrInvalid):
 		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("if other tools can pull it, check for a proxy that changes the registry's answers")
 	}
@@ -122,6 +145,10 @@ func (p *Packer) loadImage(ctx context.Context, path string, stdin io.Reader) (*
 		}
 		return im.Load(ctx, path)
 	})
+	if e, ok := errors.AsType[*image.ChoiceError](err); ok && len(e.Tags) > 0 && path != "-" {
+		file, _ := image.SplitTag(path)
+		return nil, usererr.Errorf(api.ExitUsage, "%w", err).Hint("choose one by its tag, as in %s", phrase.ShellWord(fmt.Sprintf("%s:%.200s", file, e.Tags[0])))
+	}
 	const hint = "write one image to a file, for example: docker save -o image.tar web:latest"
 	switch {
 	case errors.Is(err, image.ErrNotFound):

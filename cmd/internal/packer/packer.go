@@ -28,6 +28,7 @@ type Packer struct {
 	Key      func() (ed25519.PrivateKey, error) // signs the packs
 	Swarm    Swarm
 	Mirrors  string       // optional: the value of MirrorsVariable
+	Insecure string       // optional: the value of InsecureVariable
 	Logger   *slog.Logger // optional
 }
 

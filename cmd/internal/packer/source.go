@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/spell"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -39,7 +40,7 @@ const (
 func findSource(arg, file string) (packSource, error) {
 	src := packSource{kind: sourceArchive, name: arg}
 	switch info, err := os.Stat(arg); {
-	case arg == "-":
+	case arg == "-", isTaggedFile(arg):
 	case err != nil && looksLikeImage(arg):
 		src.kind = sourceRegistry
 		if _, err := reference.ParseNormalizedNamed(arg); err != nil {
@@ -65,6 +66,13 @@ func findSource(arg, file string) (packSource, error) {
 		return src, usererr.Errorf(api.ExitUsage, "-f applies only to a folder, and %s is not a folder", arg).Hint("omit -f")
 	}
 	return src, nil
+}
+
+// isTaggedFile reports whether arg is PATH:TAG for an OCI layout or an image file. A well-known name
+// such as nginx:1.27 always means the registry.
+func isTaggedFile(arg string) bool {
+	path, tag := image.SplitTag(arg)
+	return tag != "" && !formfile.IsOfficialImage(path) && (firstExisting(path, "oci-layout") != "" || startsAsArchive(path))
 }
 
 // findInFolder chooses the file that builds a folder.
@@ -211,6 +219,7 @@ func (src packSource) defaultName(imageName string) (string, error) {
 		path = src.dir
 	case sourceArchive:
 		tagged, _, _ := strings.Cut(imageName, "@")
+		path, _ = image.SplitTag(path)
 		if name := repositoryName(tagged); name != "" && strings.Contains(tagged, ":") {
 			return name, nil
 		}
