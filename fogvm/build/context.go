@@ -63,7 +63,7 @@ type copyEntry struct {
 	Perm fs.FileMode // 0755 or 0644; of a symlink 0777
 	Size int64
 	Sum  [32]byte // of a regular file
-	Link string   // of a symlink
+	Link string   // of a symlink; in a snapshot also the earlier entry that a file is a hard link to
 	word int      // the index of its source in the COPY
 }
 

@@ -183,8 +183,8 @@ func tryLoop(n int, f *os.File, at string) error {
 var kernelDirs = []string{"proc", "sys", "dev"}
 
 // enterRoot makes "root" the root directory, with a minimal /dev and a /proc that neither exposes
-// nor changes the host. A Formfile's step also gets an empty /tmp and /run, and r.hostDirs below
-// lendDir.
+// nor changes the host. A Dockerfile's step also gets a read-only /sys. A Formfile's step gets an
+// empty /tmp and /run, and r.hostDirs below lendDir.
 func (m *mountedStack) enterRoot(r *runRequest) error {
 	root := m.path("root")
 	for _, d := range kernelDirs {
@@ -202,6 +202,9 @@ func (m *mountedStack) enterRoot(r *runRequest) error {
 		return err
 	}
 	if r.Docker {
+		if err := mountSys(filepath.Join(root, "sys")); err != nil {
+			return fmt.Errorf("%w: mount /sys: %w", errHost, err)
+		}
 		return pivotRoot(root)
 	}
 	if err := mkVolatile(root); err != nil {

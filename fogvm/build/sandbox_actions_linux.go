@@ -213,11 +213,20 @@ func isArchive(file string) bool {
 // unpackArchive chroots to dest while it unpacks, so that no link in the archive leads outside.
 func unpackArchive(file, dest string, owner *archive.ChownOpts) error {
 	return readArchive(file, func(r io.Reader) error {
-		if err := unix.Chroot(dest); err != nil {
+		back, err := os.Open("/")
+		if err != nil {
 			return err
 		}
-		// InUserNS skips devices. The working directory stays at the old root, for the way back.
-		err := archive.UntarUncompressed(r, "/", &archive.TarOptions{ChownOpts: owner, BestEffortXattrs: true, InUserNS: true})
-		return errors.Join(err, unix.Chroot("."))
+		defer back.Close()
+		// The library looks for the target of a hard link in the working directory.
+		if err := os.Chdir(dest); err != nil {
+			return err
+		}
+		if err := unix.Chroot("."); err != nil {
+			return err
+		}
+		// InUserNS skips devices.
+		err = archive.UntarUncompressed(r, "/", &archive.TarOptions{ChownOpts: owner, BestEffortXattrs: true, InUserNS: true})
+		return errors.Join(err, back.Chdir(), unix.Chroot("."))
 	})
 }

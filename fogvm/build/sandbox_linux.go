@@ -95,6 +95,8 @@ func serveRequest(req *request) (reply, error) {
 		return measureTree(req.Target)
 	case modeMeasure:
 		return measureTree(req.Target)
+	case modeCapabilities:
+		return reply{}, setCapabilities(req.Target, req.Capabilities)
 	case modeRemove:
 		return reply{}, os.RemoveAll(req.Target)
 	case modeSquash:

@@ -24,6 +24,7 @@ const (
 	modeProbe        = "probe"         // test whether this host can mount the stack
 	modeExtractLayer = "extract-layer" // like modeExtract, keeping overlay marks
 	modeMeasure      = "measure"       // add up the sizes in a directory tree
+	modeCapabilities = "capabilities"  // set the capabilities of files in a directory
 )
 
 // A stack lists the file systems below a step.
@@ -45,9 +46,10 @@ type request struct {
 	Run    *runRequest  `json:"run,omitempty"`
 	Copy   *copyRequest `json:"copy,omitempty"`
 	Pack   *packRequest `json:"pack,omitempty"`
-	Target string       `json:"target,omitempty"` // extract, remove, measure
+	Target string       `json:"target,omitempty"` // extract, remove, measure, capabilities
 
-	Actions []actionRequest `json:"actions,omitempty"`
+	Actions      []actionRequest   `json:"actions,omitempty"`
+	Capabilities map[string][]byte `json:"capabilities,omitempty"` // by path below Target
 }
 
 type actionRequest struct {

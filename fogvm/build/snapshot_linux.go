@@ -12,10 +12,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	contfs "github.com/containerd/continuity/fs"
 	"github.com/tonistiigi/fsutil"
+	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/internal/textfile"
 	"github.com/formthefog/formation/store/formfile"
@@ -93,7 +95,7 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 		filter.ExcludePatterns = c.docker.patterns
 	}
 	var entries []copyEntry
-	key := newKey("context")
+	key, firstNames, capabilities := newKey("context"), map[fileID]string{}, map[string][]byte{}
 	err := fsutil.WalkDir(ctx, c.root.Name(), &filter, func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -111,11 +113,17 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 			c.addWarning("COPY leaves %s out: neither a file, a directory nor a symlink", name)
 			return nil
 		}
-		e, err := c.hashEntry(name, shipped)
+		e, err := c.hashEntry(name, shipped, firstNames)
+		if err == nil && e.Type.IsRegular() {
+			err = readCapabilities(c.root.Name(), name, capabilities)
+		}
 		if err != nil {
 			return inputErrorf("%v", err) // not wrapped: the walk skips the rest of a folder on ErrNotExist
 		}
 		key.add(name, (e.Type | e.Perm).String(), e.Link, string(e.Sum[:]))
+		if value := capabilities[name]; value != nil {
+			key.add("", string(value)) // no file is called ""
+		}
 		entries = append(entries, e)
 		return nil
 	})
@@ -127,15 +135,42 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 	if shipped {
 		c.warnIfLarge(&formfile.Copy{Sources: []string{path.Clean(pattern)}}, &copySet{entries: entries})
 	}
-	return &tree{id: key.hexSum(), fill: func(ctx context.Context, dir string) error { return c.writeSnapshot(ctx, dir, entries) }}, nil
+	return &tree{id: key.hexSum(), capabilities: capabilities, fill: func(ctx context.Context, dir string) error { return c.writeSnapshot(ctx, dir, entries) }}, nil
 }
 
-func (c *buildContext) hashEntry(name string, shipped bool) (copyEntry, error) {
+type fileID struct{ device, inode uint64 }
+
+const capabilityAttribute = "security.capability"
+
+// readCapabilities adds a file's capabilities to a map. It skips those that are valid only in
+// another user namespace, which are longer.
+func readCapabilities(dir, name string, into map[string][]byte) error {
+	var value [20]byte
+	n, err := unix.Lgetxattr(filepath.Join(dir, name), capabilityAttribute, value[:])
+	if err == nil {
+		into[name] = slices.Clone(value[:n])
+	} else if ignoreErrno(err, unix.ENODATA, unix.EOPNOTSUPP, unix.ERANGE, unix.EOVERFLOW) != nil {
+		return fmt.Errorf("read the capabilities of %s: %w", name, err)
+	}
+	return nil
+}
+
+func setCapabilities(dir string, values map[string][]byte) error {
+	for name, value := range values {
+		if err := unix.Lsetxattr(filepath.Join(dir, name), capabilityAttribute, value, 0); err != nil {
+			return inputErrorf("the build cache cannot store the capabilities of %s: %v; remove them with setcap -r", name, err)
+		}
+	}
+	return nil
+}
+
+// hashEntry records in firstNames the files that have several names.
+func (c *buildContext) hashEntry(name string, shipped bool, firstNames map[fileID]string) (copyEntry, error) {
 	st, err := c.root.Lstat(name)
 	if err != nil {
 		return copyEntry{}, err
 	}
-	e := copyEntry{From: name, Type: st.Mode().Type(), Perm: st.Mode().Perm()}
+	e := copyEntry{From: name, Type: st.Mode().Type(), Perm: st.Mode() & (fs.ModePerm | fs.ModeSetuid | fs.ModeSetgid | fs.ModeSticky)}
 	switch e.Type {
 	case fs.ModeSymlink:
 		e.Link, err = c.root.Readlink(name)
@@ -144,6 +179,12 @@ func (c *buildContext) hashEntry(name string, shipped bool) (copyEntry, error) {
 			c.addWarning("COPY includes the history in %s, and every member can read a pack: list it in %s", gitDir, c.ignoreName)
 		}
 	default:
+		if raw := st.Sys().(*syscall.Stat_t); raw.Nlink > 1 {
+			id := fileID{raw.Dev, raw.Ino}
+			if e.Link = firstNames[id]; e.Link == "" {
+				firstNames[id] = name
+			}
+		}
 		head, sum := &headWriter{}, sha256.New()
 		e.Size, err = c.copyContent(name, io.MultiWriter(sum, head))
 		sum.Sum(e.Sum[:0])
@@ -171,7 +212,11 @@ func (c *buildContext) writeSnapshot(ctx context.Context, dir string, entries []
 		case fs.ModeSymlink:
 			err = os.Symlink(e.Link, to)
 		default:
-			err = c.copyEntry(e, to)
+			if e.Link != "" {
+				err = os.Link(filepath.Join(dir, e.Link), to)
+			} else {
+				err = c.copyEntry(e, to)
+			}
 		}
 		if err != nil {
 			return fmt.Errorf("COPY %s: %w", e.From, err)

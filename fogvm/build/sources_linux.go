@@ -23,7 +23,9 @@ type tree struct {
 
 	// fill writes the folder. It is called when a step that reads the tree is not cached.
 	fill func(ctx context.Context, dir string) error
-	dir  string
+	// capabilities belong on the files of fill, by path. Only root of the sandbox can set them.
+	capabilities map[string][]byte
+	dir          string
 }
 
 func imageTree(layers []store.Entry) *tree {
@@ -141,7 +143,7 @@ func stepKey(parent string, n *buildplan.Node, inputs []*tree) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	k := newKey("plan", parent, string(text))
+	k := newKey("plan/2", parent, string(text))
 	for _, t := range inputs {
 		k.add(t.id)
 	}
@@ -164,7 +166,10 @@ func (s *sources) openTree(ctx context.Context, t *tree) (st stack, err error) {
 		st.Base = filepath.Join(dir, "fs", "upper")
 		if t.fill != nil {
 			t.dir = st.Base
-			return st, t.fill(ctx, t.dir)
+			if err = t.fill(ctx, t.dir); err == nil && len(t.capabilities) > 0 {
+				_, err = s.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modeCapabilities, Target: t.dir, Capabilities: t.capabilities}})
+			}
+			return st, err
 		}
 	}
 	for _, step := range t.steps {

@@ -24,7 +24,11 @@ func enterAccount(r *runRequest, homes homes) (*syscall.Credential, error) {
 	if err != nil {
 		return nil, inputErrorf("USER %s: the image has no such user or group; create it in an earlier step, or use a numeric ID", r.User)
 	}
-	r.Env = mergeEnv(r.Env, a.Environ(), r.OwnEnv)
+	env := a.Environ()
+	if r.Docker { // Docker sets neither USER nor LOGNAME, and scripts rely on ${USER:-app}
+		env = []string{"HOME=" + a.Home}
+	}
+	r.Env = mergeEnv(r.Env, env, r.OwnEnv)
 	if _, ours := homes[a.Home]; ours { // the step cannot wait for the guest to create it
 		if err := mkdirAllOwned(a.Home, homes); err != nil {
 			return nil, err
