@@ -2,7 +2,6 @@ package fogvm
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,25 +10,27 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 )
 
-// hangFile, beside the run directories, contains the ID of the host boot in which KVM hung a
-// guest's kernel. Some nested hosts can run tryKVM's tiny VM but no real one.
-const hangFile = ".kvm-hangs"
+// These files, beside the run directories, contain the ID of the host boot in which KVM hung a
+// guest's kernel, or booted one. Some nested hosts can run tryKVM's tiny VM but no real one.
+const (
+	hangFile   = ".kvm-hangs"
+	bootedFile = ".kvm-boots"
+)
 
-// rememberHang makes all later VMs below dir use emulation, until the host reboots.
-func rememberHang(dir string) error {
+// markThisBoot records a fact until the host reboots.
+func markThisBoot(dir, file string) error {
+	if marked, err := isMarked(dir, file); marked || err != nil {
+		return err
+	}
 	boot, err := boottime.ID()
-	if err == nil {
-		err = os.WriteFile(filepath.Join(dir, hangFile), []byte(boot+"\n"), 0o600)
-	}
 	if err != nil {
-		return fmt.Errorf("remember that KVM hangs: %w", err)
+		return err
 	}
-	return nil
+	return os.WriteFile(filepath.Join(dir, file), []byte(boot+"\n"), 0o600)
 }
 
-// kvmHung reports whether KVM has hung a guest's kernel since the host booted.
-func kvmHung(dir string) (bool, error) {
-	b, err := os.ReadFile(filepath.Join(dir, hangFile))
+func isMarked(dir, file string) (bool, error) {
+	b, err := os.ReadFile(filepath.Join(dir, file))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
@@ -40,15 +41,42 @@ func kvmHung(dir string) (bool, error) {
 	return strings.TrimSpace(string(b)) == boot, err
 }
 
-// fallBackToEmulation switches the next boot from KVM to TCG, unless the operator requires KVM.
+// kvmHung reports whether KVM has hung a guest's kernel since the host booted, and has booted none.
+func kvmHung(dir string) (bool, error) {
+	hung, err := isMarked(dir, hangFile)
+	if !hung {
+		return false, err
+	}
+	booted, err := isMarked(dir, bootedFile)
+	return !booted, err
+}
+
+// fallBackToEmulation switches the next boot from KVM to TCG, unless the operator requires KVM. If
+// KVM has booted any guest, the cause is this guest or the host's load, and TCG would only be slower.
 func (s *shim) fallBackToEmulation() {
 	if s.spec.Accel != "kvm" || !s.spec.MayEmulate {
 		return
 	}
-	s.log.Warn("KVM did not start the guest's kernel; switching to emulation")
-	if err := rememberHang(filepath.Dir(s.dir)); err != nil {
-		s.log.Warn("the next VM will try KVM again", "err", err)
+	if booted, err := isMarked(filepath.Dir(s.dir), bootedFile); booted {
+		return
+	} else if err != nil {
+		s.log.Warn("cannot check whether KVM has booted a guest", "err", err)
 	}
-	s.spec.Accel = "tcg"
+	s.log.Warn("KVM did not start the guest's kernel; switching to emulation")
+	s.spec.Accel, s.fellBack = "tcg", true
 	s.updateStatus(func(st *Status) { st.Accel = s.spec.Accel })
+}
+
+// recordBoot records what a successful boot proves about KVM. A hang counts only once emulation has
+// booted the same guest, so an owner's broken base cannot slow the whole node down.
+func (s *shim) recordBoot() {
+	file := bootedFile
+	if s.fellBack {
+		file = hangFile
+	} else if s.spec.Accel != "kvm" {
+		return
+	}
+	if err := markThisBoot(filepath.Dir(s.dir), file); err != nil {
+		s.log.Warn("cannot record whether KVM boots guests", "err", err)
+	}
 }

@@ -24,9 +24,23 @@ type cgroup struct {
 
 const cgroupRoot = "/sys/fs/cgroup"
 
-// qemuOverhead is the memory that QEMU may use beyond the guest's, for the emulator, translation
-// buffers and page tables. Above it the kernel reclaims memory, and then kills QEMU.
+// qemuOverhead is the fixed part of the memory that QEMU may use beyond the guest's.
 const qemuOverhead = 512 << 20
+
+// memoryLimit is the memory above which the kernel reclaims, and then kills QEMU. With small pages,
+// the host has an 8-byte entry for each 4 KiB of the guest in three tables: QEMU's page table, KVM's,
+// and KVM's reverse map. The limit allows four, and a thread with its buffers for each vCPU.
+func memoryLimit(vm VM) uint64 {
+	const perVCPU = 8 << 20
+	return vm.MemoryBytes + qemuOverhead + vm.MemoryBytes/128 + uint64(vm.VCPU)*perVCPU
+}
+
+// ioWeight is half of the default. On a busy disk all VMs get equal shares, however many requests
+// each one queues, and the host's services get more.
+const ioWeight = "50"
+
+// ioWeightFiles exist only with cgroup v2 and the io controller. Their absence is not an error.
+var ioWeightFiles = []string{"io.weight", "io.bfq.weight"}
 
 // translationBuffer is the part of qemuOverhead for translated code. QEMU's default is up to 1 GiB.
 const translationBuffer = 256 << 20
@@ -183,7 +197,7 @@ func sweepCgroup(folder string, now time.Time) error {
 // to the vCPUs plus one for QEMU's own threads.
 func cgroupLimits(vm VM) map[string]map[string]string {
 	const period = 100000 // µs
-	memory := strconv.FormatUint(vm.MemoryBytes+qemuOverhead, 10)
+	memory := strconv.FormatUint(memoryLimit(vm), 10)
 	quota := strconv.Itoa((vm.VCPU + 1) * period)
 	return map[string]map[string]string{
 		"":       {"memory.max": memory, "cpu.max": quota + " " + strconv.Itoa(period), "pids.max": "512"},
@@ -207,6 +221,11 @@ func (c *cgroup) addFolder(folder string, files map[string]string) error {
 		}
 		if err := os.WriteFile(path, []byte(value), 0o644); err != nil {
 			errs = append(errs, fmt.Errorf("cgroup limit: %w", err))
+		}
+	}
+	for _, name := range ioWeightFiles {
+		if path := filepath.Join(folder, name); isFile(path) {
+			errs = append(errs, os.WriteFile(path, []byte(ioWeight), 0o644))
 		}
 	}
 	return errors.Join(errs...)

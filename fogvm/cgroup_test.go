@@ -69,7 +69,7 @@ func TestUnifiedParent(t *testing.T) {
 
 func TestCgroupLimitsAreWrittenOrReported(t *testing.T) {
 	vm := VM{VCPU: 2, MemoryBytes: 1 << 30}
-	want := map[string]string{"memory.max": "1610612736", "cpu.max": "300000 100000", "pids.max": "512"}
+	want := map[string]string{"memory.max": "1635778560", "cpu.max": "300000 100000", "pids.max": "512"}
 	folder := filepath.Join(t.TempDir(), "formation-x")
 	c := &cgroup{}
 	err := c.addFolder(folder, cgroupLimits(vm)[""])
@@ -79,6 +79,8 @@ func TestCgroupLimitsAreWrittenOrReported(t *testing.T) {
 		}
 		must(t, os.WriteFile(filepath.Join(folder, name), nil, 0o644))
 	}
+	want["io.weight"] = "50" // io.bfq.weight stays missing
+	must(t, os.WriteFile(filepath.Join(folder, "io.weight"), nil, 0o644))
 	if err := c.addFolder(folder, cgroupLimits(vm)[""]); err != nil {
 		t.Error(err)
 	}
@@ -95,6 +97,13 @@ func TestCgroupParentsBesideV1(t *testing.T) {
 	want := map[string]string{"memory": filepath.Join(root, "memory/a"), "pids": filepath.Join(root, "pids/b")}
 	if got := parentsOf(root, "9:pids:/b\n4:memory:/a\n1:cpu:/gone\n0::/c\n"); !maps.Equal(got, want) {
 		t.Errorf("got %v", got)
+	}
+}
+
+func TestAllowanceCoversThePageTablesOfTheLargestVM(t *testing.T) {
+	vm := VM{VCPU: 128, MemoryBytes: 250 << 30}
+	if spare, tables := memoryLimit(vm)-vm.MemoryBytes, 3*8*vm.MemoryBytes/4096; spare < tables+qemuOverhead {
+		t.Errorf("QEMU may use %d MiB, and page tables take %d", spare>>20, tables>>20)
 	}
 }
 

@@ -45,6 +45,7 @@ type shim struct {
 	totalTimeout time.Duration // for all boot attempts together
 	firstTimeout time.Duration // for the first attempt; each further one gets twice as long
 	waited       time.Duration // spent on consecutive failed boots
+	fellBack     bool          // KVM hung the guest, which is now emulated
 
 	mu        sync.Mutex
 	status    Status

@@ -99,6 +99,7 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 	defer cancel()
 	before := s.currentStatus()
 	if before.AgentAt.IsZero() {
+		s.recordBoot()
 		s.updateStatus(func(st *Status) { st.AgentAt = time.Now() })
 	}
 	s.log.Info("agent up", "kernel", conn.Info().Kernel, "guest_uptime_ms", conn.Info().UptimeMillis)

@@ -140,5 +140,5 @@ func (m *qemuProcess) saveTemplate(ctx context.Context, t *template) error {
 	if err != nil {
 		return err
 	}
-	return m.migrateDevices(ctx, "migrate", state)
+	return errors.Join(m.saveDevices(ctx, state), state.Close())
 }

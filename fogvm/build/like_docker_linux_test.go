@@ -54,7 +54,7 @@ func TestCopyKeepsFileCapabilities(t *testing.T) {
 	} else if os.Geteuid() != 0 {
 		t.Skip("only root can give a file capabilities")
 	}
-	p.mustBuildImage(steps) // the next build must not take this step from the cache
+	p.mustBuildImage(steps)                                         // the next build must not take this step from the cache
 	want := "\x01\x00\x00\x02\x00\x04" + strings.Repeat("\x00", 14) // cap_net_bind_service=ep
 	must(t, unix.Setxattr(filepath.Join(p.opts.Context, "server"), capabilityAttribute, []byte(want), 0))
 	layers, unpacked, got := p.mustBuildImage(steps).Layers, filepath.Join(t.TempDir(), "layer"), make([]byte, len(want))
