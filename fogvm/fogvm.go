@@ -61,6 +61,10 @@ type VM struct {
 	// have no data does not start.
 	Restore string `json:"restore,omitempty"`
 
+	// MayPowerOff keeps the VM off after its guest has shut down in order, until Incarnation or
+	// Restart changes, or Run has been false. Other VMs start again.
+	MayPowerOff bool `json:"may_power_off,omitempty"`
+
 	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.
 	Fenced bool `json:"fenced,omitempty"`
 

@@ -100,7 +100,9 @@ func RunShim(ctx context.Context, dir string) error {
 		st.setReason("", "")
 		if failure != nil {
 			st.Phase = Failed
-			st.setReason(codes.Of(failure), failure.Error())
+			if st.setReason(codes.Of(failure), failure.Error()); st.Why.Code == codes.SwitchedOff {
+				st.Phase = Stopped
+			}
 		}
 	})
 	close(s.ended)
@@ -266,6 +268,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	parts.Go(func() { s.watchLease(runCtx, m) })
 	asked, hung, exit := s.awaitExit(ctx, m)
 	agentSeen := !s.currentStatus().AgentAt.IsZero()
+	wasReady := !s.currentStatus().ReadyAt.IsZero()
 	if agentSeen {
 		s.waited = 0
 	}
@@ -303,6 +306,8 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 		return false, codes.BootFailed.Wrap(fmt.Errorf("%s within %v", endedNoBoot, s.totalTimeout))
 	case rebooted, m.shutdownReason() == "guest-reset" && agentSeen && !showsKernelPanic(consoleTail.String()):
 		return true, nil
+	case s.spec.VM.MayPowerOff && wasReady && m.shutdownReason() == "guest-shutdown" && m.killReason() == "" && lastLine(consoleTail.String(), "level=ERROR") == "":
+		return false, errSwitchedOff(s.spec.VM) // an agent that gives up logs an error first
 	}
 	return false, exitReason(m, exit, consoleTail.String())
 }

@@ -29,13 +29,17 @@ func (s *shim) noteOverdue(limit time.Duration) {
 	})
 }
 
-// emitIfKilled reports if the last stop of the VM in a run directory killed a program.
-func (m *Manager) emitIfKilled(id, dir string) {
-	var last Status
+// lastStatus returns the status that the last shim of a run directory left, or zero.
+func (m *Manager) lastStatus(id, dir string) (last Status) {
 	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		m.log.Warn("cannot read how the VM ended", "instance", id, "err", err)
 	}
-	if last.KilledAfter > 0 {
+	return last
+}
+
+// emitIfKilled reports if the last stop of the VM in a run directory killed a program.
+func (m *Manager) emitIfKilled(id, dir string) {
+	if last := m.lastStatus(id, dir); last.KilledAfter > 0 {
 		m.emitEvent(Event{ID: id, Kind: ProgramKilled, Reason: fmt.Sprintf("it was still running %s after its stop signal", last.KilledAfter)})
 	}
 }

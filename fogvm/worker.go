@@ -74,6 +74,9 @@ func (w *worker) loadStatus() {
 		w.status.Phase, w.status.Reason = Launching, err.Error()
 	}
 	if w.inst == nil {
+		if last := w.m.lastStatus(w.id, w.dir); last.Why.Code == codes.SwitchedOff {
+			w.status.setReason(last.Why.Code, last.Reason)
+		}
 		return
 	}
 	w.status.Phase = Launching
@@ -269,6 +272,11 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 	} else if err != nil {
 		return false, w.backOff(), err
 	} else if waits {
+		return false, 0, nil
+	}
+	if off, err := w.staysOff(want); err != nil {
+		return false, w.recordFailure(codes.Other, err.Error()), err
+	} else if off {
 		return false, 0, nil
 	}
 	if !want.Run {

@@ -112,6 +112,9 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 		w.failures = 0
 	}
 	code := s.Why.Or(s.Reason).Code
+	if code == codes.SwitchedOff {
+		return // no failure; see staysOff
+	}
 	w.m.emitEvent(Event{ID: w.id, Kind: Ended, Reason: s.Reason, Cause: causeOf(code), Retry: w.recordFailure(code, s.Reason)})
 }
 

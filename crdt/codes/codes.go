@@ -47,6 +47,7 @@ const (
 	BootFailed   Code = "boot-failed"
 	VMRestarting Code = "vm-restarting" // after one of the five above
 	Paused       Code = "paused"
+	SwitchedOff  Code = "switched-off" // a server was powered off from inside, and stays off
 	AgentSilent  Code = "agent-silent"
 
 	// From the planner.

@@ -182,6 +182,8 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 	}
 	vm.Guest.Task = task
 	setStopTimeout(&vm, s.Partition)
+	// Under the other contracts, another node would take a stopped replica over.
+	vm.MayPowerOff = vm.Guest.Init == guest.InitSystemd && len(vm.Guest.Entrypoint) == 0 && cmp.Or(s.Partition, crdt.PartitionKeep) == crdt.PartitionKeep
 	if vm.Kernel, err = content.Path(base.Kernel); err != nil {
 		return fogvm.VM{}, fmt.Errorf("kernel: %w", err)
 	}

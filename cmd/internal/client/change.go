@@ -141,6 +141,9 @@ func (c *Client) Start(ctx context.Context, i api.Instance) error {
 			updateHold(s, have, []Secret{{Name: crdt.UnknownSecrets}})
 			dropRestoresLabel(s)
 		}
+		if i.HasCode(codes.SwitchedOff) { // its spec is running already, so only this tells its node
+			s.Restart++
+		}
 		s.Phase = crdt.PhaseRunning
 		warnHeld(ctx, i, namesNotIn(s.HeldFor, have))
 	})

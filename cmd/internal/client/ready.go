@@ -73,6 +73,9 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		if len(i.Spec.HeldFor) > 0 && i.HasCode(codes.Held) { // only the owner can end this wait
 			return false, usererr.Errorf(api.ExitFailed, "%w", codes.Held.Wrap(errors.New(StatusText(i)))).Hint("to set a secret: form secret set %s KEY", i.Name)
 		}
+		if i.Code == codes.SwitchedOff && (want.All || CountReadySlots(i, want.Pack) == 0) { // likewise
+			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %w", i.Name, i.Code.Wrap(errors.New(i.Reason)))
+		}
 		if i.Status == api.StatusPending {
 			if _, err := c.ResyncSecrets(ctx, i); err != nil {
 				return false, err

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // ReachableReplicas returns the replicas that may answer, best first: ready before running, and
@@ -42,6 +43,9 @@ func ReachableReplicas(i api.Instance, h Ref) ([]api.Replica, error) {
 	}
 	if i.Desired.Phase == "stopped" {
 		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped", what).Hint("form manage start %s", i.Name)
+	}
+	if i.HasCode(codes.SwitchedOff) {
+		return nil, usererr.Errorf(api.ExitFailed, "%s was powered off from inside", what).Hint("form manage start %s", i.Name)
 	}
 	return nil, usererr.Errorf(api.ExitFailed, "%s is not running: %s", what, StatusText(i)).
 		Hint("to see why: form manage explain %s", i.Name)

@@ -51,6 +51,7 @@ func (c *Client) RunTask(ctx context.Context, request TaskRequest) (exit int, er
 	if task, ok := guest.ParseTask(i.Spec.Env); ok {
 		return 0, usererr.Errorf(api.ExitUsage, "%s is a task, not an app's instance", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
 	}
+	c.noteNoVolumes(ctx, request)
 	if r.Pack != nil {
 		if err := c.WithStore(ctx, func(s *store.Store) error { return c.pushTaskPack(ctx, s, &r) }); err != nil {
 			return 0, err

@@ -32,11 +32,11 @@ func (p *planner) countReservations() {
 				continue
 			}
 			id, need := VMID(c.Instance, c.Slot), place.Need(*s)
-			if c.Phase != crdt.ClaimFailed {
+			if needsRoom(c) {
 				needs[id] = need
 			}
 			vm, exists := p.VMs[id]
-			granted := c.Phase != crdt.ClaimFailed && s.Phase != crdt.PhaseStopped && c.SpecGeneration >= s.Generation
+			granted := needsRoom(c) && s.Phase != crdt.PhaseStopped && c.SpecGeneration >= s.Generation
 			if granted || exists && vm.Size == (crdt.Resources{}) {
 				p.reserved[id] = maxResources(p.reserved[id], need)
 			}
@@ -131,7 +131,7 @@ func (w World) usageByNode() map[stmt.Key]crdt.Resources {
 	for i := range w.Instances {
 		s := &w.Instances[i]
 		for _, c := range w.Claims[s.ID] {
-			if c.Phase == crdt.ClaimFailed {
+			if !needsRoom(c) {
 				continue
 			}
 			used[c.Node] = addResources(used[c.Node], place.Need(*s))

@@ -17,8 +17,12 @@ const (
 	FeatureRestores     = "restores" // it carries out the restores in a spec
 )
 
+// FeatureGuestSettings means that a node's guests apply the stop timeout, hosts, sysctls, host name
+// and private files of a pack.
+const FeatureGuestSettings = "guest-settings"
+
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
-const OwnFeatures = unlistedFeatures + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes
+const OwnFeatures = unlistedFeatures + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.

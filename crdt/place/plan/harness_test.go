@@ -77,6 +77,8 @@ type simVM struct {
 	size        crdt.Resources
 	data        bool      // it was ready once, so there is something on its disk
 	wall        time.Time // the host's wall clock at that time
+
+	report func(*VMStatus) // edits its status; may be nil
 }
 
 func newCluster(n int) *cluster {
@@ -283,6 +285,9 @@ func (c *cluster) status(n *simNode) map[string]VMStatus {
 			s.Phase, s.Ready, s.ReadyAt = VMRunning, true, int64((vm.at+bootTime)/time.Second)
 		case vm.run:
 			s.Phase = VMLaunching
+		}
+		if vm.report != nil {
+			vm.report(&s)
 		}
 		vm.data = vm.data || s.Ready
 		s.Fenced, s.Size, s.HasData = vm.fenced, vm.size, vm.data

@@ -60,6 +60,9 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 	if p.abandonFailedMove(s, c, holders) {
 		return false
 	}
+	if p.endAbandonedTask(s, c) {
+		return true
+	}
 	if !p.planVM(s, claims, c) {
 		return false
 	}

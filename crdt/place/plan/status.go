@@ -22,7 +22,8 @@ const (
 // them.
 //
 //   - SUCCESS: every replica serves the current spec. Or at least one does and no eligible node is
-//     left; the reason then names the shortage. Or the instance is stopped and no replica runs.
+//     left; the reason then names the shortage. Or no replica runs, because the instance is stopped
+//     or each guest has switched itself off.
 //   - FAILURE: no replica serves and nothing is left to try, or a change cannot be rolled out.
 //   - PENDING: anything else.
 func Status(w World, s *crdt.Spec) (word, reason string) {
@@ -50,6 +51,8 @@ func StatusWithCode(w World, s *crdt.Spec) (word, reason string, code codes.Code
 	switch {
 	case t.ready == s.Replicas && t.current == s.Replicas:
 		return Success, t.note.text, cmp.Or(t.note.code, codes.Ready)
+	case t.resting == s.Replicas && t.resting > 0:
+		return Success, t.broken.text, t.broken.code
 	case t.rolling.text != "" && t.broken.text != "":
 		return Failure, "the change cannot be rolled out: " + t.broken.text, orIfVague(t.broken.code, codes.ChangeRefused)
 	}
@@ -99,6 +102,7 @@ type cause struct {
 type slotSummary struct {
 	ready       int   // slots with a replica that serves
 	current     int   // ready slots at the current spec
+	resting     int   // slots whose VM has ended by its own choice; they also count as broken
 	busy        cause // a slot that is starting
 	vacant      cause // a vacant slot that some node may still claim
 	broken      cause // a slot that failed or is unhealthy
@@ -213,6 +217,9 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			} else {
 				first(&t.busy, codes.AwaitsRollout, "replica %d on %s is about to restart for the latest change", slot, w.nodeName(best.Node))
 			}
+		case isAtRest(best):
+			t.resting++
+			first(&t.broken, code, "replica %d is stopped: %s", slot, best.Reason)
 		case best.Phase == crdt.ClaimFailed:
 			first(&t.broken, cmp.Or(code, codes.Other), "replica %d failed: %s", slot, cmp.Or(best.Reason, "no reason given"))
 		case best.Phase == crdt.ClaimUnhealthy:

@@ -106,7 +106,7 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	if p.Packs[s.Pack].State != Complete {
 		p.fetchPack(s.Pack, true)
 	}
-	if p.Secrets[s.ID] != "" && (!current || vm.Phase == VMStopped) {
+	if p.Secrets[s.ID] != "" && (!current || vm.Phase == VMStopped && vm.Why.Code != codes.SwitchedOff) {
 		p.awaitSecrets(s, c, vm, exists)
 		return true
 	}
@@ -269,7 +269,9 @@ func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	case VMFailed:
 		c.Phase = failurePhase(vm)
 	default:
-		c.Phase = crdt.ClaimLaunching
+		if c.Phase = crdt.ClaimLaunching; vm.Why.Code == codes.SwitchedOff {
+			c.Phase = crdt.ClaimStopped
+		}
 	}
 }
 
