@@ -22,15 +22,18 @@ func newCommitCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "commit INSTANCE[/N]", Short: "make a pack from the changes in a running instance",
 		Long: `Makes a new pack from an instance's current pack and the changes in one replica: packages,
-files and accounts. If there are several replicas, name one, as in web/0. The command
-prints the new pack's CID and updates the replicas one at a time, each after the previous
-one is ready. If the first one fails, the instance returns to its old pack and the edited
-replica to its old disk, so that you can fix the problem and commit again.
+files and accounts. If there are several replicas, name one, as in web/0, or give its
+mesh address. The command prints the new pack's CID and updates the replicas one at a time,
+each after the previous one is ready. If the first one fails, the instance returns to its
+old pack and the edited replica to its old disk, so that you can fix it and commit again.
 
-Every member of the network can read a pack. A commit omits volumes, passwords, logs,
-caches, /tmp, /var/tmp, /run, access control lists (setfacl), and files that the guest
-writes at each start, such as /etc/hosts and /etc/hostname. --dry-run lists the files that
-a commit would include.
+Every member of the network can read a pack. So files that look like credentials, such as
+private keys and .env files, become secrets of the instance, and the replicas get them at
+the same paths. Together they may have 96 KiB after compression.
+
+A commit omits volumes, logs, caches, /tmp, /var/tmp and /run. It names the other edits that
+it omits: passwords, access control lists (setfacl), and files that the guest writes at each
+start, such as /etc/resolv.conf. --dry-run lists the files that a commit would include.
 
 The app is paused, for at most a minute, while the changes are copied on the replica's
 disk. If the disk is more than half full, the pause also covers the transfer. --no-pause
@@ -39,16 +42,20 @@ keeps the app running; in that case, stop any database by hand first.
 The replicas start with new disks. Anything that they wrote after the commit stays on the
 old disks, which are kept for a week; form manage disk ls lists them.
 
+A later release discards the commits, and says how to get them back. form up keeps them while
+the service's image and files are unchanged.
+
 If two commits run at once, one wins. The other fails but keeps its pack: form manage
 history lists both, and form manage update switches between them.`,
 		Example: `  form ssh web/0                    # apt-get install …, edit files
-  form commit web/0 --dry-run
+  form commit 10.128.0.54 --dry-run
   form commit web/0 -m "nginx with brotli"`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runCommit(cmd.Context(), args[0], r, dryRun) },
 	}
 	c.Flags().StringVarP(&r.Message, "message", "m", "", "description of the change, shown by form manage history")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "only list the files that the pack would include")
+	c.Flags().StringArrayVar(&r.Include, "include", nil, "put this file or folder into the pack even if it looks like a credential (repeatable)")
 	c.Flags().BoolVar(&r.NoPause, "no-pause", false, "keep the app running while the changes are read")
 	c.Flags().DurationVar(&r.ReadyWithin, "ready-within", 0, "undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
 	return c
@@ -81,6 +88,8 @@ func writeChangedFiles(w io.Writer, list []client.ChangedFile) {
 		mark := phrase.Bytes(uint64(f.Bytes))
 		if f.Deleted {
 			mark = "deleted"
+		} else if f.Secret {
+			mark = "secret"
 		}
 		name := f.Path
 		if strings.ContainsFunc(name, unicode.IsControl) {

@@ -22,6 +22,7 @@ type serverOptions struct {
 	memory, disk, home string // sizes in Formfile syntax
 	cpus               int
 	install            []string
+	noBus              bool // without D-Bus, which timedatectl, hostnamectl and reboot use
 }
 
 func newNewCommand(a *app) *cobra.Command {
@@ -33,7 +34,7 @@ returns when the server is ready. NAME defaults to server, then server-2, and so
 
 Log in with form ssh and set the server up by hand. /home and /root are volumes: they outlive
 releases, and form backup, form checkpoint and form clone cover them. form commit turns your
-changes elsewhere into a pack.`,
+changes elsewhere into a pack. After poweroff, the server stays off until form manage start.`,
 		Example: `  form new
   form new build --memory 2G --cpus 2 --install git,build-essential
   form ssh build`,
@@ -70,10 +71,21 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
-		return err
+	ship := func() error {
+		if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
+			return err
+		}
+		return a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{}, waitReady)
 	}
-	if err := a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{}, waitReady); err != nil {
+	// The base alone is a server too, and needs neither Debian's archive nor a build sandbox.
+	if err = ship(); packer.IsStepFailure(err) && len(o.install) == 0 {
+		a.p.Warn("%s starts without D-Bus, which timedatectl and hostnamectl need: %v\nhint: to add it later: form ssh %[1]s -- 'apt-get update && apt-get install -y dbus'", name, err)
+		o.noBus = true
+		if text, err = o.renderFormfile(name); err == nil {
+			err = ship()
+		}
+	}
+	if err != nil {
 		return err
 	}
 	a.p.Note("log in: form ssh %s", name)
@@ -115,6 +127,9 @@ func (o serverOptions) renderFormfile(name string) (text string, err error) {
 	lines := [][2]string{
 		{"NAME " + name, ""}, {"FROM debian:12", ""}, {"REPLICAS 1", ""}, {"NOCOPY", ""}, {"INIT systemd", ""}, {"VOLUME /root 1G", ""},
 		{fmt.Sprint("VCPU ", o.cpus), "--cpus"}, {"MEM " + o.memory, "--memory"}, {"DISK " + o.disk, "--disk"}, {"VOLUME /home " + o.home, "--home"},
+	}
+	if !o.noBus {
+		lines = append(lines, [2]string{"INSTALL dbus", ""})
 	}
 	if len(o.install) > 0 {
 		lines = append(lines, [2]string{"INSTALL " + strings.Join(o.install, " "), "--install"})

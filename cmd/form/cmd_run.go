@@ -38,8 +38,8 @@ func newRunCommand(a *app) *cobra.Command {
 the VM. form exits with the command's exit code.
 
 The command gets the instance's variables, secrets, user and working folder, and reaches other
-instances by the same names. It gets neither the data in the instance's volumes nor its
-traffic. The instance may be stopped.
+instances by the same names. It gets none of the instance's traffic, and does not see its
+volumes: use form manage exec for that data. The instance may be stopped.
 
 The command runs at most once, and ends when form ends.`,
 		Example: `  form run web -- rails console

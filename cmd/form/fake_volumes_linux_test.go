@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -40,6 +41,8 @@ type dataHome struct {
 	steps    int    // so far
 	cutAt    int    // the first step that fails; 0 means none
 	whenRead func() // called once, while a guest's changes are read
+
+	edited map[string]string // a guest's changed files; nil: two empty ones
 }
 
 func (h *dataHome) succeeds(args ...string) string {
@@ -213,7 +216,7 @@ func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
 		return
 	}
 	h.mu.Lock()
-	meanwhile := h.whenRead
+	meanwhile, edited := h.whenRead, h.edited
 	h.whenRead = nil
 	h.mu.Unlock()
 	if meanwhile != nil {
@@ -221,14 +224,26 @@ func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
 	}
 	var b bytes.Buffer
 	files := tar.NewWriter(&b)
-	for _, write := range []func() error{
-		func() error { return files.WriteHeader(&tar.Header{Name: "./one", Mode: 0o644}) },
-		func() error { return files.WriteHeader(&tar.Header{Name: "./two", Mode: 0o644}) },
-		files.Close,
-	} {
-		if errors.Join(write(), guest.WriteFrame(c, guest.FrameStdout, b.Next(b.Len())), h.step()) != nil {
+	if edited == nil {
+		edited = map[string]string{"one": "", "two": ""}
+	}
+	send := func(err error) bool {
+		for err == nil && b.Len() > 0 {
+			err = guest.WriteFrame(c, guest.FrameStdout, b.Next(16<<10))
+		}
+		return errors.Join(err, h.step()) == nil
+	}
+	for _, name := range slices.Sorted(maps.Keys(edited)) {
+		err := files.WriteHeader(&tar.Header{Name: "./" + name, Mode: 0o644, Size: int64(len(edited[name]))})
+		if err == nil {
+			_, err = io.WriteString(files, edited[name])
+		}
+		if !send(err) {
 			return
 		}
+	}
+	if !send(files.Close()) {
+		return
 	}
 	if guest.WriteFrame(c, guest.FrameExit, make([]byte, 4)) == nil {
 		_, _ = io.Copy(io.Discard, c) // until form hangs up

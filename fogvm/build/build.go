@@ -116,6 +116,9 @@ type CommitOptions struct {
 	Store    Store
 	CacheDir string // as in Options
 	Key      ed25519.PrivateKey
+	// Finish, if not nil, is called once the changes are read. It may edit the new pack's settings,
+	// and reports whether it did.
+	Finish func(*store.RunConfig) (changed bool, err error)
 }
 
 // ContextError is a problem with something that a Formfile or .formignore refers to: a source that

@@ -22,7 +22,11 @@ type Changes struct {
 	Logins []string
 	// IsGuestFile reports whether the guest itself writes a file at each start. Such files are left out.
 	IsGuestFile func(name string) bool
-	// Tell, if not nil, is called for each file that becomes part of the layer.
+	// OnGuestFile, if not nil, gets the content of each such file that is among the changes.
+	OnGuestFile func(name string, content []byte)
+	// Private, if not nil, collects the files that look like credentials. They are left out.
+	Private *PrivateFiles
+	// OnFile, if not nil, is called for each file that becomes part of the layer.
 	OnFile func(name string, size int64, deleted bool)
 }
 
@@ -63,7 +67,13 @@ func (c Changes) writeLayerTar(w io.Writer, r io.Reader) (out ChangedFiles, err 
 			return out, fmt.Errorf("the changes name %q, which is outside the VM", h.Name)
 		}
 		if h.Typeflag != tar.TypeDir && (c.IsGuestFile != nil && c.IsGuestFile("/"+name)) {
-			left[name] = true
+			if left[name] = true; c.OnGuestFile != nil {
+				content, err := io.ReadAll(io.LimitReader(in, maxAccountFile))
+				if err != nil {
+					return out, fmt.Errorf("/%s: %w", name, err)
+				}
+				c.OnGuestFile("/"+name, content)
+			}
 			continue
 		}
 		body := io.Reader(in)
@@ -79,10 +89,21 @@ func (c Changes) writeLayerTar(w io.Writer, r io.Reader) (out ChangedFiles, err 
 			n.Mode = withoutACL(n.Mode, acl)
 			out.addWarning("/%s loses its access control list (setfacl), which a pack cannot store", name)
 		}
+		if c.Private != nil {
+			if h.Typeflag == tar.TypeLink {
+				n.Linkname = path.Clean(h.Linkname)
+			}
+			var taken bool
+			if taken, body, err = c.Private.take(n, body, &out); err != nil {
+				return out, fmt.Errorf("%q: %w", "/"+name, err)
+			} else if taken {
+				continue
+			}
+		}
 		switch h.Typeflag {
 		case tar.TypeReg:
 			if slices.Contains(accountFiles, name) {
-				text, err := c.filterAccountFile(name, h.Size, in, &out)
+				text, err := c.filterAccountFile(name, h.Size, body, &out)
 				if err != nil {
 					return out, err
 				}

@@ -115,7 +115,7 @@ func FuzzChanges(f *testing.F) {
 	f.Add([]byte("x"))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var out bytes.Buffer
-		if _, err := (Changes{Logins: []string{"a"}}).writeLayerTar(&out, bytes.NewReader(in)); err != nil {
+		if _, err := (Changes{Logins: []string{"a"}, Private: &PrivateFiles{MaxBytes: 1 << 20}}).writeLayerTar(&out, bytes.NewReader(in)); err != nil {
 			return
 		}
 		for r := tar.NewReader(&out); ; {

@@ -48,10 +48,19 @@ func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid,
 	rep, err := spawn.runHelper(ctx, helperCall{stdin: r, req: request{Mode: modeSquash, Pack: &packRequest{Image: image, Latest: time.Now().Unix()}}})
 	r.Close() // unblock the copy if the helper has failed
 	c := <-done
+	if errors.Is(c.err, ErrPrivateTooLarge) {
+		return cid.Undef, files, c.err // the helper has failed only because its input ended
+	}
 	if files = c.files; errors.Join(c.err, err) != nil {
 		return cid.Undef, files, errors.Join(c.err, err)
 	}
-	if files.Files+files.Deleted == 0 {
+	root, changed := o.Root, false
+	if o.Finish != nil {
+		if changed, err = o.Finish(&root.Run); err != nil {
+			return cid.Undef, files, err
+		}
+	}
+	if files.Files+files.Deleted == 0 && !changed {
 		return cid.Undef, files, ErrNoChanges
 	}
 	e, err := o.Store.AddImage(ctx, image, "layer", "squashfs")
@@ -61,7 +70,6 @@ func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid,
 	if e.Files, err = hex.DecodeString(rep.Digest); err != nil {
 		return cid.Undef, files, fmt.Errorf("digest of the layer: %w", err)
 	}
-	root := o.Root
 	root.Layers = append([]store.Entry{e}, o.Root.Layers...)
 	root.Parent, root.Message = &o.Parent, o.Message
 	id, err := o.Store.PutPack(ctx, root, o.Key)

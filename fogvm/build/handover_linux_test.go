@@ -63,7 +63,7 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		}
 		files, packs = append(files, *f), append(packs, convert(*f))
 	}
-	const composeOnly = "only a compose file sets it"
+	const composeOnly, commitOnly = "only a compose file sets it", "only a commit sets it"
 	runtest.CheckCarried(t, runtest.Exceptions{
 		"Source":         "it is for messages",
 		"Name":           "the pack's root has it, beside its run configuration",
@@ -72,6 +72,8 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"FromPos":        "it is for messages",
 		"Project":        composeOnly,
 		"Aliases":        composeOnly,
+		"OwnHostname":    commitOnly,
+		"PrivateFiles":   commitOnly,
 		"Hosts":          composeOnly,
 		"Sysctls":        composeOnly,
 		"Mounts":         composeOnly,
@@ -84,5 +86,5 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"Env.Pos":        "it is for messages",
 		"UserPos":        "it is for messages",
 	}, func(f formfile.File) any { return convert(f) }, files...)
-	runtest.CheckComplete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Hosts": composeOnly, "Sysctls": composeOnly, "Mounts": composeOnly}, packs...)
+	runtest.CheckComplete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Hosts": composeOnly, "OwnHostname": commitOnly, "PrivateFiles": commitOnly, "Sysctls": composeOnly, "Mounts": composeOnly}, packs...)
 }

@@ -32,6 +32,7 @@ type agent struct {
 	workers  sync.WaitGroup // supervisors and joiners; they end with appCtx
 	keys     *keyring
 	secrets  *secretStore
+	private  privateFiles
 	mesh     Mesh // nil: no mesh
 	volumes  volumes
 	memory   *memoryWatch // nil: the kernel log is unreadable
@@ -66,7 +67,7 @@ func newAgent(log *slog.Logger, mesh Mesh) *agent {
 		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: newProcesses(), output: newOutputBuffer(LogBufferBytes),
 		statuses: make(chan Status, 1), power: make(chan Power, 1), grace: 10 * time.Second,
 		keys:    &keyring{write: applyKeys},
-		secrets: &secretStore{dir: SecretsDir},
+		secrets: &secretStore{dir: SecretsDir}, private: privateFiles{root: "/", disk: diskHome},
 	}
 	a.appCtx, a.stopApp = context.WithCancel(context.Background())
 	return a
@@ -140,7 +141,7 @@ func (a *agent) handleControl(m toGuest) {
 			a.log.Error("authorize keys", "err", err)
 		}
 	case m.Secrets != nil:
-		if err := a.secrets.replaceAll(*m.Secrets); err != nil {
+		if err := errors.Join(a.secrets.replaceAll(*m.Secrets), a.private.receive(*m.Secrets)); err != nil {
 			a.log.Error("secrets", "err", err)
 		}
 	case m.Time != 0:
@@ -216,6 +217,9 @@ func (a *agent) applyConfig(cfg Config) error {
 			a.log.Warn("disk", "err", err)
 		}
 	}()
+	if err := a.private.expect(cfg.PrivateFiles); err != nil {
+		return err
+	}
 	if !a.isSuccessor {
 		if err := a.setUpVM(cfg, env); err != nil {
 			return err

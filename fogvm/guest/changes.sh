@@ -5,12 +5,15 @@ set --
 if [ -r /run/formation/volumes.list ]; then
 	while IFS= read -r path; do set -- "$@" -o -path ".$path"; done </run/formation/volumes.list
 fi
-# Leave out account files that only the agent has written.
-if [ -r ../untouched ]; then
+# Leave out files that only the agent has written.
+for sums in ../untouched /run/formation/written; do
+	[ -r $sums ] || continue
 	while read -r sum path; do
-		[ "$(sha256sum <".$path" 2>/dev/null)" != "$sum  -" ] || set -- "$@" -o -path ".$path"
-	done <../untouched
-fi
+		[ "$(sha256sum 2>/dev/null <".$path")" != "$sum  -" ] || set -- "$@" -o -path ".$path"
+	done <$sums
+done
+# An older agent does not record its files, so their edits cannot be told from its own.
+[ -r /run/formation/written ] || set -- "$@" -o -path ./etc/resolv.conf -o -path ./etc/environment -o -path './etc/*/00-formation.*' -o -path './etc/sudoers.d/formation-*'
 # Leave out logs, package lists and caches, but keep the log folders.
 find . -mindepth 1 \( -path ./tmp -o -path ./run -o -path ./dev -o -path ./proc -o -path ./sys -o -path ./var/tmp -o -path ./var/lib/apt/lists \
 	-o -path ./var/cache/apt -o -path ./var/cache/debconf -o -path ./var/log/journal -o -path ./root/.bash_history "$@" \) -prune \

@@ -224,6 +224,9 @@ func (a *agent) refreshStatus() {
 	if a.memory != nil {
 		note = a.memory.lastKillSince(time.Now().Add(-oomNoticeTime))
 	}
+	if note == "" && a.private.areMissing() {
+		code, note = codes.Other, reasonNoPrivateFiles
+	}
 	if note == "" {
 		code, note = codes.Other, a.systemd.failedUnitsReason()
 	}

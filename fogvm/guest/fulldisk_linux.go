@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -60,6 +61,11 @@ var keptInMemory atomic.Bool
 
 // writeFile gives path this content and mode. If the disk is full, that lasts for this boot only.
 func writeFile(path, content string, mode fs.FileMode) error {
+	if IsWrittenByAgent(path) && !slices.Contains(editableFiles, path) {
+		if err := RecordWritten(path, content); err != nil {
+			return err
+		}
+	}
 	if fileMatches(path, content, mode) {
 		return nil
 	}

@@ -34,7 +34,7 @@ func (a *agent) joinMeshFirst(cfg Config) {
 		base.Close()
 	}
 	a.joinMesh(cfg)
-	a.address.Store(&hostAddress{name: cfg.Hostname, extra: cfg.Hosts, reserved: netip.PrefixFrom(cfg.Mesh.Full().Prefix4.Addr(), 24), relays: portRelays{}})
+	a.address.Store(&hostAddress{name: kernelHostname(cfg.Hostname), extra: cfg.Hosts, reserved: netip.PrefixFrom(cfg.Mesh.Full().Prefix4.Addr(), 24), relays: portRelays{}})
 	a.syncAddress()
 }
 

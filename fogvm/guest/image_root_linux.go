@@ -119,9 +119,6 @@ func tuneForImage() error {
 // writeImageHosts replaces /etc/hosts, as a container runtime does. Programs listen on the
 // address of their host name, so that must not be a loopback address.
 func writeImageHosts(hostname, address string, extra []run.Host) error {
-	text := localHosts
-	for _, h := range extra {
-		text += h.Address + "\t" + h.Name + "\n"
-	}
-	return writeFile("/etc/hosts", text+address+"\t"+hostname+"\n", 0o644)
+	text := localHosts + hostsText(extra) + address + "\t" + hostname + "\n"
+	return errors.Join(writeFile("/etc/hosts", text, 0o644), RecordWritten("/etc/hosts", text))
 }

@@ -72,7 +72,7 @@ type secretStore struct {
 	dir string // for the files
 
 	mu        sync.Mutex
-	secrets   []Secret // without the parts of the bundle
+	secrets   []Secret // without the parts of the bundle and of private files
 	bundled   []string
 	received  int // number of secrets, including the parts of the bundle
 	reader    account
@@ -88,7 +88,9 @@ func (v *secretStore) replaceAll(secrets []Secret) error {
 	if err != nil {
 		return err
 	}
-	v.secrets, v.bundled = slices.DeleteFunc(slices.Clone(secrets), Secret.isBundlePart), bundled
+	v.secrets, v.bundled = slices.DeleteFunc(slices.Clone(secrets), func(s Secret) bool {
+		return s.isBundlePart() || run.PrivateArchiveOf(s.Name) != ""
+	}), bundled
 	v.received = len(secrets)
 	if !v.hasReader {
 		return nil

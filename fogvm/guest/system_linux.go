@@ -130,35 +130,6 @@ func syncFolder(dir string) error {
 	return nil
 }
 
-const localHosts = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
-
-func applyHostname(cfg Config) error {
-	if cfg.Hostname == "" {
-		return nil
-	}
-	if err := unix.Sethostname([]byte(cfg.Hostname)); err != nil {
-		return fmt.Errorf("set hostname: %w", err)
-	}
-	if err := writeFile("/etc/hostname", cfg.Hostname+"\n", 0o644); err != nil {
-		return err
-	}
-	if cfg.Image != "" {
-		return writeImageHosts(cfg.Hostname, Address, cfg.Hosts)
-	}
-	hosts, err := os.ReadFile("/etc/hosts")
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	lines := string(hosts)
-	if !strings.Contains(lines, "localhost") {
-		lines += localHosts
-	}
-	if !strings.Contains(lines, "\t"+cfg.Hostname+"\n") {
-		lines += "127.0.1.1\t" + cfg.Hostname + "\n"
-	}
-	return writeFile("/etc/hosts", lines, 0o644)
-}
-
 func applyMachineID() error {
 	const path = "/etc/machine-id"
 	if old, err := os.ReadFile(path); err == nil && len(strings.TrimSpace(string(old))) == 32 {

@@ -38,7 +38,11 @@ type Settings struct {
 	Project string `json:"project,omitempty" cbor:"project,omitempty"`
 	// Aliases are further host names for instances of the owner.
 	Aliases []Alias `json:"aliases,omitempty" cbor:"aliases,omitempty"`
-	// Hosts are added to /etc/hosts of an image.
+	// OwnHostname replaces the instance's name as the guest's host name. A commit sets it.
+	OwnHostname string `json:"own_hostname,omitempty" cbor:"own_hostname,omitempty"`
+	// PrivateFiles is the ID of the files that a commit kept out of the pack; see PrivateSecret.
+	PrivateFiles string `json:"private_files,omitempty" cbor:"private_files,omitempty"`
+	// Hosts are added to /etc/hosts.
 	Hosts []Host `json:"hosts,omitempty" cbor:"hosts,omitempty"`
 	// Sysctls are set before any program starts.
 	Sysctls []Sysctl `json:"sysctls,omitempty" cbor:"sysctls,omitempty"`
@@ -67,6 +71,12 @@ func (s Settings) Check() error {
 	}
 	if s.StopTimeout < 0 || s.StopTimeout > MaxStopTimeout {
 		return fmt.Errorf("a stop timeout of %d seconds is out of range; the maximum is one hour", s.StopTimeout)
+	}
+	if s.OwnHostname != "" && !IsHostname(s.OwnHostname) {
+		return fmt.Errorf("%.80q is not a host name", s.OwnHostname)
+	}
+	if s.PrivateFiles != "" && !privateID.MatchString(s.PrivateFiles) {
+		return fmt.Errorf("%.80q is not the ID of private files", s.PrivateFiles)
 	}
 	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls)); err != nil {
 		return err

@@ -46,6 +46,9 @@ var (
 	sysctlName = regexp.MustCompile(`^[a-z0-9_]+([./][A-Za-z0-9_-]+)+$`)
 )
 
+// IsHostname reports whether a kernel can have this name.
+func IsHostname(name string) bool { return len(name) <= 64 && hostName.MatchString(name) }
+
 func checkHosts(hosts []Host) error {
 	if len(hosts) > MaxHosts {
 		return fmt.Errorf("%d extra hosts: at most %d are allowed", len(hosts), MaxHosts)

@@ -91,5 +91,8 @@ func DescribeSecrets(names []string) []string {
 	if len(out) < len(names) {
 		out = append(out, "the variables from its compose file or --env-file")
 	}
+	if rest := slices.DeleteFunc(slices.Clone(out), func(name string) bool { return PrivateArchiveOf(name) != "" }); len(rest) < len(out) {
+		return append(rest, "the keys and .env files of its commits")
+	}
 	return out
 }

@@ -51,21 +51,38 @@ func (c *Client) PlanCommit(ctx context.Context, r CommitRequest) (found Changes
 	if err := errors.Join(c.RequireOwner(r.Instance), requireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
 		return found, err
 	}
-	list := []ChangedFile{}
-	look := build.Changes{IsGuestFile: guest.IsWrittenByAgent, OnFile: func(name string, size int64, deleted bool) {
-		list = append(list, ChangedFile{name, size, deleted})
-	}}
-	err = c.readChanges(ctx, r.Instance, r.Replica, false, func(changes io.Reader) error {
-		files, err := look.Summarize(changes)
-		found = summarize(files)
+	filter, err := c.newCommitFilter(r)
+	if err != nil {
+		return found, err
+	}
+	var root *store.Root
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		parent, err := c.replicaPack(ctx, r.Instance, r.Replica)
+		if err == nil {
+			root, err = c.ReadPackRoot(ctx, s, parent)
+		}
 		return err
 	})
-	found.List = list
-	return found, err
-}
-
-func summarize(f build.ChangedFiles) Changes {
-	return Changes{Files: f.Files, Deleted: f.Deleted, Bytes: f.Bytes, Warnings: f.Warnings}
+	if err != nil || root == nil {
+		return found, cmp.Or(err, fmt.Errorf("the pack of %s is a base", r.Instance.Name))
+	}
+	list, look := []ChangedFile{}, filter.changes(root)
+	look.OnFile = func(name string, size int64, deleted bool) {
+		list = append(list, ChangedFile{Path: name, Bytes: size, Deleted: deleted})
+	}
+	var files build.ChangedFiles
+	err = c.readChanges(ctx, r.Instance, r.Replica, false, func(changes io.Reader) (err error) {
+		files, err = look.Summarize(changes)
+		return err
+	})
+	if settings := root.Run.Settings; err == nil {
+		if _, err = filter.finish(&settings); err == nil {
+			err = filter.checkNodes(ctx, c, r.Instance)
+		}
+	}
+	found = filter.summarize(files)
+	found.List = append(list, filter.kept...)
+	return found, explainPrivateError(err, r.Replica)
 }
 
 // rollOut replaces the instance's pack, parent, with id. If id fails to run, it restores parent.
@@ -138,7 +155,7 @@ func (c *Client) checkNotReplaced(ctx context.Context, i api.Instance, h Ref, pa
 
 func (c *Client) commitChanges(ctx context.Context, s *store.Store, opts CommitRequest, onto string) (id cid.Cid, err error) {
 	i, h := opts.Instance, opts.Replica
-	key, err := c.Key()
+	filter, err := c.newCommitFilter(opts)
 	if err != nil {
 		return cid.Undef, err
 	}
@@ -155,10 +172,14 @@ func (c *Client) commitChanges(ctx context.Context, s *store.Store, opts CommitR
 		return cid.Undef, usererr.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
 			Hint("add the changes to its Formfile and ship that instead")
 	}
-	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.Message, Store: s, Key: key,
-		CacheDir: c.Packer(s).StepCache(), Changes: build.Changes{IsGuestFile: guest.IsWrittenByAgent}}
-	for _, u := range root.Run.Users {
-		o.Changes.Logins = append(o.Changes.Logins, u.Name)
+	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.Message, Store: s, Key: filter.key,
+		CacheDir: c.Packer(s).StepCache(), Changes: filter.changes(root)}
+	o.Finish = func(next *store.RunConfig) (bool, error) {
+		changed, err := filter.finish(&next.Settings)
+		if err != nil {
+			return false, err
+		}
+		return changed, filter.checkNodes(ctx, c, i)
 	}
 	task := progress.Start(ctx, KindCommit, "reading the changes in "+i.Name)
 	defer task.Done()
@@ -170,14 +191,20 @@ func (c *Client) commitChanges(ctx context.Context, s *store.Store, opts CommitR
 	task.Done()
 	switch {
 	case errors.Is(err, build.ErrNoChanges):
+		for _, w := range filter.summarize(files).Warnings {
+			progress.Warn(ctx, KindCommit, "%s", w)
+		}
 		return cid.Undef, usererr.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name).
 			Hint("changes from before the last commit or release are on an earlier disk: form manage disk ls %s", i.Name)
 	case errors.Is(err, build.ErrUnsupported):
 		return cid.Undef, usererr.Errorf(api.ExitFailed, "%w", err)
 	case err != nil:
+		return cid.Undef, explainPrivateError(err, h)
+	}
+	if err := c.storePrivateFiles(ctx, i, filter.secrets, root.Run.PrivateFiles); err != nil {
 		return cid.Undef, err
 	}
-	summarize(files).Report(ctx)
+	filter.summarize(files).Report(ctx)
 	return id, nil
 }
 

@@ -25,6 +25,8 @@ type Ref struct {
 	Owner stmt.Key // zero means the caller
 	// AnyOwner also matches the names of other owners' instances, on a node's own socket.
 	AnyOwner bool
+
+	byAddress bool // Slot comes from a mesh address, which may also stand for the whole instance
 }
 
 // ParseRef parses a reference.
@@ -83,7 +85,7 @@ func ParseWholeRef(s string) (Ref, error) {
 // RequireWhole fails if h names a replica or a user.
 func (h Ref) RequireWhole() error {
 	switch {
-	case h.Slot >= 0:
+	case h.Slot >= 0 && !h.byAddress:
 		return usererr.Errorf(api.ExitUsage, "%s names one replica, but this command acts on the whole instance", h.Text).
 			Hint("omit /%d, and write just %s", h.Slot, h.Name)
 	case h.User != "":
@@ -94,7 +96,7 @@ func (h Ref) RequireWhole() error {
 }
 
 // Find looks h up among the caller's instances, and an ID also among everyone's. It also
-// returns h, resolved in the network's zone.
+// returns h, resolved in the network's zone. A mesh address selects its replica.
 func (c *Client) Find(ctx context.Context, h Ref) (api.Instance, Ref, error) {
 	if h.isDomain() {
 		_, settings, err := c.NetworkSettings(ctx)
@@ -106,7 +108,14 @@ func (c *Client) Find(ctx context.Context, h Ref) (api.Instance, Ref, error) {
 		}
 	}
 	i, err := c.findByRef(ctx, h)
-	return i, h, err
+	return i, h.withSlotOfAddress(i), err
+}
+
+func (h Ref) withSlotOfAddress(i api.Instance) Ref {
+	if at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return hasAddress(r, h.Name) }); at >= 0 && h.Slot < 0 {
+		h.Slot, h.byAddress = i.Replicas[at].Slot, true
+	}
+	return h
 }
 
 // FindWhole is Find that refuses a replica or a user.
@@ -207,22 +216,26 @@ func matchInstances(all []api.Instance, name string) []api.Instance {
 	if f := pick(func(i api.Instance) bool { return i.ID == name || i.Name == name }); len(f) > 0 {
 		return f
 	}
-	if addr, err := netip.ParseAddr(name); err == nil {
-		is := func(s *string) bool {
-			if s == nil {
-				return false
-			}
-			got, err := netip.ParseAddr(*s)
-			return err == nil && got == addr
-		}
+	if _, err := netip.ParseAddr(name); err == nil {
 		return pick(func(i api.Instance) bool {
-			return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return is(r.Address) || is(r.Address6) })
+			return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return hasAddress(r, name) })
 		})
 	}
 	if len(name) < 6 {
 		return nil
 	}
 	return pick(func(i api.Instance) bool { return strings.HasPrefix(i.ID, name) })
+}
+
+func hasAddress(r api.Replica, text string) bool {
+	want, err := netip.ParseAddr(text)
+	return err == nil && slices.ContainsFunc([]*string{r.Address, r.Address6}, func(s *string) bool {
+		if s == nil {
+			return false
+		}
+		got, err := netip.ParseAddr(*s)
+		return err == nil && got == want
+	})
 }
 
 func looksLikeID(s string) bool {

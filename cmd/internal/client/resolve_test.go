@@ -94,6 +94,20 @@ func TestMatchInstances(t *testing.T) {
 	}
 }
 
+func TestAnAddressNamesItsReplica(t *testing.T) {
+	t.Parallel()
+	first, second := "10.128.0.53", "10.128.0.54"
+	i := api.Instance{Name: "web", Replicas: []api.Replica{{Address: &first}, {Slot: 1, Address: &second}}}
+	i.Desired.Replicas = 2
+	h := Ref{Name: second, Slot: -1}.withSlotOfAddress(i)
+	if h.Slot != 1 || requireOneReplica(i, h, "commit") != nil || h.RequireWhole() != nil {
+		t.Errorf("%+v must name replica 1, and also suit commands for the whole instance", h)
+	}
+	if h := (Ref{Name: "web", Slot: -1}).withSlotOfAddress(i); h.Slot != -1 {
+		t.Errorf("a name selects replica %d", h.Slot)
+	}
+}
+
 func TestReachableReplicas(t *testing.T) {
 	t.Parallel()
 	r := func(slot int, phase, live string, ready bool) api.Replica {

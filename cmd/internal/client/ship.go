@@ -204,6 +204,8 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if err != nil {
 		return err
 	}
+	warnNoPrivateFiles(ctx, name, p)
+	c.warnIgnoredSettings(ctx, name, p)
 	p.change = func(s *crdt.Spec) {
 		switch {
 		case r.Swap != nil:

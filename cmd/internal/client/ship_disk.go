@@ -54,6 +54,9 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		}
 		if before != nil {
 			warnLostSettings(ctx, old.Name, before, root, o)
+			if o.Swap == nil {
+				c.warnDiscardedCommits(ctx, s, old, before, root)
+			}
 		}
 	}
 	keep := !o.NewDisk && (o.KeepDisk || files != OtherFiles)

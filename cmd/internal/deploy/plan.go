@@ -220,12 +220,19 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if err != nil {
 		return nil, err
 	}
+	if pack, err = d.client.KeepCommits(ctx, d.packer.Store, s.old.Spec, d.packs[s.Instance], pack); err != nil {
+		return nil, err
+	}
 	if s.want, err = d.makeShipRequest(s, r); err != nil {
 		return nil, err
 	}
 	s.want.Pack = pack
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
-	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, nil), s.want)
+	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
+		if e.Kind == client.KindCommit || e.Kind == client.KindIgnored {
+			progress.Emit(ctx, e)
+		}
+	}), s.want)
 	if e, ok := errors.AsType[*usererr.Error](err); ok && errors.Is(err, client.ErrDiskShrinks) {
 		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
 	}

@@ -97,7 +97,9 @@ func explainBuildError(ctx context.Context, err error) error {
 		if t := strings.TrimSpace(step.Tail); t != "" {
 			text += "\n  | " + strings.ReplaceAll(t, "\n", "\n  | ")
 		}
-		return usererr.Errorf(api.ExitFailed, "%s", text).Hint("%s", step.Hint())
+		e := usererr.Errorf(api.ExitFailed, "%s", text).Hint("%s", step.Hint())
+		e.Err = step
+		return e
 	case errors.Is(err, build.ErrDownload):
 		return usererr.Errorf(api.ExitFailed, "%w", err).Hint("check the address and this machine's network; HTTPS_PROXY sets a proxy")
 	case errors.Is(err, build.ErrUnsupported):
@@ -185,4 +187,9 @@ func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.I
 	progress.Note(ctx, KindBuild, "built %s: %s (%d cached), %s", name, phrase.Count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
 	origin := "Dockerfile on " + cmp.Or(compiled.Base, "scratch")
 	return &image.Image{Name: origin[:min(len(origin), runcfg.MaxImageName)], Config: compiled.Config, Layers: res.Layers}, nil
+}
+
+// IsStepFailure reports whether a build failed in a step, or because this machine cannot run steps.
+func IsStepFailure(err error) bool {
+	return errors.As(err, new(*build.StepError)) || errors.Is(err, build.ErrUnsupported)
 }

@@ -44,3 +44,6 @@ func NotLinuxError() error {
 	return usererr.Errorf(api.ExitFailed, "packs can be built only on Linux, because the build runs in a Linux sandbox").
 		Hint("build on a Linux machine; then ship the CID from here, or copy the pack with form pack export and form pack import")
 }
+
+// IsStepFailure reports false on this platform, where no build starts.
+func IsStepFailure(error) bool { return false }

@@ -99,5 +99,5 @@ func replaceIfUnchanged(path, old, new string) error {
 	if err := os.WriteFile(tmp, []byte(new), 0o644); err != nil {
 		return err
 	}
-	return os.Rename(tmp, path)
+	return errors.Join(os.Rename(tmp, path), guest.RecordWritten(path, new))
 }

@@ -1,0 +1,66 @@
+package guest
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/formthefog/formation/store/run"
+)
+
+func TestPrivateFilesArePlacedOnce(t *testing.T) {
+	const id = "0123456789abcdef"
+	var b bytes.Buffer
+	zipped := gzip.NewWriter(&b)
+	w := tar.NewWriter(zipped)
+	for _, name := range []string{"etc/app/.env", "etc/edited.key"} {
+		check(t, w.WriteHeader(&tar.Header{Name: name, Mode: 0o640, Size: 5, Uid: os.Getuid(), Gid: os.Getgid()}))
+		_, err := w.Write([]byte("tulip"))
+		check(t, err)
+	}
+	check(t, errors.Join(w.WriteHeader(&tar.Header{Name: "etc/link", Typeflag: tar.TypeLink, Linkname: "etc/app/.env"}), w.Close(), zipped.Close()))
+	parts := []Secret{{Name: run.PrivateSecret(id, 0), Value: b.Bytes()[:b.Len()-3]}, {Name: run.PrivateSecret(id, 1), Value: b.Bytes()[b.Len()-3:]}}
+	disk := t.TempDir()
+	root := filepath.Join(disk, changedFiles)
+	putFile(t, "newer", root, "etc/edited.key")
+	env := filepath.Join(root, "etc/app/.env")
+
+	p := &privateFiles{root: root, disk: disk}
+	check(t, errors.Join(p.receive(parts[:1]), p.expect(id)))
+	if _, err := os.Stat(env); err == nil || !p.areMissing() {
+		t.Fatal("an incomplete archive was used, or is not reported")
+	}
+	check(t, p.receive(parts))
+	hasText(t, "tulip", root, "etc/link")
+	hasText(t, "newer", root, "etc/edited.key")
+	if info, err := os.Stat(env); err != nil || info.Mode() != 0o640 || p.areMissing() {
+		t.Fatalf("%v, %v", info, err)
+	}
+
+	p = &privateFiles{root: root, disk: disk} // the next boot
+	check(t, errors.Join(os.Remove(env), p.receive(parts), p.expect(id)))
+	if _, err := os.Stat(env); err == nil || p.areMissing() {
+		t.Error("a deleted file came back, or counts as missing")
+	}
+}
+
+func TestOnlyAnEditedHostnameIsKept(t *testing.T) {
+	for _, c := range []struct{ given, file, want string }{
+		{"", "box\n", ""}, {"box", "", ""}, {"box", "box\n", ""}, {"box", "shop.example\n", "shop.example"}, {"box", "two words\n", ""},
+	} {
+		disk := t.TempDir()
+		if c.given != "" {
+			putFile(t, c.given, disk, givenHostname)
+		}
+		if c.file != "" {
+			putFile(t, c.file, disk, changedFiles, "etc/hostname")
+		}
+		if got, err := chosenHostname(disk); got != c.want || err != nil {
+			t.Errorf("%+v: %q, %v", c, got, err)
+		}
+	}
+}
