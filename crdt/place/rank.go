@@ -61,6 +61,8 @@ func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 		return false, "not on the operators list"
 	case spec.Region != "" && spec.Region != c.Region:
 		return false, fmt.Sprintf("region %q, wanted %q", c.Region, spec.Region)
+	case spec.GPU != "" && c.GPU == "":
+		return false, "offers no GPU"
 	case !hasGPU(spec.GPU, c.GPU):
 		return false, fmt.Sprintf("GPU %q, wanted %q", c.GPU, spec.GPU)
 	}

@@ -35,5 +35,6 @@ func (p *parser) parseGPU(in *instr) {
 			return
 		}
 	}
+	p.warnf(in.posAt(w.off), "no node offers a GPU in this version, so an instance of this pack cannot start; remove the GPU line")
 	p.file.GPUs = append(p.file.GPUs, g)
 }

@@ -260,6 +260,9 @@ func (w World) displayedClaim(s *crdt.Spec, claims []crdt.Claim, slot int) (best
 // shortageReason explains why no further node can run a replica. nobody is "no node" or "no other
 // node". Nodes that the spec allows, but that lack capacity, are listed first.
 func (w World) shortageReason(s *crdt.Spec, nobody string) cause {
+	if s.GPU != "" && !slices.ContainsFunc(w.Nodes, func(n crdt.Node) bool { return n.GPU != "" }) {
+		return cause{codes.NoNode, "no node offers a GPU; remove the GPU line from the Formfile, and ship again"}
+	}
 	code, used := codes.NoNode, w.usageByNode()
 	var why, elsewhere []string
 	small := *s

@@ -341,3 +341,15 @@ func TestStatusOfStaleClaims(t *testing.T) {
 		t.Errorf("WithoutStale changed a failed claim to %+v", got[0])
 	}
 }
+
+func TestStatusSaysThatNoNodeOffersAGPU(t *testing.T) {
+	w, s := world3()
+	s.GPU = "H100:1"
+	if got := w.shortageReason(s, "no node"); got.code != codes.NoNode || !strings.HasPrefix(got.text, "no node offers a GPU") {
+		t.Errorf("got %+v", got)
+	}
+	w.Nodes[0].GPU = "B200:1"
+	if got := w.shortageReason(s, "no node").text; !strings.Contains(got, `wanted "H100:1"`) || !strings.Contains(got, "offers no GPU") {
+		t.Errorf("with another model: %s", got)
+	}
+}
