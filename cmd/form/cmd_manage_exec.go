@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"strings"
@@ -25,6 +26,7 @@ type execOptions struct {
 
 func newManageExecCommand(a *app) *cobra.Command {
 	var o execOptions
+	noTTY := false
 	c := &cobra.Command{
 		Use: "exec [USER@]INSTANCE[/N] -- COMMAND [ARG...]", Short: "run a command in an instance",
 		Long: `Runs a command in one replica, without SSH, and exits with the command's exit code. It runs
@@ -32,11 +34,21 @@ as root unless you name a user. Root, users with sudo and the app's own user get
 environment, including its secrets.
 
 In a container image, the command runs as the image's user and in its working directory, as
-with docker exec. Common tools that the image lacks, such as sh and ls, are provided.`,
+with docker exec. Common tools that the image lacks, such as sh and ls, are provided.
+
+Piped input goes to the command if the command reads it, and if it starts within ten seconds.
+So a command that reads nothing leaves a shell loop's input alone. -i and -T always pass the
+input on, and -i=false never does.`,
 		Example: `  form manage exec hello-server -- uname -a
-  form manage exec -it hello-server/1 -- bash`,
+  form manage exec -it hello-server/1 -- bash
+  form manage exec -T db -- psql <dump.sql`,
 		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if noTTY && o.tty {
+				return usererr.Errorf(api.ExitUsage, "-t asks for a terminal, and -T for none").Hint("omit one of them")
+			}
+			undecided := !cmd.Flags().Changed("interactive") && !o.tty
+			o.stdin = o.stdin || undecided && noTTY
 			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				if err := c.RequireOwner(i); err != nil {
 					return err
@@ -45,6 +57,9 @@ with docker exec. Common tools that the image lacks, such as sh and ls, are prov
 				if err != nil {
 					return err
 				}
+				if undecided && !noTTY {
+					return exitWith(a.runWithPipedInput(cmd.Context(), c, i, h, command))
+				}
 				return exitWith(c.RunCommand(cmd.Context(), i, h, command))
 			})
 		},
@@ -52,11 +67,28 @@ with docker exec. Common tools that the image lacks, such as sh and ls, are prov
 	f := c.Flags()
 	f.SetInterspersed(false)
 	f.BoolVarP(&o.tty, "tty", "t", false, "allocate a terminal")
+	f.BoolVarP(&noTTY, "no-tty", "T", false, "pass standard input to the command without a terminal, as docker compose exec -T does")
 	f.BoolVarP(&o.stdin, "interactive", "i", false, "pass standard input to the command")
 	f.StringVarP(&o.user, "user", "u", "", "run as this user")
 	f.StringVarP(&o.workdir, "workdir", "w", "", "run in this folder")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "set an environment variable: K=V (repeatable)")
 	return c
+}
+
+// runWithPipedInput runs a command for which no flag says whether it gets standard input.
+func (a *app) runWithPipedInput(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, command client.Command) (int, error) {
+	in := findPipedInput(a.stdin, func() {
+		a.p.Warn("no input arrived within %s, so the command gets none\nhint: -i waits for input, and -i=false passes none", inputPatience)
+	})
+	if in == nil {
+		return c.RunCommand(ctx, i, h, command)
+	}
+	command.OfferStdin, command.IO.Offer = true, in
+	code, err := c.RunCommand(ctx, i, h, command)
+	if err == nil && in.wasIgnored() {
+		a.p.Warn("the command did not get the piped input\nhint: -i passes it on, and -i=false passes none")
+	}
+	return code, err
 }
 
 // makeCommand connects a command for a guest to this process's input and output.

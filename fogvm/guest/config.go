@@ -193,6 +193,8 @@ type ExecRequest struct {
 	Task string `json:"task,omitempty"`
 	// Codes is true if the client understands FrameCode, as RunExec does.
 	Codes bool `json:"codes,omitempty"`
+	// OfferStdin is true if the client sets ExecIO.Offer. It excludes TTY.
+	OfferStdin bool `json:"offer_stdin,omitempty"`
 }
 
 // WindowSize is a terminal's size in characters.

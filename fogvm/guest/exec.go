@@ -20,6 +20,8 @@ type ExecIO struct {
 	Stderr  io.Writer
 	Resize  <-chan WindowSize
 	Signals <-chan byte // signal numbers 1–31
+	// Offer, in place of Stdin, is consumed only if the command reads. It needs ExecRequest.OfferStdin.
+	Offer Peeker
 }
 
 // RunExec drives a command until it ends, and closes conn. conn is a stream of exec frames, from
@@ -33,7 +35,13 @@ func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err er
 	defer conn.Close()
 	out := &frameWriter{w: conn}
 	window := newStdinCredit()
-	go out.copyStdin(stdio.Stdin, window, done)
+	go func() {
+		if stdio.Offer == nil {
+			out.copyStdin(stdio.Stdin, window, done)
+		} else if out.offerStdin(stdio.Offer, window, done) {
+			out.copyStdin(stdio.Offer, window, done)
+		}
+	}()
 	go out.copyEvents(done, stdio.Resize, stdio.Signals)
 	var cause codes.Code
 	for {
@@ -53,6 +61,9 @@ func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err er
 		case FrameStderr:
 			_, err = stdio.Stderr.Write(payload)
 		case FrameTaken:
+			if stdio.Offer != nil && binary.BigEndian.Uint32(payload) == 0 {
+				stdio.Offer.Invite()
+			}
 			window.addCredit(binary.BigEndian.Uint32(payload))
 		case FrameExit:
 			return int(int32(binary.BigEndian.Uint32(payload))), nil

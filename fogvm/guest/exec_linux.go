@@ -70,6 +70,9 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 		_ = out.write(FrameError, []byte(keepEnd(err.Error(), maxExecError)))
 		return
 	}
+	if s.offered = req.OfferStdin && !s.tty; s.offered {
+		_ = out.write(FrameTaken, encodeTaken(0)) // readInput notices a client that is gone
+	}
 	gone, input := make(chan struct{}), newStdinQueue()
 	go func() {
 		defer panics.Contain(panics.Guest, nil)
@@ -89,6 +92,7 @@ type execSession struct {
 	// outputs are the command's output files, by the frame type that carries them.
 	outputs map[FrameType]*os.File
 	tty     bool
+	offered bool // see ExecRequest.OfferStdin
 }
 
 func (a *agent) startExec(req ExecRequest) (*execSession, error) {
@@ -212,7 +216,7 @@ func withDescriptor(f *os.File, do func(fd int) error) error {
 // readInput handles the client's frames. It blocks only on the stream, to notice its end.
 func (s *execSession) readInput(stream io.Reader, input *stdinQueue) {
 	defer input.endInput()
-	for {
+	for first := true; ; first = false {
 		t, payload, err := ReadFrame(stream)
 		if err != nil {
 			return
@@ -223,7 +227,7 @@ func (s *execSession) readInput(stream io.Reader, input *stdinQueue) {
 				return
 			}
 		case FrameEOF:
-			if !s.tty {
+			if !s.tty && !(s.offered && first) {
 				input.endInput()
 			}
 		case FrameResize:
@@ -243,6 +247,9 @@ func (s *execSession) readInput(stream io.Reader, input *stdinQueue) {
 // feedStdin writes the input to the command. It returns when the input ends, or after close.
 func (s *execSession) feedStdin(input *stdinQueue, out *frameWriter) {
 	defer panics.Contain(panics.Guest, nil)
+	if s.offered && !s.feedOffer(input, out) {
+		return
+	}
 	input.copyTo(s.stdin, func(cost int) error { return out.write(FrameTaken, encodeTaken(cost)) })
 	if !s.tty {
 		s.stdin.Close()

@@ -1,0 +1,46 @@
+package guest
+
+import (
+	"io"
+	"strings"
+	"testing"
+)
+
+type offeredText struct {
+	*strings.Reader
+	invited bool
+}
+
+func (o *offeredText) Invite() { o.invited = true }
+
+func (o *offeredText) Peek(<-chan struct{}) []byte {
+	start := make([]byte, min(o.Size(), MaxOffer))
+	n, _ := o.ReadAt(start, 0) // the only error is the end
+	return start[:n]
+}
+
+func TestOfferedInputIsConsumedOnlyIfTheCommandReads(t *testing.T) {
+	long := strings.Repeat("0123456789", 50_000)
+	for _, tt := range []struct {
+		script, input, output string
+		older, left           bool
+	}{
+		{script: "cat", input: long, output: long},
+		{script: "cat", input: "short", output: "short"},
+		{script: "cat; echo ended", output: "ended\n"},
+		{script: "sleep 0.1; echo ran", input: long, output: "ran\n", left: true},
+		{script: "exec <&-; sleep 0.1", input: long, left: true},
+		{script: "cat; echo ended", input: long, output: "ended\n", older: true, left: true},
+	} {
+		t.Run(tt.script, func(t *testing.T) {
+			client, ended := execRequestOn(t, ExecRequest{Argv: []string{"sh", "-c", tt.script}, OfferStdin: !tt.older})
+			in := &offeredText{Reader: strings.NewReader(tt.input)}
+			var out strings.Builder
+			code, err := RunExec(t.Context(), client, ExecIO{Offer: in, Stdout: &out, Stderr: io.Discard})
+			awaitClosed(t, "the session", ended)
+			if err != nil || code != 0 || out.String() != tt.output || in.invited == tt.older || tt.left && in.Len() != len(tt.input) {
+				t.Errorf("exit %d, %v, output %.20q, invited %v", code, err, out.String(), in.invited)
+			}
+		})
+	}
+}
