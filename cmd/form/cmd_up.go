@@ -47,6 +47,9 @@ Variables are sent as secrets. Mounted files from this machine are copied into t
 members of the swarm can read. --dry-run lists every difference from Docker.`,
 		Example: "  form up --dry-run\n  form up\n  form up -d --public web\n  form up -f compose.yaml -f compose.prod.yaml -p shop",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if o.NoWait && cmd.Flags().Changed("wait") {
+				return usererr.Errorf(api.ExitUsage, "--wait and --no-wait contradict each other").Hint("form up -d --no-wait")
+			}
 			o.project.Services, o.Only = args, args
 			return a.runUp(cmd.Context(), o)
 		},
@@ -55,6 +58,7 @@ members of the swarm can read. --dry-run lists every difference from Docker.`,
 	addProjectFlags(f, &o.project)
 	f.BoolVarP(&o.detach, "detach", "d", false, "return when the services are ready")
 	f.BoolVar(&o.detach, "wait", false, "the same as --detach")
+	f.BoolVar(&o.NoWait, "no-wait", false, "do not wait until the services are ready, except as depends_on requires")
 	f.BoolVar(&o.project.Build, "build", false, "fail if a Dockerfile is missing; changed sources are always built")
 	f.StringVar(&o.pull, "pull", "policy", "when to pull images: always, missing, never, or policy (as the file says)")
 	f.BoolVar(&o.NoCache, "no-cache", false, "run every build step again")

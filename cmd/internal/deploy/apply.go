@@ -66,6 +66,7 @@ func (d *Plan) Apply(ctx context.Context) (r Result, err error) {
 // A failure keeps only the services that depend on the failed one from being shipped.
 func (d *Plan) startServices(ctx context.Context) error {
 	step := progress.Start(ctx, KindService, "starting "+d.request.Project.Name)
+	stopOffer := d.offerNoWait(ctx)
 	var all sync.WaitGroup
 	for _, s := range d.services {
 		all.Go(func() {
@@ -74,10 +75,11 @@ func (d *Plan) startServices(ctx context.Context) error {
 		})
 	}
 	all.Wait()
+	stopOffer()
 	step.Done()
 	if err := ctx.Err(); err != nil {
 		progress.Note(ctx, KindService, "services that were shipped keep running; run form up again to continue")
-		return err
+		return d.explainTimeout(err)
 	}
 	failure := &usererr.Error{Code: api.ExitFailed}
 	for _, s := range d.services {

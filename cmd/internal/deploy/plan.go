@@ -29,6 +29,7 @@ type UpRequest struct {
 	NoCache       bool
 	Recreate      bool     // restart the services even if they are unchanged
 	Only          []string // if set, Recreate applies only to these services
+	NoWait        bool     // wait for a service only as far as depends_on requires
 	RemoveOrphans bool     // take down the services that are no longer in the file
 }
 

@@ -76,7 +76,8 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
 			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("form status %s", i.Name)
 		}
-		if _, err := keeper.Update(ctx, i); err != nil {
+		delivered, err := keeper.Update(ctx, i)
+		if err != nil {
 			return false, err
 		}
 		if _, err := d.client.ResyncSecrets(ctx, i); err != nil {
@@ -103,10 +104,13 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 				progress.Warn(ctx, KindService, "no ingress node serves %s yet\nhint: form manage get urls %s", s.Name, i.Name)
 			}
 			return true, nil
+		case delivered && d.mayLeave(s, p):
+			return true, nil
 		case w.HasFailed(i):
 			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to stop it: form manage stop %s", i.Name)
 		case p.started && !s.Job && !hasDeadline && w.Passed(startedAt, s.readyTimeout()):
-			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.readyTimeout(), i.Reason)).Hint("to wait longer: --timeout 1h")
+			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.readyTimeout(), i.Reason)).
+				Hint("to wait longer: --timeout 1h").Hint(noWaitHint)
 		}
 		return false, nil
 	})
