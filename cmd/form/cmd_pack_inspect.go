@@ -81,7 +81,14 @@ func writePack(w io.Writer, id cid.Cid, p *store.Root) {
 		users = append(users, u.Name)
 	}
 	for _, x := range r.Expose {
-		expose = append(expose, fmt.Sprintf("%d/%s", x.Port, x.Proto))
+		text := fmt.Sprintf("%d/%s", x.Port, x.Proto)
+		if x.Public {
+			text += " public"
+		}
+		if x.Sticky {
+			text += " sticky"
+		}
+		expose = append(expose, text)
 	}
 	for _, e := range r.Env {
 		env = append(env, e.Key)

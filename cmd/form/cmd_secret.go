@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -35,6 +36,7 @@ type secretOptions struct {
 	env      bool
 	envGiven bool
 	file     string
+	wait     bool
 	instance string // for hints; "" if the secret comes from a flag of form ship
 }
 
@@ -55,7 +57,7 @@ func newSecretSetCommand(a *app) *cobra.Command {
 trailing line break is removed from standard input; a file is used byte for byte. A value can
 have at most 4096 bytes.
 
-Running replicas see the new file at once. A variable (--env) changes only when the entrypoint
+Running replicas get the new file within moments; --wait waits for that. A variable (--env) changes only when the entrypoint
 next starts, for example after form manage restart.`,
 		Example: `  pwgen 32 1 | form secret set web DB_PASSWORD
   form secret set web tls.key --from-file tls.key`,
@@ -73,6 +75,7 @@ next starts, for example after form manage restart.`,
 		},
 	}
 	c.Flags().BoolVar(&o.env, "env", false, "also pass the secret to the entrypoint as an environment variable")
+	c.Flags().BoolVar(&o.wait, "wait", false, "wait until the running replicas have the new file, at most --timeout")
 	c.Flags().StringVar(&o.file, "from-file", "", "read the value from a file")
 	return c
 }
@@ -162,7 +165,13 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 		if err != nil {
 			return err
 		}
-		return a.answerChange(i, fmt.Sprintf("secret %s is set, for %s", key, phrase.Count(nodes, "node")))
+		if o.wait && o.env && len(i.Spec.HeldFor) == 0 {
+			a.p.Note("the variable changes when the entrypoint next starts: form manage restart %s --wait", i.Name)
+		}
+		if o.wait {
+			err = c.AwaitSecret(ctx, i.ID, key, value)
+		}
+		return errors.Join(a.answerChange(i, fmt.Sprintf("secret %s is set, for %s", key, phrase.Count(nodes, "node"))), err)
 	})
 }
 

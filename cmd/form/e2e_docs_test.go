@@ -90,6 +90,7 @@ func TestE2EDocs(t *testing.T) {
 					hosts["beta"].shell(c, "cp "+hosts["alpha"].dir+"/app/ticket .")
 				case c.Text == "power off beta":
 					hosts["beta"].powerOff()
+					hosts["alpha"].shell(c, "until form node ls | grep 'beta.*dead'; do sleep 1; done") // the reader takes that long
 				default:
 					t.Fatalf("%s: unknown directive", c)
 				}

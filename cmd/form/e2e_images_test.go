@@ -88,6 +88,8 @@ func TestE2EImages(t *testing.T) {
 	logIn("scratch", "8080", imagetest.Must(imagetest.Scratch()), func(c *v1.Config) {
 		c.User, c.Volumes = "70", map[string]struct{}{"/data": {}}
 	})
+	me.tryDockerHabits(t, "scratch")
+	expect("scratch: secret FLOWER is removed", "secret", "rm", "scratch", "FLOWER")
 	// Commit, backup and restore need neither the image's tools nor its user.
 	backup := filepath.Join(f.dir, "backup")
 	expect("", "commit", "scratch", "--dry-run")

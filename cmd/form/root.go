@@ -88,9 +88,9 @@ func newRootCommand(a *app) *cobra.Command {
 	}
 	add("make", newPackCommand(a), newBaseCommand(a), shortForm("pack", newShipCommand(a)), newUpCommand(a), newDownCommand(a), newNewCommand(a), newCommitCommand(a))
 	add("run", newManageCommand(a), shortForm("manage", newManageLsCommand(a)), newStatusCommand(a), shortForm("manage", newManageLogsCommand(a)),
-		newEventsCommand(a), shortForm("manage", newManageScaleCommand(a)), newRmCommand(a), newSecretCommand(a),
+		newWaitCommand(a), newEventsCommand(a), shortForm("manage", newManageScaleCommand(a)), newRmCommand(a), newSecretCommand(a),
 		newCheckpointCommand(a), newBackupCommand(a), newRestoreCommand(a), newCloneCommand(a))
-	add("reach", newSSHCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
+	add("reach", newSSHCommand(a), newCpCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
 	add("swarm", newNodeCommand(a), newMemberCommand(a), newPeersCommand(a), newNetCommand(a), newDoctorCommand(a), newSimCommand(a))
 	add("setup", newKitCommand(a), newKeyCommand(a), newConfigCommand(a), newVersionCommand(a))
 	for _, c := range []*cobra.Command{

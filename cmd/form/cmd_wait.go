@@ -1,0 +1,53 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+)
+
+func newWaitCommand(a *app) *cobra.Command {
+	goal := ""
+	c := &cobra.Command{
+		Use: "wait INSTANCE", Short: "wait until an instance is ready",
+		Long: `Waits until every replica of the current release is ready, and exits with 0. It exits with 1 if
+the instance fails, is stopped or gets another release, with 3 if it does not exist, and with 6
+after --timeout.`,
+		Example: "  form wait web --timeout 5m\n  form manage stop web && form wait web --for stopped",
+		Args:    argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !slices.Contains([]string{waitAll, waitReady, "stopped"}, goal) {
+				return usererr.Errorf(api.ExitUsage, "--for: %q is not all, ready or stopped", goal)
+			}
+			ctx := cmd.Context()
+			return a.withWholeInstance(ctx, args[0], func(c *client.Client, i api.Instance) (err error) {
+				if goal == "stopped" {
+					err = c.AwaitStopped(ctx, i)
+				} else {
+					err = c.AwaitReady(ctx, i, goal == waitAll)
+				}
+				if err == nil {
+					i, err = c.API().Instance(ctx, i.ID)
+				}
+				if err != nil {
+					return err
+				}
+				return a.p.PrintResult(i, func(w io.Writer) {
+					if goal == "stopped" {
+						fmt.Fprintf(w, "%s: stopped\n", i.Name)
+					} else {
+						fmt.Fprintf(w, "%s: %s, %s ready\n", i.Name, i.Status, client.ReadinessText(i))
+					}
+				})
+			})
+		},
+	}
+	c.Flags().StringVar(&goal, "for", waitAll, "all: every replica is ready; ready: as for form ship --wait; stopped: no VM runs")
+	return c
+}
