@@ -31,6 +31,9 @@ type (
 	ClaimPhase   = state.ClaimPhase
 	Spec         = state.Spec
 	Restore      = state.Restore
+	Fallback     = state.Fallback
+	FormerSecret = state.FormerSecret
+	ReleaseState = state.ReleaseState
 	Resources    = state.Resources
 	Node         = state.Node
 	Claim        = state.Claim
@@ -101,6 +104,7 @@ const (
 	MaxSecretValue        = state.MaxSecretValue
 	MaxRecipients         = state.MaxRecipients
 	MaxRestoreCommand     = state.MaxRestoreCommand
+	MaxReadyWithin        = state.MaxReadyWithin
 	UnknownSecrets        = state.UnknownSecrets
 )
 

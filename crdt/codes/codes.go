@@ -59,6 +59,9 @@ const (
 	FetchesPack   Code = "fetches-next-pack" // the old VM runs meanwhile
 	FetchFailed   Code = "fetch-failed"
 	ChangeRefused Code = "change-refused" // the replica keeps its old settings
+	StartsBeside  Code = "starts-beside"  // the old VM serves until the new one is ready
+	Switching     Code = "switching"      // the new VM serves, and the old one stops
+	Undone        Code = "undone"         // the release failed, and the previous one runs
 	HandsOver     Code = "hands-over"     // the replica serves until the new holder is ready
 	NodeDraining  Code = "node-draining"
 	NodeSilent    Code = "node-silent"

@@ -40,6 +40,7 @@ type Claim struct {
 	// Explicit is the code of Reason where the text does not imply it, and zero otherwise. Use Why and
 	// SetReason.
 	Explicit codes.Why
+	Release  ReleaseState
 }
 
 // Why returns the code of the claim's reason, from a node of any version. It is zero without a reason.
@@ -104,6 +105,8 @@ type claimBody struct {
 	SpecGeneration uint64     `cbor:"specgen,omitempty"`
 	StartedAt      int64      `cbor:"started,omitempty"`
 	ReadyAt        int64      `cbor:"readyat,omitempty"`
+
+	Release claimRelease `cbor:"release,omitzero"`
 }
 
 // claimCode is the code of a claim whose reason does not imply it.
@@ -143,7 +146,7 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 			Ready: c.Ready, Reason: sharedText(cutText(c.Reason, maxReason)), Pack: textOrEmpty(c.Pack), Address: textOrEmpty(c.Address),
 			Address6: textOrEmpty(c.Address6), MeshKey: textOrEmpty(c.MeshKey), SSHHostKey: textOrEmpty(c.SSHHostKey),
 			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel),
-			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt,
+			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt, Release: c.Release.encode(),
 		}
 	}
 	why := c.Why()
@@ -197,7 +200,7 @@ func (b *claimBody) toClaim(r rec) Claim {
 		Phase: ClaimPhase(b.Phase), Ready: b.Ready, Reason: string(b.Reason), Pack: string(b.Pack), Address: string(b.Address),
 		Address6: string(b.Address6), MeshKey: string(b.MeshKey), SSHHostKey: string(b.SSHHostKey), Endpoint: string(b.Endpoint),
 		Accel: string(b.Accel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
-		Epoch: r.epoch, Seq: r.seq,
+		Epoch: r.epoch, Seq: r.seq, Release: ReleaseState(b.Release),
 	}
 	if b.Code.Code != "" {
 		c.SetReason(codes.Why(b.Code).Or(c.Reason), c.Reason)

@@ -48,6 +48,9 @@ type Spec struct {
 	Term uint64
 	GPU  string // "model[:n]"; "" = none
 
+	// Fallback is the release to return to if this one fails. Its maps and slices are never modified.
+	Fallback Fallback
+
 	// Restores are the unfinished restores, by slot.
 	Restores map[int]Restore
 	// HeldFor lists secrets that the owner has yet to set; "$" in front marks a variable. While it

@@ -33,6 +33,7 @@ const (
 	keyTerm       = "term"
 	keyGPU        = "gpu"
 	keyHeldFor    = "heldfor"
+	keyFallback   = "fallback"
 	keyCritical   = "critical" // keys that a node must know to claim the instance
 	prefixEnv     = "env/"
 	prefixLabel   = "label/"
@@ -121,6 +122,8 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.GPU, raw, stmt.Text, isValidWord)
 	case keyHeldFor:
 		return setIfValid(&s.HeldFor, raw, readTexts, isValidHold)
+	case keyFallback:
+		return setIfValid(&s.Fallback, raw, readFallback, func(f Fallback) bool { return f.isValid() })
 	}
 	if strings.HasPrefix(k, prefixRestore) {
 		return s.readRestore(k, raw)
@@ -187,6 +190,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	d.diffText(keyGPU, old.GPU, s.GPU)
 	diffList(&d, keyHeldFor, old.HeldFor, s.HeldFor)
 	d.diffRestores(old.Restores, s.Restores)
+	d.diffFallback(&old.Fallback, &s.Fallback)
 	d.diffMap(prefixEnv, old.Env, s.Env)
 	d.diffMap(prefixLabel, old.Labels, s.Labels)
 	for k, v := range s.Unknown { // any order: sorted at the end

@@ -1,0 +1,33 @@
+package state
+
+import "github.com/formthefog/formation/crdt/stmt"
+
+// ReleaseState is the part of a claim that tells how a replica fares with a new release.
+type ReleaseState struct {
+	// Trial is the Fallback.From of a release that has not become ready in this replica; 0: none.
+	Trial uint64 `cbor:"trial,omitempty"`
+	// Undone tells why the replica has given that release up. It then runs the fallback. At most
+	// MaxUndone bytes are published.
+	Undone string `cbor:"undone,omitempty"`
+	// CrashLoop is true if the app has failed at each of several starts, and was never ready.
+	CrashLoop bool `cbor:"loop,omitempty"`
+}
+
+// MaxUndone limits ReleaseState.Undone, so that a claim fits MaxClaim without its reason.
+const MaxUndone = 200
+
+// claimRelease is a ReleaseState in a claim's body.
+type claimRelease ReleaseState
+
+// UnmarshalCBOR reads a value of another shape as zero, for the reason given at claimCode.
+func (r *claimRelease) UnmarshalCBOR(b []byte) error {
+	if stmt.Unmarshal(b, (*ReleaseState)(r)) != nil {
+		*r = claimRelease{}
+	}
+	return nil
+}
+
+func (r ReleaseState) encode() claimRelease {
+	r.Undone = cutText(r.Undone, MaxUndone)
+	return claimRelease(r)
+}

@@ -1,0 +1,43 @@
+package policy
+
+import (
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+)
+
+// WithServedPorts returns spec with the ports that its ready replicas have. These are the previous
+// release's until the new one is ready, unless the new one has no public port.
+func WithServedPorts(s Claims, spec crdt.Spec) crdt.Spec {
+	if slices.Equal(spec.Expose, spec.Fallback.Expose) || !spec.HasFallback() || len(PublicPorts(&spec)) == 0 {
+		return spec
+	}
+	claims := countingClaims(s, spec)
+	serves := func(pack string) bool {
+		return slices.ContainsFunc(claims, func(c *crdt.Claim) bool { return c.Ready && c.Pack == pack })
+	}
+	previous := spec
+	previous.Expose = spec.Fallback.Expose
+	if serves(spec.Fallback.Pack) && !serves(spec.Pack) && len(PublicPorts(&previous)) > 0 {
+		return previous
+	}
+	return spec
+}
+
+// IsChanging reports whether a replica of a running instance is starting, or is about to restart
+// for a change. A client may then wait for it.
+func IsChanging(s Claims, spec crdt.Spec) bool {
+	return spec.Phase != crdt.PhaseStopped && slices.ContainsFunc(countingClaims(s, spec), func(c *crdt.Claim) bool {
+		return c.Phase == crdt.ClaimLaunching || c.SpecGeneration < spec.Generation || spec.IsOnTrial(c)
+	})
+}
+
+// StartedAt returns when the VM at a place started, in Unix seconds; 0: unknown.
+func StartedAt(s Claims, spec crdt.Spec, at Place) int64 {
+	for _, c := range s.Claims(spec.ID) {
+		if c.Slot == at.Slot && c.Node == at.Node && c.Owner == spec.Owner {
+			return c.StartedAt
+		}
+	}
+	return 0
+}
