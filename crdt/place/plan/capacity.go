@@ -23,7 +23,9 @@ func (p *planner) countReservations() {
 	p.reserved = make(map[string]crdt.Resources, len(p.VMs))
 	needs := make(map[string]crdt.Resources, len(p.VMs))
 	for id, vm := range p.VMs { // any order: entries are independent
-		p.reserved[id] = vm.Size
+		if p.reserved[id] = vm.Size; vm.Next != nil {
+			p.reserved[nextID(id)] = vm.Next.Size
+		}
 	}
 	for i := range p.World.relevantInstances(p.Self) {
 		s := &p.World.Instances[i]
@@ -76,7 +78,10 @@ func (p *planner) reserve(id string, need crdt.Resources) {
 // tryReserve reserves what the current spec of a claim needs, or explains why this node has no
 // room. It does not check resources that are reserved already.
 func (p *planner) tryReserve(s *crdt.Spec, c crdt.Claim) string {
-	id, need := VMID(c.Instance, c.Slot), place.Need(*s)
+	return p.tryReserveAs(VMID(c.Instance, c.Slot), place.Need(*s))
+}
+
+func (p *planner) tryReserveAs(id string, need crdt.Resources) string {
 	if p.self == nil {
 		return ""
 	}

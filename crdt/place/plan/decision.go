@@ -29,6 +29,7 @@ const (
 	Stopped    Change = "stopped"     // its disk is kept
 	Resumed    Change = "resumed"     // after Stopped, or after Released was undone
 	Restarted  Change = "restarted"   // for a change that its owner made
+	Undid      Change = "undid"       // a release that did not become ready
 )
 
 // Decision is one change that this node makes to the replicas it runs, and why.
@@ -83,6 +84,8 @@ func (d Decision) Text(replica string, now time.Duration, name func(stmt.Key) st
 		return withReason("gave up " + replica)
 	case d.Change == Stopped:
 		return withReason("stopped " + replica)
+	case d.Change == Undid:
+		return withReason("returned " + replica + " to its previous release")
 	case d.Change == Resumed:
 		return withReason("started " + replica + " again")
 	}
@@ -190,6 +193,10 @@ func (p *planner) decisionBetween(before, after *crdt.Claim) (Decision, bool) {
 		d.Reason = cmp.Or(d.Reason, p.World.lastSigner(after.Instance)+" stopped it")
 	case isStoppingOrStopped(before) && !isStoppingOrStopped(after), isReleased(before):
 		d.Change = Resumed
+	case after.Release.Undone != "" && (before.Release.Undone == "" || before.Release.Trial != after.Release.Trial):
+		d.Change, d.Reason = Undid, after.Release.Undone
+	case after.Why().Code == codes.Switching && before.Pack != after.Pack:
+		d.Change, d.Reason = Restarted, p.World.lastSigner(after.Instance)+" released another pack"
 	case after.Phase == crdt.ClaimLaunching && after.StartedAt == 0 && before.StartedAt != 0 && after.SpecGeneration > before.SpecGeneration:
 		d.Change, d.Reason = Restarted, p.World.lastSigner(after.Instance)+" changed it"
 		if before.Pack != after.Pack {

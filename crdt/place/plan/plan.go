@@ -34,6 +34,8 @@ type Input struct {
 	// Hysteresis is how long the ranking must prefer another node before a running replica moves
 	// there. Zero means DefaultHysteresis; a negative value turns moves off.
 	Hysteresis time.Duration
+	// MayStartBeside is true if this host can run a replica's next VM beside its old one.
+	MayStartBeside bool
 	// Timers is the Output.Timers of the previous call; the zero value at first.
 	Timers Timers
 }
@@ -67,17 +69,18 @@ type Slot struct {
 // Timers is the state that a node keeps between two calls of Plan. It consists of the node's own
 // observations, so losing it only delays a claim or the removal of a VM (see Remember).
 type Timers struct {
-	Empty     map[Slot]time.Duration   // since when the slot is vacant
-	Failed    map[Slot]time.Duration   // since when the slot has only failed claims
-	Boots     map[Boot]time.Duration   // since when a guest has not answered
-	Stray     map[string]time.Duration // since when a VM, by ID, belongs to no known instance
-	Known     map[string]bool          // VMs, by ID, whose instance was known once
-	Repairs   []Repair                 // of the last minute, oldest first
-	Preferred map[Slot]time.Duration   // since when this node outranks the slot's holder
-	Moves     []time.Duration          // times of the moves within the last Hysteresis
-	Tries     map[string]int           // moves to this node that did not become ready, by instance
-	Trials    map[Slot]time.Duration   // since when a replica that another node serves is not ready here
-	Settling  map[Slot]time.Duration   // since when this node serves a slot that it took over
+	Empty     map[Slot]time.Duration    // since when the slot is vacant
+	Failed    map[Slot]time.Duration    // since when the slot has only failed claims
+	Boots     map[Boot]time.Duration    // since when a guest has not answered
+	Stray     map[string]time.Duration  // since when a VM, by ID, belongs to no known instance
+	Known     map[string]bool           // VMs, by ID, whose instance was known once
+	Repairs   []Repair                  // of the last minute, oldest first
+	Preferred map[Slot]time.Duration    // since when this node outranks the slot's holder
+	Moves     []time.Duration           // times of the moves within the last Hysteresis
+	Tries     map[string]int            // moves to this node that did not become ready, by instance
+	Trials    map[Slot]time.Duration    // since when a replica that another node serves is not ready here
+	Settling  map[Slot]time.Duration    // since when this node serves a slot that it took over
+	Attempts  map[Attempt]time.Duration // since when a VM tries to become ready with a new release
 }
 
 // Boot is one launch of a VM.
@@ -127,6 +130,12 @@ type VMStatus struct {
 	// DiskUsed is the number of bytes in use on the disk, as the guest reports it. Zero means
 	// unknown.
 	DiskUsed uint64
+	// Restarts counts the restarts of the app since the boot.
+	Restarts int
+	// Next is the VM that runs beside this one, or nil; see VM.Next. Serves is true for that VM
+	// once it gets the replica's connections.
+	Next   *VMStatus
+	Serves bool
 }
 
 // VM is one wanted VM.
@@ -142,6 +151,11 @@ type VM struct {
 	Restart     uint64
 	// Keep leaves the VM exactly as it was last defined, for example until its turn in a rollout.
 	Keep bool
+	// Previous defines the VM by the spec's fallback.
+	Previous bool
+	// Next, if not nil, is a second VM of the replica, which runs beside this one. It takes this
+	// one's place when a later plan names it instead.
+	Next *VM
 }
 
 // PackState is how much of a pack is here.
@@ -195,7 +209,8 @@ func newPlanner(in Input) *planner {
 			Known:     in.Timers.knownVMs(in.World, in.Self, in.VMs),
 			Repairs:   recentRepairs(in.Timers.Repairs, in.Now),
 			Preferred: map[Slot]time.Duration{}, Trials: map[Slot]time.Duration{}, Settling: map[Slot]time.Duration{},
-			Tries: in.Timers.liveTries(in.World), Moves: in.Timers.recentMoves(in.Now, in.Hysteresis),
+			Attempts: map[Attempt]time.Duration{},
+			Tries:    in.Timers.liveTries(in.World), Moves: in.Timers.recentMoves(in.Now, in.Hysteresis),
 		}},
 		wanted: map[string]bool{}, keep: map[string]bool{},
 	}
@@ -289,7 +304,7 @@ func Remember(w World, self stmt.Key, vms map[string]VMStatus) Timers {
 
 // Awake returns the timers to use after the host has slept. The slot timers start again.
 func (t Timers) Awake() Timers {
-	t.Empty, t.Failed, t.Preferred, t.Trials = nil, nil, nil, nil
+	t.Empty, t.Failed, t.Preferred, t.Trials, t.Attempts = nil, nil, nil, nil, nil
 	return t
 }
 

@@ -53,6 +53,10 @@ func StatusWithCode(w World, s *crdt.Spec) (word, reason string, code codes.Code
 		return Success, t.note.text, cmp.Or(t.note.code, codes.Ready)
 	case t.resting == s.Replicas && t.resting > 0:
 		return Success, t.broken.text, t.broken.code
+	case t.undone.text != "" && t.returning.text != "":
+		return Pending, t.readyPrefix(s) + t.returning.text + "; " + t.undone.text, codes.Undone
+	case t.undone.text != "":
+		return Failure, t.undone.text + withSeparator("; ", t.broken.text), codes.Undone
 	case t.rolling.text != "" && t.broken.text != "":
 		return Failure, "the change cannot be rolled out: " + t.broken.text, orIfVague(t.broken.code, codes.ChangeRefused)
 	}
@@ -109,6 +113,8 @@ type slotSummary struct {
 	rolling     cause // a slot that serves an older spec
 	note        cause // a slot that serves, though something is wrong with it
 	quota       cause // a slot over its owner's quota; it also counts as broken
+	undone      cause // a slot that has given up the release
+	returning   cause // such a slot, while it starts the previous release
 	unplaceable cause // a vacant slot that no node can claim
 }
 
@@ -177,7 +183,17 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 		code, over := best.Why().Code, p.excessOf(s, slot)
 		refusal := strings.TrimPrefix(best.Reason, reasonChangeRefused)
 		node, stranded := w.deadVolumeHolder(s, claims, slot)
+		undone := s.WhyUndone(&best)
+		if undone != "" {
+			first(&t.undone, codes.Undone, "the release was undone, because it failed: %s", undone)
+		}
 		switch {
+		case undone != "" && best.Ready:
+			t.ready++
+		case undone != "" && (best.Phase == crdt.ClaimUnhealthy || best.Phase == crdt.ClaimFailed):
+			first(&t.broken, code, "the previous release fails too, in replica %d: %s", slot, cmp.Or(best.Reason, "no reason given"))
+		case undone != "":
+			first(&t.returning, code, "replica %d starts the previous release%s", slot, withSeparator(": ", best.Reason))
 		case over.why != "":
 			if ok && best.Ready {
 				t.ready++
@@ -197,6 +213,8 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			} else if code == codes.ChangeRefused {
 				first(&t.rolling, codes.ChangeRefused, "replica %d keeps its old settings", slot)
 				first(&t.broken, code, "replica %d on %s: %s", slot, w.nodeName(best.Node), refusal)
+			} else if code == codes.StartsBeside || code == codes.Switching {
+				first(&t.rolling, code, "replica %d %s", slot, best.Reason)
 			} else if s.Replicas == 1 {
 				first(&t.rolling, codes.AwaitsRollout, "replica %d has not applied the latest change yet", slot)
 			} else {
@@ -212,7 +230,7 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			// The state of the previous release tells nothing about this one.
 			if code == codes.ChangeRefused {
 				first(&t.broken, code, "replica %d on %s: %s", slot, w.nodeName(best.Node), refusal)
-			} else if code == codes.FetchesPack {
+			} else if code == codes.FetchesPack || code == codes.StartsBeside || code == codes.Switching {
 				first(&t.busy, code, "replica %d on %s %s", slot, w.nodeName(best.Node), best.Reason)
 			} else {
 				first(&t.busy, codes.AwaitsRollout, "replica %d on %s is about to restart for the latest change", slot, w.nodeName(best.Node))

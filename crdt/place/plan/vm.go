@@ -66,9 +66,8 @@ func SettingsToken(s *crdt.Spec) uint64 {
 	return RestartToken(&rest)
 }
 
-// planVM plans the VM of a claim that this node keeps, and updates the claim with the VM's state.
-// It returns false, and so gives up the slot, if there is no VM and no room for one.
-func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+// planRelease is planVM for the release of s, whatever its fallback.
+func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	id := VMID(c.Instance, c.Slot)
 	vm, exists := p.VMs[id]
 	p.keep[c.Pack], p.keep[s.Pack] = true, true
@@ -83,6 +82,9 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 		if exists && vm.Phase != VMStopped {
 			p.requestLease(s, c)
 		}
+	}
+	if !current && vm.Next != nil && vm.Next.runs(s) && p.planBeside(s, claims, c, vm) {
+		return true
 	}
 	if !current && exists && vm.Ready && !p.isRolloutTurn(s, claims, c) {
 		p.fetchPack(s.Pack, true)
@@ -110,15 +112,15 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 		p.awaitSecrets(s, c, vm, exists)
 		return true
 	}
+	if !current && exists && p.planBeside(s, claims, c, vm) {
+		return true
+	}
 	before := c
 	c.Pack, c.SpecGeneration = s.Pack, s.Generation
 	if s.Partition == crdt.PartitionFence && p.awaitLease(s, c, vm, exists) {
 		return true
 	}
-	p.out.VMs = append(p.out.VMs, VM{
-		ID: id, Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true, Incarnation: incarnation, Restart: restart,
-		Fenced: s.Partition == crdt.PartitionFence,
-	})
+	p.out.VMs = append(p.out.VMs, wantedVM(s, c))
 	switch {
 	case current:
 		p.observeVM(&c, vm)
@@ -130,8 +132,8 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 			setReason(&c, codes.AwaitsSecrets, p.Secrets[s.ID])
 		}
 		c.Reason = cmp.Or(c.Reason, kept)
-	case vm.Ready && vm.Incarnation == incarnation && vm.Settings == SettingsToken(s):
-		c = before // it serves while its disks grow, or until it is stopped
+	case vm.Ready && (c.Release.Trial != 0 || vm.Incarnation == incarnation && vm.Settings == SettingsToken(s)):
+		c = before // it serves while its disks grow or its volumes are copied, or until it is stopped
 		p.observeVM(&c, vm)
 	default:
 		c.Phase = crdt.ClaimLaunching
@@ -170,6 +172,14 @@ func (p *planner) isRolloutTurn(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim)
 		coming = coming || best.Phase == crdt.ClaimFetching || best.Phase == crdt.ClaimLaunching
 	}
 	return serves || !coming
+}
+
+// wantedVM returns the VM that runs the release of s in the replica of c.
+func wantedVM(s *crdt.Spec, c crdt.Claim) VM {
+	return VM{
+		ID: VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true,
+		Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Fenced: s.Partition == crdt.PartitionFence,
+	}
 }
 
 // unchangedVM returns the VM of c as it was last defined, running or not.
@@ -246,7 +256,7 @@ func (p *planner) stopVM(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 const bootLimit = 10 * time.Minute
 
 func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
-	c.Ready, c.Accel = vm.Ready, vm.Accel
+	c.Ready, c.Accel, c.Release.CrashLoop = vm.Ready, vm.Accel, vm.isInCrashLoop()
 	c.SetReason(vm.Why, vm.Reason)
 	c.StartedAt, c.ReadyAt = vm.StartedAt, vm.ReadyAt
 	c.SSHHostKey, c.MeshKey = vm.SSHHostKey, vm.MeshKey

@@ -24,6 +24,9 @@ const (
 const (
 	reasonAwaitsLease     = "waits for the lease"
 	reasonAwaitsRollout   = "waits for its turn in the rollout"
+	reasonStartsBeside    = "starts the new release beside the old one"
+	reasonSwitches        = "switches to the new release"
+	reasonUndone          = reasonChangeRefused + "it did not become ready, so the previous release runs"
 	reasonDraining        = "this node drains: waits for another node to take it"
 	reasonDrainingVolumes = "this node is draining, but the replica stays: its volumes are here"
 	reasonBootTimeout     = "the guest did not come up within %v"

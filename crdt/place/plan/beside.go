@@ -1,0 +1,97 @@
+package plan
+
+import (
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place"
+)
+
+// The only replica that serves gets no outage from a release with a new disk: the node starts the
+// next VM beside the old one, and switches when the next VM is ready.
+
+// DefaultBesideLimit is how long the next VM may take if the spec has no fallback that says so. The
+// VM then replaces the old one, ready or not.
+const DefaultBesideLimit = 3 * time.Minute
+
+// planBeside plans the two VMs of a replica whose VM does not run the release of s. It returns false
+// if the old VM must stop before the new one starts.
+func (p *planner) planBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm VMStatus) bool {
+	want := wantedVM(s, c)
+	begun := vm.Next != nil && vm.Next.runs(s)
+	if !begun && !p.tryBeside(s, claims, c, vm) {
+		return false
+	}
+	next := VMStatus{}
+	if begun {
+		next = *vm.Next
+	}
+	p.observeVM(&c, vm)
+	switch {
+	case next.Serves:
+		// The old VM keeps its place on the mesh until it has stopped; see clearVMState.
+		meshKey := c.MeshKey
+		p.observeVM(&c, next)
+		c.Pack, c.MeshKey = s.Pack, meshKey
+		setReason(&c, codes.Switching, reasonSwitches)
+	case next.Ready, begun && c.Release.Trial == 0 && p.failureOf(s, c, next, DefaultBesideLimit) != "":
+		setReason(&c, codes.Switching, reasonSwitches)
+	default:
+		setReason(&c, codes.StartsBeside, reasonStartsBeside+withSeparator(": ", next.Reason))
+		old := unchangedVM(c, vm, true)
+		old.Next = &want
+		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, old)
+		return true
+	}
+	p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, want)
+	return true
+}
+
+// tryBeside reserves room for a second VM, if the replica may have one and needs one.
+func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm VMStatus) bool {
+	switch {
+	case !p.MayStartBeside || p.self == nil || !vm.Ready || vm.Why.Code == codes.Completed:
+		return false
+	case hasVolumes(s) || vm.HasVolumes || vm.Incarnation == Incarnation(s, s.Pack): // they would share a disk
+		return false
+	case s.Partition == crdt.PartitionFence || vm.Fenced || len(s.HeldFor) > 0 || len(s.Restores) > 0:
+		return false
+	case slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot != c.Slot && o.Ready && !p.World.isDead(o.Node) }):
+		return false // another replica serves meanwhile
+	case !p.World.peersAcceptNext(s, c):
+		return false
+	}
+	id, need := nextID(VMID(c.Instance, c.Slot)), place.Need(*s)
+	if vm.Next == nil {
+		both := *s
+		both.VCPU, both.MemoryBytes = need.CPUs+vm.Size.CPUs, need.Memory+vm.Size.Memory
+		if !p.World.fitsQuota(&both) {
+			return false
+		}
+	}
+	before := p.reserved[id]
+	if p.tryReserveAs(id, need) != "" {
+		return false
+	}
+	if before == (crdt.Resources{}) {
+		p.ownUsage = addResources(p.ownUsage, need)
+	}
+	return true
+}
+
+// peersAcceptNext reports whether the next VM of a replica could reach its owner's other replicas.
+func (w World) peersAcceptNext(s *crdt.Spec, own crdt.Claim) bool {
+	for i := range w.Instances {
+		if o := &w.Instances[i]; o.Owner == s.Owner && slices.ContainsFunc(w.Claims[o.ID], func(c crdt.Claim) bool {
+			return c.MeshKey != "" && !w.isDead(c.Node) && (o.ID != s.ID || c.Node != own.Node)
+		}) {
+			return false
+		}
+	}
+	return true
+}
+
+// nextID names the reservation of a VM's VMStatus.Next.
+func nextID(id string) string { return id + "+next" }

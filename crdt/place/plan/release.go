@@ -1,0 +1,172 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place"
+)
+
+// A release with a fallback is on trial in each replica until it has been ready there once. If it
+// fails first, the replica runs the fallback until the owner changes the spec. The claim records
+// both states. So they outlast a restart of formd, and pass to a node that takes the replica over.
+
+// crashLoopRestarts is the number of restarts after which an app that was never ready has failed.
+// The guest's back-off spreads them over 15 seconds.
+const crashLoopRestarts = 4
+
+// Attempt is a VM's attempt to become ready with one release.
+type Attempt struct {
+	VM      string // its ID
+	Release uint64 // crdt.Spec.ReleaseID
+}
+
+// planVM plans the VM of a claim that this node keeps, and updates the claim with the VM's state.
+// It returns false, and so gives up the slot, if there is no VM and no room for one.
+func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+	if c.Release = p.judgeTrial(s, claims, c); c.Release.Trial != 0 {
+		p.keep[s.Fallback.Pack] = true
+	}
+	if c.Release.Undone == "" || s.Phase == crdt.PhaseStopped {
+		return p.planRelease(s, claims, c)
+	}
+	previous, _ := s.Previous()
+	p.keep[s.Pack] = true
+	firstVM := len(p.out.VMs)
+	if !p.planRelease(&previous, claims, c) {
+		return false
+	}
+	for i := firstVM; i < len(p.out.VMs); i++ {
+		p.out.VMs[i].Previous = !p.out.VMs[i].Keep
+	}
+	switch o := &p.out.Claims[len(p.out.Claims)-1]; {
+	case o.Phase == crdt.ClaimFailed:
+		o.SpecGeneration = s.Generation // or the failure would count as outdated
+	case o.Ready && o.Reason == "":
+		setReason(o, codes.Undone, reasonUndone)
+	}
+	return true
+}
+
+// judgeTrial returns the state of the trial of s in the replica of c.
+func (p *planner) judgeTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) (r crdt.ReleaseState) {
+	if !s.HasFallback() {
+		return r
+	}
+	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
+	switch {
+	case c.Release.Trial == s.Fallback.From:
+		r.Trial, r.Undone = c.Release.Trial, c.Release.Undone
+	case exists && !vm.runs(s), !exists && inheritsTrial(s, claims, c):
+		r.Trial = s.Fallback.From
+	default:
+		return r
+	}
+	tried := vm
+	if vm.Next != nil && !vm.runs(s) {
+		tried = *vm.Next
+	}
+	switch {
+	case r.Undone != "":
+	case !tried.runs(s): // do not try what has failed elsewhere
+		r.Undone = whyUndoneElsewhere(s, claims)
+	case vm.runs(s) && vm.ReadyAt != 0:
+		return crdt.ReleaseState{}
+	case tried.ReadyAt == 0 && !tried.Serves && s.Phase != crdt.PhaseStopped:
+		r.Undone = p.failureOf(s, c, tried, s.Fallback.Within())
+	}
+	if r.Undone != "" && !p.mayRunPrevious(s) {
+		r.Undone = ""
+	}
+	return r
+}
+
+// runs reports whether the VM was started for the release of s.
+func (vm VMStatus) runs(s *crdt.Spec) bool {
+	return vm.Incarnation == Incarnation(s, s.Pack) && vm.Restart == RestartToken(s)
+}
+
+func (vm VMStatus) isInCrashLoop() bool {
+	return vm.ReadyAt == 0 && !vm.Ready && vm.Restarts >= crashLoopRestarts
+}
+
+// inheritsTrial reports whether a new replica has the release on trial: it replaces one that had,
+// or the release is undone and ready nowhere.
+func inheritsTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+	var last *crdt.Claim
+	for i := range claims {
+		if o := &claims[i]; o.Slot == c.Slot && o.Node != c.Node && (last == nil || cmp.Or(cmp.Compare(o.Generation, last.Generation), o.Node.Compare(last.Node)) > 0) {
+			last = o
+		}
+	}
+	if last != nil {
+		return s.IsOnTrial(last)
+	}
+	return whyUndoneElsewhere(s, claims) != "" && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Ready && !s.IsOnTrial(&o) })
+}
+
+func whyUndoneElsewhere(s *crdt.Spec, claims []crdt.Claim) (why string) {
+	for i := range claims {
+		why = max(why, s.WhyUndone(&claims[i])) // the claims come in any order
+	}
+	return why
+}
+
+// failureOf returns why a VM that was never ready has failed for good, or "" while it may succeed.
+func (p *planner) failureOf(s *crdt.Spec, c crdt.Claim, vm VMStatus, within time.Duration) string {
+	switch {
+	case vm.Phase == VMFailed:
+		return cmp.Or(vm.Reason, "its VM failed")
+	case vm.isInCrashLoop():
+		return cmp.Or(vm.Reason, "its app keeps ending")
+	case vm.Phase == VMStopped:
+		return ""
+	}
+	end := firstSeen(p.Timers.Attempts, p.out.Timers.Attempts, Attempt{VMID(c.Instance, c.Slot), s.ReleaseID()}, p.Now) + within
+	if p.Now < end {
+		p.wakeAt(end)
+		return ""
+	}
+	return fmt.Sprintf("not ready after %s%s", FormatDuration(within), withSeparator(": ", vm.Reason))
+}
+
+// mayRunPrevious reports whether the fallback of s keeps the size limits and its owner's quota. The
+// owner could otherwise get any size by signing it as a fallback.
+func (p *planner) mayRunPrevious(s *crdt.Spec) bool {
+	previous, _ := s.Previous()
+	need := place.Need(*s)
+	return place.OutOfBounds(previous) == "" && (maxResources(need, place.Need(previous)) == need || p.World.fitsQuota(&previous))
+}
+
+// fitsQuota reports whether an owner would be within the quota if an instance had the size of s. The
+// owner's other instances count with their fallbacks, if they run those.
+func (w World) fitsQuota(s *crdt.Spec) bool {
+	if w.Quota == nil {
+		return true
+	}
+	if _, bounded := w.Quota(s.Owner); !bounded {
+		return true
+	}
+	w.Instances = slices.Clone(w.Instances)
+	for i := range w.Instances {
+		switch o := &w.Instances[i]; {
+		case o.ID == s.ID:
+			o.VCPU, o.MemoryBytes, o.DiskBytes = s.VCPU, s.MemoryBytes, s.DiskBytes
+		case o.Owner == s.Owner && whyUndoneElsewhere(o, w.Claims[o.ID]) != "":
+			*o, _ = o.Previous()
+		}
+	}
+	return len(w.overQuota(s.Owner)) == 0
+}
+
+// MayUndo reports whether some slot of s has yet to become ready with a release that has a fallback.
+func (w World) MayUndo(s *crdt.Spec) bool {
+	claims := w.Claims[s.ID]
+	return slices.ContainsFunc(claims, func(c crdt.Claim) bool {
+		return s.IsOnTrial(&c) && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Ready && !s.IsOnTrial(&o) })
+	})
+}
