@@ -66,7 +66,7 @@ func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (dis
 	ask := shimRequest{Op: opCopy, Name: r.Name, Since: r.Since, Mark: r.Mark, Room: r.Room}
 	if r.Stop {
 		ask.Op = opStop
-		c.w.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopping, false })
+		c.w.beginStop(ctx)
 	}
 	reply, err := copyVolumes(ctx, c.inst, ask)
 	if r.Stop {

@@ -9,9 +9,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -64,6 +66,7 @@ type FakeRun struct {
 	Unhealthy  string        // never ready; the reason
 	DieAfter   time.Duration // crashes after this time, with DieReason; 0: never
 	DieReason  string
+	Restarts   int           // of the app, with Unhealthy
 	StopAfter  time.Duration // time a stop takes
 	Output     string        // what the entrypoint prints; the default is "ID started\n"
 }
@@ -147,9 +150,10 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM,
 		return nil, err
 	}
 	mesh, meshKey := h.f.meshOf(vm)
-	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: dir, run: run, ended: make(chan struct{}), changed: make(chan struct{}),
+	own, beside := strings.CutSuffix(dir, disks.NextSuffix)
+	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: own, run: run, ended: make(chan struct{}), changed: make(chan struct{}),
 		status: Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Launching, Accel: "fake",
-			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey}}
+			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey, StartedBeside: beside}}
 	h.f.mu.Lock()
 	if h.f.vms == nil {
 		h.f.vms = map[string]*fakeVM{}
@@ -159,9 +163,7 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM,
 	v.playScript(func() {
 		h.f.mu.Lock()
 		defer h.f.mu.Unlock()
-		if h.f.vms[dir] == v {
-			delete(h.f.vms, dir)
-		}
+		maps.DeleteFunc(h.f.vms, func(_ string, o *fakeVM) bool { return o == v })
 	})
 	return v, nil
 }
@@ -189,6 +191,12 @@ func (h *fakeHypervisor) adopt(_ context.Context, dir string) (runningVM, error)
 	}
 	h.f.mu.Lock()
 	defer h.f.mu.Unlock()
+	if v := h.f.vms[NextID(dir)]; v != nil && h.f.vms[dir] == nil {
+		if _, err := os.Lstat(NextID(dir)); err != nil { // its directory has been renamed
+			delete(h.f.vms, NextID(dir))
+			h.f.vms[dir] = v
+		}
+	}
 	if v := h.f.vms[dir]; v != nil {
 		return v, nil
 	}
@@ -221,7 +229,7 @@ func (v *fakeVM) playScript(onEnd func()) {
 	case v.vm.Guest.Hold != nil:
 		v.updateStatus(func(s *Status) { s.Why.Code, s.Reason = v.vm.Guest.Hold.Code, v.vm.Guest.Hold.Reason })
 	case v.run.Unhealthy != "":
-		v.updateStatus(func(s *Status) { s.Phase, s.Reason = Unhealthy, v.run.Unhealthy })
+		v.updateStatus(func(s *Status) { s.Phase, s.Reason, s.Restarts = Unhealthy, v.run.Unhealthy, v.run.Restarts })
 	case v.run.ReadyAfter == 0:
 		v.becomeReady()
 	default:

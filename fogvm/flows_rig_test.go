@@ -69,7 +69,7 @@ func (h *tableHost) converge() error {
 		case err != nil:
 			return err
 		case gone:
-			h.retireWorker(s.ID, w)
+			h.retireWorker(w)
 		case h.vm.Run:
 			w.markHasData()
 		}

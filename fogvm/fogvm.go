@@ -14,7 +14,7 @@ import (
 // VM is the desired state of one virtual machine. Sync of an unchanged VM does nothing.
 type VM struct {
 	// ID names the VM and its run directory, and is unique on this host: "<instance>-<slot>". It
-	// has 1 to 128 characters of [A-Za-z0-9._-], and does not start with a dot.
+	// has 1 to 128 characters of [A-Za-z0-9._-], does not start with a dot, and does not end in ".next".
 	ID string `json:"id"`
 	// Incarnation names the VM's disk. When it changes, the old disk is set aside. The VM then gets
 	// the set-aside disk with the new name, or an empty disk.
@@ -67,6 +67,11 @@ type VM struct {
 
 	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.
 	Fenced bool `json:"fenced,omitempty"`
+
+	// Next, if not nil, is a second VM with the same ID, another Incarnation and no volumes. It runs
+	// beside this one, and gets no connections. If a later Sync lists it in place of this one, it
+	// gets them at once, and keeps running while this one stops.
+	Next *VM `json:"-"`
 
 	Guest guest.Config `json:"guest"`
 
@@ -155,6 +160,13 @@ type Status struct {
 	HasVolumes bool `json:"has_volumes,omitempty"`
 	// Restored is the last VM.Restore whose data was put into those volumes.
 	Restored string `json:"restored,omitempty"`
+
+	// Next is the state of the VM that runs beside this one, or nil; see VM.Next. Serves is true for
+	// that VM once it gets the connections.
+	Next   *Status `json:"-"`
+	Serves bool    `json:"-"`
+	// StartedBeside is true if this run began as a VM.Next.
+	StartedBeside bool `json:"started_beside,omitempty"`
 }
 
 func (s *Status) setReason(code codes.Code, text string) {

@@ -96,7 +96,7 @@ func (m *Manager) hasWorker(id string) bool {
 // of its earlier VMs.
 func (m *Manager) listLogFiles(id string) ([]vmlog.File, error) {
 	dir := filepath.Join(m.cfg.Dir, id)
-	next, _ := logFilesIn(dir + ".next")
+	next, _ := logFilesIn(NextID(dir))
 	current, _ := logFilesIn(dir)
 	kept, err := m.keptLogs.Files(id)
 	return slices.Concat(next, current, kept), err

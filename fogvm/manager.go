@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +10,9 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
+	"strings"
 	"sync"
 	"time"
 
@@ -34,13 +37,14 @@ type Manager struct {
 	keptLogs  vmlog.Archive
 	deletions chan struct{} // wakes tidyLogs; buffered
 
-	mu        sync.Mutex
-	desired   map[string]VM     // nil until the next Sync: VMs are left alone
-	invalid   map[string]Status // desired VMs that failed validation
-	expected  []VM              // see Expect
-	draining  bool              // Shutdown: stop everything, keep disks
-	workers   map[string]*worker
-	isDeleted func(id, owner string) bool // see Discard; nil before its first call
+	mu          sync.Mutex
+	desired     map[string]VM     // nil until the next Sync: VMs are left alone
+	invalid     map[string]Status // desired VMs that failed validation
+	expected    []VM              // see Expect
+	draining    bool              // Shutdown: stop everything, keep disks
+	workers     map[string]*worker
+	nextWorkers map[string]*worker          // of the VMs that run beside those of workers
+	isDeleted   func(id, owner string) bool // see Discard; nil before its first call
 }
 
 // New checks the configuration, prepares Dir, and finds the VMs that an earlier
@@ -58,7 +62,7 @@ func New(cfg Config) (*Manager, error) {
 		cfg.Backoff = time.Second
 	}
 	m := &Manager{cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
-		invalid: map[string]Status{}, workers: map[string]*worker{}}
+		invalid: map[string]Status{}, workers: map[string]*worker{}, nextWorkers: map[string]*worker{}}
 	m.keptLogs.Dir, m.deletions = filepath.Join(dir, keptLogsDir), make(chan struct{}, 1)
 	m.disks = disks.NewStore(disks.Options{Dir: dir, CheckpointEvery: cfg.CheckpointEvery, Host: diskHost{m}, Logger: cfg.Logger})
 	switch cfg.Driver {
@@ -90,17 +94,22 @@ func (m *Manager) adoptRunDirs() error {
 	var loads errgroup.Group
 	loads.SetLimit(scanAtOnce)
 	for _, e := range entries {
-		if e.IsDir() && disks.IDPattern.MatchString(e.Name()) {
-			w := newWorker(m, e.Name())
-			m.workers[w.id] = w
-			loads.Go(func() error { w.loadStatus(); return nil })
+		if !e.IsDir() || !disks.IDPattern.MatchString(e.Name()) {
+			continue
 		}
+		id, isNext := strings.CutSuffix(e.Name(), disks.NextSuffix)
+		if m.workers[id] = newWorker(m, id); isNext {
+			m.nextWorkers[id] = newNextWorker(m, id)
+		}
+	}
+	for _, w := range m.allWorkers() {
+		loads.Go(func() error { w.loadStatus(); return nil })
 	}
 	if err := errors.Join(loads.Wait(), m.disks.RemovePartialCopies()); err != nil {
 		return err
 	}
 	inUse := map[string]bool{}
-	for _, w := range m.workers {
+	for _, w := range m.allWorkers() {
 		if w.unsure && w.have == nil {
 			return nil // its initramfs is unknown, so the cache must stay
 		}
@@ -117,20 +126,20 @@ func (m *Manager) adoptRunDirs() error {
 // Run works until ctx ends, then returns nil. VMs keep running unless Shutdown was called first.
 func (m *Manager) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	running := map[*worker]bool{}
 	group.Go(func() error { return m.disks.Run(ctx) })
 	group.Go(func() error { m.tidyLogs(ctx); return nil })
 	group.Go(func() error { m.maintainTemplates(ctx); return nil })
 	for {
 		m.mu.Lock()
-		for id, w := range m.workers {
-			if running[w] {
+		for _, w := range m.allWorkers() {
+			if w.started {
 				continue
 			}
-			running[w] = true
+			w.started = true
 			group.Go(func() error {
+				defer close(w.done)
 				if w.run(ctx) {
-					m.retireWorker(id, w)
+					m.retireWorker(w)
 				}
 				return nil
 			})
@@ -144,14 +153,32 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 }
 
-// retireWorker removes the worker of a deleted VM, and replaces it if the VM is desired again.
-func (m *Manager) retireWorker(id string, w *worker) {
-	m.mu.Lock()
-	if m.workers[id] == w {
-		delete(m.workers, id)
+// allWorkers returns the workers of VMs and of next VMs. The caller holds m.mu.
+func (m *Manager) allWorkers() []*worker {
+	return slices.AppendSeq(slices.Collect(maps.Values(m.workers)), maps.Values(m.nextWorkers))
+}
+
+// addWorkers creates the workers that a desired VM lacks. The caller holds m.mu.
+func (m *Manager) addWorkers(vm VM) {
+	if m.workers[vm.ID] == nil {
+		m.workers[vm.ID] = newWorker(m, vm.ID)
 	}
-	if _, again := m.desired[id]; again && !m.draining {
-		m.workers[id] = newWorker(m, id)
+	if vm.Run && vm.Next != nil && m.nextWorkers[vm.ID] == nil {
+		m.nextWorkers[vm.ID] = newNextWorker(m, vm.ID)
+	}
+}
+
+// retireWorker removes the worker of a deleted VM, and replaces it if the VM is desired again.
+func (m *Manager) retireWorker(w *worker) {
+	m.mu.Lock()
+	if m.workers[w.id] == w {
+		delete(m.workers, w.id)
+	}
+	if m.nextWorkers[w.id] == w {
+		delete(m.nextWorkers, w.id)
+	}
+	if vm, again := m.desired[w.id]; again && !m.draining {
+		m.addWorkers(vm)
 	}
 	m.mu.Unlock()
 	wakeup.Send(m.wake)
@@ -187,19 +214,25 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 			want[id] = before
 		}
 	}
+	heirs := map[string]bool{}
+	for id := range m.nextWorkers {
+		heirs[id] = m.heirLocked(id) != nil
+	}
 	invalidChanged := !maps.Equal(m.invalid, invalid)
 	m.desired, m.invalid = want, invalid
-	for id := range want {
-		if m.workers[id] == nil {
-			m.workers[id] = newWorker(m, id)
-		}
+	for _, vm := range want {
+		m.addWorkers(vm)
 	}
-	for _, w := range m.workers {
+	newHeir := false
+	for id := range m.nextWorkers {
+		newHeir = newHeir || m.heirLocked(id) != nil && !heirs[id]
+	}
+	for _, w := range m.allWorkers() {
 		wakeup.Send(w.wake)
 	}
 	m.mu.Unlock()
 	wakeup.Send(m.wake)
-	if invalidChanged {
+	if invalidChanged || newHeir {
 		wakeup.Send(m.changed)
 	}
 	return nil
@@ -243,6 +276,7 @@ func (m *Manager) List() []Status {
 	out := make([]Status, 0, len(m.workers))
 	for id, w := range m.workers {
 		s := w.currentStatus()
+		s.Next = m.nextStatusLocked(id)
 		if rejected, faulty := m.invalid[id]; faulty {
 			if s.Reason != "" {
 				s.Reason += "; "
@@ -275,7 +309,7 @@ func (m *Manager) Accel() (name, warning string) { return m.hyp.accelerator() }
 func (m *Manager) Shutdown(ctx context.Context) error {
 	m.mu.Lock()
 	m.draining = true
-	for _, w := range m.workers {
+	for _, w := range m.allWorkers() {
 		wakeup.Send(w.wake)
 	}
 	m.mu.Unlock()
@@ -284,7 +318,7 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 	for {
 		busy := 0
 		m.mu.Lock()
-		for _, w := range m.workers {
+		for _, w := range m.allWorkers() {
 			if w.currentVM() != nil || w.currentStatus().Phase != Stopped {
 				busy++
 			}
@@ -321,12 +355,31 @@ func (m *Manager) findRunning(id string) (runningVM, error) {
 	return nil, fmt.Errorf("%s: %w", id, ErrNotRunning)
 }
 
+// openStream sends a request to the VM that serves a replica. The mesh reaches each of its VMs.
 func (m *Manager) openStream(ctx context.Context, id string, req shimRequest) (net.Conn, error) {
-	inst, err := m.findRunning(id)
+	id, isNext := strings.CutSuffix(id, disks.NextSuffix)
+	w, err := m.findWorker(id)
 	if err != nil {
 		return nil, err
 	}
-	return inst.open(ctx, req)
+	w.moving.RLock()
+	m.mu.Lock()
+	to := w
+	if isNext {
+		to = m.nextWorkers[id]
+	} else if req.Op != opMesh && req.Op != opMeshNews {
+		to = cmp.Or(m.heirLocked(id), w)
+	}
+	m.mu.Unlock()
+	if to == w { // only a next VM's directory moves
+		w.moving.RUnlock()
+	} else {
+		defer w.moving.RUnlock()
+	}
+	if to == nil {
+		return nil, fmt.Errorf("%s: %w", NextID(id), ErrNotFound)
+	}
+	return to.openStream(ctx, req)
 }
 
 // Dial opens a TCP connection to a port of the guest, EXPOSEd or not. The

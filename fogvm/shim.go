@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -35,7 +36,10 @@ const (
 
 // shim is the process that owns one VM.
 type shim struct {
+	// dir is the replica's run directory. A VM that starts beside another gets it only later, so the
+	// shim reaches its own files by ownDir.
 	dir          string
+	pinnedDir    string // leads to its directory also after a rename; "": dir
 	spec         shimSpec
 	log          *slog.Logger
 	console      *guest.RotatingFile
@@ -83,7 +87,7 @@ func RunShim(ctx context.Context, dir string) error {
 	defer closeAll()
 	panics.LogTo(s.log)
 	defer s.stopOnSignals()()
-	listener, err := listenIn(dir, shimSocket)
+	listener, err := listenIn(s.ownDir(), shimSocket)
 	if err != nil {
 		reportStartup(err)
 		return fmt.Errorf("shim: %w", err)
@@ -106,7 +110,7 @@ func RunShim(ctx context.Context, dir string) error {
 		}
 	})
 	close(s.ended)
-	err = os.Remove(filepath.Join(dir, shimSocket))
+	err = os.Remove(filepath.Join(s.ownDir(), shimSocket))
 	cancel()
 	serving.Wait()
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -152,6 +156,14 @@ func reportStartup(problem error) {
 func openShimFiles(dir string) (*shim, func(), error) {
 	syscall.Umask(0o077)
 	s := &shim{dir: dir, totalTimeout: totalBootTimeout, firstTimeout: firstBootTimeout, stop: make(chan bool, 1), ended: make(chan struct{}), watchers: map[chan struct{}]struct{}{}}
+	if final, isNext := strings.CutSuffix(dir, disks.NextSuffix); isNext {
+		fd, err := unix.Open(dir, unix.O_DIRECTORY|unix.O_CLOEXEC, 0) // stays open while the process lives
+		if err != nil {
+			return nil, nil, fmt.Errorf("shim: open %s: %w", dir, err)
+		}
+		dir = fmt.Sprintf("/proc/self/fd/%d", fd)
+		s.dir, s.pinnedDir = final, dir
+	}
 	// Nothing closes this raw descriptor, so the lock is released exactly when the process is gone.
 	lock, err := unix.Open(filepath.Join(dir, lockFile), unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
@@ -194,12 +206,14 @@ func openShimFiles(dir string) (*shim, func(), error) {
 	}, nil
 }
 
+func (s *shim) ownDir() string { return cmp.Or(s.pinnedDir, s.dir) }
+
 // run boots the VM, also after each reboot. It returns why the VM ended; nil: a requested stop.
 func (s *shim) run(ctx context.Context) error {
 	for {
 		s.updateStatus(func(st *Status) {
 			*st = Status{ID: st.ID, Incarnation: st.Incarnation, Restart: st.Restart, Accel: st.Accel, ShimPID: st.ShimPID,
-				Phase: Launching, StartedAt: time.Now()}
+				Phase: Launching, StartedAt: time.Now(), StartedBeside: s.spec.Beside != ""}
 			if s.from != nil {
 				st.Template = s.from.of
 			}
@@ -234,7 +248,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	}()
 	bridge := s.openBridge()
 	defer s.closeBridge(bridge)
-	m, err := startQEMU(s.dir, s.spec, bridge, s.from, &logLines{log: s.log, source: "qemu"})
+	m, err := startQEMU(s.ownDir(), s.spec, bridge, s.from, &logLines{log: s.log, source: "qemu"})
 	if err != nil {
 		return false, err
 	}
@@ -372,7 +386,7 @@ func (s *shim) updateStatus(change func(*Status)) {
 	if s.status == before {
 		return
 	}
-	if err := durable.WriteJSON(filepath.Join(s.dir, stateFile), s.status); err != nil {
+	if err := durable.WriteJSON(filepath.Join(s.ownDir(), stateFile), s.status); err != nil {
 		s.log.Error("cannot save the state", "err", err)
 	}
 	for w := range s.watchers {
@@ -386,7 +400,7 @@ const folderInterval = 5 * time.Second
 // its disk is gone.
 func (s *shim) watchFolder(ctx context.Context) {
 	for range wakeup.Every(ctx, folderInterval) {
-		if _, err := os.Lstat(filepath.Join(s.dir, lockFile)); errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Lstat(filepath.Join(s.ownDir(), lockFile)); errors.Is(err, os.ErrNotExist) {
 			s.log.Error("the run directory is gone; ending the VM")
 			s.requestStop(true)
 			return
@@ -405,7 +419,7 @@ func (s *shim) makeCgroup() *cgroup {
 	if s.from != nil {
 		vm.MemoryBytes *= 2 // it is also charged for the template's holes that it fills
 	}
-	group, err := newCgroup(cgroupRoot, cgroupName(s.dir), vm)
+	group, err := newCgroup(cgroupRoot, s.spec.cgroupName(s.dir), vm)
 	if err != nil {
 		s.log.Warn("cannot set all cgroup limits of the VM", "err", err)
 	}

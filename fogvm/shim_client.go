@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -112,6 +113,9 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (runningV
 	accel, _ := q.accelerator()
 	spec := shimSpec{VM: vm, QEMU: binary, Accel: accel, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, Initramfs: image, UID: uid, GID: gid,
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)}
+	if strings.HasSuffix(dir, disks.NextSuffix) {
+		spec.Beside = rand.Text()
+	}
 	from, err := q.openTemplate(vm, accel)
 	if err != nil {
 		q.log.Warn("cannot look up the VM's template; booting it", "instance", vm.ID, "err", err)
@@ -246,7 +250,7 @@ func killShim(ctx context.Context, dir string) error {
 		return err
 	}
 	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", last.ShimPID))
-	if err != nil || !bytes.Contains(cmdline, []byte("\x00"+dir+"\x00")) {
+	if err != nil || !bytes.Contains(cmdline, []byte("\x00"+dir+"\x00")) && !bytes.Contains(cmdline, []byte("\x00"+NextID(dir)+"\x00")) {
 		return fmt.Errorf("process %d is not the shim of %s", last.ShimPID, dir)
 	}
 	if err := syscall.Kill(last.ShimPID, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
@@ -304,7 +308,7 @@ func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 	var spec shimSpec
 	if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err == nil {
 		// Creating the cgroup again under the same name gives us a handle to remove it.
-		group, err := newCgroup(cgroupRoot, cgroupName(dir), spec.VM)
+		group, err := newCgroup(cgroupRoot, spec.cgroupName(dir), spec.VM)
 		if err == nil || len(group.folders) > 0 {
 			errs = append(errs, group.remove())
 		}

@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 
@@ -36,11 +37,16 @@ type shimSpec struct {
 	Egress []netip.Prefix `json:"egress,omitempty"`
 	// Bridge is the guest's second network card; nil: it has none.
 	Bridge *guestnet.Card `json:"bridge,omitempty"`
+	// Beside is a random text if the VM started as a VM.Next, and else empty. The run directory of such
+	// a VM is renamed while it runs, so the name of its cgroup derives from this text.
+	Beside string `json:"beside,omitempty"`
 	// Template is true if the shim inherits a template; see shimMemoryFD.
 	Template   bool     `json:"template,omitempty"`
 	TemplateID string   `json:"template_id,omitempty"`
 	TemplateOf Template `json:"template_of,omitempty"`
 }
+
+func (s shimSpec) cgroupName(dir string) string { return cgroupName(cmp.Or(s.Beside, dir)) }
 
 // makesTemplate reports whether the VM runs only to be saved as a template.
 func (s shimSpec) makesTemplate() bool { return s.VM.DiskBytes == 0 }

@@ -3,6 +3,7 @@ package fogvm
 import (
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
@@ -23,6 +24,8 @@ func (v *VM) Validate() error {
 	switch {
 	case !disks.IDPattern.MatchString(v.ID):
 		return fmt.Errorf("VM ID %q: want 1 to 128 of [A-Za-z0-9._-], not starting with a dot", v.ID)
+	case strings.HasSuffix(v.ID, disks.NextSuffix):
+		return fmt.Errorf("VM ID %q: the ending %s is reserved", v.ID, disks.NextSuffix)
 	case v.VCPU < 1 || v.VCPU > MaxVCPU:
 		return fmt.Errorf("%d vCPUs: want 1 to %d", v.VCPU, MaxVCPU)
 	case v.MemoryBytes < MinMemory || v.MemoryBytes > MaxMemory || v.MemoryBytes%(1<<20) != 0:
@@ -41,6 +44,10 @@ func (v *VM) Validate() error {
 		return errors.New("no kernel or no modules archive")
 	case v.Guest.Init != "" && v.Guest.Init != guest.InitAgent && v.Guest.Init != guest.InitSystemd:
 		return fmt.Errorf("INIT %s is not supported on this host; use INIT systemd or agent", v.Guest.Init)
+	case v.Next == nil:
+		return nil
+	case v.Next.ID != v.ID || v.Next.Incarnation == v.Incarnation || v.Next.VolumeBytes > 0 || v.Next.Fenced || v.Next.Next != nil:
+		return errors.New("the next VM needs the same ID and another disk, and can have no volumes and no lease")
 	}
-	return nil
+	return v.Next.Validate()
 }

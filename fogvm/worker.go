@@ -21,40 +21,56 @@ import (
 // worker keeps one VM in its desired state. Only its run loop starts, stops and deletes the VM.
 type worker struct {
 	m    *Manager
-	id   string
+	id   string // of the VM
+	name string // of dir; see isNext
 	dir  string
 	wake chan struct{}
 
-	// Only the run loop touches these.
-	have     *shimSpec       // the definition that dir was last prepared for; nil: none
-	owner    string          // the last known VM.OwnerKey
-	unsure   bool            // have and inst may be out of date; see inspectRunDir
-	keys     *[]string       // the SSH keys in the running guest; nil: unknown
-	secrets  *[]guest.Secret // the secrets in the running guest; nil: unknown
-	failures int             // consecutive failures
-	retryAt  time.Time       // back-off
+	started   bool            // under Manager.mu
+	dismissed context.Context // ends the run loop
+	dismiss   func()
+	done      chan struct{} // closed when the run loop has ended
+	moving    sync.RWMutex  // locked while the directory of the next VM becomes dir
 
-	mu         sync.Mutex
-	inst       runningVM // nil: not running
-	status     Status    // except Size, HasData, HasVolumes, Restored, Pack and Settings
-	size       Size      // of have
-	pack       string    // of have
-	settings   uint64    // of have
-	hasData    bool
-	hasVolumes bool
-	restored   string
-	cause      string // the last failure; "" once the VM has run again
+	// Only the run loop touches these.
+	have      *shimSpec       // the definition that dir was last prepared for; nil: none
+	owner     string          // the last known VM.OwnerKey
+	unsure    bool            // have and inst may be out of date; see inspectRunDir
+	keys      *[]string       // the SSH keys in the running guest; nil: unknown
+	secrets   *[]guest.Secret // the secrets in the running guest; nil: unknown
+	failures  int             // consecutive failures
+	retryAt   time.Time       // back-off
+	drainTime time.Duration   // for the next beginStop
+
+	mu          sync.Mutex
+	inst        runningVM  // nil: not running
+	conns       *openConns // of inst
+	incarnation string     // of have
+	status      Status     // except Size, HasData, HasVolumes, Restored, Pack and Settings
+	size        Size       // of have
+	pack        string     // of have
+	settings    uint64     // of have
+	hasData     bool
+	hasVolumes  bool
+	restored    string
+	cause       string // the last failure; "" once the VM has run again
 }
 
-// leftNode is the reason for setting a disk aside when Sync no longer lists its VM.
-const leftNode = "its replica left this node"
+// Reasons for setting a disk aside.
+const (
+	leftNode         = "its replica left this node" // Sync no longer lists its VM
+	replacedByUpdate = "an update replaced it"
+	releaseGivenUp   = "its release was given up" // Sync no longer lists it as a next VM
+)
 
 // A run of steadyRun or longer resets the back-off.
 const steadyRun = time.Minute
 
 func newWorker(m *Manager, id string) *worker {
-	return &worker{m: m, id: id, dir: filepath.Join(m.cfg.Dir, id), wake: make(chan struct{}, 1), unsure: true,
-		status: Status{ID: id, Phase: Launching}}
+	w := &worker{m: m, id: id, name: id, dir: filepath.Join(m.cfg.Dir, id), wake: make(chan struct{}, 1), unsure: true,
+		done: make(chan struct{}), status: Status{ID: id, Phase: Launching}}
+	w.dismissed, w.dismiss = context.WithCancel(context.Background())
+	return w
 }
 
 // loadTimeout limits how long a VM delays a Manager's start. reconcileStep adopts a slower VM.
@@ -148,16 +164,16 @@ func sizeOf(vm VM) Size {
 func (w *worker) setDefinition(spec *shimSpec) {
 	w.have = spec
 	var size Size
-	pack, settings := "", uint64(0)
+	pack, incarnation, settings := "", "", uint64(0)
 	if spec != nil {
-		settings = spec.VM.Settings
+		incarnation, settings = spec.VM.Incarnation, spec.VM.Settings
 		size, pack, w.owner = sizeOf(spec.VM), spec.VM.Pack, cmp.Or(spec.VM.OwnerKey, w.owner)
 	}
 	data := spec != nil && diskHasData(w.dir)
 	kept, restored := disks.HasData(disks.VolumeDir(w.dir)), w.m.disks.Restored(w.id)
 	w.mu.Lock()
 	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack || w.restored != restored
-	w.restored = restored
+	w.restored, w.incarnation = restored, incarnation
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
 	w.mu.Unlock()
 	if differs {
@@ -179,12 +195,15 @@ func (w *worker) updateStatus(change func(*Status)) {
 func (w *worker) setCurrentVM(inst runningVM) {
 	w.keys, w.secrets = nil, nil
 	w.mu.Lock()
-	w.inst = inst
+	w.inst, w.conns = inst, newOpenConns()
 	w.mu.Unlock()
 }
 
-// run works until ctx ends (false) or the VM is deleted (true).
+// run works until ctx ends or the worker is dismissed (false), or until the VM is deleted (true).
 func (w *worker) run(ctx context.Context) (deleted bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(w.dismissed, cancel)()
 	var watch statusWatch
 	defer func() { watch.stop() }()
 	for {
@@ -245,8 +264,15 @@ func (w *worker) updateDefinition(change func(*VM)) error {
 // reconcileStep takes one step towards the desired state. retry > 0 is the deadline for the next.
 func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Duration, err error) {
 	want, listed, known := w.m.desiredVM(w.id)
-	if !known {
+	if w.isNext() {
+		want, listed, known = w.m.desiredNext(w)
+	}
+	if w.drainTime = 0; !known {
 		return false, 0, nil
+	}
+	if !listed && w.isNext() {
+		err := w.clearRunDir(ctx, releaseGivenUp)
+		return err == nil, w.m.cfg.Backoff, err
 	}
 	if !listed {
 		if err := w.clearRunDir(ctx, leftNode); err != nil {
@@ -289,11 +315,18 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		w.resetBackoff()
 		return false, 0, nil
 	}
+	if heir := w.m.heirOf(w.id); heir != nil && !w.isNext() {
+		if err := w.inherit(ctx, heir); err != nil {
+			return false, w.m.cfg.Backoff, err
+		}
+		return w.reconcileStep(ctx)
+	}
+	w.drainTime = drainAlone
 	if w.have != nil && w.have.VM.Incarnation != want.Incarnation {
 		if w.have.VM.VolumeBytes > 0 && w.have.VM.Pack != want.Pack {
 			w.m.disks.CheckpointBeforeRelease(ctx, w.id, w.have.VM.StopTimeout)
 		}
-		if err := w.clearRunDir(ctx, "an update replaced it"); err != nil {
+		if err := w.clearRunDir(ctx, replacedByUpdate); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
 		w.resetBackoff()
@@ -381,7 +414,7 @@ func (w *worker) findDisk(ctx context.Context, want VM) error {
 	if err := w.clearRunDir(ctx, "its definition was lost"); err != nil {
 		return err
 	}
-	found, since, err := w.m.disks.BringBack(w.id, want.Incarnation)
+	found, since, err := w.m.disks.BringBack(w.name, want.Incarnation)
 	back := new(shimSpec)
 	if found {
 		err = durable.ReadJSON(filepath.Join(w.dir, specFile), back)
@@ -402,7 +435,7 @@ func (w *worker) stopVM(ctx context.Context) error {
 	if inst == nil {
 		return nil
 	}
-	w.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopping, false })
+	w.beginStop(ctx)
 	if err := inst.stop(ctx, false); err != nil {
 		return fmt.Errorf("stop VM: %w", err)
 	}
@@ -431,7 +464,7 @@ func (w *worker) clearRunDir(ctx context.Context, why string) error {
 		if w.have != nil {
 			incarnation = w.have.VM.Incarnation
 		}
-		if err := w.m.disks.SetAside(w.id, incarnation, w.owner, why); err != nil {
+		if err := w.m.disks.SetAside(w.name, incarnation, w.owner, why); err != nil {
 			return err
 		}
 	} else if err := w.m.disks.RemoveDir(w.dir); err != nil {

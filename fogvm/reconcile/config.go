@@ -91,6 +91,9 @@ type Config struct {
 	AsideDisks     func() []fogvm.AsideDisk               // without it, the packs of set-aside disks are collected
 	SetStandbyVMs  func(vms []fogvm.VM)                   // without it, no takeover is prepared
 
+	// StartsBeside is true if VMs knows fogvm.VM.Next, and two VMs of a replica do not conflict.
+	StartsBeside bool
+
 	// Leases lets fenced instances run. Without it they wait forever.
 	Leases Leaser
 

@@ -385,7 +385,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 		Now: r.cfg.Now(), Self: r.cfg.Self, World: ranked, VMs: r.vmStatus(),
 		Packs: r.packs.statusOf(relevantPacks(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Secrets: secrets,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: r.timers,
-		Leases: r.cfg.Leases.Status(),
+		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside,
 	})
 	if !r.isAwake() {
 		return 0, nodeErr
@@ -479,6 +479,9 @@ func relevantPacks(w plan.World, self stmt.Key) []string {
 	var out []string
 	for i := range w.Instances {
 		out = append(out, w.Instances[i].Pack)
+		if f := &w.Instances[i].Fallback; f.From != 0 {
+			out = append(out, f.Pack)
+		}
 	}
 	for _, c := range w.Own(self) {
 		out = append(out, c.Pack)

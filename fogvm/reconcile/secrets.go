@@ -61,6 +61,7 @@ type SecretStore struct {
 	values   map[string]map[string]seal.Frame // by instance and name
 	known    map[string][]crdt.Secret         // as in the view, by instance
 	badBoxes map[string]map[string][]byte     // boxes that failed to decrypt, by instance and name
+	former   map[string]formerValues          // by instance
 	fetches  map[string]*secretFetch          // for missing secrets, by instance
 
 	startedAt time.Duration
@@ -87,7 +88,7 @@ func NewSecretStore(cfg SecretStoreConfig) *SecretStore {
 		cfg: cfg, self: stmt.KeyOf(cfg.Key), changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
 		serveSlots: make(chan struct{}, maxServedRequests), rates: newRequestLimiter(),
 		values: map[string]map[string]seal.Frame{}, known: map[string][]crdt.Secret{},
-		badBoxes: map[string]map[string][]byte{}, fetches: map[string]*secretFetch{},
+		badBoxes: map[string]map[string][]byte{}, fetches: map[string]*secretFetch{}, former: map[string]formerValues{},
 		startedAt: cfg.Now(), boxes: map[string]boxes{}, dirty: map[string]bool{},
 	}
 }
@@ -105,6 +106,7 @@ func (v *SecretStore) Want(view *crdt.View, w plan.World, instances []string) ma
 		if !slices.Contains(instances, id) {
 			delete(v.known, id)
 			delete(v.values, id)
+			delete(v.former, id)
 			delete(v.badBoxes, id)
 			delete(v.fetches, id)
 			delete(v.boxes, id)
@@ -114,6 +116,12 @@ func (v *SecretStore) Want(view *crdt.View, w plan.World, instances []string) ma
 	v.removeUnusedFiles()
 	for _, id := range instances {
 		v.known[id] = view.Secrets(id)
+		spec, _ := view.Instance(id)
+		var former []crdt.FormerSecret
+		if len(spec.Fallback.Secrets) > 0 && w.MayUndo(&spec) {
+			former = spec.Fallback.Secrets
+		}
+		v.keepFormer(id, former)
 		names := v.decryptSecrets(id)
 		if len(names) == 0 {
 			delete(v.fetches, id)
@@ -123,7 +131,6 @@ func (v *SecretStore) Want(view *crdt.View, w plan.World, instances []string) ma
 			continue
 		}
 		q := v.updateFetch(id, names, secretSources(view, w, id, v.self))
-		spec, _ := view.Instance(id)
 		missing[id] = q.claimReason(spec.Name, v.hasAllValues(id))
 	}
 	return missing

@@ -63,6 +63,11 @@ func (v *SecretStore) flushFiles() {
 				frames[id][c.Name] = f
 			}
 		}
+		for _, s := range v.former[id].wanted {
+			if f := v.former[id].frameOf(s); f != nil {
+				frames[id][formerPrefix+s.Name] = f
+			}
+		}
 	}
 	clear(v.dirty)
 	v.mu.Unlock()

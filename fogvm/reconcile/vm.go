@@ -34,14 +34,7 @@ import (
 func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 	out := map[string]plan.VMStatus{}
 	for _, s := range r.cfg.VMs.List() {
-		out[s.ID] = plan.VMStatus{
-			Incarnation: s.Incarnation, Restart: s.Restart, Settings: s.Settings, Phase: plan.VMPhase(s.Phase), Ready: s.Ready,
-			Booted: !s.AgentAt.IsZero(),
-			Reason: s.Reason, Why: s.Why, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
-			SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, Fenced: s.Fenced,
-			Size:    crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
-			HasData: s.HasData, HasVolumes: s.HasVolumes, DiskUsed: s.Disk.Used,
-		}
+		out[s.ID] = planStatusOf(s)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -56,6 +49,12 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 	}
 	for id, b := range r.broken {
 		vm, exists := out[id]
+		if b.isNext {
+			if vm.Next = new(plan.VMStatus{Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason}); exists {
+				out[id] = vm
+			}
+			continue
+		}
 		if exists && vm.Incarnation == b.incarnation && vm.Restart == b.restart {
 			vm.Reason = cmp.Or(vm.Reason, b.reason) // it runs with its old definition
 			out[id] = vm
@@ -64,6 +63,21 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 		out[id] = plan.VMStatus{Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason, Why: codes.Why{Code: codes.Other}, Size: vm.Size, Owner: vm.Owner, HasData: vm.HasData, HasVolumes: vm.HasVolumes}
 	}
 	return out
+}
+
+func planStatusOf(s fogvm.Status) plan.VMStatus {
+	vm := plan.VMStatus{
+		Incarnation: s.Incarnation, Restart: s.Restart, Settings: s.Settings, Phase: plan.VMPhase(s.Phase), Ready: s.Ready,
+		Booted: !s.AgentAt.IsZero(),
+		Reason: s.Reason, Why: s.Why, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
+		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, Fenced: s.Fenced,
+		Size:    crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
+		HasData: s.HasData, HasVolumes: s.HasVolumes, DiskUsed: s.Disk.Used, Restarts: s.Restarts, Serves: s.Serves,
+	}
+	if s.Next != nil {
+		vm.Next = new(planStatusOf(*s.Next))
+	}
+	return vm
 }
 
 func unixOf(t time.Time) int64 {
@@ -87,30 +101,32 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 		vm, known := before[v.ID]
 		if !v.Keep || !known {
 			var err error
-			if vm.VM, err = defineVM(ctx, r.cfg.Content, specs[v.Instance], v); err != nil {
-				r.log.Error("cannot define the VM", "instance", v.Instance, "slot", v.Slot.Slot, "pack", v.Pack, "err", err)
-				broken[v.ID] = definitionError{v.Incarnation, v.Restart, err.Error()}
+			if vm.VM, err = r.defineReplicaVM(ctx, specs[v.Instance], v); err != nil {
+				broken[v.ID] = definitionError{incarnation: v.Incarnation, restart: v.Restart, reason: err.Error()}
 				if vm, known = before[v.ID]; !known {
 					continue
 				}
 				// An existing VM has a disk, so keep its old definition.
 			} else {
-				vm.Guest.Mesh = r.cfg.GuestMesh.guestMeshConfig(specs[v.Instance], r.cfg.Self)
 				vm.Owner = specs[v.Instance].Owner
 			}
 		}
 		vm.Run = v.Run
-		if s := specs[v.Instance]; s != nil { // a restore waits for no rollout, and also fills a stopped VM
-			vm.Restore, vm.MissingSecrets = s.Restores[v.Slot.Slot].ID, s.HeldFor
-		}
-		if !vm.Owner.IsZero() {
-			vm.OwnerKey = vm.Owner.String()
-		}
-		if r.cfg.Vault != nil && v.Instance != "" {
-			vm.Secrets, vm.AwaitSecrets = r.cfg.Vault.Secrets(v.Instance)
+		r.completeVM(&vm, specs[v.Instance], v)
+		applied[vm.ID] = vm
+		if n := v.Next; n != nil {
+			next, err := vmDefinition{Owner: specs[v.Instance].Owner}, error(nil)
+			if next.VM, err = r.defineReplicaVM(ctx, specs[v.Instance], *n); err == nil {
+				err = next.Validate()
+			}
+			if err != nil {
+				broken[v.ID] = definitionError{incarnation: n.Incarnation, restart: n.Restart, reason: err.Error(), isNext: true}
+			} else {
+				r.completeVM(&next, specs[v.Instance], *n)
+				vm.Next = &next.VM
+			}
 		}
 		desired = append(desired, vm.VM)
-		applied[vm.ID] = vm
 	}
 	if !reflect.DeepEqual(applied, before) {
 		if err := saveDefinitions(r.path("vms.json"), applied); err != nil {
@@ -139,6 +155,38 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 	return nil
 }
 
+// defineReplicaVM is defineVM for a VM of this node. s is the instance's current spec, or nil.
+func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.VM) (fogvm.VM, error) {
+	if v.Previous {
+		previous, _ := s.Previous()
+		s = &previous
+	}
+	vm, err := defineVM(ctx, r.cfg.Content, s, v)
+	if err != nil {
+		r.log.Error("cannot define the VM", "instance", v.Instance, "slot", v.Slot.Slot, "pack", v.Pack, "err", err)
+		return vm, err
+	}
+	vm.Guest.Mesh = r.cfg.GuestMesh.guestMeshConfig(s, r.cfg.Self)
+	return vm, nil
+}
+
+// completeVM sets the parts of a definition that follow the state without a restart. s may be nil.
+func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
+	if s != nil { // a restore waits for no rollout, and also fills a stopped VM
+		vm.Restore, vm.MissingSecrets = s.Restores[v.Slot.Slot].ID, s.HeldFor
+	}
+	if !vm.Owner.IsZero() {
+		vm.OwnerKey = vm.Owner.String()
+	}
+	switch {
+	case r.cfg.Vault == nil || v.Instance == "":
+	case s != nil && len(s.Fallback.Secrets) > 0 && (vm.Incarnation != plan.Incarnation(s, s.Pack) || vm.Restart != plan.RestartToken(s)):
+		vm.Secrets, vm.AwaitSecrets = r.cfg.Vault.formerSecrets(v.Instance)
+	default:
+		vm.Secrets, vm.AwaitSecrets = r.cfg.Vault.Secrets(v.Instance)
+	}
+}
+
 // vmDefinition is a VM as it was last defined, with its instance's owner. The state no longer has
 // the owner once the instance is deleted. Owner is zero if unknown.
 type vmDefinition struct {
@@ -150,6 +198,7 @@ type definitionError struct {
 	incarnation string
 	restart     uint64
 	reason      string
+	isNext      bool // it concerns the VM's Next
 }
 
 // defineVM builds a VM from a spec and its pack. It uses the size that placement counted, and

@@ -74,11 +74,13 @@ func (s *Store) asidePath(id, incarnation string) string {
 	return filepath.Join(s.dir, asideDir, id+"+"+incarnation)
 }
 
-// SetAside moves the run directory of a stopped VM away, and keeps it for AsideRetention.
-func (s *Store) SetAside(id, incarnation, owner, why string) error {
+// SetAside moves the run directory with this name away, and keeps it for AsideRetention. Its VM must
+// have stopped.
+func (s *Store) SetAside(name, incarnation, owner, why string) error {
+	id := idOfRunDir(name)
 	s.asideMu.Lock()
 	defer s.asideMu.Unlock()
-	dir, to := filepath.Join(s.dir, id), s.asidePath(id, incarnation)
+	dir, to := filepath.Join(s.dir, name), s.asidePath(id, incarnation)
 	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
 		return fmt.Errorf("set disk aside: %w", err)
 	}
@@ -103,13 +105,14 @@ func (s *Store) SetAside(id, incarnation, owner, why string) error {
 	return nil
 }
 
-// BringBack renames the VM's set-aside run directory back to its place, which must be free. It
+// BringBack renames the VM's set-aside run directory back to name, which must be free. It
 // returns when the disk was set aside, or zero if that is unknown. After an error the directory may
 // be in either place.
-func (s *Store) BringBack(id, incarnation string) (found bool, since time.Time, err error) {
+func (s *Store) BringBack(name, incarnation string) (found bool, since time.Time, err error) {
+	id := idOfRunDir(name)
 	s.asideMu.Lock()
 	defer s.asideMu.Unlock()
-	dir, from := filepath.Join(s.dir, id), s.asidePath(id, incarnation)
+	dir, from := filepath.Join(s.dir, name), s.asidePath(id, incarnation)
 	if _, err := os.Lstat(from); errors.Is(err, fs.ErrNotExist) {
 		return false, since, nil
 	}
