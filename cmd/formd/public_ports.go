@@ -45,11 +45,12 @@ type publicPorts struct {
 
 // dialPort connects to a guest's port only if its instance makes it public. Errors are Problems.
 func (p *publicPorts) dialPort(ctx context.Context, r api.PublicRequest) (net.Conn, error) {
-	spec, ok := p.view().Instance(r.Instance)
+	view := p.view()
+	spec, ok := view.Instance(r.Instance)
 	if !ok {
 		return nil, api.Problemf(api.ExitNotFound, "no instance %s", r.Instance)
 	}
-	if !policy.IsPublic(&spec, r.Proto, r.Port) {
+	if served := policy.WithServedPorts(view, spec); !policy.IsPublic(&spec, r.Proto, r.Port) && !policy.IsPublic(&served, r.Proto, r.Port) {
 		return nil, api.Problemf(api.ExitNotAllowed, "%s does not expose %d/%s as public", spec.Name, r.Port, r.Proto)
 	}
 	id := plan.VMID(r.Instance, r.Slot)

@@ -24,11 +24,13 @@ type backend struct {
 	backendKey
 	name   string // unique host name in the URLs passed to a transport
 	dialer Dialer
+	run    int64 // Replica.Run
 
 	mu            sync.Mutex
 	conns         map[*backendConn]struct{}
 	inUse         int       // requests and connections in progress
 	failures      int       // consecutive failures
+	failingSince  time.Time // the first of those
 	retryAt       time.Time // time of the next probe; zero: healthy
 	retired       bool      // the replica is gone or no longer listed
 	closing       bool      // connections are closed and new ones refused
@@ -105,7 +107,6 @@ func (b *backend) release() {
 // startDrain closes the backend when it is idle or the time has passed, and then calls done.
 func (b *backend) startDrain(within time.Duration, done func()) {
 	b.mu.Lock()
-	b.retired, b.drained = true, done
 	if b.timer == nil {
 		b.timer = time.AfterFunc(within, func() {
 			b.mu.Lock()
@@ -114,6 +115,14 @@ func (b *backend) startDrain(within time.Duration, done func()) {
 			b.closeAll()
 		})
 	}
+	b.mu.Unlock()
+	b.retire(done)
+}
+
+// retire closes the backend when it is idle, and then calls done.
+func (b *backend) retire(done func()) {
+	b.mu.Lock()
+	b.retired, b.drained = true, done
 	idle := b.inUse == 0
 	b.mu.Unlock()
 	if idle {
@@ -150,14 +159,16 @@ func (b *backend) markFailed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	pause := min(minBackoff<<min(b.failures, 6), maxBackoff)
-	b.failures++
+	if b.failures++; b.failures == 1 {
+		b.failingSince = time.Now()
+	}
 	b.retryAt = time.Now().Add(pause)
 }
 
 func (b *backend) markHealthy() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.failures, b.retryAt = 0, time.Time{}
+	b.failures, b.failingSince, b.retryAt = 0, time.Time{}, time.Time{}
 }
 
 // isProbeDue reports whether the backoff of a failed replica has expired.
@@ -184,6 +195,10 @@ type service struct {
 	backends []*backend
 	sticky   bool
 	tags     map[string]*backend // by Replica.Tag
+
+	changing   bool            // Service.Changing
+	emptySince time.Time       // when it lost its last backend; zero: it has one, or never had
+	replaced   <-chan struct{} // closed when this value is outdated
 }
 
 // pickBackend returns a backend that has not been tried, or nil. It prefers the healthy backend

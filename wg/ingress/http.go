@@ -70,14 +70,13 @@ func (g *Ingress) newProxy() http.Handler {
 			}
 			g.stats.countFailure(kindHTTP)
 			g.log.Debug("request failed", "host", r.Host, "err", err)
-			var undialled *dialError
 			var late *limitError
 			switch {
 			case errors.As(err, &late):
 				g.log.Warn("request timed out", "host", r.Host, "limit", late.name, "after", late.after)
 				http.Error(w, late.Error(), http.StatusGatewayTimeout)
 				return
-			case errors.Is(err, errNoReplica) || errors.As(err, &undialled):
+			case isUnsent(err):
 				writeUnavailable(w)
 				return
 			}
@@ -166,7 +165,7 @@ func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	err := error(errNoReplica)
 	tried := map[*backend]bool{}
 	tag := stickyTag(r)
-	for n := range maxAttempts {
+	for began, sent := time.Now(), 0; sent < maxAttempts; {
 		s := g.siteService(host) // the replicas may have changed since the last attempt
 		if s == nil {
 			break
@@ -175,11 +174,15 @@ func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 			tag = ""
 		}
 		b := s.pickBackend(tried, tag)
-		if b == nil {
-			break
+		if b == nil || len(tried) == maxAttempts {
+			// A replica that has received the request, and is still there, would only fail again.
+			if b == nil && len(s.backends) > 0 && !isUnsent(err) && !s.changing || !g.awaitReplica(r.Context(), s, began) {
+				break
+			}
+			clear(tried)
+			continue
 		}
-		tried[b] = true
-		if n > 0 {
+		if tried[b] = true; len(tried) > 1 {
 			g.stats.repeated.Add(1)
 		}
 		var res *http.Response
@@ -190,20 +193,28 @@ func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		if r.Context().Err() != nil || !mayRetry(r, body, err) {
 			break
 		}
+		if !isUnsent(err) {
+			sent++
+		}
 	}
 	return nil, err
+}
+
+// isUnsent reports whether a request failed before any replica received it.
+func isUnsent(err error) bool {
+	_, undialled := errors.AsType[*dialError](err)
+	return undialled || errors.Is(err, errNoReplica)
 }
 
 // mayRetry reports whether a failed request may be sent again. Its body must be unread, and it must
 // be unsent or idempotent. A request that timed out on a replica is not retried, because it would
 // take as long and cost as much on the next one.
 func mayRetry(r *http.Request, body *onceBody, err error) bool {
-	var undialled *dialError
 	var late *limitError
 	if body.wasRead.Load() || errors.As(err, &late) {
 		return false
 	}
-	return errors.As(err, &undialled) || isIdempotent(r)
+	return isUnsent(err) || isIdempotent(r)
 }
 
 func isIdempotent(r *http.Request) bool {

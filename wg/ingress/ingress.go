@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -38,6 +39,9 @@ type Replica struct {
 	// Tag identifies the replica in the cookie of a [Service.Sticky] site, so clients see it. It is
 	// a short word of letters and digits. If replicas share a tag, the first one gets it.
 	Tag string
+	// Run changes when another program starts to answer at this ID. Requests in progress finish on
+	// their connections, and later ones get new connections.
+	Run int64
 }
 
 // Service is one port on a set of interchangeable replicas.
@@ -48,6 +52,9 @@ type Service struct {
 	Sticky bool
 	// Owner identifies the service's owner for [Certificates.SetSites].
 	Owner string
+	// Changing means that a replica is being replaced. While none answers, requests and TCP
+	// connections wait; see Limits.Hold.
+	Changing bool
 }
 
 // Port is a plain TCP or UDP port of this machine.
@@ -74,6 +81,7 @@ type Limits struct {
 	Silence           time.Duration // without data in either direction of a TCP connection
 	FlowIdle          time.Duration
 	Drain             time.Duration // to finish the traffic of a replica that is no longer listed
+	Hold              time.Duration // for a [Service.Changing] to get a replica again
 	Grace             time.Duration // to finish all traffic when Run ends
 }
 
@@ -90,6 +98,7 @@ func (l *Limits) setDefaults() {
 	l.Silence = cmp.Or(l.Silence, time.Hour)
 	l.FlowIdle = cmp.Or(l.FlowIdle, time.Minute)
 	l.Drain = cmp.Or(l.Drain, 30*time.Second)
+	l.Hold = cmp.Or(l.Hold, 2*time.Minute)
 	l.Grace = cmp.Or(l.Grace, 5*time.Second)
 }
 
@@ -117,6 +126,8 @@ type Ingress struct {
 	wake         chan struct{}
 	requestSlots chan struct{} // limits concurrent HTTP requests
 
+	waiting atomic.Int64 // clients in awaitReplica
+
 	plain, grpc http.RoundTripper
 
 	mu              sync.Mutex
@@ -125,6 +136,7 @@ type Ingress struct {
 	backends        map[backendKey]*backend
 	byName          map[string]*backend
 	backendsCreated int
+	replaced        chan struct{} // closed by the next Set
 
 	stats *counters
 }
@@ -140,7 +152,7 @@ func New(c Config) (*Ingress, error) {
 	c.Limits.setDefaults()
 	g := &Ingress{cfg: c, log: c.Logger, wake: make(chan struct{}, 1), requestSlots: make(chan struct{}, c.Limits.Requests),
 		stats: newCounters(), limiter: newClientLimiter(c.Limits.Conns, c.Limits.ConnsOfOne), backends: map[backendKey]*backend{}, byName: map[string]*backend{},
-		sites: map[string]*service{}, ports: map[Port]*service{}}
+		sites: map[string]*service{}, ports: map[Port]*service{}, replaced: make(chan struct{})}
 	g.plain, g.grpc = g.newTransport(false), g.newTransport(true)
 	g.proxy = g.newProxy()
 	return g, nil
@@ -151,41 +163,52 @@ func (g *Ingress) Set(d Desired) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	kept := map[backendKey]bool{}
-	g.sites, g.ports = map[string]*service{}, map[Port]*service{}
+	sites, ports := g.sites, g.ports
+	defer close(g.replaced)
+	g.sites, g.ports, g.replaced = map[string]*service{}, map[Port]*service{}, make(chan struct{})
 	for name, s := range d.Sites {
 		g.sites[name] = g.buildService(s, "tcp", kept)
+		g.sites[name].noteOutage(sites[name])
 	}
 	for p, s := range d.Ports {
 		g.ports[p] = g.buildService(s, p.Network, kept)
+		g.ports[p].noteOutage(ports[p])
 	}
-	for k, b := range g.backends {
-		if !kept[k] {
-			delete(g.backends, k)
-			b.startDrain(g.cfg.Limits.Drain, func() { g.forgetBackend(b) })
+	for _, b := range g.byName {
+		alive, listed := kept[b.backendKey]
+		if alive {
+			continue
+		}
+		delete(g.backends, b.backendKey)
+		if b.startDrain(g.cfg.Limits.Drain, func() { g.forgetBackend(b) }); listed {
+			go b.closeAll() // forgetBackend needs g.mu
 		}
 	}
 	wakeup.Send(g.wake)
 }
 
-// buildService finds or creates the backends of s, and marks them in kept. The caller holds g.mu.
+// buildService finds or creates the backends of s, and notes in kept whether their hosts are alive.
+// The caller holds g.mu.
 func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bool) *service {
-	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}}
+	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}, changing: s.Changing, replaced: g.replaced}
 	for _, r := range s.Replicas {
 		k := backendKey{r.ID, network, s.Port}
 		b := g.backends[k]
-		if r.Gone {
-			if b != nil {
-				b.closeAll()
-			}
+		if kept[k] = !r.Gone; r.Gone {
 			continue
+		}
+		if b != nil && (r.NotReady || r.Run != b.run) {
+			// The replica's host waits for idle connections too, before it stops a VM.
+			delete(g.backends, k)
+			b.retire(func() { g.forgetBackend(b) })
 		}
 		if r.NotReady {
-			kept[k] = b != nil
 			continue
 		}
-		if b == nil {
+		if b = g.backends[k]; b == nil {
 			g.backendsCreated++
 			b = newBackend(k, "r"+strconv.Itoa(g.backendsCreated), g.cfg.Dialer)
+			b.run = r.Run
 			g.backends[k], g.byName[b.name] = b, b
 		}
 		if !slices.Contains(out.backends, b) {
@@ -194,7 +217,6 @@ func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bo
 		if r.Tag != "" && out.tags[r.Tag] == nil {
 			out.tags[r.Tag] = b
 		}
-		kept[k] = true
 	}
 	return out
 }

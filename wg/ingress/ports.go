@@ -127,7 +127,14 @@ func (g *Ingress) serveConn(base context.Context, client net.Conn, p Port) {
 	if s == nil {
 		return
 	}
+	began := time.Now()
 	replica, release, err := s.dialAnyReplica(base)
+	for err != nil && g.awaitReplica(base, s, began) {
+		if s = g.portService(p); s == nil {
+			break
+		}
+		replica, release, err = s.dialAnyReplica(base)
+	}
 	if err != nil {
 		if base.Err() == nil {
 			g.stats.countFailure(kindTCP)

@@ -101,18 +101,19 @@ func (b *builder) ownerPriority(owner stmt.Key) int {
 
 // addInstance adds an instance's routes. named reports whether its name is unique for its owner.
 func (b *builder) addInstance(spec *crdt.Spec, named bool) {
+	spec = new(policy.WithServedPorts(b.s, *spec))
 	ports := policy.PublicPorts(spec)
 	if len(ports) == 0 {
 		return
 	}
-	replicas := b.backendReplicas(spec)
+	replicas, changing := b.backendReplicas(spec), policy.IsChanging(b.s, *spec)
 	site := slices.IndexFunc(ports, func(p policy.Port) bool { return p.Proto == "tcp" })
 	switch {
 	case site < 0:
 	case !named:
 		b.addProblem("%s: two instances of its owner have that name", spec.Name)
 	case spec.Name != "":
-		service := ingress.Service{Port: ports[site].Number, Replicas: replicas, Sticky: policy.IsSticky(spec, ports[site]), Owner: spec.Owner.String()}
+		service := ingress.Service{Port: ports[site].Number, Replicas: replicas, Changing: changing, Sticky: policy.IsSticky(spec, ports[site]), Owner: spec.Owner.String()}
 		for _, zone := range b.c.Zones {
 			b.out.Sites[spec.Name+"."+names.Label(spec.Owner)+"."+zone] = service
 		}
@@ -134,7 +135,7 @@ func (b *builder) addInstance(spec *crdt.Spec, named bool) {
 			b.addProblem("%d/%s of %s: another instance has that port", p.Number, p.Proto, spec.Name)
 			continue
 		}
-		b.out.Ports[at] = ingress.Service{Port: p.Number, Replicas: replicas}
+		b.out.Ports[at] = ingress.Service{Port: p.Number, Replicas: replicas, Changing: changing}
 	}
 }
 
@@ -145,7 +146,7 @@ func (b *builder) backendReplicas(spec *crdt.Spec) (out []ingress.Replica) {
 	add := func(places []policy.Place, resting bool) {
 		for _, p := range places {
 			out = append(out, ingress.Replica{ID: ReplicaID(spec.ID, p), Gone: b.c.IsDead != nil && b.c.IsDead(p.Node),
-				NotReady: resting, Tag: strconv.Itoa(p.Slot)})
+				NotReady: resting, Tag: strconv.Itoa(p.Slot), Run: policy.StartedAt(b.s, *spec, p)})
 		}
 	}
 	add(policy.Serving(b.s, *spec), false)
