@@ -267,6 +267,9 @@ components:
         reason: {type: string}
         code: {type: string, description: "the reason for programs; see docs/codes.md"}
         exit_code: {type: integer, description: "of a crashed app, or 128 + the signal that killed it; absent if there is none, or it is unknown"}
+        on_trial: {type: boolean, description: "the replica has yet to become ready with a release that its node would undo"}
+        undone: {type: string, description: "why the replica has returned to the previous release; absent if it has not"}
+        crash_loop: {type: boolean, description: "the app has failed at each of several starts, and was never ready"}
         pack: {type: string}
         generation: {type: integer, description: "the spec generation that phase, ready and reason refer to; an older release's state does not apply to the newest"}
         address: {type: [string, "null"]}
@@ -534,6 +537,7 @@ components:
         until: {type: [string, "null"], format: date-time, description: when the node deletes it at the latest}
         reason: {type: string}
         pack: {type: string, description: "CID of the pack that last ran with it; empty if unknown"}
+        before_release: {type: boolean, description: a checkpoint that the node made when a release replaced its pack}
         restored: {type: string, description: the ID of the last restore whose data the node has put into these volumes}
     LeftVolumes:
       type: object
@@ -634,7 +638,7 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of access to a replica: exec, terminal, volumes, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of access to a replica: exec, terminal, volumes, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}

@@ -34,6 +34,7 @@ type shipOptions struct {
 	secrets  secretFlags
 	keepDisk bool
 	newDisk  bool
+	undo     undoFlags
 	reset    bool // drop the overrides of earlier ships
 
 	update bool              // manage update: the instance exists and keeps its name
@@ -50,6 +51,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")
 	f.BoolVar(&o.newDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
 	f.BoolVar(&o.reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")
+	o.undo.addFlags(f)
 	o.wait.addFlag(f)
 	f.DurationVar(&o.hold, "hold", client.DefaultHold, "how long to wait for enough peers to store the pack")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships (repeatable)")
@@ -57,6 +59,17 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
 	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
 	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
+}
+
+// undoFlags decide when the nodes undo a release.
+type undoFlags struct {
+	never  bool
+	within time.Duration
+}
+
+func (u *undoFlags) addFlags(f *pflag.FlagSet) {
+	f.BoolVar(&u.never, "no-rollback", false, "keep a release that does not become ready, for debugging, instead of returning to the previous one")
+	f.DurationVar(&u.within, "ready-within", 0, "undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
 }
 
 func newShipCommand(a *app) *cobra.Command {
@@ -83,6 +96,10 @@ disks. For a week, form manage disk restore can bring back the old disks with th
 others come from the new pack. That suits an app that created its own data. If the pack contains
 a database's initial data, the database may end up mixed; in that case export the data, ship
 with --new-disk, and import the data again.
+
+An update causes no outage: the old VM serves until the new one is ready, or else the ingress holds
+requests during the swap. If the new release does not become ready, the nodes return to the previous
+one, also after form has exited. Volumes keep their content.
 
 form waits until enough peers have stored the pack; after that, the swarm no longer needs the
 copy that form has, so a laptop can go offline. --wait also waits until a replica is ready and

@@ -64,7 +64,8 @@ func (g guestService) Disks(instance string) []api.Disk {
 		}
 		for _, c := range list {
 			made := c.Made.UTC()
-			out = append(out, api.Disk{Slot: d.Slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, Used: c.Used, HasData: true, Since: &made, Reason: c.Why, Pack: c.Pack})
+			out = append(out, api.Disk{Slot: d.Slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, Used: c.Used, HasData: true, Since: &made, Reason: c.Why, Pack: c.Pack,
+				BeforeRelease: c.Auto == fogvm.AutoRelease})
 		}
 	}
 	for _, v := range g.vms.UnusedVolumes() {

@@ -32,6 +32,8 @@ type Disk struct {
 	Reason  string     `json:"reason"`
 	// Pack is the CID of the pack that last ran with the disk, or empty. The disk fits that pack.
 	Pack string `json:"pack"`
+	// BeforeRelease is true for a checkpoint that the node made when a release replaced Pack.
+	BeforeRelease bool `json:"before_release,omitempty"`
 	// Restored is the ID of the last restore whose data the node has put into these volumes.
 	Restored string `json:"restored,omitempty"`
 }

@@ -127,6 +127,12 @@ type Replica struct {
 	Accel      *string    `json:"accel"` // kvm, tcg or fake
 	StartedAt  *time.Time `json:"started_at"`
 	ReadyAt    *time.Time `json:"ready_at"`
+	// OnTrial is true until the replica has been ready with a release that nodes would undo. Undone
+	// tells why it has returned to the previous release.
+	OnTrial bool   `json:"on_trial,omitempty"`
+	Undone  string `json:"undone,omitempty"`
+	// CrashLoop is true if the app has failed at each of several starts, and was never ready.
+	CrashLoop bool `json:"crash_loop,omitempty"`
 	// Live is the state of the replica's node according to the answering node's probes: alive,
 	// suspect, dead or unknown. It is only a hint.
 	Live string `json:"live"`

@@ -76,7 +76,7 @@ func (c *Client) changeWithSecrets(ctx context.Context, i api.Instance, mutate f
 		return err
 	}
 	secrets := au.Secrets(i.ID)
-	raws, err := au.Set(i.ID, func(s *crdt.Spec) { mutate(s, secrets) })
+	raws, err := au.Set(i.ID, keepingFallback(ctx, i, func(s *crdt.Spec) { mutate(s, secrets) }))
 	if err != nil {
 		return ExplainSignError("sign the change of "+i.Name, i.Name, err)
 	}

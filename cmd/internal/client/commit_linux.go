@@ -87,10 +87,10 @@ func (c *Client) PlanCommit(ctx context.Context, r CommitRequest) (found Changes
 
 // rollOut replaces the instance's pack, parent, with id. If id fails to run, it restores parent.
 func (c *Client) rollOut(ctx context.Context, i api.Instance, parent string, id cid.Cid, readyWithin time.Duration) error {
-	r := ShipRequest{Pack: id, Instance: i.ID, NewDisk: true, Swap: &Swap{From: parent}}
+	r := ShipRequest{Pack: id, Instance: i.ID, NewDisk: true, Swap: &Swap{From: parent}, ReadyWithin: cmp.Or(readyWithin, ReadyLimit(i))}
 	done, err := c.Ship(ctx, r)
 	if err == nil {
-		err = c.WaitReady(ctx, i.ID, Ready{Pack: done.Plan.Pack.String(), All: true, Within: cmp.Or(readyWithin, ReadyLimit(i))})
+		err = c.WaitReady(ctx, i.ID, Ready{Pack: done.Plan.Pack.String(), All: true, Within: r.ReadyWithin})
 	}
 	switch {
 	case err == nil:
@@ -101,7 +101,7 @@ func (c *Client) rollOut(ctx context.Context, i api.Instance, parent string, id 
 			Hint("to run this commit instead, without the other's changes: form manage update %s %s", i.Name, id)
 	case !errors.As(err, new(ReleaseFailure)): // a lost connection does not mean that the pack is bad
 		if done.ID != "" {
-			progress.Note(ctx, KindCommit, "the rollout continues without form, and is not undone if it fails: form status %s", i.Name)
+			progress.Note(ctx, KindCommit, "the rollout continues without form: form status %s", i.Name)
 		} else {
 			progress.Note(ctx, KindCommit, "the commit is kept; to run it: form manage update %s %s", i.Name, id)
 		}
@@ -115,7 +115,7 @@ func (c *Client) rollOut(ctx context.Context, i api.Instance, parent string, id 
 		back = c.WarnShortage(ctx, i.ID)
 	}
 	return errors.Join(usererr.Errorf(api.ExitFailed, "%s was not changed, because the committed pack does not run", i.Name).
-		Hint("the edited replica restarts with your edits; fix them and commit again").
+		Hint("the edited replica keeps your edits; fix them and commit again").
 		Hint("or drop the edits (volumes stay, and the disks are kept for a week): form manage update %s %s --new-disk", i.Name, parent).
 		Hint("the pack is kept: form pack inspect %s", id), back)
 }

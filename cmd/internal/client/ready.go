@@ -87,7 +87,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		if want.All && i.Spec.Partition != crdt.PartitionFence { // a fenced instance runs one replica
 			need = i.Desired.Replicas
 		}
-		return w.HasFailed(i) || i.Status == api.StatusSuccess && CountReadySlots(i, want.Pack) >= need, nil
+		return w.HasFailed(i) || isInCrashLoop(i) || i.Status == api.StatusSuccess && CountReadySlots(i, want.Pack) >= need, nil
 	})
 	report.Done()
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -105,8 +105,11 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 	c.WarnKilled(ctx, i)
 	if i.Status == api.StatusFailure {
 		e := usererr.Errorf(api.ExitFailed, "%w", ReleaseFailure(StatusText(i)))
-		if HasLog(i) {
+		if HasLog(i) || i.Code == codes.Undone {
 			e.Hint("to see its output: form logs %s", i.Name)
+		}
+		if i.Code == codes.Undone {
+			return ExplainUndo(e, i).Hint("to keep a failed release running for debugging, ship it with --no-rollback")
 		}
 		return e.Hint("to see why: form manage explain %s", i.Name)
 	}
@@ -114,6 +117,13 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		progress.Warn(ctx, KindShortage, "%s: %s", i.Name, i.Reason)
 	}
 	return nil
+}
+
+// isInCrashLoop reports whether an instance has failed because its app ends at every start.
+func isInCrashLoop(i api.Instance) bool {
+	return i.Status == api.StatusFailure && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.CrashLoop && r.Generation >= i.Generation && r.Live != "dead"
+	})
 }
 
 // propagationGrace is how long a peer may still report the previous release after a new one is
@@ -137,9 +147,12 @@ type failureJudge struct {
 
 // hasFailed reports whether the release has failed permanently.
 func (j *failureJudge) hasFailed(i api.Instance, pack string, now time.Time) bool {
-	if i.Status != api.StatusFailure {
+	if i.Status != api.StatusFailure || i.Code != codes.Undone && IsOnTrial(i) {
 		j.failing = time.Time{}
 		return false
+	}
+	if i.Code == codes.Undone {
+		return true
 	}
 	if j.failing.IsZero() {
 		j.failing = now

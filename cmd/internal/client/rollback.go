@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/store"
 )
 
@@ -37,13 +38,24 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 	if err != nil {
 		return done, err
 	}
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return done, err
+	}
+	spec, _ := FindSpec(au, i.ID)
+	if serving := findServingRelease(i, spec); serving.isFallback && back == 1 {
+		return c.rollBackToFallback(ctx, r, spec, disks)
+	} else if serving.isFallback { // the first step back is to the release that serves
+		i.Pack, back = serving.spec.Pack, back-1
+		disks.Disks = slices.DeleteFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskAside && d.Pack == spec.Pack })
+	}
 	var former []NodeDisk
 	var parents []string
 	err = c.WithStore(ctx, func(s *store.Store) error {
 		parents, former = commitAncestors(ctx, s, i.Pack), formerReleases(ctx, s, disks.Disks, i.Pack)
 		return ctx.Err()
 	})
-	if err != nil {
+	if i = r.Instance; err != nil {
 		return done, err
 	}
 	var to NodeDisk // has no name if only the pack remains
@@ -81,6 +93,33 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 		progress.Note(ctx, KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form manage disk restore %s %s", i.Name, to.Name)
 	}
 	return c.shipOnEmptyDisks(ctx, r, to.Pack)
+}
+
+// rollBackToFallback is Rollback for a release that is undone or still on trial.
+func (c *Client) rollBackToFallback(ctx context.Context, r RollbackRequest, spec crdt.Spec, disks DiskSurvey) (done Reverted, err error) {
+	i := r.Instance
+	if r.Volumes {
+		if err := c.scheduleVolumeRollback(ctx, i, checkpointsBefore(disks.Disks, spec)); err != nil {
+			return done, err
+		}
+	}
+	if done.Pack, err = c.confirmUndo(ctx, i, spec, r.Volumes); err != nil && r.Volumes {
+		return done, errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
+	}
+	if err == nil && r.Wait {
+		err = c.WaitReady(ctx, i.ID, Ready{Pack: done.Pack, All: r.All})
+	}
+	return done, err
+}
+
+// checkpointsBefore returns, by slot, the checkpoint from the end of the release that a spec falls
+// back to. That release has run again since, so it may have later checkpoints.
+func checkpointsBefore(all []NodeDisk, spec crdt.Spec) map[int]NodeDisk {
+	if spec.Fallback.Pack == spec.Pack || spec.Fallback.Disk == spec.Disk {
+		return nil // such a release makes no checkpoint
+	}
+	all = slices.DeleteFunc(slices.Clone(all), func(d NodeDisk) bool { return !d.BeforeRelease })
+	return latestCheckpoints(all, spec.Fallback.Pack)
 }
 
 func (c *Client) shipOnEmptyDisks(ctx context.Context, r RollbackRequest, pack string) (Reverted, error) {

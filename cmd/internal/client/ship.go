@@ -52,8 +52,12 @@ type ShipRequest struct {
 	Nodes        []stmt.Key // if set, only these nodes may run a new instance
 	// An update keeps the disks if the pack's files are the same. These two override that.
 	KeepDisk, NewDisk bool
-	InPlace           bool           // an update keeps the instance's phase and number of replicas
-	Hold              *time.Duration // for Ship; nil means DefaultHold
+	// The nodes undo an update that does not become ready within ReadyWithin, unless NoRollback is
+	// set. 0 means DefaultReadyWithin, or more if the app's last start or its health check needs it.
+	NoRollback  bool
+	ReadyWithin time.Duration
+	InPlace     bool           // an update keeps the instance's phase and number of replicas
+	Hold        *time.Duration // for Ship; nil means DefaultHold
 }
 
 // Swap is a ship that fails with ErrOvertaken unless the instance still has a certain pack.
@@ -67,6 +71,8 @@ func (r ShipRequest) Check() error {
 	switch {
 	case r.KeepDisk && r.NewDisk:
 		return usererr.Errorf(api.ExitUsage, "--keep-disk and --new-disk cannot be combined")
+	case r.ReadyWithin < 0 || r.ReadyWithin > crdt.MaxReadyWithin:
+		return usererr.Errorf(api.ExitUsage, "--ready-within: %s is not between 0 and %s", r.ReadyWithin, crdt.MaxReadyWithin).Hint("for example: --ready-within 10m")
 	case r.Hold != nil && *r.Hold < 0:
 		return usererr.Errorf(api.ExitUsage, "--hold: %s is negative", *r.Hold)
 	}
@@ -184,7 +190,18 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if r.SSHKeys, err = c.authorizedKeys(p.Before.SSHKeys, r.SSHKeys); err != nil {
 		return err
 	}
-	disk, err := c.chooseDisk(ctx, s, p.Before, p.Pack, p.Root, r)
+	var now api.Instance
+	if !p.IsNew() {
+		if now, err = c.API().Instance(ctx, p.Before.ID); err != nil {
+			return err
+		}
+	}
+	serving := findServingRelease(now, p.Before)
+	inUse := p.Before
+	if serving.isFallback && (serving.undone || p.Pack.String() != p.Before.Pack) {
+		inUse = serving.spec
+	}
+	disk, err := c.chooseDisk(ctx, s, inUse, p.Pack, p.Root, r)
 	if err != nil {
 		return err
 	}
@@ -206,7 +223,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	}
 	warnNoPrivateFiles(ctx, name, p)
 	c.warnIgnoredSettings(ctx, name, p)
-	p.change = func(s *crdt.Spec) {
+	release := func(s *crdt.Spec) {
 		switch {
 		case r.Swap != nil:
 			s.Pack = disk.pack.String()
@@ -232,8 +249,15 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 			disk.apply(s)
 		}
 	}
+	var unguarded error
+	p.change = func(s *crdt.Spec) {
+		if release(s); !p.IsNew() {
+			unguarded = p.guardRelease(s, serving, cmp.Or(r.ReadyWithin, readyLimitOf(now, p.Root)))
+		}
+	}
 	p.After = p.Before
 	p.change(&p.After)
+	warnUnguarded(ctx, name, unguarded)
 	return nil
 }
 

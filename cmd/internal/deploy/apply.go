@@ -160,6 +160,9 @@ func (d *Plan) startService(ctx context.Context, s *service) error {
 func (d *Plan) awaitDependencies(s *service) (restart bool, err error) {
 	for _, dep := range s.DependsOn {
 		other := d.services[slices.IndexFunc(d.services, func(o *service) bool { return o.Name == dep.Service })]
+		if s.old.ID != "" && s.old.Phase != crdt.PhaseStopped && other.old.ID != "" && other.old.Phase != crdt.PhaseStopped {
+			<-other.finished // an update that ends while its database restarts would be undone
+		}
 		if !other.awaitCondition(dep.Condition) && dep.Required {
 			return false, fmt.Errorf("not shipped, because it depends on %s", other.Name)
 		}

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -27,10 +28,12 @@ type UpRequest struct {
 	Project       *compose.Project // from Load
 	Pull          image.PullPolicy // "" means the policy of each service
 	NoCache       bool
-	Recreate      bool     // restart the services even if they are unchanged
-	Only          []string // if set, Recreate applies only to these services
-	NoWait        bool     // wait for a service only as far as depends_on requires
-	RemoveOrphans bool     // take down the services that are no longer in the file
+	Recreate      bool          // restart the services even if they are unchanged
+	Only          []string      // if set, Recreate applies only to these services
+	NoWait        bool          // wait for a service only as far as depends_on requires
+	RemoveOrphans bool          // take down the services that are no longer in the file
+	NoRollback    bool          // keep an update that does not become ready
+	ReadyWithin   time.Duration // as in client.ShipRequest
 }
 
 func (r UpRequest) recreates(service string) bool {
@@ -262,7 +265,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 
 // makeShipRequest collects the settings of an instance that are not in its pack.
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipRequest, err error) {
-	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == ""}
+	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas = s.Replicas
 	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable}}
 	if r.WritesCopies {

@@ -91,6 +91,8 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		}
 		firstCrash = cmp.Or(firstCrash, p.crash)
 		switch {
+		case i.Status == api.StatusFailure && i.Code == codes.Undone:
+			return false, client.ExplainUndo(usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("to see its output: form logs %s", i.Name), i)
 		case p.crash != "" && s.Restart == guest.RestartNever:
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
 		case p.completed || p.ready && !s.Job:
@@ -108,7 +110,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 			return true, nil
 		case w.HasFailed(i):
 			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to stop it: form manage stop %s", i.Name)
-		case p.started && !s.Job && !hasDeadline && w.Passed(startedAt, s.readyTimeout()):
+		case p.started && !s.Job && !hasDeadline && !client.IsOnTrial(i) && w.Passed(startedAt, s.readyTimeout()):
 			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.readyTimeout(), i.Reason)).
 				Hint("to wait longer: --timeout 1h").Hint(noWaitHint)
 		}

@@ -80,7 +80,7 @@ func (p *planner) judgeTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) (r
 		r.Undone = p.failureOf(s, c, tried, s.Fallback.Within())
 	}
 	if r.Undone != "" && !p.mayRunPrevious(s) {
-		r.Undone = ""
+		return crdt.ReleaseState{}
 	}
 	return r
 }

@@ -1,0 +1,186 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/store"
+)
+
+// A release names the one that serves as its fallback, so that the nodes can undo it by themselves
+// (decision 0042). The spec keeps the failed release until the owner changes it.
+
+// DefaultReadyWithin is the least time that a release gets to become ready, unless the caller sets
+// one.
+const DefaultReadyWithin = plan.DefaultBesideLimit
+
+// servingRelease is the release that an instance's users get.
+type servingRelease struct {
+	spec    crdt.Spec
+	secrets []crdt.FormerSecret // those that differ from the instance's current secrets
+	works   bool                // it is worth returning to
+	// isFallback is true if the instance's own release is on trial or undone.
+	isFallback bool
+	undone     bool
+}
+
+func findServingRelease(i api.Instance, spec crdt.Spec) servingRelease {
+	anyReplica := func(has func(api.Replica) bool) bool {
+		return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" && has(r) })
+	}
+	undone := WhyUndone(i) != ""
+	passed := anyReplica(func(r api.Replica) bool { // a VM that started beside the old one serves before its trial ends
+		return r.Ready && (!r.OnTrial || r.Pack == spec.Pack && r.Pack != spec.Fallback.Pack)
+	})
+	if previous, ok := spec.Previous(); ok && (undone || !passed && anyReplica(func(r api.Replica) bool { return r.OnTrial })) {
+		return servingRelease{spec: previous, secrets: spec.Fallback.Secrets, works: true, isFallback: true, undone: undone}
+	}
+	// A job that has completed must not run again.
+	return servingRelease{spec: spec, works: anyReplica(func(r api.Replica) bool { return r.Ready && r.Code != codes.Completed })}
+}
+
+// WhyUndone returns why the nodes have undone an instance's release, or "" if they have not.
+func WhyUndone(i api.Instance) (why string) {
+	for _, r := range i.Replicas {
+		why = cmp.Or(why, r.Undone)
+	}
+	return why
+}
+
+// IsOnTrial reports whether a replica runs the instance's release, and its node has yet to decide
+// whether to undo it.
+func IsOnTrial(i api.Instance) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.OnTrial && r.Generation >= i.Generation && r.Live != "dead" })
+}
+
+// guard makes r the fallback of s, a changed spec. changed are the secrets that change with s.
+func (r servingRelease) guard(s *crdt.Spec, changed []crdt.FormerSecret, within time.Duration) error {
+	if !r.works || s.ReleaseID() == r.spec.ReleaseID() || s.Partition != r.spec.Partition || len(s.HeldFor)+len(r.spec.HeldFor) > 0 {
+		s.Fallback = crdt.Fallback{}
+		return nil
+	}
+	secrets := slices.Clone(r.secrets)
+	for _, c := range changed {
+		if !slices.ContainsFunc(secrets, func(o crdt.FormerSecret) bool { return o.Name == c.Name }) {
+			secrets = append(secrets, c)
+		}
+	}
+	return s.SetFallback(&r.spec, secrets, within)
+}
+
+// guardRelease sets the fallback of a spec that a ship has changed. Shipping an undone release tries
+// it again.
+func (p *ShipPlan) guardRelease(s *crdt.Spec, serving servingRelease, within time.Duration) error {
+	unchanged := s.ReleaseID() == p.Before.ReleaseID()
+	switch {
+	case unchanged && !serving.isFallback:
+		return nil
+	case p.request.NoRollback:
+		s.Fallback = crdt.Fallback{}
+		return nil
+	case unchanged && !serving.undone:
+		return nil
+	case unchanged:
+		s.Restart++
+	}
+	var changed []crdt.FormerSecret
+	for _, name := range p.Secrets {
+		former := crdt.FormerSecret{Name: name}
+		if at := slices.IndexFunc(p.had, func(h crdt.Secret) bool { return h.Name == name }); at >= 0 {
+			former.Env, former.Sum = p.had[at].Env, p.had[at].Sum[:]
+		}
+		changed = append(changed, former)
+	}
+	return serving.guard(s, changed, within)
+}
+
+// readyLimitOf returns how long a release of root may take to become ready in an instance.
+func readyLimitOf(i api.Instance, root *store.Root) time.Duration {
+	limit := max(DefaultReadyWithin, ReadyLimit(i)) + time.Duration(root.Run.StartPeriod)*time.Second
+	if h := root.Run.Health; h != nil {
+		limit += time.Duration(int64(h.Retries)*h.Interval) * time.Millisecond
+	}
+	return limit
+}
+
+// keepingFallback wraps a change that is no ship. While the previous release serves, it stays the
+// fallback: a restart must not replace it by the release that failed.
+func keepingFallback(ctx context.Context, i api.Instance, mutate func(*crdt.Spec)) func(*crdt.Spec) {
+	return func(s *crdt.Spec) {
+		serving, before := findServingRelease(i, *s), s.ReleaseID()
+		if mutate(s); s.ReleaseID() == before {
+			return
+		}
+		serving.works = serving.isFallback
+		warnUnguarded(ctx, i.Name, serving.guard(s, nil, s.Fallback.Within()))
+	}
+}
+
+func warnUnguarded(ctx context.Context, name string, err error) {
+	if err != nil {
+		progress.Warn(ctx, KindShip, "the nodes cannot undo this release if it fails, because it changes too many variables or keys: %v\nhint: to undo it yourself: form manage rollback %s", err, name)
+	}
+}
+
+// ExplainUndo adds to the error about a failed release what has happened to its instance.
+func ExplainUndo(e *usererr.Error, i api.Instance) *usererr.Error {
+	if slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Ready && r.Undone != "" }) {
+		e.Text += "\nthe previous release serves"
+	}
+	if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
+		e.Text += "\nits volumes were not rolled back, so they have whatever the failed release wrote"
+		e.Hint("to list their earlier states: form checkpoint ls %s", i.Name)
+	}
+	return e.Hint("to keep the previous release for good: form manage rollback %s", i.Name)
+}
+
+// confirmUndo makes the release that the nodes have returned to the instance's own. Its replicas keep
+// running, unless their volumes go back too. It returns that release's pack.
+func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec, restart bool) (pack string, err error) {
+	previous, _ := spec.Previous()
+	back := func(*crdt.Spec) {}
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		root, err := c.ReadPackRoot(ctx, s, previous.Pack)
+		if err == nil && root != nil {
+			back = func(s *crdt.Spec) { SetSpecPack(s, cid.MustParse(previous.Pack), root) } // for its labels
+		}
+		return err
+	})
+	if err != nil {
+		return "", err
+	}
+	stale := false
+	err = c.Change(ctx, i, func(s *crdt.Spec) {
+		if stale = s.Fallback.From != spec.Fallback.From || !s.HasFallback(); stale {
+			return
+		}
+		*s, _ = s.Previous()
+		s.Generation = spec.Generation
+		if back(s); restart {
+			s.Restart = spec.Restart + 1
+		}
+		s.VCPU, s.MemoryBytes, s.DiskBytes, s.Expose = previous.VCPU, previous.MemoryBytes, previous.DiskBytes, previous.Expose
+	})
+	if stale {
+		return "", usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, ErrStalePlan).Hint("form status %s", i.Name)
+	}
+	if err != nil {
+		return "", err
+	}
+	progress.Note(ctx, KindShip, "%s gives up its latest release, and stays with pack %s", i.Name, phrase.ShortCID(previous.Pack))
+	if len(spec.Fallback.Secrets) > 0 {
+		progress.Warn(ctx, KindSecrets, "the failed release changed %s, and from its next start the app gets the new values\nhint: ship the earlier values again, or run form up with the earlier files", phrase.Count(len(spec.Fallback.Secrets), "secret"))
+	}
+	return previous.Pack, nil
+}
