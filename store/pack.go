@@ -110,6 +110,8 @@ type Port struct {
 	Proto  string `json:"proto" cbor:"proto"` // tcp | udp
 	Public bool   `json:"public,omitempty" cbor:"public,omitempty"`
 	Sticky bool   `json:"sticky,omitempty" cbor:"sticky,omitempty"` // a client stays on one replica
+	// ServedAs is the number of a public port at ingress nodes; 0 means Port.
+	ServedAs int `json:"served_as,omitempty" cbor:"served_as,omitempty"`
 }
 
 // Health is a check run inside the guest. Durations are milliseconds.

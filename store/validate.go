@@ -131,7 +131,7 @@ func (c RunConfig) validate() error {
 		}
 	}
 	for _, p := range c.Expose {
-		if p.Port < 1 || p.Port > 65535 || (p.Proto != "tcp" && p.Proto != "udp") {
+		if p.Port < 1 || p.Port > 65535 || p.ServedAs < 0 || p.ServedAs > 65535 || (p.Proto != "tcp" && p.Proto != "udp") {
 			return corruptf("port %d/%s", p.Port, p.Proto)
 		}
 	}

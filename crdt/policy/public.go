@@ -46,6 +46,25 @@ func StickyEntry(p Port) string { return strconv.Itoa(p.Number) + "/" + p.Proto 
 // IsSticky reports whether spec has the StickyEntry of p.
 func IsSticky(spec *crdt.Spec, p Port) bool { return slices.Contains(spec.Expose, StickyEntry(p)) }
 
+// ServedAsEntry returns the entry of Spec.Expose that gives p another number at ingress nodes. Older
+// nodes ignore it.
+func ServedAsEntry(p Port, number int) string { return servedAsPrefix(p) + strconv.Itoa(number) }
+
+func servedAsPrefix(p Port) string { return strconv.Itoa(p.Number) + "/" + p.Proto + " as " }
+
+// ServedAs returns a public port with the number that it has at ingress nodes.
+func ServedAs(spec *crdt.Spec, p Port) Port {
+	prefix := servedAsPrefix(p)
+	for _, word := range spec.Expose {
+		if number, ok := strings.CutPrefix(word, prefix); ok {
+			if outer, ok := ParsePort(number + "/" + p.Proto); ok {
+				return Port{outer.Number, p.Proto, p.Public}
+			}
+		}
+	}
+	return p
+}
+
 // PublicPorts returns an instance's public ports in the spec's order, without duplicates.
 func PublicPorts(spec *crdt.Spec) (out []Port) {
 	seen := map[Port]bool{}

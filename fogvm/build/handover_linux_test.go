@@ -77,6 +77,7 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"Hosts":          composeOnly,
 		"Sysctls":        composeOnly,
 		"Mounts":         composeOnly,
+		"Data":           composeOnly,
 		"InitWritten":    "without it the builder may choose another INIT, see checkInit",
 		"Steps":          "the builder executes them",
 		"NoCopy":         "it only keeps the builder from copying",
@@ -86,5 +87,6 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"Env.Pos":        "it is for messages",
 		"UserPos":        "it is for messages",
 	}, func(f formfile.File) any { return convert(f) }, files...)
-	runtest.CheckComplete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Hosts": composeOnly, "OwnHostname": commitOnly, "PrivateFiles": commitOnly, "Sysctls": composeOnly, "Mounts": composeOnly}, packs...)
+	runtest.CheckComplete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Hosts": composeOnly, "OwnHostname": commitOnly, "PrivateFiles": commitOnly, "Sysctls": composeOnly, "Mounts": composeOnly,
+		"Data": composeOnly, "Expose.ServedAs": composeOnly}, packs...)
 }

@@ -256,7 +256,7 @@ func (a *agent) setUpVM(cfg Config, env environment) error {
 		func() error { return applyHostname(cfg) },
 		applyMachineID,
 		func() error { return applySysctls("/proc/sys", cfg.Sysctls) },
-		func() error { return a.volumes.mountAll(cfg.Volumes) },
+		func() error { return a.mountVolumes(cfg) },
 		func() error { return applyUsers(cfg) },
 		a.makeRuntimeFiles,
 		func() error { return applyEnvironment(cfg, env) },

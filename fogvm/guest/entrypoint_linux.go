@@ -29,13 +29,17 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err != nil {
 		return err
 	}
-	if err := a.volumes.chownNew(cfg.Volumes, acc); err != nil {
+	if err := a.volumes.chownNew(cfg.listVolumes(), acc); err != nil {
 		return err
 	}
 	if err := a.secrets.setReader(acc, secretMode(cfg)); err != nil {
 		return err
 	}
-	if err := applyMounts(cfg.Settings, acc); err != nil {
+	mounts, err := a.mergeSeeds(cfg, acc)
+	if err != nil {
+		return err
+	}
+	if err := applyMounts(mounts, acc); err != nil {
 		return err
 	}
 	if err := cfg.revealArguments(a.secrets.envVariables()); err != nil {

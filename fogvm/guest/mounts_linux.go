@@ -15,14 +15,14 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// mountVolume is the kind of mount that makes a volume visible again below another mount.
+// mountVolume is the kind of mount that shows a volume, or a part of one.
 const mountVolume = "volume"
 
 // orderMounts lists the mounts and the volumes that they would hide, parents first.
 func orderMounts(s run.Settings) []run.Mount {
 	list := slices.Clone(s.Mounts)
 	for _, v := range s.Volumes {
-		if slices.ContainsFunc(s.Mounts, func(m run.Mount) bool { return strings.HasPrefix(v.Path, m.Path+"/") }) {
+		if !slices.Contains(s.Data.Hidden, v.Path) && slices.ContainsFunc(s.Mounts, func(m run.Mount) bool { return strings.HasPrefix(v.Path, m.Path+"/") }) {
 			list = append(list, run.Mount{Kind: mountVolume, Path: v.Path, Source: filepath.Join(volumesHome, v.Folder())})
 		}
 	}
@@ -32,6 +32,14 @@ func orderMounts(s run.Settings) []run.Mount {
 
 // applyMounts makes the pack's mounts. The volumes and the secrets must be in place.
 func applyMounts(s run.Settings, user account) error {
+	s.Mounts = slices.Clone(s.Mounts)
+	for _, v := range s.Data.Views {
+		source, err := prepareView(volumesHome, v, user)
+		if err != nil {
+			return fmt.Errorf("mount %s: %w", v.Path, err)
+		}
+		s.Mounts = append(s.Mounts, run.Mount{Kind: mountVolume, Path: v.Path, Source: source, ReadOnly: v.ReadOnly})
+	}
 	list := orderMounts(s)
 	for _, m := range list {
 		if err := applyMount(m, user); err != nil {
@@ -50,7 +58,7 @@ func applyMounts(s run.Settings, user account) error {
 	return nil
 }
 
-func applyMount(m run.Mount, user account) error {
+func applyMount(m run.Mount, user account) (err error) {
 	switch m.Kind {
 	case run.MountTmpfs:
 		options := fmt.Sprintf("mode=%o,uid=%d,gid=%d", m.Mode, m.UID, m.GID)
@@ -59,7 +67,11 @@ func applyMount(m run.Mount, user account) error {
 		}
 		return mountAt("tmpfs", m.Path, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, options)
 	case run.MountSecret:
-		m.Source = filepath.Join(SecretsDir, m.Source)
+		if m.Parts == 0 {
+			m.Source = filepath.Join(SecretsDir, m.Source)
+		} else if m.Source, err = joinSecretFile(m); err != nil {
+			return err
+		}
 		if err := os.Chown(m.Source, cmp.Or(m.UID, user.UID), cmp.Or(m.GID, user.GID)); err != nil {
 			return err
 		}

@@ -36,7 +36,7 @@ type volumes struct {
 }
 
 // mountAll mounts each volume. A new volume starts with the root's files at its path.
-func (v volumes) mountAll(list []run.Volume) error {
+func (v volumes) mountAll(list []run.Volume, data run.Data) error {
 	if len(list) == 0 {
 		return nil
 	}
@@ -60,11 +60,21 @@ func (v volumes) mountAll(list []run.Volume) error {
 	if err := v.finishRestore(); err != nil {
 		return fmt.Errorf("restore volumes: %w", err)
 	}
+	return v.mountFolders(list, data)
+}
+
+func (v volumes) mountFolders(list []run.Volume, data run.Data) error {
+	if err := v.prepareSeeded(list, data); err != nil {
+		return err
+	}
 	list = slices.Clone(list) // sort parents before their children
 	slices.SortFunc(list, func(a, b run.Volume) int { return strings.Compare(a.Path, b.Path) })
 	paths := ""
 	for _, one := range list {
 		folder, err := v.ensureFolder(one)
+		if err == nil && slices.Contains(data.Hidden, one.Path) {
+			continue
+		}
 		if err == nil {
 			err = os.MkdirAll(filepath.Join(v.root, one.Path), 0o755)
 		}

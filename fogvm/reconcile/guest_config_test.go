@@ -65,18 +65,26 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 	command.Settings = run.Settings{
 		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
 		Hosts: []run.Host{{Name: "old", Address: "10.1.2.3"}}, Sysctls: []run.Sysctl{{Name: "vm.swappiness", Value: "1"}},
-		Mounts: []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3}},
+		Mounts: []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3, Parts: 2}},
+		Data: run.Data{
+			Seeds: []run.Seed{{
+				Place: run.Place{Volume: "/v", Sub: "s"}, Name: "./n", Target: "/t", File: true, Missing: true, Source: "/s",
+				Secrets: []run.SecretFile{{Path: "p", Source: "s", Parts: 2}}, Carry: []run.Carry{{From: "/f", Edited: []string{"e"}, Compared: true}},
+			}},
+			Views: []run.View{{Place: run.Place{Volume: "/v", Sub: "s"}, Path: "/p", File: true, ReadOnly: true}}, Hidden: []string{"/v"},
+		},
 	}
 	runtest.FillScalars(&command.Settings)
 	runtest.CheckCarried(t, runtest.Exceptions{
-		"VCPU":          "the owner's spec has the size",
-		"MemoryBytes":   "the owner's spec has the size",
-		"DiskBytes":     "the owner's spec has the size",
-		"GPU":           "the owner's spec has it, and no machine gets one yet",
-		"Partition":     "it is the swarm's: the guest does not see a split",
-		"Replicas":      "it is the owner's, when the pack is shipped",
-		"Labels":        "they are for people, who read them in the pack",
-		"Expose.Sticky": "it is for ingress nodes, which have it from the owner's spec",
+		"VCPU":            "the owner's spec has the size",
+		"MemoryBytes":     "the owner's spec has the size",
+		"DiskBytes":       "the owner's spec has the size",
+		"GPU":             "the owner's spec has it, and no machine gets one yet",
+		"Partition":       "it is the swarm's: the guest does not see a split",
+		"Replicas":        "it is the owner's, when the pack is shipped",
+		"Labels":          "they are for people, who read them in the pack",
+		"Expose.Sticky":   "it is for ingress nodes, which have it from the owner's spec",
+		"Expose.ServedAs": "it is for ingress nodes, which have it from the owner's spec",
 	}, func(c store.RunConfig) any { return convert(c) }, all, command)
 	runtest.CheckComplete(t, runtest.Exceptions{
 		"Hold": "it comes from the owner's spec",

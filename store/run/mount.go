@@ -30,6 +30,7 @@ type Mount struct {
 	GID   int    `json:"gid,omitempty" cbor:"gid,omitempty"`
 	Mode  uint32 `json:"mode,omitempty" cbor:"mode,omitempty"`
 	Bytes uint64 `json:"bytes,omitempty" cbor:"bytes,omitempty"` // of a tmpfs; 0: half of the memory
+	Parts int    `json:"parts,omitempty" cbor:"parts,omitempty"` // of a secret; see SecretParts
 }
 
 func (m Mount) String() string { return m.Path + " (" + m.Kind + ")" }
@@ -49,7 +50,7 @@ func checkMounts(mounts []Mount) error {
 		case m.UID < 0 || m.GID < 0 || m.Mode > 0o7777:
 			return fmt.Errorf("the mount at %.80q has an invalid owner or mode", m.Path)
 		case m.Kind == MountCopy && isBelowRoot(m.Source):
-		case m.Kind == MountSecret && isBelowRoot("/"+m.Source) && !strings.Contains(m.Source, "/"):
+		case m.Kind == MountSecret && isSecretSource(m.Source, m.Parts):
 		case m.Kind == MountTmpfs:
 		default:
 			return fmt.Errorf("cannot mount %.80q of kind %.20q", m.Source, m.Kind)

@@ -48,6 +48,8 @@ type Settings struct {
 	Sysctls []Sysctl `json:"sysctls,omitempty" cbor:"sysctls,omitempty"`
 	// Mounts are the copied files, secret files and tmpfs folders of a compose service.
 	Mounts []Mount `json:"mounts,omitempty" cbor:"mounts,omitempty"`
+	// Data are the writable mounts of a compose service.
+	Data Data `json:"data,omitzero" cbor:"data,omitempty"`
 }
 
 // Limits of Settings.
@@ -91,6 +93,9 @@ func (s Settings) Check() error {
 		return err
 	}
 	if err := checkMounts(s.Mounts); err != nil {
+		return err
+	}
+	if err := s.Data.check(s.Volumes); err != nil {
 		return err
 	}
 	return checkVolumes(s.Volumes)

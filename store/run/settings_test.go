@@ -23,7 +23,11 @@ func TestEverySettingMayBeLeftOut(t *testing.T) {
 	s := reflect.TypeFor[Settings]()
 	for i := range s.NumField() {
 		f := s.Field(i)
-		if j, c := f.Tag.Get("json"), f.Tag.Get("cbor"); j != c || !strings.HasSuffix(j, ",omitempty") || strings.HasPrefix(j, ",") {
+		j, c := f.Tag.Get("json"), f.Tag.Get("cbor")
+		if f.Type.Kind() == reflect.Struct { // JSON has another word for it
+			j = strings.Replace(j, ",omitzero", ",omitempty", 1)
+		}
+		if j != c || !strings.HasSuffix(j, ",omitempty") || strings.HasPrefix(j, ",") {
 			t.Errorf("%s: json %q, cbor %q; both need the same key and omitempty", f.Name, j, c)
 		}
 	}

@@ -167,17 +167,24 @@ func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	if root.Run.Image != "" {
 		s.Labels = Edits{Set: map[string]string{plan.ImagesLabel: plan.ImagesRun}}.ApplyTo(s.Labels)
 	}
+	delete(s.Labels, plan.MountsLabel)
+	if root.Run.NeedsMerging() {
+		s.Labels = Edits{Set: map[string]string{plan.MountsLabel: plan.MountsMerged}}.ApplyTo(s.Labels)
+	}
 	s.Partition = root.Run.Partition
-	var sticky []string
+	var options []string
 	s.Expose = nil
 	for _, p := range root.Run.Expose {
 		port := policy.Port{Number: p.Port, Proto: p.Proto, Public: p.Public}
 		s.Expose = append(s.Expose, port.String())
 		if p.Sticky {
-			sticky = append(sticky, policy.StickyEntry(port))
+			options = append(options, policy.StickyEntry(port))
+		}
+		if p.ServedAs != 0 {
+			options = append(options, policy.ServedAsEntry(port, p.ServedAs))
 		}
 	}
-	s.Expose = append(s.Expose, sticky...)
+	s.Expose = append(s.Expose, options...)
 	var gpus []string
 	for _, g := range root.Run.GPU {
 		gpus = append(gpus, fmt.Sprintf("%s:%d", g.Model, g.Count))

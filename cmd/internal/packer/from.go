@@ -122,7 +122,7 @@ func inheritedFrom(cfg store.RunConfig) *formfile.Inherited {
 		out.Env = append(out.Env, formfile.EnvVar{Key: v.Key, Value: v.Value})
 	}
 	for _, p := range cfg.Expose {
-		out.Expose = append(out.Expose, formfile.Port(p))
+		out.Expose = append(out.Expose, formfile.Port{Port: p.Port, Proto: p.Proto, Public: p.Public, Sticky: p.Sticky})
 	}
 	if h := cfg.Health; h != nil {
 		out.Health = &formfile.Health{

@@ -180,7 +180,7 @@ func countDemand(specs []crdt.Spec) demand {
 	for i := range specs {
 		w.names[ownedName{specs[i].Owner, specs[i].Name}]++
 		for _, p := range policy.PublicPorts(&specs[i]) {
-			w.ports[p]++
+			w.ports[policy.ServedAs(&specs[i], p)]++
 		}
 	}
 	return w
@@ -193,7 +193,7 @@ func (w demand) uncontestedRoutes(spec *crdt.Spec) (site bool, ports []policy.Po
 		if p.Proto == "tcp" && spec.Name != "" && w.names[ownedName{spec.Owner, spec.Name}] == 1 {
 			site = true
 		}
-		if w.ports[p] == 1 {
+		if p = policy.ServedAs(spec, p); w.ports[p] == 1 {
 			ports = append(ports, p)
 		}
 	}

@@ -3,7 +3,7 @@
 // The first public TCP port of an instance, in the order of its pack, is a site. The site is named
 // <app>.<owner>.<zone> for each of the node's zones, where <owner> is names.Label of the owner's
 // key. It is also named <app>.<domain> for each of the node's domains. A public port within the
-// node's port range is served under its own number.
+// node's port range is served under its own number, or that of policy.ServedAs.
 //
 // Guarantees: nodes with the same view and configuration serve the same routes. A name that
 // contains an owner leads only to that owner's instance. Two instances with the same owner and name
@@ -126,7 +126,8 @@ func (b *builder) addInstance(spec *crdt.Spec, named bool) {
 			b.out.Sites[name] = service
 		}
 	}
-	for _, p := range ports {
+	for _, inner := range ports {
+		p := policy.ServedAs(spec, inner)
 		if p.Number < b.c.Low || p.Number > b.c.High {
 			continue
 		}
@@ -135,7 +136,7 @@ func (b *builder) addInstance(spec *crdt.Spec, named bool) {
 			b.addProblem("%d/%s of %s: another instance has that port", p.Number, p.Proto, spec.Name)
 			continue
 		}
-		b.out.Ports[at] = ingress.Service{Port: p.Number, Replicas: replicas, Changing: changing}
+		b.out.Ports[at] = ingress.Service{Port: inner.Number, Replicas: replicas, Changing: changing}
 	}
 }
 

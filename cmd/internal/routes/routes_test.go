@@ -161,3 +161,13 @@ func TestStickySite(t *testing.T) {
 		t.Errorf("public ports %v", ports)
 	}
 }
+
+func TestPortIsServedUnderAnotherNumber(t *testing.T) {
+	w := &world{}
+	w.add("a", "game", 1, "9000/udp public, "+policy.ServedAsEntry(policy.Port{Number: 9000, Proto: "udp"}, 7001), 1)
+	w.add("b", "other", 2, "7001/udp public", 2)
+	d, problems := Build(w, Config{Low: 7000, High: 7009})
+	if got := text(d); got != "udp/7001:9000 a/0@1" || len(problems) != 1 {
+		t.Errorf("routes %q, problems %q", got, problems)
+	}
+}

@@ -15,6 +15,13 @@ const (
 	ImagesRun   = "run"
 )
 
+// Nodes whose guests merge local files into volumes set MountsLabel to MountsMerged. A compose
+// service that needs this requires the label, because an older node would leave the files out.
+const (
+	MountsLabel  = "formd.mounts"
+	MountsMerged = "merged"
+)
+
 // Nodes that can run the tasks of form run set TasksLabel to TasksRun. A task's spec requires the
 // label, because an older node would start the pack's entrypoint instead.
 const (
