@@ -44,7 +44,8 @@ Once the services are ready, form shows their output and forwards their ports to
 Ctrl-C ends that, but the services keep running until form down.
 
 Variables are sent as secrets. Mounted files from this machine are copied into the pack, which
-members of the swarm can read. --dry-run lists every difference from Docker.`,
+members of the swarm can read. A writable mount lives in a volume: form up brings in local changes,
+and keeps what the service wrote. --dry-run lists every difference from Docker.`,
 		Example: "  form up --dry-run\n  form up\n  form up -d --public web\n  form up -f compose.yaml -f compose.prod.yaml -p shop",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.NoWait && cmd.Flags().Changed("wait") {
@@ -134,21 +135,21 @@ func writeProject(w io.Writer, p *compose.Project) {
 		if s.Build != nil {
 			from = s.Build.Dockerfile
 		}
-		var ports, volumes, after []string
+		var ports, after []string
 		for _, port := range s.Ports {
 			ports = append(ports, strings.TrimPrefix(fmt.Sprintf("%d:%d", port.Local, port.Target), "0:"))
 		}
+		for _, port := range s.PublicUDP {
+			ports = append(ports, fmt.Sprintf("%d:%d/udp", port.Local, port.Target))
+		}
 		if s.Public {
 			ports = append(ports, "public")
-		}
-		for _, v := range s.Volumes {
-			volumes = append(volumes, v.Path)
 		}
 		for _, dep := range s.DependsOn {
 			after = append(after, dep.Service)
 		}
 		cell := func(list ...string) string { return cmp.Or(strings.Join(list, ","), "-") }
-		rows = append(rows, []string{s.Instance, cell(from), strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), phrase.Bytes(s.MemoryBytes), cell(ports...), cell(volumes...), cell(after...)})
+		rows = append(rows, []string{s.Instance, cell(from), strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), phrase.Bytes(s.MemoryBytes), cell(ports...), cell(s.DataPaths()...), cell(after...)})
 	}
 	if len(rows) > 0 {
 		cli.Table(w, []string{"INSTANCE", "FROM", "REPLICAS", "VCPU", "MEMORY", "PORTS", "VOLUMES", "AFTER"}, rows)

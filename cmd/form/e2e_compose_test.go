@@ -68,6 +68,7 @@ func TestE2ECompose(t *testing.T) {
 	write(".env", "PASSWORD=hunter2\nVERSION=1\n")
 	write("db/redis.conf", redisConf)
 	write("app/source", "source\n")
+	write("app/edited", "one\n")
 	write("app/tls.key", "key\n")
 	expect := func(want string, args ...string) {
 		t.Helper()
@@ -107,7 +108,7 @@ func TestE2ECompose(t *testing.T) {
 	}
 	awaitPage("1")
 	query(":1", "RPUSH rows first")
-	inWeb("source key module", "echo >>/app/source; grep -q '/scratch tmpfs' /proc/mounts; cat /app/source /app/tls.key /app/modules/m")
+	inWeb("source app key module", "echo app >>/app/source; echo upload >/app/upload; grep -q '/scratch tmpfs' /proc/mounts; cat /app/source /app/tls.key /app/modules/m")
 	inWeb("777 192.0.2.7 legacy", "cat /proc/sys/net/core/somaxconn; grep legacy /etc/hosts")
 
 	write(".env", "PASSWORD=hunter2\nVERSION=2\n")
@@ -129,7 +130,13 @@ func TestE2ECompose(t *testing.T) {
 	}
 	t.Logf("form up printed:\n%s", imagetest.Must(os.ReadFile(log.Name())))
 	write("db/redis.conf", redisConf+"maxclients 77\n") // a file inside a volume
-	expect("shop-db: started shop-web: started", "up", "-d")
+	write("app/edited", "two\n")
+	write("app/source", "local\n")
+	said, err := u.command(t.Context(), u.form, "up", "-d").CombinedOutput()
+	if text := string(said); err != nil || !strings.Contains(text, "shop-db: started\nshop-web: started") || !strings.Contains(text, `conflict: "./app/source"`) {
+		t.Fatalf("form up: %v\n%s", err, said)
+	}
+	inWeb("two source app local upload", "cat /app/edited /app/source /app/source.from-local /app/upload")
 	query("first", "LRANGE rows 0 -1")
 	query("77", "CONFIG GET maxclients")
 }

@@ -76,6 +76,9 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		return choice, err
 	}
 	if !disks.HasData() {
+		if o.KeepDisk && old.DiskBytes <= root.Run.HostDisk() { // an app may write before it is ready
+			choice.name = present
+		}
 		return choice, nil // no data to keep
 	}
 	if choice.pack.String() != old.Pack {

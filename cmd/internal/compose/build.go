@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
+	"github.com/google/go-containerregistry/pkg/name"
 
 	"github.com/formthefog/formation/internal/image"
 )
@@ -36,6 +37,9 @@ func (t *translator) translateImage(s *Service) {
 			t.builds[builder.Name] = t.translateBuild(builder)
 		}
 		s.Build = t.builds[builder.Name]
+	}
+	if _, err := name.ParseReference(c.Image); err != nil && s.Build == nil && c.Image != "" {
+		t.addFinding(Refusal, s.key("image"), "%.200q is not an image name such as node:22 or ghcr.io/owner/app:1.0", c.Image)
 	}
 }
 

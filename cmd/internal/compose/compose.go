@@ -27,6 +27,8 @@ type Project struct {
 	DockerName string `json:"-"`
 	// DeclaredInstances has the instance names of all services, including those that are not selected.
 	DeclaredInstances []string `json:"-"`
+
+	loaded translator // as it was before the translation
 }
 
 // IsRefused reports whether a finding keeps the project from running.
@@ -79,19 +81,30 @@ type Service struct {
 	Aliases     []run.Alias  `json:"aliases,omitempty"`
 	Volumes     []Volume     `json:"volumes,omitempty"`
 	Mounts      []run.Mount  `json:"mounts,omitempty"`
+	Views       []run.View   `json:"views,omitempty"` // further mounts of its volumes
+	// PublicUDP are the UDP ports that ingress nodes serve, each under its number Local.
+	PublicUDP []Port `json:"public_udp,omitempty"`
 
 	Pull    image.PullPolicy  `json:"-"`
 	Attach  bool              `json:"-"` // form up shows its output
 	Secrets map[string][]byte `json:"-"` // files, by the name of the secret
 
-	project    string
-	config     types.ServiceConfig
-	system     systemSettings
-	siblings   types.Services
-	sources    *sources
-	variables  map[string]string
-	copies     map[string]fileCopy // by Mount.Path
-	publicPort int                 // 0: the first
+	project   string
+	config    types.ServiceConfig
+	system    systemSettings
+	siblings  types.Services
+	sources   *sources
+	variables map[string]string
+	copies    map[string]fileCopy // by Mount.Path
+
+	udpPorts  []Port
+	publicTCP []int // 0 stands for the first port
+
+	sourceMounts []sourceMount
+	homes        []*home
+	seeds        []seedFiles
+	hidden       []string // see run.Data
+	copiedBytes  int64
 }
 
 // Build is the Dockerfile of a service.
@@ -106,7 +119,7 @@ type Build struct {
 	Pull       bool              `json:"-"`
 }
 
-// Port is a TCP port that form up forwards.
+// Port is an entry under ports. form up forwards the TCP ones.
 type Port struct {
 	Local  int `json:"local"` // 0: any free port
 	Target int `json:"target"`

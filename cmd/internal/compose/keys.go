@@ -71,6 +71,7 @@ var keyRules = func() map[string]keyRule {
 	const oneNetwork = "all your instances share one private network"
 	note(s+".networks", "driver_opts gw_priority interface_name priority use_service_name_alias", oneNetwork)
 	note("networks", "driver driver_opts ipam attachable enable_ipv4 enable_ipv6", oneNetwork)
+	note("networks", "external", oneNetwork+"; a service of another project has the name PROJECT-SERVICE")
 	note("volumes", "driver", "the volume is on the node that runs the service")
 
 	warn("networks", "internal", oneNetwork+", and can reach the internet")
@@ -92,7 +93,6 @@ var keyRules = func() map[string]keyRule {
 	refuse(s+".build", "entitlements privileged", "builds have no privileges; remove the key")
 	refuse(s+".build", "ssh", "builds have no SSH agent; pass a key under build.secrets")
 	refuse(s+".build", "additional_contexts", "a build has one context; move the files into it")
-	refuse("networks", "external", "Docker's networks do not exist here, and "+oneNetwork+"; remove the key")
 	refuse("volumes", "external driver_opts", "data outside the swarm cannot be mounted; remove the key to begin with an empty volume")
 	refuse("secrets configs", "external driver driver_opts template_driver", "needs Docker itself; use file or environment")
 	refuse("", "models", "needs Docker itself; remove the key")

@@ -91,6 +91,7 @@ func loadAndTranslate(ctx context.Context, o Options, translate func(*translator
 		for _, name := range sortedKeys(t.all) {
 			t.out.DeclaredInstances = append(t.out.DeclaredInstances, run.ServiceInstance(t.out.Name, name))
 		}
+		t.out.loaded = *t
 		return translate(t)
 	})
 	if err != nil {
@@ -99,11 +100,15 @@ func loadAndTranslate(ctx context.Context, o Options, translate func(*translator
 	for _, text := range warnings {
 		t.out.Findings = append(t.out.Findings, t.sources.explainWarning(text))
 	}
-	slices.SortFunc(t.out.Findings, func(a, b Finding) int {
+	t.out.Findings = sortFindings(t.out.Findings)
+	return t.out, nil
+}
+
+func sortFindings(list []Finding) []Finding {
+	slices.SortFunc(list, func(a, b Finding) int {
 		return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line, cmp.Compare(a.Key, b.Key), cmp.Compare(a.Text, b.Text))
 	})
-	t.out.Findings = slices.Compact(t.out.Findings)
-	return t.out, nil
+	return slices.Compact(list)
 }
 
 // readFiles finds and reads the compose files and the variables for their interpolation.

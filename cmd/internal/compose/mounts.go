@@ -36,6 +36,7 @@ func (t *translator) translateMounts(s *Service) {
 	for _, v := range s.config.Volumes {
 		t.translateVolume(s, v)
 	}
+	t.translateData(s)
 	for _, entry := range s.config.Tmpfs {
 		t.translateTmpfs(s, entry)
 	}
@@ -44,8 +45,9 @@ func (t *translator) translateMounts(s *Service) {
 	}
 	for _, ref := range s.config.Secrets {
 		at := s.key("secrets").item(ref.Source)
-		if value, ok := t.readObject(key{"secrets", ref.Source}, types.FileObjectConfig(t.secrets[ref.Source]), crdt.MaxSecretValue); ok {
-			t.addSecret(s, at, t.readReference(at, secretsDir, types.FileReferenceConfig(ref)), value)
+		m := t.readReference(at, secretsDir, types.FileReferenceConfig(ref))
+		if value, ok := t.readObject(key{"secrets", ref.Source}, types.FileObjectConfig(t.secrets[ref.Source]), secretLimit(m.Path)); ok {
+			t.addSecret(s, at, m, value)
 		}
 	}
 	for _, ref := range s.config.Configs {
@@ -53,7 +55,7 @@ func (t *translator) translateMounts(s *Service) {
 	}
 	t.addCredentials(s)
 	slices.SortFunc(s.Mounts, func(a, b run.Mount) int { return cmp.Compare(a.Path, b.Path) })
-	all := run.Settings{Mounts: s.Mounts}
+	all := run.Settings{Mounts: s.Mounts, Data: s.collectData()}
 	for _, v := range s.Volumes {
 		all.Volumes = append(all.Volumes, v.Volume)
 	}
@@ -88,50 +90,53 @@ func (t *translator) translateVolume(s *Service, v types.ServiceVolumeConfig) {
 	}
 }
 
-func (t *translator) addVolume(s *Service, at key, v types.ServiceVolumeConfig, size uint64) bool {
+func (t *translator) addVolume(s *Service, at key, v types.ServiceVolumeConfig, size uint64) {
+	memory := isWithin(v.Target, "/run", "/var/run", "/dev/shm")
 	if v.Source != "" {
-		for _, name := range sortedKeys(t.volumeUsers) {
-			if isWithin(name, v.Source) || isWithin(v.Source, name) {
-				t.addFinding(Refusal, at, "%s mounts %s too, but a volume can be mounted only once, in one VM; give each mount its own volume, or run the programs in one service", t.volumeUsers[name], name)
-				return false
-			}
-		}
-		t.volumeUsers[v.Source] = s.Name
+		s.sourceMounts = append(s.sourceMounts, sourceMount{
+			at: at, name: v.Source, source: t.resolveName(v.Source), target: v.Target, size: size, readOnly: v.ReadOnly, memory: memory,
+		})
 	}
-	if isWithin(v.Target, "/run", "/var/run", "/dev/shm") {
-		t.addFinding(Warning, at, "%s is in memory, and empty after each start", v.Target)
-		t.addTmpfs(s, at, run.Mount{Path: v.Target})
-		return false
+	switch volume := (run.Volume{Path: v.Target, Bytes: size}); {
+	case memory:
+		t.addMemoryFolder(s, at, v.Target)
+	case v.Source == "" && t.checkSettings(at, run.Settings{Volumes: []run.Volume{volume}}):
+		s.Volumes = append(s.Volumes, Volume{Volume: volume})
 	}
-	volume := run.Volume{Path: v.Target, Bytes: size}
-	if !t.checkSettings(at, run.Settings{Volumes: []run.Volume{volume}}) {
-		return false
-	}
-	if v.ReadOnly {
-		t.addFinding(Note, at, "the volume at %s is writable", v.Target)
-	}
-	s.Volumes = append(s.Volumes, Volume{volume, v.Source})
-	return true
+}
+
+func (t *translator) addMemoryFolder(s *Service, at key, target string) {
+	t.addFinding(Warning, at, "%s is in memory, and empty after each start", target)
+	t.addTmpfs(s, at, run.Mount{Path: target})
 }
 
 func (s *Service) hasMount(target string) bool {
 	return slices.ContainsFunc(s.Mounts, func(m run.Mount) bool { return m.Path == target }) ||
-		slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.Path == target })
+		slices.ContainsFunc(s.Views, func(v run.View) bool { return v.Path == target }) ||
+		slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.Path == target }) && !slices.Contains(s.hidden, target)
 }
 
-func (t *translator) addMount(s *Service, at key, m run.Mount) bool {
+// checkTarget reports whether the path of a mount is free.
+func (t *translator) checkTarget(s *Service, at key, m run.Mount) bool {
 	switch target := strings.TrimPrefix(m.Path, "/var"); {
 	case s.hasMount(m.Path):
 		t.addFinding(Refusal, at, "%s is mounted twice; remove one mount", m.Path)
-	case target == "/run" || m.Path == "/dev" || isWithin(m.Path, "/proc", "/sys", copiesDir) || isWithin(target, "/run/formation"):
+	case target == "/run" || m.Path == "/dev" || m.Path == "/" || isWithin(m.Path, "/proc", "/sys", copiesDir) || isWithin(target, "/run/formation"):
 		t.addFinding(Refusal, at, "the VM needs %s itself; choose another path", m.Path)
-	case isWithin(target, secretsDir) && m.Path != path.Join(secretsDir, m.Source):
+	case isWithin(target, secretsDir) && (m.Kind != run.MountSecret || m.Path != path.Join(secretsDir, m.Source)):
 		t.addFinding(Refusal, at, "%s can contain only secrets, and no folders; list each file under secrets, with a plain name", secretsDir)
-	case t.checkSettings(at, run.Settings{Mounts: []run.Mount{m}}):
-		s.Mounts = append(s.Mounts, m)
+	default:
 		return true
 	}
 	return false
+}
+
+func (t *translator) addMount(s *Service, at key, m run.Mount) bool {
+	ok := t.checkTarget(s, at, m) && t.checkSettings(at, run.Settings{Mounts: []run.Mount{m}})
+	if ok {
+		s.Mounts = append(s.Mounts, m)
+	}
+	return ok
 }
 
 func (t *translator) addTmpfs(s *Service, at key, m run.Mount) {
@@ -210,10 +215,36 @@ func (t *translator) addSecret(s *Service, at key, m run.Mount, value []byte) {
 	if path.Dir(m.Path) != secretsDir || !crdt.SecretName(m.Source) || strings.HasPrefix(m.Source, "formation.") {
 		m.Source = "file." + hashPath(m.Path)
 	}
-	if len(s.Secrets) == maxSecretFiles {
-		t.addFinding(Refusal, at, "a service has at most %d secret files; remove some, or name them in .formignore", maxSecretFiles)
-	} else if t.addMount(s, at, m) {
-		s.Secrets[m.Source] = value
+	if m.Parts = countParts(value); t.addMount(s, at, m) {
+		t.storeSecret(s, at, m.Source, value)
+	}
+}
+
+// secretLimit returns the largest size of a secret file. Only the guest may create files in
+// secretsDir, one for each secret.
+func secretLimit(target string) int {
+	if isWithin(target, secretsDir) {
+		return crdt.MaxSecretValue
+	}
+	return run.MaxSecretParts * crdt.MaxSecretValue
+}
+
+// countParts returns run.Mount.Parts for a secret file.
+func countParts(value []byte) int {
+	if len(value) <= crdt.MaxSecretValue {
+		return 0
+	}
+	return (len(value) + crdt.MaxSecretValue - 1) / crdt.MaxSecretValue
+}
+
+func (t *translator) storeSecret(s *Service, at key, source string, value []byte) {
+	names := run.SecretParts(source, countParts(value))
+	if len(s.Secrets)+len(names) > maxSecretFiles {
+		t.addFinding(Refusal, at, "a service has at most %d secret files, and a large one counts once for each 4 KiB; remove some, or name them in .formignore", maxSecretFiles)
+		return
+	}
+	for n, name := range names {
+		s.Secrets[name] = value[n*crdt.MaxSecretValue : min(len(value), (n+1)*crdt.MaxSecretValue)]
 	}
 }
 
@@ -222,7 +253,7 @@ func (t *translator) translateConfig(s *Service, ref types.FileReferenceConfig) 
 	m := t.readReference(at, "/", ref)
 	file := image.File{Source: o.File, Target: m.Path, UID: m.UID, GID: m.GID, Mode: m.Mode}
 	if o.File != "" {
-		t.copyPath(s, at, file, true)
+		t.copyPath(s, at, file, false)
 		return
 	}
 	value, ok := t.readObject(key{"configs", ref.Source}, o, maxFileBytes)
@@ -232,7 +263,7 @@ func (t *translator) translateConfig(s *Service, ref types.FileReferenceConfig) 
 		t.addSecret(s, at, m, value)
 	default:
 		file.Content = value
-		t.addCopy(s, fileCopy{File: file, at: at}, true)
+		t.addCopy(s, fileCopy{File: file, at: at})
 		t.addFinding(Warning, at, "%s is too large for a secret and %s", ref.Source, copiedText)
 	}
 }

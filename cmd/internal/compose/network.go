@@ -95,6 +95,8 @@ func (t *translator) translatePorts(s *Service) {
 		switch {
 		case port.Target == 0 || port.Local == 0 && first != "" && first != "0":
 			t.addFinding(Refusal, at, "use ports from 1 to 65535")
+		case p.Protocol == "udp": // see translatePublic
+			s.udpPorts = append(s.udpPorts, port)
 		case p.Protocol != "tcp":
 			t.addFinding(Warning, s.key("ports").item(identifyItem(p)+"/"+p.Protocol), "%d/%s is not forwarded to this machine; other services reach it", p.Target, p.Protocol)
 		case slices.Contains(s.Ports, port): // once for IPv4, once for IPv6

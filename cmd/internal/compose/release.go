@@ -9,8 +9,6 @@ import (
 	"maps"
 	"regexp"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/compose-spec/compose-go/v2/types"
@@ -27,8 +25,6 @@ type Release struct {
 	Files     []image.File      // for one more layer
 	Variables map[string]string // secret
 	Findings  []Finding
-	// WritesCopies means that the replica's disk may have data that Docker writes to the host.
-	WritesCopies bool
 
 	service *Service
 }
@@ -99,40 +95,6 @@ func (s *Service) overrideConfig(to *dockerspec.DockerOCIImageConfig) {
 	}
 }
 
-// exposePorts exposes the published ports instead of the image's. Exposed ports decide when a
-// replica is ready, and a worker opens none. Services can reach all of each other's ports anyway.
-func (r *Release) exposePorts() error {
-	s := r.service
-	public := s.publicPort
-	var ports []int
-	for _, p := range s.Ports {
-		public = cmp.Or(public, p.Target)
-		if !p.loopback { // a node with a bridge opens exposed ports to its LAN
-			ports = append(ports, p.Target)
-		}
-	}
-	for _, text := range s.config.Expose {
-		public = cmp.Or(public, parsePort(strings.TrimSuffix(text, "/tcp")))
-	}
-	for _, p := range r.Run.Expose {
-		if p.Proto == "tcp" {
-			public = cmp.Or(public, p.Port)
-		}
-	}
-	if s.Public {
-		if public == 0 {
-			return errors.New("it has no port to make public; list one under ports")
-		}
-		ports = append(ports, public)
-	}
-	slices.Sort(ports)
-	r.Run.Expose = nil
-	for _, port := range slices.Compact(ports) {
-		r.Run.Expose = append(r.Run.Expose, store.Port{Port: port, Proto: "tcp", Public: s.Public && port == public})
-	}
-	return nil
-}
-
 // placeMounts merges the service's volumes and mounts with the volumes of the image.
 func (r *Release) placeMounts() {
 	s := r.service
@@ -142,21 +104,20 @@ func (r *Release) placeMounts() {
 	}
 	for _, m := range s.Mounts {
 		if c, ok := s.copies[m.Path]; ok {
-			if !m.ReadOnly {
-				c.UID, c.GID = guessOwner(r.Run.User)
-				if _, isData := volumes[m.Path]; isData && c.folder {
-					r.Files = append(r.Files, c.File)
-					r.Findings = append(r.Findings, s.sources.newFinding(Warning, c.at,
-						"the image keeps data in %s, so the copy fills a volume once: writes are kept, and later changes of %s do not arrive; add :ro to ship every change", m.Path, showPath(c.Source)))
-					continue
-				}
-				r.WritesCopies = true
-			}
 			c.Target = m.Source
 			r.Files = append(r.Files, c.File)
 		}
 		delete(volumes, m.Path)
 		r.Run.Mounts = append(r.Run.Mounts, m)
+	}
+	r.Run.Data = s.collectData()
+	for _, v := range s.Views {
+		delete(volumes, v.Path)
+	}
+	for _, f := range s.seeds {
+		if f.Source != "" {
+			r.Files = append(r.Files, f.toImageFile())
+		}
 	}
 	labels := map[string]string{}
 	for _, v := range s.Volumes {
@@ -169,18 +130,6 @@ func (r *Release) placeMounts() {
 			r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: volumeLabel + target, Value: name})
 		}
 	}
-}
-
-// guessOwner returns the likely IDs of a user. A right guess saves the guest a recursive chown.
-func guessOwner(user string) (uid, gid int) {
-	number := func(name string) int {
-		if n, err := strconv.Atoi(name); err == nil || name == "" || name == "root" {
-			return n
-		}
-		return 1000
-	}
-	name, group, _ := strings.Cut(user, ":")
-	return number(name), number(cmp.Or(group, name))
 }
 
 var mayHoldSecret = regexp.MustCompile(`(?i)\$|pass|secret|token|key|auth|://\S*@`)

@@ -128,20 +128,18 @@ func TestCopiedFolderLeavesCredentialsOut(t *testing.T) {
 			copied = append(copied, name)
 		}
 	}
-	for _, m := range r.Run.Mounts[1:] {
-		secrets = append(secrets, m.Path+" "+string(r.service.Secrets[m.Source]))
+	for _, f := range r.Run.Data.Seeds[0].Secrets {
+		secrets = append(secrets, f.Path+" "+string(r.service.Secrets[f.Source]))
 	}
 	expectEqual(t, "copied", copied, []string{"ca.pem", "src/main.js"})
-	expectEqual(t, "secrets", secrets, []string{"/app/.env A=1", "/app/key.pem PRIVATE KEY", "/app/vars B=2"})
-	expectEqual(t, "the disk has data", r.WritesCopies, true)
+	expectEqual(t, "secrets", secrets, []string{".env A=1", "key.pem PRIVATE KEY", "vars B=2"})
 }
 
 func TestCopyAtAVolumeOfTheImage(t *testing.T) {
 	r := releaseOf(t, "volumes: [./d:/state]", files{"d/x": ""})
-	expectFindings(t, r.Findings, "compose.yaml:4: warning: …fills a volume once")
-	expectEqual(t, "writable", fmt.Sprint(r.Run.Volumes, r.Run.Mounts, r.Files[0].Target), "[/state 5G] []/state")
+	expectEqual(t, "writable", fmt.Sprint(r.Run.Volumes, r.Run.Mounts, len(r.Run.Data.Seeds)), "[/state 5G] [] 1")
 	r = releaseOf(t, "volumes: [./d:/state:ro]", files{"d/x": ""})
-	expectEqual(t, "read-only", fmt.Sprint(r.Run.Volumes, r.Run.Mounts, r.WritesCopies), "[] [/state (copy)] false")
+	expectEqual(t, "read-only", fmt.Sprint(r.Run.Volumes, r.Run.Mounts), "[] [/state (copy)]")
 }
 
 func TestChangedVolumesAreReported(t *testing.T) {
@@ -155,7 +153,6 @@ func TestChangedVolumesAreReported(t *testing.T) {
 		{"shop-web", "vv:/a, ww:/b", nil},
 		{"shop-web", "", []string{at + "warning: …/a is no longer a volume"}},
 		{"shop-web", "ww:/a", []string{at + "warning: …ww has the data of vv"}},
-		{"shop-web", "vv:/b", []string{at + "error: …at /a in shop-web", at + "warning"}},
 		{"shop-old", "vv:/a", []string{at + "error: …at /a in shop-old"}},
 	} {
 		r := mount(c.mounts)

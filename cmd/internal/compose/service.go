@@ -15,6 +15,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	"github.com/formthefog/formation/store/run"
 )
@@ -37,10 +38,10 @@ type translator struct {
 	secrets types.Secrets  // of all services
 	out     *Project
 
-	private     []fs.FileInfo     // files that never enter a pack
-	builds      map[string]*Build // by service
-	volumeUsers map[string]string // the service that mounts a volume, by Volume.Name
-	ports       map[int]string    // the service that has a local port
+	private  []fs.FileInfo              // files that never enter a pack
+	builds   map[string]*Build          // by service
+	previous map[string]store.RunConfig // of the present instances, by name; see Inherit
+	ports    map[int]string             // the service that has a local port
 }
 
 func (t *translator) addFinding(level Level, at key, format string, args ...any) {
@@ -62,8 +63,16 @@ func (s *Service) Finding(level Level, name, text string) Finding {
 	return s.sources.newFinding(level, s.key(name), "%s", text)
 }
 
+// Refuse returns the finding for an error of NewRelease.
+func (s *Service) Refuse(err error) Finding {
+	if errors.Is(err, ErrNoPublicPort) {
+		return s.Finding(Refusal, "ports", err.Error())
+	}
+	return s.sources.newFinding(Refusal, s.key(), "%v", err)
+}
+
 func (t *translator) translateProject() error {
-	t.builds, t.volumeUsers, t.ports = map[string]*Build{}, map[string]string{}, map[int]string{}
+	t.builds, t.ports = map[string]*Build{}, map[int]string{}
 	t.secrets = t.project.Secrets
 	t.markPrivateFiles()
 	if err := t.selectServices(); err != nil {
@@ -95,6 +104,7 @@ func (t *translator) translateProject() error {
 		t.translateMounts(s)
 		t.out.Services = append(t.out.Services, s)
 	}
+	t.refuseSharing()
 	return nil
 }
 
@@ -257,10 +267,5 @@ func (t *translator) readDiskSize(at key, value any, otherwise uint64) uint64 {
 func (t *translator) translateExtension(s *Service) {
 	values := t.readExtension(s.key(), s.config.Extensions, "public", "disk")
 	s.DiskBytes = t.readDiskSize(s.key(extension, "disk"), values["disk"], formfile.DefaultDiskBytes)
-	s.Public = slices.Contains(t.options.Public, s.Name)
-	if text := fmt.Sprint(values["public"]); values["public"] != nil && text != "false" {
-		if s.Public, s.publicPort = true, parsePort(text); s.publicPort == 0 && text != "true" {
-			t.addFinding(Refusal, s.key(extension, "public"), "use true, false or the number of a port")
-		}
-	}
+	t.translatePublic(s, values["public"])
 }

@@ -19,50 +19,60 @@ const (
 	anchorVolume = copiesDir + "/kept"
 )
 
-// volumeNames maps the paths of a pack's volumes to their names in the compose file.
-func volumeNames(cfg store.RunConfig) map[string]string {
-	names := map[string]string{}
-	for _, v := range cfg.Volumes {
-		names[v.Path] = ""
+// Inherit translates a project again for its present instances, so that all data stays where the
+// services have written it. present has their packs, by instance name. The findings of the result
+// are only the new ones.
+func (p *Project) Inherit(present map[string]*store.Root) (*Project, error) {
+	t := p.loaded
+	t.previous, t.private = map[string]store.RunConfig{}, slices.Clone(t.private)
+	for name, root := range present {
+		t.previous[name] = root.Run
 	}
-	for _, l := range cfg.Labels {
-		if target, ok := strings.CutPrefix(l.Key, volumeLabel); ok {
-			names[target] = l.Value
-		}
+	t.out = &Project{Name: p.Name, DockerName: p.DockerName, DeclaredInstances: p.DeclaredInstances, loaded: p.loaded}
+	if err := t.translateProject(); err != nil {
+		return nil, err
 	}
-	return names
+	t.out.Findings = slices.DeleteFunc(sortFindings(t.out.Findings), func(f Finding) bool { return slices.Contains(p.Findings, f) })
+	return t.out, nil
 }
 
-// CompareVolumes adds findings about data that the release would no longer see. Here, a volume's
-// data belong to an instance and a path; in Docker they follow the volume's name. present has the
-// packs of the project's instances, by instance name.
+// CompareVolumes adds findings about data that the release would no longer see. Here, data belong
+// to an instance; in Docker they follow the volume's name. present is as for Inherit.
 func (r *Release) CompareVolumes(present map[string]*store.Root) {
 	s := r.service
 	report := func(level Level, target, format string, args ...any) {
 		r.Findings = append(r.Findings, s.sources.newFinding(level, s.key("volumes").item(target), format, args...))
 	}
-	before, after := map[string]string{}, volumeNames(r.Run)
+	var before []*home
 	if own := present[s.Instance]; own != nil {
-		before = volumeNames(own.Run)
+		before = listHomes(own.Run)
 	}
-	for _, v := range s.Volumes {
-		if v.Name == "" || before[v.Path] == v.Name {
+	after := listHomes(r.Run)
+	find := func(list []*home, h *home) int {
+		return slices.IndexFunc(list, func(o *home) bool { return o.Place == h.Place })
+	}
+	for _, h := range after {
+		old := ""
+		if at := find(before, h); at >= 0 {
+			old = before[at].name
+		}
+		if h.name == "" || old == h.name || len(h.carry) > 0 {
 			continue
 		}
-		if old := before[v.Path]; old != "" {
-			report(Warning, v.Path, "%s has the data of %s, because it is mounted at the same path", v.Name, old)
+		if old != "" {
+			report(Warning, h.target, "%s has the data of %s, because it is mounted at the same path", h.name, old)
 		}
 		for _, instance := range sortedKeys(present) {
-			for target, name := range volumeNames(present[instance].Run) {
-				if name == v.Name {
-					report(Refusal, v.Path, "the data of %s is at %s in %s, and cannot move here; mount it there again, or rename the volume to begin with an empty one", name, target, instance)
+			for _, o := range listHomes(present[instance].Run) {
+				if o.name == h.name && instance != s.Instance {
+					report(Refusal, h.target, "the data of %s is at %s in %s, and cannot move here; mount it there again, or begin anew after form rm %[3]s", o.name, o.target, instance)
 				}
 			}
 		}
 	}
-	for _, target := range sortedKeys(before) {
-		if _, stays := after[target]; !stays && target != anchorVolume {
-			report(Warning, target, "%s is no longer a volume; its data stays on the node, and returns when a volume is mounted there again", target)
+	for _, h := range before {
+		if find(after, h) < 0 {
+			report(Warning, h.target, "%s is no longer a volume; its data stays on the node, and returns when a volume is mounted there again", h.target)
 		}
 	}
 }

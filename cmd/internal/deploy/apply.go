@@ -153,7 +153,11 @@ func (d *Plan) startService(ctx context.Context, s *service) error {
 	if err := d.shipService(ctx, s, restart || d.request.recreates(s.Name)); err != nil {
 		return err
 	}
-	return d.awaitService(ctx, s)
+	if err := d.awaitService(ctx, s); err != nil {
+		return err
+	}
+	d.reportConflicts(ctx, s)
+	return nil
 }
 
 // awaitDependencies also reports whether the update of a dependency restarts s.

@@ -105,7 +105,7 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 		switch now, _ := client.FindSpec(au, i.ID); {
 		case p.keeps(i):
 			p.client.ExpectStop(i.ID)
-			raws, err = au.Set(i.ID, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+			raws, err = p.signStop(ctx, au, i)
 		case p.keeps(projectInstance{Spec: now}):
 			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, client.ErrStalePlan).Hint("it has data now; run the command again to stop it")
 		default:
@@ -129,6 +129,21 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// signStop also notes that a carry-over has ended, which a stopped instance no longer shows.
+func (p *DownPlan) signStop(ctx context.Context, au *crdt.Author, i projectInstance) ([][]byte, error) {
+	var edits client.Edits
+	if i.Env[keepDiskVariable] == carriesOver {
+		now, err := p.client.API().Instance(ctx, i.ID)
+		if err != nil {
+			return nil, err
+		}
+		if hasCarriedOver(now) {
+			edits.Drop = []string{keepDiskVariable}
+		}
+	}
+	return au.Set(i.ID, func(s *crdt.Spec) { s.Phase, s.Env = crdt.PhaseStopped, edits.ApplyTo(s.Env) })
 }
 
 // Wait follows Apply, and returns once the VMs of the stopped instances have ended.

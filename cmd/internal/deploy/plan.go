@@ -17,10 +17,10 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 // UpRequest says how to run a project.
@@ -112,6 +112,8 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 		more, err := d.prepareService(ctx, s)
 		if errors.Is(err, client.ErrNameTaken) {
 			return nameTakenError(s, err)
+		} else if errors.Is(err, client.ErrOutdated) {
+			return err
 		} else if err != nil {
 			emitFinding(ctx, s.Finding(compose.Refusal, "image", "cannot be prepared, so nothing was shipped"))
 			return err
@@ -149,6 +151,9 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 	}
 	mine := au.Instances()
 	d.present = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project)
+	if err := d.inheritData(ctx); err != nil {
+		return err
+	}
 	for _, declared := range d.request.Project.Services {
 		s := &service{Service: declared, done: Skipped, started: make(chan struct{}), finished: make(chan struct{})}
 		for _, spec := range mine {
@@ -167,15 +172,33 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 		}
 		d.services = append(d.services, s)
 	}
+	return ctx.Err()
+}
+
+// inheritData reads the packs of the present instances, and adapts the project to them.
+func (d *Plan) inheritData(ctx context.Context) (err error) {
 	d.packs = map[string]*store.Root{}
 	for _, i := range d.present {
 		if root, err := readPackOf(ctx, d.client, d.packer.Store, i.Spec); err == nil {
 			d.packs[i.Name] = root
+		} else if ctx.Err() == nil && (i.Env[keepDiskVariable] != "" || i.Labels[plan.MountsLabel] != "") &&
+			slices.ContainsFunc(d.request.Project.Services, func(s *compose.Service) bool { return s.Instance == i.Name }) {
+			return usererr.Errorf(api.ExitUnreachable, "the pack of %s tells where its data is, and cannot be read; nothing was changed: %v", i.Name, err).
+				Hint("start the node that runs it, and run form up again: form status %s", i.Name)
 		} else if ctx.Err() == nil {
 			progress.Warn(ctx, KindService, "the pack of %s cannot be read, so its volumes are not compared with the file: %v", i.Name, err)
 		}
 	}
-	return ctx.Err()
+	if len(d.packs) == 0 {
+		return nil
+	}
+	if d.request.Project, err = d.request.Project.Inherit(d.packs); err != nil {
+		return err
+	}
+	if d.Findings = d.request.Project.Findings; d.request.Project.IsRefused() {
+		return ReportFindings(ctx, d.Findings)
+	}
+	return nil
 }
 
 // obtainImage pulls or builds a service's image, once for all services that share it.
@@ -210,12 +233,19 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	}
 	r, err := s.NewRelease(img)
 	if err != nil {
-		return []compose.Finding{s.Finding(compose.Refusal, "image", err.Error())}, nil
+		return []compose.Finding{s.Refuse(err)}, nil
 	}
 	if len(r.Files) > 0 {
 		if img, err = d.packer.AddFiles(ctx, img, r.Files); err != nil {
 			return nil, err
 		}
+	}
+	if err := d.checkNodes(ctx, s, r); err != nil {
+		return nil, err
+	}
+	keepDisk, err := d.planCarryOver(ctx, s, r, img)
+	if err != nil {
+		return nil, err
 	}
 	if err := d.compareRelease(s, r, img); err != nil {
 		return nil, err
@@ -230,7 +260,9 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if s.want, err = d.makeShipRequest(s, r); err != nil {
 		return nil, err
 	}
-	s.want.Pack = pack
+	if s.want.Pack, s.want.KeepDisk = pack, keepDisk; keepDisk {
+		s.want.Env.Set[keepDiskVariable] = carriesOver
+	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
 		if e.Kind == client.KindCommit || e.Kind == client.KindIgnored {
@@ -240,9 +272,9 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if e, ok := errors.AsType[*usererr.Error](err); ok && errors.Is(err, client.ErrDiskShrinks) {
 		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
 	}
-	if err == nil && s.plan.ReplacesDisk && s.old.Env[keepDiskVariable] != "" {
+	if err == nil && s.plan.ReplacesDisk && s.old.Env[keepDiskVariable] == writesCopies {
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "volumes",
-			"new copies replace the files that the service wrote outside volumes; to get them back within seven days: form manage disk restore "+s.Instance))
+			"the files that the service wrote to its former mounts are set aside; to get them back within seven days: form manage disk restore "+s.Instance))
 	}
 	return r.Findings, err
 }
@@ -268,9 +300,6 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipReq
 	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas = s.Replicas
 	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable}}
-	if r.WritesCopies {
-		w.Env.Set[keepDiskVariable] = "1"
-	}
 	if err := w.Check(); err != nil {
 		return w, err
 	}
@@ -285,9 +314,9 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipReq
 			Hint("move large values that are not secret into configs")
 	}
 	if old := d.packs[s.Instance]; old != nil {
-		for _, m := range old.Run.Mounts {
-			if _, stays := s.Secrets[m.Source]; m.Kind == storerun.MountSecret && !stays {
-				w.Secrets = append(w.Secrets, client.Secret{Name: m.Source, Remove: true})
+		for _, name := range old.Run.SecretNames() {
+			if _, stays := s.Secrets[name]; !stays {
+				w.Secrets = append(w.Secrets, client.Secret{Name: name, Remove: true})
 			}
 		}
 	}

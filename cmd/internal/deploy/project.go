@@ -30,10 +30,11 @@ import (
 
 // The kinds of the events that this package emits itself.
 const (
-	KindFinding progress.Kind = "finding" // a remark on a line of a compose file
-	KindService progress.Kind = "service" // what happens to a service
-	KindCrash   progress.Kind = "crash"   // a service became ready only after a restart
-	KindOrphan  progress.Kind = "orphan"  // an instance's service is no longer in the file
+	KindFinding  progress.Kind = "finding"  // a remark on a line of a compose file
+	KindService  progress.Kind = "service"  // what happens to a service
+	KindCrash    progress.Kind = "crash"    // a service became ready only after a restart
+	KindConflict progress.Kind = "conflict" // both the owner and a service have changed a file
+	KindOrphan   progress.Kind = "orphan"   // an instance's service is no longer in the file
 )
 
 // Action is what happens to a service's instance. The values appear in --json.
@@ -63,18 +64,18 @@ type Change struct {
 
 func (c Change) String() string { return c.Name + ": " + string(c.Done) }
 
-// These variables of a spec mark an instance as a service. Every node has the spec, so form down
+// ProjectVariable in a spec marks an instance as a service. Every node has the spec, so form down
 // works even while the nodes that have the pack are down.
-const (
-	ProjectVariable = "FORM_PROJECT"
-	// keepDiskVariable is set if the disk has writable copies of the user's files.
-	keepDiskVariable = "FORM_KEEP_DISK"
-)
+const ProjectVariable = "FORM_PROJECT"
 
 // Load reads a project. The caller sets o.Stdin and o.Environ. Mistakes that have a line in a file
 // are among the project's findings; see ReportFindings.
 func Load(ctx context.Context, o compose.Options) (*compose.Project, error) {
-	return loadProject(ctx, o, compose.Load)
+	p, err := loadProject(ctx, o, compose.Load)
+	if err == nil && !p.IsRefused() {
+		err = checkServices(ctx, p)
+	}
+	return p, err
 }
 
 func loadProject(ctx context.Context, o compose.Options, load func(context.Context, compose.Options) (*compose.Project, error)) (*compose.Project, error) {

@@ -1,8 +1,10 @@
 package packer
 
 import (
+	"context"
 	"errors"
 	"os"
+	"runtime"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -31,6 +33,28 @@ func checkDockerfile(name string) error {
 		return err
 	}
 	return explainDockerfile(dockerfile.Check(name, text))
+}
+
+// PreviewDockerfile finds the mistakes of a build that need no image. It returns the settings of the
+// result, without layers, or nil if they depend on an image.
+func PreviewDockerfile(ctx context.Context, b DockerBuild) (_ *image.Image, err error) {
+	text := b.Inline
+	if len(text) == 0 {
+		if text, err = readDockerfile(b.File); err != nil {
+			return nil, err
+		}
+	}
+	needsImage := errors.New("the build needs an image")
+	compiled, err := dockerfile.Compile(ctx, b.File, text, dockerfile.Options{
+		Target: b.Target, Args: b.Args, Arch: runtime.GOARCH,
+		Pull: func(context.Context, string) (*image.Image, error) { return nil, needsImage },
+	})
+	if errors.Is(err, needsImage) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return &image.Image{Name: "Dockerfile", Config: compiled.Config}, nil
 }
 
 func readDockerfile(name string) (text []byte, err error) {

@@ -1,0 +1,123 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/deploy"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// shipWritableCopy creates shop-web with the mount ./src:/src, as version acb620b3 did.
+func (h *composeHome) shipWritableCopy() {
+	_, c, _ := h.app()
+	ctx := h.t.Context()
+	must(h.t, c.WithStore(ctx, func(s *store.Store) error {
+		p := c.Packer(s)
+		img := imagetest.Must(p.PullImage(ctx, "app:1", image.PullMissing))
+		img = imagetest.Must(p.AddFiles(ctx, img, []image.File{{Source: "src", Target: "/.compose/1"}}))
+		cfg := store.RunConfig{VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 5 << 30}
+		cfg.Project, cfg.Mounts = "shop", []storerun.Mount{{Kind: storerun.MountCopy, Path: "/src", Source: "/.compose/1"}}
+		r := client.ShipRequest{Pack: imagetest.Must(p.PutImage(ctx, "shop-web", img, cfg))}
+		r.Replicas, r.Env.Set = 1, map[string]string{deploy.ProjectVariable: "shop", client.ServiceVariable: "web", "FORM_KEEP_DISK": "1"}
+		_, err := c.Ship(ctx, r)
+		return err
+	}))
+}
+
+// describeCarry returns what the pack of shop-web carries over, and the name of its disk.
+func (h *composeHome) describeCarry() (carry, disk string) {
+	_, c, _ := h.app()
+	web := h.service("web")
+	must(h.t, c.WithStore(h.t.Context(), func(s *store.Store) error {
+		carry = fmt.Sprint(imagetest.Must(c.ReadPackRoot(h.t.Context(), s, web.Pack)).Run.Data.Seeds[0].Carry)
+		return nil
+	}))
+	return carry, plan.Incarnation(&web, web.Pack)
+}
+
+func TestUpKeepsTheDiskUntilItsDataIsInVolumes(t *testing.T) {
+	h := newComposeHome(t)
+	writeProjectFile(t, "src/same", "1")
+	writeProjectFile(t, "src/edited", "1")
+	h.shipWritableCopy()
+	old := h.service("web")
+	first := plan.Incarnation(&old, old.Pack)
+	expect := func(wantCarry string, wantKept bool) {
+		t.Helper()
+		if carry, disk := h.describeCarry(); carry != wantCarry || (disk == first) != wantKept {
+			t.Errorf("the pack carries %s over, and the disk is %s, was %s; want %s and kept = %v", carry, disk, first, wantCarry, wantKept)
+		}
+	}
+	failed := crdt.Claim{Phase: crdt.ClaimFailed, Reason: "entrypoint exited with code 3", StartedAt: 1}
+
+	writeProjectFile(t, "src/edited", "2")
+	h.setServices("web: {image: app:1, restart: 'no', volumes: [./src:/src]}")
+	h.states.Store("shop-web", failed)
+	h.expect("up -d", api.ExitFailed, "web updated")
+	expect("[{/.compose/1 [edited] true}]", true)
+
+	// No replica has been ready, so the data may still be on the disk only.
+	h.setServices("web: {image: app:2, restart: 'no', volumes: [./src:/src]}")
+	h.expect("up -d", api.ExitFailed, "web updated")
+	expect("[{/.compose/1 [] false}]", true)
+
+	h.states.Delete("shop-web")
+	h.expect("up -d", 0, "web unchanged")
+	writeProjectFile(t, "src/edited", "3")
+	h.expect("up -d", 0, "web updated")
+	expect("[]", false)
+}
+
+func TestUpRefusesNodesThatWouldLeaveFilesOut(t *testing.T) {
+	h := newComposeHome(t)
+	var moved atomic.Bool
+	claims := h.daemon.claims
+	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+		list := claims(s)
+		if moved.Load() && s.Name == "shop-web" {
+			list[0].Node = stmt.KeyOf(testKey(8))
+		}
+		return list
+	}
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
+	h.setServices("web: {image: app:1, volumes: [./src:/src]}")
+	h.expect("up -d", 0, "web created")
+	writeProjectFile(t, "src/a", "1")
+	h.expect("up -d -p other", api.ExitFailed, "", "upgrade formd on")
+	h.addNode(testKey(8), "elder", nil)
+	moved.Store(true)
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Labels: map[string]string{plan.MountsLabel: plan.MountsMerged}}))
+	h.expect("up -d", api.ExitFailed, "", "upgrade formd on elder") // another node would start without the data
+	h.expect("up -d -p other", 0, "other-web created")
+}
+
+func TestDryRunRefusesWhatUpRefuses(t *testing.T) {
+	h := newComposeHome(t)
+	writeProjectFile(t, "plain/Dockerfile", "FROM scratch\nCMD [\"/app\"]\n")
+	writeProjectFile(t, "broken/Dockerfile", "FROM app:1\nRUNN x\n")
+	for service, want := range map[string]string{
+		"{build: plain, x-formation: {public: true}}": "no port to make public",
+		"{build: broken}":                         "RUNN",
+		"{build: {context: plain, target: none}}": "none",
+		"{image: App:1:2}":                        "not an image name",
+		"{image: app:1, environment: {A: " + strings.Repeat("x", 130<<10) + "}}": "more than 128 KiB",
+	} {
+		h.setServices("web: " + service)
+		for _, flag := range []string{"--dry-run", "-d"} {
+			if code, _, said := h.form("up", flag); code != api.ExitUsage || !strings.Contains(said, "compose.yaml:5: error") || !strings.Contains(said, want) {
+				t.Errorf("form up %s for %.60s: exit %d; want 2 and %q in:\n%s", flag, service, code, want, said)
+			}
+		}
+	}
+}

@@ -1,0 +1,243 @@
+package compose
+
+import (
+	"cmp"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/run"
+)
+
+const (
+	// poolVolume has a folder for each home that cannot be a volume at its own path, such as a file.
+	poolVolume = copiesDir + "/data"
+	// maxOwnVolumes leaves room for poolVolume and for the volumes of the image.
+	maxOwnVolumes = run.MaxVolumes - 4
+)
+
+// home is the place in a volume that has the data of a local path or a named volume. Mounts of that
+// source, and of paths inside or around it, all show the home.
+//
+// Data never moves. A release therefore inherits every home that one of its mounts still reaches.
+type home struct {
+	run.Place
+	name, source string // as in sourceMount
+	target       string // at which it was first mounted
+	file         bool
+	size         uint64 // 0: the default
+	carry        []run.Carry
+	at           key
+}
+
+func (h *home) contains(source string) bool {
+	return source == h.source || !h.file && isWithin(source, h.source)
+}
+
+// placeOf returns the place of a source that the home contains.
+func (h *home) placeOf(source string) run.Place {
+	rest := source[len(h.source):]
+	if h.file {
+		rest = path.Base(h.target)
+	}
+	return run.Place{Volume: h.Volume, Sub: strings.TrimPrefix(path.Join("/", h.Sub, rest), "/")}
+}
+
+// listHomes returns the homes of a pack of any version, without their sources. A volume that is
+// anonymous, or the image's, is a home without a name.
+func listHomes(cfg store.RunConfig) (homes []*home) {
+	for _, v := range cfg.Volumes {
+		h := &home{Place: run.Place{Volume: v.Path}, target: v.Path}
+		if at := slices.IndexFunc(cfg.Labels, func(l store.EnvVar) bool { return l.Key == volumeLabel+v.Path }); at >= 0 {
+			h.name = cfg.Labels[at].Value
+		}
+		if v.Path != poolVolume && v.Path != anchorVolume {
+			homes = append(homes, h)
+		}
+	}
+	for _, s := range cfg.Data.Seeds {
+		homes = slices.DeleteFunc(homes, func(h *home) bool { return h.Place == s.Place })
+		homes = append(homes, &home{Place: s.Place, name: s.Name, target: s.Target, file: s.File, carry: s.Carry})
+	}
+	return homes
+}
+
+// findHome returns the innermost home that contains a source, or nil.
+func (s *Service) findHome(source string) (found *home) {
+	for _, h := range s.homes {
+		if h.contains(source) && (found == nil || len(h.source) > len(found.source)) {
+			found = h
+		}
+	}
+	return found
+}
+
+// chooseHomes gives each named volume and each writable local path a home.
+func (t *translator) chooseHomes(s *Service) {
+	mounts := slices.DeleteFunc(slices.Clone(s.sourceMounts), func(m sourceMount) bool { return m.memory })
+	rank := func(m sourceMount) int { // outer ones first, and then writable ones
+		if m.readOnly {
+			return 2*len(m.source) + 1
+		}
+		return 2 * len(m.source)
+	}
+	slices.SortStableFunc(mounts, func(a, b sourceMount) int { return rank(a) - rank(b) })
+	old := t.previous[s.Instance]
+	left := listHomes(old)
+	left = slices.DeleteFunc(left, func(h *home) bool { return t.inheritHome(s, h, mounts) })
+	for _, m := range mounts {
+		h := s.findHome(m.source)
+		isCopy := m.local && m.readOnly
+		// Data also belongs to the path at which the service has written it.
+		earlier := slices.IndexFunc(left, func(o *home) bool { return o.target == m.target && o.file == m.file && (m.local || o.Sub == "") })
+		copied := slices.IndexFunc(old.Mounts, func(o run.Mount) bool { return m.local && o.Kind == run.MountCopy && !o.ReadOnly && o.Path == m.target })
+		switch {
+		case h != nil && h.source == m.source:
+		case earlier >= 0 && !isCopy:
+			h = left[earlier]
+			h.name, h.source, h.at = m.name, m.source, m.at
+			s.homes = append(s.homes, h)
+		case copied >= 0 || h == nil && !isCopy:
+			h = t.addHome(s, m)
+		}
+		if h != nil && copied >= 0 {
+			h.carry = append(h.carry, run.Carry{From: old.Mounts[copied].Source})
+		}
+		if h != nil && h.source == m.source {
+			h.size = max(h.size, m.size)
+		}
+	}
+	slices.SortFunc(s.homes, func(a, b *home) int { return cmp.Compare(a.OnDisk(), b.OnDisk()) })
+}
+
+// inheritHome keeps a home of the previous release if a mount reaches it.
+func (t *translator) inheritHome(s *Service, h *home, mounts []sourceMount) bool {
+	if h.name == "" {
+		return false
+	}
+	h.source = t.resolveName(h.name)
+	if other := s.findHome(h.source); other != nil && other.source == h.source { // a new link joins them
+		return false
+	}
+	var same []sourceMount
+	for _, m := range mounts {
+		differs := !m.missing && m.file != h.file
+		switch {
+		case m.source != h.source:
+			if h.contains(m.source) && !(m.file && m.readOnly) || isWithin(h.source, m.source) {
+				h.at = m.at
+			}
+		case differs && !m.readOnly:
+			t.addFinding(Refusal, m.at, "%s was a %s when the service wrote its data, and is a %s now; change it back, or run form up once without this mount to leave that data behind",
+				m.name, describeKind(h.file), describeKind(m.file))
+			fallthrough
+		case !differs:
+			same = append(same, m)
+		}
+	}
+	if len(same) > 0 {
+		h.at = same[0].at
+		before := h.listTargets(t.previous[s.Instance])
+		if len(before) > 0 && !slices.ContainsFunc(same, func(m sourceMount) bool { return m.target == h.target || slices.Contains(before, m.target) }) {
+			t.addFinding(Refusal, h.at, "the data of %s is at %s in %s, and the service may not find it at %s; mount it there again, or at both paths for one form up",
+				h.name, before[0], s.Instance, same[0].target)
+		}
+	}
+	if h.at != nil {
+		s.homes = append(s.homes, h)
+	}
+	return h.at != nil
+}
+
+func describeKind(file bool) string {
+	if file {
+		return "file"
+	}
+	return "folder"
+}
+
+// listTargets returns the paths at which a pack mounts the whole home.
+func (h *home) listTargets(cfg store.RunConfig) (targets []string) {
+	if h.Sub == "" && !slices.Contains(cfg.Data.Hidden, h.Volume) {
+		targets = append(targets, h.Volume)
+	}
+	for _, v := range cfg.Data.Views {
+		if v.Place == h.placeOf(h.source) {
+			targets = append(targets, v.Path)
+		}
+	}
+	return targets
+}
+
+// addHome creates a home: a volume at the mount's path if possible, and else a folder of poolVolume.
+func (t *translator) addHome(s *Service, m sourceMount) *home {
+	h := &home{Place: run.Place{Volume: m.target}, name: m.name, source: m.source, target: m.target, file: m.file, at: m.at}
+	isTaken := func() bool { return slices.ContainsFunc(s.homes, func(o *home) bool { return o.Place == h.Place }) }
+	count := len(s.Volumes)
+	for _, o := range s.homes {
+		if o.Sub == "" {
+			count++
+		}
+	}
+	own := run.Settings{Volumes: []run.Volume{{Path: m.target, Bytes: run.MinVolumeBytes}}}
+	switch {
+	case !m.local && isTaken():
+		t.addFinding(Refusal, m.at, "%s has the data of another mount, which the service still uses; choose another path", m.target)
+		return nil
+	case !m.local && !t.checkSettings(m.at, own):
+		return nil
+	case m.local && (m.file || isTaken() || count >= maxOwnVolumes || own.Check() != nil):
+		h.Place = run.Place{Volume: poolVolume, Sub: describeKind(m.file) + "-" + hashPath(m.target)}
+		for isTaken() {
+			h.Sub += "+"
+		}
+	}
+	s.homes = append(s.homes, h)
+	return h
+}
+
+// addHomeVolumes declares the volumes of the homes. All share one disk, so only the first volume
+// for local paths needs the default size.
+func (t *translator) addHomeVolumes(s *Service) {
+	old := t.previous[s.Instance]
+	first := uint64(formfile.DefaultVolumeBytes)
+	if slices.ContainsFunc(old.Mounts, func(m run.Mount) bool { return m.Kind == run.MountCopy && !m.ReadOnly }) {
+		first = max(first, old.DiskBytes) // it takes the data from that disk
+	}
+	findSize := func(target string) uint64 {
+		if at := slices.IndexFunc(old.Volumes, func(v run.Volume) bool { return v.Path == target }); at >= 0 {
+			return old.Volumes[at].Bytes
+		}
+		return 0
+	}
+	hasFirst := slices.ContainsFunc(s.homes, func(h *home) bool { return isLocalName(h.name) && findSize(h.Volume) >= first })
+	chooseSize := func(target string, asked uint64) uint64 {
+		size := max(asked, findSize(target), run.MinVolumeBytes)
+		if !hasFirst && asked == 0 {
+			size, hasFirst = max(size, first), true
+		}
+		return size
+	}
+	var pooled []*home
+	for _, h := range s.homes {
+		switch {
+		case h.Sub != "":
+			pooled = append(pooled, h)
+		case isLocalName(h.name):
+			s.Volumes = append(s.Volumes, Volume{run.Volume{Path: h.Volume, Bytes: chooseSize(h.Volume, h.size)}, h.name})
+		default:
+			s.Volumes = append(s.Volumes, Volume{run.Volume{Path: h.Volume, Bytes: cmp.Or(h.size, findSize(h.Volume), formfile.DefaultVolumeBytes)}, h.name})
+		}
+	}
+	if len(pooled) == 0 {
+		return
+	}
+	var asked uint64
+	for _, h := range pooled {
+		asked += h.size
+	}
+	hasFirst = hasFirst || len(s.Volumes) > 0 && !slices.ContainsFunc(pooled, func(h *home) bool { return !h.file })
+	s.Volumes = append(s.Volumes, Volume{Volume: run.Volume{Path: poolVolume, Bytes: chooseSize(poolVolume, asked)}})
+}

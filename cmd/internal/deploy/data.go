@@ -1,0 +1,159 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/internal/squashfs"
+	"github.com/formthefog/formation/store"
+)
+
+// keepDiskVariable is set in a spec while the disk may have data that no volume has.
+const keepDiskVariable = "FORM_KEEP_DISK"
+
+// Values of keepDiskVariable.
+const (
+	writesCopies = "1"     // version acb620b3 runs the service with writable copies
+	carriesOver  = "carry" // the next start copies those writes into volumes, or has done so
+)
+
+// hasCarriedOver reports whether every replica has been seen running after that copy.
+func hasCarriedOver(i api.Instance) bool {
+	ready := map[int]bool{}
+	for _, r := range i.Replicas {
+		if r.Ready && r.Pack == i.Pack {
+			ready[r.Slot] = true
+		}
+	}
+	// After a rollback to the pack with the copies, the variable stays, and the label does not.
+	return i.Spec.Env[keepDiskVariable] == carriesOver && i.Spec.Labels[plan.MountsLabel] != "" && len(ready) >= max(i.Desired.Replicas, 1)
+}
+
+// planCarryOver decides whether the replicas must keep their disks, because the data of writable
+// copies is still there. img has the release's files.
+func (d *Plan) planCarryOver(ctx context.Context, s *service, r *compose.Release, img *image.Image) (keepDisk bool, err error) {
+	old, state := d.packs[s.Instance], s.old.Env[keepDiskVariable]
+	switch {
+	case !r.CarriesOver():
+		return false, nil
+	case len(old.Run.Data.Seeds) == 0:
+		return true, d.compareCopies(ctx, s, r)
+	case store.SameFiles(old.Layers, img.Layers):
+		return state != "", nil
+	}
+	i, err := d.client.API().Instance(ctx, s.id)
+	if err != nil {
+		return false, err
+	}
+	if state == "" || hasCarriedOver(i) {
+		r.EndCarryOver()
+		return false, nil
+	}
+	return true, r.CompareCopies("")
+}
+
+// compareCopies compares the local files with the copies in a pack of version acb620b3.
+func (d *Plan) compareCopies(ctx context.Context, s *service, r *compose.Release) error {
+	dir, err := os.MkdirTemp("", "form-copies-")
+	if err != nil {
+		return err
+	}
+	if err = d.extractCopies(ctx, s, dir); err == nil {
+		err = r.CompareCopies(dir)
+	} else if ctx.Err() == nil {
+		progress.Warn(ctx, KindService, "the earlier files of %s cannot be read, so each file that it has changed counts as a conflict: %v", s.Name, err)
+		err = nil
+	}
+	return errors.Join(err, os.RemoveAll(dir))
+}
+
+func (d *Plan) extractCopies(ctx context.Context, s *service, dir string) error {
+	id, err := cid.Decode(s.old.Pack)
+	if err != nil {
+		return err
+	}
+	root, err := d.client.EnsurePack(ctx, d.packer.Store, id)
+	if err != nil {
+		return err
+	}
+	if root.Parent != nil || len(root.Layers) == 0 {
+		return errors.New("form up did not make its pack")
+	}
+	layer, err := d.packer.Store.Path(root.Layers[0])
+	if err != nil {
+		return err
+	}
+	return squashfs.Extract(ctx, layer, dir)
+}
+
+// checkNodes fails if a service needs a node that merges files, and would leave its data or wait
+// forever for one.
+func (d *Plan) checkNodes(ctx context.Context, s *service, r *compose.Release) error {
+	if !r.Run.NeedsMerging() || s.old.Labels[plan.MountsLabel] == plan.MountsMerged {
+		return nil
+	}
+	nodes, err := d.client.API().Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	outdated := slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return n.Labels[plan.MountsLabel] == plan.MountsMerged })
+	if len(outdated) < len(nodes) { // only the nodes that have the service's data matter
+		var i api.Instance
+		if s.old.hasData() {
+			if i, err = d.client.API().Instance(ctx, s.id); err != nil {
+				return err
+			}
+		}
+		outdated = slices.DeleteFunc(outdated, func(n api.Node) bool {
+			return !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key && r.Phase != string(crdt.ClaimFailed) })
+		})
+	}
+	if len(outdated) == 0 {
+		return nil
+	}
+	name := d.client.NodeName(ctx, outdated[0].Key)
+	e := usererr.Errorf(api.ExitFailed, "the mounts of %s need a newer formd than node %s runs; nothing was changed", s.Name, name)
+	e.Err = client.ErrOutdated
+	return e.Hint("upgrade formd on %s, and run form up again", name)
+}
+
+// conflictsTimeout bounds the question to one replica.
+const conflictsTimeout = time.Minute
+
+// reportConflicts names the files that both sides had changed when a service started.
+func (d *Plan) reportConflicts(ctx context.Context, s *service) {
+	run := s.plan.Root.Run
+	hadFiles := run.NeedsMerging() || s.old.Labels[plan.MountsLabel] != ""
+	if s.done == Unchanged || s.done == Created || len(run.Data.Seeds) == 0 || !hadFiles {
+		return
+	}
+	for slot := range s.Replicas {
+		name := s.Instance
+		if s.Replicas > 1 {
+			name = fmt.Sprintf("%s/%d", name, slot)
+		}
+		ask, cancel := context.WithTimeout(ctx, conflictsTimeout)
+		lines, err := d.client.ReadConflicts(ask, s.id, slot)
+		cancel()
+		if err != nil {
+			progress.Warn(ctx, KindConflict, "cannot ask %s for conflicts in its mounts: %v\nhint: its log names them: form logs %[1]s", name, err)
+		} else if len(lines) > 0 {
+			progress.Warn(ctx, KindConflict, "%s: %s\nhint: to settle a conflict, delete the other version, or copy it over the file, with form manage exec %[1]s", name, strings.Join(lines, "\n"))
+		}
+	}
+}
