@@ -135,6 +135,9 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		args = append(args, driveArgs(serial(i, filepath.Base(vm.Lowers[i])), f, i+1, true, layerAddress(i))...)
 	}
 	if fd.disk != 0 {
+		// The writable disks get a thread of their own, so they do not queue behind the network.
+		// It does not poll: that would spend the CPU time of other guests.
+		add("-object", "iothread", "id=disks", "poll-max-ns=0")
 		args = append(args, driveArgs(guest.DiskSerial, fd.disk, len(fd.lowers)+1, false, "")...)
 	}
 	if fd.volumes != 0 {
@@ -164,7 +167,7 @@ func layerAddress(i int) string {
 func driveArgs(serial string, fd, set int, readonly bool, address string) []string {
 	// Pause the VM when the host's disk is full (see keepRunning). If the guest saw the error, it
 	// would lose the write.
-	options, onError := "discard=unmap", ",werror=enospc,rerror=report"
+	options, onError := "discard=unmap", ",werror=enospc,rerror=report,iothread=disks"
 	if readonly {
 		options, onError = "read-only=on", ""
 	}
