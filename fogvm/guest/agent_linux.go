@@ -95,6 +95,7 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 	a.watchMemory(ctx)
 	go a.procs.run(ctx)
 	go a.sendHeartbeats(ctx)
+	go a.trimRegularly(ctx)
 	go watchPowerButton(ctx, func() { a.requestPower(Power{}) })
 	lost := make(chan error, 1)
 	go func() { lost <- serveHost(ctx, port, info, a.statuses, a) }()
@@ -253,6 +254,7 @@ func (a *agent) applyConfig(cfg Config) error {
 // setUpVM runs the steps that are needed only once per boot.
 func (a *agent) setUpVM(cfg Config, env environment) error {
 	for _, step := range []func() error{
+		func() error { return claimDisk(diskHome, "/", cfg) },
 		func() error { return applyHostname(cfg) },
 		applyMachineID,
 		func() error { return applySysctls("/proc/sys", cfg.Sysctls) },
@@ -338,6 +340,7 @@ func (a *agent) stopPrograms(p Power) {
 		endAllProcesses(2 * time.Second)
 	}
 	unix.Sync()
+	a.trimBeforeShutdown()
 }
 
 func openPort(limit time.Duration) (io.ReadWriteCloser, error) {

@@ -38,8 +38,8 @@ func ReadChangesCommand(still bool) []string {
 // so that clients use other replicas. Older agents ignore it.
 const WithdrawEnv = "FORMATION_WITHDRAW=1"
 
-// SyncVolumesCommand returns the command that flushes the volume disk. The agent recognizes this command
-// and runs it without starting a program.
+// SyncVolumesCommand returns the command that prepares a copy. The agent recognizes this command, and
+// flushes and trims both disks. An older agent only flushes the volume disk.
 func SyncVolumesCommand() []string { return []string{"/bin/sync", "-f", "/run/formation/volumes"} }
 
 // fillCommand is the name of GrowDiskCommand's command, which is built into the agent.

@@ -28,9 +28,9 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 	out := &frameWriter{w: stream}
 	if slices.Equal(req.Argv, SyncVolumesCommand()) { // faster than starting a program
 		code := 0
-		if err := syncFolder(a.volumes.home); err != nil {
+		if err := prepareCopy(); err != nil {
 			code = 1
-			a.log.Warn("cannot sync the volumes", "err", err)
+			a.log.Warn("cannot prepare the disks for a copy", "err", err)
 		}
 		_ = out.write(FrameExit, encodeExit(code))
 		return
