@@ -31,6 +31,10 @@ func (h diskHost) FindReplica(id string) (r disks.Replica, err error) {
 	s := w.currentStatus()
 	r = disks.Replica{ID: id, Pack: s.Pack, DiskBytes: s.Size.DiskBytes, VolumeBytes: s.Size.VolumeBytes,
 		HasVolumes: s.HasVolumes, Running: s.Phase == Running, StartedAt: s.StartedAt, Launches: s.Launches}
+	want, _, _ := h.m.desiredVM(id)
+	if r.Owner = want.OwnerKey; want.Run {
+		r.DesiredPack = want.Pack
+	}
 	if inst := w.currentVM(); inst != nil {
 		r.VM = volumeCopier{w, inst}
 	}
@@ -63,7 +67,7 @@ type volumeCopier struct {
 
 // CopyVolumes must be called by the worker's run loop if r.Stop is true.
 func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (disks.Copy, error) {
-	ask := shimRequest{Op: opCopy, Name: r.Name, Since: r.Since, Mark: r.Mark, Room: r.Room}
+	ask := shimRequest{Op: opCopy, Name: r.Name, Since: r.Since, Mark: r.Mark, Room: r.Room, DiskName: r.DiskName, DiskSince: r.DiskSince}
 	if r.Stop {
 		ask.Op = opStop
 		c.w.beginStop(ctx)
@@ -72,7 +76,10 @@ func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (dis
 	if r.Stop {
 		err = errors.Join(err, c.w.stopVM(ctx))
 	}
-	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw}, err
+	if r.Name == "" && !reply.Disk && reply.Error != "" {
+		err = errors.New("an older version of formd started the VM, so its disk can be copied only after form manage restart")
+	}
+	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw, Disk: reply.Disk, DiskWhole: reply.DiskWhole}, err
 }
 
 // copyVolumes asks a shim for a copy and waits until the copy is complete. Older versions of form

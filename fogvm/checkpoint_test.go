@@ -184,9 +184,9 @@ func TestQEMUCopiesADisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer to.Close()
-		got, err := m.copyDisk(ctx, "volumes", 64<<20, to, since, name)
-		if err != nil || got != whole {
-			t.Fatalf("%s: whole: %v, %v: %s", name, got, err, said.String())
+		got := &diskCopy{disk: "volumes", size: 64 << 20, to: to, since: since}
+		if err := m.copyDisks(ctx, []*diskCopy{got}, name); err != nil || got.whole != whole {
+			t.Fatalf("%s: whole: %v, %v: %s", name, got.whole, err, said.String())
 		}
 		var st unix.Stat_t
 		if err := unix.Stat(to.Name(), &st); err != nil || st.Blocks*512 > most {
@@ -230,7 +230,12 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	step("since-an-older-one", "first", true, 2<<20)
 	guest("write -P 9 30M 1k")
 	step("goes-on", "since-an-older-one", false, 1<<20)
-	if _, err := m.copyDisk(ctx, "nosuch", 64<<20, disk, "", "x"); err == nil {
+	guest("discard 44M 20M") // as a guest trims its free space
+	step("trimmed", "goes-on", false, 1<<20)
+	if _, changed, err := blocks.Stat(files[0]); changed || err != nil {
+		t.Errorf("trimming free space counts as a change: %v", err)
+	}
+	if err := m.copyDisks(ctx, []*diskCopy{{disk: "nosuch", size: 64 << 20, to: disk}}, "x"); err == nil {
 		t.Error("copying a nonexistent disk succeeded")
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,101 +21,153 @@ const sinceBitmap = "since"
 
 const createJobPrefix = "make-"
 
-// copyDisk makes QEMU write a snapshot of a guest's disk into the empty file to, as qcow2. The
-// guest keeps running; its later writes are not in the copy.
-//
-// If QEMU's last copy had the mark since, the new copy contains only the changes. Otherwise it
-// contains the whole disk, and copyDisk returns true. next is the new copy's mark.
-func (m *qemuProcess) copyDisk(ctx context.Context, disk string, size int64, to *os.File, since, next string) (_ bool, err error) {
+// diskCopy is the copy of one of a guest's disks into an empty file, as qcow2.
+type diskCopy struct {
+	disk  string // its serial
+	size  int64
+	to    *os.File
+	since string // if QEMU's last copy of the disk had this mark, the new one contains only the changes
+
+	whole bool // a result: the copy contains the whole disk
+
+	job  string
+	done chan error
+}
+
+// copyDisks makes QEMU copy disks as they are at one moment. The guest keeps running; its later
+// writes are not in the copies. next is their mark.
+func (m *qemuProcess) copyDisks(ctx context.Context, copies []*diskCopy, next string) (err error) {
+	var actions []map[string]any
+	for _, c := range copies {
+		var undo []func() error
+		defer func() {
+			for _, step := range slices.Backward(undo) {
+				err = errors.Join(err, step())
+			}
+		}()
+		if err := m.addCopyTarget(c, &undo); err != nil {
+			return err
+		}
+		actions = append(actions, m.copyActions(c)...)
+	}
+	// One transaction starts all copies, so no write of the guest falls between them.
+	if err := m.copyCommand("transaction", map[string]any{"actions": actions}, nil); err != nil {
+		return err
+	}
+	for _, c := range copies {
+		m.setBitmapMark(c.disk, "") // until the copy ends, the starting point of the bitmap is unknown
+	}
+	for _, c := range copies {
+		err = errors.Join(err, m.awaitCopy(ctx, c, next))
+	}
+	return errors.Join(ctx.Err(), err)
+}
+
+// copyCommand is not cancelled with the copy, because each step needs its clean-up.
+func (m *qemuProcess) copyCommand(name string, arguments map[string]any, file *os.File) error {
+	ctx, cancel := context.WithTimeout(context.Background(), qmpTimeout)
+	defer cancel()
+	return m.qmp.executeWith(ctx, name, arguments, file)
+}
+
+// addCopyTarget has QEMU create and open the image of c. It appends to undo what reverses each step.
+func (m *qemuProcess) addCopyTarget(c *diskCopy, undo *[]func() error) error {
 	m.mu.Lock()
 	m.copies++
 	name := fmt.Sprintf("copy-%d", m.copies)
 	const firstSet = 1000 // lower fd sets belong to the disks
 	set := firstSet + m.copies
-	noted, whole := m.hasBitmap, m.bitmapMark == "" || m.bitmapMark != since
-	made, done := make(chan error, 1), make(chan error, 1)
-	m.jobs[createJobPrefix+name], m.jobs[name] = made, done
+	made := make(chan error, 1)
+	c.job, c.done = name, make(chan error, 1)
+	m.jobs[createJobPrefix+name], m.jobs[name] = made, c.done
 	m.mu.Unlock()
-	defer func() {
+	*undo = append(*undo, func() error {
 		m.mu.Lock()
+		defer m.mu.Unlock()
 		delete(m.jobs, createJobPrefix+name)
 		delete(m.jobs, name)
-		m.mu.Unlock()
-	}()
-	command := func(name string, arguments map[string]any, file *os.File) error {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), qmpTimeout)
-		defer cancel()
-		return m.qmp.executeWith(ctx, name, arguments, file)
+		return nil
+	})
+	later := func(command string, arguments map[string]any) {
+		*undo = append(*undo, func() error { return m.copyCommand(command, arguments, nil) })
 	}
-	drop := func(node string) {
-		err = errors.Join(err, command("blockdev-del", map[string]any{"node-name": node}, nil))
+	if err := m.copyCommand("add-fd", map[string]any{"fdset-id": set}, c.to); err != nil {
+		return err
 	}
-	if err := command("add-fd", map[string]any{"fdset-id": set}, to); err != nil {
-		return false, err
-	}
-	defer func() { err = errors.Join(err, command("remove-fd", map[string]any{"fdset-id": set}, nil)) }()
+	later("remove-fd", map[string]any{"fdset-id": set})
 	file := name + "-file"
-	if err := command("blockdev-add", map[string]any{"driver": "file", "node-name": file, "filename": fmt.Sprintf("/dev/fdset/%d", set)}, nil); err != nil {
-		return false, err
+	if err := m.copyCommand("blockdev-add", map[string]any{"driver": "file", "node-name": file, "filename": fmt.Sprintf("/dev/fdset/%d", set)}, nil); err != nil {
+		return err
 	}
-	defer drop(file)
-	image := map[string]any{"driver": "qcow2", "file": file, "size": size, "cluster-size": blocks.Size, "version": "v3"}
-	if err := command("blockdev-create", map[string]any{"job-id": "make-" + name, "options": image}, nil); err != nil {
-		return false, err
+	later("blockdev-del", map[string]any{"node-name": file})
+	image := map[string]any{"driver": "qcow2", "file": file, "size": c.size, "cluster-size": blocks.Size, "version": "v3"}
+	if err := m.copyCommand("blockdev-create", map[string]any{"job-id": createJobPrefix + name, "options": image}, nil); err != nil {
+		return err
 	}
 	select {
 	case <-made:
 	case <-time.After(qmpTimeout):
-		return false, errors.New("QEMU did not create the image in time")
+		return errors.New("QEMU did not create the image in time")
 	}
-	if err := command("job-dismiss", map[string]any{"id": "make-" + name}, nil); err != nil {
-		return false, err
+	if err := m.copyCommand("job-dismiss", map[string]any{"id": createJobPrefix + name}, nil); err != nil {
+		return err
 	}
 	// If the image could not be created, opening it fails here.
-	if err := command("blockdev-add", map[string]any{"driver": "qcow2", "node-name": name, "file": file}, nil); err != nil {
-		return false, err
+	if err := m.copyCommand("blockdev-add", map[string]any{"driver": "qcow2", "node-name": name, "file": file}, nil); err != nil {
+		return err
 	}
-	defer drop(name)
-	copying := map[string]any{"job-id": name, "device": disk, "target": name, "sync": "full"}
-	bitmap := map[string]any{"node": disk, "name": sinceBitmap}
+	later("blockdev-del", map[string]any{"node-name": name})
+	return nil
+}
+
+// copyActions sets c.whole, and returns the actions that start the copy and the disk's bitmap.
+func (m *qemuProcess) copyActions(c *diskCopy) []map[string]any {
+	m.mu.Lock()
+	mark, hasBitmap := m.bitmapMarks[c.disk]
+	m.mu.Unlock()
+	copying := map[string]any{"job-id": c.job, "device": c.disk, "target": c.job, "sync": "full"}
 	actions := []map[string]any{{"type": "blockdev-backup", "data": copying}}
-	switch {
-	case !whole:
+	switch c.whole = mark == "" || mark != c.since; {
+	case !c.whole:
 		copying["sync"], copying["bitmap"], copying["bitmap-mode"] = "bitmap", sinceBitmap, "on-success"
-	case noted:
-		actions = append(actions, map[string]any{"type": "block-dirty-bitmap-clear", "data": bitmap})
-	default:
-		actions = append(actions, map[string]any{"type": "block-dirty-bitmap-add", "data": map[string]any{"node": disk, "name": sinceBitmap, "granularity": blocks.Size}})
+		return actions
+	case hasBitmap:
+		return append(actions, map[string]any{"type": "block-dirty-bitmap-clear", "data": map[string]any{"node": c.disk, "name": sinceBitmap}})
 	}
-	remember := func(copied string) {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		m.bitmapMark, m.hasBitmap = copied, true
+	return append(actions, map[string]any{"type": "block-dirty-bitmap-add", "data": map[string]any{"node": c.disk, "name": sinceBitmap, "granularity": blocks.Size}})
+}
+
+func (m *qemuProcess) setBitmapMark(disk, mark string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.bitmapMarks == nil {
+		m.bitmapMarks = map[string]string{}
 	}
-	// Until the copy ends, the starting point of the bitmap is unknown.
-	if err := command("transaction", map[string]any{"actions": actions}, nil); err != nil {
-		return false, err
-	}
-	remember("")
+	m.bitmapMarks[disk] = mark
+}
+
+// awaitCopy waits for the end of a copy, and cancels the copy if ctx ends first.
+func (m *qemuProcess) awaitCopy(ctx context.Context, c *diskCopy, next string) (err error) {
 	select {
-	case err = <-done:
+	case err = <-c.done:
 	case <-ctx.Done():
-		if err := command("block-job-cancel", map[string]any{"device": name, "force": true}, nil); err != nil {
-			return false, errors.Join(ctx.Err(), err)
+		refused := m.copyCommand("block-job-cancel", map[string]any{"device": c.job, "force": true}, nil)
+		if refused != nil && len(c.done) == 0 {
+			return refused
 		}
 		select {
-		case err = <-done: // it may have finished before the cancellation
+		case err = <-c.done: // it may have finished before the cancellation
 		case <-time.After(qmpTimeout):
-			return false, errors.Join(ctx.Err(), errors.New("QEMU did not cancel the copy in time"))
+			return errors.New("QEMU did not cancel the copy in time")
 		}
 	}
 	switch {
 	case err == nil:
-		remember(next)
-	case !whole:
-		remember(since) // a failed copy leaves the bitmap unchanged
+		m.setBitmapMark(c.disk, next)
+	case !c.whole:
+		m.setBitmapMark(c.disk, c.since) // a failed copy leaves the bitmap unchanged
 	}
-	return whole, errors.Join(ctx.Err(), err)
+	return err
 }
 
 // qmpTimeout limits QMP commands that do not wait for a disk.
@@ -139,11 +192,11 @@ func (m *qemuProcess) onCopyJobEnded(event string, data map[string]any) {
 	}
 }
 
-// tracksChangesSince reports whether QEMU's bitmap starts at the copy with that mark.
-func (m *qemuProcess) tracksChangesSince(mark string) bool {
+// tracksChangesSince reports whether the bitmap of a disk starts at the copy with that mark.
+func (m *qemuProcess) tracksChangesSince(disk, mark string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return mark != "" && m.bitmapMark == mark
+	return mark != "" && m.bitmapMarks[disk] == mark
 }
 
 // onJobStatusChange signals the end of a job that creates an image. It needs mu.
@@ -157,21 +210,21 @@ func (m *qemuProcess) onJobStatusChange(data map[string]any) {
 	}
 }
 
-// copyVolumes asks the guest to flush its volumes, then copies them to a new file; see copyDisk.
-func (s *shim) copyVolumes(ctx context.Context, r shimRequest) (whole bool, err error) {
+// copyVolumes asks the guest to flush and trim its disks, then copies those that r names to new files.
+func (s *shim) copyVolumes(ctx context.Context, r shimRequest) (shimReply, error) {
 	s.mu.Lock()
 	m := s.qemu
 	s.mu.Unlock()
 	if m == nil {
-		return false, ErrNotRunning
+		return shimReply{}, ErrNotRunning
 	}
 	select {
 	case <-m.monitorReady: // QEMU does not own its disks until it has loaded its template
 	case <-ctx.Done():
-		return false, ctx.Err()
+		return shimReply{}, ctx.Err()
 	}
 	if err := m.checkNotFrozen(); err != nil {
-		return false, err
+		return shimReply{}, err
 	}
 	if reason := m.pauseReason(); reason != "" {
 		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "err", reason)
@@ -182,33 +235,50 @@ func (s *shim) copyVolumes(ctx context.Context, r shimRequest) (whole bool, err 
 }
 
 // writeCopy is copyVolumes without the flush.
-func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (whole bool, err error) {
-	if s.spec.VM.VolumeBytes == 0 {
-		return false, errors.New("the VM has no volumes")
+func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (reply shimReply, err error) {
+	if s.spec.VM.VolumeBytes == 0 && (r.Name != "" || r.DiskName == "") {
+		return reply, errors.New("the VM has no volumes")
 	}
-	if filepath.Base(r.Name) != r.Name {
-		return false, fmt.Errorf("%q is not a file name", r.Name)
-	}
-	disk := filepath.Join(disks.VolumeDir(s.dir), diskFile)
-	if !m.tracksChangesSince(r.Since) {
-		if err := disks.CheckCopyFits(disk, r.Room); err != nil {
-			return false, err
+	folder := disks.VolumeDir(s.dir)
+	volumes, disk := &diskCopy{disk: guest.VolumesSerial, since: r.Since}, &diskCopy{disk: guest.DiskSerial, since: r.DiskSince}
+	var copies []*diskCopy
+	var whole []string
+	defer func() {
+		for _, c := range copies {
+			err = errors.Join(err, c.to.Close())
 		}
+		for _, c := range copies {
+			if err != nil {
+				err = errors.Join(err, os.Remove(c.to.Name()))
+			}
+		}
+	}()
+	for _, c := range []struct {
+		*diskCopy
+		name, dir string
+	}{{volumes, r.Name, folder}, {disk, r.DiskName, s.dir}} {
+		if c.name == "" {
+			continue
+		}
+		if filepath.Base(c.name) != c.name {
+			return reply, fmt.Errorf("%q is not a file name", c.name)
+		}
+		info, err := os.Stat(filepath.Join(c.dir, diskFile))
+		if err != nil {
+			return reply, err
+		}
+		if !m.tracksChangesSince(c.disk, c.since) {
+			whole = append(whole, filepath.Join(c.dir, diskFile))
+		}
+		if c.to, err = os.OpenFile(filepath.Join(folder, c.name), os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600); err != nil {
+			return reply, err
+		}
+		c.size, copies = info.Size(), append(copies, c.diskCopy)
 	}
-	info, err := os.Stat(disk)
-	if err != nil {
-		return false, err
+	if err = disks.CheckCopiesFit(whole, r.Room); err == nil {
+		err = m.copyDisks(ctx, copies, r.Mark)
 	}
-	path := filepath.Join(disks.VolumeDir(s.dir), r.Name)
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
-	if err != nil {
-		return false, err
-	}
-	whole, err = m.copyDisk(ctx, guest.VolumesSerial, info.Size(), f, r.Since, r.Mark)
-	if err = errors.Join(err, f.Close()); err != nil {
-		return false, errors.Join(err, os.Remove(path))
-	}
-	return whole, nil
+	return shimReply{Whole: volumes.whole, DiskWhole: disk.whole}, err
 }
 
 func (s *shim) syncVolumes(ctx context.Context) error {

@@ -2,6 +2,7 @@ package fogvm
 
 import (
 	"context"
+	"fmt"
 	"io"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
@@ -18,6 +19,8 @@ type (
 	AsideDisk = disks.AsideDisk
 	// UnusedVolumes are volumes that no VM on this host uses.
 	UnusedVolumes = disks.UnusedVolumes
+	// DiskTarget says which disk of a VM a restore replaces, and which pack will run on it.
+	DiskTarget = disks.DiskTarget
 	// DiskUsage is the space used below a Manager's Dir, in bytes.
 	DiskUsage = disks.DiskUsage
 )
@@ -79,6 +82,63 @@ func (m *Manager) ReceiveRestore(ctx context.Context, id, restore string, r io.R
 	defer m.wakeWorker(id)
 	want, _, _ := m.desiredVM(id) // a VM that waits for its data has no size yet
 	return m.disks.ReceiveRestore(ctx, id, restore, max(want.VolumeBytes, w.currentStatus().Size.VolumeBytes), r)
+}
+
+// TakeCheckpointWithDisk is TakeCheckpoint for the volumes, if the VM has any, and the disk, at one
+// moment. It leaves the disk out if the VM has none yet, or if an older version started the VM.
+func (m *Manager) TakeCheckpointWithDisk(ctx context.Context, id, name, why string) error {
+	return m.disks.TakeCheckpointWithDisk(ctx, id, name, why)
+}
+
+// RequestRestoreWithDisk is RequestRestore, and also restores the checkpoint's disk unless to is
+// zero. If the start has another disk or pack than to names, nothing is restored.
+func (m *Manager) RequestRestoreWithDisk(id, name string, to DiskTarget) error {
+	return m.disks.RequestRestoreWithDisk(id, name, to)
+}
+
+// SendCheckpointWithDisk writes a checkpoint's disk and then its volumes, if it has any. It first
+// calls sizes with the number of bytes that it will write for each.
+func (m *Manager) SendCheckpointWithDisk(ctx context.Context, id, name string, w io.Writer, sizes func(disk, volumes int64) error) error {
+	return m.disks.SendCheckpointWithDisk(ctx, id, name, w, sizes)
+}
+
+// ReceiveRestoreWithDisk is ReceiveRestore for the output of SendCheckpointWithDisk. withVolumes says
+// whether volumes follow the disk.
+func (m *Manager) ReceiveRestoreWithDisk(ctx context.Context, id, restore string, to DiskTarget, withVolumes bool, r io.Reader) error {
+	w, err := m.findWorker(id)
+	if err != nil {
+		return err
+	}
+	defer m.wakeWorker(id)
+	want, _, _ := m.desiredVM(id)
+	has, volumes := w.currentStatus().Size, uint64(0)
+	if withVolumes {
+		if volumes = max(want.VolumeBytes, has.VolumeBytes); volumes == 0 {
+			return fmt.Errorf("%s has no volumes", id)
+		}
+	}
+	return m.disks.ReceiveRestoreWithDisk(ctx, id, restore, to, max(want.DiskBytes, has.DiskBytes), volumes, r)
+}
+
+// CheckpointPacks returns the packs that the disks in this host's checkpoints need.
+func (m *Manager) CheckpointPacks() ([]string, error) { return m.disks.CheckpointPacks() }
+
+// RenameOutdatedDisks gives a new Incarnation to each set-aside disk for which isOutdated returns
+// true, so that only a VM that asks for it gets the disk. isOutdated must not call the Manager.
+func (m *Manager) RenameOutdatedDisks(isOutdated func(AsideDisk) bool) error {
+	return m.disks.RenameOutdated(isOutdated)
+}
+
+// DeletedVolumes lists what the deleted instances of an owner have left on this host, also while
+// their VMs shut down.
+func (m *Manager) DeletedVolumes(owner string) ([]UnusedVolumes, error) {
+	return m.disks.DeletedVolumes(owner)
+}
+
+// EraseVolumes deletes one of the DeletedVolumes with its checkpoints, as soon as its VM has ended.
+// For any other id, the error is ErrNoVolumes.
+func (m *Manager) EraseVolumes(ctx context.Context, id, owner string) error {
+	return m.disks.EraseVolumes(ctx, id, owner)
 }
 
 func (m *Manager) wakeWorker(id string) {

@@ -13,6 +13,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -384,10 +385,14 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 }
 
 func (v *fakeVM) copyVolumes(req shimRequest) shimReply {
-	dir, reply := disks.VolumeDir(v.dir), shimReply{Whole: true, Raw: true}
-	err := disks.CheckCopyFits(filepath.Join(dir, diskFile), req.Room)
-	if err == nil {
-		err = durable.CopyFile(filepath.Join(dir, req.Name), filepath.Join(dir, diskFile))
+	dir, reply := disks.VolumeDir(v.dir), shimReply{Whole: true, Raw: true, Disk: req.DiskName != "", DiskWhole: true}
+	from := map[string]string{req.Name: filepath.Join(dir, diskFile), req.DiskName: filepath.Join(v.dir, diskFile)}
+	delete(from, "")
+	err := disks.CheckCopiesFit(slices.Collect(maps.Values(from)), req.Room)
+	for name, disk := range from {
+		if err == nil {
+			err = durable.CopyFile(filepath.Join(dir, name), disk)
+		}
 	}
 	if err != nil {
 		reply.Error = err.Error()

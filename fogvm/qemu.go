@@ -37,18 +37,20 @@ type qemuProcess struct {
 	resumed      chan struct{} // closed when a VM from a template first runs; nil: it boots
 	migrated     chan string   // buffered: the result of QEMU's last migration
 
-	mu         sync.Mutex
-	shutdown   string        // reason of QMP's SHUTDOWN event
-	paused     string        // the reason; empty while it runs
-	held       bool          // started paused, and has not run yet
-	halted     chan struct{} // closed when the guest has shut down and QEMU stays; nil: QEMU exits too
-	frozen     bool          // the guest will never run again
-	killed     string        // why the shim killed it
-	ioError    string        // the last BLOCK_IO_ERROR event since the last resume
-	copies     int           // counts the disk copies
-	bitmapMark string        // the mark of the copy at which QEMU's bitmap starts; empty: unknown
-	hasBitmap  bool
-	jobs       map[string]chan error // running copy jobs; buffered
+	mu       sync.Mutex
+	shutdown string                // reason of QMP's SHUTDOWN event
+	paused   string                // the reason; empty while it runs
+	held     bool                  // started paused, and has not run yet
+	halted   chan struct{}         // closed when the guest has shut down and QEMU stays; nil: QEMU exits too
+	frozen   bool                  // the guest will never run again
+	killed   string                // why the shim killed it
+	ioError  string                // the last BLOCK_IO_ERROR event since the last resume
+	copies   int                   // counts the disk copies
+	jobs     map[string]chan error // running copy jobs; buffered
+
+	// bitmapMarks has, for each disk with a bitmap, the mark of the copy at which the bitmap starts;
+	// empty: unknown.
+	bitmapMarks map[string]string
 }
 
 // startQEMU launches QEMU, which gets SIGKILL when the calling process ends. It takes ownership of

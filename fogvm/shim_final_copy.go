@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 )
 
@@ -67,12 +68,12 @@ func (s *shim) finalCopyStep(m *qemuProcess, last *finalCopy) stopStep {
 		m.frozen = true
 		m.mu.Unlock()
 		err := m.qmp.execute(ctx, "stop")
-		if err == nil && !m.tracksChangesSince(last.ask.Since) {
+		if err == nil && !m.tracksChangesSince(guest.VolumesSerial, last.ask.Since) {
 			err = errors.New("QEMU has no record of the changes since the previous copy")
 		}
 		var reply shimReply
 		if err == nil {
-			reply.Whole, err = s.writeCopy(ctx, m, last.ask)
+			reply, err = s.writeCopy(ctx, m, last.ask)
 		}
 		if err != nil {
 			err = fmt.Errorf("the last copy of the volumes: %w", err)

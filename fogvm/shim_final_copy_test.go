@@ -35,7 +35,7 @@ func TestStopWithAFinalCopy(t *testing.T) {
 			must(t, cmd.Start())
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
-			m := &qemuProcess{pid: cmd.Process.Pid, exited: exited, pauses: make(chan struct{}, 1), bitmapMark: "first"}
+			m := &qemuProcess{pid: cmd.Process.Pid, exited: exited, pauses: make(chan struct{}, 1), bitmapMarks: map[string]string{"volumes": "first"}}
 			m.qmp = newQMP(ours, m.onEvent)
 			go m.qmp.run()
 			var sent []string

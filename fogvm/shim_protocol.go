@@ -84,6 +84,10 @@ type shimRequest struct {
 	// Since identifies an earlier copy, to copy only later changes. Mark identifies this copy.
 	Since string `json:"since,omitempty"`
 	Mark  string `json:"mark,omitempty"`
+	// DiskName and DiskSince are like Name and Since, for a copy of the VM's disk at the same moment.
+	// Name may then be empty. Shims of released versions ignore both.
+	DiskName  string `json:"disk_name,omitempty"`
+	DiskSince string `json:"disk_since,omitempty"`
 	// Room is the maximum size of a copy, in bytes.
 	Room uint64 `json:"room,omitempty"`
 	Grow growth `json:"grow,omitzero"`
@@ -113,6 +117,9 @@ type shimReply struct {
 	Code  codes.Code `json:"code,omitempty"`  // of Error; older shims give none
 	Whole bool       `json:"whole,omitempty"` // a full copy, not only the changes
 	Raw   bool       `json:"raw,omitempty"`   // a raw disk, not a qcow2 image
+	// Disk confirms that the shim has read shimRequest.DiskName. DiskWhole is like Whole.
+	Disk      bool `json:"disk,omitempty"`
+	DiskWhole bool `json:"disk_whole,omitempty"`
 }
 
 // setError puts err, which may be nil, in the reply.

@@ -80,8 +80,8 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 		s.serveRelay(c, s.openStatementStream, relay)
 	case opCopy:
 		if s.sendReply(c, nil) {
-			reply, err := shimReply{}, error(nil)
-			reply.Whole, err = s.copyVolumes(ctx, req)
+			reply, err := s.copyVolumes(ctx, req)
+			reply.Disk = req.DiskName != ""
 			reply.setError(err)
 			_ = c.writeLine(reply) // the client may be gone
 		}

@@ -391,6 +391,8 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 			return fmt.Errorf("start VM: %w", err)
 		}
 		want.VolumeBytes = max(want.VolumeBytes, size)
+	} else if err := w.m.disks.PrepareDisk(ctx, startOf(want, w.owner)); err != nil {
+		return fmt.Errorf("start VM: %w", err)
 	}
 	inst, err := w.m.hyp.start(ctx, w.dir, want)
 	if err != nil {
@@ -406,7 +408,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 }
 
 func startOf(vm VM, owner string) disks.Start {
-	return disks.Start{ID: vm.ID, Owner: owner, Hostname: vm.Guest.Hostname, Pack: vm.Pack, StartID: disks.StartID(vm.Incarnation, vm.Restart)}
+	return disks.Start{ID: vm.ID, Owner: owner, Hostname: vm.Guest.Hostname, Pack: vm.Pack, Incarnation: vm.Incarnation, StartID: disks.StartID(vm.Incarnation, vm.Restart)}
 }
 
 // findDisk clears a run directory without a definition, and restores any set-aside disk.

@@ -17,7 +17,8 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 	}
 	arrived, err := w.m.disks.HasRestoreData(w.id, want.Restore)
 	if err == nil && !arrived {
-		if waits = want.Run && !status.HasVolumes && w.currentVM() == nil; waits {
+		hasData := status.HasVolumes || want.VolumeBytes == 0 && status.HasData
+		if waits = want.Run && !hasData && w.currentVM() == nil; waits {
 			w.updateStatus(func(st *Status) {
 				*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
 				st.Why, st.Reason = codes.Why{Code: codes.AwaitsData}, "waits for its data"

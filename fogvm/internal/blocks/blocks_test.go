@@ -82,7 +82,7 @@ func (h *history) keep(how string) {
 			from, to := i*Size, min((i+1)*Size, int64(len(h.disk)))
 			return !bytes.Equal(h.disk[from:to], before[from:to])
 		}))
-		err = errors.Join(CreateFromImage(h.t.Context(), path, f, int64(len(h.disk)), false, nil), f.Close())
+		err = errors.Join(CreateFromImage(h.t.Context(), path, f, int64(len(h.disk)), false, below), f.Close())
 	}
 	if err = errors.Join(err, below.Close()); err != nil {
 		h.t.Fatalf("step %d, %s: %v", step, how, err)

@@ -3,6 +3,7 @@
 package blocks
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -122,6 +123,19 @@ func (b *File) markPresent(i int64) { b.bitmap[i/8] |= 1 << (i % 8) }
 // copyBlock copies block i from another file, where it is at offset at.
 func (b *File) copyBlock(i int64, from *os.File, at int64) error {
 	if err := copyRange(b.f, i*Size, from, at, Size); err != nil {
+		return err
+	}
+	b.markPresent(i)
+	return nil
+}
+
+// pageSize is the unit of holes on most file systems.
+const pageSize = 4 << 10
+
+// putBlock writes block i, which the file must not have yet. Zeros at its ends stay holes.
+func (b *File) putBlock(i int64, p []byte) error {
+	start := (len(p) - len(bytes.TrimLeft(p, "\x00"))) / pageSize * pageSize
+	if _, err := b.f.WriteAt(bytes.TrimRight(p[start:], "\x00"), i*Size+int64(start)); err != nil {
 		return err
 	}
 	b.markPresent(i)

@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-
-	"golang.org/x/sys/unix"
 )
 
 // qcow2Image reads a qcow2 version 3 image, in which two levels of tables give each cluster's
@@ -83,9 +81,8 @@ func (m *qcow2Image) findBlock(i int64) (at int64, there bool, err error) {
 	return int64(entry & offsetMask), true, nil
 }
 
-// CreateFromImage creates a File from QEMU's copy of a disk, and frees the image's space as it goes. If
-// whole is true, the image contains the entire disk, and the File gets the blocks that differ from
-// below. Otherwise the image contains only changes, and the File gets all of them.
+// CreateFromImage creates a File from QEMU's copy of a disk, and frees the image's space as it goes. The
+// File gets the blocks that differ from below. If whole is false, the image lacks unchanged blocks.
 func CreateFromImage(ctx context.Context, path string, from *os.File, size int64, whole bool, below Stack) error {
 	m, err := openImage(from, size)
 	if err != nil {
@@ -103,11 +100,10 @@ func CreateFromDisk(ctx context.Context, path string, from *os.File, below Stack
 		return err
 	}
 	place := func(i int64) (int64, bool, error) {
-		data, err := unix.Seek(int(from.Fd()), i*Size, unix.SEEK_DATA)
-		if errors.Is(err, unix.ENXIO) || err == nil && data >= (i+1)*Size {
+		if isHole(from, i*Size) {
 			return zeroBlock, true, nil
 		}
-		return i * Size, true, err
+		return i * Size, true, nil
 	}
 	return createAndFill(path, info.Size(), func(b *File) error {
 		return b.importBlocks(ctx, from, place, true, below, func(int64) error { return nil })
@@ -128,9 +124,10 @@ func createAndFill(path string, size int64, fill func(*File) error) error {
 	return nil
 }
 
-// importBlocks copies blocks into b. place returns a block's offset in from, if it is there.
+// importBlocks copies into b the blocks that differ from below. place returns a block's offset in
+// from, if it is there. QEMU also reports free space as changed when a guest trims it again.
 func (b *File) importBlocks(ctx context.Context, from *os.File, place func(int64) (at int64, there bool, err error), whole bool, below Stack, taken func(at int64) error) error {
-	old, now := make([]byte, Size), make([]byte, Size)
+	old, now, empty := make([]byte, Size), make([]byte, Size), make([]byte, Size)
 	for i := range blockCount(b.size) {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -139,25 +136,21 @@ func (b *File) importBlocks(ctx context.Context, from *os.File, place func(int64
 		if err != nil {
 			return err
 		}
-		known := below.fileWith(i) != nil
-		if !whole && !there || whole && at == zeroBlock && !known {
+		if !whole && !there || at == zeroBlock && !below.hasBlock(i) {
 			continue // unchanged, or still zeros
 		}
-		if whole && known {
-			clear(now)
-			if at != zeroBlock {
-				err = readBlock(from, at, now)
-			}
-			if err = errors.Join(err, below.readBlock(i, old)); err != nil {
-				return err
-			}
-			if bytes.Equal(old, now) {
-				continue
-			}
+		clear(now)
+		if at != zeroBlock {
+			err = readBlock(from, at, now)
 		}
-		if at == zeroBlock {
+		switch err = errors.Join(err, below.readBlock(i, old)); {
+		case err != nil, bytes.Equal(old, now):
+		case bytes.Equal(now, empty):
 			err = b.putZeros(i)
-		} else if err = b.copyBlock(i, from, at); err == nil {
+		default:
+			err = b.putBlock(i, now)
+		}
+		if err == nil && at != zeroBlock {
 			err = taken(at)
 		}
 		if err != nil {

@@ -47,16 +47,22 @@ func (d *Disk) Close() error { return d.f.Close() }
 
 func (d *Disk) diskSize() int64 { return d.size }
 
-func (d *Disk) hasBlock(i int64) bool {
-	data, err := unix.Seek(int(d.f.Fd()), i*Size, unix.SEEK_DATA)
-	return err == nil && data < (i+1)*Size
+func (d *Disk) hasBlock(i int64) bool { return !isHole(d.f, i*Size) }
+
+// isHole reports whether the block at an offset is certain to be zeros, without reading it.
+func isHole(f *os.File, at int64) bool {
+	data, err := unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
+	return errors.Is(err, unix.ENXIO) || err == nil && data >= at+Size
 }
 
 func (d *Disk) readBlock(i int64, p []byte) error { return readBlock(d.f, i*Size, p) }
 
 func (s Stack) diskSize() int64 { return s[0].size }
 
-func (s Stack) hasBlock(i int64) bool { return s.fileWith(i) != nil }
+func (s Stack) hasBlock(i int64) bool {
+	b := s.fileWith(i)
+	return b != nil && !isHole(b.f, i*Size)
+}
 
 // Source provides the blocks of a disk. It is a Disk or a non-empty Stack.
 type Source interface {
@@ -66,14 +72,21 @@ type Source interface {
 	Close() error
 }
 
-// Send writes a disk to w. It first calls size with the number of bytes that it will write.
-func Send(ctx context.Context, w io.Writer, from Source, size func(int64) error) error {
-	var total int64
+// SendSize returns the number of bytes that Send writes.
+func SendSize(from Source) int64 { return TransferSize(countBlocks(from)) }
+
+func countBlocks(from Source) (total int64) {
 	for i := range blockCount(from.diskSize()) {
 		if from.hasBlock(i) {
 			total++
 		}
 	}
+	return total
+}
+
+// Send writes a disk to w. It first calls size with the number of bytes that it will write.
+func Send(ctx context.Context, w io.Writer, from Source, size func(int64) error) error {
+	total := countBlocks(from)
 	if err := size(TransferSize(total)); err != nil {
 		return err
 	}
@@ -83,6 +96,9 @@ func Send(ctx context.Context, w io.Writer, from Source, size func(int64) error)
 	}
 	record := make([]byte, numberSize+Size)
 	for i := int64(0); total > 0; i++ {
+		if i == blockCount(from.diskSize()) {
+			return errors.New("the disk has changed during the transfer")
+		}
 		if !from.hasBlock(i) {
 			continue
 		}

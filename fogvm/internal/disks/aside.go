@@ -47,8 +47,11 @@ type AsideDisk struct {
 	Since       time.Time `json:"since"`
 	Until       time.Time `json:"until"` // when it is deleted at the latest
 	Why         string    `json:"why"`
+	// Outdated is when the disk got its name from RenameOutdated, or zero.
+	Outdated time.Time `json:"outdated,omitzero"`
 
-	dir string
+	dir  string
+	note asideNote
 }
 
 // definition is the part of a run directory's DefinitionFile that says whose disk it is.
@@ -64,6 +67,11 @@ type asideNote struct {
 	Since time.Time `json:"since"`
 	Why   string    `json:"why"`
 	Owner string    `json:"owner,omitempty"`
+	// Restored means that the disk comes from a backup, and waits for its VM's start.
+	Restored bool `json:"restored,omitempty"`
+	// Name is the new Incarnation that RenameOutdated has chosen at the time Outdated.
+	Name     string    `json:"name,omitempty"`
+	Outdated time.Time `json:"outdated,omitzero"`
 }
 
 func (s *Store) asidePath(id, incarnation string) string {
@@ -116,6 +124,13 @@ func (s *Store) BringBack(name, incarnation string) (found bool, since time.Time
 	if _, err := os.Lstat(from); errors.Is(err, fs.ErrNotExist) {
 		return false, since, nil
 	}
+	var note asideNote
+	if durable.ReadJSON(filepath.Join(from, asideFile), &note) == nil && !note.Restored { // a disk works without its note
+		since = note.Since
+	}
+	if note.Name != "" && note.Name != incarnation {
+		return false, time.Time{}, s.finishRenaming(id, from, note.Name)
+	}
 	var spec definition
 	err = durable.ReadJSON(filepath.Join(from, DefinitionFile), &spec)
 	if err == nil && (spec.VM.ID != id || spec.VM.Incarnation != incarnation) {
@@ -132,10 +147,6 @@ func (s *Store) BringBack(name, incarnation string) (found bool, since time.Time
 		return false, since, fmt.Errorf("restore the disk that was set aside: %w", err)
 	}
 	s.log.Info("restored a disk that was set aside", "instance", id, "incarnation", incarnation)
-	var note asideNote
-	if err := durable.ReadJSON(filepath.Join(dir, asideFile), &note); err == nil {
-		since = note.Since
-	}
 	return true, since, nil
 }
 
@@ -170,6 +181,7 @@ func (s *Store) listAside() []AsideDisk {
 			}
 		}
 		d.Owner, d.Why, d.Since, d.Until = note.Owner, note.Why, note.Since, note.Since.Add(AsideRetention)
+		d.note, d.Outdated = note, note.Outdated
 		d.Bytes, d.Used = diskSizes(filepath.Join(d.dir, DiskFile))
 		out = append(out, d)
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// A checkpoint is the content of a VM's volumes at one moment. Each is a folder that gets its name
-// only when it is complete. checkpoint_files.go describes the files in it.
+// A checkpoint is the content of a VM's volumes, its disk, or both, at one moment. Each is a folder
+// that gets its name only when it is complete. checkpoint_files.go describes the files in it.
 
 const (
 	checkpointsDir = "checkpoints" // in the folder of a VM's volumes
@@ -29,12 +29,8 @@ const (
 	beforePrefix   = "before-"
 )
 
-// Names of work in progress.
-const (
-	newCheckpoint = ".new"             // in checkpointsDir
-	copiedDisk    = ".copy"            // beside the disk: QEMU's copy of it
-	nextDisk      = DiskFile + ".next" // beside the disk: its replacement
-)
+// newCheckpoint is the folder in checkpointsDir of the checkpoint that is being made.
+const newCheckpoint = ".new"
 
 var checkpointName = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,39}$`)
 
@@ -49,8 +45,9 @@ type Checkpoint struct {
 	// Pack is the VM.Pack that ran at the time; empty: unknown.
 	Pack string `json:"pack,omitempty"`
 
-	Bytes uint64 `json:"-"` // the size of the disk
-	Used  uint64 `json:"-"` // bytes allocated on the host
+	Bytes     uint64 `json:"-"` // the size of the volumes' disk; 0: it has no volumes
+	DiskBytes uint64 `json:"-"` // the size of the VM's disk, which fits only Pack; 0: not included
+	Used      uint64 `json:"-"` // bytes allocated on the host
 }
 
 var (
@@ -62,6 +59,25 @@ var (
 
 // TakeCheckpoint saves the current content of a VM's volumes. The guest keeps running.
 func (s *Store) TakeCheckpoint(ctx context.Context, id, name, why string) error {
+	return s.takeRequested(ctx, id, name, why, copyVolumes)
+}
+
+// TakeCheckpointWithDisk is TakeCheckpoint for the volumes, if the VM has any, and the disk. It
+// leaves the disk out if the VM has none yet, or runs in the shim of an older version.
+func (s *Store) TakeCheckpointWithDisk(ctx context.Context, id, name, why string) error {
+	return s.takeRequested(ctx, id, name, why, copyWithDisk)
+}
+
+// copyMode says what a checkpoint copies.
+type copyMode int
+
+const (
+	copyVolumes   copyMode = iota
+	copyWithDisk           // the disk too
+	copyAfterStop          // stop the VM, and copy the final content of its volumes
+)
+
+func (s *Store) takeRequested(ctx context.Context, id, name, why string, mode copyMode) error {
 	if !checkpointName.MatchString(name) {
 		return fmt.Errorf("%w: %q must be 1 to 40 of a-z, 0-9, . and -, starting with a letter or digit", ErrCheckpointName, name)
 	}
@@ -70,13 +86,13 @@ func (s *Store) TakeCheckpoint(ctx context.Context, id, name, why string) error 
 		return err
 	}
 	defer unlock()
-	_, err = s.takeCheckpoint(ctx, Checkpoint{VM: id, Name: name, Why: why}, false)
+	_, err = s.takeCheckpoint(ctx, Checkpoint{VM: id, Name: name, Why: why}, mode)
 	return err
 }
 
-// takeCheckpoint needs the replica's lock. If stop is true, it also stops the VM and saves the
-// final content. It skips an automatic checkpoint if nothing has changed since the newest one.
-func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, stop bool) (made bool, err error) {
+// takeCheckpoint needs the replica's lock. It skips an automatic checkpoint if nothing has changed
+// since the newest one.
+func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode) (made bool, err error) {
 	replica, err := s.host.FindReplica(c.VM)
 	if err != nil {
 		return false, err
@@ -101,34 +117,46 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, stop bool) (ma
 	if c.Auto == "" && asked >= MaxCheckpoints {
 		return false, fmt.Errorf("the limit of %d checkpoints is reached: delete one", asked)
 	}
-	if _, err := os.Stat(filepath.Join(dir, DiskFile)); err != nil {
-		return false, fmt.Errorf("the VM has no volumes on this node: %w", err)
+	job := copyJob{replica: replica, dir: filepath.Join(dir, checkpointsDir, newCheckpoint), ask: CopyRequest{Mark: rand.Text(), Stop: mode == copyAfterStop}}
+	job.replica.ID = c.VM
+	withDisk := mode == copyWithDisk && replica.DiskBytes > 0
+	if !withDisk || replica.VolumeBytes > 0 {
+		if err := job.planCopy(volumesPart, s.pathOf(c.VM, volumesPart), have); err != nil {
+			return false, fmt.Errorf("the VM has no volumes on this node: %w", err)
+		}
 	}
-	part := filepath.Join(dir, checkpointsDir, newCheckpoint)
+	if withDisk {
+		if err := errors.Join(job.planCopy(diskPart, s.pathOf(c.VM, diskPart), have), s.noteOwner(c.VM, replica.Owner)); err != nil {
+			return false, fmt.Errorf("copy the disk: %w", err)
+		}
+	}
+	part := job.dir
 	if err := errors.Join(os.RemoveAll(part), os.MkdirAll(part, 0o700)); err != nil {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(part)) }() // a complete one has been renamed
-	next := checkpointNote{Checkpoint: c, Seq: 1, Mark: rand.Text()}
+	next := checkpointNote{Checkpoint: c, Seq: 1, Mark: job.ask.Mark}
 	next.Made, next.Pack = s.Now().UTC(), replica.Pack
-	ask := CopyRequest{Name: copiedDisk, Mark: next.Mark, Stop: stop}
-	if i := slices.IndexFunc(have, savedCheckpoint.isChained); i >= 0 {
-		next.Seq, ask.Since = have[i].Seq+1, have[i].Mark
+	if len(have) > 0 {
+		next.Seq = have[0].Seq + 1
 	}
-	copied, err := s.writeChangesIfRoom(ctx, filepath.Join(part, changesFile), c.VM, ask, have)
+	if withDisk {
+		next.DiskMark = next.Mark
+	}
+	copied, err := s.writeChangesIfRoom(ctx, job)
 	if err != nil {
 		return false, fmt.Errorf("copy the volumes: %w", err)
 	}
 	durable.CrashPoint("volumes copied")
-	if c.Auto != "" && next.Seq > 1 {
+	if chain := job.parts[0].chain; c.Auto != "" && len(chain) > 0 {
 		_, changed, err := blocks.Stat(filepath.Join(part, changesFile))
 		if err != nil {
 			return false, err
 		}
 		if !changed { // the newest checkpoint is current, and becomes the base of the next copy
-			newest := have[0].checkpointNote
+			newest := chain[0].checkpointNote
 			newest.Mark = next.Mark
-			return false, durable.SaveJSON(filepath.Join(have[0].dir, checkpointFile), newest)
+			return false, durable.SaveJSON(filepath.Join(chain[0].dir, checkpointFile), newest)
 		}
 	}
 	err = durable.SaveJSON(filepath.Join(part, checkpointFile), next)
@@ -183,4 +211,19 @@ func (s *Store) dropUnlessNeeded(id, name string) error {
 		return fmt.Errorf("checkpoint %s is needed for a restore at the next start", name)
 	}
 	return s.dropCheckpoint(dir, name)
+}
+
+// CheckpointPacks returns the packs that the disks in this host's checkpoints need.
+func (s *Store) CheckpointPacks() (packs []string, err error) {
+	entries, err := durable.ReadDirIfExists(filepath.Join(s.dir, volumesDir))
+	for _, e := range entries {
+		list, listErr := s.Checkpoints(e.Name())
+		err = errors.Join(err, listErr)
+		for _, c := range list {
+			if c.DiskBytes > 0 && c.Pack != "" && !slices.Contains(packs, c.Pack) {
+				packs = append(packs, c.Pack)
+			}
+		}
+	}
+	return packs, err
 }

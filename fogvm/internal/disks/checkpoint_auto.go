@@ -75,7 +75,7 @@ func (s *Store) TakePeriodicCheckpoint(ctx context.Context, id string) error {
 		return nil
 	}
 	defer unlock()
-	_, err := s.autoCheckpoint(ctx, id, AutoPeriodic, "made every "+s.checkpointEvery.String(), false)
+	_, err := s.autoCheckpoint(ctx, id, AutoPeriodic, "made every "+s.checkpointEvery.String(), copyVolumes)
 	return err
 }
 
@@ -97,8 +97,8 @@ func (s *Store) isCheckpointDue(list []Checkpoint, r Replica) bool {
 }
 
 // autoCheckpoint makes an automatic checkpoint and returns its name. It returns "" if there is no
-// space or nothing has changed. It needs the replica's lock; see takeCheckpoint for stop.
-func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, stop bool) (name string, err error) {
+// space or nothing has changed. It needs the replica's lock.
+func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, mode copyMode) (name string, err error) {
 	now := s.Now().UTC()
 	s.mu.Lock()
 	s.lastAutoAttempt[id] = now
@@ -107,7 +107,7 @@ func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, stop b
 	if err != nil {
 		return "", err
 	}
-	if !slices.ContainsFunc(have, savedCheckpoint.isChained) { // the first checkpoint contains the whole disk
+	if len(chainOf(have, volumesPart, 0)) == 0 { // the first checkpoint contains the whole disk
 		used, err := allocatedBytes(filepath.Join(s.VolumesOf(id), DiskFile))
 		if err != nil {
 			return "", err
@@ -124,7 +124,7 @@ func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, stop b
 		}
 		now = now.Add(time.Second)
 	}
-	made, err := s.takeCheckpoint(ctx, Checkpoint{VM: id, Name: name, Why: why, Auto: auto}, stop)
+	made, err := s.takeCheckpoint(ctx, Checkpoint{VM: id, Name: name, Why: why, Auto: auto}, mode)
 	if err != nil || !made {
 		return "", err
 	}

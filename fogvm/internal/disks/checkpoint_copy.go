@@ -3,34 +3,73 @@ package disks
 import (
 	"context"
 	"errors"
+	"math"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 )
 
+// copyJob writes the changes files of a new checkpoint.
+type copyJob struct {
+	replica Replica
+	dir     string // of the checkpoint
+	ask     CopyRequest
+	parts   []partCopy
+}
+
+type partCopy struct {
+	part
+	disk  string // the file that the VM runs with
+	size  int64
+	chain []savedCheckpoint // that the copy builds on
+}
+
+// planCopy adds a part to the job.
+func (j *copyJob) planCopy(p part, disk string, have []savedCheckpoint) error {
+	info, err := os.Stat(disk)
+	if err != nil {
+		return err
+	}
+	chain := chainOf(have, p, uint64(info.Size()))
+	var newest checkpointNote
+	if len(chain) > 0 {
+		newest = chain[0].checkpointNote
+	}
+	if p == diskPart {
+		j.ask.DiskName, j.ask.DiskSince = copiedFiles[p], newest.DiskMark
+	} else {
+		j.ask.Name, j.ask.Since = copiedFiles[p], newest.Mark
+	}
+	j.parts = append(j.parts, partCopy{p, disk, info.Size(), chain})
+	return nil
+}
+
 // writeChangesIfRoom reserves the space of a whole copy for writeChanges. If other copies hold that
 // space, it tries without, because most copies contain only changes. It waits for the other copies
 // only if that fails.
-func (s *Store) writeChangesIfRoom(ctx context.Context, path, id string, ask CopyRequest, have []savedCheckpoint) (Copy, error) {
-	need, err := allocatedBytes(filepath.Join(s.VolumesOf(id), DiskFile))
-	if err != nil {
-		return Copy{}, err
+func (s *Store) writeChangesIfRoom(ctx context.Context, j copyJob) (Copy, error) {
+	var need uint64
+	for _, p := range j.parts {
+		used, err := allocatedBytes(p.disk)
+		if err != nil {
+			return Copy{}, err
+		}
+		need += used
 	}
 	write := func(r reservation) (Copy, error) {
 		defer r.release()
-		ask.Room = r.room
-		return s.writeChanges(ctx, path, id, ask, have)
+		j.ask.Room = r.room
+		return s.writeChanges(ctx, j)
 	}
 	r, err := s.reserve(need)
 	if err != nil {
 		return Copy{}, err
 	}
-	if copied, err := write(r); err == nil || r.crowded == nil || ask.Stop {
+	if copied, err := write(r); err == nil || r.crowded == nil || j.ask.Stop {
 		return copied, err
 	}
-	if err := os.RemoveAll(path); err != nil {
+	if err := errors.Join(os.RemoveAll(j.dir), os.Mkdir(j.dir, 0o700)); err != nil {
 		return Copy{}, err
 	}
 	if r, err = s.waitForRoom(ctx, need); err != nil {
@@ -39,65 +78,85 @@ func (s *Store) writeChangesIfRoom(ctx context.Context, path, id string, ask Cop
 	return write(r)
 }
 
-// writeChanges writes to path how a VM's volumes differ from its newest checkpoint.
-func (s *Store) writeChanges(ctx context.Context, path, id string, ask CopyRequest, have []savedCheckpoint) (Copy, error) {
+// writeChanges writes how each part differs from the newest checkpoint of its chain.
+func (s *Store) writeChanges(ctx context.Context, j copyJob) (copied Copy, err error) {
+	id := j.replica.ID
 	before, err := s.host.FindReplica(id)
 	if err != nil {
-		return Copy{}, err
-	}
-	disk, image := filepath.Join(s.VolumesOf(id), DiskFile), filepath.Join(s.VolumesOf(id), ask.Name)
-	info, err := os.Stat(disk)
-	if err := errors.Join(err, os.RemoveAll(image)); err != nil {
-		return Copy{}, err
+		return copied, err
 	}
 	if before.VM == nil {
-		err := changesFromDisk(ctx, path, disk, have, ask.Room)
-		if after, gone := s.host.FindReplica(id); gone == nil && (after.Launches != before.Launches || after.VM != nil) {
-			err = errors.Join(err, errors.New("the VM started during the copy: try again"))
-		}
-		return Copy{Whole: true}, err
+		copied, err = Copy{Whole: true}, j.copyAtRest(ctx)
+	} else {
+		copied, err = j.copyRunning(ctx, before.VM, s.VolumesOf(id))
 	}
-	copied, err := before.VM.CopyVolumes(ctx, ask)
-	if err == nil {
-		err = changesFromCopy(ctx, path, image, info.Size(), copied, have)
+	switch after, gone := s.host.FindReplica(id); {
+	case gone != nil:
+	case before.VM == nil && (after.Launches != before.Launches || after.VM != nil):
+		err = errors.Join(err, errors.New("the VM started during the copy: try again"))
+	case j.ask.DiskName != "" && after.Pack != j.replica.Pack:
+		err = errors.Join(err, errors.New("a release replaced the VM during the copy: try again"))
 	}
-	return copied, errors.Join(err, os.RemoveAll(image))
+	return copied, err
 }
 
-// changesFromCopy writes a changes file from a copy of the disk.
-func changesFromCopy(ctx context.Context, path, image string, size int64, copied Copy, have []savedCheckpoint) error {
-	from, err := os.OpenFile(image, os.O_RDWR, 0)
-	if err != nil {
+// copyRunning has the VM write its copies into the folder volumes, and converts them.
+func (j copyJob) copyRunning(ctx context.Context, vm RunningVM, volumes string) (copied Copy, err error) {
+	if err := removeFiles(volumes, copiedFiles); err != nil {
+		return copied, err
+	}
+	copied, err = vm.CopyVolumes(ctx, j.ask)
+	for _, p := range j.parts {
+		if err != nil || p.part == diskPart && !copied.Disk {
+			break
+		}
+		err = j.writePart(p, filepath.Join(volumes, copiedFiles[p.part]), func(path string, from *os.File, below blocks.Stack) error {
+			if copied.Raw {
+				return blocks.CreateFromDisk(ctx, path, from, below)
+			}
+			return blocks.CreateFromImage(ctx, path, from, p.size, [partCount]bool{copied.Whole, copied.DiskWhole}[p.part], below)
+		})
+	}
+	return copied, errors.Join(err, removeFiles(volumes, copiedFiles))
+}
+
+func removeFiles(dir string, names [partCount]string) (err error) {
+	for _, name := range names {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, name)))
+	}
+	return err
+}
+
+// copyAtRest reads the disks of a VM that does not run.
+func (j copyJob) copyAtRest(ctx context.Context) error {
+	var whole []string
+	for _, p := range j.parts {
+		if len(p.chain) == 0 {
+			whole = append(whole, p.disk)
+		}
+	}
+	if err := CheckCopiesFit(whole, j.ask.Room); err != nil {
 		return err
 	}
-	var below blocks.Stack
-	if copied.Whole {
-		below, err = blocks.OpenStack(filesBelow(have, nil))
-	}
-	switch {
-	case err != nil:
-	case copied.Raw:
-		err = blocks.CreateFromDisk(ctx, path, from, below)
-	default:
-		err = blocks.CreateFromImage(ctx, path, from, size, copied.Whole, below)
-	}
-	return errors.Join(err, below.Close(), from.Close())
-}
-
-// changesFromDisk writes a changes file from a disk that is not in use.
-func changesFromDisk(ctx context.Context, path, disk string, have []savedCheckpoint, room uint64) error {
-	if !slices.ContainsFunc(have, savedCheckpoint.isChained) { // the first checkpoint contains the whole disk
-		if err := CheckCopyFits(disk, room); err != nil {
+	for _, p := range j.parts {
+		if err := j.writePart(p, p.disk, func(path string, from *os.File, below blocks.Stack) error {
+			return blocks.CreateFromDisk(ctx, path, from, below)
+		}); err != nil {
 			return err
 		}
 	}
-	from, err := os.Open(disk)
+	return nil
+}
+
+// writePart opens source and the part's chain, and has create write the changes file.
+func (j copyJob) writePart(p partCopy, source string, create func(path string, from *os.File, below blocks.Stack) error) error {
+	from, err := os.OpenFile(source, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	below, err := blocks.OpenStack(filesBelow(have, nil))
+	below, err := openChain(p.chain, p.part, math.MaxInt)
 	if err == nil {
-		err = blocks.CreateFromDisk(ctx, path, from, below)
+		err = create(filepath.Join(j.dir, changesFiles[p.part]), from, below)
 	}
 	return errors.Join(err, below.Close(), from.Close())
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// A checkpoint's folder contains either a whole disk (DiskFile) or the blocks changed since the
-// previous checkpoint (changesFile). Checkpoints with changes form a chain, ordered by Seq. When
+// A checkpoint's folder contains its parts either whole, or as the blocks changed since the previous
+// checkpoint; see part.go. Checkpoints with changes of a part form a chain, ordered by Seq. When
 // one is deleted, the next takes over its files as changesFile.1, .2 and so on, newest first, and
 // then merges them into one file.
 
@@ -27,18 +27,21 @@ const (
 
 type checkpointNote struct {
 	Checkpoint
-	Seq     int    `json:"seq,omitempty"`
-	Mark    string `json:"mark,omitempty"`    // identifies its copy; see CopyRequest.Since
-	Dropped bool   `json:"dropped,omitempty"` // deleted, but later checkpoints may need its files
+	Seq      int    `json:"seq,omitempty"`
+	Mark     string `json:"mark,omitempty"`      // identifies its copy; see CopyRequest.Since
+	DiskMark string `json:"disk_mark,omitempty"` // like Mark, for its copy of the disk
+	Dropped  bool   `json:"dropped,omitempty"`   // deleted, but later checkpoints may need its files
 }
 
 type savedCheckpoint struct {
 	checkpointNote
 	dir   string
-	files []string // changes files, newest first; none: it has a whole disk
+	parts [partCount]savedPart
 }
 
-func (c savedCheckpoint) isChained() bool { return len(c.files) > 0 }
+func (c savedCheckpoint) isChained() bool {
+	return len(c.parts[volumesPart].files)+len(c.parts[diskPart].files) > 0
+}
 
 // openCheckpoints lists all complete checkpoints, including dropped ones that others still need.
 // The chained ones come first, newest first.
@@ -54,36 +57,20 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 			continue
 		}
 		c := savedCheckpoint{dir: filepath.Join(root, e.Name())}
-		if c.files, err = changesIn(c.dir); err != nil {
-			return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err)
+		for p := range partCount {
+			if c.parts[p], err = readPart(c.dir, p); err != nil {
+				return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err)
+			}
 		}
 		if c.checkpointNote, err = readCheckpointNote(c.dir); err != nil && c.isChained() {
 			return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err) // the chain needs its Seq
 		}
 		c.Name = e.Name()
-		of := c.files
-		if c.isChained() {
-			size, _, err := blocks.Stat(c.files[0])
-			if err != nil {
-				return nil, fmt.Errorf("checkpoint %s: %w", c.Name, err)
-			}
-			c.Bytes = uint64(size)
-		} else {
-			of = []string{filepath.Join(c.dir, DiskFile)}
-			info, err := os.Stat(of[0])
-			if err != nil {
-				continue // incomplete
-			}
-			c.Bytes = uint64(info.Size())
+		volumes, disk := c.parts[volumesPart], c.parts[diskPart]
+		c.Bytes, c.DiskBytes, c.Used = volumes.bytes, disk.bytes, volumes.used+disk.used
+		if c.Bytes+c.DiskBytes > 0 { // otherwise it is incomplete
+			out = append(out, c)
 		}
-		for _, path := range of {
-			used, err := allocatedBytes(path)
-			if err != nil {
-				return nil, err
-			}
-			c.Used += used
-		}
-		out = append(out, c)
 	}
 	slices.SortStableFunc(out, func(a, b savedCheckpoint) int { return b.Seq - a.Seq })
 	return out, nil
@@ -98,15 +85,15 @@ func readCheckpointNote(dir string) (note checkpointNote, err error) {
 	return note, err
 }
 
-// changesIn lists the changes files in a checkpoint's folder, newest first.
-func changesIn(dir string) ([]string, error) {
+// changesIn lists a part's changes files in a checkpoint's folder, newest first.
+func changesIn(dir string, p part) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
 	}
 	var found []string
 	for _, e := range entries {
-		if e.Name() == changesFile || strings.HasPrefix(e.Name(), changesFile+".") {
+		if e.Name() == changesFiles[p] || strings.HasPrefix(e.Name(), changesFiles[p]+".") {
 			found = append(found, filepath.Join(dir, e.Name()))
 		}
 	}
@@ -135,26 +122,36 @@ func findCheckpoint(volumes, name string) (c savedCheckpoint, all []savedCheckpo
 	return all[i], all, nil
 }
 
-// filesBelow returns the files that make up top (nil: the newest checkpoint), newest first.
-func filesBelow(all []savedCheckpoint, top *savedCheckpoint) (out []string) {
-	for _, c := range all {
-		if c.isChained() && (top == nil || c.Seq <= top.Seq) {
-			out = append(out, c.files...)
-		}
-	}
-	return out
-}
-
-// WriteCheckpoint writes the disk of a checkpoint in the folder volumes to the file to.
+// WriteCheckpoint writes the volumes' disk of a checkpoint in the folder volumes to the file to.
 func WriteCheckpoint(to, volumes, name string) error {
 	c, all, err := findCheckpoint(volumes, name)
 	if err != nil {
 		return err
 	}
-	if !c.isChained() {
-		return durable.CopyFile(to, filepath.Join(c.dir, DiskFile))
+	return c.writePart(to, all, volumesPart)
+}
+
+// partsToUse returns the volumes, if c has any, and with withDisk its disk. It never returns none.
+func (c savedCheckpoint) partsToUse(withDisk bool) (parts []part, err error) {
+	switch {
+	case withDisk && c.DiskBytes == 0:
+		return nil, fmt.Errorf("checkpoint %s does not include the disk", c.Name)
+	case withDisk:
+		parts = append(parts, diskPart)
+	case c.Bytes == 0:
+		return nil, fmt.Errorf("checkpoint %s has no volumes, only a disk; use it with form checkpoint restore, in a current version of form", c.Name)
 	}
-	stack, err := blocks.OpenStack(filesBelow(all, &c))
+	if c.Bytes > 0 {
+		parts = append(parts, volumesPart)
+	}
+	return parts, nil
+}
+
+func (c savedCheckpoint) writePart(to string, all []savedCheckpoint, p part) error {
+	if whole := c.parts[p].whole; whole != "" {
+		return durable.CopyFile(to, whole)
+	}
+	stack, err := c.openStack(all, p)
 	if err != nil {
 		return err
 	}
@@ -194,25 +191,26 @@ func (s *Store) compactCheckpoints(volumes string) error {
 	if err != nil {
 		return err
 	}
-	var above *savedCheckpoint // the next newer one that stays
-	for i := range all {
-		c := &all[i]
+	var newer []savedCheckpoint // those that stay
+	for _, c := range all {
 		if !c.isChained() {
 			continue
 		}
+		for p := range partCount {
+			switch above := chainOf(newer, p, c.parts[p].bytes); {
+			case len(c.parts[p].files) == 0:
+			case !c.Dropped:
+				err = mergeChanges(c.dir, p)
+			case len(above) > 0:
+				err = inheritChanges(above[len(above)-1].dir, c.dir, p)
+			}
+			if err != nil {
+				return fmt.Errorf("checkpoint %s: %w", c.Name, err)
+			}
+		}
 		if !c.Dropped {
-			above = c
-			if err := mergeChanges(c.dir); err != nil {
-				return fmt.Errorf("checkpoint %s: %w", c.Name, err)
-			}
-			continue
-		}
-		if above != nil {
-			if err := inheritChanges(above.dir, c.dir); err != nil {
-				return fmt.Errorf("checkpoint %s: %w", c.Name, err)
-			}
-		}
-		if err := s.RemoveDir(c.dir); err != nil {
+			newer = append(newer, c)
+		} else if err := s.RemoveDir(c.dir); err != nil {
 			return err
 		}
 	}
@@ -228,37 +226,41 @@ func removeEmptyCheckpoints(volumes string) error {
 			continue
 		}
 		dir := filepath.Join(volumes, checkpointsDir, e.Name())
-		files, err := changesIn(dir)
-		if _, diskErr := os.Lstat(filepath.Join(dir, DiskFile)); err == nil && len(files) == 0 && errors.Is(diskErr, fs.ErrNotExist) {
-			err = os.RemoveAll(dir)
+		empty := true
+		for p := range partCount {
+			files, err := changesIn(dir, p)
+			errs = append(errs, err)
+			empty = empty && err == nil && len(files) == 0 && !exists(filepath.Join(dir, wholeFiles[p]))
 		}
-		errs = append(errs, err)
+		if empty {
+			errs = append(errs, os.RemoveAll(dir))
+		}
 	}
 	return errors.Join(errs...)
 }
 
 // inheritChanges moves the files of an older checkpoint below those of the next one.
-func inheritChanges(to, from string) error {
-	files, err := changesIn(from)
+func inheritChanges(to, from string, p part) error {
+	files, err := changesIn(from, p)
 	if err != nil {
 		return err
 	}
 	for _, path := range files {
-		last, err := changesIn(to)
+		last, err := changesIn(to, p)
 		if err != nil {
 			return err
 		}
 		n := changesNumber(last[len(last)-1]) + 1
-		if err := os.Rename(path, filepath.Join(to, changesFile+"."+strconv.Itoa(n))); err != nil {
+		if err := os.Rename(path, filepath.Join(to, changesFiles[p]+"."+strconv.Itoa(n))); err != nil {
 			return err
 		}
 		durable.CrashPoint("its file is the next one's")
 	}
-	return mergeChanges(to)
+	return mergeChanges(to, p)
 }
 
-func mergeChanges(dir string) error {
-	files, err := changesIn(dir)
+func mergeChanges(dir string, p part) error {
+	files, err := changesIn(dir, p)
 	if err != nil || len(files) < 2 {
 		return err
 	}

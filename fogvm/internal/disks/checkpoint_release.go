@@ -38,10 +38,10 @@ func (s *Store) CheckpointBeforeRelease(ctx context.Context, id string, stopTime
 }
 
 func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout time.Duration) error {
-	take := func(limit time.Duration, stop bool) (string, error) {
+	take := func(limit time.Duration, mode copyMode) (string, error) {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
-		return s.autoCheckpoint(ctx, id, AutoRelease, "saved before the release of another pack", stop)
+		return s.autoCheckpoint(ctx, id, AutoRelease, "saved before the release of another pack", mode)
 	}
 	waiting, cancel := context.WithTimeout(ctx, releaseCopyTimeout)
 	defer cancel()
@@ -55,11 +55,11 @@ func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout ti
 		_, err := s.checkpointAtRest(id, take)
 		return err
 	}
-	first, err := take(releaseCopyTimeout, false)
+	first, err := take(releaseCopyTimeout, copyVolumes)
 	if err != nil {
 		return err
 	}
-	last, err := take(stopTimeout+releaseCopyTimeout, true)
+	last, err := take(stopTimeout+releaseCopyTimeout, copyAfterStop)
 	if err != nil && !s.isInUse(id) && ctx.Err() == nil {
 		s.log.Info("cannot make the final copy of the volumes", "instance", id, "err", err)
 		last, err = s.checkpointAtRest(id, take)
@@ -71,7 +71,7 @@ func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout ti
 }
 
 // checkpointAtRest makes a checkpoint of a stopped VM's volumes, if that is quick enough.
-func (s *Store) checkpointAtRest(id string, take func(time.Duration, bool) (string, error)) (string, error) {
+func (s *Store) checkpointAtRest(id string, take func(time.Duration, copyMode) (string, error)) (string, error) {
 	used, err := allocatedBytes(filepath.Join(s.VolumesOf(id), DiskFile))
 	if err != nil {
 		return "", err
@@ -79,7 +79,7 @@ func (s *Store) checkpointAtRest(id string, take func(time.Duration, bool) (stri
 	if used > maxOfflineCopy {
 		return "", fmt.Errorf("the volumes contain %d MiB: too much to read while the VM is down", used>>20)
 	}
-	name, err := take(FinalCopyTimeout, false)
+	name, err := take(FinalCopyTimeout, copyVolumes)
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("reading the volumes took more than %s: %w", FinalCopyTimeout, err)
 	}

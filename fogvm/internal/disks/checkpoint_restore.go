@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strconv"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
@@ -25,6 +23,16 @@ const (
 // ErrRestoreInProgress means that another restore of the same volumes is under way.
 var ErrRestoreInProgress = errors.New("another restore of these volumes is under way")
 
+// restoreRequest is the part of a volumesNote that RequestRestore sets.
+type restoreRequest struct {
+	// ReturnTo is the checkpoint to restore at the next start that the owner requests. Asked is the
+	// time of the request, and Unlike the VM's StartID at that time.
+	ReturnTo   string     `json:"return_to,omitempty"`
+	ReturnDisk DiskTarget `json:"return_disk,omitzero"`
+	Asked      time.Time  `json:"asked,omitzero"`
+	Unlike     string     `json:"unlike,omitempty"`
+}
+
 // StartID identifies the start of a VM that its owner has requested.
 func StartID(incarnation string, restart uint64) string {
 	return incarnation + "/" + strconv.FormatUint(restart, 10)
@@ -34,9 +42,15 @@ func StartID(incarnation string, restart uint64) string {
 // replaced content becomes a checkpoint. The request expires unless such a start is requested
 // within five minutes. An empty name cancels the request.
 func (s *Store) RequestRestore(id, name string) error {
+	return s.RequestRestoreWithDisk(id, name, DiskTarget{})
+}
+
+// RequestRestoreWithDisk is RequestRestore, and also restores the checkpoint's disk unless to is
+// zero. If that start has another disk or pack than to names, nothing is restored.
+func (s *Store) RequestRestoreWithDisk(id, name string, to DiskTarget) error {
 	dir := s.VolumesOf(id)
 	if name != "" {
-		if err := s.checkRoomToRestore(dir, name); err != nil {
+		if err := s.checkRoomToRestore(dir, name, to != DiskTarget{}); err != nil {
 			return err
 		}
 	}
@@ -55,18 +69,19 @@ func (s *Store) RequestRestore(id, name string) error {
 			return fmt.Errorf("%w, to checkpoint %s; if that command was interrupted, try again in %s", ErrRestoreInProgress, note.ReturnTo, (restoreSignTimeout - ago).Round(time.Second))
 		}
 	}
-	note.ReturnTo, note.Asked, note.Unlike = name, time.Time{}, ""
-	if name != "" {
-		note.Asked = s.Now()
-		note.Unlike = s.host.DesiredStart(id)
+	if name == "" && note.restoreRequest == (restoreRequest{}) {
+		return nil
+	}
+	if note.restoreRequest = (restoreRequest{}); name != "" {
+		note.restoreRequest = restoreRequest{ReturnTo: name, ReturnDisk: to, Asked: s.Now(), Unlike: s.host.DesiredStart(id)}
 	}
 	return saveVolumesNote(dir, note)
 }
 
 // checkRoomToRestore returns an error if the checkpoint's disk does not fit beside the current
 // disk. Otherwise the VM would be stopped for the restore, and could not start again.
-func (s *Store) checkRoomToRestore(volumes, name string) error {
-	need, err := bytesToRestore(volumes, name)
+func (s *Store) checkRoomToRestore(volumes, name string, withDisk bool) error {
+	need, err := bytesToRestore(volumes, name, withDisk)
 	if err != nil {
 		return err
 	}
@@ -77,18 +92,29 @@ func (s *Store) checkRoomToRestore(volumes, name string) error {
 	return err
 }
 
-// bytesToRestore returns the most space that the disk of a checkpoint needs.
-func bytesToRestore(volumes, name string) (uint64, error) {
+// bytesToRestore returns the most space that the disks of a checkpoint need.
+func bytesToRestore(volumes, name string, withDisk bool) (sum uint64, err error) {
 	c, all, err := findCheckpoint(volumes, name)
-	if err != nil || !c.isChained() {
-		return c.Used, err
-	}
-	stack, err := blocks.OpenStack(filesBelow(all, &c))
 	if err != nil {
 		return 0, err
 	}
-	need, err := stack.MaxAllocation()
-	return need, errors.Join(err, stack.Close())
+	parts, err := c.partsToUse(withDisk)
+	for _, p := range parts {
+		if c.parts[p].whole != "" {
+			sum += c.parts[p].used
+			continue
+		}
+		stack, err := c.openStack(all, p)
+		if err != nil {
+			return 0, err
+		}
+		need, err := stack.MaxAllocation()
+		if err := errors.Join(err, stack.Close()); err != nil {
+			return 0, err
+		}
+		sum += need
+	}
+	return sum, err
 }
 
 // expireRestores cancels restore requests that no restart has followed, and deletes uploads that no
@@ -107,42 +133,62 @@ func (s *Store) expireRestores() error {
 			continue // the next start restores it
 		}
 		s.log.Info("a restore was not finished: the volumes stay as they are", "instance", r.ID, "checkpoint", note.ReturnTo)
-		note.ReturnTo, note.Asked, note.Unlike = "", time.Time{}, ""
+		note.restoreRequest = restoreRequest{}
 		errs = append(errs, saveVolumesNote(dir, note))
 	}
 	return errors.Join(errs...)
 }
 
-// restoreVolumes replaces a stopped VM's volumes with a checkpoint. It can rerun after a crash.
-func (s *Store) restoreVolumes(ctx context.Context, id string, note volumesNote) error {
+// carryOutRequest restores a checkpoint if vm is the start that r waits for. It returns what remains
+// of the request, and can rerun after a crash.
+func (s *Store) carryOutRequest(ctx context.Context, vm Start, r restoreRequest) (left restoreRequest, err error) {
+	switch {
+	case r.ReturnTo == "":
+	case r.Unlike == vm.StartID: // a restart that the owner did not request
+		return r, nil
+	case r.ReturnDisk != DiskTarget{} && (r.ReturnDisk.Incarnation != vm.Incarnation || r.ReturnDisk.Pack != vm.Pack):
+		s.log.Warn("a checkpoint is not restored, because a release came first", "instance", vm.ID, "checkpoint", r.ReturnTo)
+	default:
+		if err := s.restoreCheckpoint(ctx, vm.ID, r); err != nil {
+			return r, fmt.Errorf("restore checkpoint %s: %w", r.ReturnTo, err)
+		}
+		s.log.Info("volumes restored from a checkpoint", "instance", vm.ID, "checkpoint", r.ReturnTo, "disk", r.ReturnDisk.Incarnation)
+	}
+	return left, nil
+}
+
+func (s *Store) restoreCheckpoint(ctx context.Context, id string, r restoreRequest) (err error) {
 	unlock, err := s.lock(ctx, id)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	dir := s.VolumesOf(id)
-	need, err := bytesToRestore(dir, note.ReturnTo)
+	dir, withDisk := s.VolumesOf(id), r.ReturnDisk != DiskTarget{}
+	need, err := bytesToRestore(dir, r.ReturnTo, withDisk)
 	if err != nil {
-		return fmt.Errorf("restore checkpoint %s: %w", note.ReturnTo, err)
+		return err
 	}
 	space, err := s.waitForRoom(ctx, need)
 	if err != nil {
 		return err
 	}
 	defer space.release()
-	present, next := filepath.Join(dir, DiskFile), filepath.Join(dir, nextDisk)
-	if err := WriteCheckpoint(next, dir, note.ReturnTo); err != nil {
-		return fmt.Errorf("restore checkpoint %s: %w", note.ReturnTo, errors.Join(err, os.RemoveAll(next)))
-	}
-	durable.CrashPoint("checkpoint written to a disk")
-	if err := s.moveDiskToCheckpoint(dir, dir, Checkpoint{VM: note.VM, Why: "saved before a restore from " + note.ReturnTo}); err != nil {
-		return errors.Join(err, os.Remove(next))
-	}
-	durable.CrashPoint("saved the current volumes as a checkpoint")
-	if err := os.Rename(next, present); err != nil {
+	c, all, err := findCheckpoint(dir, r.ReturnTo)
+	if err != nil {
 		return err
 	}
-	durable.CrashPoint("volumes returned")
-	s.log.Info("volumes restored from a checkpoint", "instance", note.VM, "checkpoint", note.ReturnTo)
-	return MarkData(dir) // keeps the replica here even if its app never starts; it also syncs the folder
+	parts, err := c.partsToUse(withDisk)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, removeFiles(dir, nextFiles)) }()
+	var next partPaths
+	for _, p := range parts {
+		next[p] = filepath.Join(dir, nextFiles[p])
+		if err := c.writePart(next[p], all, p); err != nil {
+			return err
+		}
+	}
+	durable.CrashPoint("checkpoint written to a disk")
+	return s.replaceParts(id, next, filepath.Join(s.dir, id), r.ReturnDisk.Pack, "saved before a restore from "+r.ReturnTo)
 }

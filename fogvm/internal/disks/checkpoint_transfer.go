@@ -14,43 +14,75 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// SendCheckpoint writes a checkpoint's disk to w, for ReceiveCheckpoint. It first calls size with
+// SendCheckpoint writes a checkpoint's volumes to w, for ReceiveCheckpoint. It first calls size with
 // the number of bytes that it will write.
 func (s *Store) SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error {
-	from, err := s.openCheckpoint(ctx, id, name)
-	if err != nil {
-		return err
-	}
-	return errors.Join(blocks.Send(ctx, w, from, size), from.Close())
+	return s.send(ctx, id, name, false, w, func(_, volumes int64) error { return size(volumes) })
 }
 
-// openCheckpoint opens a checkpoint's disk. The result stays valid even if the checkpoint is
-// deleted: its files are open, and merges skip pinned files.
-func (s *Store) openCheckpoint(ctx context.Context, id, name string) (blocks.Source, error) {
+// SendCheckpointWithDisk writes a checkpoint's disk and then its volumes, if it has any, for
+// ReceiveRestoreWithDisk. It first calls sizes with the number of bytes that it will write for each.
+func (s *Store) SendCheckpointWithDisk(ctx context.Context, id, name string, w io.Writer, sizes func(disk, volumes int64) error) error {
+	return s.send(ctx, id, name, true, w, sizes)
+}
+
+func (s *Store) send(ctx context.Context, id, name string, withDisk bool, w io.Writer, sizes func(disk, volumes int64) error) (err error) {
+	from, err := s.openCheckpoint(ctx, id, name, withDisk)
+	var size [partCount]int64
+	for p, source := range from {
+		if source != nil {
+			defer func() { err = errors.Join(err, source.Close()) }()
+			size[p] = blocks.SendSize(source)
+		}
+	}
+	if err == nil {
+		err = sizes(size[diskPart], size[volumesPart])
+	}
+	for _, p := range sendOrder {
+		if err == nil && from[p] != nil {
+			err = blocks.Send(ctx, w, from[p], func(n int64) error {
+				if n != size[p] {
+					return errors.New("the checkpoint has changed during the transfer")
+				}
+				return nil
+			})
+		}
+	}
+	return err
+}
+
+// openCheckpoint opens a checkpoint's parts, which the caller closes also after an error. They stay
+// valid even if the checkpoint is deleted: its files are open, and merges skip pinned files.
+func (s *Store) openCheckpoint(ctx context.Context, id, name string, withDisk bool) (from [partCount]blocks.Source, err error) {
 	unlock, err := s.lock(ctx, id)
 	if err != nil {
-		return nil, err
+		return from, err
 	}
 	defer unlock()
 	c, all, err := findCheckpoint(s.VolumesOf(id), name)
 	if err != nil {
-		return nil, err
+		return from, err
 	}
-	if c.isChained() {
-		stack, err := blocks.OpenStack(filesBelow(all, &c))
+	parts, err := c.partsToUse(withDisk)
+	for _, p := range parts {
+		if whole := c.parts[p].whole; whole != "" {
+			disk, err := blocks.OpenDisk(whole)
+			if err != nil {
+				return from, err
+			}
+			from[p] = disk
+			continue
+		}
+		stack, err := c.openStack(all, p)
 		if err != nil {
-			return nil, err
+			return from, err
 		}
+		from[p] = stack
 		if err := stack.Pin(); err != nil {
-			return nil, errors.Join(err, stack.Close())
+			return from, err
 		}
-		return stack, nil
 	}
-	disk, err := blocks.OpenDisk(filepath.Join(c.dir, DiskFile))
-	if err != nil {
-		return nil, err
-	}
-	return disk, nil
+	return from, err
 }
 
 // ReceiveCheckpoint creates a checkpoint from the output of SendCheckpoint. It refuses a disk that
@@ -82,7 +114,7 @@ func (s *Store) ReceiveCheckpoint(ctx context.Context, id, name, why string, r i
 	}
 	release := sync.OnceFunc(space.release)
 	defer release()
-	part, err := receiveDisk(ctx, s.VolumesOf(id), r, size, min(space.room, spare/2))
+	part, err := receiveDisk(ctx, s.VolumesOf(id), r, [partCount]uint64{volumesPart: size}, min(space.room, spare/2))
 	if err != nil {
 		return err
 	}
@@ -116,9 +148,7 @@ func (s *Store) RemovePartialCopies() error {
 	entries, err := durable.ReadDirIfExists(root)
 	errs := []error{err}
 	for _, e := range entries {
-		for _, name := range []string{copiedDisk, nextDisk} {
-			errs = append(errs, os.RemoveAll(filepath.Join(root, e.Name(), name)))
-		}
+		errs = append(errs, removeFiles(filepath.Join(root, e.Name()), copiedFiles), removeFiles(filepath.Join(root, e.Name()), nextFiles))
 		dir := filepath.Join(root, e.Name(), checkpointsDir)
 		parts, err := durable.ReadDirIfExists(dir)
 		errs = append(errs, err)

@@ -77,7 +77,7 @@ type wholeCopier string
 
 func (dir wholeCopier) CopyVolumes(_ context.Context, r CopyRequest) (Copy, error) {
 	disk := filepath.Join(string(dir), DiskFile)
-	if err := CheckCopyFits(disk, r.Room); err != nil {
+	if err := CheckCopiesFit([]string{disk}, r.Room); err != nil {
 		return Copy{}, err
 	}
 	return Copy{Whole: true, Raw: true}, durable.CopyFile(filepath.Join(string(dir), r.Name), disk)

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -23,9 +24,27 @@ import (
 
 // Files in the folder of a VM's volumes.
 const (
-	restoreFile  = "restore.json" // restoreNote
-	uploadPrefix = "upload-"      // followed by the restore's ID
+	restoreFile = "restore.json" // restoreNote
+	// uploadPrefix is followed by the restore's ID. An upload is the volumes' disk, or a folder with
+	// wholeFiles and an uploadFile.
+	uploadPrefix = "upload-"
+	uploadFile   = "upload.json" // uploadNote
 )
+
+// uploadNote describes an upload that includes the VM's disk.
+type uploadNote struct {
+	To    DiskTarget `json:"to"`
+	Owner string     `json:"owner,omitempty"`
+}
+
+// readUploadNote returns the zero note for an upload without a disk.
+func readUploadNote(upload string) (note uploadNote, err error) {
+	err = durable.ReadJSON(filepath.Join(upload, uploadFile), &note)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+		err = nil
+	}
+	return note, err
+}
 
 // uploadExpiry is how long an upload waits for the spec that names it. A later upload ends the wait
 // after restoreExpiry, because it is usually the same command again and needs the space.
@@ -56,7 +75,21 @@ func (s *Store) Restored(id string) string {
 
 // ReceiveRestore stores the output of SendCheckpoint as the data of a restore. It refuses a disk of
 // more than size bytes.
-func (s *Store) ReceiveRestore(ctx context.Context, id, restore string, size uint64, r io.Reader) (err error) {
+func (s *Store) ReceiveRestore(ctx context.Context, id, restore string, size uint64, r io.Reader) error {
+	return s.receiveRestore(ctx, id, restore, [partCount]uint64{volumesPart: size}, DiskTarget{}, r)
+}
+
+// ReceiveRestoreWithDisk is ReceiveRestore for the output of SendCheckpointWithDisk. volumeBytes is 0
+// if no volumes follow the disk.
+func (s *Store) ReceiveRestoreWithDisk(ctx context.Context, id, restore string, to DiskTarget, diskBytes, volumeBytes uint64, r io.Reader) error {
+	if !stmt.IsLabel(to.Incarnation) || diskBytes == 0 {
+		return fmt.Errorf("%s has no disk %.80q", id, to.Incarnation)
+	}
+	return s.receiveRestore(ctx, id, restore, [partCount]uint64{volumeBytes, diskBytes}, to, r)
+}
+
+func (s *Store) receiveRestore(ctx context.Context, id, restore string, most [partCount]uint64, to DiskTarget, r io.Reader) error {
+	size := most[volumesPart] + most[diskPart]
 	if !stmt.IsLabel(restore) {
 		return fmt.Errorf("%w: %.80q does not name a restore", ErrCheckpointName, restore)
 	}
@@ -76,17 +109,32 @@ func (s *Store) ReceiveRestore(ctx context.Context, id, restore string, size uin
 	}
 	defer space.release()
 	dir := s.VolumesOf(id)
-	part, err := receiveDisk(ctx, dir, r, size, space.room)
+	part, err := receiveDisk(ctx, dir, r, most, space.room)
 	if err != nil {
 		return err
 	}
-	err = os.Rename(filepath.Join(part, DiskFile), filepath.Join(dir, uploadPrefix+restore))
+	upload := filepath.Join(part, DiskFile)
+	if most[diskPart] > 0 {
+		upload, err = part, s.saveUploadNote(id, part, to)
+	}
+	if err == nil {
+		err = os.Rename(upload, filepath.Join(dir, uploadPrefix+restore))
+	}
 	return errors.Join(err, os.RemoveAll(part), durable.SyncFolder(dir), durable.SyncFolder(filepath.Dir(dir)))
 }
 
-// receiveDisk writes a disk into a new folder below a VM's volumes, and returns that folder.
-// RemovePartialCopies deletes it after a crash.
-func receiveDisk(ctx context.Context, volumes string, r io.Reader, size, room uint64) (part string, err error) {
+func (s *Store) saveUploadNote(id, upload string, to DiskTarget) error {
+	replica, err := s.host.FindReplica(id)
+	if err != nil {
+		return err
+	}
+	note := uploadNote{To: to, Owner: replica.Owner}
+	return errors.Join(s.noteOwner(id, replica.Owner), durable.SaveJSON(filepath.Join(upload, uploadFile), note))
+}
+
+// receiveDisk writes the parts that may have more than 0 bytes into a new folder below a VM's
+// volumes, and returns that folder. RemovePartialCopies deletes it after a crash.
+func receiveDisk(ctx context.Context, volumes string, r io.Reader, most [partCount]uint64, room uint64) (part string, err error) {
 	dir := filepath.Join(volumes, checkpointsDir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
@@ -94,15 +142,26 @@ func receiveDisk(ctx context.Context, volumes string, r io.Reader, size, room ui
 	if part, err = os.MkdirTemp(dir, receivingPrefix+"*"); err != nil {
 		return "", err
 	}
-	disk, err := os.OpenFile(filepath.Join(part, DiskFile), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if err == nil {
-		if err = blocks.Receive(ctx, disk, r, int64(size), room); err == nil {
-			err = durable.SyncFile(disk)
+	for _, p := range sendOrder {
+		if most[p] == 0 {
+			continue
 		}
-		err = errors.Join(err, disk.Close())
-	}
-	if err != nil {
-		return "", errors.Join(err, os.RemoveAll(part))
+		path := filepath.Join(part, wholeFiles[p])
+		disk, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+		if err == nil {
+			if err = blocks.Receive(ctx, disk, r, int64(most[p]), room); err == nil {
+				err = durable.SyncFile(disk)
+			}
+			err = errors.Join(err, disk.Close())
+		}
+		if err != nil {
+			if p == diskPart {
+				err = fmt.Errorf("the replica's disk: %w", err)
+			}
+			return "", errors.Join(err, os.RemoveAll(part))
+		}
+		_, used := diskSizes(path)
+		room -= min(room, used)
 	}
 	return part, nil
 }
@@ -136,7 +195,10 @@ func (s *Store) HasRestoreData(id, restore string) (bool, error) {
 		return err == nil, err
 	}
 	if _, err := os.Stat(filepath.Join(dir, uploadPrefix+restore)); !errors.Is(err, fs.ErrNotExist) {
-		return err == nil, err
+		note, readErr := readUploadNote(filepath.Join(dir, uploadPrefix+restore))
+		replica, findErr := s.host.FindReplica(id)
+		err = cmp.Or(err, readErr, findErr)
+		return err == nil && (note.To.Leaves == "" || note.To.Leaves != replica.DesiredPack), err
 	}
 	return s.inheritsFrom(id, restore)
 }
@@ -151,7 +213,7 @@ func (s *Store) inheritsFrom(id, source string) (bool, error) {
 	return from != "" && note.VM == source, err
 }
 
-// ApplyRestore puts the data of a restore into the volumes of a stopped VM. Their previous content
+// ApplyRestore puts the data of a restore into the disks of a stopped VM. Their previous content
 // becomes a checkpoint. It only renames files, and can rerun after a crash.
 func (s *Store) ApplyRestore(ctx context.Context, id, restore string) error {
 	dir := s.VolumesOf(id)
@@ -187,21 +249,51 @@ func (s *Store) finishRestore(ctx context.Context, id string) error {
 		return err
 	}
 	defer unlock()
-	upload := filepath.Join(dir, uploadPrefix+note.ID)
-	if _, err := os.Stat(upload); !errors.Is(err, fs.ErrNotExist) {
-		if err := s.moveDiskToCheckpoint(dir, dir, Checkpoint{VM: id, Why: "saved before a restore from a backup"}); err != nil {
-			return err
-		}
-		durable.CrashPoint("saved the current volumes as a checkpoint")
-		if err := os.Rename(upload, filepath.Join(dir, DiskFile)); err != nil {
-			return err
-		}
-		durable.CrashPoint("upload in place")
-	}
-	// MarkData also syncs the folder. An earlier request for a checkpoint must not undo this restore.
-	if err := errors.Join(MarkData(dir), s.RequestRestore(id, "")); err != nil {
+	// An earlier request for a checkpoint must not undo this restore.
+	if err := errors.Join(s.moveUploadIn(id, filepath.Join(dir, uploadPrefix+note.ID)), s.RequestRestore(id, "")); err != nil {
 		return err
+	}
+	if exists(filepath.Join(dir, DiskFile)) {
+		if err := MarkData(dir); err != nil { // for the volumes of a deleted instance
+			return err
+		}
 	}
 	s.log.Info("volumes restored", "instance", id, "restore", note.ID)
 	return durable.SaveJSON(filepath.Join(dir, restoreFile), restoreNote{ID: note.ID})
+}
+
+// moveUploadIn replaces a VM's parts with those that remain of an upload.
+func (s *Store) moveUploadIn(id, upload string) error {
+	const why = "saved before a restore from a backup"
+	info, err := os.Stat(upload)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return err
+	case !info.IsDir():
+		return s.replaceParts(id, partPaths{volumesPart: upload}, "", "", why)
+	}
+	note, err := readUploadNote(upload)
+	if err != nil {
+		return err
+	}
+	var next partPaths
+	for p, name := range wholeFiles {
+		if exists(filepath.Join(upload, name)) {
+			next[p] = filepath.Join(upload, name)
+		}
+	}
+	s.asideMu.Lock()
+	defer s.asideMu.Unlock()
+	run := ""
+	if next[diskPart] != "" {
+		if run, err = s.runDirOf(id, note.Owner, note.To); err != nil {
+			return err
+		}
+	}
+	if err := s.replaceParts(id, next, run, note.To.Pack, why); err != nil {
+		return err
+	}
+	return s.removeDirLocked(upload)
 }

@@ -91,13 +91,20 @@ func (s *Store) spareBytes() (uint64, error) {
 	return free - free/asideReserve, err
 }
 
-// CheckCopyFits returns an error if a whole copy of disk needs more than room bytes.
-func CheckCopyFits(disk string, room uint64) error {
-	used, err := allocatedBytes(disk)
-	if err == nil && used > room {
-		err = fmt.Errorf("a full copy needs %d MiB, and the disk of its node has %d MiB to spare", used>>20, room>>20)
+// CheckCopiesFit returns an error if whole copies of disks need more than room bytes.
+func CheckCopiesFit(disks []string, room uint64) error {
+	var sum uint64
+	for _, disk := range disks {
+		used, err := allocatedBytes(disk)
+		if err != nil {
+			return err
+		}
+		sum += used
 	}
-	return err
+	if sum > room {
+		return fmt.Errorf("a full copy needs %d MiB, and the disk of its node has %d MiB to spare", sum>>20, room>>20)
+	}
+	return nil
 }
 
 func allocatedBytes(path string) (uint64, error) {

@@ -3,6 +3,7 @@
 // one for a copy of its volumes through RunningVM.
 //
 // Guarantees:
+//   - A checkpoint that includes a VM's disk has disk and volumes of one moment.
 //   - After a crash at any step, the volumes have their old or their new content, and every
 //     checkpoint that was complete is intact.
 //   - Volumes are deleted only after their instance was deleted. A restore saves the content that
@@ -51,7 +52,9 @@ type Host interface {
 // Replica is the state of one VM at one moment.
 type Replica struct {
 	ID                     string
+	Owner                  string // as VM.OwnerKey; empty: unknown
 	Pack                   string // of its last start
+	DesiredPack            string // empty unless it is to run
 	DiskBytes, VolumeBytes uint64 // of its last start; 0: none
 	HasVolumes             bool   // a guest has left data in its volumes
 	Running                bool   // it has booted, and is not failing
@@ -66,9 +69,11 @@ type RunningVM interface {
 	CopyVolumes(ctx context.Context, r CopyRequest) (Copy, error)
 }
 
-// CopyRequest asks a running VM for a copy of its volumes.
+// CopyRequest asks a running VM for a copy of its volumes, its disk, or both at one moment.
 type CopyRequest struct {
-	Name string // the file to create, in the folder of the volumes
+	Name string // the file to create for the volumes, in their folder; "": no copy of them
+	// DiskName and DiskSince are like Name and Since, for the disk.
+	DiskName, DiskSince string
 	// Mark identifies this copy. If Since is the Mark of the VM's last copy, the VM may copy only
 	// the later changes.
 	Since, Mark string
@@ -80,6 +85,9 @@ type CopyRequest struct {
 type Copy struct {
 	Whole bool // the whole disk, not only the changes
 	Raw   bool // a raw disk, not a qcow2 image
+	// Disk is false if the VM ignored CopyRequest.DiskName, as the shim of an older version does.
+	// DiskWhole is like Whole.
+	Disk, DiskWhole bool
 }
 
 // Options configure a Store.

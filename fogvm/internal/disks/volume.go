@@ -31,11 +31,9 @@ type volumesNote struct {
 	Pack    string    `json:"pack,omitempty"`   // as VM.Pack
 	Left    time.Time `json:"left,omitzero"`    // when the VM left this host
 	Deleted time.Time `json:"deleted,omitzero"` // when the instance was seen to be deleted
-	// ReturnTo is the checkpoint to restore at the next start that the owner requests. Asked is the
-	// time of the request, and Unlike the VM's StartID at that time.
-	ReturnTo string    `json:"return_to,omitempty"`
-	Asked    time.Time `json:"asked,omitzero"`
-	Unlike   string    `json:"unlike,omitempty"`
+	restoreRequest
+	// NoVolumes means that the folder exists only for the checkpoints of the VM's disk.
+	NoVolumes bool `json:"no_volumes,omitempty"`
 	// For is the VM that takes over these volumes at its next start.
 	For string `json:"for,omitempty"`
 	// From is the VM that had these volumes before.
@@ -59,6 +57,8 @@ type UnusedVolumes struct {
 	Here  bool // the VM is here, and its pack has no volumes
 	// Secrets names the secrets that the app needed, separated by spaces.
 	Secrets string
+	// OnlyCheckpoints means that the VM had no volumes, but checkpoints of its disk.
+	OnlyCheckpoints bool
 
 	dir string
 }
@@ -71,6 +71,7 @@ func VolumeDir(dir string) string {
 // Start describes a VM that is about to start.
 type Start struct {
 	ID, Owner, Hostname, Pack string
+	Incarnation               string
 	StartID                   string // see the function StartID
 }
 
@@ -94,14 +95,8 @@ func (s *Store) PrepareVolumes(ctx context.Context, vm Start) (size uint64, err 
 	if note.For == vm.ID {
 		want.From = note.VM
 	}
-	switch {
-	case note.ReturnTo == "":
-	case note.Unlike == vm.StartID: // a restart that the owner did not request
-		want.ReturnTo, want.Asked, want.Unlike = note.ReturnTo, note.Asked, note.Unlike
-	default:
-		if err := s.restoreVolumes(ctx, vm.ID, note); err != nil {
-			return 0, err
-		}
+	if want.restoreRequest, err = s.carryOutRequest(ctx, vm, note.restoreRequest); err != nil {
+		return 0, err
 	}
 	s.asideMu.Lock()
 	defer s.asideMu.Unlock()
@@ -118,6 +113,42 @@ func (s *Store) PrepareVolumes(ctx context.Context, vm Start) (size uint64, err 
 		return 0, fmt.Errorf("volumes: %w", err)
 	}
 	return uint64(info.Size()), nil
+}
+
+// PrepareDisk is PrepareVolumes for a VM without volumes, whose disk may have checkpoints.
+func (s *Store) PrepareDisk(ctx context.Context, vm Start) error {
+	note, err := readVolumesNote(s.VolumesOf(vm.ID))
+	if err != nil { // only a restore needs the note
+		s.log.Warn("cannot look for a checkpoint to restore", "instance", vm.ID, "err", err)
+		return nil
+	}
+	if err := s.finishRestore(ctx, vm.ID); err != nil {
+		return err
+	}
+	left := note.restoreRequest
+	if left.ReturnDisk != (DiskTarget{}) {
+		if left, err = s.carryOutRequest(ctx, vm, left); err != nil {
+			return err
+		}
+	}
+	return s.changeVolumesNote(vm.ID, func(n *volumesNote) {
+		if n.restoreRequest == note.restoreRequest {
+			n.restoreRequest = left
+		}
+		if n.NoVolumes {
+			n.Left = time.Time{}
+		}
+	})
+}
+
+// noteOwner gives a note to the folder of a VM that never had volumes here. Without the owner, the
+// folder would outlive its instance.
+func (s *Store) noteOwner(id, owner string) error {
+	return s.changeVolumesNote(id, func(n *volumesNote) {
+		if n.Owner == "" {
+			n.VM, n.Owner, n.NoVolumes = id, owner, !exists(s.pathOf(id, volumesPart))
+		}
+	})
 }
 
 // MarkVolumesLeft records that a VM has left this host.
@@ -180,7 +211,10 @@ func (s *Store) UnusedVolumes() []UnusedVolumes {
 	return out
 }
 
-func (s *Store) unusedVolumes() ([]UnusedVolumes, error) {
+func (s *Store) unusedVolumes() ([]UnusedVolumes, error) { return s.listVolumes(false) }
+
+// listVolumes lists the volumes of VMs that have left this host, and with inUse all others too.
+func (s *Store) listVolumes(inUse bool) ([]UnusedVolumes, error) {
 	root := filepath.Join(s.dir, volumesDir)
 	entries, err := durable.ReadDirIfExists(root)
 	if err != nil {
@@ -189,7 +223,7 @@ func (s *Store) unusedVolumes() ([]UnusedVolumes, error) {
 	var out []UnusedVolumes
 	var errs []error
 	for _, e := range entries {
-		if _, err := s.host.FindReplica(e.Name()); err == nil || !e.IsDir() {
+		if _, err := s.host.FindReplica(e.Name()); err == nil && !inUse || !e.IsDir() {
 			continue // its VM is here
 		}
 		v := UnusedVolumes{VM: e.Name(), dir: filepath.Join(root, e.Name())}
@@ -207,6 +241,7 @@ func (s *Store) unusedVolumes() ([]UnusedVolumes, error) {
 		}
 		v.Gone = !note.Deleted.IsZero() || s.host.IsDeleted(v.VM, v.Owner)
 		v.Bytes, v.Used = diskSizes(filepath.Join(v.dir, DiskFile))
+		v.OnlyCheckpoints = note.NoVolumes && v.Bytes == 0
 		out = append(out, v)
 	}
 	return out, errors.Join(errs...)
@@ -223,7 +258,7 @@ func (s *Store) tidyVolumes() error {
 		if !s.host.IsDeleted(v.VM, v.Owner) {
 			continue
 		}
-		if v.Until.IsZero() {
+		if v.Until.IsZero() && !v.OnlyCheckpoints {
 			note, err := readVolumesNote(v.dir)
 			if err == nil {
 				note.Deleted = s.Now()
@@ -242,7 +277,9 @@ func (s *Store) tidyVolumes() error {
 	slices.SortFunc(gone, func(a, b UnusedVolumes) int { return a.Until.Compare(b.Until) })
 	for _, v := range gone {
 		why := "they have expired"
-		if s.Now().Before(v.Until) {
+		if v.OnlyCheckpoints {
+			why = "there are only checkpoints of its disk"
+		} else if s.Now().Before(v.Until) {
 			free, err := s.Free()
 			if err != nil {
 				return errors.Join(append(errs, err)...)

@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
@@ -66,7 +64,7 @@ func (s *Store) takeOverVolumes(ctx context.Context, id string) error {
 		note.For = ""
 		return errors.Join(err, saveVolumesNote(from, note))
 	}
-	if err := s.moveDiskToCheckpoint(dir, from, Checkpoint{VM: id, Why: "saved before a restore from the deleted instance " + note.Name}); err != nil {
+	if err := s.moveToCheckpoint(partPaths{volumesPart: filepath.Join(dir, DiskFile)}, from, Checkpoint{VM: id, Why: "saved before a restore from the deleted instance " + note.Name}); err != nil {
 		return err
 	}
 	durable.CrashPoint("saved the current volumes as a checkpoint")
@@ -95,35 +93,4 @@ func (s *Store) findPendingTransfer(id string) (dir string, note volumesNote, er
 		}
 	}
 	return "", note, nil
-}
-
-// moveDiskToCheckpoint moves the disk in the folder from, if any, into a new checkpoint below to.
-func (s *Store) moveDiskToCheckpoint(from, to string, c Checkpoint) error {
-	present := filepath.Join(from, DiskFile)
-	if _, err := os.Stat(present); errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	c.Made = s.Now().UTC()
-	var kept string // a valid checkpoint once it contains the disk
-	// An earlier restore in the same second must keep its checkpoint.
-	for at := c.Made; ; at = at.Add(time.Second) {
-		c.Name = beforePrefix + at.Format("20060102-150405")
-		kept = filepath.Join(to, checkpointsDir, c.Name)
-		if _, err := os.Lstat(kept); errors.Is(err, fs.ErrNotExist) {
-			break
-		} else if err != nil {
-			return err
-		}
-	}
-	err := errors.Join(os.MkdirAll(kept, 0o700), durable.SaveJSON(filepath.Join(kept, checkpointFile), c))
-	if err == nil {
-		err = durable.SyncFolder(filepath.Dir(kept))
-	}
-	if err == nil {
-		err = os.Rename(present, filepath.Join(kept, DiskFile))
-	}
-	if err != nil {
-		return errors.Join(err, os.RemoveAll(kept))
-	}
-	return durable.SyncFolder(kept)
 }
