@@ -91,6 +91,10 @@ type Config struct {
 	AsideDisks     func() []fogvm.AsideDisk               // without it, the packs of set-aside disks are collected
 	SetStandbyVMs  func(vms []fogvm.VM)                   // without it, no takeover is prepared
 
+	// These are methods of *fogvm.Manager too, and may be nil.
+	CheckpointPacks     func() ([]string, error)               // without it, the packs of checkpoints are collected
+	RenameOutdatedDisks func(func(fogvm.AsideDisk) bool) error // without it, a takeover may reuse an outdated disk
+
 	// StartsBeside is true if VMs knows fogvm.VM.Next, and two VMs of a replica do not conflict.
 	StartsBeside bool
 

@@ -44,17 +44,18 @@ const (
 // packCache fetches the packs that the plan wants, a few at a time, and lets the store collect the
 // others.
 type packCache struct {
-	content Content
-	keeper  Keeper
-	vms     VMs
-	aside   func() []fogvm.AsideDisk // may be nil
-	now     func() time.Duration     // since boot
-	log     *slog.Logger
-	woke    func() time.Duration // when the host last woke from sleep
-	changed func()
-	work    chan struct{} // wakes the fetch loop
-	found   chan struct{} // wakes the announce loop
-	slots   chan struct{} // one token per fetch in progress
+	content         Content
+	keeper          Keeper
+	checkpointPacks func() ([]string, error)
+	vms             VMs
+	aside           func() []fogvm.AsideDisk // may be nil
+	now             func() time.Duration     // since boot
+	log             *slog.Logger
+	woke            func() time.Duration // when the host last woke from sleep
+	changed         func()
+	work            chan struct{} // wakes the fetch loop
+	found           chan struct{} // wakes the announce loop
+	slots           chan struct{} // one token per fetch in progress
 
 	mu             sync.Mutex
 	complete       map[string]bool
@@ -78,7 +79,7 @@ type fetchState struct {
 
 func newPacks(cfg Config, woke func() time.Duration, changed func()) *packCache {
 	return &packCache{
-		content: cfg.Content, keeper: cfg.Keeper, vms: cfg.VMs, aside: cfg.AsideDisks, now: cfg.Now, log: cfg.Logger, woke: woke, changed: changed,
+		content: cfg.Content, keeper: cfg.Keeper, vms: cfg.VMs, aside: cfg.AsideDisks, checkpointPacks: cfg.CheckpointPacks, now: cfg.Now, log: cfg.Logger, woke: woke, changed: changed,
 		work: make(chan struct{}, 1), found: make(chan struct{}, 1), slots: make(chan struct{}, Fetching),
 		complete: map[string]bool{}, state: map[string]*fetchState{}, bytes: map[string]int64{}, leases: map[string]time.Duration{},
 	}
@@ -357,6 +358,13 @@ func (p *packCache) packsOfDisks() []string {
 		for _, d := range p.aside() {
 			out = append(out, d.Pack)
 		}
+	}
+	if p.checkpointPacks != nil {
+		packs, err := p.checkpointPacks()
+		if err != nil {
+			p.log.Warn("cannot list the packs of all checkpoints", "err", err)
+		}
+		out = append(out, packs...)
 	}
 	return out
 }

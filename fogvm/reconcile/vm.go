@@ -149,6 +149,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 			return w.VMDeleted(id, k) || isTaskVM(specs, id, owner)
 		})
 	}
+	r.renameOutdatedDisks(w)
 	if err := r.cfg.VMs.Sync(ctx, desired); err != nil {
 		return fmt.Errorf("sync VMs: %w", err)
 	}
