@@ -112,7 +112,13 @@ paths:
   /v1/volumes:
     get:
       summary: Volumes that the caller's deleted instances left on this node (owner's session only)
+      parameters: [{name: stopping, in: query, description: "include those of VMs that are still shutting down", schema: {type: boolean}}]
       responses: {"200": {description: volumes, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/LeftVolumes"}}}}}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/volumes/{volumes}/erase:
+    post:
+      summary: Erase the volumes of one of the caller's deleted instances, with their checkpoints, once its VM has ended (owner's own key only)
+      parameters: [{name: volumes, in: path, required: true, description: "an id from /v1/volumes", schema: {type: string}}]
+      responses: {"200": {description: erased, content: {application/json: {schema: {$ref: "#/components/schemas/LeftVolumes"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/logs:
     get:
       summary: Log lines of a replica on this node, as server-sent events (owner's session only)
@@ -538,7 +544,8 @@ components:
         reason: {type: string}
         pack: {type: string, description: "CID of the pack that last ran with it; empty if unknown"}
         before_release: {type: boolean, description: a checkpoint that the node made when a release replaced its pack}
-        restored: {type: string, description: the ID of the last restore whose data the node has put into these volumes}
+        disk_bytes: {type: integer, description: "of a checkpoint: the size of the replica's disk, if it is included; size_bytes is 0 without volumes"}
+        restored: {type: string, description: the ID of the last restore whose data the node has given to the replica}
     LeftVolumes:
       type: object
       properties:
@@ -571,8 +578,17 @@ components:
       properties:
         slot: {type: integer}
         verb: {enum: [take, return, drop, inherit]}
+        with_disk: {type: boolean, description: "with take: include the replica's disk"}
+        disk: {$ref: "#/components/schemas/DiskTarget"}
         name: {type: string}
         why: {type: string}
+    DiskTarget:
+      type: object
+      description: "with return: also restore the checkpoint's disk, if the replica's next start has this disk and pack"
+      properties:
+        name: {type: string}
+        pack: {type: string}
+        leaves: {type: string, description: "the present pack, if the restore changes it"}
     DrainRequest:
       type: object
       properties:
@@ -638,7 +654,7 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of access to a replica: exec, terminal, volumes, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}

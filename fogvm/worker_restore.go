@@ -12,7 +12,7 @@ import (
 // until the restore's data arrives.
 func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err error) {
 	status := w.currentStatus()
-	if want.Restore == "" || want.Restore == status.Restored {
+	if want.Restore == "" || want.Restore == status.Restored || w.isNext() {
 		return false, nil
 	}
 	arrived, err := w.m.disks.HasRestoreData(w.id, want.Restore)

@@ -21,14 +21,14 @@ import (
 )
 
 type backupOptions struct {
-	out               string
-	noBase, noSecrets bool
+	out                            string
+	noBase, noSecrets, volumesOnly bool
 }
 
 func newBackupCommand(a *app) *cobra.Command {
 	var o backupOptions
 	c := &cobra.Command{
-		Use: "backup INSTANCE[/N] -o FILE", Short: "write the volumes of an instance to a file",
+		Use: "backup INSTANCE[/N] -o FILE", Short: "write the data of an instance to a file",
 		Long: `Writes a replica's volumes to an encrypted file, with the instance's pack, settings and secrets.
 Only your key can open the file, so keep your recovery words somewhere else. form restore reads
 the file, also on another network.
@@ -36,7 +36,7 @@ the file, also on another network.
 The app keeps running. The file captures one moment: a database looks as it would after
 a power cut, and recovers when it starts. You can also back up a stopped instance.
 
-The file does not contain changes to files outside the volumes.`,
+If the instance has one replica, the file also has its disk: the changes to all other files.`,
 		Example: `  form backup db -o db.backup
   form backup db -o - | ssh nas 'cat >db.backup'`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
@@ -44,10 +44,13 @@ The file does not contain changes to files outside the volumes.`,
 	}
 	c.Flags().StringVarP(&o.out, "output", "o", "", "the file to write, or - for standard output")
 	addObsoletePauseFlag(c)
+	c.Flags().BoolVar(&o.volumesOnly, "volumes-only", false, omitDiskUsage)
 	c.Flags().BoolVar(&o.noBase, "no-base", false, "omit the pack's base; form restore then needs the base to be present")
 	c.Flags().BoolVar(&o.noSecrets, "no-secrets", false, "store only the names of the secrets; a restored app starts once you have set them again")
 	return c
 }
+
+const omitDiskUsage = "leave out the changes to files outside the volumes"
 
 // addObsoletePauseFlag accepts and ignores --no-pause: a backup never pauses the app.
 func addObsoletePauseFlag(c *cobra.Command) {
@@ -73,7 +76,7 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 	var cleanUp error // after the backup was complete
 	write := func(w io.Writer) error {
 		return a.withSwarm(ctx, func(c *client.Client) (err error) {
-			if done, err = c.Backup(ctx, client.BackupRequest{Instance: h, To: w, NoBase: o.noBase, NoSecrets: o.noSecrets}); done.Complete {
+			if done, err = c.Backup(ctx, client.BackupRequest{Instance: h, To: w, NoBase: o.noBase, NoSecrets: o.noSecrets, VolumesOnly: o.volumesOnly}); done.Complete {
 				cleanUp, err = err, nil
 			}
 			return err
@@ -95,7 +98,14 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 	if fileSize > 0 {
 		more += "; in all " + phrase.Bytes(uint64(fileSize))
 	}
-	a.p.Note("%s: the pack and the volumes (%s) of %s, from %s%s", o.out, phrase.Bytes(uint64(done.VolumeBytes)), done.Name, done.Made.Local().Format(time.DateTime), more)
+	parts := ""
+	if done.DiskBytes > 0 {
+		parts = " and the disk (" + phrase.Bytes(uint64(done.ChangedBytes)) + ")"
+	}
+	if !done.NoVolumes {
+		parts = strings.Replace(parts, " and", ",", 1) + " and the volumes (" + phrase.Bytes(uint64(done.VolumeBytes)) + ")"
+	}
+	a.p.Note("%s: the pack%s of %s, from %s%s", o.out, parts, done.Name, done.Made.Local().Format(time.DateTime), more)
 	names := strings.Join(storerun.DescribeSecrets(client.MissingFrom(done.Settings.SecretNames, []string{crdt.UnknownSecrets})), ", ")
 	if len(done.Secrets) > 0 {
 		a.p.Note("%s contains the secrets of %s, which only your key can read: %s", o.out, done.Name, names)

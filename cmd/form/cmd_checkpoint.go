@@ -18,29 +18,43 @@ import (
 )
 
 func newCheckpointCommand(a *app) *cobra.Command {
-	return newGroupCommand("checkpoint", "save and restore the volumes of an instance on its nodes", newCheckpointCreateCommand(a), newCheckpointLsCommand(a), newCheckpointRestoreCommand(a), newCheckpointRmCommand(a))
+	return newGroupCommand("checkpoint", "save and restore the data of an instance on its nodes", newCheckpointCreateCommand(a), newCheckpointLsCommand(a), newCheckpointRestoreCommand(a), newCheckpointRmCommand(a))
 }
 
 func newCheckpointCreateCommand(a *app) *cobra.Command {
-	return &cobra.Command{
-		Use: "create INSTANCE[/N] [CHECKPOINT]", Short: "save the current content of the volumes",
-		Long: `Saves the volumes of every replica, or of replica N, on the node that runs it. The app
-keeps running: a database looks as it would after a power cut, and recovers when the
-checkpoint is restored. A checkpoint needs only the space of the changes since the
-previous one.
+	var volumesOnly bool
+	c := &cobra.Command{
+		Use: "create INSTANCE[/N] [CHECKPOINT]", Short: "save the current content of the volumes and the disk",
+		Long: `Saves the volumes of every replica, or of replica N, on the node that runs it. If the
+instance has one replica, its disk is saved too. The app keeps running: a database looks
+as it would after a power cut, and recovers when the checkpoint is restored. A checkpoint
+needs only the space of the changes since the previous one.
 
 A checkpoint is lost if its node's disk is lost. To get a file, use form backup.`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))
 			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *client.Client, i api.Instance, slots []api.Replica) error {
-				if err := c.CreateCheckpoint(cmd.Context(), i, slots, name); err != nil {
+				if err := c.CreateCheckpoint(cmd.Context(), i, slots, name, volumesOnly); err != nil {
 					return err
 				}
 				return a.p.PrintResult(map[string]string{"checkpoint": name}, func(w io.Writer) { fmt.Fprintln(w, name) })
 			})
 		},
 	}
+	c.Flags().BoolVar(&volumesOnly, "volumes-only", false, omitDiskUsage)
+	return c
+}
+
+// partsOf names the content of a checkpoint.
+func partsOf(d api.Disk) string {
+	switch {
+	case d.DiskBytes == 0:
+		return "volumes"
+	case d.Bytes == 0:
+		return "disk"
+	}
+	return "disk,volumes"
 }
 
 func newCheckpointLsCommand(a *app) *cobra.Command {
@@ -60,9 +74,9 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 				return a.p.PrintResult(append([]client.NodeDisk{}, list...), func(w io.Writer) {
 					rows := [][]string{}
 					for _, d := range list {
-						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), phrase.Time(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), d.Reason})
+						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), phrase.Time(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), partsOf(d.Disk), d.Reason})
 					}
-					cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "WHY"}, rows)
+					cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "HAS", "WHY"}, rows)
 				})
 			})
 		},
@@ -71,18 +85,26 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 
 func newCheckpointRestoreCommand(a *app) *cobra.Command {
 	var yes bool
+	var flags scopeFlags
 	c := &cobra.Command{
-		Use: "restore INSTANCE[/N] CHECKPOINT", Short: "restart with the volumes of a checkpoint",
-		Long: `Restarts every replica that has the checkpoint, or replica N, with the saved volumes. The
-current content of the volumes becomes a checkpoint too, so nothing is lost. The pack does
-not change; to return to an earlier pack, use form manage rollback.`,
+		Use: "restore INSTANCE[/N] CHECKPOINT", Short: "restart with the data of a checkpoint",
+		Long: `Restarts every replica that has the checkpoint, or replica N, with the saved volumes and
+disk. Their current content becomes a checkpoint too, so nothing is lost.
+
+A disk fits only the pack that it was made on, so restoring it undoes later commits. After a
+release with other files, only the volumes return, unless you add --with-pack.`,
 		Args: argsBetween(2, 2, "an INSTANCE and a CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			scope, err := flags.read()
+			if err != nil {
+				return err
+			}
 			return a.withVolumeReplicas(cmd.Context(), args[0], false, func(c *client.Client, i api.Instance, slots []api.Replica) error {
-				return a.restoreCheckpoint(cmd.Context(), c, i, slots, args[1], yes)
+				return a.restoreCheckpoint(cmd.Context(), c, i, slots, args[1], scope, yes)
 			})
 		},
 	}
+	flags.addFlags(c.Flags())
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	return c
 }
@@ -112,12 +134,16 @@ func (a *app) withVolumeReplicas(ctx context.Context, arg string, stopped bool, 
 	})
 }
 
-func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, name string, yes bool) error {
-	ok, err := a.confirm(ctx, fmt.Sprintf("Start %s with the volumes of checkpoint %s?", i.Name, name), "Restore", "Keep", yes)
+func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, name string, scope client.Scope, yes bool) error {
+	p, err := c.PlanCheckpointRestore(ctx, i, slots, name, scope)
+	if err != nil {
+		return err
+	}
+	ok, err := a.confirm(ctx, fmt.Sprintf("Start %s with the %s of checkpoint %s?", i.Name, restoredParts(p.ReplacesDisk, p.ChangesPack), name), "Restore", "Keep", yes)
 	if err != nil || !ok {
 		return err
 	}
-	restored, err := c.RestoreCheckpoint(ctx, i, slots, name)
+	restored, err := c.RestoreCheckpoint(ctx, p)
 	if !restored {
 		return err
 	}

@@ -25,7 +25,7 @@ func TestCheckpointCommands(t *testing.T) {
 		code int
 		want api.CheckpointRequest
 	}{
-		{"create db before-migration", api.ExitOK, api.CheckpointRequest{Verb: api.CheckpointTake, Name: "before-migration", Why: "form checkpoint create"}},
+		{"create db before-migration", api.ExitOK, api.CheckpointRequest{Verb: api.CheckpointTake, Name: "before-migration", Why: "form checkpoint create", WithDisk: true}},
 		{"restore db/0 before-migration --yes", api.ExitOK, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: "before-migration"}},
 		{"rm db before-migration", api.ExitOK, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: "before-migration"}},
 		{"create db/3 x", api.ExitNotFound, api.CheckpointRequest{}},

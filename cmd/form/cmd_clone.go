@@ -8,11 +8,12 @@ import (
 
 func newCloneCommand(a *app) *cobra.Command {
 	var o targetFlags
-	var noSecrets bool
+	var noSecrets, volumesOnly bool
 	c := &cobra.Command{
-		Use: "clone INSTANCE[/N] NEW", Short: "create another instance with the same pack, settings and volumes",
+		Use: "clone INSTANCE[/N] NEW", Short: "create another instance with the same pack, settings and data",
 		Long: `Creates the instance NEW with the same pack, settings and secrets, and with a copy of one
-replica's volumes. The original keeps running. If the command is interrupted, run it again.
+replica's volumes. If the original has one replica, the clone also gets its disk, but not its SSH
+host key or machine ID. The original keeps running. If the command is interrupted, run it again.
 
 The clone has the same variables and passwords, so it can reach whatever the original can. If a
 variable points to a queue or another service that only one instance may use, override it with
@@ -33,6 +34,9 @@ variable points to a queue or another service that only one instance may use, ov
 			if err != nil {
 				return err
 			}
+			if volumesOnly {
+				to.Scope = client.ScopeVolumes
+			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				done, err := c.Clone(cmd.Context(), from, to, noSecrets)
 				return a.answerRestored(done, err)
@@ -41,6 +45,7 @@ variable points to a queue or another service that only one instance may use, ov
 	}
 	o.addFlags(c.Flags())
 	c.Flags().BoolVar(&noSecrets, "no-secrets", false, "do not copy the secrets; the app starts once you have set its own")
+	c.Flags().BoolVar(&volumesOnly, "volumes-only", false, omitDiskUsage)
 	addObsoletePauseFlag(c)
 	return c
 }

@@ -15,7 +15,7 @@ import (
 )
 
 func newManageDiskCommand(a *app) *cobra.Command {
-	return newGroupCommand("disk", "list and restore the disks of an instance", newManageDiskLsCommand(a), newManageDiskRestoreCommand(a))
+	return newGroupCommand("disk", "list, restore and erase the disks of an instance", newManageDiskLsCommand(a), newManageDiskRestoreCommand(a), newManageDiskEraseCommand(a))
 }
 
 func newManageDiskLsCommand(a *app) *cobra.Command {
@@ -24,7 +24,8 @@ func newManageDiskLsCommand(a *app) *cobra.Command {
 		Long: `Lists the disks of an instance's replicas on all nodes. A disk is set aside when the owner
 replaces it or its replica leaves the node. The node deletes it after a week, or earlier if
 it needs the space. PACK is the last pack that ran on the disk; form manage disk restore
-restores that pack too.`,
+restores that pack too. A disk gets a name that starts with old- once another node has run
+its replica, and is then used only if you restore it.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {

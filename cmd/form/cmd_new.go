@@ -33,8 +33,8 @@ func newNewCommand(a *app) *cobra.Command {
 returns when the server is ready. NAME defaults to server, then server-2, and so on.
 
 Log in with form ssh and set the server up by hand. /home and /root are volumes: they outlive
-releases, and form backup, form checkpoint and form clone cover them. form commit turns your
-changes elsewhere into a pack. After poweroff, the server stays off until form manage start.`,
+releases. form commit turns your changes elsewhere into a pack. form backup, form checkpoint
+and form clone cover the whole server. After poweroff, the server stays off until form manage start.`,
 		Example: `  form new
   form new build --memory 2G --cpus 2 --install git,build-essential
   form ssh build`,
@@ -89,7 +89,7 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 		return err
 	}
 	a.p.Note("log in: form ssh %s", name)
-	a.p.Note("its files exist on one node only; to copy /home and /root: form backup %s -o %[1]s.backup", name)
+	a.p.Note("its files exist on one node only; to copy them all: form backup %s -o %[1]s.backup", name)
 	return nil
 }
 

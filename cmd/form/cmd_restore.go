@@ -20,10 +20,42 @@ import (
 
 type restoreOptions struct {
 	targetFlags
+	scope   scopeFlags
 	name    string
 	deleted string // the instance to restore
 	check   bool   // only verify the file
 	yes     bool
+}
+
+// scopeFlags say how much of a checkpoint or backup returns.
+type scopeFlags struct{ volumesOnly, withPack bool }
+
+func (o *scopeFlags) addFlags(f *pflag.FlagSet) {
+	f.BoolVar(&o.volumesOnly, "volumes-only", false, "restore only the volumes; disk and pack stay as they are")
+	f.BoolVar(&o.withPack, "with-pack", false, "if a release has changed the files since, return to the earlier pack, so that the disk returns too")
+}
+
+func (o scopeFlags) read() (client.Scope, error) {
+	switch {
+	case o.volumesOnly && o.withPack:
+		return 0, usererr.Errorf(api.ExitUsage, "--volumes-only and --with-pack cannot be combined").Hint("omit one of them")
+	case o.volumesOnly:
+		return client.ScopeVolumes, nil
+	case o.withPack:
+		return client.ScopeWithPack, nil
+	}
+	return client.ScopeUsual, nil
+}
+
+// restoredParts names what a restore replaces, for a question.
+func restoredParts(disk, pack bool) string {
+	switch {
+	case pack:
+		return "pack, disk and volumes"
+	case disk:
+		return "disk and volumes"
+	}
+	return "volumes"
 }
 
 // targetFlags change an instance that a restore or a clone creates.
@@ -62,9 +94,12 @@ func newRestoreCommand(a *app) *cobra.Command {
 name, the command creates it with the backup's pack, settings and secrets. Its app starts only once
 it has its data. If the backup lacks secrets, the app also waits until you have set them.
 
-An existing instance keeps its pack, settings and secrets, and gets only the volumes. The replica
-restarts, and the previous content of its volumes becomes a checkpoint. The node needs space for
-both. If the command is interrupted, run it again.
+An existing instance keeps its settings and secrets, and gets the volumes and the disk. The replica
+restarts, and its previous content becomes a checkpoint. The node needs space for both. If the
+command is interrupted, run it again.
+
+A disk fits only the pack that it was made on, so restoring it undoes later commits. After a
+release with other files, only the volumes return, unless you add --with-pack.
 
 --deleted needs no file, because nodes keep the volumes of a deleted instance for a week. The
 instance returns with its pack and volumes, but without its settings. Its app waits until you have
@@ -74,6 +109,9 @@ set its secrets again.`,
   form restore --deleted db --secret DB_PASSWORD=password.txt`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.deleted != "" {
+				if o.scope.withPack {
+					return usererr.Errorf(api.ExitUsage, "--with-pack needs a file: a deleted instance has no disk left").Hint("form restore --deleted %s", o.deleted)
+				}
 				if len(args) > 0 {
 					return usererr.Errorf(api.ExitUsage, "--deleted takes no file").Hint("form restore --deleted %s", o.deleted)
 				}
@@ -87,6 +125,7 @@ set its secrets again.`,
 	}
 	c.Flags().StringVar(&o.deleted, "deleted", "", "restore this INSTANCE or INSTANCE/N, deleted within the last week")
 	o.addFlags(c.Flags())
+	o.scope.addFlags(c.Flags())
 	c.Flags().BoolVar(&o.check, "check", false, "only check that FILE is complete and undamaged")
 	c.Flags().StringVar(&o.name, "name", "", "name of the instance, or NAME/N for another replica (default: as in the backup)")
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask before replacing volumes; without a terminal, form never asks")
@@ -99,11 +138,18 @@ func (o restoreOptions) commandWords(usual string, source ...string) []string {
 	if o.name != "" && o.name != usual {
 		words = append(words, "--name", o.name)
 	}
+	if o.scope.volumesOnly && o.deleted == "" {
+		words = append(words, "--volumes-only")
+	}
 	return words
 }
 
 func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) error {
 	ctx, in := cmd.Context(), a.stdin
+	scope, err := o.scope.read()
+	if err != nil {
+		return err
+	}
 	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
@@ -135,13 +181,14 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 	if err != nil {
 		return err
 	}
+	to.Scope = scope
 	return a.withSwarm(ctx, func(c *client.Client) error {
 		p, err := c.PlanRestore(ctx, b, to)
 		if err != nil {
 			return err
 		}
 		if p.Replaces {
-			question := fmt.Sprintf("Replace the volumes of %s with the backup from %s?", p.Name, p.Source.Made.Local().Format(time.DateTime))
+			question := fmt.Sprintf("Replace the %s of %s with the backup from %s?", restoredParts(p.ReplacesDisk, p.ChangesPack), p.Name, p.Source.Made.Local().Format(time.DateTime))
 			if ok, err := a.confirm(ctx, question, "Replace", "Keep", o.yes); err != nil || !ok {
 				return err
 			}

@@ -25,7 +25,7 @@ func newManageDeleteCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "delete INSTANCE...", Aliases: []string{"rm"}, Short: "delete instances and their disks",
 		Long: `Deletes instances and their disks. Nodes keep the volumes for seven days, and
-form restore --deleted brings them back.`,
+form restore --deleted brings them back. form manage disk erase erases them at once.`,
 		Args: argsBetween(1, -1, "one INSTANCE or more"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runDelete(cmd.Context(), args, o) },
 	}

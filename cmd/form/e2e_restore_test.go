@@ -55,7 +55,12 @@ func newKeeper(t *testing.T) keeper {
 	must(t, os.WriteFile(filepath.Join(dir, "app/busybox"), imagetest.Must(os.ReadFile("/bin/busybox")), 0o755))
 	k.must("up", "-d")
 	k.write("important")
+	k.must("manage", "exec", "keep-db", "--", "/bin/busybox", "sh", "-ec", "echo edited >/setting; "+
+		"b=/bin/busybox; for to in /big /data/big; do $b cat $b $b $b $b $b $b $b $b >$to; done; $b sync; $b rm /big /data/big")
 	k.must("backup", "keep-db", "-o", k.backup, "--no-base")
+	if size := imagetest.Must(os.Stat(k.backup)).Size(); size > 3*imagetest.Must(os.Stat("/bin/busybox")).Size() {
+		t.Errorf("the backup has %d KiB, so it contains deleted data", size>>10)
+	}
 	return k
 }
 
@@ -68,6 +73,9 @@ func (k keeper) serves(name string) {
 	k.t.Helper()
 	if got := k.must("manage", "exec", name, "--", "/bin/busybox", "wget", "-qO-", "http://127.0.0.1:8000/note"); got != "important\n" {
 		k.t.Fatalf("%s serves the note %q", name, got)
+	}
+	if got := k.must("manage", "exec", name, "--", "/bin/busybox", "cat", "/setting"); got != "edited\n" {
+		k.t.Errorf("%s has %q on its disk", name, got)
 	}
 	if disks := k.must("manage", "disk", "ls", name); strings.Contains(disks, "unused volumes") {
 		k.t.Errorf("%s has left its volumes:\n%s", name, disks)

@@ -40,7 +40,7 @@ func (d *formd) openAPI() error {
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state,
-		Placement:  place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms,
+		Placement:  place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms, Eraser: vms,
 		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free,
 		Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,

@@ -5,9 +5,9 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -24,9 +24,12 @@ type hostedVMs interface {
 	UnusedVolumes() []fogvm.UnusedVolumes
 	Checkpoints(id string) ([]fogvm.Checkpoint, error)
 	TakeCheckpoint(ctx context.Context, id, name, why string) error
-	RequestRestore(id, name string) error
+	TakeCheckpointWithDisk(ctx context.Context, id, name, why string) error
+	RequestRestoreWithDisk(id, name string, to fogvm.DiskTarget) error
 	DropCheckpoint(id, name string) error
 	TransferVolumes(from, to, owner string) error
+	DeletedVolumes(owner string) ([]fogvm.UnusedVolumes, error)
+	EraseVolumes(ctx context.Context, id, owner string) error
 }
 
 // guestService implements api.Guests with the VM manager.
@@ -41,35 +44,27 @@ const volumesName = "-"
 // Disks lists the data that this node stores for an instance.
 func (g guestService) Disks(instance string) []api.Disk {
 	var out []api.Disk
+	var slots []int // that may have checkpoints
 	for _, s := range g.vms.List() {
 		slot, ok := slotOf(s.ID, instance)
+		if ok {
+			slots = append(slots, slot)
+		}
 		if ok && s.Size.DiskBytes > 0 {
 			out = append(out, api.Disk{
-				Slot: slot, Name: s.Incarnation, State: api.DiskInUse, Bytes: s.Size.DiskBytes, Used: s.Disk.Used, HasData: s.HasData, Pack: s.Pack,
+				Slot: slot, Name: s.Incarnation, State: api.DiskInUse, Bytes: s.Size.DiskBytes, Used: s.Disk.Used, HasData: s.HasData, Pack: s.Pack, Restored: s.Restored,
 			})
 		}
-		if ok && (s.Size.VolumeBytes > 0 || s.Size.DiskBytes == 0 && s.HasVolumes) { // a restore may precede the first start
+		if ok && (s.Size.VolumeBytes > 0 || s.Size.DiskBytes == 0 && (s.HasVolumes || s.Restored != "")) { // a restore may precede the first start
 			out = append(out, api.Disk{
 				Slot: slot, Name: volumesName, State: api.DiskVolumes, Bytes: s.Size.VolumeBytes, Used: s.Volumes.Used, HasData: s.HasVolumes, Restored: s.Restored,
 			})
 		}
 	}
-	for _, d := range slices.Clone(out) {
-		if d.State != api.DiskVolumes {
-			continue
-		}
-		list, err := g.vms.Checkpoints(plan.VMID(instance, d.Slot))
-		if err != nil {
-			continue // the error is logged when the disk is used
-		}
-		for _, c := range list {
-			made := c.Made.UTC()
-			out = append(out, api.Disk{Slot: d.Slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, Used: c.Used, HasData: true, Since: &made, Reason: c.Why, Pack: c.Pack,
-				BeforeRelease: c.Auto == fogvm.AutoRelease})
-		}
-	}
 	for _, v := range g.vms.UnusedVolumes() {
-		if slot, ok := slotOf(v.VM, instance); ok {
+		if slot, ok := slotOf(v.VM, instance); ok && v.OnlyCheckpoints {
+			slots = append(slots, slot)
+		} else if ok {
 			d := api.Disk{Slot: slot, Name: volumesName, State: api.DiskVolumesLeft, Bytes: v.Bytes, Used: v.Used, HasData: true, Reason: "its replica left this node"}
 			if v.Here {
 				d.Reason = "its pack has no VOLUME"
@@ -81,6 +76,19 @@ func (g guestService) Disks(instance string) []api.Disk {
 				d.Until = &until
 			}
 			out = append(out, d)
+		}
+	}
+	for _, slot := range slots {
+		list, err := g.vms.Checkpoints(plan.VMID(instance, slot))
+		if err != nil {
+			continue // the error is logged when the disk is used
+		}
+		for _, c := range list {
+			made := c.Made.UTC()
+			out = append(out, api.Disk{
+				Slot: slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, DiskBytes: c.DiskBytes, Used: c.Used, HasData: true, Since: &made, Reason: c.Why, Pack: c.Pack,
+				BeforeRelease: c.Auto == fogvm.AutoRelease,
+			})
 		}
 	}
 	for _, d := range g.vms.AsideDisks() {
@@ -107,9 +115,13 @@ func (g guestService) Checkpoint(ctx context.Context, owner stmt.Key, instance s
 	vm, err := plan.VMID(instance, r.Slot), error(nil)
 	switch r.Verb {
 	case api.CheckpointTake:
-		err = g.vms.TakeCheckpoint(ctx, vm, r.Name, r.Why)
+		take := g.vms.TakeCheckpoint
+		if r.WithDisk {
+			take = g.vms.TakeCheckpointWithDisk
+		}
+		err = take(ctx, vm, r.Name, r.Why)
 	case api.CheckpointReturn:
-		err = g.vms.RequestRestore(vm, r.Name)
+		err = g.vms.RequestRestoreWithDisk(vm, r.Name, diskTarget(r.Disk))
 	case api.CheckpointDrop:
 		err = g.vms.DropCheckpoint(vm, r.Name)
 	case api.CheckpointInherit:
@@ -118,6 +130,10 @@ func (g guestService) Checkpoint(ctx context.Context, owner stmt.Key, instance s
 		return api.Problemf(api.ExitUsage, "%q is not one of %s, %s, %s and %s", r.Verb, api.CheckpointTake, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
 	}
 	return checkpointProblem(err)
+}
+
+func diskTarget(to api.DiskTarget) fogvm.DiskTarget {
+	return fogvm.DiskTarget{Incarnation: to.Name, Pack: to.Pack, Leaves: to.Leaves}
 }
 
 // checkpointProblem converts an error to a Problem with the matching exit code.
@@ -135,14 +151,28 @@ func checkpointProblem(err error) error {
 
 // LeftVolumes lists the volumes that an owner's deleted instances left on this node.
 func (g guestService) LeftVolumes(owner stmt.Key) []api.LeftVolumes {
-	var out []api.LeftVolumes
-	for _, v := range g.vms.UnusedVolumes() {
+	return leftVolumes(owner, g.vms.UnusedVolumes())
+}
+
+// DeletedVolumes is LeftVolumes, with the volumes of VMs that are still shutting down.
+func (g guestService) DeletedVolumes(owner stmt.Key) ([]api.LeftVolumes, error) {
+	list, err := g.vms.DeletedVolumes(owner.String())
+	return leftVolumes(owner, list), err
+}
+
+// EraseVolumes deletes one of the DeletedVolumes.
+func (g guestService) EraseVolumes(ctx context.Context, owner stmt.Key, id string) error {
+	return checkpointProblem(g.vms.EraseVolumes(ctx, id, owner.String()))
+}
+
+func leftVolumes(owner stmt.Key, all []fogvm.UnusedVolumes) (out []api.LeftVolumes) {
+	for _, v := range all {
 		instance := v.VM[:max(0, strings.LastIndexByte(v.VM, '-'))]
 		slot, ok := slotOf(v.VM, instance)
-		if !ok || v.Owner != owner.String() || !v.Gone {
+		if !ok || v.Owner != owner.String() || !v.Gone || v.OnlyCheckpoints {
 			continue
 		}
-		since := v.Since.UTC()
+		since := cmp.Or(v.Since, time.Now()).UTC() // its VM may not have left yet
 		until := since.Add(fogvm.AsideRetention)
 		if !v.Until.IsZero() {
 			until = v.Until.UTC()

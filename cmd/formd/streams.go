@@ -29,6 +29,8 @@ type guestVMs interface {
 	SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error
 	ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) error
 	ReceiveRestore(ctx context.Context, id, restore string, r io.Reader) error
+	SendCheckpointWithDisk(ctx context.Context, id, name string, w io.Writer, sizes func(disk, volumes int64) error) error
+	ReceiveRestoreWithDisk(ctx context.Context, id, restore string, to fogvm.DiskTarget, withVolumes bool, r io.Reader) error
 	List() []fogvm.Status
 }
 

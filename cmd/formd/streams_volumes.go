@@ -38,10 +38,16 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 	}
 	var err error
 	switch {
+	case req.Restore && req.Disk != nil:
+		err = g.vms.ReceiveRestoreWithDisk(ctx, id, req.Checkpoint, diskTarget(*req.Disk), !req.NoVolumes, c)
 	case req.Restore:
 		err = g.vms.ReceiveRestore(ctx, id, req.Checkpoint, c)
 	case req.Receive:
 		err = g.vms.ReceiveCheckpoint(ctx, id, req.Checkpoint, req.Why, c)
+	case req.WithDisk:
+		err = g.vms.SendCheckpointWithDisk(ctx, id, req.Checkpoint, c, func(disk, volumes int64) error {
+			return sendReply(api.VolumesReply{DiskSize: disk, Size: volumes})
+		})
 	default:
 		err = g.vms.SendCheckpoint(ctx, id, req.Checkpoint, c, func(size int64) error { return sendReply(api.VolumesReply{Size: size}) })
 	}

@@ -22,6 +22,18 @@ type CheckpointRequest struct {
 	Verb string `json:"verb"`
 	Name string `json:"name"`
 	Why  string `json:"why,omitempty"` // a note for people, with CheckpointTake
+
+	// These two need plan.FeatureDiskCopies.
+	WithDisk bool       `json:"with_disk,omitempty"` // CheckpointTake includes the replica's disk
+	Disk     DiskTarget `json:"disk,omitzero"`       // CheckpointReturn restores that disk too
+}
+
+// DiskTarget says which disk of a replica a restore replaces.
+type DiskTarget struct {
+	Name string `json:"name"` // as Disk.Name
+	Pack string `json:"pack"` // the CID of the pack that will run on it
+	// Leaves is the instance's present pack, if the restore changes it. The node then waits for that change.
+	Leaves string `json:"leaves,omitempty"`
 }
 
 const maxCheckpointNote = 200 // bytes
@@ -66,6 +78,13 @@ type LeftVolumes struct {
 }
 
 func (s *server) handleLeftVolumes(w http.ResponseWriter, r *http.Request) error {
+	if r.URL.Query().Get("stopping") == "true" && s.Eraser != nil {
+		list, err := s.Eraser.DeletedVolumes(CallerOf(r.Context()).Owner)
+		if err != nil {
+			return err
+		}
+		return replyJSON(w, append([]LeftVolumes{}, list...))
+	}
 	return replyJSON(w, append([]LeftVolumes{}, s.Guests.LeftVolumes(CallerOf(r.Context()).Owner)...))
 }
 

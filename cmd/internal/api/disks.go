@@ -34,7 +34,10 @@ type Disk struct {
 	Pack string `json:"pack"`
 	// BeforeRelease is true for a checkpoint that the node made when a release replaced Pack.
 	BeforeRelease bool `json:"before_release,omitempty"`
-	// Restored is the ID of the last restore whose data the node has put into these volumes.
+	// DiskBytes is the size of the replica's disk in a checkpoint, or 0 if the checkpoint has only
+	// volumes. Bytes is 0 if it has only the disk.
+	DiskBytes uint64 `json:"disk_bytes,omitempty"`
+	// Restored is the ID of the last restore whose data the node has given to the replica.
 	Restored string `json:"restored,omitempty"`
 }
 

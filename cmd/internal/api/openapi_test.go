@@ -22,6 +22,7 @@ var answers = map[string]reflect.Type{
 	"GET /v1/instances/{id}/claims": reflect.TypeFor[Statements](), "GET /v1/instances/{id}/secrets": reflect.TypeFor[Secret](),
 	"POST /v1/instances/{id}/checkpoints": reflect.TypeFor[CheckpointRequest](),
 	"GET /v1/volumes":                     reflect.TypeFor[LeftVolumes](),
+	"POST /v1/volumes/{volumes}/erase":    reflect.TypeFor[LeftVolumes](),
 	"GET /v1/instances/{id}/disks":        reflect.TypeFor[Disk](), "GET /v1/events": reflect.TypeFor[Event](), "GET /v1/events/status": reflect.TypeFor[Event](), "GET /v1/owners/{key}/statements": reflect.TypeFor[Statements](), "GET /v1/owners/{key}/mesh": reflect.TypeFor[Statements](),
 	"POST /v1/statements": reflect.TypeFor[SubmitResponse](), "GET /v1/packs": reflect.TypeFor[Pack](), "GET /v1/packs/{cid}": reflect.TypeFor[Pack](),
 	"GET /v1/packs/{cid}/holders": reflect.TypeFor[Holders](), "POST /v1/packs/{cid}/fetch": reflect.TypeFor[FetchProgress](),

@@ -94,7 +94,7 @@ type Root interface {
 	NameOperator(ctx context.Context, node, operator stmt.Key) error
 }
 
-// Config holds the handler's dependencies. History, Metrics, Pprof, OnRefusal, OnUse, Logger, Now,
+// Config holds the handler's dependencies. Eraser, History, Metrics, Pprof, OnRefusal, OnUse, Logger, Now,
 // PublicURLs and FreeCapacity are optional.
 type Config struct {
 	State       State
@@ -103,6 +103,7 @@ type Config struct {
 	Packs       Packs
 	Host        Host
 	Guests      Guests
+	Eraser      Eraser
 	Operator    Operator
 	Root        Root
 	History     History
@@ -222,6 +223,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/disks", reader, s.handleDisks},
 		{"POST", "/v1/instances/{id}/checkpoints", owner, s.handleCheckpoint},
 		{"GET", "/v1/volumes", reader, s.handleLeftVolumes},
+		{"POST", "/v1/volumes/{volumes}/erase", owner, s.handleEraseVolumes},
 		{"GET", "/v1/instances/{id}/logs", reader, s.handleLogs},
 		{"GET", "/v1/events", reader, s.handleEvents},
 		{"GET", "/v1/events/status", localOrReader, s.handleStatusEvents},

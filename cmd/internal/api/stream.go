@@ -53,14 +53,22 @@ type VolumesRequest struct {
 	// Restore is like Receive, but the host stores the data of the restore whose ID is Checkpoint.
 	// A host without plan.FeatureRestores refuses the field.
 	Restore bool `json:"restore,omitempty"`
+
+	// The other fields need plan.FeatureDiskCopies. With WithDisk the host, and with Disk the client of
+	// a Restore, first sends the replica's disk. The volumes follow unless NoVolumes is set, or
+	// VolumesReply.Size is 0.
+	WithDisk  bool        `json:"with_disk,omitempty"`
+	Disk      *DiskTarget `json:"disk,omitempty"`
+	NoVolumes bool        `json:"no_volumes,omitempty"`
 }
 
 // VolumesReply carries the size of the disk that follows, or an error.
 type VolumesReply struct {
-	Size  int64      `json:"size,omitempty"`
-	Error string     `json:"error,omitempty"`
-	Exit  int        `json:"exit,omitempty"`
-	Code  codes.Code `json:"-"` // see WriteHeader
+	Size     int64      `json:"size,omitempty"`
+	DiskSize int64      `json:"disk_size,omitempty"` // of what precedes the volumes; see VolumesRequest.WithDisk
+	Error    string     `json:"error,omitempty"`
+	Exit     int        `json:"exit,omitempty"`
+	Code     codes.Code `json:"-"` // see WriteHeader
 }
 
 // Err returns the reply's error as a Problem, or nil.

@@ -1,11 +1,12 @@
-// Package backup reads and writes backup files. A backup contains an instance's volumes, which
+// Package backup reads and writes backup files. A backup contains a replica's volumes and disk, which
 // cannot be rebuilt, the pack that the instance ran, its settings and its secrets.
 //
 // The file is encrypted to the instance's owner. It contains a gzipped tar stream:
 //
 //	backup.json   the Manifest, with the secrets
 //	pack.car      the pack, as form pack export writes it
-//	volumes.disk  the disk with the volumes, as a node sends it
+//	system.disk   the replica's disk, as a node sends it; only in version 3
+//	volumes.disk  the disk with the volumes, likewise; unless Manifest.NoVolumes
 //
 // Version 1 has files instead of the disk: volumes/..., with one folder per volume, named by
 // run.Volume.Folder. This package can still read it.
@@ -32,6 +33,9 @@ import (
 const (
 	VersionFiles = 1
 	VersionDisk  = 2
+	// VersionSystem adds the replica's disk. It is a new version so that an older form, which would
+	// restore only the volumes, refuses the file.
+	VersionSystem = 3
 )
 
 // Manifest describes the instance in a backup.
@@ -43,6 +47,10 @@ type Manifest struct {
 	Pack     string            `json:"pack"` // its CID
 	Env      map[string]string `json:"env,omitempty"`
 	Replicas int               `json:"replicas"`
+	// DiskBytes is the size of the replica's disk, or 0 if the backup has only volumes. NoVolumes means
+	// that it has only the disk.
+	DiskBytes uint64 `json:"disk_bytes,omitempty"`
+	NoVolumes bool   `json:"no_volumes,omitempty"`
 	// Settings is nil in a backup of an older form, which recorded not even the names of secrets.
 	Settings *Settings `json:"settings,omitempty"`
 	// Secrets is empty if the backup omits them. They are not in a Manifest's JSON, which is printed.
@@ -81,6 +89,7 @@ const (
 	packName     = "pack.car"
 	volumesName  = "volumes"
 	diskName     = "volumes.disk"
+	systemName   = "system.disk"
 
 	maxManifest = 1 << 20
 )
@@ -94,14 +103,39 @@ var (
 // Write writes a backup to w. pack is called twice, and must write the same bytes each time. disk
 // supplies the size bytes of the volumes' disk, as a node sends it.
 func Write(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) error, size int64, disk io.Reader) error {
-	m.Version = VersionDisk
+	m.DiskBytes, m.NoVolumes = 0, false
+	return WriteDisks(w, owner, m, pack, 0, size, disk)
+}
+
+// WriteDisks is Write for a manifest that may have DiskBytes. from then supplies systemSize bytes of
+// the replica's disk before those of the volumes.
+func WriteDisks(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) error, systemSize, volumesSize int64, from io.Reader) error {
+	if m.Version = VersionDisk; m.DiskBytes > 0 {
+		m.Version = VersionSystem
+	}
 	return writeParts(w, owner, m, pack, func(to *tar.Writer) error {
-		if err := to.WriteHeader(tarHeader(m, diskName, size)); err != nil {
-			return err
+		for _, name := range m.diskNames() {
+			size := map[string]int64{systemName: systemSize, diskName: volumesSize}[name]
+			if err := to.WriteHeader(tarHeader(m, name, size)); err != nil {
+				return err
+			}
+			if _, err := io.CopyN(to, from, size); err != nil {
+				return err
+			}
 		}
-		_, err := io.CopyN(to, disk, size)
-		return err
+		return nil
 	})
+}
+
+// diskNames lists the entries that follow the pack.
+func (m Manifest) diskNames() (names []string) {
+	if m.DiskBytes > 0 {
+		names = append(names, systemName)
+	}
+	if !m.NoVolumes {
+		names = append(names, diskName)
+	}
+	return names
 }
 
 func tarHeader(m Manifest, name string, size int64) *tar.Header {
@@ -154,7 +188,7 @@ func (c *byteCounter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// File is an open backup. Call Pack first, and then Disk or Volumes, depending on the version.
+// File is an open backup. Call Pack first, and then Disk, Disks or Volumes, depending on the version.
 type File struct {
 	Manifest Manifest
 	in       *tar.Reader
@@ -188,23 +222,34 @@ func Open(r io.Reader, key ed25519.PrivateKey) (*File, error) {
 	}
 	f.Manifest = stored.Manifest
 	f.Manifest.Secrets = stored.Secrets
-	if f.Manifest.Version < VersionFiles || f.Manifest.Version > VersionDisk {
-		return nil, fmt.Errorf("it has version %d, and this form reads %d and %d: use a newer form", f.Manifest.Version, VersionFiles, VersionDisk)
+	if f.Manifest.Version < VersionFiles || f.Manifest.Version > VersionSystem {
+		return nil, fmt.Errorf("it has version %d, and this form reads %d to %d: use a newer form", f.Manifest.Version, VersionFiles, VersionSystem)
+	}
+	if m := f.Manifest; (m.Version == VersionSystem) != (m.DiskBytes > 0) || m.NoVolumes && m.DiskBytes == 0 {
+		return nil, fmt.Errorf("%w: its manifest does not fit version %d", ErrDamaged, m.Version)
 	}
 	return f, nil
 }
 
-// Disk writes the disk of a VersionDisk backup to w. The disk is complete only if Disk returns nil.
-// An error from w is not reported as ErrDamaged.
-func (f *File) Disk(w io.Writer) error {
-	if err := f.expectEntry(diskName); err != nil {
-		return err
-	}
-	to := &errorRecorder{w: w}
-	if _, err := io.Copy(to, f.in); to.err != nil {
-		return to.err
-	} else if err != nil {
-		return fmt.Errorf("%w: %w", ErrDamaged, err)
+// Disk is Disks for the volumes only.
+func (f *File) Disk(w io.Writer) error { return f.Disks(w, false) }
+
+// Disks writes to w the replica's disk, if withSystem is set, and then the disk with the volumes. They
+// are complete only if Disks returns nil. An error from w is not reported as ErrDamaged.
+func (f *File) Disks(w io.Writer, withSystem bool) error {
+	for _, name := range f.Manifest.diskNames() {
+		if err := f.expectEntry(name); err != nil {
+			return err
+		}
+		to := &errorRecorder{w: w}
+		if name == systemName && !withSystem {
+			to.w = io.Discard
+		}
+		if _, err := io.Copy(to, f.in); to.err != nil {
+			return to.err
+		} else if err != nil {
+			return fmt.Errorf("%w: %w", ErrDamaged, err)
+		}
 	}
 	if _, err := io.Copy(io.Discard, f.all); err != nil {
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
@@ -236,7 +281,7 @@ func Check(r io.Reader, key ed25519.PrivateKey) (Manifest, error) {
 	if err != nil {
 		return f.Manifest, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	if f.Manifest.Version == VersionDisk {
+	if f.Manifest.Version != VersionFiles {
 		return f.Manifest, f.Disk(io.Discard)
 	}
 	return f.Manifest, f.Volumes(io.Discard)

@@ -118,7 +118,7 @@ func TestVersion1RoundTrip(t *testing.T) {
 	}
 }
 
-// writeDisk returns a backup of the current version.
+// writeDisk returns a backup that has only volumes.
 func writeDisk(t testing.TB, m Manifest, disk string) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -157,6 +157,31 @@ func TestDiskRoundTrip(t *testing.T) {
 		}
 		if _, err := Check(bytes.NewReader(file[:n]), owner); err == nil {
 			t.Fatalf("Check accepted the backup truncated to %d of %d bytes", n, len(file))
+		}
+	}
+}
+
+func TestBackupWithTheReplicasDisk(t *testing.T) {
+	for _, c := range []struct {
+		volumes    string
+		withSystem bool
+		want       string
+	}{{"rows", true, "systemrows"}, {"rows", false, "rows"}, {"", true, "system"}} {
+		var file, got bytes.Buffer
+		m := Manifest{Name: "box", DiskBytes: 1 << 30, NoVolumes: c.volumes == ""}
+		if err := WriteDisks(&file, stmt.KeyOf(owner), m, thePack, 6, int64(len(c.volumes)), strings.NewReader("system"+c.volumes)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := Check(bytes.NewReader(file.Bytes()[:file.Len()-1]), owner); !errors.Is(err, ErrDamaged) {
+			t.Errorf("%+v, truncated: %v", c, err)
+		}
+		f, err := Open(&file, owner)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = f.Pack()
+		if err := errors.Join(err, f.Disks(&got, c.withSystem)); err != nil || got.String() != c.want || f.Manifest.Version != VersionSystem {
+			t.Errorf("%+v: version %d has %q: %v", c, f.Manifest.Version, got.String(), err)
 		}
 	}
 }

@@ -26,26 +26,27 @@ import (
 
 // BackupRequest asks for a backup of one replica.
 type BackupRequest struct {
-	Instance  Ref
-	To        io.Writer
-	NoBase    bool // omit the pack's base
-	NoSecrets bool // record only the names of the secrets
+	Instance    Ref
+	To          io.Writer
+	NoBase      bool // omit the pack's base
+	NoSecrets   bool // record only the names of the secrets
+	VolumesOnly bool // omit the replica's disk
 }
 
 // Backup describes a backup that was written.
 type Backup struct {
 	backup.Manifest
-	VolumeBytes int64 // before compression
+	VolumeBytes, ChangedBytes int64 // of the volumes and of the disk, before compression
 	// Complete is true if BackupRequest.To has the whole backup. It may be true beside an error
 	// from the clean-up on the node.
 	Complete bool
 }
 
 // Backup writes a replica's volumes, with the instance's pack, settings and secrets, encrypted to
-// the owner. The app keeps running.
+// the owner. For a single replica it includes the disk. The app keeps running.
 func (c *Client) Backup(ctx context.Context, r BackupRequest) (done Backup, err error) {
 	err = c.WithStore(ctx, func(s *store.Store) error {
-		from, err := c.takeSnapshot(ctx, s, r.Instance, r.NoSecrets, "backup")
+		from, err := c.takeSnapshot(ctx, s, r.Instance, r.NoSecrets, r.VolumesOnly, "backup")
 		if err != nil {
 			return err
 		}
@@ -53,11 +54,12 @@ func (c *Client) Backup(ctx context.Context, r BackupRequest) (done Backup, err 
 		if r.NoBase {
 			opts = append(opts, store.WithoutBase())
 		}
-		step := progress.Start(ctx, KindBackup, "reading the volumes of "+from.inst.Name)
+		step := progress.Start(ctx, KindBackup, "reading the data of "+from.inst.Name)
 		defer step.Done()
-		if err := c.readSnapshot(ctx, from, func(size int64, disk io.Reader) error {
-			done.Manifest, done.VolumeBytes = from.manifest, size
-			return backup.Write(r.To, from.inst.Owner, from.manifest, func(w io.Writer) error { return s.Export(ctx, from.pack, w, opts...) }, size, disk)
+		if err := c.readSnapshot(ctx, from, func(sizes api.VolumesReply, disks io.Reader) error {
+			done.Manifest, done.VolumeBytes, done.ChangedBytes = from.manifest, sizes.Size, sizes.DiskSize
+			export := func(w io.Writer) error { return s.Export(ctx, from.pack, w, opts...) }
+			return backup.WriteDisks(r.To, from.inst.Owner, from.manifest, export, sizes.DiskSize, sizes.Size, disks)
 		}); err != nil {
 			return err
 		}
@@ -76,7 +78,7 @@ type snapshot struct {
 	manifest   backup.Manifest
 }
 
-func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecrets bool, verb string) (from snapshot, err error) {
+func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecrets, volumesOnly bool, verb string) (from snapshot, err error) {
 	i, h, err := c.Find(ctx, h)
 	if err != nil {
 		return from, err
@@ -88,6 +90,9 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if err != nil {
 		return from, err
 	}
+	if serving := findServingRelease(i, spec); serving.undone { // the data belongs to the release that serves
+		spec = serving.spec
+	}
 	from.inst, from.manifest = i, describeSpec(spec, max(h.Slot, 0))
 	if from.pack, err = cid.Decode(spec.Pack); err != nil {
 		return from, err
@@ -96,10 +101,9 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if err != nil {
 		return from, err
 	}
-	if len(root.Run.Volumes) == 0 {
-		return from, usererr.Errorf(api.ExitFailed, "%s has no volumes to back up", i.Name).
-			Hint("declare its data folders in the Formfile, for example: VOLUME /var/lib/postgresql").
-			Hint("to save its software: form pack export %s -o %s.car", i.Pack, i.Name)
+	hasVolumes := len(root.Run.Volumes) > 0
+	if !hasVolumes && volumesOnly {
+		return from, nothingToCopy(i, "--volumes-only omits it")
 	}
 	if awaitsData(spec, i, from.manifest.Slot) {
 		return from, usererr.Errorf(api.ExitFailed, "%s has no data yet, because its restore has not finished", i.Name).Hint("form status %s", i.Name)
@@ -131,14 +135,38 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if from.replica, err = c.volumeReplica(ctx, i, from.manifest.Slot); err != nil {
 		return from, err
 	}
-	step := progress.Start(ctx, KindBackup, "saving the volumes of "+i.Name)
+	if !hasVolumes {
+		if why, err := c.whyNoDisk(ctx, i, from.replica); err != nil || why != "" {
+			return from, cmp.Or(err, nothingToCopy(i, why))
+		}
+	}
+	step := progress.Start(ctx, KindBackup, "saving the data of "+i.Name)
 	defer step.Done()
 	if err := c.dropBackups(ctx, i, from.replica, ""); err != nil { // left by failed backups
 		return from, err
 	}
 	// The checkpoint is kept, so that the next backup copies only the changes.
 	from.checkpoint = stampedName(backupPrefix, from.manifest.Made)
-	return from, c.RequestCheckpoint(ctx, i, from.replica, api.CheckpointRequest{Verb: api.CheckpointTake, Name: from.checkpoint, Why: "form " + verb})
+	saved, noDisk, err := c.takeCheckpoint(ctx, i, from.replica, from.checkpoint, "form "+verb, volumesOnly)
+	if err != nil {
+		return from, err
+	}
+	if saved.DiskBytes > 0 && !c.haveSameFiles(ctx, s, saved.Pack, spec.Pack) {
+		saved.DiskBytes, noDisk = 0, "a release is about to replace its disk\nhint: run the command again once that release runs: form status "+i.Name
+	}
+	if !hasVolumes && saved.DiskBytes == 0 {
+		return from, nothingToCopy(i, noDisk)
+	}
+	from.manifest.DiskBytes, from.manifest.NoVolumes = saved.DiskBytes, saved.DiskBytes > 0 && saved.Bytes == 0
+	warnLeftOut(ctx, verb, i.Name, noDisk)
+	return from, nil
+}
+
+func nothingToCopy(i api.Instance, whyNoDisk string) error {
+	why, hint, _ := strings.Cut(whyNoDisk, "\nhint: ")
+	return usererr.Errorf(api.ExitFailed, "%s has no volumes to back up, and its disk is left out, because %s", i.Name, why).
+		Hint("%s", cmp.Or(hint, "declare its data folders in the Formfile, for example: VOLUME /var/lib/postgresql")).
+		Hint("to save its software: form pack export %s -o %s.car", i.Pack, i.Name)
 }
 
 // describeSpec returns the manifest of a backup, without the secrets that the instance has. It omits
@@ -155,16 +183,16 @@ func describeSpec(s crdt.Spec, slot int) backup.Manifest {
 	}
 }
 
-// readSnapshot calls use with the disk of a snapshot, which has size bytes.
-func (c *Client) readSnapshot(ctx context.Context, from snapshot, use func(size int64, disk io.Reader) error) error {
-	disk, err := c.Volumes(ctx, from.replica.Node, api.VolumesRequest{Instance: from.inst.ID, Slot: from.replica.Slot, Checkpoint: from.checkpoint})
+// readSnapshot calls use with the disks of a snapshot and their sizes.
+func (c *Client) readSnapshot(ctx context.Context, from snapshot, use func(sizes api.VolumesReply, disks io.Reader) error) error {
+	disk, err := c.Volumes(ctx, from.replica.Node, api.VolumesRequest{Instance: from.inst.ID, Slot: from.replica.Slot, Checkpoint: from.checkpoint, WithDisk: from.manifest.DiskBytes > 0})
 	if err == nil {
 		defer disk.Close() // read-only
 		stop := context.AfterFunc(ctx, func() { disk.Close() })
 		defer stop()
 		var reply api.VolumesReply
 		if err = cmp.Or(api.ReadHeader(disk, &reply), reply.Err()); err == nil {
-			err = use(reply.Size, disk)
+			err = use(reply, disk)
 		}
 	}
 	switch {

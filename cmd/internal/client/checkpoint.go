@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -34,46 +35,27 @@ func (c *Client) VolumeReplicas(i api.Instance, h Ref, stopped bool) ([]api.Repl
 	return slots, nil
 }
 
-// CreateCheckpoint saves the volumes of replicas under a name. The app keeps running.
-func (c *Client) CreateCheckpoint(ctx context.Context, i api.Instance, replicas []api.Replica, name string) error {
+// CreateCheckpoint saves the volumes of replicas under a name, and the disk of a single replica unless
+// volumesOnly is set. The app keeps running.
+func (c *Client) CreateCheckpoint(ctx context.Context, i api.Instance, replicas []api.Replica, name string, volumesOnly bool) error {
+	leftOut := ""
 	for _, r := range replicas {
-		if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form checkpoint create"}); err != nil {
+		_, noDisk, err := c.takeCheckpoint(ctx, i, r, name, "form checkpoint create", volumesOnly)
+		if err != nil {
 			return err
 		}
+		leftOut = cmp.Or(leftOut, noDisk)
 	}
+	warnLeftOut(ctx, "checkpoint", i.Name, leftOut)
 	return nil
 }
 
 // DeleteCheckpoint deletes a checkpoint of each replica that has it. It fails if none has it.
 func (c *Client) DeleteCheckpoint(ctx context.Context, i api.Instance, replicas []api.Replica, name string) error {
-	_, err := c.requestCheckpoints(ctx, i, replicas, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: name})
+	_, err := c.requestCheckpoints(ctx, i, replicas, func(api.Replica) api.CheckpointRequest {
+		return api.CheckpointRequest{Verb: api.CheckpointDrop, Name: name}
+	})
 	return err
-}
-
-// RestoreCheckpoint restarts each replica that has a checkpoint with that content, and waits until
-// the instance is ready. restored is true once the nodes carry the restore out, also with an error.
-func (c *Client) RestoreCheckpoint(ctx context.Context, i api.Instance, replicas []api.Replica, name string) (restored bool, err error) {
-	signCtx, cancel := uninterruptible(ctx)
-	defer cancel()
-	done, err := c.requestCheckpoints(signCtx, i, replicas, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: name})
-	if err == nil {
-		err = c.Change(signCtx, i, func(s *crdt.Spec) { s.Restart++ })
-	}
-	if err != nil && len(done) > 0 {
-		// Cancel the request, or a later restart would bring back the old data unexpectedly.
-		_, undone := c.requestCheckpoints(signCtx, i, done, api.CheckpointRequest{Verb: api.CheckpointReturn})
-		err = errors.Join(err, undone)
-	}
-	if err != nil {
-		return false, err
-	}
-	if err = c.WaitReady(ctx, i.ID, Ready{Pack: i.Pack, All: true}); noteRestoreContinues(ctx, i, err) {
-		return false, err
-	}
-	for _, r := range done {
-		progress.Note(ctx, KindRestore, "the previous volumes of %s/%d are saved as a checkpoint: form checkpoint ls %s", i.Name, r.Slot, i.Name)
-	}
-	return true, err
 }
 
 // RequestCheckpoint sends req to a replica's node.
@@ -100,12 +82,12 @@ func (c *Client) RequestCheckpoint(ctx context.Context, i api.Instance, r api.Re
 		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
 }
 
-// requestCheckpoints sends req for each replica, and returns the replicas that have the checkpoint.
+// requestCheckpoints sends a request for each replica, and returns the replicas that have the checkpoint.
 // It fails if none has it.
-func (c *Client) requestCheckpoints(ctx context.Context, i api.Instance, slots []api.Replica, req api.CheckpointRequest) (done []api.Replica, err error) {
+func (c *Client) requestCheckpoints(ctx context.Context, i api.Instance, slots []api.Replica, request func(api.Replica) api.CheckpointRequest) (done []api.Replica, err error) {
 	var missing error
 	for _, r := range slots {
-		switch err := c.RequestCheckpoint(ctx, i, r, req); {
+		switch err := c.RequestCheckpoint(ctx, i, r, request(r)); {
 		case err == nil:
 			done = append(done, r)
 		case ExitCode(err) == api.ExitNotFound:

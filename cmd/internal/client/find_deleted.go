@@ -167,6 +167,10 @@ func (c *Client) lastEventOfDeleted(ctx context.Context, name string) (last hist
 // surveyDeleted asks the nodes for volumes of the user's deleted instances, newest first. silent
 // names the nodes that did not answer. It is an error if no node answers.
 func (c *Client) surveyDeleted(ctx context.Context) (all []deletedVolumes, silent []string, err error) {
+	return c.surveyVolumes(ctx, (*api.Client).LeftVolumes)
+}
+
+func (c *Client) surveyVolumes(ctx context.Context, list func(*api.Client, context.Context) ([]api.LeftVolumes, error)) (all []deletedVolumes, silent []string, err error) {
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -182,7 +186,7 @@ func (c *Client) surveyDeleted(ctx context.Context) (all []deletedVolumes, silen
 			if n.Live != "alive" {
 				errs[i] = fmt.Errorf("it is %s", n.Live)
 			} else if node, errs[i] = c.APIOf(ask, n.Key); errs[i] == nil {
-				lists[i], errs[i] = node.LeftVolumes(ask)
+				lists[i], errs[i] = list(node, ask)
 			}
 			return nil
 		})

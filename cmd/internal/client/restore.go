@@ -68,6 +68,11 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 	if err := job.awaitHost(ctx); err != nil {
 		return done, err
 	}
+	if p.Source.DiskBytes > 0 || p.Replaces { // decide only now, when the node and the latest pack are known
+		if job.disk, err = c.planDiskReturn(ctx, job.inst, job.host, p.savedDisk(), p.target.Scope); err != nil {
+			return done, err
+		}
+	}
 	carriesOut, err := c.carryOutRestores(ctx, job.host.Node)
 	if err != nil {
 		return done, err
@@ -90,8 +95,9 @@ type restoreJob struct {
 	entry   crdt.Restore
 	inst    api.Instance // as last read
 	host    api.Replica  // gets the data
-	waiting []int        // the slots whose restore has not begun, as last signed
-	held    []string     // Spec.HeldFor, as last signed
+	disk    diskReturn
+	waiting []int    // the slots whose restore has not begun, as last signed
+	held    []string // Spec.HeldFor, as last signed
 }
 
 // command returns RestoreTarget.Command as it fits into a spec.
@@ -167,7 +173,10 @@ func (j *restoreJob) hostKnowsSecrets(ctx context.Context) (bool, error) {
 func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 	var err error
 	if j.plan.deleted == nil {
-		err = j.upload(ctx, api.VolumesRequest{Checkpoint: j.entry.ID, Restore: true})
+		err = j.upload(ctx, api.VolumesRequest{Checkpoint: j.entry.ID, Restore: true, Disk: j.disk.to, NoVolumes: j.plan.Source.NoVolumes})
+	}
+	if err == nil {
+		err = j.offerPack(ctx, j.disk)
 	}
 	if err != nil {
 		return j.explainUnchanged(ctx, err)
@@ -181,6 +190,9 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 	}
 	if err := j.sign(signCtx, func(s *crdt.Spec) {
 		j.nameRestore(s)
+		if j.disk.change != nil {
+			j.disk.change(s)
+		}
 		s.Env = Edits{Drop: volumesVariables}.ApplyTo(s.Env)
 	}); err != nil {
 		return err
@@ -248,7 +260,7 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 			return false, err // otherwise formd may be restarting
 		case has:
 			return r.Phase != string(crdt.ClaimClaimed) && r.Phase != string(crdt.ClaimFetching), nil
-		case i.Spec.Labels[plan.VolumesLabel] == "": // a pack without volumes was shipped
+		case i.Spec.Labels[plan.VolumesLabel] == "" && !j.plan.Source.NoVolumes: // a pack without volumes was shipped
 			return false, j.overtakenError()
 		case w.HasFailed(i) && w.Passed(w.Begun, restartGrace): // the app may have been failing before
 			return false, usererr.Errorf(api.ExitFailed, "%s; its node keeps trying to restore it", StatusText(i)).Hint("to see why: form events %s", i.Name)
@@ -258,6 +270,9 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 		_, spec, err := j.loadSpec(ctx, i)
 		if checked = i.Generation; err == nil && spec.Restores[j.plan.Slot].ID != j.entry.ID {
 			err = j.overtakenError()
+		} else if err == nil && j.disk.change != nil && spec.Pack == j.disk.to.Leaves {
+			// A release has undone the change of pack, for which the node waits.
+			err = errors.Join(j.overtakenError(), j.sign(ctx, j.finishRestore))
 		}
 		return false, err
 	})
@@ -309,6 +324,19 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 	})
 }
 
+// warnReplacedDisk tells if a release beside the restore has set the restored disk aside.
+func (j *restoreJob) warnReplacedDisk(ctx context.Context) error {
+	if j.disk.to == nil {
+		return nil
+	}
+	_, spec, err := j.loadSpec(ctx, j.inst)
+	if err == nil && plan.Incarnation(&spec, spec.Pack) != j.disk.to.Name {
+		progress.Warn(ctx, KindLeftOut, "a release has given %s another disk meanwhile, so the restored changes outside its volumes are set aside\n"+
+			"hint: to run with them: form manage disk restore %[1]s %s", j.inst.Name, j.disk.to.Name)
+	}
+	return err
+}
+
 // report checks that no other command has made the restore useless, and tells its outcome.
 func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
 	p, i := j.plan, j.inst
@@ -318,11 +346,17 @@ func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
 		}
 	}
 	if planned := cmp.Or(p.Instance.Pack, p.Source.Pack); i.Pack != planned {
-		if err := j.WithStore(ctx, func(s *store.Store) error { return j.checkVolumesMatch(ctx, s, i, p.Source.Pack) }); err != nil {
+		if err := j.WithStore(ctx, func(s *store.Store) error { return j.checkVolumesMatch(ctx, s, i, p.Source) }); err != nil {
 			return done, err
 		}
 	}
-	if p.Replaces {
+	j.disk.report(ctx, i.Name)
+	if err := j.warnReplacedDisk(ctx); err != nil {
+		return done, err
+	}
+	if p.Replaces && j.disk.to != nil {
+		progress.Note(ctx, KindRestore, "the previous disk and volumes are saved as a checkpoint: form checkpoint ls %s", i.Name)
+	} else if p.Replaces {
 		progress.Note(ctx, KindRestore, "the previous volumes are saved as a checkpoint: form checkpoint ls %s", i.Name)
 	}
 	if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) {

@@ -43,6 +43,11 @@ func (c *Client) carryOutRestores(ctx context.Context, node stmt.Key) (bool, err
 	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureRestores) }), err
 }
 
+func (c *Client) anyNodeRestoresDisks(ctx context.Context) (bool, error) {
+	nodes, err := c.API().Nodes(ctx)
+	return slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Live != "dead" && n.Supports(plan.FeatureDiskCopies) }), err
+}
+
 // prepareInstance creates the instance, or completes one that an interrupted restore has left. Its
 // app cannot start before it has the data.
 func (j *restoreJob) prepareInstance(ctx context.Context) error {
@@ -51,6 +56,11 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 		only = p.deleted.node
 	}
 	inSpec, err := j.carryOutRestores(ctx, only)
+	saved, withDisk := cmp.Or(p.Source.Settings, &backup.Settings{}), p.Source.DiskBytes > 0 && p.target.Scope != ScopeVolumes
+	isPlaced := len(saved.Labels)+len(saved.Operators)+len(p.target.Labels.Set) > 0 || saved.Region != "" || p.target.Region != nil
+	if err == nil && !inSpec && withDisk && (!isPlaced || p.Source.NoVolumes) { // keep it off the nodes that would leave the disk out
+		inSpec, err = j.anyNodeRestoresDisks(ctx)
+	}
 	if err != nil {
 		return err
 	}
@@ -66,7 +76,6 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	if j.inst.ID != "" {
 		return j.resumeInstance(ctx, mark)
 	}
-	saved := cmp.Or(p.Source.Settings, &backup.Settings{})
 	spec := crdt.Spec{
 		Name: p.Name, Phase: crdt.PhaseRunning, Replicas: max(p.Source.Replicas, 1), Env: p.Source.Env,
 		Labels: saved.Labels, Region: saved.Region, Operators: saved.Operators, HeldFor: p.HeldFor,
@@ -86,6 +95,9 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 			return err
 		}
 		SetSpecPack(&spec, r.Pack, root)
+		if withDisk { // it may have outgrown its pack
+			spec.DiskBytes = max(spec.DiskBytes, p.Source.DiskBytes+root.Run.VolumeBytes())
+		}
 		if mark(&spec); len(spec.Restores) > 0 {
 			holdOtherReplicas(&spec)
 		}

@@ -32,6 +32,7 @@ type RestoreTarget struct {
 	Secrets     []Secret
 	// AllVariables says that Secrets has every secret variable that the app needs, as from a file.
 	AllVariables bool
+	Scope        Scope
 	// Command tells people how to repeat the restore. The instance's status shows it while the
 	// replica waits for its data. A clone resumes only if it is the same.
 	Command string
@@ -45,13 +46,15 @@ type RestorePlan struct {
 	Slot     int
 	// Replaces is true if the replica may have data, which then becomes a checkpoint.
 	Replaces bool
+	// ReplacesDisk and ChangesPack say what an existing instance gets beyond the volumes.
+	ReplacesDisk, ChangesPack bool
 	// HeldFor names the secrets that a new instance lacks. Its app does not start without them.
 	HeldFor []string
 
 	target  RestoreTarget
 	secrets []Secret // of a new instance
 	// Exactly one of these three has the data.
-	writeDisk func(io.Writer) error
+	writeDisk func(w io.Writer, withDisk bool) error
 	files     *backup.File // of version 1
 	deleted   *deletedVolumes
 }
@@ -91,9 +94,9 @@ func explainBackupError(label string, err error) error {
 }
 
 // PlanRestore works out how a backup would be restored. It puts the backup's pack into the store,
-// and changes nothing in the swarm. An existing instance keeps its pack, settings and secrets.
+// and changes nothing in the swarm. An existing instance keeps its settings and secrets; see Scope.
 func (c *Client) PlanRestore(ctx context.Context, b *backup.File, to RestoreTarget) (*RestorePlan, error) {
-	p := &RestorePlan{Source: b.Manifest, target: to, writeDisk: b.Disk}
+	p := &RestorePlan{Source: b.Manifest, target: to, writeDisk: b.Disks}
 	if b.Manifest.Version == backup.VersionFiles {
 		p.writeDisk, p.files = nil, b
 	}
@@ -105,14 +108,39 @@ func (c *Client) PlanRestore(ctx context.Context, b *backup.File, to RestoreTarg
 			return err
 		}
 		if p.Instance.ID == "" {
-			return nil
+			return c.checkNewInstanceGetsData(ctx, p)
 		}
-		return c.checkVolumesMatch(ctx, s, p.Instance, p.Source.Pack)
+		if p.Source.DiskBytes > 0 || to.Scope == ScopeWithPack {
+			d, err := c.planDiskReturn(ctx, p.Instance, api.Replica{}, p.savedDisk(), to.Scope)
+			if p.ReplacesDisk, p.ChangesPack = d.to != nil, d.change != nil; err != nil || p.ChangesPack {
+				return err
+			}
+		}
+		return c.checkVolumesMatch(ctx, s, p.Instance, p.Source)
 	})
 	if err == nil {
 		err = c.planNewInstance(ctx, p)
 	}
 	return p, err
+}
+
+func (p *RestorePlan) savedDisk() savedDisk {
+	return savedDisk{what: "the backup", pack: p.Source.Pack, bytes: p.Source.DiskBytes, hasVolumes: !p.Source.NoVolumes}
+}
+
+// checkNewInstanceGetsData refuses to create an instance that could get nothing of its source.
+func (c *Client) checkNewInstanceGetsData(ctx context.Context, p *RestorePlan) error {
+	if !p.Source.NoVolumes {
+		return nil
+	}
+	if p.target.Scope == ScopeVolumes {
+		return usererr.Errorf(api.ExitUsage, "the backup has no volumes, only a disk").Hint("omit --volumes-only")
+	}
+	able, err := c.anyNodeRestoresDisks(ctx)
+	if err == nil && !able {
+		return usererr.Errorf(api.ExitFailed, "the backup has only a disk, and no live node can restore one; nothing was changed").Hint("upgrade formd on a node")
+	}
+	return err
 }
 
 func (c *Client) importBackupPack(ctx context.Context, s *store.Store, b *backup.File) error {
@@ -136,7 +164,7 @@ func (c *Client) importBackupPack(ctx context.Context, s *store.Store, b *backup
 }
 
 // Clone creates an instance with the pack, settings and secrets of another, and with a copy of one
-// replica's volumes. With noSecrets, its app is held until the owner has set other secrets.
+// replica's data, as in a backup. With noSecrets, its app is held until the owner has set other secrets.
 func (c *Client) Clone(ctx context.Context, from Ref, to RestoreTarget, noSecrets bool) (done Restored, err error) {
 	if !stmt.IsLabel(to.Name) {
 		return done, usererr.Errorf(api.ExitUsage, "%.80q is not a valid instance name", to.Name).Hint("use at most 63 lower-case letters, digits and hyphens")
@@ -147,7 +175,7 @@ func (c *Client) Clone(ctx context.Context, from Ref, to RestoreTarget, noSecret
 	}
 	var source snapshot
 	if err := c.WithStore(ctx, func(s *store.Store) (err error) {
-		source, err = c.takeSnapshot(ctx, s, from, noSecrets, "clone")
+		source, err = c.takeSnapshot(ctx, s, from, noSecrets, to.Scope == ScopeVolumes, "clone")
 		return err
 	}); err != nil {
 		return done, err
@@ -155,9 +183,16 @@ func (c *Client) Clone(ctx context.Context, from Ref, to RestoreTarget, noSecret
 	p.Source, p.Slot = source.manifest, source.manifest.Slot
 	// The node keeps an open checkpoint readable, even if a backup deletes it meanwhile.
 	var restoreErr error
-	err = c.readSnapshot(ctx, source, func(size int64, disk io.Reader) error {
-		p.writeDisk = func(w io.Writer) error {
-			_, err := io.CopyN(w, disk, size)
+	err = c.readSnapshot(ctx, source, func(sizes api.VolumesReply, disks io.Reader) error {
+		p.writeDisk = func(w io.Writer, withDisk bool) (err error) {
+			if withDisk {
+				_, err = io.CopyN(w, disks, sizes.DiskSize)
+			} else {
+				_, err = io.CopyN(io.Discard, disks, sizes.DiskSize)
+			}
+			if err == nil {
+				_, err = io.CopyN(w, disks, sizes.Size)
+			}
 			return err
 		}
 		if restoreErr = c.planNewInstance(ctx, p); restoreErr == nil {
@@ -333,8 +368,9 @@ func mergeSecrets(saved []backup.Secret, drop []string, more []Secret) (out []Se
 
 // checkVolumesMatch refuses a backup that shares no volume with the instance, and warns about those
 // of its volumes that the instance lacks.
-func (c *Client) checkVolumesMatch(ctx context.Context, s *store.Store, i api.Instance, saved string) error {
-	if i.Pack == saved {
+func (c *Client) checkVolumesMatch(ctx context.Context, s *store.Store, i api.Instance, m backup.Manifest) error {
+	saved := m.Pack
+	if i.Pack == saved || m.NoVolumes {
 		return nil
 	}
 	own, source := c.findRoot(ctx, s, i.Pack), c.findRoot(ctx, s, saved)

@@ -9,13 +9,14 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
 // upload sends the disk to the replica's node.
 func (j *restoreJob) upload(ctx context.Context, req api.VolumesRequest) error {
-	step := progress.Start(ctx, KindRestore, fmt.Sprintf("writing the volumes of %s/%d", j.inst.Name, j.plan.Slot))
+	step := progress.Start(ctx, KindRestore, fmt.Sprintf("writing the data of %s/%d", j.inst.Name, j.plan.Slot))
 	defer step.Done()
 	req.Instance, req.Slot = j.inst.ID, j.plan.Slot
 	to, err := j.Volumes(ctx, j.host.Node, req)
@@ -30,7 +31,7 @@ func (j *restoreJob) upload(ctx context.Context, req api.VolumesRequest) error {
 		// The node acts as soon as it has the whole disk. So its last byte waits until the source has
 		// proved complete.
 		all := &lastByteKeeper{to: to}
-		err := j.plan.writeDisk(all)
+		err := j.plan.writeDisk(all, req.Disk != nil)
 		if err == nil {
 			_, all.err = to.Write(all.last)
 		}
@@ -91,6 +92,9 @@ func (j *restoreJob) explainUnchanged(ctx context.Context, err error) error {
 		return e.Hint("run the command again once the replica has started; to see what it waits for: form manage explain %s", name)
 	case e.Code == api.ExitUnreachable:
 		return e.Hint("run the same command again")
+	}
+	if j.disk.to != nil {
+		e.Hint("the replica's disk must be as large as the backup's, %s; to enlarge it: form manage update %s --disk %s", phrase.Bytes(j.disk.bytes), name, FormfileSize(j.disk.bytes))
 	}
 	return e.Hint("they must be as large as the backup's were; to check their size: form manage disk ls %s", name).Hint("or restore into a new instance, with --name")
 }

@@ -166,7 +166,7 @@ func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
 	out := map[int]NodeDisk{}
 	for _, d := range all {
 		last, found := out[d.Slot]
-		if d.State == api.DiskCheckpoint && d.Pack == pack && pack != "" && (!found || compareTimes(d.Since, last.Since) > 0) {
+		if d.State == api.DiskCheckpoint && (d.Bytes > 0 || d.DiskBytes == 0) && d.Pack == pack && pack != "" && (!found || compareTimes(d.Since, last.Since) > 0) {
 			out[d.Slot] = d
 		}
 	}

@@ -76,7 +76,8 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		return choice, err
 	}
 	if !disks.HasData() {
-		if o.KeepDisk && old.DiskBytes <= root.Run.HostDisk() { // an app may write before it is ready
+		// An app may write before it is ready, and a restore may be about to fill the disk.
+		if o.KeepDisk && old.DiskBytes <= root.Run.HostDisk() || keep && len(old.Restores) > 0 {
 			choice.name = present
 		}
 		return choice, nil // no data to keep

@@ -14,7 +14,9 @@ const (
 	FeatureLogTimes     = "log-times"     // its logs have times, and outlive releases
 	FeatureStatusEvents = "status-events" // GET /v1/events/status
 	FeatureCodes        = "codes"
-	FeatureRestores     = "restores" // it carries out the restores in a spec
+	FeatureRestores     = "restores"    // it carries out the restores in a spec
+	FeatureDiskCopies   = "disk-copies" // checkpoints, backups and restores can include a replica's disk
+	FeatureErase        = "erase"       // it erases the volumes of deleted instances on request
 )
 
 // FeatureGuestSettings means that a node's guests apply the stop timeout, hosts, sysctls, host name
@@ -22,7 +24,8 @@ const (
 const FeatureGuestSettings = "guest-settings"
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
-const OwnFeatures = unlistedFeatures + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes
+const OwnFeatures = unlistedFeatures + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
+	"," + FeatureDiskCopies + "," + FeatureErase
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.

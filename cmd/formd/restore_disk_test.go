@@ -1,0 +1,223 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/store"
+)
+
+// openDisk opens the disk of replica 0. Its first bytes stand for the files outside the volumes.
+func (r *dataRig) openDisk(name string) *os.File {
+	i := r.instance(name)
+	f, err := os.OpenFile(filepath.Join(r.procOf(i.Replicas[0].Node).dir, "data", "vms", plan.VMID(i.ID, 0), "disk.raw"), os.O_RDWR, 0)
+	r.must(err)
+	return f
+}
+
+func (r *dataRig) edit(name, word string) {
+	f := r.openDisk(name)
+	_, err := f.WriteString(word + "\x00")
+	r.must(errors.Join(err, f.Close()))
+}
+
+func (r *dataRig) runs(name string, pack cid.Cid, word string) {
+	r.t.Helper()
+	f := r.openDisk(name)
+	data, err := io.ReadAll(io.LimitReader(f, 32))
+	r.must(errors.Join(err, f.Close()))
+	if got, _, _ := strings.Cut(string(data), "\x00"); got != word || r.instance(name).Pack != pack.String() {
+		r.t.Fatalf("%s runs pack %s on the disk %q, want %s on %q", name, r.instance(name).Pack, got, pack, word)
+	}
+}
+
+// release ships r.pack with another layer, as a commit if parent is not nil.
+func (r *dataRig) release(salt string, parent *cid.Cid) (id cid.Cid) {
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		root, err := s.Pack(r.ctx, r.pack)
+		r.must(err)
+		more, err := s.Pack(r.ctx, (&client{t: r.t, owner: r.key, store: s}).pack(salt))
+		r.must(err)
+		root.Layers, root.Parent = append(more.Layers, root.Layers...), parent
+		id, err = s.PutPack(r.ctx, *root, r.key)
+		return err
+	}))
+	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: id, Name: "db"})
+	r.must(err)
+	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: id.String()}))
+	return id
+}
+
+// leavesOut reports whether do says that it leaves the disk out.
+func (r *dataRig) leavesOut(do func(context.Context) error) bool {
+	r.t.Helper()
+	var said atomic.Bool
+	r.must(do(progress.WithObserver(r.ctx, func(e progress.Event) {
+		if e.Kind == verbs.KindLeftOut {
+			said.Store(true)
+		}
+	})))
+	return said.Load()
+}
+
+func (r *dataRig) checkpoint(ctx context.Context, name string) error {
+	i := r.instance("db")
+	return r.c.CreateCheckpoint(ctx, i, i.Replicas, name, false)
+}
+
+func (r *dataRig) returnTo(ctx context.Context, name string, scope verbs.Scope) error {
+	i := r.instance("db")
+	p, err := r.c.PlanCheckpointRestore(ctx, i, i.Replicas, name, scope)
+	if err == nil {
+		_, err = r.c.RestoreCheckpoint(ctx, p)
+	}
+	return err
+}
+
+func (r *dataRig) latestCheckpoint() string {
+	all, err := r.c.Disks(r.ctx, r.instance("db"))
+	r.must(err)
+	return all.Disks[slices.IndexFunc(all.Disks, func(d verbs.NodeDisk) bool { return d.State == api.DiskCheckpoint })].Name
+}
+
+func TestDiskReturnsWithThePackThatItFits(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{})
+	r.edit("db", "saved")
+	r.must(r.checkpoint(r.ctx, "one"))
+	file := r.backUp(false)
+	restore := func(scope verbs.Scope) func(context.Context) error {
+		return func(ctx context.Context) error {
+			_, err := r.restore(ctx, file, verbs.RestoreTarget{Scope: scope})
+			return err
+		}
+	}
+
+	committed := r.release("commit", &r.pack)
+	r.edit("db", "after the commit")
+	r.write("db", 7)
+	r.must(r.returnTo(r.ctx, "one", verbs.ScopeUsual))
+	r.runs("db", r.pack, "saved")
+	r.hasRows("db", 5)
+	r.must(r.returnTo(r.ctx, r.latestCheckpoint(), verbs.ScopeUsual))
+	r.runs("db", committed, "after the commit")
+	r.hasRows("db", 7)
+
+	released := r.release("release", nil)
+	r.edit("db", "after the release")
+	if !r.leavesOut(restore(verbs.ScopeUsual)) {
+		t.Error("the restore after a release does not say that it leaves the disk out")
+	}
+	r.runs("db", released, "after the release")
+	r.hasRows("db", 5)
+	r.write("db", 9)
+	if r.leavesOut(restore(verbs.ScopeWithPack)) {
+		t.Error("the restore with the pack says that it leaves the disk out")
+	}
+	r.runs("db", r.pack, "saved")
+	r.hasRows("db", 5)
+	r.must(r.returnTo(r.ctx, r.latestCheckpoint(), verbs.ScopeWithPack))
+	r.runs("db", released, "after the release")
+	r.hasRows("db", 9)
+
+	r.must(r.c.Scale(r.ctx, r.instance("db"), 2))
+	r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: released.String(), All: true}))
+	if !r.leavesOut(func(ctx context.Context) error { return r.checkpoint(ctx, "two") }) {
+		t.Error("the checkpoint of two replicas does not say that it leaves their disks out")
+	}
+}
+
+func TestCopiesOfAnInstanceWithoutVolumes(t *testing.T) {
+	r := newDataRig(t)
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		r.pack = (&client{t: t, owner: r.key, store: s}).pack("data")
+		return nil
+	}))
+	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Settings: verbs.Settings{Replicas: 1}})
+	r.must(err)
+	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	r.edit("db", "saved")
+	r.must(r.checkpoint(r.ctx, "one"))
+	file := r.backUp(false)
+	if m, err := verbs.CheckBackup(bytes.NewReader(file), "the backup", r.key); err != nil || m.Version <= 2 {
+		t.Errorf("the backup has version %d, which a released form accepts: %v", m.Version, err)
+	}
+	_, err = r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, verbs.RestoreTarget{Name: "copy"}, false)
+	r.must(err)
+	r.runs("copy", r.pack, "saved")
+
+	r.edit("db", "later")
+	r.must(r.returnTo(r.ctx, "one", verbs.ScopeUsual))
+	r.runs("db", r.pack, "saved")
+
+	r.edit("db", "later")
+	r.must(r.c.Stop(r.ctx, r.instance("db")))
+	_, err = r.restore(r.ctx, file, verbs.RestoreTarget{})
+	r.must(err)
+	r.runs("db", r.pack, "saved")
+
+	released := r.release("release", nil)
+	if _, err := r.restore(r.ctx, file, verbs.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), "another release") {
+		t.Errorf("a restore that can bring nothing back: %v", err)
+	}
+	r.runs("db", released, "")
+}
+
+func TestEraseDeletedVolumes(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{})
+	deleted := r.instance("db")
+	r.must(r.checkpoint(r.ctx, "one"))
+	node, err := r.c.APIOf(r.ctx, deleted.Replicas[0].Node)
+	r.must(err)
+	if err := node.EraseVolumes(r.ctx, plan.VMID(deleted.ID, 0)); verbs.ExitCode(err) != api.ExitNotFound {
+		t.Errorf("erasing the volumes of an instance that exists: %v", err)
+	}
+	r.remove("db")
+	r.shipWithRows(verbs.Settings{})
+
+	cfg, key := r.cfg, newKey(t)
+	cfg.Key = func() (ed25519.PrivateKey, error) { return key, nil }
+	stranger, err := verbs.Dial(r.ctx, cfg)
+	r.must(err)
+	defer stranger.Close()
+	theirs, err := stranger.APIOf(r.ctx, deleted.Replicas[0].Node)
+	r.must(err)
+	if err := theirs.EraseVolumes(r.ctx, plan.VMID(deleted.ID, 0)); verbs.ExitCode(err) != api.ExitNotFound {
+		t.Errorf("erasing the volumes of another owner: %v", err)
+	}
+
+	p, err := r.c.PlanErase(r.ctx, verbs.Ref{Name: "db", Slot: -1})
+	r.must(err)
+	erased, err := r.c.Erase(r.ctx, p)
+	_, left := os.Stat(filepath.Dir(r.volumesFile(deleted, deleted.Replicas[0])))
+	if err != nil || len(erased) != 1 || !errors.Is(left, os.ErrNotExist) {
+		t.Errorf("erased %+v: %v; their folder: %v", erased, err, left)
+	}
+	r.hasRows("db", 5)
+	testwait.Until(t, time.Minute, "the event", func() (recorded bool) {
+		r.must(node.History(r.ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
+			recorded = recorded || e.Kind == api.UseErase && e.Instance == deleted.ID
+			return nil
+		}))
+		return recorded
+	})
+}

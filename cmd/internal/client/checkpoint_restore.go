@@ -1,0 +1,122 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+)
+
+// CheckpointPlan is what the restore of a checkpoint would change. Its fields are for reading.
+type CheckpointPlan struct {
+	ReplacesDisk, ChangesPack bool
+
+	inst     api.Instance
+	replicas []api.Replica
+	name     string
+	disks    map[int]diskReturn // by slot
+	before   map[int][]api.Disk // by slot: the checkpoints of earlier restores
+}
+
+// beforePrefix starts the name of each checkpoint that has what a restore replaced.
+const beforePrefix = "before-"
+
+// PlanCheckpointRestore works out how replicas would return to a checkpoint. It changes nothing.
+func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, replicas []api.Replica, name string, scope Scope) (*CheckpointPlan, error) {
+	p := &CheckpointPlan{inst: i, replicas: replicas, name: name, disks: map[int]diskReturn{}, before: map[int][]api.Disk{}}
+	for _, r := range replicas {
+		list, err := c.checkpointsNamed(ctx, i, r, "")
+		if err != nil && r.Live == "dead" {
+			return nil, c.ExplainSilentNode(ctx, i, r, err)
+		} else if err != nil && !errors.Is(err, ErrOutdated) {
+			return nil, err
+		}
+		at := slices.IndexFunc(list, func(d api.Disk) bool { return d.Name == name })
+		if at < 0 {
+			continue // the node's refusal explains that
+		}
+		saved := savedDisk{what: "checkpoint " + name, pack: list[at].Pack, bytes: list[at].DiskBytes, hasVolumes: list[at].Bytes > 0 || list[at].DiskBytes == 0}
+		d, err := c.planDiskReturn(ctx, i, r, saved, scope)
+		if err != nil {
+			return nil, err
+		}
+		p.disks[r.Slot], p.before[r.Slot] = d, list
+		p.ReplacesDisk, p.ChangesPack = p.ReplacesDisk || d.to != nil, p.ChangesPack || d.change != nil
+	}
+	return p, nil
+}
+
+// RestoreCheckpoint restarts each replica that has the checkpoint with that content, and waits until
+// the instance is ready. restored is true once the nodes carry the restore out, also with an error.
+func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (restored bool, err error) {
+	i, pack := p.inst, p.inst.Pack
+	for _, d := range p.disks {
+		if err := c.offerPack(ctx, d); err != nil {
+			return false, err
+		}
+	}
+	signCtx, cancel := uninterruptible(ctx)
+	defer cancel()
+	done, err := c.requestCheckpoints(signCtx, i, p.replicas, func(r api.Replica) api.CheckpointRequest {
+		return api.CheckpointRequest{Verb: api.CheckpointReturn, Name: p.name, Disk: *cmp.Or(p.disks[r.Slot].to, &api.DiskTarget{})}
+	})
+	if err == nil {
+		err = c.Change(signCtx, i, func(s *crdt.Spec) {
+			for _, d := range p.disks {
+				if d.change != nil { // only a single replica has one
+					d.change(s)
+					pack = s.Pack
+				}
+			}
+			s.Restart++
+		})
+	}
+	if err != nil && len(done) > 0 {
+		// Cancel the request, or a later restart would bring back the old data unexpectedly.
+		_, undone := c.requestCheckpoints(signCtx, i, done, func(api.Replica) api.CheckpointRequest { return api.CheckpointRequest{Verb: api.CheckpointReturn} })
+		err = errors.Join(err, undone)
+	}
+	if err != nil {
+		return false, err
+	}
+	p.disks[done[0].Slot].report(ctx, i.Name)
+	if err = c.WaitReady(ctx, i.ID, Ready{Pack: pack, All: true}); noteRestoreContinues(ctx, i, err) {
+		return false, err
+	}
+	for _, r := range done {
+		if notRestored := c.reportReplaced(ctx, p, r); notRestored != nil {
+			return false, errors.Join(notRestored, err)
+		}
+	}
+	return true, err
+}
+
+// reportReplaced names the checkpoint that undoes a replica's restore. Its absence shows that the node
+// has not restored the disk, because the replica has left or another release came first.
+func (c *Client) reportReplaced(ctx context.Context, p *CheckpointPlan, r api.Replica) error {
+	i, d := p.inst, p.disks[r.Slot]
+	list, err := c.checkpointsNamed(ctx, i, r, beforePrefix)
+	list = slices.DeleteFunc(list, func(n api.Disk) bool {
+		return slices.ContainsFunc(p.before[r.Slot], func(old api.Disk) bool { return old.Name == n.Name })
+	})
+	switch {
+	case len(list) > 0:
+		more := ""
+		if d.change != nil {
+			more = " --with-pack"
+		}
+		progress.Note(ctx, KindRestore, "the previous content of %s/%d is saved as a checkpoint; to return to it: form checkpoint restore %[1]s/%[2]d %s%s", i.Name, r.Slot, list[len(list)-1].Name, more)
+	case d.to == nil:
+		progress.Note(ctx, KindRestore, "the previous volumes of %s/%d are saved as a checkpoint: form checkpoint ls %s", i.Name, r.Slot, i.Name)
+	case err != nil:
+		return usererr.Errorf(ExitCode(err), "cannot confirm the restore of %s/%d: %w", i.Name, r.Slot, err).Hint("to see whether it has a new checkpoint named before-…: form checkpoint ls %s", i.Name)
+	default:
+		return usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s", i.Name, r.Slot, p.name).Hint("to see what happened meanwhile: form events %s", i.Name)
+	}
+	return nil
+}
