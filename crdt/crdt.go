@@ -37,6 +37,7 @@ type (
 	Resources    = state.Resources
 	Node         = state.Node
 	Claim        = state.Claim
+	Home         = state.Home
 	Base         = state.Base
 	DocID        = state.DocID
 	Registers    = state.Registers

@@ -150,6 +150,7 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM,
 	if err != nil {
 		return nil, err
 	}
+	key = cmp.Or(vm.Guest.SSHHostKeySeed.Public(), key)
 	mesh, meshKey := h.f.meshOf(vm)
 	own, beside := strings.CutSuffix(dir, disks.NextSuffix)
 	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: own, run: run, ended: make(chan struct{}), changed: make(chan struct{}),

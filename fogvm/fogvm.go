@@ -137,6 +137,8 @@ type Status struct {
 
 	SSHHostKey string `json:"ssh_host_key,omitempty"`
 	MeshKey    string `json:"mesh_key,omitempty"`
+	// MeshFollows is true if the guest follows its peers when they move.
+	MeshFollows bool `json:"mesh_follows,omitempty"`
 	// MeshProblem explains why the guest is not on the mesh, or rejects data from its host.
 	MeshProblem string `json:"mesh_problem,omitempty"`
 

@@ -171,7 +171,7 @@ func (s *shim) applyGuestStatus(g guest.Status) {
 	}
 	s.updateStatus(func(st *Status) {
 		st.SSHHostKey, st.MeshKey, st.MeshProblem, st.Restarts = g.SSHHostKey, g.MeshKey, g.MeshProblem, g.Restarts
-		st.Disk, st.Volumes = g.Disk, g.Volumes
+		st.Disk, st.Volumes, st.MeshFollows = g.Disk, g.Volumes, g.MeshFollows
 		if st.Phase == Stopping {
 			return
 		}

@@ -75,9 +75,9 @@ func planUpdate(want []Peer, have map[Key]programmedPeer, seen map[Key]Status, n
 	if len(problems) > 0 {
 		s.scheduleRecheck(livenessCheckInterval)
 	}
-	wanted := make(map[Key]bool, len(want))
+	wanted := make(map[Key]Peer, len(want))
 	for _, p := range want {
-		wanted[p.Key] = true
+		wanted[p.Key] = p
 	}
 	kept := s.retirePeers(have, wanted, owner, seen, now)
 
@@ -112,16 +112,17 @@ func planUpdate(want []Peer, have map[Key]programmedPeer, seen map[Key]Status, n
 }
 
 // retirePeers removes the peers that are no longer wanted. It keeps a live peer whose addresses go
-// to a key that still awaits its first handshake. It returns the kept addresses and their holders.
-func (s *updatePlan) retirePeers(have map[Key]programmedPeer, wanted map[Key]bool, owner map[netip.Addr]Key, seen map[Key]Status, now time.Time) map[netip.Addr]Key {
+// to a key that still awaits its first handshake, unless that key has a fixed endpoint: the next
+// packet then starts the handshake. It returns the kept addresses and their holders.
+func (s *updatePlan) retirePeers(have map[Key]programmedPeer, wanted map[Key]Peer, owner map[netip.Addr]Key, seen map[Key]Status, now time.Time) map[netip.Addr]Key {
 	kept := map[netip.Addr]Key{}
 	for _, key := range slices.SortedFunc(maps.Keys(have), compareKeys) {
-		if wanted[key] {
+		if _, ok := wanted[key]; ok {
 			continue
 		}
 		waits := false
 		for _, a := range have[key].addresses {
-			if successor, ok := owner[a]; ok && seen[key].isAlive(now) && awaitsHandshake(have, successor, seen, now) {
+			if successor, ok := owner[a]; ok && !wanted[successor].Fixed && seen[key].isAlive(now) && awaitsHandshake(have, successor, seen, now) {
 				kept[a], waits = key, true
 			}
 		}

@@ -160,6 +160,21 @@ CQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01]
 `)
 }
 
+// No packet would start the handshake of a key that has no address.
+func TestKeyWithAFixedEndpointIsReplacedAtOnce(t *testing.T) {
+	runStory(t, func(s *story) {
+		s.set(peer(s.space, 1))
+		s.dev.Shake(key(1), time.Now(), netip.AddrPort{})
+		next := peer(s.space, 9, 1)
+		next.Endpoint, next.Fixed = at(1), true
+		s.set(next)
+	}, `
+touched [AQAAAA]
+AQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01]
+touched [AQAAAA CQAAAA]
+CQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01] at `+at(1).String())
+}
+
 func TestKeyWithoutHandshakeTakesOverAfterTimeout(t *testing.T) {
 	runStory(t, func(s *story) {
 		s.set(peer(s.space, 1))

@@ -212,9 +212,12 @@ func (a *app) buildWGConfig(ctx context.Context, c *client.Client, owner stmt.Ke
 	}
 	v := wgConfig{Device: d.Key, Name: d.Name, Addresses: []string{id.Address(space).String() + "/128", id.Address4(space).String() + "/32"}, MTU: agent.MTU, Zone: settings.Full().Zone, Peers: []wgPeer{}}
 	for _, p := range known.Peers {
-		peer := wgPeer{Name: p.String(), PublicKey: wg.Key(p.Key).String(), AllowedIPs: []string{p.Address6.String() + "/128"}}
-		if p.Address4.IsValid() {
-			peer.AllowedIPs = append(peer.AllowedIPs, p.Address4.String()+"/32")
+		peer := wgPeer{Name: p.String(), PublicKey: wg.Key(p.Key).String()}
+		for _, at := range p.Routed {
+			// A guest on its slot's home uses its own addresses only during a move.
+			if p.HasMoved() || at == p.Address6 || at == p.Address4 {
+				peer.AllowedIPs = append(peer.AllowedIPs, netip.PrefixFrom(at, at.BitLen()).String())
+			}
 		}
 		if peer.Endpoint = peerEndpoint(p, nodes); peer.Endpoint == "" {
 			a.p.Warn("%s: its host %s advertises no UDP address, so the peer has to connect first", peer.Name, a.nodeName(p.Node))

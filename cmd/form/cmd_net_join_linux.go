@@ -178,9 +178,7 @@ func (n *meshInterface) applyRoutes() error {
 		n.noIPv6.Do(func() { n.log.Warn("IPv6 is disabled on this machine; the mesh uses only IPv4") })
 	}}
 	for _, p := range peers {
-		if c.Peers = append(c.Peers, p.Address6); p.Address4.IsValid() {
-			c.Peers = append(c.Peers, p.Address4)
-		}
+		c.Peers = append(c.Peers, p.Routed...)
 	}
 	inTheWay, err := link.Set(c)
 	if err == nil && len(inTheWay) > 0 && !n.conflictLogged {

@@ -304,12 +304,14 @@ func (f *fleet) takeover(t *testing.T, site *site) {
 	entry := f.nodes[1]
 	u := f.via(entry)
 	dead, _ := f.pickHost(u, entry)
+	before := u.instance("hello-server").Replicas
 	asked := site.keepRequesting(t)
 	dead.crash()
 	begun := time.Now()
 	f.bothAnswer(t, u, dead)
 	asked()
 	t.Logf("the dead node's replica answered from another node after %.1f s", time.Since(begun).Seconds())
+	f.checkAddressesStay(u, before)
 	dead.run()
 	f.eventually(5*time.Minute, "the surplus replica to stop after the node returned", func() error {
 		i := u.instance("hello-server")
@@ -326,6 +328,31 @@ func (f *fleet) takeover(t *testing.T, site *site) {
 		return nil
 	})
 	f.bothAnswer(t, u, nil)
+}
+
+// checkAddressesStay has each of the two replicas connect to the addresses that the other had
+// before a move, from the addresses that it had itself.
+func (f *fleet) checkAddressesStay(u user, before []api.Replica) {
+	const connect = `import socket, sys
+for at in sys.argv[1:]: print(socket.create_connection((at, 22), 20).getsockname()[0])`
+	for i, from := range before {
+		to := before[1-i]
+		f.eventually(2*time.Minute, "the replicas to have their earlier addresses", func() error {
+			for _, r := range u.instance("hello-server").Replicas {
+				if r.Slot == from.Slot && (stringOrEmpty(r.Address) != *from.Address || stringOrEmpty(r.Address6) != *from.Address6) {
+					return fmt.Errorf("slot %d had %s, and has %s", r.Slot, *from.Address, stringOrEmpty(r.Address))
+				}
+			}
+			if !hasRealVMs(f.t) {
+				return nil
+			}
+			out, talk, _ := u.run("manage", "exec", fmt.Sprintf("hello-server/%d", from.Slot), "--", "python3", "-c", connect, *to.Address, *to.Address6)
+			if want := *from.Address + "\n" + *from.Address6 + "\n"; out != want {
+				return fmt.Errorf("slot %d connects from %q, want %q\n%s", from.Slot, out, want, talk)
+			}
+			return nil
+		})
+	}
 }
 
 // checkPackSurvives deletes the user's packs and kills the node that received them. A node that

@@ -338,6 +338,7 @@ func (d *formd) openReconciler() (err error) {
 		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: d.store, Keeper: d.store, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		CheckpointPacks: d.vms.CheckpointPacks, RenameOutdatedDisks: d.vms.RenameOutdatedDisks,
+		OpenExec: d.vms.OpenExec, Streams: d.streams,
 		StartsBeside: d.bridgeConfig(d.id.Full().Prefix4) == nil, // on a bridge, both VMs would have one address
 		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.bytes.Load, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.publishedIdentity, GuestMesh: d.guestMesh(), Accepts: d.accept.acceptsInstancesOf,
 		AcceptLabel: d.accept.policyLabel, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),

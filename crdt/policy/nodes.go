@@ -35,7 +35,7 @@ func OfNode(f Fleet, node stmt.Key) []Party {
 	self := all[at]
 	var out []Party
 	taken := map[Key]bool{Key(self.MeshKey): true}
-	for _, owner := range confirmedOperators(f, self) {
+	for _, owner := range ConfirmedOperators(f, self) {
 		for _, p := range meshDevices(f, owner) {
 			if !taken[p.Key] && len(out) < MaxPeers/2 {
 				taken[p.Key] = true
@@ -61,7 +61,7 @@ func NodesOf(f Fleet, owner, device stmt.Key) []Party {
 	}
 	var out []Party
 	for _, n := range meshNodes(f) {
-		if !slices.Contains(confirmedOperators(f, n), owner) || slices.ContainsFunc(own, func(p Party) bool { return p.Key == Key(n.MeshKey) }) {
+		if !slices.Contains(ConfirmedOperators(f, n), owner) || slices.ContainsFunc(own, func(p Party) bool { return p.Key == Key(n.MeshKey) }) {
 			continue
 		}
 		if out = append(out, nodeParty(n)); len(out) == MaxPeers {
@@ -111,9 +111,9 @@ func meshNodes(f Fleet) []crdt.Node {
 	return out
 }
 
-// confirmedOperators returns the keys that a node names as operators, if the root names them too or
+// ConfirmedOperators returns the keys that a node names as operators, if the root names them too or
 // they list the node.
-func confirmedOperators(f Fleet, n crdt.Node) []stmt.Key {
+func ConfirmedOperators(f Fleet, n crdt.Node) []stmt.Key {
 	lists := func(owner stmt.Key) bool {
 		return slices.ContainsFunc(f.Devices(owner), func(d crdt.Device) bool { return d.Node && d.Key == n.Key })
 	}

@@ -66,10 +66,17 @@ type Party struct {
 	// Address4 is the address that the party claims, or zero. Another claimant may win it.
 	Address4 netip.Addr
 	Ready    bool // the replica is ready
+
+	// The other fields decide about the addresses of a replica's slot; see [crdt.Claim].
+	Home       stmt.Key   // zero: Node
+	Home4      netip.Addr // claimed like Address4
+	Follows    bool
+	Generation uint64
+	WasReady   bool // the replica was ready in this run, and is unhealthy now
 }
 
-// Identity returns the bytes from which the party's addresses are derived (docs/wire.md). It does
-// not depend on the WireGuard key.
+// Identity returns the bytes from which the party's addresses on its node are derived
+// (docs/wire.md). It does not depend on the WireGuard key.
 func (p Party) Identity() []byte {
 	if !p.Device.IsZero() {
 		return slices.Concat([]byte("d"), p.Owner[:], p.Device[:])
@@ -78,6 +85,25 @@ func (p Party) Identity() []byte {
 		return slices.Concat([]byte("n"), p.Node[:])
 	}
 	return slices.Concat([]byte("r"), p.Node[:], []byte(p.Instance), []byte{byte(p.Slot)})
+}
+
+// HasMoved reports whether a replica runs on another node than its slot's home.
+func (p Party) HasMoved() bool { return !p.Home.IsZero() && p.Home != p.Node }
+
+// SlotIdentity is like Identity, for the addresses that follow a replica from node to node.
+func (p Party) SlotIdentity() []byte {
+	if p.HasMoved() {
+		p.Node = p.Home
+	}
+	return p.Identity()
+}
+
+// PartyOf returns the replica of a claim, without its key and name. It does not check that the
+// claim counts.
+func PartyOf(c crdt.Claim) Party {
+	return Party{Owner: c.Owner, Instance: c.Instance, Slot: c.Slot, Node: c.Node, Address4: parseAddr(c.Address), Ready: c.Ready,
+		Home: c.Home.Node, Home4: parseAddr(c.Home.Address), Follows: c.Follows, Generation: c.Generation,
+		WasReady: c.ReadyAt != 0 && c.Phase == crdt.ClaimUnhealthy}
 }
 
 func (p Party) compare(o Party) int {
@@ -150,8 +176,9 @@ func Replicas(s Claims, spec crdt.Spec) []Party {
 		if !ok {
 			continue
 		}
-		out = append(out, Party{Key: key, Owner: spec.Owner, Name: spec.Name, Instance: spec.ID, Slot: c.Slot, Node: c.Node,
-			Address4: parseAddr(c.Address), Ready: c.Ready})
+		p := PartyOf(*c)
+		p.Key, p.Name, p.Instance = key, spec.Name, spec.ID
+		out = append(out, p)
 	}
 	return out
 }
@@ -196,6 +223,9 @@ func parseKey(text string) (Key, bool) {
 }
 
 func parseAddr(text string) netip.Addr {
+	if text == "" { // the usual case; an error would be allocated
+		return netip.Addr{}
+	}
 	a, err := netip.ParseAddr(text)
 	if err != nil || !a.Is4() {
 		return netip.Addr{}

@@ -310,7 +310,7 @@ func (a *agent) publishStatus() {
 	if s.Phase == PhaseReady {
 		a.cond.wasReady = true
 	}
-	s.SSHHostKey, s.MeshKey, s.MeshProblem = a.hostKey, a.meshKey, a.meshProblem
+	s.SSHHostKey, s.MeshKey, s.MeshProblem, s.MeshFollows = a.hostKey, a.meshKey, a.meshProblem, true
 	s.Reason = ClipReason(s.Reason)
 	s.Disk, s.Volumes = measureDiskUse(diskHome), measureDiskUse(volumesHome)
 	if a.recheck != nil {

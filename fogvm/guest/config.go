@@ -23,6 +23,9 @@ type Config struct {
 	SSHKeys []string `json:"ssh_keys,omitempty"`
 	Env     []EnvVar `json:"env,omitempty"`
 
+	// SSHHostKeySeed is the slot's host key. Without it, the guest has a key for the life of its disk.
+	SSHHostKeySeed HostKeySeed `json:"ssh_host_key_seed,omitempty"`
+
 	// Workdir is absolute; empty means "/". It is created when missing.
 	Workdir string `json:"workdir,omitempty"`
 	// Entrypoint is an argv. If it is empty, the guest is ready once it is configured.
@@ -170,6 +173,8 @@ type Status struct {
 	Volumes DiskUse `json:"volumes,omitzero"`
 	// MeshKey is the guest's WireGuard public key; empty until it has joined the mesh.
 	MeshKey string `json:"mesh_key,omitempty"`
+	// MeshFollows is true if the guest follows its peers when they move. Older agents do not.
+	MeshFollows bool `json:"mesh_follows,omitempty"`
 	// MeshProblem is why the guest is not on the mesh, or which of its host's data it rejects. It
 	// is bounded like Reason.
 	MeshProblem string `json:"mesh_problem,omitempty"`

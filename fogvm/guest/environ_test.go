@@ -90,11 +90,12 @@ func TestAuthorizedKeys(t *testing.T) {
 }
 
 func TestHostKey(t *testing.T) {
-	private, public, err := newHostKey()
+	seed := NewHostKeySeed()
+	file, err := seed.encodeFile()
 	check(t, err)
-	again, err := publicHostKey(private)
-	if err != nil || again != public || !strings.HasPrefix(public, "ssh-ed25519 ") {
-		t.Errorf("%q, %q, %v", public, again, err)
+	again, err := parseHostKey(file)
+	if err != nil || again.Public() != seed.Public() || !strings.HasPrefix(seed.Public(), "ssh-ed25519 ") {
+		t.Errorf("%q, %q, %v", seed.Public(), again.Public(), err)
 	}
 }
 

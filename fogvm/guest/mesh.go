@@ -35,6 +35,11 @@ type MeshConfig struct {
 	Owner   stmt.Key `json:"owner"`
 	Node    stmt.Key `json:"node"` // the node that runs the guest
 
+	// Home and HomeAddress are those of the node's claim. With them, the guest has its addresses
+	// before that claim arrives.
+	Home        stmt.Key `json:"home,omitzero"`
+	HomeAddress string   `json:"home_address,omitempty"`
+
 	stmt.Settings // the network's settings
 }
 

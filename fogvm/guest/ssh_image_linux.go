@@ -42,7 +42,7 @@ type sshRequest struct {
 }
 
 func (a *agent) startImageSSH(cfg Config) error {
-	public, err := loadOrCreateHostKey()
+	public, err := installHostKey(cfg.SSHHostKeySeed)
 	if err != nil {
 		return err
 	}

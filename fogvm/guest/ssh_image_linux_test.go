@@ -28,9 +28,9 @@ func orPanic[T any](v T, err error) T {
 }
 
 func newTestKey(t *testing.T) (private []byte, public string, signer ssh.Signer) {
-	private, public, err := newHostKey()
-	check(t, err)
-	return private, public, orPanic(ssh.ParsePrivateKey(private))
+	seed := NewHostKeySeed()
+	private = orPanic(seed.encodeFile())
+	return private, seed.Public(), orPanic(ssh.ParsePrivateKey(private))
 }
 
 // dialAgent logs in to an agent, whose child runs in this process.

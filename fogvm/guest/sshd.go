@@ -1,9 +1,6 @@
 package guest
 
 import (
-	"crypto/ed25519"
-	"crypto/rand"
-	"encoding/pem"
 	"fmt"
 	"maps"
 	"slices"
@@ -127,34 +124,4 @@ func authorizedKeys(lists ...[]string) string {
 		}
 	}
 	return b.String()
-}
-
-// newHostKey generates an ed25519 host key. The private key is in OpenSSH form, and the public key
-// in authorized_keys form without a newline.
-func newHostKey() (private []byte, public string, err error) {
-	_, key, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return nil, "", err
-	}
-	block, err := ssh.MarshalPrivateKey(key, "")
-	if err != nil {
-		return nil, "", err
-	}
-	private = pem.EncodeToMemory(block)
-	public, err = publicHostKey(private)
-	return private, public, err
-}
-
-func publicHostKey(private []byte) (string, error) {
-	signer, err := ssh.ParsePrivateKey(private)
-	if err != nil {
-		return "", fmt.Errorf("parse host key: %w", err)
-	}
-	return strings.TrimSpace(string(ssh.MarshalAuthorizedKey(signer.PublicKey()))), nil
-}
-
-// NewHostKey generates an SSH host key and returns its public half. Fake guests use it.
-func NewHostKey() (public string, err error) {
-	_, public, err = newHostKey()
-	return public, err
 }

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"time"
@@ -8,7 +9,7 @@ import (
 
 var errNoSSHD = errors.New("the root filesystem has no /usr/sbin/sshd")
 
-// startSSH creates the host key at the first boot, and keeps sshd running.
+// startSSH installs the host key, and keeps sshd running.
 func (a *agent) startSSH(cfg Config, env environment) error {
 	if cfg.Image != "" {
 		return a.startImageSSH(cfg)
@@ -17,7 +18,7 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 	if _, err := os.Stat(sshd); err != nil {
 		return errNoSSHD
 	}
-	public, err := loadOrCreateHostKey()
+	public, err := installHostKey(cfg.SSHHostKeySeed)
 	if err != nil {
 		return err
 	}
@@ -60,20 +61,24 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 	return nil
 }
 
-func loadOrCreateHostKey() (public string, err error) {
-	private, err := os.ReadFile(hostKeyPath)
-	if err == nil {
-		if public, err = publicHostKey(private); err == nil {
-			return public, nil
+// installHostKey puts the slot's key on the disk, in place of any other. Without one, it keeps the
+// disk's key, or generates a key.
+func installHostKey(seed HostKeySeed) (public string, err error) {
+	if file, err := os.ReadFile(hostKeyPath); err == nil {
+		if has, err := parseHostKey(file); err == nil && (seed.Public() == "" || bytes.Equal(has, seed)) {
+			return has.Public(), nil
 		}
 	}
-	private, public, err = newHostKey()
+	if seed.Public() == "" {
+		seed = NewHostKeySeed()
+	}
+	file, err := seed.encodeFile()
 	if err != nil {
 		return "", err
 	}
-	if err := writeFile(hostKeyPath, string(private), 0o600); err != nil {
+	if err := writeFile(hostKeyPath, string(file), 0o600); err != nil {
 		return "", err
 	}
 	// The key will be published, so it must survive a crash of the host.
-	return public, syncFolder(diskHome)
+	return seed.Public(), syncFolder(diskHome)
 }

@@ -3,6 +3,7 @@ package reconcile
 import (
 	"context"
 	"log/slog"
+	"net"
 	"net/netip"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
 )
 
@@ -97,6 +99,12 @@ type Config struct {
 
 	// StartsBeside is true if VMs knows fogvm.VM.Next, and two VMs of a replica do not conflict.
 	StartsBeside bool
+
+	// OpenExec starts a command in a guest. Without it, the SSH host key of an older guest ends with
+	// its disk.
+	OpenExec func(ctx context.Context, id string, req guest.ExecRequest) (net.Conn, error)
+	// Streams lets SSH host keys follow their replicas to other nodes. It may be nil.
+	Streams Streams
 
 	// Leases lets fenced instances run. Without it they wait forever.
 	Leases Leaser

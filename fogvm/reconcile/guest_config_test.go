@@ -87,9 +87,10 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"Expose.ServedAs": "it is for ingress nodes, which have it from the owner's spec",
 	}, func(c store.RunConfig) any { return convert(c) }, all, command)
 	runtest.CheckComplete(t, runtest.Exceptions{
-		"Hold": "it comes from the owner's spec",
-		"Task": "define adds it from the owner's spec",
-		"Mesh": "sync adds it: it is the node's and the owner's, and in no pack",
+		"Hold":           "it comes from the owner's spec",
+		"Task":           "define adds it from the owner's spec",
+		"SSHHostKeySeed": "sync adds it: it is the slot's, and in no pack",
+		"Mesh":           "sync adds it: it is the node's and the owner's, and in no pack",
 	}, convert(all), convert(command))
 }
 

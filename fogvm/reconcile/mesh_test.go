@@ -19,6 +19,16 @@ func crowded(t *testing.T) *GuestMesh {
 	return &GuestMesh{Space: space, Endpoint: func() netip.AddrPort { return netip.MustParseAddrPort("192.0.2.1:51820") }}
 }
 
+// rankedNodes is an open network whose nodes have these ranks.
+type rankedNodes map[stmt.Key]uint64
+
+func (r rankedNodes) Rank(k stmt.Key) uint64          { return r[k] }
+func (rankedNodes) IsMember(stmt.Key, stmt.Role) bool { return true }
+func (rankedNodes) Revoked(stmt.Key) bool             { return false }
+func (rankedNodes) Nodes() []crdt.Node                { return nil }
+func (rankedNodes) Devices(stmt.Key) []crdt.Device    { return nil }
+func (rankedNodes) Root() stmt.Key                    { return stmt.Key{} }
+
 func TestAddressesOfGuests(t *testing.T) {
 	m := crowded(t)
 	self, other := stmt.Key{1}, stmt.Key{2}
@@ -32,6 +42,8 @@ func TestAddressesOfGuests(t *testing.T) {
 			thief.Instance, thief.Address = name, first
 		}
 	}
+	stranger := thief
+	stranger.Owner = stmt.Key{9}
 	late := map[stmt.Key]uint64{other: 1}
 	early := map[stmt.Key]uint64{self: 1}
 	for _, tt := range []struct {
@@ -48,18 +60,22 @@ func TestAddressesOfGuests(t *testing.T) {
 		{"the guest's address is malformed", "app", nil, nil, nil, first},
 		{"a node admitted earlier claims the address", first, []crdt.Claim{thief}, nil, early, second},
 		{"a node admitted later claims the address", first, []crdt.Claim{thief}, nil, late, first},
+		{"a new guest leaves a later node its address", "", []crdt.Claim{thief}, nil, late, second},
+		{"another owner cannot take the address", first, []crdt.Claim{stranger}, nil, early, first},
+		{"a new guest avoids another owner's address", "", []crdt.Claim{stranger}, nil, late, second},
 		{"another guest claims an address it may not have", "", []crdt.Claim{{Node: other, Instance: "zzz", Slot: 7, Address: first}}, nil, early, first},
 		{"a node claims an address it may not have", "", nil, []crdt.Node{{Key: other, Address4: netip.MustParseAddr(first)}}, early, first},
 	} {
-		w := plan.World{Claims: map[string][]crdt.Claim{}, Nodes: tt.nodes}
+		w := plan.World{Claims: map[string][]crdt.Claim{}, Nodes: tt.nodes, MayRun: func(*crdt.Spec, stmt.Key) bool { return true }}
 		for _, c := range tt.others {
 			w.Claims[c.Instance] = append(w.Claims[c.Instance], c)
+			w.Instances = append(w.Instances, crdt.Spec{ID: c.Instance, Owner: c.Owner, Replicas: 8})
 		}
 		claims := []crdt.Claim{
 			{Node: self, Instance: "app", MeshKey: "key", Address: tt.has},
 			{Node: self, Instance: "db", Address: "10.0.1.1", Address6: "fd00::1", Endpoint: "192.0.2.9:1"}, // its guest is not up
 		}
-		m.assignAddresses(func(k stmt.Key) uint64 { return tt.ranks[k] }, w, self, claims)
+		m.assignAddresses(rankedNodes(tt.ranks), w, self, claims)
 		c := claims[0]
 		if c.Address != tt.want || c.Address6 != m.Space.Address6(mine).String() || c.Endpoint != "192.0.2.1:51820" {
 			t.Errorf("%s: %s, %s, %s; want %s", tt.name, c.Address, c.Address6, c.Endpoint, tt.want)
@@ -89,7 +105,7 @@ func TestAddressesOfOneNodeDiffer(t *testing.T) {
 		for i, c := range claims {
 			before[i] = c.Address
 		}
-		m.assignAddresses(func(stmt.Key) uint64 { return 0 }, plan.World{}, stmt.Key{1}, claims)
+		m.assignAddresses(rankedNodes{}, plan.World{}, stmt.Key{1}, claims)
 		seen := map[string]bool{}
 		for i, c := range claims {
 			if c.Address == "" || seen[c.Address] || before[i] != "" && before[i] != c.Address || c.Endpoint != "" {

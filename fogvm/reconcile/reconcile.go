@@ -51,7 +51,8 @@ type Reconciler struct {
 
 	sleeps *boottime.SleepDetector
 
-	packs *packCache
+	packs    *packCache
+	hostKeys *hostKeyStore
 
 	mu           sync.Mutex
 	deciding     bool
@@ -73,6 +74,8 @@ type Reconciler struct {
 	wokeAt     time.Duration           // the last wake from sleep that the loop has handled
 	lastRecord string                  // the last published node record, as text
 	decided    []plan.Decision         // of the last step whose claims were published
+	homes      *slotHomes
+	ownHomes   map[string]crdt.Home // of this node's claims, by VM ID
 }
 
 // New loads what an earlier run left in cfg.Dir.
@@ -100,6 +103,12 @@ func New(cfg Config) (*Reconciler, error) {
 		r.draining = true
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("reconcile: %w", err)
+	}
+	if r.hostKeys, err = loadHostKeys(r, r.path("host-keys")); err != nil {
+		return nil, fmt.Errorf("reconcile: %w", err)
+	}
+	if r.homes, err = loadSlotHomes(r.path("homes.json")); err != nil {
+		r.log.Warn("cannot read the mesh addresses of vacant slots; their next replicas get new ones", "err", err)
 	}
 	if cfg.Loaded != nil {
 		r.timers = plan.Remember(r.WorldOf(cfg.Loaded), cfg.Self, r.vmStatus())
@@ -213,6 +222,8 @@ const refreshEvery = 15 * time.Second
 
 // Run reconciles until ctx ends, and then returns nil. The VMs are left alone.
 func (r *Reconciler) Run(ctx context.Context) error {
+	r.hostKeys.serve()
+	defer r.hostKeys.searches.Wait()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { r.sleeps.Run(ctx); return nil })
 	g.Go(func() error { return r.packs.run(ctx) })
@@ -370,6 +381,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.mu.Lock()
 	r.world = w
 	r.mu.Unlock()
+	r.homes.observe(w)
 	ranked := w
 	ranked.Ranks = &r.ranks // only this loop uses the cache
 	ranked = ranked.WithIndex(r.indexed)
@@ -403,7 +415,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.lastTimers = out.Timers
 	r.mu.Unlock()
 	r.packs.setWanted(out.Fetch, out.Keep, w, len(out.Timers.Stray) == 0)
-	r.cfg.GuestMesh.assignAddresses(view.Rank, w, r.cfg.Self, out.Claims)
+	r.addressClaims(view, w, out.Claims)
 	// Publish a claim before its VM starts, so that other nodes know of it. If that fails, no new
 	// VM starts, but existing VMs are still run, stopped and removed.
 	claimErr := r.cfg.State.SetClaims(ctx, out.Claims)
@@ -423,6 +435,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 		r.reportDecisions(out.Decisions)
 	}
 	r.cfg.Leases.Want(out.Leases) // voters must know the claims
+	r.hostKeys.update(ctx, w, out.Standby)
 	r.prepareSpares(ctx, w, out.Spare)
 	return out.Wake, errors.Join(nodeErr, claimErr, r.syncVMs(ctx, w, out.VMs))
 }

@@ -99,6 +99,9 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 	broken := map[string]definitionError{}
 	for _, v := range want {
 		vm, known := before[v.ID]
+		if !known && !r.hostKeys.prepareKey(ctx, w, v) {
+			continue
+		}
 		if !v.Keep || !known {
 			var err error
 			if vm.VM, err = r.defineReplicaVM(ctx, specs[v.Instance], v); err != nil {
@@ -179,6 +182,7 @@ func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
 	if !vm.Owner.IsZero() {
 		vm.OwnerKey = vm.Owner.String()
 	}
+	r.addSlotIdentity(&vm.VM)
 	switch {
 	case r.cfg.Vault == nil || v.Instance == "":
 	case s != nil && len(s.Fallback.Secrets) > 0 && (vm.Incarnation != plan.Incarnation(s, s.Pack) || vm.Restart != plan.RestartToken(s)):
@@ -341,7 +345,7 @@ func loadDefinitions(path string) (map[string]vmDefinition, error) {
 	return out, nil
 }
 
-// saveDefinitions replaces the file atomically. It contains password hashes.
+// saveDefinitions replaces the file atomically. It contains password hashes and SSH host keys.
 func saveDefinitions(path string, vms map[string]vmDefinition) error {
 	b, err := json.Marshal(vms)
 	if err != nil {

@@ -30,6 +30,9 @@ type Config struct {
 	Prefixes  []netip.Prefix // the prefixes of the mesh
 	Peers     []netip.Addr   // routed one by one if their prefix has a conflict
 
+	// Sources maps peers to the one of Addresses that is their source address instead of the first.
+	Sources map[netip.Addr]netip.Addr
+
 	// Host is true on a machine with networks of its own, and false in a guest. On a host, routes
 	// also avoid the name servers and private networks behind the default route.
 	Host bool
@@ -58,6 +61,11 @@ func Set(c Config) (inTheWay []netip.Prefix, err error) {
 	}
 	routes, inTheWay := routesAvoiding(c.Prefixes, c.Peers, foreign, append(private, servers...))
 	routes = slices.DeleteFunc(routes, func(p netip.Prefix) bool { return slices.Contains(servers, p) })
+	for peer := range c.Sources { // any order: each gets its own route
+		if p := netip.PrefixFrom(peer, peer.BitLen()); !slices.Contains(routes, p) && slices.ContainsFunc(routes, p.Overlaps) {
+			routes = append(routes, p)
+		}
+	}
 	if err := netlink.LinkSetMTU(dev, c.MTU); err != nil {
 		return inTheWay, fmt.Errorf("link: MTU of %s: %w", c.Name, err)
 	}
@@ -77,7 +85,7 @@ func Set(c Config) (inTheWay []netip.Prefix, err error) {
 	if err := netlink.LinkSetUp(dev); err != nil {
 		return inTheWay, fmt.Errorf("link: bring up %s: %w", c.Name, err)
 	}
-	if err := setRoutes(dev, routes, c.Addresses); err != nil {
+	if err := setRoutes(dev, routes, c); err != nil {
 		return inTheWay, fmt.Errorf("link: routes of %s: %w", c.Name, err)
 	}
 	return inTheWay, nil
@@ -117,7 +125,7 @@ func setAddresses(dev netlink.Link, want []netip.Addr) error {
 	return nil
 }
 
-func setRoutes(dev netlink.Link, want []netip.Prefix, own []netip.Addr) error {
+func setRoutes(dev netlink.Link, want []netip.Prefix, c Config) error {
 	have, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{LinkIndex: dev.Attrs().Index, Protocol: routeProtocol},
 		netlink.RT_FILTER_OIF|netlink.RT_FILTER_PROTOCOL)
 	if err != nil {
@@ -126,14 +134,14 @@ func setRoutes(dev netlink.Link, want []netip.Prefix, own []netip.Addr) error {
 	missing := slices.Clone(want)
 	for _, r := range have {
 		p, ok := prefixOf(r.Dst)
-		if i := slices.Index(missing, p); ok && i >= 0 && r.Src.Equal(sourceOf(p, own)) {
+		if i := slices.Index(missing, p); ok && i >= 0 && r.Src.Equal(c.sourceOf(p)) {
 			missing = slices.Delete(missing, i, i+1)
 		} else if err := netlink.RouteDel(&r); err != nil && !errors.Is(err, unix.ESRCH) {
 			return err
 		}
 	}
 	for _, p := range missing {
-		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: dev.Attrs().Index, Dst: toIPNet(p), Protocol: routeProtocol, Scope: netlink.SCOPE_LINK, Src: sourceOf(p, own)}); err != nil {
+		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: dev.Attrs().Index, Dst: toIPNet(p), Protocol: routeProtocol, Scope: netlink.SCOPE_LINK, Src: c.sourceOf(p)}); err != nil {
 			return fmt.Errorf("%s: %w", p, err)
 		}
 	}
@@ -142,8 +150,11 @@ func setRoutes(dev netlink.Link, want []netip.Prefix, own []netip.Addr) error {
 
 // sourceOf returns the source address for packets to p. Without one, the kernel's choice would
 // depend on the order in which the addresses were added.
-func sourceOf(p netip.Prefix, own []netip.Addr) net.IP {
-	for _, a := range own {
+func (c Config) sourceOf(p netip.Prefix) net.IP {
+	if a, ok := c.Sources[p.Addr()]; ok && p.IsSingleIP() {
+		return a.AsSlice()
+	}
+	for _, a := range c.Addresses {
 		if a.BitLen() == p.Addr().BitLen() {
 			return a.AsSlice()
 		}

@@ -94,7 +94,15 @@ func TestSet(t *testing.T) {
 	source("10.128.0.53")
 	c.Addresses = addrs("10.128.9.9 10.128.0.53")
 	source("10.128.9.9")
+	c.Sources = map[netip.Addr]netip.Addr{c.Peers[0]: c.Addresses[1]}
+	source("10.128.0.53")
 	n.Run("ip", "link", "del", "lan")
+	source("10.128.0.53") // now within a route for the whole prefix
+	if got := n.Run("ip", "route", "get", "10.128.1.2"); !strings.Contains(got, " src 10.128.9.9 ") {
+		t.Errorf("the route to another peer is %s, want the source 10.128.9.9", got)
+	}
+	c.Sources = nil
+	source("10.128.9.9")
 	n.Run("ip", "address", "add", "192.0.2.1/32", "dev", "form0")
 	c.Addresses = addrs("10.128.9.8")
 	if got := set(); len(got) != 0 {

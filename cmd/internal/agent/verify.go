@@ -100,7 +100,9 @@ func Verify(id Identity, key wg.Key, space wg.Space, t NodeReport) (VerifiedPeer
 		}
 	}
 	for _, p := range r.Book.Peers(parties) {
-		r.Peers = append(r.Peers, Peer{Peer: p, Endpoint: endpointOf(v, p.Party)})
+		if p.Address6.IsValid() { // an older guest has no address once it has handed its slot over
+			r.Peers = append(r.Peers, Peer{Peer: p, Endpoint: endpointOf(v, p.Party)})
+		}
 	}
 	return r, nil
 }
@@ -130,7 +132,7 @@ func findPeer(peers []Peer, t Target) (Peer, bool) {
 		case !t.Node.IsZero() && p.Node != t.Node:
 			return false
 		case t.Address.IsValid():
-			return t.Address == p.Address6 || t.Address == p.Address4
+			return slices.Contains(p.Routed, t.Address) || !t.Node.IsZero() && (t.Address == p.Slot6 || t.Address == p.Slot4)
 		}
 		return t.Instance != "" || p.IsNode() && !t.Node.IsZero()
 	})

@@ -45,6 +45,7 @@ var streamRules = map[string]access{
 	"lease/1":         nodes,
 	"probe/1":         nodes,
 	"probe-via/1":     nodes,
+	"hostkey/1":       nodes,
 	"secret/1":        nodes,
 }
 

@@ -122,7 +122,7 @@ type Replica struct {
 	Address    *string    `json:"address"`
 	Address6   *string    `json:"address6"`
 	MeshKey    *string    `json:"mesh_key"`
-	SSHHostKey *string    `json:"ssh_host_key"` // "ssh-ed25519 AAAA…", generated in the guest
+	SSHHostKey *string    `json:"ssh_host_key"` // "ssh-ed25519 AAAA…", as the guest reports it
 	Endpoint   *string    `json:"endpoint"`
 	Accel      *string    `json:"accel"` // kvm, tcg or fake
 	StartedAt  *time.Time `json:"started_at"`

@@ -151,9 +151,10 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 		if live == "dead" && held[c.Slot] {
 			continue
 		}
+		address, address6 := c.SlotAddresses()
 		rep := Replica{
 			Node: c.Node, Slot: c.Slot, Phase: string(c.Phase), Ready: c.Ready, Reason: c.Reason, Pack: c.Pack, Generation: c.SpecGeneration,
-			Address: nilIfEmpty(c.Address), Address6: nilIfEmpty(c.Address6), MeshKey: nilIfEmpty(c.MeshKey),
+			Address: nilIfEmpty(address), Address6: nilIfEmpty(address6), MeshKey: nilIfEmpty(c.MeshKey),
 			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel),
 			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
 			OnTrial: spec.IsOnTrial(&c), Undone: spec.WhyUndone(&c), CrashLoop: c.Release.CrashLoop,

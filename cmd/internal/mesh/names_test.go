@@ -27,13 +27,15 @@ type swarm struct {
 	rank   map[stmt.Key]uint64
 }
 
-func (w *swarm) Instances() []crdt.Spec           { return w.specs }
-func (w *swarm) Claims(id string) []crdt.Claim    { return w.claims[id] }
-func (w *swarm) MayRun(*crdt.Spec, stmt.Key) bool { return true }
-func (w *swarm) Nodes() []crdt.Node               { return w.nodes }
-func (w *swarm) Devices(stmt.Key) []crdt.Device   { return nil }
-func (w *swarm) Root() stmt.Key                   { return stmt.Key{} }
-func (w *swarm) Rank(k stmt.Key) uint64           { return w.rank[k] }
+func (w *swarm) Instances() []crdt.Spec            { return w.specs }
+func (w *swarm) Claims(id string) []crdt.Claim     { return w.claims[id] }
+func (w *swarm) MayRun(*crdt.Spec, stmt.Key) bool  { return true }
+func (w *swarm) Nodes() []crdt.Node                { return w.nodes }
+func (w *swarm) Devices(stmt.Key) []crdt.Device    { return nil }
+func (w *swarm) Root() stmt.Key                    { return stmt.Key{} }
+func (w *swarm) Rank(k stmt.Key) uint64            { return w.rank[k] }
+func (w *swarm) IsMember(stmt.Key, stmt.Role) bool { return true }
+func (w *swarm) Revoked(stmt.Key) bool             { return false }
 func (w *swarm) claim(id string, slot int, n byte) *crdt.Claim {
 	key := stmt.Key{'g', byte(len(w.claims)), byte(slot), n}
 	w.claims[id] = append(w.claims[id], crdt.Claim{Node: node(n), Instance: id, Owner: owner, Slot: slot, Generation: uint64(n), Ready: true,

@@ -14,17 +14,20 @@ import (
 // Peer is a party together with its assigned addresses.
 type Peer struct {
 	policy.Party
-	Host     peer.ID    // the host through which it is reached; empty if it connects to us
-	Address6 netip.Addr // derived from its identity
-	Address4 netip.Addr // the address that it claimed and won, or the zero Addr
+	Host peer.ID // the host through which it is reached; empty if it connects to us
+	// Address6 and Address4 reach exactly this party; a zero Addr means none. While a replica moves,
+	// they are the slot's addresses for only one of its two VMs.
+	Address6, Address4 netip.Addr
+	Routed             []netip.Addr // all addresses that lead to it
+	Slot6, Slot4       netip.Addr   // of its slot, even if they lead to the slot's other VM
 }
 
 // Peers adds the assigned addresses and the host to each party.
 func (b *AddressBook) Peers(parties []policy.Party) []Peer {
 	out := make([]Peer, len(parties))
 	for i, p := range parties {
-		out[i].Party = p
-		out[i].Address4, out[i].Address6 = b.Addresses(p)
+		a := b.addressesOf(p)
+		out[i] = Peer{Party: p, Address6: a.Main().V6, Address4: a.Main().V4, Routed: a.Routed(), Slot6: a.Slot.V6, Slot4: a.Slot.V4}
 		if !p.Node.IsZero() {
 			out[i].Host = peer.ID(p.Node.PeerID())
 		}
@@ -36,10 +39,7 @@ func (b *AddressBook) Peers(parties []policy.Party) []Peer {
 func WireGuardPeers(peers []Peer) []wg.Peer {
 	out := make([]wg.Peer, len(peers))
 	for i, p := range peers {
-		out[i] = wg.Peer{Key: wg.Key(p.Key), Addresses: []netip.Addr{p.Address6}}
-		if p.Address4.IsValid() {
-			out[i].Addresses = append(out[i].Addresses, p.Address4)
-		}
+		out[i] = wg.Peer{Key: wg.Key(p.Key), Addresses: p.Routed}
 		if p.Host != "" {
 			// The carrier finds the host and keeps NAT holes open, so no keepalive is needed.
 			out[i].Endpoint, out[i].Fixed = carrier.Address(p.Host), true
@@ -61,8 +61,8 @@ func Hosts(peers []Peer) []peer.ID {
 	return out
 }
 
-// ChooseAddress4 returns the IPv4 address that a node should claim, given its current one. That is
-// the first candidate that no other party holds, or the zero Addr if there is none.
+// ChooseAddress4 returns the IPv4 address that a node should claim, given its current one. The node
+// keeps an address that it has won. Otherwise it gets the first candidate that no other party holds, or the zero Addr if there is none.
 func (b *AddressBook) ChooseAddress4(node stmt.Key, has netip.Addr) netip.Addr {
 	self := policy.Party{Node: node}.Identity()
 	a, ok := b.space.Choose(self, has, func(a netip.Addr) bool { return b.IsTaken(a, self) })

@@ -32,7 +32,9 @@ func (w *world) Claims(string) []crdt.Claim     { return w.claims }
 func (w *world) Instances() []crdt.Spec {
 	return []crdt.Spec{{ID: "app", Owner: stmt.Key{8}, Replicas: 64}}
 }
-func (w *world) MayRun(*crdt.Spec, stmt.Key) bool { return true }
+func (w *world) IsMember(stmt.Key, stmt.Role) bool { return true }
+func (w *world) Revoked(stmt.Key) bool             { return false }
+func (w *world) MayRun(*crdt.Spec, stmt.Key) bool  { return true }
 
 func key(n int) stmt.Key { return stmt.Key{'n', byte(n)} }
 
@@ -68,7 +70,7 @@ func TestPeersOfANode(t *testing.T) {
 		!slices.Equal(want[1].Addresses, []netip.Addr{space.Address6(got[1].Identity()), first(1)}) || len(want[2].Addresses) != 1 {
 		t.Errorf("WireGuardPeers returned wrong endpoints or addresses: %+v", want)
 	}
-	// A replica with a better claim takes the address from a node.
+	// A replica with a better claim takes the address from a node, but only from a node of its owner.
 	replica := crdt.Claim{Node: key(2), Instance: "app", Owner: stmt.Key{8}, MeshKey: wg.Key{5}.String()}
 	for slot := 0; ; slot++ {
 		replica.Slot = slot % 64
@@ -81,6 +83,12 @@ func TestPeersOfANode(t *testing.T) {
 	replica.Address = first(1).String()
 	w.claims = []crdt.Claim{replica}
 	w.rank[key(1)] = 1
+	if got := NewAddressBook(w, space).ChooseAddress4(key(1), first(1)); got != first(1) {
+		t.Errorf("node 1 moved to %s because of a stranger's replica", got)
+	}
+	for n := range w.nodes {
+		w.nodes[n].Operator, w.nodes[n].Named = replica.Owner, []stmt.Key{replica.Owner}
+	}
 	if got := NewAddressBook(w, space).Peers(policy.OfNode(w, key(0)))[1].Address4; got.IsValid() {
 		t.Errorf("node 1 keeps %s", got)
 	}

@@ -28,7 +28,7 @@ type Claim struct {
 	Address    string
 	Address6   string
 	MeshKey    string
-	SSHHostKey string // "ssh-ed25519 AAAA…", generated in the guest
+	SSHHostKey string // "ssh-ed25519 AAAA…", as the guest reports it
 	Endpoint   string
 	Accel      string
 	// SpecGeneration is the Spec.Generation this claim has acted on.
@@ -41,6 +41,11 @@ type Claim struct {
 	// SetReason.
 	Explicit codes.Why
 	Release  ReleaseState
+	// Home has the slot's mesh addresses. It is zero if they are Address and Address6, which derive
+	// from Node.
+	Home Home
+	// Follows is true if the guest knows Home, and so follows its peers when they move.
+	Follows bool
 }
 
 // Why returns the code of the claim's reason, from a node of any version. It is zero without a reason.
@@ -105,6 +110,8 @@ type claimBody struct {
 	SpecGeneration uint64     `cbor:"specgen,omitempty"`
 	StartedAt      int64      `cbor:"started,omitempty"`
 	ReadyAt        int64      `cbor:"readyat,omitempty"`
+	Home           claimHome  `cbor:"home,omitzero"`
+	Follows        claimFlag  `cbor:"follows,omitempty"`
 
 	Release claimRelease `cbor:"release,omitzero"`
 }
@@ -147,6 +154,7 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 			Address6: textOrEmpty(c.Address6), MeshKey: textOrEmpty(c.MeshKey), SSHHostKey: textOrEmpty(c.SSHHostKey),
 			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel),
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt, Release: c.Release.encode(),
+			Home: claimHome{c.Home.Node, textOrEmpty(c.Home.Address), textOrEmpty(c.Home.Address6)}, Follows: claimFlag(c.Follows),
 		}
 	}
 	why := c.Why()
@@ -200,6 +208,7 @@ func (b *claimBody) toClaim(r rec) Claim {
 		Phase: ClaimPhase(b.Phase), Ready: b.Ready, Reason: string(b.Reason), Pack: string(b.Pack), Address: string(b.Address),
 		Address6: string(b.Address6), MeshKey: string(b.MeshKey), SSHHostKey: string(b.SSHHostKey), Endpoint: string(b.Endpoint),
 		Accel: string(b.Accel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
+		Home: Home{b.Home.Node, string(b.Home.Address), string(b.Home.Address6)}, Follows: bool(b.Follows),
 		Epoch: r.epoch, Seq: r.seq, Release: ReleaseState(b.Release),
 	}
 	if b.Code.Code != "" {
@@ -248,8 +257,9 @@ func (t *sharedText) UnmarshalCBOR(b []byte) error {
 // which are decoded again for each View that needs them.
 type claimReg struct {
 	rec
-	key  claimKey
-	gone bool
+	key   claimKey
+	gone  bool
+	moved bool // its home is another node
 }
 
 // claimList has the claims of one node or on one instance, in any order. A linear search is cheap
@@ -332,7 +342,7 @@ func (s *State) applyClaim(st *stmt.Statement, read *Decoded) (bool, error) {
 	} else if err := s.makeClaimRoom(k); err != nil {
 		return false, err
 	}
-	c := &claimReg{rec: r, key: k, gone: b.Gone}
+	c := &claimReg{rec: r, key: k, gone: b.Gone, moved: !b.Home.Node.IsZero() && b.Home.Node != k.node}
 	s.byNode.set(k.node, s.writableClaims(s.byNode.get(k.node)).withClaim(c))
 	s.byDoc.set(k.doc, s.writableClaims(s.byDoc.get(k.doc)).withClaim(c))
 	s.dirtyNode[st.Author] = struct{}{}

@@ -73,3 +73,21 @@ func TestClaimWithAnInvalidCodeCountsByItsText(t *testing.T) {
 		}
 	}
 }
+
+func TestClaimCarriesItsHome(t *testing.T) {
+	c := claimWith(codes.Why{}, "")
+	c.Home, c.Follows = Home{pub("olga"), "10.128.1.1", "fd00::1"}, true
+	b, err := decodeClaim(&stmt.Statement{Body: encoded(t, c)})
+	if err != nil || b.toClaim(rec{}) != c {
+		t.Errorf("%+v arrives as %+v: %v", c, b, err)
+	}
+	for _, wrong := range []any{7, "x", []int{1}, map[string]any{"node": 7}, map[string]any{"addr": "10.128.1.1"}, map[string]any{"node": pub("olga"), "addr": 7}} {
+		body, err := stmt.Marshal(map[string]any{"inst": DocID{1}, "slot": 0, "owner": pub("olga"), "home": wrong, "follows": wrong})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if b, err := decodeClaim(&stmt.Statement{Body: body}); err != nil || b.Home != (claimHome{}) || b.Follows {
+			t.Errorf("the value %v arrives as %+v: %v", wrong, b, err)
+		}
+	}
+}

@@ -19,7 +19,8 @@ func (s *State) ClaimStatements(id DocID) [][]byte {
 // owner's devices and replicas may talk. Do not modify the byte slices. In dependency order, they
 // are:
 //
-//   - the admissions and removals of the owner and of the nodes with claims on its instances
+//   - the admissions and removals of the owner, of the nodes with claims on its instances, and of
+//     the homes in those claims
 //   - up to [MaxRevocations] revocations of other nodes, whose old claims could be replayed
 //   - the owner's owner statements and specs
 //   - the claims
@@ -33,6 +34,9 @@ func (s *State) MeshStatements(owner stmt.Key) [][]byte {
 		for _, c := range slices.SortedFunc(slices.Values(s.byDoc.get(id)), compareRegs) {
 			if c.key.owner == owner && !c.gone {
 				claims, who = append(claims, c.raw), append(who, c.key.node)
+				if c.moved {
+					who = append(who, c.toClaim().Home.Node)
+				}
 			}
 		}
 	}

@@ -17,6 +17,7 @@ const (
 	FeatureRestores     = "restores"    // it carries out the restores in a spec
 	FeatureDiskCopies   = "disk-copies" // checkpoints, backups and restores can include a replica's disk
 	FeatureErase        = "erase"       // it erases the volumes of deleted instances on request
+	FeatureHostKeys     = "host-keys"   // it passes a slot's SSH host key to the slot's next node
 )
 
 // FeatureGuestSettings means that a node's guests apply the stop timeout, hosts, sysctls, host name
@@ -25,7 +26,7 @@ const FeatureGuestSettings = "guest-settings"
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
-	"," + FeatureDiskCopies + "," + FeatureErase
+	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureHostKeys
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.

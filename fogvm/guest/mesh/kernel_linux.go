@@ -32,7 +32,13 @@ func OpenKernel(private wg.Key) (Interface, error) {
 type kernelInterface struct{ *kernel.Device }
 
 func (k kernelInterface) Address(own []netip.Addr, space wg.Space) error {
-	inTheWay, err := link.Set(link.Config{Name: k.Name(), MTU: guest.MeshMTU, Addresses: own,
+	return k.addressWithSources(own, nil, space)
+}
+
+var _ sourceRouter = kernelInterface{}
+
+func (k kernelInterface) addressWithSources(own []netip.Addr, sources map[netip.Addr]netip.Addr, space wg.Space) error {
+	inTheWay, err := link.Set(link.Config{Name: k.Name(), MTU: guest.MeshMTU, Addresses: own, Sources: sources,
 		Prefixes: []netip.Prefix{space.Prefix6(), space.Prefix4()}})
 	if err == nil && len(inTheWay) > 0 {
 		err = fmt.Errorf("the guest has other routes to %v, which bypass the mesh", inTheWay)

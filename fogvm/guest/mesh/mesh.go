@@ -13,13 +13,13 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/time/rate"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store/whole"
@@ -34,6 +34,11 @@ type Interface interface {
 	// Address sets the interface's own addresses, and routes to the prefixes of space.
 	Address(own []netip.Addr, space wg.Space) error
 	Close() error
+}
+
+// sourceRouter is an Interface that can send to single peers from another address than its first.
+type sourceRouter interface {
+	addressWithSources(own []netip.Addr, sources map[netip.Addr]netip.Addr, space wg.Space) error
 }
 
 // Config configures a [Mesh]. Only Names is optional.
@@ -70,6 +75,9 @@ type Mesh struct {
 	refused     uint64
 	lastRefusal error
 	lastProblem string // the text last passed to problem
+
+	hint    crdt.Home // the slot's addresses, as the host gave them at the boot
+	usesOwn bool      // under mu: the interface has the guest's own addresses beside the slot's
 
 	project    project
 	isTask     bool
@@ -128,7 +136,7 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 	}
 	m.mu.Lock()
 	m.pin, m.public, m.space, m.dev, m.peers, m.problem, m.verifier = pin, key.PublicKey(), space, dev, peers, problem, verifier
-	m.image = cfg.Image != ""
+	m.image, m.hint = cfg.Image != "", crdt.Home{Node: cfg.Mesh.Home, Address: cfg.Mesh.HomeAddress}
 	m.names, m.savedHash = names, hashStatements(verifier.Lasting())
 	m.configurePeers()
 	m.mu.Unlock()
@@ -269,23 +277,22 @@ func (m *Mesh) endRound(since bool) (guest.MeshReport, error) {
 func (m *Mesh) configurePeers() int {
 	parties := m.verifier.Parties()
 	own, claimed := m.verifier.Own()
-	if m.image && own.Address == "" {
-		// An image's program may look up its address before the claim arrives. The node will claim
-		// this first candidate unless it is in use.
-		own.Address = m.space.Candidate4(m.pin.identity(), 0).String()
-	}
-	self, theirs := assignAddresses(m.space, m.pin, own, parties, m.verifier.state.View().Rank)
-	local := self
+	plan := m.planAddresses(own, claimed, parties)
 	if m.names != nil {
-		m.setNames(self, parties, theirs)
-		local = append(slices.Clone(self), m.names.at)
+		m.setNames(plan, parties)
+		plan.local = append(plan.local, m.names.at)
 	}
-	err := m.dev.Address(local, m.space)
+	var err error
+	if dev, ok := m.dev.(sourceRouter); ok {
+		err = dev.addressWithSources(plan.local, plan.sources, m.space)
+	} else {
+		err = m.dev.Address(plan.local, m.space)
+	}
 	if claimed && own.MeshKey != "" && own.MeshKey != m.public.String() {
 		err = errors.Join(err, errors.New("the node's claim has the wrong mesh key for this guest"))
 	}
 	m.announced = own.MeshKey == m.public.String()
-	peers := peersOf(parties, theirs, m.endpoints)
+	peers := peersOf(parties, plan.peers, m.endpoints)
 	m.chooseNeighbours(parties, peers)
 	err = errors.Join(err, m.peers.Set(peers))
 	text := ""

@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/meshaddr"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
 )
@@ -44,14 +45,13 @@ func (m *Mesh) serveNames(ctx context.Context) {
 	}
 }
 
-// setNames updates the DNS records. self has the guest's addresses, and theirs those of each party.
-// The caller must hold m.mu.
-func (m *Mesh) setNames(self []netip.Addr, parties []policy.Party, theirs [][]netip.Addr) {
-	addresses := map[string][]netip.Addr{string(m.pin.identity()): self}
+// setNames updates the DNS records. The caller must hold m.mu.
+func (m *Mesh) setNames(plan addressPlan, parties []policy.Party) {
+	addresses := map[string]meshaddr.Pair{string(m.pin.identity()): plan.self.Named}
 	for i, p := range parties {
 		// A peer without a known location is unreachable from here, so leave it out.
 		if _, ok := m.endpoints[wg.Key(p.Key)]; ok {
-			addresses[string(p.Identity())] = theirs[i]
+			addresses[string(p.Identity())] = plan.peers[i].Named
 		}
 	}
 	all, problems := names.OfOwner(verifiedNames{m.verifier.currentView(), addresses, m.project}, names.Config{}, m.pin.Owner)
@@ -76,7 +76,7 @@ func (m *Mesh) setNames(self []netip.Addr, parties []policy.Party, theirs [][]ne
 // verifiedNames implements names.State from verified statements. addresses is keyed by identity.
 type verifiedNames struct {
 	roundView
-	addresses map[string][]netip.Addr
+	addresses map[string]meshaddr.Pair
 	project   project
 }
 
@@ -84,7 +84,7 @@ type verifiedNames struct {
 // members of a cluster must find each other to become ready.
 func (p verifiedNames) Replicas(spec *crdt.Spec) []policy.Party {
 	all := policy.Replicas(p.roundView, *spec)
-	serves := func(r policy.Party) bool { return r.Ready && len(p.addresses[string(r.Identity())]) > 0 }
+	serves := func(r policy.Party) bool { return r.Ready && p.addresses[string(r.Identity())].V6.IsValid() }
 	if p.project.hasInstance(spec.Name) && !slices.ContainsFunc(all, serves) {
 		for i := range all {
 			all[i].Ready = p.isRunning(all[i])
@@ -94,12 +94,6 @@ func (p verifiedNames) Replicas(spec *crdt.Spec) []policy.Party {
 }
 
 func (p verifiedNames) Addresses(of policy.Party) (a4, a6 netip.Addr) {
-	for _, a := range p.addresses[string(of.Identity())] {
-		if a.Is4() {
-			a4 = a
-		} else {
-			a6 = a
-		}
-	}
-	return a4, a6
+	at := p.addresses[string(of.Identity())]
+	return at.V4, at.V6
 }

@@ -1,54 +1,99 @@
 package mesh
 
 import (
-	"math"
+	"cmp"
 	"net/netip"
+	"slices"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/meshaddr"
 	"github.com/formthefog/formation/wg"
 )
 
-// identity returns the bytes from which the guest's addresses are derived.
+// identity returns the bytes from which the addresses of the guest on its node are derived.
 func (p Pin) identity() []byte {
 	return policy.Party{Instance: p.Instance, Slot: p.Slot, Node: p.Node}.Identity()
 }
 
-// assignAddresses returns the addresses of the guest and of each peer. Each has its derived IPv6
-// address, and its claimed IPv4 address if that claim is valid and wins. rank is the admission
-// order of nodes. A device makes no claim: it gets its first candidate address if that is free.
-func assignAddresses(space wg.Space, pin Pin, own crdt.Claim, parties []policy.Party, rank func(stmt.Key) uint64) (self []netip.Addr, peers [][]netip.Addr) {
-	all := []policy.Party{{Instance: pin.Instance, Slot: pin.Slot, Node: pin.Node}}
-	if a, err := netip.ParseAddr(own.Address); err == nil {
-		all[0].Address4 = a
+// addressPlan has the addresses of the guest and of its peers.
+type addressPlan struct {
+	self  meshaddr.Addresses
+	peers []meshaddr.Addresses
+	// local are the addresses of the interface. The first of each family is the one to announce.
+	local []netip.Addr
+	// sources has, for each peer address that needs one, another source than that first address.
+	sources map[netip.Addr]netip.Addr
+}
+
+// ownParty returns the guest as its peers see it. Before the node's claim has arrived, it uses the
+// host's hint, which only decides where the guest listens. m.mu is held.
+func (m *Mesh) ownParty(own crdt.Claim, claimed bool) policy.Party {
+	if !claimed {
+		own = crdt.Claim{Node: m.pin.Node, Instance: m.pin.Instance, Slot: m.pin.Slot, Home: m.hint}
 	}
-	all = append(all, parties...)
-	claims := make([]wg.Claim, len(all))
-	for i, p := range all {
-		claims[i] = wg.Claim{Address: p.Address4, Identity: p.Identity(), Admitted: rank(p.Node)}
-		if !p.Device.IsZero() {
-			all[i].Address4 = space.Candidate4(p.Identity(), 0)
-			claims[i].Address, claims[i].Admitted = all[i].Address4, math.MaxUint64
+	p := policy.PartyOf(own)
+	if m.image && !p.Address4.IsValid() && !p.HasMoved() {
+		// An image's program may look up its address before the node publishes it.
+		p.Address4 = cmp.Or(p.Home4, m.space.Candidate4(p.Identity(), 0))
+	}
+	p.Follows = true
+	return p
+}
+
+// planAddresses assigns the addresses of the guest and its peers. m.mu is held.
+func (m *Mesh) planAddresses(own crdt.Claim, claimed bool, parties []policy.Party) addressPlan {
+	self := m.ownParty(own, claimed)
+	all, members := append([]policy.Party{self}, parties...), m.verifier.state.View()
+	isLocated := func(p policy.Party) bool {
+		_, located := m.endpoints[wg.Key(p.Key)]
+		return located || p == self
+	}
+	assigned := meshaddr.Assign(m.space, members, all, isLocated)
+	plan := addressPlan{self: assigned[0], peers: assigned[1:], sources: map[netip.Addr]netip.Addr{}}
+	if !claimed && self.HasMoved() && m.space.MayClaim(self.Home4, self.SlotIdentity()) {
+		plan.self.Slot.V4 = self.Home4 // the home's admission arrives with the claim
+		plan.self.Named.V4 = self.Home4
+	}
+
+	// A peer may still reach a node that this guest's host takes for dead. So the guest sends from the
+	// slot's addresses only if it holds them even then.
+	sure := meshaddr.Assign(m.space, members, all, func(policy.Party) bool { return true })[0]
+	// Connections may use the guest's own addresses from now on, so they stay.
+	m.usesOwn = m.usesOwn || self.HasMoved() || !sure.Holds
+	local := append(plan.self.Slot.List(), plan.self.Node.List()...)
+	if m.usesOwn {
+		local = append(local, plan.self.Own.List()...)
+	}
+	for _, a := range local {
+		if !slices.Contains(plan.local, a) {
+			plan.local = append(plan.local, a)
 		}
 	}
-	won := space.Resolve(claims)
-	for i, p := range all {
-		as := []netip.Addr{space.Address6(p.Identity())}
-		if w, ok := won[p.Address4]; ok && w == i {
-			as = append(as, p.Address4)
+	for i, p := range parties {
+		from := sure.Main()
+		if p.Instance != "" && !p.Follows && !p.HasMoved() {
+			from = sure.Node
 		}
-		peers = append(peers, as)
+		for _, to := range plan.peers[i].Routed() {
+			source, first := from.V6, plan.self.Slot.V6
+			if to.Is4() {
+				source, first = from.V4, plan.self.Slot.V4
+			}
+			if source != first && slices.Contains(plan.local, source) && !slices.Contains(plan.local, to) {
+				plan.sources[to] = source
+			}
+		}
 	}
-	return peers[0], peers[1:]
+	return plan
 }
 
 // peersOf converts parties to WireGuard peers. endpoints has their addresses at the host.
-func peersOf(parties []policy.Party, addresses [][]netip.Addr, endpoints map[wg.Key]netip.AddrPort) []wg.Peer {
+func peersOf(parties []policy.Party, addresses []meshaddr.Addresses, endpoints map[wg.Key]netip.AddrPort) []wg.Peer {
 	out := make([]wg.Peer, len(parties))
 	for i, p := range parties {
 		at := endpoints[wg.Key(p.Key)]
-		out[i] = wg.Peer{Key: wg.Key(p.Key), Addresses: addresses[i], Endpoint: at, Fixed: at.IsValid()}
+		out[i] = wg.Peer{Key: wg.Key(p.Key), Addresses: addresses[i].Routed(), Endpoint: at, Fixed: at.IsValid()}
 	}
 	return out
 }
