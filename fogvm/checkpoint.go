@@ -68,6 +68,9 @@ type volumeCopier struct {
 // CopyVolumes must be called by the worker's run loop if r.Stop is true.
 func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (disks.Copy, error) {
 	ask := shimRequest{Op: opCopy, Name: r.Name, Since: r.Since, Mark: r.Mark, Room: r.Room, DiskName: r.DiskName, DiskSince: r.DiskSince}
+	if r.Background {
+		ask.Speed = backgroundSpeed
+	}
 	if r.Stop {
 		ask.Op = opStop
 		c.w.beginStop(ctx)

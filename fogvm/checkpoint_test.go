@@ -177,6 +177,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 		t.Fatalf("%v: %s", err, said.String())
 	}
 	var files []string // of the steps, the newest first
+	var speed int64
 	step := func(name, since string, whole bool, most int64) {
 		t.Helper()
 		to, err := os.OpenFile(filepath.Join(dir, name), os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
@@ -184,7 +185,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer to.Close()
-		got := &diskCopy{disk: "volumes", size: 64 << 20, to: to, since: since}
+		got := &diskCopy{disk: "volumes", size: 64 << 20, to: to, since: since, speed: speed}
 		if err := m.copyDisks(ctx, []*diskCopy{got}, name); err != nil || got.whole != whole {
 			t.Fatalf("%s: whole: %v, %v: %s", name, got.whole, err, said.String())
 		}
@@ -230,8 +231,11 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	step("since-an-older-one", "first", true, 2<<20)
 	guest("write -P 9 30M 1k")
 	step("goes-on", "since-an-older-one", false, 1<<20)
+	guest("write -P 10 0 30M")
+	speed = 100 << 20
+	step("paced", "goes-on", false, 32<<20)
 	guest("discard 44M 20M") // as a guest trims its free space
-	step("trimmed", "goes-on", false, 1<<20)
+	step("trimmed", "paced", false, 1<<20)
 	if _, changed, err := blocks.Stat(files[0]); changed || err != nil {
 		t.Errorf("trimming free space counts as a change: %v", err)
 	}

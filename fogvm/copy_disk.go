@@ -27,6 +27,7 @@ type diskCopy struct {
 	size  int64
 	to    *os.File
 	since string // if QEMU's last copy of the disk had this mark, the new one contains only the changes
+	speed int64  // see paceCopy
 
 	whole bool // a result: the copy contains the whole disk
 
@@ -56,6 +57,7 @@ func (m *qemuProcess) copyDisks(ctx context.Context, copies []*diskCopy, next st
 	}
 	for _, c := range copies {
 		m.setBitmapMark(c.disk, "") // until the copy ends, the starting point of the bitmap is unknown
+		defer m.paceCopy(ctx, c.job, c.to, c.speed)()
 	}
 	for _, c := range copies {
 		err = errors.Join(err, m.awaitCopy(ctx, c, next))
@@ -241,6 +243,7 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (re
 	}
 	folder := disks.VolumeDir(s.dir)
 	volumes, disk := &diskCopy{disk: guest.VolumesSerial, since: r.Since}, &diskCopy{disk: guest.DiskSerial, since: r.DiskSince}
+	volumes.speed, disk.speed = r.Speed, r.Speed
 	var copies []*diskCopy
 	var whole []string
 	defer func() {

@@ -88,6 +88,8 @@ type shimRequest struct {
 	// Name may then be empty. Shims of released versions ignore both.
 	DiskName  string `json:"disk_name,omitempty"`
 	DiskSince string `json:"disk_since,omitempty"`
+	// Speed limits a copy, in bytes per second. Shims of released versions ignore it.
+	Speed int64 `json:"speed,omitempty"`
 	// Room is the maximum size of a copy, in bytes.
 	Room uint64 `json:"room,omitempty"`
 	Grow growth `json:"grow,omitzero"`

@@ -79,6 +79,7 @@ type CopyRequest struct {
 	Since, Mark string
 	Room        uint64 // the VM refuses a whole copy that needs more bytes
 	Stop        bool   // stop the VM, and copy the final content
+	Background  bool   // nobody waits for the copy, so it should spare the host's disk
 }
 
 // Copy describes the file that a VM wrote.
