@@ -26,11 +26,13 @@ func (h *composeHome) shipWritableCopy() {
 		p := c.Packer(s)
 		img := imagetest.Must(p.PullImage(ctx, "app:1", image.PullMissing))
 		img = imagetest.Must(p.AddFiles(ctx, img, []image.File{{Source: "src", Target: "/.compose/1"}}))
-		cfg := store.RunConfig{VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 5 << 30}
+		cfg, _, err := img.RunConfig()
+		must(h.t, err)
+		cfg.VCPU, cfg.MemoryBytes, cfg.DiskBytes = 1, 1<<30, 5<<30
 		cfg.Project, cfg.Mounts = "shop", []storerun.Mount{{Kind: storerun.MountCopy, Path: "/src", Source: "/.compose/1"}}
 		r := client.ShipRequest{Pack: imagetest.Must(p.PutImage(ctx, "shop-web", img, cfg))}
 		r.Replicas, r.Env.Set = 1, map[string]string{deploy.ProjectVariable: "shop", client.ServiceVariable: "web", "FORM_KEEP_DISK": "1"}
-		_, err := c.Ship(ctx, r)
+		_, err = c.Ship(ctx, r)
 		return err
 	}))
 }
@@ -77,6 +79,34 @@ func TestUpKeepsTheDiskUntilItsDataIsInVolumes(t *testing.T) {
 	writeProjectFile(t, "src/edited", "3")
 	h.expect("up -d", 0, "web updated")
 	expect("[]", false)
+}
+
+// The first release after the upgrade lacks the mount, and is undone. The next one has it again.
+func TestUpCarriesDataOverAfterAnUndoneRelease(t *testing.T) {
+	h := newComposeHome(t)
+	var undone atomic.Bool
+	claims := h.daemon.claims
+	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+		list := claims(s)
+		if previous, ok := s.Previous(); ok && undone.Load() {
+			list[0].Pack, list[0].SpecGeneration = previous.Pack, previous.Generation
+			list[0].Release = crdt.ReleaseState{Trial: s.Fallback.From, Undone: "it exits"}
+		}
+		return list
+	}
+	writeProjectFile(t, "src/a", "1")
+	h.shipWritableCopy()
+	old := h.service("web")
+	h.setServices("web: {image: app:2}")
+	h.expect("up -d", 0, "web updated")
+	undone.Store(true)
+	h.setServices("web: {image: app:1, volumes: [./src:/src]}")
+	p := h.planUp(deploy.UpRequest{})
+	undone.Store(false)
+	imagetest.Must(p.Apply(t.Context()))
+	if carry, disk := h.describeCarry(); carry != "[{/.compose/1 [] true}]" || disk != plan.Incarnation(&old, old.Pack) {
+		t.Errorf("the pack carries %s over, from the disk %s; want the disk %s", carry, disk, old.Disk)
+	}
 }
 
 func TestUpRefusesNodesThatWouldLeaveFilesOut(t *testing.T) {

@@ -100,11 +100,12 @@ type Service struct {
 	udpPorts  []Port
 	publicTCP []int // 0 stands for the first port
 
-	sourceMounts []sourceMount
-	homes        []*home
-	seeds        []seedFiles
-	hidden       []string // see run.Data
-	copiedBytes  int64
+	sourceMounts   []sourceMount
+	homes          []*home
+	seeds          []seedFiles
+	hidden         []string // see run.Data
+	earlierVolumes []string // paths that have had a volume, and that no home has inherited by its name
+	copiedBytes    int64
 }
 
 // Build is the Dockerfile of a service.

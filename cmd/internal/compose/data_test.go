@@ -134,6 +134,14 @@ func TestDataStaysWhereTheServiceWroteIt(t *testing.T) {
 	}
 }
 
+func TestRemovedMountReturnsWithItsData(t *testing.T) {
+	r := &Release{}
+	for _, mounts := range []string{"./data/logs:/logs", "", "", "./data:/data, ./data/logs:/logs"} {
+		r, _ = update(t, r.Run, mounts, nil)
+	}
+	expectEqual(t, "layout", describeLayout(r.Run), "/data /logs /data/logs=/logs")
+}
+
 func TestReleasedProjectKeepsItsData(t *testing.T) {
 	// As acb620b3 translated .:/app, ./uploads:/app/uploads (empty then), ./pg:/state and ./app.db:/db.
 	old := store.RunConfig{DiskBytes: 9 << 30, Labels: []store.EnvVar{{Key: "formation.volume:/app/uploads", Value: "./uploads"}}}

@@ -14,6 +14,8 @@ import (
 const (
 	// poolVolume has a folder for each home that cannot be a volume at its own path, such as a file.
 	poolVolume = copiesDir + "/data"
+	// retiredLabel followed by a path marks a volume that is no longer mounted, but has data.
+	retiredLabel = "formation.retired:"
 	// maxOwnVolumes leaves room for poolVolume and for the volumes of the image.
 	maxOwnVolumes = run.MaxVolumes - 4
 )
@@ -86,6 +88,11 @@ func (t *translator) chooseHomes(s *Service) {
 	slices.SortStableFunc(mounts, func(a, b sourceMount) int { return rank(a) - rank(b) })
 	old := t.previous[s.Instance]
 	left := listHomes(old)
+	for _, l := range old.Labels {
+		if target, ok := strings.CutPrefix(l.Key, retiredLabel); ok {
+			left = append(left, &home{Place: run.Place{Volume: target}, target: target})
+		}
+	}
 	left = slices.DeleteFunc(left, func(h *home) bool { return t.inheritHome(s, h, mounts) })
 	for _, m := range mounts {
 		h := s.findHome(m.source)
@@ -109,6 +116,12 @@ func (t *translator) chooseHomes(s *Service) {
 			h.size = max(h.size, m.size)
 		}
 	}
+	for _, h := range left {
+		if h.Sub == "" {
+			s.earlierVolumes = append(s.earlierVolumes, h.Volume)
+		}
+	}
+	slices.Sort(s.earlierVolumes)
 	slices.SortFunc(s.homes, func(a, b *home) int { return cmp.Compare(a.OnDisk(), b.OnDisk()) })
 }
 

@@ -130,6 +130,11 @@ func (r *Release) placeMounts() {
 			r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: volumeLabel + target, Value: name})
 		}
 	}
+	for _, target := range s.earlierVolumes {
+		if _, used := volumes[target]; !used {
+			r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: retiredLabel + target})
+		}
+	}
 }
 
 var mayHoldSecret = regexp.MustCompile(`(?i)\$|pass|secret|token|key|auth|://\S*@`)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -32,6 +33,46 @@ const (
 	carriesOver  = "carry" // the next start copies those writes into volumes, or has done so
 )
 
+// formerRelease is a release to which the nodes have returned.
+type formerRelease struct {
+	crdt.Spec
+	root *store.Root
+}
+
+// findUndone fills Plan.undone. The spec of such an instance still has the pack that has failed, but
+// the data is where the previous pack has it.
+func (d *Plan) findUndone(ctx context.Context) error {
+	d.undone = map[string]formerRelease{}
+	for _, present := range d.present {
+		previous, ok := present.Previous()
+		if !ok || previous.Pack == present.Pack || !present.hasData() && previous.Env[keepDiskVariable] == "" {
+			continue
+		}
+		i, err := d.client.API().Instance(ctx, present.ID)
+		if err != nil {
+			return err
+		}
+		if client.WhyUndone(i) == "" {
+			continue
+		}
+		root, err := readPackOf(ctx, d.client, d.packer.Store, previous)
+		if err != nil {
+			return fmt.Errorf("read the pack that %s runs: %w", present.Name, err)
+		}
+		d.undone[present.Name] = formerRelease{previous, root}
+	}
+	return nil
+}
+
+// listServingPacks returns the packs that the project's instances run, by name.
+func (d *Plan) listServingPacks() map[string]*store.Root {
+	packs := maps.Clone(d.packs)
+	for name, r := range d.undone {
+		packs[name] = r.root
+	}
+	return packs
+}
+
 // hasCarriedOver reports whether every replica has been seen running after that copy.
 func hasCarriedOver(i api.Instance) bool {
 	ready := map[int]bool{}
@@ -47,12 +88,16 @@ func hasCarriedOver(i api.Instance) bool {
 // planCarryOver decides whether the replicas must keep their disks, because the data of writable
 // copies is still there. img has the release's files.
 func (d *Plan) planCarryOver(ctx context.Context, s *service, r *compose.Release, img *image.Image) (keepDisk bool, err error) {
-	old, state := d.packs[s.Instance], s.old.Env[keepDiskVariable]
+	serving, ok := d.undone[s.Instance]
+	if !ok {
+		serving = formerRelease{s.old.Spec, d.packs[s.Instance]}
+	}
+	old, state := serving.root, serving.Env[keepDiskVariable]
 	switch {
 	case !r.CarriesOver():
 		return false, nil
 	case len(old.Run.Data.Seeds) == 0:
-		return true, d.compareCopies(ctx, s, r)
+		return true, d.compareCopies(ctx, s, r, serving.Pack)
 	case store.SameFiles(old.Layers, img.Layers):
 		return state != "", nil
 	}
@@ -68,12 +113,12 @@ func (d *Plan) planCarryOver(ctx context.Context, s *service, r *compose.Release
 }
 
 // compareCopies compares the local files with the copies in a pack of version acb620b3.
-func (d *Plan) compareCopies(ctx context.Context, s *service, r *compose.Release) error {
+func (d *Plan) compareCopies(ctx context.Context, s *service, r *compose.Release, pack string) error {
 	dir, err := os.MkdirTemp("", "form-copies-")
 	if err != nil {
 		return err
 	}
-	if err = d.extractCopies(ctx, s, dir); err == nil {
+	if err = d.extractCopies(ctx, pack, dir); err == nil {
 		err = r.CompareCopies(dir)
 	} else if ctx.Err() == nil {
 		progress.Warn(ctx, KindService, "the earlier files of %s cannot be read, so each file that it has changed counts as a conflict: %v", s.Name, err)
@@ -82,8 +127,8 @@ func (d *Plan) compareCopies(ctx context.Context, s *service, r *compose.Release
 	return errors.Join(err, os.RemoveAll(dir))
 }
 
-func (d *Plan) extractCopies(ctx context.Context, s *service, dir string) error {
-	id, err := cid.Decode(s.old.Pack)
+func (d *Plan) extractCopies(ctx context.Context, pack, dir string) error {
+	id, err := cid.Decode(pack)
 	if err != nil {
 		return err
 	}

@@ -49,9 +49,10 @@ type Plan struct {
 
 	client   *client.Client
 	request  UpRequest
-	packer   *packer.Packer         // only during PlanUp, while the store is open
-	present  []projectInstance      // before this run
-	packs    map[string]*store.Root // of present, by name; only those that could be read
+	packer   *packer.Packer           // only during PlanUp, while the store is open
+	present  []projectInstance        // before this run
+	packs    map[string]*store.Root   // of present, by name; only those that could be read
+	undone   map[string]formerRelease // by name, for those whose latest release the nodes have undone
 	images   map[imageSource]*image.Image
 	services []*service
 	orphans  []projectInstance
@@ -192,7 +193,10 @@ func (d *Plan) inheritData(ctx context.Context) (err error) {
 	if len(d.packs) == 0 {
 		return nil
 	}
-	if d.request.Project, err = d.request.Project.Inherit(d.packs); err != nil {
+	if err := d.findUndone(ctx); err != nil {
+		return err
+	}
+	if d.request.Project, err = d.request.Project.Inherit(d.listServingPacks()); err != nil {
 		return err
 	}
 	if d.Findings = d.request.Project.Findings; d.request.Project.IsRefused() {
@@ -281,7 +285,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 
 // compareRelease adapts a release to the instance that it updates.
 func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) error {
-	r.CompareVolumes(d.packs)
+	r.CompareVolumes(d.listServingPacks())
 	if s.old.hasVolumes() {
 		r.KeepVolumeDisk()
 	}
