@@ -88,7 +88,7 @@ func TestAddressAndHostKeyFollowAReplica(t *testing.T) {
 		}
 		return nil
 	})
-	check("a release with a new disk", nil)
+	check("a release that started beside the old VM", nil)
 
 	first := host
 	must(t, first.rec.SetDraining(true))

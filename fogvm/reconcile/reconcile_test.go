@@ -39,7 +39,7 @@ type machine struct {
 	n     byte
 	key   stmt.Key
 	shelf *fakeStore
-	mesh  *GuestMesh // nil: none
+	mesh  *GuestMesh // nil: none, and no release starts beside the old VM
 
 	clock   clock
 	end     *endpoint
@@ -123,7 +123,7 @@ func (m *machine) start() {
 		YieldedToTwin: m.state.YieldedToTwin(), Removed: m.out, Unserve: m.unserve, NeverAdmitted: m.barred.Load,
 		Now: m.clock.now, Woke: func() { m.wakes.Add(1) },
 		Self: m.key, State: m.gate, View: m.state.View, Loaded: m.state.View(), Content: m.shelf, Keeper: m.shelf,
-		VMs: countedVMs{m.counted}, Liveness: countedLiveness{m.counted}, Vault: m.vault, Leases: m.leases, GuestMesh: m.mesh, Streams: m.end,
+		VMs: countedVMs{m.counted}, Liveness: countedLiveness{m.counted}, Vault: m.vault, Leases: m.leases, GuestMesh: m.mesh, Streams: m.end, StartsBeside: m.mesh != nil,
 		RenameOutdatedDisks: m.vms.RenameOutdatedDisks,
 		Dir:                 filepath.Join(m.dir, "reconcile"), Addrs: func() []string { return nil }, TakeoverDelay: 300 * time.Millisecond,
 		Node: crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}},
