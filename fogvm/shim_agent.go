@@ -56,6 +56,10 @@ func (s *shim) runSession(ctx context.Context, channel *guest.Channel, silence *
 	s.agent = conn
 	cfg := s.spec.VM.Guest
 	cfg.SSHKeys = s.keys
+	if cfg.Mesh != nil && s.spec.Beside != "" {
+		cfg.Mesh = new(*cfg.Mesh)
+		cfg.Mesh.Beside = true
+	}
 	s.mu.Unlock()
 	defer func() {
 		s.mu.Lock()

@@ -391,8 +391,10 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 			return fmt.Errorf("start VM: %w", err)
 		}
 		want.VolumeBytes = max(want.VolumeBytes, size)
-	} else if err := w.m.disks.PrepareDisk(ctx, startOf(want, w.owner)); err != nil {
-		return fmt.Errorf("start VM: %w", err)
+	} else if !w.isNext() { // a restore replaces the disk in the replica's own directory
+		if err := w.m.disks.PrepareDisk(ctx, startOf(want, w.owner)); err != nil {
+			return fmt.Errorf("start VM: %w", err)
+		}
 	}
 	inst, err := w.m.hyp.start(ctx, w.dir, want)
 	if err != nil {

@@ -154,6 +154,11 @@ func (s *guestStations) runningGuests(v *crdt.View) map[string]meshGuest {
 		if claimed && err == nil && vm.ShimPID != 0 {
 			out[vm.ID] = meshGuest{c, key}
 		}
+		if next := vm.Next; claimed && next != nil && next.ShimPID != 0 {
+			if key, err := wgtypes.ParseKey(next.MeshKey); err == nil {
+				out[fogvm.NextID(vm.ID)] = meshGuest{c, key}
+			}
+		}
 	}
 	s.problems = problems
 	return out

@@ -73,6 +73,10 @@ type Party struct {
 	Follows    bool
 	Generation uint64
 	WasReady   bool // the replica was ready in this run, and is unhealthy now
+
+	// IsNext marks a VM that starts beside the replica's VM, for a release. Only replicas are its
+	// peers. StartedBeside marks a replica whose VM began like that.
+	IsNext, StartedBeside bool
 }
 
 // Identity returns the bytes from which the party's addresses on its node are derived
@@ -103,7 +107,7 @@ func (p Party) SlotIdentity() []byte {
 func PartyOf(c crdt.Claim) Party {
 	return Party{Owner: c.Owner, Instance: c.Instance, Slot: c.Slot, Node: c.Node, Address4: parseAddr(c.Address), Ready: c.Ready,
 		Home: c.Home.Node, Home4: parseAddr(c.Home.Address), Follows: c.Follows, Generation: c.Generation,
-		WasReady: c.ReadyAt != 0 && c.Phase == crdt.ClaimUnhealthy}
+		WasReady: c.ReadyAt != 0 && c.Phase == crdt.ClaimUnhealthy, StartedBeside: c.Release.StartedBeside}
 }
 
 func (p Party) compare(o Party) int {
@@ -130,8 +134,8 @@ func OfDevice(s State, owner, device stmt.Key) []Party {
 	return limitPeers(slices.DeleteFunc(all, func(p Party) bool { return !p.Device.IsZero() }))
 }
 
-// OfReplica returns the peers of the replica that node runs: its owner's devices and other
-// replicas. It returns nil if the replica's claim does not count.
+// OfReplica returns the peers of the replica that node runs: its owner's devices, other
+// replicas, and their next VMs. It returns nil if the replica's claim does not count.
 func OfReplica(s State, owner stmt.Key, instance string, slot int, node stmt.Key) []Party {
 	all := ownerParties(s, owner)
 	self := func(p Party) bool {
@@ -140,7 +144,7 @@ func OfReplica(s State, owner stmt.Key, instance string, slot int, node stmt.Key
 	if !slices.ContainsFunc(all, self) {
 		return nil
 	}
-	return limitPeers(slices.DeleteFunc(all, self))
+	return limitPeers(slices.DeleteFunc(withNextVMs(s, owner, all), self))
 }
 
 func limitPeers(all []Party) []Party { return all[:min(len(all), MaxPeers)] }

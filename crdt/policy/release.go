@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // WithServedPorts returns spec with the ports that its ready replicas have. These are the previous
@@ -40,4 +41,20 @@ func StartedAt(s Claims, spec crdt.Spec, at Place) int64 {
 		}
 	}
 	return 0
+}
+
+// withNextVMs adds to an owner's parties the VMs that start beside a replica, unless their key is
+// in use.
+func withNextVMs(s State, owner stmt.Key, all []Party) []Party {
+	for _, spec := range s.InstancesOf(owner) {
+		if !slices.ContainsFunc(s.Claims(spec.ID), func(c crdt.Claim) bool { return c.Release.NextKey != "" }) {
+			continue
+		}
+		for _, c := range countingClaims(s, spec) {
+			if key, ok := parseKey(c.Release.NextKey); ok && !slices.ContainsFunc(all, func(p Party) bool { return p.Key == key }) {
+				all = append(all, Party{Key: key, Owner: owner, Name: spec.Name, Instance: spec.ID, Slot: c.Slot, Node: c.Node, Follows: true, IsNext: true})
+			}
+		}
+	}
+	return all
 }

@@ -40,6 +40,9 @@ type MeshConfig struct {
 	Home        stmt.Key `json:"home,omitzero"`
 	HomeAddress string   `json:"home_address,omitempty"`
 
+	// Beside is true if the guest starts beside the replica's VM, which has the slot's addresses.
+	Beside bool `json:"beside,omitempty"`
+
 	stmt.Settings // the network's settings
 }
 

@@ -46,7 +46,10 @@ type Addresses struct {
 	Holds bool // packets for Slot go to this party
 	Own   Pair // they reach this party whether it holds Slot or not; none for an older guest
 	Node  Pair // derived from the party's node: the only ones that older versions know
-	Named Pair // the answer for the party's DNS name
+	// Beside derive from the key of a VM that starts beside the replica's VM. They are its only
+	// addresses until it replaces that VM, and stay afterwards for its open connections.
+	Beside Pair
+	Named  Pair // the answer for the party's DNS name
 }
 
 // Main returns the addresses at which to reach exactly this party.
@@ -60,9 +63,9 @@ func (a Addresses) Main() Pair {
 // Routed returns all addresses that lead to this party.
 func (a Addresses) Routed() []netip.Addr {
 	if a.Holds {
-		return append(a.Slot.List(), a.Own.List()...)
+		return slices.Concat(a.Slot.List(), a.Own.List(), a.Beside.List())
 	}
-	return a.Own.List()
+	return append(a.Own.List(), a.Beside.List()...)
 }
 
 // Claims returns a party's claims on IPv4 addresses. A device claims its first candidate, and
@@ -99,6 +102,9 @@ func Assign(space wg.Space, m Members, parties []policy.Party, isAlive func(poli
 	var claims []wg.Claim
 	holders := make(map[string]int, len(parties)) // by slot identity
 	for i, p := range parties {
+		if p.IsNext {
+			continue
+		}
 		claims = append(claims, Claims(space, m, p)...)
 		id := string(p.SlotIdentity())
 		if j, held := holders[id]; !held || compareClaims(p, parties[j], isAlive) > 0 {
@@ -116,7 +122,14 @@ func Assign(space wg.Space, m Members, parties []policy.Party, isAlive func(poli
 		return Pair{claimed, space.Address6(identity)}
 	}
 	out := make([]Addresses, len(parties))
+	var beside []int
 	for i, p := range parties {
+		if p.IsNext || p.StartedBeside {
+			beside = append(beside, i)
+		}
+		if p.IsNext {
+			continue
+		}
 		if !p.Device.IsZero() {
 			p.Address4 = space.Candidate4(p.Identity(), 0)
 		}
@@ -136,6 +149,15 @@ func Assign(space wg.Space, m Members, parties []policy.Party, isAlive func(poli
 		}
 		if a.Named = a.Slot.or(a.Node); !a.Holds && !hasOwnAddresses(parties[holder]) {
 			a.Named = a.Own.or(a.Slot)
+		}
+	}
+	// A node can try many keys, so these addresses yield to all others.
+	slices.SortFunc(beside, func(i, j int) int { return slices.Compare(parties[i].Key[:], parties[j].Key[:]) })
+	for _, i := range beside {
+		identity := append([]byte("k"), parties[i].Key[:]...)
+		out[i].Beside.V6 = space.Address6(identity)
+		if at, ok := space.Choose(identity, netip.Addr{}, func(at netip.Addr) bool { return winners[at] != "" }); ok {
+			out[i].Beside.V4, winners[at] = at, string(identity)
 		}
 	}
 	return out

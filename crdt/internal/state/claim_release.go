@@ -11,6 +11,10 @@ type ReleaseState struct {
 	Undone string `cbor:"undone,omitempty"`
 	// CrashLoop is true if the app has failed at each of several starts, and was never ready.
 	CrashLoop bool `cbor:"loop,omitempty"`
+	// NextKey is the mesh key of the VM that starts beside the claim's VM; "": there is none.
+	NextKey string `cbor:"next,omitempty"`
+	// StartedBeside is true if the claim's VM once was such a VM, and so has its addresses.
+	StartedBeside bool `cbor:"beside,omitempty"`
 }
 
 // MaxUndone limits ReleaseState.Undone, so that a claim fits MaxClaim without its reason.
@@ -28,6 +32,6 @@ func (r *claimRelease) UnmarshalCBOR(b []byte) error {
 }
 
 func (r ReleaseState) encode() claimRelease {
-	r.Undone = cutText(r.Undone, MaxUndone)
+	r.Undone, r.NextKey = cutText(r.Undone, MaxUndone), string(textOrEmpty(r.NextKey))
 	return claimRelease(r)
 }

@@ -32,9 +32,9 @@ func (p *planner) planBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm
 	switch {
 	case next.Serves:
 		// The old VM keeps its place on the mesh until it has stopped; see clearVMState.
-		meshKey := c.MeshKey
 		p.observeVM(&c, next)
-		c.Pack, c.MeshKey = s.Pack, meshKey
+		observeMesh(&c, vm)
+		c.Pack = s.Pack
 		setReason(&c, codes.Switching, reasonSwitches)
 	case next.Ready, begun && c.Release.Trial == 0 && p.failureOf(s, c, next, DefaultBesideLimit) != "":
 		setReason(&c, codes.Switching, reasonSwitches)
@@ -82,10 +82,11 @@ func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm 
 }
 
 // peersAcceptNext reports whether the next VM of a replica could reach its owner's other replicas.
+// Guests learned of next VMs in the version that brought Claim.Follows.
 func (w World) peersAcceptNext(s *crdt.Spec, own crdt.Claim) bool {
 	for i := range w.Instances {
 		if o := &w.Instances[i]; o.Owner == s.Owner && slices.ContainsFunc(w.Claims[o.ID], func(c crdt.Claim) bool {
-			return c.MeshKey != "" && !w.isDead(c.Node) && (o.ID != s.ID || c.Node != own.Node)
+			return c.MeshKey != "" && !c.Follows && !w.isDead(c.Node) && (o.ID != s.ID || c.Node != own.Node)
 		}) {
 			return false
 		}

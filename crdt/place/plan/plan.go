@@ -136,6 +136,8 @@ type VMStatus struct {
 	// once it gets the replica's connections.
 	Next   *VMStatus
 	Serves bool
+	// StartedBeside is true if this run began as a Next.
+	StartedBeside bool
 }
 
 // VM is one wanted VM.

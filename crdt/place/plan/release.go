@@ -28,7 +28,8 @@ type Attempt struct {
 // planVM plans the VM of a claim that this node keeps, and updates the claim with the VM's state.
 // It returns false, and so gives up the slot, if there is no VM and no room for one.
 func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
-	if c.Release = p.judgeTrial(s, claims, c); c.Release.Trial != 0 {
+	trial := p.judgeTrial(s, claims, c)
+	if c.Release.Trial, c.Release.Undone = trial.Trial, trial.Undone; trial.Trial != 0 {
 		p.keep[s.Fallback.Pack] = true
 	}
 	if c.Release.Undone == "" || s.Phase == crdt.PhaseStopped {

@@ -146,7 +146,7 @@ func TestOldVMServesUntilTheNextIsReady(t *testing.T) {
 		t.Fatalf("the old release does not serve: %+v", h.claim())
 	}
 	h.newest(becomesReady)
-	if h.want(Pending, codes.Switching, "one two"); !h.claim().Ready || h.claim().Pack != secondPack || h.claim().MeshKey != "one" {
+	if h.want(Pending, codes.Switching, "one two"); !h.claim().Ready || h.claim().Pack != secondPack || h.claim().MeshKey != "one" || h.claim().Release.NextKey != "two" {
 		t.Fatalf("want the next VM to serve, and the old one to stay on the mesh: %+v", h.claim())
 	}
 	h.oldVMStops()
@@ -217,7 +217,13 @@ func TestFailedReleaseWithoutFallbackStays(t *testing.T) {
 func TestVMsRunSideBySideOnlyIfTheyCan(t *testing.T) {
 	for name, prepare := range map[string]func(*releaseHost){
 		"the node lacks memory": func(h *releaseHost) { h.in.World.Nodes[0].Total.Memory = 3 << 29 },
-		"the host cannot":       func(h *releaseHost) { h.in.MayStartBeside = false },
+		"an older guest would not know the next VM": func(h *releaseHost) {
+			db := *h.spec()
+			db.ID, db.Phase = "x-db", crdt.PhaseStopped
+			h.in.World.Instances = append(h.in.World.Instances, db)
+			h.in.World.Claims[db.ID] = []crdt.Claim{{Node: stmt.Key{2}, Instance: db.ID, MeshKey: "key"}}
+		},
+		"the host cannot": func(h *releaseHost) { h.in.MayStartBeside = false },
 		"the quota has no room": func(h *releaseHost) {
 			h.in.World.Quota = func(stmt.Key) (stmt.Quota, bool) { return stmt.Quota{Memory: 3 << 29}, true }
 		},

@@ -148,9 +148,18 @@ func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) b
 // peer on the mesh until it has stopped. That may take minutes, during which it serves its open
 // connections. No name resolves to it any more.
 func clearVMState(c *crdt.Claim, vm VMStatus) {
-	c.Ready, c.StartedAt, c.ReadyAt, c.SSHHostKey, c.MeshKey = false, 0, 0, "", ""
-	if vm.Phase != VMStopped && vm.Phase != VMFailed {
-		c.MeshKey = vm.MeshKey
+	c.Ready, c.StartedAt, c.ReadyAt, c.SSHHostKey, c.Release.CrashLoop = false, 0, 0, "", false
+	if vm.Phase == VMStopped || vm.Phase == VMFailed {
+		vm = VMStatus{}
+	}
+	observeMesh(c, vm)
+}
+
+// observeMesh makes a VM, and the one beside it, peers on the mesh.
+func observeMesh(c *crdt.Claim, vm VMStatus) {
+	c.MeshKey, c.Release.StartedBeside, c.Release.NextKey = vm.MeshKey, vm.StartedBeside && vm.MeshKey != "", ""
+	if vm.Next != nil {
+		c.Release.NextKey = vm.Next.MeshKey
 	}
 }
 
@@ -259,7 +268,8 @@ func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	c.Ready, c.Accel, c.Release.CrashLoop = vm.Ready, vm.Accel, vm.isInCrashLoop()
 	c.SetReason(vm.Why, vm.Reason)
 	c.StartedAt, c.ReadyAt = vm.StartedAt, vm.ReadyAt
-	c.SSHHostKey, c.MeshKey = vm.SSHHostKey, vm.MeshKey
+	c.SSHHostKey = vm.SSHHostKey
+	observeMesh(c, vm)
 	if vm.Phase == VMLaunching && vm.StartedAt != 0 && !vm.Booted {
 		boot := Boot{VMID(c.Instance, c.Slot), vm.StartedAt}
 		end := firstSeen(p.Timers.Boots, p.out.Timers.Boots, boot, p.Now) + bootLimit

@@ -77,6 +77,7 @@ type Mesh struct {
 	lastProblem string // the text last passed to problem
 
 	hint    crdt.Home // the slot's addresses, as the host gave them at the boot
+	beside  bool      // guest.MeshConfig.Beside
 	usesOwn bool      // under mu: the interface has the guest's own addresses beside the slot's
 
 	project    project
@@ -137,6 +138,7 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 	m.mu.Lock()
 	m.pin, m.public, m.space, m.dev, m.peers, m.problem, m.verifier = pin, key.PublicKey(), space, dev, peers, problem, verifier
 	m.image, m.hint = cfg.Image != "", crdt.Home{Node: cfg.Mesh.Home, Address: cfg.Mesh.HomeAddress}
+	m.beside = cfg.Mesh.Beside
 	m.names, m.savedHash = names, hashStatements(verifier.Lasting())
 	m.configurePeers()
 	m.mu.Unlock()
@@ -288,10 +290,10 @@ func (m *Mesh) configurePeers() int {
 	} else {
 		err = m.dev.Address(plan.local, m.space)
 	}
-	if claimed && own.MeshKey != "" && own.MeshKey != m.public.String() {
+	if claimed && own.MeshKey != "" && own.MeshKey != m.public.String() && !m.beside {
 		err = errors.Join(err, errors.New("the node's claim has the wrong mesh key for this guest"))
 	}
-	m.announced = own.MeshKey == m.public.String()
+	m.announced = own.MeshKey == m.public.String() || own.Release.NextKey == m.public.String()
 	peers := peersOf(parties, plan.peers, m.endpoints)
 	m.chooseNeighbours(parties, peers)
 	err = errors.Join(err, m.peers.Set(peers))

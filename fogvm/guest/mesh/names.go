@@ -50,7 +50,7 @@ func (m *Mesh) setNames(plan addressPlan, parties []policy.Party) {
 	addresses := map[string]meshaddr.Pair{string(m.pin.identity()): plan.self.Named}
 	for i, p := range parties {
 		// A peer without a known location is unreachable from here, so leave it out.
-		if _, ok := m.endpoints[wg.Key(p.Key)]; ok {
+		if _, ok := m.endpoints[wg.Key(p.Key)]; ok && !p.IsNext {
 			addresses[string(p.Identity())] = plan.peers[i].Named
 		}
 	}

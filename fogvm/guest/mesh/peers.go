@@ -37,7 +37,7 @@ func (m *Mesh) ownParty(own crdt.Claim, claimed bool) policy.Party {
 		// An image's program may look up its address before the node publishes it.
 		p.Address4 = cmp.Or(p.Home4, m.space.Candidate4(p.Identity(), 0))
 	}
-	p.Follows = true
+	p.Follows, p.StartedBeside = true, false // planAddresses adds the addresses of the guest's own key
 	return p
 }
 
@@ -45,12 +45,15 @@ func (m *Mesh) ownParty(own crdt.Claim, claimed bool) policy.Party {
 func (m *Mesh) planAddresses(own crdt.Claim, claimed bool, parties []policy.Party) addressPlan {
 	self := m.ownParty(own, claimed)
 	all, members := append([]policy.Party{self}, parties...), m.verifier.state.View()
+	if m.beside {
+		all = append(all, policy.Party{Key: policy.Key(m.public), IsNext: true})
+	}
 	isLocated := func(p policy.Party) bool {
 		_, located := m.endpoints[wg.Key(p.Key)]
 		return located || p == self
 	}
 	assigned := meshaddr.Assign(m.space, members, all, isLocated)
-	plan := addressPlan{self: assigned[0], peers: assigned[1:], sources: map[netip.Addr]netip.Addr{}}
+	plan := addressPlan{self: assigned[0], peers: assigned[1 : 1+len(parties)], sources: map[netip.Addr]netip.Addr{}}
 	if !claimed && self.HasMoved() && m.space.MayClaim(self.Home4, self.SlotIdentity()) {
 		plan.self.Slot.V4 = self.Home4 // the home's admission arrives with the claim
 		plan.self.Named.V4 = self.Home4
@@ -65,6 +68,11 @@ func (m *Mesh) planAddresses(own crdt.Claim, claimed bool, parties []policy.Part
 	if m.usesOwn {
 		local = append(local, plan.self.Own.List()...)
 	}
+	var beside meshaddr.Pair
+	if m.beside {
+		beside = assigned[len(all)-1].Beside
+		local = append(local, beside.List()...)
+	}
 	for _, a := range local {
 		if !slices.Contains(plan.local, a) {
 			plan.local = append(plan.local, a)
@@ -74,6 +82,9 @@ func (m *Mesh) planAddresses(own crdt.Claim, claimed bool, parties []policy.Part
 		from := sure.Main()
 		if p.Instance != "" && !p.Follows && !p.HasMoved() {
 			from = sure.Node
+		}
+		if m.beside && own.MeshKey != m.public.String() { // the old VM still has the other addresses
+			from = beside
 		}
 		for _, to := range plan.peers[i].Routed() {
 			source, first := from.V6, plan.self.Slot.V6

@@ -135,3 +135,39 @@ func TestAMovedGuestHasItsSlotsAddress(t *testing.T) {
 	g.claim("three", 0, "three", 3)
 	check("after handing over", fromNode, slot6, slot4, node6, node4)
 }
+
+func TestGuestBesideTheOldVMSendsFromAddressesOfItsKey(t *testing.T) {
+	g := startMovingGuest(t, func(_ *world, _ wg.Space, cfg *guest.Config) { cfg.Mesh.Beside = true })
+	identity := append([]byte("k"), g.public[:]...)
+	own4, own6 := g.space.Candidate4(identity, 0), g.space.Address6(identity)
+	slot4, slot6 := g.on("one", 0)
+	peer4, peer6 := g.on("two", 1)
+	g.w.claim("one", crdt.Claim{Generation: 1, MeshKey: encodeKey(meshKey("old")), Address: slot4.String(), Follows: true, Release: crdt.ReleaseState{NextKey: g.key}})
+	g.claim("two", 1, "two", 1)
+	if g.dev.sources[peer4] != own4 || g.dev.sources[peer6] != own6 || g.checkJoined() != nil {
+		t.Errorf("beside the old VM: sources %v, want %v and %v; %v", g.dev.sources, own4, own6, g.checkJoined())
+	}
+	g.claim("one", 0, "one", 1)
+	if want := []netip.Addr{slot6, slot4, own6, own4}; len(g.dev.sources) != 0 || !slices.Equal(g.dev.addresses(), want) {
+		t.Errorf("after the switch: sources %v, addresses %v; want none, and %v", g.dev.sources, g.dev.addresses(), want)
+	}
+}
+
+func TestAPeersNextVMKeepsItsAddressesAfterTheSwitch(t *testing.T) {
+	g := startMovingGuest(t, func(*world, wg.Space, *guest.Config) {})
+	next := meshKey("next")
+	identity := append([]byte("k"), next[:]...)
+	next4, next6 := g.space.Candidate4(identity, 0), g.space.Address6(identity)
+	slot4, slot6 := g.on("two", 1)
+	g.locate("two", "next")
+	peer := crdt.Claim{Slot: 1, Generation: 1, MeshKey: encodeKey(meshKey("two")), Address: slot4.String(), Follows: true, Release: crdt.ReleaseState{NextKey: encodeKey(next)}}
+	g.w.claim("two", peer)
+	g.claim("one", 0, "one", 1)
+	g.awaitRoute("two", slot4, slot6)
+	g.awaitRoute("next", next4, next6)
+	peer.MeshKey, peer.Release = encodeKey(next), crdt.ReleaseState{StartedBeside: true}
+	g.w.claim("two", peer)
+	g.claim("one", 0, "one", 1)
+	g.awaitRoute("next", slot4, slot6)
+	g.awaitRoute("next", next4, next6)
+}
