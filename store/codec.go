@@ -250,8 +250,8 @@ func decodeRoot(data []byte) (n rootNode, err error) {
 	if err := decodeNode(data, MaxRoot, &head); err != nil {
 		return n, err
 	}
-	if head.Version != Version && head.Version != ImageVersion {
-		return n, fmt.Errorf("%w: format version %d, this program knows up to %d: upgrade it", ErrCorrupt, head.Version, ImageVersion)
+	if head.Version < Version || head.Version > ServicesVersion {
+		return n, fmt.Errorf("%w: format version %d, this program knows up to %d: upgrade it", ErrCorrupt, head.Version, ServicesVersion)
 	}
 	switch head.Kind {
 	case kindPack:

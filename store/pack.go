@@ -51,6 +51,9 @@ type Root struct {
 
 // formatVersion returns the version that the pack's content requires.
 func (r *Root) formatVersion() int {
+	if len(r.Run.Services) > 0 {
+		return ServicesVersion
+	}
 	if r.Run.Image != "" {
 		return ImageVersion
 	}
@@ -75,6 +78,9 @@ type RunConfig struct {
 	Replicas    int      `json:"replicas,omitempty" cbor:"replicas,omitempty"`     // 1–64; 0: chosen when the pack is shipped
 	GPU         []GPU    `json:"gpu,omitempty" cbor:"gpu,omitempty"`               // requested devices
 	Labels      []EnvVar `json:"labels,omitempty" cbor:"labels,omitempty"`         // free annotations, without a scope
+
+	// Services, if set, run instead of an entrypoint. A service comes after those that it depends on.
+	Services []Service `json:"services,omitempty" cbor:"services,omitempty"`
 
 	run.Settings // copied unchanged from the Formfile and to the guest
 }

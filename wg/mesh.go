@@ -28,6 +28,8 @@ type Device interface {
 type Config struct {
 	Device Device
 	Space  Space
+	// Behind contains further addresses that a peer may have: those of networks behind it.
+	Behind netip.Prefix
 	Now    func() time.Time // the wall clock that the device uses; nil: time.Now
 	Log    *slog.Logger     // nil: slog.Default()
 }
@@ -74,7 +76,7 @@ func (m *Mesh) Set(peers []Peer) error {
 	var problems []error
 	want, seen := make([]Peer, 0, len(peers)), make(map[Key]bool, len(peers))
 	for _, p := range peers {
-		err := p.validate(m.cfg.Space)
+		err := p.validate(m.cfg.Space, m.cfg.Behind)
 		if err == nil && seen[p.Key] {
 			err = fmt.Errorf("peer %s is given twice", p.Key)
 		}

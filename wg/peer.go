@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
@@ -30,17 +31,17 @@ const (
 	maxAddresses = 16
 )
 
-func (p Peer) validate(space Space) error {
+func (p Peer) validate(space Space, behind netip.Prefix) error {
 	switch {
 	case p.Key == Key{}:
 		return fmt.Errorf("peer without a key")
-	case len(p.Addresses) > maxAddresses:
+	case len(slices.DeleteFunc(slices.Clone(p.Addresses), behind.Contains)) > maxAddresses || len(p.Addresses) > 2*maxAddresses:
 		return fmt.Errorf("peer %s: %d addresses, the limit is %d", p.Key, len(p.Addresses), maxAddresses)
 	case p.Keepalive < 0 || p.Keepalive > maxKeepalive || p.Keepalive%time.Second != 0:
 		return fmt.Errorf("peer %s: invalid keepalive interval %s", p.Key, p.Keepalive)
 	}
 	for _, a := range p.Addresses {
-		if !space.Contains(a) || a == space.DNS4() {
+		if !space.Contains(a) && !behind.Contains(a) || a == space.DNS4() {
 			return fmt.Errorf("peer %s: %s is not a peer address in %s or %s", p.Key, a, space.Prefix6(), space.Prefix4())
 		}
 	}

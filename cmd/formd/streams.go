@@ -72,8 +72,6 @@ func (g *guestStreams) acceptStream(from peer.ID, c net.Conn, header any, prepar
 	return err == nil && deadline(time.Time{})
 }
 
-const sshPort = 22
-
 // handleProxy serves api.ProtoProxy.
 func (g *guestStreams) handleProxy(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
@@ -86,7 +84,7 @@ func (g *guestStreams) handleProxy(ctx context.Context, from peer.ID, c net.Conn
 		}
 		caller = g.caller(from)
 		use := api.Use{Caller: caller, Slot: req.Slot, Kind: api.UsePort, Action: fmt.Sprintf("connect to port %d of", req.Port)}
-		if req.Port == sshPort || req.Port == guest.SpareSSHPort {
+		if guest.IsSSHPort(req.Port) {
 			use.Kind, use.Action = api.UseTerminal, "connect to the SSH server of"
 		}
 		id, err := g.authoriseVM(api.ProtoProxy, req.Instance, use)

@@ -5,6 +5,7 @@
 //
 //   - <app>.<owner> is an instance, with one address for each slot.
 //   - <slot>.<app>.<owner> is one replica.
+//   - A compose service that shares the VM of an instance has such names too; see [Services].
 //   - <node>.node is a node.
 //
 // A name resolves only to ready replicas on live nodes whose claims count ([policy.Replicas]), at
@@ -130,6 +131,7 @@ func ofOwner(s State, cfg Config, specs []*crdt.Spec) (out []Name, problems []er
 		specs = specs[:MaxInstances]
 	}
 	label := Label(owner)
+	specs = withServices(specs)
 	slices.SortStableFunc(specs, func(a, b *crdt.Spec) int { return cmp.Compare(a.Name, b.Name) })
 	for same := range groupByName(specs) {
 		spec, name := same[0], same[0].Name+"."+label

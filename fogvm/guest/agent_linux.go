@@ -37,9 +37,12 @@ type agent struct {
 	volumes  volumes
 	memory   *memoryWatch // nil: the kernel log is unreadable
 	sshd     atomic.Pointer[supervisor]
-	task     atomic.Pointer[awaitedTask] // nil: no task waits for its command
-	address  atomic.Pointer[hostAddress] // nil unless the guest runs an image on the mesh
-	systemd  *systemd                    // nil: the agent itself is process 1
+	task     atomic.Pointer[awaitedTask]  // nil: no task waits for its command
+	address  atomic.Pointer[hostAddress]  // nil unless the guest runs an image on the mesh
+	services atomic.Pointer[serviceGroup] // nil without Config.Services
+	systemd  *systemd                     // nil: the agent itself is process 1
+	// mayStart is nil unless this is the agent of a Service; see awaitTurn.
+	mayStart chan struct{}
 	// isSuccessor is set if an earlier agent set the VM up and then died.
 	isSuccessor bool
 
@@ -141,10 +144,12 @@ func (a *agent) handleControl(m toGuest) {
 		if err := a.keys.replaceOwnerKeys(*m.Authorize); err != nil {
 			a.log.Error("authorize keys", "err", err)
 		}
+		go a.services.Load().updateAccess()
 	case m.Secrets != nil:
 		if err := errors.Join(a.secrets.replaceAll(*m.Secrets), a.private.receive(*m.Secrets)); err != nil {
 			a.log.Error("secrets", "err", err)
 		}
+		go a.services.Load().updateAccess()
 	case m.Time != 0:
 		if err := stepClock(time.Unix(0, m.Time)); err != nil {
 			a.log.Error("set time", "err", err)
@@ -153,6 +158,8 @@ func (a *agent) handleControl(m toGuest) {
 		if a.mesh != nil {
 			a.mesh.Locate(*m.Locate)
 		}
+	case m.Start:
+		wakeup.Send(a.mayStart)
 	case m.Power != nil:
 		a.requestPower(*m.Power)
 	}
@@ -218,6 +225,9 @@ func (a *agent) applyConfig(cfg Config) error {
 			a.log.Warn("disk", "err", err)
 		}
 	}()
+	if len(cfg.Services) > 0 {
+		return a.startServiceGroup(cfg)
+	}
 	if err := a.private.expect(cfg.PrivateFiles); err != nil {
 		return err
 	}
@@ -311,6 +321,7 @@ func (a *agent) publishStatus() {
 		a.cond.wasReady = true
 	}
 	s.SSHHostKey, s.MeshKey, s.MeshProblem, s.MeshFollows = a.hostKey, a.meshKey, a.meshProblem, true
+	s.Prepared, s.Started = a.cond.prepared, a.cond.prepared && a.cond.app != appEvent{}
 	s.Reason = ClipReason(s.Reason)
 	s.Disk, s.Volumes = measureDiskUse(diskHome), measureDiskUse(volumesHome)
 	if a.recheck != nil {
@@ -340,7 +351,9 @@ func (a *agent) stopPrograms(p Power) {
 		endAllProcesses(2 * time.Second)
 	}
 	unix.Sync()
-	a.trimBeforeShutdown()
+	if a.mayStart == nil { // else the VM's agent does
+		a.trimBeforeShutdown()
+	}
 }
 
 func openPort(limit time.Duration) (io.ReadWriteCloser, error) {

@@ -186,11 +186,15 @@ func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error
 	if err := adaptToNewLayers(diskMount, lowers, strings.Join(layerSerials(found), "\n")); err != nil {
 		log.Warn("cannot remove compiled files of earlier layers", "err", err)
 	}
+	return mountOverlay(lowers, upper, work, newRoot)
+}
+
+func mountOverlay(lowers []string, upper, work, at string) error {
 	// Turn off redirects, metadata-only copies, index and xino. The upper folder must be readable
 	// as a layer of its own, and with any of the four the kernel refuses other lower layers later.
 	options := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,redirect_dir=off,metacopy=off,index=off,xino=off",
 		strings.Join(lowers, ":"), upper, work)
-	return mountAt("overlay", newRoot, "overlay", 0, options)
+	return mountAt("overlay", at, "overlay", 0, options)
 }
 
 func mountAt(source, at, kind string, flags uintptr, options string) error {
@@ -227,7 +231,7 @@ func switchRoot(layers layerMounts) error {
 			return fmt.Errorf("move mount %s: %w", m[0], err)
 		}
 	}
-	emptyInitramfs()
+	emptyInitramfs(layers.isImage())
 	if err := unix.Chdir(newRoot); err != nil {
 		return err
 	}
@@ -241,8 +245,9 @@ func switchRoot(layers layerMounts) error {
 }
 
 // emptyInitramfs frees the memory of the initramfs, which is unreachable after switchRoot. It
-// ignores errors, which only waste memory.
-func emptyInitramfs() {
+// ignores errors, which only waste memory. keepAgent leaves /init: a deleted file cannot be mounted
+// again, and each service of the VM needs it.
+func emptyInitramfs(keepAgent bool) {
 	_ = filepath.WalkDir("/", func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return fs.SkipDir
@@ -254,7 +259,9 @@ func emptyInitramfs() {
 			}
 			return nil
 		}
-		_ = os.Remove(path)
+		if !keepAgent || path != "/init" {
+			_ = os.Remove(path)
+		}
 		return nil
 	})
 }

@@ -45,6 +45,9 @@ type Config struct {
 	Task *Task `json:"task,omitempty"`
 	// Hold, if set, keeps the guest from becoming ready. The node then sets no Entrypoint.
 	Hold *Hold `json:"hold,omitempty"`
+	// Services, if set, run instead of an entrypoint. Member is set for the agent of one of them.
+	Services []Service `json:"services,omitempty"`
+	Member   *Member   `json:"member,omitempty"`
 
 	run.Settings // shared with the Formfile and the pack
 }
@@ -166,6 +169,9 @@ type Status struct {
 	Restarts int `json:"restarts,omitempty"`
 	// Overdue is true once the agent has killed a program that did not stop in time.
 	Overdue bool `json:"overdue,omitempty"`
+	// Only the agent of a Service reports these: its mounts are complete, and its program has been started.
+	Prepared bool `json:"prepared,omitempty"`
+	Started  bool `json:"started,omitempty"`
 	// SSHHostKey is the guest's host key, "ssh-ed25519 AAAA…"; empty without an SSH server.
 	SSHHostKey string `json:"ssh_host_key,omitempty"`
 	// Disk and Volumes are the usage of the two writable disks; zero means unknown.
@@ -196,6 +202,9 @@ type ExecRequest struct {
 	// Task is the ID of the guest's Task. The command then runs as the entrypoint would, and
 	// User and Workdir are ignored.
 	Task string `json:"task,omitempty"`
+	// Service chooses among Config.Services. By default, a command of MaintenanceEnv runs outside
+	// them, and any other in the service that the instance is named after.
+	Service string `json:"service,omitempty"`
 	// Codes is true if the client understands FrameCode, as RunExec does.
 	Codes bool `json:"codes,omitempty"`
 	// OfferStdin is true if the client sets ExecIO.Offer. It excludes TTY.

@@ -19,6 +19,9 @@ import (
 // mountVolumes mounts the volumes of a guest. A task has no volume disk, but needs the files of its
 // writable mounts, so it keeps those volumes on its own disk.
 func (a *agent) mountVolumes(cfg Config) error {
+	if cfg.Member != nil { // its host has mounted the disk
+		return a.volumes.mountFolders(cfg.Volumes, cfg.Data)
+	}
 	if cfg.Task == nil || len(cfg.Data.Seeds)+len(cfg.Data.Views) == 0 {
 		return a.volumes.mountAll(cfg.Volumes, cfg.Data)
 	}

@@ -29,7 +29,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err != nil {
 		return err
 	}
-	if err := a.volumes.chownNew(cfg.listVolumes(), acc); err != nil {
+	if err := a.volumes.chownNew(cfg.listOwnedVolumes(cfg.listVolumes()), acc); err != nil {
 		return err
 	}
 	if err := a.secrets.setReader(acc, secretMode(cfg)); err != nil {
@@ -130,6 +130,9 @@ func (a *agent) startApp(cfg Config, env environment) error {
 			a.log.Error("services", "err", err)
 		}
 		a.awaitMesh(cfg)
+		if !a.awaitTurn() {
+			return
+		}
 		app.run(a.appCtx, func() time.Duration {
 			a.mu.Lock()
 			defer a.mu.Unlock()
@@ -142,7 +145,11 @@ func (a *agent) startApp(cfg Config, env environment) error {
 // startServices starts a guest without an entrypoint. Only the services of systemd run in it.
 func (a *agent) startServices() {
 	if a.systemd == nil {
-		a.onAppEvent(appEvent{running: true, since: time.Now()})
+		a.workers.Go(func() {
+			if a.awaitTurn() {
+				a.onAppEvent(appEvent{running: true, since: time.Now()})
+			}
+		})
 		return
 	}
 	a.workers.Go(func() {

@@ -44,6 +44,9 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 		_ = out.write(kind, answer) // the host may have stopped waiting
 		return
 	}
+	if a.services.Load().serveExec(req, stream) {
+		return
+	}
 	if slices.Contains(req.Env, WithdrawEnv) {
 		a.updateCondition(func(c *condition) { c.withdrawn++ })
 		defer a.updateCondition(func(c *condition) { c.withdrawn-- })

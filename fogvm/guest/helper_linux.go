@@ -28,6 +28,8 @@ func RunHelper() {
 		err = serveInheritedSSH()
 	case name == sftpHelper:
 		err = sshd.ServeSFTP(os.Stdin, os.Stdout)
+	case name == serviceHelper:
+		err = runMemberAgent(os.Args[1:])
 	case name == initHelper:
 		err = becomeFirstProcess(os.Args[1:])
 	case slices.Contains(toolbox.Names(), name):

@@ -54,6 +54,9 @@ func applyHostname(cfg Config) error {
 			return err
 		}
 	}
+	if cfg.Member != nil {
+		return writeImageHosts(name, cfg.Member.Address, cfg.Hosts)
+	}
 	if cfg.Image != "" {
 		return writeImageHosts(name, Address, cfg.Hosts)
 	}

@@ -24,11 +24,15 @@ const toolboxMark = "_"
 type layerMounts struct {
 	root    []string
 	toolbox []string // empty unless the root is a container image
+	agent   string   // this program, if it is not /init
 }
 
 func (l layerMounts) isImage() bool { return len(l.toolbox) > 0 }
 
 func (c *Config) sshPorts() []int {
+	if c.Member != nil {
+		return []int{c.Member.SSHPort}
+	}
 	if slices.Contains(c.exposedTCP(), 22) {
 		return []int{SpareSSHPort}
 	}

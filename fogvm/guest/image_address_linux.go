@@ -112,11 +112,6 @@ func (r portRelays) syncRelays(from, to netip.Addr, all []listener) error {
 
 // relayPort runs until l is closed. A client sees any error as the end of its connection.
 func relayPort(l *net.TCPListener, target netip.AddrPort) {
-	pass := func(to, from *net.TCPConn) {
-		if _, err := io.Copy(to, from); err != nil || to.CloseWrite() != nil {
-			to.Close()
-		}
-	}
 	for {
 		client, err := l.AcceptTCP()
 		if err != nil {
@@ -129,10 +124,20 @@ func relayPort(l *net.TCPListener, target netip.AddrPort) {
 				return
 			}
 			defer server.Close()
-			var sending sync.WaitGroup
-			sending.Go(func() { pass(server, client) })
-			pass(client, server)
-			sending.Wait()
+			spliceTCP(client, server)
 		}()
 	}
+}
+
+// spliceTCP copies in both directions until both have ended.
+func spliceTCP(client, server *net.TCPConn) {
+	pass := func(to, from *net.TCPConn) {
+		if _, err := io.Copy(to, from); err != nil || to.CloseWrite() != nil {
+			to.Close()
+		}
+	}
+	var sending sync.WaitGroup
+	sending.Go(func() { pass(server, client) })
+	pass(client, server)
+	sending.Wait()
 }

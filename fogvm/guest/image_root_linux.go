@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -73,7 +74,7 @@ func mountRun(layers layerMounts) error {
 	if err := errors.Join(mountMemory(newRoot+agentHome), mountMemory(newRoot+SecretsDir)); err != nil {
 		return err
 	}
-	return mountToolbox(layers.toolbox)
+	return mountToolbox(layers.toolbox, cmp.Or(layers.agent, "/init"))
 }
 
 // makeMountPoints makes each name below root a folder, and replaces a link or file of that name.
@@ -88,14 +89,14 @@ func makeMountPoints(root string, names ...string) error {
 	return nil
 }
 
-func mountToolbox(layers []string) error {
+func mountToolbox(layers []string, agent string) error {
 	if err := errors.Join(mountReadOnly(layers, newRoot+toolboxRoot), os.WriteFile(newRoot+agentBinary, nil, 0o755), os.Mkdir(newRoot+toolsDir, 0o755)); err != nil {
 		return err
 	}
-	if err := unix.Mount("/init", newRoot+agentBinary, "", unix.MS_BIND, ""); err != nil {
+	if err := unix.Mount(agent, newRoot+agentBinary, "", unix.MS_BIND, ""); err != nil {
 		return fmt.Errorf("mount %s: %w", agentBinary, err)
 	}
-	for _, name := range append(toolbox.Names(), sshHelper, sftpHelper, initHelper) {
+	for _, name := range append(toolbox.Names(), sshHelper, sftpHelper, initHelper, serviceHelper) {
 		if err := os.Symlink(agentBinary, newRoot+toolPath(name)); err != nil {
 			return err
 		}

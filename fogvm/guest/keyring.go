@@ -43,6 +43,12 @@ func (k *keyring) replaceOwnerKeys(owner []string) error {
 	return k.write(k.users, k.owner)
 }
 
+func (k *keyring) listOwnerKeys() []string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return append([]string{}, k.owner...) // never nil: an agent would ignore null
+}
+
 // isAuthorized reports whether a key, in SSH wire format, may log in to an account of an image. The
 // owner's keys open every account, except root if the pack forbids that.
 func (k *keyring) isAuthorized(acc account, key []byte) bool {

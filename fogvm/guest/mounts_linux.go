@@ -78,6 +78,10 @@ func applyMount(m run.Mount, user account) (err error) {
 		if err := unix.Chmod(m.Source, m.Mode); err != nil || m.Source == m.Path {
 			return err
 		}
+	case mountVolume:
+		if m.Path == "/run" {
+			return mountOverRun(m.Source)
+		}
 	case run.MountCopy:
 		if !m.ReadOnly {
 			if err := chownTreeOnce(m.Source, user); err != nil {

@@ -74,7 +74,7 @@ type secretStore struct {
 	mu        sync.Mutex
 	secrets   []Secret // without the parts of the bundle and of private files
 	bundled   []string
-	received  int // number of secrets, including the parts of the bundle
+	received  []Secret // including the parts of the bundle, and the secrets of further services
 	reader    account
 	mode      fs.FileMode
 	hasReader bool
@@ -88,17 +88,19 @@ func (v *secretStore) replaceAll(secrets []Secret) error {
 	if err != nil {
 		return err
 	}
-	v.secrets, v.bundled = slices.DeleteFunc(slices.Clone(secrets), func(s Secret) bool {
-		return s.isBundlePart() || run.PrivateArchiveOf(s.Name) != ""
-	}), bundled
-	v.received = len(secrets)
+	v.secrets = slices.DeleteFunc(slices.Clone(secrets), func(s Secret) bool {
+		return s.isBundlePart() || run.PrivateArchiveOf(s.Name) != "" || run.BelongsToFurtherService(s.Name)
+	})
+	v.bundled, v.received = slices.DeleteFunc(bundled, run.BelongsToFurtherService), secrets
 	if !v.hasReader {
 		return nil
 	}
 	return writeSecrets(v.dir, v.reader, v.mode, v.secrets)
 }
 
-func (v *secretStore) receivedCount() int {
+func (v *secretStore) receivedCount() int { return len(v.listAll()) }
+
+func (v *secretStore) listAll() []Secret {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.received

@@ -32,6 +32,8 @@ type condition struct {
 	stopping    bool
 	overdue     bool // see Status.Overdue
 	hold        *Hold
+	services    *Status // of Config.Services together
+	prepared    bool    // see Status.Prepared
 	hasApp      bool
 	app         appEvent
 	hasCheck    bool
@@ -101,6 +103,8 @@ func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration
 		set(PhaseStarting, c.hold.Code, keepStart(c.hold.Reason, MaxReason))
 	case c.withdrawn > 0:
 		set(PhaseStarting, codes.Starting, "form commit is reading its changes")
+	case c.services != nil:
+		s = *c.services
 	case c.hasApp && c.app.failed:
 		s.Phase, s.Why, s.Reason = PhaseFailed, c.app.why, c.app.reason
 	case c.hasApp && c.app.done:

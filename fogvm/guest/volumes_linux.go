@@ -40,6 +40,13 @@ func (v volumes) mountAll(list []run.Volume, data run.Data) error {
 	if len(list) == 0 {
 		return nil
 	}
+	if err := v.mountDisk(); err != nil {
+		return err
+	}
+	return v.mountFolders(list, data)
+}
+
+func (v volumes) mountDisk() error {
 	found, err := findDisks("/sys")
 	if err != nil {
 		return fmt.Errorf("volumes: %w", err)
@@ -60,7 +67,7 @@ func (v volumes) mountAll(list []run.Volume, data run.Data) error {
 	if err := v.finishRestore(); err != nil {
 		return fmt.Errorf("restore volumes: %w", err)
 	}
-	return v.mountFolders(list, data)
+	return nil
 }
 
 func (v volumes) mountFolders(list []run.Volume, data run.Data) error {
@@ -129,7 +136,11 @@ func (v volumes) finishRestore() error {
 // ensureFolder returns a volume's folder on the volume disk. It creates a missing folder
 // atomically: as a copy of the root's folder at that path, or else empty and without an owner.
 func (v volumes) ensureFolder(one run.Volume) (string, error) {
-	folder, from := filepath.Join(v.home, one.Folder()), filepath.Join(v.root, one.Path)
+	return v.ensureFolderFrom(one, filepath.Join(v.root, one.Path))
+}
+
+func (v volumes) ensureFolderFrom(one run.Volume, from string) (string, error) {
+	folder := filepath.Join(v.home, one.Folder())
 	if _, err := os.Stat(folder); !errors.Is(err, fs.ErrNotExist) {
 		return folder, err
 	}

@@ -44,6 +44,7 @@ type toGuest struct {
 	Secrets   *[]Secret `json:"secrets,omitempty"`   // the whole set; first, before Config
 	Time      int64     `json:"time,omitempty"`      // unix nanoseconds
 	Power     *Power    `json:"power,omitempty"`
+	Start     bool      `json:"start,omitempty"` // lets the program of a Service start
 	// Locate replaces the known locations of peers. They are unverified hints.
 	Locate *[]Location `json:"locate,omitempty"`
 }

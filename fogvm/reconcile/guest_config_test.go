@@ -82,11 +82,14 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"GPU":             "the owner's spec has it, and no machine gets one yet",
 		"Partition":       "it is the swarm's: the guest does not see a split",
 		"Replicas":        "it is the owner's, when the pack is shipped",
+		"Services":        "TestServicesArriveInTheGuest covers them",
 		"Labels":          "they are for people, who read them in the pack",
 		"Expose.Sticky":   "it is for ingress nodes, which have it from the owner's spec",
 		"Expose.ServedAs": "it is for ingress nodes, which have it from the owner's spec",
 	}, func(c store.RunConfig) any { return convert(c) }, all, command)
 	runtest.CheckComplete(t, runtest.Exceptions{
+		"Services":       "TestServicesArriveInTheGuest covers them",
+		"Member":         "the VM's agent adds it",
 		"Hold":           "it comes from the owner's spec",
 		"Task":           "define adds it from the owner's spec",
 		"SSHHostKeySeed": "sync adds it: it is the slot's, and in no pack",

@@ -16,6 +16,9 @@ func reduceForTask(s *crdt.Spec, root *store.Root) (*store.Root, *guest.Task) {
 	if !ok {
 		return root, nil
 	}
+	if service := root.Run.FindService(s.Env[serviceVariable]); service != nil {
+		root = root.ServiceAlone(service)
+	}
 	for _, v := range root.Run.Volumes {
 		task.Folders = append(task.Folders, v.Path)
 	}

@@ -284,7 +284,9 @@ func guestConfig(s *crdt.Spec, root *store.Root, slot int) guest.Config {
 	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
 		g.Env = append(g.Env, guest.EnvVar{Key: k, Value: s.Env[k]})
 	}
+	g.Services = guestServices(s, root, slot)
 	if g.Hold = holdOf(s); g.Hold != nil {
+		g.Services = nil
 		g.Entrypoint, g.Mounts, g.Health, g.Init = nil, nil, nil, guest.InitAgent
 	}
 	return g

@@ -97,8 +97,12 @@ func checkFields[T any](t *testing.T, exceptions Exceptions, fault func(name str
 	}
 }
 
-// listFields returns the exported fields of a struct and its nested structs. It flattens embedding.
-func listFields(t reflect.Type, prefix string) (all []string) {
+// listFields returns the exported fields of a struct and its nested structs. It flattens embedding,
+// and does not enter a struct within itself. outer has the enclosing structs.
+func listFields(t reflect.Type, prefix string, outer ...reflect.Type) (all []string) {
+	if slices.Contains(outer, t) {
+		return nil
+	}
 	for i := range t.NumField() {
 		f := t.Field(i)
 		if !f.IsExported() {
@@ -114,7 +118,7 @@ func listFields(t reflect.Type, prefix string) (all []string) {
 			inner = inner.Elem()
 		}
 		if inner.Kind() == reflect.Struct {
-			all = append(all, listFields(inner, name)...)
+			all = append(all, listFields(inner, name, append(outer, t)...)...)
 		}
 	}
 	return all

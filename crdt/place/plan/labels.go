@@ -22,6 +22,13 @@ const (
 	MountsMerged = "merged"
 )
 
+// Nodes that can run several compose services in one VM set ServicesLabel to ServicesRun. Such an
+// instance requires the label, and so do the services that call one in it by name.
+const (
+	ServicesLabel = "formd.services"
+	ServicesRun   = "run"
+)
+
 // Nodes that can run the tasks of form run set TasksLabel to TasksRun. A task's spec requires the
 // label, because an older node would start the pack's entrypoint instead.
 const (

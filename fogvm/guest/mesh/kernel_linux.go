@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/fogvm/guest"
@@ -44,6 +45,16 @@ func (k kernelInterface) addressWithSources(own []netip.Addr, sources map[netip.
 		err = fmt.Errorf("the guest has other routes to %v, which bypass the mesh", inTheWay)
 	}
 	return err
+}
+
+var _ serviceRouter = kernelInterface{}
+
+func (k kernelInterface) routeLike(address, peer netip.Addr) error {
+	routes, err := netlink.RouteGet(peer.AsSlice())
+	if err != nil || len(routes) == 0 {
+		return err
+	}
+	return netlink.RouteReplace(&netlink.Route{LinkIndex: routes[0].LinkIndex, Dst: netlink.NewIPNet(address.AsSlice()), Src: routes[0].Src, Scope: netlink.SCOPE_LINK})
 }
 
 const resolvConf = "/etc/resolv.conf"

@@ -131,7 +131,7 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 			return "", errors.Join(err, dev.Close())
 		}
 	}
-	peers, err := wg.New(wg.Config{Device: dev, Space: space, Log: m.cfg.Log})
+	peers, err := wg.New(wg.Config{Device: dev, Space: space, Behind: guest.ServiceRange(space.Prefix4()), Log: m.cfg.Log})
 	if err != nil {
 		return "", errors.Join(err, dev.Close())
 	}
@@ -296,6 +296,7 @@ func (m *Mesh) configurePeers() int {
 	m.announced = own.MeshKey == m.public.String() || own.Release.NextKey == m.public.String()
 	peers := peersOf(parties, plan.peers, m.endpoints)
 	m.chooseNeighbours(parties, peers)
+	m.addServices(parties, peers)
 	err = errors.Join(err, m.peers.Set(peers))
 	text := ""
 	if err != nil {

@@ -24,7 +24,7 @@ type nameServer struct {
 // needsDNSPort reports whether an image exposes port 53. It could not listen on 0.0.0.0 beside the
 // guest's own DNS server, so its guest gets no mesh names.
 func needsDNSPort(cfg guest.Config) bool {
-	return cfg.Image != "" && slices.ContainsFunc(cfg.Expose, func(p guest.Port) bool { return p.Port == 53 })
+	return cfg.Image != "" && len(cfg.Services) == 0 && slices.ContainsFunc(cfg.Expose, func(p guest.Port) bool { return p.Port == 53 })
 }
 
 func newNameServer(pin Pin, space wg.Space, p project) (*nameServer, error) {
@@ -55,6 +55,7 @@ func (m *Mesh) setNames(plan addressPlan, parties []policy.Party) {
 		}
 	}
 	all, problems := names.OfOwner(verifiedNames{m.verifier.currentView(), addresses, m.project}, names.Config{}, m.pin.Owner)
+	m.pointToServices(all)
 	out := make([]dns.Name, len(all))
 	for i, n := range all {
 		out[i].Name = n.Name

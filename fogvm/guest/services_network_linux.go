@@ -1,0 +1,319 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+
+	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/store/run"
+)
+
+// Each service has a network namespace and an address, so two may listen on the same port. The VM
+// routes between them, and translates their connections to the outside. The owner's other guests
+// reach a service at its address. All others know only the VM's addresses; see choosePortOwners.
+
+const (
+	serviceLink   = "svc" // followed by a number: the VM's end of the link to a service
+	serviceRouter = "192.168.126.1"
+)
+
+type serviceNetwork struct {
+	config     Config
+	mesh       netip.Prefix
+	addresses  map[string]netip.Addr
+	namespaces map[string]netns.NsHandle
+
+	mu    sync.Mutex
+	rules string // describes the rules in the kernel
+}
+
+func newServiceNetwork(cfg Config) (*serviceNetwork, error) {
+	n := &serviceNetwork{config: cfg, addresses: map[string]netip.Addr{}, namespaces: map[string]netns.NsHandle{}}
+	if cfg.Mesh != nil {
+		n.mesh = cfg.Mesh.Full().Prefix4
+	}
+	if base, err := os.Open(toolboxRoot); err == nil { // otherwise the kernel calls modprobe, which is slower
+		for _, module := range []string{"veth", "nft_chain_nat", "nft_nat", "nft_masq", "nft_ct"} {
+			newPreloader(base, 0).loadModule(module)
+		}
+		base.Close()
+	}
+	var names []string
+	for _, s := range cfg.Services {
+		names = append(names, s.Name)
+	}
+	for i, at := range ServiceAddresses(n.mesh, cfg.Instance, cfg.Slot, names) {
+		n.addresses[names[i]] = at
+	}
+	for i, s := range cfg.Services {
+		if s.Network != "" {
+			continue
+		}
+		if err := n.addNamespace(s.Name, serviceLink+strconv.Itoa(i)); err != nil {
+			return nil, fmt.Errorf("%s: %w", s.Name, err)
+		}
+	}
+	// Last, because a new namespace copies this setting.
+	if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0); err != nil {
+		return nil, err
+	}
+	return n, n.syncRules(nil)
+}
+
+// addNamespace makes the namespace of a service, with its address and those of the services that join it.
+func (n *serviceNetwork) addNamespace(name, link string) error {
+	var space netns.NsHandle
+	if err := onOwnThread(func() (err error) { space, err = netns.New(); return err }); err != nil {
+		return err
+	}
+	own := []netip.Addr{n.addresses[name]}
+	n.namespaces[name] = space
+	for _, s := range n.config.Services {
+		if s.Network == name {
+			n.namespaces[s.Name], own = space, append(own, n.addresses[s.Name])
+		}
+	}
+	attrs := netlink.NewLinkAttrs()
+	attrs.Name, attrs.MTU = link, MeshMTU
+	pair := netlink.NewVeth(attrs)
+	pair.PeerName, pair.PeerNamespace = "eth0", netlink.NsFd(space)
+	if err := netlink.LinkAdd(pair); err != nil {
+		return fmt.Errorf("add a link: %w", err)
+	}
+	router := netip.MustParseAddr(serviceRouter)
+	if _, err := connectLink(link, []netip.Addr{router}, own); err != nil {
+		return err
+	}
+	return n.enter(name, func() error {
+		if _, err := connectLink("lo", nil, nil); err != nil {
+			return err
+		}
+		index, err := connectLink("eth0", own, []netip.Addr{router})
+		if err != nil {
+			return err
+		}
+		return errors.Join(
+			netlink.RouteAdd(&netlink.Route{LinkIndex: index, Gw: router.AsSlice()}),
+			os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0),
+			os.WriteFile("/proc/sys/net/ipv4/conf/eth0/route_localnet", []byte("1"), 0),
+			redirectDockerResolver(space),
+		)
+	})
+}
+
+// connectLink brings a link up with its own addresses, and routes to those at its other end.
+func connectLink(name string, own, peers []netip.Addr) (index int, err error) {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return 0, fmt.Errorf("find %s: %w", name, err)
+	}
+	host := func(a netip.Addr) *net.IPNet { return netlink.NewIPNet(a.AsSlice()) }
+	errs := []error{netlink.LinkSetUp(link)}
+	for _, a := range own {
+		errs = append(errs, netlink.AddrAdd(link, &netlink.Addr{IPNet: host(a)}))
+	}
+	for _, a := range peers {
+		errs = append(errs, netlink.RouteAdd(&netlink.Route{LinkIndex: link.Attrs().Index, Dst: host(a), Scope: netlink.SCOPE_LINK}))
+	}
+	if err := errors.Join(errs...); err != nil {
+		return 0, fmt.Errorf("set up %s: %w", name, err)
+	}
+	return link.Attrs().Index, nil
+}
+
+// enter runs f in the network namespace of a service. Processes that f starts stay there.
+func (n *serviceNetwork) enter(service string, f func() error) error {
+	return onOwnThread(func() error {
+		if err := netns.Set(n.namespaces[service]); err != nil {
+			return fmt.Errorf("enter the network of %s: %w", service, err)
+		}
+		return f()
+	})
+}
+
+// configOf returns the configuration for a service's agent. The other services are in its /etc/hosts,
+// so their names resolve at once, without a mesh, and in a clone to the clone's.
+func (n *serviceNetwork) configOf(s *Service) Config {
+	cfg := s.Config
+	cfg.Hosts, cfg.SSHHostKeySeed = slices.Clone(cfg.Hosts), n.config.SSHHostKeySeed
+	for i, other := range n.config.Services {
+		at, instance := n.addresses[other.Name].String(), run.ServiceInstance(n.config.Project, other.Name)
+		names := []string{other.Name}
+		if other.Name == s.Name {
+			cfg.Member = &Member{Address: at, SSHPort: ServiceSSHPort(i)}
+		} else {
+			names = append(names, instance)
+		}
+		for _, a := range n.config.Aliases {
+			if a.Instance == instance {
+				names = append(names, a.Name)
+			}
+		}
+		for _, name := range names {
+			if !slices.ContainsFunc(s.Config.Hosts, func(h run.Host) bool { return h.Name == name }) {
+				cfg.Hosts = append(cfg.Hosts, run.Host{Name: name, Address: at})
+			}
+		}
+	}
+	return cfg
+}
+
+// syncRules updates the translation of addresses. pids has the agent of each service that runs.
+func (n *serviceNetwork) syncRules(pids map[string]int) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	listening := map[string][]int{}
+	for name, pid := range pids {
+		listening[name] = findOpenPorts(pid)
+	}
+	r := serviceRules{within: ServiceRange(n.mesh), ports: choosePortOwners(n.config.Services, n.addresses, listening)}
+	text, err := os.ReadFile("/etc/resolv.conf") // the mesh names its server there once it runs
+	if err != nil {
+		return err
+	}
+	if r.resolver, err = netip.ParseAddr(strings.TrimSpace(strings.TrimPrefix(string(text), "nameserver "))); err != nil {
+		return fmt.Errorf("find the name server: %w", err)
+	}
+	if n.mesh.IsValid() {
+		if r.mesh, err = findMeshAddress(netip.PrefixFrom(n.mesh.Addr(), 24)); err != nil {
+			return err
+		}
+	}
+	if described := fmt.Sprintf("%v %v %v", r.resolver, r.mesh, r.ports); described != n.rules {
+		if err := r.install(); err != nil {
+			return err
+		}
+		n.rules = described
+	}
+	return nil
+}
+
+// findOpenPorts lists the TCP ports that others can reach in the network namespace of a process. A
+// process that has ended has none.
+func findOpenPorts(pid int) []int {
+	var all []listener
+	for _, table := range []string{"tcp", "tcp6"} {
+		if f, err := os.Open(fmt.Sprintf("/proc/%d/net/%s", pid, table)); err == nil {
+			part, _ := readListeners(f)
+			all = append(all, part...)
+			f.Close()
+		}
+	}
+	return portsOf(slices.DeleteFunc(all, func(l listener) bool { return l.at.Addr().IsLoopback() }))
+}
+
+// portOwner sends a port of the VM's addresses to a service.
+type portOwner struct {
+	udp  bool
+	port int
+	to   netip.AddrPort
+}
+
+func (p portOwner) String() string { return fmt.Sprint(p.udp, p.port, p.to) }
+
+// choosePortOwners gives each port to the first of: the service that makes it public, one that
+// exposes it, and one that listens on it. Among equals, the instance's own service wins.
+func choosePortOwners(services []Service, addresses map[string]netip.Addr, listening map[string][]int) (owners []portOwner) {
+	add := func(udp bool, port int, s Service, to int) {
+		reserved := udp && port == MeshPort || !udp && port == GatePort
+		if !reserved && !slices.ContainsFunc(owners, func(o portOwner) bool { return o.udp == udp && o.port == port }) {
+			owners = append(owners, portOwner{udp, port, netip.AddrPortFrom(addresses[cmp.Or(s.Network, s.Name)], uint16(to))})
+		}
+	}
+	for i, s := range services {
+		add(false, ServiceSSHPort(i), s, ServiceSSHPort(i))
+	}
+	own := max(0, slices.IndexFunc(services, func(s Service) bool { return s.Own }))
+	ranked := append([]Service{services[own]}, services...)
+	for _, public := range []bool{true, false} {
+		for _, s := range ranked {
+			for _, p := range s.Config.Expose {
+				if p.Public == public {
+					add(p.Proto == "udp", p.Port, s, p.Port)
+				}
+			}
+		}
+	}
+	add(false, 22, services[own], ServiceSSHPort(own))
+	add(false, SpareSSHPort, services[own], ServiceSSHPort(own))
+	for _, s := range ranked {
+		for _, port := range listening[s.Name] {
+			add(false, port, s, port)
+		}
+	}
+	return owners
+}
+
+// openGate serves GatePort until ctx ends.
+func (n *serviceNetwork) openGate(ctx context.Context) error {
+	l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: GatePort})
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { l.Close() })
+	go func() {
+		for {
+			client, err := l.AcceptTCP()
+			if errors.Is(err, net.ErrClosed) {
+				return
+			} else if err != nil {
+				time.Sleep(time.Second) // until memory or descriptors are free again
+				continue
+			}
+			go n.passGate(client)
+		}
+	}()
+	return nil
+}
+
+// passGate serves one client, which sees any error as the end of its connection.
+func (n *serviceNetwork) passGate(client *net.TCPConn) {
+	defer panics.Contain(panics.Guest, nil)
+	defer client.Close()
+	late := time.AfterFunc(time.Minute, func() { client.Close() })
+	service, port, err := readGateRequest(client)
+	late.Stop()
+	at, known := n.addresses[service]
+	if err != nil || !known || IsSSHPort(int(port)) && port != 22 { // nodes guard those ports
+		return
+	}
+	server, err := net.DialTCP("tcp", nil, net.TCPAddrFromAddrPort(netip.AddrPortFrom(at, port)))
+	if err != nil {
+		return
+	}
+	defer server.Close()
+	if _, err := client.Write([]byte{GateOpen}); err == nil {
+		spliceTCP(client, server)
+	}
+}
+
+// readGateRequest reads no byte beyond the request.
+func readGateRequest(r io.Reader) (service string, port uint16, err error) {
+	const longest = 80
+	var line []byte
+	for b := make([]byte, 1); len(line) < longest; line = append(line, b[0]) {
+		if _, err := io.ReadFull(r, b); err != nil {
+			return "", 0, err
+		}
+		if b[0] == '\n' {
+			service, text, _ := strings.Cut(string(line), " ")
+			number, err := strconv.ParseUint(text, 10, 16)
+			return service, uint16(number), err
+		}
+	}
+	return "", 0, errors.New("the request is too long")
+}
