@@ -247,6 +247,8 @@ components:
         public: {type: array, description: its public URLs, items: {$ref: "#/components/schemas/PublicURL"}}
         spec: {$ref: "#/components/schemas/Spec"}
         omitted: {type: array, items: {$ref: "#/components/schemas/Omitted"}}
+        service: {type: string, description: "only in the output of form: the compose service that has this name"}
+        runs_in: {type: string, description: "with service: the instance whose VM runs it"}
     PublicURL:
       type: object
       required: [url, nodes, addresses]

@@ -182,7 +182,7 @@ func (a *app) connect(ctx context.Context) (*client.Client, error) {
 		return nil, err
 	}
 	c, err := client.Dial(ctx, client.Config{
-		Route: route, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(),
+		Route: route, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
 		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(),
 		CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
 	})

@@ -47,6 +47,9 @@ var pastTense = strings.NewReplacer("starting", "started", "restarting", "restar
 // successful wait, people read the past tense of doing; the value in --json stays the same.
 func (a *app) waitAndAnswer(ctx context.Context, c *client.Client, i api.Instance, doing string, wait waitFlag) error {
 	err := c.WaitReady(ctx, i.ID, client.Ready{Pack: i.Pack, All: wait == waitAll})
+	if err == nil {
+		err = c.AwaitService(ctx, i)
+	}
 	if err == nil && !a.p.JSON {
 		doing = pastTense.Replace(doing)
 	}

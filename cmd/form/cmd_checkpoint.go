@@ -126,6 +126,7 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 // withVolumeReplicas calls f with the replicas that arg names; see client.VolumeReplicas.
 func (a *app) withVolumeReplicas(ctx context.Context, arg string, stopped bool, f func(*client.Client, api.Instance, []api.Replica) error) error {
 	return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
+		client.NoteWholeVM(ctx, i)
 		slots, err := c.VolumeReplicas(i, h, stopped)
 		if err != nil {
 			return err

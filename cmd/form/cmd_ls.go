@@ -42,7 +42,7 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 	if err != nil {
 		return err
 	}
-	list = orEmpty(list)
+	list = orEmpty(c.ListServices(ctx, list))
 	slices.SortStableFunc(list, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
 	if len(list) == 0 && owner != nil {
 		if why := c.RemovalNotice(ctx, *owner); why != "" {

@@ -45,6 +45,7 @@ of that release, if the node still has it. Their current content becomes a check
 				return err
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				client.NoteWholeVM(cmd.Context(), i)
 				r.Instance, r.Wait, r.All = i, wait != "", wait == waitAll
 				done, err := c.Rollback(cmd.Context(), r)
 				return a.answerReverted(cmd.Context(), c, i, done, r.Wait, err)

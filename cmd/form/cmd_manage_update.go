@@ -59,6 +59,9 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 	}
 	r.InPlace, r.KeepSSHKeys = inPlace, inPlace && !o.given("ssh-key")
 	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
+		if err := client.RefuseFurtherService(i, "its settings"); err != nil {
+			return err
+		}
 		if err := c.RequireOwner(i); err != nil {
 			return err
 		}

@@ -112,6 +112,14 @@ func writePack(w io.Writer, id cid.Cid, p *store.Root) {
 		{"expose", strings.Join(expose, " ")}, {"restart", r.Restart},
 		{"init", r.Init}, {"partition", r.Partition}, {"labels", labelsOf(r)},
 	}, r.Settings.Pairs()...)...)
+	if len(r.Services) > 0 {
+		var rows [][]string
+		for _, s := range r.Services {
+			rows = append(rows, []string{s.Name, s.Run.Image, quoteArgs(s.Run.Entrypoint)})
+		}
+		fmt.Fprintln(w)
+		cli.Table(w, []string{"SERVICE", "IMAGE", "ENTRYPOINT"}, rows)
+	}
 	if len(p.Layers) > 0 {
 		fmt.Fprintln(w)
 		writeEntries(w, p.Layers...)

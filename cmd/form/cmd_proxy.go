@@ -61,7 +61,11 @@ func (a *app) dialGuest(ctx context.Context, c *client.Client, i api.Instance, h
 		return nil, err
 	}
 	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
-		raw, mesh, err := a.dialReplica(ctx, c, i, r, h, port)
+		mesh := false
+		raw, err := client.DialService(ctx, client.AsService(i, h.Service), port, func(port int) (raw net.Conn, err error) {
+			raw, mesh, err = a.dialReplica(ctx, c, i, r, h, port)
+			return raw, err
+		})
 		if err == nil {
 			conn = &client.GuestConn{Conn: raw, Name: fmt.Sprintf("%s/%d", i.Name, r.Slot), Replica: r, Mesh: mesh}
 		}

@@ -69,7 +69,7 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 
 // findOwnInstances resolves hosts to instances of the caller, without duplicates.
 func (a *app) findOwnInstances(ctx context.Context, c *client.Client, hosts []client.Ref) ([]api.Instance, error) {
-	var list []api.Instance
+	var list, named []api.Instance
 	for _, h := range hosts {
 		i, err := c.FindWhole(ctx, h)
 		if err == nil {
@@ -78,11 +78,11 @@ func (a *app) findOwnInstances(ctx context.Context, c *client.Client, hosts []cl
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(list, func(o api.Instance) bool { return o.ID == i.ID }) {
+		if named = append(named, i); !slices.ContainsFunc(list, func(o api.Instance) bool { return o.ID == i.ID }) {
 			list = append(list, i)
 		}
 	}
-	return list, nil
+	return list, client.RequireWholeVMs(named)
 }
 
 func (a *app) confirmDelete(ctx context.Context, list []api.Instance, o deleteOptions) (bool, error) {

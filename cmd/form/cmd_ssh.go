@@ -199,6 +199,11 @@ func describeReplicaPack(ctx context.Context, c *client.Client, i api.Instance, 
 // findSSHPort returns the port for logins. A container image that exposes port 22 uses that port
 // itself.
 func findSSHPort(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) (string, error) {
+	for n, s := range client.ServicesOf(i) {
+		if s.Name == i.Service {
+			return strconv.Itoa(guest.ServiceSSHPort(n)), nil
+		}
+	}
 	if !slices.ContainsFunc(i.Spec.Expose, func(word string) bool {
 		p, ok := policy.ParsePort(word)
 		return word == sshPort || ok && p.Number == 22 && p.Proto == "tcp"

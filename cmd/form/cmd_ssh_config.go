@@ -93,7 +93,7 @@ func (a *app) namedOrAllInstances(ctx context.Context, c *client.Client, names [
 		if err == nil && len(list) == 0 {
 			err = usererr.Errorf(api.ExitNotFound, "you have no instances").Hint("to create one: form ship")
 		}
-		return list, err
+		return c.ListServices(ctx, list), err
 	}
 	var list []api.Instance
 	for _, n := range names {

@@ -58,7 +58,7 @@ func (a *app) forwardService(ctx context.Context, c *client.Client, s deploy.Run
 	if err := a.p.Event(v, fmt.Sprintf("%s -> %s:%d", v.Listen, s.Name, v.Port)); err != nil {
 		return errors.Join(err, l.Close())
 	}
-	return a.serveForward(ctx, c, l, s.ID, client.Ref{Text: s.Instance, Name: s.Instance, Slot: -1}, port.Target)
+	return a.serveForward(ctx, c, l, s.ID, client.Ref{Text: s.Instance, Name: s.Instance, Slot: -1, Service: s.Name}, port.Target)
 }
 
 func (a *app) followReplica(ctx context.Context, c *client.Client, s deploy.Running, slot int) error {
@@ -66,7 +66,19 @@ func (a *app) followReplica(ctx context.Context, c *client.Client, s deploy.Runn
 	if s.Replicas > 1 {
 		label = fmt.Sprintf("%s/%d", s.Name, slot)
 	}
+	var shared api.Instance
+	if s.RunsIn != "" {
+		i, err := c.API().Instance(ctx, s.ID)
+		if err != nil {
+			return err
+		}
+		shared, slot = client.AsService(i, s.ListCopies()[slot]), 0
+	}
 	return c.FollowLog(ctx, s.ID, slot, attachLines, func(l api.LogLine) error {
+		l, ok := client.FilterServiceLog(shared, l)
+		if !ok {
+			return nil
+		}
 		return a.p.Event(struct {
 			Service string `json:"service"`
 			api.LogLine

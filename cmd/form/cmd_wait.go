@@ -33,7 +33,9 @@ after --timeout.`,
 					err = c.AwaitReady(ctx, i, goal == waitAll)
 				}
 				if err == nil {
+					service := i.Service
 					i, err = c.API().Instance(ctx, i.ID)
+					i = c.DescribeService(ctx, client.AsService(i, service))
 				}
 				if err != nil {
 					return err

@@ -202,8 +202,10 @@ func (d *daemon) Logs(_ context.Context, _ string, o api.LogOptions) (iter.Seq2[
 		return nil, errors.New("not here")
 	}
 	return func(yield func(api.LogLine, error) bool) {
-		if !o.Left {
-			yield(api.LogLine{Slot: o.Slot, Text: strings.TrimSpace(d.log)}, nil)
+		for line := range strings.Lines(d.log) {
+			if o.Left || !yield(api.LogLine{Slot: o.Slot, Text: strings.TrimSpace(line)}, nil) {
+				return
+			}
 		}
 	}, nil
 }

@@ -293,3 +293,17 @@ func (a *app) askNewPassword() (password, file string, err error) {
 		a.p.Warn("the passwords do not match")
 	}
 }
+
+// keyNeedsPrompt reports whether openKey would ask for a password.
+func (a *app) keyNeedsPrompt() bool {
+	path, c, err := a.keyPath()
+	if err != nil || a.openedKey != nil || !a.isInteractive() {
+		return false
+	}
+	if given, err := a.givenPassword(a.passwordFile(path, c)); err != nil || given != "" {
+		return false
+	}
+	errPrompt := errors.New("the key is encrypted")
+	_, err = keystore.Load(path, func() ([]byte, error) { return nil, errPrompt })
+	return errors.Is(err, errPrompt)
+}

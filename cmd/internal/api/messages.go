@@ -57,6 +57,9 @@ type Instance struct {
 	Public     []PublicURL `json:"public"`   // never null
 	Spec       Spec        `json:"spec"`
 	Omitted    []Omitted   `json:"omitted,omitempty"` // only when one instance is requested; newest last
+	// Only the client sets these, if Name is that of a compose service in the instance RunsIn.
+	Service string `json:"service,omitempty"`
+	RunsIn  string `json:"runs_in,omitempty"`
 }
 
 // PublicURL is an https, http, tcp or udp URL of an instance, derived from ingress node records.

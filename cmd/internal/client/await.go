@@ -45,15 +45,19 @@ func (c *Client) AwaitReady(ctx context.Context, i api.Instance, all bool) error
 	if stopped, why := checkRuns(nil, <-last); stopped {
 		return why
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return c.AwaitService(ctx, i)
 }
 
 // AwaitStopped waits until the owner has stopped an instance, and no live node runs a VM of it.
 func (c *Client) AwaitStopped(ctx context.Context, i api.Instance) error {
 	step := progress.Start(ctx, KindWait, "waiting until "+i.Name+" has stopped")
 	defer step.Done()
+	service := i.Service
 	_, err := c.Wait(ctx, i.ID, func(_ *Waiting, i api.Instance) (bool, error) {
-		return i.Desired.Phase == string(crdt.PhaseStopped) && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return hasStoppedAlone(i, service) || i.Desired.Phase == string(crdt.PhaseStopped) && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 			return r.Live != "dead" && ReplicaRank(r) < NotRunning
 		}), nil
 	})

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -129,7 +130,7 @@ func FindSpec(au *crdt.Author, id string) (crdt.Spec, bool) {
 
 // Stop stops an instance's VMs and keeps their disks.
 func (c *Client) Stop(ctx context.Context, i api.Instance) error {
-	return c.Change(ctx, i, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+	return c.Change(ctx, i, func(s *crdt.Spec) { setRunning(ctx, s, i, false) })
 }
 
 // Start starts a stopped instance. For one that is not stopped, it ends the waits that only the owner
@@ -144,15 +145,19 @@ func (c *Client) Start(ctx context.Context, i api.Instance) error {
 		if i.HasCode(codes.SwitchedOff) { // its spec is running already, so only this tells its node
 			s.Restart++
 		}
-		s.Phase = crdt.PhaseRunning
+		setRunning(ctx, s, i, true)
 		warnHeld(ctx, i, namesNotIn(s.HeldFor, have))
 	})
 }
 
 // Restart reboots an instance's VMs and keeps their disks.
 func (c *Client) Restart(ctx context.Context, i api.Instance) error {
+	if handled, err := c.restartService(ctx, i); handled {
+		return err
+	}
 	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, have []crdt.Secret) {
-		s.Phase, s.Restart = crdt.PhaseRunning, s.Restart+1
+		setRunning(ctx, s, i, true)
+		s.Restart++
 		updateHold(s, have, nil)
 		warnHeld(ctx, i, namesNotIn(s.HeldFor, have))
 	})
@@ -160,6 +165,7 @@ func (c *Client) Restart(ctx context.Context, i api.Instance) error {
 
 // Scale sets the number of replicas. A stopped instance stays stopped.
 func (c *Client) Scale(ctx context.Context, i api.Instance, replicas int) error {
+	NoteWholeVM(ctx, i)
 	return c.Change(ctx, i, func(s *crdt.Spec) { s.Replicas = replicas })
 }
 
@@ -189,7 +195,7 @@ func (c *Client) Delete(ctx context.Context, list ...api.Instance) (deleted int,
 			return n, ExplainSignError("delete "+i.Name, i.Name, err)
 		}
 		if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
-			progress.Note(ctx, KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %s", i.Name, i.Name)
+			progress.Note(ctx, KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %[1]s", cmp.Or(i.RunsIn, i.Name))
 		}
 	}
 	return len(list), nil

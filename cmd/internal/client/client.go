@@ -42,6 +42,8 @@ type Config struct {
 	ActsFor stmt.Key
 	// Keyless says that the caller has no key. On a node's socket it can still read all instances.
 	Keyless bool
+	// KeyNeedsPrompt reports whether Key would ask for a password, which a status must not cause. It may be nil.
+	KeyNeedsPrompt func() bool
 	// SSHKeys returns further keys that may log in to every instance that is shipped. It may be nil.
 	SSHKeys func() ([]string, error)
 	// Store has the caller's packs. Verbs that send or fetch a pack need it.

@@ -27,7 +27,7 @@ func (c *Client) Commit(ctx context.Context, r CommitRequest) (id cid.Cid, err e
 	if err := r.Check(); err != nil {
 		return cid.Undef, err
 	}
-	if err := errors.Join(c.RequireOwner(i), requireOneReplica(i, h, "commit")); err != nil {
+	if err := errors.Join(c.RequireOwner(i), refuseSharedCommit(i), requireOneReplica(i, h, "commit")); err != nil {
 		return cid.Undef, err
 	}
 	parent, err := c.replicaPack(ctx, i, h)
@@ -48,7 +48,7 @@ func (c *Client) Commit(ctx context.Context, r CommitRequest) (id cid.Cid, err e
 
 // PlanCommit lists the files that Commit would include. It does not pause the app.
 func (c *Client) PlanCommit(ctx context.Context, r CommitRequest) (found Changes, err error) {
-	if err := errors.Join(c.RequireOwner(r.Instance), requireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
+	if err := errors.Join(c.RequireOwner(r.Instance), refuseSharedCommit(r.Instance), requireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
 		return found, err
 	}
 	filter, err := c.newCommitFilter(r)

@@ -13,13 +13,13 @@ import (
 const maxConflictsBytes = 1 << 20
 
 // ReadConflicts returns a sentence for each file of a replica's writable mounts that both the owner
-// and the app had changed when the VM started.
-func (c *Client) ReadConflicts(ctx context.Context, id string, slot int) (lines []string, err error) {
+// and the app had changed when the VM started. service is "" unless the VM is shared.
+func (c *Client) ReadConflicts(ctx context.Context, id, service string, slot int) (lines []string, err error) {
 	i, err := c.API().Instance(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	err = c.readGuest(ctx, i, Ref{Text: i.Name, Name: i.Name, Slot: slot}, guest.ExecRequest{Argv: guest.ReadConflictsCommand()}, func(r io.Reader) error {
+	err = c.readGuest(ctx, AsService(i, service), Ref{Text: i.Name, Name: i.Name, Slot: slot}, guest.ExecRequest{Argv: guest.ReadConflictsCommand()}, func(r io.Reader) error {
 		text, err := io.ReadAll(io.LimitReader(r, maxConflictsBytes))
 		for line := range strings.Lines(string(text)) {
 			lines = append(lines, strings.Join(strings.FieldsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }), " "))

@@ -20,7 +20,7 @@ var ErrPauseExpired = errors.New("reading takes longer than the one minute for w
 
 // runInGuest runs a maintenance command from package guest in a replica.
 func (c *Client) runInGuest(ctx context.Context, i api.Instance, h Ref, req guest.ExecRequest, stdin io.Reader, stdout io.Writer) error {
-	req.Env = append([]string{guest.MaintenanceEnv}, req.Env...)
+	req.Env, req.Service = append([]string{guest.MaintenanceEnv}, req.Env...), i.Service
 	body, err := json.Marshal(req)
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func (c *Client) runCommand(ctx context.Context, i api.Instance, h Ref, cmd Comm
 	if len(cmd.Argv) == 0 {
 		return 0, errNoCommand()
 	}
-	cmd.User, cmd.Codes = cmp.Or(cmd.User, h.User), true
+	cmd.User, cmd.Codes, cmd.Service = cmp.Or(cmd.User, h.User), true, chooseService(i).Service
 	body, err := json.Marshal(cmd.ExecRequest)
 	if err != nil {
 		return 0, fmt.Errorf("exec: %w", err)

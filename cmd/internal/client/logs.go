@@ -46,6 +46,9 @@ func (c *Client) Logs(ctx context.Context, i api.Instance, h Ref, o LogsRequest,
 		return err
 	}
 	ask := api.LogOptions{Tail: o.Tail, Since: o.Since}
+	if i.Service != "" {
+		ask.Tail = 0 // the node cannot count the lines of one service
+	}
 	slots := map[int]bool{}
 	var holders []api.Replica
 	for _, r := range i.Replicas {
@@ -72,7 +75,7 @@ func (c *Client) Logs(ctx context.Context, i api.Instance, h Ref, o LogsRequest,
 		slots[l.Slot] = true
 		return line(l, len(slots) > 1)
 	}
-	for _, l := range mergeLogs(past, o.Tail, o.ByTime) {
+	for _, l := range mergeLogs(keepServiceLines(i, past), o.Tail, o.ByTime) {
 		if err := emit(l); err != nil {
 			return err
 		}
@@ -80,7 +83,12 @@ func (c *Client) Logs(ctx context.Context, i api.Instance, h Ref, o LogsRequest,
 	if !o.Follow {
 		return nil
 	}
-	f := newLogFollower(c, i.ID, h.Slot, emit)
+	f := newLogFollower(c, i.ID, h.Slot, func(l api.LogLine) error {
+		if l, ok := FilterServiceLog(i, l); ok {
+			return emit(l)
+		}
+		return nil
+	})
 	for _, p := range past {
 		for _, l := range p.lines {
 			f.cursor(p.logSource).advance(l)

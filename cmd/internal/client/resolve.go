@@ -25,6 +25,8 @@ type Ref struct {
 	Owner stmt.Key // zero means the caller
 	// AnyOwner also matches the names of other owners' instances, on a node's own socket.
 	AnyOwner bool
+	// Service is set by Find, as api.Instance.Service is.
+	Service string
 
 	byAddress bool // Slot comes from a mesh address, which may also stand for the whole instance
 }
@@ -108,6 +110,7 @@ func (c *Client) Find(ctx context.Context, h Ref) (api.Instance, Ref, error) {
 		}
 	}
 	i, err := c.findByRef(ctx, h)
+	h.Service = i.Service
 	return i, h.withSlotOfAddress(i), err
 }
 
@@ -191,8 +194,8 @@ func (c *Client) findForeign(ctx context.Context, h Ref, mine []api.Instance) (a
 	}
 	var all []string
 	for _, i := range mine {
-		all = append(all, i.Name)
-		if i.Spec.Env[ServiceVariable] == h.Name {
+		all = append(append(all, i.Name), listServiceInstances(i)...)
+		if i = AsService(i, h.Name); i.Service != "" || i.Spec.Env[ServiceVariable] == h.Name {
 			e.Hint("the compose service %s is the instance %s", h.Name, i.Name)
 		}
 	}
@@ -212,6 +215,9 @@ func matchInstances(all []api.Instance, name string) []api.Instance {
 			}
 		}
 		return out
+	}
+	if f := matchServices(all, name); len(f) > 0 && len(pick(func(i api.Instance) bool { return i.Name == name })) < 2 {
+		return f
 	}
 	if f := pick(func(i api.Instance) bool { return i.ID == name || i.Name == name }); len(f) > 0 {
 		return f

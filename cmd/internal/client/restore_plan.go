@@ -220,6 +220,7 @@ func (c *Client) findTarget(ctx context.Context, p *RestorePlan) error {
 	replicas := max(p.Source.Replicas, 1)
 	switch {
 	case err == nil:
+		NoteWholeVM(ctx, i)
 		p.Instance, h.Name, replicas = i, i.Name, i.Desired.Replicas
 	case ExitCode(err) != api.ExitNotFound:
 		return err

@@ -87,6 +87,9 @@ var VariableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 // SetSecret sets a secret, and returns the number of nodes that can read it. env says whether the
 // entrypoint also gets it as a variable; nil keeps that setting.
 func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, value []byte, env *bool) (nodes int, err error) {
+	if err := RefuseFurtherService(i, "its secrets"); err != nil {
+		return 0, err
+	}
 	p, err := c.newSecretWriter(ctx, i)
 	if err != nil {
 		return 0, err
@@ -116,6 +119,9 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 
 // RemoveSecret removes a secret, or stops holding the app for one that is missing.
 func (c *Client) RemoveSecret(ctx context.Context, i api.Instance, name string) error {
+	if err := RefuseFurtherService(i, "its secrets"); err != nil {
+		return err
+	}
 	p, err := c.newSecretWriter(ctx, i)
 	if err != nil {
 		return err

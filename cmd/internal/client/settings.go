@@ -171,6 +171,7 @@ func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	if root.Run.NeedsMerging() {
 		s.Labels = Edits{Set: map[string]string{plan.MountsLabel: plan.MountsMerged}}.ApplyTo(s.Labels)
 	}
+	setSpecServices(s, root)
 	s.Partition = root.Run.Partition
 	var options []string
 	s.Expose = nil

@@ -19,7 +19,7 @@ func (c *Client) FindByRefOrPack(ctx context.Context, arg string) ([]api.Instanc
 			return nil, err
 		}
 		i, err := c.FindWhole(ctx, h)
-		return []api.Instance{i}, err
+		return []api.Instance{c.DescribeService(ctx, i)}, err
 	}
 	owner, err := c.OwnerFilter()
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/ipfs/go-cid"
@@ -40,6 +39,7 @@ type taskRequest struct {
 // RunTask starts a VM, runs a command there at most once, and removes the VM, also if ctx ends. It
 // returns the command's exit code.
 func (c *Client) RunTask(ctx context.Context, request TaskRequest) (exit int, err error) {
+	request.Instance = chooseService(request.Instance)
 	r, i := taskRequest{TaskRequest: request}, request.Instance
 	r.MaxDeletions = cmp.Or(r.MaxDeletions, MaxTaskDeletions)
 	if len(r.Command.Argv) == 0 {
@@ -94,9 +94,9 @@ func (c *Client) inheritProject(ctx context.Context, s *store.Store, r *taskRequ
 	if r.root.Run.Image == "" || r.root.Run.Project != "" {
 		return nil
 	}
-	present, err := c.ReadPackRoot(ctx, s, r.Instance.Pack)
+	present, err := c.readService(ctx, s, r.Instance)
 	if err != nil {
-		return fmt.Errorf("read the pack of %s: %w", r.Instance.Name, err)
+		return err
 	}
 	if present == nil || present.Run.Project == "" {
 		return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -71,6 +72,10 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 		Region: source.Region, Operators: source.Operators,
 	}
 	s.Env = Edits{Set: map[string]string{guest.TaskVariable: t.String()}, Drop: volumesVariables}.ApplyTo(source.Env)
+	if r.Instance.Service != "" { // the node runs only that service of the pack
+		s.Name = r.Instance.Name[:min(len(r.Instance.Name), crdt.MaxWord-len(suffix))] + suffix
+		s.Env = Edits{Set: map[string]string{ServiceVariable: r.Instance.Service}, Drop: []string{names.ServicesVariable}}.ApplyTo(s.Env)
+	}
 	s.Labels = Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel}}.ApplyTo(source.Labels)
 	if r.root != nil {
 		s.Pack, s.VCPU, s.MemoryBytes, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.MemoryBytes, r.root.Run.DiskBytes
@@ -93,7 +98,14 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 		return t, crdt.ErrNotFound
 	}
 	secrets := au.Secrets(source.ID)
-	t.Task = guest.Task{ID: strings.ToLower(rand.Text()), Source: source.ID, Created: time.Now().Unix(), Secrets: len(secrets)}
+	copies, err := c.openSecrets(secrets)
+	if err == nil {
+		copies, err = c.keepServiceSecrets(ctx, r.Instance, copies)
+	}
+	if err != nil {
+		return t, err
+	}
+	t.Task = guest.Task{ID: strings.ToLower(rand.Text()), Source: source.ID, Created: time.Now().Unix(), Secrets: len(copies)}
 	spec, id := makeTaskSpec(source, t.Task, r), ""
 	if idle := listIdleTasks(au, source.ID); reuse && len(idle) > 0 {
 		// At random, so that tasks that start together seldom choose the same one.
@@ -109,10 +121,6 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 	if !au.HasRoomForSecrets(id, secrets) {
 		return t, usererr.Errorf(api.ExitFailed, "your instances have too many secrets to copy the %d of %s for a task", len(secrets), source.Name).
 			Hint("wait for other tasks to end, or delete instances that you do not need: form ls")
-	}
-	copies, err := c.openSecrets(secrets)
-	if err != nil {
-		return t, err
 	}
 	raws, err := c.signSecrets(ctx, au, id, true, copies)
 	t.statements = append(t.statements, raws...)

@@ -30,7 +30,8 @@ type sourceMount struct {
 	name   string // of the source, the same in every checkout
 	source string // the same for all spellings; see resolveName
 	target string
-	size   uint64 // 0: the default
+	size   uint64   // 0: the default
+	of     *Service // only among the mounts of several services
 
 	readOnly, local bool
 	missing, file   bool // of a local path; file is a guess if it is missing
@@ -97,7 +98,7 @@ func (t *translator) translateBind(s *Service, at key, v types.ServiceVolumeConf
 	case m.file && isWithin(v.Target, secretsDir):
 		m.readOnly = true
 		t.copyMount(s, m)
-	case !m.file && slices.Contains([]string{"/run", "/var/run", "/dev/shm"}, v.Target):
+	case s.vm == nil && !m.file && slices.Contains([]string{"/run", "/var/run", "/dev/shm"}, v.Target):
 		t.addMemoryFolder(s, at, v.Target)
 	default:
 		s.sourceMounts = append(s.sourceMounts, m)

@@ -23,6 +23,8 @@ type Project struct {
 	Name     string     `json:"project"`  // a DNS label
 	Services []*Service `json:"services"` // the selected ones, by name
 	Findings []Finding  `json:"findings"` // by file and line
+	// SharedVMs are the instances that run several of the services.
+	SharedVMs []*SharedVM `json:"-"`
 	// DockerName is the project's name in Docker. "a_b" and "a-b" are two projects with the same Name.
 	DockerName string `json:"-"`
 	// DeclaredInstances has the instance names of all services, including those that are not selected.
@@ -67,6 +69,7 @@ func (f Finding) String() string {
 type Service struct {
 	Name        string       `json:"service"`
 	Instance    string       `json:"instance"`
+	RunsIn      string       `json:"runs_in,omitempty"` // the instance of its SharedVM
 	Image       string       `json:"image,omitempty"`
 	Build       *Build       `json:"build,omitempty"` // nil: Image is pulled; services may share one
 	Replicas    int          `json:"replicas"`
@@ -106,6 +109,12 @@ type Service struct {
 	hidden         []string // see run.Data
 	earlierVolumes []string // paths that have had a volume, and that no home has inherited by its name
 	copiedBytes    int64
+
+	vm            *SharedVM // nil: it has a VM of its own
+	network       string    // the member whose network it uses
+	volumesFrom   []volumesSource
+	shown         map[*home][]sourceMount
+	callsSharedVM bool // it refers to a service that has no instance of its own
 }
 
 // Build is the Dockerfile of a service.

@@ -126,7 +126,7 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		"volumes: [/d]\n    scale: 2":                                                        "4: warning: …volumes of its own",
 		"volumes: [v:/d]":                                                                    "4: error: …Windows drive",
 		"volumes: [/d]\n    configs: [d]\nconfigs: {d: {content: x}}":                        "5: error: …mounted twice",
-		"volumes: [vv:/d]\n  x: {image: x, volumes: [vv:/d]}\nvolumes: {vv: }":               "5: error: …web mounts vv too",
+		"volumes: [vv:/d]\n  x: {image: x, volumes: [vv:/d]}\nvolumes: {vv: }":               "2: note: …run in one VM",
 		"volumes: [vv:/d]\nvolumes:\n  vv:\n    external: true":                              "7: error: volumes.vv.external",
 		"secrets: [s]\nsecrets:\n  s: {file: big.pem}":                                       "6: error: …larger than 4 KiB",
 		"secrets: [s]\nsecrets:\n  s: {environment: NONE}":                                   "6: error: …NONE is not set",

@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
@@ -15,7 +16,23 @@ import (
 // translateData mounts the local paths and named volumes of a service. A read-only local path is a
 // copy, unless it is in a home. Everything else shows a home.
 func (t *translator) translateData(s *Service) {
+	if s.vm != nil {
+		t.translateSharedData(s)
+		return
+	}
 	t.chooseHomes(s)
+	shown := t.matchHomes(s)
+	for _, h := range s.homes {
+		t.mountHome(s, h, shown[h])
+		if isLocalName(h.name) {
+			t.addSeed(s, h, shown[h])
+		}
+	}
+	t.addHomeVolumes(s)
+}
+
+// matchHomes returns the mounts that show each home, and copies the others.
+func (t *translator) matchHomes(s *Service) map[*home][]sourceMount {
 	shown := map[*home][]sourceMount{}
 	for _, m := range s.sourceMounts {
 		if m.memory {
@@ -36,13 +53,7 @@ func (t *translator) translateData(s *Service) {
 			}
 		}
 	}
-	for _, h := range s.homes {
-		t.mountHome(s, h, shown[h])
-		if isLocalName(h.name) {
-			t.addSeed(s, h, shown[h])
-		}
-	}
-	t.addHomeVolumes(s)
+	return shown
 }
 
 // listTargets returns the paths of the entries under the service's key volumes.
@@ -113,7 +124,7 @@ func (t *translator) addSeed(s *Service, h *home, mounts []sourceMount) {
 	_, err := os.Stat(h.source)
 	f.Missing = errors.Is(err, fs.ErrNotExist)
 	for _, m := range mounts {
-		if err := t.listMount(s, f, m); err != nil {
+		if err := t.listMount(cmp.Or(m.of, s), f, m); err != nil {
 			t.refuseCopy(m.at, m.source, err)
 			return
 		}

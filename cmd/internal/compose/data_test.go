@@ -173,7 +173,7 @@ func TestSharingDoesNotDependOnAFoldersContent(t *testing.T) {
 	} {
 		for _, local := range []files{nil, {"media/x.conf": "1"}} {
 			p := loadProject(t, web+"volumes: ['"+mounts[0]+"']\n  x: {image: x, volumes: ['"+mounts[1]+"']}", local)
-			expectEqual(t, fmt.Sprint(mounts, local), p.IsRefused(), want)
+			expectEqual(t, fmt.Sprint(mounts, local), len(p.SharedVMs) == 1, want)
 		}
 	}
 }

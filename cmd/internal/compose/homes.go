@@ -50,6 +50,9 @@ func (h *home) placeOf(source string) run.Place {
 // listHomes returns the homes of a pack of any version, without their sources. A volume that is
 // anonymous, or the image's, is a home without a name.
 func listHomes(cfg store.RunConfig) (homes []*home) {
+	if len(cfg.Services) > 0 {
+		return listSharedHomes(cfg)
+	}
 	for _, v := range cfg.Volumes {
 		h := &home{Place: run.Place{Volume: v.Path}, target: v.Path}
 		if at := slices.IndexFunc(cfg.Labels, func(l store.EnvVar) bool { return l.Key == volumeLabel+v.Path }); at >= 0 {
@@ -62,6 +65,16 @@ func listHomes(cfg store.RunConfig) (homes []*home) {
 	for _, s := range cfg.Data.Seeds {
 		homes = slices.DeleteFunc(homes, func(h *home) bool { return h.Place == s.Place })
 		homes = append(homes, &home{Place: s.Place, name: s.Name, target: s.Target, file: s.File, carry: s.Carry})
+	}
+	return homes
+}
+
+func listHomesWithRetired(cfg store.RunConfig) []*home {
+	homes := listHomes(cfg)
+	for _, l := range cfg.Labels {
+		if target, ok := strings.CutPrefix(l.Key, retiredLabel); ok {
+			homes = append(homes, &home{Place: run.Place{Volume: target}, target: target})
+		}
 	}
 	return homes
 }
@@ -87,12 +100,7 @@ func (t *translator) chooseHomes(s *Service) {
 	}
 	slices.SortStableFunc(mounts, func(a, b sourceMount) int { return rank(a) - rank(b) })
 	old := t.previous[s.Instance]
-	left := listHomes(old)
-	for _, l := range old.Labels {
-		if target, ok := strings.CutPrefix(l.Key, retiredLabel); ok {
-			left = append(left, &home{Place: run.Place{Volume: target}, target: target})
-		}
-	}
+	left := listHomesWithRetired(old)
 	left = slices.DeleteFunc(left, func(h *home) bool { return t.inheritHome(s, h, mounts) })
 	for _, m := range mounts {
 		h := s.findHome(m.source)

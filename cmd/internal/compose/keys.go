@@ -34,7 +34,7 @@ var keyRules = func() map[string]keyRule {
 	carry(" services networks volumes secrets configs", "name")
 	carry(s, `profiles extends image pull_policy platform command entrypoint user working_dir stop_signal
 		environment env_file restart scale attach container_name hostname links networks.aliases network_mode
-		ipc cpus cpu_count mem_limit mem_reservation shm_size tmpfs expose`)
+		volumes_from ipc cpus cpu_count mem_limit mem_reservation shm_size tmpfs expose`)
 	carry(s, "stop_grace_period extra_hosts sysctls")
 	carry(s+".depends_on", "condition restart required")
 	carry(s+".healthcheck", "test timeout interval retries start_period disable")
@@ -85,7 +85,7 @@ var keyRules = func() map[string]keyRule {
 
 	refuse(s, "devices gpus", "a service cannot use a host's devices; remove the key")
 	refuse(s+".deploy.resources.limits "+s+".deploy.resources.reservations", "devices generic_resources", "a service cannot use a host's devices; remove the key")
-	refuse(s, "pid net volumes_from", "each service has its own VM; run programs that must share a VM in a single service")
+	refuse(s, "pid net", "a service cannot see the processes of a host or of another service; remove the key")
 	refuse(s, "use_api_socket provider models credential_spec volume_driver", "needs Docker itself; remove the key")
 	refuse(s, "pre_start post_start", "hooks are not supported; move the command into the entrypoint or into a service of its own")
 	refuse(s, "dockerfile", "move it below build")

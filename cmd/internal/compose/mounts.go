@@ -60,7 +60,7 @@ func (t *translator) translateMounts(s *Service) {
 		all.Volumes = append(all.Volumes, v.Volume)
 	}
 	t.checkSettings(s.key("volumes"), all)
-	if s.Replicas > 1 && len(s.Volumes) > 0 {
+	if s.vm == nil && s.Replicas > 1 && len(s.Volumes) > 0 {
 		t.addFinding(Warning, s.key("volumes"), "each of the %d replicas has volumes of its own", s.Replicas)
 	}
 }
@@ -91,7 +91,7 @@ func (t *translator) translateVolume(s *Service, v types.ServiceVolumeConfig) {
 }
 
 func (t *translator) addVolume(s *Service, at key, v types.ServiceVolumeConfig, size uint64) {
-	memory := isWithin(v.Target, "/run", "/var/run", "/dev/shm")
+	memory := s.vm == nil && isWithin(v.Target, "/run", "/var/run", "/dev/shm")
 	if v.Source != "" {
 		s.sourceMounts = append(s.sourceMounts, sourceMount{
 			at: at, name: v.Source, source: t.resolveName(v.Source), target: v.Target, size: size, readOnly: v.ReadOnly, memory: memory,

@@ -68,9 +68,6 @@ func (t *translator) translateNames(s *Service, aliases map[string]string) {
 		s.Aliases = append(s.Aliases, run.Alias{Name: name, Instance: aliases[name]})
 	}
 	t.checkSettings(s.key("links"), run.Settings{Aliases: s.Aliases})
-	if mode := s.config.NetworkMode; !slices.Contains([]string{"", "bridge", "default"}, mode) {
-		t.addFinding(Refusal, s.key("network_mode"), "%q is not supported: each service has its own VM and address; remove the key and list its ports", mode)
-	}
 }
 
 // parsePort returns 0 if text is not a port.

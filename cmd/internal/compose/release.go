@@ -26,7 +26,8 @@ type Release struct {
 	Variables map[string]string // secret
 	Findings  []Finding
 
-	service *Service
+	service      *Service
+	imageVolumes []run.Volume // of a member of a SharedVM, which Combine mounts
 }
 
 // NewRelease applies the service's settings to an image, which it does not modify.
@@ -56,7 +57,13 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	if err := r.exposePorts(); err != nil {
 		return nil, err
 	}
+	if s.vm != nil {
+		r.imageVolumes, r.Run.Volumes = r.Run.Volumes, nil
+	}
 	r.placeMounts()
+	if s.callsSharedVM {
+		r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: store.CallsServicesLabel, Value: "true"})
+	}
 	r.hideArguments()
 	if len(s.Secrets) > 0 { // a changed variable restarts the instance; a changed file does not
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q", s.Secrets))

@@ -41,6 +41,7 @@ type translator struct {
 	private  []fs.FileInfo              // files that never enter a pack
 	builds   map[string]*Build          // by service
 	previous map[string]store.RunConfig // of the present instances, by name; see Inherit
+	vms      map[string]*SharedVM       // by service
 	ports    map[int]string             // the service that has a local port
 }
 
@@ -92,6 +93,7 @@ func (t *translator) translateProject() error {
 			Name: name, Instance: run.ServiceInstance(t.out.Name, name), Secrets: map[string][]byte{},
 			project: t.out.Name, config: t.project.Services[name], siblings: t.all, sources: t.sources, copies: map[string]fileCopy{},
 		}
+		t.translateSharing(s)
 		t.translateNames(s, aliases)
 		t.translateImage(s)
 		t.translateProcess(s)
@@ -104,7 +106,7 @@ func (t *translator) translateProject() error {
 		t.translateMounts(s)
 		t.out.Services = append(t.out.Services, s)
 	}
-	t.refuseSharing()
+	t.finishSharedVMs()
 	return nil
 }
 
@@ -121,7 +123,11 @@ func (t *translator) selectServices() (err error) {
 	if t.project, err = t.project.WithProfiles(profiles); err != nil {
 		return err
 	}
-	if t.project, err = t.project.WithSelectedServices(t.options.Services); err != nil {
+	active := t.project
+	if t.project, err = active.WithSelectedServices(t.options.Services); err != nil {
+		return err
+	}
+	if err := t.groupServices(active); err != nil {
 		return err
 	}
 	t.project = t.project.WithoutUnnecessaryResources()
@@ -142,7 +148,7 @@ func (t *translator) translateProcess(s *Service) {
 		t.addFinding(Refusal, s.key("working_dir"), "%q is not absolute; begin it with /", c.WorkingDir)
 	}
 	if !slices.Contains([]string{"", "private", "shareable"}, c.Ipc) {
-		t.addFinding(Refusal, s.key("ipc"), "each service has its own VM, which shares no memory; remove the key")
+		t.addFinding(Refusal, s.key("ipc"), "services share no memory; remove the key")
 	}
 }
 

@@ -39,14 +39,18 @@ func (d *Plan) Apply(ctx context.Context) (r Result, err error) {
 	}
 	err = d.client.WithStore(ctx, func(*store.Store) error { return d.startServices(ctx) })
 	for _, s := range d.services {
-		c := Change{Service: s.Name, ID: s.id, Name: s.Instance, Done: s.done}
+		c := Change{ID: s.id, Done: s.done}
 		if s.err != nil {
 			c.Error, c.Code = s.err.Error(), client.Code(s.err)
-		} else if s.Replicas > 0 && s.done != Skipped {
-			r.Running = append(r.Running, Running{s.Service, s.id})
 		}
-		r.Changes = append(r.Changes, c)
+		for _, m := range s.listMembers() {
+			if s.err == nil && m.Replicas > 0 && s.done != Skipped {
+				r.Running = append(r.Running, Running{m, s.id})
+			}
+		}
+		r.Changes = append(r.Changes, s.splitChange(c)...)
 	}
+	sortChanges(r.Changes)
 	switch {
 	case err != nil:
 	case d.request.RemoveOrphans:
@@ -150,14 +154,17 @@ func (d *Plan) startService(ctx context.Context, s *service) error {
 	if err != nil {
 		return err
 	}
-	if err := d.shipService(ctx, s, restart || d.request.recreates(s.Name)); err != nil {
+	if err := d.shipService(ctx, s, restart || d.request.recreates(s)); err != nil {
 		return err
 	}
 	if err := d.awaitService(ctx, s); err != nil {
 		return err
 	}
+	if err := d.awaitMembers(ctx, s); err != nil {
+		return err
+	}
 	d.reportConflicts(ctx, s)
-	return nil
+	return d.deleteFormerInstances(ctx, s)
 }
 
 // awaitDependencies also reports whether the update of a dependency restarts s.
@@ -177,7 +184,7 @@ func (d *Plan) awaitDependencies(s *service) (restart bool, err error) {
 
 func (s *service) awaitCondition(condition string) bool {
 	var early chan struct{}
-	if condition == compose.Started {
+	if condition == compose.Started && len(s.former) == 0 { // those still have the names
 		early = s.started
 	}
 	select {
@@ -214,7 +221,7 @@ func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error 
 	case s.old.Phase == crdt.PhaseStopped:
 		s.done = Started
 	case err != nil || i.Generation != s.old.Generation:
-	case restart || s.Restart == guest.RestartNever && i.Status == api.StatusFailure:
+	case restart || (s.Restart == guest.RestartNever || s.SharedVM() != nil) && i.Status == api.StatusFailure:
 		s.done = Restarted
 		return d.changeSpec(ctx, s, func(spec *crdt.Spec) { spec.Restart++ })
 	default:

@@ -18,6 +18,11 @@ func checkServices(ctx context.Context, p *compose.Project) error {
 			p.Findings = append(p.Findings, checkService(ctx, p, s)...)
 		}
 	}
+	for _, s := range p.ListInstances() {
+		if s.SharedVM() != nil && s.Replicas > 0 && !p.IsRefused() {
+			p.Findings = append(p.Findings, checkSharedVM(p, s)...)
+		}
+	}
 	return ctx.Err()
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/internal/squashfs"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // keepDiskVariable is set in a spec while the disk may have data that no volume has.
@@ -149,14 +150,18 @@ func (d *Plan) extractCopies(ctx context.Context, pack, dir string) error {
 // checkNodes fails if a service needs a node that merges files, and would leave its data or wait
 // forever for one.
 func (d *Plan) checkNodes(ctx context.Context, s *service, r *compose.Release) error {
-	if !r.Run.NeedsMerging() || s.old.Labels[plan.MountsLabel] == plan.MountsMerged {
+	label, value := plan.MountsLabel, plan.MountsMerged
+	if r.Run.NeedsServices() { // such a node merges files too
+		label, value = plan.ServicesLabel, plan.ServicesRun
+	}
+	if !r.Run.NeedsMerging() && !r.Run.NeedsServices() || s.old.Labels[label] == value {
 		return nil
 	}
 	nodes, err := d.client.API().Nodes(ctx)
 	if err != nil {
 		return err
 	}
-	outdated := slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return n.Labels[plan.MountsLabel] == plan.MountsMerged })
+	outdated := slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return n.Labels[label] == value })
 	if len(outdated) < len(nodes) { // only the nodes that have the service's data matter
 		var i api.Instance
 		if s.old.hasData() {
@@ -172,7 +177,7 @@ func (d *Plan) checkNodes(ctx context.Context, s *service, r *compose.Release) e
 		return nil
 	}
 	name := d.client.NodeName(ctx, outdated[0].Key)
-	e := usererr.Errorf(api.ExitFailed, "the mounts of %s need a newer formd than node %s runs; nothing was changed", s.Name, name)
+	e := usererr.Errorf(api.ExitFailed, "%s needs a newer formd than node %s runs; nothing was changed", s.Name, name)
 	e.Err = client.ErrOutdated
 	return e.Hint("upgrade formd on %s, and run form up again", name)
 }
@@ -184,16 +189,27 @@ const conflictsTimeout = time.Minute
 func (d *Plan) reportConflicts(ctx context.Context, s *service) {
 	run := s.plan.Root.Run
 	hadFiles := run.NeedsMerging() || s.old.Labels[plan.MountsLabel] != ""
-	if s.done == Unchanged || s.done == Created || len(run.Data.Seeds) == 0 || !hadFiles {
+	if s.done == Unchanged || s.done == Created || !hadFiles {
 		return
 	}
+	if len(run.Data.Seeds) > 0 {
+		d.reportConflictsOf(ctx, s, s.Instance, "")
+	}
+	for _, m := range run.Services {
+		if len(m.Run.Data.Seeds) > 0 {
+			d.reportConflictsOf(ctx, s, storerun.ServiceInstance(d.request.Project.Name, m.Name), m.Name)
+		}
+	}
+}
+
+func (d *Plan) reportConflictsOf(ctx context.Context, s *service, instance, member string) {
 	for slot := range s.Replicas {
-		name := s.Instance
+		name := instance
 		if s.Replicas > 1 {
 			name = fmt.Sprintf("%s/%d", name, slot)
 		}
 		ask, cancel := context.WithTimeout(ctx, conflictsTimeout)
-		lines, err := d.client.ReadConflicts(ask, s.id, slot)
+		lines, err := d.client.ReadConflicts(ask, s.id, member, slot)
 		cancel()
 		if err != nil {
 			progress.Warn(ctx, KindConflict, "cannot ask %s for conflicts in its mounts: %v\nhint: its log names them: form logs %[1]s", name, err)

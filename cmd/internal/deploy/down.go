@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -26,7 +27,7 @@ type DownPlan struct {
 	Changes []Change // never nil
 
 	client     *client.Client
-	instances  []projectInstance // one for each change
+	instances  []projectInstance
 	deleteData bool
 }
 
@@ -61,7 +62,7 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 	var list []projectInstance
 	err = c.WithStore(ctx, func(s *store.Store) error {
 		for _, i := range findProject(ctx, c, s, au.Instances(), r.Project) {
-			if r.All || slices.Contains(r.Project.DeclaredInstances, i.Name) {
+			if r.All || i.isDeclared(r.Project) {
 				list = append(list, i)
 			} else {
 				warnOrphan(ctx, i)
@@ -82,11 +83,15 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 func planTakeDown(c *client.Client, list []projectInstance, deleteData bool) *DownPlan {
 	p := &DownPlan{Changes: []Change{}, client: c, instances: list, deleteData: deleteData}
 	for _, i := range list {
-		p.Changes = append(p.Changes, Change{Service: i.service, ID: i.ID, Name: i.Name, Done: Deleted})
+		done := Deleted
 		if p.keeps(i) {
-			p.Changes[len(p.Changes)-1].Done = Stopped
+			done = Stopped
+		}
+		for _, s := range i.listServices() {
+			p.Changes = append(p.Changes, Change{Service: s.Name, ID: i.ID, Name: s.Instance, Done: done})
 		}
 	}
+	slices.SortStableFunc(p.Changes, func(a, b Change) int { return strings.Compare(a.Name, b.Name) })
 	return p
 }
 
@@ -123,7 +128,7 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 	}
 	for _, i := range p.instances {
 		if p.keeps(i) {
-			progress.Note(ctx, client.KindDisk, "%s keeps its data; to delete it: form rm %s", i.Name, i.Name)
+			progress.Note(ctx, client.KindDisk, "%s keeps its data; to delete it: form rm %s", i.Name, i.listNames())
 		} else if i.hasVolumes() {
 			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %s --name %[1]s", i.Name, i.ID)
 		}

@@ -17,8 +17,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 )
@@ -36,8 +36,8 @@ type UpRequest struct {
 	ReadyWithin   time.Duration // as in client.ShipRequest
 }
 
-func (r UpRequest) recreates(service string) bool {
-	return r.Recreate && (len(r.Only) == 0 || slices.Contains(r.Only, service))
+func (r UpRequest) recreates(s *service) bool {
+	return r.Recreate && (len(r.Only) == 0 || slices.ContainsFunc(s.listMembers(), func(m *compose.Service) bool { return slices.Contains(r.Only, m.Name) }))
 }
 
 // Plan is a project whose packs are built and checked. It can be applied once.
@@ -73,10 +73,11 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 		return nil, err
 	}
 	for _, s := range d.services {
-		d.Changes = append(d.Changes, Change{Service: s.Name, ID: s.id, Name: s.Instance, Done: d.predictAction(s)})
+		d.Changes = append(d.Changes, s.splitChange(Change{ID: s.id, Done: d.predictAction(s)})...)
 	}
+	sortChanges(d.Changes)
 	d.orphans = slices.DeleteFunc(slices.Clone(d.present), func(i projectInstance) bool {
-		return slices.Contains(r.Project.DeclaredInstances, i.Name) || i.Phase == crdt.PhaseStopped && i.hasData()
+		return i.isDeclared(r.Project) || slices.ContainsFunc(d.services, func(s *service) bool { return s.id == i.ID }) || i.Phase == crdt.PhaseStopped && i.hasData()
 	})
 	if r.RemoveOrphans {
 		d.Changes = append(d.Changes, planTakeDown(c, d.orphans, false).Changes...)
@@ -96,7 +97,7 @@ func (d *Plan) predictAction(s *service) Action {
 		return Started
 	case s.plan.ChangesSpec():
 		return Updated
-	case d.request.recreates(s.Name):
+	case d.request.recreates(s):
 		return Restarted
 	}
 	return Unchanged
@@ -132,9 +133,10 @@ type imageSource struct {
 // service is the state of one service of a Plan.
 type service struct {
 	*compose.Service
-	old  projectInstance // zero for a new service
-	want client.ShipRequest
-	plan *client.ShipPlan // nil without replicas
+	old    projectInstance   // zero for a new service
+	former []projectInstance // of the services that join its VM
+	want   client.ShipRequest
+	plan   *client.ShipPlan // nil without replicas
 
 	started  chan struct{} // closed once its app runs; id and done are final then
 	finished chan struct{} // closed once it is ready or has failed; err is final then
@@ -155,21 +157,23 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 	if err := d.inheritData(ctx); err != nil {
 		return err
 	}
-	for _, declared := range d.request.Project.Services {
+	for _, declared := range d.request.Project.ListInstances() {
 		s := &service{Service: declared, done: Skipped, started: make(chan struct{}), finished: make(chan struct{})}
 		for _, spec := range mine {
 			at := slices.IndexFunc(d.present, func(i projectInstance) bool { return i.ID == spec.ID })
 			switch {
 			case spec.Name != s.Instance:
 			case at < 0:
-				return usererr.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", spec.Name, d.request.Project.DockerName).
-					Hint("choose another project name: form up -p %s2", d.request.Project.Name)
+				return d.foreignInstanceError(spec.Name)
 			case s.id != "":
 				return usererr.Errorf(api.ExitUsage, "your instances %s and %s are both called %s; nothing was changed", s.id, spec.ID, spec.Name).
 					Hint("delete one of them by its ID with form rm")
 			default:
 				s.old, s.id = d.present[at], spec.ID
 			}
+		}
+		if err := d.matchFormerInstances(s, mine); err != nil {
+			return err
 		}
 		d.services = append(d.services, s)
 	}
@@ -182,8 +186,7 @@ func (d *Plan) inheritData(ctx context.Context) (err error) {
 	for _, i := range d.present {
 		if root, err := readPackOf(ctx, d.client, d.packer.Store, i.Spec); err == nil {
 			d.packs[i.Name] = root
-		} else if ctx.Err() == nil && (i.Env[keepDiskVariable] != "" || i.Labels[plan.MountsLabel] != "") &&
-			slices.ContainsFunc(d.request.Project.Services, func(s *compose.Service) bool { return s.Instance == i.Name }) {
+		} else if ctx.Err() == nil && d.needsPackOf(i) {
 			return usererr.Errorf(api.ExitUnreachable, "the pack of %s tells where its data is, and cannot be read; nothing was changed: %v", i.Name, err).
 				Hint("start the node that runs it, and run form up again: form status %s", i.Name)
 		} else if ctx.Err() == nil {
@@ -230,19 +233,33 @@ func (d *Plan) obtainImage(ctx context.Context, s *service) (img *image.Image, e
 	return img, err
 }
 
-func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Finding, error) {
+// makeRelease returns a service's release, and its image with the release's files. It returns no
+// release with a refusal.
+func (d *Plan) makeRelease(ctx context.Context, s *service) (*compose.Release, *image.Image, []compose.Finding, error) {
 	img, err := d.obtainImage(ctx, s)
 	if err != nil {
-		return nil, err
+		return nil, nil, nil, err
 	}
 	r, err := s.NewRelease(img)
 	if err != nil {
-		return []compose.Finding{s.Refuse(err)}, nil
+		return nil, nil, []compose.Finding{s.Refuse(err)}, nil
 	}
 	if len(r.Files) > 0 {
 		if img, err = d.packer.AddFiles(ctx, img, r.Files); err != nil {
-			return nil, err
+			return nil, nil, nil, err
 		}
+	}
+	return r, img, nil, nil
+}
+
+func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Finding, error) {
+	makeRelease := d.makeRelease
+	if s.SharedVM() != nil {
+		makeRelease = d.combineMembers
+	}
+	r, img, refusals, err := makeRelease(ctx, s)
+	if r == nil {
+		return refusals, err
 	}
 	if err := d.checkNodes(ctx, s, r); err != nil {
 		return nil, err
@@ -293,7 +310,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "ports",
 			fmt.Sprintf("the service is no longer public; repeat --public %s, or set x-formation: {public: true}", s.Name)))
 	}
-	if old := d.packs[s.Instance]; old != nil && store.SameFiles(old.Layers, img.Layers) && !d.request.recreates(s.Name) {
+	if old := d.packs[s.Instance]; old != nil && store.SameFiles(old.Layers, img.Layers) && !d.request.recreates(s) {
 		return r.KeepAliases(old.Run)
 	}
 	return nil
@@ -303,7 +320,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipRequest, err error) {
 	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas = s.Replicas
-	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable}}
+	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guest.StoppedVariable}}
 	if err := w.Check(); err != nil {
 		return w, err
 	}
@@ -318,7 +335,7 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipReq
 			Hint("move large values that are not secret into configs")
 	}
 	if old := d.packs[s.Instance]; old != nil {
-		for _, name := range old.Run.SecretNames() {
+		for _, name := range listSecretFiles(old) {
 			if _, stays := s.Secrets[name]; !stays {
 				w.Secrets = append(w.Secrets, client.Secret{Name: name, Remove: true})
 			}

@@ -52,6 +52,12 @@ func (s *service) readyTimeout() time.Duration {
 	if h := s.plan.Root.Run.Health; h != nil {
 		limit += time.Duration(int64(h.Retries)*h.Interval) * time.Millisecond
 	}
+	for _, m := range s.plan.Root.Run.Services { // they may start one after the other
+		limit += readyGrace + time.Duration(m.Run.StartPeriod)*time.Second
+		if h := m.Run.Health; h != nil {
+			limit += time.Duration(int64(h.Retries)*h.Interval) * time.Millisecond
+		}
+	}
 	return limit * time.Duration(s.Replicas)
 }
 
