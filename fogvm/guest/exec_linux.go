@@ -28,7 +28,7 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 	out := &frameWriter{w: stream}
 	if slices.Equal(req.Argv, SyncVolumesCommand()) { // faster than starting a program
 		code := 0
-		if err := prepareCopy(); err != nil {
+		if err := a.prepareCopy(); err != nil {
 			code = 1
 			a.log.Warn("cannot prepare the disks for a copy", "err", err)
 		}

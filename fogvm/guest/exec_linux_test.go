@@ -198,7 +198,7 @@ func TestFramesOfInputGrowAgain(t *testing.T) {
 
 // The agent syncs the volumes itself, so checkpoints are fast and work without /bin/sync.
 func TestSyncVolumesStartsNoProgram(t *testing.T) {
-	for home, want := range map[string]int{t.TempDir(): 0, "/nonexistent": 1} {
+	for home, want := range map[string]int{"/no-volumes": 0, "/dev/null/unreadable": 1} {
 		a := newAgent(slog.New(slog.DiscardHandler), nil)
 		a.volumes.home, a.procs = home, nil
 		client, stream := net.Pipe()

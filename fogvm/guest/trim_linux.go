@@ -29,8 +29,8 @@ const (
 )
 
 // forEachDisk calls f with the mount point of each writable disk that the VM has.
-func forEachDisk(f func(dir string) error) (err error) {
-	for _, dir := range []string{volumesHome, diskHome} {
+func (a *agent) forEachDisk(f func(dir string) error) (err error) {
+	for _, dir := range []string{a.volumes.home, diskHome} {
 		var st unix.Statfs_t
 		switch statErr := unix.Statfs(dir, &st); {
 		case statErr == nil && st.Type == unix.EXT4_SUPER_MAGIC:
@@ -59,12 +59,14 @@ func trimDisk(dir string) error {
 
 // prepareCopy makes the disks contain all that programs have written, and nothing that they have
 // deleted. It flushes both disks first, because the host does not wait for a slow trim.
-func prepareCopy() error { return errors.Join(forEachDisk(syncFolder), forEachDisk(trimDisk)) }
+func (a *agent) prepareCopy() error {
+	return errors.Join(a.forEachDisk(syncFolder), a.forEachDisk(trimDisk))
+}
 
 func (a *agent) trimRegularly(ctx context.Context) {
 	warned := false
 	for wakeup.Sleep(ctx, trimInterval) {
-		err := forEachDisk(trimDisk)
+		err := a.forEachDisk(trimDisk)
 		if err != nil && !warned {
 			a.log.Warn("cannot free deleted data on the host", "err", err)
 		}
@@ -75,7 +77,7 @@ func (a *agent) trimRegularly(ctx context.Context) {
 // trimBeforeShutdown needs flushed disks.
 func (a *agent) trimBeforeShutdown() {
 	done := make(chan error, 1)
-	go func() { done <- forEachDisk(trimDisk) }()
+	go func() { done <- a.forEachDisk(trimDisk) }()
 	var err error
 	select {
 	case err = <-done:
