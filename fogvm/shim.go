@@ -185,9 +185,11 @@ func openShimFiles(dir string) (*shim, func(), error) {
 	if s.console, err = guest.OpenRotatingFile(filepath.Join(dir, consoleLog), MaxLogBytes); err != nil {
 		return fail(err)
 	}
-	if s.app, err = openAppLog(dir, s.spec.VM); err != nil {
+	app, err := openAppLog(dir, s.spec.VM)
+	if err != nil {
 		return fail(err)
 	}
+	s.app = app
 	s.log = slog.New(slog.NewTextHandler(logFile, nil))
 	if s.spec.Template {
 		s.from = inheritedTemplate(s.spec.TemplateOf, shimMemoryFD, shimDevicesFD)
