@@ -41,12 +41,13 @@ services:
     healthcheck: {test: test -S /sockets/log, timeout: 60s}
     environment: {TOKEN: worker-token}
     secrets: [key]
-    volumes: [./media:/share, sockets:/sockets, static:/static]
+    volumes: [./media:/share, sockets:/sockets, static:/static, run:/var/run]
     mem_limit: 64m
   sidecar:
     image: web
     command: httpd -f -p 81 -h /etc
     network_mode: service:worker
+    volumes: [run:/run]
     healthcheck: {test: wget -qO- localhost/name, timeout: 60s}
     mem_limit: 32m
   proxy:
@@ -55,7 +56,7 @@ services:
     profiles: [outside]
     depends_on: [web, worker]
     mem_limit: 128m
-volumes: {sockets: , static: }
+volumes: {sockets: &small {x-formation: {size: 1G}}, static: *small, run: *small}
 secrets: {key: {file: key}}
 `
 
@@ -100,7 +101,8 @@ func TestE2ESharedVM(t *testing.T) {
 		echo $(hostname) $TOKEN $(id -un); cat /media/setup /www/static/style; flock -n /media/lock true || echo locked
 		cat /proc/[0-9]*/environ 2>/dev/null | grep -q 'worker-toke[n]' || grep -rqs 'worker-ke[y]' /run/secrets || echo clean`)
 	inside("worker", "default picture photo worker-token worker-key I am web I am worker root:x", `cat /share/default /share/upload; echo $TOKEN; cat /run/secrets/key
-		wget -qO- web/name worker/name localhost:81/passwd; nslookup -type=a album-web 127.0.0.11`)
+		wget -qO- web/name worker/name localhost:81/passwd; nslookup -type=a album-web 127.0.0.11; echo 7 >/run/pid`)
+	inside("sidecar", "7 no secret", "cat /run/pid; grep -rqs worker-key /run/secrets || echo no secret")
 	expect("", "manage", "exec", "-u", "root", "album-web", "--", "sh", "-ec", "ln -s /var/run/album/log /dev/log; logger through the socket")
 	f.eventually(2*time.Minute, "the message in the worker's log", func() error {
 		if log := u.must("logs", "album-worker"); !strings.Contains(log, "through the socket") || strings.Contains(log, "worker | ") {
@@ -143,6 +145,15 @@ func TestE2ESharedVM(t *testing.T) {
 		return nil
 	})
 	expect("SUCCESS", "status", "album-web")
+
+	u.must("manage", "stop", "album-sidecar")
+	u.must("wait", "album-sidecar", "--for", "stopped")
+	u.must("wait", "album-web")
+	expect("stopped", "status", "album-sidecar", "--json")
+	u.must("clone", "album-web", "copy")
+	u.must("wait", "copy-worker")
+	expect("photo worker-token I am web", "manage", "exec", "copy-worker", "--", "sh", "-ec", "cat /share/upload; echo $TOKEN; wget -qO- web/name")
+	u.must("rm", "--yes", "copy", "copy-worker", "copy-setup", "copy-sidecar")
 
 	// The other services leave. The data stays with web.
 	write("compose.yaml", "name: album\nservices:\n  web: {image: web, user: app, command: sleep 1d, volumes: [./media:/pictures], mem_limit: 128m}\n")

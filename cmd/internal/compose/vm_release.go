@@ -53,7 +53,7 @@ func (vm *SharedVM) asService() *Service {
 	for _, s := range vm.Members {
 		for _, name := range s.ListCopies() {
 			all.Replicas, all.Public, all.DependsOn = 1, all.Public || s.Public, append(all.DependsOn, s.DependsOn...)
-			all.VCPU, all.MemoryBytes, all.DiskBytes = max(all.VCPU, s.VCPU), all.MemoryBytes+s.MemoryBytes, all.DiskBytes+s.DiskBytes
+			all.VCPU, all.MemoryBytes, all.DiskBytes = max(all.VCPU, s.VCPU), all.MemoryBytes+s.MemoryBytes, max(all.DiskBytes, s.DiskBytes)
 			for secret, value := range s.Secrets {
 				if name != vm.own {
 					secret = run.ServiceSecret(name, secret)
