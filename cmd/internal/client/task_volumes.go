@@ -19,9 +19,16 @@ func (c *Client) noteNoVolumes(ctx context.Context, r TaskRequest) {
 	}
 	paths := ""
 	err := c.WithStore(ctx, func(s *store.Store) error {
-		root, err := c.ReadPackRoot(ctx, s, i.Pack)
-		if root != nil && len(root.Run.Volumes) > 0 {
-			paths = " (" + strings.Join(pathsOf(root.Run.Volumes), ", ") + ")"
+		root, err := c.readService(ctx, s, i)
+		if root == nil {
+			return err
+		}
+		list := MissingFrom(pathsOf(root.Run.Volumes), root.Run.Data.Hidden)
+		for _, v := range root.Run.Data.Views {
+			list = append(list, v.Path)
+		}
+		if len(list) > 0 {
+			paths = " (" + strings.Join(list, ", ") + ")"
 		}
 		return err
 	})
