@@ -23,7 +23,6 @@ var textSearches = map[string]string{
 	"cmd/internal/compose":                   "the compose library reports positions only in texts",
 	"sim/scenario explainYAMLError":          "the YAML library reports positions only in texts",
 	"internal/doctest Resolve":               "pflag has no type for the error",
-	"internal/image explainError":            "the registry library has no type for the error",
 	"p2p warnIfClockSkew":                    "it quotes the dates from an error of TLS",
 	"cmd/internal/api Err":                   "it separates the hint from a stream's error",
 	"cmd/internal/swarm firstLine":           "it only shortens a message",

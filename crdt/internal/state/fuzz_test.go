@@ -21,7 +21,12 @@ func seeds(f *testing.F) [][]byte {
 		f.Fatal(err)
 	}
 	w.raws = append(w.raws, raws...)
-	more, err := a.Set(id, func(s *Spec) { s.Replicas = 2 })
+	more, err := a.Set(id, func(s *Spec) {
+		s.Replicas = 2
+		if err := s.SetFallback(&Spec{Pack: fallbackPack}, []FormerSecret{{Name: "KEY"}}, time.Minute); err != nil {
+			f.Fatal(err)
+		}
+	})
 	if err != nil {
 		f.Fatal(err)
 	}
