@@ -123,4 +123,14 @@ func TestNextRunGetsNewConnectionsAndOldRequestsFinish(t *testing.T) {
 		defer old.mu.Unlock()
 		return len(old.conns) == 0
 	})
+	testwait.Until(t, time.Minute, "the old run to be forgotten", func() bool {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		return len(f.byName) == 1
+	})
+	a.kill() // so that the next request needs a new connection
+	a.revive()
+	if status, body := f.get("site", "/"); status != http.StatusOK {
+		t.Errorf("after the old run has ended: %d %s", status, body)
+	}
 }

@@ -193,19 +193,19 @@ func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bo
 	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}, changing: s.Changing, replaced: g.replaced}
 	for _, r := range s.Replicas {
 		k := backendKey{r.ID, network, s.Port}
-		b := g.backends[k]
 		if kept[k] = !r.Gone; r.Gone {
 			continue
 		}
-		if b != nil && (r.NotReady || r.Run != b.run) {
+		if old := g.backends[k]; old != nil && (r.NotReady || r.Run != old.run) {
 			// The replica's host waits for idle connections too, before it stops a VM.
 			delete(g.backends, k)
-			b.retire(func() { g.forgetBackend(b) })
+			old.retire(func() { g.forgetBackend(old) })
 		}
 		if r.NotReady {
 			continue
 		}
-		if b = g.backends[k]; b == nil {
+		b := g.backends[k]
+		if b == nil {
 			g.backendsCreated++
 			b = newBackend(k, "r"+strconv.Itoa(g.backendsCreated), g.cfg.Dialer)
 			b.run = r.Run
