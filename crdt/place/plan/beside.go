@@ -86,7 +86,8 @@ func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm 
 func (w World) peersAcceptNext(s *crdt.Spec, own crdt.Claim) bool {
 	for i := range w.Instances {
 		if o := &w.Instances[i]; o.Owner == s.Owner && slices.ContainsFunc(w.Claims[o.ID], func(c crdt.Claim) bool {
-			return c.MeshKey != "" && !c.Follows && !w.isDead(c.Node) && (o.ID != s.ID || c.Node != own.Node)
+			runs := c.Phase != crdt.ClaimStopped && c.Phase != crdt.ClaimFailed
+			return runs && c.MeshKey != "" && !c.Follows && !w.isDead(c.Node) && (o.ID != s.ID || c.Node != own.Node)
 		}) {
 			return false
 		}

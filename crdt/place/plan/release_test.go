@@ -237,6 +237,16 @@ func TestVMsRunSideBySideOnlyIfTheyCan(t *testing.T) {
 	}
 }
 
+func TestStoppedVMOfTheOwnerDoesNotPreventTwoVMs(t *testing.T) {
+	h := newReleaseHost(t, false)
+	db := *h.spec()
+	db.ID, db.Phase = "x-db", crdt.PhaseStopped
+	h.in.World.Instances = append(h.in.World.Instances, db)
+	h.in.World.Claims[db.ID] = []crdt.Claim{{Node: stmt.Key{2}, Instance: db.ID, MeshKey: "key", Phase: crdt.ClaimStopped}}
+	h.release(true)
+	h.want(Pending, codes.StartsBeside, "one two")
+}
+
 func TestTakeoverRunsTheReleaseThatServed(t *testing.T) {
 	for disk, outcome := range map[string]func(*VMStatus){"one": crashes(crashLoopRestarts), "two": becomesReady} {
 		h := newReleaseHost(t, false)
