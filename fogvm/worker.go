@@ -275,6 +275,9 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		return err == nil, w.m.cfg.Backoff, err
 	}
 	if !listed {
+		if w.have != nil && !w.have.VM.Fenced && !w.m.isDiscarded(w.id, w.owner) { // other replicas take its place
+			w.drainTime = drainWithHeir
+		}
 		if err := w.clearRunDir(ctx, leftNode); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}

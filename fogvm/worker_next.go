@@ -22,7 +22,7 @@ import (
 // NextID returns the ID by which Mesh and MeshNews reach the VM of a Status.Next.
 func NextID(id string) string { return id + disks.NextSuffix }
 
-// How long the connections of a VM may take to end before a release stops it. Without an heir,
+// How long the connections of a VM may take to end before a release or a move stops it. Without an heir,
 // new connections wait meanwhile.
 const (
 	drainWithHeir = 15 * time.Second

@@ -56,6 +56,24 @@ func TestNextVMGetsNewConnectionsWhileTheOldOneFinishesItsOwn(t *testing.T) {
 	}
 }
 
+func TestVMThatMovesAwayFinishesItsConnections(t *testing.T) {
+	t.Parallel()
+	r := fakeRig(t)
+	m := r.manage(t)
+	m.sync(t, r.vm)
+	m.await(t, r, r.vm.ID, "ready", ready)
+	open, err := m.Dial(t.Context(), r.vm.ID, 80)
+	must(t, err)
+	defer open.Close()
+	m.sync(t)
+	m.await(t, r, r.vm.ID, "the VM to drain", func(s Status) bool { return s.Phase == Stopping })
+	for range 100 {
+		if !echoes(open) {
+			t.Fatal("the connection was cut")
+		}
+	}
+}
+
 func TestDiscardedNextVMLeavesTheOldOneAloneAndKeepsItsDisk(t *testing.T) {
 	t.Parallel()
 	r := fakeRig(t)
