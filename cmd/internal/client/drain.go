@@ -38,7 +38,7 @@ type remainingReplica struct {
 	instance string // name
 	volumes  bool   // it has volumes, so it cannot move
 	replica  api.Replica
-	hosts    []stmt.Key // all nodes with a replica of the instance, including this one
+	hosts    []stmt.Key // this node, and those with other slots of the instance
 }
 
 // replicasOn lists the running replicas on a node. With idle, it includes stopped and failed ones,
@@ -50,11 +50,13 @@ func replicasOn(ctx context.Context, c *Client, node stmt.Key, idle bool) ([]rem
 	}
 	var out []remainingReplica
 	for _, i := range list {
-		var hosts []stmt.Key
 		for _, r := range i.Replicas {
-			hosts = append(hosts, r.Node)
-		}
-		for _, r := range i.Replicas {
+			var hosts []stmt.Key
+			for _, o := range i.Replicas {
+				if o.Slot != r.Slot || o.Node == node {
+					hosts = append(hosts, o.Node)
+				}
+			}
 			runs := r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
 			if r.Node == node && (runs || idle) {
 				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "", r, hosts})
