@@ -90,10 +90,18 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if err != nil {
 		return from, err
 	}
+	sealed, lacking := au.Secrets(i.ID), []string(nil)
 	if serving := findServingRelease(i, spec); serving.undone { // the data belongs to the release that serves
 		spec = serving.spec
+		if sealed, lacking, err = c.formerSecrets(i.ID, sealed, serving.secrets); err != nil {
+			return from, err
+		}
 	}
 	from.inst, from.manifest = i, describeSpec(spec, max(h.Slot, 0))
+	if from.manifest.Settings.SecretNames = append(from.manifest.Settings.SecretNames, lacking...); len(lacking) > 0 && !noSecrets {
+		progress.Warn(ctx, KindBackup, "the undone release of %s replaced secrets, and only the machine that shipped it has the values in use; the copy's app waits until you set: %s",
+			i.Name, strings.Join(storerun.DescribeSecrets(lacking), ", "))
+	}
 	if from.pack, err = cid.Decode(spec.Pack); err != nil {
 		return from, err
 	}
@@ -108,7 +116,7 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if awaitsData(spec, i, from.manifest.Slot) {
 		return from, usererr.Errorf(api.ExitFailed, "%s has no data yet, because its restore has not finished", i.Name).Hint("form status %s", i.Name)
 	}
-	secrets, err := c.openSecrets(au.Secrets(i.ID))
+	secrets, err := c.openSecrets(sealed)
 	if err != nil {
 		return from, err
 	}

@@ -194,6 +194,9 @@ func (c *Client) Delete(ctx context.Context, list ...api.Instance) (deleted int,
 		if err != nil {
 			return n, ExplainSignError("delete "+i.Name, i.Name, err)
 		}
+		if err := c.forgetReplacedSecrets(i.ID); err != nil {
+			return n + 1, err
+		}
 		if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
 			progress.Note(ctx, KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %[1]s", cmp.Or(i.RunsIn, i.Name))
 		}

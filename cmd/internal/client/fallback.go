@@ -119,7 +119,7 @@ func readyLimitOf(i api.Instance, root *store.Root) time.Duration {
 func keepingFallback(ctx context.Context, i api.Instance, mutate func(*crdt.Spec)) func(*crdt.Spec) {
 	return func(s *crdt.Spec) {
 		serving, before := findServingRelease(i, *s), s.ReleaseID()
-		if mutate(s); s.ReleaseID() == before {
+		if mutate(s); s.ReleaseID() == before || s.Fallback.From == 0 {
 			return
 		}
 		serving.works = serving.isFallback
@@ -146,7 +146,8 @@ func ExplainUndo(e *usererr.Error, i api.Instance) *usererr.Error {
 }
 
 // confirmUndo makes the release that the nodes have returned to the instance's own. Its replicas keep
-// running, unless their volumes go back too. It returns that release's pack.
+// running, unless their volumes go back too. Its secrets come back as well. It returns that release's
+// pack.
 func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec, restart bool) (pack string, err error) {
 	previous, _ := spec.Previous()
 	back := func(*crdt.Spec) {}
@@ -158,6 +159,9 @@ func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec
 		return err
 	})
 	if err != nil {
+		return "", err
+	}
+	if err := c.restoreFormerSecrets(ctx, i, spec); err != nil {
 		return "", err
 	}
 	stale := false
@@ -179,8 +183,72 @@ func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec
 		return "", err
 	}
 	progress.Note(ctx, KindShip, "%s gives up its latest release, and stays with pack %s", i.Name, phrase.ShortCID(previous.Pack))
-	if len(spec.Fallback.Secrets) > 0 {
-		progress.Warn(ctx, KindSecrets, "the failed release changed %s, and from its next start the app gets the new values\nhint: ship the earlier values again, or run form up with the earlier files", phrase.Count(len(spec.Fallback.Secrets), "secret"))
+	return previous.Pack, c.forgetReplacedSecrets(i.ID)
+}
+
+// restoreFormerSecrets signs the values again that the release of spec has replaced.
+func (c *Client) restoreFormerSecrets(ctx context.Context, i api.Instance, spec crdt.Spec) error {
+	if len(spec.Fallback.Secrets) == 0 {
+		return nil
 	}
-	return previous.Pack, nil
+	p, err := c.newSecretWriter(ctx, i)
+	if err != nil {
+		return err
+	}
+	if now, _ := FindSpec(p.author, i.ID); now.Fallback.From != spec.Fallback.From {
+		return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, ErrStalePlan).Hint("form status %s", i.Name)
+	}
+	current := p.author.Secrets(i.ID)
+	former, err := c.requireFormerSecrets(spec, current)
+	if err != nil {
+		return err
+	}
+	list, err := c.openSecrets(former)
+	if err != nil {
+		return err
+	}
+	for _, s := range current {
+		if !slices.ContainsFunc(former, func(f crdt.Secret) bool { return f.Name == s.Name }) {
+			list = append(list, Secret{Name: s.Name, Env: s.Env, Remove: true})
+		}
+	}
+	raws, err := p.sealAll(list)
+	if err != nil || len(raws) == 0 {
+		return err
+	}
+	return p.submit(ctx, raws)
+}
+
+// giveUpUndoneRelease prepares a change that builds on the release that serves. It returns the
+// instance as it is then.
+func (c *Client) giveUpUndoneRelease(ctx context.Context, i api.Instance) (api.Instance, error) {
+	if WhyUndone(i) == "" {
+		return i, nil
+	}
+	_, spec, err := c.loadSpec(ctx, i)
+	if err == nil && spec.HasFallback() {
+		i.Pack, err = c.confirmUndo(ctx, i, spec, false)
+	}
+	return i, err
+}
+
+// servingPack is the instance's pack, or the previous one if its release is undone.
+func servingPack(i api.Instance) string {
+	if at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Undone != "" && r.Pack != "" }); at >= 0 {
+		return i.Replicas[at].Pack
+	}
+	return i.Pack
+}
+
+// passToFallback lets a secret that the owner has just set or removed count for the previous release
+// too, while that release serves.
+func (p *secretWriter) passToFallback(ctx context.Context, name string) error {
+	isNamed := func(f crdt.FormerSecret) bool { return f.Name == name }
+	spec, _ := FindSpec(p.author, p.inst.ID)
+	if !slices.ContainsFunc(findServingRelease(p.inst, spec).secrets, isNamed) {
+		return nil
+	}
+	return p.conn.Change(ctx, p.inst, func(s *crdt.Spec) {
+		s.Fallback.Secrets = slices.DeleteFunc(slices.Clone(s.Fallback.Secrets), isNamed)
+	})
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -120,5 +121,77 @@ func TestNoRollbackSignsNoFallback(t *testing.T) {
 	r.shipBroken()
 	if r.ship("broken", ShipRequest{NoRollback: true}); r.spec().Fallback.From != 0 {
 		t.Errorf("%+v", r.spec().Fallback)
+	}
+}
+
+func TestRollbackWithARestartStartsNoTrial(t *testing.T) {
+	r := newReleases(t)
+	broken := r.shipBroken()
+	_, err := r.c.confirmUndo(t.Context(), r.instance(), broken, true)
+	must(t, err)
+	if s := r.spec(); s.Restart <= broken.Restart || s.Fallback.From != 0 {
+		t.Errorf("want a restart without a fallback: %+v", s)
+	}
+}
+
+func (r *releases) passwordOf(instance string) string {
+	opened, err := r.c.openSecrets(r.state.View().Secrets(instance))
+	if must(r.t, err); len(opened) != 1 {
+		r.t.Fatalf("%d secrets, want one", len(opened))
+	}
+	return string(opened[0].Value)
+}
+
+func TestRollbackOfAnUndoneReleaseBringsItsSecretsBack(t *testing.T) {
+	r := newReleases(t)
+	r.ship("first try", ShipRequest{Secrets: append(password("worse"), Secret{Name: "ADDED", Value: []byte("x")})})
+	r.shipBroken()
+	_, err := r.c.Rollback(t.Context(), RollbackRequest{Instance: r.instance()})
+	if must(t, err); r.passwordOf(r.first.ID) != "old" {
+		t.Errorf("the password is %q", r.passwordOf(r.first.ID))
+	}
+}
+
+func TestRollbackWithoutTheFormerSecretsIsRefusedUntilTheyAreSet(t *testing.T) {
+	r := newReleases(t)
+	broken := r.shipBroken()
+	must(t, r.c.forgetReplacedSecrets(broken.ID)) // as on another machine
+	_, err := r.c.Rollback(t.Context(), RollbackRequest{Instance: r.instance()})
+	if err == nil || !strings.Contains(err.Error(), "PASSWORD") || r.spec().Generation != broken.Generation {
+		t.Fatalf("want a refusal that names the secret: %v", err)
+	}
+	_, err = r.c.SetSecret(t.Context(), r.instance(), "PASSWORD", []byte("by hand"), nil)
+	must(t, err)
+	if r.wantFallback(r.first); len(r.spec().Fallback.Secrets) > 0 {
+		t.Errorf("the release that serves does not get the secret: %+v", r.spec().Fallback)
+	}
+	_, err = r.c.Rollback(t.Context(), RollbackRequest{Instance: r.instance()})
+	if must(t, err); r.passwordOf(broken.ID) != "by hand" {
+		t.Errorf("the password is %q", r.passwordOf(broken.ID))
+	}
+}
+
+func TestTaskOfAnUndoneInstanceRunsTheReleaseThatServes(t *testing.T) {
+	r := newReleases(t)
+	r.shipBroken()
+	task, err := r.c.signTask(t.Context(), taskRequest{TaskRequest: TaskRequest{Instance: r.instance()}}, false)
+	must(t, err)
+	_, err = r.state.Submit(t.Context(), task.statements...)
+	if must(t, err); task.spec.Pack != r.first.Pack || r.passwordOf(task.spec.ID) != "old" {
+		t.Errorf("the task has the pack %s and the password %q", task.spec.Pack, r.passwordOf(task.spec.ID))
+	}
+}
+
+func TestCommitAfterAnUndoBuildsOnTheReleaseThatServes(t *testing.T) {
+	r := newReleases(t)
+	r.shipBroken()
+	if got := servingPack(r.instance()); got != r.first.Pack {
+		t.Errorf("the history starts at %s", got)
+	}
+	i, err := r.c.giveUpUndoneRelease(t.Context(), r.instance())
+	must(t, err)
+	shipNow(t, r.c, ShipRequest{Pack: putPack(t, r.c, "commit"), Instance: i.ID, NewDisk: true, Swap: &Swap{From: i.Pack}})
+	if r.passwordOf(i.ID) != "old" {
+		t.Errorf("the commit has the password %q", r.passwordOf(i.ID))
 	}
 }

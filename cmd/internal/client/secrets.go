@@ -114,7 +114,7 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 		return 0, fmt.Errorf("%s is set, but the other secrets could not be re-encrypted: %w", name, err)
 	}
 	p.warnNoRecipients(ctx)
-	return len(p.nodes), p.afterSecretChange(ctx, "")
+	return len(p.nodes), errors.Join(p.passToFallback(ctx, name), p.afterSecretChange(ctx, ""))
 }
 
 // RemoveSecret removes a secret, or stops holding the app for one that is missing.
@@ -136,7 +136,7 @@ func (c *Client) RemoveSecret(ctx context.Context, i api.Instance, name string) 
 	if err != nil {
 		return err
 	}
-	return p.afterSecretChange(ctx, name)
+	return errors.Join(p.passToFallback(ctx, name), p.afterSecretChange(ctx, name))
 }
 
 // Synced counts what SyncSecrets has done.

@@ -292,6 +292,11 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 	if chosen := r.Swap != nil || r.Spec != nil || r.Replicas > 0 || p.Root.Run.Replicas > 0; !chosen && p.After.Replicas > 1 {
 		progress.Note(ctx, KindDisk, "%d replicas, each with its own disk; for an app that stores data, set REPLICAS 1", p.After.Replicas)
 	}
+	if signed, _ := FindSpec(au, id); !p.IsNew() && signed.Fallback.From != p.Before.Fallback.From {
+		if err := c.keepReplacedSecrets(id, signed.Fallback.Secrets, p.had); err != nil {
+			return Shipment{}, err
+		}
+	}
 	// Submit both together, so that no node has the change without its secrets for long. For a
 	// running instance the secrets go first, because the change may restart it to pick them up.
 	if p.IsNew() {

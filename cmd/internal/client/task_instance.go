@@ -98,6 +98,12 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 		return t, crdt.ErrNotFound
 	}
 	secrets := au.Secrets(source.ID)
+	if serving := findServingRelease(r.Instance, source); serving.undone {
+		if secrets, err = c.requireFormerSecrets(source, secrets); err != nil {
+			return t, err
+		}
+		source = serving.spec
+	}
 	copies, err := c.openSecrets(secrets)
 	if err == nil {
 		copies, err = c.keepServiceSecrets(ctx, r.Instance, copies)
