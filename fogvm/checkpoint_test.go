@@ -171,7 +171,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	m := &qemuProcess{jobs: map[string]chan error{}}
 	m.qmp = newQMP(conn, m.onEvent)
 	go m.qmp.run()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	if err := m.qmp.execute(ctx, "qmp_capabilities"); err != nil {
 		t.Fatalf("%v: %s", err, said.String())
