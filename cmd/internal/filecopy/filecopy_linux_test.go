@@ -246,6 +246,14 @@ func TestAFailedDownloadReplacesNothing(t *testing.T) {
 	}
 }
 
+func TestAFileThatTheKernelGeneratesIsRefused(t *testing.T) {
+	dir := makeTree(t, neighbours)
+	_, err := Download(t.Context(), thisMachine, Request{Remote: "/proc/meminfo", Local: dir + "/out"})
+	if exitCode(err) != api.ExitUsage || readTree(t, dir) != neighbours {
+		t.Errorf("%v: %q", err, readTree(t, dir))
+	}
+}
+
 func FuzzDownload(f *testing.F) {
 	for _, words := range append(escapes, "d/ d/a=1 d/b<d/a d/c>a") {
 		f.Add(words)

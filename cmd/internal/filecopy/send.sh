@@ -11,6 +11,11 @@ fi
 if [[ $2 == true || $src == */ ]]; then
 	src=$(realpath -e -- "$src") || exit 1
 fi
+# tar trusts the sizes of files, and these have none or a wrong one.
+if [[ ! -L $src && $(stat --file-system --format=%T -- "$src") == @(proc|sysfs) ]]; then
+	echo "the kernel generates $src, so it cannot be copied; print it with cat instead" >&2
+	exit 2
+fi
 folder=${src%/*}/ name=${src##*/}
 if [[ $3 == true || $src == / ]]; then
 	folder=$src name=.
