@@ -196,7 +196,7 @@ func (h *history) check(t *rapid.T) {
 	}
 }
 
-// What the app wrote to a writable mount is still there, and every other file is the local one.
+// The app keeps each file that it wrote to a writable mount, and every other file is the local one.
 func TestNoSequenceLosesWhatTheAppWrote(t *testing.T) {
 	parent := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {
