@@ -61,6 +61,10 @@ type VM struct {
 	// have no data does not start.
 	Restore string `json:"restore,omitempty"`
 
+	// Copied says that other nodes keep copies of the VM's disks. The VM starts only with a rule from
+	// Config.Copies, and never beside another: Next is ignored. A change applies from the next start.
+	Copied bool `json:"copied,omitempty"`
+
 	// MayPowerOff keeps the VM off after its guest has shut down in order, until Incarnation or
 	// Restart changes, or Run has been false. Other VMs start again.
 	MayPowerOff bool `json:"may_power_off,omitempty"`
@@ -242,6 +246,9 @@ type Config struct {
 	// CheckpointEvery is the interval of automatic checkpoints of a VM's volumes. 0 disables them,
 	// including those before a release.
 	CheckpointEvery time.Duration
+	// Copies decides who may use copied disks; see also Manager.SetCopies. Without it, a VM that is
+	// Copied fails.
+	Copies Copies
 	// Told, if not nil, is called for each Event. It must not block.
 	OnEvent func(Event)
 	Logger  *slog.Logger

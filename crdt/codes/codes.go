@@ -49,6 +49,7 @@ const (
 	Paused       Code = "paused"
 	SwitchedOff  Code = "switched-off" // a server was powered off from inside, and stays off
 	AgentSilent  Code = "agent-silent"
+	AwaitsCopy   Code = "awaits-copy" // the VM's start, or its writes, wait for copies on other nodes
 
 	// From the planner.
 	AwaitsData    Code = "waits-for-data"
