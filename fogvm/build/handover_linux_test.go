@@ -29,6 +29,7 @@ HEALTHCHECK --host=shop --start-period=1m HTTP 443/up
 RESTART never
 STOPSIGNAL SIGINT
 REPLICAS 3
+REPLICATE strict copies=4
 PARTITION fence
 VOLUME /srv/data 2G
 USER alice:adm

@@ -61,6 +61,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Restart: "never", Init: "agent", Partition: "fence", Replicas: 3, GPU: []store.GPU{{Model: "H100", Count: 1}},
 		Labels: []store.EnvVar{{Key: "version", Value: "1.2"}}, Settings: run.Settings{User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT"},
 	}
+	all.Replicate = run.Replication{Mode: run.ReplicateSync, Copies: 2}
 	command := store.RunConfig{Health: &store.Health{Kind: "cmd", Command: []string{"true"}}}
 	command.Settings = run.Settings{
 		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},

@@ -52,6 +52,7 @@ func init() {
 		"STOPTIMEOUT": {(*parser).parseStopTimeout, once, "STOPTIMEOUT 5m"},
 		"INIT":        {(*parser).parseInit, once, "INIT agent"},
 		"REPLICAS":    {(*parser).parseReplicas, once, "REPLICAS 2"},
+		"REPLICATE":   {(*parser).parseReplicate, once, "REPLICATE sync copies=3"},
 		"PARTITION":   {(*parser).parsePartition, once, "PARTITION keep"},
 		"LABEL":       {(*parser).parseLabel, repeatable | usesVariables, "LABEL version=1.2"},
 		"ENTRYPOINT":  {(*parser).parseEntrypoint, once, `ENTRYPOINT ["python3", "/app/hello.py"]`},

@@ -50,6 +50,9 @@ type Settings struct {
 	Mounts []Mount `json:"mounts,omitempty" cbor:"mounts,omitempty"`
 	// Data are the writable mounts of a compose service.
 	Data Data `json:"data,omitzero" cbor:"data,omitempty"`
+	// Replicate is the pack's choice of copies. Nodes follow the instance's spec, which form ship
+	// derives from it.
+	Replicate Replication `json:"replicate,omitzero" cbor:"replicate,omitempty"`
 }
 
 // Limits of Settings.
@@ -88,6 +91,9 @@ func (s Settings) Check() error {
 	}
 	if len(s.Image) > MaxImageName || strings.ContainsFunc(s.Image, unicode.IsControl) {
 		return fmt.Errorf("%.80q is not a valid image name", s.Image)
+	}
+	if err := s.Replicate.check(); err != nil {
+		return fmt.Errorf("REPLICATE: %w", err)
 	}
 	if err := checkProject(s.Project, s.Aliases); err != nil {
 		return err

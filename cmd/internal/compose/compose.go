@@ -95,6 +95,7 @@ type Service struct {
 	project   string
 	config    types.ServiceConfig
 	system    systemSettings
+	replicate run.Replication
 	siblings  types.Services
 	sources   *sources
 	variables map[string]string

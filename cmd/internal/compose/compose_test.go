@@ -107,6 +107,7 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		"deploy:\n      mode: global":          "5: warning: services.web.deploy.mode",
 		"x-formation:\n      pubic: true":      "5: error: …unknown key",
 		"x-formation: {public: yes please}":    "4: error: …use true, false",
+		"x-formation: {replicate: true}":       "4: error: …use sync, strict, async or off",
 		"x-formation: {disk: 1M}":              "4: error: …from 1G",
 		"ports:\n    - 53:53\n    - 53:53/udp": "6: warning: …53/udp",
 		"ports:\n    - 80:81\n    - 80:82":     "6: error: …local port 80",

@@ -54,6 +54,8 @@ func TestKeysArriveInThePack(t *testing.T) {
 		"mem_limit: 10m":                             "memory_bytes:134217728",
 		"mem_reservation: 1984m":                     "memory_bytes:2147483648",
 		"deploy: {resources: {limits: {cpus: '4', memory: 448M}}}":                          "vcpu:4,memory_bytes:536870912",
+		"x-formation: {replicate: strict copies=2}":                                         "replicate:{mode:strict,copies:2}",
+		"x-formation: {replicate: off}":                                                     "replicate:{mode:off}",
 		"x-formation: {disk: 2G}":                                                           "disk_bytes:2147483648",
 		"healthcheck: {test: ping}":                                                         "command:[/bin/sh,-c,ping]",
 		"healthcheck: {interval: 2s, timeout: 3s, retries: 4}":                              "command:[/check],interval_ms:2000,timeout_ms:3000,retries:4",

@@ -245,7 +245,7 @@ func roundToMiB(n uint64) uint64 { return (n + 1<<20 - 1) >> 20 << 20 }
 
 // readExtension returns the x-formation below at, and refuses keys that are not allowed.
 func (t *translator) readExtension(at key, all types.Extensions, allowed ...string) map[string]any {
-	const known = "a service takes public and disk, and a volume takes size"
+	const known = "a service takes public, disk and replicate, and a volume takes size"
 	values, ok := all[extension].(map[string]any)
 	if !ok && all[extension] != nil {
 		t.addFinding(Refusal, at.with(extension), "must be a mapping: %s", known)
@@ -271,7 +271,13 @@ func (t *translator) readDiskSize(at key, value any, otherwise uint64) uint64 {
 }
 
 func (t *translator) translateExtension(s *Service) {
-	values := t.readExtension(s.key(), s.config.Extensions, "public", "disk")
+	values := t.readExtension(s.key(), s.config.Extensions, "public", "disk", "replicate")
 	s.DiskBytes = t.readDiskSize(s.key(extension, "disk"), values["disk"], formfile.DefaultDiskBytes)
 	t.translatePublic(s, values["public"])
+	if value := values["replicate"]; value != nil {
+		var err error
+		if s.replicate, err = run.ParseReplication(fmt.Sprint(value)); err != nil {
+			t.addFinding(Refusal, s.key(extension, "replicate"), "%v", err)
+		}
+	}
 }

@@ -106,7 +106,7 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 				service.Layers = append(service.Layers, at)
 			}
 		}
-		if err := r.addPorts(p); err != nil {
+		if err := cmp.Or(r.addPorts(p), r.addReplication(p)); err != nil {
 			return nil, nil, err
 		}
 		for _, name := range p.service.ListCopies() {
@@ -215,6 +215,16 @@ func (r *Release) addPorts(p Part) error {
 	if len(r.Run.Expose) > formfile.MaxExpose {
 		return fmt.Errorf("the services of its VM have more than %d ports; list fewer", formfile.MaxExpose)
 	}
+	return nil
+}
+
+// addReplication applies a member's choice of copies to the VM, whose disks are copied as a whole.
+func (r *Release) addReplication(p Part) error {
+	wanted := p.Run.Replicate
+	if has := r.Run.Replicate; has.Mode != "" && wanted.Mode != "" && has != wanted {
+		return fmt.Errorf("%s has replicate: %s, and another service of its VM has %s; give both the same value", p.service.Name, wanted, has)
+	}
+	r.Run.Replicate = cmp.Or(wanted, r.Run.Replicate)
 	return nil
 }
 
