@@ -83,6 +83,8 @@ type Config struct {
 
 	// CheckpointEvery is the interval of automatic checkpoints of volumes; 0 disables them.
 	CheckpointEvery Duration `toml:"checkpoint-every"`
+	// CatchUpSpeed is the bytes per second that the node sends to standbys that catch up; 0 means no limit.
+	CatchUpSpeed Size `toml:"catch-up-speed"`
 
 	TakeoverDelay Duration `toml:"takeover-delay"` // wait before a dead node's slot is taken over; 0 means 10 s
 	// RebalanceAfter is how long another node must be preferred before a running replica moves
@@ -130,6 +132,7 @@ func Default(env Env) Config {
 		Mesh:            "auto",
 		RebalanceAfter:  Duration(5 * time.Minute),
 		CheckpointEvery: Duration(time.Hour),
+		CatchUpSpeed:    100 << 20,
 		IngressHTTP:     "0.0.0.0:80",
 		IngressHTTPS:    "0.0.0.0:443",
 		IngressACME:     LetsEncrypt,
@@ -392,6 +395,9 @@ func (c Config) Validate() error {
 	}
 	if d := c.CheckpointEvery; d < 0 || d > 0 && d.Seconds() < 60 || d.Seconds() > 7*24*3600 {
 		bad("checkpoint-every", "%s is neither 0s (never) nor between 1m and 168h", d)
+	}
+	if s := c.CatchUpSpeed; s > 0 && s < 64<<10 || s > 1<<40 {
+		bad("catch-up-speed", "%s per second is neither 0 (no limit) nor between 64K and 1T", s)
 	}
 	if c.RebalanceAfter < 0 || c.RebalanceAfter.Seconds() > 7*24*3600 {
 		bad("rebalance-after", "%s is not between 0s (never) and 168h", c.RebalanceAfter)

@@ -167,6 +167,7 @@ func TestValidateNamesTheKey(t *testing.T) {
 		"log-level":                          func(c *Config) { c.LogLevel = "loud" },
 		"log-format":                         func(c *Config) { c.LogFormat = "xml" },
 		"takeover-delay":                     func(c *Config) { c.TakeoverDelay = -1 },
+		"catch-up-speed":                     func(c *Config) { c.CatchUpSpeed = 100 },
 		"checkpoint-every":                   func(c *Config) { c.CheckpointEvery = Duration(time.Second) },
 		"rebalance-after":                    func(c *Config) { c.RebalanceAfter = -1 },
 		"data":                               func(c *Config) { c.Data = "" },

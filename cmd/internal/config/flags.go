@@ -49,6 +49,7 @@ func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.StringArrayVar(&c.Operator, "operator", c.Operator, "owner key of an operator of this node (repeatable)")
 	fs.Var(&c.TakeoverDelay, "takeover-delay", "how long to wait before taking over a replica of a dead node (0: 10s)")
 	fs.Var(&c.CheckpointEvery, "checkpoint-every", "interval of automatic checkpoints of volumes (0: none, not even before a release)")
+	fs.Var(&c.CatchUpSpeed, "catch-up-speed", "bytes per second that this node sends to standbys that catch up (0: no limit)")
 	fs.Var(&c.RebalanceAfter, "rebalance-after", "how long another node must be preferred before a running replica moves there (0: never move)")
 	fs.StringVar(&c.LogFormat, "log-format", c.LogFormat, "text or json")
 	fs.StringVar(&c.LogLevel, "log-level", c.LogLevel, "debug, info, warn or error")
