@@ -31,6 +31,14 @@ type (
 	ClaimPhase   = state.ClaimPhase
 	Spec         = state.Spec
 	Restore      = state.Restore
+	Move         = state.Move
+	MoveResult   = state.MoveResult
+	Takeover     = state.Takeover
+	Copy         = state.Copy
+	CopyPeer     = state.CopyPeer
+	CopyState    = state.CopyState
+	CopyRoles    = state.CopyRoles
+	Handover     = state.Handover
 	Fallback     = state.Fallback
 	FormerSecret = state.FormerSecret
 	ReleaseState = state.ReleaseState
@@ -106,6 +114,25 @@ const (
 	MaxRecipients         = state.MaxRecipients
 	MaxRestoreCommand     = state.MaxRestoreCommand
 	MaxReadyWithin        = state.MaxReadyWithin
+	ReplicateSync         = state.ReplicateSync
+	ReplicateStrict       = state.ReplicateStrict
+	ReplicateAsync        = state.ReplicateAsync
+	ReplicateOff          = state.ReplicateOff
+	MinCopies             = state.MinCopies
+	DefaultCopies         = state.DefaultCopies
+	MaxCopies             = state.MaxCopies
+	MaxMoveID             = state.MaxMoveID
+	CopyInStep            = state.CopyInStep
+	CopyCatchingUp        = state.CopyCatchingUp
+	CopyBehind            = state.CopyBehind
+	CopyLost              = state.CopyLost
+	WantedStandby         = state.WantedStandby
+	WantedVoter           = state.WantedVoter
+	ListedStandby         = state.ListedStandby
+	ListedVoter           = state.ListedVoter
+	Target                = state.Target
+	HandoverStopping      = state.HandoverStopping
+	HandoverReleased      = state.HandoverReleased
 	UnknownSecrets        = state.UnknownSecrets
 )
 

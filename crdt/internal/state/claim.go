@@ -46,6 +46,12 @@ type Claim struct {
 	Home Home
 	// Follows is true if the guest knows Home, and so follows its peers when they move.
 	Follows bool
+	// CopyOnly is true if the node runs no replica, and only publishes Copy. The register is then no
+	// claim: of its other fields, only Node, Instance, Owner, Slot, Epoch and Seq count.
+	CopyOnly bool
+	// Copy is the node's part in the slot's data, or nil.
+	Copy *Copy
+	Move MoveResult
 }
 
 // Why returns the code of the claim's reason, from a node of any version. It is zero without a reason.
@@ -89,7 +95,7 @@ const (
 )
 
 // claimBody is the body of a claim statement. If Gone is set, it is a tombstone and the fields
-// after Gone are ignored.
+// after Gone are ignored, except Copy.
 type claimBody struct {
 	Instance       DocID      `cbor:"inst"`
 	Slot           int        `cbor:"slot"`
@@ -114,6 +120,8 @@ type claimBody struct {
 	Follows        claimFlag  `cbor:"follows,omitempty"`
 
 	Release claimRelease `cbor:"release,omitzero"`
+	Copy    *claimCopy   `cbor:"copy,omitempty"`
+	Move    claimMove    `cbor:"move,omitzero"`
 }
 
 // claimCode is the code of a claim whose reason does not imply it.
@@ -146,6 +154,7 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	gone = gone || c.CopyOnly
 	b := claimBody{Instance: doc, Slot: c.Slot, Owner: c.Owner, Gone: gone}
 	if !gone {
 		b = claimBody{
@@ -155,7 +164,11 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel),
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt, Release: c.Release.encode(),
 			Home: claimHome{c.Home.Node, textOrEmpty(c.Home.Address), textOrEmpty(c.Home.Address6)}, Follows: claimFlag(c.Follows),
+			Move: c.Move.encode(),
 		}
+	}
+	if !gone || c.CopyOnly {
+		b.Copy = c.Copy.encode(c.Node)
 	}
 	why := c.Why()
 	if !gone && why != codes.FromText(string(b.Reason)) {
@@ -164,6 +177,9 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 	out, err := stmt.Marshal(b)
 	if err == nil && len(out) > MaxClaim && b.Reason != "" { // a shorter text may no longer imply the code
 		b.Code = claimCode(why)
+		out, err = stmt.Marshal(b)
+	}
+	for err == nil && len(out) > MaxClaim && b.shrink(len(out)) {
 		out, err = stmt.Marshal(b)
 	}
 	if over := len(out) - MaxClaim; err == nil && over > 0 && b.Reason != "" {
@@ -203,13 +219,19 @@ func decodeClaim(st *stmt.Statement) (*claimBody, error) {
 }
 
 func (b *claimBody) toClaim(r rec) Claim {
+	if b.Gone {
+		return Claim{
+			Node: r.author, Instance: b.Instance.String(), Owner: b.Owner, Slot: b.Slot, Epoch: r.epoch, Seq: r.seq,
+			CopyOnly: true, Copy: b.Copy.toCopy(r.author),
+		}
+	}
 	c := Claim{
 		Node: r.author, Instance: b.Instance.String(), Owner: b.Owner, Slot: b.Slot, Generation: b.Generation,
 		Phase: ClaimPhase(b.Phase), Ready: b.Ready, Reason: string(b.Reason), Pack: string(b.Pack), Address: string(b.Address),
 		Address6: string(b.Address6), MeshKey: string(b.MeshKey), SSHHostKey: string(b.SSHHostKey), Endpoint: string(b.Endpoint),
 		Accel: string(b.Accel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
 		Home: Home{b.Home.Node, string(b.Home.Address), string(b.Home.Address6)}, Follows: bool(b.Follows),
-		Epoch: r.epoch, Seq: r.seq, Release: ReleaseState(b.Release),
+		Epoch: r.epoch, Seq: r.seq, Release: ReleaseState(b.Release), Copy: b.Copy.toCopy(r.author), Move: MoveResult(b.Move),
 	}
 	if b.Code.Code != "" {
 		c.SetReason(codes.Why(b.Code).Or(c.Reason), c.Reason)
@@ -257,10 +279,14 @@ func (t *sharedText) UnmarshalCBOR(b []byte) error {
 // which are decoded again for each View that needs them.
 type claimReg struct {
 	rec
-	key   claimKey
-	gone  bool
-	moved bool // its home is another node
+	key     claimKey
+	gone    bool
+	moved   bool // its home is another node
+	hasCopy bool // possible also if it is gone
 }
+
+// isTombstone reports whether the register has neither a claim nor a Copy.
+func (c *claimReg) isTombstone() bool { return c.gone && !c.hasCopy }
 
 // claimList has the claims of one node or on one instance, in any order. A linear search is cheap
 // next to a signature check.
@@ -342,7 +368,7 @@ func (s *State) applyClaim(st *stmt.Statement, read *Decoded) (bool, error) {
 	} else if err := s.makeClaimRoom(k); err != nil {
 		return false, err
 	}
-	c := &claimReg{rec: r, key: k, gone: b.Gone, moved: !b.Home.Node.IsZero() && b.Home.Node != k.node}
+	c := &claimReg{rec: r, key: k, gone: b.Gone, hasCopy: b.Copy.isSet(), moved: !b.Home.Node.IsZero() && b.Home.Node != k.node}
 	s.byNode.set(k.node, s.writableClaims(s.byNode.get(k.node)).withClaim(c))
 	s.byDoc.set(k.doc, s.writableClaims(s.byDoc.get(k.doc)).withClaim(c))
 	s.dirtyNode[st.Author] = struct{}{}

@@ -157,7 +157,7 @@ func (o *Publisher) PruneTombstones(s *State, self stmt.Key, sign Signer) (out [
 	if floor := o.renewed; floor != (Version{}) {
 		o.renewed = Version{}
 		for _, c := range s.byNode.get(self) {
-			if !c.gone && c.isBefore(floor) {
+			if !c.isTombstone() && c.isBefore(floor) {
 				return nil, nil, nil // a claim could not be re-signed: start over
 			}
 		}
@@ -178,7 +178,7 @@ func (o *Publisher) PruneTombstones(s *State, self stmt.Key, sign Signer) (out [
 func (o *Publisher) countTombstones(s *State, self stmt.Key) int {
 	n := 0
 	for _, c := range s.byNode.get(self) {
-		if c.gone {
+		if c.isTombstone() {
 			n++
 		}
 	}
@@ -233,7 +233,7 @@ func (o *Publisher) SignClaimChanges(s *State, self stmt.Key, sign Signer, anew 
 			}
 			continue
 		}
-		if c.gone && c.epoch >= o.seen {
+		if c.isTombstone() && c.epoch >= o.seen {
 			continue
 		}
 		body, err := o.claimBody(Claim{Instance: k.doc.String(), Slot: k.slot, Owner: k.owner}, true)

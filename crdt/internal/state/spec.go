@@ -51,6 +51,14 @@ type Spec struct {
 	// Fallback is the release to return to if this one fails. Its maps and slices are never modified.
 	Fallback Fallback
 
+	// Replicate is one of the Replicate constants; "" is like ReplicateOff. Copies is how many nodes
+	// should have each replica's disks, including the replica's own; 0 = DefaultCopies.
+	Replicate string
+	Copies    int
+	// Moves and Takeovers are the owner's last orders, by slot.
+	Moves     map[int]Move
+	Takeovers map[int]Takeover
+
 	// Restores are the unfinished restores, by slot.
 	Restores map[int]Restore
 	// HeldFor lists secrets that the owner has yet to set; "$" in front marks a variable. While it
@@ -217,6 +225,10 @@ func (s *Spec) validate() error {
 		return fmt.Errorf("%w: restart %d, recreate %d", ErrInvalid, s.Restart, s.Recreate)
 	case !isValidWord(s.Region) || !isValidWord(s.Partition) || !isValidWord(s.GPU):
 		return fmt.Errorf("%w: region, partition or GPU of more than %d bytes", ErrInvalid, MaxWord)
+	case !isValidReplicate(s.Replicate):
+		return fmt.Errorf("%w: replicate %.80q (sync, strict, async or off)", ErrInvalid, s.Replicate)
+	case !isValidCopies(s.Copies):
+		return fmt.Errorf("%w: %d copies (%d to %d)", ErrInvalid, s.Copies, MinCopies, MaxCopies)
 	case !isValidHold(s.HeldFor):
 		return fmt.Errorf("%w: held for the secrets %.80q", ErrInvalid, s.HeldFor)
 	case s.Phase != "" && s.Phase != PhaseRunning && s.Phase != PhaseStopped:
@@ -237,5 +249,6 @@ func (s *Spec) clone() Spec {
 	c.Delegates = slices.Clone(s.Delegates)
 	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
 	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
+	c.Moves, c.Takeovers = maps.Clone(s.Moves), maps.Clone(s.Takeovers)
 	return c
 }

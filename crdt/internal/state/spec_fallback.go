@@ -71,6 +71,9 @@ func (s *Spec) ReleaseID() uint64 {
 	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
 		fmt.Fprintf(h, " %q=%q", k, s.Env[k])
 	}
+	if s.HasCopies() {
+		fmt.Fprint(h, " copies")
+	}
 	return binary.BigEndian.Uint64(h.Sum(nil)) & maxCounter
 }
 

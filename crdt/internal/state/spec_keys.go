@@ -13,31 +13,35 @@ import (
 // The keys of a spec document. A document is flat so that two devices can set
 // different keys at once and both are kept; lists are one value each.
 const (
-	keyName       = "name"
-	keyPack       = "pack"
-	keyGeneration = "gen" // written by roots only
-	keyReplicas   = "replicas"
-	keyPhase      = "phase"
-	keyRestart    = "restart"
-	keyRecreate   = "recreate"
-	keyVCPU       = "vcpu"
-	keyMemory     = "mem"
-	keyDisk       = "disk"
-	keyDiskName   = "diskname"
-	keySSH        = "ssh"
-	keyExpose     = "expose"
-	keyRegion     = "region"
-	keyOperators  = "operators"
-	keyPartition  = "partition"
-	keyVoters     = "voters"
-	keyTerm       = "term"
-	keyGPU        = "gpu"
-	keyHeldFor    = "heldfor"
-	keyFallback   = "fallback"
-	keyCritical   = "critical" // keys that a node must know to claim the instance
-	prefixEnv     = "env/"
-	prefixLabel   = "label/"
-	prefixRestore = "restore/"
+	keyName        = "name"
+	keyPack        = "pack"
+	keyGeneration  = "gen" // written by roots only
+	keyReplicas    = "replicas"
+	keyPhase       = "phase"
+	keyRestart     = "restart"
+	keyRecreate    = "recreate"
+	keyVCPU        = "vcpu"
+	keyMemory      = "mem"
+	keyDisk        = "disk"
+	keyDiskName    = "diskname"
+	keySSH         = "ssh"
+	keyExpose      = "expose"
+	keyRegion      = "region"
+	keyOperators   = "operators"
+	keyPartition   = "partition"
+	keyVoters      = "voters"
+	keyTerm        = "term"
+	keyGPU         = "gpu"
+	keyHeldFor     = "heldfor"
+	keyFallback    = "fallback"
+	keyReplicate   = "replicate"
+	keyCopies      = "copies"
+	keyCritical    = "critical" // keys that a node must know to claim the instance
+	prefixEnv      = "env/"
+	prefixLabel    = "label/"
+	prefixRestore  = "restore/"
+	prefixMove     = "move/"
+	prefixTakeover = "takeover/"
 )
 
 const maxKey = 160 // bytes of one key of a document
@@ -120,6 +124,10 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Term, raw, stmt.Uint, isValidCounter)
 	case keyGPU:
 		return setIfValid(&s.GPU, raw, stmt.Text, isValidWord)
+	case keyReplicate:
+		return setIfValid(&s.Replicate, raw, stmt.Text, isValidReplicate)
+	case keyCopies:
+		return setIfValid(&s.Copies, raw, readInt, isValidCopies)
 	case keyHeldFor:
 		return setIfValid(&s.HeldFor, raw, readTexts, isValidHold)
 	case keyFallback:
@@ -127,6 +135,12 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	}
 	if strings.HasPrefix(k, prefixRestore) {
 		return s.readRestore(k, raw)
+	}
+	if strings.HasPrefix(k, prefixMove) {
+		return setOrder(&s.Moves, prefixMove, k, raw)
+	}
+	if strings.HasPrefix(k, prefixTakeover) {
+		return setOrder(&s.Takeovers, prefixTakeover, k, raw)
 	}
 	if name, ok := strings.CutPrefix(k, prefixEnv); ok {
 		return setText(&s.Env, name, raw, anyPair)
@@ -189,6 +203,10 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	d.diffUint(keyTerm, old.Term, s.Term)
 	d.diffText(keyGPU, old.GPU, s.GPU)
 	diffList(&d, keyHeldFor, old.HeldFor, s.HeldFor)
+	d.diffText(keyReplicate, old.Replicate, s.Replicate)
+	d.diffUint(keyCopies, uint64(old.Copies), uint64(s.Copies))
+	diffOrders(&d, prefixMove, old.Moves, s.Moves)
+	diffOrders(&d, prefixTakeover, old.Takeovers, s.Takeovers)
 	d.diffRestores(old.Restores, s.Restores)
 	d.diffFallback(&old.Fallback, &s.Fallback)
 	d.diffMap(prefixEnv, old.Env, s.Env)

@@ -57,6 +57,12 @@ func TestValuesOutOfBounds(t *testing.T) {
 		{keyTerm, []any{-1, ^uint64(0)}, 5, func(s *Spec) bool { return s.Term == 0 }, nil},
 		{prefixRestore + "1", []any{"r1", Restore{}, Restore{ID: "../r1"}, Restore{ID: "r1", Command: long + long + long}}, Restore{ID: "r1", Command: "form restore f"},
 			func(s *Spec) bool { return len(s.Restores) == 0 }, func(s *Spec) { s.Restores = map[int]Restore{MaxReplicas: {ID: "r1"}} }},
+		{keyReplicate, []any{1, "mirror"}, ReplicateStrict, func(s *Spec) bool { return s.Replicate == "" }, func(s *Spec) { s.Replicate = "mirror" }},
+		{keyCopies, []any{1, MaxCopies + 1}, MinCopies, func(s *Spec) bool { return s.Copies == 0 }, func(s *Spec) { s.Copies = 1 }},
+		{prefixMove + "1", []any{"m1", Move{}, Move{ID: long[:MaxMoveID+1]}}, Move{ID: "m1", To: pub("n1")},
+			func(s *Spec) bool { return len(s.Moves) == 0 }, func(s *Spec) { s.Moves = map[int]Move{MaxReplicas: {ID: "m1"}} }},
+		{prefixTakeover + "0", []any{Takeover{Era: 1}, map[string]any{"node": pub("n1"), "era": 1 << 16}}, Takeover{Node: pub("n1"), Era: 1},
+			func(s *Spec) bool { return len(s.Takeovers) == 0 }, func(s *Spec) { s.Takeovers = map[int]Takeover{0: {}} }},
 		{keyHeldFor, []any{"DB", []string{"a/b"}}, []string{"DB", UnknownSecrets}, func(s *Spec) bool { return len(s.HeldFor) == 0 }, func(s *Spec) { s.HeldFor = []string{""} }},
 		{keySSH, []any{[]any{"key", 1}}, []string{"key"}, func(s *Spec) bool { return len(s.SSHKeys) == 0 }, nil},
 	} {

@@ -57,6 +57,7 @@ func (l *nodeList) sortedNodes() []Node {
 type instView struct {
 	spec    *Spec    // nil until the instance is listed and its root has arrived
 	claims  []Claim  // by (Slot, Node); members only
+	copies  []Claim  // see View.Copies; none without spec
 	secrets []Secret // by Name; none without spec
 }
 

@@ -88,6 +88,7 @@ func (s *State) buildInst(id DocID) {
 	iv.setClaims(s.byDoc.get(id))
 	if iv.spec != nil {
 		iv.secrets = s.secretsOf(id)
+		iv.setCopies(s.byDoc.get(id))
 	}
 	var text string
 	if d := s.docs.get(id); d != nil {

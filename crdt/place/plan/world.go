@@ -21,6 +21,8 @@ type World struct {
 	// Claims are the valid claims by instance, in any order. They include claims on unknown
 	// instances.
 	Claims map[string][]crdt.Claim
+	// Copies are the parts that nodes publish of the slots' data, by instance; see crdt.View.Copies.
+	Copies map[string][]crdt.Claim
 	// Stale returns StaleRestarted or StaleReturned if a claim may be out of date, and ""
 	// otherwise. nil trusts all claims. It affects only what is displayed; see Present.
 	Stale func(c crdt.Claim) string
@@ -75,6 +77,12 @@ func WorldOf(v *crdt.View, self stmt.Key, dead map[stmt.Key]time.Duration) World
 		if v.OwnerAllowed(s.Owner) {
 			w.Instances = append(w.Instances, s)
 			w.Claims[s.ID] = v.Claims(s.ID)
+			if parts := v.Copies(s.ID); len(parts) > 0 {
+				if w.Copies == nil {
+					w.Copies = map[string][]crdt.Claim{}
+				}
+				w.Copies[s.ID] = parts
+			}
 		}
 	}
 	for _, c := range v.ClaimsBy(self) {

@@ -1,0 +1,295 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/copyrules"
+)
+
+// ReplicaCopies tells how well the data of one replica is protected, as one node sees it.
+type ReplicaCopies struct {
+	Slot int
+	// Holder is the node of the newest record. HolderAbsent is true if that node does not answer, is
+	// forgotten, or has given the replica up.
+	Holder       stmt.Key
+	HolderAbsent bool
+	// Standbys are the copies on other nodes than the holder, by node.
+	Standbys []StandbyCopy
+	InStep   int // of Standbys
+	Wanted   int // the number of standbys that the spec asks for
+	Voters   int // including the holder
+	// Automatic is true if a standby would take over without the owner, should the holder die now.
+	Automatic bool
+	// Loss is what a takeover would lose if the holder never returned. LossSince goes with
+	// LossSinceTime, in Unix seconds; 0 means unknown.
+	Loss      Loss
+	LossSince int64
+	// Unsafe is true while the standbys lack the data of a restore.
+	Unsafe bool
+	// Waiting is true while a takeover, or the holder's own start, waits. Missing are the nodes that
+	// must answer. NeedsOwner means that only the owner's Takeover helps if they never do.
+	Waiting    bool
+	Missing    []stmt.Key
+	NeedsOwner bool
+	// Takeover is the order that the owner would sign now, without AcceptLoss. Its Node is zero if no
+	// node that answers has a usable copy and could run the replica.
+	Takeover crdt.Takeover
+	// Text sums this up for people, in one line.
+	Text string
+}
+
+// StandbyCopy is the state of one standby's copy.
+type StandbyCopy struct {
+	Node        stmt.Key
+	State       crdt.CopyState
+	BehindBytes uint64
+	InStepAt    int64 // Unix seconds; 0: never, or unknown
+	Problem     string
+	Far         bool // it is in another region than the holder
+}
+
+// Loss is the data that a replica would lose with its holder.
+type Loss string
+
+// The losses, from the smallest to the largest.
+const (
+	LossNothing    Loss = "nothing"      // no confirmed write
+	LossSeconds    Loss = "last-seconds" // REPLICATE async: the writes of the last few seconds
+	LossSinceTime  Loss = "since"        // any writes after ReplicaCopies.LossSince
+	LossEverything Loss = "everything"   // no other node has a usable copy
+)
+
+// DescribeLoss returns the loss as the object of "would lose".
+func (r ReplicaCopies) DescribeLoss() string {
+	switch {
+	case r.Loss == LossNothing:
+		return "nothing"
+	case r.Loss == LossSeconds:
+		return "the writes of the last few seconds"
+	case r.Loss == LossEverything:
+		return "all its data"
+	case r.LossSince == 0:
+		return "any writes since a standby was last in step"
+	}
+	return "any writes since " + time.Unix(r.LossSince, 0).UTC().Format(time.RFC3339)
+}
+
+// CopiesOf describes the copies of one replica. now is in Unix seconds, and only fills InStepAt of the
+// standbys that are in step. ok is false if the spec asks for no copies, and none are left.
+func (w World) CopiesOf(s *crdt.Spec, slot int, now int64) (r ReplicaCopies, ok bool) {
+	s = activeSpec(s)
+	d := w.copiedSlot(s, slot)
+	r = ReplicaCopies{Slot: slot, Wanted: s.WantedCopies() - 1, Loss: LossEverything}
+	if !d.exists() {
+		if h := w.slotHolders(s, w.Claims[s.ID], slot); len(h) > 0 {
+			r.Holder = h[0].Node
+		}
+		r.Text = "no copy yet"
+		return r, s.HasCopies()
+	}
+	_, live := w.liveHolder(d)
+	r.Holder, r.HolderAbsent, r.Unsafe = d.holder, !live, d.partOf(d.holder).Unsafe
+	used := w.usageByNode()
+	turns := w.takeoverTurns(s, d, func(k stmt.Key) crdt.Resources { return used[k] })
+	w.reportStandbys(&r, d, now)
+	w.reportWaiting(&r, s, d, turns)
+	w.reportLoss(&r, s, d)
+	r.Automatic = r.Automatic && len(turns) > 0 && !r.NeedsOwner
+	r.Text = w.copiesText(r, s, d, turns)
+	return r, true
+}
+
+func (w World) reportStandbys(r *ReplicaCopies, d copiedSlot, now int64) {
+	peers := slices.Clone(d.peers())
+	for _, c := range d.parts { // the holder may be forgotten, or may not have named its peers yet
+		if c.Copy.HasCopy && !slices.ContainsFunc(peers, func(p crdt.CopyPeer) bool { return p.Node == c.Node }) {
+			peer := crdt.CopyPeer{Node: c.Node, State: crdt.CopyBehind}
+			if c.Copy.Listed && c.Copy.Epoch == d.epoch && len(d.peers()) == 0 && !d.partOf(d.holder).Holds {
+				peer.State = crdt.CopyInStep
+			}
+			peers = append(peers, peer)
+		}
+	}
+	slices.SortFunc(peers, func(a, b crdt.CopyPeer) int { return a.Node.Compare(b.Node) })
+	for _, p := range peers {
+		if p.State == "" || p.Node == d.holder {
+			continue
+		}
+		c := StandbyCopy{Node: p.Node, State: p.State, BehindBytes: p.BehindBytes, InStepAt: p.InStepAt, Problem: p.Problem}
+		switch {
+		case w.isAbsent(p.Node):
+			c.State, c.Problem = crdt.CopyLost, "its node does not answer"
+		case c.State != crdt.CopyInStep:
+		case r.HolderAbsent:
+			c.InStepAt = d.partOf(p.Node).InStepAt
+		default:
+			c.InStepAt = now
+		}
+		if c.State == crdt.CopyInStep {
+			r.InStep++
+		}
+		if n, h := w.nodeRecord(p.Node), w.nodeRecord(d.holder); n != nil && h != nil {
+			c.Far = n.Region != h.Region
+		}
+		r.Standbys = append(r.Standbys, c)
+	}
+}
+
+func (w World) reportWaiting(r *ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []stmt.Key) {
+	holds := !r.HolderAbsent && d.partOf(d.holder).Holds
+	for _, c := range d.parts {
+		if holds || c.Copy.Waits == "" || w.isDead(c.Node) {
+			continue
+		}
+		r.Waiting, r.NeedsOwner = true, r.NeedsOwner || c.Copy.NeedsOwner
+		for _, k := range c.Copy.Missing {
+			if !slices.Contains(r.Missing, k) {
+				r.Missing = append(r.Missing, k)
+			}
+		}
+	}
+	r.Takeover = crdt.Takeover{Era: max(copyrules.Epoch(d.epoch).Era(), s.Takeovers[d.slot].Era) + 1, After: d.epoch}
+	if !r.HolderAbsent && !holds {
+		r.Takeover.Node = d.holder
+	} else if len(turns) > 0 {
+		r.Takeover.Node = turns[0]
+	}
+}
+
+// reportLoss judges a takeover without the holder. It needs a majority of the voters, and every
+// standby of the record.
+func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
+	r.Voters = 1
+	votes, listed, complete := 0, 0, true
+	for _, p := range d.peers() {
+		if p.Is(crdt.ListedVoter) && p.Node != d.holder {
+			if r.Voters++; !w.isAbsent(p.Node) {
+				votes++
+			}
+		}
+		if p.Is(crdt.ListedStandby) && p.Node != d.holder {
+			listed, complete = listed+1, complete && !w.isAbsent(p.Node)
+		}
+	}
+	r.Automatic = 2*votes > r.Voters && listed > 0 && complete
+	// A holder that is its only voter may have gone on alone behind a partition, unless it is strict.
+	certain := !r.HolderAbsent || r.Automatic && !r.NeedsOwner || s.Replicate == crdt.ReplicateStrict && complete
+	switch {
+	case r.InStep > 0 && certain && s.Replicate == crdt.ReplicateAsync:
+		r.Loss = LossSeconds
+	case r.InStep > 0 && certain:
+		r.Loss = LossNothing
+	default:
+		for _, c := range r.Standbys {
+			if part := d.partOf(c.Node); part.Whole && !w.isAbsent(c.Node) {
+				r.Loss, r.LossSince = LossSinceTime, max(r.LossSince, cmp.Or(c.InStepAt, part.InStepAt))
+			}
+		}
+	}
+}
+
+func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []stmt.Key) string {
+	holder, command := w.nodeName(r.Holder), "form manage takeover "+s.Name
+	if s.Replicas > 1 {
+		command += fmt.Sprintf("/%d", r.Slot)
+	}
+	switch {
+	case r.Waiting:
+		text := "waits for its voters and copies to answer"
+		if len(r.Missing) > 0 {
+			text = "waits for " + w.nodeNames(r.Missing)
+		}
+		switch {
+		case !r.NeedsOwner || r.Takeover.Node.IsZero():
+			return text
+		case !r.HolderAbsent:
+			return fmt.Sprintf("%s; %s can go on alone, and would lose any writes that another node has made meanwhile: %s", text, holder, command)
+		}
+		return fmt.Sprintf("%s; %s can take over, and would lose %s: %s", text, w.nodeName(r.Takeover.Node), r.DescribeLoss(), command)
+	case r.HolderAbsent && len(turns) > 0:
+		return fmt.Sprintf("waits for %s to take over from %s with its data", w.nodeName(turns[0]), holder)
+	case r.HolderAbsent:
+		return fmt.Sprintf("waits for %s, which has its data; %s", holder, w.whyNoTakeover(s, d))
+	}
+	text := fmt.Sprintf("%d of %d standbys in step; the death of %s would lose %s", r.InStep, r.Wanted, holder, r.DescribeLoss())
+	switch {
+	case r.Automatic || r.InStep == 0:
+		return text
+	case len(turns) == 0:
+		return text + ", but " + w.whyNoTakeover(s, d)
+	}
+	return text + ", and a takeover would need the owner: " + command
+}
+
+// whyNoTakeover explains why takeoverTurns is empty.
+func (w World) whyNoTakeover(s *crdt.Spec, d copiedSlot) string {
+	var why []string
+	used := w.usageByNode()
+	for _, c := range d.parts {
+		if c.Node != d.holder && c.Copy.Whole {
+			why = append(why, w.nodeName(c.Node)+" "+w.takeoverRefusal(s, d, c.Node, used[c.Node]))
+		}
+	}
+	if len(why) == 0 {
+		return "no other node has a usable copy"
+	}
+	return "no standby can run it: " + strings.Join(why, "; ")
+}
+
+func (w World) nodeNames(keys []stmt.Key) string {
+	names := make([]string, len(keys))
+	for i, k := range keys {
+		names[i] = w.nodeName(k)
+	}
+	return strings.Join(names, " and ")
+}
+
+// MoveState is the progress of an owner's crdt.Move.
+type MoveState string
+
+// The states of a move.
+const (
+	MovePending MoveState = "pending"
+	MoveDone    MoveState = "done" // the replica's old VM has stopped; the new one may still be starting
+	MoveFailed  MoveState = "failed"
+)
+
+// MoveOf reports the progress of s.Moves[slot], and why it failed. The state is empty if the spec has
+// no move for the slot.
+func (w World) MoveOf(s *crdt.Spec, slot int) (state MoveState, failure string) {
+	move, ordered := s.Moves[slot]
+	if !ordered {
+		return "", ""
+	}
+	s = activeSpec(s)
+	claims := w.Claims[s.ID]
+	holders := w.slotHolders(s, claims, slot)
+	switch {
+	case len(holders) == 0 || holders[0].Move.ID != move.ID:
+		return MovePending, ""
+	case holders[0].Move.Failed != "":
+		return MoveFailed, holders[0].Move.Failed
+	case len(holders) > 1:
+		return MovePending, ""
+	}
+	return MoveDone, ""
+}
+
+// MoveRefusal explains why no replica of s can be moved on its owner's order. It is empty if one can.
+func MoveRefusal(s *crdt.Spec) string {
+	switch {
+	case s.HasCopies():
+		return ""
+	case hasVolumes(s):
+		return "its volumes have no copies"
+	case s.Phase == crdt.PhaseStopped:
+		return "it is stopped, and its disks have no copies"
+	}
+	return ""
+}

@@ -1,0 +1,169 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Nodes that can keep copies of a replica's disks set CopiesLabel to CopiesKept. A spec with copies
+// requires the label, because an older node would start the replica without its data.
+const (
+	CopiesLabel = "formd.copies"
+	CopiesKept  = "kept"
+)
+
+// copiedSlot is what the nodes publish about the data of one slot. The zero value means that the
+// slot has no copies.
+type copiedSlot struct {
+	slot       int
+	parts      []crdt.Claim // of the origin that counts, by node
+	origin     uint64
+	generation uint64   // the highest that the parts know
+	epoch      uint64   // of the newest record
+	holder     stmt.Key // of the newest record
+}
+
+func (d copiedSlot) exists() bool { return len(d.parts) > 0 }
+
+// partOf returns the part of a node, or an empty one.
+func (d copiedSlot) partOf(node stmt.Key) *crdt.Copy {
+	for _, c := range d.parts {
+		if c.Node == node {
+			return c.Copy
+		}
+	}
+	return &crdt.Copy{}
+}
+
+// holderClaim returns the claim of the newest record's holder, unless that node has given it up.
+func (d copiedSlot) holderClaim() (crdt.Claim, bool) {
+	for _, c := range d.parts {
+		if c.Node == d.holder && !c.CopyOnly && c.Phase != crdt.ClaimDraining {
+			return c, true
+		}
+	}
+	return crdt.Claim{}, false
+}
+
+// peers returns the standbys and voters, as the latest holder that has published any sees them.
+func (d copiedSlot) peers() []crdt.CopyPeer {
+	last := &crdt.Copy{}
+	for _, c := range d.parts {
+		if c.Node == d.holder && c.Copy.Holds || len(c.Copy.Peers) > 0 {
+			if c.Copy.Epoch >= last.Epoch {
+				last = c.Copy
+			}
+		}
+	}
+	return last.Peers
+}
+
+// targetOf returns the node to which a holder moves its replica, or the zero key.
+func targetOf(holder *crdt.Copy) stmt.Key {
+	for _, peer := range holder.Peers {
+		if peer.Is(crdt.Target) {
+			return peer.Node
+		}
+	}
+	return stmt.Key{}
+}
+
+func (w World) copiedSlot(s *crdt.Spec, slot int) copiedSlot {
+	parts := w.Copies[s.ID]
+	if len(parts) == 0 {
+		return copiedSlot{}
+	}
+	return summarizeParts(parts, w.Claims[s.ID], slot)
+}
+
+// summarizeParts finds the data that counts for a slot. There are several origins if both sides of a
+// partition began the replica, or if a node was away while the copying ended and began again.
+func summarizeParts(parts, claims []crdt.Claim, slot int) copiedSlot {
+	d := copiedSlot{slot: slot}
+	for _, c := range parts {
+		if c.Slot == slot && cmp.Or(cmp.Compare(c.Copy.Generation, d.generation), cmp.Compare(c.Copy.Origin, d.origin)) > 0 {
+			d.generation, d.origin = c.Copy.Generation, c.Copy.Origin
+		}
+	}
+	for _, c := range parts {
+		if c.Slot == slot && c.Copy.Origin == d.origin {
+			d.parts = append(d.parts, c)
+		}
+	}
+	slices.SortFunc(d.parts, func(a, b crdt.Claim) int { return a.Node.Compare(b.Node) })
+	for _, c := range d.parts {
+		if c.Copy.Epoch > d.epoch {
+			d.epoch, d.holder = c.Copy.Epoch, c.Copy.Holder
+		}
+	}
+	// A holder raises its generation when the copying ends. Remaining parts are from absent nodes.
+	if slices.ContainsFunc(claims, func(c crdt.Claim) bool {
+		return c.Slot == slot && c.Copy == nil && c.Generation > d.generation && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining
+	}) {
+		return copiedSlot{}
+	}
+	return d
+}
+
+// isAbsent reports whether a node is dead or no longer known.
+func (w World) isAbsent(k stmt.Key) bool { return w.isDead(k) || w.nodeRecord(k) == nil }
+
+// liveHolder returns the claim of a copied slot's holder, if that node answers.
+func (w World) liveHolder(d copiedSlot) (crdt.Claim, bool) {
+	c, ok := d.holderClaim()
+	return c, ok && !w.isDead(c.Node)
+}
+
+// takeoverRefusal explains why a node could not run the replica of a copied slot now. The text
+// follows the node's name, and is empty if the node could. used is the node's usage.
+func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt.Resources) string {
+	n, part := w.nodeRecord(k), d.partOf(k)
+	switch {
+	case n == nil:
+		return "is not a node of this network"
+	case w.isDead(k):
+		return "does not answer"
+	case w.ineligibleReason(n, s) != "":
+		return "may not run it: " + w.ineligibleReason(n, s)
+	case part.FailedAt != 0 && part.FailedAt >= s.Generation:
+		return "has failed to run it"
+	case slices.ContainsFunc(w.Claims[s.ID], func(c crdt.Claim) bool { return c.Node == k && (c.Slot != d.slot || c.Phase != crdt.ClaimFailed) }):
+		return "runs a replica of the instance already"
+	}
+	need := place.Need(*s)
+	if part.HasCopy {
+		need.Disk, used.Disk = 0, 0
+	}
+	if why := shortfallReason(n, used, need); why != "" {
+		return "has no room: " + why
+	}
+	return ""
+}
+
+// takeoverTurns returns the nodes that have a usable copy and could run the replica, in turn. Those in
+// the record come first, and draining nodes last. A node that is not in the record first gets the
+// missing writes from the others.
+func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) crdt.Resources) []stmt.Key {
+	able := func(n *crdt.Node) bool {
+		return d.partOf(n.Key).Whole && w.takeoverRefusal(s, d, n.Key, usedBy(n.Key)) == ""
+	}
+	var out []stmt.Key
+	for i := range w.rankedNodes(s, able) {
+		out = append(out, w.Nodes[i].Key)
+	}
+	class := func(k stmt.Key) (n int) {
+		if w.nodeRecord(k).Draining {
+			n += 2
+		}
+		if part := d.partOf(k); !part.Listed || part.Epoch < d.epoch {
+			n++
+		}
+		return n
+	}
+	slices.SortStableFunc(out, func(a, b stmt.Key) int { return cmp.Compare(class(a), class(b)) })
+	return out
+}
