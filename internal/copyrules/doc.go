@@ -18,11 +18,15 @@
 //  6. A copy changes only by whole commits, and a sealed copy refuses older epochs. The caller
 //     keeps this rule.
 //  7. No takeover starts below the floor: the confirmed position that the holder last reported.
-//  8. Only the owner can waive a quorum, or accept an older copy. See Override.
+//  8. Only the owner can waive a quorum, or accept an older copy. Such a takeover begins a new era,
+//     and no other takeover does. See Override.
 //
 // Guarantees, without any clock: no holder starts without a confirmed write, and no former holder
 // confirms a write that its successor lacks. The exceptions are Async and an Override.
 //
 // Not guaranteed: anything if a member lies, or returns to an earlier state of its own disk without
 // noticing. The floor limits the second case to the time between two reports.
+//
+// The tests search all states of small swarms that run this code, and show for each rule that the
+// search fails without it.
 package copyrules

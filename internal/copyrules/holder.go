@@ -67,7 +67,7 @@ func (r Rule) NextVoters(wanted []Member) (voters, former []Member) {
 	if !r.Holds() || len(wanted) == 0 {
 		return last.Voters, last.Former
 	}
-	for _, former := range [][]Member{nil, last.Former, last.Voters} {
+	for _, former := range [][]Member{nil, last.Voters, last.Former} {
 		if r.meetsAll(Record{Voters: wanted, Former: former}) {
 			return wanted, former
 		}
@@ -110,7 +110,7 @@ func demandsTheSame(a, b Record) bool {
 }
 
 // MaySend reports whether voters may see the newest proposal: each of its standbys follows this epoch,
-// and one has all that was confirmed when the holder began to obey the proposal.
+// and one has all that was confirmed or kept when the holder began to obey the proposal.
 func (r Rule) MaySend(acks []Ack, confirmed Position) bool {
 	standbys := r.Newest().Standbys
 	for _, m := range standbys {

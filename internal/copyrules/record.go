@@ -13,7 +13,7 @@ import (
 const MaxMembers = 5
 
 // Epoch is the time of one holder. From its highest bits down, it consists of an era, a counter, and
-// a part of the holder's ID. Only an Override begins an era. A quorum promises each counter only
+// a part of the holder's ID. Only an Override begins an era. A quorum promises each epoch only
 // once; the ID keeps epochs apart where an Override has waived the quorum.
 type Epoch uint64
 

@@ -2,7 +2,9 @@ package copyrules
 
 import "slices"
 
-// Override is the owner's order to take over without a quorum.
+// Override is the owner's order that one node takes over without a quorum. An attempt that is given up
+// leaves the members that it has reached in an era that only an Override can complete. So the node
+// first tries the attempt on answers that promise and seal nothing.
 type Override struct {
 	// Era is higher than that of any earlier override. So the takeover's epoch is later than any
 	// that a holder behind a partition may reach.
@@ -66,12 +68,19 @@ func (t *Takeover) Promised(by Member, v Voter) {
 	}
 }
 
-// HasQuorum reports whether the attempt may go on to seal copies.
+// HasQuorum reports whether the attempt may go on to seal copies. Only an Override leads from a record
+// into a later era. Otherwise a cut-off holder that has merely heard of that era could overtake the
+// owner's choice with its old voters.
 func (t *Takeover) HasQuorum() bool {
-	return !t.Record.IsZero() && (t.Record.HasQuorum(t.Promises) || t.isForced())
+	if t.Record.IsZero() {
+		return false
+	}
+	return t.isForced() || t.Epoch.Era() == t.Record.Epoch.Era() && t.Record.HasQuorum(t.Promises)
 }
 
-func (t *Takeover) isForced() bool { return t.Override.AppliesTo(t.Record) }
+func (t *Takeover) isForced() bool {
+	return t.Override.AppliesTo(t.Record) && t.Override.Era == t.Epoch.Era()
+}
 
 // Seal notes that a member has sealed its copy with t.Epoch. The caller has checked HasQuorum.
 func (t *Takeover) Seal(m Member, s Sealed) {
@@ -109,10 +118,15 @@ func (t *Takeover) Source() (source Member, missing []Member, ok bool) {
 	if !sealed {
 		missing = append([]Member{t.Record.Holder}, missing...)
 	}
-	switch current := t.isCurrent(holder, furthest.Position); {
-	case current && furthest.Position.Epoch <= holder.Position.Epoch:
+	current := t.isCurrent(holder, furthest.Position)
+	standbysSuffice := allStandbys && !furthest.Position.Before(t.Floor)
+	// A restored holder can look like one that has crashed. So a standby that is further wins, if it
+	// surely has all confirmed writes.
+	hasAll := furthest.Position.Epoch > t.Record.Epoch || standbysSuffice && t.Record.Mode != Async
+	switch {
+	case current && !(hasAll && holder.Position.Before(furthest.Position)):
 		return t.Record.Holder, nil, true
-	case current, allStandbys && !furthest.Position.Before(t.Floor):
+	case current, standbysSuffice:
 		return furthest.Member, nil, true
 	case t.isForced() && t.Override.AcceptLoss:
 		return t.furthestCopy(missing)
@@ -123,8 +137,9 @@ func (t *Takeover) Source() (source Member, missing []Member, ok bool) {
 // isCurrent reports whether the holder's copy shows no sign of having been put back to an earlier
 // state, as by the restore of its host.
 func (t *Takeover) isCurrent(holder Sealed, standby Position) bool {
-	passed := standby.Epoch == holder.Position.Epoch && holder.Upper.Before(standby)
-	return holder.Whole && holder.Position.Epoch >= t.Record.Epoch && !holder.Upper.Before(t.Floor) && !passed
+	// In a later epoch than the record's, the copy may itself be a standby's, and lag.
+	passed := standby.Epoch == t.Record.Epoch && holder.Upper.Before(standby)
+	return holder.Whole && holder.Position.Epoch >= t.Record.Epoch && !holder.Position.Before(t.Floor) && !passed
 }
 
 func (t *Takeover) furthestCopy(missing []Member) (Member, []Member, bool) {

@@ -26,8 +26,8 @@ func (v *Voter) Accept(r Record) bool {
 	return true
 }
 
-// RaiseFloor notes a position that Rule.Keeps has confirmed. It reports false if the voter has
-// promised a later epoch.
+// RaiseFloor notes a position that Rule.Keeps has confirmed, and that the holder's Sealed.Position
+// would still show after a crash. It reports false if the voter has promised a later epoch.
 func (v *Voter) RaiseFloor(p Position) bool {
 	if p.Epoch < v.Promised {
 		return false
