@@ -78,12 +78,15 @@ func (l *Log) syncUpTo(at rules.Position) error {
 		}
 	}
 	// Without the note, a crashed holder only compares more extents. So a full disk may omit it.
-	if err := l.c.bounds.noteSynced(at); err != nil && !isFull(err) {
+	err := l.c.bounds.noteSynced(at)
+	if err != nil && !isFull(err) {
 		return l.fail(err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.synced = at
+	if l.synced = at; err == nil {
+		l.floor.noted = at
+	}
 	return nil
 }
 

@@ -33,8 +33,11 @@ type Status struct {
 	Position rules.Position `json:"position"` // of the last write
 	// Confirmed is the last answered flush, and at least the position at Lead.
 	Confirmed rules.Position `json:"confirmed"`
-	// Kept is the highest synced position for which Rule.Keeps has held: the floor. Zero means none.
-	Kept     rules.Position `json:"kept"`
+	// Kept is the highest synced position for which Rule.Keeps has held. Zero means none.
+	Kept rules.Position `json:"kept"`
+	// Floor is Kept, but no more than the position that the copy would show after a power cut. It is
+	// what voters may be told. While somebody asks for the Status, it follows Kept within seconds.
+	Floor    rules.Position `json:"floor"`
 	Acks     []rules.Ack    `json:"acks,omitempty"`  // they stay when a feed ends
 	Links    []Link         `json:"links,omitempty"` // the running feeds
 	Waiting  time.Duration  `json:"waiting"`         // the age of the oldest flush or write that waits for a standby
@@ -80,6 +83,7 @@ type Log struct {
 	synced    rules.Position
 	confirmed rules.Position
 	kept      rules.Position
+	floor     floor
 	unsynced  [Disks]bool
 	answered  answeredFlushes
 	acks      []rules.Ack
@@ -90,7 +94,7 @@ type Log struct {
 	repaired  uint64
 	err       error // ErrClosed, or the failure after which the disks cannot be trusted
 
-	running sync.WaitGroup // the calls of Feed
+	running sync.WaitGroup // the calls of Feed, and the sync of the floor
 }
 
 var _ Control = (*Log)(nil)
@@ -114,6 +118,7 @@ func (c *Copy) Lead(rule rules.Rule) (*Log, error) {
 	l := &Log{
 		c: c, origin: c.now.Origin, disks: c.disks, writing: make(turn, 1), syncing: make(turn, 1),
 		rule: rule, shape: c.now.shape, position: at, synced: at, confirmed: at, answered: answeredFlushes{overdue: at},
+		floor: floor{noted: at, durable: at},
 	}
 	c.mu.Lock()
 	closed := c.closed
@@ -169,6 +174,7 @@ func (l *Log) Status(context.Context) (Status, error) {
 func (l *Log) status() Status {
 	l.raiseKept()
 	s := Status{Rule: l.rule, Position: l.position, Confirmed: l.confirmed, Kept: l.kept, Acks: slices.Clone(l.acks), Repaired: l.repaired}
+	s.Floor = l.raiseFloor()
 	if len(l.waiters) > 0 {
 		s.Waiting = time.Since(*l.waiters[0])
 	}
@@ -247,6 +253,7 @@ func (l *Log) store(at rules.Position, s shape, announce func()) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.position, l.synced, l.shape = at, at, s
+	l.floor.noted, l.floor.durable = at, at
 	announce()
 	return nil
 }
