@@ -135,7 +135,7 @@ func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 // and the other's Submit fails with ErrStale: load again and retry.
 //
 // A delegate cannot re-root. It gets ErrNotOwner if the document is full, or if it changes
-// Delegates or the partition contract. Other errors wrap ErrNotFound, ErrInvalid or
+// Delegates, Takeovers or the partition contract. Other errors wrap ErrNotFound, ErrInvalid or
 // stmt.ErrTooLarge.
 func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	doc, err := ParseDocID(id)

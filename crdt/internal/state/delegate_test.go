@@ -88,6 +88,7 @@ func TestDelegate(t *testing.T) {
 		{"a delegate's change that adds delegates", "dee", 1, func(b *specBody) { b.Delegates = []stmt.Key{pub("eve")} }, ErrInvalid},
 		{"a delegate's change of the voters", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []Op{{Key: keyVoters, Value: []byte{0xf6}}} }, ErrInvalid},
 		{"a delegate's change of the contract", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []Op{{Key: keyPartition, Value: []byte{0xf6}}} }, ErrInvalid},
+		{"a delegate's takeover", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []Op{{Key: prefixTakeover + "0", Value: []byte{0xf6}}} }, ErrInvalid},
 		{"a delegate's change of the term", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = append([]Op{{Key: keyTerm, Value: []byte{1}}}, b.Ops...) }, ErrInvalid},
 		{"the owner as its own delegate", "olga", 1, another, ErrInvalid},
 		{"a change that names a non-member as owner", "dee", 1, func(b *specBody) { b.Owner = pub("eve") }, ErrNotMember},

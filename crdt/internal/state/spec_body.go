@@ -3,6 +3,7 @@ package state
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -67,16 +68,16 @@ func (b *specBody) validate(st *stmt.Statement) error {
 	case len(b.Ops) == 0 || len(b.Ops) > MaxOps:
 		return fmt.Errorf("%w: %d ops", ErrInvalid, len(b.Ops))
 	case !b.Owner.IsZero() && changesContract(b.Ops):
-		return fmt.Errorf("%w: a delegate's change of the partition contract", ErrInvalid)
+		return fmt.Errorf("%w: a delegate's change of the partition contract, or order of a takeover", ErrInvalid)
 	}
 	return checkDelegates(st.Author, b.Delegates)
 }
 
-// changesContract reports whether ops change the partition contract or the voters. Only the owner
-// may do so: two authors could each name voters that let a different replica run.
+// changesContract reports whether ops change the partition contract or the voters, or overrule the
+// voters by a takeover. Only the owner may do so: two authors could each let a different replica run.
 func changesContract(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(op Op) bool {
-		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm
+		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm || strings.HasPrefix(op.Key, prefixTakeover)
 	})
 }
 
