@@ -247,6 +247,8 @@ components:
         public: {type: array, description: its public URLs, items: {$ref: "#/components/schemas/PublicURL"}}
         spec: {$ref: "#/components/schemas/Spec"}
         omitted: {type: array, items: {$ref: "#/components/schemas/Omitted"}}
+        protection: {type: array, description: "for each slot that has copies or should have them", items: {$ref: "#/components/schemas/Protection"}}
+        moves: {type: array, description: "the owner's last order to move each replica", items: {$ref: "#/components/schemas/Move"}}
         service: {type: string, description: "only in the output of form: the compose service that has this name"}
         runs_in: {type: string, description: "with service: the instance whose VM runs it"}
     PublicURL:
@@ -289,6 +291,42 @@ components:
         started_at: {type: [string, "null"], format: date-time}
         ready_at: {type: [string, "null"], format: date-time}
         live: {enum: [alive, suspect, dead, unknown]}
+        copies: {type: array, description: "the copies of its data on other nodes", items: {$ref: "#/components/schemas/Copy"}}
+        loss: {enum: [nothing, last-seconds, since, everything], description: "as in Protection; everything if it has no copies"}
+    Copy:
+      type: object
+      properties:
+        node: {type: string}
+        state: {enum: [in-step, catching-up, behind, lost]}
+        behind_bytes: {type: integer, description: rounded}
+        in_step_at: {type: [string, "null"], format: date-time, description: "when it was last in step; null if never, or unknown"}
+        problem: {type: string}
+    Protection:
+      type: object
+      properties:
+        slot: {type: integer}
+        holder: {type: string, description: absent if no node has claimed the slot yet}
+        holder_absent: {type: boolean, description: "the holder does not answer, or has given the replica up"}
+        copies: {type: array, description: "without the holder's own", items: {$ref: "#/components/schemas/Copy"}}
+        standbys_in_step: {type: integer}
+        standbys_wanted: {type: integer}
+        automatic_takeover: {type: boolean, description: a standby would take over without the owner}
+        loss: {enum: [nothing, last-seconds, since, everything], description: "the confirmed writes that would be lost if the holder never returned"}
+        loss_since: {type: [string, "null"], format: date-time, description: "with the loss since, if it is known"}
+        waiting: {type: boolean, description: "a takeover, or the holder's own start, waits for other nodes"}
+        needs_owner: {type: boolean, description: "only form manage takeover helps if those nodes never answer"}
+        text: {type: string, description: all this in one line for people}
+        successor: {type: string, description: "the node that form manage takeover would name; absent if there is none"}
+        era: {type: integer, description: "the era of that order; see docs/wire.md"}
+        epoch: {type: string, description: "the holder's epoch as a decimal number, which that order names as after"}
+    Move:
+      type: object
+      properties:
+        slot: {type: integer}
+        id: {type: string}
+        to: {type: string, description: absent if the swarm chooses the node}
+        state: {enum: [pending, done, failed]}
+        failure: {type: string}
     Spec:
       type: object
       properties:
@@ -305,6 +343,8 @@ components:
         partition: {type: string}
         voters: {type: array, items: {type: string}}
         delegates: {type: array, items: {type: string}}
+        replicate: {enum: [sync, strict, async, "off"], description: absent is like off}
+        copies: {type: integer, description: "with the holder's own; absent means 3"}
         restoring: {type: array, items: {type: integer}, description: the slots that have an unfinished restore}
         held_for: {type: array, items: {type: string}, description: "the secrets that must be set before the app starts; $ marks a variable, and * stands for unknown ones"}
         frozen: {type: boolean, description: "two different statements were signed for one change; the spec stays as it was at the start of its epoch until the owner changes it"}
@@ -390,6 +430,7 @@ components:
         live: {enum: [alive, suspect, dead, unknown]}
         self: {type: boolean}
         instances: {type: integer}
+        copies: {type: integer, description: the copies that it keeps as a standby}
         holds: {type: array, items: {type: string}}
         operator: {type: string, description: the operator that the root key assigned it to}
         operators: {type: array, items: {type: string}}

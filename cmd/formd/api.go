@@ -42,7 +42,7 @@ func (d *formd) openAPI() error {
 		Statements: d.state,
 		Placement:  place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms, Eraser: vms,
 		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history,
-		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free,
+		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
 		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record,
 		OnRefusal: func(ctx context.Context, err error) {

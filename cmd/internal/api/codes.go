@@ -36,6 +36,9 @@ func fillCodes(answer any) {
 			why.Code = phaseCode(crdt.ClaimPhase(a.Phase), a.Ready)
 		}
 		a.Code, a.ExitCode = why.Code, why.ExitCode
+		if a.Copies == nil {
+			a.Copies, a.Loss = []Copy{}, plan.LossEverything
+		}
 	case *Explain:
 		a.Code = statusCode(a.Code, a.Reason)
 		for _, slot := range a.Slots {

@@ -149,15 +149,15 @@ func (s *server) handleStatusEvents(w http.ResponseWriter, r *http.Request) erro
 }
 
 // statusOf returns what a wait may depend on: an instance and the holders of its pack, or for ""
-// all instances.
+// all instances. It omits the present time, which is no change.
 func (s *server) statusOf(instance string) []any {
 	v, out := s.State.View(), []any{}
 	if spec, ok := v.Instance(instance); ok {
-		return append(out, s.convertInstance(v, spec), s.holdersOf(v, spec.Pack))
+		return append(out, s.convertInstance(v, spec, time.Time{}), s.holdersOf(v, spec.Pack))
 	}
 	if instance == "" {
 		for _, spec := range v.Instances() {
-			out = append(out, s.convertInstance(v, spec))
+			out = append(out, s.convertInstance(v, spec, time.Time{}))
 		}
 	}
 	return out

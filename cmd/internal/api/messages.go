@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -57,6 +58,9 @@ type Instance struct {
 	Public     []PublicURL `json:"public"`   // never null
 	Spec       Spec        `json:"spec"`
 	Omitted    []Omitted   `json:"omitted,omitempty"` // only when one instance is requested; newest last
+	// Protection has an entry for each slot that has copies or should have them.
+	Protection []Protection `json:"protection,omitempty"`
+	Moves      []Move       `json:"moves,omitempty"`
 	// Only the client sets these, if Name is that of a compose service in the instance RunsIn.
 	Service string `json:"service,omitempty"`
 	RunsIn  string `json:"runs_in,omitempty"`
@@ -102,6 +106,8 @@ type Spec struct {
 	Voters      []stmt.Key        `json:"voters,omitempty"` // the partition contract needs a majority of them
 	GPU         string            `json:"gpu,omitempty"`
 	Delegates   []stmt.Key        `json:"delegates,omitempty"` // other keys that may change the instance
+	Replicate   string            `json:"replicate,omitempty"` // sync, strict, async or off; absent is like off
+	Copies      int               `json:"copies,omitempty"`    // with the holder's; absent means the default
 	// Restoring lists the slots that have an unfinished restore.
 	Restoring []int `json:"restoring,omitempty"`
 	// HeldFor lists the secrets that must be set before the app starts; "*" stands for unknown ones.
@@ -139,6 +145,9 @@ type Replica struct {
 	// Live is the state of the replica's node according to the answering node's probes: alive,
 	// suspect, dead or unknown. It is only a hint.
 	Live string `json:"live"`
+	// Copies are those on other nodes; never null. Loss is what the replica would lose with its node.
+	Copies []Copy    `json:"copies"`
+	Loss   plan.Loss `json:"loss"`
 }
 
 // Network names the swarm a node belongs to.

@@ -32,6 +32,7 @@ type Node struct {
 	Live       string            `json:"live"` // alive, suspect, dead, unknown; self is alive
 	Self       bool              `json:"self"`
 	Instances  int               `json:"instances"` // number of its claims
+	Copies     int               `json:"copies"`    // number of the copies that it keeps as a standby
 	Holds      []string          `json:"holds"`     // CIDs that it stores completely
 	// Operator is the key that the root key assigned the node to, or zero.
 	Operator stmt.Key `json:"operator,omitzero"`
@@ -102,6 +103,7 @@ func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
 	self := s.Host.Self(c)
 	if n, ok := s.State.View().Node(self.Node.Key); ok {
 		self.Node = s.describeNode(s.State.View(), n, self.Node.Key)
+		self.Node.Copies = countStandbyCopies(s.State.View())[n.Key]
 	}
 	self.Node.Features = strings.Split(plan.OwnFeatures, ",") // the record may be missing, or from before an upgrade
 	if !c.Local {
@@ -112,9 +114,11 @@ func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
 
 func (s *server) handleNodes(w http.ResponseWriter, r *http.Request) error {
 	v, self := s.State.View(), s.Host.Self(CallerOf(r.Context())).Node.Key
-	out := []Node{}
+	out, copies := []Node{}, countStandbyCopies(v)
 	for _, n := range v.Nodes() {
-		out = append(out, s.describeNode(v, n, self))
+		node := s.describeNode(v, n, self)
+		node.Copies = copies[n.Key]
+		out = append(out, node)
 	}
 	return replyJSON(w, out)
 }

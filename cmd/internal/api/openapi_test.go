@@ -136,8 +136,10 @@ func shapes(typ reflect.Type, into map[string]map[string]string) {
 	into[typ.Name()] = keys
 	for i := range typ.NumField() {
 		f := typ.Field(i)
-		key, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		keys[key] = shape(f.Type, into)
+		key, option, _ := strings.Cut(f.Tag.Get("json"), ",")
+		if keys[key] = shape(f.Type, into); option == "string" {
+			keys[key] = option
+		}
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -55,7 +56,7 @@ func (s *server) handleInstances(w http.ResponseWriter, r *http.Request) error {
 	}
 	out := []Instance{}
 	for _, spec := range specs {
-		out = append(out, s.convertInstance(v, spec))
+		out = append(out, s.convertInstance(v, spec, s.Now()))
 	}
 	return replyJSON(w, out)
 }
@@ -85,7 +86,7 @@ func (s *server) handleInstance(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	out := s.convertInstance(v, spec)
+	out := s.convertInstance(v, spec, s.Now())
 	for _, o := range s.Statements.Omitted(spec.ID) {
 		w := Omitted{ID: o.ID.String(), Author: o.Author, Epoch: o.Epoch, SignedAt: time.Unix(o.SignedAt, 0).UTC(), FoundAt: o.FoundAt.UTC(), Keys: []string{}}
 		for _, op := range o.Ops {
@@ -106,7 +107,7 @@ func (s *server) handleExplain(w http.ResponseWriter, r *http.Request) error {
 	out.ID, out.Name = spec.ID, spec.Name
 	out.Status, out.Reason, out.Code = s.Placement.Status(v, spec)
 	out.Code = statusCode(out.Code, out.Reason)
-	all := s.visibleReplicas(v, spec)
+	all := s.convertInstance(v, spec, s.Now()).Replicas
 	for i := range out.Slots {
 		out.Slots[i].Claims = []Replica{}
 		for _, rep := range all {
@@ -118,9 +119,9 @@ func (s *server) handleExplain(w http.ResponseWriter, r *http.Request) error {
 	return replyJSON(w, out)
 }
 
-func (s *server) convertInstance(v *crdt.View, spec crdt.Spec) Instance {
+func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) Instance {
 	word, reason, code := s.Placement.Status(v, spec)
-	return Instance{
+	i := Instance{
 		ID: spec.ID, Name: spec.Name, Owner: spec.Owner, Pack: spec.Pack, Generation: spec.Generation,
 		Status: word, Reason: reason, Code: statusCode(code, reason),
 		Desired:  Desired{Replicas: spec.Replicas, Phase: string(spec.Phase)},
@@ -131,9 +132,11 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec) Instance {
 			Restoring: slices.Sorted(maps.Keys(spec.Restores)), HeldFor: spec.HeldFor,
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
-			Frozen: spec.Frozen,
+			Frozen: spec.Frozen, Replicate: spec.Replicate, Copies: spec.Copies,
 		},
 	}
+	s.addCopies(&i, v, spec, now)
+	return i
 }
 
 // visibleReplicas returns the claims to show to a user. A dead node cannot withdraw its claim, so
@@ -158,6 +161,7 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel),
 			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
 			OnTrial: spec.IsOnTrial(&c), Undone: spec.WhyUndone(&c), CrashLoop: c.Release.CrashLoop,
+			Copies: []Copy{}, Loss: plan.LossEverything,
 		}
 		why := c.Why()
 		if live == "dead" {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -95,7 +96,7 @@ type Root interface {
 }
 
 // Config holds the handler's dependencies. Eraser, History, Metrics, Pprof, OnRefusal, OnUse, Logger, Now,
-// PublicURLs and FreeCapacity are optional.
+// PublicURLs, FreeCapacity and World are optional.
 type Config struct {
 	State       State
 	Statements  StatementSource
@@ -115,7 +116,9 @@ type Config struct {
 	PublicURLs func(v *crdt.View, id string) []PublicURL
 	// FreeCapacity returns the capacity that a node's replicas leave. If it is nil, responses omit that.
 	FreeCapacity func(v *crdt.View, n crdt.Node) crdt.Resources
-	Version      string
+	// World returns a view with this node's probes. If it is nil, responses omit copies and moves.
+	World   func(v *crdt.View) plan.World
+	Version string
 	// Publishers are the keys whose base names this node trusts.
 	Publishers []stmt.Key
 	OpenAPI    []byte       // the document of /v1/openapi.yaml
