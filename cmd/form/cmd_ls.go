@@ -22,6 +22,9 @@ func newManageLsCommand(a *app) *cobra.Command {
 	var o lsOptions
 	c := &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "list instances", Args: noArgs(),
+		Long: `Lists your instances. If any has copies, three more columns describe the least protected replica of
+each. COPIES counts those in step, with the holder's own. TAKEOVER tells whether a standby would
+take over by itself. AT RISK is what the death of the holder would lose now.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runLs(cmd.Context(), c, o) })
 		},
@@ -57,11 +60,18 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 		if o.all {
 			header = append(header, "OWNER")
 		}
+		withCopies := slices.ContainsFunc(list, func(i api.Instance) bool { return len(i.Protection) > 0 })
+		if withCopies {
+			header = append(header, copiesHeader...)
+		}
 		var rows [][]string
 		for _, i := range list {
 			row := []string{i.Name, i.ID, i.Status, client.ReadinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
 			if o.all {
 				row = append(row, i.Owner.Short())
+			}
+			if withCopies {
+				row = append(row, copiesCells(i)...)
 			}
 			rows = append(rows, row)
 		}

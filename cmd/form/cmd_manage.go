@@ -21,7 +21,8 @@ func newManageCommand(a *app) *cobra.Command {
 		newGroupCommand("get", "print one fact about an instance", newManageGetStatusCommand(a), newManageGetURLsCommand(a)),
 		newManageLsCommand(a), newManageInspectCommand(a), newManageStopCommand(a), newManageStartCommand(a), newManageRestartCommand(a), newManageUpdateCommand(a),
 		newManageDeleteCommand(a), newManageScaleCommand(a), newManageLogsCommand(a), newManageExecCommand(a), newManageExplainCommand(a),
-		newManageEventsCommand(a), newManageHistoryCommand(a), newManageDelegateCommand(a), newManageDiskCommand(a), newManageRollbackCommand(a))
+		newManageEventsCommand(a), newManageHistoryCommand(a), newManageDelegateCommand(a), newManageDiskCommand(a), newManageRollbackCommand(a),
+		newManageMoveCommand(a), newManageTakeoverCommand(a))
 }
 
 func newManageStopCommand(a *app) *cobra.Command {

@@ -32,6 +32,7 @@ func newManageInspectCommand(a *app) *cobra.Command {
 				}
 				return a.p.PrintResult(all, func(w io.Writer) {
 					a.writeInstance(w, i)
+					a.writeCopies(w, i)
 					a.writeSetAsideDisks(w, all)
 				})
 			})
@@ -66,7 +67,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
 		{"vcpu", vcpu}, {"memory", size(i.Spec.MemoryBytes)}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"region", i.Spec.Region},
-		{"labels", strings.Join(labels, " ")}, {"partition", i.Spec.Partition},
+		{"labels", strings.Join(labels, " ")}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
 		{"voters", strings.Join(voters, " ")}, {"delegates", keysText(i.Spec.Delegates)},
 	}, a.publicPairs(i)...)...)
 	for _, o := range i.Omitted {

@@ -70,7 +70,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		case !inPlace || inPack:
 			r.Instance, r.Name = i.ID, i.Name
 			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.build, r, o.wait)
-		case slices.ContainsFunc([]string{"replicas", "env", "label", "region", "voters", "ssh-key"}, o.given):
+		case slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key"}, o.given):
 			err = c.Update(ctx, i, r.Settings)
 		default:
 			done, err = "recreating", c.Recreate(ctx, i)

@@ -16,12 +16,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/formfile"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 type serverOptions struct {
 	memory, disk, home string // sizes in Formfile syntax
 	cpus               int
 	install            []string
+	replicate          storerun.Replication
 	noBus              bool // without D-Bus, which timedatectl, hostnamectl and reboot use
 }
 
@@ -49,6 +51,7 @@ and form clone cover the whole server. After poweroff, the server stays off unti
 	f.StringVar(&o.home, "home", "5G", "size of /home")
 	f.IntVar(&o.cpus, "cpus", 1, "number of virtual CPUs")
 	f.StringSliceVar(&o.install, "install", nil, "Debian packages to install, separated by commas (repeatable)")
+	(*replicateFlag)(&o.replicate).addFlag(f, " (default: sync)")
 	return c
 }
 
@@ -75,7 +78,7 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 		if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
 			return err
 		}
-		return a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{}, waitReady)
+		return a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{Settings: client.Settings{Replicate: o.replicate}}, waitReady)
 	}
 	// The base alone is a server too, and needs neither Debian's archive nor a build sandbox.
 	if err = ship(); packer.IsStepFailure(err) && len(o.install) == 0 {
@@ -89,8 +92,18 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 		return err
 	}
 	a.p.Note("log in: form ssh %s", name)
-	a.p.Note("its files exist on one node only; to copy them all: form backup %s -o %[1]s.backup", name)
-	return nil
+	return a.noteServerCopies(ctx, name)
+}
+
+func (a *app) noteServerCopies(ctx context.Context, name string) error {
+	return a.withWholeInstance(ctx, name, func(_ *client.Client, i api.Instance) error {
+		if i.HasCopies() {
+			a.p.Note("other nodes keep copies of its files, as far as the network has any; to check: form status %s", name)
+		} else {
+			a.p.Note("its files exist on one node only; to copy them all: form backup %s -o %[1]s.backup", name)
+		}
+		return nil
+	})
 }
 
 // freeName returns name, and fails if the caller has such an instance. For an empty name, it

@@ -30,7 +30,7 @@ func newNodeLsCommand(a *app) *cobra.Command {
 		Use: "ls", Aliases: []string{"list"}, Short: "list the nodes of the swarm", Args: noArgs(),
 		Long: `Lists the nodes by name. If several have the same name, the end of the peer ID tells them
 apart. STATE is "here" for the node that form is connected to. MEMORY and DISK show how much of a
-node's offer is free.`,
+node's offer is free. COPIES appears if a node keeps any as a standby.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				nodes, err := c.API().Nodes(cmd.Context())
@@ -50,12 +50,19 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 	if wide {
 		header = append(header, "PEER ID", "ADDRESSES")
 	}
+	withCopies := slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Copies > 0 })
+	if withCopies {
+		header = append(header, "COPIES")
+	}
 	var rows [][]string
 	for _, n := range nodes {
 		row := []string{a.nodeName(n.Key), client.NodeStateText(n), fmt.Sprint(n.CPUs), freeOf(n.FreeMemory, n.Memory), freeOf(n.FreeDisk, n.Disk),
 			n.Accel, fmt.Sprint(n.Instances), n.Region, nodeLabels(n.Labels), n.Version}
 		if wide {
 			row = append(row, n.Key.String(), strings.Join(hostAddrs(n.Addrs), " "))
+		}
+		if withCopies {
+			row = append(row, fmt.Sprint(n.Copies))
 		}
 		rows = append(rows, row)
 	}
@@ -158,9 +165,13 @@ func equivocationsText(list []api.Equivocation) string {
 }
 
 func writeNode(w io.Writer, n api.Node, more ...[2]string) {
+	copies := ""
+	if n.Copies > 0 {
+		copies = fmt.Sprintf("%d, as a standby", n.Copies)
+	}
 	cli.Pairs(w, append([][2]string{
 		{"name", n.Name}, {"node", n.Key.String()}, {"state", client.NodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
-		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)},
+		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)}, {"copies", copies},
 		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
 		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
 		{"equivocated", equivocationsText(n.Equivocations)}, {"twin at", n.Twin},

@@ -15,11 +15,12 @@ func newNodeDrainCommand(a *app, on bool) *cobra.Command {
 	c := &cobra.Command{
 		Use: "drain", Short: "move the local node's replicas elsewhere, and accept no new ones", Args: noArgs(),
 		Long: `Moves the local node's replicas to other nodes, one at a time. Each replica serves here until
-its replacement is ready. A replica that fits nowhere else keeps running here. The node
-accepts no new replicas until form node undrain, even after a restart.
+its replacement is ready; one with copies stops first, and takes its data along. A replica
+that fits nowhere else keeps running here. The node accepts no new replicas until
+form node undrain, even after a restart.
 
 --wait returns when no replica runs here any more; stopped replicas do not count. Replicas
-with volumes never move. If only those are left, --wait names them and fails.`,
+with volumes move only if they have copies. If only others are left, --wait names them and fails.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runDrain(cmd.Context(), c, on, wait) })
 		},

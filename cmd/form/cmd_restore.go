@@ -16,15 +16,17 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 type restoreOptions struct {
 	targetFlags
-	scope   scopeFlags
-	name    string
-	deleted string // the instance to restore
-	check   bool   // only verify the file
-	yes     bool
+	scope      scopeFlags
+	name       string
+	deleted    string // the instance to restore
+	check      bool   // only verify the file
+	yes        bool
+	acceptLoss bool
 }
 
 // scopeFlags say how much of a checkpoint or backup returns.
@@ -62,6 +64,7 @@ func restoredParts(disk, pack bool) string {
 type targetFlags struct {
 	env, labels []string
 	region      string
+	replicate   storerun.Replication
 	secrets     secretFlags
 }
 
@@ -69,13 +72,14 @@ func (o *targetFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVarP(&o.env, "env", "e", nil, "change a variable of a new instance: K=V to set it, K- to remove it (repeatable)")
 	f.StringArrayVar(&o.labels, "label", nil, "label that the node of a new instance must have: K=V to require it, K- to remove the requirement (repeatable)")
 	f.StringVar(&o.region, "region", "", "run a new instance only on nodes in this region (empty: any region)")
+	(*replicateFlag)(&o.replicate).addFlag(f, "; applies to a new instance (default: as in its source)")
 	o.secrets.addFlags(f)
 }
 
 // readTarget reads the flags and the secrets. words are the arguments that repeat the command.
 func (a *app) readTarget(cmd *cobra.Command, o targetFlags, name string, words ...string) (to client.RestoreTarget, err error) {
 	to = client.RestoreTarget{Name: name, Region: ifGiven(cmd.Flags().Changed("region"), o.region), Command: phrase.CommandLine(append([]string{"form"}, words...)...)}
-	to.AllVariables = len(o.secrets.envFiles) > 0
+	to.AllVariables, to.Replicate = len(o.secrets.envFiles) > 0, o.replicate
 	if to.Env, err = client.ParseEdits("--env", o.env); err != nil {
 		return to, err
 	}
@@ -117,6 +121,9 @@ set its secrets again.`,
 				}
 				return a.runRestoreDeleted(cmd, o)
 			}
+			if o.acceptLoss {
+				return usererr.Errorf(api.ExitUsage, "--accept-loss applies only with --deleted").Hint("omit it")
+			}
 			if err := argsBetween(1, 1, "one FILE, or -")(cmd, args); err != nil {
 				return err
 			}
@@ -124,6 +131,7 @@ set its secrets again.`,
 		},
 	}
 	c.Flags().StringVar(&o.deleted, "deleted", "", "restore this INSTANCE or INSTANCE/N, deleted within the last week")
+	c.Flags().BoolVar(&o.acceptLoss, "accept-loss", false, "with --deleted: take a standby's copy, which may be older, if the holder's volumes cannot be found")
 	o.addFlags(c.Flags())
 	o.scope.addFlags(c.Flags())
 	c.Flags().BoolVar(&o.check, "check", false, "only check that FILE is complete and undamaged")
@@ -206,6 +214,7 @@ func (a *app) runRestoreDeleted(cmd *cobra.Command, o restoreOptions) error {
 	if err != nil {
 		return err
 	}
+	to.AcceptLoss = o.acceptLoss
 	return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 		return a.answerRestored(c.RestoreDeleted(cmd.Context(), h, to))
 	})

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 const (
@@ -21,21 +22,22 @@ const (
 )
 
 type shipOptions struct {
-	build    packer.Request
-	name     string
-	replicas int
-	wait     waitFlag
-	hold     time.Duration
-	sshKeys  []string
-	env      []string
-	labels   []string
-	region   string
-	voters   string
-	secrets  secretFlags
-	keepDisk bool
-	newDisk  bool
-	undo     undoFlags
-	reset    bool // drop the overrides of earlier ships
+	build     packer.Request
+	name      string
+	replicas  int
+	wait      waitFlag
+	hold      time.Duration
+	sshKeys   []string
+	env       []string
+	labels    []string
+	region    string
+	voters    string
+	replicate storerun.Replication
+	secrets   secretFlags
+	keepDisk  bool
+	newDisk   bool
+	undo      undoFlags
+	reset     bool // drop the overrides of earlier ships
 
 	update bool              // manage update: the instance exists and keeps its name
 	given  func(string) bool // whether a flag was given
@@ -48,6 +50,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 		o.secrets.addFlags(f)
 	}
 	f.IntVar(&o.replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 2, or 1 with a VOLUME)")
+	(*replicateFlag)(&o.replicate).addFlag(f, " (default: as before, or the Formfile's, else sync with a VOLUME)")
 	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")
 	f.BoolVar(&o.newDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
 	f.BoolVar(&o.reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")

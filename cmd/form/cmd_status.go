@@ -27,7 +27,7 @@ func newManageGetStatusCommand(a *app) *cobra.Command {
 		Use: "status INSTANCE|CID", Short: "print PENDING, SUCCESS or FAILURE { reason: … }",
 		Long: `Prints the status of an instance, named by its ID, its name or the CID of its pack. If
 several of your instances run that pack, it prints one "ID STATUS" line for each. The reason
-for PENDING, and any remark on a SUCCESS, goes to stderr.
+for PENDING, any remark on a SUCCESS, and the state of the instance's copies go to stderr.
 
 The exit code is 0 for every status, even FAILURE. With --watch, the command waits for
 SUCCESS or FAILURE, and exits 1 on FAILURE.`,
@@ -84,16 +84,17 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 // and an object for a named instance.
 func (a *app) printStatus(list []api.Instance, ofPack bool) error {
 	type status struct {
-		ID     string     `json:"id"`
-		Name   string     `json:"name"`
-		Pack   string     `json:"pack"`
-		Status string     `json:"status"`
-		Reason string     `json:"reason"`
-		Code   codes.Code `json:"code"`
+		ID         string           `json:"id"`
+		Name       string           `json:"name"`
+		Pack       string           `json:"pack"`
+		Status     string           `json:"status"`
+		Reason     string           `json:"reason"`
+		Code       codes.Code       `json:"code"`
+		Protection []api.Protection `json:"protection,omitempty"`
 	}
 	out := make([]status, 0, len(list))
 	for _, i := range list {
-		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code})
+		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection})
 	}
 	var v any = out
 	if !ofPack {
@@ -127,6 +128,7 @@ func (a *app) noteReasons(list []api.Instance) {
 		default:
 			a.p.Note("hint: to see why: form manage explain %s", i.Name)
 		}
+		a.noteCopies(i)
 	}
 }
 

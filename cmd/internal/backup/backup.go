@@ -63,7 +63,9 @@ type Settings struct {
 	Region    string            `json:"region,omitempty"`
 	SSHKeys   []string          `json:"ssh_keys,omitempty"`
 	Operators []stmt.Key        `json:"operators,omitempty"`
-	Voters    int               `json:"voters,omitempty"` // only their number: the nodes may be gone
+	Voters    int               `json:"voters,omitempty"`    // only their number: the nodes may be gone
+	Replicate string            `json:"replicate,omitempty"` // the mode of the instance's copies; "": never chosen
+	Copies    int               `json:"copies,omitempty"`
 	// SecretNames lists the instance's secrets as run.NeededSecret names them, also if the backup
 	// omits their values.
 	SecretNames []string `json:"secret_names,omitempty"`

@@ -187,6 +187,7 @@ func describeSpec(s crdt.Spec, slot int) backup.Manifest {
 		Env: Edits{Drop: volumesVariables}.ApplyTo(s.Env),
 		Settings: &backup.Settings{
 			Labels: labels, Region: s.Region, SSHKeys: s.SSHKeys, Operators: s.Operators, Voters: len(s.Voters), SecretNames: slices.Clone(s.HeldFor),
+			Replicate: s.Replicate, Copies: s.Copies,
 		},
 	}
 }

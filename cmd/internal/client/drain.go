@@ -36,7 +36,8 @@ func (c *Client) Drain(ctx context.Context, on, wait bool) (left int, err error)
 
 type remainingReplica struct {
 	instance string // name
-	volumes  bool   // it has volumes, so it cannot move
+	volumes  bool   // it has volumes without copies, so it cannot move
+	copied   bool
 	replica  api.Replica
 	hosts    []stmt.Key // this node, and those with other slots of the instance
 }
@@ -59,7 +60,7 @@ func replicasOn(ctx context.Context, c *Client, node stmt.Key, idle bool) ([]rem
 			}
 			runs := r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
 			if r.Node == node && (runs || idle) {
-				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "", r, hosts})
+				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies(), i.HasCopies(), r, hosts})
 			}
 		}
 	}
@@ -92,7 +93,7 @@ func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) strin
 		why = fmt.Sprintf("; %s cannot move, because every other node already runs that instance: scale it down, or add a node", strings.Join(stuck, ", "))
 	}
 	if names := namesWithVolumes(left); len(names) > 0 {
-		why += fmt.Sprintf("; %s cannot move, because volumes stay on their node", strings.Join(names, ", "))
+		why += fmt.Sprintf("; %s cannot move, because volumes without copies stay on their node", strings.Join(names, ", "))
 	}
 	return why
 }
@@ -123,7 +124,8 @@ func (c *Client) waitDrained(ctx context.Context, node stmt.Key) error {
 	task.Done()
 	if err == nil && len(left) > 0 {
 		return usererr.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", phrase.Count(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
-			Hint("they shut down with this machine, and start again with it")
+			Hint("they shut down with this machine, and start again with it").
+			Hint("to let one move, its owner can give it copies: form manage update %s --replicate sync", left[0].instance)
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		text := "timed out: " + printed

@@ -57,6 +57,8 @@ type node struct {
 	status      atomic.Value // of every instance, as if probes had changed it
 	old         atomic.Bool  // it lists no features
 	featureless atomic.Bool  // it describes itself as the first version does
+	dead        sync.Map     // of stmt.Key
+	peers       atomic.Value // []api.Peer
 
 	mu      sync.Mutex
 	paths   []string             // of the requests so far
@@ -70,6 +72,7 @@ func newNode(t *testing.T) *node {
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
 	n := &node{t: t, dir: dir}
 	n.status.Store(api.StatusPending)
+	n.peers.Store([]api.Peer{})
 	n.state, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: nodeKey, Network: testNet, Engine: crdt.NewModel()})
 	must(t, err)
 	t.Cleanup(func() { must(t, n.state.Close()) })
@@ -97,7 +100,7 @@ func newNode(t *testing.T) *node {
 }
 
 func (n *node) serve(l net.Listener, caller api.Caller) {
-	handler := api.NewHandler(api.Config{State: n.state, Statements: n.state, Placement: n, Packs: n, Host: n, Guests: n})
+	handler := api.NewHandler(api.Config{State: n.state, Statements: n.state, Placement: n, Packs: n, Host: n, Guests: n, World: n.world})
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, drop := context.WithCancel(api.WithCaller(r.Context(), caller))
 		defer drop()
@@ -145,10 +148,17 @@ func (n *node) Status(*crdt.View, crdt.Spec) (word, reason string, code codes.Co
 	return n.status.Load().(string), "", ""
 }
 func (n *node) Claims(v *crdt.View, id string) []crdt.Claim { return v.Claims(id) }
-func (n *node) Live(stmt.Key) string                        { return "alive" }
+func (n *node) Peers() []api.Peer                           { return n.peers.Load().([]api.Peer) }
 func (n *node) WantedHolders(*crdt.View, string) int        { return 0 }
 func (n *node) List(context.Context) ([]api.Pack, error)    { return nil, nil }
 func (n *node) Disks(string) []api.Disk                     { return []api.Disk{{State: api.DiskInUse, HasData: true}} }
+
+func (n *node) Live(k stmt.Key) string {
+	if _, dead := n.dead.Load(k); dead {
+		return "dead"
+	}
+	return "alive"
+}
 
 func (n *node) Fetch(context.Context, stmt.Key, string, api.FetchRequest, func(api.FetchProgress)) error {
 	return nil // it has every pack already

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -51,6 +52,13 @@ func (c *Client) PlanForget(ctx context.Context, r ForgetRequest) (p ForgetPlan,
 	left, err := replicasOn(ctx, c, n.Key, true)
 	if names := namesWithVolumes(left); len(names) > 0 {
 		progress.Warn(ctx, KindDisk, "the volumes of %s exist only on %s; those replicas will start elsewhere with empty volumes", strings.Join(names, ", "), p.Name)
+	}
+	for _, l := range left {
+		if l.copied && l.replica.Loss == plan.LossEverything {
+			progress.Warn(ctx, KindDisk, "no node that answers has a usable copy of %s/%d, whose data is on %s\nhint: form status %[1]s", l.instance, l.replica.Slot, p.Name)
+		} else if l.copied && l.replica.Loss != plan.LossNothing {
+			progress.Warn(ctx, KindDisk, "the copies of %s/%d may lack the latest writes on %s\nhint: form status %[1]s", l.instance, l.replica.Slot, p.Name)
+		}
 	}
 	return p, err
 }

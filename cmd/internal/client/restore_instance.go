@@ -78,10 +78,11 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	}
 	spec := crdt.Spec{
 		Name: p.Name, Phase: crdt.PhaseRunning, Replicas: max(p.Source.Replicas, 1), Env: p.Source.Env,
-		Labels: saved.Labels, Region: saved.Region, Operators: saved.Operators, HeldFor: p.HeldFor,
+		Labels: saved.Labels, Region: saved.Region, Operators: saved.Operators, HeldFor: p.HeldFor, Replicate: saved.Replicate, Copies: saved.Copies,
 	}
 	r := ShipRequest{Spec: &spec, Secrets: p.secrets, Settings: Settings{
 		Env: p.target.Env, Labels: p.target.Labels, Region: p.target.Region, SSHKeys: saved.SSHKeys, Voters: Voters{Count: saved.Voters},
+		Replicate: p.target.Replicate,
 	}}
 	if p.deleted != nil {
 		r.Nodes = []stmt.Key{only}
@@ -172,6 +173,15 @@ func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) 
 	}
 	if err != nil {
 		return err
+	}
+	if to.Replicate.Mode != "" {
+		i, err := j.API().Instance(ctx, j.inst.ID)
+		if err == nil {
+			err = j.Update(ctx, i, Settings{Replicate: to.Replicate, KeepSSHKeys: true})
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return j.changeWithSecrets(ctx, j.inst, func(s *crdt.Spec, have []crdt.Secret) {
 		Settings{Env: to.Env, Labels: to.Labels, Region: to.Region, KeepSSHKeys: true}.change(s)

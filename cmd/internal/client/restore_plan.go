@@ -25,14 +25,17 @@ import (
 // RestoreTarget names the replica that gets the data of a restore.
 type RestoreTarget struct {
 	Name string // NAME or NAME/N; "" means the source's
-	// Env, Labels and Region change the settings that a new instance gets from the source. Secrets
+	// Env, Labels, Region and Replicate change the settings that a new instance gets from the source. Secrets
 	// add to the source's secrets, or replace them.
 	Env, Labels Edits
 	Region      *string
+	Replicate   storerun.Replication
 	Secrets     []Secret
 	// AllVariables says that Secrets has every secret variable that the app needs, as from a file.
 	AllVariables bool
 	Scope        Scope
+	// AcceptLoss lets RestoreDeleted take a standby's copy, if the holder's volumes cannot be found.
+	AcceptLoss bool
 	// Command tells people how to repeat the restore. The instance's status shows it while the
 	// replica waits for its data. A clone resumes only if it is the same.
 	Command string
@@ -268,7 +271,7 @@ func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restor
 func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error) {
 	to := p.target
 	if p.Replaces {
-		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(to.Secrets) > 0 || to.Region != nil {
+		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(to.Secrets) > 0 || to.Region != nil || to.Replicate.Mode != "" {
 			progress.Warn(ctx, KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: form manage update %[1]s, form secret set %[1]s", p.Name)
 		}
 		return nil

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // defaultReplicas applies when neither the request nor the pack sets the number.
@@ -32,6 +33,8 @@ type Settings struct {
 	Env, Labels Edits
 	Region      *string
 	Voters      Voters
+	// Replicate keeps the instance's number of copies, unless it names one.
+	Replicate storerun.Replication
 	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
 	// earlier ships, or a key that was removed could log in for ever.
 	SSHKeys     []string
@@ -68,6 +71,9 @@ func (w Settings) check(name string) error {
 	}
 	if w.Region != nil && len(*w.Region) > maxRegion {
 		return usererr.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(*w.Region), maxRegion)
+	}
+	if err := (storerun.Settings{Replicate: w.Replicate}).Check(); err != nil {
+		return usererr.Errorf(api.ExitUsage, "%w", err)
 	}
 	what := "--name, --env, --label, --ssh-key"
 	if name == "" {
@@ -193,7 +199,7 @@ func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	s.GPU = strings.Join(gpus, ",")
 }
 
-// change writes the settings into a spec, except the voters.
+// change writes the settings into a spec, except the voters and the copies.
 func (w Settings) change(s *crdt.Spec) {
 	if w.Replicas > 0 {
 		s.Replicas = w.Replicas
@@ -256,9 +262,26 @@ func (c *Client) Update(ctx context.Context, i api.Instance, w Settings) (err er
 			return err
 		}
 	}
-	return c.Change(ctx, i, func(s *crdt.Spec) {
+	var before, after crdt.Spec
+	if w.Replicate.Mode != "" {
+		if _, before, err = c.loadSpec(ctx, i); err != nil {
+			return err
+		}
+		after = before
+		w.change(&after)
+		if w.Replicate, err = c.checkCopies(ctx, after, i, withCountOf(w.Replicate, copiesOf(before)), true); err != nil {
+			return err
+		}
+		setCopies(&after, w.Replicate)
+	}
+	err = c.Change(ctx, i, func(s *crdt.Spec) {
 		if w.change(s); voters != nil {
 			s.Voters = voters
 		}
+		setCopies(s, cmp.Or(w.Replicate, copiesOf(*s)))
 	})
+	if err == nil {
+		c.WarnFarStandbys(ctx, i.ID, before, after)
+	}
+	return err
 }

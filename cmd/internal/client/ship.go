@@ -58,6 +58,8 @@ type ShipRequest struct {
 	ReadyWithin time.Duration
 	InPlace     bool           // an update keeps the instance's phase and number of replicas
 	Hold        *time.Duration // for Ship; nil means DefaultHold
+
+	keepCopies bool // the pack's REPLICATE does not count, as in a rollback
 }
 
 // Swap is a ship that fails with ErrOvertaken unless the instance still has a certain pack.
@@ -152,7 +154,11 @@ func (c *Client) Serve(ctx context.Context, done Shipment) error {
 	if CountSecrets(r.Secrets) > 0 {
 		delivery = c.NewSecretDelivery()
 	}
-	return c.WithStore(ctx, func(*store.Store) error { return c.ServeUntilStored(ctx, done.Plan.Pack, done.ID, delivery, hold) })
+	err := c.WithStore(ctx, func(*store.Store) error { return c.ServeUntilStored(ctx, done.Plan.Pack, done.ID, delivery, hold) })
+	if err == nil {
+		c.WarnFarStandbys(ctx, done.ID, done.Plan.Before, done.Plan.After)
+	}
+	return err
 }
 
 // PlanShip works out what a request would change. It changes nothing in the swarm.
@@ -249,9 +255,17 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 			disk.apply(s)
 		}
 	}
+	next := p.Before
+	release(&next)
+	next.Owner = au.Owner()
+	copies, err := c.planCopies(ctx, s, p, next, now)
+	if err != nil {
+		return err
+	}
 	var unguarded error
 	p.change = func(s *crdt.Spec) {
-		if release(s); !p.IsNew() {
+		release(s)
+		if setCopies(s, copies); !p.IsNew() {
 			unguarded = p.guardRelease(s, serving, cmp.Or(r.ReadyWithin, readyLimitOf(now, p.Root)))
 		}
 	}

@@ -76,7 +76,7 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 		s.Name = r.Instance.Name[:min(len(r.Instance.Name), crdt.MaxWord-len(suffix))] + suffix
 		s.Env = Edits{Set: map[string]string{ServiceVariable: r.Instance.Service}, Drop: []string{names.ServicesVariable}}.ApplyTo(s.Env)
 	}
-	s.Labels = Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel}}.ApplyTo(source.Labels)
+	s.Labels = Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel, plan.CopiesLabel}}.ApplyTo(source.Labels)
 	if r.root != nil {
 		s.Pack, s.VCPU, s.MemoryBytes, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.MemoryBytes, r.root.Run.DiskBytes
 	} else if source.Labels[plan.VolumesLabel] != "" {

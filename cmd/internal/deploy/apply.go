@@ -139,6 +139,11 @@ func (d *Plan) awaitHolders(ctx context.Context) error {
 		}
 	}
 	all.Wait()
+	for _, s := range d.services {
+		if s.Replicas > 0 && s.err == nil {
+			d.client.WarnFarStandbys(ctx, s.id, s.plan.Before, s.plan.After)
+		}
+	}
 	return errors.Join(errs...)
 }
 

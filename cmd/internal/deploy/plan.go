@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/run"
 )
 
 // UpRequest says how to run a project.
@@ -34,6 +35,8 @@ type UpRequest struct {
 	RemoveOrphans bool          // take down the services that are no longer in the file
 	NoRollback    bool          // keep an update that does not become ready
 	ReadyWithin   time.Duration // as in client.ShipRequest
+	// Replicate is for the services that have volumes or copies.
+	Replicate run.Replication
 }
 
 func (r UpRequest) recreates(s *service) bool {
@@ -286,7 +289,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
-		if e.Kind == client.KindCommit || e.Kind == client.KindIgnored {
+		if e.Kind == client.KindCommit || e.Kind == client.KindIgnored || e.Kind == client.KindCopies {
 			progress.Emit(ctx, e)
 		}
 	}), s.want)
@@ -320,6 +323,9 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipRequest, err error) {
 	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas = s.Replicas
+	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
+		w.Replicate = d.request.Replicate
+	}
 	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guest.StoppedVariable}}
 	if err := w.Check(); err != nil {
 		return w, err

@@ -1,0 +1,96 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func newManageMoveCommand(a *app) *cobra.Command {
+	var r client.MoveRequest
+	c := &cobra.Command{
+		Use: "move INSTANCE[/N]", Short: "move a replica to another node, with its data",
+		Long: `Moves a replica to another node. If the instance has copies, that node first gets the data. The VM
+then stops, and starts there with every write. Its memory and open connections are lost.
+
+Volumes without copies cannot move. A replica with neither starts with an empty disk, as in a drain.`,
+		Example: "  form manage move db --to node2 --wait",
+		Args:    argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
+				client.NoteWholeVM(cmd.Context(), i)
+				r.Instance, r.Replica = i, h
+				done, err := c.Move(cmd.Context(), r)
+				switch {
+				case done.From.IsZero(), err != nil && done.To.IsZero():
+					return err
+				case done.To.IsZero():
+					return a.answerMoved(i, done, "moving", "")
+				}
+				return errors.Join(a.answerMoved(i, done, "moved", " to "+a.nodeName(done.To)), err)
+			})
+		},
+	}
+	c.Flags().StringVar(&r.To, "to", "", "the node: a name, a peer ID or the end of one (default: the swarm chooses)")
+	c.Flags().BoolVar(&r.Wait, "wait", false, "wait until the replica is ready on the other node, at most --timeout")
+	return c
+}
+
+func newManageTakeoverCommand(a *app) *cobra.Command {
+	var r client.TakeoverRequest
+	var yes bool
+	c := &cobra.Command{
+		Use: "takeover INSTANCE[/N]", Short: "let a standby take over a replica whose node is down",
+		Long: `With three nodes, a standby takes over by itself. With two, or if more nodes are down, the replica
+waits, because its node may only be cut off and still run it. This command ends that wait. It
+refuses while that node answers and may run the replica.
+
+Make sure that the node is really down. The command first tells which writes may be lost, and
+since when. It uses only a copy that was last known to be in step under REPLICATE sync or
+strict, unless you add --accept-loss.
+
+The command returns when the replica is ready. If it fails or is interrupted, it withdraws its
+order. It needs the owner's own key.`,
+		Example: "  form manage takeover db",
+		Args:    argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx := cmd.Context()
+			return a.withInstance(ctx, args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
+				r.Instance, r.Replica = i, h
+				p, err := c.PlanTakeover(ctx, r)
+				if err != nil {
+					return err
+				}
+				question := fmt.Sprintf("Let %s take %s/%d over?", a.nodeName(p.To), i.Name, p.Slot)
+				if ok, err := a.confirm(ctx, question, "Take over", "Wait", yes || p.Automatic); err != nil || !ok {
+					return err
+				}
+				done, err := c.Takeover(ctx, p)
+				if done.To.IsZero() {
+					return err
+				}
+				return errors.Join(a.answerMoved(i, done, "taken over", " by "+a.nodeName(done.To)), err)
+			})
+		},
+	}
+	c.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "also use a copy that may lack confirmed writes")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
+	return c
+}
+
+// answerMoved prints a move or a takeover. People read where after done.
+func (a *app) answerMoved(i api.Instance, m client.Moved, done, where string) error {
+	v := struct {
+		change
+		Slot int      `json:"slot"`
+		From stmt.Key `json:"from"`
+		To   stmt.Key `json:"to,omitzero"`
+	}{change{i.ID, i.Name, done}, m.Slot, m.From, m.To}
+	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s/%d: %s%s\n", i.Name, m.Slot, done, where) })
+}

@@ -1,0 +1,112 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// copiesHeader names the cells of copiesCells.
+var copiesHeader = []string{"COPIES", "TAKEOVER", "AT RISK"}
+
+// copiesCells sums up the copies of an instance's least protected replica. The holder's own counts.
+func copiesCells(i api.Instance) []string {
+	if len(i.Protection) == 0 {
+		if lacksCopies(i) {
+			return []string{"off", "", string(plan.LossEverything)}
+		}
+		return make([]string, len(copiesHeader))
+	}
+	losses := []plan.Loss{plan.LossNothing, plan.LossSeconds, plan.LossSinceTime, plan.LossEverything}
+	worst, inStep, takeover := i.Protection[0], crdt.MaxCopies, "automatic"
+	for _, p := range i.Protection {
+		if slices.Index(losses, p.Loss) > slices.Index(losses, worst.Loss) {
+			worst = p
+		}
+		if p.HolderAbsent || p.Holder.IsZero() {
+			inStep = min(inStep, p.InStep)
+		} else {
+			inStep = min(inStep, p.InStep+1)
+		}
+		if p.Successor.IsZero() {
+			takeover = "none"
+		} else if !p.Automatic && takeover != "none" {
+			takeover = "manual"
+		}
+	}
+	risk := string(worst.Loss)
+	if worst.Loss == plan.LossSinceTime && worst.LossSince != nil {
+		risk = "writes since " + phrase.Time(worst.LossSince)
+	} else if worst.Loss == plan.LossSinceTime {
+		risk = "recent writes"
+	}
+	return []string{fmt.Sprintf("%d/%d", inStep, worst.Wanted+1), takeover, risk}
+}
+
+// lacksCopies reports whether an instance has volumes, and only their own node keeps them.
+func lacksCopies(i api.Instance) bool {
+	return i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept && !i.HasCopies()
+}
+
+// noteCopies prints what protects an instance's data, unless its reason has said so.
+func (a *app) noteCopies(i api.Instance) {
+	switch {
+	case lacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
+		a.p.Note("%s: its copies are off, so its volumes exist on one node only", i.Name)
+		return
+	case lacksCopies(i):
+		a.p.Note("%s: its volumes exist on one node only\nhint: to keep copies on other nodes: form manage update %[1]s --replicate sync", i.Name)
+	}
+	for _, p := range i.Protection {
+		name, text := i.Name, p.Text
+		if len(i.Protection) > 1 {
+			name += "/" + strconv.Itoa(p.Slot)
+		}
+		if p.Automatic && !p.HolderAbsent && !p.Waiting {
+			text += ", and a standby would take over by itself"
+		}
+		if !strings.Contains(i.Reason, p.Text) {
+			a.p.Note("%s: %s", name, text)
+		}
+	}
+}
+
+func replicateText(s api.Spec) string {
+	return storerun.Replication{Mode: s.Replicate, Copies: s.Copies}.String()
+}
+
+// writeCopies lists the standbys of an instance, and its moves that are not done.
+func (a *app) writeCopies(w io.Writer, i api.Instance) {
+	var rows [][]string
+	var lines []string
+	for _, p := range i.Protection {
+		for _, c := range p.Copies {
+			rows = append(rows, []string{strconv.Itoa(p.Slot), a.nodeName(c.Node), string(c.State), phrase.Bytes(c.BehindBytes), phrase.Time(c.InStepAt), c.Problem})
+		}
+		lines = append(lines, fmt.Sprintf("replica %d: %s", p.Slot, p.Text))
+	}
+	for _, m := range i.Moves {
+		switch m.State {
+		case plan.MovePending:
+			lines = append(lines, fmt.Sprintf("replica %d: a move is under way", m.Slot))
+		case plan.MoveFailed:
+			lines = append(lines, fmt.Sprintf("replica %d: its last move failed: %s", m.Slot, m.Failure))
+		}
+	}
+	if len(rows) > 0 {
+		fmt.Fprintln(w)
+		cli.Table(w, []string{"REPLICA", "STANDBY", "COPY", "BEHIND", "IN STEP AT", "PROBLEM"}, rows)
+	}
+	if len(lines) > 0 {
+		fmt.Fprintf(w, "\n%s\n", strings.Join(lines, "\n"))
+	}
+}
