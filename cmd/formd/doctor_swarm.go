@@ -19,6 +19,9 @@ func swarmChecks(w plan.World, closed []stmt.Key, show func(stmt.Key) string) (o
 	if list := w.Electorates(); len(list) > 0 {
 		out = append(out, votersCheck(list, show))
 	}
+	if c, ok := copiesCheck(countCopies(w.Counted())); ok {
+		out = append(out, c)
+	}
 	if list := w.Overruns(); len(list) > 0 {
 		out = append(out, quotaCheck(list))
 	}
@@ -79,6 +82,28 @@ func votersCheck(list []plan.VoterHealth, show func(stmt.Key) string) api.Check 
 		c.Detail += fmt.Sprintf("; voters are also missing for %s", phrase.Count(n, "other instance"))
 	}
 	return c
+}
+
+// copiesCheck reports the replica with the fewest copies in step. ok is false if no replica has copies.
+func copiesCheck(census copyCensus) (c api.Check, ok bool) {
+	all := 0
+	for _, n := range census.byLoss {
+		all += n
+	}
+	if len(census.short) == 0 {
+		c = api.Check{Name: "copies", State: "ok", Detail: "the copies of " + phrase.Count(all, "replica") + " are in step"}
+		if census.byLoss[plan.LossEverything] > 0 {
+			c.Detail = "no second node can keep copies of " + phrase.Count(all, "replica") + " yet"
+		}
+		return c, all > 0
+	}
+	r := slices.MinFunc(census.short, func(a, b copiedReplica) int { return cmp.Compare(a.InStep, b.InStep) })
+	c = api.Check{Name: "copies", State: "warn", Detail: fmt.Sprintf("%s/%d (%s): %s", r.spec.Name, r.Slot, r.spec.ID, r.Text)}
+	if n := len(census.short) - 1; n > 0 {
+		c.Detail += "; copies are also missing for " + phrase.Count(n, "other replica")
+	}
+	c.Fix = "unless a standby is catching up, start its node, free space there, or add a node; to list the standbys: form manage inspect " + r.spec.ID
+	return c, true
 }
 
 func quotaCheck(list []plan.Overrun) api.Check {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // Kinds of events about changes by owners.
@@ -135,9 +137,20 @@ func specChanges(was, is crdt.Spec) string {
 		changed(was.Restores[slot].ID != is.Restores[slot].ID, "restore of replica %d requested", slot)
 	}
 	changed(len(was.HeldFor) > 0 && len(is.HeldFor) == 0, "its app may start")
+	changed(was.Replicate != is.Replicate || was.Copies != is.Copies, "REPLICATE %s", storerun.Replication{Mode: cmp.Or(is.Replicate, crdt.ReplicateOff), Copies: is.Copies})
+	for _, slot := range slices.Sorted(maps.Keys(is.Moves)) {
+		changed(was.Moves[slot] != is.Moves[slot], "move of replica %d requested", slot)
+	}
+	for _, slot := range slices.Sorted(maps.Keys(is.Takeovers)) {
+		order := is.Takeovers[slot]
+		changed(was.Takeovers[slot].Era != order.Era, "takeover of replica %d ordered", slot)
+		changed(was.Takeovers[slot].After != 0 && order.After == 0, "the order to take replica %d over has ended", slot)
+	}
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)
 	delete(was.Labels, plan.RestoresLabel) // the end of a restore removes it
 	delete(is.Labels, plan.RestoresLabel)
+	delete(was.Labels, plan.CopiesLabel) // it follows REPLICATE
+	delete(is.Labels, plan.CopiesLabel)
 	changed(!maps.Equal(was.Labels, is.Labels) || was.Region != is.Region || !slices.Equal(was.Operators, is.Operators), "the nodes that may run it")
 	changed(was.Partition != is.Partition, "its partition contract")
 	changed(!slices.Equal(was.Voters, is.Voters), "its voters")

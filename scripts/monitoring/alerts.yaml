@@ -82,6 +82,14 @@ groups:
           summary: "{{ $value }} replicas that are within their owners' quotas are not ready"
           action: "find the instance with: form ls --all. For the reason, run: form manage explain INSTANCE"
 
+      - alert: FormationCopiesMissing
+        expr: ceil(quantile by (job) (0.5, formd_replicas_missing_copies unless on (instance) formd_synchronised == 0)) > 0
+        for: 15m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $value }} replicas have too few copies in step, so the death of a node may lose data or need the owner"
+          action: "find the instance with: form ls --all. To list its standbys, run: form manage inspect INSTANCE"
+
       - alert: FormationCapacityLow
         expr: sum by (job) (formd_memory_free_bytes) / sum by (job) (formd_memory_offered_bytes) < 0.1 or sum by (job) (formd_disk_free_bytes) / sum by (job) (formd_disk_offered_bytes) < 0.1
         for: 30m

@@ -173,6 +173,15 @@ tests:
       - expr: 'ALERTS{alertname="FormationReplicasMissing",alertstate="firing"}'
         eval_time: 2h
         exp_samples: [{labels: 'ALERTS{alertname="FormationReplicasMissing",alertstate="firing",job="formation",severity="warn"}', value: 1}]
+  # A standby reboots and catches up, which needs nobody. Later its disk is full.
+  - interval: 1m
+    input_series:
+      - {series: 'formd_replicas_missing_copies{instance="n1",job="formation"}', values: '0x9 1x9 0x19 1x30'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="FormationCopiesMissing",alertstate="firing"}', eval_time: 19m, exp_samples: []}
+      - expr: 'ALERTS{alertname="FormationCopiesMissing",alertstate="firing"}'
+        eval_time: 1h
+        exp_samples: [{labels: 'ALERTS{alertname="FormationCopiesMissing",alertstate="firing",job="formation",severity="warn"}', value: 1}]
   # Instances take the last of the memory.
   - interval: 1m
     input_series:
