@@ -100,6 +100,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm/internal/disks", "readRestoreNote", "", "a file that formd wrote, read by durable.ReadJSON"},
 	{"fogvm/internal/disks", "readUploadNote", "", "a file that formd wrote, read by durable.ReadJSON"},
 	{"fogvm/internal/disks", "readPart", "", "measures files that formd wrote"},
+	{"fogvm/internal/disks", "mirrorConn.Receive", "FuzzMirror", ""},
 	{"fogvm/internal/durable", "ReadDirIfExists", "", "lists a folder"},
 	{"fogvm/build", "parseIgnore", "FuzzIgnore", ""},
 	{"fogvm/build", "parseDockerIgnore", "FuzzIgnore", ""},
