@@ -64,6 +64,8 @@ const (
 	Switching     Code = "switching"      // the new VM serves, and the old one stops
 	Undone        Code = "undone"         // the release failed, and the previous one runs
 	HandsOver     Code = "hands-over"     // the replica serves until the new holder is ready
+	Moving        Code = "moving"         // with its data, by stop and start
+	NeedsTakeover Code = "needs-takeover" // only the owner can let a standby take over
 	NodeDraining  Code = "node-draining"
 	NodeSilent    Code = "node-silent"
 	Unconfirmed   Code = "unconfirmed" // the node is back, but its claim may be out of date

@@ -56,6 +56,8 @@ func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm 
 		return false
 	case hasVolumes(s) || vm.HasVolumes || vm.Incarnation == Incarnation(s, s.Pack): // they would share a disk
 		return false
+	case s.HasCopies() || p.isCopied(s, c.Slot): // they would share a log
+		return false
 	case s.Partition == crdt.PartitionFence || vm.Fenced || len(s.HeldFor) > 0 || len(s.Restores) > 0:
 		return false
 	case slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot != c.Slot && o.Ready && !p.World.isDead(o.Node) }):

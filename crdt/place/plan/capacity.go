@@ -27,8 +27,15 @@ func (p *planner) countReservations() {
 			p.reserved[nextID(id)] = vm.Next.Size
 		}
 	}
-	for i := range p.World.relevantInstances(p.Self) {
+	for i := range p.ownInstances() {
 		s := &p.World.Instances[i]
+		for _, slot := range p.memberOf[s.ID] {
+			if id := VMID(s.ID, slot); p.Copies[Slot{s.ID, slot}].HasCopy {
+				if _, hasVM := p.VMs[id]; !hasVM {
+					p.reserved[id] = crdt.Resources{Disk: place.Need(*s).Disk}
+				}
+			}
+		}
 		for _, c := range p.World.Claims[s.ID] {
 			if c.Node != p.Self {
 				continue
@@ -123,8 +130,8 @@ func (p *planner) refuseChange(s *crdt.Spec, c crdt.Claim, why string) bool {
 // are never overcommitted.
 const CPUOvercommit = 4
 
-// usageByNode returns the resources that each node's claims use at the current specs. The caller
-// must not modify the result.
+// usageByNode returns the resources that each node's claims and copies use at the current specs. The
+// caller must not modify the result.
 func (w World) usageByNode() map[stmt.Key]crdt.Resources {
 	switch {
 	case w.used != nil:
@@ -140,6 +147,11 @@ func (w World) usageByNode() map[stmt.Key]crdt.Resources {
 				continue
 			}
 			used[c.Node] = addResources(used[c.Node], place.Need(*s))
+		}
+		for _, c := range w.Copies[s.ID] {
+			if c.Copy.HasCopy && (c.CopyOnly || !needsRoom(c)) {
+				used[c.Node] = addResources(used[c.Node], crdt.Resources{Disk: place.Need(*s).Disk})
+			}
 		}
 	}
 	return used

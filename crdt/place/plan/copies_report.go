@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/copyrules"
 )
@@ -271,6 +272,8 @@ func (w World) MoveOf(s *crdt.Spec, slot int) (state MoveState, failure string) 
 	claims := w.Claims[s.ID]
 	holders := w.slotHolders(s, claims, slot)
 	switch {
+	case len(holders) > 0 && !keepsCopies(w.nodeRecord(holders[0].Node)):
+		return MoveFailed, w.nodeName(holders[0].Node) + " runs an older version of formd"
 	case len(holders) == 0 || holders[0].Move.ID != move.ID:
 		return MovePending, ""
 	case holders[0].Move.Failed != "":
@@ -292,4 +295,22 @@ func MoveRefusal(s *crdt.Spec) string {
 		return "it is stopped, and its disks have no copies"
 	}
 	return ""
+}
+
+// awaitedTakeover explains why a copied slot has no holder that may run it. It is empty if it has one.
+// The code is AwaitsCopy if that should pass by itself.
+func (w World) awaitedTakeover(s *crdt.Spec, slot int) cause {
+	if !w.copiedSlot(s, slot).exists() {
+		return cause{}
+	}
+	switch r, _ := w.CopiesOf(s, slot, 0); {
+	case !r.HolderAbsent && !r.Waiting:
+		return cause{}
+	case r.Takeover.Node.IsZero():
+		return cause{codes.NodeSilent, r.Text}
+	case r.NeedsOwner && !slices.ContainsFunc(r.Missing, func(k stmt.Key) bool { return !w.isAbsent(k) }):
+		return cause{codes.NeedsTakeover, r.Text}
+	default:
+		return cause{codes.AwaitsCopy, r.Text}
+	}
 }

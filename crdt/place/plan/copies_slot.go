@@ -53,10 +53,8 @@ func (d copiedSlot) holderClaim() (crdt.Claim, bool) {
 func (d copiedSlot) peers() []crdt.CopyPeer {
 	last := &crdt.Copy{}
 	for _, c := range d.parts {
-		if c.Node == d.holder && c.Copy.Holds || len(c.Copy.Peers) > 0 {
-			if c.Copy.Epoch >= last.Epoch {
-				last = c.Copy
-			}
+		if (c.Node == d.holder && c.Copy.Holds || len(c.Copy.Peers) > 0) && c.Copy.Epoch >= last.Epoch {
+			last = c.Copy
 		}
 	}
 	return last.Peers
@@ -104,7 +102,7 @@ func summarizeParts(parts, claims []crdt.Claim, slot int) copiedSlot {
 	if slices.ContainsFunc(claims, func(c crdt.Claim) bool {
 		return c.Slot == slot && c.Copy == nil && c.Generation > d.generation && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining
 	}) {
-		return copiedSlot{}
+		return copiedSlot{slot: slot}
 	}
 	return d
 }
@@ -127,10 +125,10 @@ func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt
 		return "is not a node of this network"
 	case w.isDead(k):
 		return "does not answer"
+	case Unwritable(n.Labels):
+		return "cannot write to its disk"
 	case w.ineligibleReason(n, s) != "":
 		return "may not run it: " + w.ineligibleReason(n, s)
-	case part.FailedAt != 0 && part.FailedAt >= s.Generation:
-		return "has failed to run it"
 	case slices.ContainsFunc(w.Claims[s.ID], func(c crdt.Claim) bool { return c.Node == k && (c.Slot != d.slot || c.Phase != crdt.ClaimFailed) }):
 		return "runs a replica of the instance already"
 	}
@@ -145,8 +143,8 @@ func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt
 }
 
 // takeoverTurns returns the nodes that have a usable copy and could run the replica, in turn. Those in
-// the record come first, and draining nodes last. A node that is not in the record first gets the
-// missing writes from the others.
+// the record come first, and those that are draining or have failed come last. A node that is not in
+// the record first gets the missing writes from the others.
 func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) crdt.Resources) []stmt.Key {
 	able := func(n *crdt.Node) bool {
 		return d.partOf(n.Key).Whole && w.takeoverRefusal(s, d, n.Key, usedBy(n.Key)) == ""
@@ -156,7 +154,7 @@ func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) c
 		out = append(out, w.Nodes[i].Key)
 	}
 	class := func(k stmt.Key) (n int) {
-		if w.nodeRecord(k).Draining {
+		if w.nodeRecord(k).Draining || d.partOf(k).FailedAt >= max(s.Generation, 1) {
 			n += 2
 		}
 		if part := d.partOf(k); !part.Listed || part.Epoch < d.epoch {
@@ -165,5 +163,19 @@ func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) c
 		return n
 	}
 	slices.SortStableFunc(out, func(a, b stmt.Key) int { return cmp.Compare(class(a), class(b)) })
+	return out
+}
+
+// copyMembers returns the nodes that have a part in a slot of s, or are wanted for one. It may repeat a
+// node.
+func (w World) copyMembers(s *crdt.Spec) (out []stmt.Key) {
+	for _, c := range w.Copies[s.ID] {
+		out = append(out, c.Node)
+		for _, peer := range c.Copy.Peers {
+			if w.nodeRecord(peer.Node) != nil {
+				out = append(out, peer.Node)
+			}
+		}
+	}
 	return out
 }

@@ -26,10 +26,15 @@ type sharedDigests struct {
 }
 
 // Digest returns the digest of in. known is false without an Index or World.Stamped. It is also false
-// while a node is draining, because that node's replicas wait for each other across instances.
+// while a node is draining, because that node's replicas wait for each other across instances. And it
+// is false for a node that copies concern, because standbys depend on the free disk of all nodes.
 func (in *Input) Digest() (s InputDigest, known bool) {
 	b := in.World.index
-	if b == nil || !in.World.Stamped || b.anyDraining {
+	if b == nil || !in.World.Stamped || b.anyDraining || b.anyCopies || len(in.Copies) > 0 {
+		return s, false
+	}
+	hasParts := func(i int) bool { return len(b.entries[i].parts) > 0 }
+	if slices.ContainsFunc(b.relevant[in.Self], hasParts) || slices.ContainsFunc(b.watched[in.Self], hasParts) {
 		return s, false
 	}
 	t := digestBuffer(b.digests.world[:])

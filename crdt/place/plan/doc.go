@@ -8,7 +8,8 @@
 //   - They rank every slot alike, and a node claims a slot only in its turn.
 //   - They agree on which of several claims on a slot is the holder's, and the holder never loses
 //     its slot to a lower claim.
-//   - No node claims two slots of one instance.
+//   - No node runs two slots of one instance.
+//   - No node claims a slot whose data has copies, until it has won a takeover.
 //   - Nothing flaps. Equal inputs give equal outputs, even if time passes, until Output.Wake. A
 //     running replica keeps its slot until the ranking has preferred another node for
 //     Input.Hysteresis. Each move brings the instance closer to its ranking, so moves end.
@@ -31,6 +32,8 @@
 //	quota.go            the owner is over its quota
 //	capacity.go         the node has no room
 //	volumes.go          why a replica with volumes stays where it is
+//	copies*.go          the replica has copies: standbys, takeovers with the data, and moves
+//	ordered_move.go     the owner moves a replica without copies
 //	vm.go               the owner changed or stopped the instance
 //
 // The texts for people are in status.go, explain.go, decision.go and wire_texts.go. The caches

@@ -77,6 +77,9 @@ func Explain(in Input, s *crdt.Spec) Explanation {
 		} else {
 			p.explainVacant(&e, s, claims, turns[slot])
 		}
+		if r, copied := p.World.CopiesOf(s, slot, 0); copied {
+			e.addLine("%s", r.Text)
+		}
 		out.Slots = append(out.Slots, e)
 	}
 	return out
@@ -138,6 +141,7 @@ func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, t
 	switch {
 	case unsupportedReason(s) != "":
 		e.addLine("no node may run it: %s", unsupportedReason(s))
+	case p.isCopied(s, e.Slot): // Explain adds the state of the takeover
 	case s.Phase == crdt.PhaseStopped:
 		e.addLine("its owner has stopped it")
 	case place.OutOfBounds(*s) != "":

@@ -27,6 +27,7 @@ type Index struct {
 	strays      map[stmt.Key][]string // unknown instances that a node has claims on
 	used        map[stmt.Key]crdt.Resources
 	anyDraining bool // a live node is draining
+	anyCopies   bool // an instance in global has copied slots
 
 	entries []indexEntry // by position
 
@@ -38,6 +39,7 @@ type Index struct {
 // indexEntry lists the nodes that must examine one instance.
 type indexEntry struct {
 	claims               []crdt.Claim // the claims that the entry was computed from
+	parts                []crdt.Claim // and the parts of copied slots
 	relevantTo, watchers []stmt.Key
 	isGlobal             bool
 	digest               InputDigest // of the instance and its claims; zero unless World.Stamped
@@ -68,7 +70,7 @@ func (w World) WithIndex(before World) World {
 		s, c := &w.Instances[i], &b.entries[i]
 		b.position[s.ID] = i
 		old := before.cachedEntry(s)
-		known := old != nil && isSameSlice(old.claims, w.Claims[s.ID])
+		known := old != nil && isSameSlice(old.claims, w.Claims[s.ID]) && (len(old.parts)+len(w.Copies[s.ID]) == 0 || isSameSlice(old.parts, w.Copies[s.ID]))
 		if same && known {
 			*c = *old
 		} else {
@@ -87,6 +89,7 @@ func (w World) WithIndex(before World) World {
 		for _, k := range c.watchers {
 			addPosition(b.watched, k, i)
 		}
+		b.anyCopies = b.anyCopies || len(c.parts) > 0 && c.isGlobal
 		if c.isGlobal {
 			b.global = append(b.global, i)
 		}
@@ -119,7 +122,7 @@ func (w World) WithIndex(before World) World {
 func (p *planner) computeEntry(i int) indexEntry {
 	w, all := p.World, &p.World.Instances[i]
 	s, claims := activeSpec(all), w.Claims[all.ID]
-	out := indexEntry{claims: claims, isGlobal: countsVoters(all)}
+	out := indexEntry{claims: claims, parts: w.Copies[all.ID], isGlobal: countsVoters(all)}
 	for _, c := range claims {
 		out.relevantTo = append(out.relevantTo, c.Node)
 	}
@@ -129,8 +132,11 @@ func (p *planner) computeEntry(i int) indexEntry {
 	if countsVoters(all) {
 		out.watchers = append(out.watchers, out.relevantTo...)
 	}
+	members := w.copyMembers(all)
+	out.relevantTo, out.watchers = append(out.relevantTo, members...), append(out.watchers, members...)
 	for slot := range s.Replicas {
-		out.isGlobal = out.isGlobal || len(w.slotHolders(s, claims, slot)) == 0
+		_, _, moves := w.unclaimedMove(s, claims, slot)
+		out.isGlobal = out.isGlobal || moves || len(w.slotHolders(s, claims, slot)) == 0
 	}
 	if out.isGlobal {
 		return out

@@ -16,7 +16,8 @@ const interestDepth = 3
 
 // Interest returns, sorted by key, the nodes whose death self may have to act on. These are the
 // holders of instances that self ranks high for, and the voters of those instances and of instances
-// that self runs. In a small swarm it returns all other nodes.
+// that self runs, and the nodes that share a copied instance with self. In a small swarm it returns all
+// other nodes.
 func Interest(w World, self stmt.Key) []stmt.Key {
 	set := map[stmt.Key]bool{}
 	if w.Ranks == nil {
@@ -29,6 +30,11 @@ func Interest(w World, self stmt.Key) []stmt.Key {
 	} else {
 		for i := range w.watchedInstances(self) {
 			s := &w.Instances[i]
+			if members := w.copyMembers(s); slices.Contains(members, self) {
+				for _, k := range members {
+					set[k] = true
+				}
+			}
 			ranks := w.isAmong(firstN(w.rankedNodes(s, w.isAvailable), interestDepth+s.Replicas), self)
 			if countsVoters(s) && (ranks || w.hasClaim(s, self)) {
 				for _, k := range s.Voters {

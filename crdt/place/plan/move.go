@@ -98,8 +98,9 @@ func (p *planner) findMove(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from
 //   - Every slot serves the current spec on one node that may keep it, and there is no other claim.
 //   - The partition contract is "keep". The other contracts forbid two replicas of one slot.
 //   - The instance has several replicas and no volumes. Otherwise its data exists nowhere else.
+//   - The instance has no copies, and its owner has placed no replica by a move.
 func (w World) steadyHolders(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Claim, bool) {
-	if s.Replicas < 2 || hasVolumes(s) || s.Partition != "" && s.Partition != "keep" {
+	if s.Replicas < 2 || hasVolumes(s) || s.Partition != "" && s.Partition != "keep" || s.HasCopies() || len(w.Copies[s.ID]) > 0 || len(s.Moves) > 0 {
 		return nil, false
 	}
 	out := make(map[stmt.Key]crdt.Claim, s.Replicas)

@@ -17,6 +17,7 @@ func (p *planner) planOrphans() {
 			p.releaseClaim(c, codes.Released, p.World.removalReason(c))
 		}
 	}
+	p.planOrphanParts(live)
 	for _, id := range sortedKeys(p.VMs) {
 		if !p.out.Timers.Known[id] && !p.World.VMDeleted(id, p.VMs[id].Owner) {
 			p.planStrayVM(id)

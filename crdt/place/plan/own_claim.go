@@ -27,6 +27,7 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 		p.releaseClaim(c, codes.Released, reasonScaledDown)
 		return false
 	}
+	p.noteOrderedMove(s, claims, &c)
 	if why := place.OutOfBounds(*s); why != "" && s.Phase != crdt.PhaseStopped {
 		return p.refuseChange(s, c, why)
 	}

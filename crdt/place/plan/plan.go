@@ -27,6 +27,8 @@ type Input struct {
 	Secrets map[string]string
 	// Leases are the leases that this node has requested, by instance.
 	Leases map[string]LeaseStatus
+	// Copies are this node's parts in the data of copied slots.
+	Copies map[Slot]CopyStatus
 	// Accepts reports whether an owner's instances may run here. nil accepts all owners.
 	Accepts func(owner stmt.Key) bool
 	// TakeoverDelay is how long each rank waits for a dead node. Zero means DefaultTakeoverDelay.
@@ -47,6 +49,10 @@ type Output struct {
 	Fetch  []string     // packs to fetch, most urgent first
 	Keep   []string     // packs that must not be collected, sorted
 	Leases []Lease      // the full set of leases to ask for and to renew, by instance
+	// Parts are the registers to publish beside Claims, for copied slots that this node does not claim.
+	Parts []crdt.Claim
+	// Copies is the full set of wishes to the node's copying service, by slot.
+	Copies []CopyWant
 	// Standby lists, sorted, the instances whose secrets this node keeps for a later takeover. See
 	// World.Standbys.
 	Standby []string
@@ -69,18 +75,19 @@ type Slot struct {
 // Timers is the state that a node keeps between two calls of Plan. It consists of the node's own
 // observations, so losing it only delays a claim or the removal of a VM (see Remember).
 type Timers struct {
-	Empty     map[Slot]time.Duration    // since when the slot is vacant
-	Failed    map[Slot]time.Duration    // since when the slot has only failed claims
-	Boots     map[Boot]time.Duration    // since when a guest has not answered
-	Stray     map[string]time.Duration  // since when a VM, by ID, belongs to no known instance
-	Known     map[string]bool           // VMs, by ID, whose instance was known once
-	Repairs   []Repair                  // of the last minute, oldest first
-	Preferred map[Slot]time.Duration    // since when this node outranks the slot's holder
-	Moves     []time.Duration           // times of the moves within the last Hysteresis
-	Tries     map[string]int            // moves to this node that did not become ready, by instance
-	Trials    map[Slot]time.Duration    // since when a replica that another node serves is not ready here
-	Settling  map[Slot]time.Duration    // since when this node serves a slot that it took over
-	Attempts  map[Attempt]time.Duration // since when a VM tries to become ready with a new release
+	Empty     map[Slot]time.Duration      // since when the slot is vacant
+	Failed    map[Slot]time.Duration      // since when the slot has only failed claims
+	Boots     map[Boot]time.Duration      // since when a guest has not answered
+	Stray     map[string]time.Duration    // since when a VM, by ID, belongs to no known instance
+	Known     map[string]bool             // VMs, by ID, whose instance was known once
+	Repairs   []Repair                    // of the last minute, oldest first
+	Preferred map[Slot]time.Duration      // since when this node outranks the slot's holder
+	Moves     []time.Duration             // times of the moves within the last Hysteresis
+	Tries     map[string]int              // moves to this node that did not become ready, by instance
+	Trials    map[Slot]time.Duration      // since when a replica that another node serves is not ready here
+	Settling  map[Slot]time.Duration      // since when this node serves a slot that it took over
+	Attempts  map[Attempt]time.Duration   // since when a VM tries to become ready with a new release
+	Copies    map[CopyTimer]time.Duration // nil if there are none
 }
 
 // Boot is one launch of a VM.
@@ -148,6 +155,8 @@ type VM struct {
 	Run  bool
 	// Fenced is true if the VM may run only while a lease lasts.
 	Fenced bool
+	// Copied is true if the VM may run only with a log of its writes. It is false with Keep.
+	Copied bool
 	// Incarnation and Restart are as in fogvm.VM.
 	Incarnation string
 	Restart     uint64
@@ -188,7 +197,7 @@ const fetchAttempts = 3
 // vacant slots. With an Index it examines only the instances that concern this node.
 func Plan(in Input) Output {
 	p := newPlanner(in)
-	for i := range p.World.relevantInstances(p.Self) {
+	for i := range p.ownInstances() {
 		p.planInstance(&p.World.Instances[i])
 	}
 	p.planOrphans()
@@ -214,11 +223,12 @@ func newPlanner(in Input) *planner {
 			Attempts: map[Attempt]time.Duration{},
 			Tries:    in.Timers.liveTries(in.World), Moves: in.Timers.recentMoves(in.Now, in.Hysteresis),
 		}},
-		wanted: map[string]bool{}, keep: map[string]bool{},
+		wanted: map[string]bool{}, keep: map[string]bool{}, memberOf: slotsByInstance(in.Copies),
 	}
 	p.replaceGuesses()
 	p.countReservations()
 	p.handovers = p.nextHandovers()
+	p.isHandingOver = len(in.Copies) > 0 && slices.ContainsFunc(in.World.Own(in.Self), func(c crdt.Claim) bool { return c.Copy != nil && c.Copy.Handover != 0 })
 	p.self = in.World.nodeRecord(in.Self)
 	return p
 }
@@ -238,6 +248,9 @@ type planner struct {
 	quotas        map[stmt.Key]map[Slot]quotaExcess // cache of overQuota, by owner
 	oldClaims     []crdt.Claim                      // this node's claims before this plan
 	reasons       map[Slot]Decision                 // see recordReason
+	memberOf      map[string][]int                  // the slots of Copies, by instance
+	standbyQuotas map[stmt.Key]map[Slot]int         // cache of standbyQuota, by owner
+	isHandingOver bool                              // this node has stopped a copied replica for another node
 }
 
 func (p *planner) wakeAt(t time.Duration) {
@@ -281,10 +294,12 @@ func (p *planner) planInstance(s *crdt.Spec) {
 			own = append(own, c)
 		}
 	}
-	kept := false
+	busy, firstClaim, roles := len(own) > 0, len(p.out.Claims), p.rolesIn(s, own)
+	own, kept := p.planCopiedSlots(roles, own)
+	runs := kept && len(p.out.Claims) > firstClaim
 	for _, c := range own {
 		if p.planOwnClaim(s, claims, c, kept) {
-			kept = true
+			kept, runs = true, true
 		}
 	}
 	switch {
@@ -292,11 +307,12 @@ func (p *planner) planInstance(s *crdt.Spec) {
 		// The vacancy timers start only when a majority of voters is visible again. The slot's own
 		// node sees them then too, and resumes with the disk that it has.
 	case !kept && p.self != nil && isRunnable(s):
-		kept = p.claimVacancy(s, claims, len(own) > 0) || p.tryMove(s, claims, len(own) > 0)
+		runs = p.claimVacancy(s, claims, busy) || p.claimOrderedMove(s, claims, busy) || p.tryMove(s, claims, busy)
 	default:
 		p.trackVacancies(s, claims)
 	}
-	p.planSpare(all, claims, kept)
+	p.finishCopies(s, roles, firstClaim)
+	p.planSpare(all, claims, runs)
 }
 
 // Remember returns the first Timers of a node that starts with the state and VMs of an earlier run.
@@ -306,7 +322,7 @@ func Remember(w World, self stmt.Key, vms map[string]VMStatus) Timers {
 
 // Awake returns the timers to use after the host has slept. The slot timers start again.
 func (t Timers) Awake() Timers {
-	t.Empty, t.Failed, t.Preferred, t.Trials, t.Attempts = nil, nil, nil, nil, nil
+	t.Empty, t.Failed, t.Preferred, t.Trials, t.Attempts, t.Copies = nil, nil, nil, nil, nil, nil
 	return t
 }
 
@@ -323,6 +339,8 @@ func (p *planner) finishOutput() {
 	slices.Sort(o.Standby)
 	slices.Sort(o.Spare)
 	slices.SortFunc(o.Claims, compareSlots)
+	slices.SortFunc(o.Parts, compareSlots)
+	slices.SortFunc(o.Copies, func(a, b CopyWant) int { return a.compare(b.Slot) })
 	p.collectDecisions()
 	slices.SortFunc(o.Leases, func(a, b Lease) int { return cmp.Compare(a.Instance, b.Instance) })
 	slices.SortFunc(o.VMs, func(a, b VM) int { return cmp.Compare(a.ID, b.ID) })

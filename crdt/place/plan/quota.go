@@ -91,6 +91,8 @@ func (w World) quotaShares(owner stmt.Key) []quotaShare {
 		for slot := range s.Replicas {
 			if now, claimed := class[slot]; claimed {
 				out = append(out, quotaShare{s, slot, now})
+			} else if w.copiedSlot(s, slot).exists() { // its takeover is no new replica
+				out = append(out, quotaShare{s, slot, shareRuns})
 			} else if isRunnable(s) {
 				out = append(out, quotaShare{s, slot, shareNew})
 			}

@@ -43,9 +43,18 @@ func (w World) holdsSlot(s *crdt.Spec, c crdt.Claim) bool {
 
 // slotHolders returns the claims that hold a slot. The first is the holder's: the highest
 // generation wins, then the best rank. A claim with a lower generation was superseded while its
-// node was away. If a node claims several slots of an instance, only its lowest counts.
+// node was away. If a node claims several slots of an instance, only its lowest counts. For a copied
+// slot, only the claim of the newest record's holder counts.
 func (w World) slotHolders(s *crdt.Spec, claims []crdt.Claim, slot int) []crdt.Claim {
 	var out []crdt.Claim
+	if d := w.copiedSlot(s, slot); d.exists() {
+		for _, c := range claims {
+			if c.Slot == slot && c.Node == d.holder && !w.isDead(c.Node) && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining {
+				out = append(out, c)
+			}
+		}
+		return out
+	}
 	for _, c := range claims {
 		if c.Slot == slot && w.holdsSlot(s, c) && !w.holdsLowerSlot(s, claims, c) {
 			out = append(out, c)

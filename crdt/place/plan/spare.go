@@ -12,6 +12,9 @@ func (p *planner) planSpare(s *crdt.Spec, claims []crdt.Claim, runs bool) {
 	if runs || p.self == nil || !p.acceptsOwner(s) || unsupportedReason(s) != "" || p.isWhollyOverQuota(s) {
 		return
 	}
+	if p.planStandbyNeeds(s) {
+		return
+	}
 	for _, k := range p.World.spareNodes(s, claims) {
 		if k == p.Self {
 			p.fetchSparePack(s.Pack)
@@ -41,10 +44,10 @@ func (p *planner) fetchSparePack(pack string) {
 // Standbys returns the nodes that keep the secrets of an instance without running it. For an
 // instance with one replica, these are its spares; otherwise no node could take over when its host
 // dies. Instances with more replicas have no standbys: the replicas' nodes get the secrets from
-// each other.
+// each other. The standbys of copied slots come in addition.
 func (w World) Standbys(s *crdt.Spec) []stmt.Key {
 	if activeSpec(s).Replicas != 1 {
-		return nil
+		return w.allCopyStandbys(s)
 	}
 	return w.spareNodes(s, w.Claims[s.ID])
 }
@@ -52,8 +55,11 @@ func (w World) Standbys(s *crdt.Spec) []stmt.Key {
 // spareNodes returns the nodes that keep the pack of s without running it, so that the pack
 // survives the machine that built or shipped it. There are min(replicas, eligible − replicas) of
 // them. They are the next in rank, so the node that takes over has nothing to fetch. Under fence
-// they are the standbys.
+// they are the standbys. If slots have copies, only the nodes with those can take them over.
 func (w World) spareNodes(s *crdt.Spec, claims []crdt.Claim) []stmt.Key {
+	if standbys := w.allCopyStandbys(s); len(standbys) > 0 {
+		return standbys
+	}
 	// Dead and draining nodes count here. Otherwise a spare would drop the pack just when it is
 	// needed.
 	everybody := w.rankedNodes(s, func(*crdt.Node) bool { return true })

@@ -183,6 +183,7 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 		code, over := best.Why().Code, p.excessOf(s, slot)
 		refusal := strings.TrimPrefix(best.Reason, reasonChangeRefused)
 		node, stranded := w.deadVolumeHolder(s, claims, slot)
+		awaited := w.awaitedTakeover(s, slot)
 		undone := s.WhyUndone(&best)
 		if undone != "" {
 			first(&t.undone, codes.Undone, "the release was undone, because it failed: %s", undone)
@@ -220,6 +221,12 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			} else {
 				first(&t.rolling, codes.AwaitsRollout, "replica %d waits for its turn in the rollout", slot)
 			}
+		case awaited.text != "" && awaited.code == codes.AwaitsCopy:
+			first(&t.vacant, awaited.code, "replica %d %s", slot, awaited.text)
+		case awaited.text != "":
+			first(&t.broken, awaited.code, "replica %d %s", slot, awaited.text)
+		case stranded && !hasVolumes(s):
+			first(&t.broken, codes.NodeSilent, "replica %d waits for %s, which has its disk and does not answer", slot, w.nodeName(node))
 		case stranded:
 			first(&t.broken, codes.NodeSilent, "replica %d waits for %s, which has its volumes and does not answer", slot, w.nodeName(node))
 		case takers[slot]:

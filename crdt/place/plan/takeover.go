@@ -42,7 +42,7 @@ func (p *planner) findVacancies(s *crdt.Spec, claims []crdt.Claim) []vacancy {
 	for slot := range s.Replicas {
 		holders := p.World.slotHolders(s, claims, slot)
 		_, waits := p.World.deadVolumeHolder(s, claims, slot)
-		if len(holders) == 0 && !waits && p.excessOf(s, slot).why == "" {
+		if len(holders) == 0 && !waits && !p.isCopied(s, slot) && p.excessOf(s, slot).why == "" {
 			out = append(out, vacancy{slot: slot})
 		}
 		for _, c := range holders {
@@ -145,16 +145,24 @@ func (p *planner) claimVacancy(s *crdt.Spec, claims []crdt.Claim, busy bool) boo
 
 // claimSlot claims a slot with a generation above all existing claims, and plans its VM.
 func (p *planner) claimSlot(s *crdt.Spec, claims []crdt.Claim, slot int) {
+	p.startClaim(s, claims, p.newClaim(s, claims, slot))
+}
+
+func (p *planner) newClaim(s *crdt.Spec, claims []crdt.Claim, slot int) crdt.Claim {
 	c := crdt.Claim{
 		Node: p.Self, Instance: s.ID, Owner: s.Owner, Slot: slot, Generation: 1, Phase: crdt.ClaimClaimed,
-		Pack: s.Pack, SpecGeneration: s.Generation,
+		Pack: s.Pack, SpecGeneration: s.Generation, Move: p.moveOfNewClaim(s, claims, slot),
 	}
 	for _, o := range claims {
 		if o.Slot == slot && o.Generation >= c.Generation {
 			c.Generation = takeoverGeneration(s, o.Generation)
 		}
 	}
-	need := place.Need(*s)
+	return c
+}
+
+func (p *planner) startClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) {
+	need, slot := place.Need(*s), c.Slot
 	p.ownUsage = addResources(p.ownUsage, need)
 	p.reserve(VMID(s.ID, slot), need)
 	delete(p.out.Timers.Empty, Slot{s.ID, slot})

@@ -52,6 +52,9 @@ func RestartToken(s *crdt.Spec) uint64 {
 	if len(s.HeldFor) > 0 {
 		fmt.Fprint(h, "\x00held")
 	}
+	if s.HasCopies() {
+		fmt.Fprint(h, "\x00copies")
+	}
 	if name, _ := s.DiskName(); name != "" { // otherwise a new pack or size means a new disk
 		fmt.Fprintf(h, "\x00%s\x00%d", s.Pack, s.DiskBytes)
 	}
@@ -187,7 +190,7 @@ func (p *planner) isRolloutTurn(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim)
 func wantedVM(s *crdt.Spec, c crdt.Claim) VM {
 	return VM{
 		ID: VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true,
-		Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Fenced: s.Partition == crdt.PartitionFence,
+		Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Fenced: s.Partition == crdt.PartitionFence, Copied: s.HasCopies(),
 	}
 }
 

@@ -13,16 +13,16 @@ const VolumesLabel = "formd.volumes"
 // VolumesKept is the value of VolumesLabel.
 const VolumesKept = "kept"
 
-// Volumes have no copy on another node, so a replica with volumes stays on its node. It moves
-// neither to a better node nor in a drain. While its node does not answer, the replica waits, and
-// no node starts it with empty volumes. That happens only once the node is removed from the
-// network.
+// A replica whose volumes have no copies stays on its node. It moves neither to a better node nor in
+// a drain. While its node does not answer, the replica waits, and no node starts it with empty
+// volumes. That happens only once the node is removed from the network. The same holds for all disks
+// of a replica that should have copies, until its node has begun the copying.
 
 func hasVolumes(s *crdt.Spec) bool { return s.Labels[VolumesLabel] == VolumesKept }
 
 // isPinnedByVolumes reports whether the node of c has the volumes of the slot.
 func (w World) isPinnedByVolumes(s *crdt.Spec, c crdt.Claim) bool {
-	if !hasVolumes(s) {
+	if !hasVolumes(s) && !s.HasCopies() {
 		return false
 	}
 	switch c.Phase {
@@ -31,12 +31,12 @@ func (w World) isPinnedByVolumes(s *crdt.Spec, c crdt.Claim) bool {
 		return false
 	}
 	n := w.nodeRecord(c.Node)
-	return n != nil && n.Labels[VolumesLabel] == VolumesKept && w.MayRun(s, n.Key) && LabelAccepts(n.Labels[AcceptLabel], s.Owner)
+	return n != nil && (n.Labels[VolumesLabel] == VolumesKept || s.HasCopies()) && w.MayRun(s, n.Key) && LabelAccepts(n.Labels[AcceptLabel], s.Owner)
 }
 
 // deadVolumeHolder returns the node that has the volumes of a slot, if that node does not answer.
 func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (node stmt.Key, ok bool) {
-	if !hasVolumes(s) {
+	if !hasVolumes(s) && !s.HasCopies() || w.copiedSlot(s, slot).exists() {
 		return node, false
 	}
 	var generation uint64

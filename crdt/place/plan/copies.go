@@ -1,0 +1,413 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// A slot is copied once a node publishes a part of its data. From then on the voters' record decides
+// who runs it, and claims follow that record. The plan only tells the node's copying service what to
+// try, and publishes what that service reports. No wish here can cause two writers or a lost write.
+
+// CopyStatus is this node's part in the data of one slot, as its copying service reports it. Fields
+// without a comment are as in crdt.Copy.
+type CopyStatus struct {
+	Owner         stmt.Key
+	Origin, Epoch uint64
+	Holder        stmt.Key
+	// Standbys and Voters are those of the newest record.
+	Standbys, Voters []stmt.Key
+
+	Holds, HasCopy, Whole, Listed bool
+	// Safe is true if any takeover would find what the holder's disks had at the VM's last start or stop.
+	Safe bool
+	// Released is true if the node of CopyWant.HandTo may take over now.
+	Released bool
+	InStepAt int64
+
+	Waits      string
+	Missing    []stmt.Key
+	NeedsOwner bool
+	Peers      []crdt.CopyPeer // without Roles
+}
+
+// CopyWant is what the copying service should do about one slot.
+type CopyWant struct {
+	Slot
+	Owner stmt.Key
+	Mode  string // crdt.Spec.Replicate; empty with Off
+	Off   bool   // the holder should drop its standbys, and end the copying
+	Hold  bool   // stay the holder, or try a takeover
+	Found bool   // begin the first record, with the disks as they are
+	// Override is the owner's order for this takeover, or zero.
+	Override crdt.Takeover
+	// Standbys and Voters are those that a holder wants. Voters include the holder.
+	Standbys, Voters []stmt.Key
+	HandTo           stmt.Key   // may take over once the VM has stopped
+	Known            []stmt.Key // other nodes that have a part
+	Origin           uint64     // of the data that counts
+	Deleted          bool       // this node's part ends
+}
+
+// CopyTimer names a time that a node remembers about a copied slot or a move.
+type CopyTimer struct {
+	Slot
+	Kind string
+	Node stmt.Key // the other node, if the kind has one
+}
+
+// The kinds of CopyTimer.
+const (
+	timerCandidate = "candidate" // since when this node tries a takeover
+	timerReported  = "reported"  // when the holder last published how far its standbys are behind
+	timerStalled   = "stalled"   // since when a standby receives nothing
+	timerPreparing = "preparing" // since when the target of a move makes no progress
+	timerReleased  = "released"  // since when the VM is stopped for that target
+	timerGaveUp    = "gave-up"   // when a move to that node failed
+)
+
+// copyTimer returns when a timer began, and keeps it running. It starts a timer that does not run.
+func (p *planner) copyTimer(key CopyTimer) time.Duration {
+	if p.out.Timers.Copies == nil {
+		p.out.Timers.Copies = map[CopyTimer]time.Duration{}
+	}
+	return firstSeen(p.Timers.Copies, p.out.Timers.Copies, key, p.Now)
+}
+
+// hasLasted runs a timer, and reports whether it has run for d.
+func (p *planner) hasLasted(key CopyTimer, d time.Duration) bool {
+	return p.isDue(p.copyTimer(key) + d)
+}
+
+// isDue reports whether a time has come, and otherwise plans again then.
+func (p *planner) isDue(at time.Duration) bool {
+	if p.Now < at {
+		p.wakeAt(at)
+	}
+	return p.Now >= at
+}
+
+// slotRole is this node's view of one slot of which it has a part or a claim.
+type slotRole struct {
+	Slot
+	spec     *crdt.Spec
+	claims   []crdt.Claim // on the instance
+	data     copiedSlot   // with this node's present part
+	status   CopyStatus   // zero if the node is no member
+	claim    crdt.Claim   // as published; see hasClaim
+	hasClaim bool
+	before   *crdt.Copy // as published; empty if there was none
+
+	part *crdt.Copy // to publish; nil: none
+	want CopyWant
+}
+
+func (r *slotRole) isMember() bool { return r.status.Origin != 0 }
+
+// roleIn combines what this node has published about a slot with what its copying service reports.
+func (p *planner) roleIn(s *crdt.Spec, slot int) *slotRole {
+	r := &slotRole{Slot: Slot{s.ID, slot}, spec: s, claims: p.World.Claims[s.ID], before: &crdt.Copy{}}
+	r.status = p.Copies[r.Slot]
+	own := crdt.Claim{Node: p.Self, Instance: s.ID, Slot: slot, CopyOnly: true}
+	var parts []crdt.Claim
+	for _, c := range p.World.Copies[s.ID] {
+		if c.Slot == slot && c.Node == p.Self {
+			r.before = c.Copy
+		} else if c.Slot == slot {
+			parts = append(parts, c)
+		}
+	}
+	for _, c := range r.claims {
+		if c.Slot == slot && c.Node == p.Self {
+			own, r.claim, r.hasClaim, r.before = c, c, true, cmp.Or(c.Copy, r.before)
+		}
+	}
+	switch {
+	case r.isMember():
+		r.part = r.reportedPart(parts)
+	case r.hasClaim && r.claim.Copy != nil: // the claim still shows that there was data
+		r.part = &crdt.Copy{Origin: r.before.Origin, Epoch: r.before.Epoch, Holder: r.before.Holder, Generation: r.before.Generation}
+	}
+	r.want = newCopyWant(s, slot)
+	for _, c := range parts {
+		r.want.Known = append(r.want.Known, c.Node)
+	}
+	slices.SortFunc(r.want.Known, stmt.Key.Compare)
+	if own.Copy = r.part; r.part != nil {
+		parts = append(parts, own)
+	}
+	r.data = summarizeParts(parts, r.claims, slot)
+	if r.want.Origin = r.data.origin; !r.isMember() && !r.data.exists() {
+		r.part = nil
+	}
+	return r
+}
+
+func newCopyWant(s *crdt.Spec, slot int) CopyWant {
+	if !s.HasCopies() {
+		return CopyWant{Slot: Slot{s.ID, slot}, Owner: s.Owner, Off: true}
+	}
+	return CopyWant{Slot: Slot{s.ID, slot}, Owner: s.Owner, Mode: s.Replicate}
+}
+
+func partOfStatus(st CopyStatus) *crdt.Copy {
+	return &crdt.Copy{
+		Origin: st.Origin, Epoch: st.Epoch, Holder: st.Holder, Holds: st.Holds, HasCopy: st.HasCopy, Whole: st.Whole, Listed: st.Listed,
+		Waits: st.Waits, Missing: st.Missing, NeedsOwner: st.NeedsOwner,
+	}
+}
+
+// reportedPart returns the part that a member publishes in every role. others are the other nodes'.
+func (r *slotRole) reportedPart(others []crdt.Claim) *crdt.Copy {
+	part := partOfStatus(r.status)
+	if r.before.Origin == part.Origin {
+		part.Generation = r.before.Generation
+	}
+	if r.before.FailedAt >= r.spec.Generation {
+		part.FailedAt = r.before.FailedAt
+	}
+	if r.hasClaim && r.claim.Phase != crdt.ClaimDraining {
+		part.Generation = max(part.Generation, r.claim.Generation)
+	}
+	for _, c := range others {
+		if c.Copy.Origin == part.Origin {
+			part.Generation = max(part.Generation, c.Copy.Generation)
+		}
+	}
+	return part
+}
+
+// rolesIn returns this node's roles in the slots of s that have or need copies, by slot.
+func (p *planner) rolesIn(s *crdt.Spec, own []crdt.Claim) []*slotRole {
+	if !s.HasCopies() && len(p.World.Copies[s.ID]) == 0 && len(p.Copies) == 0 && !slices.ContainsFunc(own, func(c crdt.Claim) bool { return c.Copy != nil }) {
+		return nil
+	}
+	slots := slices.Clone(p.memberOf[s.ID])
+	for _, c := range own {
+		slots = append(slots, c.Slot)
+	}
+	slices.Sort(slots)
+	var out []*slotRole
+	for _, slot := range slices.Compact(slots) {
+		out = append(out, p.roleIn(s, slot))
+	}
+	return out
+}
+
+// planCopiedSlots plans the copied slots among roles. It returns the claims of own that are on other
+// slots. kept is true if this node runs one of the copied slots, or tries to take one over.
+func (p *planner) planCopiedSlots(roles []*slotRole, own []crdt.Claim) (others []crdt.Claim, kept bool) {
+	for _, r := range roles {
+		switch {
+		case r.Slot.Slot >= r.spec.Replicas:
+			r.want.Deleted = true
+			continue
+		case !r.data.exists():
+			continue
+		}
+		own = slices.DeleteFunc(own, func(c crdt.Claim) bool { return c.Slot == r.Slot.Slot })
+		switch isHolder := r.data.holder == p.Self && r.part != nil && r.part.Origin == r.data.origin; {
+		case isHolder && r.hasClaim && p.endsCopying(r):
+			r.claim.Generation, r.part = r.nextGeneration(), nil
+			own = append(own, r.claim)
+		case isHolder && !r.status.Holds && !r.status.Whole && r.hasOtherCopy(p.Self):
+			p.giveUpClaim(r, Decision{Reason: reasonLostCopy})
+		case isHolder && !r.isMember():
+			p.awaitRestore(r)
+			kept = true
+		case isHolder && (r.hasClaim || r.status.Holds):
+			kept = p.planHolder(r, kept) || kept
+		default:
+			p.yieldClaim(r)
+			kept = p.planStandby(r, kept) || kept
+		}
+	}
+	return own, kept
+}
+
+func (r *slotRole) hasOtherCopy(self stmt.Key) bool {
+	return slices.ContainsFunc(r.data.parts, func(c crdt.Claim) bool { return c.Node != self && c.Copy.Whole })
+}
+
+// nextGeneration returns a generation above all claims and parts of the slot. It is odd, like that
+// of every claim that has the data; see takeback.go.
+func (r *slotRole) nextGeneration() uint64 {
+	highest := r.data.generation
+	for _, c := range r.claims {
+		if c.Slot == r.Slot.Slot {
+			highest = max(highest, c.Generation)
+		}
+	}
+	return min((highest+1)|1, crdt.MaxGeneration)
+}
+
+// endsCopying reports whether a holder that is no longer a member goes on with the disks that it has.
+// Either the owner has turned copies off, or this node has lost its record and no other has the data.
+func (p *planner) endsCopying(r *slotRole) bool {
+	_, hasVM := p.VMs[VMID(r.Instance, r.Slot.Slot)]
+	_, restores := r.spec.Restores[r.Slot.Slot]
+	switch {
+	case r.isMember():
+		return false
+	case r.hasOtherCopy(p.Self):
+		return hasVM && !r.spec.HasCopies()
+	}
+	return hasVM || restores || !r.spec.HasCopies()
+}
+
+// awaitRestore keeps the claim of a holder that has lost the only copy, so that no node starts empty.
+func (p *planner) awaitRestore(r *slotRole) {
+	c := r.claim
+	c.Phase, c.SpecGeneration = crdt.ClaimUnhealthy, r.spec.Generation
+	clearVMState(&c, VMStatus{})
+	setReason(&c, codes.AwaitsData, reasonLostOnlyCopy)
+	p.out.Claims = append(p.out.Claims, c)
+	p.keep[r.spec.Pack] = true
+}
+
+// yieldClaim gives up any claim on a slot whose record names another node.
+func (p *planner) yieldClaim(r *slotRole) {
+	d := Decision{Other: r.data.holder, Reason: fmt.Sprintf(reasonTakenOver, p.World.nodeName(r.data.holder))}
+	if r.before.Handover != 0 {
+		d.Change, d.Reason = HandedOver, ""
+	}
+	p.giveUpClaim(r, d)
+}
+
+func (p *planner) giveUpClaim(r *slotRole, d Decision) {
+	if !r.hasClaim {
+		return
+	}
+	d.Slot = r.Slot
+	p.recordReason(d)
+	p.releaseClaim(r.claim, codes.Released, cmp.Or(d.Reason, fmt.Sprintf(reasonTakenOver, p.World.nodeName(r.data.holder))))
+}
+
+// finishCopies completes the plan of an instance: it adds this node's parts to the claims from
+// firstClaim on, publishes the other parts, and lists the wants.
+func (p *planner) finishCopies(s *crdt.Spec, roles []*slotRole, firstClaim int) {
+	claims := p.out.Claims[firstClaim:]
+	for i := range claims {
+		c := &claims[i]
+		c.Copy = nil
+		if !slices.ContainsFunc(roles, func(r *slotRole) bool { return r.Slot.Slot == c.Slot && r.part != nil }) && p.mayFound(s, c) {
+			want := newCopyWant(s, c.Slot)
+			want.Hold, want.Found = true, true
+			p.out.Copies = append(p.out.Copies, want)
+		}
+	}
+	for _, r := range roles {
+		at := slices.IndexFunc(claims, func(c crdt.Claim) bool { return c.Slot == r.Slot.Slot })
+		if r.isMember() && !r.data.exists() && !r.want.Deleted {
+			p.planOutdatedPart(r, claims, at)
+		}
+		switch {
+		case at >= 0:
+			claims[at].Copy = r.part
+		case r.isMember():
+			p.publishPart(r.Slot, s.Owner, r.part)
+		}
+		if r.isMember() {
+			p.out.Copies = append(p.out.Copies, r.want)
+		}
+	}
+}
+
+func (p *planner) publishPart(slot Slot, owner stmt.Key, part *crdt.Copy) {
+	p.out.Parts = append(p.out.Parts, crdt.Claim{Node: p.Self, Instance: slot.Instance, Owner: owner, Slot: slot.Slot, CopyOnly: true, Copy: part})
+}
+
+// mayFound reports whether the disks of a claim on a slot without copies may become the first copy
+// now. No VM must write to them without a log.
+func (p *planner) mayFound(s *crdt.Spec, c *crdt.Claim) bool {
+	id := VMID(c.Instance, c.Slot)
+	at := slices.IndexFunc(p.out.VMs, func(v VM) bool { return v.ID == id })
+	if !s.HasCopies() || at < 0 {
+		return false
+	}
+	want := p.out.VMs[at]
+	vm, exists := p.VMs[id]
+	if !want.Copied {
+		return s.Phase == crdt.PhaseStopped && vm.Phase == VMStopped
+	}
+	return !exists || vm.Phase == VMStopped || vm.Why.Code == codes.AwaitsCopy || vm.Restart == want.Restart
+}
+
+// planOutdatedPart decides about this node's part in a slot that a later claim runs without copies.
+// at is the position of this node's claim in claims, or negative.
+func (p *planner) planOutdatedPart(r *slotRole, claims []crdt.Claim, at int) {
+	if at < 0 || claims[at].Phase == crdt.ClaimDraining {
+		r.want.Deleted = !r.spec.HasCopies()
+		return
+	}
+	r.want.Hold = r.status.Holder == p.Self
+	if h := p.World.slotHolders(r.spec, r.claims, r.Slot.Slot); len(h) > 0 && h[0].Node == p.Self { // the later claim's node is away
+		claims[at].Generation = r.nextGeneration()
+	}
+	r.part.Generation = max(r.part.Generation, claims[at].Generation)
+}
+
+// planOrphanParts ends this node's parts in deleted instances. It keeps those in instances that are
+// only unknown, because the state may be incomplete.
+func (p *planner) planOrphanParts(live func(id string) bool) {
+	for _, id := range sortedKeys(p.memberOf) {
+		if live(id) {
+			continue
+		}
+		for _, number := range p.memberOf[id] {
+			slot := Slot{id, number}
+			switch st := p.Copies[slot]; {
+			case p.World.VMDeleted(VMID(id, number), st.Owner):
+				p.out.Copies = append(p.out.Copies, CopyWant{Slot: slot, Owner: st.Owner, Deleted: true})
+			case !slices.ContainsFunc(p.out.Claims, func(c crdt.Claim) bool { return c.Instance == id && c.Slot == number }):
+				p.publishPart(slot, st.Owner, partOfStatus(st))
+			}
+		}
+	}
+}
+
+// slotsByInstance returns the slots of the statuses that belong to a member, ascending.
+func slotsByInstance(statuses map[Slot]CopyStatus) map[string][]int {
+	if len(statuses) == 0 {
+		return nil
+	}
+	out := map[string][]int{}
+	for _, slot := range slices.SortedFunc(maps.Keys(statuses), Slot.compare) {
+		if statuses[slot].Origin != 0 {
+			out[slot.Instance] = append(out[slot.Instance], slot.Slot)
+		}
+	}
+	return out
+}
+
+func (s Slot) compare(o Slot) int {
+	return cmp.Or(cmp.Compare(s.Instance, o.Instance), cmp.Compare(s.Slot, o.Slot))
+}
+
+// ownInstances yields the positions of the instances that this node must examine, ascending. The
+// index does not know of parts that the node has yet to publish.
+func (p *planner) ownInstances() func(func(int) bool) {
+	if p.World.index == nil || len(p.memberOf) == 0 {
+		return p.World.relevantInstances(p.Self)
+	}
+	all := slices.Collect(p.World.relevantInstances(p.Self))
+	for id := range p.memberOf { // any order: sorted below
+		if i, known := p.World.index.position[id]; known {
+			all = append(all, i)
+		}
+	}
+	slices.Sort(all)
+	return slices.Values(slices.Compact(all))
+}
+
+// isCopied reports whether any node has a part in a slot's data. No node may claim it as vacant.
+func (p *planner) isCopied(s *crdt.Spec, slot int) bool {
+	return p.World.copiedSlot(s, slot).exists() || p.Copies[Slot{s.ID, slot}].Origin != 0
+}

@@ -1,0 +1,182 @@
+package plan
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// A copied replica moves by stop and start. The holder names a target, which becomes a standby. When the
+// target is in step and has the pack, the secrets and room, the holder stops its VM and consents to a
+// takeover. If the target does not take over in time, the holder starts its VM again.
+
+const (
+	// prepareLimit is how long a target may neither catch up nor be prepared.
+	prepareLimit = 10 * time.Minute
+	// handoverLimit is how long the VM stays stopped for a target.
+	handoverLimit = time.Minute
+	// handoverPause is how long a holder avoids a target that has failed, unless the owner names it.
+	handoverPause = 10 * time.Minute
+)
+
+// handover is the holder's decision about leaving. The zero value means that it stays.
+type handover struct {
+	target      stmt.Key
+	step        crdt.Handover
+	isForbidden bool // the VM must not run here, even without a target
+}
+
+// planHandover decides whether the holder passes its replica on. It notes the end of a move in c.
+func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
+	s := r.spec
+	for key, at := range p.Timers.Copies { // any order: entries are independent
+		if key.Slot == r.Slot && key.Kind == timerGaveUp && !p.isDue(at+handoverPause) {
+			p.copyTimer(key)
+		}
+	}
+	if !p.World.MayRun(s, p.Self) || !p.acceptsOwner(s) {
+		return p.leaveAtOnce(r)
+	}
+	move, ordered := pendingMove(s, *c)
+	if ordered && move.To == p.Self {
+		c.Move, ordered, move = crdt.MoveResult{ID: move.ID}, false, crdt.Move{}
+	}
+	failed := p.hasFailedHere(r, *c)
+	if !s.HasCopies() || p.self == nil || !ordered && !failed && !p.self.Draining && !p.World.isExcluded(s, p.self) {
+		return handover{}
+	}
+	target, failure := p.chooseTarget(r, move, ordered)
+	h := handover{target: target}
+	if failure == "" {
+		h.step, failure = p.nextHandoverStep(r, target, ordered)
+	}
+	if failure == "" {
+		if h.step != 0 {
+			r.want.HandTo, p.isHandingOver = target, true
+		}
+		return h
+	}
+	if !target.IsZero() {
+		key := CopyTimer{r.Slot, timerGaveUp, target}
+		p.copyTimer(key)
+		p.out.Timers.Copies[key] = p.Now
+		p.wakeAt(p.Now + time.Second) // to try another node
+	}
+	if ordered {
+		c.Move = crdt.MoveResult{ID: move.ID, Failed: failure}
+	}
+	return handover{}
+}
+
+// leaveAtOnce hands a replica that this node must not run to the standby whose turn comes first. That
+// standby may no longer see this node's claim, and then takes over as from a forgotten node.
+func (p *planner) leaveAtOnce(r *slotRole) handover {
+	h := handover{isForbidden: true}
+	r.want.Off = false
+	for _, k := range p.World.takeoverTurns(r.spec, r.data, p.usedBy) {
+		if k != p.Self {
+			r.want.HandTo, h.target, h.step = k, k, r.stoppingStep(k)
+			break
+		}
+	}
+	return h
+}
+
+// stoppingStep returns the step of a holder that consents to a takeover by target.
+func (r *slotRole) stoppingStep(target stmt.Key) crdt.Handover {
+	if r.status.Released && r.before.Handover != 0 && targetOf(r.before) == target {
+		return crdt.HandoverReleased
+	}
+	return crdt.HandoverStopping
+}
+
+// hasFailedHere reports whether the replica has failed on this node for the takeover delay. It also
+// marks this node, so that the replica does not come back.
+func (p *planner) hasFailedHere(r *slotRole, c crdt.Claim) bool {
+	switch {
+	case r.before.Handover != 0: // the claim shows the VM as stopped
+		return r.part.FailedAt != 0
+	case c.Phase != crdt.ClaimFailed || isOutdatedFailure(r.spec, c):
+		r.part.FailedAt = 0
+		return false
+	}
+	r.part.FailedAt = r.spec.Generation
+	return p.isDue(firstSeen(p.Timers.Failed, p.out.Timers.Failed, r.Slot, p.Now) + p.TakeoverDelay)
+}
+
+// chooseTarget returns the node that the replica moves to, or why there is none. It keeps the present
+// target while that is possible.
+func (p *planner) chooseTarget(r *slotRole, move crdt.Move, ordered bool) (target stmt.Key, failure string) {
+	s := r.spec
+	if !move.To.IsZero() {
+		if why := p.targetRefusal(s, r.data, move.To); why != "" {
+			return target, p.World.nodeName(move.To) + " " + why
+		}
+		return move.To, ""
+	}
+	able := func(k stmt.Key) bool {
+		_, gaveUp := p.out.Timers.Copies[CopyTimer{r.Slot, timerGaveUp, k}]
+		return k != p.Self && (ordered || !gaveUp) && p.targetRefusal(s, r.data, k) == ""
+	}
+	if target = targetOf(r.before); able(target) {
+		return target, ""
+	}
+	if r.before.Handover != 0 { // do not stay down for another try
+		return target, p.World.nodeName(target) + " " + p.targetRefusal(s, r.data, target)
+	}
+	for _, k := range p.World.takeoverTurns(s, r.data, p.usedBy) {
+		if able(k) {
+			return k, ""
+		}
+	}
+	if k, found := p.bestNewMember(s, nil, func(n *crdt.Node) bool { return able(n.Key) }); found {
+		return k, ""
+	}
+	return stmt.Key{}, "no other node can run it"
+}
+
+// targetRefusal explains why a replica cannot move to a node. The text follows the node's name, and is
+// empty if the replica can. d is zero for a replica without copies.
+func (p *planner) targetRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key) string {
+	if why := p.World.takeoverRefusal(s, d, k, p.usedBy(k)); why != "" {
+		return why
+	}
+	switch n := p.World.nodeRecord(k); {
+	case !keepsCopies(n):
+		return "runs an older version of formd"
+	case n.Draining:
+		return "is draining"
+	case d.partOf(k).FailedAt >= max(s.Generation, 1):
+		return "has failed to run it"
+	}
+	return ""
+}
+
+// nextHandoverStep returns the step of a move to target, or why the move has failed. Unless the owner
+// has ordered the move, a node stops one replica at a time.
+func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (step crdt.Handover, failure string) {
+	name := p.World.nodeName(target)
+	if r.before.Handover != 0 && targetOf(r.before) == target {
+		vm, exists := p.VMs[VMID(r.Instance, r.Slot.Slot)]
+		if (!exists || vm.Phase == VMStopped) && p.hasLasted(CopyTimer{r.Slot, timerReleased, target}, handoverLimit) {
+			return 0, fmt.Sprintf("%s did not take over within %s%s", name, FormatDuration(handoverLimit), withSeparator(": ", r.data.partOf(target).Waits))
+		}
+		return r.stoppingStep(target), ""
+	}
+	peer := peerIn(r.status.Peers, target)
+	switch {
+	case peer.State == crdt.CopyCatchingUp:
+	case r.status.Holds && peer.State == crdt.CopyInStep && r.data.partOf(target).Prepared >= max(r.spec.Generation, 1):
+		if ordered || !p.isHandingOver {
+			return crdt.HandoverStopping, ""
+		}
+	case !p.hasLasted(CopyTimer{r.Slot, timerPreparing, target}, prepareLimit):
+	case peer.State == crdt.CopyInStep:
+		return 0, name + " did not get the pack, the secrets or room in time"
+	default:
+		return 0, name + " did not get a copy of the data" + withSeparator(": ", peer.Problem)
+	}
+	return 0, ""
+}

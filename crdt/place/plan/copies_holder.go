@@ -1,0 +1,201 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"math/bits"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// planHolder plans a copied slot whose newest record names this node. It claims the slot if the node
+// has just won it. kept is true if the node already keeps another slot of the instance, and the result
+// tells whether it keeps this one.
+func (p *planner) planHolder(r *slotRole, kept bool) bool {
+	s, c := r.spec, r.claim
+	over := p.excessOf(s, r.Slot.Slot)
+	switch {
+	case unsupportedReason(s) != "" && r.hasClaim:
+		p.releaseClaim(c, codes.Unsupported, unsupportedReason(s))
+		return false
+	case over.why != "" && !over.change && r.hasClaim:
+		p.releaseClaim(c, codes.OverQuota, over.why)
+		return false
+	case unsupportedReason(s) != "", over.why != "" && !over.change:
+		return false
+	case !r.hasClaim:
+		c = p.claimTakenOver(r)
+	case c.Phase == crdt.ClaimDraining: // it was released on an earlier view
+		c.Phase = crdt.ClaimLaunching
+	}
+	r.want.Hold, r.want.Override = true, p.orderFor(r)
+	h := p.planHandover(r, &c)
+	p.chooseMembers(r, h.target)
+	kept = p.planHolderVM(r, c, h, kept)
+	_, restores := s.Restores[c.Slot]
+	r.part.Unsafe = restores && !r.status.Safe
+	r.part.Generation, r.part.Handover, r.part.Peers = max(r.part.Generation, c.Generation), h.step, p.reportPeers(r, h.target)
+	return kept
+}
+
+// claimTakenOver returns the first claim of a node that has won a takeover.
+func (p *planner) claimTakenOver(r *slotRole) crdt.Claim {
+	d := p.vacancyDecision(r.spec, r.claims, r.Slot.Slot)
+	d.Change = TookOver
+	if from := r.data.partOf(d.Other); from.Handover != 0 {
+		d.Silent, d.Reason = 0, "that node has handed it over"
+	}
+	p.recordReason(d)
+	c := p.newClaim(r.spec, r.claims, r.Slot.Slot)
+	c.Generation = r.nextGeneration()
+	p.reserveRoom(r)
+	return c
+}
+
+// reserveRoom counts the replica of a copied slot in this node's usage. Its disk counts already.
+func (p *planner) reserveRoom(r *slotRole) {
+	need := place.Need(*r.spec)
+	if r.status.HasCopy {
+		need.Disk = 0
+	}
+	p.ownUsage = addResources(p.ownUsage, need)
+}
+
+// planHolderVM plans the holder's VM, and adds its claim. The holder never drops its claim for lack of
+// room, because no other node may take over until it hands the slot on.
+func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool) bool {
+	s, id := r.spec, VMID(c.Instance, c.Slot)
+	vm, exists := p.VMs[id]
+	first, refusal := len(p.out.Claims), place.OutOfBounds(*s)
+	if over := p.excessOf(s, c.Slot); over.change {
+		refusal = over.why
+	}
+	switch {
+	case h.step != 0 || h.isForbidden:
+		p.keep[c.Pack], p.keep[s.Pack] = true, true
+		p.stopVM(s, c, vm, exists)
+	case !exists && (kept || p.runsOtherSlot(r)):
+		p.failClaim(s, c, reasonSecondSlot)
+		return false
+	case refusal != "" && s.Phase != crdt.PhaseStopped:
+		p.refuseChange(s, c, refusal)
+	case p.mustHaltReason(s, c) != "":
+		p.haltForMinority(s, c, p.mustHaltReason(s, c))
+	case s.Phase == crdt.PhaseStopped && !exists:
+		p.planStoppedVM(s, c)
+	default:
+		p.planVM(s, r.claims, c)
+	}
+	if len(p.out.Claims) == first {
+		p.failClaim(s, c, cmp.Or(refusal, reasonNoRoom))
+	}
+	switch o := &p.out.Claims[first]; {
+	case h.isForbidden && h.target.IsZero():
+		setReason(o, codes.NoNode, reasonForbidden+reasonNoSuccessor)
+	case h.step != 0:
+		setReason(o, codes.Moving, fmt.Sprintf(reasonMoves, p.World.nodeName(h.target)))
+	case o.Reason != "" || !o.Ready:
+	case !h.target.IsZero():
+		setReason(o, codes.Moving, fmt.Sprintf(reasonMovesLater, p.World.nodeName(h.target)))
+	case p.self != nil && p.self.Draining:
+		setReason(o, codes.NodeDraining, reasonDraining)
+	}
+	return true
+}
+
+// planStoppedVM defines the VM of a stopped replica that this node has taken over, so that the owner
+// can back its disks up and restore them.
+func (p *planner) planStoppedVM(s *crdt.Spec, c crdt.Claim) {
+	p.fetchPack(s.Pack, true)
+	c.Pack, c.SpecGeneration = s.Pack, s.Generation
+	p.stopVM(s, c, VMStatus{}, false)
+	if p.Packs[s.Pack].State == Complete {
+		vm := wantedVM(s, c)
+		vm.Run = false
+		p.out.VMs = append(p.out.VMs, vm)
+	}
+}
+
+func (p *planner) runsOtherSlot(r *slotRole) bool {
+	return slices.ContainsFunc(r.claims, func(c crdt.Claim) bool {
+		return c.Node == p.Self && c.Slot != r.Slot.Slot && c.Slot < r.spec.Replicas && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining
+	})
+}
+
+func (p *planner) failClaim(s *crdt.Spec, c crdt.Claim, why string) {
+	c.Phase, c.SpecGeneration = crdt.ClaimFailed, s.Generation
+	setReason(&c, codes.NoNode, why)
+	p.keepFailedClaim(c)
+}
+
+// reportEvery is the least time between two claims that differ only in how far a standby is behind.
+const reportEvery = 10 * time.Second
+
+// reportPeers returns the holder's standbys and voters for its claim. Those that it wants come first,
+// in the order of its choice.
+func (p *planner) reportPeers(r *slotRole, target stmt.Key) []crdt.CopyPeer {
+	var peers []crdt.CopyPeer
+	add := func(role crdt.CopyRoles, nodes ...stmt.Key) {
+		for _, k := range nodes {
+			if at := indexOfPeer(peers, k); at >= 0 {
+				peers[at].Roles |= role
+			} else if k != p.Self && !k.IsZero() {
+				peers = append(peers, crdt.CopyPeer{Node: k, Roles: role})
+			}
+		}
+	}
+	add(crdt.WantedStandby, r.want.Standbys...)
+	add(crdt.Target, target)
+	add(crdt.ListedStandby, r.status.Standbys...)
+	add(crdt.ListedVoter, r.status.Voters...)
+	add(crdt.WantedVoter, r.want.Voters...)
+	isFresh := true
+	if key := (CopyTimer{Slot: r.Slot, Kind: timerReported}); slices.ContainsFunc(r.status.Peers, func(o crdt.CopyPeer) bool { return o.State != crdt.CopyInStep }) {
+		if isFresh = p.hasLasted(key, reportEvery); isFresh {
+			p.out.Timers.Copies[key] = p.Now
+			p.wakeAt(p.Now + reportEvery)
+		}
+	}
+	for i := range peers {
+		if peer := &peers[i]; peer.Is(crdt.WantedStandby | crdt.ListedStandby) {
+			describeStandby(peer, peerIn(r.status.Peers, peer.Node), peerIn(r.before.Peers, peer.Node), isFresh)
+		}
+	}
+	return peers
+}
+
+// describeStandby fills in a standby's state. Its figures stay as they were unless isFresh, or the
+// state has changed.
+func describeStandby(peer *crdt.CopyPeer, now, before crdt.CopyPeer, isFresh bool) {
+	peer.State, peer.Problem = cmp.Or(now.State, crdt.CopyBehind), now.Problem
+	switch {
+	case peer.State == crdt.CopyInStep:
+	case peer.State == before.State && !isFresh:
+		peer.BehindBytes, peer.InStepAt, peer.Problem = before.BehindBytes, before.InStepAt, cmp.Or(before.Problem, now.Problem)
+	default:
+		peer.BehindBytes, peer.InStepAt = roundUp(now.BehindBytes), cmp.Or(now.InStepAt, before.InStepAt)
+	}
+}
+
+// roundUp keeps the four highest bits of n.
+func roundUp(n uint64) uint64 {
+	shift := max(bits.Len64(n)-4, 0)
+	return (n + 1<<shift - 1) >> shift << shift
+}
+
+func indexOfPeer(peers []crdt.CopyPeer, k stmt.Key) int {
+	return slices.IndexFunc(peers, func(p crdt.CopyPeer) bool { return p.Node == k })
+}
+
+// peerIn returns the zero value for a node that is not among peers.
+func peerIn(peers []crdt.CopyPeer, k stmt.Key) crdt.CopyPeer {
+	if at := indexOfPeer(peers, k); at >= 0 {
+		return peers[at]
+	}
+	return crdt.CopyPeer{}
+}

@@ -1,0 +1,236 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// ReplaceAfter is how long a standby or voter may be away before its holder replaces it. A reboot
+// therefore copies nothing.
+const ReplaceAfter = 10 * time.Minute
+
+// chooseMembers sets the standbys and voters that a holder wants. target is the node that the replica
+// moves to, or zero. It gets a copy in addition to the others.
+func (p *planner) chooseMembers(r *slotRole, target stmt.Key) {
+	if !r.spec.HasCopies() {
+		r.want.Voters = []stmt.Key{p.Self}
+		return
+	}
+	standbys := p.chooseStandbys(r, p.allowedStandbys(r.spec, r.Slot.Slot), target)
+	r.want.Standbys, r.want.Voters = standbys, p.chooseVoters(r, standbys)
+	if !target.IsZero() && !slices.Contains(standbys, target) {
+		r.want.Standbys = append(standbys[:min(len(standbys), crdt.MaxCopies-2)], target)
+	}
+}
+
+// chooseStandbys returns up to n standbys. Present ones stay. One that is away for long, is stuck, is
+// draining or has become too small stays only if no other node can replace it.
+func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key {
+	var chosen, weak []stmt.Key
+	for _, k := range r.presentMembers(p.Self, crdt.WantedStandby, r.status.Standbys) {
+		node, hasCopy := p.World.nodeRecord(k), r.data.partOf(k).HasCopy || slices.Contains(r.status.Standbys, k)
+		switch {
+		case !keepsCopies(node) || p.World.isExcluded(r.spec, node):
+		case !hasCopy && (k == target || !p.mayGetCopy(r.spec, node)):
+		case p.isLongAway(k) || p.isStalled(r, k) || node.Draining || p.World.ineligibleReason(node, r.spec) != "":
+			weak = append(weak, k)
+		default:
+			chosen = append(chosen, k)
+		}
+	}
+	for len(chosen) < n {
+		k, found := p.bestNewMember(r.spec, chosen, func(node *crdt.Node) bool {
+			return !slices.Contains(weak, node.Key) && p.mayGetCopy(r.spec, node)
+		})
+		if !found {
+			break
+		}
+		chosen = append(chosen, k)
+	}
+	chosen = append(chosen, weak...)
+	return slices.Clip(chosen[:min(len(chosen), n)])
+}
+
+// presentMembers returns the other nodes that have a role, those that were wanted for it first. listed
+// are the record's nodes in that role.
+func (r *slotRole) presentMembers(self stmt.Key, role crdt.CopyRoles, listed []stmt.Key) []stmt.Key {
+	var out []stmt.Key
+	add := func(k stmt.Key) {
+		if k != self && !slices.Contains(out, k) {
+			out = append(out, k)
+		}
+	}
+	peers := r.before.Peers
+	if len(peers) == 0 {
+		peers = r.data.peers()
+	}
+	for _, peer := range peers {
+		if peer.Is(role) {
+			add(peer.Node)
+		}
+	}
+	for _, k := range listed {
+		add(k)
+	}
+	for _, c := range r.data.parts {
+		if role == crdt.WantedStandby && c.Copy.HasCopy {
+			add(c.Node)
+		}
+	}
+	return out
+}
+
+func keepsCopies(n *crdt.Node) bool { return n != nil && n.Labels[CopiesLabel] == CopiesKept }
+
+// isExcluded reports whether s may not run on n, however large n were.
+func (w World) isExcluded(s *crdt.Spec, n *crdt.Node) bool {
+	large := *n
+	large.Total = maxResources(large.Total, place.Need(*s))
+	return w.ineligibleReason(&large, s) != ""
+}
+
+// mayGetCopy reports whether a node could become a new standby now.
+func (p *planner) mayGetCopy(s *crdt.Spec, n *crdt.Node) bool {
+	return keepsCopies(n) && p.World.isAvailable(n) && !Unwritable(n.Labels) && p.usedBy(n.Key).Disk+place.Need(*s).Disk <= n.Total.Disk
+}
+
+func (p *planner) isLongAway(k stmt.Key) bool {
+	since, dead := p.World.Dead[k]
+	return dead && p.isDue(since+ReplaceAfter)
+}
+
+// isStalled reports whether a standby has received nothing for ReplaceAfter, for example because its
+// disk is full.
+func (p *planner) isStalled(r *slotRole, k stmt.Key) bool {
+	state := peerIn(r.status.Peers, k).State
+	return (state == crdt.CopyBehind || state == crdt.CopyLost) && !p.World.isDead(k) && p.hasLasted(CopyTimer{r.Slot, timerStalled, k}, ReplaceAfter)
+}
+
+// bestNewMember returns the node that may run s and passes able, and best complements this node and
+// chosen: first one in this node's region, then one in the least used failure domain, then by rank.
+func (p *planner) bestNewMember(s *crdt.Spec, chosen []stmt.Key, able func(*crdt.Node) bool) (best stmt.Key, found bool) {
+	domains, region := map[place.Domain]int{}, ""
+	if p.self != nil {
+		region = p.self.Region
+	}
+	for _, k := range append([]stmt.Key{p.Self}, chosen...) {
+		if n := p.World.nodeRecord(k); n != nil {
+			domains[place.DomainOf(toCandidate(n))]++
+		}
+	}
+	lowest := 0
+	for i := range p.World.rankedNodes(s, func(n *crdt.Node) bool { return n.Key != p.Self && !slices.Contains(chosen, n.Key) && able(n) }) {
+		n := &p.World.Nodes[i]
+		cost := domains[place.DomainOf(toCandidate(n))]
+		if n.Region != region {
+			cost += crdt.MaxCopies
+		}
+		if !found || cost < lowest {
+			best, lowest, found = n.Key, cost, true
+		}
+		if cost == 0 {
+			break
+		}
+	}
+	return best, found
+}
+
+// chooseVoters returns this node and an even number of others: the standbys first, then present voters,
+// then any node that the owner permits. A voter needs no capacity.
+func (p *planner) chooseVoters(r *slotRole, standbys []stmt.Key) []stmt.Key {
+	n := 3
+	switch {
+	case len(standbys) == 0:
+		n = 1
+	case r.spec.WantedCopies() == crdt.MaxCopies:
+		n = crdt.MaxCopies
+	}
+	voters, present := []stmt.Key{p.Self}, r.presentMembers(p.Self, crdt.WantedVoter, r.status.Voters)
+	add := func(node *crdt.Node) {
+		if len(voters) == n || !keepsCopies(node) || slices.Contains(voters, node.Key) || !p.World.MayRun(r.spec, node.Key) {
+			return
+		}
+		if slices.Contains(present, node.Key) && !p.isLongAway(node.Key) || !p.World.isDead(node.Key) && !Unwritable(node.Labels) {
+			voters = append(voters, node.Key)
+		}
+	}
+	for _, k := range slices.Concat(standbys, present) {
+		add(p.World.nodeRecord(k))
+	}
+	if len(voters) < n {
+		for i := range p.World.rankedNodes(r.spec, p.World.isAvailable) {
+			if add(&p.World.Nodes[i]); len(voters) == n {
+				break
+			}
+		}
+	}
+	for i := 0; i < len(p.World.Nodes) && len(voters) < n; i++ {
+		add(&p.World.Nodes[i])
+	}
+	if len(voters)%2 == 0 {
+		return voters[:len(voters)-1]
+	}
+	return voters
+}
+
+// allowedStandbys returns how many standbys a slot may have within its owner's quota.
+func (p *planner) allowedStandbys(s *crdt.Spec, slot int) int {
+	if p.standbyQuotas == nil {
+		p.standbyQuotas = map[stmt.Key]map[Slot]int{}
+	}
+	allowed, known := p.standbyQuotas[s.Owner]
+	if !known {
+		allowed = p.World.standbyQuota(s.Owner)
+		p.standbyQuotas[s.Owner] = allowed
+	}
+	if allowed == nil {
+		return s.WantedCopies() - 1
+	}
+	return allowed[Slot{s.ID, slot}]
+}
+
+// standbyQuota shares the disk that an owner's replicas leave of the quota. Every slot gets its first
+// standby before any gets a second, and existing standbys come before new ones. It returns nil if the
+// owner's disk is unlimited.
+func (w World) standbyQuota(owner stmt.Key) map[Slot]int {
+	if w.Quota == nil {
+		return nil
+	}
+	quota, bounded := w.Quota(owner)
+	if !bounded || quota.Disk == 0 {
+		return nil
+	}
+	left, over := quota.Disk, w.overQuota(owner)
+	shares := slices.DeleteFunc(w.quotaShares(owner), func(sh quotaShare) bool {
+		excess := over[Slot{sh.spec.ID, sh.slot}]
+		return excess.why != "" && !excess.change
+	})
+	present := map[Slot]int{}
+	for _, sh := range shares {
+		left -= min(left, place.Need(*sh.spec).Disk)
+		for _, peer := range w.copiedSlot(sh.spec, sh.slot).peers() {
+			if peer.Is(crdt.ListedStandby) {
+				present[Slot{sh.spec.ID, sh.slot}]++
+			}
+		}
+	}
+	slices.SortFunc(shares, func(a, b quotaShare) int {
+		x, y := Slot{a.spec.ID, a.slot}, Slot{b.spec.ID, b.slot}
+		return cmp.Or(cmp.Compare(present[y], present[x]), x.compare(y))
+	})
+	allowed := map[Slot]int{}
+	for round := 1; round < crdt.MaxCopies; round++ {
+		for _, sh := range shares {
+			if need := place.Need(*sh.spec).Disk; round < sh.spec.WantedCopies() && need <= left {
+				left -= need
+				allowed[Slot{sh.spec.ID, sh.slot}]++
+			}
+		}
+	}
+	return allowed
+}

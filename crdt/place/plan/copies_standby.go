@@ -1,0 +1,177 @@
+package plan
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// planStandby plans a copied slot that this node does not hold, and reports whether it tries a
+// takeover. kept is true if it keeps or wants another slot of the instance.
+func (p *planner) planStandby(r *slotRole, kept bool) bool {
+	s := r.spec
+	if r.status.Origin != r.data.origin {
+		return false
+	}
+	holder, live := p.World.liveHolder(r.data)
+	mayRun := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.excessOf(s, r.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
+		p.World.takeoverRefusal(s, r.data, p.Self, p.ownUsage) == ""
+	switch {
+	case live && targetOf(holder.Copy) == p.Self:
+		p.fetchPack(s.Pack, true)
+		if mayRun && p.Packs[s.Pack].State == Complete && p.Secrets[s.ID] == "" {
+			r.part.Prepared = s.Generation
+		}
+		r.want.Hold = mayRun && holder.Copy.Handover == crdt.HandoverReleased
+	case !live:
+		r.part.InStepAt = r.status.InStepAt
+		if r.part.InStepAt == 0 { // formd has restarted
+			r.part.InStepAt = r.before.InStepAt
+		}
+		r.want.Hold = p.isTakeoverDue(r, mayRun)
+		r.want.Override = p.orderFor(r)
+	}
+	if r.want.Hold {
+		p.reserveRoom(r)
+	}
+	return r.want.Hold
+}
+
+// orderFor returns the owner's order that this node takes the slot over, while it is still needed.
+func (p *planner) orderFor(r *slotRole) crdt.Takeover {
+	if order := r.spec.Takeovers[r.Slot.Slot]; order.Node == p.Self && r.data.epoch <= order.After && !r.status.Holds {
+		return order
+	}
+	return crdt.Takeover{}
+}
+
+// isTakeoverDue reports whether this node should try to take over a slot whose holder is absent. The
+// timers run even unless mayRun.
+func (p *planner) isTakeoverDue(r *slotRole, mayRun bool) bool {
+	s, candidate := r.spec, CopyTimer{Slot: r.Slot, Kind: timerCandidate}
+	start, delay, _ := p.takeoverSchedule(s, r.claims, r.Slot.Slot)
+	if p.World.nodeRecord(r.data.holder) != nil {
+		delay = p.TakeoverDelay // a node that has just won may not have claimed the slot yet
+	}
+	_, tries := p.Timers.Copies[candidate]
+	switch {
+	case !mayRun:
+		return false
+	case tries || p.orderFor(r).Era != 0 || r.data.holder == p.Self && r.status.Whole:
+	default:
+		turn := slices.Index(p.World.takeoverTurns(s, r.data, p.usedBy), p.Self)
+		if turn < 0 || !p.isDue(max(start+delay+time.Duration(turn)*p.TakeoverDelay, p.repairDue(true, s.Pack))) {
+			return false
+		}
+		p.chargeRepair(true, s.Pack)
+	}
+	p.copyTimer(candidate)
+	return true
+}
+
+// CopyStandbys returns the nodes that keep a copy of a slot's disks, or are to get one. They may have
+// the instance's secrets and the slot's SSH host key. While the holder answers, only it names them.
+func (w World) CopyStandbys(s *crdt.Spec, slot int) []stmt.Key {
+	var out []stmt.Key
+	d := w.copiedSlot(s, slot)
+	add := func(k stmt.Key) {
+		if n := w.nodeRecord(k); n != nil && w.MayRun(s, k) && !slices.Contains(out, k) {
+			out = append(out, k)
+		}
+	}
+	for _, peer := range d.peers() {
+		if peer.Is(crdt.WantedStandby | crdt.ListedStandby) {
+			add(peer.Node)
+		}
+	}
+	if _, live := w.liveHolder(d); !live {
+		for _, c := range d.parts {
+			if c.Copy.HasCopy {
+				add(c.Node)
+			}
+		}
+	}
+	return out
+}
+
+// allCopyStandbys returns the CopyStandbys of all slots of s, each once.
+func (w World) allCopyStandbys(s *crdt.Spec) []stmt.Key {
+	if len(w.Copies[s.ID]) == 0 {
+		return nil
+	}
+	var out []stmt.Key
+	for slot := range activeSpec(s).Replicas {
+		out = append(out, w.CopyStandbys(s, slot)...)
+	}
+	slices.SortFunc(out, stmt.Key.Compare)
+	return slices.Compact(out)
+}
+
+// planStandbyNeeds keeps all that a standby needs for a takeover, besides its copy. It reports whether
+// this node is a standby of s.
+func (p *planner) planStandbyNeeds(s *crdt.Spec) bool {
+	hasCopy := slices.ContainsFunc(p.memberOf[s.ID], func(slot int) bool { return slot < s.Replicas && p.Copies[Slot{s.ID, slot}].HasCopy })
+	if !hasCopy && !slices.Contains(p.World.allCopyStandbys(s), p.Self) || !p.World.MayRun(s, p.Self) {
+		return false
+	}
+	p.fetchSparePack(s.Pack)
+	if p.World.MayUndo(s) {
+		p.fetchSparePack(s.Fallback.Pack)
+	}
+	p.out.Spare, p.out.Standby = append(p.out.Spare, s.ID), append(p.out.Standby, s.ID)
+	return true
+}
+
+// AdmitCopy returns the owner of a slot, or an error if the node from may not ask this node about the
+// slot's data. withCopy means that from asks this node to keep a new copy. Of in, only Self, World, VMs,
+// Copies and Accepts count.
+func AdmitCopy(in Input, slot Slot, from stmt.Key, withCopy bool) (owner stmt.Key, err error) {
+	w := in.World
+	at, known := slices.BinarySearchFunc(w.Instances, slot.Instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) })
+	if !known {
+		return owner, errors.New("it does not know the instance")
+	}
+	s := activeSpec(&w.Instances[at])
+	switch {
+	case slot.Slot < 0 || slot.Slot >= s.Replicas:
+		return owner, fmt.Errorf("the instance has no replica %d", slot.Slot)
+	case !w.MayRun(s, from) || !w.MayRun(s, in.Self):
+		return owner, errors.New("one of the two nodes is not on the instance's operators list")
+	case withCopy:
+		err = newPlanner(in).checkNewCopy(s, slot.Slot, from)
+	}
+	return s.Owner, err
+}
+
+func (p *planner) checkNewCopy(s *crdt.Spec, slot int, from stmt.Key) error {
+	d, standbys := p.World.copiedSlot(s, slot), 0
+	for _, c := range d.parts {
+		if c.Copy.HasCopy && c.Node != from && c.Node != p.Self && !p.World.isDead(c.Node) {
+			standbys++
+		}
+	}
+	isClaimed := slices.ContainsFunc(p.World.Claims[s.ID], func(c crdt.Claim) bool { return c.Node == from && c.Slot == slot })
+	allowed := p.allowedStandbys(s, slot)
+	switch {
+	case !s.HasCopies():
+		return errors.New("the instance has no copies")
+	case !isClaimed && d.holder != from:
+		return errors.New("it does not know the sender as the replica's holder")
+	case p.self == nil || !p.acceptsOwner(s):
+		return errors.New("it does not accept this owner's instances")
+	case p.World.ineligibleReason(p.self, s) != "":
+		return errors.New("it may not run the instance: " + p.World.ineligibleReason(p.self, s))
+	case p.ownUsage.Disk-min(p.reserved[VMID(s.ID, slot)].Disk, p.ownUsage.Disk)+place.Need(*s).Disk > p.self.Total.Disk:
+		return errors.New("its disk is taken")
+	// A new copy comes before the one that it replaces goes, and before a move.
+	case allowed < s.WantedCopies()-1 && (standbys > allowed || allowed == 0 && targetOf(d.partOf(from)) != p.Self):
+		return errors.New("the copy would be over its owner's quota")
+	}
+	return nil
+}

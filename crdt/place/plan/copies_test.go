@@ -1,0 +1,324 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+const steady = "n1: running hold standbys=23 voters=123"
+
+func TestChoiceOfStandbysAndVoters(t *testing.T) {
+	for _, tt := range []struct {
+		name  string
+		nodes int
+		setUp func(c *copySwarm)
+		want  string
+	}{
+		{"one node", 1, nil, ""},
+		{"two nodes", 2, nil, " standbys=2"},
+		{"by rank", 5, nil, " standbys=23 voters=123"},
+		{"two copies", 4, func(c *copySwarm) { c.spec.Copies = 2 }, " standbys=2 voters=123"},
+		{"four copies", 5, func(c *copySwarm) { c.spec.Copies = 4 }, " standbys=234 voters=123"},
+		{"five copies", 5, func(c *copySwarm) { c.spec.Copies = 5 }, " standbys=2345 voters=12345"},
+		{"five copies on four nodes", 4, func(c *copySwarm) { c.spec.Copies = 5 }, " standbys=234 voters=123"},
+		{"a node without capacity only votes", 3, func(c *copySwarm) { c.node(2).Total = crdt.Resources{} }, " standbys=3 voters=123"},
+		{"an older node has no part", 3, func(c *copySwarm) { c.node(2).Labels = nil }, " standbys=3"},
+		{"a foreign node has no part", 3, func(c *copySwarm) { c.spec.Operators = c.keys(1, 3) }, " standbys=3"},
+		{"not a dead or draining node", 5, func(c *copySwarm) { c.kill(2); c.node(3).Draining = true }, " standbys=45 voters=145"},
+		{"another failure domain first", 4, func(c *copySwarm) {
+			c.node(1).Labels[place.DomainLabel], c.node(2).Labels[place.DomainLabel] = "rack", "rack"
+		}, " standbys=34 voters=134"},
+		{"the same region first", 5, func(c *copySwarm) { c.node(2).Region, c.node(3).Region = "far", "far" }, " standbys=45 voters=145"},
+		{"quota for one standby", 3, func(c *copySwarm) { c.quota.Disk = 29 << 30 }, " standbys=2 voters=123"},
+		{"quota for the replica alone", 3, func(c *copySwarm) { c.quota.Disk = 10 << 30 }, ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			c := newCopySwarm(t, tt.nodes)
+			c.expect(0, "n1: launching hold found")
+			if c.record(db0, 1, 1); tt.setUp != nil {
+				tt.setUp(c)
+			}
+			c.expect(0, "n1: running hold"+tt.want)
+		})
+	}
+}
+
+func TestReplacementOfAStandby(t *testing.T) {
+	const replaced = "n1: running hold standbys=34 voters=134"
+	for _, tt := range []struct {
+		name        string
+		nodes       int
+		event       func(c *copySwarm)
+		soon, later string
+	}{
+		{"dead", 4, func(c *copySwarm) { c.kill(2) }, steady, replaced},
+		{"dead, without a spare node", 3, func(c *copySwarm) { c.kill(2) }, steady, "n1: running hold standbys=23"},
+		{"stuck", 4, func(c *copySwarm) { c.edit(1, func(s *CopyStatus) { s.Peers[0].State = crdt.CopyBehind }) }, steady, replaced},
+		{"forgotten", 4, func(c *copySwarm) { c.forget(2) }, replaced, replaced},
+		{"no longer permitted", 4, func(c *copySwarm) { c.spec.Operators = c.keys(1, 3, 4) }, replaced, replaced},
+		{"draining", 4, func(c *copySwarm) { c.node(2).Draining = true }, replaced, replaced},
+		{"draining, without a spare node", 3, func(c *copySwarm) { c.node(2).Draining = true }, steady, steady},
+		{"a nearer node joins", 4, func(c *copySwarm) { c.node(2).Region = "far" }, steady, steady},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			c := newCopySwarm(t, tt.nodes)
+			c.start(2, 3)
+			tt.event(c)
+			c.expect(0, tt.soon)
+			c.expect(ReplaceAfter-time.Second, tt.soon)
+			c.expect(time.Second, tt.later)
+		})
+	}
+}
+
+func TestStandbyIsPreparedAndCountsOnlyDisk(t *testing.T) {
+	c := newCopySwarm(t, 4)
+	c.start(2, 3)
+	for id, isStandby := range map[int]bool{2: true, 3: true, 4: false} {
+		out, w := c.hosts[id].out, c.world()
+		has := fmt.Sprint(out.Keep, out.Standby, out.Spare, slices.Contains(w.Standbys(&c.spec), c.key(id)), w.Used(c.key(id)))
+		if want := map[bool]string{true: "[A] [db] [db] true {0 0 10737418240}", false: "[] [] [] false {0 0 0}"}[isStandby]; has != want {
+			t.Errorf("n%d has %s, want %s", id, has, want)
+		}
+	}
+}
+
+func TestStandbysTakeOverInTurn(t *testing.T) {
+	for _, phase := range []crdt.Phase{crdt.PhaseRunning, crdt.PhaseStopped} {
+		t.Run(string(phase), func(t *testing.T) {
+			c := newCopySwarm(t, 4)
+			c.start(2, 3)
+			c.change(func(s *crdt.Spec) { s.Phase = phase })
+			c.pass(0)
+			c.kill(1)
+			c.expect(0, "")
+			if phase == crdt.PhaseRunning {
+				c.expectStatus("PENDING awaits-copy: 0 of 1 replicas ready: replica 0 waits for n2 to take over from n1 with its data")
+			}
+			c.expect(DefaultTakeoverDelay, "n2: hold")
+			c.expect(DefaultTakeoverDelay, "n2: hold; n3: hold")
+			c.expect(time.Minute, "n2: hold; n3: hold") // n4 never claims it
+			c.record(db0, 2, 3, 2)
+			c.edit(3, func(s *CopyStatus) { s.Voters = c.keys(1, 2, 3) })
+			taken := "n3: " + string(phase) + " hold standbys=12 voters=123"
+			c.expect(0, taken)
+			c.expectDecision("n3 took over db: n1 had not answered for 80 s")
+			if out := c.hosts[3].out; out.Claims[0].Generation != 3 || len(out.VMs) != 1 {
+				t.Errorf("the new holder plans %v and %v, want generation 3 and a VM", out.Claims, out.VMs)
+			}
+			c.revive(1)
+			if c.step(c.key(1), c.hosts[1]); len(c.hosts[1].out.VMs) != 0 {
+				t.Errorf("the former holder starts %v", c.hosts[1].out.VMs)
+			}
+			c.expect(0, taken)
+			c.expectDecision("n1 left db to n3: n3 has its newest data")
+		})
+	}
+}
+
+func TestWhoTriesATakeover(t *testing.T) {
+	for _, tt := range []struct {
+		name        string
+		event       func(c *copySwarm)
+		soon, later string
+	}{
+		{"the holder has restarted", func(c *copySwarm) { c.kill(1); c.revive(1) },
+			"n1: launching hold standbys=23 voters=123", "n1: launching hold standbys=23 voters=123"},
+		{"the holder is forgotten", func(c *copySwarm) { c.forget(1) }, "n2: hold", "n2: hold; n3: hold"},
+		{"the holder has lost its copy", func(c *copySwarm) { clear(c.hosts[1].copies) }, "", "n2: hold"},
+		{"the first standby is full", func(c *copySwarm) { c.kill(1); c.node(2).Total.Memory = 1 }, "", "n3: hold"},
+		{"the first standby is behind", func(c *copySwarm) { c.kill(1); c.edit(2, func(s *CopyStatus) { s.Listed = false }) }, "", "n3: hold"},
+		{"no copy is usable", func(c *copySwarm) {
+			c.forget(1)
+			c.forget(3)
+			c.edit(2, func(s *CopyStatus) { s.Whole = false })
+		}, "", ""},
+		{"the only copy is lost", func(c *copySwarm) {
+			c.forget(2)
+			c.forget(3)
+			clear(c.hosts[1].copies)
+			clear(c.hosts[1].vms)
+		}, "n1: unhealthy", "n1: unhealthy"},
+		{"a minority under stop-minority", func(c *copySwarm) {
+			c.spec.Partition, c.spec.Voters = crdt.PartitionStopMinority, c.keys(1, 2, 4)
+			c.kill(1)
+			c.kill(4)
+		}, "", ""},
+		{"the holder is no longer permitted", func(c *copySwarm) { c.spec.Operators = c.keys(2, 3, 4) },
+			"n1: stopped hold standbys=23 voters=123 to=2", "n1: stopped hold standbys=23 voters=123 to=2; n2: hold"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			c := newCopySwarm(t, 4)
+			c.start(2, 3)
+			tt.event(c)
+			c.expect(0, tt.soon)
+			c.expect(DefaultTakeoverDelay, tt.later)
+		})
+	}
+}
+
+func TestTwoNodesNeedTheOwner(t *testing.T) {
+	c := newCopySwarm(t, 2)
+	c.start(2)
+	c.kill(1)
+	c.pass(0)
+	c.expect(DefaultTakeoverDelay, "n2: hold")
+	c.edit(2, func(s *CopyStatus) { s.Waits, s.Missing, s.NeedsOwner = "waits for a majority", c.keys(1), true })
+	c.pass(0)
+	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n1; n2 can take over, and would lose any writes since 2026-01-01T00:00:00Z: form manage takeover db")
+	report, _ := c.world().CopiesOf(&c.spec, 0, 0)
+	c.change(func(s *crdt.Spec) { s.Takeovers = map[int]crdt.Takeover{0: report.Takeover} })
+	c.expect(0, "n2: hold override")
+	c.record(db0, 1<<48, 2)
+	c.expect(0, "n2: running hold standbys=1")
+	c.kill(2)
+	c.revive(2)
+	c.expect(0, "n2: launching hold standbys=1") // the order is spent
+}
+
+func TestReportOfCopies(t *testing.T) {
+	for _, tt := range []struct {
+		name      string
+		standbys  []int
+		event     func(c *copySwarm)
+		automatic bool
+		want      string
+	}{
+		{"three copies", []int{2, 3}, func(*copySwarm) {}, true, "2 of 2 standbys in step; the death of n1 would lose nothing"},
+		{"async", []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateAsync }, true, "2 of 2 standbys in step; the death of n1 would lose the writes of the last few seconds"},
+		{"alone", nil, func(*copySwarm) {}, false, "0 of 2 standbys in step; the death of n1 would lose all its data"},
+		{"a voter is dead", []int{2, 3}, func(c *copySwarm) { c.kill(3) }, false,
+			"1 of 2 standbys in step; the death of n1 would lose nothing, and a takeover would need the owner: form manage takeover db"},
+		{"the standby is behind", []int{2}, func(c *copySwarm) {
+			c.edit(1, func(s *CopyStatus) { s.Peers[0].State, s.Peers[0].InStepAt = crdt.CopyCatchingUp, 60 })
+		}, false, "0 of 2 standbys in step; the death of n1 would lose any writes since 1970-01-01T00:01:00Z"},
+		{"the standbys are small", []int{2, 3}, func(c *copySwarm) { c.node(2).Total.Memory, c.node(3).Labels[WritesLabel] = 1, WritesNothing }, false,
+			"2 of 2 standbys in step; the death of n1 would lose nothing, but no standby can run it: n2 may not run it: too small: 0 MiB of memory, needs 1024; n3 cannot write to its disk"},
+	} {
+		c := newCopySwarm(t, 3)
+		c.start(tt.standbys...)
+		tt.event(c)
+		c.pass(0)
+		if r, ok := c.world().CopiesOf(&c.spec, 0, 100); !ok || r.Text != tt.want || r.Automatic != tt.automatic {
+			t.Errorf("%s: automatic %v, %q; want %v, %q", tt.name, r.Automatic, r.Text, tt.automatic, tt.want)
+		}
+	}
+}
+
+func TestLagIsPublishedRarely(t *testing.T) {
+	c := newCopySwarm(t, 2)
+	c.start(2)
+	for _, step := range []struct {
+		after           time.Duration
+		behind, written uint64
+	}{{0, 1000, 1024}, {reportEvery - time.Second, 500, 1024}, {time.Second, 500, 512}} {
+		c.edit(1, func(s *CopyStatus) { s.Peers[0].State, s.Peers[0].BehindBytes = crdt.CopyCatchingUp, step.behind })
+		c.pass(step.after)
+		if got := c.hosts[1].out.Claims[0].Copy.Peers[0].BehindBytes; got != step.written {
+			t.Errorf("%d bytes behind are published as %d, want %d", step.behind, got, step.written)
+		}
+	}
+}
+
+func TestCopiesTurnOnAndOff(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.spec.Replicate = ""
+	c.expect(0, "n1: running")
+	plain := RestartToken(&c.spec)
+	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateSync })
+	if c.step(c.key(1), c.hosts[1]); len(c.hosts[1].out.Copies) != 0 {
+		t.Errorf("the copying begins while the VM writes without a log: %s", c)
+	}
+	c.expect(0, "n1: launching hold found")
+	c.start(2, 3)
+	copied := RestartToken(&c.spec)
+	c.change(func(s *crdt.Spec) { s.Replicate, s.Copies = crdt.ReplicateAsync, 5 })
+	if RestartToken(&c.spec) != copied || copied == plain {
+		t.Error("only turning copies on or off must restart a replica")
+	}
+	c.kill(3)
+	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff })
+	c.expect(0, "n1: running hold off")
+	clear(c.hosts[1].copies)
+	c.expect(0, "n1: running; n2: deleted")
+	clear(c.hosts[2].copies)
+	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateSync })
+	c.expect(0, "n1: launching hold found") // although the dead n3 still publishes its part
+}
+
+func TestOneOfTwoOriginsWins(t *testing.T) {
+	c := newCopySwarm(t, 2)
+	c.start()
+	born := c.hosts[1].out.Claims[0]
+	born.Node, born.Copy = c.key(2), nil
+	c.hosts[2].out.Claims = []crdt.Claim{born}
+	c.hosts[2].copies[db0] = CopyStatus{Origin: 8, Epoch: 1, Holder: c.key(2), Holds: true, HasCopy: true, Whole: true}
+	c.expect(0, "n2: running hold standbys=1")
+	if want := c.hosts[1].out.Copies[0]; want.Origin != 8 || want.Deleted {
+		t.Errorf("the loser wants %+v", want)
+	}
+}
+
+func TestPartsEndWithTheirSlot(t *testing.T) {
+	for name, event := range map[string]func(c *copySwarm){
+		"deleted":     func(c *copySwarm) { c.deleted = true },
+		"scaled down": func(c *copySwarm) { c.spec.Replicas = 0 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newCopySwarm(t, 2)
+			c.start(2)
+			event(c)
+			c.expect(0, "n1: deleted; n2: deleted")
+		})
+	}
+}
+
+func TestNodeTakesOverOnlyOneSlot(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.spec.Replicas = 2
+	c.pass(0)
+	for _, id := range []int{1, 2} {
+		c.record(Slot{"db", c.hosts[id].out.Claims[0].Slot}, 1, id, 3)
+	}
+	c.pass(0)
+	if w := c.world(); !slices.Contains(w.Standbys(&c.spec), c.key(3)) || !slices.Equal(c.hosts[3].out.Standby, []string{"db"}) {
+		t.Error("the standby gets no secrets")
+	}
+	c.kill(1)
+	c.kill(2)
+	c.pass(0)
+	c.expect(time.Minute, "n3: hold")
+}
+
+func TestAdmitCopy(t *testing.T) {
+	for _, tt := range []struct {
+		name        string
+		from        int
+		event       func(c *copySwarm)
+		vote, store bool
+	}{
+		{"the holder", 1, func(*copySwarm) {}, true, true},
+		{"another node", 3, func(*copySwarm) {}, true, false},
+		{"a foreign node", 1, func(c *copySwarm) { c.spec.Operators = c.keys(2) }, false, false},
+		{"an unknown instance", 1, func(c *copySwarm) { c.deleted = true }, false, false},
+		{"copies are off", 1, func(c *copySwarm) { c.spec.Replicate = "" }, true, false},
+		{"over quota", 1, func(c *copySwarm) { c.quota.Disk = 10 << 30 }, true, false},
+		{"the disk is taken", 1, func(c *copySwarm) { c.hosts[2].vms["x-0"] = VMStatus{Size: crdt.Resources{Disk: 95 << 30}} }, true, false},
+	} {
+		c := newCopySwarm(t, 3)
+		c.start()
+		tt.event(c)
+		for withCopy, want := range map[bool]bool{false: tt.vote, true: tt.store} {
+			owner, err := AdmitCopy(Input{Self: c.key(2), World: c.world(), VMs: c.hosts[2].vms}, db0, c.key(tt.from), withCopy)
+			if (err == nil) != want || want && owner != (stmt.Key{99}) {
+				t.Errorf("%s, with a copy %v: owner %v, error %v", tt.name, withCopy, owner, err)
+			}
+		}
+	}
+}
