@@ -134,7 +134,7 @@ func (p *part) stepAsHolder(ctx context.Context, want Want) (time.Duration, erro
 	}
 	h.repaired = status.Repaired
 	if lead.rule.Holds() {
-		p.report(h, lead.rule, want, status.Kept)
+		p.report(h, lead.rule, want, status.Floor)
 	}
 	return p.changeRecord(ctx, h, lead.rule, want, status)
 }
