@@ -34,7 +34,7 @@ func TestCopiesAreMissingOnlyIfTheNetworkHasNodesForThem(t *testing.T) {
 		w := plan.World{
 			Instances: []crdt.Spec{{ID: "id", Name: "db", Replicas: 1, Replicate: crdt.ReplicateSync}},
 			Claims:    map[string][]crdt.Claim{"id": parts[:1]}, Copies: map[string][]crdt.Claim{"id": parts},
-			MayRun: func(*crdt.Spec, stmt.Key) bool { return true }, Quota: func(stmt.Key) stmt.Quota { return stmt.Quota{} },
+			MayRun: func(*crdt.Spec, stmt.Key) bool { return true },
 		}
 		for n := range one.nodes {
 			w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{byte(n + 1)}, Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept}})
