@@ -48,6 +48,8 @@ curl|curl|tests the ingress with an independent client
 chromium|chromium|renders the pages of simulated runs
 prometheus|promtool|checks the example alerts
 docker-registry|docker-registry|tests pulls against a real registry
+qemu-utils|qemu-io|tests our NBD server with an independent client
+libnbd-bin|nbdcopy|tests our NBD server with an independent client
 "
 fi
 if [ "${1:-}" = test ] || [ "${1:-}" = images ]; then

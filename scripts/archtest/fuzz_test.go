@@ -108,6 +108,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm/build", "readLower", "", "opens a file of a layer, and interprets nothing"},
 	{"fogvm/build", "readLowers", "", "as readLower"},
 	{"fogvm/build", "readRegularFile", "", "opens a file of the image, and interprets nothing"},
+	{"fogvm/internal/nbd", "parseContextQueries", "FuzzServe", ""},
 	{"fogvm/build", "readXattrs", "", "asks the kernel"},
 	{"fogvm/build", "readCapabilities", "", "asks the kernel"},
 	{"fogvm/build", "readStep", "", "the cache that this builder wrote"},
