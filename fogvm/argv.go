@@ -20,6 +20,7 @@ type descriptors struct {
 	kernel, initrd, disk     int
 	lowers                   []int // as VM.Lowers
 	volumes                  int   // the disk with the volumes; 0: none
+	byNBD                    bool  // disk and volumes are sockets of an NBD server, not files
 	bridge                   int   // the tap device on the operator's bridge; 0: none
 	bridgeMAC                string
 	// ram is the file that backs the guest's memory; 0: anonymous memory. If template is true, QEMU
@@ -132,16 +133,16 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		if i >= len(vm.Lowers)-vm.Toolbox {
 			serial = guest.ToolboxSerialOf
 		}
-		args = append(args, driveArgs(serial(i, filepath.Base(vm.Lowers[i])), f, i+1, true, layerAddress(i))...)
+		args = append(args, driveArgs(serial(i, filepath.Base(vm.Lowers[i])), f, i+1, true, false, layerAddress(i))...)
 	}
 	if fd.disk != 0 {
 		// The writable disks get a thread of their own, so they do not queue behind the network.
 		// It does not poll: that would spend the CPU time of other guests.
 		add("-object", "iothread", "id=disks", "poll-max-ns=0")
-		args = append(args, driveArgs(guest.DiskSerial, fd.disk, len(fd.lowers)+1, false, "")...)
+		args = append(args, driveArgs(guest.DiskSerial, fd.disk, len(fd.lowers)+1, false, fd.byNBD, "")...)
 	}
 	if fd.volumes != 0 {
-		args = append(args, driveArgs(guest.VolumesSerial, fd.volumes, len(fd.lowers)+2, false, "")...)
+		args = append(args, driveArgs(guest.VolumesSerial, fd.volumes, len(fd.lowers)+2, false, fd.byNBD, "")...)
 	}
 	if fd.template && len(fd.lowers) > 0 {
 		args = append(args, placeholderDiskArgs(guest.DiskSerial)...)
@@ -164,16 +165,19 @@ func layerAddress(i int) string {
 	return fmt.Sprintf(",multifunction=on,addr=%#x.%d", firstSlot+i/8, i%8)
 }
 
-func driveArgs(serial string, fd, set int, readonly bool, address string) []string {
+func driveArgs(serial string, fd, set int, readonly, byNBD bool, address string) []string {
 	// Pause the VM when the host's disk is full (see keepRunning). If the guest saw the error, it
 	// would lose the write.
 	options, onError := "discard=unmap", ",werror=enospc,rerror=report,iothread=disks"
 	if readonly {
 		options, onError = "read-only=on", ""
 	}
-	return []string{
-		"-add-fd", fmt.Sprintf("fd=%d,set=%d", fd, set),
-		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,%s,file.driver=file,file.filename=/dev/fdset/%d", serial, options, set),
-		"-device", fmt.Sprintf("virtio-blk-pci,drive=%s,serial=%s%s%s", serial, serial, address, onError),
+	args, file := []string{"-add-fd", fmt.Sprintf("fd=%d,set=%d", fd, set)}, fmt.Sprintf("file.driver=file,file.filename=/dev/fdset/%d", set)
+	if byNBD {
+		args, file = nil, fmt.Sprintf("file.driver=nbd,file.server.type=fd,file.server.str=%d", fd)
 	}
+	return append(args,
+		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,%s,%s", serial, options, file),
+		"-device", fmt.Sprintf("virtio-blk-pci,drive=%s,serial=%s%s%s", serial, serial, address, onError),
+	)
 }

@@ -38,6 +38,7 @@ type diskCopy struct {
 // copyDisks makes QEMU copy disks as they are at one moment. The guest keeps running; its later
 // writes are not in the copies. next is their mark.
 func (m *qemuProcess) copyDisks(ctx context.Context, copies []*diskCopy, next string) (err error) {
+	defer m.disks.Unblock()()
 	var actions []map[string]any
 	for _, c := range copies {
 		var undo []func() error

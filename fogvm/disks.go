@@ -171,6 +171,7 @@ func (m *Manager) SetDeletedFunc(gone func(id, owner string) bool) {
 	m.mu.Unlock()
 	m.disks.TidySoon()
 	wakeup.Send(m.deletions)
+	wakeup.Send(m.copiesEnded)
 }
 
 func (m *Manager) isDiscarded(id, owner string) bool {

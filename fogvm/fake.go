@@ -22,6 +22,8 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -122,7 +124,7 @@ type fakeHypervisor struct{ f *Fake }
 
 func (h *fakeHypervisor) accelerator() (string, string) { return "fake", "" }
 
-func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM, error) {
+func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
 	var run FakeRun
 	if h.f.Script != nil {
 		run = h.f.Script(vm)
@@ -142,7 +144,7 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM,
 	durable.CrashPoint("disk there")
 	if err := errors.Join(disk.Truncate(int64(vm.DiskBytes)), disk.Close(),
 		writeFakeLog(dir, vm, cmp.Or(run.Output, vm.ID+" started\n")),
-		durable.WriteJSON(filepath.Join(dir, specFile), shimSpec{VM: vm})); err != nil {
+		durable.WriteJSON(filepath.Join(dir, specFile), shimSpec{VM: vm, Rule: rule})); err != nil {
 		return nil, err
 	}
 	durable.CrashPoint("defined")
@@ -156,6 +158,9 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM,
 	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: own, run: run, ended: make(chan struct{}), changed: make(chan struct{}),
 		status: Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Launching, Accel: "fake",
 			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey, StartedBeside: beside}}
+	if err := v.openLog(rule); err != nil {
+		return nil, err
+	}
 	h.f.mu.Lock()
 	if h.f.vms == nil {
 		h.f.vms = map[string]*fakeVM{}
@@ -212,8 +217,10 @@ type fakeVM struct {
 	run   FakeRun
 	mesh  func(*MeshPort)
 	ended chan struct{}
+	disks *logged.Disks // nil: it has no log
 
 	mu      sync.Mutex
+	stalled bool
 	status  Status
 	secrets []guest.Secret
 	held    Status        // the status to restore on resume; Phase is empty unless the VM is paused
@@ -268,6 +275,11 @@ func (v *fakeVM) terminate(reason string) (ended bool) {
 		if v.f.atEnd != nil && reason == "" {
 			v.f.atEnd(v.vm.ID)
 		}
+		if v.disks != nil {
+			if err := v.disks.Close(); err != nil {
+				reason = cmp.Or(reason, err.Error())
+			}
+		}
 		v.updateStatus(func(s *Status) {
 			s.Phase, s.Ready, s.Reason, s.PID, s.ShimPID, s.HeldUntil = Stopped, false, reason, 0, 0, 0
 			if reason != "" {
@@ -286,7 +298,7 @@ func (v *fakeVM) watch(ctx context.Context) <-chan Status {
 		defer close(out)
 		for {
 			v.mu.Lock()
-			s, changed := v.status, v.changed
+			s, changed := showStall(v.status, v.stalled), v.changed
 			v.mu.Unlock()
 			select {
 			case out <- s:
@@ -310,8 +322,8 @@ func (v *fakeVM) watch(ctx context.Context) <-chan Status {
 	return out
 }
 
-func (v *fakeVM) stop(ctx context.Context, _ bool) error {
-	if v.run.StopAfter > 0 && !wakeup.Sleep(ctx, v.run.StopAfter) {
+func (v *fakeVM) stop(ctx context.Context, force bool) error {
+	if v.run.StopAfter > 0 && !force && !wakeup.Sleep(ctx, v.run.StopAfter) {
 		return ctx.Err()
 	}
 	v.terminate("")
@@ -341,9 +353,9 @@ func (v *fakeVM) call(_ context.Context, req shimRequest) error {
 }
 
 func (v *fakeVM) growDisks(to growth) error {
-	err := fakeDisk(filepath.Join(v.dir, diskFile), to.DiskBytes)
+	err := v.growDisk(logged.Root, to.DiskBytes)
 	if err == nil && to.VolumeBytes > 0 {
-		err = fakeDisk(filepath.Join(disks.VolumeDir(v.dir), diskFile), to.VolumeBytes)
+		err = v.growDisk(logged.Volumes, to.VolumeBytes)
 	}
 	if err == nil {
 		v.updateStatus(func(s *Status) { s.Restart = to.Restart })
@@ -370,6 +382,12 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 			if v.stop(context.Background(), req.Force) == nil && v.f.faultOf("last-copy", v.vm.ID) == nil {
 				_ = newLineConn(theirs).writeLine(v.copyVolumes(req))
 			}
+		case req.Op == opLog:
+			if v.disks != nil {
+				v.disks.ServeControl(context.Background(), theirs) // it ends with the log
+			}
+		case req.Op == opExec && len(req.Exec.Argv) > 0 && req.Exec.Argv[0] == FakeDiskCommand:
+			v.serveDiskCommand(req.Exec.Argv[1:], theirs)
 		case req.Op == opExec:
 			v.serveExec(*req.Exec, theirs)
 		case req.Op == opMesh:

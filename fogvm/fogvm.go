@@ -62,7 +62,7 @@ type VM struct {
 	Restore string `json:"restore,omitempty"`
 
 	// Copied says that other nodes keep copies of the VM's disks. The VM starts only with a rule from
-	// Config.Copies, and never beside another: Next is ignored. A change applies from the next start.
+	// Config.Copies, and never beside another: Next is ignored. A VM that runs restarts when this becomes true.
 	Copied bool `json:"copied,omitempty"`
 
 	// MayPowerOff keeps the VM off after its guest has shut down in order, until Incarnation or

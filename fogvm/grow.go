@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/logged"
 )
 
 // Disks and volumes grow while the guest runs. Each step is idempotent. If one fails, the VM is
@@ -81,9 +82,9 @@ func (w *worker) growDisks(ctx context.Context, want VM) error {
 func (s *shim) growDisks(ctx context.Context, to growth) error {
 	ctx, cancel := context.WithTimeout(ctx, growTimeout)
 	defer cancel()
-	err := s.growDisk(ctx, s.dir, guest.DiskSerial, to.DiskBytes)
+	err := s.growDisk(ctx, s.dir, logged.Root, guest.DiskSerial, to.DiskBytes)
 	if err == nil && to.VolumeBytes > 0 {
-		err = s.growDisk(ctx, disks.VolumeDir(s.dir), guest.VolumesSerial, to.VolumeBytes)
+		err = s.growDisk(ctx, disks.VolumeDir(s.dir), logged.Volumes, guest.VolumesSerial, to.VolumeBytes)
 	}
 	if err == nil {
 		s.updateStatus(func(st *Status) { st.Restart = to.Restart })
@@ -91,7 +92,7 @@ func (s *shim) growDisks(ctx context.Context, to growth) error {
 	return err
 }
 
-func (s *shim) growDisk(ctx context.Context, dir, serial string, size uint64) error {
+func (s *shim) growDisk(ctx context.Context, dir string, number int, serial string, size uint64) error {
 	s.mu.Lock()
 	m := s.qemu
 	s.mu.Unlock()
@@ -105,7 +106,13 @@ func (s *shim) growDisk(ctx context.Context, dir, serial string, size uint64) er
 	}
 	size = max(size, uint64(info.Size()))
 	// The new size must be durable before a file system relies on it.
-	if err := disks.GrowDisk(filepath.Join(dir, diskFile), size); err != nil {
+	if m.disks != nil {
+		defer m.disks.Unblock()()
+		err = m.growServedDisk(ctx, number, serial, int64(size))
+	} else {
+		err = disks.GrowDisk(filepath.Join(dir, diskFile), size)
+	}
+	if err != nil {
 		return err
 	}
 	if err := m.qmp.executeWith(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {

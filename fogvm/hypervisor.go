@@ -6,6 +6,7 @@ import (
 	"net"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/copyrules"
 )
 
 // ErrPortClosed means that the guest refused the connection.
@@ -14,8 +15,9 @@ var ErrPortClosed = codes.PortClosed.Wrap(errors.New("nothing listens on that po
 // hypervisor starts VMs that outlive the caller. dir is the VM's existing run directory. A
 // hypervisor stores only caches outside it.
 type hypervisor interface {
-	// start prepares dir, keeping an existing disk, and launches the VM.
-	start(ctx context.Context, dir string, vm VM) (runningVM, error)
+	// start prepares dir, keeping an existing disk, and launches the VM. With a rule, the VM gets its
+	// disks through a log.
+	start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error)
 	// adopt finds the VM that runs in dir. ErrNotRunning means that there is none, and that only
 	// files in dir remain of an earlier one.
 	adopt(ctx context.Context, dir string) (runningVM, error)

@@ -37,6 +37,11 @@ type Manager struct {
 	keptLogs  vmlog.Archive
 	deletions chan struct{} // wakes tidyLogs; buffered
 
+	// copyMu is held while the folders of copies change, and while a worker claims its disks. Lock it
+	// before mu and before a worker's mu.
+	copyMu      sync.Mutex
+	copiesEnded chan struct{} // wakes tidyCopies; buffered
+
 	mu          sync.Mutex
 	desired     map[string]VM     // nil until the next Sync: VMs are left alone
 	invalid     map[string]Status // desired VMs that failed validation
@@ -64,6 +69,7 @@ func New(cfg Config) (*Manager, error) {
 	m := &Manager{cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
 		invalid: map[string]Status{}, workers: map[string]*worker{}, nextWorkers: map[string]*worker{}}
 	m.keptLogs.Dir, m.deletions = filepath.Join(dir, keptLogsDir), make(chan struct{}, 1)
+	m.copiesEnded = make(chan struct{}, 1)
 	m.disks = disks.NewStore(disks.Options{Dir: dir, CheckpointEvery: cfg.CheckpointEvery, Host: diskHost{m}, Logger: cfg.Logger})
 	switch cfg.Driver {
 	case "", DriverQEMU:
@@ -128,6 +134,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return m.disks.Run(ctx) })
 	group.Go(func() error { m.tidyLogs(ctx); return nil })
+	group.Go(func() error { m.tidyCopies(ctx); return nil })
 	group.Go(func() error { m.maintainTemplates(ctx); return nil })
 	for {
 		m.mu.Lock()
@@ -198,6 +205,9 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 	want := make(map[string]VM, len(desired))
 	invalid := map[string]Status{}
 	for _, vm := range desired {
+		if vm.Copied {
+			vm.Next = nil
+		}
 		if err := vm.validateDesired(); err != nil {
 			invalid[vm.ID] = Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Failed, Reason: err.Error()}
 			continue

@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/logged"
 )
 
 // qemuProcess is one run of QEMU, which is one boot of the guest.
@@ -37,6 +38,9 @@ type qemuProcess struct {
 	resumed      chan struct{} // closed when a VM from a template first runs; nil: it boots
 	migrated     chan string   // buffered: the result of QEMU's last migration
 
+	disks   *logged.Disks  // nil: QEMU uses the files of the disks
+	serving sync.WaitGroup // of the connections to disks
+
 	mu       sync.Mutex
 	shutdown string                // reason of QMP's SHUTDOWN event
 	paused   string                // the reason; empty while it runs
@@ -45,6 +49,8 @@ type qemuProcess struct {
 	frozen   bool                  // the guest will never run again
 	killed   string                // why the shim killed it
 	ioError  string                // the last BLOCK_IO_ERROR event since the last resume
+	refused  bool                  // a write has failed since the last resume, because its wait for a standby was refused
+	nbdNodes map[string]string     // by serial: the node that growServedDisk has added
 	copies   int                   // counts the disk copies
 	jobs     map[string]chan error // running copy jobs; buffered
 
@@ -55,8 +61,9 @@ type qemuProcess struct {
 
 // startQEMU launches QEMU, which gets SIGKILL when the calling process ends. It takes ownership of
 // the tap file of bridge, which may be nil. The VM resumes the template from, or boots if from is
-// nil. If spec has no disk, the VM boots in order to fill that template.
-func startQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *template, stderr io.Writer) (*qemuProcess, error) {
+// nil. If spec has no disk, the VM boots in order to fill that template. log, if not nil, serves the
+// writable disks.
+func startQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *template, log *logged.Disks, stderr io.Writer) (*qemuProcess, error) {
 	var inherited, ours []*os.File
 	closeFiles := func(files []*os.File) {
 		for _, f := range files {
@@ -94,13 +101,23 @@ func startQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *templ
 		*into = inherit(f)
 		return nil
 	}
+	openDisk := func(into *int, dir string) error {
+		if fd.byNBD = log != nil; !fd.byNBD {
+			return open(into, filepath.Join(dir, diskFile), os.O_RDWR, false)
+		}
+		mine, theirs, err := socketPair()
+		if err == nil {
+			ours, *into = append(ours, mine), inherit(theirs)
+		}
+		return err
+	}
 	fd.lowers = make([]int, len(spec.VM.Lowers))
 	err := errors.Join(
 		open(&fd.kernel, spec.VM.Kernel, os.O_RDONLY, true),
 		open(&fd.initrd, spec.Initramfs, os.O_RDONLY, true),
 	)
 	if fd.template = spec.makesTemplate(); !fd.template {
-		err = errors.Join(err, open(&fd.disk, filepath.Join(dir, diskFile), os.O_RDWR, false))
+		err = errors.Join(err, openDisk(&fd.disk, dir))
 	}
 	if from != nil && err == nil {
 		var ram *os.File
@@ -109,7 +126,7 @@ func startQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *templ
 		}
 	}
 	if spec.VM.VolumeBytes > 0 && !fd.template {
-		err = errors.Join(err, open(&fd.volumes, filepath.Join(disks.VolumeDir(dir), diskFile), os.O_RDWR, false))
+		err = errors.Join(err, openDisk(&fd.volumes, disks.VolumeDir(dir)))
 	}
 	for i, path := range spec.VM.Lowers {
 		err = errors.Join(err, open(&fd.lowers[i], path, os.O_RDONLY, false))
@@ -120,6 +137,7 @@ func startQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *templ
 	m := &qemuProcess{
 		stderr: &tailWriter{to: stderr}, pauses: make(chan struct{}, 1), monitorReady: make(chan struct{}),
 		checkMayRun: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, migrated: make(chan string, 1),
+		disks: log, nbdNodes: map[string]string{},
 	}
 	if from != nil && !fd.template {
 		m.from, m.resumed = from, make(chan struct{})
@@ -135,7 +153,14 @@ func startQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *templ
 	argv := qemuArgv(spec, fd)
 	if err := m.start(argv, inherited, spec); err != nil {
 		m.close()
+		for _, c := range conns[4:] {
+			c.Close()
+		}
 		return nil, err
+	}
+	log.RefuseWaits(qemuEnds, false)
+	for number, c := range conns[4:] { // logged.Root, then logged.Volumes
+		m.serveDisk(c, number)
 	}
 	go m.initMonitor()
 	return m, nil
@@ -213,6 +238,8 @@ func (m *qemuProcess) close() {
 		c.Close()
 	}
 	m.qmp.conn.Close()
+	m.disks.RefuseWaits(qemuEnds, true)
+	m.serving.Wait()
 }
 
 func socketPair() (mine, theirs *os.File, err error) {

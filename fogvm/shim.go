@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -63,6 +64,9 @@ type shim struct {
 
 	from *template // the template to resume; nil: boot
 
+	disks   *logged.Disks // nil: QEMU uses the files of the disks
+	stalled bool          // under mu; see showStall
+
 	fence fence
 	mesh  guestnet.Mesh
 
@@ -87,8 +91,15 @@ func RunShim(ctx context.Context, dir string) error {
 	defer closeAll()
 	panics.LogTo(s.log)
 	defer s.stopOnSignals()()
+	if s.spec.Rule != nil {
+		if s.disks, err = logged.Open(s.dir, *s.spec.Rule); err != nil {
+			reportStartup(err)
+			return fmt.Errorf("shim: %w", err)
+		}
+	}
 	listener, err := listenIn(s.ownDir(), shimSocket)
 	if err != nil {
+		err = errors.Join(err, s.closeDisks())
 		reportStartup(err)
 		return fmt.Errorf("shim: %w", err)
 	}
@@ -97,8 +108,14 @@ func RunShim(ctx context.Context, dir string) error {
 	var serving sync.WaitGroup
 	serving.Go(func() { s.serve(ctx, listener) })
 	serving.Go(func() { s.watchFolder(ctx) })
+	if s.disks != nil {
+		serving.Go(func() { s.disks.WatchStalls(ctx, s.setStalled) })
+	}
 	reportStartup(nil)
 	failure := s.run(ctx)
+	if err := s.closeDisks(); err != nil { // the next start is a takeover, as after a crash
+		s.log.Error("cannot close the log of the disks", "err", err)
+	}
 	s.updateStatus(func(st *Status) {
 		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Stopped, false, 0, 0, 0
 		st.setReason("", "")
@@ -250,7 +267,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	}()
 	bridge := s.openBridge()
 	defer s.closeBridge(bridge)
-	m, err := startQEMU(s.ownDir(), s.spec, bridge, s.from, &logLines{log: s.log, source: "qemu"})
+	m, err := startQEMU(s.ownDir(), s.spec, bridge, s.from, s.disks, &logLines{log: s.log, source: "qemu"})
 	if err != nil {
 		return false, err
 	}
@@ -413,7 +430,7 @@ func (s *shim) watchFolder(ctx context.Context) {
 func (s *shim) currentStatus() Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.status
+	return showStall(s.status, s.stalled)
 }
 
 func (s *shim) makeCgroup() *cgroup {

@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/tsc"
+	"github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -86,7 +87,7 @@ func (q *qemuHypervisor) accelerator() (name, warning string) {
 
 func (q *qemuHypervisor) mayEmulate() bool { return q.cfg.Accel != "kvm" }
 
-func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (runningVM, error) {
+func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
 	binary, err := exec.LookPath(q.cfg.QEMU)
 	if err != nil {
 		return nil, fmt.Errorf("%w (hint: install qemu-system-x86)", err)
@@ -111,7 +112,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (runningV
 		return nil, err
 	}
 	accel, _ := q.accelerator()
-	spec := shimSpec{VM: vm, QEMU: binary, Accel: accel, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, Initramfs: image, UID: uid, GID: gid,
+	spec := shimSpec{VM: vm, Rule: rule, QEMU: binary, Accel: accel, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, Initramfs: image, UID: uid, GID: gid,
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)}
 	if strings.HasSuffix(dir, disks.NextSuffix) {
 		spec.Beside = rand.Text()

@@ -67,6 +67,7 @@ func (s *shim) finalCopyStep(m *qemuProcess, last *finalCopy) stopStep {
 		m.mu.Lock()
 		m.frozen = true
 		m.mu.Unlock()
+		m.disks.RefuseWaits(qemuEnds, true)
 		err := m.qmp.execute(ctx, "stop")
 		if err == nil && !m.tracksChangesSince(guest.VolumesSerial, last.ask.Since) {
 			err = errors.New("QEMU has no record of the changes since the previous copy")

@@ -109,7 +109,8 @@ func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 func (s *shim) enforceLease(run context.Context, m *qemuProcess) {
 	ctx, cancel := context.WithTimeout(run, pauseTimeout)
 	defer cancel()
-	if s.fence.checkLease() == nil {
+	hasLease := s.fence.checkLease() == nil
+	if m.disks.RefuseWaits(noLease, !hasLease); hasLease {
 		if !m.waitsOnlyForLease() {
 			return
 		}

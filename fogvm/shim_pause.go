@@ -20,6 +20,7 @@ func (m *qemuProcess) onEvent(e qmpEvent) {
 	switch e.Event {
 	case "SHUTDOWN":
 		m.shutdown, _ = e.Data["reason"].(string)
+		m.disks.RefuseWaits(qemuEnds, true)
 	case "BLOCK_JOB_COMPLETED", "BLOCK_JOB_CANCELLED":
 		m.onCopyJobEnded(e.Event, e.Data)
 	case "MIGRATION":
@@ -33,6 +34,9 @@ func (m *qemuProcess) onEvent(e qmpEvent) {
 	case "JOB_STATUS_CHANGE":
 		m.onJobStatusChange(e.Data)
 	case "BLOCK_IO_ERROR": // comes before the STOP it causes
+		if m.refused = m.refused || m.disks.Refuses(); m.refused {
+			return
+		}
 		m.ioError = fmt.Sprintf("cannot %v its %v on the host: %v", e.Data["operation"], e.Data["node-name"], e.Data["reason"])
 	case "STOP":
 		if m.halted != nil && m.shutdown != "" {
@@ -45,10 +49,12 @@ func (m *qemuProcess) onEvent(e qmpEvent) {
 		m.paused = "the VM is paused"
 		if m.ioError != "" {
 			m.paused += ": " + m.ioError
+		} else if m.refused {
+			m.paused += ": " + stalledReason
 		}
 		wakeup.Send(m.pauses)
 	case "RESUME":
-		m.paused, m.ioError, m.held = "", "", false
+		m.paused, m.ioError, m.held, m.refused = "", "", false, false
 		if m.resumed != nil && !m.hasResumed() {
 			close(m.resumed)
 		}

@@ -110,6 +110,7 @@ const (
 	opHold      = "hold"      // lets a fenced VM run until Until; endLease pauses it
 	opCopy      = "copy"      // copies the volumes to the file Name beside them; a second reply has the result
 	opGrow      = "grow"      // enlarges the disks of the running guest to Grow
+	opLog       = "log"       // one call of a logged.Remote
 	opMesh      = "mesh"      // the frames of a MeshPort
 	opMeshNews  = "mesh-news" // statements for the guest; see Manager.MeshNews
 )

@@ -87,6 +87,8 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 		}
 	case opGrow:
 		s.sendReply(c, s.growDisks(ctx, req.Grow))
+	case opLog:
+		s.serveLog(ctx, c)
 	case opHold:
 		s.setLease(req.Until)
 		s.sendReply(c, nil)
@@ -197,7 +199,9 @@ func (s *shim) serveStop(ctx context.Context, c *lineConn, req shimRequest) {
 	if req.Mark != "" {
 		copied = s.requestFinalCopy(req)
 	}
-	s.requestStop(req.Force)
+	if s.requestStop(req.Force); req.Force && s.disks != nil {
+		s.killQEMU()
+	}
 	if !s.sendReply(c, nil) {
 		return
 	}

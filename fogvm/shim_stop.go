@@ -98,7 +98,7 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 		steps = append(steps, s.finalCopyStep(m, last))
 	}
 	steps = append(steps,
-		stopStep{"SIGINT", func() error { return m.sendSignal(syscall.SIGINT) }, 5 * time.Second, nil},
+		stopStep{"SIGINT", func() error { m.disks.RefuseWaits(qemuEnds, true); return m.sendSignal(syscall.SIGINT) }, 5 * time.Second, nil},
 		stopStep{"SIGKILL", func() error { return m.sendSignal(syscall.SIGKILL) }, time.Hour, nil})
 	return s.runStopSteps(steps, m.exited)
 }

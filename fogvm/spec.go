@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/copyrules"
 )
 
 // Files of a run directory.
@@ -40,6 +41,8 @@ type shimSpec struct {
 	// Beside is a random text if the VM started as a VM.Next, and else empty. The run directory of such
 	// a VM is renamed while it runs, so the name of its cgroup derives from this text.
 	Beside string `json:"beside,omitempty"`
+	// Rule is the first rule of the log through which the VM gets its disks; nil: it uses the files.
+	Rule *copyrules.Rule `json:"rule,omitempty"`
 	// Template is true if the shim inherits a template; see shimMemoryFD.
 	Template   bool     `json:"template,omitempty"`
 	TemplateID string   `json:"template_id,omitempty"`

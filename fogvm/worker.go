@@ -41,6 +41,8 @@ type worker struct {
 	failures  int             // consecutive failures
 	retryAt   time.Time       // back-off
 	drainTime time.Duration   // for the next beginStop
+	loan      loan
+	label     []byte // the last that the running VM's log got; nil: unknown
 
 	mu          sync.Mutex
 	inst        runningVM  // nil: not running
@@ -54,6 +56,11 @@ type worker struct {
 	hasVolumes  bool
 	restored    string
 	cause       string // the last failure; "" once the VM has run again
+	hasLog      bool   // false if have says that the VM uses the files of its disks directly
+	mayRun      bool   // a VM may run although inst is nil
+	usesDisks   bool   // see claimDisks
+	disksMoved  bool   // the service for copies has changed dir
+	deposed     bool   // KillVM has ended inst
 }
 
 // Reasons for setting a disk aside.
@@ -127,14 +134,21 @@ func (w *worker) adoptVM(ctx context.Context) error {
 		return nil
 	}
 	inst, err := w.m.hyp.adopt(ctx, w.dir)
-	if errors.Is(err, ErrNotRunning) {
-		return nil
+	if err == nil {
+		w.setCurrentVM(inst)
+	} else if errors.Is(err, ErrNotRunning) {
+		err = nil
 	}
-	if err != nil {
+	if w.setMayRun(err != nil); err != nil {
 		return fmt.Errorf("look for a running VM: %w", err)
 	}
-	w.setCurrentVM(inst)
 	return nil
+}
+
+func (w *worker) setMayRun(may bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mayRun = may
 }
 
 func (w *worker) currentVM() runningVM {
@@ -173,7 +187,7 @@ func (w *worker) setDefinition(spec *shimSpec) {
 	kept, restored := disks.HasData(disks.VolumeDir(w.dir)), w.m.disks.Restored(w.id)
 	w.mu.Lock()
 	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack || w.restored != restored
-	w.restored, w.incarnation = restored, incarnation
+	w.restored, w.incarnation, w.hasLog = restored, incarnation, spec == nil || spec.Rule != nil
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
 	w.mu.Unlock()
 	if differs {
@@ -193,9 +207,12 @@ func (w *worker) updateStatus(change func(*Status)) {
 }
 
 func (w *worker) setCurrentVM(inst runningVM) {
-	w.keys, w.secrets = nil, nil
+	w.keys, w.secrets, w.label = nil, nil, nil
+	if inst != nil {
+		w.loan = loan{open: true} // further work needs a new one
+	}
 	w.mu.Lock()
-	w.inst, w.conns = inst, newOpenConns()
+	w.inst, w.conns, w.deposed = inst, newOpenConns(), false
 	w.mu.Unlock()
 }
 
@@ -263,6 +280,21 @@ func (w *worker) updateDefinition(change func(*VM)) error {
 
 // reconcileStep takes one step towards the desired state. retry > 0 is the deadline for the next.
 func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Duration, err error) {
+	defer w.returnDisks(ctx)
+	for {
+		w.noticeMovedDisks()
+		gone, retry, err = w.stepWithDisks(ctx)
+		if refusal, ok := errors.AsType[diskRefusal](err); ok {
+			return false, w.showRefusal(refusal), refusal.unexpected()
+		}
+		if !errors.Is(err, errDisksMoved) {
+			return gone, retry, err
+		}
+	}
+}
+
+// stepWithDisks calls borrowDisks before it changes or starts the disks, and returns its errors.
+func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Duration, err error) {
 	want, listed, known := w.m.desiredVM(w.id)
 	if w.isNext() {
 		want, listed, known = w.m.desiredNext(w)
@@ -278,10 +310,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		if w.have != nil && !w.have.VM.Fenced && !w.m.isDiscarded(w.id, w.owner) { // other replicas take its place
 			w.drainTime = drainWithHeir
 		}
-		if err := w.clearRunDir(ctx, leftNode); err != nil {
-			return false, w.m.cfg.Backoff, err
-		}
-		if err := w.m.disks.MarkVolumesLeft(w.id); err != nil {
+		if err := w.leaveNode(ctx); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
 		return true, 0, nil
@@ -296,7 +325,12 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		return false, w.recordFailure(codes.Of(err), err.Error()), err
 	}
 	w.owner = cmp.Or(want.OwnerKey, w.owner)
-	if waits, err := w.restoreVolumes(ctx, want); err != nil && w.currentVM() == nil {
+	if err := w.followCopies(ctx, want); err != nil {
+		return false, w.m.cfg.Backoff, err
+	}
+	if waits, err := w.restoreVolumes(ctx, want); isAboutLoan(err) {
+		return false, 0, err
+	} else if err != nil && w.currentVM() == nil {
 		return false, w.recordFailure(codes.Other, err.Error()), err
 	} else if err != nil {
 		return false, w.backOff(), err
@@ -319,17 +353,14 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		return false, 0, nil
 	}
 	if heir := w.m.heirOf(w.id); heir != nil && !w.isNext() {
-		if err := w.inherit(ctx, heir); err != nil {
+		if err := w.inherit(ctx, heir, want); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
-		return w.reconcileStep(ctx)
+		return w.stepWithDisks(ctx)
 	}
 	w.drainTime = drainAlone
 	if w.have != nil && w.have.VM.Incarnation != want.Incarnation {
-		if w.have.VM.VolumeBytes > 0 && w.have.VM.Pack != want.Pack {
-			w.m.disks.CheckpointBeforeRelease(ctx, w.id, w.have.VM.StopTimeout)
-		}
-		if err := w.clearRunDir(ctx, replacedByUpdate); err != nil {
+		if err := w.makeWayForRelease(ctx, want); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
 		w.resetBackoff()
@@ -339,7 +370,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 			return false, w.m.cfg.Backoff, nil
 		}
 		if w.have.VM.Restart == want.Restart {
-			if err := errors.Join(w.notePack(want.Pack), w.syncSSHKeys(ctx, want.Guest.SSHKeys), w.syncSecrets(ctx, want)); err != nil {
+			if err := errors.Join(w.notePack(want.Pack), w.syncSSHKeys(ctx, want.Guest.SSHKeys), w.syncSecrets(ctx, want), w.syncLabel(ctx)); err != nil {
 				return false, w.m.cfg.Backoff, err
 			}
 			return false, 0, nil
@@ -352,6 +383,9 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 	if wait := time.Until(w.retryAt); wait > 0 {
 		return false, wait, nil
 	}
+	if err := w.borrowDisks(ctx, want); err != nil {
+		return false, 0, err
+	}
 	if err := w.startVM(ctx, want); err != nil {
 		delay := w.recordFailure(codes.Of(err), err.Error())
 		w.m.emitEvent(Event{ID: w.id, Kind: NotStarted, Reason: err.Error(), Retry: delay})
@@ -361,6 +395,22 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		return false, w.m.cfg.Backoff, err
 	}
 	return false, 0, nil
+}
+
+// makeWayForRelease stops the VM, and sets its disk aside.
+func (w *worker) makeWayForRelease(ctx context.Context, want VM) error {
+	if w.currentVM() == nil { // a refusal must not repeat the checkpoint
+		if err := w.borrowDisks(ctx, want); err != nil {
+			return err
+		}
+	}
+	if w.have.VM.VolumeBytes > 0 && w.have.VM.Pack != want.Pack {
+		w.m.disks.CheckpointBeforeRelease(ctx, w.id, w.have.VM.StopTimeout)
+	}
+	if err := w.stopAndBorrow(ctx, want); err != nil {
+		return err
+	}
+	return w.clearRunDir(ctx, replacedByUpdate)
 }
 
 // startVM launches the VM, after inspectRunDir has found that it is not running.
@@ -390,6 +440,9 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 	}
 	if want.VolumeBytes > 0 {
 		size, err := w.m.disks.PrepareVolumes(ctx, startOf(want, w.owner))
+		if err == nil && w.loan.rule != nil {
+			err = w.m.disks.CheckVolumesExist(w.id)
+		}
 		if err != nil {
 			return fmt.Errorf("start VM: %w", err)
 		}
@@ -399,12 +452,13 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 			return fmt.Errorf("start VM: %w", err)
 		}
 	}
-	inst, err := w.m.hyp.start(ctx, w.dir, want)
+	inst, err := w.m.hyp.start(ctx, w.dir, want, w.loan.rule)
 	if err != nil {
 		w.unsure = true // the start may have partly succeeded
+		w.setMayRun(true)
 		return fmt.Errorf("start VM: %w", err)
 	}
-	w.setDefinition(&shimSpec{VM: want})
+	w.setDefinition(&shimSpec{VM: want, Rule: w.loan.rule})
 	w.setCurrentVM(inst)
 	w.keys = &want.Guest.SSHKeys
 	w.m.emitEvent(Event{ID: w.id, Kind: Started})

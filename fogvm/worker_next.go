@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -52,7 +53,7 @@ func (m *Manager) desiredNext(w *worker) (vm VM, listed, known bool) {
 // now. The caller holds m.mu.
 func (m *Manager) heirLocked(id string) *worker {
 	want, next, own := m.desired[id], m.nextWorkers[id], m.workers[id]
-	if !want.Run || m.draining || next == nil || own == nil || next.currentStatus().Incarnation != want.Incarnation {
+	if !want.Run || want.Copied || m.draining || next == nil || own == nil || next.currentStatus().Incarnation != want.Incarnation {
 		return nil
 	}
 	own.mu.Lock()
@@ -87,8 +88,14 @@ func (m *Manager) nextStatusLocked(id string) *Status {
 }
 
 // inherit replaces the worker's VM by its heir.
-func (w *worker) inherit(ctx context.Context, heir *worker) error {
+func (w *worker) inherit(ctx context.Context, heir *worker, want VM) error {
 	w.drainTime = drainWithHeir
+	if err := w.stopAndBorrow(ctx, want); err != nil {
+		return err
+	}
+	if w.loan.rule != nil { // the heir has no log
+		return diskRefusal{codes.AwaitsCopy.Wrap(errors.New("waits until the copying of its data has ended"))}
+	}
 	if err := w.clearRunDir(ctx, replacedByUpdate); err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package fogvm
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/formthefog/formation/crdt/codes"
 )
@@ -27,10 +28,13 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 		return waits, nil
 	}
 	if err == nil {
-		err = w.stopVM(ctx)
+		err = w.stopAndBorrow(ctx, want)
 	}
 	if err == nil {
 		err = w.m.disks.ApplyRestore(ctx, w.id, want.Restore)
+	}
+	if err == nil && !want.Run && w.loan.rule != nil {
+		err = w.takeRestoredDisk(ctx, want)
 	}
 	if err != nil {
 		return false, fmt.Errorf("restore the volumes: %w", err)
@@ -42,4 +46,17 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 	w.setDefinition(w.have) // reads what the volumes have now
 	w.m.emitEvent(Event{ID: w.id, Kind: VolumesRestored})
 	return false, nil
+}
+
+// takeRestoredDisk puts a restored disk in place that would otherwise wait for the VM's start among
+// the set-aside disks. Standbys get only the disk in the run directory.
+func (w *worker) takeRestoredDisk(ctx context.Context, want VM) error {
+	isRestored := func(d AsideDisk) bool { return d.VM == w.id && d.Incarnation == want.Incarnation }
+	if w.have != nil && w.have.VM.Incarnation == want.Incarnation || !slices.ContainsFunc(w.m.disks.AsideDisks(), isRestored) {
+		return nil
+	}
+	if err := w.clearRunDir(ctx, replacedByUpdate); err != nil {
+		return err
+	}
+	return w.findDisk(ctx, want)
 }

@@ -96,6 +96,10 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 	if ctx.Err() != nil {
 		return // the stream also ends with the Manager
 	}
+	w.mu.Lock()
+	deposed := w.deposed
+	w.mayRun = true
+	w.mu.Unlock()
 	w.setCurrentVM(nil)
 	w.unsure = true
 	if err := w.adoptVM(ctx); err != nil {
@@ -104,6 +108,11 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 	}
 	if w.currentVM() != nil {
 		return // only the connection was lost
+	}
+	if deposed {
+		w.showAwaitsCopy(deposedReason)
+		w.m.emitEvent(Event{ID: w.id, Kind: Ended, Reason: deposedReason, Cause: CauseAsked})
+		return
 	}
 	w.mu.Lock()
 	s := w.status // without the cause of an earlier failure

@@ -108,6 +108,8 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm/build", "readLower", "", "opens a file of a layer, and interprets nothing"},
 	{"fogvm/build", "readLowers", "", "as readLower"},
 	{"fogvm/build", "readRegularFile", "", "opens a file of the image, and interprets nothing"},
+	{"fogvm/internal/disks", "decodeLabel", "", "behind encoding/json, and bounded by disklog"},
+	{"fogvm/internal/logged", "readMessage", "", "bounds a message between formd and its shim for encoding/json"},
 	{"fogvm/internal/nbd", "parseContextQueries", "FuzzServe", ""},
 	{"fogvm/build", "readXattrs", "", "asks the kernel"},
 	{"fogvm/build", "readCapabilities", "", "asks the kernel"},

@@ -86,6 +86,9 @@ func (s *Store) takeRequested(ctx context.Context, id, name, why string, mode co
 		return err
 	}
 	defer unlock()
+	if s.IsStandby(id) {
+		return ErrStandby
+	}
 	_, err = s.takeCheckpoint(ctx, Checkpoint{VM: id, Name: name, Why: why}, mode)
 	return err
 }

@@ -17,7 +17,7 @@ type DiskUsage struct {
 	Retained uint64
 	// Reclaimable is deleted when a VM needs the space: set-aside disks and automatic checkpoints.
 	Reclaimable uint64
-	// Promised is the full size of one disk and of the volumes of each VM. A set-aside disk counts
+	// Promised is the full size of one disk and of the volumes of each VM and standby. A set-aside disk counts
 	// for its VM, because during a release the VM briefly has no other disk.
 	Promised uint64
 }
@@ -36,6 +36,12 @@ func MeasureDisk(dir string) (DiskUsage, error) {
 		id, _, _ := strings.Cut(filepath.Base(run), "+")
 		disks[id] = max(disks[id], m.diskSize(run))
 		m.Reclaimable += m.sumAllocated(filepath.Join(run, DiskFile))
+	}
+	for _, copied := range m.listDir(filepath.Join(dir, copiesDir)) {
+		if info, err := os.Stat(filepath.Join(copied, rootFile)); m.checkErr(err) {
+			id := filepath.Base(copied)
+			disks[id] = max(disks[id], uint64(info.Size()))
+		}
 	}
 	for _, size := range disks {
 		m.Promised += size

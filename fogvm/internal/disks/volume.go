@@ -59,6 +59,9 @@ type UnusedVolumes struct {
 	Secrets string
 	// OnlyCheckpoints means that the VM had no volumes, but checkpoints of its disk.
 	OnlyCheckpoints bool
+	// Standby means that they are a standby's copy, which may lack the last writes of the deleted
+	// instance. The copies of an instance that exists are not listed.
+	Standby bool
 
 	dir string
 }
@@ -78,6 +81,9 @@ type Start struct {
 // PrepareVolumes prepares the folder for a VM's start, and returns the size of its existing disk.
 func (s *Store) PrepareVolumes(ctx context.Context, vm Start) (size uint64, err error) {
 	dir := s.VolumesOf(vm.ID)
+	if isStandby(dir) {
+		return 0, ErrStandby
+	}
 	if err := s.finishRestore(ctx, vm.ID); err != nil {
 		return 0, err
 	}
@@ -240,6 +246,13 @@ func (s *Store) listVolumes(inUse bool) ([]UnusedVolumes, error) {
 			v.Until = note.Deleted.Add(AsideRetention)
 		}
 		v.Gone = !note.Deleted.IsZero() || s.host.IsDeleted(v.VM, v.Owner)
+		if v.Standby = isStandby(v.dir); v.Standby && !v.Gone {
+			continue
+		}
+		if v.Standby && v.Pack == "" {
+			l, _ := storedLabel(s.runDir(v.VM)) // the volumes can be listed and erased without it
+			v.Name, v.Pack, v.Secrets = l.Name, l.Pack, l.Secrets
+		}
 		v.Bytes, v.Used = diskSizes(filepath.Join(v.dir, DiskFile))
 		v.OnlyCheckpoints = note.NoVolumes && v.Bytes == 0
 		out = append(out, v)

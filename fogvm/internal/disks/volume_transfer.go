@@ -37,6 +37,9 @@ func (s *Store) TransferVolumes(from, to, owner string) error {
 		if err != nil {
 			return err
 		}
+		if v.Standby && exists(copyDir(s.runDir(from))) { // a stream may still write to them
+			return fmt.Errorf("this node still receives the last writes of %s; try again in a moment", from)
+		}
 		note.For = to
 		return saveVolumesNote(v.dir, note)
 	}
@@ -68,7 +71,7 @@ func (s *Store) takeOverVolumes(ctx context.Context, id string) error {
 		return err
 	}
 	durable.CrashPoint("saved the current volumes as a checkpoint")
-	if err := s.RemoveDir(dir); err != nil {
+	if err := errors.Join(s.RemoveDir(dir), removeFile(filepath.Join(from, standbyFile))); err != nil {
 		return err
 	}
 	if err := os.Rename(from, dir); err != nil {

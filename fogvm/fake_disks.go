@@ -1,0 +1,147 @@
+package fogvm
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/internal/copyrules"
+)
+
+// FakeDiskCommand is the one program that a fake VM really runs. DISK is "root" or "volumes".
+//
+//	fake-disk write DISK OFFSET TEXT     Fake.WriteDisk
+//	fake-disk read DISK OFFSET LENGTH    Fake.ReadDisk
+const FakeDiskCommand = "fake-disk"
+
+// WriteDisk writes to the disk "root" or "volumes" of a running VM, as its guest would, and flushes.
+// So it waits for a standby if the VM is copied.
+func (f *Fake) WriteDisk(id, disk string, offset int64, data []byte) error {
+	v, err := f.findRunning(id)
+	if err != nil {
+		return err
+	}
+	return v.useDisk(disk, offset, data, true)
+}
+
+// ReadDisk is the counterpart of WriteDisk.
+func (f *Fake) ReadDisk(id, disk string, offset int64, length int) ([]byte, error) {
+	v, err := f.findRunning(id)
+	if err != nil {
+		return nil, err
+	}
+	data := make([]byte, length)
+	return data, v.useDisk(disk, offset, data, false)
+}
+
+func (f *Fake) findRunning(id string) (*fakeVM, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for dir, v := range f.vms {
+		if filepath.Base(dir) == id {
+			return v, nil
+		}
+	}
+	return nil, fmt.Errorf("%s: %w", id, ErrNotRunning)
+}
+
+// openLog gives the VM a real log, as a shim would.
+func (v *fakeVM) openLog(rule *copyrules.Rule) (err error) {
+	if rule == nil {
+		return nil
+	}
+	if v.disks, err = logged.Open(v.dir, *rule); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	go v.disks.WatchStalls(ctx, func(stalled bool) { v.updateStatus(func(*Status) { v.stalled = stalled }) })
+	go func() {
+		<-v.ended
+		cancel()
+	}()
+	return nil
+}
+
+func (v *fakeVM) diskPath(number int) string {
+	if number == logged.Volumes {
+		return filepath.Join(disks.VolumeDir(v.dir), diskFile)
+	}
+	return filepath.Join(v.dir, diskFile)
+}
+
+func (v *fakeVM) growDisk(number int, size uint64) error {
+	switch {
+	case v.disks == nil:
+		return fakeDisk(v.diskPath(number), size)
+	case v.disks.Log.Size(number) < int64(size):
+		return v.disks.Log.Grow(number, int64(size))
+	}
+	return nil
+}
+
+func (v *fakeVM) useDisk(name string, offset int64, data []byte, write bool) error {
+	number, known := map[string]int{"root": logged.Root, "volumes": logged.Volumes}[name]
+	if !known {
+		return fmt.Errorf("no disk %q: want root or volumes", name)
+	}
+	file, err := os.OpenFile(v.diskPath(number), os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	switch {
+	case err != nil:
+	case offset < 0 || offset > info.Size()-int64(len(data)):
+		err = fmt.Errorf("%d bytes at %d are outside the disk", len(data), offset)
+	case v.disks != nil && write:
+		if err = v.disks.Log.WriteAt(number, data, offset); err == nil {
+			err = v.disks.Log.Flush()
+		}
+	case v.disks != nil:
+		err = v.disks.Log.ReadAt(number, data, offset)
+	case write:
+		_, err = file.WriteAt(data, offset)
+	default:
+		_, err = file.ReadAt(data, offset)
+	}
+	return err
+}
+
+func (v *fakeVM) serveDiskCommand(args []string, c net.Conn) {
+	output, err := v.runDiskCommand(args)
+	kind, exit := guest.FrameStdout, uint32(0)
+	if err != nil {
+		kind, exit, output = guest.FrameStderr, 1, []byte(err.Error()+"\n")
+	}
+	if len(output) == 0 || guest.WriteFrame(c, kind, output) == nil {
+		_ = guest.WriteFrame(c, guest.FrameExit, binary.BigEndian.AppendUint32(nil, exit)) // the client may be gone
+	}
+}
+
+func (v *fakeVM) runDiskCommand(args []string) ([]byte, error) {
+	if len(args) != 4 || args[0] != "read" && args[0] != "write" {
+		return nil, errors.New("want write DISK OFFSET TEXT, or read DISK OFFSET LENGTH")
+	}
+	offset, err := strconv.ParseInt(args[2], 10, 64)
+	if err != nil {
+		return nil, err
+	}
+	if args[0] == "write" {
+		return nil, v.useDisk(args[1], offset, []byte(args[3]), true)
+	}
+	length, err := strconv.ParseUint(args[3], 10, 15)
+	if err != nil {
+		return nil, err
+	}
+	data := make([]byte, length)
+	return data, v.useDisk(args[1], offset, data, false)
+}

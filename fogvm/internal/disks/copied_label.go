@@ -1,0 +1,183 @@
+package disks
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/disklog"
+)
+
+// label is what a VM's notes say about its disks. It travels with their content, so that a standby
+// can write the same notes when it takes over.
+type label struct {
+	// VM is a part of the run directory's definition. It is zero if there is no root disk.
+	VM struct {
+		ID          string `json:"id"`
+		Incarnation string `json:"incarnation"`
+		Owner       string `json:"owner_key,omitempty"`
+		Pack        string `json:"pack,omitempty"`
+		VCPU        int    `json:"vcpu"`
+		MemoryBytes uint64 `json:"memory_bytes"`
+		DiskBytes   uint64 `json:"disk_bytes"`
+		VolumeBytes uint64 `json:"volume_bytes,omitempty"`
+	} `json:"vm,omitzero"`
+	HasData bool `json:"has_data,omitempty"`
+
+	VolumesExist bool   `json:"volumes_exist,omitempty"`
+	HasVolumes   bool   `json:"has_volumes,omitempty"`
+	Restored     string `json:"restored,omitempty"`
+	// These are as in volumesNote.
+	Name    string `json:"name,omitempty"`
+	Pack    string `json:"pack,omitempty"`
+	From    string `json:"from,omitempty"`
+	Secrets string `json:"secrets,omitempty"`
+}
+
+// LabelOf returns the label for the disks of the VM whose run directory is run. It changes only when
+// the facts in it do.
+func LabelOf(run string) ([]byte, error) {
+	var l label
+	if exists(filepath.Join(run, DiskFile)) {
+		if err := durable.ReadJSON(filepath.Join(run, DefinitionFile), &l); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		l.HasData = HasData(run)
+	}
+	volumes := VolumeDir(run)
+	note, err := readVolumesNote(volumes)
+	restore, restoreErr := readRestoreNote(volumes)
+	if err := errors.Join(err, restoreErr); err != nil {
+		return nil, err
+	}
+	if !restore.Unfinished {
+		l.Restored = restore.ID
+	}
+	l.VolumesExist, l.HasVolumes = exists(filepath.Join(volumes, DiskFile)), HasData(volumes)
+	l.Name, l.Pack, l.From, l.Secrets = note.Name, note.Pack, note.From, note.Secrets
+	return json.Marshal(l)
+}
+
+// storedLabel returns the label of the copy's last commit, or disklog.ErrNoCopy.
+func storedLabel(run string) (label, error) {
+	data, err := disklog.StoredLabel(nil, logFiles(run).Dir)
+	if err != nil {
+		return label{}, err
+	}
+	return decodeLabel(data)
+}
+
+func decodeLabel(data []byte) (l label, err error) {
+	if len(data) == 0 {
+		return l, disklog.ErrNoCopy
+	}
+	if err := json.Unmarshal(data, &l); err != nil {
+		return l, fmt.Errorf("the label of the copy: %w", err)
+	}
+	return l, nil
+}
+
+// unpark writes the notes and the run directory that the label describes.
+func (s *Store) unpark(id string, note copyNote) (copyNote, error) {
+	run, volumes := s.runDir(id), s.VolumesOf(id)
+	l, err := decodeLabel(note.Label)
+	if note.Label == nil || isStandby(volumes) {
+		l, err = storedLabel(run)
+	}
+	if errors.Is(err, disklog.ErrNoCopy) {
+		err = errors.New("this node's copy of the data is incomplete, so the VM does not start on it")
+	}
+	if err == nil {
+		err = s.clearRunDir(id, note.Owner)
+	}
+	if size, _ := diskSizes(rootLink(run)); err == nil && size > 0 {
+		err = s.makeRunDir(id, note.Owner, l)
+	} else if err == nil && l.VM.DiskBytes > 0 {
+		err = fmt.Errorf("its disk %s", isLost)
+	}
+	if size, _ := diskSizes(s.pathOf(id, volumesPart)); err == nil && size == 0 {
+		err = removeFile(s.pathOf(id, volumesPart))
+	}
+	if err == nil && isStandby(volumes) {
+		err = errors.Join(s.noteLabel(id, l), setDataMark(volumes, l.HasVolumes), durable.SaveJSON(filepath.Join(volumes, restoreFile), restoreNote{ID: l.Restored}))
+	}
+	if err == nil && note.Label != nil && isStandby(volumes) {
+		note.Label = nil // it would count again without the mark
+		err = saveCopyNote(run, note)
+	}
+	if err == nil {
+		err = removeFile(filepath.Join(volumes, standbyFile))
+	}
+	if err == nil && l.VM.DiskBytes == 0 && !exists(run) {
+		err = removeFile(rootLink(run)) // it is empty
+	}
+	if err != nil {
+		return note, err
+	}
+	note = copyNote{Owner: note.Owner, RootLent: !exists(run)}
+	return note, saveCopyNote(run, note)
+}
+
+func (s *Store) makeRunDir(id, owner string, l label) error {
+	// A later rollback must not find an older disk of the same name.
+	if err := s.RenameOutdated(func(d AsideDisk) bool { return d.VM == id && d.Incarnation == l.VM.Incarnation }); err != nil {
+		return err
+	}
+	run := s.runDir(id)
+	l.VM.ID, l.VM.Owner = id, cmp.Or(owner, l.VM.Owner)
+	if err := errors.Join(os.MkdirAll(run, 0o700), durable.SyncFolder(s.dir)); err != nil {
+		return err
+	}
+	if err := errors.Join(durable.SaveJSON(filepath.Join(run, DefinitionFile), label{VM: l.VM}), setDataMark(run, l.HasData)); err != nil {
+		return err
+	}
+	return linkFile(rootLink(run), filepath.Join(run, DiskFile))
+}
+
+func setDataMark(dir string, hasData bool) error {
+	if hasData {
+		return MarkData(dir)
+	}
+	return removeFile(filepath.Join(dir, dataFile))
+}
+
+func (s *Store) noteLabel(id string, l label) error {
+	return s.changeVolumesNote(id, func(n *volumesNote) {
+		n.Name, n.Pack, n.From, n.Secrets, n.NoVolumes, n.Left = l.Name, l.Pack, l.From, l.Secrets, !l.VolumesExist, time.Time{}
+	})
+}
+
+// noteDeletedStandby keeps what the label says about a standby's volumes, which outlive their copy's
+// folder. It deletes volumes that never arrived completely.
+func (s *Store) noteDeletedStandby(id string) error {
+	if !isStandby(s.VolumesOf(id)) {
+		return nil
+	}
+	files := logFiles(s.runDir(id))
+	files.MayChange[0] = true     // only the volumes matter
+	c, err := disklog.Open(files) // applies the last commit, if a crash has interrupted that
+	if errors.Is(err, disklog.ErrNoCopy) {
+		return s.MarkVolumesLeft(id)
+	} else if err != nil {
+		return err
+	}
+	state := c.State()
+	if err := c.Close(); err != nil {
+		return err
+	}
+	if state.Unapplied {
+		return fmt.Errorf("apply the last writes to the volumes of %s: %w", id, syscall.ENOSPC)
+	}
+	l, err := decodeLabel(state.Label)
+	if !state.Whole || err != nil {
+		return errors.Join(removeFile(s.pathOf(id, volumesPart)), s.noteLabel(id, label{}), s.MarkVolumesLeft(id))
+	}
+	return errors.Join(s.noteLabel(id, l), s.MarkVolumesLeft(id))
+}

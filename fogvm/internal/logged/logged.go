@@ -1,0 +1,154 @@
+// Package logged gives a running VM its disks through a disklog.Log, and lets another process control
+// that Log.
+//
+// Guarantees: the VM's flushes obey the rule that the Log was last given, and a standby never causes
+// an error other than ENOSPC while waits are refused. The package does not decide who may run the VM.
+package logged
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/nbd"
+	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/wakeup"
+)
+
+// The numbers of a VM's disks in the Log.
+const (
+	Root    = 0
+	Volumes = 1
+)
+
+// Disks are the disks of one VM. They are safe for concurrent use.
+type Disks struct {
+	Log *disklog.Log
+	run string
+
+	labelling sync.Mutex
+
+	mu       sync.Mutex
+	refusals map[string]bool            // see RefuseWaits
+	urgent   int                        // see Unblock
+	feeds    map[copyrules.Member]*feed // the last to each member
+}
+
+// Open makes the copy of the VM whose run directory is run the holder's.
+func Open(run string, rule copyrules.Rule) (*Disks, error) {
+	files, err := disks.StartFiles(run)
+	if err != nil {
+		return nil, fmt.Errorf("find the copied disks: %w", err)
+	}
+	c, err := disklog.Open(files)
+	if err != nil {
+		return nil, fmt.Errorf("open the copied disks: %w", err)
+	}
+	log, err := c.Lead(rule)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("begin the log of the copied disks: %w", err), c.Close())
+	}
+	return &Disks{Log: log, run: run, refusals: map[string]bool{}, feeds: map[copyrules.Member]*feed{}}, nil
+}
+
+// Close ends the Log cleanly.
+func (d *Disks) Close() error {
+	d.RefuseWaits("close", true)
+	return d.Log.Close()
+}
+
+// Relabel sends what the VM's notes say now to the standbys.
+func (d *Disks) Relabel() error {
+	d.labelling.Lock() // an older label must not overtake a newer one
+	defer d.labelling.Unlock()
+	label, err := disks.LabelOf(d.run)
+	if err != nil {
+		return err
+	}
+	return d.Log.SetLabel(label)
+}
+
+// RefuseWaits sets or clears one reason to answer with ENOSPC instead of waiting for a standby. QEMU
+// then pauses the VM, and repeats the request later. It cannot pause, quit or change a disk while a
+// request waits. A nil Disks does nothing.
+func (d *Disks) RefuseWaits(reason string, on bool) {
+	if d == nil {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if delete(d.refusals, reason); on {
+		d.refusals[reason] = true
+	}
+	d.Log.RefuseWaits(len(d.refusals) > 0)
+}
+
+// Refuses reports whether there is a reason to refuse waits. It is false for a nil Disks.
+func (d *Disks) Refuses() bool {
+	if d == nil {
+		return false
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return len(d.refusals) > 0
+}
+
+// StallTime is how long a flush waits before the VM counts as stalled.
+const StallTime = 3 * time.Second
+
+// WatchStalls reports when the VM becomes stalled and when that ends, until ctx ends.
+func (d *Disks) WatchStalls(ctx context.Context, report func(stalled bool)) {
+	reported := false
+	for range wakeup.Every(ctx, time.Second) {
+		status, err := d.Log.Status(ctx)
+		stalled := err == nil && status.Waiting >= StallTime
+		d.mu.Lock()
+		urgent := d.urgent > 0
+		d.mu.Unlock()
+		d.RefuseWaits("urgent", stalled && urgent)
+		if stalled != reported {
+			reported = stalled
+			report(stalled)
+		}
+	}
+}
+
+// Unblock makes WatchStalls refuse the waits of a stalled VM until end is called, so that commands to
+// QEMU get through. A nil Disks does nothing.
+func (d *Disks) Unblock() (end func()) {
+	if d == nil {
+		return func() {}
+	}
+	add := func(n int) {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.urgent += n
+	}
+	add(1)
+	return func() { add(-1) }
+}
+
+// ServeNBD serves Root or Volumes, at its present size, until the client leaves. It closes conn.
+func (d *Disks) ServeNBD(conn io.ReadWriteCloser, number int) error {
+	return nbd.Serve(conn, d.Disk(number))
+}
+
+// Disk returns Root or Volumes.
+func (d *Disks) Disk(number int) nbd.Disk { return disk{d.Log, number} }
+
+type disk struct {
+	log    *disklog.Log
+	number int
+}
+
+func (d disk) Size() int64                              { return d.log.Size(d.number) }
+func (d disk) ReadAt(p []byte, off int64) error         { return d.log.ReadAt(d.number, p, off) }
+func (d disk) WriteAt(p []byte, off int64) error        { return d.log.WriteAt(d.number, p, off) }
+func (d disk) Zero(off, n int64) error                  { return d.log.Zero(d.number, off, n) }
+func (d disk) Flush() error                             { return d.log.Flush() }
+func (d disk) Extent(off, n int64) (int64, bool, error) { return d.log.Extent(d.number, off, n) }

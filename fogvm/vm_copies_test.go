@@ -1,0 +1,77 @@
+package fogvm
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/boottime"
+)
+
+// One guest goes through all that only QEMU can show, and then boots from its standby's copy.
+func TestGuestUsesCopiedDisks(t *testing.T) {
+	t.Parallel()
+	a, b := newCopyNode(t, copiedRig(t), 1), newCopyNode(t, copiedRig(t), 2)
+	vm, ctx := a.r.vm, t.Context()
+	vm.Fenced = true
+	a.found(b)
+	a.sync(t, vm)
+	log := a.runningLog()
+	end := b.follow(log)
+	must(t, a.RunUntil(ctx, vm.ID, boottime.Now()+time.Hour))
+	first := a.run(vm)
+	a.shell(t, "echo system >/etc/kept; seq 1000 >/data/rows; sync")
+	for _, size := range []uint64{128 << 20, 256 << 20} {
+		vm = withVolume(vm, size)
+		vm.Restart++
+		if a.run(vm).PID != first.PID {
+			t.Fatal("the VM was restarted to grow its volumes")
+		}
+	}
+	a.shell(t, "fallocate -l 150M /data/large; sync")
+	must(t, a.TakeCheckpointWithDisk(ctx, vm.ID, "both", ""))
+	if list, err := a.Checkpoints(vm.ID); err != nil || list[0].Used > 64<<20 {
+		t.Errorf("the checkpoint has the holes too: %+v: %v", list, err)
+	}
+
+	// Without its standby the guest waits. It can be paused meanwhile, and sees no error.
+	end()
+	a.shell(t, "(seq 1001 2000 >>/data/rows && sync /data/rows; echo $? >/run/synced) >/dev/null 2>&1 &")
+	a.await(t, a.r, vm.ID, "waiting for its standby", func(s Status) bool { return s.Why.Code == codes.AwaitsCopy })
+	must(t, a.Pause(ctx, vm.ID))
+	a.await(t, a.r, vm.ID, "paused", func(s Status) bool { return s.Reason == pausedReason })
+	must(t, a.RunUntil(ctx, vm.ID, boottime.Now()+time.Hour))
+	if got := a.shell(t, "cat /run/synced 2>/dev/null || true"); got != "" {
+		t.Errorf("a flush ended without the standby, with %s", got)
+	}
+	end = b.follow(log)
+	if got := a.shell(t, "until test -s /run/synced; do sleep 0.1; done; cat /run/synced; dmesg | grep -i 'I/O error' || true"); got != "0" {
+		t.Errorf("after the standby's return: %s", got)
+	}
+
+	// It can be killed while it waits, too.
+	end()
+	a.shell(t, "(echo lost >/data/unconfirmed; sync) >/dev/null 2>&1 &")
+	a.setRule(nil, true)
+	must(t, a.KillVM(ctx, vm.ID))
+	c := a.openCopy(false)
+	if !c.State().Clean {
+		t.Error("the shim did not close its log")
+	}
+	must(t, c.Close())
+
+	b.hold(2)
+	vm.Fenced = false
+	b.run(vm)
+	if got := strings.Fields(b.shell(t, "cat /etc/kept; wc -l </data/rows")); strings.Join(got, " ") != "system 2000" {
+		t.Errorf("the standby's guest has %q", got)
+	}
+}
+
+func copiedRig(t *testing.T) rig {
+	r := quickRig(t)
+	r.vm = copiedVM(r)
+	r.vm.DiskBytes, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = 256<<20, nil, nil
+	return r
+}
