@@ -367,8 +367,8 @@ func (n *node) files() disklog.Files {
 }
 
 func (n *node) hasFile(path string) bool {
-	_, err := disklog.ReadFile(n.disk, path)
-	return err == nil
+	f, err := n.disk.Open(path, false)
+	return err == nil && f.Close() == nil
 }
 
 func (n *node) CopyFiles(string, string, bool) (disklog.Files, error) {

@@ -1,12 +1,16 @@
 package copies
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io"
+	"io/fs"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -17,7 +21,9 @@ import (
 
 // membership is what a node stores about its part in one replica's data. The zero value is no member.
 type membership struct {
-	ID     uint64 `json:"id"`
+	ID uint64 `json:"id"`
+	// CopyID is the ID in the copy's files while that differs from ID; see renewIDsIfCopied.
+	CopyID uint64 `json:"copy_id,omitempty"`
 	Origin uint64 `json:"origin"`
 	Owner  string `json:"owner"`
 	// Voter.Promised is never below the seal of the copy, so it outlasts a copy that is removed.
@@ -46,11 +52,8 @@ func randomID() uint64 {
 
 // loadMemberships skips a damaged file: the node then is a new member, whose old ID counts for nothing.
 func (s *Service) loadMemberships() (map[string]membership, error) {
-	if err := disklog.MakeDir(s.cfg.FS, s.cfg.Dir); err != nil {
-		return nil, err
-	}
 	names, err := s.cfg.FS.List(s.cfg.Dir)
-	if err != nil {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	all := map[string]membership{}
@@ -70,7 +73,78 @@ func (s *Service) loadMemberships() (map[string]membership, error) {
 		}
 		all[id] = m
 	}
-	return all, nil
+	return all, s.renewIDsIfCopied(all)
+}
+
+// markerFile contains its own identity, and so reveals that the folder was copied.
+const markerFile = "marker"
+
+// checkMarker reports whether the marker is the original one. With renew it makes that true.
+func (s *Service) checkMarker(renew bool) (isOriginal bool, err error) {
+	f, err := s.cfg.FS.Open(filepath.Join(s.cfg.Dir, markerFile), renew)
+	if errors.Is(err, fs.ErrNotExist) && !renew {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	info, err := f.Stat()
+	if err != nil {
+		return false, err
+	}
+	// Some file systems number their files anew at each mount, but keep the time of their birth.
+	identity := binary.BigEndian.AppendUint64(nil, cmp.Or(uint64(info.Identity.Born), info.Identity.Inode))
+	stored := make([]byte, len(identity))
+	if _, err := f.ReadAt(stored, 0); err != nil && err != io.EOF {
+		return false, err
+	}
+	if isOriginal = bytes.Equal(stored, identity); !renew {
+		return isOriginal, nil
+	}
+	if _, err := f.WriteAt(identity, 0); err != nil {
+		return false, err
+	}
+	return true, errors.Join(f.Sync(), s.cfg.FS.SyncDir(s.cfg.Dir))
+}
+
+// renewIDsIfCopied makes the node in a copied data folder a new member. The original may have voted or
+// written since. The copies stay, so that they need only the differences, and serve an override.
+func (s *Service) renewIDsIfCopied(all map[string]membership) error {
+	if len(all) == 0 {
+		return nil // nothing is written, so a node starts on a full disk too
+	}
+	s.isPrepared.Store(true)
+	if isOriginal, err := s.checkMarker(false); err != nil || isOriginal {
+		return err
+	}
+	for id, m := range all {
+		if m.Ended || len(m.Voter.Accepted.Members()) == 1 && m.isListed(s.cfg.Self) {
+			continue // nobody else has a say
+		}
+		s.cfg.Logger.Warn("the data folder was copied, so this node's votes and copy no longer count", "instance", id)
+		m.CopyID, m.ID = cmp.Or(m.CopyID, m.ID), randomID()
+		if err := s.saveMembership(id, m); err != nil {
+			return err
+		}
+		all[id] = m
+	}
+	_, err := s.checkMarker(true)
+	return err
+}
+
+// prepareFolder creates the folder and its marker before the first membership.
+func (s *Service) prepareFolder() error {
+	if s.isPrepared.Load() {
+		return nil
+	}
+	err := disklog.MakeDir(s.cfg.FS, s.cfg.Dir)
+	if err == nil {
+		_, err = s.checkMarker(true)
+	}
+	if err == nil {
+		s.isPrepared.Store(true)
+	}
+	return err
 }
 
 func decodeMembership(data []byte) (m membership, err error) {
@@ -93,7 +167,9 @@ func (s *Service) saveMembership(id string, m membership) error {
 	switch {
 	case err != nil:
 	case m.ID != 0:
-		err = disklog.WriteFile(s.cfg.FS, path, data)
+		if err = s.prepareFolder(); err == nil {
+			err = disklog.WriteFile(s.cfg.FS, path, data)
+		}
 	default:
 		err = disklog.RemoveFile(s.cfg.FS, path)
 	}

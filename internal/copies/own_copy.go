@@ -26,6 +26,9 @@ func (p *part) openCopy(toFollow bool) (*disklog.Copy, error) {
 		return nil, err
 	}
 	c, err := disklog.Open(files)
+	if err == nil && m.CopyID != 0 {
+		err = p.renameCopy(c, m)
+	}
 	if err == nil && (c.State().Origin != m.Origin || c.State().ID != m.ID) {
 		err = errors.Join(disklog.ErrNoCopy, c.Close())
 	}
@@ -38,6 +41,20 @@ func (p *part) openCopy(toFollow bool) (*disklog.Copy, error) {
 	}
 	p.update(func() { p.whole = c.State().Whole })
 	return c, nil
+}
+
+// renameCopy gives a copy its member's new ID. It closes the copy if it fails.
+func (p *part) renameCopy(c *disklog.Copy, m membership) (err error) {
+	if c.State().ID == m.CopyID {
+		err = c.SetID(m.ID)
+	}
+	if err == nil {
+		_, err = p.changeMembership(func(m *membership) error { m.CopyID = 0; return nil })
+	}
+	if err != nil {
+		return errors.Join(err, c.Close())
+	}
+	return nil
 }
 
 // openToFollow opens the copy for a stream of an epoch, and creates it if necessary. It first saves

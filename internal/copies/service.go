@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"reflect"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/time/rate"
 
@@ -23,6 +24,8 @@ type Service struct {
 	serving chan struct{} // one token per request that has yet to be answered
 	life    context.Context
 	end     context.CancelFunc // ends life, when Run ends
+
+	isPrepared atomic.Bool // Config.Dir has its marker
 
 	mu      sync.Mutex
 	parts   map[string]*part

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/internal/copies"
 	rules "github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/disklog"
 	"github.com/formthefog/formation/internal/disklog/memfs"
 )
 
@@ -223,6 +224,27 @@ func TestANodeThatLostItsDiskCountsForNothing(t *testing.T) {
 		c.start()
 		a.boot()
 		a.expect(1)
+		a.awaitRecord(w)
+	})
+}
+
+func TestACopiedDataFolderCountsOnlyForItsOwner(t *testing.T) {
+	withTwo(t, rules.Sync, func(s *swarm, a, b *node) {
+		s.must(a.shutDown())
+		a.powerOff()
+		b.powerOff()
+		marker, err := disklog.ReadFile(a.disk, "/votes/marker")
+		s.must(err)
+		s.must(disklog.WriteFile(a.disk, "/votes/marker", marker)) // another file with the same content
+		a.start()
+		w := a.wantToHold(b)
+		a.set(w)
+		s.never(time.Minute, "the copied folder has started by itself", a.boots)
+		w.Override = rules.Override{Era: 1, After: a.status().Record.Epoch, AcceptLoss: true}
+		a.set(w)
+		a.boot()
+		a.expect(1)
+		b.start()
 		a.awaitRecord(w)
 	})
 }

@@ -401,6 +401,22 @@ func (c *Copy) seal(e rules.Epoch) error {
 	return nil
 }
 
+// SetID gives the copy another ID, durably.
+func (c *Copy) SetID(id uint64) error {
+	if _, err := c.begin(context.Background()); err != nil {
+		return err
+	}
+	defer c.end()
+	m := c.stored
+	m.ID = id
+	if err := c.storeMeta(m); err != nil {
+		return err
+	}
+	c.now.ID = id
+	c.publish()
+	return nil
+}
+
 // Close ends a running Follow, Give or Log, and releases the lock. It may be called again.
 func (c *Copy) Close() error {
 	c.mu.Lock()
