@@ -146,7 +146,11 @@ func (p *part) found(want Want) error {
 	if err != nil {
 		return err
 	}
-	if err := c.Close(); err != nil {
+	// The copy enters the epoch before the record names it. A takeover refuses a holder's copy from an
+	// earlier epoch, so a crash before the first start would otherwise leave no usable copy.
+	rule := rules.Rule{Epoch: record.Epoch, Chosen: record}
+	_, err = c.Lead(rule)
+	if err := errors.Join(err, c.Close()); err != nil {
 		return err
 	}
 	if _, err := p.changeMembership(func(m *membership) error {
@@ -158,7 +162,7 @@ func (p *part) found(want Want) error {
 	}); err != nil {
 		return err
 	}
-	p.update(func() { p.lead, p.whole = leadState{rule: rules.Rule{Epoch: record.Epoch, Chosen: record}}, true })
+	p.update(func() { p.lead, p.whole = leadState{rule: rule}, true })
 	return nil
 }
 
