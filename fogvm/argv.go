@@ -173,11 +173,14 @@ func driveArgs(serial string, fd, set int, readonly, byNBD bool, address string)
 		options, onError = "read-only=on", ""
 	}
 	args, file := []string{"-add-fd", fmt.Sprintf("fd=%d,set=%d", fd, set)}, fmt.Sprintf("file.driver=file,file.filename=/dev/fdset/%d", set)
-	if byNBD {
-		args, file = nil, fmt.Sprintf("file.driver=nbd,file.server.type=fd,file.server.str=%d", fd)
+	if byNBD { // a node of its own, because QEMU 7.2 aborts if growServedDisk replaces an implicit one
+		node := firstNBDNode(serial)
+		args, file = []string{"-blockdev", fmt.Sprintf("driver=nbd,node-name=%s,%s,server.type=fd,server.str=%d", node, options, fd)}, "file="+node
 	}
 	return append(args,
 		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,%s,%s", serial, options, file),
 		"-device", fmt.Sprintf("virtio-blk-pci,drive=%s,serial=%s%s%s", serial, serial, address, onError),
 	)
 }
+
+func firstNBDNode(serial string) string { return "nbd-" + serial }

@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -108,11 +109,8 @@ func (m *qemuProcess) growServedDisk(ctx context.Context, number int, serial str
 		return err
 	}
 	m.mu.Lock()
-	former := m.nbdNodes[serial]
+	former := cmp.Or(m.nbdNodes[serial], firstNBDNode(serial))
 	m.nbdNodes[serial] = node
 	m.mu.Unlock()
-	if former == "" { // QEMU itself closes the connection from its command line
-		return nil
-	}
 	return m.qmp.executeWith(ctx, "blockdev-del", map[string]any{"node-name": former}, nil)
 }
