@@ -112,7 +112,7 @@ paths:
   /v1/volumes:
     get:
       summary: Volumes that the caller's deleted instances left on this node (owner's session only)
-      parameters: [{name: stopping, in: query, description: "include those of VMs that are still shutting down", schema: {type: boolean}}]
+      parameters: [{name: stopping, in: query, description: "include those of VMs that are still shutting down, and standbys' copies", schema: {type: boolean}}, {name: standbys, in: query, description: "include standbys' copies", schema: {type: boolean}}]
       responses: {"200": {description: volumes, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/LeftVolumes"}}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/volumes/{volumes}/erase:
     post:
@@ -593,6 +593,9 @@ components:
       type: object
       properties:
         secrets: {type: array, items: {type: string}, description: the names of the secrets that the instance had}
+        standby: {type: boolean, description: "a standby's copy, which may lack the last writes"}
+        epoch: {type: string, description: "if they had copies: the epoch of their last write, as a decimal number"}
+        write: {type: integer, description: the number of that write in its epoch}
         id: {type: string, description: "the name to pass with the verb inherit"}
         name: {type: string, description: of the instance}
         slot: {type: integer}

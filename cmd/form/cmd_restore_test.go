@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -103,5 +104,30 @@ func TestVolumesThatAnotherPackLacks(t *testing.T) {
 		if got := client.MissingFrom(c.some, c.others); !slices.Equal(got, c.want) {
 			t.Errorf("%v without %v: %v", c.some, c.others, got)
 		}
+	}
+}
+
+func TestRestoreTakesAStandbysCopyOnlyWithAcceptLoss(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
+	deleted := time.Now().Add(-time.Hour)
+	h.past.Add(history.PastEvent{Time: deleted, Kind: "instance-deleted", Instance: "last", Name: "db", Owner: stmt.KeyOf(h.owner), Slot: -1})
+	h.daemon.left = []api.LeftVolumes{
+		{ID: "last-0", Name: "db", Pack: somePack, Since: &deleted, Standby: true}, {ID: "earlier-0", Name: "db", Pack: somePack},
+	}
+	h.wantMessage("restore --deleted db", api.ExitFailed, "only a standby's copy of db/0", "form restore --deleted db --accept-loss")
+	if created := h.daemon.View().Instances(); len(created) > 0 {
+		t.Errorf("the refused restore created %+v", created)
+	}
+	_, _, talk := h.form("restore", "--deleted", "db", "--accept-loss", "--timeout", "30s")
+	if !strings.Contains(talk, "may lack the last writes") || !strings.Contains(talk, "using the volumes of last-0") {
+		t.Errorf("with --accept-loss: %s", talk)
+	}
+	// An older form cannot tell a standby's copy, so it sees none.
+	answer := httptest.NewRecorder()
+	h.handlerOf(h.daemon).ServeHTTP(answer, httptest.NewRequest("GET", "/v1/volumes", nil))
+	if got := answer.Body.String(); strings.Contains(got, "last-0") || !strings.Contains(got, "earlier-0") {
+		t.Errorf("GET /v1/volumes: %s", got)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 )
 
@@ -75,6 +76,12 @@ type LeftVolumes struct {
 	Until *time.Time `json:"until"` // when the node deletes them at the latest
 	// Secrets names the secrets that the instance had. Older nodes do not record them.
 	Secrets []string `json:"secrets,omitempty"`
+	// Standby is true for a standby's copy, which may lack the last writes.
+	Standby bool `json:"standby,omitempty"`
+	// Epoch and Write are the last write that the volumes surely have, if they had copies. Epoch is a
+	// string because it exceeds the numbers of JSON.
+	Epoch uint64 `json:"epoch,omitempty,string"`
+	Write uint64 `json:"write,omitempty"`
 }
 
 func (s *server) handleLeftVolumes(w http.ResponseWriter, r *http.Request) error {
@@ -85,10 +92,15 @@ func (s *server) handleLeftVolumes(w http.ResponseWriter, r *http.Request) error
 		}
 		return replyJSON(w, append([]LeftVolumes{}, list...))
 	}
-	return replyJSON(w, append([]LeftVolumes{}, s.Guests.LeftVolumes(CallerOf(r.Context()).Owner)...))
+	list := append([]LeftVolumes{}, s.Guests.LeftVolumes(CallerOf(r.Context()).Owner)...)
+	if r.URL.Query().Get("standbys") != "true" { // an older form would take such a copy for the holder's volumes
+		list = slices.DeleteFunc(list, func(v LeftVolumes) bool { return v.Standby })
+	}
+	return replyJSON(w, list)
 }
 
-// LeftVolumes lists the volumes that the caller's deleted instances left on the answering node.
+// LeftVolumes lists the volumes that the caller's deleted instances left on the answering node, with a
+// standby's copies.
 func (c *Client) LeftVolumes(ctx context.Context) ([]LeftVolumes, error) {
-	return get[[]LeftVolumes](ctx, c, "/v1/volumes")
+	return get[[]LeftVolumes](ctx, c, "/v1/volumes?standbys=true")
 }

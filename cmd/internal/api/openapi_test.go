@@ -137,8 +137,8 @@ func shapes(typ reflect.Type, into map[string]map[string]string) {
 	for i := range typ.NumField() {
 		f := typ.Field(i)
 		key, option, _ := strings.Cut(f.Tag.Get("json"), ",")
-		if keys[key] = shape(f.Type, into); option == "string" {
-			keys[key] = option
+		if keys[key] = shape(f.Type, into); strings.HasSuffix(option, "string") {
+			keys[key] = "string"
 		}
 	}
 }

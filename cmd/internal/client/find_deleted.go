@@ -27,6 +27,7 @@ const shutdownWait = 130 * time.Second
 type deletedVolumes struct {
 	node stmt.Key
 	api.LeftVolumes
+	mayBeOlder bool // than the last holder's; set by keepBestCopies
 }
 
 func (v deletedVolumes) instanceID() string { return v.ID[:max(strings.LastIndexByte(v.ID, '-'), 0)] }
@@ -38,8 +39,9 @@ func (h Ref) ownedVolumes(v deletedVolumes) bool {
 
 // findDeleted finds the volumes of the last deleted instance that h names: those of replica 0,
 // unless h names another. It settles for other volumes of that name only when every node has
-// answered, and no VM can still be shutting down.
-func (c *Client) findDeleted(ctx context.Context, h Ref) (deletedVolumes, error) {
+// answered, and no VM can still be shutting down. It takes a copy that may be older than the last
+// holder's volumes only with acceptLoss.
+func (c *Client) findDeleted(ctx context.Context, h Ref, acceptLoss bool) (deletedVolumes, error) {
 	step := progress.Start(ctx, KindRestore, "looking for the volumes of "+h.Name)
 	defer step.Done()
 	last, recorded, err := c.lastEventOfDeleted(ctx, h.Name)
@@ -67,12 +69,14 @@ func (c *Client) findDeleted(ctx context.Context, h Ref) (deletedVolumes, error)
 			id = named[0].instanceID()
 		}
 		slices.SortStableFunc(named, func(x, y deletedVolumes) int { return x.rank(id) - y.rank(id) })
+		named = keepBestCopies(named)
 		wanted = len(named) > 0 && named[0].Slot == max(h.Slot, 0) && named[0].instanceID() == id
 		if last.Instance == "" && id != h.Name && len(silent) > 0 {
 			wanted = false // without a history, only the silent nodes know whether there was a later instance
 		}
 		longAgo := last.Instance != "" && time.Since(last.Time) > shutdownWait
-		if done = wanted || longAgo && len(silent) > 0 || w.Passed(w.Begun, shutdownWait); !done {
+		// Better volumes than an older copy may appear once the holder's VM has shut down.
+		if done = wanted && (!named[0].mayBeOlder || longAgo) || longAgo && len(silent) > 0 || w.Passed(w.Begun, shutdownWait); !done {
 			explain()
 		}
 		return done, nil
@@ -94,6 +98,11 @@ func (c *Client) findDeleted(ctx context.Context, h Ref) (deletedVolumes, error)
 	if v.Pack == "" {
 		return v, usererr.Errorf(api.ExitFailed, "the pack of %s is unknown", h.Name)
 	}
+	if v.mayBeOlder {
+		if err := c.acceptOlderCopy(ctx, h, v, silent, acceptLoss); err != nil {
+			return deletedVolumes{}, err
+		}
+	}
 	for _, other := range named[1:] {
 		progress.Warn(ctx, KindRestore, "%s also left other volumes\nhint: %s", h.Name, other.offer())
 	}
@@ -101,6 +110,40 @@ func (c *Client) findDeleted(ctx context.Context, h Ref) (deletedVolumes, error)
 		progress.Note(ctx, KindRestore, "using the volumes of %s, deleted at %s; for another instance of this name, pass its ID and --name", v.ID, v.Since.Format(time.RFC3339))
 	}
 	return v, nil
+}
+
+// keepBestCopies leaves one entry in the place of each replica's copies: its last holder's volumes, or
+// else the furthest copy. A former holder that has missed its successor is no standby, so only its
+// epoch gives it away.
+func keepBestCopies(list []deletedVolumes) (out []deletedVolumes) {
+	for _, v := range list {
+		same := slices.DeleteFunc(slices.Clone(list), func(o deletedVolumes) bool { return o.ID != v.ID })
+		furthest := slices.MaxFunc(same, func(a, b deletedVolumes) int {
+			return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Write, b.Write))
+		})
+		isLatest := func(o deletedVolumes) bool { return !o.Standby && (o.Epoch == 0 || o.Epoch == furthest.Epoch) }
+		if isLatest(v) {
+			out = append(out, v)
+		} else if v.node == furthest.node && !slices.ContainsFunc(same, isLatest) {
+			v.mayBeOlder = true
+			out = append(out, v)
+		}
+	}
+	return out
+}
+
+func (c *Client) acceptOlderCopy(ctx context.Context, h Ref, v deletedVolumes, silent []string, acceptLoss bool) error {
+	text := fmt.Sprintf("only a standby's copy of %s/%d was found, on %s, and it may lack the last writes", v.Name, v.Slot, c.NodeName(ctx, v.node))
+	if acceptLoss {
+		progress.Warn(ctx, KindRestore, "%s", text)
+		return nil
+	}
+	e := usererr.Errorf(api.ExitFailed, "%s; nothing was changed", text)
+	if len(silent) > 0 {
+		e = usererr.Errorf(api.ExitUnreachable, "%s; the holder's volumes may be on a node that does not answer: %s", text, strings.Join(silent[:min(len(silent), 10)], ", ")).
+			Hint("start that node, and try again")
+	}
+	return e.Hint("to use the copy: form restore --deleted %s --accept-loss", cmp.Or(h.Text, h.Name))
 }
 
 // rank puts the replicas of one instance first, in the order of their slots.
@@ -199,7 +242,7 @@ func (c *Client) surveyVolumes(ctx context.Context, list func(*api.Client, conte
 			silent = append(silent, fmt.Sprintf("%s (%v)", c.NodeName(ctx, n.Key), errs[i]))
 		}
 		for _, v := range lists[i] {
-			all = append(all, deletedVolumes{n.Key, v})
+			all = append(all, deletedVolumes{node: n.Key, LeftVolumes: v})
 		}
 	}
 	if len(silent) > 0 && len(silent) == len(nodes) {

@@ -30,7 +30,7 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 	}
 	var left deletedVolumes
 	if i := p.Instance; i.ID == "" {
-		left, err = c.findDeleted(ctx, h)
+		left, err = c.findDeleted(ctx, h, to.AcceptLoss)
 	} else {
 		var spec crdt.Spec
 		_, spec, err = c.loadSpec(ctx, i)
