@@ -594,6 +594,7 @@ components:
       properties:
         secrets: {type: array, items: {type: string}, description: the names of the secrets that the instance had}
         standby: {type: boolean, description: "a standby's copy, which may lack the last writes"}
+        origin: {type: string, description: "a decimal number that all copies of the same data have; epochs compare only among those"}
         epoch: {type: string, description: "if they had copies: the epoch of their last write, as a decimal number"}
         write: {type: integer, description: the number of that write in its epoch}
         id: {type: string, description: "the name to pass with the verb inherit"}

@@ -245,6 +245,8 @@ func TestCopiesOfADeletedInstance(t *testing.T) {
 		})
 		if left := n.UnusedVolumes(); len(left) != 1 || !left[0].Gone || left[0].Standby != isStandby || left[0].Name != "web" || left[0].Pack != "first" {
 			t.Errorf("left: %+v", left)
+		} else if last := left[0].LastWrite; last.Origin != testOrigin || last.Epoch == 0 || last.Seq == 0 {
+			t.Errorf("their last write is %+v", last)
 		}
 	}
 	must(t, a.EraseVolumes(t.Context(), vm.ID, "olga"))

@@ -114,7 +114,7 @@ func TestRestoreTakesAStandbysCopyOnlyWithAcceptLoss(t *testing.T) {
 	deleted := time.Now().Add(-time.Hour)
 	h.past.Add(history.PastEvent{Time: deleted, Kind: "instance-deleted", Instance: "last", Name: "db", Owner: stmt.KeyOf(h.owner), Slot: -1})
 	h.daemon.left = []api.LeftVolumes{
-		{ID: "last-0", Name: "db", Pack: somePack, Since: &deleted, Standby: true}, {ID: "earlier-0", Name: "db", Pack: somePack},
+		{ID: "last-0", Name: "db", Pack: "ends-the-restore", Since: &deleted, Standby: true}, {ID: "earlier-0", Name: "db", Pack: somePack},
 	}
 	h.wantMessage("restore --deleted db", api.ExitFailed, "only a standby's copy of db/0", "form restore --deleted db --accept-loss")
 	if created := h.daemon.View().Instances(); len(created) > 0 {

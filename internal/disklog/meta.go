@@ -139,9 +139,20 @@ func (c *Copy) storeMeta(m meta) error {
 // StoredLabel returns the label of the copy in dir, without taking its lock. After a follower's crash,
 // the label is current only once the copy has been opened.
 func StoredLabel(fsys FS, dir string) ([]byte, error) {
+	m, err := peekMeta(fsys, dir)
+	return m.Label, err
+}
+
+// StoredPosition is like StoredLabel for the copy's origin, and a position that it surely has.
+func StoredPosition(fsys FS, dir string) (origin uint64, p rules.Position, err error) {
+	m, err := peekMeta(fsys, dir)
+	return m.Origin, m.Position, err
+}
+
+func peekMeta(fsys FS, dir string) (meta, error) {
 	m, _, err := loadMeta(fsys, dir)
 	if errors.Is(err, ErrDamaged) { // a writer may have passed through both slots during the read
 		m, _, err = loadMeta(fsys, dir)
 	}
-	return m.Label, err
+	return m, err
 }

@@ -78,10 +78,11 @@ type LeftVolumes struct {
 	Secrets []string `json:"secrets,omitempty"`
 	// Standby is true for a standby's copy, which may lack the last writes.
 	Standby bool `json:"standby,omitempty"`
-	// Epoch and Write are the last write that the volumes surely have, if they had copies. Epoch is a
-	// string because it exceeds the numbers of JSON.
-	Epoch uint64 `json:"epoch,omitempty,string"`
-	Write uint64 `json:"write,omitempty"`
+	// Epoch and Write are the last write that the volumes surely have, if they had copies. They compare
+	// only among equal origins. Origin and Epoch are strings because they exceed the numbers of JSON.
+	Origin uint64 `json:"origin,omitempty,string"`
+	Epoch  uint64 `json:"epoch,omitempty,string"`
+	Write  uint64 `json:"write,omitempty"`
 }
 
 func (s *server) handleLeftVolumes(w http.ResponseWriter, r *http.Request) error {

@@ -121,7 +121,9 @@ func keepBestCopies(list []deletedVolumes) (out []deletedVolumes) {
 		furthest := slices.MaxFunc(same, func(a, b deletedVolumes) int {
 			return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Write, b.Write))
 		})
-		isLatest := func(o deletedVolumes) bool { return !o.Standby && (o.Epoch == 0 || o.Epoch == furthest.Epoch) }
+		isLatest := func(o deletedVolumes) bool {
+			return !o.Standby && !slices.ContainsFunc(same, func(x deletedVolumes) bool { return x.Origin == o.Origin && x.Epoch > o.Epoch })
+		}
 		if isLatest(v) {
 			out = append(out, v)
 		} else if v.node == furthest.node && !slices.ContainsFunc(same, isLatest) {

@@ -23,7 +23,7 @@ func TestARestorePrefersTheLastHoldersVolumes(t *testing.T) {
 		"only standbys":                     {[]api.LeftVolumes{standby(2, 3), standby(2, 9), standby(1, 20)}, "[1 true]"},
 		"a former holder and the last one":  {[]api.LeftVolumes{holder(1, 50), holder(2, 1)}, "[1 false]"},
 		"a former holder and a standby":     {[]api.LeftVolumes{holder(1, 50), standby(2, 1)}, "[1 true]"},
-		"the copies were off at the end":    {[]api.LeftVolumes{standby(2, 1), holder(0, 0)}, "[1 false]"},
+		"a standby from an earlier origin":  {[]api.LeftVolumes{standby(2, 1), {ID: "db-0", Origin: 5, Epoch: 1}}, "[1 false]"},
 		"another replica is no better copy": {[]api.LeftVolumes{standby(2, 1), {ID: "db-1", Epoch: 3}}, "[0 true 1 false]"},
 	} {
 		var list []deletedVolumes

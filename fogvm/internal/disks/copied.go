@@ -327,10 +327,31 @@ func (s *Store) EndCopy(id string, isHolder bool) error {
 	if _, left := s.host.FindReplica(id); err == nil && left != nil {
 		err = errors.Join(s.setRunDirAside(id, note.Owner, "its replica left this node"), s.MarkVolumesLeft(id))
 	}
+	if last := findLastWrite(run); err == nil && last.Origin != 0 && exists(filepath.Join(s.VolumesOf(id), volumesFile)) {
+		err = s.changeVolumesNote(id, func(n *volumesNote) { n.LastWrite = last })
+	}
 	if err != nil {
 		return err
 	}
 	return s.removeCopyDir(id)
+}
+
+// LastWrite tells which of a deleted instance's copies is the latest. Epoch and Seq are a position in
+// the log, and compare only among equal origins.
+type LastWrite struct {
+	Origin uint64 `json:"origin"`
+	Epoch  uint64 `json:"epoch"`
+	Seq    uint64 `json:"seq"`
+}
+
+// findLastWrite returns zero for a missing or damaged log, which must not keep volumes from being
+// listed or erased.
+func findLastWrite(run string) LastWrite {
+	origin, p, err := disklog.StoredPosition(nil, logFiles(run).Dir)
+	if err != nil {
+		return LastWrite{}
+	}
+	return LastWrite{origin, uint64(p.Epoch), p.Seq}
 }
 
 func (s *Store) removeCopyDir(id string) error {

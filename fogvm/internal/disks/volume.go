@@ -40,6 +40,8 @@ type volumesNote struct {
 	From string `json:"from,omitempty"`
 	// Secrets names the secrets that the app needs, separated by spaces.
 	Secrets string `json:"secrets,omitempty"`
+	// LastWrite is from the end of the copying.
+	LastWrite LastWrite `json:"last_write,omitzero"`
 }
 
 // UnusedVolumes are volumes that no VM on this host uses.
@@ -62,6 +64,8 @@ type UnusedVolumes struct {
 	// Standby means that they are a standby's copy, which may lack the last writes of the deleted
 	// instance. The copies of an instance that exists are not listed.
 	Standby bool
+	// LastWrite is zero if they never had copies.
+	LastWrite LastWrite
 
 	dir string
 }
@@ -253,6 +257,7 @@ func (s *Store) listVolumes(inUse bool) ([]UnusedVolumes, error) {
 			l, _ := storedLabel(s.runDir(v.VM)) // the volumes can be listed and erased without it
 			v.Name, v.Pack, v.Secrets = l.Name, l.Pack, l.Secrets
 		}
+		v.LastWrite = cmp.Or(findLastWrite(s.runDir(v.VM)), note.LastWrite)
 		v.Bytes, v.Used = diskSizes(filepath.Join(v.dir, DiskFile))
 		v.OnlyCheckpoints = note.NoVolumes && v.Bytes == 0
 		out = append(out, v)
