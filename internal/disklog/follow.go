@@ -245,7 +245,7 @@ func (f *follower) store(fr frame, encoded []byte) error {
 	if !c.now.Whole {
 		f.raised.note(fr, c.bounds)
 		err = c.applyFrame(fr)
-	} else if f.pending > 3*(f.shape.Sizes[0]+f.shape.Sizes[1])+4*queueLimit {
+	} else if f.pending > 3*(f.shape.Sizes[0]+f.shape.Sizes[1])+16*journalLimit {
 		err = errors.New("the stream has sent several times the size of the disks without a commit")
 	} else if err = f.countNeed(fr); err == nil {
 		err = c.journal.add(encoded)

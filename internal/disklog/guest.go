@@ -115,6 +115,7 @@ func (l *Log) change(disk int, off, n int64, carryOut func() error, encode func(
 		return err
 	}
 	err := carryOut()
+	l.comparison.noteWrite(x, off, n)
 	e := &entry{disk: disk, off: off, n: n}
 	l.mu.Lock()
 	defer l.mu.Unlock()

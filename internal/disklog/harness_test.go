@@ -3,11 +3,14 @@ package disklog_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"math/rand/v2"
 	"net"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -268,3 +271,88 @@ func (n *node) expect(want image) {
 		n.t.Fatalf("copy %d (whole: %v) has %v; want %v", n.member.ID, n.State().Whole, got, want)
 	}
 }
+
+// group is a holder in epoch 1 with standbys that are in step. Its guest writes to disk 1.
+type group struct {
+	t        *testing.T
+	holder   *node
+	log      *disklog.Log
+	standbys []*node
+	links    []*link
+	want     image
+	writes   uint64
+}
+
+func newGroup(t *testing.T, standbys int, size int64) *group {
+	g := &group{t: t, holder: newHolder(t, 1, size)}
+	for i := range standbys {
+		g.standbys = append(g.standbys, newStandby(t, uint64(i+2)))
+	}
+	g.log, g.want = must(g.holder.Lead(rule(1, g.holder, g.standbys...))), g.holder.image()
+	for _, s := range g.standbys {
+		g.links = append(g.links, feed(t, g.log, s))
+	}
+	return g
+}
+
+func (g *group) write(off int64, n int) {
+	g.t.Helper()
+	g.writes++
+	p := noise(g.writes, n)
+	check(g.t, g.log.WriteAt(1, p, off))
+	g.want.write(1, p, off)
+}
+
+func (g *group) commit(off int64, n int) {
+	g.t.Helper()
+	g.write(off, n)
+	check(g.t, g.log.Flush())
+	synctest.Wait()
+}
+
+func (g *group) expectEqual() {
+	g.t.Helper()
+	settle()
+	for _, n := range append(g.standbys, g.holder) {
+		n.expect(g.want)
+	}
+}
+
+// run calls do in the background, and lets it run until it waits.
+func run(do func() error) chan error {
+	done := make(chan error, 1)
+	go func() { done <- do() }()
+	synctest.Wait()
+	return done
+}
+
+// count sums the steps and their bytes by name and file, from now on.
+func (n *node) count() func(name, path string) (steps, bytes int64) {
+	var mu sync.Mutex
+	var ops []memfs.Op
+	n.fs.SetHook(func(op memfs.Op) error {
+		mu.Lock()
+		defer mu.Unlock()
+		ops = append(ops, op)
+		return nil
+	})
+	return func(name, path string) (steps, bytes int64) {
+		mu.Lock()
+		defer mu.Unlock()
+		for _, op := range ops {
+			if op.Name == name && strings.HasPrefix(op.Path, path) {
+				steps, bytes = steps+1, bytes+op.N
+			}
+		}
+		return steps, bytes
+	}
+}
+
+func expectError(t testing.TB, got, want error) {
+	t.Helper()
+	if !errors.Is(got, want) {
+		t.Fatalf("the error is %v, want %v", got, want)
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }

@@ -63,6 +63,16 @@ type turn chan struct{}
 func (t turn) take()    { t <- struct{}{} }
 func (t turn) release() { <-t }
 
+// takeWithin reports false if ctx ends first.
+func (t turn) takeWithin(ctx context.Context) bool {
+	select {
+	case t <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
 // Log is the holder's copy while it accepts writes. Its methods may be called concurrently.
 type Log struct {
 	c      *Copy
@@ -75,7 +85,8 @@ type Log struct {
 	syncing turn
 	mu      sync.Mutex
 
-	ahead lookAhead // guarded by writing
+	ahead      lookAhead // guarded by writing
+	comparison comparison
 
 	rule      rules.Rule
 	shape     shape
@@ -117,7 +128,8 @@ func (c *Copy) Lead(rule rules.Rule) (*Log, error) {
 	at := c.now.Position
 	l := &Log{
 		c: c, origin: c.now.Origin, disks: c.disks, writing: make(turn, 1), syncing: make(turn, 1),
-		rule: rule, shape: c.now.shape, position: at, synced: at, confirmed: at, answered: answeredFlushes{overdue: at},
+		comparison: comparison{pacing: make(turn, 1), running: make(turn, 1)},
+		rule:       rule, shape: c.now.shape, position: at, synced: at, confirmed: at, answered: answeredFlushes{overdue: at},
 		floor: floor{noted: at, durable: at},
 	}
 	c.mu.Lock()

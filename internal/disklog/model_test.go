@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	rules "github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/disklog"
@@ -31,16 +32,19 @@ type world struct {
 	acked  map[*node]rules.Position
 }
 
-func TestEachCopyHasTheContentOfItsPositionWhateverFails(t *testing.T) { runWorlds(t, 0, 40) }
+func TestEachCopyHasTheContentOfItsPositionWhateverFails(t *testing.T) { runWorlds(t, 0, 16) }
 
 func TestEachCopyHasTheContentOfItsPositionInManyRuns(t *testing.T) {
 	testtier.NeedAll(t)
-	runWorlds(t, 40, 1000)
+	runWorlds(t, 16, 1000)
 }
 
 func runWorlds(t *testing.T, first, end uint64) {
 	for seed := first; seed < end; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			if seed%2 == 0 { // a feed that catches up then spills
+				disklog.SetQueueLimit(t, 32*kib)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				w := &world{t: t, rand: rand.New(rand.NewPCG(seed, 1)), links: map[*node]*link{}, images: map[rules.Position]*image{}, acked: map[*node]rules.Position{}}
 				w.nodes = []*node{newHolder(t, 3*seed+1, 12*mib), newStandby(t, 3*seed+2), newStandby(t, 3*seed+3)}
@@ -88,8 +92,12 @@ func (w *world) step() {
 			w.arm(n, 60)
 		}
 		w.links[n] = feedAt(w.t, w.log, n, 0)
-		if w.rand.IntN(2) == 0 && w.act() != nil {
-			w.takeOver()
+		w.links[n].speed.Store(int64(w.rand.IntN(2)) * mib)
+		for range w.rand.IntN(6) {
+			time.Sleep(20 * time.Millisecond)
+			if w.act() != nil {
+				w.takeOver()
+			}
 		}
 	case k < 76:
 		w.arm(n, 20)

@@ -82,6 +82,13 @@ func (m *machine) newNode(folder bool) *node {
 	return &node{inode: m.inodes, cached: newContent(), durable: newContent(), modified: 1}
 }
 
+// Reseed replaces the seed for the next power cuts.
+func (m *machine) Reseed(seed uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.rand = rand.New(rand.NewPCG(seed, 0))
+}
+
 // SetHook replaces the hook; nil removes it.
 func (m *machine) SetHook(h Hook) {
 	m.mu.Lock()
