@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/internal/disklog"
 )
 
 func checkVMID(id string) error {
@@ -39,4 +40,21 @@ func (m *Manager) CheckpointsStamp(id string) (string, error) {
 		return "", err
 	}
 	return m.disks.CheckpointsStamp(id)
+}
+
+// SaveCopy keeps the present content of a VM's copy as a checkpoint, before another node's writes replace
+// it. The next SendCheckpoints of the holder fetches the checkpoint. The caller lends the disks to no VM
+// meanwhile.
+func (m *Manager) SaveCopy(ctx context.Context, id, why string) error {
+	var files disklog.Files
+	err := m.withIdleDisks(id, false, func() (err error) {
+		if m.disks.HasCopy(id) {
+			files, err = m.disks.CopyFiles(ctx, id, "")
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return m.disks.SaveCopy(ctx, id, files, why)
 }

@@ -1,28 +1,39 @@
 package disks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/disklog"
 )
 
 // savedCopyPrefix begins the names of the checkpoints that SaveCopy makes.
 const savedCopyPrefix = beforePrefix + "takeover-"
 
-// SaveCopy keeps the disks of a VM that does not run as a checkpoint, if it has any. root is the file of
-// its root disk, which belongs to pack.
-func (s *Store) SaveCopy(ctx context.Context, id, root, pack, why string) error {
-	c := Checkpoint{VM: id, Name: savedCopyPrefix, Why: why, Pack: pack}
-	return s.saveParts(ctx, c, partPaths{volumesPart: s.pathOf(id, volumesPart), diskPart: root})
+// SaveCopy keeps the disks of a VM's copy as a checkpoint. files is the result of CopyFiles. Disks without
+// a label need none: they are an incomplete copy, or data that BecomeStandby keeps.
+func (s *Store) SaveCopy(ctx context.Context, id string, files disklog.Files, why string) error {
+	l, err := storedLabel(s.runDir(id))
+	if errors.Is(err, disklog.ErrNoCopy) {
+		return nil
+	}
+	if err == nil && files.Label != nil {
+		l, err = decodeLabel(files.Label)
+	}
+	if err != nil {
+		return err
+	}
+	c := Checkpoint{VM: id, Name: savedCopyPrefix, Why: why, Pack: cmp.Or(l.VM.Pack, l.Pack)}
+	return s.saveParts(ctx, c, partPaths{diskPart: files.Disks[0], volumesPart: files.Disks[1]})
 }
-
-func (s *Store) livePath(id string, p part) string { return s.pathOf(id, p) }
 
 // saveParts keeps idle disks as a checkpoint, whose name is that of c and the time. It does nothing if
 // the newest checkpoint has such a name and the same content.
@@ -42,13 +53,13 @@ func (s *Store) saveParts(ctx context.Context, c Checkpoint, paths partPaths) (e
 	}
 	job := copyJob{dir: filepath.Join(m.root(), newCheckpoint)}
 	for p, path := range paths {
-		if size, _ := diskSizes(path); size > 0 {
+		if path != "" && exists(path) {
 			if err := job.planCopy(part(p), path, have); err != nil {
 				return err
 			}
 		}
 	}
-	if len(job.parts) == 0 {
+	if job.parts = slices.DeleteFunc(job.parts, func(p partCopy) bool { return p.size == 0 }); len(job.parts) == 0 {
 		return nil
 	}
 	if err := errors.Join(m.makeRoot(), os.RemoveAll(job.dir), os.Mkdir(job.dir, 0o700)); err != nil {

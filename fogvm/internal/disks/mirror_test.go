@@ -20,6 +20,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/disklog"
 	"github.com/formthefog/formation/internal/testtier"
 )
 
@@ -199,15 +200,26 @@ func TestSavedCopyTravelsToTheHolderAndIsThenOrdinary(t *testing.T) {
 	holder.take("a")
 	holder.mirrorTo(standby)
 	standby.fill(volumesPart, 9, 3)
+	files, err := standby.CopyFiles(t.Context(), mirrorVM, "olga")
+	must(t, err)
+	files.Label = []byte(`{"vm":{"pack":"its pack"}}`)
+	c, err := disklog.Create(files, 1, 1, true)
+	must(t, err)
+	must(t, errors.Join(c.Close(), standby.BecomeStandby(t.Context(), mirrorVM, "olga")))
+	files, err = standby.CopyFiles(t.Context(), mirrorVM, "olga")
+	must(t, err)
 	before, err := holder.CheckpointsStamp(mirrorVM)
 	must(t, err)
 	for range 2 { // a repetition saves nothing more
-		must(t, standby.saveParts(t.Context(), Checkpoint{VM: mirrorVM, Name: savedCopyPrefix}, partPaths{volumesPart: standby.pathOf(mirrorVM, volumesPart)}))
+		must(t, standby.SaveCopy(t.Context(), mirrorVM, files, "a reason"))
 	}
 	holder.mirrorTo(standby)
 	list := names(t, holder.Store, mirrorVM)
 	if after, err := holder.CheckpointsStamp(mirrorVM); err != nil || after == before || len(list) != 2 {
 		t.Fatalf("the holder has %q, and the stamp %s after %s (%v)", list, after, before, err)
+	}
+	if saved := holder.contents()[list[1]]; !strings.Contains(saved, `"a reason" "its pack" 1049088+1049088`) {
+		t.Errorf("the checkpoint is %s, want both disks with their pack", saved)
 	}
 	out := filepath.Join(t.TempDir(), "out")
 	must(t, WriteCheckpoint(out, holder.VolumesOf(mirrorVM), list[1]))

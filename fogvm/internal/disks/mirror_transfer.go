@@ -271,6 +271,14 @@ func (m mirror) planTarget(dir string, o offer, p part, all []savedCheckpoint, o
 	return t, err
 }
 
+// livePath returns the file of a part on a holder or a standby.
+func (s *Store) livePath(id string, p part) string {
+	if link := rootLink(s.runDir(id)); p == diskPart && exists(link) {
+		return link
+	}
+	return s.pathOf(id, p)
+}
+
 // mirrorBudget returns a function that refuses the bytes of a checkpoint beyond half of the spare space.
 // The rest is for the copies of the disks themselves, which matter more.
 func (s *Store) mirrorBudget() (spend func(uint64) error, err error) {
