@@ -152,6 +152,9 @@ type Config struct {
 	// Background lists protocols whose streams stay open to idle members. A stream of any other
 	// protocol protects its peer when the node trims connections. Optional.
 	Background []string
+	// Numerous lists protocols of which one peer may keep hundreds of streams open. Only the limits for
+	// each peer and for the whole node apply to them, and not the lower ones for each protocol.
+	Numerous []string
 	// Portmap asks the router for a port by UPnP or NAT-PMP.
 	Portmap bool
 	// ClientOnly configures a node for a CLI: it does not listen, serve DHT records, gossip or

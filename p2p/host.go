@@ -113,7 +113,7 @@ func partsOf(cfg *Config, p parsedAddrs, o hostOptions) (*hostParts, error) {
 func newResources(cfg *Config, o hostOptions, used *activePeers) (network.ResourceManager, error) {
 	scaling := rcmgr.DefaultLimits
 	limitServices(&scaling)
-	limiter := rcmgr.NewFixedLimiter(limitsFor(scaling.AutoScale(), cfg.Network))
+	limiter := rcmgr.NewFixedLimiter(liftProtocolLimits(limitsFor(scaling.AutoScale(), cfg.Network), cfg.Numerous, cfg.Network))
 	burst := rate.Limit{RPS: perIPRate, Burst: perIPBurst}
 	rm, err := rcmgr.NewResourceManager(limiter,
 		rcmgr.WithMetricsDisabled(),

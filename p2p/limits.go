@@ -42,6 +42,17 @@ func limitsFor(scaled rcmgr.ConcreteLimitConfig, network string) rcmgr.ConcreteL
 	return out.Build(scaled)
 }
 
+// liftProtocolLimits leaves the streams of these protocols to the limits of their peer and the node.
+func liftProtocolLimits(limits rcmgr.ConcreteLimitConfig, protocols []string, network string) rcmgr.ConcreteLimitConfig {
+	has := limits.ToPartialLimitConfig()
+	out := rcmgr.PartialLimitConfig{Protocol: map[protocol.ID]rcmgr.ResourceLimits{}, ProtocolPeer: map[protocol.ID]rcmgr.ResourceLimits{}}
+	for _, name := range protocols {
+		id := protocolID(name, network)
+		out.Protocol[id], out.ProtocolPeer[id] = has.System, has.PeerDefault
+	}
+	return out.Build(limits)
+}
+
 // streamLimit is a limit on streams and their memory, or its increase per GiB of host memory.
 type streamLimit struct {
 	in, out, all int

@@ -27,7 +27,7 @@ func (d *formd) openAPI() error {
 		return w.skew, err
 	}}
 	place := &placement{self: d.id.nodeKey(), rec: d.rec, prober: d.prober}
-	vms := guestService{d.vms}
+	vms := guestService{safelyRestoredVMs{d.vms, d.rec.IsRestoreUnsafe}}
 	refused := d.streams.refused
 	d.uses = &useRecorder{events: d.recorder, view: d.state.View, budgets: map[useSource]*useBudget{}}
 	d.metrics = newMetricsRegistry(newCollector(d.node, d.mesh, d.state, place, vms, d.leases.Stats, d.admission.refusalCounts, refused.counts))

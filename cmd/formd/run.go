@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/copies"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store"
@@ -112,6 +113,7 @@ type formd struct {
 	prober     *reconcile.Prober
 	secrets    *reconcile.SecretStore
 	leases     *reconcile.Leases
+	copies     *copies.Service
 	rec        *reconcile.Reconciler
 	clocks     *clockWatch
 	uses       *useRecorder
@@ -239,7 +241,7 @@ func (d *formd) openNetwork() (err error) {
 		Bootstrap: slices.Concat(d.cfg.Bootstrap, d.id.Bootstrap, knownAddrs(d.state.View(), d.id.nodeKey())),
 		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(),
 		MDNS: !d.cfg.NoMDNS, Portmap: !d.cfg.NoPortmap, Admission: d.admission, Refused: d.membership.handleRefusalProof, Logger: d.log.With("part", "p2p"),
-		Background: []string{reconcile.ProtoProbe},
+		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto},
 	}
 	if d.mesh.key, err = loadMeshKey(d.dataPath("mesh.key")); err != nil {
 		return err
@@ -322,6 +324,9 @@ func (d *formd) openReconciler() (err error) {
 	if err != nil {
 		return err
 	}
+	if err := d.openCopies(); err != nil {
+		return err
+	}
 	d.disk = &diskOffer{cfg: d.cfg, isDiskWritable: d.isDiskWritable, log: d.log}
 	d.disk.bytes.Store(d.record.Total.Disk)
 	d.secrets = reconcile.NewSecretStore(reconcile.SecretStoreConfig{
@@ -335,7 +340,7 @@ func (d *formd) openReconciler() (err error) {
 		Logger: d.log.With("part", "secrets"),
 	})
 	d.rec, err = reconcile.New(reconcile.Config{
-		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: d.store, Keeper: d.store, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases,
+		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: d.store, Keeper: d.store, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases, Copies: d.copies,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		CheckpointPacks: d.vms.CheckpointPacks, RenameOutdatedDisks: d.vms.RenameOutdatedDisks,
 		OpenExec: d.vms.OpenExec, Streams: d.streams,
@@ -390,6 +395,7 @@ func (d *formd) serve(ctx context.Context) error {
 	below.Go(func() error { d.membership.run(baseCtx, d.state.Watch(baseCtx), d.rec.Kick); return nil })
 	below.Go(func() error { d.reportRemoval(baseCtx); return nil })
 	below.Go(func() error { return wrapPartError("VMs", d.vms.Run(baseCtx)) })
+	below.Go(func() error { return wrapPartError("copies", d.copies.Run(baseCtx)) })
 	below.Go(func() error {
 		d.admission.dropRevokedPeers(baseCtx, d.state.Watch(baseCtx), d.node, d.log.With("part", "admission"))
 		return nil

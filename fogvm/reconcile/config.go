@@ -109,6 +109,9 @@ type Config struct {
 	// Leases lets fenced instances run. Without it they wait forever.
 	Leases Leaser
 
+	// Copies lets instances with copies run here. Without it, the node lacks plan.CopiesLabel.
+	Copies Copier
+
 	// YieldedToTwin is closed when this node yields to a twin, another host with its key. The Reconciler
 	// then stops planning and leaves the VMs as they are. It may be nil.
 	YieldedToTwin <-chan struct{}

@@ -93,9 +93,9 @@ func (k *hostKeyStore) prepareKey(ctx context.Context, w plan.World, v plan.VM) 
 	return true
 }
 
-// update reads the keys that guests have generated, fetches those of the instances in standby, and
+// update reads the keys that guests have generated, fetches those of the slots in standby, and
 // deletes those of deleted instances.
-func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []string) {
+func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []plan.Slot) {
 	vms := k.r.cfg.VMs.List()
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -109,9 +109,9 @@ func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []strin
 			return guest.ReadHostKey(ctx, func(req guest.ExecRequest) (net.Conn, error) { return k.r.cfg.OpenExec(ctx, vm.ID, req) })
 		})
 	}
-	for _, instance := range standby {
-		if !hasVM[plan.VMID(instance, 0)] {
-			k.fetchPublished(ctx, w, plan.Slot{Instance: instance}, false)
+	for _, slot := range standby {
+		if !hasVM[plan.VMID(slot.Instance, slot.Slot)] {
+			k.fetchPublished(ctx, w, slot, false)
 		}
 	}
 	isDeleted := func(id string) bool {

@@ -151,7 +151,7 @@ func mayHaveHostKey(w plan.World, node stmt.Key, slot plan.Slot) bool {
 	if s == nil {
 		return false
 	}
-	if slot.Slot == 0 && slices.Contains(w.Standbys(s), node) {
+	if slices.Contains(w.CopyStandbys(s, slot.Slot), node) || len(w.Copies[s.ID]) == 0 && slot.Slot == 0 && slices.Contains(w.Standbys(s), node) {
 		return true
 	}
 	claims := slices.DeleteFunc(slices.Clone(w.Claims[s.ID]), func(c crdt.Claim) bool { return c.Node != node })

@@ -27,6 +27,9 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	labels[plan.FeaturesLabel], labels[plan.RestoresLabel] = plan.OwnFeatures, plan.RestoresRun
 	labels[plan.MountsLabel] = plan.MountsMerged
 	labels[plan.ServicesLabel] = plan.ServicesRun
+	if r.cfg.Copies != nil {
+		labels[plan.CopiesLabel] = plan.CopiesKept
+	}
 	if r.cfg.AcceptLabel != nil {
 		labels[plan.AcceptLabel] = r.cfg.AcceptLabel()
 	}

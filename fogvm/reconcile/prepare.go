@@ -32,14 +32,14 @@ func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []st
 		vm, known := r.expected[key]
 		if !known {
 			var err error
-			if vm, err = defineVM(ctx, r.cfg.Content, s, plan.VM{ID: plan.VMID(s.ID, 0), Incarnation: "expected", Pack: s.Pack, Run: true}); err != nil {
+			if vm, err = defineVM(ctx, r.cfg.Content, s, plan.VM{ID: plan.VMID(s.ID, 0), Incarnation: "expected", Pack: s.Pack, Run: true, Copied: s.HasCopies()}); err != nil {
 				r.log.Debug("cannot prepare for a takeover", "instance", s.ID, "err", err) // the nodes that run it report the error
 				continue
 			}
 			vm.OwnerKey, vm.Guest.Mesh = s.Owner.String(), r.cfg.GuestMesh.guestMeshConfig(s, r.cfg.Self)
 		}
-		// No node takes over a replica with volumes.
-		if expected[key] = vm; vm.VolumeBytes == 0 && s.Phase != crdt.PhaseStopped {
+		// No node takes over a replica with volumes that have no copies.
+		if expected[key] = vm; (vm.VolumeBytes == 0 || vm.Copied) && s.Phase != crdt.PhaseStopped {
 			vms = append(vms, vm)
 		}
 	}

@@ -203,7 +203,7 @@ func (r *Reconciler) Explain(v *crdt.View, s *crdt.Spec) plan.Explanation {
 	timers := r.lastTimers
 	r.mu.Unlock()
 	return plan.Explain(plan.Input{
-		Now: r.cfg.Now(), Self: r.cfg.Self, World: w, VMs: r.vmStatus(), Packs: r.packs.statusOf([]string{s.Pack}), Accepts: r.cfg.Accepts,
+		Now: r.cfg.Now(), Self: r.cfg.Self, World: w, VMs: r.vmStatus(), Copies: r.copyStatus(), Packs: r.packs.statusOf([]string{s.Pack}), Accepts: r.cfg.Accepts,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: timers,
 	}, s)
 }
@@ -239,9 +239,12 @@ func (r *Reconciler) loop(ctx context.Context) error {
 	timer := time.NewTimer(refreshEvery)
 	defer timer.Stop()
 	synced := r.cfg.State.Synced(0)
-	var secrets <-chan struct{}
+	var secrets, copied <-chan struct{}
 	if r.cfg.Vault != nil {
 		secrets = r.cfg.Vault.Changed()
+	}
+	if r.cfg.Copies != nil {
+		copied = r.cfg.Copies.Changed()
 	}
 	refused := false
 	for {
@@ -288,11 +291,13 @@ func (r *Reconciler) loop(ctx context.Context) error {
 		case <-r.cfg.YieldedToTwin:
 			r.setDeciding(false)
 			r.cfg.VMs.Hold()
+			r.wantCopies(nil)
 			<-ctx.Done()
 			return nil
 		case <-r.sleeps.Changed():
 		case <-r.cfg.VMs.Changed():
 		case <-secrets:
+		case <-copied:
 		case <-r.cfg.Liveness.Changed():
 		case <-r.cfg.Leases.Changed():
 		case <-r.kick:
@@ -310,6 +315,7 @@ func (r *Reconciler) shutDownAfterRemoval(ctx context.Context) error {
 		r.cfg.Unserve(ctx)
 	}
 	r.cfg.Leases.Want(nil) // each lease is renewed until its VM has stopped
+	r.wantCopies(nil)      // and each running VM keeps its standbys
 	var stopped []fogvm.VM
 	for _, s := range r.cfg.VMs.List() {
 		stopped = append(stopped, fogvm.VM{ID: s.ID, Incarnation: s.Incarnation, Restart: s.Restart})
@@ -397,7 +403,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 		Now: r.cfg.Now(), Self: r.cfg.Self, World: ranked, VMs: r.vmStatus(),
 		Packs: r.packs.statusOf(relevantPacks(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Secrets: secrets,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: r.timers,
-		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside,
+		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside, Copies: r.copyStatus(),
 	})
 	if !r.isAwake() {
 		return 0, nodeErr
@@ -418,13 +424,13 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.addressClaims(view, w, out.Claims)
 	// Publish a claim before its VM starts, so that other nodes know of it. If that fails, no new
 	// VM starts, but existing VMs are still run, stopped and removed.
-	claimErr := r.cfg.State.SetClaims(ctx, out.Claims)
+	claimErr := r.cfg.State.SetClaims(ctx, slices.Concat(out.Claims, out.Parts))
 	if !r.isAwake() {
 		return 0, errors.Join(nodeErr, claimErr)
 	}
 	if claimErr != nil {
 		claimErr = fmt.Errorf("publish claims: %w", claimErr)
-		out.VMs = r.existingVMs(out.VMs)
+		out.VMs, out.Copies = r.existingVMs(out.VMs), withoutFounding(out.Copies)
 	} else {
 		version := r.cfg.View().Version()
 		r.mu.Lock()
@@ -435,7 +441,8 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 		r.reportDecisions(out.Decisions)
 	}
 	r.cfg.Leases.Want(out.Leases) // voters must know the claims
-	r.hostKeys.update(ctx, w, out.Standby)
+	r.wantCopies(out.Copies)
+	r.hostKeys.update(ctx, w, standbySlots(w, out))
 	r.prepareSpares(ctx, w, out.Spare)
 	return out.Wake, errors.Join(nodeErr, claimErr, r.syncVMs(ctx, w, out.VMs))
 }

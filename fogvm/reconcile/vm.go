@@ -230,7 +230,7 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 		return fogvm.VM{}, fmt.Errorf("its disk has %d MiB, and the volumes of its pack alone take %d; ship it again with a newer version of form", size.Disk>>20, volumes>>20)
 	}
 	vm := fogvm.VM{
-		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Fenced: v.Fenced,
+		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Fenced: v.Fenced, Copied: v.Copied,
 		VCPU: size.CPUs, MemoryBytes: size.Memory, DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
 		Settings: plan.SettingsToken(s), Guest: guestConfig(s, root, v.Slot.Slot),
 	}

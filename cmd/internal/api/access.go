@@ -41,6 +41,7 @@ var streamRules = map[string]access{
 	ProtoVolumes:      owner,
 	ProtoPublic:       nodes,
 	"ae/1":            nodes,
+	"copies/1":        nodes,
 	"ingress-proof/1": nodes,
 	"lease/1":         nodes,
 	"probe/1":         nodes,

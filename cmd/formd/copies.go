@@ -1,0 +1,62 @@
+package main
+
+import (
+	"context"
+	"net"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/copies"
+)
+
+// openCopies creates the service that keeps copies of disks, and connects it to the VMs and the network.
+// The service uses d.rec only once the node runs.
+func (d *formd) openCopies() (err error) {
+	d.copies, err = copies.New(copies.Config{
+		Self: d.id.nodeKey(), Dir: d.dataPath("copies"), Host: d.vms, Speed: int64(d.cfg.CatchUpSpeed), Logger: d.log.With("part", "copies"),
+		Dial: func(ctx context.Context, to stmt.Key) (net.Conn, error) {
+			return d.streams.Open(ctx, reconcile.PeerOf(to), copies.Proto)
+		},
+		IsDead: func(node stmt.Key) bool {
+			_, dead := d.prober.Dead()[node]
+			_, known := d.state.View().Node(node)
+			return dead || !known
+		},
+		Admit: func(id string, from stmt.Key, withCopy bool) (string, error) {
+			return d.rec.AdmitCopy(id, from, withCopy)
+		},
+	})
+	if err != nil {
+		return err
+	}
+	d.vms.SetCopies(d.copies)
+	d.streams.Handle(copies.Proto, func(ctx context.Context, from peer.ID, c net.Conn) {
+		node, err := stmt.KeyOfPeerID(string(from))
+		if err != nil { // the access rule has refused such a peer already
+			c.Close()
+			return
+		}
+		d.copies.Serve(ctx, node, c)
+	})
+	return nil
+}
+
+// safelyRestoredVMs reports a restore only once a takeover would find its data.
+type safelyRestoredVMs struct {
+	*fogvm.Manager
+	isUnsafe func(id string) bool
+}
+
+// List is like Manager.List.
+func (v safelyRestoredVMs) List() []fogvm.Status {
+	list := v.Manager.List()
+	for i, s := range list {
+		if s.Restored != "" && v.isUnsafe(s.ID) {
+			list[i].Restored = ""
+		}
+	}
+	return list
+}
