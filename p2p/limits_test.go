@@ -172,3 +172,23 @@ func TestLimitsOfServicesAreTheLibrarys(t *testing.T) {
 		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
 }
+
+func TestNumerousProtocolExceedsTheLimitOfOthers(t *testing.T) {
+	scaling := rcmgr.DefaultLimits
+	limits := liftProtocolLimits(limitsFor(scaling.Scale(1<<30/8, 512), testNet), []string{"many/1"}, testNet)
+	for name, fits := range map[string]bool{"many/1": true, "other/1": false} {
+		rm, err := rcmgr.NewResourceManager(rcmgr.NewFixedLimiter(limits), rcmgr.WithMetricsDisabled())
+		check(t, err)
+		defer rm.Close()
+		for i := 0; i < 200 && err == nil; i++ {
+			var s network.StreamManagementScope
+			if s, err = rm.OpenStream("peer", network.DirInbound); err == nil {
+				defer s.Done()
+				err = s.SetProtocol(protocolID(name, testNet))
+			}
+		}
+		if (err == nil) != fits {
+			t.Errorf("200 streams of %s from one peer: %v", name, err)
+		}
+	}
+}

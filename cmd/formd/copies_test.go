@@ -1,0 +1,162 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	route "github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
+)
+
+// copiesRig is a dataRig whose instance db has copies. Its rows are written through the fake VM.
+type copiesRig struct {
+	*dataRig
+	rows string
+}
+
+// newCopiesRig runs db on two nodes.
+func newCopiesRig(t *testing.T) *copiesRig {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	t.Cleanup(cancel)
+	r := &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: swarm(t, 2), key: newKey(t)}}
+	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
+	r.pack = r.packWith("/data")
+	r.use(r.procs[0])
+	shipped, err := r.c.Ship(ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Secrets: []verbs.Secret{{Name: "PASSWORD", Value: []byte("x")}}})
+	r.must(err)
+	r.must(r.c.WaitReady(ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	return r
+}
+
+// use sends the owner's requests to p.
+func (r *copiesRig) use(p *proc) {
+	r.cfg.Route = route.Route{Socket: p.socket()}
+	r.dial()
+}
+
+func (r *copiesRig) otherThan(p *proc) *proc {
+	return r.procs[slices.IndexFunc(r.procs, func(o *proc) bool { return o != p })]
+}
+
+func (r *copiesRig) runOnDisk(args ...string) string {
+	r.t.Helper()
+	var out, complaint bytes.Buffer
+	exit, err := r.c.RunCommand(r.ctx, r.instance("db"), verbs.Ref{Name: "db", Slot: -1}, verbs.Command{
+		ExecRequest: guest.ExecRequest{Argv: append([]string{fogvm.FakeDiskCommand}, args...)},
+		IO:          guest.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &complaint},
+	})
+	if err != nil || exit != 0 {
+		r.t.Fatalf("%q exits with %d: %v %s", args, exit, err, &complaint)
+	}
+	return out.String()
+}
+
+// addRow checks that both disks have all earlier rows, and writes another.
+func (r *copiesRig) addRow(row string) {
+	r.t.Helper()
+	for _, disk := range []string{"root", "volumes"} {
+		if got := r.runOnDisk("read", disk, "0", strconv.Itoa(len(r.rows))); got != r.rows {
+			r.t.Fatalf("the %s disk has %q, want %q", disk, got, r.rows)
+		}
+		r.runOnDisk("write", disk, strconv.Itoa(len(r.rows)), row+";")
+	}
+	r.rows += row + ";"
+}
+
+// awaitHolder waits until db is ready on another node than not, with this many standbys in step.
+func (r *copiesRig) awaitHolder(not *proc, standbys int) (holder *proc) {
+	r.t.Helper()
+	began := time.Now()
+	testwait.UntilNil(r.t, 90*time.Second, fmt.Sprintf("db to be ready with %d standbys", standbys), func() error {
+		i := r.instance("db")
+		p, _ := i.ProtectionOf(0)
+		for _, replica := range i.Replicas {
+			if replica.Ready && replica.Node == p.Holder && r.procOf(p.Holder) != not && p.InStep == standbys && (p.Automatic || standbys < 2) {
+				holder = r.procOf(p.Holder)
+				return nil
+			}
+		}
+		return fmt.Errorf("%s; %+v", i.Reason, p)
+	})
+	r.t.Logf("ready with %d standbys after %v", standbys, time.Since(began).Round(time.Millisecond))
+	return holder
+}
+
+func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
+	r := newCopiesRig(t)
+	r.awaitHolder(nil, 1)
+	r.addRow("two nodes")
+
+	r.procs = append(r.procs, newProc(t, "--join", r.procs[0].ticket(), "--takeover-delay", "1s").start())
+	first := r.awaitHolder(nil, 2)
+	r.use(r.otherThan(first))
+	r.awaitHolder(nil, 2)
+	r.addRow("three nodes")
+
+	first.kill()
+	second := r.awaitHolder(first, 1)
+	r.addRow("taken over")
+
+	first.start()
+	if holder := r.awaitHolder(first, 2); holder != second {
+		t.Fatalf("db has moved from %s to %s when its first node returned", second.key, holder.key)
+	}
+	r.addRow("returned")
+
+	r.must(second.local.Drain(r.ctx, true))
+	r.awaitHolder(second, 2)
+	r.addRow("drained")
+
+	r.must(second.local.Drain(r.ctx, false))
+	testwait.UntilNil(t, time.Minute, "a move to the node that was drained", func() error {
+		_, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: second.key.String(), Wait: true})
+		return err
+	})
+	if holder := r.awaitHolder(nil, 2); holder != second {
+		t.Fatalf("db has moved to %s, want %s", holder.key, second.key)
+	}
+	r.addRow("moved")
+}
+
+func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
+	r := newCopiesRig(t)
+	first := r.awaitHolder(nil, 1)
+	r.use(r.otherThan(first))
+	r.awaitHolder(nil, 1)
+	r.addRow("before")
+
+	first.kill()
+	testwait.Until(t, 90*time.Second, "the status to ask for the owner", func() bool {
+		return strings.Contains(r.instance("db").Reason, "form manage takeover db")
+	})
+	order, err := r.c.PlanTakeover(r.ctx, verbs.TakeoverRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}})
+	r.must(err)
+	_, err = r.c.Takeover(r.ctx, order)
+	r.must(err)
+	r.awaitHolder(first, 0)
+	r.addRow("taken over")
+
+	first.start()
+	r.awaitHolder(first, 1)
+	for _, mode := range []string{crdt.ReplicateOff, crdt.ReplicateStrict} {
+		r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Replicate = mode }))
+		r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String()}))
+		testwait.Until(t, time.Minute, "the copies to be "+mode, func() bool {
+			p, copied := r.instance("db").ProtectionOf(0)
+			return mode == crdt.ReplicateOff && !copied || mode != crdt.ReplicateOff && p.InStep == 1
+		})
+		r.addRow(mode)
+	}
+}
