@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/testwait"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // copiesRig is a dataRig whose instance db has copies. Its rows are written through the fake VM.
@@ -34,7 +35,7 @@ func newCopiesRig(t *testing.T) *copiesRig {
 	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
 	r.pack = r.packWith("/data")
 	r.use(r.procs[0])
-	shipped, err := r.c.Ship(ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Secrets: []verbs.Secret{{Name: "PASSWORD", Value: []byte("x")}}})
+	shipped, err := r.c.Ship(ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Replicate: storerun.Replication{Mode: crdt.ReplicateSync}, Secrets: []verbs.Secret{{Name: "PASSWORD", Value: []byte("x")}}})
 	r.must(err)
 	r.must(r.c.WaitReady(ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
 	return r
@@ -79,7 +80,7 @@ func (r *copiesRig) addRow(row string) {
 func (r *copiesRig) awaitHolder(not *proc, standbys int) (holder *proc) {
 	r.t.Helper()
 	began := time.Now()
-	testwait.UntilNil(r.t, 90*time.Second, fmt.Sprintf("db to be ready with %d standbys", standbys), func() error {
+	testwait.UntilNil(r.t, time.Minute, fmt.Sprintf("db to be ready with %d standbys", standbys), func() error {
 		i := r.instance("db")
 		p, _ := i.ProtectionOf(0)
 		for _, replica := range i.Replicas {
@@ -138,7 +139,7 @@ func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
 	r.addRow("before")
 
 	first.kill()
-	testwait.Until(t, 90*time.Second, "the status to ask for the owner", func() bool {
+	testwait.Until(t, time.Minute, "the status to ask for the owner", func() bool {
 		return strings.Contains(r.instance("db").Reason, "form manage takeover db")
 	})
 	order, err := r.c.PlanTakeover(r.ctx, verbs.TakeoverRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}})
