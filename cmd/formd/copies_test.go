@@ -35,7 +35,10 @@ func newCopiesRig(t *testing.T) *copiesRig {
 	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
 	r.pack = r.packWith("/data")
 	r.use(r.procs[0])
-	shipped, err := r.c.Ship(ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Replicate: storerun.Replication{Mode: crdt.ReplicateSync}, Secrets: []verbs.Secret{{Name: "PASSWORD", Value: []byte("x")}}})
+	shipped, err := r.c.Ship(ctx, verbs.ShipRequest{
+		Pack: r.pack, Name: "db", Settings: verbs.Settings{Replicate: storerun.Replication{Mode: crdt.ReplicateSync}},
+		Secrets: []verbs.Secret{{Name: "PASSWORD", Value: []byte("x")}},
+	})
 	r.must(err)
 	r.must(r.c.WaitReady(ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
 	return r
