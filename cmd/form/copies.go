@@ -74,7 +74,7 @@ func (a *app) noteCopies(i api.Instance) {
 		if p.Automatic && !p.HolderAbsent && !p.Waiting {
 			text += ", and a standby would take over by itself"
 		}
-		if !strings.Contains(i.Reason, p.Text) {
+		if isReason := len(i.Protection) == 1 && i.Status != api.StatusSuccess && (p.Waiting || p.HolderAbsent); !isReason {
 			a.p.Note("%s: %s", name, text)
 		}
 	}

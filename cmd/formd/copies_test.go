@@ -20,6 +20,8 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
+var syncCopies = storerun.Replication{Mode: crdt.ReplicateSync}
+
 // copiesRig is a dataRig whose instance db has copies. Its rows are written through the fake VM.
 type copiesRig struct {
 	*dataRig
@@ -36,7 +38,7 @@ func newCopiesRig(t *testing.T) *copiesRig {
 	r.pack = r.packWith("/data")
 	r.use(r.procs[0])
 	shipped, err := r.c.Ship(ctx, verbs.ShipRequest{
-		Pack: r.pack, Name: "db", Settings: verbs.Settings{Replicate: storerun.Replication{Mode: crdt.ReplicateSync}},
+		Pack: r.pack, Name: "db", Settings: verbs.Settings{Replicate: syncCopies},
 		Secrets: []verbs.Secret{{Name: "PASSWORD", Value: []byte("x")}},
 	})
 	r.must(err)

@@ -1,0 +1,55 @@
+package main
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/internal/testwait"
+)
+
+func TestTheDataOfADeletedInstanceComesFromItsLastHolder(t *testing.T) {
+	r := newCopiesRig(t)
+	db := verbs.Ref{Text: "db", Name: "db", Slot: -1}
+	r.awaitHolder(nil, 1)
+	r.addRow("first node")
+	i := r.instance("db")
+	r.must(r.c.CreateCheckpoint(r.ctx, i, i.Replicas, "kept", false))
+	moved, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: i, Replica: db, Wait: true})
+	r.must(err)
+	r.awaitHolder(r.procOf(moved.From), 1)
+	r.addRow("second node")
+	testwait.Until(t, time.Minute, "each disk and the checkpoint to be listed once, on the holder", func() bool {
+		survey, err := r.c.Disks(r.ctx, r.instance("db"))
+		r.must(err)
+		states := ""
+		for _, d := range survey.Disks {
+			if states += d.State + ","; d.Node != moved.To {
+				return false
+			}
+		}
+		return states == api.DiskVolumes+","+api.DiskInUse+","+api.DiskCheckpoint+","
+	})
+
+	r.remove("db")
+	restored, err := r.c.RestoreDeleted(r.ctx, db, verbs.RestoreTarget{Secrets: []verbs.Secret{{Name: "PASSWORD", Value: []byte("x")}}, Replicate: syncCopies})
+	r.must(err)
+	if got := r.runOnDisk("read", "volumes", "0", "11"); restored.Node != moved.To || !strings.HasPrefix(r.rows, got) {
+		t.Errorf("restored %q on %s, want the volumes on %s", got, restored.Node, moved.To)
+	}
+
+	// The first instance has left its standby's copy, and the second its own and its standby's.
+	r.awaitHolder(nil, 1)
+	r.remove("db")
+	p, err := r.c.PlanErase(r.ctx, db)
+	r.must(err)
+	erased, err := r.c.Erase(r.ctx, p)
+	if err != nil || len(erased) != 3 {
+		t.Fatalf("erased %+v: %v", erased, err)
+	}
+	if p, err := r.c.PlanErase(r.ctx, db); verbs.ExitCode(err) != api.ExitNotFound {
+		t.Errorf("%+v remains: %v", p, err)
+	}
+}
