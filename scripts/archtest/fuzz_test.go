@@ -148,6 +148,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/disklog", "readFrame", "FuzzFollow", ""},
 	{"internal/disklog", "sender.receive", "FuzzFeed", ""},
 	{"internal/disklog", "ReadFile", "", "opens a file, and interprets nothing"},
+	{"internal/disklog", "peekMeta", "", "repeats loadMeta, and interprets nothing"},
 	{"internal/textfile", "Read", "FuzzRead", ""},
 	{"internal/textfile", "Decode", "FuzzRead", ""},
 	{"internal/tmpfiles", "Parse", "FuzzParse", ""},
