@@ -119,7 +119,8 @@ func (p *part) stepAsHolder(ctx context.Context, want Want) (time.Duration, erro
 		return 5 * busyTick, err
 	}
 	lead := p.leadState()
-	if later.Promised > h.epoch || lead.rule.Chosen.IsZero() {
+	// The owner's order also frees a holder whose voters are gone for good.
+	if later.Promised > h.epoch || lead.rule.Chosen.IsZero() || want.Override.AppliesTo(lead.rule.Newest()) {
 		if !lead.lent {
 			p.retryAt = time.Now().Add(silenceLimit) // the other node's takeover goes first
 			return 0, p.withDisks(ctx, func() error { return p.stopUnlessLent(ctx) })
@@ -296,9 +297,6 @@ func (h *holder) tick() time.Duration {
 }
 
 func (p *part) noteNoQuorum(h *holder, rule rules.Rule) {
-	if rule.Holds() {
-		return
-	}
 	h.mu.Lock()
 	r := rule.Newest()
 	missing := slices.DeleteFunc(nodesOf(slices.Concat(r.Voters, r.Former)), func(k stmt.Key) bool { return h.members[k].answers })

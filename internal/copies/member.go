@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	rules "github.com/formthefog/formation/internal/copyrules"
 )
 
 // neededAfter is how long a member hears nothing from a holder before it asks whether it is still
@@ -68,12 +67,11 @@ func (p *part) leave(ctx context.Context, asked membership, holder answer) error
 // given up, and a holder of the earlier era goes on. The old ID could never answer that holder again.
 func (p *part) rejoinIfStranded(ctx context.Context, q request) error {
 	isStranded := func() error {
-		want, planned := p.s.wantOf(p.id)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		v := p.member.Voter
 		if q.Record.IsZero() || q.Origin != p.member.Origin || v.Promised.Era() <= q.Epoch.Era() || v.Accepted.IsNewer(q.Record) ||
-			!planned || want.Override != (rules.Override{}) || time.Since(p.promisedAt) < neededAfter {
+			time.Since(p.promisedAt) < neededAfter {
 			return errChanged
 		}
 		return nil

@@ -70,7 +70,8 @@ const (
 )
 
 func newPart(s *Service, id string, m membership) *part {
-	return &part{s: s, id: id, log: s.cfg.Logger.With("instance", id), member: m, whole: m.HasCopy && m.isListed(s.cfg.Self), heardAt: time.Now(),
+	return &part{s: s, id: id, log: s.cfg.Logger.With("instance", id), member: m, whole: m.HasCopy && m.isListed(s.cfg.Self),
+		heardAt: time.Now(), promisedAt: time.Now(),
 		wake: make(chan struct{}, 1), replanned: make(chan struct{}, 1), disks: newYieldingLock(), checkpoints: newYieldingLock()}
 }
 
@@ -113,7 +114,7 @@ func (p *part) step(ctx context.Context) (time.Duration, error) {
 	if p.holder != nil && p.holder.epoch != lead.rule.Epoch {
 		p.endHolder()
 	}
-	if !want.Hold || lead.rule.Holds() {
+	if !want.Hold || lead.rule.Holds() && len(lead.rule.Pending) == 0 && p.retry == 0 {
 		p.tryFrom = time.Time{}
 		p.update(func() { p.waiting = nil })
 	}

@@ -99,8 +99,8 @@ type Status struct {
 	// InStepAt is when this node, as a standby, last had its holder's writes.
 	InStepAt time.Time
 
-	// Waits tells why Want.Hold is not achieved, and Missing which nodes must answer. NeedsOwner is
-	// true if only an override can help as long as they do not.
+	// Waits tells why Want.Hold is not achieved, or why a holder cannot change its record. Missing are
+	// the nodes that must answer. NeedsOwner is true if only an override can help as long as they do not.
 	Waits      string
 	Missing    []stmt.Key
 	NeedsOwner bool
