@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"net"
+	"sync"
+	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
@@ -42,6 +44,20 @@ func (d *formd) openCopies() (err error) {
 		d.copies.Serve(ctx, node, c)
 	})
 	return nil
+}
+
+// releaseGuests lets other nodes' VMs go on without this node's copies, and with --stop-vms shuts its own
+// VMs down.
+func (d *formd) releaseGuests(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	var goodbye sync.WaitGroup
+	defer goodbye.Wait()
+	goodbye.Go(func() { d.copies.SayGoodbye(ctx, d.cfg.StopVMs) })
+	if !d.cfg.StopVMs {
+		return nil
+	}
+	return wrapPartError("stop VMs", d.vms.Shutdown(ctx))
 }
 
 // safelyRestoredVMs reports a restore only once a takeover would find its data.

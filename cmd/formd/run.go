@@ -438,11 +438,7 @@ func (d *formd) serve(ctx context.Context) error {
 	d.recorder.recordStop(context.Cause(ctx), err)
 	d.vms.Hold()
 	d.notifySystemd(daemon.SdNotifyStopping)
-	if d.cfg.StopVMs {
-		stop, cancel := context.WithTimeout(base, time.Minute)
-		err = errors.Join(err, wrapPartError("stop VMs", d.vms.Shutdown(stop)))
-		cancel()
-	}
+	err = errors.Join(err, d.releaseGuests(base))
 	endBase()
 	if berr := below.Wait(); berr != nil {
 		err = errors.Join(berr, err)

@@ -22,8 +22,8 @@ func (h *holder) wantedStandbys(rule rules.Rule, want Want) []stmt.Key {
 	return want.Standbys
 }
 
-// chooseStandbys returns the standbys that the record should list now.
-func (h *holder) chooseStandbys(rule rules.Rule, want Want, status disklog.Status) []rules.Member {
+// chooseStandbys returns the standbys that the record should list now. leaving are about to stop.
+func (h *holder) chooseStandbys(rule rules.Rule, want Want, status disklog.Status, leaving []stmt.Key) []rules.Member {
 	var inStep, listed []rules.Member
 	for _, l := range status.Links {
 		if l.Streaming && l.Silent < silenceLimit {
@@ -48,6 +48,7 @@ func (h *holder) chooseStandbys(rule rules.Rule, want Want, status disklog.Statu
 			chosen = append(chosen, m)
 		}
 	}
+	chosen = slices.DeleteFunc(chosen, func(m rules.Member) bool { return slices.Contains(leaving, m.Node) })
 	if len(chosen) == 0 && rule.Newest().Mode == rules.Strict && !want.Off && (want.Mode == rules.Strict || want.Mode == "") {
 		return listed // flushes wait either way, and these standbys can still take over
 	}

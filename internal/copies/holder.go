@@ -246,7 +246,7 @@ func (p *part) setRule(ctx context.Context, from rules.Epoch, rule rules.Rule) (
 
 // changeRecord proposes the record that fits the status, and has the voters accept the newest proposal.
 func (p *part) changeRecord(ctx context.Context, h *holder, rule rules.Rule, want Want, status disklog.Status) (time.Duration, error) {
-	standbys := h.chooseStandbys(rule, want, status)
+	standbys := h.chooseStandbys(rule, want, status, p.leavingNodes())
 	if !rule.Holds() && len(rule.Pending) == 0 && len(standbys) < len(h.expected) && time.Since(h.began) < silenceLimit {
 		return busyTick, nil // the first record should not have fewer copies than the last
 	}
@@ -351,6 +351,8 @@ func (p *part) announce(h *holder, before, now rules.Record) {
 		why := "it is no longer needed"
 		if _, isBad := h.badSince[m]; isBad || before.Epoch != now.Epoch {
 			why = cmp.Or(h.feeds[m.Node].problem(), "it has fallen behind")
+		} else if slices.Contains(p.leavingNodes(), m.Node) {
+			why = "its formd is stopping"
 		}
 		p.emit(StandbyDropped, m.Node, why)
 	}

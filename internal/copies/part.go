@@ -51,6 +51,7 @@ type part struct {
 	promisedAt time.Time // when Voter.Promised last changed
 	waiting    *waitReason
 	peers      []Peer
+	goodbyes   map[stmt.Key]time.Time // of standbys that are about to stop
 }
 
 // leadState is the epoch that this node leads. Its rule is zero if there is none.

@@ -215,7 +215,9 @@ func (p *part) answer(ctx context.Context, from stmt.Key, q request, owner strin
 		err = errors.New("this node does not know the request")
 	}
 	a := p.describe(from, err)
-	a.Sealed = sealed
+	if a.Sealed = sealed; q.Goodbye && q.For.IsZero() {
+		p.noteGoodbye(from, &a)
+	}
 	return a
 }
 

@@ -25,6 +25,7 @@ type Service struct {
 	life    context.Context
 	end     context.CancelFunc // ends life, when Run ends
 
+	stopsVMs   atomic.Bool // see SayGoodbye
 	isPrepared atomic.Bool // Config.Dir has its marker
 
 	mu      sync.Mutex

@@ -110,6 +110,45 @@ func TestAHolderGoesOnWithoutItsOnlyStandby(t *testing.T) {
 	})
 }
 
+func TestAHolderOutlastsNodesThatStopInOrder(t *testing.T) {
+	withThree(t, rules.Sync, func(s *swarm, a, b, c *node) {
+		for i, n := range []*node{b, c} {
+			n.service.SayGoodbye(t.Context(), false)
+			n.stopService()
+			if took := a.commit(byte(i)); took > 100*time.Millisecond {
+				t.Errorf("after %s has stopped, a flush took %s", n.name, took)
+			}
+		}
+		b.start()
+		c.start()
+		a.awaitRecord(a.wantToHold(b, c))
+	})
+}
+
+func TestStandbysStayWhileTheWholeSwarmShutsDown(t *testing.T) {
+	withThree(t, rules.Strict, func(s *swarm, a, b, c *node) {
+		a.service.SayGoodbye(t.Context(), true)
+		stopped := make(chan struct{}, 2)
+		for _, n := range []*node{b, c} {
+			go func() {
+				n.service.SayGoodbye(t.Context(), true)
+				n.stopService()
+				stopped <- struct{}{}
+			}()
+		}
+		s.never(30*time.Second, "a standby has stopped before the VM", func() bool { return len(stopped) > 0 })
+		a.commit(2)
+		s.must(a.shutDown())
+		s.until(time.Second, "the standbys to stop", func() bool { return len(stopped) == 2 })
+		a.powerOff()
+		b.start()
+		c.start()
+		b.set(b.wantToHold(a, c))
+		b.boot()
+		b.expect(2)
+	})
+}
+
 func TestStrictWaitsForAStandbyWithoutAnError(t *testing.T) {
 	withTwo(t, rules.Strict, func(s *swarm, a, b *node) {
 		b.powerOff()

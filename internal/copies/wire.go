@@ -33,14 +33,15 @@ const (
 )
 
 type request struct {
-	Op     operation      `json:"op"`
-	ID     string         `json:"id"`
-	Origin uint64         `json:"origin,omitempty"` // 0, only with opAsk: any
-	Epoch  rules.Epoch    `json:"epoch,omitempty"`
-	Forced rules.Epoch    `json:"forced,omitempty"` // as in the sender's record
-	Record rules.Record   `json:"record,omitzero"`
-	Floor  rules.Position `json:"floor,omitzero"`
-	For    stmt.Key       `json:"for,omitzero"` // with opAsk: answer as if this node had asked
+	Op      operation      `json:"op"`
+	ID      string         `json:"id"`
+	Origin  uint64         `json:"origin,omitempty"` // 0, only with opAsk: any
+	Epoch   rules.Epoch    `json:"epoch,omitempty"`
+	Forced  rules.Epoch    `json:"forced,omitempty"` // as in the sender's record
+	Record  rules.Record   `json:"record,omitzero"`
+	Floor   rules.Position `json:"floor,omitzero"`
+	For     stmt.Key       `json:"for,omitzero"`      // with opAsk: answer as if this node had asked
+	Goodbye bool           `json:"goodbye,omitempty"` // with opAsk: the sender is about to stop
 }
 
 // answer describes the member after the request, also if that was refused.
@@ -57,6 +58,11 @@ type answer struct {
 	Objects     bool `json:"objects,omitempty"`
 	NeedsMember bool `json:"needs_member,omitempty"`
 	NeedsCopy   bool `json:"needs_copy,omitempty"`
+
+	// Depends answers a goodbye: the sender should stay a moment. StopsVM asks it to stay for as long as
+	// the VM takes to shut down.
+	Depends bool `json:"depends,omitempty"`
+	StopsVM bool `json:"stops_vm,omitempty"`
 }
 
 // Limits of messages.
