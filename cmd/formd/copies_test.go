@@ -116,6 +116,7 @@ func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
 	r.addRow("taken over")
 
 	first.start()
+	r.dial() // the client's connection to that node is dead
 	if holder := r.awaitHolder(first, 2); holder != second {
 		t.Fatalf("db has moved from %s to %s when its first node returned", second.key, holder.key)
 	}

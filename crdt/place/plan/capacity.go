@@ -30,7 +30,7 @@ func (p *planner) countReservations() {
 	for i := range p.ownInstances() {
 		s := &p.World.Instances[i]
 		for _, slot := range p.memberOf[s.ID] {
-			if id := VMID(s.ID, slot); p.Copies[Slot{s.ID, slot}].HasCopy {
+			if id := VMID(s.ID, slot); p.Copies[Slot{s.ID, slot}].HasCopy && slot < s.Replicas {
 				if _, hasVM := p.VMs[id]; !hasVM {
 					p.reserved[id] = crdt.Resources{Disk: place.Need(*s).Disk}
 				}
@@ -149,7 +149,7 @@ func (w World) usageByNode() map[stmt.Key]crdt.Resources {
 			used[c.Node] = addResources(used[c.Node], place.Need(*s))
 		}
 		for _, c := range w.Copies[s.ID] {
-			if c.Copy.HasCopy && (c.CopyOnly || !needsRoom(c)) {
+			if c.Copy.HasCopy && c.Slot < s.Replicas && (c.CopyOnly || !needsRoom(c)) {
 				used[c.Node] = addResources(used[c.Node], crdt.Resources{Disk: place.Need(*s).Disk})
 			}
 		}

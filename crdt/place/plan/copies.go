@@ -53,7 +53,7 @@ type CopyWant struct {
 	HandTo           stmt.Key   // may take over once the VM has stopped
 	Known            []stmt.Key // other nodes that have a part
 	Origin           uint64     // of the data that counts
-	Deleted          bool       // this node's part ends
+	Deleted          bool       // the instance is deleted, so this node's part ends
 }
 
 // CopyTimer names a time that a node remembers about a copied slot or a move.
@@ -205,11 +205,8 @@ func (p *planner) rolesIn(s *crdt.Spec, own []crdt.Claim) []*slotRole {
 // slots. kept is true if this node runs one of the copied slots, or tries to take one over.
 func (p *planner) planCopiedSlots(roles []*slotRole, own []crdt.Claim) (others []crdt.Claim, kept bool) {
 	for _, r := range roles {
-		switch {
-		case r.Slot.Slot >= r.spec.Replicas:
-			r.want.Deleted = true
-			continue
-		case !r.data.exists():
+		// A slot that is scaled away keeps its parts, so that it returns with its data.
+		if r.Slot.Slot >= r.spec.Replicas || !r.data.exists() {
 			continue
 		}
 		own = slices.DeleteFunc(own, func(c crdt.Claim) bool { return c.Slot == r.Slot.Slot })
@@ -305,7 +302,7 @@ func (p *planner) finishCopies(s *crdt.Spec, roles []*slotRole, firstClaim int) 
 	}
 	for _, r := range roles {
 		at := slices.IndexFunc(claims, func(c crdt.Claim) bool { return c.Slot == r.Slot.Slot })
-		if r.isMember() && !r.data.exists() && !r.want.Deleted {
+		if r.isMember() && !r.data.exists() {
 			p.planOutdatedPart(r, claims, at)
 		}
 		switch {
@@ -344,8 +341,7 @@ func (p *planner) mayFound(s *crdt.Spec, c *crdt.Claim) bool {
 // at is the position of this node's claim in claims, or negative.
 func (p *planner) planOutdatedPart(r *slotRole, claims []crdt.Claim, at int) {
 	if at < 0 || claims[at].Phase == crdt.ClaimDraining {
-		r.want.Deleted = !r.spec.HasCopies()
-		return
+		return // the former holder tells this node to drop its copy
 	}
 	r.want.Hold = r.status.Holder == p.Self
 	if h := p.World.slotHolders(r.spec, r.claims, r.Slot.Slot); len(h) > 0 && h[0].Node == p.Self { // the later claim's node is away

@@ -246,7 +246,7 @@ func TestCopiesTurnOnAndOff(t *testing.T) {
 	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff })
 	c.expect(0, "n1: running hold off")
 	clear(c.hosts[1].copies)
-	c.expect(0, "n1: running; n2: deleted")
+	c.expect(0, "n1: running")
 	clear(c.hosts[2].copies)
 	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateSync })
 	c.expect(0, "n1: launching hold found") // although the dead n3 still publishes its part
@@ -265,18 +265,20 @@ func TestOneOfTwoOriginsWins(t *testing.T) {
 	}
 }
 
-func TestPartsEndWithTheirSlot(t *testing.T) {
-	for name, event := range map[string]func(c *copySwarm){
-		"deleted":     func(c *copySwarm) { c.deleted = true },
-		"scaled down": func(c *copySwarm) { c.spec.Replicas = 0 },
-	} {
-		t.Run(name, func(t *testing.T) {
-			c := newCopySwarm(t, 2)
-			c.start(2)
-			event(c)
-			c.expect(0, "n1: deleted; n2: deleted")
-		})
+func TestPartsEndOnlyWithTheirInstance(t *testing.T) {
+	c := newCopySwarm(t, 2)
+	c.start(2)
+	c.record(db0, 2, 2, 1)
+	c.change(func(s *crdt.Spec) { s.Replicas = 0 })
+	c.edit(2, func(s *CopyStatus) { s.Holds = false })
+	c.expect(0, "")
+	if used := c.world().Used(c.key(1)); used != (crdt.Resources{}) {
+		t.Errorf("a slot that is scaled away reserves %v", used)
 	}
+	c.change(func(s *crdt.Spec) { s.Replicas = 1 })
+	c.expect(0, "n2: hold") // although n1 ranks first
+	c.deleted = true
+	c.expect(0, "n1: deleted; n2: deleted")
 }
 
 func TestNodeTakesOverOnlyOneSlot(t *testing.T) {
