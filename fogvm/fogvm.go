@@ -145,6 +145,8 @@ type Status struct {
 	MeshFollows bool `json:"mesh_follows,omitempty"`
 	// MeshProblem explains why the guest is not on the mesh, or rejects data from its host.
 	MeshProblem string `json:"mesh_problem,omitempty"`
+	// CanChangeShims is true if the guest's agent accepts another shim, as a live move requires.
+	CanChangeShims bool `json:"can_change_shims,omitempty"`
 
 	// BridgeAddress is the guest's address on the operator's bridge, such as 192.168.1.20/24.
 	// BridgeProblem explains why it has none. Both are empty without a bridge and during the boot.

@@ -23,11 +23,22 @@ const agentRestartTimeout = time.Minute
 
 // followAgents runs a session with the guest's agent, and with each replacement, until ctx ends.
 func (s *shim) followAgents(ctx context.Context, port net.Conn) {
+	s.followChannel(ctx, port, nil)
+}
+
+// followChannel is followAgents. If begin is not nil, it prepares the channel for the first session.
+func (s *shim) followChannel(ctx context.Context, port net.Conn, begin func(*guest.Channel) error) {
 	defer panics.Contain(panics.Guest, nil) // the VM keeps running, and counts as silent
 	defer context.AfterFunc(ctx, func() { port.Close() })()
 	silence := time.AfterFunc(3*guest.StatusInterval, s.onAgentSilent)
 	defer silence.Stop()
 	channel := guest.NewChannel(port)
+	if begin != nil {
+		if err := begin(channel); err != nil && ctx.Err() == nil {
+			s.log.Warn("cannot take the agent's channel over", "err", err)
+			port.Close()
+		}
+	}
 	pace := time.NewTicker(time.Second) // limits the rate of sessions, which cost the guest nothing
 	defer pace.Stop()
 	for {
@@ -56,7 +67,7 @@ func (s *shim) runSession(ctx context.Context, channel *guest.Channel, silence *
 	s.agent = conn
 	cfg := s.spec.VM.Guest
 	cfg.SSHKeys = s.keys
-	if cfg.Mesh != nil && s.spec.Beside != "" {
+	if cfg.Mesh != nil && s.status.StartedBeside {
 		cfg.Mesh = new(*cfg.Mesh)
 		cfg.Mesh.Beside = true
 	}
@@ -104,13 +115,21 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 	before := s.currentStatus()
 	if before.AgentAt.IsZero() {
 		s.recordBoot()
-		s.updateStatus(func(st *Status) { st.AgentAt = time.Now() })
 	}
+	s.updateStatus(func(st *Status) {
+		st.AgentAt, st.CanChangeShims = cmp.Or(st.AgentAt, time.Now()), conn.Info().Marks().IsValid()
+	})
 	s.log.Info("agent up", "kernel", conn.Info().Kernel, "guest_uptime_ms", conn.Info().UptimeMillis)
-	if !s.awaitSecrets(ctx) {
+	var err error
+	switch {
+	case conn.Info().Configured:
+		err = s.updateMovedGuest(conn, cfg)
+	case s.awaitSecrets(ctx):
+		err = errors.Join(conn.SetTime(time.Now()), s.sendSecrets(conn), conn.Configure(cfg))
+	default:
 		return nil
 	}
-	if err := errors.Join(conn.SetTime(time.Now()), s.sendSecrets(conn), conn.Configure(cfg)); err != nil {
+	if err != nil {
 		return fmt.Errorf("configure guest: %w", err)
 	}
 	if where := s.mesh.Locations(); len(where) > 0 {
@@ -135,7 +154,7 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 // no CPU. The next report clears the mark.
 func (s *shim) onAgentSilent() {
 	s.updateStatus(func(st *Status) {
-		if st.Phase == Running {
+		if st.Phase == Running || st.Phase == Launching && !st.ReadyAt.IsZero() { // the latter after a live move
 			st.Phase, st.Ready = Unhealthy, false
 			st.setReason(codes.AgentSilent, fmt.Sprintf("the guest's agent has been silent for %s", 3*guest.StatusInterval))
 		}

@@ -3,6 +3,7 @@ package guest
 import (
 	"cmp"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -45,6 +46,8 @@ type agent struct {
 	mayStart chan struct{}
 	// isSuccessor is set if an earlier agent set the VM up and then died.
 	isSuccessor bool
+	// hasNewHost is set from a live move until the new host's configuration.
+	hasNewHost atomic.Bool
 
 	appCtx  context.Context
 	stopApp context.CancelFunc
@@ -85,15 +88,19 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 		return Power{}, err
 	}
 	info := Info{Version: Version, Kernel: kernelRelease(), CPUs: runtime.NumCPU(), UptimeMillis: uptimeMillis()}
-	if a.isSuccessor {
-		if err := rejoinHost(port); err != nil {
+	mark := newMark()
+	switch {
+	case a.isSuccessor:
+		if mark, err = rejoinHost(port); err != nil {
 			return Power{}, err
 		}
-	}
-	if a.systemd != nil {
-		info.Mark = a.systemd.mark
-	} else {
+	case a.systemd != nil:
+		a.systemd.mark = hex.EncodeToString(mark)
+	default:
 		go a.handleSignals(ctx)
+	}
+	if info.HostMark = hostMarkOf(mark); a.systemd != nil {
+		info.Mark = hex.EncodeToString(mark)
 	}
 	a.watchMemory(ctx)
 	go a.procs.run(ctx)
@@ -101,7 +108,7 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 	go a.trimRegularly(ctx)
 	go watchPowerButton(ctx, func() { a.requestPower(Power{}) })
 	lost := make(chan error, 1)
-	go func() { lost <- serveHost(ctx, port, info, a.statuses, a) }()
+	go func() { lost <- serveHosts(ctx, port, info, a.statuses, a) }()
 	select {
 	case p := <-a.power:
 		a.stopPrograms(p)
@@ -118,8 +125,8 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 		if a.isSuccessor && !errors.Is(err, io.EOF) {
 			return Power{}, err // the next successor connects to the host again
 		}
-		// One host process owns the channel for the guest's whole life. Without that process,
-		// nobody can reach this guest again.
+		// A live move never closes the channel. So the host's process is gone, and nobody can reach
+		// this guest again.
 		a.stopPrograms(Power{})
 		err = fmt.Errorf("lost the connection to the host: %w", err)
 		if a.systemd != nil {
@@ -138,6 +145,8 @@ func (a *agent) sendHeartbeats(ctx context.Context) {
 
 func (a *agent) handleControl(m toGuest) {
 	switch {
+	case m.Config != nil && a.hasNewHost.Swap(false):
+		a.followMove(*m.Config)
 	case m.Config != nil:
 		go a.configure(*m.Config)
 	case m.Authorize != nil:
@@ -356,7 +365,7 @@ func (a *agent) stopPrograms(p Power) {
 	}
 }
 
-func openPort(limit time.Duration) (io.ReadWriteCloser, error) {
+func openPort(limit time.Duration) (*os.File, error) {
 	deadline := time.Now().Add(limit)
 	for {
 		names, err := filepath.Glob("/sys/class/virtio-ports/*/name")
@@ -366,11 +375,7 @@ func openPort(limit time.Duration) (io.ReadWriteCloser, error) {
 		for _, n := range names {
 			data, err := os.ReadFile(n)
 			if err == nil && strings.TrimSpace(string(data)) == PortName {
-				f, err := os.OpenFile("/dev/"+filepath.Base(filepath.Dir(n)), os.O_RDWR, 0)
-				if err != nil {
-					return nil, err
-				}
-				return f, nil
+				return os.OpenFile("/dev/"+filepath.Base(filepath.Dir(n)), os.O_RDWR, 0)
 			}
 		}
 		if time.Now().After(deadline) {
@@ -380,4 +385,4 @@ func openPort(limit time.Duration) (io.ReadWriteCloser, error) {
 	}
 }
 
-var _ handler = (*agent)(nil)
+var _ movingHandler = (*agent)(nil)

@@ -19,7 +19,7 @@ import (
 
 const markSize = 32
 
-var errNewAgent = errors.New("the guest has started another agent")
+var errNewSession = errors.New("the other end of the channel has begun a new session")
 
 type markFinder struct {
 	mark []byte
@@ -64,10 +64,16 @@ func exchangeMarks(rw io.ReadWriter, mark []byte) error {
 	return nil
 }
 
+// interruptible is a stream whose reads and writes can be interrupted without closing it.
+type interruptible interface {
+	io.ReadWriteCloser
+	SetDeadline(time.Time) error
+}
+
 // Channel is the host's end of the control channel for all agents of one boot. One
 // goroutine uses it. The caller closes the underlying connection.
 type Channel struct {
-	conn    net.Conn
+	conn    interruptible
 	session *session // the latest
 
 	reading, writing sync.Mutex // held while a session uses conn
@@ -86,10 +92,18 @@ func (c *Channel) Connect(ctx context.Context) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if mark, err := hex.DecodeString(conn.info.Mark); err == nil && len(mark) == markSize {
+	if mark := markOf(conn.info.Mark); mark != nil {
 		c.finder.CompareAndSwap(nil, &markFinder{mark: mark})
 	}
 	return conn, nil
+}
+
+// markOf returns the mark with a hexadecimal text, or nil if the text is no mark.
+func markOf(text string) []byte {
+	if mark, err := hex.DecodeString(text); err == nil && len(mark) == markSize {
+		return mark
+	}
+	return nil
 }
 
 // ErrAgentNotRestarted is returned by AwaitAgent if the guest does not restart its agent.
@@ -101,6 +115,11 @@ func (c *Channel) AwaitAgent(limit time.Duration) error {
 	if finder == nil {
 		return ErrAgentNotRestarted
 	}
+	return c.answerMark(finder, limit)
+}
+
+// answerMark ends the session, waits at most limit for the mark, and echoes it.
+func (c *Channel) answerMark(finder *markFinder, limit time.Duration) error {
 	if err := c.session.Close(); err != nil {
 		return err
 	}
@@ -113,17 +132,17 @@ func (c *Channel) AwaitAgent(limit time.Duration) error {
 	}
 	if !c.marked {
 		if err := finder.skipPastMark(c.conn); err != nil {
-			return fmt.Errorf("wait for another agent: %w", err)
+			return fmt.Errorf("wait for another session: %w", err)
 		}
 	}
 	c.marked = false
 	if _, err := c.conn.Write(finder.mark); err != nil {
-		return fmt.Errorf("answer the new agent: %w", err)
+		return fmt.Errorf("begin another session: %w", err)
 	}
 	return c.conn.SetDeadline(time.Time{})
 }
 
-// session is the part of a Channel's stream that belongs to one agent.
+// session is the part of a Channel's stream that belongs to one agent and one host.
 type session struct {
 	*Channel
 	closing sync.Once
@@ -137,12 +156,12 @@ func (s *session) Read(p []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	if s.marked {
-		return 0, errNewAgent
+		return 0, errNewSession
 	}
 	n, err := s.conn.Read(p)
 	if finder := s.finder.Load(); finder != nil {
 		if n, s.marked = finder.findMark(p[:n]); s.marked {
-			err = errNewAgent
+			err = errNewSession
 		}
 	}
 	return n, err

@@ -132,7 +132,8 @@ func throttleReports(latest <-chan Status, over <-chan struct{}, do func(Status)
 	}
 }
 
-// Configure sends the guest its configuration; call it once.
+// Configure sends the guest its configuration; call it once. A guest that an earlier host has
+// configured uses only the node in cfg.Mesh.
 func (c *Conn) Configure(cfg Config) error { return c.sendMessage(toGuest{Config: &cfg}) }
 
 // Authorize replaces the owner's SSH keys in a running guest.

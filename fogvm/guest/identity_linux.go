@@ -51,6 +51,10 @@ func claimDisk(disk, root string, cfg Config) error {
 			return fmt.Errorf("drop the identity of the VM that this disk was copied from: %w", err)
 		}
 	}
+	return saveDiskUser(disk, me)
+}
+
+func saveDiskUser(disk string, me diskUser) error {
 	text, err := json.Marshal(me)
 	if err != nil {
 		return err

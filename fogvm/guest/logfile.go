@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -120,7 +121,12 @@ type outputBuffer struct {
 	dropped int64
 	wake    chan struct{}
 	tail    []byte // the last bytes ever written, for failure reasons
+	sent    []byte // the last bytes that copyTo took; see rewind
+	rewinds int
 }
+
+// resentBytes is how much output a new host gets again, because the old host may not have read it.
+const resentBytes = 64 << 10
 
 // tailBytes is enough for the last messages of a failing program, including a stack trace.
 const tailBytes = 4 << 10
@@ -147,10 +153,20 @@ func (r *outputBuffer) Write(p []byte) (int, error) {
 
 // copyTo moves all buffered and future output to w, until ctx ends or w fails.
 func (r *outputBuffer) copyTo(ctx context.Context, w io.Writer) error {
+	r.mu.Lock()
+	rewinds := r.rewinds
+	r.mu.Unlock()
 	for {
 		r.mu.Lock()
+		if r.rewinds != rewinds { // the output belongs to the next reader
+			r.mu.Unlock()
+			return nil
+		}
 		chunk, dropped := r.buf, r.dropped
 		r.buf, r.dropped = nil, 0
+		if r.sent = append(r.sent, lastLines(chunk, resentBytes)...); len(r.sent) > 2*resentBytes {
+			r.sent = append(r.sent[:0], lastLines(r.sent, resentBytes)...)
+		}
 		r.mu.Unlock()
 		if dropped > 0 {
 			chunk = append(fmt.Appendf(nil, "[%d bytes of output dropped]\n", dropped), chunk...)
@@ -174,6 +190,23 @@ func (r *outputBuffer) copyTo(ctx context.Context, w io.Writer) error {
 		case <-r.wake:
 		}
 	}
+}
+
+// rewind ends the present reader, and makes the next one begin with the last output that was sent.
+func (r *outputBuffer) rewind() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.buf, r.sent = append(lastLines(r.sent, resentBytes), r.buf...), nil
+	r.rewinds++
+}
+
+// lastLines returns at most the last n bytes of text, from the start of a line if they contain one.
+func lastLines(text []byte, n int) []byte {
+	if len(text) <= n {
+		return text
+	}
+	text = text[len(text)-n:]
+	return text[bytes.IndexByte(text[:n-1], '\n')+1:]
 }
 
 func (r *outputBuffer) takeTail() string {

@@ -28,7 +28,8 @@ const (
 var MeshVirtual = netip.MustParsePrefix("198.18.0.0/15")
 
 // MeshConfig is the guest's identity on the mesh, together with Config.Instance and Config.Slot.
-// The guest keeps the first identity that it receives for the life of its disk.
+// The guest keeps the first identity that it receives for the life of its disk. Only a live move
+// changes Node.
 type MeshConfig struct {
 	Network string   `json:"network"` // the network's name
 	Root    stmt.Key `json:"root"`    // zero: an open network
@@ -68,6 +69,15 @@ type MeshWaiter interface {
 	// Await returns when names resolve and the peers of the guest's project are connected. After a
 	// timeout, it returns an error that names the missing part.
 	Await(ctx context.Context) error
+}
+
+// MeshMover is a Mesh that follows its VM in a live move.
+type MeshMover interface {
+	// LeaveNode says that another node runs the guest now. The guest keeps its addresses, names and
+	// peers until that node has claimed the slot.
+	LeaveNode()
+	// JoinNode names that node. It must not wait for the disk.
+	JoinNode(cfg MeshConfig)
 }
 
 // Limits for one update message.

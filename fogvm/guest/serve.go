@@ -26,6 +26,13 @@ type handler interface {
 // serveHost is the guest's half of the channel. It performs the handshake, sends info and each
 // status, and passes requests to h. It returns when rw ends, or with nil when parent is done.
 func serveHost(parent context.Context, rw io.ReadWriteCloser, info Info, statuses <-chan Status, h handler) error {
+	var streams sync.WaitGroup
+	defer streams.Wait()
+	return serveSession(parent, rw, info, statuses, h, &streams)
+}
+
+// serveSession is serveHost, but does not wait for the handlers of its streams. It tells them to end.
+func serveSession(parent context.Context, rw io.ReadWriteCloser, info Info, statuses <-chan Status, h handler, streams *sync.WaitGroup) error {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { rw.Close() })
@@ -41,8 +48,6 @@ func serveHost(parent context.Context, rw io.ReadWriteCloser, info Info, statuse
 		return err
 	}
 	defer session.Close()
-	var streams sync.WaitGroup
-	defer streams.Wait()
 	defer cancel()
 	for {
 		stream, err := session.AcceptStream()

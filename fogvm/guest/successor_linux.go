@@ -51,18 +51,18 @@ func lockAgentFile(mark string) (*os.File, error) {
 	return f, nil
 }
 
-// rejoinHost ends the dead agent's session on port.
-func rejoinHost(port io.ReadWriteCloser) error {
+// rejoinHost ends the dead agent's session on port, and returns the mark of this boot.
+func rejoinHost(port io.ReadWriteCloser) ([]byte, error) {
 	text, err := os.ReadFile(agentFile)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	mark, err := hex.DecodeString(string(text))
 	if err != nil {
-		return fmt.Errorf("%s: %w", agentFile, err)
+		return nil, fmt.Errorf("%s: %w", agentFile, err)
 	}
 	defer time.AfterFunc(rejoinTime, func() { port.Close() }).Stop()
-	return exchangeMarks(port, mark)
+	return mark, exchangeMarks(port, mark)
 }
 
 // Files in appUnit.dir.

@@ -3,8 +3,6 @@ package guest
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -102,9 +100,7 @@ func RunBesideSystemd(mesh func(dir string, log *slog.Logger) Mesh) {
 		a.systemd.commandSent.Store(true)
 		fmt.Fprintln(a.output, "[the VM's agent died and was restarted; programs kept running]")
 	} else {
-		var mark [markSize]byte
-		rand.Read(mark[:]) // never fails
-		a.systemd.initPipe, a.systemd.mark = os.NewFile(3, "process 1"), hex.EncodeToString(mark[:])
+		a.systemd.initPipe = os.NewFile(3, "process 1")
 	}
 	// Inherit the application's orphans, as the agent does when it is process 1.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {

@@ -20,6 +20,11 @@ type Info struct {
 	// Mark, in hexadecimal, separates the sessions of a restarted agent: see Channel. It is empty
 	// if the guest does not restart its agent.
 	Mark string `json:"mark,omitempty"`
+	// HostMark, in hexadecimal, lets another host take the channel over: see [Channel.TakeOver]. Older
+	// agents have none.
+	HostMark string `json:"host_mark,omitempty"`
+	// Configured is true if an earlier host has configured this agent.
+	Configured bool `json:"configured,omitempty"`
 }
 
 // streamKind is the purpose of a stream. The host sends it in the stream's first message.

@@ -69,7 +69,12 @@ func guestOn(t *testing.T, n *Network) *stack.Stack {
 	host, nic := net.Pipe()
 	served := make(chan error, 1)
 	go func() { served <- n.Serve(context.Background(), host) }()
+	return guestAt(t, nic, served)
+}
 
+// guestAt is the TCP/IP stack of a guest with the card nic. served tells that its other end has ended.
+func guestAt(t *testing.T, nic net.Conn, served <-chan error) *stack.Stack {
+	t.Helper()
 	s := stack.New(stack.Options{
 		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, arp.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},

@@ -45,22 +45,27 @@ func appendMeshFrame(buf, b []byte, from netip.AddrPort) []byte {
 	at := len(buf)
 	buf = append(buf, make([]byte, headers)...)
 	buf = append(buf, b...)
-	frame := buf[at:]
-	src, dst := tcpip.AddrFrom4(from.Addr().As4()), tcpip.AddrFrom4(guestAddress.As4())
+	ip := encodeHeaders(buf[at:], from.Addr(), header.UDPProtocolNumber)
+	udp := header.UDP(ip.Payload())
+	udp.Encode(&header.UDPFields{SrcPort: from.Port(), DstPort: guest.MeshPort, Length: uint16(len(udp))})
+	sum := header.PseudoHeaderChecksum(header.UDPProtocolNumber, ip.SourceAddress(), ip.DestinationAddress(), uint16(len(udp)))
+	udp.SetChecksum(^udp.CalculateChecksum(checksum.Checksum(b, sum)))
+	return buf
+}
+
+// encodeHeaders writes the Ethernet and IP headers of a frame to the guest, and returns the packet.
+func encodeHeaders(frame []byte, from netip.Addr, protocol tcpip.TransportProtocolNumber) header.IPv4 {
+	src, dst := tcpip.AddrFrom4(from.As4()), tcpip.AddrFrom4(guestAddress.As4())
 	header.Ethernet(frame).Encode(&header.EthernetFields{
 		SrcAddr: gatewayLink, DstAddr: tcpip.LinkAddress(guestMAC[:]), Type: header.IPv4ProtocolNumber,
 	})
 	ip := header.IPv4(frame[header.EthernetMinimumSize:])
 	ip.Encode(&header.IPv4Fields{
-		TotalLength: uint16(len(ip)), TTL: 64, Protocol: uint8(header.UDPProtocolNumber), SrcAddr: src, DstAddr: dst,
+		TotalLength: uint16(len(ip)), TTL: 64, Protocol: uint8(protocol), SrcAddr: src, DstAddr: dst,
 		Flags: header.IPv4FlagDontFragment,
 	})
 	ip.SetChecksum(^ip.CalculateChecksum())
-	udp := header.UDP(ip.Payload())
-	udp.Encode(&header.UDPFields{SrcPort: from.Port(), DstPort: guest.MeshPort, Length: uint16(len(udp))})
-	sum := header.PseudoHeaderChecksum(header.UDPProtocolNumber, src, dst, uint16(len(udp)))
-	udp.SetChecksum(^udp.CalculateChecksum(checksum.Checksum(b, sum)))
-	return buf
+	return ip
 }
 
 var gatewayLink = tcpip.LinkAddress(mustParseMAC(gatewayMAC))

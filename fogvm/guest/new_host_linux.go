@@ -1,0 +1,35 @@
+package guest
+
+// changeHost implements movingHandler.
+func (a *agent) changeHost() (configured bool) {
+	a.log.Info("another host has taken over")
+	a.mu.Lock()
+	configured = a.cond.configured
+	a.mu.Unlock()
+	a.hasNewHost.Store(configured)
+	if mesh, ok := a.mesh.(MeshMover); ok && configured {
+		mesh.LeaveNode()
+	}
+	a.output.rewind()
+	a.publishStatus()
+	return configured
+}
+
+// followMove applies the part of a new host's configuration that names its node. It does not block:
+// the disks confirm no write until the takeover is complete.
+func (a *agent) followMove(cfg Config) {
+	a.publishStatus() // in case the old session has taken the last one
+	mesh, ok := a.mesh.(MeshMover)
+	if !ok || cfg.Mesh == nil {
+		return
+	}
+	mesh.JoinNode(*cfg.Mesh)
+	a.mu.Lock()
+	me := diskUser{Instance: a.config.Instance, Slot: a.config.Slot, Node: cfg.Mesh.Node}
+	a.mu.Unlock()
+	go func() { // the next boot then keeps the mesh key
+		if err := saveDiskUser(diskHome, me); err != nil {
+			a.log.Warn("cannot record the guest's new node", "err", err)
+		}
+	}()
+}
