@@ -113,7 +113,7 @@ func TestAHolderGoesOnWithoutItsOnlyStandby(t *testing.T) {
 func TestAHolderOutlastsNodesThatStopInOrder(t *testing.T) {
 	withThree(t, rules.Sync, func(s *swarm, a, b, c *node) {
 		for i, n := range []*node{b, c} {
-			n.service.SayGoodbye(t.Context(), false)
+			n.service.SayGoodbye(s.t.Context(), false)
 			n.stopService()
 			if took := a.commit(byte(i)); took > 100*time.Millisecond {
 				t.Errorf("after %s has stopped, a flush took %s", n.name, took)
@@ -127,11 +127,11 @@ func TestAHolderOutlastsNodesThatStopInOrder(t *testing.T) {
 
 func TestStandbysStayWhileTheWholeSwarmShutsDown(t *testing.T) {
 	withThree(t, rules.Strict, func(s *swarm, a, b, c *node) {
-		a.service.SayGoodbye(t.Context(), true)
+		a.service.SayGoodbye(s.t.Context(), true)
 		stopped := make(chan struct{}, 2)
 		for _, n := range []*node{b, c} {
 			go func() {
-				n.service.SayGoodbye(t.Context(), true)
+				n.service.SayGoodbye(s.t.Context(), true)
 				n.stopService()
 				stopped <- struct{}{}
 			}()
