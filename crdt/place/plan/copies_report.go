@@ -143,7 +143,8 @@ func (w World) reportStandbys(r *ReplicaCopies, d copiedSlot, now int64) {
 }
 
 func (w World) reportWaiting(r *ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []stmt.Key) {
-	holds := !r.HolderAbsent && d.partOf(d.holder).Holds
+	// A running holder needs the owner if most of its voters are gone. Its flushes then wait.
+	holds := !r.HolderAbsent && d.partOf(d.holder).Holds && !d.partOf(d.holder).NeedsOwner
 	for _, c := range d.parts {
 		if holds || c.Copy.Waits == "" || w.isDead(c.Node) {
 			continue

@@ -45,7 +45,7 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 
 // orderFor returns the owner's order that this node takes the slot over, while it is still needed.
 func (p *planner) orderFor(r *slotRole) crdt.Takeover {
-	if order := r.spec.Takeovers[r.Slot.Slot]; order.Node == p.Self && r.data.epoch <= order.After && !r.status.Holds {
+	if order := r.spec.Takeovers[r.Slot.Slot]; order.Node == p.Self && r.data.epoch <= order.After {
 		return order
 	}
 	return crdt.Takeover{}

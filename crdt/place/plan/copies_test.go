@@ -182,6 +182,21 @@ func TestTwoNodesNeedTheOwner(t *testing.T) {
 	c.expect(0, "n2: launching hold standbys=1") // the order is spent
 }
 
+func TestHolderWithoutItsVotersNeedsTheOwner(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.start(2, 3)
+	c.kill(2)
+	c.kill(3)
+	c.edit(1, func(s *CopyStatus) { s.Waits, s.Missing, s.NeedsOwner = "waits for a majority", c.keys(2, 3), true })
+	c.pass(0)
+	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n2 and n3; n1 can go on alone, and would lose any writes that another node has made meanwhile: form manage takeover db")
+	report, _ := c.world().CopiesOf(&c.spec, 0, 0)
+	c.change(func(s *crdt.Spec) { s.Takeovers = map[int]crdt.Takeover{0: report.Takeover} })
+	c.expect(0, "n1: running hold override standbys=23 voters=123")
+	c.record(db0, 1<<48, 1)
+	c.expect(0, "n1: running hold standbys=23 voters=123")
+}
+
 func TestReportOfCopies(t *testing.T) {
 	for _, tt := range []struct {
 		name      string

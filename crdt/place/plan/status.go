@@ -204,7 +204,7 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			}
 			first(&t.broken, codes.OverQuota, "replica %d is %s", slot, over.why)
 			first(&t.quota, codes.OverQuota, "replica %d is %s", slot, over.why)
-		case ok && best.Ready:
+		case ok && best.Ready && awaited.code != codes.NeedsTakeover: // a ready app may wait for its flushes
 			t.ready++
 			if best.SpecGeneration >= s.Generation {
 				t.current++
