@@ -2,7 +2,7 @@
 # Prints `bench: NAME VALUE UNIT (target TARGET) ok|short` for each figure that matches the regexp
 # BENCH. A missed target does not fail the script.
 . "$(dirname "$0")/env.sh"
-scripts/setup.sh images
+scripts/setup.sh bench
 make -s build
 scripts/base.sh >&2
 CGO_ENABLED=0 go build -o "$CACHE/bin/bench" ./scripts/bench

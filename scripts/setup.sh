@@ -4,6 +4,7 @@
 #   scripts/setup.sh          packages for building and running
 #   scripts/setup.sh test     also the packages for tests
 #   scripts/setup.sh images   also the tools that build container images for tests
+#   scripts/setup.sh bench    also those tools, and the programs that benchmarks compare with
 #   scripts/setup.sh build    only the packages for compiling
 #
 # The script never prompts, keeps installed packages, and returns quickly if nothing is missing.
@@ -48,11 +49,17 @@ curl|curl|tests the ingress with an independent client
 chromium|chromium|renders the pages of simulated runs
 prometheus|promtool|checks the example alerts
 docker-registry|docker-registry|tests pulls against a real registry
+unzip|unzip|unpacks the S3 server for tests
+zstd|zstd|unpacks the S3 server for tests
 qemu-utils|qemu-io|tests our NBD server with an independent client
 libnbd-bin|nbdcopy|tests our NBD server with an independent client
 "
 fi
-if [ "${1:-}" = test ] || [ "${1:-}" = images ]; then
+if [ "${1:-}" = bench ]; then
+	needs+="restic|restic|the backups that ours are measured against
+"
+fi
+if [ "${1:-}" = test ] || [ "${1:-}" = images ] || [ "${1:-}" = bench ]; then
 	needs+="busybox-static|/var/lib/dpkg/info/busybox-static.list|the programs in the container images of tests
 musl-tools|musl-gcc|makes a test image with another C library
 squashfs-tools-ng|sqfs2tar|makes a test image of the Debian base

@@ -41,8 +41,9 @@ if [ -z "$only" ]; then
 	fixtures=$CACHE/fixtures
 	step fixtures scripts/fixtures.sh "$fixtures"
 	step resolved scripts/resolved.sh "$CACHE/resolved"
+	step s3-server scripts/s3-server.sh
 	[ -z "$fetching" ] || wait "$fetching" || failed=1
-	FORMATION_RESOLVED=$CACHE/resolved FORMATION_VM_BASE=$fixtures/vm FORMATION_STORE=$fixtures/store \
+	FORMATION_S3_SERVER=$(scripts/s3-server.sh || true) FORMATION_RESOLVED=$CACHE/resolved FORMATION_VM_BASE=$fixtures/vm FORMATION_STORE=$fixtures/store \
 		FORMATION_BASE=$(cat "$CACHE/base.cid") run_unit_tests
 	rm -rf "$fixtures"
 fi
