@@ -3,6 +3,7 @@ package fogvm
 import (
 	"context"
 	"net"
+	"net/netip"
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 )
@@ -17,6 +18,11 @@ type (
 	// MeshLocation is the real address of one of the guest's peers, identified by its WireGuard key.
 	MeshLocation = guestnet.MeshLocation
 )
+
+// GuestsMayReach reports whether guests with this Config.Egress may connect to an address.
+func GuestsMayReach(to netip.Addr, egress []netip.Prefix) (bool, error) {
+	return guestnet.MayReach(to, egress)
+}
 
 // NewMeshPort wraps either end of the connection. Fake VMs use it for the guest's end.
 func NewMeshPort(c net.Conn) *MeshPort { return guestnet.NewMeshPort(c) }

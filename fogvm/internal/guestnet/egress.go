@@ -45,6 +45,12 @@ func mayReach(to netip.Addr, allowed, host []netip.Prefix) bool {
 	return !containsAddr(nonPublic, to) && !containsAddr(host, to)
 }
 
+// MayReach reports whether a guest on this host may connect to an address.
+func MayReach(to netip.Addr, allowed []netip.Prefix) (bool, error) {
+	host, err := hostNetworks()
+	return err == nil && mayReach(to, allowed, host), err
+}
+
 func hostNetworks() ([]netip.Prefix, error) {
 	all, err := net.InterfaceAddrs()
 	if err != nil {
