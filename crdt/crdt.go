@@ -31,6 +31,7 @@ type (
 	ClaimPhase   = state.ClaimPhase
 	Spec         = state.Spec
 	Restore      = state.Restore
+	Backups      = state.Backups
 	Move         = state.Move
 	MoveResult   = state.MoveResult
 	Takeover     = state.Takeover
@@ -134,6 +135,7 @@ const (
 	HandoverStopping      = state.HandoverStopping
 	HandoverReleased      = state.HandoverReleased
 	UnknownSecrets        = state.UnknownSecrets
+	BackupsSecret         = state.BackupsSecret
 )
 
 // Constants of package statesync, which documents them.

@@ -26,6 +26,7 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	labels := map[string]string{plan.DisksLabel: plan.DisksKept, plan.VolumesLabel: plan.VolumesKept, plan.TasksLabel: plan.TasksRun, plan.ImagesLabel: plan.ImagesRun}
 	labels[plan.FeaturesLabel], labels[plan.RestoresLabel] = plan.OwnFeatures, plan.RestoresRun
 	labels[plan.MountsLabel] = plan.MountsMerged
+	labels[plan.BackupsLabel] = plan.BackupsMade
 	labels[plan.ServicesLabel] = plan.ServicesRun
 	if r.cfg.Copies != nil {
 		labels[plan.CopiesLabel] = plan.CopiesKept

@@ -459,7 +459,7 @@ func (r *Reconciler) wantSecrets(view *crdt.View, w plan.World) map[string]strin
 	own = slices.Compact(own)
 	out := map[string]string{}
 	for i := range w.Instances {
-		if id := w.Instances[i].ID; len(view.Secrets(id)) > 0 {
+		if id := w.Instances[i].ID; hasGuestSecrets(view.Secrets(id)) {
 			out[id] = crdt.AwaitsSecrets
 			if _, ours := slices.BinarySearch(own, id); ours && r.cfg.Vault != nil {
 				delete(out, id)

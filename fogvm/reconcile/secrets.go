@@ -125,13 +125,13 @@ func (v *SecretStore) Want(view *crdt.View, w plan.World, instances []string) ma
 		names := v.decryptSecrets(id)
 		if len(names) == 0 {
 			delete(v.fetches, id)
-			if v.wholeSecrets(id) == nil {
-				missing[id] = crdt.AwaitsSecrets + ": some of its variables have not arrived; if this lasts, ship them again"
-			}
+		} else if q := v.updateFetch(id, names, secretSources(view, w, id, v.self)); !slices.Equal(names, []string{crdt.BackupsSecret}) {
+			missing[id] = q.claimReason(spec.Name, v.hasAllValues(id))
 			continue
 		}
-		q := v.updateFetch(id, names, secretSources(view, w, id, v.self))
-		missing[id] = q.claimReason(spec.Name, v.hasAllValues(id))
+		if v.wholeSecrets(id) == nil {
+			missing[id] = crdt.AwaitsSecrets + ": some of its variables have not arrived; if this lasts, ship them again"
+		}
 	}
 	return missing
 }
@@ -185,7 +185,7 @@ func (v *SecretStore) decryptSecrets(id string) (missing []string) {
 // holds mu.
 func (v *SecretStore) hasAllValues(id string) bool {
 	for _, c := range v.known[id] {
-		if v.values[id][c.Name] == nil {
+		if isForGuest(c) && v.values[id][c.Name] == nil {
 			return false
 		}
 	}
@@ -198,7 +198,7 @@ func (v *SecretStore) hasAllValues(id string) bool {
 func (v *SecretStore) Secrets(id string) (out []guest.Secret, await bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.wholeSecrets(id), len(v.known[id]) > 0
+	return v.wholeSecrets(id), hasGuestSecrets(v.known[id])
 }
 
 // wholeSecrets returns nil while a secret has no value here, or while the bundled variables are
@@ -210,7 +210,9 @@ func (v *SecretStore) wholeSecrets(id string) []guest.Secret {
 	}
 	out := []guest.Secret{}
 	for _, c := range known {
-		out = append(out, guest.Secret{Name: c.Name, Value: v.values[id][c.Name].Value(), Env: c.Env})
+		if isForGuest(c) {
+			out = append(out, guest.Secret{Name: c.Name, Value: v.values[id][c.Name].Value(), Env: c.Env})
+		}
 	}
 	if _, err := guest.BundledVariables(out); err != nil {
 		return nil

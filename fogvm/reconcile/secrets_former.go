@@ -49,8 +49,8 @@ func (v *SecretStore) keepFormer(id string, wanted []crdt.FormerSecret) {
 		f.bySum = map[[32]byte]replacedValue{}
 	}
 	changed := !slices.EqualFunc(wanted, before.wanted, func(a, b crdt.FormerSecret) bool { return bytes.Equal(a.Sum, b.Sum) })
-	for _, frame := range v.values[id] {
-		if sum := frame.Sum(); !slices.ContainsFunc(v.known[id], func(c crdt.Secret) bool { return c.Sum == sum }) {
+	for name, frame := range v.values[id] { // a fallback could name the backups' credentials as any secret
+		if sum := frame.Sum(); name != crdt.BackupsSecret && !slices.ContainsFunc(v.known[id], func(c crdt.Secret) bool { return c.Sum == sum }) {
 			f.bySum[sum] = replacedValue{frame, now}
 		}
 	}
@@ -79,10 +79,13 @@ func (v *SecretStore) formerSecrets(id string) (out []guest.Secret, await bool) 
 	defer v.mu.Unlock()
 	current, f := v.wholeSecrets(id), v.former[id]
 	if current == nil {
-		return nil, len(v.known[id]) > 0
+		return nil, hasGuestSecrets(v.known[id])
 	}
 	out = slices.Clone(current)
 	for _, s := range f.wanted {
+		if s.Name == crdt.BackupsSecret { // a delegate can write a fallback
+			continue
+		}
 		out = slices.DeleteFunc(out, func(o guest.Secret) bool { return o.Name == s.Name })
 		if frame := f.frameOf(s); frame != nil {
 			out = append(out, guest.Secret{Name: s.Name, Value: frame.Value(), Env: s.Env})

@@ -65,6 +65,9 @@ type Spec struct {
 	// is not empty, the replicas run no program of the pack.
 	HeldFor []string
 
+	// Backups shows how often nodes back the instance up.
+	Backups Backups
+
 	// Delegates are other keys that may change the instance. They cannot delete it or change its
 	// delegates. An Author sorts them.
 	Delegates []stmt.Key

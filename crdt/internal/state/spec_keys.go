@@ -130,6 +130,8 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Copies, raw, readInt, isValidCopies)
 	case keyHeldFor:
 		return setIfValid(&s.HeldFor, raw, readTexts, isValidHold)
+	case keyBackups:
+		return setIfValid(&s.Backups, raw, readBackups, Backups.isValid)
 	case keyFallback:
 		return setIfValid(&s.Fallback, raw, readFallback, func(f Fallback) bool { return f.isValid() })
 	}
@@ -209,6 +211,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	diffOrders(&d, prefixTakeover, old.Takeovers, s.Takeovers)
 	d.diffRestores(old.Restores, s.Restores)
 	d.diffFallback(&old.Fallback, &s.Fallback)
+	d.diffBackups(old.Backups, s.Backups)
 	d.diffMap(prefixEnv, old.Env, s.Env)
 	d.diffMap(prefixLabel, old.Labels, s.Labels)
 	for k, v := range s.Unknown { // any order: sorted at the end

@@ -26,7 +26,7 @@ const FeatureGuestSettings = "guest-settings"
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
-	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureHostKeys
+	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.
