@@ -109,6 +109,24 @@ paths:
       requestBody:
         content: {application/json: {schema: {type: object, required: [slot, verb, name], properties: {slot: {type: integer, minimum: 0}, verb: {enum: [take, return, drop, inherit], description: "return and inherit take effect at the replica's next start"}, name: {type: string, description: "1 to 40 characters of a-z, 0-9, - and .; for inherit, the id of a LeftVolumes"}, why: {type: string, maxLength: 200}}}}}
       responses: {"200": {description: the completed request, content: {application/json: {schema: {$ref: "#/components/schemas/CheckpointRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/backups:
+    get:
+      summary: State of the scheduled backups of an instance's replicas on this node (owner's session only)
+      parameters: [{$ref: "#/components/parameters/id"}]
+      responses: {"200": {description: one entry per replica, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/BackupStatus"}}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+    post:
+      summary: Begin the next scheduled backup of a replica now (owner's own key only); its status is running until the backup has ended
+      parameters: [{$ref: "#/components/parameters/id"}]
+      requestBody:
+        content: {application/json: {schema: {$ref: "#/components/schemas/BackupRequest"}}}
+      responses: {"200": {description: the accepted request, content: {application/json: {schema: {$ref: "#/components/schemas/BackupRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/backups/check-place:
+    post:
+      summary: Write, list, read and delete an object where the instance's backups would go (owner's own key only)
+      parameters: [{$ref: "#/components/parameters/id"}]
+      requestBody:
+        content: {application/json: {schema: {type: object, required: [to], properties: {to: {type: string, description: "a folder of the node, or s3://BUCKET/PATH"}, endpoint: {type: string}, region: {type: string}, access_key: {type: string}, secret_key: {type: string}}}}}
+      responses: {"200": {description: the node can use the place, content: {application/json: {schema: {$ref: "#/components/schemas/CheckedPlace"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/volumes:
     get:
       summary: Volumes that the caller's deleted instances left on this node (owner's session only)
@@ -347,6 +365,7 @@ components:
         copies: {type: integer, description: "with the holder's own; absent means 3"}
         restoring: {type: array, items: {type: integer}, description: the slots that have an unfinished restore}
         held_for: {type: array, items: {type: string}, description: "the secrets that must be set before the app starts; $ marks a variable, and * stands for unknown ones"}
+        backups: {$ref: "#/components/schemas/BackupSchedule"}
         frozen: {type: boolean, description: "two different statements were signed for one change; the spec stays as it was at the start of its epoch until the owner changes it"}
         gpu: {type: string}
     Desired:
@@ -589,6 +608,34 @@ components:
         before_release: {type: boolean, description: a checkpoint that the node made when a release replaced its pack}
         disk_bytes: {type: integer, description: "of a checkpoint: the size of the replica's disk, if it is included; size_bytes is 0 without volumes"}
         restored: {type: string, description: the ID of the last restore whose data the node has given to the replica}
+    BackupSchedule:
+      type: object
+      properties:
+        every_seconds: {type: integer}
+        keep: {type: string, description: "such as last=7,daily=7,weekly=4"}
+    BackupStatus:
+      type: object
+      properties:
+        slot: {type: integer}
+        last: {type: string, description: "the ID of the newest backup; empty if there is none"}
+        last_made: {type: [string, "null"], format: date-time}
+        running: {type: boolean, description: "a backup is being made, or was requested"}
+        requested: {type: string, description: the ID of the last backup that was made on request}
+        failure: {type: string, description: "why the last attempt failed, or why old backups could not be deleted after it"}
+        waits: {type: string, description: why no backup can begin}
+        lacks: {type: string, description: what the last backup leaves out}
+        overdue: {type: boolean, description: "the backup is late by half its interval, and by at least 15 minutes"}
+        schedule: {type: string, description: "the SHA-256 sum of the secret that the node follows; empty if it has none"}
+    BackupRequest:
+      type: object
+      properties:
+        slot: {type: integer}
+        full: {type: boolean, description: use nothing of earlier backups}
+    CheckedPlace:
+      type: object
+      properties:
+        folder: {type: string, description: its absolute path on the node}
+        same_disk: {type: boolean, description: "the folder is on the file system of the node's data"}
     LeftVolumes:
       type: object
       properties:
@@ -701,7 +748,7 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of its scheduled backups: backup-made, backup-failed, backup-overdue. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}

@@ -22,7 +22,7 @@ func newManageCommand(a *app) *cobra.Command {
 		newManageLsCommand(a), newManageInspectCommand(a), newManageStopCommand(a), newManageStartCommand(a), newManageRestartCommand(a), newManageUpdateCommand(a),
 		newManageDeleteCommand(a), newManageScaleCommand(a), newManageLogsCommand(a), newManageExecCommand(a), newManageExplainCommand(a),
 		newManageEventsCommand(a), newManageHistoryCommand(a), newManageDelegateCommand(a), newManageDiskCommand(a), newManageRollbackCommand(a),
-		newManageMoveCommand(a), newManageTakeoverCommand(a))
+		newManageMoveCommand(a), newManageTakeoverCommand(a), newManageBackupsCommand(a))
 }
 
 func newManageStopCommand(a *app) *cobra.Command {

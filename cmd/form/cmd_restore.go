@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -22,6 +23,7 @@ import (
 type restoreOptions struct {
 	targetFlags
 	scope      scopeFlags
+	scheduled  scheduledFlags
 	name       string
 	deleted    string // the instance to restore
 	check      bool   // only verify the file
@@ -93,7 +95,7 @@ func (a *app) readTarget(cmd *cobra.Command, o targetFlags, name string, words .
 func newRestoreCommand(a *app) *cobra.Command {
 	var o restoreOptions
 	c := &cobra.Command{
-		Use: "restore FILE | --deleted INSTANCE", Short: "restore a backup or a deleted instance",
+		Use: "restore FILE | PLACE | --instance INSTANCE | --deleted INSTANCE", Short: "restore a backup or a deleted instance",
 		Long: `Restores a file that form backup wrote; - reads standard input. If you have no instance of that
 name, the command creates it with the backup's pack, settings and secrets. Its app starts only once
 it has its data. If the backup lacks secrets, the app also waits until you have set them.
@@ -105,13 +107,21 @@ command is interrupted, run it again.
 A disk fits only the pack that it was made on, so restoring it undoes later commits. After a
 release with other files, only the volumes return, unless you add --with-pack.
 
+A PLACE, which is s3://BUCKET/PATH or a folder, has the backups of form manage backups set. The
+command restores the newest one, unless you name another with --backup. --instance without a PLACE
+uses the place in that instance's schedule.
+
 --deleted needs no file, because nodes keep the volumes of a deleted instance for a week. The
 instance returns with its pack and volumes, but without its settings. Its app waits until you have
 set its secrets again.`,
 		Example: `  form restore db.backup
   form restore db.backup --name db-copy --label host=beta
+  form restore s3://backups/db --s3-endpoint https://s3.example.com --s3-credentials s3.env
   form restore --deleted db --secret DB_PASSWORD=password.txt`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if o.scheduled.isScheduled(args) {
+				return a.runRestoreScheduled(cmd, args, o)
+			}
 			if o.deleted != "" {
 				if o.scope.withPack {
 					return usererr.Errorf(api.ExitUsage, "--with-pack needs a file: a deleted instance has no disk left").Hint("form restore --deleted %s", o.deleted)
@@ -134,6 +144,7 @@ set its secrets again.`,
 	c.Flags().BoolVar(&o.acceptLoss, "accept-loss", false, "with --deleted: take a standby's copy, which may be older, if the holder's volumes cannot be found")
 	o.addFlags(c.Flags())
 	o.scope.addFlags(c.Flags())
+	o.scheduled.addFlags(c.Flags())
 	c.Flags().BoolVar(&o.check, "check", false, "only check that FILE is complete and undamaged")
 	c.Flags().StringVar(&o.name, "name", "", "name of the instance, or NAME/N for another replica (default: as in the backup)")
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask before replacing volumes; without a terminal, form never asks")
@@ -195,14 +206,18 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 		if err != nil {
 			return err
 		}
-		if p.Replaces {
-			question := fmt.Sprintf("Replace the %s of %s with the backup from %s?", restoredParts(p.ReplacesDisk, p.ChangesPack), p.Name, p.Source.Made.Local().Format(time.DateTime))
-			if ok, err := a.confirm(ctx, question, "Replace", "Keep", o.yes); err != nil || !ok {
-				return err
-			}
-		}
-		return a.answerRestored(c.ApplyRestore(ctx, p))
+		return a.confirmAndRestore(ctx, c, p, o.yes)
 	})
+}
+
+func (a *app) confirmAndRestore(ctx context.Context, c *client.Client, p *client.RestorePlan, yes bool) error {
+	if p.Replaces {
+		question := fmt.Sprintf("Replace the %s of %s with the backup from %s?", restoredParts(p.ReplacesDisk, p.ChangesPack), p.Name, p.Source.Made.Local().Format(time.DateTime))
+		if ok, err := a.confirm(ctx, question, "Replace", "Keep", yes); err != nil || !ok {
+			return err
+		}
+	}
+	return a.answerRestored(c.ApplyRestore(ctx, p))
 }
 
 func (a *app) runRestoreDeleted(cmd *cobra.Command, o restoreOptions) error {

@@ -69,7 +69,7 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 		}
 	}
 	_, err = cid.Decode(arg)
-	if err := a.printStatus(list, err == nil); err != nil || !o.watch {
+	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), err == nil); err != nil || !o.watch {
 		return err
 	}
 	for _, i := range list {
@@ -82,25 +82,31 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 
 // printStatus prints the status of instances. With --json, the result is always a list for a pack,
 // and an object for a named instance.
-func (a *app) printStatus(list []api.Instance, ofPack bool) error {
+func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupStatus, ofPack bool) error {
 	type status struct {
-		ID         string           `json:"id"`
-		Name       string           `json:"name"`
-		Pack       string           `json:"pack"`
-		Status     string           `json:"status"`
-		Reason     string           `json:"reason"`
-		Code       codes.Code       `json:"code"`
-		Protection []api.Protection `json:"protection,omitempty"`
+		ID         string             `json:"id"`
+		Name       string             `json:"name"`
+		Pack       string             `json:"pack"`
+		Status     string             `json:"status"`
+		Reason     string             `json:"reason"`
+		Code       codes.Code         `json:"code"`
+		Protection []api.Protection   `json:"protection,omitempty"`
+		Backups    []api.BackupStatus `json:"backups,omitempty"`
 	}
 	out := make([]status, 0, len(list))
 	for _, i := range list {
-		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection})
+		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID]})
 	}
 	var v any = out
 	if !ofPack {
 		v = out[0]
 	}
-	defer a.noteReasons(list)
+	defer func() {
+		a.noteReasons(list)
+		for _, i := range list {
+			a.noteBackups(i, backups[i.ID])
+		}
+	}()
 	return a.p.PrintResult(v, func(w io.Writer) {
 		for _, i := range list {
 			if len(list) > 1 {

@@ -20,19 +20,21 @@ func TestDocumentedCommandsExist(t *testing.T) {
 // docsNotRun lists the commands in the pages' blocks that TestE2EDocs does not run, by their first
 // words, with the reason.
 var docsNotRun = map[string]string{
-	"make setup build":       "installs packages; scripts/test.sh runs both steps before the tests",
-	"make demo":              "installs packages and takes minutes; make fresh runs it",
-	"make test":              "runs these tests",
-	"make deb":               "compiles everything again; make fresh runs its script",
-	"make bench":             "measures for minutes, and needs an idle host",
-	"go run ./scripts/bench": "needs the checkout and Go's caches, which the test's hosts lack",
-	"go test":                "make check runs these tests",
-	"form base build":        "takes minutes; scripts/base.sh runs it before the tests",
-	"sudo apt install":       "needs the package; make fresh installs it",
-	"sudo systemctl":         "needs systemd as process 1",
-	"docker build":           "needs Docker and a public registry; TestImages in scripts/package follows the Containerfiles",
-	"docker run":             "needs Docker",
-	"docker exec":            "needs Docker",
+	"make setup build":                    "installs packages; scripts/test.sh runs both steps before the tests",
+	"make demo":                           "installs packages and takes minutes; make fresh runs it",
+	"make test":                           "runs these tests",
+	"make deb":                            "compiles everything again; make fresh runs its script",
+	"make bench":                          "measures for minutes, and needs an idle host",
+	"go run ./scripts/bench":              "needs the checkout and Go's caches, which the test's hosts lack",
+	"go test":                             "make check runs these tests",
+	"form base build":                     "takes minutes; scripts/base.sh runs it before the tests",
+	"form manage backups set db --to s3:": "needs a bucket; the tests of formd use a real S3 server",
+	"form restore s3:":                    "needs a bucket",
+	"sudo apt install":                    "needs the package; make fresh installs it",
+	"sudo systemctl":                      "needs systemd as process 1",
+	"docker build":                        "needs Docker and a public registry; TestImages in scripts/package follows the Containerfiles",
+	"docker run":                          "needs Docker",
+	"docker exec":                         "needs Docker",
 }
 
 // notRunKey returns the command's key in docsNotRun, or "".

@@ -35,12 +35,13 @@ func (d *formd) openAPI() error {
 		self: d.id.nodeKey(), version: versionText(), data: d.cfg.Data, state: d.state, isDiskWritable: d.isDiskWritable, synchronised: d.isSynchronised,
 		capacity: host.Capacity, world: place.worldOf, recorder: d.recorder, clockOffset: d.clocks.lastOffset,
 	}.withDescs())
+	d.metrics.MustRegister(newBackupCollector(d.backups.Statuses))
 	metrics := promhttp.HandlerFor(d.metrics, promhttp.HandlerOpts{})
 	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now}
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state,
-		Placement:  place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms, Eraser: vms,
+		Placement:  place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
 		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
@@ -86,6 +87,7 @@ func (d *formd) openAPI() error {
 	d.node.Handle(api.ProtoProxy, streams.handleProxy)
 	d.node.Handle(api.ProtoExec, streams.handleExec)
 	d.node.Handle(api.ProtoVolumes, streams.handleVolumes)
+	d.node.Handle(api.ProtoBackups, d.backups.folderHandler(streams))
 	d.public = &publicPorts{vms: d.vms, view: d.state.View, streams: streams, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}
 	d.node.Handle(api.ProtoPublic, d.public.handleStream)
 	d.streams.Handle(protoMesh, d.mesh.streamHandler(func(p peer.ID) bool { return d.admission.mayStay(d.state.View(), p) }, refused.recordRefusal))

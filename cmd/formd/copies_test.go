@@ -29,11 +29,11 @@ type copiesRig struct {
 }
 
 // newCopiesRig runs db on two nodes.
-func newCopiesRig(t *testing.T) *copiesRig {
+func newCopiesRig(t *testing.T, args ...string) *copiesRig {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
-	r := &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: swarm(t, 2), key: newKey(t)}}
+	r := &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: swarm(t, 2, args...), key: newKey(t)}}
 	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
 	r.pack = r.packWith("/data")
 	r.use(r.procs[0])

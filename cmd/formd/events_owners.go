@@ -146,6 +146,7 @@ func specChanges(was, is crdt.Spec) string {
 		changed(was.Takeovers[slot].Era != order.Era, "takeover of replica %d ordered", slot)
 		changed(was.Takeovers[slot].After != 0 && order.After == 0, "the order to take replica %d over has ended", slot)
 	}
+	changed(was.Backups != is.Backups, "its schedule of backups")
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)
 	delete(was.Labels, plan.RestoresLabel) // the end of a restore removes it
 	delete(is.Labels, plan.RestoresLabel)

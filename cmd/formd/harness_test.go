@@ -364,12 +364,12 @@ func (c *client) pack(salt string) cid.Cid {
 }
 
 // swarm starts a private network of n nodes that accept every owner and take over quickly.
-func swarm(t *testing.T, n int) []*proc {
+func swarm(t *testing.T, n int, args ...string) []*proc {
 	t.Helper()
-	first := newProc(t, "--accept", "any", "--takeover-delay", "1s").start()
+	first := newProc(t, append([]string{"--accept", "any", "--takeover-delay", "1s"}, args...)...).start()
 	procs := []*proc{first}
 	for range n - 1 {
-		procs = append(procs, newProc(t, "--join", first.ticket(), "--takeover-delay", "1s").start())
+		procs = append(procs, newProc(t, append([]string{"--join", first.ticket(), "--takeover-delay", "1s"}, args...)...).start())
 	}
 	for _, p := range procs {
 		p.waitForNodes(30*time.Second, n)

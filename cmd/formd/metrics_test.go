@@ -17,7 +17,7 @@ import (
 func metricRows(t *testing.T) []string {
 	t.Helper()
 	descs := make(chan *prometheus.Desc, 1024)
-	for _, c := range []prometheus.Collector{newCollector(nil, nil, nil, nil, guestService{}, nil, nil, nil), nodeCollector{}.withDescs(), newIngressCollector(nil)} {
+	for _, c := range []prometheus.Collector{newCollector(nil, nil, nil, nil, guestService{}, nil, nil, nil), nodeCollector{}.withDescs(), newIngressCollector(nil), newBackupCollector(nil)} {
 		c.Describe(descs)
 	}
 	twinMetric(nil).Describe(descs)

@@ -117,6 +117,7 @@ type formd struct {
 	rec        *reconcile.Reconciler
 	clocks     *clockWatch
 	uses       *useRecorder
+	backups    *nodeBackups
 	disk       *diskOffer
 	record     crdt.Node
 	warnings   []string
@@ -143,6 +144,7 @@ func (d *formd) open() error {
 		{"network", d.openNetwork},
 		{"VMs", d.openVMs},
 		{"reconciler", d.openReconciler},
+		{"backups", d.openBackups},
 		{"api", d.openAPI},
 		{"ingress", d.openIngress},
 	}
@@ -412,6 +414,7 @@ func (d *formd) serve(ctx context.Context) error {
 	}
 	above.Go(func() error { d.recorder.watchNode(workCtx, d.observeNode); return nil })
 	above.Go(func() error { d.uses.run(workCtx); return nil })
+	above.Go(func() error { return wrapPartError("backups", d.backups.run(workCtx)) })
 	above.Go(func() error { d.clocks.run(workCtx); return nil })
 	above.Go(func() error { d.upgradeRelayedConns(workCtx); return nil })
 	for _, s := range d.servers {

@@ -147,6 +147,7 @@ func TestHostChecksTheKeyThatSigned(t *testing.T) {
 	}
 	const secret = "hunter2"
 	tried := map[string]bool{api.Proto: true, protoMesh: true} // every admitted peer may open these
+	tried[api.ProtoBackups] = true                             // in TestOnlyTheOwnersKeyReachesBackups
 	for _, c := range []struct {
 		proto   string // empty for the checkpoints route
 		request any

@@ -135,6 +135,22 @@ groups:
           summary: "the nodes run {{ $value }} different versions of formd"
           action: "find the older nodes with: form node ls. Then upgrade them"
 
+      - alert: FormationBackupFailing
+        expr: formd_backups_failing > 0
+        for: 15m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} cannot complete their scheduled backups"
+          action: "on the host, find the instance and the reason with: form events"
+
+      - alert: FormationBackupOverdue
+        expr: formd_backups_overdue > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "the backups of {{ $value }} replicas on {{ $labels.instance }} are overdue"
+          action: "on the host, find the instance and the reason with: form events"
+
       - alert: FormationCertificateExpires
         expr: formd_ingress_certificates_expiry_timestamp_seconds - time() < 7 * 86400
         for: 1h

@@ -182,6 +182,20 @@ tests:
       - expr: 'ALERTS{alertname="FormationCopiesMissing",alertstate="firing"}'
         eval_time: 1h
         exp_samples: [{labels: 'ALERTS{alertname="FormationCopiesMissing",alertstate="firing",job="formation",severity="warn"}', value: 1}]
+  # An S3 server restarts, and the next attempt succeeds. Later its access key is revoked.
+  - interval: 1m
+    input_series:
+      - {series: 'formd_backups_failing{instance="n1",job="formation"}', values: '0x9 1x4 0x24 1x80'}
+      - {series: 'formd_backups_overdue{instance="n1",job="formation"}', values: '0x69 1x50'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname=~"FormationBackup.*",alertstate="firing"}', eval_time: 14m, exp_samples: []}
+      - expr: 'ALERTS{alertname="FormationBackupFailing",alertstate="firing"}'
+        eval_time: 1h
+        exp_samples: [{labels: 'ALERTS{alertname="FormationBackupFailing",alertstate="firing",instance="n1",job="formation",severity="warn"}', value: 1}]
+      - {expr: 'ALERTS{alertname="FormationBackupOverdue"}', eval_time: 1h, exp_samples: []}
+      - expr: 'ALERTS{alertname="FormationBackupOverdue",alertstate="firing"}'
+        eval_time: 80m
+        exp_samples: [{labels: 'ALERTS{alertname="FormationBackupOverdue",alertstate="firing",instance="n1",job="formation",severity="page"}', value: 1}]
   # Instances take the last of the memory.
   - interval: 1m
     input_series:

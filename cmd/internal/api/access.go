@@ -39,6 +39,7 @@ var streamRules = map[string]access{
 	ProtoProxy:        meshDevice,
 	ProtoExec:         owner,
 	ProtoVolumes:      owner,
+	ProtoBackups:      owner,
 	ProtoPublic:       nodes,
 	"ae/1":            nodes,
 	"copies/1":        nodes,
@@ -115,7 +116,7 @@ func (a access) checkLimitedKey(c Caller, v *crdt.View) error {
 		return Problemf(ExitNotAllowed, "the limited key %s may not connect to the ports of instances, because it is not on the mesh", c.Device).
 			WithHint("use the owner's key, or repeat the command with --via mesh to see how the owner adds this key to the mesh")
 	}
-	return Problemf(ExitNotAllowed, "%s is a limited key; only the owner's key may run commands in instances, or read or change their volumes and checkpoints", c.Device).
+	return Problemf(ExitNotAllowed, "%s is a limited key; only the owner's key may run commands in instances, or read or change their volumes, checkpoints and backups", c.Device).
 		WithHint(useOwnerKey)
 }
 

@@ -29,6 +29,8 @@ var answers = map[string]reflect.Type{
 	"GET /v1/history": reflect.TypeFor[history.PastEvent](), "GET /v1/bases": reflect.TypeFor[Base](), "POST /v1/bases": reflect.TypeFor[Base](), "POST /v1/invites": reflect.TypeFor[Invite](),
 	"GET /v1/members": reflect.TypeFor[Member](), "POST /v1/members/{key}/admit": reflect.TypeFor[Member](), "POST /v1/members/{key}/remove": reflect.TypeFor[Member](),
 	"GET /v1/invites": reflect.TypeFor[InviteInfo](), "POST /v1/invites/{key}/revoke": reflect.TypeFor[InviteInfo](),
+	"GET /v1/instances/{id}/backups": reflect.TypeFor[BackupStatus](), "POST /v1/instances/{id}/backups": reflect.TypeFor[BackupRequest](),
+	"POST /v1/instances/{id}/backups/check-place": reflect.TypeFor[CheckedPlace](),
 }
 
 // The document's responses and schemas match the Go types. Each property must be on one line.

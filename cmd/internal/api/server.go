@@ -95,7 +95,7 @@ type Root interface {
 	NameOperator(ctx context.Context, node, operator stmt.Key) error
 }
 
-// Config holds the handler's dependencies. Eraser, History, Metrics, Pprof, OnRefusal, OnUse, Logger, Now,
+// Config holds the handler's dependencies. Backups, Eraser, History, Metrics, Pprof, OnRefusal, OnUse, Logger, Now,
 // PublicURLs, FreeCapacity and World are optional.
 type Config struct {
 	State       State
@@ -105,6 +105,7 @@ type Config struct {
 	Host        Host
 	Guests      Guests
 	Eraser      Eraser
+	Backups     Backups
 	Operator    Operator
 	Root        Root
 	History     History
@@ -225,6 +226,9 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/secrets", reader, s.handleSecrets},
 		{"GET", "/v1/instances/{id}/disks", reader, s.handleDisks},
 		{"POST", "/v1/instances/{id}/checkpoints", owner, s.handleCheckpoint},
+		{"GET", "/v1/instances/{id}/backups", reader, s.withBackups(s.listBackupStatuses)},
+		{"POST", "/v1/instances/{id}/backups", owner, s.withBackups(s.requestBackup)},
+		{"POST", "/v1/instances/{id}/backups/check-place", owner, s.withBackups(s.checkBackupPlace)},
 		{"GET", "/v1/volumes", reader, s.handleLeftVolumes},
 		{"POST", "/v1/volumes/{volumes}/erase", owner, s.handleEraseVolumes},
 		{"GET", "/v1/instances/{id}/logs", reader, s.handleLogs},

@@ -14,7 +14,6 @@ package backup
 
 import (
 	"archive/tar"
-	"bytes"
 	"compress/gzip"
 	"crypto/ed25519"
 	"encoding/json"
@@ -218,17 +217,8 @@ func Open(r io.Reader, key ed25519.PrivateKey) (*File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	var stored storedManifest
-	if err := json.NewDecoder(bytes.NewReader(text)).Decode(&stored); err != nil {
-		return nil, fmt.Errorf("%w: its manifest: %w", ErrDamaged, err)
-	}
-	f.Manifest = stored.Manifest
-	f.Manifest.Secrets = stored.Secrets
-	if f.Manifest.Version < VersionFiles || f.Manifest.Version > VersionSystem {
-		return nil, fmt.Errorf("it has version %d, and this form reads %d to %d: use a newer form", f.Manifest.Version, VersionFiles, VersionSystem)
-	}
-	if m := f.Manifest; (m.Version == VersionSystem) != (m.DiskBytes > 0) || m.NoVolumes && m.DiskBytes == 0 {
-		return nil, fmt.Errorf("%w: its manifest does not fit version %d", ErrDamaged, m.Version)
+	if f.Manifest, err = DecodeManifest(text); err != nil {
+		return nil, err
 	}
 	return f, nil
 }

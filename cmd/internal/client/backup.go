@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
-	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -97,7 +95,7 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 			return from, err
 		}
 	}
-	from.inst, from.manifest = i, describeSpec(spec, max(h.Slot, 0))
+	from.inst, from.manifest = i, backup.Describe(spec, max(h.Slot, 0))
 	if from.manifest.Settings.SecretNames = append(from.manifest.Settings.SecretNames, lacking...); len(lacking) > 0 && !noSecrets {
 		progress.Warn(ctx, KindBackup, "the undone release of %s replaced secrets, and only the machine that shipped it has the values in use; the copy's app waits until you set: %s",
 			i.Name, strings.Join(storerun.DescribeSecrets(lacking), ", "))
@@ -120,25 +118,12 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if err != nil {
 		return from, err
 	}
-	bundle := map[string][]byte{}
+	var values []backup.Secret
 	for _, s := range secrets {
-		if s.Env && storerun.IsVariablesSecret(s.Name) {
-			bundle[s.Name] = s.Value
-		}
-		if name := storerun.NeededSecret(s.Name, s.Env); !slices.Contains(from.manifest.Settings.SecretNames, name) {
-			from.manifest.Settings.SecretNames = append(from.manifest.Settings.SecretNames, name)
-		}
-		if !noSecrets {
-			from.manifest.Secrets = append(from.manifest.Secrets, backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value})
-		}
+		values = append(values, backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value})
 	}
-	variables, err := storerun.UnpackVariables(bundle)
-	if err != nil { // the data matters more than the names
+	if err := from.manifest.AddSecrets(values, !noSecrets); err != nil { // the data matters more than the names
 		progress.Warn(ctx, KindBackup, "the backup cannot name the secret variables of %s: %v", i.Name, err)
-	}
-	for _, entry := range variables {
-		name, _, _ := strings.Cut(entry, "=")
-		from.manifest.Settings.Variables = append(from.manifest.Settings.Variables, name)
 	}
 	if from.replica, err = c.volumeReplica(ctx, i, from.manifest.Slot); err != nil {
 		return from, err
@@ -175,21 +160,6 @@ func nothingToCopy(i api.Instance, whyNoDisk string) error {
 	return usererr.Errorf(api.ExitFailed, "%s has no volumes to back up, and its disk is left out, because %s", i.Name, why).
 		Hint("%s", cmp.Or(hint, "declare its data folders in the Formfile, for example: VOLUME /var/lib/postgresql")).
 		Hint("to save its software: form pack export %s -o %s.car", i.Pack, i.Name)
-}
-
-// describeSpec returns the manifest of a backup, without the secrets that the instance has. It omits
-// the delegates: a file must not give back a right that the owner has revoked since.
-func describeSpec(s crdt.Spec, slot int) backup.Manifest {
-	labels := maps.Clone(s.Labels)
-	maps.DeleteFunc(labels, func(k, _ string) bool { return strings.HasPrefix(k, config.ReservedLabel) })
-	return backup.Manifest{
-		Name: s.Name, Slot: slot, Made: time.Now().UTC().Truncate(time.Second), Pack: s.Pack, Replicas: s.Replicas,
-		Env: Edits{Drop: volumesVariables}.ApplyTo(s.Env),
-		Settings: &backup.Settings{
-			Labels: labels, Region: s.Region, SSHKeys: s.SSHKeys, Operators: s.Operators, Voters: len(s.Voters), SecretNames: slices.Clone(s.HeldFor),
-			Replicate: s.Replicate, Copies: s.Copies,
-		},
-	}
 }
 
 // readSnapshot calls use with the disks of a snapshot and their sizes.

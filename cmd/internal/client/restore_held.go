@@ -20,7 +20,9 @@ import (
 func stillMissing(held []string, have []crdt.Secret, given []Secret) []string {
 	all := slices.Clone(given)
 	for _, s := range have {
-		all = append(all, Secret{Name: s.Name, Env: s.Env})
+		if isGuestSecret(s.Name) {
+			all = append(all, Secret{Name: s.Name, Env: s.Env})
+		}
 	}
 	for _, name := range held {
 		if !slices.ContainsFunc(all, func(s Secret) bool { return s.provides(name) || name == crdt.UnknownSecrets }) {

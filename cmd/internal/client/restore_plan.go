@@ -103,11 +103,17 @@ func (c *Client) PlanRestore(ctx context.Context, b *backup.File, to RestoreTarg
 	if b.Manifest.Version == backup.VersionFiles {
 		p.writeDisk, p.files = nil, b
 	}
+	return c.completeRestorePlan(ctx, p, b.Pack)
+}
+
+// completeRestorePlan completes a plan that has its source and target. openPack returns the source's CAR.
+func (c *Client) completeRestorePlan(ctx context.Context, p *RestorePlan, openPack func() (io.Reader, error)) (*RestorePlan, error) {
+	to := p.target
 	err := c.WithStore(ctx, func(s *store.Store) error {
 		if err := c.findTarget(ctx, p); err != nil {
 			return err
 		}
-		if err := c.importBackupPack(ctx, s, b); err != nil {
+		if err := c.importBackupPack(ctx, s, p.Source.Pack, openPack); err != nil {
 			return err
 		}
 		if p.Instance.ID == "" {
@@ -146,22 +152,22 @@ func (c *Client) checkNewInstanceGetsData(ctx context.Context, p *RestorePlan) e
 	return err
 }
 
-func (c *Client) importBackupPack(ctx context.Context, s *store.Store, b *backup.File) error {
-	car, err := b.Pack()
+func (c *Client) importBackupPack(ctx context.Context, s *store.Store, pack string, openPack func() (io.Reader, error)) error {
+	car, err := openPack()
 	if err != nil {
 		return err
 	}
 	id, err := s.Import(ctx, car)
 	if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete) {
-		if c.findRoot(ctx, s, b.Manifest.Pack) != nil {
+		if c.findRoot(ctx, s, pack) != nil {
 			return nil // the swarm has the pack
 		}
 		return usererr.Errorf(api.ExitNotFound, "the backup was made with --no-base, and this machine lacks the base of its pack; nothing was changed").
 			Hint("if the pack has the swarm's default base: form base import default").
 			Hint("otherwise give that command the base's FILE.car, or restore a backup that contains the base")
 	}
-	if err == nil && id.String() != b.Manifest.Pack {
-		err = fmt.Errorf("the backup contains pack %s, but its manifest names %s", id, b.Manifest.Pack)
+	if err == nil && id.String() != pack {
+		err = fmt.Errorf("the backup contains pack %s, but its manifest names %s", id, pack)
 	}
 	return err
 }
@@ -322,7 +328,9 @@ func (c *Client) neededSecrets(ctx context.Context, m backup.Manifest) ([]string
 		if s.Name == m.Name && s.Pack == m.Pack && pendingRestore(s, m.Slot) == (crdt.Restore{}) {
 			names := slices.Clone(s.HeldFor)
 			for _, secret := range au.Secrets(s.ID) {
-				names = append(names, storerun.NeededSecret(secret.Name, secret.Env))
+				if isGuestSecret(secret.Name) {
+					names = append(names, storerun.NeededSecret(secret.Name, secret.Env))
+				}
 			}
 			return slices.Compact(slices.Sorted(slices.Values(names))), nil
 		}

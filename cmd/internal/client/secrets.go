@@ -24,6 +24,8 @@ func CheckSecret(key string, value []byte, env bool) error {
 	case !crdt.SecretName(key):
 		return usererr.Errorf(api.ExitUsage, "%.80q is not a valid secret name", key).
 			Hint("use 1 to %d letters, digits, _ . and -, and do not start with . or -", crdt.MaxSecretName)
+	case !isGuestSecret(key):
+		return usererr.Errorf(api.ExitUsage, "the secret %s is reserved for the schedule of backups", key).Hint("choose another name")
 	case len(value) > crdt.MaxSecretValue:
 		return usererr.Errorf(api.ExitUsage, "the value is longer than %d bytes", crdt.MaxSecretValue)
 	case env && !VariableName.MatchString(key):
@@ -119,6 +121,9 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 
 // RemoveSecret removes a secret, or stops holding the app for one that is missing.
 func (c *Client) RemoveSecret(ctx context.Context, i api.Instance, name string) error {
+	if !isGuestSecret(name) {
+		return usererr.Errorf(api.ExitUsage, "the secret %s has the schedule of backups", name).Hint("to end the schedule: form manage backups off %s", i.Name)
+	}
 	if err := RefuseFurtherService(i, "its secrets"); err != nil {
 		return err
 	}

@@ -133,20 +133,31 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 	return t, err
 }
 
-func (c *Client) openSecrets(secrets []crdt.Secret) ([]Secret, error) {
-	key, err := c.Key()
-	if err != nil {
-		return nil, err
-	}
-	out := make([]Secret, len(secrets))
-	for n, s := range secrets {
-		frame, err := seal.Open(key, s.Box, s.Sum)
-		if err != nil {
-			return nil, fmt.Errorf("secret %s: %w", s.Name, err)
+// openSecrets decrypts the secrets that an instance's guests receive.
+func (c *Client) openSecrets(secrets []crdt.Secret) (out []Secret, err error) {
+	for _, s := range secrets {
+		if !isGuestSecret(s.Name) {
+			continue
 		}
-		out[n] = Secret{Name: s.Name, Value: frame.Value(), Env: s.Env}
+		opened, err := c.openSecret(s)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, opened)
 	}
 	return out, nil
+}
+
+func (c *Client) openSecret(s crdt.Secret) (Secret, error) {
+	key, err := c.Key()
+	if err != nil {
+		return Secret{}, err
+	}
+	frame, err := seal.Open(key, s.Box, s.Sum)
+	if err != nil {
+		return Secret{}, fmt.Errorf("secret %s: %w", s.Name, err)
+	}
+	return Secret{Name: s.Name, Value: frame.Value(), Env: s.Env}, nil
 }
 
 // releaseTask deletes a task's instance or makes it idle, unless another task has reused it.

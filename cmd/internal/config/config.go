@@ -83,6 +83,12 @@ type Config struct {
 
 	// CheckpointEvery is the interval of automatic checkpoints of volumes; 0 disables them.
 	CheckpointEvery Duration `toml:"checkpoint-every"`
+
+	// BackupDir contains the folders that owners may name for scheduled backups. Empty means the folder
+	// backups in Data, and off none. BackupNetworks lists where S3 servers may be, besides what guests reach.
+	BackupDir      string   `toml:"backup-dir"`
+	BackupNetworks []string `toml:"backup-networks"`
+
 	// CatchUpSpeed is the bytes per second that the node sends to standbys that catch up; 0 means no limit.
 	CatchUpSpeed Size `toml:"catch-up-speed"`
 
@@ -313,6 +319,7 @@ func (c Config) Validate() error {
 		}
 	}
 	c.validateIngress(bad)
+	c.validateBackups(bad)
 	oneOf("accel", c.Accel, "auto", "kvm", "tcg")
 	oneOf("vm-driver", c.VMDriver, "qemu", "fake")
 	oneOf("vm-templates", c.VMTemplates, "auto", "on", "off")

@@ -169,6 +169,8 @@ func TestValidateNamesTheKey(t *testing.T) {
 		"takeover-delay":                     func(c *Config) { c.TakeoverDelay = -1 },
 		"catch-up-speed":                     func(c *Config) { c.CatchUpSpeed = 100 },
 		"checkpoint-every":                   func(c *Config) { c.CheckpointEvery = Duration(time.Second) },
+		"backup-dir":                         func(c *Config) { c.BackupDir = "relative" },
+		"backup-networks":                    func(c *Config) { c.BackupNetworks = []string{"10.0.0.1/8"} },
 		"rebalance-after":                    func(c *Config) { c.RebalanceAfter = -1 },
 		"data":                               func(c *Config) { c.Data = "" },
 	} {
@@ -259,7 +261,7 @@ func TestEncodeLoads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range []*[]string{&got.Listen, &got.Bootstrap, &got.Accept, &got.AllowEgress, &got.IngressDomain, &got.IngressAddress, &got.Operator} {
+	for _, p := range []*[]string{&got.Listen, &got.Bootstrap, &got.Accept, &got.AllowEgress, &got.BackupNetworks, &got.IngressDomain, &got.IngressAddress, &got.Operator} {
 		if len(*p) == 0 {
 			*p = nil
 		}

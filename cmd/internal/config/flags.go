@@ -49,6 +49,8 @@ func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.StringArrayVar(&c.Operator, "operator", c.Operator, "owner key of an operator of this node (repeatable)")
 	fs.Var(&c.TakeoverDelay, "takeover-delay", "how long to wait before taking over a replica of a dead node (0: 10s)")
 	fs.Var(&c.CheckpointEvery, "checkpoint-every", "interval of automatic checkpoints of volumes (0: none, not even before a release)")
+	fs.StringVar(&c.BackupDir, "backup-dir", c.BackupDir, "folder in which owners may keep scheduled backups, or off (default: backups in the data folder)")
+	fs.StringArrayVar(&c.BackupNetworks, "backup-networks", c.BackupNetworks, "address or network of S3 servers for scheduled backups, in addition to what guests may reach (repeatable)")
 	fs.Var(&c.CatchUpSpeed, "catch-up-speed", "bytes per second that this node sends to standbys that catch up (0: no limit)")
 	fs.Var(&c.RebalanceAfter, "rebalance-after", "how long another node must be preferred before a running replica moves there (0: never move)")
 	fs.StringVar(&c.LogFormat, "log-format", c.LogFormat, "text or json")

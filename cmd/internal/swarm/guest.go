@@ -33,6 +33,11 @@ func (c *Conn) Volumes(ctx context.Context, node stmt.Key, r api.VolumesRequest)
 	return c.openGuestStream(ctx, node, api.ProtoVolumes, r)
 }
 
+// BackupFolder opens a stream to the caller's backups in a folder of a node.
+func (c *Conn) BackupFolder(ctx context.Context, node stmt.Key, r api.BackupFolderRequest) (net.Conn, error) {
+	return c.openGuestStream(ctx, node, api.ProtoBackups, r)
+}
+
 // APIOf returns a client for one node, authenticated as the owner.
 func (c *Conn) APIOf(ctx context.Context, node stmt.Key) (*api.Client, error) {
 	p, err := c.connectNode(ctx, node)

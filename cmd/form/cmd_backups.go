@@ -1,0 +1,303 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/backups/series"
+)
+
+func newManageBackupsCommand(a *app) *cobra.Command {
+	return newGroupCommand("backups", "let the nodes back an instance up on a schedule",
+		newBackupsSetCommand(a), newBackupsOffCommand(a), newBackupsNowCommand(a), newBackupsLsCommand(a), newBackupsVerifyCommand(a), newBackupsRmCommand(a))
+}
+
+func newBackupsSetCommand(a *app) *cobra.Command {
+	var s3 s3Flags
+	var to, every, keep string
+	c := &cobra.Command{
+		Use: "set INSTANCE --to DIR|s3://BUCKET/PATH", Short: "set or change the schedule of an instance's backups",
+		Long: `From now on, the node that runs a replica backs it up, also while you are offline. A backup has
+all that form backup writes, stores only what has changed, and only your key can read it.
+
+The command fails unless the node can write to the place. DIR is a folder of the node, within its
+backup-dir. Flags that you omit keep their values; another place needs its credentials again.`,
+		Example: `  form manage backups set db --to s3://backups/db --s3-endpoint https://s3.example.com --s3-credentials s3.env
+  form manage backups set db --every 1h --keep last=24,daily=7,weekly=4,monthly=12`,
+		Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			var r client.ScheduleRequest
+			if strings.HasPrefix(to, ".") || strings.HasPrefix(to, "~") {
+				return usererr.Errorf(api.ExitUsage, "--to names a folder of the node, not of this machine").Hint("give its absolute path, or a plain name for a folder in the node's backup-dir")
+			}
+			if r.Place, err = s3.address(to); err != nil {
+				return err
+			}
+			if cmd.Flags().Changed("every") {
+				if r.Every, err = parseEvery(every); err != nil {
+					return err
+				}
+			}
+			if cmd.Flags().Changed("keep") {
+				if r.Keep, err = series.ParseKeep(keep); err != nil {
+					return usererr.Errorf(api.ExitUsage, "--keep: %w", err)
+				}
+			}
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				client.NoteWholeVM(cmd.Context(), i)
+				set, err := c.SetBackups(cmd.Context(), i, r)
+				if err != nil {
+					return err
+				}
+				defer a.p.Note("hint: keep your recovery words and the place somewhere safe; a restore needs nothing else")
+				return a.p.PrintResult(set, func(w io.Writer) {
+					fmt.Fprintf(w, "%s is backed up to %s every %s, keeping %s\n", i.Name, set.To, everyText(set.EverySeconds), set.Keep)
+				})
+			})
+		},
+	}
+	c.Flags().StringVar(&to, "to", "", "the place: s3://BUCKET/PATH, or a folder of the node")
+	c.Flags().StringVar(&every, "every", "", "time between two backups, such as 30m, 6h or 7d (default "+everyText(uint64(client.DefaultBackupEvery.Seconds()))+")")
+	c.Flags().StringVar(&keep, "keep", "", "how many of the last backups stay, or a list of last=N, daily=N, weekly=N and monthly=N (default "+client.DefaultBackupKeep.String()+")")
+	s3.addFlags(c.Flags())
+	return c
+}
+
+// parseEvery reads a duration, which may also be a number of days.
+func parseEvery(text string) (time.Duration, error) {
+	d, err := time.ParseDuration(text)
+	if number, isDays := strings.CutSuffix(text, "d"); isDays {
+		var days uint64
+		days, err = strconv.ParseUint(number, 10, 16)
+		d = time.Duration(days) * 24 * time.Hour
+	}
+	if err != nil || d <= 0 {
+		return 0, usererr.Errorf(api.ExitUsage, "--every: %.40q is not a time such as 30m, 6h or 7d", text)
+	}
+	return d, nil
+}
+
+// everyText is the reverse of parseEvery.
+func everyText(seconds uint64) string {
+	for _, unit := range []struct {
+		seconds uint64
+		word    string
+	}{{24 * 3600, "d"}, {3600, "h"}, {60, "m"}} {
+		if seconds%unit.seconds == 0 {
+			return fmt.Sprint(seconds/unit.seconds, unit.word)
+		}
+	}
+	return fmt.Sprint(seconds, "s")
+}
+
+func newBackupsOffCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "off INSTANCE", Short: "end the schedule; the backups stay", Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				to, err := c.EndBackups(cmd.Context(), i)
+				if err != nil {
+					return err
+				}
+				return a.answerChange(i, "no more backups; the existing ones stay in "+cmp.Or(to, "their place"))
+			})
+		},
+	}
+}
+
+func newBackupsNowCommand(a *app) *cobra.Command {
+	var full bool
+	c := &cobra.Command{
+		Use: "now INSTANCE[/N]", Short: "make the next scheduled backup now, and wait for it", Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
+				made, err := c.BackUpNow(cmd.Context(), i, h.Slot, full)
+				if err != nil {
+					return err
+				}
+				defer a.noteBackups(i, made)
+				return a.p.PrintResult(made, func(w io.Writer) {
+					for _, s := range made {
+						fmt.Fprintln(w, s.Requested)
+					}
+				})
+			})
+		},
+	}
+	c.Flags().BoolVar(&full, "full", false, "store everything anew, as after verify has found damage")
+	return c
+}
+
+// noteBackups tells how the scheduled backups of an instance go.
+func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
+	if a.p.JSON {
+		return
+	}
+	for _, s := range list {
+		name, last := fmt.Sprintf("%s/%d", i.Name, s.Slot), "it has no backup yet"
+		if s.LastMade != nil {
+			last = "its last backup is " + phrase.Age(*s.LastMade) + " old"
+		}
+		switch {
+		case s.Overdue:
+			a.p.Warn("the backup of %s is overdue; %s: %s", name, last, cmp.Or(s.Failure, s.Waits, "the next one has not finished"))
+		case s.Failure != "":
+			a.p.Warn("the backup of %s has failed: %s", name, s.Failure)
+		case s.Waits != "":
+			a.p.Warn("the backups of %s wait: %s", name, s.Waits)
+		default:
+			a.p.Note("%s is backed up every %s; %s", name, everyText(i.Spec.Backups.EverySeconds), last)
+		}
+		if s.Lacks != "" {
+			a.p.Warn("the last backup of %s lacks %s", name, s.Lacks)
+		}
+	}
+}
+
+// askBackupStatuses returns the states of the backups of instances, by ID. It causes no password prompt.
+func (a *app) askBackupStatuses(ctx context.Context, c *client.Client, list []api.Instance) map[string][]api.BackupStatus {
+	all := map[string][]api.BackupStatus{}
+	for _, i := range list {
+		switch {
+		case i.Spec.Backups == api.BackupSchedule{}:
+		case c.MayAskNodes(i):
+			all[i.ID] = c.BackupStatuses(ctx, i)
+		default:
+			a.p.Note("hint: the state of the backups of %s needs its owner's key: form manage backups ls %[1]s", i.Name)
+		}
+	}
+	return all
+}
+
+const backupsSourceHelp = `
+
+Name an INSTANCE to use the place of its schedule. Or name the PLACE itself, which needs no swarm:
+s3://BUCKET/PATH, or a folder that starts with / or a dot. The folder is on this machine, unless you add --node.`
+
+func newBackupsLsCommand(a *app) *cobra.Command {
+	var from backupSourceFlags
+	c := &cobra.Command{
+		Use: "ls INSTANCE[/N]|PLACE", Aliases: []string{"list"}, Short: "list scheduled backups", Args: argsBetween(1, 1, "one INSTANCE or PLACE"),
+		Long: "Lists backups, oldest first. SIZE is what a restore downloads, and ADDED what the backup has stored." + backupsSourceHelp,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withBackups(cmd.Context(), args[0], from, true, func(l *client.BackupList) error {
+				if len(l.Backups) == 0 {
+					a.p.Note("%s has no such backups for your key", l.Place)
+				}
+				return a.printBackups(l.Backups, "")
+			})
+		},
+	}
+	from.addFlags(c.Flags())
+	return c
+}
+
+// printBackups prints a table, in which fine stands for the state of a backup without a problem.
+func (a *app) printBackups(list []client.ListedBackup, fine string) error {
+	return a.p.PrintResult(append([]client.ListedBackup{}, list...), func(w io.Writer) {
+		var rows [][]string
+		for _, b := range list {
+			node := ""
+			if !b.Node.IsZero() {
+				node = a.nodeName(b.Node)
+			}
+			rows = append(rows, []string{b.ID, b.Replica(), phrase.Time(&b.Made), node, phrase.Bytes(uint64(b.Bytes)), phrase.Bytes(uint64(b.StoredBytes)), cmp.Or(b.Problem, fine)})
+		}
+		cli.Table(w, []string{"BACKUP", "REPLICA", "MADE", "BY", "SIZE", "ADDED", "STATE"}, rows)
+	})
+}
+
+func newBackupsVerifyCommand(a *app) *cobra.Command {
+	var from backupSourceFlags
+	c := &cobra.Command{
+		Use: "verify INSTANCE[/N]|PLACE [BACKUP...]", Short: "check that scheduled backups can be restored", Args: argsBetween(1, -1, "an INSTANCE or a PLACE"),
+		Long: `Restores all backups, or the named ones, without keeping the result: it downloads and decrypts
+them, rebuilds their disks and packs, and checks every hash. It exits 1 if any is damaged. This
+machine needs room for the download.` + backupsSourceHelp,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withBackups(cmd.Context(), args[0], from, false, func(l *client.BackupList) error {
+				list, err := l.Select(args[1:]...)
+				if err == nil {
+					list, err = l.Verify(cmd.Context(), list, a.packStore())
+				}
+				if err == nil {
+					err = a.printBackups(list, "intact")
+				}
+				damaged := slices.DeleteFunc(slices.Clone(list), func(b client.ListedBackup) bool { return b.Problem == "" })
+				switch {
+				case err != nil:
+					return err
+				case len(list) == 0:
+					return usererr.Errorf(api.ExitNotFound, "no backup was left to check").Hint("run the same command again")
+				case len(damaged) > 0:
+					return usererr.Errorf(api.ExitFailed, "%d of %s cannot be restored", len(damaged), phrase.Count(len(list), "backup")).
+						Hint("later backups may build on the damaged data; to store everything anew: form manage backups now %s --full", damaged[0].Replica())
+				}
+				return nil
+			})
+		},
+	}
+	from.addFlags(c.Flags())
+	return c
+}
+
+func newBackupsRmCommand(a *app) *cobra.Command {
+	var from backupSourceFlags
+	var all, yes bool
+	c := &cobra.Command{
+		Use: "rm INSTANCE[/N]|PLACE BACKUP... | --all", Short: "delete scheduled backups for good", Args: argsBetween(1, -1, "an INSTANCE or a PLACE"),
+		Long: `Deletes the named backups, or all of one instance. The other backups stay complete. The schedule
+goes on; form manage backups off ends it.` + backupsSourceHelp,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if all == (len(args) > 1) {
+				return usererr.Errorf(api.ExitUsage, "name the backups to delete, or add --all, but not both").
+					Hint("to list them: form manage backups ls %s", phrase.CommandLine(args[0])).Hint("to end a schedule and keep its backups, use form manage backups off")
+			}
+			return a.withBackups(cmd.Context(), args[0], from, false, func(l *client.BackupList) error {
+				return a.removeBackups(cmd.Context(), l, args[1:], yes)
+			})
+		},
+	}
+	from.addFlags(c.Flags())
+	c.Flags().BoolVar(&all, "all", false, "delete all backups of the instance")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation; without a terminal, form never asks")
+	return c
+}
+
+func (a *app) removeBackups(ctx context.Context, l *client.BackupList, ids []string, yes bool) error {
+	list, err := l.Select(ids...)
+	if err != nil && len(ids) == 0 {
+		return cmp.Or(l.Remove(ctx, nil), err) // an earlier removal may have left unused data
+	} else if err != nil {
+		return err
+	}
+	first := list[0]
+	if at := slices.IndexFunc(list, func(b client.ListedBackup) bool { return b.Instance != first.Instance }); at >= 0 {
+		return usererr.Errorf(api.ExitUsage, "these backups belong to several instances, such as %s (%s) and %s (%s); nothing was deleted", first.Name, first.Instance, list[at].Name, list[at].Instance).
+			Hint("choose one: add --instance %s", first.Instance)
+	}
+	what := fmt.Sprintf("%s of %s in %s", phrase.Count(len(list), "backup"), cmp.Or(first.Name, first.Instance), l.Place)
+	left := len(slices.DeleteFunc(slices.Clone(l.Backups), func(b client.ListedBackup) bool { return b.Instance != first.Instance })) - len(list)
+	question := fmt.Sprintf("Delete %s for good, and leave %s?", what, phrase.Count(left, "other"))
+	if ok, err := a.confirm(ctx, question, "Delete", "Keep", yes); err != nil || !ok {
+		return err
+	}
+	if err := l.Remove(ctx, list); err != nil {
+		return err
+	}
+	defer a.p.Note("deleted %s, and left %s", what, phrase.Count(left, "other"))
+	return a.printBackups(list, "deleted")
+}

@@ -1,0 +1,144 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+)
+
+// ProtoBackups reads or deletes the caller's backups in a folder of a node (BackupFolderRequest first).
+const ProtoBackups = "backups/1"
+
+// Verbs of a BackupFolderRequest.
+const (
+	BackupFolderList   = "list"
+	BackupFolderGet    = "get"
+	BackupFolderDelete = "delete"
+)
+
+// BackupFolderRequest opens a ProtoBackups stream. A StreamReply with OK set is followed by a
+// BackupFolderReply, and that by the object, or by a listing in JSON.
+type BackupFolderRequest struct {
+	Folder string `json:"folder"` // as BackupPlace.To
+	Verb   string `json:"verb"`
+	Name   string `json:"name"` // of an object or a folder; it starts with the caller's key
+}
+
+// BackupFolderReply says how many bytes follow, or why none do.
+type BackupFolderReply struct {
+	Size     int64  `json:"size,omitempty"`
+	Missing  bool   `json:"missing,omitempty"`
+	TooLarge bool   `json:"too_large,omitempty"`
+	Error    string `json:"error,omitempty"`
+}
+
+// BackupPlace is where a node should write backups.
+type BackupPlace struct {
+	To        string `json:"to"` // a folder of the node, or s3://BUCKET/PATH
+	Endpoint  string `json:"endpoint,omitempty"`
+	Region    string `json:"region,omitempty"`
+	AccessKey string `json:"access_key,omitempty"`
+	SecretKey string `json:"secret_key,omitempty"`
+}
+
+// CheckedPlace describes a place in which a node has written, read and deleted an object.
+type CheckedPlace struct {
+	Folder   string `json:"folder,omitempty"`    // its absolute path on the node; empty for S3
+	SameDisk bool   `json:"same_disk,omitempty"` // the folder is on the file system of the node's data
+}
+
+// BackupRequest asks a node for a backup of one replica now.
+type BackupRequest struct {
+	Slot int  `json:"slot"`
+	Full bool `json:"full,omitempty"` // use nothing of earlier backups
+}
+
+// BackupSchedule is the public part of an instance's schedule of backups.
+type BackupSchedule struct {
+	EverySeconds uint64 `json:"every_seconds"`
+	Keep         string `json:"keep"`
+}
+
+// BackupStatus is what a node knows about the scheduled backups of one of its replicas.
+type BackupStatus struct {
+	Slot      int        `json:"slot"`
+	Last      string     `json:"last"` // the ID of the newest backup; empty if there is none
+	LastMade  *time.Time `json:"last_made"`
+	Running   bool       `json:"running"`   // a backup is being made, or was requested
+	Requested string     `json:"requested"` // the ID of the last backup that a BackupRequest has caused
+	// Failure says why the last attempt failed, or why old backups could not be deleted after it.
+	Failure string `json:"failure"`
+	Waits   string `json:"waits"` // why no backup can begin
+	Lacks   string `json:"lacks"` // what the last backup leaves out
+	Overdue bool   `json:"overdue"`
+	// Schedule identifies the schedule that the node follows: the SHA-256 sum of the secret's value.
+	Schedule string `json:"schedule"`
+}
+
+// Backups makes the scheduled backups of this node's replicas.
+type Backups interface {
+	Statuses(instance string) []BackupStatus
+	CheckPlace(ctx context.Context, spec crdt.Spec, p BackupPlace) (CheckedPlace, error)
+	// Request returns at once. The replica's status is Running until the backup has ended.
+	Request(instance string, r BackupRequest) error
+}
+
+// withBackups passes the caller's instance to a handler.
+func (s *server) withBackups(handle func(*http.Request, crdt.Spec) (any, error)) func(http.ResponseWriter, *http.Request) error {
+	return func(w http.ResponseWriter, r *http.Request) error {
+		spec, err := s.findOwnInstance(s.State.View(), r)
+		if err != nil {
+			return err
+		}
+		if s.Backups == nil {
+			return Problemf(ExitFailed, "this node makes no backups")
+		}
+		answer, err := handle(r, spec)
+		if err != nil {
+			return err
+		}
+		return replyJSON(w, answer)
+	}
+}
+
+func (s *server) listBackupStatuses(_ *http.Request, spec crdt.Spec) (any, error) {
+	return append([]BackupStatus{}, s.Backups.Statuses(spec.ID)...), nil
+}
+
+func (s *server) checkBackupPlace(r *http.Request, spec crdt.Spec) (any, error) {
+	p, err := decodeBody[BackupPlace](r)
+	if err != nil {
+		return nil, err
+	}
+	return s.Backups.CheckPlace(r.Context(), spec, p)
+}
+
+func (s *server) requestBackup(r *http.Request, spec crdt.Spec) (any, error) {
+	req, err := decodeBody[BackupRequest](r)
+	if err != nil {
+		return nil, err
+	}
+	return req, s.Backups.Request(spec.ID, req)
+}
+
+func backupsPath(id string) string { return "/v1/instances/" + url.PathEscape(id) + "/backups" }
+
+// BackupStatuses returns the state of the backups of an instance's replicas on the answering node. Like the
+// other requests about backups, it needs plan.FeatureBackups.
+func (c *Client) BackupStatuses(ctx context.Context, id string) ([]BackupStatus, error) {
+	return get[[]BackupStatus](ctx, c, backupsPath(id))
+}
+
+// CheckBackupPlace fails unless the answering node can keep an instance's backups in a place.
+func (c *Client) CheckBackupPlace(ctx context.Context, id string, p BackupPlace) (CheckedPlace, error) {
+	return send[CheckedPlace](ctx, c, http.MethodPost, backupsPath(id)+"/check-place", p)
+}
+
+// RequestBackup makes the answering node begin a scheduled backup now.
+func (c *Client) RequestBackup(ctx context.Context, id string, r BackupRequest) error {
+	_, err := send[BackupRequest](ctx, c, http.MethodPost, backupsPath(id), r)
+	return err
+}

@@ -1,0 +1,230 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/backups/series"
+)
+
+// BackupList is the scheduled backups that an owner has in one place. Close it after use.
+type BackupList struct {
+	Place   string
+	Backups []ListedBackup // by replica, and then oldest first
+
+	key     ed25519.PrivateKey
+	series  []series.Series // also those without backups
+	release func()
+}
+
+// ListedBackup is one scheduled backup.
+type ListedBackup struct {
+	ID          string    `json:"id"`
+	Name        string    `json:"name"`     // of the instance; empty if unknown
+	Instance    string    `json:"instance"` // its ID
+	Slot        int       `json:"slot"`
+	Made        time.Time `json:"made"`
+	Node        stmt.Key  `json:"node,omitzero"` // has made and signed it
+	Bytes       int64     `json:"size_bytes"`    // of all that it needs in the place
+	StoredBytes int64     `json:"added_bytes"`   // of what it has added to the place
+	Problem     string    `json:"problem"`       // empty: none is known
+
+	in *series.Series
+}
+
+// Replica names the replica of the backup.
+func (b ListedBackup) Replica() string {
+	return fmt.Sprintf("%s/%d", cmp.Or(b.Name, b.Instance), b.Slot)
+}
+
+// Close releases the connections to the place.
+func (l *BackupList) Close() { l.release() }
+
+// ListBackupsIn lists the backups in a bucket, or in a folder of this machine. It needs no swarm. only is
+// the ID of an instance, or "" for all.
+func ListBackupsIn(ctx context.Context, a place.Address, key ed25519.PrivateKey, only string) (*BackupList, error) {
+	if err := a.Check(); err != nil {
+		return nil, explainAddress(a, err)
+	}
+	l := &BackupList{Place: a.To, key: key, release: func() {}}
+	var from place.Place = place.Folder{Dir: a.To}
+	if a.IsS3() {
+		bucket, err := place.OpenS3(a, nil)
+		if err != nil {
+			return nil, explainAddress(a, err)
+		}
+		from, l.release = bucket, bucket.Close
+	}
+	if err := l.add(ctx, from, only); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
+}
+
+// ListBackupsOn lists the backups in a folder of some nodes. only is as for ListBackupsIn.
+func (c *Client) ListBackupsOn(ctx context.Context, nodes []stmt.Key, folder, only string) (*BackupList, error) {
+	key, err := c.Key()
+	if err = cmp.Or(err, c.requireOwnersKey("command for scheduled backups")); err != nil {
+		return nil, err
+	}
+	l := &BackupList{Place: folder, key: key, release: func() {}}
+	var names []string
+	for _, node := range nodes {
+		names = append(names, c.NodeName(ctx, node))
+	}
+	l.Place += " on " + strings.Join(names, " and ")
+	for _, node := range nodes {
+		if _, err := c.backupsAPI(ctx, node); err != nil {
+			return nil, err
+		}
+		if err := l.add(ctx, nodeFolder{c, node, folder}, only); err != nil {
+			return nil, err
+		}
+	}
+	return l, nil
+}
+
+// ListBackupsOf lists the backups of an instance, in the place of its schedule. It reads a folder on node, or
+// if that is zero on the nodes that run the instance.
+func (c *Client) ListBackupsOf(ctx context.Context, i api.Instance, node stmt.Key) (*BackupList, error) {
+	s, err := c.loadSchedule(ctx, i)
+	switch {
+	case err != nil:
+		return nil, err
+	case s.Instance == "":
+		return nil, noScheduleError(i).Hint("to use earlier backups, name their place instead of the instance")
+	case s.Place.IsS3():
+		key, err := c.Key()
+		if err != nil {
+			return nil, err
+		}
+		return ListBackupsIn(ctx, s.Place, key, i.ID)
+	case !node.IsZero():
+		return c.ListBackupsOn(ctx, []stmt.Key{node}, s.Place.To, i.ID)
+	}
+	replicas, err := c.backedUpReplicas(ctx, i, -1)
+	if e, ok := errors.AsType[*usererr.Error](err); ok {
+		return nil, e.Hint("if another node has the folder %s, name that node with --node", s.Place.To)
+	}
+	return c.ListBackupsOn(ctx, nodesOfReplicas(replicas), s.Place.To, i.ID)
+}
+
+func (l *BackupList) add(ctx context.Context, from place.Place, only string) error {
+	step := progress.Start(ctx, KindBackup, "listing the backups in "+l.Place)
+	defer step.Done()
+	found, err := series.Find(ctx, from, l.key)
+	if err != nil {
+		return l.explain(err)
+	}
+	for _, s := range found {
+		if only != "" && s.Instance != only {
+			continue
+		}
+		list, err := s.List(ctx)
+		if err != nil {
+			return l.explain(err)
+		}
+		l.series = append(l.series, s)
+		name := ""
+		for _, b := range list {
+			name = cmp.Or(b.Name, name)
+		}
+		for _, b := range list {
+			listed := ListedBackup{ID: b.ID, Name: cmp.Or(b.Name, name), Instance: s.Instance, Slot: s.Slot, Made: b.Made, Node: b.Node, Bytes: b.Bytes, StoredBytes: b.Stored, in: &s}
+			if b.Problem != nil {
+				listed.Problem = b.Problem.Error()
+			}
+			// Several nodes may share one folder.
+			if !slices.ContainsFunc(l.Backups, func(o ListedBackup) bool { return o.ID == b.ID && o.Instance == s.Instance && o.Slot == s.Slot }) {
+				l.Backups = append(l.Backups, listed)
+			}
+		}
+	}
+	return nil
+}
+
+func (l *BackupList) explain(err error) error {
+	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	return usererr.Errorf(ExitCode(err), "%s: %w", l.Place, err)
+}
+
+// KeepOnly drops the backups of other instances or replicas than of. Its Name may be an instance's ID.
+func (l *BackupList) KeepOnly(of Ref) {
+	l.Backups = slices.DeleteFunc(l.Backups, func(b ListedBackup) bool {
+		return of.Name != "" && b.Name != of.Name && b.Instance != of.Name || of.Slot >= 0 && b.Slot != of.Slot
+	})
+}
+
+// Select returns the backups with these IDs, or without IDs all. It fails rather than return none.
+func (l *BackupList) Select(ids ...string) (list []ListedBackup, err error) {
+	for _, id := range ids {
+		if !slices.ContainsFunc(l.Backups, func(b ListedBackup) bool { return b.ID == id }) {
+			return nil, usererr.Errorf(api.ExitNotFound, "%s has no backup %.60q", l.Place, id).Hint("form manage backups ls lists the backups")
+		}
+	}
+	list = slices.DeleteFunc(slices.Clone(l.Backups), func(b ListedBackup) bool { return len(ids) > 0 && !slices.Contains(ids, b.ID) })
+	if len(list) == 0 {
+		return nil, usererr.Errorf(api.ExitNotFound, "%s has no such backups for the key %s", l.Place, stmt.KeyOf(l.key)).
+			Hint("name the place as it was given to form manage backups set, and use the owner's key")
+	}
+	return list, nil
+}
+
+// Newest returns the backup with an ID, or with "" the newest one. It never passes over a damaged backup,
+// and fails if the list has several replicas.
+func (l *BackupList) Newest(id string) (newest ListedBackup, err error) {
+	list, err := l.Select(strings.Fields(id)...)
+	if err != nil {
+		return newest, err
+	}
+	var replicas []string
+	for _, b := range list {
+		if !slices.Contains(replicas, b.Replica()) {
+			replicas = append(replicas, b.Replica())
+		}
+		if b.in == newest.in || !b.Made.Before(newest.Made) { // within a series, the order of the list counts
+			newest = b
+		}
+	}
+	if len(replicas) > 1 {
+		return newest, usererr.Errorf(api.ExitUsage, "%s has backups of %s", l.Place, strings.Join(replicas, ", ")).Hint("choose one: add --instance %s", replicas[0])
+	}
+	return newest, nil
+}
+
+// Remove deletes some of the listed backups, and frees the space that the others do not need. It also frees
+// what interrupted backups or removals have left.
+func (l *BackupList) Remove(ctx context.Context, list []ListedBackup) error {
+	step := progress.Start(ctx, KindBackup, "deleting backups in "+l.Place)
+	defer step.Done()
+	for _, s := range l.series {
+		var ids []string
+		for _, b := range list {
+			if b.Instance == s.Instance && b.Slot == s.Slot {
+				ids = append(ids, b.ID)
+			}
+		}
+		switch err := s.Remove(ctx, ids...); {
+		case errors.Is(err, series.ErrNotFreed) && len(ids) == 0: // no concern of this command
+		case errors.Is(err, series.ErrNotFreed):
+			progress.Warn(ctx, KindBackup, "the backups are deleted, but %v\nhint: the next scheduled backup tries again, and so does form manage backups rm", err)
+		case err != nil:
+			return l.explain(err)
+		}
+	}
+	return nil
+}

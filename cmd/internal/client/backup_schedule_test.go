@@ -1,0 +1,39 @@
+package client
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/backups/place"
+)
+
+func TestOlderNodeGetsNoSchedule(t *testing.T) {
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("web")
+	i.Desired.Replicas, i.Replicas = 1, []api.Replica{{Node: stmt.KeyOf(nodeKey)}}
+	n.runReplica(i.ID)
+	n.featureless.Store(true)
+	before := n.requests("/v1/statements")
+	if _, err := c.SetBackups(t.Context(), i, ScheduleRequest{Place: place.Address{To: "nightly"}}); !errors.Is(err, ErrOutdated) || n.requests("/v1/statements") != before {
+		t.Errorf("got %v, after %d submissions", err, n.requests("/v1/statements")-before)
+	}
+}
+
+func TestCredentialsStayWithTheirPlace(t *testing.T) {
+	old := place.Address{To: "s3://one", Endpoint: "https://one.test", Region: "r", AccessKey: "a", SecretKey: "b"}
+	newKeys := old
+	newKeys.AccessKey, newKeys.SecretKey = "c", "d"
+	for given, want := range map[place.Address]place.Address{
+		{}:                               old,
+		{To: old.To}:                     old,
+		{AccessKey: "c", SecretKey: "d"}: newKeys,
+		{To: "s3://two"}:                 {To: "s3://two"},
+		{Endpoint: "https://two.test"}:   {To: old.To, Endpoint: "https://two.test"},
+	} {
+		if got := mergePlaces(old, given); got != want {
+			t.Errorf("%#v gives %#v", given, got)
+		}
+	}
+}
