@@ -3,6 +3,7 @@ package disklog_test
 import (
 	"fmt"
 	"io"
+	"net"
 	"runtime"
 	"strings"
 	"syscall"
@@ -347,4 +348,42 @@ func TestLaterFeedToTheSameNodeEndsTheEarlierOne(t *testing.T) {
 			t.Errorf("the status is %+v", s)
 		}
 	})
+}
+
+func TestCommitsOfACatchUpAreExactAlthoughItReadsTheLiveDisk(t *testing.T) {
+	disklog.SetQueueLimit(t, 256*kib)
+	for _, spills := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			g, n := newGroup(t, 0, 8*mib), newStandby(t, 2)
+			g.write(0, 512*kib)
+			images, commits := map[rules.Position]image{}, 0
+			a, b := net.Pipe()
+			run(func() error { return g.log.Feed(t.Context(), n.member, a, 256*kib) })
+			run(func() error {
+				return n.Follow(t.Context(), b, 1, func(p rules.Position) {
+					if commits++; !n.image().equal(images[p]) {
+						t.Errorf("the commit at %v has other content than the holder had", p)
+					}
+				})
+			})
+			for i := range int64(4) { // into a part that the feed has yet to read
+				g.commit(400*kib+i*16*kib, 16*kib)
+				images[status(g.log).Position] = g.want.clone()
+			}
+			if spills {
+				check(t, g.log.Grow(1, 16*mib))
+				g.want.sizes[1] = 16 * mib
+				g.commit(12*mib, 300*kib)
+				images[status(g.log).Position] = g.want.clone()
+			}
+			synctest.Wait()
+			time.Sleep(5 * time.Second)
+			synctest.Wait()
+			if n.expect(g.want); commits == 0 {
+				t.Error("the follower reported no commit")
+			}
+			check(t, g.log.Close())
+			synctest.Wait()
+		})
+	}
 }

@@ -65,7 +65,9 @@ func (c *Copy) Follow(ctx context.Context, conn io.ReadWriteCloser, e rules.Epoc
 	} else if c.now.Whole && c.journal.end > 0 {
 		err = errors.Join(err, c.settle(func() {}))
 	}
-	c.publish()
+	if !c.failed.Load() {
+		c.publish()
+	}
 	return err
 }
 

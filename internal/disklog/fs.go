@@ -103,7 +103,13 @@ func ReadFile(fsys FS, path string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	return io.ReadAll(io.NewSectionReader(f, 0, NoData))
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	data := make([]byte, info.Size)
+	_, err = io.ReadFull(io.NewSectionReader(f, 0, info.Size), data)
+	return data, err
 }
 
 // RemoveFile removes a file or an empty folder durably. A missing one is no error.

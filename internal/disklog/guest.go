@@ -64,7 +64,7 @@ func (l *Log) WriteAt(disk int, p []byte, off int64) error {
 			_, err := l.disks[disk].WriteAt(part, off)
 			return err
 		}, func() []byte {
-			return appendContent(make([]byte, 0, len(part)+4*headerSize), disk, part, off, false)
+			return appendContent(nil, disk, part, off, false)
 		})
 		if err != nil {
 			return err
