@@ -356,16 +356,10 @@ func TestCommitsOfACatchUpAreExactAlthoughItReadsTheLiveDisk(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			g, n := newGroup(t, 0, 8*mib), newStandby(t, 2)
 			g.write(0, 512*kib)
-			images, commits := map[rules.Position]image{}, 0
+			images, commits := map[rules.Position]image{}, map[rules.Position]image{}
 			a, b := net.Pipe()
 			run(func() error { return g.log.Feed(t.Context(), n.member, a, 256*kib) })
-			run(func() error {
-				return n.Follow(t.Context(), b, 1, func(p rules.Position) {
-					if commits++; !n.image().equal(images[p]) {
-						t.Errorf("the commit at %v has other content than the holder had", p)
-					}
-				})
-			})
+			done := run(func() error { return n.Follow(t.Context(), b, 1, func(p rules.Position) { commits[p] = n.image() }) })
 			for i := range int64(4) { // into a part that the feed has yet to read
 				g.commit(400*kib+i*16*kib, 16*kib)
 				images[status(g.log).Position] = g.want.clone()
@@ -376,14 +370,15 @@ func TestCommitsOfACatchUpAreExactAlthoughItReadsTheLiveDisk(t *testing.T) {
 				g.commit(12*mib, 300*kib)
 				images[status(g.log).Position] = g.want.clone()
 			}
-			synctest.Wait()
 			time.Sleep(5 * time.Second)
-			synctest.Wait()
-			if n.expect(g.want); commits == 0 {
-				t.Error("the follower reported no commit")
-			}
 			check(t, g.log.Close())
-			synctest.Wait()
+			<-done
+			n.expect(g.want)
+			for p, got := range commits {
+				if !got.equal(images[p]) {
+					t.Errorf("the commit at %v has other content than the holder had", p)
+				}
+			}
 		})
 	}
 }

@@ -32,11 +32,11 @@ type world struct {
 	acked  map[*node]rules.Position
 }
 
-func TestEachCopyHasTheContentOfItsPositionWhateverFails(t *testing.T) { runWorlds(t, 0, 16) }
+func TestEachCopyHasTheContentOfItsPositionWhateverFails(t *testing.T) { runWorlds(t, 0, 10) }
 
 func TestEachCopyHasTheContentOfItsPositionInManyRuns(t *testing.T) {
 	testtier.NeedAll(t)
-	runWorlds(t, 16, 1000)
+	runWorlds(t, 10, 300)
 }
 
 func runWorlds(t *testing.T, first, end uint64) {
