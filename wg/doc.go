@@ -8,6 +8,7 @@
 //     mesh's prefixes.
 //   - When a peer's key changes, the old key stays until the new one completes a handshake or a
 //     timeout expires. A peer with a fixed endpoint changes at once.
+//   - When a peer's fixed endpoint changes, a new session with it starts at once.
 //   - An IPv6 address is derived from an identity ([Space.Address6]), so it needs no coordination
 //     and no other identity can claim it. IPv4 addresses are scarce and must be claimed
 //     ([Space.Resolve]).

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"sync"
@@ -41,11 +42,13 @@ type Mesh struct {
 
 	mu       sync.Mutex
 	want     []Peer // validated, with unique keys
+	moved    bool   // see RenewSessions
 	problems []error
 
 	// Only Run uses these fields.
 	have      map[Key]programmedPeer // nil: unknown
 	auditedAt time.Time
+	renewals  renewals
 	logged    map[string]bool // problems that are already logged
 }
 
@@ -98,6 +101,15 @@ func (m *Mesh) Set(peers []Peer) error {
 	return nil
 }
 
+// RenewSessions replaces the sessions with all peers that have a fixed endpoint. A device calls it
+// when it has moved to another host.
+func (m *Mesh) RenewSessions() {
+	m.mu.Lock()
+	m.moved = true
+	m.mu.Unlock()
+	wakeup.Send(m.wake)
+}
+
 // Problems returns the errors of the last sync: address conflicts, or the device's own error.
 func (m *Mesh) Problems() []error {
 	m.mu.Lock()
@@ -127,14 +139,19 @@ func (m *Mesh) Run(ctx context.Context) error {
 // syncDevice programs the wanted peers, and returns the delay until the next sync.
 func (m *Mesh) syncDevice() (time.Duration, error) {
 	m.mu.Lock()
-	want := m.want
+	want, moved := m.want, m.moved
+	m.moved = false
 	m.mu.Unlock()
 	now := m.cfg.Now()
-	seen, err := m.readStatus(want, now)
+	seen, err := m.readStatus(want, now, moved || len(m.renewals.pending) > 0)
 	if err != nil {
 		return 0, err
 	}
-	s := planUpdate(want, m.have, seen, now)
+	s := planRenewals(want, m.renewals.choose(want, m.have, seen, now, moved), m.have, seen, now)
+	m.renewals.noteRemovals(m.have, s.next, now)
+	if len(m.renewals.pending) > 0 { // at random, or two handshakes that have crossed would cross again
+		s.scheduleRecheck(handshakeCheckInterval + rand.N(handshakeCheckInterval/4))
+	}
 	for part := range slices.Chunk(s.changes, maxBatchSize) {
 		if err := m.cfg.Device.Configure(part); err != nil {
 			return 0, err
@@ -148,10 +165,10 @@ func (m *Mesh) syncDevice() (time.Duration, error) {
 	return auditInterval, nil
 }
 
-// readStatus reads the device's peers if an audit is due or the plan depends on them.
-func (m *Mesh) readStatus(want []Peer, now time.Time) (map[Key]Status, error) {
+// readStatus reads the device's peers if they are needed, an audit is due or the plan depends on them.
+func (m *Mesh) readStatus(want []Peer, now time.Time, needed bool) (map[Key]Status, error) {
 	due := m.have == nil || now.Sub(m.auditedAt) >= auditInterval
-	if !due && !needsStatus(want, m.have) {
+	if !due && !needed && !needsStatus(want, m.have) {
 		return nil, nil
 	}
 	peers, err := m.cfg.Device.Peers()

@@ -171,13 +171,14 @@ func ownerParties(s State, owner stmt.Key) []Party {
 }
 
 // Replicas returns the replicas of an instance whose claims count, sorted by slot and then by
-// descending generation. Two of them may have the same key.
+// descending generation. Of two claims on a slot with one key, only the later counts: the VM has moved
+// with its memory. Replicas of different slots may have the same key.
 func Replicas(s Claims, spec crdt.Spec) []Party {
 	claims := countingClaims(s, spec)
 	out := make([]Party, 0, len(claims))
 	for _, c := range claims {
 		key, ok := parseKey(c.MeshKey)
-		if !ok {
+		if last := len(out) - 1; !ok || last >= 0 && out[last].Slot == c.Slot && out[last].Key == key {
 			continue
 		}
 		p := PartyOf(*c)

@@ -201,3 +201,14 @@ func TestPeersAreBounded(t *testing.T) {
 		t.Errorf("%d peers, the first is %v; want MaxPeers with the owner's device first", len(got), got[0])
 	}
 }
+
+// Otherwise the old claim could keep the slot's addresses, although its key leads to the new node.
+func TestVMThatMovedWithItsKeyIsOneReplica(t *testing.T) {
+	w := two()
+	moved := claim("app", id('o', 1), 1, 3, 2)
+	moved.MeshKey, moved.Ready = w.claims[1].MeshKey, false
+	w.claims = append(w.claims, moved)
+	if got := names(Replicas(w, w.specs[0])); got != "app/0@1 app/1@3" {
+		t.Errorf("the replicas are %s", got)
+	}
+}

@@ -80,6 +80,12 @@ type Mesh struct {
 	beside  bool      // guest.MeshConfig.Beside
 	usesOwn bool      // under mu: the interface has the guest's own addresses beside the slot's
 
+	// Under mu; see LeaveNode.
+	move      *time.Timer // nil unless the guest waits for the claim of a new node
+	joined    bool        // the new host has named its node
+	mustRenew bool        // the sessions are from the previous host
+	savingPin sync.Mutex  // lock before mu
+
 	project    project
 	isTask     bool
 	announced  bool           // under mu: the node's claim has this guest's key
@@ -279,6 +285,9 @@ func (m *Mesh) endRound(since bool) (guest.MeshReport, error) {
 func (m *Mesh) configurePeers() int {
 	parties := m.verifier.Parties()
 	own, claimed := m.verifier.Own()
+	if m.awaitsNewClaim(own, parties) {
+		return len(parties)
+	}
 	plan := m.planAddresses(own, claimed, parties)
 	if m.names != nil {
 		m.setNames(plan, parties)
@@ -298,6 +307,10 @@ func (m *Mesh) configurePeers() int {
 	m.chooseNeighbours(parties, peers)
 	m.addServices(parties, peers)
 	err = errors.Join(err, m.peers.Set(peers))
+	if m.mustRenew && len(m.endpoints) > 0 {
+		m.mustRenew = false
+		m.peers.RenewSessions()
+	}
 	text := ""
 	if err != nil {
 		text = err.Error()

@@ -17,7 +17,7 @@ import (
 // ErrPinned means that the host sent an identity that differs from the pinned one.
 var ErrPinned = errors.New("the host's value differs from the one saved at the disk's first boot")
 
-// Pin is the identity that the guest received at the first boot of its disk.
+// Pin is the identity that the guest received at the first boot of its disk. A live move changes Node.
 type Pin struct {
 	Network string   `json:"network"`
 	Root    stmt.Key `json:"root"`
@@ -58,15 +58,19 @@ const (
 	statementsFile = "statements"
 )
 
+func savePin(dir string, p Pin) error {
+	raw, err := json.Marshal(p)
+	if err != nil {
+		return fmt.Errorf("mesh: pin: %w", err)
+	}
+	return whole.Write(filepath.Join(dir, pinFile), raw, 0o600)
+}
+
 // checkOrSavePin saves p at the first boot, and later checks that p matches the saved pin.
 func checkOrSavePin(dir string, p Pin) error {
-	path := filepath.Join(dir, pinFile)
-	raw, err := os.ReadFile(path)
+	raw, err := os.ReadFile(filepath.Join(dir, pinFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		if raw, err = json.Marshal(p); err != nil {
-			return fmt.Errorf("mesh: pin: %w", err)
-		}
-		return whole.Write(path, raw, 0o600)
+		return savePin(dir, p)
 	}
 	if err != nil {
 		return fmt.Errorf("mesh: pin: %w", err)
