@@ -41,6 +41,8 @@ type machine struct {
 	shelf *fakeStore
 	mesh  *GuestMesh // nil: none, and no release starts beside the old VM
 
+	copier Copier // may be nil
+
 	clock   clock
 	end     *endpoint
 	state   *crdt.Replica
@@ -124,8 +126,8 @@ func (m *machine) start() {
 		Now: m.clock.now, Woke: func() { m.wakes.Add(1) },
 		Self: m.key, State: m.gate, View: m.state.View, Loaded: m.state.View(), Content: m.shelf, Keeper: m.shelf,
 		VMs: countedVMs{m.counted}, Liveness: countedLiveness{m.counted}, Vault: m.vault, Leases: m.leases, GuestMesh: m.mesh, Streams: m.end, StartsBeside: m.mesh != nil,
-		RenameOutdatedDisks: m.vms.RenameOutdatedDisks,
-		Dir:                 filepath.Join(m.dir, "reconcile"), Addrs: func() []string { return nil }, TakeoverDelay: 300 * time.Millisecond,
+		RenameOutdatedDisks: m.vms.RenameOutdatedDisks, Copies: m.copier,
+		Dir: filepath.Join(m.dir, "reconcile"), Addrs: func() []string { return nil }, TakeoverDelay: 300 * time.Millisecond,
 		Node: crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}},
 	})
 	must(err)
