@@ -109,7 +109,7 @@ func (m *Manager) RemoveCopy(id string, keep bool) error {
 }
 
 // tidyCopies removes what the service has left of the copies of deleted instances. Their volumes
-// expire like any others.
+// expire like any others. Any other copy that the service has left stays, among the UnusedVolumes.
 func (m *Manager) tidyCopies(ctx context.Context) {
 	tick := time.NewTicker(time.Minute)
 	defer tick.Stop()
@@ -120,14 +120,18 @@ func (m *Manager) tidyCopies(ctx context.Context) {
 		case <-tick.C:
 		case <-m.copiesEnded:
 		}
-		ids, err := m.disks.DeletedCopies()
-		for _, id := range ids {
-			if !m.isMember(id) && !m.hasWorker(id) {
+		copies, err := m.disks.ListCopies()
+		for id, isDeleted := range copies {
+			switch {
+			case m.isMember(id) || m.hasWorker(id):
+			case isDeleted:
 				err = errors.Join(err, m.RemoveCopy(id, true))
+			default:
+				err = errors.Join(err, m.withIdleDisks(id, false, func() error { return m.disks.MarkVolumesLeft(id) }))
 			}
 		}
 		if err != nil {
-			m.log.Warn("cannot clean up the copies of deleted instances", "err", err)
+			m.log.Warn("cannot clean up copies that have ended", "err", err)
 		}
 	}
 }

@@ -207,10 +207,33 @@ func TestStaleCopyOfAStandbyIsNeverUsed(t *testing.T) {
 	if _, err := b.CopyFiles(vm.ID, vm.OwnerKey, false); !errors.Is(err, disks.ErrStandby) {
 		t.Errorf("as the first copy of a new record: %v", err)
 	}
+	testwait.Until(t, b.r.patience, "it is listed as unused", func() bool {
+		left := b.UnusedVolumes()
+		return len(left) == 1 && left[0].Standby && !left[0].Gone
+	})
+	if err := b.TransferVolumes(vm.ID, "other-0", "olga"); err == nil {
+		t.Error("another VM may take it")
+	}
 	vm.Copied = false
 	b.sync(t, vm)
 	if s := b.await(t, b.r, vm.ID, "failed", failedWith("standby's copy")); s.Launches > 0 {
 		t.Error("it was started")
+	}
+}
+
+func TestRemovedCopyLeavesWhatOnlyThisNodeHas(t *testing.T) {
+	a, _, vm := copiedPair(t)
+	must(t, a.TakeCheckpoint(t.Context(), vm.ID, "mirrored", ""))
+	a.leave()
+	must(t, errors.Join(a.SaveCopy(t.Context(), vm.ID, "test"), a.RemoveCopy(vm.ID, false)))
+	left := names(t, a.Manager, vm.ID)
+	if len(left) != 1 || left[0] == "mirrored" || isFile(filepath.Join(a.disks.VolumesOf(vm.ID), diskFile)) {
+		t.Fatalf("the volumes are left, or the checkpoints %q", left)
+	}
+	disk := filepath.Join(t.TempDir(), "disk")
+	must(t, disks.WriteCheckpoint(disk, a.disks.VolumesOf(vm.ID), left[0]))
+	if data, err := os.ReadFile(disk); err != nil || !bytes.HasPrefix(data, []byte("v1")) {
+		t.Errorf("the saved checkpoint has lost its content: %v", err)
 	}
 }
 

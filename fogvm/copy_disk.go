@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -229,7 +230,8 @@ func (s *shim) copyVolumes(ctx context.Context, r shimRequest) (shimReply, error
 	if err := m.checkNotFrozen(); err != nil {
 		return shimReply{}, err
 	}
-	if reason := m.pauseReason(); reason != "" {
+	if reason := m.pauseReason(); reason != "" || s.isStalled() {
+		reason = cmp.Or(reason, stalledReason)
 		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "err", reason)
 	} else if err := s.syncVolumes(ctx); err != nil {
 		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "err", err)

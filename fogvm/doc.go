@@ -19,11 +19,16 @@
 //   - A stop asks the guest's agent, then presses the ACPI power button, then sends SIGINT, then
 //     SIGKILL, each after a timeout. A shim that gets SIGTERM, for example when the host shuts
 //     down, stops its VM in the same way.
+//   - A VM that is Copied writes only through a log that standbys follow, and starts only with a rule
+//     from Config.Copies. A standby never causes an I/O error in its guest, which waits instead. No VM
+//     starts on a standby's copy without such a rule, or empty because a copied file was lost.
 //   - A deleted VM leaves no process, socket or cgroup, and no folder except a set-aside disk.
 //
 // Non-guarantees:
 //   - Cgroups are best effort. Without a writable hierarchy with the memory, cpu and pids
 //     controllers, the VM runs without those limits, and the shim logs a warning.
+//   - The shim reads and writes a copied VM's disks, outside the VM's cgroup.
+//   - Standbys do not get set-aside disks.
 //   - VMs of the fake driver end with the process.
 //   - A guest is never trusted, but only QEMU's sandbox and its unprivileged user contain a
 //     hypervisor escape.

@@ -44,6 +44,12 @@ func (s *shim) setStalled(stalled bool) {
 	}
 }
 
+func (s *shim) isStalled() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.stalled
+}
+
 func (s *shim) closeDisks() error {
 	if s.disks == nil {
 		return nil

@@ -1,12 +1,17 @@
 package fogvm
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 // One guest goes through all that only QEMU can show, and then boots from its standby's copy.
@@ -34,6 +39,9 @@ func TestGuestUsesCopiedDisks(t *testing.T) {
 	if list, err := a.Checkpoints(vm.ID); err != nil || list[0].Used > 64<<20 {
 		t.Errorf("the checkpoint has the holes too: %+v: %v", list, err)
 	}
+
+	go a.Exec(ctx, vm.ID, guest.ExecRequest{Argv: []string{"sh", "-c", "sync; echo b >/proc/sysrq-trigger"}}, discardConn(t))
+	a.await(t, a.r, vm.ID, "rebooted", func(s Status) bool { return ready(s) && s.PID != first.PID && s.ShimPID == first.ShimPID })
 
 	// Without its standby the guest waits. It can be paused meanwhile, and sees no error.
 	end()
@@ -66,6 +74,68 @@ func TestGuestUsesCopiedDisks(t *testing.T) {
 	b.run(vm)
 	if got := strings.Fields(b.shell(t, "cat /etc/kept; wc -l </data/rows")); strings.Join(got, " ") != "system 2000" {
 		t.Errorf("the standby's guest has %q", got)
+	}
+}
+
+func TestCopiedGuestInTrouble(t *testing.T) {
+	testtier.NeedAll(t)
+	t.Parallel()
+	r := copiedRig(t)
+	r.cfg.CheckpointEvery, r.vm.StopTimeout = time.Hour, 4*time.Second
+	remount := func(flags uintptr, size string) error {
+		return syscall.Mount("tmpfs", r.cfg.Dir, "tmpfs", flags, "mode=0711,size="+size)
+	}
+	must(t, os.MkdirAll(r.cfg.Dir, 0o711))
+	if err := remount(0, "64m"); err != nil {
+		t.Skipf("cannot mount a small file system: %v", err)
+	}
+	t.Cleanup(func() {
+		killVMs(t, r.cfg.Dir)
+		must(t, syscall.Unmount(r.cfg.Dir, syscall.MNT_DETACH))
+	})
+	a, b, vm := newCopyNode(t, r, 1), newCopyNode(t, fakeRig(t), 2), r.vm
+	const await = "until test -s /run/done; do sleep 0.1; done; cat /run/done; dmesg | grep -i 'I/O error' || true"
+	a.found(b)
+	a.sync(t, vm)
+	end := b.follow(a.runningLog())
+	a.run(vm)
+
+	a.shell(t, "(yes | head -c 80M >/big && sync; echo $? >/run/done) >/dev/null 2>&1 &")
+	a.await(t, r, vm.ID, "paused on a full host", func(s Status) bool { return strings.Contains(s.Reason, "No space left") })
+	must(t, remount(syscall.MS_REMOUNT, "2g"))
+	if got := a.shell(t, await); got != "0" {
+		t.Errorf("after the host was full: %s", got)
+	}
+
+	stall := func() {
+		a.shell(t, "rm -f /run/done; (date >/data/now && sync /data/now; echo $? >/run/done) >/dev/null 2>&1 &")
+		a.await(t, r, vm.ID, "waiting for its standby", func(s Status) bool { return s.Why.Code == codes.AwaitsCopy })
+	}
+	end()
+	stall()
+	must(t, a.TakeCheckpoint(t.Context(), vm.ID, "stalled", ""))
+	b.follow(a.runningLog())
+	if got := a.shell(t, await); got != "0" {
+		t.Errorf("after a checkpoint without the standby: %s", got)
+	}
+
+	a.shell(t, "echo last >/data/row")
+	a.hold(2)
+	vm.Incarnation, vm.Pack = "2", "second"
+	a.run(vm)
+	if list := names(t, a.Manager, vm.ID); len(list) != 2 || a.shell(t, "cat /data/row") != "last" {
+		t.Errorf("the release has lost a row, or its checkpoint is not among %q", list)
+	}
+
+	a.hold(2, b)
+	_, err := a.runningLog().SetRule(t.Context(), *a.rule)
+	must(t, err)
+	stall()
+	a.stop(vm)
+	c := a.openCopy(false)
+	defer c.Close()
+	if log, err := os.ReadFile(filepath.Join(r.cfg.Dir, vm.ID, shimLog)); !c.State().Clean || strings.Contains(string(log), "SIGKILL") {
+		t.Errorf("a stop without the standby was not orderly: %v\n%s", err, log)
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/disklog"
@@ -39,7 +41,7 @@ type copyNote struct {
 }
 
 // ErrStandby means that disks are a standby's copy, which only a takeover may use.
-var ErrStandby = errors.New("this node has only a standby's copy of the data, which may be out of date")
+var ErrStandby = errors.New("this node has only a standby's copy of the data, which may be out of date; to run the replica on another node, drain this one")
 
 // copyDir returns the folder in copiesDir of the VM whose run directory is run.
 func copyDir(run string) string {
@@ -362,7 +364,7 @@ func (s *Store) removeCopyDir(id string) error {
 }
 
 // DeleteCopy deletes the disks and checkpoints of a standby, or of a former holder. Disks that were
-// never part of a copy stay.
+// never part of a copy stay, and so do the checkpoints of SaveCopy, which no other node has.
 func (s *Store) DeleteCopy(ctx context.Context, id string) error {
 	if _, err := storedLabel(s.runDir(id)); errors.Is(err, disklog.ErrNoCopy) && !isStandby(s.VolumesOf(id)) {
 		return s.EndCopy(id, false)
@@ -375,20 +377,44 @@ func (s *Store) DeleteCopy(ctx context.Context, id string) error {
 		return fmt.Errorf("the checkpoints of %s are in use", id)
 	}
 	defer unlock()
-	if err := s.RemoveDir(s.VolumesOf(id)); err != nil {
+	if err := s.deleteCopiedVolumes(id); err != nil {
 		return err
 	}
 	return s.removeCopyDir(id)
 }
 
-// DeletedCopies lists the VMs of deleted instances that still have a copy here.
-func (s *Store) DeletedCopies() (ids []string, err error) {
+func (s *Store) deleteCopiedVolumes(id string) error {
+	dir := s.VolumesOf(id)
+	all, err := s.Checkpoints(id)
+	isSaved := func(c Checkpoint) bool { return strings.HasPrefix(c.Name, savedCopyPrefix) }
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(all, isSaved) {
+		return s.RemoveDir(dir)
+	}
+	for _, name := range []string{DiskFile, dataFile, restoreFile, standbyFile} {
+		if err := removeFile(filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	for _, c := range slices.Backward(slices.DeleteFunc(all, isSaved)) {
+		if err := s.dropCheckpoint(dir, c.Name); err != nil {
+			return err
+		}
+	}
+	return errors.Join(s.noteLabel(id, label{}), s.MarkVolumesLeft(id))
+}
+
+// ListCopies returns, for each VM with a copy here, whether its instance was deleted.
+func (s *Store) ListCopies() (isDeleted map[string]bool, err error) {
+	isDeleted = map[string]bool{}
 	entries, err := durable.ReadDirIfExists(filepath.Join(s.dir, copiesDir))
 	for _, e := range entries {
 		note, loadErr := loadCopyNote(s.runDir(e.Name()))
-		if err = errors.Join(err, loadErr); loadErr == nil && s.host.IsDeleted(e.Name(), note.Owner) {
-			ids = append(ids, e.Name())
+		if err = errors.Join(err, loadErr); loadErr == nil {
+			isDeleted[e.Name()] = s.host.IsDeleted(e.Name(), note.Owner)
 		}
 	}
-	return ids, err
+	return isDeleted, err
 }

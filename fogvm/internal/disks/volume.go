@@ -61,8 +61,8 @@ type UnusedVolumes struct {
 	Secrets string
 	// OnlyCheckpoints means that the VM had no volumes, but checkpoints of its disk.
 	OnlyCheckpoints bool
-	// Standby means that they are a standby's copy, which may lack the last writes of the deleted
-	// instance. The copies of an instance that exists are not listed.
+	// Standby means that they are a standby's copy, which may lack the last writes. A copy that
+	// still follows its holder is not listed.
 	Standby bool
 	// LastWrite is zero if they never had copies.
 	LastWrite LastWrite
@@ -250,7 +250,7 @@ func (s *Store) listVolumes(inUse bool) ([]UnusedVolumes, error) {
 			v.Until = note.Deleted.Add(AsideRetention)
 		}
 		v.Gone = !note.Deleted.IsZero() || s.host.IsDeleted(v.VM, v.Owner)
-		if v.Standby = isStandby(v.dir); v.Standby && !v.Gone {
+		if v.Standby = isStandby(v.dir); v.Standby && !v.Gone && note.Left.IsZero() {
 			continue
 		}
 		if v.Standby && v.Pack == "" {

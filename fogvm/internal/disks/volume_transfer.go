@@ -37,8 +37,8 @@ func (s *Store) TransferVolumes(from, to, owner string) error {
 		if err != nil {
 			return err
 		}
-		if v.Standby && exists(copyDir(s.runDir(from))) { // a stream may still write to them
-			return fmt.Errorf("this node still receives the last writes of %s; try again in a moment", from)
+		if (v.Standby || !v.Gone) && exists(copyDir(s.runDir(from))) { // a stream may still use them
+			return fmt.Errorf("the volumes of %s are still being copied; try again in a moment", from)
 		}
 		note.For = to
 		return saveVolumesNote(v.dir, note)
