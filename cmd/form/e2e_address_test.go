@@ -81,7 +81,7 @@ func TestE2EReleasedAddressFollowsItsReplica(t *testing.T) {
 	first.kill() // SIGTERM would stop the VMs of a test's node
 	f.bin, u.form = today, filepath.Join(today, "form")
 	first.run()
-	ship("client", "1", pinned)
+	ship("client", "1", pinned+"\nREPLICATE off")
 	check("the upgrade", first)
 
 	// An image's program looks its own address up before the node's claim has reached the guest.

@@ -74,6 +74,7 @@ func (r *dataRig) packWith(volume string, entrypoint ...string) (id cid.Cid) {
 			return err
 		}
 		root.Run.Volumes, root.Run.Entrypoint = []storerun.Volume{{Path: volume, Bytes: 1 << 30}}, append(root.Run.Entrypoint, entrypoint...)
+		root.Run.Replicate.Mode = storerun.ReplicateOff // write goes past the log
 		if volume == "" {
 			root.Run.Volumes = nil
 		}

@@ -21,8 +21,14 @@ import (
 // KindCopies marks the notes and warnings about an instance's copies.
 const KindCopies progress.Kind = "copies"
 
-// defaultCopies returns the setting of a new instance for which nobody has chosen one.
-func defaultCopies(*store.Root) storerun.Replication { return storerun.Replication{} }
+// defaultCopies returns the setting of a new instance for which nobody has chosen one. A
+// form new server has volumes too.
+func defaultCopies(root *store.Root) storerun.Replication {
+	if len(root.Run.Volumes) == 0 {
+		return storerun.Replication{}
+	}
+	return storerun.Replication{Mode: storerun.ReplicateSync}
+}
 
 func copiesOf(s crdt.Spec) storerun.Replication {
 	return storerun.Replication{Mode: s.Replicate, Copies: s.Copies}

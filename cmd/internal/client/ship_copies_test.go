@@ -66,6 +66,35 @@ func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 	expectCopies(t, "a task", makeTaskSpec(spec, guest.Task{ID: "abcdefgh"}, taskRequest{}), "")
 }
 
+func TestOnlyANewInstanceWithAVolumeGetsCopiesByDefault(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.join("a", nodeKey, true)
+	c := n.dial()
+	db := putDatabase(t, c, "db", "")
+	p := planShip(t, c, ShipRequest{Pack: db})
+	if expectCopies(t, "an older swarm", p.After, ""); !strings.Contains(fmt.Sprint(p.Notices), "gets no copies") {
+		t.Errorf("an older swarm: the plan says %v", p.Notices)
+	}
+	shipNow(t, c, ShipRequest{Pack: db, Name: "existing"})
+	n.join("b", testKey(10), false)
+	elsewhere := Settings{Labels: Edits{Set: map[string]string{"site": "none-yet"}}}
+	for name, one := range map[string]struct {
+		r    ShipRequest
+		want string
+	}{
+		"a volume":                {ShipRequest{Pack: db}, "sync"},
+		"no node fits yet":        {ShipRequest{Pack: db, Settings: elsewhere}, "sync"},
+		"only an older node fits": {ShipRequest{Pack: db, Nodes: []stmt.Key{stmt.KeyOf(nodeKey)}}, ""},
+		"no volume":               {ShipRequest{Pack: putPack(t, c, "web")}, ""},
+		"an existing instance":    {ShipRequest{Pack: db, Name: "existing"}, ""},
+		"an older backup":         {ShipRequest{Pack: db, Spec: &crdt.Spec{Name: "restored"}}, "sync"},
+		"a backup with off":       {ShipRequest{Pack: db, Spec: &crdt.Spec{Name: "restored", Replicate: "off"}}, "off"},
+	} {
+		expectCopies(t, name, planShip(t, c, one.r).After, one.want)
+	}
+}
+
 func TestOlderNodesCannotGiveCopies(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
