@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Shows Formation on one machine. It sets up, starts three nodes, ships the README's example and
-# queries its replicas. Then it kills a node and waits for the replica to come back. It stops
-# everything at the end, unless KEEP=1.
+# queries its replicas. Then it writes a file in one, kills its node, and reads the file when the
+# replica is back on another node. It stops everything at the end, unless KEEP=1.
 . "$(dirname "$0")/env.sh"
 . scripts/swarm.sh
 
@@ -56,8 +56,8 @@ next_step "build docs/examples/hello-server"
 pack=$("$form" pack build docs/examples/hello-server 2> >(tee "$DEMO/build.log" | grep --line-buffered '^\[\|^built\|^error\|^hint' >&2) | tail -n 1)
 say "demo: formpack $pack"
 
-next_step "ship two replicas"
-instance=$("$form" pack ship "$pack" --replicas 2 --wait=all --timeout 5m | tail -n 1)
+next_step "ship two replicas, with copies of their disks"
+instance=$("$form" pack ship "$pack" --replicas 2 --replicate sync --wait=all --timeout 5m | tail -n 1)
 say "demo: instance $instance"
 
 # replicas prints "SLOT NODE PHASE READY_AT" for each replica. It relies on form printing one JSON
@@ -66,7 +66,9 @@ replicas() {
 	"$form" --json manage inspect "$instance" | awk -F'"' '
 		/"replicas": \[/ { inside = 1 }
 		!inside { next }
-		/^ *\]/ { inside = 0 } # later fields also name nodes
+		/^ *"copies": \[$/ { in_copies = 1 } # these name nodes too
+		in_copies { if (/^ *\]/) in_copies = 0; next }
+		/^ *\]/ { inside = 0 } # and so do later fields
 		/^ *"node":/ { node = $4 }
 		/^ *"slot":/ { slot = $3; gsub(/[^0-9]/, "", slot) }
 		/^ *"phase":/ { phase = $4 }
@@ -94,7 +96,7 @@ next_step "ask each replica"
 [ "$(replicas | wc -l)" = 2 ] || die "expected two replicas, found: $(replicas)"
 show_answers
 
-next_step "kill a node"
+next_step "write a file, and kill its node"
 victim=
 for n in 2 3; do
 	peer=FORM_PEER_$n
@@ -103,10 +105,17 @@ done
 [ -n "$victim" ] || die "no replica on nodes 2 and 3"
 peer=FORM_PEER_$victim
 dead=${!peer##*/}
+slot=$(replicas | awk -v dead="$dead" '$2 == dead { print $1 }')
+in_replica() { "$form" manage exec -u root "hello-server/$slot" -- sh -c "$1" </dev/null; }
+copies_in_step() { [ "$("$form" --json manage inspect "$instance" | grep -c '"state": "behind"\|"state": "catching-up"')" = 0 ]; }
+poll 60 copies_in_step || die "the copies are not in step: $("$form" status hello-server 2>&1)"
+note="written on node $victim at $(date +%T)"
+in_replica "echo '$note' >/etc/note && sync"
+say "demo: /etc/note of replica $slot: $note"
 say "demo: kill -9 of node $victim: formd, shim and QEMU"
 kill_node "$victim"
 
-next_step "the replica comes back on another node"
+next_step "the replica comes back on another node, with the file"
 healed() {
 	local lines
 	lines=$(replicas | awk -v dead="$dead" '$2 != dead && $3 == "running" && $4 != "-"')
@@ -114,6 +123,9 @@ healed() {
 }
 poll 300 healed || die "after five minutes the replica is not back: $(replicas)"
 show_answers
+found=$(in_replica "cat /etc/note")
+[ "$found" = "$note" ] || die "replica $slot has lost its file; it has: $found"
+say "demo: /etc/note of replica $slot, now on $(replicas | awk -v slot="$slot" '$1 == slot { print $2 }'): $found"
 
 if [ -n "${KEEP:-}" ]; then
 	next_step ""
