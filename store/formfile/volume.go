@@ -100,5 +100,7 @@ func (p *parser) checkVolumes() {
 	if p.file.Replicas > 1 {
 		p.warnf(pos, "each of the %d replicas has its own volumes, and nothing copies data between them; use REPLICAS 1 for a single database", p.file.Replicas)
 	}
-	p.warnf(pos, "volumes exist only on the replica's node: while that node is down, the replica waits for it. Backups are not automatic: run form backup")
+	if p.file.Replicate.Mode == run.ReplicateOff {
+		p.warnf(pos, "with REPLICATE off, volumes exist only on the replica's node: while that node is down, the replica waits for it. Keep backups: run form backup")
+	}
 }
