@@ -14,6 +14,9 @@ func TestOlderNodeGetsNoSchedule(t *testing.T) {
 	c, i := n.dial(), n.addInstance("web")
 	i.Desired.Replicas, i.Replicas = 1, []api.Replica{{Node: stmt.KeyOf(nodeKey)}}
 	n.runReplica(i.ID)
+	if _, err := c.Network(t.Context()); err != nil { // the featureless node does not name it
+		t.Fatal(err)
+	}
 	n.featureless.Store(true)
 	before := n.requests("/v1/statements")
 	if _, err := c.SetBackups(t.Context(), i, ScheduleRequest{Place: place.Address{To: "nightly"}}); !errors.Is(err, ErrOutdated) || n.requests("/v1/statements") != before {

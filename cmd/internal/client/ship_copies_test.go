@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -60,7 +61,7 @@ func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 		expectCopies(t, name, planShip(t, c, r).After, "sync copies=2")
 	}
 	spec = n.instances()[0]
-	saved := describeSpec(spec, 0).Settings
+	saved := backup.Describe(spec, 0).Settings
 	restored := crdt.Spec{Name: "restored", Replicate: saved.Replicate, Copies: saved.Copies}
 	expectCopies(t, "a restore", planShip(t, c, ShipRequest{Pack: other, Spec: &restored}).After, "sync copies=2")
 	expectCopies(t, "a task", makeTaskSpec(spec, guest.Task{ID: "abcdefgh"}, taskRequest{}), "")

@@ -1,8 +1,10 @@
 package series
 
 import (
+	"bytes"
 	"errors"
 	"maps"
+	"slices"
 	"testing"
 
 	"github.com/fxamacker/cbor/v2"
@@ -17,8 +19,20 @@ func FuzzIndex(f *testing.F) {
 	must(f, err)
 	plain, err := cbor.Marshal(x)
 	must(f, err)
+	// Each process has another ID and other ciphertexts, so inputs have placeholders for those.
+	own := [][]byte{[]byte(b.ID), x.Manifest}
+	for _, name := range slices.Sorted(maps.Keys(x.Objects)) {
+		own = append(own, new(x.Objects[name]).Sum[:])
+	}
+	placeholder := func(n int) []byte { return bytes.Repeat([]byte{'A' + byte(n)}, len(own[n])) }
+	for n := range own {
+		plain = bytes.ReplaceAll(plain, own[n], placeholder(n))
+	}
 	f.Add(plain)
 	f.Fuzz(func(t *testing.T, plain []byte) {
+		for n := range own {
+			plain = bytes.ReplaceAll(plain, placeholder(n), own[n])
+		}
 		p := maps.Clone(intact)
 		s := seriesIn(p)
 		if _, err := s.openIndex(b.ID, plain); err == nil {
