@@ -60,6 +60,9 @@ func (p *part) lend(ctx context.Context, want Want) (*rules.Rule, error) {
 		}
 		p.update(func() { p.lead.lent = true })
 	}
+	if p.leadState().reserved {
+		p.update(func() { p.lead.lent, p.lead.reserved = true, false })
+	}
 	if lead := p.leadState(); lead.lent && lead.log != nil { // its VM may have crashed
 		running, err := p.s.cfg.Host.RunningLog(ctx, p.id)
 		if err != nil {
@@ -107,7 +110,7 @@ func (p *part) takeBack() {
 		return
 	}
 	p.update(func() { p.lead.lent, p.lead.log, p.safe = false, nil, false })
-	if rule := p.leadState().rule; !rule.Holds() {
+	if rule := p.leadState().rule; !rule.Holds() || p.isDeparting() {
 		p.dropLead()
 	} else if err := p.leadAtRest(rule); err != nil {
 		p.log.Info("the epoch has ended with its VM", "reason", err)

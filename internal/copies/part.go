@@ -23,6 +23,7 @@ type part struct {
 	log       *slog.Logger
 	wake      chan struct{}
 	replanned chan struct{} // its Want has changed
+	arrivals  chan *arrival // for the loop to take over
 	started   bool          // under Service.mu
 
 	// disks is held while the copy is opened, closed, sealed, streamed or lent, and while its log gets a rule.
@@ -60,6 +61,8 @@ type leadState struct {
 	lent bool            // the VM's worker has the disks
 	log  disklog.Control // nil between the log at rest and that of a VM
 	runs int             // counts the changes of log
+
+	reserved bool // there is no log, because a VM that has arrived is about to borrow the disks
 }
 
 func (l leadState) leads() bool { return l.rule.Epoch != 0 }
@@ -73,7 +76,7 @@ const (
 func newPart(s *Service, id string, m membership) *part {
 	return &part{s: s, id: id, log: s.cfg.Logger.With("instance", id), member: m, whole: m.HasCopy && m.isListed(s.cfg.Self),
 		heardAt: time.Now(), promisedAt: time.Now(),
-		wake: make(chan struct{}, 1), replanned: make(chan struct{}, 1), disks: newYieldingLock(), checkpoints: newYieldingLock()}
+		wake: make(chan struct{}, 1), replanned: make(chan struct{}, 1), arrivals: make(chan *arrival), disks: newYieldingLock(), checkpoints: newYieldingLock()}
 }
 
 func (m membership) isListed(self stmt.Key) bool {
@@ -96,6 +99,8 @@ func (p *part) run(ctx context.Context) {
 		case <-ctx.Done():
 		case <-p.wake:
 		case <-timer.C:
+		case a := <-p.arrivals:
+			a.done <- p.takeOverLive(ctx, a)
 		case <-p.replanned:
 			p.retryAt, p.retry = time.Time{}, 0
 			p.s.cfg.Host.WakeVM(p.id)

@@ -78,6 +78,8 @@ func (s *Service) serveRequest(ctx context.Context, cancel func(), from stmt.Key
 		err = p.serveFollow(ctx, from, q, owner, conn, accept)
 	case opGive:
 		err = p.serveGive(ctx, q, conn, accept)
+	case opMove:
+		err = p.serveMove(ctx, from, q, conn, accept)
 	case opCheckpoints:
 		err = p.serveCheckpoints(ctx, q, conn, accept)
 	default:

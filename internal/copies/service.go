@@ -31,7 +31,9 @@ type Service struct {
 	mu      sync.Mutex
 	parts   map[string]*part
 	wants   map[string]Want // nil before the first Set
-	streams sync.WaitGroup  // calls of Serve; Add needs mu and life
+	streams sync.WaitGroup  // calls of Serve, and departures; Add needs mu and life
+
+	departures map[string]*departure // under mu
 }
 
 // maxRequests limits the requests that wait for their answer at once.
@@ -43,7 +45,7 @@ func New(cfg Config) (*Service, error) {
 	if cfg.FS == nil {
 		cfg.FS = disklog.OS
 	}
-	s := &Service{cfg: cfg, parts: map[string]*part{},
+	s := &Service{cfg: cfg, parts: map[string]*part{}, departures: map[string]*departure{},
 		changed: make(chan struct{}, 1), added: make(chan struct{}, 1), serving: make(chan struct{}, maxRequests)}
 	s.life, s.end = context.WithCancel(context.Background())
 	if cfg.Speed > 0 {
@@ -105,6 +107,7 @@ func (s *Service) Set(wants []Want) {
 			wakeup.Send(p.replanned)
 		}
 	}
+	s.planDepartures()
 }
 
 // addPart returns the part for id, and creates a blank one if there is none. It needs s.mu.
@@ -128,7 +131,9 @@ func (s *Service) findPart(id string) *part {
 func (s *Service) wantOf(id string) (w Want, planned bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.wants[id], s.wants != nil
+	w = s.wants[id]
+	w.HandTo = cmp.Or(w.HandTo, s.consentedTarget(id))
+	return w, s.wants != nil
 }
 
 // retire removes a part that is no member and is not to become one, and reports whether it did.
@@ -152,6 +157,10 @@ func (s *Service) Statuses() map[string]Status {
 	out := make(map[string]Status, len(s.parts))
 	for id, p := range s.parts {
 		if status, isMember := p.status(s.wants[id]); isMember {
+			if d := s.departures[id]; d != nil {
+				status.Move = d.Move
+			}
+			status.MovesLive = s.cfg.VMs != nil
 			out[id] = status
 		}
 	}

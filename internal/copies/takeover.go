@@ -97,8 +97,12 @@ func (p *part) joinAsCandidate(ctx context.Context, want Want) error {
 // gatherPromises returns a takeover that has its quorum, and the nodes that have promised. It first
 // makes sure that it can succeed, because each promise disturbs a holder that is still there.
 func (p *part) gatherPromises(ctx context.Context, want Want) (*rules.Takeover, []stmt.Key, error) {
+	return p.gatherPromisesAfter(ctx, want, p.survey(ctx, p.membership(), append([]stmt.Key{p.s.cfg.Self}, want.Known...)))
+}
+
+// gatherPromisesAfter is gatherPromises with the answers to a survey.
+func (p *part) gatherPromisesAfter(ctx context.Context, want Want, answers map[stmt.Key]answer) (*rules.Takeover, []stmt.Key, error) {
 	m, self := p.membership(), p.self()
-	answers := p.survey(ctx, m, append([]stmt.Key{self.Node}, want.Known...))
 	newest, override := newestRecord(answers), want.Override
 	if !override.AppliesTo(newest) {
 		override = rules.Override{}
@@ -200,28 +204,10 @@ func (p *part) takeOver(ctx context.Context, want Want) error {
 	if err != nil {
 		return err
 	}
-	q := request{Op: opSeal, ID: p.id, Origin: t.Record.Origin, Epoch: t.Epoch}
-	if !t.Override.AcceptLoss { // another copy is of no use, and may have to be saved later
-		promised = slices.DeleteFunc(promised, func(k stmt.Key) bool { return !slices.Contains(nodesOf(t.Record.Copies()), k) })
-	}
-	var whole []stmt.Key
-	for node, a := range p.askAll(ctx, promised, q) {
-		if a.Refusal != "" {
-			p.log.Warn("a copy cannot be sealed", "peer", node, "reason", a.Refusal)
-			continue
-		}
-		if t.Seal(a.Member, a.Sealed); a.Sealed.Whole && node != p.s.cfg.Self {
-			whole = append(whole, node)
-		}
-	}
-	source, missing, ok := t.Source()
-	if !ok {
-		return errNewestCopy(distinctNodes(slices.DeleteFunc(nodesOf(missing), func(k stmt.Key) bool { return slices.Contains(promised, k) })))
-	}
-	if err := p.checkpoints.lock(ctx); err != nil { // ends what the former holder still sends
+	q, source, whole, err := p.sealCopies(ctx, t, promised)
+	if err != nil {
 		return err
 	}
-	p.checkpoints.unlock()
 	rule := t.Rule()
 	err = p.withOwnDisks(ctx, func() error { return p.checkEpoch(q) }, func() error {
 		if source != t.Self && !hasSameContent(t, source) {
@@ -235,6 +221,33 @@ func (p *part) takeOver(ctx context.Context, want Want) error {
 		p.beginHolder(ctx, t.Epoch, whole)
 	}
 	return err
+}
+
+// sealCopies returns the request that has sealed the copies, the copy that this node must be level with, and
+// the other nodes that have whole copies.
+func (p *part) sealCopies(ctx context.Context, t *rules.Takeover, promised []stmt.Key) (q request, source rules.Member, whole []stmt.Key, err error) {
+	q = request{Op: opSeal, ID: p.id, Origin: t.Record.Origin, Epoch: t.Epoch}
+	if !t.Override.AcceptLoss { // another copy is of no use, and may have to be saved later
+		promised = slices.DeleteFunc(promised, func(k stmt.Key) bool { return !slices.Contains(nodesOf(t.Record.Copies()), k) })
+	}
+	for node, a := range p.askAll(ctx, promised, q) {
+		if a.Refusal != "" {
+			p.log.Warn("a copy cannot be sealed", "peer", node, "reason", a.Refusal)
+			continue
+		}
+		if t.Seal(a.Member, a.Sealed); a.Sealed.Whole && node != p.s.cfg.Self {
+			whole = append(whole, node)
+		}
+	}
+	source, missing, ok := t.Source()
+	if !ok {
+		return q, source, nil, errNewestCopy(distinctNodes(slices.DeleteFunc(nodesOf(missing), func(k stmt.Key) bool { return slices.Contains(promised, k) })))
+	}
+	if err := p.checkpoints.lock(ctx); err != nil { // ends what the former holder still sends
+		return q, source, nil, err
+	}
+	p.checkpoints.unlock()
+	return q, source, whole, nil
 }
 
 // hasSameContent reports whether this node's sealed copy is at exactly the position of the source.

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	rules "github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/livemove"
 )
 
 // Proto is the protocol of this package's streams, without the network's prefix.
@@ -50,9 +51,10 @@ type Config struct {
 	// withCopy means that from asks this node to keep a new copy.
 	Admit func(id string, from stmt.Key, withCopy bool) (owner string, err error)
 
-	FS      disklog.FS  // for Dir; nil: disklog.OS
-	Speed   int64       // bytes per second for all catching up together; 0: no limit
-	OnEvent func(Event) // must not block
+	VMs     livemove.Host // nil: no VM moves with its memory
+	FS      disklog.FS    // for Dir; nil: disklog.OS
+	Speed   int64         // bytes per second for all catching up together; 0: no limit
+	OnEvent func(Event)   // must not block
 	Logger  *slog.Logger
 }
 
@@ -75,6 +77,9 @@ type Want struct {
 	Voters []stmt.Key
 	// HandTo may take over as soon as the VM has stopped. The VM cannot start meanwhile.
 	HandTo stmt.Key
+	// MoveTo gets the running VM with its memory; see Status.Move. That node needs MoveFrom, which names
+	// this one, and its Host must be ready to run the VM.
+	MoveTo, MoveFrom stmt.Key
 	// Known are nodes that have a part in the data, and so can tell a takeover about the record.
 	Known []stmt.Key
 	// Origin names the data that counts, if two nodes have each begun a first record. 0: any.
@@ -93,6 +98,9 @@ type Status struct {
 	Safe bool
 	// Released is true if the node of Want.HandTo may take over now.
 	Released bool
+	// Move tells how a Want.MoveTo has ended. MovesLive is false if the node has no Config.VMs.
+	Move      Move
+	MovesLive bool
 	// HasCopy is true if this node has or receives a copy, Whole if that copy is usable, and Listed if
 	// Record also names it.
 	HasCopy, Whole, Listed bool

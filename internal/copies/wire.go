@@ -30,6 +30,7 @@ const (
 	opGive        operation = "give"        // the sealed copy follows the answer, by disklog's Give
 	opFollow      operation = "follow"      // the holder's log follows the answer; makes the node a member
 	opCheckpoints operation = "checkpoints" // the holder's checkpoints follow the answer
+	opMove        operation = "move"        // a live move follows the answer; see move_source.go
 )
 
 type request struct {
