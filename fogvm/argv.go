@@ -77,6 +77,12 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		machine += ",memory-backend=ram"
 		kernelLine = kernelArgs + " " + guest.TemplateVariable + "=1"
 	}
+	arrival := spec.Arrival
+	if arrival != nil {
+		if machine = arrival.Machine.Type + strings.TrimPrefix(machine, "q35"); arrival.Machine.NamedRAM {
+			machine += ",memory-backend=ram"
+		}
+	}
 	if accel == "tcg" && spec.CounterKHz != 0 {
 		kernelLine += fmt.Sprintf(" tsc_early_khz=%d", spec.CounterKHz)
 	}
@@ -100,7 +106,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	q.SetCPUs(uint64(vm.VCPU))
 	q.SetDisplay("none")
 	args := q.Build()
-	if vm.Fenced || fd.ram != 0 && !fd.template {
+	if vm.Fenced || arrival != nil || fd.ram != 0 && !fd.template {
 		args = append(args, "-S") // start paused; the shim resumes it
 	}
 	add := func(option string, parts ...string) { args = append(args, option, strings.Join(parts, ",")) }
@@ -112,6 +118,11 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 			add("-incoming", "defer")
 		}
 		add("-object", "memory-backend-file", "id=ram", fmt.Sprintf("size=%dM", vm.MemoryBytes>>20), fmt.Sprintf("mem-path=/proc/self/fd/%d", fd.ram), "share="+share, "merge=off")
+	}
+	if arrival != nil {
+		if add("-incoming", "defer"); arrival.Machine.NamedRAM {
+			add("-object", "memory-backend-ram", "id=ram", fmt.Sprintf("size=%dM", vm.MemoryBytes>>20), "merge=off")
+		}
 	}
 
 	add("-chardev", "socket", "id=qmp", fmt.Sprintf("fd=%d", fd.qmp))

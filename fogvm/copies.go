@@ -52,6 +52,11 @@ func (m *Manager) withIdleDisks(id string, moves bool, use func() error) error {
 		if busy {
 			return fmt.Errorf("the VM %s is using its disks", id)
 		}
+		if moves {
+			if err := w.dropFrozenVM(); err != nil {
+				return err
+			}
+		}
 	}
 	err := use()
 	if w, gone := m.findWorker(id); gone == nil && moves {

@@ -44,9 +44,11 @@ type Fake struct {
 	Mesh func(id string) (public [32]byte, serve func(port *MeshPort))
 	// News, if set, receives the statements of each round that is sent to a guest.
 	News func(id string, statements [][]byte)
+	// Processor names the host's processor. A VM moves live only between equal ones.
+	Processor string
 
 	// fault, if set, is called with the VM's ID before an operation ("adopt", "watch", "authorize",
-	// "secrets", "last-copy"). An error makes the operation fail.
+	// "secrets", "last-copy", and the steps of a move in fake_move.go). An error makes the operation fail.
 	fault func(op, id string) error
 	// atEnd, if set, simulates the last actions of a VM's program when it is asked to stop.
 	atEnd func(id string)
@@ -148,6 +150,19 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM, rule *copyr
 		return nil, err
 	}
 	durable.CrashPoint("defined")
+	v, err := h.newVM(dir, vm, run)
+	if err == nil {
+		err = v.openLog(rule)
+	}
+	if err != nil {
+		return nil, err
+	}
+	h.f.register(dir, v)
+	v.playScript(func() { h.forget(v) })
+	return v, nil
+}
+
+func (h *fakeHypervisor) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) {
 	key, err := guest.NewHostKey()
 	if err != nil {
 		return nil, err
@@ -155,24 +170,25 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM, rule *copyr
 	key = cmp.Or(vm.Guest.SSHHostKeySeed.Public(), key)
 	mesh, meshKey := h.f.meshOf(vm)
 	own, beside := strings.CutSuffix(dir, disks.NextSuffix)
-	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: own, run: run, ended: make(chan struct{}), changed: make(chan struct{}),
+	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: own, run: run, memory: rand.Text(), ended: make(chan struct{}), changed: make(chan struct{}),
 		status: Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Launching, Accel: "fake",
 			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey, StartedBeside: beside}}
-	if err := v.openLog(rule); err != nil {
-		return nil, err
-	}
-	h.f.mu.Lock()
-	if h.f.vms == nil {
-		h.f.vms = map[string]*fakeVM{}
-	}
-	h.f.vms[dir] = v
-	h.f.mu.Unlock()
-	v.playScript(func() {
-		h.f.mu.Lock()
-		defer h.f.mu.Unlock()
-		maps.DeleteFunc(h.f.vms, func(_ string, o *fakeVM) bool { return o == v })
-	})
 	return v, nil
+}
+
+func (f *Fake) register(dir string, v *fakeVM) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.vms == nil {
+		f.vms = map[string]*fakeVM{}
+	}
+	f.vms[dir] = v
+}
+
+func (h *fakeHypervisor) forget(v *fakeVM) {
+	h.f.mu.Lock()
+	defer h.f.mu.Unlock()
+	maps.DeleteFunc(h.f.vms, func(_ string, o *fakeVM) bool { return o == v })
 }
 
 func writeFakeLog(dir string, vm VM, output string) error {
@@ -204,7 +220,7 @@ func (h *fakeHypervisor) adopt(_ context.Context, dir string) (runningVM, error)
 			h.f.vms[dir] = v
 		}
 	}
-	if v := h.f.vms[dir]; v != nil {
+	if v := h.f.vms[dir]; v != nil && !wakeup.IsClosed(v.ended) {
 		return v, nil
 	}
 	return nil, ErrNotRunning
@@ -218,15 +234,18 @@ type fakeVM struct {
 	mesh  func(*MeshPort)
 	ended chan struct{}
 	disks *logged.Disks // nil: it has no log
+	moves *moveServer   // nil without disks
 
-	mu      sync.Mutex
-	stalled bool
-	status  Status
-	secrets []guest.Secret
-	held    Status        // the status to restore on resume; Phase is empty unless the VM is paused
-	changed chan struct{} // closed and renewed at each change
-	once    sync.Once
-	onEnd   func()
+	mu       sync.Mutex
+	memory   string
+	isMoving bool // it is paused for a move
+	stalled  bool
+	status   Status
+	secrets  []guest.Secret
+	held     Status        // the status to restore on resume; Phase is empty unless the VM is paused
+	changed  chan struct{} // closed and renewed at each change
+	once     sync.Once
+	onEnd    func()
 }
 
 func (v *fakeVM) playScript(onEnd func()) {
@@ -386,6 +405,11 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 			if v.disks != nil {
 				v.disks.ServeControl(context.Background(), theirs) // it ends with the log
 			}
+		case req.Op == opMove && v.moves != nil:
+			v.moves.serve(context.Background(), req.Move, theirs)
+		case req.Op == opExec && slices.Equal(req.Exec.Argv, []string{FakeMemoryCommand}):
+			memory, err := v.runningMemory()
+			sendFakeOutput(theirs, []byte(memory), err)
 		case req.Op == opExec && len(req.Exec.Argv) > 0 && req.Exec.Argv[0] == FakeDiskCommand:
 			v.serveDiskCommand(req.Exec.Argv[1:], theirs)
 		case req.Op == opExec:

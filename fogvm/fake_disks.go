@@ -54,20 +54,25 @@ func (f *Fake) findRunning(id string) (*fakeVM, error) {
 }
 
 // openLog gives the VM a real log, as a shim would.
-func (v *fakeVM) openLog(rule *copyrules.Rule) (err error) {
+func (v *fakeVM) openLog(rule *copyrules.Rule) error {
 	if rule == nil {
 		return nil
 	}
-	if v.disks, err = logged.Open(v.dir, *rule); err != nil {
-		return err
+	d, err := logged.Open(v.dir, *rule)
+	if err == nil {
+		v.useDisks(d)
 	}
+	return err
+}
+
+func (v *fakeVM) useDisks(d *logged.Disks) {
+	v.disks, v.moves = d, newMoveServer(v, d)
 	ctx, cancel := context.WithCancel(context.Background())
 	go v.disks.WatchStalls(ctx, func(stalled bool) { v.updateStatus(func(*Status) { v.stalled = stalled }) })
 	go func() {
 		<-v.ended
 		cancel()
 	}()
-	return nil
 }
 
 func (v *fakeVM) diskPath(number int) string {
@@ -78,19 +83,19 @@ func (v *fakeVM) diskPath(number int) string {
 }
 
 func (v *fakeVM) growDisk(number int, size uint64) error {
-	switch {
-	case v.disks == nil:
+	if v.disks == nil {
 		return fakeDisk(v.diskPath(number), size)
-	case v.disks.Log.Size(number) < int64(size):
-		return v.disks.Log.Grow(number, int64(size))
 	}
-	return nil
+	return v.disks.Grow(number, int64(size))
 }
 
 func (v *fakeVM) useDisk(name string, offset int64, data []byte, write bool) error {
 	number, known := map[string]int{"root": logged.Root, "volumes": logged.Volumes}[name]
 	if !known {
 		return fmt.Errorf("no disk %q: want root or volumes", name)
+	}
+	if _, err := v.runningMemory(); err != nil {
+		return err
 	}
 	file, err := os.OpenFile(v.diskPath(number), os.O_RDWR, 0)
 	if err != nil {
@@ -103,11 +108,11 @@ func (v *fakeVM) useDisk(name string, offset int64, data []byte, write bool) err
 	case offset < 0 || offset > info.Size()-int64(len(data)):
 		err = fmt.Errorf("%d bytes at %d are outside the disk", len(data), offset)
 	case v.disks != nil && write:
-		if err = v.disks.Log.WriteAt(number, data, offset); err == nil {
-			err = v.disks.Log.Flush()
+		if err = v.disks.Disk(number).WriteAt(data, offset); err == nil {
+			err = v.disks.Disk(number).Flush()
 		}
 	case v.disks != nil:
-		err = v.disks.Log.ReadAt(number, data, offset)
+		err = v.disks.Disk(number).ReadAt(data, offset)
 	case write:
 		_, err = file.WriteAt(data, offset)
 	default:
@@ -118,6 +123,10 @@ func (v *fakeVM) useDisk(name string, offset int64, data []byte, write bool) err
 
 func (v *fakeVM) serveDiskCommand(args []string, c net.Conn) {
 	output, err := v.runDiskCommand(args)
+	sendFakeOutput(c, output, err)
+}
+
+func sendFakeOutput(c net.Conn, output []byte, err error) {
 	kind, exit := guest.FrameStdout, uint32(0)
 	if err != nil {
 		kind, exit, output = guest.FrameStderr, 1, []byte(err.Error()+"\n")

@@ -18,6 +18,8 @@ type hypervisor interface {
 	// start prepares dir, keeping an existing disk, and launches the VM. With a rule, the VM gets its
 	// disks through a log.
 	start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error)
+	// receive launches a paused VM without disks in dir, for the memory of a live move.
+	receive(ctx context.Context, dir string, vm VM, from arrivalSpec) (runningVM, error)
 	// adopt finds the VM that runs in dir. ErrNotRunning means that there is none, and that only
 	// files in dir remain of an earlier one.
 	adopt(ctx context.Context, dir string) (runningVM, error)

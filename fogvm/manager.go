@@ -111,7 +111,7 @@ func (m *Manager) adoptRunDirs() error {
 	for _, w := range m.allWorkers() {
 		loads.Go(func() error { w.loadStatus(); return nil })
 	}
-	if err := errors.Join(loads.Wait(), m.disks.RemovePartialCopies()); err != nil {
+	if err := errors.Join(loads.Wait(), m.disks.RemovePartialCopies(), os.RemoveAll(filepath.Join(m.cfg.Dir, arrivalsDir))); err != nil {
 		return err
 	}
 	inUse := map[string]bool{}

@@ -35,6 +35,7 @@ type qemuProcess struct {
 	monitorReady chan struct{} // closed when the monitor accepts commands, or has failed
 	checkMayRun  func() error  // returns nil while the VM may run
 	from         *template     // the template that it resumes; nil: it boots
+	namedRAM     bool          // see machine.NamedRAM
 	resumed      chan struct{} // closed when a VM from a template first runs; nil: it boots
 	migrated     chan string   // buffered: the result of QEMU's last migration
 
@@ -46,7 +47,7 @@ type qemuProcess struct {
 	paused   string                // the reason; empty while it runs
 	held     bool                  // started paused, and has not run yet
 	halted   chan struct{}         // closed when the guest has shut down and QEMU stays; nil: QEMU exits too
-	frozen   bool                  // the guest will never run again
+	frozen   bool                  // keepRunning must not resume it: it has shut down, or it moves
 	killed   string                // why the shim killed it
 	ioError  string                // the last BLOCK_IO_ERROR event since the last resume
 	refused  bool                  // a write has failed since the last resume, because its wait for a standby was refused
@@ -57,6 +58,7 @@ type qemuProcess struct {
 	// bitmapMarks has, for each disk with a bitmap, the mark of the copy at which the bitmap starts;
 	// empty: unknown.
 	bitmapMarks map[string]string
+	stoppedAt   time.Time // of the last STOP event
 }
 
 // startQEMU launches QEMU, which gets SIGKILL when the calling process ends. It takes ownership of
@@ -137,7 +139,7 @@ func startQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *templ
 	m := &qemuProcess{
 		stderr: &tailWriter{to: stderr}, pauses: make(chan struct{}, 1), monitorReady: make(chan struct{}),
 		checkMayRun: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, migrated: make(chan string, 1),
-		disks: log, nbdNodes: map[string]string{},
+		disks: log, nbdNodes: map[string]string{}, namedRAM: from != nil || spec.Arrival != nil && spec.Arrival.Machine.NamedRAM,
 	}
 	if from != nil && !fd.template {
 		m.from, m.resumed = from, make(chan struct{})

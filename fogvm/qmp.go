@@ -108,14 +108,19 @@ func (q *qmpClient) execute(ctx context.Context, name string) error {
 // executeIf runs a command unless check returns an error. It calls check at the moment of sending,
 // and QEMU executes commands in the order in which they are sent.
 func (q *qmpClient) executeIf(ctx context.Context, name string, check func() error) error {
-	return q.sendCommand(ctx, name, nil, nil, check)
+	return q.sendCommand(ctx, name, nil, nil, check, nil)
 }
 
 func (q *qmpClient) executeWith(ctx context.Context, name string, arguments map[string]any, file *os.File) error {
-	return q.sendCommand(ctx, name, arguments, file, func() error { return nil })
+	return q.sendCommand(ctx, name, arguments, file, func() error { return nil }, nil)
 }
 
-func (q *qmpClient) sendCommand(ctx context.Context, name string, arguments map[string]any, file *os.File, check func() error) error {
+// query runs a command, and decodes what it returns into result.
+func (q *qmpClient) query(ctx context.Context, name string, arguments map[string]any, result any) error {
+	return q.sendCommand(ctx, name, arguments, nil, func() error { return nil }, result)
+}
+
+func (q *qmpClient) sendCommand(ctx context.Context, name string, arguments map[string]any, file *os.File, check func() error, result any) error {
 	q.mu.Lock()
 	if err := check(); err != nil {
 		q.mu.Unlock()
@@ -152,6 +157,9 @@ func (q *qmpClient) sendCommand(ctx context.Context, name string, arguments map[
 		}
 		if r.Error != nil {
 			return fmt.Errorf("qmp %s: %s: %s", name, r.Error.Class, r.Error.Desc)
+		}
+		if result != nil {
+			return json.Unmarshal(r.Return, result)
 		}
 		return nil
 	case <-ctx.Done():

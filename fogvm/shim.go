@@ -65,6 +65,8 @@ type shim struct {
 	from *template // the template to resume; nil: boot
 
 	disks   *logged.Disks // nil: QEMU uses the files of the disks
+	moves   *moveServer   // nil without disks
+	arrival *shimArrival  // nil unless spec.Arrival is set
 	stalled bool          // under mu; see showStall
 
 	fence fence
@@ -96,6 +98,12 @@ func RunShim(ctx context.Context, dir string) error {
 			reportStartup(err)
 			return fmt.Errorf("shim: %w", err)
 		}
+	}
+	if s.arrival != nil {
+		s.disks = logged.Detached(s.dir, s.spec.Arrival.Machine.Disks)
+	}
+	if s.disks != nil {
+		s.moves = newMoveServer(&movingShim{shim: s}, s.disks)
 	}
 	listener, err := listenIn(s.ownDir(), shimSocket)
 	if err != nil {
@@ -195,6 +203,11 @@ func openShimFiles(dir string) (*shim, func(), error) {
 	if err := durable.ReadJSON(filepath.Join(dir, specFile), &s.spec); err != nil {
 		return fail(err)
 	}
+	if s.spec.Arrival != nil {
+		if dir, err = s.prepareArrival(dir); err != nil {
+			return fail(err)
+		}
+	}
 	logFile, err := guest.OpenRotatingFile(filepath.Join(dir, shimLog), 1<<20)
 	if err != nil {
 		return fail(err)
@@ -267,7 +280,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	}()
 	bridge := s.openBridge()
 	defer s.closeBridge(bridge)
-	m, err := startQEMU(s.ownDir(), s.spec, bridge, s.from, s.disks, &logLines{log: s.log, source: "qemu"})
+	m, err := startQEMU(s.ownDir(), s.bootSpec(), bridge, s.from, s.disks, &logLines{log: s.log, source: "qemu"})
 	if err != nil {
 		return false, err
 	}
@@ -290,6 +303,10 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 		}
 	})
 	parts.Go(func() {
+		if s.awaitsArrival() {
+			s.followArrivedGuest(runCtx, m)
+			return
+		}
 		if err := s.wakeFromTemplate(runCtx, m); err != nil {
 			m.kill("cannot wake the VM from its template: " + err.Error())
 			return
@@ -381,6 +398,7 @@ func (s *shim) awaitExit(ctx context.Context, m *qemuProcess) (asked, hung bool,
 			boot.Reset(timeout)
 		case <-boot.C:
 			switch up := !s.currentStatus().AgentAt.IsZero(); {
+			case s.awaitsArrival():
 			case !up || timeout == left && !s.hasSecrets():
 				s.waited += timeout
 				return false, true, s.stopQEMU(m, true)
@@ -419,7 +437,9 @@ const folderInterval = 5 * time.Second
 // its disk is gone.
 func (s *shim) watchFolder(ctx context.Context) {
 	for range wakeup.Every(ctx, folderInterval) {
-		if _, err := os.Lstat(filepath.Join(s.ownDir(), lockFile)); errors.Is(err, os.ErrNotExist) {
+		s.mu.Lock() // see adoptRunDir
+		_, err := os.Lstat(filepath.Join(s.ownDir(), lockFile))
+		if s.mu.Unlock(); errors.Is(err, os.ErrNotExist) {
 			s.log.Error("the run directory is gone; ending the VM")
 			s.requestStop(true)
 			return

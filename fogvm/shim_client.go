@@ -88,11 +88,7 @@ func (q *qemuHypervisor) accelerator() (name, warning string) {
 func (q *qemuHypervisor) mayEmulate() bool { return q.cfg.Accel != "kvm" }
 
 func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
-	binary, err := exec.LookPath(q.cfg.QEMU)
-	if err != nil {
-		return nil, fmt.Errorf("%w (hint: install qemu-system-x86)", err)
-	}
-	var image string
+	var spec shimSpec
 	prepare, prepareCtx := errgroup.WithContext(ctx)
 	prepare.Go(func() error { return disks.MakeDisk(prepareCtx, filepath.Join(dir, diskFile), vm.DiskBytes) })
 	if vm.VolumeBytes > 0 {
@@ -101,23 +97,16 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 		})
 	}
 	prepare.Go(func() (err error) {
-		image, err = ensureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd)
+		spec, err = q.define(dir, vm)
 		return err
 	})
 	if err := prepare.Wait(); err != nil {
 		return nil, err
 	}
-	uid, gid, err := q.qemuCredentials(dir)
-	if err != nil {
-		return nil, err
-	}
-	accel, _ := q.accelerator()
-	spec := shimSpec{VM: vm, Rule: rule, QEMU: binary, Accel: accel, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, Initramfs: image, UID: uid, GID: gid,
-		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)}
-	if strings.HasSuffix(dir, disks.NextSuffix) {
+	if spec.Rule = rule; strings.HasSuffix(dir, disks.NextSuffix) {
 		spec.Beside = rand.Text()
 	}
-	from, err := q.openTemplate(vm, accel)
+	from, err := q.openTemplate(vm, spec.Accel)
 	if err != nil {
 		q.log.Warn("cannot look up the VM's template; booting it", "instance", vm.ID, "err", err)
 	}
@@ -135,6 +124,35 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 	return q.newHandle(dir, spec), nil
 }
 
+// define returns the definition of a VM in the run directory dir.
+func (q *qemuHypervisor) define(dir string, vm VM) (spec shimSpec, err error) {
+	spec = shimSpec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz,
+		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)}
+	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
+		return spec, fmt.Errorf("%w (hint: install qemu-system-x86)", err)
+	}
+	if spec.Initramfs, err = ensureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd); err != nil {
+		return spec, err
+	}
+	spec.Accel, _ = q.accelerator()
+	spec.UID, spec.GID, err = q.qemuCredentials(dir)
+	return spec, err
+}
+
+func (q *qemuHypervisor) receive(ctx context.Context, dir string, vm VM, from arrivalSpec) (runningVM, error) {
+	spec, err := q.define(from.RunDir, vm)
+	if spec.Arrival = &from; err == nil {
+		err = durable.SaveJSON(filepath.Join(dir, specFile), spec)
+	}
+	if err == nil {
+		err = q.launchShim(ctx, dir, nil)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return q.newHandle(dir, spec), nil
+}
+
 // launchShim starts a shim in its own session and waits until it listens. from may be nil.
 func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *template) error {
 	r, w, err := os.Pipe()
@@ -142,7 +160,7 @@ func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templ
 		return fmt.Errorf("launch shim: %w", err)
 	}
 	defer r.Close()
-	out, err := os.OpenFile(filepath.Join(dir, "shim.out"), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	out, err := os.OpenFile(filepath.Join(dir, shimOutput), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		w.Close()
 		return fmt.Errorf("launch shim: %w", err)
@@ -250,8 +268,12 @@ func killShim(ctx context.Context, dir string) error {
 	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err != nil {
 		return err
 	}
+	firstDirs := []string{dir, NextID(dir)}
+	if spec := new(shimSpec); durable.ReadJSON(filepath.Join(dir, specFile), spec) == nil && spec.Arrival != nil {
+		firstDirs = append(firstDirs, filepath.Join(filepath.Dir(dir), arrivalsDir, spec.Arrival.Name))
+	}
 	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", last.ShimPID))
-	if err != nil || !bytes.Contains(cmdline, []byte("\x00"+dir+"\x00")) && !bytes.Contains(cmdline, []byte("\x00"+NextID(dir)+"\x00")) {
+	if err != nil || !slices.ContainsFunc(firstDirs, func(first string) bool { return bytes.Contains(cmdline, []byte("\x00"+first+"\x00")) }) {
 		return fmt.Errorf("process %d is not the shim of %s", last.ShimPID, dir)
 	}
 	if err := syscall.Kill(last.ShimPID, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {

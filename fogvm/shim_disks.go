@@ -87,10 +87,8 @@ func (m *qemuProcess) serveDisk(conn net.Conn, number int) {
 // growServedDisk enlarges a disk, and gives QEMU a new connection to it: NBD tells the size only once.
 // That needs QEMU 6.1.
 func (m *qemuProcess) growServedDisk(ctx context.Context, number int, serial string, size int64) error {
-	if m.disks.Log.Size(number) < size {
-		if err := m.disks.Log.Grow(number, size); err != nil {
-			return err
-		}
+	if err := m.disks.Grow(number, size); err != nil {
+		return err
 	}
 	mine, theirs, err := socketPair()
 	if err != nil {

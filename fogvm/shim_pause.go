@@ -39,6 +39,7 @@ func (m *qemuProcess) onEvent(e qmpEvent) {
 		}
 		m.ioError = fmt.Sprintf("cannot %v its %v on the host: %v", e.Data["operation"], e.Data["node-name"], e.Data["reason"])
 	case "STOP":
+		m.stoppedAt = time.Now()
 		if m.halted != nil && m.shutdown != "" {
 			close(m.halted)
 			m.halted, m.frozen = nil, true

@@ -93,6 +93,8 @@ type shimRequest struct {
 	// Room is the maximum size of a copy, in bytes.
 	Room uint64 `json:"room,omitempty"`
 	Grow growth `json:"grow,omitzero"`
+	// Move is a step of a live move, such as moveSend.
+	Move string `json:"move,omitempty"`
 }
 
 const (
@@ -111,6 +113,7 @@ const (
 	opCopy      = "copy"      // copies the volumes to the file Name beside them; a second reply has the result
 	opGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	opLog       = "log"       // one call of a logged.Remote
+	opMove      = "move"      // one step of a live move; see move_protocol.go
 	opMesh      = "mesh"      // the frames of a MeshPort
 	opMeshNews  = "mesh-news" // statements for the guest; see Manager.MeshNews
 )

@@ -89,6 +89,8 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 		s.sendReply(c, s.growDisks(ctx, req.Grow))
 	case opLog:
 		s.serveLog(ctx, c)
+	case opMove:
+		s.serveMove(ctx, c, req.Move)
 	case opHold:
 		s.setLease(req.Until)
 		s.sendReply(c, nil)

@@ -61,6 +61,9 @@ type stopStep struct {
 // requested a final copy of the volumes, that comes before SIGINT.
 func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 	limit := s.spec.StopTimeout
+	if !force && !s.moves.end() {
+		force = true // a frozen guest cannot shut down
+	}
 	s.mu.Lock()
 	agent, last := s.agent, s.finalCopy
 	s.mu.Unlock()

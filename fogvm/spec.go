@@ -16,6 +16,7 @@ const (
 	stateFile  = "state.json"         // Status: written by the shim
 	diskFile   = disks.DiskFile
 	lockFile   = "shim.lock" // locked by the live shim
+	shimOutput = "shim.out"
 	shimLog    = "shim.log"
 	consoleLog = "console.log"
 	appLog     = "app.log"
@@ -43,13 +44,20 @@ type shimSpec struct {
 	Beside string `json:"beside,omitempty"`
 	// Rule is the first rule of the log through which the VM gets its disks; nil: it uses the files.
 	Rule *copyrules.Rule `json:"rule,omitempty"`
+	// Arrival is set if the VM got its memory from another node.
+	Arrival *arrivalSpec `json:"arrival,omitempty"`
 	// Template is true if the shim inherits a template; see shimMemoryFD.
 	Template   bool     `json:"template,omitempty"`
 	TemplateID string   `json:"template_id,omitempty"`
 	TemplateOf Template `json:"template_of,omitempty"`
 }
 
-func (s shimSpec) cgroupName(dir string) string { return cgroupName(cmp.Or(s.Beside, dir)) }
+func (s shimSpec) cgroupName(dir string) string {
+	if s.Arrival != nil {
+		return cgroupName(s.Arrival.Name)
+	}
+	return cgroupName(cmp.Or(s.Beside, dir))
+}
 
 // makesTemplate reports whether the VM runs only to be saved as a template.
 func (s shimSpec) makesTemplate() bool { return s.VM.DiskBytes == 0 }

@@ -25,6 +25,7 @@ type worker struct {
 	name string // of dir; see isNext
 	dir  string
 	wake chan struct{}
+	jobs chan func(context.Context) // see runInLoop
 
 	started   bool            // under Manager.mu
 	dismissed context.Context // ends the run loop
@@ -55,12 +56,14 @@ type worker struct {
 	hasData     bool
 	hasVolumes  bool
 	restored    string
-	cause       string // the last failure; "" once the VM has run again
-	hasLog      bool   // false if have says that the VM uses the files of its disks directly
-	mayRun      bool   // a VM may run although inst is nil
-	usesDisks   bool   // see claimDisks
-	disksMoved  bool   // the service for copies has changed dir
-	deposed     bool   // KillVM has ended inst
+	cause       string    // the last failure; "" once the VM has run again
+	hasLog      bool      // false if have says that the VM uses the files of its disks directly
+	mayRun      bool      // a VM may run although inst is nil
+	usesDisks   bool      // see claimDisks
+	disksMoved  bool      // the service for copies has changed dir
+	deposed     bool      // KillVM has ended inst
+	frozen      runningVM // see worker_move.go; nil: none
+	expects     bool      // the memory of a VM is arriving
 }
 
 // Reasons for setting a disk aside.
@@ -74,7 +77,7 @@ const (
 const steadyRun = time.Minute
 
 func newWorker(m *Manager, id string) *worker {
-	w := &worker{m: m, id: id, name: id, dir: filepath.Join(m.cfg.Dir, id), wake: make(chan struct{}, 1), unsure: true,
+	w := &worker{m: m, id: id, name: id, dir: filepath.Join(m.cfg.Dir, id), wake: make(chan struct{}, 1), unsure: true, jobs: make(chan func(context.Context)),
 		done: make(chan struct{}), status: Status{ID: id, Phase: Launching}}
 	w.dismissed, w.dismiss = context.WithCancel(context.Background())
 	return w
@@ -135,8 +138,9 @@ func (w *worker) adoptVM(ctx context.Context) error {
 	}
 	inst, err := w.m.hyp.adopt(ctx, w.dir)
 	if err == nil {
-		w.setCurrentVM(inst)
-	} else if errors.Is(err, ErrNotRunning) {
+		err = w.adoptRunningOrFrozen(ctx, inst)
+	}
+	if errors.Is(err, ErrNotRunning) && inst == nil {
 		err = nil
 	}
 	if w.setMayRun(err != nil); err != nil {
@@ -245,6 +249,9 @@ func (w *worker) run(ctx context.Context) (deleted bool) {
 			return false
 		case <-w.wake:
 		case <-timer:
+		case job := <-w.jobs:
+			job(ctx)
+			watch.stop() // its events may be from before the job
 		case s, ok := <-watch.events:
 			if ok {
 				w.applyStatus(s)
@@ -325,6 +332,9 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		return false, w.recordFailure(codes.Of(err), err.Error()), err
 	}
 	w.owner = cmp.Or(want.OwnerKey, w.owner)
+	if err := w.followMove(ctx, want); err != nil {
+		return false, w.m.cfg.Backoff, err
+	}
 	if err := w.followCopies(ctx, want); err != nil {
 		return false, w.m.cfg.Backoff, err
 	}
@@ -494,7 +504,7 @@ func (w *worker) findDisk(ctx context.Context, want VM) error {
 func (w *worker) stopVM(ctx context.Context) error {
 	inst := w.currentVM()
 	if inst == nil {
-		return nil
+		return w.lockAndDropFrozenVM()
 	}
 	w.beginStop(ctx)
 	if err := inst.stop(ctx, false); err != nil {

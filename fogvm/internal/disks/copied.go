@@ -82,6 +82,11 @@ func logFiles(run string) disklog.Files {
 	return disklog.Files{Dir: filepath.Join(copyDir(run), logDir), Disks: [disklog.Disks]string{rootLink(run), filepath.Join(VolumeDir(run), DiskFile)}}
 }
 
+// DiskPaths returns the root disk and the volumes of the VM whose run directory is run.
+func DiskPaths(run string) [disklog.Disks]string {
+	return [disklog.Disks]string{filepath.Join(run, DiskFile), filepath.Join(VolumeDir(run), DiskFile)}
+}
+
 // HasCopy reports whether a VM's disks are copied, or were until recently.
 func (s *Store) HasCopy(id string) bool {
 	return exists(copyDir(s.runDir(id))) || isStandby(s.VolumesOf(id))

@@ -89,16 +89,18 @@ func (d *Disks) ServeControl(ctx context.Context, conn net.Conn) {
 	var req request
 	var answer reply
 	err := readMessage(conn, &req)
-	switch {
+	switch log := d.Log(); {
 	case err != nil:
+	case log == nil:
+		err = disklog.ErrClosed
 	case req.Op == opStatus:
-		answer.Status, err = d.Log.Status(ctx)
+		answer.Status, err = log.Status(ctx)
 	case req.Op == opSetRule:
-		answer.Status, err = d.Log.SetRule(ctx, req.Rule)
+		answer.Status, err = log.SetRule(ctx, req.Rule)
 	case req.Op == opRelabel:
 		err = d.Relabel()
 	case req.Op == opFeed:
-		d.serveFeed(ctx, req, conn)
+		d.serveFeed(ctx, log, req, conn)
 		return
 	case req.Op == opFeedResult:
 		err = d.awaitFeed(ctx, req)
@@ -116,14 +118,14 @@ func (d *Disks) ServeControl(ctx context.Context, conn net.Conn) {
 	_ = writeMessage(conn, answer) // the client may be gone
 }
 
-func (d *Disks) serveFeed(ctx context.Context, req request, conn net.Conn) {
+func (d *Disks) serveFeed(ctx context.Context, log *disklog.Log, req request, conn net.Conn) {
 	f := &feed{id: req.Feed, done: make(chan struct{})}
 	defer close(f.done)
 	d.mu.Lock()
 	d.feeds[req.To] = f
 	d.mu.Unlock()
 	if f.err = writeMessage(conn, reply{}); f.err == nil {
-		f.err = d.Log.Feed(ctx, req.To, conn, req.Speed)
+		f.err = log.Feed(ctx, req.To, conn, req.Speed)
 	}
 }
 

@@ -10,7 +10,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
@@ -28,19 +30,31 @@ const (
 
 // Disks are the disks of one VM. They are safe for concurrent use.
 type Disks struct {
-	Log *disklog.Log
+	log atomic.Pointer[disklog.Log] // nil: detached; changes under mu
 	run string
 
 	labelling sync.Mutex
 
 	mu       sync.Mutex
-	refusals map[string]bool            // see RefuseWaits
-	urgent   int                        // see Unblock
-	feeds    map[copyrules.Member]*feed // the last to each member
+	refusals map[string]bool             // see RefuseWaits
+	urgent   int                         // see Unblock
+	feeds    map[copyrules.Member]*feed  // the last to each member
+	sizes    Sizes                       // while detached
+	left     *[disklog.Disks]os.FileInfo // the files at the last Detach; nil: there was none
 }
 
 // Open makes the copy of the VM whose run directory is run the holder's.
 func Open(run string, rule copyrules.Rule) (*Disks, error) {
+	log, err := openLog(run, rule)
+	if err != nil {
+		return nil, err
+	}
+	d := Detached(run, Sizes{})
+	d.log.Store(log)
+	return d, nil
+}
+
+func openLog(run string, rule copyrules.Rule) (*disklog.Log, error) {
 	files, err := disks.StartFiles(run)
 	if err != nil {
 		return nil, fmt.Errorf("find the copied disks: %w", err)
@@ -53,24 +67,31 @@ func Open(run string, rule copyrules.Rule) (*Disks, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("begin the log of the copied disks: %w", err), c.Close())
 	}
-	return &Disks{Log: log, run: run, refusals: map[string]bool{}, feeds: map[copyrules.Member]*feed{}}, nil
+	return log, nil
 }
 
 // Close ends the Log cleanly.
 func (d *Disks) Close() error {
 	d.RefuseWaits("close", true)
-	return d.Log.Close()
+	if log := d.Log(); log != nil {
+		return log.Close()
+	}
+	return nil
 }
 
 // Relabel sends what the VM's notes say now to the standbys.
 func (d *Disks) Relabel() error {
 	d.labelling.Lock() // an older label must not overtake a newer one
 	defer d.labelling.Unlock()
+	log := d.Log()
+	if log == nil {
+		return disklog.ErrClosed
+	}
 	label, err := disks.LabelOf(d.run)
 	if err != nil {
 		return err
 	}
-	return d.Log.SetLabel(label)
+	return log.SetLabel(label)
 }
 
 // RefuseWaits sets or clears one reason to answer with ENOSPC instead of waiting for a standby. QEMU
@@ -85,7 +106,9 @@ func (d *Disks) RefuseWaits(reason string, on bool) {
 	if delete(d.refusals, reason); on {
 		d.refusals[reason] = true
 	}
-	d.Log.RefuseWaits(len(d.refusals) > 0)
+	if log := d.Log(); log != nil {
+		log.RefuseWaits(len(d.refusals) > 0)
+	}
 }
 
 // Refuses reports whether there is a reason to refuse waits. It is false for a nil Disks.
@@ -105,8 +128,11 @@ const StallTime = 3 * time.Second
 func (d *Disks) WatchStalls(ctx context.Context, report func(stalled bool)) {
 	reported := false
 	for range wakeup.Every(ctx, time.Second) {
-		status, err := d.Log.Status(ctx)
-		stalled := err == nil && status.Waiting >= StallTime
+		stalled := false
+		if log := d.Log(); log != nil {
+			status, err := log.Status(ctx)
+			stalled = err == nil && status.Waiting >= StallTime
+		}
 		d.mu.Lock()
 		urgent := d.urgent > 0
 		d.mu.Unlock()
@@ -139,16 +165,4 @@ func (d *Disks) ServeNBD(conn io.ReadWriteCloser, number int) error {
 }
 
 // Disk returns Root or Volumes.
-func (d *Disks) Disk(number int) nbd.Disk { return disk{d.Log, number} }
-
-type disk struct {
-	log    *disklog.Log
-	number int
-}
-
-func (d disk) Size() int64                              { return d.log.Size(d.number) }
-func (d disk) ReadAt(p []byte, off int64) error         { return d.log.ReadAt(d.number, p, off) }
-func (d disk) WriteAt(p []byte, off int64) error        { return d.log.WriteAt(d.number, p, off) }
-func (d disk) Zero(off, n int64) error                  { return d.log.Zero(d.number, off, n) }
-func (d disk) Flush() error                             { return d.log.Flush() }
-func (d disk) Extent(off, n int64) (int64, bool, error) { return d.log.Extent(d.number, off, n) }
+func (d *Disks) Disk(number int) nbd.Disk { return disk{d, number} }

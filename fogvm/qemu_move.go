@@ -1,0 +1,171 @@
+package fogvm
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/internal/livemove"
+	"github.com/formthefog/formation/internal/wakeup"
+)
+
+const (
+	// moveDowntime is the longest that QEMU should need for the memory that it sends during the pause.
+	moveDowntime = 30 * time.Millisecond
+	// moveRounds limits what a move sends, as a multiple of the VM's memory.
+	moveRounds = 5
+)
+
+// describeMachine leaves the sizes of the disks and the counter's rate to the caller.
+func (m *qemuProcess) describeMachine(ctx context.Context, accel string) (machine, error) {
+	select {
+	case <-m.monitorReady:
+	case <-ctx.Done():
+		return machine{}, ctx.Err()
+	}
+	model := map[string]string{"kvm": "host", "tcg": "max"}[accel]
+	var kind string
+	var cpu struct {
+		Model struct {
+			Props map[string]any `json:"props"`
+		} `json:"model"`
+	}
+	if err := errors.Join(
+		m.qmp.query(ctx, "qom-get", map[string]any{"path": "/machine", "property": "type"}, &kind),
+		m.qmp.query(ctx, "query-cpu-model-expansion", map[string]any{"type": "static", "model": map[string]any{"name": model}}, &cpu),
+	); err != nil {
+		return machine{}, err
+	}
+	// A newer QEMU knows more features. Those that are off make no difference.
+	sum := sha256.New()
+	for _, name := range slices.Sorted(maps.Keys(cpu.Model.Props)) {
+		if value := cpu.Model.Props[name]; value != false {
+			fmt.Fprintln(sum, name, value)
+		}
+	}
+	return machine{Type: strings.TrimSuffix(kind, "-machine"), NamedRAM: m.namedRAM, Accel: accel, Processor: hex.EncodeToString(sum.Sum(nil))}, nil
+}
+
+// beginMigration runs the QMP command name on a new socket, and returns the other end. Nothing resumes
+// the VM until resumeAfterMove.
+func (m *qemuProcess) beginMigration(ctx context.Context, name string) (net.Conn, error) {
+	m.mu.Lock()
+	m.frozen = true
+	m.mu.Unlock()
+	select {
+	case <-m.migrated: // the result of an earlier one
+	default:
+	}
+	mine, theirs, err := socketPair()
+	if err != nil {
+		return nil, err
+	}
+	defer theirs.Close()
+	conn, err := net.FileConn(mine)
+	if err := errors.Join(err, mine.Close()); err != nil {
+		return nil, err
+	}
+	type object = map[string]any
+	for _, step := range []struct {
+		command   string
+		arguments object
+		file      *os.File
+	}{
+		{"migrate-set-capabilities", object{"capabilities": []object{
+			{"capability": "events", "state": true}, {"capability": "auto-converge", "state": true},
+			{"capability": "x-ignore-shared", "state": false}, // a start from a template has turned it on
+		}}, nil},
+		{"migrate-set-parameters", object{"max-bandwidth": 10 << 30, "downtime-limit": moveDowntime.Milliseconds(), "cpu-throttle-increment": 20}, nil},
+		{"getfd", object{"fdname": "memory"}, theirs},
+		{name, object{"uri": "fd:memory"}, nil},
+	} {
+		if err := m.qmp.executeWith(ctx, step.command, step.arguments, step.file); err != nil {
+			return nil, errors.Join(err, conn.Close())
+		}
+	}
+	return conn, nil
+}
+
+// awaitMigration returns nil if QEMU has completed its end.
+func (m *qemuProcess) awaitMigration(ctx context.Context) error {
+	select {
+	case how := <-m.migrated:
+		if how != "completed" {
+			return fmt.Errorf("QEMU's migration has %s: %s", how, lastLine(m.stderr.String(), ""))
+		}
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// saveMemory returns when QEMU's migration has ended in one way or the other.
+func (m *qemuProcess) saveMemory(ctx context.Context, to *livemove.Stream, memoryBytes uint64) error {
+	defer m.disks.Unblock()() // QEMU flushes the disks when it pauses the VM
+	start, cancel := context.WithTimeout(context.WithoutCancel(ctx), movePatience)
+	defer cancel()
+	conn, err := m.beginMigration(start, "migrate")
+	if err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	memory := &io.LimitedReader{R: conn, N: moveRounds * int64(memoryBytes)}
+	if err = to.SendMemory(memory); err == nil && memory.N == 0 {
+		err = livemove.Impossible.Because("its memory changes faster than the network carries it")
+	}
+	conn.Close() // an unfinished migration fails
+	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), movePatience)
+	defer cancel()
+	if err != nil {
+		return errors.Join(err, m.cancelMigration(end))
+	}
+	return m.awaitMigration(end)
+}
+
+func (m *qemuProcess) cancelMigration(ctx context.Context) error {
+	if err := m.qmp.execute(ctx, "migrate_cancel"); err != nil {
+		return err
+	}
+	_ = m.awaitMigration(ctx) // any end will do
+	return ctx.Err()
+}
+
+func (m *qemuProcess) loadMemory(ctx context.Context, from *livemove.Stream) error {
+	conn, err := m.beginMigration(ctx, "migrate-incoming")
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	if err := from.ReceiveMemory(conn); err != nil {
+		return err
+	}
+	conn.Close() // a stream that is cut short must fail
+	ctx, cancel := context.WithTimeout(ctx, movePatience)
+	defer cancel()
+	return m.awaitMigration(ctx)
+}
+
+func (m *qemuProcess) resumeAfterMove() error {
+	m.mu.Lock()
+	m.frozen = false
+	m.mu.Unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), movePatience)
+	defer cancel()
+	// QEMU reports the end of a migration a moment before it can resume the VM.
+	for {
+		err := m.tryResume(ctx, movePatience)
+		if err == nil || errors.Is(err, errQMPGone) || !wakeup.Sleep(ctx, 5*time.Millisecond) {
+			return err
+		}
+	}
+}

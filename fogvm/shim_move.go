@@ -1,0 +1,177 @@
+package fogvm
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/livemove"
+	"github.com/formthefog/formation/internal/wakeup"
+)
+
+// arrivalSpec defines a VM that gets its memory from another node. Its shim starts in a folder of
+// arrivalsDir. After a reboot of the guest, it is an ordinary VM.
+type arrivalSpec struct {
+	Machine machine `json:"machine"`
+	RunDir  string  `json:"run_dir"`
+	Name    string  `json:"name"` // of its first folder, and for its cgroup
+}
+
+// shimArrival is the state of a shim until the first QEMU of an arrivalSpec ends.
+type shimArrival struct {
+	dirFD   int           // behind shim.pinnedDir
+	started chan struct{} // closed when QEMU has started
+	resumed chan struct{} // closed when guest is set, and the VM runs
+	guest   guestHandover
+	onAsked func() // the Manager has connected
+}
+
+// arrivalTimeout is how long a shim waits for the Manager that has started it.
+const arrivalTimeout = 2 * movePatience
+
+// prepareArrival pins the shim's folder. It returns the path that leads to that folder.
+func (s *shim) prepareArrival(dir string) (string, error) {
+	fd, err := unix.Open(dir, unix.O_DIRECTORY|unix.O_CLOEXEC, 0) // stays open while the process lives
+	if err != nil {
+		return "", &os.PathError{Op: "open", Path: dir, Err: err}
+	}
+	forgotten := time.AfterFunc(arrivalTimeout, func() { s.requestStop(true) })
+	s.arrival = &shimArrival{dirFD: fd, started: make(chan struct{}), resumed: make(chan struct{}), onAsked: sync.OnceFunc(func() { forgotten.Stop() })}
+	s.dir, s.pinnedDir = s.spec.Arrival.RunDir, fmt.Sprintf("/proc/self/fd/%d", fd)
+	return s.pinnedDir, nil
+}
+
+// awaitsArrival reports whether the VM has yet to run for the first time after its arrival.
+func (s *shim) awaitsArrival() bool { return s.arrival != nil && !wakeup.IsClosed(s.arrival.resumed) }
+
+// bootSpec returns the definition for the next QEMU.
+func (s *shim) bootSpec() shimSpec {
+	spec := s.spec
+	if !s.awaitsArrival() {
+		spec.Arrival = nil
+	}
+	return spec
+}
+
+// followArrivedGuest is the part of bootOnce that talks to the agent of a guest that arrives.
+func (s *shim) followArrivedGuest(ctx context.Context, m *qemuProcess) {
+	close(s.arrival.started)
+	select {
+	case <-s.arrival.resumed:
+		s.followMovedAgent(ctx, m.agent, s.arrival.guest)
+	case <-ctx.Done():
+	}
+}
+
+func (s *shim) serveMove(ctx context.Context, c *lineConn, step string) {
+	if s.moves == nil {
+		s.sendReply(c, errors.New("the VM's disks have no log"))
+	} else if s.sendReply(c, nil) {
+		s.moves.serve(ctx, step, c)
+	}
+}
+
+// movingShim is the movingVM of a shim. Its moveServer orders all calls.
+type movingShim struct {
+	*shim
+	m *qemuProcess // of the last describeMachine
+}
+
+func (s *movingShim) describeMachine(ctx context.Context) (machine, error) {
+	if s.awaitsArrival() {
+		s.arrival.onAsked()
+		select {
+		case <-s.arrival.started:
+		case <-ctx.Done():
+			return machine{}, ctx.Err()
+		}
+	} else if st := s.currentStatus(); !st.Ready {
+		return machine{}, livemove.Impossible.Because("its VM is not ready")
+	} else if !st.CanChangeShims {
+		return machine{}, livemove.Impossible.Because("its guest was started by an older version of formd")
+	}
+	s.mu.Lock()
+	s.m = s.qemu
+	accel := s.status.Accel
+	s.mu.Unlock()
+	if s.m == nil {
+		return machine{}, ErrNotRunning
+	}
+	m, err := s.m.describeMachine(ctx, accel)
+	m.CounterKHz = s.spec.CounterKHz
+	return m, err
+}
+
+func (s *movingShim) saveMemory(ctx context.Context, to *livemove.Stream) error {
+	s.log.Info("the VM's memory is being sent")
+	return s.m.saveMemory(ctx, to, s.spec.VM.MemoryBytes)
+}
+
+func (s *movingShim) loadMemory(ctx context.Context, from *livemove.Stream) error {
+	return s.m.loadMemory(ctx, from)
+}
+
+func (s *movingShim) describeGuest() (frozen livemove.Frozen, err error) {
+	h, err := s.handOverGuest()
+	if err == nil {
+		frozen.Guest, err = json.Marshal(h)
+	}
+	s.m.mu.Lock()
+	defer s.m.mu.Unlock()
+	frozen.PausedAt = s.m.stoppedAt
+	return frozen, err
+}
+
+func (s *movingShim) resume(guest json.RawMessage) error {
+	arrives := s.awaitsArrival()
+	if arrives {
+		if err := json.Unmarshal(guest, &s.arrival.guest); err != nil {
+			return fmt.Errorf("the description of the guest: %w", err)
+		}
+	}
+	if err := s.m.resumeAfterMove(); err != nil {
+		return err
+	}
+	if s.log.Info("the VM runs after a move", "arrived", arrives); arrives {
+		close(s.arrival.resumed)
+	}
+	return nil
+}
+
+func (s *movingShim) abandon(why string) {
+	s.log.Info("ending the VM", "reason", why)
+	s.requestStop(true)
+}
+
+// adoptRunDir moves the shim's files. The lock goes first, so that no Manager starts a second VM there.
+func (s *movingShim) adoptRunDir(rule copyrules.Rule) error {
+	run, err := unix.Open(s.dir, unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return &os.PathError{Op: "open", Path: s.dir, Err: err}
+	}
+	defer unix.Close(run)
+	if !isShimGone(s.dir) {
+		return fmt.Errorf("another shim runs %s", s.dir)
+	}
+	s.mu.Lock() // against updateStatus and watchFolder
+	for _, name := range []string{lockFile, stateFile, shimSocket, shimLog, shimOutput, consoleLog, appLog} {
+		if failure := os.Rename(filepath.Join(s.pinnedDir, name), filepath.Join(s.dir, name)); !errors.Is(failure, fs.ErrNotExist) {
+			err = errors.Join(err, failure)
+		}
+	}
+	err = errors.Join(err, os.Remove(filepath.Join(s.pinnedDir, specFile)), unix.Dup3(run, s.arrival.dirFD, unix.O_CLOEXEC))
+	s.mu.Unlock()
+	spec := s.spec
+	spec.Rule = &rule
+	return errors.Join(err, durable.SaveJSON(filepath.Join(s.dir, specFile), spec))
+}

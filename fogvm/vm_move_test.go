@@ -1,0 +1,68 @@
+package fogvm
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/internal/copies"
+)
+
+// moveWitness commits numbered rows, and keeps rewriting pages of its memory, which it checks each time.
+// A second process notes the longest time in which it did not run, in milliseconds.
+const moveWitness = `
+import os, time
+if os.fork() == 0:
+    longest, last = 0, time.clock_gettime(time.CLOCK_MONOTONIC_RAW)
+    while True:
+        time.sleep(0.005)
+        now = time.clock_gettime(time.CLOCK_MONOTONIC_RAW)
+        if now - last > longest:
+            longest = now - last
+            open("/run/gap", "w").write("%d" % (longest * 1000))
+        last = now
+rows, pages, n = open("/data/rows", "a"), bytearray(4096 * 509), 0
+while True:
+    for i in range(n * 16, n * 16 + 16):
+        at = i % 509 * 4096
+        assert pages[at] == i // 509 % 256
+        pages[at] = (i // 509 + 1) % 256
+    n += 1
+    print(n, file=rows, flush=True)
+    os.fsync(rows)
+`
+
+// One guest survives a move that fails during its pause, moves, and moves back.
+func TestGuestMovesWithItsMemory(t *testing.T) {
+	t.Parallel()
+	first, second := copiedRig(t), copiedRig(t)
+	second.quick = false
+	s := newMoveSwarm(t, first.vm, first, second)
+	a, b := s.nodes[0], s.nodes[1]
+	a.shell(t, "cat >/run/witness.py <<'END'"+moveWitness+"END\npython3 /run/witness.py >/run/out 2>&1 & echo $! >/run/pid; until test -s /data/rows; do sleep 0.1; done")
+	// The witness must commit further rows, and none may be missing or repeated.
+	const check = `cat /proc/sys/kernel/random/boot_id; n=$(wc -l </data/rows)
+while kill -0 $(cat /run/pid) && test $(wc -l </data/rows) -lt $((n+3)); do sleep 0.05; done
+cat /run/out; head -n $n /data/rows | awk '$1 != NR { print "row", NR, "is", $1; exit }'; dmesg | grep -i 'I/O error' || true`
+	boot := a.shell(t, check)
+	if strings.Contains(boot, "\n") {
+		t.Fatal(boot)
+	}
+	for _, try := range []struct {
+		from, to *moveNode
+		breaksAt string
+	}{{a, b, ""}, {b, a, "loaded"}, {b, a, "frozen"}, {b, a, ""}} {
+		want := copies.MoveHandedOver
+		if try.breaksAt != "" {
+			s.failAt(try.breaksAt, s.breakStreams)
+			want = copies.MoveFailed
+		}
+		holder, result := s.tryMove(try.from, try.to)
+		if result.State != want || want == copies.MoveHandedOver && result.Reason != "" {
+			t.Fatalf("the move has ended with %+v, want %s", result, want)
+		}
+		if got := holder.shell(t, check); got != boot {
+			t.Fatalf("after a move that has %s, the guest reports %q, want %q", want, got, boot)
+		}
+		t.Logf("%s: the longest gap so far is %s ms", want, holder.shell(t, "cat /run/gap"))
+	}
+}
