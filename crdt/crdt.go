@@ -133,6 +133,7 @@ const (
 	ListedVoter           = state.ListedVoter
 	Target                = state.Target
 	HandoverStopping      = state.HandoverStopping
+	HandoverLive          = state.HandoverLive
 	HandoverReleased      = state.HandoverReleased
 	UnknownSecrets        = state.UnknownSecrets
 	BackupsSecret         = state.BackupsSecret

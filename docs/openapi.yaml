@@ -345,6 +345,7 @@ components:
         to: {type: string, description: absent if the swarm chooses the node}
         state: {enum: [pending, done, failed]}
         failure: {type: string}
+        restarted: {type: string, description: why a VM that ran has moved without its memory}
     Spec:
       type: object
       properties:

@@ -47,7 +47,8 @@ func planCopyStatusOf(s copies.Status) plan.CopyStatus {
 		Origin: s.Record.Origin, Epoch: uint64(s.Record.Epoch), Holder: s.Record.Holder.Node,
 		Standbys: nodesOfMembers(s.Record.Standbys), Voters: nodesOfMembers(s.Record.Voters),
 		Holds: s.Holds, HasCopy: s.HasCopy, Whole: s.Whole, Listed: s.Listed, Safe: s.Safe, Released: s.Released, InStepAt: unixOf(s.InStepAt),
-		Waits: s.Waits, Missing: s.Missing, NeedsOwner: s.NeedsOwner,
+		Waits: s.Waits, Missing: s.Missing, NeedsOwner: s.NeedsOwner, MovesLive: s.MovesLive,
+		Move: plan.LiveMove{HandedOver: s.Move.State == copies.MoveHandedOver, Impossible: s.Move.State == copies.MoveImpossible, Reason: s.Move.Reason},
 	}
 	if owner, err := stmt.ParseKey(s.Owner); err == nil { // otherwise no deletion ends the part
 		out.Owner = owner
@@ -76,6 +77,7 @@ func (r *Reconciler) wantCopies(wants []plan.CopyWant) {
 			ID: plan.VMID(w.Instance, w.Slot.Slot), Owner: w.Owner.String(), Mode: copyrules.Mode(w.Mode), Off: w.Off, Hold: w.Hold, Found: w.Found,
 			Override: copyrules.Override{Era: w.Override.Era, After: copyrules.Epoch(w.Override.After), AcceptLoss: w.Override.AcceptLoss},
 			Standbys: w.Standbys, Voters: w.Voters, HandTo: w.HandTo, Known: w.Known, Origin: w.Origin, Deleted: w.Deleted,
+			MoveTo: w.MoveTo, MoveFrom: w.MoveFrom,
 		}
 	}
 	r.cfg.Copies.Set(out)

@@ -53,6 +53,8 @@ type Move struct {
 	To      stmt.Key       `json:"to,omitzero"`
 	State   plan.MoveState `json:"state"`
 	Failure string         `json:"failure,omitempty"`
+	// Restarted tells why a VM that ran has moved without its memory.
+	Restarted string `json:"restarted,omitempty"`
 }
 
 // HasCopies reports whether the owner has asked for copies. It reads the label, which older nodes
@@ -110,6 +112,7 @@ func (s *server) addCopies(i *Instance, v *crdt.View, spec crdt.Spec, now time.T
 	for _, slot := range slices.Sorted(maps.Keys(spec.Moves)) {
 		m := Move{Slot: slot, ID: spec.Moves[slot].ID, To: spec.Moves[slot].To}
 		m.State, m.Failure = w.MoveOf(&spec, slot)
+		m.Restarted = w.WhyMoveRestarted(&spec, slot)
 		i.Moves = append(i.Moves, m)
 	}
 }

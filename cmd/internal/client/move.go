@@ -33,10 +33,12 @@ type Moved struct {
 	From stmt.Key
 	// To is the node that has the replica now. It is zero while the move is under way.
 	To stmt.Key
+	// Restarted tells why a VM that ran has moved without its memory.
+	Restarted string
 }
 
-// Move signs the order to move a replica. With copies, its VM stops, and starts on the other node with
-// all its data. If the order was signed, the result has From, also beside an error.
+// Move signs the order to move a replica. With copies, its VM keeps its data, and if possible its
+// memory. If the order was signed, the result has From, also beside an error.
 func (c *Client) Move(ctx context.Context, r MoveRequest) (done Moved, err error) {
 	i := r.Instance
 	slot, err := c.chooseSlot(i, r.Replica, "manage move")
@@ -49,7 +51,7 @@ func (c *Client) Move(ctx context.Context, r MoveRequest) (done Moved, err error
 	}
 	if to == from && !slices.ContainsFunc(i.Moves, func(m api.Move) bool { return m.Slot == slot && m.State == plan.MovePending }) {
 		progress.Note(ctx, KindCopies, "%s/%d is on %s already", i.Name, slot, c.NodeName(ctx, to))
-		return Moved{slot, from, to}, nil
+		return Moved{Slot: slot, From: from, To: to}, nil
 	}
 	if !i.HasCopies() {
 		progress.Warn(ctx, KindCopies, "%s has no copies, so the replica starts with an empty disk; its present disk is set aside\nhint: to let later moves keep the disk: form manage update %[1]s --replicate sync", i.Name)
@@ -61,7 +63,10 @@ func (c *Client) Move(ctx context.Context, r MoveRequest) (done Moved, err error
 	if done = (Moved{Slot: slot, From: from}); !r.Wait {
 		return done, nil
 	}
-	if done.To, err = c.awaitMove(ctx, i, slot, order); err == nil {
+	if done.To, done.Restarted, err = c.awaitMove(ctx, i, slot, order); err == nil {
+		if done.Restarted != "" {
+			progress.Note(ctx, KindCopies, "%s/%d restarts on its new node, with all its data, because %s", i.Name, slot, done.Restarted)
+		}
 		err = c.awaitReplica(ctx, i, slot)
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -144,8 +149,9 @@ func whyNoTarget(spec crdt.Spec, i api.Instance, slot int, n api.Node) string {
 	return whyIneligible(spec, n)
 }
 
-// awaitMove waits until the nodes have carried an order out, and returns the replica's node.
-func (c *Client) awaitMove(ctx context.Context, i api.Instance, slot int, order crdt.Move) (node stmt.Key, err error) {
+// awaitMove waits until the nodes have carried an order out, and returns the replica's node and
+// Moved.Restarted.
+func (c *Client) awaitMove(ctx context.Context, i api.Instance, slot int, order crdt.Move) (node stmt.Key, restarted string, err error) {
 	step := progress.Start(ctx, KindWait, fmt.Sprintf("moving %s/%d", i.Name, slot))
 	defer step.Done()
 	_, err = c.Wait(ctx, i.ID, func(w *Waiting, i api.Instance) (bool, error) {
@@ -161,13 +167,14 @@ func (c *Client) awaitMove(ctx context.Context, i api.Instance, slot int, order 
 			_, err := c.ResyncSecrets(ctx, i)
 			return false, err
 		}
+		restarted = i.Moves[at].Restarted
 		r, err := c.volumeReplica(ctx, i, slot)
 		if node = r.Node; err == nil && node != cmp.Or(order.To, node) {
 			err = usererr.Errorf(api.ExitFailed, "%s/%d went to %s instead", i.Name, slot, c.NodeName(ctx, node)).Hint("to see why: form events %s", i.Name)
 		}
 		return true, err
 	})
-	return node, err
+	return node, restarted, err
 }
 
 // awaitReplica waits until one replica is ready, unless only the owner can start its app.

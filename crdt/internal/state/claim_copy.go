@@ -41,6 +41,8 @@ type Copy struct {
 	Peers []CopyPeer `cbor:"peers,omitempty"`
 	// Handover is the holder's progress in passing the replica to the peer that is the Target.
 	Handover Handover `cbor:"hand,omitempty"`
+	// Restarts tells why that handover stops the VM, if the VM ran. The target repeats it.
+	Restarts string `cbor:"restarts,omitempty"`
 	// Prepared is the Spec.Generation for which that target has the pack, the secrets and room.
 	Prepared uint64 `cbor:"prepared,omitempty"`
 }
@@ -82,19 +84,22 @@ const (
 // Is reports whether the peer has one of these roles.
 func (p CopyPeer) Is(roles CopyRoles) bool { return p.Roles&roles != 0 }
 
-// Handover is a step of a move by stop and start.
+// Handover is a step of a move.
 type Handover uint64
 
 // The steps after the target has been prepared.
 const (
 	HandoverStopping Handover = 1 + iota // the VM shuts down
 	HandoverReleased                     // the target may take over
+	HandoverLive                         // the VM runs, and its memory goes to the target; the other two may follow
 )
 
 // MoveResult names the last Move of a slot that has ended. That move is not carried out again.
 type MoveResult struct {
 	ID     string `cbor:"id"`
 	Failed string `cbor:"failed,omitempty"` // why; empty if the replica has moved
+	// Restarted tells why a VM that ran has moved without its memory.
+	Restarted string `cbor:"restarted,omitempty"`
 }
 
 // Limits of a published Copy and MoveResult. A writer cuts longer lists and texts.
@@ -152,7 +157,7 @@ func (c *Copy) encode(author stmt.Key) *claimCopy {
 }
 
 func (c *claimCopy) cutTexts(n int) {
-	c.Waits = cutText(c.Waits, n)
+	c.Waits, c.Restarts = cutText(c.Waits, n), cutText(c.Restarts, n)
 	for i := range c.Peers {
 		c.Peers[i].Problem = cutText(c.Peers[i].Problem, n)
 	}
@@ -170,7 +175,7 @@ func (m *claimMove) UnmarshalCBOR(b []byte) error {
 }
 
 func (m MoveResult) encode() claimMove {
-	return claimMove{cutText(m.ID, MaxMoveID), cutText(m.Failed, maxCopyText)}
+	return claimMove{cutText(m.ID, MaxMoveID), cutText(m.Failed, maxCopyText), cutText(m.Restarted, maxCopyText)}
 }
 
 // shrink removes the least important detail of a copy or a move, and reports whether there was one.
@@ -183,12 +188,14 @@ func (b *claimBody) shrink(size int) bool {
 	switch {
 	case b.Copy == nil && b.Move.ID == "":
 		return false
-	case len(c.Waits) > shortText || slices.ContainsFunc(c.Peers, func(p CopyPeer) bool { return len(p.Problem) > shortText }):
+	case max(len(c.Waits), len(c.Restarts)) > shortText || slices.ContainsFunc(c.Peers, func(p CopyPeer) bool { return len(p.Problem) > shortText }):
 		c.cutTexts(shortText)
 	case size-max(len(b.Reason)-shortText, 0) <= MaxClaim:
 		return false
 	case len(b.Move.Failed) > shortText || len(b.Release.Undone) > shortText:
 		b.Move.Failed, b.Release.Undone = cutText(b.Move.Failed, shortText), cutText(b.Release.Undone, shortText)
+	case len(b.Move.Restarted) > shortText:
+		b.Move.Restarted = cutText(b.Move.Restarted, shortText)
 	case len(c.Missing) > 1:
 		c.Missing = c.Missing[:1]
 	case len(c.Peers) > 0:

@@ -31,6 +31,9 @@ type CopyStatus struct {
 	// Released is true if the node of CopyWant.HandTo may take over now.
 	Released bool
 	InStepAt int64
+	// MovesLive is true if the service can move a VM with its memory.
+	MovesLive bool
+	Move      LiveMove
 
 	Waits      string
 	Missing    []stmt.Key
@@ -51,6 +54,7 @@ type CopyWant struct {
 	// Standbys and Voters are those that a holder wants. Voters include the holder.
 	Standbys, Voters []stmt.Key
 	HandTo           stmt.Key   // may take over once the VM has stopped
+	MoveTo, MoveFrom stmt.Key   // the other end of a live move
 	Known            []stmt.Key // other nodes that have a part
 	Origin           uint64     // of the data that counts
 	Deleted          bool       // the instance is deleted, so this node's part ends
@@ -71,6 +75,9 @@ const (
 	timerPreparing = "preparing" // since when the target of a move makes no progress
 	timerReleased  = "released"  // since when the VM is stopped for that target
 	timerGaveUp    = "gave-up"   // when a move to that node failed
+
+	timerSwitching  = "switching"   // since when the VM is paused for the target of a live move
+	timerLiveFailed = "live-failed" // when the first live move failed
 )
 
 // copyTimer returns when a timer began, and keeps it running. It starts a timer that does not run.

@@ -8,9 +8,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A copied replica moves by stop and start. The holder names a target, which becomes a standby. When the
-// target is in step and has the pack, the secrets and room, the holder stops its VM and consents to a
-// takeover. If the target does not take over in time, the holder starts its VM again.
+// To move a copied replica, the holder names a target, which becomes a standby. When the target is in step
+// and has the pack, the secrets and room, the holder moves its VM live; see copies_live.go. Or it stops the
+// VM and consents to a takeover. If the target does not take over in time, the holder starts its VM again.
 
 const (
 	// prepareLimit is how long a target may neither catch up nor be prepared.
@@ -47,13 +47,16 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 	if !s.HasCopies() || p.self == nil || !ordered && !failed && !p.self.Draining && !p.World.isExcluded(s, p.self) {
 		return handover{}
 	}
+	p.keepLiveFailure(r)
 	target, failure := p.chooseTarget(r, move, ordered)
 	h := handover{target: target}
 	if failure == "" {
 		h.step, failure = p.nextHandoverStep(r, target, ordered)
 	}
 	if failure == "" {
-		if h.step != 0 {
+		if h.step == crdt.HandoverLive {
+			r.want.MoveTo, p.isHandingOver = target, true
+		} else if h.step != 0 {
 			r.want.HandTo, p.isHandingOver = target, true
 		}
 		return h
@@ -61,7 +64,9 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 	if !target.IsZero() {
 		key := CopyTimer{r.Slot, timerGaveUp, target}
 		p.copyTimer(key)
-		p.out.Timers.Copies[key] = p.Now
+		if p.out.Timers.Copies[key] = p.Now; r.before.Handover == crdt.HandoverLive {
+			p.out.Timers.Copies[key] += liveRetry - handoverPause
+		}
 		p.wakeAt(p.Now + time.Second) // to try another node
 	}
 	if ordered {
@@ -158,7 +163,11 @@ func (p *planner) targetRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key) string {
 // has ordered the move, a node stops one replica at a time.
 func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (step crdt.Handover, failure string) {
 	name := p.World.nodeName(target)
+	if r.before.Handover == crdt.HandoverLive && targetOf(r.before) == target {
+		return p.nextLiveStep(r, target)
+	}
 	if r.before.Handover != 0 && targetOf(r.before) == target {
+		r.part.Restarts = r.before.Restarts
 		vm, exists := p.VMs[VMID(r.Instance, r.Slot.Slot)]
 		if (!exists || vm.Phase == VMStopped) && p.hasLasted(CopyTimer{r.Slot, timerReleased, target}, handoverLimit) {
 			return 0, fmt.Sprintf("%s did not take over within %s%s", name, FormatDuration(handoverLimit), withSeparator(": ", r.data.partOf(target).Waits))
@@ -170,7 +179,7 @@ func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (
 	case peer.State == crdt.CopyCatchingUp:
 	case r.status.Holds && peer.State == crdt.CopyInStep && r.data.partOf(target).Prepared >= max(r.spec.Generation, 1):
 		if ordered || !p.isHandingOver {
-			return crdt.HandoverStopping, ""
+			return p.firstHandoverStep(r, ordered), ""
 		}
 	case !p.hasLasted(CopyTimer{r.Slot, timerPreparing, target}, prepareLimit):
 	case peer.State == crdt.CopyInStep:

@@ -242,6 +242,8 @@ func describeWant(w CopyWant) (words []string) {
 	note(len(w.Standbys) > 0, "standbys=", w.Standbys...)
 	note(len(w.Voters) > 1, "voters=", w.Voters...)
 	note(!w.HandTo.IsZero(), "to=", w.HandTo)
+	note(!w.MoveTo.IsZero(), "live-to=", w.MoveTo)
+	note(!w.MoveFrom.IsZero(), "live-from=", w.MoveFrom)
 	note(w.Deleted, "deleted")
 	return words
 }

@@ -47,11 +47,9 @@ func (p *planner) planHolder(r *slotRole, kept bool) bool {
 func (p *planner) claimTakenOver(r *slotRole) crdt.Claim {
 	d := p.vacancyDecision(r.spec, r.claims, r.Slot.Slot)
 	d.Change = TookOver
-	if from := r.data.partOf(d.Other); from.Handover != 0 {
-		d.Silent, d.Reason = 0, "that node has handed it over"
-	}
-	p.recordReason(d)
 	c := p.newClaim(r.spec, r.claims, r.Slot.Slot)
+	p.describeHandover(r, &d, &c)
+	p.recordReason(d)
 	c.Generation = r.nextGeneration()
 	p.reserveRoom(r)
 	return c
@@ -76,7 +74,10 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 		refusal = over.why
 	}
 	switch {
-	case h.step != 0 || h.isForbidden:
+	case p.isSwitching(r, h):
+		p.keep[c.Pack] = true
+		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, unchangedVM(c, vm, true))
+	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden:
 		p.keep[c.Pack], p.keep[s.Pack] = true, true
 		p.stopVM(s, c, vm, exists)
 	case !exists && (kept || p.runsOtherSlot(r)):

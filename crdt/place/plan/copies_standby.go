@@ -21,15 +21,21 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 	}
 	holder, live := p.World.liveHolder(r.data)
 	mayRun := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.excessOf(s, r.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
-		p.World.takeoverRefusal(s, r.data, p.Self, p.ownUsage) == ""
+		p.World.takeoverRefusal(s, r.data, p.Self, p.usageWithout(r.Slot)) == ""
 	switch {
 	case live && targetOf(holder.Copy) == p.Self:
 		p.fetchPack(s.Pack, true)
+		r.part.Restarts = holder.Copy.Restarts
 		if mayRun && p.Packs[s.Pack].State == Complete && p.Secrets[s.ID] == "" {
-			r.part.Prepared = s.Generation
+			if r.part.Prepared = s.Generation; holder.Copy.Handover == crdt.HandoverLive && s.Phase != crdt.PhaseStopped {
+				r.want.MoveFrom = holder.Node
+			}
 		}
 		r.want.Hold = mayRun && holder.Copy.Handover == crdt.HandoverReleased
 	case !live:
+		if r.data.holder == p.Self { // the voters have accepted its takeover
+			r.part.Restarts = r.before.Restarts
+		}
 		r.part.InStepAt = r.status.InStepAt
 		if r.part.InStepAt == 0 { // formd has restarted
 			r.part.InStepAt = r.before.InStepAt
@@ -40,7 +46,12 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 	if r.want.Hold {
 		p.reserveRoom(r)
 	}
-	return r.want.Hold
+	_, hasVM := p.VMs[VMID(s.ID, r.Slot.Slot)]
+	arrives := !r.want.MoveFrom.IsZero() || hasVM && r.status.Holds && r.status.Holder != p.Self
+	if arrives {
+		p.planArrival(r)
+	}
+	return r.want.Hold || arrives
 }
 
 // orderFor returns the owner's order that this node takes the slot over, while it is still needed.
