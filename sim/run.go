@@ -67,7 +67,7 @@ func runUntil(ctx context.Context, p *scenario.Plan, mutant des.Mutant, broken d
 	}
 	o := newObserver()
 	cfg := des.Config{
-		Seed: p.Seed, Nodes: p.Nodes, Drift: p.Drift, Domains: p.Domains, Mutant: mutant, Watch: o,
+		Seed: p.Seed, Nodes: p.Nodes, Drift: p.Drift, Domains: p.Domains, Mutant: mutant, Watch: o, KeepsCopies: p.Workload.Replicate != "",
 		Copies: slices.ContainsFunc(p.Steps, func(s scenario.Step) bool { return s.Do == "clone" }),
 		Cut:    func() bool { return ctx.Err() != nil },
 		Net:    des.NetConfig{Regions: p.Network.Regions, Loss: p.Network.Loss, Duplicate: p.Network.Duplicate, Damage: p.Network.Damage},
@@ -126,7 +126,7 @@ func (r *run) playSchedule() {
 	w := r.plan.Workload
 	r.Absent(r.plan.Newcomers...)
 	r.Boot(des.Workload{
-		Instances: w.Instances.Of(r.plan.Nodes), Replicas: w.Replicas, Partition: w.Partition, Voters: w.Voters,
+		Instances: w.Instances.Of(r.plan.Nodes), Replicas: w.Replicas, Partition: w.Partition, Voters: w.Voters, Replicate: w.Replicate,
 		VCPU: w.VCPU, Memory: w.MemoryMiB << 20,
 	})
 	if w.Changes.Max > 0 {

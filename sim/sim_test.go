@@ -41,7 +41,7 @@ func expand(t *testing.T, s *scenario.Scenario, nodes int, seed uint64) *scenari
 var repeatedScenarios = []string{"byzantine", "chaos", "node-dies"}
 
 // slowScenarios together take more CPU than all others.
-var slowScenarios = []string{"chaos", "churn-threefold", "disk-full", "half-out-of-sight", "rolling-partition"}
+var slowScenarios = []string{"chaos", "churn-threefold", "copies", "disk-full", "half-out-of-sight", "rolling-partition"}
 
 // Every scenario runs, keeps its invariants, and repeats itself.
 func TestScenarios(t *testing.T) {
@@ -120,6 +120,9 @@ var mutants = []mutation{
 	{des.TakeoverAtOnce, "fence", des.FencedOnce},
 	{des.NoKeeper, "fence", des.FencedOnce},
 	{des.KeyAlone, "clone-apart", des.FencedOnce},
+	{des.ConfirmsAlone, "copies", des.WritesKept},
+	{des.ConfirmsAlone, "copies", des.OneWriter},
+	{des.StartsEmpty, "copies", des.WritesKept},
 	{des.NoVoters, "stop-minority", SideStops},
 	{des.SurplusStays, "keep", Settles},
 	{des.SurplusStays, "deleted-then-replayed", DeletedGone},

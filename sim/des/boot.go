@@ -24,6 +24,8 @@ type Workload struct {
 	// Partition is the contract of all instances, and Voters the number of random voters of each.
 	Partition string
 	Voters    int
+	// Replicate is the mode in which standbys copy all instances; "": none. See Config.KeepsCopies.
+	Replicate string
 	// The size of one replica. Zero means the default of package place.
 	VCPU   int
 	Memory uint64
@@ -84,7 +86,7 @@ func (s *Sim) Boot(w Workload) {
 		h.users++
 		n.disk.base = s.genesis
 		n.startDaemon(true)
-		if len(s.nodes) >= shareFrom && n.i%planSample != 0 {
+		if len(s.nodes) >= shareFrom && n.i%planSample != 0 && w.Replicate == "" {
 			// It already runs what it would plan, so skip its first plan. A sample of nodes
 			// verifies that.
 			in := n.planInput()
@@ -97,6 +99,9 @@ func (s *Sim) workloadSpec(w Workload, i int) crdt.Spec {
 	out := crdt.Spec{
 		Name: fmt.Sprint("app-", i), Pack: PackName(i + 1), Replicas: w.Replicas, Phase: crdt.PhaseRunning,
 		VCPU: w.VCPU, MemoryBytes: w.Memory, Partition: w.Partition,
+	}
+	if out.Replicate = w.Replicate; out.HasCopies() {
+		out.Labels = map[string]string{plan.CopiesLabel: plan.CopiesKept}
 	}
 	rng := chance.Stream(s.cfg.Seed, useVoters, uint64(i))
 	for _, v := range rng.Perm(len(s.nodes)) {
@@ -195,8 +200,11 @@ func (n *node) addRunningReplica(spec crdt.Spec, slot int) crdt.Claim {
 	v := &vm{owner: spec.Owner, run: true, pauseDelay: n.drawPauseDelay(), VM: plan.VM{
 		ID: plan.VMID(spec.ID, slot), Slot: plan.Slot{Instance: spec.ID, Slot: slot}, Pack: spec.Pack, Run: true,
 		Incarnation: plan.Incarnation(&spec, spec.Pack), Restart: plan.RestartToken(&spec),
-		Fenced: spec.Partition == crdt.PartitionFence,
+		Fenced: spec.Partition == crdt.PartitionFence, Copied: spec.HasCopies(),
 	}}
+	if v.Copied {
+		v.upAt = never // until its node has begun the first record
+	}
 	n.vms[v.ID] = v
 	n.addPack(spec.Pack)
 	return crdt.Claim{

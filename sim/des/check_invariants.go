@@ -26,6 +26,8 @@ const (
 	Connected     Invariant = "connected-graph"           // without a split, the running nodes form one graph
 	FetchedOnce   Invariant = "fetched-once"              // no byte of a pack is fetched twice
 	AckedKept     Invariant = "acknowledged-kept"         // no acknowledged statement is lost
+	WritesKept    Invariant = "confirmed-writes-kept"     // no holder starts without a confirmed write
+	OneWriter     Invariant = "one-writer"                // no former holder confirms a write that its successor lacks
 )
 
 // Broken is a violation of an invariant.

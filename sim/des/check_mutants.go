@@ -80,6 +80,10 @@ const (
 	HearsLate Mutant = "hears-late"
 	// TellsTwice makes a node publish each statement twice, and all nodes forward both.
 	TellsTwice Mutant = "tells-twice"
+	// ConfirmsAlone makes a holder confirm a write without waiting for a standby.
+	ConfirmsAlone Mutant = "confirms-alone"
+	// StartsEmpty makes a standby begin new data instead of taking over.
+	StartsEmpty Mutant = "starts-empty"
 	// OwnDice carries random state from one run to the next.
 	OwnDice Mutant = "own-dice"
 	// IntoThePast schedules an event before the current time.

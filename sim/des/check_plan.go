@@ -27,6 +27,7 @@ type checks struct {
 	usurped                                int
 	perNode                                map[int32][]time.Duration
 	doubled                                map[string]bool // fenced instances that run twice now
+	data                                   map[plan.Slot][]*slotData
 }
 
 // slotInView identifies a slot as seen by nodes with the same state and the same dead set.
@@ -154,7 +155,7 @@ func (s *Sim) checkPlan(n *node, in plan.Input, out plan.Output) {
 			s.countTakeover(n, in.World, cl)
 			continue
 		}
-		if spec, _ := n.currentView().view.Instance(cl.Instance); back[slot] || len(spec.Voters) > 0 || cl.Why().Code == codes.HandsOver {
+		if spec, _ := n.currentView().view.Instance(cl.Instance); back[slot] || len(spec.Voters) > 0 || spec.HasCopies() || cl.Why().Code == codes.HandsOver {
 			continue // decided by votes or disks, which no view shows, or being handed over
 		}
 		knows.slot = slot

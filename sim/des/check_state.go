@@ -25,8 +25,8 @@ func (s *Sim) Placement() map[plan.Slot][]int {
 	return out
 }
 
-// Unserved describes each wanted replica that does not run on exactly one honest node, and each
-// running VM that is not wanted.
+// Unserved describes each wanted replica that does not run on exactly one honest node or lacks copies,
+// and each running VM that is not wanted.
 func (s *Sim) Unserved() []string { return s.UnservedBut(nil) }
 
 // UnservedBut is Unserved without the instances whose IDs are in exempt.
@@ -51,6 +51,10 @@ func (s *Sim) UnservedBut(exempt map[string]bool) []string {
 				at := plan.Slot{Instance: spec.ID, Slot: slot}
 				if len(running[at]) != 1 {
 					bad = append(bad, fmt.Sprintf("%.8s/%d runs on %v", spec.ID, slot, running[at]))
+				} else if spec.HasCopies() {
+					if missing := s.describeMissingCopies(spec, at, running[at][0]); missing != "" {
+						bad = append(bad, missing)
+					}
 				}
 				delete(running, at)
 			}

@@ -1,7 +1,9 @@
 // Package des is the discrete-event tier of the simulator. It runs many nodes in virtual time, as
 // one sequence of events. The nodes run production's own code (crdt.State, crdt.Registers,
-// live.Detector, plan.Plan, plan.Tenant, lease.Voter) on a simulated network, with simulated disks
-// and VMs. The package uses no clock, goroutine, socket or unseeded randomness.
+// live.Detector, plan.Plan, plan.Tenant, lease.Voter, package copyrules) on a simulated network, with
+// simulated disks and VMs.
+//
+// The package uses no clock, goroutine, socket or unseeded randomness.
 //
 // Guarantees:
 //
@@ -16,6 +18,8 @@
 //     one does not know.
 //   - After every event, the package checks that no fenced instance runs twice. It asks the VMs,
 //     not the shared state.
+//   - In every event that confirms a guest's write or makes a node a holder, the package checks that
+//     no confirmed write is lost.
 //
 // Nodes may lie (see Sim.Corrupt), but they cannot sign for another key.
 //
@@ -29,6 +33,8 @@
 //   - Disks: a crash loses what is not synced. A voter syncs its vote before it answers.
 //   - Clocks: each runs at its own steady rate, and restarts at a boot.
 //   - Packs: a node with a complete pack shares its bandwidth among the nodes that fetch it.
+//   - Copies: a simpler service than production's carries the decisions of package copyrules. A copy
+//     arrives in one message, every write is synced at once, and the owner never overrides.
 //   - VMs: they take a random time to boot and to stop. A shim pauses a fenced VM up to two seconds
 //     late, and before the guest resumes after its host has slept.
 //
@@ -40,6 +46,7 @@
 //	boot.go, owner.go   the initial swarm, and what owners do
 //	net*.go             the network and its connections
 //	node*.go            one host and its daemon
+//	copies*.go          the service that keeps copies of replicas' disks
 //	state_pool.go       states that several nodes share
 //	fault*.go           what a scenario can do to the swarm
 //	check*.go           the invariants, and the mutants that break them

@@ -10,42 +10,45 @@ import (
 type eventKind uint8
 
 const (
-	evTick      eventKind = iota // of a node's detector
-	evPlan                       // a node plans
-	evCommitted                  // own statements are on disk
-	evFlush                      // statements of others are on disk
-	evSync                       // a node starts anti-entropy; a: the peer, or -1
-	evWake                       // time to plan again
-	evRefresh                    // periodic plan
-	evVM                         // a VM has started or stopped
-	evPack                       // a pack is complete, or a fetch may be retried
-	evViaEnd                     // an indirect probe times out; a: nonce
-	evResume                     // a paused node resumes
-	evExtend                     // an extension reaches a shim; a: its deadline
-	evKept                       // votes are on disk
-	evDial                       // a node dials; a: the peer or anyPeer, b: failed attempts
-	evBeat                       // a heartbeat of a node's router
-	evGossip                     // message: statements
-	evHint                       // message: a hint
-	evControl                    // message between routers; a: its kind, b: number of messages named
-	evGive                       // message: statements by anti-entropy
-	evPing                       // message; a: nonce
-	evEcho                       // message; a: nonce
-	evVia                        // message: request for an indirect probe; a: the target, b: nonce
-	evViaEcho                    // message: its result; a: the target, b: nonce and answer
-	evAsk                        // message: a request for a lease; a: nonce
-	evVote                       // message: the answer; a: nonce
-	evDo                         // the scenario acts
+	evTick        eventKind = iota // of a node's detector
+	evPlan                         // a node plans
+	evCommitted                    // own statements are on disk
+	evFlush                        // statements of others are on disk
+	evSync                         // a node starts anti-entropy; a: the peer, or -1
+	evWake                         // time to plan again
+	evRefresh                      // periodic plan
+	evVM                           // a VM has started or stopped
+	evPack                         // a pack is complete, or a fetch may be retried
+	evViaEnd                       // an indirect probe times out; a: nonce
+	evResume                       // a paused node resumes
+	evExtend                       // an extension reaches a shim; a: its deadline
+	evKept                         // votes are on disk
+	evDial                         // a node dials; a: the peer or anyPeer, b: failed attempts
+	evBeat                         // a heartbeat of a node's router
+	evGossip                       // message: statements
+	evHint                         // message: a hint
+	evControl                      // message between routers; a: its kind, b: number of messages named
+	evGive                         // message: statements by anti-entropy
+	evPing                         // message; a: nonce
+	evEcho                         // message; a: nonce
+	evVia                          // message: request for an indirect probe; a: the target, b: nonce
+	evViaEcho                      // message: its result; a: the target, b: nonce and answer
+	evAsk                          // message: a request for a lease; a: nonce
+	evVote                         // message: the answer; a: nonce
+	evDo                           // the scenario acts
+	evCopyTick                     // a round of the service that keeps copies
+	evCopyMessage                  // message: a request about a copy, or its answer
 )
 
 var kindNames = [...]string{
 	"tick", "plan", "committed", "flush", "sync", "wake", "refresh", "vm", "pack", "via-end", "resume",
 	"extend", "kept", "dial", "beat", "gossip", "hint", "control", "give", "ping", "echo", "via", "via-echo", "ask", "vote", "do",
+	"copy-tick", "copy-message",
 }
 
 func (k eventKind) String() string { return kindNames[k] }
 
-func (k eventKind) isMessage() bool { return k >= evGossip && k <= evVote }
+func (k eventKind) isMessage() bool { return k >= evGossip && k <= evVote || k == evCopyMessage }
 
 // event is something that happens to one node at one time.
 type event struct {

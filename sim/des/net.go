@@ -29,7 +29,7 @@ const (
 	Hints
 	Gossip
 	AntiEntropy
-	Leases
+	Leases        // and the messages about copies
 	GossipControl // control messages of the gossip routers
 	Classes       // the number of classes
 )

@@ -85,6 +85,7 @@ type node struct {
 	syncedAt     time.Duration // host clock: it has all that peers had then
 	syncWantedAt time.Duration // when it began to look for a peer to synchronise with
 	leases
+	copier
 }
 
 func (s *Sim) addNode() *node {
@@ -129,6 +130,7 @@ func (n *node) startDaemon(ready bool) {
 	n.isSynced, n.isSeekingPeer, n.isPlanDue, n.isWriting, n.mustReplan, n.wakeAt = ready, false, false, false, false, 0
 	n.steppedAt, n.actedAt, n.wokeAt, n.syncedAt, n.syncWantedAt = n.bootTime(), n.bootTime(), 0, 0, s.now
 	n.startLeases()
+	n.startCopier()
 	n.timers = plan.Remember(n.planWorld(), n.key, n.vmStatus())
 	n.schedule(time.Duration(n.rng.Int64N(int64(probeTick))), evTick, 0, 0, nil)
 	n.schedule(time.Duration(n.rng.Int64N(int64(s.cfg.SyncInterval))), evSync, -1, 0, nil)
@@ -215,6 +217,11 @@ func (n *node) handleEvent(e *event) {
 		n.answerLeaseRequest(e)
 	case evVote:
 		n.receiveVote(e.load.(*leaseVote))
+	case evCopyTick:
+		n.tickCopies()
+	case evCopyMessage:
+		e.load.(func())()
+		n.reportCopies()
 	case evGossip:
 		n.receiveGossip(e)
 	case evHint, evControl, evBeat:

@@ -84,7 +84,7 @@ func (n *node) reconcileOnce() {
 	n.timers = out.Timers
 	n.setWake(out.Wake)
 	n.setWantedPacks(out.Fetch, out.Keep)
-	claims, err := n.regs.Claims(n.shared.state, out.Claims)
+	claims, err := n.regs.Claims(n.shared.state, slices.Concat(out.Claims, out.Parts))
 	if err != nil {
 		n.sim.engineError("%v: claims: %v", n, err)
 	}
@@ -99,12 +99,14 @@ func (n *node) reconcileOnce() {
 func (n *node) carryOut(out *plan.Output) {
 	n.tenant.Want(out.Leases)
 	n.stepLeases()
+	n.wantCopies(out.Copies)
 	n.syncVMs(out.VMs)
+	n.reportCopies()
 }
 
 // planInput returns n's input to Plan, without time, packs and leases.
 func (n *node) planInput() plan.Input {
-	return plan.Input{Self: n.key, World: n.planWorld(), VMs: n.vmStatus(), TakeoverDelay: n.sim.takeoverDelay(), Timers: n.timers}
+	return plan.Input{Self: n.key, World: n.planWorld(), VMs: n.vmStatus(), Copies: n.copyStatus, TakeoverDelay: n.sim.takeoverDelay(), Timers: n.timers}
 }
 
 func (n *node) currentInputs(in *plan.Input) planInputs {
@@ -115,7 +117,7 @@ func (n *node) currentInputs(in *plan.Input) planInputs {
 			seen += binary.LittleEndian.Uint64(k[:])
 		}
 	}
-	return planInputs{n.shared.id, n.deadVer, n.hostDigest(), seen, n.leases.ver, n.isSynced, concern}
+	return planInputs{n.shared.id, n.deadVer, n.hostDigest() + n.copyVersion, seen, n.leases.ver, n.isSynced, concern}
 }
 
 // updateInterest records now as the last inputs, and updates the nodes that the detector watches.
@@ -170,6 +172,9 @@ func (n *node) nodeRecord() crdt.Node {
 
 func (s *Sim) nodeLabels(i int32) map[string]string {
 	out := map[string]string{plan.DisksLabel: plan.DisksKept}
+	if s.cfg.KeepsCopies {
+		out[plan.CopiesLabel] = plan.CopiesKept
+	}
 	if s.cfg.Domains > 0 {
 		out["domain"] = fmt.Sprint("d", int(i)%s.cfg.Domains)
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/chance"
@@ -35,8 +36,8 @@ func (n *node) syncVMs(want []plan.VM) {
 		d := cfg.Boot.draw(n.rng)
 		v.startedAt, v.upAt, v.downAt, v.goneAt, v.leaseEndsAt = now, now+d, 0, 0, 0
 		v.pauseDelay = n.drawPauseDelay()
-		if v.Fenced {
-			v.upAt = never // it boots when it gets the lease
+		if v.Fenced || v.Copied {
+			v.upAt = never // it boots when it gets the lease, or its node is the holder
 			return
 		}
 		n.schedule(d, evVM, 0, 0, nil)
@@ -90,7 +91,7 @@ func (n *node) isExecuting(v *vm) bool {
 	switch {
 	case n.isAsleep(now) || v.goneAt != 0 && v.goneAt <= now:
 		return false
-	case !v.run && v.downAt <= now:
+	case !v.run && v.downAt <= now, v.Copied && v.upAt == never:
 		return false
 	case !v.Fenced || n.clock.readAt(now) < v.leaseEndsAt:
 		return true
@@ -160,6 +161,8 @@ func (v *vm) statusOn(n *node) plan.VMStatus {
 		st.Phase = plan.VMStopped
 	case v.goneAt != 0 || !v.run:
 		st.Phase = plan.VMStopping
+	case v.upAt == never && v.Copied:
+		st.Why.Code = codes.AwaitsCopy
 	case v.upAt == never:
 	case !n.isExecuting(v):
 		st.Phase, st.Booted, st.Reason = plan.VMUnhealthy, true, "paused"

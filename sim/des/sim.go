@@ -34,7 +34,9 @@ type Config struct {
 	Drift int64
 	// Copies must be true if hosts are cloned. Each host then has a run ID.
 	Copies bool
-	Mutant Mutant // "": none
+	// KeepsCopies must be true if instances have standbys. Each node then offers to be one.
+	KeepsCopies bool
+	Mutant      Mutant // "": none
 	// Cut, if not nil, is called between events, and ends the run by returning true.
 	Cut func() bool
 	// Watch, if not nil, receives what happens.

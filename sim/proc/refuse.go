@@ -31,6 +31,7 @@ func Refuse(p *scenario.Plan, tier string) error {
 	no(p.Scenario.Liars > 0, "liars")
 	no(p.Scenario.Newcomers > 0, "newcomers")
 	no(p.Workload.Changes != scenario.Span{}, "workload.changes")
+	no(p.Workload.Replicate != "", "workload.replicate")
 	e := p.Expect
 	no(e.Deaths > 0, "expect.deaths")
 	no(e.Moves != "", "expect.moves")

@@ -53,6 +53,7 @@ type Workload struct {
 	Replicas  int    `yaml:"replicas"`
 	Partition string `yaml:"partition"` // the contract of all instances
 	Voters    int    `yaml:"voters"`    // per instance
+	Replicate string `yaml:"replicate"` // sync or strict: all instances have standbys
 	VCPU      int    `yaml:"vcpu"`
 	MemoryMiB uint64 `yaml:"memory-mib"`
 	// Changes is the mean interval between changes by owners. Zero means no changes.
