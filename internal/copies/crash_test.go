@@ -1,14 +1,16 @@
 package copies_test
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	rules "github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/disklog"
 )
 
-// The trial has found these cases. It meets each of them only in a few runs of a thousand.
+// The trial meets these cases rarely, or never.
 
 func TestAFounderStartsAfterAPowerCutBeforeItsFirstVM(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -45,5 +47,28 @@ func TestTheOwnerFreesAHolderWhoseVotersAreGone(t *testing.T) {
 		c.start()
 		a.awaitRecord(want)
 		s.until(time.Second, "the holder no longer asks for the owner", func() bool { return !a.status().NeedsOwner })
+	})
+}
+
+func TestARestoredHolderFetchesWhatItsStandbyHas(t *testing.T) {
+	withTwo(t, rules.Sync, func(s *swarm, a, b *node) {
+		backup := map[string][]byte{}
+		for _, path := range []string{"/votes/" + replica + ".member", "/data/volumes", "/data/log/meta", "/data/log/bounds", "/data/log/journal"} {
+			content, err := disklog.ReadFile(a.disk, path)
+			s.must(err)
+			backup[path] = content
+		}
+		a.commit(2)
+		a.powerOff()
+		for path, content := range backup { // in place, as the restore of a whole disk leaves no trace
+			f, err := a.disk.Open(path, false)
+			s.must(err)
+			_, err = f.WriteAt(content, 0)
+			s.must(errors.Join(err, f.Truncate(int64(len(content))), f.Sync(), f.Close()))
+		}
+		a.start()
+		a.set(a.wantToHold(b))
+		a.boot()
+		a.expect(2)
 	})
 }

@@ -367,7 +367,9 @@ func (p *part) report(h *holder, rule rules.Rule, want Want, floor rules.Positio
 	isNew := slices.ContainsFunc(nodes, func(k stmt.Key) bool { _, asked := h.members[k]; return !asked })
 	isSilent := slices.ContainsFunc(want.Voters, func(k stmt.Key) bool { return !h.members[k].answers && !p.s.cfg.IsDead(k) })
 	for _, k := range nodes {
-		h.members[k] = h.members[k]
+		if _, asked := h.members[k]; !asked {
+			h.members[k] = contact{}
+		}
 	}
 	h.mu.Unlock()
 	if since := time.Since(h.reportedAt); !isNew && since < reportEvery && (!isSilent || since < silenceLimit) {

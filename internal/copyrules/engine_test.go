@@ -275,7 +275,7 @@ type question struct {
 	rule               ruleID
 	acks               acks
 	kind, seq, overdue uint8
-	spare              uint8 // in place of padding
+	Padding            uint8 // explicit, so that the value is hashed as one block
 }
 
 const (

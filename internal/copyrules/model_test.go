@@ -89,10 +89,10 @@ type disk struct {
 
 // stored is what a node keeps across a restart.
 type stored struct {
-	voter voterID
-	disk  disk
-	wiped bool
-	spare uint8 // in place of padding, so that a state is hashed as one block
+	voter   voterID
+	disk    disk
+	wiped   bool
+	Padding uint8 // explicit, so that the value is hashed as one block
 }
 
 // holder is a node's log. The zero value does not run.
@@ -107,7 +107,7 @@ type holder struct {
 
 	confirmed, overdue             uint8
 	confirmedWrites, overdueWrites set
-	spare                          [3]uint8 // in place of padding
+	Padding                        [3]uint8 // explicit, so that the value is hashed as one block
 }
 
 // acks has, for each member, 1 + the last write that it has acknowledged in the holder's epoch.
