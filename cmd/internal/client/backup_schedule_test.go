@@ -14,13 +14,12 @@ func TestOlderNodeGetsNoSchedule(t *testing.T) {
 	c, i := n.dial(), n.addInstance("web")
 	i.Desired.Replicas, i.Replicas = 1, []api.Replica{{Node: stmt.KeyOf(nodeKey)}}
 	n.runReplica(i.ID)
-	if _, err := c.Network(t.Context()); err != nil { // the featureless node does not name it
-		t.Fatal(err)
-	}
+	_, err := c.Network(t.Context()) // the featureless node names neither its network nor its addresses
+	must(t, errors.Join(err, c.Reach(t.Context(), stmt.KeyOf(nodeKey))))
 	n.featureless.Store(true)
-	before := n.requests("/v1/statements")
-	if _, err := c.SetBackups(t.Context(), i, ScheduleRequest{Place: place.Address{To: "nightly"}}); !errors.Is(err, ErrOutdated) || n.requests("/v1/statements") != before {
-		t.Errorf("got %v, after %d submissions", err, n.requests("/v1/statements")-before)
+	_, err = c.SetBackups(t.Context(), i, ScheduleRequest{Place: place.Address{To: "nightly"}})
+	if spec, _ := n.state.View().Instance(i.ID); !errors.Is(err, ErrOutdated) || spec.Backups.Seconds != 0 || len(n.state.View().Secrets(i.ID)) > 0 {
+		t.Errorf("got %v, and the spec %+v", err, spec)
 	}
 }
 
