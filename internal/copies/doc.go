@@ -10,6 +10,7 @@
 //   - Every vote is on disk before it is answered.
 //   - A copy is deleted only when its holder no longer needs it. A copy that may have writes that its
 //     successor lacks is saved before it is overwritten.
+//   - A member obeys only nodes that a holder has named in a record, as long as any of those lives.
 //   - A voter promises nothing while the holder answers and objects.
 //
 // Not guaranteed: anything against a member that lies. Each member can read and change the data.

@@ -24,7 +24,7 @@ func (p *part) stepAsMember(ctx context.Context, want Want) (time.Duration, erro
 		return idleTick, nil
 	}
 	p.askedAt = time.Now()
-	for node, a := range p.survey(ctx, m, append([]stmt.Key{record.Holder.Node}, want.Known...)) {
+	for node, a := range p.survey(ctx, m, want.Known) {
 		if a.Holds && a.Voter.Accepted.Holder.Node == node && !record.IsNewer(a.Voter.Accepted) && (!a.NeedsMember || m.HasCopy && !a.NeedsCopy) {
 			return idleTick, p.leave(ctx, m, a)
 		}
@@ -79,13 +79,7 @@ func (p *part) rejoinIfStranded(ctx context.Context, q request) error {
 	if isStranded() != nil {
 		return nil
 	}
-	return ignoreChanged(p.withOwnDisks(ctx, isStranded, func() error {
-		_, err := p.changeMembership(func(m *membership) error {
-			*m = membership{ID: randomID(), Origin: m.Origin, Owner: m.Owner}
-			return nil
-		})
-		return err
-	}))
+	return ignoreChanged(p.rejoin(ctx, isStranded))
 }
 
 func (p *part) forgetMembership() error {

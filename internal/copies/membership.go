@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/formthefog/formation/crdt/stmt"
 	rules "github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/disklog"
 )
@@ -29,6 +30,8 @@ type membership struct {
 	// Voter.Promised is never below the seal of the copy, so it outlasts a copy that is removed.
 	Voter   rules.Voter `json:"voter"`
 	HasCopy bool        `json:"has_copy,omitempty"`
+	// Fellows are the nodes whose requests this member obeys; see trust.go.
+	Fellows []stmt.Key `json:"fellows,omitempty"`
 	// LedAsync is true if this node's last epoch as the holder had a record with the mode Async.
 	LedAsync bool `json:"led_async,omitempty"`
 	// Ended is true if this node has ended the copying as the holder. It stays a member only to tell

@@ -40,19 +40,20 @@ type part struct {
 	retryAt time.Time
 	askedAt time.Time // when it last asked whether it is needed
 
-	mu         sync.Mutex
-	retired    bool
-	adopted    bool // a VM of an earlier run has been looked for
-	member     membership
-	lead       leadState // changed only under disks too
-	whole      bool
-	safe       bool
-	heardAt    time.Time // from a holder
-	inStep     time.Time
-	promisedAt time.Time // when Voter.Promised last changed
-	waiting    *waitReason
-	peers      []Peer
-	goodbyes   map[stmt.Key]time.Time // of standbys that are about to stop
+	mu           sync.Mutex
+	retired      bool
+	adopted      bool // a VM of an earlier run has been looked for
+	member       membership
+	lead         leadState // changed only under disks too
+	whole        bool
+	safe         bool
+	heardAt      time.Time // from a holder
+	inStep       time.Time
+	promisedAt   time.Time // when Voter.Promised last changed
+	waiting      *waitReason
+	peers        []Peer
+	introducedAt time.Time              // when a stranger last made it ask its fellows
+	goodbyes     map[stmt.Key]time.Time // of standbys that are about to stop
 }
 
 // leadState is the epoch that this node leads. Its rule is zero if there is none.
@@ -193,6 +194,7 @@ func (p *part) changeMembership(change func(*membership) error) (m membership, e
 		if err = change(&next); p.retired {
 			err = errRetired
 		}
+		next.addFellows(next.Voter.Accepted)
 		if err == nil && !reflect.DeepEqual(next, p.member) {
 			if err = p.s.saveMembership(p.id, next); err == nil {
 				if next.Voter.Promised != p.member.Voter.Promised {

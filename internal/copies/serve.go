@@ -69,6 +69,9 @@ func (s *Service) serveRequest(ctx context.Context, cancel func(), from stmt.Key
 	if p == nil {
 		return reply(answer{Refusal: errNoMember.Error()})
 	}
+	if err := p.checkSender(ctx, from, q); err != nil {
+		return err
+	}
 	if err := p.rejoinIfStranded(ctx, q); err != nil {
 		return err
 	}

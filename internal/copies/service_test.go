@@ -288,6 +288,50 @@ func TestACopiedDataFolderCountsOnlyForItsOwner(t *testing.T) {
 	})
 }
 
+func TestANodeThatNoHolderHasChosenGetsNothing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newSwarm(t, 3)
+		a, b, stranger := s.nodes[0], s.nodes[1], s.nodes[2]
+		a.found(a.wantToHold(b))
+		a.commit(1)
+		a.powerOff()
+		w := stranger.wantToHold(a, b)
+		w.Override = rules.Override{Era: 1, After: b.status().Record.Epoch, AcceptLoss: true}
+		stranger.set(w)
+		s.never(time.Minute, "the stranger has got the data", func() bool { return stranger.boots() || stranger.hasFile("/data/volumes") })
+		stranger.powerOff()
+		a.start()
+		a.set(a.wantToHold(b))
+		a.boot()
+		a.expect(1)
+	})
+}
+
+func TestANodeThatWasAwayLearnsOfTheNewHolderFromAFellow(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newSwarm(t, 3)
+		a, away, later := s.nodes[0], s.nodes[1], s.nodes[2]
+		a.found(a.wantToHold(away))
+		away.powerOff()
+		leaving := a.wantToHold(later)
+		a.set(leaving)
+		a.awaitRecord(leaving)
+		leaving.HandTo = later.key
+		a.set(leaving)
+		s.must(a.shutDown())
+		w := later.wantToHold(a, away)
+		later.set(w)
+		later.boot()
+		a.set()
+		away.start()
+		if later.awaitRecord(w); len(away.saved) > 0 {
+			t.Error("the returning node has begun anew")
+		}
+	})
+}
+
 func TestTwoNodesNeedTheOwnerAndKeepWhatTheOtherHad(t *testing.T) {
 	withTwo(t, rules.Sync, func(s *swarm, a, b *node) {
 		s.isolate(a, true)

@@ -62,15 +62,24 @@ func (p *part) tryWithBackOff(ctx context.Context, try func() error) time.Durati
 	return time.Until(p.retryAt)
 }
 
-// survey asks nodes, and the members of every record that they know, without changing anything.
-func (p *part) survey(ctx context.Context, m membership, nodes []stmt.Key) map[stmt.Key]answer {
+// survey asks this node, its fellows, and the members of the newest record that they know. Those become
+// fellows too. Nothing else changes.
+func (p *part) survey(ctx context.Context, m membership, known []stmt.Key) map[stmt.Key]answer {
 	const mostRounds = 3
 	answers, asked := map[stmt.Key]answer{}, []stmt.Key{}
-	nodes = append(slices.Clone(nodes), nodesOf(m.Voter.Accepted.Members())...)
+	nodes := append([]stmt.Key{p.s.cfg.Self}, m.whomToAsk(known)...)
 	for range mostRounds {
 		nodes = slices.DeleteFunc(nodes, func(k stmt.Key) bool { return slices.Contains(asked, k) })
 		maps.Copy(answers, p.askAll(ctx, nodes, request{Op: opAsk, Origin: m.Origin}))
 		asked, nodes = append(asked, nodes...), nodesOf(newestRecord(answers).Members())
+	}
+	if _, err := p.changeMembership(func(now *membership) error {
+		if now.isActive() && now.Origin == m.Origin {
+			now.addFellows(newestRecord(answers))
+		}
+		return nil
+	}); err != nil {
+		p.log.Warn("cannot note who else has a part in the data", "err", err)
 	}
 	return answers
 }
@@ -97,7 +106,7 @@ func (p *part) joinAsCandidate(ctx context.Context, want Want) error {
 // gatherPromises returns a takeover that has its quorum, and the nodes that have promised. It first
 // makes sure that it can succeed, because each promise disturbs a holder that is still there.
 func (p *part) gatherPromises(ctx context.Context, want Want) (*rules.Takeover, []stmt.Key, error) {
-	return p.gatherPromisesAfter(ctx, want, p.survey(ctx, p.membership(), append([]stmt.Key{p.s.cfg.Self}, want.Known...)))
+	return p.gatherPromisesAfter(ctx, want, p.survey(ctx, p.membership(), want.Known))
 }
 
 // gatherPromisesAfter is gatherPromises with the answers to a survey.
