@@ -296,6 +296,9 @@ func TestTrialCatchesAMissingSync(t *testing.T) {
 	testtier.NeedSlow(t)
 	for _, file := range []string{".raw", "journal"} {
 		t.Run(file, func(t *testing.T) {
+			if file == "journal" {
+				testtier.NeedAll(t) // a standby's loss shows only in a takeover without the holder, which takes more runs
+			}
 			for seed := range uint64(1000) {
 				run := runTrial(t, seed, func(path string) bool { return strings.HasSuffix(path, file) })
 				if strings.HasPrefix(run.failure, lostWrite) {
