@@ -26,6 +26,11 @@ paths:
       summary: Start or end a drain of the node (unix socket only)
       requestBody: {content: {application/json: {schema: {type: object, required: [draining], properties: {draining: {type: boolean}}}}}}
       responses: {"200": {description: the new value, content: {application/json: {schema: {$ref: "#/components/schemas/DrainRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/node/shutdown:
+    post:
+      summary: Move replicas with copies away; after the answer, stop the VMs and formd (unix socket only)
+      requestBody: {content: {application/json: {schema: {type: object, required: [data], properties: {data: {type: string, description: the node's data directory}, move_seconds: {type: integer, maximum: 65535, description: "the time for all moves; 0 moves nothing"}}}}}}
+      responses: {"200": {description: the replicas that the node has tried to move, content: {application/json: {schema: {$ref: "#/components/schemas/Shutdown"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/nodes:
     get: {summary: The nodes of the swarm, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Node"}}}}}}}
   /v1/nodes/names:
@@ -684,6 +689,16 @@ components:
         name: {type: string}
         pack: {type: string}
         leaves: {type: string, description: "the present pack, if the restore changes it"}
+    Shutdown:
+      type: object
+      properties:
+        replicas: {type: array, items: {$ref: "#/components/schemas/Departure"}}
+    Departure:
+      type: object
+      properties:
+        name: {type: string}
+        slot: {type: integer}
+        to: {type: string, description: "the name of the node that runs the replica now; absent if it has not moved"}
     DrainRequest:
       type: object
       properties:

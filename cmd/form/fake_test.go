@@ -121,6 +121,10 @@ func (d *daemon) Disks(string) []api.Disk { return d.disks }
 
 func (d *daemon) LeftVolumes(stmt.Key) []api.LeftVolumes { return d.left }
 
+func (d *daemon) ShutDown(context.Context, api.ShutdownRequest) (api.Shutdown, error) {
+	return api.Shutdown{}, errors.ErrUnsupported
+}
+
 func (d *daemon) Drain(ctx context.Context, on bool) error {
 	if d.onDrain != nil {
 		return d.onDrain(ctx, on)

@@ -37,7 +37,7 @@ func (d *formd) openAPI() error {
 	}.withDescs())
 	d.metrics.MustRegister(newBackupCollector(d.backups.Statuses))
 	metrics := promhttp.HandlerFor(d.metrics, promhttp.HandlerOpts{})
-	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now}
+	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now, d.shutDown}
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state,

@@ -22,6 +22,12 @@ type operator struct {
 	store    *store.Store
 	rec      *reconcile.Reconciler
 	now      func() time.Time
+	shutDown func(context.Context, api.ShutdownRequest) (api.Shutdown, error)
+}
+
+// ShutDown prepares this node for the shutdown of its host.
+func (o *operator) ShutDown(ctx context.Context, r api.ShutdownRequest) (api.Shutdown, error) {
+	return o.shutDown(ctx, r)
 }
 
 // Drain starts or ends a drain of this node.

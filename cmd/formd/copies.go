@@ -46,15 +46,19 @@ func (d *formd) openCopies() (err error) {
 	return nil
 }
 
-// releaseGuests lets other nodes' VMs go on without this node's copies, and with --stop-vms shuts its own
-// VMs down.
-func (d *formd) releaseGuests(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+// releaseGuests lets other nodes' VMs go on without this node's copies. With --stop-vms, or if the host
+// shuts down, it shuts its own VMs down.
+func (d *formd) releaseGuests(ctx context.Context, withHost bool) error {
+	limit, stopsVMs := time.Minute, d.cfg.StopVMs || withHost
+	if withHost {
+		limit = 25 * time.Minute // a guest may have a long STOPTIMEOUT
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var goodbye sync.WaitGroup
 	defer goodbye.Wait()
-	goodbye.Go(func() { d.copies.SayGoodbye(ctx, d.cfg.StopVMs) })
-	if !d.cfg.StopVMs {
+	goodbye.Go(func() { d.copies.SayGoodbye(ctx, stopsVMs) })
+	if !stopsVMs {
 		return nil
 	}
 	return wrapPartError("stop VMs", d.vms.Shutdown(ctx))

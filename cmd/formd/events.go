@@ -292,6 +292,8 @@ func (c *eventRecorder) recordStop(cause, err error) {
 		text += ": " + err.Error()
 	case errors.As(cause, &s):
 		text += ": it received " + s.signalName()
+	case errors.Is(cause, errHostShutdown):
+		text += ": " + cause.Error()
 	}
 	c.record(history.PastEvent{Kind: kindStop, Text: text})
 }

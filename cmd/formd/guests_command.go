@@ -22,8 +22,8 @@ const vmFolder = "vms"
 
 func newGuestsCommand(stdout, stderr io.Writer) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "guests", Short: "Manage the VMs of a stopped node",
-		Long: `Manage the VMs that a stopped formd has left running. While formd runs, use form manage.`,
+		Use: "guests", Short: "Shut down the VMs of this host",
+		Long: `Shut down all VMs of this host, which otherwise outlive formd. To stop one instance, use form manage.`,
 	}
 	var file string
 	stop := &cobra.Command{
@@ -31,7 +31,8 @@ func newGuestsCommand(stdout, stderr io.Writer) *cobra.Command {
 		Long: `Shut down every VM in the data directory cleanly, and wait until all have ended.
 Their disks stay, and formd starts the VMs again at its next start.
 
-formd-guests.service runs this when the host is shut down or rebooted.`,
+This needs a stopped formd, without which a VM with copies cannot confirm its last writes. Prefer
+formd guests shutdown. formd-guests.service runs this last when the host is shut down or rebooted.`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, _, err := config.Resolve(cmd.Flags(), file, config.HostEnv())
@@ -44,7 +45,7 @@ formd-guests.service runs this when the host is shut down or rebooted.`,
 	c := config.Default(config.HostEnv())
 	stop.Flags().StringVar(&c.Data, "data", c.Data, "data directory of the node")
 	stop.Flags().StringVar(&file, "config", "", "configuration file")
-	cmd.AddCommand(stop)
+	cmd.AddCommand(newShutdownCommand(stdout, stderr), stop)
 	return tree.Group(cmd)
 }
 
@@ -57,7 +58,7 @@ func stopGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Lo
 		var p *api.Problem
 		if errors.As(err, &p) {
 			return api.Problemf(api.ExitFailed, "formd is running with %s and would start the VMs again", data).
-				WithHint("stop formd first (systemctl stop formd), or stop one instance: form manage stop NAME")
+				WithHint("stop both with: formd guests shutdown; or stop formd first (systemctl stop formd); or stop one instance: form manage stop NAME")
 		}
 		if p := permissionProblem("--data", data, err); p != nil {
 			return p
@@ -65,6 +66,11 @@ func stopGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Lo
 		return err
 	}
 	defer lock.Close()
+	return stopUnmanagedGuests(ctx, data, stdout, log)
+}
+
+// stopUnmanagedGuests needs the lock of the data directory.
+func stopUnmanagedGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Logger) error {
 	stopped, err := fogvm.StopAll(ctx, filepath.Join(data, vmFolder), log)
 	for _, id := range stopped {
 		fmt.Fprintf(stdout, "stopped %s\n", id)

@@ -43,6 +43,9 @@ func Main(args []string, stdout, stderr io.Writer) int {
 	if err == nil {
 		return api.ExitOK
 	}
+	if errors.Is(err, errHostShutdown) {
+		return exitStayDown
+	}
 	fmt.Fprintf(stderr, "formd: %v\nhint: %s\n", err, hintFor(err))
 	return api.ExitCode(err)
 }

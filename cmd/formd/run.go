@@ -52,6 +52,7 @@ func run(ctx context.Context, c config.Config, file string, stdout, stderr io.Wr
 	d.log = slog.New(instanceNamer{Handler: log.Handler(), lookup: d.loggedInstance})
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+	d.stop = stop
 	defer watchSignals(log, func(s *signalError) { stop(s) })()
 	for _, w := range c.Warnings() {
 		d.warnAtStart(w)
@@ -62,8 +63,11 @@ func run(ctx context.Context, c config.Config, file string, stdout, stderr io.Wr
 		}
 		return errors.Join(err, d.close())
 	}
-	err := d.serve(ctx)
-	return errors.Join(err, d.close())
+	err := errors.Join(d.serve(ctx), d.close())
+	if err == nil && errors.Is(context.Cause(ctx), errHostShutdown) && os.Getenv("NOTIFY_SOCKET") != "" {
+		return errHostShutdown
+	}
+	return err
 }
 
 func newLogger(c config.Config, w io.Writer) *slog.Logger {
@@ -93,6 +97,8 @@ type formd struct {
 	stdout, stderr io.Writer
 	now            func() time.Time
 	started        time.Time
+	stop           context.CancelCauseFunc // ends serve
+	isLeaving      atomic.Bool             // see shutDown
 
 	lock       *os.File
 	run        uint64     // see reconcile.HostRunID
@@ -373,7 +379,7 @@ func planHysteresis(c config.Config) time.Duration {
 }
 
 // serve runs every part until ctx ends. It then shuts down in order: requests and decisions, the
-// VMs (with --stop-vms), and last the state and the network.
+// VMs (with --stop-vms or the host), and last the state and the network.
 func (d *formd) serve(ctx context.Context) error {
 	d.serving = true
 	base, endBase := context.WithCancel(context.WithoutCancel(ctx))
@@ -441,7 +447,7 @@ func (d *formd) serve(ctx context.Context) error {
 	d.recorder.recordStop(context.Cause(ctx), err)
 	d.vms.Hold()
 	d.notifySystemd(daemon.SdNotifyStopping)
-	err = errors.Join(err, d.releaseGuests(base))
+	err = errors.Join(err, d.releaseGuests(base, errors.Is(context.Cause(ctx), errHostShutdown)))
 	endBase()
 	if berr := below.Wait(); berr != nil {
 		err = errors.Join(berr, err)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Under systemd, only a host shutdown stops the VMs, and it does so after formd has ended.
+// Under systemd, only a host shutdown moves or stops the VMs. It begins while formd still runs.
 func TestUnits(t *testing.T) {
 	for _, needed := range []string{"/lib/systemd/systemd", "/sys/fs/cgroup/systemd"} {
 		if _, err := os.Stat(needed); err != nil || os.Geteuid() != 0 {
@@ -24,7 +24,7 @@ func TestUnits(t *testing.T) {
 	if err != nil || readErr != nil {
 		t.Fatalf("%v, %v\n%s", err, readErr, out)
 	}
-	if want := "run\nrun ends\nrun\nthe host goes down\nrun ends\nguests stop\n"; string(got) != want {
+	if want := "run\nrun ends\nrun\nthe host goes down\nguests shutdown\nrun ends\nguests stop\n"; string(got) != want {
 		t.Errorf("systemd did\n%swant\n%s", got, want)
 	}
 }

@@ -19,6 +19,7 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	n.Key, n.Addrs, n.Holds = r.cfg.Self, r.cfg.Addrs(), r.packs.completePacks()
 	r.mu.Lock()
 	n.Draining = r.draining
+	isLeaving := r.leaving != nil
 	r.mu.Unlock()
 	if r.cfg.Mesh != nil {
 		n.MeshKey, n.Address4 = r.cfg.Mesh()
@@ -36,6 +37,9 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	}
 	if r.cfg.Writes != nil && !r.cfg.Writes() {
 		labels[plan.WritesLabel] = plan.WritesNothing
+	}
+	if isLeaving {
+		labels[plan.LeavingLabel] = plan.LeavingNow
 	}
 	maps.Copy(labels, n.Labels)
 	n.Labels = labels

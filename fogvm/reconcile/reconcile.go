@@ -58,6 +58,7 @@ type Reconciler struct {
 	deciding     bool
 	since        time.Duration // when deciding last changed
 	draining     bool
+	leaving      *leaving                   // nil unless the host shuts down
 	applied      map[string]vmDefinition    // last definition of each VM, by ID
 	broken       map[string]definitionError // why a VM could not be defined, by ID
 	world        plan.World
@@ -399,11 +400,14 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 		return 0, errors.Join(nodeErr, r.stopIsolatedVMs(ctx, w))
 	}
 	secrets := r.wantSecrets(view, w)
+	r.mu.Lock()
+	leaving := r.leaving
+	r.mu.Unlock()
 	out := plan.Plan(plan.Input{
 		Now: r.cfg.Now(), Self: r.cfg.Self, World: ranked, VMs: r.vmStatus(),
 		Packs: r.packs.statusOf(relevantPacks(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Secrets: secrets,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: r.timers,
-		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside, Copies: r.copyStatus(),
+		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside, Copies: r.copyStatus(), Leaving: leaving != nil,
 	})
 	if !r.isAwake() {
 		return 0, nodeErr
@@ -419,6 +423,9 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	}
 	r.mu.Lock()
 	r.lastTimers = out.Timers
+	if leaving != nil {
+		leaving.planned, leaving.moving = true, out.Moving
+	}
 	r.mu.Unlock()
 	r.packs.setWanted(out.Fetch, out.Keep, w, len(out.Timers.Stray) == 0)
 	r.addressClaims(view, w, out.Claims)

@@ -8,7 +8,7 @@ mount -t tmpfs tmpfs /run
 mkdir -p /run/systemd/system "$dir/run" "$dir/config/systemd/user"
 chmod 700 "$dir/run"
 export HOME=$dir XDG_RUNTIME_DIR=$dir/run XDG_CONFIG_HOME=$dir/config
-for unit in formd formd-guests; do
+for unit in formd formd-guests formd-handover; do
 	# Only system units can have RequiresMountsFor.
 	sed "s|/usr/bin/formd|$dir/formd|; s/^Type=notify/Type=simple/; /^RequiresMountsFor/d" \
 		"../../scripts/package/$unit.service" >"$dir/config/systemd/user/$unit.service"
@@ -16,7 +16,14 @@ done
 cat >"$dir/formd" <<END
 #!/bin/bash
 echo "\$*" >>"$dir/log"
+if [ "\$*" = "guests shutdown" ]; then # formd ends by itself, and must not be started again
+	pid=\$(cat "$dir/pid")
+	kill \$pid
+	tail --pid \$pid -s 0.1 -f /dev/null
+	sleep 0.5 # longer than RestartSec
+fi
 [ "\$1" = run ] || exit 0
+echo \$\$ >"$dir/pid"
 trap 'echo "run ends" >>"$dir/log"; exit 0' TERM
 while :; do sleep 0.1; done
 END
@@ -39,7 +46,10 @@ systemctl --user start formd
 until_logged 1 run
 systemctl --user restart formd
 until_logged 2 run
-! systemctl --user stop formd-guests 2>/dev/null
+for unit in formd-guests formd-handover; do
+	until systemctl --user -q is-active $unit; do sleep 0.1; done
+	if systemctl --user stop $unit 2>/dev/null; then exit 1; fi
+done
 echo "the host goes down" >>"$dir/log"
 systemctl --user exit
 wait $manager

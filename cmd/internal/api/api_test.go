@@ -68,6 +68,7 @@ func (f *fake) Count() int                                                      
 func (f *fake) Checkpoint(context.Context, stmt.Key, string, CheckpointRequest) error { return nil }
 func (f *fake) LeftVolumes(stmt.Key) []LeftVolumes                                    { return nil }
 func (f *fake) Disks(instance string) []Disk                                          { return f.disks[instance] }
+func (f *fake) ShutDown(context.Context, ShutdownRequest) (Shutdown, error)           { return Shutdown{}, nil }
 func (f *fake) Drain(context.Context, bool) error                                     { return nil }
 func (f *fake) Forget(_ context.Context, k stmt.Key, _ bool) error {
 	f.forgot = append(f.forgot, k)

@@ -85,6 +85,7 @@ type Operator interface {
 	Invite(ctx context.Context, r InviteRequest) (Invite, error)
 	NameBase(ctx context.Context, r BaseRequest) (Base, error)
 	Drain(ctx context.Context, draining bool) error
+	ShutDown(ctx context.Context, r ShutdownRequest) (Shutdown, error)
 }
 
 // Root manages nodes with the network's root key.
@@ -209,6 +210,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/status", public, s.handleStatus},
 		{"GET", "/v1/node", public, s.handleNode},
 		{"POST", "/v1/node/drain", local, s.handleDrain},
+		{"POST", "/v1/node/shutdown", local, s.handleShutdown},
 		{"GET", "/v1/nodes", public, s.handleNodes},
 		{"GET", "/v1/nodes/names", public, s.handleNodeNames},
 		{"POST", "/v1/nodes/{key}/forget", local, withPathKey(s.handleForget)},

@@ -44,11 +44,14 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 		c.Move, ordered, move = crdt.MoveResult{ID: move.ID}, false, crdt.Move{}
 	}
 	failed := p.hasFailedHere(r, *c)
-	if !s.HasCopies() || p.self == nil || !ordered && !failed && !p.self.Draining && !p.World.isExcluded(s, p.self) {
+	if !s.HasCopies() || p.self == nil || !ordered && !failed && !p.self.Draining && !p.leavesWithHost(s) && !p.World.isExcluded(s, p.self) {
 		return handover{}
 	}
 	p.keepLiveFailure(r)
 	target, failure := p.chooseTarget(r, move, ordered)
+	if !target.IsZero() {
+		p.out.Moving++
+	}
 	h := handover{target: target}
 	if failure == "" {
 		h.step, failure = p.nextHandoverStep(r, target, ordered)
@@ -153,6 +156,8 @@ func (p *planner) targetRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key) string {
 		return "runs an older version of formd"
 	case n.Draining:
 		return "is draining"
+	case n.Labels[LeavingLabel] == LeavingNow:
+		return "is shutting down"
 	case d.partOf(k).FailedAt >= max(s.Generation, 1):
 		return "has failed to run it"
 	}

@@ -168,6 +168,7 @@ func (c *copySwarm) pass(d time.Duration) {
 func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 	c.t.Helper()
 	in := Input{Now: c.now, Self: self, World: c.world(), VMs: maps.Clone(h.vms), Packs: h.packs, Secrets: h.secrets, Copies: h.copies, Timers: h.out.Timers}
+	in.Leaving = c.node(int(self[0])).Labels[LeavingLabel] == LeavingNow
 	if !in.World.MayRun(&c.spec, self) { // as WorldOf does
 		in.World.Claims["db"] = append(in.World.Claims["db"], h.out.Claims...)
 	}

@@ -87,6 +87,35 @@ func TestFailedMoveLeavesTheReplicaRunning(t *testing.T) {
 	}
 }
 
+func TestHostThatShutsDownHandsRunningReplicasOver(t *testing.T) {
+	for name, tt := range map[string]struct {
+		leaving []int
+		stopped bool
+		target  int // 0: none
+	}{
+		"one host":           {leaving: []int{1}, target: 2},
+		"its standby too":    {leaving: []int{1, 2}, target: 3},
+		"all hosts":          {leaving: []int{1, 2, 3}},
+		"only the standbys":  {leaving: []int{2, 3}},
+		"a stopped instance": {leaving: []int{1}, stopped: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newCopySwarm(t, 3)
+			if c.start(2, 3); tt.stopped {
+				c.change(func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+			}
+			for _, id := range tt.leaving {
+				c.node(id).Labels[LeavingLabel] = LeavingNow
+			}
+			c.pass(0)
+			out := c.hosts[1].out
+			if to := out.Copies[0].HandTo; int(to[0]) != tt.target || out.Moving != min(tt.target, 1) {
+				t.Errorf("the holder hands over to n%d and counts %d moves, want n%d", to[0], out.Moving, tt.target)
+			}
+		})
+	}
+}
+
 func TestDrainTriesAnotherTarget(t *testing.T) {
 	c := newCopySwarm(t, 3)
 	c.start(2, 3)

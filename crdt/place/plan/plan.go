@@ -38,6 +38,8 @@ type Input struct {
 	Hysteresis time.Duration
 	// MayStartBeside is true if this host can run a replica's next VM beside its old one.
 	MayStartBeside bool
+	// Leaving is true if this node's host is about to shut down; see LeavingLabel.
+	Leaving bool
 	// Timers is the Output.Timers of the previous call; the zero value at first.
 	Timers Timers
 }
@@ -53,6 +55,8 @@ type Output struct {
 	Parts []crdt.Claim
 	// Copies is the full set of wishes to the node's copying service, by slot.
 	Copies []CopyWant
+	// Moving counts this node's copied replicas that it is trying to hand over.
+	Moving int
 	// Standby lists, sorted, the instances whose secrets this node keeps for a later takeover. See
 	// World.Standbys.
 	Standby []string
