@@ -62,7 +62,7 @@ backup-dir. Flags that you omit keep their values; another place needs its crede
 				if err != nil {
 					return err
 				}
-				defer a.p.Note("hint: keep your recovery words and the place somewhere safe; a restore needs nothing else")
+				defer a.p.Note("hint: keep your recovery words, the place and its credentials somewhere safe; a restore needs nothing else")
 				return a.p.PrintResult(set, func(w io.Writer) {
 					fmt.Fprintf(w, "%s is backed up to %s every %s, keeping %s\n", i.Name, set.To, everyText(set.EverySeconds), set.Keep)
 				})
@@ -297,6 +297,9 @@ func (a *app) removeBackups(ctx context.Context, l *client.BackupList, ids []str
 	}
 	if err := l.Remove(ctx, list); err != nil {
 		return err
+	}
+	if left == 0 && first.Name != "" {
+		defer a.p.Note("hint: if %s still has a schedule, its next backup comes when it is due; to make one at once: form manage backups now %[1]s", first.Name)
 	}
 	defer a.p.Note("deleted %s, and left %s", what, phrase.Count(left, "other"))
 	return a.printBackups(list, "deleted")

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -66,6 +67,7 @@ func Start(t *testing.T) place.Address {
 	server := exec.Command(program, args...)
 	server.Dir, server.Env, server.Stdout, server.Stderr = dir, []string{"HOME=" + dir, "TMPDIR=" + dir}, log, log
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	runtime.LockOSThread() // that signal comes when this thread ends, which another test could otherwise cause
 	must(server.Start())
 	t.Cleanup(func() {
 		_, _ = server.Process.Kill(), server.Wait() // both report only that it has ended
