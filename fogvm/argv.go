@@ -63,6 +63,16 @@ const noNesting = ",vmx=off,svm=off"
 // guests, and one guest could find out another's data by timing its writes.
 const machineType = "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump-guest-core=off,mem-merge=off"
 
+// memorySize gives an emulated guest 8 KiB less than its VM has. QEMU before 9.0 loses writes of such a
+// guest during a live move if the size is a multiple of 256 KiB. It then clears its bitmap of changed
+// pages by a shortcut, which leaves those pages writable in the emulator's TLB.
+func memorySize(vm VM, accel string) string {
+	if accel == "tcg" {
+		return fmt.Sprintf("%dK", vm.MemoryBytes>>10-8)
+	}
+	return fmt.Sprintf("%dM", vm.MemoryBytes>>20)
+}
+
 // qemuArgv returns QEMU's command line. It is a pure function.
 func qemuArgv(spec shimSpec, fd descriptors) []string {
 	qemu, accel, vm := spec.QEMU, spec.Accel, spec.VM
@@ -86,6 +96,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	if accel == "tcg" && spec.CounterKHz != 0 {
 		kernelLine += fmt.Sprintf(" tsc_early_khz=%d", spec.CounterKHz)
 	}
+	memory := memorySize(vm, accel)
 	name := "guest=" + vm.ID
 	if fd.template {
 		name += ",process=" + templateProcess
@@ -96,7 +107,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		"-machine", machine,
 		"-accel", acceleration,
 		"-cpu", cpu + noNesting,
-		"-m", fmt.Sprintf("%dM", vm.MemoryBytes>>20),
+		"-m", memory,
 		"-rtc", "base=utc",
 		"-sandbox", sandbox,
 		"-kernel", fmt.Sprintf("/proc/self/fd/%d", fd.kernel),
@@ -117,11 +128,11 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		} else {
 			add("-incoming", "defer")
 		}
-		add("-object", "memory-backend-file", "id=ram", fmt.Sprintf("size=%dM", vm.MemoryBytes>>20), fmt.Sprintf("mem-path=/proc/self/fd/%d", fd.ram), "share="+share, "merge=off")
+		add("-object", "memory-backend-file", "id=ram", "size="+memory, fmt.Sprintf("mem-path=/proc/self/fd/%d", fd.ram), "share="+share, "merge=off")
 	}
 	if arrival != nil {
 		if add("-incoming", "defer"); arrival.Machine.NamedRAM {
-			add("-object", "memory-backend-ram", "id=ram", fmt.Sprintf("size=%dM", vm.MemoryBytes>>20), "merge=off")
+			add("-object", "memory-backend-ram", "id=ram", "size="+memory, "merge=off")
 		}
 	}
 

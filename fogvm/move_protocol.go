@@ -36,6 +36,7 @@ const (
 // machine is what must be equal at both ends of a live move, besides the VM's definition.
 type machine struct {
 	Type       string       `json:"type"`                // QEMU's, with its version
+	QEMU       string       `json:"qemu"`                // major and minor version
 	NamedRAM   bool         `json:"named_ram,omitempty"` // the memory has an ID, as after a start from a template
 	Accel      string       `json:"accel"`
 	Processor  string       `json:"processor"` // a hash of the model and features that the guest sees
@@ -50,6 +51,8 @@ var machinePattern = regexp.MustCompile(`^pc-q35-[a-z0-9.-]{1,20}$`)
 func (m machine) checkFits(other machine) error {
 	const tolerance = 1000 // the guest's clock may be wrong by one part in so many
 	switch low, high := min(m.CounterKHz, other.CounterKHz), max(m.CounterKHz, other.CounterKHz); {
+	case m.QEMU != other.QEMU:
+		return livemove.Impossible.Because("the two nodes have different versions of QEMU")
 	case m.Processor != other.Processor:
 		return livemove.Impossible.Because("the two nodes give their guests different processors")
 	case high-low > high/tolerance:

@@ -34,25 +34,25 @@ func (m *qemuProcess) describeMachine(ctx context.Context, accel string) (machin
 	}
 	model := map[string]string{"kvm": "host", "tcg": "max"}[accel]
 	var kind string
+	var version struct{ QEMU struct{ Major, Minor int } }
 	var cpu struct {
 		Model struct {
 			Props map[string]any `json:"props"`
 		} `json:"model"`
 	}
 	if err := errors.Join(
+		m.qmp.query(ctx, "query-version", nil, &version),
 		m.qmp.query(ctx, "qom-get", map[string]any{"path": "/machine", "property": "type"}, &kind),
 		m.qmp.query(ctx, "query-cpu-model-expansion", map[string]any{"type": "static", "model": map[string]any{"name": model}}, &cpu),
 	); err != nil {
 		return machine{}, err
 	}
-	// A newer QEMU knows more features. Those that are off make no difference.
 	sum := sha256.New()
 	for _, name := range slices.Sorted(maps.Keys(cpu.Model.Props)) {
-		if value := cpu.Model.Props[name]; value != false {
-			fmt.Fprintln(sum, name, value)
-		}
+		fmt.Fprintln(sum, name, cpu.Model.Props[name])
 	}
-	return machine{Type: strings.TrimSuffix(kind, "-machine"), NamedRAM: m.namedRAM, Accel: accel, Processor: hex.EncodeToString(sum.Sum(nil))}, nil
+	return machine{Type: strings.TrimSuffix(kind, "-machine"), QEMU: fmt.Sprintf("%d.%d", version.QEMU.Major, version.QEMU.Minor),
+		NamedRAM: m.namedRAM, Accel: accel, Processor: hex.EncodeToString(sum.Sum(nil))}, nil
 }
 
 // beginMigration runs the QMP command name on a new socket, and returns the other end. Nothing resumes

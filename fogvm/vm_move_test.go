@@ -1,10 +1,17 @@
 package fogvm
 
 import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/copies"
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 // moveWitness commits numbered rows, and keeps rewriting pages of its memory, which it checks each time.
@@ -65,4 +72,70 @@ cat /run/out; head -n $n /data/rows | awk '$1 != NR { print "row", NR, "is", $1;
 		}
 		t.Logf("%s: the longest gap so far is %s ms", want, holder.shell(t, "cat /run/gap"))
 	}
+}
+
+// Without the size that memorySize chooses, QEMU 7.2 loses dozens of this guest's pages in most moves.
+func TestMoveCopiesEveryPageOfABusyGuest(t *testing.T) {
+	testtier.NeedAll(t)
+	t.Parallel()
+	first := copiedRig(t)
+	s := newMoveSwarm(t, first.vm, first, copiedRig(t))
+	a, b := s.nodes[0], s.nodes[1]
+	a.shell(t, `python3 -c '
+pages, n = bytearray(4096 * 40), 0
+open("/run/busy", "w")
+while True:
+    n += 1
+    pages[n % 40 * 4096] = n // 40 % 256
+' >/dev/null 2>&1 & until test -e /run/busy; do sleep 0.1; done`)
+	for range 5 {
+		s.failAt("frozen", func() {
+			defer s.breakStreams()
+			if n, err := countDifferentPages(filepath.Join(a.r.cfg.Dir, s.vm.ID), filepath.Join(b.r.cfg.Dir, arrivalsDir, "*"), s.vm); n > 0 || err != nil {
+				t.Errorf("%d pages differ: %v", n, err)
+			}
+		})
+		if s.tryMove(a, b); len(s.faults) > 0 {
+			t.Fatal("the move has ended before the pause")
+		}
+	}
+}
+
+func countDifferentPages(dir, otherDir string, vm VM) (n int, err error) {
+	a, err := guestMemoryOf(dir, vm)
+	if err != nil {
+		return 0, err
+	}
+	b, err := guestMemoryOf(otherDir, vm)
+	for at := 0; at < len(b); at += 4096 {
+		if !bytes.Equal(a[at:at+4096], b[at:at+4096]) {
+			n++
+		}
+	}
+	return n, err
+}
+
+// guestMemoryOf reads a guest's memory from the QEMU of the one folder that matches pattern.
+func guestMemoryOf(pattern string, vm VM) ([]byte, error) {
+	var st Status
+	states, err := filepath.Glob(filepath.Join(pattern, stateFile))
+	if err != nil || len(states) != 1 || durable.ReadJSON(states[0], &st) != nil {
+		return nil, fmt.Errorf("no single VM in %s: %v", pattern, err)
+	}
+	regions, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", st.PID))
+	for line := range strings.Lines(string(regions)) {
+		var from, to uint64
+		if _, err := fmt.Sscanf(line, "%x-%x rw-", &from, &to); err != nil || to-from > vm.MemoryBytes || to-from < vm.MemoryBytes-1<<20 {
+			continue
+		}
+		process, err := os.Open(fmt.Sprintf("/proc/%d/mem", st.PID))
+		if err != nil {
+			return nil, err
+		}
+		defer process.Close()
+		memory := make([]byte, to-from)
+		_, err = io.ReadFull(io.NewSectionReader(process, int64(from), int64(to-from)), memory)
+		return memory, err
+	}
+	return nil, fmt.Errorf("QEMU has no region of the guest's size: %v", err)
 }
