@@ -17,7 +17,8 @@ func newManageMoveCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "move INSTANCE[/N]", Short: "move a replica to another node, with its data",
 		Long: `Moves a replica to another node. If the instance has copies, that node first gets the data. The VM
-then stops, and starts there with every write. Its memory and open connections are lost.
+then moves with its memory, and pauses only for a moment. If that is impossible, as between different
+processors, the VM stops, and starts there with every write; --wait tells why.
 
 Volumes without copies cannot move. A replica with neither starts with an empty disk, as in a drain.`,
 		Example: "  form manage move db --to node2 --wait",
@@ -91,6 +92,8 @@ func (a *app) answerMoved(i api.Instance, m client.Moved, done, where string) er
 		Slot int      `json:"slot"`
 		From stmt.Key `json:"from"`
 		To   stmt.Key `json:"to,omitzero"`
-	}{change{i.ID, i.Name, done}, m.Slot, m.From, m.To}
+		// Restarted tells why the move was not live.
+		Restarted string `json:"restarted,omitempty"`
+	}{change{i.ID, i.Name, done}, m.Slot, m.From, m.To, m.Restarted}
 	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s/%d: %s%s\n", i.Name, m.Slot, done, where) })
 }

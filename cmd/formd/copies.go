@@ -18,7 +18,7 @@ import (
 // The service uses d.rec only once the node runs.
 func (d *formd) openCopies() (err error) {
 	d.copies, err = copies.New(copies.Config{
-		Self: d.id.nodeKey(), Dir: d.dataPath("copies"), Host: d.vms, Speed: int64(d.cfg.CatchUpSpeed), OnEvent: d.recorder.recordCopyEvent, Logger: d.log.With("part", "copies"),
+		Self: d.id.nodeKey(), Dir: d.dataPath("copies"), Host: d.vms, VMs: d.vms, Speed: int64(d.cfg.CatchUpSpeed), OnEvent: d.recorder.recordCopyEvent, Logger: d.log.With("part", "copies"),
 		Dial: func(ctx context.Context, to stmt.Key) (net.Conn, error) {
 			return d.streams.Open(ctx, reconcile.PeerOf(to), copies.Proto)
 		},

@@ -58,9 +58,14 @@ func (r *copiesRig) otherThan(p *proc) *proc {
 
 func (r *copiesRig) runOnDisk(args ...string) string {
 	r.t.Helper()
+	return r.runInVM(append([]string{fogvm.FakeDiskCommand}, args...)...)
+}
+
+func (r *copiesRig) runInVM(args ...string) string {
+	r.t.Helper()
 	var out, complaint bytes.Buffer
 	exit, err := r.c.RunCommand(r.ctx, r.instance("db"), verbs.Ref{Name: "db", Slot: -1}, verbs.Command{
-		ExecRequest: guest.ExecRequest{Argv: append([]string{fogvm.FakeDiskCommand}, args...)},
+		ExecRequest: guest.ExecRequest{Argv: args},
 		IO:          guest.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &complaint},
 	})
 	if err != nil || exit != 0 {
@@ -122,6 +127,7 @@ func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
 	}
 	r.addRow("returned")
 
+	memory := r.runInVM(fogvm.FakeMemoryCommand)
 	r.must(second.local.Drain(r.ctx, true))
 	r.awaitHolder(second, 2)
 	r.addRow("drained")
@@ -135,6 +141,9 @@ func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
 		t.Fatalf("db has moved to %s, want %s", holder.key, second.key)
 	}
 	r.addRow("moved")
+	if r.runInVM(fogvm.FakeMemoryCommand) != memory {
+		t.Error("the VM has lost its memory in the drain or in the move")
+	}
 }
 
 func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {

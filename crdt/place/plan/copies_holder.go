@@ -74,7 +74,7 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 		refusal = over.why
 	}
 	switch {
-	case p.isSwitching(r, h):
+	case exists && p.isSwitching(r, h):
 		p.keep[c.Pack] = true
 		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, unchangedVM(c, vm, true))
 	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden:
