@@ -314,7 +314,7 @@ func (p *part) gatherAccepts(h *holder, rule rules.Rule) (accepted []rules.Membe
 	answers := make(chan rules.Member, len(nodes))
 	for _, node := range nodes {
 		h.tasks.Go(func() {
-			a, err := p.ask(h.ctx, node, request{Op: opAccept, Origin: record.Origin, Epoch: record.Epoch, Record: record})
+			a, err := p.ask(h.ctx, node, request{Op: opAccept, Origin: record.Origin, Epoch: record.Epoch, Record: record, Proposed: true})
 			if p.noteAnswer(h, node, a, err); err != nil || a.Refusal != "" {
 				a.Member = rules.Member{}
 			}

@@ -70,7 +70,7 @@ func (p *part) rejoinIfStranded(ctx context.Context, q request) error {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		v := p.member.Voter
-		if q.Record.IsZero() || q.Origin != p.member.Origin || v.Promised.Era() <= q.Epoch.Era() || v.Accepted.IsNewer(q.Record) ||
+		if !q.hasChosenRecord() || q.Origin != p.member.Origin || v.Promised.Era() <= q.Epoch.Era() || v.Accepted.IsNewer(q.Record) ||
 			time.Since(p.promisedAt) < neededAfter {
 			return errChanged
 		}

@@ -251,7 +251,7 @@ func (p *part) statusLocked() Status {
 }
 
 func (p *part) emit(kind EventKind, node stmt.Key, text string) {
-	p.log.Info("copies", "event", kind, "peer", node, "reason", text)
+	p.log.Debug("copies", "event", kind, "peer", node, "reason", text)
 	if p.s.cfg.OnEvent != nil {
 		p.s.cfg.OnEvent(Event{ID: p.id, Kind: kind, Node: node, Text: text})
 	}

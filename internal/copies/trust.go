@@ -63,7 +63,7 @@ func (p *part) checkSender(ctx context.Context, from stmt.Key, q request) error 
 		a, answered := answers[k]
 		return k != p.s.cfg.Self && (a.Member.ID != 0 || !answered && !p.s.cfg.IsDead(k))
 	}
-	if q.Record.IsZero() || !q.Record.IsNewer(m.Voter.Accepted) || p.leadState().leads() || slices.ContainsFunc(m.Fellows, isLiving) {
+	if !q.hasChosenRecord() || !q.Record.IsNewer(m.Voter.Accepted) || p.leadState().leads() || slices.ContainsFunc(m.Fellows, isLiving) {
 		return errStranger
 	}
 	// Nobody is left who could name the holder. As a new member, this node saves its copy before it follows.

@@ -43,7 +43,12 @@ type request struct {
 	Floor   rules.Position `json:"floor,omitzero"`
 	For     stmt.Key       `json:"for,omitzero"`      // with opAsk: answer as if this node had asked
 	Goodbye bool           `json:"goodbye,omitempty"` // with opAsk: the sender is about to stop
+	// Proposed means that no quorum is known to have accepted Record.
+	Proposed bool `json:"proposed,omitempty"`
 }
+
+// hasChosenRecord reports whether the sender is known to have been the holder.
+func (q request) hasChosenRecord() bool { return !q.Record.IsZero() && !q.Proposed }
 
 // answer describes the member after the request, also if that was refused.
 type answer struct {
