@@ -53,7 +53,9 @@ func TestE2ECopies(t *testing.T) {
 	if out := u.must("checkpoint", "ls", app.name); !strings.Contains(out, "early") {
 		t.Errorf("the checkpoint has not survived its host:\n%s", out)
 	}
-	bootID := func() string { return u.must("manage", "exec", app.name, "--", "cat", "/proc/sys/kernel/random/boot_id") }
+	bootID := func() string {
+		return u.must("manage", "exec", app.name, "--", "cat", "/proc/sys/kernel/random/boot_id")
+	}
 	before := bootID()
 	if out := u.must("manage", "move", app.name, "--to", f.nodes[0].peer, "--wait", "--json"); bootID() != before {
 		t.Errorf("the guest has booted again in its move: %s", out)
