@@ -130,8 +130,10 @@ func (d *departure) Freeze() (frozen livemove.Frozen, err error) {
 func (d *departure) Discard() error { return callMove(d.ctx, d.inst, moveDiscard, nil, nil) }
 
 func (d *departure) Close() {
+	defer d.unlock()
 	d.shim.Close()
-	d.unlock()
+	// The shim answers when it has resumed the VM. The worker deals with a shim that has ended.
+	_ = callMove(context.WithoutCancel(d.ctx), d.inst, moveState, nil, nil)
 }
 
 type arrival struct {

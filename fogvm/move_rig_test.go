@@ -23,9 +23,10 @@ type moveSwarm struct {
 	vm    VM
 	nodes []*moveNode
 
-	mu     sync.Mutex
-	faults map[string]func() // by step of a move; each runs once
-	conns  []net.Conn
+	mu      sync.Mutex
+	faults  map[string]func() // by step of a move; each runs once
+	conns   []net.Conn
+	noRoute func(from, to *moveNode) bool // for new streams; may be nil
 }
 
 type moveNode struct {
@@ -120,12 +121,21 @@ func (n *moveNode) dial(_ context.Context, to stmt.Key) (net.Conn, error) {
 	if service == nil {
 		return nil, errors.New("the node is down")
 	}
-	ours, theirs := net.Pipe()
 	n.s.mu.Lock()
 	defer n.s.mu.Unlock()
+	if n.s.noRoute != nil && n.s.noRoute(n, n.s.nodes[to[0]-1]) {
+		return nil, errors.New("no route")
+	}
+	ours, theirs := net.Pipe()
 	n.s.conns = append(n.s.conns, ours)
 	go service.Serve(context.Background(), n.key, theirs)
 	return ours, nil
+}
+
+func (s *moveSwarm) setNoRoute(noRoute func(from, to *moveNode) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.noRoute = noRoute
 }
 
 func (s *moveSwarm) breakStreams() {

@@ -104,6 +104,40 @@ func TestMoveSurvivesAFaultAtEachStep(t *testing.T) {
 	}
 }
 
+func TestTargetFetchesTheWritesThatItLacks(t *testing.T) {
+	f := newFakeMoves(t, nil)
+	before := f.check(f.a)
+	f.mu.Lock()
+	feeds := f.conns
+	f.mu.Unlock()
+	f.failAt("offered", func() {
+		f.setNoRoute(func(from, to *moveNode) bool { return from == f.a && to == f.b })
+		for _, c := range feeds {
+			c.Close()
+		}
+		if err := f.a.r.cfg.Fake.WriteDisk(f.vm.ID, "volumes", 4096, []byte("late")); err != nil {
+			t.Error(err)
+		}
+	})
+	if holder, result := f.tryMove(f.a, f.b); holder != f.b || f.check(f.b) != before {
+		t.Fatalf("the move was not live: %+v", result)
+	}
+	if got, err := f.b.r.cfg.Fake.ReadDisk(f.vm.ID, "volumes", 4096, 4); string(got) != "late" {
+		t.Errorf("the target has %q: %v", got, err)
+	}
+}
+
+func TestSourceResumesIfTheTargetHearsNoVoter(t *testing.T) {
+	f := newFakeMoves(t, nil)
+	before := f.check(f.a)
+	f.failAt("loaded", func() { f.setNoRoute(func(from, _ *moveNode) bool { return from == f.b }) })
+	if holder, result := f.tryMove(f.a, f.b); holder != f.a || !strings.Contains(result.Reason, "voters") || f.check(f.a) != before {
+		t.Fatalf("the move has ended with %+v", result)
+	}
+	f.setNoRoute(nil)
+	f.moveLive(f.a, f.b)
+}
+
 func TestFrozenVMWaitsForSilentVoters(t *testing.T) {
 	f := newFakeMoves(t, nil)
 	before := f.check(f.a)

@@ -15,17 +15,16 @@ import (
 )
 
 // moveWitness commits numbered rows, and keeps rewriting pages of its memory, which it checks each time.
-// A second process notes the longest time in which it did not run, in milliseconds.
+// A second process notes when it has not run for long, in milliseconds of the guest's clock.
 const moveWitness = `
 import os, time
 if os.fork() == 0:
-    longest, last = 0, time.clock_gettime(time.CLOCK_MONOTONIC_RAW)
+    last = time.clock_gettime(time.CLOCK_MONOTONIC_RAW)
     while True:
         time.sleep(0.005)
         now = time.clock_gettime(time.CLOCK_MONOTONIC_RAW)
-        if now - last > longest:
-            longest = now - last
-            open("/run/gap", "w").write("%d" % (longest * 1000))
+        if now - last > 0.05:
+            open("/run/gaps", "a").write("%d " % ((now - last) * 1000))
         last = now
 rows, pages, n = open("/data/rows", "a"), bytearray(4096 * 509), 0
 while True:
@@ -42,7 +41,7 @@ while True:
 func TestGuestMovesWithItsMemory(t *testing.T) {
 	t.Parallel()
 	first, second := copiedRig(t), copiedRig(t)
-	second.quick = false
+	second.quick, second.cfg.Templates = false, "off"
 	s := newMoveSwarm(t, first.vm, first, second)
 	a, b := s.nodes[0], s.nodes[1]
 	a.shell(t, "cat >/run/witness.py <<'END'"+moveWitness+"END\npython3 /run/witness.py >/run/out 2>&1 & echo $! >/run/pid; until test -s /data/rows; do sleep 0.1; done")
@@ -63,14 +62,15 @@ cat /run/out; head -n $n /data/rows | awk '$1 != NR { print "row", NR, "is", $1;
 			s.failAt(try.breaksAt, s.breakStreams)
 			want = copies.MoveFailed
 		}
+		try.from.shell(t, ">/run/gaps")
 		holder, result := s.tryMove(try.from, try.to)
+		t.Logf("%s: the guest saw gaps of [%s] ms", result.State, holder.shell(t, "cat /run/gaps"))
 		if result.State != want || want == copies.MoveHandedOver && result.Reason != "" {
 			t.Fatalf("the move has ended with %+v, want %s", result, want)
 		}
 		if got := holder.shell(t, check); got != boot {
 			t.Fatalf("after a move that has %s, the guest reports %q, want %q", want, got, boot)
 		}
-		t.Logf("%s: the longest gap so far is %s ms", want, holder.shell(t, "cat /run/gap"))
 	}
 }
 
