@@ -307,6 +307,9 @@ func (s *Store) BecomeStandby(ctx context.Context, id, owner string) error {
 	// The holder's label says from now on what was restored. A request of an earlier time must not apply later.
 	err := s.changeVolumesNote(id, func(n *volumesNote) { *n = volumesNote{VM: id, Owner: n.Owner, NoVolumes: n.NoVolumes} })
 	if err == nil && !isStandby(volumes) {
+		err = removeUploads(volumes)
+	}
+	if err == nil && !isStandby(volumes) {
 		err = durable.SaveJSON(filepath.Join(volumes, standbyFile), struct{}{})
 	}
 	if note, loadErr := loadCopyNote(run); err != nil || loadErr != nil || note.Label == nil {

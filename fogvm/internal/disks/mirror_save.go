@@ -18,12 +18,18 @@ import (
 // savedCopyPrefix begins the names of the checkpoints that SaveCopy makes.
 const savedCopyPrefix = beforePrefix + "takeover-"
 
-// SaveCopy keeps the disks of a VM's copy as a checkpoint. files is the result of CopyFiles. Disks without
-// a label need none: they are an incomplete copy, or data that BecomeStandby keeps.
+// SaveCopy keeps the disks of a VM's copy as a checkpoint. files is the result of CopyFiles, or zero if the VM
+// has no copy here. Its ordinary disks are then saved. A standby's copy that never arrived is not.
 func (s *Store) SaveCopy(ctx context.Context, id string, files disklog.Files, why string) error {
 	l, err := storedLabel(s.runDir(id))
-	if errors.Is(err, disklog.ErrNoCopy) {
-		return nil
+	if errors.Is(err, disklog.ErrNoCopy) || errors.Is(err, disklog.ErrDamaged) {
+		if s.IsStandby(id) {
+			return nil
+		}
+		if err = nil; files.Dir == "" {
+			files.Disks = [disklog.Disks]string{s.pathOf(id, diskPart), s.pathOf(id, volumesPart)}
+			files.Label, err = LabelOf(s.runDir(id))
+		}
 	}
 	if err == nil && files.Label != nil {
 		l, err = decodeLabel(files.Label)
@@ -44,6 +50,9 @@ func (s *Store) saveParts(ctx context.Context, c Checkpoint, paths partPaths) (e
 	}
 	defer unlock()
 	m := mirror{s: s, id: c.VM}
+	if !slices.ContainsFunc(paths[:], func(path string) bool { return path != "" && exists(path) }) {
+		return nil
+	}
 	if err := s.compactCheckpoints(m.volumes()); err != nil {
 		return err
 	}

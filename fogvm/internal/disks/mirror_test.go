@@ -194,6 +194,29 @@ func TestMirrorKeepsCheckpointsThatANewHolderNeverHad(t *testing.T) {
 	}
 }
 
+func TestOrdinaryDisksAreSavedBeforeTheyBecomeAStandbys(t *testing.T) {
+	t.Parallel()
+	node := newMember(t)
+	node.fill(volumesPart, 9, 3)
+	want, err := os.ReadFile(node.pathOf(mirrorVM, volumesPart))
+	upload := filepath.Join(node.VolumesOf(mirrorVM), uploadPrefix+"late")
+	must(t, errors.Join(err, os.WriteFile(upload, nil, 0o600)))
+	must(t, errors.Join(node.SaveCopy(t.Context(), mirrorVM, disklog.Files{}, "a reason"), node.BecomeStandby(t.Context(), mirrorVM, "olga")))
+	node.fill(volumesPart, 7, 3)
+	must(t, node.SaveCopy(t.Context(), mirrorVM, disklog.Files{}, "a copy that never arrived"))
+	list, out := names(t, node.Store, mirrorVM), filepath.Join(t.TempDir(), "out")
+	if len(list) != 1 {
+		t.Fatalf("the node has the checkpoints %q", list)
+	}
+	must(t, WriteCheckpoint(out, node.VolumesOf(mirrorVM), list[0]))
+	if got, err := os.ReadFile(out); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("the checkpoint lacks the earlier volumes (%v)", err)
+	}
+	if exists(upload) {
+		t.Error("an upload stays, and could replace the data when the replica returns")
+	}
+}
+
 func TestSavedCopyTravelsToTheHolderAndIsThenOrdinary(t *testing.T) {
 	t.Parallel()
 	holder, standby := newMember(t), newMember(t)

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -182,6 +183,17 @@ func (s *Store) expireUploads(id string, age time.Duration) error {
 		}
 		if info, statErr := e.Info(); statErr == nil && s.Now().Sub(info.ModTime()) >= age {
 			s.log.Info("deleting the upload of a restore that was never signed", "instance", id, "file", e.Name())
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}
+
+// removeUploads deletes all uploads in a folder of volumes. Their owner still has what was uploaded.
+func removeUploads(dir string) error {
+	entries, err := durable.ReadDirIfExists(dir)
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), uploadPrefix) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
 		}
 	}
