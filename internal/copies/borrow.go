@@ -216,6 +216,15 @@ func (p *part) adopt(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("look for a running VM: %w", err)
 	}
+	if log == nil && p.membership().HasCopy {
+		c, err := p.openCopy(false) // finds out whether it is whole
+		if err == nil {
+			err = c.Close()
+		}
+		if err != nil && !errors.Is(err, errNoCopy) {
+			p.log.Warn("cannot check this node's copy", "err", err)
+		}
+	}
 	p.update(func() {
 		if p.adopted = true; log != nil {
 			p.lead, p.whole = leadState{rule: status.Rule, lent: true, log: log}, true

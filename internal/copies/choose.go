@@ -44,7 +44,9 @@ func (h *holder) chooseStandbys(rule rules.Rule, want Want, status disklog.Statu
 			h.badSince[m] = time.Now()
 		}
 		since, isBad := h.badSince[m]
-		if !isComplete && !slices.Contains(nodesOf(chosen), m.Node) && (!isBad || time.Since(since) < silenceLimit) {
+		f := h.feeds[m.Node]
+		isNeeded := !isComplete || f != nil && !f.hasMirrored.Load() && f.problem() == ""
+		if isNeeded && !slices.Contains(nodesOf(chosen), m.Node) && (!isBad || time.Since(since) < silenceLimit) {
 			chosen = append(chosen, m)
 		}
 	}

@@ -19,14 +19,15 @@ import (
 
 // feed keeps the log and the checkpoints flowing to one node.
 type feed struct {
-	end        context.CancelFunc
-	retry      chan struct{} // there is a new log
-	streaming  atomic.Bool   // it has caught up
-	inStepAt   time.Time     // only the part's loop touches these two
-	behind     uint64
-	mu         sync.Mutex
-	lastError  string
-	mirrorFail string
+	end         context.CancelFunc
+	retry       chan struct{} // there is a new log
+	streaming   atomic.Bool   // it has caught up
+	hasMirrored atomic.Bool   // the holder has got the checkpoints that only this node had
+	inStepAt    time.Time     // only the part's loop touches these two
+	behind      uint64
+	mu          sync.Mutex
+	lastError   string
+	mirrorFail  string
 }
 
 // problem tells why the feed does not work, or is empty. f may be nil.
@@ -162,7 +163,14 @@ func (p *part) feedCheckpoints(ctx context.Context, h *holder, node stmt.Key, f 
 		}
 		stamp, err := p.s.cfg.Host.CheckpointsStamp(p.id)
 		if err == nil && (sent == nil || *sent != stamp) {
-			err = p.sendCheckpoints(ctx, h, node)
+			if err = p.sendCheckpoints(ctx, h, node); err == nil {
+				_, err = p.changeMembership(func(m *membership) error {
+					if m.isActive() {
+						m.SentCheckpoints = stamp
+					}
+					return nil
+				})
+			}
 		}
 		if err != nil {
 			f.setProblem(&f.mirrorFail, "its checkpoints are not copied: "+err.Error())
@@ -170,6 +178,7 @@ func (p *part) feedCheckpoints(ctx context.Context, h *holder, node stmt.Key, f 
 			continue
 		}
 		f.setProblem(&f.mirrorFail, "")
+		f.hasMirrored.Store(true)
 		sent, pause = &stamp, checkpointsEvery
 	}
 }

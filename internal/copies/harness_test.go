@@ -81,6 +81,7 @@ type node struct {
 	vm      *disklog.Log
 	downAt  time.Time
 	saved   [][]byte // the first page of each saved copy
+	stamp   string   // of its checkpoints, which no standby gets
 	events  []copies.EventKind
 }
 
@@ -415,6 +416,17 @@ func (n *node) RunningLog(context.Context, string) (disklog.Control, error) {
 func (n *node) KillVM(context.Context, string) error { return n.shutDown() }
 func (n *node) WakeVM(string)                        {}
 
-func (n *node) CheckpointsStamp(string) (string, error)                             { return "", nil }
-func (n *node) SendCheckpoints(context.Context, string, io.ReadWriter, int64) error { return nil }
-func (n *node) ReceiveCheckpoints(context.Context, string, io.ReadWriter) error     { return nil }
+func (n *node) CheckpointsStamp(string) (string, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.stamp, nil
+}
+
+func (n *node) SendCheckpoints(context.Context, string, io.ReadWriter, int64) error {
+	if stamp, _ := n.CheckpointsStamp(""); stamp != "" {
+		return errors.New("the standby has no room")
+	}
+	return nil
+}
+
+func (n *node) ReceiveCheckpoints(context.Context, string, io.ReadWriter) error { return nil }

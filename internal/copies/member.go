@@ -42,9 +42,12 @@ func (p *part) leave(ctx context.Context, asked membership, holder answer) error
 		}
 		return nil
 	}, func() error {
-		keep := false
+		keep, err := p.hasUnsentCheckpoints()
+		if err != nil {
+			return err
+		}
 		if c, err := p.openCopy(false); err == nil {
-			keep = whyToSave(c.State(), asked, holder.Voter.Accepted.Epoch, holder.Voter.Accepted.Forced) != ""
+			keep = keep || whyToSave(c.State(), asked, holder.Voter.Accepted.Epoch, holder.Voter.Accepted.Forced) != ""
 			if err := c.Close(); err != nil {
 				return err
 			}
@@ -61,6 +64,16 @@ func (p *part) leave(ctx context.Context, asked membership, holder answer) error
 		return p.forgetMembership()
 	})
 	return ignoreChanged(err)
+}
+
+// hasUnsentCheckpoints reports whether this node may have made a checkpoint that no other node has.
+func (p *part) hasUnsentCheckpoints() (bool, error) {
+	m := p.membership()
+	if !m.HasCopy || !m.MayHaveOwnCheckpoints {
+		return false, nil
+	}
+	stamp, err := p.s.cfg.Host.CheckpointsStamp(p.id)
+	return stamp != m.SentCheckpoints, err
 }
 
 // rejoinIfStranded gives this node a new ID if it has promised the era of a forced takeover that was

@@ -34,6 +34,10 @@ type membership struct {
 	Fellows []stmt.Key `json:"fellows,omitempty"`
 	// LedAsync is true if this node's last epoch as the holder had a record with the mode Async.
 	LedAsync bool `json:"led_async,omitempty"`
+	// MayHaveOwnCheckpoints is true from when this node leads until it has exchanged checkpoints as a
+	// standby. SentCheckpoints is their stamp when a standby last got them all.
+	MayHaveOwnCheckpoints bool   `json:"own_checkpoints,omitempty"`
+	SentCheckpoints       string `json:"sent_checkpoints,omitempty"`
 	// Ended is true if this node has ended the copying as the holder. It stays a member only to tell
 	// that to standbys that were away.
 	Ended bool `json:"ended,omitempty"`

@@ -141,7 +141,7 @@ func (p *part) found(want Want) error {
 		record.Forced = before.Voter.Accepted.Forced
 	}
 	next.Voter.Accept(record)
-	next.LedAsync = record.Mode == rules.Async
+	next.LedAsync, next.MayHaveOwnCheckpoints = record.Mode == rules.Async, true
 	c, err := disklog.Create(files, next.Origin, next.ID, true)
 	if err != nil {
 		return err

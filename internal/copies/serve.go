@@ -265,6 +265,7 @@ func (p *part) accept(from stmt.Key, q request, owner string) error {
 			return errors.New("it has a newer record")
 		}
 		if from == p.s.cfg.Self {
+			m.MayHaveOwnCheckpoints = true
 			m.LedAsync = q.Record.Mode == rules.Async || m.LedAsync && before.Epoch == q.Epoch
 		}
 		m.Voter.RaiseFloor(q.Floor)
@@ -357,6 +358,13 @@ func (p *part) serveCheckpoints(ctx context.Context, q request, conn net.Conn, a
 	}
 	return p.checkpoints.runUntilWanted(ctx, func(ctx context.Context) error {
 		defer context.AfterFunc(ctx, func() { conn.Close() })()
-		return p.s.cfg.Host.ReceiveCheckpoints(ctx, p.id, conn)
+		if err := p.s.cfg.Host.ReceiveCheckpoints(ctx, p.id, conn); err != nil {
+			return err
+		}
+		_, err := p.changeMembership(func(m *membership) error {
+			m.MayHaveOwnCheckpoints = m.MayHaveOwnCheckpoints && m.Voter.Promised != q.Epoch
+			return nil
+		})
+		return err
 	})
 }

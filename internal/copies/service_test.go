@@ -466,6 +466,34 @@ func TestAReplacedStandbyIsDroppedLastAndDeletesItsCopy(t *testing.T) {
 	})
 }
 
+func TestAFormerHolderKeepsACheckpointThatOnlyItHas(t *testing.T) {
+	withThree(t, rules.Sync, func(s *swarm, a, b, c *node) {
+		a.mu.Lock()
+		a.stamp = "one more"
+		a.mu.Unlock()
+		a.powerOff()
+		w := b.wantToHold(c)
+		b.set(w)
+		b.boot()
+		b.awaitRecord(w)
+		a.start()
+		s.until(2*time.Minute, "the former holder to leave", func() bool { return a.status().Owner == "" })
+		if !a.hasFile("/data/volumes") {
+			t.Error("it has deleted its files")
+		}
+	})
+}
+
+func TestAStandbyThatIsBehindKnowsItsCopyAfterARestart(t *testing.T) {
+	withTwo(t, rules.Sync, func(s *swarm, a, b *node) {
+		b.service.SayGoodbye(s.t.Context(), false)
+		b.powerOff()
+		a.powerOff()
+		b.start()
+		s.until(time.Second, "a whole copy that is not listed", func() bool { return b.status().Whole && !b.status().Listed })
+	})
+}
+
 func TestTurningCopiesOffReachesAStandbyThatWasAway(t *testing.T) {
 	withThree(t, rules.Sync, func(s *swarm, a, b, c *node) {
 		c.powerOff()
