@@ -218,6 +218,8 @@ func (p *planner) planCopiedSlots(roles []*slotRole, own []crdt.Claim) (others [
 		}
 		own = slices.DeleteFunc(own, func(c crdt.Claim) bool { return c.Slot == r.Slot.Slot })
 		switch isHolder := r.data.holder == p.Self && r.part != nil && r.part.Origin == r.data.origin; {
+		case !r.spec.HasCopies() && p.World.isAbandoned(r.data): // the owner lets the slot start anew
+			r.want.Deleted = true
 		case isHolder && r.hasClaim && p.endsCopying(r):
 			r.claim.Generation, r.part = r.nextGeneration(), nil
 			own = append(own, r.claim)

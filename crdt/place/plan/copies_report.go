@@ -214,6 +214,8 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 			return fmt.Sprintf("%s; %s can go on alone, and would lose any writes that another node has made meanwhile: %s", text, holder, command)
 		}
 		return fmt.Sprintf("%s; %s can take over, and would lose %s: %s", text, w.nodeName(r.Takeover.Node), r.DescribeLoss(), command)
+	case w.isAbandoned(d):
+		return fmt.Sprintf("has no usable copy on any node; to start it empty, for example to restore a backup: form manage update %s --replicate off", s.Name)
 	case r.HolderAbsent && len(turns) > 0:
 		return fmt.Sprintf("waits for %s to take over from %s with its data", w.nodeName(turns[0]), holder)
 	case r.HolderAbsent:

@@ -107,6 +107,11 @@ func summarizeParts(parts, claims []crdt.Claim, slot int) copiedSlot {
 	return d
 }
 
+// isAbandoned reports whether the holder and all usable copies are on nodes that were forgotten.
+func (w World) isAbandoned(d copiedSlot) bool {
+	return w.nodeRecord(d.holder) == nil && !slices.ContainsFunc(d.parts, func(c crdt.Claim) bool { return c.Copy.Whole })
+}
+
 // isAbsent reports whether a node is dead or no longer known.
 func (w World) isAbsent(k stmt.Key) bool { return w.isDead(k) || w.nodeRecord(k) == nil }
 

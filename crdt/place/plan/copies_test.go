@@ -139,6 +139,12 @@ func TestWhoTriesATakeover(t *testing.T) {
 			c.forget(3)
 			c.edit(2, func(s *CopyStatus) { s.Whole = false })
 		}, "", ""},
+		{"no copy is usable, and the owner turns copies off", func(c *copySwarm) {
+			c.forget(1)
+			c.forget(3)
+			c.edit(2, func(s *CopyStatus) { s.Whole = false })
+			c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff })
+		}, "n2: deleted", "n2: deleted"},
 		{"the only copy is lost", func(c *copySwarm) {
 			c.forget(2)
 			c.forget(3)
