@@ -68,7 +68,9 @@ func newMoveSwarm(t *testing.T, vm VM, rigs ...rig) *moveSwarm {
 func (n *moveNode) start() {
 	t := n.s.t
 	m, err := New(n.r.cfg)
-	must(t, err)
+	if err != nil {
+		t.Fatal(err)
+	}
 	if n.r.quick {
 		lendTemplate(t, m, n.r.vm)
 	}

@@ -33,9 +33,11 @@ type lentShim struct {
 func lendVM(t *testing.T, spec shimSpec, m *qemuProcess, secret string, from *guestHandover) lentShim {
 	s := &shim{dir: t.TempDir(), spec: spec, log: testLogger(t), status: Status{Phase: Launching}}
 	s.secrets = []guest.Secret{{Name: "DB", Value: []byte(secret)}}
-	var err error
-	s.app, err = os.Create(filepath.Join(s.dir, appLog))
-	must(t, err)
+	app, err := os.Create(filepath.Join(s.dir, appLog))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.app = app
 	s.net, err = guestnet.NewNetwork(nil, s.log)
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())

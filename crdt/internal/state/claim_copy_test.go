@@ -31,7 +31,7 @@ func roundTrip(t *testing.T, c Claim) Claim {
 func TestClaimCarriesItsCopyAndMove(t *testing.T) {
 	base := Claim{Node: pub("n1"), Instance: DocID{1}.String(), Owner: pub("olga")}
 	holder, standby := base, base
-	holder.Phase, holder.Copy, holder.Move = ClaimRunning, holderPart(2, "its disk is full"), MoveResult{"m1", "no room"}
+	holder.Phase, holder.Copy, holder.Move = ClaimRunning, holderPart(2, "its disk is full"), MoveResult{ID: "m1", Failed: "no room"}
 	standby.CopyOnly, standby.Copy = true, &Copy{Origin: 7, Epoch: 9, Holder: pub("n2"), Waits: "no majority", Missing: []stmt.Key{pub("n2")}, NeedsOwner: true}
 	for _, c := range []Claim{holder, standby} {
 		if got := roundTrip(t, c); !reflect.DeepEqual(got, c) {

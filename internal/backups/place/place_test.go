@@ -80,7 +80,7 @@ func TestS3(t *testing.T) {
 	t.Parallel()
 	a := s3test.Start(t)
 	a.To += "/some/where"
-	open := func(a place.Address) place.Place {
+	open := func(a place.Address) *place.S3 {
 		p, err := place.OpenS3(a, nil)
 		must(t, err)
 		t.Cleanup(p.Close)
