@@ -42,7 +42,11 @@ func (s *shim) followChannel(ctx context.Context, port net.Conn, begin func(*gue
 	pace := time.NewTicker(time.Second) // limits the rate of sessions, which cost the guest nothing
 	defer pace.Stop()
 	for {
-		if err := s.runSession(ctx, channel, silence); err != nil && ctx.Err() == nil {
+		err := s.runSession(ctx, channel, silence)
+		if ctx.Err() != nil {
+			break
+		}
+		if err != nil {
 			s.log.Warn("agent channel ended", "err", err)
 		}
 		if err := channel.AwaitAgent(agentRestartTimeout); err != nil {

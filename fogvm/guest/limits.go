@@ -8,11 +8,12 @@
 //   - The agent applies a Config completely, or reports why it could not.
 //   - The agent reaps every orphan.
 //   - Output never blocks the entrypoint: the buffer is bounded, and drops and counts any overflow.
+//   - The agent accepts another host at any byte of its channel, and the programs go on.
 //
 // Not guaranteed:
 //   - Protection from the host, which controls the guest's memory and disk. The guest verifies only
 //     who its mesh peers are (package mesh).
-//   - Exec streams cannot be resumed.
+//   - Exec streams cannot be resumed. Their commands end when the host changes.
 //   - While no host reads the log, only the last LogBufferBytes are kept.
 package guest
 
