@@ -7,6 +7,13 @@ import (
 	"time"
 )
 
+// want is like set, without a transcript.
+func (s *story) want(peers ...Peer) {
+	if err := s.mesh.Set(peers); err != nil {
+		s.t.Error(err)
+	}
+}
+
 // renewed lets time pass, and returns how often peer 1 was added anew with a handshake.
 func (s *story) renewed(d time.Duration) int {
 	time.Sleep(d)
@@ -18,12 +25,12 @@ func TestSessionFollowsAFixedEndpoint(t *testing.T) {
 	for name, move := range map[string]func(*story, Peer){
 		"the peer has moved": func(s *story, p Peer) {
 			p.Endpoint = at(2)
-			s.mesh.Set([]Peer{p})
+			s.want(p)
 		},
 		"the peer was missing for a moment": func(s *story, p Peer) {
-			s.mesh.Set(nil)
+			s.want()
 			s.renewed(time.Second)
-			s.mesh.Set([]Peer{p})
+			s.want(p)
 		},
 		"this device has moved": func(s *story, _ Peer) { s.mesh.RenewSessions() },
 	} {
@@ -31,7 +38,7 @@ func TestSessionFollowsAFixedEndpoint(t *testing.T) {
 			runStory(t, func(s *story) {
 				p := peer(s.space, 1)
 				p.Endpoint, p.Fixed = at(1), true
-				s.mesh.Set([]Peer{p})
+				s.want(p)
 				s.renewed(0)
 				s.dev.Shake(p.Key, time.Now(), netip.AddrPort{})
 				move(s, p)
@@ -57,7 +64,7 @@ func TestRenewalsEndAndSpareUnusedPeers(t *testing.T) {
 	runStory(t, func(s *story) {
 		used, unused := peer(s.space, 1), peer(s.space, 2)
 		used.Endpoint, used.Fixed, unused.Endpoint, unused.Fixed = at(1), true, at(1), true
-		s.mesh.Set([]Peer{used, unused})
+		s.want(used, unused)
 		s.renewed(0)
 		s.dev.Shake(used.Key, time.Now(), netip.AddrPort{})
 		s.mesh.RenewSessions()
