@@ -87,7 +87,7 @@ func (s lentShim) awaitLog(text string) {
 // The guest cannot tell this from a live move.
 func TestGuestGoesOnWithAnotherShim(t *testing.T) {
 	testtier.NeedAll(t)
-	const app = `echo $$ >/run/app.pid; echo started; /busybox nc -l -p 8080 -e /bin/sh -c 'echo open; /busybox cat'; echo the connection has ended; /busybox sleep 3600`
+	const app = `echo $$ >/run/app.pid; echo started; /busybox nc -l -p 8080 -e /busybox sh -c 'echo open; /busybox cat'; echo the connection has ended; /busybox sleep 3600`
 	for _, init := range []string{guest.InitAgent, guest.InitSystemd, "image"} {
 		t.Run(init, func(t *testing.T) {
 			r, layer := qemuRig(t), makeLayer(t, "busybox f 755 0 0 cat /bin/busybox")

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -121,7 +122,19 @@ func (g *GuestConn) checkAlive(i api.Instance) error {
 	return nil
 }
 
+// hasMovedTo reports whether a mesh connection's VM runs on as the replica of another node, after a live
+// move. That node publishes the mesh key a moment after the start time.
+func (g *GuestConn) hasMovedTo(now api.Replica) bool {
+	was := g.Replica
+	return g.Mesh && now.Slot == was.Slot && now.Node != was.Node && now.Live != "dead" &&
+		was.StartedAt != nil && now.StartedAt != nil && now.StartedAt.Equal(*was.StartedAt) &&
+		(now.MeshKey == nil || was.MeshKey != nil && *now.MeshKey == *was.MeshKey)
+}
+
 func (g *GuestConn) goneReason(i api.Instance) error {
+	if slices.ContainsFunc(i.Replicas, g.hasMovedTo) {
+		return nil
+	}
 	for _, now := range i.Replicas {
 		if now.Slot != g.Replica.Slot || now.Node != g.Replica.Node {
 			continue

@@ -36,6 +36,10 @@ func TestConnectionDetectsThatItsVMIsGone(t *testing.T) {
 		{"a release begins", with(func(r *api.Replica) { r.StartedAt, r.Phase = nil, "launching" }), nil, nil},
 		{"the VM has stopped", with(func(r *api.Replica) { r.StartedAt, r.MeshKey = nil, nil }), nil, ErrStopped},
 		{"the replica moved to another node", []api.Replica{{Node: there, Live: "alive"}}, nil, ErrStopped},
+		{"the VM moved with its memory", with(func(r *api.Replica) { r.Node = there }), nil, nil},
+		{"its new node has yet to publish the key", with(func(r *api.Replica) { r.Node, r.MeshKey = there, nil }), nil, nil},
+		{"its new node is dead", with(func(r *api.Replica) { r.Node, r.Live = there, "dead" }), nil, ErrStopped},
+		{"another VM started there in the same second", with(func(r *api.Replica) { r.Node, r.MeshKey = there, key("b") }), nil, ErrStopped},
 		{"the instance is deleted", nil, nil, ErrStopped},
 	} {
 		i := api.Instance{Replicas: c.now}
