@@ -120,6 +120,12 @@ wait`)
 		f.start("--join", f.ticket, "--accept", "any")
 	}
 	f.awaitCopies("server", nil, 2)
+	f.eventually(bootTime, "the server to join the mesh", func() error {
+		if r := u.instance("server").Replicas[0]; r.MeshKey == nil {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
 	streams := map[string]*numberStream{
 		"a device that only receives":        u.receiveNumbers("proxy", "--via", "mesh", "server", "7001"),
 		"a guest that gets echoes":           u.receiveNumbers("manage", "exec", "client", "--", "sh", "-c", "/opt/count | /opt/busybox nc server 7000"),

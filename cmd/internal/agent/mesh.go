@@ -203,24 +203,16 @@ func (m *Mesh) Run(ctx context.Context) error {
 	return errors.Join(err, m.socket.Close())
 }
 
-// refreshLoop updates the peers periodically and whenever Refresh asks.
+// refreshLoop updates the peers periodically, when one stalls, and whenever Refresh asks.
 func (m *Mesh) refreshLoop(ctx context.Context) {
-	wait := refreshInterval
-	for {
-		err := m.updatePeers(ctx)
-		if ctx.Err() != nil {
-			return
-		}
-		if wait = refreshInterval; err != nil {
+	var stalls stallDetector
+	for ctx.Err() == nil {
+		began := time.Now()
+		if err := m.updatePeers(ctx); err == nil {
+			m.awaitRefresh(ctx, &stalls, refreshShare*time.Since(began), refreshInterval)
+		} else if ctx.Err() == nil {
 			m.cfg.Log.Warn("mesh: cannot update the peers", "err", err)
-			wait = refreshRetryInterval
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(wait):
-		case done := <-m.refreshRequests:
-			close(done)
+			m.awaitRefresh(ctx, &stalls, refreshRetryInterval, refreshRetryInterval)
 		}
 	}
 }
