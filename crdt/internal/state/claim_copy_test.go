@@ -56,7 +56,7 @@ func TestClaimWithCopyFitsItsLimit(t *testing.T) {
 	if got := roundTrip(t, c); !reflect.DeepEqual(got.Copy, c.Copy) || got.Reason == "" {
 		t.Errorf("a usual claim with all standbys arrives as %+v", got)
 	}
-	c.Copy, c.Move, c.Release = holderPart(3*MaxCopies, long), MoveResult{long[:MaxMoveID], long}, ReleaseState{Trial: 300, Undone: long}
+	c.Copy, c.Move, c.Release = holderPart(3*MaxCopies, long), MoveResult{ID: long[:MaxMoveID], Failed: long}, ReleaseState{Trial: 300, Undone: long}
 	if got := roundTrip(t, c); !got.Copy.Holds || len(got.Copy.Peers) < 2 || got.Move.ID != c.Move.ID || got.Move.Failed == "" || got.Release.Undone == "" {
 		t.Errorf("the largest claim arrives as %+v", got)
 	}
