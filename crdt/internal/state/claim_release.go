@@ -15,6 +15,12 @@ type ReleaseState struct {
 	NextKey string `cbor:"next,omitempty"`
 	// StartedBeside is true if the claim's VM once was such a VM, and so has its addresses.
 	StartedBeside bool `cbor:"beside,omitempty"`
+	// HasPrevious is true if a copied replica is on trial, and its disk in use is the fallback's.
+	HasPrevious bool `cbor:"prev,omitempty"`
+	// Stranded takes the place of Trial in a copied replica that cannot undo the release, because the
+	// fallback's disk stayed on the node DiskOn.
+	Stranded uint64   `cbor:"stranded,omitempty"`
+	DiskOn   stmt.Key `cbor:"diskon,omitzero"`
 }
 
 // MaxUndone limits ReleaseState.Undone, so that a claim fits MaxClaim without its reason.

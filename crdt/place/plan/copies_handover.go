@@ -47,6 +47,9 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 	if !s.HasCopies() || p.self == nil || !ordered && !failed && !p.self.Draining && !p.leavesWithHost(s) && !p.World.isExcluded(s, p.self) {
 		return handover{}
 	}
+	if r.before.Handover == 0 && !failed && !p.leavesWithHost(s) && p.awaitsTrial(s, *c) {
+		return handover{}
+	}
 	p.keepLiveFailure(r)
 	target, failure := p.chooseTarget(r, move, ordered)
 	if !target.IsZero() {

@@ -22,6 +22,7 @@ type copySwarm struct {
 	dead      map[stmt.Key]time.Duration
 	quota     stmt.Quota
 	deleted   bool
+	notReady  string // a disk whose VMs do not become ready
 	hosts     map[int]*copyHost
 	decisions []string
 }
@@ -191,6 +192,9 @@ func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 		vm := VMStatus{Incarnation: want.Incarnation, Restart: want.Restart, Phase: VMStopped, HasData: in.VMs[want.ID].HasData}
 		if st, isMember := h.copies[want.Slot]; want.Run && (st.Holds || !isMember && !want.Copied) {
 			vm.Phase, vm.Ready, vm.HasData, vm.StartedAt = VMRunning, true, true, 1
+			if vm.ReadyAt = 1; want.Incarnation == c.notReady {
+				vm.Phase, vm.Ready, vm.ReadyAt, vm.Booted = VMLaunching, false, 0, true
+			}
 		} else if want.Run {
 			vm.Phase = VMLaunching
 		}

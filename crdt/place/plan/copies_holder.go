@@ -50,7 +50,7 @@ func (p *planner) claimTakenOver(r *slotRole) crdt.Claim {
 	c := p.newClaim(r.spec, r.claims, r.Slot.Slot)
 	p.describeHandover(r, &d, &c)
 	p.recordReason(d)
-	c.Generation = r.nextGeneration()
+	c.Generation, c.Release = r.nextGeneration(), inheritRelease(r.spec, r.claims, c, d.Other)
 	p.reserveRoom(r)
 	return c
 }
@@ -69,7 +69,7 @@ func (p *planner) reserveRoom(r *slotRole) {
 func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool) bool {
 	s, id := r.spec, VMID(c.Instance, c.Slot)
 	vm, exists := p.VMs[id]
-	first, refusal := len(p.out.Claims), place.OutOfBounds(*s)
+	first, firstVM, refusal := len(p.out.Claims), len(p.out.VMs), place.OutOfBounds(*s)
 	if over := p.excessOf(s, c.Slot); over.change {
 		refusal = over.why
 	}
@@ -95,6 +95,7 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	if len(p.out.Claims) == first {
 		p.failClaim(s, c, cmp.Or(refusal, reasonNoRoom))
 	}
+	p.noteDiskInUse(s, &p.out.Claims[first], p.out.VMs[firstVM:])
 	switch o := &p.out.Claims[first]; {
 	case h.isForbidden && h.target.IsZero():
 		setReason(o, codes.NoNode, reasonForbidden+reasonNoSuccessor)

@@ -29,6 +29,10 @@ type Attempt struct {
 // It returns false, and so gives up the slot, if there is no VM and no room for one.
 func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	trial := p.judgeTrial(s, claims, c)
+	c.Release.Stranded, c.Release.DiskOn = trial.Stranded, trial.DiskOn
+	if c.Release.Trial != trial.Trial {
+		c.Release.HasPrevious = false
+	}
 	if c.Release.Trial, c.Release.Undone = trial.Trial, trial.Undone; trial.Trial != 0 {
 		p.keep[s.Fallback.Pack] = true
 	}
@@ -60,6 +64,10 @@ func (p *planner) judgeTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) (r
 	}
 	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
 	switch {
+	case isStranded(s, &c) && vm.runs(s) && vm.ReadyAt != 0:
+		return r
+	case isStranded(s, &c):
+		return crdt.ReleaseState{Stranded: c.Release.Stranded, DiskOn: c.Release.DiskOn}
 	case c.Release.Trial == s.Fallback.From:
 		r.Trial, r.Undone = c.Release.Trial, c.Release.Undone
 	case exists && !vm.runs(s), !exists && inheritsTrial(s, claims, c):
@@ -98,16 +106,20 @@ func (vm VMStatus) isInCrashLoop() bool {
 // inheritsTrial reports whether a new replica has the release on trial: it replaces one that had,
 // or the release is undone and ready nowhere.
 func inheritsTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
-	var last *crdt.Claim
+	if last := lastOtherClaim(claims, c); last != nil {
+		return s.IsOnTrial(last)
+	}
+	return whyUndoneElsewhere(s, claims) != "" && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Ready && !s.IsOnTrial(&o) })
+}
+
+// lastOtherClaim returns the latest claim of another node on the slot of c, or nil.
+func lastOtherClaim(claims []crdt.Claim, c crdt.Claim) (last *crdt.Claim) {
 	for i := range claims {
 		if o := &claims[i]; o.Slot == c.Slot && o.Node != c.Node && (last == nil || cmp.Or(cmp.Compare(o.Generation, last.Generation), o.Node.Compare(last.Node)) > 0) {
 			last = o
 		}
 	}
-	if last != nil {
-		return s.IsOnTrial(last)
-	}
-	return whyUndoneElsewhere(s, claims) != "" && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Ready && !s.IsOnTrial(&o) })
+	return last
 }
 
 func whyUndoneElsewhere(s *crdt.Spec, claims []crdt.Claim) (why string) {

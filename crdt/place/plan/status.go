@@ -246,15 +246,15 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			t.resting++
 			first(&t.broken, code, "replica %d is stopped: %s", slot, best.Reason)
 		case best.Phase == crdt.ClaimFailed:
-			first(&t.broken, cmp.Or(code, codes.Other), "replica %d failed: %s", slot, cmp.Or(best.Reason, "no reason given"))
+			first(&t.broken, cmp.Or(code, codes.Other), "replica %d failed: %s%s", slot, cmp.Or(best.Reason, "no reason given"), w.whyNotUndone(s, best))
 		case best.Phase == crdt.ClaimUnhealthy:
-			first(&t.broken, cmp.Or(code, codes.Other), "replica %d is unhealthy: %s", slot, cmp.Or(best.Reason, "no reason given"))
+			first(&t.broken, cmp.Or(code, codes.Other), "replica %d is unhealthy: %s%s", slot, cmp.Or(best.Reason, "no reason given"), w.whyNotUndone(s, best))
 		default:
 			text := fmt.Sprintf("replica %d is %s on %s", slot, best.Phase, w.nodeName(best.Node))
 			if best.Reason != "" {
 				text += ": " + best.Reason
 			}
-			first(&t.busy, orIfVague(code, codes.Starting), "%s", text)
+			first(&t.busy, orIfVague(code, codes.Starting), "%s%s", text, w.whyNotUndone(s, best))
 		}
 	}
 	return t

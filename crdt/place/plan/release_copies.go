@@ -1,0 +1,73 @@
+package plan
+
+import (
+	"fmt"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Standbys copy only the disk in use. Once a release has set the previous disk aside, only its holder
+// can undo that release. So the holder keeps its replica until the trial ends, and a node that takes
+// over earlier stays with the new release: the previous one would start on an empty disk.
+
+// previousDisk returns the disk of the fallback of s, or "" if the release has no other disk to return to.
+func previousDisk(s *crdt.Spec) string {
+	previous, ok := s.Previous()
+	if !ok || Incarnation(&previous, previous.Pack) == Incarnation(s, s.Pack) {
+		return ""
+	}
+	return Incarnation(&previous, previous.Pack)
+}
+
+// noteDiskInUse sets Release.HasPrevious in the holder's planned claim. wanted are its planned VMs.
+func (p *planner) noteDiskInUse(s *crdt.Spec, c *crdt.Claim, wanted []VM) {
+	disk, r := previousDisk(s), &c.Release
+	vm := p.VMs[VMID(c.Instance, c.Slot)]
+	isInUse := r.HasPrevious || vm.Incarnation == disk && (r.Undone == "" || vm.StartedAt != 0)
+	r.HasPrevious = disk != "" && s.IsOnTrial(c) && isInUse && (len(wanted) == 0 || wanted[0].Incarnation == disk)
+}
+
+// awaitsTrial reports whether a move of the holder's replica would leave behind a disk that its trial
+// may need. The trial of a stopped replica has no end, and neither has the return to a VM that fails.
+func (p *planner) awaitsTrial(s *crdt.Spec, c crdt.Claim) bool {
+	cannotReturn := s.WhyUndone(&c) != "" && p.VMs[VMID(c.Instance, c.Slot)].Phase == VMFailed
+	return previousDisk(s) != "" && s.IsOnTrial(&c) && !c.Release.HasPrevious && s.Phase != crdt.PhaseStopped && !cannotReturn
+}
+
+// inheritRelease returns the release's state in the first claim c of a copied replica's new holder.
+// holder is the former one, which may have given up its claim.
+func inheritRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, holder stmt.Key) (r crdt.ReleaseState) {
+	last := lastOtherClaim(claims, c)
+	if last == nil {
+		last = &crdt.Claim{Node: holder}
+	}
+	was := last.Release
+	switch {
+	case previousDisk(s) == "":
+	case isStranded(s, last):
+		r.Stranded, r.DiskOn = was.Stranded, was.DiskOn
+	case !inheritsTrial(s, claims, c):
+	case was.HasPrevious && was.Trial == s.Fallback.From:
+		r.Trial, r.Undone, r.HasPrevious = was.Trial, was.Undone, true
+	case last.Phase != "" && was.Trial == 0 && was.Stranded == 0: // it has not heard of the release
+		r.Trial, r.HasPrevious = s.Fallback.From, true
+	default:
+		r.Stranded, r.DiskOn = s.Fallback.From, last.Node
+	}
+	return r
+}
+
+// isStranded reports whether the replica of c has yet to become ready with a release that it cannot undo.
+func isStranded(s *crdt.Spec, c *crdt.Claim) bool {
+	return c.Release.Stranded != 0 && c.Release.Stranded == s.Fallback.From && s.HasFallback()
+}
+
+// whyNotUndone completes the status of a replica that is not ready. It is empty unless the replica is stranded.
+func (w World) whyNotUndone(s *crdt.Spec, c crdt.Claim) string {
+	if !isStranded(s, &c) {
+		return ""
+	}
+	return fmt.Sprintf("; this release is not undone, because the previous disk stayed on %[1]s: ship a release that works, "+
+		"or run form manage move %[2]s/%[3]d --to %[1]s and then form manage rollback %[2]s", w.nodeName(c.Release.DiskOn), s.Name, c.Slot)
+}
