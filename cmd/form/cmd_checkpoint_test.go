@@ -19,6 +19,12 @@ func TestCheckpointCommands(t *testing.T) {
 	h.daemon.word = api.StatusSuccess
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1, SpecGeneration: 99, Pack: somePack}}))
+	h.daemon.refusal = func(r api.CheckpointRequest) error {
+		if r.Verb == api.CheckpointReturn { // a node saves what a restore replaces
+			h.daemon.disks = append(h.daemon.disks, api.Disk{Name: "before-20300101-000000", State: api.DiskCheckpoint})
+		}
+		return nil
+	}
 	before := h.spec(id).Restart
 	for _, c := range []struct {
 		args string

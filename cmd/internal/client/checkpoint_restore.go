@@ -8,7 +8,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
-	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 )
 
@@ -22,9 +21,6 @@ type CheckpointPlan struct {
 	disks    map[int]diskReturn // by slot
 	before   map[int][]api.Disk // by slot: the checkpoints of earlier restores
 }
-
-// beforePrefix starts the name of each checkpoint that has what a restore replaced.
-const beforePrefix = "before-"
 
 // PlanCheckpointRestore works out how replicas would return to a checkpoint. It changes nothing.
 func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, replicas []api.Replica, name string, scope Scope) (*CheckpointPlan, error) {
@@ -59,6 +55,9 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 		if err := c.offerPack(ctx, d); err != nil {
 			return false, err
 		}
+	}
+	if err := c.checkStaying(ctx, i.ID, p.replicas...); err != nil {
+		return false, err
 	}
 	signCtx, cancel := uninterruptible(ctx)
 	defer cancel()
@@ -96,27 +95,17 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 	return true, err
 }
 
-// reportReplaced names the checkpoint that undoes a replica's restore. Its absence shows that the node
-// has not restored the disk, because the replica has left or another release came first.
+// reportReplaced names the checkpoint that undoes a replica's restore. It fails if the node has not
+// restored the replica, because that has left or another release came first.
 func (c *Client) reportReplaced(ctx context.Context, p *CheckpointPlan, r api.Replica) error {
-	i, d := p.inst, p.disks[r.Slot]
-	list, err := c.checkpointsNamed(ctx, i, r, beforePrefix)
-	list = slices.DeleteFunc(list, func(n api.Disk) bool {
-		return slices.ContainsFunc(p.before[r.Slot], func(old api.Disk) bool { return old.Name == n.Name })
-	})
-	switch {
-	case len(list) > 0:
-		more := ""
-		if d.change != nil {
-			more = " --with-pack"
-		}
-		progress.Note(ctx, KindRestore, "the previous content of %s/%d is saved as a checkpoint; to return to it: form checkpoint restore %[1]s/%[2]d %s%s", i.Name, r.Slot, list[len(list)-1].Name, more)
-	case d.to == nil:
-		progress.Note(ctx, KindRestore, "the previous volumes of %s/%d are saved as a checkpoint: form checkpoint ls %s", i.Name, r.Slot, i.Name)
-	case err != nil:
-		return usererr.Errorf(ExitCode(err), "cannot confirm the restore of %s/%d: %w", i.Name, r.Slot, err).Hint("to see whether it has a new checkpoint named before-…: form checkpoint ls %s", i.Name)
-	default:
-		return usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s", i.Name, r.Slot, p.name).Hint("to see what happened meanwhile: form events %s", i.Name)
+	replaced, err := c.confirmReturn(ctx, p.inst.ID, checkpointReturn{r, p.name, p.before[r.Slot]})
+	if err != nil {
+		return err
 	}
+	more := ""
+	if p.disks[r.Slot].change != nil {
+		more = " --with-pack"
+	}
+	progress.Note(ctx, KindRestore, "the previous content of %s/%d is saved as a checkpoint; to return to it: form checkpoint restore %[1]s/%[2]d %s%s", p.inst.Name, r.Slot, replaced, more)
 	return nil
 }

@@ -111,9 +111,13 @@ func (c *Client) rollOut(ctx context.Context, i api.Instance, parent string, id 
 		}
 		return err
 	}
+	edited := plan.Incarnation(&done.Plan.Before, parent)
+	if left := c.checkEditsAtHand(ctx, i, edited); left != nil {
+		return errors.Join(left, err)
+	}
 	progress.Warn(ctx, KindCommit, "the new pack does not run, so %s returns to its previous pack: %v", i.Name, err)
 	// The edited replica gets its edited disk back and may never become ready, so do not wait.
-	r.Pack, r.Swap = cid.MustParse(parent), &Swap{From: id.String(), Disk: plan.Incarnation(&done.Plan.Before, parent)}
+	r.Pack, r.Swap = cid.MustParse(parent), &Swap{From: id.String(), Disk: edited}
 	_, back := c.Ship(ctx, r)
 	if back == nil {
 		back = c.WarnShortage(ctx, i.ID)

@@ -71,6 +71,15 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 		c.NoteSilentNodes(ctx, disks)
 		return "", "", err
 	}
+	if o.Disk == "" {
+		err = c.checkLatestDisks(ctx, i, back, disks, false)
+	}
+	if err == nil && i.HasCopies() {
+		err = c.checkStaying(ctx, i.ID, i.Replicas...)
+	}
+	if err != nil {
+		return "", "", err
+	}
 	disk, pack = back[0].Name, i.Pack
 	if !o.KeepPack {
 		if pack, err = packOfDisk(i, back); err != nil {
@@ -94,8 +103,7 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 		return "", "", err
 	}
 	for _, r := range i.Replicas {
-		has := func(d NodeDisk) bool { return d.Slot == r.Slot && d.Name == disk } // set aside, or still in use
-		if !slices.ContainsFunc(disks.Disks, has) {
+		if !hasDisk(disks.Disks, r, disk) {
 			progress.Warn(ctx, KindDisk, "replica %d on %s has no such disk, and starts with an empty one", r.Slot, c.NodeName(ctx, r.Node))
 		}
 	}
@@ -242,8 +250,11 @@ func (c *Client) pickDisks(ctx context.Context, all []NodeDisk, i api.Instance, 
 		return nil, usererr.Errorf(api.ExitNotFound, "no disk of %s is set aside", i.Name).Hint("to list the disks: form manage disk ls %s", i.Name)
 	case len(here) == 0:
 		d := aside[0]
-		return nil, usererr.Errorf(api.ExitFailed, "disk %s of replica %d is on node %s, but the replica runs on another node", d.Name, d.Slot, c.NodeName(ctx, d.Node)).
-			Hint("you can restore it once that node runs the replica again: form manage explain %s", i.Name)
+		e := usererr.Errorf(api.ExitFailed, "disk %s of replica %d is on node %s, but the replica runs on another node", d.Name, d.Slot, c.NodeName(ctx, d.Node))
+		if i.HasCopies() {
+			return nil, e.Hint("move the replica back, and run the command again: form manage move %s/%d --to %s --wait", i.Name, d.Slot, c.NodeName(ctx, d.Node))
+		}
+		return nil, e.Hint("you can restore it once that node runs the replica again: form manage explain %s", i.Name)
 	}
 	latest := slices.MaxFunc(here, func(x, y NodeDisk) int { return compareTimes(x.Since, y.Since) })
 	return slices.DeleteFunc(here, func(d NodeDisk) bool { return d.Name != latest.Name }), nil

@@ -98,7 +98,8 @@ func (c *Client) findDeleted(ctx context.Context, h Ref, acceptLoss bool) (delet
 	if v.Pack == "" {
 		return v, usererr.Errorf(api.ExitFailed, "the pack of %s is unknown", h.Name)
 	}
-	if v.mayBeOlder {
+	// A holder that was down during a takeover and the deletion takes its volumes for the latest.
+	if v.mayBeOlder || v.Origin != 0 && len(silent) > 0 {
 		if err := c.acceptOlderCopy(ctx, h, v, silent, acceptLoss); err != nil {
 			return deletedVolumes{}, err
 		}
@@ -136,13 +137,18 @@ func keepBestCopies(list []deletedVolumes) (out []deletedVolumes) {
 
 func (c *Client) acceptOlderCopy(ctx context.Context, h Ref, v deletedVolumes, silent []string, acceptLoss bool) error {
 	text := fmt.Sprintf("only a standby's copy of %s/%d was found, on %s, and it may lack the last writes", v.Name, v.Slot, c.NodeName(ctx, v.node))
+	later := "the holder's volumes"
+	if !v.mayBeOlder {
+		later = "a later copy"
+		text = fmt.Sprintf("the volumes of %s/%d on %s are out of date if another node took the replica over", v.Name, v.Slot, c.NodeName(ctx, v.node))
+	}
 	if acceptLoss {
 		progress.Warn(ctx, KindRestore, "%s", text)
 		return nil
 	}
 	e := usererr.Errorf(api.ExitFailed, "%s; nothing was changed", text)
 	if len(silent) > 0 {
-		e = usererr.Errorf(api.ExitUnreachable, "%s; the holder's volumes may be on a node that does not answer: %s", text, strings.Join(silent[:min(len(silent), 10)], ", ")).
+		e = usererr.Errorf(api.ExitUnreachable, "%s; %s may be on a node that does not answer: %s", text, later, strings.Join(silent[:min(len(silent), 10)], ", ")).
 			Hint("start that node, and try again")
 	}
 	return e.Hint("to use the copy: form restore --deleted %s --accept-loss", cmp.Or(h.Text, h.Name))

@@ -19,6 +19,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt"
@@ -60,6 +61,10 @@ type node struct {
 	dead        sync.Map     // of stmt.Key
 	peers       atomic.Value // []api.Peer
 
+	disks atomic.Value // []api.Disk, of every instance
+	past  atomic.Value // []history.PastEvent
+	p2p   *p2p.Node
+
 	mu      sync.Mutex
 	paths   []string             // of the requests so far
 	streams []context.CancelFunc // of status events
@@ -73,6 +78,8 @@ func newNode(t *testing.T) *node {
 	n := &node{t: t, dir: dir}
 	n.status.Store(api.StatusPending)
 	n.peers.Store([]api.Peer{})
+	n.disks.Store([]api.Disk{{State: api.DiskInUse, HasData: true}})
+	n.past.Store([]history.PastEvent{})
 	n.state, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: nodeKey, Network: testNet, Engine: crdt.NewModel()})
 	must(t, err)
 	t.Cleanup(func() { must(t, n.state.Close()) })
@@ -90,7 +97,7 @@ func newNode(t *testing.T) *node {
 	go func() { ended <- peers.Run(t.Context()) }()
 	t.Cleanup(func() { must(t, <-ended) })
 	<-peers.Ready()
-	n.addrs = peers.Addrs()
+	n.addrs, n.p2p = peers.Addrs(), peers
 
 	socket, err := net.Listen("unix", filepath.Join(dir, "s"))
 	must(t, err)
@@ -100,7 +107,7 @@ func newNode(t *testing.T) *node {
 }
 
 func (n *node) serve(l net.Listener, caller api.Caller) {
-	handler := api.NewHandler(api.Config{State: n.state, Statements: n.state, Placement: n, Packs: n, Host: n, Guests: n, World: n.world})
+	handler := api.NewHandler(api.Config{State: n.state, Statements: n.state, Placement: n, Packs: n, Host: n, Guests: n, History: n, World: n.world})
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, drop := context.WithCancel(api.WithCaller(r.Context(), caller))
 		defer drop()
@@ -151,7 +158,16 @@ func (n *node) Claims(v *crdt.View, id string) []crdt.Claim { return v.Claims(id
 func (n *node) Peers() []api.Peer                           { return n.peers.Load().([]api.Peer) }
 func (n *node) WantedHolders(*crdt.View, string) int        { return 0 }
 func (n *node) List(context.Context) ([]api.Pack, error)    { return nil, nil }
-func (n *node) Disks(string) []api.Disk                     { return []api.Disk{{State: api.DiskInUse, HasData: true}} }
+func (n *node) Disks(string) []api.Disk                     { return n.disks.Load().([]api.Disk) }
+
+func (n *node) Select(_ uint64, match func(*history.PastEvent) bool) (found []history.PastEvent, next uint64, more <-chan struct{}) {
+	for _, e := range n.past.Load().([]history.PastEvent) {
+		if match(&e) {
+			found = append(found, e)
+		}
+	}
+	return found, 0, nil
+}
 
 func (n *node) Live(k stmt.Key) string {
 	if _, dead := n.dead.Load(k); dead {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 	"unicode/utf8"
 
@@ -68,6 +67,9 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 	if err := job.awaitHost(ctx); err != nil {
 		return done, err
 	}
+	if err := refuseDuringMove(job.inst, p.Slot); err != nil {
+		return done, err
+	}
 	if p.Source.DiskBytes > 0 || p.Replaces { // decide only now, when the node and the latest pack are known
 		if job.disk, err = c.planDiskReturn(ctx, job.inst, job.host, p.savedDisk(), p.target.Scope); err != nil {
 			return done, err
@@ -98,6 +100,8 @@ type restoreJob struct {
 	disk    diskReturn
 	waiting []int    // the slots whose restore has not begun, as last signed
 	held    []string // Spec.HeldFor, as last signed
+	// lostHost is true if the replica has left host, or a standby is about to take it over.
+	lostHost bool
 }
 
 // command returns RestoreTarget.Command as it fits into a spec.
@@ -181,6 +185,10 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 	if err != nil {
 		return j.explainUnchanged(ctx, err)
 	}
+	mustWait, err := j.mustWaitForData(ctx)
+	if err = cmp.Or(j.checkStaying(ctx, j.inst.ID, j.host), err); err != nil {
+		return err
+	}
 	signCtx, cancel := uninterruptible(ctx)
 	defer cancel()
 	if from := j.plan.deleted; from != nil {
@@ -199,6 +207,8 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 	}
 	if err = j.awaitData(ctx); err == nil {
 		err = j.sign(ctx, j.finishRestore)
+	} else if j.lostHost && !mustWait {
+		return j.withdraw(ctx, err)
 	}
 	if err == nil {
 		err = j.awaitApp(ctx)
@@ -207,7 +217,7 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 		noteRestoreContinues(ctx, j.inst, err)
 		return err
 	}
-	if has, err := j.hostHasData(ctx); err != nil || has {
+	if has, err := j.hasData(ctx, j.host.Node); err != nil || has {
 		return err
 	}
 	return j.overtakenError()
@@ -254,7 +264,7 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 			return false, err
 		}
 		w.checkAgainAt(time.Now().Add(confirmPause))
-		has, err := j.hostHasData(ctx)
+		has, err := j.hasData(ctx, j.host.Node)
 		switch {
 		case err != nil && ExitCode(err) != api.ExitUnreachable && ExitCode(err) != api.ExitFailed:
 			return false, err // otherwise formd may be restarting
@@ -281,21 +291,6 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 func (j *restoreJob) overtakenError() error {
 	return usererr.Errorf(api.ExitFailed, "another command has changed or restored %s in the meantime, so it may not have this data", j.inst.Name).
 		Hint("check it, and run the same command again: form events %s", j.inst.Name)
-}
-
-func (j *restoreJob) hostHasData(ctx context.Context) (bool, error) {
-	list, err := j.disksOn(ctx, j.host.Node, j.inst.ID)
-	return slices.ContainsFunc(list, func(d api.Disk) bool { return d.Slot == j.plan.Slot && d.Restored == j.entry.ID }), err
-}
-
-// hostReplica fails unless the node that got the data still has the replica.
-func (j *restoreJob) hostReplica(ctx context.Context, i api.Instance) (api.Replica, error) {
-	r, err := j.volumeReplica(ctx, i, j.plan.Slot)
-	if r.Node != j.host.Node || r.Live != "dead" && !holdsSlot(r) {
-		return r, usererr.Errorf(api.ExitFailed, "%s/%d has left node %s, which got its data, so it is not restored", i.Name, j.plan.Slot, j.NodeName(ctx, j.host.Node)).
-			Hint("to see why: form events %s", i.Name).Hint("then run the same command again")
-	}
-	return r, err
 }
 
 // awaitApp waits until the replica is ready, held or stopped under the latest spec, whatever its pack.

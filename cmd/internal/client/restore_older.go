@@ -57,6 +57,9 @@ func (j *restoreJob) restoreStepByStep(ctx context.Context) (err error) {
 	if err = cmp.Or(err, ctx.Err()); err != nil {
 		return j.explainUnchanged(ctx, err)
 	}
+	if err := j.checkStaying(ctx, j.inst.ID, j.host); err != nil {
+		return err
+	}
 	request := func(ctx context.Context, r api.CheckpointRequest) error {
 		if r.Verb == "" {
 			return nil

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/ipfs/go-cid"
@@ -15,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 )
 
@@ -35,6 +37,9 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 		return done, usererr.Errorf(api.ExitUsage, "%d is not a valid number of releases", back)
 	}
 	disks, err := c.Disks(ctx, i)
+	if err == nil {
+		err = refuseDuringMove(i, -1)
+	}
 	if err != nil {
 		return done, err
 	}
@@ -72,20 +77,29 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 			Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
 			Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
 	}
+	withDisk := to.Name != "" && !slices.Contains(parents, to.Pack)
+	if withDisk {
+		if err := c.checkDiskUsable(ctx, i, to, disks.Disks); err != nil {
+			return done, err
+		}
+	}
+	chosen := slices.DeleteFunc(slices.Clone(disks.Disks), func(d NodeDisk) bool { return d.State != api.DiskAside || d.Name != to.Name || !d.IsUsable(i) })
+	if err := c.checkLatestDisks(ctx, i, chosen, disks, true); err != nil {
+		return done, err
+	}
 	if r.Volumes {
-		if err := c.scheduleVolumeRollback(ctx, i, latestCheckpoints(disks.Disks, to.Pack)); err != nil {
+		var requests []checkpointReturn
+		if requests, err = c.scheduleVolumeRollback(ctx, i, latestCheckpoints(disks.Disks, to.Pack), disks.Disks); err != nil {
 			return done, err
 		}
 		defer func() {
 			if err != nil {
 				err = errors.Join(err, c.undoVolumeRollback(context.WithoutCancel(ctx), i.ID, to.Pack))
 			}
+			err = c.confirmVolumeRollback(ctx, r, done, requests, err)
 		}()
 	}
-	if to.Name != "" && !slices.Contains(parents, to.Pack) {
-		if err := c.checkDiskUsable(ctx, i, to, disks.Disks); err != nil {
-			return done, err
-		}
+	if withDisk {
 		progress.Note(ctx, KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(to.Pack), phrase.Time(to.Since))
 		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, Wait: r.Wait, All: r.All}, disks)
 	}
@@ -98,10 +112,15 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 // rollBackToFallback is Rollback for a release that is undone or still on trial.
 func (c *Client) rollBackToFallback(ctx context.Context, r RollbackRequest, spec crdt.Spec, disks DiskSurvey) (done Reverted, err error) {
 	i := r.Instance
+	if err := c.checkFallbackDisks(ctx, i, spec, disks); err != nil {
+		return done, err
+	}
 	if r.Volumes {
-		if err := c.scheduleVolumeRollback(ctx, i, checkpointsBefore(disks.Disks, spec)); err != nil {
+		var requests []checkpointReturn
+		if requests, err = c.scheduleVolumeRollback(ctx, i, checkpointsBefore(disks.Disks, spec), disks.Disks); err != nil {
 			return done, err
 		}
+		defer func() { err = c.confirmVolumeRollback(ctx, r, done, requests, err) }()
 	}
 	if done.Pack, err = c.confirmUndo(ctx, i, spec, r.Volumes); err != nil && r.Volumes {
 		return done, errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
@@ -110,6 +129,35 @@ func (c *Client) rollBackToFallback(ctx context.Context, r RollbackRequest, spec
 		err = c.WaitReady(ctx, i.ID, Ready{Pack: done.Pack, All: r.All})
 	}
 	return done, err
+}
+
+// checkFallbackDisks fails if a replica with copies has ended its trial, and has left the disk of the
+// fallback on another node. The other replicas may still have undone the release.
+func (c *Client) checkFallbackDisks(ctx context.Context, i api.Instance, spec crdt.Spec, disks DiskSurvey) error {
+	previous, _ := spec.Previous()
+	disk := plan.Incarnation(&previous, previous.Pack)
+	for _, r := range i.Replicas {
+		if i.HasCopies() && !r.OnTrial && disk != plan.Incarnation(&spec, spec.Pack) && !hasDisk(disks.Disks, r, disk) {
+			return usererr.Errorf(api.ExitFailed, "%s/%d is on %s, which lacks the disk of the previous release; nothing was changed", i.Name, r.Slot, c.NodeName(ctx, r.Node)).
+				Hint("find the node with disk %s, and move the replica there: form manage disk ls %s", disk, i.Name).
+				Hint("or return to the pack with empty disks: form manage update %s %s --new-disk", i.Name, previous.Pack)
+		}
+	}
+	return nil
+}
+
+// confirmVolumeRollback adds to the error of a signed rollback that its volumes have not gone back. It
+// waits for that unasked if the instance has copies, because a replica that leaves its node loses the request.
+func (c *Client) confirmVolumeRollback(ctx context.Context, r RollbackRequest, done Reverted, requests []checkpointReturn, err error) error {
+	i := r.Instance
+	if done.Pack == "" || err != nil && !errors.As(err, new(ReleaseFailure)) || !i.HasCopies() && (!r.Wait || i.Desired.Phase == string(crdt.PhaseStopped)) {
+		return err
+	}
+	if unconfirmed := c.awaitReturns(ctx, i, requests); unconfirmed != nil {
+		progress.Warn(ctx, KindDisk, "%s is rolled back to pack %s, but its volumes may not be", i.Name, phrase.ShortCID(done.Pack))
+		return errors.Join(unconfirmed, err)
+	}
+	return err
 }
 
 // checkpointsBefore returns, by slot, the checkpoint from the end of the release that a spec falls
@@ -155,16 +203,23 @@ func (c *Client) checkDiskUsable(ctx context.Context, i api.Instance, latest Nod
 		return nil
 	}
 	err := usererr.Errorf(api.ExitFailed, "the disk of that release is on %s, but %s runs on another node now", c.NodeName(ctx, latest.Node), i.Name)
+	if i.HasCopies() {
+		err.Hint("move the replica back, and run the command again: form manage move %s/%d --to %s --wait", i.Name, latest.Slot, c.NodeName(ctx, latest.Node))
+	}
 	if older != nil {
 		err.Hint("the current node has an older disk, set aside at %s: form manage disk restore %s %s", older.Since.Local().Format(time.DateTime), i.Name, latest.Name)
 	}
 	return err.Hint("or return to the pack with an empty disk; the current disk is kept for a week: form manage update %s %s --new-disk", i.Name, latest.Pack)
 }
 
-// latestCheckpoints returns, by slot, the latest checkpoint that was made while pack ran.
+// latestCheckpoints returns, by slot, the latest checkpoint that was made while pack ran. It omits those of
+// a returning holder, whose data the replica has not gone on with.
 func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
 	out := map[int]NodeDisk{}
 	for _, d := range all {
+		if strings.HasPrefix(d.Name, takeoverPrefix) {
+			continue
+		}
 		last, found := out[d.Slot]
 		if d.State == api.DiskCheckpoint && (d.Bytes > 0 || d.DiskBytes == 0) && d.Pack == pack && pack != "" && (!found || compareTimes(d.Since, last.Since) > 0) {
 			out[d.Slot] = d
@@ -175,25 +230,38 @@ func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
 
 // scheduleVolumeRollback makes each replica use its checkpoint at its next start. It succeeds for
 // all replicas or for none.
-func (c *Client) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map[int]NodeDisk) error {
-	i, err := c.API().Instance(ctx, i.ID) // a replica may have moved during the survey
-	if err != nil {
-		return err
+func (c *Client) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map[int]NodeDisk, all []NodeDisk) (requests []checkpointReturn, err error) {
+	if i, err = c.API().Instance(ctx, i.ID); err != nil { // a replica may have moved during the survey
+		return nil, err
+	}
+	if err := refuseDuringMove(i, -1); err != nil {
+		return nil, err
+	}
+	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move before its next start
+		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
+			Hint("start it, and run the command again: form manage start %s", i.Name)
 	}
 	for _, r := range i.Replicas {
 		if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
-			return usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
+			return nil, usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
 				Hint("to list the checkpoints: form checkpoint ls %s", i.Name).
 				Hint("to roll back without changing the volumes, omit --volumes")
 		}
 	}
 	for n, r := range i.Replicas {
-		if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: to[r.Slot].Name}); err != nil {
+		q := checkpointReturn{replica: r, checkpoint: to[r.Slot].Name}
+		if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: q.checkpoint}); err != nil {
 			i.Replicas = i.Replicas[:n] // another restore may be under way in the others
-			return errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
+			return nil, errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
 		}
+		for _, d := range all {
+			if d.Slot == r.Slot {
+				q.had = append(q.had, d.Disk)
+			}
+		}
+		requests = append(requests, q)
 	}
-	return nil
+	return requests, nil
 }
 
 // undoVolumeRollback cancels scheduleVolumeRollback, unless the instance has switched to pack.
