@@ -12,8 +12,8 @@
 //   - VMs outlive the Manager: a new Manager finds them by their run directories and adopts them
 //     without a reboot. A run directory whose shim is gone is cleaned before it is used again.
 //   - When a shim dies, its QEMU dies too (parent-death signal).
-//   - QEMU gets exactly VCPU and MemoryBytes. The guest's block device has DiskBytes, unless its
-//     disk is already larger.
+//   - QEMU gets exactly VCPU and MemoryBytes, or 8 KiB less if it emulates. The guest's block device
+//     has DiskBytes, unless its disk is already larger.
 //   - A disk with data is deleted only if Discard selects it, a week after it was set aside (see
 //     Aside), or when the host runs out of space. A crash of the Manager never loses one.
 //   - A stop asks the guest's agent, then presses the ACPI power button, then sends SIGINT, then

@@ -203,7 +203,7 @@ func checkMemoryIsNotMerged(t *testing.T, s Status) {
 	t.Helper()
 	smaps, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps", s.PID))
 	must(t, err)
-	if !regexp.MustCompile(fmt.Sprintf(`(?m)^Size: +%d kB$`, s.Size.MemoryBytes>>10)).Match(smaps) {
+	if !regexp.MustCompile(fmt.Sprintf(`(?m)^Size: +(%d|%d) kB$`, s.Size.MemoryBytes>>10, s.Size.MemoryBytes>>10-8)).Match(smaps) { // see memorySize
 		t.Errorf("%s: no mapping of QEMU has the size of the guest's memory", s.ID)
 	}
 	if flags := regexp.MustCompile(`(?m)^VmFlags:.* mg\b.*`).Find(smaps); flags != nil {
