@@ -39,7 +39,6 @@ func newHolder(t *testing.T) *holder {
 	h.firstPack = putDatabase(t, h.c, "one", "sync").String()
 	h.id = shipNow(t, h.c, ShipRequest{Pack: putDatabase(t, h.c, "two", "sync"), Name: "db"})
 	h.runOn(h.a)
-	n.status.Store(api.StatusSuccess)
 	h.disks.Store([]api.Disk{
 		{Name: "now", State: api.DiskInUse, HasData: true},
 		{Name: "first", State: api.DiskAside, Pack: h.firstPack, Since: hoursAgo(5)},
@@ -95,6 +94,8 @@ func (h *holder) whenSigned(verb func() error, then func()) error {
 	go func() { ended <- verb() }()
 	testwait.Until(h.t, time.Minute, "the verb to sign", func() bool { return h.spec().Generation > before || len(ended) > 0 })
 	then()
+	h.status.Store(api.StatusSuccess)
+	h.dropStreams()
 	return <-ended
 }
 
