@@ -39,6 +39,7 @@ while True:
 
 // One guest survives a move that fails during its pause, moves, and moves back.
 func TestGuestMovesWithItsMemory(t *testing.T) {
+	testtier.NeedAll(t) // TestE2ECopies moves a guest for every change
 	t.Parallel()
 	first, second := copiedRig(t), copiedRig(t)
 	second.quick, second.cfg.Templates = false, "off"

@@ -87,7 +87,7 @@ func (r *guestRAM) addProcess(pid int, size uint64) error {
 		case err != nil:
 			return err
 		case f[0] == "Size:":
-			inside = kib<<10 == size
+			inside = kib<<10 == size || (kib+8)<<10 == size // an emulated guest has 8 KiB less
 		case inside && f[0] == "Pss:":
 			r.share += float64(kib) / 1024
 			found++
