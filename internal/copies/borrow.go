@@ -81,7 +81,9 @@ func (p *part) lend(ctx context.Context, want Want) (*rules.Rule, error) {
 		return nil, errAwaits("its data is moving to another node")
 	case want.Off && isAlone(lead.rule):
 		return nil, p.endCopying()
-	case lead.rule.Chosen.Mode == rules.Strict && want.Mode == rules.Strict && !want.Off && len(lead.rule.Chosen.Standbys) == 0:
+	case want.Off: // it would keep its log until the next start
+		return nil, errAwaits("waits until the voters on its data agree to end its copies")
+	case lead.rule.Chosen.Mode == rules.Strict && want.Mode == rules.Strict && len(lead.rule.Chosen.Standbys) == 0:
 		return nil, errAwaits("waits for a second copy of its data, as REPLICATE strict demands")
 	}
 	if err := p.closeAtRest(); err != nil {

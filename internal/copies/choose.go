@@ -45,7 +45,7 @@ func (h *holder) chooseStandbys(rule rules.Rule, want Want, status disklog.Statu
 		}
 		since, isBad := h.badSince[m]
 		f := h.feeds[m.Node]
-		isNeeded := !isComplete || f != nil && !f.hasMirrored.Load() && f.problem() == ""
+		isNeeded := !isComplete || !want.Off && f != nil && !f.hasMirrored.Load() && f.problem() == ""
 		if isNeeded && !slices.Contains(nodesOf(chosen), m.Node) && (!isBad || time.Since(since) < silenceLimit) {
 			chosen = append(chosen, m)
 		}
