@@ -202,9 +202,10 @@ func (b *addressBook) resetBackoff(now time.Time) {
 	}
 }
 
-func (b *addressBook) markDialSucceeded(p peer.ID) {
+// markDialSucceeded pauses before the next dial, because the connection may not be recorded yet.
+func (b *addressBook) markDialSucceeded(p peer.ID, now time.Time) {
 	if e := b.entries[p]; e != nil {
-		e.dialing = false
+		e.dialing, e.next = false, now.Add(b.tune.backoffMin)
 	}
 }
 

@@ -125,7 +125,7 @@ func (r *redialer) dialPeer(pi peer.AddrInfo) {
 			b.markDialFailed(pi.ID, now, errors.Is(err, ErrRefused))
 			return
 		}
-		b.markDialSucceeded(pi.ID)
+		b.markDialSucceeded(pi.ID, now)
 	})
 }
 
@@ -206,14 +206,24 @@ func (n *Node) peerUp(p peer.ID) {
 	if c := n.gate.admittedConn(p, true); c != nil {
 		n.tasks.run(func() { n.measureRTT(p, c) })
 	} else { // the peer disconnected before it was recorded
-		n.redial.updateBook(func(b *addressBook, now time.Time) { b.markDisconnected(p, now) })
+		n.recordLoss(p)
 	}
 }
 
 func (n *Node) peerDown(p peer.ID) {
 	n.log.Info("peer disconnected", "peer", p)
 	n.rtts.forgetPeer(p)
-	n.redial.updateBook(func(b *addressBook, now time.Time) { b.markDisconnected(p, now) })
+	n.recordLoss(p)
+}
+
+// recordLoss schedules a redial, unless the peer has a new connection already. Such a dial would
+// succeed at once without a new admission, and so repeat without end.
+func (n *Node) recordLoss(p peer.ID) {
+	n.redial.updateBook(func(b *addressBook, now time.Time) {
+		if n.gate.admittedConn(p, true) == nil {
+			b.markDisconnected(p, now)
+		}
+	})
 }
 
 // notifiee receives the host's connection events.

@@ -66,6 +66,22 @@ func startBehindFirewall(t *testing.T, fw *firewall, boot ...string) *Node {
 	return n
 }
 
+// The end of an old connection may be reported after the admission of a new one.
+func TestLateReportOfALossKeepsAConnectedPeer(t *testing.T) {
+	fw := newFirewall()
+	a := startBehindFirewall(t, fw)
+	b := startBehindFirewall(t, fw, tcpAddr(t, a))
+	isConnected := func() bool {
+		b.redial.mu.Lock()
+		defer b.redial.mu.Unlock()
+		return b.redial.book.countConnected() == 1
+	}
+	eventually(t, "a connection", isConnected)
+	if b.peerDown(a.ID()); !isConnected() {
+		t.Error("the node redials a peer to which it is connected")
+	}
+}
+
 func TestPartitionHeals(t *testing.T) {
 	fw := newFirewall()
 	a := startBehindFirewall(t, fw)
