@@ -95,8 +95,10 @@ func twoVMs(t *testing.T) (*Store, *testHost) {
 // limitSpace gives a Store's checkpoints a disk of the given size.
 func limitSpace(s *Store, size uint64) {
 	s.Free = func() (uint64, error) {
-		u, err := MeasureDisk(s.dir)
-		return size - min(size, u.Retained+u.Reclaimable), err
+		// A walk misses a copy that gets its final name meanwhile. That can happen to only one of two.
+		a, first := MeasureDisk(s.dir)
+		b, second := MeasureDisk(s.dir)
+		return size - min(size, max(a.Retained+a.Reclaimable, b.Retained+b.Reclaimable)), errors.Join(first, second)
 	}
 }
 
