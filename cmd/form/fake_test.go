@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -57,6 +58,7 @@ type daemon struct {
 	onSubmit     func(raws ...[]byte) ([]stmt.ID, error) // replaces the state's Submit
 	explained    api.Explain
 	disks        []api.Disk
+	onDisks      func(instance string) []api.Disk // in addition to disks
 	packs        []api.Pack
 	onCheckpoint func(instance string, r api.CheckpointRequest) error
 	onDrain      func(ctx context.Context, on bool) error
@@ -117,7 +119,13 @@ func (d *daemon) Checkpoint(_ context.Context, _ stmt.Key, instance string, r ap
 	}
 	return nil
 }
-func (d *daemon) Disks(string) []api.Disk { return d.disks }
+
+func (d *daemon) Disks(instance string) []api.Disk {
+	if d.onDisks != nil {
+		return slices.Concat(d.disks, d.onDisks(instance))
+	}
+	return d.disks
+}
 
 func (d *daemon) LeftVolumes(stmt.Key) []api.LeftVolumes { return d.left }
 

@@ -74,6 +74,13 @@ func newDataHome(t *testing.T, shipFlags ...string) *dataHome {
 	d.onCheckpoint = func(instance string, r api.CheckpointRequest) error {
 		return h.request(func() error { return h.checkpoint(plan.VMID(instance, r.Slot), r) })
 	}
+	d.onDisks = func(instance string) (list []api.Disk) {
+		all, _ := h.vms.Checkpoints(plan.VMID(instance, 0)) // like formd, it lists nothing after an error
+		for _, c := range all {
+			list = append(list, api.Disk{Name: c.Name, State: api.DiskCheckpoint, HasData: true, Since: &c.Made, Reason: c.Why, Pack: c.Pack})
+		}
+		return list
+	}
 	d.listen(t, func(n *p2p.Node) {
 		n.Handle(api.ProtoVolumes, h.serveVolumes)
 		n.Handle(api.ProtoExec, h.serveChanges)
