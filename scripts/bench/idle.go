@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -74,12 +75,14 @@ func sleepContext(ctx context.Context, d time.Duration) error {
 
 // formd is a daemon that a measurement has started.
 type formd struct {
-	cmd    *exec.Cmd
-	socket string
-	log    *os.File
+	cmd     *exec.Cmd
+	program string
+	socket  string
+	peer    string // its peer ID
+	log     *os.File
 }
 
-// startFormd runs formd on loopback with the data folder dir, and waits for its ready line.
+// startFormd runs formd with the data folder dir, and waits for its ready line.
 func startFormd(ctx context.Context, e *env, dir string, args ...string) (*formd, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -88,10 +91,11 @@ func startFormd(ctx context.Context, e *env, dir string, args ...string) (*formd
 	if err != nil {
 		return nil, err
 	}
-	d := &formd{socket: dir + ".sock", log: log}
-	d.cmd = exec.CommandContext(ctx, filepath.Join(e.Bin, "formd"), append([]string{
+	d := &formd{program: filepath.Join(e.Bin, "formd"), socket: dir + ".sock", log: log}
+	ip := "/ip4/" + cmp.Or(e.Address, "127.0.0.1")
+	d.cmd = e.command(ctx, d.program, append([]string{
 		"run", "--data", dir, "--api", "unix://" + d.socket,
-		"--listen", "/ip4/127.0.0.1/tcp/0", "--listen", "/ip4/127.0.0.1/udp/0/quic-v1",
+		"--listen", ip + "/tcp/0", "--listen", ip + "/udp/0/quic-v1",
 		"--web", "off", "--metrics", "off", "--no-mdns", "--no-portmap", "--mesh", "off",
 	}, args...)...)
 	d.cmd.Cancel = func() error { return d.cmd.Process.Signal(syscall.SIGTERM) }
@@ -107,9 +111,11 @@ func startFormd(ctx context.Context, e *env, dir string, args ...string) (*formd
 	ready := make(chan error, 1)
 	go func() {
 		line, err := bufio.NewReader(out).ReadString('\n')
-		if err == nil && !strings.HasPrefix(line, "ready ") {
+		rest, isReady := strings.CutPrefix(line, "ready peer=")
+		if err == nil && !isReady {
 			err = fmt.Errorf("formd's first line is %q", line)
 		}
+		d.peer, _, _ = strings.Cut(rest, " ")
 		ready <- err
 		_, _ = io.Copy(io.Discard, out)
 	}()

@@ -28,6 +28,7 @@ import (
 	"syscall"
 
 	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/wg/wgtest"
 )
 
 // figure is one line of output.
@@ -68,11 +69,24 @@ type env struct {
 	BaseCAR string   // the debian:12 base; may be absent
 	Environ []string // extra environment variables for formd
 	Log     io.Writer
+	// Wanted matches the selected figures. A measurement may skip the others.
+	Wanted *regexp.Regexp
+	// NetNS is where formd and form run, and Address is formd's there. nil: on the host's loopback.
+	NetNS   *wgtest.NetNS
+	Address string
 }
 
 func (e *env) logf(format string, args ...any) {
 	// Progress output is optional.
 	_, _ = fmt.Fprintf(e.Log, "bench: "+format+"\n", args...)
+}
+
+// command returns a command that runs in NetNS, if there is one.
+func (e *env) command(ctx context.Context, program string, args ...string) *exec.Cmd {
+	if e.NetNS != nil {
+		return e.NetNS.Command(ctx, append([]string{program}, args...)...)
+	}
+	return exec.CommandContext(ctx, program, args...)
 }
 
 // measurements is filled by init functions and not changed later.
@@ -152,7 +166,7 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 			}
 			continue
 		}
-		values, err := m.runRounds(ctx, env{Bin: *bin, BaseCAR: *base, Log: log})
+		values, err := m.runRounds(ctx, env{Bin: *bin, BaseCAR: *base, Log: log, Wanted: wanted})
 		if err != nil {
 			fmt.Fprintf(log, "bench: %s: %v\n", m.Figures[0].Name, err)
 		}

@@ -41,10 +41,15 @@ func (o *owner) runForm(ctx context.Context, args ...string) ([]byte, error) {
 	return o.formWithInput(ctx, nil, args...)
 }
 
-func (o *owner) formWithInput(ctx context.Context, stdin io.Reader, args ...string) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, filepath.Join(o.e.Bin, "form"), args...)
+func (o *owner) command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := o.e.command(ctx, filepath.Join(o.e.Bin, "form"), args...)
 	cmd.Env = append(os.Environ(), "HOME="+o.home, "XDG_CACHE_HOME="+o.home, "XDG_DATA_HOME="+o.home, "XDG_CONFIG_HOME="+o.home,
 		"FORM_CONFIG="+filepath.Join(o.home, "kit"), "FORM_API="+o.api)
+	return cmd
+}
+
+func (o *owner) formWithInput(ctx context.Context, stdin io.Reader, args ...string) ([]byte, error) {
+	cmd := o.command(ctx, args...)
 	cmd.Stdin = stdin
 	out, err := cmd.Output()
 	if exit := new(exec.ExitError); errors.As(err, &exit) {

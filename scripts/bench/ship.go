@@ -137,13 +137,13 @@ type vmHost struct {
 
 func startHost(ctx context.Context, e *env, name string, args ...string) (*vmHost, error) {
 	dir := filepath.Join(e.Dir, name)
-	d, err := startFormd(ctx, e, dir, append(args, "--accept", "any", "--cpus", "8", "--disk", "40G")...)
+	d, err := startFormd(ctx, e, dir, append([]string{"--accept", "any", "--cpus", "8", "--disk", "40G"}, args...)...)
 	return &vmHost{d, dir}, err
 }
 
 func (h *vmHost) stopWithVMs() error {
 	err := h.terminate()
-	if out, failed := exec.Command(h.cmd.Path, "guests", "stop", "--data", h.dir).CombinedOutput(); failed != nil {
+	if out, failed := exec.Command(h.program, "guests", "stop", "--data", h.dir).CombinedOutput(); failed != nil {
 		err = errors.Join(err, fmt.Errorf("formd guests stop: %w: %s", failed, out))
 	}
 	return err
@@ -170,18 +170,24 @@ func (h *vmHost) awaitLogLine(ctx context.Context, words ...string) (at time.Tim
 
 // awaitReady waits until the shim reports the instance's first replica as ready.
 func (h *vmHost) awaitReady(ctx context.Context, instance string, from fogvm.Template) (s fogvm.Status, err error) {
-	err = pollUntil(ctx, "a replica of "+instance, func() (bool, error) {
-		text, err := os.ReadFile(filepath.Join(h.dir, "vms", instance+"-0", "state.json"))
-		if errors.Is(err, fs.ErrNotExist) {
-			return false, nil
-		}
-		if err == nil {
-			err = json.Unmarshal(text, &s)
-		}
+	err = pollUntil(ctx, "a replica of "+instance, func() (_ bool, err error) {
+		s, err = h.vmStatus(instance)
 		return s.Ready, err
 	})
 	if err != nil {
 		return s, err
 	}
 	return s, startedFrom(s, from)
+}
+
+// vmStatus returns what the shim reports of the instance's first replica. It is zero without a shim.
+func (h *vmHost) vmStatus(instance string) (s fogvm.Status, err error) {
+	text, err := os.ReadFile(filepath.Join(h.dir, "vms", instance+"-0", "state.json"))
+	if errors.Is(err, fs.ErrNotExist) {
+		return s, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(text, &s)
+	}
+	return s, err
 }

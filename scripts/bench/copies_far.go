@@ -1,0 +1,209 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+func init() {
+	for _, m := range []struct {
+		figure  figure
+		measure func(context.Context, *swarm, *env) (float64, error)
+	}{
+		{figure{Name: "copies-far-mirror-ratio", Unit: "x", Target: 1, AtMost: true}, compareWithMirror},
+	} {
+		register(measurement{Figures: []figure{m.figure}, Run: func(ctx context.Context, e *env) (map[string]float64, error) {
+			out := map[string]float64{}
+			return out, withDistantHosts(ctx, e, standbyRoundTrip, func(here, there *env) error {
+				if err := addMonitors(here); err != nil {
+					return err
+				}
+				return withSwarm(ctx, here, withoutTemplates, func(ctx context.Context, s *swarm) error {
+					ratio, err := m.measure(ctx, s, there)
+					if err == nil {
+						out[m.figure.Name] = ratio
+					}
+					return err
+				})
+			})
+		}})
+	}
+}
+
+const (
+	standbyRoundTrip = 20 * time.Millisecond
+	farTurns         = 15
+)
+
+// shipFarPair runs a Formfile twice on the first node: as "copied", with a standby on a second node
+// there, and as rival, without copies. It returns the pack and the rival's ID.
+func shipFarPair(ctx context.Context, s *swarm, there *env, formfile, rival string) (pack, rivalID string, err error) {
+	if pack, err = s.buildApp(ctx, formfile); err != nil {
+		return "", "", err
+	}
+	id, err := s.ship(ctx, pack, "copied")
+	if err != nil {
+		return "", "", err
+	}
+	if rivalID, err = s.ship(ctx, pack, rival, "--replicate", "off"); err != nil {
+		return "", "", err
+	}
+	if err := s.startNode(ctx, there, 1); err != nil {
+		return "", "", err
+	}
+	return pack, rivalID, errors.Join(s.nodes[0].awaitCopies(ctx, id, 1), s.awaitPack(ctx, pack))
+}
+
+// compareWithMirror lets the rival's QEMU mirror its volume to a qemu-nbd there.
+func compareWithMirror(ctx context.Context, s *swarm, there *env) (float64, error) {
+	_, id, err := shipFarPair(ctx, s, there, sqliteApp(1), "mirrored")
+	if err != nil {
+		return 0, err
+	}
+	vm, err := s.nodes[0].vmStatus(id)
+	if err != nil {
+		return 0, err
+	}
+	m, err := dialMonitor(filepath.Join(monitorDir(s.e), fmt.Sprint(vm.PID)))
+	if err != nil {
+		return 0, err
+	}
+	defer m.conn.Close()
+	stop, err := startMirror(ctx, m, there)
+	if err != nil {
+		return 0, err
+	}
+	defer stop()
+	ratio, err := s.compareCommits(ctx, "copied", "mirrored", farTurns)
+	return ratio, errors.Join(err, m.awaitMirror(ctx)) // a mirror that fails ends without a word
+}
+
+// startMirror returns when the volume's mirror is in step. stop ends its target.
+func startMirror(ctx context.Context, m *monitor, there *env) (stop func(), err error) {
+	type node struct {
+		Name  string `json:"node-name"`
+		Image struct {
+			Size int64 `json:"virtual-size"`
+		}
+	}
+	var nodes []node
+	if err := m.run("query-named-block-nodes", nil, &nodes); err != nil {
+		return nil, err
+	}
+	target := filepath.Join(there.Dir, "mirror.raw")
+	err = os.WriteFile(target, nil, 0o600)
+	for _, n := range nodes {
+		if n.Name == guest.VolumesSerial {
+			err = errors.Join(err, os.Truncate(target, n.Image.Size))
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	const port = "10809"
+	ctx, cancel := context.WithCancel(ctx)
+	server := there.NetNS.Command(ctx, "qemu-nbd", "--format", "raw", "--discard", "unmap", "--bind", there.Address, "--port", port, target)
+	server.Stderr = there.Log
+	stop = func() {
+		cancel()
+		_ = server.Wait() // it was killed
+	}
+	if err = server.Start(); err == nil {
+		err = pollUntil(ctx, "qemu-nbd", func() (bool, error) {
+			listeners, err := there.NetNS.Output(ctx, "ss", "-Hltn", "sport", port)
+			return listeners != "", err
+		})
+	}
+	if err == nil {
+		err = m.run("blockdev-add", object{"driver": "nbd", "node-name": "target", "discard": "unmap", "server": object{"type": "inet", "host": there.Address, "port": port}}, nil)
+	}
+	if err == nil {
+		err = m.run("blockdev-mirror", object{"job-id": "mirror", "device": guest.VolumesSerial, "target": "target", "sync": "full", "copy-mode": "write-blocking"}, nil)
+	}
+	if err == nil {
+		err = m.awaitMirror(ctx)
+	}
+	if err != nil {
+		stop()
+		return nil, err
+	}
+	return stop, nil
+}
+
+func monitorDir(e *env) string { return filepath.Join(e.Dir, "qemu") }
+
+// addMonitors makes e's formd give each VM with a volume a second monitor. Its socket in monitorDir is
+// named by QEMU's process ID.
+func addMonitors(e *env) error {
+	qemu, err := exec.LookPath("qemu-system-x86_64")
+	if err != nil {
+		return err
+	}
+	dir, bin := monitorDir(e), filepath.Join(e.Dir, "bin")
+	script := fmt.Sprintf("#!/bin/sh\ncase \"$*\" in *serial=%s*) set -- \"$@\" -qmp \"unix:%s/$$,server=on,wait=off\" ;; esac\nexec %q \"$@\"\n", guest.VolumesSerial, dir, qemu)
+	e.Environ = append(e.Environ, "PATH="+bin+":"+os.Getenv("PATH"))
+	// QEMU runs as another user.
+	return errors.Join(os.Chmod(e.Dir, 0o711), os.Mkdir(dir, 0o700), os.Chmod(dir, 0o733|os.ModeSticky),
+		os.Mkdir(bin, 0o755), os.WriteFile(filepath.Join(bin, filepath.Base(qemu)), []byte(script), 0o755))
+}
+
+// monitor is a connection to QEMU's monitor.
+type monitor struct {
+	conn net.Conn
+	in   *json.Decoder
+}
+
+type object = map[string]any
+
+func dialMonitor(socket string) (*monitor, error) {
+	conn, err := net.Dial("unix", socket)
+	if err != nil {
+		return nil, err
+	}
+	m := &monitor{conn, json.NewDecoder(conn)}
+	if err := m.run("qmp_capabilities", nil, nil); err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	return m, nil
+}
+
+// run runs a command. result may be nil.
+func (m *monitor) run(command string, arguments object, result any) error {
+	request := object{"execute": command}
+	if arguments != nil {
+		request["arguments"] = arguments
+	}
+	err := errors.Join(m.conn.SetDeadline(time.Now().Add(time.Minute)), json.NewEncoder(m.conn).Encode(request))
+	for err == nil {
+		var answer struct{ Return, Error json.RawMessage } // the greeting and events have neither
+		switch err = m.in.Decode(&answer); {
+		case answer.Error != nil:
+			err = errors.New(string(answer.Error))
+		case answer.Return != nil && result != nil:
+			return json.Unmarshal(answer.Return, result)
+		case answer.Return != nil:
+			return nil
+		}
+	}
+	return fmt.Errorf("QEMU's %s: %w", command, err)
+}
+
+func (m *monitor) awaitMirror(ctx context.Context) error {
+	return pollUntil(ctx, "QEMU's mirror", func() (bool, error) {
+		var jobs []struct{ Ready bool }
+		err := m.run("query-block-jobs", nil, &jobs)
+		if err == nil && len(jobs) != 1 {
+			err = errors.New("QEMU's mirror has ended")
+		}
+		return err == nil && jobs[0].Ready, err
+	})
+}

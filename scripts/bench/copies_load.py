@@ -1,0 +1,107 @@
+"""The app of the benchmarks of copies. Each line on port 8080 names a function of this file and its
+arguments. The answer is a line with a JSON list of numbers. Times are in seconds."""
+
+import json
+import os
+import socketserver
+import sqlite3
+import threading
+import time
+
+os.makedirs("/data", exist_ok=True)
+db = sqlite3.connect("/data/db", isolation_level=None, check_same_thread=False).cursor()
+db.executescript("pragma journal_mode=wal; pragma synchronous=full")
+db.execute("create table if not exists rows (body text)")
+
+
+def commit(count):
+    """Commits rows one by one, and returns the time of each."""
+    took = []
+    for _ in range(int(count)):
+        insert = "insert into rows values ('%s')" % os.urandom(100).hex()
+        start = time.monotonic()
+        db.execute(insert)
+        took.append(time.monotonic() - start)
+    return took
+
+
+def warm():
+    """Grows SQLite's log to the size at which it is reused, as in a database that has run for a while."""
+    db.execute("insert into rows values (randomblob(5000000))")
+    return commit(50)
+
+
+def sql(*words):
+    db.execute(" ".join(words))
+    return [row[0] for row in db.fetchall()] if db.description else []
+
+
+def clock():
+    return [time.monotonic()]
+
+
+def written():
+    """Returns the bytes that the kernel has written to all disks."""
+    os.sync()
+    with open("/proc/diskstats") as disks:
+        return [sum(int(f[9]) * 512 for f in map(str.split, disks) if f[2].startswith("vd"))]
+
+
+class Repeater(threading.Thread):
+    """Repeats a step, and notes the longest time from the end of one to the end of the next."""
+
+    def __init__(self, step):
+        super().__init__(daemon=True)
+        self.step, self.longest, self.goes_on = step, 0, True
+        self.start()
+
+    def run(self):
+        last = time.monotonic()
+        while self.goes_on:
+            self.step()
+            now = time.monotonic()
+            self.longest, last = max(self.longest, now - last), now
+
+    def end(self):
+        if not self.is_alive():
+            raise RuntimeError("a step has failed")
+        self.goes_on = False
+        self.join()
+        return self.longest
+
+
+repeaters = []
+
+
+def watch():
+    repeaters[:] = Repeater(lambda: time.sleep(0.005)), Repeater(lambda: commit(1))
+    return []
+
+
+def unwatch():
+    """Returns the longest gaps since watch: between two ticks, and between two commits."""
+    return [r.end() for r in repeaters]
+
+
+def change(mebibytes):
+    """Gives a file of that size new content, in place."""
+    fd, content = os.open("/data/changed", os.O_WRONLY | os.O_CREAT), os.urandom(1 << 20)
+    for i in range(int(mebibytes)):
+        os.write(fd, content[i:] + content[:i])
+    os.fsync(fd)
+    os.close(fd)
+    return []
+
+
+class Handler(socketserver.StreamRequestHandler):
+    def handle(self):
+        for line in self.rfile:
+            name, *arguments = line.decode().split()
+            try:
+                answer = json.dumps(globals()[name](*arguments))
+            except Exception as error:
+                answer = repr(error)
+            self.wfile.write(answer.encode() + b"\n")
+
+
+socketserver.ThreadingTCPServer(("", 8080), Handler).serve_forever()

@@ -1,0 +1,149 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"syscall"
+	"time"
+)
+
+func init() {
+	register(measurement{
+		Figures: []figure{
+			{Name: "copies-commit-ratio", Unit: "x", Target: 1.4, AtMost: true},
+			{Name: "copies-sent-ratio", Unit: "x", Target: 1.1, AtMost: true},
+			{Name: "copies-hang-stall", Unit: "s", Target: 0.2, AtMost: true},
+			{Name: "copies-move-pause", Unit: "s", Target: 0.3, AtMost: true},
+		},
+		Run: benchNearCopies,
+	})
+}
+
+// withoutTemplates keeps the nodes from making templates during a measurement.
+var withoutTemplates = []string{"--vm-templates", "off"}
+
+// nearSwarm has three nodes on loopback. The first runs the same app twice: "copied" has two standbys,
+// and "plain" has none.
+type nearSwarm struct {
+	*swarm
+	id string // of copied
+}
+
+func benchNearCopies(ctx context.Context, e *env) (map[string]float64, error) {
+	out := map[string]float64{}
+	return out, withSwarm(ctx, e, withoutTemplates, func(ctx context.Context, nodes *swarm) error {
+		s := nearSwarm{swarm: nodes}
+		pack, err := s.buildApp(ctx, sqliteApp(1))
+		if err != nil {
+			return err
+		}
+		if s.id, err = s.ship(ctx, pack, "copied"); err != nil {
+			return err
+		}
+		if e.Wanted.MatchString("copies-commit-ratio") {
+			if _, err := s.ship(ctx, pack, "plain", "--replicate", "off"); err != nil {
+				return err
+			}
+		}
+		if err := s.growToThree(ctx); err != nil {
+			return err
+		}
+		if err := s.awaitPack(ctx, pack); err != nil {
+			return err
+		}
+		for _, step := range []struct {
+			figure  string
+			measure func(context.Context) (float64, error)
+		}{
+			{"copies-commit-ratio", func(ctx context.Context) (float64, error) { return s.compareCommits(ctx, "copied", "plain", 100) }},
+			{"copies-sent-ratio", s.sentPerWritten},
+			{"copies-hang-stall", s.stallOfHangs},
+			{"copies-move-pause", s.pauseOfMoves},
+		} {
+			if !e.Wanted.MatchString(step.figure) {
+				continue
+			}
+			if err := s.nodes[0].awaitCopies(ctx, s.id, 2); err != nil {
+				return err
+			}
+			value, err := step.measure(ctx)
+			if err != nil {
+				return err
+			}
+			out[step.figure] = value
+		}
+		return nil
+	})
+}
+
+// sentPerWritten compares all that the holder's node sends during commits with what the guest writes.
+func (s nearSwarm) sentPerWritten(ctx context.Context) (float64, error) {
+	const commits, standbys = 1500, 2
+	a := s.openApp(ctx, "copied")
+	written := -a.ask("written", 1)[0]
+	before, beforeErr := s.nodes[0].traffic(ctx, "sent")
+	a.commit(commits)
+	written += a.ask("written", 1)[0]
+	after, afterErr := s.nodes[0].traffic(ctx, "sent")
+	if err := errors.Join(a.close(), beforeErr, afterErr); err != nil {
+		return 0, err
+	}
+	sent := (after - before) / standbys
+	s.e.logf("copies: a commit writes %.1f KiB, and sends %.1f KiB to each standby", written/commits/1024, sent/commits/1024)
+	return sent / written, nil
+}
+
+// hangTime is long enough for the holder to drop the standby from its record.
+const hangTime = 8 * time.Second
+
+// stallOfHangs freezes each standby's formd in turn, and returns the longest time without a commit.
+func (s nearSwarm) stallOfHangs(ctx context.Context) (_ float64, err error) {
+	a := s.openApp(ctx, "copied")
+	defer func() { err = errors.Join(err, a.close()) }()
+	var stalls []float64
+	for _, standby := range s.nodes[1:] {
+		a.ask("watch", 0)
+		if err := standby.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+			return 0, err
+		}
+		err := errors.Join(sleepContext(ctx, hangTime), s.nodes[0].awaitCopies(ctx, s.id, 1))
+		stalls = append(stalls, a.ask("unwatch", 2)[1])
+		if err := errors.Join(err, standby.cmd.Process.Signal(syscall.SIGCONT), s.nodes[0].awaitCopies(ctx, s.id, 2)); err != nil {
+			return 0, err
+		}
+	}
+	s.e.logf("copies: the longest times without a commit while a standby hangs: %.3f s", stalls)
+	return slices.Max(stalls), nil
+}
+
+// pauseOfMoves moves the committing guest around the nodes, and returns the median pause. A guest's clock
+// may stand still while it is paused. So a pause is the time that this clock has lost, plus the longest
+// gap between two ticks of the guest.
+func (s nearSwarm) pauseOfMoves(ctx context.Context) (float64, error) {
+	const moves = 5
+	var pauses []float64
+	for i := range moves {
+		to, origin := s.nodes[(i+1)%len(s.nodes)], time.Now()
+		a := s.openApp(ctx, "copied")
+		lost := -a.clockLag(origin)
+		a.ask("watch", 0)
+		if err := a.close(); err != nil {
+			return 0, err
+		}
+		if _, err := s.runForm(ctx, "manage", "move", "copied", "--to", to.peer, "--wait", "--timeout", "2m"); err != nil {
+			return 0, err
+		}
+		took := time.Since(origin)
+		a = s.openApp(ctx, "copied")
+		gaps := a.ask("unwatch", 2) // fails if the guest has booted again
+		lost += a.clockLag(origin)
+		if err := errors.Join(a.close(), to.awaitCopies(ctx, s.id, 2)); err != nil {
+			return 0, err
+		}
+		s.e.logf("copies: a move of %.1f s: the guest's clock lost %.3f s; by that clock, at most %.3f s between ticks and %.3f s between commits",
+			took.Seconds(), lost, gaps[0], gaps[1])
+		pauses = append(pauses, lost+gaps[0])
+	}
+	return median(pauses), nil
+}
