@@ -64,6 +64,7 @@ func TestTheRoleGoesRoundThroughPowerCuts(t *testing.T) {
 	})
 }
 
+// A reboot must not rebuild a whole copy (longhorn#1940, #10997).
 func TestAReturningNodeGetsOnlyWhatDiffers(t *testing.T) {
 	withThree(t, rules.Sync, func(s *swarm, a, b, c *node) {
 		_, vm := a.current()
@@ -160,6 +161,7 @@ func TestStrictWaitsForAStandbyWithoutAnError(t *testing.T) {
 	})
 }
 
+// A full host must not leave the volume faulted (longhorn#10718).
 func TestAFullStandbyLeavesTheRecordAndReturns(t *testing.T) {
 	withTwo(t, rules.Sync, func(s *swarm, a, b *node) {
 		b.disk.SetCapacity(b.disk.Used())

@@ -85,6 +85,7 @@ func TestBlockThatChangedBackReachesAThirdCopy(t *testing.T) {
 	})
 }
 
+// A rebuild that breaks off must not replace a good copy (longhorn#7425, #5327).
 func TestCutAtEachStepOfACatchUpLeavesAWholeCopy(t *testing.T) {
 	for name, change := range map[string]func(g *group){
 		"writes and growth": func(g *group) {
@@ -149,6 +150,7 @@ func cutCatchUp(t *testing.T, change func(*group), how string, step int) bool {
 	return cut.Load()
 }
 
+// Growth and a power cut together must not lose the disk (LINBIT/linstor-server#423, longhorn#5171).
 func TestCutOfTheHolderAtEachStepOfGrowthLosesNothing(t *testing.T) {
 	for step, cut := 1, true; cut; step++ {
 		synctest.Test(t, func(t *testing.T) {

@@ -33,6 +33,7 @@ func (n *node) spoil(off int64) {
 	})
 }
 
+// Copies must not differ unnoticed (LINBIT/linstor-server#450, LINBIT/drbd#118).
 func TestComparisonRepairsTheDamagedCopy(t *testing.T) {
 	for name, c := range map[string]struct {
 		standbys int

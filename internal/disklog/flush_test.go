@@ -19,6 +19,7 @@ func expectWaiting(t *testing.T, done chan error) {
 	}
 }
 
+// A time-out would make the guest's file system read-only (longhorn#9721, #10656).
 func TestFlushWaitsTenMinutesForItsOnlyStandbyWithoutAnError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 1, gib)
