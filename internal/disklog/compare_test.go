@@ -54,6 +54,7 @@ func TestComparisonRepairsTheDamagedCopy(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, c.standbys, gib)
 				g.commit(0, 100*kib)
+				settle()
 				c.harm(g)
 				check(t, g.log.Compare(t.Context()))
 				g.expectEqual()

@@ -23,6 +23,7 @@ type feed struct {
 	l       *Log
 	to      rules.Member
 	wakeUp  chan struct{}
+	needed  chan struct{}  // isSpare has turned false
 	limiter *rate.Limiter  // nil: no bound
 	sizes   [Disks]int64   // of the last shape that was sent
 	exactAt rules.Position // earlier commits are left out
@@ -40,6 +41,7 @@ type feed struct {
 	unacked      []sentMark
 	taken, acked int64 // bytes from the queue: in all, and up to the last ack
 	streaming    bool
+	isSpare      bool // no flush needed its last ack
 	// free is what the guest has written, and the feed may therefore send beyond its speed.
 	free int64
 	// losing says that the guest writes faster than the feed catches up. The guest may then write
@@ -51,7 +53,7 @@ type feed struct {
 
 // Feed implements Control.
 func (l *Log) Feed(ctx context.Context, to rules.Member, conn io.ReadWriteCloser, speed int64) error {
-	f := &feed{sender: newSender(ctx, conn), l: l, to: to, wakeUp: make(chan struct{}, 1), spilled: map[extent]*pageSet{}}
+	f := &feed{sender: newSender(ctx, conn), l: l, to: to, wakeUp: make(chan struct{}, 1), needed: make(chan struct{}, 1), spilled: map[extent]*pageSet{}}
 	if speed > 0 {
 		f.limiter = rate.NewLimiter(rate.Limit(speed), 2*blockSize)
 	}
@@ -113,6 +115,10 @@ func (f *feed) noteAck(p rules.Position) error {
 	f.unacked, f.acked = f.unacked[1:], mark.taken
 	if mark.spills == f.spills {
 		f.streaming, f.losing, f.lastRound = true, false, 0
+	}
+	wasSpare := f.isSpare
+	if f.isSpare = l.rule.Confirms(l.acks, p, l.answered.lastOverdue()); wasSpare && !f.isSpare {
+		wake(f.needed)
 	}
 	if i := slices.IndexFunc(l.acks, func(a rules.Ack) bool { return a.Member.Node == f.to.Node }); i >= 0 {
 		l.acks[i] = rules.Ack{Member: f.to, Position: p}
@@ -236,10 +242,28 @@ func (f *feed) markNow() bool {
 	return len(f.queue) > 0
 }
 
+// spareEvery is the least time between two commits for a standby that no flush has waited for. It then
+// syncs once for several of a busy guest's flushes. If the faster standby hangs, one flush waits that long.
+const spareEvery = 10 * time.Millisecond
+
+func (f *feed) gatherCommits() {
+	f.l.mu.Lock()
+	isSpare := f.isSpare
+	f.l.mu.Unlock()
+	if pause := spareEvery - time.Since(f.lastSent); isSpare && pause > 0 {
+		select {
+		case <-time.After(pause):
+		case <-f.needed:
+		case <-f.ctx.Done():
+		}
+	}
+}
+
 func (f *feed) idle(tick <-chan time.Time) error {
 	if err := f.out.Flush(); err != nil {
 		return err
 	}
+	f.gatherCommits()
 	select {
 	case <-f.wakeUp:
 	case <-f.ctx.Done():

@@ -72,7 +72,7 @@ func TestHungStandbyStallsNothingWhileAnotherIsInStep(t *testing.T) {
 		for i := range int64(64) {
 			g.commit(i%8*mib, 32*kib)
 		}
-		if link := status(g.log).Links[0]; time.Since(began) > 0 || link.Streaming {
+		if link := status(g.log).Links[0]; time.Since(began) > 10*time.Millisecond || link.Streaming {
 			t.Errorf("the guest waited %v, and the link is %+v", time.Since(began), link)
 		}
 		g.links[0].hangs.Store(false)
@@ -150,6 +150,40 @@ func TestCommitCostsOneSyncOnEachNodeAtTheSameTime(t *testing.T) {
 		if g.commit(0, page); time.Since(began) != time.Second {
 			t.Errorf("the commit took %v with syncs of one second", time.Since(began))
 		}
+	})
+}
+
+func TestSlowerStandbyGetsSeveralCommitsAtOnceUntilItIsNeeded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, 2, gib)
+		for i, standby := range g.standbys {
+			standby.fs.SetHook(func(op memfs.Op) error {
+				if op.Name == "sync" {
+					time.Sleep(time.Duration(i+2) * time.Millisecond / 2)
+				}
+				return nil
+			})
+		}
+		commit := func(count int) time.Duration {
+			began := time.Now()
+			for range count {
+				g.commit(0, page)
+			}
+			return time.Since(began)
+		}
+		sent := g.links[1].writes.Load()
+		if took := commit(100); took != 100*time.Millisecond {
+			t.Errorf("100 commits took %v, with a standby that needs 1 ms for each", took)
+		}
+		if sent = g.links[1].writes.Load() - sent; sent > 15 {
+			t.Errorf("the slower standby got them in %d pieces", sent)
+		}
+		g.links[0].hangs.Store(true)
+		if took := commit(100); took > 165*time.Millisecond {
+			t.Errorf("without the faster standby, they took %v; the other one needs 1.5 ms for each", took)
+		}
+		g.links[0].hangs.Store(false)
+		g.expectEqual()
 	})
 }
 

@@ -135,6 +135,7 @@ type wire struct {
 	net.Conn
 	ctx    context.Context
 	sent   atomic.Int64
+	writes atomic.Int64
 	speed  atomic.Int64 // bytes per second; 0: no limit
 	hangs  atomic.Bool
 	cancel context.CancelFunc
@@ -155,6 +156,7 @@ func (w *wire) Write(p []byte) (int, error) {
 		w.sleep(time.Duration(len(p)) * time.Second / time.Duration(speed))
 	}
 	w.sent.Add(int64(len(p)))
+	w.writes.Add(1)
 	return w.Conn.Write(p)
 }
 

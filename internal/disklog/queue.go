@@ -60,7 +60,10 @@ func (f *feed) enqueue(e *entry) {
 	if f.queued > queueLimit {
 		f.spill()
 	}
-	wake(f.wakeUp)
+	// A small write waits for its commit, so that both travel in one piece.
+	if e.n == 0 || f.queued >= blockSize || !f.streaming {
+		wake(f.wakeUp)
+	}
 }
 
 // mark queues a commit at the present position, unless there is one.
@@ -96,6 +99,7 @@ func (f *feed) spill() {
 	}
 	f.queue, f.queued, f.streaming, f.marked = nil, 0, false, rules.Position{}
 	f.spills++
+	wake(f.wakeUp)
 	f.l.wakeWaiters()
 }
 
