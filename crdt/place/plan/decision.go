@@ -50,7 +50,9 @@ type Decision struct {
 // is the replica's name, name returns a node's name, and now is on the clock of Input.Now.
 func (d Decision) Text(replica string, now time.Duration, name func(stmt.Key) string) string {
 	reason := d.Reason
-	if d.Silent != 0 {
+	if d.Silent != 0 && now-d.Silent < time.Second { // the owner has ordered the takeover, or another node noticed first
+		reason = name(d.Other) + " does not answer"
+	} else if d.Silent != 0 {
 		reason = fmt.Sprintf("%s had not answered for %s", name(d.Other), FormatDuration(now-d.Silent))
 	}
 	withReason := func(text string) string {
