@@ -22,7 +22,7 @@ func newNodeForgetCommand(a *app) *cobra.Command {
 it. To join again, the machine needs a new key (an empty --data folder) and a ticket.
 
 You need not forget a node just because it is dead: its replicas run elsewhere, and after a
-week the other nodes stop counting it.
+week the other nodes stop counting it. Only a replica that needs its data waits for longer.
 
 NODE is a name, a peer ID or the end of one. Run this command on a node that has the root key,
 through its local socket. It also works from anywhere with the key of the node's operator,

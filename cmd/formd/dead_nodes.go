@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -19,10 +20,19 @@ func (d *formd) ageDeadNodes(ctx context.Context) {
 	last := boottime.Now()
 	for range wakeup.Every(ctx, ageInterval) {
 		now := boottime.Now()
-		dead := slices.SortedFunc(maps.Keys(d.prober.Dead()), stmt.Key.Compare)
+		dead := ageingNodes(plan.WorldOf(d.state.View(), d.id.nodeKey(), d.prober.Dead()))
 		if err := d.state.Age(dead, min(now-last, 2*ageInterval)); err != nil {
 			d.log.Warn("cannot save how long nodes have been dead; a restart would lose that time", "err", err)
 		}
 		last = now
 	}
+}
+
+// ageingNodes returns the dead nodes for whose data no replica waits.
+func ageingNodes(w plan.World) []stmt.Key {
+	if len(w.Dead) == 0 {
+		return nil
+	}
+	awaited := w.AwaitedNodes()
+	return slices.DeleteFunc(slices.SortedFunc(maps.Keys(w.Dead), stmt.Key.Compare), func(k stmt.Key) bool { return awaited[k] })
 }

@@ -188,6 +188,20 @@ func TestTwoNodesNeedTheOwner(t *testing.T) {
 	c.expect(0, "n2: launching hold standbys=1") // the order is spent
 }
 
+func TestDeadNodesAreAwaitedWhileNoNodeHoldsTheirData(t *testing.T) {
+	c := newCopySwarm(t, 4)
+	c.start(2, 3)
+	c.kill(3)
+	if got := c.world().AwaitedNodes(); len(got) != 0 {
+		t.Errorf("the holder runs, but %v are awaited", got)
+	}
+	c.kill(2)
+	c.kill(1)
+	if got := c.world().AwaitedNodes(); len(got) != 3 || got[c.key(4)] {
+		t.Errorf("%v are awaited, want the three nodes with a copy", got)
+	}
+}
+
 func TestHolderWithoutItsVotersNeedsTheOwner(t *testing.T) {
 	c := newCopySwarm(t, 3)
 	c.start(2, 3)

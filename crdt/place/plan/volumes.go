@@ -48,3 +48,24 @@ func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (no
 	}
 	return node, ok
 }
+
+// AwaitedNodes returns the nodes with data for which a replica waits. They must stay in the state
+// however long they are dead, because the replica would otherwise start empty.
+func (w World) AwaitedNodes() map[stmt.Key]bool {
+	awaited := map[stmt.Key]bool{}
+	for i := range w.Instances {
+		s := &w.Instances[i]
+		for slot := range activeSpec(s).Replicas {
+			if node, ok := w.deadVolumeHolder(s, w.Claims[s.ID], slot); ok {
+				awaited[node] = true
+			}
+			d := w.copiedSlot(s, slot)
+			if _, live := w.liveHolder(d); !live {
+				for _, c := range d.parts {
+					awaited[c.Node] = true
+				}
+			}
+		}
+	}
+	return awaited
+}

@@ -39,6 +39,9 @@ func TestNobodyTakesOverVolumes(t *testing.T) {
 	if got := c.explain(other.id, "db"); !strings.Contains(got, "form node forget") {
 		t.Errorf("explained as %s", got)
 	}
+	if got := c.world(other).AwaitedNodes(); len(got) != 1 || !got[c.node(home).reg.Key] {
+		t.Errorf("the nodes that must not be forgotten are %v, want n%d", got, home)
+	}
 	c.start(home)
 	c.run(time.Minute)
 	if got := c.serving("db"); !slices.Equal(got, []int{home}) {
