@@ -23,7 +23,7 @@ MEM 512M
 INSTALL python3
 COPY load.py /app/
 EXPOSE 8080
-ENTRYPOINT ["python3", "/app/load.py"]
+ENTRYPOINT ["python3", "/app/load.py", "sqlite"]
 `
 	if gibibytes > 0 {
 		formfile += fmt.Sprintf("VOLUME /data %dG\n", gibibytes)

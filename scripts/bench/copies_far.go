@@ -20,6 +20,7 @@ func init() {
 		measure func(context.Context, *swarm, *env) (float64, error)
 	}{
 		{figure{Name: "copies-far-mirror-ratio", Unit: "x", Target: 1, AtMost: true}, compareWithMirror},
+		{figure{Name: "copies-far-postgres-ratio", Unit: "x", Target: 1.1, AtMost: true}, compareWithPostgres},
 	} {
 		register(measurement{Figures: []figure{m.figure}, Run: func(ctx context.Context, e *env) (map[string]float64, error) {
 			out := map[string]float64{}
@@ -206,4 +207,39 @@ func (m *monitor) awaitMirror(ctx context.Context) error {
 		}
 		return err == nil && jobs[0].Ready, err
 	})
+}
+
+// postgresApp runs loadScript with PostgreSQL. With the variable PRIMARY it is a standby of that instance
+// instead. It needs no base backup for that, because both begin with the pack's cluster.
+const postgresApp = `NAME postgres
+MEM 512M
+INSTALL postgresql-15 python3-psycopg2
+RUN cd /etc/postgresql/15/main && sed -i "1i host replication postgres all trust" pg_hba.conf && printf "listen_addresses = '*'\nssl = off\n" >conf.d/bench.conf
+COPY load.py /app/
+VOLUME /var/lib/postgresql 1G
+USER postgres
+EXPOSE 5432
+HEALTHCHECK --interval=1s TCP 8080
+ENTRYPOINT cd ~/15/main && if [ -n "$PRIMARY" ]; then touch standby.signal && echo "primary_conninfo = 'host=$PRIMARY'" >>postgresql.auto.conf; fi && pg_ctlcluster 15 main start && exec python3 /app/load.py "postgres${PRIMARY:+-standby}"
+`
+
+// compareWithPostgres gives the rival a synchronous standby of PostgreSQL's own, in a VM there.
+func compareWithPostgres(ctx context.Context, s *swarm, there *env) (float64, error) {
+	pack, _, err := shipFarPair(ctx, s, there, postgresApp, "primary")
+	if err != nil {
+		return 0, err
+	}
+	if _, err := s.ship(ctx, pack, "standby", "--replicate", "off", "--label", "node=n1", "--env", "PRIMARY=primary"); err != nil {
+		return 0, err
+	}
+	a := s.openApp(ctx, "primary")
+	a.ask("sql alter system set synchronous_standby_names = '*'", 0)
+	a.ask("sql select pg_reload_conf()::int", 1)
+	err = pollUntil(ctx, "PostgreSQL's standby", func() (bool, error) {
+		return a.ask("sql select count(*) from pg_stat_replication where sync_state = 'sync' and state = 'streaming'", 1)[0] == 1 || a.err != nil, nil
+	})
+	if err := errors.Join(err, a.close()); err != nil {
+		return 0, err
+	}
+	return s.compareCommits(ctx, "copied", "primary", farTurns)
 }

@@ -4,14 +4,24 @@ arguments. The answer is a line with a JSON list of numbers. Times are in second
 import json
 import os
 import socketserver
-import sqlite3
+import sys
 import threading
 import time
 
-os.makedirs("/data", exist_ok=True)
-db = sqlite3.connect("/data/db", isolation_level=None, check_same_thread=False).cursor()
-db.executescript("pragma journal_mode=wal; pragma synchronous=full")
-db.execute("create table if not exists rows (body text)")
+if sys.argv[1].startswith("postgres"):
+    import psycopg2
+
+    connection = psycopg2.connect("")
+    connection.autocommit = True
+    db = connection.cursor()
+else:
+    import sqlite3
+
+    os.makedirs("/data", exist_ok=True)
+    db = sqlite3.connect("/data/db", isolation_level=None, check_same_thread=False).cursor()
+    db.executescript("pragma journal_mode=wal; pragma synchronous=full")
+if sys.argv[1] != "postgres-standby":
+    db.execute("create table if not exists rows (body text)")
 
 
 def commit(count):
@@ -27,7 +37,8 @@ def commit(count):
 
 def warm():
     """Grows SQLite's log to the size at which it is reused, as in a database that has run for a while."""
-    db.execute("insert into rows values (randomblob(5000000))")
+    if sys.argv[1] == "sqlite":
+        db.execute("insert into rows values (randomblob(5000000))")
     return commit(50)
 
 
@@ -81,6 +92,17 @@ def watch():
 def unwatch():
     """Returns the longest gaps since watch: between two ticks, and between two commits."""
     return [r.end() for r in repeaters]
+
+
+def spread(gibibytes):
+    """Writes a page into every 4 MiB of a file of that size."""
+    with open("/data/spread", "wb", buffering=0) as f:
+        size, page = int(gibibytes) << 30, os.urandom(4096)
+        os.posix_fallocate(f.fileno(), 0, size)
+        for offset in range(0, size, 4 << 20):
+            os.pwrite(f.fileno(), page, offset)
+        os.fsync(f.fileno())
+    return []
 
 
 def change(mebibytes):
