@@ -9,12 +9,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -120,7 +122,8 @@ func (m *member) run() {
 		if m.ns != nil {
 			ip = "0.0.0.0"
 		}
-		m.at = []string{"/ip4/" + ip + "/tcp/0", "/ip4/" + ip + "/udp/0/quic-v1"}
+		port := lastingPort(t)
+		m.at = []string{"/ip4/" + ip + "/tcp/" + port, "/ip4/" + ip + "/udp/" + port + "/quic-v1"}
 	}
 	for _, a := range m.at {
 		args = append(args, "--listen", a)
@@ -178,6 +181,23 @@ func (m *member) run() {
 	case <-time.After(2 * time.Minute):
 		t.Fatalf("formd of %s was not ready within 2 minutes:\n%s", m.dir, m.tail())
 	}
+}
+
+var portsTried atomic.Int32
+
+// lastingPort returns a free port below those that Linux gives to outgoing connections. So none of them
+// takes it while its node is down.
+func lastingPort(t *testing.T) string {
+	const first, count = 20_000, 12_000
+	for range count {
+		port := strconv.Itoa(first + (os.Getpid()*499+int(portsTried.Add(1)))%count)
+		if l, err := net.Listen("tcp", "127.0.0.1:"+port); err == nil {
+			must(t, l.Close())
+			return port
+		}
+	}
+	t.Fatal("no port is free")
+	return ""
 }
 
 func (m *member) socket() string { return filepath.Join(m.dir, "s") }
