@@ -107,7 +107,9 @@ func (w World) WantedHolders(pack string) int {
 			continue
 		}
 		for _, k := range w.spareNodes(s, w.Claims[s.ID]) {
-			nodes[k] = true
+			if !w.isDead(k) { // a dead standby keeps its role
+				nodes[k] = true
+			}
 		}
 	}
 	return len(nodes)
