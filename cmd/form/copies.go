@@ -60,6 +60,7 @@ func lacksCopies(i api.Instance) bool {
 // noteCopies prints what protects an instance's data, unless its reason has said so.
 func (a *app) noteCopies(i api.Instance) {
 	switch {
+	case slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent }): // the copies stay until a holder ends them
 	case lacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
 		a.p.Note("%s: its copies are off, so its volumes exist on one node only", i.Name)
 		return

@@ -36,9 +36,11 @@ type Protection struct {
 	LossSince *time.Time `json:"loss_since"` // with plan.LossSinceTime, if known
 	// Waiting is true while a takeover or the holder's own start waits for other nodes. NeedsOwner
 	// means that only the owner's order helps if they never answer.
-	Waiting    bool   `json:"waiting"`
-	NeedsOwner bool   `json:"needs_owner"`
-	Text       string `json:"text"`
+	Waiting    bool `json:"waiting"`
+	NeedsOwner bool `json:"needs_owner"`
+	// NeedsAcceptLoss is true if that order must allow the loss of confirmed writes.
+	NeedsAcceptLoss bool   `json:"needs_accept_loss"`
+	Text            string `json:"text"`
 	// Successor is the node that the owner's order of a takeover would name. Era and Epoch are that
 	// order's crdt.Takeover.Era and After. Epoch is a string because it exceeds the numbers of JSON.
 	Successor stmt.Key `json:"successor,omitzero"`
@@ -87,7 +89,7 @@ func ProtectionsOf(w plan.World, spec crdt.Spec, now time.Time) (out []Protectio
 		p := Protection{
 			Slot: slot, Holder: r.Holder, HolderAbsent: r.HolderAbsent, Copies: []Copy{}, InStep: r.InStep, Wanted: r.Wanted,
 			Automatic: r.Automatic, Loss: r.Loss, LossSince: unixTimeOrNil(r.LossSince), Waiting: r.Waiting, NeedsOwner: r.NeedsOwner,
-			Text: r.Text, Successor: r.Takeover.Node, Era: r.Takeover.Era, Epoch: r.Takeover.After,
+			NeedsAcceptLoss: r.NeedsAcceptLoss, Text: r.Text, Successor: r.Takeover.Node, Era: r.Takeover.Era, Epoch: r.Takeover.After,
 		}
 		for _, c := range r.Standbys {
 			p.Copies = append(p.Copies, Copy{Node: c.Node, State: c.State, BehindBytes: c.BehindBytes, InStepAt: unixTimeOrNil(c.InStepAt), Problem: c.Problem})

@@ -154,6 +154,8 @@ func describeTakeoverLoss(i api.Instance, p api.Protection, holder string) (loss
 		return fmt.Sprintf("all writes %s, because its copy is not in step", since), false
 	case i.Spec.Replicate != crdt.ReplicateSync && i.Spec.Replicate != crdt.ReplicateStrict:
 		return fmt.Sprintf("all writes %s, and those of the seconds before, because its copies are not synchronous", since), false
+	case p.NeedsAcceptLoss:
+		return fmt.Sprintf("the writes %s, and the last ones before, because a standby that does not answer may have confirmed them", since), false
 	case p.Loss == plan.LossNothing:
 		return "only writes that were not confirmed", true
 	}

@@ -38,6 +38,8 @@ type ReplicaCopies struct {
 	Waiting    bool
 	Missing    []stmt.Key
 	NeedsOwner bool
+	// NeedsAcceptLoss is true if the holder is absent, and the copies that answer may lack confirmed writes.
+	NeedsAcceptLoss bool
 	// Takeover is the order that the owner would sign now, without AcceptLoss. Its Node is zero if no
 	// node that answers has a usable copy and could run the replica.
 	Takeover crdt.Takeover
@@ -180,6 +182,8 @@ func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
 		}
 	}
 	r.Automatic = 2*votes > r.Voters && listed > 0 && complete
+	// One standby confirms a write, so an absent one may be the only one that has it.
+	r.NeedsAcceptLoss = r.HolderAbsent && (!complete || r.InStep == 0 || s.Replicate == crdt.ReplicateAsync)
 	// A holder that is its only voter may have gone on alone behind a partition, unless it is strict.
 	certain := !r.HolderAbsent || r.Automatic && !r.NeedsOwner || s.Replicate == crdt.ReplicateStrict && complete
 	switch {
@@ -201,6 +205,9 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 	if s.Replicas > 1 {
 		command += fmt.Sprintf("/%d", r.Slot)
 	}
+	if r.NeedsAcceptLoss {
+		command += " --accept-loss"
+	}
 	switch {
 	case r.Waiting:
 		text := "waits for its voters and copies to answer"
@@ -221,7 +228,11 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 	case r.HolderAbsent:
 		return fmt.Sprintf("waits for %s, which has its data; %s", holder, w.whyNoTakeover(s, d))
 	}
-	text := fmt.Sprintf("%d of %d standbys in step; the death of %s would lose %s", r.InStep, r.Wanted, holder, r.DescribeLoss())
+	text := fmt.Sprintf("%d of %d standbys in step", r.InStep, r.Wanted)
+	if r.InStep < r.Wanted && r.InStep == len(w.Nodes)-1 {
+		text += ", as the network has no other node"
+	}
+	text += fmt.Sprintf("; the death of %s would lose %s", holder, r.DescribeLoss())
 	switch {
 	case r.Automatic || r.InStep == 0:
 		return text

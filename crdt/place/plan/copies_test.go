@@ -188,6 +188,27 @@ func TestTwoNodesNeedTheOwner(t *testing.T) {
 	c.expect(0, "n2: launching hold standbys=1") // the order is spent
 }
 
+func TestLastOfTwoStandbysMayLackConfirmedWrites(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.start(2, 3)
+	c.kill(1)
+	c.kill(2)
+	c.edit(3, func(s *CopyStatus) { s.Waits, s.Missing, s.NeedsOwner = "waits for a majority", c.keys(1, 2), true })
+	c.pass(0)
+	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n1 and n2; n3 can take over, and would lose any writes since 2026-01-01T00:00:00Z: form manage takeover db --accept-loss")
+}
+
+func TestPackIsNotWantedOnADeadStandby(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.start(2, 3)
+	for _, want := range []int{3, 2} {
+		if got := c.world().WantedHolders(c.spec.Pack); got != want {
+			t.Errorf("the pack is wanted on %d nodes, and %d answer", got, want)
+		}
+		c.kill(3)
+	}
+}
+
 func TestDeadNodesAreAwaitedWhileNoNodeHoldsTheirData(t *testing.T) {
 	c := newCopySwarm(t, 4)
 	c.start(2, 3)
