@@ -200,6 +200,34 @@ func TestScheduledBackupsInAFolder(t *testing.T) {
 	}
 }
 
+func TestNewestBackupMayBeInTheFolderOfAFormerNode(t *testing.T) {
+	r := newCopiesRig(t)
+	first := r.awaitHolder(nil, 1)
+	second := r.otherThan(first)
+	moveTo := func(p *proc) {
+		_, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: p.key.String(), Wait: true})
+		r.must(err)
+		r.awaitHolder(r.otherThan(p), 1)
+		r.awaitBackup()
+	}
+	r.addRow("first node")
+	_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: "nightly"}})
+	r.must(err)
+	r.awaitBackup()
+	moveTo(second)
+	r.addRow("second node")
+	oldest := r.listBackups().Backups[0].Made
+	testwait.Until(t, time.Minute, "a later second", func() bool { return time.Now().Unix() > oldest.Unix() })
+	newest := r.backUpNow()
+	moveTo(first)
+	if b, err := r.listBackups().Newest(""); err != nil || b.ID != newest {
+		t.Fatalf("the newest backup is %+v, %v; want %s", b, err, newest)
+	}
+	r.runOnDisk("write", "volumes", "0", "a mistake")
+	r.must(r.restoreScheduled(r.listBackups(), ""))
+	r.addRow("restored")
+}
+
 func TestNextNodeContinuesTheBackups(t *testing.T) {
 	r := newCopiesRig(t, "--backup-dir", t.TempDir())
 	first := r.awaitHolder(nil, 1)

@@ -40,7 +40,8 @@ type ListedBackup struct {
 	StoredBytes int64     `json:"added_bytes"`   // of what it has added to the place
 	Problem     string    `json:"problem"`       // empty: none is known
 
-	in *series.Series
+	in   *series.Series
+	rank time.Time // Made, but never before that of an earlier backup in the series: a clock may be wrong
 }
 
 // Replica names the replica of the backup.
@@ -66,6 +67,8 @@ func ListBackupsIn(ctx context.Context, a place.Address, key ed25519.PrivateKey,
 		}
 		from, l.release = bucket, bucket.Close
 	}
+	step := progress.Start(ctx, KindBackup, "listing the backups in "+l.Place)
+	defer step.Done()
 	if err := l.add(ctx, from, only); err != nil {
 		l.Close()
 		return nil, err
@@ -73,57 +76,7 @@ func ListBackupsIn(ctx context.Context, a place.Address, key ed25519.PrivateKey,
 	return l, nil
 }
 
-// ListBackupsOn lists the backups in a folder of some nodes. only is as for ListBackupsIn.
-func (c *Client) ListBackupsOn(ctx context.Context, nodes []stmt.Key, folder, only string) (*BackupList, error) {
-	key, err := c.Key()
-	if err = cmp.Or(err, c.requireOwnersKey("command for scheduled backups")); err != nil {
-		return nil, err
-	}
-	l := &BackupList{Place: folder, key: key, release: func() {}}
-	var names []string
-	for _, node := range nodes {
-		names = append(names, c.NodeName(ctx, node))
-	}
-	l.Place += " on " + strings.Join(names, " and ")
-	for _, node := range nodes {
-		if _, err := c.backupsAPI(ctx, node); err != nil {
-			return nil, err
-		}
-		if err := l.add(ctx, nodeFolder{c, node, folder}, only); err != nil {
-			return nil, err
-		}
-	}
-	return l, nil
-}
-
-// ListBackupsOf lists the backups of an instance, in the place of its schedule. It reads a folder on node, or
-// if that is zero on the nodes that run the instance.
-func (c *Client) ListBackupsOf(ctx context.Context, i api.Instance, node stmt.Key) (*BackupList, error) {
-	s, err := c.loadSchedule(ctx, i)
-	switch {
-	case err != nil:
-		return nil, err
-	case s.Instance == "":
-		return nil, noScheduleError(i).Hint("to use earlier backups, name their place instead of the instance")
-	case s.Place.IsS3():
-		key, err := c.Key()
-		if err != nil {
-			return nil, err
-		}
-		return ListBackupsIn(ctx, s.Place, key, i.ID)
-	case !node.IsZero():
-		return c.ListBackupsOn(ctx, []stmt.Key{node}, s.Place.To, i.ID)
-	}
-	replicas, err := c.backedUpReplicas(ctx, i, -1)
-	if e, ok := errors.AsType[*usererr.Error](err); ok {
-		return nil, e.Hint("if another node has the folder %s, name that node with --node", s.Place.To)
-	}
-	return c.ListBackupsOn(ctx, nodesOfReplicas(replicas), s.Place.To, i.ID)
-}
-
 func (l *BackupList) add(ctx context.Context, from place.Place, only string) error {
-	step := progress.Start(ctx, KindBackup, "listing the backups in "+l.Place)
-	defer step.Done()
 	found, err := series.Find(ctx, from, l.key)
 	if err != nil {
 		return l.explain(err)
@@ -141,23 +94,27 @@ func (l *BackupList) add(ctx context.Context, from place.Place, only string) err
 		for _, b := range list {
 			name = cmp.Or(b.Name, name)
 		}
+		var latest time.Time
 		for _, b := range list {
-			listed := ListedBackup{ID: b.ID, Name: cmp.Or(b.Name, name), Instance: s.Instance, Slot: s.Slot, Made: b.Made, Node: b.Node, Bytes: b.Bytes, StoredBytes: b.Stored, in: &s}
+			if b.Made.After(latest) {
+				latest = b.Made
+			}
+			listed := ListedBackup{ID: b.ID, Name: cmp.Or(b.Name, name), Instance: s.Instance, Slot: s.Slot, Made: b.Made, Node: b.Node, Bytes: b.Bytes, StoredBytes: b.Stored, in: &s, rank: latest}
 			if b.Problem != nil {
 				listed.Problem = b.Problem.Error()
 			}
-			// Several nodes may share one folder.
-			if !slices.ContainsFunc(l.Backups, func(o ListedBackup) bool { return o.ID == b.ID && o.Instance == s.Instance && o.Slot == s.Slot }) {
-				l.Backups = append(l.Backups, listed)
-			}
+			l.Backups = append(l.Backups, listed)
 		}
 	}
 	return nil
 }
 
 func (l *BackupList) explain(err error) error {
-	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+	switch {
+	case errors.Is(err, context.Canceled):
 		return err
+	case errors.Is(err, context.DeadlineExceeded):
+		return usererr.Errorf(api.ExitTimeout, "timed out while waiting for %s", l.Place).Hint("check that it answers, and run the command again")
 	}
 	return usererr.Errorf(ExitCode(err), "%s: %w", l.Place, err)
 }
