@@ -76,7 +76,9 @@ func (a *app) withBackups(ctx context.Context, arg string, o backupSourceFlags, 
 	if o.s3 != (s3Flags{}) || o.instance != "" {
 		return usererr.Errorf(api.ExitUsage, "--instance and the --s3 flags need a place, and %.80q names an instance", arg).Hint("omit them, or name the place; a folder starts with / or ./")
 	}
-	return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
+	isInstance := false
+	err := a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
+		isInstance = true
 		node, err := findOptionalNode(ctx, c, o.node)
 		if err != nil {
 			return err
@@ -92,6 +94,20 @@ func (a *app) withBackups(ctx context.Context, arg string, o backupSourceFlags, 
 		l.KeepOnly(client.Ref{Slot: h.Slot})
 		return use(l)
 	})
+	if e, ok := errors.AsType[*usererr.Error](err); ok && !isInstance && o.node != "" && client.ExitCode(err) == api.ExitNotFound {
+		e.Hint("to name a folder of that node, write ./%s", arg)
+	}
+	return err
+}
+
+// refuseEmptyFlags fails for a flag that was given without a value, as by an unset variable of a shell.
+func refuseEmptyFlags(cmd *cobra.Command) (err error) {
+	cmd.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
+		if f.Changed && f.Value.String() == "" {
+			err = usererr.Errorf(api.ExitUsage, "--%s is empty; nothing was changed", f.Name).Hint("give it a value, or omit it")
+		}
+	})
+	return err
 }
 
 func findOptionalNode(ctx context.Context, c *client.Client, word string) (stmt.Key, error) {

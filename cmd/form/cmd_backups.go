@@ -43,6 +43,9 @@ backup-dir. Flags that you omit keep their values; another place needs its crede
 			if strings.HasPrefix(to, ".") || strings.HasPrefix(to, "~") {
 				return usererr.Errorf(api.ExitUsage, "--to names a folder of the node, not of this machine").Hint("give its absolute path, or a plain name for a folder in the node's backup-dir")
 			}
+			if err := refuseEmptyFlags(cmd); err != nil {
+				return err
+			}
 			if r.Place, err = s3.address(to); err != nil {
 				return err
 			}
@@ -147,9 +150,11 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 		return
 	}
 	for _, s := range list {
-		name, last := fmt.Sprintf("%s/%d", i.Name, s.Slot), "it has no backup yet"
+		name, last := fmt.Sprintf("%s/%d", i.Name, s.Slot), "its node knows no backup yet"
 		if s.LastMade != nil {
 			last = "its last backup is " + phrase.Age(*s.LastMade) + " old"
+		} else if s.Running {
+			last = "its node is looking for earlier backups, or making the first"
 		}
 		switch {
 		case s.Overdue:

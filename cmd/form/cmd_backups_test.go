@@ -33,6 +33,11 @@ func TestImpossibleSchedulesAreRefused(t *testing.T) {
 	const set = "manage backups set db "
 	h.answers(set, api.ExitUsage, "needs a place")
 	h.answers(set+"--to ./here", api.ExitUsage, "a folder of the node")
+	h.answers(set+"--to=", api.ExitUsage, "--to is empty")
+	h.answers("manage move db --to=", api.ExitUsage, "--to is empty")
+	h.answers(set+"--to s3:/bucket/db", api.ExitUsage, "neither a folder nor s3://")
+	h.answers(set+"--to nas:/backups", api.ExitUsage, "neither a folder nor s3://")
+	h.answers("manage backups ls nightly --node a", api.ExitNotFound, "./nightly")
 	h.answers(set+"--to x --every 5", api.ExitUsage, "such as 30m")
 	h.answers(set+"--to x --every 10s", api.ExitUsage, "from 1m to 366d")
 	h.answers(set+"--to x --keep 0", api.ExitUsage, "daily=7")

@@ -24,6 +24,9 @@ Volumes without copies cannot move. A replica with neither starts with an empty 
 		Example: "  form manage move db --to node2 --wait",
 		Args:    argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := refuseEmptyFlags(cmd); err != nil {
+				return err
+			}
 			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				client.NoteWholeVM(cmd.Context(), i)
 				r.Instance, r.Replica = i, h
@@ -33,6 +36,8 @@ Volumes without copies cannot move. A replica with neither starts with an empty 
 					return err
 				case done.To.IsZero():
 					return a.answerMoved(i, done, "moving", "")
+				case done.To == done.From:
+					return errors.Join(a.answerMoved(i, done, "unchanged", ", on "+a.nodeName(done.To)), err)
 				}
 				return errors.Join(a.answerMoved(i, done, "moved", " to "+a.nodeName(done.To)), err)
 			})

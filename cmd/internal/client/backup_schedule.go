@@ -195,7 +195,8 @@ func (c *Client) checkPlaceOn(ctx context.Context, node stmt.Key, i api.Instance
 	checked, err := n.CheckBackupPlace(ctx, i.ID, api.BackupPlace(to))
 	switch {
 	case err != nil:
-		return usererr.Errorf(ExitCode(err), "node %s cannot keep backups in %s: %w; nothing was changed", name, to, err)
+		return usererr.Errorf(ExitCode(err), "node %s cannot keep backups in %s: %w; nothing was changed", name, to, err).
+			Hint("correct the place, and run the command again; see form manage backups set --help")
 	case checked.SameDisk:
 		progress.Warn(ctx, KindBackup, "%s on node %s is on the same disk as %s, so these backups do not survive the loss of that disk\n"+
 			"hint: use s3://BUCKET/PATH, or have the node's operator set backup-dir to another disk or a NAS", checked.Folder, name, i.Name)

@@ -50,7 +50,6 @@ func (c *Client) Move(ctx context.Context, r MoveRequest) (done Moved, err error
 		return done, err
 	}
 	if to == from && !slices.ContainsFunc(i.Moves, func(m api.Move) bool { return m.Slot == slot && m.State == plan.MovePending }) {
-		progress.Note(ctx, KindCopies, "%s/%d is on %s already", i.Name, slot, c.NodeName(ctx, to))
 		return Moved{Slot: slot, From: from, To: to}, nil
 	}
 	if !i.HasCopies() {

@@ -79,7 +79,7 @@ func (a Address) Check() error {
 	case a.IsS3():
 		_, _, _, err := a.splitS3()
 		return err
-	case strings.Contains(a.To, "://"):
+	case strings.Contains(a.To, "://") || strings.Contains(strings.Split(a.To, "/")[0], ":"): // also s3:/bucket and host:/path
 		return fmt.Errorf("%s is neither a folder nor s3://BUCKET/PATH", a.To)
 	case a != Address{To: a.To}:
 		return fmt.Errorf("%s is a folder, so it takes no endpoint, region or credentials", a.To)
