@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	rules "github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/disklog"
 )
 
 // neededAfter is how long a member hears nothing from a holder before it asks whether it is still
@@ -112,6 +114,24 @@ func (p *part) forget(ctx context.Context) error {
 		}
 		return p.forgetMembership()
 	})
+}
+
+// confirmAlone lets the VM of a deleted instance shut down. Its voters and standbys leave at once, so its
+// last flushes would wait for ever. No takeover can follow a deletion. It needs p.disks.
+func (p *part) confirmAlone(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	lead := p.leadState()
+	log, err := p.s.cfg.Host.RunningLog(ctx, p.id)
+	if err == nil && log != nil && lead.leads() {
+		alone := rules.FirstRecord(p.membership().Origin, p.self(), rules.Sync)
+		alone.Epoch = lead.rule.Epoch
+		_, err = log.SetRule(ctx, rules.Rule{Epoch: alone.Epoch, Chosen: alone})
+	}
+	if errors.Is(err, disklog.ErrClosed) {
+		return nil
+	}
+	return err
 }
 
 // leaveForOtherOrigin gives up data that began in a partition, beside other data of the same replica.

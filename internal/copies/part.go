@@ -130,6 +130,9 @@ func (p *part) step(ctx context.Context) (time.Duration, error) {
 		return 0, p.withOwnDisks(ctx, always, always)
 	case m.ID != 0 && want.Deleted && !lead.lent:
 		return 0, p.forget(ctx)
+	case want.Deleted && lead.lent:
+		p.endHolder()
+		return holderTick, p.withDisks(ctx, func() error { return p.confirmAlone(ctx) })
 	case m.isActive() && want.Origin != 0 && want.Origin != m.Origin:
 		return 0, p.leaveForOtherOrigin(ctx)
 	case lead.leads() && planned && !lead.lent && !want.Hold && want.HandTo.IsZero():

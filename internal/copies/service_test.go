@@ -161,6 +161,22 @@ func TestStrictWaitsForAStandbyWithoutAnError(t *testing.T) {
 	})
 }
 
+// An app may save its data only when it stops, and the owner may undo the deletion.
+func TestTheVMOfADeletedInstanceCanFlushWhileItShutsDown(t *testing.T) {
+	withThree(t, rules.Strict, func(s *swarm, a, b, c *node) {
+		deleted := copies.Want{ID: replica, Owner: "owner", Deleted: true}
+		b.set(deleted)
+		c.set(deleted)
+		s.until(time.Minute, "the standbys to leave", func() bool { return b.status().Record.IsZero() && c.status().Record.IsZero() })
+		a.set(deleted)
+		if took := a.commit(2); took > time.Second {
+			t.Errorf("the flush took %v", took)
+		}
+		s.must(a.shutDown())
+		s.until(time.Minute, "the holder to leave", func() bool { return a.status().Record.IsZero() })
+	})
+}
+
 // A full host must not leave the volume faulted (longhorn#10718).
 func TestAFullStandbyLeavesTheRecordAndReturns(t *testing.T) {
 	withTwo(t, rules.Sync, func(s *swarm, a, b *node) {
