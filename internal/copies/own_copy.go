@@ -100,8 +100,10 @@ func (p *part) openToFollow(epoch, forced rules.Epoch) (*disklog.Copy, error) {
 func whyToSave(c disklog.State, m membership, epoch, forced rules.Epoch) string {
 	switch {
 	case !c.Whole || c.SealedAt >= epoch:
+	case c.SealedAt < forced && c.WasHolder:
+		return "the former holder had it when the owner forced a takeover"
 	case c.SealedAt < forced:
-		return "a node had it when the owner forced a takeover"
+		return "a standby had it when the owner forced a takeover"
 	case c.WasHolder && m.LedAsync:
 		return "the former holder had it at a takeover with REPLICATE async"
 	}
