@@ -17,6 +17,7 @@ import (
 const (
 	compareAfter   = 5 * time.Minute    // from a feed's start to the first extent
 	compareEvery   = 7 * 24 * time.Hour // for all extents
+	comparePause   = 10 * time.Second   // after an extent; less if a pass would take longer than compareEvery
 	compareTimeout = time.Minute        // for a reply
 )
 
@@ -27,6 +28,7 @@ type comparison struct {
 	pacing   turn // held by the feed that runs the background comparison
 	todo     []extent
 	interval time.Duration
+	nextPass time.Time
 
 	running  turn // held from a request to its last reply
 	requests uint64
@@ -82,12 +84,16 @@ func (l *Log) compareInBackground(ctx context.Context) {
 	for pause := time.Duration(0); sleep(ctx, pause); {
 		pause = compareAfter // after an error, or if nothing is allocated
 		if len(c.todo) == 0 {
+			if !sleep(ctx, time.Until(c.nextPass)) {
+				return
+			}
 			list, err := l.listAllocated(ctx)
 			if err != nil || len(list) == 0 {
 				continue
 			}
 			first := rand.IntN(len(list))
-			c.todo, c.interval = slices.Concat(list[first:], list[:first]), compareEvery/time.Duration(len(list))
+			c.todo, c.interval = slices.Concat(list[first:], list[:first]), min(compareEvery/time.Duration(len(list)), comparePause)
+			c.nextPass = time.Now().Add(compareEvery)
 		}
 		// An extent that cannot be repaired must not hold up the others.
 		if err := l.compareExtent(ctx, c.todo[0]); !errors.Is(err, errNotInStep) && ctx.Err() == nil {

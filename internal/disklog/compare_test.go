@@ -120,21 +120,29 @@ func TestComparisonFindsNoDamageWhileTheGuestWrites(t *testing.T) {
 	})
 }
 
-func TestBackgroundComparisonBeginsAfterMinutesAndSpreadsOverAWeek(t *testing.T) {
+func TestBackgroundComparisonBeginsAfterMinutesAndRepeatsEveryWeek(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const extents = 1008 // one in ten minutes
-		g := newGroup(t, 1, 10*gib)
+		const extents = 12
+		g := newGroup(t, 1, gib)
 		for i := range int64(extents) {
 			g.standbys[0].damage(i * 4 * mib)
 		}
-		for _, c := range []struct {
-			sleep  time.Duration
-			blocks uint64
-		}{{4 * time.Minute, 0}, {2 * time.Minute, 1}, {8 * time.Minute, 1}, {2 * time.Minute, 2}} {
-			time.Sleep(c.sleep)
-			if got := status(g.log).Repaired / (64 * kib); got != c.blocks {
-				t.Fatalf("%d blocks were repaired, want %d", got, c.blocks)
+		expectAfter := func(d time.Duration, blocks uint64) {
+			t.Helper()
+			time.Sleep(d)
+			if got := status(g.log).Repaired / (64 * kib); got != blocks {
+				t.Fatalf("%d blocks were repaired, want %d", got, blocks)
 			}
 		}
+		expectAfter(4*time.Minute, 0)
+		expectAfter(115*time.Second, 6)
+		expectAfter(2*time.Minute, extents)
+		g.standbys[0].damage(0)
+		expectAfter(time.Hour, extents)
+		g.links[0].cut() // a week of heartbeats takes too long
+		time.Sleep(7 * 24 * time.Hour)
+		feed(t, g.log, g.standbys[0])
+		time.Sleep(10 * time.Minute)
+		g.expectEqual()
 	})
 }
