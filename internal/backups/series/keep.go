@@ -68,27 +68,35 @@ func (k *Keep) UnmarshalText(text []byte) (err error) {
 }
 
 // expired returns the IDs to delete from the result of List. The newest good backup always stays. A
-// damaged one never counts as kept, and stays until all that are kept are newer. One with an
-// unreadable index is left to the owner.
+// damaged one takes no good one's place, and stays as long as if it were good, because a missing object may
+// return. One with an unreadable index is left to the owner.
 func (k Keep) expired(list []Backup) (ids []string) {
-	k.Last = max(k.Last, 1)
-	kept, oldest := map[string]bool{}, len(list)
-	for _, r := range k.rules() {
-		periods := map[string]bool{}
-		for at, b := range slices.Backward(list) {
-			period := b.ID
-			if r.period != nil {
-				period = r.period(b.Made)
-			}
-			if b.Problem == nil && len(periods) < *r.count && !periods[period] {
-				periods[period], kept[b.ID], oldest = true, true, min(oldest, at)
-			}
-		}
-	}
-	for at, b := range list {
-		if len(kept) > 0 && !kept[b.ID] && b.seq > 0 && (b.Problem == nil || at < oldest) {
+	good := k.choose(slices.DeleteFunc(slices.Clone(list), func(b Backup) bool { return b.Problem != nil }))
+	readable := slices.DeleteFunc(slices.Clone(list), func(b Backup) bool { return b.seq == 0 })
+	ifAllWereGood := k.choose(readable)
+	for _, b := range readable {
+		if len(good) > 0 && !good[b.ID] && !ifAllWereGood[b.ID] {
 			ids = append(ids, b.ID)
 		}
 	}
 	return ids
+}
+
+// choose returns the IDs that stay.
+func (k Keep) choose(list []Backup) map[string]bool {
+	k.Last = max(k.Last, 1)
+	kept := map[string]bool{}
+	for _, r := range k.rules() {
+		periods := map[string]bool{}
+		for _, b := range slices.Backward(list) {
+			period := b.ID
+			if r.period != nil {
+				period = r.period(b.Made)
+			}
+			if len(periods) < *r.count && !periods[period] {
+				periods[period], kept[b.ID] = true, true
+			}
+		}
+	}
+	return kept
 }
