@@ -196,7 +196,7 @@ func newBackupsLsCommand(a *app) *cobra.Command {
 	var from backupSourceFlags
 	c := &cobra.Command{
 		Use: "ls INSTANCE[/N]|PLACE", Aliases: []string{"list"}, Short: "list scheduled backups", Args: argsBetween(1, 1, "one INSTANCE or PLACE"),
-		Long: "Lists backups, oldest first. SIZE is what a restore downloads, and ADDED what the backup has stored." + backupsSourceHelp,
+		Long: "Lists the backups of each replica, oldest first. SIZE is what a restore downloads, and ADDED what the backup has stored." + backupsSourceHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withBackups(cmd.Context(), args[0], from, true, func(l *client.BackupList) error {
 				if len(l.Backups) == 0 {
@@ -219,7 +219,11 @@ func (a *app) printBackups(list []client.ListedBackup, fine string) error {
 			if !b.Node.IsZero() {
 				node = a.nodeName(b.Node)
 			}
-			rows = append(rows, []string{b.ID, b.Replica(), phrase.Time(&b.Made), node, phrase.Bytes(uint64(b.Bytes)), phrase.Bytes(uint64(b.StoredBytes)), cmp.Or(b.Problem, fine)})
+			replica := b.Replica()
+			if slices.ContainsFunc(list, func(o client.ListedBackup) bool { return o.Name == b.Name && o.Instance != b.Instance }) && b.Name != "" {
+				replica += " (" + b.Instance + ")"
+			}
+			rows = append(rows, []string{b.ID, replica, phrase.Time(&b.Made), node, phrase.Bytes(uint64(b.Bytes)), phrase.Bytes(uint64(b.StoredBytes)), cmp.Or(b.Problem, fine)})
 		}
 		cli.Table(w, []string{"BACKUP", "REPLICA", "MADE", "BY", "SIZE", "ADDED", "STATE"}, rows)
 	})
