@@ -114,14 +114,23 @@ func (a *app) clockLag(origin time.Time) (lag float64) {
 	return lag
 }
 
+// The requests that choose how SQLite commits. PostgreSQL has one way, and needs none.
+const (
+	growingLog = "grow_log"
+	reusedLog  = "reuse_log"
+)
+
 // compareCommits lets two apps take turns, so that both see the same machine. It returns the ratio of
 // their median commits.
-func (o *owner) compareCommits(ctx context.Context, ours, theirs string, turns int) (float64, error) {
+func (o *owner) compareCommits(ctx context.Context, ours, theirs, load string, turns int) (float64, error) {
 	const commitsPerTurn, warmUpCommits = 20, 50
 	apps := [2]*app{o.openApp(ctx, ours), o.openApp(ctx, theirs)}
 	var took [2][]float64
 	for _, a := range apps {
-		a.ask("warm", warmUpCommits)
+		if load != "" {
+			a.ask(load, 0)
+		}
+		a.commit(warmUpCommits)
 	}
 	for range turns {
 		for i, a := range apps {

@@ -15,29 +15,33 @@ import (
 )
 
 func init() {
-	for _, m := range []struct {
-		figure  figure
-		measure func(context.Context, *swarm, *env) (float64, error)
-	}{
-		{figure{Name: "copies-far-mirror-ratio", Unit: "x", Target: 1, AtMost: true}, compareWithMirror},
-		{figure{Name: "copies-far-postgres-ratio", Unit: "x", Target: 1.1, AtMost: true}, compareWithPostgres},
-	} {
-		register(measurement{Figures: []figure{m.figure}, Run: func(ctx context.Context, e *env) (map[string]float64, error) {
-			out := map[string]float64{}
-			return out, withDistantHosts(ctx, e, standbyRoundTrip, func(here, there *env) error {
-				if err := addMonitors(here); err != nil {
+	registerFar(compareWithMirror,
+		figure{Name: "copies-far-mirror-ratio", Unit: "x", Target: 1, AtMost: true},
+		figure{Name: "copies-far-overwrite-mirror-ratio", Unit: "x", Target: 1, AtMost: true})
+	registerFar(compareWithPostgres, figure{Name: "copies-far-postgres-ratio", Unit: "x", Target: 1.1, AtMost: true})
+}
+
+// registerFar runs measure with one node here and room for another there. It returns one value for each
+// of the figures.
+func registerFar(measure func(ctx context.Context, s *swarm, there *env) ([]float64, error), figures ...figure) {
+	register(measurement{Figures: figures, Run: func(ctx context.Context, e *env) (map[string]float64, error) {
+		out := map[string]float64{}
+		return out, withDistantHosts(ctx, e, standbyRoundTrip, func(here, there *env) error {
+			if err := addMonitors(here); err != nil {
+				return err
+			}
+			return withSwarm(ctx, here, withoutTemplates, func(ctx context.Context, s *swarm) error {
+				values, err := measure(ctx, s, there)
+				if err != nil {
 					return err
 				}
-				return withSwarm(ctx, here, withoutTemplates, func(ctx context.Context, s *swarm) error {
-					ratio, err := m.measure(ctx, s, there)
-					if err == nil {
-						out[m.figure.Name] = ratio
-					}
-					return err
-				})
+				for i, f := range figures {
+					out[f.Name] = values[i]
+				}
+				return nil
 			})
-		}})
-	}
+		})
+	}})
 }
 
 const (
@@ -65,27 +69,28 @@ func shipFarPair(ctx context.Context, s *swarm, there *env, formfile, rival stri
 }
 
 // compareWithMirror lets the rival's QEMU mirror its volume to a qemu-nbd there.
-func compareWithMirror(ctx context.Context, s *swarm, there *env) (float64, error) {
+func compareWithMirror(ctx context.Context, s *swarm, there *env) ([]float64, error) {
 	_, id, err := shipFarPair(ctx, s, there, sqliteApp(1), "mirrored")
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	vm, err := s.nodes[0].vmStatus(id)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	m, err := dialMonitor(filepath.Join(monitorDir(s.e), fmt.Sprint(vm.PID)))
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer m.conn.Close()
 	stop, err := startMirror(ctx, m, there)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer stop()
-	ratio, err := s.compareCommits(ctx, "copied", "mirrored", farTurns)
-	return ratio, errors.Join(err, m.awaitMirror(ctx)) // a mirror that fails ends without a word
+	growing, growingErr := s.compareCommits(ctx, "copied", "mirrored", growingLog, farTurns)
+	reused, reusedErr := s.compareCommits(ctx, "copied", "mirrored", reusedLog, farTurns)
+	return []float64{growing, reused}, errors.Join(growingErr, reusedErr, m.awaitMirror(ctx)) // a mirror that fails ends without a word
 }
 
 // startMirror returns when the volume's mirror is in step. stop ends its target.
@@ -224,13 +229,13 @@ ENTRYPOINT cd ~/15/main && if [ -n "$PRIMARY" ]; then touch standby.signal && ec
 `
 
 // compareWithPostgres gives the rival a synchronous standby of PostgreSQL's own, in a VM there.
-func compareWithPostgres(ctx context.Context, s *swarm, there *env) (float64, error) {
+func compareWithPostgres(ctx context.Context, s *swarm, there *env) ([]float64, error) {
 	pack, _, err := shipFarPair(ctx, s, there, postgresApp, "primary")
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	if _, err := s.ship(ctx, pack, "standby", "--replicate", "off", "--label", "node=n1", "--env", "PRIMARY=primary"); err != nil {
-		return 0, err
+		return nil, err
 	}
 	a := s.openApp(ctx, "primary")
 	a.ask("sql alter system set synchronous_standby_names = '*'", 0)
@@ -239,7 +244,8 @@ func compareWithPostgres(ctx context.Context, s *swarm, there *env) (float64, er
 		return a.ask("sql select count(*) from pg_stat_replication where sync_state = 'sync' and state = 'streaming'", 1)[0] == 1 || a.err != nil, nil
 	})
 	if err := errors.Join(err, a.close()); err != nil {
-		return 0, err
+		return nil, err
 	}
-	return s.compareCommits(ctx, "copied", "primary", farTurns)
+	ratio, err := s.compareCommits(ctx, "copied", "primary", "", farTurns)
+	return []float64{ratio}, err
 }

@@ -35,11 +35,16 @@ def commit(count):
     return took
 
 
-def warm():
-    """Grows SQLite's log to the size at which it is reused, as in a database that has run for a while."""
-    if sys.argv[1] == "sqlite":
-        db.execute("insert into rows values (randomblob(5000000))")
-    return commit(50)
+def grow_log():
+    """Makes each of SQLite's commits extend its log. The guest's file system then flushes twice."""
+    db.executescript("pragma wal_checkpoint(truncate); pragma wal_autocheckpoint=0")
+    return []
+
+
+def reuse_log():
+    """Makes each of SQLite's commits overwrite an old part of its log, with one write and one flush."""
+    db.executescript("pragma wal_autocheckpoint=1000; insert into rows values (randomblob(5000000))")
+    return []
 
 
 def sql(*words):
@@ -59,11 +64,11 @@ def written():
 
 
 class Repeater(threading.Thread):
-    """Repeats a step, and notes the longest time from the end of one to the end of the next."""
+    """Repeats a step, and notes each time from the end of one to the end of the next."""
 
     def __init__(self, step):
         super().__init__(daemon=True)
-        self.step, self.longest, self.goes_on = step, 0, True
+        self.step, self.gaps, self.goes_on = step, [], True
         self.start()
 
     def run(self):
@@ -71,14 +76,21 @@ class Repeater(threading.Thread):
         while self.goes_on:
             self.step()
             now = time.monotonic()
-            self.longest, last = max(self.longest, now - last), now
+            self.gaps.append((now, now - last, time.time() - now))
+            last = now
 
     def end(self):
         if not self.is_alive():
             raise RuntimeError("a step has failed")
         self.goes_on = False
         self.join()
-        return self.longest
+        return max(gap for _, gap, _ in self.gaps)
+
+    def longest_at_arrival(self):
+        """A new host sets the time of day. Returns the longest gap within 0.5 s of that."""
+        before, after = self.gaps[0][2], self.gaps[-1][2]
+        arrival = next(at for at, _, offset in reversed(self.gaps) if abs(offset - before) <= abs(offset - after))
+        return max(gap for at, gap, _ in self.gaps if at - gap - 0.5 < arrival < at + 0.5)
 
 
 repeaters = []
@@ -92,6 +104,11 @@ def watch():
 def unwatch():
     """Returns the longest gaps since watch: between two ticks, and between two commits."""
     return [r.end() for r in repeaters]
+
+
+def arrival():
+    """Returns the longest gap between two ticks around the end of a move, after unwatch."""
+    return [repeaters[0].longest_at_arrival()]
 
 
 def spread(gibibytes):

@@ -12,6 +12,7 @@ func init() {
 	register(measurement{
 		Figures: []figure{
 			{Name: "copies-commit-ratio", Unit: "x", Target: 1.4, AtMost: true},
+			{Name: "copies-overwrite-commit-ratio", Unit: "x", Target: 1.4, AtMost: true},
 			{Name: "copies-sent-ratio", Unit: "x", Target: 1.1, AtMost: true},
 			{Name: "copies-hang-stall", Unit: "s", Target: 0.2, AtMost: true},
 			{Name: "copies-move-pause", Unit: "s", Target: 0.3, AtMost: true},
@@ -41,7 +42,7 @@ func benchNearCopies(ctx context.Context, e *env) (map[string]float64, error) {
 		if s.id, err = s.ship(ctx, pack, "copied"); err != nil {
 			return err
 		}
-		if e.Wanted.MatchString("copies-commit-ratio") {
+		if e.Wanted.MatchString("copies-commit-ratio") || e.Wanted.MatchString("copies-overwrite-commit-ratio") {
 			if _, err := s.ship(ctx, pack, "plain", "--replicate", "off"); err != nil {
 				return err
 			}
@@ -52,11 +53,15 @@ func benchNearCopies(ctx context.Context, e *env) (map[string]float64, error) {
 		if err := s.awaitPack(ctx, pack); err != nil {
 			return err
 		}
+		commits := func(load string) func(context.Context) (float64, error) {
+			return func(ctx context.Context) (float64, error) { return s.compareCommits(ctx, "copied", "plain", load, 100) }
+		}
 		for _, step := range []struct {
 			figure  string
 			measure func(context.Context) (float64, error)
 		}{
-			{"copies-commit-ratio", func(ctx context.Context) (float64, error) { return s.compareCommits(ctx, "copied", "plain", 100) }},
+			{"copies-commit-ratio", commits(growingLog)},
+			{"copies-overwrite-commit-ratio", commits(reusedLog)},
 			{"copies-sent-ratio", s.sentPerWritten},
 			{"copies-hang-stall", s.stallOfHangs},
 			{"copies-move-pause", s.pauseOfMoves},
@@ -117,9 +122,9 @@ func (s nearSwarm) stallOfHangs(ctx context.Context) (_ float64, err error) {
 	return slices.Max(stalls), nil
 }
 
-// pauseOfMoves moves the committing guest around the nodes, and returns the median pause. A guest's clock
-// may stand still while it is paused. So a pause is the time that this clock has lost, plus the longest
-// gap between two ticks of the guest.
+// pauseOfMoves moves the committing guest around the nodes, and returns the median of each move's longest
+// gap between two ticks of the guest. Its clock stands still at the switch, so that gap gets the lost time
+// added.
 func (s nearSwarm) pauseOfMoves(ctx context.Context) (float64, error) {
 	const moves = 5
 	var pauses []float64
@@ -137,13 +142,15 @@ func (s nearSwarm) pauseOfMoves(ctx context.Context) (float64, error) {
 		took := time.Since(origin)
 		a = s.openApp(ctx, "copied")
 		gaps := a.ask("unwatch", 2) // fails if the guest has booted again
+		pause := a.ask("arrival", 1)[0]
 		lost += a.clockLag(origin)
+		pause += lost
 		if err := errors.Join(a.close(), to.awaitCopies(ctx, s.id, 2)); err != nil {
 			return 0, err
 		}
-		s.e.logf("copies: a move of %.1f s: the guest's clock lost %.3f s; by that clock, at most %.3f s between ticks and %.3f s between commits",
-			took.Seconds(), lost, gaps[0], gaps[1])
-		pauses = append(pauses, lost+gaps[0])
+		s.e.logf("copies: a move of %.1f s: %.3f s at the switch, of which the guest's clock lost %.3f s; by that clock, at most %.3f s between ticks and %.3f s between commits",
+			took.Seconds(), pause, lost, gaps[0], gaps[1])
+		pauses = append(pauses, max(pause, gaps[0]))
 	}
 	return median(pauses), nil
 }
