@@ -285,6 +285,34 @@ func TestANodeThatLostItsDiskCountsForNothing(t *testing.T) {
 	})
 }
 
+func TestAWipedHolderFindsTheOlderCopyOfAStandbyThatItHadDropped(t *testing.T) {
+	withTwo(t, rules.Sync, func(s *swarm, a, b *node) {
+		b.powerOff()
+		_, vm := a.current()
+		s.must(vm.WriteAt(1, slices.Repeat(page(2), 1024), 0))
+		a.commit(2)
+		a.stopService()
+		a.speed = 1 << 20 // so that b is still behind when a dies
+		a.start()
+		w := a.wantToHold(b)
+		a.set(w)
+		b.start()
+		s.until(time.Minute, "the standby knows that it was dropped", func() bool { return len(b.status().Record.Standbys) == 0 })
+		a.powerOff()
+		a.disk = memfs.New(9)
+		a.start()
+		a.set(w)
+		s.never(time.Minute, "the empty holder has started by itself", a.boots)
+		if got := a.status(); !got.NeedsOwner {
+			t.Fatalf("the status is %+v", got)
+		}
+		w.Override = rules.Override{Era: 1, After: b.status().Record.Epoch, AcceptLoss: true}
+		a.set(w)
+		a.boot()
+		a.expect(1)
+	})
+}
+
 func TestACopiedDataFolderCountsOnlyForItsOwner(t *testing.T) {
 	withTwo(t, rules.Sync, func(s *swarm, a, b *node) {
 		s.must(a.shutDown())

@@ -32,10 +32,11 @@ func (m *membership) addFellows(r rules.Record) {
 	m.Fellows = fellows[max(0, len(fellows)-maxFellows):]
 }
 
-// whomToAsk returns the fellows, or else, for a node that has none, the nodes that the swarm names.
+// whomToAsk returns the fellows. A node without a record of its own also asks the nodes that the swarm
+// names: the record that it has heard of may not name the node that has told it.
 func (m membership) whomToAsk(known []stmt.Key) []stmt.Key {
-	if len(m.Fellows) == 0 {
-		return known
+	if m.Voter.Accepted.IsZero() {
+		return slices.Concat(m.Fellows, known)
 	}
 	return m.Fellows
 }
