@@ -11,7 +11,7 @@ import (
 )
 
 // ReplaceAfter is how long a standby or voter may be away before its holder replaces it. A reboot
-// therefore copies nothing.
+// therefore copies nothing, unless it leaves no standby at all.
 const ReplaceAfter = 10 * time.Minute
 
 // chooseMembers sets the standbys and voters that a holder wants. target is the node that the replica
@@ -29,7 +29,7 @@ func (p *planner) chooseMembers(r *slotRole, target stmt.Key) {
 }
 
 // chooseStandbys returns up to n standbys. Present ones stay. One that is away for long, is stuck, is
-// draining or has become too small stays only if no other node can replace it.
+// draining or has become too small stays only if no other node can replace it. So do all, if all are dead.
 func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key {
 	var chosen, weak []stmt.Key
 	for _, k := range r.presentMembers(p.Self, crdt.WantedStandby, r.status.Standbys) {
@@ -42,6 +42,9 @@ func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key
 		default:
 			chosen = append(chosen, k)
 		}
+	}
+	if !slices.ContainsFunc(chosen, func(k stmt.Key) bool { return !p.World.isDead(k) }) {
+		chosen, weak = nil, append(chosen, weak...)
 	}
 	for len(chosen) < n {
 		k, found := p.bestNewMember(r.spec, chosen, func(node *crdt.Node) bool {
