@@ -13,7 +13,7 @@ import (
 // Files of a run directory.
 const (
 	specFile   = disks.DefinitionFile // shimSpec: what to run; written by the Manager
-	stateFile  = "state.json"         // Status: written by the shim
+	stateFile  = disks.StateFile      // Status: written by the shim
 	diskFile   = disks.DiskFile
 	lockFile   = "shim.lock" // locked by the live shim
 	shimOutput = "shim.out"

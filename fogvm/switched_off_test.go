@@ -35,3 +35,23 @@ func TestSwitchedOffVMStaysOffUntilItsOwnerActs(t *testing.T) {
 	}
 	m.await(t, r, "web-0", "ready", ready)
 }
+
+func TestSwitchedOffVMStaysOffOnItsNextNode(t *testing.T) {
+	a, b, vm := copiedPair(t)
+	vm.Restart = 3
+	a.run(vm)
+	last := Status{Phase: Stopped, Why: codes.Why{Code: codes.SwitchedOff}, Reason: "off"}
+	isOff := func(s Status) bool { return s.Phase == Stopped && s.Why == last.Why && s.Reason == last.Reason }
+	must(t, durable.WriteJSON(filepath.Join(a.r.cfg.Dir, vm.ID, stateFile), last))
+	a.r.cfg.Fake.Kill(vm.ID, "ended")
+	a.await(t, a.r, vm.ID, "switched off", isOff)
+	a.hold(2, b)
+	b.followAtRest(a)
+
+	b.hold(3)
+	b.sync(t, vm)
+	b.await(t, b.r, vm.ID, "switched off, and never launched", func(s Status) bool { return isOff(s) && s.Launches == 0 })
+	vm.Restart++
+	b.run(vm)
+	b.expect("r1", "v1")
+}

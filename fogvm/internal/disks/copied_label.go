@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/disklog"
 )
@@ -28,8 +29,11 @@ type label struct {
 		MemoryBytes uint64 `json:"memory_bytes"`
 		DiskBytes   uint64 `json:"disk_bytes"`
 		VolumeBytes uint64 `json:"volume_bytes,omitempty"`
+		Restart     uint64 `json:"restart,omitempty"` // only with SwitchedOff
 	} `json:"vm,omitzero"`
 	HasData bool `json:"has_data,omitempty"`
+	// SwitchedOff keeps a VM off on its next node, if its guest has powered it off.
+	SwitchedOff ending `json:"switched_off,omitzero"`
 
 	VolumesExist bool   `json:"volumes_exist,omitempty"`
 	HasVolumes   bool   `json:"has_volumes,omitempty"`
@@ -41,6 +45,12 @@ type label struct {
 	Secrets string `json:"secrets,omitempty"`
 }
 
+// ending is the part of a run directory's StateFile that tells why the VM does not run.
+type ending struct {
+	Why    codes.Why `json:"why"`
+	Reason string    `json:"reason"`
+}
+
 // LabelOf returns the label for the disks of the VM whose run directory is run. It changes only when
 // the facts in it do.
 func LabelOf(run string) ([]byte, error) {
@@ -50,6 +60,10 @@ func LabelOf(run string) ([]byte, error) {
 			return nil, err
 		}
 		l.HasData = HasData(run)
+		// The state is not synced. If a power cut has damaged it, the VM starts on this node too.
+		if err := durable.ReadJSON(filepath.Join(run, StateFile), &l.SwitchedOff); err != nil || l.SwitchedOff.Why.Code != codes.SwitchedOff {
+			l.SwitchedOff, l.VM.Restart = ending{}, 0
+		}
 	}
 	volumes := VolumeDir(run)
 	note, err := readVolumesNote(volumes)
@@ -137,6 +151,11 @@ func (s *Store) makeRunDir(id, owner string, l label) error {
 	}
 	if err := errors.Join(durable.SaveJSON(filepath.Join(run, DefinitionFile), label{VM: l.VM}), setDataMark(run, l.HasData)); err != nil {
 		return err
+	}
+	if l.SwitchedOff != (ending{}) {
+		if err := durable.SaveJSON(filepath.Join(run, StateFile), l.SwitchedOff); err != nil {
+			return err
+		}
 	}
 	return linkFile(rootLink(run), filepath.Join(run, DiskFile))
 }

@@ -27,8 +27,9 @@ import (
 
 // Files that the Store shares with the Manager and the shim.
 const (
-	DiskFile       = "disk.raw" // in a run directory, a folder of volumes, or a checkpoint
-	DefinitionFile = "vm.json"  // in a run directory; see definition
+	DiskFile       = "disk.raw"   // in a run directory, a folder of volumes, or a checkpoint
+	DefinitionFile = "vm.json"    // in a run directory; see definition
+	StateFile      = "state.json" // likewise; see ending
 )
 
 // IDPattern matches the IDs of VMs, which are also the names of their folders.
