@@ -226,6 +226,15 @@ func TestNewestBackupMayBeInTheFolderOfAFormerNode(t *testing.T) {
 	r.runOnDisk("write", "volumes", "0", "a mistake")
 	r.must(r.restoreScheduled(r.listBackups(), ""))
 	r.addRow("restored")
+
+	r.use(first)
+	second.kill()
+	rest := r.listBackups()
+	if b, err := rest.Newest(""); err == nil {
+		t.Errorf("without the node that has the newest backup, %s counts as the newest", b.ID)
+	}
+	_, err = rest.Newest(rest.Backups[0].ID)
+	r.must(err)
 }
 
 func TestNextNodeContinuesTheBackups(t *testing.T) {

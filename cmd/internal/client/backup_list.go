@@ -25,6 +25,7 @@ type BackupList struct {
 
 	key     ed25519.PrivateKey
 	series  []series.Series // also those without backups
+	silent  []string        // nodes that keep a copy of the instance, and whose folder could not be read
 	release func()
 }
 
@@ -159,6 +160,10 @@ func (l *BackupList) Newest(id string) (newest ListedBackup, err error) {
 	}
 	if len(replicas) > 1 {
 		return newest, usererr.Errorf(api.ExitUsage, "%s has backups of %s", l.Place, strings.Join(replicas, ", ")).Hint("choose one: add --instance %s", replicas[0])
+	}
+	if id == "" && len(l.silent) > 0 {
+		return newest, usererr.Errorf(api.ExitUsage, "the newest backup may be on %s, whose folder cannot be read", strings.Join(l.silent, " or ")).
+			Hint("try again later, or add --backup %s for the newest of the others, of %s", newest.ID, newest.Made.Local().Format(time.DateTime))
 	}
 	return newest, nil
 }

@@ -92,6 +92,9 @@ func (c *Client) addFormerNodes(ctx context.Context, l *BackupList, i api.Instan
 			l.merge(lists[at], name)
 		case ExitCode(err) != api.ExitNotAllowed && (countCopiesOn(i, n.Key) > 0 || len(nodes) <= crdt.MaxCopies):
 			progress.Warn(ctx, KindSilent, "node %s may have more backups, and newer ones: %v", name, err)
+			if countCopiesOn(i, n.Key) > 0 {
+				l.silent = append(l.silent, name)
+			}
 		}
 	}
 	return ctx.Err()
