@@ -99,6 +99,26 @@ func TestStandbyTakesOverWithDisksAndNotes(t *testing.T) {
 	}
 }
 
+func TestBirthOfVolumesFollowsThemAndIsNewForEmptyOnes(t *testing.T) {
+	a, b, vm := copiedPair(t)
+	birthOn := func(n *copyNode, checkpoint string) string {
+		must(t, n.TakeCheckpoint(t.Context(), vm.ID, checkpoint, ""))
+		c, err := n.OpenCheckpoint(t.Context(), vm.ID, checkpoint, "")
+		must(t, errors.Join(err, c.Close()))
+		return c.Birth
+	}
+	first := birthOn(a, "first")
+	a.stop(vm)
+	a.hold(2, b)
+	b.followAtRest(a)
+	b.hold(3)
+	b.run(vm)
+	other, _, _ := copiedPair(t)
+	if moved, empty := birthOn(b, "moved"), birthOn(other, "empty"); moved != first || empty == first {
+		t.Errorf("the birth is %q, on the next node %q, and for other volumes %q", first, moved, empty)
+	}
+}
+
 func TestVMThatLeavesKeepsItsRootDiskWithTheCopy(t *testing.T) {
 	a, _, vm := copiedPair(t)
 	a.leave()

@@ -92,7 +92,8 @@ func (b *nodeBackups) listReplicas() (list []backupjobs.Replica, known bool) {
 				continue
 			}
 		}
-		r.BeganHere = !spec.HasCopies() && vm.Restored == ""
+		r.Restored = vm.Restored != ""
+		r.BeganHere = !spec.HasCopies() && !r.Restored
 		_, isClaimed := b.findClaim(v, instance, slot)
 		restore := spec.Restores[slot].ID
 		switch {
@@ -136,7 +137,7 @@ func (b *nodeBackups) Capture(ctx context.Context, r backupjobs.Replica, checkpo
 		return out, err
 	}
 	m, lacks := b.describeReplica(r, c.Checkpoint)
-	out = backupjobs.Capture{Source: series.Source{Name: m.Name, Checkpoint: checkpoint}, Lacks: lacks, Close: c.Close}
+	out = backupjobs.Capture{Source: series.Source{Name: m.Name, Checkpoint: checkpoint, Birth: c.Birth}, Lacks: lacks, Close: c.Close}
 	if m.DiskBytes > 0 {
 		out.Disks[series.SystemDisk] = c.Disk
 	}

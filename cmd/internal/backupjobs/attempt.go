@@ -69,8 +69,7 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 			out.newest = list[len(list)-1]
 		}
 		if a.BeganHere && out.newest.ID != "" && out.newest.Node != self {
-			out.err = fmt.Errorf("the replica has started without the data of its last backup; to get that data back: form restore --instance %s/%d; "+
-				"to back up what it has now: form manage backups now %[1]s/%[2]d", a.Spec.Name, a.Slot)
+			out.err = a.errBeganAnew()
 			return out
 		}
 		if age := time.Since(out.newest.Made); a.isFirst && age >= 0 && age < a.schedule.Every() {
@@ -86,6 +85,7 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 		if err == nil {
 			from = captured
 		}
+		from.MayBeginAnew = a.request != nil || a.Restored
 		return from.Source, err
 	})
 	closeErr := from.Close()
@@ -94,7 +94,9 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 		if sweepErr := s.Sweep(ctx, self); sweepErr != nil {
 			a.Logger.Debug("cannot delete the objects of a failed backup", "instance", a.Spec.ID, "err", sweepErr)
 		}
-		out.err = err
+		if out.err = err; errors.Is(err, series.ErrBeganAnew) {
+			out.err = a.errBeganAnew()
+		}
 		return out
 	}
 	a.Logger.Info("made a backup", "instance", a.Spec.ID, "slot", a.Slot, "backup", made.ID, "stored_bytes", made.Stored)
@@ -105,6 +107,11 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 		err = fmt.Errorf("backup %s is made, but old data is not deleted: %w", made.ID, err)
 	}
 	return outcome{newest: made, isNew: true, lacks: from.Lacks, err: err}
+}
+
+func (a attempt) errBeganAnew() error {
+	return fmt.Errorf("%w; to get that data back: form restore --instance %s/%d; to back up what it has now: form manage backups now %[2]s/%[3]d",
+		series.ErrBeganAnew, a.Spec.Name, a.Slot)
 }
 
 // dropCheckpoints deletes the checkpoints of a VM's backups, except the one named keep.

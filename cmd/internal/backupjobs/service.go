@@ -42,6 +42,7 @@ type Replica struct {
 	Waits  string // why it cannot be backed up now; "": it can
 	// BeganHere is true if its data cannot have come from another node, by a copy or by a restore.
 	BeganHere bool
+	Restored  bool // the owner has put a backup or a checkpoint into its volumes
 }
 
 // Kinds of events.
@@ -222,7 +223,7 @@ func (s *Service) updateJob(r Replica, now time.Time) {
 		j = &job{record: record{Since: now}}
 		s.jobs[r.VM], s.unsaved = j, true
 	}
-	if j.replica.BeganHere && !r.BeganHere { // a restore may have mended the failure
+	if j.wasListed && !j.replica.Restored && r.Restored { // a restore may have mended the failure
 		j.retryAt = time.Time{}
 	}
 	isNew := !j.wasListed || !slices.Equal(j.replica.Secret, r.Secret)

@@ -46,6 +46,7 @@ type node struct {
 	checkpoints []string
 	captures    int
 	fault       error
+	birth       string // of its volumes
 	events      []string
 }
 
@@ -84,9 +85,19 @@ func (n *node) locked(do func()) {
 }
 
 func (n *node) Capture(_ context.Context, _ Replica, checkpoint, _ string) (_ Capture, err error) {
-	n.locked(func() { n.captures, n.checkpoints, err = n.captures+1, append(n.checkpoints, checkpoint), n.fault })
-	return Capture{Source: series.Source{Name: "db", Checkpoint: checkpoint}, Close: func() error { return nil }}, err
+	from := series.Source{Name: "db", Checkpoint: checkpoint}
+	from.Disks[series.VolumesDisk] = emptyDisk{}
+	n.locked(func() {
+		n.captures, n.checkpoints, from.Birth, err = n.captures+1, append(n.checkpoints, checkpoint), n.birth, n.fault
+	})
+	return Capture{Source: from, Close: func() error { return nil }}, err
 }
+
+type emptyDisk struct{ series.Disk }
+
+func (emptyDisk) Size() int64          { return series.BlockSize }
+func (emptyDisk) MayDiffer(int64) bool { return true }
+func (emptyDisk) HasBlock(int64) bool  { return false }
 
 func (n *node) CheckpointNames(string) (names []string, _ error) {
 	n.locked(func() { names = slices.Clone(n.checkpoints) })
@@ -184,6 +195,28 @@ func TestNoEmptyBackupDisplacesAGoodOne(t *testing.T) {
 			t.Errorf("on request: %+v; an hour later: %+v", asked, next)
 		}
 	})
+}
+
+// With copies, the node of the last backup says nothing about where the data has come from.
+func TestVolumesThatBeganAnewAreBackedUpOnlyAfterTheOwnerHasActed(t *testing.T) {
+	for name, act := range map[string]func(n *node){
+		"restore": func(n *node) { n.locked(func() { n.replicas[0].Restored = true }) },
+		"now":     func(n *node) { must(n.t, n.Request(strings.Repeat("a", 32), api.BackupRequest{})) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := newNode(t, 1, t.TempDir(), nil)
+				n.after(time.Minute, 1, KindMade)
+				n.locked(func() { n.birth = "anew" })
+				if s := n.after(24*time.Hour, 1, KindFailed+" "+KindOverdue); !strings.Contains(s.Failure, "form restore --instance db/0") {
+					t.Errorf("%+v", s)
+				}
+				act(n)
+				n.after(time.Second, 2, KindMade)
+				n.after(time.Hour, 3, "")
+			})
+		})
+	}
 }
 
 func TestMissingCredentialsAreAFailure(t *testing.T) {

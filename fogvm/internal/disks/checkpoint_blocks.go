@@ -14,6 +14,8 @@ import (
 type OpenCheckpoint struct {
 	Checkpoint
 	Disk, Volumes *blocks.Snapshot // nil: the checkpoint lacks that part
+	// Birth changes when the VM's volumes begin empty. It follows them to other nodes.
+	Birth string
 }
 
 // Close closes the checkpoint's files.
@@ -41,7 +43,11 @@ func (s *Store) OpenCheckpoint(ctx context.Context, id, name, since string) (ope
 	if !c.isChained() {
 		return open, fmt.Errorf("checkpoint %s has whole disks, and no map of their blocks", name)
 	}
-	open.Checkpoint = c.Checkpoint
+	note, err := readVolumesNote(s.VolumesOf(id))
+	if err != nil {
+		return open, err
+	}
+	open.Checkpoint, open.Birth = c.Checkpoint, note.Birth
 	for p, to := range [partCount]**blocks.Snapshot{diskPart: &open.Disk, volumesPart: &open.Volumes} {
 		if len(c.parts[p].files) == 0 {
 			continue

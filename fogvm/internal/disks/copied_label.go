@@ -43,6 +43,7 @@ type label struct {
 	Pack    string `json:"pack,omitempty"`
 	From    string `json:"from,omitempty"`
 	Secrets string `json:"secrets,omitempty"`
+	Birth   string `json:"birth,omitempty"`
 }
 
 // ending is the part of a run directory's StateFile that tells why the VM does not run.
@@ -75,7 +76,7 @@ func LabelOf(run string) ([]byte, error) {
 		l.Restored = restore.ID
 	}
 	l.VolumesExist, l.HasVolumes = exists(filepath.Join(volumes, DiskFile)), HasData(volumes)
-	l.Name, l.Pack, l.From, l.Secrets = note.Name, note.Pack, note.From, note.Secrets
+	l.Name, l.Pack, l.From, l.Secrets, l.Birth = note.Name, note.Pack, note.From, note.Secrets, note.Birth
 	return json.Marshal(l)
 }
 
@@ -169,7 +170,8 @@ func setDataMark(dir string, hasData bool) error {
 
 func (s *Store) noteLabel(id string, l label) error {
 	return s.changeVolumesNote(id, func(n *volumesNote) {
-		n.Name, n.Pack, n.From, n.Secrets, n.NoVolumes, n.Left = l.Name, l.Pack, l.From, l.Secrets, !l.VolumesExist, time.Time{}
+		n.Name, n.Pack, n.From, n.Secrets, n.Birth = l.Name, l.Pack, l.From, l.Secrets, l.Birth
+		n.NoVolumes, n.Left = !l.VolumesExist, time.Time{}
 	})
 }
 

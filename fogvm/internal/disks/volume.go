@@ -3,6 +3,7 @@ package disks
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -40,6 +41,8 @@ type volumesNote struct {
 	From string `json:"from,omitempty"`
 	// Secrets names the secrets that the app needs, separated by spaces.
 	Secrets string `json:"secrets,omitempty"`
+	// Birth is random, and new whenever the volumes begin empty. Those of acb620b3 have none.
+	Birth string `json:"birth,omitempty"`
 	// LastWrite is from the end of the copying.
 	LastWrite LastWrite `json:"last_write,omitzero"`
 }
@@ -101,7 +104,10 @@ func (s *Store) PrepareVolumes(ctx context.Context, vm Start) (size uint64, err 
 	if note.Owner != "" && vm.Owner != "" && note.Owner != vm.Owner {
 		return 0, fmt.Errorf("the volumes of %s belong to another owner", vm.ID)
 	}
-	want := volumesNote{VM: vm.ID, Owner: cmp.Or(vm.Owner, note.Owner), Name: vm.Hostname, Pack: vm.Pack, From: note.From, Secrets: note.Secrets}
+	want := volumesNote{VM: vm.ID, Owner: cmp.Or(vm.Owner, note.Owner), Name: vm.Hostname, Pack: vm.Pack, From: note.From, Secrets: note.Secrets, Birth: note.Birth}
+	if !exists(filepath.Join(dir, DiskFile)) {
+		want.Birth = rand.Text()
+	}
 	if note.For == vm.ID {
 		want.From = note.VM
 	}

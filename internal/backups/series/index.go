@@ -53,6 +53,7 @@ type index struct {
 	Made       int64             `cbor:"made"`
 	Name       string            `cbor:"name"`
 	Checkpoint string            `cbor:"checkpoint"`
+	Birth      string            `cbor:"birth,omitempty"`
 	Manifest   []byte            `cbor:"manifest"` // encrypted to the owner
 	Objects    map[string]object `cbor:"objects"`  // all that the backup needs
 	Packs      []packEntry       `cbor:"packs"`

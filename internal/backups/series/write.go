@@ -46,7 +46,13 @@ type Source struct {
 	Manifest   []byte
 	Packs      []Pack          // at most two
 	Disks      [diskCount]Disk // nil: the backup lacks that disk
+	// Birth changes when the volumes begin empty. That is an error, unless MayBeginAnew.
+	Birth        string
+	MayBeginAnew bool
 }
+
+// ErrBeganAnew means that the volumes do not stem from those of the newest backup.
+var ErrBeganAnew = errors.New("the replica has started without the data of its last backup")
 
 const (
 	// maxWriteTime limits a backup. abandonedAfter is the age from which a mark counts as left by a
@@ -84,6 +90,9 @@ func (s Series) Write(ctx context.Context, node ed25519.PrivateKey, full bool, o
 	from, err := open(w.parent.Checkpoint)
 	if err != nil {
 		return b, err
+	}
+	if w.parent.Disks[VolumesDisk].Size > 0 && from.Disks[VolumesDisk] != nil && from.Birth != w.parent.Birth && !from.MayBeginAnew {
+		return b, ErrBeganAnew
 	}
 	if err := w.writeObjects(ctx, from); err != nil {
 		return b, err
@@ -177,7 +186,7 @@ func (w *writer) writeObjects(ctx context.Context, from Source) (err error) {
 		return err
 	}
 	x := w.next
-	x.Name, x.Checkpoint, x.Objects = from.Name, from.Checkpoint, map[string]object{}
+	x.Name, x.Checkpoint, x.Birth, x.Objects = from.Name, from.Checkpoint, from.Birth, map[string]object{}
 	if x.Manifest, err = w.sealToOwner(from.Manifest); err != nil {
 		return err
 	}
