@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/internal/disklog"
 	"github.com/formthefog/formation/internal/testwait"
 )
@@ -116,6 +117,37 @@ func TestBirthOfVolumesFollowsThemAndIsNewForEmptyOnes(t *testing.T) {
 	other, _, _ := copiedPair(t)
 	if moved, empty := birthOn(b, "moved"), birthOn(other, "empty"); moved != first || empty == first {
 		t.Errorf("the birth is %q, on the next node %q, and for other volumes %q", first, moved, empty)
+	}
+}
+
+// QEMU does not see a repair, so its bitmap would keep the damage in all later checkpoints.
+func TestCopyAfterARepairIsWhole(t *testing.T) {
+	a, b, vm := copiedPair(t)
+	a.stop(vm)
+	a.hold(2, b)
+	must(t, a.openCopy(false).Close())
+	d, err := logged.Open(filepath.Join(a.r.cfg.Dir, vm.ID), *a.rule)
+	must(t, err)
+	defer d.Close()
+	defer b.follow(d.Log())()
+	compare := func() {
+		testwait.UntilNil(t, a.r.patience, "a comparison", func() error { return d.Log().Compare(t.Context()) })
+	}
+	m := &qemuProcess{disks: d}
+	m.forgetMarksAfterRepairs()
+	m.setBitmapMark("volumes", "first")
+	if compare(); !m.tracksChangesSince("volumes", "first") {
+		t.Error("a comparison without a repair has made the next copy whole")
+	}
+	damaged, err := os.OpenFile(filepath.Join(disks.VolumeDir(filepath.Join(b.r.cfg.Dir, vm.ID)), diskFile), os.O_WRONLY, 0)
+	must(t, err)
+	_, err = damaged.WriteAt([]byte("rot"), 0)
+	must(t, errors.Join(err, damaged.Close()))
+	if compare(); m.tracksChangesSince("volumes", "first") {
+		t.Error("the bitmap counts after a repair")
+	}
+	if m.forgetMarksAfterRepairs(); m.tracksChangesSince("volumes", "first") {
+		t.Error("the next copy relies on the bitmap")
 	}
 }
 

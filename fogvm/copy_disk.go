@@ -40,6 +40,7 @@ type diskCopy struct {
 // writes are not in the copies. next is their mark.
 func (m *qemuProcess) copyDisks(ctx context.Context, copies []*diskCopy, next string) (err error) {
 	defer m.disks.Unblock()()
+	m.forgetMarksAfterRepairs()
 	var actions []map[string]any
 	for _, c := range copies {
 		var undo []func() error
@@ -141,6 +142,19 @@ func (m *qemuProcess) copyActions(c *diskCopy) []map[string]any {
 	return append(actions, map[string]any{"type": "block-dirty-bitmap-add", "data": map[string]any{"node": c.disk, "name": sinceBitmap, "granularity": blocks.Size}})
 }
 
+// forgetMarksAfterRepairs makes the next copies whole. They would otherwise keep a damaged block for ever.
+func (m *qemuProcess) forgetMarksAfterRepairs() {
+	repairs := m.disks.Repairs()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if repairs != m.repairs {
+		for disk := range m.bitmapMarks { // any order: independent
+			m.bitmapMarks[disk] = ""
+		}
+	}
+	m.repairs = repairs
+}
+
 func (m *qemuProcess) setBitmapMark(disk, mark string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -198,9 +212,10 @@ func (m *qemuProcess) onCopyJobEnded(event string, data map[string]any) {
 
 // tracksChangesSince reports whether the bitmap of a disk starts at the copy with that mark.
 func (m *qemuProcess) tracksChangesSince(disk, mark string) bool {
+	repairs := m.disks.Repairs()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return mark != "" && m.bitmapMarks[disk] == mark
+	return mark != "" && m.bitmapMarks[disk] == mark && repairs == m.repairs
 }
 
 // onJobStatusChange signals the end of a job that creates an image. It needs mu.

@@ -58,7 +58,8 @@ type qemuProcess struct {
 	// bitmapMarks has, for each disk with a bitmap, the mark of the copy at which the bitmap starts;
 	// empty: unknown.
 	bitmapMarks map[string]string
-	stoppedAt   time.Time // of the last STOP event
+	repairs     logged.Repairs // at the start of the last copy; the bitmaps miss later ones
+	stoppedAt   time.Time      // of the last STOP event
 }
 
 // startQEMU launches QEMU, which gets SIGKILL when the calling process ends. It takes ownership of

@@ -312,6 +312,13 @@ func (l *Log) repairHolder(disk int, block []byte, off int64) error {
 	return nil
 }
 
+// Repaired returns Status.Repaired.
+func (l *Log) Repaired() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.repaired
+}
+
 // repairStandbys sends the present content of a block. The caller holds writing.
 func (l *Log) repairStandbys(feeds []*feed, disk int, off, n int64) error {
 	block := make([]byte, n)

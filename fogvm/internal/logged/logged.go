@@ -79,6 +79,22 @@ func (d *Disks) Close() error {
 	return nil
 }
 
+// Repairs changes whenever the disks may have changed without a write of the VM.
+type Repairs struct {
+	log   *disklog.Log
+	bytes uint64
+}
+
+// Repairs returns the present value. It is zero for a nil Disks.
+func (d *Disks) Repairs() (r Repairs) {
+	if d != nil {
+		if r.log = d.Log(); r.log != nil {
+			r.bytes = r.log.Repaired()
+		}
+	}
+	return r
+}
+
 // Relabel sends what the VM's notes say now to the standbys.
 func (d *Disks) Relabel() error {
 	d.labelling.Lock() // an older label must not overtake a newer one
