@@ -221,6 +221,8 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 			return fmt.Sprintf("%s; %s can go on alone, and would lose any writes that another node has made meanwhile: %s", text, holder, command)
 		}
 		return fmt.Sprintf("%s; %s can take over, and would lose %s: %s", text, w.nodeName(r.Takeover.Node), r.DescribeLoss(), command)
+	case w.isAbandoned(d) && !s.HasCopies():
+		return "starts empty, because no node has a usable copy"
 	case w.isAbandoned(d):
 		return fmt.Sprintf("has no usable copy on any node; to start it empty, for example to restore a backup: form manage update %s --replicate off", s.Name)
 	case r.HolderAbsent && len(turns) > 0:
@@ -320,6 +322,8 @@ func (w World) awaitedTakeover(s *crdt.Spec, slot int) cause {
 	switch r, _ := w.CopiesOf(s, slot, 0); {
 	case !r.HolderAbsent && !r.Waiting:
 		return cause{}
+	case !s.HasCopies() && w.isAbandoned(w.copiedSlot(s, slot)):
+		return cause{codes.AwaitsCopy, r.Text}
 	case r.Takeover.Node.IsZero():
 		return cause{codes.NodeSilent, r.Text}
 	case r.NeedsOwner && !slices.ContainsFunc(r.Missing, func(k stmt.Key) bool { return !w.isAbsent(k) }):

@@ -77,6 +77,18 @@ func TestReplacementOfAStandby(t *testing.T) {
 	}
 }
 
+func TestReplicaWithoutAnyCopyIsNoFailureOnceItMayStartEmpty(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.start(2, 3)
+	c.edit(3, func(s *CopyStatus) { s.Whole, s.HasCopy = false, false })
+	c.forget(1)
+	c.forget(2)
+	c.pass(0)
+	c.expectStatus("FAILURE node-silent: replica 0 has no usable copy on any node; to start it empty, for example to restore a backup: form manage update db --replicate off")
+	c.spec.Replicate = crdt.ReplicateOff
+	c.expectStatus("PENDING awaits-copy: 0 of 1 replicas ready: replica 0 starts empty, because no node has a usable copy")
+}
+
 func TestTheLastStandbyIsReplacedAtOnce(t *testing.T) {
 	c := newCopySwarm(t, 3)
 	c.spec.Copies = 2
