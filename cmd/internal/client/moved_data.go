@@ -73,7 +73,7 @@ func (c *Client) checkLatestDisks(ctx context.Context, i api.Instance, chosen []
 		if d.State == api.DiskAside && !d.IsUsable(i) && isLater && counts {
 			node := c.NodeName(ctx, d.Node)
 			return older(usererr.Errorf(api.ExitFailed, "the latest disk of %s/%d stayed on %s when the replica left that node; nothing was changed", i.Name, d.Slot, node).
-				Hint("move the replica back, and run the command again: form manage move %s/%d --to %s --wait", i.Name, d.Slot, node))
+				Hint("move the replica back, and run the command again: form manage move %s/%d --to %s", i.Name, d.Slot, node))
 		}
 	}
 	silent, err := c.silentHolders(ctx, disks)
