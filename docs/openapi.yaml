@@ -631,6 +631,7 @@ components:
         failure: {type: string, description: "why the last attempt failed, or why old backups could not be deleted after it"}
         waits: {type: string, description: why no backup can begin}
         lacks: {type: string, description: what the last backup leaves out}
+        damaged: {type: integer, description: earlier backups whose index or objects were not intact at the last one}
         overdue: {type: boolean, description: "the backup is late by half its interval, and by at least 15 minutes"}
         schedule: {type: string, description: "the SHA-256 sum of the secret that the node follows; empty if it has none"}
     BackupRequest:
@@ -765,7 +766,7 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of its copies: standby-in-step, standby-dropped, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of its copies: standby-in-step, standby-dropped, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}

@@ -169,6 +169,9 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 		if s.Lacks != "" {
 			a.p.Warn("the last backup of %s lacks %s", name, s.Lacks)
 		}
+		if s.Damaged > 0 {
+			a.p.Warn("%s has %s; to see why: form manage backups ls %s", name, phrase.Count(s.Damaged, "damaged backup"), i.Name)
+		}
 	}
 }
 

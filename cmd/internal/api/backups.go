@@ -71,8 +71,9 @@ type BackupStatus struct {
 	Requested string     `json:"requested"` // the ID of the last backup that a BackupRequest has caused
 	// Failure says why the last attempt failed, or why old backups could not be deleted after it.
 	Failure string `json:"failure"`
-	Waits   string `json:"waits"` // why no backup can begin
-	Lacks   string `json:"lacks"` // what the last backup leaves out
+	Waits   string `json:"waits"`   // why no backup can begin
+	Lacks   string `json:"lacks"`   // what the last backup leaves out
+	Damaged int    `json:"damaged"` // earlier backups whose index or objects were not intact at the last one
 	Overdue bool   `json:"overdue"`
 	// Schedule identifies the schedule that the node follows: the SHA-256 sum of the secret's value.
 	Schedule string `json:"schedule"`

@@ -46,10 +46,11 @@ type attempt struct {
 }
 
 type outcome struct {
-	newest series.Backup // zero if unknown
-	isNew  bool          // the attempt has made newest
-	lacks  string
-	err    error
+	newest  series.Backup // zero if unknown
+	isNew   bool          // the attempt has made newest
+	lacks   string
+	damaged int // earlier backups whose index or objects are not intact
+	err     error
 }
 
 func (a attempt) run(ctx context.Context) (out outcome) {
@@ -106,7 +107,12 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 	if err = errors.Join(err, closeErr, dropCheckpoints(a.Host, a.VM, checkpoint)); err != nil {
 		err = fmt.Errorf("backup %s is made, but old data is not deleted: %w", made.ID, err)
 	}
-	return outcome{newest: made, isNew: true, lacks: from.Lacks, err: err}
+	list, listErr := s.List(ctx)
+	if listErr != nil && err == nil {
+		err = fmt.Errorf("backup %s is made, but the place cannot be listed: %w", made.ID, listErr)
+	}
+	list = slices.DeleteFunc(list, func(b series.Backup) bool { return b.Problem == nil })
+	return outcome{newest: made, isNew: true, lacks: from.Lacks, damaged: len(list), err: err}
 }
 
 func (a attempt) errBeganAnew() error {

@@ -50,6 +50,7 @@ const (
 	KindMade    = "backup-made" // the first one, or the first after a problem
 	KindFailed  = "backup-failed"
 	KindOverdue = "backup-overdue"
+	KindDamaged = "backup-damaged"
 )
 
 // Config configures a Service. Only Logger is optional.
@@ -93,6 +94,7 @@ type record struct {
 	Last     string    `json:"last,omitempty"`
 	LastMade time.Time `json:"last_made,omitzero"`
 	Lacks    string    `json:"lacks,omitempty"`
+	Damaged  int       `json:"damaged,omitempty"`
 	Failure  string    `json:"failure,omitempty"`
 	Overdue  bool      `json:"overdue,omitempty"`
 }
@@ -308,6 +310,12 @@ func (s *Service) runAttempt(ctx context.Context, j *job, a attempt) {
 	if out.isNew || out.err == nil {
 		j.Lacks, j.failures, j.retryAt = out.lacks, 0, now
 	}
+	if out.isNew && out.err == nil {
+		if out.damaged > j.Damaged {
+			s.cfg.OnEvent(j.replica, KindDamaged, fmt.Sprintf("found damage in %d of the earlier backups of %s; to list them: form manage backups ls %s", out.damaged, j.name(), a.Spec.Name))
+		}
+		j.Damaged = out.damaged
+	}
 	if out.isNew && a.request != nil {
 		j.requestedID = out.newest.ID
 	}
@@ -362,7 +370,7 @@ func (s *Service) Statuses(instance string) (list []api.BackupStatus) {
 		}
 		status := api.BackupStatus{
 			Slot: j.replica.Slot, Last: j.Last, Requested: j.requestedID, Running: j.cancel != nil || j.requested != nil,
-			Failure: j.Failure, Waits: j.replica.Waits, Lacks: j.Lacks, Overdue: j.Overdue,
+			Failure: j.Failure, Waits: j.replica.Waits, Lacks: j.Lacks, Damaged: j.Damaged, Overdue: j.Overdue,
 		}
 		if j.Last != "" {
 			status.LastMade = new(j.LastMade)

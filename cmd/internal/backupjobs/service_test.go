@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/netip"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -87,6 +88,7 @@ func (n *node) locked(do func()) {
 func (n *node) Capture(_ context.Context, _ Replica, checkpoint, _ string) (_ Capture, err error) {
 	from := series.Source{Name: "db", Checkpoint: checkpoint}
 	from.Disks[series.VolumesDisk] = emptyDisk{}
+	from.Packs = []series.Pack{{CID: "pack", Export: func(w io.Writer) error { _, err := io.WriteString(w, "layers"); return err }}}
 	n.locked(func() {
 		n.captures, n.checkpoints, from.Birth, err = n.captures+1, append(n.checkpoints, checkpoint), n.birth, n.fault
 	})
@@ -217,6 +219,21 @@ func TestVolumesThatBeganAnewAreBackedUpOnlyAfterTheOwnerHasActed(t *testing.T) 
 			})
 		})
 	}
+}
+
+func TestADamagedBackupIsReportedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		folder := t.TempDir()
+		n := newNode(t, 1, folder, nil)
+		n.after(time.Minute, 1, KindMade)
+		objects, err := filepath.Glob(filepath.Join(folder, "*/*/data/*"))
+		must(t, err)
+		must(t, os.Remove(objects[0]))
+		n.after(time.Hour, 2, KindDamaged)
+		if s := n.after(time.Hour, 3, ""); s.Damaged != 1 || s.Failure != "" {
+			t.Errorf("%+v", s)
+		}
+	})
 }
 
 func TestMissingCredentialsAreAFailure(t *testing.T) {
