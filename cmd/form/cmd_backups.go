@@ -160,9 +160,9 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 		case s.Overdue:
 			a.p.Warn("the backup of %s is overdue; %s: %s", name, last, cmp.Or(s.Failure, s.Waits, "the next one has not finished"))
 		case s.Failure != "":
-			a.p.Warn("the backup of %s has failed: %s", name, s.Failure)
+			a.p.Warn("the backup of %s has failed; %s: %s", name, last, s.Failure)
 		case s.Waits != "":
-			a.p.Warn("the backups of %s wait: %s", name, s.Waits)
+			a.p.Warn("the backups of %s wait; %s: %s", name, last, s.Waits)
 		default:
 			a.p.Note("%s is backed up every %s; %s", name, everyText(i.Spec.Backups.EverySeconds), last)
 		}
