@@ -237,6 +237,25 @@ func TestNewestBackupMayBeInTheFolderOfAFormerNode(t *testing.T) {
 	r.must(err)
 }
 
+func TestBackupsStayReadableAfterAMoveToANodeWithoutFolders(t *testing.T) {
+	r := newCopiesRig(t)
+	second := r.otherThan(r.awaitHolder(nil, 1))
+	r.use(r.otherThan(second))
+	r.addRow("first node")
+	_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: "nightly"}})
+	r.must(err)
+	r.awaitBackup()
+	second.kill()
+	second.args = append(second.args, "--backup-dir", "off")
+	second.start()
+	r.awaitHolder(second, 1)
+	_, err = r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: second.key.String(), Wait: true})
+	r.must(err)
+	r.runOnDisk("write", "volumes", "0", "a mistake")
+	r.must(r.restoreScheduled(r.listBackups(), ""))
+	r.addRow("restored")
+}
+
 func TestNextNodeContinuesTheBackups(t *testing.T) {
 	r := newCopiesRig(t, "--backup-dir", t.TempDir())
 	first := r.awaitHolder(nil, 1)

@@ -134,9 +134,17 @@ func (c *Client) ListBackupsOf(ctx context.Context, i api.Instance, node stmt.Ke
 		return nil, e.Hint("if another node has the folder %s, name that node with --node", s.Place.To)
 	}
 	nodes := nodesOfReplicas(replicas)
-	l, err := c.ListBackupsOn(ctx, nodes, s.Place.To, i.ID)
-	if err != nil {
-		return nil, err
+	l, refusal := c.ListBackupsOn(ctx, nodes, s.Place.To, i.ID)
+	if ExitCode(refusal) == api.ExitNotAllowed { // the replica may have moved to a node without such a folder
+		if l, err = c.ListBackupsOn(ctx, nil, s.Place.To, i.ID); err != nil {
+			return nil, err
+		}
+		nodes = nil
+	} else if refusal != nil {
+		return nil, refusal
 	}
-	return l, c.addFormerNodes(ctx, l, i, s.Place.To, nodes)
+	if err := c.addFormerNodes(ctx, l, i, s.Place.To, nodes); err != nil || len(l.Backups) > 0 {
+		return l, err
+	}
+	return l, refusal
 }
