@@ -217,7 +217,9 @@ func (w *worker) syncLabel(ctx context.Context) error {
 	if err == nil && !bytes.Equal(label, w.label) {
 		err = remoteLog(w.currentVM()).Relabel(ctx)
 	}
-	if err != nil {
+	if errors.Is(err, ErrNotRunning) {
+		return nil // the log at rest gets the label
+	} else if err != nil {
 		return fmt.Errorf("describe the disks to their standbys: %w", err)
 	}
 	w.label = label

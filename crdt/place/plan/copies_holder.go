@@ -80,6 +80,9 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden:
 		p.keep[c.Pack], p.keep[s.Pack] = true, true
 		p.stopVM(s, c, vm, exists)
+		if exists && vm.Why.Code == codes.SwitchedOff && s.Phase != crdt.PhaseStopped && !h.isForbidden {
+			p.out.VMs[firstVM].Run = true // it stays off, and a stop would make its next node start it
+		}
 	case !exists && (kept || p.runsOtherSlot(r)):
 		p.failClaim(s, c, reasonSecondSlot)
 		return false

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -34,6 +35,21 @@ func TestCopiedReplicaIsHandedOver(t *testing.T) {
 			c.expectStatus("SUCCESS ready: ")
 			c.expectDecision("n1 handed db over to n2")
 		})
+	}
+}
+
+// A VM that its node has stopped would start on the next one.
+func TestSwitchedOffServerIsHandedOverAsItIs(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.start(2, 3)
+	c.orderMove("m1", c.key(2))
+	c.pass(0)
+	h, id := c.hosts[1], VMID("db", 0)
+	vm := h.vms[id]
+	vm.Why.Code = codes.SwitchedOff
+	h.vms[id] = vm
+	if c.step(c.key(1), h); h.out.Copies[0].HandTo != c.key(2) || !h.out.VMs[0].Run {
+		t.Errorf("n1 wants %+v and %+v", h.out.Copies, h.out.VMs)
 	}
 }
 
