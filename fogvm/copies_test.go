@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/logged"
@@ -118,6 +119,22 @@ func TestBirthOfVolumesFollowsThemAndIsNewForEmptyOnes(t *testing.T) {
 	if moved, empty := birthOn(b, "moved"), birthOn(other, "empty"); moved != first || empty == first {
 		t.Errorf("the birth is %q, on the next node %q, and for other volumes %q", first, moved, empty)
 	}
+}
+
+// See longhorn#1298.
+func TestDamagedCheckpointIsNotRestored(t *testing.T) {
+	a, _, vm := copiedPair(t)
+	must(t, a.TakeCheckpoint(t.Context(), vm.ID, "one", ""))
+	f, err := os.OpenFile(filepath.Join(disks.VolumeDir(filepath.Join(a.r.cfg.Dir, vm.ID)), "checkpoints", "one", "changes"), os.O_WRONLY, 0)
+	must(t, err)
+	_, err = f.WriteAt([]byte("rot"), 0)
+	must(t, errors.Join(err, f.Close()))
+	if err := a.RequestRestore(vm.ID, "one"); !errors.Is(err, blocks.ErrDamaged) {
+		t.Errorf("the request returns %v", err)
+	}
+	vm.Restart++
+	a.run(vm)
+	a.expect("r1", "v1")
 }
 
 // QEMU does not see a repair, so its bitmap would keep the damage in all later checkpoints.

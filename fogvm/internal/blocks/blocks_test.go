@@ -100,7 +100,7 @@ func (h *history) check(what string) {
 		s := h.stack(step + 1)
 		out, err := os.Create(h.path("out"))
 		if err == nil {
-			err = s.Write(out)
+			err = errors.Join(s.Verify(), s.Write(out))
 		}
 		if err = errors.Join(err, s.Close(), out.Close()); err != nil {
 			h.t.Fatalf("%s: step %d: %v", what, step, err)
@@ -202,7 +202,7 @@ func TestSmallChangesAndBrokenMerges(t *testing.T) {
 		if err := errors.Join(err1, err2); err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(into.copyBlock(half.block, from.f, half.block*Size), into.Sync(), into.Close(), from.Close()); err != nil {
+		if err := errors.Join(into.copyBlock(half.block, from), into.Sync(), into.Close(), from.Close()); err != nil {
 			t.Fatal(err)
 		}
 		h.check("after an interrupted merge")

@@ -17,22 +17,31 @@ import (
 const Size = 64 << 10
 
 // A File contains some blocks of a disk. Each is at its own offset in a sparse file, so a block of
-// zeros needs no space. After the disk's end comes a bitmap of the blocks that the file contains,
-// and then a trailer: fileMagic and the disk's size.
+// zeros needs no space. After the disk's end come a checksum for each block, a bitmap of the blocks
+// that the file contains, and a trailer: fileMagic and the disk's size. The files of acb620b3 have
+// magicWithoutSums, and no checksums.
 type File struct {
-	f      *os.File
-	size   int64 // of the disk
-	bitmap []byte
+	f       *os.File
+	size    int64 // of the disk
+	bitmap  []byte
+	hasSums bool
 }
 
 const (
-	fileMagic   = "fogblks1"
-	trailerSize = int64(len(fileMagic)) + 8
+	fileMagic        = "fogblks2"
+	magicWithoutSums = "fogblks1"
+	trailerSize      = int64(len(fileMagic)) + 8
 )
 
 func blockCount(size int64) int64 { return (size + Size - 1) / Size }
 func mapSize(size int64) int64    { return (blockCount(size) + 7) / 8 }
-func mapStart(size int64) int64   { return blockCount(size) * Size }
+
+func (b *File) mapStart() int64 {
+	if b.hasSums {
+		return b.sumAt(blockCount(b.size))
+	}
+	return blockCount(b.size) * Size
+}
 
 // Create creates a File without blocks. The path must not exist.
 func Create(path string, size int64) (*File, error) {
@@ -43,7 +52,7 @@ func Create(path string, size int64) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &File{f: f, size: size, bitmap: make([]byte, mapSize(size))}
+	b := &File{f: f, size: size, bitmap: make([]byte, mapSize(size)), hasSums: true}
 	if err := b.Sync(); err != nil {
 		return nil, errors.Join(err, f.Close(), os.Remove(path))
 	}
@@ -72,12 +81,13 @@ func readTrailer(f *os.File) (*File, error) {
 	if _, err := f.ReadAt(end[:], max(0, info.Size()-trailerSize)); err != nil {
 		return nil, fmt.Errorf("it is cut off: %w", err)
 	}
-	size := int64(binary.BigEndian.Uint64(end[len(fileMagic):]))
-	if string(end[:len(fileMagic)]) != fileMagic || size <= 0 || size > info.Size() || mapStart(size)+mapSize(size)+trailerSize != info.Size() {
+	magic, size := string(end[:len(fileMagic)]), int64(binary.BigEndian.Uint64(end[len(fileMagic):]))
+	b := &File{f: f, size: size, hasSums: magic == fileMagic}
+	if !b.hasSums && magic != magicWithoutSums || size <= 0 || size > info.Size() || b.mapStart()+mapSize(size)+trailerSize != info.Size() {
 		return nil, errors.New("it has no map of its blocks")
 	}
-	b := &File{f: f, size: size, bitmap: make([]byte, mapSize(size))}
-	_, err = f.ReadAt(b.bitmap, mapStart(size))
+	b.bitmap = make([]byte, mapSize(size))
+	_, err = f.ReadAt(b.bitmap, b.mapStart())
 	return b, err
 }
 
@@ -89,8 +99,12 @@ func (b *File) Sync() error {
 	if err := unix.Fdatasync(int(b.f.Fd())); err != nil {
 		return fmt.Errorf("sync: %w", err)
 	}
-	end := binary.BigEndian.AppendUint64([]byte(fileMagic), uint64(b.size))
-	if _, err := b.f.WriteAt(append(b.bitmap[:len(b.bitmap):len(b.bitmap)], end...), mapStart(b.size)); err != nil {
+	magic := magicWithoutSums
+	if b.hasSums {
+		magic = fileMagic
+	}
+	end := binary.BigEndian.AppendUint64([]byte(magic), uint64(b.size))
+	if _, err := b.f.WriteAt(append(b.bitmap[:len(b.bitmap):len(b.bitmap)], end...), b.mapStart()); err != nil {
 		return err
 	}
 	return b.f.Sync()
@@ -120,13 +134,14 @@ func (b *File) Has(i int64) bool { return i < blockCount(b.size) && b.bitmap[i/8
 
 func (b *File) markPresent(i int64) { b.bitmap[i/8] |= 1 << (i % 8) }
 
-// copyBlock copies block i from another file, where it is at offset at.
-func (b *File) copyBlock(i int64, from *os.File, at int64) error {
-	if err := copyRange(b.f, i*Size, from, at, Size); err != nil {
+// copyBlock copies block i from another file. A damaged block stays recognisable by its sum.
+func (b *File) copyBlock(i int64, from *File) error {
+	sum, err := from.storedSum(i)
+	if err := errors.Join(err, copyRange(b.f, i*Size, from.f, i*Size, Size)); err != nil {
 		return err
 	}
 	b.markPresent(i)
-	return nil
+	return b.putSum(i, sum)
 }
 
 // pageSize is the unit of holes on most file systems.
@@ -139,7 +154,7 @@ func (b *File) putBlock(i int64, p []byte) error {
 		return err
 	}
 	b.markPresent(i)
-	return nil
+	return b.putSum(i, sumOf(p))
 }
 
 func (b *File) putZeros(i int64) error {

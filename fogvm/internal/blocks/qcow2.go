@@ -143,8 +143,11 @@ func (b *File) importBlocks(ctx context.Context, from *os.File, place func(int64
 		if at != zeroBlock {
 			err = readBlock(from, at, now)
 		}
-		switch err = errors.Join(err, below.readBlock(i, old)); {
-		case err != nil, bytes.Equal(old, now):
+		belowErr := below.readBlock(i, old)
+		switch isDamaged := errors.Is(belowErr, ErrDamaged); {
+		case err != nil, belowErr != nil && !isDamaged:
+			err = errors.Join(err, belowErr)
+		case !isDamaged && bytes.Equal(old, now):
 		case bytes.Equal(now, empty):
 			err = b.putZeros(i)
 		default:

@@ -73,7 +73,7 @@ func (s Stack) readBlock(i int64, p []byte) error {
 		clear(p)
 		return nil
 	}
-	return readBlock(b.f, i*Size, p)
+	return b.readChecked(i, p)
 }
 
 // MaxAllocation returns the most bytes that Write allocates on the host's disk.
@@ -136,7 +136,7 @@ func Merge(upper, lower string) error {
 	}
 	for i := range blockCount(from.size) {
 		if err == nil && from.Has(i) && i < blockCount(into.size) && (hidden == nil || !hidden.Has(i)) {
-			err = into.copyBlock(i, from.f, i*Size)
+			err = into.copyBlock(i, from)
 		}
 	}
 	if err == nil {

@@ -61,7 +61,7 @@ func (s Stack) diskSize() int64 { return s[0].size }
 
 func (s Stack) hasBlock(i int64) bool {
 	b := s.fileWith(i)
-	return b != nil && !isHole(b.f, i*Size)
+	return b != nil && !b.isZeros(i)
 }
 
 // Source provides the blocks of a disk. It is a Disk or a non-empty Stack.

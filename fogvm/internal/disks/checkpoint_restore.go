@@ -53,6 +53,9 @@ func (s *Store) RequestRestoreWithDisk(id, name string, to DiskTarget) error {
 		if err := s.checkRoomToRestore(dir, name, to != DiskTarget{}); err != nil {
 			return err
 		}
+		if err := verifyCheckpoint(dir, name, to != DiskTarget{}); err != nil {
+			return fmt.Errorf("%s is not restored: %w", name, err)
+		}
 	}
 	s.asideMu.Lock()
 	defer s.asideMu.Unlock()
@@ -88,6 +91,28 @@ func (s *Store) checkRoomToRestore(volumes, name string, withDisk bool) error {
 	spare, err := s.spareBytes()
 	if err == nil && need > spare {
 		err = fmt.Errorf("restoring checkpoint %s needs %d MiB, and the disk of its node has %d MiB to spare", name, need>>20, spare>>20)
+	}
+	return err
+}
+
+// verifyCheckpoint reads all that a restore would write, while the VM still runs.
+func verifyCheckpoint(volumes, name string, withDisk bool) error {
+	c, all, err := findCheckpoint(volumes, name)
+	if err != nil {
+		return err
+	}
+	parts, err := c.partsToUse(withDisk)
+	for _, p := range parts {
+		if c.parts[p].whole != "" {
+			continue // it has no checksums
+		}
+		stack, err := c.openStack(all, p)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(stack.Verify(), stack.Close()); err != nil {
+			return err
+		}
 	}
 	return err
 }

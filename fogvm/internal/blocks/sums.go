@@ -1,0 +1,77 @@
+package blocks
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+)
+
+// ErrDamaged means that a block is not what was written.
+var ErrDamaged = errors.New("the node's disk has damaged the checkpoint")
+
+const sumSize = 4
+
+var (
+	castagnoli = crc32.MakeTable(crc32.Castagnoli)
+	emptySum   = crc32.Checksum(emptyBlock[:], castagnoli)
+)
+
+// sumOf is 0 for a block of zeros, so that the sums are as sparse as the blocks.
+func sumOf(block []byte) uint32 { return crc32.Checksum(block, castagnoli) ^ emptySum }
+
+func (b *File) sumAt(i int64) int64 { return blockCount(b.size)*Size + i*sumSize }
+
+func (b *File) putSum(i int64, sum uint32) error {
+	if !b.hasSums {
+		return nil
+	}
+	_, err := b.f.WriteAt(binary.BigEndian.AppendUint32(nil, sum), b.sumAt(i))
+	return err
+}
+
+// storedSum returns the sum that block i should have. A file without sums is taken on trust.
+func (b *File) storedSum(i int64) (uint32, error) {
+	if !b.hasSums {
+		block := make([]byte, Size)
+		err := readBlock(b.f, i*Size, block)
+		return sumOf(block), err
+	}
+	var sum [sumSize]byte
+	_, err := b.f.ReadAt(sum[:], b.sumAt(i))
+	return binary.BigEndian.Uint32(sum[:]), err
+}
+
+// readChecked fills p with block i. It does so also if it returns ErrDamaged.
+func (b *File) readChecked(i int64, p []byte) error {
+	if err := readBlock(b.f, i*Size, p); err != nil || !b.hasSums {
+		return err
+	}
+	sum, err := b.storedSum(i)
+	if err == nil && sum != sumOf(p) {
+		err = fmt.Errorf("%w at byte %d; use it on a standby after form manage move, or make a new one after form manage restart", ErrDamaged, i*Size)
+	}
+	return err
+}
+
+// isZeros reports whether block i is zeros and should be, without reading it.
+func (b *File) isZeros(i int64) bool {
+	if hole := isHole(b.f, i*Size); !hole || !b.hasSums {
+		return hole
+	}
+	sum, err := b.storedSum(i)
+	return err == nil && sum == 0
+}
+
+// Verify reads the stack's content, and returns ErrDamaged if a block does not match its sum.
+func (s Stack) Verify() error {
+	block := make([]byte, Size)
+	for i := range blockCount(s.diskSize()) {
+		if b := s.fileWith(i); b != nil && b.hasSums && !b.isZeros(i) {
+			if err := b.readChecked(i, block); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
