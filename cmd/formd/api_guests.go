@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"strconv"
 	"strings"
@@ -80,8 +81,8 @@ func (g guestService) Disks(instance string) []api.Disk {
 	}
 	for _, slot := range slots {
 		list, err := g.vms.Checkpoints(plan.VMID(instance, slot))
-		if err != nil {
-			continue // the error is logged when the disk is used
+		if err != nil { // an empty list would say that there are none
+			out = append(out, api.Disk{Slot: slot, Name: "(unreadable)", State: api.DiskCheckpoint, Reason: fmt.Sprintf("%v; a standby may have good copies: form manage move", err)})
 		}
 		for _, c := range list {
 			made := c.Made.UTC()

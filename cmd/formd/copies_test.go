@@ -5,6 +5,8 @@ import (
 	"context"
 	"crypto/ed25519"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -174,5 +176,17 @@ func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
 			return mode == crdt.ReplicateOff && !copied || mode != crdt.ReplicateOff && p.InStep == 1
 		})
 		r.addRow(mode)
+	}
+}
+
+func TestUnreadableCheckpointsAreNotListedAsNone(t *testing.T) {
+	r := newCopiesRig(t)
+	holder, i := r.awaitHolder(nil, 1), r.instance("db")
+	r.must(r.c.CreateCheckpoint(r.ctx, i, i.Replicas, "cut", false))
+	r.must(os.Truncate(filepath.Join(holder.dir, "data", "vms", ".volumes", i.ID+"-0", "checkpoints", "cut", "changes"), 100))
+	all, err := r.c.SurveyDisks(r.ctx, i, false, verbs.SurveyTimeout)
+	r.must(err)
+	if !slices.ContainsFunc(all.Disks, func(d verbs.NodeDisk) bool { return strings.Contains(d.Reason, "checkpoint cut") }) {
+		t.Errorf("the list is %+v", all.Disks)
 	}
 }
