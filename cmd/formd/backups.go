@@ -92,7 +92,7 @@ func (b *nodeBackups) listReplicas() (list []backupjobs.Replica, known bool) {
 				continue
 			}
 		}
-		r.Restored = vm.Restored != ""
+		r.Restored, r.HasVolumes = vm.Restored != "", vm.Size.VolumeBytes > 0
 		r.BeganHere = !spec.HasCopies() && !r.Restored
 		_, isClaimed := b.findClaim(v, instance, slot)
 		restore := spec.Restores[slot].ID

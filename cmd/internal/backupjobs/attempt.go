@@ -69,11 +69,12 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 		if list = slices.DeleteFunc(list, func(b series.Backup) bool { return b.Problem != nil }); len(list) > 0 {
 			out.newest = list[len(list)-1]
 		}
-		if a.BeganHere && out.newest.ID != "" && out.newest.Node != self {
+		mayBeEmpty := a.BeganHere && out.newest.ID != "" && out.newest.Node != self
+		if mayBeEmpty && !a.HasVolumes { // volumes have a birth, which Write checks
 			out.err = a.errBeganAnew()
 			return out
 		}
-		if age := time.Since(out.newest.Made); a.isFirst && age >= 0 && age < a.schedule.Every() {
+		if age := time.Since(out.newest.Made); a.isFirst && !mayBeEmpty && age >= 0 && age < a.schedule.Every() {
 			return out
 		}
 	}

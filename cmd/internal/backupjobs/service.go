@@ -40,9 +40,10 @@ type Replica struct {
 	Slot   int
 	Secret []byte // the value of crdt.BackupsSecret; nil: this node lacks it
 	Waits  string // why it cannot be backed up now; "": it can
-	// BeganHere is true if its data cannot have come from another node, by a copy or by a restore.
-	BeganHere bool
-	Restored  bool // the owner has put a backup or a checkpoint into its volumes
+	// BeganHere is true if neither present copies nor a restore explain data from another node.
+	BeganHere  bool
+	HasVolumes bool
+	Restored   bool // the owner has put a backup or a checkpoint into its volumes
 }
 
 // Kinds of events.

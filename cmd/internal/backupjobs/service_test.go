@@ -221,6 +221,16 @@ func TestVolumesThatBeganAnewAreBackedUpOnlyAfterTheOwnerHasActed(t *testing.T) 
 	}
 }
 
+func TestBackupsGoOnIfCopiesAreTurnedOffAfterAMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		folder := t.TempDir()
+		a := newNode(t, 1, folder, nil)
+		a.after(time.Minute, 1, KindMade)
+		a.stop()
+		newNode(t, 2, folder, func(r *Replica) { r.BeganHere, r.HasVolumes = true, true }).after(time.Minute, 2, KindMade)
+	})
+}
+
 func TestADamagedBackupIsReportedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		folder := t.TempDir()
