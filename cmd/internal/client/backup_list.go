@@ -41,8 +41,10 @@ type ListedBackup struct {
 	StoredBytes int64     `json:"added_bytes"`   // of what it has added to the place
 	Problem     string    `json:"problem"`       // empty: none is known
 
-	in   *series.Series
-	rank time.Time // Made, but never before that of an earlier backup in the series: a clock may be wrong
+	birth    string
+	approved bool
+	in       *series.Series
+	rank     time.Time // Made, but never before that of an earlier backup in the series: a clock may be wrong
 }
 
 // Replica names the replica of the backup.
@@ -100,7 +102,7 @@ func (l *BackupList) add(ctx context.Context, from place.Place, only string) err
 			if b.Made.After(latest) {
 				latest = b.Made
 			}
-			listed := ListedBackup{ID: b.ID, Name: cmp.Or(b.Name, name), Instance: s.Instance, Slot: s.Slot, Made: b.Made, Node: b.Node, Bytes: b.Bytes, StoredBytes: b.Stored, in: &s, rank: latest}
+			listed := ListedBackup{ID: b.ID, Name: cmp.Or(b.Name, name), Instance: s.Instance, Slot: s.Slot, Made: b.Made, Node: b.Node, Bytes: b.Bytes, StoredBytes: b.Stored, birth: b.Birth, approved: b.Approved, in: &s, rank: latest}
 			if b.Problem != nil {
 				listed.Problem = b.Problem.Error()
 			}
@@ -165,7 +167,22 @@ func (l *BackupList) Newest(id string) (newest ListedBackup, err error) {
 		return newest, usererr.Errorf(api.ExitUsage, "the newest backup may be on %s, whose folder cannot be read", strings.Join(l.silent, " or ")).
 			Hint("try again later, or add --backup %s for the newest of the others, of %s", newest.ID, newest.Made.Local().Format(time.DateTime))
 	}
-	return newest, nil
+	return newest, requireSameBirth(list, newest)
+}
+
+// requireSameBirth refuses the backup of a replica that had to start empty. A node makes one only if its
+// own folder has no earlier backups.
+func requireSameBirth(list []ListedBackup, newest ListedBackup) error {
+	if newest.Node.IsZero() || slices.ContainsFunc(list, func(b ListedBackup) bool { return b.birth == newest.birth && b.approved }) {
+		return nil
+	}
+	for _, b := range slices.Backward(list) {
+		if b.birth != newest.birth && b.in != newest.in && !b.Node.IsZero() {
+			return usererr.Errorf(api.ExitUsage, "%s started without its earlier data before its newest backup was made", newest.Replica()).
+				Hint("add --backup %s for the last backup of the earlier data, or --backup %s for the newest", b.ID, newest.ID)
+		}
+	}
+	return nil
 }
 
 // Remove deletes some of the listed backups, and frees the space that the others do not need. It also frees

@@ -54,8 +54,9 @@ type index struct {
 	Name       string            `cbor:"name"`
 	Checkpoint string            `cbor:"checkpoint"`
 	Birth      string            `cbor:"birth,omitempty"`
-	Manifest   []byte            `cbor:"manifest"` // encrypted to the owner
-	Objects    map[string]object `cbor:"objects"`  // all that the backup needs
+	Approved   bool              `cbor:"approved,omitempty"` // see Backup.Approved
+	Manifest   []byte            `cbor:"manifest"`           // encrypted to the owner
+	Objects    map[string]object `cbor:"objects"`            // all that the backup needs
 	Packs      []packEntry       `cbor:"packs"`
 	Disks      [diskCount]disk   `cbor:"disks"`
 
@@ -107,7 +108,7 @@ const entrySize = 2 + 2 + 4 + 4 + sha256.Size
 func blockCount(size int64) int64 { return (size + BlockSize - 1) / BlockSize }
 
 func (x *index) describe(id string) Backup {
-	b := Backup{ID: id, Made: time.Unix(x.Made, 0).UTC(), Name: x.Name, Node: x.node, seq: x.Seq}
+	b := Backup{ID: id, Made: time.Unix(x.Made, 0).UTC(), Name: x.Name, Node: x.node, Birth: x.Birth, Approved: x.Approved, seq: x.Seq}
 	for name, o := range x.Objects { // any order: sums
 		if b.Bytes += o.Size; strings.HasPrefix(name, id) {
 			b.Stored += o.Size

@@ -113,6 +113,9 @@ type Backup struct {
 	Node   stmt.Key // has signed the index
 	Bytes  int64    // of all objects that it needs
 	Stored int64    // of the objects that it has added
+	// Birth is that of its Source. Approved means that a backup with this Birth had MayBeginAnew.
+	Birth    string
+	Approved bool
 	// Problem is nil if the index is authentic and the place lists every object with its size.
 	Problem error
 

@@ -187,6 +187,7 @@ func (w *writer) writeObjects(ctx context.Context, from Source) (err error) {
 	}
 	x := w.next
 	x.Name, x.Checkpoint, x.Birth, x.Objects = from.Name, from.Checkpoint, from.Birth, map[string]object{}
+	x.Approved = from.MayBeginAnew || w.parent.Approved && w.parent.Birth == x.Birth
 	if x.Manifest, err = w.sealToOwner(from.Manifest); err != nil {
 		return err
 	}
