@@ -216,7 +216,11 @@ const backupReadDelay = 10 * time.Second
 
 // volumeReplica returns the replica that has a slot's volumes. It may be stopped.
 func (c *Client) volumeReplica(ctx context.Context, i api.Instance, slot int) (api.Replica, error) {
-	at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot && holdsSlot(r) })
+	copies, _ := i.ProtectionOf(slot) // just after a move, the former holder still has its claim
+	at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot && holdsSlot(r) && r.Node == copies.Holder })
+	if at < 0 {
+		at = slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot && holdsSlot(r) })
+	}
 	if at < 0 {
 		at = slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot })
 	}
