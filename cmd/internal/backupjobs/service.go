@@ -43,7 +43,7 @@ type Replica struct {
 	// BeganHere is true if neither present copies nor a restore explain data from another node.
 	BeganHere  bool
 	HasVolumes bool
-	Restored   bool // the owner has put a backup or a checkpoint into its volumes
+	Restored   bool // the owner has put a backup into its volumes
 }
 
 // Kinds of events.
