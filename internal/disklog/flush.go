@@ -37,11 +37,32 @@ func (a *answeredFlushes) lastOverdue() rules.Position {
 	return a.overdue
 }
 
+// flushRhythm foresees a flush from the numbers of writes before the last ones. A database repeats one
+// number, and a journaling file system alternates between two. The standbys can then sync while the guest
+// is still on its way to the flush. A wrong guess costs them one sync.
+type flushRhythm struct {
+	writes int    // since the last flush
+	before [2]int // the same for the last two flushes, the older first
+}
+
+// noteWrite reports whether a flush is likely to follow.
+func (r *flushRhythm) noteWrite() bool {
+	r.writes++
+	return r.writes == r.before[0]
+}
+
+func (r *flushRhythm) noteFlush() {
+	if r.writes > 0 {
+		*r = flushRhythm{before: [2]int{r.before[1], r.writes}}
+	}
+}
+
 // Flush returns when the rule confirms all completed writes. It never fails because of a standby: it
 // waits. The holder syncs its disks while the standbys sync their journals.
 func (l *Log) Flush() error {
 	l.mu.Lock()
 	at := l.position
+	l.rhythm.noteFlush()
 	for _, f := range l.feeds {
 		f.mark()
 	}

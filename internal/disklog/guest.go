@@ -124,11 +124,12 @@ func (l *Log) change(disk int, off, n int64, carryOut func() error, encode func(
 	if err == nil && len(l.feeds) > 0 {
 		e.encoded = encode()
 	}
+	flushIsNear := l.rhythm.noteWrite()
 	for _, f := range l.feeds {
 		f.enqueue(e)
 		if err != nil { // any part of the range may have changed, so the feed must read it
 			f.spill()
-		} else if f.unmarked >= markEvery {
+		} else if flushIsNear || f.unmarked >= markEvery {
 			f.mark()
 		}
 	}

@@ -103,6 +103,7 @@ type Log struct {
 	changed   chan struct{} // closed when a waiter should look again; nil without waiters
 	refusing  bool
 	repaired  uint64
+	rhythm    flushRhythm
 	err       error // ErrClosed, or the failure after which the disks cannot be trusted
 
 	running sync.WaitGroup // the calls of Feed, and the sync of the floor
