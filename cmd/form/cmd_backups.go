@@ -215,6 +215,13 @@ func newBackupsLsCommand(a *app) *cobra.Command {
 
 // printBackups prints a table, in which fine stands for the state of a backup without a problem.
 func (a *app) printBackups(list []client.ListedBackup, fine string) error {
+	instanceOf, sharedNames := map[string]string{}, map[string]bool{}
+	for _, b := range list {
+		if other, seen := instanceOf[b.Name]; seen && other != b.Instance && b.Name != "" {
+			sharedNames[b.Name] = true
+		}
+		instanceOf[b.Name] = b.Instance
+	}
 	return a.p.PrintResult(append([]client.ListedBackup{}, list...), func(w io.Writer) {
 		var rows [][]string
 		for _, b := range list {
@@ -223,7 +230,7 @@ func (a *app) printBackups(list []client.ListedBackup, fine string) error {
 				node = a.nodeName(b.Node)
 			}
 			replica := b.Replica()
-			if slices.ContainsFunc(list, func(o client.ListedBackup) bool { return o.Name == b.Name && o.Instance != b.Instance }) && b.Name != "" {
+			if sharedNames[b.Name] {
 				replica += " (" + b.Instance + ")"
 			}
 			rows = append(rows, []string{b.ID, replica, phrase.Time(&b.Made), node, phrase.Bytes(uint64(b.Bytes)), phrase.Bytes(uint64(b.StoredBytes)), cmp.Or(b.Problem, fine)})
