@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
@@ -97,28 +98,24 @@ func (s *Store) checkRoomToRestore(volumes, name string, withDisk bool) error {
 
 // verifyCheckpoint reads all that a restore would write, while the VM still runs.
 func verifyCheckpoint(volumes, name string, withDisk bool) error {
-	c, all, err := findCheckpoint(volumes, name)
-	if err != nil {
-		return err
-	}
-	parts, err := c.partsToUse(withDisk)
-	for _, p := range parts {
-		if c.parts[p].whole != "" {
-			continue // it has no checksums
-		}
-		stack, err := c.openStack(all, p)
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(stack.Verify(), stack.Close()); err != nil {
-			return err
-		}
-	}
+	_, err := visitStacksToRestore(volumes, name, withDisk, blocks.Stack.Verify)
 	return err
 }
 
 // bytesToRestore returns the most space that the disks of a checkpoint need.
-func bytesToRestore(volumes, name string, withDisk bool) (sum uint64, err error) {
+func bytesToRestore(volumes, name string, withDisk bool) (uint64, error) {
+	var stackBytes uint64
+	wholeBytes, err := visitStacksToRestore(volumes, name, withDisk, func(stack blocks.Stack) error {
+		need, err := stack.MaxAllocation()
+		stackBytes += need
+		return err
+	})
+	return wholeBytes + stackBytes, err
+}
+
+// visitStacksToRestore calls visit for each part of a restore that is stored as changes. It returns the
+// space that the other parts use, which are whole disks without checksums.
+func visitStacksToRestore(volumes, name string, withDisk bool, visit func(blocks.Stack) error) (wholeBytes uint64, err error) {
 	c, all, err := findCheckpoint(volumes, name)
 	if err != nil {
 		return 0, err
@@ -126,20 +123,18 @@ func bytesToRestore(volumes, name string, withDisk bool) (sum uint64, err error)
 	parts, err := c.partsToUse(withDisk)
 	for _, p := range parts {
 		if c.parts[p].whole != "" {
-			sum += c.parts[p].used
+			wholeBytes += c.parts[p].used
 			continue
 		}
 		stack, err := c.openStack(all, p)
 		if err != nil {
 			return 0, err
 		}
-		need, err := stack.MaxAllocation()
-		if err := errors.Join(err, stack.Close()); err != nil {
+		if err := errors.Join(visit(stack), stack.Close()); err != nil {
 			return 0, err
 		}
-		sum += need
 	}
-	return sum, err
+	return wholeBytes, err
 }
 
 // expireRestores cancels restore requests that no restart has followed, and deletes uploads that no
