@@ -291,7 +291,7 @@ func (r *receiver) storeSent(missing []listedBlock, message []byte) error {
 // store stores r.now, unless Below has it.
 func (r *receiver) store(i int64) error {
 	clear(r.now[min(Size, r.Size-i*Size):])
-	if err := loadBlock(r.Below, i, r.old); !errors.Is(err, ErrDamaged) && (err != nil || bytes.Equal(r.old, r.now)) {
+	if same, err := isSameIntactBlock(loadBlock(r.Below, i, r.old), r.old, r.now); same || err != nil {
 		return err
 	}
 	if !bytes.Equal(r.now, emptyBlock[:]) {

@@ -143,11 +143,9 @@ func (b *File) importBlocks(ctx context.Context, from *os.File, place func(int64
 		if at != zeroBlock {
 			err = readBlock(from, at, now)
 		}
-		belowErr := below.readBlock(i, old)
-		switch isDamaged := errors.Is(belowErr, ErrDamaged); {
-		case err != nil, belowErr != nil && !isDamaged:
-			err = errors.Join(err, belowErr)
-		case !isDamaged && bytes.Equal(old, now):
+		same, belowErr := isSameIntactBlock(below.readBlock(i, old), old, now)
+		switch err = errors.Join(err, belowErr); {
+		case err != nil, same:
 		case bytes.Equal(now, empty):
 			err = b.putZeros(i)
 		default:

@@ -1,6 +1,7 @@
 package blocks
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -49,9 +50,18 @@ func (b *File) readChecked(i int64, p []byte) error {
 	}
 	sum, err := b.storedSum(i)
 	if err == nil && sum != sumOf(p) {
-		err = fmt.Errorf("%w at byte %d; use it on a standby after form manage move, or make a new one after form manage restart", ErrDamaged, i*Size)
+		err = fmt.Errorf("%w at byte %d; to use a standby's copy of it, run form manage move; to make an intact new one, first run form manage restart", ErrDamaged, i*Size)
 	}
 	return err
+}
+
+// isSameIntactBlock compares a block with an old one, whose read has returned readErr. A damaged old block
+// differs from every block, so that a new file never builds on it.
+func isSameIntactBlock(readErr error, old, now []byte) (bool, error) {
+	if errors.Is(readErr, ErrDamaged) {
+		return false, nil
+	}
+	return readErr == nil && bytes.Equal(old, now), readErr
 }
 
 // isZeros reports whether block i is zeros and should be, without reading it.
