@@ -415,6 +415,7 @@ components:
         short: {type: string}
         root: {type: string}
         open: {type: boolean}
+        public: {type: boolean, description: "the root key has published a ticket, so strangers may be members"}
         prefix4: {type: string, description: the IPv4 prefix of the mesh}
         zone: {type: string, description: the DNS suffix of the mesh's names}
     Self:

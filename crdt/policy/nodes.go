@@ -24,8 +24,9 @@ const ringRadius = MaxPeers / 4
 // its confirmed operators, and the nodes of its group. The node's own list of operators is not
 // enough, because any node can name anybody.
 //
-// A group is the nodes for which the root named the same operator. In a network with a root, the
-// nodes without any operator, named by the root or by themselves, are also a group.
+// A group is the nodes for which the root named the same operator. In a network with a root that
+// is not public, the nodes without any operator, named by the root or by themselves, are also a
+// group.
 func OfNode(f Fleet, node stmt.Key) []Party {
 	all := meshNodes(f)
 	at := slices.IndexFunc(all, func(n crdt.Node) bool { return n.Key == node })
@@ -162,5 +163,14 @@ func sameGroup(f Fleet, a, b crdt.Node) bool {
 	if !a.Operator.IsZero() || !b.Operator.IsZero() {
 		return a.Operator == b.Operator
 	}
-	return !f.Root().IsZero() && len(a.Operators) == 0 && len(b.Operators) == 0
+	return !f.Root().IsZero() && !isPublic(f) && len(a.Operators) == 0 && len(b.Operators) == 0
 }
+
+// isPublic reports whether strangers may be members. Fleet is a released interface, so it cannot
+// gain the method.
+func isPublic(f Fleet) bool {
+	p, ok := f.(interface{ Public() bool })
+	return ok && p.Public()
+}
+
+var _ interface{ Public() bool } = (*crdt.View)(nil)

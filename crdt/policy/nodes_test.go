@@ -18,7 +18,10 @@ type fleet struct {
 	devices map[stmt.Key][]crdt.Device
 	root    stmt.Key
 	rank    map[stmt.Key]uint64
+	public  bool
 }
+
+func (f *fleet) Public() bool { return f.public }
 
 func (f *fleet) Nodes() []crdt.Node                { return f.nodes }
 func (f *fleet) Devices(o stmt.Key) []crdt.Device  { return f.devices[o] }
@@ -60,6 +63,8 @@ func TestWhoReachesNodes(t *testing.T) {
 	}{
 		{"no operator is named", []crdt.Node{node(1), node(2), node(3)}, nil, "2 3", ""},
 		{"in an open network", []crdt.Node{node(1), node(2)}, func(f *fleet) { f.root = stmt.Key{} }, "", ""},
+		{"in a public network", []crdt.Node{node(1), node(2)}, func(f *fleet) { f.public = true }, "", ""},
+		{"one operator in a public network", []crdt.Node{operated(node(1), a), operated(node(2), a)}, func(f *fleet) { f.public = true }, "2", ""},
 		{"one operator", []crdt.Node{agreed(node(1), a), agreed(node(2), a), agreed(node(3), b), node(4)}, nil, "laptop1 2", "1 2"},
 		{"only the root names the operator", []crdt.Node{operated(node(1), a), operated(node(2), a)}, nil, "2", ""},
 		{"only the nodes name the operator", []crdt.Node{naming(node(1), a), naming(node(2), a), node(3)}, nil, "", ""},

@@ -58,6 +58,9 @@ type MemberBody struct {
 	// Bases, in the revocation of a node, lists up to MaxBases of its base names that still count.
 	// It is nil if there are none. The pointer keeps MemberBody a comparable type.
 	Bases *[]BaseBody `cbor:"bases,omitempty"`
+	// Public, in the root's admission of its own key as an owner, makes the network public. Older
+	// versions store and relay that statement, which changes nothing for them.
+	Public bool `cbor:"public,omitempty"`
 }
 
 // WithBases returns m with this list of base names, which may be empty.
@@ -116,6 +119,8 @@ type InviteBody struct {
 	Roles   []Role `cbor:"roles"`
 	Expires int64  `cbor:"expires"` // Unix seconds
 	Quota   Quota  `cbor:"quota,omitzero"`
+	// Public marks an invite whose ticket is published, so that anybody can join.
+	Public bool `cbor:"public,omitempty"`
 }
 
 // MaxOperators is the most operators that a node can name.
@@ -127,7 +132,8 @@ type OperatorBody struct {
 	Keys []Key `cbor:"keys"` // 1 to MaxOperators, strictly ascending
 }
 
-// Member is a checked member statement.
+// Member is a checked member statement. In an admission by an invite, Quota and Public are the
+// invite's.
 type Member struct {
 	MemberBody
 	Statement  *Statement
@@ -194,6 +200,7 @@ func MemberOf(s *Statement, root Key) (*Member, error) {
 		return nil, fmt.Errorf("%w: the invite does not admit to %q", ErrAuthority, m.Role)
 	}
 	m.Invite, m.Expires, m.Operator, m.Quota, m.Ended = inv.Invite, inv.Expires, Key{}, inv.Quota, false
+	m.Public = inv.Public
 	return m, nil
 }
 

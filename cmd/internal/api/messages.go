@@ -158,6 +158,8 @@ type Network struct {
 	Short string   `json:"short"` // as in protocol IDs
 	Root  stmt.Key `json:"root"`
 	Open  bool     `json:"open"` // no root key: anyone is a member
+	// Public means that the root key has published a ticket, so that strangers may be members.
+	Public bool `json:"public"`
 	// Prefix4 is the IPv4 prefix of the mesh. Zone is the DNS suffix of its names.
 	Prefix4 string `json:"prefix4"`
 	Zone    string `json:"zone"`

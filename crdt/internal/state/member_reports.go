@@ -53,6 +53,9 @@ func (s Local) Memberships() []Membership {
 		return all[key]
 	}
 	for key, as := range ms.admitted { // any order: sorted below
+		if key == s.root {
+			continue // it needs no admission
+		}
 		for ak, a := range as { // any order: as above
 			if m := of(key); !a.ended {
 				m.Admissions = append(m.Admissions, Admission{Role: ak.role, Invite: ak.invite, Expires: a.expires})

@@ -40,6 +40,7 @@ type admission struct {
 	quota    stmt.Quota
 	expires  int64 // expiry of the invite in Unix seconds; 0 if the root admitted the key
 	ended    bool  // the root has withdrawn the role
+	public   bool  // by a public invite, or the root's statement that the network is public
 }
 
 // prefers reports whether r replaces old under this key.
@@ -206,6 +207,7 @@ func (s *State) dropRevoked(key stmt.Key) {
 			s.ids.drop(a.id)
 			delete(s.members.admitted[key], ak)
 			s.members.perInvite[ak.invite]--
+			s.members.countPublic(a, -1)
 		}
 	}
 }
@@ -242,7 +244,10 @@ func (s *State) applyAdmission(m *stmt.Member, now time.Time) (bool, error) {
 	if ms.admitted[m.Key] == nil {
 		ms.admitted[m.Key] = map[admitKey]*admission{}
 	}
-	ms.admitted[m.Key][ak] = &admission{rec: r, operator: m.Operator, quota: m.Quota, expires: m.Expires, ended: m.Ended}
+	a := &admission{rec: r, operator: m.Operator, quota: m.Quota, expires: m.Expires, ended: m.Ended, public: m.Public}
+	ms.admitted[m.Key][ak] = a
+	ms.countPublic(old, -1)
+	ms.countPublic(a, 1)
 	ms.advanceVersion(r.id)
 	s.refreshMember(m.Key)
 	return true, nil

@@ -72,6 +72,7 @@ type nodeView struct {
 type memberView struct {
 	open     bool
 	anyOwner bool
+	public   int                      // the number of stored statements that show that the network is public
 	anyQuota stmt.Quota               // for owners that only anyOwner admits
 	roles    map[stmt.Key][]stmt.Role // sorted; empty when revoked
 	revoked  map[stmt.Key]bool        // any revocation known

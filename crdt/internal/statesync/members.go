@@ -68,6 +68,15 @@ func (r *Replica) SetAnyOwner(ctx context.Context, on bool) error {
 	return r.signMember(ctx, stmt.MemberBody{Role: stmt.RoleOwner, AnyOwner: true, Revoked: !on}, 1, seq)
 }
 
+// MakePublic signs that the network is public, unless the root has done so. Nothing undoes that. This
+// node must have the root key.
+func (r *Replica) MakePublic(ctx context.Context) error {
+	return r.signMember(ctx, stmt.MemberBody{Key: r.cfg.Root, Role: stmt.RoleOwner, Public: true}, publicEpoch, 0)
+}
+
+// publicEpoch is above the epoch of every other admission, so that none supersedes MakePublic.
+const publicEpoch = 1 << 32
+
 // ForgetNode is like RevokeNode, but the node's base names in bases still count afterwards.
 func (r *Replica) ForgetNode(ctx context.Context, key stmt.Key, bases []stmt.BaseBody) error {
 	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases), 0, 0)
