@@ -261,7 +261,7 @@ func (s *shim) run(ctx context.Context) error {
 }
 
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
-	vn, err := guestnet.NewNetwork(s.spec.Egress, s.log)
+	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, Logger: s.log})
 	if err != nil {
 		return false, err
 	}

@@ -38,7 +38,7 @@ func lendVM(t *testing.T, spec shimSpec, m *qemuProcess, secret string, from *gu
 		t.Fatal(err)
 	}
 	s.app = app
-	s.net, err = guestnet.NewNetwork(nil, s.log)
+	s.net, err = guestnet.NewNetwork(guestnet.Config{Logger: s.log})
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	var parts sync.WaitGroup

@@ -29,7 +29,7 @@ func (n *Network) DialUDP(port int) (net.Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("guest port %d/udp: %w", port, err)
 	}
-	return c, nil
+	return n.forward.shapeDatagrams(c), nil
 }
 
 // datagramIdle ends a silent UDP flow into the guest, whose client may have disappeared.

@@ -20,6 +20,7 @@ type resolver struct {
 	servers func() []string // the host's name servers, with ports
 	ctx     context.Context // ends all queries
 	slots   chan struct{}
+	admit   func(context.Context) error // waits until the guest may send another query; nil: at once
 	// Queries for meshZone are refused, because the guest answers them itself. musl asks all its
 	// servers at once and accepts the first NXDOMAIN, but ignores REFUSED. nil: no mesh.
 	meshZone atomic.Pointer[string]
@@ -73,6 +74,9 @@ func (r *resolver) answerQuery(ctx context.Context, q *dns.Msg) *dns.Msg {
 	asked := q.Question[0]
 	if zone := r.meshZone.Load(); zone != nil && dns.IsSubDomain(dns.Fqdn(*zone), asked.Name) {
 		return m.SetRcode(q, dns.RcodeRefused)
+	}
+	if r.admit != nil && r.admit(ctx) != nil {
+		return m.SetRcode(q, dns.RcodeServerFailure)
 	}
 	// A resolver that checks signatures needs everything that the name servers sent.
 	opt := q.IsEdns0()

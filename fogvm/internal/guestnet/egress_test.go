@@ -112,7 +112,7 @@ func newTenant(t *testing.T, allowed ...string) *tenant {
 	listen(t, x.ns)
 	listen(t, lan)
 	var err error
-	if x.Network, err = newNetwork(defaultLimits, mustParsePrefixes(allowed...), slog.New(slog.NewTextHandler(&x.log, nil))); err != nil {
+	if x.Network, err = newNetwork(defaultLimits, Config{Egress: mustParsePrefixes(allowed...), Logger: slog.New(slog.NewTextHandler(&x.log, nil))}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(x.Close)
@@ -318,7 +318,7 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 	x.ns.Run("ip", "address", "add", guest.Gateway+"/32", "dev", "lo")
 	x.mustNotReach(guest.Gateway, "192.168.127.3")
 
-	other, err := newNetwork(defaultLimits, nil, slog.New(slog.DiscardHandler))
+	other, err := newNetwork(defaultLimits, Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -346,7 +346,7 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 
 // neighbour returns the network of one more guest on the tenant's host.
 func (x *tenant) neighbour(allowed ...string) *Network {
-	n, err := newNetwork(defaultLimits, mustParsePrefixes(allowed...), slog.New(slog.DiscardHandler))
+	n, err := newNetwork(defaultLimits, Config{Egress: mustParsePrefixes(allowed...), Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		x.t.Fatal(err)
 	}

@@ -36,6 +36,8 @@ type forwarder struct {
 	limits  forwardLimits
 	allowed []netip.Prefix // in addition to the public internet
 	log     *slog.Logger
+	shaper  shaper
+	onFlow  func(Flow) // may be nil
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 	host    func() ([]netip.Prefix, error)
 	ctx     context.Context // ends all connections
@@ -43,13 +45,16 @@ type forwarder struct {
 
 	tcpSlots, udpSlots chan struct{} // semaphores: one slot per open connection
 
-	lastLogged atomic.Int64 // when a refusal was last logged, unix nanoseconds
+	opened     atomic.Uint64 // see Counters.Connections
+	lastLogged atomic.Int64  // when a refusal was last logged, unix nanoseconds
 }
 
-func newForwarder(limits forwardLimits, allowed []netip.Prefix, log *slog.Logger) *forwarder {
+func newForwarder(limits forwardLimits, cfg Config) *forwarder {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &forwarder{limits: limits, allowed: allowed, log: log, dial: (&net.Dialer{}).DialContext, host: hostNetworks, ctx: ctx, end: cancel,
+	f := &forwarder{limits: limits, allowed: cfg.Egress, log: cfg.Logger, onFlow: cfg.OnFlow, dial: dialFromHost, host: hostNetworks, ctx: ctx, end: cancel,
 		tcpSlots: make(chan struct{}, limits.tcp), udpSlots: make(chan struct{}, limits.udp)}
+	f.shaper.set(cfg.Limits)
+	return f
 }
 
 // attachToStack makes f the handler of every packet in s that has no endpoint yet.
@@ -80,18 +85,50 @@ func tryAcquire(slots chan struct{}) bool {
 
 var errNotAllowed = errors.New("not allowed")
 
-// dialForGuest connects from the host to the guest's destination, if that is allowed.
-func (f *forwarder) dialForGuest(ctx context.Context, network string, id stack.TransportEndpointID) (net.Conn, error) {
+// admit waits until the guest may open another connection.
+func (f *forwarder) admit(ctx context.Context) error {
+	f.opened.Add(1)
+	return f.shaper.opens.wait(ctx, 1)
+}
+
+// dialForGuest connects from the host to the guest's destination, if that is allowed. After a success,
+// the caller ends the tracker.
+func (f *forwarder) dialForGuest(network string, id stack.TransportEndpointID) (net.Conn, *flowTracker, error) {
 	addr, ok := netip.AddrFromSlice(id.LocalAddress.AsSlice())
 	if !ok {
-		return nil, fmt.Errorf("address %v: %w", id.LocalAddress, errNotAllowed)
+		return nil, nil, fmt.Errorf("address %v: %w", id.LocalAddress, errNotAllowed)
 	}
 	to := netip.AddrPortFrom(addr, id.LocalPort)
-	if err := f.checkDestination(ctx, to); err != nil {
-		f.logRefusal(network, to, err)
-		return nil, err
+	ctx, cancel := context.WithTimeout(f.ctx, connectTimeout)
+	defer cancel()
+	if err := f.admit(ctx); err != nil {
+		return nil, nil, err
 	}
-	return f.dial(ctx, network, to.String())
+	err := f.checkPort(network, to)
+	if err == nil {
+		err = f.checkDestination(ctx, to)
+	}
+	if err != nil {
+		f.logRefusal(network, to, err)
+		return nil, nil, err
+	}
+	tracker := f.trackFlow(network, to)
+	c, err := f.dial(context.WithValue(ctx, trackerKey{}, tracker), network, to.String())
+	if err != nil {
+		tracker.end()
+	}
+	return c, tracker, err
+}
+
+// checkPort reports an attempt to reach a closed port, so that the guest's owner can learn of it.
+func (f *forwarder) checkPort(network string, to netip.AddrPort) error {
+	if !f.shaper.isClosed(to.Port()) {
+		return nil
+	}
+	if now := time.Now(); f.onFlow != nil {
+		f.onFlow(Flow{Protocol: network, To: to, Start: now, Seen: now, Blocked: true})
+	}
+	return errNotAllowed
 }
 
 // checkDestination runs for each connection, because the host's addresses may change.
@@ -137,13 +174,12 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 	}
 	defer func() { <-f.tcpSlots }()
 	defer panics.Contain(panics.Stream, nil)
-	ctx, cancel := context.WithTimeout(f.ctx, time.Minute)
-	outside, err := f.dialForGuest(ctx, "tcp", r.ID())
-	cancel()
+	outside, tracker, err := f.dialForGuest("tcp", r.ID())
 	if err != nil {
 		r.Complete(true) // the guest sees a refused connection
 		return
 	}
+	defer tracker.end()
 	var queue waiter.Queue
 	ep, refused := r.CreateEndpoint(&queue)
 	r.Complete(false)
@@ -151,7 +187,7 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 		outside.Close()
 		return
 	}
-	inside := gonet.NewTCPConn(&queue, ep)
+	inside := f.shapeStream(gonet.NewTCPConn(&queue, ep))
 	stop := context.AfterFunc(f.ctx, func() {
 		ep.Abort()
 		outside.Close()
@@ -176,11 +212,12 @@ func (f *forwarder) openUDP(r *udp.ForwarderRequest) {
 		defer func() { <-f.udpSlots }()
 		defer panics.Contain(panics.Packet, nil)
 		defer ep.Close()
-		outside, err := f.dialForGuest(f.ctx, "udp", id)
+		outside, tracker, err := f.dialForGuest("udp", id)
 		if err != nil {
 			return // drop it, as a network would
 		}
-		f.relayUDP(gonet.NewUDPConn(&queue, ep), outside)
+		defer tracker.end()
+		f.relayUDP(f.shapeDatagrams(gonet.NewUDPConn(&queue, ep)), outside)
 	}()
 }
 

@@ -46,7 +46,7 @@ func (n *nicWriter) DeliverNetworkPacket(_ tcpip.NetworkProtocolNumber, pkt *sta
 // outgoing connections all lead to the loopback addresses given.
 func guestStack(t *testing.T, limits forwardLimits, outside map[string]string) (*Network, *stack.Stack) {
 	t.Helper()
-	n, err := newNetwork(limits, nil, slog.New(slog.DiscardHandler))
+	n, err := newNetwork(limits, Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -309,7 +309,7 @@ func TestClosingTheNetworkLeavesNothing(t *testing.T) {
 }
 
 func TestHalfOpenConnectionDoesNotBlockClose(t *testing.T) {
-	n, err := newNetwork(forwardLimits{tcp: 2, udp: 1, udpIdle: time.Hour}, nil, slog.New(slog.DiscardHandler))
+	n, err := newNetwork(forwardLimits{tcp: 2, udp: 1, udpIdle: time.Hour}, Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/p2p/panics"
@@ -16,6 +17,8 @@ const maxMeshQueue = 512
 // Mesh relays mesh datagrams between the guest's NIC and formd. It outlives both QEMU and
 // formd, and drops datagrams for a side that is absent. The zero value is ready to use.
 type Mesh struct {
+	shaper atomic.Pointer[shaper] // of the last Network; nil: none yet
+
 	mu    sync.Mutex
 	table addressTable
 	wire  *frameWriter     // nil while QEMU is not running
@@ -140,6 +143,9 @@ func (m *Mesh) Serve(ctx context.Context, c net.Conn, reply func() bool, located
 			case <-ctx.Done():
 				return
 			case out := <-q.queue:
+				if s := m.shaper.Load(); s != nil && s.send.wait(ctx, len(out.b)+packetCost) != nil {
+					return
+				}
 				if port.Send(out.b, out.to) != nil {
 					return // formd has disconnected
 				}
@@ -153,6 +159,9 @@ func (m *Mesh) Serve(ctx context.Context, c net.Conn, reply func() bool, located
 		case err != nil:
 			return
 		case from.IsValid():
+			if s := m.shaper.Load(); s != nil && s.receive.wait(ctx, len(b)+packetCost) != nil {
+				return
+			}
 			buf = m.deliverToGuest(buf, b, from)
 		default:
 			located(m.setLocations(where))

@@ -184,7 +184,7 @@ type meshRig struct {
 }
 
 func newMeshRig(t *testing.T) *meshRig {
-	n, err := newNetwork(defaultLimits, nil, slog.New(slog.DiscardHandler))
+	n, err := newNetwork(defaultLimits, Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -41,6 +41,7 @@ type Network struct {
 	forward *forwarder
 	names   *resolver
 	mesh    *Mesh // receives frames for the mesh; may be nil
+	sent    frameCounter
 	servers sync.WaitGroup
 	serving sync.Mutex // held while frames may reach the stack
 }
@@ -52,15 +53,23 @@ const GuestMAC = "5a:94:ef:e4:0c:ee"
 
 const gatewayMAC = "5a:94:ef:e4:0c:dd"
 
-// NewNetwork builds a network that lets the guest reach the public internet and the allowed
-// networks. Unlike virtualnetwork.New, it can be closed, and has no control API, no switch, no
-// addresses that lead to the host's loopback, and no unbounded forwarders.
-func NewNetwork(allowed []netip.Prefix, log *slog.Logger) (*Network, error) {
-	return newNetwork(defaultLimits, allowed, log)
+// Config configures a Network. Its JSON form has everything except the functions.
+type Config struct {
+	// Egress lists the networks that the guest may reach in addition to the public internet.
+	Egress []netip.Prefix `json:"egress,omitempty"`
+	// Limits apply until Network.SetLimits replaces them.
+	Limits Limits `json:"limits,omitzero"`
+	// OnFlow, if not nil, gets the guest's outgoing flows. It is called concurrently, and the flow waits for it.
+	OnFlow func(Flow)   `json:"-"`
+	Logger *slog.Logger `json:"-"`
 }
 
-func newNetwork(limits forwardLimits, allowed []netip.Prefix, log *slog.Logger) (*Network, error) {
-	n, err := assembleNetwork(newForwarder(limits, allowed, log))
+// NewNetwork builds a guest's network. Unlike virtualnetwork.New, it can be closed, and has no control
+// API, no switch, no addresses that lead to the host's loopback, and no unbounded forwarders.
+func NewNetwork(cfg Config) (*Network, error) { return newNetwork(defaultLimits, cfg) }
+
+func newNetwork(limits forwardLimits, cfg Config) (*Network, error) {
+	n, err := assembleNetwork(newForwarder(limits, cfg))
 	if err != nil {
 		return nil, fmt.Errorf("virtual network: %w", err)
 	}
@@ -127,6 +136,7 @@ func (n *Network) startServers(cfg *types.Configuration, gateway netip.Addr, sub
 		return err
 	}
 	n.names = newResolver(n.forward.ctx)
+	n.names.admit = n.forward.admit
 	names := []*dns.Server{
 		{PacketConn: throttledPacketConn{datagrams, n.names}, Handler: dns.HandlerFunc(n.names.serveUDP)},
 		{Listener: boundedListener{listener, make(chan struct{}, maxQueries)}, Handler: dns.HandlerFunc(n.names.serveTCP)},
@@ -153,6 +163,7 @@ func (n *Network) JoinMesh(m *Mesh, zone string) (leave func()) {
 	}
 	n.mesh = m
 	m.setWriter(n.wire)
+	m.shaper.Store(&n.forward.shaper)
 	return func() { m.setWriter(nil) }
 }
 
@@ -192,6 +203,7 @@ func (n *Network) Serve(ctx context.Context, nic net.Conn) error {
 
 func (n *Network) handleGuestFrame(frame []byte, gateway tcpip.LinkAddress) {
 	defer panics.Contain(panics.Packet, nil)
+	n.sent.add(len(frame))
 	if n.mesh != nil && n.mesh.interceptFrame(frame) {
 		return
 	}
@@ -211,6 +223,8 @@ type frameWriter struct {
 	mu  sync.Mutex
 	nic io.Writer
 	buf []byte
+
+	received frameCounter // by the guest
 }
 
 func (w *frameWriter) setNIC(nic io.Writer) {
@@ -242,7 +256,9 @@ func (w *frameWriter) writeLocked(frame []byte) {
 	}
 	if _, err := w.nic.Write(frame); err != nil {
 		w.nic = nil // the reading side reports the error
+		return
 	}
+	w.received.add(len(frame) - 4)
 }
 
 // DialTCP connects to a port of the guest.
@@ -259,7 +275,7 @@ func (n *Network) DialTCP(ctx context.Context, port int) (net.Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("guest port %d: %w", port, err)
 	}
-	return c, nil
+	return n.forward.shapeStream(c), nil
 }
 
 const mtu = 1500

@@ -17,7 +17,7 @@ import (
 )
 
 func echoingNetwork(t *testing.T) *Network {
-	n, err := NewNetwork(nil, slog.New(slog.DiscardHandler))
+	n, err := NewNetwork(Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
