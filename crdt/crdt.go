@@ -17,6 +17,9 @@ import (
 type (
 	Author       = state.Author
 	Device       = state.Device
+	Scopes       = state.Scopes
+	Vouch        = state.Vouch
+	Vouches      = state.Vouches
 	ActorID      = state.ActorID
 	Op           = state.Op
 	Change       = state.Change
@@ -78,6 +81,14 @@ const (
 	MaxDisk               = state.MaxDisk
 	MaxWord               = state.MaxWord
 	MaxDevices            = state.MaxDevices
+	MaxScopes             = state.MaxScopes
+	ScopeRead             = state.ScopeRead
+	ScopeDeploy           = state.ScopeDeploy
+	ScopeShell            = state.ScopeShell
+	ScopeAll              = state.ScopeAll
+	MaxHosts              = state.MaxHosts
+	MaxVouches            = state.MaxVouches
+	MaxVouchInstances     = state.MaxVouchInstances
 	MaxOwnNodes           = state.MaxOwnNodes
 	MaxRevocations        = state.MaxRevocations
 	MaxInstances          = state.MaxInstances
@@ -249,3 +260,11 @@ func Concerns(st *stmt.Statement, owner stmt.Key) bool { return state.Concerns(s
 
 // Transient reports whether an error of State.Apply only means that two replicas differ.
 func Transient(err error) bool { return state.Transient(err) }
+
+// NewScopes checks the words that say what a limited key may do. Errors wrap ErrInvalid.
+func NewScopes(words ...string) (Scopes, error) { return state.NewScopes(words...) }
+
+// SignVouch signs a key's vouch for a node. Errors wrap ErrInvalid.
+func SignVouch(key ed25519.PrivateKey, network stmt.NetworkID, v Vouch) ([]byte, error) {
+	return state.SignVouch(key, network, v)
+}

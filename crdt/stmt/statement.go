@@ -50,6 +50,7 @@ const (
 	KindHint     Kind = "hint"     // a suspicion or its refutation; gossip only
 	KindSession  Kind = "session"  // binds a connection to an owner; never stored
 	KindBase     Kind = "base"     // a publisher's name for a base
+	KindVouch    Kind = "vouch"    // a member's word for a node
 )
 
 // Statement is a decoded statement, or one to be signed.

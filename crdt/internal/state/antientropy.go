@@ -292,7 +292,7 @@ func kindRank(k stmt.Kind) int {
 	switch k {
 	case stmt.KindMember:
 		return rankMember
-	case stmt.KindBase:
+	case stmt.KindBase, stmt.KindVouch:
 		return rankBase
 	case stmt.KindOwner:
 		return rankOwner
@@ -357,6 +357,12 @@ func registerName(st *stmt.Statement) (k shortID, ok bool) {
 			return k, false
 		}
 		h.Write([]byte(b.Name))
+	case stmt.KindVouch:
+		v, err := decodeVouch(st)
+		if err != nil {
+			return k, false
+		}
+		h.Write(v.Node[:])
 	default:
 		return k, false
 	}

@@ -89,8 +89,8 @@ func (a *Author) requireOwnerKey() error {
 // Instances returns the owner's live instances that this Author knows, sorted by ID.
 func (a *Author) Instances() []Spec { return a.state.View().InstancesOf(a.owner) }
 
-// Create creates an instance from spec; it ignores ID, Owner and Generation. Submit all returned
-// statements together. Errors wrap ErrInvalid, ErrQuota or stmt.ErrTooLarge.
+// Create creates an instance from spec; it ignores ID, Owner and Generation. Devices whose scopes let
+// them deploy it become delegates. Submit all returned statements together. Errors wrap ErrInvalid, ErrQuota or stmt.ErrTooLarge.
 func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 	if err := a.requireOwnerKey(); err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
@@ -107,7 +107,7 @@ func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 	if err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
-	st, _, err := a.newRoot(vals, sortedKeys(spec.Delegates), a.device, counter, 1, 1, nil)
+	st, _, err := a.newRoot(vals, withScopedDelegates(&spec, a.Devices()...), a.device, counter, 1, 1, nil)
 	if err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
@@ -135,7 +135,7 @@ func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 // and the other's Submit fails with ErrStale: load again and retry.
 //
 // A delegate cannot re-root. It gets ErrNotOwner if the document is full, or if it changes
-// Delegates, Takeovers or the partition contract. Other errors wrap ErrNotFound, ErrInvalid or
+// Delegates, Takeovers, the hosts or the partition contract. Other errors wrap ErrNotFound, ErrInvalid or
 // stmt.ErrTooLarge.
 func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	doc, err := ParseDocID(id)

@@ -29,20 +29,45 @@ type Device struct {
 	// Node marks a node that the owner runs. Such an entry cannot act for the owner, and its mesh
 	// key is in its node record.
 	Node bool
+	// May limits a device to these scopes.
+	May Scopes
 }
 
 // deviceBody describes a device or node in an owner statement. Of two descriptions of one key, the
-// one with the higher (Number, Name, Mesh, Node) wins.
+// one with the higher (Number, Name, Mesh, Node, May, ScopedMesh) wins.
+//
+// A device with scopes sets Node, and has its mesh key in ScopedMesh. Older versions therefore let it
+// neither connect nor join the mesh, instead of ignoring its scopes.
 type deviceBody struct {
 	Key    stmt.Key `cbor:"key"`
 	Number uint64   `cbor:"n,omitempty"`
 	Name   string   `cbor:"name,omitempty"`
 	Mesh   stmt.Key `cbor:"mesh,omitzero"`
 	Node   bool     `cbor:"node,omitempty"`
+
+	May        Scopes   `cbor:"may,omitempty"`
+	ScopedMesh stmt.Key `cbor:"wg,omitzero"`
+}
+
+func (d deviceBody) isNode() bool { return d.Node && d.May == "" }
+
+func (d deviceBody) toDevice() Device {
+	if d.May != "" {
+		return Device{Key: d.Key, Name: d.Name, MeshKey: d.ScopedMesh, May: d.May}
+	}
+	return Device{Key: d.Key, Name: d.Name, MeshKey: d.Mesh, Node: d.Node}
+}
+
+func (d Device) toBody() deviceBody {
+	if d.May != "" {
+		return deviceBody{Key: d.Key, Name: d.Name, Node: true, May: d.May, ScopedMesh: d.MeshKey}
+	}
+	return deviceBody{Key: d.Key, Name: d.Name, Mesh: d.MeshKey, Node: d.Node}
 }
 
 func (d deviceBody) compare(o deviceBody) int {
-	return cmp.Or(cmp.Compare(d.Number, o.Number), cmp.Compare(d.Name, o.Name), bytes.Compare(d.Mesh[:], o.Mesh[:]), compareBools(d.Node, o.Node))
+	return cmp.Or(cmp.Compare(d.Number, o.Number), cmp.Compare(d.Name, o.Name), bytes.Compare(d.Mesh[:], o.Mesh[:]), compareBools(d.Node, o.Node),
+		cmp.Compare(d.May, o.May), d.ScopedMesh.Compare(o.ScopedMesh))
 }
 
 func compareBools(a, b bool) int {
@@ -67,6 +92,8 @@ func (b *ownerBody) checkDevices(owner stmt.Key) error {
 			return fmt.Errorf("%w: device name %.80q is not a DNS label", ErrInvalid, d.Name)
 		case d.Node && !d.Mesh.IsZero():
 			return fmt.Errorf("%w: node %s is listed with a mesh key, which belongs in its node record", ErrInvalid, d.Key)
+		case len(d.May) > maxScopesText:
+			return fmt.Errorf("%w: the scopes of device %s have %d bytes", ErrInvalid, d.Key, len(d.May))
 		case d.Number >= maxDeviceNumber:
 			return fmt.Errorf("%w: description %d of device %s", ErrInvalid, d.Number, d.Key)
 		}
@@ -132,9 +159,9 @@ func (s *State) devicesOf(owner stmt.Key) []Device {
 	var out []Device
 	counted := map[bool]int{}
 	for _, k := range slices.SortedFunc(maps.Keys(listed), stmt.Key.Compare) {
-		d := listed[k]
+		d := listed[k].toDevice()
 		if counted[d.Node]++; counted[d.Node] <= deviceLimit(d.Node) {
-			out = append(out, Device{Key: k, Name: d.Name, MeshKey: d.Mesh, Node: d.Node})
+			out = append(out, d)
 		}
 	}
 	return out
@@ -167,8 +194,8 @@ func (v *View) Devices(owner stmt.Key) []Device { return v.devices[owner] }
 
 // SpeaksFor reports whether owner is admitted and key is the owner or one of its devices.
 func (v *View) SpeaksFor(key, owner stmt.Key) bool {
-	return v.OwnerAllowed(owner) && (key == owner ||
-		slices.ContainsFunc(v.devices[owner], func(d Device) bool { return d.Key == key && !d.Node }))
+	_, listed := v.Device(owner, key)
+	return v.OwnerAllowed(owner) && (key == owner || listed)
 }
 
 // devicePage spreads devices over 64 pages, as pageOf does for instances.
@@ -180,29 +207,42 @@ func (a *Author) Devices() []Device { return a.state.devicesOf(a.owner) }
 // SetDevice adds a device or node, or replaces its description. It returns ErrInvalid for a removed
 // key, because removal is permanent, and if a device would become a node or the reverse. Other
 // errors wrap ErrQuota, ErrNotOwner or stmt.ErrTooLarge.
+//
+// A device with scopes also becomes a delegate of exactly the instances that it may deploy.
 func (a *Author) SetDevice(d Device) (raws [][]byte, err error) {
+	if raws, err = a.listDevice(d); err != nil || d.May == "" {
+		return raws, err
+	}
+	more, err := a.delegateByScopes(d)
+	if err != nil {
+		return nil, err
+	}
+	return append(raws, more...), nil
+}
+
+func (a *Author) listDevice(d Device) (raws [][]byte, err error) {
 	return a.changeDevices(d.Key, func(listed map[stmt.Key]deviceBody, gone map[stmt.Key]bool) error {
 		old, known := listed[d.Key]
 		switch {
 		case gone[d.Key]:
 			return fmt.Errorf("%w: device %s was removed permanently and needs a new key", ErrInvalid, d.Key)
-		case known && old.Node != d.Node:
+		case known && old.isNode() != d.Node, d.Node && d.May != "":
 			return fmt.Errorf("%w: %s is listed as a device or as a node, and cannot be both", ErrInvalid, d.Key)
 		case !known && countDevices(listed, d.Node) >= deviceLimit(d.Node):
 			return fmt.Errorf("%w: %d devices or nodes", ErrQuota, deviceLimit(d.Node))
 		}
-		add := deviceBody{Key: d.Key, Name: d.Name, Mesh: d.MeshKey, Node: d.Node}
+		add := d.toBody()
 		if known {
 			add.Number = old.Number + 1
 		}
 		listed[d.Key] = add
-		return nil
+		return checkDeployers(listed)
 	})
 }
 
 func countDevices(listed map[stmt.Key]deviceBody, nodes bool) (n int) {
 	for _, d := range listed { // any order: a count
-		if d.Node == nodes {
+		if d.isNode() == nodes {
 			n++
 		}
 	}

@@ -24,7 +24,7 @@ func (s *State) Fork(engine SpecEngine) (*State, error) {
 		bases: maps.Clone(s.bases), devices: s.devices, forgotten: make(map[stmt.Key]*forgottenNode, len(s.forgotten)), pending: s.pending.clone(),
 		shares: true, changes: s.changes, provenConflicts: map[conflictKey]bool{}, idx: s.idx, idxChanges: s.idxChanges,
 		view: view, insts: s.insts.fork(), nodeViews: s.nodeViews.fork(), deleted: s.deleted.fork(),
-		dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{},
+		dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{}, vouchers: s.vouchers.fork(), dirtyVouchers: map[stmt.Key]struct{}{},
 	}
 	for k, h := range s.forgotten { // any order: independent
 		f.forgotten[k] = &forgottenNode{node: h.node, claims: maps.Clone(h.claims)}

@@ -46,7 +46,7 @@ func seeds(f *testing.F) [][]byte {
 // No body that a member signs makes the state panic, become inconsistent or differ from a second
 // state.
 func FuzzApply(f *testing.F) {
-	kinds := []stmt.Kind{stmt.KindMember, stmt.KindOwner, stmt.KindSpec, stmt.KindNode, stmt.KindClaim, stmt.KindBase, stmt.KindSecret}
+	kinds := []stmt.Kind{stmt.KindMember, stmt.KindOwner, stmt.KindSpec, stmt.KindNode, stmt.KindClaim, stmt.KindBase, stmt.KindSecret, stmt.KindVouch}
 	base := seeds(f)
 	for _, raw := range base {
 		st, err := stmt.Peek(raw, newWorld(f).net)

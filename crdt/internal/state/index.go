@@ -148,6 +148,7 @@ func (s *State) buildIndex(old *index) *index {
 		s.indexDoc(x, id, d)
 	}
 	s.indexSecrets(x)
+	s.indexVouches(x)
 	for key, n := range s.nodes.all() {
 		if !x.reuseItem(n.rec, rankNode) {
 			x.addItem(SubjectOf(stmt.KindNode, key[:]), classRegister, rankNode, n.rec)

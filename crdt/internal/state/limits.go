@@ -45,6 +45,7 @@ const (
 type stateLimits struct {
 	claims  int // of one node
 	bases   int // of one publisher
+	vouches int // of one key
 	docs    int // of one owner
 	owner   int // owner statements of one owner
 	invited int // admissions by one invite that first arrive here
@@ -52,7 +53,7 @@ type stateLimits struct {
 }
 
 var defaultLimits = stateLimits{
-	claims: MaxClaimsPerNode, bases: MaxBasesPerPublisher, docs: maxDocs,
+	claims: MaxClaimsPerNode, bases: MaxBasesPerPublisher, vouches: MaxVouches, docs: maxDocs,
 	owner:   maxOwnerStatements,
 	invited: maxPerInvite, relayed: maxPerInviteRelayed,
 }

@@ -376,6 +376,7 @@ func (s *State) evictUnauthorised(key stmt.Key) {
 		}
 	}
 	if s.checkRole(key, stmt.KindBase) != nil {
+		out = append(out, s.removeVouches(key)...)
 		for k, b := range s.bases { // any order: sorted below
 			if k.publisher == key {
 				out = append(out, b.raw)

@@ -8,26 +8,36 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// ClaimStatements returns the raw claims on an instance and the admissions of their nodes, in
-// dependency order. They prove to anybody which nodes run it. Do not modify the byte slices.
+// ClaimStatements returns the raw claims on an instance, and the admissions of their nodes and the
+// vouches for them, in dependency order. They prove to anybody which nodes run it. Do not modify the
+// byte slices.
 func (s *State) ClaimStatements(id DocID) [][]byte {
 	claims, nodes := s.claimsOn(id)
-	return append(s.admissionsOf(nodes, stmt.RoleNode), claims...)
+	vouches, signers := s.vouchStatements([]DocID{id}, nodes)
+	out := s.admissionsOf(nodes, stmt.RoleNode)
+	if r := s.members.wildcard; r.raw != nil && len(signers) > 0 {
+		out = append(out, r.raw)
+	}
+	for _, key := range signers {
+		out = append(out, s.members.statementsAbout(key)...)
+	}
+	return slices.Concat(out, vouches, claims)
 }
 
 // MeshStatements returns the statements that prove, given the network's root key, with whom an
 // owner's devices and replicas may talk. Do not modify the byte slices. In dependency order, they
 // are:
 //
-//   - the admissions and removals of the owner, of the nodes with claims on its instances, and of
-//     the homes in those claims
+//   - the admissions and removals of the owner, of the nodes with claims on its instances, of
+//     the homes in those claims, and of the keys that vouch for those nodes
 //   - up to [MaxRevocations] revocations of other nodes, whose old claims could be replayed
+//   - those vouches, if an instance names their key as a host
 //   - the owner's owner statements and specs
 //   - the claims
 func (s *State) MeshStatements(owner stmt.Key) [][]byte {
 	var claims, specs [][]byte
-	who := []stmt.Key{owner}
-	for _, id := range slices.SortedFunc(maps.Keys(s.docsOf[owner]), compareDocs) {
+	who, instances := []stmt.Key{owner}, slices.SortedFunc(maps.Keys(s.docsOf[owner]), compareDocs)
+	for _, id := range instances {
 		for _, r := range s.docs.get(id).storedRecords() {
 			specs = append(specs, r.raw)
 		}
@@ -44,12 +54,14 @@ func (s *State) MeshStatements(owner stmt.Key) [][]byte {
 	if r := s.members.wildcard; r.raw != nil {
 		out = append(out, r.raw)
 	}
+	vouches, signers := s.vouchStatements(instances, who)
+	who = append(who, signers...)
 	slices.SortFunc(who, stmt.Key.Compare)
 	who = slices.Compact(who)
 	for _, key := range who {
 		out = append(out, s.members.statementsAbout(key)...)
 	}
-	out = append(out, s.members.nodeRevocations(who)...)
+	out = slices.Concat(out, s.members.nodeRevocations(who), vouches)
 	if o := s.owners[owner]; o != nil {
 		for _, id := range slices.SortedFunc(maps.Keys(o.stmts), stmt.ID.Compare) {
 			out = append(out, o.stmts[id].raw)
@@ -134,7 +146,7 @@ func (s *State) Lasting() (out [][]byte) {
 // owner. It does not verify st.
 func Concerns(st *stmt.Statement, owner stmt.Key) bool {
 	switch st.Kind {
-	case stmt.KindMember:
+	case stmt.KindMember, stmt.KindVouch:
 		return true
 	case stmt.KindOwner, stmt.KindSpec:
 		return OwnerOf(st) == owner

@@ -39,7 +39,6 @@ type Spec struct {
 	Expose    []string          // "8080/tcp"
 	Labels    map[string]string // a node must have all of them
 	Region    string            // a node must be in it; "" = anywhere
-	Operators []stmt.Key        // node or operator keys that may run it; none = any
 	Partition string            // keep | stop-minority | fence; "" = keep
 	// Voters are the nodes whose majority counts for stop-minority and fence. They are distinct,
 	// and their number is odd and at most MaxVoters.
@@ -47,6 +46,18 @@ type Spec struct {
 	// Term counts the changes of Voters. An Author raises it.
 	Term uint64
 	GPU  string // "model[:n]"; "" = none
+
+	// Operators are the hosts that the owner names: nodes, operators that the root key has assigned, and
+	// keys that vouch for nodes. If there are none, any member node may run the instance, and AnyHost
+	// tells whether the owner has chosen that.
+	Operators []stmt.Key
+	AnyHost   bool
+	// Leaving are nodes that the owner no longer names. They hand their replicas and copies over.
+	Leaving []stmt.Key
+	// Vouches are those of the keys in Operators, or without any the owner's. The View fills them.
+	Vouches []Vouches
+	// PackProofs show that the owner knows the content of its latest packs; see internal/packproof.
+	PackProofs []string
 
 	// Fallback is the release to return to if this one fails. Its maps and slices are never modified.
 	Fallback Fallback
@@ -222,6 +233,8 @@ func (s *Spec) validate() error {
 		return fmt.Errorf("%w: %d voters (an odd number of different nodes, at most %d)", ErrInvalid, len(s.Voters), MaxVoters)
 	case len(s.Voters) == 0 && (s.Partition == PartitionStopMinority || s.Partition == PartitionFence):
 		return fmt.Errorf("%w: partition contract %s without voters", ErrInvalid, s.Partition)
+	case len(s.Operators) > MaxHosts || len(s.Leaving) > MaxHosts:
+		return fmt.Errorf("%w: %d hosts and %d that leave (at most %d each)", ErrInvalid, len(s.Operators), len(s.Leaving), MaxHosts)
 	case !isValidCounter(s.Term):
 		return fmt.Errorf("%w: term %d", ErrInvalid, s.Term)
 	case !isValidCounter(s.Restart) || !isValidCounter(s.Recreate):
@@ -249,7 +262,7 @@ func (s *Spec) validate() error {
 func (s *Spec) clone() Spec {
 	c := *s
 	c.Env, c.Labels, c.Unknown = maps.Clone(s.Env), maps.Clone(s.Labels), maps.Clone(s.Unknown)
-	c.Delegates = slices.Clone(s.Delegates)
+	c.Delegates, c.Leaving, c.PackProofs = slices.Clone(s.Delegates), slices.Clone(s.Leaving), slices.Clone(s.PackProofs)
 	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
 	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
 	c.Moves, c.Takeovers = maps.Clone(s.Moves), maps.Clone(s.Takeovers)

@@ -68,16 +68,18 @@ func (b *specBody) validate(st *stmt.Statement) error {
 	case len(b.Ops) == 0 || len(b.Ops) > MaxOps:
 		return fmt.Errorf("%w: %d ops", ErrInvalid, len(b.Ops))
 	case !b.Owner.IsZero() && changesContract(b.Ops):
-		return fmt.Errorf("%w: a delegate's change of the partition contract, or order of a takeover", ErrInvalid)
+		return fmt.Errorf("%w: a delegate's change of the hosts or the partition contract, or order of a takeover", ErrInvalid)
 	}
 	return checkDelegates(st.Author, b.Delegates)
 }
 
 // changesContract reports whether ops change the partition contract or the voters, or overrule the
 // voters by a takeover. Only the owner may do so: two authors could each let a different replica run.
+// Only the owner chooses the hosts, too.
 func changesContract(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(op Op) bool {
-		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm || strings.HasPrefix(op.Key, prefixTakeover)
+		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm || strings.HasPrefix(op.Key, prefixTakeover) ||
+			op.Key == keyOperators || op.Key == keyLeaving || op.Key == keyAnyHost
 	})
 }
 

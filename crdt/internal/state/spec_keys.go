@@ -28,6 +28,9 @@ const (
 	keyExpose      = "expose"
 	keyRegion      = "region"
 	keyOperators   = "operators"
+	keyAnyHost     = "anyhost"
+	keyLeaving     = "leaving"
+	keyPackProofs  = "proofs"
 	keyPartition   = "partition"
 	keyVoters      = "voters"
 	keyTerm        = "term"
@@ -116,6 +119,13 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Region, raw, stmt.Text, isValidWord)
 	case keyOperators:
 		return setIfValid(&s.Operators, raw, readKeys, anyValue)
+	case keyAnyHost:
+		s.AnyHost = bytes.Equal(raw, cborTrue)
+		return s.AnyHost
+	case keyLeaving:
+		return setIfValid(&s.Leaving, raw, readKeys, anyValue)
+	case keyPackProofs:
+		return setIfValid(&s.PackProofs, raw, readTexts, anyValue)
 	case keyPartition:
 		return setIfValid(&s.Partition, raw, stmt.Text, isValidWord)
 	case keyVoters:
@@ -200,6 +210,9 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	diffList(&d, keyExpose, old.Expose, s.Expose)
 	d.diffText(keyRegion, old.Region, s.Region)
 	diffList(&d, keyOperators, old.Operators, s.Operators)
+	d.diffBool(keyAnyHost, old.AnyHost, s.AnyHost)
+	diffList(&d, keyLeaving, old.Leaving, s.Leaving)
+	diffList(&d, keyPackProofs, old.PackProofs, s.PackProofs)
 	d.diffText(keyPartition, old.Partition, s.Partition)
 	diffList(&d, keyVoters, old.Voters, s.Voters)
 	d.diffUint(keyTerm, old.Term, s.Term)
@@ -278,6 +291,18 @@ func (d *differ) diffUint(key string, old, now uint64) {
 		d.addOp(key, nil)
 	default:
 		d.addOp(key, stmt.AppendUint(nil, now))
+	}
+}
+
+var cborTrue = []byte{0xf5}
+
+func (d *differ) diffBool(key string, old, now bool) {
+	switch {
+	case old == now:
+	case now:
+		d.addOp(key, cborTrue)
+	default:
+		d.addOp(key, nil)
 	}
 }
 

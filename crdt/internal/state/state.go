@@ -50,15 +50,17 @@ type State struct {
 	idx        *index // valid while idxChanges equals changes
 	idxChanges uint64
 
-	view       *View
-	insts      shards[string, *instView]
-	nodeViews  shards[stmt.Key, *nodeView]
-	deleted    shards[stmt.Key, [][]DocID] // by owner, for the View
-	dirtyInst  map[DocID]struct{}
-	dirtyNode  map[stmt.Key]struct{}
-	dirtyBases bool
-	dirtyNodes bool // a node record was added, changed or removed
-	dirty      bool
+	view          *View
+	insts         shards[string, *instView]
+	nodeViews     shards[stmt.Key, *nodeView]
+	deleted       shards[stmt.Key, [][]DocID] // by owner, for the View
+	dirtyInst     map[DocID]struct{}
+	dirtyNode     map[stmt.Key]struct{}
+	vouchers      shards[stmt.Key, voucher]
+	dirtyVouchers map[stmt.Key]struct{}
+	dirtyBases    bool
+	dirtyNodes    bool // a node record was added, changed or removed
+	dirty         bool
 }
 
 // Errors of [State.Apply] and its callers; test with errors.Is. Errors may also wrap those of
@@ -110,8 +112,8 @@ func NewState(network stmt.NetworkID, root stmt.Key, engine SpecEngine) *State {
 		nodes:   newOverlayMap[stmt.Key, *nodeReg](),
 		byNode:  newOverlayMap[stmt.Key, claimList](), byDoc: newOverlayMap[DocID, claimList](),
 		bases: map[baseKey]*baseReg{}, forgotten: map[stmt.Key]*forgottenNode{}, dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{},
-		provenConflicts: map[conflictKey]bool{},
-		dirty:           true,
+		provenConflicts: map[conflictKey]bool{}, dirtyVouchers: map[stmt.Key]struct{}{},
+		dirty: true,
 	}
 	s.members.init(root.IsZero())
 	s.pending.init()
@@ -211,7 +213,7 @@ func (s *State) precheck(st *stmt.Statement, read *Decoded) error {
 		return s.precheckSpec(st, read)
 	case stmt.KindSecret:
 		return s.precheckSecret(st)
-	case stmt.KindMember, stmt.KindOwner, stmt.KindBase:
+	case stmt.KindMember, stmt.KindOwner, stmt.KindBase, stmt.KindVouch:
 	default:
 		return fmt.Errorf("%w: %q is not a kind of state", ErrInvalid, st.Kind)
 	}
@@ -257,6 +259,8 @@ func (s *State) applyOne(st *stmt.Statement, read *Decoded, now time.Time) (chan
 		return s.applyMember(st, now)
 	case stmt.KindBase:
 		changed, err = s.applyBase(st)
+	case stmt.KindVouch:
+		changed, err = s.applyVouch(st)
 	case stmt.KindOwner:
 		changed, err = s.applyOwner(st, read)
 	case stmt.KindSpec:
@@ -289,7 +293,7 @@ func roleOf(kind stmt.Kind) stmt.Role {
 // checkRole returns nil if author's statements of this kind are stored. It returns ErrStale if the
 // author is permanently revoked, and ErrNotMember otherwise.
 func (s *State) checkRole(author stmt.Key, kind stmt.Kind) error {
-	if kind == stmt.KindBase && s.members.hasAnyRole(s.root, author) {
+	if (kind == stmt.KindBase || kind == stmt.KindVouch) && s.members.hasAnyRole(s.root, author) {
 		return nil
 	}
 	role := roleOf(kind)

@@ -18,12 +18,13 @@ type View struct {
 	root    stmt.Key
 	version uint64
 
-	insts   *shards[string, *instView]
-	nodes   *shards[stmt.Key, *nodeView]
-	deleted *shards[stmt.Key, [][]DocID] // deleted instances, by owner
-	members *memberView
-	bases   []Base // by (Name, Publisher)
-	devices map[stmt.Key][]Device
+	insts    *shards[string, *instView]
+	nodes    *shards[stmt.Key, *nodeView]
+	deleted  *shards[stmt.Key, [][]DocID] // deleted instances, by owner
+	members  *memberView
+	vouchers *shards[stmt.Key, voucher]
+	bases    []Base // by (Name, Publisher)
+	devices  map[stmt.Key][]Device
 
 	sorted sync.Once
 	specs  []Spec // by ID; filled by sorted
@@ -134,7 +135,7 @@ func (v *View) InstancesOf(owner stmt.Key) []Spec {
 }
 
 // Claims returns the claims on instance id, sorted by (Slot, Node). It includes only member nodes
-// that Spec.Operators allows. The instance may be unknown: not yet arrived, or already deleted.
+// that MayRun allows. The instance may be unknown: not yet arrived, or already deleted.
 func (v *View) Claims(id string) []Claim {
 	iv, ok := v.insts.get(id)
 	if !ok {
@@ -273,19 +274,6 @@ func (v *View) Rank(key stmt.Key) uint64 {
 		return 0
 	}
 	return math.MaxUint64
-}
-
-// MayRun reports whether node is a member that spec.Operators allows, directly or through its
-// operator. An empty list allows every member node.
-func (v *View) MayRun(spec *Spec, node stmt.Key) bool {
-	if !v.IsMember(node, stmt.RoleNode) {
-		return false
-	}
-	if len(spec.Operators) == 0 {
-		return true
-	}
-	op := v.OperatorOf(node)
-	return slices.Contains(spec.Operators, node) || (!op.IsZero() && slices.Contains(spec.Operators, op))
 }
 
 func (m *memberView) hasRole(root, key stmt.Key, role stmt.Role) bool {

@@ -14,6 +14,7 @@ func (s *State) View() *View {
 	for key := range s.dirtyNode { // any order: entries are independent
 		s.buildNode(key)
 	}
+	s.markVouchedInstances()
 	for id := range s.dirtyInst { // any order: entries are independent
 		s.buildInst(id)
 	}
@@ -23,6 +24,7 @@ func (s *State) View() *View {
 	v := &View{
 		network: s.network, root: s.root, version: s.version,
 		insts: s.insts.snapshot(), nodes: s.nodeViews.snapshot(), deleted: s.deleted.snapshot(), members: &mv, devices: s.devices,
+		vouchers: s.vouchers.snapshot(),
 	}
 	if s.view != nil && !s.dirtyNodes {
 		v.listed = s.view.listed
@@ -87,6 +89,7 @@ func (s *State) buildInst(id DocID) {
 	}
 	iv.setClaims(s.byDoc.get(id))
 	if iv.spec != nil {
+		iv.spec.Vouches = s.vouchesFor(iv.spec)
 		iv.secrets = s.secretsOf(id)
 		iv.setCopies(s.byDoc.get(id))
 	}
