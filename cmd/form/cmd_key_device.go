@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -19,26 +21,43 @@ type deviceRow struct {
 	Key     stmt.Key `json:"key"`
 	Name    string   `json:"name"`
 	MeshKey string   `json:"mesh_key,omitempty"` // hex
+	May     []string `json:"may"`                // empty for a key without scopes
 	This    bool     `json:"this"`               // the device is this machine
 }
 
 func newKeyDeviceAddCommand(a *app) *cobra.Command {
 	var name, mesh string
+	var may []string
 	c := &cobra.Command{
 		Use: "add KEY", Short: "let a key act for you until you remove it",
-		Long: `Adds KEY as one of your devices, or renames a device. KEY is a peer ID or a public key, as
+		Long: `Adds KEY as one of your devices, or changes a device. KEY is a peer ID or a public key, as
 form key show prints it on that device.
 
-On the device, set FORM_KEY_FILE to its key file and FORM_OWNER to your peer ID. form then
-sees what you see. It can change only the instances that you delegate to it with
-form manage delegate. It cannot run commands in instances or read their volumes. With
---mesh, it reaches every port of your instances.`,
+On the device, set FORM_KEY_FILE to its key file and FORM_OWNER to your peer ID. --may says what
+the key may do, and replaces its earlier scopes:
+
+  read        see the logs and events of all your instances
+  deploy:APP  read and change APP; by choosing its code, the key can reach its secrets
+  shell:APP   read APP, run commands in it as root, and reach its ports
+  all         both for all instances, and read and change their volumes and checkpoints
+
+Only your own key creates or deletes instances, sets secrets and names hosts.
+
+A new key without --may reads like one with read. It can change the instances that you delegate
+to it with form manage delegate. With --mesh, it reaches every port of your instances.`,
+		Example: `  form key device add 12D3Koo... --name ci --may deploy:web
+  form key device add 12D3Koo... --name oncall --may read --may shell:db`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d := crdt.Device{Name: name}
 			var err error
 			if d.Key, err = parseDeviceKey(args[0]); err != nil {
 				return err
+			}
+			if cmd.Flags().Changed("may") {
+				if d.May, err = crdt.NewScopes(may...); err != nil {
+					return usererr.Errorf(api.ExitUsage, "--may: %s", strings.TrimPrefix(err.Error(), crdt.ErrInvalid.Error()+": ")).Hint("for example: --may read --may deploy:web")
+				}
 			}
 			if mesh != "" {
 				if d.MeshKey, err = parseDeviceKey(mesh); err != nil {
@@ -58,6 +77,7 @@ form manage delegate. It cannot run commands in instances or read their volumes.
 		},
 	}
 	c.Flags().StringVar(&name, "name", "", "name of the device (a DNS label)")
+	c.Flags().StringArrayVar(&may, "may", nil, "what the key may do: read, deploy:APP, shell:APP or all (repeatable)")
 	c.Flags().StringVar(&mesh, "mesh", "", "the device's WireGuard public key")
 	return c
 }
@@ -108,7 +128,7 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 					if d.Node {
 						continue
 					}
-					v := deviceRow{Key: d.Key, Name: d.Name, This: slices.Contains(self, d.Key)}
+					v := deviceRow{Key: d.Key, Name: d.Name, May: d.May.Words(), This: slices.Contains(self, d.Key)}
 					if !d.MeshKey.IsZero() {
 						v.MeshKey = fmt.Sprintf("%x", d.MeshKey[:])
 					}
@@ -121,9 +141,9 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 						if d.This {
 							this = "this machine"
 						}
-						rows = append(rows, []string{d.Key.String(), d.Name, d.MeshKey, this})
+						rows = append(rows, []string{d.Key.String(), d.Name, d.MeshKey, cmp.Or(strings.Join(d.May, ","), crdt.ScopeRead), this})
 					}
-					cli.Table(w, []string{"DEVICE", "NAME", "MESH KEY", ""}, rows)
+					cli.Table(w, []string{"DEVICE", "NAME", "MESH KEY", "MAY", ""}, rows)
 				})
 			})
 		},

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -41,7 +42,10 @@ swarm's signed state, and your login key from the kit, so ssh asks neither to tr
 for a password. USER defaults to the pack's first user, or else root. form exits with ssh's
 exit code, which is normally the command's.
 
-A container image needs neither an SSH server nor a shell; the guest provides both.`,
+A container image needs neither an SSH server nor a shell; the guest provides both.
+
+A limited key with the scope shell needs no SSH key: unless the instance has one for it, form
+opens the session as form manage exec does.`,
 		Example: `  form ssh bigdog@hello-server
   form ssh bigdog@hello-server/1 -- id
   form ssh hello-server -o ForwardAgent=yes`,
@@ -91,6 +95,12 @@ func (a *app) runSSH(ctx context.Context, c *client.Client, i api.Instance, h cl
 		return err
 	}
 	if stmt.KeyOf(key) != i.Owner { // a limited key; ssh would turn a refusal into its own exit code
+		if byExec, err := c.LogsInByExec(ctx, i); err != nil {
+			return err
+		} else if byExec {
+			h.Slot = r.Slot
+			return a.logInByExec(ctx, c, i, h, command, o)
+		}
 		number, err := parsePort(port)
 		if err != nil {
 			return err
@@ -125,6 +135,25 @@ func (a *app) runSSH(ctx context.Context, c *client.Client, i api.Instance, h cl
 		a.explainLogin(ctx, c, i, r, h.User)
 	}
 	return err
+}
+
+// loginShell starts the user's shell, as sshd would.
+const loginShell = `cd 2>/dev/null; s=$SHELL; [ -x "$s" ] || s=sh; if [ $# = 0 ]; then exec "$s" -l; else exec "$s" -c "$1"; fi`
+
+// logInByExec is form ssh for a key that may run commands, but that the guest's SSH server does not know.
+func (a *app) logInByExec(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, command []string, o sshOptions) error {
+	if len(o.forwards)+len(o.options) > 0 {
+		return usererr.Errorf(api.ExitUsage, "-L and -o need an SSH key that %s accepts, and this limited key has none there", i.Name).Hint("to reach a port: form forward --help")
+	}
+	argv := []string{"sh", "-c", loginShell, "sh"}
+	if len(command) > 0 {
+		argv = append(argv, strings.Join(command, " "))
+	}
+	run, err := a.makeCommand(argv, execOptions{stdin: true, user: h.User, tty: (len(command) == 0 || o.tty > 0) && cli.IsTerminal(a.stdin)})
+	if err != nil {
+		return err
+	}
+	return exitWith(c.RunCommand(ctx, i, h, run))
 }
 
 // exitSSHError is ssh's exit code for its own errors.

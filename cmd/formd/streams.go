@@ -102,7 +102,7 @@ func (g *guestStreams) handleProxy(ctx context.Context, from peer.ID, c net.Conn
 		defer inner.Close()
 	}
 	if ok {
-		ctx, cancel := g.whileAllowed(ctx, api.ProtoProxy, caller)
+		ctx, cancel := api.WhileAllowed(ctx, api.ProtoProxy, caller, g.state, req.Instance)
 		defer cancel()
 		spliceConns(ctx, c, inner)
 	}
@@ -149,6 +149,8 @@ func (g *guestStreams) handleExec(ctx context.Context, from peer.ID, c net.Conn)
 	if !ok {
 		return
 	}
+	ctx, cancel := api.WhileAllowed(ctx, api.ProtoExec, g.caller(from), g.state, req.Instance)
+	defer cancel()
 	if err := g.vms.Exec(ctx, id, cmd, c); err != nil && ctx.Err() == nil {
 		text := err.Error()
 		// The write fails if the client is gone.

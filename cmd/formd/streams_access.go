@@ -59,19 +59,3 @@ func (g *guestStreams) authoriseVM(proto, instance string, use api.Use) (string,
 	}
 	return id, nil
 }
-
-// whileAllowed returns a context that ends when a limited key loses its right to an open stream. A
-// key that is removed altogether loses its whole connection; see dropRevokedPeers.
-func (g *guestStreams) whileAllowed(ctx context.Context, proto string, c api.Caller) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	if !c.Device.IsZero() {
-		go func() {
-			for v := range g.state.Watch(ctx) {
-				if api.CheckStream(proto, c, v, nil) != nil {
-					cancel()
-				}
-			}
-		}()
-	}
-	return ctx, cancel
-}

@@ -31,6 +31,9 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 	}) {
 		return
 	}
+	ctx, cancel := api.WhileAllowed(ctx, api.ProtoVolumes, g.caller(from), g.state, req.Instance)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { c.Close() })()
 	replied := false
 	sendReply := func(r api.VolumesReply) error {
 		replied = true

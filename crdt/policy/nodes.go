@@ -127,11 +127,11 @@ func ConfirmedOperators(f Fleet, n crdt.Node) []stmt.Key {
 	return out
 }
 
-// meshDevices returns an owner's devices that have a mesh key, sorted by device key.
+// meshDevices returns an owner's devices that have a mesh key and may reach nodes, sorted by device key.
 func meshDevices(f Fleet, owner stmt.Key) []Party {
 	var out []Party
 	for _, d := range f.Devices(owner) {
-		if !d.MeshKey.IsZero() && !slices.ContainsFunc(out, func(p Party) bool { return p.Key == Key(d.MeshKey) }) {
+		if !d.MeshKey.IsZero() && d.MayReachNodes() && !slices.ContainsFunc(out, func(p Party) bool { return p.Key == Key(d.MeshKey) }) {
 			out = append(out, Party{Key: Key(d.MeshKey), Owner: owner, Device: d.Key, Name: d.Name})
 		}
 	}

@@ -1,7 +1,7 @@
 // Package policy decides who may talk with whom on the mesh. It is a pure function of the view.
 //
-//   - A device talks with its owner's replicas and nodes.
-//   - A replica talks with its owner's devices and other replicas.
+//   - A device talks with its owner's replicas and nodes, as far as its scopes allow.
+//   - A replica talks with those devices, and with its owner's other replicas.
 //   - A node's own station talks with its operators' devices, and with the nodes of the same
 //     operator.
 //
@@ -125,26 +125,35 @@ func devicesFirst(p, o Party) int {
 	return 1
 }
 
-// OfDevice returns the owner's replicas, or nil if the device is not the owner's.
+// OfDevice returns the replicas that a device may reach, or nil if the device is not the owner's.
 func OfDevice(s State, owner, device stmt.Key) []Party {
 	all := ownerParties(s, owner)
 	if !slices.ContainsFunc(all, func(p Party) bool { return p.Device == device && !device.IsZero() }) {
 		return nil
 	}
-	return limitPeers(slices.DeleteFunc(all, func(p Party) bool { return !p.Device.IsZero() }))
+	d := findDevice(s.Devices(owner), device)
+	return limitPeers(slices.DeleteFunc(all, func(p Party) bool { return !p.Device.IsZero() || !d.MayReachPorts(p.Name) }))
 }
 
-// OfReplica returns the peers of the replica that node runs: its owner's devices, other
+func findDevice(devices []crdt.Device, key stmt.Key) crdt.Device {
+	return devices[slices.IndexFunc(devices, func(d crdt.Device) bool { return d.Key == key })]
+}
+
+// OfReplica returns the peers of the replica that node runs: the devices that may reach it, its owner's other
 // replicas, and their next VMs. It returns nil if the replica's claim does not count.
 func OfReplica(s State, owner stmt.Key, instance string, slot int, node stmt.Key) []Party {
 	all := ownerParties(s, owner)
 	self := func(p Party) bool {
 		return p.Device.IsZero() && p.Instance == instance && p.Slot == slot && p.Node == node
 	}
-	if !slices.ContainsFunc(all, self) {
+	at := slices.IndexFunc(all, self)
+	if at < 0 {
 		return nil
 	}
-	return limitPeers(slices.DeleteFunc(withNextVMs(s, owner, all), self))
+	name, devices := all[at].Name, s.Devices(owner)
+	return limitPeers(slices.DeleteFunc(withNextVMs(s, owner, all), func(p Party) bool {
+		return self(p) || !p.Device.IsZero() && !findDevice(devices, p.Device).MayReachPorts(name)
+	}))
 }
 
 func limitPeers(all []Party) []Party { return all[:min(len(all), MaxPeers)] }

@@ -212,3 +212,31 @@ func TestVMThatMovedWithItsKeyIsOneReplica(t *testing.T) {
 		t.Errorf("the replicas are %s", got)
 	}
 }
+
+func TestAScopedKeyTalksOnlyWithTheAppsOfItsShellScopes(t *testing.T) {
+	a := id('o', 1)
+	for may, want := range map[crdt.Scopes]string{
+		"read": "", "deploy:db": "", "future:db": "", "shell:db": "db/0@1", "read,shell:app": "app/0@1 app/1@2", "all": "app/0@1 app/1@2 db/0@1",
+	} {
+		w := two()
+		w.devices[a][0].May = may
+		if got := names(OfDevice(w, a, id('d', 1))); got != want {
+			t.Errorf("a key that may %s talks with %q, want %q", may, got, want)
+		}
+		for _, app := range []string{"app", "db"} {
+			if peers := names(OfReplica(w, a, app, 0, id('n', 1))); strings.Contains(peers, "laptop1") != strings.Contains(want, app) {
+				t.Errorf("beside a key that may %s, %s talks with %q", may, app, peers)
+			}
+		}
+		if reaches := len(meshDevices(fleetOf{w}, a)) > 0; reaches != (may == "all") {
+			t.Errorf("a key that may %s reaches nodes: %v", may, reaches)
+		}
+	}
+}
+
+// fleetOf is a Fleet with the devices of a world, and no nodes.
+type fleetOf struct{ *world }
+
+func (fleetOf) Nodes() []crdt.Node   { return nil }
+func (fleetOf) Root() stmt.Key       { return stmt.Key{} }
+func (fleetOf) Rank(stmt.Key) uint64 { return 0 }

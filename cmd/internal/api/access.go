@@ -2,6 +2,8 @@ package api
 
 import (
 	"bufio"
+	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -10,6 +12,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // access is the rule that says which callers may use a route or a stream. The zero value refuses
@@ -26,9 +29,12 @@ const (
 
 	// The rules below need a session. If the request names an instance, the session must act for
 	// that instance's owner.
-	reader     // the owner's own key, or any of its limited keys
-	meshDevice // the owner's own key, or a limited key that reaches the same ports over the mesh
-	owner      // the owner's own key only; each request becomes an event
+	// The owner's own key passes all of them; the comments name the limited keys that pass too.
+	anyKey   // every limited key
+	reader   // keys that may read the named instance, or all instances if the request names none
+	ports    // keys that may reach the instance's ports, as on the mesh
+	commands // keys with the scope shell for the instance, or all
+	owner    // keys with the scope all; each request becomes an event
 )
 
 // streamRules has the rule of every libp2p protocol that formd serves, except those of package p2p,
@@ -36,8 +42,8 @@ const (
 var streamRules = map[string]access{
 	Proto:             member,
 	"wg/1":            member, // WireGuard itself answers only the peers that the mesh policy allows
-	ProtoProxy:        meshDevice,
-	ProtoExec:         owner,
+	ProtoProxy:        ports,
+	ProtoExec:         commands,
 	ProtoVolumes:      owner,
 	ProtoBackups:      owner,
 	ProtoPublic:       nodes,
@@ -57,19 +63,39 @@ func CheckStream(proto string, c Caller, v *crdt.View, spec *crdt.Spec) error {
 	return streamRules[proto].check(c, v, spec)
 }
 
+// WhileAllowed returns a context that ends when a limited key loses its right to an open stream to an
+// instance. A key that is removed altogether loses its whole connection.
+func WhileAllowed(ctx context.Context, proto string, c Caller, state State, instance string) (context.Context, context.CancelFunc) {
+	return streamRules[proto].whileAllowed(ctx, c, state, instance)
+}
+
+func (a access) whileAllowed(ctx context.Context, c Caller, state State, instance string) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	if !c.Device.IsZero() {
+		go func() {
+			for v := range state.Watch(ctx) {
+				if spec, exists := v.Instance(instance); exists && a.check(c, v, &spec) != nil {
+					cancel()
+				}
+			}
+		}()
+	}
+	return ctx, cancel
+}
+
 // check returns a Problem unless the rule admits c. spec is the instance that the request names, or
 // nil.
 func (a access) check(c Caller, v *crdt.View, spec *crdt.Spec) error {
 	if err := a.checkCaller(c); err != nil {
 		return err
 	}
-	if a >= reader && spec != nil && spec.Owner != c.Owner {
+	if a >= anyKey && spec != nil && spec.Owner != c.Owner {
 		return Problemf(ExitNotAllowed, "instance %s belongs to another owner", spec.ID).WithHint(useOwnerKey)
 	}
 	if c.Device.IsZero() {
 		return nil
 	}
-	return a.checkLimitedKey(c, v)
+	return a.checkLimitedKey(c, v, spec)
 }
 
 const useOwnerKey = "use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER"
@@ -80,7 +106,7 @@ func (a access) checkCaller(c Caller) error {
 	switch {
 	case a == public, a == member && (c.Local || c.Peer != ""), a == nodes && c.Node, a == local && c.Local:
 		return nil
-	case (a == localOrReader || a == shipper) && (c.Local || session), a >= reader && session:
+	case (a == localOrReader || a == shipper) && (c.Local || session), a >= anyKey && session:
 		return nil
 	case a == member:
 		return Problemf(ExitNotAllowed, "this address only answers reads of public state")
@@ -91,7 +117,7 @@ func (a access) checkCaller(c Caller) error {
 			WithHint("run the command on the node's host, over its unix socket")
 	case a == localOrReader, a == shipper:
 		return Problemf(ExitNotAllowed, "this request needs the node's unix socket or a connection with an owner's session")
-	case a >= reader:
+	case a >= anyKey:
 		return Problemf(ExitNotAllowed, "this request needs a connection with the owner's session").
 			WithHint("connect over libp2p with --peer; the unix socket does not prove ownership")
 	}
@@ -99,25 +125,51 @@ func (a access) checkCaller(c Caller) error {
 }
 
 // checkLimitedKey is the one place that decides what a limited key may do for its owner.
-func (a access) checkLimitedKey(c Caller, v *crdt.View) error {
-	switch a {
-	case public, member, localOrReader, reader:
+func (a access) checkLimitedKey(c Caller, v *crdt.View, spec *crdt.Spec) error {
+	d, listed := v.Device(c.Owner, c.Device)
+	if !listed {
+		return Problemf(ExitNotAllowed, "%s is no longer a key of its owner", c.Device).WithCode(codes.NotDevice)
+	}
+	isDelegate := func(s crdt.Spec) bool { return slices.Contains(s.Delegates, c.Device) }
+	switch {
+	case a == public, a == member, a == localOrReader, a == anyKey, d.MayUseVolumes():
 		return nil
-	case shipper:
-		if slices.ContainsFunc(v.InstancesOf(c.Owner), func(s crdt.Spec) bool { return slices.Contains(s.Delegates, c.Device) }) {
-			return nil
-		}
+	case a == shipper && slices.ContainsFunc(v.InstancesOf(c.Owner), isDelegate):
+		return nil
+	case a == shipper:
 		return Problemf(ExitNotAllowed, "the limited key %s may not send packs, because it is not a delegate of any instance", c.Device).
 			WithHint("the owner can make this key a delegate; see form manage delegate --help")
-	case meshDevice:
-		if slices.ContainsFunc(v.Devices(c.Owner), func(d crdt.Device) bool { return d.Key == c.Device && !d.MeshKey.IsZero() }) {
-			return nil
-		}
+	case a == reader && (d.MayReadAll() || spec != nil && (d.MayRead(spec.Name) || isDelegate(*spec))):
+		return nil
+	case a == reader:
+		return scopeProblem(d, "read this", crdt.ScopeRead)
+	case a == owner || spec == nil:
+		return scopeProblem(d, "read or change volumes, checkpoints and backups", crdt.ScopeAll)
+	case a == commands && d.MayRunCommands(spec.Name), a == ports && d.MayReachPorts(spec.Name):
+		return nil
+	case a == commands:
+		return scopeProblem(d, "run commands in "+spec.Name, crdt.ScopeShell+spec.Name)
+	case d.May == "":
 		return Problemf(ExitNotAllowed, "the limited key %s may not connect to the ports of instances, because it is not on the mesh", c.Device).
 			WithHint("use the owner's key, or repeat the command with --via mesh to see how the owner adds this key to the mesh")
 	}
-	return Problemf(ExitNotAllowed, "%s is a limited key; only the owner's key may run commands in instances, or read or change their volumes, checkpoints and backups", c.Device).
-		WithHint(useOwnerKey)
+	return scopeProblem(d, "connect to the ports of "+spec.Name, crdt.ScopeShell+spec.Name)
+}
+
+// scopeProblem refuses an action for which a device lacks a scope.
+func scopeProblem(d crdt.Device, action, scope string) error {
+	if scope != crdt.ScopeAll {
+		scope = cmp.Or(string(d.May), crdt.ScopeRead) + "," + scope
+	}
+	return Problemf(ExitNotAllowed, "the limited key %s may not %s", d.Key, action).
+		WithHint(fmt.Sprintf("use the owner's key, or let the owner run: form key device add %s --may %s", d.Key, scope))
+}
+
+// MayRead reports whether a caller may see the private details of one of its owner's instances, such as
+// its events. A route that answers about several instances omits the others.
+func (c Caller) MayRead(v *crdt.View, name string) bool {
+	d, listed := v.Device(c.Owner, c.Device)
+	return c.Device.IsZero() || listed && d.MayRead(name)
 }
 
 // Kinds of a Use. They are also the kinds of its event.

@@ -13,6 +13,18 @@ import (
 // The keys of the callers. The instance belongs to ownerKey.
 var ownerKey, limitedKey, delegateKey, laptopKey = stmt.KeyOf(key(1)), stmt.KeyOf(key(11)), stmt.KeyOf(key(12)), stmt.KeyOf(key(13))
 
+// scopedKeys are limited keys by their scopes. The instance is called hello.
+var scopedKeys = map[string]stmt.Key{}
+
+func init() {
+	for i, may := range []string{"read", "deploy:hello", "deploy:other", "shell:hello", "shell:other", "all", "future:hello"} {
+		scopedKeys[may] = stmt.KeyOf(key(byte(20 + i)))
+		everyCaller[may] = Caller{Peer: "p", Owner: ownerKey, Device: scopedKeys[may]}
+	}
+}
+
+const everyLimitedKey = " limited delegate laptop read deploy:hello deploy:other shell:hello shell:other all future:hello"
+
 var everyCaller = map[string]Caller{
 	"web":      {},
 	"socket":   {Local: true},
@@ -28,15 +40,17 @@ var everyCaller = map[string]Caller{
 // admitted lists the callers of each rule, for a request that names the instance. A stranger may
 // also use a rule of its own sessions where the request names none.
 var admitted = map[access]string{
-	public:        "web socket node expired stranger owner limited delegate laptop",
-	member:        "socket node expired stranger owner limited delegate laptop",
+	public:        "web socket node expired stranger owner" + everyLimitedKey,
+	member:        "socket node expired stranger owner" + everyLimitedKey,
 	nodes:         "node",
 	local:         "socket",
-	localOrReader: "socket stranger owner limited delegate laptop",
-	shipper:       "socket stranger owner delegate",
-	reader:        "owner limited delegate laptop",
-	meshDevice:    "owner laptop",
-	owner:         "owner",
+	localOrReader: "socket stranger owner" + everyLimitedKey,
+	shipper:       "socket stranger owner delegate deploy:hello all",
+	anyKey:        "owner" + everyLimitedKey,
+	reader:        "owner limited delegate laptop read deploy:hello shell:hello all",
+	ports:         "owner laptop shell:hello all",
+	commands:      "owner shell:hello all",
+	owner:         "owner all",
 }
 
 func isAdmitted(t *testing.T, what string, rule access, caller string) bool {
@@ -63,7 +77,10 @@ func (f *fake) createWithDevices() string {
 	for _, d := range []crdt.Device{{Key: limitedKey}, {Key: delegateKey}, {Key: laptopKey, MeshKey: stmt.Key{1}}} {
 		submit(a.SetDevice(d))
 	}
-	submit(a.Set(id, func(s *crdt.Spec) { s.Delegates = []stmt.Key{delegateKey} }))
+	submit(a.Set(id, func(s *crdt.Spec) { s.Name, s.Delegates = "hello", []stmt.Key{delegateKey} }))
+	for may, k := range scopedKeys {
+		submit(a.SetDevice(crdt.Device{Key: k, May: crdt.Scopes(may), MeshKey: k}))
+	}
 	return id
 }
 
@@ -74,7 +91,10 @@ func TestEveryRouteAppliesItsRuleToEveryCaller(t *testing.T) {
 		id := f.createWithDevices()
 		for _, r := range (&server{}).routes() {
 			what, named := r.method+" "+r.path, strings.Contains(r.path, "{id}")
-			want := isAdmitted(t, what, r.access, name) || name == "stranger" && r.access >= reader && !named
+			want := isAdmitted(t, what, r.access, name) || name == "stranger" && r.access >= anyKey && !named
+			if r.access == reader && !named && strings.Contains(name, ":") { // a list of all instances
+				want = false
+			}
 			path := strings.NewReplacer("{id}", id, "{cid}", "none", "{key}", "none").Replace(r.path)
 			req, err := http.NewRequest(r.method, url+path, strings.NewReader("{"))
 			if err != nil {
@@ -89,7 +109,7 @@ func TestEveryRouteAppliesItsRuleToEveryCaller(t *testing.T) {
 				t.Errorf("%s as %s: %s", what, name, res.Status)
 			}
 			// Statements carry their own signatures, and a pack does nothing until one names it.
-			if want && !c.Device.IsZero() && r.method != "GET" && r.path != "/v1/statements" && r.path != "/v1/packs/{cid}/fetch" {
+			if want && !c.Device.IsZero() && name != "all" && r.method != "GET" && r.path != "/v1/statements" && r.path != "/v1/packs/{cid}/fetch" {
 				t.Errorf("%s lets the %s key change something", what, name)
 			}
 			if recorded := len(f.uses) > 0; recorded != (r.access == owner && named) {
@@ -130,5 +150,26 @@ func TestAStreamReplyCarriesItsHintInTheText(t *testing.T) {
 	}
 	if p := asProblem(reply.Err()); p.Detail != "no" || p.Hint != "ask" || p.Exit != ExitNotAllowed {
 		t.Errorf("the reply is read as %+v", p)
+	}
+}
+
+func TestARefusedKeyIsToldWhichScopeItLacks(t *testing.T) {
+	f, _, _ := serve(t, Caller{})
+	id := f.createWithDevices()
+	spec, _ := f.View().Instance(id)
+	for caller, want := range map[string]string{"limited": "--may read,shell:hello", "deploy:hello": "--may deploy:hello,shell:hello"} {
+		if p := asProblem(CheckStream(ProtoExec, everyCaller[caller], f.View(), &spec)); !strings.HasSuffix(p.Hint, want) {
+			t.Errorf("%s gets the hint %q", caller, p.Hint)
+		}
+	}
+}
+
+func TestAKeySeesTheEventsOfTheInstancesThatItMayRead(t *testing.T) {
+	f, _, _ := serve(t, Caller{})
+	f.createWithDevices()
+	for name, c := range everyCaller {
+		if c.Owner == ownerKey && c.MayRead(f.View(), "hello") != isAdmitted(t, "events", reader, name) {
+			t.Errorf("%s: MayRead differs from the rule for logs", name)
+		}
 	}
 }

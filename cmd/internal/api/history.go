@@ -62,8 +62,10 @@ func (s *server) handleHistory(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	c := CallerOf(r.Context())
-	match := func(e *history.PastEvent) bool { return o.selects(e, c) }
+	c, view := CallerOf(r.Context()), s.State.View()
+	match := func(e *history.PastEvent) bool {
+		return o.selects(e, c) && (e.Instance == "" || c.MayRead(view, e.Name))
+	}
 	found, next, more := s.History.Select(0, match)
 	if o.Last > 0 && len(found) > o.Last {
 		found = found[len(found)-o.Last:]
@@ -85,6 +87,7 @@ func (s *server) handleHistory(w http.ResponseWriter, r *http.Request) error {
 		case <-r.Context().Done():
 			return nil
 		case <-more:
+			view = s.State.View()
 			found, next, more = s.History.Select(next, match)
 		case <-idle.C:
 			if err := out.sendKeepAlive(); err != nil {

@@ -79,7 +79,7 @@ func (s *server) handleLogs(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancel(r.Context())
+	ctx, cancel := reader.whileAllowed(r.Context(), CallerOf(r.Context()), s.State, spec.ID)
 	defer cancel()
 	lines, err := s.Guests.Logs(ctx, spec.ID, o)
 	if ExitCode(err) == ExitNotFound {

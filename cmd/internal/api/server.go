@@ -234,7 +234,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/volumes", reader, s.handleLeftVolumes},
 		{"POST", "/v1/volumes/{volumes}/erase", owner, s.handleEraseVolumes},
 		{"GET", "/v1/instances/{id}/logs", reader, s.handleLogs},
-		{"GET", "/v1/events", reader, s.handleEvents},
+		{"GET", "/v1/events", anyKey, s.handleEvents},
 		{"GET", "/v1/events/status", localOrReader, s.handleStatusEvents},
 		{"GET", "/v1/history", localOrReader, s.handleHistory},
 		{"GET", "/v1/owners/{key}/statements", public, withPathKey(s.handleOwnerStatements)},

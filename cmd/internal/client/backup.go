@@ -81,10 +81,14 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if err != nil {
 		return from, err
 	}
-	if err := cmp.Or(c.RequireOwner(i), c.requireOwnersKey(verb), requireOneReplica(i, h, verb)); err != nil {
+	if err := cmp.Or(c.RequireOwner(i), requireOneReplica(i, h, verb)); err != nil {
 		return from, err
 	}
 	au, spec, err := c.loadSpec(ctx, i)
+	if err != nil {
+		return from, err
+	}
+	isLimited, err := c.checkBackupKey(au, i, noSecrets, verb)
 	if err != nil {
 		return from, err
 	}
@@ -114,11 +118,19 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if awaitsData(spec, i, from.manifest.Slot) {
 		return from, usererr.Errorf(api.ExitFailed, "%s has no data yet, because its restore has not finished", i.Name).Hint("form status %s", i.Name)
 	}
+	var values []backup.Secret
+	if isLimited { // it can read only their names
+		for _, s := range sealed {
+			if isGuestSecret(s.Name) {
+				values = append(values, backup.Secret{Name: s.Name, Env: s.Env})
+			}
+		}
+		sealed = nil
+	}
 	secrets, err := c.openSecrets(sealed)
 	if err != nil {
 		return from, err
 	}
-	var values []backup.Secret
 	for _, s := range secrets {
 		values = append(values, backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value})
 	}
@@ -182,6 +194,22 @@ func (c *Client) readSnapshot(ctx context.Context, from snapshot, use func(sizes
 			Hint("run the same command again")
 	}
 	return errors.Join(err, ctx.Err())
+}
+
+// checkBackupKey refuses a limited key, unless it has the scope all and needs to decrypt no secret.
+func (c *Client) checkBackupKey(au *crdt.Author, i api.Instance, noSecrets bool, verb string) (isLimited bool, _ error) {
+	refusal := c.requireOwnersKey(verb)
+	key, err := c.Key()
+	if refusal == nil || err != nil {
+		return false, err
+	}
+	switch d, _ := findDevice(au, stmt.KeyOf(key)); {
+	case verb != "backup" || !d.MayUseVolumes():
+		return true, refusal
+	case !noSecrets && len(au.Secrets(i.ID)) > 0:
+		return true, usererr.Errorf(api.ExitNotAllowed, "only the owner's own key can decrypt the secrets of %s", i.Name).Hint("add --no-secrets")
+	}
+	return true, nil
 }
 
 // requireOwnersKey refuses a limited key before it signs anything. Hosts would refuse it later.

@@ -169,8 +169,19 @@ func (c *Client) Scale(ctx context.Context, i api.Instance, replicas int) error 
 	return c.Change(ctx, i, func(s *crdt.Spec) { s.Replicas = replicas })
 }
 
-// Delegate lets a key change an instance, or with allow false no longer.
+// Delegate lets a key change an instance, or with allow false no longer. If the key has scopes, it
+// changes those too.
 func (c *Client) Delegate(ctx context.Context, i api.Instance, key stmt.Key, allow bool) error {
+	if err := c.RequireOwner(i); err != nil {
+		return err
+	}
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return err
+	}
+	if d, _ := findDevice(au, key); d.May != "" {
+		return c.delegateByScope(ctx, au, d, i.Name, allow)
+	}
 	return c.Change(ctx, i, func(s *crdt.Spec) {
 		s.Delegates = slices.DeleteFunc(s.Delegates, func(k stmt.Key) bool { return k == key })
 		if allow {

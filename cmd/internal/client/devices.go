@@ -1,24 +1,92 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// SetDevice lets a key act for the owner, or renames such a device.
+// SetDevice lets a key act for the owner, or describes such a device anew. A device that has scopes
+// keeps them if d has none. A device with scopes keeps its name and its mesh key in the same way.
 func (c *Client) SetDevice(ctx context.Context, d crdt.Device) error {
 	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return err
 	}
+	if old, known := findDevice(au, d.Key); known && (d.May != "" || old.May != "") {
+		d.May, d.Name = cmp.Or(d.May, old.May), cmp.Or(d.Name, old.Name)
+		if mayUseMesh(d) {
+			d.MeshKey = cmp.Or(d.MeshKey, old.MeshKey)
+		}
+	}
+	if !d.MeshKey.IsZero() && !mayUseMesh(d) {
+		return usererr.Errorf(api.ExitUsage, "--mesh: a key that may only %s reaches no port", d.May).Hint("add --may shell:APP, with the name of an instance")
+	}
+	if err := c.checkScopes(ctx, au, d); err != nil {
+		return err
+	}
+	return c.signDevice(ctx, au, d)
+}
+
+func findDevice(au *crdt.Author, key stmt.Key) (crdt.Device, bool) {
+	devices := au.Devices()
+	if i := slices.IndexFunc(devices, func(d crdt.Device) bool { return d.Key == key }); i >= 0 {
+		return devices[i], true
+	}
+	return crdt.Device{}, false
+}
+
+func mayUseMesh(d crdt.Device) bool {
+	return d.MayReachNodes() || strings.Contains(string(d.May), crdt.ScopeShell)
+}
+
+// checkScopes refuses a new scope for an instance that does not exist, which is probably a typing error.
+func (c *Client) checkScopes(ctx context.Context, au *crdt.Author, d crdt.Device) error {
+	old, _ := findDevice(au, d.Key)
+	for _, word := range d.May.Words() {
+		verb, app, named := strings.Cut(word, ":")
+		if !named || slices.Contains(old.May.Words(), word) || slices.ContainsFunc(au.Instances(), func(s crdt.Spec) bool { return s.Name == app }) {
+			continue
+		}
+		i, _, err := c.Find(ctx, Ref{Text: app, Name: app, Slot: -1})
+		if err != nil || i.Owner != au.Owner() {
+			return usererr.Errorf(api.ExitNotFound, "--may %s: you have no instance named %s", word, app).Hint("to list your instances: form ls")
+		}
+		name := cmp.Or(i.RunsIn, i.Name)
+		return usererr.Errorf(api.ExitUsage, "--may %s: a scope names a whole instance, and this one is called %s", word, name).Hint("use --may %s:%s", verb, name)
+	}
+	return nil
+}
+
+// delegateByScope adds or removes the scope that makes a device a delegate of an instance.
+func (c *Client) delegateByScope(ctx context.Context, au *crdt.Author, d crdt.Device, name string, allow bool) (err error) {
+	if d.MayUseVolumes() && !allow {
+		return usererr.Errorf(api.ExitUsage, "the key %s has the scope all, which includes %s", d.Key, name).
+			Hint("give it narrower scopes: form key device add %s --may read", d.Key)
+	}
+	words := slices.DeleteFunc(d.May.Words(), func(w string) bool { return w == crdt.ScopeDeploy+name })
+	if allow {
+		words = append(words, crdt.ScopeDeploy+name)
+	} else if len(words) == 0 {
+		return usererr.Errorf(api.ExitUsage, "%s%s is the only scope of the key %s", crdt.ScopeDeploy, name, d.Key).
+			Hint("to revoke the key: form key device rm %s", d.Key).Hint("or let it only read: form key device add %s --may read", d.Key)
+	}
+	if d.May, err = crdt.NewScopes(words...); err != nil {
+		return usererr.Errorf(api.ExitUsage, "%w", err)
+	}
+	return c.signDevice(ctx, au, d)
+}
+
+func (c *Client) signDevice(ctx context.Context, au *crdt.Author, d crdt.Device) error {
 	raws, err := au.SetDevice(d)
 	switch {
 	case errors.Is(err, crdt.ErrNotFound):
@@ -28,8 +96,16 @@ func (c *Client) SetDevice(ctx context.Context, d crdt.Device) error {
 	case err != nil:
 		return ExplainSignError("change a device", "", err)
 	}
-	_, err = c.API().Submit(ctx, raws)
-	return err
+	return c.submitInBatches(ctx, raws)
+}
+
+func (c *Client) submitInBatches(ctx context.Context, raws [][]byte) error {
+	for batch := range slices.Chunk(raws, submitBatch) {
+		if _, err := c.API().Submit(ctx, batch); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // submitBatch is the number of statements per request. Even the largest statements then fit the
@@ -54,10 +130,8 @@ func (c *Client) RemoveDevice(ctx context.Context, key stmt.Key) (instances []st
 	case gone != nil && len(ids) == 0:
 		return nil, usererr.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: form key device ls")
 	}
-	for batch := range slices.Chunk(append(raws, more...), submitBatch) {
-		if _, err := c.API().Submit(ctx, batch); err != nil {
-			return nil, err
-		}
+	if err := c.submitInBatches(ctx, append(raws, more...)); err != nil {
+		return nil, err
 	}
 	var names []string
 	for _, s := range au.Instances() {
@@ -69,4 +143,25 @@ func (c *Client) RemoveDevice(ctx context.Context, key stmt.Key) (instances []st
 		progress.Note(ctx, KindMembers, "the key is no longer a delegate of %s", strings.Join(names, ", "))
 	}
 	return ids, nil
+}
+
+// LogsInByExec reports whether the caller is a limited key that may run commands in an instance whose SSH
+// keys lack the caller's.
+func (c *Client) LogsInByExec(ctx context.Context, i api.Instance) (bool, error) {
+	key, err := c.Key()
+	if err != nil {
+		return false, err
+	}
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return false, err
+	}
+	if d, _ := findDevice(au, stmt.KeyOf(key)); !d.MayRunCommands(cmp.Or(i.RunsIn, i.Name)) {
+		return false, nil
+	}
+	if key, err = keystore.SSHKey(key); err != nil {
+		return false, err
+	}
+	own, err := keystore.AuthorizedKey(key)
+	return !slices.Contains(i.Spec.SSHKeys, own), err
 }
