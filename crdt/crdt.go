@@ -16,6 +16,7 @@ import (
 // Types of package state, which documents them.
 type (
 	Author       = state.Author
+	BudgetError  = state.BudgetError
 	Device       = state.Device
 	Scopes       = state.Scopes
 	Vouch        = state.Vouch
@@ -76,6 +77,8 @@ type (
 
 // Constants of package state, which documents them.
 const (
+	DefaultBudget         = state.DefaultBudget
+	MinBudget             = state.MinBudget
 	MaxVCPU               = state.MaxVCPU
 	MaxMemory             = state.MaxMemory
 	MaxDisk               = state.MaxDisk
@@ -248,6 +251,9 @@ func InstanceID(owner, device stmt.Key, counter uint64) DocID {
 
 // ParseDocID is the inverse of DocID.String. Errors wrap ErrInvalid.
 func ParseDocID(s string) (DocID, error) { return state.ParseDocID(s) }
+
+// ClaimsWithin returns how many claims a node with this budget may publish.
+func ClaimsWithin(budget uint64) int { return state.ClaimsWithin(budget) }
 
 // SecretName reports whether s is a valid name for a secret: see [state.SecretName].
 func SecretName(s string) bool { return state.SecretName(s) }

@@ -23,3 +23,10 @@ func TestKeysAreCheckedAsTexts(t *testing.T) {
 		}
 	}
 }
+
+func TestCountContents(t *testing.T) {
+	b := must(Marshal(map[string]any{"a": 1, "list": []any{"", 2, map[string]any{}}, "map": map[string]any{"k": []byte{0xa0}}, "z": "text"}))
+	if got, want := CountContents(b), (Contents{Maps: 2, Others: 4}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}

@@ -92,3 +92,35 @@ func AppendArray(b []byte, n int) []byte { return appendHead(b, majorArray, uint
 
 // AppendMap starts a map. The caller must then append n pairs, sorted by their encoded keys.
 func AppendMap(b []byte, n int) []byte { return appendHead(b, majorMap, uint64(n)) }
+
+// Contents counts the values inside the fields of a canonical map. A decoder allocates memory for each,
+// however few bytes it has.
+type Contents struct {
+	Maps   int
+	Others int // arrays, keys and all other values
+}
+
+// CountContents returns the Contents of the canonical map b. The map's own keys and values do not
+// count, unless they are maps.
+func CountContents(b []byte) (c Contents) {
+	_, _, at, err := checkHead(b, 0)
+	for nested := uint64(0); err == nil && at < len(b); {
+		var major byte
+		var arg uint64
+		if major, arg, at, err = checkHead(b, at); major == majorMap {
+			c.Maps++
+		} else if nested > 0 {
+			c.Others++
+		}
+		nested -= min(nested, 1)
+		switch major {
+		case majorBytes, majorText:
+			at += int(min(arg, uint64(len(b))))
+		case majorArray:
+			nested += arg
+		case majorMap:
+			nested += 2 * arg
+		}
+	}
+	return c
+}

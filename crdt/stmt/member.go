@@ -4,6 +4,7 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 )
 
@@ -61,6 +62,9 @@ type MemberBody struct {
 	// Public, in the root's admission of its own key as an owner, makes the network public. Older
 	// versions store and relay that statement, which changes nothing for them.
 	Public bool `cbor:"public,omitempty"`
+	// Budget is the most memory, in bytes, that the statements of Key may take on a node; 0 means no
+	// budget. Like Quota, it counts only in the root's statements.
+	Budget uint64 `cbor:"budget,omitempty"`
 }
 
 // WithBases returns m with this list of base names, which may be empty.
@@ -121,6 +125,10 @@ type InviteBody struct {
 	Quota   Quota  `cbor:"quota,omitzero"`
 	// Public marks an invite whose ticket is published, so that anybody can join.
 	Public bool `cbor:"public,omitempty"`
+	// Budget is the MemberBody.Budget of each key that the invite admits.
+	Budget uint64 `cbor:"budget,omitempty"`
+	// Limit is how many admissions the invite may make; 0 means the nodes' default.
+	Limit uint32 `cbor:"limit,omitempty"`
 }
 
 // MaxOperators is the most operators that a node can name.
@@ -132,13 +140,14 @@ type OperatorBody struct {
 	Keys []Key `cbor:"keys"` // 1 to MaxOperators, strictly ascending
 }
 
-// Member is a checked member statement. In an admission by an invite, Quota and Public are the
-// invite's.
+// Member is a checked member statement. In an admission by an invite, Quota, Public and Budget
+// are the invite's.
 type Member struct {
 	MemberBody
 	Statement  *Statement
 	Invite     Key   // the admitting invite key; zero for the root
 	Expires    int64 // expiry of the invite in Unix seconds; 0 for the root
+	Limit      int   // InviteBody.Limit of the invite
 	ByOperator bool  // a revocation by an operator of the node
 }
 
@@ -200,7 +209,7 @@ func MemberOf(s *Statement, root Key) (*Member, error) {
 		return nil, fmt.Errorf("%w: the invite does not admit to %q", ErrAuthority, m.Role)
 	}
 	m.Invite, m.Expires, m.Operator, m.Quota, m.Ended = inv.Invite, inv.Expires, Key{}, inv.Quota, false
-	m.Public = inv.Public
+	m.Public, m.Budget, m.Limit = inv.Public, inv.Budget, int(min(inv.Limit, math.MaxInt32/2))
 	return m, nil
 }
 

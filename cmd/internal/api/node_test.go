@@ -17,6 +17,7 @@ import (
 var hiddenNodeFields = map[string]string{
 	"GPU":      "formd offers no GPU",
 	"Named":    "Node.Operators has the same keys",
+	"Full":     "the node's doctor and form manage explain show it",
 	"MeshKey":  "GET /v1/mesh shows it",
 	"Address4": "GET /v1/mesh shows it",
 	"Epoch":    "it only orders the versions of the record",

@@ -32,6 +32,8 @@ type Node struct {
 	// Operator is the operator that the network's root key assigned to the node. The View fills it;
 	// SetNode ignores it.
 	Operator stmt.Key
+	// Full means that the node's budget has no room for another claim. The View fills it.
+	Full bool
 	// Operators is the raw statement in which the node names the keys that may remove it (see
 	// [stmt.OperatorsOf]). If it is nil, only the root key may.
 	Operators []byte

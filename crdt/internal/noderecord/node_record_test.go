@@ -12,7 +12,7 @@ import (
 func TestEveryNodeFieldSurvivesEncoding(t *testing.T) {
 	var want Node
 	fillNonZero(t, reflect.ValueOf(&want).Elem())
-	want.Operator, want.Named = stmt.Key{}, nil // derived from other statements
+	want.Operator, want.Named, want.Full = stmt.Key{}, nil, false // derived from other statements
 	want.run = RunInfo{Run: 1, Over: 2, OverE: 3, Since: 4, Twin: want.Twin}
 	body, err := Encode(Clone(want), Version{}, want.run)
 	if err != nil {

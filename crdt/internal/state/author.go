@@ -21,6 +21,10 @@ import (
 type Author struct {
 	// Now returns the time that statements show. The default is time.Now.
 	Now func() time.Time
+	// Frugal makes the statements take as little of a budget as possible: the owner re-roots a spec
+	// at every change, and lists its instances in few statements. Of two concurrent changes, only one
+	// then counts.
+	Frugal bool
 
 	key     ed25519.PrivateKey
 	owner   stmt.Key
@@ -221,7 +225,7 @@ func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, gen
 	quiet := d.order[len(d.order)-1].time <= a.Now().Add(-rerootQuiet).Unix()
 	notOwner, burst := a.requireOwnerKey(), a.isBurst(d)
 	switch {
-	case notOwner == nil && (mustReroot || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
+	case notOwner == nil && (mustReroot || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
 		if burst {
 			a.bursts[d.id] = d.epoch + 1
 		}
@@ -323,6 +327,11 @@ func (a *Author) signPage(doc DocID, dead bool) ([]byte, error) {
 	if live[doc] = true; dead {
 		delete(live, doc)
 		deleted[doc] = true
+	}
+	if a.Frugal {
+		if raw, err := a.signOwner(a.state.owners[a.owner].mergedPage(doc, deleted)); err == nil {
+			return raw, nil
+		} // other writers have left more than fits in one statement
 	}
 	page := func(set map[DocID]bool) []DocID {
 		maps.DeleteFunc(set, func(d DocID, _ bool) bool { return pageOf(d) != pageOf(doc) })

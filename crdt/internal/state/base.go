@@ -47,10 +47,22 @@ func (s *State) applyBase(st *stmt.Statement) (bool, error) {
 		s.ids.drop(old.id)
 	} else if err := s.makeBaseRoom(k); err != nil {
 		return false, err
+	} else {
+		s.baseNames[st.Author] = append(slices.Clip(s.baseNames[st.Author]), b.Name)
 	}
 	s.bases[k] = &baseReg{rec: r, cid: b.CID}
 	s.dirtyBases = true
 	return true, nil
+}
+
+func (s *State) dropBase(k baseKey) {
+	s.ids.drop(s.bases[k].id)
+	delete(s.bases, k)
+	names := slices.DeleteFunc(slices.Clone(s.baseNames[k.publisher]), func(name string) bool { return name == k.name })
+	if s.baseNames[k.publisher] = names; len(names) == 0 {
+		delete(s.baseNames, k.publisher)
+	}
+	s.dirtyBases = true
 }
 
 func (s *State) buildBases() []Base {

@@ -188,7 +188,9 @@ func (s *State) applyChange(id DocID, st *stmt.Statement, ch *change, c Change) 
 	case d == nil || ch.epoch > d.epoch || (ch.epoch == d.epoch && ch.root.Compare(d.root.id) < 0):
 		return wait("its epoch's root")
 	case ch.epoch < d.epoch || ch.root != d.root.id:
-		s.reportLateChange(s.writableDoc(d), ch.rec)
+		if s.members.budget[d.owner] == 0 || len(d.prior.ids) < 2*maxPriorIDs {
+			s.reportLateChange(s.writableDoc(d), ch.rec)
+		}
 		return false, fmt.Errorf("%w: change of another root of %s", ErrStale, id)
 	case d.proof != nil:
 		return false, fmt.Errorf("%w: %s", ErrFrozen, id)
@@ -200,10 +202,11 @@ func (s *State) applyChange(id DocID, st *stmt.Statement, ch *change, c Change) 
 	// Two statements with one actor and seq are an equivocation, even if neither can be accepted.
 	// The result then depends neither on their order nor on whether their dependencies arrive.
 	as := actorSeq{ch.actor, ch.seq}
-	if other, ok := d.seenAt(as); ok && other.id != ch.id {
+	isChain := s.members.budget[d.owner] > 0 // see cutToChain
+	if other, ok := d.seenAt(as); ok && other.id != ch.id && !isChain {
 		return s.freezeDoc(d, other, ch.rec)
 	}
-	if d.seenBytes-d.bytes+len(ch.raw) <= MaxDocBytes {
+	if !isChain && d.seenBytes-d.bytes+len(ch.raw) <= MaxDocBytes {
 		d.markSeen(ch)
 	}
 	for _, dep := range ch.deps {
@@ -220,6 +223,11 @@ func (s *State) applyChange(id DocID, st *stmt.Statement, ch *change, c Change) 
 		return false, fmt.Errorf("%w: change %d of its actor follows %d", ErrInvalid, ch.seq, last)
 	}
 	ch.addAncestor(as)
+	if isChain {
+		if err := s.makeChainRoom(d, ch); err != nil {
+			return false, err
+		}
+	}
 	if err := s.insertChange(d, ch, c); err != nil {
 		return false, err
 	}

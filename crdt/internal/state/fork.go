@@ -22,6 +22,7 @@ func (s *State) Fork(engine SpecEngine) (*State, error) {
 		ids: s.ids.fork(), members: s.members, owners: maps.Clone(s.owners), docs: s.docs.fork(), docsOf: maps.Clone(s.docsOf),
 		secrets: maps.Clone(s.secrets), nodes: s.nodes.fork(), byNode: s.byNode.fork(), byDoc: s.byDoc.fork(),
 		bases: maps.Clone(s.bases), devices: s.devices, forgotten: make(map[stmt.Key]*forgottenNode, len(s.forgotten)), pending: s.pending.clone(),
+		baseNames: maps.Clone(s.baseNames), spent: maps.Clone(s.spent),
 		shares: true, changes: s.changes, provenConflicts: map[conflictKey]bool{}, idx: s.idx, idxChanges: s.idxChanges,
 		view: view, insts: s.insts.fork(), nodeViews: s.nodeViews.fork(), deleted: s.deleted.fork(),
 		dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{}, vouchers: s.vouchers.fork(), dirtyVouchers: map[stmt.Key]struct{}{},

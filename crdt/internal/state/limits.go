@@ -58,12 +58,13 @@ var defaultLimits = stateLimits{
 	invited: maxPerInvite, relayed: maxPerInviteRelayed,
 }
 
-// inviteLimit returns the limit of admissions by one invite. now is zero for a relayed admission.
-func (q stateLimits) inviteLimit(now time.Time) int {
+// inviteLimit returns the limit of admissions by one invite. own is the invite's own limit, or 0. now
+// is zero for a relayed admission.
+func (q stateLimits) inviteLimit(own int, now time.Time) int {
 	if now.IsZero() {
-		return q.relayed
+		return cmp.Or(2*own, q.relayed)
 	}
-	return q.invited
+	return cmp.Or(own, q.invited)
 }
 
 // compareNames orders the claims of one node.
@@ -87,21 +88,15 @@ func (s *State) makeClaimRoom(k claimKey) error {
 
 // makeBaseRoom is like makeClaimRoom, for the name of a base.
 func (s *State) makeBaseRoom(k baseKey) error {
-	n, last := 0, ""
-	for have := range s.bases { // any order: a count and the highest
-		if have.publisher == k.publisher {
-			n, last = n+1, max(last, have.name)
-		}
-	}
-	switch {
-	case n < s.limits.bases:
+	names := s.baseNames[k.publisher]
+	if len(names) < s.limits.bases {
 		return nil
-	case k.name > last:
-		return fmt.Errorf("%w: %d bases of %s", ErrQuota, n, k.publisher)
 	}
-	out := baseKey{k.publisher, last}
-	s.ids.drop(s.bases[out].id)
-	delete(s.bases, out)
+	last := slices.Max(names)
+	if k.name > last {
+		return fmt.Errorf("%w: %d bases of %s", ErrQuota, len(names), k.publisher)
+	}
+	s.dropBase(baseKey{k.publisher, last})
 	return nil
 }
 

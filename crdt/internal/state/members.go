@@ -38,6 +38,7 @@ type admission struct {
 	rec
 	operator stmt.Key
 	quota    stmt.Quota
+	budget   uint64
 	expires  int64 // expiry of the invite in Unix seconds; 0 if the root admitted the key
 	ended    bool  // the root has withdrawn the role
 	public   bool  // by a public invite, or the root's statement that the network is public
@@ -60,7 +61,7 @@ func (m *memberState) init(open bool) {
 	m.open = open
 	m.roles, m.revoked = map[stmt.Key][]stmt.Role{}, map[stmt.Key]bool{}
 	m.operator, m.quota = map[stmt.Key]stmt.Key{}, map[stmt.Key]stmt.Quota{}
-	m.rank = map[stmt.Key]uint64{}
+	m.rank, m.budget = map[stmt.Key]uint64{}, map[stmt.Key]uint64{}
 	m.admitted, m.perInvite, m.revokes = map[stmt.Key]map[admitKey]*admission{}, map[stmt.Key]int{}, map[revokeKey]rec{}
 	m.disowned = map[stmt.Key]rec{}
 }
@@ -225,6 +226,8 @@ func (s *State) applyAdmission(m *stmt.Member, now time.Time) (bool, error) {
 	r := recOf(m.Statement)
 	old := ms.admitted[m.Key][ak]
 	switch {
+	case m.Public && len(r.raw) > maxPublicAdmission:
+		return false, fmt.Errorf("%w: admission of %d bytes by a public invite", ErrInvalid, len(r.raw))
 	case old != nil && !ak.prefers(r, old.rec):
 		return false, fmt.Errorf("%w: %s is admitted already", ErrStale, m.Key)
 	case old == nil && m.Expires != 0 && !now.IsZero() && m.Expires <= now.Unix():
@@ -232,7 +235,7 @@ func (s *State) applyAdmission(m *stmt.Member, now time.Time) (bool, error) {
 			time.Unix(m.Expires, 0).UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	case old == nil && !m.Invite.IsZero() && !now.IsZero() && ms.isRevoked(m.Invite, m.Role):
 		return false, fmt.Errorf("%w: the invite of %s was revoked", stmt.ErrExpired, m.Key)
-	case old == nil && !m.Invite.IsZero() && ms.perInvite[m.Invite] >= s.limits.inviteLimit(now):
+	case old == nil && !m.Invite.IsZero() && ms.perInvite[m.Invite] >= s.limits.inviteLimit(m.Limit, now):
 		return false, fmt.Errorf("%w: %d members by one invite", ErrQuota, ms.perInvite[m.Invite])
 	}
 	ms.unshareFromForks()
@@ -244,7 +247,7 @@ func (s *State) applyAdmission(m *stmt.Member, now time.Time) (bool, error) {
 	if ms.admitted[m.Key] == nil {
 		ms.admitted[m.Key] = map[admitKey]*admission{}
 	}
-	a := &admission{rec: r, operator: m.Operator, quota: m.Quota, expires: m.Expires, ended: m.Ended, public: m.Public}
+	a := &admission{rec: r, operator: m.Operator, quota: m.Quota, budget: m.Budget, expires: m.Expires, ended: m.Ended, public: m.Public}
 	ms.admitted[m.Key][ak] = a
 	ms.countPublic(old, -1)
 	ms.countPublic(a, 1)
@@ -289,7 +292,7 @@ func (m *memberState) unshareFromViews() {
 	if m.shared {
 		m.roles, m.revoked = maps.Clone(m.roles), maps.Clone(m.revoked)
 		m.operator, m.quota = maps.Clone(m.operator), maps.Clone(m.quota)
-		m.rank = maps.Clone(m.rank)
+		m.rank, m.budget = maps.Clone(m.rank), maps.Clone(m.budget)
 		m.shared = false
 	}
 }
@@ -310,8 +313,8 @@ func (s *State) refreshMember(key stmt.Key) {
 	ended := ms.isEnded(key)
 	delete(ms.rank, key)
 	for ak, a := range ms.admitted[key] { // any order: the highest operator, the lowest rank, roles sorted below
-		if r, ok := ms.rank[key]; !ok || uint64(a.expires) < r {
-			ms.rank[key] = uint64(a.expires)
+		if r, ok := ms.rank[key]; !ok || a.rank() < r {
+			ms.rank[key] = a.rank()
 		}
 		if ak.role == stmt.RoleNode && operator.Compare(a.operator) < 0 {
 			operator = a.operator // if the root named several, all replicas pick the highest
@@ -337,6 +340,10 @@ func (s *State) refreshMember(key stmt.Key) {
 	if ended || ms.quota[key] == (stmt.Quota{}) { // an ended admission has stmt.Nothing only for older versions
 		delete(ms.quota, key)
 	}
+	if ms.budget[key] = ms.budgetOf(key); ms.budget[key] == 0 || key == s.root {
+		delete(ms.budget, key)
+	}
+	wasRevoked := ms.revoked[key]
 	delete(ms.revoked, key)
 	if ended {
 		ms.revoked[key] = true
@@ -351,8 +358,9 @@ func (s *State) refreshMember(key stmt.Key) {
 		s.dirtyInst[d] = struct{}{} // the owner's instances may appear or disappear
 	}
 	s.refreshDevices(key)
-	s.dirtyBases = true
+	s.dirtyBases = s.dirtyBases || wasRevoked || ms.revoked[key] || len(s.baseNames[key]) > 0
 	s.evictUnauthorised(key)
+	s.enforceBudget(key, stmt.ID{})
 	s.pending.releaseWaiting(waitAuthor(key))
 }
 
@@ -377,13 +385,9 @@ func (s *State) evictUnauthorised(key stmt.Key) {
 	}
 	if s.checkRole(key, stmt.KindBase) != nil {
 		out = append(out, s.removeVouches(key)...)
-		for k, b := range s.bases { // any order: sorted below
-			if k.publisher == key {
-				out = append(out, b.raw)
-				s.ids.drop(b.id)
-				delete(s.bases, k)
-				s.dirtyBases = true
-			}
+		for _, name := range s.baseNames[key] {
+			out = append(out, s.bases[baseKey{key, name}].raw)
+			s.dropBase(baseKey{key, name})
 		}
 	}
 	slices.SortFunc(out, bytes.Compare) // which statements fit in pending must not depend on map order

@@ -12,3 +12,16 @@ func (m *memberState) countPublic(a *admission, delta int) {
 		m.public += delta
 	}
 }
+
+// maxPublicAdmission is the size limit of an admission by a public invite, which anybody can sign.
+const maxPublicAdmission = 1 << 10
+
+// publicRank puts the members with a budget behind all other members: see View.Rank.
+const publicRank = 1 << 40
+
+func (a *admission) rank() uint64 {
+	if a.budget > 0 {
+		return publicRank + uint64(a.expires)
+	}
+	return uint64(a.expires)
+}

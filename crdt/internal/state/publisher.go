@@ -165,7 +165,7 @@ func (o *Publisher) PruneTombstones(s *State, self stmt.Key, sign Signer) (out [
 		out, err = o.SignNodeChange(s, self, sign)
 		return out, nil, err
 	}
-	if o.countTombstones(s, self) <= maxTombstones && (o.epoch == 1 || o.floor.Epoch >= o.epoch) {
+	if o.countTombstones(s, self) <= s.tombstoneLimit(self) && (o.epoch == 1 || o.floor.Epoch >= o.epoch) {
 		return nil, nil, nil
 	}
 	if out, unfit, err = o.SignClaimChanges(s, self, sign, true); err != nil {
@@ -190,6 +190,7 @@ func (o *Publisher) countTombstones(s *State, self stmt.Key) int {
 func (o *Publisher) SignClaimChanges(s *State, self stmt.Key, sign Signer, anew bool) (out []*stmt.Statement, unfit, err error) {
 	bodies, wants, published := map[claimKey][]byte{}, map[claimKey]Claim{}, map[claimKey]publishedClaim{}
 	var bad []error
+	room := s.claimRoom(self)
 	for _, c := range o.Claims {
 		doc, err := ParseDocID(c.Instance)
 		if err != nil {
@@ -211,6 +212,12 @@ func (o *Publisher) SignClaimChanges(s *State, self stmt.Key, sign Signer, anew 
 			published[k] = was
 			delete(bodies, k) // of two claims on one slot, the last counts
 			continue
+		}
+		if (held == nil || held.isTombstone()) && bodies[k] == nil {
+			if room--; room < 0 {
+				bad = append(bad, fmt.Errorf("instance %s: %w: this node's budget has no room for another claim", c.Instance, ErrQuota))
+				continue
+			}
 		}
 		body, err := o.claimBody(c, false)
 		if err != nil {

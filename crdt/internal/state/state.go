@@ -32,6 +32,8 @@ type State struct {
 	byNode    overlayMap[stmt.Key, claimList]
 	byDoc     overlayMap[DocID, claimList]
 	bases     map[baseKey]*baseReg
+	baseNames map[stmt.Key][]string // by publisher; the slices are copied on write
+	spent     map[stmt.Key]uint64   // by member with a budget: an upper bound of its usage
 	devices   map[stmt.Key][]Device // by owner; copied on write
 	forgotten map[stmt.Key]*forgottenNode
 	pending   pending
@@ -112,6 +114,7 @@ func NewState(network stmt.NetworkID, root stmt.Key, engine SpecEngine) *State {
 		nodes:   newOverlayMap[stmt.Key, *nodeReg](),
 		byNode:  newOverlayMap[stmt.Key, claimList](), byDoc: newOverlayMap[DocID, claimList](),
 		bases: map[baseKey]*baseReg{}, forgotten: map[stmt.Key]*forgottenNode{}, dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{},
+		baseNames: map[stmt.Key][]string{}, spent: map[stmt.Key]uint64{},
 		provenConflicts: map[conflictKey]bool{}, dirtyVouchers: map[stmt.Key]struct{}{},
 		dirty: true,
 	}
@@ -127,9 +130,9 @@ func NewState(network stmt.NetworkID, root stmt.Key, engine SpecEngine) *State {
 // After ErrNotMember or ErrPending the statement is pending, within limits, and is applied as soon
 // as its dependencies arrive. Every other error is final and leaves the state unchanged.
 //
-// now only decides whether the invite in a member statement has expired. Pass the zero time to skip
+// now decides whether the invite in a member statement has expired. Pass the zero time to skip
 // that check for statements that were accepted before: those from the node's own log, and those
-// that a member relays by anti-entropy.
+// that a member relays by anti-entropy. Only such a statement may push others out of a budget.
 //
 // The State keeps raw, so the caller must not modify it.
 func (s *State) Apply(raw []byte, now time.Time) (changed bool, err error) {
@@ -254,9 +257,14 @@ func (s *State) applyOne(st *stmt.Statement, read *Decoded, now time.Time) (chan
 	if read == nil {
 		read = DecodeBody(st)
 	}
-	switch st.Kind {
-	case stmt.KindMember:
+	if st.Kind == stmt.KindMember {
 		return s.applyMember(st, now)
+	}
+	cost, err := s.checkBudget(st, read, now)
+	if err != nil {
+		return false, err
+	}
+	switch st.Kind {
 	case stmt.KindBase:
 		changed, err = s.applyBase(st)
 	case stmt.KindVouch:
@@ -276,6 +284,9 @@ func (s *State) applyOne(st *stmt.Statement, read *Decoded, now time.Time) (chan
 	}
 	if errors.Is(err, ErrNotMember) {
 		s.pending.add(waitAuthor(OwnerOf(st)), st, OwnerOf(st) != st.Author)
+	}
+	if changed && cost > 0 {
+		s.spend(OwnerOf(st), cost, st.ID)
 	}
 	return changed, err
 }

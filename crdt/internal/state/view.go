@@ -80,6 +80,7 @@ type memberView struct {
 	operator map[stmt.Key]stmt.Key
 	quota    map[stmt.Key]stmt.Quota // only owners that have a quota
 	rank     map[stmt.Key]uint64     // see View.Rank
+	budget   map[stmt.Key]uint64     // only members that have a budget
 	version  stmt.ID                 // hash of the member statements, in arrival order
 }
 
@@ -263,8 +264,9 @@ func (v *View) Quota(owner stmt.Key) (q stmt.Quota, bounded bool) {
 func (v *View) OperatorOf(node stmt.Key) stmt.Key { return v.members.operator[node] }
 
 // Rank returns key's place in the order of admission. It is 0 if the root admitted the key itself.
-// For a key admitted by invites, it is their earliest expiry in Unix seconds. Keys without their
-// own admission come last. A key cannot choose its place, and all keys of one invite are equal.
+// For a key admitted by invites, it is their earliest expiry in Unix seconds. Members with
+// a budget follow all those, and keys without their own admission come last.
+// A key cannot choose its place, and all keys of one invite are equal.
 func (v *View) Rank(key stmt.Key) uint64 {
 	r, ok := v.members.rank[key]
 	switch {

@@ -54,14 +54,14 @@ func resetSet[K comparable](m map[K]struct{}) map[K]struct{} {
 func (s *State) buildNode(key stmt.Key) {
 	nv := &nodeView{}
 	old, _ := s.nodeViews.get(key)
-	operator := s.members.operator[key]
+	operator, full := s.members.operator[key], s.claimRoom(key) <= 0
 	switch n := s.nodes.get(key); {
 	case n == nil:
-	case old != nil && old.published == n.node && old.node.Operator == operator:
+	case old != nil && old.published == n.node && old.node.Operator == operator && old.node.Full == full:
 		nv.published, nv.node = old.published, old.node
 	default:
 		c := *n.node
-		c.Operator = operator
+		c.Operator, c.Full = operator, full
 		nv.published, nv.node = n.node, &c
 	}
 	if old == nil && nv.node != nil || old != nil && old.node != nv.node {

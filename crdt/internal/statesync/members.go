@@ -32,7 +32,7 @@ func (r *Replica) AdmitMember(ctx context.Context, key stmt.Key, role stmt.Role)
 	if v.Open() || slices.Contains(v.Roles(key), role) {
 		return nil
 	}
-	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: role}, 0, 0)
+	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: role, Budget: v.Budget(key)}, 0, 0)
 }
 
 // RevokeMember revokes key permanently. This node must have the root key.
@@ -52,7 +52,7 @@ func (r *Replica) NameOperator(ctx context.Context, node, operator stmt.Key) err
 		return nil
 	}
 	last := r.rootAdmissions(node)[stmt.RoleNode]
-	return r.signMember(ctx, stmt.MemberBody{Key: node, Role: stmt.RoleNode, Operator: operator}, last.Epoch, last.Seq+1)
+	return r.signMember(ctx, stmt.MemberBody{Key: node, Role: stmt.RoleNode, Operator: operator, Budget: r.View().Budget(node)}, last.Epoch, last.Seq+1)
 }
 
 // SetAnyOwner sets whether every key is an owner. It does nothing if the setting is unchanged. This
@@ -131,6 +131,7 @@ func (r *Replica) signAll(held map[stmt.Role]state.RootAdmission, bodies []stmt.
 	}
 	for _, m := range bodies {
 		last := held[m.Role]
+		m.Budget = r.View().Budget(m.Key)
 		raw, err := stmt.SignMember(r.cfg.RootKey, r.cfg.Network, m, nil, last.Epoch, last.Seq+1)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", m.Key, err)
@@ -152,12 +153,13 @@ func (r *Replica) StopInvite(ctx context.Context, invite stmt.Key) error {
 }
 
 // RevokeInvite revokes an invite and removes the members that it admitted. A node stays if the root
-// or another invite also admitted it. Owners are removed as by EndOwner. This node must have the
-// root key.
+// or another invite also admitted it. Owners are removed as by EndOwner, except those of a public
+// invite: they are treated like nodes, and their statements are dropped, which undoes a flood. This
+// node must have the root key.
 func (r *Replica) RevokeInvite(ctx context.Context, invite stmt.Key) error {
 	var raws [][]byte
 	for _, inv := range r.Invites() {
-		if inv.Invite != invite {
+		if inv.Invite != invite || inv.Public {
 			continue
 		}
 		for _, key := range inv.Members {

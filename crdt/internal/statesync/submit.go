@@ -17,7 +17,8 @@ import (
 // in the given order. Statements that are already stored are not an error. The Replica keeps raws,
 // so the caller must not modify them.
 //
-// Submit verifies all statements before it merges the first. An error names the failed statement;
+// Submit verifies all statements, and checks that they fit in their owners' budgets, before it merges
+// the first. An error names the failed statement;
 // earlier ones may have been merged. If the error is nil, all are on disk.
 //
 // This node's own admission is merged even if its invite has expired. A member that lost its disk
@@ -33,6 +34,9 @@ func (r *Replica) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error)
 		ids[i], sts[i] = st.ID, st
 	}
 	slices.SortStableFunc(sts, func(a, b *stmt.Statement) int { return state.CompareKinds(a.Kind, b.Kind) })
+	if err := r.checkRoom(sts); err != nil {
+		return nil, fmt.Errorf("submit: %w", err)
+	}
 	if err := r.commitStatements(ctx, sts, r.key); err != nil {
 		return nil, fmt.Errorf("submit: %w", err)
 	}
@@ -53,6 +57,10 @@ func (r *Replica) commitStatements(ctx context.Context, sts []*stmt.Statement, l
 			}
 		}
 		if err := r.applyVerified(st, at); err != nil {
+			if st.Kind == stmt.KindClaim && st.Author == r.key && errors.As(err, new(*state.BudgetError)) {
+				r.warnUnpublishable(err) // the other claims must still go out; SetClaims retries this one
+				continue
+			}
 			failed = fmt.Errorf("%s statement %.8s: %w", st.Kind, st.ID, err)
 			break
 		}

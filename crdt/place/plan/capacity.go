@@ -173,6 +173,9 @@ func (w World) Free(n crdt.Node) crdt.Resources {
 // noRoomReason explains why n has no room for another replica of s beside used. It is empty if
 // there is room. ineligibleReason checks the node's total capacity.
 func noRoomReason(n *crdt.Node, used crdt.Resources, s *crdt.Spec) string {
+	if n.Full {
+		return "its budget of state has no room for another replica"
+	}
 	return shortfallReason(n, used, place.Need(*s))
 }
 

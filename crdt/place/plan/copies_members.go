@@ -99,7 +99,7 @@ func (w World) isExcluded(s *crdt.Spec, n *crdt.Node) bool {
 
 // mayGetCopy reports whether a node could become a new standby now.
 func (p *planner) mayGetCopy(s *crdt.Spec, n *crdt.Node) bool {
-	return keepsCopies(n) && p.World.isAvailable(n) && !Unwritable(n.Labels) && p.usedBy(n.Key).Disk+place.Need(*s).Disk <= n.Total.Disk
+	return keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !Unwritable(n.Labels) && p.usedBy(n.Key).Disk+place.Need(*s).Disk <= n.Total.Disk
 }
 
 func (p *planner) isLongAway(k stmt.Key) bool {
@@ -158,7 +158,7 @@ func (p *planner) chooseVoters(r *slotRole, standbys []stmt.Key) []stmt.Key {
 		if len(voters) == n || !keepsCopies(node) || slices.Contains(voters, node.Key) || !p.World.MayRun(r.spec, node.Key) {
 			return
 		}
-		if slices.Contains(present, node.Key) && !p.isLongAway(node.Key) || !p.World.isDead(node.Key) && !Unwritable(node.Labels) {
+		if slices.Contains(present, node.Key) && !p.isLongAway(node.Key) || !p.World.isDead(node.Key) && !node.Full && !Unwritable(node.Labels) {
 			voters = append(voters, node.Key)
 		}
 	}

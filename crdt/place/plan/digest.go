@@ -152,7 +152,7 @@ func nodesDigest(nodes []crdt.Node) InputDigest {
 		t.addResources(n.Total)
 		t.addString(n.Region)
 		t.addString(n.GPU)
-		t.addFlags(n.Draining)
+		t.addFlags(n.Draining, n.Full)
 		for _, l := range sortedKeys(n.Labels) {
 			t.addString(l)
 			t.addString(n.Labels[l])

@@ -205,7 +205,7 @@ func nodesRankAlike(a, b []crdt.Node) bool {
 		return true
 	}
 	for i := range a {
-		if x, y := &a[i], &b[i]; x.Key != y.Key || x.Operator != y.Operator || x.Total != y.Total || x.Draining != y.Draining ||
+		if x, y := &a[i], &b[i]; x.Key != y.Key || x.Operator != y.Operator || x.Total != y.Total || x.Draining != y.Draining || x.Full != y.Full ||
 			x.Region != y.Region || x.GPU != y.GPU || !maps.Equal(x.Labels, y.Labels) {
 			return false
 		}

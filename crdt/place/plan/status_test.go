@@ -199,6 +199,9 @@ func TestFreeCapacity(t *testing.T) {
 			t.Errorf("%+v: %q, want %q", tc.spec, got, tc.want)
 		}
 	}
+	if node.Full = true; !strings.Contains(noRoomReason(&node, crdt.Resources{}, &crdt.Spec{VCPU: 1, MemoryBytes: 1, DiskBytes: 1}), "budget") {
+		t.Error("a node whose budget is full has room")
+	}
 	w, s := world3()
 	s.VCPU, s.MemoryBytes, s.DiskBytes = 9, 9<<30, 9<<30
 	w.Claims["web"] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true)}
