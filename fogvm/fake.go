@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/meter"
 	"github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -170,7 +171,7 @@ func (h *fakeHypervisor) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) 
 	key = cmp.Or(vm.Guest.SSHHostKeySeed.Public(), key)
 	mesh, meshKey := h.f.meshOf(vm)
 	own, beside := strings.CutSuffix(dir, disks.NextSuffix)
-	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: own, run: run, memory: rand.Text(), ended: make(chan struct{}), changed: make(chan struct{}),
+	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: own, run: run, meter: newMeter(vm, meter.Fake), memory: rand.Text(), ended: make(chan struct{}), changed: make(chan struct{}),
 		status: Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Launching, Accel: "fake",
 			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey, StartedBeside: beside}}
 	return v, nil
@@ -235,6 +236,7 @@ type fakeVM struct {
 	ended chan struct{}
 	disks *logged.Disks // nil: it has no log
 	moves *moveServer   // nil without disks
+	meter *meter.Meter
 
 	mu       sync.Mutex
 	memory   string
@@ -250,6 +252,7 @@ type fakeVM struct {
 
 func (v *fakeVM) playScript(onEnd func()) {
 	v.onEnd = onEnd
+	v.meter.SetState(true, false)
 	if v.vm.Fenced {
 		v.setLease(0)
 	}
@@ -283,6 +286,7 @@ func (v *fakeVM) updateStatus(change func(*Status)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	change(&v.status)
+	v.meter.SetState(!v.isMoving, v.status.Ready)
 	close(v.changed)
 	v.changed = make(chan struct{})
 }
@@ -298,6 +302,9 @@ func (v *fakeVM) terminate(reason string) (ended bool) {
 			if err := v.disks.Close(); err != nil {
 				reason = cmp.Or(reason, err.Error())
 			}
+		}
+		if err := v.meter.End(usageDirOf(v.dir)); err != nil {
+			reason = cmp.Or(reason, err.Error())
 		}
 		v.updateStatus(func(s *Status) {
 			s.Phase, s.Ready, s.Reason, s.PID, s.ShimPID, s.HeldUntil = Stopped, false, reason, 0, 0, 0
@@ -401,6 +408,8 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 			if v.stop(context.Background(), req.Force) == nil && v.f.faultOf("last-copy", v.vm.ID) == nil {
 				_ = newLineConn(theirs).writeLine(v.copyVolumes(req))
 			}
+		case req.Op == opUsage:
+			_ = newLineConn(theirs).writeLine(v.meter.Reading()) // the client may be gone
 		case req.Op == opLog:
 			if v.disks != nil {
 				v.disks.ServeControl(context.Background(), theirs) // it ends with the log

@@ -72,6 +72,7 @@ func (v *fakeVM) saveMemory(_ context.Context, to *livemove.Stream) error {
 	v.mu.Lock()
 	v.isMoving = true
 	v.mu.Unlock()
+	v.meter.SetState(false, false)
 	return errors.Join(to.SendMemory(strings.NewReader(v.memory)), v.f.faultOf("save-memory", v.vm.ID))
 }
 

@@ -114,6 +114,7 @@ const (
 	opGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	opLog       = "log"       // one call of a logged.Remote
 	opMove      = "move"      // one step of a live move; see move_protocol.go
+	opUsage     = "usage"     // a line of JSON VMUsage; shims of released versions refuse it
 	opMesh      = "mesh"      // the frames of a MeshPort
 	opMeshNews  = "mesh-news" // statements for the guest; see Manager.MeshNews
 )

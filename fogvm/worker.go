@@ -33,6 +33,8 @@ type worker struct {
 	done      chan struct{} // closed when the run loop has ended
 	moving    sync.RWMutex  // locked while the directory of the next VM becomes dir
 
+	olderShim outsideMeter
+
 	// Only the run loop touches these.
 	have      *shimSpec       // the definition that dir was last prepared for; nil: none
 	owner     string          // the last known VM.OwnerKey

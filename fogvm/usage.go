@@ -1,0 +1,129 @@
+package fogvm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/meter"
+)
+
+type (
+	// VMUsage is what a VM has used on this host since its shim started, as measured by the host.
+	VMUsage = meter.Reading
+	// Storage is the space that the files of one replica take on this host.
+	Storage = disks.Storage
+)
+
+const (
+	// usageDir, in a Manager's Dir, has the saved readings of shims.
+	usageDir = ".usage"
+	// usageTimeout limits the wait for all shims. A slower shim's last saved reading is used.
+	usageTimeout = 2 * time.Second
+)
+
+// usageDirOf returns the usageDir that belongs to a run directory.
+func usageDirOf(runDir string) string { return filepath.Join(filepath.Dir(runDir), usageDir) }
+
+func newMeter(vm VM, source string) *meter.Meter {
+	return meter.New(meter.Reading{Source: source, VM: vm.ID, Owner: vm.OwnerKey, Name: vm.Guest.Hostname, Pack: vm.Pack, VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes})
+}
+
+// ReadUsage returns one reading for each run of a VM: for those that go on, and for those that have
+// ended since the first call, until ForgetUsage. A run may be missing from one call and return in the
+// next. After an error, the result still has the readings that could be read.
+func (m *Manager) ReadUsage(ctx context.Context) ([]VMUsage, error) {
+	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
+	defer cancel()
+	m.mu.Lock()
+	workers := m.allWorkers()
+	m.mu.Unlock()
+	live, errs := make([]VMUsage, len(workers)), make([]error, len(workers))
+	var asking errgroup.Group
+	asking.SetLimit(scanAtOnce)
+	for i, w := range workers {
+		asking.Go(func() error { live[i], errs[i] = w.readUsage(ctx); return nil })
+	}
+	waitErr := asking.Wait()
+	saved, err := meter.Load(filepath.Join(m.cfg.Dir, usageDir))
+	byRun := map[string]VMUsage{}
+	for _, r := range slices.Concat(saved, live) {
+		if r.Run != "" && !byRun[r.Run].Ended {
+			byRun[r.Run] = r
+		}
+	}
+	return slices.SortedFunc(maps.Values(byRun), func(a, b VMUsage) int {
+		return cmp.Or(cmp.Compare(a.VM, b.VM), cmp.Compare(a.Run, b.Run))
+	}), errors.Join(append(errs, waitErr, err)...)
+}
+
+// ForgetUsage deletes the reading of a run that has ended.
+func (m *Manager) ForgetUsage(run string) error {
+	return meter.Forget(filepath.Join(m.cfg.Dir, usageDir), run)
+}
+
+// MeasureStorage returns the space that each replica takes, also if it does not run here. It reads the
+// file system. After an error, the result still has what could be read.
+func (m *Manager) MeasureStorage() ([]Storage, error) { return disks.MeasureStorage(m.cfg.Dir) }
+
+// readUsage returns the zero reading if no VM runs, or if its shim does not answer.
+func (w *worker) readUsage(ctx context.Context) (r VMUsage, err error) {
+	inst := w.currentVM()
+	if inst == nil {
+		return r, nil
+	}
+	c, err := inst.open(ctx, shimRequest{Op: opUsage})
+	if errors.Is(err, ErrNotRunning) || ctx.Err() != nil && err != nil {
+		return r, nil
+	}
+	if err != nil { // only a shim that does not know the request refuses it
+		return w.olderShim.readUsage(w.dir, w.currentStatus())
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	if newLineConn(c).readLine(&r) != nil {
+		return VMUsage{}, nil
+	}
+	return r, nil
+}
+
+// outsideMeter measures the VM of a shim that has no meter, from QEMU's process. It counts from its first
+// reading, and begins a new run with each QEMU.
+type outsideMeter struct {
+	mu       sync.Mutex
+	meter    *meter.Meter
+	pid      int
+	firstCPU time.Duration
+}
+
+func (o *outsideMeter) readUsage(dir string, st Status) (VMUsage, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	cpu, resident, err := meter.MeasureProcess(st.PID)
+	if errors.Is(err, fs.ErrNotExist) {
+		return VMUsage{}, nil
+	}
+	if err == nil && o.pid != st.PID {
+		var spec shimSpec
+		if err = durable.ReadJSON(filepath.Join(dir, specFile), &spec); err == nil {
+			o.meter, o.pid, o.firstCPU = newMeter(spec.VM, meter.Partial), st.PID, cpu
+		}
+	}
+	if err != nil {
+		return VMUsage{}, fmt.Errorf("measure %s: %w", st.ID, err)
+	}
+	o.meter.SetState(true, st.Ready)
+	o.meter.Record(meter.Counters{CPU: cpu - o.firstCPU}, resident)
+	return o.meter.Reading(), nil
+}

@@ -1,0 +1,69 @@
+package fogvm
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/meter"
+	"github.com/formthefog/formation/internal/testwait"
+)
+
+// readUsage expects this many runs.
+func (m *managed) readUsage(t testing.TB, runs int) []VMUsage {
+	t.Helper()
+	all, err := m.ReadUsage(t.Context())
+	if err != nil || len(all) != runs {
+		t.Fatalf("the usage is %+v (%v), want %d runs", all, err, runs)
+	}
+	return all
+}
+
+func TestARunIsCountedAcrossManagersAndAfterItsVMIsGone(t *testing.T) {
+	r := fakeRig(t)
+	r.vm.OwnerKey = "owner"
+	m := r.manage(t)
+	m.readUsage(t, 0)
+	m.sync(t, r.vm)
+	m.await(t, r, "web-0", "ready", ready)
+	first := m.readUsage(t, 1)[0]
+	m.end(t)
+
+	m = r.manage(t)
+	second := m.readUsage(t, 1)[0]
+	m.sync(t)
+	testwait.Until(t, r.patience, "the VM to be gone", func() bool { return len(m.List()) == 0 })
+	last := m.readUsage(t, 1)[0]
+	if first.Source != meter.Fake || first.Owner != "owner" || second.Run != first.Run || last.Run != first.Run || second.Ended || !last.Ended ||
+		second.Ready <= first.Ready || last.Ready <= second.Ready {
+		t.Errorf("the readings are\n%+v\n%+v\n%+v", first, second, last)
+	}
+	must(t, m.ForgetUsage(last.Run))
+	m.readUsage(t, 0)
+}
+
+// releasedShim refuses every request, as the shims of released versions do with opUsage.
+type releasedShim struct{ runningVM }
+
+func (releasedShim) open(context.Context, shimRequest) (net.Conn, error) {
+	return nil, errors.New(`usage: unknown operation "usage"`)
+}
+
+func TestTheVMOfAnOlderShimIsMeasuredInPart(t *testing.T) {
+	w := &worker{dir: t.TempDir(), inst: releasedShim{}, status: Status{PID: os.Getpid(), Ready: true}}
+	must(t, durable.WriteJSON(filepath.Join(w.dir, specFile), shimSpec{VM: VM{ID: "web-0", VCPU: 2}}))
+	first, err := w.readUsage(t.Context())
+	if err != nil || first.Source != meter.Partial || first.VCPU != 2 || first.CPU != 0 || first.ResidentBytes == 0 {
+		t.Fatalf("the first reading is %+v (%v)", first, err)
+	}
+	testwait.Until(t, fakeRig(t).patience, "this process to use CPU time", func() bool {
+		for range 100 {
+			first, err = w.readUsage(t.Context())
+		}
+		return err == nil && first.CPU > 0 && first.Ready > 0
+	})
+}
