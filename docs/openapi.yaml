@@ -177,6 +177,34 @@ paths:
         - {name: last, in: query, description: only this many of the latest events, schema: {type: integer}}
         - {name: follow, in: query, description: keep sending new events, schema: {type: boolean}}
       responses: {"200": {description: events, content: {text/event-stream: {schema: {$ref: "#/components/schemas/PastEvent"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/usage:
+    get:
+      summary: What replicas use on this node now (the unix socket sees all owners; a session sees its own)
+      parameters:
+        - {name: owner, in: query, description: "only this owner; a session may name only its own", schema: {type: string}}
+        - {name: instance, in: query, description: only the instance with this ID, schema: {type: string}}
+      responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/ReplicaLoad"}}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/usage/history:
+    get:
+      summary: What replicas have used on this node during the last day (callers as for /v1/usage; 400 beyond 50,000 points)
+      parameters:
+        - {name: owner, in: query, description: "only this owner; a session may name only its own", schema: {type: string}}
+        - {name: instance, in: query, description: only the instance with this ID, schema: {type: string}}
+        - {name: since, in: query, description: only from this time, schema: {type: string, format: date-time}}
+        - {name: step, in: query, description: "seconds of each average, a multiple of 60", schema: {type: integer, default: 60}}
+      responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/LoadSeries"}}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/usage/receipts:
+    get:
+      summary: One page of an owner's signed receipts (callers as for /v1/usage; the unix socket must name the owner)
+      parameters:
+        - {name: owner, in: query, description: "only this owner; a session may name only its own", schema: {type: string}}
+        - {name: since, in: query, description: start with the last receipt from before this time, schema: {type: string, format: date-time}}
+        - {name: from, in: query, description: "start with this number; with since, the earlier start counts", schema: {type: integer}}
+      responses: {"200": {description: a page, content: {application/json: {schema: {$ref: "#/components/schemas/ReceiptPage"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/usage/owners:
+    get:
+      summary: The owners for whom this node has receipts (unix socket only)
+      responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/ReceiptOwner"}}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/owners/{key}/statements:
     get:
       summary: An owner's raw statements, base64
@@ -621,6 +649,55 @@ components:
       properties:
         every_seconds: {type: integer}
         keep: {type: string, description: "such as last=7,daily=7,weekly=4"}
+    Load:
+      type: object
+      properties:
+        cpu_cores: {type: number}
+        memory_bytes: {type: integer}
+        disk_bytes: {type: integer, description: "the host's space for the replica's disk and volumes"}
+        standby_bytes: {type: integer, description: "for a standby's copy of them"}
+        retained_bytes: {type: integer, description: "for checkpoints, and disks that the replica no longer uses"}
+        read_bytes_per_second: {type: number}
+        written_bytes_per_second: {type: number}
+        received_bytes_per_second: {type: number}
+        sent_bytes_per_second: {type: number}
+    ReplicaLoad:
+      type: object
+      properties:
+        owner: {type: string}
+        instance: {type: string}
+        name: {type: string, description: "empty if the node does not know it"}
+        slot: {type: integer}
+        source: {enum: [measured, partial, fake], description: "partial lacks the traffic of disks and network; fake also lacks CPU and memory"}
+        state: {enum: [running, standby, stored]}
+        reserved_cpus: {type: integer}
+        reserved_memory_bytes: {type: integer}
+        reserved_disk_bytes: {type: integer}
+        load: {$ref: "#/components/schemas/Load"}
+    LoadSeries:
+      type: object
+      properties:
+        owner: {type: string}
+        instance: {type: string}
+        name: {type: string, description: "empty if the node does not know it"}
+        slot: {type: integer}
+        source: {enum: [measured, partial, fake], description: "partial lacks the traffic of disks and network; fake also lacks CPU and memory"}
+        points: {type: array, items: {$ref: "#/components/schemas/LoadPoint"}, description: "oldest first; a step without measurements has none"}
+    LoadPoint:
+      type: object
+      properties:
+        time: {type: string, format: date-time, description: the start of the step}
+        seconds: {type: number, description: how much of the step was measured}
+        load: {$ref: "#/components/schemas/Load"}
+    ReceiptPage:
+      type: object
+      properties:
+        receipts: {type: array, items: {type: string, contentEncoding: base64}, description: "see wire.md; the last page ends with the open receipt"}
+        next: {type: integer, description: "the value of from for the next page; 0 on the last page"}
+    ReceiptOwner:
+      type: object
+      properties:
+        owner: {type: string}
     BackupStatus:
       type: object
       properties:

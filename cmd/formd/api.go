@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
@@ -36,13 +35,13 @@ func (d *formd) openAPI() error {
 		capacity: host.Capacity, world: place.worldOf, recorder: d.recorder, clockOffset: d.clocks.lastOffset,
 	}.withDescs())
 	d.metrics.MustRegister(newBackupCollector(d.backups.Statuses))
-	metrics := promhttp.HandlerFor(d.metrics, promhttp.HandlerOpts{})
+	metrics, operatorMetrics := d.metricsHandlers()
 	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now, d.shutDown}
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state,
 		Placement:  place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
-		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history,
+		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
 		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record,
@@ -78,7 +77,7 @@ func (d *formd) openAPI() error {
 		}
 		host.metrics = l.Addr().String()
 		mux := http.NewServeMux()
-		mux.Handle("GET /metrics", metrics)
+		mux.Handle("GET /metrics", operatorMetrics)
 		d.addServer(httpServer(mux, public, d.log), l)
 	}
 	host.warnings = append([]string{}, d.warnings...)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/formthefog/formation/cmd/internal/usage/ledger"
 	"github.com/formthefog/formation/internal/golden"
 )
 
@@ -17,7 +18,7 @@ import (
 func metricRows(t *testing.T) []string {
 	t.Helper()
 	descs := make(chan *prometheus.Desc, 1024)
-	for _, c := range []prometheus.Collector{newCollector(nil, nil, nil, nil, guestService{}, nil, nil, nil), nodeCollector{}.withDescs(), newIngressCollector(nil), newBackupCollector(nil)} {
+	for _, c := range []prometheus.Collector{newCollector(nil, nil, nil, nil, guestService{}, nil, nil, nil), nodeCollector{}.withDescs(), newIngressCollector(nil), newBackupCollector(nil), ledger.New(ledger.Config{})} {
 		c.Describe(descs)
 	}
 	twinMetric(nil).Describe(descs)

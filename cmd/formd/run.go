@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/tools"
+	"github.com/formthefog/formation/cmd/internal/usage/ledger"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -124,6 +125,7 @@ type formd struct {
 	clocks     *clockWatch
 	uses       *useRecorder
 	backups    *nodeBackups
+	usage      *ledger.Ledger
 	disk       *diskOffer
 	record     crdt.Node
 	warnings   []string
@@ -151,6 +153,7 @@ func (d *formd) open() error {
 		{"VMs", d.openVMs},
 		{"reconciler", d.openReconciler},
 		{"backups", d.openBackups},
+		{"usage", d.openUsage},
 		{"api", d.openAPI},
 		{"ingress", d.openIngress},
 	}
@@ -403,6 +406,7 @@ func (d *formd) serve(ctx context.Context) error {
 	below.Go(func() error { d.membership.run(baseCtx, d.state.Watch(baseCtx), d.rec.Kick); return nil })
 	below.Go(func() error { d.reportRemoval(baseCtx); return nil })
 	below.Go(func() error { return wrapPartError("VMs", d.vms.Run(baseCtx)) })
+	below.Go(func() error { return wrapPartError("usage", d.usage.Run(baseCtx)) })
 	below.Go(func() error { return wrapPartError("copies", d.copies.Run(baseCtx)) })
 	below.Go(func() error {
 		d.admission.dropRevokedPeers(baseCtx, d.state.Watch(baseCtx), d.node, d.log.With("part", "admission"))

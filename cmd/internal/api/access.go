@@ -25,6 +25,7 @@ const (
 	nodes                           // other nodes; the handler checks what each node is entitled to
 	local                           // the unix socket only: the node's operator
 	localOrReader                   // the unix socket, which sees everything, or any session
+	accountant                      // the unix socket, an owner's own key, or a key that may read all its instances
 	shipper                         // the unix socket, an owner's own key, or a delegate of an instance
 
 	// The rules below need a session. If the request names an instance, the session must act for
@@ -106,7 +107,7 @@ func (a access) checkCaller(c Caller) error {
 	switch {
 	case a == public, a == member && (c.Local || c.Peer != ""), a == nodes && c.Node, a == local && c.Local:
 		return nil
-	case (a == localOrReader || a == shipper) && (c.Local || session), a >= anyKey && session:
+	case (a == localOrReader || a == accountant || a == shipper) && (c.Local || session), a >= anyKey && session:
 		return nil
 	case a == member:
 		return Problemf(ExitNotAllowed, "this address only answers reads of public state")
@@ -115,7 +116,7 @@ func (a access) checkCaller(c Caller) error {
 	case a == local:
 		return Problemf(ExitNotAllowed, "only the node's own operator may do this").
 			WithHint("run the command on the node's host, over its unix socket")
-	case a == localOrReader, a == shipper:
+	case a == localOrReader, a == accountant, a == shipper:
 		return Problemf(ExitNotAllowed, "this request needs the node's unix socket or a connection with an owner's session")
 	case a >= anyKey:
 		return Problemf(ExitNotAllowed, "this request needs a connection with the owner's session").
@@ -139,9 +140,9 @@ func (a access) checkLimitedKey(c Caller, v *crdt.View, spec *crdt.Spec) error {
 	case a == shipper:
 		return Problemf(ExitNotAllowed, "the limited key %s may not send packs, because it is not a delegate of any instance", c.Device).
 			WithHint("the owner can make this key a delegate; see form manage delegate --help")
-	case a == reader && (d.MayReadAll() || spec != nil && (d.MayRead(spec.Name) || isDelegate(*spec))):
+	case a == accountant && d.MayReadAll(), a == reader && (d.MayReadAll() || spec != nil && (d.MayRead(spec.Name) || isDelegate(*spec))):
 		return nil
-	case a == reader:
+	case a == accountant, a == reader:
 		return scopeProblem(d, "read this", crdt.ScopeRead)
 	case a == owner || spec == nil:
 		return scopeProblem(d, "read or change volumes, checkpoints and backups", crdt.ScopeAll)

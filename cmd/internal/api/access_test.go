@@ -45,6 +45,7 @@ var admitted = map[access]string{
 	nodes:         "node",
 	local:         "socket",
 	localOrReader: "socket stranger owner" + everyLimitedKey,
+	accountant:    "socket stranger owner limited delegate laptop read all",
 	shipper:       "socket stranger owner delegate deploy:hello all",
 	anyKey:        "owner" + everyLimitedKey,
 	reader:        "owner limited delegate laptop read deploy:hello shell:hello all",

@@ -96,7 +96,7 @@ type Root interface {
 	NameOperator(ctx context.Context, node, operator stmt.Key) error
 }
 
-// Config holds the handler's dependencies. Backups, Eraser, History, Metrics, Pprof, OnRefusal, OnUse, Logger, Now,
+// Config holds the handler's dependencies. Backups, Eraser, History, Metrics, Pprof, Usage, OnRefusal, OnUse, Logger, Now,
 // PublicURLs, FreeCapacity and World are optional.
 type Config struct {
 	State       State
@@ -110,6 +110,7 @@ type Config struct {
 	Operator    Operator
 	Root        Root
 	History     History
+	Usage       Usage
 	Memberships Memberships
 	Admissions  Admissions
 
@@ -237,6 +238,10 @@ func (s *server) routes() []route {
 		{"GET", "/v1/events", anyKey, s.handleEvents},
 		{"GET", "/v1/events/status", localOrReader, s.handleStatusEvents},
 		{"GET", "/v1/history", localOrReader, s.handleHistory},
+		{"GET", "/v1/usage", accountant, usageRoute(s, Usage.Loads)},
+		{"GET", "/v1/usage/history", accountant, usageRoute(s, Usage.LoadHistory)},
+		{"GET", "/v1/usage/receipts", accountant, usageRoute(s, Usage.Receipts)},
+		{"GET", "/v1/usage/owners", local, usageRoute(s, Usage.ReceiptOwners)},
 		{"GET", "/v1/owners/{key}/statements", public, withPathKey(s.handleOwnerStatements)},
 		{"GET", "/v1/owners/{key}/mesh", public, withPathKey(s.handleMeshStatements)},
 		{"POST", "/v1/statements", member, s.handleSubmit},

@@ -20,13 +20,16 @@ const (
 	FeatureHostKeys     = "host-keys"   // it passes a slot's SSH host key to the slot's next node
 )
 
+// FeatureUsage means that a node measures what replicas use, and signs receipts.
+const FeatureUsage = "usage"
+
 // FeatureGuestSettings means that a node's guests apply the stop timeout, hosts, sysctls, host name
 // and private files of a pack.
 const FeatureGuestSettings = "guest-settings"
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
-	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys
+	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.
