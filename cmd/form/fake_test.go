@@ -40,6 +40,7 @@ type daemon struct {
 	checkpoints []api.CheckpointRequest // received requests
 	refusal     func(api.CheckpointRequest) error
 	left        []api.LeftVolumes
+	usage       fixedUsage
 	*crdt.Replica
 	word, reason string
 	status       func(*crdt.View, crdt.Spec) (word, reason string) // overrides word and reason
@@ -297,7 +298,7 @@ func newHome(t *testing.T) *home {
 
 // handlerOf returns a daemon's API, which treats every caller as the local owner.
 func (h *home) handlerOf(d *daemon) http.Handler {
-	handler := api.NewHandler(api.Config{History: h.past, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public,
+	handler := api.NewHandler(api.Config{History: h.past, Usage: &d.usage, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public,
 		World: func(v *crdt.View) plan.World { return plan.WorldOf(v, stmt.Key{}, nil) }, Now: time.Now})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/events/status" {

@@ -63,6 +63,9 @@ func (d Dir) File() string { return filepath.Join(d.Config, "config.toml") }
 // SSHKey returns the path of the SSH private key. The public key's path adds ".pub".
 func (d Dir) SSHKey() string { return filepath.Join(d.Config, "ssh", "id_ed25519") }
 
+// Receipts returns the folder that remembers the last receipt of each node.
+func (d Dir) Receipts() string { return filepath.Join(d.Config, "receipts") }
+
 // Store returns the folder of form's local packs.
 func (d Dir) Store() string { return filepath.Join(d.Data, "store") }
 
