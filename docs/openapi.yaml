@@ -39,7 +39,7 @@ paths:
     post:
       summary: Permanently remove a node; its key cannot rejoin (unix socket of a node with the root key only)
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the node's peer ID}]
-      requestBody: {content: {application/json: {schema: {type: object, properties: {drop_bases: {type: boolean, description: also withdraw the base names that the node published}}}}}}
+      requestBody: {content: {application/json: {schema: {type: object, properties: {drop_bases: {type: boolean, description: also withdraw the base names that the node published}, leave: {type: boolean, description: "the answering node removes itself, without the root key"}}}}}}
       responses: {"200": {description: the node, content: {application/json: {schema: {$ref: "#/components/schemas/Forgotten"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/nodes/{key}/operator:
     post:
@@ -53,7 +53,7 @@ paths:
     post:
       summary: Admit or readmit an owner, or change its quota (unix socket of a node with the root key only)
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the owner's peer ID}]
-      requestBody: {content: {application/json: {schema: {type: object, properties: {role: {enum: [owner, operator]}, quota: {type: object, description: "0 or absent means no limit", properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}}}}}}
+      requestBody: {content: {application/json: {schema: {type: object, properties: {budget_bytes: {type: integer, minimum: 0, description: "without the other fields: changes only the budget of a member in any role; 0 lifts it"}, role: {enum: [owner, operator]}, quota: {type: object, description: "0 or absent means no limit", properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}}}}}}
       responses: {"200": {description: the member, content: {application/json: {schema: {$ref: "#/components/schemas/Member"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/members/{key}/remove:
     post:
@@ -252,7 +252,7 @@ paths:
     post:
       summary: Create a ticket (unix socket only); a node without the root key can only pass on the invite that it joined with
       requestBody:
-        content: {application/json: {schema: {type: object, properties: {roles: {type: array, items: {enum: [node, operator, owner]}}, ttl_seconds: {type: integer, minimum: 0, description: "0 means a day, or the invite's remaining time"}, quota: {type: object, description: limits each owner that the ticket admits, properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}, operators: {type: array, maxItems: 8, description: the operators of each node that joins with the ticket, items: {type: string}}}}}}
+        content: {application/json: {schema: {type: object, properties: {roles: {type: array, items: {enum: [node, operator, owner]}}, public: {type: boolean, description: "makes the network public, and asks for a ticket to publish"}, budget_bytes: {type: integer, description: "with public: the budget of each member; default 256 KiB"}, max_members: {type: integer, description: "with public: default 1000"}, ttl_seconds: {type: integer, minimum: 0, description: "0 means a day, or the invite's remaining time"}, quota: {type: object, description: limits each owner that the ticket admits, properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}, operators: {type: array, maxItems: 8, description: the operators of each node that joins with the ticket, items: {type: string}}}}}}
       responses: {"200": {description: the ticket, content: {application/json: {schema: {$ref: "#/components/schemas/Invite"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/invites/{key}/revoke:
     post:
@@ -459,6 +459,7 @@ components:
         data_dir: {type: string}
         uptime_seconds: {type: number}
         warnings: {type: array, items: {type: string}}
+        alone: {type: string, description: "why the node is not connected to its network, and what to do"}
     NodeName:
       type: object
       properties:
@@ -591,6 +592,8 @@ components:
         returns: {type: boolean, description: "the root key can readmit this removed owner, with its instances"}
         quota: {$ref: "#/components/schemas/Quota"}
         uses: {$ref: "#/components/schemas/Quota"}
+        budget_bytes: {type: integer, description: "the most memory that its statements may take on a node; absent without a budget"}
+        state_bytes: {type: integer, description: how much of the budget they take}
     MemberAdmission:
       type: object
       properties:
@@ -614,11 +617,16 @@ components:
         quota: {$ref: "#/components/schemas/Quota"}
         members: {type: array, items: {type: string}}
         revoked: {type: boolean}
+        public: {type: boolean, description: its ticket is meant to be published}
+        max_members: {type: integer, description: of a public ticket}
     Invite:
       type: object
       properties:
         ticket: {type: string}
         expires: {type: string, format: date-time}
+        budget_bytes: {type: integer, description: of a public ticket}
+        max_members: {type: integer, description: of a public ticket}
+        served_at: {type: array, items: {type: string}, description: the domains at which the node serves a public ticket}
     SubmitResponse:
       type: object
       properties:
@@ -628,6 +636,7 @@ components:
       properties:
         owner: {type: string}
         statements: {type: array, items: {type: string, contentEncoding: base64}}
+        budget_bytes: {type: integer, description: "the owner's budget, if it has one"}
     Disk:
       type: object
       properties:

@@ -33,6 +33,8 @@ type redialer struct {
 	mu      sync.Mutex
 	book    *addressBook
 	changed chan struct{} // wake-up: the book changed
+
+	failures dialErrors
 }
 
 // updateBook runs f on the book and wakes the loop.
@@ -116,6 +118,7 @@ func (r *redialer) dialPeer(pi peer.AddrInfo) {
 	defer cancel()
 	clearDialBackoff(r.n.inner, pi.ID)
 	err := r.n.host.Connect(ctx, pi)
+	r.failures.record(pi.ID, err)
 	if err != nil && r.n.ctx.Err() == nil {
 		r.n.log.Debug("dial failed", "peer", pi.ID, "err", err)
 		r.n.warnIfClockSkew(pi.ID, err)

@@ -22,8 +22,10 @@ import (
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 )
 
@@ -82,17 +84,26 @@ func (a *app) logger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(a.p.MessageWriter(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
-// findTicket returns the ticket from --ticket, FORM_TICKET or the kit, or nil if there is none.
-func (a *app) findTicket(c kit.Config) (*stmt.Ticket, error) {
-	from, text := "--ticket", a.flags.ticket
+// ticketText returns the ticket or address from --ticket, FORM_TICKET or the kit, and which it is from.
+func (a *app) ticketText(c kit.Config) (from, text string) {
+	from, text = "--ticket", a.flags.ticket
 	if text == "" {
 		from, text = "FORM_TICKET", a.getenv("FORM_TICKET")
 	}
 	if text == "" {
 		from, text = a.kitDir().File(), c.Ticket
 	}
+	return from, text
+}
+
+// findTicket returns the ticket that ticketText names, or nil if there is none.
+func (a *app) findTicket(c kit.Config) (*stmt.Ticket, error) {
+	from, text := a.ticketText(c)
 	if text == "" {
 		return nil, nil
+	}
+	if address, ok := wellknown.ParseAddress(text); ok {
+		return a.ticketAt(address)
 	}
 	t, err := stmt.ParseTicket(text)
 	if err != nil {
@@ -169,6 +180,16 @@ func (a *app) connect(ctx context.Context) (*client.Client, error) {
 	if a.client != nil {
 		return a.client, nil
 	}
+	c, err := a.dial(ctx)
+	if code := client.ExitCode(err); code == api.ExitUnreachable || errors.Is(err, p2p.ErrRefused) || errors.Is(err, swarm.ErrNetwork) {
+		if k, kerr := a.loadKit(); kerr == nil && a.renewTicket(ctx, k) {
+			return a.dial(ctx)
+		}
+	}
+	return c, err
+}
+
+func (a *app) dial(ctx context.Context) (*client.Client, error) {
 	route, err := a.findRoute()
 	if err != nil {
 		return nil, err
@@ -224,7 +245,7 @@ func expandTickets(peers []string, t *stmt.Ticket) ([]string, *stmt.Ticket, erro
 		switch {
 		case strings.HasPrefix(p, "/"):
 			out = append(out, p)
-		case strings.HasPrefix(p, "form1"):
+		case stmt.HasTicketPrefix(p):
 			pt, err := stmt.ParseTicket(p)
 			if err != nil {
 				return nil, nil, usererr.Errorf(api.ExitUsage, "--peer: %w", err)

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -67,7 +68,7 @@ settings that you pass.`,
 	f := c.Flags()
 	f.BoolVarP(&o.yes, "yes", "y", false, "ask no questions, and use the defaults")
 	f.BoolVar(&o.force, "force", false, "start again: replace the configuration, and with --key new or import also the key")
-	f.StringVar(&o.ticket, "ticket", "", "the swarm's ticket")
+	f.StringVar(&o.ticket, "ticket", "", "the swarm's ticket, or the domain of a public network")
 	f.StringArrayVar(&o.hosts, "host", nil, "multiaddr of a peer to use when no formd runs on this machine (repeatable)")
 	f.StringVar(&o.api, "api", "", "unix socket of the local formd (default: formd's default socket)")
 	f.StringVar(&o.key, "key", "", "new, import or none (default: keep an existing key, else new)")
@@ -117,6 +118,9 @@ func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) b
 	if err := o.applyTo(&c, given, a.p); err != nil {
 		return err
 	}
+	if err := a.pinForKit(ctx, o.ticket, o.force); err != nil {
+		return err
+	}
 	if o.base && c.Ticket == "" && a.getenv("FORM_TICKET") == "" {
 		c.Ticket = a.localTicket(ctx, c)
 	}
@@ -159,7 +163,7 @@ func checkAPI(s string) error {
 }
 
 func checkTicket(s string) error {
-	if s == "" {
+	if _, isAddress := wellknown.ParseAddress(s); s == "" || isAddress {
 		return nil
 	}
 	if _, err := stmt.ParseTicket(s); err != nil {
@@ -218,7 +222,7 @@ func (a *app) askKit(ctx context.Context, o *kitOptions, haveKey bool) error {
 	}
 	host := strings.Join(o.hosts, " ")
 	swarm := huh.NewGroup(
-		huh.NewInput().Title("Ticket of the swarm").Description("form1…, from form net invite. Leave empty for the local formd or an open network.").
+		huh.NewInput().Title("Ticket of the swarm").Description("form1… from form net invite, or the domain of a public network. Leave empty for the local formd or an open network.").
 			Value(&o.ticket).Validate(checkTicket),
 		huh.NewInput().Title("Peer to use when no formd runs on this machine").Description("A multiaddr that ends in /p2p/12D3Koo…. Leave empty to use the ticket's peers.").
 			Value(&host).Validate(func(s string) error {
@@ -303,12 +307,16 @@ func (a *app) answerKit(o kitOptions, path string) error {
 		v.SSHKey = a.kitDir().SSHKey() + ".pub"
 	}
 	if t, err := a.findTicket(c); err == nil && t != nil {
-		v.Network = t.Name
+		if v.Network = t.Name; t.Public() {
+			v.Network = networkText(api.Network{Public: true, Short: t.Network().Short()})
+		}
 		switch ends, err := inviteExpiry(t); {
+		case err != nil && t.Public():
+			a.p.Warn("%s", strings.Join(publicRefusalHints(t), "; "))
 		case err != nil:
 			a.p.Warn("the ticket no longer admits new owners: %v. If network %s does not know your key yet, get a new ticket from a node that has the root key: form net invite --role owner", err, t.Name)
 		case !ends.IsZero():
-			a.p.Note("network %s admits your key at your first command, such as form ls; run one before the ticket expires at %s", t.Name, ends.UTC().Format(time.RFC3339))
+			a.p.Note("network %s admits your key at your first command, such as form ls; run one before the ticket expires at %s", v.Network, ends.UTC().Format(time.RFC3339))
 		}
 	}
 	if c.JoinFormnet {
@@ -322,7 +330,11 @@ func (a *app) answerKit(o kitOptions, path string) error {
 		a.p.Note("no key was created; set FORM_KEY_FILE, or run form key new or form key import")
 	}
 	a.p.Note("next: form pack validate, form ship")
-	if v.Network == "" {
+	switch {
+	case v.Network != "":
+	case len(c.Hosts) > 0:
+		a.p.Note("to check the connection: form ls. An open network needs nothing more; a private one must also admit your key, with a ticket or with form member add")
+	default:
 		a.p.Note("to ship from a machine that is not a node, you also need a ticket: run form net invite --role owner on a node that has the root key, and pass the result to form kit init --ticket")
 	}
 	return a.p.PrintResult(v, func(w io.Writer) {

@@ -145,7 +145,7 @@ func (a *app) askOperator(ctx context.Context, o *operatorOptions) error {
 	err := a.runWizard(ctx, huh.NewForm(
 		huh.NewGroup(
 			huh.NewInput().Title("Data folder of this node").Value(&o.conf.Data),
-			huh.NewInput().Title("Ticket of the swarm to join").Description("Leave empty to found your own private network.").
+			huh.NewInput().Title("Ticket of the swarm to join").Description("Or the domain of a public network. Leave empty to found your own private network.").
 				Value(&o.conf.Join).Validate(checkTicket),
 			huh.NewInput().Title("Addresses to listen on").
 				Description("Multiaddrs, separated by spaces. Leave empty for TCP and QUIC on port 51820, or the next free port.").Value(&listen),

@@ -41,14 +41,22 @@ ticket expires. Removed keys are listed too.`,
 }
 
 func writeMembers(ctx context.Context, c *client.Client, w io.Writer, list []api.Member) {
+	header := []string{"MEMBER", "MACHINE", "ROLES", "ADMITTED BY", "INSTANCES", "REPLICAS", "CPUS", "MEMORY", "DISK"}
+	if slices.ContainsFunc(list, func(m api.Member) bool { return m.Budget > 0 }) {
+		header = append(header, "STATE")
+	}
 	var rows [][]string
 	for _, m := range list {
+		state := ""
+		if m.Budget > 0 {
+			state = byteUsageText(m.State, m.Budget)
+		}
 		rows = append(rows, []string{
 			m.Key.String(), c.MemberNodeName(ctx, m), rolesText(m), admittedText(m.Admissions), usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
-			usageText(m.Usage.CPUs, m.Quota.CPUs), byteUsageText(m.Usage.Memory, m.Quota.Memory), byteUsageText(m.Usage.Disk, m.Quota.Disk),
-		})
+			usageText(m.Usage.CPUs, m.Quota.CPUs), byteUsageText(m.Usage.Memory, m.Quota.Memory), byteUsageText(m.Usage.Disk, m.Quota.Disk), state,
+		}[:len(header)])
 	}
-	cli.Table(w, []string{"MEMBER", "MACHINE", "ROLES", "ADMITTED BY", "INSTANCES", "REPLICAS", "CPUS", "MEMORY", "DISK"}, rows)
+	cli.Table(w, header, rows)
 }
 
 func rolesText(m api.Member) string {
@@ -185,11 +193,15 @@ the current ones, or after a removal those of its ticket.`,
 
 func newMemberQuotaCommand(a *app) *cobra.Command {
 	var q quotaFlags
+	var budget limitSize
 	var yes bool
 	c := &cobra.Command{
 		Use: "quota KEY --max-…", Short: "change an owner's limits",
 		Long: `Changes the limits that you pass, and keeps the others. These limits override those of the
 owner's ticket. Replicas over a limit do not run; those that already run have priority.
+
+--max-state changes the budget of state of an owner or a node in a public network. With 0, the
+member has no budget, and no longer counts as a stranger.
 
 KEY is a peer ID or the end of one. Run this command on a node that has the root key, through
 its local socket.`,
@@ -198,7 +210,7 @@ its local socket.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given := cmd.Flags().Changed
-			if !q.anyGiven(given) {
+			if !q.anyGiven(given) && !given("max-state") {
 				return usererr.Errorf(api.ExitUsage, "no limit was given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("to see the current limits: form member ls")
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
@@ -206,8 +218,10 @@ its local socket.`,
 				if err != nil {
 					return err
 				}
-				r := api.AdmitRequest{Quota: q.applyTo(m.Quota, given)}
+				r, newBudget := api.AdmitRequest{Quota: q.applyTo(m.Quota, given)}, api.AdmitRequest{Budget: (*uint64)(&budget)}
 				switch {
+				case !q.anyGiven(given):
+					return a.admitMember(cmd.Context(), c, m.Key, newBudget)
 				case slices.Contains(m.Roles, string(stmt.RoleOperator)):
 					r.Role = string(stmt.RoleOperator)
 				case !slices.Contains(m.Roles, string(stmt.RoleOwner)):
@@ -219,11 +233,17 @@ its local socket.`,
 						return err
 					}
 				}
+				if given("max-state") {
+					if _, err := c.API().AdmitMember(cmd.Context(), m.Key, newBudget); err != nil {
+						return err
+					}
+				}
 				return a.admitMember(cmd.Context(), c, m.Key, r)
 			})
 		},
 	}
 	q.addFlags(c)
+	c.Flags().Var(&budget, "max-state", "budget of state in a public network, such as 1M (0: no budget)")
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before stopping replicas; without a terminal, form never asks")
 	return c
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -37,6 +38,8 @@ were revoked. Each ticket is identified by the key of its invite.`,
 						state := ""
 						if i.Revoked {
 							state = "revoked"
+						} else if i.Public {
+							state = fmt.Sprintf("public, for %d", i.Limit)
 						}
 						rows = append(rows, []string{i.Invite.String(), strings.Join(i.Roles, ", "), phrase.Time(i.Expires), fmt.Sprint(len(i.Members)), state})
 					}
@@ -78,7 +81,10 @@ func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, me
 		for _, k := range inv.Members {
 			keys = append(keys, k.Short())
 		}
-		a.p.Note("%s joined with this ticket: %s", phrase.Count(len(keys), "member"), strings.Join(keys, ", "))
+		a.p.Note("%s joined with this ticket: %s", phrase.Count(len(keys), "member"), strings.Join(keys[:min(len(keys), 50)], ", "))
+		if inv.Public {
+			a.p.Warn("the network drops their instances for good; to keep a member, first run: form member quota KEY --max-state 256K")
+		}
 		if ok, err := a.confirm(ctx, fmt.Sprintf("Revoke the ticket, and remove %s?", phrase.Count(len(keys), "member")), "Revoke", "Keep", yes); err != nil || !ok {
 			return err
 		}
@@ -103,6 +109,10 @@ type inviteOptions struct {
 	quota api.Quota
 
 	operators []string
+
+	public bool
+	budget byteSize
+	limit  int
 }
 
 func newNetInviteCommand(a *app) *cobra.Command {
@@ -121,13 +131,25 @@ of an open network has no invite.
 such a node (form node forget), and formd --accept operator runs the operator's instances.
 
 The --max flags limit each owner that the ticket admits. Replicas over a limit do not run.
-By default there are no limits.`,
+By default there are no limits.
+
+--public makes the network public for good, and prints a ticket to publish at
+https://DOMAIN/.well-known/formation. An ingress with the root key serves it at its
+--ingress-domain. By default it lasts 30 days and admits 1000 members, each with 256K of state,
+4 instances, 8 replicas, 16 CPUs, 16G of memory and 200G of disk. To renew it, run the command
+again. See docs/operators/public.md.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("ttl") {
 				o.ttl = 0
 			} else if o.ttl < time.Minute {
 				return usererr.Errorf(api.ExitUsage, "--ttl: %s is less than a minute", o.ttl)
+			}
+			if o.public {
+				o.quota = (&quotaFlags{o.quota}).applyTo(client.PublicQuota, cmd.Flags().Changed)
+			}
+			if cmd.Flags().Changed("max-members") && o.limit < 1 {
+				return usererr.Errorf(api.ExitUsage, "--max-members: %d is less than 1", o.limit)
 			}
 			return a.runInvite(cmd.Context(), o)
 		},
@@ -139,8 +161,11 @@ By default there are no limits.`,
 	f.IntVar(&o.quota.Instances, "max-instances", 0, "maximum number of instances per owner (0: no limit)")
 	f.IntVar(&o.quota.Replicas, "max-replicas", 0, "maximum number of replicas per owner (0: no limit)")
 	f.IntVar(&o.quota.CPUs, "max-cpus", 0, "maximum number of virtual CPUs per owner (0: no limit)")
-	f.Var((*byteSize)(&o.quota.Memory), "max-memory", "maximum memory per owner, such as 8G")
-	f.Var((*byteSize)(&o.quota.Disk), "max-disk", "maximum disk space per owner, such as 100G")
+	f.Var((*limitSize)(&o.quota.Memory), "max-memory", "maximum memory per owner, such as 8G")
+	f.Var((*limitSize)(&o.quota.Disk), "max-disk", "maximum disk space per owner, such as 100G")
+	f.BoolVar(&o.public, "public", false, "make a ticket that anybody may use, and the network public")
+	f.Var(&o.budget, "max-state", "with --public: the budget of state per member (default 256K)")
+	f.IntVar(&o.limit, "max-members", 0, "with --public: how many nodes and owners may join (default 1000)")
 	c.AddCommand(newNetInviteLsCommand(a), newNetInviteRmCommand(a))
 	return c
 }
@@ -166,7 +191,11 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	if err != nil {
 		return err
 	}
-	inv, err := c.API().Invite(ctx, api.InviteRequest{Roles: o.roles, Seconds: int64(o.ttl / time.Second), Quota: o.quota, Operators: operators})
+	r := api.InviteRequest{Roles: o.roles, Seconds: int64(o.ttl / time.Second), Quota: o.quota, Operators: operators, Budget: uint64(o.budget), Limit: o.limit}
+	if o.public {
+		return a.runPublicInvite(ctx, c, r)
+	}
+	inv, err := c.API().Invite(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -177,6 +206,20 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	a.p.Note("anyone who has this ticket can join %s", until)
 	if slices.Contains(o.roles, string(stmt.RoleOwner)) && !slices.Contains(o.roles, string(stmt.RoleNode)) {
 		c.WarnNoHost(ctx)
+	}
+	return a.p.PrintResult(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
+}
+
+func (a *app) runPublicInvite(ctx context.Context, c *client.Client, r api.InviteRequest) error {
+	inv, err := c.InvitePublic(ctx, r)
+	if err != nil {
+		return err
+	}
+	a.p.Note("the network is public: %s can join with this ticket until %s, each with %s of state", phrase.Count(inv.Limit, "member"), phrase.Time(&inv.Expires), phrase.Bytes(inv.Budget))
+	if len(inv.ServedAt) > 0 {
+		a.p.Note("this node serves the ticket at %s; others join with: formd run --join %s, or form kit init --ticket %[2]s", wellknown.Address(inv.ServedAt[0]).URL(), inv.ServedAt[0])
+	} else {
+		a.p.Note("publish it on a web server as %s; others then join with: formd run --join example.org, or form kit init --ticket example.org", wellknown.Address("example.org").URL())
 	}
 	return a.p.PrintResult(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
 }

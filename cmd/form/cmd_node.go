@@ -21,7 +21,7 @@ import (
 
 func newNodeCommand(a *app) *cobra.Command {
 	return newGroupCommand("node", "manage the nodes of the swarm", newNodeLsCommand(a), newNodeStatusCommand(a), newNodeDrainCommand(a, true), newNodeDrainCommand(a, false),
-		newNodeForgetCommand(a), newNodeOperatorCommand(a))
+		newNodeForgetCommand(a), newNodeLeaveCommand(a), newNodeOperatorCommand(a))
 }
 
 func newNodeLsCommand(a *app) *cobra.Command {
@@ -144,7 +144,7 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 				return a.p.PrintResult(v, func(w io.Writer) {
 					defer func() { writeRecentEvents(w, v.Lately) }()
 					writeNode(w, self.Node,
-						[2]string{"network", self.Network.Name + " (" + self.Network.Short + ")"},
+						[2]string{"network", networkText(self.Network)}, [2]string{"alone", self.Alone},
 						[2]string{"accepts", self.Accept}, [2]string{"api", self.API}, [2]string{"web", self.Web},
 						[2]string{"metrics", self.Metrics}, [2]string{"data", self.DataDir},
 						[2]string{"up", (time.Duration(self.Uptime) * time.Second).String()},
@@ -153,6 +153,13 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 			})
 		},
 	}
+}
+
+func networkText(n api.Network) string {
+	if n.Public { // its name is "private", like that of every network with a root key
+		return "public (" + n.Short + ")"
+	}
+	return n.Name + " (" + n.Short + ")"
 }
 
 // equivocationsText lists the versions for which a node has signed two different statements.

@@ -19,8 +19,9 @@ func newNodeOperatorCommand(a *app) *cobra.Command {
 	remove := false
 	c := &cobra.Command{
 		Use: "operator NODE [OWNER]", Short: "confirm that you operate a node, or assign its operator",
-		Long: `Without OWNER, confirms with your key that you operate NODE. The node must name you too, with
-formd --operator. Once both sides have confirmed, the node and your devices are peers on the
+		Long: `Without OWNER, confirms with your key that you operate NODE. The node must name you too: it
+does so if you run this command through its local socket, or with formd --operator. Once both
+sides have confirmed, the node and your devices are peers on the
 mesh, and form net join lets this machine reach the node by address and name. One side alone
 has no effect, so nobody can reach your devices just by naming you. --remove withdraws your
 confirmation permanently.

@@ -95,6 +95,9 @@ func (a *app) refusedHints(r *p2p.RefusedError) []string {
 	c, kitErr := a.loadKit() // on error, give only the general hints
 	if kitErr == nil {
 		if t, err := a.findTicket(c); err == nil && t != nil {
+			if t.Public() {
+				return publicRefusalHints(t)
+			}
 			if _, err := inviteExpiry(t); err != nil {
 				wanted = fmt.Sprintf("your ticket is no longer valid (%v); get a new one, and store it with form kit init --ticket", err)
 			}

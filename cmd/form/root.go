@@ -46,7 +46,7 @@ func newRootCommand(a *app) *cobra.Command {
 	f := root.PersistentFlags()
 	f.StringVar(&a.flags.api, "api", "", "unix socket of a formd, unix:///PATH (env FORM_API)")
 	f.StringArrayVar(&a.flags.peers, "peer", nil, "connect directly to this multiaddr or ticket (env FORM_PEER; repeatable)")
-	f.StringVar(&a.flags.ticket, "ticket", "", "ticket of the swarm (env FORM_TICKET)")
+	f.StringVar(&a.flags.ticket, "ticket", "", "ticket of the swarm, or domain of a public network (env FORM_TICKET)")
 	f.StringVar(&a.flags.config, "config", "", "the kit's folder (env FORM_CONFIG)")
 	f.BoolVar(&a.flags.json, "json", false, "print the result as JSON")
 	f.BoolVarP(&a.flags.quiet, "quiet", "q", false, "print only the result, warnings and errors")

@@ -19,7 +19,7 @@ func (d *formd) openAPI() error {
 	host := &hostInfo{
 		cfg: d.cfg, id: d.id, accept: d.accept, node: d.node, rec: d.rec, mesh: d.mesh, prober: d.prober, state: d.state, membership: d.membership,
 		owner: d.admission.sessionOwner, record: d.record, started: d.started, web: config.Off, metrics: config.Off,
-		sites: func() *publicSites { return d.sites }, now: d.now, voteWriteError: d.leases.VoteWriteError,
+		sites: func() *publicSites { return d.sites }, now: d.now, voteWriteError: d.leases.VoteWriteError, published: d.published,
 	}
 	d.clocks = &clockWatch{peers: d.node.PeerInfo, now: d.now, log: d.log, onChange: d.recorder.recordClockSkew, ask: func(ctx context.Context, p peer.ID) (time.Duration, error) {
 		w, err := host.askPeer(ctx, p, false)
@@ -36,11 +36,11 @@ func (d *formd) openAPI() error {
 	}.withDescs())
 	d.metrics.MustRegister(newBackupCollector(d.backups.Statuses))
 	metrics, operatorMetrics := d.metricsHandlers()
-	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now, d.shutDown}
+	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now, d.shutDown, d.published}
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
-		Statements: d.state,
-		Placement:  place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
+		Statements: d.state, StateUsage: d.state.Usage, Leave: d.leaveNetwork,
+		Placement: place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
 		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,

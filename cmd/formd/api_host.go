@@ -25,6 +25,7 @@ type hostInfo struct {
 	prober         *reconcile.Prober
 	state          *crdt.Replica
 	membership     *ownMembership
+	published      *publishedTicket
 	owner          func(peer.ID) stmt.Key
 	record         crdt.Node // the node record, without the fields that change at run time
 	warnings       []string
@@ -50,6 +51,7 @@ func (h *hostInfo) Self(api.Caller) api.Self {
 		},
 		HasRoot: h.id.RootKey != nil, Accept: h.accept.policy.String(), API: h.cfg.API, Web: h.web,
 		Metrics: h.metrics, DataDir: h.cfg.Data, Uptime: time.Since(h.started).Seconds(), Warnings: h.warnings,
+		Alone: connectivityOf(h.membership, h.node).describeAlone(),
 	}
 }
 

@@ -27,7 +27,7 @@ const (
 
 // Invite creates a ticket. With the root key it signs a new invite. Otherwise it passes on the
 // invite that this node joined with, unless that grants more than the request asks for.
-func (o *operator) Invite(_ context.Context, r api.InviteRequest) (api.Invite, error) {
+func (o *operator) Invite(ctx context.Context, r api.InviteRequest) (api.Invite, error) {
 	if r.Seconds < 0 || r.Seconds > int64(maxInviteTTL/time.Second) {
 		return api.Invite{}, api.Problemf(api.ExitUsage, "an invite lasts from 1 s to %d s", int64(maxInviteTTL/time.Second))
 	}
@@ -42,7 +42,7 @@ func (o *operator) Invite(_ context.Context, r api.InviteRequest) (api.Invite, e
 	if err := o.checkTicketOperators(r.Operators, roles); err != nil {
 		return api.Invite{}, err
 	}
-	inv, err := o.createTicket(r, roles)
+	inv, err := o.createTicket(ctx, r, roles)
 	if err != nil || len(r.Operators) == 0 {
 		return inv, err
 	}
@@ -70,7 +70,7 @@ func (o *operator) checkTicketOperators(keys []stmt.Key, roles []stmt.Role) erro
 	return nil
 }
 
-func (o *operator) createTicket(r api.InviteRequest, roles []stmt.Role) (api.Invite, error) {
+func (o *operator) createTicket(ctx context.Context, r api.InviteRequest, roles []stmt.Role) (api.Invite, error) {
 	ttl, quota := time.Duration(r.Seconds)*time.Second, stmt.Quota(r.Quota)
 	bounded := quota != stmt.Quota{}
 	if err := o.checkNotRemoved(); err != nil {
@@ -81,6 +81,11 @@ func (o *operator) createTicket(r api.InviteRequest, roles []stmt.Role) (api.Inv
 		return api.Invite{}, api.Problemf(api.ExitUsage, "a quota cannot be negative")
 	case bounded && len(roles) > 0 && !slices.ContainsFunc(roles, func(r stmt.Role) bool { return r != stmt.RoleNode }):
 		return api.Invite{}, api.Problemf(api.ExitUsage, "a quota limits owners, but this invite admits no owners").WithHint("add --role owner, or omit the quota")
+	case !r.Public && (r.Budget != 0 || r.Limit != 0):
+		return api.Invite{}, api.Problemf(api.ExitUsage, "only a public ticket has a budget of state and its own limit of members").WithHint("add --public, or omit --max-state and --max-members")
+	case r.Public && o.id.isOpenNetwork():
+		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open, and a public network needs a root key", o.id.Name).WithHint("found one with another --data and without --network")
+	case r.Public: // invitePublic checks the rest
 	case o.id.isOpenNetwork() && (len(roles) > 0 || ttl > 0 || bounded):
 		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open: anyone who knows its name is a member, in every role and without expiry", o.id.Name).
 			WithHint("ask for its ticket without --role, --ttl and --max-…")
@@ -94,6 +99,9 @@ func (o *operator) createTicket(r api.InviteRequest, roles []stmt.Role) (api.Inv
 	}
 	if len(roles) == 0 {
 		roles = []stmt.Role{stmt.RoleNode, stmt.RoleOwner}
+	}
+	if r.Public {
+		return o.invitePublic(ctx, r, stmt.InviteBody{Roles: roles, Expires: o.now().Add(cmp.Or(ttl, publicInviteTTL)).Unix(), Quota: quota})
 	}
 	ttl = cmp.Or(ttl, defaultInviteTTL)
 	return o.id.signInvite(o.addrs(), stmt.InviteBody{Roles: roles, Expires: o.now().Add(ttl).Unix(), Quota: quota})

@@ -23,6 +23,8 @@ type operator struct {
 	rec      *reconcile.Reconciler
 	now      func() time.Time
 	shutDown func(context.Context, api.ShutdownRequest) (api.Shutdown, error)
+
+	published *publishedTicket
 }
 
 // ShutDown prepares this node for the shutdown of its host.
@@ -78,7 +80,7 @@ func (o *operator) Forget(ctx context.Context, node stmt.Key, dropBases bool) er
 		return api.Problemf(api.ExitUsage, "the network %q is open: it cannot exclude anybody", o.id.Name).
 			WithHint("a node that has been dead for a week is ignored automatically")
 	case node == o.id.nodeKey():
-		return api.Problemf(api.ExitUsage, "%s is the node that form is connected to, and a node cannot forget itself", node).WithHint("run form node drain, stop the node, then forget it from another node")
+		return api.Problemf(api.ExitUsage, "%s is the node that form is connected to, and a node cannot forget itself", node).WithHint("run form node drain, and then form node leave")
 	case v.Revoked(node) && (!dropBases || len(bases) == 0):
 		return nil
 	case !v.Revoked(node) && !v.IsMember(node, stmt.RoleNode):
@@ -95,6 +97,9 @@ func (o *operator) Forget(ctx context.Context, node stmt.Key, dropBases bool) er
 
 // AdmitOwner admits an owner with the root key, or changes its quota.
 func (o *operator) AdmitOwner(ctx context.Context, owner stmt.Key, r api.AdmitRequest) error {
+	if r.Budget != nil {
+		return o.setBudget(ctx, owner, r)
+	}
 	role, q := cmp.Or(stmt.Role(r.Role), stmt.RoleOwner), stmt.Quota(r.Quota)
 	switch {
 	case role != stmt.RoleOwner && role != stmt.RoleOperator:

@@ -111,9 +111,12 @@ func (s *submitter) adoptOperator(ctx context.Context, owner stmt.Key) error {
 
 func submitProblem(err error) error {
 	var p *api.Problem
+	var over *crdt.BudgetError
 	switch {
 	case errors.As(err, &p):
 		return p
+	case errors.As(err, &over):
+		return budgetProblem(over)
 	case errors.Is(err, crdt.ErrNotMember), errors.Is(err, stmt.ErrAuthority):
 		return api.Problemf(api.ExitNotAllowed, "%v", err).
 			WithHint("the owner must be a member: use a ticket (form net invite), or a node's own unix socket")

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -71,7 +72,14 @@ func (d *formd) isSynchronised() bool {
 	return d.rec.Deciding() && !d.membership.awaitsAdmission.Load() && !alone
 }
 
-func (d *formd) logUnansweredAddrs() {
+// reportAlone tells why a node that starts has found no other, unless it expects none.
+func (d *formd) reportAlone() {
+	if why := connectivityOf(d.membership, d.node).describeAlone(); why != "" {
+		fmt.Fprintln(d.stderr, "formd: "+why)
+	}
+	if !d.knowsOtherNodes() {
+		return
+	}
 	tried := d.id.bootstrapAddrs()
 	if len(tried) == 0 {
 		tried = knownAddrs(d.state.View(), d.id.nodeKey())
@@ -83,12 +91,12 @@ func (d *formd) logUnansweredAddrs() {
 const ownTicketAddrs = 4
 
 // ticketAddrs returns the addresses for a ticket. They include other live nodes, in case this node
-// is gone when the ticket is used.
+// is gone when the ticket is used, but no strangers: a newcomer trusts the node that it connects to.
 func (d *formd) ticketAddrs() []string {
-	connected := d.node.Peers()
+	connected, v := d.node.Peers(), d.state.View()
 	var others [][]string
-	for _, n := range d.state.View().Nodes() {
-		if n.Key != d.id.nodeKey() && (slices.Contains(connected, peer.ID(n.Key.PeerID())) || d.prober.Live(n.Key) == "alive") {
+	for _, n := range v.Nodes() {
+		if n.Key != d.id.nodeKey() && v.Budget(n.Key) == 0 && (slices.Contains(connected, peer.ID(n.Key.PeerID())) || d.prober.Live(n.Key) == "alive") {
 			others = append(others, n.Addrs)
 		}
 	}

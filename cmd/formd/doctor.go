@@ -80,6 +80,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	if h.rec.Deciding() {
 		out = append(out, swarmChecks(h.rec.WorldOf(h.state.View()), h.state.ClosedOwners(), show)...)
 	}
+	out = append(out, h.publicChecks()...)
 	out = append(out, h.mesh.doctorCheck())
 	out = append(out, diskChecks(h.cfg.Data)...)
 	if h.mesh.names != nil {

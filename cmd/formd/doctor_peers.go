@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -26,6 +25,10 @@ type connectivity struct {
 	joining            bool     // the node has a ticket, but no peer has admitted it yet
 	problem            string   // why the node is not a member
 	fix                string   // the remedy for problem
+	open               bool     // the network has no root key
+	refusals           []string // of peers, in their words
+	renew              string   // how to get another ticket
+	dialErrors         []error
 	uptime             time.Duration
 }
 
@@ -35,12 +38,9 @@ func (h *hostInfo) isRefusedAsNonMember() bool {
 }
 
 func (h *hostInfo) currentConnectivity() connectivity {
-	trouble, fix := h.membership.describeProblem()
-	return connectivity{
-		problem: trouble, fix: fix, joining: h.membership.awaitsAdmission.Load(),
-		peers: len(h.node.Peers()), others: countOtherNodes(h.state.View(), h.id.nodeKey()), bootstrap: h.id.bootstrapAddrs(),
-		refusedAsNonMember: h.isRefusedAsNonMember(), uptime: time.Since(h.started),
-	}
+	r := connectivityOf(h.membership, h.node)
+	r.refusedAsNonMember, r.uptime = h.isRefusedAsNonMember(), time.Since(h.started)
+	return r
 }
 
 func peersCheck(r connectivity) api.Check {
@@ -53,21 +53,17 @@ func peersCheck(r connectivity) api.Check {
 		c.Fix = "to join again, start formd with an empty --data and a new ticket: formd run --data DIR --join TICKET"
 	case r.peers > 0:
 		c.Detail = "connected to " + phrase.Count(r.peers, "node")
-	case r.others <= 0 && len(r.bootstrap) == 0:
+	case !r.expectsPeers():
 		c.Detail, c.Fix = "this node is alone in its network", "to invite another node: form net invite"
-	case r.uptime < startupGrace:
+	case r.uptime < startupGrace && len(r.dialErrors) == 0 && (r.others > 0 || len(r.bootstrap) > 0):
 		c.State, c.Detail = "warn", fmt.Sprintf("no other node has answered yet, after %s", r.uptime.Round(time.Second))
 		c.Fix = "wait a few seconds and run form doctor again"
-	case r.others <= 0:
-		c.State = "warn" // it may be the last node of its network
-		if r.joining {
+	default:
+		c.Detail, c.Fix = r.explainAlone()
+		c.State = "warn" // it may be the first or the last node of its network
+		if r.uptime >= startupGrace && (r.joining || r.others > 0) {
 			c.State = "fail"
 		}
-		c.Detail = "no other node answers at the addresses from the ticket or --bootstrap: " + strings.Join(r.bootstrap[:min(len(r.bootstrap), 4)], ", ")
-		c.Fix = "check that formd runs there and that its port is reachable from here; if they are gone, restart with a new ticket: formd run --join TICKET"
-	default:
-		c.State, c.Detail = "fail", "no connection to any of "+phrase.Count(r.others, "other node")
-		c.Fix = "check the network, and that the ports of those nodes are reachable"
 	}
 	return c
 }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/whole"
 )
@@ -34,6 +35,7 @@ type identity struct {
 	Fresh          bool               // this start created the network
 	First          bool               // this is the node's first start in its network
 	bootstrapFlags []string           // --bootstrap
+	warnings       []string           // for formd.warnAtStart
 	createdInvites *inviteLog         // nil disables the record of created invites
 
 	networkFile
@@ -53,6 +55,8 @@ type networkFile struct {
 	Admission  []byte `json:"member,omitempty"`
 	// Awaits is true from joining with a ticket until a peer admits the node.
 	Awaits bool `json:"awaits_admission,omitempty"`
+	// Source is the web server that published the ticket.
+	Source wellknown.Address `json:"ticket_from,omitempty"`
 }
 
 func (m networkFile) networkID() stmt.NetworkID { return m.NetworkID(m.Name, m.Root) }
@@ -94,13 +98,21 @@ func loadIdentity(c config.Config, now time.Time) (*identity, error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		id.First = true
-		err = id.chooseNetwork(c, now)
 	case err != nil:
 		return nil, fmt.Errorf("network: %w", err)
 	default:
 		if err = json.Unmarshal(b, &id.networkFile); err != nil {
 			return nil, damagedFileProblem(path, err.Error())
 		}
+	}
+	if address, ok := wellknown.ParseAddress(c.Join); ok {
+		if c, err = id.fetchTicket(c, address); err != nil {
+			return nil, err
+		}
+	}
+	if id.First {
+		err = id.chooseNetwork(c, now)
+	} else {
 		err = id.resumeNetwork(c, now)
 	}
 	if err != nil {
@@ -169,7 +181,7 @@ func (i *identity) joinWithTicket(c config.Config, t stmt.Ticket, now time.Time)
 	}
 	var err error
 	if i.Admission, err = t.Join(i.nodeKey(), stmt.RoleNode, now); err != nil {
-		return joinProblem(c, err)
+		return joinProblem(c, err, i.hasPublicTicket())
 	}
 	i.Awaits = true
 	return nil

@@ -33,6 +33,8 @@ type publicSites struct {
 	operators    func() []stmt.Key
 	live         func(stmt.Key) string
 	log          *slog.Logger
+	published    *publishedTicket
+	rebuild      chan struct{} // wake-up: the published ticket has changed
 	ended        chan struct{} // closed when run returns
 }
 
@@ -48,6 +50,8 @@ func (d *formd) openIngress() (err error) {
 		return usageProblem(err)
 	}
 	c := ingress.Config{Dialer: &publicDialer{self: d.id.nodeKey(), node: d.node, local: d.public}, Logger: s.log}
+	s.published, s.rebuild = d.published, make(chan struct{}, 1)
+	c.Own, d.published.onChange = d.published.serveOwn, func() { wakeup.Send(s.rebuild) }
 	c.Limits.Answer = time.Duration(d.cfg.IngressTimeout)
 	if c.HTTP, err = s.listen(d.cfg.IngressHTTP); err != nil {
 		return listenProblem("--ingress-http", d.cfg.IngressHTTP, err)
@@ -56,13 +60,16 @@ func (d *formd) openIngress() (err error) {
 		return listenProblem("--ingress-https", d.cfg.IngressHTTPS, err)
 	}
 	if c.HTTPS != nil {
+		d.published.domains = d.cfg.IngressDomain
 		directory := d.cfg.IngressACME
 		if directory == config.InternalACME {
 			directory = ingress.Internal
 		}
 		cc := ingress.CertConfig{
 			Dir: d.dataPath("ingress"), Directory: directory, Email: d.cfg.IngressEmail,
-			Allowed: func(name string) bool { return s.Ingress.Serves(name) }, HTTP: c.HTTP, HTTPS: c.HTTPS, Logger: s.log,
+			Allowed: func(name string) bool {
+				return s.Ingress.Serves(name) || slices.Contains(s.published.servedNames(), name)
+			}, HTTP: c.HTTP, HTTPS: c.HTTPS, Logger: s.log,
 		}
 		if directory != ingress.Internal { // the internal authority needs no challenges and has no rate limits
 			s.setUpChallenges(d, &cc)
@@ -184,6 +191,8 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 				return
 			}
 			view, changed = v, true
+		case <-s.rebuild:
+			changed = true
 		case <-tick.C:
 		}
 		if view == nil {
@@ -195,7 +204,7 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 			c.PriorityOwners, c.IsDead = s.operators(), func(k stmt.Key) bool { return gone[k] }
 			desired, problems := routes.Build(view, c)
 			s.Set(desired)
-			s.requestCertificates(desired, c.PriorityOwners)
+			s.requestCertificates(desired, c.PriorityOwners, s.published.servedNames()...)
 			if !slices.Equal(problems, logged) && len(problems) > 0 {
 				s.log.Warn("cannot serve some public sites or ports", "problems", strings.Join(problems, "; "))
 			}
@@ -207,9 +216,9 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 	}
 }
 
-// requestCertificates asks for a certificate for each site. The sites of the node's operators are
+// requestCertificates asks for a certificate for each site, and for the node's own names. The sites of the node's operators are
 // exempt from the limit per owner.
-func (s *publicSites) requestCertificates(d ingress.Desired, operators []stmt.Key) {
+func (s *publicSites) requestCertificates(d ingress.Desired, operators []stmt.Key, own ...string) {
 	if s.certificates == nil {
 		return
 	}
@@ -219,6 +228,9 @@ func (s *publicSites) requestCertificates(d ingress.Desired, operators []stmt.Ke
 		if slices.ContainsFunc(operators, func(k stmt.Key) bool { return k.String() == site.Owner }) {
 			ownerByName[name] = ""
 		}
+	}
+	for _, name := range own {
+		ownerByName[name] = ""
 	}
 	s.certificates.SetSites(ownerByName)
 }

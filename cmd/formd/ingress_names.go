@@ -86,7 +86,7 @@ func (n *siteResolver) checkResolvesHere(ctx context.Context, name string) error
 }
 
 func (n *siteResolver) isInOperatorDomain(name string) bool {
-	return slices.ContainsFunc(n.domains, func(d string) bool { return strings.HasSuffix(name, "."+d) })
+	return slices.ContainsFunc(n.domains, func(d string) bool { return name == d || strings.HasSuffix(name, "."+d) })
 }
 
 func formatAddrs(at []netip.Addr) string {

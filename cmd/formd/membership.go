@@ -83,11 +83,8 @@ func (s *ownMembership) isBarred() bool {
 
 // describeProblem returns why the node is not a member and the remedy, or two empty strings.
 func (s *ownMembership) describeProblem() (detail, fix string) {
-	const (
-		stopped = "the node makes no decisions, and its VMs are shut down; their disks stay under --data"
-		renew   = "get a new ticket with form net invite on a node of the network, then restart formd with it: --join-file FILE or --join TICKET"
-	)
-	out, refused := wakeup.IsClosed(s.removed), s.peers.RefusalReasons()
+	const stopped = "the node makes no decisions, and its VMs are shut down; their disks stay under --data"
+	out, refused, renew := wakeup.IsClosed(s.removed), s.peers.RefusalReasons(), s.renewHint()
 	switch {
 	case out && s.state.View().Revoked(s.id.nodeKey()):
 		return "this node was removed from its network, and its key cannot rejoin: " + stopped,
@@ -98,6 +95,14 @@ func (s *ownMembership) describeProblem() (detail, fix string) {
 		return "this node was never admitted to its network and makes no decisions; a peer says: " + explainRefusal(refused[0]), renew
 	}
 	return "", ""
+}
+
+// renewHint tells how this node gets a ticket that admits it.
+func (s *ownMembership) renewHint() string {
+	if s.id.hasPublicTicket() {
+		return renewPublicHint
+	}
+	return "get a new ticket with form net invite on a node of the network, then restart formd with it: --join-file FILE or --join TICKET"
 }
 
 // admissionPollInterval is how often a node that waits to be admitted checks for peers.
@@ -116,6 +121,13 @@ func (s *ownMembership) run(ctx context.Context, views <-chan *crdt.View, kick f
 				return
 			}
 			s.checkRevoked(v)
+			if wakeup.IsClosed(s.removed) && s.id.Source != "" && !s.id.Awaits {
+				tick.Stop()
+				s.id.Awaits = true // so that the next start joins with the ticket that is published then
+				if err := s.save(); err != nil {
+					s.log.Warn("cannot save that this node needs a new ticket", "err", err)
+				}
+			}
 		case <-tick.C:
 			if len(s.peers.Peers()) == 0 {
 				continue

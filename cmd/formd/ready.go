@@ -88,8 +88,11 @@ func (d *formd) announceReady(ctx context.Context) error {
 	if !d.waitUntilAdmitted(ctx) {
 		return nil
 	}
-	if found == 0 && d.knowsOtherNodes() {
-		d.logUnansweredAddrs()
+	if found == 0 {
+		d.reportAlone()
+	}
+	if d.id.First && d.id.hasPublicTicket() && len(d.cfg.Operator) == 0 {
+		fmt.Fprintf(d.stderr, "formd: this node has joined a public network; to become its operator, run on this machine: form kit init, then form node operator %s\n", d.id.nodeKey())
 	}
 	if _, err := fmt.Fprintf(d.stdout, "ready peer=%s api=%s listen=%s members=%d\n",
 		d.id.nodeKey(), d.cfg.Socket(), strings.Join(d.node.Addrs(), ","), found); err != nil {

@@ -109,6 +109,7 @@ type formd struct {
 	recorder   *eventRecorder
 	id         *identity
 	accept     *acceptance
+	published  *publishedTicket
 	store      *store.Store
 	state      *crdt.Replica
 	membership *ownMembership
@@ -178,6 +179,13 @@ func (d *formd) openData() (err error) {
 	if d.id, err = loadIdentity(d.cfg, d.now()); err != nil {
 		return err
 	}
+	for _, w := range d.id.warnings {
+		d.warnAtStart(w)
+	}
+	d.published = &publishedTicket{path: d.dataPath("public-ticket"), onChange: func() {}}
+	if err := d.published.load(); err != nil {
+		return err
+	}
 	d.log = d.log.With("node", d.id.nodeKey().String())
 	if name := resolveNodeName(d.cfg.Name); name != "" {
 		d.log = d.log.With("name", name)
@@ -233,7 +241,7 @@ func (d *formd) openState() (err error) {
 	}
 	d.membership = newOwnMembership(d.id, d.state, d.log, func() error { return d.id.save(d.dataPath("network.json")) })
 	if d.id.RootKey != nil {
-		if err := d.state.SetAnyOwner(context.Background(), d.accept.policy.Any); err != nil {
+		if err := d.state.SetAnyOwner(context.Background(), d.accept.policy.Any && !d.state.View().Public()); err != nil {
 			return fmt.Errorf("admit owners: %w", err)
 		}
 	}
@@ -357,6 +365,7 @@ func (d *formd) openReconciler() (err error) {
 		OpenExec: d.vms.OpenExec, Streams: d.streams,
 		StartsBeside: d.bridgeConfig(d.id.Full().Prefix4) == nil, // on a bridge, both VMs would have one address
 		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.bytes.Load, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.publishedIdentity, GuestMesh: d.guestMesh(), Accepts: d.accept.acceptsInstancesOf,
+		Operators:   d.namedOperators,
 		AcceptLabel: d.accept.policyLabel, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),
 		Hysteresis: planHysteresis(d.cfg), Woke: d.node.Recheck, CutOff: d.isCutOff, Decided: d.recorder.recordDecision,
 		Logger: d.log.With("part", "reconcile"),

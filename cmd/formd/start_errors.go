@@ -131,12 +131,19 @@ func invalidTicketProblem(c config.Config, err error) error {
 }
 
 // joinProblem explains why a well-formed ticket does not admit this node. err is from Ticket.Join.
-func joinProblem(c config.Config, err error) error {
+func joinProblem(c config.Config, err error, public bool) error {
 	why := trimErrorChain(err.Error())
 	if errors.Is(err, stmt.ErrAuthority) { // ParseTicket has checked everything but the role
 		why = "it is only for owners or operators"
 	}
-	return api.Problemf(api.ExitNotAllowed, "%s does not admit a node: %s", ticketName(c), why).WithHint(nodeTicketHint)
+	hint := nodeTicketHint
+	if public {
+		hint = renewPublicHint
+	}
+	if errors.Is(err, stmt.ErrExpired) {
+		hint += "; if this machine's clock is wrong, set it instead: timedatectl set-ntp true"
+	}
+	return api.Problemf(api.ExitNotAllowed, "%s does not admit a node: %s", ticketName(c), why).WithHint(hint)
 }
 
 // errorChain matches the layers of an error about a statement, and the kinds that its cause repeats.

@@ -19,9 +19,11 @@ const (
 	// publishers in a ticket.
 	MaxBootstrap = 16
 	// MaxNetworkName is the longest network name in bytes.
-	MaxNetworkName  = 64
-	maxAddress      = 256
-	ticketPrefix    = "form1"
+	MaxNetworkName = 64
+	maxAddress     = 256
+	ticketPrefix   = "form1"
+	// publicPrefix starts a public ticket. Older versions, which enforce no budgets, refuse it.
+	publicPrefix    = "form2"
 	ticketSumLength = 4
 )
 
@@ -45,6 +47,18 @@ type Ticket struct {
 // Network returns the ID of the ticket's network.
 func (t Ticket) Network() NetworkID { return t.NetworkID(t.Name, t.Root) }
 
+// Public reports whether the ticket's invite is meant to be published. [ParseTicket] has verified it.
+func (t Ticket) Public() bool {
+	var inv InviteBody
+	s, err := Reread(t.Invite)
+	return err == nil && Unmarshal(s.Body, &inv) == nil && inv.Public
+}
+
+// HasTicketPrefix reports whether s begins like a ticket.
+func HasTicketPrefix(s string) bool {
+	return strings.HasPrefix(s, ticketPrefix) || strings.HasPrefix(s, publicPrefix)
+}
+
 // Join returns the member statement that admits key to role by the ticket's invite. It works
 // offline. Errors wrap ErrExpired, or ErrTicket if the ticket has no usable invite for role.
 func (t Ticket) Join(key Key, role Role, now time.Time) ([]byte, error) {
@@ -66,13 +80,17 @@ func (t Ticket) Join(key Key, role Role, now time.Time) ([]byte, error) {
 	return raw, nil
 }
 
-// String returns the ticket's text: "form1", then unpadded URL base64 of its
+// String returns the ticket's text: "form1", or "form2" if it is public, then unpadded URL base64 of its
 // canonical bytes and the first four bytes of their SHA-256. It panics when a
 // field is not encodable, which only invalid UTF-8 can cause.
 func (t Ticket) String() string {
 	b := must(Marshal(t))
 	sum := sha256.Sum256(b)
-	return ticketPrefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:ticketSumLength]...))
+	prefix := ticketPrefix
+	if t.Public() {
+		prefix = publicPrefix
+	}
+	return prefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:ticketSumLength]...))
 }
 
 // ParseTicket is the inverse of [Ticket.String]; it ignores all white space. If the ticket has an
@@ -83,10 +101,10 @@ func ParseTicket(s string) (Ticket, error) {
 		return t, fmt.Errorf("%w: %d characters", ErrTicket, len(s))
 	}
 	s = strings.Join(strings.Fields(s), "")
-	text, ok := strings.CutPrefix(s, ticketPrefix)
-	if !ok {
+	if !HasTicketPrefix(s) {
 		return t, fmt.Errorf("%w: it does not begin with %q", ErrTicket, ticketPrefix)
 	}
+	text := s[len(ticketPrefix):]
 	b, err := base64.RawURLEncoding.Strict().DecodeString(text)
 	if err != nil || len(b) < ticketSumLength {
 		if at := strings.IndexFunc(text, isNotBase64); at >= 0 {
@@ -104,6 +122,9 @@ func ParseTicket(s string) (Ticket, error) {
 	}
 	if err := Unmarshal(b, &t); err != nil {
 		return t, fmt.Errorf("%w: %w", ErrTicket, err)
+	}
+	if t.Public() != strings.HasPrefix(s, publicPrefix) {
+		return t, fmt.Errorf("%w: a character is mistyped; copy it whole", ErrTicket)
 	}
 	return t, t.checkShape()
 }

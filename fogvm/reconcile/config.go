@@ -152,6 +152,8 @@ type Config struct {
 	// Accepts reports whether an owner's instances may run here. nil accepts all owners. Call Kick
 	// when its answer changes.
 	Accepts func(owner stmt.Key) bool
+	// Operators returns the current value of Node.Operators. It may be nil.
+	Operators func() []byte
 	// AcceptLabel returns the value of plan.AcceptLabel for the node record. nil omits the label.
 	AcceptLabel   func() string
 	TakeoverDelay time.Duration        // 0: plan.DefaultTakeoverDelay

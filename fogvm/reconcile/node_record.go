@@ -21,6 +21,9 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	n.Draining = r.draining
 	isLeaving := r.leaving != nil
 	r.mu.Unlock()
+	if r.cfg.Operators != nil {
+		n.Operators = r.cfg.Operators()
+	}
 	if r.cfg.Mesh != nil {
 		n.MeshKey, n.Address4 = r.cfg.Mesh()
 	}

@@ -27,6 +27,9 @@ const (
 type hostKey struct{}
 
 func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
+	if g.cfg.Own != nil && g.cfg.Own(w, r, siteName(r.Host)) {
+		return
+	}
 	if g.siteService(r.Host) == nil {
 		g.stats.countRefusal(refusedSite)
 		http.Error(w, "no such site here", http.StatusNotFound)

@@ -111,6 +111,9 @@ type Config struct {
 	TLS *tls.Config
 	// Challenge answers ACME challenges on HTTP and passes other requests to next. It may be nil.
 	Challenge func(next http.Handler) http.Handler
+	// Own may answer a request itself, before any site, and reports whether it did. host is the
+	// request's name in lower case. It may be nil.
+	Own func(w http.ResponseWriter, r *http.Request, host string) bool
 	// Host is the local address for plain ports. Empty means all addresses.
 	Host   string
 	Limits Limits

@@ -170,8 +170,13 @@ func (c *Client) MeshStatements(ctx context.Context, owner stmt.Key) ([][]byte, 
 
 // OwnerStatements returns an owner's raw statements, for crdt.NewAuthor.
 func (c *Client) OwnerStatements(ctx context.Context, owner stmt.Key) ([][]byte, error) {
-	s, err := get[Statements](ctx, c, "/v1/owners/"+url.PathEscape(owner.String())+"/statements")
+	s, err := c.OwnerState(ctx, owner)
 	return s.Statements, err
+}
+
+// OwnerState is OwnerStatements with the owner's budget.
+func (c *Client) OwnerState(ctx context.Context, owner stmt.Key) (Statements, error) {
+	return get[Statements](ctx, c, "/v1/owners/"+url.PathEscape(owner.String())+"/statements")
 }
 
 // Submit sends raw signed statements and returns their IDs.

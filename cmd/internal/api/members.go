@@ -41,6 +41,10 @@ type Member struct {
 	CanReturn  bool              `json:"returns"`    // the root key can readmit this removed owner, with its instances
 	Quota      Quota             `json:"quota"`
 	Usage      Quota             `json:"uses"` // total of its replicas that nodes have claimed
+	// Budget is the most memory that its statements may take on a node, and State is what they take.
+	// Both are absent for a member without a budget.
+	Budget uint64 `json:"budget_bytes,omitempty"`
+	State  uint64 `json:"state_bytes,omitempty"`
 }
 
 // MemberAdmission describes how a key became a member.
@@ -54,16 +58,20 @@ type MemberAdmission struct {
 type AdmitRequest struct {
 	Role  string `json:"role,omitempty"` // owner or operator; empty means owner
 	Quota Quota  `json:"quota,omitzero"`
+	// Budget, without the other fields, changes only the budget of a member in any role. 0 lifts it.
+	Budget *uint64 `json:"budget_bytes,omitempty"`
 }
 
 // InviteInfo describes an invite, which is identified by the key in its ticket.
 type InviteInfo struct {
 	Invite  stmt.Key   `json:"invite"`
 	Roles   []string   `json:"roles"`
-	Expires *time.Time `json:"expires"` // null if unknown
-	Quota   Quota      `json:"quota"`   // for each owner that it admits
-	Members []stmt.Key `json:"members"` // the keys that joined with it
-	Revoked bool       `json:"revoked"` // nobody can join with it any more
+	Expires *time.Time `json:"expires"`               // null if unknown
+	Quota   Quota      `json:"quota"`                 // for each owner that it admits
+	Members []stmt.Key `json:"members"`               // the keys that joined with it
+	Revoked bool       `json:"revoked"`               // nobody can join with it any more
+	Public  bool       `json:"public"`                // its ticket is meant to be published
+	Limit   int        `json:"max_members,omitempty"` // of a public ticket
 }
 
 // RevokeRequest is POST /v1/invites/{key}/revoke.
@@ -82,7 +90,10 @@ func (s *server) listMembers(v *crdt.View) []Member {
 	member := func(key stmt.Key) *Member {
 		if all[key] == nil {
 			q, _ := v.Quota(key)
-			all[key] = &Member{Key: key, Roles: []string{}, Admissions: []MemberAdmission{}, Quota: Quota(q), Removed: v.Revoked(key)}
+			all[key] = &Member{Key: key, Roles: []string{}, Admissions: []MemberAdmission{}, Quota: Quota(q), Removed: v.Revoked(key), Budget: v.Budget(key)}
+			if all[key].Budget > 0 && s.StateUsage != nil {
+				all[key].State = s.StateUsage(key)
+			}
 		}
 		return all[key]
 	}
@@ -189,7 +200,7 @@ func (s *server) listInvites() ([]InviteInfo, error) {
 	}
 	out := []InviteInfo{}
 	add := func(b stmt.InviteBody) {
-		i := InviteInfo{Invite: b.Invite, Roles: []string{}, Quota: Quota(b.Quota), Members: []stmt.Key{}, Expires: unixTimeOrNil(b.Expires)}
+		i := InviteInfo{Invite: b.Invite, Roles: []string{}, Quota: Quota(b.Quota), Members: []stmt.Key{}, Expires: unixTimeOrNil(b.Expires), Public: b.Public, Limit: int(b.Limit)}
 		for _, r := range b.Roles {
 			i.Roles = append(i.Roles, string(r))
 		}

@@ -190,6 +190,7 @@ type Self struct {
 	DataDir  string   `json:"data_dir"` // empty over libp2p
 	Uptime   float64  `json:"uptime_seconds"`
 	Warnings []string `json:"warnings"`
+	Alone    string   `json:"alone,omitempty"` // why the node is not connected to its network, and what to do
 }
 
 // Health is GET /v1/health.
@@ -274,6 +275,11 @@ type InviteRequest struct {
 	Quota   Quota    `json:"quota,omitzero"`        // for each owner that it admits
 	// Operators become the operators of each node that joins with the ticket.
 	Operators []stmt.Key `json:"operators,omitempty"`
+	// Public makes the network public, and asks for a ticket to publish, which lasts 30 days by default.
+	// Only such a ticket has a Budget for each member and a Limit of admissions; 0 means the default.
+	Public bool   `json:"public,omitempty"`
+	Budget uint64 `json:"budget_bytes,omitempty"`
+	Limit  int    `json:"max_members,omitempty"`
 }
 
 // Quota limits what one owner may run. A zero field means no limit.
@@ -289,6 +295,10 @@ type Quota struct {
 type Invite struct {
 	Ticket  string    `json:"ticket"`
 	Expires time.Time `json:"expires,omitzero"` // absent if it never expires (an open network)
+	// Only a public ticket has the other fields. ServedAt lists the domains at which the node serves it.
+	Budget   uint64   `json:"budget_bytes,omitempty"`
+	Limit    int      `json:"max_members,omitempty"`
+	ServedAt []string `json:"served_at,omitempty"`
 }
 
 // SubmitRequest carries raw signed statements, at most MaxBody bytes in total. The node checks each
@@ -306,6 +316,7 @@ type SubmitResponse struct {
 type Statements struct {
 	Owner      stmt.Key `json:"owner"`
 	Statements [][]byte `json:"statements"`
+	Budget     uint64   `json:"budget_bytes,omitempty"` // the owner's, if it has one; only with its own statements
 }
 
 // Secret describes a secret of an instance. The API never returns its value.
@@ -414,6 +425,7 @@ type NodeOperator struct {
 // ForgetRequest is the optional body of POST /v1/nodes/{key}/forget.
 type ForgetRequest struct {
 	DropBases bool `json:"drop_bases,omitempty"` // also withdraw the base names that the node published
+	Leave     bool `json:"leave,omitempty"`      // the answering node removes itself, without the root key
 }
 
 // Forgotten names a node that was removed from the network.

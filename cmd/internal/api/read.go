@@ -218,7 +218,7 @@ func SecretsOf(v *crdt.View, instance string) []Secret {
 }
 
 func (s *server) handleOwnerStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {
-	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.OwnerStatements(owner)...)})
+	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.OwnerStatements(owner)...), Budget: s.State.View().Budget(owner)})
 }
 
 func (s *server) handleMeshStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {

@@ -122,6 +122,10 @@ type Config struct {
 	// World returns a view with this node's probes. If it is nil, responses omit copies and moves.
 	World   func(v *crdt.View) plan.World
 	Version string
+	// StateUsage returns how much of its budget a member uses. It may be nil.
+	StateUsage func(member stmt.Key) uint64
+	// Leave removes this node from its network. It may be nil.
+	Leave func(ctx context.Context) error
 	// Publishers are the keys whose base names this node trusts.
 	Publishers []stmt.Key
 	OpenAPI    []byte       // the document of /v1/openapi.yaml

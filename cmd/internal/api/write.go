@@ -157,7 +157,15 @@ func (s *server) handleForget(w http.ResponseWriter, r *http.Request, key stmt.K
 	if err != nil {
 		return err
 	}
-	if err := s.Root.Forget(r.Context(), key, req.DropBases); err != nil {
+	switch {
+	case !req.Leave:
+		err = s.Root.Forget(r.Context(), key, req.DropBases)
+	case s.Leave == nil || req.DropBases || key != s.Host.Self(CallerOf(r.Context())).Node.Key:
+		err = Problemf(ExitUsage, "only the answering node can leave, and it keeps its base names")
+	default:
+		err = s.Leave(r.Context())
+	}
+	if err != nil {
 		return err
 	}
 	return replyJSON(w, Forgotten{Node: key})

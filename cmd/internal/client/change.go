@@ -38,14 +38,15 @@ func (c *Client) LoadAuthorWith(ctx context.Context, key ed25519.PrivateKey) (*c
 	if err != nil {
 		return nil, err
 	}
-	raws, err := c.API().OwnerStatements(ctx, owner)
+	state, err := c.API().OwnerState(ctx, owner)
 	if err != nil {
 		return nil, err
 	}
-	au, err := crdt.NewDelegate(key, owner, network, raws)
+	au, err := crdt.NewDelegate(key, owner, network, state.Statements)
 	if err != nil {
 		return nil, fmt.Errorf("read your existing instances: %w", err)
 	}
+	au.Frugal = state.Budget > 0
 	return au, nil
 }
 

@@ -121,7 +121,7 @@ func (c *Client) FindInvite(ctx context.Context, name string) (api.InviteInfo, e
 	if err != nil {
 		return api.InviteInfo{}, err
 	}
-	if strings.HasPrefix(name, "form1") {
+	if stmt.HasTicketPrefix(name) {
 		t, err := stmt.ParseTicket(name)
 		if err != nil {
 			return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "%w", err)

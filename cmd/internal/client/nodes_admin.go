@@ -194,11 +194,19 @@ func (c *Client) ConfirmOperator(ctx context.Context, name string, remove bool) 
 	case err != nil:
 		return node, operator, ExplainSignError("confirm that you operate a node", "", err)
 	}
-	if len(raws) > 0 {
-		if _, err := c.API().Submit(ctx, raws); err != nil {
-			return node, operator, err
-		}
+	// A node names the owner who confirms through its socket.
+	isNamed := !remove && n.Self && c.IsLocal() && len(n.Operators) < stmt.MaxOperators && slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureBudgets)
+	if isNamed && listed {
+		raws, err = au.SetDevice(crdt.Device{Key: n.Key, Node: true})
 	}
-	warnUnconfirmedOperator(ctx, n, operator)
+	if len(raws) > 0 && err == nil {
+		_, err = c.API().Submit(ctx, raws)
+	}
+	if err != nil {
+		return node, operator, err
+	}
+	if !isNamed {
+		warnUnconfirmedOperator(ctx, n, operator)
+	}
 	return node, operator, nil
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"github.com/formthefog/formation/cmd/internal/settings"
+	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -40,7 +41,7 @@ type Config struct {
 	Data      string   `toml:"data"`                   // directory for all of this node's data
 	Listen    []string `toml:"listen"`                 // multiaddrs; empty means TCP and QUIC on DefaultPort or the next free port
 	Bootstrap []string `toml:"bootstrap"`              // multiaddrs with /p2p/…
-	Join      string   `toml:"join" settings:"secret"` // ticket
+	Join      string   `toml:"join" settings:"secret"` // ticket, or the domain of a public network
 	// JoinFile names a file with the ticket, in place of Join. InviteFile receives the first ticket
 	// of a new network; if it is empty, the ticket goes to standard error.
 	JoinFile    string `toml:"join-file"`
@@ -386,7 +387,7 @@ func (c Config) Validate() error {
 			bad("bootstrap", "%q is not a multiaddr that ends in /p2p/PEER", a)
 		}
 	}
-	if c.Join != "" {
+	if _, isAddress := wellknown.ParseAddress(c.Join); c.Join != "" && !isAddress {
 		if _, err := stmt.ParseTicket(c.Join); err != nil {
 			bad("join", "%w", err)
 		}

@@ -29,9 +29,10 @@ type Admission struct {
 // InviteState describes an invite that has been used or revoked.
 type InviteState struct {
 	stmt.InviteBody
-	Members []stmt.Key  // the keys that it admitted, sorted
-	Stopped []stmt.Role // the roles that it no longer admits to, sorted
-	Ended   bool        // it was revoked together with its members
+	Members    []stmt.Key  // the keys that it admitted, sorted
+	Admissions int         // a key in two roles has two
+	Stopped    []stmt.Role // the roles that it no longer admits to, sorted
+	Ended      bool        // it was revoked together with its members
 }
 
 func memberBodyOf(r rec) (m stmt.MemberBody, err error) {
@@ -100,7 +101,7 @@ func (s Local) Invites() []InviteState {
 					inv.InviteBody = body
 				}
 			}
-			if !slices.Contains(inv.Members, key) {
+			if inv.Admissions++; len(inv.Members) == 0 || inv.Members[len(inv.Members)-1] != key {
 				inv.Members = append(inv.Members, key)
 			}
 		}

@@ -23,13 +23,16 @@ const (
 // FeatureUsage means that a node measures what replicas use, and signs receipts.
 const FeatureUsage = "usage"
 
+// FeatureBudgets means that a node enforces the budgets of a public network.
+const FeatureBudgets = "budgets"
+
 // FeatureGuestSettings means that a node's guests apply the stop timeout, hosts, sysctls, host name
 // and private files of a pack.
 const FeatureGuestSettings = "guest-settings"
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
-	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage
+	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.

@@ -66,6 +66,9 @@ func (d Dir) SSHKey() string { return filepath.Join(d.Config, "ssh", "id_ed25519
 // Receipts returns the folder that remembers the last receipt of each node.
 func (d Dir) Receipts() string { return filepath.Join(d.Config, "receipts") }
 
+// PinnedTicket returns the path of the last ticket from the web server of a public network.
+func (d Dir) PinnedTicket(host string) string { return filepath.Join(d.Config, "networks", host) }
+
 // Store returns the folder of form's local packs.
 func (d Dir) Store() string { return filepath.Join(d.Data, "store") }
 
@@ -85,7 +88,8 @@ type Config struct {
 const configHeader = `# form's configuration, written by "form kit init". Every key may be left out.
 #   api              unix:///path of a local formd
 #   hosts            multiaddrs (ending in /p2p/...) to ask when no formd runs here
-#   ticket           the swarm's ticket, from "form net invite"; keep it secret
+#   ticket           the swarm's ticket, from "form net invite"; keep it secret. Or the
+#                    domain of a public network
 #   owner            the public key of key-file, so that reading needs no password
 #   key-file         the owner's key, relative to this folder
 #   password-file    file that holds the key's password; without it: FORM_PASSWORD,
