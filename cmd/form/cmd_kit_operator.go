@@ -27,6 +27,8 @@ type operatorOptions struct {
 	out   string
 	yes   bool
 	force bool
+
+	password string // typed into the wizard
 }
 
 func newKitOperatorConfigCommand(a *app) *cobra.Command {
@@ -35,7 +37,10 @@ func newKitOperatorConfigCommand(a *app) *cobra.Command {
 		Use: "config", Short: "write formd's configuration",
 		Long: `Asks for a node's main settings, validates them and writes formd's configuration. Every
 configuration key has a flag, and --yes asks nothing. The kit's key becomes the node's
-operator key. If there is no kit, the command creates one.`,
+operator key. If there is no kit, the command creates one.
+
+formd encrypts the node's keys with the password in --password-file. Without that flag, the
+command asks for a password, and writes it to a file beside the configuration.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.runOperatorConfig(cmd.Context(), o) },
 	}
@@ -81,6 +86,9 @@ func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 	if err := o.conf.Validate(); err != nil {
 		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("for the valid values: form kit operator config --help")
 	}
+	if err := a.setNodePassword(&o); err != nil {
+		return err
+	}
 	b, err := config.Encode(o.conf)
 	if err != nil {
 		return err
@@ -97,6 +105,36 @@ func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 	return a.p.PrintResult(v, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"config", o.out}, [2]string{"operator", strings.Join(v.Operator, " ")})
 	})
+}
+
+// setNodePassword checks the file with the password of the node's keys, or writes the one that was typed.
+func (a *app) setNodePassword(o *operatorOptions) (err error) {
+	switch file := o.conf.PasswordFile; {
+	case file == config.Off:
+		return nil
+	case file != "":
+		if _, err := readPasswordFile(file); err != nil {
+			return err
+		}
+	case o.password != "":
+		o.conf.PasswordFile = filepath.Join(filepath.Dir(o.out), "formd.password")
+		if old, err := readPasswordFile(o.conf.PasswordFile); err == nil && old != o.password {
+			return usererr.Errorf(api.ExitFailed, "%s has another password, which the node's keys may need", o.conf.PasswordFile).
+				Hint("to keep it: form kit operator config --force --password-file %s", o.conf.PasswordFile).Hint("to change the password of the keys: formd key encrypt")
+		}
+		if err := kit.WriteFile(o.conf.PasswordFile, []byte(o.password+"\n")); err != nil {
+			return err
+		}
+	case a.getenv("PASSWORD") != "":
+		a.p.Note("if PASSWORD is also set when formd starts, it encrypts the node's keys, and every later start needs it; a service needs --password-file instead")
+		return nil
+	default:
+		return nil
+	}
+	if o.conf.PasswordFile, err = filepath.Abs(o.conf.PasswordFile); err == nil {
+		a.p.Note("formd encrypts the node's keys with the password in %s; keep a copy of the password elsewhere", o.conf.PasswordFile)
+	}
+	return err
 }
 
 // defaultOperator uses the kit's key as the operator if none is set. It creates the kit if needed.
@@ -159,6 +197,10 @@ func (a *app) askOperator(ctx context.Context, o *operatorOptions) error {
 			huh.NewInput().Title("Region").Description("Instances can ask for a region. Optional.").Value(&o.conf.Region),
 			huh.NewInput().Title("Labels").Description("K=V, separated by spaces. Optional.").Value(&labels),
 		),
+		huh.NewGroup(
+			huh.NewInput().Title("Password for the node's keys").EchoMode(huh.EchoModePassword).Value(&o.password).
+				Description("It protects copies of the data folder, and is stored beside the configuration. Leave empty for plain keys."),
+		).WithHide(o.conf.PasswordFile != ""),
 	))
 	if err != nil {
 		return err

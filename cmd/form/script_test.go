@@ -3,7 +3,12 @@ package main
 import (
 	"bytes"
 	"crypto/ed25519"
+	"encoding/pem"
 	"errors"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +19,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -50,9 +56,10 @@ func TestScript(t *testing.T) {
 				}
 				e.Setenv(name, ticket)
 			}
+			e.Setenv("OTHER_TICKET", stmt.Ticket{Name: "other"}.String())
 			return os.MkdirAll(filepath.Join(e.WorkDir, "home"), 0o700)
 		},
-		Cmds: map[string]func(*testscript.TestScript, bool, []string){"status": cmdStatus},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){"status": cmdStatus, "webserver": cmdWebServer},
 	})
 }
 
@@ -63,6 +70,23 @@ func ownerTicket(ends time.Time) (string, error) {
 	invite, err := stmt.NewInvite(root, stmt.NewNetworkID("test", stmt.KeyOf(root)), seed,
 		stmt.InviteBody{Roles: []stmt.Role{stmt.RoleOwner}, Expires: ends.Unix()})
 	return stmt.Ticket{Name: "test", Root: stmt.KeyOf(root), InviteSeed: seed, Invite: invite}.String(), err
+}
+
+// cmdWebServer starts a TLS server on loopback that publishes the file "published", or fails without
+// that file. It sets $WEB to its address, and writes its certificate to web.pem.
+func cmdWebServer(ts *testscript.TestScript, _ bool, _ []string) {
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if b, err := os.ReadFile(ts.MkAbs("published")); err == nil {
+			wellknown.Serve(w, string(b))
+		} else {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}))
+	s.Config.ErrorLog = log.New(io.Discard, "", 0)
+	s.StartTLS()
+	ts.Defer(s.Close)
+	ts.Setenv("WEB", s.Listener.Addr().String())
+	ts.Check(os.WriteFile(ts.MkAbs("web.pem"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), 0o600))
 }
 
 // cmdStatus runs a command and checks its exit code: status N COMMAND [ARG...].

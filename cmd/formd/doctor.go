@@ -92,6 +92,9 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	if h.id.RootKey != nil {
 		add("root key", "ok", "this node has the network's root key in "+h.cfg.Data+"/root.key", "keep a copy of it in a safe place")
 	}
+	if h.id.keys.password.IsSet() {
+		add("password", "ok", fmt.Sprintf("the node's keys open with the password in %s", h.id.keys.password), "")
+	}
 	return out
 }
 

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"crypto/rand"
-	"crypto/x509"
 	"encoding/json"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -19,6 +17,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/cmd/formd/internal/nodekeys"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/wellknown"
@@ -27,7 +26,7 @@ import (
 )
 
 // identity holds this node's key and its network. It is stored in the data directory: node.key and
-// root.key (PKCS #8, mode 0600) and network.json.
+// root.key (see package nodekeys) and network.json.
 type identity struct {
 	Key            ed25519.PrivateKey
 	RootKey        ed25519.PrivateKey // nil unless this node holds it
@@ -36,7 +35,8 @@ type identity struct {
 	First          bool               // this is the node's first start in its network
 	bootstrapFlags []string           // --bootstrap
 	warnings       []string           // for formd.warnAtStart
-	createdInvites *inviteLog         // nil disables the record of created invites
+	keys           keyFiles
+	createdInvites *inviteLog // nil disables the record of created invites
 
 	networkFile
 }
@@ -90,7 +90,10 @@ func lockData(dir string) (*os.File, error) {
 func loadIdentity(c config.Config, now time.Time) (*identity, error) {
 	id := &identity{bootstrapFlags: c.Bootstrap, createdInvites: &inviteLog{path: filepath.Join(c.Data, "invites.json")}}
 	var err error
-	if id.Key, _, err = loadKey(filepath.Join(c.Data, "node.key"), true); err != nil {
+	if id.keys.password, err = findPassword(c.PasswordFile); err != nil {
+		return nil, err
+	}
+	if id.Key, _, err = id.keys.load(filepath.Join(c.Data, nodekeys.Node), true); err != nil {
 		return nil, err
 	}
 	path := filepath.Join(c.Data, "network.json")
@@ -164,7 +167,7 @@ func (i *identity) chooseNetwork(c config.Config, now time.Time) (err error) {
 		return nil
 	}
 	var fresh bool
-	i.RootKey, fresh, err = loadKey(filepath.Join(c.Data, "root.key"), true)
+	i.RootKey, fresh, err = i.keys.load(filepath.Join(c.Data, nodekeys.Root), true)
 	if err != nil {
 		return err
 	}
@@ -229,7 +232,7 @@ func (i *identity) resumeNetwork(c config.Config, now time.Time) error {
 	if c.Network != "" && (c.Network != i.Name || !i.isOpenNetwork()) {
 		return other(fmt.Sprintf("the open network %q", c.Network))
 	}
-	key, _, err := loadKey(filepath.Join(c.Data, "root.key"), false)
+	key, _, err := i.keys.load(filepath.Join(c.Data, nodekeys.Root), false)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -334,38 +337,6 @@ func (i *identity) trustedPublishers() []stmt.Key {
 		}
 	}
 	return out
-}
-
-// loadKey reads a PKCS #8 PEM file. With create, it generates a key if the file is missing.
-func loadKey(path string, create bool) (key ed25519.PrivateKey, fresh bool, err error) {
-	b, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) && create {
-		_, key, err := ed25519.GenerateKey(rand.Reader)
-		if err != nil {
-			return nil, false, fmt.Errorf("key: %w", err)
-		}
-		der, err := x509.MarshalPKCS8PrivateKey(key)
-		if err != nil {
-			return nil, false, fmt.Errorf("key: %w", err)
-		}
-		return key, true, whole.Write(path, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600)
-	}
-	if err != nil {
-		return nil, false, fmt.Errorf("key: %w", err)
-	}
-	block, _ := pem.Decode(b)
-	if block == nil {
-		return nil, false, damagedFileProblem(path, "it is not a PEM file")
-	}
-	any, err := x509.ParsePKCS8PrivateKey(block.Bytes)
-	if err != nil {
-		return nil, false, damagedFileProblem(path, err.Error())
-	}
-	key, ok := any.(ed25519.PrivateKey)
-	if !ok {
-		return nil, false, damagedFileProblem(path, "it does not contain an Ed25519 key")
-	}
-	return key, false, nil
 }
 
 // damagedFileProblem returns the Problem for an identity file that cannot be parsed.

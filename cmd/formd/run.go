@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/cmd/formd/internal/nodekeys"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/tools"
@@ -179,8 +180,18 @@ func (d *formd) openData() (err error) {
 	if d.id, err = loadIdentity(d.cfg, d.now()); err != nil {
 		return err
 	}
-	for _, w := range d.id.warnings {
+	if err := nodekeys.ClearEnvironment(); err != nil {
+		return err
+	}
+	notes, warnings := d.id.keys.encryptPlain()
+	for _, text := range notes {
+		fmt.Fprintln(d.stderr, "formd: "+text)
+	}
+	for _, w := range slices.Concat(d.id.warnings, warnings) {
 		d.warnAtStart(w)
+	}
+	if d.id.keys.password.IsSet() {
+		debug.FreeOSMemory() // each key took 64 MiB to open
 	}
 	d.published = &publishedTicket{path: d.dataPath("public-ticket"), onChange: func() {}}
 	if err := d.published.load(); err != nil {

@@ -82,6 +82,10 @@ type Config struct {
 	Accept         []string `toml:"accept"`   // whose instances may run here; empty means operator, or members after a join
 	Operator       []string `toml:"operator"` // owner keys of this node's operators
 
+	// PasswordFile has the password of node.key and root.key. Empty means a systemd credential or the
+	// environment, and off none.
+	PasswordFile string `toml:"password-file"`
+
 	// CheckpointEvery is the interval of automatic checkpoints of volumes; 0 disables them.
 	CheckpointEvery Duration `toml:"checkpoint-every"`
 

@@ -17,6 +17,7 @@ func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.StringVar(&c.Join, "join", c.Join, "ticket of the network to join (see form net invite), or the domain of a public network")
 	fs.StringVar(&c.JoinFile, "join-file", c.JoinFile, "file that contains the ticket; unlike --join, it hides the ticket from other users of the host")
 	fs.StringVar(&c.InviteFile, "invite-file", c.InviteFile, "file to write the first ticket of a new network to (default: standard error, or DATA/ticket under systemd)")
+	fs.StringVar(&c.PasswordFile, "password-file", c.PasswordFile, "file with the password that encrypts node.key and root.key, or off (default: the systemd credential formd.password, FORMD_PASSWORD or PASSWORD)")
 	fs.StringVar(&c.Network, "network", c.Network, "name of an open network, which admits anybody and is meant for tests and LANs (default: a private network)")
 	fs.StringVar(&c.API, "api", c.API, "the API's unix socket, unix:///PATH")
 	fs.StringVar(&c.Web, "web", c.Web, "address of the read-only HTTP API, or off (default: "+DefaultWeb+" or the next free port)")

@@ -118,12 +118,12 @@ func Load(path string, password func() ([]byte, error)) (ed25519.PrivateKey, err
 	if len(b) > MaxFile {
 		return nil, fmt.Errorf("load key: %s: %w: over %d bytes", path, ErrFormat, MaxFile)
 	}
-	if bytes.HasPrefix(bytes.TrimSpace(b), []byte(armor.Header)) {
+	if IsEncrypted(b) {
 		p, err := password()
 		if err != nil {
 			return nil, err
 		}
-		if b, err = decrypt(b, p); err != nil {
+		if b, err = Decrypt(b, p); err != nil {
 			return nil, fmt.Errorf("load key: %s: %w", path, err)
 		}
 	}
@@ -134,7 +134,11 @@ func Load(path string, password func() ([]byte, error)) (ed25519.PrivateKey, err
 	return key, nil
 }
 
-func decrypt(b, password []byte) ([]byte, error) {
+// IsEncrypted reports whether b, the content of a key file, needs a password.
+func IsEncrypted(b []byte) bool { return bytes.HasPrefix(bytes.TrimSpace(b), []byte(armor.Header)) }
+
+// Decrypt returns the plain form of an encrypted key file. Errors wrap ErrPassword or ErrFormat.
+func Decrypt(b, password []byte) ([]byte, error) {
 	identity, err := age.NewScryptIdentity(string(password))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrPassword, err) // the password is empty
