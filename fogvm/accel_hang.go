@@ -53,30 +53,43 @@ func kvmHung(dir string) (bool, error) {
 
 // fallBackToEmulation switches the next boot from KVM to TCG, unless the operator requires KVM. If
 // KVM has booted any guest, the cause is this guest or the host's load, and TCG would only be slower.
+func (k *keeper) fallBackToEmulation() (accel string) {
+	k.vm.mu.Lock()
+	defer k.vm.mu.Unlock()
+	if k.accelerator() != "kvm" || !k.spec.MayEmulate {
+		return k.accelerator()
+	}
+	booted, err := isMarked(filepath.Dir(k.dir), bootedFile)
+	if err != nil {
+		k.log.Warn("cannot check whether KVM has booted a guest", "err", err)
+	}
+	if k.vm.fellBack = !booted; k.vm.fellBack {
+		k.log.Warn("KVM did not start the guest's kernel; switching to emulation")
+	}
+	return k.accelerator()
+}
+
 func (s *shim) fallBackToEmulation() {
-	if s.spec.Accel != "kvm" || !s.spec.MayEmulate {
+	reply, _, err := s.keeper(keeperRequest{Op: askReportHungBoot})
+	if err != nil {
+		s.log.Warn("cannot report that the guest hangs", "err", err)
 		return
 	}
-	if booted, err := isMarked(filepath.Dir(s.dir), bootedFile); booted {
-		return
-	} else if err != nil {
-		s.log.Warn("cannot check whether KVM has booted a guest", "err", err)
-	}
-	s.log.Warn("KVM did not start the guest's kernel; switching to emulation")
-	s.spec.Accel, s.fellBack = "tcg", true
-	s.updateStatus(func(st *Status) { st.Accel = s.spec.Accel })
+	s.updateStatus(func(st *Status) { st.Accel = reply.Accel })
 }
 
 // recordBoot records what a successful boot proves about KVM. A hang counts only once emulation has
 // booted the same guest, so an owner's broken base cannot slow the whole node down.
-func (s *shim) recordBoot() {
+func (k *keeper) recordBoot() {
+	k.vm.mu.Lock()
+	defer k.vm.mu.Unlock()
 	file := bootedFile
-	if s.fellBack {
+	if k.vm.fellBack {
 		file = hangFile
-	} else if s.spec.Accel != "kvm" {
+	} else if k.spec.Accel != "kvm" {
 		return
 	}
-	if err := markThisBoot(filepath.Dir(s.dir), file); err != nil {
-		s.log.Warn("cannot record whether KVM boots guests", "err", err)
+	if err := markThisBoot(filepath.Dir(k.dir), file); err != nil {
+		k.log.Warn("cannot record whether KVM boots guests", "err", err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cgroup confines one VM's QEMU. It is best effort: see newCgroup.
+// cgroup confines one VM's QEMU and shim. It is best effort: see newCgroup.
 type cgroup struct {
 	// folders has one entry for cgroup v2, and one per controller for v1.
 	folders []string
@@ -27,12 +27,17 @@ const cgroupRoot = "/sys/fs/cgroup"
 // qemuOverhead is the fixed part of the memory that QEMU may use beyond the guest's.
 const qemuOverhead = 512 << 20
 
+// shimOverhead is the memory that the shim may use: its own, the buffers of the guest's connections,
+// and the writes that standbys have yet to get. The page cache of the disks needs no share, because
+// the kernel reclaims it.
+const shimOverhead = 256 << 20
+
 // memoryLimit is the memory above which the kernel reclaims, and then kills QEMU. With small pages,
 // the host has an 8-byte entry for each 4 KiB of the guest in three tables: QEMU's page table, KVM's,
 // and KVM's reverse map. The limit allows four, and a thread with its buffers for each vCPU.
 func memoryLimit(vm VM) uint64 {
 	const perVCPU = 8 << 20
-	return vm.MemoryBytes + qemuOverhead + vm.MemoryBytes/128 + uint64(vm.VCPU)*perVCPU
+	return vm.MemoryBytes + qemuOverhead + shimOverhead + vm.MemoryBytes/128 + uint64(vm.VCPU)*perVCPU
 }
 
 // ioWeight is half of the default. On a busy disk all VMs get equal shares, however many requests
@@ -194,16 +199,16 @@ func sweepCgroup(folder string, now time.Time) error {
 }
 
 // cgroupLimits returns the files to write, keyed by v1 controller or "" for v2. CPU time is limited
-// to the vCPUs plus one for QEMU's own threads.
+// to the vCPUs plus one for the shim and QEMU's own threads.
 func cgroupLimits(vm VM) map[string]map[string]string {
 	const period = 100000 // µs
 	memory := strconv.FormatUint(memoryLimit(vm), 10)
 	quota := strconv.Itoa((vm.VCPU + 1) * period)
 	return map[string]map[string]string{
-		"":       {"memory.max": memory, "cpu.max": quota + " " + strconv.Itoa(period), "pids.max": "512"},
+		"":       {"memory.max": memory, "cpu.max": quota + " " + strconv.Itoa(period), "pids.max": "1024"},
 		"memory": {"memory.limit_in_bytes": memory},
 		"cpu":    {"cpu.cfs_quota_us": quota},
-		"pids":   {"pids.max": "512"},
+		"pids":   {"pids.max": "1024"},
 	}
 }
 

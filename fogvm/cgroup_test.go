@@ -69,7 +69,7 @@ func TestUnifiedParent(t *testing.T) {
 
 func TestCgroupLimitsAreWrittenOrReported(t *testing.T) {
 	vm := VM{VCPU: 2, MemoryBytes: 1 << 30}
-	want := map[string]string{"memory.max": "1635778560", "cpu.max": "300000 100000", "pids.max": "512"}
+	want := map[string]string{"memory.max": "1904214016", "cpu.max": "300000 100000", "pids.max": "1024"}
 	folder := filepath.Join(t.TempDir(), "formation-x")
 	c := &cgroup{}
 	err := c.addFolder(folder, cgroupLimits(vm)[""])

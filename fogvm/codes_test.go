@@ -49,7 +49,7 @@ func TestErrorsOfShimsHaveCodes(t *testing.T) {
 }
 
 func TestCodeOfTheGuestReachesTheManagersStatus(t *testing.T) {
-	s, w := &shim{dir: t.TempDir(), log: slog.New(slog.DiscardHandler)}, &worker{}
+	s, w := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: slog.New(slog.DiscardHandler)}, &worker{}
 	crash := codes.Why{Code: codes.Killed, ExitCode: 139}
 	s.applyGuestStatus(guest.Status{Phase: guest.PhaseUnhealthy, Reason: "reworded", Why: crash})
 	line, err := json.Marshal(s.currentStatus())

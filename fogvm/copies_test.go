@@ -143,7 +143,7 @@ func TestCopyAfterARepairIsWhole(t *testing.T) {
 	a.stop(vm)
 	a.hold(2, b)
 	must(t, a.openCopy(false).Close())
-	d, err := logged.Open(filepath.Join(a.r.cfg.Dir, vm.ID), *a.rule)
+	d, err := logged.Open(logged.SourceOf(filepath.Join(a.r.cfg.Dir, vm.ID)), *a.rule)
 	must(t, err)
 	defer d.Close()
 	defer b.follow(d.Log())()

@@ -7,14 +7,13 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/blocks"
-	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/logged"
 )
 
 // sinceBitmap names QEMU's bitmap of the blocks that changed since the last copy.
@@ -259,45 +258,28 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (re
 	if s.spec.VM.VolumeBytes == 0 && (r.Name != "" || r.DiskName == "") {
 		return reply, errors.New("the VM has no volumes")
 	}
-	folder := disks.VolumeDir(s.dir)
 	volumes, disk := &diskCopy{disk: guest.VolumesSerial, since: r.Since}, &diskCopy{disk: guest.DiskSerial, since: r.DiskSince}
-	volumes.speed, disk.speed = r.Speed, r.Speed
-	var copies []*diskCopy
-	var whole []string
-	defer func() {
-		for _, c := range copies {
-			err = errors.Join(err, c.to.Close())
-		}
-		for _, c := range copies {
-			if err != nil {
-				err = errors.Join(err, os.Remove(c.to.Name()))
-			}
-		}
-	}()
-	for _, c := range []struct {
-		*diskCopy
-		name, dir string
-	}{{volumes, r.Name, folder}, {disk, r.DiskName, s.dir}} {
-		if c.name == "" {
-			continue
-		}
-		if filepath.Base(c.name) != c.name {
-			return reply, fmt.Errorf("%q is not a file name", c.name)
-		}
-		info, err := os.Stat(filepath.Join(c.dir, diskFile))
-		if err != nil {
-			return reply, err
-		}
-		if !m.tracksChangesSince(c.disk, c.since) {
-			whole = append(whole, filepath.Join(c.dir, diskFile))
-		}
-		if c.to, err = os.OpenFile(filepath.Join(folder, c.name), os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600); err != nil {
-			return reply, err
-		}
-		c.size, copies = info.Size(), append(copies, c.diskCopy)
+	ask := keeperRequest{Op: askCreateCopies, Bytes: r.Room, Copies: [2]copyFile{
+		logged.Root:    {r.DiskName, !m.tracksChangesSince(disk.disk, disk.since)},
+		logged.Volumes: {r.Name, !m.tracksChangesSince(volumes.disk, volumes.since)},
+	}}
+	created, files, err := s.keeper(ask)
+	if err != nil {
+		return reply, err
 	}
-	if err = disks.CheckCopiesFit(whole, r.Room); err == nil {
-		err = m.copyDisks(ctx, copies, r.Mark)
+	var copies []*diskCopy
+	for number, c := range []*diskCopy{logged.Root: disk, logged.Volumes: volumes} {
+		if ask.Copies[number].Name != "" {
+			c.to, c.size, c.speed = files[len(copies)], created.Sizes[number], r.Speed
+			copies = append(copies, c)
+		}
+	}
+	err = m.copyDisks(ctx, copies, r.Mark)
+	for _, f := range files {
+		err = errors.Join(err, f.Close())
+	}
+	if ask.Op = askRemoveCopies; err != nil {
+		err = errors.Join(err, s.keeper.tell(ask))
 	}
 	return shimReply{Whole: volumes.whole, DiskWhole: disk.whole}, err
 }

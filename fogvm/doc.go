@@ -1,17 +1,20 @@
 // Package fogvm runs virtual machines and keeps them in their desired state.
 //
 // Manager.Sync receives the complete set of desired VMs. In the background the Manager prepares
-// disks and the initramfs, starts one shim process per VM (RunShim, the body of `formd vm DIR`),
-// watches it, restarts VMs that die, and stops VMs that are no longer desired. The shim owns QEMU,
-// the VM's user-mode network, its console and log files and the control channel. It serves them on
-// a unix socket in the VM's run directory. A shim may be of an older version than the Manager, so
+// disks and the initramfs, starts one keeper process per VM (RunShim, the body of `formd vm DIR`),
+// watches it, restarts VMs that die, and stops VMs that are no longer desired. The keeper starts the
+// VM's shim and its QEMU, and opens their files. The shim controls QEMU, and has the VM's user-mode
+// network, its console and log files and the control channel. It serves them on a unix socket in the
+// VM's run directory. A shim may be of an older version than the Manager, and then has no keeper, so
 // their protocol and files must stay compatible.
 //
 // Guarantees:
 //   - Sync is idempotent. Two VMs with different IDs never share a disk.
 //   - VMs outlive the Manager: a new Manager finds them by their run directories and adopts them
 //     without a reboot. A run directory whose shim is gone is cleaned before it is used again.
-//   - When a shim dies, its QEMU dies too (parent-death signal).
+//   - When a keeper or a shim dies, the VM's other processes die too.
+//   - Only the shim reads from a VM's QEMU. It runs as the VM's user, in the VM's cgroup, and can open
+//     no file (see package confine). The run directory and all files belong to the Manager's user.
 //   - QEMU gets exactly VCPU and MemoryBytes, or 8 KiB less if it emulates. The guest's block device
 //     has DiskBytes, unless its disk is already larger.
 //   - A disk with data is deleted only if Discard selects it, a week after it was set aside (see
@@ -27,7 +30,7 @@
 // Non-guarantees:
 //   - Cgroups are best effort. Without a writable hierarchy with the memory, cpu and pids
 //     controllers, the VM runs without those limits, and the shim logs a warning.
-//   - The shim reads and writes a copied VM's disks, outside the VM's cgroup.
+//   - The Manager itself reads from the QEMU that makes a template.
 //   - Standbys do not get set-aside disks.
 //   - VMs of the fake driver end with the process.
 //   - A guest is never trusted, but only QEMU's sandbox and its unprivileged user contain a

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/meter"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -193,7 +194,7 @@ func (h *fakeHypervisor) forget(v *fakeVM) {
 }
 
 func writeFakeLog(dir string, vm VM, output string) error {
-	log, err := openAppLog(dir, vm)
+	log, err := vmlog.OpenWriter(guest.LogAt(filepath.Join(dir, appLog)), logStartOf(vm))
 	if err != nil {
 		return err
 	}

@@ -58,7 +58,7 @@ func (v *fakeVM) openLog(rule *copyrules.Rule) error {
 	if rule == nil {
 		return nil
 	}
-	d, err := logged.Open(v.dir, *rule)
+	d, err := logged.Open(logged.SourceOf(v.dir), *rule)
 	if err == nil {
 		v.useDisks(d)
 	}

@@ -43,7 +43,7 @@ func (h *fakeHypervisor) receive(_ context.Context, _ string, vm VM, from arriva
 		return nil, err
 	}
 	v.isMoving, v.onEnd = true, func() { h.forget(v) }
-	v.useDisks(logged.Detached(from.RunDir, from.Machine.Disks))
+	v.useDisks(logged.Detached(logged.SourceOf(from.RunDir), from.Machine.Disks))
 	return fakeArrival{v}, nil
 }
 

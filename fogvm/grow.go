@@ -5,13 +5,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 )
 
@@ -82,9 +79,9 @@ func (w *worker) growDisks(ctx context.Context, want VM) error {
 func (s *shim) growDisks(ctx context.Context, to growth) error {
 	ctx, cancel := context.WithTimeout(ctx, growTimeout)
 	defer cancel()
-	err := s.growDisk(ctx, s.dir, logged.Root, guest.DiskSerial, to.DiskBytes)
+	err := s.growDisk(ctx, logged.Root, guest.DiskSerial, to.DiskBytes)
 	if err == nil && to.VolumeBytes > 0 {
-		err = s.growDisk(ctx, disks.VolumeDir(s.dir), logged.Volumes, guest.VolumesSerial, to.VolumeBytes)
+		err = s.growDisk(ctx, logged.Volumes, guest.VolumesSerial, to.VolumeBytes)
 	}
 	if err == nil {
 		s.updateStatus(func(st *Status) { st.Restart = to.Restart })
@@ -92,25 +89,24 @@ func (s *shim) growDisks(ctx context.Context, to growth) error {
 	return err
 }
 
-func (s *shim) growDisk(ctx context.Context, dir string, number int, serial string, size uint64) error {
+func (s *shim) growDisk(ctx context.Context, number int, serial string, size uint64) error {
 	s.mu.Lock()
 	m := s.qemu
 	s.mu.Unlock()
 	if m == nil {
 		return ErrNotRunning
 	}
-	// An interrupted attempt may have left the disk larger, and QEMU would truncate it.
-	info, err := os.Stat(filepath.Join(dir, diskFile))
-	if err != nil {
-		return err
-	}
-	size = max(size, uint64(info.Size()))
-	// The new size must be durable before a file system relies on it.
+	// An interrupted attempt may have left the disk larger, and QEMU would truncate it. The new size
+	// must be durable before a file system relies on it.
+	var err error
 	if m.disks != nil {
 		defer m.disks.Unblock()()
+		size = max(size, uint64(m.disks.Sizes()[number]))
 		err = m.growServedDisk(ctx, number, serial, int64(size))
 	} else {
-		err = disks.GrowDisk(filepath.Join(dir, diskFile), size)
+		var grown keeperReply
+		grown, _, err = s.keeper(keeperRequest{Op: askGrowDisk, Disk: number, Bytes: size})
+		size = uint64(grown.Sizes[number])
 	}
 	if err != nil {
 		return err

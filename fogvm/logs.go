@@ -112,10 +112,6 @@ func logStartOf(vm VM) vmlog.Start {
 	return vmlog.StartOf(vm.Pack, fmt.Sprint(disks.StartID(vm.Incarnation, vm.Restart), vm.Settings))
 }
 
-func openAppLog(runDir string, vm VM) (*vmlog.Writer, error) {
-	return vmlog.OpenWriter(filepath.Join(runDir, appLog), logStartOf(vm))
-}
-
 // keepLogs takes the entrypoint's output out of the run directory of a stopped VM. Call it before
 // that directory is set aside or deleted; it may be repeated. It only logs a failure, so that a full
 // disk can still be freed.

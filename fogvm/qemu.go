@@ -3,21 +3,13 @@ package fogvm
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"runtime"
 	"sync"
-	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/formthefog/formation/fogvm/internal/disks"
-	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 )
 
@@ -29,6 +21,7 @@ type qemuProcess struct {
 	console net.Conn
 	qmp     *qmpClient
 	exited  <-chan error // delivers QEMU's exit once
+	signal  func(os.Signal) error
 	stderr  *tailWriter
 
 	pauses       chan struct{} // buffered: a value after each STOP event
@@ -62,107 +55,49 @@ type qemuProcess struct {
 	stoppedAt   time.Time      // of the last STOP event
 }
 
-// startQEMU launches QEMU, which gets SIGKILL when the calling process ends. It takes ownership of
-// the tap file of bridge, which may be nil. The VM resumes the template from, or boots if from is
-// nil. If spec has no disk, the VM boots in order to fill that template. log, if not nil, serves the
-// writable disks.
-func startQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *template, log *logged.Disks, stderr io.Writer) (*qemuProcess, error) {
-	var inherited, ours []*os.File
-	closeFiles := func(files []*os.File) {
-		for _, f := range files {
-			f.Close()
-		}
-	}
-	defer func() { closeFiles(inherited) }()
-	// QEMU's descriptors are 3, 4, … in the order of inherit.
-	inherit := func(f *os.File) int {
-		inherited = append(inherited, f)
-		return 2 + len(inherited)
-	}
-	var fd descriptors
-	if bridge != nil {
-		fd.bridge, fd.bridgeMAC = inherit(bridge.Tap), bridge.GuestMAC()
-	}
-	for _, into := range []*int{&fd.qmp, &fd.console, &fd.agent, &fd.nic} {
-		mine, theirs, err := socketPair()
-		if err != nil {
-			closeFiles(ours)
-			return nil, err
-		}
-		ours = append(ours, mine)
-		*into = inherit(theirs)
-	}
-	defer func() { closeFiles(ours) }()
-	open := func(into *int, path string, flag int, readable bool) error {
-		f, err := os.OpenFile(path, flag, 0)
-		if err == nil && readable && spec.UID != 0 {
-			f, err = readableByAll(f)
-		}
-		if err != nil {
-			return fmt.Errorf("open for QEMU: %w", err)
-		}
-		*into = inherit(f)
-		return nil
-	}
-	openDisk := func(into *int, dir string) error {
-		if fd.byNBD = log != nil; !fd.byNBD {
-			return open(into, filepath.Join(dir, diskFile), os.O_RDWR, false)
-		}
-		mine, theirs, err := socketPair()
-		if err == nil {
-			ours, *into = append(ours, mine), inherit(theirs)
-		}
-		return err
-	}
-	fd.lowers = make([]int, len(spec.VM.Lowers))
-	err := errors.Join(
-		open(&fd.kernel, spec.VM.Kernel, os.O_RDONLY, true),
-		open(&fd.initrd, spec.Initramfs, os.O_RDONLY, true),
-	)
-	if fd.template = spec.makesTemplate(); !fd.template {
-		err = errors.Join(err, openDisk(&fd.disk, dir))
-	}
-	if from != nil && err == nil {
-		var ram *os.File
-		if ram, err = from.openMemory(); err == nil {
-			fd.ram = inherit(ram)
-		}
-	}
-	if spec.VM.VolumeBytes > 0 && !fd.template {
-		err = errors.Join(err, openDisk(&fd.volumes, disks.VolumeDir(dir)))
-	}
-	for i, path := range spec.VM.Lowers {
-		err = errors.Join(err, open(&fd.lowers[i], path, os.O_RDONLY, false))
-	}
+// startQEMU launches a QEMU without a log of its disks, and attaches this process to it.
+func startQEMU(dir string, spec shimSpec, from *template, stderr io.Writer) (*qemuProcess, error) {
+	child, err := launchQEMU(dir, spec, nil, from, false)
 	if err != nil {
 		return nil, err
 	}
+	return attachQEMU(child, spec, from, nil, stderr)
+}
+
+// attachQEMU takes the child's sockets over, and kills the child if that fails. log, if not nil, serves
+// the writable disks.
+func attachQEMU(child qemuChild, spec shimSpec, from *template, log *logged.Disks, stderr io.Writer) (*qemuProcess, error) {
+	defer filecall.CloseFiles(child.sockets)
+	var conns []net.Conn
+	for _, f := range child.sockets {
+		conn, err := net.FileConn(f)
+		if err != nil {
+			for _, c := range conns {
+				c.Close()
+			}
+			return nil, errors.Join(err, child.signal(os.Kill))
+		}
+		conns = append(conns, conn)
+	}
+	exited := make(chan error, 1)
 	m := &qemuProcess{
+		pid: child.pid, signal: child.signal, exited: exited,
 		stderr: &tailWriter{to: stderr}, pauses: make(chan struct{}, 1), monitorReady: make(chan struct{}),
 		checkMayRun: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, migrated: make(chan string, 1),
 		disks: log, nbdNodes: map[string]string{}, namedRAM: from != nil || spec.Arrival != nil && spec.Arrival.Machine.NamedRAM,
 	}
-	if from != nil && !fd.template {
+	if from != nil && !spec.makesTemplate() {
 		m.from, m.resumed = from, make(chan struct{})
 	}
-	conns := make([]net.Conn, len(ours))
-	for i, f := range ours {
-		if conns[i], err = net.FileConn(f); err != nil {
-			return nil, err
-		}
-	}
-	m.qmp = newQMP(conns[0], m.onEvent)
-	m.console, m.agent, m.nic = conns[1], conns[2], conns[3]
-	argv := qemuArgv(spec, fd)
-	if err := m.start(argv, inherited, spec); err != nil {
-		m.close()
-		for _, c := range conns[4:] {
-			c.Close()
-		}
-		return nil, err
-	}
+	m.qmp = newQMP(conns[1], m.onEvent)
+	m.console, m.agent, m.nic = conns[2], conns[3], conns[4]
+	go func() {
+		defer conns[0].Close()
+		_, _ = io.Copy(m.stderr, conns[0]) // ends with QEMU, whose last words may explain its exit
+		exited <- <-child.exited
+	}()
 	log.RefuseWaits(qemuEnds, false)
-	for number, c := range conns[4:] { // logged.Root, then logged.Volumes
+	for number, c := range conns[5:] { // logged.Root, then logged.Volumes
 		m.serveDisk(c, number)
 	}
 	go m.initMonitor()
@@ -193,49 +128,6 @@ func (m *qemuProcess) shutdownReason() string {
 	return m.shutdown
 }
 
-func (m *qemuProcess) start(argv []string, files []*os.File, spec shimSpec) error {
-	cmd := exec.Command(argv[0], argv[1:]...)
-	if spec.makesTemplate() {
-		cmd.Args[0] = templateProcess
-	}
-	cmd.Dir = "/"
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", "LC_ALL=C"}
-	cmd.ExtraFiles = files
-	cmd.Stdout, cmd.Stderr = m.stderr, m.stderr
-	cmd.SysProcAttr = qemuUser(spec.UID, spec.GID, spec.Accel)
-	cmd.SysProcAttr.Pdeathsig, cmd.SysProcAttr.Setpgid = syscall.SIGKILL, true
-	started := make(chan error, 1)
-	exited := make(chan error, 1)
-	go func() {
-		// The parent-death signal follows the *thread* that forked, so that
-		// thread must live exactly as long as QEMU.
-		runtime.LockOSThread()
-		err := blockShutdownSignals()
-		if err == nil {
-			err = cmd.Start()
-		}
-		if err != nil {
-			started <- fmt.Errorf("start QEMU: %w", err)
-			return
-		}
-		started <- nil
-		exited <- cmd.Wait()
-	}()
-	if err := <-started; err != nil {
-		return err
-	}
-	m.pid, m.exited = cmd.Process.Pid, exited
-	return nil
-}
-
-func (m *qemuProcess) sendSignal(sig syscall.Signal) error {
-	err := syscall.Kill(m.pid, sig)
-	if errors.Is(err, syscall.ESRCH) {
-		return nil
-	}
-	return err
-}
-
 func (m *qemuProcess) close() {
 	for _, c := range []net.Conn{m.agent, m.nic, m.console} {
 		c.Close()
@@ -243,35 +135,6 @@ func (m *qemuProcess) close() {
 	m.qmp.conn.Close()
 	m.disks.RefuseWaits(qemuEnds, true)
 	m.serving.Wait()
-}
-
-func socketPair() (mine, theirs *os.File, err error) {
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, nil, fmt.Errorf("socketpair: %w", err)
-	}
-	return os.NewFile(uintptr(fds[0]), "shim"), os.NewFile(uintptr(fds[1]), "qemu"), nil
-}
-
-// readableByAll returns f, or an in-memory copy if other users may not read f. QEMU reopens the
-// kernel and the initramfs through /proc, as its own user. readableByAll takes ownership of f.
-func readableByAll(f *os.File) (*os.File, error) {
-	info, err := f.Stat()
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	if info.Mode()&0o004 != 0 {
-		return f, nil
-	}
-	defer f.Close()
-	out, err := newMemoryFile("boot", 0)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := io.Copy(out, f); err != nil {
-		return nil, errors.Join(err, out.Close())
-	}
-	return out, nil
 }
 
 type tailWriter struct {

@@ -118,7 +118,9 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 	defer cancel()
 	before := s.currentStatus()
 	if before.AgentAt.IsZero() {
-		s.recordBoot()
+		if err := s.keeper.tell(keeperRequest{Op: askReportGoodBoot}); err != nil {
+			s.log.Warn("cannot report that the guest has booted", "err", err)
+		}
 	}
 	s.updateStatus(func(st *Status) {
 		st.AgentAt, st.CanChangeShims = cmp.Or(st.AgentAt, time.Now()), conn.Info().Marks().IsValid()

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
@@ -153,7 +154,7 @@ func (q *qemuHypervisor) receive(ctx context.Context, dir string, vm VM, from ar
 	return q.newHandle(dir, spec), nil
 }
 
-// launchShim starts a shim in its own session and waits until it listens. from may be nil.
+// launchShim starts a keeper in its own session and waits until its shim listens. from may be nil.
 func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *template) error {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -170,9 +171,9 @@ func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templ
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Stdout, cmd.Stderr = out, out
 	cmd.Dir = "/"
-	cmd.ExtraFiles = []*os.File{w} // shimReadyFD
+	cmd.ExtraFiles = []*os.File{w} // readyFD
 	if from != nil {
-		cmd.ExtraFiles = append(cmd.ExtraFiles, from.memory, from.devices) // shimMemoryFD, shimDevicesFD
+		cmd.ExtraFiles = append(cmd.ExtraFiles, from.memory, from.devices) // keeperMemoryFD, keeperDevicesFD
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	err = cmd.Start()
@@ -181,7 +182,7 @@ func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templ
 		return fmt.Errorf("launch shim: %w", err)
 	}
 	go func() {
-		// This only reaps the shim. Its state file records how it ended.
+		// This only reaps the keeper. Its state file records how it ended.
 		_ = cmd.Wait()
 	}()
 	stop := context.AfterFunc(ctx, func() { r.SetReadDeadline(time.Unix(1, 0)) })
@@ -262,9 +263,9 @@ func (q *qemuHypervisor) removeUnresponsiveShim(ctx context.Context, dir string,
 
 const killTimeout = 10 * time.Second
 
-// killShim kills the shim that has locked dir, and waits until it is gone.
+// killShim kills the shim and the keeper that have locked dir, and waits until they are gone.
 func killShim(ctx context.Context, dir string) error {
-	var last Status
+	var last savedState
 	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err != nil {
 		return err
 	}
@@ -272,12 +273,17 @@ func killShim(ctx context.Context, dir string) error {
 	if spec := new(shimSpec); durable.ReadJSON(filepath.Join(dir, specFile), spec) == nil && spec.Arrival != nil {
 		firstDirs = append(firstDirs, filepath.Join(filepath.Dir(dir), arrivalsDir, spec.Arrival.Name))
 	}
-	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", last.ShimPID))
-	if err != nil || !slices.ContainsFunc(firstDirs, func(first string) bool { return bytes.Contains(cmdline, []byte("\x00"+first+"\x00")) }) {
+	pids := slices.DeleteFunc([]int{last.ShimPID, last.KeeperPID}, func(pid int) bool {
+		cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		return err != nil || !slices.ContainsFunc(firstDirs, func(first string) bool { return bytes.Contains(cmdline, []byte("\x00"+first+"\x00")) })
+	})
+	if len(pids) == 0 && !isShimGone(dir) {
 		return fmt.Errorf("process %d is not the shim of %s", last.ShimPID, dir)
 	}
-	if err := syscall.Kill(last.ShimPID, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-		return err
+	for _, pid := range pids {
+		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
+			return err
+		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
@@ -318,9 +324,9 @@ func isShimGone(dir string) bool {
 
 func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 	var errs []error
-	var last Status
+	var last savedState
 	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err == nil && last.PID != 0 {
-		if parentPID(last.PID) == last.ShimPID {
+		if parentPID(last.PID) == cmp.Or(last.KeeperPID, last.ShimPID) {
 			return nil // dir is a copy, and the original's VM runs on this host
 		}
 		errs = append(errs, killStrayQEMU(last.PID, last.ID))
@@ -457,6 +463,7 @@ func (i *shimHandle) relayStatus(ctx context.Context, c *lineConn, out chan<- St
 		if s.ShimPID == 0 {
 			return // the final status; the caller reads it from disk
 		}
+		s.Reason, s.Next = guest.ClipReason(s.Reason), nil // a guest may have taken its shim over
 		if i.template != "" && s.Template == "" && !s.AgentAt.IsZero() {
 			i.q.templates.dropBroken(i.template)
 		}

@@ -35,7 +35,7 @@ func TestStopWithAFinalCopy(t *testing.T) {
 			must(t, cmd.Start())
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
-			m := &qemuProcess{pid: cmd.Process.Pid, exited: exited, pauses: make(chan struct{}, 1), bitmapMarks: map[string]string{"volumes": "first"}}
+			m := &qemuProcess{signal: cmd.Process.Signal, exited: exited, pauses: make(chan struct{}, 1), bitmapMarks: map[string]string{"volumes": "first"}}
 			m.qmp = newQMP(ours, m.onEvent)
 			go m.qmp.run()
 			var sent []string
@@ -63,7 +63,7 @@ func TestStopWithAFinalCopy(t *testing.T) {
 					}
 				}
 			}()
-			s := &shim{dir: t.TempDir(), log: testLogger(t), spec: shimSpec{StopTimeout: 400 * time.Millisecond}}
+			s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t), spec: shimSpec{StopTimeout: 400 * time.Millisecond}}
 			copied := s.requestFinalCopy(shimRequest{Op: opStop, Name: "copy", Since: "first", Mark: "last"})
 			if err := s.stopQEMU(m, false); err == nil || !strings.Contains(err.Error(), "interrupt") {
 				t.Errorf("QEMU exited with %v, want an interrupt", err)

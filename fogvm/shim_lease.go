@@ -145,7 +145,7 @@ func (m *qemuProcess) kill(reason string) {
 	m.mu.Lock()
 	m.killed = reason
 	m.mu.Unlock()
-	_ = m.sendSignal(syscall.SIGKILL) // it may be gone already
+	_ = m.signal(syscall.SIGKILL) // it fails only if the keeper is gone, and QEMU with it
 }
 
 func (m *qemuProcess) killReason() string {

@@ -228,9 +228,9 @@ func TestVMThatCannotPauseIsKilled(t *testing.T) {
 	must(t, cmd.Start())
 	ours, theirs := net.Pipe() // a monitor that reads nothing
 	defer theirs.Close()
-	s := &shim{dir: t.TempDir(), log: testLogger(t)}
+	s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t)}
 	s.fence.changed = make(chan struct{}, 1)
-	m := &qemuProcess{pid: cmd.Process.Pid, monitorReady: make(chan struct{}), checkMayRun: s.fence.checkLease}
+	m := &qemuProcess{signal: cmd.Process.Signal, monitorReady: make(chan struct{}), checkMayRun: s.fence.checkLease}
 	m.qmp = newQMP(ours, m.onEvent)
 	close(m.monitorReady)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -5,15 +5,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/livemove"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -29,7 +23,6 @@ type arrivalSpec struct {
 
 // shimArrival is the state of a shim until the first QEMU of an arrivalSpec ends.
 type shimArrival struct {
-	dirFD   int           // behind shim.pinnedDir
 	started chan struct{} // closed when QEMU has started
 	resumed chan struct{} // closed when guest is set, and the VM runs
 	guest   guestHandover
@@ -39,16 +32,9 @@ type shimArrival struct {
 // arrivalTimeout is how long a shim waits for the Manager that has started it.
 const arrivalTimeout = 2 * movePatience
 
-// prepareArrival pins the shim's folder. It returns the path that leads to that folder.
-func (s *shim) prepareArrival(dir string) (string, error) {
-	fd, err := unix.Open(dir, unix.O_DIRECTORY|unix.O_CLOEXEC, 0) // stays open while the process lives
-	if err != nil {
-		return "", &os.PathError{Op: "open", Path: dir, Err: err}
-	}
+func (s *shim) prepareArrival() {
 	forgotten := time.AfterFunc(arrivalTimeout, func() { s.requestStop(true) })
-	s.arrival = &shimArrival{dirFD: fd, started: make(chan struct{}), resumed: make(chan struct{}), onAsked: sync.OnceFunc(func() { forgotten.Stop() })}
-	s.dir, s.pinnedDir = s.spec.Arrival.RunDir, fmt.Sprintf("/proc/self/fd/%d", fd)
-	return s.pinnedDir, nil
+	s.arrival = &shimArrival{started: make(chan struct{}), resumed: make(chan struct{}), onAsked: sync.OnceFunc(func() { forgotten.Stop() })}
 }
 
 // awaitsArrival reports whether the VM has yet to run for the first time after its arrival.
@@ -153,25 +139,6 @@ func (s *movingShim) abandon(why string) {
 	s.requestStop(true)
 }
 
-// adoptRunDir moves the shim's files. The lock goes first, so that no Manager starts a second VM there.
-func (s *movingShim) adoptRunDir(rule copyrules.Rule) error {
-	run, err := unix.Open(s.dir, unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return &os.PathError{Op: "open", Path: s.dir, Err: err}
-	}
-	defer unix.Close(run)
-	if !isShimGone(s.dir) {
-		return fmt.Errorf("another shim runs %s", s.dir)
-	}
-	s.mu.Lock() // against updateStatus and watchFolder
-	for _, name := range []string{lockFile, stateFile, shimSocket, shimLog, shimOutput, consoleLog, appLog} {
-		if failure := os.Rename(filepath.Join(s.pinnedDir, name), filepath.Join(s.dir, name)); !errors.Is(failure, fs.ErrNotExist) {
-			err = errors.Join(err, failure)
-		}
-	}
-	err = errors.Join(err, os.Remove(filepath.Join(s.pinnedDir, specFile)), unix.Dup3(run, s.arrival.dirFD, unix.O_CLOEXEC))
-	s.mu.Unlock()
-	spec := s.spec
-	spec.Rule = &rule
-	return errors.Join(err, durable.SaveJSON(filepath.Join(s.dir, specFile), spec))
+func (s *movingShim) adoptRunDir(copyrules.Rule) error {
+	return s.keeper.tell(keeperRequest{Op: askAdoptRunDir})
 }

@@ -4,42 +4,21 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"os"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// openBridge creates the guest's card on the bridge, or returns nil. A failure is not fatal.
-func (s *shim) openBridge() *guestnet.OpenCard {
-	if s.spec.Bridge == nil {
-		return nil
-	}
-	card, err := s.spec.Bridge.Open(s.spec.VM.Guest.Expose, s.spec.Egress)
-	if err != nil {
-		s.log.Warn("the guest is not on the bridge", "err", err)
-		s.updateStatus(func(st *Status) { st.BridgeProblem = "the guest is not on the bridge: " + err.Error() })
-		return nil
-	}
-	return card
-}
-
-func (s *shim) closeBridge(card *guestnet.OpenCard) {
-	if card == nil {
-		return
-	}
-	if err := card.Close(); err != nil {
-		s.log.Warn("cannot remove the guest's card from the bridge", "err", err)
-	}
-}
-
-// watchBridgeAddress keeps the guest's bridge address in the status up to date, until ctx ends.
-func (s *shim) watchBridgeAddress(ctx context.Context, card *guestnet.OpenCard) {
-	if card == nil {
+// watchBridgeAddress keeps the guest's bridge address in the status up to date, until ctx ends. dhcp is
+// nil if the guest is not on the bridge.
+func (s *shim) watchBridgeAddress(ctx context.Context, dhcp *os.File) {
+	if dhcp == nil {
 		return
 	}
 	defer panics.Contain(panics.Packet, nil)
-	watch, err := card.WatchLease(func(address netip.Prefix, problem string) {
+	allow := func(a netip.Addr) error { return s.keeper.tell(keeperRequest{Op: askAllowAddress, Address: a}) }
+	watch, err := s.spec.Bridge.WatchLease(dhcp, allow, func(address netip.Prefix, problem string) {
 		s.updateStatus(func(st *Status) {
 			st.BridgeProblem, st.BridgeAddress = problem, ""
 			if address.IsValid() {

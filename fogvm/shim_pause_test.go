@@ -57,7 +57,7 @@ func TestPausedVMIsResumed(t *testing.T) {
 			}
 		}
 	}()
-	s := &shim{dir: t.TempDir(), log: slog.New(slog.DiscardHandler), status: Status{Phase: Launching}}
+	s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: slog.New(slog.DiscardHandler), status: Status{Phase: Launching}}
 	told := make(chan string, 100)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
@@ -111,7 +111,7 @@ func TestPauseIsShown(t *testing.T) {
 		{"resumed, status left to the agent", Status{Phase: Unhealthy, Reason: "full", AgentAt: time.Unix(1, 0)}, "", Status{Phase: Unhealthy, Reason: "full", AgentAt: time.Unix(1, 0)}},
 		{"paused while stopping", Status{Phase: Stopping}, "full", Status{Phase: Stopping}},
 	} {
-		s := &shim{dir: t.TempDir(), log: slog.New(slog.DiscardHandler), status: c.before}
+		s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: slog.New(slog.DiscardHandler), status: c.before}
 		if s.showPause(c.reason); s.currentStatus() != c.want {
 			t.Errorf("%s: got %+v", c.name, s.currentStatus())
 		}

@@ -96,9 +96,10 @@ const hunter = "aHVudGVyMg==" // "hunter2", as it would be in a file of JSON
 
 // The guest also gets them again after a reboot, and they are in no file of the run directory.
 func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
-	s := &shim{dir: t.TempDir(), log: testLogger(t), secretsArrived: make(chan struct{})}
+	dir := t.TempDir()
+	s := &shim{keeper: testKeeper(t, dir).answer, log: testLogger(t), secretsArrived: make(chan struct{})}
 	s.spec = shimSpec{VM: VM{ID: "web-0", AwaitSecrets: true, Secrets: []guest.Secret{{Name: "DB", Value: []byte("hunter2")}}}}
-	must(t, durable.SaveJSON(filepath.Join(s.dir, specFile), s.spec))
+	must(t, durable.SaveJSON(filepath.Join(dir, specFile), s.spec))
 	told := toldGuest(t, s)
 	testwait.Until(t, 20*time.Second, "the reason", func() bool { return s.currentStatus().Reason == "waits for its secrets" })
 	select {
@@ -134,7 +135,7 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	if got := nextOf(t, again, "secrets"); got != `{"secrets":[]}` {
 		t.Errorf("after all secrets were removed, the guest received %s", got)
 	}
-	err := filepath.WalkDir(s.dir, func(path string, d os.DirEntry, err error) error {
+	err := filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
@@ -154,10 +155,10 @@ func TestBootTimesOutWithoutSecrets(t *testing.T) {
 	must(t, cmd.Start())
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait() }()
-	s := &shim{dir: t.TempDir(), totalTimeout: 10 * time.Millisecond, firstTimeout: time.Millisecond, stop: make(chan bool, 1), secretsArrived: make(chan struct{}), log: testLogger(t)}
+	s := &shim{keeper: testKeeper(t, t.TempDir()).answer, totalTimeout: 10 * time.Millisecond, firstTimeout: time.Millisecond, stop: make(chan bool, 1), secretsArrived: make(chan struct{}), log: testLogger(t)}
 	s.spec.StopTimeout = time.Second
 	s.status.AgentAt = time.Now()
-	if asked, hung, _ := s.awaitExit(t.Context(), &qemuProcess{pid: cmd.Process.Pid, exited: exited}); asked || !hung {
+	if asked, hung, _ := s.awaitExit(t.Context(), &qemuProcess{signal: cmd.Process.Signal, exited: exited}); asked || !hung {
 		t.Errorf("asked %v, hung %v", asked, hung)
 	}
 }

@@ -13,21 +13,19 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// stopOnSignals turns signals into stop requests until end is called. A host that shuts down sends
-// SIGTERM to every process. The shim then stops the guest gracefully, which needs QEMU, so
-// blockShutdownSignals protects QEMU. SIGINT ends the VM without asking the guest.
-func (s *shim) stopOnSignals() (end func()) {
-	got := make(chan os.Signal, 4)
-	signal.Notify(got, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGINT)
-	go func() {
-		for sig := range got {
-			s.log.Info("stopping", "signal", sig.String())
-			s.requestStop(sig == syscall.SIGINT)
-		}
-	}()
-	return func() {
-		signal.Stop(got)
-		close(got)
+func notifyOfStopSignals() chan os.Signal {
+	signals := make(chan os.Signal, 4)
+	signal.Notify(signals, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGINT)
+	return signals
+}
+
+// stopOnSignals turns signals into stop requests. A host that shuts down sends SIGTERM to every
+// process. The shim then stops the guest gracefully, which needs QEMU, so blockShutdownSignals
+// protects QEMU. SIGINT ends the VM without asking the guest.
+func (s *shim) stopOnSignals(signals <-chan os.Signal) {
+	for sig := range signals {
+		s.log.Info("stopping", "signal", sig.String())
+		s.requestStop(sig == syscall.SIGINT)
 	}
 }
 
@@ -101,8 +99,8 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 		steps = append(steps, s.finalCopyStep(m, last))
 	}
 	steps = append(steps,
-		stopStep{"SIGINT", func() error { m.disks.RefuseWaits(qemuEnds, true); return m.sendSignal(syscall.SIGINT) }, 5 * time.Second, nil},
-		stopStep{"SIGKILL", func() error { return m.sendSignal(syscall.SIGKILL) }, time.Hour, nil})
+		stopStep{"SIGINT", func() error { m.disks.RefuseWaits(qemuEnds, true); return m.signal(syscall.SIGINT) }, 5 * time.Second, nil},
+		stopStep{"SIGKILL", func() error { return m.signal(syscall.SIGKILL) }, time.Hour, nil})
 	return s.runStopSteps(steps, m.exited)
 }
 

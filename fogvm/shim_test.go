@@ -24,10 +24,11 @@ import (
 
 // The guest controls its console, whose text ends up in a signed statement of limited size.
 func TestReasonsAreBounded(t *testing.T) {
-	s := &shim{dir: t.TempDir(), log: testLogger(t)}
+	dir := t.TempDir()
+	s := &shim{keeper: testKeeper(t, dir).answer, log: testLogger(t)}
 	s.updateStatus(func(st *Status) { st.Reason = "the guest's kernel panicked: " + strings.Repeat("\x1b[31m", 4000) })
 	var saved Status
-	if err := durable.ReadJSON(filepath.Join(s.dir, stateFile), &saved); err != nil {
+	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &saved); err != nil {
 		t.Fatal(err)
 	}
 	if n := len(saved.Reason); n == 0 || n > guest.MaxReason || strings.Contains(saved.Reason, "\x1b") {
@@ -111,7 +112,7 @@ func TestBrokenChannel(t *testing.T) {
 		}
 	}()
 	ctx, cancel := context.WithCancel(t.Context())
-	s := &shim{dir: t.TempDir(), log: testLogger(t)}
+	s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t)}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -137,7 +138,7 @@ func TestOnlyAHungBootIsEnded(t *testing.T) {
 		exited := make(chan error, 1)
 		go func() { exited <- cmd.Wait() }()
 		s := &shim{
-			dir: t.TempDir(), totalTimeout: 10 * time.Millisecond, firstTimeout: time.Millisecond, stop: make(chan bool, 1),
+			keeper: testKeeper(t, t.TempDir()).answer, totalTimeout: 10 * time.Millisecond, firstTimeout: time.Millisecond, stop: make(chan bool, 1),
 			log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{},
 		}
 		s.spec.StopTimeout = time.Second
@@ -145,7 +146,7 @@ func TestOnlyAHungBootIsEnded(t *testing.T) {
 			s.status.AgentAt = time.Now()
 			time.AfterFunc(10*s.totalTimeout, func() { s.stop <- true })
 		}
-		asked, hung, _ := s.awaitExit(t.Context(), &qemuProcess{pid: cmd.Process.Pid, exited: exited})
+		asked, hung, _ := s.awaitExit(t.Context(), &qemuProcess{signal: cmd.Process.Signal, exited: exited})
 		if asked != up || hung == up {
 			t.Errorf("agent up: %v; awaitExit reported stop requested: %v, hung: %v", up, asked, hung)
 		}
@@ -163,7 +164,7 @@ func TestAHungBootIsTriedAgain(t *testing.T) {
 		{true, []time.Duration{10}},
 	} {
 		s := &shim{
-			dir: t.TempDir(), totalTimeout: 10 * time.Millisecond, firstTimeout: 2 * time.Millisecond, stop: make(chan bool, 1),
+			keeper: testKeeper(t, t.TempDir()).answer, totalTimeout: 10 * time.Millisecond, firstTimeout: 2 * time.Millisecond, stop: make(chan bool, 1),
 			log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{},
 		}
 		s.spec.StopTimeout, s.spec.VM.Fenced = time.Second, c.fenced
@@ -172,7 +173,7 @@ func TestAHungBootIsTriedAgain(t *testing.T) {
 			must(t, cmd.Start())
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
-			if _, hung, _ := s.awaitExit(t.Context(), &qemuProcess{pid: cmd.Process.Pid, exited: exited}); !hung || s.waited != want*time.Millisecond {
+			if _, hung, _ := s.awaitExit(t.Context(), &qemuProcess{signal: cmd.Process.Signal, exited: exited}); !hung || s.waited != want*time.Millisecond {
 				t.Errorf("fenced: %v; hung: %v after a total wait of %v, want hung after %v ms", c.fenced, hung, s.waited, int(want))
 			}
 		}

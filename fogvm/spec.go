@@ -13,9 +13,9 @@ import (
 // Files of a run directory.
 const (
 	specFile   = disks.DefinitionFile // shimSpec: what to run; written by the Manager
-	stateFile  = disks.StateFile      // Status: written by the shim
+	stateFile  = disks.StateFile      // savedState: written by the keeper
 	diskFile   = disks.DiskFile
-	lockFile   = "shim.lock" // locked by the live shim
+	lockFile   = "shim.lock" // locked by the live keeper and shim
 	shimOutput = "shim.out"
 	shimLog    = "shim.log"
 	consoleLog = "console.log"
@@ -30,7 +30,7 @@ type shimSpec struct {
 	Accel       string        `json:"accel"`
 	MayEmulate  bool          `json:"may_emulate,omitempty"` // if KVM hangs the guest
 	Initramfs   string        `json:"initramfs"`
-	UID         uint32        `json:"uid,omitempty"` // QEMU's; 0: the shim's own
+	UID         uint32        `json:"uid,omitempty"` // of QEMU and the shim; 0: the keeper's own
 	GID         uint32        `json:"gid,omitempty"`
 	StopTimeout time.Duration `json:"stop_timeout"`
 	// CounterKHz is the TSC rate for an emulated guest (see package tsc); 0: unknown.
@@ -46,7 +46,7 @@ type shimSpec struct {
 	Rule *copyrules.Rule `json:"rule,omitempty"`
 	// Arrival is set if the VM got its memory from another node.
 	Arrival *arrivalSpec `json:"arrival,omitempty"`
-	// Template is true if the shim inherits a template; see shimMemoryFD.
+	// Template is true if the shim inherits a template; see keeperMemoryFD.
 	Template   bool     `json:"template,omitempty"`
 	TemplateID string   `json:"template_id,omitempty"`
 	TemplateOf Template `json:"template_of,omitempty"`
@@ -58,6 +58,9 @@ func (s shimSpec) cgroupName(dir string) string {
 	}
 	return cgroupName(cmp.Or(s.Beside, dir))
 }
+
+// hasLog reports whether the shim serves the writable disks to QEMU.
+func (s shimSpec) hasLog() bool { return s.Rule != nil || s.Arrival != nil }
 
 // makesTemplate reports whether the VM runs only to be saved as a template.
 func (s shimSpec) makesTemplate() bool { return s.VM.DiskBytes == 0 }

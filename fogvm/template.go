@@ -46,8 +46,6 @@ func reopenFile(f *os.File, flag int) (*os.File, error) {
 func (t *template) close() error { return errors.Join(t.memory.Close(), t.devices.Close()) }
 
 func inheritedTemplate(of Template, memory, devices int) *template {
-	unix.CloseOnExec(memory)
-	unix.CloseOnExec(devices)
 	return &template{of: of, memory: os.NewFile(uintptr(memory), "memory"), devices: os.NewFile(uintptr(devices), "devices")}
 }
 
@@ -136,12 +134,7 @@ func (m *qemuProcess) migrateDevices(ctx context.Context, name string, state *os
 
 // resumeTemplate loads a template and starts the VM. A fenced VM stays paused until it has a lease.
 func (m *qemuProcess) resumeTemplate(ctx context.Context, t *template) error {
-	state, err := reopenFile(t.devices, os.O_RDONLY)
-	if err != nil {
-		return err
-	}
-	defer state.Close()
-	if err := m.loadDevices(ctx, state); err != nil {
+	if err := m.loadDevices(ctx, io.NewSectionReader(t.devices, 0, maxDeviceState)); err != nil {
 		return err
 	}
 	m.mu.Lock()

@@ -84,7 +84,7 @@ func (q *qemuHypervisor) fillTemplate(ctx context.Context, r templateRecipe, t *
 	}
 	group, unconfined := newCgroup(cgroupRoot, cgroupName(name), r.vm)
 	defer func() { err = errors.Join(err, group.remove()) }()
-	m, err := startQEMU("", spec, nil, t, nil, io.Discard)
+	m, err := startQEMU("", spec, t, io.Discard)
 	if err != nil {
 		return err
 	}

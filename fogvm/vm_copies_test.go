@@ -26,6 +26,7 @@ func TestGuestUsesCopiedDisks(t *testing.T) {
 	end := b.follow(log)
 	must(t, a.RunUntil(ctx, vm.ID, boottime.Now()+time.Hour))
 	first := a.run(vm)
+	checkConfinement(t, filepath.Join(a.r.cfg.Dir, vm.ID))
 	a.shell(t, "echo system >/etc/kept; seq 1000 >/data/rows; sync")
 	for _, size := range []uint64{128 << 20, 256 << 20} {
 		vm = withVolume(vm, size)

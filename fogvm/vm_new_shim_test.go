@@ -27,13 +27,15 @@ func (c lentConn) Close() error { return c.SetDeadline(time.Unix(1, 0)) }
 type lentShim struct {
 	*shim
 	t     *testing.T
+	dir   string
 	leave func() // ends the shim without a word to the guest
 }
 
 func lendVM(t *testing.T, spec shimSpec, m *qemuProcess, secret string, from *guestHandover) lentShim {
-	s := &shim{dir: t.TempDir(), spec: spec, log: testLogger(t), status: Status{Phase: Launching}}
+	dir := t.TempDir()
+	s := &shim{keeper: testKeeper(t, dir).answer, spec: spec, log: testLogger(t), status: Status{Phase: Launching}}
 	s.secrets = []guest.Secret{{Name: "DB", Value: []byte(secret)}}
-	app, err := os.Create(filepath.Join(s.dir, appLog))
+	app, err := os.Create(filepath.Join(dir, appLog))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +57,7 @@ func lendVM(t *testing.T, spec shimSpec, m *qemuProcess, secret string, from *gu
 		s.net.Close()
 		s.app.Close()
 	})
-	return lentShim{s, t, func() {
+	return lentShim{s, t, dir, func() {
 		cancel()
 		parts.Wait()
 		must(t, m.nic.SetDeadline(time.Time{}))
@@ -103,7 +105,7 @@ func TestGuestGoesOnWithAnotherShim(t *testing.T) {
 			manager.end(t)
 			dir, spec := filepath.Join(r.cfg.Dir, "web-0"), shimSpec{}
 			must(t, durable.ReadJSON(filepath.Join(dir, specFile), &spec))
-			m, err := startQEMU(dir, spec, nil, nil, nil, io.Discard)
+			m, err := startQEMU(dir, spec, nil, io.Discard)
 			must(t, err)
 			defer m.close()
 			defer m.kill("the test has ended")

@@ -257,29 +257,11 @@ func TestKill9(t *testing.T) {
 	first := m.await(t, r, "web-0", "ready", ready)
 	gone := func(pid int) bool { return syscall.Kill(pid, 0) == syscall.ESRCH }
 
-	t.Run("QEMU is confined", func(t *testing.T) {
-		data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", first.PID))
-		if err != nil {
-			t.Fatal(err)
-		}
-		fields := map[string][]string{}
-		for line := range strings.SplitSeq(string(data), "\n") {
-			name, value, _ := strings.Cut(line, ":")
-			fields[name] = strings.Fields(value)
-		}
-		if os.Geteuid() == 0 {
-			for _, uid := range fields["Uid"] {
-				if n, err := strconv.Atoi(uid); err != nil || n < firstVMUser {
-					t.Errorf("runs as %v", fields["Uid"])
-				}
-			}
-		}
-		if fields["Seccomp"][0] != "2" || fields["CapEff"][0] != "0000000000000000" {
-			t.Errorf("seccomp %v, capabilities %v", fields["Seccomp"], fields["CapEff"])
-		}
-		if groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", first.PID)); err != nil || !strings.Contains(string(groups), "formation-") {
-			t.Logf("QEMU has no cgroup of its own (best effort): %s %v", groups, err)
-		}
+	checkConfinement(t, filepath.Join(r.cfg.Dir, "web-0"))
+	t.Run("keeper killed: the shim and QEMU die too and the VM restarts", func(t *testing.T) {
+		kill(t, parentPID(first.ShimPID))
+		testwait.Until(t, 10*time.Second, "both gone", func() bool { return gone(first.PID) && gone(first.ShimPID) })
+		first = m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.PID != first.PID })
 	})
 	t.Run("shim killed: QEMU dies too and the VM restarts", func(t *testing.T) {
 		kill(t, first.ShimPID)

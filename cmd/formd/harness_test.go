@@ -35,7 +35,7 @@ import (
 
 // TestMain lets the test binary act as formd, so that tests can start and kill real processes.
 func TestMain(m *testing.M) {
-	if os.Getenv("FORMD_TEST_MAIN") == "1" {
+	if os.Getenv("FORMD_TEST_MAIN") == "1" || len(os.Args) == 3 && os.Args[1] == "vm" { // a shim has no environment
 		if ahead, err := time.ParseDuration(os.Getenv("FORMD_TEST_AHEAD")); err == nil {
 			wallClock = func() time.Time { return time.Now().Add(ahead) }
 		}

@@ -19,7 +19,7 @@ import (
 // no error, so the writing program never blocks. The next successful write logs how many were lost.
 type RotatingFile struct {
 	mu     sync.Mutex
-	path   string
+	open   LogOpener
 	max    int64
 	f      *os.File // nil after a failed rotation, and after Close
 	size   int64
@@ -27,17 +27,42 @@ type RotatingFile struct {
 	closed bool
 }
 
-// OpenRotatingFile opens or creates the file with mode 0640. On a full disk, later writes retry.
+// LogOpener opens or creates a log file, for reading and appending. With rotate, it first makes the
+// present file the predecessor.
+type LogOpener func(rotate bool) (*os.File, error)
+
+// LogAt returns the LogOpener of a path. It creates files with mode 0640.
+func LogAt(path string) LogOpener {
+	return func(rotate bool) (*os.File, error) {
+		if rotate {
+			if err := os.Rename(path, path+".1"); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return nil, err
+			}
+		}
+		return os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_RDWR, 0o640)
+	}
+}
+
+// OpenRotatingFile is NewRotatingFile for a path.
 func OpenRotatingFile(path string, max int64) (*RotatingFile, error) {
-	r := &RotatingFile{path: path, max: max}
-	if err := r.open(); err != nil && !errors.Is(err, syscall.ENOSPC) {
+	return NewRotatingFile(LogAt(path), max)
+}
+
+// NewRotatingFile opens or creates the file. On a full disk, later writes retry.
+func NewRotatingFile(open LogOpener, max int64) (*RotatingFile, error) {
+	r := &RotatingFile{open: open, max: max}
+	if err := r.reopen(false); err != nil && !errors.Is(err, syscall.ENOSPC) {
 		return nil, err
 	}
 	return r, nil
 }
 
-func (r *RotatingFile) open() error {
-	f, err := os.OpenFile(r.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
+func (r *RotatingFile) reopen(rotate bool) error {
+	if r.f != nil {
+		r.f.Close()
+		r.f = nil
+	}
+	f, err := r.open(rotate)
 	if err != nil {
 		return fmt.Errorf("open log: %w", err)
 	}
@@ -70,7 +95,7 @@ func (r *RotatingFile) write(p []byte, mayRotate bool) (int, error) {
 
 func (r *RotatingFile) append(p []byte, mayRotate bool) error {
 	if r.f == nil {
-		if err := r.open(); err != nil {
+		if err := r.reopen(false); err != nil {
 			return err
 		}
 	}
@@ -78,7 +103,7 @@ func (r *RotatingFile) append(p []byte, mayRotate bool) error {
 		p = append(fmt.Appendf(nil, "\n[%d bytes of output lost]\n", r.lost), p...)
 	}
 	if mayRotate && r.size > 0 && r.size+int64(len(p)) > r.max {
-		if err := r.rotate(); err != nil {
+		if err := r.reopen(true); err != nil {
 			return err
 		}
 	}
@@ -88,15 +113,6 @@ func (r *RotatingFile) append(p []byte, mayRotate bool) error {
 		r.lost = 0
 	}
 	return err
-}
-
-func (r *RotatingFile) rotate() error {
-	if err := os.Rename(r.path, r.path+".1"); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("rotate log: %w", err)
-	}
-	r.f.Close()
-	r.f = nil
-	return r.open()
 }
 
 // Close closes the file.

@@ -51,6 +51,14 @@ type Files struct {
 	MaxBytes int64
 }
 
+// Paths lists the files that Open opens.
+func (f Files) Paths() []string {
+	return append(f.Disks[:], filepath.Join(f.Dir, metaName), filepath.Join(f.Dir, boundsName), filepath.Join(f.Dir, journalName))
+}
+
+// LockPath is the file that Open locks.
+func (f Files) LockPath() string { return filepath.Join(f.Dir, lockName) }
+
 // State describes a copy.
 type State struct {
 	Origin, ID uint64
@@ -138,7 +146,7 @@ func lockAndLoad(f Files, prepare func(*Copy) error) (*Copy, error) {
 	f.Label = bytes.Clone(f.Label)
 	c := &Copy{fs: orOS(f.FS), files: f}
 	var err error
-	if c.lock, err = c.fs.Lock(filepath.Join(f.Dir, lockName)); errors.Is(err, fs.ErrNotExist) {
+	if c.lock, err = c.fs.Lock(f.LockPath()); errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrNoCopy
 	} else if err != nil {
 		return nil, err

@@ -78,6 +78,9 @@ func (osFS) Free(dir string) (int64, error) {
 
 type osFile struct{ *os.File }
 
+// FileOf takes over an open file of the real file system.
+func FileOf(f *os.File) File { return osFile{f} }
+
 // call runs a system call while the file cannot be closed.
 func (f osFile) call(op string, do func(fd int) error) error {
 	raw, err := f.SyscallConn()

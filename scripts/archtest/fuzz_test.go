@@ -100,7 +100,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm/internal/guestnet", "frameAllowed", "FuzzFrameAllowed", ""},
 	{"fogvm/internal/guestnet", "meshDatagram", "FuzzMeshDatagram", ""},
 	{"fogvm/internal/guestnet", "readMeshFrame", "FuzzMeshFrame", ""},
-	{"fogvm", "lineConn.readLine", "", "formd and its own shim, over a socket of the node's folder"},
+	{"fogvm", "lineConn.readLine", "", "bounds a line between formd and a shim for encoding/json"},
 	{"fogvm/internal/durable", "ReadJSON", "", "files that formd and the shim wrote; a VM is validated when it starts"},
 	{"fogvm/internal/disks", "readVolumesNote", "", "a file that formd wrote, read by durable.ReadJSON"},
 	{"fogvm/internal/disks", "readCheckpointNote", "", "a file that formd wrote, read by durable.ReadJSON"},

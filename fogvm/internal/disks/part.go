@@ -110,3 +110,8 @@ func openChain(chain []savedCheckpoint, p part, top int) (blocks.Stack, error) {
 func (c savedCheckpoint) openStack(all []savedCheckpoint, p part) (blocks.Stack, error) {
 	return openChain(chainOf(all, p, c.parts[p].bytes), p, c.Seq)
 }
+
+// IsCopyName reports whether a CopyRequest may name this file.
+func IsCopyName(name string) bool {
+	return name == copiedFiles[volumesPart] || name == copiedFiles[diskPart]
+}

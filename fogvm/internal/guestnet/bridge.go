@@ -79,9 +79,9 @@ func (c *Card) tryOpen() error {
 	if err != nil {
 		return err
 	}
-	watch, err := card.WatchLease(nil)
+	packets, err := card.CaptureDHCP()
 	if err == nil {
-		err = watch.conn.Close()
+		err = packets.Close()
 	}
 	return errors.Join(err, card.Close())
 }

@@ -48,6 +48,8 @@ func (c *Card) tapName() string { return "formd" + c.Number }
 type OpenCard struct {
 	*Card
 	Tap *os.File // the device disappears when its last descriptor closes
+
+	endCapture func() error // nil without CaptureDHCP
 }
 
 // Open creates the card and attaches it to the bridge. Its rules let the LAN reach the ports in
@@ -57,7 +59,7 @@ func (c *Card) Open(expose []guest.Port, allowed []netip.Prefix) (*OpenCard, err
 	if err != nil {
 		return nil, err
 	}
-	out := &OpenCard{c, tap}
+	out := &OpenCard{Card: c, Tap: tap}
 	if err := c.attachToBridge(expose, allowed); err != nil {
 		return nil, errors.Join(err, out.Close())
 	}
@@ -138,6 +140,9 @@ func (o *OpenCard) Close() error {
 	err := o.Tap.Close()
 	if errors.Is(err, os.ErrClosed) {
 		err = nil // it was handed to QEMU
+	}
+	if o.endCapture != nil {
+		err, o.endCapture = errors.Join(err, o.endCapture()), nil
 	}
 	return errors.Join(err, o.RemoveRules())
 }

@@ -5,13 +5,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"os"
 	"time"
 
 	"github.com/insomniacslk/dhcp/dhcpv4"
-	"github.com/mdlayher/packet"
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
 
@@ -21,6 +21,8 @@ import (
 const dhcpTimeout = 20 * time.Second
 
 const dhcpServer, dhcpClient = 67, 68
+
+const maxDHCPPacket = 64 << 10
 
 // dhcpFrames passes packets to the guest's DHCP client port, and packets from the guest to a DHCP
 // server port. The port therefore identifies the sender, even if the guest forges an answer.
@@ -42,9 +44,10 @@ var dhcpFrames = []bpf.Instruction{
 // LeaseWatch learns the guest's address by watching DHCP on the tap device, because the guest's own
 // report cannot be trusted. It allows the guest to send from that address only.
 type LeaseWatch struct {
-	card *Card
-	conn *packet.Conn
-	mac  net.HardwareAddr
+	card  *Card
+	conn  net.Conn
+	allow func(netip.Addr) error
+	mac   net.HardwareAddr
 	// onChange receives each new address, or the reason why there is none.
 	onChange func(address netip.Prefix, problem string)
 
@@ -53,25 +56,19 @@ type LeaseWatch struct {
 	asked   bool // the guest's request is still unanswered
 }
 
-// WatchLease starts to record the DHCP packets of an open card. Run must follow.
-func (c *Card) WatchLease(onChange func(netip.Prefix, string)) (*LeaseWatch, error) {
-	filter, err := bpf.Assemble(dhcpFrames)
-	if err != nil {
-		return nil, err
-	}
+// WatchLease follows the packets of CaptureDHCP, which it takes over. allow is AllowAddress, perhaps in
+// another process. Run must follow.
+func (c *Card) WatchLease(packets *os.File, allow func(netip.Addr) error, onChange func(netip.Prefix, string)) (*LeaseWatch, error) {
+	defer packets.Close()
 	mac, err := net.ParseMAC(c.GuestMAC())
 	if err != nil {
 		return nil, err
 	}
-	tap, err := net.InterfaceByName(c.tapName())
+	conn, err := net.FileConn(packets)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := packet.Listen(tap, packet.Datagram, unix.ETH_P_ALL, &packet.Config{Filter: filter})
-	if err != nil {
-		return nil, fmt.Errorf("watch DHCP on %s: %w", c.tapName(), err)
-	}
-	return &LeaseWatch{card: c, conn: conn, mac: mac, onChange: onChange}, nil
+	return &LeaseWatch{card: c, conn: conn, mac: mac, allow: allow, onChange: onChange}, nil
 }
 
 // Run follows the lease until ctx ends or the card disappears.
@@ -79,16 +76,16 @@ func (w *LeaseWatch) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { w.conn.Close() })
 	defer stop()
 	defer w.conn.Close()
-	buf := make([]byte, 64<<10)
+	buf := make([]byte, maxDHCPPacket)
 	for {
-		n, _, err := w.conn.ReadFrom(buf)
+		n, err := w.conn.Read(buf)
 		switch {
 		case err == nil:
 			err = w.handlePacket(buf[:n])
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			err = w.handleTimeout()
 		}
-		if ctx.Err() != nil || errors.Is(err, unix.ENETDOWN) { // the card disappears with QEMU
+		if ctx.Err() != nil || errors.Is(err, io.EOF) { // the card disappears with QEMU
 			return nil
 		}
 		if err != nil {
@@ -137,7 +134,7 @@ func (w *LeaseWatch) handleTimeout() error {
 
 func (w *LeaseWatch) setAddress(address netip.Prefix, problem string) error {
 	if address != w.address {
-		if err := runNFT(w.card.addressRules(address.Addr())); err != nil {
+		if err := w.allow(address.Addr()); err != nil {
 			return err
 		}
 	}

@@ -206,8 +206,11 @@ func TestGuestOnABridge(t *testing.T) {
 	}
 	words := make(chan word, 100)
 	var watch *LeaseWatch
-	x.do(x.host, func() (err error) {
-		watch, err = card.WatchLease(func(a netip.Prefix, problem string) { words <- word{a, problem} })
+	x.do(x.host, func() error {
+		packets, err := (&OpenCard{Card: card}).CaptureDHCP()
+		if err == nil {
+			watch, err = card.WatchLease(packets, card.AllowAddress, func(a netip.Prefix, problem string) { words <- word{a, problem} })
+		}
 		return err
 	})
 	parts.Go(func() {

@@ -3,6 +3,7 @@ package guestnet
 import (
 	"context"
 	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,9 +17,10 @@ import (
 // duration. The guest cannot choose the name server, so the egress rules do not apply to queries.
 // They apply when the guest connects to an address from an answer.
 type resolver struct {
-	host    *net.Resolver
-	servers func() []string // the host's name servers, with ports
-	ctx     context.Context // ends all queries
+	dial    func(ctx context.Context, network, address string) (net.Conn, error)
+	hosts   func() map[string][]netip.Addr // the host's /etc/hosts
+	servers func() []string                // the host's name servers, with ports
+	ctx     context.Context                // ends all queries
 	slots   chan struct{}
 	admit   func(context.Context) error // waits until the guest may send another query; nil: at once
 	// Queries for meshZone are refused, because the guest answers them itself. musl asks all its
@@ -34,7 +36,9 @@ const (
 )
 
 func newResolver(ctx context.Context) *resolver {
-	return &resolver{host: &net.Resolver{}, servers: nameServers, ctx: ctx, slots: make(chan struct{}, maxQueries)}
+	r := &resolver{dial: (&net.Dialer{}).DialContext, ctx: ctx, slots: make(chan struct{}, maxQueries)}
+	r.useHostFiles(OpenHostFile)
+	return r
 }
 
 func (r *resolver) serveUDP(w dns.ResponseWriter, q *dns.Msg) {
@@ -85,16 +89,14 @@ func (r *resolver) answerQuery(ctx context.Context, q *dns.Msg) *dns.Msg {
 	case asked.Qclass != dns.ClassINET || asked.Qtype == dns.TypeAXFR || asked.Qtype == dns.TypeIXFR:
 		return m.SetRcode(q, dns.RcodeRefused) // no zone transfers
 	case asked.Qtype == dns.TypeA && !checks:
-		// The host may know the name from other sources, such as /etc/hosts. If this lookup fails,
-		// only a name server can tell whether the name has other records.
-		found, err := r.host.LookupIPAddr(ctx, asked.Name)
-		if err != nil {
+		found := r.hosts()[dns.CanonicalName(asked.Name)]
+		if found == nil {
 			break
 		}
 		m.SetReply(q)
 		for _, a := range found {
-			if ip := a.IP.To4(); ip != nil {
-				m.Answer = append(m.Answer, &dns.A{Hdr: dns.RR_Header{Name: asked.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: ip})
+			if a.Is4() {
+				m.Answer = append(m.Answer, &dns.A{Hdr: dns.RR_Header{Name: asked.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: a.AsSlice()})
 			}
 		}
 		return m

@@ -3,29 +3,13 @@ package guestnet
 import (
 	"context"
 	"errors"
-	"net"
+	"slices"
 	"time"
 
 	"github.com/miekg/dns"
 )
 
-const (
-	resolvConf        = "/etc/resolv.conf"
-	nameServerTimeout = 3 * time.Second
-)
-
-// nameServers rereads the host's name servers for each query, because networks change.
-func nameServers() []string {
-	c, err := dns.ClientConfigFromFile(resolvConf)
-	if err != nil || len(c.Servers) == 0 {
-		return []string{"127.0.0.1:53"} // the default in resolv.conf(5)
-	}
-	out := make([]string, len(c.Servers))
-	for i, s := range c.Servers {
-		out[i] = net.JoinHostPort(s, c.Port)
-	}
-	return out
-}
+const nameServerTimeout = 3 * time.Second
 
 // forwardQuery tries each of the host's name servers up to twice, until NOERROR or NXDOMAIN.
 func (r *resolver) forwardQuery(ctx context.Context, q *dns.Msg) (*dns.Msg, error) {
@@ -36,7 +20,7 @@ func (r *resolver) forwardQuery(ctx context.Context, q *dns.Msg) (*dns.Msg, erro
 	ask.SetEdns0(maxAnswer, opt != nil && opt.Do())
 	servers := r.servers()
 	err := errors.New("no name server")
-	for _, s := range append(servers, servers...) {
+	for _, s := range slices.Repeat(servers, 2) {
 		var got *dns.Msg
 		got, err = r.queryServer(ctx, "udp", s, ask)
 		if err == nil && got.Truncated {
@@ -58,11 +42,7 @@ func (r *resolver) forwardQuery(ctx context.Context, q *dns.Msg) (*dns.Msg, erro
 func (r *resolver) queryServer(ctx context.Context, network, server string, m *dns.Msg) (*dns.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, nameServerTimeout)
 	defer cancel()
-	dial := r.host.Dial
-	if dial == nil {
-		dial = (&net.Dialer{}).DialContext
-	}
-	c, err := dial(ctx, network, server)
+	c, err := r.dial(ctx, network, server)
 	if err != nil {
 		return nil, err
 	}

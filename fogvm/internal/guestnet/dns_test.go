@@ -27,11 +27,11 @@ func question(id uint16, label string) []byte {
 func TestDNSQueriesAreBounded(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 1, udpIdle: time.Second}, nil)
 	var asked atomic.Int32
-	n.names.host = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	n.names.dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		asked.Add(1)
 		<-ctx.Done()
 		return nil, ctx.Err()
-	}}
+	}
 	gateway := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4([4]byte{192, 168, 127, 1}), Port: 53}
 	c, err := gonet.DialUDP(s, nil, &gateway, ipv4.ProtocolNumber)
 	if err != nil {
@@ -46,7 +46,7 @@ func TestDNSQueriesAreBounded(t *testing.T) {
 		runtime.Gosched()
 	}
 	testwait.Until(t, 10*time.Second, "the number of queries in flight reaches the limit", func() bool { return len(n.names.slots) == maxQueries && asked.Load() > 0 })
-	// Each query is a few goroutines in Go's resolver. Those of refused queries end soon.
+	// The goroutines of refused queries end soon.
 	testwait.Until(t, 10*time.Second, "the goroutines of refused queries exit", func() bool { return runtime.NumGoroutine()-before <= 8*maxQueries })
 	start := time.Now()
 	n.Close()
@@ -89,9 +89,6 @@ func hostResolver(t *testing.T, n *Network) {
 	go func() { served <- srv.ActivateAndServe() }()
 	t.Cleanup(func() { _ = pc.Close(); <-served })
 	n.names.servers = func() []string { return []string{pc.LocalAddr().String()} }
-	n.names.host = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "udp", pc.LocalAddr().String())
-	}}
 }
 
 // Only a name that does not exist gives NXDOMAIN, because mail servers bounce mail for those.

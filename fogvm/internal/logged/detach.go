@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 
-	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/disklog"
 )
@@ -22,8 +20,8 @@ type Sizes [disklog.Disks]int64
 var errDetached = errors.New("the VM has no disks during its move")
 
 // Detached returns the disks of a VM that has yet to get their content.
-func Detached(run string, sizes Sizes) *Disks {
-	return &Disks{run: run, sizes: sizes, refusals: map[string]bool{}, feeds: map[copyrules.Member]*feed{}}
+func Detached(source Source, sizes Sizes) *Disks {
+	return &Disks{source: source, sizes: sizes, refusals: map[string]bool{}, feeds: map[copyrules.Member]*feed{}}
 }
 
 // Log returns the open Log, or nil while the disks are detached.
@@ -52,19 +50,11 @@ func (d *Disks) Detach() (copyrules.Position, error) {
 	d.mu.Unlock()
 	status, err := log.Status(context.Background())
 	err = errors.Join(err, log.Close())
-	left := d.statDisks()
+	left, statErr := d.source.ask(opVersions, "")
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.left = &left
-	return status.Position, err
-}
-
-// statDisks has nil for a disk that it cannot find.
-func (d *Disks) statDisks() (infos [disklog.Disks]os.FileInfo) {
-	for i, path := range disks.DiskPaths(d.run) {
-		infos[i], _ = os.Stat(path) // Attach then fails, or the VM has no such disk
-	}
-	return infos
+	d.left = &left.Versions
+	return status.Position, errors.Join(err, statErr)
 }
 
 // Attach opens the Log of detached disks. It fails if their sizes differ from those that the VM knows,
@@ -74,13 +64,17 @@ func (d *Disks) Attach(rule copyrules.Rule) error {
 	left, sizes := d.left, d.sizes
 	d.mu.Unlock()
 	if left != nil {
-		for i, now := range d.statDisks() {
-			if was := left[i]; sizes[i] > 0 && (was == nil || now == nil || !os.SameFile(was, now) || !was.ModTime().Equal(now.ModTime())) {
+		now, err := d.source.ask(opVersions, "")
+		if err != nil {
+			return err
+		}
+		for i, was := range left {
+			if sizes[i] > 0 && (was == fileVersion{} || was != now.Versions[i]) {
 				return errors.New("the disks have changed since the VM was paused")
 			}
 		}
 	}
-	log, err := openLog(d.run, rule)
+	log, err := openLog(d.source, rule)
 	if err != nil {
 		return err
 	}

@@ -10,12 +10,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/nbd"
 	"github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/disklog"
@@ -30,8 +28,8 @@ const (
 
 // Disks are the disks of one VM. They are safe for concurrent use.
 type Disks struct {
-	log atomic.Pointer[disklog.Log] // nil: detached; changes under mu
-	run string
+	log    atomic.Pointer[disklog.Log] // nil: detached; changes under mu
+	source Source
 
 	labelling sync.Mutex
 
@@ -40,26 +38,27 @@ type Disks struct {
 	urgent   int                         // see Unblock
 	feeds    map[copyrules.Member]*feed  // the last to each member
 	sizes    Sizes                       // while detached
-	left     *[disklog.Disks]os.FileInfo // the files at the last Detach; nil: there was none
+	left     *[disklog.Disks]fileVersion // the files at the last Detach; nil: there was none
 }
 
-// Open makes the copy of the VM whose run directory is run the holder's.
-func Open(run string, rule copyrules.Rule) (*Disks, error) {
-	log, err := openLog(run, rule)
+// Open makes the copy of a VM the holder's.
+func Open(source Source, rule copyrules.Rule) (*Disks, error) {
+	log, err := openLog(source, rule)
 	if err != nil {
 		return nil, err
 	}
-	d := Detached(run, Sizes{})
+	d := Detached(source, Sizes{})
 	d.log.Store(log)
 	return d, nil
 }
 
-func openLog(run string, rule copyrules.Rule) (*disklog.Log, error) {
-	files, err := disks.StartFiles(run)
+func openLog(source Source, rule copyrules.Rule) (*disklog.Log, error) {
+	found, err := source.ask(opFiles, "")
 	if err != nil {
 		return nil, fmt.Errorf("find the copied disks: %w", err)
 	}
-	c, err := disklog.Open(files)
+	found.Files.FS = sourceFS{source}
+	c, err := disklog.Open(found.Files)
 	if err != nil {
 		return nil, fmt.Errorf("open the copied disks: %w", err)
 	}
@@ -103,11 +102,11 @@ func (d *Disks) Relabel() error {
 	if log == nil {
 		return disklog.ErrClosed
 	}
-	label, err := disks.LabelOf(d.run)
+	now, err := d.source.ask(opLabel, "")
 	if err != nil {
 		return err
 	}
-	return log.SetLabel(label)
+	return log.SetLabel(now.Label)
 }
 
 // RefuseWaits sets or clears one reason to answer with ENOSPC instead of waiting for a standby. QEMU

@@ -15,10 +15,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
@@ -86,16 +85,16 @@ type Writer struct {
 }
 
 // OpenWriter opens or creates a log file.
-func OpenWriter(path string, start Start) (*Writer, error) {
-	return openWriter(path, start, MaxFileBytes, time.Now)
+func OpenWriter(log guest.LogOpener, start Start) (*Writer, error) {
+	return openWriter(log, start, MaxFileBytes, time.Now)
 }
 
-func openWriter(path string, start Start, limit int64, now func() time.Time) (*Writer, error) {
-	open, err := endsWithinLine(path)
+func openWriter(log guest.LogOpener, start Start, limit int64, now func() time.Time) (*Writer, error) {
+	open, err := endsWithinLine(log)
 	if err != nil {
 		return nil, fmt.Errorf("open log: %w", err)
 	}
-	file, err := guest.OpenRotatingFile(path, limit)
+	file, err := guest.NewRotatingFile(log, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -109,9 +108,9 @@ func openWriter(path string, start Start, limit int64, now func() time.Time) (*W
 	return w, err
 }
 
-func endsWithinLine(path string) (bool, error) {
-	f, err := os.Open(path)
-	if errors.Is(err, fs.ErrNotExist) {
+func endsWithinLine(log guest.LogOpener) (bool, error) {
+	f, err := log(false)
+	if errors.Is(err, syscall.ENOSPC) { // it does not exist
 		return false, nil
 	}
 	if err != nil {

@@ -1,0 +1,168 @@
+package fogvm
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/confine"
+	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/p2p/panics"
+)
+
+// shimVariable is set in the environment of a shim, whose standard input has the shimSpec.
+const shimVariable = "FORMATION_SHIM"
+
+// shimProcess is the name that ps shows.
+const shimProcess = "formd-shim"
+
+// The descriptors that a shim inherits from its keeper, after readyFD.
+const (
+	shimCallsFD   = readyFD + 1 + iota
+	shimSocketFD  // listens at shimSocket
+	_             // lockFile, which the shim only keeps open
+	shimDevicesFD // of the template, if shimSpec.Template is true
+)
+
+// runConfinedShim gives up its privileges before it opens anything of the VM.
+func runConfinedShim(ctx context.Context) error {
+	ready := takeReadyPipe()
+	s := &shim{totalTimeout: totalBootTimeout, firstTimeout: firstBootTimeout, stop: make(chan bool, 1), ended: make(chan struct{}), watchers: map[chan struct{}]struct{}{}}
+	signals := notifyOfStopSignals()
+	listener, err := s.confine()
+	if err != nil {
+		return reportStartup(ready, err)
+	}
+	closeLogs, err := s.openLogs()
+	if err != nil {
+		return reportStartup(ready, err)
+	}
+	defer closeLogs()
+	panics.LogTo(s.log)
+	go s.stopOnSignals(signals)
+	if err := s.prepare(); err != nil {
+		return reportStartup(ready, err)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer cancel()
+	serving.Go(func() { s.serve(ctx, listener) })
+	if s.disks != nil {
+		serving.Go(func() { s.disks.WatchStalls(ctx, s.setStalled) })
+	}
+	_ = reportStartup(ready, nil)
+	failure := s.run(ctx)
+	if err := s.closeDisks(); err != nil { // the next start is a takeover, as after a crash
+		s.log.Error("cannot close the log of the disks", "err", err)
+	}
+	s.updateStatus(func(st *Status) {
+		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Stopped, false, 0, 0, 0
+		st.setReason("", "")
+		if failure != nil {
+			st.Phase = Failed
+			if st.setReason(codes.Of(failure), failure.Error()); st.Why.Code == codes.SwitchedOff {
+				st.Phase = Stopped
+			}
+		}
+	})
+	close(s.ended)
+	return nil
+}
+
+// confine takes over what the keeper has passed. Afterwards the process can open no file.
+func (s *shim) confine() (net.Listener, error) {
+	if err := json.NewDecoder(os.Stdin).Decode(&s.spec); err != nil {
+		return nil, fmt.Errorf("read the VM's definition: %w", err)
+	}
+	_ = os.WriteFile("/proc/self/comm", []byte(shimProcess), 0) // the name is only for people
+	time.Now().Zone()                                           // loads the time zone
+	if _, err := anyFile(); err != nil {
+		return nil, err
+	}
+	if err := confine.Process(s.spec.UID, s.spec.GID); err != nil {
+		return nil, fmt.Errorf("confine the VM's shim: %w", err)
+	}
+	call, err := filecall.Dial[keeperRequest, keeperReply](os.NewFile(shimCallsFD, "calls"))
+	if err != nil {
+		return nil, err
+	}
+	s.keeper = keeperClient(call)
+	socket := os.NewFile(shimSocketFD, shimSocket)
+	defer socket.Close()
+	return net.FileListener(socket)
+}
+
+func (s *shim) openLogs() (closeAll func(), err error) {
+	own, ownErr := guest.NewRotatingFile(s.keeper.logNamed(shimLog), 1<<20)
+	console, consoleErr := guest.NewRotatingFile(s.keeper.logNamed(consoleLog), MaxLogBytes)
+	app, appErr := vmlog.OpenWriter(s.keeper.logNamed(appLog), logStartOf(s.spec.VM))
+	if err := errors.Join(ownErr, consoleErr, appErr); err != nil {
+		return nil, err
+	}
+	s.log, s.console, s.app = slog.New(slog.NewTextHandler(own, nil)), console, app
+	return func() {
+		for _, c := range []io.Closer{console, app, own} {
+			c.Close()
+		}
+	}, nil
+}
+
+func (s shimSpec) firstStatus(shimPID int) Status {
+	return Status{ID: s.VM.ID, Incarnation: s.VM.Incarnation, Restart: s.VM.Restart, Phase: Launching, Accel: s.Accel, ShimPID: shimPID}
+}
+
+// prepare sets the state that the definition asks for, and opens the log of the disks.
+func (s *shim) prepare() (err error) {
+	s.status, s.keys = s.spec.firstStatus(os.Getpid()), s.spec.VM.Guest.SSHKeys
+	s.fence.on, s.fence.changed = s.spec.VM.Fenced, make(chan struct{}, 1)
+	if s.spec.VM.AwaitSecrets {
+		s.secretsArrived = make(chan struct{})
+	}
+	if s.spec.Template {
+		s.from = &template{of: s.spec.TemplateOf, devices: os.NewFile(shimDevicesFD, "devices")} // only QEMU gets the memory
+	}
+	switch {
+	case s.spec.Arrival != nil:
+		s.prepareArrival()
+		s.disks = logged.Detached(s.keeper.useLogFiles, s.spec.Arrival.Machine.Disks)
+	case s.spec.Rule != nil:
+		s.disks, err = logged.Open(s.keeper.useLogFiles, *s.spec.Rule)
+	}
+	if s.disks != nil {
+		s.moves = newMoveServer(&movingShim{shim: s}, s.disks)
+	}
+	return err
+}
+
+// startQEMU has the keeper launch QEMU. dhcp is nil unless the guest is on the bridge.
+func (s *shim) startQEMU() (m *qemuProcess, dhcp *os.File, err error) {
+	reply, sockets, err := s.keeper(keeperRequest{Op: askLaunchVM, FromTemplate: s.from != nil})
+	if err != nil {
+		return nil, nil, err
+	}
+	if reply.BridgeProblem != "" { // not fatal
+		s.log.Warn("the guest is not on the bridge", "err", reply.BridgeProblem)
+		s.updateStatus(func(st *Status) { st.BridgeProblem = "the guest is not on the bridge: " + reply.BridgeProblem })
+	} else if s.spec.Bridge != nil {
+		sockets, dhcp = sockets[:len(sockets)-1], sockets[len(sockets)-1]
+	}
+	exited := make(chan error, 1)
+	go func() { exited <- s.keeper.tell(keeperRequest{Op: askAwaitVM}) }()
+	child := qemuChild{pid: reply.PID, sockets: sockets, exited: exited, signal: func(sig os.Signal) error {
+		return s.keeper.tell(keeperRequest{Op: askSignalVM, Kill: sig == os.Kill})
+	}}
+	m, err = attachQEMU(child, s.bootSpec(), s.from, s.disks, &logLines{log: s.log, source: "qemu"})
+	return m, dhcp, err
+}
