@@ -58,7 +58,8 @@ type keeper struct {
 	last     Status     // as the shim gave it
 	isClosed bool
 
-	vm keptVM
+	vm    keptVM
+	usage keptUsage
 }
 
 // RunShim runs the VM of the run directory dir until it is stopped, it exits, or ctx ends. When the
@@ -120,6 +121,7 @@ func runKeeper(ctx context.Context, dir string) (err error) {
 	watching, endWatch := context.WithCancel(context.WithoutCancel(ctx))
 	defer endWatch()
 	go k.watchFolder(watching, signals)
+	go k.keepMeasuring(watching)
 	for cancelled := ctx.Done(); ; {
 		select {
 		case exit := <-exited:
@@ -273,6 +275,7 @@ func shimEnvironment(vm VM) []string {
 // close cleans up after the shim has ended, in whatever way.
 func (k *keeper) close() error {
 	err := k.endVM()
+	k.endMeasuring()
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.isClosed = true; k.shimPID != 0 && k.last.ShimPID == 0 { // the shim has said why the VM ended

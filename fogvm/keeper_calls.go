@@ -34,6 +34,7 @@ const (
 	askGrowDisk       keeperOp = "grow-disk"      // Disk, Bytes; gives Sizes[Disk]
 	askCreateCopies   keeperOp = "create-copies"  // Copies, and the room in Bytes; gives Sizes and the files
 	askRemoveCopies   keeperOp = "remove-copies"  // Copies
+	askNoteUsage      keeperOp = "note-usage"     // Usage; gives Usage
 	askAdoptRunDir    keeperOp = "adopt-run-dir"
 	askLaunchVM       keeperOp = "launch-vm"     // FromTemplate; gives PID, BridgeProblem and the sockets
 	askAwaitVM        keeperOp = "await-vm"      // fails if QEMU has failed
@@ -54,6 +55,7 @@ type keeperRequest struct {
 	Copies       [2]copyFile          `json:"copies,omitzero"` // by disk
 	FromTemplate bool                 `json:"from_template,omitempty"`
 	Kill         bool                 `json:"kill,omitempty"` // otherwise SIGINT
+	Usage        shimUsage            `json:"usage,omitzero"`
 	Address      netip.Addr           `json:"address,omitzero"`
 }
 
@@ -68,6 +70,7 @@ type keeperReply struct {
 	Sizes         logged.Sizes       `json:"sizes,omitzero"`
 	PID           int                `json:"pid,omitempty"`
 	BridgeProblem string             `json:"bridge_problem,omitempty"`
+	Usage         VMUsage            `json:"usage,omitzero"`
 	Accel         string             `json:"accel,omitempty"`
 }
 
@@ -118,7 +121,10 @@ func (k *keeper) answer(r keeperRequest) (reply keeperReply, files []*os.File, e
 	}
 	switch r.Op {
 	case askSaveStatus:
+		k.noteReady(r.Status.Ready)
 		err = k.saveStatus(r.Status)
+	case askNoteUsage:
+		reply.Usage = k.noteShimUsage(r.Usage)
 	case askOpenLog:
 		if err = errRefused(r); slices.Contains(shimLogs, r.Name) {
 			giveFile(guest.LogAt(k.pathOf(r.Name))(r.Rotate))

@@ -49,8 +49,9 @@ type shim struct {
 	arrival *shimArrival  // nil unless spec.Arrival is set
 	stalled bool          // under mu; see showStall
 
-	fence fence
-	mesh  guestnet.Mesh
+	fence   fence
+	mesh    guestnet.Mesh
+	traffic trafficCounter
 
 	secretsMu      sync.Mutex     // orders the sending of secrets; lock before mu
 	secrets        []guest.Secret // the latest; never written to disk
@@ -123,6 +124,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	parts.Go(func() { s.watchBridgeAddress(runCtx, dhcp) })
 	parts.Go(func() { m.keepRunning(runCtx, resumeInterval, s.showPause) })
 	parts.Go(func() { s.watchLease(runCtx, m) })
+	parts.Go(func() { s.countTraffic(runCtx, m, vn) })
 	asked, hung, exit := s.awaitExit(ctx, m)
 	agentSeen := !s.currentStatus().AgentAt.IsZero()
 	wasReady := !s.currentStatus().ReadyAt.IsZero()
@@ -216,6 +218,7 @@ func (s *shim) awaitExit(ctx context.Context, m *qemuProcess) (asked, hung bool,
 		}
 	}
 	s.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopping, false })
+	defer s.followDiskStats()()
 	return true, false, s.stopQEMU(m, force)
 }
 

@@ -108,6 +108,7 @@ func (s *movingShim) loadMemory(ctx context.Context, from *livemove.Stream) erro
 }
 
 func (s *movingShim) describeGuest() (frozen livemove.Frozen, err error) {
+	s.setAway(true)
 	h, err := s.handOverGuest()
 	if err == nil {
 		frozen.Guest, err = json.Marshal(h)
@@ -128,6 +129,7 @@ func (s *movingShim) resume(guest json.RawMessage) error {
 	if err := s.m.resumeAfterMove(); err != nil {
 		return err
 	}
+	s.setAway(false)
 	if s.log.Info("the VM runs after a move", "arrived", arrives); arrives {
 		close(s.arrival.resumed)
 	}

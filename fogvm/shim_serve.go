@@ -91,6 +91,8 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 		s.serveLog(ctx, c)
 	case opMove:
 		s.serveMove(ctx, c, req.Move)
+	case opUsage:
+		s.serveUsage(ctx, c)
 	case opHold:
 		s.setLease(req.Until)
 		s.sendReply(c, nil)

@@ -27,7 +27,7 @@ type (
 )
 
 const (
-	// usageDir, in a Manager's Dir, has the saved readings of shims.
+	// usageDir, in a Manager's Dir, has the readings that keepers have saved.
 	usageDir = ".usage"
 	// usageTimeout limits the wait for all shims. A slower shim's last saved reading is used.
 	usageTimeout = 2 * time.Second
@@ -58,8 +58,18 @@ func (m *Manager) ReadUsage(ctx context.Context) ([]VMUsage, error) {
 	waitErr := asking.Wait()
 	saved, err := meter.Load(filepath.Join(m.cfg.Dir, usageDir))
 	byRun := map[string]VMUsage{}
-	for _, r := range slices.Concat(saved, live) {
-		if r.Run != "" && !byRun[r.Run].Ended {
+	for _, r := range saved {
+		byRun[r.Run] = r
+	}
+	for i, r := range live {
+		known, isSaved := byRun[r.Run]
+		switch {
+		case isSaved && !known.Ended && known.VM == workers[i].id:
+			// A guest may have taken the shim over, so only the keeper's file says whose run this is.
+			known.Counters, known.Running, known.Ready = r.Counters, r.Running, r.Ready
+			known.MemoryByteSeconds, known.ResidentBytes = r.MemoryByteSeconds, r.ResidentBytes
+			byRun[r.Run] = known
+		case r.Run != "" && !isSaved && (m.cfg.Driver == DriverFake || workers[i].olderShim.hasRun(r.Run)):
 			byRun[r.Run] = r
 		}
 	}
@@ -105,6 +115,12 @@ type outsideMeter struct {
 	meter    *meter.Meter
 	pid      int
 	firstCPU time.Duration
+}
+
+func (o *outsideMeter) hasRun(run string) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.meter != nil && o.meter.Reading().Run == run
 }
 
 func (o *outsideMeter) readUsage(dir string, st Status) (VMUsage, error) {

@@ -67,3 +67,32 @@ func TestTheVMOfAnOlderShimIsMeasuredInPart(t *testing.T) {
 		return err == nil && first.CPU > 0 && first.Ready > 0
 	})
 }
+
+// lyingShim answers opUsage with whatever it likes.
+type lyingShim struct {
+	runningVM
+	answer VMUsage
+}
+
+func (s lyingShim) open(context.Context, shimRequest) (net.Conn, error) {
+	ours, theirs := net.Pipe()
+	go newLineConn(theirs).writeLine(s.answer)
+	return ours, nil
+}
+
+func TestAShimCannotPutItsUsageOnAnotherOwner(t *testing.T) {
+	m := &Manager{cfg: Config{Dir: t.TempDir()}}
+	(&managed{Manager: m}).readUsage(t, 0)
+	own, other := newMeter(VM{ID: "web-0", OwnerKey: "ann"}, meter.Measured), newMeter(VM{ID: "db-0", OwnerKey: "bob"}, meter.Measured)
+	for _, kept := range []*meter.Meter{own, other} {
+		_, err := kept.Save(filepath.Join(m.cfg.Dir, usageDir))
+		must(t, err)
+	}
+	for run, annSent := range map[string]uint64{own.Reading().Run: 9, other.Reading().Run: 0, "new": 0} {
+		lie := VMUsage{Run: run, Source: meter.Fake, VM: "db-0", Owner: "bob", Counters: meter.Counters{Sent: 9}}
+		m.workers = map[string]*worker{"web-0": {id: "web-0", inst: lyingShim{answer: lie}}}
+		if all := (&managed{Manager: m}).readUsage(t, 2); all[0].Sent != 0 || all[1].Owner != "ann" || all[1].Sent != annSent {
+			t.Errorf("the readings are %+v", all)
+		}
+	}
+}

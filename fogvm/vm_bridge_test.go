@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -102,6 +103,7 @@ signal.pause()`}
 		return err
 	}))
 	m := runManager(t, manager)
+	m.readUsage(t, 0)
 	if from != "" {
 		m.makeTemplateNow(t, r.vm, from)
 	}
@@ -119,9 +121,19 @@ signal.pause()`}
 			return err
 		}) == nil
 	}
+	before := m.readUsage(t, 1)[0]
 	if !open(8080, time.Minute) {
 		t.Error("the exposed port is unreachable from the LAN")
 	}
+	must(t, x.lan.Do(func() error { // the guest never reads it, but its card receives it
+		c, err := net.DialTimeout("tcp4", leasedToVM+":8080", time.Minute)
+		if err == nil {
+			_, err = c.Write(make([]byte, 10_000))
+			c.Close()
+		}
+		return err
+	}))
+	testwait.Until(t, time.Minute, "the traffic on the bridge to be counted", func() bool { return m.readUsage(t, 1)[0].Received >= before.Received+10_000 })
 	if open(8081, time.Second) {
 		t.Error("the LAN reached a port that is not exposed")
 	}

@@ -8,10 +8,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/copies"
 	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // moveWitness commits numbered rows, and keeps rewriting pages of its memory, which it checks each time.
@@ -54,6 +56,25 @@ cat /run/out; head -n $n /data/rows | awk '$1 != NR { print "row", NR, "is", $1;
 	if strings.Contains(boot, "\n") {
 		t.Fatal(boot)
 	}
+	// A VM's time counts on one node at a time, and not during its pauses.
+	running := func() (sum time.Duration) {
+		for _, n := range s.nodes {
+			runs, err := n.ReadUsage(t.Context())
+			must(t, err)
+			for _, r := range runs {
+				sum += r.Running
+			}
+		}
+		return sum
+	}
+	testwait.Until(t, 2*saveUsageInterval, "the keeper to save its reading", func() bool { return running() > 0 })
+	began, before := time.Now(), running()
+	defer func() {
+		counted, took := running()-before, time.Since(began)
+		if t.Logf("both nodes have counted %v of %v", counted, took); counted > took || counted < took/2 {
+			t.Error("the time of the moves was counted twice, or lost")
+		}
+	}()
 	for _, try := range []struct {
 		from, to *moveNode
 		breaksAt string

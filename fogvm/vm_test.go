@@ -40,6 +40,7 @@ func TestInsideTheGuest(t *testing.T) {
 	r.vm.AwaitSecrets, r.vm.Secrets = true, []guest.Secret{{Name: "DB", Value: []byte(hunterValue), Env: true}, {Name: "tls.key", Value: []byte("a\nb\n")}}
 	r.vm.VCPU, r.vm.MemoryBytes = 2, 640<<20
 	m := r.manage(t)
+	m.readUsage(t, 0)
 	m.sync(t, r.vm)
 	status := m.await(t, r, "web-0", "ready", ready)
 
@@ -174,6 +175,8 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 			}
 		}
 	})
+	t.Run("the counters match a known load", func(t *testing.T) { checkCountersOfAKnownLoad(t, m, r) })
+	beforeReboots := m.readUsage(t, 1)[0]
 	t.Run("reboot from inside", func(t *testing.T) {
 		m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "touch /kept && sync"}})
 		for _, how := range []string{
@@ -194,8 +197,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 			}
 		}
 	})
-	m.sync(t)
-	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
+	checkTheEndIsCounted(t, m, r, beforeReboots)
 }
 
 // checkMemoryIsNotMerged fails if QEMU lets the host merge any of its pages with those of others.

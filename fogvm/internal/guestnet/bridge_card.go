@@ -135,6 +135,15 @@ func (c *Card) makeBridgePort(bridge netlink.Link) error {
 	return nil
 }
 
+// Traffic returns the bytes that the guest has received and sent by the card, or zeros once the card is gone.
+func (o *OpenCard) Traffic() (received, sent uint64) {
+	tap, err := netlink.LinkByName(o.tapName())
+	if err != nil || tap.Attrs().Statistics == nil {
+		return 0, 0
+	}
+	return tap.Attrs().Statistics.TxBytes, tap.Attrs().Statistics.RxBytes // as the host sees them
+}
+
 // Close removes the tap device and the rules.
 func (o *OpenCard) Close() error {
 	err := o.Tap.Close()

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -131,13 +132,13 @@ type savedReading struct {
 const fileSuffix = ".json"
 
 // Save writes the reading into dir. It does nothing if dir is missing, because nobody collects readings then.
-func (m *Meter) Save(dir string) error {
+func (m *Meter) Save(dir string) (isSaved bool, _ error) {
 	m.saving.Lock()
 	defer m.saving.Unlock()
 	if r := m.Reading(); !r.Ended { // the last reading must not return after Forget
 		return save(dir, r)
 	}
-	return nil
+	return false, nil
 }
 
 // End makes the reading final, and saves it like Save.
@@ -148,18 +149,19 @@ func (m *Meter) End(dir string) error {
 	m.advance()
 	m.reading.Ended, m.reading.ResidentBytes = true, 0
 	m.mu.Unlock()
-	return save(dir, m.Reading())
+	_, err := save(dir, m.Reading())
+	return err
 }
 
-func save(dir string, r Reading) error {
+func save(dir string, r Reading) (isSaved bool, _ error) {
 	self, err := identifyProcess(os.Getpid())
 	if err != nil {
-		return err
+		return false, err
 	}
 	if err = durable.WriteJSON(filepath.Join(dir, r.Run+fileSuffix), savedReading{r, self}); errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return false, nil
 	}
-	return err
+	return err == nil, err
 }
 
 // Load returns the readings in dir, and creates dir if it is missing. The reading of a process that
@@ -231,6 +233,13 @@ func statProcess(pid int) (stat procfs.ProcStat, err error) {
 		return stat, fmt.Errorf("measure process %d: %w", pid, err)
 	}
 	return stat, nil
+}
+
+// OwnCPU returns the CPU time of this process, and of the children that it has waited for.
+func OwnCPU() (time.Duration, error) {
+	var self, children syscall.Rusage
+	err := errors.Join(syscall.Getrusage(syscall.RUSAGE_SELF, &self), syscall.Getrusage(syscall.RUSAGE_CHILDREN, &children))
+	return time.Duration(self.Utime.Nano() + self.Stime.Nano() + children.Utime.Nano() + children.Stime.Nano()), err
 }
 
 // MeasureProcess returns the CPU time and the resident memory of a process. It needs no privilege.

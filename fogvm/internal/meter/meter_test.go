@@ -41,20 +41,26 @@ func TestTimesCountOnlyInTheirStateAndCountersNeverFall(t *testing.T) {
 
 func TestAReadingIsSavedOnlyForACollectorAndUntilItIsForgotten(t *testing.T) {
 	dir, m := filepath.Join(t.TempDir(), "usage"), New(Reading{})
+	save := func(want bool) {
+		t.Helper()
+		if isSaved, err := m.Save(dir); err != nil || isSaved != want {
+			t.Fatalf("saved: %v (%v)", isSaved, err)
+		}
+	}
 	want := func(count int, ended bool) {
 		t.Helper()
 		if all, err := Load(dir); err != nil || len(all) != count || count > 0 && all[0].Ended != ended {
 			t.Fatalf("the readings are %+v (%v)", all, err)
 		}
 	}
-	must(t, m.Save(dir))
+	save(false)
 	want(0, false)
-	must(t, m.Save(dir))
+	save(true)
 	want(1, false)
 	must(t, m.End(dir))
 	want(1, true)
 	must(t, Forget(dir, m.Reading().Run))
-	must(t, m.Save(dir))
+	save(false)
 	want(0, false)
 }
 

@@ -1,0 +1,148 @@
+package fogvm
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+
+	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/meter"
+	"github.com/formthefog/formation/internal/wakeup"
+)
+
+// shimUsage is what only the shim can measure.
+type shimUsage struct {
+	Traffic meter.Counters `json:"traffic"` // of the guest's disks and its first network card, in all boots
+	IsAway  bool           `json:"away"`    // the VM is paused for a live move, so its other node may count the time
+}
+
+const (
+	// diskStatsTimeout limits the wait for QEMU's counters. After it, the earlier ones are used.
+	diskStatsTimeout = 500 * time.Millisecond
+	// QEMU's counters end with it, so the shim reads them often while a guest shuts down and flushes its disks.
+	stoppingMeasureInterval = 100 * time.Millisecond
+)
+
+// trafficCounter sums a guest's traffic over its boots.
+type trafficCounter struct {
+	asking singleflight.Group // a QEMU that hangs gets only one request
+
+	mu       sync.Mutex // orders the reports to the keeper
+	earlier  meter.Counters
+	qemu     *qemuProcess // nil between boots
+	net      *guestnet.Network
+	disks    meter.Counters // of qemu
+	hasMoved bool           // isAway is set
+	isAway   bool
+	toldAt   time.Time
+}
+
+// countTraffic counts the traffic of one boot until ctx ends.
+func (s *shim) countTraffic(ctx context.Context, m *qemuProcess, vn *guestnet.Network) {
+	t := &s.traffic
+	t.mu.Lock()
+	t.qemu, t.net = m, vn
+	t.mu.Unlock()
+	for range wakeup.Every(ctx, measureInterval/2) {
+		t.mu.Lock()
+		isDue := time.Since(t.toldAt) > measureInterval // the Manager's requests have stopped
+		if t.mu.Unlock(); isDue {
+			s.readDiskStats(ctx)
+			s.reportUsage(nil)
+		}
+	}
+	s.reportUsage(func() { t.earlier, t.qemu, t.net, t.disks = t.sum(), nil, nil, meter.Counters{} })
+}
+
+// sum needs t.mu.
+func (t *trafficCounter) sum() meter.Counters {
+	sum := t.earlier.Plus(t.disks)
+	if t.net != nil {
+		frames := t.net.Counters()
+		sum = sum.Plus(meter.Counters{Received: frames.ReceivedBytes, Sent: frames.SentBytes})
+	}
+	return sum
+}
+
+// followDiskStats reads QEMU's counters again and again, until end is called.
+func (s *shim) followDiskStats() (end func()) {
+	ctx, end := context.WithCancel(context.Background())
+	go func() {
+		for ok := true; ok; ok = wakeup.Sleep(ctx, stoppingMeasureInterval) {
+			s.readDiskStats(ctx)
+		}
+	}()
+	return end
+}
+
+// readDiskStats asks QEMU for the traffic of the guest's disks.
+func (s *shim) readDiskStats(ctx context.Context) {
+	t := &s.traffic
+	t.mu.Lock()
+	m := t.qemu
+	t.mu.Unlock()
+	if m == nil || !wakeup.IsClosed(m.monitorReady) {
+		return
+	}
+	done := t.asking.DoChan("", func() (any, error) {
+		var devices []struct {
+			Stats struct {
+				Read    uint64 `json:"rd_bytes"`
+				Written uint64 `json:"wr_bytes"`
+			} `json:"stats"`
+		}
+		if err := m.qmp.query(context.Background(), "query-blockstats", nil, &devices); err != nil { // it ends with QEMU
+			return nil, err
+		}
+		var sum meter.Counters
+		for _, d := range devices {
+			sum = sum.Plus(meter.Counters{Read: d.Stats.Read, Written: d.Stats.Written})
+		}
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if t.qemu == m {
+			t.disks = t.disks.Max(sum)
+		}
+		return nil, nil
+	})
+	select {
+	case r := <-done:
+		if r.Err != nil && !errors.Is(r.Err, errQMPGone) {
+			s.log.Debug("cannot read the counters of the disks", "err", r.Err)
+		}
+	case <-time.After(diskStatsTimeout):
+	case <-ctx.Done():
+	}
+}
+
+// setAway says whether the VM's time counts on another node.
+func (s *shim) setAway(isAway bool) {
+	s.reportUsage(func() { s.traffic.hasMoved, s.traffic.isAway = true, isAway })
+}
+
+// reportUsage calls change, if it is not nil, and passes the counters to the keeper. It returns the
+// keeper's reading, or zero after an error.
+func (s *shim) reportUsage(change func()) VMUsage {
+	t := &s.traffic
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if change != nil {
+		change()
+	}
+	t.toldAt = time.Now()
+	reply, _, err := s.keeper(keeperRequest{Op: askNoteUsage, Usage: shimUsage{t.sum(), t.isAway || !t.hasMoved && s.spec.Arrival != nil}})
+	if err != nil {
+		s.log.Warn("cannot report what the VM has used", "err", err)
+	}
+	return reply.Usage
+}
+
+func (s *shim) serveUsage(ctx context.Context, c *lineConn) {
+	if s.sendReply(c, nil) {
+		s.readDiskStats(ctx)
+		_ = c.writeLine(s.reportUsage(nil)) // the Manager may be gone
+	}
+}
