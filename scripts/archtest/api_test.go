@@ -52,13 +52,15 @@ func TestBreakingChangesAreFound(t *testing.T) {
 		"moved with alias":                {released, "type View = inner.View; func Open(View); const Max = 1", ""},
 		"moved, and method lost":          {"type View struct{ N int }", "type View = inner.View; func Open(View); const Max = 1", "View.Rank: removed"},
 		"moved, renamed, and method lost": {"type State struct{ N int }", "type View = inner.State; func Open(View); const Max = 1", "Rank: removed"},
-		"moved, and other type":           {released, "type View = inner.View; func Open(*View); const Max = 1", "Open: changed"},
+		"moved beside a namesake": {"type View struct{ N int }; func (View) Rank() int; type Options struct{}",
+			"type View = inner.View; func Open(View); const Max = 1", ""},
+		"moved, and other type": {released, "type View = inner.View; func Open(*View); const Max = 1", "Open: changed"},
 	} {
 		inner := compileSource(t, "p/inner", "package inner;"+c.inner, nil)
 		if c.inner != "" {
 			c.outer = `import "p/inner";` + c.outer
 		}
-		before, after := compileSource(t, "p", "package p;"+released, nil), compileSource(t, "p", "package p;"+c.outer, inner)
+		before, after := compileSource(t, "p", "package p; type Options struct{ Dir string };"+released, nil), compileSource(t, "p", "package p;"+c.outer+"; type Options struct{ Dir string }", inner)
 		got := strings.Join(breakingChanges([]*types.Package{before}, []*types.Package{after}), "\n")
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
@@ -114,6 +116,11 @@ func breakingChanges(released, current []*types.Package) (found []string) {
 	for _, old := range released {
 		for i, home := range homes[old.Path()] {
 			for _, c := range apidiff.Changes(old, home).Changes {
+				// A type that has stayed may share its name with another type of the home.
+				subject, _ := homes[old.Path()][0].Scope().Lookup(identifier.FindString(c.Message)).(*types.TypeName)
+				if i > 0 && subject != nil && !subject.IsAlias() {
+					continue
+				}
 				m := typeChange.FindStringSubmatch(c.Message)
 				if !c.Compatible && (m == nil || resolve(m[1]) != resolve(m[2])) && (i == 0 || !nameRemoved.MatchString(c.Message)) {
 					found = append(found, old.Path()+": "+c.Message)
