@@ -51,6 +51,13 @@ const (
 	Subnet  = "192.168.127.0/24"
 )
 
+// MTU is that of the user-mode network. A socket NIC has no offloads, and large frames save the same
+// work. No such frame leaves the host, whose own sockets carry the payload.
+//
+// A frame and its length fill at most 32 KiB, which Linux writes to a unix socket whole or not at all.
+// If a VM pauses after half a frame, QEMU drops the rest, and then garbles the stream or aborts.
+const MTU = 32<<10 - 18
+
 // DiskSerial is the virtio-blk serial of the writable disk.
 const DiskSerial = "disk"
 

@@ -100,6 +100,9 @@ func configureNetwork() error {
 	if err := netlink.AddrReplace(nic, addr); err != nil {
 		return fmt.Errorf("set address: %w", err)
 	}
+	if err := netlink.LinkSetMTU(nic, MTU); err != nil {
+		return fmt.Errorf("MTU of eth0: %w", err)
+	}
 	if err := netlink.LinkSetUp(nic); err != nil {
 		return fmt.Errorf("eth0 up: %w", err)
 	}

@@ -1,6 +1,7 @@
 package guestnet
 
 import (
+	"bytes"
 	"context"
 	"net"
 	"net/netip"
@@ -42,7 +43,7 @@ func (m *Mesh) setWriter(w *frameWriter) {
 	m.wire = w
 }
 
-// interceptFrame takes ownership of a frame for the mesh, and then returns true. It never blocks.
+// interceptFrame handles a frame for the mesh, and then returns true. It never blocks.
 func (m *Mesh) interceptFrame(frame []byte) bool {
 	if !isForMesh(frame) {
 		return false
@@ -58,7 +59,7 @@ func (m *Mesh) interceptFrame(frame []byte) bool {
 		return true
 	}
 	select {
-	case m.port.queue <- meshOut{b, to}:
+	case m.port.queue <- meshOut{bytes.Clone(b), to}:
 	default:
 	}
 	return true

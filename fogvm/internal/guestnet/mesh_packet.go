@@ -11,8 +11,9 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// maxDatagram is the largest UDP datagram on the guest's network.
-const maxDatagram = mtu - header.IPv4MinimumSize - header.UDPMinimumSize
+// maxDatagram is the largest datagram of the mesh. It fits the host's Ethernet, and every version of
+// formd and the shim ends a MeshPort that carries a larger one.
+const maxDatagram = 1500 - header.IPv4MinimumSize - header.UDPMinimumSize
 
 func isForMesh(frame []byte) bool {
 	return len(frame) >= header.EthernetMinimumSize+header.IPv4MinimumSize && binary.BigEndian.Uint16(frame[12:]) == 0x0800 &&
@@ -27,7 +28,7 @@ func meshDatagram(frame []byte) (b []byte, to netip.AddrPort, ok bool) {
 		return nil, to, false
 	}
 	udp := header.UDP(ip.Payload())
-	if len(udp) < header.UDPMinimumSize || int(udp.Length()) != len(udp) || udp.SourcePort() != guest.MeshPort || udp.DestinationPort() == 0 {
+	if len(udp) < header.UDPMinimumSize || len(udp) > header.UDPMinimumSize+maxDatagram || int(udp.Length()) != len(udp) || udp.SourcePort() != guest.MeshPort || udp.DestinationPort() == 0 {
 		return nil, to, false
 	}
 	b = udp.Payload()

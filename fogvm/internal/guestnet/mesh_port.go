@@ -52,7 +52,7 @@ func NewMeshPort(c net.Conn) *MeshPort { return &MeshPort{conn: c, r: bufio.NewR
 func (p *MeshPort) Close() error { return p.conn.Close() }
 
 // Send writes a datagram, and blocks until the other side accepts it. It drops a datagram that is
-// too large for the guest's network.
+// larger than maxDatagram.
 func (p *MeshPort) Send(b []byte, addr netip.AddrPort) error {
 	if len(b) > maxDatagram {
 		return nil

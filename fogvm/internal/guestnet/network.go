@@ -1,12 +1,9 @@
 package guestnet
 
 import (
-	"bufio"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -188,6 +185,11 @@ func (n *Network) Serve(ctx context.Context, nic net.Conn) error {
 		stop := context.AfterFunc(until, func() { nic.Close() })
 		defer stop()
 	}
+	if socket, ok := nic.(*net.UnixConn); ok {
+		if err := socket.SetWriteBuffer(nicWriteBuffer); err != nil {
+			return err
+		}
+	}
 	n.wire.setNIC(nic)
 	defer n.wire.setNIC(nil)
 	gateway := n.link.LinkAddress()
@@ -201,64 +203,25 @@ func (n *Network) Serve(ctx context.Context, nic net.Conn) error {
 	}
 }
 
-func (n *Network) handleGuestFrame(frame []byte, gateway tcpip.LinkAddress) {
+// handleGuestFrame releases the view.
+func (n *Network) handleGuestFrame(view *buffer.View, gateway tcpip.LinkAddress) {
 	defer panics.Contain(panics.Packet, nil)
+	frame := view.AsSlice()
 	n.sent.add(len(frame))
 	if n.mesh != nil && n.mesh.interceptFrame(frame) {
+		view.Release()
 		return
 	}
 	to := header.Ethernet(frame)
 	if a := to.DestinationAddress(); a != gateway && a != header.EthernetBroadcastAddress {
+		view.Release()
 		return // the network has no other hosts
 	}
-	pkt := stack.NewPacketBuffer(stack.PacketBufferOptions{Payload: buffer.MakeWithData(frame[header.EthernetMinimumSize:])})
+	protocol := to.Type()
+	view.TrimFront(header.EthernetMinimumSize)
+	pkt := stack.NewPacketBuffer(stack.PacketBufferOptions{Payload: splitHeaders(view)})
 	defer pkt.DecRef()
-	n.link.DeliverNetworkPacket(to.Type(), pkt)
-}
-
-// frameWriter writes the stack's frames to the NIC, with QEMU's length prefix. It drops frames
-// while no NIC is attached. It replaces gvisor-tap-vsock's switch, which crashes when a NIC closes
-// under load.
-type frameWriter struct {
-	mu  sync.Mutex
-	nic io.Writer
-	buf []byte
-
-	received frameCounter // by the guest
-}
-
-func (w *frameWriter) setNIC(nic io.Writer) {
-	w.mu.Lock()
-	w.nic = nic
-	w.mu.Unlock()
-}
-
-// DeliverNetworkPacket is called by the stack with a whole frame.
-func (w *frameWriter) DeliverNetworkPacket(_ tcpip.NetworkProtocolNumber, pkt *stack.PacketBuffer) {
-	frame := pkt.ToView()
-	defer frame.Release()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.buf = append(binary.BigEndian.AppendUint32(w.buf[:0], uint32(frame.Size())), frame.AsSlice()...)
-	w.writeLocked(w.buf)
-}
-
-// sendFrame expects a frame that already has its length prefix.
-func (w *frameWriter) sendFrame(frame []byte) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.writeLocked(frame)
-}
-
-func (w *frameWriter) writeLocked(frame []byte) {
-	if w.nic == nil {
-		return
-	}
-	if _, err := w.nic.Write(frame); err != nil {
-		w.nic = nil // the reading side reports the error
-		return
-	}
-	w.received.add(len(frame) - 4)
+	n.link.DeliverNetworkPacket(protocol, pkt)
 }
 
 // DialTCP connects to a port of the guest.
@@ -276,80 +239,4 @@ func (n *Network) DialTCP(ctx context.Context, port int) (net.Conn, error) {
 		return nil, fmt.Errorf("guest port %d: %w", port, err)
 	}
 	return n.forward.shapeStream(c), nil
-}
-
-const mtu = 1500
-
-// maxNICFrame is more than any frame of a 1500-byte network, offloads included.
-const maxNICFrame = 128 << 10
-
-// filteredNIC reads QEMU's frames and drops those that a hostile guest could use against the host:
-// malformed frames, and frames to special addresses. The forwarder checks all other destinations.
-type filteredNIC struct {
-	net.Conn
-	r *bufio.Reader
-}
-
-// nextFrame returns the next allowed frame. The caller owns it.
-func (f *filteredNIC) nextFrame() ([]byte, error) {
-	if f.r == nil {
-		f.r = bufio.NewReaderSize(f.Conn, 64<<10)
-	}
-	for {
-		var size [4]byte
-		if _, err := io.ReadFull(f.r, size[:]); err != nil {
-			return nil, err
-		}
-		n := binary.BigEndian.Uint32(size[:])
-		if n > maxNICFrame {
-			return nil, fmt.Errorf("NIC frame of %d bytes", n)
-		}
-		frame := make([]byte, n)
-		if _, err := io.ReadFull(f.r, frame); err != nil {
-			return nil, err
-		}
-		if frameAllowed(frame) {
-			return frame, nil
-		}
-	}
-}
-
-var guestMAC = [6]byte(mustParseMAC(GuestMAC))
-
-func mustParseMAC(text string) net.HardwareAddr {
-	a, err := net.ParseMAC(text)
-	if err != nil {
-		panic(err)
-	}
-	return a
-}
-
-// frameAllowed checks one Ethernet frame from the guest. It allows only ARP and IPv4, and only the
-// guest's own source addresses, because the stack would remember every other address that it sees.
-func frameAllowed(frame []byte) bool {
-	const ethernet, ipv4Header, arp = 14, 20, 28
-	if len(frame) < ethernet || len(frame) > ethernet+mtu || [6]byte(frame[6:12]) != guestMAC {
-		return false
-	}
-	switch binary.BigEndian.Uint16(frame[12:]) {
-	case 0x0806:
-		return len(frame) >= ethernet+arp
-	case 0x0800:
-		packet := frame[ethernet:]
-		if len(packet) < ipv4Header || packet[0]>>4 != 4 {
-			return false
-		}
-		return sourceAllowed(netip.AddrFrom4([4]byte(packet[12:16]))) && destinationAllowed(netip.AddrFrom4([4]byte(packet[16:20])))
-	}
-	return false
-}
-
-// sourceAllowed accepts the guest's address, and the unspecified address for DHCP.
-func sourceAllowed(a netip.Addr) bool { return a == guestAddress || a.IsUnspecified() }
-
-var guestAddress = netip.MustParseAddr(guest.Address)
-
-func destinationAllowed(a netip.Addr) bool {
-	return !a.IsLoopback() && a.As4()[0] != 0 &&
-		(a.As4()[0] < 224 || a == netip.AddrFrom4([4]byte{255, 255, 255, 255}))
 }

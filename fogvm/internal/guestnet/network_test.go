@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
@@ -53,8 +55,8 @@ func TestFrameFilter(t *testing.T) {
 		{"short ip", ether(0x0800, 19), false},
 		{"ip version 0", ether(0x0800, 20), false},
 		{"ipv6", ether(0x86dd, 40), false},
-		{"largest", append(ip(guest.Gateway), make([]byte, 1480)...), true},
-		{"too large", append(ip(guest.Gateway), make([]byte, 1481)...), false},
+		{"largest", append(ip(guest.Gateway), make([]byte, mtu-20)...), true},
+		{"too large", append(ip(guest.Gateway), make([]byte, mtu-19)...), false},
 		{"another's MAC", with(ip(guest.Gateway), 6, 2), false},
 		{"the gateway's MAC", with(ether(0x0806, 28), 6, 0x5a, 0x94, 0xef, 0xe4, 0x0c, 0xdd), false},
 		{"another's address", with(ip(guest.Gateway), 14+12, 10, 0, 0, 1), false},
@@ -87,7 +89,7 @@ func TestFilteredNICDropsOnlyRefusedFrames(t *testing.T) {
 	for {
 		frame, err := nic.nextFrame()
 		if err == nil {
-			got = append(got, framed(frame)...)
+			got = append(got, framed(frame.AsSlice())...)
 		} else {
 			if errors.Is(err, io.EOF) || !strings.Contains(err.Error(), "frame") {
 				t.Errorf("oversized frame: got %v, want a frame error", err)
@@ -110,4 +112,26 @@ func FuzzFrameAllowed(f *testing.F) {
 			t.Errorf("a frame of only %d bytes was allowed", len(frame))
 		}
 	})
+}
+
+// See guest.MTU.
+func TestFullSocketTakesNoPartOfAFrame(t *testing.T) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(pair[0])
+	defer unix.Close(pair[1])
+	frame := make([]byte, lengthPrefix+14+mtu)
+	for round := range 50 {
+		for err = nil; err == nil; {
+			var n int
+			if n, err = unix.Write(pair[0], frame); err == nil && n != len(frame) {
+				t.Fatalf("the socket took %d of %d bytes", n, len(frame))
+			}
+		}
+		if _, readErr := unix.Read(pair[1], frame[:len(frame)-round*100]); err != unix.EAGAIN || readErr != nil {
+			t.Fatal(err, readErr)
+		}
+	}
 }

@@ -25,8 +25,7 @@ func Relay(a, b net.Conn, abort func(net.Conn)) {
 			defer b.Close()
 			a.Close()
 		})
-		_, err := io.Copy(to, from)
-		if err != nil {
+		if err := copyStream(to, from); err != nil {
 			// If one direction breaks, end the other too.
 			abort(a)
 			abort(b)
@@ -40,4 +39,40 @@ func Relay(a, b net.Conn, abort func(net.Conn)) {
 	both.Wait()
 	a.Close()
 	b.Close()
+}
+
+// bulkBuffer holds eight of the largest TCP segments, whose headers have 52 bytes.
+type bulkBuffer [8 * (mtu - 52)]byte
+
+var bulkBuffers = sync.Pool{New: func() any { return new(bulkBuffer) }}
+
+// copyStream is io.Copy with a large buffer while data is waiting, and a small one otherwise. A guest
+// may have hundreds of idle connections.
+func copyStream(to io.Writer, from io.Reader) error {
+	small := make([]byte, 16<<10)
+	for {
+		n, err := copyOnce(to, from, small)
+		if n == len(small) && err == nil {
+			bulk := bulkBuffers.Get().(*bulkBuffer)
+			for n >= len(small) && err == nil {
+				n, err = copyOnce(to, from, bulk[:])
+			}
+			bulkBuffers.Put(bulk)
+		}
+		if err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
+func copyOnce(to io.Writer, from io.Reader, buf []byte) (int, error) {
+	n, err := from.Read(buf)
+	if n > 0 {
+		if _, err := to.Write(buf[:n]); err != nil {
+			return n, err
+		}
+	}
+	return n, err
 }
