@@ -57,6 +57,7 @@ libnbd-bin|nbdcopy|tests our NBD server with an independent client
 fi
 if [ "${1:-}" = bench ]; then
 	needs+="restic|restic|the backups that ours are measured against
+passt|passt|the user-mode network that ours is measured against
 qemu-utils|qemu-nbd|the target of QEMU's mirror, which copies are measured against
 "
 fi

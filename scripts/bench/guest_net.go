@@ -1,0 +1,309 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/wg/wgtest"
+)
+
+func init() {
+	register(measurement{
+		Figures: []figure{
+			{Name: "guest-net-send-passt-ratio", Unit: "x", Target: 0.8},
+			{Name: "guest-net-receive-passt-ratio", Unit: "x", Target: 0.8},
+			{Name: "guest-net-send-untuned-ratio", Unit: "x", Target: 1.5},
+			{Name: "guest-net-receive-untuned-ratio", Unit: "x", Target: 1.5},
+			{Name: "guest-net-send-slirp-ratio", Unit: "x", Target: 1},
+			{Name: "guest-net-receive-slirp-ratio", Unit: "x", Target: 1},
+		},
+		Run: measureGuestNet,
+	})
+}
+
+const (
+	guestNetRounds = 3
+	guestNetWarmUp = 300 * time.Millisecond
+	guestNetWindow = 1500 * time.Millisecond
+	// guestNetOutside is the network between the host and the server.
+	guestNetOutside = "192.0.2.0/24"
+	// untunedCommit has the guests' network with frames of 1,500 bytes.
+	untunedCommit = "0d866a1c"
+	// profileEnv names a file for a CPU profile of our stack.
+	profileEnv = "FORMATION_PROFILE"
+)
+
+// guestStack is a user-mode network.
+type guestStack struct {
+	name string
+	mtu  int      // of its guests
+	argv []string // serves the NIC's socket at descriptor 3; nil: QEMU's own user network
+}
+
+// measureGuestNet measures one TCP connection through each stack, in each direction. An emulated guest
+// would be slower than any of them. So the guest is the host's kernel in a network namespace, and this
+// program carries the frames between its tap device and the stack.
+func measureGuestNet(ctx context.Context, e *env) (map[string]float64, error) {
+	if os.Getuid() != 0 {
+		return nil, errors.New("network namespaces need root")
+	}
+	ours, untuned := filepath.Join(e.Dir, "ours"), filepath.Join(e.Dir, "untuned")
+	stacks := []guestStack{
+		{"ours", guest.MTU, []string{ours, "-profile", os.Getenv(profileEnv), guestNetOutside}},
+		{"passt", 65520, []string{"passt", "--foreground", "--quiet", "--fd", "3", "--ipv4-only", "--address", guest.Address, "--netmask", "24", "--gateway", guest.Gateway, "--no-map-gw"}},
+		{"untuned", 1500, []string{untuned, guestNetOutside}},
+		{"slirp", 1500, nil},
+	}
+	stacks = slices.DeleteFunc(stacks, func(s guestStack) bool {
+		return s.name != "ours" && !e.Wanted.MatchString("guest-net-send-"+s.name+"-ratio") && !e.Wanted.MatchString("guest-net-receive-"+s.name+"-ratio")
+	})
+	err := runIn(ctx, ".", "go", "build", "-o", ours, "./fogvm/internal/guestnet/standalone")
+	if err == nil && slices.ContainsFunc(stacks, func(s guestStack) bool { return s.name == "untuned" }) {
+		err = buildUntuned(ctx, e, untuned)
+	}
+	if err != nil {
+		return nil, err
+	}
+	ratios := map[string][]float64{}
+	for range guestNetRounds {
+		var ourSend, ourReceive float64
+		for i, s := range stacks {
+			send, receive, err := s.measure(ctx, e)
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", s.name, err)
+			}
+			e.logf("guest-net %s: sends %.0f Mbit/s, receives %.0f Mbit/s", s.name, send*8/1e6, receive*8/1e6)
+			if i == 0 {
+				ourSend, ourReceive = send, receive
+				continue
+			}
+			for name, ratio := range map[string]float64{"send-": ourSend / send, "receive-": ourReceive / receive} {
+				name = "guest-net-" + name + s.name + "-ratio"
+				ratios[name] = append(ratios[name], ratio)
+			}
+		}
+	}
+	out := map[string]float64{}
+	for name, all := range ratios {
+		out[name] = median(all)
+	}
+	return out, nil
+}
+
+func runIn(ctx context.Context, dir string, argv ...string) error {
+	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	cmd.Dir = dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%v: %w: %s", argv, err, out)
+	}
+	return nil
+}
+
+// untunedMain is the command standalone for untunedCommit.
+const untunedMain = `package main
+
+import ("context"; "log"; "log/slog"; "net"; "net/netip"; "os"; "github.com/formthefog/formation/fogvm/internal/guestnet")
+
+func main() {
+	nic, err := net.FileConn(os.NewFile(3, "nic"))
+	if err != nil { log.Fatal(err) }
+	n, err := guestnet.NewNetwork([]netip.Prefix{netip.MustParsePrefix(os.Args[1])}, slog.Default())
+	if err != nil { log.Fatal(err) }
+	n.Serve(context.Background(), nic)
+}
+`
+
+// buildUntuned needs the checkout's history.
+func buildUntuned(ctx context.Context, e *env, program string) error {
+	tree, archive := filepath.Join(e.Dir, "tree"), filepath.Join(e.Dir, "tree.tar")
+	main := filepath.Join(tree, "fogvm", "untuned")
+	if err := runIn(ctx, ".", "git", "archive", "-o", archive, untunedCommit); err != nil {
+		return err
+	}
+	if err := errors.Join(os.MkdirAll(main, 0o700), os.WriteFile(filepath.Join(main, "main.go"), []byte(untunedMain), 0o600), runIn(ctx, tree, "tar", "-xf", archive)); err != nil {
+		return err
+	}
+	return runIn(ctx, main, "go", "build", "-o", program, ".")
+}
+
+// measure returns the bytes per second that the guest sends and receives.
+func (s guestStack) measure(ctx context.Context, e *env) (send, receive float64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	var vm, host, server *wgtest.NetNS
+	for _, into := range []**wgtest.NetNS{&vm, &host, &server} {
+		if *into, err = wgtest.AddNetNS(ctx, "bench"); err != nil {
+			return 0, 0, err
+		}
+		defer func() { err = errors.Join(err, (*into).Remove()) }()
+	}
+	if err := wgtest.Connect(ctx, host, "eth0", "192.0.2.1/24", server, "eth0", "192.0.2.2/24"); err != nil {
+		return 0, 0, err
+	}
+	if _, err := host.Output(ctx, "ip", "route", "add", "default", "via", "192.0.2.2"); err != nil { // passt needs one
+		return 0, 0, err
+	}
+	tap, err := openGuestTap(ctx, vm, s.mtu)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer tap.Close()
+	stop, err := s.start(ctx, e, host, tap)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer stop()
+	var l net.Listener
+	if err := server.Do(func() (err error) { l, err = net.Listen("tcp", "192.0.2.2:5201"); return err }); err != nil {
+		return 0, 0, err
+	}
+	defer l.Close()
+	for _, rate := range []*float64{&send, &receive} {
+		var from, to net.Conn
+		if err := vm.Do(func() (err error) { from, err = new(net.Dialer).DialContext(ctx, "tcp", l.Addr().String()); return err }); err != nil {
+			return 0, 0, err
+		}
+		if to, err = l.Accept(); err != nil {
+			return 0, 0, errors.Join(err, from.Close())
+		}
+		if rate == &receive {
+			from, to = to, from
+		}
+		if *rate, err = streamRate(from, to); err != nil {
+			return 0, 0, err
+		}
+	}
+	return send, receive, nil
+}
+
+// openGuestTap gives the namespace a NIC like a guest's, and returns its other end.
+func openGuestTap(ctx context.Context, vm *wgtest.NetNS, mtu int) (tap *os.File, err error) {
+	err = vm.Do(func() error {
+		request, err := unix.NewIfreq("eth0")
+		if err != nil {
+			return err
+		}
+		fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+		if err != nil {
+			return err
+		}
+		defer func() { tap = os.NewFile(uintptr(fd), "tap") }() // Go can poll it only once it has a device
+		request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI)
+		return unix.IoctlIfreq(fd, unix.TUNSETIFF, request)
+	})
+	if err == nil {
+		_, err = vm.Output(ctx, "sh", "-ec", `ip link set eth0 address 5a:94:ef:e4:0c:ee mtu $0 up; ip address add $1/24 dev eth0; ip route add default via $2`,
+			strconv.Itoa(mtu), guest.Address, guest.Gateway)
+	}
+	if err != nil && tap != nil {
+		tap.Close()
+	}
+	return tap, err
+}
+
+// start connects the tap device to the stack, which runs in the host's namespace until stop.
+func (s guestStack) start(ctx context.Context, e *env, host *wgtest.NetNS, tap *os.File) (stop func(), err error) {
+	if s.argv == nil {
+		qemu := host.Command(ctx, "qemu-system-x86_64", "-machine", "none", "-nodefaults", "-display", "none",
+			"-netdev", "tap,id=guest,fd=3", "-netdev", "user,id=stack,net="+guest.Subnet+",host="+guest.Gateway,
+			"-netdev", "hubport,id=a,hubid=0,netdev=guest", "-netdev", "hubport,id=b,hubid=0,netdev=stack")
+		qemu.ExtraFiles = []*os.File{tap}
+		return func() { _, _ = qemu.Process.Kill(), qemu.Wait() }, qemu.Start() // it is killed on purpose
+	}
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err == nil {
+		err = unix.SetNonblock(pair[0], true) // passt needs its end to block
+	}
+	if err == nil && s.name == "passt" { // it drops frames when its socket is full, and then stalls for seconds
+		err = unix.SetsockoptInt(pair[1], unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 32<<20)
+	}
+	if err != nil {
+		return nil, err
+	}
+	nic, stackEnd := os.NewFile(uintptr(pair[0]), "nic"), os.NewFile(uintptr(pair[1]), "stack")
+	defer stackEnd.Close()
+	stack := host.Command(ctx, s.argv...)
+	if stack.ExtraFiles = []*os.File{stackEnd}; s.name != "passt" { // passt complains if there is no syslog
+		stack.Stderr = e.Log
+	}
+	if err := stack.Start(); err != nil {
+		return nil, errors.Join(err, nic.Close())
+	}
+	go carryFromGuest(nic, tap)
+	go carryToGuest(tap, nic)
+	return func() {
+		nic.Close()
+		defer time.AfterFunc(time.Second, func() { _ = stack.Process.Kill() }).Stop() // ours first writes its profile
+		_ = stack.Wait()                                                              // it is ended on purpose
+	}, nil
+}
+
+// carryFromGuest frames packets as QEMU does, until either file is closed.
+func carryFromGuest(nic io.Writer, tap io.Reader) {
+	for buf := make([]byte, 128<<10); ; {
+		n, err := tap.Read(buf[4:])
+		if binary.BigEndian.PutUint32(buf, uint32(n)); err != nil {
+			return
+		}
+		if _, err := nic.Write(buf[:4+n]); err != nil {
+			return
+		}
+	}
+}
+
+// carryToGuest reads as much at once as QEMU does.
+func carryToGuest(tap io.Writer, nic io.Reader) {
+	for frames := bufio.NewReaderSize(nic, 68<<10); ; {
+		prefix, err := frames.Peek(4)
+		if err != nil {
+			return
+		}
+		frame, err := frames.Peek(4 + int(binary.BigEndian.Uint32(prefix)))
+		if err != nil {
+			return
+		}
+		_, _ = tap.Write(frame[4:])       // a network may lose a frame
+		_, _ = frames.Discard(len(frame)) // these bytes are in the buffer
+	}
+}
+
+// streamRate returns the bytes per second that arrive after a warm-up. It closes both connections.
+func streamRate(from, to net.Conn) (float64, error) {
+	defer from.Close()
+	defer to.Close()
+	go func() {
+		for buf, err := make([]byte, 128<<10), error(nil); err == nil; {
+			_, err = from.Write(buf)
+		}
+	}()
+	buf, total := make([]byte, 128<<10), 0
+	for _, phase := range []time.Duration{guestNetWarmUp, guestNetWindow} {
+		err := to.SetReadDeadline(time.Now().Add(phase))
+		for total = 0; err == nil; {
+			var n int
+			n, err = to.Read(buf)
+			total += n
+		}
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return 0, err
+		}
+	}
+	if total == 0 {
+		return 0, errors.New("nothing arrived")
+	}
+	return float64(total) / guestNetWindow.Seconds(), nil
+}
