@@ -46,6 +46,9 @@ const (
 
 	OnBridge    EventKind = "on-bridge"     // the operator's network gave its guest an address
 	NotOnBridge EventKind = "not-on-bridge" // the network gave no address, or withdrew it
+
+	PortBlocked EventKind = "port-blocked" // a stranger's guest tried to reach a closed port; Reason is the address
+	NotLimited  EventKind = "not-limited"  // a stranger's guest runs under a shim that knows no limits
 )
 
 // Cause classifies why a VM ended.

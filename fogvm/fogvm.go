@@ -245,6 +245,9 @@ type Config struct {
 	Egress []netip.Prefix
 	// Bridge, if not nil, gives guests a second NIC. New returns a *BridgeError if it is unusable.
 	Bridge *Bridge
+	// Strangers, if not nil, limits the guests of some owners, also those that run already. The fake
+	// driver ignores it.
+	Strangers *StrangerPolicy
 	// CheckpointEvery is the interval of automatic checkpoints of a VM's volumes. 0 disables them,
 	// including those before a release.
 	CheckpointEvery time.Duration

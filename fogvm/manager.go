@@ -34,6 +34,8 @@ type Manager struct {
 	changed chan struct{}
 	wake    chan struct{} // desired changed; buffered
 
+	vmsChanged chan struct{} // wakes followLimits; buffered
+
 	keptLogs  vmlog.Archive
 	deletions chan struct{} // wakes tidyLogs; buffered
 
@@ -69,7 +71,7 @@ func New(cfg Config) (*Manager, error) {
 	m := &Manager{cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
 		invalid: map[string]Status{}, workers: map[string]*worker{}, nextWorkers: map[string]*worker{}}
 	m.keptLogs.Dir, m.deletions = filepath.Join(dir, keptLogsDir), make(chan struct{}, 1)
-	m.copiesEnded = make(chan struct{}, 1)
+	m.copiesEnded, m.vmsChanged = make(chan struct{}, 1), make(chan struct{}, 1)
 	m.disks = disks.NewStore(disks.Options{Dir: dir, CheckpointEvery: cfg.CheckpointEvery, Host: diskHost{m}, Logger: cfg.Logger})
 	switch cfg.Driver {
 	case "", DriverQEMU:
@@ -135,6 +137,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	group.Go(func() error { return m.disks.Run(ctx) })
 	group.Go(func() error { m.tidyLogs(ctx); return nil })
 	group.Go(func() error { m.tidyCopies(ctx); return nil })
+	group.Go(func() error { m.followLimits(ctx); return nil })
 	group.Go(func() error { m.maintainTemplates(ctx); return nil })
 	for {
 		m.mu.Lock()

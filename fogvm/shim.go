@@ -53,6 +53,8 @@ type shim struct {
 	mesh    guestnet.Mesh
 	traffic trafficCounter
 
+	limits lazyGuard
+
 	secretsMu      sync.Mutex     // orders the sending of secrets; lock before mu
 	secrets        []guest.Secret // the latest; never written to disk
 	secretsArrived chan struct{}  // closed when the secrets have arrived; nil: the guest does not wait for them
@@ -60,6 +62,7 @@ type shim struct {
 
 // run boots the VM, also after each reboot. It returns why the VM ended; nil: a requested stop.
 func (s *shim) run(ctx context.Context) error {
+	defer s.guard().Finish()
 	for {
 		s.updateStatus(func(st *Status) {
 			*st = Status{ID: st.ID, Incarnation: st.Incarnation, Restart: st.Restart, Accel: st.Accel, ShimPID: st.ShimPID,
@@ -79,7 +82,7 @@ func (s *shim) run(ctx context.Context) error {
 }
 
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
-	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, Logger: s.log})
+	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, Limits: s.guard().NetworkLimits(), OnFlow: s.guard().AddFlow, Logger: s.log})
 	if err != nil {
 		return false, err
 	}
@@ -125,6 +128,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	parts.Go(func() { m.keepRunning(runCtx, resumeInterval, s.showPause) })
 	parts.Go(func() { s.watchLease(runCtx, m) })
 	parts.Go(func() { s.countTraffic(runCtx, m, vn) })
+	parts.Go(func() { s.enforceLimits(runCtx, vn, m) })
 	asked, hung, exit := s.awaitExit(ctx, m)
 	agentSeen := !s.currentStatus().AgentAt.IsZero()
 	wasReady := !s.currentStatus().ReadyAt.IsZero()

@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/limits"
 	"github.com/formthefog/formation/fogvm/internal/tsc"
 	"github.com/formthefog/formation/internal/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -38,7 +39,8 @@ type qemuHypervisor struct {
 	accelName  string
 	warning    string
 	templates  *templatePool
-	counterKHz uint64 // of this host
+	counterKHz uint64         // of this host
+	sharer     *limits.Sharer // nil without Config.Strangers
 }
 
 func newQEMU(cfg Config) (hypervisor, error) {
@@ -55,7 +57,7 @@ func newQEMU(cfg Config) (hypervisor, error) {
 	if err := sweepCgroups(cgroupRoot, time.Now()); err != nil {
 		cfg.Logger.Warn("cannot remove stale cgroups", "err", err)
 	}
-	q := &qemuHypervisor{cfg: cfg, log: cfg.Logger, counterKHz: tsc.KHz()}
+	q := &qemuHypervisor{cfg: cfg, log: cfg.Logger, counterKHz: tsc.KHz(), sharer: newSharer(cfg)}
 	q.templates = newTemplatePool(cfg.Logger, q)
 	if cfg.Bridge != nil {
 		if err := cfg.Bridge.Check(); err != nil {
@@ -136,6 +138,7 @@ func (q *qemuHypervisor) define(dir string, vm VM) (spec shimSpec, err error) {
 		return spec, err
 	}
 	spec.Accel, _ = q.accelerator()
+	spec.Limits = q.sharer.FirstLimits(vm.OwnerKey)
 	spec.UID, spec.GID, err = q.qemuCredentials(dir)
 	return spec, err
 }
@@ -407,6 +410,7 @@ func (q *qemuHypervisor) qemuCredentials(dir string) (uid, gid uint32, err error
 type shimHandle struct {
 	q         *qemuHypervisor
 	dir       string
+	vm        VM // as it was started
 	stopLimit time.Duration
 	template  string // the ID of the template that its shim received; "": none
 }
@@ -415,7 +419,7 @@ type shimHandle struct {
 const stopSlack = 15 * time.Second
 
 func (q *qemuHypervisor) newHandle(dir string, spec shimSpec) *shimHandle {
-	return &shimHandle{q: q, dir: dir, template: spec.TemplateID, stopLimit: max(q.cfg.StopTimeout, spec.StopTimeout) + stopSlack}
+	return &shimHandle{q: q, dir: dir, vm: spec.VM, template: spec.TemplateID, stopLimit: max(q.cfg.StopTimeout, spec.StopTimeout) + stopSlack}
 }
 
 func (i *shimHandle) watch(ctx context.Context) <-chan Status {

@@ -111,6 +111,7 @@ const (
 	opSecrets   = "secrets"   // replaces the guest's secrets
 	opHold      = "hold"      // lets a fenced VM run until Until; endLease pauses it
 	opCopy      = "copy"      // copies the volumes to the file Name beside them; a second reply has the result
+	opLimits    = "limits"    // the stream between a limits.Sharer and the shim's Guard; shims of released versions refuse it
 	opGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	opLog       = "log"       // one call of a logged.Remote
 	opMove      = "move"      // one step of a live move; see move_protocol.go

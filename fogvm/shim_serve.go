@@ -93,6 +93,8 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 		s.serveMove(ctx, c, req.Move)
 	case opUsage:
 		s.serveUsage(ctx, c)
+	case opLimits:
+		s.serveLimits(ctx, c)
 	case opHold:
 		s.setLease(req.Until)
 		s.sendReply(c, nil)

@@ -37,6 +37,8 @@ type shimSpec struct {
 	CounterKHz uint64 `json:"counter_khz,omitempty"`
 	// Egress is Config.Egress.
 	Egress []netip.Prefix `json:"egress,omitempty"`
+	// Limits apply until the Manager sends others; nil: none.
+	Limits *Limits `json:"limits,omitempty"`
 	// Bridge is the guest's second network card; nil: it has none.
 	Bridge *guestnet.Card `json:"bridge,omitempty"`
 	// Beside is a random text if the VM started as a VM.Next, and else empty. The run directory of such

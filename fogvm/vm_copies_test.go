@@ -17,7 +17,7 @@ import (
 // One guest goes through all that only QEMU can show, and then boots from its standby's copy.
 func TestGuestUsesCopiedDisks(t *testing.T) {
 	t.Parallel()
-	a, b := newCopyNode(t, copiedRig(t), 1), newCopyNode(t, copiedRig(t), 2)
+	a, b := newCopyNode(t, copiedRig(t).limited(t, generous), 1), newCopyNode(t, copiedRig(t), 2)
 	vm, ctx := a.r.vm, t.Context()
 	vm.Fenced = true
 	a.found(b)

@@ -43,7 +43,7 @@ while True:
 func TestGuestMovesWithItsMemory(t *testing.T) {
 	testtier.NeedAll(t) // TestE2ECopies moves a guest for every change
 	t.Parallel()
-	first, second := copiedRig(t), copiedRig(t)
+	first, second := copiedRig(t), copiedRig(t).limited(t, generous)
 	second.quick, second.cfg.Templates = false, "off"
 	s := newMoveSwarm(t, first.vm, first, second)
 	a, b := s.nodes[0], s.nodes[1]

@@ -220,6 +220,7 @@ func (w *worker) setCurrentVM(inst runningVM) {
 	w.mu.Lock()
 	w.inst, w.conns, w.deposed = inst, newOpenConns(), false
 	w.mu.Unlock()
+	wakeup.Send(w.m.vmsChanged)
 }
 
 // run works until ctx ends or the worker is dismissed (false), or until the VM is deleted (true).

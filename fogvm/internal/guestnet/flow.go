@@ -12,7 +12,7 @@ import (
 )
 
 // Flow is an outgoing TCP connection or UDP flow of the guest, or an attempt at one. It is reported
-// when it starts, every FlowRepeat while it lasts, and at its end if that is not within shortFlow.
+// when it starts, every FlowRepeat while it lasts, and at its end if that is not within ShortFlow.
 type Flow struct {
 	Protocol string         `json:"protocol"`      // "tcp" or "udp"
 	From     netip.AddrPort `json:"from,omitzero"` // the host's socket
@@ -26,8 +26,8 @@ type Flow struct {
 // FlowRepeat is the longest time between two reports of an open flow.
 const FlowRepeat = 5 * time.Minute
 
-// shortFlow spares most flows a second report. It includes the idle time that ends a UDP flow.
-const shortFlow = 70 * time.Second
+// ShortFlow spares most flows a second report. It includes the idle time that ends a UDP flow.
+const ShortFlow = 70 * time.Second
 
 // flowTracker reports one flow.
 type flowTracker struct {
@@ -78,7 +78,7 @@ func (t *flowTracker) end() {
 		return
 	}
 	t.repeat.Stop()
-	if t.repeat, t.flow.Seen = nil, time.Now(); t.flow.Seen.Sub(t.flow.Start) >= shortFlow {
+	if t.repeat, t.flow.Seen = nil, time.Now(); t.flow.Seen.Sub(t.flow.Start) >= ShortFlow {
 		t.report(t.flow)
 	}
 }

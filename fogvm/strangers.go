@@ -1,0 +1,127 @@
+package fogvm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/limits"
+	"github.com/formthefog/formation/internal/flowlog"
+	"github.com/formthefog/formation/internal/wakeup"
+	"github.com/formthefog/formation/p2p/panics"
+)
+
+type (
+	// StrangerPolicy limits the guests of strangers, and logs their outgoing flows.
+	StrangerPolicy = limits.Policy
+	// Limits are the speeds and the closed ports of guests.
+	Limits = limits.Limits
+	// Rates are the amounts per second in Limits.
+	Rates = limits.Rates
+)
+
+// newSharer returns nil without a policy.
+func newSharer(cfg Config) *limits.Sharer {
+	if cfg.Strangers == nil {
+		return nil
+	}
+	return limits.NewSharer(*cfg.Strangers, func(vm string, to netip.AddrPort) {
+		if cfg.OnEvent != nil {
+			cfg.OnEvent(Event{ID: vm, Kind: PortBlocked, Reason: to.String()})
+		}
+	})
+}
+
+// limitsRetry is the pause before a shim gets a new stream for its limits.
+const limitsRetry = 5 * time.Second
+
+// followLimits connects the shim of every running VM to the Sharer, until ctx ends. A stream outlives its
+// VM's place in a worker, because a shim sends its last flows when it ends.
+func (m *Manager) followLimits(ctx context.Context) {
+	q, ok := m.hyp.(*qemuHypervisor)
+	if !ok || q.sharer == nil {
+		return
+	}
+	var streams sync.WaitGroup
+	defer streams.Wait()
+	streams.Go(func() { q.sharer.Run(ctx) })
+	followed := map[runningVM]context.CancelFunc{}
+	for {
+		m.mu.Lock()
+		workers := m.allWorkers()
+		m.mu.Unlock()
+		current := map[runningVM]bool{}
+		for _, w := range workers {
+			shim, ok := w.currentVM().(*shimHandle)
+			if current[shim] = ok; ok && followed[shim] == nil {
+				whileCurrent, cancel := context.WithCancel(ctx)
+				followed[shim] = cancel
+				streams.Go(func() { shim.followLimits(ctx, whileCurrent, w) })
+			}
+		}
+		for shim, cancel := range followed { // any order: independent
+			if !current[shim] {
+				cancel()
+				delete(followed, shim)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.vmsChanged:
+		}
+	}
+}
+
+// followLimits opens streams until whileCurrent ends. Each lasts until the shim or ctx ends.
+func (i *shimHandle) followLimits(ctx, whileCurrent context.Context, w *worker) {
+	defer panics.Contain(panics.Stream, nil)
+	guest := flowlog.Guest{VM: i.vm.ID, Name: i.vm.Guest.Hostname, Owner: i.vm.OwnerKey}
+	for {
+		c, err := i.open(ctx, shimRequest{Op: opLimits})
+		switch {
+		case err == nil:
+			if err = i.q.sharer.Follow(ctx, c, guest); err == nil {
+				return
+			}
+		case !errors.Is(err, ErrNotRunning) && !errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil: // it does not know the request
+			st := w.currentStatus()
+			i.q.sharer.FollowOlder(whileCurrent, guest, fmt.Sprint(guest.VM, " process ", st.ShimPID), st.StartedAt, func() {
+				w.m.emitEvent(Event{ID: w.id, Kind: NotLimited})
+			})
+		}
+		if !wakeup.Sleep(whileCurrent, limitsRetry) {
+			return
+		}
+		i.q.log.Debug("the stream for a VM's limits has ended", "instance", guest.VM, "err", err)
+	}
+}
+
+// lazyGuard creates a shim's Guard at its first use.
+type lazyGuard struct {
+	once  sync.Once
+	guard *limits.Guard
+}
+
+func (s *shim) guard() *limits.Guard {
+	s.limits.once.Do(func() { s.limits.guard = limits.NewGuard(s.spec.Limits) })
+	return s.limits.guard
+}
+
+// enforceLimits works for one boot, until ctx ends.
+func (s *shim) enforceLimits(ctx context.Context, network limits.Network, m *qemuProcess) {
+	select {
+	case <-m.monitorReady:
+		s.guard().Enforce(ctx, network, m.qmp.query, s.log)
+	case <-ctx.Done():
+	}
+}
+
+func (s *shim) serveLimits(ctx context.Context, c *lineConn) {
+	if s.sendReply(c, nil) {
+		s.guard().Serve(ctx, c)
+	}
+}
