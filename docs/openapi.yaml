@@ -31,6 +31,15 @@ paths:
       summary: Move replicas with copies away; after the answer, stop the VMs and formd (unix socket only)
       requestBody: {content: {application/json: {schema: {type: object, required: [data], properties: {data: {type: string, description: the node's data directory}, move_seconds: {type: integer, maximum: 65535, description: "the time for all moves; 0 moves nothing"}}}}}}
       responses: {"200": {description: the replicas that the node has tried to move, content: {application/json: {schema: {$ref: "#/components/schemas/Shutdown"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/node/flows:
+    get:
+      summary: Search the log of the outgoing flows of strangers' guests (unix socket only)
+      parameters:
+        - {name: address, in: query, schema: {type: string}, description: "the IPv4 address of the destination or of this host; without it, port is a source port"}
+        - {name: port, in: query, schema: {type: integer}, description: "without it, any port matches"}
+        - {name: at, in: query, required: true, schema: {type: string, format: date-time}}
+        - {name: within, in: query, schema: {type: integer, default: 300}, description: the seconds that a flow may be before or after that time}
+      responses: {"200": {description: the matches and the gaps, content: {application/json: {schema: {$ref: "#/components/schemas/FlowReport"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/nodes:
     get: {summary: The nodes of the swarm, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Node"}}}}}}}
   /v1/nodes/names:
@@ -475,6 +484,7 @@ components:
         memory_bytes: {type: integer}
         disk_bytes: {type: integer}
         free_memory_bytes: {type: [integer, "null"], description: "offered memory that its replicas leave free"}
+        stranger_limits: {$ref: "#/components/schemas/StrangerLimits", description: older nodes have none}
         free_disk_bytes: {type: [integer, "null"], description: "offered disk space that its replicas leave free"}
         labels: {type: object, additionalProperties: {type: string}}
         region: {type: string}
@@ -778,6 +788,57 @@ components:
         name: {type: string}
         pack: {type: string}
         leaves: {type: string, description: "the present pack, if the restore changes it"}
+    FlowReport:
+      type: object
+      properties:
+        at: {type: string, format: date-time}
+        within_seconds: {type: integer}
+        matches: {type: array, items: {$ref: "#/components/schemas/FlowMatch"}, description: the best first}
+        gaps: {type: array, items: {$ref: "#/components/schemas/FlowGap"}}
+        nearest: {type: [string, "null"], format: date-time, description: "only if nothing matches: the start of a flow that would match within 26 hours"}
+    FlowGuest:
+      type: object
+      properties:
+        instance: {type: string}
+        name: {type: string}
+        slot: {type: integer}
+        owner: {type: string}
+    FlowMatch:
+      type: object
+      properties:
+        guest: {$ref: "#/components/schemas/FlowGuest"}
+        by: {type: string, enum: [destination, source, source-port], description: "source-port: only the port is equal, and this host has a private address"}
+        certain: {type: boolean, description: "false: the log has only a summary of count flows, which also matches some other addresses"}
+        count: {type: integer}
+        first: {type: string, format: date-time}
+        last: {type: string, format: date-time}
+        flows: {type: array, items: {$ref: "#/components/schemas/Flow"}, description: "at most 20, the nearest first"}
+    Flow:
+      type: object
+      properties:
+        protocol: {type: string, enum: [tcp, udp]}
+        source: {type: string, description: the host's address and port}
+        destination: {type: string}
+        start: {type: string, format: date-time}
+        last_seen: {type: string, format: date-time}
+    FlowGap:
+      type: object
+      properties:
+        from: {type: string, format: date-time}
+        to: {type: string, format: date-time}
+        code: {type: string, enum: [not-kept, overflow, interrupted, older-shim, damaged]}
+        reason: {type: string}
+        guest: {$ref: "#/components/schemas/FlowGuest", description: missing if the flows of any replica may be lost}
+    StrangerLimits:
+      type: object
+      description: What the guests of strangers may use of a node together, per second. 0 means no limit.
+      properties:
+        send_bytes: {type: integer}
+        receive_bytes: {type: integer}
+        connections: {type: integer}
+        disk_bytes: {type: integer}
+        disk_operations: {type: integer}
+        closed_ports: {type: array, items: {type: integer}}
     Shutdown:
       type: object
       properties:
@@ -853,7 +914,7 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of its copies: standby-in-step, standby-dropped, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, port-blocked, vm-not-limited, lease-lost. Of its copies: standby-in-step, standby-dropped, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}

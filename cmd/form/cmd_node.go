@@ -21,7 +21,7 @@ import (
 
 func newNodeCommand(a *app) *cobra.Command {
 	return newGroupCommand("node", "manage the nodes of the swarm", newNodeLsCommand(a), newNodeStatusCommand(a), newNodeDrainCommand(a, true), newNodeDrainCommand(a, false),
-		newNodeForgetCommand(a), newNodeLeaveCommand(a), newNodeOperatorCommand(a))
+		newNodeForgetCommand(a), newNodeLeaveCommand(a), newNodeOperatorCommand(a), newNodeWhoCommand(a))
 }
 
 func newNodeLsCommand(a *app) *cobra.Command {
@@ -181,6 +181,7 @@ func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)}, {"copies", copies},
 		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
 		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
+		{"strangers share", strangerLimitsText(n.StrangerLimits)},
 		{"equivocated", equivocationsText(n.Equivocations)}, {"twin at", n.Twin},
 	}, more...)...)
 	for _, a := range n.Addrs {

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/abuse"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/history"
@@ -29,6 +30,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/flowlog"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -249,6 +251,7 @@ func testKey(n byte) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(bytes.Re
 
 // home is a user's machine with a key and a daemon.
 type home struct {
+	flows  *flowlog.Log // set by the tests that need it
 	t      *testing.T
 	dir    string
 	owner  ed25519.PrivateKey
@@ -299,7 +302,8 @@ func newHome(t *testing.T) *home {
 // handlerOf returns a daemon's API, which treats every caller as the local owner.
 func (h *home) handlerOf(d *daemon) http.Handler {
 	handler := api.NewHandler(api.Config{History: h.past, Usage: &d.usage, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public,
-		World: func(v *crdt.View) plan.World { return plan.WorldOf(v, stmt.Key{}, nil) }, Now: time.Now})
+		World: func(v *crdt.View) plan.World { return plan.WorldOf(v, stmt.Key{}, nil) }, Now: time.Now,
+		FindFlows: func(ctx context.Context, q api.FlowQuery) (api.FlowReport, error) { return abuse.Find(ctx, h.flows, q) }})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/events/status" {
 			h.streams.Add(1)

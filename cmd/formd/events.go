@@ -41,6 +41,8 @@ const (
 	kindRestored     = "restored"
 	kindBridged      = "vm-on-bridge"
 	kindUnbridged    = "vm-not-on-bridge"
+	kindPortBlocked  = "port-blocked"
+	kindNotLimited   = "vm-not-limited"
 	kindNodeDead     = "node-dead"
 	kindNodeAlive    = "node-alive"
 	kindNodeJoined   = "node-joined"
@@ -188,6 +190,10 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 		e.Kind, e.Text = kindRestored, "restored the volumes of "+replicaName(r)
 	case fogvm.OnBridge:
 		e.Kind, e.Text = kindBridged, fmt.Sprintf("connected %s to its bridge, at %s", replicaName(r), v.Reason)
+	case fogvm.PortBlocked:
+		e.Kind, e.Text = kindPortBlocked, fmt.Sprintf("refused a connection of %s to %s: its operator has closed that port for the guests of other owners", replicaName(r), v.Reason)
+	case fogvm.NotLimited:
+		e.Kind, e.Text = kindNotLimited, fmt.Sprintf("cannot limit %s or log its flows until its VM restarts, because an older version started it", replicaName(r))
 	case fogvm.NotOnBridge:
 		e.Kind, e.Text = kindUnbridged, fmt.Sprintf("has no address on its bridge for %s: %s", replicaName(r), v.Reason)
 	default:
@@ -216,7 +222,7 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 	}
 	switch v.Kind {
 	case fogvm.Started:
-	case fogvm.OnBridge, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskRestored, fogvm.VolumesRestored:
+	case fogvm.OnBridge, fogvm.PortBlocked, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskRestored, fogvm.VolumesRestored:
 		c.log.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot)
 	default:
 		c.log.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "cause", v.Cause)

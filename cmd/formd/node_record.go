@@ -5,6 +5,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
@@ -22,6 +23,7 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 		return n, usageProblem(err)
 	}
 	maps.Copy(n.Labels, routes.IngressLabels(d.cfg)) // no conflict: these have the reserved prefix
+	n.Labels[api.StrangerLimitsLabel] = d.strangerLimits.Label()
 	if n.Total, err = resourceOffer(d.cfg); err != nil {
 		return n, err
 	}

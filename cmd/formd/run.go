@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/formd/internal/nodekeys"
+	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/tools"
@@ -33,6 +34,7 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/copies"
+	"github.com/formthefog/formation/internal/flowlog"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store"
@@ -117,6 +119,7 @@ type formd struct {
 	admission  *admission
 	node       *p2p.Node
 	mesh       *mesh
+	flows      *flowlog.Log
 	vms        *fogvm.Manager
 	streams    checkedStreams
 	prober     *reconcile.Prober
@@ -131,6 +134,8 @@ type formd struct {
 	disk       *diskOffer
 	record     crdt.Node
 	warnings   []string
+
+	strangerLimits api.StrangerLimits
 
 	public *publicPorts
 	sites  *publicSites // nil unless this node is an ingress
@@ -312,6 +317,9 @@ func (d *formd) openVMs() error {
 	if c.Egress, err = config.ParseNetworks(d.cfg.AllowEgress); err != nil {
 		return usageProblem(err)
 	}
+	if c.Strangers, err = d.openStrangerPolicy(); err != nil {
+		return err
+	}
 	if c.Driver == fogvm.DriverQEMU {
 		if missing := tools.Missing(vmTools); len(missing) > 0 {
 			detail, fix := tools.DescribeMissing(missing)
@@ -421,6 +429,7 @@ func (d *formd) serve(ctx context.Context) error {
 		}
 		return nil
 	})
+	below.Go(func() error { d.flows.Run(baseCtx); return nil })
 	below.Go(func() error { d.leaveToTwin(baseCtx); return nil })
 	below.Go(func() error { d.clearResolvedTwin(baseCtx); return nil })
 	below.Go(func() error { d.membership.run(baseCtx, d.state.Watch(baseCtx), d.rec.Kick); return nil })
@@ -512,6 +521,9 @@ func (d *formd) close() error {
 	}
 	if d.store != nil {
 		errs = append(errs, d.store.Close())
+	}
+	if d.flows != nil {
+		errs = append(errs, d.flows.Save())
 	}
 	if d.history != nil {
 		d.history.Close()

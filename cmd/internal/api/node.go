@@ -34,6 +34,8 @@ type Node struct {
 	Instances  int               `json:"instances"` // number of its claims
 	Copies     int               `json:"copies"`    // number of the copies that it keeps as a standby
 	Holds      []string          `json:"holds"`     // CIDs that it stores completely
+	// StrangerLimits is zero for an older node, which limits no guest.
+	StrangerLimits StrangerLimits `json:"stranger_limits,omitzero"`
 	// Operator is the key that the root key assigned the node to, or zero.
 	Operator stmt.Key `json:"operator,omitzero"`
 	// Operators are the keys that may remove the node from the network. OperatorsStatement is the
@@ -58,6 +60,7 @@ func NodeFromRecord(n crdt.Node, network stmt.NetworkID) Node {
 		Operator: n.Operator, Operators: []stmt.Key{}, Twin: n.Twin, Features: plan.FeaturesOf(n.Labels),
 	}
 	maps.Copy(out.Labels, n.Labels)
+	out.StrangerLimits = strangerLimitsOf(n.Labels)
 	if keys, err := stmt.OperatorsOf(n.Operators, network, n.Key); err == nil {
 		out.Operators, out.OperatorsStatement = keys, n.Operators
 	}

@@ -115,6 +115,8 @@ type Config struct {
 	Admissions  Admissions
 
 	Mesh func() Mesh // returns the node's mesh status
+	// FindFlows searches the log of flows. If it is nil, the node has none.
+	FindFlows func(context.Context, FlowQuery) (FlowReport, error)
 	// PublicURLs returns the public URLs of an instance. If it is nil, instances have none.
 	PublicURLs func(v *crdt.View, id string) []PublicURL
 	// FreeCapacity returns the capacity that a node's replicas leave. If it is nil, responses omit that.
@@ -216,6 +218,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/node", public, s.handleNode},
 		{"POST", "/v1/node/drain", local, s.handleDrain},
 		{"POST", "/v1/node/shutdown", local, s.handleShutdown},
+		{"GET", "/v1/node/flows", local, s.handleFlows},
 		{"GET", "/v1/nodes", public, s.handleNodes},
 		{"GET", "/v1/nodes/names", public, s.handleNodeNames},
 		{"POST", "/v1/nodes/{key}/forget", local, withPathKey(s.handleForget)},

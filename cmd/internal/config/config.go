@@ -86,6 +86,15 @@ type Config struct {
 	// environment, and off none.
 	PasswordFile string `toml:"password-file"`
 
+	// These limits are per second, for the guests of all strangers together; 0 means no limit.
+	StrangerSendSpeed    Size `toml:"stranger-send-speed"`
+	StrangerReceiveSpeed Size `toml:"stranger-receive-speed"`
+	StrangerConnections  int  `toml:"stranger-connections"`
+	StrangerDiskSpeed    Size `toml:"stranger-disk-speed"`
+	StrangerDiskOps      int  `toml:"stranger-disk-ops"`
+	// StrangerClosedPorts lists the outgoing ports that are closed for those guests; see ParseClosedPorts.
+	StrangerClosedPorts []string `toml:"stranger-closed-ports"`
+
 	// CheckpointEvery is the interval of automatic checkpoints of volumes; 0 disables them.
 	CheckpointEvery Duration `toml:"checkpoint-every"`
 
@@ -150,6 +159,9 @@ func Default(env Env) Config {
 		IngressTimeout:  Duration(10 * time.Minute),
 		LogFormat:       "text",
 		LogLevel:        "info",
+
+		StrangerSendSpeed: 50 << 20, StrangerReceiveSpeed: 50 << 20, StrangerConnections: 300,
+		StrangerDiskSpeed: 200 << 20, StrangerDiskOps: 10_000, StrangerClosedPorts: []string{"25"},
 	}
 }
 
@@ -325,6 +337,7 @@ func (c Config) Validate() error {
 	}
 	c.validateIngress(bad)
 	c.validateBackups(bad)
+	c.validateStrangers(bad)
 	oneOf("accel", c.Accel, "auto", "kvm", "tcg")
 	oneOf("vm-driver", c.VMDriver, "qemu", "fake")
 	oneOf("vm-templates", c.VMTemplates, "auto", "on", "off")

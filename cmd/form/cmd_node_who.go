@@ -1,0 +1,138 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/abuse"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+)
+
+func newNodeWhoCommand(a *app) *cobra.Command {
+	at, within := "now", api.DefaultFlowTolerance
+	c := &cobra.Command{
+		Use: "who IP:PORT", Short: "find the stranger's replica that an abuse report is about",
+		Long: `Searches the local node's log of the outgoing connections of strangers' guests, which covers 14
+days. IP:PORT is the victim's address, or this host's address with the source port. IP alone
+matches any port, and :PORT is a source port at any address of this host.
+
+Paste the time from the report: RFC 3339, the date of a mail, a time from syslog or a web
+server's log, or unix time. A time without a zone is read as UTC.
+
+The command exits with 3 if nothing matches, and warns if the log has a gap at that time. The
+guests of the node's own operators are not in the log.`,
+		Example: `  form node who 192.0.2.7:22 --at "2026-01-31 12:00:05 +0100"`,
+		Args:    argsBetween(1, 1, "one IP:PORT"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			q, err := a.parseFlowQuery(args[0], at, within)
+			if err != nil {
+				return err
+			}
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runWho(cmd.Context(), c, args[0], q) })
+		},
+	}
+	c.Flags().StringVar(&at, "at", at, "the `time` in the report")
+	c.Flags().DurationVar(&within, "within", within, "how much the report's clock may differ from this host's")
+	return c
+}
+
+func (a *app) parseFlowQuery(address, at string, within time.Duration) (q api.FlowQuery, err error) {
+	if q.Address, q.Port, err = abuse.ParseAddress(address); errors.Is(err, abuse.ErrIPv6) {
+		return q, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("look at the other programs of this host")
+	} else if err != nil {
+		return q, usererr.Errorf(api.ExitUsage, "%w", err).Hint("give the numeric address from the report, such as 192.0.2.7:22")
+	}
+	hasZone := false
+	if q.At, hasZone, err = abuse.ParseTime(at, time.Now()); err != nil {
+		return q, usererr.Errorf(api.ExitUsage, "--at: %w", err).Hint(`write it like this: --at "2026-01-31 12:00:05 +0100"`)
+	}
+	if q.Within = within; within < 0 || within > api.MaxFlowTolerance {
+		return q, usererr.Errorf(api.ExitUsage, "--within: %s is not between 0s and %.0fh", within, api.MaxFlowTolerance.Hours()).Hint("omit --within to allow five minutes")
+	}
+	if !hasZone {
+		a.p.Note("the time has no zone, so it is read as %s", q.At.Format(time.RFC3339))
+	}
+	return q, nil
+}
+
+func (a *app) runWho(ctx context.Context, c *client.Client, address string, q api.FlowQuery) error {
+	report, err := c.API().Flows(ctx, q)
+	if err != nil {
+		return err
+	}
+	if err := a.p.PrintResult(report, func(w io.Writer) { writeFlowMatches(w, report.Matches) }); err != nil {
+		return err
+	}
+	for _, g := range report.Gaps {
+		whose := ""
+		if g.Guest.Instance != "" {
+			whose = fmt.Sprintf(" for %s/%d of owner %s", g.Guest.Name, g.Guest.Slot, g.Guest.Owner)
+		}
+		a.p.Warn("the log has a gap%s from %s to %s: %s", whose, g.From.Format(time.RFC3339), g.To.Format(time.RFC3339), g.Reason)
+	}
+	if len(report.Matches) > 0 {
+		return nil
+	}
+	none := usererr.Errorf(api.ExitNotFound, "the log has no flow with %s within %s of %s", address, q.Within, report.At.Format(time.RFC3339))
+	if report.Nearest != nil {
+		return none.Hint("the report's time zone may be wrong; the nearest flow is: %s", phrase.CommandLine("form", "node", "who", address, "--at", report.Nearest.Format(time.RFC3339)))
+	}
+	return none.Hint("try the report's other address; the operators' own guests, the mesh and this host's programs are not in the log")
+}
+
+func writeFlowMatches(w io.Writer, matches []api.FlowMatch) {
+	for i, m := range matches {
+		if i > 0 {
+			fmt.Fprintln(w)
+		}
+		match := "the " + strings.ReplaceAll(m.By, "-", " ") + " of " + phrase.Count(m.Count, "flow")
+		if !m.Certain {
+			match = fmt.Sprintf("possibly the %s of one of %d flows from %s to %s, of which the log has only a summary",
+				strings.ReplaceAll(m.By, "-", " "), m.Count, m.First.Format(time.RFC3339), m.Last.Format(time.RFC3339))
+		}
+		if m.By == "source-port" {
+			match += "; this counts only if the address is that of this host's router"
+		}
+		cli.Pairs(w, [2]string{"replica", fmt.Sprintf("%s/%d", m.Guest.Name, m.Guest.Slot)}, [2]string{"instance", m.Guest.Instance},
+			[2]string{"owner", m.Guest.Owner}, [2]string{"match", match})
+		var rows [][]string
+		for _, f := range m.Flows {
+			rows = append(rows, []string{f.Start.Format(time.RFC3339), f.LastSeen.Format(time.RFC3339), f.Protocol, f.Source, f.Destination})
+		}
+		if len(rows) > 0 {
+			cli.Table(w, []string{"START", "LAST SEEN", "PROTOCOL", "SOURCE", "DESTINATION"}, rows)
+		}
+	}
+}
+
+// strangerLimitsText describes the limits that a node publishes; "" for an older node, which has none.
+func strangerLimitsText(l api.StrangerLimits) string {
+	if l.ClosedPorts == nil {
+		return ""
+	}
+	var parts []string
+	for _, limit := range []struct {
+		amount uint64
+		text   string
+	}{
+		{l.SendSpeed, "send " + phrase.Bytes(l.SendSpeed) + "/s"}, {l.ReceiveSpeed, "receive " + phrase.Bytes(l.ReceiveSpeed) + "/s"},
+		{l.Connections, fmt.Sprint(l.Connections, " new connections/s")},
+		{l.DiskSpeed, "disk " + phrase.Bytes(l.DiskSpeed) + "/s"}, {l.DiskOperations, fmt.Sprint(l.DiskOperations, " disk operations/s")},
+		{uint64(len(l.ClosedPorts)), "closed outgoing ports " + strings.Trim(fmt.Sprint(l.ClosedPorts), "[]")},
+	} {
+		if limit.amount > 0 {
+			parts = append(parts, limit.text)
+		}
+	}
+	return strings.Join(append(parts, "outgoing flows are logged"), ", ")
+}
