@@ -44,7 +44,9 @@ func Sum(ctx context.Context, c *client.Client, r SumRequest) (report.Report, er
 	}
 	if r.Instance != "" {
 		ref, _ := client.ParseRef(r.Instance) // resolve has checked it
-		q.Instance, q.Name = ref.Name, ref.Name
+		if q.Name = ref.Name; (receipt.Subject{Instance: ref.Name, Source: receipt.Measured}).Check() == nil {
+			q.Instance = ref.Name
+		}
 	}
 	if s.instance != nil {
 		q.Instance = s.instance.ID

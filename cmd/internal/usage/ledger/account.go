@@ -169,8 +169,26 @@ func (k replicaKey) isSelected(o api.UsageOptions) bool {
 // replicaNow is one replica at the last sample.
 type replicaNow struct {
 	api.ReplicaLoad
-	added receipt.Amounts // by that sample
-	total receipt.Amounts // since formd has started, or the replica has come
+	added  receipt.Amounts // by that sample
+	total  receipt.Amounts // since formd has started, or the replica has come
+	window rateWindow
+}
+
+// minRateWindow is long enough for an average, although the host counts CPU time in ticks.
+const minRateWindow = 2 * time.Second
+
+// rateWindow keeps rates steady when requests cause samples in quick succession.
+type rateWindow struct {
+	amounts receipt.Amounts
+	length  time.Duration
+	rates   api.Load // of the last full window
+}
+
+func (w *rateWindow) add(a receipt.Amounts, passed time.Duration) api.Load {
+	if w.amounts, w.length = w.amounts.Plus(a), w.length+passed; w.length >= minRateWindow {
+		*w = rateWindow{rates: averageLoad(w.amounts, w.length)}
+	}
+	return w.rates
 }
 
 func (r replicaNow) key() replicaKey { return replicaKey{r.Owner, r.Instance, uint8(r.Slot)} }
@@ -292,12 +310,9 @@ func (s *sampleStep) addStorage() {
 
 // present returns the replicas that still have a VM or files, with their rates and totals.
 func (s *sampleStep) present(before []replicaNow) (now []replicaNow) {
-	earlier := map[replicaKey]api.Load{}
 	for _, was := range before {
 		if r := s.replicas[was.key()]; r != nil {
-			if r.total = was.total; s.passed < time.Second { // too short for an average
-				earlier[was.key()] = was.Load
-			}
+			r.total, r.window = was.total, was.window
 		}
 	}
 	for _, r := range slices.SortedFunc(maps.Values(s.replicas), func(x, y *replicaNow) int {
@@ -306,7 +321,7 @@ func (s *sampleStep) present(before []replicaNow) (now []replicaNow) {
 		if r.State == "" {
 			continue
 		}
-		rates := cmp.Or(earlier[r.key()], averageLoad(r.added, s.passed))
+		rates := r.window.add(r.added, s.passed)
 		rates.MemoryBytes, rates.DiskBytes, rates.StandbyBytes, rates.RetainedBytes = r.Load.MemoryBytes, r.Load.DiskBytes, r.Load.StandbyBytes, r.Load.RetainedBytes
 		r.Load, r.total = rates, r.total.Plus(r.added)
 		now = append(now, *r)

@@ -54,8 +54,10 @@ type Config struct {
 
 const (
 	sampleInterval = 10 * time.Second
-	// A request causes a new sample if the last one is older than maxSampleAge.
-	maxSampleAge = 2 * time.Second
+	// A request causes a new sample, unless the last one is this young. After a slow sample the pause is
+	// longer, so that requests cannot keep the node measuring for more than a twentieth of the time.
+	minSamplePause   = 200 * time.Millisecond
+	samplePauseRatio = 20
 )
 
 // Ledger implements api.Usage and prometheus.Collector. It is safe for concurrent use.
@@ -64,11 +66,11 @@ type Ledger struct {
 	maxStoredBytes uint64
 	latest         atomic.Pointer[[]replicaNow]
 
-	mu        sync.Mutex
-	db        *bolt.DB // nil until it could be opened
-	isClosed  bool
-	account   *account // nil without db
-	sampledAt time.Time
+	mu         sync.Mutex
+	db         *bolt.DB // nil until it could be opened
+	isClosed   bool
+	account    *account  // nil without db
+	freshUntil time.Time // of the last sample
 }
 
 // New returns a Ledger. It opens the database when that is first needed.
@@ -107,6 +109,7 @@ func (l *Ledger) sample(ctx context.Context) error {
 	if err := l.openDB(); err != nil {
 		return err
 	}
+	began := time.Now()
 	s := sample{wall: l.cfg.Now(), uptime: l.cfg.Uptime(), boot: l.cfg.Boot, describe: l.cfg.Describe}
 	var runsErr, storageErr error
 	s.runs, runsErr = l.cfg.Host.ReadUsage(context.WithoutCancel(ctx))
@@ -116,7 +119,7 @@ func (l *Ledger) sample(ctx context.Context) error {
 	}
 	now := l.account.add(s, *l.latest.Load())
 	l.latest.Store(&now)
-	l.sampledAt = time.Now()
+	l.freshUntil = time.Now().Add(min(sampleInterval, max(minSamplePause, samplePauseRatio*time.Since(began))))
 	return nil
 }
 
@@ -145,7 +148,7 @@ func (l *Ledger) save() error {
 
 // refresh takes a sample unless there is a recent one. The caller holds l.mu.
 func (l *Ledger) refresh(ctx context.Context) error {
-	if l.db != nil && time.Since(l.sampledAt) < maxSampleAge {
+	if l.db != nil && time.Now().Before(l.freshUntil) {
 		return nil
 	}
 	return l.sample(ctx)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -270,7 +271,7 @@ func TestLoadsAndMetricsShowOnlyWhatWasMeasured(t *testing.T) {
 	h.startVM(alice, web)
 	h.storage = []fogvm.Storage{{VM: web + "-0", Owner: alice.String(), InUse: 5 << 20, Reserved: 1 << 30}, {VM: db + "-1", Owner: bob.String(), Standby: 3 << 20}}
 	h.pass(20*time.Second, 10*time.Second)
-	h.pass(time.Millisecond, time.Millisecond) // too short for new rates
+	h.pass(2001*time.Millisecond, time.Millisecond) // each too short for a rate
 	loads, err := h.ledger.Loads(t.Context(), api.UsageOptions{Owner: alice})
 	want := api.ReplicaLoad{Owner: alice, Instance: web, Name: "app", State: "running", Source: "measured", ReservedCPUs: 2, ReservedMemory: 512 << 20, ReservedDisk: 1 << 30,
 		Load: api.Load{CPUCores: 0.5, MemoryBytes: 100 << 20, DiskBytes: 5 << 20, SendRate: 1000}}
@@ -280,10 +281,32 @@ func TestLoadsAndMetricsShowOnlyWhatWasMeasured(t *testing.T) {
 	for source, want := range map[string]int{"measured": 12, "partial": 8, "fake": 6} {
 		h.runs[0].Source = source
 		h.tick()
-		if got := gather(t, h.ledger); len(got) != want || got["formd_replica_standby_bytes"] != 3<<20 || source != "fake" && got["formd_replica_cpu_seconds_total"] != 10 {
+		if got := gather(t, h.ledger); len(got) != want || got["formd_replica_standby_bytes"] != 3<<20 || source != "fake" && got["formd_replica_cpu_seconds_total"] != 11 {
 			t.Errorf("%s: the metrics are %v", source, got)
 		}
 	}
+}
+
+func TestRequestsMayComeWhileTheLedgerRunsAndStops(t *testing.T) {
+	h := newHost(t, t.TempDir())
+	h.startVM(alice, web)
+	h.pass(time.Hour, 5*time.Minute)
+	ctx, stop := context.WithCancel(t.Context())
+	var all sync.WaitGroup
+	all.Go(func() { must(t, h.ledger.Run(ctx)) })
+	for range 4 {
+		all.Go(func() {
+			defer stop()
+			for range 20 {
+				gather(t, h.ledger)
+				page, err := h.ledger.Receipts(ctx, api.UsageOptions{Owner: alice})
+				if err != nil && ctx.Err() == nil || err == nil && len(page.Receipts) != 2 {
+					t.Errorf("%d receipts (%v)", len(page.Receipts), err)
+				}
+			}
+		})
+	}
+	all.Wait()
 }
 
 func TestTheHistoryIsOneDayAndSurvivesARestart(t *testing.T) {
