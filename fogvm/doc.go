@@ -30,7 +30,6 @@
 // Non-guarantees:
 //   - Cgroups are best effort. Without a writable hierarchy with the memory, cpu and pids
 //     controllers, the VM runs without those limits, and the shim logs a warning.
-//   - The Manager itself reads from the QEMU that makes a template.
 //   - Standbys do not get set-aside disks.
 //   - VMs of the fake driver end with the process.
 //   - A guest is never trusted, but only QEMU's sandbox and its unprivileged user contain a

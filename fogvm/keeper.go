@@ -14,6 +14,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"sync"
@@ -68,11 +69,16 @@ type keeper struct {
 // and that call of RunShim becomes the shim. The shim and QEMU die with the keeper.
 // SIGTERM and SIGHUP shut the guest down gracefully; SIGINT ends it at once.
 func RunShim(ctx context.Context, dir string) error {
-	run := func() error { return runKeeper(ctx, dir) }
-	if os.Getenv(shimVariable) != "" {
-		run = func() error { return runConfinedShim(ctx) }
+	var err error
+	switch os.Getenv(shimVariable) {
+	case "":
+		err = runKeeper(ctx, dir)
+	case templateRole:
+		err = runTemplateShim(ctx)
+	default:
+		err = runConfinedShim(ctx)
 	}
-	if err := run(); err != nil {
+	if err != nil {
 		return fmt.Errorf("shim: %w", err)
 	}
 	return nil
@@ -121,6 +127,7 @@ func runKeeper(ctx context.Context, dir string) (err error) {
 	watching, endWatch := context.WithCancel(context.WithoutCancel(ctx))
 	defer endWatch()
 	go k.watchFolder(watching, signals)
+	go debug.FreeOSMemory() // the program's start has left garbage, and a keeper rarely collects
 	go k.keepMeasuring(watching)
 	for cancelled := ctx.Done(); ; {
 		select {
@@ -241,7 +248,7 @@ func (k *keeper) startShim(ready *os.File) (calls *net.UnixConn, shim *os.Proces
 	if err := errors.Join(socketErr, callsErr, lockErr); err != nil {
 		return nil, nil, nil, err
 	}
-	cmd := &exec.Cmd{Path: "/proc/self/exe", Args: os.Args, Env: shimEnvironment(k.spec.VM), Dir: "/",
+	cmd := &exec.Cmd{Path: "/proc/self/exe", Args: os.Args, Env: shimEnvironment("vm", k.spec.VM), Dir: "/",
 		Stdin: bytes.NewReader(definition), Stdout: os.Stdout, Stderr: os.Stderr,
 		ExtraFiles: append([]*os.File{ready}, files...), SysProcAttr: &syscall.SysProcAttr{}}
 	if k.vm.from != nil {
@@ -262,8 +269,8 @@ func (k *keeper) startShim(ready *os.File) (calls *net.UnixConn, shim *os.Proces
 }
 
 // shimEnvironment leaves formd's variables out, because they may hold a password or a ticket.
-func shimEnvironment(vm VM) []string {
-	env := []string{shimVariable + "=1", "GOMAXPROCS=" + strconv.Itoa(min(runtime.NumCPU(), vm.VCPU+1))} // the cgroup's limit
+func shimEnvironment(role string, vm VM) []string {
+	env := []string{shimVariable + "=" + role, "GOMAXPROCS=" + strconv.Itoa(min(runtime.NumCPU(), vm.VCPU+1))} // the cgroup's limit
 	for _, name := range []string{"TZ", "LD_LIBRARY_PATH", "GODEBUG", "GOTRACEBACK", "GORACE"} {
 		if value, isSet := os.LookupEnv(name); isSet {
 			env = append(env, name+"="+value)

@@ -55,15 +55,6 @@ type qemuProcess struct {
 	stoppedAt   time.Time      // of the last STOP event
 }
 
-// startQEMU launches a QEMU without a log of its disks, and attaches this process to it.
-func startQEMU(dir string, spec shimSpec, from *template, stderr io.Writer) (*qemuProcess, error) {
-	child, err := launchQEMU(dir, spec, nil, from, false)
-	if err != nil {
-		return nil, err
-	}
-	return attachQEMU(child, spec, from, nil, stderr)
-}
-
 // attachQEMU takes the child's sockets over, and kills the child if that fails. log, if not nil, serves
 // the writable disks.
 func attachQEMU(child qemuChild, spec shimSpec, from *template, log *logged.Disks, stderr io.Writer) (*qemuProcess, error) {

@@ -1,21 +1,16 @@
 package fogvm
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/formthefog/formation/fogvm/guest"
 )
 
 const (
@@ -84,61 +79,22 @@ func (q *qemuHypervisor) fillTemplate(ctx context.Context, r templateRecipe, t *
 	}
 	group, unconfined := newCgroup(cgroupRoot, cgroupName(name), r.vm)
 	defer func() { err = errors.Join(err, group.remove()) }()
-	m, err := startQEMU("", spec, t, io.Discard)
+	qemu, err := launchQEMU("", spec, nil, t, false)
 	if err != nil {
 		return err
 	}
-	defer m.close()
-	if err := errors.Join(unconfined, group.addProcess(m.pid)); err != nil {
-		q.log.Debug("a template is made outside its cgroup", "err", err) // each shim warns about the same problem
+	if err := errors.Join(unconfined, group.addProcess(qemu.pid)); err != nil {
+		q.log.Debug("a template is made outside its cgroup", "err", err) // each keeper warns about the same problem
 	}
-	console := &tailWriter{to: io.Discard}
-	var reading sync.WaitGroup
-	reading.Go(func() { _, _ = io.Copy(console, m.console) }) // ends with QEMU
-	stop := context.AfterFunc(ctx, m.close)
-	err = q.prepareTemplate(m, group, r.load)
-	if err == nil {
-		err = m.saveTemplate(ctx, t)
+	// The VM boots at normal priority, because a kernel that is short of CPU miscalibrates its timers.
+	err = q.superviseTemplateShim(ctx, name, templateTask{Spec: spec, Load: r.load}, qemu, t, group, func() {
+		if err := errors.Join(group.lowerCPUWeight(), unix.Setpriority(unix.PRIO_PGRP, qemu.pid, templateNice)); err != nil {
+			q.log.Debug("a template is made at the usual priority", "err", err)
+		}
+	})
+	if killErr := qemu.signal(os.Kill); killErr != nil {
+		return errors.Join(err, killErr)
 	}
-	stop()
-	m.kill("it is saved")
-	<-m.exited
-	reading.Wait()
-	if err != nil {
-		output := cmp.Or(lastLine(console.String(), "level=ERROR"), lastLine(m.stderr.String(), ""))
-		return errors.Join(fmt.Errorf("%w; the VM printed %q", err, guest.ClipReason(output)), ctx.Err())
-	}
-	return nil
-}
-
-// prepareTemplate returns when the VM can be saved. The VM boots at normal priority, because a
-// kernel that is short of CPU miscalibrates its timers.
-func (q *qemuHypervisor) prepareTemplate(m *qemuProcess, group *cgroup, load *guest.Preload) error {
-	hung := time.AfterFunc(firstBootTimeout, m.close)
-	agent, err := guest.AwaitTemplate(m.agent)
-	if !hung.Stop() {
-		return fmt.Errorf("%s within %v", endedNoBoot, firstBootTimeout)
-	}
-	if err == nil {
-		err = agent.CheckClock()
-	}
-	if err != nil || load == nil {
-		return err
-	}
-	if err := errors.Join(group.lowerCPUWeight(), unix.Setpriority(unix.PRIO_PGRP, m.pid, templateNice)); err != nil {
-		q.log.Debug("a template is made at the usual priority", "err", err)
-	}
-	return agent.Preload(*load)
-}
-
-func (m *qemuProcess) saveTemplate(ctx context.Context, t *template) error {
-	<-m.monitorReady
-	if err := m.qmp.execute(ctx, "stop"); err != nil {
-		return err
-	}
-	state, err := reopenFile(t.devices, os.O_RDWR)
-	if err != nil {
-		return err
-	}
-	return errors.Join(m.saveDevices(ctx, state), state.Close())
+	<-qemu.exited
+	return err
 }

@@ -105,7 +105,9 @@ func TestGuestGoesOnWithAnotherShim(t *testing.T) {
 			manager.end(t)
 			dir, spec := filepath.Join(r.cfg.Dir, "web-0"), shimSpec{}
 			must(t, durable.ReadJSON(filepath.Join(dir, specFile), &spec))
-			m, err := startQEMU(dir, spec, nil, io.Discard)
+			child, err := launchQEMU(dir, spec, nil, nil, false)
+			must(t, err)
+			m, err := attachQEMU(child, spec, nil, nil, io.Discard)
 			must(t, err)
 			defer m.close()
 			defer m.kill("the test has ended")

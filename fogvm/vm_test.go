@@ -62,6 +62,9 @@ func TestInsideTheGuest(t *testing.T) {
 		{"secret in no other environment", `su -l nobody -s /bin/sh -c 'env; cat /etc/environment /run/formation/sessions/*' 2>&1 | grep -c DB=; true`, "0"},
 		{"secret on no disk", "sync; grep -rl " + hunterValue[:8] + " /run/formation/disk/upper /etc /var | wc -l", "0"},
 		{"dns server", "cat /etc/resolv.conf", "nameserver 192.168.127.1"},
+		{"the host's /etc/hosts", `python3 -c 'import socket
+s = socket.socket(type=socket.SOCK_DGRAM); s.settimeout(30)
+s.sendto(b"\0\1\1\0\0\1\0\0\0\0\0\0\x09localhost\0\0\1\0\1", ("192.168.127.1", 53)); print(socket.inet_ntoa(s.recv(512)[-4:]))'`, "127.0.0.1"},
 		// egress_test.go tests the destinations beyond the gateway, with its own hosts.
 		{"the gateway has no open port", `python3 -c 'import socket
 s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002)))'`, "111"}, // ECONNREFUSED
