@@ -62,6 +62,8 @@ func hintFor(err error) string {
 		return "check the owner and mode of that path, or run formd as another user"
 	case errors.Is(err, stmt.ErrTicket):
 		return "copy the whole ticket, or print a new one on a node that has the root key: form net invite --role node"
+	case errors.Is(err, syscall.EROFS):
+		return "choose a writable folder; under systemd, allow that one with ReadWritePaths= in: systemctl edit formd"
 	case errors.Is(err, syscall.ENOSPC):
 		return "free some space, or move --data to another disk"
 	}
