@@ -130,7 +130,7 @@ func withManager(ctx context.Context, e *env, dir string, f func(context.Context
 }
 
 func withManagerOf(ctx context.Context, e *env, cfg fogvm.Config, f func(context.Context, *fogvm.Manager) error) (err error) {
-	cfg.ShimCommand, cfg.GuestBinary = []string{filepath.Join(e.Bin, "formd"), "vm"}, filepath.Join(e.Bin, "form-guest")
+	cfg.ShimCommand, cfg.GuestBinary = e.command(ctx, filepath.Join(e.Bin, "formd"), "vm").Args, filepath.Join(e.Bin, "form-guest")
 	cfg.Logger = slog.New(slog.NewTextHandler(e.Log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	m, err := fogvm.New(cfg)
 	if err != nil {
