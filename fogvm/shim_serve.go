@@ -65,7 +65,7 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 	case opDialUDP:
 		s.serveRelay(c, func() (net.Conn, error) { return s.dialUDP(req.Port) }, guestnet.RelayDatagrams)
 	case opExec:
-		s.serveRelay(c, func() (net.Conn, error) { return s.openExec(req.Exec) }, relayExec)
+		s.serveRelay(c, func() (net.Conn, error) { return s.shape(s.openExec(req.Exec)) }, relayExec)
 	case opStop:
 		s.serveStop(ctx, c, req)
 	case opReboot:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"sync"
 	"time"
@@ -118,6 +119,17 @@ func (s *shim) enforceLimits(ctx context.Context, network limits.Network, m *qem
 		s.guard().Enforce(ctx, network, m.qmp.query, s.log)
 	case <-ctx.Done():
 	}
+}
+
+// shape counts a stream of the agent's channel for the guest's speeds. An owner could otherwise fill the
+// host's link with a command's output.
+func (s *shim) shape(stream net.Conn, err error) (net.Conn, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err != nil || s.net == nil {
+		return stream, err
+	}
+	return s.net.Shape(stream), nil
 }
 
 func (s *shim) serveLimits(ctx context.Context, c *lineConn) {

@@ -84,6 +84,9 @@ func TestStrangersGuestIsLimitedAndLogged(t *testing.T) {
 	if got[2] != "60000" || got[3] != "111" { // ECONNREFUSED
 		t.Errorf("the echo has %s bytes, and the connection to port 25 ended with %s", got[2], got[3])
 	}
+	if start := time.Now(); len(m.shell(t, "seq 200000")) < 1<<20 || time.Since(start) < 800*time.Millisecond {
+		t.Errorf("more than a second's worth of a command's output took %v", time.Since(start))
+	}
 	m.sync(t)
 	testwait.Until(t, r.patience, "the VM is deleted", func() bool { return len(m.List()) == 0 })
 	source := <-sources

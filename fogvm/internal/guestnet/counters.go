@@ -9,8 +9,6 @@ type Counters struct {
 	SentPackets     uint64 `json:"sent_packets"`
 	ReceivedBytes   uint64 `json:"received_bytes"`
 	ReceivedPackets uint64 `json:"received_packets"`
-	// Connections counts what Limits.Connections limits.
-	Connections uint64 `json:"connections"`
 }
 
 // Counters is cheap, and also works after Close.
@@ -18,7 +16,6 @@ func (n *Network) Counters() Counters {
 	return Counters{
 		SentBytes: n.sent.bytes.Load(), SentPackets: n.sent.packets.Load(),
 		ReceivedBytes: n.wire.received.bytes.Load(), ReceivedPackets: n.wire.received.packets.Load(),
-		Connections: n.forward.opened.Load(),
 	}
 }
 

@@ -26,7 +26,10 @@ func TestCountersCountEachDirection(t *testing.T) {
 	n.Close()
 	got := n.Counters()
 	if got.SentBytes < size || got.ReceivedBytes < size || got.SentPackets < 2 || got.ReceivedPackets < 2 ||
-		got.SentPackets > got.SentBytes/42 || got.ReceivedPackets > got.ReceivedBytes/42 || got.Connections != 1 {
+		got.SentPackets > got.SentBytes/42 || got.ReceivedPackets > got.ReceivedBytes/42 {
 		t.Errorf("after one connection with %d bytes each way: %+v", size, got)
+	}
+	if use := n.Use(); use.Sent < size || use.Received < size || use.Connections != 1 {
+		t.Errorf("the limits have counted %+v", use)
 	}
 }

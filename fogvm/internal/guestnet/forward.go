@@ -45,8 +45,7 @@ type forwarder struct {
 
 	tcpSlots, udpSlots chan struct{} // semaphores: one slot per open connection
 
-	opened     atomic.Uint64 // see Counters.Connections
-	lastLogged atomic.Int64  // when a refusal was last logged, unix nanoseconds
+	lastLogged atomic.Int64 // when a refusal was last logged, unix nanoseconds
 }
 
 func newForwarder(limits forwardLimits, cfg Config) *forwarder {
@@ -86,10 +85,7 @@ func tryAcquire(slots chan struct{}) bool {
 var errNotAllowed = errors.New("not allowed")
 
 // admit waits until the guest may open another connection.
-func (f *forwarder) admit(ctx context.Context) error {
-	f.opened.Add(1)
-	return f.shaper.opens.wait(ctx, 1)
-}
+func (f *forwarder) admit(ctx context.Context) error { return f.shaper.opens.wait(ctx, 1) }
 
 // dialForGuest connects from the host to the guest's destination, if that is allowed. After a success,
 // the caller ends the tracker.

@@ -27,6 +27,18 @@ type Limits struct {
 // SetLimits replaces Config.Limits. The speeds also apply to open connections.
 func (n *Network) SetLimits(l Limits) { n.forward.shaper.set(l) }
 
+// Use is the totals of what Limits count, since NewNetwork.
+type Use struct{ Sent, Received, Connections uint64 }
+
+// Use counts with and without limits.
+func (n *Network) Use() Use {
+	s := &n.forward.shaper
+	return Use{s.send.asked.Load(), s.receive.asked.Load(), s.opens.asked.Load()}
+}
+
+// Shape applies the speeds to a stream to the guest that bypasses its NIC.
+func (n *Network) Shape(guest net.Conn) net.Conn { return n.forward.shapeStream(guest) }
+
 // shaper enforces Limits. The zero value has none. It is safe for concurrent use.
 type shaper struct {
 	send, receive, opens bucket
@@ -46,8 +58,11 @@ func (s *shaper) isClosed(port uint16) bool {
 	return ports != nil && slices.Contains(*ports, port)
 }
 
-// bucket is a token bucket that costs one atomic load while it has no limit.
-type bucket struct{ limiter atomic.Pointer[rate.Limiter] }
+// bucket is a token bucket that takes no lock while it has no limit.
+type bucket struct {
+	limiter atomic.Pointer[rate.Limiter]
+	asked   atomic.Uint64 // all tokens so far
+}
 
 // set keeps the tokens, so that a change of the limit grants no new burst.
 func (b *bucket) set(perSecond, burst uint64) {
@@ -64,7 +79,7 @@ func (b *bucket) set(perSecond, burst uint64) {
 
 // wait takes n tokens. It fails if ctx ends, or would end, before they are there.
 func (b *bucket) wait(ctx context.Context, n int) error {
-	for n > 0 {
+	for b.asked.Add(uint64(n)); n > 0; {
 		l := b.limiter.Load()
 		if l == nil {
 			return nil

@@ -12,7 +12,7 @@ import (
 // Network is the guest's network. *guestnet.Network implements it.
 type Network interface {
 	SetLimits(guestnet.Limits)
-	Counters() guestnet.Counters
+	Use() guestnet.Use
 }
 
 // Monitor runs a QMP command. It decodes what the command returns into result, unless that is nil.
@@ -112,8 +112,8 @@ const inactiveDiskInterval = 3 * shareInterval
 // measure returns the rates since the last call.
 func (m *useMeter) measure(ctx context.Context) (use Rates) {
 	now, before := time.Now(), m.totals
-	c := m.network.Counters()
-	m.totals.SendSpeed, m.totals.ReceiveSpeed, m.totals.Connections = c.SentBytes, c.ReceivedBytes, c.Connections
+	c := m.network.Use()
+	m.totals.SendSpeed, m.totals.ReceiveSpeed, m.totals.Connections = c.Sent, c.Received, c.Connections
 	sinceDisk := now.Sub(m.diskAt)
 	if !m.diskIsInactive || sinceDisk >= inactiveDiskInterval-shareInterval/2 {
 		m.readDiskTotals(ctx, now)
@@ -125,7 +125,7 @@ func (m *useMeter) measure(ctx context.Context) (use Rates) {
 	since := now.Sub(m.at)
 	m.at = now
 	return Rates{
-		perSecond(before.SendSpeed, c.SentBytes, since), perSecond(before.ReceiveSpeed, c.ReceivedBytes, since), perSecond(before.Connections, c.Connections, since),
+		perSecond(before.SendSpeed, c.Sent, since), perSecond(before.ReceiveSpeed, c.Received, since), perSecond(before.Connections, c.Connections, since),
 		perSecond(before.DiskSpeed, m.totals.DiskSpeed, sinceDisk), perSecond(before.DiskOperations, m.totals.DiskOperations, sinceDisk),
 	}
 }

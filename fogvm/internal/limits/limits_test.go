@@ -114,10 +114,10 @@ func (g *testGuest) SetLimits(l guestnet.Limits) {
 	g.limits = l
 }
 
-func (g *testGuest) Counters() guestnet.Counters {
+func (g *testGuest) Use() guestnet.Use {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return guestnet.Counters{SentBytes: g.sent}
+	return guestnet.Use{Sent: g.sent}
 }
 
 func (g *testGuest) monitor(_ context.Context, command string, arguments map[string]any, result any) error {
