@@ -14,7 +14,6 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
-	"runtime/debug"
 	"strconv"
 	"strings"
 	"sync"
@@ -127,7 +126,6 @@ func runKeeper(ctx context.Context, dir string) (err error) {
 	watching, endWatch := context.WithCancel(context.WithoutCancel(ctx))
 	defer endWatch()
 	go k.watchFolder(watching, signals)
-	go debug.FreeOSMemory() // the program's start has left garbage, and a keeper rarely collects
 	go k.keepMeasuring(watching)
 	for cancelled := ctx.Done(); ; {
 		select {
