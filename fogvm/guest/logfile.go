@@ -19,7 +19,7 @@ import (
 // no error, so the writing program never blocks. The next successful write logs how many were lost.
 type RotatingFile struct {
 	mu     sync.Mutex
-	open   LogOpener
+	open   *LogOpener // a pointer keeps the released type comparable
 	max    int64
 	f      *os.File // nil after a failed rotation, and after Close
 	size   int64
@@ -50,7 +50,7 @@ func OpenRotatingFile(path string, max int64) (*RotatingFile, error) {
 
 // NewRotatingFile opens or creates the file. On a full disk, later writes retry.
 func NewRotatingFile(open LogOpener, max int64) (*RotatingFile, error) {
-	r := &RotatingFile{open: open, max: max}
+	r := &RotatingFile{open: &open, max: max}
 	if err := r.reopen(false); err != nil && !errors.Is(err, syscall.ENOSPC) {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (r *RotatingFile) reopen(rotate bool) error {
 		r.f.Close()
 		r.f = nil
 	}
-	f, err := r.open(rotate)
+	f, err := (*r.open)(rotate)
 	if err != nil {
 		return fmt.Errorf("open log: %w", err)
 	}
