@@ -452,7 +452,7 @@ components:
         short: {type: string}
         root: {type: string}
         open: {type: boolean}
-        public: {type: boolean, description: "the root key has published a ticket, so strangers may be members"}
+        public: {type: boolean, description: "the root key has published a ticket, so anybody may be a member"}
         prefix4: {type: string, description: the IPv4 prefix of the mesh}
         zone: {type: string, description: the DNS suffix of the mesh's names}
     Self:
@@ -603,7 +603,7 @@ components:
         quota: {$ref: "#/components/schemas/Quota"}
         uses: {$ref: "#/components/schemas/Quota"}
         budget_bytes: {type: integer, description: "the most memory that its statements may take on a node; absent without a budget"}
-        state_bytes: {type: integer, description: how much of the budget they take}
+        state_bytes: {type: integer, description: "how much of the budget they take; only for the member, and on the unix socket"}
     MemberAdmission:
       type: object
       properties:

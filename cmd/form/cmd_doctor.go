@@ -207,7 +207,7 @@ func (a *app) checkNode(ctx context.Context) (checks []api.Check, local bool, er
 	if c.IsLocal() {
 		way = "by " + self.API
 	}
-	checks = append(checks, api.Check{Name: "swarm", State: checkOK, Detail: fmt.Sprintf("node %s of network %s answers %s", a.nodeName(self.Node.Key), self.Network.Name, way)})
+	checks = append(checks, api.Check{Name: "swarm", State: checkOK, Detail: fmt.Sprintf("node %s of network %s answers %s", a.nodeName(self.Node.Key), networkName(self.Network), way)})
 	checks = append(checks, a.checkMembership(ctx, c)...)
 	node, err := c.API().Doctor(ctx)
 	return append(checks, node...), c.IsLocal(), err

@@ -48,8 +48,10 @@ func writeMembers(ctx context.Context, c *client.Client, w io.Writer, list []api
 	var rows [][]string
 	for _, m := range list {
 		state := ""
-		if m.Budget > 0 {
+		if m.State > 0 {
 			state = byteUsageText(m.State, m.Budget)
+		} else if m.Budget > 0 {
+			state = "at most " + phrase.Bytes(m.Budget)
 		}
 		rows = append(rows, []string{
 			m.Key.String(), c.MemberNodeName(ctx, m), rolesText(m), admittedText(m.Admissions), usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
@@ -201,7 +203,7 @@ func newMemberQuotaCommand(a *app) *cobra.Command {
 owner's ticket. Replicas over a limit do not run; those that already run have priority.
 
 --max-state changes the budget of state of an owner or a node in a public network. With 0, the
-member has no budget, and no longer counts as a stranger.
+member has no budget, and counts as invited.
 
 KEY is a peer ID or the end of one. Run this command on a node that has the root key, through
 its local socket.`,

@@ -155,12 +155,14 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 	}
 }
 
-func networkText(n api.Network) string {
-	if n.Public { // its name is "private", like that of every network with a root key
-		return "public (" + n.Short + ")"
+func networkName(n api.Network) string {
+	if n.Public { // it is called "private", like every network with a root key
+		return "public"
 	}
-	return n.Name + " (" + n.Short + ")"
+	return n.Name
 }
+
+func networkText(n api.Network) string { return networkName(n) + " (" + n.Short + ")" }
 
 // equivocationsText lists the versions for which a node has signed two different statements.
 func equivocationsText(list []api.Equivocation) string {

@@ -145,7 +145,7 @@ func (a *app) runSwarmStatus(ctx context.Context) error {
 			return err
 		}
 		return a.p.PrintResult(s, func(w io.Writer) {
-			cli.Pairs(w, [2]string{"network", s.Network.Name + " (" + s.Network.Short + ")"}, [2]string{"node", a.nodeName(s.Self)},
+			cli.Pairs(w, [2]string{"network", networkText(s.Network)}, [2]string{"node", a.nodeName(s.Self)},
 				[2]string{"version", s.Version}, [2]string{"nodes", fmt.Sprintf("%d, %d alive", s.Nodes, s.NodesAlive)},
 				[2]string{"peers", fmt.Sprint(s.Peers)}, [2]string{"instances", tallyText(s.Instances)},
 				[2]string{"replicas", tallyText(s.Replicas)}, [2]string{"VMs here", fmt.Sprint(s.Local)},

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/spell"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/codes"
@@ -66,7 +67,7 @@ func (a *app) explainError(err error) (text string, hints []string, code int) {
 		return text, []string{"correct the file, or write a new one: form kit init --force"}, api.ExitUsage
 	case len(hints) > 0:
 	case isRefused && code == api.ExitNotAllowed:
-		hints = a.refusedHints(refused)
+		text, hints = strings.Replace(text, refused.Reason, phrase.Refusal(refused.Reason), 1), a.refusedHints(refused)
 	case !a.parsed && code == api.ExitFailed && !errors.Is(err, context.Canceled):
 		code = api.ExitUsage
 	}

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/whole"
@@ -21,6 +22,9 @@ type acceptance struct {
 	policy   config.Accept
 	path     string // file of the operators that addOperator added
 	onChange func()
+
+	// view is nil until the state is open.
+	view func() *crdt.View
 
 	mu        sync.Mutex
 	operators []stmt.Key
@@ -59,6 +63,12 @@ func newAcceptance(c config.Config, joined bool, path string) (*acceptance, erro
 	return a, nil
 }
 
+func (a *acceptance) acceptsAll() bool { return a.policy.Any || a.policy.Public }
+
+func (a *acceptance) isPublicMember(owner stmt.Key) bool {
+	return a.view != nil && a.view().Budget(owner) > 0
+}
+
 // addOperator adds an operator and saves the list.
 func (a *acceptance) addOperator(k stmt.Key) error {
 	a.mu.Lock()
@@ -84,7 +94,7 @@ func (a *acceptance) addOperator(k stmt.Key) error {
 
 // acceptsInstancesOf applies the policy alone. It does not check that the network admits the owner.
 func (a *acceptance) acceptsInstancesOf(owner stmt.Key) bool {
-	if a.policy.Any || a.policy.Members || slices.Contains(a.policy.Owners, owner) {
+	if a.acceptsAll() || a.policy.Members && !a.isPublicMember(owner) || slices.Contains(a.policy.Owners, owner) {
 		return true
 	}
 	a.mu.Lock()
@@ -110,6 +120,9 @@ func (a *acceptance) policyLabel() string {
 	owners := slices.Clone(a.policy.Owners)
 	if a.policy.Operator {
 		owners = append(owners, a.operators...)
+	}
+	if a.policy.Members && !a.acceptsAll() && a.view != nil && a.view().Public() {
+		return plan.AcceptInvitedLabelOf(owners)
 	}
 	return plan.AcceptLabelOf(a.policy.Any || a.policy.Members, owners)
 }

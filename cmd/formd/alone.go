@@ -39,7 +39,7 @@ func hasText(texts ...string) func(error) bool {
 func (r connectivity) explainAlone() (detail, fix string) {
 	switch {
 	case len(r.refusals) > 0:
-		return "a peer refuses this node: " + explainRefusal(r.refusals[0]), r.renew
+		return "a peer refuses this node: " + phrase.Refusal(r.refusals[0]), r.renew
 	case r.others <= 0 && len(r.bootstrap) == 0:
 		return "this node knows no address of another node, and an open network has no other way to find one outside the LAN",
 			"unless this is the first node, start formd with --bootstrap and an address from another node's ready line"

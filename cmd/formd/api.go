@@ -40,7 +40,7 @@ func (d *formd) openAPI() error {
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state, StateUsage: d.state.Usage, Leave: d.leaveNetwork,
-		Placement: place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
+		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
 		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,

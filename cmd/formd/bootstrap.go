@@ -91,7 +91,7 @@ func (d *formd) reportAlone() {
 const ownTicketAddrs = 4
 
 // ticketAddrs returns the addresses for a ticket. They include other live nodes, in case this node
-// is gone when the ticket is used, but no strangers: a newcomer trusts the node that it connects to.
+// is gone when the ticket is used, but no public members: a newcomer trusts the node that it connects to.
 func (d *formd) ticketAddrs() []string {
 	connected, v := d.node.Peers(), d.state.View()
 	var others [][]string

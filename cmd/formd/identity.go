@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/formd/internal/nodekeys"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/whole"
@@ -314,7 +315,7 @@ func (i *identity) signMember(key stmt.Key, role stmt.Role, now time.Time) ([]by
 	}
 	raw, err := i.buildTicket(nil).Join(key, role, now)
 	if err != nil {
-		return nil, api.Problemf(api.ExitNotAllowed, "this node cannot admit %s: %s", key, trimErrorChain(err.Error())).
+		return nil, api.Problemf(api.ExitNotAllowed, "this node cannot admit %s: %s", key, phrase.Cause(err.Error())).
 			WithHint("ask a node that has the root key")
 	}
 	return raw, nil

@@ -14,6 +14,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -92,7 +93,7 @@ func (s *ownMembership) describeProblem() (detail, fix string) {
 	case out:
 		return "the ticket that this node joined with was revoked together with its members: " + stopped, renew
 	case s.isBarred() && len(refused) > 0:
-		return "this node was never admitted to its network and makes no decisions; a peer says: " + explainRefusal(refused[0]), renew
+		return "this node was never admitted to its network and makes no decisions; a peer says: " + phrase.Refusal(refused[0]), renew
 	}
 	return "", ""
 }

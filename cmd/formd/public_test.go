@@ -206,3 +206,36 @@ func TestANodeThatIsAloneSaysWhy(t *testing.T) {
 		}
 	}
 }
+
+// A node that was there before the network became public runs a public member's app only if it asks to.
+func TestPublicMembersUseOnlyNodesThatWelcomeThem(t *testing.T) {
+	t.Parallel()
+	ctx, founder := t.Context(), newProc(t, "--accept", "members").start()
+	willing := newProc(t, "--join", founder.ticket(), "--accept", "public").start()
+	founder.waitForNodes(30*time.Second, 2)
+	ticket := parseTicket(t, founder.createInvite(api.InviteRequest{Public: true}).Ticket)
+	c := newClient(t, ticket.Network())
+	for _, p := range []*proc{founder, willing} {
+		if _, err := p.local.Submit(ctx, [][]byte{signJoin(t, ticket, stmt.KeyOf(c.owner), stmt.RoleOwner, time.Now())}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	pack := c.pack("").String()
+	if err := c.to(founder).FetchPack(ctx, pack, api.FetchRequest{}, nil); api.ExitCode(err) != api.ExitNotAllowed {
+		t.Errorf("the founder takes the pack: %v", err)
+	}
+	if err := c.to(willing).FetchPack(ctx, pack, api.FetchRequest{Pin: true}, nil); api.ExitCode(err) != api.ExitNotAllowed {
+		t.Errorf("a pack is pinned: %v", err)
+	}
+	id := ship(t, c, willing, 2)
+	testwait.UntilNil(t, 60*time.Second, "one replica, and the reason for the other", func() error {
+		i, err := founder.local.Instance(ctx, id)
+		if err != nil || len(i.Replicas) != 1 || i.Replicas[0].Node != willing.key || !i.Replicas[0].Ready {
+			return fmt.Errorf("%+v, %v", i.Replicas, err)
+		}
+		if e, err := founder.local.Explain(ctx, id); err != nil || !strings.Contains(fmt.Sprint(e.Excluded), "does not accept") {
+			return fmt.Errorf("%+v, %v", e, err)
+		}
+		return nil
+	})
+}

@@ -89,9 +89,9 @@ func (o *operator) invitePublic(ctx context.Context, r api.InviteRequest, body s
 		return api.Invite{}, api.Problemf(api.ExitUsage, "a public ticket neither names nor admits operators").WithHint("omit --operator and --role operator")
 	case v.AnyOwner():
 		return api.Invite{}, api.Problemf(api.ExitNotAllowed, "this node has accept = any, which admits owners without a ticket and without a budget").
-			WithHint(`admit the present owners with form member add KEY, set accept = ["members"], and restart formd`)
+			WithHint(`admit the present owners with form member add KEY, set accept = ["public"], and restart formd`)
 	case len(older) > 0 && !v.Public(): // afterwards doctor warns, and a renewal must not fail
-		return api.Invite{}, api.Problemf(api.ExitFailed, "these nodes run an older formd, which cannot limit what strangers store: %s", summariseKeys(older, v.ShowNode)).
+		return api.Invite{}, api.Problemf(api.ExitFailed, "these nodes run an older formd, which cannot limit what public members store: %s", summariseKeys(older, v.ShowNode)).
 			WithHint("upgrade them, or remove them with form node forget")
 	}
 	if err := checkBudget(body.Budget); err != nil {
@@ -120,8 +120,8 @@ func (o *operator) setBudget(ctx context.Context, key stmt.Key, r api.AdmitReque
 	if err := o.requireRootKey("change a budget"); err != nil {
 		return err
 	}
-	if r.Role != "" || r.Quota != (api.Quota{}) || key == o.id.Root || !o.state.View().Public() {
-		return api.Problemf(api.ExitUsage, "a request with a budget has no role or quota, and is about a member of a public network other than the root")
+	if r.Role != "" || r.Quota != (api.Quota{}) || key == o.id.Root || key == o.id.nodeKey() || !o.state.View().Public() {
+		return api.Problemf(api.ExitUsage, "a request with a budget has no role or quota, and is about a member of a public network other than the root key and its node")
 	}
 	if *r.Budget != 0 {
 		if err := checkBudget(*r.Budget); err != nil {
@@ -149,7 +149,7 @@ func budgetProblem(e *crdt.BudgetError) error {
 		phrase.Bytes(e.Needed), phrase.Bytes(e.Budget)).WithHint("delete instances or secrets that you no longer need (form ls, form rm); or " + raiseBudgetHint(e.Member, e.Budget))
 }
 
-// nodesWithoutBudgets returns the nodes of older versions. It ignores strangers, who can say anything.
+// nodesWithoutBudgets returns the nodes of older versions. It ignores public members, who can say anything.
 func nodesWithoutBudgets(v *crdt.View) (keys []stmt.Key) {
 	for _, n := range v.Nodes() {
 		if v.Budget(n.Key) == 0 && !slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureBudgets) {
@@ -168,7 +168,7 @@ func (h *hostInfo) publicChecks() (out []api.Check) {
 	if older := nodesWithoutBudgets(v); len(older) > 0 {
 		out = append(out, api.Check{
 			Name: "older nodes", State: "warn", Fix: "upgrade them",
-			Detail: "these nodes enforce no budgets, so strangers can fill their memory and make them disagree with the others: " + summariseKeys(older, v.ShowNode),
+			Detail: "these nodes enforce no budgets, so public members can fill their memory and make them disagree with the others: " + summariseKeys(older, v.ShowNode),
 		})
 	}
 	if budget := v.Budget(self); budget > 0 {

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/tools"
 	"github.com/formthefog/formation/cmd/internal/usage/ledger"
 	"github.com/formthefog/formation/crdt"
@@ -80,7 +81,7 @@ func newLogger(c config.Config, w io.Writer) *slog.Logger {
 	}[c.LogLevel]
 	options := &slog.HandlerOptions{Level: level, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		if a.Key == "reason" && a.Value.Kind() == slog.KindString { // p2p logs a peer's refusal verbatim
-			a.Value = slog.StringValue(explainRefusal(a.Value.String()))
+			a.Value = slog.StringValue(phrase.Refusal(a.Value.String()))
 		}
 		return a
 	}}
@@ -249,6 +250,8 @@ func (d *formd) openState() (err error) {
 		return err
 	}
 	d.updateLogNames(d.state.View())
+	// The operator of a node that joined with a public ticket has asked for that network's members.
+	d.accept.view, d.accept.policy.Public = d.state.View, d.accept.policy.Public || d.accept.policy.Members && d.id.hasPublicTicket()
 	if d.id.Member != nil {
 		// The state may already contain a revocation of this membership.
 		if _, err := d.state.Submit(context.Background(), d.id.Member); err != nil && !errors.Is(err, crdt.ErrStale) {

@@ -8,14 +8,13 @@ import (
 	"os"
 	osuser "os/user"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 )
@@ -127,12 +126,12 @@ func invalidTicketProblem(c config.Config, err error) error {
 		text = strings.Replace(text, "join: "+stmt.ErrTicket.Error(), stmt.ErrTicket.Error(), 1)
 	}
 	text = strings.Replace(text, stmt.ErrTicket.Error(), ticketName(c)+" is invalid", 1)
-	return api.Problemf(api.ExitUsage, "%s", trimErrorChain(text)).WithHint(hintFor(stmt.ErrTicket))
+	return api.Problemf(api.ExitUsage, "%s", phrase.Cause(text)).WithHint(hintFor(stmt.ErrTicket))
 }
 
 // joinProblem explains why a well-formed ticket does not admit this node. err is from Ticket.Join.
 func joinProblem(c config.Config, err error, public bool) error {
-	why := trimErrorChain(err.Error())
+	why := phrase.Cause(err.Error())
 	if errors.Is(err, stmt.ErrAuthority) { // ParseTicket has checked everything but the role
 		why = "it is only for owners or operators"
 	}
@@ -144,31 +143,4 @@ func joinProblem(c config.Config, err error, public bool) error {
 		hint += "; if this machine's clock is wrong, set it instead: timedatectl set-ntp true"
 	}
 	return api.Problemf(api.ExitNotAllowed, "%s does not admit a node: %s", ticketName(c), why).WithHint(hint)
-}
-
-// errorChain matches the layers of an error about a statement, and the kinds that its cause repeats.
-var errorChain = regexp.MustCompile(`\b(membership|admit|member statement \w+|stmt(: expired|: invalid ticket)?|crdt(: author is over its quota)?): `)
-
-// trimErrorChain reduces the text of an error about a statement to its cause.
-func trimErrorChain(text string) string { return errorChain.ReplaceAllString(text, "") }
-
-// refusedInvite matches the start of a peer's reason for not accepting this node's invite.
-var refusedInvite = regexp.MustCompile(`^the invite of \w+`)
-
-// explainRefusal rewords a peer's reason for refusing this node's membership statement. Peers send
-// the text of a Go error, in which a revoked invite also counts as expired. Other reasons are
-// returned unchanged.
-func explainRefusal(reason string) string {
-	if codes.FromText(reason).Code != codes.BadMembership {
-		return reason
-	}
-	text := refusedInvite.ReplaceAllString(trimErrorChain(reason), "the invite in the ticket")
-	if text == "the invite in the ticket" { // older versions give no details
-		return "the ticket has expired"
-	}
-	return strings.NewReplacer(
-		"the invite in the ticket was revoked", "the ticket was revoked",
-		"this node's clock", "the peer's clock",
-		" members by one invite", " members have joined with the ticket, which is the limit",
-	).Replace(text)
 }

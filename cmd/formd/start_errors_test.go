@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -82,7 +83,7 @@ func TestExplainRefusal(t *testing.T) {
 		chain + "stmt: expired: the invite of 12D3Koo":                    "the ticket has expired",
 		"12D3Koo " + notMemberPhrase:                                      "12D3Koo " + notMemberPhrase,
 	} {
-		if got := explainRefusal(reason); got != want {
+		if got := phrase.Refusal(reason); got != want {
 			t.Errorf("%q: %q, want %q", reason, got, want)
 		}
 	}

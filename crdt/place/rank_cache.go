@@ -177,6 +177,9 @@ func (f *Field) rankingFor(spec *crdt.Spec) *cachedRanking {
 }
 
 func (f *Field) isEligible(spec *crdt.Spec, id int32) bool {
+	if len(spec.Labels) > len(f.all[id].Labels) {
+		return false // without sorting the labels to name the first that is missing
+	}
 	ok, _ := Eligible(*spec, f.all[id])
 	return ok
 }

@@ -166,7 +166,7 @@ func sameGroup(f Fleet, a, b crdt.Node) bool {
 	return !f.Root().IsZero() && !isPublic(f) && len(a.Operators) == 0 && len(b.Operators) == 0
 }
 
-// isPublic reports whether strangers may be members. Fleet is a released interface, so it cannot
+// isPublic reports whether anybody may be a member. Fleet is a released interface, so it cannot
 // gain the method.
 func isPublic(f Fleet) bool {
 	p, ok := f.(interface{ Public() bool })

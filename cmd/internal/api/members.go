@@ -42,7 +42,7 @@ type Member struct {
 	Quota      Quota             `json:"quota"`
 	Usage      Quota             `json:"uses"` // total of its replicas that nodes have claimed
 	// Budget is the most memory that its statements may take on a node, and State is what they take.
-	// Both are absent for a member without a budget.
+	// Both are absent without a budget. Only the member and the unix socket get State.
 	Budget uint64 `json:"budget_bytes,omitempty"`
 	State  uint64 `json:"state_bytes,omitempty"`
 }
@@ -79,8 +79,21 @@ type RevokeRequest struct {
 	Members bool `json:"members,omitempty"` // also remove the members that it admitted
 }
 
-func (s *server) handleMembers(w http.ResponseWriter, _ *http.Request) error {
-	return replyJSON(w, s.listMembers(s.State.View()))
+func (s *server) handleMembers(w http.ResponseWriter, r *http.Request) error {
+	list, caller := s.listMembers(s.State.View()), CallerOf(r.Context())
+	for i, m := range list {
+		if caller.Local || caller.Owner == m.Key { // counting all is too much work to do for anybody
+			list[i] = s.withState(m)
+		}
+	}
+	return replyJSON(w, list)
+}
+
+func (s *server) withState(m Member) Member {
+	if m.Budget > 0 && s.StateUsage != nil {
+		m.State = s.StateUsage(m.Key)
+	}
+	return m
 }
 
 // listMembers returns all present and former members. It includes nodes and owners that need no
@@ -91,9 +104,6 @@ func (s *server) listMembers(v *crdt.View) []Member {
 		if all[key] == nil {
 			q, _ := v.Quota(key)
 			all[key] = &Member{Key: key, Roles: []string{}, Admissions: []MemberAdmission{}, Quota: Quota(q), Removed: v.Revoked(key), Budget: v.Budget(key)}
-			if all[key].Budget > 0 && s.StateUsage != nil {
-				all[key].State = s.StateUsage(key)
-			}
 		}
 		return all[key]
 	}
@@ -161,7 +171,7 @@ func (q *Quota) addUsage(spec crdt.Spec, claims []crdt.Claim) {
 func (s *server) replyWithMember(w http.ResponseWriter, key stmt.Key) error {
 	for _, m := range s.listMembers(s.State.View()) {
 		if m.Key == key {
-			return replyJSON(w, m)
+			return replyJSON(w, s.withState(m))
 		}
 	}
 	return Problemf(ExitNotFound, "%s is not a member of this network", key).WithHint("to list the members: form member ls")

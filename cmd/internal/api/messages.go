@@ -158,7 +158,7 @@ type Network struct {
 	Short string   `json:"short"` // as in protocol IDs
 	Root  stmt.Key `json:"root"`
 	Open  bool     `json:"open"` // no root key: anyone is a member
-	// Public means that the root key has published a ticket, so that strangers may be members.
+	// Public means that the root key has published a ticket, so that anybody may be a member.
 	Public bool `json:"public"`
 	// Prefix4 is the IPv4 prefix of the mesh. Zone is the DNS suffix of its names.
 	Prefix4 string `json:"prefix4"`

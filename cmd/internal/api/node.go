@@ -140,6 +140,8 @@ func (s *server) handleNodeNames(w http.ResponseWriter, _ *http.Request) error {
 // "any" means every owner that the network admits.
 func DescribeAcceptLabel(label string) string {
 	switch keys, listed := strings.CutPrefix(label, "keys:"); {
+	case plan.IsInvitedLabel(label):
+		return "invited"
 	case !listed:
 		return "members"
 	case keys == "":

@@ -56,8 +56,11 @@ func (c *Client) PlanLeave(ctx context.Context, force bool) (ForgetPlan, error) 
 		return ForgetPlan{}, err
 	}
 	n := self.Node
+	if self.HasRoot || self.Network.Open {
+		return ForgetPlan{Node: n, Name: c.NodeName(ctx, n.Key)}, nil // the node will refuse, and say why
+	}
 	if n.Instances+n.Copies > 0 && !force {
-		return ForgetPlan{}, usererr.Errorf(api.ExitFailed, "this node still has %s, and keeps copies of %d", phrase.Count(n.Instances, "replica"), n.Copies).
+		return ForgetPlan{}, usererr.Errorf(api.ExitFailed, "this node still runs or keeps copies of %s", phrase.Count(n.Instances+n.Copies, "replica")).
 			Hint("first move them to other nodes: form node drain --wait").Hint("to stop them and leave anyway, add --force")
 	}
 	return c.PlanForget(ctx, ForgetRequest{Node: n.Key.String(), Force: true})

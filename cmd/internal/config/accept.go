@@ -11,12 +11,13 @@ import (
 // Accept is the policy for whose instances may run on a node.
 type Accept struct {
 	Any      bool       // all owners
-	Members  bool       // owners that the network admits
+	Members  bool       // owners that the network admits, except public members
+	Public   bool       // owners who joined with a public ticket; it implies Members
 	Operator bool       // the node's operators
 	Owners   []stmt.Key // these owners, sorted
 }
 
-// ParseAccept parses the words any, members, operator and owner:KEY[,KEY…], separated by commas or
+// ParseAccept parses the words any, public, members, operator and owner:KEY[,KEY…], separated by commas or
 // given as several values. Without words it returns the zero Accept, which accepts nobody; the
 // caller then chooses a default.
 func ParseAccept(words []string) (Accept, error) {
@@ -27,12 +28,14 @@ func ParseAccept(words []string) (Accept, error) {
 			w = strings.TrimSpace(w)
 			if rest, ok := strings.CutPrefix(w, "owner:"); ok {
 				owner, w = true, rest
-			} else if w == "any" || w == "members" || w == "operator" {
+			} else if w == "any" || w == "public" || w == "members" || w == "operator" {
 				owner = false
 			}
 			switch {
 			case w == "any":
 				a.Any = true
+			case w == "public":
+				a.Public, a.Members = true, true
 			case w == "members":
 				a.Members = true
 			case w == "operator":
@@ -46,7 +49,7 @@ func ParseAccept(words []string) (Accept, error) {
 					a.Owners = append(a.Owners, k)
 				}
 			default:
-				return Accept{}, fmt.Errorf("%q is not any, members, operator or owner:KEY,…", w)
+				return Accept{}, fmt.Errorf("%q is not any, public, members, operator or owner:KEY,…", w)
 			}
 		}
 	}
@@ -65,6 +68,9 @@ func (a Accept) String() string {
 	var words []string
 	if a.Any {
 		words = append(words, "any")
+	}
+	if a.Public {
+		words = append(words, "public")
 	}
 	if a.Members {
 		words = append(words, "members")

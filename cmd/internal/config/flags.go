@@ -47,7 +47,7 @@ func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.Var(&c.Disk, "disk", "disk offered to instances (0: what the data directory's disk can spare)")
 	fs.StringArrayVar(&c.Label, "label", c.Label, "label K=V that placement constraints can match (repeatable)")
 	fs.StringVar(&c.Region, "region", c.Region, "region of this node")
-	fs.StringArrayVar(&c.Accept, "accept", c.Accept, "whose instances may run here: any, members, operator or owner:KEY,… (default: operator; members after --join)")
+	fs.StringArrayVar(&c.Accept, "accept", c.Accept, "whose instances may run here: any, public, members, operator or owner:KEY,… (default: operator; members after --join)")
 	fs.StringArrayVar(&c.Operator, "operator", c.Operator, "owner key of an operator of this node (repeatable)")
 	fs.Var(&c.TakeoverDelay, "takeover-delay", "how long to wait before taking over a replica of a dead node (0: 10s)")
 	fs.Var(&c.CheckpointEvery, "checkpoint-every", "interval of automatic checkpoints of volumes (0: none, not even before a release)")

@@ -54,7 +54,7 @@ func (e *BudgetError) Error() string {
 func (e *BudgetError) Unwrap() error { return ErrQuota }
 
 // Budget returns the most memory, in bytes, that key's statements may take on a node. It is 0 for a
-// member without a budget. The members with a budget are the strangers of a public network.
+// member without a budget. A member with a budget is called a public member.
 func (v *View) Budget(key stmt.Key) uint64 { return v.members.budget[key] }
 
 // budgetOf returns the largest budget among the root's admissions of key, or without those among its

@@ -1,7 +1,7 @@
 package state
 
-// Public reports whether the root key has ever published a ticket, so that strangers may be
-// members. It is false in an open network.
+// Public reports whether the root key has ever published a ticket, so that anybody may be a
+// member. It is false in an open network.
 func (v *View) Public() bool { return v.members.public > 0 }
 
 // countPublic counts an admission that is added (1) or dropped (-1). a may be nil. An admission by a

@@ -56,6 +56,8 @@ type Spec struct {
 	Leaving []stmt.Key
 	// Vouches are those of the keys in Operators, or without any the owner's. The View fills them.
 	Vouches []Vouches
+	// OwnerIsPublic means that the owner is a public member: it has a budget. The View fills it.
+	OwnerIsPublic bool
 	// PackProofs show that the owner knows the content of its latest packs; see internal/packproof.
 	PackProofs []string
 

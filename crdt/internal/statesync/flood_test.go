@@ -186,6 +186,7 @@ func measureFlood(t *testing.T, n int, send func(member int, f *flooder)) (heap,
 			f.sign(stmt.Statement{Kind: stmt.KindMember, Via: invite}, fields{"key": stmt.KeyOf(member), "role": role, "more": make([]byte, 380)})
 		}
 		f.key = member
+		f.sign(stmt.Statement{Kind: stmt.KindNode}, fields{"cpus": 64, "mem": 1 << 40, "disk": 1 << 40})
 		send(i, f)
 		if _, err := r.mergeFromPeer("hostile", f.raws, time.Time{}); err != nil {
 			t.Fatal(err)

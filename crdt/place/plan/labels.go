@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -56,6 +57,24 @@ func AcceptLabelOf(anybody bool, owners []stmt.Key) string {
 	}
 	slices.Sort(words)
 	return "keys:" + strings.Join(words, ",")
+}
+
+// acceptInvited starts the AcceptLabel of a node that accepts all owners except the public members, and
+// of those the ones that follow. Older nodes read it as "any".
+const acceptInvited = "invited+"
+
+// AcceptInvitedLabelOf returns the value of AcceptLabel for all owners without a budget, and for more.
+func AcceptInvitedLabelOf(more []stmt.Key) string { return acceptInvited + AcceptLabelOf(false, more) }
+
+// IsInvitedLabel reports whether AcceptInvitedLabelOf made the label.
+func IsInvitedLabel(label string) bool { return strings.HasPrefix(label, acceptInvited) }
+
+// acceptsOwnerOf is LabelAccepts for the owner of s, who may be a public member.
+func acceptsOwnerOf(label string, s *crdt.Spec) bool {
+	if s.OwnerIsPublic {
+		label = strings.TrimPrefix(label, acceptInvited)
+	}
+	return LabelAccepts(label, s.Owner)
 }
 
 // LabelAccepts reports whether a node with this AcceptLabel runs instances of owner. The zero key

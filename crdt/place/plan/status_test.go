@@ -356,3 +356,19 @@ func TestStatusSaysThatNoNodeOffersAGPU(t *testing.T) {
 		t.Errorf("with another model: %s", got)
 	}
 }
+
+func TestANodeForInvitedOwnersIsNotRankedForPublicMembers(t *testing.T) {
+	w, s := world3()
+	s.Owner = stmt.Key{9}
+	for _, tc := range []struct {
+		public bool
+		named  []stmt.Key
+		want   bool
+	}{{false, nil, true}, {true, nil, false}, {true, []stmt.Key{s.Owner}, true}} {
+		s.OwnerIsPublic, w.Nodes[0].Labels = tc.public, map[string]string{AcceptLabel: AcceptInvitedLabelOf(tc.named)}
+		ranked, why := w.eligibleFilter(s, w.isAvailable)(0), w.ineligibleReason(&w.Nodes[0], s)
+		if ranked != tc.want || (why == "") != tc.want {
+			t.Errorf("%+v: ranked %v, reason %q", tc, ranked, why)
+		}
+	}
+}

@@ -31,7 +31,7 @@ func (w World) isPinnedByVolumes(s *crdt.Spec, c crdt.Claim) bool {
 		return false
 	}
 	n := w.nodeRecord(c.Node)
-	return n != nil && (n.Labels[VolumesLabel] == VolumesKept || s.HasCopies()) && w.MayRun(s, n.Key) && LabelAccepts(n.Labels[AcceptLabel], s.Owner)
+	return n != nil && (n.Labels[VolumesLabel] == VolumesKept || s.HasCopies()) && w.MayRun(s, n.Key) && acceptsOwnerOf(n.Labels[AcceptLabel], s)
 }
 
 // deadVolumeHolder returns the node that has the volumes of a slot, if that node does not answer.

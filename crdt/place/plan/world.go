@@ -155,7 +155,7 @@ func (w World) ineligibleReason(n *crdt.Node, s *crdt.Spec) string {
 	if !w.MayRun(s, n.Key) {
 		return "not on the operators list"
 	}
-	if !LabelAccepts(n.Labels[AcceptLabel], s.Owner) {
+	if !acceptsOwnerOf(n.Labels[AcceptLabel], s) {
 		return "does not accept this owner's instances"
 	}
 	if ok, why := place.Eligible(*s, toCandidate(n)); !ok {
