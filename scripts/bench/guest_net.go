@@ -36,7 +36,7 @@ func init() {
 }
 
 const (
-	guestNetRounds = 3
+	guestNetRounds = 5
 	guestNetWarmUp = 300 * time.Millisecond
 	guestNetWindow = 1500 * time.Millisecond
 	// guestNetOutside is the network between the host and the server.
@@ -86,7 +86,6 @@ func measureGuestNet(ctx context.Context, e *env) (map[string]float64, error) {
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", s.name, err)
 			}
-			e.logf("guest-net %s: sends %.0f Mbit/s, receives %.0f Mbit/s", s.name, send*8/1e6, receive*8/1e6)
 			if i == 0 {
 				ourSend, ourReceive = send, receive
 				continue
@@ -166,7 +165,12 @@ func (s guestStack) measure(ctx context.Context, e *env) (send, receive float64,
 	if err != nil {
 		return 0, 0, err
 	}
-	defer stop()
+	defer func() {
+		if cpu := stop(); err == nil {
+			e.logf("guest-net %s: sends %.0f Mbit/s, receives %.0f Mbit/s, and needs %.2f s of processor time per GB", s.name, send*8/1e6, receive*8/1e6,
+				cpu.Seconds()/((send+receive)*(guestNetWarmUp+guestNetWindow).Seconds()/1e9))
+		}
+	}()
 	var l net.Listener
 	if err := server.Do(func() (err error) { l, err = net.Listen("tcp", "192.0.2.2:5201"); return err }); err != nil {
 		return 0, 0, err
@@ -215,14 +219,15 @@ func openGuestTap(ctx context.Context, vm *wgtest.NetNS, mtu int) (tap *os.File,
 	return tap, err
 }
 
-// start connects the tap device to the stack, which runs in the host's namespace until stop.
-func (s guestStack) start(ctx context.Context, e *env, host *wgtest.NetNS, tap *os.File) (stop func(), err error) {
+// start connects the tap device to the stack, which runs in the host's namespace until stop. stop
+// returns the processor time of the stack.
+func (s guestStack) start(ctx context.Context, e *env, host *wgtest.NetNS, tap *os.File) (stop func() time.Duration, err error) {
 	if s.argv == nil {
 		qemu := host.Command(ctx, "qemu-system-x86_64", "-machine", "none", "-nodefaults", "-display", "none",
 			"-netdev", "tap,id=guest,fd=3", "-netdev", "user,id=stack,net="+guest.Subnet+",host="+guest.Gateway,
 			"-netdev", "hubport,id=a,hubid=0,netdev=guest", "-netdev", "hubport,id=b,hubid=0,netdev=stack")
 		qemu.ExtraFiles = []*os.File{tap}
-		return func() { _, _ = qemu.Process.Kill(), qemu.Wait() }, qemu.Start() // it is killed on purpose
+		return func() time.Duration { return endProcess(qemu, 0) }, qemu.Start()
 	}
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err == nil {
@@ -245,11 +250,17 @@ func (s guestStack) start(ctx context.Context, e *env, host *wgtest.NetNS, tap *
 	}
 	go carryFromGuest(nic, tap)
 	go carryToGuest(tap, nic)
-	return func() {
+	return func() time.Duration {
 		nic.Close()
-		defer time.AfterFunc(time.Second, func() { _ = stack.Process.Kill() }).Stop() // ours first writes its profile
-		_ = stack.Wait()                                                              // it is ended on purpose
+		return endProcess(stack, time.Second) // ours first writes its profile
 	}, nil
+}
+
+// endProcess kills a process unless it ends within patience, and returns its processor time.
+func endProcess(cmd *exec.Cmd, patience time.Duration) time.Duration {
+	defer time.AfterFunc(patience, func() { _ = cmd.Process.Kill() }).Stop() // it may have ended
+	_ = cmd.Wait()                                                           // it is ended on purpose
+	return cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
 }
 
 // carryFromGuest frames packets as QEMU does, until either file is closed.
