@@ -145,7 +145,7 @@ func raiseBudgetHint(member stmt.Key, budget uint64) string {
 }
 
 func budgetProblem(e *crdt.BudgetError) error {
-	return api.Problemf(api.ExitNotAllowed, "with this change, your instances, secrets and keys would take %s on every node, and this network gives your key a budget of %s",
+	return api.Problemf(api.ExitNotAllowed, "with this change, your instances, secrets and keys would take %s on every node, including a reserve, and this network gives your key a budget of %s",
 		phrase.Bytes(e.Needed), phrase.Bytes(e.Budget)).WithHint("delete instances or secrets that you no longer need (form ls, form rm); or " + raiseBudgetHint(e.Member, e.Budget))
 }
 
@@ -168,7 +168,7 @@ func (h *hostInfo) publicChecks() (out []api.Check) {
 	if older := nodesWithoutBudgets(v); len(older) > 0 {
 		out = append(out, api.Check{
 			Name: "older nodes", State: "warn", Fix: "upgrade them",
-			Detail: "these nodes enforce no budgets, so public members can fill their memory and make them disagree with the others: " + summariseKeys(older, v.ShowNode),
+			Detail: "these nodes treat public members as invited, so those can run apps there, fill their memory and make them disagree with the others: " + summariseKeys(older, v.ShowNode),
 		})
 	}
 	if budget := v.Budget(self); budget > 0 {
