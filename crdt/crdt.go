@@ -270,6 +270,12 @@ func Transient(err error) bool { return state.Transient(err) }
 // NewScopes checks the words that say what a limited key may do. Errors wrap ErrInvalid.
 func NewScopes(words ...string) (Scopes, error) { return state.NewScopes(words...) }
 
+// A spec that names its hosts requires the node label HostsLabel to be HostsNamed.
+const (
+	HostsLabel = state.HostsLabel
+	HostsNamed = state.HostsNamed
+)
+
 // SignVouch signs a key's vouch for a node. Errors wrap ErrInvalid.
 func SignVouch(key ed25519.PrivateKey, network stmt.NetworkID, v Vouch) ([]byte, error) {
 	return state.SignVouch(key, network, v)

@@ -187,7 +187,7 @@ func shipInstance(r *run, s scenario.Step, rng *rand.Rand) {
 
 func (r *run) trustedKeys() (out []stmt.Key) {
 	for i := range r.Nodes() {
-		if !slices.Contains(r.plan.Liars, i) {
+		if !slices.Contains(r.plan.Liars, i) && len(out) < crdt.MaxHosts {
 			out = append(out, r.Key(i))
 		}
 	}

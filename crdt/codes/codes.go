@@ -71,6 +71,7 @@ const (
 	Unconfirmed   Code = "unconfirmed" // the node is back, but its claim may be out of date
 	Released      Code = "released"
 	NoMajority    Code = "no-majority"
+	Refused       Code = "refused" // by the operator of its node
 	OverQuota     Code = "over-quota"
 	NoNode        Code = "no-node"
 	NoMemory      Code = "no-memory" // NoNode, but a node would have room for less memory

@@ -20,7 +20,11 @@ type Domain struct {
 
 // DomainOf returns a node's failure domain.
 func DomainOf(c Candidate) Domain {
-	switch name := c.Labels[DomainLabel]; {
+	name := c.Labels[DomainLabel]
+	if c.hasVouchedDomain {
+		name = c.vouchedDomain
+	}
+	switch {
 	case name != "":
 		return Domain{Name: name}
 	case !c.Operator.IsZero():

@@ -9,7 +9,8 @@
 //   - The nodes for R replicas are the first R of one order per instance ([Order]). When a node
 //     leaves, joins or changes weight, only the replicas that it loses or wins are affected.
 //   - A node's chance to come first is proportional to its weight. Weight depends on total
-//     capacity, so running replicas do not change the order.
+//     capacity, so running replicas do not change the order. Without a vouch, it is at most
+//     [UnvouchedWeight].
 //   - No node is preferred for two slots of one instance. No failure domain ([DomainOf]) gets a
 //     further node while another domain with fewer has one left. A domain's chance to come first is
 //     the sum of its nodes' chances, so a small domain gets more than its share of the later
@@ -44,12 +45,18 @@ type Candidate struct {
 	GPU      string // "model:n"
 	Draining bool
 	Alive    bool
+	// Unvouched means that Total is only the node's own word; see Believed.
+	Unvouched bool
+
+	vouchedDomain    string
+	hasVouchedDomain bool
 }
 
 // Eligible reports whether c may run spec, and if not, gives a one-line reason. It checks
 // constraints and total capacity. Free capacity is the planner's concern, and must not change a
 // ranking.
 func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
+	c = Believed(&spec, c)
 	switch {
 	case !c.Alive:
 		return false, "not alive"
@@ -57,8 +64,8 @@ func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 		return false, "draining"
 	case len(spec.Critical) > 0:
 		return false, "the spec needs a newer version: " + strings.Join(spec.Critical, ", ")
-	case !isOperatorAllowed(spec, c):
-		return false, "not on the operators list"
+	case len(spec.Operators) > 0 && !spec.Names(c.Key, c.Operator):
+		return false, "not one of the instance's hosts"
 	case spec.Region != "" && spec.Region != c.Region:
 		return false, fmt.Sprintf("region %q, wanted %q", c.Region, spec.Region)
 	case spec.GPU != "" && c.GPU == "":
@@ -75,11 +82,6 @@ func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 		return false, "too small: " + what
 	}
 	return true, ""
-}
-
-func isOperatorAllowed(spec crdt.Spec, c Candidate) bool {
-	return len(spec.Operators) == 0 || slices.Contains(spec.Operators, c.Key) ||
-		(!c.Operator.IsZero() && slices.Contains(spec.Operators, c.Operator))
 }
 
 // hasGPU compares "model[:n]" with "model:n"; a missing count is 1.
@@ -125,7 +127,8 @@ func scoreCandidates(spec crdt.Spec, cands []Candidate) []scoredNode {
 	list := make([]scoredNode, 0, len(cands))
 	for _, c := range cands {
 		if ok, _ := Eligible(spec, c); ok {
-			list = append(list, scoredNode{c.Key, DomainOf(c), scoreOf(spec.ID, c.Key), Weight(c.Total)})
+			c = Believed(&spec, c)
+			list = append(list, scoredNode{c.Key, DomainOf(c), scoreOf(spec.ID, c.Key), c.Weight()})
 		}
 	}
 	slices.SortFunc(list, compareScores)
@@ -190,8 +193,7 @@ const (
 )
 
 // Weight returns a node's share of the replicas: its memory in units of 64 MiB, counting at most 2
-// GiB per CPU. The result is between 1 and 65536, so a node that lies about its size gains little
-// over the largest honest node.
+// GiB per CPU. The result is between 1 and 65536.
 func Weight(total crdt.Resources) uint64 {
 	cpus := uint64(min(max(total.CPUs, 1), maxWeight))
 	return min(max(min(total.Memory, cpus*memoryPerCPU)/weightUnit, 1), maxWeight)

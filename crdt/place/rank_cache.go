@@ -45,11 +45,18 @@ type cachedRanking struct {
 type fieldKey struct {
 	id, region, gpu, labels, operators string
 	critical                           bool
+	owner                              stmt.Key
+	vouches                            stmt.ID
 	need                               crdt.Resources
 }
 
 func keyOf(spec crdt.Spec) fieldKey {
-	k := fieldKey{id: spec.ID, region: spec.Region, gpu: spec.GPU, critical: len(spec.Critical) > 0, need: Need(spec)}
+	k := fieldKey{id: spec.ID, region: spec.Region, gpu: spec.GPU, critical: len(spec.Critical) > 0, need: Need(spec), owner: spec.Owner}
+	for _, list := range spec.Vouches {
+		for i, b := range list.Sum {
+			k.vouches[i] ^= b
+		}
+	}
 	if len(spec.Labels) > 0 {
 		var b strings.Builder
 		for _, l := range sortedKeys(spec.Labels) {
@@ -119,7 +126,7 @@ func (f *Field) addCandidate(c Candidate) int32 {
 		f.named[d] = int32(len(f.named))
 	}
 	f.all = append(f.all, c)
-	f.weights = append(f.weights, Weight(c.Total))
+	f.weights = append(f.weights, c.Weight())
 	f.domains = append(f.domains, f.named[d])
 	f.at = append(f.at, -1)
 	return int32(len(f.all) - 1)
@@ -127,7 +134,7 @@ func (f *Field) addCandidate(c Candidate) int32 {
 
 // ranksAlike compares every field of a candidate that affects its rank.
 func ranksAlike(a, b *Candidate) bool {
-	return a.Key == b.Key && a.Operator == b.Operator && a.Total == b.Total && a.Region == b.Region && a.GPU == b.GPU &&
+	return a.Key == b.Key && a.Operator == b.Operator && a.Total == b.Total && a.Region == b.Region && a.GPU == b.GPU && a.Unvouched == b.Unvouched &&
 		maps.Equal(a.Labels, b.Labels)
 }
 
@@ -138,7 +145,14 @@ type scoredID struct {
 }
 
 func (f *Field) scoreFor(spec *crdt.Spec, id int32) scoredID {
-	return scoredID{scoreOf(spec.ID, f.all[id].Key), f.weights[id], id}
+	return scoredID{scoreOf(spec.ID, f.all[id].Key), f.weightFor(spec, id), id}
+}
+
+func (f *Field) weightFor(spec *crdt.Spec, id int32) uint64 {
+	if len(spec.Vouches)+len(spec.Operators) == 0 && f.all[id].Operator.IsZero() {
+		return f.weights[id]
+	}
+	return Believed(spec, f.all[id]).Weight()
 }
 
 // compareScores is like the function of that name.
@@ -192,14 +206,14 @@ func (f *Field) rankBest(spec *crdt.Spec) *cachedRanking {
 		if !f.isEligible(spec, id) {
 			continue
 		}
-		x := uniformHash(spec.ID, f.all[id].Key)
+		x, weight := uniformHash(spec.ID, f.all[id].Key), f.weightFor(spec, id)
 		if len(best) == f.best {
 			whole = false
-			if last := best[f.best-1]; negLog2LowerBound(x)*last.weight > last.score*f.weights[id] {
+			if last := best[f.best-1]; negLog2LowerBound(x)*last.weight > last.score*weight {
 				continue
 			}
 		}
-		d := scoredID{negLog2(x), f.weights[id], id}
+		d := scoredID{negLog2(x), weight, id}
 		i, _ := slices.BinarySearchFunc(best, d, f.compareScores)
 		best = slices.Insert(best, i, d)
 		best = best[:min(len(best), f.best)]
@@ -257,6 +271,15 @@ func (f *Field) iterateByScore(spec *crdt.Spec, able func(i int) bool) (next fun
 // that it examines, in score order.
 func (f *Field) Order(spec crdt.Spec, able func(i int) bool) iter.Seq[int] {
 	return func(yield func(int) bool) {
+		if len(spec.Operators) > 0 && len(spec.Vouches) > 0 { // its nodes are few, and have other domains
+			at := map[stmt.Key]int{}
+			for _, k := range spreadOverDomains(f.listByScore(&spec, able, at), nil) {
+				if !yield(at[k]) {
+					return
+				}
+			}
+			return
+		}
 		next, more := f.iterateByScore(&spec, able), f.present > 0
 		var waiting []int32 // their domains have already contributed in this round
 		given := make([]uint64, f.domainSetLen())
@@ -286,12 +309,19 @@ func (f *Field) Order(spec crdt.Spec, able func(i int) bool) iter.Seq[int] {
 
 // Rank is like the function [Rank], for the candidates that able accepts.
 func (f *Field) Rank(spec crdt.Spec, slot int, able func(i int) bool, held map[stmt.Key]int) []stmt.Key {
-	var list []scoredNode
-	next := f.iterateByScore(&spec, able)
+	return rankScored(f.listByScore(&spec, able, nil), max(spec.Replicas, slot+1), slot, held)
+}
+
+// listByScore returns all results of iterateByScore. It notes their indexes in at, unless that is nil.
+func (f *Field) listByScore(spec *crdt.Spec, able func(i int) bool, at map[stmt.Key]int) (list []scoredNode) {
+	next := f.iterateByScore(spec, able)
 	for id, ok := next(); ok; id, ok = next() {
-		list = append(list, scoredNode{key: f.all[id].Key, domain: DomainOf(f.all[id])})
+		list = append(list, scoredNode{key: f.all[id].Key, domain: DomainOf(Believed(spec, f.all[id]))})
+		if at != nil {
+			at[f.all[id].Key] = int(f.at[id])
+		}
 	}
-	return rankScored(list, max(spec.Replicas, slot+1), slot, held)
+	return list
 }
 
 // markDomain adds a candidate's domain to given, and reports whether it was there already.

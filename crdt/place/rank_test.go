@@ -154,7 +154,7 @@ func TestEligible(t *testing.T) {
 		{"critical key unknown", crdt.Spec{Critical: []string{"tpm"}}, nil, "the spec needs a newer version: tpm"},
 		{"operator listed", crdt.Spec{Operators: []stmt.Key{op}}, nil, ""},
 		{"node listed", crdt.Spec{Operators: []stmt.Key{key(1)}}, nil, ""},
-		{"operator not listed", crdt.Spec{Operators: []stmt.Key{key(2)}}, nil, "not on the operators list"},
+		{"operator not listed", crdt.Spec{Operators: []stmt.Key{key(2)}}, nil, "not one of the instance's hosts"},
 		{"region", crdt.Spec{Region: "us"}, nil, `region "eu", wanted "us"`},
 		{"label", crdt.Spec{Labels: map[string]string{"disk": "ssd"}}, nil, ""},
 		{"label differs", crdt.Spec{Labels: map[string]string{"disk": "hdd"}}, nil, "label disk=hdd missing"},

@@ -71,12 +71,13 @@ type node struct {
 	isDraining    bool
 
 	// Faults.
-	isAbsent   bool          // it has not joined yet
-	isGone     bool          // for good
-	isNewer    bool          // the daemon is of the newer version
-	staleView  *worldView    // for the mutant StaleViews
-	wallOffset time.Duration // sum of the wall clock's jumps
-	isLiar     bool          // see Sim.Corrupt
+	isAbsent   bool           // it has not joined yet
+	isGone     bool           // for good
+	isNewer    bool           // the daemon is of the newer version
+	staleView  *worldView     // for the mutant StaleViews
+	wallOffset time.Duration  // sum of the wall clock's jumps
+	isLiar     bool           // see Sim.Corrupt
+	offer      crdt.Resources // zero: Config.Node
 
 	// Sleep and synchronisation.
 	steppedAt    time.Duration // host clock: the detector's last step

@@ -1,6 +1,7 @@
 package des
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"maps"
@@ -160,7 +161,7 @@ func (n *node) setWake(at time.Duration) {
 }
 
 func (n *node) nodeRecord() crdt.Node {
-	total := n.sim.cfg.Node
+	total := cmp.Or(n.offer, n.sim.cfg.Node)
 	if n.sim.cfg.Mutant == OverPromises {
 		total.Memory *= 4
 	}

@@ -28,6 +28,18 @@ func (s *Spec) VouchFor(node stmt.Key) (Vouch, bool) {
 	return Vouch{}, false
 }
 
+// A spec that requires HostsLabel to be HostsNamed runs only on nodes that know vouches.
+const (
+	HostsLabel = "formd.hosts"
+	HostsNamed = "named"
+)
+
+// trustsOperator reports whether s.Operators includes the nodes that the root key assigns to a key. With
+// HostsLabel it does not, or the root key could make any node a host.
+func (s *Spec) trustsOperator(operator stmt.Key) bool {
+	return !operator.IsZero() && s.Labels[HostsLabel] == "" && slices.Contains(s.Operators, operator)
+}
+
 // Names reports whether s.Operators has a node's key, its operator, or a key in s.Vouches that vouches
 // for it. operator is the one that the root key has assigned, or zero.
 func (s *Spec) Names(node, operator stmt.Key) bool {
@@ -35,7 +47,7 @@ func (s *Spec) Names(node, operator stmt.Key) bool {
 		return false
 	}
 	_, vouched := s.VouchFor(node)
-	return vouched || slices.Contains(s.Operators, node) || !operator.IsZero() && slices.Contains(s.Operators, operator)
+	return vouched || slices.Contains(s.Operators, node) || s.trustsOperator(operator)
 }
 
 // MayRun reports whether the claims of a node count for an instance. The node must be a member. If the
@@ -48,10 +60,9 @@ func (v *View) MayRun(spec *Spec, node stmt.Key) bool {
 		return true
 	}
 	// The spec may come from an Author, which knows no vouches.
-	operator := v.OperatorOf(node)
-	return slices.ContainsFunc(spec.Operators, func(k stmt.Key) bool {
+	return spec.trustsOperator(v.OperatorOf(node)) || slices.ContainsFunc(spec.Operators, func(k stmt.Key) bool {
 		vouch, has := v.VouchesBy(k).For(node)
-		return k == node || k == operator && !k.IsZero() || has && !vouch.Withdrawn
+		return k == node || has && !vouch.Withdrawn
 	})
 }
 

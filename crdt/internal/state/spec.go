@@ -58,7 +58,7 @@ type Spec struct {
 	Vouches []Vouches
 	// OwnerIsPublic means that the owner is a public member: it has a budget. The View fills it.
 	OwnerIsPublic bool
-	// PackProofs show that the owner knows the content of its latest packs; see internal/packproof.
+	// PackProofs show that the owner knows the content of its latest packs; see cmd/internal/packguard.
 	PackProofs []string
 
 	// Fallback is the release to return to if this one fails. Its maps and slices are never modified.

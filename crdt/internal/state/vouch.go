@@ -222,3 +222,12 @@ func (v *View) Vouchers() (out []Vouches) {
 	slices.SortFunc(out, func(a, b Vouches) int { return a.By.Compare(b.By) })
 	return out
 }
+
+// VouchStatements returns the raw form of VouchesBy.
+func (v *View) VouchStatements(key stmt.Key) (raws [][]byte) {
+	list, _ := v.vouchers.get(key)
+	for _, r := range list.recs {
+		raws = append(raws, r.raw)
+	}
+	return raws
+}

@@ -74,7 +74,7 @@ func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm 
 		}
 	}
 	before := p.reserved[id]
-	if p.tryReserveAs(id, need) != "" {
+	if p.tryReserveAs(id, s) != "" {
 		return false
 	}
 	if before == (crdt.Resources{}) {

@@ -41,10 +41,14 @@ func (p *planner) countReservations() {
 				continue
 			}
 			id, need := VMID(c.Instance, c.Slot), place.Need(*s)
+			vm, exists := p.VMs[id]
+			if isRefused(c) && (!exists || vm.Phase == VMStopped) {
+				p.reserved[id] = crdt.Resources{Disk: max(vm.Size.Disk, need.Disk)}
+				continue
+			}
 			if needsRoom(c) {
 				needs[id] = need
 			}
-			vm, exists := p.VMs[id]
 			granted := needsRoom(c) && s.Phase != crdt.PhaseStopped && c.SpecGeneration >= s.Generation
 			if granted || exists && vm.Size == (crdt.Resources{}) {
 				p.reserved[id] = maxResources(p.reserved[id], need)
@@ -85,14 +89,14 @@ func (p *planner) reserve(id string, need crdt.Resources) {
 // tryReserve reserves what the current spec of a claim needs, or explains why this node has no
 // room. It does not check resources that are reserved already.
 func (p *planner) tryReserve(s *crdt.Spec, c crdt.Claim) string {
-	return p.tryReserveAs(VMID(c.Instance, c.Slot), place.Need(*s))
+	return p.tryReserveAs(VMID(c.Instance, c.Slot), s)
 }
 
-func (p *planner) tryReserveAs(id string, need crdt.Resources) string {
+func (p *planner) tryReserveAs(id string, s *crdt.Spec) string {
 	if p.self == nil {
 		return ""
 	}
-	part, has := p.reserved[id], p.self.Total
+	need, part, has := place.Need(*s), p.reserved[id], p.self.Total
 	switch {
 	case need.CPUs > part.CPUs && p.reservedTotal.CPUs-part.CPUs+need.CPUs > has.CPUs*CPUOvercommit:
 		return reasonNoCPUs
@@ -100,6 +104,10 @@ func (p *planner) tryReserveAs(id string, need crdt.Resources) string {
 		return reasonNoMemory
 	case need.Disk > part.Disk && p.reservedTotal.Disk-part.Disk+need.Disk > has.Disk:
 		return reasonNoDisk
+	case maxResources(part, need) != part:
+		if why := p.limitReason(p.self, s, need, id); why != "" {
+			return "its node has no room: " + why
+		}
 	}
 	p.reserve(id, need)
 	return ""
@@ -141,20 +149,25 @@ func (w World) usageByNode() map[stmt.Key]crdt.Resources {
 	}
 	used := map[stmt.Key]crdt.Resources{}
 	for i := range w.Instances {
-		s := &w.Instances[i]
-		for _, c := range w.Claims[s.ID] {
-			if !needsRoom(c) {
-				continue
-			}
-			used[c.Node] = addResources(used[c.Node], place.Need(*s))
-		}
-		for _, c := range w.Copies[s.ID] {
-			if c.Copy.HasCopy && c.Slot < s.Replicas && (c.CopyOnly || !needsRoom(c)) {
-				used[c.Node] = addResources(used[c.Node], crdt.Resources{Disk: place.Need(*s).Disk})
-			}
-		}
+		w.eachUse(&w.Instances[i], func(node stmt.Key, r crdt.Resources) { used[node] = addResources(used[node], r) })
 	}
 	return used
+}
+
+// eachUse calls use for each replica and each copy of s, with its node and its size.
+func (w World) eachUse(s *crdt.Spec, use func(node stmt.Key, r crdt.Resources)) {
+	for _, c := range w.Claims[s.ID] {
+		if isRefused(c) {
+			use(c.Node, crdt.Resources{Disk: place.Need(*s).Disk})
+		} else if needsRoom(c) {
+			use(c.Node, place.Need(*s))
+		}
+	}
+	for _, c := range w.Copies[s.ID] {
+		if c.Copy.HasCopy && c.Slot < s.Replicas && (c.CopyOnly || !needsRoom(c)) {
+			use(c.Node, crdt.Resources{Disk: place.Need(*s).Disk})
+		}
+	}
 }
 
 // Used returns the resources that a node's claims use at the current specs.

@@ -341,7 +341,7 @@ func (p *planner) mayFound(s *crdt.Spec, c *crdt.Claim) bool {
 	want := p.out.VMs[at]
 	vm, exists := p.VMs[id]
 	if !want.Copied {
-		return s.Phase == crdt.PhaseStopped && vm.Phase == VMStopped
+		return (s.Phase == crdt.PhaseStopped || isRefused(*c)) && vm.Phase == VMStopped
 	}
 	return !exists || vm.Phase == VMStopped || vm.Why.Code == codes.AwaitsCopy || vm.Restart == want.Restart
 }

@@ -25,8 +25,10 @@ const (
 type handover struct {
 	target      stmt.Key
 	step        crdt.Handover
-	isForbidden bool // the VM must not run here, even without a target
+	prohibition cause // why the VM must not run here, even without a target
 }
+
+func (h handover) isForbidden() bool { return h.prohibition.text != "" }
 
 // planHandover decides whether the holder passes its replica on. It notes the end of a move in c.
 func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
@@ -36,8 +38,8 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 			p.copyTimer(key)
 		}
 	}
-	if !p.World.MayRun(s, p.Self) || !p.acceptsOwner(s) {
-		return p.leaveAtOnce(r)
+	if why := p.prohibition(s, *c); why.text != "" {
+		return p.leaveAtOnce(r, why)
 	}
 	move, ordered := pendingMove(s, *c)
 	if ordered && move.To == p.Self {
@@ -83,8 +85,8 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 
 // leaveAtOnce hands a replica that this node must not run to the standby whose turn comes first. That
 // standby may no longer see this node's claim, and then takes over as from a forgotten node.
-func (p *planner) leaveAtOnce(r *slotRole) handover {
-	h := handover{isForbidden: true}
+func (p *planner) leaveAtOnce(r *slotRole, why cause) handover {
+	h := handover{prohibition: why}
 	r.want.Off = false
 	for _, k := range p.World.takeoverTurns(r.spec, r.data, p.usedBy) {
 		if k != p.Self {

@@ -77,10 +77,10 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	case exists && p.isSwitching(r, h):
 		p.keep[c.Pack] = true
 		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, unchangedVM(c, vm, true))
-	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden:
+	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden():
 		p.keep[c.Pack], p.keep[s.Pack] = true, true
 		p.stopVM(s, c, vm, exists)
-		if exists && vm.Why.Code == codes.SwitchedOff && s.Phase != crdt.PhaseStopped && !h.isForbidden {
+		if exists && vm.Why.Code == codes.SwitchedOff && s.Phase != crdt.PhaseStopped && !h.isForbidden() {
 			p.out.VMs[firstVM].Run = true // it stays off, and a stop would make its next node start it
 		}
 	case !exists && (kept || p.runsOtherSlot(r)):
@@ -100,7 +100,9 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	}
 	p.noteDiskInUse(s, &p.out.Claims[first], p.out.VMs[firstVM:])
 	switch o := &p.out.Claims[first]; {
-	case h.isForbidden && h.target.IsZero():
+	case h.prohibition.code == codes.Refused:
+		noteProhibition(o, h.prohibition)
+	case h.isForbidden() && h.target.IsZero():
 		setReason(o, codes.NoNode, reasonForbidden+reasonNoSuccessor)
 	case h.step != 0:
 		setReason(o, codes.Moving, fmt.Sprintf(reasonMoves, p.World.nodeName(h.target)))

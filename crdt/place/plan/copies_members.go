@@ -99,7 +99,8 @@ func (w World) isExcluded(s *crdt.Spec, n *crdt.Node) bool {
 
 // mayGetCopy reports whether a node could become a new standby now.
 func (p *planner) mayGetCopy(s *crdt.Spec, n *crdt.Node) bool {
-	return keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !Unwritable(n.Labels) && p.usedBy(n.Key).Disk+place.Need(*s).Disk <= n.Total.Disk
+	need := crdt.Resources{Disk: place.Need(*s).Disk}
+	return keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !Unwritable(n.Labels) && p.usedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
 }
 
 func (p *planner) isLongAway(k stmt.Key) bool {
@@ -119,18 +120,18 @@ func (p *planner) isStalled(r *slotRole, k stmt.Key) bool {
 func (p *planner) bestNewMember(s *crdt.Spec, chosen []stmt.Key, able func(*crdt.Node) bool) (best stmt.Key, found bool) {
 	domains, region := map[place.Domain]int{}, ""
 	if p.self != nil {
-		region = p.self.Region
+		region = believedCandidate(s, p.self).Region
 	}
 	for _, k := range append([]stmt.Key{p.Self}, chosen...) {
 		if n := p.World.nodeRecord(k); n != nil {
-			domains[place.DomainOf(toCandidate(n))]++
+			domains[place.DomainOf(believedCandidate(s, n))]++
 		}
 	}
 	lowest := 0
 	for i := range p.World.rankedNodes(s, func(n *crdt.Node) bool { return n.Key != p.Self && !slices.Contains(chosen, n.Key) && able(n) }) {
 		n := &p.World.Nodes[i]
-		cost := domains[place.DomainOf(toCandidate(n))]
-		if n.Region != region {
+		cost := domains[place.DomainOf(believedCandidate(s, n))]
+		if believedCandidate(s, n).Region != region {
 			cost += crdt.MaxCopies
 		}
 		if !found || cost < lowest {
@@ -155,7 +156,7 @@ func (p *planner) chooseVoters(r *slotRole, standbys []stmt.Key) []stmt.Key {
 	}
 	voters, present := []stmt.Key{p.Self}, r.presentMembers(p.Self, crdt.WantedVoter, r.status.Voters)
 	add := func(node *crdt.Node) {
-		if len(voters) == n || !keepsCopies(node) || slices.Contains(voters, node.Key) || !p.World.MayRun(r.spec, node.Key) {
+		if len(voters) == n || !keepsCopies(node) || slices.Contains(voters, node.Key) || !p.World.isNamed(r.spec, node) {
 			return
 		}
 		if slices.Contains(present, node.Key) && !p.isLongAway(node.Key) || !p.World.isDead(node.Key) && !node.Full && !Unwritable(node.Labels) {

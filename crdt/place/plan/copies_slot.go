@@ -141,7 +141,7 @@ func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt
 	if part.HasCopy {
 		need.Disk, used.Disk = 0, 0
 	}
-	if why := shortfallReason(n, used, need); why != "" {
+	if why := cmp.Or(shortfallReason(n, used, need), w.limitReason(n, s, need)); why != "" {
 		return "has no room: " + why
 	}
 	return ""

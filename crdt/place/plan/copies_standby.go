@@ -141,7 +141,7 @@ func (p *planner) planStandbyNeeds(s *crdt.Spec) bool {
 
 // AdmitCopy returns the owner of a slot, or an error if the node from may not ask this node about the
 // slot's data. withCopy means that from asks this node to keep a new copy. Of in, only Self, World, VMs,
-// Copies and Accepts count.
+// Copies, Accepts and Refuses count.
 func AdmitCopy(in Input, slot Slot, from stmt.Key, withCopy bool) (owner stmt.Key, err error) {
 	w := in.World
 	at, known := slices.BinarySearchFunc(w.Instances, slot.Instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) })
@@ -153,7 +153,7 @@ func AdmitCopy(in Input, slot Slot, from stmt.Key, withCopy bool) (owner stmt.Ke
 	case slot.Slot < 0 || slot.Slot >= s.Replicas:
 		return owner, fmt.Errorf("the instance has no replica %d", slot.Slot)
 	case !w.MayRun(s, from) || !w.MayRun(s, in.Self):
-		return owner, errors.New("one of the two nodes is not on the instance's operators list")
+		return owner, errors.New("one of the two nodes is not among the instance's hosts")
 	case withCopy:
 		err = newPlanner(in).checkNewCopy(s, slot.Slot, from)
 	}
@@ -183,6 +183,9 @@ func (p *planner) checkNewCopy(s *crdt.Spec, slot int, from stmt.Key) error {
 	// A new copy comes before the one that it replaces goes, and before a move.
 	case allowed < s.WantedCopies()-1 && (standbys > allowed || allowed == 0 && targetOf(d.partOf(from)) != p.Self):
 		return errors.New("the copy would be over its owner's quota")
+	}
+	if why := p.limitReason(p.self, s, crdt.Resources{Disk: place.Need(*s).Disk}, VMID(s.ID, slot)); why != "" {
+		return errors.New(why)
 	}
 	return nil
 }

@@ -27,10 +27,11 @@ type sharedDigests struct {
 
 // Digest returns the digest of in. known is false without an Index or World.Stamped. It is also false
 // while a node is draining, because that node's replicas wait for each other across instances. And it
-// is false for a node that copies concern, because standbys depend on the free disk of all nodes.
+// is false for a node that copies concern, because standbys depend on the free disk of all nodes,
+// and while any node has limits.
 func (in *Input) Digest() (s InputDigest, known bool) {
 	b := in.World.index
-	if b == nil || !in.World.Stamped || b.anyDraining || b.anyCopies || len(in.Copies) > 0 {
+	if b == nil || !in.World.Stamped || b.anyDraining || b.anyCopies || b.anyLimits || len(in.Copies) > 0 {
 		return s, false
 	}
 	hasParts := func(i int) bool { return len(b.entries[i].parts) > 0 }

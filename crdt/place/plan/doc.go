@@ -29,6 +29,8 @@
 //	orphan.go           the instance no longer exists
 //	partition.go        the node is on the smaller side of a partition
 //	fence.go            PARTITION fence: the replica needs a lease to run; see also lease_*.go
+//	hosts.go            the owner names other hosts, a vouch ends, or the operator refuses the replica
+//	terms.go            the operator's limits leave no room
 //	quota.go            the owner is over its quota
 //	capacity.go         the node has no room
 //	volumes.go          why a replica with volumes stays where it is

@@ -152,6 +152,8 @@ func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, t
 		e.addLine("it is %s", over)
 	case p.awaitsEarlierHandover(s, claims, e.Slot):
 		e.addLine("its node is draining and hands over another replica first")
+	case stranded && !p.World.MayRun(s, node):
+		e.addLine("it %s", p.World.awaitedVolumesText(s, node).text)
 	case stranded:
 		e.addLine("it waits for %s, which has its volumes; to start with empty volumes on another node, remove that node from the network: form node forget %s", p.World.nodeName(node), p.World.nodeName(node))
 	case len(turns) == 0:
@@ -213,9 +215,10 @@ func (w World) assessNodes(s *crdt.Spec) []Judged {
 		case n.Draining:
 			reason = "is draining"
 		case !runs[n.Key]:
-			reason = noRoomReason(n, used[n.Key], s)
+			reason = cmp.Or(noRoomReason(n, used[n.Key], s), w.limitReason(n, s, place.Need(*s)))
 		}
-		out = append(out, Judged{Node: n.Key, Domain: domainText(toCandidate(n)), Weight: place.Weight(n.Total), Reason: reason})
+		c := believedCandidate(s, n)
+		out = append(out, Judged{Node: n.Key, Domain: domainText(c), Weight: c.Weight(), Reason: reason})
 	}
 	return out
 }

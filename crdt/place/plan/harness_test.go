@@ -63,6 +63,7 @@ type simNode struct {
 	packs    map[string]time.Duration // complete from then on
 	timers   Timers
 	accepted func(stmt.Key) bool
+	refuses  func(*crdt.Spec) (string, bool)
 	volumes  map[string]bool // VMs that have written to volumes here
 }
 
@@ -232,7 +233,7 @@ func (c *cluster) spread() {
 func (c *cluster) world(n *simNode) World {
 	w := World{Claims: map[string][]crdt.Claim{}, Dead: map[stmt.Key]time.Duration{}, Seen: map[stmt.Key]bool{n.key: true}}
 	w.MayRun = func(s *crdt.Spec, k stmt.Key) bool {
-		return len(s.Operators) == 0 || slices.Contains(s.Operators, k)
+		return len(s.Operators) == 0 || s.Names(k, stmt.Key{}) || slices.Contains(s.Leaving, k)
 	}
 	w.Ranks = &c.ranks
 	w.Quota = func(stmt.Key) (stmt.Quota, bool) {
@@ -310,7 +311,7 @@ func (c *cluster) step(n *simNode) {
 	in := Input{
 		Leases: c.leases(n),
 		Now:    epoch + c.now, Self: n.key, World: c.world(n), VMs: c.status(n), Packs: packs,
-		Timers: n.timers, Accepts: n.accepted, Hysteresis: c.hysteresis,
+		Timers: n.timers, Accepts: n.accepted, Refuses: n.refuses, Hysteresis: c.hysteresis,
 	}
 	out := Plan(in)
 	if c.steps++; c.steps%16 == 0 {

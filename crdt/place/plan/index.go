@@ -27,6 +27,7 @@ type Index struct {
 	strays      map[stmt.Key][]string // unknown instances that a node has claims on
 	used        map[stmt.Key]crdt.Resources
 	anyDraining bool // a live node is draining
+	anyLimits   bool // the operator of a node limits other owners
 	anyCopies   bool // an instance in global has copied slots
 
 	entries []indexEntry // by position
@@ -61,6 +62,8 @@ func (w World) WithIndex(before World) World {
 		n := &w.Nodes[i]
 		b.anyDraining = b.anyDraining || n.Draining && !w.isDead(n.Key)
 	}
+	w.shares = w.sharesByNode()
+	b.anyLimits = len(w.shares) > 0
 	sameNodes := before.index != nil && nodesRankAlike(before.Nodes, w.Nodes)
 	b.findFullNodes(w, before, sameNodes)
 	p := &planner{Input: Input{World: w}, used: b.used}
@@ -151,7 +154,7 @@ func (p *planner) computeEntry(i int) indexEntry {
 // hasSameRankings reports whether the nodes rank as in before for every instance, and have room for
 // the same sizes. The caller has checked nodesRankAlike.
 func (w World) hasSameRankings(before World, b *Index) bool {
-	return before.Members == w.Members &&
+	return before.Members == w.Members && before.AmongStrangers == w.AmongStrangers &&
 		maps.EqualFunc(before.Dead, w.Dead, func(a, b time.Duration) bool { return true }) &&
 		slices.Equal(before.index.needs, b.needs) && maps.Equal(before.index.full, b.full)
 }

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -35,7 +36,7 @@ func (p *planner) tryMove(s *crdt.Spec, claims []crdt.Claim, busy bool) bool {
 		return false
 	}
 	to, from, ok := p.findMove(s, claims)
-	if !ok || to != p.Self {
+	if !ok || to != p.Self || !p.hasRoom(p.self, s) {
 		return false
 	}
 	if due := p.moveDue(s, from.Slot); p.Now < due {
@@ -72,7 +73,10 @@ func (p *planner) findMove(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from
 	}
 	able := func(n *crdt.Node) bool {
 		_, has := holds[n.Key]
-		return p.World.isAvailable(n) && (has || noRoomReason(n, p.usedBy(n.Key), s) == "")
+		attracts := func(c crdt.Claim) bool {
+			return !p.World.isDead(c.Node) && p.World.mayAttract(s, n, p.World.nodeRecord(c.Node))
+		}
+		return p.World.isAvailable(n) && (has || noRoomReason(n, p.usedBy(n.Key), s) == "" && slices.ContainsFunc(claims, attracts))
 	}
 	ranked := 0
 	for i := range p.World.rankedNodes(s, able) {
@@ -89,7 +93,7 @@ func (p *planner) findMove(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from
 			break
 		}
 	}
-	return to, from, ok
+	return to, from, ok && !from.Node.IsZero() && p.World.mayAttract(s, p.World.nodeRecord(to), p.World.nodeRecord(from.Node))
 }
 
 // steadyHolders returns the claims on s by node, and reports whether a replica of s may move. That

@@ -58,7 +58,7 @@ func TestRebalancingEnds(t *testing.T) {
 			c.ship(id, rapid.IntRange(1, 3).Draw(t, "replicas"), "p1")
 		}
 		for _, n := range c.nodes {
-			n.reg.Total = crdt.Resources{CPUs: 64, Memory: 64 << 30, Disk: 1 << 40}
+			n.reg.Total, n.reg.Operator = crdt.Resources{CPUs: 64, Memory: 64 << 30, Disk: 1 << 40}, c.specs["a"].Owner
 		}
 		for range rapid.IntRange(1, 6).Draw(t, "events") {
 			id := rapid.IntRange(1, len(c.nodes)).Draw(t, "node")
@@ -66,6 +66,7 @@ func TestRebalancingEnds(t *testing.T) {
 			case 0:
 				n := c.add(len(c.nodes) + 1)
 				n.reg.Total = crdt.Resources{CPUs: 64, Memory: rapid.Uint64Range(8, 64).Draw(t, "GiB") << 30, Disk: 1 << 40}
+				n.reg.Operator = c.specs["a"].Owner // who believes its size
 				if rack := rapid.SampledFrom([]string{"", "r1", "r2"}).Draw(t, "rack"); rack != "" {
 					n.reg.Labels = map[string]string{place.DomainLabel: rack}
 				}

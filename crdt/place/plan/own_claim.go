@@ -13,16 +13,15 @@ import (
 // planOwnClaim decides about a claim of this node on s, and reports whether the node keeps the
 // slot. kept is true if it already keeps another slot of s.
 func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, kept bool) bool {
-	switch {
+	switch why := p.prohibition(s, c); {
 	case kept:
 		p.releaseClaim(c, codes.Released, reasonSecondSlot)
 		return false
 	case unsupportedReason(s) != "":
 		p.releaseClaim(c, codes.Unsupported, unsupportedReason(s))
 		return false
-	case !p.World.MayRun(s, p.Self) || !p.acceptsOwner(s):
-		p.releaseClaim(c, codes.Released, reasonForbidden)
-		return false
+	case why.text != "":
+		return p.planProhibited(s, claims, c, why)
 	case c.Slot >= s.Replicas:
 		p.releaseClaim(c, codes.Released, reasonScaledDown)
 		return false

@@ -74,7 +74,7 @@ func (w World) hasClaim(s *crdt.Spec, node stmt.Key) bool {
 // voters. Such a claim does not hold the slot: a node that sees the majority takes over, as from a
 // failed replica.
 func isStoppedByMinority(s *crdt.Spec, c crdt.Claim) bool {
-	return countsVoters(s) && s.Phase != crdt.PhaseStopped && c.Phase == crdt.ClaimStopped
+	return countsVoters(s) && s.Phase != crdt.PhaseStopped && c.Phase == crdt.ClaimStopped && !isRefused(c)
 }
 
 // mustHaltReason explains why the partition contract forbids running the replica of c here. It is

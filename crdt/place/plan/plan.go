@@ -31,6 +31,8 @@ type Input struct {
 	Copies map[Slot]CopyStatus
 	// Accepts reports whether an owner's instances may run here. nil accepts all owners.
 	Accepts func(owner stmt.Key) bool
+	// Refuses reports whether this node's operator refuses an instance, and why. It may be nil.
+	Refuses func(s *crdt.Spec) (reason string, refused bool)
 	// TakeoverDelay is how long each rank waits for a dead node. Zero means DefaultTakeoverDelay.
 	TakeoverDelay time.Duration
 	// Hysteresis is how long the ranking must prefer another node before a running replica moves
@@ -214,6 +216,9 @@ func newPlanner(in Input) *planner {
 	in.Hysteresis = cmp.Or(in.Hysteresis, DefaultHysteresis)
 	if in.World.Ranks == nil {
 		in.World.Ranks = &Ranks{}
+	}
+	if in.World.shares == nil {
+		in.World.shares = in.World.sharesByNode()
 	}
 	p := &planner{
 		Input: in,

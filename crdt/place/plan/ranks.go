@@ -55,7 +55,7 @@ func (w World) rankingField() *place.Field {
 func (w World) eligibleFilter(s *crdt.Spec, able func(n *crdt.Node) bool) func(i int) bool {
 	return func(i int) bool {
 		n := &w.Nodes[i]
-		return w.MayRun(s, n.Key) && acceptsOwnerOf(n.Labels[AcceptLabel], s) && able(n)
+		return w.MayRun(s, n.Key) && Welcomes(n.Labels, s) && able(n)
 	}
 }
 

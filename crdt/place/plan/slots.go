@@ -115,7 +115,11 @@ func isOutdatedFailure(s *crdt.Spec, c crdt.Claim) bool {
 	return c.Phase == crdt.ClaimFailed && c.SpecGeneration < s.Generation
 }
 
-func (p *planner) acceptsOwner(s *crdt.Spec) bool { return p.Accepts == nil || p.Accepts(s.Owner) }
+// acceptsOwner reports whether this node's operator lets s run here.
+func (p *planner) acceptsOwner(s *crdt.Spec) bool {
+	_, refused := p.refusalOf(s)
+	return !refused && (p.Accepts == nil || p.Accepts(s.Owner))
+}
 
 func compareSlots(a, b crdt.Claim) int {
 	return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))

@@ -221,14 +221,15 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			} else {
 				first(&t.rolling, codes.AwaitsRollout, "replica %d waits for its turn in the rollout", slot)
 			}
+		case ok && isRefused(best) && !takers[slot] && (best.Copy == nil || best.Copy.Handover == 0):
+			first(&t.broken, codes.Refused, "replica %d is stopped on %s, which keeps its data: %s", slot, w.nodeName(best.Node), best.Reason)
 		case awaited.text != "" && awaited.code == codes.AwaitsCopy:
 			first(&t.vacant, awaited.code, "replica %d %s", slot, awaited.text)
 		case awaited.text != "":
 			first(&t.broken, awaited.code, "replica %d %s", slot, awaited.text)
-		case stranded && !hasVolumes(s):
-			first(&t.broken, codes.NodeSilent, "replica %d waits for %s, which has its disk and does not answer", slot, w.nodeName(node))
 		case stranded:
-			first(&t.broken, codes.NodeSilent, "replica %d waits for %s, which has its volumes and does not answer", slot, w.nodeName(node))
+			why := w.awaitedVolumesText(s, node)
+			first(&t.broken, why.code, "replica %d %s", slot, why.text)
 		case takers[slot]:
 			first(&t.vacant, codes.AwaitsNode, "replica %d waits for a node", slot)
 		case !ok || isOutdatedFailure(s, best):
@@ -293,7 +294,11 @@ func (w World) shortageReason(s *crdt.Spec, nobody string) cause {
 	small := *s
 	small.VCPU, small.MemoryBytes, small.DiskBytes = 1, 1, 1
 	for _, j := range w.assessNodes(s) {
-		if j.Reason == "" {
+		if j.Reason == "" || j.Reason == reasonNotNamed {
+			continue
+		}
+		if _, refused := RefusalIn(w.nodeRecord(j.Node).Labels, s); refused {
+			code, why = codes.Refused, append([]string{w.nodeName(j.Node) + " " + j.Reason}, why...)
 			continue
 		}
 		text := fmt.Sprintf("%s %s", w.nodeName(j.Node), j.Reason)
@@ -304,12 +309,15 @@ func (w World) shortageReason(s *crdt.Spec, nobody string) cause {
 			elsewhere = append(elsewhere, text)
 		} else {
 			why = append(why, text)
-			if n != nil && w.isAvailable(n) && used[n.Key].Memory+place.Need(*s).Memory > n.Total.Memory {
+			if n != nil && w.isAvailable(n) && used[n.Key].Memory+place.Need(*s).Memory > n.Total.Memory && code != codes.Refused {
 				code = codes.NoMemory
 			}
 		}
 	}
 	why = append(why, elsewhere...)
+	if len(s.Operators) > 0 {
+		nobody += " among its hosts"
+	}
 	if len(why) == 0 {
 		return cause{code, nobody + " is available"}
 	}

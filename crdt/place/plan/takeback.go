@@ -69,7 +69,7 @@ func (p *planner) shouldTakeBack(s *crdt.Spec, c, holder crdt.Claim) bool {
 	}
 	return (vm.HasVolumes || vm.HasData && vm.Incarnation == Incarnation(s, s.Pack)) &&
 		c.Generation%2 == 1 && holder.Generation%2 == 0 && holder.Generation < crdt.MaxGeneration &&
-		n != nil && n.Labels[DisksLabel] == DisksKept && p.self != nil && !p.self.Draining
+		n != nil && n.Labels[DisksLabel] == DisksKept && p.self != nil && !p.self.Draining && p.World.isNamed(s, p.self)
 }
 
 // settleIfServed settles the holder's last published claim if its replica has served under a

@@ -55,7 +55,7 @@ func (p *planner) findVacancies(s *crdt.Spec, claims []crdt.Claim) []vacancy {
 	occupied := p.World.occupiedNodes(s, claims)
 	able := func(n *crdt.Node) bool {
 		_, holds := held[n.Key]
-		return p.World.isAvailable(n) && (holds || !occupied[n.Key] && noRoomReason(n, p.usedBy(n.Key), s) == "")
+		return p.World.isAvailable(n) && (holds || !occupied[n.Key] && p.hasRoom(n, s))
 	}
 	for i := range out {
 		for _, k := range p.World.rankForSlot(s, out[i].slot, able, held) {

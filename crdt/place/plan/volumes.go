@@ -22,22 +22,26 @@ func hasVolumes(s *crdt.Spec) bool { return s.Labels[VolumesLabel] == VolumesKep
 
 // isPinnedByVolumes reports whether the node of c has the volumes of the slot.
 func (w World) isPinnedByVolumes(s *crdt.Spec, c crdt.Claim) bool {
-	if !hasVolumes(s) && !s.HasCopies() {
-		return false
-	}
-	switch c.Phase {
-	case crdt.ClaimLaunching, crdt.ClaimRunning, crdt.ClaimUnhealthy, crdt.ClaimStopped:
-	default:
+	if !hasVolumes(s) && !s.HasCopies() || !hasStarted(c) {
 		return false
 	}
 	n := w.nodeRecord(c.Node)
-	return n != nil && (n.Labels[VolumesLabel] == VolumesKept || s.HasCopies()) && w.MayRun(s, n.Key) && acceptsOwnerOf(n.Labels[AcceptLabel], s)
+	return n != nil && (n.Labels[VolumesLabel] == VolumesKept || s.HasCopies()) && w.MayRun(s, n.Key)
 }
 
-// deadVolumeHolder returns the node that has the volumes of a slot, if that node does not answer.
+// hasStarted reports whether the VM of a claim exists, and may have written to its disks.
+func hasStarted(c crdt.Claim) bool {
+	return c.Phase == crdt.ClaimLaunching || c.Phase == crdt.ClaimRunning || c.Phase == crdt.ClaimUnhealthy || c.Phase == crdt.ClaimStopped
+}
+
+// deadVolumeHolder returns the node that has the volumes of a slot, if that node does not answer or has
+// lost its vouch.
 func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (node stmt.Key, ok bool) {
 	if !hasVolumes(s) && !s.HasCopies() || w.copiedSlot(s, slot).exists() {
 		return node, false
+	}
+	if c, stranded := w.strandedClaim(s, claims, slot); stranded {
+		return c.Node, true
 	}
 	var generation uint64
 	for _, c := range claims {

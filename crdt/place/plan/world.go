@@ -30,8 +30,12 @@ type World struct {
 	Ranks *Ranks
 	// Members must change whenever the results of MayRun change.
 	Members stmt.ID
-	// MayRun reports whether node is a member that the spec's operators list allows.
+	// MayRun reports whether node is a member whose claims count for the spec.
 	MayRun func(s *crdt.Spec, node stmt.Key) bool
+	// Stranded is crdt.View.Stranded. It may be nil.
+	Stranded func(instance string) []crdt.Claim
+	// AmongStrangers is true if anybody can add a node to the network.
+	AmongStrangers bool
 	// Quota returns the quota of an owner. nil means no quotas.
 	Quota func(owner stmt.Key) (q stmt.Quota, bounded bool)
 	// Deleted reports whether owner has deleted the instance with this ID. The ID may be that of
@@ -51,20 +55,22 @@ type World struct {
 	// Stamped makes WithIndex also compute the digests that Input.Digest needs, at some cost.
 	Stamped bool
 
-	used  map[stmt.Key]crdt.Resources // cache of usageByNode
-	index *Index
+	used   map[stmt.Key]crdt.Resources // cache of usageByNode
+	shares map[stmt.Key]ownerShares    // cache of sharesByNode
+	index  *Index
 }
 
 // Counted returns w with its resource usage cached, for repeated queries. Instances and Claims must
 // not change afterwards.
 func (w World) Counted() World {
-	w.used = w.usageByNode()
+	w.used, w.shares = w.usageByNode(), w.sharesByNode()
 	return w
 }
 
 // WorldOf builds a World from a view. It includes the claims of self even on unknown instances.
 func WorldOf(v *crdt.View, self stmt.Key, dead map[stmt.Key]time.Duration) World {
 	w := World{Nodes: v.Nodes(), Show: v.ShowNode, Claims: map[string][]crdt.Claim{}, Members: v.Admissions(), MayRun: v.MayRun, Quota: v.Quota, Deleted: v.Deleted, Admitted: v.OwnerAllowed, Dead: dead}
+	w.Stranded, w.AmongStrangers = v.Stranded, v.Open() || v.Public()
 	w.Device = func(owner, key stmt.Key) string {
 		for _, d := range v.Devices(owner) {
 			if d.Key == key {
@@ -145,7 +151,7 @@ func (w World) isDead(k stmt.Key) bool {
 // toCandidate converts a node for package place, as if it were alive and not draining.
 func toCandidate(n *crdt.Node) place.Candidate {
 	return place.Candidate{
-		Key: n.Key, Operator: n.Operator, Total: n.Total, Labels: n.Labels, Region: n.Region, GPU: n.GPU, Alive: true,
+		Key: n.Key, Operator: n.Operator, Total: n.Total, Labels: n.Labels, Region: n.Region, GPU: n.GPU, Alive: true, Unvouched: true,
 	}
 }
 
@@ -153,7 +159,13 @@ func toCandidate(n *crdt.Node) place.Candidate {
 // It does not check whether n is dead or draining.
 func (w World) ineligibleReason(n *crdt.Node, s *crdt.Spec) string {
 	if !w.MayRun(s, n.Key) {
-		return "not on the operators list"
+		return reasonNotNamed
+	}
+	if !w.isNamed(s, n) {
+		return reasonLeaves
+	}
+	if why, refused := RefusalIn(n.Labels, s); refused {
+		return "refuses it" + withSeparator(": ", why)
 	}
 	if !acceptsOwnerOf(n.Labels[AcceptLabel], s) {
 		return "does not accept this owner's instances"
