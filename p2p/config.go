@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ipfs/boxo/blockstore"
+	"github.com/ipfs/go-cid"
 	pubsub "github.com/libp2p/go-libp2p-pubsub"
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
@@ -134,6 +135,8 @@ type Config struct {
 	Blocks blockstore.Blockstore
 	// Source answers bulk streams. Optional, and without effect if Blocks is nil.
 	Source exchange.Source
+	// MayGet is exchange.Config.MayGet. Optional.
+	MayGet func(p peer.ID, block cid.Cid) bool
 	// MDNS enables discovery on the LAN. Without a usable interface, the node logs that at debug
 	// level and continues.
 	MDNS bool

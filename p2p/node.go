@@ -148,7 +148,7 @@ func (n *Node) startServices(p parsedAddrs) (err error) {
 	if n.cfg.Blocks != nil {
 		n.blocks, err = exchange.New(exchange.Config{
 			Host: n.host, Router: n.dht, Network: n.cfg.Network,
-			Blocks: n.cfg.Blocks, Source: n.cfg.Source, Logger: n.log,
+			Blocks: n.cfg.Blocks, Source: n.cfg.Source, MayGet: n.cfg.MayGet, Logger: n.log,
 			Broke: func(p peer.ID, err error) { n.Broke(p, Blocks, err) }, Full: n.streamRefused,
 		})
 		if err != nil {

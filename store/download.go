@@ -191,6 +191,9 @@ func (j *fetchJob) fetchMissing(ctx context.Context) error {
 	if err := j.s.putDescription(d, false); err != nil {
 		return err
 	}
+	if d.root.pack != nil && j.s.cfg.Privacy != nil && j.s.cfg.Privacy.MayBePrivate(j.Root) {
+		j.Challenge = j.newDescription
+	}
 	parts, closeAll, err := j.openParts(ctx, d)
 	if err != nil {
 		return err
@@ -228,11 +231,15 @@ func (j *fetchJob) loadDescription(ctx context.Context) (*description, *download
 	if j.Network == nil {
 		return nil, nil, fmt.Errorf("%w: there is no network", ErrNoPeer)
 	}
-	remote, first, err := j.Describe(ctx, func() download.Description { return newDescription(j.Root, j.s.cfg.MaxPack) })
+	remote, first, err := j.Describe(ctx, j.newDescription)
 	if err != nil {
 		return nil, nil, err
 	}
 	return remote.(*description), first, nil
+}
+
+func (j *fetchJob) newDescription() download.Description {
+	return newDescription(j.Root, j.s.cfg.MaxPack)
 }
 
 // discardIfDiskFull deletes the unfinished parts of a fetch that filled the disk. They can be
@@ -309,8 +316,8 @@ func (s *Store) announceInBackground(root cid.Cid) {
 	}()
 }
 
-// Announce tells the network that this node has a pack or base. It announces the root and its entry
-// roots, never chunks. Announcements expire, so callers must repeat them.
+// Announce tells the network that this node has a pack or base. It announces the root and a pack's
+// base, but no layers, whose CIDs may be private. Announcements expire, so callers must repeat them.
 func (s *Store) Announce(ctx context.Context, root cid.Cid) error {
 	s.mu.Lock()
 	f := s.fetcher
@@ -323,9 +330,6 @@ func (s *Store) Announce(ctx context.Context, root cid.Cid) error {
 		return fmt.Errorf("announce %s: %w", root, err)
 	}
 	all := []cid.Cid{root}
-	for _, e := range n.entries() {
-		all = append(all, e.Root)
-	}
 	if n.pack != nil {
 		all = append(all, n.pack.Base)
 	}

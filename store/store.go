@@ -36,6 +36,13 @@ type Config struct {
 	LockWait time.Duration // how long to wait for another process; default 5 s
 	Shared   bool          // lets other processes use the folder too; see Open
 	Logger   *slog.Logger  // default: discard
+	Privacy  Privacy       // nil: no pack is private
+}
+
+// Privacy tells which packs are private. A fetch names their layers only to peers that have their root
+// block, and cannot fall back on bitswap.
+type Privacy interface {
+	MayBePrivate(pack cid.Cid) bool
 }
 
 // Progress is the state of a fetch. Byte counts cover images only.

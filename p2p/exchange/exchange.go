@@ -51,6 +51,9 @@ type Config struct {
 	Blocks  blockstore.Blockstore // served over bitswap; required, may be empty
 	Source  Source                // served over bulk streams; nil: none
 	Stall   time.Duration         // default 10 s
+	// MayGet reports whether a peer may have a block over bitswap, or a description that starts with it.
+	// A refused block seems absent. nil allows all.
+	MayGet func(p peer.ID, block cid.Cid) bool
 	// Broke is called for a peer that violated the protocol, and Full for a peer that exceeded the
 	// stream limit. Both are optional.
 	Broke, Full func(p peer.ID, err error)
@@ -83,6 +86,9 @@ func New(cfg Config) (*Exchange, error) {
 	if cfg.Stall <= 0 {
 		cfg.Stall = defaultStall
 	}
+	if cfg.MayGet == nil {
+		cfg.MayGet = func(peer.ID, cid.Cid) bool { return true }
+	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	for _, f := range []*func(peer.ID, error){&cfg.Broke, &cfg.Full} {
 		if *f == nil {
@@ -99,7 +105,7 @@ func (e *Exchange) Run(ctx context.Context) error {
 	if e.cfg.Router != nil {
 		find = e.cfg.Router
 	}
-	bs := bitswap.New(ctx, bsn, find, e.cfg.Blocks, append(bitswapOptions(), bitswap.WithTracer(bitswapTracer{e.cfg.Broke}))...)
+	bs := bitswap.New(ctx, bsn, find, e.cfg.Blocks, append(bitswapOptions(), bitswap.WithTracer(bitswapTracer{e.cfg.Broke}), bitswap.WithPeerBlockRequestFilter(e.cfg.MayGet))...)
 	defer bsn.Stop()
 	defer func() {
 		for _, p := range bitswapProtocols(e.cfg.Network) {

@@ -95,6 +95,9 @@ func (e *Exchange) answerDescribe(ctx context.Context, payload []byte, from peer
 	if err != nil || len(rest) != 0 {
 		return errors.Join(ErrProtocol, err)
 	}
+	if !e.cfg.MayGet(from, root) {
+		return out.writeFrame(nil)
+	}
 	entries, err := e.cfg.Source.Describe(ctx, root, out.writeFrame)
 	if err != nil {
 		return fmt.Errorf("describe %s: %w", root, err)

@@ -49,6 +49,10 @@ func (t *transfer) runBitswap(ctx context.Context) error {
 }
 
 func (t *transfer) runBitswapSession(ctx context.Context) error {
+	if t.job.Challenge != nil { // only notice that the bulk streams have stalled
+		wakeup.Sleep(ctx, t.job.Stall)
+		return errStalled
+	}
 	group, ctx := errgroup.WithContext(ctx)
 	t.mu.Lock()
 	var from []peer.ID

@@ -46,6 +46,9 @@ type Job struct {
 	BitswapOnly bool
 	Stall       time.Duration // after this long without a block, another way is tried
 	Log         *slog.Logger
+	// Challenge is set for a private pack. A peer must then fill such a Description before it hears any
+	// CID below the root. Bitswap is not used, because it tells all peers what it wants.
+	Challenge func() Description
 
 	FetchedBytes, FetchedLeaves atomic.Int64 // received from peers so far
 	ActivePeers                 atomic.Int64 // peers that are being read from

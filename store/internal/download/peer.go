@@ -94,6 +94,17 @@ func (t *transfer) openStream(ctx context.Context, p *remotePeer) (Stream, error
 		first = nil
 	}
 	t.mu.Unlock()
+	if first == nil && t.job.Challenge != nil {
+		answer := t.job.describeFrom(ctx, p.id, t.job.Challenge())
+		if answer.err != nil {
+			t.mu.Lock()
+			p.markUnreachable()
+			t.wakeRequesters()
+			t.mu.Unlock()
+			return nil, answer.err
+		}
+		first = &answer.FirstPeer
+	}
 	if first != nil {
 		raw := make([][]byte, len(t.entries))
 		for i, c := range t.entries {
