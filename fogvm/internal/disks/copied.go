@@ -338,7 +338,11 @@ func (s *Store) EndCopy(id string, isHolder bool) error {
 		err = errors.Join(s.setRunDirAside(id, note.Owner, "its replica left this node"), s.MarkVolumesLeft(id))
 	}
 	if last := findLastWrite(run); err == nil && last.Origin != 0 && exists(filepath.Join(s.VolumesOf(id), volumesFile)) {
-		err = s.changeVolumesNote(id, func(n *volumesNote) { n.LastWrite = last })
+		err = s.changeVolumesNote(id, func(n *volumesNote) {
+			if n.LastWrite = last; !s.host.IsDeleted(id, note.Owner) {
+				n.Superseded = n.Left
+			}
+		})
 	}
 	if err != nil {
 		return err

@@ -45,6 +45,8 @@ type volumesNote struct {
 	Birth string `json:"birth,omitempty"`
 	// LastWrite is from the end of the copying.
 	LastWrite LastWrite `json:"last_write,omitzero"`
+	// Superseded equals Left if the replica has gone on with a copy on another node since then.
+	Superseded time.Time `json:"superseded,omitzero"`
 }
 
 // UnusedVolumes are volumes that no VM on this host uses.
@@ -64,7 +66,7 @@ type UnusedVolumes struct {
 	Secrets string
 	// OnlyCheckpoints means that the VM had no volumes, but checkpoints of its disk.
 	OnlyCheckpoints bool
-	// Standby means that they are a standby's copy, which may lack the last writes. A copy that
+	// Standby means that they are a standby's or a former holder's copy, which may lack the last writes. A copy that
 	// still follows its holder is not listed.
 	Standby bool
 	// LastWrite is zero if they never had copies.
@@ -263,6 +265,7 @@ func (s *Store) listVolumes(inUse bool) ([]UnusedVolumes, error) {
 			l, _ := storedLabel(s.runDir(v.VM)) // the volumes can be listed and erased without it
 			v.Name, v.Pack, v.Secrets = l.Name, l.Pack, l.Secrets
 		}
+		v.Standby = v.Standby || !note.Left.IsZero() && note.Superseded.Equal(note.Left)
 		v.LastWrite = cmp.Or(findLastWrite(s.runDir(v.VM)), note.LastWrite)
 		v.Bytes, v.Used = diskSizes(filepath.Join(v.dir, DiskFile))
 		v.OnlyCheckpoints = note.NoVolumes && v.Bytes == 0
