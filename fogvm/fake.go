@@ -350,8 +350,13 @@ func (v *fakeVM) watch(ctx context.Context) <-chan Status {
 }
 
 func (v *fakeVM) stop(ctx context.Context, force bool) error {
-	if v.run.StopAfter > 0 && !force && !wakeup.Sleep(ctx, v.run.StopAfter) {
-		return ctx.Err()
+	if v.run.StopAfter > 0 && !force {
+		select {
+		case <-time.After(v.run.StopAfter):
+		case <-v.ended:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
 	v.terminate("")
 	return nil

@@ -205,7 +205,7 @@ func (s *shim) serveStop(ctx context.Context, c *lineConn, req shimRequest) {
 	if req.Mark != "" {
 		copied = s.requestFinalCopy(req)
 	}
-	if s.requestStop(req.Force); req.Force && s.disks != nil {
+	if s.requestStop(req.Force); req.Force {
 		s.killQEMU()
 	}
 	if !s.sendReply(c, nil) {

@@ -2,6 +2,7 @@ package fogvm
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -99,4 +100,24 @@ func (w *worker) beginStop(ctx context.Context) {
 		w.drainTime = 0
 		w.conns.drain(ctx, limit)
 	}
+}
+
+// CutStopShort kills a VM that Sync has asked to stop and that has not ended yet, and likewise the VM
+// beside it. It leaves other VMs alone.
+func (m *Manager) CutStopShort(ctx context.Context, id string) (err error) {
+	m.mu.Lock()
+	workers := []*worker{m.workers[id], m.nextWorkers[id]}
+	m.mu.Unlock()
+	for _, w := range workers {
+		if w == nil {
+			continue
+		}
+		w.mu.Lock()
+		inst, stops := w.inst, w.status.Phase == Stopping
+		w.mu.Unlock()
+		if inst != nil && stops {
+			err = errors.Join(err, inst.stop(ctx, true))
+		}
+	}
+	return err
 }

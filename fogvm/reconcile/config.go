@@ -33,6 +33,12 @@ type Content interface {
 	List(ctx context.Context) ([]store.Info, error)
 }
 
+// PackGuard is an optional part of Content.
+type PackGuard interface {
+	// CheckUse returns an error if a pack that is here must not run for an owner.
+	CheckUse(ctx context.Context, owner stmt.Key, pack cid.Cid) error
+}
+
 // Keeper fetches packs and collects unused ones. *store.Store implements it.
 type Keeper interface {
 	Fetch(ctx context.Context, c cid.Cid, o store.FetchOptions) error
@@ -154,6 +160,10 @@ type Config struct {
 	Accepts func(owner stmt.Key) bool
 	// Operators returns the current value of Node.Operators. It may be nil.
 	Operators func() []byte
+	// Refuses is plan.Input.Refuses. Call Kick when its answer changes.
+	Refuses func(s *crdt.Spec) (reason string, refused bool)
+	// Labels, if not nil, returns further labels for the node record, such as those of plan.Terms.
+	Labels func() map[string]string
 	// AcceptLabel returns the value of plan.AcceptLabel for the node record. nil omits the label.
 	AcceptLabel   func() string
 	TakeoverDelay time.Duration        // 0: plan.DefaultTakeoverDelay

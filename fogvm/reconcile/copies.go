@@ -98,7 +98,7 @@ func (r *Reconciler) AdmitCopy(id string, from stmt.Key, withCopy bool) (owner s
 	case !r.Deciding():
 		return "", errors.New("its state is not synchronised yet")
 	}
-	in := plan.Input{Self: r.cfg.Self, World: r.World(), Accepts: r.cfg.Accepts}
+	in := plan.Input{Self: r.cfg.Self, World: r.World(), Accepts: r.cfg.Accepts, Refuses: r.cfg.Refuses}
 	if withCopy {
 		in.VMs, in.Copies = r.vmStatus(), r.copyStatus()
 	}

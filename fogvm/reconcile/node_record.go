@@ -38,6 +38,9 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	if r.cfg.AcceptLabel != nil {
 		labels[plan.AcceptLabel] = r.cfg.AcceptLabel()
 	}
+	if r.cfg.Labels != nil {
+		maps.Copy(labels, r.cfg.Labels())
+	}
 	if r.cfg.Writes != nil && !r.cfg.Writes() {
 		labels[plan.WritesLabel] = plan.WritesNothing
 	}

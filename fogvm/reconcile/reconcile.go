@@ -204,7 +204,7 @@ func (r *Reconciler) Explain(v *crdt.View, s *crdt.Spec) plan.Explanation {
 	timers := r.lastTimers
 	r.mu.Unlock()
 	return plan.Explain(plan.Input{
-		Now: r.cfg.Now(), Self: r.cfg.Self, World: w, VMs: r.vmStatus(), Copies: r.copyStatus(), Packs: r.packs.statusOf([]string{s.Pack}), Accepts: r.cfg.Accepts,
+		Now: r.cfg.Now(), Self: r.cfg.Self, World: w, VMs: r.vmStatus(), Copies: r.copyStatus(), Packs: r.packs.statusOf([]string{s.Pack}), Accepts: r.cfg.Accepts, Refuses: r.cfg.Refuses,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: timers,
 	}, s)
 }
@@ -405,7 +405,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.mu.Unlock()
 	out := plan.Plan(plan.Input{
 		Now: r.cfg.Now(), Self: r.cfg.Self, World: ranked, VMs: r.vmStatus(),
-		Packs: r.packs.statusOf(relevantPacks(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Secrets: secrets,
+		Packs: r.packs.statusOf(relevantPacks(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Refuses: r.cfg.Refuses, Secrets: secrets,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: r.timers,
 		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside, Copies: r.copyStatus(), Leaving: leaving != nil,
 	})

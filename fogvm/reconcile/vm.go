@@ -217,6 +217,9 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 		return fogvm.VM{}, fmt.Errorf("pack %q: %w", v.Pack, err)
 	}
 	root, err := content.Pack(ctx, c)
+	if guard, has := content.(PackGuard); has && err == nil {
+		err = guard.CheckUse(ctx, s.Owner, c)
+	}
 	if err != nil {
 		return fogvm.VM{}, fmt.Errorf("pack %s: %w", c, err)
 	}

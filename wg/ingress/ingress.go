@@ -67,6 +67,8 @@ type Port struct {
 type Desired struct {
 	Sites map[string]Service // HTTP, by host name in lower case
 	Ports map[Port]Service
+	// Barred lists, by ID, replicas that no service has and whose connections must end at once.
+	Barred []string
 }
 
 // Limits restricts the resources that clients can use. A zero field means its default.
@@ -183,7 +185,7 @@ func (g *Ingress) Set(d Desired) {
 			continue
 		}
 		delete(g.backends, b.backendKey)
-		if b.startDrain(g.cfg.Limits.Drain, func() { g.forgetBackend(b) }); listed {
+		if b.startDrain(g.cfg.Limits.Drain, func() { g.forgetBackend(b) }); listed || slices.Contains(d.Barred, b.replica) {
 			go b.closeAll() // forgetBackend needs g.mu
 		}
 	}
