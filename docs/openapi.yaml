@@ -26,6 +26,12 @@ paths:
       summary: Start or end a drain of the node (unix socket only)
       requestBody: {content: {application/json: {schema: {type: object, required: [draining], properties: {draining: {type: boolean}}}}}}
       responses: {"200": {description: the new value, content: {application/json: {schema: {$ref: "#/components/schemas/DrainRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/node/refusals:
+    get: {summary: "The owners and instances that the node refuses, newest first (unix socket only)", responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Refusal"}}}}}, "403": {$ref: "#/components/responses/Problem"}}}
+    post:
+      summary: Refuse an owner or one of its instances, and wait until its VMs have stopped; or undo that (unix socket only)
+      requestBody: {content: {application/json: {schema: {type: object, required: [owner], properties: {owner: {type: string}, instance: {type: string, description: its ID}, reason: {type: string, maxLength: 120}, undo: {type: boolean}}}}}}
+      responses: {"200": {description: the refusal, content: {application/json: {schema: {$ref: "#/components/schemas/Refused"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/node/shutdown:
     post:
       summary: Move replicas with copies away; after the answer, stop the VMs and formd (unix socket only)
@@ -224,6 +230,11 @@ paths:
       summary: "The raw statements that identify an owner's peers on the mesh, in base64: its admission, devices and specs, and the claims on its instances with the admissions of their nodes"
       parameters: [{name: key, in: path, required: true, schema: {type: string}}]
       responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
+  /v1/owners/{key}/vouches:
+    get:
+      summary: The raw vouches that a key has signed for nodes, in base64
+      parameters: [{name: key, in: path, required: true, schema: {type: string}}]
+      responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
   /v1/statements:
     post:
       summary: Submit signed statements (unix socket and libp2p)
@@ -247,7 +258,7 @@ paths:
       summary: Make the node fetch a pack; progress as server-sent events (unix socket, or a session of an owner or a delegate)
       parameters: [{$ref: "#/components/parameters/cid"}]
       requestBody:
-        content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}}}}}
+        content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}, proof: {type: string, description: "makes the pack private to the caller's owner; see docs/wire.md"}}}}}
       responses: {"200": {description: "progress events; the last has done=true", content: {text/event-stream: {schema: {$ref: "#/components/schemas/FetchProgress"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/bases:
     get: {summary: Base names this node knows, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Base"}}}}}}}
@@ -309,6 +320,7 @@ components:
         omitted: {type: array, items: {$ref: "#/components/schemas/Omitted"}}
         protection: {type: array, description: "for each slot that has copies or should have them", items: {$ref: "#/components/schemas/Protection"}}
         moves: {type: array, description: "the owner's last order to move each replica", items: {$ref: "#/components/schemas/Move"}}
+        handed_over: {type: boolean, description: "it leaves hosts, and needs none of them any more"}
         service: {type: string, description: "only in the output of form: the compose service that has this name"}
         runs_in: {type: string, description: "with service: the instance whose VM runs it"}
     PublicURL:
@@ -401,7 +413,9 @@ components:
         expose: {type: array, items: {type: string}}
         labels: {type: object, additionalProperties: {type: string}}
         region: {type: string}
-        operators: {type: array, items: {type: string}}
+        operators: {type: array, items: {type: string}, description: "its hosts: nodes, and keys that vouch for nodes"}
+        any_host: {type: boolean, description: the owner has chosen to name no hosts}
+        leaving: {type: array, items: {type: string}, description: former hosts that may still hand over}
         partition: {type: string}
         voters: {type: array, items: {type: string}}
         delegates: {type: array, items: {type: string}}
@@ -503,6 +517,18 @@ components:
         operated: {type: string, format: byte}
         equivocations: {type: array, items: {$ref: "#/components/schemas/Equivocation"}}
         twin: {type: string, description: the address of a second host with the node's key}
+        contact: {type: string, description: how to reach its operator}
+        vouches: {type: array, description: at most 16, items: {$ref: "#/components/schemas/Vouch"}}
+    Vouch:
+      type: object
+      properties:
+        by: {type: string}
+        node: {type: string}
+        cpus: {type: integer, description: "the most that counts; 0 means no limit"}
+        memory_bytes: {type: integer, description: likewise}
+        region: {type: string}
+        domain: {type: string, description: the failure domain}
+        withdrawn: {type: boolean, description: only in the output of form}
     Equivocation:
       type: object
       description: A version for which the node signed two different statements.
@@ -849,6 +875,20 @@ components:
         name: {type: string}
         slot: {type: integer}
         to: {type: string, description: "the name of the node that runs the replica now; absent if it has not moved"}
+    Refusal:
+      type: object
+      properties:
+        owner: {type: string}
+        instance: {type: string, description: "its ID; absent if all of the owner's instances are refused"}
+        name: {type: string, description: of the instance}
+        reason: {type: string}
+        since: {type: string, format: date-time}
+    Refused:
+      type: object
+      properties:
+        refusal: {$ref: "#/components/schemas/Refusal"}
+        undone: {type: boolean}
+        stopped: {type: array, items: {type: string}, description: "the replicas that ran on the node, as NAME/SLOT"}
     DrainRequest:
       type: object
       properties:
@@ -914,7 +954,7 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, port-blocked, vm-not-limited, lease-lost. Of its copies: standby-in-step, standby-dropped, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, port-blocked, vm-not-limited, lease-lost. Of its copies: standby-in-step, standby-dropped, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, refused, not-refused, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/refusals"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -22,6 +23,7 @@ type acceptance struct {
 	policy   config.Accept
 	path     string // file of the operators that addOperator added
 	onChange func()
+	refusals *refusals.List
 
 	// view is nil until the state is open.
 	view func() *crdt.View
@@ -104,7 +106,18 @@ func (a *acceptance) acceptsInstancesOf(owner stmt.Key) bool {
 
 // acceptsPacksOf also accepts the node's operators, who ship to other nodes through this one.
 func (a *acceptance) acceptsPacksOf(owner stmt.Key) bool {
-	return a.acceptsInstancesOf(owner) || slices.Contains(a.currentOperators(), owner)
+	_, refused := a.refusals.Refuses(owner, "")
+	return !refused && (a.acceptsInstancesOf(owner) || slices.Contains(a.currentOperators(), owner))
+}
+
+func (a *acceptance) refusalOf(s *crdt.Spec) (reason string, refused bool) {
+	return a.refusals.Refuses(s.Owner, s.ID)
+}
+
+// servesSiteOf reports whether this node's ingress may lead visitors to an instance.
+func (a *acceptance) servesSiteOf(s *crdt.Spec) bool {
+	_, refused := a.refusalOf(s)
+	return !refused && a.acceptsPacksOf(s.Owner)
 }
 
 func (a *acceptance) currentOperators() []stmt.Key {

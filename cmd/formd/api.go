@@ -40,8 +40,8 @@ func (d *formd) openAPI() error {
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state, StateUsage: d.state.Usage, Leave: d.leaveNetwork,
-		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
-		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
+		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
+		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
 		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record,
@@ -87,7 +87,7 @@ func (d *formd) openAPI() error {
 	d.node.Handle(api.ProtoExec, streams.handleExec)
 	d.node.Handle(api.ProtoVolumes, streams.handleVolumes)
 	d.node.Handle(api.ProtoBackups, d.backups.folderHandler(streams))
-	d.public = &publicPorts{vms: d.vms, view: d.state.View, streams: streams, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}
+	d.public = &publicPorts{vms: d.vms, view: d.state.View, refusals: d.accept.refusals, streams: streams, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}
 	d.node.Handle(api.ProtoPublic, d.public.handleStream)
 	d.streams.Handle(protoMesh, d.mesh.streamHandler(func(p peer.ID) bool { return d.admission.mayStay(d.state.View(), p) }, refused.recordRefusal))
 	return nil

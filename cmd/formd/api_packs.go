@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packguard"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/store"
@@ -20,6 +23,31 @@ type packService struct {
 	store  *store.Store
 	rec    *reconcile.Reconciler
 	accept *acceptance
+	guard  *packguard.Guard
+}
+
+// guardedStore is a reconcile.Content that runs a private pack only for its owners.
+type guardedStore struct {
+	*store.Store
+	*packguard.Guard
+}
+
+var _ reconcile.PackGuard = guardedStore{}
+
+// MayBePrivate implements store.Privacy. The store opens before the guard.
+func (d *formd) MayBePrivate(pack cid.Cid) bool { return d.guard.MayBePrivate(pack) }
+
+// mayGetBlock implements p2p.Config.MayGet.
+func (d *formd) mayGetBlock(p peer.ID, block cid.Cid) bool {
+	if !d.guard.MayBePrivate(block) {
+		return true
+	}
+	c := d.admission.callerOf(p)
+	asker := packguard.Asker{Owner: c.Owner, Device: c.Device}
+	if c.Node {
+		asker.Node, _ = reconcile.KeyOf(p) // a member's ID has a key
+	}
+	return d.guard.MayGet(context.Background(), asker, block)
 }
 
 // List lists the packs and bases in the store.
@@ -58,6 +86,9 @@ func (c *packService) Fetch(ctx context.Context, owner stmt.Key, text string, r 
 	if err != nil {
 		return api.Problemf(api.ExitUsage, "%q is not a CID: %v", text, err)
 	}
+	if reason, refused := c.accept.refusals.Refuses(owner, ""); refused {
+		return api.Problemf(api.ExitNotAllowed, "this node's operator refuses the instances of %s: %s", owner, cmp.Or(reason, "no reason was given"))
+	}
 	if !owner.IsZero() && !c.accept.acceptsPacksOf(owner) {
 		return api.Problemf(api.ExitNotAllowed, "this node does not accept packs of %s", owner).
 			WithHint("the node's operator decides that with --accept; ship to another peer")
@@ -70,13 +101,23 @@ func (c *packService) Fetch(ctx context.Context, owner stmt.Key, text string, r 
 		}
 		from = append(from, p)
 	}
-	err = c.rec.Fetch(ctx, id, from, func(s store.Progress) {
-		stage := "image"
-		if s.Total == 0 {
-			stage = "root"
-		}
-		progress(api.FetchProgress{Stage: stage, Bytes: s.Done, Total: s.Total, Moved: s.Fetched})
-	})
+	fetch := func() error {
+		return c.rec.Fetch(ctx, id, from, func(s store.Progress) {
+			stage := "image"
+			if s.Total == 0 {
+				stage = "root"
+			}
+			progress(api.FetchProgress{Stage: stage, Bytes: s.Done, Total: s.Total, Moved: s.Fetched})
+		})
+	}
+	switch {
+	case r.Proof == "":
+		err = fetch()
+	case owner.IsZero() || len(r.Proof) > crdt.MaxWord:
+		return api.Problemf(api.ExitUsage, "a proof has at most %d bytes, and needs a connection with its owner's session", crdt.MaxWord)
+	default:
+		err = c.guard.Receive(ctx, owner, id, r.Proof, fetch)
+	}
 	if err != nil {
 		return storeProblem(err)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/backups/series"
 	"github.com/formthefog/formation/store"
@@ -144,7 +145,7 @@ func (b *nodeBackups) Capture(ctx context.Context, r backupjobs.Replica, checkpo
 	if c.Volumes != nil {
 		out.Disks[series.VolumesDisk] = c.Volumes
 	}
-	if out.Packs, err = b.listPacks(ctx, m.Pack); err == nil {
+	if out.Packs, err = b.listPacks(ctx, r.Spec.Owner, m.Pack); err == nil {
 		out.Manifest, err = m.Encode()
 	}
 	if err == nil && m.DiskBytes == 0 && c.Volumes == nil {
@@ -198,12 +199,15 @@ func (b *nodeBackups) describeReplica(r backupjobs.Replica, c fogvm.Checkpoint) 
 }
 
 // listPacks returns a pack and its base apart, so that a release does not store the base again.
-func (b *nodeBackups) listPacks(ctx context.Context, pack string) ([]series.Pack, error) {
+func (b *nodeBackups) listPacks(ctx context.Context, owner stmt.Key, pack string) ([]series.Pack, error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return nil, err
 	}
 	root, err := b.d.store.Pack(ctx, id)
+	if err == nil {
+		err = b.d.guard.CheckUse(ctx, owner, id)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("read pack %s: %w", pack, err)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/refusals"
 	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -31,6 +32,7 @@ type publicSites struct {
 	routes       routes.Config
 	challenges   *challengeExchange // nil without an ACME authority
 	operators    func() []stmt.Key
+	refusals     *refusals.List
 	live         func(stmt.Key) string
 	log          *slog.Logger
 	published    *publishedTicket
@@ -43,9 +45,9 @@ func (d *formd) openIngress() (err error) {
 	if !d.cfg.Ingress {
 		return nil
 	}
-	s := &publicSites{operators: d.accept.currentOperators, live: d.prober.Live, log: d.log.With("part", "ingress"), ended: make(chan struct{})}
+	s := &publicSites{operators: d.accept.currentOperators, refusals: d.accept.refusals, live: d.prober.Live, log: d.log.With("part", "ingress"), ended: make(chan struct{})}
 	d.sites = s // from here on, formd.close closes it even after an error
-	s.routes = routes.Config{Zones: append([]string{d.id.Full().Zone}, d.cfg.IngressDomain...), Domains: d.cfg.IngressDomain}
+	s.routes = routes.Config{Zones: append([]string{d.id.Full().Zone}, d.cfg.IngressDomain...), Domains: d.cfg.IngressDomain, Serves: d.accept.servesSiteOf}
 	if s.routes.Low, s.routes.High, err = config.ParsePorts(d.cfg.IngressPorts); err != nil {
 		return usageProblem(err)
 	}
@@ -129,7 +131,7 @@ func (s *publicSites) close() error {
 	return errors.Join(errs...)
 }
 
-// Dead nodes are checked every routesInterval. Routes are rebuilt at most once per routesPause.
+// Dead nodes and refusals are checked every routesInterval. Routes are rebuilt at most once per routesPause.
 const (
 	routesInterval = time.Second
 	routesPause    = 100 * time.Millisecond
@@ -180,7 +182,7 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 	defer tick.Stop()
 	var view *crdt.View
 	var logged []string
-	gone := map[stmt.Key]bool{}
+	gone, refused := map[stmt.Key]bool{}, s.refusals.Version()
 	for {
 		changed := false
 		select {
@@ -198,8 +200,8 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 		if view == nil {
 			continue
 		}
-		if now := s.deadNodes(view); changed || !maps.Equal(now, gone) {
-			gone = now
+		if now := s.deadNodes(view); changed || !maps.Equal(now, gone) || refused != s.refusals.Version() {
+			gone, refused = now, s.refusals.Version()
 			c := s.routes
 			c.PriorityOwners, c.IsDead = s.operators(), func(k stmt.Key) bool { return gone[k] }
 			desired, problems := routes.Build(view, c)

@@ -87,7 +87,7 @@ func TestIngress(t *testing.T) {
 	first := newProc(t, "--accept", "any", "--takeover-delay", "1s").start()
 	second := newProc(t, "--join", first.ticket(), "--takeover-delay", "1s").start()
 	web, secure := fmt.Sprintf("127.0.0.1:%d", freePublicPort(t)), fmt.Sprintf("127.0.0.1:%d", freePublicPort(t))
-	front := newProc(t, "--join", first.ticket(), "--accept", "operator", "--ingress", "--ingress-http", web, "--ingress-https", secure,
+	front := newProc(t, "--join", first.ticket(), "--reserve-memory", "4G", "--ingress", "--ingress-http", web, "--ingress-https", secure,
 		"--ingress-acme", "internal", "--ingress-domain", "example.org", "--ingress-ports", fmt.Sprint(port)).start()
 	c := newClient(t, first.describe().Network.NetworkID())
 	id := ship(t, c, first, 2, "8080/tcp public", fmt.Sprintf("%d/tcp public", port), fmt.Sprintf("%d/udp public", port), "9000/tcp", "8080/tcp sticky")

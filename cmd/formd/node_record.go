@@ -1,14 +1,17 @@
 package main
 
 import (
+	"fmt"
 	"maps"
 	"os"
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -24,8 +27,12 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	}
 	maps.Copy(n.Labels, routes.IngressLabels(d.cfg)) // no conflict: these have the reserved prefix
 	n.Labels[api.StrangerLimitsLabel] = d.strangerLimits.Label()
+	n.Labels[plan.HostsLabel] = plan.HostsNamed
 	if n.Total, err = resourceOffer(d.cfg); err != nil {
 		return n, err
+	}
+	if asked := uint64(d.cfg.Memory); n.Total.Memory > 0 && n.Total.Memory < asked {
+		d.warnAtStart(fmt.Sprintf("this node offers %s of memory instead of %s, because its host has no more; set memory to at most that", phrase.Bytes(n.Total.Memory), phrase.Bytes(asked)))
 	}
 	n.Operators, err = d.id.signOperators(d.cfg.Operator)
 	return n, err

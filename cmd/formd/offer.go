@@ -21,7 +21,7 @@ import (
 )
 
 // resourceOffer returns the capacity to offer to instances: the configured values, or else what the
-// host can spare. The disk offer never exceeds the space that is really free.
+// host can spare. It never exceeds the memory, with swap, and the free disk space that exist.
 func resourceOffer(c config.Config) (crdt.Resources, error) {
 	if c.VMDriver == fogvm.DriverQEMU && len(tools.Missing(vmTools)) > 0 {
 		return crdt.Resources{}, nil // no VM would start
@@ -30,14 +30,15 @@ func resourceOffer(c config.Config) (crdt.Resources, error) {
 	if r.CPUs == 0 {
 		r.CPUs = runtime.NumCPU()
 	}
-	if r.Memory == 0 {
-		var info unix.Sysinfo_t
-		if err := unix.Sysinfo(&info); err != nil {
-			return r, fmt.Errorf("memory of this host: %w", err)
-		}
-		total := info.Totalram * uint64(info.Unit)
+	var info unix.Sysinfo_t
+	if err := unix.Sysinfo(&info); err != nil {
+		return r, fmt.Errorf("memory of this host: %w", err)
+	}
+	if total := info.Totalram * uint64(info.Unit); r.Memory == 0 {
 		// The host keeps an eighth, and at least 512 MiB.
 		r.Memory = total - min(total, max(total/8, 512<<20))
+	} else if c.VMDriver != fogvm.DriverFake {
+		r.Memory = min(r.Memory, total+info.Totalswap*uint64(info.Unit))
 	}
 	r.Memory = min(r.Memory, math.MaxInt64)
 	room, err := diskRoom(c.Data)

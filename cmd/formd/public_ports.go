@@ -11,6 +11,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/refusals"
 	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -37,10 +38,11 @@ type publicVMs interface {
 
 // publicPorts connects to public ports of local guests, for this node's ingress and for others.
 type publicPorts struct {
-	vms     publicVMs
-	view    func() *crdt.View
-	streams *guestStreams
-	slots   *fair.Semaphore
+	vms      publicVMs
+	view     func() *crdt.View
+	refusals *refusals.List
+	streams  *guestStreams
+	slots    *fair.Semaphore
 }
 
 // dialPort connects to a guest's port only if its instance makes it public. Errors are Problems.
@@ -49,6 +51,9 @@ func (p *publicPorts) dialPort(ctx context.Context, r api.PublicRequest) (net.Co
 	spec, ok := view.Instance(r.Instance)
 	if !ok {
 		return nil, api.Problemf(api.ExitNotFound, "no instance %s", r.Instance)
+	}
+	if _, refused := p.refusals.Refuses(spec.Owner, spec.ID); refused {
+		return nil, api.Problemf(api.ExitNotAllowed, "this node's operator refuses %s", spec.Name)
 	}
 	if served := policy.WithServedPorts(view, spec); !policy.IsPublic(&spec, r.Proto, r.Port) && !policy.IsPublic(&served, r.Proto, r.Port) {
 		return nil, api.Problemf(api.ExitNotAllowed, "%s does not expose %d/%s as public", spec.Name, r.Port, r.Proto)

@@ -23,7 +23,9 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/packguard"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/refusals"
 	"github.com/formthefog/formation/cmd/internal/tools"
 	"github.com/formthefog/formation/cmd/internal/usage/ledger"
 	"github.com/formthefog/formation/crdt"
@@ -116,6 +118,7 @@ type formd struct {
 	published  *publishedTicket
 	store      *store.Store
 	state      *crdt.Replica
+	guard      *packguard.Guard
 	membership *ownMembership
 	admission  *admission
 	node       *p2p.Node
@@ -213,7 +216,10 @@ func (d *formd) openData() (err error) {
 			d.cfg.Operator = append(slices.Clone(d.cfg.Operator), word)
 		}
 	}
-	d.accept, err = newAcceptance(d.cfg, d.id.hasJoined(), d.dataPath("operators.json"))
+	if d.accept, err = newAcceptance(d.cfg, d.id.hasJoined(), d.dataPath("operators.json")); err != nil {
+		return err
+	}
+	d.accept.refusals, err = refusals.Open(d.dataPath("refusals.json"))
 	return err
 }
 
@@ -232,7 +238,10 @@ func (d *formd) openHistory() {
 func (d *formd) dataPath(name string) string { return filepath.Join(d.cfg.Data, name) }
 
 func (d *formd) openStore() (err error) {
-	d.store, err = store.Open(store.Config{Dir: d.dataPath("store"), Logger: d.log.With("part", "store")})
+	if d.store, err = store.Open(store.Config{Dir: d.dataPath("store"), Privacy: d, Logger: d.log.With("part", "store")}); err != nil {
+		return err
+	}
+	d.guard, err = packguard.Open(d.dataPath("private-packs.json"), d.store, func() *crdt.View { return d.state.View() })
 	return err
 }
 
@@ -277,7 +286,7 @@ func (d *formd) openNetwork() (err error) {
 		// protocol names, and signs its session for that network.
 		Key: d.id.Key, Network: d.id.networkID().String(), Listen: d.cfg.Listen,
 		Bootstrap: slices.Concat(d.cfg.Bootstrap, d.id.Bootstrap, knownAddrs(d.state.View(), d.id.nodeKey())),
-		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(),
+		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(), MayGet: d.mayGetBlock,
 		MDNS: !d.cfg.NoMDNS, Portmap: !d.cfg.NoPortmap, Admission: d.admission, Refused: d.membership.handleRefusalProof, Logger: d.log.With("part", "p2p"),
 		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto},
 	}
@@ -381,14 +390,14 @@ func (d *formd) openReconciler() (err error) {
 		Logger: d.log.With("part", "secrets"),
 	})
 	d.rec, err = reconcile.New(reconcile.Config{
-		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: d.store, Keeper: d.store, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases, Copies: d.copies,
+		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: guardedStore{d.store, d.guard}, Keeper: d.store, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases, Copies: d.copies,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		CheckpointPacks: d.vms.CheckpointPacks, RenameOutdatedDisks: d.vms.RenameOutdatedDisks,
 		OpenExec: d.vms.OpenExec, Streams: d.streams,
 		StartsBeside: d.bridgeConfig(d.id.Full().Prefix4) == nil, // on a bridge, both VMs would have one address
 		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.bytes.Load, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.publishedIdentity, GuestMesh: d.guestMesh(), Accepts: d.accept.acceptsInstancesOf,
 		Operators:   d.namedOperators,
-		AcceptLabel: d.accept.policyLabel, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),
+		AcceptLabel: d.accept.policyLabel, Refuses: d.accept.refusalOf, Labels: d.termsLabels, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),
 		Hysteresis: planHysteresis(d.cfg), Woke: d.node.Recheck, CutOff: d.isCutOff, Decided: d.recorder.recordDecision,
 		Logger: d.log.With("part", "reconcile"),
 	})
@@ -456,6 +465,7 @@ func (d *formd) serve(ctx context.Context) error {
 	}
 	above.Go(func() error { d.recorder.watchNode(workCtx, d.observeNode); return nil })
 	above.Go(func() error { d.uses.run(workCtx); return nil })
+	above.Go(func() error { d.guard.Run(workCtx, d.state.Watch(workCtx), d.log); return nil })
 	above.Go(func() error { return wrapPartError("backups", d.backups.run(workCtx)) })
 	above.Go(func() error { d.clocks.run(workCtx); return nil })
 	above.Go(func() error { d.upgradeRelayedConns(workCtx); return nil })

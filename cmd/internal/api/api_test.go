@@ -151,7 +151,7 @@ func serve(t *testing.T, c Caller) (*fake, *Client, string) {
 		t.Fatal(err)
 	}
 	h := NewHandler(Config{
-		State: f, Statements: f, Placement: f, Packs: f, Host: f, Guests: f, Operator: f, Root: f, Memberships: f, Admissions: f, History: f, Version: "v", OpenAPI: doc, Now: time.Now,
+		State: f, Statements: f, Placement: f, Packs: f, Host: f, Guests: f, Operator: f, Refusals: noRefusals{}, Root: f, Memberships: f, Admissions: f, History: f, Version: "v", OpenAPI: doc, Now: time.Now,
 		Mesh: func() Mesh { return Mesh{} },
 		OnUse: func(u Use) {
 			if f.uses != nil {
@@ -600,3 +600,7 @@ func FuzzBody(f *testing.F) {
 		}
 	})
 }
+
+type noRefusals struct{ Refusals }
+
+func (noRefusals) List() []Refusal { return []Refusal{} }

@@ -61,6 +61,8 @@ type Instance struct {
 	// Protection has an entry for each slot that has copies or should have them.
 	Protection []Protection `json:"protection,omitempty"`
 	Moves      []Move       `json:"moves,omitempty"`
+	// HandedOver is true if Spec.Leaving has nodes, and the instance needs none of them any more.
+	HandedOver bool `json:"handed_over,omitempty"`
 	// Only the client sets these, if Name is that of a compose service in the instance RunsIn.
 	Service string `json:"service,omitempty"`
 	RunsIn  string `json:"runs_in,omitempty"`
@@ -108,6 +110,10 @@ type Spec struct {
 	Delegates   []stmt.Key        `json:"delegates,omitempty"` // other keys that may change the instance
 	Replicate   string            `json:"replicate,omitempty"` // sync, strict, async or off; absent is like off
 	Copies      int               `json:"copies,omitempty"`    // with the holder's; absent means the default
+	// AnyHost means that the owner has chosen not to name hosts in Operators. Leaving are former hosts
+	// that may still hand over.
+	AnyHost bool       `json:"any_host,omitempty"`
+	Leaving []stmt.Key `json:"leaving,omitempty"`
 	// Restoring lists the slots that have an unfinished restore.
 	Restoring []int `json:"restoring,omitempty"`
 	// HeldFor lists the secrets that must be set before the app starts; "*" stands for unknown ones.
@@ -230,6 +236,9 @@ type FetchRequest struct {
 	From []string `json:"from,omitempty"`
 	// Pin keeps the pack until it is removed by hand. Unix socket only.
 	Pin bool `json:"pin,omitempty"`
+	// Proof makes the pack private to the caller's owner; see packguard.Proof. Nodes without
+	// plan.HostsLabel refuse it.
+	Proof string `json:"proof,omitempty"`
 }
 
 // FetchProgress is one progress event of a fetch. The last has Done set.

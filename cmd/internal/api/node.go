@@ -47,6 +47,10 @@ type Node struct {
 	Equivocations []Equivocation `json:"equivocations"`
 	// Twin is the multiaddr of a second host with the node's key, or "?" if that is unknown.
 	Twin string `json:"twin,omitempty"`
+	// Contact tells how to reach the node's operator, in the operator's words.
+	Contact string `json:"contact,omitempty"`
+	// Vouches has at most 16 of the vouches for the node, those of the caller's session first.
+	Vouches []Vouch `json:"vouches,omitempty"`
 }
 
 // NodeFromRecord is the only conversion from a node record to the API's type. To show a new field of
@@ -57,7 +61,7 @@ func NodeFromRecord(n crdt.Node, network stmt.NetworkID) Node {
 		CPUs: n.Total.CPUs, Memory: n.Total.Memory, Disk: n.Total.Disk,
 		Labels: map[string]string{}, Region: n.Region, Version: n.Version, Accel: n.Accel,
 		Draining: n.Draining, Restarts: n.Restarts, Holds: append([]string{}, n.Holds...),
-		Operator: n.Operator, Operators: []stmt.Key{}, Twin: n.Twin, Features: plan.FeaturesOf(n.Labels),
+		Operator: n.Operator, Operators: []stmt.Key{}, Twin: n.Twin, Features: plan.FeaturesOf(n.Labels), Contact: plan.ContactIn(n.Labels),
 	}
 	maps.Copy(out.Labels, n.Labels)
 	out.StrangerLimits = strangerLimitsOf(n.Labels)
@@ -106,7 +110,7 @@ func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
 	self := s.Host.Self(c)
 	if n, ok := s.State.View().Node(self.Node.Key); ok {
 		self.Node = s.describeNode(s.State.View(), n, self.Node.Key)
-		self.Node.Copies = countStandbyCopies(s.State.View())[n.Key]
+		self.Node.Copies, self.Node.Vouches = countStandbyCopies(s.State.View())[n.Key], vouchesByNode(s.State.View(), c.Owner)[n.Key]
 	}
 	self.Node.Features = strings.Split(plan.OwnFeatures, ",") // the record may be missing, or from before an upgrade
 	if !c.Local {
@@ -117,10 +121,10 @@ func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
 
 func (s *server) handleNodes(w http.ResponseWriter, r *http.Request) error {
 	v, self := s.State.View(), s.Host.Self(CallerOf(r.Context())).Node.Key
-	out, copies := []Node{}, countStandbyCopies(v)
+	out, copies, vouches := []Node{}, countStandbyCopies(v), vouchesByNode(v, CallerOf(r.Context()).Owner)
 	for _, n := range v.Nodes() {
 		node := s.describeNode(v, n, self)
-		node.Copies = copies[n.Key]
+		node.Copies, node.Vouches = copies[n.Key], vouches[n.Key]
 		out = append(out, node)
 	}
 	return replyJSON(w, out)

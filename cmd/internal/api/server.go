@@ -108,6 +108,7 @@ type Config struct {
 	Eraser      Eraser
 	Backups     Backups
 	Operator    Operator
+	Refusals    Refusals
 	Root        Root
 	History     History
 	Usage       Usage
@@ -217,6 +218,8 @@ func (s *server) routes() []route {
 		{"GET", "/v1/status", public, s.handleStatus},
 		{"GET", "/v1/node", public, s.handleNode},
 		{"POST", "/v1/node/drain", local, s.handleDrain},
+		{"GET", "/v1/node/refusals", local, s.handleRefusals},
+		{"POST", "/v1/node/refusals", local, s.handleRefuse},
 		{"POST", "/v1/node/shutdown", local, s.handleShutdown},
 		{"GET", "/v1/node/flows", local, s.handleFlows},
 		{"GET", "/v1/nodes", public, s.handleNodes},
@@ -251,6 +254,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/usage/owners", local, usageRoute(s, Usage.ReceiptOwners)},
 		{"GET", "/v1/owners/{key}/statements", public, withPathKey(s.handleOwnerStatements)},
 		{"GET", "/v1/owners/{key}/mesh", public, withPathKey(s.handleMeshStatements)},
+		{"GET", "/v1/owners/{key}/vouches", public, withPathKey(s.handleVouchStatements)},
 		{"POST", "/v1/statements", member, s.handleSubmit},
 		{"GET", "/v1/packs", public, s.handlePacks},
 		{"GET", "/v1/packs/{cid}", public, s.handlePack},

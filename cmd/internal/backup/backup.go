@@ -62,6 +62,7 @@ type Settings struct {
 	Region    string            `json:"region,omitempty"`
 	SSHKeys   []string          `json:"ssh_keys,omitempty"`
 	Operators []stmt.Key        `json:"operators,omitempty"`
+	Hosts     string            `json:"hosts,omitempty"`     // HostsNamed or HostsAny, if the owner has chosen
 	Voters    int               `json:"voters,omitempty"`    // only their number: the nodes may be gone
 	Replicate string            `json:"replicate,omitempty"` // the mode of the instance's copies; "": never chosen
 	Copies    int               `json:"copies,omitempty"`

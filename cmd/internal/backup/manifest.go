@@ -14,6 +14,12 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
+// The values of Settings.Hosts.
+const (
+	HostsNamed = crdt.HostsNamed // those in Settings.Operators
+	HostsAny   = "any"
+)
+
 // Describe returns the manifest of a backup, without the secrets that the instance has. It omits
 // the delegates: a backup must not give back a right that the owner has revoked since. It also omits the
 // schedule of backups, whose credentials a copy must not get.
@@ -23,10 +29,14 @@ func Describe(s crdt.Spec, slot int) Manifest {
 	for _, k := range []string{guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource} {
 		delete(env, k)
 	}
+	hosts := s.Labels[crdt.HostsLabel]
+	if s.AnyHost {
+		hosts = HostsAny
+	}
 	return Manifest{
 		Name: s.Name, Slot: slot, Made: time.Now().UTC().Truncate(time.Second), Pack: s.Pack, Replicas: s.Replicas, Env: env,
 		Settings: &Settings{
-			Labels: labels, Region: s.Region, SSHKeys: s.SSHKeys, Operators: s.Operators, Voters: len(s.Voters), SecretNames: slices.Clone(s.HeldFor),
+			Labels: labels, Region: s.Region, SSHKeys: s.SSHKeys, Operators: s.Operators, Hosts: hosts, Voters: len(s.Voters), SecretNames: slices.Clone(s.HeldFor),
 			Replicate: s.Replicate, Copies: s.Copies,
 		},
 	}

@@ -95,6 +95,13 @@ type Config struct {
 	// StrangerClosedPorts lists the outgoing ports that are closed for those guests; see ParseClosedPorts.
 	StrangerClosedPorts []string `toml:"stranger-closed-ports"`
 
+	// The reserves are the parts of the offer that only the operators' instances may use.
+	ReserveCPUs   int    `toml:"reserve-cpus"`
+	ReserveMemory Size   `toml:"reserve-memory"`
+	ReserveDisk   Size   `toml:"reserve-disk"`
+	MaxPerOwner   string `toml:"max-per-owner"` // see ParseShare
+	Contact       string `toml:"contact"`       // how to reach the operator
+
 	// CheckpointEvery is the interval of automatic checkpoints of volumes; 0 disables them.
 	CheckpointEvery Duration `toml:"checkpoint-every"`
 
@@ -338,6 +345,7 @@ func (c Config) Validate() error {
 	c.validateIngress(bad)
 	c.validateBackups(bad)
 	c.validateStrangers(bad)
+	c.validateTerms(bad)
 	oneOf("accel", c.Accel, "auto", "kvm", "tcg")
 	oneOf("vm-driver", c.VMDriver, "qemu", "fake")
 	oneOf("vm-templates", c.VMTemplates, "auto", "on", "off")

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -58,6 +59,7 @@ type ingressRecord struct {
 	address     string // of the host; empty if unknown
 	http, https int    // 0 if not served
 	low, high   int
+	labels      map[string]string
 }
 
 // parseIngressRecord reads a node record and reports whether the node is an ingress. It ignores
@@ -67,7 +69,7 @@ func parseIngressRecord(n *crdt.Node) (ingressRecord, bool) {
 	if !ok {
 		return ingressRecord{}, false
 	}
-	f := ingressRecord{node: n.Key, address: externalAddress(n.Addrs), http: parsePort(n.Labels[labelHTTP]), https: parsePort(n.Labels[labelHTTPS])}
+	f := ingressRecord{node: n.Key, labels: n.Labels, address: externalAddress(n.Addrs), http: parsePort(n.Labels[labelHTTP]), https: parsePort(n.Labels[labelHTTPS])}
 	if domain != noDomain && config.IsValidDomain(domain) {
 		f.domain = domain
 	}
@@ -149,6 +151,9 @@ func PublicURLs(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
 		site, ports := wanted.uncontestedRoutes(&specs[i])
 		by := map[string]*URL{}
 		for _, f := range fronts {
+			if !plan.ServesSite(f.labels, &specs[i]) {
+				continue
+			}
 			for _, u := range f.instanceURLs(&specs[i], site, ports, zone) {
 				if by[u] == nil {
 					by[u] = &URL{URL: u}

@@ -37,6 +37,8 @@ type Config struct {
 	Low, High int
 	// IsDead reports whether a node is known to be dead. If it is nil, no node is.
 	IsDead func(stmt.Key) bool
+	// Serves reports whether the operator lets an instance have routes. If it is nil, all may.
+	Serves func(*crdt.Spec) bool
 }
 
 // Swarm is the part of the shared state that routes depend on. *crdt.View implements it.
@@ -107,6 +109,12 @@ func (b *builder) addInstance(spec *crdt.Spec, named bool) {
 		return
 	}
 	replicas, changing := b.backendReplicas(spec), policy.IsChanging(b.s, *spec)
+	if b.c.Serves != nil && !b.c.Serves(spec) {
+		for _, r := range replicas {
+			b.out.Barred = append(b.out.Barred, r.ID)
+		}
+		return
+	}
 	site := slices.IndexFunc(ports, func(p policy.Port) bool { return p.Proto == "tcp" })
 	switch {
 	case site < 0:

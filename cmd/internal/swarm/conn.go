@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/ipfs/boxo/blockstore"
+	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -53,6 +54,7 @@ type Config struct {
 	// Conn cannot fetch blocks either.
 	Blocks blockstore.Blockstore
 	Source exchange.Source
+	MayGet func(p peer.ID, block cid.Cid) bool // see exchange.Config
 	Logger *slog.Logger
 }
 
@@ -304,7 +306,7 @@ func (c *Conn) startNode(ctx context.Context, id stmt.NetworkID) error {
 	}
 	node, err := p2p.New(p2p.Config{
 		Key: identity, Network: protocolName(id), ClientOnly: true,
-		Blocks: c.cfg.Blocks, Source: c.cfg.Source, Logger: c.cfg.Logger,
+		Blocks: c.cfg.Blocks, Source: c.cfg.Source, MayGet: c.cfg.MayGet, Logger: c.cfg.Logger,
 		Admission: &admission{key: key, owner: c.cfg.Owner, client: stmt.KeyOf(identity), net: id, ticket: c.cfg.Ticket},
 	})
 	if err != nil {
