@@ -41,6 +41,7 @@ type kitOptions struct {
 	words    int
 	wordFile string
 	sshKeys  []string
+	on       hostsFlag
 	join     bool
 	base     bool
 
@@ -77,6 +78,7 @@ settings that you pass.`,
 	f.StringVar(&o.passwordFile, "password-file", "", "read the key's password from this file")
 	f.BoolVar(&o.plain, "no-password", false, "do not encrypt the key")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "additional SSH public key, or file of keys, that may log in to every instance (repeatable)")
+	o.on.addFlag(f, "; the default for new instances")
 	f.BoolVar(&o.base, "base", false, "also get the default base: from the swarm, or else by a build of a few minutes")
 	f.BoolVar(&o.join, "join-formnet", false, "record that this machine should join the mesh, and print the command for it")
 	return c
@@ -124,7 +126,10 @@ func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) b
 	if o.base && c.Ticket == "" && a.getenv("FORM_TICKET") == "" {
 		c.Ticket = a.localTicket(ctx, c)
 	}
-	if err := a.writeKit(o, c); err != nil || !o.base {
+	if err = a.writeKit(o, c); err == nil && o.on != nil {
+		err = a.pinKitHosts(ctx)
+	}
+	if err != nil || !o.base {
 		return err
 	}
 	return a.prepareBase(ctx)
@@ -190,6 +195,9 @@ func (o *kitOptions) applyTo(c *kit.Config, given func(string) bool, p *cli.Prin
 	}
 	if len(o.hosts) > 0 {
 		c.Hosts = o.hosts
+	}
+	if o.on != nil {
+		c.On = o.on
 	}
 	if o.api != "" {
 		c.API = o.api

@@ -34,6 +34,7 @@ func newManageInspectCommand(a *app) *cobra.Command {
 					a.writeInstance(w, i)
 					a.writeCopies(w, i)
 					a.writeSetAsideDisks(w, all)
+					writeReaders(w, "who can read it:", all.Readers)
 				})
 			})
 		},
@@ -66,7 +67,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 		{"generation", strconv.FormatUint(i.Generation, 10)},
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
 		{"vcpu", vcpu}, {"memory", size(i.Spec.MemoryBytes)}, {"disk", size(i.Spec.DiskBytes)},
-		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"region", i.Spec.Region},
+		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region},
 		{"labels", strings.Join(labels, " ")}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
 		{"voters", strings.Join(voters, " ")}, {"delegates", keysText(i.Spec.Delegates)},
 	}, a.publicPairs(i)...)...)
@@ -96,17 +97,18 @@ func reasonUnlessFailure(i api.Instance) string {
 	return i.Reason
 }
 
-// inspectedInstance adds the details that only the owner may see.
+// inspectedInstance adds the readers, and the disks, which only the owner may see.
 type inspectedInstance struct {
 	api.Instance
-	Disks []client.NodeDisk `json:"disks,omitempty"`
+	Disks   []client.NodeDisk `json:"disks,omitempty"`
+	Readers []client.Reader   `json:"readers"`
 }
 
 // inspectInstance adds the disks if the user owns the instance. It skips nodes that do not answer.
-func (a *app) inspectInstance(ctx context.Context, c *client.Client, i api.Instance) (inspectedInstance, error) {
-	out := inspectedInstance{Instance: i}
-	if c.RequireOwner(i) != nil {
-		return out, nil
+func (a *app) inspectInstance(ctx context.Context, c *client.Client, i api.Instance) (out inspectedInstance, err error) {
+	out.Instance = i
+	if out.Readers, err = c.Readers(ctx, i); err != nil || c.RequireOwner(i) != nil {
+		return out, err
 	}
 	disks, err := c.SurveyDisks(ctx, i, true, client.BriefSurveyTimeout)
 	out.Disks = disks.Disks

@@ -24,8 +24,10 @@ form ship does. If the files are the same, the replicas keep their disks.
 
 With only flags, changes those settings and keeps the disks.
 
-With neither, recreates the replicas from their current pack with empty disks. For a week,
-form manage disk restore can bring the old disks back.
+With --on, the replicas and their data move to the new hosts, and the command waits for that.
+
+With neither a pack nor flags, recreates the replicas from their current pack with empty disks.
+For a week, form manage disk restore can bring the old disks back.
 
 The instance always keeps its ID.`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -70,7 +72,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		case !inPlace || inPack:
 			r.Instance, r.Name = i.ID, i.Name
 			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.build, r, o.wait)
-		case slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key"}, o.given):
+		case slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on"}, o.given):
 			err = c.Update(ctx, i, r.Settings)
 		default:
 			done, err = "recreating", c.Recreate(ctx, i)

@@ -24,6 +24,7 @@ type serverOptions struct {
 	cpus               int
 	install            []string
 	replicate          storerun.Replication
+	on                 client.Hosts
 	noBus              bool // without D-Bus, which timedatectl, hostnamectl and reboot use
 }
 
@@ -52,6 +53,7 @@ and form clone cover the whole server. After poweroff, the server stays off unti
 	f.IntVar(&o.cpus, "cpus", 1, "number of virtual CPUs")
 	f.StringSliceVar(&o.install, "install", nil, "Debian packages to install, separated by commas (repeatable)")
 	(*replicateFlag)(&o.replicate).addFlag(f, " (default: sync)")
+	(*hostsFlag)(&o.on).addFlag(f, " (default: the kit's)")
 	return c
 }
 
@@ -78,7 +80,7 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 		if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
 			return err
 		}
-		return a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{Settings: client.Settings{Replicate: o.replicate}}, waitReady)
+		return a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{Settings: client.Settings{Replicate: o.replicate, On: o.on}}, waitReady)
 	}
 	// The base alone is a server too, and needs neither Debian's archive nor a build sandbox.
 	if err = ship(); packer.IsStepFailure(err) && len(o.install) == 0 {

@@ -21,7 +21,7 @@ import (
 
 func newNodeCommand(a *app) *cobra.Command {
 	return newGroupCommand("node", "manage the nodes of the swarm", newNodeLsCommand(a), newNodeStatusCommand(a), newNodeDrainCommand(a, true), newNodeDrainCommand(a, false),
-		newNodeForgetCommand(a), newNodeLeaveCommand(a), newNodeOperatorCommand(a), newNodeWhoCommand(a))
+		newNodeForgetCommand(a), newNodeLeaveCommand(a), newNodeOperatorCommand(a), newNodeRefuseCommand(a), newNodeVouchCommand(a), newNodeWhoCommand(a))
 }
 
 func newNodeLsCommand(a *app) *cobra.Command {
@@ -178,17 +178,38 @@ func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 	if n.Copies > 0 {
 		copies = fmt.Sprintf("%d, as a standby", n.Copies)
 	}
+	reserve, perOwner := plan.LimitsIn(n.Labels)
+	var vouchers []stmt.Key
+	for _, v := range n.Vouches {
+		vouchers = append(vouchers, v.By)
+	}
 	cli.Pairs(w, append([][2]string{
 		{"name", n.Name}, {"node", n.Key.String()}, {"state", client.NodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
 		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)}, {"copies", copies},
 		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
 		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
 		{"strangers share", strangerLimitsText(n.StrangerLimits)},
-		{"equivocated", equivocationsText(n.Equivocations)}, {"twin at", n.Twin},
+		{"contact", n.Contact}, {"reserved", limitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk})}, {"per owner", limitsText(perOwner)},
+		{"vouched for by", keysText(vouchers)}, {"equivocated", equivocationsText(n.Equivocations)}, {"twin at", n.Twin},
 	}, more...)...)
 	for _, a := range n.Addrs {
 		fmt.Fprintln(w, "  "+a)
 	}
+}
+
+// limitsText lists the limits of q that are set.
+func limitsText(q stmt.Quota) string {
+	var out []string
+	add := func(isSet bool, text string) {
+		if isSet {
+			out = append(out, text)
+		}
+	}
+	add(q.Replicas > 0, phrase.Count(q.Replicas, "replica"))
+	add(q.CPUs > 0, phrase.Count(q.CPUs, "CPU"))
+	add(q.Memory > 0, phrase.Bytes(q.Memory)+" of memory")
+	add(q.Disk > 0, phrase.Bytes(q.Disk)+" of disk")
+	return strings.Join(out, ", ")
 }
 
 // nodeName returns a node's display name; see [crdt.NodeNames.Show].

@@ -66,6 +66,7 @@ func restoredParts(disk, pack bool) string {
 type targetFlags struct {
 	env, labels []string
 	region      string
+	on          client.Hosts
 	replicate   storerun.Replication
 	secrets     secretFlags
 }
@@ -75,13 +76,14 @@ func (o *targetFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&o.labels, "label", nil, "label that the node of a new instance must have: K=V to require it, K- to remove the requirement (repeatable)")
 	f.StringVar(&o.region, "region", "", "run a new instance only on nodes in this region (empty: any region)")
 	(*replicateFlag)(&o.replicate).addFlag(f, "; applies to a new instance (default: as in its source)")
+	(*hostsFlag)(&o.on).addFlag(f, "; applies to a new instance (default: as in its source, or the kit's)")
 	o.secrets.addFlags(f)
 }
 
 // readTarget reads the flags and the secrets. words are the arguments that repeat the command.
 func (a *app) readTarget(cmd *cobra.Command, o targetFlags, name string, words ...string) (to client.RestoreTarget, err error) {
 	to = client.RestoreTarget{Name: name, Region: ifGiven(cmd.Flags().Changed("region"), o.region), Command: phrase.CommandLine(append([]string{"form"}, words...)...)}
-	to.AllVariables, to.Replicate = len(o.secrets.envFiles) > 0, o.replicate
+	to.AllVariables, to.Replicate, to.On = len(o.secrets.envFiles) > 0, o.replicate, o.on
 	if to.Env, err = client.ParseEdits("--env", o.env); err != nil {
 		return to, err
 	}

@@ -27,6 +27,7 @@ var taskDeletions = client.MaxTaskDeletions
 type taskOptions struct {
 	pack, memory, disk string
 	env                []string
+	on                 client.Hosts
 	noTTY              bool
 }
 
@@ -60,12 +61,13 @@ The command runs at most once, and ends when form ends.`,
 	f.StringArrayVarP(&o.env, "env", "e", nil, "set an environment variable: K=V (repeatable)")
 	f.StringVar(&o.memory, "memory", "", "memory, such as 2G (default: the instance's, or that of --pack)")
 	f.StringVar(&o.disk, "disk", "", "disk size, such as 20G (default: the pack's; at most 5G if the instance has volumes)")
+	(*hostsFlag)(&o.on).addFlag(f, "; they get the secrets (default: the instance's)")
 	f.BoolVarP(&o.noTTY, "no-tty", "T", false, "do not allocate a terminal, even if form has one")
 	return c
 }
 
 func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOptions) (err error) {
-	r := client.TaskRequest{MaxDeletions: taskDeletions}
+	r := client.TaskRequest{MaxDeletions: taskDeletions, On: o.on}
 	run := execOptions{stdin: true, tty: !o.noTTY && cli.IsTerminal(a.stdin) && cli.IsTerminal(a.stdout)}
 	if run.tty {
 		run.env = []string{"TERM=" + cmp.Or(a.getenv("TERM"), "xterm")}

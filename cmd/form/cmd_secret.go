@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -180,7 +181,26 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(list, func(w io.Writer) {
+	readers, err := c.Readers(ctx, i)
+	if err != nil {
+		return err
+	}
+	readers = slices.DeleteFunc(readers, func(r client.Reader) bool { return !r.Secrets })
+	type listed struct {
+		api.Secret
+		Readers []client.Reader `json:"readers"`
+	}
+	out := []listed{}
+	for _, s := range list {
+		out = append(out, listed{s, readers})
+	}
+	// Scripts count the lines of the table, so the readers follow on standard error.
+	if len(list) > 0 && !a.p.JSON {
+		var text strings.Builder
+		writeReaders(&text, "who can read them:", readers)
+		defer a.p.Note("%s", strings.TrimSuffix(text.String(), "\n"))
+	}
+	return a.p.PrintResult(out, func(w io.Writer) {
 		var rows [][]string
 		for _, s := range list {
 			env := "no"

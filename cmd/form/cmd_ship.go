@@ -32,6 +32,8 @@ type shipOptions struct {
 	labels    []string
 	region    string
 	voters    string
+	on        client.Hosts
+	leaveNow  bool
 	replicate storerun.Replication
 	secrets   secretFlags
 	keepDisk  bool
@@ -48,7 +50,10 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	if !o.update {
 		f.StringVar(&o.name, "name", "", "name of the instance (default: the pack's)")
 		o.secrets.addFlags(f)
+	} else {
+		f.BoolVar(&o.leaveNow, "leave-now", false, "with --on: drop the former hosts at once, and give up the data that only they have")
 	}
+	(*hostsFlag)(&o.on).addFlag(f, " (default: as before, or the kit's)")
 	f.IntVar(&o.replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 2, or 1 with a VOLUME)")
 	(*replicateFlag)(&o.replicate).addFlag(f, " (default: as before, or the Formfile's, else sync with a VOLUME)")
 	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")

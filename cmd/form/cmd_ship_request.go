@@ -20,13 +20,16 @@ func (a *app) readShipRequest(o shipOptions) (r client.ShipRequest, err error) {
 	if o.given("replicas") && o.replicas == 0 {
 		return r, usererr.Errorf(api.ExitUsage, "--replicas: 0 is not between 1 and %d", crdt.MaxReplicas)
 	}
+	if o.leaveNow && o.on == nil {
+		return r, usererr.Errorf(api.ExitUsage, "--leave-now needs --on")
+	}
 	if err := o.wait.check(); err != nil {
 		return r, err
 	}
 	r = client.ShipRequest{
 		Overrides: o.build.Overrides, Reset: o.reset, Name: o.name, AllVariables: len(o.secrets.envFiles) > 0,
 		KeepDisk: o.keepDisk, NewDisk: o.newDisk, Hold: &o.hold, NoRollback: o.undo.never, ReadyWithin: o.undo.within,
-		Settings: client.Settings{Replicas: o.replicas, Replicate: o.replicate, Region: ifGiven(o.given("region"), o.region)},
+		Settings: client.Settings{Replicas: o.replicas, Replicate: o.replicate, On: o.on, LeaveNow: o.leaveNow, Region: ifGiven(o.given("region"), o.region)},
 	}
 	if r.Env, err = client.ParseEdits("--env", o.env); err != nil {
 		return r, err

@@ -92,10 +92,15 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 		Code       codes.Code         `json:"code"`
 		Protection []api.Protection   `json:"protection,omitempty"`
 		Backups    []api.BackupStatus `json:"backups,omitempty"`
+		Fake       []int              `json:"fake_replicas,omitempty"` // their slots
 	}
 	out := make([]status, 0, len(list))
 	for _, i := range list {
-		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID]})
+		var fake []int
+		for _, r := range fakeReplicas(i) {
+			fake = append(fake, r.Slot)
+		}
+		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], fake})
 	}
 	var v any = out
 	if !ofPack {
@@ -135,6 +140,7 @@ func (a *app) noteReasons(list []api.Instance) {
 			a.p.Note("hint: to see why: form manage explain %s", i.Name)
 		}
 		a.noteCopies(i)
+		a.noteHosts(i)
 	}
 }
 

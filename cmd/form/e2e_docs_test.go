@@ -34,6 +34,9 @@ import (
 // docsReplacer fills in placeholders, and does what a page's text tells the reader to do first.
 var docsReplacer = strings.NewReplacer(
 	"CI-KEY", `$(FORM_KEY_FILE=ci.key form key show | awk '/^peer ID/ {print $3}')`,
+	"--node node1", "--node alpha",
+	"--owner KEY", `--owner $(form key show | awk '/^peer ID/ {print $3}')`,
+	"form node who 203.0.113.9:443", "{ form node who 203.0.113.9:443 || [ $? = 3 ]; }", // no guest has connected
 	"sudo /usr/lib/formation/", "$REPO/scripts/",
 	"sudo ", "", // the test is root
 	"docker save web", "cat image.tar",

@@ -52,7 +52,7 @@ func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, repl
 func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (restored bool, err error) {
 	i, pack := p.inst, p.inst.Pack
 	for _, d := range p.disks {
-		if err := c.offerPack(ctx, d); err != nil {
+		if err := c.offerPack(ctx, p.inst, d); err != nil {
 			return false, err
 		}
 	}

@@ -46,6 +46,8 @@ type Config struct {
 	KeyNeedsPrompt func() bool
 	// SSHKeys returns further keys that may log in to every instance that is shipped. It may be nil.
 	SSHKeys func() ([]string, error)
+	// Hosts are those of new instances whose request names none. It may be nil.
+	Hosts Hosts
 	// Store has the caller's packs. Verbs that send or fetch a pack need it.
 	Store  *Store
 	Logger *slog.Logger // may be nil
@@ -67,6 +69,7 @@ type Client struct {
 	keyErr error
 
 	streams   atomic.Int32 // of events, for waits
+	offers    sync.Map     // by packOffer
 	changedAt sync.Map     // time.Time by instance ID; see ExpectStop
 
 	namesMu sync.Mutex
@@ -83,7 +86,7 @@ func Dial(ctx context.Context, cfg Config) (_ *Client, err error) {
 	conn := swarm.Config{Key: c.Key, Owner: cfg.ActsFor, Logger: cfg.Logger}
 	if cfg.Store != nil {
 		served := servedBlocks{blockstore.NewBlockstore(datastore.NewNullDatastore()), cfg.Store}
-		conn.Blocks, conn.Source = served, served
+		conn.Blocks, conn.Source, conn.MayGet = served, served, c.mayGet
 	}
 	c.Conn, err = cfg.Route.Dial(ctx, conn, func(format string, args ...any) { progress.Note(ctx, KindConnect, format, args...) })
 	if err != nil {

@@ -160,7 +160,7 @@ func (c *Client) findPack(ctx context.Context, s *store.Store, i api.Instance, b
 		}
 	}
 	if handed {
-		if err := c.PushPack(ctx, id); err != nil {
+		if err := c.pushPackOf(ctx, id, i); err != nil {
 			return nil, false, err
 		}
 	}
@@ -184,7 +184,7 @@ func (c *Client) findPack(ctx context.Context, s *store.Store, i api.Instance, b
 // earlierPackChange returns the change to a spec that restores an earlier pack with its settings.
 // Settings that the owner made outside the pack stay.
 func (c *Client) earlierPackChange(ctx context.Context, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*crdt.Spec), error) {
-	voters, err := c.chooseVoters(ctx, Voters{}, root.Run.Partition, i.Name, i.Spec.Voters)
+	voters, err := c.chooseVoters(ctx, Voters{}, root.Run.Partition, placementOf(i))
 	if err != nil {
 		return nil, err
 	}

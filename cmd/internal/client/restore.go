@@ -180,7 +180,7 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 		err = j.upload(ctx, api.VolumesRequest{Checkpoint: j.entry.ID, Restore: true, Disk: j.disk.to, NoVolumes: j.plan.Source.NoVolumes})
 	}
 	if err == nil {
-		err = j.offerPack(ctx, j.disk)
+		err = j.offerPack(ctx, j.inst, j.disk)
 	}
 	if err != nil {
 		return j.explainUnchanged(ctx, err)
@@ -247,6 +247,7 @@ func (j *restoreJob) finishRestore(s *crdt.Spec) {
 	}
 	if j.plan.deleted != nil {
 		s.Operators = nil // the volumes keep the replica on that node
+		j.plan.hosts.apply(s)
 	}
 	dropRestoresLabel(s)
 }

@@ -43,6 +43,9 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 	if err := c.planNewInstance(ctx, p); err != nil {
 		return Restored{}, err
 	}
+	if p.hosts, err = c.chooseHostsOfDeleted(ctx, p); err != nil {
+		return Restored{}, err
+	}
 	if known, err := c.carryOutRestores(ctx, left.node); err != nil {
 		return Restored{}, err
 	} else if !known && len(to.Secrets) == 0 && c.isComposeService(ctx, left.Pack) {
@@ -52,6 +55,31 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 			"hint: to set one, also while this command waits: form secret set %[1]s KEY (add --env for a variable), then form manage restart %[1]s", p.Name)
 	}
 	return c.ApplyRestore(ctx, p)
+}
+
+// chooseHostsOfDeleted returns the hosts of a restored instance. They must include the node that has kept
+// its volumes. A resumed restore without a choice keeps the instance on that node.
+func (c *Client) chooseHostsOfDeleted(ctx context.Context, p *RestorePlan) (hosts hostChoice, err error) {
+	s := crdt.Spec{Name: p.Name}
+	if s.Owner, err = c.Owner(); err != nil {
+		return hosts, err
+	}
+	if hosts, err = c.chooseHosts(ctx, p.target.On, s, true); err != nil {
+		return hosts, err
+	}
+	if begun := p.Instance.Spec; !hosts.isMade() && begun.Labels[crdt.HostsLabel] != "" {
+		hosts.keys = begun.Operators
+	}
+	if hosts.apply(&s); p.Instance.ID != "" {
+		return hosts, nil
+	}
+	list, err := c.listHosts(ctx, s)
+	if n, _ := list.find(p.deleted.node); err == nil && !list.allows(n) {
+		name := c.NodeName(ctx, n.Key)
+		return hosts, usererr.Errorf(api.ExitFailed, "the volumes are on %s, which is not one of the hosts; nothing was restored", name).
+			Hint("add --on %s; afterwards, form manage update %s --on NODE moves the instance", name, p.Name)
+	}
+	return hosts, cmp.Or(err, c.checkExposure(ctx, s, privateData(false, true), true, "run the command with"))
 }
 
 func (c *Client) isComposeService(ctx context.Context, pack string) (is bool) {

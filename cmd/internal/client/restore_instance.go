@@ -57,7 +57,7 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	}
 	inSpec, err := j.carryOutRestores(ctx, only)
 	saved, withDisk := cmp.Or(p.Source.Settings, &backup.Settings{}), p.Source.DiskBytes > 0 && p.target.Scope != ScopeVolumes
-	isPlaced := len(saved.Labels)+len(saved.Operators)+len(p.target.Labels.Set) > 0 || saved.Region != "" || p.target.Region != nil
+	isPlaced := len(saved.Labels)+len(saved.Operators)+len(p.target.Labels.Set) > 0 || saved.Region != "" || p.target.Region != nil || p.target.On != nil
 	if err == nil && !inSpec && withDisk && (!isPlaced || p.Source.NoVolumes) { // keep it off the nodes that would leave the disk out
 		inSpec, err = j.anyNodeRestoresDisks(ctx)
 	}
@@ -82,10 +82,14 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	}
 	r := ShipRequest{Spec: &spec, Secrets: p.secrets, Settings: Settings{
 		Env: p.target.Env, Labels: p.target.Labels, Region: p.target.Region, SSHKeys: saved.SSHKeys, Voters: Voters{Count: saved.Voters},
-		Replicate: p.target.Replicate,
+		Replicate: p.target.Replicate, On: p.target.On,
 	}}
+	if saved.Hosts != "" {
+		hostChoice{keys: saved.Operators, isAny: saved.Hosts == backup.HostsAny}.apply(&spec)
+	}
 	if p.deleted != nil {
-		r.Nodes = []stmt.Key{only}
+		p.hosts.apply(&spec)
+		r.Nodes, r.On = []stmt.Key{only}, nil
 	}
 	if r.Pack, err = cid.Decode(p.Source.Pack); err != nil {
 		return err
@@ -174,10 +178,13 @@ func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) 
 	if err != nil {
 		return err
 	}
-	if to.Replicate.Mode != "" {
+	if j.plan.deleted != nil {
+		to.On = nil // finishRestore names them
+	}
+	if to.Replicate.Mode != "" || to.On != nil {
 		i, err := j.API().Instance(ctx, j.inst.ID)
 		if err == nil {
-			err = j.Update(ctx, i, Settings{Replicate: to.Replicate, KeepSSHKeys: true})
+			err = j.Update(ctx, i, Settings{Replicate: to.Replicate, On: to.On, KeepSSHKeys: true})
 		}
 		if err != nil {
 			return err

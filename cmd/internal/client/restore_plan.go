@@ -25,10 +25,11 @@ import (
 // RestoreTarget names the replica that gets the data of a restore.
 type RestoreTarget struct {
 	Name string // NAME or NAME/N; "" means the source's
-	// Env, Labels, Region and Replicate change the settings that a new instance gets from the source. Secrets
+	// Env, Labels, Region, On and Replicate change the settings that a new instance gets from the source. Secrets
 	// add to the source's secrets, or replace them.
 	Env, Labels Edits
 	Region      *string
+	On          Hosts
 	Replicate   storerun.Replication
 	Secrets     []Secret
 	// AllVariables says that Secrets has every secret variable that the app needs, as from a file.
@@ -60,6 +61,8 @@ type RestorePlan struct {
 	writeDisk func(w io.Writer, withDisk bool) error
 	files     *backup.File // of version 1
 	deleted   *deletedVolumes
+
+	hosts hostChoice // of a deleted instance, once it has its volumes
 }
 
 // CheckBackup reads a backup to its end, and returns an error unless it is complete and made for
@@ -277,7 +280,7 @@ func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restor
 func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error) {
 	to := p.target
 	if p.Replaces {
-		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(to.Secrets) > 0 || to.Region != nil || to.Replicate.Mode != "" {
+		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(to.Secrets) > 0 || to.Region != nil || to.On != nil || to.Replicate.Mode != "" {
 			progress.Warn(ctx, KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: form manage update %[1]s, form secret set %[1]s", p.Name)
 		}
 		return nil

@@ -207,7 +207,7 @@ func (c *Client) originOf(ctx context.Context, s *store.Store, pack string) stri
 
 // offerPack gives a node the pack that d returns to, if this machine has that pack. Otherwise the pack
 // is that of a checkpoint, which its node keeps.
-func (c *Client) offerPack(ctx context.Context, d diskReturn) error {
+func (c *Client) offerPack(ctx context.Context, i api.Instance, d diskReturn) error {
 	if d.change == nil {
 		return nil
 	}
@@ -218,7 +218,7 @@ func (c *Client) offerPack(ctx context.Context, d diskReturn) error {
 		} else if err != nil {
 			return err
 		}
-		return c.PushPack(ctx, id)
+		return c.pushPackOf(ctx, id, i)
 	})
 }
 

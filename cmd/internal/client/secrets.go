@@ -105,6 +105,9 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 	if err := CheckSecret(name, value, s.Env); err != nil {
 		return 0, err
 	}
+	if err := c.checkExposure(ctx, spec, privateData(true, false), true, "form manage update "+i.Name); err != nil {
+		return 0, err
+	}
 	raws, err := p.sealValue(s)
 	if err != nil {
 		return 0, err

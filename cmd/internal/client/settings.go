@@ -33,6 +33,9 @@ type Settings struct {
 	Env, Labels Edits
 	Region      *string
 	Voters      Voters
+	// On names the hosts. Former hosts first hand over, unless LeaveNow gives up the data on them.
+	On       Hosts
+	LeaveNow bool
 	// Replicate keeps the instance's number of copies, unless it names one.
 	Replicate storerun.Replication
 	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
@@ -256,32 +259,48 @@ func (c *Client) Update(ctx context.Context, i api.Instance, w Settings) (err er
 	if w.SSHKeys, err = c.authorizedKeys(i.Spec.SSHKeys, w.SSHKeys); err != nil {
 		return err
 	}
+	_, before, err := c.loadSpec(ctx, i)
+	if err != nil {
+		return err
+	}
+	hosts, err := c.resolveHosts(ctx, w.On, before.Operators)
+	if err != nil {
+		return err
+	}
+	after := before
+	w.change(&after)
+	hosts.apply(&after)
 	var voters []stmt.Key
-	if w.Voters.isGiven() {
-		if voters, err = c.chooseVoters(ctx, w.Voters, i.Spec.Partition, i.Name, i.Spec.Voters); err != nil {
+	if w.Voters.isGiven() || hosts.isMade() {
+		if voters, err = c.chooseVoters(ctx, w.Voters, after.Partition, after); err != nil {
 			return err
 		}
 	}
-	var before, after crdt.Spec
 	if w.Replicate.Mode != "" {
-		if _, before, err = c.loadSpec(ctx, i); err != nil {
-			return err
-		}
-		after = before
-		w.change(&after)
 		if w.Replicate, err = c.checkCopies(ctx, after, i, withCountOf(w.Replicate, copiesOf(before)), true); err != nil {
 			return err
 		}
 		setCopies(&after, w.Replicate)
 	}
+	if hosts.isMade() {
+		if after.Leaving, err = c.planHostChange(ctx, after, i, w.LeaveNow); err != nil {
+			return err
+		}
+	}
 	err = c.Change(ctx, i, func(s *crdt.Spec) {
 		if w.change(s); voters != nil {
 			s.Voters = voters
 		}
+		if hosts.apply(s); hosts.isMade() {
+			s.Leaving = after.Leaving
+		}
 		setCopies(s, cmp.Or(w.Replicate, copiesOf(*s)))
 	})
-	if err == nil {
-		c.WarnFarStandbys(ctx, i.ID, before, after)
+	if err != nil {
+		return err
 	}
-	return err
+	if c.WarnFarStandbys(ctx, i.ID, before, after); !hosts.isMade() {
+		return nil
+	}
+	return c.FinishLeaving(ctx, i)
 }

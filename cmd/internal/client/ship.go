@@ -109,6 +109,9 @@ type ShipPlan struct {
 // IsNew reports whether the plan creates an instance.
 func (p *ShipPlan) IsNew() bool { return p.Before.ID == "" }
 
+// LeavesHosts reports whether the plan must be followed by [Client.FinishLeaving].
+func (p *ShipPlan) LeavesHosts() bool { return p.request.On != nil && len(p.After.Leaving) > 0 }
+
 // ChangesSpec reports whether the plan changes more than secrets.
 func (p *ShipPlan) ChangesSpec() bool {
 	return fmt.Sprint(p.Before) != fmt.Sprint(p.After) // in print, an empty map or list equals nil
@@ -158,7 +161,10 @@ func (c *Client) Serve(ctx context.Context, done Shipment) error {
 	if err == nil {
 		c.WarnFarStandbys(ctx, done.ID, done.Plan.Before, done.Plan.After)
 	}
-	return err
+	if err != nil || !done.Plan.LeavesHosts() {
+		return err
+	}
+	return c.FinishLeaving(ctx, api.Instance{ID: done.ID, Name: done.Plan.After.Name})
 }
 
 // PlanShip works out what a request would change. It changes nothing in the swarm.
@@ -213,7 +219,18 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	}
 	p.Pack, p.ReplacesDisk, p.MixesFiles = disk.pack, disk.replaces, disk.mixesFiles
 	base := *cmp.Or(r.Spec, &p.Before)
-	voters, err := c.chooseVoters(ctx, r.Voters, p.Root.Run.Partition, name, base.Voters)
+	hosts, err := c.chooseHosts(ctx, r.On, base, p.IsNew() && len(r.Nodes) == 0)
+	if err != nil {
+		return err
+	}
+	placed := base
+	placed.Name = name
+	hosts.apply(&placed)
+	voters, err := c.chooseVoters(ctx, r.Voters, p.Root.Run.Partition, placed)
+	if err != nil {
+		return err
+	}
+	prove, err := provePack(ctx, s, au.Owner(), p.Pack)
 	if err != nil {
 		return err
 	}
@@ -242,8 +259,11 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		default:
 			r.release(s, disk.pack, p.Root, !p.IsNew())
 		}
-		if p.IsNew() {
-			s.Name, s.Operators = name, append(slices.Clone(s.Operators), r.Nodes...)
+		if hosts.apply(s); p.IsNew() {
+			s.Name = name
+		}
+		if p.IsNew() && len(r.Nodes) > 0 {
+			s.Operators = r.Nodes
 		}
 		if restart {
 			s.Restart++
@@ -262,9 +282,16 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if err != nil {
 		return err
 	}
+	setCopies(&next, copies)
+	leaving, err := c.planHosts(ctx, p, next, now)
+	if err != nil {
+		return err
+	}
 	var unguarded error
 	p.change = func(s *crdt.Spec) {
 		release(s)
+		prove(s)
+		s.Leaving = leaving
 		if setCopies(s, copies); !p.IsNew() {
 			unguarded = p.guardRelease(s, serving, cmp.Or(r.ReadyWithin, readyLimitOf(now, p.Root)))
 		}
@@ -279,7 +306,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 // plan was made, it signs nothing, and the error wraps ErrStalePlan. The nodes may still need the
 // caller afterwards; see [Client.Serve].
 func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
-	if err := c.WithStore(ctx, func(*store.Store) error { return c.PushPack(ctx, p.Pack) }); err != nil {
+	if err := c.WithStore(ctx, func(*store.Store) error { return c.pushPackFor(ctx, p.Pack, p.After) }); err != nil {
 		return Shipment{}, err
 	}
 	au, err := c.confirmPlan(ctx, p)

@@ -98,17 +98,18 @@ func (c *Client) checkCopies(ctx context.Context, next crdt.Spec, now api.Instan
 	if wanted.Mode == now.Spec.Replicate {
 		return wanted, nil
 	}
-	nodes, err := c.API().Nodes(ctx)
+	hosts, err := c.listHosts(ctx, next)
 	if err != nil {
 		return none, err
 	}
+	nodes := hosts.nodes
 	for _, n := range nodes {
 		if !keepsCopies(n) && slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Node == n.Key }) {
 			return none, usererr.Errorf(api.ExitFailed, "%s cannot have copies, because its node %s runs an older formd; nothing was changed", next.Name, c.NodeName(ctx, n.Key)).
 				Hint("upgrade formd on that node, and run the command again")
 		}
 	}
-	eligible := eligibleNodes(next, nodes)
+	eligible := eligibleNodes(hosts.spec, nodes)
 	able := len(slices.DeleteFunc(slices.Clone(eligible), func(n api.Node) bool { return !keepsCopies(n) }))
 	// An instance that fits no node yet does not lose its copies for that reason.
 	if able == 0 && len(now.Replicas) == 0 && (len(eligible) > 0 || !slices.ContainsFunc(nodes, keepsCopies)) {
@@ -132,8 +133,15 @@ func eligibleNodes(s crdt.Spec, nodes []api.Node) []api.Node {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return whyIneligible(s, n) != "" })
 }
 
+// whyIneligible needs the Vouches of s; see listHosts.
 func whyIneligible(s crdt.Spec, n api.Node) string {
-	if !plan.LabelAccepts(n.Labels[plan.AcceptLabel], s.Owner) {
+	if reason, refused := plan.RefusalIn(n.Labels, &s); refused {
+		return "its operator refuses it: " + cmp.Or(reason, "no reason was given")
+	}
+	if s.Labels[plan.HostsLabel] != "" && n.Labels[plan.HostsLabel] == "" && s.Names(n.Key, n.Operator) {
+		return "its formd is too old for named hosts"
+	}
+	if !plan.Welcomes(n.Labels, &s) {
 		return "it does not accept this owner's instances"
 	}
 	s.Labels = Edits{Drop: []string{plan.CopiesLabel}}.ApplyTo(s.Labels)
@@ -174,12 +182,12 @@ func (c *Client) findNearestStandby(ctx context.Context, id string, spec crdt.Sp
 	if err != nil {
 		return holder, 0, err
 	}
-	nodes, err := c.API().Nodes(ctx)
+	spec.ID, spec.Owner = id, i.Owner
+	hosts, err := c.listHosts(ctx, spec)
 	if err != nil {
 		return holder, 0, err
 	}
-	spec.ID, spec.Owner = id, i.Owner
-	nodes = slices.DeleteFunc(eligibleNodes(spec, nodes), func(n api.Node) bool { return !keepsCopies(n) })
+	nodes := slices.DeleteFunc(eligibleNodes(hosts.spec, hosts.nodes), func(n api.Node) bool { return !keepsCopies(n) })
 	at := slices.IndexFunc(nodes, func(n api.Node) bool {
 		return len(i.Replicas) > 0 && n.Key == i.Replicas[0].Node || len(i.Replicas) == 0 && n.Self
 	})

@@ -55,9 +55,15 @@ func ParseVoters(text string) (Voters, error) {
 	return w, nil
 }
 
-// chooseVoters returns an instance's voters under a partition contract; old are its current ones.
-// The contract keep has no voters.
-func (c *Client) chooseVoters(ctx context.Context, w Voters, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
+// placementOf returns the part of an instance's spec that chooseVoters reads.
+func placementOf(i api.Instance) crdt.Spec {
+	return crdt.Spec{Name: i.Name, Owner: i.Owner, Voters: i.Spec.Voters, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
+}
+
+// chooseVoters returns an instance's voters under a partition contract. s has its name, its hosts and its
+// current voters. The contract keep has no voters.
+func (c *Client) chooseVoters(ctx context.Context, w Voters, contract string, s crdt.Spec) ([]stmt.Key, error) {
+	name, old := s.Name, s.Voters
 	if contract != crdt.PartitionStopMinority && contract != crdt.PartitionFence {
 		if w.isGiven() {
 			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).
@@ -65,18 +71,28 @@ func (c *Client) chooseVoters(ctx context.Context, w Voters, contract, name stri
 		}
 		return nil, nil
 	}
-	if !w.isGiven() && len(old) > 0 {
+	keeps, namesHosts := !w.isGiven() && len(old) > 0, s.Labels[plan.HostsLabel] != ""
+	if keeps && !namesHosts {
 		return old, nil
 	}
-	nodes, err := c.API().Nodes(ctx)
+	hosts, err := c.listHosts(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	picked, err := pickVoters(nodes, w, name)
+	isOutside := func(k stmt.Key) bool { return namesHosts && !hosts.spec.Names(k, stmt.Key{}) }
+	if keeps && !slices.ContainsFunc(old, isOutside) {
+		return old, nil
+	} else if keeps {
+		w.Count = max(len(old), defaultVoters)
+	}
+	picked, err := pickVoters(slices.DeleteFunc(slices.Clone(hosts.nodes), func(n api.Node) bool { return w.Nodes == nil && isOutside(n.Key) }), w, name)
 	if err != nil {
 		return nil, err
 	}
-	c.warnVoters(ctx, nodes, picked, old, contract, name)
+	if at := slices.IndexFunc(picked, isOutside); at >= 0 {
+		return nil, usererr.Errorf(api.ExitUsage, "--voters: %s is not one of the hosts of %s", c.NodeName(ctx, picked[at]), name).Hint("name it with --on too")
+	}
+	c.warnVoters(ctx, hosts.nodes, picked, old, contract, name)
 	return picked, nil
 }
 

@@ -57,7 +57,7 @@ func (s *Store) acquire(ctx context.Context) error {
 	for waited := time.Duration(0); s.open.Load() == nil; waited += lockTry {
 		// GC runs only when no other process has the store open, so recent images need no grace
 		// period.
-		opened, err := store.Open(store.Config{Dir: s.Dir, Shared: true, Grace: time.Nanosecond, LockWait: lockTry, Logger: s.Logger})
+		opened, err := store.Open(store.Config{Dir: s.Dir, Shared: true, Grace: time.Nanosecond, LockWait: lockTry, Logger: s.Logger, Privacy: allPrivate{}})
 		switch {
 		case err == nil:
 			s.open.Store(opened)
@@ -72,6 +72,11 @@ func (s *Store) acquire(ctx context.Context) error {
 	s.users++
 	return nil
 }
+
+// allPrivate is the store.Privacy of a client, which does not know all instances that use a pack.
+type allPrivate struct{}
+
+func (allPrivate) MayBePrivate(cid.Cid) bool { return true }
 
 func (s *Store) release() error {
 	s.mu.Lock()

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
@@ -26,14 +27,17 @@ type TaskRequest struct {
 	Command      Command
 	Pack         *packer.Request // nil means the instance's pack
 	Memory, Disk uint64          // bytes; 0 means the pack's
+	On           Hosts           // nil means the instance's
 	MaxDeletions int             // 0 means MaxTaskDeletions
 }
 
 // taskRequest is a TaskRequest with the pack that it has led to.
 type taskRequest struct {
 	TaskRequest
-	pack cid.Cid
-	root *store.Root // nil means the instance's own pack
+	pack  cid.Cid
+	root  *store.Root      // nil means the instance's own pack
+	prove func(*crdt.Spec) // with root; see provePack
+	hosts hostChoice
 }
 
 // RunTask starts a VM, runs a command there at most once, and removes the VM, also if ctx ends. It
@@ -52,6 +56,9 @@ func (c *Client) RunTask(ctx context.Context, request TaskRequest) (exit int, er
 		return 0, usererr.Errorf(api.ExitUsage, "%s is a task, not an app's instance", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
 	}
 	c.noteNoVolumes(ctx, request)
+	if r.hosts, err = c.chooseTaskHosts(ctx, request); err != nil {
+		return 0, err
+	}
 	if r.Pack != nil {
 		if err := c.WithStore(ctx, func(s *store.Store) error { return c.pushTaskPack(ctx, s, &r) }); err != nil {
 			return 0, err
@@ -82,7 +89,30 @@ func (c *Client) pushTaskPack(ctx context.Context, s *store.Store, r *taskReques
 	if err := c.inheritProject(ctx, s, r); err != nil {
 		return err
 	}
-	return c.PushPack(ctx, r.pack)
+	_, spec, err := c.loadSpec(ctx, r.Instance)
+	if err == nil {
+		r.prove, err = provePack(ctx, s, spec.Owner, r.pack)
+	}
+	if err != nil {
+		return err
+	}
+	r.hosts.apply(&spec)
+	return c.pushPackFor(ctx, r.pack, spec)
+}
+
+// chooseTaskHosts looks up and checks the hosts that a request names, if any.
+func (c *Client) chooseTaskHosts(ctx context.Context, r TaskRequest) (hostChoice, error) {
+	hosts, err := c.resolveHosts(ctx, r.On, r.Instance.Spec.Operators)
+	if err != nil || len(hosts.keys) == 0 {
+		return hosts, err
+	}
+	_, spec, err := c.loadSpec(ctx, r.Instance)
+	if err == nil {
+		hosts.apply(&spec)
+		spec.DiskBytes = min(spec.DiskBytes, TaskDisk)
+		_, err = c.planHostChange(ctx, spec, api.Instance{}, false)
+	}
+	return hosts, err
 }
 
 // taskStartLimit limits the wait for a task's VM, including the transfer of its pack.

@@ -69,7 +69,7 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 		Name: source.Name[:min(len(source.Name), crdt.MaxWord-len(suffix))] + suffix,
 		Pack: source.Pack, Replicas: 1, Phase: crdt.PhaseRunning, SSHKeys: source.SSHKeys,
 		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, DiskBytes: source.DiskBytes, GPU: source.GPU,
-		Region: source.Region, Operators: source.Operators,
+		Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost, PackProofs: source.PackProofs,
 	}
 	s.Env = Edits{Set: map[string]string{guest.TaskVariable: t.String()}, Drop: volumesVariables}.ApplyTo(source.Env)
 	if r.Instance.Service != "" { // the node runs only that service of the pack
@@ -77,7 +77,8 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 		s.Env = Edits{Set: map[string]string{ServiceVariable: r.Instance.Service}, Drop: []string{names.ServicesVariable}}.ApplyTo(s.Env)
 	}
 	s.Labels = Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel, plan.CopiesLabel}}.ApplyTo(source.Labels)
-	if r.root != nil {
+	if r.hosts.apply(&s); r.root != nil {
+		r.prove(&s)
 		s.Pack, s.VCPU, s.MemoryBytes, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.MemoryBytes, r.root.Run.DiskBytes
 	} else if source.Labels[plan.VolumesLabel] != "" {
 		s.DiskBytes = min(s.DiskBytes, TaskDisk)

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
@@ -58,7 +59,9 @@ func (c *Client) FetchPack(ctx context.Context, s *store.Store, id cid.Cid) erro
 		from = append(from, p)
 	}
 	err = s.Fetch(ctx, id, store.FetchOptions{From: from, Progress: func(p store.Progress) { task.Progress(p.Done, p.Total) }})
-	if err != nil {
+	if errors.Is(err, store.ErrNoPeer) && len(holders.Nodes) > 0 {
+		return usererr.Errorf(ExitCode(err), "fetch %s: %w", id, err).Hint("if the pack's instance names its hosts, only they and its owner can fetch it")
+	} else if err != nil {
 		return fmt.Errorf("fetch %s: %w", id, err)
 	}
 	return nil
@@ -159,17 +162,24 @@ func (c *Client) PushPack(ctx context.Context, id cid.Cid) error {
 	if err != nil {
 		return err
 	}
-	others := acceptingNodes(nodes, owner, peerKey(entry))
-	if len(others) == 0 {
+	others := acceptingNodes(nodes, crdt.Spec{Owner: owner}, peerKey(entry))
+	if len(others) == 0 && slices.ContainsFunc(nodes, func(n api.Node) bool { return plan.LabelAccepts(n.Labels[plan.AcceptLabel], owner) }) {
+		return refused // it has the operator's reason
+	} else if len(others) == 0 {
 		return usererr.Errorf(api.ExitNotAllowed, "no node in this network accepts the packs of %s", owner).
 			Hint("an operator can change that on a node: %s, then run: %s", acceptMembers, restartFormd)
 	}
 	progress.Note(ctx, KindSend, "node %s does not accept your packs; trying others that do", c.NodeName(ctx, peerKey(entry)))
+	return c.pushToFirst(ctx, others, id, "")
+}
+
+// pushToFirst tries nodes in turn until one has the pack. proof is api.FetchRequest.Proof.
+func (c *Client) pushToFirst(ctx context.Context, nodes []stmt.Key, id cid.Cid, proof string) error {
 	var errs []error
-	for _, node := range others[:min(len(others), maxPushTries)] {
+	for _, node := range nodes[:min(len(nodes), maxPushTries)] {
 		peer, err := c.APIOf(ctx, node)
 		if err == nil {
-			err = c.pushToNode(ctx, peer, node, id, "pack")
+			err = c.pushToNode(ctx, peer, node, id, "pack", proof)
 		}
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -190,12 +200,13 @@ func (c *Client) PushToEntry(ctx context.Context, id cid.Cid, kind string) error
 	if err != nil {
 		return err
 	}
-	return c.pushToNode(ctx, peer, peerKey(entry), id, kind)
+	c.offer(id, nil)
+	return c.pushToNode(ctx, peer, peerKey(entry), id, kind, "")
 }
 
 // pushToNode makes one node fetch id, preferably from this process. peer is that node's client, and
 // kind is "pack" or "base".
-func (c *Client) pushToNode(ctx context.Context, peer *api.Client, node stmt.Key, id cid.Cid, kind string) error {
+func (c *Client) pushToNode(ctx context.Context, peer *api.Client, node stmt.Key, id cid.Cid, kind, proof string) error {
 	task := progress.Start(ctx, KindSend, "sending "+phrase.ShortCID(id.String()))
 	defer task.Done()
 	self, _, err := c.EntryPeer(ctx)
@@ -203,7 +214,7 @@ func (c *Client) pushToNode(ctx context.Context, peer *api.Client, node stmt.Key
 		return err
 	}
 	var last api.FetchProgress
-	err = peer.FetchPack(ctx, id.String(), api.FetchRequest{From: []string{self.ID().String()}}, func(p api.FetchProgress) {
+	err = peer.FetchPack(ctx, id.String(), api.FetchRequest{From: []string{self.ID().String()}, Proof: proof}, func(p api.FetchProgress) {
 		last = p
 		task.Progress(p.Bytes, p.Total)
 	})
@@ -219,9 +230,9 @@ func (c *Client) pushToNode(ctx context.Context, peer *api.Client, node stmt.Key
 	return nil
 }
 
-// acceptingNodes lists the nodes that accept an owner's instances, except without. Live nodes that
-// are not draining come first.
-func acceptingNodes(nodes []api.Node, owner, without stmt.Key) []stmt.Key {
+// acceptingNodes lists the nodes that accept an instance, except without. Live nodes that are not
+// draining come first.
+func acceptingNodes(nodes []api.Node, s crdt.Spec, without stmt.Key) []stmt.Key {
 	likely := func(n api.Node) int {
 		switch {
 		case n.Live == "dead":
@@ -232,7 +243,7 @@ func acceptingNodes(nodes []api.Node, owner, without stmt.Key) []stmt.Key {
 		return 0
 	}
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool {
-		return n.Key == without || !plan.LabelAccepts(n.Labels[plan.AcceptLabel], owner)
+		return n.Key == without || !plan.Welcomes(n.Labels, &s)
 	})
 	slices.SortStableFunc(nodes, func(x, y api.Node) int { return cmp.Compare(likely(x), likely(y)) })
 	var out []stmt.Key
@@ -255,7 +266,7 @@ func (c *Client) WarnNoHost(ctx context.Context) {
 	switch {
 	case err != nil:
 		progress.Warn(ctx, KindSend, "could not check whether a node accepts the instances of members: %v", err)
-	case len(acceptingNodes(nodes, stmt.Key{}, stmt.Key{})) == 0:
+	case len(acceptingNodes(nodes, crdt.Spec{}, stmt.Key{})) == 0:
 		progress.Warn(ctx, KindSend, "no node accepts the instances of members yet, so this owner cannot ship; on a node that should run them, %s, then run: %s",
 			acceptMembers, restartFormd)
 	}

@@ -104,7 +104,17 @@ func (d *Plan) startServices(ctx context.Context) error {
 	if failure.Text != "" {
 		return failure
 	}
-	return d.awaitHolders(ctx)
+	if err := d.awaitHolders(ctx); err != nil {
+		return err
+	}
+	for _, s := range d.services {
+		if s.id != "" && s.plan != nil && s.plan.LeavesHosts() {
+			if err := d.client.FinishLeaving(ctx, api.Instance{ID: s.id, Name: s.Instance}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // isOptional reports whether a service has dependents, none of which requires it.

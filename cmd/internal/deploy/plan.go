@@ -37,6 +37,7 @@ type UpRequest struct {
 	ReadyWithin   time.Duration // as in client.ShipRequest
 	// Replicate is for the services that have volumes or copies.
 	Replicate run.Replication
+	On        client.Hosts // of all services; nil keeps those of existing ones
 }
 
 func (r UpRequest) recreates(s *service) bool {
@@ -289,7 +290,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
-		if e.Kind == client.KindCommit || e.Kind == client.KindIgnored || e.Kind == client.KindCopies {
+		if e.Kind == client.KindCommit || e.Kind == client.KindIgnored || e.Kind == client.KindCopies || e.Kind == client.KindHosts {
 			progress.Emit(ctx, e)
 		}
 	}), s.want)
@@ -322,7 +323,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 // makeShipRequest collects the settings of an instance that are not in its pack.
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipRequest, err error) {
 	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
-	w.Replicas = s.Replicas
+	w.Replicas, w.On = s.Replicas, d.request.On
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
 		w.Replicate = d.request.Replicate
 	}

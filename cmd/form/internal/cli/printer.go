@@ -15,6 +15,7 @@ import (
 	"strings"
 	"sync"
 	"text/tabwriter"
+	"unicode"
 
 	"golang.org/x/term"
 )
@@ -56,8 +57,20 @@ func (p *Printer) PrintResult(v any, text func(w io.Writer)) error {
 		}
 	} else {
 		text(&b)
+		return p.writeResult(withoutControls(b.String()))
 	}
 	return p.writeResult(b.String())
+}
+
+// withoutControls replaces the characters that control a terminal. Strangers' nodes choose many of the
+// texts that form shows, such as regions and reasons.
+func withoutControls(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) && r != '\n' && r != '\t' {
+			return unicode.ReplacementChar
+		}
+		return r
+	}, text)
 }
 
 // Event prints one item of a streamed result on one line: v with --json, and otherwise text.
@@ -112,7 +125,7 @@ func (p *Printer) printMessage(s string) {
 	defer p.mu.Unlock()
 	p.clearProgress()
 	// A failure to write to stderr cannot be reported.
-	_, _ = fmt.Fprintln(p.err, s)
+	_, _ = fmt.Fprintln(p.err, withoutControls(s))
 }
 
 // MessageWriter returns a writer for streamed messages, such as build output.

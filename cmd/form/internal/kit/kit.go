@@ -83,6 +83,7 @@ type Config struct {
 	SSHKeys        []string `toml:"ssh-keys" json:"ssh_keys"`               // further public keys to authorise at every ship
 	BasePublishers []string `toml:"base-publishers" json:"base_publishers"` // trusted publishers of bases, besides the ticket's
 	JoinFormnet    bool     `toml:"join-formnet" json:"join_formnet"`       // this machine should have a mesh interface
+	On             []string `toml:"on,omitempty" json:"on,omitempty"`       // the hosts of new instances
 }
 
 const configHeader = `# form's configuration, written by "form kit init". Every key may be left out.
@@ -97,6 +98,7 @@ const configHeader = `# form's configuration, written by "form kit init". Every 
 #   ssh-keys         further SSH public keys that every ship authorises
 #   base-publishers  keys whose base names are trusted, beside the ticket's
 #   join-formnet     an interface on the mesh is wanted on this machine
+#   on               the hosts of new instances, as for "form ship --on"
 
 `
 

@@ -1,0 +1,296 @@
+package main
+
+import (
+	"context"
+	"crypto/ed25519"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	route "github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+var withCopies = storerun.Replication{Mode: storerun.ReplicateSync}
+
+func hostsOf(procs ...*proc) (hosts verbs.Hosts) {
+	for _, p := range procs {
+		hosts = append(hosts, p.key.String())
+	}
+	return hosts
+}
+
+// newMember returns the rig of another owner, who has a ticket and connects to entry.
+func (r *dataRig) newMember(entry *proc) *dataRig {
+	m := &dataRig{t: r.t, ctx: r.ctx, procs: r.procs, key: newKey(r.t)}
+	m.cfg = verbs.Config{
+		Route: route.Route{Peers: entry.addrs, Ticket: new(parseTicket(r.t, r.procs[0].ticket()))}, Store: &verbs.Store{Dir: r.t.TempDir()},
+		Key: func() (ed25519.PrivateKey, error) { return m.key, nil },
+	}
+	m.pack = m.packWith("/data")
+	m.dial()
+	return m
+}
+
+func (r *dataRig) waitFor(name, what string, holds func(api.Instance) bool) (i api.Instance) {
+	r.t.Helper()
+	testwait.UntilNil(r.t, 3*time.Minute, what, func() error {
+		if i = r.instance(name); !holds(i) {
+			return fmt.Errorf("%s (%s): %+v, %+v", i.Status, i.Reason, i.Replicas, i.Protection)
+		}
+		return nil
+	})
+	return i
+}
+
+// changeHosts fails if the change does not end in time.
+func (r *dataRig) changeHosts(name string, on *proc, copies storerun.Replication) error {
+	ctx, cancel := context.WithTimeout(r.ctx, 100*time.Second)
+	defer cancel()
+	err := r.c.Update(ctx, r.instance(name), verbs.Settings{On: hostsOf(on), Replicate: copies, KeepSSHKeys: true})
+	if err != nil {
+		return fmt.Errorf("%w: %+v", err, r.instance(name))
+	}
+	return nil
+}
+
+func isReadyOn(p *proc) func(api.Instance) bool {
+	return func(i api.Instance) bool {
+		return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Ready && r.Node == p.key })
+	}
+}
+
+// filesOf lists the files below some folders of a node's data.
+func filesOf(p *proc, folders ...string) (paths []string) {
+	for _, folder := range folders {
+		_ = filepath.WalkDir(filepath.Join(p.dir, "data", folder), func(path string, d os.DirEntry, err error) error { // the folder may be missing
+			if err == nil && !d.IsDir() {
+				paths = append(paths, path)
+			}
+			return nil
+		})
+	}
+	return paths
+}
+
+// The owner's own connection goes through the node that claims 4 TiB.
+func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
+	more := 2
+	if testtier.All() {
+		more = 100
+	}
+	r := newDataRig(t)
+	hosts := slices.Clone(r.procs)
+	for range 1 + more {
+		r.procs = append(r.procs, newProc(t, "--join", hosts[0].ticket(), "--memory", "4T", "--cpus", "2048", "--rebalance-after", "1s").start())
+	}
+	strangers := r.procs[len(hosts):]
+	for _, p := range r.procs[:3] {
+		p.waitForNodes(5*time.Minute, len(r.procs))
+	}
+	owner := r.newMember(strangers[0])
+	_, err := owner.c.Vouch(r.ctx, verbs.VouchRequest{Node: hosts[1].key.String()})
+	r.must(err)
+	ship := func(pack cid.Cid, on verbs.Hosts) {
+		done, err := owner.c.Ship(r.ctx, verbs.ShipRequest{Pack: pack, Name: "db", Secrets: []verbs.Secret{password}, Settings: verbs.Settings{On: on, Replicate: withCopies}})
+		r.must(err)
+		r.must(owner.c.WaitReady(r.ctx, done.ID, verbs.Ready{Pack: done.Plan.Pack.String()}))
+	}
+	ship(owner.pack, append(hostsOf(hosts[0]), verbs.OwnHosts))
+	second := owner.packWith("/data", "--second")
+	ship(second, nil)
+	i := owner.waitFor("db", "a standby", func(i api.Instance) bool { return len(i.Protection) == 1 && i.Protection[0].InStep == 1 })
+
+	thief := r.newMember(hosts[0])
+	for _, pack := range []cid.Cid{owner.pack, second} {
+		if err := strangers[0].local.FetchPack(r.ctx, pack.String(), api.FetchRequest{From: hostsOf(hosts...)}, nil); api.ExitCode(err) != api.ExitUnreachable {
+			t.Errorf("a stranger's node fetches the pack: %v", err)
+		}
+		if err := thief.c.WithStore(r.ctx, func(s *store.Store) error { return thief.c.FetchPack(r.ctx, s, pack) }); err == nil {
+			t.Error("another owner fetches the pack")
+		}
+	}
+	author, err := thief.c.LoadAuthor(r.ctx)
+	r.must(err)
+	_, raws, err := author.Create(crdt.Spec{Name: "stolen", Pack: second.String(), Replicas: 2, Operators: []stmt.Key{hosts[0].key, strangers[0].key}})
+	r.must(err)
+	_, err = thief.c.API().Submit(r.ctx, raws)
+	r.must(err)
+	thief.waitFor("stolen", "the host to refuse the pack", func(i api.Instance) bool {
+		return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return strings.Contains(r.Reason, "private to another owner") })
+	})
+	owner.cfg.Store = &verbs.Store{Dir: t.TempDir()} // its other laptop
+	owner.dial()
+	r.must(owner.c.WithStore(r.ctx, func(s *store.Store) error { return owner.c.FetchPack(r.ctx, s, owner.pack) }))
+
+	readers, err := owner.c.Readers(r.ctx, i)
+	r.must(err)
+	if nodes := slices.DeleteFunc(readers, func(r verbs.Reader) bool { return r.Kind != verbs.ReaderNode }); len(nodes) != len(hosts) {
+		t.Errorf("the nodes that can read it are %+v", nodes)
+	}
+	for _, p := range strangers {
+		packs, err := p.local.Packs(r.ctx)
+		r.must(err)
+		if files := filesOf(p, "vms", "secrets", "copies", "store/images"); len(packs) > 0 || slices.ContainsFunc(files, func(f string) bool { return strings.Contains(f, i.ID) }) {
+			t.Errorf("a stranger has %v and %v", packs, files)
+		}
+	}
+	if !slices.ContainsFunc(filesOf(r.procOf(i.Protection[0].Copies[0].Node), "vms"), func(f string) bool { return strings.Contains(f, i.ID) }) {
+		t.Error("the search for files does not even find the standby's")
+	}
+	secrets, err := owner.c.Secrets(r.ctx, i)
+	r.must(err)
+	if slices.ContainsFunc(secrets[0].Nodes, func(k stmt.Key) bool { return k != hosts[0].key && k != hosts[1].key }) {
+		t.Errorf("the secret is encrypted to %v", secrets[0].Nodes)
+	}
+	t.Logf("%d strangers have no slot, copy, secret or layer", len(strangers))
+}
+
+func TestDataFollowsAChangeOfHostsAndRestoresKeepThem(t *testing.T) {
+	r := newDataRig(t)
+	from, to := r.procs[0], r.procs[1]
+	r.shipWithRows(verbs.Settings{On: hostsOf(from)}, password)
+	if err := r.changeHosts("db", to, storerun.Replication{}); err == nil || !strings.Contains(err.Error(), "exist only on") {
+		t.Fatalf("a change that would leave the volumes behind: %v", err)
+	}
+	r.must(r.changeHosts("db", to, withCopies))
+	if i := r.waitFor("db", "the new host", isReadyOn(to)); len(i.Spec.Leaving) > 0 || len(i.Replicas) != 1 {
+		t.Errorf("after the change: %+v", i)
+	}
+	r.hasRows("db", 5)
+	for _, on := range []*proc{from, to} {
+		r.must(r.c.Stop(r.ctx, r.instance("db")))
+		r.must(r.changeHosts("db", on, withCopies))
+		r.must(r.c.Start(r.ctx, r.instance("db")))
+		r.waitFor("db", "the host of the stopped instance", isReadyOn(on))
+		r.hasRows("db", 5)
+	}
+
+	_, err := r.restore(r.ctx, r.backUp(false), verbs.RestoreTarget{Name: "copy"})
+	r.must(err)
+	r.remove("db")
+	if _, err := r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{On: hostsOf(from)}); err == nil || !strings.Contains(err.Error(), "not one of the hosts") {
+		t.Fatalf("a restore on a host without the volumes: %v", err)
+	}
+	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{On: hostsOf(to), Secrets: []verbs.Secret{password}})
+	r.must(err)
+	for _, name := range []string{"copy", "db"} {
+		if r.hasRows(name, 5); !slices.Equal(r.instance(name).Spec.Operators, []stmt.Key{to.key}) {
+			t.Errorf("%s has the hosts %v", name, r.instance(name).Spec.Operators)
+		}
+	}
+}
+
+func TestAWithdrawnVouchStopsTheReplicaAndKeepsItsVolumes(t *testing.T) {
+	r := newDataRig(t)
+	vouch := func(p *proc, undo bool) {
+		_, err := r.c.Vouch(r.ctx, verbs.VouchRequest{Node: p.key.String(), Undo: undo})
+		r.must(err)
+	}
+	vouch(r.procs[1], false)
+	r.shipWithRows(verbs.Settings{On: verbs.Hosts{verbs.OwnHosts}})
+	vouch(r.procs[0], false)
+	vouch(r.procs[1], true)
+	r.waitFor("db", "the instance to wait", func(i api.Instance) bool { return strings.Contains(i.Reason, "has lost its vouch") })
+	testwait.Until(t, time.Minute, "the VM to stop", func() bool {
+		own, err := r.procs[1].local.Status(r.ctx)
+		return err == nil && own.Replicas["running"] == 0
+	})
+	vouch(r.procs[1], false)
+	r.waitFor("db", "the former host", isReadyOn(r.procs[1]))
+	r.hasRows("db", 5)
+}
+
+func TestRefuseEndsOneReplicaAndItsSiteAndLeavesTheData(t *testing.T) {
+	r := newDataRig(t)
+	web := fmt.Sprintf("127.0.0.1:%d", freePublicPort(t))
+	host := newProc(t, "--join", r.procs[0].ticket(), "--contact", "abuse@example.org", "--ingress", "--ingress-http", web, "--ingress-https", "off", "--ingress-domain", "example.org").start()
+	r.procs = append(r.procs, host)
+	r.procs[0].waitForNodes(time.Minute, 3)
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		root, err := s.Pack(r.ctx, r.pack)
+		if err == nil {
+			root.Run.Expose = []store.Port{{Port: 8080, Proto: "tcp", Public: true}}
+			r.pack, err = s.PutPack(r.ctx, *root, r.key)
+		}
+		return err
+	}))
+	r.shipWithRows(verbs.Settings{On: hostsOf(host)}, password)
+	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "blog", Settings: verbs.Settings{On: hostsOf(host)}})
+	r.must(err)
+	waitForSite := func(name string, status int) {
+		t.Helper()
+		testwait.UntilNil(t, time.Minute, name, func() error { return checkSite(r.ctx, web, name+".example.org", status) })
+	}
+	waitForSite("db", http.StatusOK)
+	waitForSite("blog", http.StatusOK)
+	blog := r.waitFor("blog", "the neighbour", isReadyOn(host))
+
+	operator, err := verbs.Dial(r.ctx, verbs.Config{Route: route.Route{Socket: host.socket()}, Keyless: true})
+	r.must(err)
+	defer operator.Close()
+	began := time.Now()
+	done, err := operator.Refuse(r.ctx, "db", "it serves malware", false)
+	r.must(err)
+	waitForSite("db", http.StatusNotFound)
+	if took := time.Since(began); took > 5*time.Second || !slices.Equal(done.Stopped, []string{"db/0"}) {
+		t.Errorf("after %s, %v have stopped", took, done.Stopped)
+	} else {
+		t.Logf("the replica and its site have ended after %s", took.Round(time.Millisecond))
+	}
+	r.must(checkSite(r.ctx, web, "blog.example.org", http.StatusOK))
+	r.waitForCode("db", codes.Refused)
+	if i := r.instance("db"); !strings.Contains(i.Reason, "it serves malware") || len(i.Public) > 0 {
+		t.Errorf("the owner reads %q, with the URLs %v", i.Reason, i.Public)
+	}
+	if n, err := r.c.FindNode(r.ctx, host.key.String()); err != nil || n.Contact != "abuse@example.org" {
+		t.Errorf("the contact is %q (%v)", n.Contact, err)
+	}
+
+	_, err = r.restore(r.ctx, r.backUp(false), verbs.RestoreTarget{Name: "copy", On: hostsOf(r.procs[1])})
+	r.must(err)
+	r.hasRows("copy", 5)
+	r.must(r.changeHosts("db", r.procs[0], withCopies))
+	r.waitFor("db", "the new host", isReadyOn(r.procs[0]))
+	r.hasRows("db", 5)
+	if now := r.instance("blog"); !now.Replicas[0].Ready || !now.Replicas[0].StartedAt.Equal(*blog.Replicas[0].StartedAt) {
+		t.Errorf("the neighbour was %+v, and is %+v", blog.Replicas, now.Replicas)
+	}
+	waitForSite("db", http.StatusNotFound)
+	_, err = operator.Refuse(r.ctx, "db", "", true)
+	r.must(err)
+	waitForSite("db", http.StatusOK)
+}
+
+func checkSite(ctx context.Context, ingress, name string, status int) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+ingress, nil)
+	if err != nil {
+		return err
+	}
+	req.Host = name
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	if body, err := io.ReadAll(res.Body); err != nil || res.StatusCode != status {
+		return fmt.Errorf("%s: %s (%v)", res.Status, body, err)
+	}
+	return nil
+}
