@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Boots this machine's systemd in a container without a network, and runs a node with the package's
-# units there: a VM on a bridge, the mesh, an ingress, a backup and a restart of formd.
+# units there: a VM on a bridge, a template, the mesh, an ingress, a backup and a restart of formd.
 #
 #   scripts/package/service.sh BIN BASE_CAR    needs root and systemd-nspawn
 set -euo pipefail
@@ -34,6 +34,7 @@ check() {
 	until_true 'ss -ltn | grep ":443 "'
 	form manage backups set idle --to /srv/backups
 	until_true 'find /srv/backups -type f -size +1k | grep .'
+	until_true 'journalctl -u formd | grep "template made"'
 	before=$(pgrep -x formd-shim)
 	[ "$(ps -o uid= -p "$before")" -ge 1900000000 ]
 	systemctl restart formd
