@@ -390,6 +390,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.mu.Unlock()
 	r.homes.observe(w)
 	ranked := w
+	ranked.IndexFor = r.cfg.Self
 	ranked.Ranks = &r.ranks // only this loop uses the cache
 	ranked = ranked.WithIndex(r.indexed)
 	r.indexed = ranked

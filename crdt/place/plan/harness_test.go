@@ -356,6 +356,14 @@ func (c *cluster) checkIndex(n *simNode, in Input, out Output) {
 	if got := Plan(again); fmt.Sprint(got) != fmt.Sprint(out) {
 		c.violate("n%d: with an index it decides %v, and not %v", n.id, got, out)
 	}
+	own := in
+	own.World.IndexFor = n.key
+	own.World = own.World.WithIndex(World{})
+	got := Plan(own)
+	got.Timers = out.Timers // it has none for the instances that it would never run
+	if fmt.Sprint(got, Interest(own.World, n.key)) != fmt.Sprint(out, Interest(in.World, n.key)) {
+		c.violate("n%d: with an index of its own it decides %v, and not %v", n.id, got, out)
+	}
 	if got, want := Interest(again.World, n.key), Interest(in.World, n.key); !slices.Equal(got, want) {
 		c.violate("n%d: with an index its interest is %v, and not %v", n.id, got, want)
 	}

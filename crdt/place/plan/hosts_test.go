@@ -145,7 +145,8 @@ func TestLimitsLeaveRoomForTheOperatorAndForOtherOwners(t *testing.T) {
 	}
 }
 
-// Each member signs a node of 4 TiB, a vouch for it, and a claim that it runs the replica.
+// Each member signs a node of 4 TiB, a vouch for it, a claim that it runs the replica, and an instance. The
+// host accepts only its own owner.
 func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 	members := 200
 	if testtier.All() {
@@ -172,9 +173,9 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 	apply(nil, err)
 	id, raws, err := author.Create(crdt.Spec{Name: "db", Pack: pack, Replicas: 2, Operators: []stmt.Key{stmt.KeyOf(host)}})
 	apply(raws, err)
-	join := func(key ed25519.PrivateKey, memory, generation uint64) {
+	join := func(key ed25519.PrivateKey, memory, generation uint64, accept string) {
 		registers := crdt.NewRegisters(key, network, 0)
-		record, err := registers.Node(state, crdt.Node{Total: crdt.Resources{CPUs: 8, Memory: memory, Disk: 1 << 40}})
+		record, err := registers.Node(state, crdt.Node{Labels: map[string]string{AcceptLabel: accept}, Total: crdt.Resources{CPUs: 8, Memory: memory, Disk: 1 << 40}})
 		apply(nil, err)
 		claims, err := registers.Claims(state, []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(owner), Generation: generation, Phase: crdt.ClaimRunning, Ready: true, Pack: pack, SpecGeneration: 1}})
 		for _, v := range slices.Concat(record, claims) {
@@ -183,21 +184,31 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 		vouch, err := crdt.SignVouch(key, network, crdt.Vouch{Node: stmt.KeyOf(key), Seq: 1})
 		apply([][]byte{vouch}, err)
 	}
-	decide := func(self ed25519.PrivateKey) Output {
-		in := Input{Self: stmt.KeyOf(self), World: WorldOf(state.View(), stmt.KeyOf(self), nil), Packs: map[string]PackStatus{pack: {State: Complete}}, Now: time.Hour}
+	decide := func() Output {
+		in := Input{Self: stmt.KeyOf(host), World: WorldOf(state.View(), stmt.KeyOf(host), nil), Packs: map[string]PackStatus{pack: {State: Complete}}, Now: time.Hour}
+		in.World.IndexFor = in.Self
+		in.World = in.World.WithIndex(World{})
 		in.Timers = Plan(in).Timers
 		in.Now += time.Hour
 		return Plan(in)
 	}
-	join(host, 4<<30, 1)
-	before := decide(host)
+	join(host, 4<<30, 1, AcceptLabelOf(false, []stmt.Key{stmt.KeyOf(owner)}))
+	before := decide()
 	for n := range members {
-		join(keyOf(n), 4<<40, 9)
+		join(keyOf(n), 4<<40, 9, AcceptLabelOf(true, nil))
+		author, err := crdt.NewAuthor(keyOf(n), network, nil)
+		apply(nil, err)
+		_, raws, err := author.Create(crdt.Spec{Name: "flood", Pack: pack})
+		apply(raws, err)
 	}
-	if after := decide(host); len(before.VMs) != 1 || fmt.Sprint(after.Claims, after.VMs) != fmt.Sprint(before.Claims, before.VMs) {
+	state.View()
+	defer func(began time.Time) {
+		t.Logf("with %d members, the host's first two plans take %s", members, time.Since(began))
+	}(time.Now())
+	if after := decide(); len(before.VMs) != 1 || fmt.Sprint(after.Claims, after.VMs) != fmt.Sprint(before.Claims, before.VMs) {
 		t.Errorf("the host planned %v, and now plans %v", before, after)
 	}
-	if v := state.View(); len(v.Nodes()) != members+1 || len(v.Claims(id)) != 1 || len(decide(keyOf(0)).VMs) > 0 {
+	if v := state.View(); len(v.Nodes()) != members+1 || len(v.Claims(id)) != 1 {
 		t.Errorf("of %d nodes, these claims count: %v", len(v.Nodes()), v.Claims(id))
 	}
 }

@@ -76,6 +76,8 @@ func (w World) WithIndex(before World) World {
 		known := old != nil && isSameSlice(old.claims, w.Claims[s.ID]) && (len(old.parts)+len(w.Copies[s.ID]) == 0 || isSameSlice(old.parts, w.Copies[s.ID]))
 		if same && known {
 			*c = *old
+		} else if !w.mayConcern(s, w.IndexFor) {
+			*c = indexEntry{claims: w.Claims[s.ID], parts: w.Copies[s.ID]}
 		} else {
 			*c = p.computeEntry(i)
 		}
@@ -117,6 +119,17 @@ func (w World) WithIndex(before World) World {
 	return w
 }
 
+// mayConcern reports, without a ranking, whether a node could have anything to decide about s. The zero
+// key stands for all nodes.
+func (w World) mayConcern(s *crdt.Spec, node stmt.Key) bool {
+	n := w.nodeRecord(node)
+	if n == nil || w.MayRun(s, node) && Welcomes(n.Labels, s) || slices.Contains(s.Voters, node) {
+		return true
+	}
+	isOwn := func(c crdt.Claim) bool { return c.Node == node }
+	return slices.ContainsFunc(w.Claims[s.ID], isOwn) || slices.ContainsFunc(w.Copies[s.ID], isOwn) || slices.Contains(w.copyMembers(s), node)
+}
+
 // computeEntry finds the nodes that must examine instance i. A View allocates a new list of claims
 // whenever it rebuilds an instance, so the same list means the same instance.
 //
@@ -154,7 +167,7 @@ func (p *planner) computeEntry(i int) indexEntry {
 // hasSameRankings reports whether the nodes rank as in before for every instance, and have room for
 // the same sizes. The caller has checked nodesRankAlike.
 func (w World) hasSameRankings(before World, b *Index) bool {
-	return before.Members == w.Members && before.AmongStrangers == w.AmongStrangers &&
+	return before.Members == w.Members && before.AmongStrangers == w.AmongStrangers && before.IndexFor == w.IndexFor &&
 		maps.EqualFunc(before.Dead, w.Dead, func(a, b time.Duration) bool { return true }) &&
 		slices.Equal(before.index.needs, b.needs) && maps.Equal(before.index.full, b.full)
 }

@@ -54,6 +54,9 @@ type World struct {
 
 	// Stamped makes WithIndex also compute the digests that Input.Digest needs, at some cost.
 	Stamped bool
+	// IndexFor, unless it is zero, is the only node that may use the result of WithIndex. Instances that it
+	// would never run are then not ranked, so that a flood of them does not delay its decisions.
+	IndexFor stmt.Key
 
 	used   map[stmt.Key]crdt.Resources // cache of usageByNode
 	shares map[stmt.Key]ownerShares    // cache of sharesByNode
