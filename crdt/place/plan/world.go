@@ -167,6 +167,9 @@ func (w World) ineligibleReason(n *crdt.Node, s *crdt.Spec) string {
 	if !w.isNamed(s, n) {
 		return reasonLeaves
 	}
+	if s.Labels[HostsLabel] != "" && n.Labels[HostsLabel] == "" {
+		return "runs a formd that is too old for named hosts"
+	}
 	if why, refused := RefusalIn(n.Labels, s); refused {
 		return "refuses it" + withSeparator(": ", why)
 	}
