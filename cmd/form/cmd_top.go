@@ -128,11 +128,20 @@ func (a *app) writeTop(w io.Writer, top usage.Loads[usage.NodeLoad]) {
 		}
 		cells := loadCells(r.Load, r.Source, r.State == api.LoadRunning)
 		if cells[0] != "" {
-			cells[0], cells[1] = fmt.Sprintf("%s of %d%%", cells[0], 100*r.ReservedCPUs), cells[1]+" of "+phrase.Bytes(r.ReservedMemory)
+			cells[0], cells[1] = fmt.Sprintf("%s of %d%%", cells[0], 100*r.ReservedCPUs), memoryText(r.Load.MemoryBytes, r.ReservedMemory)
 		}
 		rows = append(rows, append([]string{fmt.Sprintf("%s/%d", cmp.Or(r.Name, r.Instance), r.Slot), place, state}, cells...))
 	}
 	cli.Table(w, append([]string{"REPLICA", placeHeader(top.Host), "STATE"}, loadHeader...), rows)
+}
+
+// memoryText compares a VM's use of the host's memory with the guest's size. The use includes QEMU's own
+// memory, so it can be the larger figure.
+func memoryText(used, size uint64) string {
+	if used > size {
+		return fmt.Sprintf("%s (%s guest + QEMU)", phrase.Bytes(used), phrase.Bytes(size))
+	}
+	return phrase.Bytes(used) + " of " + phrase.Bytes(size)
 }
 
 func placeHeader(isHost bool) string {
