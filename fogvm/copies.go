@@ -113,6 +113,12 @@ func (m *Manager) RemoveCopy(id string, keep bool) error {
 	})
 }
 
+// RetireCopy is RemoveCopy with keep for a replica that goes on with another node's copy, so that these
+// disks are not its latest.
+func (m *Manager) RetireCopy(id string) error {
+	return m.withIdleDisks(id, true, func() error { return m.disks.RetireCopy(id) })
+}
+
 // tidyCopies removes what the service has left of the copies of deleted instances. Their volumes
 // expire like any others. Any other copy that the service has left stays, among the UnusedVolumes.
 func (m *Manager) tidyCopies(ctx context.Context) {

@@ -325,6 +325,15 @@ func TestLostDiskIsNeverReplacedByAnEmptyOne(t *testing.T) {
 	}
 }
 
+func TestAFormerHoldersVolumesAreNotTheLatest(t *testing.T) {
+	a, _, vm := copiedPair(t)
+	a.leave()
+	must(t, a.RetireCopy(vm.ID))
+	if left := a.UnusedVolumes(); len(left) != 1 || !left[0].Standby {
+		t.Errorf("left: %+v", left)
+	}
+}
+
 func TestCopiesOfADeletedInstance(t *testing.T) {
 	a, b, vm := copiedPair(t)
 	a.leave()

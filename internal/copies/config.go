@@ -21,6 +21,8 @@ type Host interface {
 	CopyFiles(id, owner string, toFollow bool) (disklog.Files, error)
 	// RemoveCopy ends the copying. It deletes the disks and checkpoints, unless keep is true.
 	RemoveCopy(id string, keep bool) error
+	// RetireCopy is RemoveCopy with keep for a replica that goes on with another node's copy.
+	RetireCopy(id string) error
 	// SaveCopy keeps the content of the disks, if there are any, as a checkpoint.
 	SaveCopy(ctx context.Context, id, why string) error
 	// RunningLog returns the log of a running VM, or nil if there is none. An error means: unknown.

@@ -379,6 +379,8 @@ func (n *node) CopyFiles(string, string, bool) (disklog.Files, error) {
 	return n.files(), nil
 }
 
+func (n *node) RetireCopy(id string) error { return n.RemoveCopy(id, true) }
+
 func (n *node) RemoveCopy(_ string, keep bool) error {
 	files := n.files()
 	err := disklog.RemoveFile(files.FS, files.Dir+"/meta")

@@ -54,7 +54,11 @@ func (p *part) leave(ctx context.Context, asked membership, holder answer) error
 				return err
 			}
 		}
-		if err := p.removeCopy(ctx, keep); err != nil {
+		remove := p.s.cfg.Host.RetireCopy
+		if !keep {
+			remove = func(id string) error { return p.s.cfg.Host.RemoveCopy(id, false) }
+		}
+		if err := p.removeCopy(ctx, remove); err != nil {
 			return err
 		}
 		if asked.HasCopy {
@@ -108,7 +112,7 @@ func (p *part) forgetMembership() error {
 func (p *part) forget(ctx context.Context) error {
 	return p.withOwnDisks(ctx, always, func() error {
 		if p.membership().Voter.Accepted.Holder == p.self() {
-			if err := p.removeCopy(ctx, true); err != nil {
+			if err := p.removeCopy(ctx, func(id string) error { return p.s.cfg.Host.RemoveCopy(id, true) }); err != nil {
 				return err
 			}
 		}

@@ -206,8 +206,8 @@ func (p *part) endCopying() error {
 	return p.s.cfg.Host.RemoveCopy(p.id, true)
 }
 
-// removeCopy deletes the copy, or with keep makes its disks ordinary volumes that no VM uses.
-func (p *part) removeCopy(ctx context.Context, keep bool) error {
+// removeCopy ends the copy with a method of the host.
+func (p *part) removeCopy(ctx context.Context, remove func(id string) error) error {
 	if !p.membership().HasCopy {
 		return nil
 	}
@@ -215,7 +215,7 @@ func (p *part) removeCopy(ctx context.Context, keep bool) error {
 		return err
 	}
 	defer p.checkpoints.unlock()
-	if err := p.s.cfg.Host.RemoveCopy(p.id, keep); err != nil {
+	if err := remove(p.id); err != nil {
 		return err
 	}
 	_, err := p.changeMembership(func(m *membership) error { m.HasCopy = false; return nil })

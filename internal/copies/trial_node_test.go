@@ -234,6 +234,8 @@ func (d *trialDaemon) CopyFiles(string, string, bool) (disklog.Files, error) {
 	return trialFiles(d.process), nil
 }
 
+func (d *trialDaemon) RetireCopy(id string) error { return d.RemoveCopy(id, true) }
+
 func (d *trialDaemon) RemoveCopy(_ string, keep bool) error {
 	names, err := d.List(trialLog)
 	if errors.Is(err, fs.ErrNotExist) {

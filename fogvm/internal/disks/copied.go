@@ -338,16 +338,20 @@ func (s *Store) EndCopy(id string, isHolder bool) error {
 		err = errors.Join(s.setRunDirAside(id, note.Owner, "its replica left this node"), s.MarkVolumesLeft(id))
 	}
 	if last := findLastWrite(run); err == nil && last.Origin != 0 && exists(filepath.Join(s.VolumesOf(id), volumesFile)) {
-		err = s.changeVolumesNote(id, func(n *volumesNote) {
-			if n.LastWrite = last; !s.host.IsDeleted(id, note.Owner) {
-				n.Superseded = n.Left
-			}
-		})
+		err = s.changeVolumesNote(id, func(n *volumesNote) { n.LastWrite = last })
 	}
 	if err != nil {
 		return err
 	}
 	return s.removeCopyDir(id)
+}
+
+// RetireCopy is EndCopy for a replica that goes on with another node's copy.
+func (s *Store) RetireCopy(id string) error {
+	if err := s.EndCopy(id, true); err != nil || !exists(filepath.Join(s.VolumesOf(id), volumesFile)) {
+		return err
+	}
+	return s.changeVolumesNote(id, func(n *volumesNote) { n.Superseded = n.Left })
 }
 
 // LastWrite tells which of a deleted instance's copies is the latest. Epoch and Seq are a position in
