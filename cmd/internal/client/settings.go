@@ -72,6 +72,9 @@ func (w Settings) check(name string) error {
 	if err := cmp.Or(w.Env.check("--env", checkEnv), w.Labels.check("--label", checkLabel)); err != nil {
 		return err
 	}
+	if slices.Contains(w.Labels.Drop, plan.HostsLabel) {
+		return usererr.Errorf(api.ExitUsage, "--label: %s belongs to the instance's hosts", plan.HostsLabel).Hint("to let any node run it: --on any")
+	}
 	if w.Region != nil && len(*w.Region) > maxRegion {
 		return usererr.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(*w.Region), maxRegion)
 	}

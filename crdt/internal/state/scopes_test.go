@@ -111,6 +111,11 @@ func TestScopesDecideWhichInstancesAKeyMayChange(t *testing.T) {
 	if _, err := w.delegate("ci", "olga", w.raws).Set(ids["web"], func(s *Spec) { s.Operators = []stmt.Key{pub("n1")} }); !errors.Is(err, ErrNotOwner) {
 		t.Errorf("it names a host: %v", err)
 	}
+	// Without the label, the root key could add hosts.
+	ids["named"] = w.createSpec(a, Spec{Name: "named", Operators: []stmt.Key{pub("n1")}, Labels: map[string]string{HostsLabel: HostsNamed}})
+	if _, err := w.delegate("ci", "olga", w.raws).Set(ids["named"], func(s *Spec) { s.Labels = nil }); !errors.Is(err, ErrNotOwner) {
+		t.Errorf("it removes the label of the hosts: %v", err)
+	}
 }
 
 func TestNoScopeCanKeepTheOwnerFromCreatingAnInstance(t *testing.T) {

@@ -79,7 +79,7 @@ func (b *specBody) validate(st *stmt.Statement) error {
 func changesContract(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(op Op) bool {
 		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm || strings.HasPrefix(op.Key, prefixTakeover) ||
-			op.Key == keyOperators || op.Key == keyLeaving || op.Key == keyAnyHost
+			op.Key == keyOperators || op.Key == keyLeaving || op.Key == keyAnyHost || op.Key == prefixLabel+HostsLabel
 	})
 }
 
