@@ -294,3 +294,23 @@ func checkSite(ctx context.Context, ingress, name string, status int) error {
 	}
 	return nil
 }
+
+// A job builds the owner's files with its own key and an empty cache, which gives another CID.
+func TestALimitedKeyShipsTheSameFilesAndCannotWidenTheHosts(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
+	job := r.newMember(r.procs[0])
+	r.must(r.c.SetDevice(r.ctx, crdt.Device{Key: stmt.KeyOf(job.key), May: "deploy:db"}))
+	job.cfg.ActsFor = stmt.KeyOf(r.key)
+	job.dial()
+
+	request := verbs.ShipRequest{Pack: job.pack, Name: "db", Settings: verbs.Settings{Env: verbs.Edits{Set: map[string]string{"A": "1"}}}}
+	shipped, err := job.c.Ship(r.ctx, request)
+	if r.must(err); job.pack == r.pack || shipped.Plan.Pack != r.pack || r.instance("db").Spec.Env["A"] != "1" {
+		t.Errorf("the job built %s, and shipped %s over %s: %+v", job.pack, shipped.Plan.Pack, r.pack, r.instance("db").Spec)
+	}
+	request.Labels.Drop = []string{crdt.HostsLabel}
+	if _, err := job.c.Ship(r.ctx, request); verbs.ExitCode(err) != api.ExitUsage {
+		t.Errorf("it drops the label of the hosts: %v", err)
+	}
+}

@@ -52,6 +52,13 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		if files, err = c.compareRoots(ctx, s, old.Pack, before, id, root); err != nil {
 			return choice, err
 		}
+		if files == SamePack {
+			// The ship must be able to prove and serve the pack. Equal layers are not fetched again.
+			if _, err := c.EnsurePack(ctx, s, cid.MustParse(old.Pack)); err != nil {
+				c.cfg.Logger.Debug("the present pack is replaced by its equal", "err", err)
+				files = SameFiles
+			}
+		}
 		if before != nil {
 			warnLostSettings(ctx, old.Name, before, root, o)
 			if o.Swap == nil {
