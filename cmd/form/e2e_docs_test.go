@@ -43,6 +43,11 @@ var docsReplacer = strings.NewReplacer(
 	"formd state verify", "stop formd && formd state verify",
 	"formd guests stop", "stop formd && formd guests stop",
 	"form node forget old-host", "kill %?old-host && until form node ls | grep 'old-host.*dead'; do sleep 1; done && form node forget old-host",
+	// On the page about public networks, one host plays an operator, an owner and the founder.
+	"form node operator NODE", "form node operator alpha",
+	"form kit init --ticket example.org", "stop formd && export FORM_CONFIG=~/owner && form kit init --ticket example.org",
+	"form ship --on NODE", "form ship --on founder --wait",
+	"form net invite --public", "FORM_CONFIG=~/founder-kit FORM_API=unix:///run/founder.sock form net invite --public",
 	"formd run --mesh-prefix", "formd run --data ~/first-start --mesh-prefix",
 )
 

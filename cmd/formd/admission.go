@@ -105,7 +105,7 @@ func admissionReason(err error) string {
 const notMemberPhrase = "is not a member of this network"
 
 // errNodeRemoved is the refusal that a removed node sends.
-var errNodeRemoved = errors.New("this node was removed from the network; ask another node")
+var errNodeRemoved = errors.New("this node was removed from the network; ask another node, and if this one runs on your machine, stop its formd")
 
 // attachRevocation adds the revocation behind err, if there is one, so that the refused peer can
 // verify it. member is the statement that the peer presented.
