@@ -9,8 +9,8 @@ mkdir -p /run/systemd/system "$dir/run" "$dir/config/systemd/user"
 chmod 700 "$dir/run"
 export HOME=$dir XDG_RUNTIME_DIR=$dir/run XDG_CONFIG_HOME=$dir/config
 for unit in formd formd-guests formd-handover; do
-	# Only system units can have RequiresMountsFor.
-	sed "s|/usr/bin/formd|$dir/formd|; s/^Type=notify/Type=simple/; /^RequiresMountsFor/d" \
+	# Only system units can have RequiresMountsFor and the hardening; scripts/package/service.sh tries that.
+	sed -e "s|/usr/bin/formd|$dir/formd|; s/^Type=notify/Type=simple/; /^RequiresMountsFor/d" -e '/^# Hardening/,/^\[Install/{/^\[Install/!d}' \
 		"../../scripts/package/$unit.service" >"$dir/config/systemd/user/$unit.service"
 done
 cat >"$dir/formd" <<END
