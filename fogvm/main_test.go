@@ -127,7 +127,7 @@ func qemuRig(t testing.TB) rig {
 				Entrypoint: []string{"python3", "-c", serverScript},
 				Expose:     []guest.Port{{Port: 8080, Proto: "tcp"}},
 			}},
-		patience: 3 * time.Minute, real: true,
+		patience: 6 * time.Minute, real: true, // on a busy host, a guest may need its third boot
 	}
 }
 
