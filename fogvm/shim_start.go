@@ -87,7 +87,7 @@ func (s *shim) confine() (net.Listener, error) {
 		return nil, fmt.Errorf("read the VM's definition: %w", err)
 	}
 	_ = os.WriteFile("/proc/self/comm", []byte(shimProcess), 0) // the name is only for people
-	time.Now().Zone()                                           // loads the time zone
+	_ = time.Local.String()                                     // loads the time zone
 	if _, err := anyFile(); err != nil {
 		return nil, err
 	}

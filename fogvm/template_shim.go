@@ -48,15 +48,21 @@ type templateTask struct {
 func (q *qemuHypervisor) superviseTemplateShim(ctx context.Context, name string, task templateTask, qemu qemuChild, t *template, group *cgroup, onBoot func()) error {
 	task.Sockets = len(qemu.sockets)
 	input, err := json.Marshal(task)
-	state, stateErr := reopenFile(t.devices, os.O_RDWR)
-	report, theirReport, pipeErr := os.Pipe()
+	if err != nil {
+		return err
+	}
+	report, theirReport, err := os.Pipe()
+	if err != nil {
+		return fmt.Errorf("start the template's shim: %w", err)
+	}
 	defer report.Close()
+	state, err := reopenFile(t.devices, os.O_RDWR)
 	argv := append(slices.Clone(q.cfg.ShimCommand), name)
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Dir, cmd.Env, cmd.Stdin = "/", shimEnvironment(templateRole, task.Spec.VM), bytes.NewReader(input)
 	cmd.ExtraFiles, cmd.SysProcAttr = append([]*os.File{theirReport, state}, qemu.sockets...), &syscall.SysProcAttr{}
 	var exited <-chan error
-	if err = errors.Join(err, stateErr, pipeErr); err == nil {
+	if err == nil {
 		exited, err = startChild(cmd, task.Spec.UID != 0, nil)
 	}
 	if filecall.CloseFiles(cmd.ExtraFiles); err != nil {

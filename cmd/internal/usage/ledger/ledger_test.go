@@ -292,6 +292,7 @@ func TestRequestsMayComeWhileTheLedgerRunsAndStops(t *testing.T) {
 	h.startVM(alice, web)
 	h.pass(time.Hour, 5*time.Minute)
 	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
 	var all sync.WaitGroup
 	all.Go(func() { must(t, h.ledger.Run(ctx)) })
 	for range 4 {
