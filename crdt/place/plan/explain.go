@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -32,7 +33,7 @@ type Judged struct {
 type SlotWhy struct {
 	Slot   int
 	Keeper stmt.Key   // the holder; zero if the slot is vacant
-	Rank   []stmt.Key // the preferred nodes, best first
+	Rank   []stmt.Key // the nodes that may run it, best first
 	// Due is the time since boot at which this node acts on the slot if nothing changes. Zero means
 	// never.
 	Due time.Duration
@@ -70,8 +71,12 @@ func Explain(in Input, s *crdt.Spec) Explanation {
 	for _, v := range p.findVacancies(s, claims) {
 		turns[v.slot] = v.turns
 	}
+	excluded := map[stmt.Key]bool{}
+	for _, n := range out.Nodes {
+		excluded[n.Node] = n.Reason != ""
+	}
 	for slot := range s.Replicas {
-		e := SlotWhy{Slot: slot, Rank: place.Rank(*s, slot, candidates, held)}
+		e := SlotWhy{Slot: slot, Rank: slices.DeleteFunc(place.Rank(*s, slot, candidates, held), func(k stmt.Key) bool { return excluded[k] })}
 		if h := p.World.slotHolders(s, claims, slot); len(h) > 0 {
 			p.explainHeld(&e, s, claims, h)
 		} else {
