@@ -38,7 +38,7 @@ func TestTextsOfClaimsImplyTheirCodes(t *testing.T) {
 		codes.FetchesPack: {reasonFetchesNext}, codes.AwaitsLease: {reasonAwaitsLease}, codes.AwaitsRollout: {reasonAwaitsRollout},
 		codes.NodeDraining: {reasonDraining, reasonDrainingVolumes}, codes.BootFailed: {reasonBootTimeout},
 		codes.Unconfirmed: {StaleRestarted, StaleReturned}, codes.AwaitsSecrets: {crdt.AwaitsSecrets},
-		codes.Released: {reasonSurplus, reasonMoveFailed, reasonSecondSlot, reasonForbidden, reasonScaledDown, reasonDeleted, reasonOwnerRemoved},
+		codes.Released: {reasonSurplus, reasonMoveFailed, reasonSecondSlot, reasonForbidden, reasonVouchWithdrawn, reasonScaledDown, reasonDeleted, reasonOwnerRemoved},
 	} {
 		for _, text := range texts {
 			if got := codes.FromText(text).Code; got != code {

@@ -131,6 +131,14 @@ func (c *copySwarm) world() World {
 		Quota:   func(stmt.Key) (stmt.Quota, bool) { return c.quota, c.quota != stmt.Quota{} },
 		Deleted: func(stmt.Key, string) bool { return c.deleted },
 	}
+	w.Stranded = func(string) (out []crdt.Claim) {
+		for _, n := range c.nodes {
+			if w.HasLostVouch(&c.spec, n.Key) {
+				out = append(out, c.hosts[int(n.Key[0])].out.Claims...)
+			}
+		}
+		return out
+	}
 	if !c.deleted {
 		w.Instances = []crdt.Spec{c.spec}
 	}

@@ -100,7 +100,7 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	}
 	p.noteDiskInUse(s, &p.out.Claims[first], p.out.VMs[firstVM:])
 	switch o := &p.out.Claims[first]; {
-	case h.prohibition.code == codes.Refused:
+	case h.prohibition.code == codes.Refused, p.World.HasLostVouch(s, p.Self):
 		noteProhibition(o, h.prohibition)
 	case h.isForbidden() && h.target.IsZero():
 		setReason(o, codes.NoNode, reasonForbidden+reasonNoSuccessor)

@@ -208,12 +208,15 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 	if r.NeedsAcceptLoss {
 		command += " --accept-loss"
 	}
+	lostVouch := ""
+	if w.HasLostVouch(s, r.Holder) {
+		lostVouch = "; " + holder + " " + reasonNoVouch
+	}
 	switch {
+	case r.Waiting && !r.NeedsOwner && len(r.Missing) == 0 && w.isStoppingWithoutVouch(s, r.Slot, r.Holder):
+		return fmt.Sprintf("waits for %s, which %s and is still stopping the replica", holder, reasonNoVouch)
 	case r.Waiting:
-		text := "waits for its voters and copies to answer"
-		if len(r.Missing) > 0 {
-			text = "waits for " + w.nodeNames(r.Missing)
-		}
+		text := w.waitingText(r, d) + lostVouch
 		switch {
 		case !r.NeedsOwner || r.Takeover.Node.IsZero():
 			return text
@@ -225,10 +228,12 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 		return "starts empty, because no node has a usable copy"
 	case w.isAbandoned(d):
 		return fmt.Sprintf("has no usable copy on any node; to start it empty, for example to restore a backup: form manage update %s --replicate off", s.Name)
+	case r.HolderAbsent && slices.Contains(turns, r.Holder): // the record names it before its claim arrives
+		return fmt.Sprintf("waits for %s to start it with its data", holder)
 	case r.HolderAbsent && len(turns) > 0:
-		return fmt.Sprintf("waits for %s to take over from %s with its data", w.nodeName(turns[0]), holder)
+		return fmt.Sprintf("waits for %s to take over from %s with its data%s", w.nodeName(turns[0]), holder, lostVouch)
 	case r.HolderAbsent:
-		return fmt.Sprintf("waits for %s, which has its data; %s", holder, w.whyNoTakeover(s, d))
+		return fmt.Sprintf("waits for %s, which has its data%s; %s", holder, lostVouch, w.whyNoTakeover(s, d))
 	}
 	text := fmt.Sprintf("%d of %d standbys in step", r.InStep, r.Wanted)
 	if r.InStep < r.Wanted && r.InStep == len(w.Nodes)-1 {
@@ -242,6 +247,23 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 		return text + ", but " + w.whyNoTakeover(s, d)
 	}
 	return text + ", and a takeover would need the owner: " + command
+}
+
+// maxWaitsText limits what a status quotes of a node's crdt.Copy.Waits.
+const maxWaitsText = 200
+
+// waitingText names the nodes that must answer. If all do, it quotes the node that waits.
+func (w World) waitingText(r ReplicaCopies, d copiedSlot) string {
+	if len(r.Missing) > 0 {
+		return "waits for " + w.nodeNames(r.Missing)
+	}
+	var waiter crdt.Claim
+	for _, c := range d.parts {
+		if c.Copy.Waits != "" && !w.isDead(c.Node) && (waiter.Copy == nil || c.Copy.NeedsOwner && !waiter.Copy.NeedsOwner) {
+			waiter = c
+		}
+	}
+	return fmt.Sprintf("waits on %s, which reports: %s", w.nodeName(waiter.Node), printable(waiter.Copy.Waits, maxWaitsText))
 }
 
 // whyNoTakeover explains why takeoverTurns is empty.

@@ -28,7 +28,23 @@ const (
 const (
 	reasonNotNamed = "is not one of the instance's hosts"
 	reasonLeaves   = "is no longer one of the instance's hosts"
+	reasonNoVouch  = "has lost its vouch"
 )
+
+// HasLostVouch reports whether a node may not run s, and a key that s names has withdrawn its vouch for it.
+func (w World) HasLostVouch(s *crdt.Spec, node stmt.Key) bool {
+	return len(s.Operators) > 0 && slices.ContainsFunc(s.Vouches, func(list crdt.Vouches) bool {
+		vouch, _ := list.For(node)
+		return vouch.Withdrawn
+	}) && !w.MayRun(s, node)
+}
+
+// isStoppingWithoutVouch reports whether a node that has lost its vouch still has a running VM in a slot.
+func (w World) isStoppingWithoutVouch(s *crdt.Spec, slot int, node stmt.Key) bool {
+	return w.Stranded != nil && !w.isDead(node) && slices.ContainsFunc(w.Stranded(s.ID), func(c crdt.Claim) bool {
+		return c.Node == node && c.Slot == slot && hasStarted(c) && c.Phase != crdt.ClaimStopped
+	})
+}
 
 // isNamed reports whether a node may be given a new part in s: it may run s, and is not leaving.
 func (w World) isNamed(s *crdt.Spec, n *crdt.Node) bool {
@@ -86,6 +102,8 @@ func (p *planner) prohibition(s *crdt.Spec, c crdt.Claim) cause {
 		return cause{codes.Refused, "the node's operator refuses it" + withSeparator(": ", why)}
 	}
 	switch {
+	case p.World.HasLostVouch(s, p.Self):
+		return cause{codes.Released, reasonVouchWithdrawn}
 	case !p.World.MayRun(s, p.Self):
 		return cause{codes.Released, reasonForbidden}
 	case !p.acceptsOwner(s):

@@ -51,4 +51,6 @@ const (
 	reasonScaledDown   = "scaled down"
 	reasonDeleted      = "the instance was deleted"
 	reasonOwnerRemoved = "its owner was taken out of the network"
+
+	reasonVouchWithdrawn = reasonForbidden + ", because its vouch was withdrawn"
 )

@@ -161,6 +161,9 @@ func toCandidate(n *crdt.Node) place.Candidate {
 // ineligibleReason explains why n may not run s, whatever its free capacity. It is empty if n may.
 // It does not check whether n is dead or draining.
 func (w World) ineligibleReason(n *crdt.Node, s *crdt.Spec) string {
+	if w.HasLostVouch(s, n.Key) {
+		return reasonNoVouch
+	}
 	if !w.MayRun(s, n.Key) {
 		return reasonNotNamed
 	}
