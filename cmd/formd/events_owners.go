@@ -20,16 +20,17 @@ import (
 
 // Kinds of events about changes by owners.
 const (
-	kindCreated       = "instance-created"
-	kindChanged       = "instance-changed"
-	kindDeleted       = "instance-deleted"
-	kindSecretSet     = "secret-set"
-	kindSecretRemoved = "secret-removed"
-	kindDeviceAdded   = "device-added"
-	kindDeviceRemoved = "device-removed"
-	kindTicketRevoked = "ticket-revoked"
-	kindOverQuota     = "over-quota"
-	kindWithinQuota   = "within-quota"
+	kindCreated        = "instance-created"
+	kindChanged        = "instance-changed"
+	kindDeleted        = "instance-deleted"
+	kindVouchWithdrawn = "vouch-withdrawn"
+	kindSecretSet      = "secret-set"
+	kindSecretRemoved  = "secret-removed"
+	kindDeviceAdded    = "device-added"
+	kindDeviceRemoved  = "device-removed"
+	kindTicketRevoked  = "ticket-revoked"
+	kindOverQuota      = "over-quota"
+	kindWithinQuota    = "within-quota"
 )
 
 // maxSpecEvents limits the changes by owners that one observation records. In a large network they
@@ -80,6 +81,13 @@ func (c *eventRecorder) recordSpecChanges(before, after observation) {
 					addEvent(s, kindChanged, fmt.Sprintf("learned that %s changed %s: %s", changeAuthor(now, s), s.Name, what))
 				}
 			}
+			for _, v := range withdrawnVouches(&was[0], &s) {
+				by := "the owner"
+				if v.by != s.Owner {
+					by = "the key " + v.by.Short()
+				}
+				addEvent(s, kindVouchWithdrawn, fmt.Sprintf("learned that %s withdrew the vouch for %s, which may no longer run %s", by, c.nodeName(v.node), s.Name))
+			}
 			for _, e := range secretChanges(last.Secrets(s.ID), now.Secrets(s.ID), s.Name) {
 				addEvent(s, e.Kind, e.Text)
 			}
@@ -98,6 +106,27 @@ func (c *eventRecorder) recordSpecChanges(before, after observation) {
 		}
 		c.record(e)
 	}
+}
+
+type withdrawal struct{ by, node stmt.Key }
+
+// withdrawnVouches returns the withdrawals that have cost an instance a host between two of its specs.
+func withdrawnVouches(was, is *crdt.Spec) (out []withdrawal) {
+	if len(is.Operators) == 0 {
+		return nil
+	}
+	for _, list := range is.Vouches {
+		at := slices.IndexFunc(was.Vouches, func(old crdt.Vouches) bool { return old.By == list.By })
+		if at < 0 || was.Vouches[at].Sum == list.Sum {
+			continue
+		}
+		for _, v := range list.List {
+			if old, had := was.Vouches[at].For(v.Node); v.Withdrawn && had && !old.Withdrawn && !is.Names(v.Node, stmt.Key{}) {
+				out = append(out, withdrawal{list.By, v.Node})
+			}
+		}
+	}
+	return out
 }
 
 // changeAuthor describes who signed the last change of an instance.

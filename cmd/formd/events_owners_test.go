@@ -38,6 +38,13 @@ func TestChangesByOwnersAreRecorded(t *testing.T) {
 		}
 		return []crdt.Spec{s}
 	}
+	vouched := func(withdrawn bool, hosts ...stmt.Key) fakeSpecView {
+		list := crdt.Vouches{By: owner, List: []crdt.Vouch{{Node: device, Withdrawn: withdrawn}}}
+		if withdrawn {
+			list.Sum[0]++
+		}
+		return fakeSpecView{specs: spec(1, func(s *crdt.Spec) { s.Operators, s.Vouches = hosts, []crdt.Vouches{list} })}
+	}
 	ci := crdt.Device{Key: device, Name: "ci"}
 	owners := map[stmt.Key]string{owner: "none"}
 	for _, tc := range []struct {
@@ -54,6 +61,10 @@ func TestChangesByOwnersAreRecorded(t *testing.T) {
 			"SELF learned that the owner's device ci changed web: new pack, 2G of memory (was 1G)",
 		},
 		{"stopped", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(2, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })}, "SELF learned that the owner changed web: stop requested"},
+		{"a vouch withdrawn", vouched(false, owner), vouched(true, owner), "SELF learned that the owner withdrew the vouch for " + device.Short() + ", which may no longer run web"},
+		{"a vouch withdrawn long ago", vouched(true, owner), vouched(true, owner), ""},
+		{"a vouch withdrawn for a node that is named too", vouched(false, owner, device), vouched(true, owner, device), ""},
+		{"a vouch withdrawn, without named hosts", vouched(false), vouched(true), ""},
 		{"deleted", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{deleted: true}, "SELF learned that the owner deleted web"},
 		{"removed together with its owner", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{}, ""},
 		{"a secret", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, "SELF learned that the owner of web added the secret PW"},
