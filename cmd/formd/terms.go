@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/refusals"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -113,9 +113,7 @@ func (s refusalService) recordRefusal(r refusals.Entry, undone bool) {
 	}
 }
 
-// A refused guest has evictionGrace to shut down, whatever its stop timeout is.
 const (
-	evictionGrace = 3 * time.Second
 	evictionLimit = 20 * time.Second
 	evictionPause = 50 * time.Millisecond
 )
@@ -125,11 +123,10 @@ func (s refusalService) evict(ctx context.Context, r plan.Refusal) (stopped []st
 	ctx, cancel := context.WithTimeout(ctx, evictionLimit)
 	defer cancel()
 	stopped = []string{}
-	began := time.Now()
 	running := func() (ids []string) {
 		for _, vm := range s.vms.List() {
 			replica := s.rec.ReplicaOf(vm.ID)
-			if !r.Covers(&crdt.Spec{ID: replica.Instance, Owner: replica.Owner}) || !isActive(&vm) {
+			if !r.Covers(&crdt.Spec{ID: replica.Instance, Owner: replica.Owner}) || !reconcile.IsActive(&vm) {
 				continue
 			}
 			ids = append(ids, vm.ID)
@@ -141,20 +138,10 @@ func (s refusalService) evict(ctx context.Context, r plan.Refusal) (stopped []st
 	}
 	left := running()
 	for s.rec.Kick(); len(left) > 0; left = running() {
-		if time.Since(began) >= evictionGrace {
-			for _, id := range left {
-				err = s.vms.CutStopShort(ctx, id)
-			}
-		}
 		if !wakeup.Sleep(ctx, evictionPause) {
-			return nil, errors.Join(api.Problemf(api.ExitFailed, "the refusal is saved, but %d of its VMs still run after %s", len(left), evictionLimit).
-				WithHint("a node stops VMs only when it has synchronised; to see whether it has: form doctor"), err)
+			return nil, api.Problemf(api.ExitFailed, "the refusal is saved, but %d of its VMs still run after %s", len(left), evictionLimit).
+				WithHint("a node stops VMs only when it has synchronised; to see whether it has: form doctor")
 		}
 	}
 	return stopped, nil
-}
-
-// isActive reports whether a VM, or the one beside it, runs or is about to.
-func isActive(vm *fogvm.Status) bool {
-	return vm != nil && (vm.Phase != fogvm.Stopped && (vm.Phase != fogvm.Failed || vm.PID != 0) || isActive(vm.Next))
 }

@@ -75,6 +75,7 @@ type Reconciler struct {
 	wokeAt     time.Duration           // the last wake from sleep that the loop has handled
 	lastRecord string                  // the last published node record, as text
 	decided    []plan.Decision         // of the last step whose claims were published
+	evictions  evictions
 	homes      *slotHomes
 	ownHomes   map[string]crdt.Home // of this node's claims, by VM ID
 }
@@ -225,6 +226,7 @@ const refreshEvery = 15 * time.Second
 func (r *Reconciler) Run(ctx context.Context) error {
 	r.hostKeys.serve()
 	defer r.hostKeys.searches.Wait()
+	defer r.evictions.running.Wait()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { r.sleeps.Run(ctx); return nil })
 	g.Go(func() error { return r.packs.run(ctx) })
@@ -452,6 +454,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.wantCopies(out.Copies)
 	r.hostKeys.update(ctx, w, standbySlots(w, out))
 	r.prepareSpares(ctx, w, out.Spare)
+	r.updateEvictions(ctx, w)
 	return out.Wake, errors.Join(nodeErr, claimErr, r.syncVMs(ctx, w, out.VMs))
 }
 

@@ -61,6 +61,9 @@ type machine struct {
 	barred  atomic.Bool   // see Config.NeverAdmitted
 	disk    atomic.Uint64 // that it offers now
 	hangs   atomic.Bool   // VMs that start now do not become ready
+	lingers atomic.Bool   // VMs that start now take an hour to stop
+	refuses atomic.Bool   // see Config.Refuses
+	rejects atomic.Bool   // see Config.Accepts
 	wakes   atomic.Int64  // calls of Config.Woke
 	stop    context.CancelFunc
 	stopped chan error
@@ -94,6 +97,9 @@ func (m *machine) start() {
 		if m.hangs.Load() {
 			return fogvm.FakeRun{Unhealthy: "it hangs"}
 		}
+		if m.lingers.Load() {
+			return fogvm.FakeRun{StopAfter: time.Hour}
+		}
 		return fogvm.FakeRun{ReadyAfter: 50 * time.Millisecond}
 	}}
 	m.vms, err = fogvm.New(fogvm.Config{
@@ -126,7 +132,8 @@ func (m *machine) start() {
 		Now: m.clock.now, Woke: func() { m.wakes.Add(1) },
 		Self: m.key, State: m.gate, View: m.state.View, Loaded: m.state.View(), Content: m.shelf, Keeper: m.shelf,
 		VMs: countedVMs{m.counted}, Liveness: countedLiveness{m.counted}, Vault: m.vault, Leases: m.leases, GuestMesh: m.mesh, Streams: m.end, StartsBeside: m.mesh != nil,
-		RenameOutdatedDisks: m.vms.RenameOutdatedDisks, Copies: m.copier,
+		RenameOutdatedDisks: m.vms.RenameOutdatedDisks, Copies: m.copier, CutStopShort: m.vms.CutStopShort,
+		Accepts: func(stmt.Key) bool { return !m.rejects.Load() }, Refuses: func(*crdt.Spec) (string, bool) { return "", m.refuses.Load() },
 		Dir: filepath.Join(m.dir, "reconcile"), Addrs: func() []string { return nil }, TakeoverDelay: 300 * time.Millisecond,
 		Node: crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}},
 	})
@@ -162,6 +169,7 @@ type clock struct {
 	mu      sync.Mutex
 	stopped bool
 	at      time.Duration // if stopped
+	booted  time.Time     // if set, the clock follows package time, which synctest controls
 }
 
 func (c *clock) now() time.Duration {
@@ -169,6 +177,9 @@ func (c *clock) now() time.Duration {
 	defer c.mu.Unlock()
 	if c.stopped {
 		return c.at
+	}
+	if !c.booted.IsZero() {
+		return time.Since(c.booted)
 	}
 	return boottime.Now()
 }
