@@ -961,6 +961,7 @@ components:
         owner: {type: string, description: of the instance}
         slot: {type: integer, description: "the replica, or -1 for the whole instance"}
         signer: {type: string, description: the key that signed the session of an access to a replica}
+        hosts: {type: array, items: {type: string}, description: "with instance-deleted: the hosts that the instance named"}
         text: {type: string, description: "what happened, in one line for people"}
         operator: {type: boolean, description: only the node's operator sees the event}
     FetchProgress:

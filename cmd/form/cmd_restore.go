@@ -102,7 +102,7 @@ func newRestoreCommand(a *app) *cobra.Command {
 name, the command creates it with the backup's pack, settings and secrets. Its app starts only once
 it has its data. If the backup lacks secrets, the app also waits until you have set them.
 
-An existing instance keeps its settings and secrets, and gets the volumes and the disk. The replica
+An existing instance keeps its hosts, settings and secrets, and gets volumes and disk. The replica
 restarts, and its previous content becomes a checkpoint. The node needs space for both. If the
 command is interrupted, run it again.
 
@@ -114,7 +114,8 @@ command restores the newest one, unless you name another with --backup. --instan
 uses the place in that instance's schedule.
 
 --deleted needs no file, because nodes keep the volumes of a deleted instance for a week. The
-instance returns with its pack and volumes, but without its settings. Its app waits until you have
+instance returns with its pack, volumes and hosts, but without its other settings. Only the machine
+that deleted it remembers the hosts; elsewhere, name them with --on. Its app waits until you have
 set its secrets again.`,
 		Example: `  form restore db.backup
   form restore db.backup --name db-copy --label host=beta

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store"
@@ -130,4 +131,15 @@ func TestRestoreTakesAStandbysCopyOnlyWithAcceptLoss(t *testing.T) {
 	if got := answer.Body.String(); strings.Contains(got, "last-0") || !strings.Contains(got, "earlier-0") {
 		t.Errorf("GET /v1/volumes: %s", got)
 	}
+}
+
+func TestRmRemembersTheHostsForARestore(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
+	labels := map[string]string{plan.HostsLabel: plan.HostsNamed, plan.VolumesLabel: plan.VolumesKept}
+	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}, Labels: labels})
+	h.wantMessage("rm --yes db", api.ExitOK)
+	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: somePack}}
+	h.wantMessage("restore --deleted db", api.ExitFailed, "which is not one of the hosts")
 }

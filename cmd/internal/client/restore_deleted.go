@@ -46,6 +46,9 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 	if p.hosts, err = c.chooseHostsOfDeleted(ctx, p); err != nil {
 		return Restored{}, err
 	}
+	if to.On != nil { // the command that resumes this one may lack --on
+		c.rememberChoice(ctx, left.instanceID(), p.Name, p.hosts)
+	}
 	if known, err := c.carryOutRestores(ctx, left.node); err != nil {
 		return Restored{}, err
 	} else if !known && len(to.Secrets) == 0 && c.isComposeService(ctx, left.Pack) {
@@ -57,15 +60,26 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 	return c.ApplyRestore(ctx, p)
 }
 
-// chooseHostsOfDeleted returns the hosts of a restored instance. They must include the node that has kept
-// its volumes. A resumed restore without a choice keeps the instance on that node.
+// chooseHostsOfDeleted returns the hosts of a restored instance: the caller's, or else those that it had.
+// They must include the node that has kept its volumes. A resumed restore without a choice keeps the
+// instance on that node.
 func (c *Client) chooseHostsOfDeleted(ctx context.Context, p *RestorePlan) (hosts hostChoice, err error) {
 	s := crdt.Spec{Name: p.Name}
 	if s.Owner, err = c.Owner(); err != nil {
 		return hosts, err
 	}
-	if hosts, err = c.chooseHosts(ctx, p.target.On, s, true); err != nil {
-		return hosts, err
+	if p.target.On == nil {
+		if hosts, err = c.recallHosts(p.deleted.instanceID()); err != nil {
+			return hosts, err
+		}
+	}
+	if !hosts.isMade() {
+		if hosts, err = c.chooseHosts(ctx, p.target.On, s, true); err == nil && p.target.On == nil && p.Instance.ID == "" {
+			err = c.requireRecordedHosts(ctx, p, hosts)
+		}
+		if err != nil {
+			return hosts, err
+		}
 	}
 	if begun := p.Instance.Spec; !hosts.isMade() && begun.Labels[crdt.HostsLabel] != "" {
 		hosts.keys = begun.Operators

@@ -280,7 +280,10 @@ func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restor
 func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error) {
 	to := p.target
 	if p.Replaces {
-		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(to.Secrets) > 0 || to.Region != nil || to.On != nil || to.Replicate.Mode != "" {
+		if err := c.requireSameHosts(ctx, p.Instance, to.On); err != nil {
+			return err
+		}
+		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(to.Secrets) > 0 || to.Region != nil || to.Replicate.Mode != "" {
 			progress.Warn(ctx, KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: form manage update %[1]s, form secret set %[1]s", p.Name)
 		}
 		return nil

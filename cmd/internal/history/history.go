@@ -44,6 +44,8 @@ type PastEvent struct {
 	Slot     int      `json:"slot"`
 	// Signer is the key that signed the session of an exec, a terminal or an access to volumes.
 	Signer stmt.Key `json:"signer,omitzero"`
+	// Hosts are the hosts that a deleted instance named.
+	Hosts []stmt.Key `json:"hosts,omitempty"`
 	// Text describes the event for people, in one line.
 	Text string `json:"text"`
 	// OperatorOnly reports that only the node's operator may see the event.
