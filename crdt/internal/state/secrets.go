@@ -40,7 +40,8 @@ type Secret struct {
 	Box []byte
 	// To are the nodes that it is encrypted to, sorted. The owner is not listed.
 	To []stmt.Key
-	// SetAt is when the owner signed it, in Unix seconds, by the owner's clock.
+	// SetAt is when the owner set the value, in Unix seconds, by the owner's clock. New recipients
+	// do not change it.
 	SetAt int64
 }
 
@@ -326,6 +327,9 @@ func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	st := stmt.Statement{Kind: stmt.KindSecret, Network: a.state.network, Seq: 1, Time: a.Now().Unix(), Body: body}
 	if old != nil {
 		st.Epoch, st.Seq = old.epoch, old.seq+1
+		if !b.Gone && old.secret.Sum == b.Sum { // an owner must not take new recipients for a new value
+			st.Time = old.secret.SetAt
+		}
 	}
 	raw, err := stmt.Sign(a.key, st)
 	if err != nil {

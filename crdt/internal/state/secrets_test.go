@@ -421,3 +421,27 @@ func TestMeshStatementsProveAnOwnersMesh(t *testing.T) {
 		})
 	}
 }
+
+func TestASecretKeepsItsTimeUntilItsValueChanges(t *testing.T) {
+	w := newWorld(t)
+	w.admit("olga", stmt.RoleOwner)
+	a := w.author("olga", nil)
+	id, _, err := a.Create(Spec{Name: "hello"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	moved := someSecret("DB", 1)
+	moved.To = []stmt.Key{pub("n2")}
+	for _, step := range []struct {
+		now, want int64
+		secret    Secret
+	}{{1000, 1000, someSecret("DB", 1)}, {2000, 1000, moved}, {3000, 3000, someSecret("DB", 3)}} {
+		a.Now = func() time.Time { return time.Unix(step.now, 0) }
+		if _, err := a.SetSecret(id, step.secret); err != nil {
+			t.Fatal(err)
+		}
+		if got := a.Secrets(id)[0]; got.SetAt != step.want || !slices.Equal(got.To, step.secret.To) {
+			t.Errorf("at %d the secret is %+v, want the time %d", step.now, got, step.want)
+		}
+	}
+}
