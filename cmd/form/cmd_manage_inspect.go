@@ -107,11 +107,7 @@ type inspectedInstance struct {
 // inspectInstance adds the disks if the user owns the instance. It skips nodes that do not answer.
 func (a *app) inspectInstance(ctx context.Context, c *client.Client, i api.Instance) (out inspectedInstance, err error) {
 	out.Instance = i
-	if out.Readers, err = c.Readers(ctx, i); err != nil || c.RequireOwner(i) != nil {
-		return out, err
-	}
-	disks, err := c.SurveyDisks(ctx, i, true, client.BriefSurveyTimeout)
-	out.Disks = disks.Disks
+	out.Readers, out.Disks, err = c.ReadersAndDisks(ctx, i)
 	return out, err
 }
 

@@ -207,7 +207,7 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 			if s.Env {
 				env = "yes"
 			}
-			rows = append(rows, []string{s.Name, s.SetAt.Format(time.RFC3339), phrase.Count(len(s.Nodes), "node"), env})
+			rows = append(rows, []string{s.Name, s.SetAt.Format(time.RFC3339), phrase.Count(len(client.SecretNodes(i, s.Nodes)), "node"), env})
 		}
 		cli.Table(w, []string{"NAME", "SET", "FOR", "ENV"}, rows)
 	})

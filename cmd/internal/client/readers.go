@@ -8,9 +8,12 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -30,22 +33,36 @@ type Reader struct {
 	Key  stmt.Key `json:"key,omitzero"`
 	Name string   `json:"name,omitempty"`
 	Why  string   `json:"why"`
-	// Secrets is false for a key that gets only the logs and the pack.
+	// Secrets is false for a party that gets only the logs, the pack or the public traffic.
 	Secrets bool `json:"secrets"`
 }
 
 // Readers lists every party that can read an instance. The owner's keys, the hosts and the vouches
-// come from verified statements.
+// come from verified statements. For the owner, it asks the nodes for their disks, which reveal former
+// hosts.
 func (c *Client) Readers(ctx context.Context, i api.Instance) ([]Reader, error) {
-	network, err := c.Network(ctx)
+	readers, _, err := c.ReadersAndDisks(ctx, i)
+	return readers, err
+}
+
+// ReadersAndDisks is Readers, with the disks that it has found. Only the owner gets any.
+func (c *Client) ReadersAndDisks(ctx context.Context, i api.Instance) (readers []Reader, disks []NodeDisk, err error) {
+	if c.RequireOwner(i) == nil {
+		survey, err := c.SurveyDisks(ctx, i, true, BriefSurveyTimeout)
+		if err != nil {
+			return nil, nil, err
+		}
+		disks = survey.Disks
+	}
+	readers, err = c.listReaders(ctx, i, disks)
+	return readers, disks, err
+}
+
+func (c *Client) listReaders(ctx context.Context, i api.Instance, disks []NodeDisk) ([]Reader, error) {
+	v, err := c.ownerView(ctx, i.Owner)
 	if err != nil {
 		return nil, err
 	}
-	raws, err := c.API().OwnerStatements(ctx, i.Owner)
-	if err != nil {
-		return nil, err
-	}
-	v := ViewOf(network, stmt.Key{}, raws)
 	spec, exists := v.Instance(i.ID)
 	if !exists {
 		return nil, ExplainSignError("read "+i.Name, i.Name, crdt.ErrNotFound)
@@ -56,8 +73,8 @@ func (c *Client) Readers(ctx context.Context, i api.Instance) ([]Reader, error) 
 	}
 	out := append([]Reader{{Kind: ReaderOwner, Key: i.Owner, Why: "owns it", Secrets: true}}, keyReaders(v.Devices(i.Owner), spec)...)
 	for _, n := range hosts.nodes {
-		if why := whyNodeReads(hosts, n, i, v.Secrets(i.ID)); why != "" {
-			out = append(out, Reader{ReaderNode, n.Key, c.NodeName(ctx, n.Key), why, true})
+		if why, secrets := whyNodeReads(hosts, n, i, v.Secrets(i.ID), disks); why != "" {
+			out = append(out, Reader{ReaderNode, n.Key, c.NodeName(ctx, n.Key), why, secrets})
 		}
 	}
 	for _, vouches := range hosts.spec.Vouches {
@@ -66,7 +83,7 @@ func (c *Client) Readers(ctx context.Context, i api.Instance) ([]Reader, error) 
 		}
 	}
 	if len(spec.Operators) == 0 {
-		willing := slices.DeleteFunc(hosts.nodes, func(n api.Node) bool { return !plan.Welcomes(n.Labels, &spec) })
+		willing := slices.DeleteFunc(hosts.nodes, func(n api.Node) bool { return !plan.Welcomes(n.Labels, &hosts.spec) })
 		why := "it names no hosts, so every node that joins may run it; " + phrase.Count(len(willing), "node") + " would now"
 		out = append(out, Reader{Kind: ReaderAnyNode, Why: why, Secrets: true})
 	}
@@ -102,8 +119,9 @@ func keyReaders(devices []crdt.Device, s crdt.Spec) (out []Reader) {
 	return out
 }
 
-// whyNodeReads is "" for a node that has nothing of an instance, and is not named as a host.
-func whyNodeReads(hosts hostList, n api.Node, i api.Instance, secrets []crdt.Secret) string {
+// whyNodeReads is "" for a node that sees nothing of an instance, and is not named as a host. readsSecrets
+// is true if the node has the secrets, may get them, or has had them.
+func whyNodeReads(hosts hostList, n api.Node, i api.Instance, secrets []crdt.Secret, disks []NodeDisk) (why string, readsSecrets bool) {
 	var has []string
 	add := func(is bool, text string) {
 		if is {
@@ -111,11 +129,27 @@ func whyNodeReads(hosts hostList, n api.Node, i api.Instance, secrets []crdt.Sec
 		}
 	}
 	runs := slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key })
+	isPresent, hasPack := slices.Contains(presentHosts(i), n.Key), slices.Contains(n.Holds, i.Pack)
+	hasSecrets := slices.ContainsFunc(secrets, func(s crdt.Secret) bool { return slices.Contains(SecretNodes(i, s.To), n.Key) })
 	add(runs, "runs a replica")
-	add(!runs && slices.Contains(presentHosts(i), n.Key), "keeps a copy")
-	add(slices.ContainsFunc(secrets, func(s crdt.Secret) bool { return slices.Contains(s.To, n.Key) }), "has its secrets")
-	add(!runs && slices.Contains(n.Holds, i.Pack), "has its pack")
+	add(!runs && isPresent, "keeps a copy")
+	add(!isPresent && slices.ContainsFunc(disks, func(d NodeDisk) bool { return d.Node == n.Key }), "is a former host that still stores disks or volumes")
+	add(hasSecrets, "has its secrets")
 	add(slices.Contains(hosts.spec.Leaving, n.Key), "is leaving")
-	add(len(has) == 0 && hosts.spec.Names(n.Key, n.Operator), "is a host, and has nothing yet")
-	return strings.Join(has, ", ")
+	readsSecrets = len(has) > 0 || hosts.spec.Names(n.Key, n.Operator) || hasPack && hosts.allows(n)
+	add(!runs && hasPack, "has its pack")
+	add(len(has) == 0 && readsSecrets, "is a host, and has nothing yet")
+	add(len(secrets) > 0 && !hasSecrets && (isPresent || hasPack && hosts.allows(n)), "can get its secrets")
+	_, isIngress := n.Labels[config.IngressLabel]
+	add(isIngress && len(policy.PublicPorts(&hosts.spec)) > 0 && plan.ServesSite(n.Labels, &hosts.spec), "is an ingress, and sees the public traffic that it serves")
+	return strings.Join(has, ", "), readsSecrets
+}
+
+// SecretNodes returns the nodes that have a secret which is encrypted to some nodes. Those pass it on to
+// the other nodes that run a replica or keep a copy, unless a replica reports that this has failed.
+func SecretNodes(i api.Instance, encryptedTo []stmt.Key) []stmt.Key {
+	if len(encryptedTo) == 0 || i.HasCode(codes.AwaitsSecrets) {
+		return encryptedTo
+	}
+	return slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(encryptedTo, presentHosts(i))), stmt.Key.Compare))
 }

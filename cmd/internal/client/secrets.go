@@ -41,16 +41,25 @@ func (c *Client) Secrets(ctx context.Context, i api.Instance) ([]api.Secret, err
 	if err := c.RequireOwner(i); err != nil {
 		return nil, err
 	}
+	v, err := c.ownerView(ctx, i.Owner)
+	if err != nil {
+		return nil, err
+	}
+	return api.SecretsOf(v, i.ID), nil
+}
+
+// ownerView returns the verified statements of one owner.
+func (c *Client) ownerView(ctx context.Context, owner stmt.Key) (*crdt.View, error) {
 	network, err := c.Network(ctx)
 	if err != nil {
 		return nil, err
 	}
-	raws, err := c.API().OwnerStatements(ctx, i.Owner)
+	raws, err := c.API().OwnerStatements(ctx, owner)
 	if err != nil {
 		return nil, err
 	}
 	// These are the owner's own statements, so the view needs no root key to check membership.
-	return api.SecretsOf(ViewOf(network, stmt.Key{}, raws), i.ID), nil
+	return ViewOf(network, stmt.Key{}, raws), nil
 }
 
 // ViewOf merges statements into a view, and skips those that do not verify.

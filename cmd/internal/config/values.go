@@ -116,6 +116,9 @@ func (d *Duration) Type() string { return "duration" }
 // ReservedLabel is the prefix of labels that formd itself sets.
 const ReservedLabel = "formd."
 
+// IngressLabel marks the record of a node that is an ingress.
+const IngressLabel = ReservedLabel + "ingress"
+
 var labelKeyPattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9._/-]{0,61}[a-z0-9])?$`)
 
 // ParseLabels parses at most 32 K=V words. Keys are unique and consist of lower-case letters,

@@ -22,7 +22,7 @@ import (
 // Labels in which an ingress publishes its first domain (or noDomain), the ports of its sites, and
 // its range of plain ports.
 const (
-	labelDomain = config.ReservedLabel + "ingress"
+	labelDomain = config.IngressLabel
 	labelHTTP   = config.ReservedLabel + "ingress.http"
 	labelHTTPS  = config.ReservedLabel + "ingress.https"
 	labelPorts  = config.ReservedLabel + "ingress.ports"

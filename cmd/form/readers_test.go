@@ -1,0 +1,64 @@
+package main
+
+import (
+	"crypto/ed25519"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+var namedHosts = map[string]string{plan.HostsLabel: plan.HostsNamed}
+
+func (h *home) addNodeRecord(key ed25519.PrivateKey, n crdt.Node) stmt.Key {
+	h.t.Helper()
+	out, err := crdt.NewRegisters(key, testNet, 1).Node(crdt.NewState(testNet, stmt.Key{}, crdt.NewModel()), n)
+	must(h.t, err)
+	h.submit(out[0].Statement().Raw)
+	return stmt.KeyOf(key)
+}
+
+// wantOutput ignores the widths of columns.
+func (h *home) wantOutput(command string, parts ...string) string {
+	h.t.Helper()
+	code, out, talk := h.form(strings.Fields(command)...)
+	all := strings.Join(strings.Fields(out+talk), " ")
+	for _, part := range parts {
+		if code != api.ExitOK || !strings.Contains(all, part) {
+			h.t.Errorf("form %s exits with %d, want %q in:\n%s%s", command, code, part, out, talk)
+		}
+	}
+	return all
+}
+
+func TestReadersIncludeIngressesLaterHostsAndFormerHosts(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Name: "former", Addrs: h.daemon.addrs}))
+	h.daemon.disks = []api.Disk{{State: api.DiskVolumesLeft}}
+	first, later := h.addNodeRecord(testKey(2), crdt.Node{Name: "first", Labels: namedHosts}), h.addNodeRecord(testKey(3), crdt.Node{Name: "later", Labels: namedHosts})
+	h.addNodeRecord(testKey(4), crdt.Node{Name: "front", Labels: map[string]string{config.IngressLabel: "on"}})
+	h.addNodeRecord(testKey(5), crdt.Node{Name: "closed", Labels: map[string]string{config.IngressLabel: "on", plan.HostsLabel: plan.HostsNamed, plan.AcceptLabel: "keys:"}})
+	id := h.addInstance(crdt.Spec{Name: "shop", Replicas: 2, Expose: []string{"80/tcp public"}, Operators: []stmt.Key{first, later}, Labels: namedHosts})
+	h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Expose: []string{"5432/tcp"}})
+	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
+	if code, _, talk := h.formWithStdin("value", "secret", "set", "shop", "DB"); code != api.ExitOK {
+		t.Fatal(talk)
+	}
+	h.addClaim(testKey(3), id, 1, crdt.ClaimRunning)
+
+	nodes := []string{"first runs a replica, has its secrets", "later runs a replica, has its secrets", "former is a former host that still stores disks or volumes"}
+	if all := h.wantOutput("manage inspect shop", append(nodes, "front is an ingress")...); strings.Contains(all, "closed") {
+		t.Errorf("an ingress that does not serve the owner is listed: %s", all)
+	}
+	if all := h.wantOutput("secret ls shop", append(nodes, "2 nodes no")...); strings.Contains(all, "front") {
+		t.Errorf("an ingress is listed with the secrets: %s", all)
+	}
+	if all := h.wantOutput("manage inspect db", "who can read it"); strings.Contains(all, "ingress") {
+		t.Errorf("an ingress is listed without a public port: %s", all)
+	}
+}
