@@ -85,10 +85,24 @@ var ErrNotOwner = errors.New("crdt: this needs the owner's key")
 // requireOwnerKey returns ErrNotOwner unless the Author has the owner's key.
 func (a *Author) requireOwnerKey() error {
 	if key := stmt.KeyOf(a.key); key != a.owner {
-		return fmt.Errorf("%w: %s is not %s", ErrNotOwner, key, a.owner)
+		return refuseKey(ErrNotOwner, "this needs the owner's key, and %s is a limited key", key)
 	}
 	return nil
 }
+
+// keyRefusal tells people why the Author's key may not sign something. Its text lacks that of kind, and
+// Authors add no context to it.
+type keyRefusal struct {
+	kind error
+	text string
+}
+
+func refuseKey(kind error, format string, args ...any) error {
+	return keyRefusal{kind, fmt.Sprintf(format, args...)}
+}
+
+func (e keyRefusal) Error() string { return e.text }
+func (e keyRefusal) Unwrap() error { return e.kind }
 
 // Instances returns the owner's live instances that this Author knows, sorted by ID.
 func (a *Author) Instances() []Spec { return a.state.View().InstancesOf(a.owner) }
@@ -97,7 +111,7 @@ func (a *Author) Instances() []Spec { return a.state.View().InstancesOf(a.owner)
 // them deploy it become delegates. Submit all returned statements together. Errors wrap ErrInvalid, ErrQuota or stmt.ErrTooLarge.
 func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 	if err := a.requireOwnerKey(); err != nil {
-		return "", nil, fmt.Errorf("create: %w", err)
+		return "", nil, err
 	}
 	if err := spec.validate(); err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
@@ -176,7 +190,9 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 		return nil, nil
 	}
 	change, body, err := a.nextStatement(d, valuesAfter(vals, ops), spec.Delegates, old.Generation, ops)
-	if err != nil {
+	if _, isRefusal := errors.AsType[keyRefusal](err); isRefusal {
+		return nil, err
+	} else if err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	st, err := stmt.Make(a.key, change)
@@ -230,12 +246,12 @@ func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, gen
 			a.bursts[d.id] = d.epoch + 1
 		}
 		return root, b, nil
+	case notOwner != nil && (changesContract(ops) || !slices.Equal(delegates, d.delegates)):
+		return st, b, refuseKey(ErrNotOwner, "a change of hosts, delegates, voters or the partition contract, or a takeover, needs the owner's key, and %s is a limited key", stmt.KeyOf(a.key))
 	case notOwner != nil && (mustReroot || d.bytes > MaxDocBytes):
-		return st, b, fmt.Errorf("%w: this change must start a new epoch of the spec", notOwner)
-	case notOwner != nil:
-		if err := d.checkAuthor(stmt.KeyOf(a.key)); err != nil {
-			return st, b, err
-		}
+		return st, b, refuseKey(ErrNotOwner, "the instance takes no such change from a limited key until its owner has changed it again, so this needs the owner's key")
+	case notOwner != nil && d.checkAuthor(stmt.KeyOf(a.key)) != nil:
+		return st, b, refuseKey(stmt.ErrAuthority, "the limited key %s may not change this instance, because it is not a delegate of it", stmt.KeyOf(a.key))
 	}
 	// Refuse a change whose result does not fit in a root: the document could never be re-rooted.
 	if err := stmt.Fits(root); err != nil {
@@ -286,7 +302,7 @@ func (a *Author) newRoot(vals []Op, delegates []stmt.Key, device stmt.Key, count
 // Delete deletes instance id permanently. Errors wrap ErrNotFound or ErrNotOwner.
 func (a *Author) Delete(id string) (raws [][]byte, err error) {
 	if err := a.requireOwnerKey(); err != nil {
-		return nil, fmt.Errorf("delete %s: %w", id, err)
+		return nil, err
 	}
 	doc, err := ParseDocID(id)
 	if err != nil {

@@ -294,7 +294,7 @@ func (s *State) isDeviceRemoved(owner, key stmt.Key) bool {
 func (a *Author) changeDevices(key stmt.Key, change func(map[stmt.Key]deviceBody, map[stmt.Key]bool) error) ([][]byte, error) {
 	fail := func(err error) ([][]byte, error) { return nil, fmt.Errorf("device %s: %w", key, err) }
 	if err := a.requireOwnerKey(); err != nil {
-		return fail(err)
+		return nil, err
 	}
 	o := a.state.owners[a.owner]
 	if o == nil {

@@ -271,6 +271,9 @@ func (a *Author) HasRoomForSecrets(id string, secrets []Secret) bool {
 // SetSecret adds or replaces a secret of instance id. It ignores SetAt. Errors wrap ErrNotFound,
 // ErrInvalid, ErrQuota or stmt.ErrTooLarge.
 func (a *Author) SetSecret(id string, c Secret) (raws [][]byte, err error) {
+	if err := a.requireOwnerKey(); err != nil {
+		return nil, err
+	}
 	to := slices.Clone(c.To)
 	slices.SortFunc(to, stmt.Key.Compare)
 	raws, err = a.signSecret(id, secretBody{Name: c.Name, Box: c.Box, Sum: c.Sum, To: slices.Compact(to), Env: c.Env})
@@ -282,6 +285,9 @@ func (a *Author) SetSecret(id string, c Secret) (raws [][]byte, err error) {
 
 // RemoveSecret removes a secret. Errors wrap ErrNoSecret, ErrNotFound or ErrNotOwner.
 func (a *Author) RemoveSecret(id, name string) (raws [][]byte, err error) {
+	if err := a.requireOwnerKey(); err != nil {
+		return nil, err
+	}
 	doc, err := ParseDocID(id)
 	if err == nil && (a.state.secrets[doc][name] == nil || a.state.secrets[doc][name].gone) {
 		err = ErrNoSecret
@@ -297,9 +303,6 @@ func (a *Author) RemoveSecret(id, name string) (raws [][]byte, err error) {
 
 func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	spec, ok := a.state.View().Instance(id)
-	if err := a.requireOwnerKey(); err != nil {
-		return nil, fmt.Errorf("secret %s of %s: %w", b.Name, id, err)
-	}
 	if !ok || spec.Owner != a.owner {
 		return nil, ErrNotFound
 	}
