@@ -98,3 +98,36 @@ func TestDelegateThatIsNoDeviceIsRemoved(t *testing.T) {
 		t.Fatalf("delegates %v", left)
 	}
 }
+
+func TestALimitedKeyGetsOnePlainRefusal(t *testing.T) {
+	h := newHome(t)
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
+	h.addInstance(crdt.Spec{Name: "blog", Replicas: 1})
+	ci, file := stmt.KeyOf(testKey(7)).String(), filepath.Join(h.dir, "ci.key")
+	h.wantMessage("key device add "+ci+" --may deploy:web", api.ExitOK)
+	h.wantMessage("manage delegate blog "+ci, api.ExitOK)
+	must(t, keystore.Save(file, testKey(7), nil))
+	t.Setenv("FORM_KEY_FILE", file)
+	t.Setenv("FORM_OWNER", stmt.KeyOf(h.owner).String())
+	for command, want := range map[string]string{
+		"usage":                      "--may deploy:blog,deploy:web,read",
+		"top web":                    "may not read the usage",
+		"top --history 1h":           "may not read the usage",
+		"events db":                  "may not read db",
+		"events deleted":             "may not read deleted",
+		"manage update web --on any": "a change of hosts",
+		"manage stop db":             "may not change this instance",
+		"rm --yes web":               "needs the owner's key",
+		"secret rm web DB":           "needs the owner's key",
+		"key device rm " + ci:        "needs the owner's key",
+	} {
+		talk := h.wantMessage(command, api.ExitNotAllowed, want)
+		if strings.Count(talk, "limited key") != 1 || strings.Contains(talk, "crdt:") || strings.Contains(talk, "stmt:") || strings.Contains(talk, "epoch") {
+			t.Errorf("form %s: %s", command, talk)
+		}
+	}
+	for _, command := range []string{"events web", "events blog", "secret ls db"} {
+		h.wantMessage(command, api.ExitOK)
+	}
+}

@@ -170,7 +170,23 @@ func scopeProblem(d crdt.Device, action, scope string) error {
 // its events. A route that answers about several instances omits the others.
 func (c Caller) MayRead(v *crdt.View, name string) bool {
 	d, listed := v.Device(c.Owner, c.Device)
-	return c.Device.IsZero() || listed && d.MayRead(name)
+	return c.Device.IsZero() || listed && (d.MayRead(name) || slices.ContainsFunc(v.InstancesOf(c.Owner), func(s crdt.Spec) bool {
+		return s.Name == name && slices.Contains(s.Delegates, c.Device)
+	}))
+}
+
+// CheckRead returns the Problem of a limited key that may not read its owner's instance of this name.
+// "" stands for usage, which needs the right to read all. A client calls it to refuse once what
+// every node would refuse or omit.
+func (c Caller) CheckRead(v *crdt.View, name string) error {
+	d, listed := v.Device(c.Owner, c.Device)
+	switch {
+	case !listed, d.MayReadAll(), name != "" && c.MayRead(v, name): // nodes refuse an unlisted key's session
+		return nil
+	case name == "":
+		return scopeProblem(d, "read the usage of instances", crdt.ScopeRead)
+	}
+	return scopeProblem(d, "read "+name, crdt.ScopeRead)
 }
 
 // Kinds of a Use. They are also the kinds of its event.

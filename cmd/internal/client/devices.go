@@ -165,3 +165,20 @@ func (c *Client) LogsInByExec(ctx context.Context, i api.Instance) (bool, error)
 	own, err := keystore.AuthorizedKey(key)
 	return !slices.Contains(i.Spec.SSHKeys, own), err
 }
+
+// RequireReader fails if the caller has a limited key that may not read the instance of this name; see
+// [api.Caller.CheckRead].
+func (c *Client) RequireReader(ctx context.Context, name string) error {
+	if c.cfg.ActsFor.IsZero() {
+		return nil
+	}
+	key, err := c.Key()
+	if err != nil {
+		return err
+	}
+	v, err := c.ownerView(ctx, c.cfg.ActsFor)
+	if err != nil {
+		return err
+	}
+	return api.Caller{Owner: c.cfg.ActsFor, Device: stmt.KeyOf(key)}.CheckRead(v, name)
+}

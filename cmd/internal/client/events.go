@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -41,6 +42,9 @@ func (c *Client) Events(ctx context.Context, o EventsRequest, event func(history
 		i, _, err := c.Find(ctx, h)
 		switch {
 		case err == nil:
+			if err := c.RequireReader(ctx, cmp.Or(i.RunsIn, i.Name)); err != nil {
+				return err
+			}
 			ask.Instance = i.ID
 			p.addHosts(ctx, c, i)
 		case ExitCode(err) == api.ExitNotFound:
@@ -54,6 +58,9 @@ func (c *Client) Events(ctx context.Context, o EventsRequest, event func(history
 		return err
 	}
 	if len(found) == 0 && p.deleted != "" {
+		if err := c.RequireReader(ctx, name); err != nil {
+			return err
+		}
 		return usererr.Errorf(api.ExitNotFound, "you have no instance %q, and no event in this period names it", name).
 			Hint("to list your instances: form ls; to look further back, add --since 0").
 			Hint("the nodes that ran it may know more; run this on them: form events %s", name)

@@ -78,6 +78,9 @@ func resolve(ctx context.Context, c *client.Client, scope Scope) (s survey, notF
 		if s.isHost = own == nil; own != nil {
 			s.owner = *own
 		}
+		if err := c.RequireReader(ctx, ""); err != nil {
+			return s, nil, err
+		}
 	}
 	if err := s.listNodes(ctx, c); err != nil || scope.Instance == "" {
 		return s, nil, err
