@@ -32,3 +32,13 @@ func TestUpdateVoters(t *testing.T) {
 		t.Errorf("exit %d, %q: %+v", code, talk, h.spec(id))
 	}
 }
+
+func TestTheWarningAboutVotersCountsTheHosts(t *testing.T) {
+	h := newHome(t)
+	var hosts []stmt.Key
+	for n := range byte(4) {
+		hosts = append(hosts, h.addNodeRecord(testKey(2+n), crdt.Node{Labels: namedHosts, Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
+	}
+	h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Partition: crdt.PartitionFence, Voters: hosts[:1], Operators: hosts[:2], Labels: namedHosts})
+	h.wantMessage("manage update db --voters auto", api.ExitOK, "1 voter among its 2 hosts", "name three or more hosts")
+}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -92,7 +93,7 @@ func (c *Client) chooseVoters(ctx context.Context, w Voters, contract string, s 
 	if at := slices.IndexFunc(picked, isOutside); at >= 0 {
 		return nil, usererr.Errorf(api.ExitUsage, "--voters: %s is not one of the hosts of %s", c.NodeName(ctx, picked[at]), name).Hint("name it with --on too")
 	}
-	c.warnVoters(ctx, hosts.nodes, picked, old, contract, name)
+	c.warnVoters(ctx, hosts, picked, contract)
 	return picked, nil
 }
 
@@ -131,13 +132,17 @@ func pickVoters(nodes []api.Node, w Voters, name string) ([]stmt.Key, error) {
 }
 
 // warnVoters prints the voters, and warns about the risks of that choice.
-func (c *Client) warnVoters(ctx context.Context, nodes []api.Node, picked, old []stmt.Key, contract, name string) {
+func (c *Client) warnVoters(ctx context.Context, hosts hostList, picked []stmt.Key, contract string) {
+	nodes, old, name := hosts.nodes, hosts.spec.Voters, hosts.spec.Name
 	names := make([]string, 0, len(picked))
 	for _, k := range picked {
 		names = append(names, c.NodeName(ctx, k))
 	}
 	progress.Note(ctx, KindVoters, "voters: %s", strings.Join(names, " "))
-	if len(picked) < defaultVoters {
+	if len(picked) < defaultVoters && len(hosts.spec.Operators) > 0 {
+		progress.Warn(ctx, KindVoters, "only hosts vote, and %s has %s among its %s; while that voter is down, the instance does not run\n"+
+			"hint: name three or more hosts: form manage update %[1]s --on NODE,… --voters auto", name, phrase.Count(len(picked), "voter"), phrase.Count(len(hosts.allowed()), "host"))
+	} else if len(picked) < defaultVoters {
 		progress.Warn(ctx, KindVoters, "only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: form manage update %s --voters auto", len(picked), len(nodes), name)
 	}
 	for _, n := range nodes {
