@@ -30,7 +30,8 @@ func newNodeLsCommand(a *app) *cobra.Command {
 		Use: "ls", Aliases: []string{"list"}, Short: "list the nodes of the swarm", Args: noArgs(),
 		Long: `Lists the nodes by name. If several have the same name, the end of the peer ID tells them
 apart. STATE is "here" for the node that form is connected to. MEMORY and DISK show how much of a
-node's offer is free. COPIES appears if a node keeps any as a standby.`,
+node's offer is free. COPIES appears if a node keeps any as a standby. LIMITS appears if an
+operator reserves a part of the offer for itself, or limits each other owner.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				nodes, err := c.API().Nodes(cmd.Context())
@@ -54,6 +55,10 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 	if withCopies {
 		header = append(header, "COPIES")
 	}
+	withLimits := slices.ContainsFunc(nodes, func(n api.Node) bool { return nodeLimitsText(n) != "" })
+	if withLimits {
+		header = append(header, "LIMITS")
+	}
 	var rows [][]string
 	for _, n := range nodes {
 		row := []string{a.nodeName(n.Key), client.NodeStateText(n), fmt.Sprint(n.CPUs), freeOf(n.FreeMemory, n.Memory), freeOf(n.FreeDisk, n.Disk),
@@ -64,10 +69,26 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 		if withCopies {
 			row = append(row, fmt.Sprint(n.Copies))
 		}
+		if withLimits {
+			row = append(row, nodeLimitsText(n))
+		}
 		rows = append(rows, row)
 	}
 	slices.SortStableFunc(rows, func(x, y []string) int { return strings.Compare(x[0], y[0]) })
 	cli.Table(w, header, rows)
+}
+
+// nodeLimitsText describes how much of a node's offer other owners than its operators cannot use.
+func nodeLimitsText(n api.Node) string {
+	var out []string
+	reserve, perOwner := plan.LimitsIn(n.Labels)
+	if text := limitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}); text != "" {
+		out = append(out, "reserved: "+text)
+	}
+	if text := limitsText(perOwner); text != "" {
+		out = append(out, "per owner: "+text)
+	}
+	return strings.Join(out, "; ")
 }
 
 // freeOf returns "free of total". Older nodes report only the total.

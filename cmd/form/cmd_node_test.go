@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -175,4 +176,15 @@ func TestAmbiguousNodeShowsStates(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), old.String()+"  web1  dead") {
 		t.Errorf("got %v", err)
 	}
+}
+
+func TestNodeLsShowsAnOperatorsLimits(t *testing.T) {
+	h := newHome(t)
+	h.addNodeRecord(testKey(2), crdt.Node{Name: "free"})
+	if all := h.wantOutput("node ls", "free"); strings.Contains(all, "LIMITS") {
+		t.Errorf("no node has limits: %s", all)
+	}
+	terms := plan.Terms{Reserve: crdt.Resources{Memory: 1 << 30}, PerOwner: stmt.Quota{Replicas: 2}}
+	h.addNodeRecord(testKey(3), crdt.Node{Name: "rome", Labels: terms.Labels()})
+	h.wantOutput("node ls", "LIMITS", "reserved: 1 GiB of memory; per owner: 2 replicas")
 }
