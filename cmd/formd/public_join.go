@@ -60,3 +60,11 @@ func (i *identity) fetchTicket(c config.Config, address wellknown.Address) (conf
 func (i *identity) hasPublicTicket() bool {
 	return i.Source != "" || stmt.Ticket{Invite: i.Invite}.Public()
 }
+
+// shownNetworkName is for people. A public network is called "private", like every network with a root key.
+func (d *formd) shownNetworkName() string {
+	if d.id.hasPublicTicket() || d.published.text.Load() != nil {
+		return "public"
+	}
+	return d.id.Name
+}

@@ -65,6 +65,7 @@ func TestANewcomerOffersAMachine(t *testing.T) {
 	ctx, founder := t.Context(), newProc(t).start()
 	web := newWebServer(t, founder.createInvite(api.InviteRequest{Public: true}).Ticket)
 	p := web.newcomer(t).start()
+	p.waitForStderr("network=public")
 	founder.waitForNodes(30*time.Second, 2)
 	network := p.describe().Network
 	if !network.Public || network.ID != founder.describe().Network.ID {

@@ -226,7 +226,7 @@ func (d *formd) openData() (err error) {
 // openHistory opens the history and records the start of this run.
 func (d *formd) openHistory() {
 	version, file := versionText(), cmp.Or(d.file, "none")
-	d.log.Info("formd starts", "version", version, "network", d.id.Name, "config", file, "data", d.cfg.Data)
+	d.log.Info("formd starts", "version", version, "network", d.shownNetworkName(), "config", file, "data", d.cfg.Data)
 	d.history = history.Open(d.dataPath("history"), history.DefaultLimits, d.log.With("part", "history"))
 	d.recorder = &eventRecorder{
 		self: d.id.nodeKey(), name: resolveNodeName(d.cfg.Name), log: d.log, history: d.history, now: d.now, repeats: newRepeatLimiter(d.now), names: d.names, vmEnds: map[fogvm.Cause]uint64{}, suppressedVMs: map[string]bool{},
