@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -151,5 +152,14 @@ func TestPruneKeepsTheNewestOfEachName(t *testing.T) {
 		if !slices.Equal(got, c.gone) {
 			t.Errorf("--keep %d removed the packs of days %v, want %v", c.keep, got, c.gone)
 		}
+	}
+}
+
+func TestAFailedFetchNamesThePackOnce(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Holds: []string{somePack}, Addrs: h.daemon.addrs}))
+	if talk := h.wantMessage("pack pull "+somePack, api.ExitNotFound, "no peer has it"); strings.Count(talk, "fetch "+somePack) != 1 {
+		t.Error(talk)
 	}
 }

@@ -60,11 +60,11 @@ func (c *Client) FetchPack(ctx context.Context, s *store.Store, id cid.Cid) erro
 	}
 	err = s.Fetch(ctx, id, store.FetchOptions{From: from, Progress: func(p store.Progress) { task.Progress(p.Done, p.Total) }})
 	if errors.Is(err, store.ErrNoPeer) && len(holders.Nodes) > 0 {
-		return usererr.Errorf(ExitCode(err), "fetch %s: %w", id, err).Hint("if the pack's instance names its hosts, only they and its owner can fetch it")
-	} else if err != nil {
-		return fmt.Errorf("fetch %s: %w", id, err)
+		c.cfg.Logger.Debug("no node gives the pack", "err", err)
+		return usererr.Errorf(ExitCode(err), "fetch %s: %w", id, store.ErrNoPeer).Hint("if the pack's instance names its hosts, only they and its owner can fetch it").
+			Hint("to see the answer of each node, add --debug")
 	}
-	return nil
+	return err
 }
 
 // maxSources is the number of nodes that a fetch asks at once.
