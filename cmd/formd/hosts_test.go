@@ -17,6 +17,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	verbs "github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/history"
 	route "github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
@@ -215,6 +216,28 @@ func TestAWithdrawnVouchStopsTheReplicaAndKeepsItsVolumes(t *testing.T) {
 	vouch(r.procs[1], false)
 	r.waitFor("db", "the former host", isReadyOn(r.procs[1]))
 	r.hasRows("db", 5)
+}
+
+func TestAStandbyTakesOverFromAHolderThatHasLostItsVouch(t *testing.T) {
+	r := newDataRig(t)
+	for _, p := range r.procs {
+		_, err := r.c.Vouch(r.ctx, verbs.VouchRequest{Node: p.key.String()})
+		r.must(err)
+	}
+	r.shipWithRows(verbs.Settings{On: verbs.Hosts{verbs.OwnHosts}, Replicate: withCopies})
+	i := r.waitFor("db", "a standby", func(i api.Instance) bool { return len(i.Protection) == 1 && i.Protection[0].InStep == 1 })
+	_, err := r.c.Vouch(r.ctx, verbs.VouchRequest{Node: i.Protection[0].Holder.String(), Undo: true})
+	r.must(err)
+	standby := r.procOf(i.Protection[0].Copies[0].Node)
+	r.waitFor("db", "the takeover", isReadyOn(standby))
+	r.hasRows("db", 5)
+	testwait.Until(t, time.Minute, "the event", func() (found bool) {
+		r.must(standby.local.History(r.ctx, api.HistoryOptions{Instance: i.ID}, func(e history.PastEvent) error {
+			found = found || e.Kind == kindVouchWithdrawn
+			return nil
+		}))
+		return found
+	})
 }
 
 func TestRefuseEndsOneReplicaAndItsSiteAndLeavesTheData(t *testing.T) {
