@@ -847,6 +847,7 @@ components:
         destination: {type: string}
         start: {type: string, format: date-time}
         last_seen: {type: string, format: date-time}
+        refused: {type: boolean, description: "the node has refused the attempt, and sent nothing; source is then 0.0.0.0:0"}
     FlowGap:
       type: object
       properties:

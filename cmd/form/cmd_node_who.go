@@ -107,6 +107,9 @@ func writeFlowMatches(w io.Writer, matches []api.FlowMatch) {
 			[2]string{"owner", m.Guest.Owner}, [2]string{"match", match})
 		var rows [][]string
 		for _, f := range m.Flows {
+			if f.Refused {
+				f.Source = "none: this node refused it"
+			}
 			rows = append(rows, []string{f.Start.Format(time.RFC3339), f.LastSeen.Format(time.RFC3339), f.Protocol, f.Source, f.Destination})
 		}
 		if len(rows) > 0 {

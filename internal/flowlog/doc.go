@@ -41,6 +41,9 @@ type Flow struct {
 	Start, Seen time.Time      // Seen is the time of the report
 }
 
+// NoSource is the From of an attempt that the host has refused. It matches only by its destination.
+var NoSource = netip.AddrPortFrom(netip.IPv4Unspecified(), 0)
+
 // Cause tells why flows may be missing.
 type Cause string
 

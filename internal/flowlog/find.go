@@ -186,6 +186,8 @@ func (s *search) roleInFlow(f Flow) Role {
 	switch {
 	case f.To.Addr() == s.Address && (s.Port == 0 || f.To.Port() == s.Port):
 		return Destination
+	case f.From == NoSource:
+		return ""
 	case f.From.Addr() == s.Address && s.Port == 0:
 		return FromHost
 	case f.From.Port() != s.Port:

@@ -108,6 +108,21 @@ func TestReportFindsItsGuestByEitherEnd(t *testing.T) {
 	})
 }
 
+func TestRefusedAttemptMatchesOnlyByItsDestination(t *testing.T) {
+	withLog(t, func(r *rig) {
+		at, mail := time.Now(), r.attach("mail")
+		mail.Add([]Flow{flowNow(NoSource.String(), "192.0.2.7:25")}, 1)
+		mail.Detach(true)
+		for range 2 { // in memory, then on disk
+			for address, want := range map[string]string{"192.0.2.7:25": "mail destination 1", "192.0.2.7:0": "mail destination 1", "198.51.100.1:0": "", "0.0.0.0:0": ""} {
+				r.want(address, at, want)
+			}
+			r.pass(time.Minute)
+			r.reopen()
+		}
+	})
+}
+
 func TestLongFlowMatchesAtAnyTimeAndCountsOnce(t *testing.T) {
 	withLog(t, func(r *rig) {
 		s, f := r.attach("web"), flowNow("203.0.113.5:40000", "192.0.2.7:22")

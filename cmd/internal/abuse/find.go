@@ -38,7 +38,7 @@ func Find(ctx context.Context, log *flowlog.Log, q api.FlowQuery) (api.FlowRepor
 			if f.UDP {
 				protocol = "udp"
 			}
-			match.Flows = append(match.Flows, api.Flow{Protocol: protocol, Source: f.From.String(), Destination: f.To.String(), Start: f.Start, LastSeen: f.Seen})
+			match.Flows = append(match.Flows, api.Flow{Protocol: protocol, Source: f.From.String(), Destination: f.To.String(), Start: f.Start, LastSeen: f.Seen, Refused: f.From == flowlog.NoSource})
 		}
 		out.Matches = append(out.Matches, match)
 	}

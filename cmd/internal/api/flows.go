@@ -60,6 +60,8 @@ type Flow struct {
 	Destination string    `json:"destination"`
 	Start       time.Time `json:"start"`
 	LastSeen    time.Time `json:"last_seen"`
+	// Refused is true if the node has refused the attempt, and sent nothing. Source is then 0.0.0.0:0.
+	Refused bool `json:"refused,omitempty"`
 }
 
 // FlowGap is a time for which the log may lack flows.

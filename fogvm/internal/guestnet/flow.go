@@ -15,11 +15,11 @@ import (
 // when it starts, every FlowRepeat while it lasts, and at its end if that is not within ShortFlow.
 type Flow struct {
 	Protocol string         `json:"protocol"`      // "tcp" or "udp"
-	From     netip.AddrPort `json:"from,omitzero"` // the host's socket
+	From     netip.AddrPort `json:"from,omitzero"` // the host's socket; zero if the host has refused the flow, and sent nothing
 	To       netip.AddrPort `json:"to"`
 	Start    time.Time      `json:"start"`
 	Seen     time.Time      `json:"seen"` // the time of this report
-	// Blocked is true if To has one of Limits.ClosedPorts. The host has then sent nothing.
+	// Blocked is true if To has one of Limits.ClosedPorts.
 	Blocked bool `json:"blocked,omitempty"`
 }
 

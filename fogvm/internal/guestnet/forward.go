@@ -100,11 +100,14 @@ func (f *forwarder) dialForGuest(network string, id stack.TransportEndpointID) (
 	if err := f.admit(ctx); err != nil {
 		return nil, nil, err
 	}
-	err := f.checkPort(network, to)
-	if err == nil {
+	isClosed, err := f.shaper.isClosed(to.Port()), errNotAllowed
+	if !isClosed {
 		err = f.checkDestination(ctx, to)
 	}
 	if err != nil {
+		if now := time.Now(); f.onFlow != nil && errors.Is(err, errNotAllowed) {
+			f.onFlow(Flow{Protocol: network, To: to, Start: now, Seen: now, Blocked: isClosed})
+		}
 		f.logRefusal(network, to, err)
 		return nil, nil, err
 	}
@@ -114,17 +117,6 @@ func (f *forwarder) dialForGuest(network string, id stack.TransportEndpointID) (
 		tracker.end()
 	}
 	return c, tracker, err
-}
-
-// checkPort reports an attempt to reach a closed port, so that the guest's owner can learn of it.
-func (f *forwarder) checkPort(network string, to netip.AddrPort) error {
-	if !f.shaper.isClosed(to.Port()) {
-		return nil
-	}
-	if now := time.Now(); f.onFlow != nil {
-		f.onFlow(Flow{Protocol: network, To: to, Start: now, Seen: now, Blocked: true})
-	}
-	return errNotAllowed
 }
 
 // checkDestination runs for each connection, because the host's addresses may change.

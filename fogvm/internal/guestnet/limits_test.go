@@ -116,6 +116,19 @@ func TestClosedPortIsRefusedAlsoInAnAllowedNetwork(t *testing.T) {
 	}
 }
 
+func TestForbiddenDestinationIsReportedWithoutASource(t *testing.T) {
+	var flows []Flow
+	f := limitedForwarder(t, Limits{}, func(x Flow) { flows = append(flows, x) })
+	f.allowed = nil
+	f.host = func() ([]netip.Prefix, error) { return mustParsePrefixes("192.0.2.0/24"), nil }
+	if _, _, err := f.dialForGuest("tcp", towards(80)); !errors.Is(err, errNotAllowed) {
+		t.Error(err)
+	}
+	if len(flows) != 1 || flows[0].Blocked || flows[0].From.IsValid() || flows[0].To.String() != "192.0.2.7:80" {
+		t.Errorf("the reports are %+v", flows)
+	}
+}
+
 func TestFlowHasItsSourcePortAlsoIfItIsRefused(t *testing.T) {
 	open := echoes(t)
 	gone, err := net.Listen("tcp", "127.0.0.1:0")

@@ -18,15 +18,14 @@ type Guard struct {
 	changed  chan struct{} // wakes Enforce; buffered
 	finished chan struct{}
 
-	mu          sync.Mutex
-	since       time.Time
-	current     update
-	use         Rates
-	queue       []entry // not saved yet
-	first       uint64  // the entries before queue[0]; a mark counts entries
-	sent        uint64  // the highest mark that any stream has sent
-	lastBlocked time.Time
-	stream      *guardStream // the newest; nil: none
+	mu      sync.Mutex
+	since   time.Time
+	current update
+	use     Rates
+	queue   []entry      // not saved yet
+	first   uint64       // the entries before queue[0]; a mark counts entries
+	sent    uint64       // the highest mark that any stream has sent
+	stream  *guardStream // the newest; nil: none
 }
 
 // entry is a flow, or stands for those that were dropped from its Start to its Seen.
@@ -78,11 +77,8 @@ func (g *Guard) apply(u update) {
 func (g *Guard) AddFlow(f guestnet.Flow) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.current.Limits == nil || f.Blocked && time.Since(g.lastBlocked) < time.Minute {
+	if g.current.Limits == nil {
 		return
-	}
-	if f.Blocked {
-		g.lastBlocked = time.Now()
 	}
 	switch n := len(g.queue); {
 	case n < maxQueue:

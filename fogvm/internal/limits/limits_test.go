@@ -281,6 +281,19 @@ func TestClosedPortIsReportedSeldom(t *testing.T) {
 	})
 }
 
+func TestRefusedAttemptsReachTheLog(t *testing.T) {
+	withNode(t, func(n *testNode) {
+		g := n.startGuest("stranger")
+		for _, closed := range []bool{true, true, false} {
+			g.AddFlow(guestnet.Flow{Protocol: "tcp", To: victim, Start: time.Now(), Seen: time.Now(), Blocked: closed})
+			<-time.After(5 * time.Second)
+		}
+		if got := n.who(time.Now()); got != "stranger 3" {
+			n.Errorf("got %q", got)
+		}
+	})
+}
+
 func TestFullReportFitsInALine(t *testing.T) {
 	longest, at := netip.MustParseAddrPort("203.200.113.255:65535"), time.Unix(1e9, 999_999_999).In(time.FixedZone("", 3600))
 	line, err := json.Marshal(report{Flows: slices.Repeat([]guestnet.Flow{{Protocol: "tcp", From: longest, To: longest, Start: at, Seen: at, Blocked: true}}, flowsPerReport)})

@@ -261,9 +261,11 @@ func (f *follower) logFlows(r report) (blocked netip.AddrPort) {
 	}
 	flows := make([]flowlog.Flow, 0, len(r.Flows))
 	for _, x := range r.Flows {
-		if !x.Blocked {
-			flows = append(flows, flowlog.Flow{UDP: x.Protocol == "udp", From: x.From, To: x.To, Start: x.Start, Seen: x.Seen})
-		} else if x.To.Addr().Is4() && time.Since(f.lastBlocked) >= blockedInterval {
+		if x.Blocked || !x.From.IsValid() {
+			x.From = flowlog.NoSource
+		}
+		flows = append(flows, flowlog.Flow{UDP: x.Protocol == "udp", From: x.From, To: x.To, Start: x.Start, Seen: x.Seen})
+		if x.Blocked && x.To.Addr().Is4() && time.Since(f.lastBlocked) >= blockedInterval {
 			blocked, f.lastBlocked = x.To, time.Now()
 		}
 	}
