@@ -71,6 +71,7 @@ type Client struct {
 	streams   atomic.Int32 // of events, for waits
 	offers    sync.Map     // by packOffer
 	changedAt sync.Map     // time.Time by instance ID; see ExpectStop
+	refusedAt sync.Map     // seenRefusal by instance ID
 
 	namesMu sync.Mutex
 	names   crdt.NodeNames

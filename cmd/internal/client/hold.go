@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // ServeUntilStored serves the pack until enough nodes have it and k has delivered the secrets, or
@@ -20,7 +21,8 @@ func (c *Client) ServeUntilStored(ctx context.Context, id cid.Cid, inst string, 
 	hctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var h api.Holders // the last successful reply; the call that times out returns none
-	err := c.Watch(hctx, inst, func(*Waiting) (bool, error) {
+	refused := false  // the nodes have refused the change, so they do not fetch its pack
+	err := c.Watch(hctx, inst, func(w *Waiting) (bool, error) {
 		now, err := c.API().Holders(hctx, id.String())
 		if err != nil {
 			return false, err
@@ -38,7 +40,9 @@ func (c *Client) ServeUntilStored(ctx context.Context, id cid.Cid, inst string, 
 		// h is computed from the claims, so it is too low while slots may still be claimed.
 		settled := i.Status != api.StatusPending || countClaimedSlots(i) >= countWantedSlots(i)
 		enough := settled && given && len(h.Nodes) >= h.Wanted
-		return enough || i.Status == api.StatusFailure || i.Pack != id.String(), nil
+		failed := i.Status == api.StatusFailure && !w.mayBeOldRefusal(i)
+		refused = failed && i.Code == codes.ChangeRefused
+		return enough || failed || i.Pack != id.String(), nil
 	})
 	task.Done()
 	switch {
@@ -48,6 +52,7 @@ func (c *Client) ServeUntilStored(ctx context.Context, id cid.Cid, inst string, 
 		progress.Note(ctx, KindHold, "%s the pack", peersHoldText(len(h.Nodes)))
 	case h.Wanted > 0 && len(h.Nodes) >= h.Wanted:
 		progress.Note(ctx, KindHold, "%s the pack; the swarm no longer needs the copy that form has", peersHoldText(len(h.Nodes)))
+	case refused: // the caller reports that
 	case h.Wanted == 0 && err == nil:
 		progress.Note(ctx, KindHold, "no peer needs the pack, so there is nothing to wait for")
 	case h.Wanted == 0:

@@ -56,6 +56,8 @@ type node struct {
 	dir         string
 	addrs       []string
 	status      atomic.Value // of every instance, as if probes had changed it
+	code        atomic.Value // codes.Code of that status; may be unset
+	wanted      atomic.Int32 // holders of every pack
 	old         atomic.Bool  // it lists no features
 	featureless atomic.Bool  // it describes itself as the first version does
 	dead        sync.Map     // of stmt.Key
@@ -152,11 +154,12 @@ func (n *node) dropStreams() {
 }
 
 func (n *node) Status(*crdt.View, crdt.Spec) (word, reason string, code codes.Code) {
-	return n.status.Load().(string), "", ""
+	code, _ = n.code.Load().(codes.Code)
+	return n.status.Load().(string), "", code
 }
 func (n *node) Claims(v *crdt.View, id string) []crdt.Claim { return v.Claims(id) }
 func (n *node) Peers() []api.Peer                           { return n.peers.Load().([]api.Peer) }
-func (n *node) WantedHolders(*crdt.View, string) int        { return 0 }
+func (n *node) WantedHolders(*crdt.View, string) int        { return int(n.wanted.Load()) }
 func (n *node) List(context.Context) ([]api.Pack, error)    { return nil, nil }
 func (n *node) Disks(string) []api.Disk                     { return n.disks.Load().([]api.Disk) }
 

@@ -25,7 +25,7 @@ func (f ReleaseFailure) Error() string { return string(f) }
 
 // WarnShortage prints why an instance has fewer running replicas than desired.
 func (c *Client) WarnShortage(ctx context.Context, inst string) error {
-	i, err := c.API().Instance(ctx, inst)
+	i, err := c.Wait(ctx, inst, func(w *Waiting, i api.Instance) (bool, error) { return !w.mayBeOldRefusal(i), nil })
 	switch {
 	case err != nil:
 		return err

@@ -46,14 +46,14 @@ func (c *Client) WaitForStatus(ctx context.Context, arg string, list []api.Insta
 	if _, err := cid.Decode(arg); err == nil {
 		only = ""
 	}
-	err := c.Watch(ctx, only, func(*Waiting) (bool, error) {
+	err := c.Watch(ctx, only, func(w *Waiting) (bool, error) {
 		var err error
 		if list, err = c.FindByRefOrPack(ctx, arg); err != nil {
 			return false, err
 		}
 		decided := true
 		for _, i := range list {
-			decided = decided && i.Status != api.StatusPending
+			decided = decided && i.Status != api.StatusPending && !w.mayBeOldRefusal(i)
 			report.Report(ctx, i)
 		}
 		return decided, nil

@@ -15,6 +15,7 @@ import (
 // time is checked again when that time comes.
 type Waiting struct {
 	Begun time.Time
+	c     *Client
 	judge failureJudge
 	alarm time.Time // the earliest time that the latest check asked for; may be zero
 }
@@ -44,7 +45,7 @@ func (w *Waiting) HasFailed(i api.Instance) bool {
 			w.checkAgainAt(end)
 		}
 	}
-	return failed
+	return failed && !w.mayBeOldRefusal(i)
 }
 
 // Goal reports whether a wait is over. An error ends the wait too.
@@ -68,7 +69,7 @@ func (c *Client) Wait(ctx context.Context, id string, goal Goal) (last api.Insta
 // holders of its pack change. With the id "", it calls check when any instance changes.
 func (c *Client) Watch(ctx context.Context, id string, check func(*Waiting) (done bool, err error)) error {
 	now := time.Now()
-	w := &Waiting{Begun: now, judge: failureJudge{begun: now}}
+	w := &Waiting{Begun: now, c: c, judge: failureJudge{begun: now}}
 	ctx, cancel := context.WithCancel(ctx)
 	var following sync.WaitGroup
 	defer following.Wait()
