@@ -69,8 +69,11 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 		}
 	}
 	_, err = cid.Decode(arg)
-	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), err == nil); err != nil || !o.watch {
+	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), err == nil); err != nil {
 		return err
+	}
+	if a.noteRefusals(ctx, c, list); !o.watch {
+		return nil
 	}
 	for _, i := range list {
 		if i.Status == api.StatusFailure {
@@ -141,6 +144,23 @@ func (a *app) noteReasons(list []api.Instance) {
 		}
 		a.noteCopies(i)
 		a.noteHosts(i)
+	}
+}
+
+// noteRefusals tells the owner of a refused instance what to do. The status is printed already, so a
+// failure is only a warning.
+func (a *app) noteRefusals(ctx context.Context, c *client.Client, list []api.Instance) {
+	if a.p.JSON {
+		return
+	}
+	for _, i := range list {
+		hints, err := c.RefusalHints(ctx, i)
+		if err != nil {
+			a.p.Warn("%v", err)
+		}
+		for _, hint := range hints {
+			a.p.Note("hint: %s", hint)
+		}
 	}
 }
 

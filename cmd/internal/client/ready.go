@@ -105,7 +105,11 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 	c.WarnKilled(ctx, i)
 	if i.Status == api.StatusFailure {
 		e := usererr.Errorf(api.ExitFailed, "%w", ReleaseFailure(StatusText(i)))
-		if HasLog(i) || i.Code == codes.Undone {
+		hints, err := c.RefusalHints(ctx, i)
+		if err != nil {
+			progress.Warn(ctx, KindHosts, "%v", err)
+		}
+		if e.Hints = hints; HasLog(i) || i.Code == codes.Undone {
 			e.Hint("to see its output: form logs %s", i.Name)
 		}
 		if i.Code == codes.Undone {
