@@ -252,7 +252,7 @@ func (c *Client) pickDisks(ctx context.Context, all []NodeDisk, i api.Instance, 
 		d := aside[0]
 		e := usererr.Errorf(api.ExitFailed, "disk %s of replica %d is on node %s, but the replica runs on another node", d.Name, d.Slot, c.NodeName(ctx, d.Node))
 		if i.HasCopies() {
-			return nil, e.Hint("move the replica back, and run the command again: form manage move %s/%d --to %s", i.Name, d.Slot, c.NodeName(ctx, d.Node))
+			return nil, c.hintMoveBack(ctx, e, i, d.Slot, d.Node, thenRunAgain)
 		}
 		return nil, e.Hint("you can restore it once that node runs the replica again: form manage explain %s", i.Name)
 	}

@@ -55,7 +55,7 @@ func (c *Client) planHostChange(ctx context.Context, s crdt.Spec, now api.Instan
 			leaving = append(leaving, k)
 		}
 	}
-	return leaving[:min(len(leaving), crdt.MaxHosts)], nil
+	return leaving[:min(len(leaving), crdt.MaxHosts)], c.warnDisksLeftBehind(ctx, now, l)
 }
 
 // presentHosts returns the nodes that have a replica of an instance, or a copy of its data.

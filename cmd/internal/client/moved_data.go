@@ -71,9 +71,8 @@ func (c *Client) checkLatestDisks(ctx context.Context, i api.Instance, chosen []
 		isLater := !slices.ContainsFunc(chosen, func(o NodeDisk) bool { return o.Slot == d.Slot && compareTimes(o.Since, d.Since) >= 0 })
 		counts := d.Name == chosen[0].Name || !sameName && compareTimes(d.Since, chosen[0].Since) > 0
 		if d.State == api.DiskAside && !d.IsUsable(i) && isLater && counts {
-			node := c.NodeName(ctx, d.Node)
-			return older(usererr.Errorf(api.ExitFailed, "the latest disk of %s/%d stayed on %s when the replica left that node; nothing was changed", i.Name, d.Slot, node).
-				Hint("move the replica back, and run the command again: form manage move %s/%d --to %s", i.Name, d.Slot, node))
+			e := usererr.Errorf(api.ExitFailed, "the latest disk of %s/%d stayed on %s when the replica left that node; nothing was changed", i.Name, d.Slot, c.NodeName(ctx, d.Node))
+			return older(c.hintMoveBack(ctx, e, i, d.Slot, d.Node, thenRunAgain))
 		}
 	}
 	silent, err := c.silentHolders(ctx, disks)
@@ -136,9 +135,8 @@ func (c *Client) checkEditsAtHand(ctx context.Context, before api.Instance, disk
 			return err
 		}
 		if node := c.NodeName(ctx, was.Node); !hasDisk(disks.Disks, now, disk) {
-			return usererr.Errorf(api.ExitFailed, "the committed pack does not run, and %s stays with it: the earlier disk of replica %d, with any edits, is on %s, which no longer runs the replica", i.Name, was.Slot, node).
-				Hint("move the replica back: form manage move %s/%d --to %s", i.Name, was.Slot, node).
-				Hint("then return to that disk: form manage disk restore %s %s", i.Name, disk)
+			e := usererr.Errorf(api.ExitFailed, "the committed pack does not run, and %s stays with it: the earlier disk of replica %d, with any edits, is on %s, which no longer runs the replica", i.Name, was.Slot, node)
+			return c.hintMoveBack(ctx, e, i, was.Slot, was.Node, "").Hint("then return to that disk: form manage disk restore %s %s", i.Name, disk)
 		}
 	}
 	return nil

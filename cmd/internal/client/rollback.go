@@ -204,7 +204,7 @@ func (c *Client) checkDiskUsable(ctx context.Context, i api.Instance, latest Nod
 	}
 	err := usererr.Errorf(api.ExitFailed, "the disk of that release is on %s, but %s runs on another node now", c.NodeName(ctx, latest.Node), i.Name)
 	if i.HasCopies() {
-		err.Hint("move the replica back, and run the command again: form manage move %s/%d --to %s", i.Name, latest.Slot, c.NodeName(ctx, latest.Node))
+		c.hintMoveBack(ctx, err, i, latest.Slot, latest.Node, thenRunAgain)
 	}
 	if older != nil {
 		err.Hint("the current node has an older disk, set aside at %s: form manage disk restore %s %s", older.Since.Local().Format(time.DateTime), i.Name, latest.Name)
