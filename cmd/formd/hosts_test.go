@@ -92,16 +92,16 @@ func filesOf(p *proc, folders ...string) (paths []string) {
 
 // The owner's own connection goes through the node that claims 4 TiB.
 func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
-	more := 2
-	if testtier.All() {
-		more = 100
-	}
 	r := newDataRig(t)
 	hosts := slices.Clone(r.procs)
-	for range 1 + more {
-		r.procs = append(r.procs, newProc(t, "--join", hosts[0].ticket(), "--memory", "4T", "--cpus", "2048", "--rebalance-after", "1s").start())
+	joinStrangers := func(n int) (strangers []*proc) {
+		for range n {
+			strangers = append(strangers, newProc(t, "--join", hosts[0].ticket(), "--memory", "4T", "--cpus", "2048", "--rebalance-after", "1s").start())
+		}
+		r.procs = append(r.procs, strangers...)
+		return strangers
 	}
-	strangers := r.procs[len(hosts):]
+	strangers := joinStrangers(3)
 	for _, p := range r.procs[:3] {
 		p.waitForNodes(5*time.Minute, len(r.procs))
 	}
@@ -145,11 +145,30 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	if nodes := slices.DeleteFunc(readers, func(r verbs.Reader) bool { return r.Kind != verbs.ReaderNode }); len(nodes) != len(hosts) {
 		t.Errorf("the nodes that can read it are %+v", nodes)
 	}
-	for _, p := range strangers {
-		packs, err := p.local.Packs(r.ctx)
-		r.must(err)
-		if files := filesOf(p, "vms", "secrets", "copies", "store/images"); len(packs) > 0 || slices.ContainsFunc(files, func(f string) bool { return strings.Contains(f, i.ID) }) {
-			t.Errorf("a stranger has %v and %v", packs, files)
+	haveNothing := func(strangers []*proc) {
+		for _, p := range strangers {
+			packs, err := p.local.Packs(r.ctx)
+			r.must(err)
+			if files := filesOf(p, "vms", "secrets", "copies", "store/images"); len(packs) > 0 || slices.ContainsFunc(files, func(f string) bool { return strings.Contains(f, i.ID) }) {
+				t.Errorf("a stranger has %v and %v", packs, files)
+			}
+		}
+	}
+	haveNothing(strangers)
+	// Two cores cannot run a hundred daemons at once, so they come in tens. Each ten sees a release.
+	for wave := 0; wave < 10 && testtier.All(); wave++ {
+		more := joinStrangers(10)
+		pack := owner.packWith("/data", fmt.Sprint("--wave-", wave))
+		ship(pack, nil)
+		for _, p := range more {
+			testwait.Until(t, time.Minute, "a stranger to see the release", func() bool {
+				seen, err := p.local.Instance(r.ctx, i.ID)
+				return err == nil && seen.Pack == pack.String()
+			})
+		}
+		haveNothing(more)
+		for _, p := range more {
+			p.kill()
 		}
 	}
 	if !slices.ContainsFunc(filesOf(r.procOf(i.Protection[0].Copies[0].Node), "vms"), func(f string) bool { return strings.Contains(f, i.ID) }) {
@@ -160,7 +179,7 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	if slices.ContainsFunc(secrets[0].Nodes, func(k stmt.Key) bool { return k != hosts[0].key && k != hosts[1].key }) {
 		t.Errorf("the secret is encrypted to %v", secrets[0].Nodes)
 	}
-	t.Logf("%d strangers have no slot, copy, secret or layer", len(strangers))
+	t.Logf("%d strangers have no slot, copy, secret or layer", len(r.procs)-len(hosts))
 }
 
 func TestDataFollowsAChangeOfHostsAndRestoresKeepThem(t *testing.T) {
