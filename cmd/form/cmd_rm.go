@@ -56,13 +56,6 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 	if ok, err := a.confirmDelete(ctx, list, o); err != nil || !ok {
 		return err
 	}
-	var ids []string
-	for _, i := range list {
-		ids = append(ids, i.ID)
-	}
-	if err := c.RememberHosts(ctx, ids...); err != nil {
-		return err
-	}
 	n, err := c.Delete(ctx, list...)
 	if n == 0 {
 		return err

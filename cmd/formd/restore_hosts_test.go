@@ -30,7 +30,6 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 	_, err = r.restore(r.ctx, file, verbs.RestoreTarget{On: hostsOf(r.procs...)})
 	r.must(err)
 
-	r.must(r.c.RememberHosts(r.ctx, before.ID))
 	r.remove("db")
 	testwait.Until(t, time.Minute, "the event of the deletion", func() bool {
 		return slices.ContainsFunc(r.c.RecentEvents(r.ctx, api.HistoryOptions{Instance: before.ID}), func(e history.PastEvent) bool { return e.Kind == kindDeleted })

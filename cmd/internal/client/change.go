@@ -96,7 +96,7 @@ func ExplainSignError(doing, name string, err error) error {
 	case errors.Is(err, crdt.ErrNotOwner):
 		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint(useOwnersKey)
 	case errors.Is(err, stmt.ErrAuthority):
-		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner can make this key a delegate, by adding it to: form manage delegate %s", name)
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner can allow it: form manage delegate %s KEY", name)
 	}
 	return fmt.Errorf("%s: %w", doing, err)
 }
@@ -199,6 +199,7 @@ func (c *Client) Delete(ctx context.Context, list ...api.Instance) (deleted int,
 		return 0, err
 	}
 	for n, i := range list {
+		c.RememberHosts(ctx, au, i.ID)
 		raws, err := au.Delete(i.ID)
 		if err == nil {
 			_, err = c.API().Submit(ctx, raws)

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/whole"
 )
@@ -35,18 +36,11 @@ const hostsMemory = 90 * 24 * time.Hour
 
 func (c *Client) rememberedHostsDir() string { return c.cfg.Store.Dir + "-deleted-hosts" }
 
-// RememberHosts keeps the hosts of instances for RestoreDeleted. Call it before deleting them.
-func (c *Client) RememberHosts(ctx context.Context, ids ...string) error {
-	au, err := c.LoadAuthor(ctx)
-	if err != nil {
-		return err
+// RememberHosts keeps the hosts of an instance for RestoreDeleted. Call it before signing its deletion.
+func (c *Client) RememberHosts(ctx context.Context, au *crdt.Author, id string) {
+	if s, _ := FindSpec(au, id); hasVolumes(s) {
+		c.rememberChoice(ctx, s.ID, s.Name, hostChoice{keys: s.Operators, isAny: s.AnyHost})
 	}
-	for _, s := range au.Instances() {
-		if slices.Contains(ids, s.ID) && hasVolumes(s) {
-			c.rememberChoice(ctx, s.ID, s.Name, hostChoice{keys: s.Operators, isAny: s.AnyHost})
-		}
-	}
-	return nil
 }
 
 // rememberChoice only warns if it fails, because a full disk must not prevent a deletion.

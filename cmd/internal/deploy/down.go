@@ -105,7 +105,6 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 		return err
 	}
 	var all [][]byte
-	var deleted []string
 	for _, i := range p.instances {
 		var raws [][]byte
 		switch now, _ := client.FindSpec(au, i.ID); {
@@ -115,8 +114,8 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 		case p.keeps(projectInstance{Spec: now}):
 			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, client.ErrStalePlan).Hint("it has data now; run the command again to stop it")
 		default:
+			p.client.RememberHosts(ctx, au, i.ID)
 			raws, err = au.Delete(i.ID)
-			deleted = append(deleted, i.ID)
 		}
 		if err != nil {
 			return client.ExplainSignError("take down "+i.Name, i.Name, err)
@@ -124,9 +123,6 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 		all = append(all, raws...)
 	}
 	if len(all) > 0 {
-		if err := p.client.RememberHosts(ctx, deleted...); err != nil {
-			return err
-		}
 		if _, err := p.client.API().Submit(ctx, all); err != nil {
 			return err
 		}
