@@ -73,7 +73,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 			r.Instance, r.Name = i.ID, i.Name
 			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.build, r, o.wait)
 		case slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on"}, o.given):
-			err = c.Update(ctx, i, r.Settings)
+			err = c.UpdateAs(ctx, i, r)
 		default:
 			done, err = "recreating", c.Recreate(ctx, i)
 		}

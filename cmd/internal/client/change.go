@@ -70,6 +70,13 @@ func (c *Client) Change(ctx context.Context, i api.Instance, mutate func(*crdt.S
 
 // changeWithSecrets is Change for a mutate that depends on the instance's secrets.
 func (c *Client) changeWithSecrets(ctx context.Context, i api.Instance, mutate func(*crdt.Spec, []crdt.Secret)) error {
+	return c.signChange(ctx, i, func(s *crdt.Spec, secrets []crdt.Secret) {
+		keepingFallback(ctx, i, func(s *crdt.Spec) { mutate(s, secrets) })(s)
+	})
+}
+
+// signChange is changeWithSecrets for a mutate that sets the fallback itself.
+func (c *Client) signChange(ctx context.Context, i api.Instance, mutate func(*crdt.Spec, []crdt.Secret)) error {
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
@@ -78,7 +85,7 @@ func (c *Client) changeWithSecrets(ctx context.Context, i api.Instance, mutate f
 		return err
 	}
 	secrets := au.Secrets(i.ID)
-	raws, err := au.Set(i.ID, keepingFallback(ctx, i, func(s *crdt.Spec) { mutate(s, secrets) }))
+	raws, err := au.Set(i.ID, func(s *crdt.Spec) { mutate(s, secrets) })
 	if err != nil {
 		return ExplainSignError("sign the change of "+i.Name, i.Name, err)
 	}

@@ -114,6 +114,29 @@ func readyLimitOf(i api.Instance, root *store.Root) time.Duration {
 	return limit
 }
 
+// changeVariables signs a change of the variables as a release, which the nodes undo like a ship's.
+func (c *Client) changeVariables(ctx context.Context, i api.Instance, r ShipRequest, change func(*crdt.Spec)) error {
+	within := r.ReadyWithin
+	if within == 0 && !r.NoRollback {
+		within = crdt.MaxReadyWithin // without the pack, its start period is unknown
+		err := c.WithStore(ctx, func(s *store.Store) error {
+			if root := c.findRoot(ctx, s, i.Pack); root != nil {
+				within = readyLimitOf(i, root)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return c.signChange(ctx, i, func(s *crdt.Spec, _ []crdt.Secret) {
+		serving := findServingRelease(i, *s)
+		serving.works = serving.works && !r.NoRollback
+		change(s)
+		warnUnguarded(ctx, i.Name, serving.guard(s, nil, within))
+	})
+}
+
 // keepingFallback wraps a change that is no ship. While the previous release serves, it stays the
 // fallback: a restart must not replace it by the release that failed.
 func keepingFallback(ctx context.Context, i api.Instance, mutate func(*crdt.Spec)) func(*crdt.Spec) {

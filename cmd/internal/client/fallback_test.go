@@ -116,6 +116,21 @@ func TestRollbackOfAnUndoneReleaseGoesBackOnlyOnce(t *testing.T) {
 	}
 }
 
+func TestAChangeOfVariablesAloneHasAFallback(t *testing.T) {
+	r := newReleases(t)
+	set := func(value string) Settings {
+		return Settings{Env: Edits{Set: map[string]string{"A": value}}, KeepSSHKeys: true}
+	}
+	must(t, r.c.Update(t.Context(), r.instance(), set("1")))
+	if r.wantFallback(r.first); r.spec().Fallback.Seconds != uint64(DefaultReadyWithin.Seconds()) {
+		t.Errorf("%+v", r.spec().Fallback)
+	}
+	must(t, r.c.UpdateAs(t.Context(), r.instance(), ShipRequest{Settings: set("2"), NoRollback: true}))
+	if r.spec().Fallback.From != 0 {
+		t.Errorf("with NoRollback: %+v", r.spec().Fallback)
+	}
+}
+
 func TestNoRollbackSignsNoFallback(t *testing.T) {
 	r := newReleases(t)
 	r.shipBroken()

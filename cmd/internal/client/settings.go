@@ -255,8 +255,15 @@ func joinKeys(own string, others []string) []string {
 }
 
 // Update changes an instance's settings, and keeps its pack and its disks.
-func (c *Client) Update(ctx context.Context, i api.Instance, w Settings) (err error) {
-	if err := cmp.Or(w.check(i.Name), c.RequireOwner(i)); err != nil {
+func (c *Client) Update(ctx context.Context, i api.Instance, w Settings) error {
+	return c.UpdateAs(ctx, i, ShipRequest{Settings: w})
+}
+
+// UpdateAs is Update with a request's Settings, NoRollback and ReadyWithin.
+func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (err error) {
+	w := r.Settings
+	r.Name = i.Name
+	if err := cmp.Or(r.Check(), c.RequireOwner(i)); err != nil {
 		return err
 	}
 	if w.SSHKeys, err = c.authorizedKeys(i.Spec.SSHKeys, w.SSHKeys); err != nil {
@@ -290,7 +297,7 @@ func (c *Client) Update(ctx context.Context, i api.Instance, w Settings) (err er
 			return err
 		}
 	}
-	err = c.Change(ctx, i, func(s *crdt.Spec) {
+	change := func(s *crdt.Spec) {
 		if w.change(s); voters != nil {
 			s.Voters = voters
 		}
@@ -298,7 +305,12 @@ func (c *Client) Update(ctx context.Context, i api.Instance, w Settings) (err er
 			s.Leaving = after.Leaving
 		}
 		setCopies(s, cmp.Or(w.Replicate, copiesOf(*s)))
-	})
+	}
+	if maps.Equal(before.Env, after.Env) {
+		err = c.Change(ctx, i, change)
+	} else {
+		err = c.changeVariables(ctx, i, r, change)
+	}
 	if err != nil {
 		return err
 	}
