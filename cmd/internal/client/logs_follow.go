@@ -84,6 +84,8 @@ func (f *logFollower) run(parent context.Context, first func(api.Instance) api.L
 		case api.ExitCode(err) == api.ExitNotFound:
 			progress.Note(ctx, KindSilent, "the instance was deleted")
 			return nil
+		case ExitCode(err) == api.ExitNotAllowed:
+			return err
 		case !warned:
 			progress.Warn(ctx, KindSilent, "%v; form keeps trying", err)
 			warned = true
@@ -116,7 +118,7 @@ func (f *logFollower) updateSources(i api.Instance) (fresh []logSource) {
 func (f *logFollower) followSource(ctx context.Context, stop context.CancelCauseFunc, s logSource, first api.LogOptions) {
 	for {
 		err := f.readSource(ctx, stop, s, first)
-		if api.ExitCode(err) == api.ExitNotAllowed {
+		if ExitCode(err) == api.ExitNotAllowed {
 			stop(err)
 		}
 		f.c.cfg.Logger.Debug("log stream ended", "instance", f.id, "slot", s.slot, "err", err) // normal at a move
