@@ -18,6 +18,7 @@ import (
 type eventsOptions struct {
 	since  time.Duration
 	follow bool
+	nodes  []string
 }
 
 func newEventsCommand(a *app) *cobra.Command {
@@ -28,16 +29,17 @@ func newEventsCommand(a *app) *cobra.Command {
 that were taken over, VMs that stopped.
 
 Each node keeps its own history. Without INSTANCE, form prints the history of the node that
-it is connected to. With INSTANCE, it also asks the nodes that run the instance. INSTANCE
-may be one that was deleted. A node's local socket shows all events; from elsewhere you see
-the events of your instances and of nodes.`,
+it is connected to. With INSTANCE, it also asks the nodes that run the instance or keep a
+copy. A former host keeps its own events: add it with --node. INSTANCE may be one that was
+deleted. A node's local socket shows all events; from elsewhere you see the events of your
+instances and of nodes.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.since < 0 {
 				return usererr.Errorf(api.ExitUsage, "--since: %s is negative", o.since)
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				ask := client.EventsRequest{Instance: argOr(args, 0, ""), Since: o.since, Follow: o.follow}
+				ask := client.EventsRequest{Instance: argOr(args, 0, ""), Since: o.since, Follow: o.follow, Nodes: o.nodes}
 				err := c.Events(cmd.Context(), ask, func(e history.PastEvent) error { return a.p.Event(e, formatEvent(e, time.Now())) })
 				if o.follow {
 					return ignoreInterrupt(cmd.Context(), err)
@@ -47,6 +49,7 @@ the events of your instances and of nodes.`,
 		},
 	}
 	c.Flags().DurationVar(&o.since, "since", 24*time.Hour, "how far to look back (0: no limit)")
+	c.Flags().StringSliceVar(&o.nodes, "node", nil, "also ask these nodes, such as former hosts")
 	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "keep printing new events")
 	return c
 }

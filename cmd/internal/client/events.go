@@ -23,6 +23,7 @@ import (
 type EventsRequest struct {
 	Instance string        // a reference, or the name of a deleted instance; "" means all that the connected node has
 	Since    time.Duration // how far to look back; 0 means no limit
+	Nodes    []string      // further nodes to ask about Instance, such as its former hosts
 	Follow   bool          // also deliver new events, until the context ends
 }
 
@@ -34,6 +35,7 @@ func (c *Client) Events(ctx context.Context, o EventsRequest, event func(history
 		ask.Since = time.Now().Add(-o.Since)
 	}
 	p := &eventReader{deliver: event, sources: []*api.Client{c.API()}, shown: map[string]bool{}}
+	var hosts []stmt.Key
 	if name != "" {
 		h, err := ParseWholeRef(name)
 		if err != nil {
@@ -46,12 +48,18 @@ func (c *Client) Events(ctx context.Context, o EventsRequest, event func(history
 				return err
 			}
 			ask.Instance = i.ID
-			p.addHosts(ctx, c, i)
+			hosts = presentHosts(i)
+			if c.RequireOwner(i) != nil {
+				hosts = nil
+			}
 		case ExitCode(err) == api.ExitNotFound:
 			p.deleted = name
 		default:
 			return err
 		}
+	}
+	if err := p.addSources(ctx, c, hosts, o.Nodes); err != nil {
+		return err
 	}
 	found, err := p.read(ctx, ask)
 	if err != nil {
@@ -63,7 +71,7 @@ func (c *Client) Events(ctx context.Context, o EventsRequest, event func(history
 		}
 		return usererr.Errorf(api.ExitNotFound, "you have no instance %q, and no event in this period names it", name).
 			Hint("to list your instances: form ls; to look further back, add --since 0").
-			Hint("the nodes that ran it may know more; run this on them: form events %s", name)
+			Hint("the nodes that ran it may know more: form events %s --node NODE", name)
 	}
 	if len(found) == 0 && name != "" {
 		progress.Note(ctx, KindNoEvents, "the nodes that answered have no event of %s in this period; to see which nodes run it and keep its events: form manage explain %s", name, name)
@@ -113,31 +121,44 @@ func (p *eventReader) isDuplicate(e history.PastEvent) bool {
 	return false
 }
 
-// addHosts adds the nodes that run one of the user's instances as sources. It skips unreachable
-// nodes: the histories of the others show why they are down.
-func (p *eventReader) addHosts(ctx context.Context, c *Client, i api.Instance) {
-	if c.RequireOwner(i) != nil {
-		return
+// addSources adds an instance's hosts, and the nodes that the user names. It skips unreachable hosts: the
+// histories of the others show why they are down. No other node is asked, because a stranger's could invent
+// events.
+func (p *eventReader) addSources(ctx context.Context, c *Client, hosts []stmt.Key, named []string) error {
+	if len(hosts)+len(named) == 0 {
+		return nil
 	}
 	self, err := c.API().Node(ctx)
 	if err != nil {
-		return // the next request fails too, and reports the error
+		return err
+	}
+	var required []stmt.Key
+	for _, word := range named {
+		n, err := c.FindNode(ctx, word)
+		if err != nil {
+			return err
+		}
+		required = append(required, n.Key)
 	}
 	asked := map[stmt.Key]bool{self.Node.Key: true}
-	for _, r := range i.Replicas {
-		if asked[r.Node] {
+	for _, key := range slices.Concat(required, hosts) {
+		if asked[key] {
 			continue
 		}
-		asked[r.Node] = true
-		ctx, cancel := context.WithTimeout(ctx, hostTimeout)
-		node, err := c.APIOf(ctx, r.Node)
+		asked[key] = true
+		dial, cancel := context.WithTimeout(ctx, hostTimeout)
+		node, err := c.APIOf(dial, key)
 		cancel()
-		if err != nil {
-			progress.Note(ctx, KindSilent, "%s does not answer, so its history is missing", c.NodeName(ctx, r.Node))
-			continue
+		switch {
+		case err == nil:
+			p.sources = append(p.sources, node)
+		case slices.Contains(required, key):
+			return fmt.Errorf("ask %s: %w", c.NodeName(ctx, key), err)
+		default:
+			progress.Note(ctx, KindSilent, "%s does not answer, so its history is missing", c.NodeName(ctx, key))
 		}
-		p.sources = append(p.sources, node)
 	}
+	return nil
 }
 
 // hostTimeout limits the time to connect to each additional node.
