@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -63,9 +64,11 @@ func (g guestService) Disks(instance string) []api.Disk {
 		}
 	}
 	for _, v := range g.vms.UnusedVolumes() {
-		if slot, ok := slotOf(v.VM, instance); ok && v.OnlyCheckpoints {
+		slot, ok := slotOf(v.VM, instance)
+		if ok && !slices.Contains(slots, slot) {
 			slots = append(slots, slot)
-		} else if ok {
+		}
+		if ok && !v.OnlyCheckpoints {
 			d := api.Disk{Slot: slot, Name: volumesName, State: api.DiskVolumesLeft, Bytes: v.Bytes, Used: v.Used, HasData: true, Reason: "its replica left this node"}
 			if v.Here {
 				d.Reason = "its pack has no VOLUME"

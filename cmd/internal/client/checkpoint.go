@@ -50,9 +50,28 @@ func (c *Client) CreateCheckpoint(ctx context.Context, i api.Instance, replicas 
 	return nil
 }
 
-// DeleteCheckpoint deletes a checkpoint of each replica that has it. It fails if none has it.
+// DeleteCheckpoint deletes a checkpoint of each replica that has it, also on former hosts. It fails if no
+// node has it.
 func (c *Client) DeleteCheckpoint(ctx context.Context, i api.Instance, replicas []api.Replica, name string) error {
-	_, err := c.requestCheckpoints(ctx, i, replicas, func(api.Replica) api.CheckpointRequest {
+	survey, err := c.SurveyDisks(ctx, i, true, BriefSurveyTimeout)
+	if err != nil {
+		return err
+	}
+	places := slices.Clone(replicas)
+	for _, d := range survey.Disks {
+		at := slices.IndexFunc(replicas, func(r api.Replica) bool { return r.Slot == d.Slot })
+		if d.State != api.DiskCheckpoint || d.Name != name || at < 0 || replicas[at].Node == d.Node {
+			continue
+		}
+		// A standby follows its holder, unless only the standby has the checkpoint.
+		onHolder := slices.ContainsFunc(survey.Disks, func(o NodeDisk) bool {
+			return o.Node == replicas[at].Node && o.State == d.State && o.Slot == d.Slot && o.Name == name
+		})
+		if !onHolder || !slices.Contains(presentHosts(i), d.Node) {
+			places = append(places, api.Replica{Node: d.Node, Slot: d.Slot})
+		}
+	}
+	_, err = c.requestCheckpoints(ctx, i, places, func(api.Replica) api.CheckpointRequest {
 		return api.CheckpointRequest{Verb: api.CheckpointDrop, Name: name}
 	})
 	return err
