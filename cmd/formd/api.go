@@ -26,7 +26,7 @@ func (d *formd) openAPI() error {
 		return w.skew, err
 	}}
 	place := &placement{self: d.id.nodeKey(), rec: d.rec, prober: d.prober}
-	vms := guestService{safelyRestoredVMs{d.vms, d.rec.IsRestoreUnsafe}}
+	vms := guestService{safelyRestoredVMs{d.sharedVMs(), d.rec.IsRestoreUnsafe}}
 	refused := d.streams.refused
 	d.uses = &useRecorder{events: d.recorder, view: d.state.View, budgets: map[useSource]*useBudget{}}
 	d.metrics = newMetricsRegistry(newCollector(d.node, d.mesh, d.state, place, vms, d.leases.Stats, d.admission.refusalCounts, refused.counts))
@@ -81,7 +81,7 @@ func (d *formd) openAPI() error {
 		d.addServer(httpServer(mux, public, d.log), l)
 	}
 	host.warnings = append([]string{}, d.warnings...)
-	streams := &guestStreams{vms: d.vms, state: d.state, caller: d.admission.callerOf, record: d.uses.record, refused: refused.recordRefusal, log: d.log.With("part", "streams")}
+	streams := &guestStreams{vms: d.sharedVMs(), state: d.state, caller: d.admission.callerOf, record: d.uses.record, refused: refused.recordRefusal, log: d.log.With("part", "streams")}
 	d.streams.Handle(api.Proto, d.peers.handleStream)
 	d.node.Handle(api.ProtoProxy, streams.handleProxy)
 	d.node.Handle(api.ProtoExec, streams.handleExec)

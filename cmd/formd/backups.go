@@ -87,7 +87,7 @@ func (b *nodeBackups) listReplicas() (list []backupjobs.Replica, known bool) {
 		if !exists || slot >= spec.Replicas {
 			continue
 		}
-		r := backupjobs.Replica{VM: vm.ID, Spec: spec, Slot: slot, Secret: b.d.secrets.BackupsSecret(instance)}
+		r := backupjobs.Replica{VM: vm.ID, Spec: spec, Slot: slot, Secret: b.d.secrets.BackupsSecret(instance), NoFolder: b.d.refuseFolder(&spec)}
 		if spec.Backups == (crdt.Backups{}) { // only the secret can tell whether the owner has ended the schedule
 			if _, err := backup.ParseSchedule(r.Secret, instance); err != nil {
 				continue
@@ -126,9 +126,9 @@ func (b *nodeBackups) DropCheckpoint(vm, name string) error { return b.d.vms.Dro
 
 // Capture implements backupjobs.Host.
 func (b *nodeBackups) Capture(ctx context.Context, r backupjobs.Replica, checkpoint, since string) (out backupjobs.Capture, err error) {
-	take := b.d.vms.TakeCheckpointWithDisk
+	take := b.d.sharedVMs().TakeCheckpointWithDisk
 	if r.Spec.Replicas > 1 {
-		take = b.d.vms.TakeCheckpoint
+		take = b.d.sharedVMs().TakeCheckpoint
 	}
 	if err := take(ctx, r.VM, checkpoint, "made for the scheduled backups"); err != nil {
 		return out, fmt.Errorf("make a checkpoint: %w", err)

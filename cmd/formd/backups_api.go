@@ -39,6 +39,9 @@ func (b *nodeBackups) CheckPlace(ctx context.Context, spec crdt.Spec, p api.Back
 		return out, api.Problemf(api.ExitNotFound, "%s does not run on this node", spec.Name)
 	}
 	address := place.Address(p)
+	if err := b.d.refuseFolder(&spec); err != nil && !address.IsS3() {
+		return out, placeProblem(err)
+	}
 	to, release, err := b.places.Open(address)
 	if err != nil {
 		return out, placeProblem(err)

@@ -66,7 +66,7 @@ func (d *formd) releaseGuests(ctx context.Context, withHost bool) error {
 
 // safelyRestoredVMs reports a restore only once a takeover would find its data.
 type safelyRestoredVMs struct {
-	*fogvm.Manager
+	sharedVMs
 	isUnsafe func(id string) bool
 }
 

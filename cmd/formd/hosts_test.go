@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/ed25519"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/ipfs/go-cid"
+	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	verbs "github.com/formthefog/formation/cmd/internal/client"
@@ -22,6 +24,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store"
@@ -355,4 +358,80 @@ func TestALimitedKeyShipsTheSameFilesAndCannotWidenTheHosts(t *testing.T) {
 	if _, err := job.c.Ship(r.ctx, request); verbs.ExitCode(err) != api.ExitUsage {
 		t.Errorf("it drops the label of the hosts: %v", err)
 	}
+}
+
+func TestTheOwnerStillReachesWhatAFormerHostKeeps(t *testing.T) {
+	r := newDataRig(t)
+	former := r.procs[1]
+	r.shipWithRows(verbs.Settings{On: hostsOf(former)})
+	i := r.instance("db")
+	r.must(r.c.CreateCheckpoint(r.ctx, i, i.Replicas, "monday", true))
+	r.must(r.c.Update(r.ctx, i, verbs.Settings{On: hostsOf(r.procs[0]), LeaveNow: true, KeepSSHKeys: true}))
+	i = r.waitFor("db", "the new host", isReadyOn(r.procs[0]))
+
+	hasStart := func(nodes ...string) (found bool) {
+		r.must(r.c.Events(r.ctx, verbs.EventsRequest{Instance: "db", Nodes: nodes}, func(e history.PastEvent) error {
+			found = found || e.Kind == kindVMStarted && e.Node == former.key
+			return nil
+		}))
+		return found
+	}
+	if hasStart() || !hasStart(former.key.String()) {
+		t.Error("the former host's events should appear exactly when the owner asks that node")
+	}
+
+	hasCheckpoint := func() bool {
+		survey, err := r.c.SurveyDisks(r.ctx, i, true, time.Minute)
+		r.must(err)
+		return slices.ContainsFunc(survey.Disks, func(d verbs.NodeDisk) bool { return d.Name == "monday" })
+	}
+	if !hasCheckpoint() {
+		t.Fatal("the former host has lost the checkpoint")
+	}
+	if r.must(r.c.DeleteCheckpoint(r.ctx, i, i.Replicas, "monday")); hasCheckpoint() {
+		t.Error("the deleted checkpoint is still there")
+	}
+}
+
+func TestFollowingALogEndsWhenItsKeyIsRemoved(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{})
+	job := r.newMember(r.procs[0])
+	r.must(r.c.SetDevice(r.ctx, crdt.Device{Key: stmt.KeyOf(job.key), May: "read"}))
+	job.cfg.ActsFor = stmt.KeyOf(r.key)
+	job.dial()
+	id, ended := job.instance("db").ID, make(chan error, 1)
+	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Minute)
+	defer cancel()
+	go func() { ended <- job.c.FollowLog(ctx, id, 0, 1, func(api.LogLine) error { return nil }) }()
+	_, err := r.c.RemoveDevice(r.ctx, stmt.KeyOf(job.key))
+	r.must(err)
+	if err := <-ended; verbs.ExitCode(err) != api.ExitNotAllowed {
+		t.Errorf("it ends with %v", err)
+	}
+}
+
+func TestCheckpointsAndBackupsStayWithinAnOwnersShare(t *testing.T) {
+	r := newDataRig(t)
+	host := newProc(t, "--join", r.procs[0].ticket(), "--max-per-owner", "disk=3G").start()
+	r.procs = append(r.procs, host)
+	r.procs[0].waitForNodes(time.Minute, 3)
+	r.shipWithRows(verbs.Settings{On: hostsOf(host)})
+	i := r.instance("db")
+	if _, err := r.c.SetBackups(r.ctx, i, verbs.ScheduleRequest{Place: place.Address{To: "nightly"}}); err == nil || !strings.Contains(err.Error(), "no backups of strangers") {
+		t.Errorf("backups in the node's own folder: %v", err)
+	}
+	checkpoint := func(name string) error { return r.c.CreateCheckpoint(r.ctx, i, i.Replicas, name, true) }
+	r.must(checkpoint("first"))
+	r.must(checkpoint("second"))
+
+	// Blocks beyond the end of a file count, and nothing has to write or copy them.
+	ballast, err := os.OpenFile(r.volumesFile(i, i.Replicas[0]), os.O_WRONLY, 0)
+	r.must(err)
+	r.must(errors.Join(unix.Fallocate(int(ballast.Fd()), unix.FALLOC_FL_KEEP_SIZE, 1<<30, 3<<30), ballast.Close()))
+	if err := checkpoint("third"); err == nil || !strings.Contains(err.Error(), "allows one owner 3 GiB") {
+		t.Errorf("a checkpoint above the share: %v", err)
+	}
+	r.must(errors.Join(r.c.DeleteCheckpoint(r.ctx, i, i.Replicas, "first"), r.c.DeleteCheckpoint(r.ctx, i, i.Replicas, "second")))
+	r.backUp(false)
 }

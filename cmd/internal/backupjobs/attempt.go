@@ -54,6 +54,9 @@ type outcome struct {
 }
 
 func (a attempt) run(ctx context.Context) (out outcome) {
+	if a.NoFolder != nil && !a.schedule.Place.IsS3() {
+		return outcome{err: a.NoFolder}
+	}
 	to, release, err := a.Places.Open(a.schedule.Place)
 	if err != nil {
 		return outcome{err: err}

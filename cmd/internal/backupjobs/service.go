@@ -40,6 +40,8 @@ type Replica struct {
 	Slot   int
 	Secret []byte // the value of crdt.BackupsSecret; nil: this node lacks it
 	Waits  string // why it cannot be backed up now; "": it can
+	// NoFolder is why the operator lets it write to no folder, or nil.
+	NoFolder error
 	// BeganHere is true if neither present copies nor a restore explain data from another node.
 	BeganHere  bool
 	HasVolumes bool
