@@ -175,6 +175,9 @@ type Status struct {
 	Serves bool    `json:"-"`
 	// StartedBeside is true if this run began as a VM.Next.
 	StartedBeside bool `json:"started_beside,omitempty"`
+	// OwnerKey and Hostname are from the VM's last definition, also while it shuts down to be deleted.
+	OwnerKey string `json:"-"`
+	Hostname string `json:"-"`
 }
 
 func (s *Status) setReason(code codes.Code, text string) {

@@ -58,6 +58,7 @@ type worker struct {
 	hasData     bool
 	hasVolumes  bool
 	restored    string
+	identity    identity
 	cause       string    // the last failure; "" once the VM has run again
 	hasLog      bool      // false if have says that the VM uses the files of its disks directly
 	mayRun      bool      // a VM may run although inst is nil
@@ -168,13 +169,16 @@ func (w *worker) currentStatus() Status {
 	defer w.mu.Unlock()
 	s := w.status
 	s.Size, s.HasData, s.HasVolumes, s.Pack, s.Settings = w.size, w.hasData, w.hasVolumes, w.pack, w.settings
-	s.Restored = w.restored
+	s.Restored, s.OwnerKey, s.Hostname = w.restored, w.identity.owner, w.identity.hostname
 	if s.Phase == Launching && s.Reason == "" && w.cause != "" {
 		s.setReason(codes.VMRestarting, guest.ClipReason("it starts again after a failure: "+w.cause))
 	}
 	s.Why = s.Why.Or(s.Reason)
 	return s
 }
+
+// identity is from a VM's last definition.
+type identity struct{ owner, hostname string }
 
 func sizeOf(vm VM) Size {
 	return Size{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, DiskBytes: vm.DiskBytes, VolumeBytes: vm.VolumeBytes}
@@ -195,6 +199,9 @@ func (w *worker) setDefinition(spec *shimSpec) {
 	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack || w.restored != restored
 	w.restored, w.incarnation, w.hasLog = restored, incarnation, spec == nil || spec.Rule != nil
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
+	if spec != nil {
+		w.identity = identity{w.owner, spec.VM.Guest.Hostname}
+	}
 	w.mu.Unlock()
 	if differs {
 		wakeup.Send(w.m.changed)

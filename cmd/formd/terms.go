@@ -13,6 +13,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/refusals"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -61,6 +63,11 @@ func (s refusalService) Refuse(ctx context.Context, r api.RefuseRequest) (done a
 	}
 	e := refusals.Entry{Refusal: plan.Refusal{Owner: r.Owner, Instance: r.Instance, Reason: r.Reason}, Since: s.now().UTC().Truncate(time.Second)}
 	spec, exists := s.state.View().Instance(r.Instance)
+	for _, vm := range s.vms.List() { // the VM of a deleted instance may still shut down
+		if replica := s.replicaOf(vm); !exists && replica.Instance == r.Instance {
+			spec, exists = crdt.Spec{Owner: replica.Owner, Name: replica.Name}, true
+		}
+	}
 	switch err := config.CheckLine(r.Reason, plan.MaxRefusalReason); {
 	case err != nil:
 		return done, api.Problemf(api.ExitUsage, "the reason %v", err)
@@ -79,6 +86,14 @@ func (s refusalService) Refuse(ctx context.Context, r api.RefuseRequest) (done a
 	done.Refusal = convertRefusal(e)
 	done.Stopped, err = s.evict(context.WithoutCancel(ctx), e.Refusal)
 	return done, err
+}
+
+func (s refusalService) replicaOf(vm fogvm.Status) reconcile.Replica {
+	replica := s.rec.ReplicaOf(vm.ID)
+	if owner, err := stmt.ParseKey(vm.OwnerKey); err == nil && replica.Owner.IsZero() {
+		replica.Owner, replica.Name = owner, vm.Hostname
+	}
+	return replica
 }
 
 func (s refusalService) undo(r api.RefuseRequest) (done api.Refused, err error) {
@@ -125,7 +140,7 @@ func (s refusalService) evict(ctx context.Context, r plan.Refusal) (stopped []st
 	stopped = []string{}
 	running := func() (ids []string) {
 		for _, vm := range s.vms.List() {
-			replica := s.rec.ReplicaOf(vm.ID)
+			replica := s.replicaOf(vm)
 			if !r.Covers(&crdt.Spec{ID: replica.Instance, Owner: replica.Owner}) || !reconcile.IsActive(&vm) {
 				continue
 			}

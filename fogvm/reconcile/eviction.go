@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -45,6 +46,8 @@ func (r *Reconciler) updateEvictions(ctx context.Context, w plan.World) {
 			s := &w.Instances[at]
 			leaving[vm.ID] = slices.Contains(s.Leaving, r.cfg.Self) || e.leaving[vm.ID] && !w.MayRun(s, r.cfg.Self)
 			evicts = r.mustEvict(w, s, leaving[vm.ID])
+		} else if owner, err := stmt.ParseKey(vm.OwnerKey); err == nil && !evicts { // the VM of a deleted instance
+			evicts = r.mustEvict(w, &crdt.Spec{ID: instance, Owner: owner}, false)
 		}
 		if !evicts {
 			continue

@@ -24,6 +24,13 @@ func (o *owner) vouch(m *machine, withdrawn bool) {
 func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 	other := stmt.KeyOf(keyOf(2))
 	stop := func(m *machine, o *owner) { o.set(m, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped }) }
+	remove := func(m *machine, o *owner) {
+		raws, err := o.a.Delete(o.id)
+		if err != nil {
+			m.t.Fatal(err)
+		}
+		o.submit(m, raws)
+	}
 	leave := func(m *machine, o *owner) {
 		o.set(m, func(s *crdt.Spec) { s.Operators, s.Leaving = []stmt.Key{other, o.a.Owner()}, []stmt.Key{m.key} })
 		o.vouch(m, true)
@@ -40,6 +47,8 @@ func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 		{"a refusal", func(m *machine, _ *owner) { m.refuses.Store(true) }, true},
 		{"an owner that is no longer accepted", func(m *machine, _ *owner) { m.rejects.Store(true) }, true},
 		{"a withdrawal that is undone in time", func(m *machine, o *owner) { o.vouch(m, true); synctest.Wait(); o.vouch(m, false) }, false},
+		{"a refusal after the deletion", func(m *machine, o *owner) { remove(m, o); synctest.Wait(); m.refuses.Store(true) }, true},
+		{"a deletion", remove, false},
 		{"a stop", stop, false},
 		{"a restart", func(m *machine, o *owner) { o.set(m, func(s *crdt.Spec) { s.Restart++ }) }, false},
 		{"other hosts", func(m *machine, o *owner) { o.set(m, func(s *crdt.Spec) { s.Operators = []stmt.Key{other} }) }, false},

@@ -46,6 +46,11 @@ func (c *Client) Refuse(ctx context.Context, target, reason string, undo bool) (
 	if !undo || len(found) == 0 {
 		found = matchInstances(all, h.Name) // the caller's own get no preference: a stranger may use the same name
 	}
+	if len(found) == 0 && !undo {
+		if found, err = c.findStillRunning(ctx, h); err != nil {
+			return api.Refused{}, err
+		}
+	}
 	switch len(found) {
 	case 0:
 		return api.Refused{}, usererr.Errorf(api.ExitNotFound, "%q is neither an instance nor an owner's peer ID", target).Hint("to list both: form ls --all")
@@ -54,4 +59,17 @@ func (c *Client) Refuse(ctx context.Context, target, reason string, undo bool) (
 		return c.API().Refuse(ctx, r)
 	}
 	return api.Refused{}, ambiguousInstanceError(target, found)
+}
+
+// findStillRunning finds the deleted instances whose VMs still shut down on the local node.
+func (c *Client) findStillRunning(ctx context.Context, h Ref) ([]api.Instance, error) {
+	loads, err := c.API().Loads(ctx, api.UsageOptions{})
+	var running []api.Instance
+	for _, l := range loads {
+		isListed := slices.ContainsFunc(running, func(i api.Instance) bool { return i.ID == l.Instance })
+		if l.State == api.LoadRunning && !isListed && (h.Owner.IsZero() || l.Owner == h.Owner) {
+			running = append(running, api.Instance{ID: l.Instance, Name: l.Name, Owner: l.Owner, Status: "deleted"})
+		}
+	}
+	return matchInstances(running, h.Name), err
 }
