@@ -38,7 +38,7 @@ type packOffer struct {
 func (c *Client) mayGet(p peer.ID, block cid.Cid) bool {
 	root, s := packguard.RootOf(block), c.cfg.Store.open.Load()
 	_, toAll := c.offers.Load(packOffer{pack: root})
-	if _, toPeer := c.offers.Load(packOffer{root, peerKey(p)}); toAll || toPeer || s == nil {
+	if _, toPeer := c.offers.Load(packOffer{root, peerKey(p)}); toAll || toPeer && block == root || s == nil {
 		return s != nil
 	}
 	_, err := s.Pack(context.Background(), root)

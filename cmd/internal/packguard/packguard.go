@@ -165,6 +165,10 @@ func (g *Guard) MayGet(ctx context.Context, a Asker, block cid.Cid) bool {
 	if err != nil {
 		return g.isOtherBlock(ctx, block)
 	}
+	// Another owner's pack could list the root as a chunk, and so have a host fetch it for that owner.
+	if s.isPrivate && block.Type() != cid.DagCBOR {
+		return false
+	}
 	if !s.isPrivate || !a.Node.IsZero() && slices.ContainsFunc(s.users, func(u *crdt.Spec) bool { return s.view.MayRun(u, a.Node) }) {
 		return true
 	}

@@ -91,10 +91,12 @@ func session(owner ed25519.PrivateKey) Asker { return Asker{Owner: stmt.KeyOf(ow
 func (r *rig) want(mayGet bool, askers ...Asker) {
 	r.t.Helper()
 	for _, a := range askers {
-		for _, block := range []cid.Cid{r.pack, cid.NewCidV1(cid.Raw, r.pack.Hash())} {
-			if r.MayGet(r.t.Context(), a, block) != mayGet {
-				r.t.Errorf("MayGet(%+v, %s) is %v", a, block, !mayGet)
-			}
+		if r.MayGet(r.t.Context(), a, r.pack) != mayGet {
+			r.t.Errorf("MayGet(%+v) is %v", a, !mayGet)
+		}
+		// Not even a host gets a private root as a chunk, which would be for another owner's pack.
+		if isPublic := r.MayGet(r.t.Context(), Asker{}, r.pack); r.MayGet(r.t.Context(), a, cid.NewCidV1(cid.Raw, r.pack.Hash())) != isPublic {
+			r.t.Errorf("MayGet(%+v) of the root as a chunk is %v", a, !isPublic)
 		}
 		if err := r.CheckUse(r.t.Context(), a.Owner, r.pack); !a.Owner.IsZero() && a.Device.IsZero() && errors.Is(err, ErrPrivate) == mayGet {
 			r.t.Errorf("CheckUse for %s: %v", a.Owner, err)
