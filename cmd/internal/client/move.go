@@ -113,10 +113,11 @@ func (c *Client) checkMove(ctx context.Context, i api.Instance, slot int, name s
 	if err != nil {
 		return from, to, err
 	}
-	nodes, err := c.API().Nodes(ctx)
+	hosts, err := c.listHosts(ctx, spec)
 	if err != nil {
 		return from, to, err
 	}
+	nodes, spec := hosts.nodes, hosts.spec
 	if at := slices.IndexFunc(nodes, func(n api.Node) bool { return (n.Key == r.Node || n.Self) && !keepsCopies(n) }); at >= 0 {
 		return from, to, usererr.Errorf(api.ExitFailed, "node %s runs an older formd, which knows no moves", c.NodeName(ctx, nodes[at].Key)).Hint("upgrade formd on that node")
 	}
