@@ -248,7 +248,12 @@ func TestAStandbyTakesOverFromAHolderThatHasLostItsVouch(t *testing.T) {
 	}
 	r.shipWithRows(verbs.Settings{On: verbs.Hosts{verbs.OwnHosts}, Replicate: withCopies})
 	i := r.waitFor("db", "a standby", func(i api.Instance) bool { return len(i.Protection) == 1 && i.Protection[0].InStep == 1 })
-	_, err := r.c.Vouch(r.ctx, verbs.VouchRequest{Node: i.Protection[0].Holder.String(), Undo: true})
+	moved, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: i, Replica: verbs.Ref{Slot: -1}, Wait: true})
+	r.must(err)
+	i = r.waitFor("db", "a standby after the move", func(i api.Instance) bool {
+		return len(i.Protection) == 1 && i.Protection[0].Holder == moved.To && i.Protection[0].InStep == 1
+	})
+	_, err = r.c.Vouch(r.ctx, verbs.VouchRequest{Node: i.Protection[0].Holder.String(), Undo: true})
 	r.must(err)
 	standby := r.procOf(i.Protection[0].Copies[0].Node)
 	r.waitFor("db", "the takeover", isReadyOn(standby))
@@ -434,4 +439,15 @@ func TestCheckpointsAndBackupsStayWithinAnOwnersShare(t *testing.T) {
 	}
 	r.must(errors.Join(r.c.DeleteCheckpoint(r.ctx, i, i.Replicas, "first"), r.c.DeleteCheckpoint(r.ctx, i, i.Replicas, "second")))
 	r.backUp(false)
+}
+
+func TestADrainNamesTheReplicasThatHaveNoOtherHost(t *testing.T) {
+	r := newDataRig(t)
+	r.pack = r.packWith("")
+	done, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "web", Settings: verbs.Settings{On: hostsOf(r.procs[0]), Replicas: 1}})
+	r.must(err)
+	r.must(r.c.WaitReady(r.ctx, done.ID, verbs.Ready{Pack: r.pack.String()}))
+	if _, err := r.c.Drain(r.ctx, true, true); err == nil || !strings.Contains(err.Error(), "no other host is named: web/0") {
+		t.Errorf("the drain ends with %v", err)
+	}
 }

@@ -40,6 +40,7 @@ type remainingReplica struct {
 	copied   bool
 	replica  api.Replica
 	hosts    []stmt.Key // this node, and those with other slots of the instance
+	named    crdt.Spec  // has what decides about the instance's named hosts
 }
 
 // replicasOn lists the running replicas on a node. With idle, it includes stopped and failed ones,
@@ -60,7 +61,8 @@ func replicasOn(ctx context.Context, c *Client, node stmt.Key, idle bool) ([]rem
 			}
 			runs := r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
 			if r.Node == node && (runs || idle) {
-				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies(), i.HasCopies(), r, hosts})
+				named := crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
+				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies(), i.HasCopies(), r, hosts, named})
 			}
 		}
 	}
@@ -98,11 +100,29 @@ func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) strin
 	return why
 }
 
+// namesWithoutOtherHost lists the replicas whose owners name no other host that could take them.
+func (c *Client) namesWithoutOtherHost(ctx context.Context, left []remainingReplica) (names []string, err error) {
+	for _, l := range left {
+		if l.volumes || len(l.named.Operators) == 0 {
+			continue
+		}
+		hosts, err := c.listHosts(ctx, l.named)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(hosts.allowed(), func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) }) {
+			names = append(names, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
+		}
+	}
+	return names, nil
+}
+
 func (c *Client) waitDrained(ctx context.Context, node stmt.Key) error {
 	task := progress.Start(ctx, KindWait, "draining")
 	defer task.Done()
 	var left []remainingReplica
-	printed := ""
+	var confined []string
+	printed, hasBegun := "", false
 	err := c.Watch(ctx, "", func(*Waiting) (bool, error) {
 		now, err := replicasOn(ctx, c, node, false)
 		if err != nil {
@@ -114,14 +134,27 @@ func (c *Client) waitDrained(ctx context.Context, node stmt.Key) error {
 		if err != nil {
 			return false, err
 		}
-		line += whyNotMoved(left, nodes, node)
+		drains := slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == node && n.Draining })
+		if hasBegun && !drains {
+			return false, usererr.Errorf(api.ExitFailed, "another command has ended the drain").Hint("to start it again: form node drain")
+		}
+		if confined, err = c.namesWithoutOtherHost(ctx, left); err != nil {
+			return false, err
+		}
+		hasBegun, line = drains, line+whyNotMoved(left, nodes, node)
 		if line != printed && len(left) > 0 {
 			printed = line
 			task.State(line)
 		}
-		return !slices.ContainsFunc(left, func(l remainingReplica) bool { return !l.volumes }), nil
+		return len(confined)+len(namesWithVolumes(left)) == len(left), nil
 	})
 	task.Done()
+	if err == nil && len(confined) > 0 {
+		return usererr.Errorf(api.ExitFailed, "%s cannot move, because no other host is named: %s", phrase.Count(len(confined), "replica"), strings.Join(confined, ", ")).
+			Hint("the drain continues; an owner can name another host: form manage update INSTANCE --on NODE").
+			Hint("to stop an app, and tell its owner why: form node refuse INSTANCE --reason TEXT").
+			Hint("to leave the network without them: form node leave --force; their data stays on this machine")
+	}
 	if err == nil && len(left) > 0 {
 		return usererr.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", phrase.Count(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
 			Hint("they shut down with this machine, and start again with it").
