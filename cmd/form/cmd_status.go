@@ -72,7 +72,7 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), err == nil); err != nil {
 		return err
 	}
-	if a.noteRefusals(ctx, c, list); !o.watch {
+	if a.noteRemedies(ctx, c, list); !o.watch {
 		return nil
 	}
 	for _, i := range list {
@@ -147,9 +147,9 @@ func (a *app) noteReasons(list []api.Instance) {
 	}
 }
 
-// noteRefusals tells the owner of a refused instance what to do. The status is printed already, so a
-// failure is only a warning.
-func (a *app) noteRefusals(ctx context.Context, c *client.Client, list []api.Instance) {
+// noteRemedies tells the owner what to do about an instance that is refused or lacks its pack. The
+// status is printed already, so a failure is only a warning.
+func (a *app) noteRemedies(ctx context.Context, c *client.Client, list []api.Instance) {
 	if a.p.JSON {
 		return
 	}
@@ -158,7 +158,7 @@ func (a *app) noteRefusals(ctx context.Context, c *client.Client, list []api.Ins
 		if err != nil {
 			a.p.Warn("%v", err)
 		}
-		for _, hint := range hints {
+		for _, hint := range append(hints, client.FetchHints(i)...) {
 			a.p.Note("hint: %s", hint)
 		}
 	}

@@ -40,7 +40,7 @@ func (c *Client) ServeUntilStored(ctx context.Context, id cid.Cid, inst string, 
 		// h is computed from the claims, so it is too low while slots may still be claimed.
 		settled := i.Status != api.StatusPending || countClaimedSlots(i) >= countWantedSlots(i)
 		enough := settled && given && len(h.Nodes) >= h.Wanted
-		failed := i.Status == api.StatusFailure && !w.mayBeOldRefusal(i)
+		failed := i.Status == api.StatusFailure && !w.mayBeMended(i)
 		refused = failed && i.Code == codes.ChangeRefused
 		return enough || failed || i.Pack != id.String(), nil
 	})

@@ -25,7 +25,7 @@ func (f ReleaseFailure) Error() string { return string(f) }
 
 // WarnShortage prints why an instance has fewer running replicas than desired.
 func (c *Client) WarnShortage(ctx context.Context, inst string) error {
-	i, err := c.Wait(ctx, inst, func(w *Waiting, i api.Instance) (bool, error) { return !w.mayBeOldRefusal(i), nil })
+	i, err := c.Wait(ctx, inst, func(w *Waiting, i api.Instance) (bool, error) { return !w.mayBeMended(i), nil })
 	switch {
 	case err != nil:
 		return err
@@ -109,7 +109,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		if err != nil {
 			progress.Warn(ctx, KindHosts, "%v", err)
 		}
-		if e.Hints = hints; HasLog(i) || i.Code == codes.Undone {
+		if e.Hints = append(hints, FetchHints(i)...); HasLog(i) || i.Code == codes.Undone {
 			e.Hint("to see its output: form logs %s", i.Name)
 		}
 		if i.Code == codes.Undone {

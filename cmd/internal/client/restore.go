@@ -64,6 +64,9 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 			return done, err
 		}
 	}
+	if p.Instance.ID != "" {
+		c.supplyPack(ctx, p.Instance)
+	}
 	if err := job.awaitHost(ctx); err != nil {
 		return done, err
 	}
@@ -142,7 +145,9 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 			return j.hostKnowsSecrets(ctx)
 		case err == nil && w.HasFailed(i), r.Node.IsZero() && i.Status == api.StatusFailure:
 			e := usererr.Errorf(api.ExitFailed, "%s; nothing was restored", StatusText(i)).Hint("to see why: form manage explain %s", i.Name)
-			if j.plan.deleted == nil && r.Node.IsZero() {
+			if i.HasCode(codes.FetchFailed) && i.Pack != j.plan.Source.Pack {
+				e.Hint("%s", backupPackHint(i.Name, j.plan.Source.Pack))
+			} else if j.plan.deleted == nil && r.Node.IsZero() {
 				e.Hint("if no node has its labels or region, drop them, and run the command again: form manage update %s --label KEY- --region ''", i.Name)
 			}
 			return false, e

@@ -394,6 +394,7 @@ func (c *Client) checkVolumesMatch(ctx context.Context, s *store.Store, i api.In
 	own, source := c.findRoot(ctx, s, i.Pack), c.findRoot(ctx, s, saved)
 	if own == nil || source == nil {
 		return usererr.Errorf(api.ExitUnreachable, "the pack of %s cannot be read, so nobody can tell whether it has the backup's volumes", i.Name).
+			Hint("%s", backupPackHint(i.Name, saved)).
 			Hint("to restore the backup as a separate instance, add --name with a new name")
 	}
 	have, from := pathsOf(own.Run.Volumes), pathsOf(source.Run.Volumes)

@@ -317,5 +317,6 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 	if c.WarnFarStandbys(ctx, i.ID, before, after); !hosts.isMade() {
 		return nil
 	}
+	c.supplyPack(ctx, i)
 	return c.FinishLeaving(ctx, i)
 }

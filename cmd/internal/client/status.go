@@ -53,7 +53,7 @@ func (c *Client) WaitForStatus(ctx context.Context, arg string, list []api.Insta
 		}
 		decided := true
 		for _, i := range list {
-			decided = decided && i.Status != api.StatusPending && !w.mayBeOldRefusal(i)
+			decided = decided && i.Status != api.StatusPending && !w.mayBeMended(i)
 			report.Report(ctx, i)
 		}
 		return decided, nil

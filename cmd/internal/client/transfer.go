@@ -222,6 +222,7 @@ func (c *Client) pushToNode(ctx context.Context, peer *api.Client, node stmt.Key
 	if err != nil {
 		return err
 	}
+	c.packSentAt.Store(id.String(), time.Now())
 	if last.Total <= 0 {
 		progress.Note(ctx, KindSend, "peer %s already has the %s", c.NodeName(ctx, node), kind)
 		return nil

@@ -45,7 +45,7 @@ func (w *Waiting) HasFailed(i api.Instance) bool {
 			w.checkAgainAt(end)
 		}
 	}
-	return failed && !w.mayBeOldRefusal(i)
+	return failed && !w.mayBeMended(i)
 }
 
 // Goal reports whether a wait is over. An error ends the wait too.
