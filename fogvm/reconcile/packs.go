@@ -75,6 +75,19 @@ type fetchState struct {
 	attempts int
 	reason   string
 	next     time.Duration
+	isBad    bool             // the last attempt found the pack itself invalid
+	holders  map[peer.ID]bool // all that have been sources so far
+}
+
+// noteHolders forgets the failed attempts when a node has the pack for the first time. Each node
+// counts once, so a false holder cannot keep the retries fast.
+func (f *fetchState) noteHolders(holders []peer.ID) {
+	for _, h := range holders {
+		if !f.holders[h] && !f.isBad {
+			f.attempts, f.next = 0, 0
+		}
+		f.holders[h] = true
+	}
 }
 
 func newPacks(cfg Config, woke func() time.Duration, changed func()) *packCache {
@@ -218,12 +231,13 @@ func (p *packCache) nextFetch() (string, time.Duration) {
 	for _, c := range p.queue {
 		f := p.state[c]
 		if f == nil {
-			f = &fetchState{}
+			f = &fetchState{holders: map[peer.ID]bool{}}
 			p.state[c] = f
 		}
 		if f.running || p.complete[c] {
 			continue
 		}
+		f.noteHolders(p.sources[c])
 		if now < f.next {
 			wait = min(wait, f.next-now)
 			continue
@@ -287,7 +301,7 @@ func (f *fetchState) recordFailure(err error, now time.Duration) {
 	f.running, f.reason = false, err.Error()
 	f.attempts++
 	pause := min(retryMin<<min(f.attempts-1, 10), retryMax)
-	if isBadPack(err) {
+	if f.isBad = isBadPack(err); f.isBad {
 		f.attempts, pause = max(f.attempts, badAttempts), retryBad
 	}
 	f.next = now + pause

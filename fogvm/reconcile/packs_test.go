@@ -10,7 +10,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
 
@@ -137,5 +139,26 @@ func TestFetchesAreMeasured(t *testing.T) {
 	p.setWanted(nil, nil, plan.World{}, true)
 	if len(p.bytes) != 0 {
 		t.Errorf("kept: %v", p.bytes)
+	}
+}
+
+func TestANewHolderEndsThePauseAfterFailedFetches(t *testing.T) {
+	for failure, retries := range map[error]bool{store.ErrNoPeer: true, store.ErrCorrupt: false} {
+		l, now := newLibrary(), time.Hour
+		p, c := packsOf(newFakeStore(l), &now), l.add("one", store.RunConfig{})
+		l.setFail(c, failure)
+		held := plan.World{Nodes: []crdt.Node{{Key: stmt.Key{1}, Holds: []string{c}}}}
+		for n, step := range []struct {
+			world plan.World
+			due   bool
+		}{{plan.World{}, true}, {plan.World{}, false}, {held, retries}, {plan.World{}, false}, {held, false}} {
+			p.setWanted([]string{c}, nil, step.world, true)
+			got, _ := p.nextFetch()
+			if (got == c) != step.due {
+				t.Fatalf("%v, step %d: %q is due", failure, n, got)
+			} else if step.due {
+				p.attemptFetch(t.Context(), c)
+			}
+		}
 	}
 }
