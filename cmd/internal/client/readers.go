@@ -97,7 +97,7 @@ func keyReaders(devices []crdt.Device, s crdt.Spec) (out []Reader) {
 		case d.Node:
 			continue
 		case d.MayUseVolumes():
-			r.Why = "may do all that the owner may"
+			r.Why = "may deploy it, run commands in it, and read its volumes"
 		case d.MayRunCommands(s.Name):
 			r.Why = "may run commands in it"
 		case slices.Contains(s.Delegates, d.Key):
