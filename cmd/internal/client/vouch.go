@@ -56,8 +56,11 @@ func (c *Client) Vouch(ctx context.Context, r VouchRequest) (api.Vouch, error) {
 	}
 	n, err := c.FindNode(ctx, r.Node)
 	if gone, notKey := stmt.ParseKey(r.Node); err != nil && r.Undo && notKey == nil {
-		n.Key = gone
-	} else if err != nil {
+		n.Key, err = gone, nil
+	} else if r.Undo && ExitCode(err) == api.ExitNotFound {
+		n, err = matchVouchedNode(had, r.Node)
+	}
+	if err != nil {
 		return api.Vouch{}, err
 	}
 	old, exists := had.For(n.Key)
@@ -87,6 +90,21 @@ func (c *Client) Vouch(ctx context.Context, r VouchRequest) (api.Vouch, error) {
 		_, err = c.API().Submit(ctx, [][]byte{raw})
 	}
 	return api.VouchOf(me, v), err
+}
+
+// matchVouchedNode finds a node that has left the swarm by the end of its peer ID.
+func matchVouchedNode(vouches crdt.Vouches, word string) (api.Node, error) {
+	var nodes []api.Node
+	for _, v := range vouches.List {
+		if !v.Withdrawn {
+			nodes = append(nodes, api.Node{Key: v.Node, Live: "dead"})
+		}
+	}
+	n, err := MatchNode(nodes, word)
+	if ExitCode(err) == api.ExitNotFound {
+		return n, usererr.Errorf(api.ExitNotFound, "no node %q in the swarm or among your vouches", word).Hint("to list your vouches: form node vouch")
+	}
+	return n, err
 }
 
 // findStranded returns the instances whose data a node has only because of a key's vouch. It names all
