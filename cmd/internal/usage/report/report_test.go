@@ -225,3 +225,13 @@ func FuzzRecheck(f *testing.F) {
 		}
 	})
 }
+
+func TestATotalIsFakeOnlyIfEveryRowIs(t *testing.T) {
+	for other, want := range map[receipt.Source]string{receipt.Fake: "fake", receipt.Partial: "mixed", receipt.Measured: "mixed"} {
+		r := twoNodes(t, Query{By: []string{"instance"}})
+		r.Rows[0].Source, r.Rows[1].Source = receipt.Fake, other
+		if header, rows := r.Table(); rows[2][len(header)-1] != want {
+			t.Errorf("with a row that is %s, the total is %v", other, rows[2])
+		}
+	}
+}

@@ -27,6 +27,9 @@ func (r Report) Title() string {
 	return fmt.Sprintf("%s from %s to %s UTC", title, r.Since.UTC().Format(layout), end.UTC().Format(layout))
 }
 
+// mixedSources marks a total of fake and real rows. It appears only in tables.
+const mixedSources receipt.Source = "mixed"
+
 // Table returns the main figures for people, with a total below several rows. A figure that was not
 // measured is empty.
 func (r Report) Table() (header []string, rows [][]string) {
@@ -48,6 +51,9 @@ func (r Report) Table() (header []string, rows [][]string) {
 			cells = append(cells, c.cell(row))
 		}
 		rows, total.Source = append(rows, append(cells, formatFigures(row)...)), total.Source.Worse(row.Source)
+	}
+	if total.Source == receipt.Fake && slices.ContainsFunc(r.Rows, func(row Row) bool { return row.Source != receipt.Fake }) {
+		total.Source = mixedSources
 	}
 	if len(rows) > 1 {
 		rows = append(rows, slices.Concat([]string{"total"}, make([]string, len(labels)-1), formatFigures(total)))
