@@ -143,7 +143,7 @@ func (a *app) listBackupsIn(ctx context.Context, to string, o backupSourceFlags)
 		if _, err := os.Stat(to); err != nil && !strings.Contains(to, "://") {
 			return nil, usererr.Errorf(client.ExitCode(err), "%w", err).Hint("if the folder is on a node, name that node with --node")
 		}
-		key, err := a.openKey()
+		key, err := a.openKeyForBackups()
 		if err != nil {
 			return nil, err
 		}

@@ -97,4 +97,10 @@ func TestBackupOpensOnlyWithItsOwnersKey(t *testing.T) {
 	if code, _, talk := h.form("restore", file); code != api.ExitNotAllowed || !strings.Contains(talk, "another owner's key") {
 		t.Errorf("%d %s", code, talk)
 	}
+	t.Setenv("FORM_OWNER", stmt.KeyOf(other).String())
+	for _, args := range [][]string{{"restore", file}, {"restore", "--check", file}} {
+		if code, _, talk := h.form(args...); code != api.ExitNotAllowed || !strings.Contains(talk, "this is a limited key") {
+			t.Errorf("%v with a limited key of that owner: %d %s", args, code, talk)
+		}
+	}
 }

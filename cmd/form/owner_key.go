@@ -307,3 +307,17 @@ func (a *app) keyNeedsPrompt() bool {
 	_, err = keystore.Load(path, func() ([]byte, error) { return nil, errPrompt })
 	return errors.Is(err, errPrompt)
 }
+
+// openKeyForBackups is openKey for a command that decrypts a backup, which a limited key cannot do.
+func (a *app) openKeyForBackups() (ed25519.PrivateKey, error) {
+	owner, err := a.ownerFromEnv()
+	if err != nil {
+		return nil, err
+	}
+	key, err := a.openKey()
+	if err == nil && !owner.IsZero() && owner != stmt.KeyOf(key) {
+		return nil, usererr.Errorf(api.ExitNotAllowed, "only the owner's own key can decrypt a backup, and this is a limited key").
+			Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
+	}
+	return key, err
+}
