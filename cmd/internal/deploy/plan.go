@@ -121,7 +121,7 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 		} else if errors.Is(err, client.ErrOutdated) {
 			return err
 		} else if err != nil {
-			emitFinding(ctx, s.Finding(compose.Refusal, "image", "cannot be prepared, so nothing was shipped"))
+			progress.Note(ctx, KindService, "service %s cannot be shipped, so nothing was changed", s.Name)
 			return err
 		}
 		d.Findings = append(d.Findings, more...)
@@ -262,6 +262,9 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 		makeRelease = d.combineMembers
 	}
 	r, img, refusals, err := makeRelease(ctx, s)
+	if err != nil {
+		emitFinding(ctx, s.Finding(compose.Refusal, "image", "cannot be prepared"))
+	}
 	if r == nil {
 		return refusals, err
 	}
