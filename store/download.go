@@ -29,13 +29,17 @@ func (s *Store) Fetch(ctx context.Context, c cid.Cid, opts FetchOptions) error {
 	if err := CheckCID(c); err != nil {
 		return fmt.Errorf("fetch: %w", err)
 	}
-	for {
-		j, err := s.joinFetch(c, opts)
+	for retries := 0; ; {
+		j, addedLate, err := s.joinFetch(c, opts)
 		if err != nil {
 			return fmt.Errorf("fetch %s: %w", c, err)
 		}
 		again, err := j.wait(ctx, opts)
 		if again {
+			continue
+		}
+		if addedLate && errors.Is(err, ErrNoPeer) && retries < maxLateRetries { // it may not have asked this caller's peers
+			retries++
 			continue
 		}
 		if err != nil {
@@ -44,6 +48,9 @@ func (s *Store) Fetch(ctx context.Context, c cid.Cid, opts FetchOptions) error {
 		return nil
 	}
 }
+
+// maxLateRetries limits how often a caller tries again because other callers had started the fetch.
+const maxLateRetries = 3
 
 const progressInterval = 200 * time.Millisecond
 
@@ -64,12 +71,13 @@ type fetchJob struct {
 	started      atomic.Int64 // bytes present before this fetch
 }
 
-// joinFetch adds a caller to the running fetch of a root, or starts the fetch.
-func (s *Store) joinFetch(c cid.Cid, opts FetchOptions) (*fetchJob, error) {
+// joinFetch adds a caller to the running fetch of a root, or starts the fetch. addedLate is true if the
+// caller names a peer that a running fetch did not know.
+func (s *Store) joinFetch(c cid.Cid, opts FetchOptions) (_ *fetchJob, addedLate bool, _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		return nil, errors.New("store is closed")
+		return nil, false, errors.New("store is closed")
 	}
 	j := s.jobs[c]
 	fresh := j == nil
@@ -85,7 +93,7 @@ func (s *Store) joinFetch(c cid.Cid, opts FetchOptions) (*fetchJob, error) {
 	}
 	for _, p := range opts.From {
 		if !slices.Contains(j.from, p) {
-			j.from = append(j.from, p)
+			j.from, addedLate = append(j.from, p), !fresh
 		}
 	}
 	j.mu.Unlock()
@@ -98,7 +106,7 @@ func (s *Store) joinFetch(c cid.Cid, opts FetchOptions) (*fetchJob, error) {
 			close(j.done)
 		})
 	}
-	return j, nil
+	return j, addedLate, nil
 }
 
 // wait reports progress to one caller until the job ends. again is true if the job was cancelled

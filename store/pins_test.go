@@ -44,7 +44,7 @@ func TestFetchPinsOnlyOnRequest(t *testing.T) {
 			var left []*fetchJob
 			for _, who := range tc.callers {
 				opts := FetchOptions{From: []peer.ID{"origin"}, NoPin: who.noPin}
-				j, err := node.joinFetch(c, opts)
+				j, _, err := node.joinFetch(c, opts)
 				check(t, err)
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
