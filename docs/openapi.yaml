@@ -117,6 +117,11 @@ paths:
       summary: Names and recipients of an instance's secrets, without their values (owner's session only)
       parameters: [{$ref: "#/components/parameters/id"}]
       responses: {"200": {description: secrets, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Secret"}}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/secrets/salts:
+    get:
+      summary: Salts of those secrets of an instance's guests that this node can decrypt (only the owner and keys that may deploy the instance)
+      parameters: [{$ref: "#/components/parameters/id"}]
+      responses: {"200": {description: salts, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/SecretSalt"}}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/disks:
     get:
       summary: Disks of an instance's replicas on this node, including those that were set aside (owner's session only)
@@ -790,6 +795,11 @@ components:
         set_at: {type: string, format: date-time}
         env: {type: boolean}
         nodes: {type: array, items: {type: string}}
+    SecretSalt:
+      type: object
+      properties:
+        name: {type: string}
+        salt: {type: string, format: byte}
     NodeOperator:
       type: object
       properties:

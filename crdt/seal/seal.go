@@ -17,6 +17,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 
 	"filippo.io/age"
 	"filippo.io/age/agessh"
@@ -72,6 +73,16 @@ func Check(frame []byte, sum [32]byte) (Frame, error) {
 
 // Value returns the secret's value. It shares the frame's memory.
 func (f Frame) Value() []byte { return f[saltSize:] }
+
+// Salt returns the frame's salt, which lets its holder test guesses of the value. It shares the
+// frame's memory.
+func (f Frame) Salt() []byte { return f[:saltSize:saltSize] }
+
+// Matches reports whether sum belongs to value. The salt may be untrusted: no salt makes another
+// value match.
+func Matches(salt, value []byte, sum [32]byte) bool {
+	return len(salt) == saltSize && Frame(slices.Concat(salt, value)).Sum() == sum
+}
 
 // Sum returns the hash that the owner signs together with the box.
 func (f Frame) Sum() [32]byte {

@@ -150,3 +150,16 @@ func FuzzOpen(f *testing.F) {
 		}
 	})
 }
+
+func TestOnlyItsOwnSaltAndValueMatchASum(t *testing.T) {
+	f, err := New([]byte("hunter2"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !Matches(f.Salt(), []byte("hunter2"), f.Sum()) {
+		t.Error("the value does not match")
+	}
+	if Matches(f.Salt(), []byte("hunter3"), f.Sum()) || Matches(nil, f, f.Sum()) || Matches(append(f.Salt(), 'h'), []byte("unter2"), f.Sum()) {
+		t.Error("another value matches")
+	}
+}

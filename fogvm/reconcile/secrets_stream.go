@@ -159,6 +159,17 @@ func (v *SecretStore) checkEntitled(node stmt.Key, instance string) error {
 	return fmt.Errorf("no instance %s", instance)
 }
 
+// Salts returns the salts of those secrets of an instance's guests that this node has, by name.
+func (v *SecretStore) Salts(id string) map[string][]byte {
+	salts := map[string][]byte{}
+	for _, c := range v.cfg.View().Secrets(id) {
+		if f, ok := v.currentValue(id, c.Name); ok && isForGuest(c) {
+			salts[c.Name] = f.Salt()
+		}
+	}
+	return salts
+}
+
 // currentValue returns the value of a secret if it matches the current view. A node to which the
 // owner encrypted the secret has it even if it runs no replica.
 func (v *SecretStore) currentValue(id, name string) (seal.Frame, bool) {

@@ -33,6 +33,7 @@ const (
 	// The owner's own key passes all of them; the comments name the limited keys that pass too.
 	anyKey   // every limited key
 	reader   // keys that may read the named instance, or all instances if the request names none
+	deployer // the named instance's delegates, and keys with the scope all
 	ports    // keys that may reach the instance's ports, as on the mesh
 	commands // keys with the scope shell for the instance, or all
 	owner    // keys with the scope all; each request becomes an event
@@ -146,6 +147,11 @@ func (a access) checkLimitedKey(c Caller, v *crdt.View, spec *crdt.Spec) error {
 		return scopeProblem(d, "read this", crdt.ScopeRead)
 	case a == owner || spec == nil:
 		return scopeProblem(d, "read or change volumes, checkpoints and backups", crdt.ScopeAll)
+	case a == deployer && isDelegate(*spec):
+		return nil
+	case a == deployer:
+		return Problemf(ExitNotAllowed, "the limited key %s may not deploy %s", c.Device, spec.Name).
+			WithHint(fmt.Sprintf("the owner can allow it: form manage delegate %s %s", spec.Name, c.Device))
 	case a == commands && d.MayRunCommands(spec.Name), a == ports && d.MayReachPorts(spec.Name):
 		return nil
 	case a == commands:

@@ -49,6 +49,7 @@ var admitted = map[access]string{
 	shipper:       "socket stranger owner delegate deploy:hello all",
 	anyKey:        "owner" + everyLimitedKey,
 	reader:        "owner limited delegate laptop read deploy:hello shell:hello all",
+	deployer:      "owner delegate deploy:hello all",
 	ports:         "owner laptop shell:hello all",
 	commands:      "owner shell:hello all",
 	owner:         "owner all",

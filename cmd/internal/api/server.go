@@ -127,6 +127,8 @@ type Config struct {
 	Version string
 	// StateUsage returns how much of its budget a member uses. It may be nil.
 	StateUsage func(member stmt.Key) uint64
+	// SecretSalts returns the salts of an instance's secrets that this node has, by name. It may be nil.
+	SecretSalts func(instance string) map[string][]byte
 	// Leave removes this node from its network. It may be nil.
 	Leave func(ctx context.Context) error
 	// Publishers are the keys whose base names this node trusts.
@@ -237,6 +239,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/explain", public, s.handleExplain},
 		{"GET", "/v1/instances/{id}/claims", public, s.handleClaimStatements},
 		{"GET", "/v1/instances/{id}/secrets", reader, s.handleSecrets},
+		{"GET", "/v1/instances/{id}/secrets/salts", deployer, s.handleSecretSalts},
 		{"GET", "/v1/instances/{id}/disks", reader, s.handleDisks},
 		{"POST", "/v1/instances/{id}/checkpoints", owner, s.handleCheckpoint},
 		{"GET", "/v1/instances/{id}/backups", reader, s.withBackups(s.listBackupStatuses)},

@@ -68,11 +68,12 @@ type Client struct {
 	key    ed25519.PrivateKey
 	keyErr error
 
-	streams    atomic.Int32 // of events, for waits
-	offers     sync.Map     // by packOffer
-	changedAt  sync.Map     // time.Time by instance ID; see ExpectStop
-	packSentAt sync.Map     // time.Time by CID: when a node last received the pack from this client
-	refusedAt  sync.Map     // seenRefusal by instance ID
+	streams            atomic.Int32 // of events, for waits
+	offers             sync.Map     // by packOffer
+	changedAt          sync.Map     // time.Time by instance ID; see ExpectStop
+	awaitsSecretsSince sync.Map     // time.Time by instance ID; only for a limited key
+	packSentAt         sync.Map     // time.Time by CID: when a node last received the pack from this client
+	refusedAt          sync.Map     // seenRefusal by instance ID
 
 	namesMu sync.Mutex
 	names   crdt.NodeNames

@@ -76,7 +76,13 @@ func ViewOf(network stmt.NetworkID, root stmt.Key, raws ...[][]byte) *crdt.View 
 // It reports whether it encrypted any.
 func (c *Client) ResyncSecrets(ctx context.Context, i api.Instance) (bool, error) {
 	if !i.HasCode(codes.AwaitsSecrets) {
+		c.awaitsSecretsSince.Delete(i.ID)
 		return false, nil
+	}
+	if limited, err := c.hasLimitedKey(); err != nil {
+		return false, err
+	} else if limited {
+		return false, c.limitWaitForSecrets(i)
 	}
 	p, err := c.newSecretWriter(ctx, i)
 	if err != nil {

@@ -299,7 +299,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	p.After = p.Before
 	p.change(&p.After)
 	warnUnguarded(ctx, name, unguarded)
-	return nil
+	return c.checkPlanRights(ctx, p)
 }
 
 // Apply sends a plan's pack to a node, and signs the plan. If the instance has changed since the
@@ -313,14 +313,9 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 	if err != nil {
 		return Shipment{}, err
 	}
-	r, name, id := p.request, p.After.Name, p.Before.ID
-	var raws [][]byte
-	if p.IsNew() {
-		var spec crdt.Spec
-		p.change(&spec)
-		id, raws, err = au.Create(spec)
-	} else {
-		raws, err = au.Set(id, p.change)
+	r, name := p.request, p.After.Name
+	id, raws, err := p.signSpec(au)
+	if !p.IsNew() {
 		progress.Note(ctx, KindShip, "updating %s (%s)", name, id)
 	}
 	if err != nil {

@@ -82,6 +82,12 @@ func (c *Client) planSecrets(ctx context.Context, p *ShipPlan, au *crdt.Author) 
 	}
 	list := p.request.Secrets
 	p.had = au.Secrets(p.Before.ID)
+	if p.request.AllVariables {
+		noteKeptVariables(ctx, p.Before.Name, p.had, list)
+	}
+	if stmt.KeyOf(key) != au.Owner() { // checkPlanRights refuses a change
+		return false, nil
+	}
 	p.Secrets = obsoleteSecrets(p.had, list)
 	for _, s := range list {
 		changes := !s.isCurrent(p.had, key)
@@ -89,9 +95,6 @@ func (c *Client) planSecrets(ctx context.Context, p *ShipPlan, au *crdt.Author) 
 			p.Secrets = append(p.Secrets, s.Name)
 		}
 		restart = restart || changes && s.Env && !p.IsNew()
-	}
-	if p.request.AllVariables {
-		noteKeptVariables(ctx, p.Before.Name, p.had, list)
 	}
 	return restart, nil
 }
@@ -119,7 +122,7 @@ func (c *Client) signSecrets(ctx context.Context, au *crdt.Author, inst string, 
 		return nil, nil
 	}
 	key, err := c.Key()
-	if err != nil {
+	if err != nil || stmt.KeyOf(key) != au.Owner() { // the plan of a limited key changes no secret
 		return nil, err
 	}
 	p := &secretWriter{conn: c, inst: api.Instance{ID: inst, Owner: au.Owner()}, key: key, author: au}
@@ -150,6 +153,10 @@ func (c *Client) NewSecretDelivery() *SecretDelivery { return &SecretDelivery{co
 func (k *SecretDelivery) Update(ctx context.Context, i api.Instance) (bool, error) {
 	if k == nil {
 		return true, nil
+	}
+	if limited, err := k.conn.hasLimitedKey(); err != nil || limited { // it has changed no secret
+		k.done = limited
+		return limited, err
 	}
 	var now []stmt.Key
 	for _, r := range i.Replicas {

@@ -163,7 +163,7 @@ func (d *Plan) startService(ctx context.Context, s *service) error {
 			return nil
 		}
 		s.done = Stopped
-		return d.changeSpec(ctx, s, func(spec *crdt.Spec) { spec.Phase = crdt.PhaseStopped })
+		return d.changeSpec(ctx, s, stopSpec)
 	}
 	restart, err := d.awaitDependencies(s)
 	if err != nil {

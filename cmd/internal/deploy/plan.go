@@ -86,6 +86,9 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 	if r.RemoveOrphans {
 		d.Changes = append(d.Changes, planTakeDown(c, d.orphans, false).Changes...)
 	}
+	if err := d.checkRights(ctx); err != nil {
+		return nil, err
+	}
 	return d, nil
 }
 

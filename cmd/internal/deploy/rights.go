@@ -1,0 +1,54 @@
+package deploy
+
+import (
+	"context"
+
+	"github.com/formthefog/formation/crdt"
+)
+
+// checkRights refuses a plan whose stops, restarts or deletions the caller's key cannot sign, so that no
+// project is left half deployed. PlanShip has checked the ships.
+func (d *Plan) checkRights(ctx context.Context) error {
+	var leaving []projectInstance
+	if d.request.RemoveOrphans {
+		leaving = append(leaving, d.orphans...)
+	}
+	for _, s := range d.services {
+		var err error
+		switch {
+		case s.id == "":
+		case s.Replicas == 0:
+			err = d.checkChange(ctx, "stop", s.old, stopSpec)
+		case d.request.recreates(s):
+			err = d.checkChange(ctx, "restart", s.old, func(spec *crdt.Spec) { spec.Restart++ })
+		}
+		if err != nil {
+			return err
+		}
+		leaving = append(leaving, s.former...)
+	}
+	for _, i := range leaving {
+		var err error
+		if i.hasData() {
+			err = d.checkChange(ctx, "take down", i, stopSpec)
+		} else {
+			err = d.client.CheckRights(ctx, "take down "+i.Name, i.Name, func(au *crdt.Author) error {
+				_, err := au.Delete(i.ID)
+				return err
+			})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *Plan) checkChange(ctx context.Context, verb string, i projectInstance, mutate func(*crdt.Spec)) error {
+	return d.client.CheckRights(ctx, verb+" "+i.Name, i.Name, func(au *crdt.Author) error {
+		_, err := au.Set(i.ID, mutate)
+		return err
+	})
+}
+
+func stopSpec(s *crdt.Spec) { s.Phase = crdt.PhaseStopped }
