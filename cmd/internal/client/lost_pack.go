@@ -43,7 +43,7 @@ func (c *Client) pushMissingPack(ctx context.Context, i api.Instance) error {
 	live := slices.DeleteFunc(hosts.allowed(), func(n api.Node) bool { return n.Live == "dead" })
 	hasPack := func(n api.Node) bool {
 		return slices.Contains(holders.Nodes, n.Key) || slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
-			return r.Node == n.Key && r.Pack == spec.Pack && r.StartedAt != nil
+			return r.Node == n.Key && r.Pack == spec.Pack && (r.StartedAt != nil || r.Code == codes.AwaitsSecrets) // both follow the fetch
 		})
 	}
 	// A holder may have died a moment ago, so a failed fetch counts more than the list of holders.
