@@ -28,7 +28,18 @@ const (
 // ExportOption is an option of Export.
 type ExportOption func(*exportOptions)
 
-type exportOptions struct{ noBase bool }
+type exportOptions struct{ noBase, forIPFS bool }
+
+func newExportOptions(opts []ExportOption) (o exportOptions) {
+	for _, opt := range opts {
+		opt(&o)
+	}
+	return o
+}
+
+// ForIPFS makes the file's root the IPFS root, which links to exactly the blocks of the file. IPFS
+// can then pin all of them. The first two releases cannot import such a file.
+func ForIPFS() ExportOption { return func(o *exportOptions) { o.forIPFS = true } }
 
 // WithoutBase omits the base's images, but not its root node. The importing store must already have
 // those images.
@@ -38,37 +49,30 @@ func WithoutBase() ExportOption { return func(o *exportOptions) { o.noBase = tru
 // appears once, in this order: root node, signature, the base's node and signature, interior nodes,
 // leaves. It returns ErrNotFound or ErrIncomplete if data is missing.
 func (s *Store) Export(ctx context.Context, c cid.Cid, w io.Writer, opts ...ExportOption) error {
-	var o exportOptions
-	for _, opt := range opts {
-		opt(&o)
-	}
-	if err := s.exportCAR(ctx, c, w, o); err != nil {
+	if err := s.exportCAR(ctx, c, w, newExportOptions(opts)); err != nil {
 		return fmt.Errorf("export %s: %w", c, err)
 	}
 	return nil
 }
 
 func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportOptions) error {
-	n, err := s.loadRoot(c)
+	roots, entries, err := s.exportedParts(c, o)
 	if err != nil {
 		return err
 	}
 	out := &carWriter{w: bufio.NewWriterSize(w, 256<<10), seen: map[digest]bool{}}
-	if err := out.writeHeader(c); err != nil {
+	codec := uint64(cid.DagCBOR)
+	if o.forIPFS {
+		codec, err = cid.Raw, out.writeIPFSRoot(roots, entries)
+	} else {
+		err = out.writeHeader(c)
+	}
+	if err != nil {
 		return err
 	}
-	entries := n.entries()
-	if err := s.exportRoot(out, c); err != nil {
-		return err
-	}
-	if n.pack != nil {
-		if err := s.exportRoot(out, n.pack.Base); err != nil {
+	for _, r := range roots {
+		if err := out.writeRoot(r, codec); err != nil {
 			return err
-		}
-		if !o.noBase {
-			if entries, err = s.allEntries(n); err != nil {
-				return err
-			}
 		}
 	}
 	for _, e := range entries {
@@ -79,18 +83,28 @@ func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportO
 	return out.w.Flush()
 }
 
-func (s *Store) exportRoot(out *carWriter, c cid.Cid) error {
-	r, n, err := s.loadSignedRoot(c)
+// exportedParts returns the verified root node of c, then that of a pack's base, and the images to export.
+func (s *Store) exportedParts(c cid.Cid, o exportOptions) (roots []signedNode, entries []Entry, err error) {
+	r, n, err := s.loadVerifiedRoot(c)
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
-	if err := checkSignature(r.sigBlock, c, n.author()); err != nil {
-		return err
+	if n.pack == nil {
+		return []signedNode{r}, n.entries(), nil
 	}
-	if err := out.writeBlock(c, r.data); err != nil {
-		return err
+	base, _, err := s.loadVerifiedRoot(n.pack.Base)
+	if entries = n.entries(); err == nil && !o.noBase {
+		entries, err = s.allEntries(n)
 	}
-	return out.writeBlock(r.sig, r.sigBlock)
+	return []signedNode{r, base}, entries, err
+}
+
+func (s *Store) loadVerifiedRoot(c cid.Cid) (signedNode, rootNode, error) {
+	r, n, err := s.loadSignedRoot(c)
+	if err == nil {
+		err = checkSignature(r.sigBlock, c, n.author())
+	}
+	return r, n, err
 }
 
 func (s *Store) exportImage(ctx context.Context, out *carWriter, e Entry) error {
@@ -146,6 +160,25 @@ func (o *carWriter) writeHeader(root cid.Cid) error {
 	return o.writeSection(data)
 }
 
+// writeIPFSRoot writes the header and the first block.
+func (o *carWriter) writeIPFSRoot(roots []signedNode, entries []Entry) error {
+	data, root, err := encodeIPFSRoot(roots, entries)
+	if err == nil {
+		err = o.writeHeader(root)
+	}
+	if err != nil {
+		return err
+	}
+	return o.writeBlock(root, data)
+}
+
+func (o *carWriter) writeRoot(r signedNode, codec uint64) error {
+	if err := o.writeBlock(withCodec(codec, r.cid), r.data); err != nil {
+		return err
+	}
+	return o.writeBlock(withCodec(codec, r.sig), r.sigBlock)
+}
+
 func (o *carWriter) writeBlock(c cid.Cid, data []byte) error {
 	if o.seen[digestOf(c)] {
 		return nil
@@ -171,7 +204,8 @@ func (o *carWriter) writeSection(pieces ...[]byte) error {
 }
 
 // Import reads a CAR v1 with one root, in any block order, and stores and pins all of it or
-// nothing. It verifies every block against its CID and makes the same checks as Fetch. An
+// nothing. The root is a pack or base, or its IPFS root, and Import returns the CID of that pack or
+// base. It verifies every block against its CID and makes the same checks as Fetch. An
 // io.ReaderAt, such as a file, is read from its start and needs no temporary copy. Errors include
 // ErrCorrupt, ErrTooLarge and ErrIncomplete.
 func (s *Store) Import(ctx context.Context, r io.Reader) (cid.Cid, error) {
@@ -200,6 +234,9 @@ func (s *Store) importCAR(ctx context.Context, r io.Reader) (cid.Cid, error) {
 		return cid.Undef, err
 	}
 	car.at = at
+	if err := car.followIPFSRoot(); err != nil {
+		return cid.Undef, err
+	}
 	return car.root, s.storeCAR(ctx, car)
 }
 
@@ -209,6 +246,25 @@ type carIndex struct {
 	root       cid.Cid
 	blocks     map[digest]location
 	signatures map[cid.Cid][]byte // signature blocks, by the root that they sign
+	ipfs       *wireIPFSRoot      // nil if the file's root is the pack itself
+}
+
+// followIPFSRoot replaces an IPFS root with the pack that it links to.
+func (x *carIndex) followIPFSRoot() error {
+	data, err := x.readBlock(digestOf(x.root), nil)
+	if errors.Is(err, ErrNotFound) {
+		return nil // the store may have the pack
+	}
+	if err == nil {
+		x.ipfs, err = decodeIPFSRoot(data)
+	}
+	if err != nil {
+		return fmt.Errorf("root %s: %w", x.root, err)
+	}
+	if x.ipfs != nil {
+		x.root = x.ipfs.pack()
+	}
+	return nil
 }
 
 func readCAR(r io.Reader, limit int64) (*carIndex, error) {
@@ -281,6 +337,13 @@ func (x *carIndex) readBlock(d digest, buf []byte) ([]byte, error) {
 func (x *carIndex) readWanted(w wantedBlock) ([]byte, error) {
 	if !w.seal {
 		return x.readBlock(digestOf(w.cid), nil)
+	}
+	if x.ipfs != nil {
+		c, err := x.ipfs.locate(w)
+		if err != nil {
+			return nil, err
+		}
+		return x.readBlock(digestOf(c), nil)
 	}
 	if seal, ok := x.signatures[w.cid]; ok {
 		return seal, nil

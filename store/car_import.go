@@ -15,12 +15,11 @@ func (s *Store) storeCAR(ctx context.Context, car *carIndex) (err error) {
 		if errors.Is(err, ErrNotFound) {
 			data, err = s.readWanted(w) // the CAR may omit the base
 		}
+		if w.seal && errors.Is(err, ErrNotFound) {
+			return fmt.Errorf("%w: %s: %w", ErrCorrupt, w.cid, ErrUnsigned)
+		}
 		if err != nil {
-			what := "block"
-			if w.seal {
-				what = "signature of"
-			}
-			return fmt.Errorf("%w: %s %s is not in the CAR: %w", ErrCorrupt, what, w.cid, err)
+			return fmt.Errorf("%w: block %s is not in the CAR: %w", ErrCorrupt, w.cid, err)
 		}
 		if err := d.Add(data); err != nil {
 			return err

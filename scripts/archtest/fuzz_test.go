@@ -65,6 +65,8 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"store", "decodeNode", "FuzzDecodeRoot", ""},
 	{"store", "decodeRoot", "FuzzDecodeRoot", ""},
 	{"store", "ReadRoot", "FuzzDecodeRoot", ""},
+	{"store", "decodeIPFSRoot", "FuzzReadIPFSRoot", ""},
+	{"store", "ReadIPFSRoot", "FuzzReadIPFSRoot", ""},
 	{"store", "parseInterior", "FuzzInterior", ""},
 	{"store", "readCAR", "FuzzImport", ""},
 	{"store", "readAt", "", "copies bytes of a verified file"},
