@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/ipfs/go-cid"
 )
@@ -218,7 +219,7 @@ func (s *Store) Import(ctx context.Context, r io.Reader) (cid.Cid, error) {
 
 func (s *Store) importCAR(ctx context.Context, r io.Reader) (cid.Cid, error) {
 	at, seekable := r.(io.ReaderAt)
-	if seekable {
+	if seekable && !isPipe(at) {
 		r = io.NewSectionReader(at, 0, 1<<62)
 	} else {
 		tmp, err := os.CreateTemp(filepath.Join(s.cfg.Dir, "images"), "import-*.tmp")
@@ -238,6 +239,12 @@ func (s *Store) importCAR(ctx context.Context, r io.Reader) (cid.Cid, error) {
 		return cid.Undef, err
 	}
 	return car.root, s.storeCAR(ctx, car)
+}
+
+// isPipe reports whether a file, such as standard input, can be read only in order.
+func isPipe(f io.ReaderAt) bool {
+	_, err := f.ReadAt(make([]byte, 1), 0)
+	return errors.Is(err, syscall.ESPIPE)
 }
 
 // carIndex locates the blocks of a CAR. Every indexed block matched its CID.

@@ -29,7 +29,14 @@ func TestExportImport(t *testing.T) {
 	layer := randomBytes(100, 2<<20)
 	c := packOf(t, origin, "hello", layer)
 	car := exportBytes(t, origin, c)
-	for name, r := range map[string]io.Reader{"stream": struct{ io.Reader }{bytes.NewReader(car)}, "file": bytes.NewReader(car)} {
+	pipe, w, err := os.Pipe()
+	check(t, err)
+	defer pipe.Close()
+	go func() {
+		defer w.Close()
+		_, _ = w.Write(car) // the import fails if this does
+	}()
+	for name, r := range map[string]io.Reader{"pipe": pipe, "stream": struct{ io.Reader }{bytes.NewReader(car)}, "file": bytes.NewReader(car)} {
 		t.Run(name, func(t *testing.T) {
 			s := openStore(t, t.TempDir())
 			got, err := s.Import(t.Context(), r)
