@@ -19,6 +19,7 @@ type (
 	BudgetError  = state.BudgetError
 	Device       = state.Device
 	Scopes       = state.Scopes
+	Publication  = state.Publication
 	Vouch        = state.Vouch
 	Vouches      = state.Vouches
 	ActorID      = state.ActorID
@@ -90,6 +91,7 @@ const (
 	ScopeShell            = state.ScopeShell
 	ScopeAll              = state.ScopeAll
 	MaxHosts              = state.MaxHosts
+	MaxPublications       = state.MaxPublications
 	MaxVouches            = state.MaxVouches
 	MaxVouchInstances     = state.MaxVouchInstances
 	MaxOwnNodes           = state.MaxOwnNodes
@@ -275,6 +277,11 @@ const (
 	HostsLabel = state.HostsLabel
 	HostsNamed = state.HostsNamed
 )
+
+// SignPublication signs an owner's publication of a pack, or its withdrawal. Errors wrap ErrInvalid.
+func SignPublication(key ed25519.PrivateKey, network stmt.NetworkID, p Publication) ([]byte, error) {
+	return state.SignPublication(key, network, p)
+}
 
 // SignVouch signs a key's vouch for a node. Errors wrap ErrInvalid.
 func SignVouch(key ed25519.PrivateKey, network stmt.NetworkID, v Vouch) ([]byte, error) {

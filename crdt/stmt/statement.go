@@ -51,6 +51,7 @@ const (
 	KindSession  Kind = "session"  // binds a connection to an owner; never stored
 	KindBase     Kind = "base"     // a publisher's name for a base
 	KindVouch    Kind = "vouch"    // a member's word for a node
+	KindPublish  Kind = "publish"  // an owner opens a pack to the world
 )
 
 // Statement is a decoded statement, or one to be signed.

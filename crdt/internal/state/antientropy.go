@@ -292,7 +292,7 @@ func kindRank(k stmt.Kind) int {
 	switch k {
 	case stmt.KindMember:
 		return rankMember
-	case stmt.KindBase, stmt.KindVouch:
+	case stmt.KindBase, stmt.KindVouch, stmt.KindPublish:
 		return rankBase
 	case stmt.KindOwner:
 		return rankOwner
@@ -363,6 +363,12 @@ func registerName(st *stmt.Statement) (k shortID, ok bool) {
 			return k, false
 		}
 		h.Write(v.Node[:])
+	case stmt.KindPublish:
+		p, err := decodePublication(st)
+		if err != nil {
+			return k, false
+		}
+		h.Write([]byte{byte(p.Slot)})
 	default:
 		return k, false
 	}

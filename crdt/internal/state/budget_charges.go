@@ -34,6 +34,7 @@ const (
 	chargeChange
 	chargeClaim
 	chargeBase
+	chargePublication
 )
 
 // charge is a statement that counts against a budget. The fields after class are its name, so two
@@ -45,7 +46,7 @@ type charge struct {
 	doc   DocID
 	name  string     // of a secret or base
 	key   stmt.Key   // the owner in a claim, or the node in a vouch
-	index int        // a claim's slot, or a change's depth
+	index int        // the slot of a claim or publication, or a change's depth
 	page  *ownerStmt // an owner statement, which sorts before all that it subsumes
 }
 
@@ -121,6 +122,10 @@ func (s *State) chargesOf(key stmt.Key) []charge {
 	for _, name := range s.baseNames[key] {
 		add(charge{rec: s.bases[baseKey{key, name}].rec, class: chargeBase, name: name})
 	}
+	published, _ := s.publications.get(key)
+	for _, p := range published {
+		add(charge{rec: p.rec, class: chargePublication, index: p.Slot})
+	}
 	slices.SortFunc(out, charge.compare)
 	return out
 }
@@ -177,6 +182,12 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 			return add, nil, false
 		}
 		add.class, add.name = chargeBase, b.Name
+	case stmt.KindPublish:
+		p, err := decodePublication(st)
+		if err != nil {
+			return add, nil, false
+		}
+		add.class, add.index = chargePublication, p.Slot
 	default:
 		return add, nil, false
 	}
@@ -208,6 +219,8 @@ func (s *State) dropCharged(key stmt.Key, c charge) {
 		s.dropClaim(claimKey{key, c.doc, c.key, c.index})
 	case chargeBase:
 		s.dropBase(baseKey{key, c.name})
+	case chargePublication:
+		s.dropPublications(key, func(slot int) bool { return slot == c.index })
 	}
 }
 

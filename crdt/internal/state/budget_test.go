@@ -35,6 +35,9 @@ func TestBudgetsConverge(t *testing.T) {
 		for i := range rapid.IntRange(0, 4).Draw(t, "vouches") {
 			w.must(SignVouch(keyOf("olga"), w.net, Vouch{Node: pub(fmt.Sprint("n", i%3)), Seq: uint64(i)}))
 		}
+		for i := range rapid.IntRange(0, 4).Draw(t, "publications") {
+			w.publish("olga", i%3, uint64(i), []string{fallbackPack, ""}[i/3])
+		}
 		states := []*State{w.state(), w.state(), w.state()}
 		for i, s := range states {
 			for _, raw := range shuffled(t, w.raws) {

@@ -40,13 +40,14 @@ func seeds(f *testing.F) [][]byte {
 	w.claim("n1", 1, 2, Claim{Instance: id, Owner: pub("olga"), Phase: ClaimRunning}, false)
 	raw, err := stmt.SignBase(keyOf("n1"), w.net, stmt.BaseBody{Name: "debian:12", CID: "bafy"}, 1, 1)
 	w.must(raw, err)
+	w.must(SignPublication(keyOf("olga"), w.net, Publication{Slot: 1, Pack: fallbackPack, Proof: "proof", Seq: 1}))
 	return w.raws
 }
 
 // No body that a member signs makes the state panic, become inconsistent or differ from a second
 // state.
 func FuzzApply(f *testing.F) {
-	kinds := []stmt.Kind{stmt.KindMember, stmt.KindOwner, stmt.KindSpec, stmt.KindNode, stmt.KindClaim, stmt.KindBase, stmt.KindSecret, stmt.KindVouch}
+	kinds := []stmt.Kind{stmt.KindMember, stmt.KindOwner, stmt.KindSpec, stmt.KindNode, stmt.KindClaim, stmt.KindBase, stmt.KindSecret, stmt.KindVouch, stmt.KindPublish}
 	base := seeds(f)
 	for _, raw := range base {
 		st, err := stmt.Peek(raw, newWorld(f).net)
@@ -62,7 +63,7 @@ func FuzzApply(f *testing.F) {
 	f.Fuzz(func(t *testing.T, kind uint8, epoch, seq uint64, body []byte) {
 		w := newWorld(t)
 		k := kinds[int(kind)%len(kinds)]
-		who := map[stmt.Kind]string{stmt.KindMember: "root", stmt.KindOwner: "olga", stmt.KindSpec: "olga", stmt.KindSecret: "olga"}[k]
+		who := map[stmt.Kind]string{stmt.KindMember: "root", stmt.KindOwner: "olga", stmt.KindSpec: "olga", stmt.KindSecret: "olga", stmt.KindPublish: "olga"}[k]
 		if who == "" {
 			who = "n1"
 		}

@@ -149,6 +149,7 @@ func (s *State) buildIndex(old *index) *index {
 	}
 	s.indexSecrets(x)
 	s.indexVouches(x)
+	s.indexPublications(x)
 	for key, n := range s.nodes.all() {
 		if !x.reuseItem(n.rec, rankNode) {
 			x.addItem(SubjectOf(stmt.KindNode, key[:]), classRegister, rankNode, n.rec)

@@ -390,6 +390,9 @@ func (s *State) evictUnauthorised(key stmt.Key) {
 			s.dropBase(baseKey{key, name})
 		}
 	}
+	if s.checkRole(key, stmt.KindPublish) != nil {
+		out = append(out, s.dropPublications(key, func(int) bool { return true })...)
+	}
 	slices.SortFunc(out, bytes.Compare) // which statements fit in pending must not depend on map order
 	if s.checkRole(key, stmt.KindSpec) != nil {
 		out = append(out, s.removeOwner(key)...)

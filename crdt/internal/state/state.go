@@ -60,6 +60,7 @@ type State struct {
 	dirtyNode     map[stmt.Key]struct{}
 	vouchers      shards[stmt.Key, voucher]
 	dirtyVouchers map[stmt.Key]struct{}
+	publications  shards[stmt.Key, []storedPublication]
 	dirtyBases    bool
 	dirtyNodes    bool // a node record was added, changed or removed
 	dirty         bool
@@ -216,7 +217,7 @@ func (s *State) precheck(st *stmt.Statement, read *Decoded) error {
 		return s.precheckSpec(st, read)
 	case stmt.KindSecret:
 		return s.precheckSecret(st)
-	case stmt.KindMember, stmt.KindOwner, stmt.KindBase, stmt.KindVouch:
+	case stmt.KindMember, stmt.KindOwner, stmt.KindBase, stmt.KindVouch, stmt.KindPublish:
 	default:
 		return fmt.Errorf("%w: %q is not a kind of state", ErrInvalid, st.Kind)
 	}
@@ -269,6 +270,8 @@ func (s *State) applyOne(st *stmt.Statement, read *Decoded, now time.Time) (chan
 		changed, err = s.applyBase(st)
 	case stmt.KindVouch:
 		changed, err = s.applyVouch(st)
+	case stmt.KindPublish:
+		changed, err = s.applyPublication(st)
 	case stmt.KindOwner:
 		changed, err = s.applyOwner(st, read)
 	case stmt.KindSpec:

@@ -18,13 +18,14 @@ type View struct {
 	root    stmt.Key
 	version uint64
 
-	insts    *shards[string, *instView]
-	nodes    *shards[stmt.Key, *nodeView]
-	deleted  *shards[stmt.Key, [][]DocID] // deleted instances, by owner
-	members  *memberView
-	vouchers *shards[stmt.Key, voucher]
-	bases    []Base // by (Name, Publisher)
-	devices  map[stmt.Key][]Device
+	insts        *shards[string, *instView]
+	nodes        *shards[stmt.Key, *nodeView]
+	deleted      *shards[stmt.Key, [][]DocID] // deleted instances, by owner
+	members      *memberView
+	vouchers     *shards[stmt.Key, voucher]
+	publications *shards[stmt.Key, []storedPublication]
+	bases        []Base // by (Name, Publisher)
+	devices      map[stmt.Key][]Device
 
 	sorted sync.Once
 	specs  []Spec // by ID; filled by sorted

@@ -139,6 +139,11 @@ var floods = []struct {
 			f.sign(stmt.Statement{Kind: stmt.KindVouch}, fields{"node": stmt.Key{1, byte(i)}, "region": strings.Repeat("r", 63)})
 		}
 	}},
+	{"publications", func(f *flooder) {
+		for slot := range 64 {
+			f.sign(stmt.Statement{Kind: stmt.KindPublish}, fields{"slot": slot, "pack": "bafyreib7aedmn7itmd3lqhf5ppf34zat37iiw7yk5yxkje3td6w73aztrq", "proof": strings.Repeat("p", 63), "pad": make([]byte, 1000)})
+		}
+	}},
 	{"devices with scopes", func(f *flooder) {
 		for page := range 8 {
 			var devices []fields
