@@ -3,7 +3,7 @@
 // A pack's CID is public, but the CIDs of its layers are only in its root block. So the guard decides
 // who gets that block, and for whom the node runs the pack. An owner is entitled to a pack if it is the
 // pack's author, or has shown a Proof. A pack is private once an entitled owner has used it with named
-// hosts, except while an entitled owner runs it on any host. See decision 0054.
+// hosts, except while an entitled owner runs it on any host or has published it. See decision 0054.
 package packguard
 
 import (
@@ -55,11 +55,12 @@ type Guard struct {
 	view  func() *crdt.View
 	path  string
 
-	mu      sync.Mutex
-	marks   map[string][]mark // by pack, as in the file
-	pushes  map[string]int    // running calls of Receive, by pack
-	indexed *crdt.View
-	users   map[string][]*crdt.Spec // of indexed, by pack
+	mu        sync.Mutex
+	marks     map[string][]mark // by pack, as in the file
+	pushes    map[string]int    // running calls of Receive, by pack
+	indexed   *crdt.View
+	users     map[string][]*crdt.Spec       // of indexed, by pack
+	published map[string][]crdt.Publication // likewise
 }
 
 // Open loads the marks that earlier runs have saved at path.
@@ -81,6 +82,10 @@ func (g *Guard) lookUp(pack string) (*crdt.View, []*crdt.Spec, []mark) {
 	defer g.mu.Unlock()
 	if v := g.view(); v != g.indexed {
 		g.indexed, g.users = v, map[string][]*crdt.Spec{}
+		g.published = map[string][]crdt.Publication{}
+		for _, p := range v.Publications() {
+			g.published[p.Pack] = append(g.published[p.Pack], p)
+		}
 		specs := v.Instances()
 		for i := range specs {
 			for _, used := range slices.Compact([]string{specs[i].Pack, specs[i].Fallback.Pack}) {
@@ -145,8 +150,18 @@ func (g *Guard) assess(ctx context.Context, c cid.Cid) (s standing, err error) {
 			s.unmarked, marked[u.Owner] = append(s.unmarked, u.Owner), true
 		}
 	}
-	s.isPrivate = s.isPrivate && !isShared
+	s.isPrivate = s.isPrivate && !isShared && !g.isPublished(c, s.block)
 	return s, nil
+}
+
+// IsProven reports whether the owner of a publication is entitled to its pack, which has this root block.
+func IsProven(p crdt.Publication, rootBlock []byte) bool { return p.Proof == Proof(p.Owner, rootBlock) }
+
+// isPublished needs an earlier call of lookUp.
+func (g *Guard) isPublished(pack cid.Cid, rootBlock []byte) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.ContainsFunc(g.published[pack.String()], func(p crdt.Publication) bool { return IsProven(p, rootBlock) })
 }
 
 // Asker is a peer, as far as its connection proves.

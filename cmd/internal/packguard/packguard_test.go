@@ -165,3 +165,18 @@ func TestALimitedKeyGetsThePacksOfTheAppsThatItMayRead(t *testing.T) {
 		r.want(c.gets, Asker{Owner: stmt.KeyOf(alice), Device: key})
 	}
 }
+
+func TestAPackIsNotPrivateWhileAnEntitledOwnerPublishesIt(t *testing.T) {
+	r := newRig(t)
+	r.ship(alice, r.pack, host)
+	sign := func(owner ed25519.PrivateKey, p crdt.Publication) {
+		raw, err := crdt.SignPublication(owner, stmt.NetworkID{}, p)
+		r.apply([][]byte{raw}, err)
+	}
+	sign(mallory, crdt.Publication{Pack: r.pack.String(), Proof: r.proofOf(alice)})
+	r.want(false, stranger, session(mallory))
+	sign(alice, crdt.Publication{Pack: r.pack.String(), Proof: r.proofOf(alice)})
+	r.want(true, stranger, session(mallory))
+	sign(alice, crdt.Publication{Seq: 1})
+	r.want(false, stranger, session(mallory))
+}
