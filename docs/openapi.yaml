@@ -240,6 +240,11 @@ paths:
       summary: The raw vouches that a key has signed for nodes, in base64
       parameters: [{name: key, in: path, required: true, schema: {type: string}}]
       responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
+  /v1/owners/{key}/publications:
+    get:
+      summary: The raw statements by which an owner has published or withdrawn packs, in base64
+      parameters: [{name: key, in: path, required: true, schema: {type: string}}]
+      responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
   /v1/statements:
     post:
       summary: Submit signed statements (unix socket and libp2p)
@@ -483,6 +488,7 @@ components:
         accept: {type: string}
         api: {type: string}
         web: {type: string}
+        gateway: {type: string, description: "HOST:PORT of the IPFS gateway for published packs, or off"}
         metrics: {type: string}
         data_dir: {type: string}
         uptime_seconds: {type: number}
@@ -608,6 +614,8 @@ components:
         size_bytes: {type: integer}
         complete: {type: boolean}
         pinned: {type: boolean}
+        ipfs_root: {type: string, description: only if the pack is published and this node serves it}
+        kept: {type: boolean, description: the node keeps the published pack even if no instance uses it}
         added_at: {type: string, format: date-time}
     Holders:
       type: object

@@ -188,10 +188,11 @@ func (n Network) NetworkID() stmt.NetworkID { return n.Settings().NetworkID(n.Na
 type Self struct {
 	Node     Node     `json:"node"`
 	Network  Network  `json:"network"`
-	HasRoot  bool     `json:"has_root"` // holds the network's root key
-	Accept   string   `json:"accept"`   // the --accept policy in its textual form
-	API      string   `json:"api"`      // unix:///path, empty over libp2p
-	Web      string   `json:"web"`      // host:port or off
+	HasRoot  bool     `json:"has_root"`          // holds the network's root key
+	Accept   string   `json:"accept"`            // the --accept policy in its textual form
+	API      string   `json:"api"`               // unix:///path, empty over libp2p
+	Web      string   `json:"web"`               // host:port or off
+	Gateway  string   `json:"gateway,omitempty"` // host:port or off; older nodes have none
 	Metrics  string   `json:"metrics"`
 	DataDir  string   `json:"data_dir"` // empty over libp2p
 	Uptime   float64  `json:"uptime_seconds"`
@@ -228,6 +229,11 @@ type Pack struct {
 	Complete bool      `json:"complete"`
 	Pinned   bool      `json:"pinned"`
 	AddedAt  time.Time `json:"added_at,omitzero"`
+
+	// IPFSRoot is set if the pack is published, and this node serves it to anybody. Kept then tells whether
+	// the node keeps the pack even if no instance uses it.
+	IPFSRoot string `json:"ipfs_root,omitempty"`
+	Kept     bool   `json:"kept,omitempty"`
 }
 
 // FetchRequest asks a node to fetch a pack and its base.

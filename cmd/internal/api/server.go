@@ -258,6 +258,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/owners/{key}/statements", public, withPathKey(s.handleOwnerStatements)},
 		{"GET", "/v1/owners/{key}/mesh", public, withPathKey(s.handleMeshStatements)},
 		{"GET", "/v1/owners/{key}/vouches", public, withPathKey(s.handleVouchStatements)},
+		{"GET", "/v1/owners/{key}/publications", public, withPathKey(s.handlePublicationStatements)},
 		{"POST", "/v1/statements", member, s.handleSubmit},
 		{"GET", "/v1/packs", public, s.handlePacks},
 		{"GET", "/v1/packs/{cid}", public, s.handlePack},

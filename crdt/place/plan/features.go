@@ -26,13 +26,16 @@ const FeatureUsage = "usage"
 // FeatureBudgets means that a node enforces the budgets of a public network.
 const FeatureBudgets = "budgets"
 
+// FeaturePublish means that a node stores publications, and keeps and serves published packs.
+const FeaturePublish = "publish"
+
 // FeatureGuestSettings means that a node's guests apply the stop timeout, hosts, sysctls, host name
 // and private files of a pack.
 const FeatureGuestSettings = "guest-settings"
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
-	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets
+	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.
