@@ -20,6 +20,7 @@ func (d *formd) openAPI() error {
 		cfg: d.cfg, id: d.id, accept: d.accept, node: d.node, rec: d.rec, mesh: d.mesh, prober: d.prober, state: d.state, membership: d.membership,
 		owner: d.admission.sessionOwner, record: d.record, started: d.started, web: config.Off, metrics: config.Off,
 		sites: func() *publicSites { return d.sites }, now: d.now, voteWriteError: d.leases.VoteWriteError, published: d.published,
+		gateway: func() string { return d.gateway },
 	}
 	d.clocks = &clockWatch{peers: d.node.PeerInfo, now: d.now, log: d.log, onChange: d.recorder.recordClockSkew, ask: func(ctx context.Context, p peer.ID) (time.Duration, error) {
 		w, err := host.askPeer(ctx, p, false)
@@ -40,7 +41,7 @@ func (d *formd) openAPI() error {
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state, StateUsage: d.state.Usage, Leave: d.leaveNetwork, SecretSalts: d.secrets.Salts,
-		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
+		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,

@@ -31,6 +31,7 @@ type hostInfo struct {
 	warnings       []string
 	web            string
 	metrics        string
+	gateway        func() string
 	started        time.Time
 	now            func() time.Time    // the host's wall clock
 	sites          func() *publicSites // returns nil unless this node is an ingress
@@ -50,7 +51,7 @@ func (h *hostInfo) Self(api.Caller) api.Self {
 			Public: h.state.View().Public(), Prefix4: h.id.Full().Prefix4.String(), Zone: h.id.Full().Zone,
 		},
 		HasRoot: h.id.RootKey != nil, Accept: h.accept.policy.String(), API: h.cfg.API, Web: h.web,
-		Metrics: h.metrics, DataDir: h.cfg.Data, Uptime: time.Since(h.started).Seconds(), Warnings: h.warnings,
+		Metrics: h.metrics, Gateway: h.gateway(), DataDir: h.cfg.Data, Uptime: time.Since(h.started).Seconds(), Warnings: h.warnings,
 		Alone: connectivityOf(h.membership, h.node).describeAlone(),
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/formd/internal/published"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/packguard"
 	"github.com/formthefog/formation/crdt"
@@ -20,10 +21,11 @@ import (
 
 // packService implements api.Packs with the store.
 type packService struct {
-	store  *store.Store
-	rec    *reconcile.Reconciler
-	accept *acceptance
-	guard  *packguard.Guard
+	store     *store.Store
+	rec       *reconcile.Reconciler
+	accept    *acceptance
+	guard     *packguard.Guard
+	catalogue *published.Catalogue
 }
 
 // guardedStore is a reconcile.Content that runs a private pack only for its owners.
@@ -57,10 +59,14 @@ func (c *packService) List(ctx context.Context) ([]api.Pack, error) {
 		return nil, err
 	}
 	out := make([]api.Pack, 0, len(list))
+	served := c.catalogue.Current(ctx)
 	for _, i := range list {
 		p := api.Pack{
 			CID: i.CID.String(), Kind: i.Kind, Name: i.Name, Size: i.Size, Complete: i.Complete,
 			Pinned: i.Pinned, AddedAt: i.Added.UTC(),
+		}
+		if s, ok := served.Packs[i.CID]; ok {
+			p.IPFSRoot, p.Kept = s.Root.String(), s.Kept
 		}
 		if i.Base.Defined() {
 			p.Base = i.Base.String()
@@ -121,6 +127,7 @@ func (c *packService) Fetch(ctx context.Context, owner stmt.Key, text string, r 
 	if err != nil {
 		return storeProblem(err)
 	}
+	c.catalogue.Invalidate()
 	if r.Pin {
 		return c.store.Pin(ctx, id)
 	}

@@ -66,7 +66,7 @@ func removeStaleSocket(path string) error {
 // portTries is how many ports are tried, starting from a default port.
 const portTries = 200
 
-// gatewayPort is reserved for a gateway for packs, which this version does not have.
+// gatewayPort is the port of config.DefaultGateway. No other default moves there.
 const gatewayPort = 3003
 
 // listenWeb opens a TCP address. It returns nil for off. For an empty address it opens def or the
@@ -88,7 +88,7 @@ func listenWeb(addr, def string) (l net.Listener, moved bool, err error) {
 		return nil, false, err
 	}
 	for p := first; p < first+portTries; p++ {
-		if p == gatewayPort {
+		if p == gatewayPort && def != config.DefaultGateway {
 			continue
 		}
 		if l, err = net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(p))); err == nil {

@@ -366,12 +366,12 @@ func TestBusyDefaultWebPortMovesToTheNext(t *testing.T) {
 		l.Close()
 		t.Error("listenWeb succeeded although the explicitly configured port is busy")
 	}
-	if l, moved, err := listenWeb("", "127.0.0.1:3003"); err != nil || !moved || l.Addr().(*net.TCPAddr).Port == gatewayPort {
+	if l, moved, err := listenWeb("", "localhost:3003"); err != nil || !moved || l.Addr().(*net.TCPAddr).Port == gatewayPort {
 		t.Errorf("listenWeb should skip the gateway's port: %v, moved %v, %v", l, moved, err)
 	} else {
 		l.Close()
 	}
-	if c := config.Default(config.HostEnv()); c.Web != "" || c.Listen != nil {
+	if c := config.Default(config.HostEnv()); c.Web != "" || c.Gateway != "" || c.Listen != nil {
 		t.Errorf("the default config sets ports, which then count as explicit: %q, %q", c.Web, c.Listen)
 	}
 	if l, _, err := listenWeb(config.Off, config.DefaultWeb); l != nil || err != nil {

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/formd/internal/nodekeys"
+	"github.com/formthefog/formation/cmd/formd/internal/published"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
@@ -119,6 +120,7 @@ type formd struct {
 	store      *store.Store
 	state      *crdt.Replica
 	guard      *packguard.Guard
+	catalogue  *published.Catalogue
 	membership *ownMembership
 	admission  *admission
 	node       *p2p.Node
@@ -141,8 +143,9 @@ type formd struct {
 
 	strangerLimits api.StrangerLimits
 
-	public *publicPorts
-	sites  *publicSites // nil unless this node is an ingress
+	gateway string // host:port, or off
+	public  *publicPorts
+	sites   *publicSites // nil unless this node is an ingress
 
 	metrics *prometheus.Registry
 	servers []server
@@ -167,6 +170,7 @@ func (d *formd) open() error {
 		{"usage", d.openUsage},
 		{"api", d.openAPI},
 		{"ingress", d.openIngress},
+		{"gateway", d.openGateway}, // last, so that its default takes no port that a setting names
 	}
 	for _, s := range steps {
 		if err := s.do(); err != nil {
@@ -379,6 +383,7 @@ func (d *formd) openReconciler() (err error) {
 	}
 	d.disk = &diskOffer{cfg: d.cfg, isDiskWritable: d.isDiskWritable, log: d.log}
 	d.disk.bytes.Store(d.record.Total.Disk)
+	d.openCatalogue()
 	d.secrets = reconcile.NewSecretStore(reconcile.SecretStoreConfig{
 		Key: d.id.Key, Streams: d.streams, View: d.state.View, Dir: d.dataPath("secrets"),
 		World: func() plan.World {
@@ -390,7 +395,7 @@ func (d *formd) openReconciler() (err error) {
 		Logger: d.log.With("part", "secrets"),
 	})
 	d.rec, err = reconcile.New(reconcile.Config{
-		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: guardedStore{d.store, d.guard}, Keeper: d.store, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases, Copies: d.copies,
+		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: guardedStore{d.store, d.guard}, Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases, Copies: d.copies,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		CheckpointPacks: d.vms.CheckpointPacks, RenameOutdatedDisks: d.vms.RenameOutdatedDisks, CutStopShort: d.vms.CutStopShort,
 		OpenExec: d.vms.OpenExec, Streams: d.streams,

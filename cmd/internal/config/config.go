@@ -50,6 +50,7 @@ type Config struct {
 	API         string `toml:"api"`          // unix:///path
 	Web         string `toml:"web"`          // host:port of the read-only HTTP API, or off; empty means DefaultWeb or the next free port
 	Metrics     string `toml:"metrics"`      // host:port of Prometheus metrics, or off
+	Gateway     string `toml:"gateway"`      // host:port of the IPFS gateway for published packs, or off; empty means DefaultGateway or the next free port
 	Accel       string `toml:"accel"`        // auto, kvm or tcg
 	VMDriver    string `toml:"vm-driver"`    // qemu or fake
 	VMTemplates string `toml:"vm-templates"` // auto, on or off
@@ -135,6 +136,9 @@ const (
 
 // DefaultWeb is the default address of the read-only HTTP API.
 const DefaultWeb = "127.0.0.1:3002"
+
+// DefaultGateway is the default address of the IPFS gateway for published packs.
+const DefaultGateway = "127.0.0.1:3003"
 
 // Env is the part of the process environment that defaults depend on.
 type Env struct {
@@ -334,8 +338,8 @@ func (c Config) Validate() error {
 		// sun_path holds 108 bytes with its terminator (unix(7)).
 		bad("api", "the socket's path has %d bytes; the system allows 107", len(c.API)-len("unix://"))
 	}
-	for key, v := range map[string]string{"web": c.Web, "metrics": c.Metrics} {
-		if v == "" && key == "web" {
+	for key, v := range map[string]string{"web": c.Web, "metrics": c.Metrics, "gateway": c.Gateway} {
+		if v == "" && key != "metrics" {
 			continue
 		}
 		if err := checkHostPort(v); err != nil {

@@ -1,0 +1,124 @@
+package main
+
+import (
+	"context"
+	"crypto/ed25519"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/formd/internal/published"
+	"github.com/formthefog/formation/cmd/internal/api"
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/gateway"
+	"github.com/formthefog/formation/cmd/internal/packguard"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/store"
+)
+
+// pullFrom downloads a pack into an empty store, as a stranger does.
+func (r *dataRig) pullFrom(p *proc, pack cid.Cid) error {
+	return (&verbs.Store{Dir: r.t.TempDir()}).Use(r.ctx, func(s *store.Store) error {
+		_, err := gateway.Pull(r.ctx, s, "http://"+p.describe().Gateway+"/ipfs/"+pack.String())
+		return err
+	})
+}
+
+func (r *dataRig) publish(pack cid.Cid) (verbs.Publication, error) {
+	plan, err := r.c.PlanPublish(r.ctx, pack)
+	if err != nil {
+		return verbs.Publication{}, err
+	}
+	return r.c.Publish(r.ctx, plan)
+}
+
+// Both nodes have the default address for their gateway.
+func TestAPrivatePackIsPublishedAndWithdrawn(t *testing.T) {
+	r := newDataRig(t)
+	entry, host := r.procs[0], r.procs[1]
+	if a, b := entry.describe().Gateway, host.describe().Gateway; a == b {
+		t.Fatalf("the gateways are %s and %s", a, b)
+	}
+	wantExit := func(exit int, what string, procs ...*proc) {
+		t.Helper()
+		for _, p := range procs {
+			testwait.Until(t, time.Minute, what, func() bool { return verbs.ExitCode(r.pullFrom(p, r.pack)) == exit })
+		}
+	}
+	r.shipWithRows(verbs.Settings{On: hostsOf(host)})
+	wantExit(api.ExitNotFound, "the host hides the unpublished pack", host)
+
+	other := r.newMember(host)
+	if _, err := other.publish(r.pack); err == nil {
+		t.Error("an owner who knows only its CID publishes the private pack")
+	}
+
+	p, err := r.publish(r.pack)
+	if r.must(err); p.URL != "http://"+entry.describe().Gateway+"/ipfs/"+p.IPFSRoot || !p.Kept {
+		t.Errorf("got %+v", p)
+	}
+	r.must(r.pullFrom(entry, r.pack))
+	wantExit(api.ExitOK, "the host serves the published pack", host)
+	entry.terminate()
+	entry.start()
+	r.must(r.pullFrom(entry, r.pack))
+	r.dial()
+
+	limited := &dataRig{t: t, ctx: r.ctx, cfg: r.cfg}
+	key := newKey(t)
+	limited.cfg.ActsFor, limited.cfg.Key = stmt.KeyOf(r.key), func() (ed25519.PrivateKey, error) { return key, nil }
+	limited.dial()
+	if _, err := limited.publish(r.pack); verbs.ExitCode(err) != api.ExitNotAllowed {
+		t.Errorf("a limited key publishes: %v", err)
+	}
+	if err := other.c.Unpublish(r.ctx, r.pack); verbs.ExitCode(err) != api.ExitNotFound {
+		t.Errorf("another owner withdraws the pack: %v", err)
+	}
+
+	r.must(r.c.Unpublish(r.ctx, r.pack))
+	if err := r.pullFrom(entry, r.pack); verbs.ExitCode(err) != api.ExitNotFound {
+		t.Errorf("after the withdrawal: %v", err)
+	}
+	wantExit(api.ExitNotFound, "the host hides the withdrawn pack", host)
+	if noted, err := r.cfg.Store.Published(); err != nil || len(noted) > 0 {
+		t.Errorf("form still lists %v, %v", noted, err)
+	}
+}
+
+func TestGarbageCollectionKeepsAPackWhileItIsPublished(t *testing.T) {
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	s, err := store.Open(store.Config{Dir: filepath.Join(t.TempDir(), "store")})
+	check(err)
+	defer s.Close()
+	ctx, key, state := context.Background(), newKey(t), crdt.NewState(stmt.NetworkID{}, stmt.Key{}, crdt.NewModel())
+	pack := (&client{t: t, owner: key, store: s}).pack("kept")
+	check(s.Unpin(ctx, pack))
+	block, err := s.Blocks().Get(ctx, pack)
+	check(err)
+	keeper := publishingKeeper{s, published.NewCatalogue(published.Config{
+		Store: s, View: state.View, Offer: func() uint64 { return 0 }, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Accepts: func(stmt.Key) bool { return true }, IsLimited: func(stmt.Key) bool { return false },
+	})}
+	for _, p := range []crdt.Publication{{Pack: pack.String(), Proof: packguard.Proof(stmt.KeyOf(key), block.RawData())}, {Seq: 1}} {
+		raw, err := crdt.SignPublication(key, stmt.NetworkID{}, p)
+		check(err)
+		_, err = state.Apply(raw, time.Time{})
+		check(err)
+		_, err = keeper.GC(ctx, func() []cid.Cid { return nil })
+		check(err)
+		if has, err := s.Complete(ctx, pack); err != nil || has != (p.Pack != "") {
+			t.Errorf("after %+v, the store has the pack: %t, %v", p, has, err)
+		}
+	}
+}
