@@ -167,7 +167,7 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 					writeNode(w, self.Node,
 						[2]string{"network", networkText(self.Network)}, [2]string{"alone", self.Alone},
 						[2]string{"accepts", self.Accept}, [2]string{"api", self.API}, [2]string{"web", self.Web},
-						[2]string{"metrics", self.Metrics}, [2]string{"data", self.DataDir},
+						[2]string{"gateway", self.Gateway}, [2]string{"metrics", self.Metrics}, [2]string{"data", self.DataDir},
 						[2]string{"up", (time.Duration(self.Uptime) * time.Second).String()},
 						[2]string{"warnings", strings.Join(self.Warnings, "; ")})
 				})

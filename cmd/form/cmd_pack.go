@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/gateway"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -23,7 +24,7 @@ import (
 func newPackCommand(a *app) *cobra.Command {
 	return newGroupCommand("pack", "build, inspect and share packs",
 		newPackValidateCommand(a), newPackBuildCommand(a), newShipCommand(a), newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
-		newPackDiffCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
+		newPackDiffCommand(a), newPackPublishCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
 }
 
 func newPackLsCommand(a *app) *cobra.Command {
@@ -36,15 +37,16 @@ func newPackLsCommand(a *app) *cobra.Command {
 }
 
 type storeRow struct {
-	CID      string   `json:"cid"`
-	Kind     string   `json:"kind"`
-	Name     string   `json:"name"`
-	Base     string   `json:"base,omitempty"`
-	Image    string   `json:"image,omitempty"`
-	Size     int64    `json:"size_bytes"`
-	Complete bool     `json:"complete"`
-	Added    string   `json:"added_at"`
-	Names    []string `json:"names,omitempty"`
+	CID       string   `json:"cid"`
+	Kind      string   `json:"kind"`
+	Name      string   `json:"name"`
+	Base      string   `json:"base,omitempty"`
+	Image     string   `json:"image,omitempty"`
+	Size      int64    `json:"size_bytes"`
+	Complete  bool     `json:"complete"`
+	Published bool     `json:"published,omitempty"`
+	Added     string   `json:"added_at"`
+	Names     []string `json:"names,omitempty"`
 
 	age string // time since Added, for the table
 }
@@ -60,12 +62,17 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 	if err != nil {
 		return err
 	}
+	published, err := a.packStore().Published()
+	if err != nil {
+		return err
+	}
 	out := []storeRow{}
 	for _, i := range list {
 		if i.Kind != kind {
 			continue
 		}
 		st := storeRow{CID: i.CID.String(), Kind: i.Kind, Name: i.Name, Size: i.Size, Complete: i.Complete, Added: phrase.Time(&i.Added), age: phrase.Age(i.Added)}
+		st.Published = published[st.CID]
 		if i.Base.Defined() {
 			st.Base = i.Base.String()
 		}
@@ -94,6 +101,8 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 			state := "complete"
 			if !st.Complete {
 				state = "incomplete"
+			} else if st.Published {
+				state = "published"
 			}
 			name := st.Name
 			if kind == "base" && len(st.Names) > 0 {
@@ -181,8 +190,20 @@ func refuseNeededBases(list []store.Info, gone []cid.Cid) error {
 
 func newPackPullCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "pull CID", Short: "fetch a pack from the swarm", Args: argsBetween(1, 1, "one CID"),
+		Use: "pull CID|URL", Short: "fetch a pack from the swarm or from an IPFS gateway", Args: argsBetween(1, 1, "one CID or URL"),
+		Long: `Fetches a pack with its base, verifies it, and prints its CID. A URL, such as one from form pack
+publish, needs no kit and no membership. If a download fails, repeat the command to continue it.`,
+		Example: `  form pack pull https://example.org/ipfs/bafyrei...`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if strings.Contains(args[0], "://") {
+				return a.withStore(cmd.Context(), func(s *store.Store) error {
+					id, err := gateway.Pull(cmd.Context(), s, args[0])
+					if err != nil {
+						return err
+					}
+					return a.answerCID(id)
+				})
+			}
 			id, err := cid.Decode(args[0])
 			if err != nil {
 				return usererr.Errorf(api.ExitUsage, "%q is not a CID", args[0]).Hint("form ls shows the packs of instances")
@@ -230,6 +251,9 @@ func (a *app) importCAR(ctx context.Context, s *store.Store, file string) (cid.C
 	}
 	err = fmt.Errorf("import %s: %w", file, err)
 	switch {
+	case errors.Is(err, store.ErrUnsigned):
+		return cid.Undef, usererr.Errorf(api.ExitUsage, "%w", err).
+			Hint("IPFS keeps signatures only under a pack's IPFS root; export that CID, which form pack export --ipfs prints")
 	case errors.Is(err, store.ErrCorrupt), errors.Is(err, store.ErrTooLarge):
 		return cid.Undef, usererr.Errorf(api.ExitUsage, "%w", err).Hint("the file is not a complete CAR file of a pack; export or download it again")
 	case errors.Is(err, store.ErrIncomplete):

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -20,16 +22,20 @@ import (
 )
 
 type exportOptions struct {
-	out    string
-	noBase bool
+	out     string
+	noBase  bool
+	forIPFS bool
 }
 
 func newPackExportCommand(a *app) *cobra.Command {
 	var o exportOptions
 	c := &cobra.Command{
 		Use: "export CID|NAME -o FILE.car", Short: "write a pack to a CAR file",
-		Long: `Writes a pack and its base as a CAR v1 file whose root is the pack's CID. form pack import and
-IPFS tools can read the file. "-o -" writes to standard output.`,
+		Long: `Writes a pack and its base as a CAR v1 file whose root is the pack's CID. form pack import reads
+the file. "-o -" writes to standard output.
+
+For IPFS, add --ipfs. The file's root is then the pack's IPFS root, which also links to the
+signatures, so that IPFS keeps them. The command then prints that CID.`,
 		Args: argsBetween(1, 1, "one CID or NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runExport(cmd.Context(), s, args[0], o) })
@@ -37,6 +43,7 @@ IPFS tools can read the file. "-o -" writes to standard output.`,
 	}
 	c.Flags().StringVarP(&o.out, "output", "o", "", "the CAR file to write, or - for standard output")
 	c.Flags().BoolVar(&o.noBase, "no-base", false, "omit the base; form pack import then needs the base to be present")
+	c.Flags().BoolVar(&o.forIPFS, "ipfs", false, "write a file that IPFS can pin with its signatures; older versions of form cannot import it")
 	return c
 }
 
@@ -48,6 +55,15 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	var opts []store.ExportOption
 	if o.noBase {
 		opts = append(opts, store.WithoutBase())
+	}
+	answer := exportJSON{CID: id.String()}
+	if o.forIPFS {
+		opts = append(opts, store.ForIPFS())
+		root, err := s.IPFSRoot(id, opts...)
+		if err != nil {
+			return err
+		}
+		answer.IPFSRoot = root.String()
 	}
 	if o.out == "" {
 		return usererr.Errorf(api.ExitUsage, "form pack export needs an output file").Hint("form pack export %s -o %s.car", arg, arg)
@@ -66,7 +82,12 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	}
 	task.Done()
 	a.p.Note("%s: %s", o.out, phrase.Bytes(uint64(size)))
-	return a.answerCID(id)
+	return a.p.PrintResult(answer, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(answer.IPFSRoot, answer.CID)) })
+}
+
+type exportJSON struct {
+	CID      string `json:"cid"`
+	IPFSRoot string `json:"ipfs_root,omitempty"`
 }
 
 // writeAtomically writes a file that appears under its name only when it is complete. It follows a

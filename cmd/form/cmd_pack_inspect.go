@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -39,7 +40,18 @@ func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) er
 		}
 		return a.answerRoot(id, base, nil)
 	}
-	return a.answerRoot(id, nil, root)
+	published, err := a.packStore().Published()
+	if err != nil {
+		return err
+	}
+	v := newPackJSON(id, root)
+	v.Published = published[id.String()]
+	if ipfsRoot, err := s.IPFSRoot(id); err == nil {
+		v.IPFSRoot = ipfsRoot.String()
+	} else if !errors.Is(err, store.ErrNotFound) { // its base may have been removed
+		return err
+	}
+	return a.p.PrintResult(v, func(w io.Writer) { writePack(w, v, root) })
 }
 
 // answerRoot prints a base or a pack, whichever is not nil.
@@ -48,7 +60,8 @@ func (a *app) answerRoot(id cid.Cid, base *store.Base, pack *store.Root) error {
 		v := baseJSON{CID: id.String(), Base: base, Packages: orEmpty(base.Packages), Author: authorOf(base.Author)}
 		return a.p.PrintResult(v, func(w io.Writer) { writeBase(w, id, base) })
 	}
-	return a.p.PrintResult(newPackJSON(id, pack), func(w io.Writer) { writePack(w, id, pack) })
+	v := newPackJSON(id, pack)
+	return a.p.PrintResult(v, func(w io.Writer) { writePack(w, v, pack) })
 }
 
 // redactPack returns a pack without its password hashes and salt. Anyone who can read the pack can
@@ -74,7 +87,7 @@ func writeBase(w io.Writer, id cid.Cid, b *store.Base) {
 	writeEntries(w, b.Kernel, b.Initrd, b.Modules, b.Rootfs)
 }
 
-func writePack(w io.Writer, id cid.Cid, p *store.Root) {
+func writePack(w io.Writer, v packJSON, p *store.Root) {
 	r := p.Run
 	var users, expose, env []string
 	for _, u := range r.Users {
@@ -101,8 +114,12 @@ func writePack(w io.Writer, id cid.Cid, p *store.Root) {
 	if r.Replicas > 0 {
 		replicas = fmt.Sprint(r.Replicas)
 	}
+	published := ""
+	if v.Published {
+		published = "yes, anybody can download it"
+	}
 	cli.Pairs(w, append([][2]string{
-		{"cid", id.String()}, {"kind", "pack"}, {"name", p.Name},
+		{"cid", v.CID}, {"kind", "pack"}, {"name", p.Name}, {"published", published}, {"ipfs root", v.IPFSRoot},
 		{"description", p.Description}, {"author", authorOf(p.Author)},
 		{"base", p.Base.String()}, {"parent", parent}, {"message", p.Message},
 		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)},
@@ -165,6 +182,9 @@ type packJSON struct {
 	Layers []store.Entry `json:"layers"`
 	Run    runJSON       `json:"run"`
 	Author string        `json:"author"`
+
+	Published bool   `json:"published,omitempty"`
+	IPFSRoot  string `json:"ipfs_root,omitempty"`
 }
 
 type runJSON struct {

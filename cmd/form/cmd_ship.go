@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/gateway"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -83,14 +85,15 @@ func (u *undoFlags) addFlags(f *pflag.FlagSet) {
 func newShipCommand(a *app) *cobra.Command {
 	var o shipOptions
 	c := &cobra.Command{
-		Use: "ship [CID|DIR|IMAGE|FILE.tar|-]", Short: "build a pack if necessary, and run it on the swarm",
+		Use: "ship [CID|DIR|IMAGE|FILE.tar|URL|-]", Short: "build a pack if necessary, and run it on the swarm",
 		Long: `Ships a pack to the swarm and prints the instance's ID as the last line. If you already have an
 instance of that name, it is updated and keeps its ID. Use --name to create a second instance.
 
 A folder (default .) is built first, from its Formfile or else its Dockerfile. A container image
 runs unchanged, from a registry, a file that docker save wrote, an OCI layout, or standard
 input (-). An image needs a tag or a registry, as in acme/web:latest, unless it is a well-known
-one such as nginx. A local folder or pack wins over an image of the same name.
+one such as nginx. A local folder or pack wins over an image of the same name. The URL of a pack at
+an IPFS gateway is pulled first; see form pack publish.
 
 --memory, --cpus, --disk, --expose, --public, --volume, --command and --entrypoint override the
 image or the Formfile. Updates keep them until you pass --reset. A replaced command loses the
@@ -172,6 +175,13 @@ func (a *app) runShip(ctx context.Context, source string, build packer.Request, 
 }
 
 func (a *app) draftPack(ctx context.Context, s *store.Store, source string, build packer.Request) (packer.Draft, error) {
+	if strings.HasPrefix(source, "http://") || strings.HasPrefix(source, "https://") {
+		id, err := gateway.Pull(ctx, s, source)
+		if err != nil {
+			return packer.Draft{}, err
+		}
+		source = id.String()
+	}
 	r, err := a.completeRequest(build, source)
 	if err != nil {
 		return packer.Draft{}, err

@@ -1,0 +1,96 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/ipfs/go-cid"
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+func newPackPublishCommand(a *app) *cobra.Command {
+	var undo, yes bool
+	c := &cobra.Command{
+		Use: "publish [CID|NAME]", Short: "let anybody download a pack",
+		Long: `Sends a pack with its base to the connected node, and signs that nodes may give it to anybody.
+Prints its URL at that node's IPFS gateway. form pack pull and form ship take such a URL.
+
+The pack's files and settings become public, also if an instance with named hosts uses it. Secrets
+and volumes are not part of a pack. --undo stops the nodes from serving the pack, but cannot take
+back what others have downloaded.
+
+Without an argument, lists your published packs.`,
+		Example: `  form pack publish hello
+  form pack publish hello --undo`,
+		Args: argsBetween(0, 1, "at most one CID or NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx := cmd.Context()
+			switch {
+			case len(args) == 0 && undo:
+				return usererr.Errorf(api.ExitUsage, "name the pack to withdraw").Hint("to list your published packs: form pack publish")
+			case len(args) == 0:
+				return a.withSwarm(ctx, func(c *client.Client) error { return a.listPublications(ctx, c) })
+			}
+			return a.withStore(ctx, func(s *store.Store) error {
+				id, err := cid.Decode(args[0])
+				if err != nil {
+					if id, err = packer.Resolve(ctx, s, args[0]); err != nil {
+						return err
+					}
+				}
+				return a.withSwarm(ctx, func(c *client.Client) error {
+					if !undo {
+						return a.runPublish(ctx, c, id, yes)
+					}
+					if err := c.Unpublish(ctx, id); err != nil {
+						return err
+					}
+					a.p.Note("the pack is no longer published; copies that others have downloaded remain")
+					return a.answerCID(id)
+				})
+			})
+		},
+	}
+	c.Flags().BoolVar(&undo, "undo", false, "withdraw the pack")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
+	return c
+}
+
+func (a *app) runPublish(ctx context.Context, c *client.Client, id cid.Cid, yes bool) error {
+	plan, err := c.PlanPublish(ctx, id)
+	if err != nil {
+		return err
+	}
+	title := fmt.Sprintf("Let anybody download the files and settings of %s? Downloads cannot be taken back.", plan.Root.Name)
+	if ok, err := a.confirm(ctx, title, "Publish", "Cancel", yes); !ok {
+		return err
+	}
+	p, err := c.Publish(ctx, plan)
+	if err != nil {
+		return err
+	}
+	return a.p.PrintResult(p, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(p.URL, p.Pack)) })
+}
+
+func (a *app) listPublications(ctx context.Context, c *client.Client) error {
+	list, err := c.Publications(ctx)
+	if err != nil {
+		return err
+	}
+	return a.p.PrintResult(list, func(w io.Writer) {
+		var rows [][]string
+		for _, p := range list {
+			rows = append(rows, []string{p.Name, p.Pack, cmp.Or(p.URL, "none at this node")})
+		}
+		cli.Table(w, []string{"NAME", "CID", "URL"}, rows)
+	})
+}
