@@ -33,6 +33,7 @@ var docsNotRun = map[string]string{
 	"sudo apt install":                    "needs the package; make fresh installs it",
 	"sudo systemctl":                      "needs systemd as process 1",
 	"docker build":                        "needs Docker and a public registry; TestImages in scripts/package follows the Containerfiles",
+	"ipfs dag":                            "needs kubo; TestE2EKubo runs it for a release",
 	"docker run":                          "needs Docker",
 	"docker exec":                         "needs Docker",
 }
