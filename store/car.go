@@ -29,7 +29,7 @@ const (
 // ExportOption is an option of Export.
 type ExportOption func(*exportOptions)
 
-type exportOptions struct{ noBase, forIPFS bool }
+type exportOptions struct{ noBase, forIPFS, packages bool }
 
 func newExportOptions(opts []ExportOption) (o exportOptions) {
 	for _, opt := range opts {
@@ -61,6 +61,16 @@ func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportO
 	if err != nil {
 		return err
 	}
+	var packages []wirePackages
+	if o.packages {
+		n, err := s.loadRoot(c)
+		if err == nil {
+			packages, err = s.packageNodes(n)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	out := &carWriter{w: bufio.NewWriterSize(w, 256<<10), seen: map[digest]bool{}}
 	codec := uint64(cid.DagCBOR)
 	if o.forIPFS {
@@ -80,6 +90,9 @@ func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportO
 		if err := s.exportImage(ctx, out, e); err != nil {
 			return fmt.Errorf("image %s: %w", e.Root, err)
 		}
+	}
+	if err := s.exportPackages(ctx, out, packages); err != nil {
+		return err
 	}
 	return out.w.Flush()
 }
@@ -253,7 +266,8 @@ type carIndex struct {
 	root       cid.Cid
 	blocks     map[digest]location
 	signatures map[cid.Cid][]byte // signature blocks, by the root that they sign
-	ipfs       *wireIPFSRoot      // nil if the file's root is the pack itself
+	packages   []wirePackages
+	ipfs       *wireIPFSRoot // nil if the file's root is the pack itself
 }
 
 // followIPFSRoot replaces an IPFS root with the pack that it links to.
@@ -319,6 +333,7 @@ func carError(err error) error {
 
 func (x *carIndex) addBlock(c cid.Cid, data []byte, off int64) {
 	x.blocks[digestOf(c)] = location{off: off, length: int64(len(data))}
+	x.notePackages(c, data)
 	if c.Type() != cid.DagCBOR || len(data) > MaxSignature || len(x.signatures) >= maxSignatures {
 		return
 	}

@@ -25,6 +25,10 @@ func (s *Store) storeCAR(ctx context.Context, car *carIndex) (err error) {
 			return err
 		}
 	}
+	packages, err := s.describePackages(car, d)
+	if err != nil {
+		return err
+	}
 	j := &fetchJob{s: s}
 	parts, closeAll, err := j.openParts(ctx, d)
 	if err != nil {
@@ -45,6 +49,9 @@ func (s *Store) storeCAR(ctx context.Context, car *carIndex) (err error) {
 		if err := p.Finish(); err != nil {
 			return err
 		}
+	}
+	if err := s.keepImportedPackages(packages); err != nil {
+		return err
 	}
 	return s.putDescription(d, true)
 }

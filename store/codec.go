@@ -29,17 +29,18 @@ const signatureDomain = "formation pack signature v1\x00"
 // The wire types mirror the exported types, with links in place of CIDs.
 type (
 	wireRoot struct {
-		Version int         `cbor:"v"`
-		Kind    string      `cbor:"kind"`
-		Name    string      `cbor:"name"`
-		About   string      `cbor:"about,omitempty"`
-		Base    link        `cbor:"base"`
-		Layers  []wireEntry `cbor:"layers"`
-		Run     RunConfig   `cbor:"run"`
-		Parent  *link       `cbor:"parent,omitempty"`
-		Message string      `cbor:"message,omitempty"`
-		Salt    []byte      `cbor:"salt,omitempty"`
-		Author  []byte      `cbor:"author"`
+		Version int           `cbor:"v"`
+		Kind    string        `cbor:"kind"`
+		Name    string        `cbor:"name"`
+		About   string        `cbor:"about,omitempty"`
+		Base    link          `cbor:"base"`
+		Layers  []wireEntry   `cbor:"layers"`
+		Run     RunConfig     `cbor:"run"`
+		Parent  *link         `cbor:"parent,omitempty"`
+		Message string        `cbor:"message,omitempty"`
+		Salt    []byte        `cbor:"salt,omitempty"`
+		Source  *SourceRecord `cbor:"source,omitempty"`
+		Author  []byte        `cbor:"author"`
 	}
 	wireBase struct {
 		Version    int        `cbor:"v"`
@@ -277,7 +278,7 @@ func decodeRoot(data []byte) (n rootNode, err error) {
 func (r *Root) toWire() wireRoot {
 	w := wireRoot{
 		Version: r.Version, Kind: kindPack, Name: r.Name, About: r.Description, Base: link{r.Base},
-		Run: r.Run, Message: r.Message, Salt: r.Salt, Author: r.Author,
+		Run: r.Run, Message: r.Message, Salt: r.Salt, Source: r.Source, Author: r.Author,
 	}
 	if r.Parent != nil {
 		w.Parent = &link{*r.Parent}
@@ -291,7 +292,7 @@ func (r *Root) toWire() wireRoot {
 func (w wireRoot) toRoot() *Root {
 	r := &Root{
 		Version: w.Version, Name: w.Name, Description: w.About, Base: w.Base.Cid,
-		Run: w.Run, Message: w.Message, Salt: w.Salt, Author: w.Author,
+		Run: w.Run, Message: w.Message, Salt: w.Salt, Source: w.Source, Author: w.Author,
 	}
 	if w.Parent != nil {
 		r.Parent = &w.Parent.Cid

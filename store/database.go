@@ -44,7 +44,7 @@ func openDB(dir string, shared bool, wait time.Duration) (*database, error) {
 	d.idle = time.AfterFunc(time.Hour, d.closeIfIdle)
 	d.idle.Stop()
 	err := d.Update(func(tx *bolt.Tx) error {
-		for _, b := range [][]byte{bNodes, bRoots, bImages, bByRoot, bLeaves, bPins, bNames} {
+		for _, b := range [][]byte{bNodes, bRoots, bImages, bByRoot, bLeaves, bPins, bNames, bPackages} {
 			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
 				return err
 			}

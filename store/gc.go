@@ -111,6 +111,7 @@ func (m *gcMarker) markRoot(c cid.Cid) {
 	for _, e := range n.entries() {
 		m.markImage(e.Root)
 	}
+	m.markPackages(n)
 }
 
 func (m *gcMarker) markSignature(root cid.Cid) error {
@@ -206,6 +207,9 @@ func (s *Store) sweepUnmarked(tx *bolt.Tx, m gcMarker) (freed int64, err error) 
 		return 0, err
 	}
 	if err := sweepKeys(tx, bNodes, func(k []byte) bool { return len(k) == sha256.Size && m.nodes[digest(k)] }); err != nil {
+		return 0, err
+	}
+	if err := sweepPackages(tx, m); err != nil {
 		return 0, err
 	}
 	// Delete the files before the commit, because an addition may reuse their names right after it.

@@ -35,15 +35,16 @@ const (
 // the pack. The store keeps and relays the original bytes, so keys that this version does not know
 // survive.
 type Root struct {
-	Version     int       `json:"version"`     // set by PutPack
-	Name        string    `json:"name"`        // a DNS label
-	Description string    `json:"description"` // free text, may be empty
-	Base        cid.Cid   `json:"base"`        // root node of the base, always present
-	Layers      []Entry   `json:"layers"`      // overlay diffs on the base, topmost first
-	Run         RunConfig `json:"run"`
-	Parent      *cid.Cid  `json:"parent,omitempty"`  // the pack that this one was committed from; never fetched
-	Message     string    `json:"message,omitempty"` // the commit message
-	Salt        []byte    `json:"salt,omitempty"`    // for password hashes; recorded to make builds reproducible
+	Version     int           `json:"version"`     // set by PutPack
+	Name        string        `json:"name"`        // a DNS label
+	Description string        `json:"description"` // free text, may be empty
+	Base        cid.Cid       `json:"base"`        // root node of the base, always present
+	Layers      []Entry       `json:"layers"`      // overlay diffs on the base, topmost first
+	Run         RunConfig     `json:"run"`
+	Parent      *cid.Cid      `json:"parent,omitempty"`  // the pack that this one was committed from; never fetched
+	Message     string        `json:"message,omitempty"` // the commit message
+	Salt        []byte        `json:"salt,omitempty"`    // for password hashes; recorded to make builds reproducible
+	Source      *SourceRecord `json:"source,omitempty"`  // nil unless a Formfile was built
 
 	// Author is the key that made the root's detached signature. PutPack sets it.
 	Author ed25519.PublicKey `json:"author"`

@@ -19,6 +19,8 @@ var (
 	bLeaves = []byte("leaves") // digest, image number → offset uint64, length uint32
 	bPins   = []byte("pins")   // CID → nothing
 	bNames  = []byte("names")  // name → nameRecord
+
+	bPackages = []byte("packages") // digest of an INSTALL → wireEntry
 )
 
 // rootRecord is the metadata of a root node.

@@ -46,6 +46,9 @@ func (r *Root) validate() error {
 			return fmt.Errorf("layer %d: %w", i, err)
 		}
 	}
+	if err := r.Source.validate(); err != nil {
+		return err
+	}
 	if err := r.validateServices(); err != nil {
 		return err
 	}

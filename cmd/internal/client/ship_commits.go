@@ -82,7 +82,7 @@ func (c *Client) KeepCommits(ctx context.Context, s *store.Store, old crdt.Spec,
 		return next, ctx.Err()
 	}
 	kept := *root
-	kept.Layers, kept.Parent, kept.Message = present.Layers, present.Parent, present.Message
+	kept.Layers, kept.Parent, kept.Message, kept.Source = present.Layers, present.Parent, present.Message, nil
 	kept.Run.OwnHostname, kept.Run.PrivateFiles, kept.Run.Hosts = present.Run.OwnHostname, present.Run.PrivateFiles, present.Run.Hosts
 	id := cid.MustParse(old.Pack) // present was read by this name
 	if !slices.Equal(released.Run.Hosts, root.Run.Hosts) {

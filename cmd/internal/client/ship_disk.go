@@ -175,7 +175,7 @@ const (
 	OtherFiles = iota
 	UnknownFiles
 	SameFiles
-	SamePack // everything is the same, except perhaps compression and author
+	SamePack // everything is the same, except perhaps compression, author and the record of the source
 )
 
 // ComparePacks compares an instance's current or earlier pack with its next one.
@@ -214,7 +214,7 @@ func (c *Client) compareRoots(ctx context.Context, s *store.Store, present strin
 	}
 	x, y := *old, *root
 	for _, r := range []*store.Root{&x, &y} {
-		r.Base, r.Layers, r.Author = cid.Undef, nil, nil
+		r.Base, r.Layers, r.Author, r.Source = cid.Undef, nil, nil, nil
 	}
 	if !reflect.DeepEqual(x, y) {
 		return SameFiles, nil

@@ -1,0 +1,193 @@
+package store
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ipfs/go-cid"
+	bolt "go.etcd.io/bbolt"
+)
+
+// SourceRecord identifies what a Formfile's pack was built from. The author declares it, and only a
+// rebuild verifies it. It contains no links, so that fetching or pinning a pack needs nothing more.
+type SourceRecord struct {
+	// Digest covers the steps, the files that they read from the context, and the locked packages.
+	Digest Digest `json:"digest" cbor:"digest"`
+	// Installs has the digest of each INSTALL's part of the lock. See [Store.KeptPackages].
+	Installs []Digest `json:"installs,omitempty" cbor:"installs,omitempty"`
+}
+
+const maxInstalls = 128 // the steps of a Formfile
+
+func (s *SourceRecord) validate() error {
+	isBad := func(d Digest) bool { return len(d) != sha256.Size }
+	if s != nil && (isBad(s.Digest) || len(s.Installs) > maxInstalls || slices.ContainsFunc(s.Installs, isBad)) {
+		return corruptf("the record of the source is malformed")
+	}
+	return nil
+}
+
+// installs returns the digests of a pack's INSTALL steps, and nothing for a base.
+func (n rootNode) installs() []Digest {
+	if n.pack == nil || n.pack.Source == nil {
+		return nil
+	}
+	return n.pack.Source.Installs
+}
+
+// PackCID returns the CID that PutPack would give to r, with r.Author as its author. It needs no
+// key, and stores nothing.
+func PackCID(r Root) (cid.Cid, error) {
+	r.Version = r.formatVersion()
+	if err := r.validate(); err != nil {
+		return cid.Undef, fmt.Errorf("pack %s: %w", r.Name, err)
+	}
+	_, c, err := encodeNode(r.toWire(), MaxRoot)
+	return c, err
+}
+
+// KeepPackages records that the image e contains the packages of an INSTALL. GC then keeps the
+// image as long as a pack whose Source names that INSTALL.
+func (s *Store) KeepPackages(install Digest, e Entry) error {
+	return s.db.Update(func(tx *bolt.Tx) error { return putRecord(tx, bPackages, install, e.toWire()) })
+}
+
+// KeptPackages returns the image with the packages of an INSTALL, or ErrNotFound. The store does
+// not check that the image contains them: an import may have brought it.
+func (s *Store) KeptPackages(install Digest) (Entry, error) {
+	var w wireEntry
+	err := s.db.View(func(tx *bolt.Tx) error { return getRecord(tx, bPackages, install, &w) })
+	if err == nil {
+		_, err = s.Path(w.toEntry())
+	}
+	if errors.Is(err, ErrIncomplete) {
+		err = ErrNotFound
+	}
+	if err != nil {
+		return Entry{}, fmt.Errorf("packages %x: %w", []byte(install), err)
+	}
+	return w.toEntry(), nil
+}
+
+// markPackages marks the kept packages of a pack.
+func (m *gcMarker) markPackages(n rootNode) {
+	for _, install := range n.installs() {
+		var w wireEntry
+		switch err := getRecord(m.tx, bPackages, install, &w); {
+		case err == nil:
+			m.markImage(w.Root.Cid)
+		case !errors.Is(err, ErrNotFound):
+			m.log.Warn("cannot read the record of a pack's packages; dropping them", "pack", n.pack.Name, "err", err)
+		}
+	}
+}
+
+// sweepPackages deletes the records whose images are gone.
+func sweepPackages(tx *bolt.Tx, m gcMarker) error {
+	return sweepKeys(tx, bPackages, func(install []byte) bool {
+		var w wireEntry
+		return getRecord(tx, bPackages, install, &w) == nil && m.images[w.Root.Cid]
+	})
+}
+
+const kindPackages = "packages"
+
+// wirePackages is the node of a CAR file that links to the packages of one INSTALL. It is not
+// signed, because a rebuild verifies the packages against the archive's own signatures.
+type wirePackages struct {
+	Version int       `cbor:"v"`
+	Kind    string    `cbor:"kind"`
+	Install []byte    `cbor:"install"`
+	Image   wireEntry `cbor:"image"`
+}
+
+// ErrNoPackages means that the store lacks the packages that a pack's INSTALL took.
+var ErrNoPackages = errors.New("the packages of its INSTALL steps are not on this machine")
+
+// WithPackages adds the packages that a rebuild of the pack needs. Export then returns
+// ErrNoPackages, before it writes anything, if the store lacks them.
+func WithPackages() ExportOption { return func(o *exportOptions) { o.packages = true } }
+
+// packageNodes returns a node for each INSTALL of a pack.
+func (s *Store) packageNodes(n rootNode) ([]wirePackages, error) {
+	var nodes []wirePackages
+	for _, install := range n.installs() {
+		e, err := s.KeptPackages(install)
+		if errors.Is(err, ErrNotFound) {
+			return nil, ErrNoPackages
+		} else if err != nil {
+			return nil, err
+		}
+		nodes = append(nodes, wirePackages{Version, kindPackages, install, e.toWire()})
+	}
+	return nodes, nil
+}
+
+func (s *Store) exportPackages(ctx context.Context, out *carWriter, nodes []wirePackages) error {
+	for _, w := range nodes {
+		data, c, err := encodeNode(w, MaxSignature)
+		if err != nil {
+			return err
+		}
+		if err := out.writeBlock(c, data); err != nil {
+			return err
+		}
+		if err := s.exportImage(ctx, out, w.Image.toEntry()); err != nil {
+			return fmt.Errorf("packages %s: %w", w.Image.Root, err)
+		}
+	}
+	return nil
+}
+
+// notePackages remembers a block of a CAR file if it is a node of packages.
+func (x *carIndex) notePackages(c cid.Cid, data []byte) {
+	var w wirePackages
+	if c.Type() == cid.DagCBOR && len(x.packages) < maxInstalls && decodeNode(data, MaxSignature, &w) == nil && w.Kind == kindPackages && w.Version == Version {
+		x.packages = append(x.packages, w)
+	}
+}
+
+// describePackages adds to a complete description those packages of the CAR file that the pack
+// names and the store lacks, and returns their nodes. Packages that the store has are never
+// replaced by a stranger's.
+func (s *Store) describePackages(car *carIndex, d *description) (added []wirePackages, err error) {
+	for _, w := range car.packages {
+		if !slices.ContainsFunc(d.root.installs(), func(i Digest) bool { return string(i) == string(w.Install) }) {
+			continue
+		}
+		if _, err := s.KeptPackages(w.Install); err == nil {
+			continue
+		} else if !errors.Is(err, ErrNotFound) {
+			return nil, err
+		}
+		if err := w.Image.toEntry().validate(); err != nil {
+			return nil, fmt.Errorf("packages: %w", err)
+		}
+		added, d.entries = append(added, w), uniqueEntries(append(d.entries, w.Image.toEntry()))
+	}
+	if _, err := totalSize(d.entries, d.limit); err != nil {
+		return nil, err
+	}
+	d.stage = stageTrees
+	err = d.advanceToNextNode()
+	for w, ok := d.nextWanted(); ok && err == nil; w, ok = d.nextWanted() {
+		var data []byte
+		if data, err = car.readWanted(w); err != nil {
+			return nil, fmt.Errorf("%w: block %s of the packages is not in the CAR: %w", ErrCorrupt, w.cid, err)
+		}
+		err = d.Add(data)
+	}
+	return added, err
+}
+
+func (s *Store) keepImportedPackages(nodes []wirePackages) error {
+	for _, w := range nodes {
+		if err := s.KeepPackages(w.Install, w.Image.toEntry()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
