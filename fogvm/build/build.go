@@ -21,7 +21,7 @@
 // and RUN also share the host's network, including loopback. Build only Formfiles that you trust.
 //
 // COPY of a directory or a glob skips the paths in .formignore (which has .gitignore's syntax), the
-// Formfile, .formignore and any .git. The last three are copied if COPY names them. Symlinks below
+// Formfile, its lock, .formignore and any .git. These are copied if COPY names them. Symlinks below
 // a directory are copied as symlinks; a symlink that is itself a source is followed within the
 // context. Permissions become 0755 (directories, and files that their owner may execute) or 0644.
 // Times become [Epoch]. Files belong to root, or in a home directory to its user. formfile.Copy
@@ -42,6 +42,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/lockfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -83,6 +84,16 @@ type Options struct {
 	// recently used steps. Bases and the package cache do not count.
 	CacheBytes int64
 
+	// Packages, if not nil, locks the packages of each INSTALL and keeps them there. The pack then
+	// records its source.
+	Packages PackageStore
+	// Lock has the versions to install; nil means the newest. It applies only to the base that it
+	// was written for, and up to the first INSTALL that has changed.
+	Lock *lockfile.Lock
+	// Rebuild, if not nil, is a pack to build again. It supplies the author and the salts, so Key is
+	// not needed. No step has a network, and the pack is not stored.
+	Rebuild *store.Root
+
 	maxLayers int // MaxLayers, or fewer in tests
 }
 
@@ -95,6 +106,12 @@ type Result struct {
 	CachedSteps int           // steps that came from the cache
 	Duration    time.Duration
 	Warnings    []string // one line each, with a position if there is one
+
+	// LayerSteps has the instruction that made each layer, as in Layers, and "" for an image's.
+	LayerSteps []string
+	// Lock lists the packages that were installed. It is nil without Options.Packages, and if an
+	// older version has cached an INSTALL.
+	Lock *lockfile.Lock
 }
 
 // ErrUnsupported means that this host cannot build: it does not run Linux, or lacks a kernel
@@ -103,6 +120,9 @@ var ErrUnsupported = errors.New("this machine cannot build packs")
 
 // ErrDownload means that an ADD of a Dockerfile could not fetch its URL or repository.
 var ErrDownload = errors.New("ADD cannot download")
+
+// ErrOffline means that an ADD of a Dockerfile would download, although ImageOptions.Offline is set.
+var ErrOffline = errors.New("the step needs a network")
 
 // ErrNoChanges means that a VM has changed none of its pack's files.
 var ErrNoChanges = errors.New("nothing has changed in the VM")
@@ -143,6 +163,7 @@ type StepError struct {
 	Pos      formfile.Pos // of the step, or of the word that caused the failure
 	ExitCode int          // 128+n for signal n
 	Tail     string       // the last lines of its output
+	Locked   bool         // an INSTALL could not get the versions of the lock
 }
 
 func (e *StepError) Error() string {

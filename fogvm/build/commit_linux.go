@@ -71,7 +71,7 @@ func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid,
 		return cid.Undef, files, fmt.Errorf("digest of the layer: %w", err)
 	}
 	root.Layers = append([]store.Entry{e}, o.Root.Layers...)
-	root.Parent, root.Message = &o.Parent, o.Message
+	root.Parent, root.Message, root.Source = &o.Parent, o.Message, nil
 	id, err := o.Store.PutPack(ctx, root, o.Key)
 	if err != nil {
 		return cid.Undef, files, fmt.Errorf("write the pack: %w", err)

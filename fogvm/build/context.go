@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/internal/lockfile"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -76,10 +77,15 @@ type copySet struct {
 }
 
 // isIncluded reports whether COPY of a directory or a glob includes the path. It skips the Formfile
-// being built, the root's Formfile, .formignore and .git. They are not content, and their changes
-// would defeat caching and reproducibility.
+// being built, the root's Formfile, locks, .formignore and .git. They are not content, and their
+// changes would defeat caching and reproducibility.
 func (c *buildContext) isIncluded(p string, isDir bool) bool {
-	return p != c.formfile && p != formfileName && p != ignoreFile && path.Base(p) != gitDir && !c.ignore.matchPath(p, isDir)
+	return p != c.formfile && p != formfileName && p != ignoreFile && path.Base(p) != gitDir && (isDir || !c.isLock(p)) && !c.ignore.matchPath(p, isDir)
+}
+
+// isLock reports whether a build writes the file: this build, or that of another Formfile.
+func (c *buildContext) isLock(p string) bool {
+	return lockfile.IsLockName(p) || c.formfile != "" && p == c.formfile+lockfile.Suffix
 }
 
 // A wordError is a problem with one word of a COPY: a source or, after those, the destination.

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/internal/lockfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/whole"
 )
@@ -45,11 +46,14 @@ func Build(ctx context.Context, opts Options) (_ *Result, err error) {
 		return nil, err
 	}
 	defer closeWith(w.close, &err)
-	b := &builder{Options: opts, sources: newSources(w, bctx, opts.Store, opts.Secrets), plan: planSteps(opts.File), pinned: map[string]account{}}
+	b := &builder{Options: opts, sources: newSources(w, bctx, opts.Store, opts.Secrets), plan: planSteps(opts.File), pinned: map[string]account{}, source: newSourceHash()}
 	if err := b.openBase(ctx, base); err != nil {
 		return nil, err
 	}
 	if err := b.resolveSteps(); err != nil {
+		return nil, err
+	}
+	if err := b.applyLock(); err != nil {
 		return nil, err
 	}
 	if err := b.runSteps(ctx); err != nil {
@@ -82,7 +86,7 @@ func (o *Options) validateAndFill() error {
 		return errors.New("build: Context, File, Store and CacheDir are required")
 	case !o.Base.Defined():
 		return errors.New("build: Base is required")
-	case len(o.Key) != ed25519.PrivateKeySize:
+	case len(o.Key) != ed25519.PrivateKeySize && o.Rebuild == nil:
 		return errors.New("build: Key is required")
 	}
 	o.Formfile = cmp.Or(o.Formfile, formfileName)
@@ -112,6 +116,12 @@ type builder struct {
 	mountInputs []*tree // of the current step
 	cached      int
 	warnings    []string
+	layerSteps  []string // the instruction of each of layers
+
+	baseFiles string             // like digest, but independent of compression if the base allows it
+	source    *keyHash           // of the steps so far
+	installs  []lockfile.Install // so far
+	unlocked  bool               // an INSTALL has unknown packages
 }
 
 // baseInfo is cached, so that the builder need not mount a base to learn it.
@@ -134,6 +144,7 @@ func (b *builder) openBase(ctx context.Context, base *store.Base) error {
 		return err
 	}
 	b.digest = fmt.Sprintf("%x", []byte(base.Rootfs.SHA256))
+	b.baseFiles = cmp.Or(hex.EncodeToString(base.Rootfs.Files), b.digest)
 	b.stack = stack{Base: image, IsImage: true}
 	infoFile := filepath.Join(b.ws.dir, "base"+b.ws.kind, b.digest+".json")
 	unpacked := filepath.Join(b.ws.dir, "base"+b.ws.kind, b.digest)
@@ -176,6 +187,7 @@ func (b *builder) openImage(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("inspect the image: %w", err)
 	}
+	b.baseFiles = imageFiles(b.Image)
 	b.digest, b.base = image.id, baseInfo{*rep.Accounts, rep.HasCA, rep.Systemd}
 	b.users = assignUIDs(b.File.Users, b.base.Accounts)
 	return nil
@@ -272,7 +284,7 @@ func (b *builder) runSteps(ctx context.Context) error {
 		if err != nil {
 			return b.addPosition(s, info, err)
 		}
-		c, err := b.cachedStep(ctx, key)
+		c, err := b.cachedStep(ctx, s, key)
 		if err != nil {
 			return fmt.Errorf("check the cache of step %d: %w", info.Index, err)
 		}
@@ -283,6 +295,8 @@ func (b *builder) runSteps(ctx context.Context) error {
 		} else if c, err = b.executeStep(ctx, s, info, key); err != nil {
 			return err
 		}
+		b.hashSource(s)
+		b.recordInstall(s, c)
 		if c.Borrowed {
 			b.pinIDs(s.users.Users, func(string) bool { return true })
 		}
@@ -290,6 +304,7 @@ func (b *builder) runSteps(ctx context.Context) error {
 		out := StepOutcome{Cached: hit, Duration: time.Since(begin)}
 		if c.Entry != nil {
 			b.pushStep(c)
+			b.layerSteps = slices.Insert(b.layerSteps, 0, fmt.Sprintf("step %d: %s", info.Index, info.Text))
 			out.LayerSize = c.Entry.Size
 		}
 		b.Reporter.StepDone(info, out)
@@ -309,13 +324,16 @@ func (b *builder) addMounts(ctx context.Context, s *plannedStep, key string) (_ 
 	return stepKey(key, node, b.mountInputs)
 }
 
-func (b *builder) cachedStep(ctx context.Context, key string) (*cachedStep, error) {
+func (b *builder) cachedStep(ctx context.Context, s *plannedStep, key string) (*cachedStep, error) {
 	if b.NoCache {
 		return nil, nil
 	}
 	c, ok := b.ws.lookupStep(key, b.Store)
 	if !ok {
 		return nil, nil
+	}
+	if !s.fitsLock(c) {
+		return nil, b.ws.releaseLastStep()
 	}
 	whole, err := b.isIntact(ctx, c)
 	if err != nil || whole {
@@ -394,8 +412,10 @@ func (b *builder) mergeTail(ctx context.Context) error {
 			return fmt.Errorf("cache merged layers: %w", err)
 		}
 	}
-	b.layers = b.layers[n:]
+	merged := b.layerSteps[n-1] + ", and the later steps"
+	b.layers, b.layerSteps = b.layers[n:], b.layerSteps[n:]
 	if c.Entry != nil {
+		b.layerSteps = slices.Insert(b.layerSteps, 0, merged)
 		b.layers = slices.Insert(b.layers, 0, *c.Entry)
 	}
 	return nil

@@ -28,6 +28,9 @@ func (e *ContextError) Hint() string {
 
 // Hint returns the next step for the user.
 func (e *StepError) Hint() string {
+	if e.Locked {
+		return "if the archive has dropped a locked version, --no-cache takes the newest ones and updates the lock"
+	}
 	if wantsSecret.MatchString(strings.Join(e.Step.Run, " ")) || authFailed.MatchString(e.Tail) {
 		return "if the step needs a credential, write RUN --mount=type=secret,id=token,env=TOKEN and build with --build-secret id=token,src=FILE; do not use ENV or COPY for it, as every member can read a pack"
 	}

@@ -23,6 +23,7 @@ type ImageOptions struct {
 	NoCache    bool
 	Secrets    map[string][]byte
 	Reporter   Reporter
+	Offline    bool // no RUN has a network, and an ADD that downloads fails
 
 	maxLayers int // maxDockerfileLayers, or fewer in tests
 }

@@ -80,6 +80,9 @@ func (b *imageBuilder) runSteps(ctx context.Context) error {
 		if err := b.checkInputs(n); err != nil {
 			errs = append(errs, b.addLine(n, err))
 		}
+		if b.Offline && slices.ContainsFunc(n.Actions, downloads) {
+			errs = append(errs, b.addLine(n, fmt.Errorf("%s: %w", firstLine(n.Text), ErrOffline)))
+		}
 	}
 	if len(errs) > 0 {
 		return joinErrors(errs)
@@ -102,6 +105,10 @@ func (b *imageBuilder) runSteps(ctx context.Context) error {
 		reporter.StepDone(info, outcome)
 	}
 	return nil
+}
+
+func downloads(a buildplan.Action) bool {
+	return a.From != nil && (a.From.Download != nil || a.From.Git != nil)
 }
 
 func (b *imageBuilder) addLine(n *buildplan.Node, err error) error {
@@ -213,7 +220,7 @@ func (b *imageBuilder) runCommand(ctx context.Context, n *buildplan.Node, info S
 		return err
 	}
 	req.Mode, req.Run = modeRun, &runRequest{
-		Docker: true, Commands: [][]string{n.Run.Args}, Dir: n.Run.Dir, User: cmp.Or(n.Run.User, "0"), NoNetwork: n.Run.NoNetwork,
+		Docker: true, Commands: [][]string{n.Run.Args}, Dir: n.Run.Dir, User: cmp.Or(n.Run.User, "0"), NoNetwork: n.Run.NoNetwork || b.Offline,
 		Env: mergeEnv(hostProxies(), n.Run.Proxies, []string{"SOURCE_DATE_EPOCH=" + strconv.Itoa(Epoch)}), OwnEnv: n.Run.Env,
 		Mounts: []mountRequest{
 			{Mount: buildplan.Mount{Type: formfile.MountSecret, Target: resolv, Mode: 0o644}, Content: servers},
@@ -222,7 +229,7 @@ func (b *imageBuilder) runCommand(ctx context.Context, n *buildplan.Node, info S
 	}
 	last := &tailBuffer{}
 	out := io.MultiWriter(last, reporterWriter{b.Reporter})
-	rep, err := b.runWithMounts(ctx, helperCall{req: req, network: !n.Run.NoNetwork, stdout: out, stderr: out}, n.Run.Mounts, inputs)
+	rep, err := b.runWithMounts(ctx, helperCall{req: req, network: !req.Run.NoNetwork, stdout: out, stderr: out}, n.Run.Mounts, inputs)
 	if err != nil || rep.ExitCode == 0 {
 		return err
 	}

@@ -83,7 +83,7 @@ func lendToStep(r *runRequest) (*loans, error) {
 	if err := l.lendPolicy(); err != nil {
 		return l, fmt.Errorf("lend %s: %w", policyRC, err)
 	}
-	for name, at := range map[string]string{lentLists: "/var/lib/apt/lists", lentDebs: "/var/cache/apt/archives"} {
+	for name, at := range map[string]string{lentLists: "/var/lib/apt/lists", lentDebs: aptDebs} {
 		if _, err := os.Stat(at); errors.Is(err, fs.ErrNotExist) {
 			continue // not Debian; apt-get will be missing, too
 		}
@@ -98,6 +98,7 @@ func lendToStep(r *runRequest) (*loans, error) {
 const (
 	lentLists = "apt-lists"
 	lentDebs  = "apt-debs"
+	lentKept  = "kept" // lockRequest.Dir
 )
 
 // hostDirs returns the host directories that a step borrows, by name below lendDir. They are bound
@@ -106,7 +107,11 @@ func (r *runRequest) hostDirs() map[string]string {
 	if r == nil || !r.Install {
 		return nil
 	}
-	return map[string]string{lentLists: r.AptLists, lentDebs: r.AptDebs}
+	dirs := map[string]string{lentLists: r.AptLists, lentDebs: r.AptDebs}
+	if r.Lock != nil {
+		dirs[lentKept] = r.Lock.Dir
+	}
+	return dirs
 }
 
 // lendResolv mounts text over /etc/resolv.conf, which is often a symlink into the empty /run.

@@ -22,7 +22,15 @@ func (b *builder) writePack(ctx context.Context) (*Result, error) {
 	b.layers = append(b.layers, b.Image...)
 	res := &Result{Steps: len(b.plan), CachedSteps: b.cached, Layers: b.layers}
 	res.Root = store.Root{Name: b.File.Name, Description: b.File.Description, Base: b.Base, Layers: b.layers, Run: run}
-	if res.CID, err = b.Store.PutPack(ctx, res.Root, b.Key); err != nil {
+	res.LayerSteps = append(b.layerSteps, make([]string, len(b.Image))...)
+	res.Root.Source, res.Lock = b.finishSource()
+	if b.Rebuild != nil {
+		res.Root.Author = b.Rebuild.Author
+		res.CID, err = store.PackCID(res.Root)
+	} else {
+		res.CID, err = b.Store.PutPack(ctx, res.Root, b.Key)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("write the pack: %w", err)
 	}
 	b.lintPack()
@@ -91,7 +99,12 @@ func (b *builder) packUser(u formfile.User) (store.User, error) {
 	hash := string(u.PasswordHash)
 	if u.Password != "" {
 		var err error
-		if hash, err = hashPassword(b.Key, b.File.Name, u); err != nil {
+		if b.Rebuild != nil {
+			hash, err = hashWithSalt(u, saltIn(b.Rebuild, u.Username))
+		} else {
+			hash, err = hashPassword(b.Key, b.File.Name, u)
+		}
+		if err != nil {
 			return store.User{}, err
 		}
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/lockfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -34,6 +35,9 @@ type plannedStep struct {
 	folders  bool                    // run with the packages' folders in /run
 	groups   []string                // of its USER, if the Formfile creates that account
 	workdirs map[string]formfile.Pos // of the Formfile
+
+	locked    *lockfile.Install // of an INSTALL: its part of the lock, if that applies
+	installed *lockfile.Install // of an INSTALL that has run
 }
 
 // planSteps returns the steps that need execution. ENV only affects later steps, and RUN creates
@@ -203,6 +207,13 @@ func newKey(first ...string) *keyHash {
 	k := &keyHash{sha256.New()}
 	k.add(cacheVersion)
 	k.add(first...)
+	return k
+}
+
+// newSourceHash starts a digest that packs record. Unlike a key, it outlasts cacheVersion.
+func newSourceHash() *keyHash {
+	k := &keyHash{sha256.New()}
+	k.add("formation/source/1")
 	return k
 }
 

@@ -30,3 +30,16 @@ func PruneCache(ctx context.Context, dir string, since time.Time) (freed int64, 
 	}
 	return freed, nil
 }
+
+// RemoveCache deletes a cache directory that no build uses. Without root, its files belong to the
+// IDs of a user namespace, so os.RemoveAll cannot delete them.
+func RemoveCache(ctx context.Context, dir string) error {
+	if os.RemoveAll(dir) == nil {
+		return nil
+	}
+	spawn, err := newSpawner()
+	if err != nil {
+		return err
+	}
+	return (&workspace{spawn: spawn}).removeTree(ctx, dir)
+}

@@ -277,6 +277,9 @@ func runCommands(r *runRequest) (rep reply, err error) {
 }
 
 func runAll(r *runRequest, who *syscall.Credential, rep *reply) (err error) {
+	if r.Lock != nil {
+		return installLocked(r, rep)
+	}
 	for i, argv := range r.Commands {
 		if i > 0 && i == len(r.Commands)-1 && len(r.Packages) > 0 {
 			if err := findPackages(r, rep); err != nil || rep.ExitCode != 0 {

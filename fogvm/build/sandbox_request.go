@@ -87,6 +87,8 @@ type runRequest struct {
 	AptLists string     `json:"apt_lists"`
 	AptDebs  string     `json:"apt_debs"`
 
+	Lock *lockRequest `json:"lock,omitempty"` // of INSTALL
+
 	Mounts    []mountRequest `json:"mounts"`
 	SecretEnv []string       `json:"secret_env"` // overrides all other variables
 	Docker    bool           `json:"docker"`     // a step of a Dockerfile: nothing but Mounts is lent
@@ -125,6 +127,8 @@ type reply struct {
 	Accounts *accounts `json:"accounts,omitempty"` // inspect
 	HasCA    bool      `json:"has_ca"`             // inspect: the base has CA certificates
 	Systemd  bool      `json:"systemd,omitempty"`  // inspect: the base has systemd
+
+	Lock *lockReply `json:"lock,omitempty"`
 }
 
 const (

@@ -96,6 +96,7 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 	}
 	var entries []copyEntry
 	key, firstNames, capabilities := newKey("context"), map[fileID]string{}, map[string][]byte{}
+	content := newSourceHash()
 	err := fsutil.WalkDir(ctx, c.root.Name(), &filter, func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -109,6 +110,8 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 			return nil
 		case name == formfileName && pattern != formfileName && !d.IsDir():
 			return nil // a change of MEM must not change the files
+		case c.isLock(name) && pattern != name && !d.IsDir():
+			return nil // the first build writes it
 		case d.Type().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0: // the library's Type has permissions too
 			c.addWarning("COPY leaves %s out: neither a file, a directory nor a symlink", name)
 			return nil
@@ -121,6 +124,7 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 			return inputErrorf("%v", err) // not wrapped: the walk skips the rest of a folder on ErrNotExist
 		}
 		key.add(name, (e.Type | e.Perm).String(), e.Link, string(e.Sum[:]))
+		content.add(name, (e.Type | normalPerm(e.Type|e.Perm)).String(), e.Link, string(e.Sum[:]))
 		if value := capabilities[name]; value != nil {
 			key.add("", string(value)) // no file is called ""
 		}
@@ -135,7 +139,7 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 	if shipped {
 		c.warnIfLarge(&formfile.Copy{Sources: []string{path.Clean(pattern)}}, &copySet{entries: entries})
 	}
-	return &tree{id: key.hexSum(), capabilities: capabilities, fill: func(ctx context.Context, dir string) error { return c.writeSnapshot(ctx, dir, entries) }}, nil
+	return &tree{id: key.hexSum(), content: content.h.Sum(nil), capabilities: capabilities, fill: func(ctx context.Context, dir string) error { return c.writeSnapshot(ctx, dir, entries) }}, nil
 }
 
 type fileID struct{ device, inode uint64 }

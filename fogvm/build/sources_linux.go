@@ -26,6 +26,7 @@ type tree struct {
 	// capabilities belong on the files of fill, by path. Only root of the sandbox can set them.
 	capabilities map[string][]byte
 	dir          string
+	content      []byte // of a part of the context: a digest that ignores the umask of the checkout
 }
 
 func imageTree(layers []store.Entry) *tree {

@@ -16,22 +16,15 @@ import (
 )
 
 func (b *builder) executeStep(ctx context.Context, s *plannedStep, info StepInfo, key string) (*cachedStep, error) {
-	dir, err := b.ws.stepDir()
-	if err != nil {
-		return nil, err
-	}
 	started, oldWarnings := time.Now().Unix(), len(b.warnings)
-	if s.step.Op == formfile.OpCopy {
-		err = b.copyFiles(ctx, s, info, dir)
-	} else {
-		err = b.runCommand(ctx, s, info, dir)
-		for why := s.prepareRetry(err); why != ""; why = s.prepareRetry(err) {
-			b.Reporter.Output(fmt.Appendf(nil, "[%s]\n", why))
-			if dir, err = b.ws.stepDir(); err != nil {
-				return nil, err
-			}
-			err = b.runCommand(ctx, s, info, dir)
+	dir, err := b.attemptStep(ctx, s, info)
+	for s.step.Op != formfile.OpCopy {
+		why := s.prepareRetry(err)
+		if why == "" {
+			break
 		}
+		b.Reporter.Output(fmt.Appendf(nil, "[%s]\n", why))
+		dir, err = b.attemptStep(ctx, s, info)
 	}
 	if err != nil {
 		return nil, err
@@ -43,10 +36,25 @@ func (b *builder) executeStep(ctx context.Context, s *plannedStep, info StepInfo
 		return nil, b.addPosition(s, info, err)
 	}
 	c.Text, c.Warnings, c.Borrowed = s.step.Text, slices.Clone(b.warnings[oldWarnings:]), s.borrows
+	c.Install = s.installed
 	if err := b.ws.commitStep(ctx, dir, key, c); err != nil {
 		return nil, fmt.Errorf("cache step %d: %w", info.Index, err)
 	}
 	return c, nil
+}
+
+// attemptStep runs a step once, and returns the stepDir with its result.
+func (b *builder) attemptStep(ctx context.Context, s *plannedStep, info StepInfo) (dir string, err error) {
+	if b.locks(s) {
+		return b.runInstall(ctx, s, info)
+	}
+	if dir, err = b.ws.stepDir(); err != nil {
+		return "", err
+	}
+	if s.step.Op == formfile.OpCopy {
+		return dir, b.copyFiles(ctx, s, info, dir)
+	}
+	return dir, b.runCommand(ctx, s, info, dir, nil)
 }
 
 func (b *builder) copyFiles(ctx context.Context, s *plannedStep, info StepInfo, dir string) (err error) {
@@ -73,8 +81,8 @@ func (b *builder) copyFiles(ctx context.Context, s *plannedStep, info StepInfo, 
 	return nil
 }
 
-// runCommand executes INSTALL, RUN or the final WORKDIR.
-func (b *builder) runCommand(ctx context.Context, s *plannedStep, info StepInfo, dir string) (err error) {
+// runCommand executes INSTALL, RUN or the final WORKDIR. in is nil unless the step is locked.
+func (b *builder) runCommand(ctx context.Context, s *plannedStep, info StepInfo, dir string, in *installRun) (err error) {
 	run := s.newRunRequest()
 	run.Start = shellForm(b.File.Entrypoint)
 	run.Owner, _, _ = strings.Cut(b.File.User, ":")
@@ -84,7 +92,18 @@ func (b *builder) runCommand(ctx context.Context, s *plannedStep, info StepInfo,
 			return err
 		}
 	}
-	if run.Install {
+	if run.NoNetwork = network && b.Rebuild != nil; run.NoNetwork {
+		network = false
+	}
+	var stdin *os.File
+	if in != nil {
+		run.Lock, stdin = &in.request, in.kept
+	}
+	if stdin != nil { // kept packages are not yet verified, so they must stay out of the shared cache
+		if run.AptLists, run.AptDebs, err = makeAptDirs(dir); err != nil {
+			return err
+		}
+	} else if run.Install {
 		lists, debs, release, err := b.ws.aptDirs(b.digest)
 		if err != nil {
 			return fmt.Errorf("package cache: %w", err)
@@ -94,10 +113,13 @@ func (b *builder) runCommand(ctx context.Context, s *plannedStep, info StepInfo,
 	}
 	last := &tailBuffer{}
 	out := io.MultiWriter(last, reporterWriter{b.Reporter})
-	rep, err := b.runWithMounts(ctx, helperCall{network: network, stdout: out, stderr: out, req: request{
+	rep, err := b.runWithMounts(ctx, helperCall{network: network, stdin: stdin, stdout: out, stderr: out, req: request{
 		Mode: modeRun, Stack: b.stackIn(dir), Work: filepath.Join(dir, "fs"), Run: run,
 	}}, mountsNode(s.step).Mounts(), b.mountInputs)
 	b.warnings = append(b.warnings, rep.Warnings...)
+	if rep.Lock != nil {
+		in.reply = *rep.Lock
+	}
 	switch {
 	case err != nil:
 		return b.addPosition(s, info, err)

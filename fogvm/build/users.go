@@ -14,6 +14,7 @@ import (
 
 	"github.com/GehirnInc/crypt/sha512_crypt"
 
+	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -157,6 +158,21 @@ func hashPassword(key ed25519.PrivateKey, pack string, u formfile.User) (string,
 	// Twelve bytes are sixteen characters, the longest salt; crypt's alphabet
 	// has . where base64 has +.
 	salt := strings.ReplaceAll(base64.StdEncoding.EncodeToString(mac.Sum(nil)[:12]), "+", ".")
+	return hashWithSalt(u, salt)
+}
+
+// saltIn returns the salt of a user's password in a pack, or another if the pack has none. It
+// ignores the pack's number of rounds, which a stranger could make endless.
+func saltIn(pack *store.Root, name string) string {
+	for _, u := range pack.Run.Users {
+		if f := strings.Split(u.PasswordHash, "$"); u.Name == name && len(f) == 5 && f[3] != "" {
+			return f[3]
+		}
+	}
+	return "none"
+}
+
+func hashWithSalt(u formfile.User, salt string) (string, error) {
 	hash, err := sha512_crypt.New().Generate([]byte(u.Password), []byte(fmt.Sprintf("$6$rounds=%d$%s", hashRounds, salt)))
 	if err != nil {
 		return "", fmt.Errorf("hash password of %s: %w", u.Username, err)

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/lockfile"
 	"github.com/formthefog/formation/store"
 )
 
@@ -212,6 +213,8 @@ type cachedStep struct {
 	// Kept is true if "upper" is needed even without a layer: for a step of a Dockerfile, a cache
 	// mount, or an unpacked layer of an image.
 	Kept bool `json:"kept,omitempty"`
+	// Install has the packages of an INSTALL, if the build locked them.
+	Install *lockfile.Install `json:"install,omitempty"`
 
 	dir string // holds "upper"; stays until the build ends
 }
@@ -414,11 +417,18 @@ func (w *workspace) aptDirs(digest string) (lists, debs string, release func() e
 	default:
 		release = lock.Close
 	}
+	if lists, debs, err = makeAptDirs(dir); err != nil {
+		return "", "", nil, errors.Join(err, release())
+	}
+	return lists, debs, release, nil
+}
+
+func makeAptDirs(dir string) (lists, debs string, err error) {
 	lists, debs = filepath.Join(dir, "lists"), filepath.Join(dir, "debs")
 	for _, d := range []string{lists, debs, filepath.Join(lists, "partial"), filepath.Join(debs, "partial")} {
 		if err := os.MkdirAll(d, 0o755); err != nil {
-			return "", "", nil, errors.Join(err, release())
+			return "", "", err
 		}
 	}
-	return lists, debs, release, nil
+	return lists, debs, nil
 }

@@ -1,0 +1,64 @@
+package build
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/formthefog/formation/internal/lockfile"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// PackageStore keeps the packages of INSTALL steps; *store.Store implements it.
+type PackageStore interface {
+	KeepPackages(install store.Digest, e store.Entry) error
+	KeptPackages(install store.Digest) (store.Entry, error)
+}
+
+// LockError means that an INSTALL cannot get the packages of the lock.
+type LockError struct {
+	File string
+	Pos  formfile.Pos
+	// Dropped lists the locked packages of which the archive has only other versions. It is empty
+	// if a rebuild lacks the lock or the kept packages.
+	Dropped []lockfile.Package
+	// Unlocked is set if a rebuild finds no part of the lock that fits the step and the base.
+	Unlocked bool
+}
+
+func (e *LockError) Error() string {
+	why := "the packages that INSTALL took are not on this machine"
+	if e.Unlocked {
+		why = "the lock is missing, or was written for another INSTALL or base"
+	}
+	if len(e.Dropped) > 0 {
+		var names []string
+		for _, p := range e.Dropped[:min(len(e.Dropped), 5)] {
+			names = append(names, p.Name+" "+p.Version)
+		}
+		if more := len(e.Dropped) - len(names); more > 0 {
+			names = append(names, fmt.Sprintf("%d more", more))
+		}
+		why = "the archive no longer has these locked packages: " + strings.Join(names, ", ")
+	}
+	return fmt.Sprintf("%s:%d:%d: %s", e.File, e.Pos.Line, e.Pos.Col, why)
+}
+
+// A lockRequest makes an INSTALL report its packages, and keep them.
+type lockRequest struct {
+	Locked *lockfile.Install `json:"locked"` // nil: take the newest versions
+	// Replay means that standard input has the kept packages, which replace the archive.
+	Replay bool   `json:"replay"`
+	Dir    string `json:"dir"` // an empty folder of the host; without Replay it gets keptName
+}
+
+// keptName is the file with the packages of one INSTALL. It is a part of the archive: the signed
+// indexes and the .deb files, each under its URL without the scheme.
+const keptName = "packages.tar.zst"
+
+// A lockReply is the answer to a lockRequest.
+type lockReply struct {
+	Packages []lockfile.Package `json:"packages"`
+	Dropped  []lockfile.Package `json:"dropped,omitempty"` // as in LockError
+	Started  bool               `json:"started"`           // all packages were there, and dpkg has run
+}
