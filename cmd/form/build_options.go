@@ -17,7 +17,7 @@ import (
 
 func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
 	f.StringVarP(&o.File, "file", "f", "", "the Formfile or Dockerfile (default DIR/Formfile, else DIR/Dockerfile)")
-	f.BoolVar(&o.NoCache, "no-cache", false, "run every build step again")
+	f.BoolVar(&o.NoCache, "no-cache", false, "run every build step again, with the newest packages; updates Formfile.lock")
 	f.BoolVarP(&o.Verbose, "verbose", "v", false, "show the output of the build steps")
 	f.StringVar(&o.Pull, "pull", "", "when to pull from the registry: always, missing or never (default: always for an IMAGE, missing for a FROM)")
 	f.StringVar(&o.Target, "target", "", "the stage of the Dockerfile to build (default: the last)")

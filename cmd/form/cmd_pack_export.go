@@ -22,9 +22,10 @@ import (
 )
 
 type exportOptions struct {
-	out     string
-	noBase  bool
-	forIPFS bool
+	out      string
+	noBase   bool
+	forIPFS  bool
+	packages bool
 }
 
 func newPackExportCommand(a *app) *cobra.Command {
@@ -44,6 +45,7 @@ signatures, so that IPFS keeps them. The command then prints that CID.`,
 	c.Flags().StringVarP(&o.out, "output", "o", "", "the CAR file to write, or - for standard output")
 	c.Flags().BoolVar(&o.noBase, "no-base", false, "omit the base; form pack import then needs the base to be present")
 	c.Flags().BoolVar(&o.forIPFS, "ipfs", false, "write a file that IPFS can pin with its signatures; older versions of form cannot import it")
+	c.Flags().BoolVar(&o.packages, "packages", false, "add the packages that INSTALL took, so that others can rebuild the pack")
 	return c
 }
 
@@ -56,6 +58,9 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	if o.noBase {
 		opts = append(opts, store.WithoutBase())
 	}
+	if o.packages {
+		opts = append(opts, store.WithPackages())
+	}
 	answer := exportJSON{CID: id.String()}
 	if o.forIPFS {
 		opts = append(opts, store.ForIPFS())
@@ -65,6 +70,13 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 		}
 		answer.IPFSRoot = root.String()
 	}
+	export := func(w io.Writer) error {
+		err := s.Export(ctx, id, w, opts...)
+		if errors.Is(err, store.ErrNoPackages) {
+			return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("export it on the machine that built it, or omit --packages")
+		}
+		return err
+	}
 	if o.out == "" {
 		return usererr.Errorf(api.ExitUsage, "form pack export needs an output file").Hint("form pack export %s -o %s.car", arg, arg)
 	}
@@ -72,11 +84,11 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 		if cli.IsTerminal(a.stdout) {
 			return usererr.Errorf(api.ExitUsage, "a CAR file is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")
 		}
-		return s.Export(ctx, id, a.stdout, opts...)
+		return export(a.stdout)
 	}
 	task := a.p.Start("exporting")
 	defer task.Done()
-	size, err := writeAtomically(o.out, func(w io.Writer) error { return s.Export(ctx, id, w, opts...) })
+	size, err := writeAtomically(o.out, export)
 	if err != nil {
 		return err
 	}

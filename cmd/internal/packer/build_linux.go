@@ -36,13 +36,17 @@ func (p *Packer) buildFormfile(ctx context.Context, in buildInput, baseID cid.Ci
 	if err != nil {
 		return cid.Undef, err
 	}
+	old, err := in.loadLock()
+	if err != nil && !in.noCache { // --no-cache replaces a damaged lock
+		return cid.Undef, err
+	}
+	options := p.buildOptions(ctx, in, baseID)
+	if options.Key = key; !in.noCache {
+		options.Lock = old
+	}
 	task := progress.Start(ctx, KindBuild, "building "+in.file.Name)
 	defer task.Done()
-	res, err := build.Build(ctx, build.Options{
-		Context: in.dir, File: in.file, Formfile: in.inContext(), Store: p.Store, Base: baseID, Image: in.layers, Secrets: in.secrets,
-		CacheDir: p.StepCache(), NoCache: in.noCache, Key: key,
-		Reporter: newReporter(ctx, in.verbose), Logger: p.logger(),
-	})
+	res, err := build.Build(ctx, options)
 	task.Done()
 	if err != nil {
 		return cid.Undef, explainBuildError(ctx, err)
@@ -52,8 +56,17 @@ func (p *Packer) buildFormfile(ctx context.Context, in buildInput, baseID cid.Ci
 			emitDiagnostic(ctx, w) // the Formfile's own warnings were emitted before
 		}
 	}
+	in.updateLock(ctx, old, res.Lock)
 	progress.Note(ctx, KindBuild, "built %s: %s (%d cached), %s", in.file.Name, phrase.Count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
 	return res.CID, nil
+}
+
+func (p *Packer) buildOptions(ctx context.Context, in buildInput, baseID cid.Cid) build.Options {
+	return build.Options{
+		Context: in.dir, File: in.file, Formfile: in.inContext(), Store: p.Store, Base: baseID, Image: in.layers, Secrets: in.secrets,
+		CacheDir: p.StepCache(), NoCache: in.noCache, Packages: p.Store, Rebuild: p.rebuilt,
+		Reporter: newReporter(ctx, in.verbose), Logger: p.logger(),
+	}
 }
 
 // newReporter emits the steps, and with verbose also their output. Without verbose, the output
@@ -100,6 +113,10 @@ func explainBuildError(ctx context.Context, err error) error {
 		e := usererr.Errorf(api.ExitFailed, "%s", text).Hint("%s", step.Hint())
 		e.Err = step
 		return e
+	case errors.As(err, new(*build.LockError)):
+		return usererr.Errorf(api.ExitFailed, "%w", err).
+			Hint("to take the newest versions and update the lock, add --no-cache").
+			Hint("to keep the locked versions, import a pack that was built with them and exported with --packages")
 	case errors.Is(err, build.ErrDownload):
 		return usererr.Errorf(api.ExitFailed, "%w", err).Hint("check the address and this machine's network; HTTPS_PROXY sets a proxy")
 	case errors.Is(err, build.ErrUnsupported):
@@ -175,7 +192,7 @@ func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.I
 	task := progress.Start(ctx, KindBuild, "building "+name)
 	res, err := build.BuildImage(ctx, build.ImageOptions{
 		Plan: compiled.Plan, Dockerfile: name, Context: b.Dir, Store: p.Store, CacheDir: p.StepCache(),
-		NoCache: b.NoCache, Secrets: b.Secrets, Reporter: newReporter(ctx, b.Verbose),
+		NoCache: b.NoCache, Offline: p.rebuilt != nil, Secrets: b.Secrets, Reporter: newReporter(ctx, b.Verbose),
 	})
 	task.Done()
 	if err != nil {
@@ -185,7 +202,7 @@ func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.I
 		progress.Warn(ctx, KindBuild, "%s", w)
 	}
 	progress.Note(ctx, KindBuild, "built %s: %s (%d cached), %s", name, phrase.Count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
-	origin := "Dockerfile on " + cmp.Or(compiled.Base, "scratch")
+	origin := dockerfileOrigin + cmp.Or(compiled.Base, "scratch")
 	return &image.Image{Name: origin[:min(len(origin), runcfg.MaxImageName)], Config: compiled.Config, Layers: res.Layers}, nil
 }
 

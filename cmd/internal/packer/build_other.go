@@ -4,6 +4,7 @@ package packer
 
 import (
 	"context"
+	"os"
 	"time"
 
 	"github.com/ipfs/go-cid"
@@ -20,6 +21,12 @@ func SandboxMain() {}
 func (p *Packer) buildFormfile(context.Context, buildInput, cid.Cid) (cid.Cid, error) {
 	return cid.Undef, NotLinuxError()
 }
+
+func (p *Packer) rebuildDraft(context.Context, buildInput, *RebuildResult) (Draft, []string, error) {
+	return Draft{}, nil, NotLinuxError()
+}
+
+func removeCache(_ context.Context, dir string) error { return os.RemoveAll(dir) }
 
 func (p *Packer) buildBase(context.Context, BaseRequest) (cid.Cid, error) {
 	return cid.Undef, NotLinuxError()

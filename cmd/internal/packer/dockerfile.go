@@ -13,6 +13,9 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
+// dockerfileOrigin starts the name of an image that a Dockerfile has built.
+const dockerfileOrigin = "Dockerfile on "
+
 // DockerBuild describes the build of a Dockerfile.
 type DockerBuild struct {
 	Dir     string            // the build context

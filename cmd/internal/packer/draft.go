@@ -94,10 +94,15 @@ func (p *Packer) draftImagePack(ctx context.Context, in buildInput) (d Draft, er
 	if _, err := p.Key(); err != nil {
 		return d, err
 	}
-	root := &store.Root{Name: in.name}
-	if root.Base, err = p.EnsureBase(ctx, formfile.DefaultFrom); err != nil {
+	base, err := p.EnsureBase(ctx, formfile.DefaultFrom)
+	if err != nil {
 		return d, err
 	}
+	return p.draftImageOn(ctx, in, base)
+}
+
+func (p *Packer) draftImageOn(ctx context.Context, in buildInput, base cid.Cid) (d Draft, err error) {
+	root := &store.Root{Name: in.name, Base: base}
 	img, err := p.obtainImage(ctx, in.source, in)
 	if err != nil {
 		return d, err
@@ -133,16 +138,24 @@ func (p *Packer) Finish(ctx context.Context, d Draft, name string, o Overrides) 
 	if d.ID.Defined() && len(o) == 0 {
 		return d.ID, nil
 	}
+	root, err := d.withFlags(ctx, name, o)
+	if err != nil {
+		return cid.Undef, err
+	}
+	return p.Sign(ctx, root)
+}
+
+func (d Draft) withFlags(ctx context.Context, name string, o Overrides) (store.Root, error) {
 	root := *d.Root
 	root.Name = cmp.Or(name, root.Name)
 	note, err := o.apply(&root.Run)
 	if err != nil {
-		return cid.Undef, err
+		return root, err
 	}
 	if d.image != nil {
 		cfg, err := noteImageConfig(ctx, d.image, root.Run.Entrypoint)
 		if err != nil {
-			return cid.Undef, err
+			return root, err
 		}
 		if len(cfg.Entrypoint) == 0 { // as with --command bash
 			root.Run.Entrypoint = nil
@@ -151,7 +164,7 @@ func (p *Packer) Finish(ctx context.Context, d Draft, name string, o Overrides) 
 	if note != "" {
 		progress.Note(ctx, KindSettings, "%s", note)
 	}
-	return p.Sign(ctx, root)
+	return root, nil
 }
 
 // runBuild gets the base and the image that a Formfile needs, and builds it.

@@ -95,6 +95,12 @@ func (p *Packer) resolveFrom(ctx context.Context, in *buildInput) (base string, 
 // pullUnlessBase pulls an image from Docker Hub's library. It returns nil if the name belongs to a
 // local base or to a base from a trusted publisher.
 func (p *Packer) pullUnlessBase(ctx context.Context, name string, policy image.PullPolicy) (*image.Image, error) {
+	if p.rebuilt != nil { // the pack tells what the name meant to its author
+		if p.rebuilt.Run.Image == "" {
+			return nil, nil
+		}
+		return p.PullImage(ctx, name, policy)
+	}
 	if _, err := p.Store.Resolve(name); !errors.Is(err, store.ErrNotFound) {
 		return nil, err
 	}

@@ -83,6 +83,17 @@ func (p *Packer) importImage(ctx context.Context, title string, read func(*image
 
 // PullImage imports an image of a registry. Its error has an exit code and hints.
 func (p *Packer) PullImage(ctx context.Context, ref string, policy image.PullPolicy) (*image.Image, error) {
+	if pinned, name := p.recordedImage(ref); pinned != "" {
+		img, err := p.pullImage(ctx, pinned, policy)
+		if err == nil {
+			img.Name = name
+		}
+		return img, err
+	}
+	return p.pullImage(ctx, ref, policy)
+}
+
+func (p *Packer) pullImage(ctx context.Context, ref string, policy image.PullPolicy) (*image.Image, error) {
 	img, err := p.importImage(ctx, "pulling "+ref, func(im *image.Importer) (*image.Image, error) {
 		img, err := im.Pull(ctx, ref, policy)
 		if _, refused := errors.AsType[*image.InsecureError](err); refused || policy != image.PullAlways || !errors.Is(err, image.ErrUnreachable) {

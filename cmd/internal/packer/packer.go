@@ -30,6 +30,8 @@ type Packer struct {
 	Mirrors  string       // optional: the value of MirrorsVariable
 	Insecure string       // optional: the value of InsecureVariable
 	Logger   *slog.Logger // optional
+
+	rebuilt *store.Root // set by Rebuild: the pack under test
 }
 
 // Swarm supplies the bases that the store lacks.
@@ -50,6 +52,7 @@ const (
 	KindSettings    progress.Kind = "settings"    // a setting of an image or a pack is dropped
 	KindCredentials progress.Kind = "credentials" // a pack seems to contain a credential
 	KindSource      progress.Kind = "source"      // a name could also mean something else
+	KindLock        progress.Kind = "lock"        // Formfile.lock was written, or is old
 	KindPrune       progress.Kind = "prune"       // space was freed
 )
 

@@ -25,9 +25,9 @@ type Request struct {
 	Name      string // of the pack; "" means the Formfile's, the image's or the folder's
 	Pull      string // always, missing or never; "" means always for Source, and missing for FROM
 	Target    string // the stage of a Dockerfile; "" means the last
-	NoCache   bool
-	Verbose   bool // also emit the output of the build steps
-	Generated bool // a program wrote the Formfile, so its warnings are of no use to the user
+	NoCache   bool   // run every step again; INSTALL takes the newest packages, and updates the lock
+	Verbose   bool   // also emit the output of the build steps
+	Generated bool   // a program wrote the Formfile, so its warnings are of no use to the user
 	Overrides Overrides
 
 	// BuildArgs and BuildSecrets are written as for docker build --build-arg and --secret. They may
@@ -52,12 +52,13 @@ type buildInput struct {
 	ships   bool // members will read the pack, so warn about credentials in it
 
 	// For a Formfile only:
-	dir      string // absolute
-	formfile string // absolute
-	text     []byte
-	file     *formfile.File
-	from     packSource    // the file that FROM names, if it names one
-	layers   []store.Entry // of the image that FROM names
+	dir       string // absolute
+	formfile  string // absolute
+	text      []byte
+	file      *formfile.File
+	from      packSource    // the file that FROM names, if it names one
+	layers    []store.Entry // of the image that FROM names
+	generated bool          // nobody keeps the Formfile, so it gets no lock file
 }
 
 // inContext returns the Formfile's path relative to the build context.
@@ -83,7 +84,7 @@ func readContext(r Request) (in buildInput, err error) {
 		if err := in.loadFormfile(); err != nil {
 			return in, err
 		}
-		if r.Generated {
+		if in.generated = r.Generated; in.generated {
 			in.file.Warnings = nil
 		}
 	}
