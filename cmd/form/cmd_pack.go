@@ -24,7 +24,7 @@ import (
 func newPackCommand(a *app) *cobra.Command {
 	return newGroupCommand("pack", "build, inspect and share packs",
 		newPackValidateCommand(a), newPackBuildCommand(a), newShipCommand(a), newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
-		newPackDiffCommand(a), newPackPublishCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
+		newPackDiffCommand(a), newPackSBOMCommand(a), newPackPublishCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
 }
 
 func newPackLsCommand(a *app) *cobra.Command {

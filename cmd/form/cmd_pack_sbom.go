@@ -1,0 +1,41 @@
+package main
+
+import (
+	"context"
+	"errors"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/sbom"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+func newPackSBOMCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "sbom CID|NAME", Short: "list the packages of a pack, as CycloneDX",
+		Long: `Prints a software bill of materials in CycloneDX JSON: the kernel, the distribution, and the
+Debian or Alpine packages that the layers of a local pack contain. Files from COPY, pip or
+npm are not listed.`,
+		Args: argsBetween(1, 1, "one CID or NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackSBOM(cmd.Context(), s, args[0]) })
+		},
+	}
+}
+
+func (a *app) runPackSBOM(ctx context.Context, s *store.Store, arg string) error {
+	id, err := packer.Resolve(ctx, s, arg)
+	if err != nil {
+		return err
+	}
+	bom, err := sbom.Describe(ctx, s, id)
+	if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete) {
+		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to fetch a pack: form pack pull %s", id)
+	} else if err != nil {
+		return err
+	}
+	return sbom.Write(a.stdout, bom)
+}

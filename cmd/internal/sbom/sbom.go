@@ -1,0 +1,124 @@
+// Package sbom lists the packages of a pack in CycloneDX.
+//
+// It reads the databases of dpkg and apk from the layers themselves, as the guest would see them,
+// and ignores the list that a base declares. One pack always gives the same bytes. The layers may
+// be hostile. Not guaranteed: that a database tells the truth about the files, or that it lists
+// what COPY, pip or npm have added.
+package sbom
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"iter"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+
+	cdx "github.com/CycloneDX/cyclonedx-go"
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/store"
+)
+
+// Describe returns the bill of a pack that is complete in s.
+func Describe(ctx context.Context, s *store.Store, id cid.Cid) (*cdx.BOM, error) {
+	pack, err := s.Pack(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	base, err := s.Base(ctx, pack.Base)
+	if err != nil {
+		return nil, err
+	}
+	found := map[string]cdx.Component{} // by reference; services may share packages
+	for _, layers := range listRoots(pack, base) {
+		files, err := readFiles(ctx, s, layers)
+		if err != nil {
+			return nil, fmt.Errorf("pack %s: %w", id, err)
+		}
+		for c := range eachComponent(files) {
+			if found[c.BOMRef] = c; len(found) > maxPackages {
+				return nil, fmt.Errorf("pack %s lists more than %d packages", id, maxPackages)
+			}
+		}
+	}
+	components := []cdx.Component{{
+		BOMRef: "kernel", Type: cdx.ComponentTypeOS, Name: "linux", Version: base.KernelVersion,
+		Hashes: &[]cdx.Hash{{Algorithm: cdx.HashAlgoSHA256, Value: fmt.Sprintf("%x", []byte(base.Kernel.SHA256))}},
+	}}
+	for _, ref := range slices.Sorted(maps.Keys(found)) {
+		components = append(components, found[ref])
+	}
+	properties := []cdx.Property{{Name: "formation:base", Value: pack.Base.String()}}
+	if pack.Run.Image != "" {
+		properties = append(properties, cdx.Property{Name: "formation:image", Value: pack.Run.Image})
+	}
+	bom := cdx.NewBOM()
+	bom.Components = &components
+	bom.Metadata = &cdx.Metadata{Component: &cdx.Component{
+		BOMRef: id.String(), Type: cdx.ComponentTypeApplication, Name: pack.Name, Version: id.String(), Description: pack.Description, Properties: &properties,
+	}}
+	return bom, nil
+}
+
+// Write writes a bill as JSON, in version 1.6 of CycloneDX, which more scanners read than the latest.
+func Write(w io.Writer, bom *cdx.BOM) error {
+	return cdx.NewBOMEncoder(w, cdx.BOMFileFormatJSON).SetPretty(true).SetEscapeHTML(false).EncodeVersion(bom, cdx.SpecVersion1_6)
+}
+
+// listRoots returns the layers, topmost first, of each root file system of a pack.
+func listRoots(pack *store.Root, base *store.Base) (roots [][]store.Entry) {
+	for _, service := range pack.Run.Services {
+		var layers []store.Entry
+		for _, i := range service.Layers { // the store has checked the indexes
+			layers = append(layers, pack.Layers[i])
+		}
+		roots = append(roots, layers)
+	}
+	switch {
+	case len(roots) > 0:
+		return roots
+	case pack.Run.Image != "":
+		return [][]store.Entry{pack.Layers}
+	}
+	return [][]store.Entry{append(slices.Clone(pack.Layers), base.Rootfs)}
+}
+
+// eachComponent yields the distribution and the packages of one root file system.
+func eachComponent(files map[string]string) iter.Seq[cdx.Component] {
+	id, version := parseOSRelease(cmp.Or(files[etcRelease], files[usrRelease]))
+	distro := strings.Trim(id+"-"+version, "-")
+	return func(yield func(cdx.Component) bool) {
+		if id != "" && !yield(cdx.Component{BOMRef: "os:" + distro, Type: cdx.ComponentTypeOS, Name: id, Version: version}) {
+			return
+		}
+		for _, p := range parseDpkgStatus(files[dpkgStatus]) {
+			if !yield(p.component("deb", cmp.Or(id, "debian"), distro)) {
+				return
+			}
+		}
+		for _, p := range parseApkDatabase(cmp.Or(files[apkDatabase], files[usrApkDatabase])) {
+			if !yield(p.component("apk", cmp.Or(id, "alpine"), distro)) {
+				return
+			}
+		}
+	}
+}
+
+var purlSpelling = strings.NewReplacer("+", "%20", "%3A", ":")
+
+// component names the package by a package URL. Scanners find advisories by its source package.
+func (p osPackage) component(kind, vendor, distro string) cdx.Component {
+	part := func(s string) string { return purlSpelling.Replace(url.QueryEscape(s)) }
+	var qualifiers []string
+	for _, q := range [][2]string{{"arch", p.arch}, {"distro", distro}, {"upstream", p.source}} {
+		if q[1] != "" {
+			qualifiers = append(qualifiers, q[0]+"="+part(q[1]))
+		}
+	}
+	purl := strings.TrimSuffix(fmt.Sprintf("pkg:%s/%s/%s@%s?%s", kind, part(vendor), part(p.name), part(p.version), strings.Join(qualifiers, "&")), "?")
+	return cdx.Component{BOMRef: purl, Type: cdx.ComponentTypeLibrary, Name: p.name, Version: p.version, PackageURL: purl}
+}
