@@ -29,7 +29,7 @@ const (
 // ExportOption is an option of Export.
 type ExportOption func(*exportOptions)
 
-type exportOptions struct{ noBase, forIPFS, packages bool }
+type exportOptions struct{ noBase, forIPFS bool }
 
 func newExportOptions(opts []ExportOption) (o exportOptions) {
 	for _, opt := range opts {
@@ -61,16 +61,6 @@ func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportO
 	if err != nil {
 		return err
 	}
-	var packages []wirePackages
-	if o.packages {
-		n, err := s.loadRoot(c)
-		if err == nil {
-			packages, err = s.packageNodes(n)
-		}
-		if err != nil {
-			return err
-		}
-	}
 	out := &carWriter{w: bufio.NewWriterSize(w, 256<<10), seen: map[digest]bool{}}
 	codec := uint64(cid.DagCBOR)
 	if o.forIPFS {
@@ -90,9 +80,6 @@ func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportO
 		if err := s.exportImage(ctx, out, e); err != nil {
 			return fmt.Errorf("image %s: %w", e.Root, err)
 		}
-	}
-	if err := s.exportPackages(ctx, out, packages); err != nil {
-		return err
 	}
 	return out.w.Flush()
 }
@@ -264,10 +251,10 @@ func isPipe(f io.ReaderAt) bool {
 type carIndex struct {
 	at         io.ReaderAt
 	root       cid.Cid
+	packages   []wirePackages
 	blocks     map[digest]location
 	signatures map[cid.Cid][]byte // signature blocks, by the root that they sign
-	packages   []wirePackages
-	ipfs       *wireIPFSRoot // nil if the file's root is the pack itself
+	ipfs       *wireIPFSRoot      // nil if the file's root is the pack itself
 }
 
 // followIPFSRoot replaces an IPFS root with the pack that it links to.

@@ -1,10 +1,12 @@
 package store
 
 import (
+	"bufio"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 
 	"github.com/ipfs/go-cid"
@@ -107,12 +109,28 @@ type wirePackages struct {
 // ErrNoPackages means that the store lacks the packages that a pack's INSTALL took.
 var ErrNoPackages = errors.New("the packages of its INSTALL steps are not on this machine")
 
-// WithPackages adds the packages that a rebuild of the pack needs. Export then returns
-// ErrNoPackages, before it writes anything, if the store lacks them.
-func WithPackages() ExportOption { return func(o *exportOptions) { o.packages = true } }
+// ExportWithPackages is Export, followed by the packages that a rebuild of the pack needs. It
+// returns ErrNoPackages, before it writes anything, if the store lacks them.
+func (s *Store) ExportWithPackages(ctx context.Context, c cid.Cid, w io.Writer, opts ...ExportOption) error {
+	nodes, err := s.packageNodes(c)
+	if err != nil {
+		return fmt.Errorf("export %s: %w", c, err)
+	}
+	if err := s.Export(ctx, c, w, opts...); err != nil {
+		return err
+	}
+	if err := s.exportPackages(ctx, &carWriter{w: bufio.NewWriter(w), seen: map[digest]bool{}}, nodes); err != nil {
+		return fmt.Errorf("export %s: %w", c, err)
+	}
+	return nil
+}
 
 // packageNodes returns a node for each INSTALL of a pack.
-func (s *Store) packageNodes(n rootNode) ([]wirePackages, error) {
+func (s *Store) packageNodes(c cid.Cid) ([]wirePackages, error) {
+	n, err := s.loadRoot(c)
+	if err != nil {
+		return nil, err
+	}
 	var nodes []wirePackages
 	for _, install := range n.installs() {
 		e, err := s.KeptPackages(install)
@@ -139,7 +157,7 @@ func (s *Store) exportPackages(ctx context.Context, out *carWriter, nodes []wire
 			return fmt.Errorf("packages %s: %w", w.Image.Root, err)
 		}
 	}
-	return nil
+	return out.w.Flush()
 }
 
 // notePackages remembers a block of a CAR file if it is a node of packages.

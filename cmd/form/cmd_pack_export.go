@@ -58,8 +58,12 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	if o.noBase {
 		opts = append(opts, store.WithoutBase())
 	}
+	write := s.Export
 	if o.packages {
-		opts = append(opts, store.WithPackages())
+		write = s.ExportWithPackages
+		if root, err := s.Pack(ctx, id); err == nil && root.Source == nil { // Export reports the error
+			a.p.Warn("the pack records no packages: it has no Formfile, or an older form built it")
+		}
 	}
 	answer := exportJSON{CID: id.String()}
 	if o.forIPFS {
@@ -71,7 +75,7 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 		answer.IPFSRoot = root.String()
 	}
 	export := func(w io.Writer) error {
-		err := s.Export(ctx, id, w, opts...)
+		err := write(ctx, id, w, opts...)
 		if errors.Is(err, store.ErrNoPackages) {
 			return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("export it on the machine that built it, or omit --packages")
 		}

@@ -173,3 +173,24 @@ func TestConcurrentShipsShareTheStoreAndTheConnection(t *testing.T) {
 		t.Errorf("%d instances; the store is open: %v", got, c.cfg.Store.open.Load() != nil)
 	}
 }
+
+// An upgrade of form adds the record of the source to a pack whose files have not changed.
+func TestRecordOfTheSourceAloneIsNoNewRelease(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c := n.dial()
+	old := putPack(t, c, "files")
+	must(t, n.state.SetNode(t.Context(), crdt.Node{Holds: []string{old.String()}}))
+	must(t, c.WithStore(t.Context(), func(s *store.Store) error {
+		root, err := s.Pack(t.Context(), old)
+		must(t, err)
+		root.Source = &store.SourceRecord{Digest: make([]byte, 32)}
+		next, err := s.PutPack(t.Context(), *root, ownerKey)
+		must(t, err)
+		got, err := c.ComparePacks(t.Context(), s, old.String(), next, root)
+		if got != SamePack {
+			t.Errorf("got %d, want SamePack", got)
+		}
+		return err
+	}))
+}
