@@ -9,6 +9,8 @@
 //   - The same base, Formfile, context and author key give the same CID, as long as INSTALL gets
 //     the same packages and RUN does the same thing. The builder normalises times, order, owners
 //     and overlay marks, and removes the logs, caches and backups of package managers.
+//   - With Options.Lock, INSTALL gets the locked version of each package, or fails. apt verifies
+//     kept packages as it does downloaded ones, except that their indexes may have expired.
 //   - The guest creates the accounts, so no layer contains one. Password hashes are in the run
 //     configuration, with a salt derived from the author's key.
 //   - COPY reads nothing outside the context, not even through symlinks or globs.
@@ -109,8 +111,8 @@ type Result struct {
 
 	// LayerSteps has the instruction that made each layer, as in Layers, and "" for an image's.
 	LayerSteps []string
-	// Lock lists the packages that were installed. It is nil without Options.Packages, and if an
-	// older version has cached an INSTALL.
+	// Lock lists the packages that were installed. It is nil without Options.Packages, and if the
+	// packages of an INSTALL are unknown; Warnings then says why.
 	Lock *lockfile.Lock
 }
 

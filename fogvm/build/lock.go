@@ -61,4 +61,6 @@ type lockReply struct {
 	Packages []lockfile.Package `json:"packages"`
 	Dropped  []lockfile.Package `json:"dropped,omitempty"` // as in LockError
 	Started  bool               `json:"started"`           // all packages were there, and dpkg has run
+	// Unlockable says why the step has installed packages that it can neither list nor keep.
+	Unlockable string `json:"unlockable,omitempty"`
 }

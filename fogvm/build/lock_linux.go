@@ -105,6 +105,9 @@ func (b *builder) tryInstall(ctx context.Context, s *plannedStep, info StepInfo,
 	if err := b.runCommand(ctx, s, info, dir, in); err != nil {
 		return "", in.reply, err
 	}
+	if s.unlockable = in.reply.Unlockable; s.unlockable != "" {
+		return dir, in.reply, nil
+	}
 	s.installed = &lockfile.Install{Words: s.step.Install, Packages: in.reply.Packages, Resolved: time.Now().UTC().Truncate(24 * time.Hour)}
 	if s.locked != nil {
 		s.installed.Resolved = s.locked.Resolved
@@ -144,8 +147,8 @@ func (b *builder) recordInstall(s *plannedStep, c *cachedStep) {
 	case !b.locks(s):
 	case c.Install == nil:
 		b.unlocked = true
-		b.warnings = append(b.warnings, fmt.Sprintf("%s:%d:%d: warning: an older form has cached this INSTALL, so its packages are not locked; --no-cache takes the newest ones and locks them",
-			b.File.Source, s.step.Pos.Line, s.step.Pos.Col))
+		why := cmp.Or(c.Unlockable, "an older form has cached this INSTALL; --no-cache takes the newest ones and locks them")
+		b.warnings = append(b.warnings, fmt.Sprintf("%s:%d:%d: warning: the packages are not locked, because %s", b.File.Source, s.step.Pos.Line, s.step.Pos.Col, why))
 	case s.locked != nil && s.fitsLock(c):
 		b.installs = append(b.installs, *s.locked) // with the day of the lock, not of the cache
 	default:

@@ -36,8 +36,9 @@ type plannedStep struct {
 	groups   []string                // of its USER, if the Formfile creates that account
 	workdirs map[string]formfile.Pos // of the Formfile
 
-	locked    *lockfile.Install // of an INSTALL: its part of the lock, if that applies
-	installed *lockfile.Install // of an INSTALL that has run
+	locked     *lockfile.Install // of an INSTALL: its part of the lock, if that applies
+	installed  *lockfile.Install // of an INSTALL that has run
+	unlockable string            // as in lockReply
 }
 
 // planSteps returns the steps that need execution. ENV only affects later steps, and RUN creates

@@ -73,7 +73,10 @@ func (a aptRun) install(update, install []string) error {
 		return err
 	}
 	debs, err := parseDownloads(text)
-	if err != nil {
+	if err != nil && a.Lock.Locked == nil { // such an archive worked before there were locks
+		a.rep.Lock.Unlockable, a.rep.Lock.Started = err.Error(), true
+		return a.run(os.Stdout, install...)
+	} else if err != nil {
 		return err
 	}
 	if err := a.checkLock(debs); err != nil {
@@ -197,15 +200,16 @@ func parseDownloads(text string) (debs []debFile, err error) {
 			continue
 		}
 		var d debFile
-		if f := strings.Fields(line); len(f) == 4 {
-			d.url, d.file = strings.Trim(f[0], "'"), f[1]
+		f := strings.Fields(line)
+		if d.file = f[min(1, len(f)-1)]; len(f) == 4 {
+			d.url = strings.Trim(f[0], "'")
 			plain, err := url.PathUnescape(strings.TrimSuffix(d.file, ".deb"))
 			if name := strings.Split(plain, "_"); err == nil && len(name) == 3 {
 				d.Package = lockfile.Package{Name: name[0], Version: name[1], Arch: name[2], SHA256: strings.TrimPrefix(f[3], "SHA256:")}
 			}
 		}
 		if !d.Valid() {
-			return nil, fmt.Errorf("cannot lock %.200s: its archive must list a name, a version and a SHA-256", d.file)
+			return nil, fmt.Errorf("the archive gives no version or SHA-256 for %.200q", d.file)
 		}
 		debs = append(debs, d)
 	}

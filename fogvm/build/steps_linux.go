@@ -36,7 +36,7 @@ func (b *builder) executeStep(ctx context.Context, s *plannedStep, info StepInfo
 		return nil, b.addPosition(s, info, err)
 	}
 	c.Text, c.Warnings, c.Borrowed = s.step.Text, slices.Clone(b.warnings[oldWarnings:]), s.borrows
-	c.Install = s.installed
+	c.Install, c.Unlockable = s.installed, s.unlockable
 	if err := b.ws.commitStep(ctx, dir, key, c); err != nil {
 		return nil, fmt.Errorf("cache step %d: %w", info.Index, err)
 	}

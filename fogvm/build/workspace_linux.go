@@ -214,7 +214,8 @@ type cachedStep struct {
 	// mount, or an unpacked layer of an image.
 	Kept bool `json:"kept,omitempty"`
 	// Install has the packages of an INSTALL, if the build locked them.
-	Install *lockfile.Install `json:"install,omitempty"`
+	Install    *lockfile.Install `json:"install,omitempty"`
+	Unlockable string            `json:"unlockable,omitempty"` // as in lockReply
 
 	dir string // holds "upper"; stays until the build ends
 }
