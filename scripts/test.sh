@@ -44,7 +44,7 @@ if [ -z "$only" ]; then
 	step s3-server scripts/s3-server.sh
 	[ -z "$fetching" ] || wait "$fetching" || failed=1
 	FORMATION_S3_SERVER=$(scripts/s3-server.sh || true) FORMATION_RESOLVED=$CACHE/resolved FORMATION_VM_BASE=$fixtures/vm FORMATION_STORE=$fixtures/store \
-		FORMATION_BASE=$(cat "$CACHE/base.cid") run_unit_tests
+		FORMATION_BASE=$(cat "$CACHE/base.cid") FORMATION_BASE_CAR=$BASE_CAR run_unit_tests
 	rm -rf "$fixtures"
 fi
 # These tests run the programs in bin/, so -race would check little more than the tests themselves.

@@ -37,7 +37,7 @@ func (p *Packer) buildFormfile(ctx context.Context, in buildInput, baseID cid.Ci
 		return cid.Undef, err
 	}
 	old, err := in.loadLock()
-	if err != nil && !in.noCache { // --no-cache replaces a damaged lock
+	if err != nil {
 		return cid.Undef, err
 	}
 	options := p.buildOptions(ctx, in, baseID)

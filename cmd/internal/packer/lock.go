@@ -23,7 +23,8 @@ const oldLockDays = 30
 // lockName returns the path of the Formfile's lock, as messages show it.
 func (in buildInput) lockName() string { return in.source.name + lockfile.Suffix }
 
-// loadLock returns nil if the Formfile has no lock.
+// loadLock returns nil if the Formfile has no lock, and an empty lock for a damaged one that the
+// build replaces.
 func (in buildInput) loadLock() (*lockfile.Lock, error) {
 	text, err := ReadFileStart(in.lockName(), lockfile.MaxBytes+1)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -32,7 +33,9 @@ func (in buildInput) loadLock() (*lockfile.Lock, error) {
 		return nil, err
 	}
 	lock, err := lockfile.Parse(in.lockName(), text)
-	if err != nil {
+	if err != nil && in.noCache {
+		return &lockfile.Lock{}, nil
+	} else if err != nil {
 		return nil, usererr.Errorf(api.ExitUsage, "%w", err).Hint("restore the file, or add --no-cache to write a new one with the newest packages")
 	}
 	return lock, nil
@@ -77,7 +80,7 @@ func describeLockChange(old, next *lockfile.Lock) string {
 	before := allPackages(old)
 	changed := slices.DeleteFunc(now, func(p lockfile.Package) bool { return slices.Contains(before, p) })
 	text += ", " + phrase.Count(len(changed), "new version")
-	if old.Base != next.Base {
+	if old.Base != "" && old.Base != next.Base {
 		text += "; the base has changed"
 	}
 	return text

@@ -116,13 +116,14 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 	if err != nil {
 		return res, err
 	}
-	in, err := readContext(Request{Source: sourceOf(pack, r), File: r.File, Name: pack.Name, NoCache: true, Verbose: r.Verbose})
+	in, err := readContext(Request{Source: sourceOf(pack, r), File: r.File, Name: pack.Name, Verbose: r.Verbose})
 	if err != nil {
 		return res, err
 	}
 	if res.Flags = flags.String(); in.file != nil && in.file.Name != pack.Name {
 		res.Flags = strings.TrimSpace(res.Flags + " --name " + pack.Name)
 	}
+	// The cache is new and empty, so every step runs, and images are verified again.
 	p := &Packer{Store: s, Mirrors: r.Mirrors, Insecure: r.Insecure, rebuilt: pack}
 	if p.CacheDir, err = os.MkdirTemp(r.WorkDir, "formation-rebuild"); err != nil {
 		return res, fmt.Errorf("rebuild: %w", err)
