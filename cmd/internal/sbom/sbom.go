@@ -45,8 +45,9 @@ func Describe(ctx context.Context, s *store.Store, id cid.Cid) (*cdx.BOM, error)
 			}
 		}
 	}
+	// Scanners expect one operating system, so the kernel has another type.
 	components := []cdx.Component{{
-		BOMRef: "kernel", Type: cdx.ComponentTypeOS, Name: "linux", Version: base.KernelVersion,
+		BOMRef: "kernel", Type: cdx.ComponentTypePlatform, Name: "linux", Version: base.KernelVersion,
 		Hashes: &[]cdx.Hash{{Algorithm: cdx.HashAlgoSHA256, Value: fmt.Sprintf("%x", []byte(base.Kernel.SHA256))}},
 	}}
 	for _, ref := range slices.Sorted(maps.Keys(found)) {
