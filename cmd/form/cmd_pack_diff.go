@@ -119,12 +119,16 @@ func packFields(p *store.Root) [][2]string {
 	if r.Health != nil {
 		health = fmt.Sprintf("%+v", *r.Health)
 	}
+	source := ""
+	if p.Source != nil {
+		source = fmt.Sprintf("%.8x", []byte(p.Source.Digest))
+	}
 	return append([][2]string{
 		{"name", p.Name}, {"description", p.Description}, {"base", p.Base.String()}, {"author", authorOf(p.Author)},
 		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)}, {"disk", phrase.Bytes(r.DiskBytes)},
 		{"users", strings.Join(users, " ")}, {"env", fmt.Sprintf("%v", r.Env)}, {"workdir", r.Workdir},
 		{"entrypoint", quoteArgs(r.Entrypoint)}, {"expose", fmt.Sprintf("%v", r.Expose)}, {"health", health},
 		{"restart", r.Restart}, {"init", r.Init}, {"partition", r.Partition}, {"replicas", fmt.Sprint(r.Replicas)},
-		{"gpu", fmt.Sprintf("%v", r.GPU)}, {"labels", labelsOf(r)},
+		{"gpu", fmt.Sprintf("%v", r.GPU)}, {"labels", labelsOf(r)}, {"source", source},
 	}, r.Settings.Pairs()...)
 }
