@@ -52,8 +52,9 @@ NODES=3 PREPARED=1 TAKEOVER_DELAY=3s scripts/up.sh
 form=$ROOT/bin/form
 
 next_step "build docs/examples/hello-server"
+copy_example "$DEMO/hello-server"
 # Show the build steps; apt's output goes only to the log.
-pack=$("$form" pack build docs/examples/hello-server 2> >(tee "$DEMO/build.log" | grep --line-buffered '^\[\|^built\|^error\|^hint' >&2) | tail -n 1)
+pack=$("$form" pack build "$DEMO/hello-server" 2> >(tee "$DEMO/build.log" | grep --line-buffered '^\[\|^built\|^error\|^hint' >&2) | tail -n 1)
 say "demo: formpack $pack"
 
 next_step "ship two replicas, with copies of their disks"

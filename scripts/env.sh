@@ -57,3 +57,11 @@ make_kit() {
 	od -An -v -tx1 -N32 /dev/urandom | tr -d ' \n' |
 		bin/form --quiet kit init --yes --key import --words-file -
 }
+
+# copy_example DIR copies the README's example without a lock. A build writes one, and a lock in the
+# checkout would fail once Debian drops its versions.
+copy_example() {
+	rm -rf "$1"
+	cp -r "$ROOT/docs/examples/hello-server" "$1"
+	rm -f "$1/Formfile.lock"
+}

@@ -15,7 +15,8 @@ export FORM_CONFIG=$dir/config XDG_DATA_HOME=$dir/data XDG_CACHE_HOME=$dir/cache
 form=$ROOT/bin/form
 make_kit >/dev/null
 base=$("$form" --quiet base import "$BASE_CAR" | tail -n 1)
-pack=$("$form" --quiet pack build docs/examples/hello-server | tail -n 1)
+copy_example "$dir/hello-server"
+pack=$("$form" --quiet pack build "$dir/hello-server" | tail -n 1)
 ln -s data/form/store "$dir/store"
 
 # entries CID prints "KIND ROOT" for each entry. It relies on form printing one JSON field per line.

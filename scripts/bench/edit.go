@@ -23,6 +23,19 @@ func init() {
 // exampleFolder is the README's example, relative to the repository's root.
 const exampleFolder = "docs/examples/hello-server"
 
+// copyExample returns a copy of the example without a lock, so that a build neither writes to the
+// checkout nor asks for versions that Debian has dropped.
+func copyExample(e *env) (string, error) {
+	dir, err := os.MkdirTemp(e.Dir, "hello-server")
+	if err == nil {
+		err = os.CopyFS(dir, os.DirFS(exampleFolder))
+	}
+	if err != nil {
+		return "", err
+	}
+	return dir, os.RemoveAll(filepath.Join(dir, "Formfile.lock"))
+}
+
 // measureEdit builds the example before and after a one-line change to hello.py. It counts the
 // layer bytes that a node with the first pack must fetch for the second.
 func measureEdit(ctx context.Context, e *env) (map[string]float64, error) {
@@ -30,8 +43,8 @@ func measureEdit(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	source := filepath.Join(e.Dir, "hello-server")
-	if err := os.CopyFS(source, os.DirFS(exampleFolder)); err != nil {
+	source, err := copyExample(e)
+	if err != nil {
 		return nil, err
 	}
 	var packs [2]map[cid.Cid]int

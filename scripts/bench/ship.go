@@ -42,7 +42,11 @@ func benchShip(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	if err != nil {
 		return nil, err
 	}
-	pack, err := o.lastLine(ctx, "pack", "build", exampleFolder)
+	source, err := copyExample(e)
+	if err != nil {
+		return nil, err
+	}
+	pack, err := o.lastLine(ctx, "pack", "build", source)
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +95,11 @@ func benchTakeover(ctx context.Context, e *env) (_ map[string]float64, err error
 	if err != nil {
 		return nil, err
 	}
-	id, err := o.lastLine(ctx, "ship", exampleFolder, "--replicas", "1", "--wait")
+	source, err := copyExample(e)
+	if err != nil {
+		return nil, err
+	}
+	id, err := o.lastLine(ctx, "ship", source, "--replicas", "1", "--wait")
 	if err != nil {
 		return nil, err
 	}

@@ -36,6 +36,7 @@ install -Dm 644 LICENSE "$doc/copyright"
 # The README and /etc/formd/formd.toml refer to these two by their shorter paths.
 install -Dm 644 -t "$doc" docs/formd.toml
 cp -r docs/examples "$doc/"
+rm -f "$doc"/examples/*/Formfile.lock
 ln -s ../examples "$doc/docs/examples"
 man=$root/usr/share/man/man1
 mkdir -p "$man" "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
