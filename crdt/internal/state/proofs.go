@@ -24,6 +24,45 @@ func (s *State) ClaimStatements(id DocID) [][]byte {
 	return slices.Concat(out, vouches, claims)
 }
 
+// ChainStatements returns the statements that prove, given the network's root key, what an instance's
+// owner orders and which nodes claim to run it. It includes only the claims that count and that keep
+// accepts. It returns nil for an instance that is not live. Do not modify the byte slices.
+func (s *State) ChainStatements(id DocID, keep func(Claim) bool) [][]byte {
+	view := s.View()
+	spec, ok := view.Instance(id.String())
+	if !ok {
+		return nil
+	}
+	var claims [][]byte
+	who, counting := []stmt.Key{spec.Owner}, view.Claims(spec.ID)
+	for _, r := range slices.SortedFunc(slices.Values(s.byDoc.get(id)), compareRegs) {
+		at := slices.IndexFunc(counting, func(c Claim) bool { return c.Node == r.key.node && c.Slot == int(r.key.slot) })
+		if at >= 0 && r.key.owner == spec.Owner && keep(counting[at]) {
+			claims, who = append(claims, r.raw), append(who, r.key.node)
+		}
+	}
+	var out [][]byte
+	if r := s.members.wildcard; r.raw != nil {
+		out = append(out, r.raw)
+	}
+	vouches, signers := s.vouchStatements([]DocID{id}, who)
+	who = append(who, signers...)
+	slices.SortFunc(who, stmt.Key.Compare)
+	for _, key := range slices.Compact(who) {
+		out = append(out, s.members.statementsAbout(key)...)
+	}
+	out = append(out, vouches...)
+	if o := s.owners[spec.Owner]; o != nil {
+		for _, id := range slices.SortedFunc(maps.Keys(o.stmts), stmt.ID.Compare) {
+			out = append(out, o.stmts[id].raw)
+		}
+	}
+	for _, r := range s.docs.get(id).storedRecords() {
+		out = append(out, r.raw)
+	}
+	return append(out, claims...)
+}
+
 // MeshStatements returns the statements that prove, given the network's root key, with whom an
 // owner's devices and replicas may talk. Do not modify the byte slices. In dependency order, they
 // are:

@@ -60,6 +60,8 @@ type Spec struct {
 	OwnerIsPublic bool
 	// PackProofs show that the owner knows the content of its latest packs; see cmd/internal/packguard.
 	PackProofs []string
+	// PublicChain lets ingress nodes give the instance's signed statements to anybody.
+	PublicChain bool
 
 	// Fallback is the release to return to if this one fails. Its maps and slices are never modified.
 	Fallback Fallback

@@ -29,6 +29,7 @@ const (
 	keyRegion      = "region"
 	keyOperators   = "operators"
 	keyAnyHost     = "anyhost"
+	keyPublicChain = "publicchain"
 	keyLeaving     = "leaving"
 	keyPackProofs  = "proofs"
 	keyPartition   = "partition"
@@ -122,6 +123,9 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	case keyAnyHost:
 		s.AnyHost = bytes.Equal(raw, cborTrue)
 		return s.AnyHost
+	case keyPublicChain:
+		s.PublicChain = bytes.Equal(raw, cborTrue)
+		return s.PublicChain
 	case keyLeaving:
 		return setIfValid(&s.Leaving, raw, readKeys, anyValue)
 	case keyPackProofs:
@@ -211,6 +215,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	d.diffText(keyRegion, old.Region, s.Region)
 	diffList(&d, keyOperators, old.Operators, s.Operators)
 	d.diffBool(keyAnyHost, old.AnyHost, s.AnyHost)
+	d.diffBool(keyPublicChain, old.PublicChain, s.PublicChain)
 	diffList(&d, keyLeaving, old.Leaving, s.Leaving)
 	diffList(&d, keyPackProofs, old.PackProofs, s.PackProofs)
 	d.diffText(keyPartition, old.Partition, s.Partition)

@@ -59,6 +59,17 @@ func (r *Replica) ClaimStatements(id string) [][]byte {
 	return r.state.ClaimStatements(doc)
 }
 
+// ChainStatements is [state.State.ChainStatements]. keep must not call the Replica.
+func (r *Replica) ChainStatements(id string, keep func(state.Claim) bool) [][]byte {
+	doc, err := state.ParseDocID(id)
+	if err != nil {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.ChainStatements(doc, keep)
+}
+
 // DeviceStatements is [state.State.DeviceStatements].
 func (r *Replica) DeviceStatements(owner stmt.Key) [][]byte {
 	r.mu.Lock()
