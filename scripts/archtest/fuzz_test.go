@@ -146,6 +146,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"store/formfile", "ParseOn", "FuzzParse", ""},
 	{"store/formfile", "parseDuration", "FuzzParse", ""},
 	{"store/formfile", "parseBool", "FuzzParse", ""},
+	{"cmd/internal/verify/chain", "Decode", "FuzzCheck", ""},
 	{"cmd/internal/config", "Parse", "FuzzParse", ""},
 	{"cmd/internal/config", "ParseShare", "FuzzParseShare", ""},
 	{"cmd/internal/config", "ParseSize", "FuzzParse", ""},

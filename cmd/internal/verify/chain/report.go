@@ -1,0 +1,107 @@
+package chain
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Verdict is the result for one link.
+type Verdict string
+
+// Verdicts. Only Failed fails a report.
+const (
+	OK        Verdict = "ok"
+	Unchecked Verdict = "unchecked"
+	Failed    Verdict = "failed"
+)
+
+// Kind names a link.
+type Kind string
+
+// Kinds of links.
+const (
+	KindSite     Kind = "site"
+	KindNetwork  Kind = "network"
+	KindOwner    Kind = "owner"
+	KindOrder    Kind = "order"
+	KindPack     Kind = "pack"
+	KindBase     Kind = "base"
+	KindFiles    Kind = "files"
+	KindSource   Kind = "source"
+	KindClaim    Kind = "claim"
+	KindEvidence Kind = "evidence"
+)
+
+var kindOrder = []Kind{KindSite, KindNetwork, KindOwner, KindOrder, KindPack, KindBase, KindFiles, KindSource, KindClaim, KindEvidence}
+
+// Link is one step from an owner to a running replica.
+type Link struct {
+	Kind    Kind    `json:"link"`
+	Verdict Verdict `json:"verdict"`
+	Text    string  `json:"text"`
+}
+
+// Report is the result of a check. The fields before Links are zero if no valid statement or root
+// has them.
+type Report struct {
+	Network  string   `json:"network,omitempty"`
+	Owner    stmt.Key `json:"owner,omitzero"`
+	Instance string   `json:"instance,omitempty"`
+	Name     string   `json:"name,omitempty"`
+	Pack     string   `json:"pack,omitempty"`
+	Author   stmt.Key `json:"author,omitzero"`
+	// Nodes say that they run the pack.
+	Nodes []stmt.Key `json:"nodes,omitempty"`
+	// AsOf is the time that the newest statement gives for itself.
+	AsOf  time.Time `json:"as_of,omitzero"`
+	Links []Link    `json:"links"`
+
+	namesHosts bool
+}
+
+// NamesHosts reports whether the instance names its hosts, which makes its pack private.
+func (r *Report) NamesHosts() bool { return r.namesHosts }
+
+// Add inserts a link in its place.
+func (r *Report) Add(kind Kind, verdict Verdict, format string, args ...any) {
+	r.Links = append(r.Links, Link{kind, verdict, fmt.Sprintf(format, args...)})
+	slices.SortStableFunc(r.Links, func(a, b Link) int { return slices.Index(kindOrder, a.Kind) - slices.Index(kindOrder, b.Kind) })
+}
+
+func (r *Report) firstFailure() int {
+	return slices.IndexFunc(r.Links, func(l Link) bool { return l.Verdict == Failed })
+}
+
+// Holds reports whether no link has failed.
+func (r *Report) Holds() bool { return r.firstFailure() < 0 }
+
+func (r *Report) isOK(kind Kind) bool {
+	return slices.ContainsFunc(r.Links, func(l Link) bool { return l.Kind == kind && l.Verdict == OK })
+}
+
+// Conclusion says in one sentence what the reader may conclude, and what not.
+func (r *Report) Conclusion() string {
+	if at := r.firstFailure(); at >= 0 {
+		return fmt.Sprintf("Conclude nothing: the link %q has failed.", r.Links[at].Kind)
+	}
+	isRebuilt := r.isOK(KindSource)
+	switch {
+	case r.Instance == "" && isRebuilt:
+		return fmt.Sprintf("The key %s signed exactly these files, and this source gives them from the unchecked parts above; that does not show that any node runs them.", r.Author)
+	case r.Instance == "":
+		return fmt.Sprintf("The key %s signed exactly these files; that shows neither their source nor that any node runs them.", r.Author)
+	}
+	what, says := "this pack", "says that it runs"
+	if isRebuilt {
+		what = "a pack that this source gives from the unchecked parts above"
+	}
+	if len(r.Nodes) > 1 {
+		says = "say that they run"
+	}
+	return fmt.Sprintf("As of %s, the key %s had ordered %s, and %s %s it; nothing proves that, and the hosts and the owner can read and change a running replica.",
+		r.AsOf.Format(time.RFC3339), r.Owner, what, phrase.Count(len(r.Nodes), "node"), says)
+}

@@ -1,0 +1,112 @@
+package verify
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/cmd/internal/verify/chain"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+)
+
+func (v Verifier) findInstance(ctx context.Context, target string) (*client.Client, api.Instance, error) {
+	ref, err := client.ParseWholeRef(target)
+	if err != nil {
+		return nil, api.Instance{}, err
+	}
+	c, err := v.Connect(ctx)
+	if err != nil {
+		return nil, api.Instance{}, err
+	}
+	i, err := c.FindWhole(ctx, ref)
+	if client.ExitCode(err) == api.ExitNotFound {
+		if _, isChain, _ := readChainFile(target); isChain { // otherwise err says all
+			err = usererr.Errorf(api.ExitNotFound, "there is no instance %s", target).Hint("for the file of that name: form verify ./%s", target)
+		}
+	}
+	return c, i, err
+}
+
+func (v Verifier) verifyInstance(ctx context.Context, r Request) (Result, error) {
+	c, i, err := v.findInstance(ctx, r.Target)
+	if err != nil {
+		return Result{}, err
+	}
+	want := chain.Expected{Owner: r.Owner}
+	if self, err := c.OwnerFilter(); err != nil {
+		return Result{}, err
+	} else if want.Owner.IsZero() && self != nil && *self == i.Owner {
+		want.Owner = *self
+	}
+	collected, err := collectChain(ctx, c, i)
+	if err != nil {
+		return Result{}, err
+	}
+	return v.verifyChain(ctx, r, collected, want, true)
+}
+
+// collectChain uses only routes that every released node has. It leaves out the claims of dead nodes.
+func collectChain(ctx context.Context, c *client.Client, i api.Instance) (*chain.Chain, error) {
+	network, err := c.Network(ctx)
+	if err != nil {
+		return nil, err
+	}
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return nil, err
+	}
+	id, err := crdt.ParseDocID(i.ID)
+	if err != nil || self.Network.NetworkID() != network {
+		return nil, usererr.Errorf(api.ExitNotAllowed, "the peer's answers do not fit network %s", network.Short()).Hint("do not trust this peer; choose another with --peer")
+	}
+	raws, err := c.API().MeshStatements(ctx, i.Owner)
+	if err != nil {
+		return nil, err
+	}
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	state := crdt.NewState(network, self.Network.Root, crdt.NewModel())
+	for _, raw := range raws {
+		_, _ = state.Apply(raw, time.Time{}) // some are stale; the check notices if one is missing
+	}
+	statements := state.ChainStatements(id, func(claim crdt.Claim) bool {
+		return !slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == claim.Node && n.Live == "dead" })
+	})
+	return &chain.Chain{Name: self.Network.Name, Root: self.Network.Root, Settings: self.Network.Settings(), Instance: i.ID, Statements: statements}, nil
+}
+
+// Publish makes the ingress nodes serve an instance's chain at its site, or stop that. It restarts nothing.
+func (v Verifier) Publish(ctx context.Context, target string, public bool) error {
+	if isPath(target) {
+		return usererr.Errorf(api.ExitUsage, "only the chain of an instance can be published, and %s is none", target).Hint("to list your instances: form ls")
+	}
+	c, i, err := v.findInstance(ctx, target)
+	if err != nil {
+		return err
+	}
+	if err := c.RequireOwner(i); err != nil {
+		return err
+	}
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return err
+	}
+	spec, _ := client.FindSpec(au, i.ID)
+	if public && !slices.ContainsFunc(policy.PublicPorts(&spec), func(p policy.Port) bool { return p.Proto == "tcp" }) {
+		return usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).Hint("write it to a file instead: form verify %s --export %[1]s.chain", i.Name)
+	}
+	raws, err := au.Set(i.ID, func(s *crdt.Spec) { s.PublicChain = public })
+	if err != nil {
+		return client.ExplainSignError("sign the change of "+i.Name, i.Name, err)
+	}
+	if len(raws) > 0 {
+		_, err = c.API().Submit(ctx, raws)
+	}
+	return err
+}

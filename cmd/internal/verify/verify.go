@@ -1,0 +1,155 @@
+// Package verify is the verb form verify: it gets a chain or a pack from where the user points, and has
+// package chain check it. A file or a URL needs no key and no swarm, and leaves the user's packs alone.
+package verify
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/gateway"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/cmd/internal/verify/chain"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+)
+
+// KindVerify marks the events of this package.
+const KindVerify progress.Kind = "verify"
+
+// Verifier has what only an instance or a CID needs.
+type Verifier struct {
+	Store   *client.Store
+	Connect func(context.Context) (*client.Client, error) // the caller closes the Client
+}
+
+// Request says what to verify.
+type Request struct {
+	Target string   // an instance, a CID, a file or a URL
+	Owner  stmt.Key // the expected owner, or a pack's author; may be zero
+	From   string   // a CAR file or a gateway's URL that has the pack; may be ""
+	// Rebuild compares the pack with its source, if it has a Source.
+	Rebuild packer.RebuildRequest
+}
+
+// Result is a report, and what it is about.
+type Result struct {
+	*chain.Report
+	// Chain is for anybody's eyes: it has no root of a private pack. It is nil for a pack alone.
+	Chain *chain.Chain
+}
+
+// Verify fails only if it cannot judge. A link that does not hold is in the Result.
+func (v Verifier) Verify(ctx context.Context, r Request) (Result, error) {
+	if r.Target == "" {
+		return Result{}, usererr.Errorf(api.ExitUsage, "the argument is empty").Hint("name an instance, a CID, a file or a URL")
+	}
+	id, notCID := cid.Decode(r.Target)
+	switch {
+	case gateway.IsURL(r.Target):
+		return v.verifyPackAt(ctx, r)
+	case strings.Contains(r.Target, "://"):
+		data, site, err := fetchChain(ctx, r.Target)
+		if err != nil {
+			return Result{}, err
+		}
+		return v.verifyEncoded(ctx, r, data, site)
+	case notCID == nil:
+		return v.verifyPack(ctx, r, id)
+	case isPath(r.Target):
+		data, isChain, err := readChainFile(r.Target)
+		if err != nil {
+			return Result{}, err
+		} else if !isChain {
+			return v.verifyPackAt(ctx, r)
+		}
+		return v.verifyEncoded(ctx, r, data, "")
+	}
+	return v.verifyInstance(ctx, r)
+}
+
+// isPath reports whether target means a file. A word that could name an instance never does, or a
+// stray file could stand in for the instance. A dotted word may be a mesh name.
+func isPath(target string) bool {
+	ref, err := client.ParseWholeRef(target)
+	if err != nil {
+		return true
+	}
+	info, err := os.Stat(target)
+	return strings.Contains(ref.Text, ".") && (err == nil && !info.IsDir() || strings.Count(target, ".") == 1)
+}
+
+func (v Verifier) verifyEncoded(ctx context.Context, r Request, data []byte, site string) (Result, error) {
+	c, err := chain.Decode(data)
+	if errors.Is(err, chain.ErrNewer) {
+		return Result{}, usererr.Errorf(api.ExitFailed, "%s is %w", r.Target, err).Hint("upgrade form")
+	} else if err != nil {
+		report := &chain.Report{}
+		report.Add(chain.KindNetwork, chain.Failed, "%s is %v", r.Target, err)
+		return Result{Report: report}, nil
+	}
+	return v.verifyChain(ctx, r, c, chain.Expected{Owner: r.Owner, Site: site}, false)
+}
+
+// verifyChain also checks the pack's files if the request needs them, or with inSwarm.
+func (v Verifier) verifyChain(ctx context.Context, r Request, c *chain.Chain, want chain.Expected, inSwarm bool) (Result, error) {
+	done := Result{chain.Check(c, want), c}
+	id, noPack := cid.Decode(done.Pack)
+	if noPack != nil {
+		return done, nil // the report has failed
+	}
+	if r.From == "" && r.Rebuild.Source == "" && !inSwarm {
+		done.Add(chain.KindFiles, chain.Unchecked, "a chain has no files; to check them, add --from with a CAR file or a gateway's URL")
+		return done.withoutPrivateRoots(), nil
+	}
+	err := v.withPack(ctx, r.From, id, func(p foundPack) error {
+		if len(c.Roots) == 0 && p.damage == nil {
+			c.Roots = p.roots
+			done.Report = chain.Check(c, want)
+		}
+		return p.addLinks(ctx, done.Report, r.Rebuild)
+	})
+	if missing, ok := errors.AsType[*unavailableError](err); ok && r.Rebuild.Source == "" && ctx.Err() == nil {
+		done.Add(chain.KindFiles, chain.Unchecked, "this machine cannot get them: %v", missing.error)
+		err = nil
+	}
+	return done.withoutPrivateRoots(), err
+}
+
+// withoutPrivateRoots drops the roots of a private pack, because nodes give such a pack to every owner
+// who knows its root.
+func (r Result) withoutPrivateRoots() Result {
+	if r.NamesHosts() {
+		r.Chain.Roots = nil
+	}
+	return r
+}
+
+func (v Verifier) verifyPackAt(ctx context.Context, r Request) (Result, error) {
+	if r.From != "" {
+		return Result{}, usererr.Errorf(api.ExitUsage, "%s is a pack already, so --from has no use", r.Target).Hint("to check that it is a certain pack: form verify CID --from %s", r.Target)
+	}
+	r.From = r.Target
+	return v.verifyPack(ctx, r, cid.Undef)
+}
+
+func (v Verifier) verifyPack(ctx context.Context, r Request, id cid.Cid) (Result, error) {
+	if id.Defined() && store.CheckCID(id) != nil {
+		return Result{}, usererr.Errorf(api.ExitUsage, "%s is not the CID of a pack", id).Hint("to list the packs on this machine: form pack ls")
+	}
+	report := &chain.Report{}
+	err := v.withPack(ctx, r.From, id, func(p foundPack) error {
+		if p.damage == nil {
+			report = chain.CheckPack(p.roots, chain.Expected{Owner: r.Owner})
+		}
+		return p.addLinks(ctx, report, r.Rebuild)
+	})
+	return Result{Report: report}, err
+}
