@@ -273,14 +273,7 @@ func TestRefuseEndsOneReplicaAndItsSiteAndLeavesTheData(t *testing.T) {
 	host := newProc(t, "--join", r.procs[0].ticket(), "--contact", "abuse@example.org", "--ingress", "--ingress-http", web, "--ingress-https", "off", "--ingress-domain", "example.org").start()
 	r.procs = append(r.procs, host)
 	r.procs[0].waitForNodes(time.Minute, 3)
-	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
-		root, err := s.Pack(r.ctx, r.pack)
-		if err == nil {
-			root.Run.Expose = []store.Port{{Port: 8080, Proto: "tcp", Public: true}}
-			r.pack, err = s.PutPack(r.ctx, *root, r.key)
-		}
-		return err
-	}))
+	r.exposePack()
 	r.shipWithRows(verbs.Settings{On: hostsOf(host)}, password)
 	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "blog", Settings: verbs.Settings{On: hostsOf(host)}})
 	r.must(err)

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -18,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/refusals"
 	"github.com/formthefog/formation/cmd/internal/routes"
+	"github.com/formthefog/formation/cmd/internal/verify/chain"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -36,6 +38,7 @@ type publicSites struct {
 	live         func(stmt.Key) string
 	log          *slog.Logger
 	published    *publishedTicket
+	chains       *publicChains
 	rebuild      chan struct{} // wake-up: the published ticket has changed
 	ended        chan struct{} // closed when run returns
 }
@@ -53,7 +56,11 @@ func (d *formd) openIngress() (err error) {
 	}
 	c := ingress.Config{Dialer: &publicDialer{self: d.id.nodeKey(), node: d.node, local: d.public}, Logger: s.log}
 	s.published, s.rebuild = d.published, make(chan struct{}, 1)
-	c.Own, d.published.onChange = d.published.serveOwn, func() { wakeup.Send(s.rebuild) }
+	d.published.onChange = func() { wakeup.Send(s.rebuild) }
+	s.chains = &publicChains{network: chain.Chain{Name: d.id.Name, Root: d.id.Root, Settings: d.id.Settings}, state: d.state}
+	c.Own = func(w http.ResponseWriter, r *http.Request, host string) bool {
+		return d.published.serveOwn(w, r, host) || s.chains.serve(w, r, host)
+	}
 	c.Limits.Answer = time.Duration(d.cfg.IngressTimeout)
 	if c.HTTP, err = s.listen(d.cfg.IngressHTTP); err != nil {
 		return listenProblem("--ingress-http", d.cfg.IngressHTTP, err)
@@ -206,6 +213,7 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 			c.PriorityOwners, c.IsDead = s.operators(), func(k stmt.Key) bool { return gone[k] }
 			desired, problems := routes.Build(view, c)
 			s.Set(desired)
+			s.chains.update(view, desired, gone)
 			s.requestCertificates(desired, c.PriorityOwners, s.published.servedNames()...)
 			if !slices.Equal(problems, logged) && len(problems) > 0 {
 				s.log.Warn("cannot serve some public sites or ports", "problems", strings.Join(problems, "; "))

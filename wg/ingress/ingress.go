@@ -52,6 +52,8 @@ type Service struct {
 	Sticky bool
 	// Owner identifies the service's owner for [Certificates.SetSites].
 	Owner string
+	// Instance is for the caller; the ingress does not use it.
+	Instance string
 	// Changing means that a replica is being replaced. While none answers, requests and TCP
 	// connections wait; see Limits.Hold.
 	Changing bool

@@ -121,7 +121,7 @@ func (b *builder) addInstance(spec *crdt.Spec, named bool) {
 	case !named:
 		b.addProblem("%s: two instances of its owner have that name", spec.Name)
 	case spec.Name != "":
-		service := ingress.Service{Port: ports[site].Number, Replicas: replicas, Changing: changing, Sticky: policy.IsSticky(spec, ports[site]), Owner: spec.Owner.String()}
+		service := ingress.Service{Port: ports[site].Number, Replicas: replicas, Changing: changing, Sticky: policy.IsSticky(spec, ports[site]), Owner: spec.Owner.String(), Instance: spec.ID}
 		for _, zone := range b.c.Zones {
 			b.out.Sites[spec.Name+"."+names.Label(spec.Owner)+"."+zone] = service
 		}
