@@ -89,17 +89,13 @@ func newRootCommand(a *app) *cobra.Command {
 	add("make", newPackCommand(a), newBaseCommand(a), shortForm("pack", newShipCommand(a)), newUpCommand(a), newDownCommand(a), newNewCommand(a), newCommitCommand(a))
 	add("run", newManageCommand(a), shortForm("manage", newManageLsCommand(a)), newStatusCommand(a), shortForm("manage", newManageLogsCommand(a)),
 		newWaitCommand(a), newEventsCommand(a), newTopCommand(a), newUsageCommand(a), shortForm("manage", newManageScaleCommand(a)), newRmCommand(a), newSecretCommand(a),
-		newCheckpointCommand(a), newBackupCommand(a), newRestoreCommand(a), newCloneCommand(a))
+		newCheckpointCommand(a), newBackupCommand(a), newRestoreCommand(a), newCloneCommand(a), newVerifyCommand(a))
 	add("reach", newSSHCommand(a), newCpCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
 	add("swarm", newNodeCommand(a), newMemberCommand(a), newPeersCommand(a), newNetCommand(a), newDoctorCommand(a), newSimCommand(a))
 	add("setup", newKitCommand(a), newKeyCommand(a), newConfigCommand(a), newVersionCommand(a))
-	for _, c := range []*cobra.Command{
-		newUnavailableCommand("ui", "open a console in the browser", "the console", "use form status, form ls and form node ls, or formd's HTTP API"),
-		newUnavailableCommand("verify", "check what an instance or a pack claims", "proofs that can be checked offline", "every block and statement is verified on arrival; to see where replicas run and why: form manage explain"),
-	} {
-		c.Hidden = true
-		root.AddCommand(c)
-	}
+	ui := newUnavailableCommand("ui", "open a console in the browser", "the console", "use form status, form ls and form node ls, or formd's HTTP API")
+	ui.Hidden = true
+	root.AddCommand(ui)
 	root.SetHelpCommandGroupID("setup")
 	root.SetCompletionCommandGroupID("setup")
 	tree.AddBuiltinCommands(root)
