@@ -18,7 +18,7 @@ import (
 )
 
 // A limited key can neither sign nor decrypt secrets. It ships a request with secrets only if the
-// instance has these values already (decision 0060).
+// instance has these values already (decision 0063).
 
 // hasLimitedKey reports whether the caller acts for an owner with another key than the owner's.
 func (c *Client) hasLimitedKey() (bool, error) {
