@@ -51,6 +51,8 @@ type RebuildResult struct {
 	Pack    string `json:"pack"`
 	Rebuilt string `json:"rebuilt,omitempty"` // the CID that the source gives; the store lacks it
 	Source  string `json:"source,omitempty"`  // "" if the rebuild failed
+	// IgnoresSource is true if the pack was compared with the registry's image that it names itself.
+	IgnoresSource bool `json:"ignores_source,omitempty"`
 	// Flags were taken from the pack, and change what the source says. --command is one of them.
 	Flags    string              `json:"flags,omitempty"`
 	Settings []SettingDifference `json:"settings"`
@@ -116,6 +118,7 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 	if err != nil {
 		return res, err
 	}
+	res.IgnoresSource = sourceOf(pack, r) != r.Source
 	in, err := readContext(Request{Source: sourceOf(pack, r), File: r.File, Name: pack.Name, Verbose: r.Verbose})
 	if err != nil {
 		return res, err

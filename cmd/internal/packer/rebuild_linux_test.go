@@ -230,6 +230,8 @@ func TestRebuildComparesAnImageByItsDigest(t *testing.T) {
 	for dir, id := range packs {
 		if res := rebuild(t, p, id, dir, RebuildSameCID); len(res.Unchecked) != 2 || !strings.Contains(res.Unchecked[1], "node:22@sha256:") {
 			t.Errorf("unchecked: %q", res.Unchecked)
+		} else if isEmpty := len(imagetest.Must(os.ReadDir(dir))) == 0; res.IgnoresSource != isEmpty {
+			t.Errorf("it says that it has ignored the source: %v", res.IgnoresSource)
 		}
 	}
 }

@@ -21,12 +21,15 @@ func (p foundPack) addRebuild(ctx context.Context, r *chain.Report, request pack
 	if done.Flags != "" {
 		flags = ", with the pack's flags " + done.Flags + ","
 	}
-	switch done.Verdict {
-	case packer.RebuildSameCID:
+	isEqual := done.Verdict == packer.RebuildSameCID || done.Verdict == packer.RebuildSameFiles
+	switch {
+	case isEqual && done.IgnoresSource:
+		add(chain.Unchecked, "the pack%s equals the registry's image that it names; nothing in %s was built", flags, request.Source)
+	case done.Verdict == packer.RebuildSameCID:
 		add(chain.OK, "a rebuild%s gives the same CID", flags)
-	case packer.RebuildSameFiles:
+	case isEqual:
 		add(chain.OK, "a rebuild%s gives the same files and settings, in another pack: %s", flags, done.Rebuilt)
-	case packer.RebuildDifferent:
+	case done.Verdict == packer.RebuildDifferent:
 		add(chain.Failed, "a rebuild%s gives another pack, %s", flags, done.Rebuilt)
 	default:
 		add(chain.Failed, "%s", strings.Join(nonEmpty(done.Failure.Text, done.Failure.Output, done.Failure.Hint), "; "))
