@@ -29,7 +29,7 @@ const (
 // ExportOption is an option of Export.
 type ExportOption func(*exportOptions)
 
-type exportOptions struct{ noBase, forIPFS bool }
+type exportOptions struct{ noBase, forIPFS, packages bool }
 
 func newExportOptions(opts []ExportOption) (o exportOptions) {
 	for _, opt := range opts {
@@ -46,9 +46,13 @@ func ForIPFS() ExportOption { return func(o *exportOptions) { o.forIPFS = true }
 // those images.
 func WithoutBase() ExportOption { return func(o *exportOptions) { o.noBase = true } }
 
-// Export writes a pack with its base, or a base, as a CAR v1 with c as its only root. Each block
-// appears once, in this order: root node, signature, the base's node and signature, interior nodes,
-// leaves. It returns ErrNotFound or ErrIncomplete if data is missing.
+// WithPackages adds the kept packages, which a rebuild of the pack needs. If the store lacks them,
+// Export returns ErrNoPackages before it writes anything.
+func WithPackages() ExportOption { return func(o *exportOptions) { o.packages = true } }
+
+// Export writes a pack with its base, or a base, as a CAR v1 whose only root is c, or its IPFS root.
+// Each block appears once, in this order: root node, signature, the base's node and signature, then
+// each image's interior nodes and leaves. It returns ErrNotFound or ErrIncomplete if data is missing.
 func (s *Store) Export(ctx context.Context, c cid.Cid, w io.Writer, opts ...ExportOption) error {
 	if err := s.exportCAR(ctx, c, w, newExportOptions(opts)); err != nil {
 		return fmt.Errorf("export %s: %w", c, err)
@@ -58,13 +62,17 @@ func (s *Store) Export(ctx context.Context, c cid.Cid, w io.Writer, opts ...Expo
 
 func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportOptions) error {
 	roots, entries, err := s.exportedParts(c, o)
+	var packages []keptImage
+	if err == nil && o.packages {
+		packages, err = s.listPackages(c)
+	}
 	if err != nil {
 		return err
 	}
 	out := &carWriter{w: bufio.NewWriterSize(w, 256<<10), seen: map[digest]bool{}}
 	codec := uint64(cid.DagCBOR)
 	if o.forIPFS {
-		codec, err = cid.Raw, out.writeIPFSRoot(roots, entries)
+		codec, err = cid.Raw, out.writeIPFSRoot(roots, entries, packages)
 	} else {
 		err = out.writeHeader(c)
 	}
@@ -79,6 +87,16 @@ func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportO
 	for _, e := range entries {
 		if err := s.exportImage(ctx, out, e); err != nil {
 			return fmt.Errorf("image %s: %w", e.Root, err)
+		}
+	}
+	for _, p := range packages {
+		if !o.forIPFS { // an IPFS root lists them itself
+			if err := out.writePackagesNode(p); err != nil {
+				return err
+			}
+		}
+		if err := s.exportImage(ctx, out, p.Image.toEntry()); err != nil {
+			return fmt.Errorf("packages %s: %w", p.Image.Root, err)
 		}
 	}
 	return out.w.Flush()
@@ -162,8 +180,8 @@ func (o *carWriter) writeHeader(root cid.Cid) error {
 }
 
 // writeIPFSRoot writes the header and the first block.
-func (o *carWriter) writeIPFSRoot(roots []signedNode, entries []Entry) error {
-	data, root, err := encodeIPFSRoot(roots, entries)
+func (o *carWriter) writeIPFSRoot(roots []signedNode, entries []Entry, packages []keptImage) error {
+	data, root, err := encodeIPFSRoot(roots, entries, packages)
 	if err == nil {
 		err = o.writeHeader(root)
 	}
@@ -251,7 +269,7 @@ func isPipe(f io.ReaderAt) bool {
 type carIndex struct {
 	at         io.ReaderAt
 	root       cid.Cid
-	packages   []wirePackages
+	packages   []keptImage
 	blocks     map[digest]location
 	signatures map[cid.Cid][]byte // signature blocks, by the root that they sign
 	ipfs       *wireIPFSRoot      // nil if the file's root is the pack itself
@@ -270,7 +288,7 @@ func (x *carIndex) followIPFSRoot() error {
 		return fmt.Errorf("root %s: %w", x.root, err)
 	}
 	if x.ipfs != nil {
-		x.root = x.ipfs.pack()
+		x.root, x.packages = x.ipfs.pack(), x.ipfs.Packages
 	}
 	return nil
 }

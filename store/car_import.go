@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+
+	"github.com/ipfs/go-cid"
 )
 
 // storeCAR stores the content of a verified CAR. On an error it stores nothing.
@@ -25,7 +27,17 @@ func (s *Store) storeCAR(ctx context.Context, car *carIndex) (err error) {
 			return err
 		}
 	}
-	packages, err := s.describePackages(car, d)
+	packages, err := s.selectNewPackages(car.packages, d.root)
+	if err != nil {
+		return err
+	}
+	err = d.addPackages(packages, func(c cid.Cid) ([]byte, error) {
+		data, err := car.readBlock(digestOf(c), nil)
+		if err != nil {
+			return nil, fmt.Errorf("%w: block %s of the packages is not in the CAR: %w", ErrCorrupt, c, err)
+		}
+		return data, nil
+	})
 	if err != nil {
 		return err
 	}

@@ -15,21 +15,22 @@ const kindIPFS = "ipfs"
 // The links to root nodes and signatures have the codec raw, so IPFS does not follow the links inside
 // them. Those can lead to blocks that are not shared: a parent, or an omitted base.
 type wireIPFSRoot struct {
-	Version int    `cbor:"v"`
-	Kind    string `cbor:"kind"`
-	Pack    link   `cbor:"pack"`
-	Sig     link   `cbor:"sig"`
-	Base    *link  `cbor:"base,omitempty"`
-	BaseSig *link  `cbor:"basesig,omitempty"`
-	Images  []link `cbor:"images"`
+	Version  int         `cbor:"v"`
+	Kind     string      `cbor:"kind"`
+	Pack     link        `cbor:"pack"`
+	Sig      link        `cbor:"sig"`
+	Base     *link       `cbor:"base,omitempty"`
+	BaseSig  *link       `cbor:"basesig,omitempty"`
+	Images   []link      `cbor:"images"`
+	Packages []keptImage `cbor:"packages,omitempty"`
 }
 
 func withCodec(codec uint64, c cid.Cid) cid.Cid { return cid.NewCidV1(codec, c.Hash()) }
 
 // encodeIPFSRoot returns the IPFS root of roots, which are a base, or a pack and its base.
-func encodeIPFSRoot(roots []signedNode, images []Entry) ([]byte, cid.Cid, error) {
+func encodeIPFSRoot(roots []signedNode, images []Entry, packages []keptImage) ([]byte, cid.Cid, error) {
 	raw := func(c cid.Cid) *link { return &link{withCodec(cid.Raw, c)} }
-	w := wireIPFSRoot{Version: Version, Kind: kindIPFS, Pack: *raw(roots[0].cid), Sig: *raw(roots[0].sig)}
+	w := wireIPFSRoot{Version: Version, Kind: kindIPFS, Pack: *raw(roots[0].cid), Sig: *raw(roots[0].sig), Packages: packages}
 	if len(roots) > 1 {
 		w.Base, w.BaseSig = raw(roots[1].cid), raw(roots[1].sig)
 	}
@@ -58,6 +59,9 @@ func decodeIPFSRoot(data []byte) (*wireIPFSRoot, error) {
 	if !w.Pack.Defined() || !w.Sig.Defined() || w.Base != nil && (w.BaseSig == nil || !w.Base.Defined() || !w.BaseSig.Defined()) {
 		return nil, fmt.Errorf("%w: the IPFS root lacks a link to its pack or to a signature", ErrCorrupt)
 	}
+	if len(w.Packages) > maxInstalls {
+		return nil, fmt.Errorf("%w: the IPFS root lists the packages of %d steps", ErrCorrupt, len(w.Packages))
+	}
 	return &w, nil
 }
 
@@ -81,13 +85,21 @@ func (w *wireIPFSRoot) locate(want wantedBlock) (cid.Cid, error) {
 	return cid.Undef, fmt.Errorf("%w: the IPFS root does not link to the signature of %s", ErrCorrupt, want.cid)
 }
 
-// IPFSRoot returns the root of the file that Export writes with ForIPFS and the same options. It needs
-// only the root nodes, and is the same in every store that has the same signatures.
+// IPFSRoot returns the root of the file that Export writes with ForIPFS and the same options. Without
+// WithPackages, it needs only the root nodes, and is the same in every store with the same signatures.
 func (s *Store) IPFSRoot(c cid.Cid, opts ...ExportOption) (cid.Cid, error) {
-	roots, images, err := s.exportedParts(c, newExportOptions(opts))
-	if err != nil {
-		return cid.Undef, fmt.Errorf("IPFS root of %s: %w", c, err)
-	}
-	_, root, err := encodeIPFSRoot(roots, images)
+	_, root, err := s.makeIPFSRoot(c, newExportOptions(opts))
 	return root, err
+}
+
+func (s *Store) makeIPFSRoot(c cid.Cid, o exportOptions) ([]byte, cid.Cid, error) {
+	roots, images, err := s.exportedParts(c, o)
+	var packages []keptImage
+	if err == nil && o.packages {
+		packages, err = s.listPackages(c)
+	}
+	if err != nil {
+		return nil, cid.Undef, fmt.Errorf("IPFS root of %s: %w", c, err)
+	}
+	return encodeIPFSRoot(roots, images, packages)
 }

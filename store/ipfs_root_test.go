@@ -188,7 +188,7 @@ func TestIPFSRootCannotSwapTheSignature(t *testing.T) {
 	forged, sig, err := signRoot(pack, testKey("somebody else"))
 	check(t, err)
 	roots[0].sig = sig
-	data, root, err := encodeIPFSRoot(roots, images)
+	data, root, err := encodeIPFSRoot(roots, images, nil)
 	check(t, err)
 	d.blocks[root], d.blocks[withCodec(cid.Raw, sig)] = data, forged
 	s := openStore(t, t.TempDir())

@@ -25,17 +25,47 @@ type BlockGetter func(ctx context.Context, c cid.Cid) ([]byte, error)
 // progress may be nil; its calls do not overlap. Errors include those of get, ErrCorrupt, ErrTooLarge,
 // ErrNoSpace, and ErrUnsigned if root is the pack itself.
 func (s *Store) Pull(ctx context.Context, root cid.Cid, get BlockGetter, progress func(Progress)) (cid.Cid, error) {
-	d, err := s.pullDescription(ctx, root, get)
+	d, _, err := s.pullDescription(ctx, root, get)
+	if err == nil {
+		err = s.pullImages(ctx, d, get, progress)
+	}
 	if err != nil {
 		return cid.Undef, err
 	}
-	if err := s.putDescription(d, false); err != nil {
+	return d.requested, s.putDescription(d, true)
+}
+
+// PullWithPackages is Pull, and also keeps the packages that the IPFS root lists, if it lists any.
+func (s *Store) PullWithPackages(ctx context.Context, root cid.Cid, get BlockGetter, progress func(Progress)) (cid.Cid, error) {
+	d, w, err := s.pullDescription(ctx, root, get)
+	if err != nil {
 		return cid.Undef, err
+	}
+	packages, err := s.selectNewPackages(w.Packages, d.root)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if err := d.addPackages(packages, func(c cid.Cid) ([]byte, error) { return get(ctx, c) }); err != nil {
+		return cid.Undef, err
+	}
+	if err := s.pullImages(ctx, d, get, progress); err != nil {
+		return cid.Undef, err
+	}
+	if err := s.keepImportedPackages(packages); err != nil {
+		return cid.Undef, err
+	}
+	return d.requested, s.putDescription(d, true)
+}
+
+// pullImages stores the nodes of a description, and completes its images.
+func (s *Store) pullImages(ctx context.Context, d *description, get BlockGetter, progress func(Progress)) error {
+	if err := s.putDescription(d, false); err != nil {
+		return err
 	}
 	j := &fetchJob{s: s}
 	parts, closeAll, err := j.openParts(ctx, d)
 	if err != nil {
-		return cid.Undef, err
+		return err
 	}
 	defer closeAll()
 	var mu sync.Mutex
@@ -52,11 +82,11 @@ func (s *Store) Pull(ctx context.Context, root cid.Cid, get BlockGetter, progres
 			err = j.finishPart(p)
 		}
 		if err != nil {
-			return cid.Undef, discardIfDiskFull(err, parts)
+			return discardIfDiskFull(err, parts)
 		}
 	}
 	report()
-	return d.requested, s.putDescription(d, true)
+	return nil
 }
 
 // ReadIPFSRoot returns the pack or base that an IPFS root links to. It verifies data against c, and
@@ -86,17 +116,17 @@ func verifyIPFSRoot(c cid.Cid, data []byte) (*wireIPFSRoot, error) {
 	return nil, fmt.Errorf("pack %s: %w", c, ErrUnsigned)
 }
 
-func (s *Store) pullDescription(ctx context.Context, root cid.Cid, get BlockGetter) (*description, error) {
+func (s *Store) pullDescription(ctx context.Context, root cid.Cid, get BlockGetter) (*description, *wireIPFSRoot, error) {
 	if err := CheckCID(root); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	data, err := get(ctx, root)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	w, err := verifyIPFSRoot(root, data)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	d := newDescription(w.pack(), s.cfg.MaxPack)
 	for want, ok := d.nextWanted(); ok; want, ok = d.nextWanted() {
@@ -111,10 +141,10 @@ func (s *Store) pullDescription(ctx context.Context, root cid.Cid, get BlockGett
 			err = d.Add(data)
 		}
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
-	return d, nil
+	return d, w, nil
 }
 
 // pullChunks downloads the missing chunks of an image, except those that repeat an earlier one.

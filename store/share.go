@@ -62,7 +62,7 @@ func (s *Store) fillShare(sh *Share) error {
 		}
 	}
 	sh.Images = images
-	sh.rootBlock, sh.Root, err = encodeIPFSRoot(roots, images)
+	sh.rootBlock, sh.Root, err = encodeIPFSRoot(roots, images, nil)
 	return err
 }
 

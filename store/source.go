@@ -1,12 +1,10 @@
 package store
 
 import (
-	"bufio"
-	"context"
+	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 
 	"github.com/ipfs/go-cid"
@@ -95,9 +93,15 @@ func sweepPackages(tx *bolt.Tx, m gcMarker) error {
 	})
 }
 
+// keptImage names the image with the packages of one INSTALL.
+type keptImage struct {
+	Install []byte    `cbor:"install"`
+	Image   wireEntry `cbor:"image"`
+}
+
 const kindPackages = "packages"
 
-// wirePackages is the node of a CAR file that links to the packages of one INSTALL. It is not
+// wirePackages is a keptImage as a node, for a CAR file that has no IPFS root. Neither is
 // signed, because a rebuild verifies the packages against the archive's own signatures.
 type wirePackages struct {
 	Version int       `cbor:"v"`
@@ -109,29 +113,13 @@ type wirePackages struct {
 // ErrNoPackages means that the store lacks the packages that a pack's INSTALL took.
 var ErrNoPackages = errors.New("the packages of its INSTALL steps are not on this machine")
 
-// ExportWithPackages is Export, followed by the packages that a rebuild of the pack needs. It
-// returns ErrNoPackages, before it writes anything, if the store lacks them.
-func (s *Store) ExportWithPackages(ctx context.Context, c cid.Cid, w io.Writer, opts ...ExportOption) error {
-	nodes, err := s.packageNodes(c)
-	if err != nil {
-		return fmt.Errorf("export %s: %w", c, err)
-	}
-	if err := s.Export(ctx, c, w, opts...); err != nil {
-		return err
-	}
-	if err := s.exportPackages(ctx, &carWriter{w: bufio.NewWriter(w), seen: map[digest]bool{}}, nodes); err != nil {
-		return fmt.Errorf("export %s: %w", c, err)
-	}
-	return nil
-}
-
-// packageNodes returns a node for each INSTALL of a pack.
-func (s *Store) packageNodes(c cid.Cid) ([]wirePackages, error) {
+// listPackages returns the image for each INSTALL of a pack, or ErrNoPackages.
+func (s *Store) listPackages(c cid.Cid) ([]keptImage, error) {
 	n, err := s.loadRoot(c)
 	if err != nil {
 		return nil, err
 	}
-	var nodes []wirePackages
+	var nodes []keptImage
 	for _, install := range n.installs() {
 		e, err := s.KeptPackages(install)
 		if errors.Is(err, ErrNotFound) {
@@ -139,69 +127,68 @@ func (s *Store) packageNodes(c cid.Cid) ([]wirePackages, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		nodes = append(nodes, wirePackages{Version, kindPackages, install, e.toWire()})
+		nodes = append(nodes, keptImage{install, e.toWire()})
 	}
 	return nodes, nil
 }
 
-func (s *Store) exportPackages(ctx context.Context, out *carWriter, nodes []wirePackages) error {
-	for _, w := range nodes {
-		data, c, err := encodeNode(w, MaxSignature)
-		if err != nil {
-			return err
-		}
-		if err := out.writeBlock(c, data); err != nil {
-			return err
-		}
-		if err := s.exportImage(ctx, out, w.Image.toEntry()); err != nil {
-			return fmt.Errorf("packages %s: %w", w.Image.Root, err)
-		}
+func (o *carWriter) writePackagesNode(p keptImage) error {
+	data, c, err := encodeNode(wirePackages{Version, kindPackages, p.Install, p.Image}, MaxSignature)
+	if err != nil {
+		return err
 	}
-	return out.w.Flush()
+	return o.writeBlock(c, data)
 }
 
 // notePackages remembers a block of a CAR file if it is a node of packages.
 func (x *carIndex) notePackages(c cid.Cid, data []byte) {
 	var w wirePackages
 	if c.Type() == cid.DagCBOR && len(x.packages) < maxInstalls && decodeNode(data, MaxSignature, &w) == nil && w.Kind == kindPackages && w.Version == Version {
-		x.packages = append(x.packages, w)
+		x.packages = append(x.packages, keptImage{w.Install, w.Image})
 	}
 }
 
-// describePackages adds to a complete description those packages of the CAR file that the pack
-// names and the store lacks, and returns their nodes. Packages that the store has are never
-// replaced by a stranger's.
-func (s *Store) describePackages(car *carIndex, d *description) (added []wirePackages, err error) {
-	for _, w := range car.packages {
-		if !slices.ContainsFunc(d.root.installs(), func(i Digest) bool { return string(i) == string(w.Install) }) {
+// selectNewPackages returns the offered packages that the pack names and the store lacks. Packages
+// that the store has are never replaced by a stranger's.
+func (s *Store) selectNewPackages(offered []keptImage, pack rootNode) (selected []keptImage, err error) {
+	for _, install := range pack.installs() {
+		isFor := func(p keptImage) bool { return bytes.Equal(p.Install, install) }
+		at := slices.IndexFunc(offered, isFor)
+		if at < 0 || slices.ContainsFunc(selected, isFor) {
 			continue
 		}
-		if _, err := s.KeptPackages(w.Install); err == nil {
-			continue
-		} else if !errors.Is(err, ErrNotFound) {
+		if _, err := s.KeptPackages(install); errors.Is(err, ErrNotFound) {
+			selected = append(selected, offered[at])
+		} else if err != nil {
 			return nil, err
 		}
-		if err := w.Image.toEntry().validate(); err != nil {
-			return nil, fmt.Errorf("packages: %w", err)
-		}
-		added, d.entries = append(added, w), uniqueEntries(append(d.entries, w.Image.toEntry()))
 	}
-	if _, err := totalSize(d.entries, d.limit); err != nil {
-		return nil, err
-	}
-	d.stage = stageTrees
-	err = d.advanceToNextNode()
-	for w, ok := d.nextWanted(); ok && err == nil; w, ok = d.nextWanted() {
-		var data []byte
-		if data, err = car.readWanted(w); err != nil {
-			return nil, fmt.Errorf("%w: block %s of the packages is not in the CAR: %w", ErrCorrupt, w.cid, err)
-		}
-		err = d.Add(data)
-	}
-	return added, err
+	return selected, nil
 }
 
-func (s *Store) keepImportedPackages(nodes []wirePackages) error {
+// addPackages adds the images of packages to a complete description. read returns their interior nodes.
+func (d *description) addPackages(packages []keptImage, read func(cid.Cid) ([]byte, error)) error {
+	for _, p := range packages {
+		if err := p.Image.toEntry().validate(); err != nil {
+			return fmt.Errorf("packages: %w", err)
+		}
+		d.entries = uniqueEntries(append(d.entries, p.Image.toEntry()))
+	}
+	if _, err := totalSize(d.entries, d.limit); err != nil {
+		return err
+	}
+	d.stage = stageTrees
+	err := d.advanceToNextNode()
+	for w, ok := d.nextWanted(); ok && err == nil; w, ok = d.nextWanted() {
+		var data []byte
+		if data, err = read(w.cid); err == nil {
+			err = d.Add(data)
+		}
+	}
+	return err
+}
+
+func (s *Store) keepImportedPackages(nodes []keptImage) error {
 	for _, w := range nodes {
 		if err := s.KeepPackages(w.Install, w.Image.toEntry()); err != nil {
 			return err

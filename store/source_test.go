@@ -26,7 +26,7 @@ func packWithPackages(t *testing.T, s *Store, seed uint64) (cid.Cid, Entry) {
 func exportWithPackages(t *testing.T, s *Store, c cid.Cid) []byte {
 	t.Helper()
 	var car bytes.Buffer
-	check(t, s.ExportWithPackages(t.Context(), c, &car))
+	check(t, s.Export(t.Context(), c, &car, WithPackages()))
 	return car.Bytes()
 }
 
@@ -39,7 +39,7 @@ func TestPackagesTravelOnlyOnRequest(t *testing.T) {
 	if _, err := node.Path(kept); !errors.Is(err, ErrNotFound) {
 		t.Errorf("a fetch and a plain import brought the packages: %v", err)
 	}
-	if err := node.ExportWithPackages(t.Context(), c, io.Discard); !errors.Is(err, ErrNoPackages) {
+	if err := node.Export(t.Context(), c, io.Discard, WithPackages()); !errors.Is(err, ErrNoPackages) {
 		t.Errorf("an export without the packages: %v", err)
 	}
 	car := exportWithPackages(t, origin, c)
@@ -73,6 +73,34 @@ func TestPackagesLastAsLongAsTheirPack(t *testing.T) {
 		}
 		if want == nil {
 			check(t, s.Remove(t.Context(), c))
+		}
+	}
+}
+
+func TestIPFSRootLinksToThePackages(t *testing.T) {
+	origin := openStore(t, t.TempDir())
+	c, kept := packWithPackages(t, origin, 10)
+	car := exportBytes(t, origin, c, ForIPFS(), WithPackages())
+	d, seen := readDAG(t, car), map[cid.Cid]bool{}
+	if d.walk(t, d.root, seen); len(seen) != len(d.blocks) || !seen[kept.Root] {
+		t.Errorf("the root links to %d of %d blocks", len(seen), len(d.blocks))
+	}
+	if root, err := origin.IPFSRoot(c, WithPackages()); err != nil || root != d.root {
+		t.Errorf("IPFSRoot = %s, %v; the file has %s", root, err, d.root)
+	}
+	imported, pulled := openStore(t, t.TempDir()), openStore(t, t.TempDir())
+	_, err := imported.Import(t.Context(), bytes.NewReader(car))
+	check(t, err)
+	_, err = pulled.Pull(t.Context(), d.root, d.get, nil)
+	check(t, err)
+	if _, err := pulled.Path(kept); !errors.Is(err, ErrNotFound) {
+		t.Errorf("a plain pull brought the packages: %v", err)
+	}
+	_, err = pulled.PullWithPackages(t.Context(), d.root, d.get, nil)
+	check(t, err)
+	for _, s := range []*Store{imported, pulled} {
+		if !bytes.Equal(exportBytes(t, s, c, ForIPFS(), WithPackages()), car) {
+			t.Error("the packages have changed on the way")
 		}
 	}
 }

@@ -36,7 +36,8 @@ func newPackExportCommand(a *app) *cobra.Command {
 the file. "-o -" writes to standard output.
 
 For IPFS, add --ipfs. The file's root is then the pack's IPFS root, which also links to the
-signatures, so that IPFS keeps them. The command then prints that CID.`,
+signatures, so that IPFS keeps them. The command then prints that CID. With --packages, that
+root also links to the packages, and so is another CID.`,
 		Args: argsBetween(1, 1, "one CID or NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runExport(cmd.Context(), s, args[0], o) })
@@ -58,9 +59,8 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	if o.noBase {
 		opts = append(opts, store.WithoutBase())
 	}
-	write := s.Export
 	if o.packages {
-		write = s.ExportWithPackages
+		opts = append(opts, store.WithPackages())
 		if root, err := s.Pack(ctx, id); err == nil && root.Source == nil { // Export reports the error
 			a.p.Warn("the pack records no packages: it has no Formfile, or an older form built it")
 		}
@@ -70,17 +70,11 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 		opts = append(opts, store.ForIPFS())
 		root, err := s.IPFSRoot(id, opts...)
 		if err != nil {
-			return err
+			return explainMissingPackages(err)
 		}
 		answer.IPFSRoot = root.String()
 	}
-	export := func(w io.Writer) error {
-		err := write(ctx, id, w, opts...)
-		if errors.Is(err, store.ErrNoPackages) {
-			return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("export it on the machine that built it, or omit --packages")
-		}
-		return err
-	}
+	export := func(w io.Writer) error { return explainMissingPackages(s.Export(ctx, id, w, opts...)) }
 	if o.out == "" {
 		return usererr.Errorf(api.ExitUsage, "form pack export needs an output file").Hint("form pack export %s -o %s.car", arg, arg)
 	}
@@ -99,6 +93,13 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	task.Done()
 	a.p.Note("%s: %s", o.out, phrase.Bytes(uint64(size)))
 	return a.p.PrintResult(answer, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(answer.IPFSRoot, answer.CID)) })
+}
+
+func explainMissingPackages(err error) error {
+	if errors.Is(err, store.ErrNoPackages) {
+		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("run the command on the machine that built the pack, or omit --packages")
+	}
+	return err
 }
 
 type exportJSON struct {

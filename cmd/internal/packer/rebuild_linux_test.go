@@ -83,9 +83,9 @@ func rebuild(t *testing.T, p *Packer, id cid.Cid, dir, verdict string) RebuildRe
 	return res
 }
 
-func copyPack(t *testing.T, export func(context.Context, cid.Cid, io.Writer, ...store.ExportOption) error, to *Packer, id cid.Cid) {
+func copyPack(t *testing.T, export func(context.Context, cid.Cid, io.Writer, ...store.ExportOption) error, to *Packer, id cid.Cid, opts ...store.ExportOption) {
 	var car bytes.Buffer
-	must(t, export(t.Context(), id, &car, store.WithoutBase()))
+	must(t, export(t.Context(), id, &car, append(opts, store.WithoutBase())...))
 	imagetest.Must(to.Store.Import(t.Context(), bytes.NewReader(car.Bytes())))
 }
 
@@ -124,7 +124,7 @@ func TestStrangerRebuildsAfterTheArchiveHasChanged(t *testing.T) {
 	if f := rebuild(t, stranger, id, dir, RebuildFailed).Failure; !strings.Contains(f.Hint, "--packages") {
 		t.Errorf("a rebuild without the packages: %+v", f)
 	}
-	copyPack(t, author.Store.ExportWithPackages, stranger, id)
+	copyPack(t, author.Store.Export, stranger, id, store.WithPackages())
 	before := archive.countRequests()
 	if res := rebuild(t, stranger, id, dir, RebuildSameCID); res.Rebuilt != id.String() || res.Source != SourceSame || archive.countRequests() != before {
 		t.Errorf("got %+v after %d requests", res, archive.countRequests()-before)
