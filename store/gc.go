@@ -18,7 +18,8 @@ import (
 
 // GC deletes unreferenced data and returns the bytes of image files that it freed. It keeps pins,
 // named bases, running fetches and additions, and the packs, bases and entry roots that keep
-// returns (those of running VMs and live specs). keep is called once and may be nil. Unreferenced
+// returns (those of running VMs and live specs). For an IPFS root from FetchPackages, it keeps the
+// packages. keep is called once and may be nil. Unreferenced
 // images younger than Config.Grace also stay, so that a running build loses nothing. GC returns
 // ErrInUse while another process has the store open, because that process's needs are unknown.
 func (s *Store) GC(_ context.Context, keep func() []cid.Cid) (freed int64, err error) {
@@ -99,6 +100,12 @@ func (m *gcMarker) markRoot(c cid.Cid) {
 	m.nodes[d] = true
 	if err := m.markSignature(c); err != nil {
 		m.log.Warn("cannot follow a signature; keeping its root", "pack", c, "err", err)
+	}
+	if w, _ := decodeIPFSRoot(data); w != nil { // decodeRoot reports a damaged node
+		for _, p := range w.Packages {
+			m.markImage(p.Image.Root.Cid)
+		}
+		return
 	}
 	n, err := decodeRoot(data)
 	if err != nil {

@@ -24,17 +24,24 @@ type Share struct {
 // only be made to get at a private root node by its public hash.
 func (s *Store) Share(c cid.Cid) (*Share, error) {
 	sh := &Share{Pack: c}
-	if err := s.fillShare(sh); err != nil {
+	if err := s.fillShare(sh, nil); err != nil {
 		return nil, fmt.Errorf("share %s: %w", c, err)
 	}
 	return sh, nil
 }
 
-func (s *Store) fillShare(sh *Share) error {
+func (s *Store) fillShare(sh *Share, packages []keptImage) error {
 	roots, images, err := s.exportedParts(sh.Pack, exportOptions{})
 	if err != nil {
 		return err
 	}
+	if sh.rootBlock, sh.Root, err = encodeIPFSRoot(roots, images, packages); err != nil {
+		return err
+	}
+	for _, p := range packages {
+		images = append(images, p.Image.toEntry())
+	}
+	images = uniqueEntries(images)
 	if whole, err := s.haveAll(images); err != nil {
 		return err
 	} else if !whole {
@@ -62,14 +69,13 @@ func (s *Store) fillShare(sh *Share) error {
 		}
 	}
 	sh.Images = images
-	sh.rootBlock, sh.Root, err = encodeIPFSRoot(roots, images, nil)
-	return err
+	return nil
 }
 
 // Subset has the blocks of some packs, and no other block of the store. It never changes.
 type Subset struct {
 	s      *Store
-	roots  map[digest][]byte // the IPFS roots, which the store does not keep
+	roots  map[digest][]byte // the IPFS roots, which the store may lack
 	nodes  map[digest]uint64 // the codec of each node
 	images map[string]bool   // by the bytes of the entry's root
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ipfs/go-cid"
+	"github.com/libp2p/go-libp2p/core/peer"
 )
 
 var testInstall = Digest(randomBytes(7, 32))
@@ -102,5 +103,36 @@ func TestIPFSRootLinksToThePackages(t *testing.T) {
 		if !bytes.Equal(exportBytes(t, s, c, ForIPFS(), WithPackages()), car) {
 			t.Error("the packages have changed on the way")
 		}
+	}
+}
+
+func TestFetchedPackagesBelongOnlyToTheirIPFSRoot(t *testing.T) {
+	_, origin, node := newOriginAndNode(t)
+	node.cfg.Grace = -time.Hour
+	c, kept := packWithPackages(t, origin, 10)
+	root, err := origin.OfferPackages(c)
+	check(t, err)
+	if err := node.FetchPackages(t.Context(), c, root, []peer.ID{"origin"}, nil); !errors.Is(err, ErrIncomplete) {
+		t.Errorf("packages without their pack: %v", err)
+	}
+	mustFetch(t, node, c, "origin")
+	other := packOf(t, node, "other", randomBytes(12, 100))
+	if err := node.FetchPackages(t.Context(), other, root, []peer.ID{"origin"}, nil); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("packages of another pack: %v", err)
+	}
+	check(t, node.FetchPackages(t.Context(), c, root, []peer.ID{"origin"}, nil))
+	if _, err := node.KeptPackages(testInstall); !errors.Is(err, ErrNotFound) {
+		t.Errorf("any pack with this INSTALL has the packages: %v", err)
+	}
+	_, err = node.GC(t.Context(), func() []cid.Cid { return []cid.Cid{root} })
+	check(t, err)
+	share, err := node.SharePackages(root)
+	check(t, err)
+	_, err = openStore(t, t.TempDir()).PullWithPackages(t.Context(), root, node.NewSubset([]*Share{share}).Get, nil)
+	check(t, err)
+	_, err = node.GC(t.Context(), nil)
+	check(t, err)
+	if _, err := node.Path(kept); !errors.Is(err, ErrNotFound) {
+		t.Errorf("the packages outlast their IPFS root: %v", err)
 	}
 }
