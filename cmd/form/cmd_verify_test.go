@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
 )
 
 // verifiedHome has the instance web, which the daemon's node runs, and the files web.car and other.car.
@@ -156,4 +157,21 @@ func TestVerifyRefusesBadInput(t *testing.T) {
 	if h.spec(id).PublicChain {
 		t.Error("a refused command has published the chain")
 	}
+}
+
+func TestVerifyNamesTheStepAndPathOfAChangedFile(t *testing.T) {
+	h := newHome(t)
+	t.Chdir(h.dir)
+	shelf := h.shelf()
+	must(t, shelf.s.SetName(formfile.DefaultFrom, shelf.base, nil))
+	shelf.close()
+	must(t, os.Mkdir("source", 0o755))
+	must(t, os.WriteFile("source/Formfile", []byte("NAME web\nFROM scratch\nCOPY a /\nENTRYPOINT [\"/a\"]\n"), 0o644))
+	must(t, os.WriteFile("source/a", []byte("as built"), 0o644))
+	h.wantOutput("pack build source", "baf")
+	h.wantOutput("pack export web -o web.car", "baf")
+	becomeStranger(t)
+	h.wantOutput("verify web.car --rebuild source", "source ok")
+	must(t, os.WriteFile("source/a", []byte("changed"), 0o644))
+	h.wantFailedLink("verify web.car --rebuild source", `source failed step 1: COPY a /: "/a": differs in its content`)
 }
