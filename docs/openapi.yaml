@@ -268,7 +268,7 @@ paths:
       summary: Make the node fetch a pack; progress as server-sent events (unix socket, or a session of an owner or a delegate)
       parameters: [{$ref: "#/components/parameters/cid"}]
       requestBody:
-        content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}, proof: {type: string, description: "makes the pack private to the caller's owner; see docs/wire.md"}}}}}
+        content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}, proof: {type: string, description: "makes the pack private to the caller's owner; see docs/wire.md"}, packages: {type: string, description: "an IPFS root of the pack; the node also fetches the kept packages that it lists"}}}}}
       responses: {"200": {description: "progress events; the last has done=true", content: {text/event-stream: {schema: {$ref: "#/components/schemas/FetchProgress"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/bases:
     get: {summary: Base names this node knows, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Base"}}}}}}}
@@ -616,6 +616,7 @@ components:
         pinned: {type: boolean}
         ipfs_root: {type: string, description: only if the pack is published and this node serves it}
         kept: {type: boolean, description: the node keeps the published pack even if no instance uses it}
+        package_roots: {type: array, items: {type: string}, description: the IPFS roots under which this node serves the pack with its kept packages}
         added_at: {type: string, format: date-time}
     Holders:
       type: object

@@ -189,7 +189,8 @@ func refuseNeededBases(list []store.Info, gone []cid.Cid) error {
 }
 
 func newPackPullCommand(a *app) *cobra.Command {
-	return &cobra.Command{
+	var packages bool
+	c := &cobra.Command{
 		Use: "pull CID|URL", Short: "fetch a pack from the swarm or from an IPFS gateway", Args: argsBetween(1, 1, "one CID or URL"),
 		Long: `Fetches a pack with its base, verifies it, and prints its CID. A URL, such as one from form pack
 publish, needs no kit and no membership. If a download fails, repeat the command to continue it.`,
@@ -197,12 +198,19 @@ publish, needs no kit and no membership. If a download fails, repeat the command
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.Contains(args[0], "://") {
 				return a.withStore(cmd.Context(), func(s *store.Store) error {
-					id, err := gateway.Pull(cmd.Context(), s, args[0])
+					pull := gateway.Pull
+					if packages {
+						pull = pullWithPackages
+					}
+					id, err := pull(cmd.Context(), s, args[0])
 					if err != nil {
 						return err
 					}
 					return a.answerCID(id)
 				})
+			}
+			if packages {
+				return usererr.Errorf(api.ExitUsage, "--packages needs a URL, because only gateways serve packages").Hint(askForPackages)
 			}
 			id, err := cid.Decode(args[0])
 			if err != nil {
@@ -216,6 +224,22 @@ publish, needs no kit and no membership. If a download fails, repeat the command
 			})
 		},
 	}
+	c.Flags().BoolVar(&packages, "packages", false, "with a URL, also fetch the packages that a rebuild needs")
+	return c
+}
+
+const askForPackages = "ask the author for the URL that form pack publish --packages prints"
+
+// pullWithPackages fails if the store still lacks some packages after the download.
+func pullWithPackages(ctx context.Context, s *store.Store, address string) (cid.Cid, error) {
+	id, err := gateway.PullWithPackages(ctx, s, address)
+	if err != nil {
+		return id, err
+	}
+	if _, err = s.IPFSRoot(id, store.WithPackages()); errors.Is(err, store.ErrNoPackages) {
+		return id, usererr.Errorf(api.ExitNotFound, "pulled %s, but this URL does not have its packages", id).Hint(askForPackages)
+	}
+	return id, err
 }
 
 func newPackImportCommand(a *app) *cobra.Command {

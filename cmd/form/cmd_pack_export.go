@@ -70,11 +70,11 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 		opts = append(opts, store.ForIPFS())
 		root, err := s.IPFSRoot(id, opts...)
 		if err != nil {
-			return explainMissingPackages(err)
+			return packer.ExplainMissingPackages(err)
 		}
 		answer.IPFSRoot = root.String()
 	}
-	export := func(w io.Writer) error { return explainMissingPackages(s.Export(ctx, id, w, opts...)) }
+	export := func(w io.Writer) error { return packer.ExplainMissingPackages(s.Export(ctx, id, w, opts...)) }
 	if o.out == "" {
 		return usererr.Errorf(api.ExitUsage, "form pack export needs an output file").Hint("form pack export %s -o %s.car", arg, arg)
 	}
@@ -93,13 +93,6 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	task.Done()
 	a.p.Note("%s: %s", o.out, phrase.Bytes(uint64(size)))
 	return a.p.PrintResult(answer, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(answer.IPFSRoot, answer.CID)) })
-}
-
-func explainMissingPackages(err error) error {
-	if errors.Is(err, store.ErrNoPackages) {
-		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("run the command on the machine that built the pack, or omit --packages")
-	}
-	return err
 }
 
 type exportJSON struct {

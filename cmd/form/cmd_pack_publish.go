@@ -18,7 +18,7 @@ import (
 )
 
 func newPackPublishCommand(a *app) *cobra.Command {
-	var undo, yes bool
+	var undo, yes, packages bool
 	c := &cobra.Command{
 		Use: "publish [CID|NAME]", Short: "let anybody download a pack",
 		Long: `Sends a pack with its base to the connected node, and signs that nodes may give it to anybody.
@@ -27,6 +27,9 @@ Prints its URL at that node's IPFS gateway. form pack pull and form ship take su
 The pack's files and settings become public, also if an instance with named hosts uses it. Secrets
 and volumes are not part of a pack. --undo stops the nodes from serving the pack, but cannot take
 back what others have downloaded.
+
+--packages also publishes the packages that INSTALL took, even those from a private archive. Others
+need them for form verify --rebuild.
 
 Without an argument, lists your published packs.`,
 		Example: `  form pack publish hello
@@ -37,6 +40,8 @@ Without an argument, lists your published packs.`,
 			switch {
 			case len(args) == 0 && undo:
 				return usererr.Errorf(api.ExitUsage, "name the pack to withdraw").Hint("to list your published packs: form pack publish")
+			case len(args) == 0 && packages:
+				return usererr.Errorf(api.ExitUsage, "name the pack to publish with its packages").Hint("to list the packs: form pack ls")
 			case len(args) == 0:
 				return a.withSwarm(ctx, func(c *client.Client) error { return a.listPublications(ctx, c) })
 			}
@@ -49,7 +54,7 @@ Without an argument, lists your published packs.`,
 				}
 				return a.withSwarm(ctx, func(c *client.Client) error {
 					if !undo {
-						return a.runPublish(ctx, c, id, yes)
+						return a.runPublish(ctx, c, id, yes, packages)
 					}
 					if err := c.Unpublish(ctx, id); err != nil {
 						return err
@@ -62,15 +67,21 @@ Without an argument, lists your published packs.`,
 	}
 	c.Flags().BoolVar(&undo, "undo", false, "withdraw the pack")
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
+	c.Flags().BoolVar(&packages, "packages", false, "also publish the packages that INSTALL took, so that others can rebuild the pack")
+	c.MarkFlagsMutuallyExclusive("undo", "packages")
 	return c
 }
 
-func (a *app) runPublish(ctx context.Context, c *client.Client, id cid.Cid, yes bool) error {
-	plan, err := c.PlanPublish(ctx, id)
+func (a *app) runPublish(ctx context.Context, c *client.Client, id cid.Cid, yes, packages bool) error {
+	plan, err := c.PlanPublish(ctx, id, packages)
 	if err != nil {
 		return err
 	}
-	title := fmt.Sprintf("Let anybody download the files and settings of %s? Downloads cannot be taken back.", plan.Root.Name)
+	parts := "files and settings"
+	if plan.Packages.Defined() {
+		parts = "files, settings and packages"
+	}
+	title := fmt.Sprintf("Let anybody download the %s of %s? Downloads cannot be taken back.", parts, plan.Root.Name)
 	if ok, err := a.confirm(ctx, title, "Publish", "Cancel", yes); !ok {
 		return err
 	}

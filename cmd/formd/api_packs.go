@@ -66,7 +66,7 @@ func (c *packService) List(ctx context.Context) ([]api.Pack, error) {
 			Pinned: i.Pinned, AddedAt: i.Added.UTC(),
 		}
 		if s, ok := served.Packs[i.CID]; ok {
-			p.IPFSRoot, p.Kept = s.Root.String(), s.Kept
+			p.IPFSRoot, p.Kept, p.PackageRoots = s.Root.String(), s.Kept, served.PackageRoots(i.CID)
 		}
 		if i.Base.Defined() {
 			p.Base = i.Base.String()
@@ -107,15 +107,20 @@ func (c *packService) Fetch(ctx context.Context, owner stmt.Key, text string, r 
 		}
 		from = append(from, p)
 	}
-	fetch := func() error {
-		return c.rec.Fetch(ctx, id, from, func(s store.Progress) {
-			stage := "image"
-			if s.Total == 0 {
-				stage = "root"
-			}
-			progress(api.FetchProgress{Stage: stage, Bytes: s.Done, Total: s.Total, Moved: s.Fetched})
-		})
+	var packages cid.Cid
+	if r.Packages != "" {
+		if packages, err = cid.Decode(r.Packages); err != nil {
+			return api.Problemf(api.ExitUsage, "packages: %.80q is not a CID", r.Packages)
+		}
 	}
+	report := func(s store.Progress) {
+		stage := "image"
+		if s.Total == 0 {
+			stage = "root"
+		}
+		progress(api.FetchProgress{Stage: stage, Bytes: s.Done, Total: s.Total, Moved: s.Fetched})
+	}
+	fetch := func() error { return c.rec.Fetch(ctx, id, from, report) }
 	switch {
 	case r.Proof == "":
 		err = fetch()
@@ -123,6 +128,9 @@ func (c *packService) Fetch(ctx context.Context, owner stmt.Key, text string, r 
 		return api.Problemf(api.ExitUsage, "a proof has at most %d bytes, and needs a connection with its owner's session", crdt.MaxWord)
 	default:
 		err = c.guard.Receive(ctx, owner, id, r.Proof, fetch)
+	}
+	if err == nil && packages.Defined() {
+		err = c.store.FetchPackages(ctx, id, packages, from, report)
 	}
 	if err != nil {
 		return storeProblem(err)

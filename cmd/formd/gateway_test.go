@@ -3,9 +3,11 @@ package main
 import (
 	"context"
 	"crypto/ed25519"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -31,7 +33,7 @@ func (r *dataRig) pullFrom(p *proc, pack cid.Cid) error {
 }
 
 func (r *dataRig) publish(pack cid.Cid) (verbs.Publication, error) {
-	plan, err := r.c.PlanPublish(r.ctx, pack)
+	plan, err := r.c.PlanPublish(r.ctx, pack, false)
 	if err != nil {
 		return verbs.Publication{}, err
 	}
@@ -88,6 +90,50 @@ func TestAPrivatePackIsPublishedAndWithdrawn(t *testing.T) {
 	wantExit(api.ExitNotFound, "the host hides the withdrawn pack", host)
 	if noted, err := r.cfg.Store.Published(); err != nil || len(noted) > 0 {
 		t.Errorf("form still lists %v, %v", noted, err)
+	}
+}
+
+func TestPackagesArePublishedOnlyOnRequest(t *testing.T) {
+	r := newDataRig(t)
+	install, file := make(store.Digest, 32), filepath.Join(t.TempDir(), "packages")
+	r.must(os.WriteFile(file, []byte(strings.Repeat("a package of 20 bytes", 100_000)), 0o600))
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		root, err := s.Pack(r.ctx, r.pack)
+		r.must(err)
+		root.Source = &store.SourceRecord{Digest: install, Installs: []store.Digest{install}}
+		r.pack, err = s.PutPack(r.ctx, *root, r.key)
+		r.must(err)
+		kept, err := s.AddImage(r.ctx, file, "packages", "raw")
+		r.must(err)
+		return s.KeepPackages(install, kept)
+	}))
+	pullPackages := func(url string) error {
+		return (&verbs.Store{Dir: t.TempDir()}).Use(r.ctx, func(s *store.Store) error {
+			if _, err := gateway.PullWithPackages(r.ctx, s, url); err != nil {
+				return err
+			}
+			_, err := s.KeptPackages(install)
+			return err
+		})
+	}
+	plain, err := r.publish(r.pack)
+	if r.must(err); plain.Packages || !errors.Is(pullPackages(plain.URL), store.ErrNotFound) {
+		t.Errorf("a plain publication has the packages: %+v", plain)
+	}
+	plan, err := r.c.PlanPublish(r.ctx, r.pack, true)
+	r.must(err)
+	p, err := r.c.Publish(r.ctx, plan)
+	if r.must(err); !p.Packages || p.IPFSRoot != plan.Packages.String() {
+		t.Fatalf("got %+v", p)
+	}
+	r.must(pullPackages(p.URL))
+	r.must(pullPackages(strings.Replace(p.URL, p.IPFSRoot, p.Pack, 1)))
+	if again, err := r.publish(r.pack); err != nil || again != p {
+		t.Errorf("publishing again gives %+v, %v", again, err)
+	}
+	r.must(r.c.Unpublish(r.ctx, r.pack))
+	if err := pullPackages(p.URL); verbs.ExitCode(err) != api.ExitNotFound {
+		t.Errorf("after the withdrawal: %v", err)
 	}
 }
 

@@ -234,6 +234,8 @@ type Pack struct {
 	// the node keeps the pack even if no instance uses it.
 	IPFSRoot string `json:"ipfs_root,omitempty"`
 	Kept     bool   `json:"kept,omitempty"`
+	// PackageRoots are the IPFS roots under which this node serves the pack with its kept packages.
+	PackageRoots []string `json:"package_roots,omitempty"`
 }
 
 // FetchRequest asks a node to fetch a pack and its base.
@@ -245,6 +247,8 @@ type FetchRequest struct {
 	// Proof makes the pack private to the caller's owner; see packguard.Proof. Nodes without
 	// plan.HostsLabel refuse it.
 	Proof string `json:"proof,omitempty"`
+	// Packages is an IPFS root of the pack. The node also fetches the kept packages that it lists.
+	Packages string `json:"packages,omitempty"`
 }
 
 // FetchProgress is one progress event of a fetch. The last has Done set.

@@ -13,6 +13,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/packguard"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -33,12 +34,15 @@ type Publication struct {
 	IPFSRoot string `json:"ipfs_root,omitempty"`
 	URL      string `json:"url,omitempty"` // also empty if the node's gateway is off
 	Kept     bool   `json:"kept"`          // even if no instance uses it
+	Packages bool   `json:"packages"`      // IPFSRoot also links to the kept packages
 }
 
 // PublishPlan is a pack that is complete in the store, and that the caller may publish.
 type PublishPlan struct {
 	Pack cid.Cid
 	Root *store.Root
+	// Packages is the IPFS root with the kept packages, if they are to be published too.
+	Packages cid.Cid
 }
 
 // publisher is the caller's own key with its slots.
@@ -123,9 +127,9 @@ func (c *Client) submitPublications(ctx context.Context, p publisher, list ...cr
 	return err
 }
 
-// PlanPublish fetches a pack if the store lacks it, and warns about credentials in it. It changes
-// nothing in the swarm.
-func (c *Client) PlanPublish(ctx context.Context, pack cid.Cid) (PublishPlan, error) {
+// PlanPublish fetches a pack if the store lacks it, and warns about credentials in it. With
+// withPackages, the store must have the packages of its INSTALL steps. It changes nothing in the swarm.
+func (c *Client) PlanPublish(ctx context.Context, pack cid.Cid, withPackages bool) (PublishPlan, error) {
 	out := PublishPlan{Pack: pack}
 	p, err := c.loadPublisher(ctx)
 	if err == nil {
@@ -141,13 +145,22 @@ func (c *Client) PlanPublish(ctx context.Context, pack cid.Cid) (PublishPlan, er
 			}
 			return err
 		}
+		if withPackages && !hasInstalls(out.Root) {
+			progress.Note(ctx, KindPublish, "the pack records no INSTALL, so it has no packages to publish")
+		} else if withPackages {
+			if out.Packages, err = s.IPFSRoot(pack, store.WithPackages()); err != nil {
+				return packer.ExplainMissingPackages(err)
+			}
+		}
 		return warnPublicCredentials(ctx, s, out.Root)
 	})
 	return out, err
 }
 
+func hasInstalls(pack *store.Root) bool { return pack.Source != nil && len(pack.Source.Installs) > 0 }
+
 // Publish sends a pack to the connected node, and signs that nodes may give it to anybody. If the pack is
-// published already, Publish only sends it.
+// published already, Publish only sends it, and adds the plan's packages.
 func (c *Client) Publish(ctx context.Context, planned PublishPlan) (Publication, error) {
 	p, err := c.loadPublisher(ctx)
 	if err != nil {
@@ -162,9 +175,19 @@ func (c *Client) Publish(ctx context.Context, planned PublishPlan) (Publication,
 		if err != nil {
 			return fmt.Errorf("read pack %s: %w", planned.Pack, err)
 		}
-		if err := c.PushToEntry(ctx, planned.Pack, "pack"); err != nil || slot.Pack != "" {
+		if err := c.PushToEntry(ctx, planned.Pack, "pack"); err != nil {
 			return err
 		}
+		packages := slot.Packages
+		if planned.Packages.Defined() {
+			if packages, err = c.pushPackages(ctx, s, planned.Pack); err != nil {
+				return err
+			}
+		}
+		if slot.Pack != "" && slot.Packages == packages {
+			return nil
+		}
+		slot.Packages = packages
 		slot.Pack, slot.Proof, slot.Seq = planned.Pack.String(), packguard.Proof(stmt.KeyOf(p.key), block.RawData()), slot.Seq+1
 		return c.submitPublications(ctx, p, slot)
 	})
@@ -177,7 +200,36 @@ func (c *Client) Publish(ctx context.Context, planned PublishPlan) (Publication,
 		return Publication{}, cmp.Or[error](err, usererr.Errorf(api.ExitFailed, "another publication with your key came first").Hint("run the command again"))
 	}
 	warnLimitedService(ctx, list[at])
+	switch {
+	case list[at].Packages || !hasInstalls(planned.Root):
+	case planned.Packages.Defined():
+		progress.Warn(ctx, KindPublish, "the connected node does not serve the packages, so nobody can rebuild the pack from it; it may have no more room for them\nhint: repeat the command, or try another node with --peer")
+	case slot.Packages != "":
+		progress.Note(ctx, KindPublish, "the connected node lacks the published packages\nhint: to send them: form pack publish %s --packages", planned.Pack)
+	default:
+		progress.Note(ctx, KindPublish, "the packages of INSTALL are not published, because they may come from a private archive; others need them to rebuild the pack\nhint: to publish them too: form pack publish %s --packages", planned.Pack)
+	}
 	return list[at], nil
+}
+
+// pushPackages makes the entry node fetch the kept packages of a pack, and returns their IPFS root.
+func (c *Client) pushPackages(ctx context.Context, s *store.Store, pack cid.Cid) (string, error) {
+	root, err := s.OfferPackages(pack)
+	if err != nil {
+		return "", packer.ExplainMissingPackages(err)
+	}
+	self, _, err := c.EntryPeer(ctx)
+	if err != nil {
+		return "", err
+	}
+	peer, err := c.OwnerAPI(ctx)
+	if err != nil {
+		return "", err
+	}
+	task := progress.Start(ctx, KindSend, "sending the packages")
+	defer task.Done()
+	request := api.FetchRequest{From: []string{self.ID().String()}, Packages: root.String()}
+	return root.String(), peer.FetchPack(ctx, pack.String(), request, func(p api.FetchProgress) { task.Progress(p.Bytes, p.Total) })
 }
 
 func warnLimitedService(ctx context.Context, p Publication) {
@@ -243,7 +295,11 @@ func (c *Client) Publications(ctx context.Context) ([]Publication, error) {
 		}
 		p := Publication{Pack: s.Pack}
 		if at := slices.IndexFunc(stored, func(o api.Pack) bool { return o.CID == s.Pack && o.IPFSRoot != "" }); at >= 0 {
-			p.Name, p.IPFSRoot, p.Kept, p.URL = stored[at].Name, stored[at].IPFSRoot, stored[at].Kept, gatewayURL(self, stored[at].IPFSRoot)
+			p.Name, p.IPFSRoot, p.Kept = stored[at].Name, stored[at].IPFSRoot, stored[at].Kept
+			if p.Packages = slices.Contains(stored[at].PackageRoots, s.Packages); p.Packages {
+				p.IPFSRoot = s.Packages
+			}
+			p.URL = gatewayURL(self, p.IPFSRoot)
 		}
 		out = append(out, p)
 	}

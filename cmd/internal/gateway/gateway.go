@@ -66,10 +66,18 @@ func parseURL(text string) (*url.URL, cid.Cid, error) {
 // Pull downloads the pack at a URL into s, pins it, and returns the pack's CID. The URL names the
 // pack's IPFS root or, at a formd, the pack itself. Errors carry hints and an exit code.
 func Pull(ctx context.Context, s *store.Store, address string) (cid.Cid, error) {
-	return pull(ctx, s, address, defaultPatience)
+	return pull(ctx, s.Pull, address, defaultPatience)
 }
 
-func pull(ctx context.Context, s *store.Store, address string, p patience) (cid.Cid, error) {
+// PullWithPackages is Pull, and also downloads the packages for a rebuild, if the IPFS root lists any.
+func PullWithPackages(ctx context.Context, s *store.Store, address string) (cid.Cid, error) {
+	return pull(ctx, s.PullWithPackages, address, defaultPatience)
+}
+
+// puller is a store's Pull or PullWithPackages.
+type puller func(context.Context, cid.Cid, store.BlockGetter, func(store.Progress)) (cid.Cid, error)
+
+func pull(ctx context.Context, download puller, address string, p patience) (cid.Cid, error) {
 	gateway, id, err := parseURL(address)
 	if err != nil {
 		return cid.Undef, err
@@ -80,7 +88,7 @@ func pull(ctx context.Context, s *store.Store, address string, p patience) (cid.
 	defer src.client.CloseIdleConnections()
 	root, err := src.findIPFSRoot(ctx, id)
 	if err == nil {
-		id, err = s.Pull(ctx, root, src.getBlock, func(p store.Progress) { task.Progress(p.Done, p.Total) })
+		id, err = download(ctx, root, src.getBlock, func(p store.Progress) { task.Progress(p.Done, p.Total) })
 	}
 	if err != nil {
 		return cid.Undef, explain(ctx, gateway, err)

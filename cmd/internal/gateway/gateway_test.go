@@ -105,7 +105,7 @@ func TestPullFromAGatewayThatMisbehaves(t *testing.T) {
 			defer server.Close()
 			s := openStore(t)
 			address := strings.Replace(server.URL, "://", "://user:tulip@", 1) + "/ipfs/" + tc.cid.String()
-			got, err := pull(t.Context(), s, address, patience{request: 2 * time.Second, firstPause: time.Millisecond, maxPause: time.Millisecond, attempts: 3})
+			got, err := pull(t.Context(), s.Pull, address, patience{request: 2 * time.Second, firstPause: time.Millisecond, maxPause: time.Millisecond, attempts: 3})
 			var explained *usererr.Error
 			if tc.exit == api.ExitOK && (err != nil || got != pack.Pack) || tc.exit != api.ExitOK && (!errors.As(err, &explained) || explained.Code != tc.exit || strings.Contains(err.Error(), "tulip")) {
 				t.Errorf("got %s, %v; want exit code %d", got, err, tc.exit)

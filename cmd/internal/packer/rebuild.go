@@ -238,3 +238,11 @@ func fromBottom(layers []store.Entry, n int) *store.Entry {
 	}
 	return &layers[len(layers)-n]
 }
+
+// ExplainMissingPackages adds a hint to store.ErrNoPackages, for a command with the flag --packages.
+func ExplainMissingPackages(err error) error {
+	if errors.Is(err, store.ErrNoPackages) {
+		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("run the command on the machine that built the pack, or omit --packages")
+	}
+	return err
+}

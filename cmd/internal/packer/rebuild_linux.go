@@ -68,7 +68,8 @@ func describeFailure(err error) *RebuildFailure {
 		if e.Unlocked {
 			return &RebuildFailure{Text: e.Error(), Hint: "ask the author for the Formfile.lock of this pack"}
 		}
-		return &RebuildFailure{Text: e.Error(), Hint: "check that this Formfile.lock belongs to the pack, and ask the author for a file from form pack export --packages"}
+		return &RebuildFailure{Text: e.Error(), Hint: "check that this Formfile.lock belongs to the pack; " +
+			"then ask the author for the URL from form pack publish --packages, or a file from form pack export --packages, and give that to form verify"}
 	}
 	if e, ok := errors.AsType[*build.ContextError](err); ok {
 		return &RebuildFailure{Text: e.Error()}

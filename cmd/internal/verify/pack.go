@@ -34,9 +34,10 @@ func isDamage(err error) bool {
 	return errors.Is(err, store.ErrCorrupt) || errors.Is(err, store.ErrIncomplete) || errors.Is(err, store.ErrTooLarge)
 }
 
-// withPack gets a pack from a file or a gateway, or with from "" from the user's store or the swarm. id
-// may be undefined unless from is "".
-func (v Verifier) withPack(ctx context.Context, from string, id cid.Cid, f func(foundPack) error) error {
+// withPack gets a pack from a file or a gateway, or without r.From from the user's store or the swarm. id
+// may be undefined if r.From is set. It asks a gateway for the packages only if r has a rebuild.
+func (v Verifier) withPack(ctx context.Context, r Request, id cid.Cid, f func(foundPack) error) error {
+	from := r.From
 	if from == "" {
 		return v.Store.Use(ctx, func(s *store.Store) error {
 			if err := v.ensurePack(ctx, s, id); err != nil {
@@ -46,7 +47,7 @@ func (v Verifier) withPack(ctx context.Context, from string, id cid.Cid, f func(
 		})
 	}
 	return withScratchStore(func(s *store.Store) error {
-		got, err := loadPack(ctx, s, from) // verifies every block
+		got, err := loadPack(ctx, s, from, r.Rebuild.Source != "") // verifies every block
 		if err == nil && id.Defined() && got != id {
 			return f(foundPack{damage: fmt.Errorf("%s has another pack, %s", from, got)})
 		} else if isDamage(err) {
@@ -94,8 +95,10 @@ func withScratchStore(f func(*store.Store) error) (err error) {
 	return f(s)
 }
 
-func loadPack(ctx context.Context, s *store.Store, from string) (cid.Cid, error) {
-	if gateway.IsURL(from) {
+func loadPack(ctx context.Context, s *store.Store, from string, withPackages bool) (cid.Cid, error) {
+	if gateway.IsURL(from) && withPackages {
+		return gateway.PullWithPackages(ctx, s, from)
+	} else if gateway.IsURL(from) {
 		return gateway.Pull(ctx, s, from)
 	}
 	file, err := openFile(from)

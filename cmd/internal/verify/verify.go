@@ -109,7 +109,7 @@ func (v Verifier) verifyChain(ctx context.Context, r Request, c *chain.Chain, wa
 		done.Add(chain.KindFiles, chain.Unchecked, "a chain has no files; to check them, add --from with a CAR file or a gateway's URL")
 		return done.withoutPrivateRoots(), nil
 	}
-	err := v.withPack(ctx, r.From, id, func(p foundPack) error {
+	err := v.withPack(ctx, r, id, func(p foundPack) error {
 		if len(c.Roots) == 0 && p.damage == nil {
 			c.Roots = p.roots
 			done.Report = chain.Check(c, want)
@@ -145,7 +145,7 @@ func (v Verifier) verifyPack(ctx context.Context, r Request, id cid.Cid) (Result
 		return Result{}, usererr.Errorf(api.ExitUsage, "%s is not the CID of a pack", id).Hint("to list the packs on this machine: form pack ls")
 	}
 	report := &chain.Report{}
-	err := v.withPack(ctx, r.From, id, func(p foundPack) error {
+	err := v.withPack(ctx, r, id, func(p foundPack) error {
 		if p.damage == nil {
 			report = chain.CheckPack(p.roots, chain.Expected{Owner: r.Owner})
 		}

@@ -19,6 +19,8 @@ type Publication struct {
 	Pack string `cbor:"pack,omitempty"` // "" in a withdrawal
 	// Proof shows that the owner has the pack's root block. Only a node with that block can check it.
 	Proof string `cbor:"proof,omitempty"`
+	// Packages is the IPFS root of the pack with its kept packages, if those are published too.
+	Packages string `cbor:"packages,omitempty"`
 
 	// These are in the envelope. Seq orders the statements for one slot.
 	Owner stmt.Key `cbor:"-"`
@@ -31,6 +33,8 @@ func (p Publication) validate() error {
 		return fmt.Errorf("%w: a publication in slot %d", ErrInvalid, p.Slot)
 	case p.Pack != "" && !stmt.IsCID(p.Pack), !isValidWord(p.Proof), (p.Pack == "") != (p.Proof == ""):
 		return fmt.Errorf("%w: a publication needs a CID and a proof, or neither", ErrInvalid)
+	case p.Packages != "" && (p.Pack == "" || !stmt.IsCID(p.Packages)):
+		return fmt.Errorf("%w: published packages need a CID and a pack", ErrInvalid)
 	}
 	return nil
 }

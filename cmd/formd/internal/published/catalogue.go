@@ -1,9 +1,10 @@
 // Package published decides which packs a node gives to anybody, and serves them as an IPFS trustless
 // gateway.
 //
-// Guarantees: the gateway serves only blocks of a complete pack, or of its base, that an entitled owner
-// has published, and only if the node accepts that owner's packs. It fetches nothing. A withdrawal counts
-// from the next block on, once the node's state has it. Connections, time and memory are limited.
+// Guarantees: the gateway serves only blocks of a complete pack, or of its base or packages, that an
+// entitled owner has published, and only if the node accepts that owner's packs. It fetches nothing.
+// A withdrawal counts from the next block on, once the node's state has it. Connections, time and memory
+// are limited.
 //
 // Not guaranteed: a limit on bandwidth, or that anybody forgets what was served. See decision 0060.
 package published
@@ -13,6 +14,7 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -45,18 +47,31 @@ type Pack struct {
 
 // List is what the node serves at one time. It never changes.
 type List struct {
-	Packs  map[cid.Cid]Pack
-	blocks *store.Subset
+	Packs    map[cid.Cid]Pack
+	packages map[cid.Cid]*store.Share // by their IPFS root; all are kept
+	blocks   *store.Subset
 }
 
-// Kept returns the packs that garbage collection must keep.
+// PackageRoots returns, sorted, the IPFS roots under which the node serves a pack with its packages.
+// Each publisher of the pack can have its own.
+func (l *List) PackageRoots(pack cid.Cid) (out []string) {
+	for root, share := range l.packages {
+		if share.Pack == pack {
+			out = append(out, root.String())
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+// Kept returns the packs, and the IPFS roots of packages, that garbage collection must keep.
 func (l *List) Kept() (out []cid.Cid) {
 	for c, p := range l.Packs {
 		if p.Kept {
 			out = append(out, c)
 		}
 	}
-	return out
+	return slices.AppendSeq(out, maps.Keys(l.packages))
 }
 
 // maxAge is how long a change outside the view can go unnoticed, such as an operator's refusal.
@@ -66,11 +81,12 @@ const maxAge = time.Second
 type Catalogue struct {
 	cfg Config
 
-	mu      sync.Mutex
-	list    *List
-	view    *crdt.View // of list; nil after Invalidate
-	madeAt  time.Time
-	refused map[cid.Cid]bool // complete packs that cannot be shared
+	mu       sync.Mutex
+	list     *List
+	view     *crdt.View // of list; nil after Invalidate
+	madeAt   time.Time
+	refused  map[cid.Cid]bool         // complete packs that cannot be shared
+	packages map[cid.Cid]*store.Share // by IPFS root, also those that do not fit; nil if they cannot be shared
 }
 
 // NewCatalogue returns a Catalogue.
@@ -118,14 +134,67 @@ func (c *Catalogue) makeList(ctx context.Context, v *crdt.View) *List {
 		}
 	}
 	c.refused = refused
-	if maps.Equal(packs, c.list.Packs) {
+	packages := c.listPackages(ctx, v, packs, &room)
+	if maps.Equal(packs, c.list.Packs) && maps.Equal(packages, c.list.packages) {
 		return c.list
 	}
-	var shares []*store.Share
+	shares := slices.Collect(maps.Values(packages))
 	for _, p := range packs {
 		shares = append(shares, p.Share)
 	}
-	return &List{packs, c.cfg.Store.NewSubset(shares)}
+	return &List{packs, packages, c.cfg.Store.NewSubset(shares)}
+}
+
+// listPackages returns the published packages of packs, as far as they fit in the room that packs left.
+func (c *Catalogue) listPackages(ctx context.Context, v *crdt.View, packs map[cid.Cid]Pack, room *space) map[cid.Cid]*store.Share {
+	served, known := map[cid.Cid]*store.Share{}, map[cid.Cid]*store.Share{}
+	for _, p := range v.Publications() {
+		id, notPack := cid.Decode(p.Pack)
+		root, notRoot := cid.Decode(p.Packages)
+		if notPack != nil || notRoot != nil || !packs[id].Kept || served[root] != nil || !c.cfg.Accepts(p.Owner) {
+			continue
+		}
+		share, err := c.findPackages(ctx, id, root, p)
+		if err != nil {
+			c.cfg.Logger.Warn("cannot serve published packages", "pack", id, "owner", p.Owner, "err", err)
+		}
+		if share != nil || errors.Is(err, store.ErrCorrupt) {
+			known[root] = share
+		} else if cached, ok := c.packages[root]; ok && cached == nil {
+			known[root] = nil
+		}
+		if share != nil && (!c.cfg.IsLimited(p.Owner) || room.take(p.Owner, share)) {
+			served[root] = share
+		}
+	}
+	c.packages = known
+	return served
+}
+
+// findPackages returns nil if the store lacks the packages, if root is not an IPFS root of the pack, or
+// if the publication's proof is wrong.
+func (c *Catalogue) findPackages(ctx context.Context, pack, root cid.Cid, p crdt.Publication) (*store.Share, error) {
+	block, err := c.cfg.Store.Blocks().Get(ctx, pack)
+	if err != nil || !packguard.IsProven(p, block.RawData()) {
+		return nil, err
+	}
+	if has, err := c.cfg.Store.Blocks().Has(ctx, root); !has {
+		return nil, err
+	}
+	if block, err = c.cfg.Store.Blocks().Get(ctx, root); err != nil {
+		return nil, err
+	}
+	if linked, err := store.ReadIPFSRoot(root, block.RawData()); err != nil || linked != pack {
+		return nil, nil
+	}
+	if known, ok := c.packages[root]; ok {
+		return known, nil
+	}
+	share, err := c.cfg.Store.SharePackages(root)
+	if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete) {
+		return nil, nil
+	}
+	return share, err
 }
 
 // findShare returns nil if the store lacks some of the pack, or if the publication's proof is wrong.

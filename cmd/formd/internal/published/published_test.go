@@ -276,3 +276,35 @@ func TestConnectionsAndStalledReadersAreLimited(t *testing.T) {
 		t.Error("a closed connection keeps its place")
 	}
 }
+
+func TestPackagesAreServedOnlyWhilePublishedAndWithinTheLimit(t *testing.T) {
+	r := newRig(t)
+	root, install := *must(r.store.Pack(t.Context(), r.pack(10, 100, nil))), make(store.Digest, 32)
+	root.Source = &store.SourceRecord{Digest: install, Installs: []store.Digest{install}}
+	pack, kept := must(r.store.PutPack(t.Context(), root, alice)), r.image("packages", 11, 2<<20) // bob may keep 1 MiB
+	must(0, r.store.KeepPackages(install, kept))
+	packages, other := must(r.store.OfferPackages(pack)), r.pack(12, 100, nil)
+	publish := func(owner ed25519.PrivateKey, slot int, pack cid.Cid, proof string) {
+		r.sign(owner, crdt.Publication{Slot: slot, Pack: pack.String(), Proof: proof, Packages: packages.String()})
+	}
+	want := func(served bool, when string) {
+		t.Helper()
+		if r.serves(packages) != served || r.serves(kept.Root) != served || slices.Contains(r.Current(t.Context()).Kept(), packages) != served {
+			t.Errorf("%s: want served and kept = %t", when, served)
+		}
+	}
+	r.publish(alice, 0, pack)
+	want(false, "only the pack is published")
+	publish(alice, 1, other, r.proof(alice, other))
+	want(false, "the publication of another pack names them")
+	publish(keyOf(4), 0, pack, r.proof(alice, pack))
+	want(false, "the proof is wrong")
+	publish(refusedOwner, 0, pack, r.proof(refusedOwner, pack))
+	want(false, "the owner is refused")
+	publish(bob, 0, pack, r.proof(bob, pack))
+	want(false, "they exceed the owner's room")
+	publish(alice, 0, pack, r.proof(alice, pack))
+	want(true, "they are published")
+	r.sign(alice, crdt.Publication{})
+	want(false, "they are withdrawn")
+}

@@ -52,7 +52,8 @@ func NewServer(c *Catalogue) (*http.Server, error) {
 }
 
 // prepareRequests refuses /ipns/, for which boxo would ask DNS. It names the IPFS root of a requested
-// pack, and lets the gateway choose the order of a CAR file unless the request names one.
+// pack, one with packages if there is any. It lets the gateway choose the order of a CAR file unless the
+// request names one.
 func (c *Catalogue) prepareRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name, ok := strings.CutPrefix(r.URL.Path, "/ipfs/")
@@ -62,8 +63,9 @@ func (c *Catalogue) prepareRequests(next http.Handler) http.Handler {
 			http.Error(w, "this gateway serves only published packs, at /ipfs/CID?format=car or ?format=raw", http.StatusNotFound)
 			return
 		}
-		if p, isPack := c.Current(r.Context()).Packs[id]; isPack && rest == "" {
-			w.Header().Set(gateway.RootHeader, p.Root.String())
+		list := c.Current(r.Context())
+		if p, isPack := list.Packs[id]; isPack && rest == "" {
+			w.Header().Set(gateway.RootHeader, append(list.PackageRoots(id), p.Root.String())[0])
 			if query := r.URL.Query(); query.Get("car-order") == "" && !strings.Contains(strings.Join(r.Header.Values("Accept"), ","), "order=") {
 				query.Set("car-order", string(ipfs.DagOrderUnknown))
 				r = r.Clone(r.Context())
