@@ -121,3 +121,41 @@ func TestE2EKubo(t *testing.T) {
 		wantPack(owner, "came back", "manage", "exec", "traveller", "--", "cat", "/app/.env")
 	}
 }
+
+// A stranger without a kit rebuilds a pack with INSTALL, from a node's gateway and from kubo.
+func TestE2EKuboKeepsThePackages(t *testing.T) {
+	testtier.NeedAll(t)
+	t.Parallel()
+	ipfs, f, dir, car := newKubo(t), newFleet(t, 1, "--gateway", "127.0.0.1:0"), t.TempDir(), t.TempDir()+"/out.car"
+	author := f.as(f.nodes[0])
+	author.setUp()
+	stranger := func() user { return f.user("HOME=" + t.TempDir()) }
+	want := func(u user, exit int, text string, args ...string) (lastOutput string) {
+		t.Helper()
+		out, talk, code := u.run(args...)
+		if code != exit || !strings.Contains(strings.Join(strings.Fields(out+talk), " "), text) {
+			t.Fatalf("form %s: exit %d, want %d and %q\n%s%s", strings.Join(args, " "), code, exit, text, out, talk)
+		}
+		return lastLine(out)
+	}
+	must(t, os.WriteFile(dir+"/Formfile", []byte("NAME greeter\nINSTALL hello\nENTRYPOINT [\"hello\"]\n"), 0o644))
+	pack := lastLine(author.must("pack", "build", dir))
+	url := want(author, api.ExitOK, "private archive", "pack", "publish", pack)
+	want(stranger(), api.ExitFailed, "form pack publish --packages", "verify", url, "--rebuild", dir)
+	url = want(author, api.ExitOK, "/ipfs/", "pack", "publish", pack, "--packages")
+	want(stranger(), api.ExitOK, "gives the same CID", "verify", pack, "--from", url, "--rebuild", dir)
+
+	reader, root := stranger(), url[strings.LastIndex(url, "/")+1:]
+	reader.must("pack", "pull", url)
+	want(reader, api.ExitNotFound, "not on this machine", "pack", "export", pack, "--ipfs", "--packages", "-o", car)
+	reader.must("pack", "pull", url, "--packages")
+	want(reader, api.ExitOK, root, "pack", "export", pack, "--ipfs", "--packages", "-o", car)
+	ipfs.must("dag", "import", car)
+	if removed := ipfs.must("repo", "gc"); strings.Contains(removed, "removed") {
+		t.Errorf("kubo collects blocks of the pinned pack:\n%s", removed)
+	}
+	importer := stranger()
+	importer.with(ipfs.must("dag", "export", root)).must("pack", "import", "-")
+	want(importer, api.ExitOK, root, "pack", "export", pack, "--ipfs", "--packages", "-o", car)
+	want(stranger(), api.ExitOK, "gives the same CID", "verify", ipfs.serve()+"/ipfs/"+root, "--rebuild", dir)
+}
