@@ -6,6 +6,7 @@
 package lockfile
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -157,4 +158,10 @@ func (p *parser) addLine(key string, words []string) (err error) {
 		in.Packages = append(in.Packages, next)
 	}
 	return nil
+}
+
+// Resembles reports whether text is a lock, or was one before it was damaged.
+func Resembles(text []byte) bool {
+	_, err := Parse("", text)
+	return err == nil || bytes.Contains(text, []byte("form writes this file"))
 }

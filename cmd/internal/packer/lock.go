@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -23,11 +24,17 @@ const oldLockDays = 30
 // lockName returns the path of the Formfile's lock, as messages show it.
 func (in buildInput) lockName() string { return in.source.name + lockfile.Suffix }
 
+// hasForeignLock reports whether the lock's name belongs to another program's file, as with -f yarn.
+func (in buildInput) hasForeignLock() bool {
+	text, err := ReadFileStart(in.lockName(), lockfile.MaxBytes)
+	return err == nil && filepath.Base(in.source.name) != "Formfile" && !lockfile.Resembles(text)
+}
+
 // loadLock returns nil if the Formfile has no lock, and an empty lock for a damaged one that the
 // build replaces.
 func (in buildInput) loadLock() (*lockfile.Lock, error) {
 	text, err := ReadFileStart(in.lockName(), lockfile.MaxBytes+1)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) || in.hasForeignLock() {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
@@ -51,6 +58,8 @@ func (in buildInput) updateLock(ctx context.Context, old, next *lockfile.Lock) {
 	var err error
 	switch {
 	case len(next.Installs) == 0 && old == nil:
+	case in.hasForeignLock():
+		progress.Warn(ctx, KindLock, "%s is another program's file, so the packages are not locked\nhint: give the Formfile another name", name)
 	case len(next.Installs) == 0:
 		if err = os.Remove(name); err == nil {
 			progress.Note(ctx, KindLock, "removed %s, because the Formfile has no INSTALL", name)

@@ -266,3 +266,15 @@ func TestDamagedLockIsRefusedUntilNoCache(t *testing.T) {
 	buildPack(t, p, Request{Source: dir, NoCache: true})
 	buildPack(t, p, Request{Source: dir})
 }
+
+func TestABuildLeavesAnotherProgramsLockAlone(t *testing.T) {
+	t.Parallel()
+	const theirs = "# yarn lockfile v1\n"
+	dir := writeFiles(t, t.TempDir(), map[string]string{"yarn": "NAME web\nFROM scratch\nCOPY a /\nENTRYPOINT [\"/a\"]\n", "a": "a", "yarn.lock": theirs})
+	for _, noCache := range []bool{false, true} {
+		buildPack(t, newBuilder(t), Request{Source: dir, File: filepath.Join(dir, "yarn"), NoCache: noCache})
+	}
+	if text, err := os.ReadFile(filepath.Join(dir, "yarn.lock")); string(text) != theirs {
+		t.Errorf("yarn.lock is %q (%v)", text, err)
+	}
+}
