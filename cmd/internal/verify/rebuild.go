@@ -18,7 +18,7 @@ func (p foundPack) addRebuild(ctx context.Context, r *chain.Report, request pack
 	}
 	add := func(v chain.Verdict, format string, args ...any) { r.Add(chain.KindSource, v, format, args...) }
 	flags := ""
-	if done.Flags != "" {
+	if r.Flags = done.Flags; done.Flags != "" {
 		flags = ", with the pack's flags " + done.Flags + ","
 	}
 	isEqual := done.Verdict == packer.RebuildSameCID || done.Verdict == packer.RebuildSameFiles
@@ -49,7 +49,7 @@ func (p foundPack) addRebuild(ctx context.Context, r *chain.Report, request pack
 		}
 	}
 	for _, text := range done.Unchecked {
-		add(chain.Unchecked, "%s", text)
+		r.Add(chain.KindInputs, chain.Unchecked, "%s", text)
 	}
 	return nil
 }

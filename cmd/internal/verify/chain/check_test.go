@@ -290,6 +290,14 @@ func TestAPackAloneNamesItsAuthor(t *testing.T) {
 	}
 }
 
+func TestTheConclusionNamesFlagsThatChangeTheSource(t *testing.T) {
+	r := CheckPack(newWorld(t).roots, Expected{})
+	r.Add(KindSource, OK, "rebuilt")
+	if r.Flags = "--entrypoint /bin/evil"; !strings.Contains(r.Conclusion(), r.Flags) {
+		t.Error(r.Conclusion())
+	}
+}
+
 func TestNoChangedByteAndNoCutPasses(t *testing.T) {
 	w := newWorld(t)
 	w.run(nodeKey, nil)

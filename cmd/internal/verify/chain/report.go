@@ -32,11 +32,12 @@ const (
 	KindBase     Kind = "base"
 	KindFiles    Kind = "files"
 	KindSource   Kind = "source"
+	KindInputs   Kind = "inputs" // what a rebuild takes as it is
 	KindClaim    Kind = "claim"
 	KindEvidence Kind = "evidence"
 )
 
-var kindOrder = []Kind{KindSite, KindNetwork, KindOwner, KindOrder, KindPack, KindBase, KindFiles, KindSource, KindClaim, KindEvidence}
+var kindOrder = []Kind{KindSite, KindNetwork, KindOwner, KindOrder, KindPack, KindBase, KindFiles, KindSource, KindInputs, KindClaim, KindEvidence}
 
 // Link is one step from an owner to a running replica.
 type Link struct {
@@ -59,6 +60,8 @@ type Report struct {
 	// AsOf is the time that the newest statement gives for itself.
 	AsOf  time.Time `json:"as_of,omitzero"`
 	Links []Link    `json:"links"`
+	// Flags are those with which the pack departs from its source, as a rebuild has found.
+	Flags string `json:"flags,omitempty"`
 
 	namesHosts bool
 }
@@ -88,16 +91,19 @@ func (r *Report) Conclusion() string {
 	if at := r.firstFailure(); at >= 0 {
 		return fmt.Sprintf("Conclude nothing: the link %q has failed.", r.Links[at].Kind)
 	}
-	isRebuilt := r.isOK(KindSource)
+	isRebuilt, source := r.isOK(KindSource), "this source"
+	if r.Flags != "" {
+		source = fmt.Sprintf("this source, changed by the flags %.200q,", r.Flags)
+	}
 	switch {
 	case r.Instance == "" && isRebuilt:
-		return fmt.Sprintf("The key %s signed exactly these files, and this source gives them from the unchecked parts above; that does not show that any node runs them.", r.Author)
+		return fmt.Sprintf("The key %s signed exactly these files, and %s gives them from its unchecked inputs; that does not show that any node runs them.", r.Author, source)
 	case r.Instance == "":
 		return fmt.Sprintf("The key %s signed exactly these files; that shows neither their source nor that any node runs them.", r.Author)
 	}
 	what, says := "this pack", "says that it runs"
 	if isRebuilt {
-		what = "a pack that this source gives from the unchecked parts above"
+		what = "a pack that " + source + " gives from its unchecked inputs"
 	}
 	if len(r.Nodes) > 1 {
 		says = "say that they run"
