@@ -83,6 +83,9 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 	}{
 		{name: "the same pack", next: func(w *packShelf) string { return w.pack("one", "a", nil) }, keeps: true, same: true, says: "is already up to date"},
 		{name: "compressed otherwise", next: func(w *packShelf) string { return w.pack("two", "a", nil) }, keeps: true, same: true, says: "is already up to date"},
+		{name: "a pack that records its source", next: func(w *packShelf) string {
+			return w.pack("one", "a", func(r *store.Root) { r.Source = &store.SourceRecord{Digest: make(store.Digest, 32)} })
+		}, keeps: true},
 		{name: "another description", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Description = "hello" })
 		}, keeps: true},

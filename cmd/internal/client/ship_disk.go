@@ -52,6 +52,9 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		if files, err = c.compareRoots(ctx, s, old.Pack, before, id, root); err != nil {
 			return choice, err
 		}
+		if isNamed := o.Pack.Defined() || o.Draft.Root == nil; files == SamePack && isNamed && !reflect.DeepEqual(before.Source, root.Source) {
+			files = SameFiles // the owner names this pack, which others can rebuild from another source
+		}
 		if files == SamePack {
 			// The ship must be able to prove and serve the pack. Equal layers are not fetched again.
 			if _, err := c.EnsurePack(ctx, s, cid.MustParse(old.Pack)); err != nil {
