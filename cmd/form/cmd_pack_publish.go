@@ -18,7 +18,7 @@ import (
 )
 
 func newPackPublishCommand(a *app) *cobra.Command {
-	var undo, yes, packages bool
+	var undo, yes, packages, history bool
 	c := &cobra.Command{
 		Use: "publish [CID|NAME]", Short: "let anybody download a pack",
 		Long: `Sends a pack with its base to the connected node, and signs that nodes may give it to anybody.
@@ -38,6 +38,8 @@ Without an argument, lists your published packs.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			switch {
+			case undo && packages:
+				return usererr.Errorf(api.ExitUsage, "--undo withdraws the pack with its packages, so omit --packages")
 			case len(args) == 0 && undo:
 				return usererr.Errorf(api.ExitUsage, "name the pack to withdraw").Hint("to list your published packs: form pack publish")
 			case len(args) == 0 && packages:
@@ -54,7 +56,7 @@ Without an argument, lists your published packs.`,
 				}
 				return a.withSwarm(ctx, func(c *client.Client) error {
 					if !undo {
-						return a.runPublish(ctx, c, id, yes, packages)
+						return a.runPublish(ctx, c, client.PublishRequest{Pack: id, Packages: packages, History: history}, yes)
 					}
 					if err := c.Unpublish(ctx, id); err != nil {
 						return err
@@ -68,12 +70,12 @@ Without an argument, lists your published packs.`,
 	c.Flags().BoolVar(&undo, "undo", false, "withdraw the pack")
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
 	c.Flags().BoolVar(&packages, "packages", false, "also publish the packages that INSTALL took, so that others can rebuild the pack")
-	c.MarkFlagsMutuallyExclusive("undo", "packages")
+	c.Flags().BoolVar(&history, "with-history", false, "publish a commit, with the files of all earlier commits")
 	return c
 }
 
-func (a *app) runPublish(ctx context.Context, c *client.Client, id cid.Cid, yes, packages bool) error {
-	plan, err := c.PlanPublish(ctx, id, packages)
+func (a *app) runPublish(ctx context.Context, c *client.Client, r client.PublishRequest, yes bool) error {
+	plan, err := c.PlanPublish(ctx, r)
 	if err != nil {
 		return err
 	}

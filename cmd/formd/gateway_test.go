@@ -4,9 +4,11 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,6 +20,7 @@ import (
 	verbs "github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/gateway"
 	"github.com/formthefog/formation/cmd/internal/packguard"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testwait"
@@ -33,7 +36,7 @@ func (r *dataRig) pullFrom(p *proc, pack cid.Cid) error {
 }
 
 func (r *dataRig) publish(pack cid.Cid) (verbs.Publication, error) {
-	plan, err := r.c.PlanPublish(r.ctx, pack, false)
+	plan, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: pack})
 	if err != nil {
 		return verbs.Publication{}, err
 	}
@@ -120,7 +123,7 @@ func TestPackagesArePublishedOnlyOnRequest(t *testing.T) {
 	if r.must(err); plain.Packages || !errors.Is(pullPackages(plain.URL), store.ErrNotFound) {
 		t.Errorf("a plain publication has the packages: %+v", plain)
 	}
-	plan, err := r.c.PlanPublish(r.ctx, r.pack, true)
+	plan, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: r.pack, Packages: true})
 	r.must(err)
 	p, err := r.c.Publish(r.ctx, plan)
 	if r.must(err); !p.Packages || p.IPFSRoot != plan.Packages.String() {
@@ -166,5 +169,47 @@ func TestGarbageCollectionKeepsAPackWhileItIsPublished(t *testing.T) {
 		if has, err := s.Complete(ctx, pack); err != nil || has != (p.Pack != "") {
 			t.Errorf("after %+v, the store has the pack: %t, %v", p, has, err)
 		}
+	}
+}
+
+func TestNothingBecomesPublicUnannounced(t *testing.T) {
+	r := newDataRig(t)
+	var commit cid.Cid
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		root, err := s.Pack(r.ctx, r.pack)
+		if err == nil {
+			root.Parent = &r.pack
+			commit, err = s.PutPack(r.ctx, *root, r.key)
+		}
+		return err
+	}))
+	if _, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: commit}); err == nil || !strings.Contains(err.Error(), "every earlier commit") {
+		t.Errorf("publishing a commit: %v", err)
+	}
+	_, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: commit, History: true})
+	r.must(err)
+
+	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[0])})
+	anybodyReads := func() string {
+		readers, err := r.c.Readers(r.ctx, r.instance("db"))
+		r.must(err)
+		return fmt.Sprint(slices.DeleteFunc(readers, func(r verbs.Reader) bool { return r.Kind != verbs.ReaderAnybody }))
+	}
+	if got := anybodyReads(); got != "[]" {
+		t.Errorf("anybody reads a private app: %s", got)
+	}
+	plan, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: r.pack})
+	r.must(err)
+	_, err = r.c.Publish(r.ctx, plan)
+	r.must(err)
+	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.PublicChain = true }))
+	if got := anybodyReads(); !strings.Contains(got, "its pack") || !strings.Contains(got, "its variables") {
+		t.Errorf("anybody reads only: %s", got)
+	}
+	var said strings.Builder
+	ctx := progress.WithObserver(r.ctx, func(e progress.Event) { said.WriteString(e.Text) })
+	r.must(r.c.Update(ctx, r.instance("db"), verbs.Settings{Env: verbs.Edits{Set: map[string]string{"TOKEN": "1"}}, KeepSSHKeys: true}))
+	if !strings.Contains(said.String(), "anybody can read the value of TOKEN") {
+		t.Errorf("a new variable gets only: %s", &said)
 	}
 }

@@ -127,9 +127,17 @@ func (c *Client) submitPublications(ctx context.Context, p publisher, list ...cr
 	return err
 }
 
-// PlanPublish fetches a pack if the store lacks it, and warns about credentials in it. With
-// withPackages, the store must have the packages of its INSTALL steps. It changes nothing in the swarm.
-func (c *Client) PlanPublish(ctx context.Context, pack cid.Cid, withPackages bool) (PublishPlan, error) {
+// PublishRequest says what to publish.
+type PublishRequest struct {
+	Pack     cid.Cid
+	Packages bool // also those of its INSTALL steps, which the store must have
+	History  bool // the pack may be a commit, which contains the layers of all earlier ones
+}
+
+// PlanPublish fetches a pack if the store lacks it, and warns about credentials in it. It changes nothing
+// in the swarm.
+func (c *Client) PlanPublish(ctx context.Context, r PublishRequest) (PublishPlan, error) {
+	pack, withPackages := r.Pack, r.Packages
 	out := PublishPlan{Pack: pack}
 	p, err := c.loadPublisher(ctx)
 	if err == nil {
@@ -144,6 +152,10 @@ func (c *Client) PlanPublish(ctx context.Context, pack cid.Cid, withPackages boo
 				return usererr.Errorf(api.ExitUsage, "%s is a base, and not a pack", pack).Hint("a base is published with each pack that uses it; to list the packs: form pack ls")
 			}
 			return err
+		}
+		if out.Root.Parent != nil && !r.History {
+			return usererr.Errorf(api.ExitUsage, "the pack is a commit, so it also contains the files of every earlier commit, even those that were deleted or changed since; nothing was published").
+				Hint("to publish all of that, add --with-history").Hint("or build a pack from a Formfile")
 		}
 		if withPackages && !hasInstalls(out.Root) {
 			progress.Note(ctx, KindPublish, "the pack records no INSTALL, so it has no packages to publish")

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -25,6 +27,7 @@ const (
 	ReaderNode    = "node"    // and so its operator
 	ReaderVoucher = "voucher" // can make further nodes hosts
 	ReaderAnyNode = "any-node"
+	ReaderAnybody = "anybody" // also outside the network
 )
 
 // Reader is a party that can read an instance, or can arrange to.
@@ -87,7 +90,36 @@ func (c *Client) listReaders(ctx context.Context, i api.Instance, disks []NodeDi
 		why := "it names no hosts, so every node that joins may run it; " + phrase.Count(len(willing), "node") + " would now"
 		out = append(out, Reader{Kind: ReaderAnyNode, Why: why, Secrets: true})
 	}
-	return out, nil
+	public, err := c.publicReaders(ctx, spec)
+	return append(out, public...), err
+}
+
+// publicReaders lists what the owner has opened to the world.
+func (c *Client) publicReaders(ctx context.Context, spec crdt.Spec) (out []Reader, err error) {
+	if spec.PublicChain {
+		out = append(out, Reader{Kind: ReaderAnybody, Why: "can read its settings and its variables, because its site serves its chain"})
+	}
+	if has, err := c.API().Supports(ctx, plan.FeaturePublish); err != nil || !has {
+		return out, err
+	}
+	network, err := c.Network(ctx)
+	if err != nil {
+		return nil, err
+	}
+	raws, err := c.API().PublicationStatements(ctx, spec.Owner)
+	slots, _ := ViewOf(network, stmt.Key{}, raws).PublicationsBy(spec.Owner)
+	if slices.ContainsFunc(slots, func(p crdt.Publication) bool { return p.Pack != "" && p.Pack == spec.Pack }) {
+		out = append(out, Reader{Kind: ReaderAnybody, Why: "can download its pack, which is published"})
+	}
+	return out, err
+}
+
+// warnPublicVariables names the variables that a change shows to the world.
+func warnPublicVariables(ctx context.Context, before, after crdt.Spec) {
+	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(after.Env)), func(k string) bool { return before.Env[k] == after.Env[k] })
+	if after.PublicChain && len(changed) > 0 {
+		progress.Warn(ctx, KindPublish, "the site of %s serves its chain, so anybody can read the value of %s\nhint: keep private values in secrets: form secret set %[1]s NAME --env", after.Name, strings.Join(changed, ", "))
+	}
 }
 
 func keyReaders(devices []crdt.Device, s crdt.Spec) (out []Reader) {

@@ -309,6 +309,7 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 	if maps.Equal(before.Env, after.Env) {
 		err = c.Change(ctx, i, change)
 	} else {
+		warnPublicVariables(ctx, before, after)
 		err = c.changeVariables(ctx, i, r, change)
 	}
 	if err != nil {

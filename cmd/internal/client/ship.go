@@ -299,6 +299,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	p.After = p.Before
 	p.change(&p.After)
 	warnUnguarded(ctx, name, unguarded)
+	warnPublicVariables(ctx, p.Before, p.After)
 	return c.checkPlanRights(ctx, p)
 }
 
