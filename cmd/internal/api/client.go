@@ -351,5 +351,7 @@ func (c *Client) transportProblem(ctx context.Context, err error) error {
 	if errors.As(err, &u) {
 		err = u.Err
 	}
-	return Problemf(ExitUnreachable, "no answer from formd: %v", err)
+	p = Problemf(ExitUnreachable, "no answer from formd: %v", err)
+	p.cause = err
+	return p
 }

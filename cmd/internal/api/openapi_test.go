@@ -146,6 +146,9 @@ func shapes(typ reflect.Type, into map[string]map[string]string) {
 	into[typ.Name()] = keys
 	for i := range typ.NumField() {
 		f := typ.Field(i)
+		if !f.IsExported() {
+			continue
+		}
 		key, option, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if keys[key] = shape(f.Type, into); strings.HasSuffix(option, "string") {
 			keys[key] = "string"

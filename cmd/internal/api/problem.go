@@ -35,7 +35,12 @@ type Problem struct {
 	Hint   string     `json:"hint,omitempty"`
 	// Nodes names the nodes to ask instead, when this one cannot answer.
 	Nodes []string `json:"nodes,omitempty"`
+
+	cause error
 }
+
+// Cause returns why a client got no answer, or nil. errors.Is does not see it, so the exit code stays the same.
+func (p *Problem) Cause() error { return p.cause }
 
 // Error returns the detail, or the title if there is no detail.
 func (p *Problem) Error() string {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/internal/wakeup"
+	"github.com/formthefog/formation/p2p"
 )
 
 // FollowLog calls line with the last tail lines of a slot's current release and with each new line,
@@ -76,7 +78,7 @@ func (f *logFollower) run(parent context.Context, first func(api.Instance) api.L
 			}
 			return false, nil
 		})
-		switch {
+		switch refusal := refusalIn(err); {
 		case parent.Err() != nil:
 			return nil
 		case ctx.Err() != nil:
@@ -84,14 +86,25 @@ func (f *logFollower) run(parent context.Context, first func(api.Instance) api.L
 		case api.ExitCode(err) == api.ExitNotFound:
 			progress.Note(ctx, KindSilent, "the instance was deleted")
 			return nil
-		case ExitCode(err) == api.ExitNotAllowed:
-			return err
+		case refusal != nil: // the key was removed
+			return refusal
 		case !warned:
 			progress.Warn(ctx, KindSilent, "%v; form keeps trying", err)
 			warned = true
 		}
 		wakeup.Sleep(ctx, logRetryPause)
 	}
+}
+
+// refusalIn returns the peer's refusal if that is why a request got no answer, and otherwise nil.
+func refusalIn(err error) error {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
+		err = p.Cause()
+	}
+	if refusal, ok := errors.AsType[*p2p.RefusedError](err); ok && refusal.ByPeer {
+		return refusal
+	}
+	return nil
 }
 
 // updateSources notes which nodes hold the slots, and returns the sources that need a reader.
@@ -118,7 +131,7 @@ func (f *logFollower) updateSources(i api.Instance) (fresh []logSource) {
 func (f *logFollower) followSource(ctx context.Context, stop context.CancelCauseFunc, s logSource, first api.LogOptions) {
 	for {
 		err := f.readSource(ctx, stop, s, first)
-		if ExitCode(err) == api.ExitNotAllowed {
+		if api.ExitCode(err) == api.ExitNotAllowed {
 			stop(err)
 		}
 		f.c.cfg.Logger.Debug("log stream ended", "instance", f.id, "slot", s.slot, "err", err) // normal at a move
