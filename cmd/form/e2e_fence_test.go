@@ -86,10 +86,9 @@ func (f *fleet) watchTicks() *tickWatch {
 		size, looked := make([]int64, len(f.nodes)), time.Now()
 		for {
 			for i, m := range f.nodes {
-				if n := m.consoleSize(); n != size[i] {
-					if n > 0 {
-						w.Ticked(i, ticker, 0, looked, time.Now())
-					}
+				// A log that is being deleted vanishes for a moment, and returns under another name.
+				if n := m.consoleSize(); n != size[i] && n > 0 {
+					w.Ticked(i, ticker, 0, looked, time.Now())
 					size[i] = n
 				}
 			}
