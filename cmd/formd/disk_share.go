@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
-// diskShare returns the disk space that the operator allows an owner, or 0 for no limit.
+// diskShare returns the bytes of disk that the operator allows an owner, or 0 for no limit.
 func (d *formd) diskShare(owner stmt.Key) uint64 {
 	perOwner, _ := config.ParseShare(d.cfg.MaxPerOwner) // Validate has checked it
 	if slices.Contains(d.accept.currentOperators(), owner) {
@@ -27,13 +27,17 @@ func (d *formd) diskShare(owner stmt.Key) uint64 {
 // the sizes of disks, and each checkpoint can be as large as those.
 type sharedVMs struct {
 	*fogvm.Manager
-	share func(owner stmt.Key) uint64
+	share     func(owner stmt.Key) uint64 // in bytes; 0: no limit
+	hasLimits bool
 }
 
-func (d *formd) sharedVMs() sharedVMs { return sharedVMs{d.vms, d.diskShare} }
+func (d *formd) sharedVMs() sharedVMs { return sharedVMs{d.vms, d.diskShare, d.cfg.MaxPerOwner != ""} }
 
 // checkRoom always allows a replica's only checkpoint, so that its owner can back it up and leave.
 func (v sharedVMs) checkRoom(id string) error {
+	if !v.hasLimits { // the measurement reads the folders of all replicas
+		return nil
+	}
 	all, _ := v.MeasureStorage() // an unreadable file of another replica is no reason to refuse
 	at := slices.IndexFunc(all, func(s fogvm.Storage) bool { return s.VM == id })
 	if at < 0 {
