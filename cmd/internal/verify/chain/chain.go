@@ -4,7 +4,7 @@
 // Guarantees: Check believes nothing in a chain without a signature. A chain in which any statement or
 // root was changed fails.
 //
-// Not guaranteed: that a chain is complete or recent. Whoever made it can leave out later statements,
+// Not guaranteed: that a chain is complete or recent. Its maker can leave out later statements,
 // such as a deletion.
 package chain
 
