@@ -192,8 +192,11 @@ func TestNeighbourKeepsItsShareAndIdleSharesAreLent(t *testing.T) {
 			}
 		}
 		compete(guests, []float64{9, 0, 0}, time.Minute)
-		if sent, written := compete(guests, []float64{9, 0, 9}, 20*time.Second); min(sent[2], written[2]) < 0.8*0.5 {
-			n.Errorf("a neighbour that wakes up got %.2f and %.2f of the limits", sent[2], written[2])
+		// The time that a neighbour needs depends on the order of ticks that fall on one instant. Its disk
+		// is measured after inactiveDiskInterval at the latest, and its share then grows in a few steps.
+		compete(guests, []float64{9, 0, 9}, inactiveDiskInterval+4*shareInterval)
+		if sent, written := compete(guests, []float64{9, 0, 9}, 5*time.Second); min(sent[2], written[2]) < 0.48 {
+			n.Errorf("a neighbour that has woken up got %.2f and %.2f of the limits", sent[2], written[2])
 		}
 	})
 }
