@@ -95,7 +95,7 @@ func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportO
 				return err
 			}
 		}
-		if err := s.exportImage(ctx, out, p.Image.toEntry()); err != nil {
+		if err := s.exportImage(ctx, out, p.Image.Entry()); err != nil {
 			return fmt.Errorf("packages %s: %w", p.Image.Root, err)
 		}
 	}
@@ -172,7 +172,7 @@ type carWriter struct {
 }
 
 func (o *carWriter) writeHeader(root cid.Cid) error {
-	data, err := encoder.Marshal(carHeader{Roots: []link{{root}}, Version: 1})
+	data, err := encoder.Marshal(carHeader{Roots: []link{{Cid: root}}, Version: 1})
 	if err != nil {
 		return err
 	}

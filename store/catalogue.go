@@ -12,6 +12,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Pin protects c and everything that it links to from GC. c is a pack, a base or an entry root, and
@@ -164,7 +166,7 @@ func (s *Store) Remove(_ context.Context, c cid.Cid) error {
 // need not be in the store. publisher is the key that published the name, or nil for a name set on
 // this host. The caller decides whether to trust that key.
 func (s *Store) SetName(name string, c cid.Cid, publisher ed25519.PublicKey) error {
-	if !baseName.MatchString(name) {
+	if !rootnode.IsBaseName(name) {
 		return fmt.Errorf("set name: %q is not a valid base name", name)
 	}
 	if err := CheckCID(c); err != nil {

@@ -44,12 +44,12 @@ func sampleRoot(t testing.TB) Root {
 // The encoding of a root node determines the pack's CID, so it must never change.
 func TestRootNodeGolden(t *testing.T) {
 	r := sampleRoot(t)
-	data, c, err := encodeNode(r.toWire(), MaxRoot)
+	data, c, err := r.Encode()
 	check(t, err)
 	golden.Check(t, filepath.Join("testdata", "root.golden"), c.String()+"\n"+hex.EncodeToString(data)+"\n")
 	n, err := decodeRoot(data)
 	check(t, err)
-	again, _, err := encodeNode(n.pack.toWire(), MaxRoot)
+	again, _, err := n.pack.Encode()
 	if err != nil || !bytes.Equal(again, data) {
 		t.Errorf("re-encoding the decoded root gave different bytes, %v", err)
 	}
@@ -59,7 +59,7 @@ func TestRootNodeGolden(t *testing.T) {
 func editRoot(t testing.TB, edit func(m map[string]any)) []byte {
 	t.Helper()
 	r := sampleRoot(t)
-	data, _, err := encodeNode(r.toWire(), MaxRoot)
+	data, _, err := r.Encode()
 	check(t, err)
 	var m map[string]any
 	check(t, cbor.Unmarshal(data, &m))
@@ -84,7 +84,7 @@ func TestDigestOfFiles(t *testing.T) {
 	r := plain
 	r.Layers = slices.Clone(plain.Layers)
 	r.Layers[0].Files = Digest(bytes.Repeat([]byte{7}, 32))
-	data, c, err := encodeNode(r.toWire(), MaxRoot)
+	data, c, err := r.Encode()
 	check(t, err)
 	got, base, err := ReadRoot(c, data)
 	if err != nil || base != nil || !bytes.Equal(got.Layers[0].Files, r.Layers[0].Files) {
@@ -198,7 +198,7 @@ func TestSignatures(t *testing.T) {
 		"by another key":   must2(signRoot(root, testKey("thief"))),
 		"author swapped":   resign(func(w *wireSig) { w.Author = testKey("thief").Public().(ed25519.PublicKey) }),
 		"without domain":   resign(func(w *wireSig) { w.Sig = ed25519.Sign(key, root.Bytes()) }),
-		"root swapped":     resign(func(w *wireSig) { w.Pack = link{other} }),
+		"root swapped":     resign(func(w *wireSig) { w.Pack = link{Cid: other} }),
 		"another kind":     resign(func(w *wireSig) { w.Kind = kindPack }),
 		"cut":              resign(func(w *wireSig) { w.Sig = w.Sig[:63] }),
 		"too long":         append(bytes.Clone(block), make([]byte, MaxSignature)...),
@@ -214,7 +214,7 @@ func must2(b []byte, _ cid.Cid, err error) []byte { return must(b, err) }
 
 func FuzzDecodeRoot(f *testing.F) {
 	r := sampleRoot(f)
-	data, _, err := encodeNode(r.toWire(), MaxRoot)
+	data, _, err := r.Encode()
 	check(f, err)
 	f.Add(data)
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -226,7 +226,7 @@ func FuzzDecodeRoot(f *testing.F) {
 			return
 		}
 		if pack != nil {
-			if _, _, err := encodeNode(pack.toWire(), MaxRoot); err != nil {
+			if _, _, err := pack.Encode(); err != nil {
 				t.Errorf("the decoded root cannot be encoded again: %v", err)
 			}
 		}

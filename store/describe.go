@@ -106,6 +106,8 @@ func (d *description) addRoot(data []byte) error {
 		d.root = n
 	} else if n.base == nil {
 		return fmt.Errorf("%w: %s is linked as a base but is a pack", ErrCorrupt, w.cid)
+	} else if err := d.root.pack.CheckBase(n.base); err != nil {
+		return err
 	}
 	d.roots = append(d.roots, signedNode{cid: w.cid, kind: kind, data: data})
 	d.author = n.author()

@@ -310,7 +310,7 @@ func TestWrongDeclaredHashLeavesNothing(t *testing.T) {
 	lie := sha256.Sum256([]byte("another file"))
 	r.Layers[0].SHA256 = lie[:]
 	r.Author, _ = publicKey(testKey("owner"))
-	data, c, err := encodeNode(r.toWire(), MaxRoot)
+	data, c, err := r.Encode()
 	check(t, err)
 	seal, sig, err := signRoot(c, testKey("owner"))
 	check(t, err)

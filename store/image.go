@@ -70,7 +70,7 @@ func chunkFile(ctx context.Context, path, kind, format string) (e Entry, nodes i
 		return e, nil, err
 	}
 	e = Entry{Kind: kind, Root: root.Cid(), Size: st.Size(), SHA256: whole.Sum(nil), Format: format, Chunker: DefaultChunker}
-	return e, nodes, e.validate()
+	return e, nodes, e.Validate()
 }
 
 // ctxReader ends a long read when ctx ends.

@@ -31,7 +31,7 @@ func TestVersionAndVariablesMustFitTheKindOfPack(t *testing.T) {
 	} {
 		r := sampleRoot(t)
 		r.Version, r.Run.Image, r.Run.Env = c.version, c.image, []EnvVar{{Key: c.variable}}
-		_, err := decodeRoot(must2(encodeNode(r.toWire(), MaxRoot)))
+		_, err := decodeRoot(must2(r.Encode()))
 		if c.ok && err != nil || !c.ok && !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -29,13 +29,13 @@ func withCodec(codec uint64, c cid.Cid) cid.Cid { return cid.NewCidV1(codec, c.H
 
 // encodeIPFSRoot returns the IPFS root of roots, which are a base, or a pack and its base.
 func encodeIPFSRoot(roots []signedNode, images []Entry, packages []keptImage) ([]byte, cid.Cid, error) {
-	raw := func(c cid.Cid) *link { return &link{withCodec(cid.Raw, c)} }
+	raw := func(c cid.Cid) *link { return &link{Cid: withCodec(cid.Raw, c)} }
 	w := wireIPFSRoot{Version: Version, Kind: kindIPFS, Pack: *raw(roots[0].cid), Sig: *raw(roots[0].sig), Packages: packages}
 	if len(roots) > 1 {
 		w.Base, w.BaseSig = raw(roots[1].cid), raw(roots[1].sig)
 	}
 	for _, e := range images {
-		w.Images = append(w.Images, link{e.Root})
+		w.Images = append(w.Images, link{Cid: e.Root})
 	}
 	return encodeNode(w, MaxRoot)
 }

@@ -19,16 +19,19 @@ func (s *Store) PutPack(ctx context.Context, r Root, key ed25519.PrivateKey) (ci
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put pack: %w", err)
 	}
-	r.Version, r.Author = r.formatVersion(), pub
-	if err := r.validate(); err != nil {
+	r.Version, r.Author = r.FormatVersion(), pub
+	if err := r.Validate(); err != nil {
 		return cid.Undef, fmt.Errorf("put pack %s: %w", r.Name, err)
 	}
 	base, err := s.Base(ctx, r.Base)
+	if err == nil {
+		err = r.CheckBase(base)
+	}
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put pack %s: base: %w", r.Name, err)
 	}
 	entries := append(base.Entries(), r.Layers...)
-	c, err := s.putRoot(r.toWire(), kindPack, entries, key)
+	c, err := s.putRoot(r.Encode, kindPack, entries, key)
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put pack %s: %w", r.Name, err)
 	}
@@ -42,11 +45,11 @@ func (s *Store) PutBase(ctx context.Context, b Base, key ed25519.PrivateKey) (ci
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put base: %w", err)
 	}
-	b.Version, b.Author = Version, pub
-	if err := b.validate(); err != nil {
+	b.Version, b.Author = b.FormatVersion(), pub
+	if err := b.Validate(); err != nil {
 		return cid.Undef, fmt.Errorf("put base %s: %w", b.Name, err)
 	}
-	c, err := s.putRoot(b.toWire(), kindBase, b.Entries(), key)
+	c, err := s.putRoot(b.Encode, kindBase, b.Entries(), key)
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put base %s: %w", b.Name, err)
 	}
@@ -60,11 +63,11 @@ func publicKey(key ed25519.PrivateKey) (ed25519.PublicKey, error) {
 	return key.Public().(ed25519.PublicKey), nil
 }
 
-func (s *Store) putRoot(wire any, kind string, entries []Entry, key ed25519.PrivateKey) (cid.Cid, error) {
+func (s *Store) putRoot(encode func() ([]byte, cid.Cid, error), kind string, entries []Entry, key ed25519.PrivateKey) (cid.Cid, error) {
 	if _, err := totalSize(entries, s.cfg.MaxPack); err != nil {
 		return cid.Undef, err
 	}
-	data, c, err := encodeNode(wire, MaxRoot)
+	data, c, err := encode()
 	if err != nil {
 		return cid.Undef, err
 	}

@@ -29,7 +29,7 @@ func TestPacksWithServices(t *testing.T) {
 			{Name: "worker", Layers: []int{0}, Run: image, Network: "web", DependsOn: []run.Dependency{{Service: "web", After: run.AfterReady}}},
 		}
 		spoil(&r, &r.Run.Services[1])
-		got, err := decodeRoot(must2(encodeNode(r.toWire(), MaxRoot)))
+		got, err := decodeRoot(must2(r.Encode()))
 		if name == "" && (err != nil || !reflect.DeepEqual(*got.pack, r)) || name != "" && !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%q: %v", name, err)
 		}

@@ -39,7 +39,7 @@ func (s *Store) fillShare(sh *Share, packages []keptImage) error {
 		return err
 	}
 	for _, p := range packages {
-		images = append(images, p.Image.toEntry())
+		images = append(images, p.Image.Entry())
 	}
 	images = uniqueEntries(images)
 	if whole, err := s.haveAll(images); err != nil {

@@ -109,7 +109,7 @@ func checkPackagesRoot(root cid.Cid, packages []keptImage, d *description) error
 		if string(p.Install) != string(installs[i]) {
 			return corruptf("the IPFS root lists the packages of another INSTALL")
 		}
-		if err := p.Image.toEntry().validate(); err != nil {
+		if err := p.Image.Entry().Validate(); err != nil {
 			return fmt.Errorf("packages: %w", err)
 		}
 	}

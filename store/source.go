@@ -2,7 +2,6 @@ package store
 
 import (
 	"bytes"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,25 +9,6 @@ import (
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
 )
-
-// SourceRecord identifies what a Formfile's pack was built from. The author declares it, and only a
-// rebuild verifies it. It contains no links, so that fetching or pinning a pack needs nothing more.
-type SourceRecord struct {
-	// Digest covers the steps, the files that they read from the context, and the locked packages.
-	Digest Digest `json:"digest" cbor:"digest"`
-	// Installs has the digest of each INSTALL's part of the lock. See [Store.KeptPackages].
-	Installs []Digest `json:"installs,omitempty" cbor:"installs,omitempty"`
-}
-
-const maxInstalls = 128 // the steps of a Formfile
-
-func (s *SourceRecord) validate() error {
-	isBad := func(d Digest) bool { return len(d) != sha256.Size }
-	if s != nil && (isBad(s.Digest) || len(s.Installs) > maxInstalls || slices.ContainsFunc(s.Installs, isBad)) {
-		return corruptf("the record of the source is malformed")
-	}
-	return nil
-}
 
 // installs returns the digests of a pack's INSTALL steps, and nothing for a base.
 func (n rootNode) installs() []Digest {
@@ -41,18 +21,18 @@ func (n rootNode) installs() []Digest {
 // PackCID returns the CID that PutPack would give to r, with r.Author as its author. It needs no
 // key, and stores nothing.
 func PackCID(r Root) (cid.Cid, error) {
-	r.Version = r.formatVersion()
-	if err := r.validate(); err != nil {
+	r.Version = r.FormatVersion()
+	if err := r.Validate(); err != nil {
 		return cid.Undef, fmt.Errorf("pack %s: %w", r.Name, err)
 	}
-	_, c, err := encodeNode(r.toWire(), MaxRoot)
+	_, c, err := r.Encode()
 	return c, err
 }
 
 // KeepPackages records that the image e contains the packages of an INSTALL. GC then keeps the
 // image as long as a pack whose Source names that INSTALL.
 func (s *Store) KeepPackages(install Digest, e Entry) error {
-	return s.db.Update(func(tx *bolt.Tx) error { return putRecord(tx, bPackages, install, e.toWire()) })
+	return s.db.Update(func(tx *bolt.Tx) error { return putRecord(tx, bPackages, install, e.Wire()) })
 }
 
 // KeptPackages returns the image with the packages of an INSTALL, or ErrNotFound. The store does
@@ -61,7 +41,7 @@ func (s *Store) KeptPackages(install Digest) (Entry, error) {
 	var w wireEntry
 	err := s.db.View(func(tx *bolt.Tx) error { return getRecord(tx, bPackages, install, &w) })
 	if err == nil {
-		_, err = s.Path(w.toEntry())
+		_, err = s.Path(w.Entry())
 	}
 	if errors.Is(err, ErrIncomplete) {
 		err = ErrNotFound
@@ -69,7 +49,7 @@ func (s *Store) KeptPackages(install Digest) (Entry, error) {
 	if err != nil {
 		return Entry{}, fmt.Errorf("packages %x: %w", []byte(install), err)
 	}
-	return w.toEntry(), nil
+	return w.Entry(), nil
 }
 
 // markPackages marks the kept packages of a pack.
@@ -127,7 +107,7 @@ func (s *Store) listPackages(c cid.Cid) ([]keptImage, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		nodes = append(nodes, keptImage{install, e.toWire()})
+		nodes = append(nodes, keptImage{install, e.Wire()})
 	}
 	return nodes, nil
 }
@@ -169,10 +149,10 @@ func (s *Store) selectNewPackages(offered []keptImage, pack rootNode) (selected 
 // addPackages adds the images of packages to a complete description. read returns their interior nodes.
 func (d *description) addPackages(packages []keptImage, read func(cid.Cid) ([]byte, error)) error {
 	for _, p := range packages {
-		if err := p.Image.toEntry().validate(); err != nil {
+		if err := p.Image.Entry().Validate(); err != nil {
 			return fmt.Errorf("packages: %w", err)
 		}
-		d.entries = uniqueEntries(append(d.entries, p.Image.toEntry()))
+		d.entries = uniqueEntries(append(d.entries, p.Image.Entry()))
 	}
 	if _, err := totalSize(d.entries, d.limit); err != nil {
 		return err
@@ -190,7 +170,7 @@ func (d *description) addPackages(packages []keptImage, read func(cid.Cid) ([]by
 
 func (s *Store) keepImportedPackages(nodes []keptImage) error {
 	for _, w := range nodes {
-		if err := s.KeepPackages(w.Install, w.Image.toEntry()); err != nil {
+		if err := s.KeepPackages(w.Install, w.Image.Entry()); err != nil {
 			return err
 		}
 	}

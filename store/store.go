@@ -10,6 +10,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/store/internal/chunks"
+	"github.com/formthefog/formation/store/internal/dagnode"
 	"github.com/formthefog/formation/store/internal/download"
 )
 
@@ -19,7 +20,7 @@ var (
 	ErrIncomplete = chunks.ErrIncomplete    // data is missing; Fetch resumes it
 	ErrCorrupt    = chunks.ErrCorrupt       // bytes do not match their hash, signature, size or shape
 	ErrLocked     = errors.New("store is in use by another process")
-	ErrTooLarge   = errors.New("too large") // more than Config.MaxPack allows
+	ErrTooLarge   = dagnode.ErrTooLarge // more than Config.MaxPack allows
 	ErrNoPeer     = download.ErrNoPeer
 	ErrNoSpace    = errors.New("not enough disk space")
 	ErrInUse      = errors.New("another process uses the store") // returned by GC of a shared store

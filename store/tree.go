@@ -8,6 +8,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/store/internal/chunks"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // treeWalker verifies an image's DAG one node at a time, so that a bad node is found before the
@@ -31,10 +32,10 @@ type sizedLink struct {
 }
 
 func newTreeWalker(e Entry) (*treeWalker, error) {
-	if err := e.validate(); err != nil {
+	if err := e.Validate(); err != nil {
 		return nil, err
 	}
-	least, err := minChunkSize(e.Chunker)
+	least, err := rootnode.MinChunkSize(e.Chunker)
 	if err != nil {
 		return nil, err
 	}

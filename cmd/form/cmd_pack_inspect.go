@@ -84,7 +84,7 @@ func writeBase(w io.Writer, id cid.Cid, b *store.Base) {
 		[2]string{"author", authorOf(b.Author)}, [2]string{"arch", b.Arch}, [2]string{"kernel", b.KernelVersion},
 		[2]string{"packages", fmt.Sprint(len(b.Packages))}, [2]string{"made", b.Provenance})
 	fmt.Fprintln(w)
-	writeEntries(w, b.Kernel, b.Initrd, b.Modules, b.Rootfs)
+	writeEntries(w, b.Entries()...)
 }
 
 func writePack(w io.Writer, v packJSON, p *store.Root) {

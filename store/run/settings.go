@@ -53,7 +53,15 @@ type Settings struct {
 	// Replicate is the pack's choice of copies. Nodes follow the instance's spec, which form ship
 	// derives from it.
 	Replicate Replication `json:"replicate,omitzero" cbor:"replicate,omitempty"`
+	// Confidential hides the guest from its host: ConfidentialOn or ConfidentialLocked. Empty: it does not.
+	Confidential string `json:"confidential,omitempty" cbor:"confidential,omitempty"`
 }
+
+// Values of Settings.Confidential.
+const (
+	ConfidentialOn     = "on"
+	ConfidentialLocked = "locked" // the owner cannot enter the guest either
+)
 
 // Limits of Settings.
 const (
@@ -91,6 +99,9 @@ func (s Settings) Check() error {
 	}
 	if len(s.Image) > MaxImageName || strings.ContainsFunc(s.Image, unicode.IsControl) {
 		return fmt.Errorf("%.80q is not a valid image name", s.Image)
+	}
+	if c := s.Confidential; c != "" && c != ConfidentialOn && c != ConfidentialLocked {
+		return fmt.Errorf("CONFIDENTIAL %.80q is neither %s nor %s", c, ConfidentialOn, ConfidentialLocked)
 	}
 	if err := s.Replicate.check(); err != nil {
 		return fmt.Errorf("REPLICATE: %w", err)

@@ -1,4 +1,4 @@
-package store
+package rootnode
 
 import (
 	"regexp"
@@ -51,6 +51,9 @@ func (r *Root) IsNamedAfter(service string) bool {
 func (r *Root) ServiceAlone(s *Service) *Root {
 	alone := *r
 	alone.Version, alone.Layers, alone.Run = ImageVersion, nil, s.Run
+	if alone.Run.Confidential = r.Run.Confidential; r.Run.Confidential != "" {
+		alone.Version = ConfidentialVersion
+	}
 	alone.Run.Project, alone.Run.Aliases = r.Run.Project, r.Run.Aliases
 	for _, i := range s.Layers {
 		alone.Layers = append(alone.Layers, r.Layers[i])

@@ -1,4 +1,4 @@
-package store
+package rootnode
 
 import (
 	"crypto/ed25519"
@@ -10,6 +10,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/store/internal/chunks"
+	"github.com/formthefog/formation/store/internal/dagnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -21,13 +23,17 @@ var (
 	envKey   = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,255}$`)
 )
 
+// IsBaseName reports whether a base may have this name, such as "debian:12".
+func IsBaseName(name string) bool { return baseName.MatchString(name) }
+
 func corruptf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrCorrupt, fmt.Sprintf(format, args...))
 }
 
-func (r *Root) validate() error {
+// Validate returns ErrCorrupt if a field is malformed or outside its limits.
+func (r *Root) Validate() error {
 	switch {
-	case r.Version != r.formatVersion():
+	case r.Version != r.FormatVersion():
 		return corruptf("format version %d", r.Version)
 	case !dnsLabel.MatchString(r.Name):
 		return corruptf("pack name %q is not a DNS label", r.Name)
@@ -38,12 +44,15 @@ func (r *Root) validate() error {
 	case !r.Base.Defined() || r.Base.Type() != cid.DagCBOR:
 		return corruptf("base is not a DAG-CBOR link")
 	}
-	if err := CheckCID(r.Base); err != nil {
+	if err := dagnode.CheckCID(r.Base); err != nil {
 		return err
 	}
 	for i, e := range r.Layers {
-		if err := e.validate(); err != nil {
+		if err := e.Validate(); err != nil {
 			return fmt.Errorf("layer %d: %w", i, err)
+		}
+		if r.Run.Confidential != "" && len(e.Verity) == 0 {
+			return corruptf("layer %d of a confidential pack has no dm-verity root", i)
 		}
 	}
 	if err := r.Source.validate(); err != nil {
@@ -55,9 +64,10 @@ func (r *Root) validate() error {
 	return r.Run.validate()
 }
 
-func (b *Base) validate() error {
+// Validate returns ErrCorrupt if a field is malformed or outside its limits.
+func (b *Base) Validate() error {
 	switch {
-	case b.Version != Version:
+	case b.Version != b.FormatVersion():
 		return corruptf("format version %d", b.Version)
 	case !baseName.MatchString(b.Name):
 		return corruptf("base name %q", b.Name)
@@ -67,14 +77,15 @@ func (b *Base) validate() error {
 		return corruptf("a base needs a kernel and a root file system")
 	}
 	for _, e := range b.Entries() {
-		if err := e.validate(); err != nil {
+		if err := e.Validate(); err != nil {
 			return fmt.Errorf("%s: %w", e.Kind, err)
 		}
 	}
-	return nil
+	return b.validateRuntime()
 }
 
-func (e Entry) validate() error {
+// Validate returns ErrCorrupt if a field is malformed or outside its limits.
+func (e Entry) Validate() error {
 	switch {
 	case !e.Root.Defined() || (e.Root.Type() != cid.Raw && e.Root.Type() != cid.DagProtobuf):
 		return corruptf("entry root is not a file")
@@ -84,28 +95,30 @@ func (e Entry) validate() error {
 		return corruptf("entry hash of %d bytes", len(e.SHA256))
 	case len(e.Files) != 0 && len(e.Files) != sha256.Size:
 		return corruptf("digest of files of %d bytes", len(e.Files))
+	case len(e.Verity) != 0 && (len(e.Verity) != sha256.Size || e.Size%VerityBlock != 0):
+		return corruptf("dm-verity root of %d bytes for an image of %d bytes", len(e.Verity), e.Size)
 	case !kindWord.MatchString(e.Kind) || !kindWord.MatchString(e.Format):
 		return corruptf("entry kind %q, format %q", e.Kind, e.Format)
 	}
-	if _, err := minChunkSize(e.Chunker); err != nil {
+	if _, err := MinChunkSize(e.Chunker); err != nil {
 		return err
 	}
-	return CheckCID(e.Root)
+	return dagnode.CheckCID(e.Root)
 }
 
-// minChunkSize returns the smallest chunk that a chunker produces, apart from the last one. This
+// MinChunkSize returns the smallest chunk that a chunker produces, apart from the last one. This
 // limits the number of leaves that an image of a declared size can have.
-func minChunkSize(chunker string) (int64, error) {
+func MinChunkSize(chunker string) (int64, error) {
 	if chunker == DefaultChunker {
 		return 128 << 10, nil
 	}
 	if size, ok := strings.CutPrefix(chunker, "size-"); ok {
 		n, err := strconv.ParseInt(size, 10, 64)
-		if err == nil && n >= 16<<10 && n <= MaxChunk {
+		if err == nil && n >= 16<<10 && n <= chunks.MaxSize {
 			return n, nil
 		}
 	}
-	return 0, corruptf("chunker %q is not %q or size-16384 … size-%d", chunker, DefaultChunker, MaxChunk)
+	return 0, corruptf("chunker %q is not %q or size-16384 … size-%d", chunker, DefaultChunker, chunks.MaxSize)
 }
 
 func (c RunConfig) validate() error {
@@ -145,16 +158,4 @@ func (c RunConfig) validate() error {
 		return corruptf("%v", err)
 	}
 	return nil
-}
-
-// totalSize sums the sizes of entries. Comparing each size with limit also prevents overflow.
-func totalSize(entries []Entry, limit int64) (int64, error) {
-	var sum int64
-	for _, e := range entries {
-		if e.Size > limit || sum+e.Size > limit {
-			return 0, fmt.Errorf("%w: images of more than %d bytes", ErrTooLarge, limit)
-		}
-		sum += e.Size
-	}
-	return sum, nil
 }

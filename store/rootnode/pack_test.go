@@ -1,4 +1,4 @@
-package store
+package rootnode
 
 import (
 	"testing"
@@ -10,7 +10,9 @@ import (
 func TestBasesThatDifferInCompressionHaveTheSameFiles(t *testing.T) {
 	base := func(compressed, files, libc string) *Base {
 		root, err := cid.V1Builder{Codec: cid.Raw, MhType: multihash.SHA2_256}.Sum([]byte(compressed))
-		check(t, err)
+		if err != nil {
+			t.Fatal(err)
+		}
 		return &Base{Rootfs: Entry{Root: root, Files: Digest(files)}, Packages: []string{"libc6 " + libc}, Provenance: "bookworm"}
 	}
 	for name, c := range map[string]struct {
