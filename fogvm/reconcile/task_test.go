@@ -6,6 +6,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/guest/guestconfig"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
 )
@@ -14,8 +15,8 @@ func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
 	root := &store.Root{Run: store.RunConfig{Init: guest.InitSystemd, Entrypoint: []string{"serve"}, Expose: []store.Port{{Port: 80}},
 		Health: &store.Health{}, Settings: run.Settings{User: "app", Project: "shop", Volumes: []run.Volume{{Path: "/data"}}}}}
 	s := &crdt.Spec{ID: "id", Env: map[string]string{guest.TaskVariable: guest.Task{ID: "one", Source: "web"}.String()}}
-	reduced, task := reduceForTask(s, root)
-	g := guestConfig(s, reduced, 0)
+	g := guestconfig.Of(s, root, 0)
+	task := g.Task
 	if len(g.Entrypoint)+len(g.Expose)+len(g.Volumes) > 0 || g.Health != nil || g.Init != guest.InitAgent ||
 		g.EntrypointUser != "app" || g.Project != "shop" || task.ID != "one" || len(task.Folders) != 1 || len(root.Run.Volumes) != 1 {
 		t.Errorf("guest %+v, task %+v, pack %+v", g, task, root.Run)

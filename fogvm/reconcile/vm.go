@@ -11,8 +11,6 @@ import (
 	"os"
 	"reflect"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/ipfs/go-cid"
@@ -21,11 +19,10 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/fogvm/guest/guestconfig"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -227,7 +224,11 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 	if err != nil {
 		return fogvm.VM{}, fmt.Errorf("base %s: %w", root.Base, err)
 	}
-	root, task := reduceForTask(s, root)
+	if root.Run.Confidential != "" {
+		return fogvm.VM{}, fmt.Errorf("pack %s is confidential, which is not supported yet", c)
+	}
+	config := guestconfig.Of(s, root, v.Slot.Slot)
+	root = guestconfig.Pack(s, root)
 	size, volumes := place.Need(*s), root.Run.VolumeBytes()
 	if size.Disk < volumes+fogvm.MinDisk {
 		return fogvm.VM{}, fmt.Errorf("its disk has %d MiB, and the volumes of its pack alone take %d; ship it again with a newer version of form", size.Disk>>20, volumes>>20)
@@ -235,9 +236,8 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 	vm := fogvm.VM{
 		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Fenced: v.Fenced, Copied: v.Copied,
 		VCPU: size.CPUs, MemoryBytes: size.Memory, DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
-		Settings: plan.SettingsToken(s), Guest: guestConfig(s, root, v.Slot.Slot),
+		Settings: plan.SettingsToken(s), Guest: config,
 	}
-	vm.Guest.Task = task
 	setStopTimeout(&vm, s.Partition)
 	// Under the other contracts, another node would take a stopped replica over.
 	vm.MayPowerOff = vm.Guest.Init == guest.InitSystemd && len(vm.Guest.Entrypoint) == 0 && cmp.Or(s.Partition, crdt.PartitionKeep) == crdt.PartitionKeep
@@ -263,76 +263,6 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 	}
 	return vm, nil
 }
-
-// guestConfig returns the pack's run configuration, with the spec's environment, ports and keys
-// added.
-func guestConfig(s *crdt.Spec, root *store.Root, slot int) guest.Config {
-	run := &root.Run
-	g := guest.Config{
-		Hostname: s.Name, Instance: s.ID, Name: root.Name, Slot: slot, SSHKeys: s.SSHKeys,
-		Workdir: run.Workdir, Entrypoint: run.Entrypoint, Restart: run.Restart, Init: run.Init,
-		Expose: mergePorts(run.Expose, s.Expose), Health: guestHealth(run.Health),
-		EntrypointUser: run.User, Settings: run.Settings,
-	}
-	for _, u := range run.Users {
-		g.Users = append(g.Users, guest.User{
-			Name: u.Name, UID: u.UID, PasswordHash: u.PasswordHash, SSHKeys: u.SSHAuthorizedKeys, Groups: u.Groups,
-			Shell: u.Shell, Sudo: u.Sudo, LockPasswd: u.LockPassword, SSHPasswordAuth: u.SSHPasswordAuth,
-			DisableRoot: u.DisableRoot, PasswordExpire: u.ExpirePassword,
-		})
-	}
-	for _, e := range run.Env {
-		g.Env = append(g.Env, guest.EnvVar{Scope: e.Scope, Key: e.Key, Value: e.Value})
-	}
-	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
-		g.Env = append(g.Env, guest.EnvVar{Key: k, Value: s.Env[k]})
-	}
-	g.Services = guestServices(s, root, slot)
-	if g.Hold = holdOf(s); g.Hold != nil {
-		g.Services = nil
-		g.Entrypoint, g.Mounts, g.Health, g.Init = nil, nil, nil, guest.InitAgent
-	}
-	return g
-}
-
-// mergePorts joins the pack's ports with those that the owner added. It skips entries that it
-// cannot parse. Those come from another version, because form validates its own.
-func mergePorts(pack []store.Port, owner []string) []guest.Port {
-	var out []guest.Port
-	for _, p := range pack {
-		out = append(out, guest.Port{Port: p.Port, Proto: p.Proto, Public: p.Public})
-	}
-	for _, word := range owner {
-		if !strings.Contains(word, "/") {
-			word += "/tcp"
-		}
-		x, ok := policy.ParsePort(word)
-		if !ok || slices.ContainsFunc(out, func(p guest.Port) bool { return p.Port == x.Number && p.Proto == x.Proto }) {
-			continue
-		}
-		out = append(out, guest.Port{Port: x.Number, Proto: x.Proto, Public: x.Public})
-	}
-	return out
-}
-
-func guestHealth(h *store.Health) *guest.Health {
-	if h == nil {
-		return nil
-	}
-	out := &guest.Health{
-		Kind: h.Kind, Command: h.Command, Host: h.Host, Retries: h.Retries,
-		IntervalSeconds: ceilSeconds(h.Interval), TimeoutSeconds: ceilSeconds(h.Timeout),
-	}
-	switch h.Kind {
-	case guest.HealthTCP:
-		out.Target = strconv.Itoa(h.Port)
-	case guest.HealthHTTP:
-		out.Target = strconv.Itoa(h.Port) + "/" + strings.TrimPrefix(h.Path, "/")
-	}
-	return out
-}
-
-func ceilSeconds(ms int64) int { return int((ms + 999) / 1000) }
 
 func loadDefinitions(path string) (map[string]vmDefinition, error) {
 	out := map[string]vmDefinition{}

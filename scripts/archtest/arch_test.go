@@ -62,6 +62,8 @@ var heavy = []struct{ pkg, module, reason string }{
 	{"cmd/form-guest", "github.com/ipfs/boxo", "the guest's binary must stay small"},
 	{"cmd/form-guest", "github.com/automerge/", "the guest's binary is static"},
 	{"cmd/form-guest", "filippo.io/age", "the guest's binary must stay small: secrets are opened on the host"},
+	{"store/rootnode", "github.com/ipld/", "confidential guests link it"},
+	{"fogvm/guest/guestconfig", "go.etcd.io/bbolt", "confidential guests link it"},
 	{"crdt/stmt", "github.com/libp2p/", "statements are verified where libp2p is not"},
 	{"crdt/place", "github.com/automerge/", "the core is pure"},
 	{"crdt/place/plan", "github.com/automerge/", "the core is pure"},

@@ -1,4 +1,4 @@
-package reconcile
+package guestconfig
 
 import (
 	"strings"
@@ -8,14 +8,14 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/runtest"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
 // While volumes are being restored, no program of the pack runs that could initialise them.
 func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
 	spec := &crdt.Spec{ID: "id", Name: "db", Env: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: "form restore 'my db'"}}
-	root := &store.Root{Run: store.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd}}
+	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd}}
 	g := guestConfig(spec, root, 0)
 	if len(g.Entrypoint) > 0 || g.Init != guest.InitAgent || g.Hold == nil {
 		t.Fatalf("entrypoint %v, init %s, hold %+v; want no entrypoint, the agent as init and a hold", g.Entrypoint, g.Init, g.Hold)
@@ -30,7 +30,7 @@ func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
 }
 
 func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
-	root := &store.Root{Run: store.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd, Health: &store.Health{Kind: "cmd", Command: []string{"check"}}}}
+	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd, Health: &rootnode.Health{Kind: "cmd", Command: []string{"check"}}}}
 	for says, names := range map[string][]string{
 		"set: DB, the variables from its compose file": {"DB", run.VariablesSecret(0), run.VariablesSecret(1)},
 		"form manage start db":                         {crdt.UnknownSecrets},
@@ -48,21 +48,23 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 // a reason.
 func TestPackArrivesInTheGuest(t *testing.T) {
 	spec := &crdt.Spec{ID: "id", Name: "shop", SSHKeys: []string{"ssh-ed25519 OWNER"}}
-	convert := func(c store.RunConfig) guest.Config { return guestConfig(spec, &store.Root{Name: "web", Run: c}, 1) }
-	all := store.RunConfig{
+	convert := func(c rootnode.RunConfig) guest.Config {
+		return guestConfig(spec, &rootnode.Root{Name: "web", Run: c}, 1)
+	}
+	all := rootnode.RunConfig{
 		VCPU: 2, MemoryBytes: 1 << 30, DiskBytes: 9 << 30,
-		Users: []store.User{{
+		Users: []rootnode.User{{
 			Name: "alice", UID: 1000, PasswordHash: "$6$x", SSHAuthorizedKeys: []string{"ssh-ed25519 A"}, Groups: []string{"adm"}, Shell: "/bin/sh",
 			Sudo: true, LockPassword: true, SSHPasswordAuth: true, DisableRoot: true, ExpirePassword: true,
 		}},
-		Env: []store.EnvVar{{Scope: "user:alice", Key: "A", Value: "b"}}, Workdir: "/srv", Entrypoint: []string{"/srv/a"},
-		Expose:  []store.Port{{Port: 443, Proto: "tcp", Public: true, Sticky: true}},
-		Health:  &store.Health{Kind: "http", Port: 443, Path: "/up", Host: "shop", Interval: 1000, Timeout: 1000, Retries: 3},
-		Restart: "never", Init: "agent", Partition: "fence", Replicas: 3, GPU: []store.GPU{{Model: "H100", Count: 1}},
-		Labels: []store.EnvVar{{Key: "version", Value: "1.2"}}, Settings: run.Settings{User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT"},
+		Env: []rootnode.EnvVar{{Scope: "user:alice", Key: "A", Value: "b"}}, Workdir: "/srv", Entrypoint: []string{"/srv/a"},
+		Expose:  []rootnode.Port{{Port: 443, Proto: "tcp", Public: true, Sticky: true}},
+		Health:  &rootnode.Health{Kind: "http", Port: 443, Path: "/up", Host: "shop", Interval: 1000, Timeout: 1000, Retries: 3},
+		Restart: "never", Init: "agent", Partition: "fence", Replicas: 3, GPU: []rootnode.GPU{{Model: "H100", Count: 1}},
+		Labels: []rootnode.EnvVar{{Key: "version", Value: "1.2"}}, Settings: run.Settings{User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT"},
 	}
 	all.Replicate = run.Replication{Mode: run.ReplicateSync, Copies: 2}
-	command := store.RunConfig{Health: &store.Health{Kind: "cmd", Command: []string{"true"}}}
+	command := rootnode.RunConfig{Health: &rootnode.Health{Kind: "cmd", Command: []string{"true"}}}
 	command.Settings = run.Settings{
 		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
 		Hosts: []run.Host{{Name: "old", Address: "10.1.2.3"}}, Sysctls: []run.Sysctl{{Name: "vm.swappiness", Value: "1"}},
@@ -87,12 +89,12 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"Labels":          "they are for people, who read them in the pack",
 		"Expose.Sticky":   "it is for ingress nodes, which have it from the owner's spec",
 		"Expose.ServedAs": "it is for ingress nodes, which have it from the owner's spec",
-	}, func(c store.RunConfig) any { return convert(c) }, all, command)
+	}, func(c rootnode.RunConfig) any { return convert(c) }, all, command)
 	runtest.CheckComplete(t, runtest.Exceptions{
 		"Services":       "TestServicesArriveInTheGuest covers them",
 		"Member":         "the VM's agent adds it",
 		"Hold":           "it comes from the owner's spec",
-		"Task":           "define adds it from the owner's spec",
+		"Task":           "Of adds it from the owner's spec",
 		"SSHHostKeySeed": "sync adds it: it is the slot's, and in no pack",
 		"Mesh":           "sync adds it: it is the node's and the owner's, and in no pack",
 	}, convert(all), convert(command))
@@ -101,7 +103,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 func TestLongRestoreCommandLeavesTheReasonWhole(t *testing.T) {
 	for command, shown := range map[string]bool{"form restore f": true, "form restore " + strings.Repeat("folder/", 30): false} {
 		spec := &crdt.Spec{Env: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: command}}
-		if reason := guestConfig(spec, &store.Root{}, 0).Hold.Reason; len(reason) > guest.MaxReason/2 || strings.HasSuffix(reason, command) != shown {
+		if reason := guestConfig(spec, &rootnode.Root{}, 0).Hold.Reason; len(reason) > guest.MaxReason/2 || strings.HasSuffix(reason, command) != shown {
 			t.Errorf("the reason is too long, or wrongly shows or omits the command: %q", reason)
 		}
 	}

@@ -1,4 +1,4 @@
-package reconcile
+package guestconfig
 
 import (
 	"maps"
@@ -8,14 +8,14 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // serviceVariable names the compose service of a program, and of a task.
 const serviceVariable = "FORM_SERVICE"
 
 // guestServices returns the configuration of each service that shares the VM, as if it had its own instance.
-func guestServices(s *crdt.Spec, root *store.Root, slot int) (out []guest.Service) {
+func guestServices(s *crdt.Spec, root *rootnode.Root, slot int) (out []guest.Service) {
 	known := names.Services(s.Name, s.Env)
 	for i, service := range root.Run.Services {
 		spec, alone := *s, root.ServiceAlone(&root.Run.Services[i])

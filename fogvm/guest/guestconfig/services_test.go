@@ -1,4 +1,4 @@
-package reconcile
+package guestconfig
 
 import (
 	"fmt"
@@ -7,14 +7,14 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
 func TestServicesArriveInTheGuest(t *testing.T) {
-	root := &store.Root{Name: "shop-web", Layers: []store.Entry{{Size: 1}, {Size: 2}}}
-	root.Run.Project, root.Run.Services = "shop", []store.Service{
-		{Name: "init", Layers: []int{1}, Job: true, Run: store.RunConfig{Entrypoint: []string{"migrate"}}},
+	root := &rootnode.Root{Name: "shop-web", Layers: []rootnode.Entry{{Size: 1}, {Size: 2}}}
+	root.Run.Project, root.Run.Services = "shop", []rootnode.Service{
+		{Name: "init", Layers: []int{1}, Job: true, Run: rootnode.RunConfig{Entrypoint: []string{"migrate"}}},
 		{Name: "web", Layers: []int{0, 1}, Network: "init", DependsOn: []run.Dependency{{Service: "init", After: run.AfterCompletion}}},
 	}
 	spec := &crdt.Spec{Name: "shop-web", Expose: []string{"80/tcp"}, Env: map[string]string{names.ServicesVariable: "web:init,web", guest.StoppedVariable: "web"}}

@@ -1,0 +1,120 @@
+// Package guestconfig derives a guest's configuration from a spec and its pack. A node calls it for an
+// ordinary guest. A confidential guest calls it itself, because it does not trust its node.
+package guestconfig
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store/rootnode"
+)
+
+// Of returns the configuration of the guest in a slot. root is the spec's whole pack. The caller adds
+// what belongs to the slot or the node: the SSH host key and the mesh.
+func Of(s *crdt.Spec, root *rootnode.Root, slot int) guest.Config {
+	root, task := reduceForTask(s, root)
+	g := guestConfig(s, root, slot)
+	g.Task = task
+	return g
+}
+
+// Pack returns the part of a pack that an instance runs, with the layers and volumes that its guest
+// gets. That is the whole pack, unless the instance is a task.
+func Pack(s *crdt.Spec, root *rootnode.Root) *rootnode.Root {
+	root, _ = reduceForTask(s, root)
+	return root
+}
+
+// reduceForTask removes the entrypoint, health check, ports and volumes from a pack if the instance
+// is a task of form run. For other instances it returns the pack itself and no task.
+func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guest.Task) {
+	task, ok := guest.ParseTask(s.Env)
+	if !ok {
+		return root, nil
+	}
+	if service := root.Run.FindService(s.Env[serviceVariable]); service != nil {
+		root = root.ServiceAlone(service)
+	}
+	for _, v := range root.Run.Volumes {
+		task.Folders = append(task.Folders, v.Path)
+	}
+	reduced := *root
+	run := &reduced.Run
+	run.Init, run.Entrypoint, run.Health, run.Expose, run.Volumes = guest.InitAgent, nil, nil, nil, nil
+	return &reduced, &task
+}
+
+// guestConfig returns the pack's run configuration, with the spec's environment, ports and keys
+// added.
+func guestConfig(s *crdt.Spec, root *rootnode.Root, slot int) guest.Config {
+	run := &root.Run
+	g := guest.Config{
+		Hostname: s.Name, Instance: s.ID, Name: root.Name, Slot: slot, SSHKeys: s.SSHKeys,
+		Workdir: run.Workdir, Entrypoint: run.Entrypoint, Restart: run.Restart, Init: run.Init,
+		Expose: mergePorts(run.Expose, s.Expose), Health: guestHealth(run.Health),
+		EntrypointUser: run.User, Settings: run.Settings,
+	}
+	for _, u := range run.Users {
+		g.Users = append(g.Users, guest.User{
+			Name: u.Name, UID: u.UID, PasswordHash: u.PasswordHash, SSHKeys: u.SSHAuthorizedKeys, Groups: u.Groups,
+			Shell: u.Shell, Sudo: u.Sudo, LockPasswd: u.LockPassword, SSHPasswordAuth: u.SSHPasswordAuth,
+			DisableRoot: u.DisableRoot, PasswordExpire: u.ExpirePassword,
+		})
+	}
+	for _, e := range run.Env {
+		g.Env = append(g.Env, guest.EnvVar{Scope: e.Scope, Key: e.Key, Value: e.Value})
+	}
+	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
+		g.Env = append(g.Env, guest.EnvVar{Key: k, Value: s.Env[k]})
+	}
+	g.Services = guestServices(s, root, slot)
+	if g.Hold = holdOf(s); g.Hold != nil {
+		g.Services = nil
+		g.Entrypoint, g.Mounts, g.Health, g.Init = nil, nil, nil, guest.InitAgent
+	}
+	return g
+}
+
+// mergePorts joins the pack's ports with those that the owner added. It skips entries that it
+// cannot parse. Those come from another version, because form validates its own.
+func mergePorts(pack []rootnode.Port, owner []string) []guest.Port {
+	var out []guest.Port
+	for _, p := range pack {
+		out = append(out, guest.Port{Port: p.Port, Proto: p.Proto, Public: p.Public})
+	}
+	for _, word := range owner {
+		if !strings.Contains(word, "/") {
+			word += "/tcp"
+		}
+		x, ok := policy.ParsePort(word)
+		if !ok || slices.ContainsFunc(out, func(p guest.Port) bool { return p.Port == x.Number && p.Proto == x.Proto }) {
+			continue
+		}
+		out = append(out, guest.Port{Port: x.Number, Proto: x.Proto, Public: x.Public})
+	}
+	return out
+}
+
+func guestHealth(h *rootnode.Health) *guest.Health {
+	if h == nil {
+		return nil
+	}
+	out := &guest.Health{
+		Kind: h.Kind, Command: h.Command, Host: h.Host, Retries: h.Retries,
+		IntervalSeconds: ceilSeconds(h.Interval), TimeoutSeconds: ceilSeconds(h.Timeout),
+	}
+	switch h.Kind {
+	case guest.HealthTCP:
+		out.Target = strconv.Itoa(h.Port)
+	case guest.HealthHTTP:
+		out.Target = strconv.Itoa(h.Port) + "/" + strings.TrimPrefix(h.Path, "/")
+	}
+	return out
+}
+
+func ceilSeconds(ms int64) int { return int((ms + 999) / 1000) }
