@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -121,6 +122,10 @@ func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 	}
 	counter := a.counter
 	doc := InstanceID(a.owner, a.device, counter)
+	if spec.Grant != nil {
+		spec.Grant = new(*spec.Grant)
+		spec.Grant.Key = instancekey.Derive(a.key, doc.String()).Public()
+	}
 	vals, err := spec.opsFrom(&Spec{})
 	if err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
@@ -173,7 +178,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	if spec.Term = old.Term; !slices.Equal(spec.Voters, old.Voters) {
 		spec.Term++
 	}
-	if err := spec.validate(); err != nil {
+	if err := errors.Join(spec.validate(), checkGrantStays(old, &spec)); err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	for _, k := range spec.Delegates {

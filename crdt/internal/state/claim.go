@@ -52,6 +52,9 @@ type Claim struct {
 	// Copy is the node's part in the slot's data, or nil.
 	Copy *Copy
 	Move MoveResult
+	// MeshKeyProof is a confidential guest's signature of MeshKey, in base64 without padding. A View has no
+	// MeshKey for such a guest without it.
+	MeshKeyProof string
 }
 
 // Why returns the code of the claim's reason, from a node of any version. It is zero without a reason.
@@ -118,6 +121,7 @@ type claimBody struct {
 	ReadyAt        int64      `cbor:"readyat,omitempty"`
 	Home           claimHome  `cbor:"home,omitzero"`
 	Follows        claimFlag  `cbor:"follows,omitempty"`
+	MeshKeyProof   claimProof `cbor:"meshproof,omitempty"`
 
 	Release claimRelease `cbor:"release,omitzero"`
 	Copy    *claimCopy   `cbor:"copy,omitempty"`
@@ -164,7 +168,7 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel),
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt, Release: c.Release.encode(),
 			Home: claimHome{c.Home.Node, textOrEmpty(c.Home.Address), textOrEmpty(c.Home.Address6)}, Follows: claimFlag(c.Follows),
-			Move: c.Move.encode(),
+			Move: c.Move.encode(), MeshKeyProof: claimProof(textOrEmpty(c.MeshKeyProof)),
 		}
 	}
 	if !gone || c.CopyOnly {
@@ -232,6 +236,7 @@ func (b *claimBody) toClaim(r rec) Claim {
 		Accel: string(b.Accel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
 		Home: Home{b.Home.Node, string(b.Home.Address), string(b.Home.Address6)}, Follows: bool(b.Follows),
 		Epoch: r.epoch, Seq: r.seq, Release: ReleaseState(b.Release), Copy: b.Copy.toCopy(r.author), Move: MoveResult(b.Move),
+		MeshKeyProof: string(b.MeshKeyProof),
 	}
 	if b.Code.Code != "" {
 		c.SetReason(codes.Why(b.Code).Or(c.Reason), c.Reason)

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -312,7 +313,7 @@ func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	}
 	d := a.state.docs.get(doc)
 	b.Device, b.Counter = d.device, d.counter
-	if err := b.validate(); err != nil {
+	if err := cmp.Or(b.validate(), checkRecipients(&spec, &b)); err != nil {
 		return nil, err
 	}
 	held := a.state.secrets[doc]

@@ -62,6 +62,8 @@ type Spec struct {
 	PackProofs []string
 	// PublicChain lets ingress nodes give the instance's signed statements to anybody.
 	PublicChain bool
+	// Grant is nil unless the instance is confidential; but see IsConfidential.
+	Grant *Grant
 
 	// Fallback is the release to return to if this one fails. Its maps and slices are never modified.
 	Fallback Fallback

@@ -126,6 +126,10 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	case keyPublicChain:
 		s.PublicChain = bytes.Equal(raw, cborTrue)
 		return s.PublicChain
+	case keyGrant:
+		return setIfValid(&s.Grant, raw, readGrant, (*Grant).isValid)
+	case keyCritical:
+		return bytes.Equal(raw, criticalGrant)
 	case keyLeaving:
 		return setIfValid(&s.Leaving, raw, readKeys, anyValue)
 	case keyPackProofs:
@@ -170,6 +174,9 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 func (s *Spec) setCritical() {
 	raw, ok := s.Unknown[keyCritical]
 	if !ok {
+		if s.Grant == nil && s.IsConfidential() {
+			s.Critical = []string{keyGrant}
+		}
 		return
 	}
 	var keys []string
@@ -216,6 +223,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	diffList(&d, keyOperators, old.Operators, s.Operators)
 	d.diffBool(keyAnyHost, old.AnyHost, s.AnyHost)
 	d.diffBool(keyPublicChain, old.PublicChain, s.PublicChain)
+	d.diffGrant(old.Grant, s.Grant)
 	diffList(&d, keyLeaving, old.Leaving, s.Leaving)
 	diffList(&d, keyPackProofs, old.PackProofs, s.PackProofs)
 	d.diffText(keyPartition, old.Partition, s.Partition)

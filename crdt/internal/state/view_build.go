@@ -90,6 +90,7 @@ func (s *State) buildInst(id DocID) {
 	iv.setClaims(s.byDoc.get(id))
 	if iv.spec != nil {
 		iv.spec.Vouches, iv.spec.OwnerIsPublic = s.vouchesFor(iv.spec), s.members.budget[iv.spec.Owner] > 0
+		iv.dropUnprovenKeys()
 		iv.secrets = s.secretsOf(id)
 		iv.setCopies(s.byDoc.get(id))
 	}

@@ -70,6 +70,17 @@ func (r *Replica) ChainStatements(id string, keep func(state.Claim) bool) [][]by
 	return r.state.ChainStatements(doc, keep)
 }
 
+// GrantStatements is [state.State.GrantStatements].
+func (r *Replica) GrantStatements(id string, nodes []stmt.Key) [][]byte {
+	doc, err := state.ParseDocID(id)
+	if err != nil {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.GrantStatements(doc, nodes)
+}
+
 // DeviceStatements is [state.State.DeviceStatements].
 func (r *Replica) DeviceStatements(owner stmt.Key) [][]byte {
 	r.mu.Lock()

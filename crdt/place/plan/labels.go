@@ -37,6 +37,17 @@ const (
 	TasksRun   = "run"
 )
 
+// Nodes that can run confidential guests set ConfidentialLabel to ConfidentialRun, and TEELabel to the kind
+// of their processor. A confidential instance requires the first label. Unless its grant accepts simulated
+// evidence, it also requires TEESNP. The labels only guide placement: guests check the evidence.
+const (
+	ConfidentialLabel = "formd.confidential"
+	ConfidentialRun   = "run"
+	TEELabel          = "formd.tee"
+	TEESNP            = "sev-snp"
+	TEESimulated      = "simulated"
+)
+
 // AcceptLabel is the node label that lists the owners whose instances the node runs, so that other
 // nodes do not wait for it in vain. The value is "any", or "keys:" and the first 16 hex digits of
 // each owner's key. A node without the label accepts all owners.

@@ -130,7 +130,9 @@ type VMStatus struct {
 	ReadyAt     int64
 	SSHHostKey  string
 	MeshKey     string
-	Fenced      bool // it runs only while a lease lasts
+	// MeshKeyProof is crdt.Claim.MeshKeyProof.
+	MeshKeyProof string
+	Fenced       bool // it runs only while a lease lasts
 	// Owner is the owner of the instance that the VM was defined for. Zero means unknown.
 	Owner stmt.Key
 	// Size is the largest size that the VM was defined with and may still have. Zero means unknown;

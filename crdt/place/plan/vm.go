@@ -160,6 +160,7 @@ func clearVMState(c *crdt.Claim, vm VMStatus) {
 
 // observeMesh makes a VM, and the one beside it, peers on the mesh.
 func observeMesh(c *crdt.Claim, vm VMStatus) {
+	c.MeshKeyProof = vm.MeshKeyProof
 	c.MeshKey, c.Release.StartedBeside, c.Release.NextKey = vm.MeshKey, vm.StartedBeside && vm.MeshKey != "", ""
 	if vm.Next != nil {
 		c.Release.NextKey = vm.Next.MeshKey
