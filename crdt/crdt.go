@@ -272,6 +272,9 @@ func Concerns(st *stmt.Statement, owner stmt.Key) bool { return state.Concerns(s
 // Transient reports whether an error of State.Apply only means that two replicas differ.
 func Transient(err error) bool { return state.Transient(err) }
 
+// IsBenign is [state.IsBenign].
+func IsBenign(err error) bool { return state.IsBenign(err) }
+
 // NewScopes checks the words that say what a limited key may do. Errors wrap ErrInvalid.
 func NewScopes(words ...string) (Scopes, error) { return state.NewScopes(words...) }
 

@@ -1,0 +1,175 @@
+package custody
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+
+	"golang.org/x/crypto/chacha20poly1305"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/instancekey"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// DiskRole is one of a replica's two writable disks.
+type DiskRole string
+
+// The roles.
+const (
+	RootDisk    DiskRole = "disk"
+	VolumesDisk DiskRole = "volumes"
+)
+
+// DiskHeader is the secret at the start of a writable disk. It names no cipher, so a host cannot choose one.
+type DiskHeader struct {
+	Key [64]byte // for AES-XTS
+	ID  stmt.ID
+}
+
+const diskMagic = "formation disk 1"
+
+// SealedHeaderSize is the size of a DiskHeader on the disk.
+const SealedHeaderSize = len(diskMagic) + chacha20poly1305.NonceSizeX + 64 + 32 + chacha20poly1305.Overhead
+
+// NewDiskHeader returns the header of a new disk.
+func NewDiskHeader() (h DiskHeader) {
+	rand.Read(h.Key[:]) // never fails (crypto/rand)
+	rand.Read(h.ID[:])
+	return h
+}
+
+// SealHeader encrypts a header for one disk of the replica's slot.
+func (u *Unlocked) SealHeader(h DiskHeader, role DiskRole) []byte {
+	return append([]byte(diskMagic), wrap(u.Key.Disks(u.Launch.Slot), append(h.Key[:], h.ID[:]...), string(role))...)
+}
+
+// ErrForeignDisk means that a disk is not the replica's, or that its header is damaged.
+var ErrForeignDisk = errors.New("the disk does not belong to this replica, or its header is damaged")
+
+// OpenHeader decrypts a header. inherited is true if it comes from the instance or slot that the grant names as
+// the former one. The guest must then seal it again, after AcceptDisk.
+func (g *Guest) OpenHeader(sealed []byte, role DiskRole) (h DiskHeader, inherited bool, err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	u := g.unlocked
+	if u == nil {
+		return h, false, errNotUnlocked
+	}
+	if len(sealed) != SealedHeaderSize || string(sealed[:len(diskMagic)]) != diskMagic {
+		return h, false, ErrForeignDisk
+	}
+	sealed, slot := sealed[len(diskMagic):], u.Launch.Slot
+	plain, opened := unwrap(u.Key.Disks(slot), sealed, string(role))
+	if spec, err := confidentialSpec(g.known.state.View(), u.Launch.Instance); !opened && err == nil {
+		if former, has := unwrap(u.Key.FormerDisks(slot), spec.Grant.Slot(slot).FormerKey, ""); has && len(former) == 32 {
+			plain, inherited = unwrap([32]byte(former), sealed, string(role))
+		}
+	}
+	if !opened && !inherited {
+		return h, false, ErrForeignDisk
+	}
+	return DiskHeader{Key: [64]byte(plain), ID: stmt.ID(plain[64:])}, inherited, nil
+}
+
+// Rewind returns a grant that lets the next guest of a slot accept an older or empty disk.
+func Rewind(g *crdt.Grant, slot int) *crdt.Grant {
+	s := g.Slot(slot)
+	s.Rewinds++
+	return g.WithSlot(s)
+}
+
+// Inherit is Rewind for a slot that gets the disks of another instance or slot. key belongs to g's instance.
+func Inherit(g *crdt.Grant, key instancekey.Key, slot int, former instancekey.Key, formerSlot int) *crdt.Grant {
+	s, disks := g.Slot(slot), former.Disks(formerSlot)
+	s.Rewinds, s.FormerKey = s.Rewinds+1, wrap(key.FormerDisks(slot), disks[:], "")
+	return g.WithSlot(s)
+}
+
+func wrap(key [32]byte, secret []byte, about string) []byte {
+	cipher, _ := chacha20poly1305.NewX(key[:]) // fails only for another length
+	nonce := make([]byte, cipher.NonceSize())
+	rand.Read(nonce)
+	return cipher.Seal(nonce, nonce, secret, []byte(about))
+}
+
+func unwrap(key [32]byte, sealed []byte, about string) (secret []byte, ok bool) {
+	cipher, _ := chacha20poly1305.NewX(key[:])
+	if len(sealed) < cipher.NonceSize() {
+		return nil, false
+	}
+	secret, err := cipher.Open(nil, sealed[:cipher.NonceSize()], sealed[cipher.NonceSize():], []byte(about))
+	return secret, err == nil
+}
+
+// FoundDisk describes the disk that the host has attached.
+type FoundDisk struct {
+	Blank      bool    // it has no header; the other fields are then zero
+	ID         stmt.ID // of its header
+	Generation uint64  // of its file system
+	Inherited  bool    // see OpenHeader
+}
+
+// ErrOlderDisk means that a disk lacks data that an earlier guest has written. The guest should wait: the owner
+// can allow the disk, and AcceptDisk then succeeds.
+var ErrOlderDisk = errors.New("the disk is older than the last one that this replica used")
+
+// AcceptDisk returns nil if the replica may use a disk, or format it if it is blank.
+func (g *Guest) AcceptDisk(role DiskRole, found FoundDisk) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	u := g.unlocked
+	if u == nil {
+		return errNotUnlocked
+	}
+	spec, err := confidentialSpec(g.known.state.View(), u.Launch.Instance)
+	if err != nil {
+		return err
+	}
+	if u.Launch.Slot >= spec.Replicas { // its marks no longer bind
+		return fmt.Errorf("the instance has no replica %d", u.Launch.Slot)
+	}
+	own := Mark{Instance: spec.ID, Slot: u.Launch.Slot, Disk: volumesDisk, Rewinds: spec.Grant.Slot(u.Launch.Slot).Rewinds}
+	if role == RootDisk {
+		// Elsewhere, nodes rightly start a replica with an empty root disk.
+		if !spec.HasCopies() || u.IsLocked() {
+			return nil
+		}
+		own.Disk = rootDiskOf(&u.Spec)
+	}
+	if m, has := g.known.marks.newest[markKey{own.Instance, own.Slot, own.Disk}]; has {
+		switch {
+		case found.Blank:
+			return fmt.Errorf("%w: it is empty", ErrOlderDisk)
+		case found.ID != m.ID || found.Inherited:
+			return fmt.Errorf("%w: it is another disk", ErrOlderDisk)
+		case found.Generation < m.Generation:
+			return fmt.Errorf("%w: it has generation %d instead of %d", ErrOlderDisk, found.Generation, m.Generation)
+		}
+	}
+	g.disks[role] = own
+	return nil
+}
+
+// MarkDisk signs that an accepted disk has reached a generation. That generation must have been flushed, so
+// that the standbys have it too.
+func (g *Guest) MarkDisk(role DiskRole, id stmt.ID, generation uint64) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	m, needed := g.disks[role]
+	if !needed {
+		return nil
+	}
+	view := g.known.state.View()
+	if spec, _ := view.Instance(m.Instance); spec.Replicate == crdt.ReplicateAsync {
+		generation = 0 // a standby may lag, and must still be able to take over
+	}
+	m.ID, m.Generation = id, generation
+	raw, err := m.sign(g.unlocked.Key)
+	if err != nil {
+		return err
+	}
+	_, err1 := g.signed.Add(view, raw)
+	_, err2 := g.known.marks.Add(view, raw)
+	return errors.Join(err1, err2)
+}

@@ -1,0 +1,112 @@
+package custody
+
+import (
+	"crypto/sha256"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store/rootnode"
+	"github.com/formthefog/formation/store/run"
+)
+
+// Network is all that determines a network's ID.
+type Network struct {
+	Name     string        `cbor:"name" json:"name"`
+	Root     stmt.Key      `cbor:"root" json:"root"` // zero: an open network
+	Settings stmt.Settings `cbor:"settings" json:"settings"`
+}
+
+// ID returns the network's ID.
+func (n Network) ID() stmt.NetworkID { return n.Settings.NetworkID(n.Name, n.Root) }
+
+// Launch says what a guest was started for. The hardware records its hash, which not even root in the guest
+// can change.
+type Launch struct {
+	Network stmt.NetworkID `cbor:"network" json:"network"`
+	Owner   stmt.Key       `cbor:"owner" json:"owner"`
+	// Root is the CID of a replica's pack, or of a key keeper's base.
+	Root string `cbor:"root" json:"root"`
+
+	// The other fields are zero for a key keeper.
+	Instance string  `cbor:"instance,omitempty" json:"instance,omitempty"`
+	Slot     int     `cbor:"slot,omitempty" json:"slot,omitempty"`
+	Settings stmt.ID `cbor:"settings,omitzero" json:"settings,omitzero"` // see settingsOf
+	// Variables name the secrets that a locked release gets as variables. A variable can change what a program
+	// does, so a visitor must see its name.
+	Variables []string `cbor:"variables,omitempty" json:"variables,omitempty"`
+}
+
+// KeeperCPUs is the number of a key keeper's processors, which its measurement includes.
+const KeeperCPUs = 1
+
+// KeeperLaunch returns the launch of an owner's key keeper that boots from a confidential base.
+func KeeperLaunch(network stmt.NetworkID, owner stmt.Key, base string) Launch {
+	return Launch{Network: network, Owner: owner, Root: base}
+}
+
+// ReplicaLaunch returns the launch of a slot. spec is the instance's in v, or its Previous; pack is that spec's.
+func ReplicaLaunch(v *crdt.View, spec *crdt.Spec, pack *rootnode.Root, slot int) Launch {
+	l := Launch{Network: v.Network(), Owner: spec.Owner, Root: spec.Pack, Instance: spec.ID, Slot: slot, Settings: settingsOf(spec)}
+	if pack.Run.Confidential == run.ConfidentialLocked {
+		for _, s := range v.Secrets(spec.ID) {
+			if s.Env {
+				l.Variables = append(l.Variables, s.Name)
+			}
+		}
+	}
+	return l
+}
+
+// IsKeeper reports whether the guest is a key keeper.
+func (l Launch) IsKeeper() bool { return l.Instance == "" }
+
+// HostData returns the hash that the host gives the hardware.
+func (l Launch) HostData() [32]byte {
+	var variables []byte
+	for _, name := range l.Variables {
+		variables = stmt.AppendText(variables, name)
+	}
+	fields := stmt.AppendUint(stmt.AppendText(stmt.AppendText(nil, l.Root), l.Instance), uint64(l.Slot))
+	return sha256.Sum256(slices.Concat([]byte("formation/launch/1\x00"), l.Network[:], l.Owner[:], l.Settings[:], fields, variables))
+}
+
+// settingsOf hashes the values of a spec that decide, beside its pack, what a guest runs and on which disk.
+// Guests of all versions must agree on it.
+func settingsOf(s *crdt.Spec) stmt.ID {
+	b := stmt.AppendText(stmt.AppendText([]byte("formation/settings-of-spec/1\x00"), s.Name), s.Disk)
+	b = stmt.AppendUint(stmt.AppendUint(b, s.Recreate), uint64(CPUsOf(s)))
+	variables := make([]string, 0, len(s.Env))
+	for name, value := range s.Env { // any order: sorted below
+		variables = append(variables, string(stmt.AppendText(stmt.AppendText(nil, name), value)))
+	}
+	slices.Sort(variables)
+	for _, list := range [][]string{variables, s.Expose, s.HeldFor} {
+		b = stmt.AppendArray(b, len(list))
+		for _, text := range list {
+			b = stmt.AppendBytes(b, []byte(text))
+		}
+	}
+	return sha256.Sum256(b)
+}
+
+// CPUsOf returns the number of a replica's processors, which its measurement includes.
+func CPUsOf(s *crdt.Spec) int { return max(s.VCPU, 1) }
+
+// grantedReleases returns an instance's spec, and the spec that it may fall back to.
+func grantedReleases(spec crdt.Spec) []crdt.Spec {
+	if previous, has := spec.Previous(); has {
+		return []crdt.Spec{spec, previous}
+	}
+	return []crdt.Spec{spec}
+}
+
+// findRelease returns the granted release that a replica was launched with.
+func findRelease(spec crdt.Spec, l Launch) (crdt.Spec, bool) {
+	for _, s := range grantedReleases(spec) {
+		if s.Pack == l.Root && settingsOf(&s) == l.Settings {
+			return s, true
+		}
+	}
+	return crdt.Spec{}, false
+}

@@ -1,0 +1,117 @@
+package custody
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/instancekey"
+	"github.com/formthefog/formation/crdt/seal"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store/rootnode"
+	"github.com/formthefog/formation/store/run"
+)
+
+// Unlocked is all that a replica needs to boot. The guest has verified every part.
+type Unlocked struct {
+	Network Network
+	Launch  Launch
+	Node    stmt.Key
+	Spec    crdt.Spec // the granted release of the launch
+	Pack    *rootnode.Root
+	Base    *rootnode.Base
+	Key     instancekey.Key
+}
+
+// IsLocked reports whether the release shuts its owner out too.
+func (u *Unlocked) IsLocked() bool { return u.Pack.Run.Confidential == run.ConfidentialLocked }
+
+// Unlocked returns nil while a replica waits for answers, and always for a key keeper. After an error, the VM
+// must end. The error has nothing secret.
+func (g *Guest) Unlocked() (*Unlocked, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.unlocked, g.failure
+}
+
+func (g *Guest) tryUnlock() {
+	if g.start == nil || g.unlocked != nil || g.failure != nil {
+		return
+	}
+	l := g.start.Launch
+	held := g.keys[l.Instance]
+	if held == nil {
+		return
+	}
+	view := g.known.state.View()
+	spec, err := confidentialSpec(view, l.Instance)
+	if err != nil {
+		g.failure = err
+		return
+	}
+	if !HasEnoughAnswers(&spec, held.from) {
+		return
+	}
+	// The first holder may have known less than a later one.
+	u := &Unlocked{Network: g.start.Network, Launch: l, Node: g.evidence.Node, Key: held.key}
+	var granted bool
+	if u.Spec, granted = findRelease(spec, l); !granted {
+		g.failure = ErrNotGranted
+	} else if u.Pack, u.Base, err = g.start.Roots.Pack(l.Root); err != nil {
+		g.failure = err
+	} else if !slices.Equal(l.Variables, ReplicaLaunch(view, &u.Spec, u.Pack, l.Slot).Variables) {
+		g.failure = fmt.Errorf("%w: it has other secret variables", ErrNotGranted)
+	} else {
+		g.unlocked = u
+	}
+}
+
+// HasEnoughAnswers reports whether a replica may open its disks after answers from these nodes, or the owner. With
+// copies it needs a majority of the voters, so that no single host chooses which marks it sees.
+func HasEnoughAnswers(spec *crdt.Spec, from []stmt.Key) bool {
+	if !spec.HasCopies() || len(spec.Voters) == 0 || slices.Contains(from, spec.Owner) {
+		return len(from) > 0
+	}
+	votes := 0
+	for _, voter := range spec.Voters {
+		if slices.Contains(from, voter) {
+			votes++
+		}
+	}
+	return 2*votes > len(spec.Voters)
+}
+
+// Secret is a decrypted secret.
+type Secret struct {
+	Name  string
+	Env   bool
+	Frame seal.Frame
+}
+
+// Secrets returns the current secrets of an unlocked replica. A locked one gets only the variables of its launch.
+func (g *Guest) Secrets() (all []Secret, err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	u := g.unlocked
+	if u == nil {
+		return nil, errNotUnlocked
+	}
+	view, identity := g.known.state.View(), u.Key.Identity()
+	if _, err := confidentialSpec(view, u.Launch.Instance); err != nil {
+		return nil, err
+	}
+	for _, s := range view.Secrets(u.Launch.Instance) {
+		if s.Name == crdt.BackupsSecret || u.IsLocked() && s.Env && !slices.Contains(u.Launch.Variables, s.Name) {
+			continue
+		}
+		frame, err := seal.Open(identity, s.Box, s.Sum)
+		if err != nil {
+			return nil, fmt.Errorf("secret %s: %w; set it again with a current version of form", s.Name, err)
+		}
+		all = append(all, Secret{s.Name, s.Env, frame})
+	}
+	return all, nil
+}
+
+var errNotUnlocked = errors.New("the guest does not have its key yet")
