@@ -49,7 +49,9 @@ const (
 	Paused       Code = "paused"
 	SwitchedOff  Code = "switched-off" // a server was powered off from inside, and stays off
 	AgentSilent  Code = "agent-silent"
-	AwaitsCopy   Code = "awaits-copy" // the VM's start, or its writes, wait for copies on other nodes
+	AwaitsCopy   Code = "awaits-copy"   // the VM's start, or its writes, wait for copies on other nodes
+	AwaitsKey    Code = "waits-for-key" // a confidential guest
+	OlderDisk    Code = "older-disk"    // a confidential guest refuses its disk
 
 	// From the planner.
 	AwaitsData    Code = "waits-for-data"

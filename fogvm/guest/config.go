@@ -179,6 +179,8 @@ type Status struct {
 	Volumes DiskUse `json:"volumes,omitzero"`
 	// MeshKey is the guest's WireGuard public key; empty until it has joined the mesh.
 	MeshKey string `json:"mesh_key,omitempty"`
+	// MeshKeyProof is crdt.Claim.MeshKeyProof. Only a confidential guest has one.
+	MeshKeyProof string `json:"mesh_key_proof,omitempty"`
 	// MeshFollows is true if the guest follows its peers when they move. Older agents do not.
 	MeshFollows bool `json:"mesh_follows,omitempty"`
 	// MeshProblem is why the guest is not on the mesh, or which of its host's data it rejects. It

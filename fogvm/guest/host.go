@@ -173,6 +173,12 @@ func (c *Conn) Locate(where []Location) error {
 // Mesh opens a stream for mesh updates. The guest answers each round with a MeshReport.
 func (c *Conn) Mesh() (net.Conn, error) { return c.openStream(openStream{Kind: streamMesh}) }
 
+// Custody opens a stream to a confidential guest, for one custody.Call and its Reply.
+func (c *Conn) Custody() (net.Conn, error) { return c.openStream(openStream{Kind: streamCustody}) }
+
+// Owner opens a stream to a confidential guest, which the host only relays; see package ownerstream.
+func (c *Conn) Owner() (net.Conn, error) { return c.openStream(openStream{Kind: streamOwner}) }
+
 // Close ends the channel and every stream on it.
 func (c *Conn) Close() error { return c.session.Close() }
 

@@ -61,6 +61,9 @@ const MTU = 32<<10 - 18
 // DiskSerial is the virtio-blk serial of the writable disk.
 const DiskSerial = "disk"
 
+// TreesSerial is the virtio-blk serial of a confidential guest's disk with the dm-verity trees of all its layers.
+const TreesSerial = "trees"
+
 // VolumesSerial is the virtio-blk serial of the volume disk.
 const VolumesSerial = "volumes"
 

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"crypto/ed25519"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -22,6 +23,9 @@ func (s Status) sanitized() (Status, error) {
 	var err1, err2 error
 	s.SSHHostKey, err1 = canonicalHostKey(s.SSHHostKey)
 	s.MeshKey, err2 = validateMeshKey(s.MeshKey)
+	if proof, err := base64.RawStdEncoding.Strict().DecodeString(s.MeshKeyProof); err != nil || len(proof) != ed25519.SignatureSize {
+		s.MeshKeyProof = ""
+	}
 	s.Disk = s.Disk.sanitized()
 	s.Reason, s.MeshProblem = ClipReason(s.Reason), ClipReason(s.MeshProblem)
 	s.Why = s.Why.Or(s.Reason)

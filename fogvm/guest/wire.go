@@ -35,6 +35,10 @@ const (
 	streamExec    streamKind = "exec"
 	streamLogs    streamKind = "logs"
 	streamMesh    streamKind = "mesh" // rounds of updates, each answered by a MeshReport
+
+	// Only a confidential guest serves these.
+	streamCustody streamKind = "custody" // one custody.Call and its Reply
+	streamOwner   streamKind = "owner"   // see package ownerstream
 )
 
 type openStream struct {
