@@ -12,6 +12,7 @@
 // has another CID, and its package list shows the differences.
 //
 // Building needs mmdebstrap, squashfs-tools 4.5, and root or the right to create user namespaces.
+// BuildConfidential needs only apt and squashfs-tools.
 package base
 
 import (

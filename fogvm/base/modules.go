@@ -123,17 +123,7 @@ func (ix *moduleIndex) loadOrder(wanted []string) ([]string, error) {
 // /lib/modules/NAME.ko, and /lib/modules/load with one absolute path per line, in load order. Its
 // bytes depend only on the modules.
 func writeInitrd(image, release string) error {
-	dep, err := os.Open(filepath.Join(release, "modules.dep"))
-	if err != nil {
-		return fmt.Errorf("base: initrd: %w", err)
-	}
-	defer dep.Close()
-	builtin, err := os.Open(filepath.Join(release, "modules.builtin"))
-	if err != nil {
-		return fmt.Errorf("base: initrd: %w", err)
-	}
-	defer builtin.Close()
-	ix, err := parseModules(dep, builtin)
+	ix, err := loadModuleIndex(release)
 	if err != nil {
 		return fmt.Errorf("base: initrd: %w", err)
 	}
@@ -141,41 +131,66 @@ func writeInitrd(image, release string) error {
 	if err != nil {
 		return fmt.Errorf("base: initrd: %w", err)
 	}
-	records, err := initrdRecords(release, order)
+	records, err := moduleRecords(release, order)
+	if err == nil {
+		err = writeCPIO(image, append(records, cpio.StaticFile("lib/modules/load", formatLoadList(order), 0o644)))
+	}
 	if err != nil {
 		return fmt.Errorf("base: initrd: %w", err)
 	}
+	return nil
+}
+
+// loadModuleIndex reads the index in the folder of a kernel's release.
+func loadModuleIndex(release string) (*moduleIndex, error) {
+	dep, err := os.Open(filepath.Join(release, "modules.dep"))
+	if err != nil {
+		return nil, err
+	}
+	defer dep.Close()
+	builtin, err := os.Open(filepath.Join(release, "modules.builtin"))
+	if err != nil {
+		return nil, err
+	}
+	defer builtin.Close()
+	return parseModules(dep, builtin)
+}
+
+// writeCPIO writes a newc archive whose bytes depend only on the records' names, modes and content.
+func writeCPIO(image string, records []cpio.Record) error {
+	for i := range records {
+		records[i] = cpio.MakeReproducible(records[i])
+		records[i].Ino = uint64(i + 1) // equal numbers would read as hard links
+	}
 	f, err := os.OpenFile(image, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o644)
 	if err != nil {
-		return fmt.Errorf("base: initrd: %w", err)
+		return err
 	}
 	w := cpio.Newc.Writer(f)
 	err = cpio.WriteRecords(w, records)
 	if err == nil {
 		err = cpio.WriteTrailer(w)
 	}
-	if err := cmp.Or(err, f.Close()); err != nil {
-		return fmt.Errorf("base: initrd: %w", err)
-	}
-	return nil
+	return cmp.Or(err, f.Close())
 }
 
-func initrdRecords(release string, order []string) ([]cpio.Record, error) {
+// moduleRecords returns /lib/modules with the given files of a release.
+func moduleRecords(release string, files []string) ([]cpio.Record, error) {
 	records := []cpio.Record{cpio.Directory("lib", 0o755), cpio.Directory("lib/modules", 0o755)}
-	var load strings.Builder
-	for _, file := range order {
+	for _, file := range files {
 		data, err := os.ReadFile(filepath.Join(release, file))
 		if err != nil {
 			return nil, err
 		}
-		name := "lib/modules/" + path.Base(file)
-		records = append(records, cpio.StaticFile(name, string(data), 0o644))
-		load.WriteString("/" + name + "\n")
-	}
-	records = append(records, cpio.StaticFile("lib/modules/load", load.String(), 0o644))
-	for i := range records {
-		records[i] = cpio.MakeReproducible(records[i])
-		records[i].Ino = uint64(i + 1) // equal numbers would read as hard links
+		records = append(records, cpio.StaticFile("lib/modules/"+path.Base(file), string(data), 0o644))
 	}
 	return records, nil
+}
+
+func formatLoadList(files []string) string {
+	var list strings.Builder
+	for _, file := range files {
+		list.WriteString("/lib/modules/" + path.Base(file) + "\n")
+	}
+	return list.String()
 }

@@ -1,10 +1,8 @@
 package rootnode
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"crypto/sha512"
-	"reflect"
 	"strings"
 )
 
@@ -66,13 +64,6 @@ func (r *Root) CheckBase(b *Base) error {
 		return corruptf("the base %s is only for confidential packs", b.Name)
 	}
 	return nil
-}
-
-func (b *Base) hasSameRuntime(o *Base) bool {
-	if b.Runtime == nil || o.Runtime == nil {
-		return b.Runtime == o.Runtime
-	}
-	return reflect.DeepEqual(b.Runtime, o.Runtime) && bytes.Equal(b.Kernel.SHA256, o.Kernel.SHA256) && bytes.Equal(b.Initrd.SHA256, o.Initrd.SHA256)
 }
 
 // maxCommandLine leaves room for simulationWords in the kernel's 2,048 bytes.

@@ -181,9 +181,6 @@ func (b *Base) Entries() []Entry {
 // differently, so it compares their version and the package lists. An older base has no digest of
 // its root's files; it is compared by packages and provenance.
 func (b *Base) SameFiles(o *Base) bool {
-	if !b.hasSameRuntime(o) {
-		return false
-	}
 	same := b.Rootfs.SameFiles(o.Rootfs)
 	if !same && (len(b.Rootfs.Files) == 0 || len(o.Rootfs.Files) == 0) {
 		same = len(b.Packages) > 0 && slices.Equal(b.Packages, o.Packages) && b.Provenance != "" && b.Provenance == o.Provenance
