@@ -58,6 +58,14 @@ make_kit() {
 		bin/form --quiet kit init --yes --key import --words-file -
 }
 
+# list_entries reads the output of form --json pack inspect, and prints "KIND ROOT" for each entry. It
+# relies on form printing one JSON field per line.
+list_entries() {
+	awk -F'"' '
+		$2 == "kind" { kind = $4 }
+		$2 == "/" && kind != "" { print kind, $4; kind = "" }'
+}
+
 # copy_example DIR copies the README's example without a lock. A build writes one, and a lock in the
 # checkout would fail once Debian drops its versions.
 copy_example() {

@@ -19,12 +19,7 @@ copy_example "$dir/hello-server"
 pack=$("$form" --quiet pack build "$dir/hello-server" | tail -n 1)
 ln -s data/form/store "$dir/store"
 
-# entries CID prints "KIND ROOT" for each entry. It relies on form printing one JSON field per line.
-entries() {
-	"$form" --json pack inspect "$1" | awk -F'"' '
-		$2 == "kind" { kind = $4 }
-		$2 == "/" && kind != "" { print kind, $4; kind = "" }'
-}
+entries() { "$form" --json pack inspect "$1" | list_entries; }
 link_image() { ln -s "$dir/store/images/$1.img" "$dir/vm/$2"; }
 while read -r kind root; do
 	case $kind in
