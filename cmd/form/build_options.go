@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
@@ -24,17 +25,19 @@ func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
 	f.StringArrayVar(&o.BuildArgs, "build-arg", nil, "set an ARG of the Dockerfile: K=V, or K to use the value from the environment (repeatable)")
 	f.StringArrayVar(&o.BuildSecrets, "build-secret", nil, "id=ID,src=FILE or id=ID,env=NAME: a secret for RUN --mount=type=secret, kept out of the pack (repeatable)")
 	for flag, usage := range map[string]string{
-		"memory":     "memory `SIZE`, such as 1G (default: the Formfile's, else 512M)",
-		"cpus":       "number `N` of virtual CPUs (default: the Formfile's, else 1)",
-		"disk":       "disk `SIZE` (default: the Formfile's, else 5G)",
-		"expose":     "`PORT`[/udp] that other instances may reach (repeatable)",
-		"public":     "`PORT`[/udp] that anyone may reach through ingress nodes (repeatable)",
-		"volume":     "`PATH`[:SIZE]: a folder that outlives releases (default 5G; repeatable)",
-		"command":    "`WORDS` that replace the CMD of an image, or the ENTRYPOINT of a Formfile",
-		"entrypoint": "`WORDS` that replace the ENTRYPOINT of an image, and drop its CMD",
+		"memory":       "memory `SIZE`, such as 1G (default: the Formfile's, else 512M)",
+		"cpus":         "number `N` of virtual CPUs (default: the Formfile's, else 1)",
+		"disk":         "disk `SIZE` (default: the Formfile's, else 5G)",
+		"expose":       "`PORT`[/udp] that other instances may reach (repeatable)",
+		"public":       "`PORT`[/udp] that anyone may reach through ingress nodes (repeatable)",
+		"volume":       "`PATH`[:SIZE]: a folder that outlives releases (default 5G; repeatable)",
+		"command":      "`WORDS` that replace the CMD of an image, or the ENTRYPOINT of a Formfile",
+		"entrypoint":   "`WORDS` that replace the ENTRYPOINT of an image, and drop its CMD",
+		"confidential": "hide the guest from its host; the `MODE` locked shuts its owner out too",
 	} {
 		f.Func(flag, usage, func(value string) error { return o.Overrides.Add(flag, value) })
 	}
+	f.Lookup("confidential").NoOptDefVal = storerun.ConfidentialOn
 }
 
 // completeRequest adds the source, and this process's input and environment, to the flags of a build.

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/tools"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -36,7 +37,11 @@ func newBaseBuildCommand(a *app) *cobra.Command {
 		Long: `Builds a base reproducibly (root file system with OpenSSH, kernel and modules) and prints
 its CID as the last line. This takes a few minutes and downloads about 300 MiB. The base
 is named on this machine only. With --publish, the local formd also fetches the base and
-publishes its name to the network.`,
+publishes its name to the network.
+
+With --confidential, derives the base of confidential packs from the base --name: the same
+files, with firmware, kernel and agent for AMD SEV-SNP. Its name ends with -confidential.
+This needs apt and form-guest-confidential, takes less than a minute, and downloads about 70 MiB.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runBaseBuild(cmd.Context(), s, o) })
@@ -48,12 +53,15 @@ publishes its name to the network.`,
 	f.StringVar(&o.Mirror, "mirror", "", "URL of the Debian archive or of a snapshot (default: the public archive)")
 	f.StringVar(&o.SecurityMirror, "security-mirror", "", "URL of the security archive (default: the mirror's if it has one, else the public one)")
 	f.BoolVar(&o.publish, "publish", false, "send the base to the local formd and publish its name")
+	f.BoolVar(&o.Confidential, "confidential", false, "derive the base of confidential packs from the base --name, which may be a CID")
 	f.StringVar(&o.Assembled, "assembled", "", "folder that already contains the files of the base (scripts/assemble)")
 	f.Lookup("assembled").Hidden = true
 	return c
 }
 
-func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) error {
+const confidentialAgent = "form-guest-confidential"
+
+func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) (err error) {
 	if formfile.IsContainerImage(o.Name) {
 		return usererr.Errorf(api.ExitUsage, "form base build makes a Debian system, but %s names a container image", o.Name).
 			Hint("form base build --name %s", formfile.DefaultFrom).
@@ -64,12 +72,25 @@ func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) e
 			return err
 		}
 	}
+	if o.Confidential {
+		if o.Suite != "" {
+			return usererr.Errorf(api.ExitUsage, "--suite does not apply to --confidential, which keeps the files of the base --name")
+		}
+		if o.Agent, err = tools.FindBesideSelf(confidentialAgent); err != nil {
+			return usererr.Errorf(api.ExitFailed, "%s is neither next to form nor on PATH", confidentialAgent).
+				Hint("install it next to form (make build puts both in bin/)")
+		}
+	}
 	id, err := a.packer(s).BuildBase(ctx, o.BaseRequest)
 	if err != nil {
 		return err
 	}
 	if o.publish {
-		if err := a.publishBase(ctx, o.Name, id); err != nil {
+		b, err := s.Base(ctx, id)
+		if err != nil {
+			return err
+		}
+		if err := a.publishBase(ctx, b.Name, id); err != nil {
 			return err
 		}
 	}

@@ -1,9 +1,7 @@
 package main
 
 import (
-	"os"
 	"os/exec"
-	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/tools"
@@ -33,13 +31,7 @@ func toolChecks() (out []api.Check) {
 // findGuestBinary looks for form-guest beside formd, and then in the PATH.
 func findGuestBinary() (string, error) {
 	const name = "form-guest"
-	if self, err := os.Executable(); err == nil {
-		beside := self[:strings.LastIndexByte(self, '/')+1] + name
-		if _, err := os.Stat(beside); err == nil {
-			return beside, nil
-		}
-	}
-	path, err := exec.LookPath(name)
+	path, err := tools.FindBesideSelf(name)
 	if err != nil {
 		return "", api.Problemf(api.ExitFailed, "%s is neither next to formd nor on PATH", name).
 			WithHint("install it next to formd (make build puts both in bin/)")

@@ -95,6 +95,9 @@ type Options struct {
 	// Rebuild, if not nil, is a pack to build again. It supplies the author and the salts, so Key is
 	// not needed. No step has a network, and the pack is not stored.
 	Rebuild *store.Root
+	// Finish, if not nil, may change the root before it gets its CID. A confidential pack needs it, to
+	// get its base and its dm-verity roots.
+	Finish func(context.Context, *store.Root) error
 
 	maxLayers int // MaxLayers, or fewer in tests
 }

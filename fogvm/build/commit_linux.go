@@ -12,6 +12,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/verity"
 	"github.com/formthefog/formation/store"
 )
 
@@ -63,6 +64,12 @@ func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid,
 	if files.Files+files.Deleted == 0 && !changed {
 		return cid.Undef, files, ErrNoChanges
 	}
+	var verityRoot []byte
+	if root.Run.Confidential != "" {
+		if verityRoot, err = verity.Root(image); err != nil {
+			return cid.Undef, files, err
+		}
+	}
 	e, err := o.Store.AddImage(ctx, image, "layer", "squashfs")
 	if err != nil {
 		return cid.Undef, files, fmt.Errorf("store the layer: %w", err)
@@ -70,6 +77,7 @@ func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid,
 	if e.Files, err = hex.DecodeString(rep.Digest); err != nil {
 		return cid.Undef, files, fmt.Errorf("digest of the layer: %w", err)
 	}
+	e.Verity = verityRoot
 	root.Layers = append([]store.Entry{e}, o.Root.Layers...)
 	root.Parent, root.Message, root.Source = &o.Parent, o.Message, nil
 	id, err := o.Store.PutPack(ctx, root, o.Key)

@@ -39,6 +39,7 @@ ENTRYPOINT ["/srv/a"]
 FROM scratch
 NOCOPY
 STOPTIMEOUT 5m
+CONFIDENTIAL locked
 RUN echo \x
 ENV X=\x
 INIT agent

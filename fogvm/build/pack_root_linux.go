@@ -24,6 +24,12 @@ func (b *builder) writePack(ctx context.Context) (*Result, error) {
 	res.Root = store.Root{Name: b.File.Name, Description: b.File.Description, Base: b.Base, Layers: b.layers, Run: run}
 	res.LayerSteps = append(b.layerSteps, make([]string, len(b.Image))...)
 	res.Root.Source, res.Lock = b.finishSource()
+	if b.Finish != nil {
+		if err := b.Finish(ctx, &res.Root); err != nil {
+			return nil, err
+		}
+		res.Layers = res.Root.Layers
+	}
 	if b.Rebuild != nil {
 		res.Root.Author = b.Rebuild.Author
 		res.CID, err = store.PackCID(res.Root)

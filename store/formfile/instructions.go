@@ -19,9 +19,10 @@ type instruction struct {
 
 // Flags of an instruction.
 const (
-	once          = 0
-	repeatable    = 1 << 0
-	usesVariables = 1 << 1 // its parser expands $NAME
+	once             = 0
+	repeatable       = 1 << 0
+	usesVariables    = 1 << 1 // its parser expands $NAME
+	optionalArgument = 1 << 2 // its parser also gets a line without arguments
 )
 
 // instructions is the table of all instructions, by canonical name. init fills it, because parsers
@@ -30,32 +31,33 @@ var instructions map[string]instruction
 
 func init() {
 	instructions = map[string]instruction{
-		"NAME":        {(*parser).parseName, once, "NAME my-app"},
-		"DESCRIPTION": {(*parser).parseDescription, once, "DESCRIPTION some text"},
-		"FROM":        {(*parser).parseFrom, once, "FROM debian:12"},
-		"VCPU":        {(*parser).parseVCPU, once, "VCPU 2"},
-		"MEM":         {(*parser).parseMem, once, "MEM 512M"},
-		"DISK":        {(*parser).parseDisk, once, "DISK 5G"},
-		"VOLUME":      {(*parser).parseVolume, repeatable | usesVariables, "VOLUME /var/lib/postgresql 10G"},
-		"GPU":         {(*parser).parseGPU, repeatable, "GPU H100:1"},
-		"USER":        {(*parser).parseUser, repeatable | usesVariables, `USER username:alice sudo:true ssh_authorized_keys:"ssh-ed25519 AAAA…"`},
-		"COPY":        {(*parser).parseCopy, repeatable | usesVariables, "COPY ./src /app/"},
-		"NOCOPY":      {(*parser).parseNoCopy, once, "NOCOPY"},
-		"INSTALL":     {(*parser).parseInstall, repeatable, "INSTALL python3"},
-		"ENV":         {(*parser).parseEnv, repeatable | usesVariables, "ENV KEY=value"},
-		"RUN":         {(*parser).parseRun, repeatable | usesVariables, "RUN make install"},
-		"WORKDIR":     {(*parser).parseWorkdir, repeatable | usesVariables, "WORKDIR /app"},
-		"EXPOSE":      {(*parser).parseExpose, repeatable | usesVariables, "EXPOSE 8080/tcp"},
-		"HEALTHCHECK": {(*parser).parseHealth, once, "HEALTHCHECK --interval=10s HTTP 8080/healthz"},
-		"RESTART":     {(*parser).parseRestart, once, "RESTART on-failure"},
-		"STOPSIGNAL":  {(*parser).parseStopSignal, once, "STOPSIGNAL SIGINT"},
-		"STOPTIMEOUT": {(*parser).parseStopTimeout, once, "STOPTIMEOUT 5m"},
-		"INIT":        {(*parser).parseInit, once, "INIT agent"},
-		"REPLICAS":    {(*parser).parseReplicas, once, "REPLICAS 2"},
-		"REPLICATE":   {(*parser).parseReplicate, once, "REPLICATE sync copies=3"},
-		"PARTITION":   {(*parser).parsePartition, once, "PARTITION keep"},
-		"LABEL":       {(*parser).parseLabel, repeatable | usesVariables, "LABEL version=1.2"},
-		"ENTRYPOINT":  {(*parser).parseEntrypoint, once, `ENTRYPOINT ["python3", "/app/hello.py"]`},
+		"NAME":         {(*parser).parseName, once, "NAME my-app"},
+		"DESCRIPTION":  {(*parser).parseDescription, once, "DESCRIPTION some text"},
+		"FROM":         {(*parser).parseFrom, once, "FROM debian:12"},
+		"VCPU":         {(*parser).parseVCPU, once, "VCPU 2"},
+		"MEM":          {(*parser).parseMem, once, "MEM 512M"},
+		"DISK":         {(*parser).parseDisk, once, "DISK 5G"},
+		"VOLUME":       {(*parser).parseVolume, repeatable | usesVariables, "VOLUME /var/lib/postgresql 10G"},
+		"GPU":          {(*parser).parseGPU, repeatable, "GPU H100:1"},
+		"USER":         {(*parser).parseUser, repeatable | usesVariables, `USER username:alice sudo:true ssh_authorized_keys:"ssh-ed25519 AAAA…"`},
+		"COPY":         {(*parser).parseCopy, repeatable | usesVariables, "COPY ./src /app/"},
+		"NOCOPY":       {(*parser).parseNoCopy, once | optionalArgument, "NOCOPY"},
+		"INSTALL":      {(*parser).parseInstall, repeatable, "INSTALL python3"},
+		"ENV":          {(*parser).parseEnv, repeatable | usesVariables, "ENV KEY=value"},
+		"RUN":          {(*parser).parseRun, repeatable | usesVariables, "RUN make install"},
+		"WORKDIR":      {(*parser).parseWorkdir, repeatable | usesVariables, "WORKDIR /app"},
+		"EXPOSE":       {(*parser).parseExpose, repeatable | usesVariables, "EXPOSE 8080/tcp"},
+		"HEALTHCHECK":  {(*parser).parseHealth, once, "HEALTHCHECK --interval=10s HTTP 8080/healthz"},
+		"RESTART":      {(*parser).parseRestart, once, "RESTART on-failure"},
+		"STOPSIGNAL":   {(*parser).parseStopSignal, once, "STOPSIGNAL SIGINT"},
+		"STOPTIMEOUT":  {(*parser).parseStopTimeout, once, "STOPTIMEOUT 5m"},
+		"INIT":         {(*parser).parseInit, once, "INIT agent"},
+		"REPLICAS":     {(*parser).parseReplicas, once, "REPLICAS 2"},
+		"REPLICATE":    {(*parser).parseReplicate, once, "REPLICATE sync copies=3"},
+		"PARTITION":    {(*parser).parsePartition, once, "PARTITION keep"},
+		"CONFIDENTIAL": {(*parser).parseConfidential, once | optionalArgument, "CONFIDENTIAL locked"},
+		"LABEL":        {(*parser).parseLabel, repeatable | usesVariables, "LABEL version=1.2"},
+		"ENTRYPOINT":   {(*parser).parseEntrypoint, once, `ENTRYPOINT ["python3", "/app/hello.py"]`},
 	}
 }
 

@@ -186,7 +186,7 @@ func (p *parser) parseInstruction(l *line) {
 	} else if r.flags&repeatable == 0 {
 		p.errorf(in.startPos(), "%s is given twice; the first is at line %d", in.name, first.Line).hint("keep one of them")
 	}
-	if in.argText() == "" && in.name != "NOCOPY" {
+	if in.argText() == "" && r.flags&optionalArgument == 0 {
 		p.errorf(in.startPos(), "%s needs an argument", in.name).hint("%s", r.usage)
 		return
 	}
@@ -255,6 +255,7 @@ func (p *parser) finishFile() {
 	p.checkVolumes()
 	p.checkInit()
 	p.checkStopTimeout()
+	p.checkConfidential()
 	if _, ok := p.seen["NAME"]; !ok {
 		p.errorf(Pos{1, 1}, "NAME is missing").hint("NAME my-app")
 	}

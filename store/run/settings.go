@@ -63,6 +63,9 @@ const (
 	ConfidentialLocked = "locked" // the owner cannot enter the guest either
 )
 
+// MinConfidentialMemory is the least memory, in bytes, in which a confidential guest runs.
+const MinConfidentialMemory = 256 << 20
+
 // Limits of Settings.
 const (
 	MaxStartPeriod = 24 * 60 * 60 // seconds

@@ -194,6 +194,9 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if err != nil {
 		return err
 	}
+	if p.Root.Run.Confidential != "" {
+		return usererr.Errorf(api.ExitFailed, "%s is confidential, and shipping such a pack is not supported yet", p.Root.Name)
+	}
 	p.author.Store(au)
 	packer.WarnCredentials(ctx, p.Root)
 	if r.Swap != nil && p.Before.Pack != r.Swap.From {

@@ -214,6 +214,9 @@ func (c *Client) compareRoots(ctx context.Context, s *store.Store, present strin
 		if !base.SameFiles(oldBase) {
 			return OtherFiles, nil
 		}
+		if base.Runtime != nil {
+			return SameFiles, nil // the agent or the firmware may be new
+		}
 	}
 	x, y := *old, *root
 	for _, r := range []*store.Root{&x, &y} {

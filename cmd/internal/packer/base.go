@@ -21,6 +21,11 @@ import (
 type BaseRequest struct {
 	Name, Suite, Mirror, SecurityMirror string
 	Assembled                           string // a folder that already contains the base's files
+
+	// Confidential derives the confidential sibling of the base Name, which may also be a CID. Agent is
+	// the path of form-guest-confidential. Assembled then keeps the parts from Debian for the next build.
+	Confidential bool
+	Agent        string
 }
 
 // BuildBase builds a base, and gives it its name in the store.
@@ -28,6 +33,13 @@ func (p *Packer) BuildBase(ctx context.Context, r BaseRequest) (cid.Cid, error) 
 	id, err := p.buildBase(ctx, r)
 	if err != nil {
 		return cid.Undef, err
+	}
+	if r.Confidential {
+		b, err := p.Store.Base(ctx, id)
+		if err != nil {
+			return cid.Undef, err
+		}
+		r.Name = b.Name
 	}
 	if err := p.Store.SetName(r.Name, id, nil); err != nil {
 		return cid.Undef, fmt.Errorf("name the base: %w", err)
@@ -70,7 +82,7 @@ func (p *Packer) explainMissingBase(from string, ferr error) error {
 	}
 	why, hints, _ := p.Swarm.Explain(ferr)
 	e := usererr.Errorf(api.ExitNotFound, "base %q is not on this machine, and could not be fetched: %s", from, why).
-		Hint("to build it: form base build --name %s", from).
+		Hint("%s", buildBaseHint(from)).
 		Hint(importBaseHint).
 		Hint("or fetch it from a peer that has it: add --peer to form base import %s", from)
 	var u *swarm.UnreachableError
@@ -85,7 +97,12 @@ func (p *Packer) explainMissingBase(from string, ferr error) error {
 }
 
 // FetchBase looks a name up among the swarm's publishers and fetches the base.
-func (p *Packer) FetchBase(ctx context.Context, name string) (id cid.Cid, err error) {
+func (p *Packer) FetchBase(ctx context.Context, name string) (cid.Cid, error) {
+	return p.fetchBaseIf(ctx, name, func(cid.Cid) error { return nil })
+}
+
+// fetchBaseIf is FetchBase, but gives the base its name only if check accepts it.
+func (p *Packer) fetchBaseIf(ctx context.Context, name string, check func(cid.Cid) error) (id cid.Cid, err error) {
 	b, err := p.resolveBase(ctx, name)
 	if err != nil {
 		return cid.Undef, err
@@ -98,6 +115,9 @@ func (p *Packer) FetchBase(ctx context.Context, name string) (id cid.Cid, err er
 	}
 	if _, err := p.Store.Base(ctx, id); err != nil {
 		return cid.Undef, fmt.Errorf("base %s: %w", name, err)
+	}
+	if err := check(id); err != nil {
+		return cid.Undef, err
 	}
 	return id, p.Store.SetName(name, id, b.Publisher[:])
 }
@@ -129,7 +149,14 @@ func (p *Packer) resolveBase(ctx context.Context, name string) (api.Base, error)
 	if near := spell.Nearest(name, published); near != "" {
 		e.Hint("did you mean %s?", near)
 	}
-	return api.Base{}, e.Hint("to build it: form base build --name %s", name).Hint(importBaseHint)
+	return api.Base{}, e.Hint("%s", buildBaseHint(name)).Hint(importBaseHint)
+}
+
+func buildBaseHint(name string) string {
+	if parent, ok := strings.CutSuffix(name, ConfidentialSuffix); ok {
+		name = parent + " --confidential"
+	}
+	return "to build it: form base build --name " + name
 }
 
 const importBaseHint = "or, if you have it as a .car file: form base import FILE"

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/internal/dockerfile"
 	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	runcfg "github.com/formthefog/formation/store/run"
 )
@@ -64,7 +65,7 @@ func (p *Packer) buildFormfile(ctx context.Context, in buildInput, baseID cid.Ci
 func (p *Packer) buildOptions(ctx context.Context, in buildInput, baseID cid.Cid) build.Options {
 	return build.Options{
 		Context: in.dir, File: in.file, Formfile: in.inContext(), Store: p.Store, Base: baseID, Image: in.layers, Secrets: in.secrets,
-		CacheDir: p.StepCache(), NoCache: in.noCache, Packages: p.Store, Rebuild: p.rebuilt,
+		CacheDir: p.StepCache(), NoCache: in.noCache, Packages: p.Store, Rebuild: p.rebuilt, Finish: p.finishConfidential,
 		Reporter: newReporter(ctx, in.verbose), Logger: p.logger(),
 	}
 }
@@ -153,12 +154,25 @@ func (p *Packer) buildBase(ctx context.Context, o BaseRequest) (id cid.Cid, err 
 	if err := os.MkdirAll(cache, 0o700); err != nil {
 		return cid.Undef, fmt.Errorf("base: %w", err)
 	}
+	var parent *store.Base
+	var parentID cid.Cid
+	if o.Confidential {
+		if parentID, err = p.EnsureBase(ctx, o.Name); err != nil {
+			return cid.Undef, err
+		}
+		if parent, err = p.Store.Base(ctx, parentID); err != nil {
+			return cid.Undef, err
+		}
+		o.Name = parent.Name + ConfidentialSuffix
+	}
 	task := progress.Start(ctx, KindBase, "building base "+o.Name)
 	defer task.Done()
 	options := base.Options{
 		Name: o.Name, Suite: o.Suite, Arch: runtime.GOARCH, Mirror: o.Mirror, SecurityMirror: o.SecurityMirror, WorkDir: cache, Store: p.Store, Key: key, Out: progress.Output(ctx, KindBase),
 	}
-	if o.Assembled != "" {
+	if o.Confidential {
+		id, _, err = base.BuildConfidential(ctx, options, base.Confidential{Parent: parentID, Source: p.Store, Agent: o.Agent, PartsDir: o.Assembled})
+	} else if o.Assembled != "" {
 		id, _, err = base.BuildFrom(ctx, options, o.Assembled)
 	} else {
 		id, _, err = base.Build(ctx, options)

@@ -201,11 +201,15 @@ func (p *Packer) PutImage(ctx context.Context, name string, img *image.Image, cf
 	return p.Sign(ctx, store.Root{Name: name, Base: base, Layers: img.Layers, Run: cfg})
 }
 
-// Sign stores a pack with this user as its author.
+// Sign stores a pack with this user as its author. A confidential pack gets its base and its
+// dm-verity roots here.
 func (p *Packer) Sign(ctx context.Context, root store.Root) (cid.Cid, error) {
 	key, err := p.Key()
 	if err != nil {
 		return cid.Undef, fmt.Errorf("sign pack %s: %w", root.Name, err)
+	}
+	if err := p.finishConfidential(ctx, &root); err != nil {
+		return cid.Undef, err
 	}
 	return p.Store.PutPack(ctx, root, key)
 }

@@ -60,8 +60,8 @@ type override struct {
 // flag, so that the order on the command line does not change the pack.
 type Overrides []override
 
-// Add validates and adds one override. flag is memory, cpus, disk, expose, public, volume, command
-// or entrypoint.
+// Add validates and adds one override. flag is memory, cpus, disk, expose, public, volume, command,
+// entrypoint or confidential.
 func (o *Overrides) Add(flag, value string) (err error) {
 	v := override{flag: flag, value: value, setting: flag}
 	switch flag {
@@ -69,6 +69,10 @@ func (o *Overrides) Add(flag, value string) (err error) {
 		v.words, err = parseCommandFlag(value)
 		if err == nil && flag == "command" && len(v.words) == 0 {
 			err = errors.New("it is empty; form ship --reset returns to the original command")
+		}
+	case "confidential":
+		if value != storerun.ConfidentialOn && value != storerun.ConfidentialLocked {
+			err = errors.New("write --confidential alone, or --confidential=locked")
 		}
 	case "volume":
 		err = v.parseVolume()
@@ -188,6 +192,10 @@ func (o Overrides) String() string {
 		if !plainValue.MatchString(value) {
 			value = "'" + strings.ReplaceAll(value, "'", `'\''`) + "'"
 		}
+		if v.flag == "confidential" { // its value is optional, and so is no word of its own
+			words = append(words, strings.TrimSuffix("--confidential="+value, "="+storerun.ConfidentialOn))
+			continue
+		}
 		words = append(words, "--"+v.flag, value)
 	}
 	return strings.Join(words, " ")
@@ -196,8 +204,14 @@ func (o Overrides) String() string {
 // RecordedOverrides returns the overrides that a pack was made with.
 func RecordedOverrides(cfg store.RunConfig) (o Overrides, err error) {
 	words, err := shlex.Split(Label(cfg, FlagsLabel))
-	for ; err == nil && len(words) >= 2; words = words[2:] {
-		err = o.Add(strings.TrimPrefix(words[0], "--"), words[1])
+	for err == nil && len(words) > 0 {
+		if flag, value, _ := strings.Cut(words[0], "="); flag == "--confidential" {
+			err, words = o.Add("confidential", cmp.Or(value, storerun.ConfidentialOn)), words[1:]
+		} else if len(words) >= 2 {
+			err, words = o.Add(strings.TrimPrefix(words[0], "--"), words[1]), words[2:]
+		} else {
+			break
+		}
 	}
 	if err != nil || len(words) > 0 {
 		return nil, usererr.Errorf(api.ExitUsage, "cannot read the flags that the pack was made with: %.200q", Label(cfg, FlagsLabel)).
@@ -213,6 +227,9 @@ func (o Overrides) apply(cfg *store.RunConfig) (note string, err error) {
 		return "", err
 	}
 	all := recorded.MergedWith(o)
+	if cfg.Confidential == storerun.ConfidentialLocked && !recorded.Has("confidential") {
+		all = all.Except(Overrides{{setting: "confidential"}}) // a flag of an earlier ship must not unlock a Formfile
+	}
 	cfg.Expose, cfg.Volumes = slices.Clone(cfg.Expose), slices.Clone(cfg.Volumes)
 	original := cfg.Entrypoint
 	if err := all.replaceCommand(cfg); err != nil {
@@ -238,6 +255,8 @@ func (v override) applyTo(cfg *store.RunConfig) {
 	switch v.flag {
 	case "memory":
 		cfg.MemoryBytes = v.number
+	case "confidential":
+		cfg.Confidential = v.value
 	case "cpus":
 		cfg.VCPU = int(v.number)
 	case "disk":

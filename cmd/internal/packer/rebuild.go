@@ -114,6 +114,9 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 	if res.Failure = refuseRebuild(pack); res.Failure != nil {
 		return res, nil
 	}
+	if res.Failure, err = checkVerityRoots(ctx, s, pack); err != nil || res.Failure != nil {
+		return res, err
+	}
 	flags, err := RecordedOverrides(pack.Run)
 	if err != nil {
 		return res, err
@@ -140,6 +143,9 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 		setPackLabel(&d.Root.Run, pulledLabel, "")
 	}
 	root, err := d.withFlags(ctx, pack.Name, flags)
+	if err == nil {
+		err = p.finishConfidential(ctx, &root)
+	}
 	if err != nil {
 		return res, err
 	}

@@ -18,8 +18,10 @@ import (
 func diffSettings(id string, pack, rebuilt store.Root) ([]SettingDifference, error) {
 	out := []SettingDifference{}
 	rebuilt.Layers, rebuilt.Source = pack.Layers, pack.Source
-	if same, err := store.PackCID(rebuilt); err != nil || same.String() == id {
-		return out, err
+	if rebuilt.Run.Confidential == pack.Run.Confidential { // else the pack's layers may not suit it
+		if same, err := store.PackCID(rebuilt); err != nil || same.String() == id {
+			return out, err
+		}
 	}
 	theirs, err := listSettings(pack)
 	if err != nil {

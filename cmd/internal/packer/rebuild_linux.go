@@ -10,6 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/fogvm/base"
 	"github.com/formthefog/formation/fogvm/build"
 )
 
@@ -34,7 +35,11 @@ func (p *Packer) rebuildFormfile(ctx context.Context, in buildInput, res *Rebuil
 	if err != nil {
 		return d, nil, err
 	}
-	if id, err := cid.Decode(from); err == nil && id != p.rebuilt.Base {
+	used, err := p.Store.Base(ctx, p.rebuilt.Base)
+	if err != nil {
+		return d, nil, err
+	}
+	if id, err := cid.Decode(from); err == nil && id != p.rebuilt.Base && !base.IsDerivedFrom(used, id) {
 		res.Failure = &RebuildFailure{Text: fmt.Sprintf("%s builds on the base %s, but the pack has %s", in.file.Source, id, p.rebuilt.Base)}
 		return d, nil, nil
 	}

@@ -1,7 +1,8 @@
 // Package sbom lists the packages of a pack in CycloneDX.
 //
 // It reads the databases of dpkg and apk from the layers themselves, as the guest would see them,
-// and ignores the list that a base declares. One pack always gives the same bytes. The layers may
+// and ignores the list that a base declares, except for the versions of a confidential runtime.
+// One pack always gives the same bytes. The layers may
 // be hostile. Not guaranteed: that a database tells the truth about the files, or that it lists
 // what COPY, pip or npm have added.
 package sbom
@@ -47,9 +48,9 @@ func Describe(ctx context.Context, s *store.Store, id cid.Cid) (*cdx.BOM, error)
 	}
 	// Scanners expect one operating system, so the kernel has another type.
 	components := []cdx.Component{{
-		BOMRef: "kernel", Type: cdx.ComponentTypePlatform, Name: "linux", Version: base.KernelVersion,
-		Hashes: &[]cdx.Hash{{Algorithm: cdx.HashAlgoSHA256, Value: fmt.Sprintf("%x", []byte(base.Kernel.SHA256))}},
+		BOMRef: "kernel", Type: cdx.ComponentTypePlatform, Name: "linux", Version: base.KernelVersion, Hashes: hashesOf(base.Kernel.SHA256),
 	}}
+	components = append(components, listRuntime(base)...)
 	for _, ref := range slices.Sorted(maps.Keys(found)) {
 		components = append(components, found[ref])
 	}

@@ -27,6 +27,17 @@ func withAdmin(path string) string {
 	return strings.Join(dirs, string(filepath.ListSeparator))
 }
 
+// FindBesideSelf returns the path of a program in the folder of the running one, or else in the PATH.
+func FindBesideSelf(name string) (string, error) {
+	if self, err := os.Executable(); err == nil {
+		beside := filepath.Join(filepath.Dir(self), name)
+		if _, err := os.Stat(beside); err == nil {
+			return beside, nil
+		}
+	}
+	return exec.LookPath(name)
+}
+
 // A Tool is a program, the Debian and Ubuntu package that provides it, and its purpose.
 type Tool struct{ Name, Package, Use string }
 

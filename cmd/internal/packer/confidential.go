@@ -1,0 +1,115 @@
+package packer
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/verity"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// ConfidentialSuffix follows a base's name in the name of its confidential sibling.
+const ConfidentialSuffix = "-confidential"
+
+// finishConfidential gives a confidential pack its base and the dm-verity roots of its layers. It
+// leaves other packs unchanged.
+func (p *Packer) finishConfidential(ctx context.Context, root *store.Root) (err error) {
+	switch cfg := root.Run; {
+	case cfg.Confidential == "":
+		return nil
+	case len(cfg.GPU) > 0:
+		return usererr.Errorf(api.ExitUsage, "%s cannot be confidential and use a GPU, because its host could read the GPU's memory", root.Name).
+			Hint("remove GPU from its Formfile")
+	case cfg.MemoryBytes != 0 && cfg.MemoryBytes < storerun.MinConfidentialMemory:
+		return usererr.Errorf(api.ExitUsage, "%s has %s of memory, and a confidential guest needs at least 256M", root.Name, phrase.Bytes(cfg.MemoryBytes)).
+			Hint("add --memory 256M")
+	}
+	if p.rebuilt == nil { // a rebuild has the base of the pack under test
+		if root.Base, err = p.findConfidentialBase(ctx, root); err != nil {
+			return err
+		}
+	}
+	root.Layers = slices.Clone(root.Layers)
+	for i, layer := range root.Layers {
+		if root.Layers[i].Verity, err = computeVerity(ctx, p.Store, layer); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func computeVerity(ctx context.Context, s *store.Store, image store.Entry) (store.Digest, error) {
+	path, err := s.Path(image)
+	if err = errors.Join(err, ctx.Err()); err != nil {
+		return nil, err
+	}
+	return verity.Root(path)
+}
+
+// findConfidentialBase returns the confidential sibling of a pack's base, from the store or the swarm.
+func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (cid.Cid, error) {
+	parent, err := p.Store.Base(ctx, root.Base)
+	switch {
+	case err != nil || parent.Runtime != nil:
+		return root.Base, err
+	case parent.Arch != "" && parent.Arch != "amd64":
+		return cid.Undef, usererr.Errorf(api.ExitUsage, "%s is built for %s, but confidential guests run only on amd64", root.Name, parent.Arch).
+			Hint("build it on an amd64 machine")
+	}
+	name := parent.Name + ConfidentialSuffix
+	checkFit := func(id cid.Cid) error {
+		b, err := p.Store.Base(ctx, id)
+		// The layers of an image do not build on the base's files.
+		if err == nil && (b.Runtime == nil || root.Run.Image == "" && !b.Rootfs.SameFiles(parent.Rootfs)) {
+			return fmt.Errorf("the base of that name was not derived from %s", phrase.ShortCID(root.Base.String()))
+		}
+		return err
+	}
+	id, err := p.Store.Resolve(name)
+	if err == nil && p.EnsurePack(ctx, id) == nil && checkFit(id) == nil {
+		return id, nil
+	} else if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return cid.Undef, err
+	}
+	progress.Note(ctx, KindBase, "this machine has no base %s for %s; asking the swarm for it", name, root.Name)
+	if id, err = p.fetchBaseIf(ctx, name, checkFit); err == nil || ctx.Err() != nil {
+		return id, err
+	}
+	command := "form base build --confidential"
+	if usual, err := p.Store.Resolve(formfile.DefaultFrom); err != nil || usual != root.Base {
+		command += " --name " + root.Base.String()
+	}
+	why, _, _ := p.Swarm.Explain(err)
+	return cid.Undef, usererr.Errorf(api.ExitNotFound, "%s needs the base %s, which could not be fetched: %s", root.Name, name, why).Hint("to build it: %s", command)
+}
+
+// checkVerityRoots compares the dm-verity roots that a confidential pack and its base declare with their
+// images. A guest trusts only the roots, so a wrong one could stand for files that no rebuild has seen.
+func checkVerityRoots(ctx context.Context, s *store.Store, pack *store.Root) (*RebuildFailure, error) {
+	if pack.Run.Confidential == "" {
+		return nil, nil
+	}
+	base, err := s.Base(ctx, pack.Base)
+	if err != nil {
+		return nil, err
+	}
+	for _, image := range append(slices.Clone(pack.Layers), base.Modules, base.Rootfs) {
+		if root, err := computeVerity(ctx, s, image); err != nil {
+			return nil, err
+		} else if !bytes.Equal(root, image.Verity) {
+			return &RebuildFailure{Text: fmt.Sprintf("the dm-verity root of the %s %s belongs to another image, so a guest would run other files", image.Kind, image.Root)}, nil
+		}
+	}
+	return nil, nil
+}
