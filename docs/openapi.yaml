@@ -122,6 +122,22 @@ paths:
       summary: Salts of those secrets of an instance's guests that this node can decrypt (only the owner and keys that may deploy the instance)
       parameters: [{$ref: "#/components/parameters/id"}]
       responses: {"200": {description: salts, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/SecretSalt"}}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/keys:
+    get:
+      summary: This node's guests that need the key of a confidential instance, and the nodes that hold it (owner's session only)
+      parameters: [{$ref: "#/components/parameters/id"}]
+      responses: {"200": {description: requests, content: {application/json: {schema: {$ref: "#/components/schemas/KeyRequests"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+    post:
+      summary: Pass the instance's key, encrypted, to one guest of this node (owner's own key only)
+      parameters: [{$ref: "#/components/parameters/id"}]
+      requestBody:
+        content: {application/json: {schema: {type: object, required: [guest_key, box], properties: {guest_key: {type: string}, box: {type: string, description: "base64 of at most 16 MiB"}}}}}
+      responses: {"200": {description: "the guest has accepted the key, or has ended", content: {application/json: {schema: {$ref: "#/components/schemas/KeyAnswered"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/evidence:
+    get:
+      summary: Evidence of a confidential instance's running replicas on this node
+      parameters: [{$ref: "#/components/parameters/id"}]
+      responses: {"200": {description: one entry per replica, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Request"}}}}}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/disks:
     get:
       summary: Disks of an instance's replicas on this node, including those that were set aside (owner's session only)
@@ -331,8 +347,53 @@ components:
         protection: {type: array, description: "for each slot that has copies or should have them", items: {$ref: "#/components/schemas/Protection"}}
         moves: {type: array, description: "the owner's last order to move each replica", items: {$ref: "#/components/schemas/Move"}}
         handed_over: {type: boolean, description: "it leaves hosts, and needs none of them any more"}
+        confidential: {type: boolean, description: "it runs only in confidential guests"}
+        simulated: {type: boolean, description: "its owner accepts simulated processors, so it is UNPROTECTED"}
         service: {type: string, description: "only in the output of form: the compose service that has this name"}
         runs_in: {type: string, description: "with service: the instance whose VM runs it"}
+    KeyRequests:
+      type: object
+      properties:
+        requests: {type: array, description: "of this node's replicas and key keepers that still need an answer", items: {$ref: "#/components/schemas/Request"}}
+        news: {$ref: "#/components/schemas/News"}
+        keepers: {type: array, items: {type: string}, description: "the nodes that should run a key keeper"}
+        holders: {type: array, items: {type: string}, description: "the nodes whose key keeper has the key, as far as this node knows"}
+        revocation_lists: {type: array, items: {type: string}, description: "the newest of the processor's vendor; base64 of DER"}
+    KeyAnswered:
+      type: object
+      properties:
+        guest_key: {type: string}
+    News:
+      type: object
+      properties:
+        statements: {type: array, items: {type: string}, description: "signed statements about the instance and the node; base64"}
+        marks: {type: array, items: {type: string}, description: "signed notes of how far each disk has come; base64"}
+    Request:
+      type: object
+      description: A confidential guest's request for the key of an instance
+      properties:
+        instance: {type: string}
+        evidence: {$ref: "#/components/schemas/Evidence"}
+        roots: {type: array, items: {type: string}, description: "the root nodes of the pack and its base; base64"}
+    Evidence:
+      type: object
+      properties:
+        launch: {$ref: "#/components/schemas/Launch"}
+        guest_key: {type: string, description: "made inside the guest, at each boot"}
+        report: {type: string, description: "the processor's; base64"}
+        certificates: {type: array, items: {type: string}, description: "of the processor; base64 of DER"}
+        node: {type: string}
+        signature: {type: string, description: "the node's, of guest_key; base64"}
+    Launch:
+      type: object
+      properties:
+        network: {type: array, items: {type: integer}, description: "the 32 bytes of the network's ID"}
+        owner: {type: string}
+        root: {type: string, description: "the CID of a replica's pack, or of a key keeper's base"}
+        instance: {type: string, description: "absent for a key keeper"}
+        slot: {type: integer}
+        settings: {type: array, items: {type: integer}, description: "the 32 bytes of a hash of the spec's settings"}
+        variables: {type: array, items: {type: string}, description: "the secrets that a locked release gets as variables"}
     PublicURL:
       type: object
       required: [url, nodes, addresses]

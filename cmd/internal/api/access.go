@@ -36,6 +36,7 @@ const (
 	deployer // the named instance's delegates, and keys with the scope all
 	ports    // keys that may reach the instance's ports, as on the mesh
 	commands // keys with the scope shell for the instance, or all
+	keyGiver // no limited key: none can derive an instance's key
 	owner    // keys with the scope all; each request becomes an event
 )
 
@@ -46,12 +47,14 @@ var streamRules = map[string]access{
 	"wg/1":            member, // WireGuard itself answers only the peers that the mesh policy allows
 	ProtoProxy:        ports,
 	ProtoExec:         commands,
+	ProtoOwner:        anyKey, // the guest applies the scopes
 	ProtoVolumes:      owner,
 	ProtoBackups:      owner,
 	ProtoPublic:       nodes,
 	"ae/1":            nodes,
 	"copies/1":        nodes,
 	"ingress-proof/1": nodes,
+	"keys/1":          nodes,
 	"lease/1":         nodes,
 	"probe/1":         nodes,
 	"probe-via/1":     nodes,
@@ -134,6 +137,8 @@ func (a access) checkLimitedKey(c Caller, v *crdt.View, spec *crdt.Spec) error {
 	}
 	isDelegate := func(s crdt.Spec) bool { return slices.Contains(s.Delegates, c.Device) }
 	switch {
+	case a == keyGiver:
+		return Problemf(ExitNotAllowed, "the limited key %s cannot give a confidential instance its key", c.Device).WithHint(useOwnerKey)
 	case a == public, a == member, a == localOrReader, a == anyKey, d.MayUseVolumes():
 		return nil
 	case a == shipper && slices.ContainsFunc(v.InstancesOf(c.Owner), isDelegate):
@@ -201,6 +206,7 @@ const (
 	UseTerminal = "terminal"
 	UsePort     = "port"
 	UseVolumes  = "volumes"
+	UseStream   = "stream" // an owner's stream to a confidential guest; the node cannot tell what it carries
 )
 
 // Use is an attempt to get inside a replica or at its data. The node records it for the owner.

@@ -52,6 +52,7 @@ var admitted = map[access]string{
 	deployer:      "owner delegate deploy:hello all",
 	ports:         "owner laptop shell:hello all",
 	commands:      "owner shell:hello all",
+	keyGiver:      "owner",
 	owner:         "owner all",
 }
 

@@ -309,8 +309,8 @@ func (c *Client) do(ctx context.Context, method, path string, body any) (*http.R
 		if err != nil {
 			return nil, Problemf(ExitUsage, "%s %s: %v", method, path, err)
 		}
-		if len(b) > MaxBody {
-			return nil, Problemf(ExitUsage, "the request has %d bytes; at most %d are allowed", len(b), MaxBody)
+		if limit := maxBodyOf(path); len(b) > limit {
+			return nil, Problemf(ExitUsage, "the request has %d bytes; at most %d are allowed", len(b), limit)
 		}
 		r = bytes.NewReader(b)
 	}

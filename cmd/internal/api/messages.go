@@ -63,6 +63,10 @@ type Instance struct {
 	Moves      []Move       `json:"moves,omitempty"`
 	// HandedOver is true if Spec.Leaving has nodes, and the instance needs none of them any more.
 	HandedOver bool `json:"handed_over,omitempty"`
+	// Confidential is true if the instance has a grant. Simulated is true if that grant accepts simulated
+	// processors: the instance is then UNPROTECTED.
+	Confidential bool `json:"confidential,omitempty"`
+	Simulated    bool `json:"simulated,omitempty"`
 	// Only the client sets these, if Name is that of a compose service in the instance RunsIn.
 	Service string `json:"service,omitempty"`
 	RunsIn  string `json:"runs_in,omitempty"`

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/custody"
 )
 
 // answers are the types of each route's 200 response, or of its events for a stream.
@@ -38,6 +39,8 @@ var answers = map[string]reflect.Type{
 	"GET /v1/usage/receipts": reflect.TypeFor[ReceiptPage](), "GET /v1/usage/owners": reflect.TypeFor[ReceiptOwner](),
 	"GET /v1/invites": reflect.TypeFor[InviteInfo](), "POST /v1/invites/{key}/revoke": reflect.TypeFor[InviteInfo](),
 	"GET /v1/instances/{id}/backups": reflect.TypeFor[BackupStatus](), "POST /v1/instances/{id}/backups": reflect.TypeFor[BackupRequest](),
+	"GET /v1/instances/{id}/keys": reflect.TypeFor[KeyRequests](), "POST /v1/instances/{id}/keys": reflect.TypeFor[KeyAnswered](),
+	"GET /v1/instances/{id}/evidence":             reflect.TypeFor[custody.Request](),
 	"POST /v1/instances/{id}/backups/check-place": reflect.TypeFor[CheckedPlace](),
 }
 
@@ -144,9 +147,8 @@ func shapes(typ reflect.Type, into map[string]map[string]string) {
 	}
 	keys := map[string]string{}
 	into[typ.Name()] = keys
-	for i := range typ.NumField() {
-		f := typ.Field(i)
-		if !f.IsExported() {
+	for _, f := range reflect.VisibleFields(typ) {
+		if !f.IsExported() || f.Anonymous {
 			continue
 		}
 		key, option, _ := strings.Cut(f.Tag.Get("json"), ",")
@@ -165,7 +167,7 @@ func shape(typ reflect.Type, into map[string]map[string]string) string {
 	case typ.Kind() == reflect.Struct:
 		shapes(typ, into)
 		return typ.Name()
-	case typ.Kind() == reflect.Slice:
+	case typ.Kind() == reflect.Slice, typ.Kind() == reflect.Array:
 		if e := typ.Elem(); e.Kind() == reflect.Struct {
 			return "array of " + shape(e, into)
 		}

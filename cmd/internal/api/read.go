@@ -135,6 +135,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 			AnyHost: spec.AnyHost, Leaving: spec.Leaving, Frozen: spec.Frozen, Replicate: spec.Replicate, Copies: spec.Copies, Backups: BackupSchedule{spec.Backups.Seconds, spec.Backups.Keep},
 		},
 	}
+	i.Confidential, i.Simulated = spec.IsConfidential(), spec.Grant != nil && spec.Grant.Simulated
 	s.addCopies(&i, v, spec, now)
 	return i
 }

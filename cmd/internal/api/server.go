@@ -96,7 +96,7 @@ type Root interface {
 	NameOperator(ctx context.Context, node, operator stmt.Key) error
 }
 
-// Config holds the handler's dependencies. Backups, Eraser, History, Metrics, Pprof, Usage, OnRefusal, OnUse, Logger, Now,
+// Config holds the handler's dependencies. Backups, Eraser, History, Keys, Metrics, Pprof, Usage, OnRefusal, OnUse, Logger, Now,
 // PublicURLs, FreeCapacity and World are optional.
 type Config struct {
 	State       State
@@ -107,6 +107,7 @@ type Config struct {
 	Guests      Guests
 	Eraser      Eraser
 	Backups     Backups
+	Keys        Keys
 	Operator    Operator
 	Refusals    Refusals
 	Root        Root
@@ -240,6 +241,9 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/claims", public, s.handleClaimStatements},
 		{"GET", "/v1/instances/{id}/secrets", reader, s.handleSecrets},
 		{"GET", "/v1/instances/{id}/secrets/salts", deployer, s.handleSecretSalts},
+		{"GET", "/v1/instances/{id}/keys", reader, s.withKeys(s.handleKeyRequests)},
+		{"POST", "/v1/instances/{id}/keys", keyGiver, s.withKeys(s.handleKeyAnswer)},
+		{"GET", "/v1/instances/{id}/evidence", public, s.withKeys(s.handleEvidence)},
 		{"GET", "/v1/instances/{id}/disks", reader, s.handleDisks},
 		{"POST", "/v1/instances/{id}/checkpoints", owner, s.handleCheckpoint},
 		{"GET", "/v1/instances/{id}/backups", reader, s.withBackups(s.listBackupStatuses)},
@@ -286,7 +290,7 @@ func withPathKey(handle func(http.ResponseWriter, *http.Request, stmt.Key) error
 func (s *server) routeHandler(r route) http.HandlerFunc {
 	return func(w http.ResponseWriter, req *http.Request) {
 		w.Header().Set("Date", s.Now().UTC().Format(http.TimeFormat)) // nodes compare their clocks with this header
-		req.Body = http.MaxBytesReader(w, req.Body, MaxBody)
+		req.Body = http.MaxBytesReader(w, req.Body, int64(maxBodyOf(r.path)))
 		if err := s.authorise(r.access, req); err != nil {
 			s.OnRefusal(req.Context(), err)
 			WriteProblem(w, err)
@@ -311,7 +315,7 @@ func replyJSON(w http.ResponseWriter, v any) error {
 	return nil
 }
 
-// decodeBody reads a JSON body of at most MaxBody bytes and refuses unknown keys.
+// decodeBody reads a JSON body, which routeHandler has limited, and refuses unknown keys.
 func decodeBody[T any](r *http.Request) (T, error) {
 	var v T
 	dec := json.NewDecoder(r.Body)
