@@ -6,7 +6,9 @@
 package instancekey
 
 import (
+	"crypto/ecdsa"
 	"crypto/ed25519"
+	"crypto/elliptic"
 	"crypto/hkdf"
 	"crypto/sha256"
 	"log/slog"
@@ -51,6 +53,11 @@ func (k Key) FormerDisks(slot int) [32]byte {
 
 // HostKeySeed returns the seed of a slot's SSH host key.
 func (k Key) HostKeySeed(slot int) []byte { return expand(k[:], "ssh", strconv.Itoa(slot)) }
+
+// Account returns the key of the ACME account with which all guests order the certificates of the site.
+func (k Key) Account() (*ecdsa.PrivateKey, error) {
+	return ecdsa.ParseRawPrivateKey(elliptic.P256(), expand(k[:], "acme", ""))
+}
 
 // ProveMeshKey signs that a guest of the slot has this WireGuard key. The result goes into its claim.
 func (k Key) ProveMeshKey(slot int, meshKey string) []byte {

@@ -18,16 +18,24 @@ type Roots [][]byte
 const maxRoots = 8
 
 func (r Roots) read(text string) (*rootnode.Root, *rootnode.Base, error) {
+	c, data, err := r.find(text)
+	if err != nil {
+		return nil, nil, err
+	}
+	return rootnode.Read(c, data)
+}
+
+func (r Roots) find(text string) (cid.Cid, []byte, error) {
 	c, err := cid.Decode(text)
 	if err != nil {
-		return nil, nil, fmt.Errorf("%.80q is not a CID", text)
+		return c, nil, fmt.Errorf("%.80q is not a CID", text)
 	}
 	for _, data := range r[:min(len(r), maxRoots)] {
 		if sum, err := c.Prefix().Sum(data); err == nil && sum == c {
-			return rootnode.Read(c, data)
+			return c, data, nil
 		}
 	}
-	return nil, nil, fmt.Errorf("the root node of %s is missing", c)
+	return c, nil, fmt.Errorf("the root node of %s is missing", c)
 }
 
 // Pack returns a confidential pack and its base.

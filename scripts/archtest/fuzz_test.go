@@ -164,6 +164,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"cmd/internal/config", "ParseBackupNetworks", "", "as ParseAccept"},
 	{"cmd/internal/config", "ParseLabels", "", "as ParseAccept"},
 	{"cmd/internal/config", "ParsePorts", "", "as ParseAccept"},
+	{"internal/sitelink", "ReadMessage", "FuzzMessage", ""},
 	{"wg/ingress", "ReadDatagram", "FuzzDatagrams", ""},
 	{"wg/ingress", "parseAuthority", "", "files that this machine wrote, behind the standard library's parsers"},
 	{"cmd/internal/routes", "ParseReplicaID", "", "output of ReplicaID in the same process"},
