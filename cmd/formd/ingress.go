@@ -86,7 +86,7 @@ func (d *formd) openIngress() (err error) {
 		if s.certificates, err = ingress.NewCertificates(cc); err != nil {
 			return err
 		}
-		c.TLS, c.Challenge = s.certificates.TLS(), s.certificates.Challenge
+		c.TLS, c.Challenge, c.Certificates = s.certificates.TLS(), s.certificates.Challenge, s.certificates
 	}
 	if s.Ingress, err = ingress.New(c); err != nil {
 		return err
@@ -234,6 +234,9 @@ func (s *publicSites) requestCertificates(d ingress.Desired, operators []stmt.Ke
 	}
 	ownerByName := make(map[string]string, len(d.Sites))
 	for name, site := range d.Sites {
+		if site.PassThrough {
+			continue
+		}
 		ownerByName[name] = site.Owner
 		if slices.ContainsFunc(operators, func(k stmt.Key) bool { return k.String() == site.Owner }) {
 			ownerByName[name] = ""

@@ -23,7 +23,7 @@ type publicChains struct {
 func (p *publicChains) update(v *crdt.View, served ingress.Desired, dead map[stmt.Key]bool) {
 	bySite := map[string]func() ([]byte, error){}
 	for name, site := range served.Sites {
-		if spec, _ := v.Instance(site.Instance); !spec.PublicChain {
+		if spec, _ := v.Instance(site.Instance); !spec.PublicChain || site.PassThrough { // a confidential guest serves its own
 			continue
 		}
 		bySite[name] = sync.OnceValues(func() ([]byte, error) {

@@ -129,6 +129,14 @@ func (a *authority) Issue(_ context.Context, csr *x509.CertificateRequest) (*cer
 	if err := csr.CheckSignature(); err != nil {
 		return nil, fmt.Errorf("internal authority: %w", err)
 	}
+	der, err := a.signRequest(csr)
+	if err != nil {
+		return nil, fmt.Errorf("internal authority: %w", err)
+	}
+	return &certmagic.IssuedCertificate{Certificate: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}, nil
+}
+
+func (a *authority) signRequest(csr *x509.CertificateRequest) (der []byte, err error) {
 	now := time.Now()
 	template := &x509.Certificate{
 		SerialNumber: randomSerial(), Subject: csr.Subject, DNSNames: csr.DNSNames, IPAddresses: csr.IPAddresses,
@@ -136,11 +144,7 @@ func (a *authority) Issue(_ context.Context, csr *x509.CertificateRequest) (*cer
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, csr.PublicKey, a.key)
-	if err != nil {
-		return nil, fmt.Errorf("internal authority: %w", err)
-	}
-	return &certmagic.IssuedCertificate{Certificate: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}, nil
+	return x509.CreateCertificate(rand.Reader, template, a.cert, csr.PublicKey, a.key)
 }
 
 // IssuerKey implements certmagic.Issuer.

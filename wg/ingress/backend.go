@@ -37,10 +37,14 @@ type backend struct {
 	drainTimedOut bool      // the drain timeout has expired
 	timer         *time.Timer
 	drained       func()
+
+	// These are by the name of a site that is passed through.
+	guests    map[string]*guestInfo
+	certified map[string]time.Time // when the ingress last saw to its certificate
 }
 
 func newBackend(k backendKey, name string, d Dialer) *backend {
-	return &backend{backendKey: k, name: name, dialer: d, conns: map[*backendConn]struct{}{}}
+	return &backend{backendKey: k, name: name, dialer: d, conns: map[*backendConn]struct{}{}, guests: map[string]*guestInfo{}, certified: map[string]time.Time{}}
 }
 
 // errBackendClosed means that the replica is gone or its drain timeout has expired.
@@ -194,6 +198,7 @@ func (b *backend) hasDrainTimedOut() bool {
 type service struct {
 	backends []*backend
 	sticky   bool
+	owner    string
 	tags     map[string]*backend // by Replica.Tag
 
 	changing   bool            // Service.Changing
@@ -235,10 +240,14 @@ const maxAttempts = 3
 
 // dialAnyReplica connects to one of the replicas. Its backend is in use until release is called.
 func (s *service) dialAnyReplica(ctx context.Context) (c net.Conn, release func(), err error) {
+	return s.dialReplica(ctx, map[*backend]bool{}, "")
+}
+
+// dialReplica is dialAnyReplica with the arguments of pickBackend.
+func (s *service) dialReplica(ctx context.Context, tried map[*backend]bool, tag string) (c net.Conn, release func(), err error) {
 	err = errNoReplica
-	tried := map[*backend]bool{}
 	for range maxAttempts {
-		b := s.pickBackend(tried, "")
+		b := s.pickBackend(tried, tag)
 		if b == nil {
 			break
 		}

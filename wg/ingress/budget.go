@@ -78,7 +78,12 @@ func (c *Certificates) spendBudget(name string, asked bool) error {
 	if !asked && c.budget.pruneAndCount(time.Now()) >= maxEagerNames {
 		return errOrderDeferred
 	}
-	if !c.budget.trySpend(c.wanted[name], name, time.Now()) {
+	return c.recordName(c.wanted[name], name)
+}
+
+// recordName spends an owner's budget. The caller holds c.mu.
+func (c *Certificates) recordName(owner, name string) error {
+	if !c.budget.trySpend(owner, name, time.Now()) {
 		return fmt.Errorf("%w: %d are allowed", ErrTooManyNames, MaxNamesPerOwner)
 	}
 	text, err := json.Marshal(c.budget)

@@ -51,6 +51,7 @@ type Certificates struct {
 	cache      *certmagic.Cache
 	config     *certmagic.Config
 	acme       *certmagic.ACMEIssuer // nil with Internal
+	own        *authority            // nil without Internal
 
 	obtained, failed, refused atomic.Uint64
 
@@ -128,9 +129,8 @@ func NewCertificates(c CertConfig) (*Certificates, error) {
 		c.Logger.Warn("cannot read this week's certificate orders; counting from zero", "err", err)
 		out.budget = nameBudget{}
 	}
-	var own *authority
 	if c.Directory == Internal {
-		if own, err = openAuthority(c.Dir); err != nil {
+		if out.own, err = openAuthority(c.Dir); err != nil {
 			return nil, fmt.Errorf("ingress: internal authority: %w", err)
 		}
 	}
@@ -163,8 +163,8 @@ func NewCertificates(c CertConfig) (*Certificates, error) {
 		Logger: zap.NewNop(), // OnEvent does the logging
 	})
 	out.ctx, out.cancel = context.WithCancel(context.Background())
-	if own != nil {
-		out.config.Issuers = []certmagic.Issuer{own}
+	if out.own != nil {
+		out.config.Issuers = []certmagic.Issuer{out.own}
 		out.tasks.Go(out.renewLoop)
 		return out, nil
 	}

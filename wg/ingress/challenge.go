@@ -16,11 +16,9 @@ import (
 	"github.com/caddyserver/certmagic"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
 )
-
-// alpnChallenge is the ALPN protocol of the TLS challenge (RFC 8737).
-const alpnChallenge = "acme-tls/1"
 
 // challengeFolder is the folder in which certmagic stores pending challenges, by name.
 const challengeFolder = "challenge_tokens"
@@ -137,7 +135,7 @@ func (c *Certificates) Challenge(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		name := siteName(r.Host)
+		name := sitelink.SiteName(r.Host)
 		if known, ok := c.ownChallenge(r.Context(), name); ok && known.Token == token {
 			own.ServeHTTP(w, r)
 			return

@@ -16,6 +16,8 @@
 //   - X-Forwarded-For contains the client's address, and never a value that the client sent.
 //   - Connections are limited in total and per client (for IPv6, per /64). Every wait that a client
 //     can cause is limited too.
+//   - The ingress never has the key of a [Service.PassThrough] site, and forwards no request for it.
+//     It retries only the dialling of such a site's connections.
 //
 // Not guaranteed: that datagrams arrive, or that a longer response, or one without a length, is
 // complete if its replica dies. Such a response breaks off.

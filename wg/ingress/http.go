@@ -10,10 +10,11 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/http/httputil"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/formthefog/formation/internal/sitelink"
 )
 
 const (
@@ -27,7 +28,11 @@ const (
 type hostKey struct{}
 
 func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
-	if g.cfg.Own != nil && g.cfg.Own(w, r, siteName(r.Host)) {
+	if name := sitelink.SiteName(r.Host); g.guestService(name) != nil {
+		g.refuseGuestRequest(w, r, name)
+		return
+	}
+	if g.cfg.Own != nil && g.cfg.Own(w, r, sitelink.SiteName(r.Host)) {
 		return
 	}
 	if g.siteService(r.Host) == nil {
@@ -63,7 +68,7 @@ func writeUnavailable(w http.ResponseWriter) {
 
 func (g *Ingress) newProxy() http.Handler {
 	return &httputil.ReverseProxy{
-		Rewrite:    rewriteRequest,
+		Rewrite:    sitelink.RewriteRequest,
 		Transport:  retryingTransport{g},
 		BufferPool: &bufferPool{},
 		ErrorLog:   slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
@@ -100,26 +105,6 @@ func (b *bufferPool) Get() []byte {
 }
 
 func (b *bufferPool) Put(p []byte) { b.pool.Put((*[bufferSize]byte)(p)) }
-
-// rewriteRequest builds the request for a replica. ReverseProxy has already removed the hop-by-hop
-// headers and the client's Forwarded and X-Forwarded headers.
-func rewriteRequest(p *httputil.ProxyRequest) {
-	p.Out.URL.Scheme = "http"
-	p.Out.URL.RawQuery = p.In.URL.RawQuery // unchanged: the ingress does not interpret it
-	p.Out.Host = p.In.Host
-	for name := range p.Out.Header {
-		// Many programs treat Under_Score as Under-Score, so a client could forge headers.
-		if strings.Contains(name, "_") {
-			delete(p.Out.Header, name)
-		}
-	}
-	p.SetXForwarded()
-	if ip, _, err := net.SplitHostPort(p.In.RemoteAddr); err == nil {
-		p.Out.Header.Set("X-Real-Ip", ip)
-	} else {
-		p.Out.Header.Del("X-Real-Ip")
-	}
-}
 
 // newTransport returns a transport to backends: HTTP/2 for gRPC, or HTTP/1, which all apps support.
 func (g *Ingress) newTransport(http2 bool) http.RoundTripper {
@@ -162,7 +147,7 @@ func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	body := &onceBody{ReadCloser: r.Body}
 	via := g.plain
-	if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
+	if sitelink.NeedsHTTP2(r) {
 		via = g.grpc
 	}
 	err := error(errNoReplica)

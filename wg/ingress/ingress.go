@@ -12,13 +12,13 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics/httppanics"
 )
@@ -57,6 +57,9 @@ type Service struct {
 	// Changing means that a replica is being replaced. While none answers, requests and TCP
 	// connections wait; see Limits.Hold.
 	Changing bool
+	// PassThrough means that the replicas of a site end TLS themselves, at Port. The ingress passes
+	// the bytes through, and has no key for the name.
+	PassThrough bool
 }
 
 // Port is a plain TCP or UDP port of this machine.
@@ -113,6 +116,8 @@ type Config struct {
 	HTTP, HTTPS net.Listener
 	// TLS provides the certificates for HTTPS.
 	TLS *tls.Config
+	// Certificates helps the replicas of [Service.PassThrough] sites to get theirs. It may be nil.
+	Certificates *Certificates
 	// Challenge answers ACME challenges on HTTP and passes other requests to next. It may be nil.
 	Challenge func(next http.Handler) http.Handler
 	// Own may answer a request itself, before any site, and reports whether it did. host is the
@@ -131,6 +136,7 @@ type Ingress struct {
 	proxy        http.Handler
 	limiter      *clientLimiter
 	wake         chan struct{}
+	wakeGuests   chan struct{}
 	requestSlots chan struct{} // limits concurrent HTTP requests
 
 	waiting atomic.Int64 // clients in awaitReplica
@@ -139,6 +145,8 @@ type Ingress struct {
 
 	mu              sync.Mutex
 	sites           map[string]*service
+	guests          map[string]*service // the sites that are passed through
+	guestOrders     map[string]*guestOrders
 	ports           map[Port]*service
 	backends        map[backendKey]*backend
 	byName          map[string]*backend
@@ -159,7 +167,8 @@ func New(c Config) (*Ingress, error) {
 	c.Limits.setDefaults()
 	g := &Ingress{cfg: c, log: c.Logger, wake: make(chan struct{}, 1), requestSlots: make(chan struct{}, c.Limits.Requests),
 		stats: newCounters(), limiter: newClientLimiter(c.Limits.Conns, c.Limits.ConnsOfOne), backends: map[backendKey]*backend{}, byName: map[string]*backend{},
-		sites: map[string]*service{}, ports: map[Port]*service{}, replaced: make(chan struct{})}
+		sites: map[string]*service{}, ports: map[Port]*service{}, replaced: make(chan struct{}),
+		wakeGuests: make(chan struct{}, 1), guestOrders: map[string]*guestOrders{}}
 	g.plain, g.grpc = g.newTransport(false), g.newTransport(true)
 	g.proxy = g.newProxy()
 	return g, nil
@@ -170,12 +179,17 @@ func (g *Ingress) Set(d Desired) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	kept := map[backendKey]bool{}
-	sites, ports := g.sites, g.ports
+	sites, guests, ports := g.sites, g.guests, g.ports
 	defer close(g.replaced)
 	g.sites, g.ports, g.replaced = map[string]*service{}, map[Port]*service{}, make(chan struct{})
+	g.guests = map[string]*service{}
 	for name, s := range d.Sites {
-		g.sites[name] = g.buildService(s, "tcp", kept)
-		g.sites[name].noteOutage(sites[name])
+		now, before := g.sites, sites
+		if s.PassThrough {
+			now, before = g.guests, guests
+		}
+		now[name] = g.buildService(s, "tcp", kept)
+		now[name].noteOutage(before[name])
 	}
 	for p, s := range d.Ports {
 		g.ports[p] = g.buildService(s, p.Network, kept)
@@ -192,12 +206,13 @@ func (g *Ingress) Set(d Desired) {
 		}
 	}
 	wakeup.Send(g.wake)
+	wakeup.Send(g.wakeGuests)
 }
 
 // buildService finds or creates the backends of s, and notes in kept whether their hosts are alive.
 // The caller holds g.mu.
 func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bool) *service {
-	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}, changing: s.Changing, replaced: g.replaced}
+	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}, owner: s.Owner, changing: s.Changing, replaced: g.replaced}
 	for _, r := range s.Replicas {
 		k := backendKey{r.ID, network, s.Port}
 		if kept[k] = !r.Gone; r.Gone {
@@ -235,21 +250,13 @@ func (g *Ingress) forgetBackend(b *backend) {
 }
 
 func (g *Ingress) siteService(host string) *service {
-	name := siteName(host)
+	name := sitelink.SiteName(host)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.sites[name]
 }
 
-// siteName normalizes a Host header: lower case, without port or trailing dot.
-func siteName(host string) string {
-	if name, _, err := net.SplitHostPort(host); err == nil {
-		host = name
-	}
-	return strings.TrimSuffix(strings.ToLower(host), ".")
-}
-
-// Serves reports whether a site of that name is served.
+// Serves reports whether the ingress itself answers the requests for a site of that name.
 func (g *Ingress) Serves(name string) bool { return g.siteService(name) != nil }
 
 func (g *Ingress) portService(p Port) *service {
@@ -273,12 +280,17 @@ func (g *Ingress) Run(ctx context.Context) error {
 		if g.cfg.Challenge != nil {
 			handler = g.cfg.Challenge(handler)
 		}
-		group.Go(func() error { return g.runHTTPServer(work, base, g.cfg.HTTP, handler, nil) })
+		group.Go(func() error {
+			return g.runHTTPServer(work, base, g.limiter.limitListener(g.cfg.HTTP, kindHTTP, g.stats), handler, nil)
+		})
 	}
 	if g.cfg.HTTPS != nil {
-		group.Go(func() error {
-			return g.runHTTPServer(work, base, g.cfg.HTTPS, http.HandlerFunc(g.serveHTTP), g.cfg.TLS)
-		})
+		own := sitelink.NewQueue(g.cfg.HTTPS.Addr())
+		group.Go(func() error { g.sortTLSClients(work, base, own); return nil })
+		group.Go(func() error { return g.runHTTPServer(work, base, own, http.HandlerFunc(g.serveHTTP), g.cfg.TLS) })
+	}
+	if g.cfg.Certificates != nil {
+		group.Go(func() error { g.maintainGuestCertificates(work); return nil })
 	}
 	group.Go(func() error { g.maintainPorts(work, base); return nil })
 	group.Go(func() error { g.probeFailedBackends(work); return nil })
@@ -321,12 +333,11 @@ func (g *Ingress) runHTTPServer(ctx, base context.Context, l net.Listener, h htt
 			_ = s.Close()
 		}
 	}()
-	guarded := g.limiter.limitListener(l, kindHTTP, g.stats)
 	var err error
 	if certificates != nil {
-		err = s.ServeTLS(guarded, "", "")
+		err = s.ServeTLS(l, "", "")
 	} else {
-		err = s.Serve(guarded)
+		err = s.Serve(l)
 	}
 	if ctx.Err() == nil {
 		return fmt.Errorf("ingress: serve %s: %w", l.Addr(), err)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/caddyserver/certmagic"
 
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -105,7 +106,7 @@ func (c *Certificates) validCertificate(name string) *certmagic.Certificate {
 // getCertificate implements tls.Config.GetCertificate. If the site has no certificate, the client
 // waits up to handshakeWait for an order. If no order may start, the handshake fails at once.
 func (c *Certificates) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	if slices.Equal(hello.SupportedProtos, []string{alpnChallenge}) {
+	if slices.Equal(hello.SupportedProtos, []string{sitelink.ChallengeProtocol}) {
 		return c.config.GetCertificate(hello)
 	}
 	name := strings.TrimSuffix(strings.ToLower(hello.ServerName), ".")

@@ -188,7 +188,7 @@ func TestNodeAnswersAnotherNodesChallenge(t *testing.T) {
 
 	s = startACME(t, true, func(_ *Config, cc *CertConfig) { cc.FetchChallenges = ask })
 	answers["x.example"] = of("tls-alpn-01", "x.example")
-	c, err := tls.Dial("tcp", s.https, &tls.Config{ServerName: "x.example", NextProtos: []string{alpnChallenge}, InsecureSkipVerify: true}) // the proof is in an extension
+	c, err := tls.Dial("tcp", s.https, &tls.Config{ServerName: "x.example", NextProtos: []string{"acme-tls/1"}, InsecureSkipVerify: true}) // the proof is in an extension
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -95,13 +95,13 @@ func (g *Ingress) openPort(base context.Context, p Port, serving *sync.WaitGroup
 	o.close = func() { _ = l.Close() }
 	serving.Go(func() {
 		defer close(o.ended)
-		g.acceptAll(base, guarded, p, serving)
+		acceptAll(base, guarded, serving, func(c net.Conn) { g.serveConn(base, c, p) })
 	})
 	return o, nil
 }
 
-// acceptAll serves the connections of a port until its listener is closed.
-func (g *Ingress) acceptAll(base context.Context, l net.Listener, p Port, serving *sync.WaitGroup) {
+// acceptAll serves the connections of a listener until it is closed.
+func acceptAll(base context.Context, l net.Listener, serving *sync.WaitGroup, serve func(net.Conn)) {
 	var pause time.Duration
 	for {
 		c, err := l.Accept()
@@ -116,30 +116,36 @@ func (g *Ingress) acceptAll(base context.Context, l net.Listener, p Port, servin
 			continue
 		}
 		pause = 0
-		serving.Go(func() { g.serveConn(base, c, p) })
+		serving.Go(func() { serve(c) })
 	}
 }
 
 func (g *Ingress) serveConn(base context.Context, client net.Conn, p Port) {
 	defer panics.Contain(panics.Stream, nil)
 	defer client.Close()
-	s := g.portService(p)
+	dial := func(s *service) (net.Conn, func(), error) { return s.dialAnyReplica(base) }
+	g.forwardConn(base, client, func() *service { return g.portService(p) }, dial, func(net.Conn) error { return nil })
+}
+
+// forwardConn joins a client with a replica of the current service. greet writes to the replica first.
+func (g *Ingress) forwardConn(base context.Context, client net.Conn, current func() *service, dial func(*service) (net.Conn, func(), error), greet func(net.Conn) error) {
+	s := current()
 	if s == nil {
 		return
 	}
 	began := time.Now()
-	replica, release, err := s.dialAnyReplica(base)
+	replica, release, err := dial(s)
 	for err != nil && g.awaitReplica(base, s, began) {
-		if s = g.portService(p); s == nil {
+		if s = current(); s == nil {
 			break
 		}
-		replica, release, err = s.dialAnyReplica(base)
+		replica, release, err = dial(s)
 	}
 	if err != nil {
 		if base.Err() == nil {
 			g.stats.countFailure(kindTCP)
 		}
-		g.log.Debug("connection failed", "port", p.Number, "err", err)
+		g.log.Debug("connection failed", "address", client.LocalAddr(), "err", err)
 		return
 	}
 	defer release()
@@ -149,7 +155,9 @@ func (g *Ingress) serveConn(base context.Context, client net.Conn, p Port) {
 		_ = replica.Close()
 	})
 	defer stop()
-	spliceConns(client, replica, g.cfg.Limits.Silence, g.cfg.Limits.Stall)
+	if greet(replica) == nil {
+		spliceConns(client, replica, g.cfg.Limits.Silence, g.cfg.Limits.Stall)
+	}
 }
 
 // spliceConns copies bytes both ways, and forwards half-closes. It returns when:

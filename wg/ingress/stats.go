@@ -115,7 +115,7 @@ func (c *counters) countResponse(status int, whole bool) {
 // Stats returns a snapshot of the counters.
 func (g *Ingress) Stats() Stats {
 	g.mu.Lock()
-	sites, wanted := len(g.sites), len(g.ports)
+	sites, wanted := len(g.sites)+len(g.guests), len(g.ports)
 	g.mu.Unlock()
 	c := g.stats
 	c.mu.Lock()
@@ -125,7 +125,7 @@ func (g *Ingress) Stats() Stats {
 		Sites: sites, Ports: open, Shut: max(wanted-open, 0), Open: maps.Clone(c.open)}
 }
 
-// Sites returns the sorted names of the served sites.
+// Sites returns the sorted names of the served sites, without those that are passed through.
 func (g *Ingress) Sites() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()

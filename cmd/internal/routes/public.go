@@ -184,7 +184,7 @@ func countDemand(specs []crdt.Spec) demand {
 	w := demand{map[ownedName]int{}, map[policy.Port]int{}}
 	for i := range specs {
 		w.names[ownedName{specs[i].Owner, specs[i].Name}]++
-		for _, p := range policy.PublicPorts(&specs[i]) {
+		for _, p := range policy.RawPorts(&specs[i]) {
 			w.ports[policy.ServedAs(&specs[i], p)]++
 		}
 	}
@@ -194,10 +194,9 @@ func countDemand(specs []crdt.Spec) demand {
 // uncontestedRoutes reports whether the instance has a site whose name no other instance asks for,
 // and returns the ports that no other instance asks for.
 func (w demand) uncontestedRoutes(spec *crdt.Spec) (site bool, ports []policy.Port) {
-	for _, p := range policy.PublicPorts(spec) {
-		if p.Proto == "tcp" && spec.Name != "" && w.names[ownedName{spec.Owner, spec.Name}] == 1 {
-			site = true
-		}
+	_, site = policy.SitePort(spec)
+	site = site && spec.Name != "" && w.names[ownedName{spec.Owner, spec.Name}] == 1
+	for _, p := range policy.RawPorts(spec) {
 		if p = policy.ServedAs(spec, p); w.ports[p] == 1 {
 			ports = append(ports, p)
 		}
@@ -215,7 +214,7 @@ func (u *URL) addNode(f ingressRecord) {
 func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []policy.Port, zone string) (out []string) {
 	name := spec.Name + "." + names.Label(spec.Owner) + "." + cmp.Or(f.domain, zone)
 	switch {
-	case !site:
+	case !site, spec.IsConfidential() && (f.https == 0 || !slices.Contains(plan.FeaturesOf(f.labels), plan.FeaturePassThrough)):
 	case f.https != 0:
 		out = append(out, "https://"+hostPort(name, f.https, 443))
 	case f.http != 0:

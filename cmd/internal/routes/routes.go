@@ -3,7 +3,8 @@
 // The first public TCP port of an instance, in the order of its pack, is a site. The site is named
 // <app>.<owner>.<zone> for each of the node's zones, where <owner> is names.Label of the owner's
 // key. It is also named <app>.<domain> for each of the node's domains. A public port within the
-// node's port range is served under its own number, or that of policy.ServedAs.
+// node's port range is served under its own number, or that of policy.ServedAs. The site of a
+// confidential instance is only passed through to its guests, and has no such port.
 //
 // Guarantees: nodes with the same view and configuration serve the same routes. A name that
 // contains an owner leads only to that owner's instance. Two instances with the same owner and name
@@ -104,8 +105,7 @@ func (b *builder) ownerPriority(owner stmt.Key) int {
 // addInstance adds an instance's routes. named reports whether its name is unique for its owner.
 func (b *builder) addInstance(spec *crdt.Spec, named bool) {
 	spec = new(policy.WithServedPorts(b.s, *spec))
-	ports := policy.PublicPorts(spec)
-	if len(ports) == 0 {
+	if len(policy.PublicPorts(spec)) == 0 {
 		return
 	}
 	replicas, changing := b.backendReplicas(spec), policy.IsChanging(b.s, *spec)
@@ -115,13 +115,19 @@ func (b *builder) addInstance(spec *crdt.Spec, named bool) {
 		}
 		return
 	}
-	site := slices.IndexFunc(ports, func(p policy.Port) bool { return p.Proto == "tcp" })
+	site, hasSite := policy.SitePort(spec)
 	switch {
-	case site < 0:
+	case !hasSite:
 	case !named:
 		b.addProblem("%s: two instances of its owner have that name", spec.Name)
 	case spec.Name != "":
-		service := ingress.Service{Port: ports[site].Number, Replicas: replicas, Changing: changing, Sticky: policy.IsSticky(spec, ports[site]), Owner: spec.Owner.String(), Instance: spec.ID}
+		service := ingress.Service{Port: site.Number, Replicas: replicas, Changing: changing, Sticky: policy.IsSticky(spec, site), Owner: spec.Owner.String(), Instance: spec.ID}
+		if spec.IsConfidential() {
+			service.Port, service.PassThrough = policy.SiteTLSPort, true
+			if slices.Contains(b.c.PriorityOwners, spec.Owner) {
+				service.Owner = "" // no limit on names
+			}
+		}
 		for _, zone := range b.c.Zones {
 			b.out.Sites[spec.Name+"."+names.Label(spec.Owner)+"."+zone] = service
 		}
@@ -134,7 +140,7 @@ func (b *builder) addInstance(spec *crdt.Spec, named bool) {
 			b.out.Sites[name] = service
 		}
 	}
-	for _, inner := range ports {
+	for _, inner := range policy.RawPorts(spec) {
 		p := policy.ServedAs(spec, inner)
 		if p.Number < b.c.Low || p.Number > b.c.High {
 			continue

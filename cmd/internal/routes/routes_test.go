@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg/ingress"
@@ -32,6 +33,22 @@ func (w *world) add(id, name string, owner int, expose string, nodes ...int) {
 	w.specs = append(w.specs, crdt.Spec{ID: id, Name: name, Owner: key('o', owner), Replicas: 2, Expose: strings.Split(expose, ", ")})
 	for slot, n := range nodes {
 		w.claims = append(w.claims, crdt.Claim{Node: key('n', n), Instance: id, Owner: key('o', owner), Slot: slot, Generation: 1, Ready: true})
+	}
+}
+
+func TestAConfidentialSiteIsOnlyPassedThrough(t *testing.T) {
+	w := &world{}
+	w.add("i", "web", 1, "80/tcp public, 81/tcp public", 1)
+	w.specs[0].Grant = &crdt.Grant{}
+	d, _ := Build(w, Config{Domains: []string{"example"}, Low: 1, High: 65535})
+	if site := d.Sites["web.example"]; !site.PassThrough || site.Port != policy.SiteTLSPort || len(d.Ports) != 1 || d.Ports[ingress.Port{Network: "tcp", Number: 81}].Port != 81 {
+		t.Errorf("%+v", d)
+	}
+	for features, want := range map[string]int{"": 0, plan.OwnFeatures: 1} {
+		node := crdt.Node{Labels: map[string]string{labelDomain: "example", labelHTTP: "80", labelHTTPS: "443", labelPorts: "80-80", plan.FeaturesLabel: features}}
+		if urls := PublicURLs(w, []crdt.Node{node}, "zone")["i"]; len(urls) != want {
+			t.Errorf("an ingress with the features %q has the URLs %v", features, urls)
+		}
 	}
 }
 
