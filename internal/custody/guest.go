@@ -239,6 +239,16 @@ func (g *Guest) Evidence() (e Evidence, key ed25519.PrivateKey, ok bool) {
 	return g.evidence, g.private, !g.evidence.Node.IsZero()
 }
 
+// Statements returns the signed statements of View, in an order in which they apply. Do not modify them.
+func (g *Guest) Statements() [][]byte {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.known == nil {
+		return nil
+	}
+	return slices.Clone(g.known.state.Held())
+}
+
 // View returns the statements that the guest has verified, or nil before it knows its launch.
 func (g *Guest) View() *crdt.View {
 	g.mu.Lock()
