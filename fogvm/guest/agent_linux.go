@@ -79,28 +79,45 @@ func newAgent(log *slog.Logger, mesh Mesh) *agent {
 	return a
 }
 
-// run serves the host until the host or the power button requests a shutdown or reboot.
-func (a *agent) run(ctx context.Context) (Power, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+// hostLink connects an agent to its host. serve then runs until ctx or the connection ends.
+type hostLink func(*agent) (serve func(ctx context.Context) error, err error)
+
+// SystemInfo returns the hello of this system, without marks.
+func SystemInfo() Info {
+	return Info{Version: Version, Kernel: kernelRelease(), CPUs: runtime.NumCPU(), UptimeMillis: uptimeMillis()}
+}
+
+// linkByPort is the hostLink of an ordinary guest, which obeys whoever has the other end of its virtio port.
+func linkByPort(a *agent) (func(context.Context) error, error) {
 	port, err := openPort(10 * time.Second)
 	if err != nil {
-		return Power{}, err
+		return nil, err
 	}
-	info := Info{Version: Version, Kernel: kernelRelease(), CPUs: runtime.NumCPU(), UptimeMillis: uptimeMillis()}
-	mark := newMark()
+	info, mark := SystemInfo(), newMark()
 	switch {
 	case a.isSuccessor:
 		if mark, err = rejoinHost(port); err != nil {
-			return Power{}, err
+			return nil, err
 		}
 	case a.systemd != nil:
 		a.systemd.mark = hex.EncodeToString(mark)
-	default:
-		go a.handleSignals(ctx)
 	}
 	if info.HostMark = hostMarkOf(mark); a.systemd != nil {
 		info.Mark = hex.EncodeToString(mark)
+	}
+	return func(ctx context.Context) error { return serveHosts(ctx, port, info, a.statuses, a) }, nil
+}
+
+// run serves the host until the host or the power button requests a shutdown or reboot.
+func (a *agent) run(ctx context.Context, link hostLink) (Power, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	serve, err := link(a)
+	if err != nil {
+		return Power{}, err
+	}
+	if a.systemd == nil {
+		go a.handleSignals(ctx)
 	}
 	a.watchMemory(ctx)
 	go a.procs.run(ctx)
@@ -108,7 +125,7 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 	go a.trimRegularly(ctx)
 	go watchPowerButton(ctx, func() { a.requestPower(Power{}) })
 	lost := make(chan error, 1)
-	go func() { lost <- serveHosts(ctx, port, info, a.statuses, a) }()
+	go func() { lost <- serve(ctx) }()
 	select {
 	case p := <-a.power:
 		a.stopPrograms(p)
@@ -160,12 +177,16 @@ func (a *agent) handleControl(m toGuest) {
 		}
 		go a.services.Load().updateAccess()
 	case m.Time != 0:
-		if err := stepClock(time.Unix(0, m.Time)); err != nil {
+		if err := StepClock(time.Unix(0, m.Time)); err != nil {
 			a.log.Error("set time", "err", err)
 		}
 	case m.Locate != nil:
 		if a.mesh != nil {
 			a.mesh.Locate(*m.Locate)
+		}
+	case m.Statements != nil:
+		if mesh, ok := a.mesh.(MeshLearner); ok {
+			mesh.Learn(m.Statements)
 		}
 	case m.Start:
 		wakeup.Send(a.mayStart)
@@ -255,6 +276,9 @@ func (a *agent) applyConfig(cfg Config) error {
 	case cfg.Mesh == nil || a.mesh == nil:
 	case cfg.Image != "":
 		a.joinMeshFirst(cfg)
+	case behindGate: // the gate denies the mesh's names, so programs must not ask it first
+		LoadModules("/", "wireguard")
+		a.joinMesh(cfg)
 	default:
 		a.workers.Go(func() { a.joinMesh(cfg) })
 	}
@@ -356,7 +380,11 @@ func (a *agent) stopPrograms(p Power) {
 	})
 	a.stopApp()
 	a.workers.Wait()
-	if a.systemd == nil {
+	switch {
+	case a.systemd != nil:
+	case behindGate && a.mayStart == nil:
+		endAllButGate(2 * time.Second)
+	default:
 		endAllProcesses(2 * time.Second)
 	}
 	unix.Sync()

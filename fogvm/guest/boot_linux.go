@@ -73,6 +73,9 @@ func loadModule(path string) error {
 
 // findDisks maps serial to device for the virtio disks whose driver is up. sys is the sysfs mount.
 func findDisks(sys string) (map[string]string, error) {
+	if behindGate {
+		return findMappedDisks(sys)
+	}
 	serials, err := filepath.Glob(filepath.Join(sys, "block/vd*/serial"))
 	if err != nil {
 		return nil, err
@@ -165,14 +168,13 @@ func mountLayers(found map[string]string) (layers layerMounts, err error) {
 // mountRoot stacks the layers under the writable disk at newRoot. It first cleans up after the
 // previous boot, while nothing uses the disk. A failed cleanup does not stop the boot.
 func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error {
-	if err := mountAt(found[DiskSerial], diskMount, "ext4", unix.MS_NOATIME, ""); err != nil {
+	if err := mountWritable(found[DiskSerial], diskMount, 0, log); err != nil {
 		return err
 	}
-	if err := growFileSystem("/sys", found[DiskSerial], diskMount); err != nil {
-		log.Warn("cannot enlarge the disk's file system", "err", err)
-	}
-	if err := diskReserve.release("/sys", found[DiskSerial]); err != nil {
-		log.Warn("cannot use the disk's reserve; a full disk may not boot", "err", err)
+	if !behindGate {
+		if err := diskReserve.release("/sys", found[DiskSerial]); err != nil {
+			log.Warn("cannot use the disk's reserve; a full disk may not boot", "err", err)
+		}
 	}
 	upper, work := filepath.Join(diskMount, "upper"), filepath.Join(diskMount, "work")
 	for _, d := range []string{upper, work} {
@@ -187,6 +189,20 @@ func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error
 		log.Warn("cannot remove compiled files of earlier layers", "err", err)
 	}
 	return mountOverlay(lowers, upper, work, newRoot)
+}
+
+// mountWritable mounts a writable disk, and enlarges its file system to the device.
+func mountWritable(device, at string, flags uintptr, log *slog.Logger) error {
+	if behindGate { // which has enlarged it, and keeps it mounted
+		return mountAt(device, at, "btrfs", unix.MS_NOATIME|flags, "")
+	}
+	if err := mountAt(device, at, "ext4", unix.MS_NOATIME|flags, ""); err != nil {
+		return err
+	}
+	if err := growFileSystem("/sys", device, at); err != nil {
+		log.Warn("cannot enlarge the disk's file system", "at", at, "err", err)
+	}
+	return nil
 }
 
 func mountOverlay(lowers []string, upper, work, at string) error {

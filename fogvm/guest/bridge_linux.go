@@ -25,6 +25,9 @@ import (
 // without a bridge card, and only logs a failure.
 func (a *agent) joinBridge(cfg Config) {
 	defer panics.Contain(panics.Guest, nil)
+	if behindGate {
+		return
+	}
 	var mesh netip.Prefix
 	if cfg.Mesh != nil {
 		mesh = cfg.Mesh.Full().Prefix4

@@ -52,6 +52,9 @@ type Config struct {
 	run.Settings // shared with the Formfile and the pack
 }
 
+// isLocked reports whether the release shuts its owner out too.
+func (c *Config) isLocked() bool { return c.Confidential == run.ConfidentialLocked }
+
 // Hold tells why a guest must not run its app yet.
 type Hold struct {
 	Code   codes.Code `json:"code"`

@@ -23,7 +23,7 @@ func (a *agent) mountVolumes(cfg Config) error {
 		return a.volumes.mountFolders(cfg.Volumes, cfg.Data)
 	}
 	if cfg.Task == nil || len(cfg.Data.Seeds)+len(cfg.Data.Views) == 0 {
-		return a.volumes.mountAll(cfg.Volumes, cfg.Data)
+		return a.volumes.mountAll(cfg.Volumes, cfg.Data, volumeFlags(cfg.Settings))
 	}
 	const onDisk = diskHome + "/volumes"
 	if err := os.MkdirAll(onDisk, 0o700); err != nil {

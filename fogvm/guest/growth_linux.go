@@ -70,10 +70,18 @@ func fillGrownDisk(ctx context.Context, serial, size string) error {
 	return growFileSystem("/sys", found[serial], dir)
 }
 
+// isWritableDisk reports whether a file system is of the kind that this guest's writable disks have.
+func isWritableDisk(st *unix.Statfs_t) bool {
+	if behindGate {
+		return uint32(st.Type) == unix.BTRFS_SUPER_MAGIC
+	}
+	return st.Type == unix.EXT4_SUPER_MAGIC
+}
+
 // measureDiskUse returns the usage of the file system at dir, or zero if that is unknown.
 func measureDiskUse(dir string) DiskUse {
 	var st unix.Statfs_t
-	if err := unix.Statfs(dir, &st); err != nil || st.Type != unix.EXT4_SUPER_MAGIC {
+	if err := unix.Statfs(dir, &st); err != nil || !isWritableDisk(&st) {
 		return DiskUse{} // the boot failed before the disk was mounted
 	}
 	return newDiskUse(st.Blocks*uint64(st.Bsize), st.Bavail*uint64(st.Bsize))

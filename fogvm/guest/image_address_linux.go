@@ -5,7 +5,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"sync"
 
@@ -29,10 +28,7 @@ type hostAddress struct {
 
 // joinMeshFirst joins the mesh before an image's program starts and looks its host name up.
 func (a *agent) joinMeshFirst(cfg Config) {
-	if base, err := os.Open(toolboxRoot); err == nil { // otherwise the kernel calls modprobe, which is slower
-		newPreloader(base, 0).loadModule("wireguard")
-		base.Close()
-	}
+	LoadModules(toolboxRoot, "wireguard")
 	a.joinMesh(cfg)
 	a.address.Store(&hostAddress{name: kernelHostname(cfg.Hostname), extra: cfg.Hosts, reserved: netip.PrefixFrom(cfg.Mesh.Full().Prefix4.Addr(), 24), relays: portRelays{}})
 	a.syncAddress()

@@ -57,7 +57,7 @@ func Init(mesh func(dir string, log *slog.Logger) Mesh) {
 			a.updateCondition(func(c *condition) { c.configErr = fmt.Errorf("guest could not boot: %w", failed) })
 		}
 		log.Info("agent up", "uptime_ms", uptimeMillis())
-		power, err = a.run(context.Background())
+		power, err = a.run(context.Background(), linkByPort)
 	}
 	if err != nil {
 		log.Error("agent", "err", err)
@@ -76,16 +76,8 @@ func isProgram(path string) bool {
 
 // boot leaves the initramfs, mounts the root file system and configures the network.
 func boot(log *slog.Logger) error {
-	if err := mountKernel(); err != nil {
+	if err := prepareInit(log); err != nil {
 		return err
-	}
-	if err := os.Setenv("PATH", defaultPath); err != nil {
-		return err
-	}
-	// The limit that systemd gives its services.
-	limit := &unix.Rlimit{Cur: 1024, Max: 524288}
-	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, limit); err != nil {
-		log.Warn("raise file limit", "err", err)
 	}
 	modules := loadModules()
 	var wake Wake
@@ -103,6 +95,24 @@ func boot(log *slog.Logger) error {
 	if modules != nil {
 		log.Warn("modules", "err", modules)
 	}
+	return enterRoot(found, layers, log)
+}
+
+// prepareInit gives process 1 the kernel's file systems, its PATH and its limits.
+func prepareInit(log *slog.Logger) error {
+	if err := mountKernel(); err != nil {
+		return err
+	}
+	// The limit that systemd gives its services.
+	limit := &unix.Rlimit{Cur: 1024, Max: 524288}
+	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, limit); err != nil {
+		log.Warn("raise file limit", "err", err)
+	}
+	return os.Setenv("PATH", defaultPath)
+}
+
+// enterRoot is the part of the boot that needs the disks. It mounts the layers unless a template has.
+func enterRoot(found map[string]string, layers layerMounts, log *slog.Logger) (err error) {
 	if layers.root == nil {
 		if layers, err = mountLayers(found); err != nil {
 			return err

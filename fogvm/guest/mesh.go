@@ -71,6 +71,13 @@ type MeshWaiter interface {
 	Await(ctx context.Context) error
 }
 
+// MeshLearner is the Mesh of a confidential guest.
+type MeshLearner interface {
+	// Learn adds statements that the guest's gate has verified, so that the host cannot show the mesh
+	// older ones. They belong to no round. It may be called before Start.
+	Learn(statements [][]byte)
+}
+
 // MeshMover is a Mesh that follows its VM in a live move.
 type MeshMover interface {
 	// LeaveNode says that another node runs the guest now. The guest keeps its addresses, names and

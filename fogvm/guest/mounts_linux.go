@@ -51,7 +51,11 @@ func applyMounts(s run.Settings, user account) error {
 		if !m.ReadOnly {
 			continue
 		}
-		if err := unix.Mount("", m.Path, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY, ""); err != nil {
+		flags := uintptr(unix.MS_REMOUNT | unix.MS_BIND | unix.MS_RDONLY)
+		if m.Kind == mountVolume {
+			flags |= volumeFlags(s) // a remount clears the flags that it does not name
+		}
+		if err := unix.Mount("", m.Path, "", flags, ""); err != nil {
 			return fmt.Errorf("make %s read-only: %w", m, err)
 		}
 	}

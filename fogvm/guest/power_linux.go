@@ -114,8 +114,8 @@ func powerOff(p Power) error {
 	return unix.Reboot(how)
 }
 
-// stepClock corrects a clock that is off by more than scheduling noise.
-func stepClock(now time.Time) error {
+// StepClock corrects a clock that is off by more than scheduling noise.
+func StepClock(now time.Time) error {
 	if off := time.Since(now); off > -500*time.Millisecond && off < 500*time.Millisecond {
 		return nil
 	}

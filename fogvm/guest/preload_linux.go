@@ -11,6 +11,7 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -182,6 +183,17 @@ func (r *preloader) readFolder(tree, folder string) {
 	}
 }
 
+// LoadModules loads kernel modules from the system at root. Otherwise the kernel calls modprobe,
+// which is slower. A failure shows when a module is used.
+func LoadModules(root string, names ...string) {
+	if base, err := os.Open(root); err == nil {
+		for _, name := range names {
+			newPreloader(base, 0).loadModule(name)
+		}
+		base.Close()
+	}
+}
+
 // loadModule loads a kernel module of the root, with its dependencies.
 func (r *preloader) loadModule(name string) {
 	folder := path.Join("/lib/modules", kernelRelease())
@@ -195,6 +207,9 @@ func (r *preloader) loadModule(name string) {
 		return
 	}
 	for _, file := range moduleLoadOrder(string(dependencies), name) {
+		if _, err := os.Stat("/sys/module/" + strings.TrimSuffix(path.Base(file), ".ko") + "/initstate"); err == nil {
+			continue // the kernel would read it and check its signature again
+		}
 		f, _, ok := r.openFile(path.Join(folder, file))
 		if !ok {
 			return

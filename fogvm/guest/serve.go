@@ -82,6 +82,14 @@ func serveStream(ctx context.Context, stream net.Conn, info Info, statuses <-cha
 		h.serveLogs(ctx, stream)
 	case streamMesh:
 		h.serveMesh(ctx, stream)
+	case streamCustody:
+		if gate, ok := h.(gateFront); ok {
+			gate.ServeCustody(ctx, stream)
+		}
+	case streamOwner:
+		if gate, ok := h.(gateFront); ok {
+			gate.ServeOwner(ctx, stream)
+		}
 	}
 }
 

@@ -55,7 +55,7 @@ func (a *agent) mountServices(cfg Config) error {
 	if len(cfg.Volumes) == 0 {
 		return os.MkdirAll(volumesHome, 0o700)
 	}
-	if err := a.volumes.mountDisk(); err != nil {
+	if err := a.volumes.mountDisk(volumeFlags(cfg.Settings)); err != nil {
 		return err
 	}
 	for _, v := range cfg.Volumes {

@@ -46,12 +46,7 @@ func newServiceNetwork(cfg Config) (*serviceNetwork, error) {
 	if cfg.Mesh != nil {
 		n.mesh = cfg.Mesh.Full().Prefix4
 	}
-	if base, err := os.Open(toolboxRoot); err == nil { // otherwise the kernel calls modprobe, which is slower
-		for _, module := range []string{"veth", "nft_chain_nat", "nft_nat", "nft_masq", "nft_ct"} {
-			newPreloader(base, 0).loadModule(module)
-		}
-		base.Close()
-	}
+	LoadModules(toolboxRoot, "veth", "nft_chain_nat", "nft_nat", "nft_masq", "nft_ct")
 	var names []string
 	for _, s := range cfg.Services {
 		names = append(names, s.Name)

@@ -40,6 +40,13 @@ func (r serviceRules) install() error {
 		incoming(matchPort(p.udp, p.port), translate(expr.NATTypeDestNAT, p.to.Addr(), p.to.Port()))
 	}
 
+	if behindGate { // which dials the owner's ports from inside
+		local := t.addChain("local", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest)
+		for _, p := range r.ports {
+			local(matchAddress(destinationOffset, hostPrefix(Address)), matchPort(p.udp, p.port), translate(expr.NATTypeDestNAT, p.to.Addr(), p.to.Port()))
+		}
+	}
+
 	outgoing := t.addChain("outgoing", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
 	outgoing(toService, accept)
 	if r.mesh.IsValid() { // that interface also has the resolver's address

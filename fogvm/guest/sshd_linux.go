@@ -11,6 +11,9 @@ var errNoSSHD = errors.New("the root filesystem has no /usr/sbin/sshd")
 
 // startSSH installs the host key, and keeps sshd running.
 func (a *agent) startSSH(cfg Config, env environment) error {
+	if cfg.isLocked() {
+		return nil
+	}
 	if cfg.Image != "" {
 		return a.startImageSSH(cfg)
 	}

@@ -82,6 +82,9 @@ func systemdFiles(cfg Config, env environment, generators []string) map[string]s
 	for _, unit := range maskedUnits {
 		files["system/"+unit] = ""
 	}
+	if cfg.isLocked() {
+		files["system/ssh.service"], files["system/ssh.socket"] = "", ""
+	}
 	for _, g := range generators {
 		if strings.HasPrefix(g, "systemd-") && !slices.Contains(keptGenerators, g) {
 			files["system-generators/"+g] = ""

@@ -93,6 +93,10 @@ func copyProgram(to string) error {
 
 // RunBesideSystemd is the main function of the agent when systemd is process 1. It does not return.
 func RunBesideSystemd(mesh func(dir string, log *slog.Logger) Mesh) {
+	runBesideSystemd(mesh, linkByPort)
+}
+
+func runBesideSystemd(mesh func(dir string, log *slog.Logger) Mesh, link hostLink) {
 	log := consoleLogger()
 	a := newAgent(log, mesh(meshHome, log))
 	a.systemd = &systemd{procs: a.procs, log: log}
@@ -107,7 +111,7 @@ func RunBesideSystemd(mesh func(dir string, log *slog.Logger) Mesh) {
 		log.Error("orphans", "err", err)
 	}
 	log.Info("agent up", "uptime_ms", uptimeMillis())
-	if _, err := a.run(context.Background()); err != nil {
+	if _, err := a.run(context.Background(), link); err != nil {
 		log.Error("agent", "err", err)
 	}
 	os.Exit(1) // systemd starts a successor
@@ -363,7 +367,9 @@ func (j *journal) Write(p []byte) (int, error) {
 
 // FinishShutdown is the main function of form-guest when systemd has stopped everything except the agent,
 // and hands process 1 back. It kills the agent, unmounts the disks, and powers off or reboots.
-func FinishShutdown(verb string) {
+func FinishShutdown(verb string) { finishShutdown(verb, powerOff) }
+
+func finishShutdown(verb string, powerOff func(Power) error) {
 	log := consoleLogger()
 	killRemaining(2 * time.Second)
 	unix.Sync()

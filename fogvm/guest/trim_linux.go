@@ -33,7 +33,7 @@ func (a *agent) forEachDisk(f func(dir string) error) (err error) {
 	for _, dir := range []string{a.volumes.home, diskHome} {
 		var st unix.Statfs_t
 		switch statErr := unix.Statfs(dir, &st); {
-		case statErr == nil && st.Type == unix.EXT4_SUPER_MAGIC:
+		case statErr == nil && isWritableDisk(&st):
 			err = errors.Join(err, f(dir))
 		case !errors.Is(statErr, fs.ErrNotExist):
 			err = errors.Join(err, statErr)
@@ -45,6 +45,9 @@ func (a *agent) forEachDisk(f func(dir string) error) (err error) {
 // trimDisk returns the free blocks of the file system at dir to the host. The blocks of a deleted
 // file are free only after the next commit of the journal.
 func trimDisk(dir string) error {
+	if behindGate {
+		return nil // btrfs discards what it frees; a trim would mark all its free space as changed
+	}
 	f, err := os.Open(dir)
 	if err != nil {
 		return err

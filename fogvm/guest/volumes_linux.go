@@ -36,17 +36,25 @@ type volumes struct {
 }
 
 // mountAll mounts each volume. A new volume starts with the root's files at its path.
-func (v volumes) mountAll(list []run.Volume, data run.Data) error {
+func (v volumes) mountAll(list []run.Volume, data run.Data, flags uintptr) error {
 	if len(list) == 0 {
 		return nil
 	}
-	if err := v.mountDisk(); err != nil {
+	if err := v.mountDisk(flags); err != nil {
 		return err
 	}
 	return v.mountFolders(list, data)
 }
 
-func (v volumes) mountDisk() error {
+// volumeFlags returns the mount flags of the volumes. A locked release runs only the programs of its pack.
+func volumeFlags(s run.Settings) uintptr {
+	if s.Confidential == run.ConfidentialLocked {
+		return unix.MS_NOEXEC | unix.MS_NOSUID | unix.MS_NODEV
+	}
+	return 0
+}
+
+func (v volumes) mountDisk(flags uintptr) error {
 	found, err := findDisks("/sys")
 	if err != nil {
 		return fmt.Errorf("volumes: %w", err)
@@ -55,14 +63,11 @@ func (v volumes) mountDisk() error {
 	if device == "" {
 		return errors.New("the node gave the VM no volume disk; upgrade formd on that node")
 	}
-	if err := mountAt(device, v.home, "ext4", unix.MS_NOATIME, ""); err != nil {
+	if err := mountWritable(device, v.home, flags, v.log); err != nil {
 		return fmt.Errorf("volumes: %w", err)
 	}
 	if err := os.Chmod(v.home, 0o700); err != nil {
 		return err
-	}
-	if err := growFileSystem("/sys", device, v.home); err != nil {
-		v.log.Warn("cannot enlarge the volume disk's file system", "err", err)
 	}
 	if err := v.finishRestore(); err != nil {
 		return fmt.Errorf("restore volumes: %w", err)

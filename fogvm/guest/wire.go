@@ -56,6 +56,8 @@ type toGuest struct {
 	Start     bool      `json:"start,omitempty"` // lets the program of a Service start
 	// Locate replaces the known locations of peers. They are unverified hints.
 	Locate *[]Location `json:"locate,omitempty"`
+	// Statements come from a gate; see MeshLearner.
+	Statements [][]byte `json:"statements,omitempty"`
 }
 
 // toHost is a control message from the guest; one field is set.

@@ -61,6 +61,7 @@ type Mesh struct {
 	image     bool // the guest runs a container image
 	endpoints map[wg.Key]netip.AddrPort
 	stream    net.Conn // the current update stream
+	learned   [][]byte // from Learn, until a verifier has them
 
 	// Set by Start. mu guards verifier, savedHash, refused, lastRefusal and lastProblem.
 	pin         Pin
@@ -124,6 +125,10 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 		return "", err
 	}
 	verifier := NewVerifier(pin)
+	verifier.guarded = cfg.Confidential != ""
+	m.mu.Lock()
+	m.applyLearned(verifier) // first, because the saved statements may fill the verifier
+	m.mu.Unlock()
 	if err := m.loadStatements(verifier); err != nil {
 		return "", err
 	}
@@ -145,6 +150,7 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 	m.pin, m.public, m.space, m.dev, m.peers, m.problem, m.verifier = pin, key.PublicKey(), space, dev, peers, problem, verifier
 	m.image, m.hint = cfg.Image != "", crdt.Home{Node: cfg.Mesh.Home, Address: cfg.Mesh.HomeAddress}
 	m.beside = cfg.Mesh.Beside
+	m.applyLearned(verifier)
 	m.names, m.savedHash = names, hashStatements(verifier.Lasting())
 	m.configurePeers()
 	m.mu.Unlock()

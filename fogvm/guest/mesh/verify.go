@@ -34,6 +34,7 @@ var (
 // Verifier derives the guest's peers from signed statements. It is pure, and for one goroutine.
 type Verifier struct {
 	pin       Pin
+	guarded   bool // the guest is confidential; see admitsPeer
 	state     *crdt.State
 	bytes     int  // upper bound for the size of state
 	full      bool // until the round ends
@@ -74,6 +75,10 @@ func (v *Verifier) Tell(raw []byte) error {
 	if err != nil {
 		return err
 	}
+	return v.applyStatement(raw, st)
+}
+
+func (v *Verifier) applyStatement(raw []byte, st *stmt.Statement) error {
 	if !crdt.Concerns(st, v.pin.Owner) {
 		return fmt.Errorf("%w: a %s statement of %s", ErrUnwanted, st.Kind, st.Author)
 	}
@@ -202,15 +207,25 @@ func (v *Verifier) Own() (crdt.Claim, bool) {
 	return crdt.Claim{}, false
 }
 
-func (v *Verifier) currentView() roundView { return roundView{v.state.View(), v.claims} }
+func (v *Verifier) currentView() roundView {
+	view := roundView{View: v.state.View(), claims: v.claims}
+	if v.guarded {
+		view.guarded = v.pin.Instance
+	}
+	return view
+}
 
 // roundView is a View that has only the claims of the last round's set.
 type roundView struct {
 	*crdt.View
-	claims map[claimVersion]bool
+	claims  map[claimVersion]bool
+	guarded string // the guest's instance, if that is confidential
 }
 
 func (b roundView) Claims(instance string) []crdt.Claim {
+	if b.guarded != "" && !admitsPeer(b.View, b.guarded, instance) {
+		return nil
+	}
 	var out []crdt.Claim
 	for _, c := range b.View.Claims(instance) {
 		if b.claims[claimVersion{c.Node, c.Epoch, c.Seq}] {
