@@ -23,13 +23,13 @@ endif
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1	\2/p' $(MAKEFILE_LIST)
 
-build: guest ## build form, formd and form-guest into bin/; DEBUG=1 for a debugger, QUICK=1 unoptimised
+build: guest ## build form, formd and the guests' programs into bin/; DEBUG=1 for a debugger, QUICK=1 unoptimised
 	$(GOBUILD) -o bin/ ./cmd/form ./cmd/formd
 
-# form-guest is static, so it needs no C compiler.
+# The guests' programs are static, so they need no C compiler.
 guest:
 	@mkdir -p bin
-	CGO_ENABLED=0 $(GOBUILD) -ldflags '-s -w' -o bin/ ./cmd/form-guest
+	CGO_ENABLED=0 $(GOBUILD) -ldflags '-s -w' -o bin/ ./cmd/form-guest ./cmd/form-guest-confidential
 
 # scripts/prepare.sh calls this target and sets OUT.
 assemble:

@@ -21,5 +21,7 @@ go run ./scripts/modproxy "$proxy" "$version"
 cd "$proxy" # outside the checkout, like a user
 GOBIN=$dir GOPROXY="file://$proxy,$(go env GOPROXY)" GONOSUMDB=$module \
 	go install "$module/cmd/form@$version" "$module/cmd/formd@$version" "$module/cmd/form-guest@$version"
+CGO_ENABLED=0 GOBIN=$dir GOPROXY="file://$proxy,$(go env GOPROXY)" GONOSUMDB=$module \
+	go install "$module/cmd/form-guest-confidential@$version"
 "$dir/form" version >&2
 echo "install: ok"

@@ -22,7 +22,7 @@ if ! command -v go >/dev/null; then
 	installing=
 fi
 # Go fetches as many modules at once as it has threads.
-GOMAXPROCS=8 CGO_ENABLED=1 go list -deps ./cmd/form ./cmd/formd ./cmd/form-guest >/dev/null 2>"$CACHE/modules.log" &
+GOMAXPROCS=8 CGO_ENABLED=1 go list -deps ./cmd/form ./cmd/formd ./cmd/form-guest ./cmd/form-guest-confidential >/dev/null 2>"$CACHE/modules.log" &
 fetching=$!
 # apt and the base are long sequential jobs, so the compiler gets a lower priority.
 compile() { nice make -s "$@" 2> >(grep -v '^go: downloading' >&2); }

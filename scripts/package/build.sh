@@ -25,7 +25,7 @@ export VERSION ARCH QEMU
 
 root=$ROOT/dist/root
 rm -rf "$ROOT/dist"
-install -Dm 755 -t "$root/usr/bin" bin/form bin/formd bin/form-guest
+install -Dm 755 -t "$root/usr/bin" bin/form bin/formd bin/form-guest bin/form-guest-confidential
 install -Dm 755 -t "$root/usr/lib/formation" scripts/package/apparmor.sh scripts/validate_network_config.sh
 install -Dm 644 -t "$root/usr/lib/formation" scripts/validate_network_config_fix.sh
 install -Dm 644 -t "$root/usr/lib/systemd/system" scripts/package/*.service

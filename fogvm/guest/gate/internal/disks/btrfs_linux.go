@@ -1,0 +1,173 @@
+package disks
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"sync"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// From linux/btrfs.h and linux/fs.h.
+const (
+	ioctlResize    = 0x50009403
+	ioctlWaitSync  = 0x40089416
+	ioctlStartSync = 0x80089418
+	ioctlInfo      = 0x8400941f
+
+	infoChecksum, infoGeneration = 1, 2 // flags of ioctlInfo
+	checksumSHA256               = 2
+	noCompression                = 0x400 // FS_NOCOMP_FL
+)
+
+// mountOptions make btrfs discard the space of deleted files, a few minutes later.
+const mountOptions = "discard=async"
+
+// Mounted is a disk in use. It is safe for concurrent use.
+type Mounted struct {
+	disk *Disk
+	top  *os.File
+
+	mu     sync.Mutex
+	marked uint64
+}
+
+// Mount formats the disk if it is blank, mounts it for good, and marks it. base is the folder from MapLayers.
+func (d *Disk) Mount(at, base string, log *slog.Logger) (_ *Mounted, err error) {
+	defer func() {
+		if err != nil {
+			err = d.describe(err)
+		}
+	}()
+	table := fmt.Sprintf("aes-xts-plain64 %x 0 %s %d 3 allow_discards sector_size:%d iv_large_sectors", d.header.Key, d.path, headerArea/512, sectorSize)
+	device, err := mapDevice(string(d.role), "crypt", table, d.size, 0)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.format(func() error { return makeBtrfs(device, base) }); err != nil {
+		return nil, fmt.Errorf("format it: %w", err)
+	}
+	// Read-only first: each write would raise the generation of a disk that the host has just swapped in.
+	if err := mountAt(device, at, "btrfs", unix.MS_RDONLY|unix.MS_NOATIME, mountOptions); err != nil {
+		return nil, fmt.Errorf("its file system is damaged: %w", err)
+	}
+	m := &Mounted{disk: d}
+	if m.top, err = os.Open(at); err != nil {
+		return nil, err
+	}
+	if err := m.checkMounted(); err != nil {
+		return nil, err
+	}
+	if err := unix.Mount("", at, "", unix.MS_REMOUNT|unix.MS_NOATIME, mountOptions); err != nil {
+		return nil, fmt.Errorf("make it writable: %w", err)
+	}
+	if err := errors.Join(m.grow(), m.keepChecksums()); err != nil {
+		log.Warn("cannot prepare a disk; it may be full", "disk", d.role, "err", err)
+	}
+	if err := d.seal(); err != nil {
+		return nil, err
+	}
+	return m, m.Mark()
+}
+
+func makeBtrfs(device, base string) error {
+	mkfs := &exec.Cmd{
+		Path: "/usr/lib/formation/mkfs.btrfs", Dir: "/", Env: []string{}, SysProcAttr: &syscall.SysProcAttr{Chroot: base},
+		Args: []string{"mkfs.btrfs", "--quiet", "--force", "--nodiscard", "--metadata", "single", "--csum", "sha256", "--sectorsize", "4096", device},
+	}
+	if output, err := mkfs.CombinedOutput(); err != nil {
+		return fmt.Errorf("mkfs.btrfs: %w: %s", err, bytes.TrimSpace(output))
+	}
+	return nil
+}
+
+// checkMounted makes sure that the kernel has read what Inspect has accepted.
+func (m *Mounted) checkMounted() error {
+	info := struct { // struct btrfs_ioctl_fs_info_args
+		_, devices     uint64
+		id             [16]byte
+		_              [3]uint32
+		checksum, _    uint16
+		flags, current uint64
+		_              [960]byte
+	}{flags: infoChecksum | infoGeneration}
+	if err := ioctl(m.top, ioctlInfo, unsafe.Pointer(&info)); err != nil {
+		return fmt.Errorf("read its generation: %w", err)
+	}
+	// Even a read-only mount replays the log of a crash, and each commit adds a generation.
+	id := info.id[:]
+	stats, err := os.ReadFile(fmt.Sprintf("/sys/fs/btrfs/%x-%x-%x-%x-%x/commit_stats", id[:4], id[4:6], id[6:8], id[8:10], id[10:]))
+	var commits uint64
+	if err == nil {
+		_, err = fmt.Sscanf(string(stats), "commits %d", &commits)
+	}
+	switch {
+	case err != nil:
+		return errors.New("the kernel does not count its commits") // err would name the file system
+	case info.devices != 1 || info.checksum != checksumSHA256:
+		return errors.New("its file system has other devices or checksums than the guest gave it")
+	case info.current < m.disk.found.Generation+commits:
+		return errors.New("the host has replaced it with an older one during the boot")
+	}
+	return nil
+}
+
+// grow enlarges the file system to its device.
+func (m *Mounted) grow() error {
+	var args struct { // struct btrfs_ioctl_vol_args
+		_    int64
+		size [4088]byte
+	}
+	copy(args.size[:], "max")
+	return ioctl(m.top, ioctlResize, unsafe.Pointer(&args))
+}
+
+// keepChecksums makes chattr +C fail, with which programs such as journald turn checksums off. btrfs refuses
+// that flag beside "no compression", which every new file inherits.
+func (m *Mounted) keepChecksums() error {
+	flags, err := unix.IoctlGetUint32(int(m.top.Fd()), unix.FS_IOC_GETFLAGS)
+	if err != nil || flags&noCompression != 0 {
+		return err
+	}
+	return unix.IoctlSetPointerInt(int(m.top.Fd()), unix.FS_IOC_SETFLAGS, int(flags|noCompression))
+}
+
+// Flush writes all that programs have written, and marks the disk.
+func (m *Mounted) Flush() error {
+	if err := unix.Syncfs(int(m.top.Fd())); err != nil {
+		return err
+	}
+	return m.Mark()
+}
+
+// Mark commits the running transaction, if there is one, and signs the generation that the disk then has.
+func (m *Mounted) Mark() error {
+	if m.disk.isScratch {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var generation uint64
+	if err := ioctl(m.top, ioctlStartSync, unsafe.Pointer(&generation)); err != nil || generation == m.marked {
+		return err
+	}
+	if err := ioctl(m.top, ioctlWaitSync, unsafe.Pointer(&generation)); err != nil {
+		return err
+	}
+	// A failed commit makes the file system read-only. A mark that is too high would lock the disk away.
+	var st unix.Statfs_t
+	if err := unix.Fstatfs(int(m.top.Fd()), &st); err != nil || st.Flags&unix.ST_RDONLY != 0 {
+		return errors.Join(err, unix.EROFS)
+	}
+	if err := m.disk.keys.MarkDisk(m.disk.role, m.disk.header.ID, generation); err != nil {
+		return err
+	}
+	m.marked = generation
+	return nil
+}

@@ -1,0 +1,159 @@
+package gate
+
+import (
+	"cmp"
+	"context"
+	"encoding/base64"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+// reasons are the only texts that the host gets for the agent's codes.
+var reasons = map[codes.Code]string{
+	codes.Other:           "the guest gives its reason only to its owner",
+	codes.Starting:        "it is still starting",
+	codes.Checking:        "waiting: its check has not passed yet",
+	codes.CheckFailed:     "its check fails",
+	codes.Completed:       "entrypoint exited with code 0",
+	codes.Exited:          "entrypoint exited with an error",
+	codes.Killed:          "entrypoint was killed by a signal",
+	codes.CouldNotStart:   "entrypoint could not start",
+	codes.OutOfMemory:     "out of memory; raise MEM",
+	codes.PortInUse:       "a port of the app is in use by another program in the VM",
+	codes.PortUnreachable: "an exposed port is unreachable from outside the VM",
+	codes.DiskFull:        "a disk is full; delete files, or ship with a larger DISK or VOLUME",
+	codes.TaskAbandoned:   guest.ReasonTaskAbandoned,
+}
+
+var phases = []guest.Phase{guest.PhaseStarting, guest.PhaseReady, guest.PhaseUnhealthy, guest.PhaseFailed, guest.PhaseStopping}
+
+const (
+	heartbeat = guest.StatusInterval / 2
+	// maxSilence is counted in heartbeats, because the host can make a guest's time jump.
+	maxSilence = 12
+)
+
+// censorStatus builds a status for the host from the agent's. It copies only the fields that it names.
+func (r *replica) censorStatus(from guest.Status) guest.Status {
+	s := guest.Status{Phase: guest.PhaseUnhealthy, Restarts: from.Restarts, Overdue: from.Overdue, Disk: from.Disk, Volumes: from.Volumes, MeshFollows: true}
+	if slices.Contains(phases, from.Phase) {
+		s.Phase = from.Phase
+	}
+	switch code, hold := from.Why.Code, r.config.Hold; {
+	case from.Reason == "":
+	case hold != nil && code == hold.Code: // from the spec, which the host knows
+		s.Why.Code, s.Reason = code, guest.ClipReason(hold.Reason)
+	case reasons[code] != "":
+		s.Why.Code, s.Reason = code, reasons[code]
+	default:
+		s.Why.Code, s.Reason = codes.Other, reasons[codes.Other]
+	}
+	if from.SSHHostKey != "" && !r.IsLocked() {
+		s.SSHHostKey = guest.HostKeySeed(r.Key.HostKeySeed(r.Launch.Slot)).Public()
+	}
+	if s.MeshKey = from.MeshKey; s.MeshKey != "" { // guest.Conn.Run has checked that it is a key
+		s.MeshKeyProof = base64.RawStdEncoding.EncodeToString(r.Key.ProveMeshKey(r.Launch.Slot, s.MeshKey))
+	}
+	return s
+}
+
+// setOwn replaces the gate's own status, unless that is final. detail is a reason for the owner, or "".
+func (g *gate) setOwn(s *guest.Status, detail string) {
+	g.mu.Lock()
+	isSame := g.own != nil && *g.own == *s && g.detail == detail
+	g.mu.Unlock()
+	if isSame { // an update would wake the caller again
+		return
+	}
+	g.update(func() {
+		if !g.isFinal {
+			g.own, g.detail = s, detail
+		}
+	})
+}
+
+// setFinal sets the last status of the boot. Only the first call counts.
+func (g *gate) setFinal(s guest.Status) {
+	g.update(func() {
+		if !g.isFinal {
+			g.own, g.detail, g.isFinal = &s, "", true
+		}
+	})
+}
+
+// takeReport records a status of the agent.
+func (g *gate) takeReport(s guest.Status) {
+	g.update(func() {
+		if g.reported, g.silence = s, 0; !g.isFinal {
+			g.own = nil
+		}
+	})
+}
+
+func (g *gate) statusForHost() guest.Status {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.own != nil {
+		return *g.own
+	}
+	return g.noteSilence(g.replica.censorStatus(g.reported))
+}
+
+func (g *gate) statusForOwner() guest.Status {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.own == nil {
+		return g.noteSilence(g.reported)
+	}
+	s := *g.own
+	s.Reason = guest.ClipReason(cmp.Or(g.detail, s.Reason))
+	return s
+}
+
+// noteSilence keeps the gate's heartbeats from hiding an agent that hangs. g.mu is held.
+func (g *gate) noteSilence(s guest.Status) guest.Status {
+	if g.silence >= maxSilence && s.Phase != guest.PhaseStopping {
+		s.Phase, s.Why, s.Reason = guest.PhaseUnhealthy, codes.Why{Code: codes.AgentSilent}, "the guest's agent does not answer"
+	}
+	return s
+}
+
+// sendStatuses sends each new status, and repeats it at each heartbeat.
+func (g *gate) sendStatuses(ctx context.Context) {
+	tick := time.NewTicker(heartbeat)
+	defer tick.Stop()
+	var sent guest.Status
+	for {
+		changed, out := g.nextChange(), g.statuses
+		s := g.statusForHost()
+		if s == sent {
+			out = nil
+		}
+		select {
+		case out <- s:
+			sent = s
+		case <-changed:
+		case <-tick.C:
+			sent = guest.Status{}
+			g.mu.Lock()
+			g.silence++
+			g.mu.Unlock()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// announce returns when the final status has left the guest, or when ctx ends. The writer takes a status only
+// after it has written the previous one, so the second send waits for the first.
+func (g *gate) announce(ctx context.Context) {
+	for range 2 {
+		select {
+		case g.statuses <- g.statusForHost():
+		case <-ctx.Done():
+		}
+	}
+}
