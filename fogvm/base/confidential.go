@@ -16,7 +16,6 @@ import (
 	"strings"
 
 	"github.com/ipfs/go-cid"
-	"github.com/u-root/u-root/pkg/cpio"
 
 	"github.com/formthefog/formation/internal/attest"
 	"github.com/formthefog/formation/internal/verity"
@@ -137,11 +136,7 @@ func deriveBase(ctx context.Context, o Options, c Confidential, work string) (*s
 
 // storeImages stores copies of the parts. The initramfs is the agent's archive, then that of the modules.
 func (p *parts) storeImages(ctx context.Context, o Options, b *store.Base, agent []byte, work string) error {
-	err := writeCPIO(filepath.Join(work, "initrd"), []cpio.Record{
-		cpio.Directory("dev", 0o755), cpio.Directory("proc", 0o755), cpio.Directory("sys", 0o755),
-		cpio.CharDev("dev/console", 0o600, 5, 1), cpio.CharDev("dev/null", 0o666, 1, 3),
-		cpio.StaticFile("init", string(agent), 0o755),
-	})
+	err := writeCPIO(filepath.Join(work, "initrd"), agentRecords(agent))
 	if err != nil {
 		return err
 	}

@@ -158,20 +158,23 @@ func loadModuleIndex(release string) (*moduleIndex, error) {
 
 // writeCPIO writes a newc archive whose bytes depend only on the records' names, modes and content.
 func writeCPIO(image string, records []cpio.Record) error {
-	for i := range records {
-		records[i] = cpio.MakeReproducible(records[i])
-		records[i].Ino = uint64(i + 1) // equal numbers would read as hard links
-	}
 	f, err := os.OpenFile(image, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
 	}
-	w := cpio.Newc.Writer(f)
-	err = cpio.WriteRecords(w, records)
-	if err == nil {
-		err = cpio.WriteTrailer(w)
+	return cmp.Or(encodeCPIO(f, records), f.Close())
+}
+
+func encodeCPIO(to io.Writer, records []cpio.Record) error {
+	for i := range records {
+		records[i] = cpio.MakeReproducible(records[i])
+		records[i].Ino = uint64(i + 1) // equal numbers would read as hard links
 	}
-	return cmp.Or(err, f.Close())
+	w := cpio.Newc.Writer(to)
+	if err := cpio.WriteRecords(w, records); err != nil {
+		return err
+	}
+	return cpio.WriteTrailer(w)
 }
 
 // moduleRecords returns /lib/modules with the given files of a release.

@@ -104,7 +104,12 @@ func checkVerityRoots(ctx context.Context, s *store.Store, pack *store.Root) (*R
 	if err != nil {
 		return nil, err
 	}
-	for _, image := range append(slices.Clone(pack.Layers), base.Modules, base.Rootfs) {
+	return CheckVerityRoots(ctx, s, append(slices.Clone(pack.Layers), base.Modules, base.Rootfs))
+}
+
+// CheckVerityRoots returns a failure if one of the images declares the dm-verity root of another.
+func CheckVerityRoots(ctx context.Context, s *store.Store, images []store.Entry) (*RebuildFailure, error) {
+	for _, image := range images {
 		if root, err := computeVerity(ctx, s, image); err != nil {
 			return nil, err
 		} else if !bytes.Equal(root, image.Verity) {
