@@ -22,12 +22,14 @@ may conclude. It exits with 1 if a link has failed.
 
   INSTANCE   an instance of your swarm: yours by its name, any other by its ID
   CID        a pack on this machine, in your swarm, or at --from
-  FILE       a chain from --export, or a pack as a CAR file
+  FILE       a chain from --export, a pack as a CAR file, an SEV-SNP report with its certificates, or a TDX quote
   URL        a site that publishes its chain, a chain's file, or a pack at an IPFS gateway
 
 A file or a URL needs no kit and no membership.`
 
 const chainShows = "the instance's settings, with its variables and public SSH keys, the names of your devices, and its hosts' keys, addresses and last messages; it has no secret"
+
+const rootEntitles = "evidence needs the pack's root, so a member of the swarm who reads the chain can download the pack, but none of the data"
 
 type verifyOptions struct {
 	verify.Request
@@ -41,7 +43,7 @@ func newVerifyCommand(a *app) *cobra.Command {
 		Use: "verify INSTANCE|CID|FILE|URL", Short: "check who ordered what, and which nodes say that they run it", Long: verifyLong,
 		Args: argsBetween(1, 1, "one INSTANCE, CID, FILE or URL"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			for _, name := range []string{"owner", "from", "rebuild", "file", "export"} {
+			for _, name := range []string{"owner", "from", "rebuild", "file", "export", "require"} {
 				switch f := cmd.Flags().Lookup(name); {
 				case f.Changed && f.Value.String() == "": // an unset variable must not turn a check off
 					return usererr.Errorf(api.ExitUsage, "--%s is empty", name)
@@ -58,6 +60,7 @@ func newVerifyCommand(a *app) *cobra.Command {
 	}
 	f := c.Flags()
 	f.StringVar(&o.owner, "owner", "", "fail unless this key owns the instance, or has signed the pack")
+	f.StringVar((*string)(&o.Require), "require", "", "fail unless the chain proves this protection: confidential or locked")
 	f.StringVar(&o.From, "from", "", "take the pack from this CAR file or gateway's URL")
 	f.StringVar(&o.Rebuild.Source, "rebuild", "", "build the source in this folder, and compare the result with the pack")
 	f.StringVarP(&o.Rebuild.File, "file", "f", "", "with --rebuild: the Formfile or Dockerfile, if it has another name")
@@ -68,7 +71,8 @@ func newVerifyCommand(a *app) *cobra.Command {
 }
 
 type verifyAnswer struct {
-	Verified bool `json:"verified"`
+	Verified   bool             `json:"verified"`
+	Protection chain.Protection `json:"protection"`
 	*chain.Report
 	Conclusion string `json:"conclusion"`
 }
@@ -91,7 +95,7 @@ func (a *app) runVerify(ctx context.Context, o verifyOptions) (err error) {
 	if err != nil {
 		return err
 	}
-	err = a.p.PrintResult(verifyAnswer{done.Holds(), done.Report, done.Conclusion()}, func(w io.Writer) {
+	err = a.p.PrintResult(verifyAnswer{done.Holds(), done.Protection(), done.Report, done.Conclusion()}, func(w io.Writer) {
 		var rows [][]string
 		for _, l := range done.Links {
 			rows = append(rows, []string{string(l.Kind), string(l.Verdict), strings.Join(strings.Fields(l.Text), " ")})
@@ -121,19 +125,27 @@ func (a *app) exportChain(done verify.Result, o verifyOptions) error {
 		return fmt.Errorf("write the chain: %w", err)
 	}
 	shows := chainShows
-	if len(done.Chain.Roots) > 0 {
+	if len(done.Chain.Roots) > 0 || len(done.Chain.Booted) > 0 {
 		shows = "the pack's settings, " + shows
+	}
+	if len(done.Chain.Booted) > 0 && done.NamesHosts() {
+		shows += "\n" + rootEntitles
 	}
 	a.p.Note("%s shows %s", o.export, shows)
 	return nil
 }
 
 func (a *app) publishChain(ctx context.Context, v verify.Verifier, target string, public bool) error {
-	if err := v.Publish(ctx, target, public); err != nil {
+	isConfidential, err := v.Publish(ctx, target, public)
+	if err != nil {
 		return err
 	}
+	shows := chainShows
+	if isConfidential {
+		shows = "the pack's settings, " + shows + "\n" + rootEntitles
+	}
 	if public {
-		a.p.Note("the site of %s now shows anybody %s\nhint: a visitor checks it with form verify and the site's URL: form manage get urls %[1]s", target, chainShows)
+		a.p.Note("the site of %s now shows anybody %s\nhint: a visitor checks it with form verify and the site's URL: form manage get urls %[1]s", target, shows)
 	} else {
 		a.p.Note("the site of %s no longer serves its chain", target)
 	}

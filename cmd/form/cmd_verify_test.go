@@ -11,9 +11,9 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/verify/chain"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/chainfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -114,7 +114,7 @@ func TestVerifyFetchesAChainByURL(t *testing.T) {
 	becomeStranger(t)
 	published := true
 	site := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/web.chain" || r.URL.Path == chain.Path && published {
+		if r.URL.Path == "/web.chain" || r.URL.Path == chainfile.Path && published {
 			http.ServeFile(w, r, filepath.Join(h.dir, "web.chain"))
 			return
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/verify/chain"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/chainfile"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -39,7 +40,7 @@ func (p *publicChains) update(v *crdt.View, served ingress.Desired, dead map[stm
 // serve reports whether it has answered. The apps of other sites get the request.
 func (p *publicChains) serve(w http.ResponseWriter, r *http.Request, host string) bool {
 	bySite := p.bySite.Load()
-	if r.URL.Path != chain.Path || bySite == nil || (*bySite)[host] == nil {
+	if r.URL.Path != chainfile.Path || bySite == nil || (*bySite)[host] == nil {
 		return false
 	}
 	data, err := (*bySite)[host]()

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/chainfile"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store"
 )
@@ -31,7 +32,7 @@ func TestAnIngressServesAChainOnlyWhileItsOwnerWantsThat(t *testing.T) {
 	waitForChain := func(want bool) {
 		t.Helper()
 		testwait.UntilNil(t, time.Minute, "the ingress", func() error {
-			request, err := http.NewRequestWithContext(r.ctx, http.MethodGet, "http://"+web+chain.Path, nil)
+			request, err := http.NewRequestWithContext(r.ctx, http.MethodGet, "http://"+web+chainfile.Path, nil)
 			r.must(err)
 			request.Host, request.Close = site, true
 			response, err := http.DefaultClient.Do(request)

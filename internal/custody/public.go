@@ -20,17 +20,27 @@ func (g *Guest) Public() (statements [][]byte, roots Roots, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	seen := map[stmt.ID]bool{}
+	seen := map[string]bool{}
 	for _, raw := range g.known.state.GrantStatements(doc, []stmt.Key{u.Node}) {
 		st, err := stmt.Reread(raw)
 		if err != nil {
 			return nil, nil, err
 		}
-		if st.Kind != stmt.KindSecret && !seen[st.ID] {
-			seen[st.ID], statements = true, append(statements, raw)
+		if st.Kind != stmt.KindSecret && !seen[string(raw)] {
+			seen[string(raw)], statements = true, append(statements, raw)
 		}
 	}
-	_, pack, packErr := g.start.Roots.find(u.Launch.Root)
-	_, base, baseErr := g.start.Roots.find(u.Pack.Base.String())
-	return statements, Roots{pack, base}, errors.Join(packErr, baseErr)
+	roots, err = g.start.Roots.Only(u.Launch.Root)
+	return statements, roots, err
+}
+
+// Only returns the root nodes of one confidential pack and its base.
+func (r Roots) Only(pack string) (Roots, error) {
+	root, _, err := r.Pack(pack)
+	if err != nil {
+		return nil, err
+	}
+	_, packNode, packErr := r.find(pack)
+	_, baseNode, baseErr := r.find(root.Base.String())
+	return Roots{packNode, baseNode}, errors.Join(packErr, baseErr)
 }

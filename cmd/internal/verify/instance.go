@@ -3,14 +3,17 @@ package verify
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/cmd/internal/verify/chain"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/custody"
 )
 
 func (v Verifier) findInstance(ctx context.Context, target string) (*client.Client, api.Instance, error) {
@@ -49,7 +52,8 @@ func (v Verifier) verifyInstance(ctx context.Context, r Request) (Result, error)
 	return v.verifyChain(ctx, r, collected, want, true)
 }
 
-// collectChain uses only routes that every released node has. It leaves out the claims of dead nodes.
+// collectChain needs only routes that every released node has, unless the instance is confidential.
+// It leaves out the claims of dead nodes.
 func collectChain(ctx context.Context, c *client.Client, i api.Instance) (*chain.Chain, error) {
 	network, err := c.Network(ctx)
 	if err != nil {
@@ -75,38 +79,79 @@ func collectChain(ctx context.Context, c *client.Client, i api.Instance) (*chain
 	for _, raw := range raws {
 		_, _ = state.Apply(raw, time.Time{}) // some are stale; the check notices if one is missing
 	}
-	statements := state.ChainStatements(id, func(claim crdt.Claim) bool {
+	isAlive := func(claim crdt.Claim) bool {
 		return !slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == claim.Node && n.Live == "dead" })
-	})
-	return &chain.Chain{Name: self.Network.Name, Root: self.Network.Root, Settings: self.Network.Settings(), Instance: i.ID, Statements: statements}, nil
+	}
+	statements := state.ChainStatements(id, isAlive)
+	collected := &chain.Chain{Name: self.Network.Name, Root: self.Network.Root, Settings: self.Network.Settings(), Instance: i.ID, Statements: statements}
+	if spec, _ := state.View().Instance(i.ID); spec.IsConfidential() {
+		collectEvidence(ctx, c, collected, spec.Pack, slices.DeleteFunc(slices.Clone(state.View().Claims(i.ID)), func(claim crdt.Claim) bool { return !isAlive(claim) }))
+	}
+	return collected, ctx.Err()
 }
 
-// Publish makes the ingress nodes serve an instance's chain at its site, or stop that. It restarts nothing.
-func (v Verifier) Publish(ctx context.Context, target string, public bool) error {
+// evidenceTimeout limits the wait for one node's evidence.
+const evidenceTimeout = 20 * time.Second
+
+// collectEvidence asks the node of each claim. The check notices evidence that is missing.
+func collectEvidence(ctx context.Context, c *client.Client, into *chain.Chain, pack string, claims []crdt.Claim) {
+	answers := make([][]custody.Request, len(claims))
+	var asking sync.WaitGroup
+	for n, claim := range claims {
+		asking.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, evidenceTimeout)
+			defer cancel()
+			node, err := c.APIOf(ctx, claim.Node)
+			if err == nil {
+				answers[n], err = node.Evidence(ctx, into.Instance)
+			}
+			if err != nil {
+				progress.Warn(ctx, KindVerify, "node %s gives no evidence: %v", claim.Node.Short(), err)
+			}
+		})
+	}
+	asking.Wait()
+	for n, claim := range claims {
+		at := slices.IndexFunc(answers[n], func(r custody.Request) bool {
+			return r.Evidence.Node == claim.Node && r.Evidence.Launch.Slot == claim.Slot
+		})
+		if at < 0 || !chain.IsRunning(claim) {
+			continue
+		}
+		into.Evidence = append(into.Evidence, answers[n][at].Evidence)
+		if roots, err := answers[n][at].Roots.Only(pack); err == nil {
+			into.Booted = roots
+		}
+	}
+}
+
+// Publish makes the ingress nodes, or a confidential guest, serve an instance's chain at its site, or stop that.
+// It restarts nothing.
+func (v Verifier) Publish(ctx context.Context, target string, public bool) (isConfidential bool, err error) {
 	if isPath(target) {
-		return usererr.Errorf(api.ExitUsage, "only the chain of an instance can be published, and %s is none", target).Hint("to list your instances: form ls")
+		return false, usererr.Errorf(api.ExitUsage, "only the chain of an instance can be published, and %s is none", target).Hint("to list your instances: form ls")
 	}
 	c, i, err := v.findInstance(ctx, target)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if err := c.RequireOwner(i); err != nil {
-		return err
+		return false, err
 	}
 	au, err := c.LoadAuthor(ctx)
 	if err != nil {
-		return err
+		return false, err
 	}
 	spec, _ := client.FindSpec(au, i.ID)
-	if public && !slices.ContainsFunc(policy.PublicPorts(&spec), func(p policy.Port) bool { return p.Proto == "tcp" }) {
-		return usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).Hint("write it to a file instead: form verify %s --export %[1]s.chain", i.Name)
+	if _, hasSite := policy.SitePort(&spec); public && !hasSite {
+		return false, usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).Hint("write it to a file instead: form verify %s --export %[1]s.chain", i.Name)
 	}
 	raws, err := au.Set(i.ID, func(s *crdt.Spec) { s.PublicChain = public })
 	if err != nil {
-		return client.ExplainSignError("sign the change of "+i.Name, i.Name, err)
+		return false, client.ExplainSignError("sign the change of "+i.Name, i.Name, err)
 	}
 	if len(raws) > 0 {
 		_, err = c.API().Submit(ctx, raws)
 	}
-	return err
+	return spec.IsConfidential(), err
 }

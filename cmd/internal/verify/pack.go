@@ -110,13 +110,16 @@ func loadPack(ctx context.Context, s *store.Store, from string, withPackages boo
 	return s.Import(ctx, file)
 }
 
-// addLinks adds the links about the files and, with a source folder, the rebuild.
-func (p foundPack) addLinks(ctx context.Context, r *chain.Report, rebuild packer.RebuildRequest) error {
+// addFiles adds the links about the files, the runtime and, with a source folder, the rebuild.
+func (v Verifier) addFiles(ctx context.Context, r *chain.Report, p foundPack, rebuild packer.RebuildRequest) error {
 	if p.damage != nil {
 		r.Add(chain.KindFiles, chain.Failed, "%v", p.damage)
 		return nil
 	}
 	r.Add(chain.KindFiles, chain.OK, "every block has the hash that the signed root names")
+	if err := v.addRuntime(ctx, r, &p); err != nil {
+		return err
+	}
 	if rebuild.Source == "" {
 		r.Add(chain.KindSource, chain.Unchecked, "to compare the pack with its source, add --rebuild DIR")
 		return nil

@@ -2,7 +2,10 @@ package verify
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +19,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/cmd/internal/verify/chain"
+	"github.com/formthefog/formation/cmd/internal/verify/recorded"
+	"github.com/formthefog/formation/internal/chainfile"
 )
 
 // fetchTimeout limits the download of a chain.
@@ -47,54 +52,100 @@ func readChainFile(path string) (data []byte, isChain bool, err error) {
 	return data, isChain, nil
 }
 
+// readRecordedFile returns nil unless the file starts like the evidence of a processor.
+func readRecordedFile(path string) ([]byte, error) {
+	file, err := openFile(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	data, err := io.ReadAll(io.LimitReader(file, recorded.MaxBytes+1))
+	if err != nil || !recorded.Is(data) {
+		return nil, err
+	}
+	return data, nil
+}
+
 // readChain reads at most one byte more than a chain may have, and only the start of anything else.
 func readChain(r io.Reader) (data []byte, isChain bool, err error) {
-	start, err := io.ReadAll(io.LimitReader(r, int64(len(chain.Magic))))
-	if err != nil || string(start) != chain.Magic {
+	start, err := io.ReadAll(io.LimitReader(r, int64(len(chainfile.Magic))))
+	if err != nil || string(start) != chainfile.Magic {
 		return nil, false, err
 	}
-	data, err = io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(start), r), chain.MaxBytes+1))
+	data, err = io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(start), r), chainfile.MaxBytes+1))
 	return data, true, err
 }
 
-// fetchChain downloads the chain of a site, or with a path that file. site is "" for such a file.
-func fetchChain(ctx context.Context, address string) (data []byte, site string, err error) {
+// fetchChain downloads the chain of a site, or with a path that file. For a site it describes the connection.
+func (v Verifier) fetchChain(ctx context.Context, address string) (data []byte, from chain.Expected, err error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "" {
-		return nil, "", usererr.Errorf(api.ExitUsage, "%.200q is not an HTTP or HTTPS address", address).Hint("for example: form verify https://shop.example.org")
+		return nil, from, usererr.Errorf(api.ExitUsage, "%.200q is not an HTTP or HTTPS address", address).Hint("for example: form verify https://shop.example.org")
 	}
 	hint := "to check the site itself: form verify " + u.Scheme + "://" + u.Host
-	if u.Path == "" || u.Path == "/" || u.Path == chain.Path {
-		u.Path, site = chain.Path, strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
+	if u.Path == "" || u.Path == "/" || u.Path == chainfile.Path {
+		u.Path, from.Site = chainfile.Path, strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
 		hint = "a site serves its chain after its owner has run: form verify INSTANCE --publish"
 	}
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
+	via := cmp.Or(v.Transport, http.DefaultTransport.(*http.Transport))
+	data, from.SiteKey, err = downloadChain(ctx, &http.Client{Transport: via}, u, hint)
+	refusal, isRefused := errors.AsType[*tls.CertificateVerificationError](err)
+	if !isRefused || from.Site == "" {
+		return data, from, err
+	}
+	// A guest's signature of its key needs no authority. The check of the chain compares that key with this
+	// connection's, which the handshake has proven. Any other chain still needs a trusted certificate.
+	via = via.Clone()
+	via.TLSClientConfig = &tls.Config{InsecureSkipVerify: true}
+	data, from.SiteKey, _ = downloadChain(ctx, &http.Client{Transport: via, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}, u, hint)
+	if c, damage := chain.Decode(data); damage != nil || c.Site == nil {
+		return nil, from, err
+	}
+	from.Distrust = describeDistrust(refusal)
+	return data, from, nil
+}
+
+func describeDistrust(e *tls.CertificateVerificationError) string {
+	leaf := e.UnverifiedCertificates[0]
+	if _, isUnknown := errors.AsType[x509.UnknownAuthorityError](e.Err); !isUnknown {
+		return "is not valid: " + e.Err.Error()
+	} else if bytes.Equal(leaf.RawIssuer, leaf.RawSubject) {
+		return "is self-signed"
+	}
+	return "comes from an unknown authority"
+}
+
+// downloadChain also returns the TLS key of the connection, unless the answer came after a redirect.
+func downloadChain(ctx context.Context, c *http.Client, u *url.URL, hint string) (data, key []byte, err error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
 	if err != nil {
-		return nil, "", err
+		return nil, nil, err
 	}
 	request.Close = true
 	unreachable := func(err error) error {
 		if inner, ok := errors.AsType[*url.Error](err); ok {
 			err = inner.Err
 		}
-		return usererr.Errorf(api.ExitUnreachable, "cannot get %s: %v", u.Redacted(), err).
+		return usererr.Errorf(api.ExitUnreachable, "cannot get %s: %w", u.Redacted(), err).
 			Hint("check the address; to trust a private authority, set SSL_CERT_FILE to its certificate")
 	}
-	response, err := http.DefaultClient.Do(request)
+	response, err := c.Do(request)
 	if err != nil {
-		return nil, "", unreachable(err)
+		return nil, nil, unreachable(err)
 	}
 	defer response.Body.Close()
 	data, isChain, err := readChain(response.Body)
 	switch status := response.StatusCode; {
 	case status >= http.StatusInternalServerError:
-		return nil, "", usererr.Errorf(api.ExitUnreachable, "%s answers %d %s", u.Redacted(), status, http.StatusText(status)).Hint("try again later").Hint("%s", hint)
+		return nil, nil, usererr.Errorf(api.ExitUnreachable, "%s answers %d %s", u.Redacted(), status, http.StatusText(status)).Hint("try again later").Hint("%s", hint)
 	case err != nil:
-		return nil, "", unreachable(err)
+		return nil, nil, unreachable(err)
 	case status != http.StatusOK || !isChain:
-		return nil, "", usererr.Errorf(api.ExitNotFound, "there is no chain at %s", u.Redacted()).Hint("%s", hint)
+		return nil, nil, usererr.Errorf(api.ExitNotFound, "there is no chain at %s", u.Redacted()).Hint("%s", hint)
+	case u.Scheme == "https" && response.Request.Response == nil:
+		key = response.TLS.PeerCertificates[0].RawSubjectPublicKeyInfo
 	}
-	return data, site, nil
+	return data, key, nil
 }

@@ -5,8 +5,10 @@ package verify
 import (
 	"context"
 	"errors"
+	"net/http"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/ipfs/go-cid"
 
@@ -17,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/cmd/internal/verify/chain"
+	"github.com/formthefog/formation/cmd/internal/verify/recorded"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -24,10 +27,15 @@ import (
 // KindVerify marks the events of this package.
 const KindVerify progress.Kind = "verify"
 
-// Verifier has what only an instance or a CID needs.
+// Verifier needs Store and Connect only for an instance or a CID.
 type Verifier struct {
 	Store   *client.Store
 	Connect func(context.Context) (*client.Client, error) // the caller closes the Client
+
+	// The others are zero outside tests.
+	Transport *http.Transport
+	Agent     string   // the path of the program that a runtime must contain
+	Vendor    [][]byte // see custody.Verifier
 }
 
 // Request says what to verify.
@@ -37,17 +45,31 @@ type Request struct {
 	From   string   // a CAR file or a gateway's URL that has the pack; may be ""
 	// Rebuild compares the pack with its source, if it has a Source.
 	Rebuild packer.RebuildRequest
+	// Require is "", or the least protection without which the report fails: confidential or locked.
+	Require chain.Protection
 }
 
 // Result is a report, and what it is about.
 type Result struct {
 	*chain.Report
-	// Chain is for anybody's eyes: it has no root of a private pack. It is nil for a pack alone.
+	// Chain is for anybody's eyes: it has no root of a private pack, unless its evidence needs that. It is nil
+	// for a pack alone.
 	Chain *chain.Chain
 }
 
 // Verify fails only if it cannot judge. A link that does not hold is in the Result.
 func (v Verifier) Verify(ctx context.Context, r Request) (Result, error) {
+	if r.Require != "" && r.Require != chain.ProtectionConfidential && r.Require != chain.ProtectionLocked {
+		return Result{}, usererr.Errorf(api.ExitUsage, "--require is %.40q; write confidential or locked", r.Require)
+	}
+	done, err := v.verifyTarget(ctx, r)
+	if err == nil && r.Require != "" {
+		done.Require(r.Require)
+	}
+	return done, err
+}
+
+func (v Verifier) verifyTarget(ctx context.Context, r Request) (Result, error) {
 	if r.Target == "" {
 		return Result{}, usererr.Errorf(api.ExitUsage, "the argument is empty").Hint("name an instance, a CID, a file or a URL")
 	}
@@ -56,11 +78,11 @@ func (v Verifier) Verify(ctx context.Context, r Request) (Result, error) {
 	case gateway.IsURL(r.Target):
 		return v.verifyPackAt(ctx, r)
 	case strings.Contains(r.Target, "://"):
-		data, site, err := fetchChain(ctx, r.Target)
+		data, from, err := v.fetchChain(ctx, r.Target)
 		if err != nil {
 			return Result{}, err
 		}
-		return v.verifyEncoded(ctx, r, data, site)
+		return v.verifyEncoded(ctx, r, data, from)
 	case notCID == nil:
 		return v.verifyPack(ctx, r, id)
 	case isPath(r.Target):
@@ -68,9 +90,9 @@ func (v Verifier) Verify(ctx context.Context, r Request) (Result, error) {
 		if err != nil {
 			return Result{}, err
 		} else if !isChain {
-			return v.verifyPackAt(ctx, r)
+			return v.verifyOtherFile(ctx, r)
 		}
-		return v.verifyEncoded(ctx, r, data, "")
+		return v.verifyEncoded(ctx, r, data, chain.Expected{})
 	}
 	return v.verifyInstance(ctx, r)
 }
@@ -86,7 +108,7 @@ func isPath(target string) bool {
 	return strings.Contains(ref.Text, ".") && (err == nil && !info.IsDir() || strings.Count(target, ".") == 1)
 }
 
-func (v Verifier) verifyEncoded(ctx context.Context, r Request, data []byte, site string) (Result, error) {
+func (v Verifier) verifyEncoded(ctx context.Context, r Request, data []byte, want chain.Expected) (Result, error) {
 	c, err := chain.Decode(data)
 	if errors.Is(err, chain.ErrNewer) {
 		return Result{}, usererr.Errorf(api.ExitFailed, "%s is %w", r.Target, err).Hint("upgrade form")
@@ -95,11 +117,13 @@ func (v Verifier) verifyEncoded(ctx context.Context, r Request, data []byte, sit
 		report.Add(chain.KindNetwork, chain.Failed, "%s is %v", r.Target, err)
 		return Result{Report: report}, nil
 	}
-	return v.verifyChain(ctx, r, c, chain.Expected{Owner: r.Owner, Site: site}, false)
+	want.Owner = r.Owner
+	return v.verifyChain(ctx, r, c, want, false)
 }
 
 // verifyChain also checks the pack's files if the request needs them, or with inSwarm.
 func (v Verifier) verifyChain(ctx context.Context, r Request, c *chain.Chain, want chain.Expected, inSwarm bool) (Result, error) {
+	want.Now, want.Vendor = time.Now(), v.Vendor
 	done := Result{chain.Check(c, want), c}
 	id, noPack := cid.Decode(done.Pack)
 	if noPack != nil {
@@ -107,18 +131,22 @@ func (v Verifier) verifyChain(ctx context.Context, r Request, c *chain.Chain, wa
 	}
 	if r.From == "" && r.Rebuild.Source == "" && !inSwarm {
 		done.Add(chain.KindFiles, chain.Unchecked, "a chain has no files; to check them, add --from with a CAR file or a gateway's URL")
-		return done.withoutPrivateRoots(), nil
+		return done.withoutPrivateRoots(), v.addRuntime(ctx, done.Report, nil)
 	}
 	err := v.withPack(ctx, r, id, func(p foundPack) error {
 		if len(c.Roots) == 0 && p.damage == nil {
-			c.Roots = p.roots
+			if c.Roots = p.roots; len(c.Evidence) > 0 && len(c.Booted) == 0 {
+				for _, root := range p.roots {
+					c.Booted = append(c.Booted, root.Node)
+				}
+			}
 			done.Report = chain.Check(c, want)
 		}
-		return p.addLinks(ctx, done.Report, r.Rebuild)
+		return v.addFiles(ctx, done.Report, p, r.Rebuild)
 	})
 	if missing, ok := errors.AsType[*unavailableError](err); ok && r.Rebuild.Source == "" && ctx.Err() == nil {
 		done.Add(chain.KindFiles, chain.Unchecked, "this machine cannot get them: %v", missing.error)
-		err = nil
+		err = v.addRuntime(ctx, done.Report, nil)
 	}
 	return done.withoutPrivateRoots(), err
 }
@@ -130,6 +158,24 @@ func (r Result) withoutPrivateRoots() Result {
 		r.Chain.Roots = nil
 	}
 	return r
+}
+
+// verifyOtherFile verifies recorded evidence, or else a pack.
+func (v Verifier) verifyOtherFile(ctx context.Context, r Request) (Result, error) {
+	data, err := readRecordedFile(r.Target)
+	switch {
+	case err != nil:
+		return Result{}, err
+	case data == nil:
+		return v.verifyPackAt(ctx, r)
+	case r.From != "" || r.Rebuild.Source != "" || !r.Owner.IsZero():
+		return Result{}, usererr.Errorf(api.ExitUsage, "%s is the evidence of a processor, which names no owner and no pack", r.Target).Hint("leave out --owner, --from and --rebuild")
+	}
+	report, err := recorded.Check(data, time.Now())
+	if err != nil {
+		return Result{}, usererr.Errorf(api.ExitUsage, "%s is %w", r.Target, err).Hint("append the certificate (VCEK), as in: cat report.bin vcek.pem >evidence.bin")
+	}
+	return Result{Report: report}, nil
 }
 
 func (v Verifier) verifyPackAt(ctx context.Context, r Request) (Result, error) {
@@ -149,7 +195,7 @@ func (v Verifier) verifyPack(ctx context.Context, r Request, id cid.Cid) (Result
 		if p.damage == nil {
 			report = chain.CheckPack(p.roots, chain.Expected{Owner: r.Owner})
 		}
-		return p.addLinks(ctx, report, r.Rebuild)
+		return v.addFiles(ctx, report, p, r.Rebuild)
 	})
 	return Result{Report: report}, err
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/chainfile"
 	"github.com/formthefog/formation/store"
 )
 
@@ -181,8 +183,39 @@ func TestAChainHasNoOtherInstanceAndNoSecret(t *testing.T) {
 	}
 }
 
-// Each row fails if the check that it names is removed.
-func TestEachLinkCanFail(t *testing.T) {
+// mutants has the checks without which a bad chain has held.
+type mutants map[string]bool
+
+func (m mutants) wantFailure(t *testing.T, c *Chain, want Expected, kind Kind, text string) {
+	t.Helper()
+	r := Check(c, want)
+	if r.Holds() || !hasLink(r, kind, Failed, text) || !strings.HasPrefix(r.Conclusion(), "Conclude nothing") {
+		t.Errorf("%+v", r.Links)
+	}
+	if want.without = r.failedCheck; Check(c, want).Holds() {
+		m[r.failedCheck] = true
+	}
+}
+
+func TestEachCheckIsNeeded(t *testing.T) {
+	needed := mutants{}
+	tryBadOrdinaryChains(t, needed)
+	tryBadConfidentialChains(t, needed)
+	for _, file := range []string{"check.go", "evidence.go"} {
+		source, err := os.ReadFile(file)
+		calls := regexp.MustCompile(`k\.fails\("([^"]+)"`).FindAllSubmatch(source, -1)
+		if err != nil || len(calls) == 0 {
+			t.Fatalf("%s has no checks: %v", file, err)
+		}
+		for _, call := range calls {
+			if !needed[string(call[1])] {
+				t.Errorf("no bad chain holds without the check %q", call[1])
+			}
+		}
+	}
+}
+
+func tryBadOrdinaryChains(t *testing.T, needed mutants) {
 	add := func(c *Chain, raws ...[]byte) { c.Statements = append(c.Statements, raws...) }
 	withClaim := func(change func(*crdt.Claim)) func(*world, *Chain, *Expected) {
 		return func(w *world, c *Chain, _ *Expected) {
@@ -261,6 +294,7 @@ func TestEachLinkCanFail(t *testing.T) {
 		"only a fetching node": {func(w *world, c *Chain, _ *Expected) {
 			c.Statements[len(c.Statements)-1] = w.claim(nodeKey, func(c *crdt.Claim) { c.Phase = crdt.ClaimFetching })
 		}, KindClaim, "no node says"},
+		"a site key":                {func(_ *world, c *Chain, _ *Expected) { c.Site = &chainfile.SiteKey{} }, KindEvidence, "not confidential"},
 		"a fake VM":                 {withClaim(func(c *crdt.Claim) { c.Accel = "fake" }), KindClaim, "pretends"},
 		"a rival with another pack": {withClaim(func(c *crdt.Claim) { c.Pack = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi" }), KindClaim, "another pack"},
 		"a release that was undone": {withClaim(func(c *crdt.Claim) { c.Release.Undone = "it crashed" }), KindClaim, "gone back"},
@@ -270,9 +304,7 @@ func TestEachLinkCanFail(t *testing.T) {
 			w.run(nodeKey, nil)
 			c, want := w.chain(), Expected{}
 			tc.tamper(w, c, &want)
-			if r := Check(c, want); r.Holds() || !hasLink(r, tc.kind, Failed, tc.text) || !strings.HasPrefix(r.Conclusion(), "Conclude nothing") {
-				t.Errorf("%+v", r.Links)
-			}
+			needed.wantFailure(t, c, want, tc.kind, tc.text)
 		})
 	}
 }
@@ -318,7 +350,7 @@ func TestNoChangedByteAndNoCutPasses(t *testing.T) {
 }
 
 func TestDecodeTellsOtherFilesAndVersions(t *testing.T) {
-	for text, want := range map[string]error{"": ErrNoChain, "<html>": ErrNoChain, Magic + "2\n": ErrNewer, header: ErrDamaged, header + strings.Repeat("x", MaxBytes): ErrDamaged} {
+	for text, want := range map[string]error{"": ErrNoChain, "<html>": ErrNoChain, chainfile.Magic + "2\n": ErrNewer, chainfile.Header: ErrDamaged, chainfile.Header + strings.Repeat("x", chainfile.MaxBytes): ErrDamaged} {
 		if _, err := Decode([]byte(text)); !errors.Is(err, want) {
 			t.Errorf("%.20q: %v, want %v", text, err, want)
 		}

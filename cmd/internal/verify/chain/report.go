@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
 )
 
 // Verdict is the result for one link.
@@ -17,6 +18,10 @@ const (
 	OK        Verdict = "ok"
 	Unchecked Verdict = "unchecked"
 	Failed    Verdict = "failed"
+	// Weak is valid evidence, or a grant, for hardware that the reader's defaults refuse.
+	Weak Verdict = "weak"
+	// Unprotected is valid evidence, or a grant, for a guest that its host can read.
+	Unprotected Verdict = "UNPROTECTED"
 )
 
 // Kind names a link.
@@ -35,9 +40,16 @@ const (
 	KindInputs   Kind = "inputs" // what a rebuild takes as it is
 	KindClaim    Kind = "claim"
 	KindEvidence Kind = "evidence"
+	KindRuntime  Kind = "runtime"
+	KindGrant    Kind = "grant"
+	KindField    Kind = "field" // of recorded evidence
+	KindRequired Kind = "required"
 )
 
-var kindOrder = []Kind{KindSite, KindNetwork, KindOwner, KindOrder, KindPack, KindBase, KindFiles, KindSource, KindInputs, KindClaim, KindEvidence}
+var kindOrder = []Kind{
+	KindSite, KindNetwork, KindOwner, KindOrder, KindGrant, KindPack, KindBase, KindFiles, KindRuntime, KindSource, KindInputs, KindClaim, KindEvidence,
+	KindField, KindRequired,
+}
 
 // Link is one step from an owner to a running replica.
 type Link struct {
@@ -63,8 +75,30 @@ type Report struct {
 	// Flags are those with which the pack departs from its source, as a rebuild has found.
 	Flags string `json:"flags,omitempty"`
 
-	namesHosts bool
+	// These are only about confidential instances.
+	Replicas []Attested `json:"replicas,omitempty"`
+	Granted  time.Time  `json:"granted,omitzero"`
+	Runtime  *Runtime   `json:"runtime,omitempty"`
+	SiteKey  string     `json:"site_key,omitempty"` // of the connection, if a guest has signed it
+	// Fields are those of recorded evidence, in hexadecimal. They are nil for anything else.
+	Fields map[string]string `json:"fields,omitempty"`
+
+	namesHosts, isLocked, isLive bool
+	base                         *store.Base
+	failedCheck                  string // the last one
 }
+
+// Runtime has the SHA-256 of each file that a confidential guest boots, as its base declares them.
+type Runtime struct {
+	Firmware  store.Digest `json:"firmware"`
+	Kernel    store.Digest `json:"kernel"`
+	Initramfs store.Digest `json:"initramfs"`
+	Agent     store.Digest `json:"agent"`
+	Packages  []string     `json:"packages"`
+}
+
+// Base returns the pack's base, or nil if no valid root or evidence has it.
+func (r *Report) Base() *store.Base { return r.base }
 
 // NamesHosts reports whether the instance names its hosts, which makes its pack private.
 func (r *Report) NamesHosts() bool { return r.namesHosts }
@@ -96,6 +130,12 @@ func (r *Report) Conclusion() string {
 		source = fmt.Sprintf("this source, changed by the flags %.200q,", r.Flags)
 	}
 	switch {
+	case r.Fields != nil && r.has(Unprotected):
+		return "UNPROTECTED: the host of the guest behind this evidence could read and change it."
+	case r.Fields != nil && r.has(Weak):
+		return "A processor that may be broken has signed these fields; that shows neither what they stand for nor that the guest still runs."
+	case r.Fields != nil:
+		return "A real processor has signed these fields; that shows neither what they stand for nor that the guest still runs."
 	case r.Instance == "" && isRebuilt:
 		return fmt.Sprintf("The key %s signed exactly these files, and %s gives them from its unchecked inputs; that does not show that any node runs them.", r.Author, source)
 	case r.Instance == "":
@@ -104,6 +144,9 @@ func (r *Report) Conclusion() string {
 	what, says := "this pack", "says that it runs"
 	if isRebuilt {
 		what = "a pack that " + source + " gives from its unchecked inputs"
+	}
+	if len(r.Replicas) > 0 {
+		return r.concludeConfidential(what)
 	}
 	if len(r.Nodes) > 1 {
 		says = "say that they run"
