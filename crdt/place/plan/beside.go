@@ -21,7 +21,7 @@ const DefaultBesideLimit = 3 * time.Minute
 func (p *planner) planBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm VMStatus) bool {
 	want := wantedVM(s, c)
 	begun := vm.Next != nil && vm.Next.runs(s)
-	if !begun && !p.tryBeside(s, claims, c, vm) {
+	if s.IsConfidential() || !begun && !p.tryBeside(s, claims, c, vm) {
 		return false
 	}
 	next := VMStatus{}

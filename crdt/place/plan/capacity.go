@@ -55,7 +55,8 @@ func (p *planner) countReservations() {
 			}
 		}
 	}
-	var used crdt.Resources
+	used := crdt.Resources{Memory: uint64(p.KeyKeepers) * KeyKeeperMemory}
+	p.reservedTotal = used
 	for id, part := range p.reserved { // any order: sums
 		p.reservedTotal = addResources(p.reservedTotal, part)
 		used = addResources(used, maxResources(part, needs[id]))

@@ -36,6 +36,8 @@ func (p *planner) firstHandoverStep(r *slotRole, ordered bool) crdt.Handover {
 	failedAt, hasFailed := p.out.Timers.Copies[CopyTimer{Slot: r.Slot, Kind: timerLiveFailed}]
 	switch {
 	case !r.status.MovesLive || !exists || vm.Phase == VMStopped || s.Phase == crdt.PhaseStopped:
+	case s.IsConfidential():
+		r.part.Restarts = "it is confidential"
 	case vm.Fenced:
 		r.part.Restarts = "it has PARTITION fence"
 	case !vm.Ready:

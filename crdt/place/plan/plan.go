@@ -42,6 +42,8 @@ type Input struct {
 	MayStartBeside bool
 	// Leaving is true if this node's host is about to shut down; see LeavingLabel.
 	Leaving bool
+	// KeyKeepers is the number of this node's key keepers, which take memory like replicas.
+	KeyKeepers int
 	// Timers is the Output.Timers of the previous call; the zero value at first.
 	Timers Timers
 }
@@ -65,6 +67,8 @@ type Output struct {
 	// Spare lists, sorted, the instances for which this node is next in line. It keeps their packs,
 	// and gets a replica when a node dies or the owner scales up.
 	Spare []string
+	// KeyDuties lists, by instance, the keys that this node's key keepers should hold.
+	KeyDuties []KeyDuty
 	// Decisions are the changes to this node's replicas, sorted by slot. Plan repeats them until
 	// the resulting claims are in Input.World.
 	Decisions []Decision
@@ -209,6 +213,7 @@ func Plan(in Input) Output {
 		p.planInstance(&p.World.Instances[i])
 	}
 	p.planOrphans()
+	p.planKeyDuties()
 	p.finishOutput()
 	return p.out
 }

@@ -136,7 +136,7 @@ func (p *planner) failureOf(s *crdt.Spec, c crdt.Claim, vm VMStatus, within time
 		return cmp.Or(vm.Reason, "its VM failed")
 	case vm.isInCrashLoop():
 		return cmp.Or(vm.Reason, "its app keeps ending")
-	case vm.Phase == VMStopped:
+	case vm.Phase == VMStopped, vm.isLockedOut():
 		return ""
 	}
 	end := firstSeen(p.Timers.Attempts, p.out.Timers.Attempts, Attempt{VMID(c.Instance, c.Slot), s.ReleaseID()}, p.Now) + within

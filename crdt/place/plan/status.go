@@ -50,7 +50,8 @@ func StatusWithCode(w World, s *crdt.Spec) (word, reason string, code codes.Code
 	t := w.summarizeSlots(s)
 	switch {
 	case t.ready == s.Replicas && t.current == s.Replicas:
-		return Success, t.note.text, cmp.Or(t.note.code, codes.Ready)
+		note := cmp.Or(t.note, w.votersWithoutKeys(s))
+		return Success, note.text, cmp.Or(note.code, codes.Ready)
 	case t.resting == s.Replicas && t.resting > 0:
 		return Success, t.broken.text, t.broken.code
 	case t.undone.text != "" && t.returning.text != "":

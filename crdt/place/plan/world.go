@@ -179,6 +179,9 @@ func (w World) ineligibleReason(n *crdt.Node, s *crdt.Spec) string {
 	if !acceptsOwnerOf(n.Labels[AcceptLabel], s) {
 		return "does not accept this owner's instances"
 	}
+	if why := hardwareReason(n, s); why != "" {
+		return why
+	}
 	if ok, why := place.Eligible(*s, toCandidate(n)); !ok {
 		return why
 	}
