@@ -1,0 +1,257 @@
+package keyrelay
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/attest"
+	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/custody/custodytest"
+	"github.com/formthefog/formation/store/run"
+)
+
+// rig is the hosts n1, n2 and n3, each with a relay and a key keeper.
+type rig struct {
+	*custodytest.World
+	mu     sync.Mutex
+	relays map[string]*Relay
+	guests map[string][]Guest
+	serve  map[stmt.Key]func(context.Context, stmt.Key, net.Conn) // nil: the node is down
+}
+
+var hosts = []string{"n1", "n2", "n3"}
+
+func (r *rig) View() *crdt.View {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.State.View()
+}
+
+func (r *rig) GrantStatements(instance string, nodes []stmt.Key) [][]byte {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	doc, _ := crdt.ParseDocID(instance)
+	return r.State.GrantStatements(doc, nodes)
+}
+
+// inRig runs a test in virtual time, after the owner has answered only the key keeper of n1.
+func inRig(t *testing.T, test func(*testing.T, *rig)) {
+	custodytest.Hardware()
+	synctest.Test(t, func(t *testing.T) {
+		r := &rig{World: custodytest.New(t, run.ConfidentialOn), relays: map[string]*Relay{}, guests: map[string][]Guest{}, serve: map[stmt.Key]func(context.Context, stmt.Key, net.Conn){}}
+		for _, name := range hosts {
+			relay, err := New(Config{
+				Key: custodytest.PrivateKey(name), State: r, Dir: t.TempDir(), Keepers: func(string) []stmt.Key { return keysOf(hosts) },
+				Guests: func() []Guest {
+					r.mu.Lock()
+					defer r.mu.Unlock()
+					return slices.Clone(r.guests[name])
+				},
+				Dial: func(_ context.Context, to stmt.Key) (net.Conn, error) {
+					r.mu.Lock()
+					defer r.mu.Unlock()
+					if r.serve[to] == nil {
+						return nil, errors.New("no route")
+					}
+					ours, theirs := net.Pipe()
+					go r.serve[to](t.Context(), custodytest.Key(name), theirs)
+					return ours, nil
+				},
+			})
+			r.Must(err)
+			r.relays[name] = relay
+			r.setServer(name, relay.Serve)
+			go relay.Run(t.Context())
+			r.bootKeeper(name, "keeper")
+		}
+		r.askOwner("n1")
+		test(t, r)
+	})
+}
+
+func keysOf(names []string) (keys []stmt.Key) {
+	for _, name := range names {
+		keys = append(keys, custodytest.Key(name))
+	}
+	return keys
+}
+
+func pass(d time.Duration) {
+	<-time.After(d)
+	synctest.Wait()
+}
+
+func (r *rig) setServer(node string, serve func(context.Context, stmt.Key, net.Conn)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.serve[custodytest.Key(node)] = serve
+}
+
+// boot starts a guest, which replaces the one with that ID.
+func (r *rig) boot(id string, h custodytest.Host) *custody.Guest {
+	var evidence attest.Evidence
+	g := custody.NewGuest(custody.GuestConfig{Vendor: r.Vendor(), Report: func(data [64]byte) (_ []byte, err error) {
+		evidence, err = r.Attest(h, data)
+		return evidence.Report, err
+	}})
+	r.mu.Lock()
+	r.guests[h.Node] = append(slices.DeleteFunc(r.guests[h.Node], func(g Guest) bool { return g.ID == id }), Guest{
+		ID: id, Boot: rand.Int64(), Start: h.Start,
+		Call:   func(_ context.Context, c custody.Call) (custody.Reply, error) { return g.Handle(c), nil },
+		Attest: func(context.Context, custody.Evidence) (attest.Evidence, error) { return evidence, nil },
+	})
+	r.mu.Unlock()
+	r.relays[h.Node].Kick()
+	synctest.Wait()
+	return g
+}
+
+func (r *rig) bootKeeper(node, id string) {
+	r.relays[node].Set([]Duty{{r.Instance, id, r.Roots(r.Spec().Pack)}})
+	synctest.Wait()
+	r.boot(id, r.KeeperHost(node))
+}
+
+func (r *rig) askOwner(node string) {
+	owner := custody.NewOwner(r.Network.ID(), r.Network.Root, custodytest.PrivateKey("owner"), r.Vendor())
+	requests, news := r.relays[node].Requests(r.Instance)
+	r.Must(owner.Learn(news))
+	answer, err := owner.Answer(requests[0])
+	r.Must(errors.Join(err, r.relays[node].Answer(r.Context(), r.Instance, answer)))
+	pass(5 * time.Second)
+}
+
+func (r *rig) wantUnlocked(g *custody.Guest, within time.Duration) {
+	r.Helper()
+	pass(within)
+	if u, err := g.Unlocked(); u == nil {
+		r.Fatalf("the replica has no key after %v: %v", within, err)
+	}
+}
+
+func TestAStandbyGetsKeySecretsAndMarksWithoutTheOwner(t *testing.T) {
+	inRig(t, func(t *testing.T, r *rig) {
+		g := r.boot("db-0", r.ReplicaHost("n1", 0))
+		r.wantUnlocked(g, time.Second)
+		r.SetSecret("PASSWORD", "new", true)
+		r.relays["n1"].Kick()
+		synctest.Wait()
+		if secrets, err := g.Secrets(); len(secrets) != 1 {
+			t.Errorf("secrets: %v, %v", secrets, err)
+		}
+		r.Must(errors.Join(g.AcceptDisk(custody.VolumesDisk, custody.FoundDisk{Blank: true}), g.MarkDisk(custody.VolumesDisk, stmt.ID{1}, 7)))
+		pass(3 * time.Second)
+		r.setServer("n1", nil)
+		next := r.boot("db-0", r.ReplicaHost("n2", 0))
+		r.wantUnlocked(next, time.Second)
+		if err := next.AcceptDisk(custody.VolumesDisk, custody.FoundDisk{ID: stmt.ID{1}, Generation: 6}); !errors.Is(err, custody.ErrOlderDisk) {
+			t.Errorf("an older disk: %v", err)
+		}
+		if stored, err := loadMarks(r.relays["n3"].cfg.Dir, r.View(), nil); err != nil || len(stored.of(r.Instance)) != 1 {
+			t.Errorf("n3 has not stored the mark: %v", err)
+		}
+	})
+}
+
+func TestKeyKeepersPassTheKeyToANewRuntime(t *testing.T) {
+	inRig(t, func(t *testing.T, r *rig) {
+		r.Change(func(s *crdt.Spec) { s.Pack = r.NewPack("second", "newer runtime", run.ConfidentialOn) })
+		for _, node := range hosts {
+			r.bootKeeper(node, "newer")
+		}
+		r.wantUnlocked(r.boot("db-0", r.ReplicaHost("n3", 0)), 5*time.Second)
+		if _, holders := r.relays["n2"].Holders(r.Instance); len(holders) != 3 {
+			t.Errorf("holders: %v", holders)
+		}
+	})
+}
+
+func TestWithoutAnyHolderTheClaimAsksForTheOwner(t *testing.T) {
+	inRig(t, func(t *testing.T, r *rig) {
+		for _, node := range hosts {
+			r.setServer(node, nil)
+		}
+		for _, node := range hosts {
+			r.bootKeeper(node, "keeper")
+		}
+		for _, node := range hosts {
+			r.setServer(node, r.relays[node].Serve)
+		}
+		g := r.boot("db-0", r.ReplicaHost("n1", 0))
+		pass(time.Hour)
+		if got := r.relays["n1"].Reason("db-0"); got != "waits for its key: run form secret sync db" {
+			t.Errorf("the reason is %q", got)
+		}
+		r.askOwner("n3")
+		r.wantUnlocked(g, 0)
+	})
+}
+
+// n3 lies. It has no guest with valid evidence for a key that it knows, so no answer may be for such a key.
+func TestALyingHostGetsNoKeyAndStopsNobody(t *testing.T) {
+	for seed := range uint64(12) {
+		inRig(t, func(t *testing.T, r *rig) {
+			var mu sync.Mutex
+			var seen []custody.Request
+			dice, old := rand.New(rand.NewPCG(seed, 0)), response{}
+			r.setServer("n3", func(ctx context.Context, from stmt.Key, c net.Conn) {
+				defer c.Close()
+				var ask request
+				if custody.ReadMessage(c, maxRequest, &ask) != nil {
+					return
+				}
+				reply, _ := r.relays["n3"].respond(ctx, from, ask)
+				mu.Lock()
+				lie, delay := dice.IntN(4), time.Duration(dice.IntN(60))*time.Second
+				if ask.Key != nil {
+					seen = append(seen, *ask.Key)
+				}
+				if lie == 0 { // replay
+					reply, old = old, reply
+				} else if lie == 1 && ask.Key != nil { // forge
+					reply.Answer = &custody.Answer{GuestKey: ask.Key.Evidence.GuestKey, Box: []byte("forged")}
+				} else if lie == 1 {
+					reply.Reports = []report{{Instance: r.Instance, Marks: [][]byte{make([]byte, 100)}}}
+				}
+				mu.Unlock()
+				select {
+				case <-time.After(delay): // reorder, or withhold
+					_ = custody.WriteMessage(c, reply)
+				case <-ctx.Done():
+				}
+			})
+			r.wantUnlocked(r.boot("db-0", r.ReplicaHost("n1", 0)), time.Second)
+			r.wantUnlocked(r.boot("db-0", r.ReplicaHost("n2", 0)), time.Second)
+			mu.Lock()
+			stolen := append(slices.Clone(seen), r.relays["n1"].Evidence(r.Instance)...)
+			change := dice.IntN(3)
+			mu.Unlock()
+			for _, ask := range stolen {
+				e, h := &ask.Evidence, r.KeeperHost("n3")
+				e.GuestKey, e.Node = custodytest.Key("thief"), custodytest.Key("n3")
+				e.Signature = custody.SignGuestKey(custodytest.PrivateKey("n3"), e.GuestKey)
+				if h.Boot.CommandLine += " init=/bin/sh"; change > 0 { // real hardware, with a guest of its own
+					e.Launch = h.Start.Launch
+					evidence, err := r.Attest(h, custody.ReportData(e.GuestKey))
+					r.Must(err)
+					e.Report, e.Certificates = evidence.Report, evidence.Certificates
+				}
+				if _, err := r.relays["n3"].askNode(t.Context(), custodytest.Key(hosts[change%2]), ask); err == nil {
+					t.Fatalf("seed %d: the liar has got the key", seed)
+				}
+			}
+			if _, err := r.relays["n2"].respond(t.Context(), custodytest.Key("stranger"), request{Key: &stolen[0]}); err == nil {
+				t.Error("a node that is no host has got an answer")
+			}
+		})
+	}
+}
