@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/attest"
 )
 
 // descriptors are the file descriptors that QEMU inherits. QEMU opens none of a VM's files by path.
@@ -23,6 +24,7 @@ type descriptors struct {
 	byNBD                    bool  // disk and volumes are sockets of an NBD server, not files
 	bridge                   int   // the tap device on the operator's bridge; 0: none
 	bridgeMAC                string
+	firmware, hashes, trees  int // of a confidential VM; 0: none
 	// ram is the file that backs the guest's memory; 0: anonymous memory. If template is true, QEMU
 	// writes to that file to create a template.
 	ram      int
@@ -67,7 +69,7 @@ const machineType = "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump
 // guest during a live move if the size is a multiple of 256 KiB. It then clears its bitmap of changed
 // pages by a shortcut, which leaves those pages writable in the emulator's TLB.
 func memorySize(vm VM, accel string) string {
-	if accel == "tcg" {
+	if accel == "tcg" && vm.Confidential == nil {
 		return fmt.Sprintf("%dK", vm.MemoryBytes>>10-8)
 	}
 	return fmt.Sprintf("%dM", vm.MemoryBytes>>20)
@@ -96,6 +98,12 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	if accel == "tcg" && spec.CounterKHz != 0 {
 		kernelLine += fmt.Sprintf(" tsc_early_khz=%d", spec.CounterKHz)
 	}
+	cpu += noNesting
+	if c := vm.Confidential; c != nil {
+		if kernelLine = c.Boot.CommandLine; !c.Simulated {
+			cpu, machine = attest.CPUModel, machine+",confidential-guest-support=cc,memory-backend=ram"
+		}
+	}
 	memory := memorySize(vm, accel)
 	name := "guest=" + vm.ID
 	if fd.template {
@@ -106,7 +114,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		"-nodefaults", "-no-user-config", "-no-reboot",
 		"-machine", machine,
 		"-accel", acceleration,
-		"-cpu", cpu + noNesting,
+		"-cpu", cpu,
 		"-m", memory,
 		"-rtc", "base=utc",
 		"-sandbox", sandbox,
@@ -138,14 +146,20 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 
 	add("-chardev", "socket", "id=qmp", fmt.Sprintf("fd=%d", fd.qmp))
 	add("-mon", "chardev=qmp", "mode=control")
-	add("-chardev", "socket", "id=console", fmt.Sprintf("fd=%d", fd.console))
-	add("-serial", "chardev:console")
+	if vm.Confidential == nil {
+		add("-chardev", "socket", "id=console", fmt.Sprintf("fd=%d", fd.console))
+		add("-serial", "chardev:console")
+	}
 	add("-device", "virtio-serial-pci", "max_ports=2")
 	add("-chardev", "socket", "id=agent", fmt.Sprintf("fd=%d", fd.agent))
 	add("-device", "virtserialport", "chardev=agent", "name="+guest.PortName)
-	add("-device", "virtio-rng-pci")
-	add("-netdev", "socket", "id=nic", fmt.Sprintf("fd=%d", fd.nic))
-	add("-device", "virtio-net-pci", "netdev=nic", "mac="+guestnet.GuestMAC, "romfile=")
+	if vm.Confidential == nil {
+		add("-device", "virtio-rng-pci")
+	}
+	if !vm.isKeyKeeper() {
+		add("-netdev", "socket", "id=nic", fmt.Sprintf("fd=%d", fd.nic))
+		add("-device", "virtio-net-pci", "netdev=nic", "mac="+guestnet.GuestMAC, "romfile=")
+	}
 	if fd.bridge != 0 { // must come second: the guest finds its first NIC by order
 		add("-netdev", "tap", "id=bridge", fmt.Sprintf("fd=%d", fd.bridge))
 		add("-device", "virtio-net-pci", "netdev=bridge", "mac="+fd.bridgeMAC, "romfile=", "addr=0xf") // the disks keep their slots
@@ -171,6 +185,10 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		if vm.VolumeBytes > 0 {
 			args = append(args, placeholderDiskArgs(guest.VolumesSerial)...)
 		}
+	}
+	if vm.Confidential != nil {
+		args = append(args, confidentialArgv(spec, fd)...)
+		useBounceBuffers(args)
 	}
 	return args
 }

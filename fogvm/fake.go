@@ -1,13 +1,10 @@
 package fogvm
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"net"
@@ -146,8 +143,11 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM, rule *copyr
 		return nil, err
 	}
 	durable.CrashPoint("disk there")
-	if err := errors.Join(disk.Truncate(int64(vm.DiskBytes)), disk.Close(),
-		writeFakeLog(dir, vm, cmp.Or(run.Output, vm.ID+" started\n")),
+	output := cmp.Or(run.Output, vm.ID+" started\n")
+	if vm.Confidential != nil {
+		output = "" // only the owner gets it
+	}
+	if err := errors.Join(disk.Truncate(int64(vm.DiskBytes)), disk.Close(), writeFakeLog(dir, vm, output),
 		durable.WriteJSON(filepath.Join(dir, specFile), shimSpec{VM: vm, Rule: rule})); err != nil {
 		return nil, err
 	}
@@ -175,6 +175,9 @@ func (h *fakeHypervisor) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) 
 	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: own, run: run, meter: newMeter(vm, meter.Fake), memory: rand.Text(), ended: make(chan struct{}), changed: make(chan struct{}),
 		status: Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Launching, Accel: "fake",
 			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey, StartedBeside: beside}}
+	if vm.Confidential != nil {
+		v.addGate()
+	}
 	return v, nil
 }
 
@@ -238,6 +241,7 @@ type fakeVM struct {
 	disks *logged.Disks // nil: it has no log
 	moves *moveServer   // nil without disks
 	meter *meter.Meter
+	gate  *fakeGate // nil unless it is confidential
 
 	mu       sync.Mutex
 	memory   string
@@ -257,6 +261,14 @@ func (v *fakeVM) playScript(onEnd func()) {
 	if v.vm.Fenced {
 		v.setLease(0)
 	}
+	if v.gate != nil {
+		go v.gate.follow()
+	} else {
+		v.playApp()
+	}
+}
+
+func (v *fakeVM) playApp() {
 	switch {
 	case v.vm.Guest.Hold != nil:
 		v.updateStatus(func(s *Status) { s.Why.Code, s.Reason = v.vm.Guest.Hold.Code, v.vm.Guest.Hold.Reason })
@@ -408,6 +420,7 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 	go func() {
 		defer theirs.Close()
 		switch {
+		case v.gate != nil && v.gate.serve(req, theirs):
 		case req.Op == opCopy:
 			_ = newLineConn(theirs).writeLine(v.copyVolumes(req)) // the client may be gone
 		case req.Op == opStop:
@@ -422,21 +435,14 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 			}
 		case req.Op == opMove && v.moves != nil:
 			v.moves.serve(context.Background(), req.Move, theirs)
-		case req.Op == opExec && slices.Equal(req.Exec.Argv, []string{FakeMemoryCommand}):
-			memory, err := v.runningMemory()
-			sendFakeOutput(theirs, []byte(memory), err)
-		case req.Op == opExec && len(req.Exec.Argv) > 0 && req.Exec.Argv[0] == FakeDiskCommand:
-			v.serveDiskCommand(req.Exec.Argv[1:], theirs)
 		case req.Op == opExec:
-			v.serveExec(*req.Exec, theirs)
+			v.runCommand(*req.Exec, theirs)
 		case req.Op == opMesh:
 			v.mesh(NewMeshPort(theirs))
 		case req.Op == opMeshNews:
 			v.serveNews(theirs)
-		case v.f.Serve != nil:
-			v.f.Serve(v.vm.ID, req.Port, theirs)
 		default:
-			v.serveTCP(theirs)
+			v.servePort(req.Port, theirs)
 		}
 	}()
 	return ours, nil
@@ -496,35 +502,4 @@ func (v *fakeVM) serveNews(c net.Conn) {
 		}
 		received = nil
 	}
-}
-
-// serveExec "runs" any command by printing its arguments.
-func (v *fakeVM) serveExec(req guest.ExecRequest, c net.Conn) {
-	for _, arg := range req.Argv {
-		if err := guest.WriteFrame(c, guest.FrameStdout, []byte(arg+"\n")); err != nil {
-			return
-		}
-	}
-	// The client may be gone.
-	_ = guest.WriteFrame(c, guest.FrameExit, make([]byte, 4))
-}
-
-func (v *fakeVM) serveTCP(c net.Conn) {
-	r := bufio.NewReader(c)
-	start, err := r.Peek(4)
-	if err != nil {
-		return
-	}
-	if !bytes.Equal(start, []byte("GET ")) && !bytes.Equal(start, []byte("HEAD")) && !bytes.Equal(start, []byte("POST")) {
-		_, _ = io.Copy(c, r) // ends with the client
-		return
-	}
-	for {
-		line, err := r.ReadString('\n')
-		if err != nil || line == "\r\n" || line == "\n" {
-			break
-		}
-	}
-	body := "hello from " + v.vm.ID + "\n"
-	fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(body), body)
 }

@@ -89,7 +89,16 @@ func (v *fakeVM) growDisk(number int, size uint64) error {
 	return v.disks.Grow(number, int64(size))
 }
 
+// useDisk reads or writes for the VM's app.
 func (v *fakeVM) useDisk(name string, offset int64, data []byte, write bool) error {
+	err := v.accessDisk(name, offset, data, write)
+	if err == nil && write && v.gate != nil {
+		err = v.gate.noteWrite(name)
+	}
+	return err
+}
+
+func (v *fakeVM) accessDisk(name string, offset int64, data []byte, write bool) error {
 	number, known := map[string]int{"root": logged.Root, "volumes": logged.Volumes}[name]
 	if !known {
 		return fmt.Errorf("no disk %q: want root or volumes", name)

@@ -79,6 +79,9 @@ type VM struct {
 
 	Guest guest.Config `json:"guest"`
 
+	// Confidential is nil for an ordinary VM.
+	Confidential *Confidential `json:"confidential,omitempty"`
+
 	// AwaitSecrets delays the guest's configuration until it has received its secrets.
 	AwaitSecrets bool `json:"await_secrets,omitempty"`
 	// Secrets appear in guest.SecretsDir before the entrypoint starts, and are updated when they
@@ -141,6 +144,8 @@ type Status struct {
 
 	SSHHostKey string `json:"ssh_host_key,omitempty"`
 	MeshKey    string `json:"mesh_key,omitempty"`
+	// MeshKeyProof is guest.Status.MeshKeyProof.
+	MeshKeyProof string `json:"mesh_key_proof,omitempty"`
 	// MeshFollows is true if the guest follows its peers when they move.
 	MeshFollows bool `json:"mesh_follows,omitempty"`
 	// MeshProblem explains why the guest is not on the mesh, or rejects data from its host.

@@ -25,7 +25,7 @@ type growth struct {
 }
 
 func onlyGrows(have, want VM) bool {
-	if want.Settings == 0 || want.DiskBytes <= have.DiskBytes && want.VolumeBytes <= have.VolumeBytes {
+	if want.Settings == 0 || want.Confidential != nil || want.DiskBytes <= have.DiskBytes && want.VolumeBytes <= have.VolumeBytes {
 		return false
 	}
 	rest := func(vm VM) ([]byte, error) { // compare as JSON, because have may have been read from JSON

@@ -35,6 +35,8 @@ func offerOf(vm VM, m machine) offer {
 // checkMayMove returns why this node cannot be an end of a live move of vm.
 func (m *Manager) checkMayMove(vm VM) error {
 	switch {
+	case vm.Confidential != nil:
+		return livemove.Impossible.Because("it is confidential")
 	case vm.Fenced:
 		return livemove.Impossible.Because("it has PARTITION fence")
 	case m.cfg.Bridge != nil:

@@ -82,7 +82,7 @@ func launchQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *temp
 		open(&fd.kernel, spec.VM.Kernel, os.O_RDONLY, true),
 		open(&fd.initrd, spec.Initramfs, os.O_RDONLY, true),
 	)
-	if fd.template = spec.makesTemplate(); !fd.template {
+	if fd.template = spec.makesTemplate(); !fd.template && !spec.VM.isKeyKeeper() {
 		err = errors.Join(err, openDisk(&fd.disk, dir))
 	}
 	if from != nil && err == nil {
@@ -93,6 +93,17 @@ func launchQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *temp
 	}
 	if spec.VM.VolumeBytes > 0 && !fd.template {
 		err = errors.Join(err, openDisk(&fd.volumes, disks.VolumeDir(dir)))
+	}
+	if c := spec.VM.Confidential; c != nil {
+		if err = errors.Join(err, open(&fd.firmware, c.Firmware, os.O_RDONLY, true)); err == nil && c.Simulated {
+			var table *os.File
+			if table, err = newHashTable(c); err == nil {
+				fd.hashes = inherit(table)
+			}
+		}
+	}
+	if spec.Trees != "" {
+		err = errors.Join(err, open(&fd.trees, filepath.Join(dir, spec.Trees), os.O_RDONLY, false))
 	}
 	for i, path := range spec.VM.Lowers {
 		err = errors.Join(err, open(&fd.lowers[i], path, os.O_RDONLY, false))

@@ -32,17 +32,20 @@ type shim struct {
 	firstTimeout time.Duration // for the first attempt; each further one gets twice as long
 	waited       time.Duration // spent on consecutive failed boots
 
-	mu        sync.Mutex
-	status    Status
-	watchers  map[chan struct{}]struct{}
-	agent     *guest.Conn       // nil while no agent is connected
-	net       *guestnet.Network // nil while QEMU is not running
-	qemu      *qemuProcess      // nil while QEMU is not running
-	keys      []string          // the owner's latest SSH keys
-	rebooted  bool              // a client requested a reboot of this run
-	finalCopy *finalCopy        // the copy of the volumes to make after the shutdown; nil: none
+	mu         sync.Mutex
+	status     Status
+	watchers   map[chan struct{}]struct{}
+	agent      *guest.Conn       // nil while no agent is connected
+	net        *guestnet.Network // nil while QEMU is not running
+	qemu       *qemuProcess      // nil while QEMU is not running
+	keys       []string          // the owner's latest SSH keys
+	rebooted   bool              // a client requested a reboot of this run
+	lastReport guest.Status      // of this run's guest
+	finalCopy  *finalCopy        // the copy of the volumes to make after the shutdown; nil: none
 
 	from *template // the template to resume; nil: boot
+
+	sessionEnded chan struct{} // of this run; gets a value when a session with an agent has ended
 
 	disks   *logged.Disks // nil: QEMU uses the files of the disks
 	moves   *moveServer   // nil without disks
@@ -100,12 +103,13 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	}
 	m.checkMayRun = func() error { return cmp.Or(m.checkNotFrozen(), s.fence.checkLease()) }
 	s.mu.Lock()
-	s.net, s.qemu, s.rebooted = vn, m, false
+	s.net, s.qemu, s.rebooted, s.lastReport = vn, m, false, guest.Status{}
 	s.mu.Unlock()
 	s.updateStatus(func(st *Status) { st.PID = m.pid })
 
 	runCtx, cancel := context.WithCancel(ctx)
-	consoleTail := &tailWriter{to: s.console}
+	consoleTail, sessionEnded := &tailWriter{to: s.console}, make(chan struct{}, 1)
+	s.sessionEnded = sessionEnded
 	var parts sync.WaitGroup
 	parts.Go(func() { _, _ = io.Copy(consoleTail, m.console) }) // ends with QEMU
 	parts.Go(func() {
@@ -139,6 +143,12 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	s.net, s.qemu = nil, nil
 	rebooted := s.rebooted
 	s.mu.Unlock()
+	if s.spec.VM.Confidential != nil { // it has no console, so read its last report to the end
+		select {
+		case <-sessionEnded:
+		case <-time.After(time.Second):
+		}
+	}
 	cancel()
 	// Leave the console open for its last output. That copy ends, as QEMU has closed its end.
 	m.nic.Close()
@@ -163,10 +173,15 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 		s.log.Warn("the guest did not come up; booting it again", "after", s.waited)
 		s.fallBackToEmulation()
 		return true, nil
+	case hung && s.spec.VM.Confidential != nil:
+		return false, errFirmwareSilent(s.totalTimeout)
 	case hung && !s.hasSecrets():
 		return false, codes.BootFailed.Wrap(fmt.Errorf("%s within %v", endedSecrets, s.totalTimeout))
 	case hung:
 		return false, codes.BootFailed.Wrap(fmt.Errorf("%s within %v", endedNoBoot, s.totalTimeout))
+	case s.spec.VM.Confidential != nil && !rebooted && m.killReason() == "" && strings.HasPrefix(m.shutdownReason(), "guest-"):
+		reason = confidentialEnd(s.spec.VM, s.lastReport, wasReady, m.shutdownReason() == "guest-reset")
+		return reason == nil, reason
 	case rebooted, m.shutdownReason() == "guest-reset" && agentSeen && !showsKernelPanic(consoleTail.String()):
 		return true, nil
 	case s.spec.VM.MayPowerOff && wasReady && m.shutdownReason() == "guest-shutdown" && m.killReason() == "" && lastLine(consoleTail.String(), "level=ERROR") == "":

@@ -43,7 +43,7 @@ func (s *shim) followChannel(ctx context.Context, port net.Conn, begin func(*gue
 	defer pace.Stop()
 	for {
 		err := s.runSession(ctx, channel, silence)
-		if ctx.Err() != nil {
+		if wakeup.Send(s.sessionEnded); ctx.Err() != nil {
 			break
 		}
 		if err != nil {
@@ -128,6 +128,8 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 	s.log.Info("agent up", "kernel", conn.Info().Kernel, "guest_uptime_ms", conn.Info().UptimeMillis)
 	var err error
 	switch {
+	case s.spec.VM.Confidential != nil:
+		err = greetConfidentialGuest(conn, cfg)
 	case conn.Info().Configured:
 		err = s.updateMovedGuest(conn, cfg)
 	case s.awaitSecrets(ctx):
@@ -143,7 +145,9 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 			return err
 		}
 	}
-	parts.Go(func() { s.copyLogs(ctx, conn) })
+	if s.spec.VM.Confidential == nil {
+		parts.Go(func() { s.copyLogs(ctx, conn) })
+	}
 	parts.Go(func() { s.syncClock(ctx, conn) })
 	return conn.Run(ctx, func(g guest.Status, refused error) {
 		silence.Reset(3 * guest.StatusInterval)
@@ -200,7 +204,7 @@ func (s *shim) applyGuestStatus(g guest.Status) {
 	}
 	s.updateStatus(func(st *Status) {
 		st.SSHHostKey, st.MeshKey, st.MeshProblem, st.Restarts = g.SSHHostKey, g.MeshKey, g.MeshProblem, g.Restarts
-		st.Disk, st.Volumes, st.MeshFollows = g.Disk, g.Volumes, g.MeshFollows
+		st.Disk, st.Volumes, st.MeshFollows, st.MeshKeyProof, s.lastReport = g.Disk, g.Volumes, g.MeshFollows, g.MeshKeyProof, g
 		if st.Phase == Stopping {
 			return
 		}

@@ -93,10 +93,16 @@ func (q *qemuHypervisor) mayEmulate() bool { return q.cfg.Accel != "kvm" }
 func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
 	var spec shimSpec
 	prepare, prepareCtx := errgroup.WithContext(ctx)
-	prepare.Go(func() error { return disks.MakeDisk(prepareCtx, filepath.Join(dir, diskFile), vm.DiskBytes) })
+	makeDisk := disks.MakeDisk
+	if vm.Confidential != nil {
+		makeDisk = disks.MakeBlankDisk
+	}
+	if !vm.isKeyKeeper() {
+		prepare.Go(func() error { return makeDisk(prepareCtx, filepath.Join(dir, diskFile), vm.DiskBytes) })
+	}
 	if vm.VolumeBytes > 0 {
 		prepare.Go(func() error {
-			return disks.MakeDisk(prepareCtx, filepath.Join(disks.VolumeDir(dir), diskFile), vm.VolumeBytes)
+			return makeDisk(prepareCtx, filepath.Join(disks.VolumeDir(dir), diskFile), vm.VolumeBytes)
 		})
 	}
 	prepare.Go(func() (err error) {
@@ -134,10 +140,14 @@ func (q *qemuHypervisor) define(dir string, vm VM) (spec shimSpec, err error) {
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
 		return spec, fmt.Errorf("%w (hint: install qemu-system-x86)", err)
 	}
-	if spec.Initramfs, err = ensureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd); err != nil {
+	if spec.Accel, _ = q.accelerator(); vm.Confidential != nil {
+		err = defineConfidential(dir, &spec)
+	} else {
+		spec.Initramfs, err = ensureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd)
+	}
+	if err != nil {
 		return spec, err
 	}
-	spec.Accel, _ = q.accelerator()
 	spec.Limits = q.sharer.FirstLimits(vm.OwnerKey)
 	spec.UID, spec.GID, err = q.qemuCredentials(dir)
 	return spec, err

@@ -117,6 +117,8 @@ const (
 	opMove      = "move"      // one step of a live move; see move_protocol.go
 	opUsage     = "usage"     // a line of JSON VMUsage; shims of released versions refuse it
 	opMesh      = "mesh"      // the frames of a MeshPort
+	opCustody   = "custody"   // one custody.Call to a confidential guest, and its Reply
+	opOwner     = "owner"     // the bytes of an owner's stream to a confidential guest
 	opMeshNews  = "mesh-news" // statements for the guest; see Manager.MeshNews
 )
 
@@ -195,7 +197,7 @@ func (r shimRequest) replyTimeout() time.Duration {
 	switch r.Op {
 	case opGrow:
 		return growTimeout
-	case opDial, opDialUDP, opExec, opReboot, opAuthorize, opSecrets, opMeshNews:
+	case opDial, opDialUDP, opExec, opReboot, opAuthorize, opSecrets, opMeshNews, opCustody, opOwner:
 		return shimTimeout + 25*time.Second // the guest must answer too
 	}
 	return shimTimeout

@@ -78,6 +78,8 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 		s.serveMesh(ctx, c)
 	case opMeshNews:
 		s.serveRelay(c, s.openStatementStream, relay)
+	case opCustody, opOwner:
+		s.serveRelay(c, func() (net.Conn, error) { return s.openConfidentialStream(req.Op) }, relay)
 	case opCopy:
 		if s.sendReply(c, nil) {
 			reply, err := s.copyVolumes(ctx, req)

@@ -48,6 +48,10 @@ type shimSpec struct {
 	Rule *copyrules.Rule `json:"rule,omitempty"`
 	// Arrival is set if the VM got its memory from another node.
 	Arrival *arrivalSpec `json:"arrival,omitempty"`
+	// Trees is the file in the run directory with the dm-verity trees of a confidential VM's layers.
+	Trees string `json:"trees,omitempty"`
+	// EditsKernel is the result of the function editsKernel, for a simulated confidential VM.
+	EditsKernel bool `json:"edits_kernel,omitempty"`
 	// Template is true if the shim inherits a template; see keeperMemoryFD.
 	Template   bool     `json:"template,omitempty"`
 	TemplateID string   `json:"template_id,omitempty"`
@@ -65,4 +69,4 @@ func (s shimSpec) cgroupName(dir string) string {
 func (s shimSpec) hasLog() bool { return s.Rule != nil || s.Arrival != nil }
 
 // makesTemplate reports whether the VM runs only to be saved as a template.
-func (s shimSpec) makesTemplate() bool { return s.VM.DiskBytes == 0 }
+func (s shimSpec) makesTemplate() bool { return s.VM.DiskBytes == 0 && s.VM.Confidential == nil }

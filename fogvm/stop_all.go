@@ -17,7 +17,14 @@ import (
 // StopAll gracefully shuts down every VM in dir, a Manager's Config.Dir, and returns the IDs of
 // those that were running. It is meant for a host's shutdown. No Manager may be running, because it
 // would restart the VMs. A guest that exceeds its stop timeout is killed. Disks are kept.
+// The key keepers stop last, and are not among the IDs.
 func StopAll(ctx context.Context, dir string, log *slog.Logger) ([]string, error) {
+	stopped, err := stopAllIn(ctx, dir, log)
+	_, keepersErr := stopAllIn(ctx, filepath.Join(dir, KeyKeepersDir), log)
+	return stopped, errors.Join(err, keepersErr)
+}
+
+func stopAllIn(ctx context.Context, dir string, log *slog.Logger) ([]string, error) {
 	entries, err := durable.ReadDirIfExists(dir)
 	if err != nil {
 		return nil, fmt.Errorf("stop VMs: %w", err)

@@ -30,7 +30,7 @@ type templateRecipe struct {
 
 // templateRecipes lists the templates that a VM can start from, fastest first.
 func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templateRecipe, error) {
-	if q.cfg.Templates == "off" || q.cfg.Templates != "on" && accel != "tcg" {
+	if vm.Confidential != nil || q.cfg.Templates == "off" || q.cfg.Templates != "on" && accel != "tcg" {
 		return nil, nil
 	}
 	qemu, err := exec.LookPath(q.cfg.QEMU)

@@ -21,6 +21,9 @@ const (
 
 // Validate checks the bounds stated at VM's fields.
 func (v *VM) Validate() error {
+	if err := v.validateConfidential(); err != nil {
+		return err
+	}
 	switch {
 	case !disks.IDPattern.MatchString(v.ID):
 		return fmt.Errorf("VM ID %q: want 1 to 128 of [A-Za-z0-9._-], not starting with a dot", v.ID)
@@ -30,6 +33,10 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("%d vCPUs: want 1 to %d", v.VCPU, MaxVCPU)
 	case v.MemoryBytes < MinMemory || v.MemoryBytes > MaxMemory || v.MemoryBytes%(1<<20) != 0:
 		return fmt.Errorf("%d bytes of memory: want whole MiB from 128 MiB to 256000 MiB", v.MemoryBytes)
+	case v.Kernel == "" || v.Initrd == "":
+		return errors.New("no kernel or no modules archive")
+	case v.isKeyKeeper():
+		return nil
 	case v.DiskBytes < MinDisk || v.DiskBytes%4096 != 0 || v.DiskBytes > 1<<47:
 		return fmt.Errorf("%d bytes of disk: want a multiple of 4096, at least 64 MiB", v.DiskBytes)
 	case v.VolumeBytes%4096 != 0 || v.VolumeBytes > 1<<47 || v.VolumeBytes > 0 && v.VolumeBytes < MinDisk:
@@ -40,8 +47,6 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("%d layers: want 1 to %d", len(v.Lowers), guest.MaxLowers)
 	case v.Toolbox < 0 || v.Toolbox > len(v.Lowers) || (v.Toolbox > 0) != (v.Guest.Image != ""):
 		return fmt.Errorf("%d of %d layers as a toolbox: a container image needs one, and other packs have none", v.Toolbox, len(v.Lowers))
-	case v.Kernel == "" || v.Initrd == "":
-		return errors.New("no kernel or no modules archive")
 	case v.Guest.Init != "" && v.Guest.Init != guest.InitAgent && v.Guest.Init != guest.InitSystemd:
 		return fmt.Errorf("INIT %s is not supported on this host; use INIT systemd or agent", v.Guest.Init)
 	case v.Next == nil:

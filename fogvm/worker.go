@@ -47,26 +47,27 @@ type worker struct {
 	loan      loan
 	label     []byte // the last that the running VM's log got; nil: unknown
 
-	mu          sync.Mutex
-	inst        runningVM  // nil: not running
-	conns       *openConns // of inst
-	incarnation string     // of have
-	status      Status     // except Size, HasData, HasVolumes, Restored, Pack and Settings
-	size        Size       // of have
-	pack        string     // of have
-	settings    uint64     // of have
-	hasData     bool
-	hasVolumes  bool
-	restored    string
-	identity    identity
-	cause       string    // the last failure; "" once the VM has run again
-	hasLog      bool      // false if have says that the VM uses the files of its disks directly
-	mayRun      bool      // a VM may run although inst is nil
-	usesDisks   bool      // see claimDisks
-	disksMoved  bool      // the service for copies has changed dir
-	deposed     bool      // KillVM has ended inst
-	frozen      runningVM // see worker_move.go; nil: none
-	expects     bool      // the memory of a VM is arriving
+	mu           sync.Mutex
+	inst         runningVM  // nil: not running
+	conns        *openConns // of inst
+	incarnation  string     // of have
+	status       Status     // except Size, HasData, HasVolumes, Restored, Pack and Settings
+	size         Size       // of have
+	pack         string     // of have
+	settings     uint64     // of have
+	hasData      bool
+	hasVolumes   bool
+	restored     string
+	identity     identity
+	confidential *VM       // of have; nil unless that is confidential
+	cause        string    // the last failure; "" once the VM has run again
+	hasLog       bool      // false if have says that the VM uses the files of its disks directly
+	mayRun       bool      // a VM may run although inst is nil
+	usesDisks    bool      // see claimDisks
+	disksMoved   bool      // the service for copies has changed dir
+	deposed      bool      // KillVM has ended inst
+	frozen       runningVM // see worker_move.go; nil: none
+	expects      bool      // the memory of a VM is arriving
 }
 
 // Reasons for setting a disk aside.
@@ -199,8 +200,10 @@ func (w *worker) setDefinition(spec *shimSpec) {
 	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack || w.restored != restored
 	w.restored, w.incarnation, w.hasLog = restored, incarnation, spec == nil || spec.Rule != nil
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
-	if spec != nil {
-		w.identity = identity{w.owner, spec.VM.Guest.Hostname}
+	if w.confidential = nil; spec != nil {
+		if w.identity = (identity{w.owner, spec.VM.Guest.Hostname}); spec.VM.Confidential != nil {
+			w.confidential = new(spec.VM)
+		}
 	}
 	w.mu.Unlock()
 	if differs {
@@ -389,7 +392,7 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		if !w.growOnline(ctx, want) {
 			return false, w.m.cfg.Backoff, nil
 		}
-		if w.have.VM.Restart == want.Restart {
+		if w.have.VM.Restart == want.Restart && !w.hasOutdatedLaunch(want) {
 			if err := errors.Join(w.notePack(want.Pack), w.syncSSHKeys(ctx, want.Guest.SSHKeys), w.syncSecrets(ctx, want), w.syncLabel(ctx)); err != nil {
 				return false, w.m.cfg.Backoff, err
 			}

@@ -13,7 +13,7 @@ import (
 // syncSSHKeys sends the owner's keys to the running guest, unless it is known to have them. The
 // keys that an earlier Manager sent are not recorded.
 func (w *worker) syncSSHKeys(ctx context.Context, keys []string) error {
-	if w.keys != nil && slices.Equal(*w.keys, keys) {
+	if w.keys != nil && slices.Equal(*w.keys, keys) || w.have.VM.Confidential != nil {
 		return nil
 	}
 	if err := w.currentVM().call(ctx, shimRequest{Op: opAuthorize, Keys: keys}); err != nil {
@@ -44,8 +44,10 @@ func (w *worker) syncSecrets(ctx context.Context, want VM) error {
 	if secrets == nil || w.secrets != nil && guest.EqualSecrets(*w.secrets, secrets) {
 		return nil
 	}
-	if err := w.currentVM().call(ctx, shimRequest{Op: opSecrets, Secrets: secrets}); err != nil {
-		return fmt.Errorf("send secrets: %w", err)
+	if want.Confidential == nil {
+		if err := w.currentVM().call(ctx, shimRequest{Op: opSecrets, Secrets: secrets}); err != nil {
+			return fmt.Errorf("send secrets: %w", err)
+		}
 	}
 	if w.secrets != nil {
 		w.m.emitEvent(Event{ID: w.id, Kind: NewSecrets, Reason: changedSecrets(*w.secrets, secrets)})

@@ -40,7 +40,7 @@ func (x *statusWatch) stop() {
 }
 
 func (w *worker) applyStatus(s Status) {
-	if s.Ready || !s.AgentAt.IsZero() && s.Phase != Failed && time.Since(s.AgentAt) >= steadyRun {
+	if s.Ready || !s.AgentAt.IsZero() && s.Phase != Failed && !s.isLockedOut() && time.Since(s.AgentAt) >= steadyRun || w.hasMarkedDisk() {
 		w.markHasData()
 	}
 	w.emitBridgeEvents(s)

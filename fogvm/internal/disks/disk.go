@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
@@ -17,6 +19,26 @@ import (
 // and synced. An existing image is enlarged if necessary. The guest then grows the file system,
 // which the host never reads.
 func MakeDisk(ctx context.Context, path string, size uint64) error {
+	return makeDisk(path, size, func(tmp string) error { return formatExt4(ctx, tmp) })
+}
+
+// MakeBlankDisk is MakeDisk for a guest that formats its disk itself. A new disk is all zeros.
+func MakeBlankDisk(_ context.Context, path string, size uint64) error {
+	return makeDisk(path, size, func(string) error { return nil })
+}
+
+// IsWritten reports whether anything was written to a disk from MakeBlankDisk. It reads no data.
+func IsWritten(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	_, err = f.Seek(0, unix.SEEK_DATA)
+	return err == nil
+}
+
+func makeDisk(path string, size uint64, format func(path string) error) error {
 	info, err := os.Stat(path)
 	if err == nil {
 		if uint64(info.Size()) >= size {
@@ -34,7 +56,7 @@ func MakeDisk(ctx context.Context, path string, size uint64) error {
 	}
 	err = f.Truncate(int64(size))
 	if err == nil {
-		err = formatExt4(ctx, tmp)
+		err = format(tmp)
 	}
 	// Without the sync, a host crash could leave an image of zeros under the final name.
 	if err == nil {

@@ -1,0 +1,66 @@
+package fogvm
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+func (v *fakeVM) runCommand(req guest.ExecRequest, c net.Conn) {
+	switch {
+	case slices.Equal(req.Argv, []string{FakeMemoryCommand}):
+		memory, err := v.runningMemory()
+		sendFakeOutput(c, []byte(memory), err)
+	case len(req.Argv) == 2 && req.Argv[0] == FakeSecretCommand:
+		value, err := v.secretValue(req.Argv[1])
+		sendFakeOutput(c, value, err)
+	case len(req.Argv) > 0 && req.Argv[0] == FakeDiskCommand:
+		v.serveDiskCommand(req.Argv[1:], c)
+	default:
+		v.serveExec(req, c)
+	}
+}
+
+func (v *fakeVM) servePort(port int, c net.Conn) {
+	if v.f.Serve != nil {
+		v.f.Serve(v.vm.ID, port, c)
+	} else {
+		v.serveTCP(c)
+	}
+}
+
+// serveExec "runs" any command by printing its arguments.
+func (v *fakeVM) serveExec(req guest.ExecRequest, c net.Conn) {
+	for _, arg := range req.Argv {
+		if err := guest.WriteFrame(c, guest.FrameStdout, []byte(arg+"\n")); err != nil {
+			return
+		}
+	}
+	// The client may be gone.
+	_ = guest.WriteFrame(c, guest.FrameExit, make([]byte, 4))
+}
+
+func (v *fakeVM) serveTCP(c net.Conn) {
+	r := bufio.NewReader(c)
+	start, err := r.Peek(4)
+	if err != nil {
+		return
+	}
+	if !bytes.Equal(start, []byte("GET ")) && !bytes.Equal(start, []byte("HEAD")) && !bytes.Equal(start, []byte("POST")) {
+		_, _ = io.Copy(c, r) // ends with the client
+		return
+	}
+	for {
+		line, err := r.ReadString('\n')
+		if err != nil || line == "\r\n" || line == "\n" {
+			break
+		}
+	}
+	body := "hello from " + v.vm.ID + "\n"
+	fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(body), body)
+}

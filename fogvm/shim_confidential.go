@@ -1,0 +1,52 @@
+package fogvm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+// openConfidentialStream opens the stream of opCustody or opOwner.
+func (s *shim) openConfidentialStream(op string) (net.Conn, error) {
+	agent, err := s.connectedAgent()
+	switch {
+	case s.spec.VM.Confidential == nil:
+		return nil, errors.New("the VM is not confidential")
+	case err != nil:
+		return nil, err
+	case op == opOwner:
+		return s.shape(agent.Owner())
+	}
+	return agent.Custody()
+}
+
+// greetConfidentialGuest sends the hints that a confidential guest accepts: the time, and its place on the mesh.
+func greetConfidentialGuest(conn *guest.Conn, cfg guest.Config) error {
+	return errors.Join(conn.SetTime(time.Now()), conn.Configure(guest.Config{Mesh: cfg.Mesh}))
+}
+
+// errFirmwareSilent explains a confidential guest that has never answered. It has no console that could.
+func errFirmwareSilent(within time.Duration) error {
+	return codes.BootFailed.Wrap(fmt.Errorf("%s within %v: its firmware stops in silence if the kernel, the initramfs or the command line differs from its base's", endedNoBoot, within))
+}
+
+// confidentialEnd returns why a confidential guest has ended its VM, or nil for a reboot. It has no console, so
+// only its last report can tell a failure from an orderly end.
+func confidentialEnd(vm VM, last guest.Status, wasReady, hasReset bool) error {
+	switch {
+	case last.Phase == guest.PhaseFailed:
+		return cmp.Or(last.Why.Code, codes.BootFailed).Wrap(errors.New(cmp.Or(last.Reason, "the confidential guest has failed")))
+	case last.Phase != guest.PhaseStopping:
+		return codes.PoweredOff.Wrap(errors.New("the confidential guest ended without giving a reason; its kernel may have panicked, or lacked memory"))
+	case hasReset:
+		return nil
+	case vm.MayPowerOff && wasReady:
+		return errSwitchedOff(vm)
+	}
+	return codes.PoweredOff.Wrap(errors.New(endedPowerOff))
+}
