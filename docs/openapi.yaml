@@ -374,7 +374,7 @@ components:
       properties:
         instance: {type: string}
         evidence: {$ref: "#/components/schemas/Evidence"}
-        roots: {type: array, items: {type: string}, description: "the root nodes of the pack and its base; base64"}
+        roots: {type: array, items: {type: string}, description: "the root nodes of the pack and its base, but not of a private pack that the caller may not fetch; base64"}
     Evidence:
       type: object
       properties:

@@ -20,7 +20,7 @@ func (d *formd) openAPI() error {
 		cfg: d.cfg, id: d.id, accept: d.accept, node: d.node, rec: d.rec, mesh: d.mesh, prober: d.prober, state: d.state, membership: d.membership,
 		owner: d.admission.sessionOwner, record: d.record, started: d.started, web: config.Off, metrics: config.Off,
 		sites: func() *publicSites { return d.sites }, now: d.now, voteWriteError: d.leases.VoteWriteError, published: d.published,
-		gateway: func() string { return d.gateway },
+		gateway: func() string { return d.gateway }, teeCheck: d.keys.doctorCheck,
 	}
 	d.clocks = &clockWatch{peers: d.node.PeerInfo, now: d.now, log: d.log, onChange: d.recorder.recordClockSkew, ask: func(ctx context.Context, p peer.ID) (time.Duration, error) {
 		w, err := host.askPeer(ctx, p, false)
@@ -41,7 +41,7 @@ func (d *formd) openAPI() error {
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state, StateUsage: d.state.Usage, Leave: d.leaveNetwork, SecretSalts: d.secrets.Salts,
-		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups,
+		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Keys: d.keys,
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
@@ -82,10 +82,11 @@ func (d *formd) openAPI() error {
 		d.addServer(httpServer(mux, public, d.log), l)
 	}
 	host.warnings = append([]string{}, d.warnings...)
-	streams := &guestStreams{vms: d.sharedVMs(), state: d.state, caller: d.admission.callerOf, record: d.uses.record, refused: refused.recordRefusal, log: d.log.With("part", "streams")}
+	streams := &guestStreams{vms: d.sharedVMs(), openOwner: d.vms.OpenOwner, state: d.state, caller: d.admission.callerOf, record: d.uses.record, refused: refused.recordRefusal, log: d.log.With("part", "streams")}
 	d.streams.Handle(api.Proto, d.peers.handleStream)
 	d.node.Handle(api.ProtoProxy, streams.handleProxy)
 	d.node.Handle(api.ProtoExec, streams.handleExec)
+	d.node.Handle(api.ProtoOwner, streams.handleOwner)
 	d.node.Handle(api.ProtoVolumes, streams.handleVolumes)
 	d.node.Handle(api.ProtoBackups, d.backups.folderHandler(streams))
 	d.public = &publicPorts{vms: d.vms, view: d.state.View, refusals: d.accept.refusals, streams: streams, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}

@@ -32,6 +32,7 @@ type hostInfo struct {
 	web            string
 	metrics        string
 	gateway        func() string
+	teeCheck       func() api.Check
 	started        time.Time
 	now            func() time.Time    // the host's wall clock
 	sites          func() *publicSites // returns nil unless this node is an ingress

@@ -61,7 +61,7 @@ func (d *formd) releaseGuests(ctx context.Context, withHost bool) error {
 	if !stopsVMs {
 		return nil
 	}
-	return wrapPartError("stop VMs", d.vms.Shutdown(ctx))
+	return wrapPartError("stop VMs", d.keys.shutDown(ctx))
 }
 
 // safelyRestoredVMs reports a restore only once a takeover would find its data.

@@ -49,6 +49,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	if h.cfg.VMDriver == fogvm.DriverQEMU {
 		out = append(out, toolChecks()...)
 	}
+	out = append(out, h.teeCheck())
 	show, at := h.state.View().ShowNode, h.currentConnectivity()
 	if at.problem == "" { // otherwise that problem already explains why the node makes no decisions
 		out = append(out, stateCheck(h.state.Recovered(), h.state.HasLostState(), h.rec.Undecided(), at.peers))

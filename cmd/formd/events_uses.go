@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
 	"path"
 	"regexp"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -29,12 +31,34 @@ type useRecorder struct {
 
 	mu      sync.Mutex
 	budgets map[useSource]*useBudget
+	streams map[streamUse]time.Time // when each was last recorded; see streamUseInterval
 }
 
 // useSource identifies a budget. Keys cost nothing, so all strangers share the zero signer.
 type useSource struct {
 	signer  stmt.Key
 	refused bool
+}
+
+type streamUse struct {
+	signer  stmt.Key
+	replica plan.Slot
+}
+
+// isRepeatedStream reports whether the same key's stream to the same replica was recorded a short while ago.
+func (u *useRecorder) isRepeatedStream(use api.Use) bool {
+	key, now := streamUse{use.Caller.Signer(), plan.Slot{Instance: use.Instance.ID, Slot: use.Slot}}, time.Now()
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if at, seen := u.streams[key]; seen && now.Sub(at) < streamUseInterval {
+		return true
+	}
+	if u.streams == nil {
+		u.streams = map[streamUse]time.Time{}
+	}
+	maps.DeleteFunc(u.streams, func(_ streamUse, at time.Time) bool { return now.Sub(at) >= streamUseInterval })
+	u.streams[key] = now
+	return false
 }
 
 type useBudget struct {
@@ -44,6 +68,9 @@ type useBudget struct {
 }
 
 func (u *useRecorder) record(use api.Use) {
+	if use.Kind == api.UseStream && !use.Refused && u.isRepeatedStream(use) {
+		return
+	}
 	spec, signer := use.Instance, use.Caller.Signer()
 	e := history.PastEvent{Kind: use.Kind, Instance: spec.ID, Name: spec.Name, Owner: spec.Owner, Slot: use.Slot, Signer: signer}
 	what := fmt.Sprintf("%s %s %s/%d", u.describeSigner(use), use.Action, spec.Name, use.Slot)

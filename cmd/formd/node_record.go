@@ -27,6 +27,7 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	}
 	maps.Copy(n.Labels, routes.IngressLabels(d.cfg)) // no conflict: these have the reserved prefix
 	n.Labels[api.StrangerLimitsLabel] = d.strangerLimits.Label()
+	maps.Copy(n.Labels, d.keys.tee.Labels())
 	n.Labels[plan.HostsLabel] = plan.HostsNamed
 	if n.Total, err = resourceOffer(d.cfg); err != nil {
 		return n, err

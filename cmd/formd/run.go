@@ -127,6 +127,7 @@ type formd struct {
 	mesh       *mesh
 	flows      *flowlog.Log
 	vms        *fogvm.Manager
+	keys       *nodeKeys
 	streams    checkedStreams
 	prober     *reconcile.Prober
 	secrets    *reconcile.SecretStore
@@ -354,7 +355,7 @@ func (d *formd) openVMs() error {
 	if _, warning := d.vms.Accel(); warning != "" {
 		d.warnAtStart(warning)
 	}
-	return nil
+	return d.openKeepers(c)
 }
 
 func (d *formd) openReconciler() (err error) {
@@ -394,11 +395,15 @@ func (d *formd) openReconciler() (err error) {
 		},
 		Logger: d.log.With("part", "secrets"),
 	})
+	confidential, err := d.keys.openRelay()
+	if err != nil {
+		return err
+	}
 	d.rec, err = reconcile.New(reconcile.Config{
 		Self: d.id.nodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.removed, Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.isBarred, Content: guardedStore{d.store, d.guard}, Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases, Copies: d.copies,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		CheckpointPacks: d.vms.CheckpointPacks, RenameOutdatedDisks: d.vms.RenameOutdatedDisks, CutStopShort: d.vms.CutStopShort,
-		OpenExec: d.vms.OpenExec, Streams: d.streams,
+		OpenExec: d.vms.OpenExec, Streams: d.streams, Confidential: confidential,
 		StartsBeside: d.bridgeConfig(d.id.Full().Prefix4) == nil, // on a bridge, both VMs would have one address
 		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.bytes.Load, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.publishedIdentity, GuestMesh: d.guestMesh(), Accepts: d.accept.acceptsInstancesOf,
 		Operators:   d.namedOperators,
@@ -452,6 +457,8 @@ func (d *formd) serve(ctx context.Context) error {
 	below.Go(func() error { d.membership.run(baseCtx, d.state.Watch(baseCtx), d.rec.Kick); return nil })
 	below.Go(func() error { d.reportRemoval(baseCtx); return nil })
 	below.Go(func() error { return wrapPartError("VMs", d.vms.Run(baseCtx)) })
+	below.Go(func() error { return wrapPartError("key keepers", d.keys.runKeepers(baseCtx)) })
+	below.Go(func() error { return wrapPartError("keys", d.keys.relay.Run(baseCtx)) })
 	below.Go(func() error { return wrapPartError("usage", d.usage.Run(baseCtx)) })
 	below.Go(func() error { return wrapPartError("copies", d.copies.Run(baseCtx)) })
 	below.Go(func() error {
@@ -493,10 +500,10 @@ func (d *formd) serve(ctx context.Context) error {
 	})
 	// A host that shuts down ends the guests and formd at the same moment. Hold keeps a late
 	// decision from restarting a guest that has ended.
-	defer context.AfterFunc(ctx, d.vms.Hold)()
+	defer context.AfterFunc(ctx, d.keys.hold)()
 	err := above.Wait()
 	d.recorder.recordStop(context.Cause(ctx), err)
-	d.vms.Hold()
+	d.keys.hold()
 	d.notifySystemd(daemon.SdNotifyStopping)
 	err = errors.Join(err, d.releaseGuests(base, errors.Is(context.Cause(ctx), errHostShutdown)))
 	endBase()

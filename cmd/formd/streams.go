@@ -36,10 +36,11 @@ type guestVMs interface {
 
 // guestStreams serves proxy, exec and volumes streams.
 type guestStreams struct {
-	vms    guestVMs
-	state  api.State
-	caller func(peer.ID) api.Caller
-	record func(api.Use)
+	vms       guestVMs
+	openOwner func(ctx context.Context, id string) (net.Conn, error) // see fogvm.Manager.OpenOwner
+	state     api.State
+	caller    func(peer.ID) api.Caller
+	record    func(api.Use)
 	// refused is called for each refused stream.
 	refused func(from peer.ID, reason string, err error)
 	log     *slog.Logger

@@ -50,6 +50,11 @@ func (g *guestStreams) authoriseVM(proto, instance string, use api.Use) (string,
 		g.record(use)
 		return "", err
 	}
+	if err := api.CheckPlainAccess(&spec); err != nil && (proto == api.ProtoProxy || proto == api.ProtoExec) {
+		return "", err
+	} else if err == nil && proto == api.ProtoOwner {
+		return "", api.Problemf(api.ExitUsage, "%s is not confidential", spec.Name)
+	}
 	id := plan.VMID(instance, use.Slot)
 	if !slices.ContainsFunc(g.vms.List(), func(s fogvm.Status) bool { return s.ID == id }) {
 		return "", api.Problemf(api.ExitNotFound, "replica %d of %s does not run on this node", use.Slot, spec.Name)

@@ -116,6 +116,9 @@ type Config struct {
 	// Leases lets fenced instances run. Without it they wait forever.
 	Leases Leaser
 
+	// Confidential lets confidential instances run here. It may be nil.
+	Confidential *Confidential
+
 	// Copies lets instances with copies run here. Without it, the node lacks plan.CopiesLabel.
 	Copies Copier
 

@@ -76,10 +76,17 @@ func (k *hostKeyStore) seedOf(id string) guest.HostKeySeed {
 	return k.seeds[id]
 }
 
+// derivesHostKey reports whether a VM is confidential. Its key then follows from the instance's, and no node has it.
+func derivesHostKey(w plan.World, vm string) bool {
+	instance, _, _ := strings.Cut(vm, "-")
+	s := findSpec(w, instance)
+	return s != nil && s.IsConfidential()
+}
+
 // prepareKey makes sure that a new VM has a key. It returns false while the VM must wait for the key
 // of the slot's other VM. An existing VM may have a key of its own, which update reads.
 func (k *hostKeyStore) prepareKey(ctx context.Context, w plan.World, v plan.VM) bool {
-	if v.Instance == "" || slices.ContainsFunc(k.r.cfg.VMs.List(), func(s fogvm.Status) bool { return s.ID == v.ID }) {
+	if v.Instance == "" || derivesHostKey(w, v.ID) || slices.ContainsFunc(k.r.cfg.VMs.List(), func(s fogvm.Status) bool { return s.ID == v.ID }) {
 		return true
 	}
 	k.mu.Lock()
@@ -102,7 +109,7 @@ func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []plan.
 	hasVM := map[string]bool{}
 	for _, vm := range vms {
 		hasVM[vm.ID] = true
-		if vm.SSHHostKey == "" || vm.ShimPID == 0 || k.r.cfg.OpenExec == nil {
+		if vm.SSHHostKey == "" || vm.ShimPID == 0 || k.r.cfg.OpenExec == nil || derivesHostKey(w, vm.ID) {
 			continue
 		}
 		k.startSearch(ctx, vm.ID, vm.SSHHostKey, false, func(ctx context.Context) (guest.HostKeySeed, error) {
@@ -141,7 +148,7 @@ func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []plan.
 // the search is still running. The caller holds mu.
 func (k *hostKeyStore) fetchPublished(ctx context.Context, w plan.World, slot plan.Slot, isUrgent bool) bool {
 	s := findSpec(w, slot.Instance)
-	if s == nil || k.r.cfg.Streams == nil {
+	if s == nil || s.IsConfidential() || k.r.cfg.Streams == nil {
 		return false
 	}
 	var latest crdt.Claim

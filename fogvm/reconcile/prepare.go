@@ -25,7 +25,7 @@ func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []st
 	expected := map[releaseKey]fogvm.VM{}
 	for i := range w.Instances {
 		s := &w.Instances[i]
-		if _, next := slices.BinarySearch(spare, s.ID); !next || r.packs.statusOf([]string{s.Pack})[s.Pack].State != plan.Complete {
+		if _, next := slices.BinarySearch(spare, s.ID); !next || s.IsConfidential() || r.packs.statusOf([]string{s.Pack})[s.Pack].State != plan.Complete {
 			continue
 		}
 		key := releaseKey{s.ID, s.Pack, plan.SettingsToken(s)}

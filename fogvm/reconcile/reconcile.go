@@ -242,7 +242,10 @@ func (r *Reconciler) loop(ctx context.Context) error {
 	timer := time.NewTimer(refreshEvery)
 	defer timer.Stop()
 	synced := r.cfg.State.Synced(0)
-	var secrets, copied <-chan struct{}
+	var secrets, copied, keepers <-chan struct{}
+	if r.cfg.Confidential != nil {
+		keepers = r.cfg.Confidential.Keepers.Changed()
+	}
 	if r.cfg.Vault != nil {
 		secrets = r.cfg.Vault.Changed()
 	}
@@ -301,6 +304,7 @@ func (r *Reconciler) loop(ctx context.Context) error {
 		case <-r.cfg.VMs.Changed():
 		case <-secrets:
 		case <-copied:
+		case <-keepers:
 		case <-r.cfg.Liveness.Changed():
 		case <-r.cfg.Leases.Changed():
 		case <-r.kick:
@@ -323,7 +327,7 @@ func (r *Reconciler) shutDownAfterRemoval(ctx context.Context) error {
 	for _, s := range r.cfg.VMs.List() {
 		stopped = append(stopped, fogvm.VM{ID: s.ID, Incarnation: s.Incarnation, Restart: s.Restart})
 	}
-	if err := r.cfg.VMs.Sync(ctx, stopped); err != nil && ctx.Err() == nil {
+	if err := errors.Join(r.cfg.VMs.Sync(ctx, stopped), r.syncKeepers(ctx, plan.World{}, nil)); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("shut down the VMs after this node was removed from the network: %w", err)
 	}
 	<-ctx.Done()
@@ -390,6 +394,9 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.mu.Lock()
 	r.world = w
 	r.mu.Unlock()
+	if r.cfg.Confidential != nil { // guests need their keys also while the node decides nothing
+		r.cfg.Confidential.Relay.Kick()
+	}
 	r.homes.observe(w)
 	ranked := w
 	ranked.IndexFor = r.cfg.Self
@@ -406,11 +413,12 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.mu.Lock()
 	leaving := r.leaving
 	r.mu.Unlock()
+	keepers := r.cfg.Confidential.keeperStatuses()
 	out := plan.Plan(plan.Input{
 		Now: r.cfg.Now(), Self: r.cfg.Self, World: ranked, VMs: r.vmStatus(),
 		Packs: r.packs.statusOf(relevantPacks(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Refuses: r.cfg.Refuses, Secrets: secrets,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: r.timers,
-		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside, Copies: r.copyStatus(), Leaving: leaving != nil,
+		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside, Copies: r.copyStatus(), Leaving: leaving != nil, KeyKeepers: len(keepers),
 	})
 	if !r.isAwake() {
 		return 0, nodeErr
@@ -430,6 +438,9 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 		leaving.planned, leaving.moving = true, out.Moving
 	}
 	r.mu.Unlock()
+	for _, k := range keepers {
+		out.Keep = append(out.Keep, k.Pack)
+	}
 	r.packs.setWanted(out.Fetch, out.Keep, w, len(out.Timers.Stray) == 0)
 	r.addressClaims(view, w, out.Claims)
 	// Publish a claim before its VM starts, so that other nodes know of it. If that fails, no new
@@ -455,7 +466,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.hostKeys.update(ctx, w, standbySlots(w, out))
 	r.prepareSpares(ctx, w, out.Spare)
 	r.updateEvictions(ctx, w)
-	return out.Wake, errors.Join(nodeErr, claimErr, r.syncVMs(ctx, w, out.VMs))
+	return out.Wake, errors.Join(nodeErr, claimErr, r.syncVMs(ctx, w, out.VMs), r.syncKeepers(ctx, w, out.KeyDuties))
 }
 
 // wantSecrets asks the vault for the secrets of the instances that this node claims or stands by
@@ -470,7 +481,7 @@ func (r *Reconciler) wantSecrets(view *crdt.View, w plan.World) map[string]strin
 	own = slices.Compact(own)
 	out := map[string]string{}
 	for i := range w.Instances {
-		if id := w.Instances[i].ID; hasGuestSecrets(view.Secrets(id)) {
+		if id := w.Instances[i].ID; !w.Instances[i].IsConfidential() && hasGuestSecrets(view.Secrets(id)) {
 			out[id] = crdt.AwaitsSecrets
 			if _, ours := slices.BinarySearch(own, id); ours && r.cfg.Vault != nil {
 				delete(out, id)

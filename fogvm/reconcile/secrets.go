@@ -115,10 +115,10 @@ func (v *SecretStore) Want(view *crdt.View, w plan.World, instances []string) ma
 	}
 	v.removeUnusedFiles()
 	for _, id := range instances {
-		v.known[id] = view.Secrets(id)
+		v.known[id] = nodeSecrets(view, id)
 		spec, _ := view.Instance(id)
 		var former []crdt.FormerSecret
-		if len(spec.Fallback.Secrets) > 0 && w.MayUndo(&spec) {
+		if len(spec.Fallback.Secrets) > 0 && w.MayUndo(&spec) && !spec.IsConfidential() {
 			former = spec.Fallback.Secrets
 		}
 		v.keepFormer(id, former)
@@ -248,7 +248,7 @@ func secretSources(view *crdt.View, w plan.World, id string, self stmt.Key) []st
 			add(k)
 		}
 	}
-	for _, c := range view.Secrets(id) {
+	for _, c := range nodeSecrets(view, id) {
 		for _, k := range c.To {
 			add(k)
 		}

@@ -32,6 +32,9 @@ func (v *SecretStore) BackupsSecret(id string) []byte {
 // SecretsOfRelease returns the secrets that the guests of an instance's release get, or with previous
 // those of its fallback. It returns nil if this node lacks any.
 func (v *SecretStore) SecretsOfRelease(id string, previous bool) (out []guest.Secret) {
+	if spec, _ := v.cfg.View().Instance(id); spec.IsConfidential() {
+		return nil
+	}
 	if previous {
 		out, _ = v.formerSecrets(id)
 	} else {

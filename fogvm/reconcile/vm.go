@@ -31,7 +31,7 @@ import (
 func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 	out := map[string]plan.VMStatus{}
 	for _, s := range r.cfg.VMs.List() {
-		out[s.ID] = planStatusOf(s)
+		out[s.ID] = planStatusOf(r.cfg.Confidential.explainKeyWait(s))
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -67,7 +67,7 @@ func planStatusOf(s fogvm.Status) plan.VMStatus {
 		Incarnation: s.Incarnation, Restart: s.Restart, Settings: s.Settings, Phase: plan.VMPhase(s.Phase), Ready: s.Ready,
 		Booted: !s.AgentAt.IsZero(),
 		Reason: s.Reason, Why: s.Why, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
-		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, Fenced: s.Fenced,
+		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, MeshKeyProof: s.MeshKeyProof, Fenced: s.Fenced,
 		Size:    crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
 		HasData: s.HasData, HasVolumes: s.HasVolumes, DiskUsed: s.Disk.Used, Restarts: s.Restarts, Serves: s.Serves, StartedBeside: s.StartedBeside,
 	}
@@ -163,6 +163,9 @@ func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.V
 		s = &previous
 	}
 	vm, err := defineVM(ctx, r.cfg.Content, s, v)
+	if err == nil && s.IsConfidential() {
+		err = r.makeConfidential(ctx, &vm, *s, v.Slot.Slot)
+	}
 	if err != nil {
 		r.log.Error("cannot define the VM", "instance", v.Instance, "slot", v.Slot.Slot, "pack", v.Pack, "err", err)
 		return vm, err
@@ -181,6 +184,8 @@ func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
 	}
 	r.addSlotIdentity(&vm.VM)
 	switch {
+	case vm.Confidential != nil:
+		vm.Secrets = secretOutlines(r.cfg.View(), v.Instance)
 	case r.cfg.Vault == nil || v.Instance == "":
 	case s != nil && len(s.Fallback.Secrets) > 0 && (vm.Incarnation != plan.Incarnation(s, s.Pack) || vm.Restart != plan.RestartToken(s)):
 		vm.Secrets, vm.AwaitSecrets = r.cfg.Vault.formerSecrets(v.Instance)
@@ -224,8 +229,8 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 	if err != nil {
 		return fogvm.VM{}, fmt.Errorf("base %s: %w", root.Base, err)
 	}
-	if root.Run.Confidential != "" {
-		return fogvm.VM{}, fmt.Errorf("pack %s is confidential, which is not supported yet", c)
+	if err := checkProtection(s, root); err != nil {
+		return fogvm.VM{}, err
 	}
 	config := guestconfig.Of(s, root, v.Slot.Slot)
 	root = guestconfig.Pack(s, root)

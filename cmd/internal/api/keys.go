@@ -28,7 +28,8 @@ type KeyRequests struct {
 	// News has the statements about the instance and this node, and the marks that the node knows.
 	News custody.News `json:"news"`
 	// Keepers are the nodes that should run a key keeper, and Holders those whose key keeper has the key for
-	// the current release. A node knows that of itself, and has heard it from the others. Both are sorted.
+	// the current release. A node knows that of itself. Only one of the Keepers hears it from the others. Both
+	// are sorted.
 	Keepers []stmt.Key `json:"keepers"`
 	Holders []stmt.Key `json:"holders"`
 	// RevocationLists are the newest that the node has from its processor's vendor, in DER.
@@ -40,8 +41,9 @@ type Keys interface {
 	Requests(ctx context.Context, instance string) KeyRequests
 	// Answer passes an answer to the guest that it is for. If that guest has ended, it does nothing.
 	Answer(ctx context.Context, instance string, a custody.Answer) error
-	// Evidence returns that of the instance's running replicas on this node.
-	Evidence(instance string) []custody.Request
+	// Evidence returns that of the instance's running replicas on this node. It omits the root node of a pack that
+	// the caller may not fetch.
+	Evidence(ctx context.Context, instance string) []custody.Request
 }
 
 // KeyRequests asks the node which of its guests need the key of an instance.
@@ -61,6 +63,7 @@ func (c *Client) AnswerKeys(ctx context.Context, instance string, answers []cust
 }
 
 // Evidence returns the evidence of an instance's running replicas on the answering node. The caller verifies it.
+// Roots lacks the root node of a private pack that the caller may not fetch.
 func (c *Client) Evidence(ctx context.Context, instance string) ([]custody.Request, error) {
 	return get[[]custody.Request](ctx, c, "/v1/instances/"+url.PathEscape(instance)+"/evidence")
 }
@@ -78,6 +81,15 @@ func maxBodyOf(path string) int {
 		return custody.MaxMessage/3*4 + MaxBody
 	}
 	return MaxBody
+}
+
+// CheckPlainAccess returns a Problem if an instance is confidential, so that its node cannot reach inside it.
+func CheckPlainAccess(spec *crdt.Spec) error {
+	if !spec.IsConfidential() {
+		return nil
+	}
+	return Problemf(ExitFailed, "%s is confidential, so its node cannot reach its commands, logs and ports", spec.Name).
+		WithHint("upgrade form: newer versions connect to the guest itself")
 }
 
 // withKeys passes the confidential instance of the request's path to a handler.
@@ -114,6 +126,6 @@ func (s *server) handleKeyAnswer(w http.ResponseWriter, r *http.Request, spec cr
 	return replyJSON(w, KeyAnswered{answer.GuestKey})
 }
 
-func (s *server) handleEvidence(w http.ResponseWriter, _ *http.Request, spec crdt.Spec) error {
-	return replyJSON(w, append([]custody.Request{}, s.Keys.Evidence(spec.ID)...))
+func (s *server) handleEvidence(w http.ResponseWriter, r *http.Request, spec crdt.Spec) error {
+	return replyJSON(w, append([]custody.Request{}, s.Keys.Evidence(r.Context(), spec.ID)...))
 }

@@ -72,6 +72,9 @@ func parseLogOptions(query url.Values) (o LogOptions, err error) {
 func (s *server) handleLogs(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
 	spec, err := s.findOwnInstance(v, r)
+	if err == nil {
+		err = CheckPlainAccess(&spec)
+	}
 	if err != nil {
 		return err
 	}

@@ -56,6 +56,10 @@ type Config struct {
 	VMTemplates string `toml:"vm-templates"` // auto, on or off
 	VMNet       string `toml:"vm-net"`       // user or bridge
 	Bridge      string `toml:"bridge"`       // the bridge for vm-net=bridge
+	// TEE is auto, sev-snp, simulated or off. TEECertificates is the URL from which a node with SEV-SNP gets
+	// its certificates.
+	TEE             string `toml:"tee"`
+	TEECertificates string `toml:"tee-certificates"`
 	// AllowEgress lists networks that guests may reach in addition to the public internet.
 	AllowEgress []string `toml:"allow-egress"`
 	warnings    []string // see Warnings
@@ -159,6 +163,8 @@ func Default(env Env) Config {
 		VMDriver:        "qemu",
 		VMTemplates:     "auto",
 		VMNet:           "user",
+		TEE:             "auto",
+		TEECertificates: AMDCertificates,
 		Bridge:          "br0",
 		Mesh:            "auto",
 		RebalanceAfter:  Duration(5 * time.Minute),
@@ -350,6 +356,7 @@ func (c Config) Validate() error {
 	c.validateBackups(bad)
 	c.validateStrangers(bad)
 	c.validateTerms(bad)
+	c.validateTEE(bad)
 	oneOf("accel", c.Accel, "auto", "kvm", "tcg")
 	oneOf("vm-driver", c.VMDriver, "qemu", "fake")
 	oneOf("vm-templates", c.VMTemplates, "auto", "on", "off")

@@ -30,6 +30,7 @@ func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.StringVar(&c.Bridge, "bridge", c.Bridge, "bridge that --vm-net bridge uses")
 	fs.StringArrayVar(&c.AllowEgress, "allow-egress", c.AllowEgress, "network that guests may reach in addition to the public internet, such as 10.1.0.0/16 (repeatable)")
 	bindStrangerFlags(fs, c)
+	bindTEEFlags(fs, c)
 	fs.BoolVar(&c.Ingress, "ingress", c.Ingress, "serve the public sites and ports of instances")
 	fs.StringVar(&c.IngressHTTP, "ingress-http", c.IngressHTTP, "HTTP address for public sites, or off")
 	fs.StringVar(&c.IngressHTTPS, "ingress-https", c.IngressHTTPS, "HTTPS address for public sites, or off")
