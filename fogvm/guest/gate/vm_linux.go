@@ -52,6 +52,7 @@ func (v *vm) openLayers(u *custody.Unlocked, cfg guest.Config) error {
 	for _, s := range cfg.Services {
 		rules.Ports = append(rules.Ports, s.Config.Expose...)
 	}
+	rules.Ports = firewall.PortsOf(&u.Spec, rules.Ports)
 	private := firewall.Names{Suffixes: []string{settings.Zone, names.Label(u.Launch.Owner)}, Mesh: settings.Prefix4}
 	for _, alias := range cfg.Aliases {
 		private.Aliases = append(private.Aliases, alias.Name)
@@ -94,6 +95,9 @@ func (v *vm) openDisks(u *custody.Unlocked, hasVolumes bool) error {
 }
 
 func (v *vm) startAgent(init string) error {
+	if err := v.startSite(); err != nil {
+		return err
+	}
 	var result guest.GateResult
 	err := json.NewEncoder(v.init).Encode(guest.GateOrder{Init: init})
 	if err == nil {

@@ -15,7 +15,16 @@ import (
 
 func (s *Site) newHandler() http.Handler {
 	plain, grpc := s.newProxy(false), s.newProxy(true)
+	slots := make(chan struct{}, maxRequests)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+		default:
+			w.Header().Set("Retry-After", "1")
+			http.Error(w, "the replica has too many requests", http.StatusServiceUnavailable)
+			return
+		}
 		switch {
 		case sitelink.SiteName(r.Host) != sitelink.SiteName(r.TLS.ServerName):
 			http.Error(w, "this connection is for another site", http.StatusMisdirectedRequest)

@@ -33,9 +33,11 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// Limits of connections. The ingress limits each client, and every wait during a request.
+// Limits that bound the memory of a small guest. The ingress limits each client, and stalled connections.
 const (
 	maxConns      = 1024
+	maxRequests   = 1024
+	maxUnread     = 256 << 10 // bytes of a connection that the app has not taken yet
 	maxHeader     = 32 << 10
 	headerTimeout = 30 * time.Second
 	idleTimeout   = 30 * time.Second // short, because a host waits for open connections before it stops a VM
@@ -96,7 +98,7 @@ func (s *Site) Run(ctx context.Context, l net.Listener) error {
 	visits := sitelink.NewQueue(l.Addr())
 	server := &http.Server{
 		Handler: s.newHandler(), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeader,
-		HTTP2:       &http.HTTP2Config{MaxConcurrentStreams: 100},
+		HTTP2:       &http.HTTP2Config{MaxConcurrentStreams: 100, MaxReceiveBufferPerConnection: maxUnread, MaxReceiveBufferPerStream: maxUnread},
 		BaseContext: func(net.Listener) context.Context { return ctx },
 		ErrorLog:    log.New(io.Discard, "", 0), // strangers cause these messages
 	}
