@@ -1,10 +1,21 @@
 package main
 
 import (
+	"bytes"
 	"context"
-	"errors"
+	"fmt"
+	"os"
 	"path/filepath"
+	"testing"
 	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/attest/simulated"
+	"github.com/formthefog/formation/internal/chainfile"
+	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/custody/custodytest"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 func init() {
@@ -14,36 +25,63 @@ func init() {
 	})
 }
 
-// benchVerify needs a real VM, because the claim of a fake one fails the check.
-func benchVerify(ctx context.Context, e *env) (_ map[string]float64, err error) {
+var attestedHosts = []string{"n1", "n2", "n3"}
+
+func benchVerify(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	d, err := startHost(ctx, e, "node", "--vm-templates", "off")
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, d.stopWithVMs()) }()
-	o, err := newOwner(ctx, e, d.formd)
-	if err != nil {
-		return nil, err
-	}
-	pack, err := o.buildApp(ctx, "NAME bench\nMEM 256M\nREPLICAS 1\nNOCOPY\nENTRYPOINT sleep infinity\n")
-	if err != nil {
-		return nil, err
-	}
+	data, err := makeAttestedChain()
 	file := filepath.Join(e.Dir, "bench.chain")
-	for _, args := range [][]string{{"ship", pack, "--wait"}, {"verify", "bench", "--export", file}, {"rm", "bench", "--yes"}} {
-		if _, err := o.runForm(ctx, args...); err != nil {
-			return nil, err
-		}
+	if err == nil {
+		err = os.WriteFile(file, data, 0o600)
 	}
+	if err != nil {
+		return nil, err
+	}
+	stranger := &owner{e: e, home: filepath.Join(e.Dir, "home")}
 	var seconds []float64
 	for range 9 {
 		began := time.Now()
-		if _, err := o.runForm(ctx, "verify", file); err != nil {
+		out, err := stranger.runForm(ctx, "verify", file)
+		if err != nil {
 			return nil, err
+		} else if bytes.Count(out, []byte("booted the pack")) != len(attestedHosts) {
+			return nil, fmt.Errorf("form verify has not accepted the evidence of each replica:\n%s", out)
 		}
 		seconds = append(seconds, time.Since(began).Seconds())
 	}
 	return map[string]float64{"verify-chain": median(seconds)}, nil
+}
+
+// setUp lets package custodytest work outside a test. Its failure ends the program.
+type setUp struct{ testing.TB }
+
+func (setUp) Helper()           {}
+func (setUp) Fatal(args ...any) { panic(fmt.Sprint(args...)) }
+
+// makeAttestedChain returns the chain of a locked instance with a replica on each of the simulated hosts.
+func makeAttestedChain() ([]byte, error) {
+	processor, err := simulated.New(simulated.Options{})
+	if err != nil {
+		return nil, err
+	}
+	w := custodytest.New(setUp{}, storerun.ConfidentialLocked)
+	w.Change(func(s *crdt.Spec) {
+		grant := custody.NewGrant(time.Now().Unix(), true)
+		grant.Key = s.Grant.Key
+		s.Grant, s.Replicas = grant, len(attestedHosts)
+	})
+	pack := w.Spec().Pack
+	c := chainfile.Chain[struct{}]{Name: w.Network.Name, Root: w.Network.Root, Instance: w.Instance, Statements: w.News().Statements, Booted: w.Roots(pack)}
+	_, base, err := c.Booted.Pack(pack)
+	w.Must(err)
+	for slot, node := range attestedHosts {
+		host := w.ReplicaHost(node, slot)
+		host.Processor, host.Boot.CommandLine = processor, base.Runtime.CommandLineFor(true)
+		claim := crdt.Claim{Instance: w.Instance, Owner: w.Spec().Owner, Slot: slot, Phase: crdt.ClaimRunning, Pack: pack, Accel: "kvm"}
+		signed, err := crdt.NewRegisters(custodytest.PrivateKey(node), c.Network(), 1).Claims(crdt.NewState(c.Network(), stmt.Key{}, crdt.NewModel()), []crdt.Claim{claim})
+		w.Must(err)
+		c.Statements, c.Evidence = append(c.Statements, signed[0].Statement().Raw), append(c.Evidence, w.Launch(host).Request.Evidence)
+	}
+	return c.Encode()
 }
