@@ -17,7 +17,7 @@ import (
 )
 
 // patience limits every wait. It is long, because an emulated VM on a busy machine is slow.
-var patience = 3 * time.Minute
+const patience = 10 * time.Minute
 
 // recording keeps all bytes that a guest has sent.
 type recording struct {

@@ -1,0 +1,52 @@
+//go:build linux
+
+package main
+
+import (
+	"debug/elf"
+	"debug/gosym"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/formthefog/formation/internal/testtier"
+)
+
+// readFunctions returns the table of a program's functions, which even a stripped program has.
+func readFunctions(t *testing.T, path string) *gosym.Table {
+	f, err := elf.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	lines, err := f.Section(".gopclntab").Data()
+	if err != nil {
+		t.Fatal(err)
+	}
+	table, err := gosym.NewTable(nil, gosym.NewLineTable(lines, f.Section(".text").Addr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return table
+}
+
+func TestProgramHasNoCodeThatObeysItsHost(t *testing.T) {
+	testtier.NeedSlow(t)
+	dir := t.TempDir()
+	build := exec.Command("go", "build", "-ldflags=-s -w", "-o", dir, ".", "../form-guest")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	ordinary, confidential := readFunctions(t, filepath.Join(dir, "form-guest")), readFunctions(t, filepath.Join(dir, "form-guest-confidential"))
+	for _, name := range []string{"Init", "linkByPort", "openPort", "serveHosts", "rejoinHost", "waitInTemplate", "runPreload", "reseedKernel"} {
+		name = "github.com/formthefog/formation/fogvm/guest." + name
+		if ordinary.LookupFunc(name) == nil {
+			t.Errorf("form-guest lacks %s too, so its absence proves nothing", name)
+		}
+		if confidential.LookupFunc(name) != nil {
+			t.Errorf("form-guest-confidential has %s", name)
+		}
+	}
+}

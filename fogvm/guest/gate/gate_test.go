@@ -1,0 +1,148 @@
+package gate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/guest/ownerstream"
+	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/custody/custodytest"
+	"github.com/formthefog/formation/store/run"
+)
+
+// fakeMachine records its steps, and fails the one that fail names.
+type fakeMachine struct {
+	steps recording
+	dir   string
+	fail  func(step string) error
+}
+
+func (m *fakeMachine) do(step string) error {
+	fmt.Fprintf(&m.steps, "[%s]", step)
+	return m.fail(step)
+}
+
+func (m *fakeMachine) loadDrivers()                                     {}
+func (m *fakeMachine) openLayers(*custody.Unlocked, guest.Config) error { return m.do("layers") }
+func (m *fakeMachine) openDisks(*custody.Unlocked, bool) error          { return m.do("disks") }
+func (m *fakeMachine) startAgent(string) error                          { return m.do("agent") }
+func (m *fakeMachine) flushDisks() error                                { return m.do("flush") }
+func (m *fakeMachine) markDisks() error                                 { return nil }
+func (m *fakeMachine) logFile() string                                  { return filepath.Join(m.dir, "log") }
+func (m *fakeMachine) setClock(t time.Time) error                       { return m.do(fmt.Sprint("clock ", t.Unix())) }
+
+func (m *fakeMachine) dialPort(context.Context, int) (*net.TCPConn, error) {
+	return nil, errors.New("refused")
+}
+
+// startGate runs a gate without a VM. Its host has hardware that the test's owner takes for real.
+func startGate(t *testing.T, fail func(step string) error) (*hostSide, *gate, *fakeMachine, custodytest.Host) {
+	w := custodytest.New(t, run.ConfidentialOn)
+	node := w.ReplicaHost("n1", 0)
+	keys := custody.NewGuest(custody.GuestConfig{Vendor: w.Vendor(), Report: func(data [64]byte) ([]byte, error) {
+		e, err := w.Attest(node, data)
+		return e.Report, err
+	}})
+	m := &fakeMachine{dir: t.TempDir(), fail: fail}
+	g := newGate(m, keys, slog.New(slog.DiscardHandler))
+	near, far := net.Pipe()
+	go func() {
+		defer far.Close()
+		g.run(t.Context(), far, guest.Info{Version: guest.Version})
+	}()
+	return connectHost(w, near), g, m, node
+}
+
+func failNever(string) error { return nil }
+
+func TestGateWaitsForItsKeyAndRunsOnlySyncForItsHost(t *testing.T) {
+	h, _, m, _ := startGate(t, failNever)
+	if s := h.awaitStatus(guest.PhaseStarting, "waits for its key"); s.Why.Code != codes.AwaitsKey || h.conn.Info().Marks() != (guest.Marks{}) {
+		t.Errorf("status %+v, hello %+v", s, h.conn.Info())
+	}
+	for _, argv := range [][]string{{"sh"}, append(guest.SyncVolumesCommand(), "x"), guest.GrowDiskCommand(guest.DiskSerial, 1)} {
+		if _, err := h.runAsHost(argv...); codes.Of(err) != codes.NotAllowed {
+			t.Errorf("%q: %v", argv, err)
+		}
+	}
+	if code, err := h.runAsHost(guest.SyncVolumesCommand()...); code != 0 || err != nil || !m.steps.contains("[flush]") {
+		t.Errorf("sync: code %d, %v", code, err)
+	}
+	logs, err := h.conn.Logs()
+	h.Must(err)
+	if n, err := logs.Read(make([]byte, 1)); n > 0 || err == nil {
+		t.Error("the host gets logs")
+	}
+	h.Must(h.conn.Power(guest.Power{}))
+	<-h.gone
+	if s := h.lastStatus(); s.Phase != guest.PhaseStopping || m.steps.contains("[layers]") {
+		t.Errorf("the last status is %+v", s)
+	}
+}
+
+func TestFailureOfEachStepEndsTheVMWithItsReason(t *testing.T) {
+	for _, failing := range []string{"layers", "disks", "agent"} {
+		h, _, m, node := startGate(t, func(step string) error {
+			if step == failing {
+				return errors.New("no " + step)
+			}
+			return nil
+		})
+		h.unlock(node)
+		<-h.gone
+		s := h.lastStatus()
+		if s.Phase != guest.PhaseFailed || s.Why.Code != codes.BootFailed || !strings.HasSuffix(s.Reason, "no "+failing) || failing != "agent" && m.steps.contains("[agent]") {
+			t.Errorf("%s: the last status is %+v", failing, s)
+		}
+	}
+}
+
+func TestRefusedDiskIsTriedAgainAfterNews(t *testing.T) {
+	refusal := custody.ErrOlderDisk
+	h, _, m, node := startGate(t, func(step string) (err error) {
+		if step == "disks" {
+			err, refusal = refusal, nil
+		}
+		return err
+	})
+	h.unlock(node)
+	h.awaitStatus(guest.PhaseStarting, "form secret sync db --accept-disk")
+	if s := h.fullStatus(); s.Why.Code != codes.OlderDisk {
+		t.Errorf("the owner sees %+v", s)
+	}
+	if _, err := h.openAs("n1", ownerstream.Request{Status: true}); codes.Of(err) != codes.NotAllowed {
+		t.Errorf("the node as the owner: %v", err)
+	}
+	h.Change(func(s *crdt.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
+	h.call(custody.Call{News: h.News()})
+	h.waitUntil("the agent's start", func() bool { return m.steps.contains("[agent]") })
+}
+
+func TestHostGetsCodesButNoTextsAndCannotSetAnOldTime(t *testing.T) {
+	h, g, m, node := startGate(t, failNever)
+	h.unlock(node)
+	h.waitUntil("the agent's start", func() bool { return m.steps.contains("[agent]") })
+	const private = "private"
+	for code, want := range map[codes.Code]codes.Code{codes.Exited: codes.Exited, codes.Held: codes.Other, private: codes.Other} {
+		g.takeReport(guest.Status{Phase: private, Why: codes.Why{Code: code, ExitCode: 7}, Reason: private, MeshProblem: private, MeshKeyProof: private, SSHHostKey: private})
+		if s := h.awaitStatus(guest.PhaseUnhealthy, reasons[want]); s.Why != (codes.Why{Code: want}) || h.fullStatus().Reason != private {
+			t.Errorf("%s: the host sees %+v", code, s)
+		}
+	}
+	h.Must(h.conn.SetTime(time.Unix(1000, 0)))
+	h.Must(h.conn.SetTime(time.Unix(grantTime, 0)))
+	h.waitUntil("the later time", func() bool { return m.steps.contains(fmt.Sprint("clock ", int64(grantTime))) })
+	if h.received.contains(private) || m.steps.contains("[clock 1000]") {
+		t.Error("the host has got a text, or has set an old time")
+	}
+}
