@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 
 	"golang.org/x/crypto/chacha20poly1305"
 
@@ -62,8 +63,10 @@ func (g *Guest) OpenHeader(sealed []byte, role DiskRole) (h DiskHeader, inherite
 	sealed, slot := sealed[len(diskMagic):], u.Launch.Slot
 	plain, opened := unwrap(u.Key.Disks(slot), sealed, string(role))
 	if spec, err := confidentialSpec(g.known.state.View(), u.Launch.Instance); !opened && err == nil {
-		if former, has := unwrap(u.Key.FormerDisks(slot), spec.Grant.Slot(slot).FormerKey, ""); has && len(former) == 32 {
-			plain, inherited = unwrap([32]byte(former), sealed, string(role))
+		for _, former := range InheritedKeys(spec.Grant, u.Key, slot) {
+			if plain, inherited = unwrap(former, sealed, string(role)); inherited {
+				break
+			}
 		}
 	}
 	if !opened && !inherited {
@@ -75,15 +78,40 @@ func (g *Guest) OpenHeader(sealed []byte, role DiskRole) (h DiskHeader, inherite
 // Rewind returns a grant that lets the next guest of a slot accept an older or empty disk.
 func Rewind(g *crdt.Grant, slot int) *crdt.Grant {
 	s := g.Slot(slot)
-	s.Rewinds++
+	s.Rewinds, s.Filled = s.Rewinds+1, false
 	return g.WithSlot(s)
 }
 
+// maxInherited limits the keys in a slot's grant, which has little room.
+const maxInherited = 8
+
 // Inherit is Rewind for a slot that gets the disks of another instance or slot. key belongs to g's instance.
-func Inherit(g *crdt.Grant, key instancekey.Key, slot int, former instancekey.Key, formerSlot int) *crdt.Grant {
-	s, disks := g.Slot(slot), former.Disks(formerSlot)
-	s.Rewinds, s.FormerKey = s.Rewinds+1, wrap(key.FormerDisks(slot), disks[:], "")
+//
+// A disk keeps its header until a guest has opened it, and a checkpoint keeps it for ever. So the slot also gets
+// earlier, the InheritedKeys of the former slot, and keeps the latest of its own.
+func Inherit(g *crdt.Grant, key instancekey.Key, slot int, former instancekey.Key, formerSlot int, earlier ...[32]byte) *crdt.Grant {
+	var keys [][32]byte
+	var joined []byte
+	for _, k := range slices.Concat([][32]byte{former.Disks(formerSlot)}, earlier, InheritedKeys(g, key, slot)) {
+		if k != key.Disks(slot) && !slices.Contains(keys, k) && len(keys) < maxInherited {
+			keys, joined = append(keys, k), append(joined, k[:]...)
+		}
+	}
+	g = Rewind(g, slot)
+	s := g.Slot(slot)
+	if len(keys) > 0 {
+		s.FormerKey = wrap(key.FormerDisks(slot), joined, "")
+	}
 	return g.WithSlot(s)
+}
+
+// InheritedKeys returns the keys of the disks that a slot has inherited, latest first. key belongs to g's instance.
+func InheritedKeys(g *crdt.Grant, key instancekey.Key, slot int) (keys [][32]byte) {
+	joined, _ := unwrap(key.FormerDisks(slot), g.Slot(slot).FormerKey, "")
+	for ; len(joined) >= 32; joined = joined[32:] {
+		keys = append(keys, [32]byte(joined))
+	}
+	return keys
 }
 
 func wrap(key [32]byte, secret []byte, about string) []byte {
@@ -136,6 +164,9 @@ func (g *Guest) AcceptDisk(role DiskRole, found FoundDisk) error {
 			return nil
 		}
 		own.Disk = rootDiskOf(&u.Spec)
+	}
+	if role == VolumesDisk && found.Blank && spec.Grant.Slot(own.Slot).Filled {
+		return fmt.Errorf("%w: it is empty", ErrOlderDisk)
 	}
 	if m, has := g.known.marks.newest[markKey{own.Instance, own.Slot, own.Disk}]; has {
 		switch {

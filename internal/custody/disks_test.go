@@ -134,3 +134,31 @@ func TestAHeaderOpensOnlyForItsOwnDiskOrItsHeir(t *testing.T) {
 		t.Errorf("its heir: %v, %v", inherited, err)
 	}
 }
+
+func TestAFilledSlotRefusesEmptyVolumes(t *testing.T) {
+	w := New(t, run.ConfidentialOn)
+	w.Change(func(s *crdt.Spec) { s.Grant = s.Grant.WithSlot(crdt.SlotGrant{Rewinds: 1, Filled: true}) })
+	g, _ := startReplica(w, 0)
+	if err := g.AcceptDisk(custody.VolumesDisk, custody.FoundDisk{Blank: true}); !errors.Is(err, custody.ErrOlderDisk) {
+		t.Errorf("empty volumes: %v", err)
+	}
+	w.Change(func(s *crdt.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
+	tell(w, g, w.News())
+	w.Must(g.AcceptDisk(custody.VolumesDisk, custody.FoundDisk{Blank: true}))
+}
+
+func TestASlotStillOpensWhatItInheritedEarlier(t *testing.T) {
+	w := New(t, run.ConfidentialOn)
+	header := custody.NewDiskHeader()
+	var sealed [][]byte
+	for _, former := range []instancekey.Key{{1}, {2}} {
+		sealed = append(sealed, (&custody.Unlocked{Key: former}).SealHeader(header, custody.VolumesDisk))
+		w.Change(func(s *crdt.Spec) { s.Grant = custody.Inherit(s.Grant, w.InstanceKey(), 0, former, 0) })
+	}
+	g, _ := startReplica(w, 0)
+	for n, raw := range sealed {
+		if got, inherited, err := g.OpenHeader(raw, custody.VolumesDisk); err != nil || !inherited || got != header {
+			t.Errorf("header %d: inherited %t, %v", n, inherited, err)
+		}
+	}
+}

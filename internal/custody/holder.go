@@ -154,6 +154,9 @@ func NewOwner(network stmt.NetworkID, root stmt.Key, key ed25519.PrivateKey, ven
 // Learn keeps all that is valid in n, and returns an error if something is forged.
 func (o *Owner) Learn(n News) error { return o.learn(n) }
 
+// View returns the statements that the owner has learned.
+func (o *Owner) View() *crdt.View { return o.state.View() }
+
 // Answer gives an instance's key to a guest whose evidence satisfies the grant.
 func (o *Owner) Answer(r Request) (Answer, error) {
 	return o.answer(r, instancekey.Derive(o.key, r.Instance), o.owner)

@@ -46,7 +46,9 @@ type SlotGrant struct {
 	Slot int `cbor:"slot" json:"slot"`
 	// Rewinds counts the times that the owner has allowed an older or empty disk, as for a restore.
 	Rewinds uint64 `cbor:"rewinds,omitempty" json:"rewinds,omitempty"`
-	// FormerKey opens disks that come from another instance or slot. It is encrypted.
+	// Filled means that the owner has put data into the slot's volumes, so that empty ones are never right.
+	Filled bool `cbor:"filled,omitempty" json:"filled,omitempty"`
+	// FormerKey has the keys of disks that come from other instances or slots. It is encrypted.
 	FormerKey []byte `cbor:"former,omitempty" json:"former_key,omitempty"`
 }
 
