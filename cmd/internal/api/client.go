@@ -102,7 +102,11 @@ func (c *Client) Instances(ctx context.Context, owner *stmt.Key) ([]Instance, er
 
 // Instance returns the instance with this ID, or a Problem with ExitNotFound.
 func (c *Client) Instance(ctx context.Context, id string) (Instance, error) {
-	return get[Instance](ctx, c, "/v1/instances/"+url.PathEscape(id))
+	i, err := get[Instance](ctx, c, "/v1/instances/"+url.PathEscape(id))
+	if err == nil && i.ID != id { // the caller may send the instance a command or a secret next
+		return Instance{}, Problemf(ExitFailed, "the node was asked for the instance %s, and has answered with %.40q", id, i.ID)
+	}
+	return i, err
 }
 
 // Explain returns the reasons for the placement of each replica.
