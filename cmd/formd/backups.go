@@ -177,6 +177,10 @@ func (b *nodeBackups) describeReplica(r backupjobs.Replica, c fogvm.Checkpoint) 
 	} else if spec.Replicas == 1 {
 		gaps = append(gaps, "the changed files outside the volumes, until the VM starts again")
 	}
+	if spec.IsConfidential() { // the statements have the secrets too, encrypted to the owner
+		m.SetConfidential(spec, v.Network(), b.d.state.GrantStatements(spec.ID, nil))
+		return m, strings.Join(gaps, "; ")
+	}
 	var secrets []backup.Secret
 	values := b.d.secrets.SecretsOfRelease(spec.ID, isPrevious)
 	for _, s := range values {

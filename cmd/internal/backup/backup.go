@@ -52,6 +52,8 @@ type Manifest struct {
 	NoVolumes bool   `json:"no_volumes,omitempty"`
 	// Settings is nil in a backup of an older form, which recorded not even the names of secrets.
 	Settings *Settings `json:"settings,omitempty"`
+	// Confidential is nil unless the disks are encrypted.
+	Confidential *Confidential `json:"confidential,omitempty"`
 	// Secrets is empty if the backup omits them. They are not in a Manifest's JSON, which is printed.
 	Secrets []Secret `json:"-"`
 }
@@ -83,7 +85,8 @@ type Secret struct {
 // storedManifest is the content of backup.json.
 type storedManifest struct {
 	Manifest
-	Secrets []Secret `json:"secrets,omitempty"`
+	Secrets []Secret      `json:"secrets,omitempty"`
+	Signed  *signedSource `json:"signed,omitempty"`
 }
 
 const (
@@ -93,7 +96,7 @@ const (
 	diskName     = "volumes.disk"
 	systemName   = "system.disk"
 
-	maxManifest = 1 << 20
+	maxManifest = 8 << 20
 )
 
 // Errors of [Open] and of the methods of [File].
@@ -149,12 +152,16 @@ func writeParts(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) er
 	if err != nil {
 		return err
 	}
-	packed, err := gzip.NewWriterLevel(sealed, gzip.BestSpeed)
+	level := gzip.BestSpeed
+	if m.Confidential != nil {
+		level = gzip.NoCompression // the disks are ciphertext, and the pack is compressed
+	}
+	packed, err := gzip.NewWriterLevel(sealed, level)
 	if err != nil {
 		return err
 	}
 	to := tar.NewWriter(packed)
-	text, err := json.Marshal(storedManifest{m, m.Secrets})
+	text, err := json.Marshal(m.stored())
 	if err != nil {
 		return err
 	}

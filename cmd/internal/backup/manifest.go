@@ -70,7 +70,7 @@ func (m Manifest) Encode() ([]byte, error) {
 	if m.Version = VersionDisk; m.DiskBytes > 0 {
 		m.Version = VersionSystem
 	}
-	return json.Marshal(storedManifest{m, m.Secrets})
+	return json.Marshal(m.stored())
 }
 
 // DecodeManifest reads a manifest with its secrets.
@@ -80,7 +80,9 @@ func DecodeManifest(text []byte) (Manifest, error) {
 		return Manifest{}, fmt.Errorf("%w: its manifest: %w", ErrDamaged, err)
 	}
 	m := stored.Manifest
-	m.Secrets = stored.Secrets
+	if m.Secrets = stored.Secrets; m.Confidential != nil && stored.Signed != nil {
+		m.Confidential.signed = *stored.Signed
+	}
 	if m.Version < VersionFiles || m.Version > VersionSystem {
 		return Manifest{}, fmt.Errorf("it has version %d, and this form reads %d to %d: use a newer form", m.Version, VersionFiles, VersionSystem)
 	}
