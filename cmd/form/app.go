@@ -208,7 +208,7 @@ func (a *app) dial(ctx context.Context) (*client.Client, error) {
 	}
 	c, err := client.Dial(ctx, client.Config{
 		Route: route, Hosts: hosts, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
-		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(),
+		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(), ConfidentialDir: a.kitDir().Confidential(),
 		CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
 	})
 	if err == nil {

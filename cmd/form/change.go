@@ -28,6 +28,9 @@ func (a *app) changeInstance(ctx context.Context, arg, done string, wait waitFla
 		if err := verb(c, ctx, i); err != nil {
 			return err
 		}
+		if _, err := c.SpreadKey(ctx, i.ID, client.DefaultHold); err != nil {
+			return errors.Join(a.answerChange(i, done), err)
+		}
 		switch {
 		case wait == "":
 			c.WarnQuota(ctx, i.ID)
@@ -76,12 +79,14 @@ type change struct {
 	ID   string `json:"id"`
 	Name string `json:"name"`
 	Done string `json:"done"`
+	// Simulated is as in api.Instance.
+	Simulated bool `json:"simulated,omitempty"`
 }
 
 func (c change) String() string { return c.Name + ": " + c.Done }
 
 func (a *app) answerChange(i api.Instance, done string) error {
-	v := change{i.ID, i.Name, done}
+	v := change{i.ID, i.Name, done, i.Simulated}
 	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, v) })
 }
 

@@ -144,7 +144,7 @@ func TestDelete(t *testing.T) {
 	ids := []string{h.addInstance(crdt.Spec{Name: "a", Replicas: 1}), h.addInstance(crdt.Spec{Name: "b", Replicas: 1})}
 	code, out, talk := h.form("rm", "a", "b", "a", ids[1], "--json")
 	var got []change
-	if err := json.Unmarshal([]byte(out), &got); code != api.ExitOK || err != nil || !slices.Equal(got, []change{{ids[0], "a", "deleted"}, {ids[1], "b", "deleted"}}) {
+	if err := json.Unmarshal([]byte(out), &got); code != api.ExitOK || err != nil || !slices.Equal(got, []change{{ids[0], "a", "deleted", false}, {ids[1], "b", "deleted", false}}) {
 		t.Errorf("exit %d, %q, %q: %v", code, out, talk, err)
 	}
 	if left := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner)); len(left) != 0 {

@@ -56,6 +56,7 @@ history lists both, and form manage update switches between them.`,
 	c.Flags().StringVarP(&r.Message, "message", "m", "", "description of the change, shown by form manage history")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "only list the files that the pack would include")
 	c.Flags().StringArrayVar(&r.Include, "include", nil, "put this file or folder into the pack even if it looks like a credential (repeatable)")
+	c.Flags().BoolVar(&r.Reveal, "reveal", false, "commit a confidential instance, although its hosts can read the pack")
 	c.Flags().BoolVar(&r.NoPause, "no-pause", false, "keep the app running while the changes are read")
 	c.Flags().DurationVar(&r.ReadyWithin, "ready-within", 0, "undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
 	return c

@@ -42,6 +42,9 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 		o.all = owner == nil
 	}
 	list, err := c.API().Instances(ctx, owner)
+	if err == nil {
+		err = c.VerifyInstances(ctx, list)
+	}
 	if err != nil {
 		return err
 	}
@@ -64,6 +67,10 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 		if withCopies {
 			header = append(header, copiesHeader...)
 		}
+		withConfidential := slices.ContainsFunc(list, func(i api.Instance) bool { return i.Confidential })
+		if withConfidential {
+			header = append(header, "CONFIDENTIAL")
+		}
 		var rows [][]string
 		for _, i := range list {
 			row := []string{i.Name, i.ID, i.Status, client.ReadinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
@@ -72,6 +79,9 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 			}
 			if withCopies {
 				row = append(row, copiesCells(i)...)
+			}
+			if withConfidential {
+				row = append(row, confidentialText(i))
 			}
 			rows = append(rows, row)
 		}

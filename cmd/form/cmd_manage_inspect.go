@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/crdt"
 )
 
 func newManageInspectCommand(a *app) *cobra.Command {
@@ -26,12 +27,13 @@ func newManageInspectCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
+				i = c.WithGuestReasons(cmd.Context(), c.WithVerifiedFields(i))
 				all, err := a.inspectInstance(cmd.Context(), c, i)
 				if err != nil {
 					return err
 				}
 				return a.p.PrintResult(all, func(w io.Writer) {
-					a.writeInstance(w, i)
+					a.writeInstance(w, i, all.Grant)
 					a.writeCopies(w, i)
 					a.writeSetAsideDisks(w, all)
 					writeReaders(w, "who can read it:", all.Readers)
@@ -41,7 +43,7 @@ func newManageInspectCommand(a *app) *cobra.Command {
 	}
 }
 
-func (a *app) writeInstance(w io.Writer, i api.Instance) {
+func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 	size := func(n uint64) string {
 		if n == 0 {
 			return ""
@@ -70,7 +72,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region},
 		{"labels", strings.Join(labels, " ")}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
 		{"voters", strings.Join(voters, " ")}, {"delegates", keysText(i.Spec.Delegates)},
-	}, a.publicPairs(i)...)...)
+	}, append(grantPairs(g), a.publicPairs(i)...)...)...)
 	for _, o := range i.Omitted {
 		fmt.Fprintf(w, "left out: a change to %s by %s, signed %s, was not applied; you can make it again\n",
 			strings.Join(o.Keys, ", "), o.Author.Short(), o.SignedAt.Format(time.RFC3339))
@@ -102,11 +104,17 @@ type inspectedInstance struct {
 	api.Instance
 	Disks   []client.NodeDisk `json:"disks,omitempty"`
 	Readers []client.Reader   `json:"readers"`
+	Grant   *crdt.Grant       `json:"grant,omitempty"`
 }
 
 // inspectInstance adds the disks if the user owns the instance. It skips nodes that do not answer.
 func (a *app) inspectInstance(ctx context.Context, c *client.Client, i api.Instance) (out inspectedInstance, err error) {
-	out.Instance = i
+	if out.Instance = i; i.Confidential {
+		spec, err := c.VerifiedSpec(ctx, i.ID)
+		if out.Grant = spec.Grant; err != nil {
+			return out, err
+		}
+	}
 	out.Readers, out.Disks, err = c.ReadersAndDisks(ctx, i)
 	return out, err
 }

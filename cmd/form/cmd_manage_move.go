@@ -99,6 +99,6 @@ func (a *app) answerMoved(i api.Instance, m client.Moved, done, where string) er
 		To   stmt.Key `json:"to,omitzero"`
 		// Restarted tells why the move was not live.
 		Restarted string `json:"restarted,omitempty"`
-	}{change{i.ID, i.Name, done}, m.Slot, m.From, m.To, m.Restarted}
+	}{change{i.ID, i.Name, done, i.Simulated}, m.Slot, m.From, m.To, m.Restarted}
 	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s/%d: %s%s\n", i.Name, m.Slot, done, where) })
 }

@@ -72,15 +72,18 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		case !inPlace || inPack:
 			r.Instance, r.Name = i.ID, i.Name
 			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.build, r, o.wait)
-		case slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on"}, o.given):
+		case !o.grant.IsZero(), slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on"}, o.given):
 			err = c.UpdateAs(ctx, i, r)
 		default:
 			done, err = "recreating", c.Recreate(ctx, i)
 		}
+		if err == nil {
+			_, err = c.SpreadKey(ctx, i.ID, client.DefaultHold)
+		}
 		if err != nil {
 			return err
 		}
-		if o.wait != "" {
+		if i = c.WithVerifiedFields(i); o.wait != "" {
 			return a.waitAndAnswer(ctx, c, i, done, o.wait)
 		}
 		return a.answerChange(i, done)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -25,6 +26,8 @@ type serverOptions struct {
 	install            []string
 	replicate          storerun.Replication
 	on                 client.Hosts
+	confidential       bool
+	grant              grant.Options
 	noBus              bool // without D-Bus, which timedatectl, hostnamectl and reboot use
 }
 
@@ -54,6 +57,8 @@ and form clone cover the whole server. After poweroff, the server stays off unti
 	f.StringSliceVar(&o.install, "install", nil, "Debian packages to install, separated by commas (repeatable)")
 	(*replicateFlag)(&o.replicate).addFlag(f, " (default: sync)")
 	(*hostsFlag)(&o.on).addFlag(f, " (default: the kit's)")
+	f.BoolVar(&o.confidential, "confidential", false, "hide the server from its host")
+	addGrantFlags(f, &o.grant)
 	return c
 }
 
@@ -80,7 +85,7 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 		if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
 			return err
 		}
-		return a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{Settings: client.Settings{Replicate: o.replicate, On: o.on}}, waitReady)
+		return a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{Settings: client.Settings{Replicate: o.replicate, On: o.on, Grant: o.grant}}, waitReady)
 	}
 	// The base alone is a server too, and needs neither Debian's archive nor a build sandbox.
 	if err = ship(); packer.IsStepFailure(err) && len(o.install) == 0 {
@@ -142,6 +147,9 @@ func (o serverOptions) renderFormfile(name string) (text string, err error) {
 	lines := [][2]string{
 		{"NAME " + name, ""}, {"FROM debian:12", ""}, {"REPLICAS 1", ""}, {"NOCOPY", ""}, {"INIT systemd", ""}, {"VOLUME /root 1G", ""},
 		{fmt.Sprint("VCPU ", o.cpus), "--cpus"}, {"MEM " + o.memory, "--memory"}, {"DISK " + o.disk, "--disk"}, {"VOLUME /home " + o.home, "--home"},
+	}
+	if o.confidential {
+		lines = append(lines, [2]string{"CONFIDENTIAL", "--confidential"})
 	}
 	if !o.noBus {
 		lines = append(lines, [2]string{"INSTALL dbus", ""})

@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	storerun "github.com/formthefog/formation/store/run"
@@ -69,6 +70,7 @@ type targetFlags struct {
 	on          client.Hosts
 	replicate   storerun.Replication
 	secrets     secretFlags
+	grant       grant.Options
 }
 
 func (o *targetFlags) addFlags(f *pflag.FlagSet) {
@@ -78,12 +80,13 @@ func (o *targetFlags) addFlags(f *pflag.FlagSet) {
 	(*replicateFlag)(&o.replicate).addFlag(f, "; applies to a new instance (default: as in its source)")
 	(*hostsFlag)(&o.on).addFlag(f, "; applies to a new instance (default: as in its source, or the kit's)")
 	o.secrets.addFlags(f)
+	addGrantFlags(f, &o.grant)
 }
 
 // readTarget reads the flags and the secrets. words are the arguments that repeat the command.
 func (a *app) readTarget(cmd *cobra.Command, o targetFlags, name string, words ...string) (to client.RestoreTarget, err error) {
 	to = client.RestoreTarget{Name: name, Region: ifGiven(cmd.Flags().Changed("region"), o.region), Command: phrase.CommandLine(append([]string{"form"}, words...)...)}
-	to.AllVariables, to.Replicate, to.On = len(o.secrets.envFiles) > 0, o.replicate, o.on
+	to.AllVariables, to.Replicate, to.On, to.Grant = len(o.secrets.envFiles) > 0, o.replicate, o.on, o.grant
 	if to.Env, err = client.ParseEdits("--env", o.env); err != nil {
 		return to, err
 	}

@@ -62,7 +62,7 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 	}
 	var done []change
 	for _, i := range list[:n] {
-		done = append(done, change{i.ID, i.Name, "deleted"})
+		done = append(done, change{i.ID, i.Name, "deleted", i.Simulated})
 	}
 	return errors.Join(answerLines(a, done), err)
 }

@@ -107,22 +107,39 @@ func newSecretRmCommand(a *app) *cobra.Command {
 }
 
 func newSecretSyncCommand(a *app) *cobra.Command {
-	return &cobra.Command{
+	var o syncOptions
+	c := &cobra.Command{
 		Use: "sync INSTANCE", Short: "re-encrypt an instance's secrets for the nodes that run it now",
 		Long: `If every node that could read an instance's secrets is gone, its new replicas wait. This
 command decrypts the secrets with your key, and encrypts them for the nodes that run the
-replicas now.`,
+replicas now.
+
+For a confidential instance, it gives the instance's key to the guests that wait for it with valid
+evidence. That is needed only if no other guest has the key, as after a power cut on all hosts.
+Such a guest also refuses a disk that is older than its last one, until you add --accept-disk.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if !cmd.Flags().Changed("replica") {
+				o.replica = -1
+			} else if !o.acceptDisk || o.replica < 0 {
+				return usererr.Errorf(api.ExitUsage, "--replica needs --accept-disk, and a number of 0 or more")
+			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				n, err := c.SyncSecrets(cmd.Context(), i)
+				n, err := c.SyncSecrets(cmd.Context(), i) // the nodes of a confidential instance need that of its backups
 				if err != nil {
 					return err
+				}
+				if i.Confidential || o.acceptDisk {
+					return a.runKeySync(cmd.Context(), c, i, o)
 				}
 				return a.answerChange(i, fmt.Sprintf("%d of %d secrets encrypted again, for %s", n.Encrypted, n.Secrets, phrase.Count(n.Nodes, "node")))
 			})
 		},
 	}
+	c.Flags().BoolVar(&o.acceptDisk, "accept-disk", false, "confidential: let replicas go on with an older or empty disk, and give up their later data")
+	c.Flags().IntVar(&o.replica, "replica", 0, "with --accept-disk: only this replica (default: those that refuse their disks)")
+	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask")
+	return c
 }
 
 // readSecretValue never takes the value from an argument, which other users could see.
@@ -172,7 +189,11 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 		if o.wait {
 			err = c.AwaitSecret(ctx, i.ID, key, value)
 		}
-		return errors.Join(a.answerChange(i, fmt.Sprintf("secret %s is set, for %s", key, phrase.Count(nodes, "node"))), err)
+		readers := phrase.Count(nodes, "node")
+		if i.Confidential {
+			readers = "its guests"
+		}
+		return errors.Join(a.answerChange(i, fmt.Sprintf("secret %s is set, for %s", key, readers)), err)
 	})
 }
 
@@ -188,11 +209,12 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	readers = slices.DeleteFunc(readers, func(r client.Reader) bool { return !r.Secrets })
 	type listed struct {
 		api.Secret
-		Readers []client.Reader `json:"readers"`
+		Readers   []client.Reader `json:"readers"`
+		Simulated bool            `json:"simulated,omitempty"`
 	}
 	out := []listed{}
 	for _, s := range list {
-		out = append(out, listed{s, readers})
+		out = append(out, listed{s, readers, i.Simulated})
 	}
 	// Scripts count the lines of the table, so the readers follow on standard error.
 	if len(list) > 0 && !a.p.JSON {
@@ -207,7 +229,11 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 			if s.Env {
 				env = "yes"
 			}
-			rows = append(rows, []string{s.Name, s.SetAt.Format(time.RFC3339), phrase.Count(len(client.SecretNodes(i, s.Nodes)), "node"), env})
+			readers := phrase.Count(len(client.SecretNodes(i, s.Nodes)), "node")
+			if i.Confidential && s.Name != crdt.BackupsSecret {
+				readers = "its guests"
+			}
+			rows = append(rows, []string{s.Name, s.SetAt.Format(time.RFC3339), readers, env})
 		}
 		cli.Table(w, []string{"NAME", "SET", "FOR", "ENV"}, rows)
 	})

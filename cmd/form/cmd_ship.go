@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/gateway"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -38,6 +39,7 @@ type shipOptions struct {
 	leaveNow  bool
 	replicate storerun.Replication
 	secrets   secretFlags
+	grant     grant.Options
 	keepDisk  bool
 	newDisk   bool
 	undo      undoFlags
@@ -61,9 +63,10 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")
 	f.BoolVar(&o.newDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
 	f.BoolVar(&o.reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")
+	addGrantFlags(f, &o.grant)
 	o.undo.addFlags(f)
 	o.wait.addFlag(f)
-	f.DurationVar(&o.hold, "hold", client.DefaultHold, "how long to wait for enough peers to store the pack")
+	f.DurationVar(&o.hold, "hold", client.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships (repeatable)")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; members can read it, so no secrets (repeatable)")
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
@@ -201,5 +204,5 @@ func (a *app) answerInstance(ctx context.Context, c *client.Client, inst string)
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(i, func(io.Writer) {})
+	return a.p.PrintResult(c.WithVerifiedFields(i), func(io.Writer) {})
 }

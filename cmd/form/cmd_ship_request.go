@@ -29,7 +29,7 @@ func (a *app) readShipRequest(o shipOptions) (r client.ShipRequest, err error) {
 	r = client.ShipRequest{
 		Overrides: o.build.Overrides, Reset: o.reset, Name: o.name, AllVariables: len(o.secrets.envFiles) > 0,
 		KeepDisk: o.keepDisk, NewDisk: o.newDisk, Hold: &o.hold, NoRollback: o.undo.never, ReadyWithin: o.undo.within,
-		Settings: client.Settings{Replicas: o.replicas, Replicate: o.replicate, On: o.on, LeaveNow: o.leaveNow, Region: ifGiven(o.given("region"), o.region)},
+		Settings: client.Settings{Replicas: o.replicas, Replicate: o.replicate, On: o.on, Grant: o.grant, LeaveNow: o.leaveNow, Region: ifGiven(o.given("region"), o.region)},
 	}
 	if r.Env, err = client.ParseEdits("--env", o.env); err != nil {
 		return r, err

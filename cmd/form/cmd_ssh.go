@@ -73,6 +73,9 @@ func (a *app) runSSH(ctx context.Context, c *client.Client, i api.Instance, h cl
 	if err != nil {
 		return usererr.Errorf(api.ExitFailed, "ssh is not installed on this machine").Hint("install OpenSSH's client: apt install openssh-client")
 	}
+	if i, err = c.WithHostKeys(ctx, i); err != nil {
+		return err
+	}
 	list, err := client.ReachableReplicas(i, h)
 	if err != nil {
 		return err

@@ -207,7 +207,11 @@ func (a *app) printHostKeys(ctx context.Context, args []string, name string) err
 	if len(args) != 1 {
 		return usererr.Errorf(api.ExitUsage, "--host-keys-as takes one INSTANCE")
 	}
-	return a.withInstance(ctx, args[0], func(_ *client.Client, i api.Instance, h client.Ref) error {
+	return a.withInstance(ctx, args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
+		i, err := c.WithHostKeys(ctx, i)
+		if err != nil {
+			return err
+		}
 		list, err := client.ReachableReplicas(i, h)
 		if err != nil {
 			return err

@@ -68,6 +68,9 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 			return err
 		}
 	}
+	for n, i := range list {
+		list[n] = c.WithGuestReasons(ctx, i)
+	}
 	_, err = cid.Decode(arg)
 	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), err == nil); err != nil {
 		return err
@@ -87,15 +90,17 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 // and an object for a named instance.
 func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupStatus, ofPack bool) error {
 	type status struct {
-		ID         string             `json:"id"`
-		Name       string             `json:"name"`
-		Pack       string             `json:"pack"`
-		Status     string             `json:"status"`
-		Reason     string             `json:"reason"`
-		Code       codes.Code         `json:"code"`
-		Protection []api.Protection   `json:"protection,omitempty"`
-		Backups    []api.BackupStatus `json:"backups,omitempty"`
-		Fake       []int              `json:"fake_replicas,omitempty"` // their slots
+		ID           string             `json:"id"`
+		Name         string             `json:"name"`
+		Pack         string             `json:"pack"`
+		Status       string             `json:"status"`
+		Reason       string             `json:"reason"`
+		Code         codes.Code         `json:"code"`
+		Protection   []api.Protection   `json:"protection,omitempty"`
+		Backups      []api.BackupStatus `json:"backups,omitempty"`
+		Fake         []int              `json:"fake_replicas,omitempty"` // their slots
+		Confidential bool               `json:"confidential,omitempty"`
+		Simulated    bool               `json:"simulated,omitempty"`
 	}
 	out := make([]status, 0, len(list))
 	for _, i := range list {
@@ -103,7 +108,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 		for _, r := range fakeReplicas(i) {
 			fake = append(fake, r.Slot)
 		}
-		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], fake})
+		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], fake, i.Confidential, i.Simulated})
 	}
 	var v any = out
 	if !ofPack {
@@ -112,6 +117,9 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 	defer func() {
 		a.noteReasons(list)
 		for _, i := range list {
+			if i.Simulated && ofPack {
+				a.p.Note("%s is %s", i.Name, client.Unprotected)
+			}
 			a.noteBackups(i, backups[i.ID])
 		}
 	}()
@@ -158,7 +166,7 @@ func (a *app) noteRemedies(ctx context.Context, c *client.Client, list []api.Ins
 		if err != nil {
 			a.p.Warn("%v", err)
 		}
-		for _, hint := range append(hints, client.FetchHints(i)...) {
+		for _, hint := range slices.Concat(hints, client.FetchHints(i), client.ConfidentialHints(i)) {
 			a.p.Note("hint: %s", hint)
 		}
 	}

@@ -43,6 +43,7 @@ type daemon struct {
 	refusal     func(api.CheckpointRequest) error
 	left        []api.LeftVolumes
 	usage       fixedUsage
+	keys        struct{ api.Keys } // set by the tests that need it
 	*crdt.Replica
 	word, reason string
 	status       func(*crdt.View, crdt.Spec) (word, reason string) // overrides word and reason
@@ -301,7 +302,7 @@ func newHome(t *testing.T) *home {
 
 // handlerOf returns a daemon's API, which treats every caller as the local owner.
 func (h *home) handlerOf(d *daemon) http.Handler {
-	handler := api.NewHandler(api.Config{History: h.past, Usage: &d.usage, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public,
+	handler := api.NewHandler(api.Config{History: h.past, Usage: &d.usage, Keys: &d.keys, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public,
 		World: func(v *crdt.View) plan.World { return plan.WorldOf(v, stmt.Key{}, nil) }, Now: time.Now, SecretSalts: d.secretSalts,
 		FindFlows: func(ctx context.Context, q api.FlowQuery) (api.FlowReport, error) { return abuse.Find(ctx, h.flows, q) }})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

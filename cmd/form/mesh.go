@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -288,7 +289,11 @@ func (a *app) dialReplica(ctx context.Context, c *client.Client, i api.Instance,
 	if err != nil {
 		return nil, false, err
 	}
-	if !tries {
+	spec, err := c.VerifiedSpec(ctx, i.ID)
+	if err = cmp.Or(err, c.RefuseLocked(ctx, i.ID)); err != nil {
+		return nil, false, err
+	}
+	if !tries || spec.IsConfidential() && a.via == viaAuto { // the owner's stream is encrypted too, and reaches every port
 		return stream()
 	}
 	d, err := a.ensureDevice(ctx, c)

@@ -93,7 +93,9 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 		return from, err
 	}
 	sealed, lacking := au.Secrets(i.ID), []string(nil)
-	if serving := findServingRelease(i, spec); serving.undone { // the data belongs to the release that serves
+	if serving := findServingRelease(i, spec); serving.undone && spec.IsConfidential() { // it runs with the current secrets
+		spec = serving.spec
+	} else if serving.undone { // the data belongs to the release that serves
 		spec = serving.spec
 		if sealed, lacking, err = c.formerSecrets(i.ID, sealed, serving.secrets); err != nil {
 			return from, err
@@ -103,6 +105,9 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if from.manifest.Settings.SecretNames = append(from.manifest.Settings.SecretNames, lacking...); len(lacking) > 0 && !noSecrets {
 		progress.Warn(ctx, KindBackup, "the undone release of %s replaced secrets, and only the machine that shipped it has the values in use; the copy's app waits until you set: %s",
 			i.Name, strings.Join(storerun.DescribeSecrets(lacking), ", "))
+	}
+	if err := c.addStatements(ctx, &from.manifest, spec, !noSecrets); err != nil {
+		return from, err
 	}
 	if from.pack, err = cid.Decode(spec.Pack); err != nil {
 		return from, err

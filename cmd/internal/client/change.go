@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -85,16 +86,29 @@ func (c *Client) signChange(ctx context.Context, i api.Instance, mutate func(*cr
 		return err
 	}
 	secrets := au.Secrets(i.ID)
-	raws, err := au.Set(i.ID, func(s *crdt.Spec) { mutate(s, secrets) })
-	if err != nil {
+	before, _ := FindSpec(au, i.ID)
+	if err := c.RequireCurrent(before); err != nil {
+		return err
+	}
+	changesGrant := false
+	raws, err := au.Set(i.ID, func(s *crdt.Spec) {
+		mutate(s, secrets)
+		grant.Follow(before, s)
+		changesGrant = s.Grant.String() != before.Grant.String()
+	})
+	if changesGrant && errors.Is(err, crdt.ErrNotOwner) {
+		return grantKeyError(i.Name, "a change of its grant or of its disks")
+	} else if err != nil {
 		return ExplainSignError("sign the change of "+i.Name, i.Name, err)
 	}
 	if len(raws) == 0 {
 		return nil // nothing changes
 	}
 	c.ExpectStop(i.ID)
-	_, err = c.API().Submit(ctx, raws)
-	return err
+	if _, err = c.API().Submit(ctx, raws); err != nil {
+		return err
+	}
+	return c.learnSigned(ctx, au, i.ID, false)
 }
 
 // ExplainSignError adds a hint for a device or delegate whose key may not sign the change.

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 )
@@ -25,6 +26,9 @@ type CheckpointPlan struct {
 // PlanCheckpointRestore works out how replicas would return to a checkpoint. It changes nothing.
 func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, replicas []api.Replica, name string, scope Scope) (*CheckpointPlan, error) {
 	p := &CheckpointPlan{inst: i, replicas: replicas, name: name, disks: map[int]diskReturn{}, before: map[int][]api.Disk{}}
+	if err := c.requireGrantKey(ctx, i.ID, "the restore of a checkpoint"); err != nil {
+		return nil, err
+	}
 	for _, r := range replicas {
 		list, err := c.checkpointsNamed(ctx, i, r, "")
 		if err != nil && r.Live == "dead" {
@@ -38,6 +42,9 @@ func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, repl
 		}
 		saved := savedDisk{what: "checkpoint " + name, pack: list[at].Pack, bytes: list[at].DiskBytes, hasVolumes: list[at].Bytes > 0 || list[at].DiskBytes == 0}
 		d, err := c.planDiskReturn(ctx, i, r, saved, scope)
+		if err == nil && d.change != nil {
+			err = c.requireGrantedPack(ctx, i.ID, saved.pack)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -71,6 +78,9 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 					d.change(s)
 					pack = s.Pack
 				}
+			}
+			for _, r := range done {
+				grant.AllowOlder(s, r.Slot)
 			}
 			s.Restart++
 		})

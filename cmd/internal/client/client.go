@@ -23,6 +23,7 @@ import (
 	"github.com/ipfs/go-datastore"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -51,6 +52,8 @@ type Config struct {
 	// Store has the caller's packs. Verbs that send or fetch a pack need it.
 	Store  *Store
 	Logger *slog.Logger // may be nil
+	// ConfidentialDir remembers the caller's confidential instances; see grant.Memory. It may be "".
+	ConfidentialDir string
 
 	// For [Client.Packer]:
 	CacheDir   string   // "" means a folder beside the store
@@ -75,6 +78,11 @@ type Client struct {
 	packSentAt         sync.Map     // time.Time by CID: when a node last received the pack from this client
 	refusedAt          sync.Map     // seenRefusal by instance ID
 
+	memory          grant.Memory
+	specs           sync.Map // verified crdt.Spec by instance ID
+	holders         sync.Map // *keyHolder by instance ID
+	toldUnprotected sync.Map // by instance ID
+
 	namesMu sync.Mutex
 	names   crdt.NodeNames
 	namesAt time.Time
@@ -85,7 +93,7 @@ func Dial(ctx context.Context, cfg Config) (_ *Client, err error) {
 	step := progress.Start(ctx, KindConnect, "connecting")
 	defer step.Done()
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	c := &Client{cfg: cfg}
+	c := &Client{cfg: cfg, memory: grant.Memory{Dir: cfg.ConfidentialDir}}
 	conn := swarm.Config{Key: c.Key, Owner: cfg.ActsFor, Logger: cfg.Logger}
 	if cfg.Store != nil {
 		served := servedBlocks{blockstore.NewBlockstore(datastore.NewNullDatastore()), cfg.Store}

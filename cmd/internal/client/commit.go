@@ -25,6 +25,7 @@ type CommitRequest struct {
 	Message  string
 	// Include lists files and folders that go into the pack even if they look like credentials.
 	Include []string
+	Reveal  bool // commit a confidential guest, although hosts can read the pack
 	NoPause bool // the app keeps running while the changes are read
 	// ReadyWithin undoes the commit if a replica runs for so long without becoming ready. 0 means
 	// three times the last start-up time, and at least two minutes.

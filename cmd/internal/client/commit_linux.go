@@ -30,11 +30,17 @@ func (c *Client) Commit(ctx context.Context, r CommitRequest) (id cid.Cid, err e
 	if err := errors.Join(c.RequireOwner(i), refuseSharedCommit(i), requireOneReplica(i, h, "commit")); err != nil {
 		return cid.Undef, err
 	}
+	if err := c.checkCommit(ctx, r); err != nil {
+		return cid.Undef, err
+	}
 	if i, err = c.giveUpUndoneRelease(ctx, i); err != nil {
 		return cid.Undef, err
 	}
 	r.Instance = i
 	parent, err := c.replicaPack(ctx, i, h)
+	if err == nil {
+		err = c.requireGrantedPack(ctx, i.ID, parent)
+	}
 	if err != nil {
 		return cid.Undef, err
 	}

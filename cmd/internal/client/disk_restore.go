@@ -10,6 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -23,6 +24,8 @@ type DiskRestoreRequest struct {
 	KeepPack bool   // restore only the disk, and not the pack that ran on it
 	// Wait waits until a replica is ready, or with All until every replica is.
 	Wait, All bool
+
+	returnsVolumes bool // the replicas also start with a checkpoint's volumes
 }
 
 // Reverted is what an instance has returned to. Pack is "" if nothing was signed. It is set also
@@ -88,6 +91,9 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 	}
 	change, handed, volumes := func(*crdt.Spec) {}, false, uint64(0)
 	if pack != i.Pack {
+		if err := c.requireGrantedPack(ctx, i.ID, pack); err != nil {
+			return "", "", err
+		}
 		var root *store.Root
 		if root, handed, err = c.findPack(ctx, s, i, back, pack); err != nil {
 			return "", "", err
@@ -116,6 +122,11 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 	err = c.Change(ctx, i, func(s *crdt.Spec) {
 		change(s)
 		s.NameDisk(disk)
+		for _, r := range i.Replicas {
+			if o.returnsVolumes || s.HasCopies() { // only then does a guest know its last disk
+				grant.AllowOlder(s, r.Slot)
+			}
+		}
 		for _, d := range back {
 			s.DiskBytes = max(s.DiskBytes, d.Bytes+volumes) // a disk cannot shrink
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -195,6 +196,9 @@ func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec
 		*s, _ = s.Previous()
 		s.Generation = spec.Generation
 		if back(s); restart {
+			grant.AllowOlder(s, slotsOf(s)...)
+		}
+		if restart || s.IsConfidential() && len(spec.Fallback.Secrets) > 0 { // it has started with the new secrets
 			s.Restart = spec.Restart + 1
 		}
 		s.VCPU, s.MemoryBytes, s.DiskBytes, s.Expose = previous.VCPU, previous.MemoryBytes, previous.DiskBytes, previous.Expose

@@ -118,7 +118,9 @@ func (c *Client) dropFormerRecipients(ctx context.Context, id, former string) er
 	if err != nil || len(p.author.Secrets(id)) == 0 {
 		return err
 	}
-	progress.Note(ctx, KindHosts, "%s may have kept the secrets and the data of %s; if you distrust it, change them: form secret set %[2]s KEY", former, i.Name)
+	if g := p.grant(); g == nil || g.Simulated {
+		progress.Note(ctx, KindHosts, "%s may have kept the secrets and the data of %s; if you distrust it, change them: form secret set %[2]s KEY", former, i.Name)
+	}
 	_, err = p.reencrypt(ctx, "")
 	return err
 }

@@ -42,7 +42,7 @@ type pastLog struct {
 // Logs calls line with the output of the replicas that h selects, across releases, restarts and
 // moves; several says that there is more than one replica. The calls do not overlap.
 func (c *Client) Logs(ctx context.Context, i api.Instance, h Ref, o LogsRequest, line func(l api.LogLine, several bool) error) error {
-	if err := c.RequireOwner(i); err != nil {
+	if err := cmp.Or(c.RequireOwner(i), c.RefuseLocked(ctx, i.ID)); err != nil {
 		return err
 	}
 	ask := api.LogOptions{Tail: o.Tail, Since: o.Since}
@@ -102,9 +102,9 @@ func (c *Client) Logs(ctx context.Context, i api.Instance, h Ref, o LogsRequest,
 const maxPastLogBytes = 64 << 20
 
 // readPastLogs reads a node's answer, and counts its size in used.
-func readPastLogs(ctx context.Context, node *api.Client, key stmt.Key, id string, o api.LogOptions, used *atomic.Int64) ([]pastLog, error) {
+func (c *Client) readPastLogs(ctx context.Context, key stmt.Key, id string, o api.LogOptions, used *atomic.Int64) ([]pastLog, error) {
 	logs := []pastLog{{logSource: logSource{key, o.Slot}}}
-	err := node.Logs(ctx, id, o, func(l api.LogLine) error {
+	err := c.ReplicaLog(ctx, key, id, o, func(l api.LogLine) error {
 		if used.Add(int64(len(l.Text))+8) > maxPastLogBytes {
 			return errors.New("the log is too long; --tail or --since selects a part")
 		}
@@ -148,13 +148,12 @@ func (c *Client) readHeldLogs(ctx context.Context, i api.Instance, holders []api
 }
 
 func (c *Client) readHeldLog(ctx context.Context, i api.Instance, r api.Replica, o api.LogOptions) (logs []pastLog, err error) {
-	var node *api.Client
 	if r.Live == "dead" {
 		err = usererr.Errorf(api.ExitUnreachable, "the log is on node %s, which does not answer", c.NodeName(ctx, r.Node)).
 			Hint("start that node again; to check the instance: form status %s", i.Name)
-	} else if node, err = c.APIOf(ctx, r.Node); err == nil {
+	} else {
 		o.Slot = r.Slot
-		logs, err = readPastLogs(ctx, node, r.Node, i.ID, o, new(atomic.Int64))
+		logs, err = c.readPastLogs(ctx, r.Node, i.ID, o, new(atomic.Int64))
 	}
 	switch {
 	case err == nil:
@@ -168,6 +167,9 @@ func (c *Client) readHeldLog(ctx context.Context, i api.Instance, r api.Replica,
 // readLeftLogs asks live nodes for the logs of replicas that they ran earlier. The state does not
 // say which nodes those are, so a node that does not answer at once is skipped.
 func (c *Client) readLeftLogs(ctx context.Context, i api.Instance, o api.LogOptions) (past []pastLog) {
+	if c.knownGrant(i.ID) != nil {
+		return nil // its log is on its encrypted disk
+	}
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
 		progress.Warn(ctx, KindSilent, "cannot look for earlier logs on other nodes: %v", err)
@@ -195,13 +197,12 @@ func (c *Client) readLeftLogs(ctx context.Context, i api.Instance, o api.LogOpti
 func (c *Client) readLeftLogsOn(ctx context.Context, key stmt.Key, id string, o api.LogOptions, used *atomic.Int64) ([]pastLog, error) {
 	brief, cancel := context.WithTimeout(ctx, BriefSurveyTimeout)
 	defer cancel()
-	node, err := c.APIWith(brief, key, plan.FeatureLogTimes)
-	if err != nil {
+	if _, err := c.APIWith(brief, key, plan.FeatureLogTimes); err != nil {
 		return nil, errors.New("it does not answer")
 	}
 	ctx, cancel = context.WithTimeout(ctx, SurveyTimeout)
 	defer cancel()
-	return readPastLogs(ctx, node, key, id, o, used)
+	return c.readPastLogs(ctx, key, id, o, used)
 }
 
 // mergeLogs orders the lines of each slot by time, and keeps the last tail of them. The lines of one

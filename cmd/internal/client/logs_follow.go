@@ -151,10 +151,6 @@ func (f *logFollower) followSource(ctx context.Context, stop context.CancelCause
 
 // readSource reads one stream, from where the last one has ended.
 func (f *logFollower) readSource(ctx context.Context, stop context.CancelCauseFunc, s logSource, o api.LogOptions) error {
-	node, err := f.c.APIOf(ctx, s.node)
-	if err != nil {
-		return err
-	}
 	f.mu.Lock()
 	c := f.cursor(s)
 	repeated := slices.Clone(c.recent)
@@ -165,7 +161,7 @@ func (f *logFollower) readSource(ctx context.Context, stop context.CancelCauseFu
 	}
 	f.mu.Unlock()
 	o.Slot, o.Follow = s.slot, true
-	return node.Logs(ctx, f.id, o, func(l api.LogLine) error {
+	return f.c.ReplicaLog(ctx, s.node, f.id, o, func(l api.LogLine) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if at := slices.Index(repeated, l.Text); at >= 0 && l.Time.IsZero() {

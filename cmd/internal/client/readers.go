@@ -91,7 +91,7 @@ func (c *Client) listReaders(ctx context.Context, i api.Instance, disks []NodeDi
 		out = append(out, Reader{Kind: ReaderAnyNode, Why: why, Secrets: true})
 	}
 	public, err := c.publicReaders(ctx, spec)
-	return append(out, public...), err
+	return append(limitReaders(out, spec, spec.Grant != nil && c.RefuseLocked(ctx, i.ID) != nil), public...), err
 }
 
 // publicReaders lists what the owner has opened to the world.

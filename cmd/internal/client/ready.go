@@ -30,7 +30,7 @@ func (c *Client) WarnShortage(ctx context.Context, inst string) error {
 	case err != nil:
 		return err
 	case i.Status == api.StatusFailure:
-		progress.Warn(ctx, KindShortage, "%s: %s", i.Name, StatusText(i))
+		progress.Warn(ctx, KindShortage, "%s: %s", i.Name, StatusText(c.WithGuestReasons(ctx, i)))
 	case i.Status == api.StatusSuccess && i.Reason != "":
 		progress.Warn(ctx, KindShortage, "%s: %s", i.Name, i.Reason)
 	}
@@ -104,12 +104,12 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 	}
 	c.WarnKilled(ctx, i)
 	if i.Status == api.StatusFailure {
-		e := usererr.Errorf(api.ExitFailed, "%w", ReleaseFailure(StatusText(i)))
+		e := usererr.Errorf(api.ExitFailed, "%w", ReleaseFailure(StatusText(c.WithGuestReasons(ctx, i))))
 		hints, err := c.RefusalHints(ctx, i)
 		if err != nil {
 			progress.Warn(ctx, KindHosts, "%v", err)
 		}
-		if e.Hints = append(hints, FetchHints(i)...); HasLog(i) || i.Code == codes.Undone {
+		if e.Hints = slices.Concat(hints, FetchHints(i), ConfidentialHints(i)); HasLog(i) || i.Code == codes.Undone {
 			e.Hint("to see its output: form logs %s", i.Name)
 		}
 		if i.Code == codes.Undone {

@@ -110,6 +110,9 @@ func (c *Client) Find(ctx context.Context, h Ref) (api.Instance, Ref, error) {
 		}
 	}
 	i, err := c.findByRef(ctx, h)
+	if err == nil {
+		i, err = c.verifyFound(ctx, h, i)
+	}
 	h.Service = i.Service
 	return i, h.withSlotOfAddress(i), err
 }

@@ -82,12 +82,15 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 	if err != nil {
 		return done, err
 	}
-	if carriesOut && p.files == nil {
+	if (carriesOut || p.from != nil) && p.files == nil {
 		err = job.restoreOnNode(ctx)
 	} else {
 		err = job.restoreStepByStep(ctx)
 	}
 	if err != nil {
+		return done, err
+	}
+	if _, err := c.SpreadKey(ctx, job.inst.ID, DefaultHold); err != nil {
 		return done, err
 	}
 	return job.report(ctx)
@@ -180,8 +183,12 @@ func (j *restoreJob) hostKnowsSecrets(ctx context.Context) (bool, error) {
 
 // restoreOnNode does steps 2 to 4, and waits for the app.
 func (j *restoreJob) restoreOnNode(ctx context.Context) error {
-	var err error
-	if j.plan.deleted == nil {
+	allowDisks, err := j.allowDisks()
+	if err == nil && j.plan.from != nil && !j.plan.Replaces { // the spec names the restore, so the upload starts the VM
+		err = j.sign(ctx, allowDisks)
+		allowDisks = func(*crdt.Spec) {}
+	}
+	if err == nil && j.plan.deleted == nil {
 		err = j.upload(ctx, api.VolumesRequest{Checkpoint: j.entry.ID, Restore: true, Disk: j.disk.to, NoVolumes: j.plan.Source.NoVolumes})
 	}
 	if err == nil {
@@ -206,6 +213,7 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 		if j.disk.change != nil {
 			j.disk.change(s)
 		}
+		allowDisks(s)
 		s.Env = Edits{Drop: volumesVariables}.ApplyTo(s.Env)
 	}); err != nil {
 		return err
@@ -318,7 +326,7 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 			j.held = nil // another command may have ended the hold
 			return true, nil
 		case w.HasFailed(i):
-			return false, usererr.Errorf(api.ExitFailed, "the volumes of %s are restored, but it is not ready: %w", i.Name, ReleaseFailure(cmp.Or(i.Reason, r.Reason))).
+			return false, usererr.Errorf(api.ExitFailed, "the volumes of %s are restored, but it is not ready: %w", i.Name, ReleaseFailure(cmp.Or(j.WithGuestReasons(ctx, i).Reason, r.Reason))).
 				Hint("to see its output: form logs %s", i.Name).Hint("to see why: form manage explain %s", i.Name)
 		}
 		return false, nil
@@ -365,5 +373,5 @@ func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
 	}
 	j.warnOtherReplicas(ctx)
 	warnHeld(ctx, i, j.held)
-	return Restored{Instance: i, Node: j.host.Node, Made: p.Source.Made, HeldFor: j.held}, nil
+	return Restored{Instance: j.WithVerifiedFields(i), Node: j.host.Node, Made: p.Source.Made, HeldFor: j.held}, nil
 }

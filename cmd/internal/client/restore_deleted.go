@@ -40,7 +40,13 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 		return Restored{}, err
 	}
 	p.deleted, p.Source = &left, backup.Manifest{Pack: left.Pack, Replicas: 1, Settings: &backup.Settings{SecretNames: left.Secrets}}
-	if err := c.planNewInstance(ctx, p); err != nil {
+	if err = c.verifyDeletedSource(ctx, p, h); err == nil {
+		err = c.planConfidentialRestore(ctx, p)
+	}
+	if err == nil {
+		err = c.planNewInstance(ctx, p)
+	}
+	if err != nil {
 		return Restored{}, err
 	}
 	if p.hosts, err = c.chooseHostsOfDeleted(ctx, p); err != nil {

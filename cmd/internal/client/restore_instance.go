@@ -64,6 +64,7 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	inSpec = inSpec || p.from != nil // every node that runs confidential guests can
 	mark := func(s *crdt.Spec) {
 		if inSpec && p.files == nil && s.Env[guest.VolumesVariable] == "" {
 			j.nameRestore(s)
@@ -78,7 +79,7 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	}
 	spec := crdt.Spec{
 		Name: p.Name, Phase: crdt.PhaseRunning, Replicas: max(p.Source.Replicas, 1), Env: p.Source.Env,
-		Labels: saved.Labels, Region: saved.Region, Operators: saved.Operators, HeldFor: p.HeldFor, Replicate: saved.Replicate, Copies: saved.Copies,
+		Labels: saved.Labels, Region: saved.Region, Operators: saved.Operators, HeldFor: p.HeldFor, Replicate: saved.Replicate, Copies: saved.Copies, Grant: p.grant,
 	}
 	r := ShipRequest{Spec: &spec, Secrets: p.secrets, Settings: Settings{
 		Env: p.target.Env, Labels: p.target.Labels, Region: p.target.Region, SSHKeys: saved.SSHKeys, Voters: Voters{Count: saved.Voters},

@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -31,6 +32,7 @@ type RestoreTarget struct {
 	Region      *string
 	On          Hosts
 	Replicate   storerun.Replication
+	Grant       grant.Options
 	Secrets     []Secret
 	// AllVariables says that Secrets has every secret variable that the app needs, as from a file.
 	AllVariables bool
@@ -61,6 +63,9 @@ type RestorePlan struct {
 	writeDisk func(w io.Writer, withDisk bool) error
 	files     *backup.File // of version 1
 	deleted   *deletedVolumes
+
+	from  *diskSource // nil unless the source is confidential
+	grant *crdt.Grant // with from: the target's
 
 	hosts hostChoice // of a deleted instance, once it has its volumes
 }
@@ -112,8 +117,14 @@ func (c *Client) PlanRestore(ctx context.Context, b *backup.File, to RestoreTarg
 // completeRestorePlan completes a plan that has its source and target. openPack returns the source's CAR.
 func (c *Client) completeRestorePlan(ctx context.Context, p *RestorePlan, openPack func() (io.Reader, error)) (*RestorePlan, error) {
 	to := p.target
+	if err := c.verifyConfidentialSource(ctx, p); err != nil {
+		return p, err
+	}
 	err := c.WithStore(ctx, func(s *store.Store) error {
 		if err := c.findTarget(ctx, p); err != nil {
+			return err
+		}
+		if err := c.planConfidentialRestore(ctx, p); err != nil {
 			return err
 		}
 		if err := c.importBackupPack(ctx, s, p.Source.Pack, openPack); err != nil {
@@ -193,6 +204,12 @@ func (c *Client) Clone(ctx context.Context, from Ref, to RestoreTarget, noSecret
 		return done, err
 	}
 	p.Source, p.Slot = source.manifest, source.manifest.Slot
+	if err = c.verifyConfidentialSource(ctx, p); err == nil {
+		err = c.planConfidentialRestore(ctx, p)
+	}
+	if err != nil {
+		return done, err
+	}
 	// The node keeps an open checkpoint readable, even if a backup deletes it meanwhile.
 	var restoreErr error
 	err = c.readSnapshot(ctx, source, func(sizes api.VolumesReply, disks io.Reader) error {

@@ -40,6 +40,9 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 	if err == nil {
 		err = refuseDuringMove(i, -1)
 	}
+	if err == nil && r.Volumes {
+		err = c.requireGrantKey(ctx, i.ID, "a rollback of its volumes")
+	}
 	if err != nil {
 		return done, err
 	}
@@ -77,6 +80,9 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 			Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
 			Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
 	}
+	if err := c.requireGrantedPack(ctx, i.ID, to.Pack); err != nil {
+		return done, err
+	}
 	withDisk := to.Name != "" && !slices.Contains(parents, to.Pack)
 	if withDisk {
 		if err := c.checkDiskUsable(ctx, i, to, disks.Disks); err != nil {
@@ -101,7 +107,7 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 	}
 	if withDisk {
 		progress.Note(ctx, KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(to.Pack), phrase.Time(to.Since))
-		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, Wait: r.Wait, All: r.All}, disks)
+		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, Wait: r.Wait, All: r.All, returnsVolumes: r.Volumes}, disks)
 	}
 	if to.Name != "" { // this disk contains the changes to undo
 		progress.Note(ctx, KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form manage disk restore %s %s", i.Name, to.Name)
@@ -175,7 +181,7 @@ func (c *Client) shipOnEmptyDisks(ctx context.Context, r RollbackRequest, pack s
 	if err != nil {
 		return Reverted{}, fmt.Errorf("pack %s: %w", pack, err)
 	}
-	shipped, err := c.Ship(ctx, ShipRequest{Pack: id, Instance: r.Instance.ID, NewDisk: true, keepCopies: true})
+	shipped, err := c.Ship(ctx, ShipRequest{Pack: id, Instance: r.Instance.ID, NewDisk: true, keepCopies: true, returnsVolumes: r.Volumes})
 	if shipped.ID == "" {
 		return Reverted{}, err
 	}

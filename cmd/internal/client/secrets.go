@@ -45,7 +45,13 @@ func (c *Client) Secrets(ctx context.Context, i api.Instance) ([]api.Secret, err
 	if err != nil {
 		return nil, err
 	}
-	return api.SecretsOf(v, i.ID), nil
+	list := api.SecretsOf(v, i.ID)
+	if spec, _ := v.Instance(i.ID); spec.Grant != nil {
+		for n := range list {
+			list[n].Nodes = withoutKeys(list[n].Nodes, []stmt.Key{spec.Grant.Key})
+		}
+	}
+	return list, nil
 }
 
 // ownerView returns the verified statements of one owner.
@@ -73,11 +79,11 @@ func ViewOf(network stmt.NetworkID, root stmt.Key, raws ...[][]byte) *crdt.View 
 }
 
 // ResyncSecrets re-encrypts an instance's secrets if a replica waits for them.
-// It reports whether it encrypted any.
+// It reports whether it encrypted any. It fails if a confidential replica cannot start without its owner.
 func (c *Client) ResyncSecrets(ctx context.Context, i api.Instance) (bool, error) {
 	if !i.HasCode(codes.AwaitsSecrets) {
 		c.awaitsSecretsSince.Delete(i.ID)
-		return false, nil
+		return false, c.checkConfidentialReplicas(i)
 	}
 	if limited, err := c.hasLimitedKey(); err != nil {
 		return false, err

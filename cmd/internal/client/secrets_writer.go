@@ -93,9 +93,23 @@ func (p *secretWriter) isDead(node stmt.Key) bool {
 	return slices.ContainsFunc(p.inst.Replicas, func(r api.Replica) bool { return r.Node == node && r.Live == "dead" })
 }
 
+// grant returns the instance's signed grant, or nil.
+func (p *secretWriter) grant() *crdt.Grant {
+	spec, _ := FindSpec(p.author, p.inst.ID)
+	return spec.Grant
+}
+
+// recipientsOf returns the keys that may read a secret, besides the owner's. No node reads those of a confidential app.
+func (p *secretWriter) recipientsOf(name string) []stmt.Key {
+	if g := p.grant(); g != nil && isGuestSecret(name) {
+		return []stmt.Key{g.Key}
+	}
+	return p.nodes
+}
+
 // sealSecret encrypts one secret for the current recipients.
 func (p *secretWriter) sealSecret(name string, env bool, frame seal.Frame) ([][]byte, error) {
-	box, to, err := seal.Box(frame, p.inst.Owner, p.nodes)
+	box, to, err := seal.Box(frame, p.author.Owner(), p.recipientsOf(name))
 	if err != nil {
 		return nil, err
 	}
@@ -113,10 +127,9 @@ func (p *secretWriter) sealValue(s Secret) ([][]byte, error) {
 // reencrypt encrypts again each secret whose recipients are out of date, except the one named skip.
 // It returns their number.
 func (p *secretWriter) reencrypt(ctx context.Context, skip string) (n int, err error) {
-	want := slices.SortedFunc(slices.Values(p.nodes), stmt.Key.Compare)
 	var raws [][]byte
 	for _, c := range p.author.Secrets(p.inst.ID) {
-		if c.Name == skip || slices.Equal(c.To, want) {
+		if c.Name == skip || slices.Equal(c.To, sortedKeys(p.recipientsOf(c.Name))) {
 			continue
 		}
 		frame, err := seal.Open(p.key, c.Box, c.Sum)
@@ -155,7 +168,7 @@ func (p *secretWriter) submit(ctx context.Context, raws [][]byte) error {
 }
 
 func (p *secretWriter) warnNoRecipients(ctx context.Context) {
-	if len(p.nodes) == 0 {
+	if len(p.nodes) == 0 && p.grant() == nil {
 		progress.Warn(ctx, KindSecrets, "no node runs %s now, so only you can read its secrets; a replica will wait for them and not start until you sync them\n"+
 			"hint: once a node has claimed a replica: form secret sync %[1]s", p.inst.Name)
 	}

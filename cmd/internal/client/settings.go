@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -38,6 +39,8 @@ type Settings struct {
 	LeaveNow bool
 	// Replicate keeps the instance's number of copies, unless it names one.
 	Replicate storerun.Replication
+	// Grant changes the conditions of a confidential instance.
+	Grant grant.Options
 	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
 	// earlier ships, or a key that was removed could log in for ever.
 	SSHKeys     []string
@@ -280,6 +283,14 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 	after := before
 	w.change(&after)
 	hosts.apply(&after)
+	if after.Grant, err = changeGrant(i.Name, before.Grant, w.Grant); err != nil {
+		return err
+	}
+	if grant.SetLabels(&after); after.Grant.String() != before.Grant.String() || !maps.Equal(before.Env, after.Env) {
+		if after.Grant, err = c.refreshGrant(ctx, i, after.Grant); err != nil {
+			return err
+		}
+	}
 	var voters []stmt.Key
 	if w.Voters.isGiven() || hosts.isMade() {
 		if voters, err = c.chooseVoters(ctx, w.Voters, after.Partition, after); err != nil {
@@ -305,6 +316,14 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 			s.Leaving = after.Leaving
 		}
 		setCopies(s, cmp.Or(w.Replicate, copiesOf(*s)))
+		if after.Grant.String() != before.Grant.String() {
+			slots := s.Grant.Slots // a restore may have changed them meanwhile
+			s.Grant = new(*after.Grant)
+			s.Grant.Slots = slots
+		}
+		if w.LeaveNow {
+			allowLeftData(s, i)
+		}
 	}
 	if maps.Equal(before.Env, after.Env) {
 		err = c.Change(ctx, i, change)
@@ -315,6 +334,7 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 	if err != nil {
 		return err
 	}
+	noteGrant(ctx, before, after)
 	if c.WarnFarStandbys(ctx, i.ID, before, after); !hosts.isMade() {
 		return nil
 	}

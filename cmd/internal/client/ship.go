@@ -11,8 +11,10 @@ import (
 	"time"
 
 	"github.com/ipfs/go-cid"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -43,6 +45,8 @@ type ShipRequest struct {
 	Spec *crdt.Spec
 	// Swap changes only an instance's pack and disk.
 	Swap *Swap
+	// Conditions replace the default grant of a new confidential instance. It may be nil.
+	Conditions *crdt.Grant
 
 	Settings
 	Secrets []Secret
@@ -59,7 +63,8 @@ type ShipRequest struct {
 	InPlace     bool           // an update keeps the instance's phase and number of replicas
 	Hold        *time.Duration // for Ship; nil means DefaultHold
 
-	keepCopies bool // the pack's REPLICATE does not count, as in a rollback
+	returnsVolumes bool // the replicas start with a checkpoint's volumes
+	keepCopies     bool // the pack's REPLICATE does not count, as in a rollback
 }
 
 // Swap is a ship that fails with ErrOvertaken unless the instance still has a certain pack.
@@ -157,7 +162,24 @@ func (c *Client) Serve(ctx context.Context, done Shipment) error {
 	if CountSecrets(r.Secrets) > 0 {
 		delivery = c.NewSecretDelivery()
 	}
-	err := c.WithStore(ctx, func(*store.Store) error { return c.ServeUntilStored(ctx, done.Plan.Pack, done.ID, delivery, hold) })
+	var spreading errgroup.Group
+	serving, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if len(done.Plan.After.Restores) == 0 { // a restore has no guests yet
+		spreading.Go(func() (err error) {
+			if _, err = c.SpreadKey(serving, done.ID, hold); err != nil {
+				cancel(err)
+			}
+			return err
+		})
+	}
+	err := c.WithStore(ctx, func(*store.Store) error { return c.ServeUntilStored(serving, done.Plan.Pack, done.ID, delivery, hold) })
+	if err != nil {
+		cancel(err)
+	}
+	if cmp.Or(spreading.Wait(), err) != nil {
+		err = context.Cause(serving)
+	}
 	if err == nil {
 		c.WarnFarStandbys(ctx, done.ID, done.Plan.Before, done.Plan.After)
 	}
@@ -194,8 +216,9 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if err != nil {
 		return err
 	}
-	if p.Root.Run.Confidential != "" {
-		return usererr.Errorf(api.ExitFailed, "%s is confidential, and shipping such a pack is not supported yet", p.Root.Name)
+	granted, err := c.planGrant(ctx, p, au.Owner(), name)
+	if err != nil {
+		return err
 	}
 	p.author.Store(au)
 	packer.WarnCredentials(ctx, p.Root)
@@ -227,8 +250,13 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		return err
 	}
 	placed := base
-	placed.Name = name
+	placed.Name, placed.Grant = name, granted
 	hosts.apply(&placed)
+	if grant.SetLabels(&placed); p.IsNew() {
+		if err := c.checkConfidentialHosts(ctx, placed, len(r.Nodes) > 0); err != nil {
+			return err
+		}
+	}
 	voters, err := c.chooseVoters(ctx, r.Voters, p.Root.Run.Partition, placed)
 	if err != nil {
 		return err
@@ -280,7 +308,8 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	}
 	next := p.Before
 	release(&next)
-	next.Owner = au.Owner()
+	next.Owner, next.Grant = au.Owner(), granted
+	grant.SetLabels(&next)
 	copies, err := c.planCopies(ctx, s, p, next, now)
 	if err != nil {
 		return err
@@ -294,6 +323,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	p.change = func(s *crdt.Spec) {
 		release(s)
 		prove(s)
+		p.setGrant(s, granted, now)
 		s.Leaving = leaving
 		if setCopies(s, copies); !p.IsNew() {
 			unguarded = p.guardRelease(s, serving, cmp.Or(r.ReadyWithin, readyLimitOf(now, p.Root)))
@@ -301,6 +331,13 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	}
 	p.After = p.Before
 	p.change(&p.After)
+	if granted != nil && (p.ChangesSpec() || len(p.Secrets) > 0) {
+		if granted, err = c.refreshGrant(ctx, now, granted); err != nil {
+			return err
+		}
+		p.setGrant(&p.After, granted, now)
+	}
+	c.noteShip(ctx, p)
 	warnUnguarded(ctx, name, unguarded)
 	warnPublicVariables(ctx, p.Before, p.After)
 	return c.checkPlanRights(ctx, p)
@@ -351,7 +388,7 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 		return Shipment{}, err
 	}
 	progress.Note(ctx, KindShip, "shipped: %s", id)
-	return Shipment{ID: id, Plan: p}, nil
+	return Shipment{ID: id, Plan: p}, c.learnSigned(ctx, au, id, p.Root.Run.Confidential == storerun.ConfidentialLocked)
 }
 
 // maxReplans limits how often ApplyOrReplan follows the changes of others.

@@ -50,6 +50,9 @@ func (c *Client) checkPlanRights(ctx context.Context, p *ShipPlan) error {
 	if limited, err := c.hasLimitedKey(); err != nil || !limited {
 		return err
 	}
+	if !p.IsNew() && p.After.Grant.String() != p.Before.Grant.String() {
+		return grantKeyError(p.After.Name, "a change of its grant or of its disks")
+	}
 	err := c.CheckRights(ctx, "sign "+p.After.Name, p.After.Name, func(au *crdt.Author) error {
 		_, _, err := p.signSpec(au)
 		return err
@@ -86,6 +89,9 @@ func (c *Client) requireSameSecrets(ctx context.Context, p *ShipPlan) error {
 		default:
 			changed = append(changed, s.Name)
 		}
+	}
+	if len(changed) == 0 && len(values) > 0 && p.Before.IsConfidential() { // no node has their salts
+		return grantKeyError(p.Before.Name, "a ship with secrets")
 	}
 	if len(changed) == 0 && len(values) > 0 {
 		var err error

@@ -154,6 +154,10 @@ func (k *SecretDelivery) Update(ctx context.Context, i api.Instance) (bool, erro
 	if k == nil {
 		return true, nil
 	}
+	if k.conn.knownGrant(i.ID) != nil { // its secrets are for its guests, wherever they run
+		k.done = true
+		return true, nil
+	}
 	if limited, err := k.conn.hasLimitedKey(); err != nil || limited { // it has changed no secret
 		k.done = limited
 		return limited, err

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -86,12 +87,17 @@ func (c *Client) chooseVoters(ctx context.Context, w Voters, contract string, s 
 	} else if keeps {
 		w.Count = max(len(old), defaultVoters)
 	}
-	picked, err := pickVoters(slices.DeleteFunc(slices.Clone(hosts.nodes), func(n api.Node) bool { return w.Nodes == nil && isOutside(n.Key) }), w, name)
+	picked, err := pickVoters(slices.DeleteFunc(slices.Clone(hosts.nodes), func(n api.Node) bool { return w.Nodes == nil && (isOutside(n.Key) || !grant.Fits(s.Labels, n.Labels)) }), w, name)
 	if err != nil {
 		return nil, err
 	}
 	if at := slices.IndexFunc(picked, isOutside); at >= 0 {
 		return nil, usererr.Errorf(api.ExitUsage, "--voters: %s is not one of the hosts of %s", c.NodeName(ctx, picked[at]), name).Hint("name it with --on too")
+	}
+	for _, key := range picked {
+		if n, _ := hosts.find(key); !grant.Fits(s.Labels, n.Labels) {
+			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s cannot keep the key of %s, because it lacks the processor for such guests", c.NodeName(ctx, key), name).Hint("name other voters")
+		}
 	}
 	c.warnVoters(ctx, hosts, picked, contract)
 	return picked, nil

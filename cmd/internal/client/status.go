@@ -34,7 +34,7 @@ func (c *Client) FindByRefOrPack(ctx context.Context, arg string) ([]api.Instanc
 		return nil, usererr.Errorf(api.ExitNotFound, "none of your instances runs pack %s", arg).
 			Hint("to ship it: form ship %s", arg).Hint("to list your instances: form ls")
 	}
-	return list, nil
+	return list, c.VerifyInstances(ctx, list)
 }
 
 // WaitForStatus waits until none of the instances in list, from FindByRefOrPack, is pending. It

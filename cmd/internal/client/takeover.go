@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -172,6 +173,7 @@ func (c *Client) Takeover(ctx context.Context, p *TakeoverPlan) (done Moved, err
 		err = c.Change(ctx, p.instance, func(s *crdt.Spec) {
 			order.Era = max(order.Era, s.Takeovers[p.Slot].Era+1)
 			setOrder(&s.Takeovers, p.Slot, order)
+			grant.AllowOlder(s, p.Slot) // the owner has accepted p.Loss
 		})
 		if err == nil {
 			err = c.awaitTakeover(ctx, p)

@@ -55,6 +55,11 @@ func (c *Client) RunTask(ctx context.Context, request TaskRequest) (exit int, er
 	if task, ok := guest.ParseTask(i.Spec.Env); ok {
 		return 0, usererr.Errorf(api.ExitUsage, "%s is a task, not an app's instance", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
 	}
+	if r.Pack == nil {
+		if err := c.RefuseLocked(ctx, i.ID); err != nil {
+			return 0, err
+		}
+	}
 	c.noteNoVolumes(ctx, request)
 	if r.hosts, err = c.chooseTaskHosts(ctx, request); err != nil {
 		return 0, err
@@ -195,6 +200,9 @@ func (c *Client) awaitTask(ctx context.Context, t signedTask) (i api.Instance, e
 			return false, errTaskContested
 		}
 		if _, err := keeper.Update(ctx, i); err != nil {
+			return false, err
+		}
+		if err := c.checkConfidentialReplicas(i); err != nil {
 			return false, err
 		}
 		for _, r := range i.Replicas {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -69,7 +70,7 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 		Name: source.Name[:min(len(source.Name), crdt.MaxWord-len(suffix))] + suffix,
 		Pack: source.Pack, Replicas: 1, Phase: crdt.PhaseRunning, SSHKeys: source.SSHKeys,
 		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, DiskBytes: source.DiskBytes, GPU: source.GPU,
-		Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost, PackProofs: source.PackProofs,
+		Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost, PackProofs: source.PackProofs, Grant: grant.Conditions(source.Grant),
 	}
 	s.Env = Edits{Set: map[string]string{guest.TaskVariable: t.String()}, Drop: volumesVariables}.ApplyTo(source.Env)
 	if r.Instance.Service != "" { // the node runs only that service of the pack
@@ -98,6 +99,14 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 	if !ok {
 		return t, crdt.ErrNotFound
 	}
+	if err := c.RequireCurrent(source); err != nil {
+		return t, err
+	}
+	if r.root != nil {
+		if err := requireSameKind(source, r.root); err != nil {
+			return t, err
+		}
+	}
 	secrets := au.Secrets(source.ID)
 	if serving := findServingRelease(r.Instance, source); serving.undone {
 		if secrets, err = c.requireFormerSecrets(source, secrets); err != nil {
@@ -117,7 +126,12 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 	if idle := listIdleTasks(au, source.ID); reuse && len(idle) > 0 {
 		// At random, so that tasks that start together seldom choose the same one.
 		id, t.reused = idle[mathrand.N(len(idle))].ID, true
-		t.statements, err = au.Set(id, func(s *crdt.Spec) { *s = spec })
+		t.statements, err = au.Set(id, func(s *crdt.Spec) {
+			if spec.Grant != nil && s.Grant != nil {
+				spec.Grant.Key = s.Grant.Key
+			}
+			*s = spec
+		})
 	} else {
 		id, t.statements, err = au.Create(spec)
 	}
@@ -125,6 +139,9 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 		return t, err
 	}
 	t.spec, _ = FindSpec(au, id)
+	if err := c.learnSigned(ctx, au, id, false); err != nil {
+		return t, err
+	}
 	if !au.HasRoomForSecrets(id, secrets) {
 		return t, usererr.Errorf(api.ExitFailed, "your instances have too many secrets to copy the %d of %s for a task", len(secrets), source.Name).
 			Hint("wait for other tasks to end, or delete instances that you do not need: form ls")

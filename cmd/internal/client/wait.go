@@ -60,6 +60,9 @@ func (c *Client) Wait(ctx context.Context, id string, goal Goal) (last api.Insta
 			return false, err
 		}
 		last = i
+		if err := c.serveKeys(ctx, w, i); err != nil {
+			return false, err
+		}
 		return goal(w, i)
 	})
 	return last, err

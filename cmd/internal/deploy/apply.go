@@ -39,7 +39,7 @@ func (d *Plan) Apply(ctx context.Context) (r Result, err error) {
 	}
 	err = d.client.WithStore(ctx, func(*store.Store) error { return d.startServices(ctx) })
 	for _, s := range d.services {
-		c := Change{ID: s.id, Done: s.done}
+		c := s.describe(s.done)
 		if s.err != nil {
 			c.Error, c.Code = s.err.Error(), client.Code(s.err)
 		}
@@ -101,8 +101,11 @@ func (d *Plan) startServices(ctx context.Context) error {
 			}
 		}
 	}
+	spreadErr := d.spreadKeys(ctx) // also for the services that run beside a failed one
 	if failure.Text != "" {
 		return failure
+	} else if spreadErr != nil {
+		return spreadErr
 	}
 	if err := d.awaitHolders(ctx); err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -38,6 +39,9 @@ type UpRequest struct {
 	// Replicate is for the services that have volumes or copies.
 	Replicate run.Replication
 	On        client.Hosts // of all services; nil keeps those of existing ones
+	// Confidential is run.Settings.Confidential for all services; "" keeps that of the project.
+	Confidential string
+	Grant        grant.Options
 }
 
 func (r UpRequest) recreates(s *service) bool {
@@ -77,7 +81,7 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 		return nil, err
 	}
 	for _, s := range d.services {
-		d.Changes = append(d.Changes, s.splitChange(Change{ID: s.id, Done: d.predictAction(s)})...)
+		d.Changes = append(d.Changes, s.splitChange(s.describe(d.predictAction(s)))...)
 	}
 	sortChanges(d.Changes)
 	d.orphans = slices.DeleteFunc(slices.Clone(d.present), func(i projectInstance) bool {
@@ -281,6 +285,9 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if err := d.compareRelease(s, r, img); err != nil {
 		return nil, err
 	}
+	if r.Run.Confidential, err = d.chooseConfidential(s); err != nil {
+		return nil, err
+	}
 	pack, err := d.packer.PutImage(ctx, s.Instance, img, r.Run)
 	if err != nil {
 		return nil, err
@@ -296,7 +303,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
-		if e.Kind == client.KindCommit || e.Kind == client.KindIgnored || e.Kind == client.KindCopies || e.Kind == client.KindHosts {
+		if e.Kind == client.KindCommit || e.Kind == client.KindIgnored || e.Kind == client.KindCopies || e.Kind == client.KindHosts || e.Kind == client.KindConfidential {
 			progress.Emit(ctx, e)
 		}
 	}), s.want)
@@ -334,7 +341,7 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipReq
 		w.Replicate = d.request.Replicate
 	}
 	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guest.StoppedVariable}}
-	if err := w.Check(); err != nil {
+	if err := cmp.Or(d.setGrant(s, &w), w.Check()); err != nil {
 		return w, err
 	}
 	if w.Secrets, err = client.BundleVariables(r.Variables); err != nil {

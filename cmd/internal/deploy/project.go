@@ -60,9 +60,17 @@ type Change struct {
 	Done    Action     `json:"done"`
 	Error   string     `json:"error,omitempty"`
 	Code    codes.Code `json:"code,omitempty"` // of Error
+	// Confidential and Simulated are as in api.Instance.
+	Confidential bool `json:"confidential,omitempty"`
+	Simulated    bool `json:"simulated,omitempty"`
 }
 
-func (c Change) String() string { return c.Name + ": " + string(c.Done) }
+func (c Change) String() string {
+	if c.Simulated {
+		return c.Name + ": " + string(c.Done) + ", UNPROTECTED"
+	}
+	return c.Name + ": " + string(c.Done)
+}
 
 // ProjectVariable in a spec marks an instance as a service. Every node has the spec, so form down
 // works even while the nodes that have the pack are down.

@@ -138,13 +138,10 @@ func (d *Plan) describeFailure(ctx context.Context, i api.Instance, reason strin
 	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	node, err := d.client.APIOf(ctx, i.Replicas[at].Node)
-	if err == nil {
-		err = node.Logs(ctx, i.ID, api.LogOptions{Slot: i.Replicas[at].Slot, Tail: failureLines, Pack: i.Pack}, func(l api.LogLine) error {
-			e.Text += "\n  | " + l.Text
-			return nil
-		})
-	}
+	err := d.client.ReplicaLog(ctx, i.Replicas[at].Node, i.ID, api.LogOptions{Slot: i.Replicas[at].Slot, Tail: failureLines, Pack: i.Pack}, func(l api.LogLine) error {
+		e.Text += "\n  | " + l.Text
+		return nil
+	})
 	if err != nil {
 		e.Text += fmt.Sprintf("\n  its log cannot be read: %v", err)
 	}

@@ -28,6 +28,11 @@ func (c *Conn) Exec(ctx context.Context, node stmt.Key, r api.ExecRequest) (net.
 	return c.openGuestStream(ctx, node, api.ProtoExec, r)
 }
 
+// OwnerStream opens a stream of raw bytes to a confidential guest; see package ownerstream.
+func (c *Conn) OwnerStream(ctx context.Context, node stmt.Key, r api.OwnerRequest) (net.Conn, error) {
+	return c.openGuestStream(ctx, node, api.ProtoOwner, r)
+}
+
 // Volumes opens a stream that transfers a checkpoint's disk from or to the replica's node.
 func (c *Conn) Volumes(ctx context.Context, node stmt.Key, r api.VolumesRequest) (net.Conn, error) {
 	return c.openGuestStream(ctx, node, api.ProtoVolumes, r)

@@ -66,6 +66,9 @@ func (d Dir) SSHKey() string { return filepath.Join(d.Config, "ssh", "id_ed25519
 // Receipts returns the folder that remembers the last receipt of each node.
 func (d Dir) Receipts() string { return filepath.Join(d.Config, "receipts") }
 
+// Confidential returns the folder that remembers the owner's confidential instances.
+func (d Dir) Confidential() string { return filepath.Join(d.Config, "confidential") }
+
 // PinnedTicket returns the path of the last ticket from the web server of a public network.
 func (d Dir) PinnedTicket(host string) string { return filepath.Join(d.Config, "networks", host) }
 

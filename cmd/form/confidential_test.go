@@ -1,0 +1,183 @@
+package main
+
+import (
+	"encoding/json"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	settings "github.com/formthefog/formation/store/run"
+)
+
+func TestConfidentialShipNeedsHardwareAndHosts(t *testing.T) {
+	h := newTEEHome(t)
+	ordinary := h.putPack("")
+	h.expect(api.ExitFailed, "ship --on any "+h.pack, "no node has AMD SEV-SNP", "add --allow-simulated")
+	h.expect(api.ExitUsage, "ship --allow-simulated "+h.pack, "must choose its hosts")
+	h.expect(api.ExitUsage, "ship --allow-simulated "+ordinary, "only to confidential instances")
+	if n := len(h.daemon.View().Instances()); n != 0 {
+		t.Fatalf("%d instances were signed", n)
+	}
+	id := h.ship()
+	before := h.spec(id)
+	h.expect(0, "ship "+h.pack, "is already up to date", "UNPROTECTED")
+	h.expect(api.ExitUsage, "ship "+ordinary, "never changes between the two", "form cp")
+	for _, line := range []string{"status db", "status " + h.pack, "ls", "manage inspect db", "secret ls db"} {
+		h.expect(0, line, "UNPROTECTED")
+		h.expect(0, line+" --json", `"simulated": true`)
+	}
+	if now := h.spec(id); now.Generation != before.Generation || now.Labels[plan.TEELabel] != "" {
+		t.Errorf("generation %d, was %d; labels %v", now.Generation, before.Generation, now.Labels)
+	}
+	h.expect(0, "manage update db --allow-simulated=false --plain-peer web --min-firmware milan=1.2.3.0x10", "may have kept its key")
+	if s := h.spec(id); s.Grant.Simulated || s.Labels[plan.TEELabel] != plan.TEESNP || s.Disk != before.Disk || s.Recreate != before.Recreate {
+		t.Errorf("after the update: %+v", s)
+	}
+	h.expect(0, "manage inspect db", "Milan=1.2.3.16", "web", "neither its data nor its secrets")
+	h.expect(api.ExitFailed, "ship "+h.pack+" --env A=1", "db/0 on", "does not get its key", "--min-firmware")
+}
+
+func TestOwnerReachesAConfidentialGuestPastItsHost(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.ship()
+	if s := h.secret(id, "PASSWORD"); !slices.Equal(s.To, []stmt.Key{h.spec(id).Grant.Key}) || string(secretReaders(t, s, hunter, 1, 9)) != "\x01" {
+		t.Errorf("the secret is encrypted to %v", s.To)
+	}
+	h.expect(0, "secret set db OTHER", "for its guests")
+	h.expect(0, "manage exec db -- x", hunter+" "+hunter)
+	h.expect(0, "proxy db 80", hunter)
+	h.expect(0, "logs db", "a private line")
+	h.expect(0, "run db -- x", hunter)
+	h.expect(api.ExitNotAllowed, "commit db", "--reveal")
+	must(t, h.change(func() { h.cutsLogs = true }))
+	h.expect(api.ExitUnreachable, "logs db", "before the end of the log")
+
+	h.expect(0, "ship --name vault --allow-simulated --on any "+h.putPack(settings.ConfidentialLocked))
+	for _, line := range []string{"manage exec vault -- x", "logs vault", "proxy vault 80", "run vault -- x"} {
+		h.expect(api.ExitNotAllowed, line, "vault is locked", "CONFIDENTIAL in place of")
+	}
+	must(t, h.change(func() {
+		if h.plain > 0 {
+			t.Errorf("%d streams in the clear", h.plain)
+		}
+	}))
+}
+
+func TestConfidentialDataComesBack(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.ship()
+	file := filepath.Join(h.dir, "db.backup")
+	h.expect(0, "manage exec db -- first")
+	h.expect(0, "checkpoint create db one --volumes-only")
+	h.expect(0, "backup db --volumes-only -o "+file)
+	for _, line := range []string{"checkpoint restore db one", "restore " + file} {
+		h.expect(0, "manage exec db -- later")
+		h.expect(0, line)
+		h.expect(0, "manage exec db -- second", "first "+hunter)
+	}
+	h.expect(0, "clone db twin --volumes-only", "UNPROTECTED")
+	h.expect(0, "manage exec twin -- x", "second "+hunter)
+
+	// The disk of a held instance keeps its former header, also in a backup.
+	h.expect(0, "clone db held --volumes-only --no-secrets", "is held")
+	h.expect(0, "clone held again --volumes-only --secret PASSWORD")
+	h.expect(0, "manage exec again -- x", "second "+hunter)
+
+	h.expect(0, "rm db --yes")
+	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: h.pack}}
+	h.expect(0, "restore --deleted db")
+	h.expect(0, "manage exec db -- x", "second")
+
+	// Another machine does not believe a backup that simulated evidence is acceptable.
+	must(t, os.RemoveAll(filepath.Join(h.dir, ".config", "form", "confidential")))
+	h.expect(api.ExitFailed, "restore --name new "+file, "--allow-simulated")
+	h.expect(0, "restore --name new --allow-simulated "+file)
+	h.expect(0, "manage exec new -- x", "first "+hunter)
+
+	h.expect(0, "ship --name plain --hold 1ms "+h.putPack(""))
+	h.expect(api.ExitUsage, "restore --name plain "+file, "plain is ordinary")
+}
+
+func TestOnlyTheOwnerAcceptsAnOlderDisk(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.ship()
+	h.expect(api.ExitFailed, "secret sync db --accept-disk", "no replica of db refuses its disk")
+	h.expect(0, "manage exec db -- first")
+	var old teeDisk
+	must(t, h.change(func() { old = h.replicas[id].disk }))
+	h.expect(0, "manage exec db -- second")
+	must(t, h.change(func() { h.replicas[id].disk, h.replicas[id].booted = old, "" }))
+	h.expect(0, "status db", "form secret sync db")
+	h.expect(api.ExitFailed, "secret sync db", "refuses its disk", "--accept-disk --replica 0")
+	h.expect(0, "manage inspect db", "private words")
+	h.expect(0, "secret sync db --accept-disk", "later writes are then lost")
+	h.expect(0, "manage exec db -- x", "first")
+}
+
+// lie puts a node in front of the daemon, which replaces the answers to some paths.
+func (h *teeHome) lie(answers map[string]any) {
+	socket := filepath.Join(h.dir, "liar")
+	os.Remove(socket) // of an earlier lie
+	l, err := net.Listen("unix", socket)
+	must(h.t, err)
+	server := &httptest.Server{Listener: l, Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		for end, answer := range answers {
+			if r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, end) {
+				_ = json.NewEncoder(w).Encode(answer) // form notices a part
+				return
+			}
+		}
+		h.daemon.handler.ServeHTTP(w, r)
+	})}}
+	server.Start()
+	h.t.Cleanup(server.Close)
+	h.t.Setenv("FORM_API", "unix://"+socket)
+}
+
+func TestALyingNodeGetsNothingInTheClear(t *testing.T) {
+	h := newTEEHome(t)
+	owner, ordinary := stmt.KeyOf(h.owner), h.putPack("")
+	oldID := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
+	beforeDeletion := api.Statements{Statements: h.daemon.OwnerStatements(owner)}
+	h.expect(0, "rm db --yes")
+	otherID, id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1}), h.ship()
+	whileSimulated := api.Statements{Statements: h.daemon.OwnerStatements(owner)}
+	h.expect(0, "manage update db --allow-simulated=false")
+	as := func(id string) []api.Instance {
+		return []api.Instance{{ID: id, Name: "db", Owner: owner, Replicas: []api.Replica{{Node: stmt.KeyOf(testKey(9)), Phase: "running", Ready: true}}}}
+	}
+	for says, answers := range map[string]map[string]any{
+		"offers " + otherID:                      {"/instances": as(otherID)},
+		"offers " + strings.Repeat("a", 32):      {"/instances": as(strings.Repeat("a", 32))},
+		"neither that instance nor its deletion": {"/instances": as(oldID), "/statements": beforeDeletion},
+	} {
+		h.lie(answers)
+		for _, line := range []string{"manage exec db -- x", "secret set db KEY", "proxy db 80", "logs db"} {
+			h.expect(api.ExitNotAllowed, line, says)
+		}
+	}
+	h.lie(map[string]any{"/instances": []api.Instance{}, "/statements": api.Statements{}})
+	h.expect(api.ExitNotAllowed, "ship --secret KEY "+ordinary, "neither that instance nor its deletion")
+	h.lie(map[string]any{"/statements": whileSimulated})
+	h.expect(api.ExitFailed, "manage restart db", "older state")
+	h.lie(map[string]any{"/instances": as(id)}) // it omits that db is confidential
+	h.expect(0, "manage exec db -- x", hunter)
+	must(t, h.change(func() {
+		if h.plain > 0 {
+			t.Errorf("%d streams in the clear", h.plain)
+		}
+	}))
+
+	h.lie(nil)
+	h.expect(0, "rm db --yes")
+	h.expect(0, "ship --hold 1ms "+ordinary)
+}

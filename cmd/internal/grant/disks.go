@@ -1,0 +1,49 @@
+package grant
+
+import (
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/custody"
+)
+
+func hasVolumes(s *crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
+
+// hasMarks reports whether the guests of s refuse older disks.
+func hasMarks(s *crdt.Spec) bool { return s.Grant != nil && (hasVolumes(s) || s.HasCopies()) }
+
+// AllowOlder lets the next guests of some slots accept older disks, but no empty volumes. It leaves an ordinary
+// spec unchanged.
+func AllowOlder(s *crdt.Spec, slots ...int) {
+	for _, slot := range slots {
+		if s.Grant != nil {
+			s.Grant = custody.Rewind(s.Grant, slot)
+			RequireData(s, slot)
+		}
+	}
+}
+
+// RequireData makes the guests of a slot refuse empty volumes, until the owner allows them again.
+func RequireData(s *crdt.Spec, slot int) {
+	if s.Grant != nil && hasVolumes(s) {
+		changed := s.Grant.Slot(slot)
+		changed.Filled = true
+		s.Grant = s.Grant.WithSlot(changed)
+	}
+}
+
+// AllowEmpty lets the next guests of some slots accept older and empty disks. It leaves an ordinary spec unchanged.
+func AllowEmpty(s *crdt.Spec, slots ...int) {
+	for _, slot := range slots {
+		if s.Grant != nil {
+			s.Grant = custody.Rewind(s.Grant, slot)
+		}
+	}
+}
+
+// Follow completes any change of a spec. A slot that is scaled away may later start anew.
+func Follow(before crdt.Spec, s *crdt.Spec) {
+	SetLabels(s)
+	for slot := s.Replicas; slot < before.Replicas && hasMarks(&before); slot++ {
+		AllowEmpty(s, slot)
+	}
+}
