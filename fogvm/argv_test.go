@@ -7,6 +7,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/attest"
+	"github.com/formthefog/formation/internal/custody"
 	"github.com/formthefog/formation/internal/golden"
 )
 
@@ -76,5 +78,20 @@ func TestNoGuestGetsPageMergingOrNestedVirtualisation(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestConfidentialArgvGolden(t *testing.T) {
+	boot := attest.Boot{CommandLine: "measured", Firmware: attest.Firmware{Table: 0x810c00}}
+	replica := VM{ID: "db-0", VCPU: 2, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Lowers: []string{"/s/layer", "/s/rootfs"},
+		Confidential: &Confidential{CBit: 51, ReducedBits: 1, Boot: boot, Start: custody.Start{Launch: custody.Launch{Instance: "db"}}}}
+	keeper := VM{ID: "keys", VCPU: 1, MemoryBytes: 256 << 20, Confidential: &Confidential{Simulated: true, Boot: boot}}
+	for name, argv := range map[string][]string{
+		"snp": qemuArgv(shimSpec{QEMU: "qemu", Accel: "kvm", VM: replica},
+			descriptors{qmp: 3, console: 4, agent: 5, nic: 6, kernel: 7, initrd: 8, disk: 9, volumes: 10, firmware: 11, trees: 12, lowers: []int{13, 14}}),
+		"simulated-keeper": qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: keeper, EditsKernel: true, CounterKHz: 2400000},
+			descriptors{qmp: 3, console: 4, agent: 5, nic: 6, kernel: 7, initrd: 8, firmware: 9, hashes: 10}),
+	} {
+		golden.Check(t, "testdata/argv-"+name+".txt", strings.Join(argv, "\n")+"\n")
 	}
 }
