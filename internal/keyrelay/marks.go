@@ -1,6 +1,7 @@
 package keyrelay
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -11,7 +12,6 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/custody"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/whole"
@@ -36,7 +36,7 @@ func loadMarks(dir string, view *crdt.View, log *slog.Logger) (*markStore, error
 		return nil, fmt.Errorf("read the marks of confidential disks: %w", err)
 	}
 	var raws [][]byte
-	if err := stmt.Unmarshal(data, &raws); err != nil {
+	if err := custody.ReadMessage(bytes.NewReader(data), len(data), &raws); err != nil {
 		log.Warn("ignoring a damaged file of marks; other nodes have them too", "file", s.path, "err", err)
 	}
 	for _, raw := range raws {
@@ -78,14 +78,15 @@ func (s *markStore) add(view *crdt.View, instance string, raws [][]byte) (change
 }
 
 func (s *markStore) save() error {
-	data, err := stmt.Marshal(s.marks.Of(""))
+	var data bytes.Buffer
+	err := custody.WriteMessage(&data, s.marks.Of(""))
 	if err == nil {
 		err = os.MkdirAll(filepath.Dir(s.path), 0o700)
 	}
 	if err != nil {
 		return err
 	}
-	return whole.Write(s.path, data, 0o600)
+	return whole.Write(s.path, data.Bytes(), 0o600)
 }
 
 // addMarks stores marks, and passes new ones to the local guests. With spread, it also sends them to other nodes.
