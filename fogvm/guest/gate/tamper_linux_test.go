@@ -1,0 +1,181 @@
+package gate
+
+import (
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/guest/ownerstream"
+	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/custody/custodytest"
+	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/store/rootnode"
+	"github.com/formthefog/formation/store/run"
+)
+
+func newRareSite(t *testing.T, cfg rootnode.RunConfig) *site {
+	testtier.NeedAll(t)
+	t.Parallel()
+	return newSite(t, cfg)
+}
+
+// markerTable is an ACPI table that writes to QEMU's debug port as soon as a kernel interprets it.
+func markerTable() []byte {
+	code := []byte("\x5b\x80DBGP\x01\x0a\xe9\x01" + "\x5b\x81\x0bDBGP\x01OUTB\x08" + "\x70\x0aAOUTB")
+	table := slices.Concat([]byte("SSDT"), []byte{byte(36 + len(code)), 0, 0, 0, 2, 0}, []byte("TEST  MARKER  \x01\x00\x00\x00TEST\x01\x00\x00\x00"), code)
+	for _, b := range slices.Clone(table) {
+		table[9] -= b
+	}
+	return table
+}
+
+func TestHostGainsNothingBesideSystemd(t *testing.T) {
+	cfg := serverPack(run.ConfidentialOn)
+	cfg.Init = guest.InitSystemd
+	s := newRareSite(t, cfg)
+	l := s.honestLaunch(0)
+	s.Must(os.WriteFile(s.path("aml"), markerTable(), 0o600))
+	l.more = []string{"-acpitable", "file=" + s.path("aml"), "-debugcon", "file:" + s.path("debug"), "-smbios", "type=11,value=io.systemd.credential:planted=1"}
+	q, h := s.boot(l)
+	h.awaitStatus(guest.PhaseReady, "")
+	h.expect(`cat /proc/1/comm; ls /run/credentials/@system 2>/dev/null; systemctl is-system-running`, "systemd\nrunning")
+	if _, err := h.tryRun(`kill -9 $PPID; sleep 600`); err == nil {
+		t.Error("the agent has survived")
+	}
+	h.waitUntil("the successor", func() bool {
+		out, _ := h.tryRun(`tr '\0' ' ' </proc/$PPID/cmdline`)
+		return out == "@form-guest successor"
+	})
+	if _, err := h.runAsHost("true"); err == nil {
+		t.Error("the successor obeys the host")
+	}
+	checkOwnersPort(h)
+	if debug := s.readFile(s.path("debug")); len(debug) > 0 {
+		t.Errorf("the kernel has run the host's AML: %q", debug)
+	}
+	_, _ = h.tryRun("poweroff") // the VM may end first
+	q.awaitEnd("guest-shutdown")
+	h.awaitStatus(guest.PhaseStopping, "")
+}
+
+func TestLockedImageShutsItsOwnerOut(t *testing.T) {
+	cfg := serverPack(run.ConfidentialLocked)
+	cfg.Image = "example"
+	// The server starts only if the volume is noexec, and no SSH server listens (ports 22 and 65022).
+	cfg.Entrypoint = append([]string{"sh", "-c", `grep -q ' /data btrfs rw,nosuid,nodev,noexec' /proc/mounts && ! grep -qE ':(0016|FDFE) ' /proc/net/tcp* && exec "$@"`, "sh"}, cfg.Entrypoint...)
+	s := newRareSite(t, cfg)
+	q, h := s.boot(s.honestLaunch(0))
+	if status := h.awaitStatus(guest.PhaseReady, ""); status.SSHHostKey != "" {
+		t.Errorf("the status is %+v", status)
+	}
+	if _, err := h.openAs("owner", ownerstream.Request{Status: true}); err == nil {
+		t.Error("the owner has a stream")
+	}
+	checkCard(q, h)
+	s.Must(h.conn.Power(guest.Power{Reboot: true}))
+	q.awaitEnd("guest-reset")
+}
+
+func TestServicesRunBehindTheGateAndEndWithIt(t *testing.T) {
+	one := serverPack("")
+	one.Image, one.Volumes = "example", nil
+	cfg := rootnode.RunConfig{Expose: one.Expose, Services: []rootnode.Service{{Name: "web", Layers: []int{0}, Run: one}}}
+	cfg.Confidential, cfg.Image, cfg.Project = run.ConfidentialOn, "example", "shop"
+	s := newRareSite(t, cfg)
+	q, h := s.boot(s.honestLaunch(0))
+	h.waitUntil("the service", func() bool { return h.lastStatus().MeshKey != "" }) // so the agent takes commands
+	// No node announces this guest, so its services start only after the wait for the mesh.
+	h.awaitStatus(guest.PhaseReady, "")
+	checkCard(q, h)
+	checkOwnersPort(h)
+	h.expect(`getent hosts db; getent hosts example.com`, forgedAddress)
+	if q.card.seen.contains("query db.") {
+		t.Error("the host was asked for db")
+	}
+	h.open(ownerstream.Request{Exec: &guest.ExecRequest{Env: []string{guest.MaintenanceEnv}, Argv: []string{
+		"sh", "-c", `kill -9 $(grep -la '^@form-gate' /proc/[0-9]*/cmdline | cut -d/ -f3)`,
+	}}})
+	q.awaitEnd("guest-shutdown")
+}
+
+func TestOlderDiskWaitsForTheOwnerAndDamagedDataIsRefused(t *testing.T) {
+	s := newRareSite(t, serverPack(run.ConfidentialOn))
+	volumes, old := s.path(guest.VolumesSerial), s.path("old")
+	q, h := s.boot(s.honestLaunch(0))
+	h.awaitStatus(guest.PhaseReady, "")
+	h.expect(`head -c 16M /dev/zero >/data/file; sync; echo done`, "done")
+	before := s.readFile(volumes)
+	h.expect(`head -c 4M /dev/zero >/data/second; echo kept >/data/small; sync; echo done`, "done")
+	s.copyFile(volumes, old)
+	h.expect(`echo later >/data/small; sync; echo done`, "done")
+	q.stop(h)
+
+	// Set back one sector in the middle of the longest run that the second file has changed.
+	disk, length := s.readFile(old), 0
+	for at := 0; at < len(disk); at += 4096 {
+		if length++; slices.Equal(disk[at:at+4096], before[at:at+4096]) {
+			length = 0
+		} else if length == 512 {
+			copy(disk[at:at+4096], before[at:])
+		}
+	}
+	s.Must(os.WriteFile(volumes, disk, 0o600))
+	s.Must(os.Truncate(volumes, 2*diskBytes))
+	q, h = s.boot(s.honestLaunch(0))
+	h.awaitStatus(guest.PhaseStarting, "form secret sync app --accept-disk")
+	s.Change(func(spec *crdt.Spec) { spec.Grant = custody.Rewind(spec.Grant, 0) })
+	h.call(custody.Call{News: s.News()})
+	if status := h.awaitStatus(guest.PhaseReady, ""); status.Volumes.Bytes <= diskBytes {
+		t.Errorf("the volumes have not grown: %+v", status)
+	}
+	t.Logf("CPU time of a later boot: %s", q.cpuTime())
+	h.expect(`cat /data/small; cat /data/second >/dev/null`, "kept\ncat: /data/second: Input/output error")
+}
+
+func TestChangedLayerEndsTheBoot(t *testing.T) {
+	s := newRareSite(t, serverPack(run.ConfidentialOn))
+	l := s.honestLaunch(0)
+	layer := s.readFile(l.disks[0][1])
+	layer[9] ^= 1 // in the time of the image, which nothing else checks
+	l.disks[0][1] = s.path("layer")
+	s.Must(os.WriteFile(s.path("layer"), layer, 0o600))
+	q, h := s.boot(l)
+	h.awaitStatus(guest.PhaseFailed, "layer 0 is not the one that the owner signed")
+	q.awaitEnd("guest-shutdown")
+}
+
+func TestFirmwareBootsOnlyWhatTheTableNames(t *testing.T) {
+	s := newRareSite(t, serverPack(run.ConfidentialOn))
+	keeper := s.honestLaunch(0)
+	keeper.disks, keeper.node.Start.Launch = nil, custody.KeeperLaunch(s.Network.ID(), custodytest.Key("owner"), s.pack.Base.String())
+	keeper.node.HostData = keeper.node.Start.Launch.HostData()
+	q, h := s.boot(keeper)
+	h.awaitStatus(guest.PhaseReady, "")
+	enough := q.cpuTime() * 5 / 4
+	q.stop(h)
+	lengthen := func(file string) string {
+		s.Must(os.WriteFile(s.path("changed"), append(s.readFile(file), 0, 0, 0, 0), 0o600))
+		return s.path("changed")
+	}
+	for name, change := range map[string]func(*launch){
+		"kernel":       func(l *launch) { l.kernel = lengthen(l.kernel) },
+		"initramfs":    func(l *launch) { l.initrd = lengthen(l.initrd) },
+		"command line": func(l *launch) { l.commandLine += " x" },
+		"no table":     func(l *launch) { l.table = nil },
+	} {
+		l := keeper
+		change(&l)
+		q := s.start(l)
+		// The firmware spins, or finds nothing to boot and idles.
+		for end := time.Now().Add(3 * enough); q.cpuTime() < enough && time.Now().Before(end) && len(q.reason) == 0; {
+			s.Must(q.port.SetReadDeadline(time.Now().Add(100 * time.Millisecond)))
+			if n, _ := q.port.Read(make([]byte, 1)); n > 0 {
+				t.Fatalf("%s: the guest has booted", name)
+			}
+		}
+		q.kill()
+	}
+}
