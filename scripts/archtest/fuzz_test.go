@@ -166,6 +166,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"cmd/internal/config", "ParsePorts", "", "as ParseAccept"},
 	{"internal/sitelink", "ReadMessage", "FuzzMessage", ""},
 	{"cmd/internal/verify/recorded", "splitCertificates", "FuzzCertificates", ""},
+	{"wg/ingress", "peekHello", "", "behind the standard library's TLS server"},
 	{"wg/ingress", "ReadDatagram", "FuzzDatagrams", ""},
 	{"wg/ingress", "parseAuthority", "", "files that this machine wrote, behind the standard library's parsers"},
 	{"cmd/internal/routes", "ParseReplicaID", "", "output of ReplicaID in the same process"},
