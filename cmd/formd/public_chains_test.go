@@ -55,12 +55,13 @@ func TestAnIngressServesAChainOnlyWhileItsOwnerWantsThat(t *testing.T) {
 	r.must(r.c.SetDevice(r.ctx, crdt.Device{Key: stmt.KeyOf(job.key), May: "all"}))
 	job.cfg.ActsFor = stmt.KeyOf(r.key)
 	job.dial()
-	if err := verifierOf(job).Publish(r.ctx, "db", true); verbs.ExitCode(err) != api.ExitNotAllowed {
+	if _, err := verifierOf(job).Publish(r.ctx, "db", true); verbs.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("a limited key publishes the chain: %v", err)
 	}
 
 	before := r.instance("db").Replicas[0]
-	r.must(verifierOf(r).Publish(r.ctx, "db", true))
+	_, err := verifierOf(r).Publish(r.ctx, "db", true)
+	r.must(err)
 	waitForChain(true)
 	report := chain.Check(served, chain.Expected{Owner: stmt.KeyOf(r.key), Site: site})
 	failed := slices.DeleteFunc(report.Links, func(l chain.Link) bool { return l.Verdict != chain.Failed })
@@ -74,7 +75,8 @@ func TestAnIngressServesAChainOnlyWhileItsOwnerWantsThat(t *testing.T) {
 		t.Errorf("%+v", done.Links)
 	}
 
-	r.must(verifierOf(r).Publish(r.ctx, "db", false))
+	_, err = verifierOf(r).Publish(r.ctx, "db", false)
+	r.must(err)
 	waitForChain(false)
 	if after := r.instance("db").Replicas[0]; !after.Ready || !after.StartedAt.Equal(*before.StartedAt) {
 		t.Errorf("the replica was %+v, and is %+v", before, after)
