@@ -274,7 +274,7 @@ func (h *teeHome) Answer(_ context.Context, id string, a custody.Answer) error {
 	})
 }
 
-func (h *teeHome) Evidence(string) []custody.Request { return nil }
+func (h *teeHome) Evidence(context.Context, string) []custody.Request { return nil }
 
 func (h *teeHome) checkpoint(id string, q api.CheckpointRequest) error {
 	return h.change(func() {
