@@ -63,10 +63,12 @@ func placementOf(i api.Instance) crdt.Spec {
 }
 
 // chooseVoters returns an instance's voters under a partition contract. s has its name, its hosts and its
-// current voters. The contract keep has no voters.
+// current voters. The contract keep has no voters, unless the instance is confidential: a guest with copies then
+// needs the answers of most of their key keepers.
 func (c *Client) chooseVoters(ctx context.Context, w Voters, contract string, s crdt.Spec) ([]stmt.Key, error) {
 	name, old := s.Name, s.Voters
-	if contract != crdt.PartitionStopMinority && contract != crdt.PartitionFence {
+	onlyForKeys := contract != crdt.PartitionStopMinority && contract != crdt.PartitionFence
+	if onlyForKeys && s.Labels[plan.ConfidentialLabel] == "" {
 		if w.isGiven() {
 			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).
 				Hint("add PARTITION stop-minority or PARTITION fence to its Formfile")
@@ -88,7 +90,9 @@ func (c *Client) chooseVoters(ctx context.Context, w Voters, contract string, s 
 		w.Count = max(len(old), defaultVoters)
 	}
 	picked, err := pickVoters(slices.DeleteFunc(slices.Clone(hosts.nodes), func(n api.Node) bool { return w.Nodes == nil && (isOutside(n.Key) || !grant.Fits(s.Labels, n.Labels)) }), w, name)
-	if err != nil {
+	if onlyForKeys && !w.isGiven() && len(picked) < defaultVoters { // a single voter would only add a way to fail
+		return nil, nil
+	} else if err != nil {
 		return nil, err
 	}
 	if at := slices.IndexFunc(picked, isOutside); at >= 0 {
@@ -99,7 +103,9 @@ func (c *Client) chooseVoters(ctx context.Context, w Voters, contract string, s 
 			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s cannot keep the key of %s, because it lacks the processor for such guests", c.NodeName(ctx, key), name).Hint("name other voters")
 		}
 	}
-	c.warnVoters(ctx, hosts, picked, contract)
+	if !onlyForKeys || w.isGiven() {
+		c.warnVoters(ctx, hosts, picked, contract)
+	}
 	return picked, nil
 }
 

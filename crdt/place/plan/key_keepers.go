@@ -43,7 +43,10 @@ func (w World) KeyKeepers(s *crdt.Spec) []stmt.Key {
 	if s.Grant == nil {
 		return nil
 	}
-	nodes := slices.Concat(s.Voters, w.copyMembers(s))
+	nodes := slices.Clone(w.copyMembers(s))
+	if s.HasCopies() {
+		nodes = append(nodes, s.Voters...)
+	}
 	for _, c := range w.Claims[s.ID] {
 		if c.Phase != crdt.ClaimFailed {
 			nodes = append(nodes, c.Node)
