@@ -220,7 +220,7 @@ func (h *teeHome) boot(l custody.Launch, base *rootnode.Base) (*custody.Guest, e
 		return nil, err
 	}
 	e, err := processor.Attest(attest.Expected{Measurement: measurement, HostData: l.HostData(), ReportData: custody.ReportData(key)})
-	g.Handle(custody.Call{Endorsement: &custody.Endorsement{Report: e.Report, Certificates: e.Certificates, Node: stmt.KeyOf(testKey(9)), Signature: custody.SignGuestKey(testKey(9), key)}})
+	g.Handle(custody.Call{Endorsement: &custody.Endorsement{Report: e.Report, Certificates: e.Certificates, Node: stmt.KeyOf(testKey(9)), Signature: custody.SignGuestKey(testKey(9), l, key)}})
 	return g, err
 }
 

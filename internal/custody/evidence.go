@@ -34,17 +34,22 @@ func ReportData(guest stmt.Key) [64]byte {
 	return sha512.Sum512(append([]byte("formation/guest/1\x00"), guest[:]...))
 }
 
-// SignGuestKey is a node's word that it runs the guest with this key. Breaking the hardware is then not enough:
-// an attacker also needs the key of a node that the owner has named.
-func SignGuestKey(node ed25519.PrivateKey, guest stmt.Key) []byte {
-	return ed25519.Sign(node, hostMessage(guest))
+// SignGuestKey is a node's word that it has started a launch, and that this guest has reported the key. Breaking
+// the hardware is then not enough: an attacker also needs the key of a node that the owner has named.
+//
+// started must never come from the guest: whoever may deploy on the node can build a guest that lies.
+func SignGuestKey(node ed25519.PrivateKey, started Launch, guest stmt.Key) []byte {
+	return ed25519.Sign(node, hostMessage(started, guest))
 }
 
-func hostMessage(guest stmt.Key) []byte { return append([]byte("formation/host/1\x00"), guest[:]...) }
+func hostMessage(l Launch, guest stmt.Key) []byte {
+	launch := l.HostData()
+	return slices.Concat([]byte("formation/host/1\x00"), launch[:], guest[:])
+}
 
-func (e Endorsement) checkSignature(guest stmt.Key) error {
-	if !ed25519.Verify(e.Node[:], hostMessage(guest), e.Signature) {
-		return fmt.Errorf("node %s has not signed the guest's key", e.Node.Short())
+func (e Evidence) checkSignature() error {
+	if !ed25519.Verify(e.Node[:], hostMessage(e.Launch, e.GuestKey), e.Signature) {
+		return fmt.Errorf("node %s has not signed the guest's key for this launch", e.Node.Short())
 	}
 	return nil
 }
@@ -164,7 +169,7 @@ var checks = []check{
 	{"host", func(c *candidate) error {
 		return require(c.View.MayRun(&c.Spec, c.Node), "node %s is not one of the instance's hosts", c.Node.Short())
 	}},
-	{"signature", func(c *candidate) error { return c.checkSignature(c.GuestKey) }},
+	{"signature", func(c *candidate) error { return c.checkSignature() }},
 	{"hardware", (*candidate).checkHardware},
 }
 

@@ -24,7 +24,7 @@ func requestOf(w *World, h Host) custody.Request {
 	w.Must(err)
 	return custody.Request{Instance: w.Instance, Roots: h.Start.Roots, Evidence: custody.Evidence{
 		Launch: h.Start.Launch, GuestKey: guest, Endorsement: custody.Endorsement{
-			Report: hardware.Report, Certificates: hardware.Certificates, Node: Key(h.Node), Signature: custody.SignGuestKey(PrivateKey(h.Node), guest),
+			Report: hardware.Report, Certificates: hardware.Certificates, Node: Key(h.Node), Signature: custody.SignGuestKey(PrivateKey(h.Node), h.Start.Launch, guest),
 		},
 	}}
 }
@@ -115,6 +115,10 @@ var lies = []lie{
 	{"a member that is no host", "host", byHost(func(_ *World, h *Host) { h.Node = "stranger" })},
 	{"a removed node", "host", byOwner(func(w *World) { w.Member(stmt.MemberBody{Key: Key("n1"), Revoked: true}) })},
 	{"a host's name without its key", "signature", byRequest(func(r *custody.Request) { r.Evidence.Node = Key("n2") })},
+	{"a host's signature for the guest of another owner", "signature", byRequest(func(r *custody.Request) {
+		other := custody.KeeperLaunch(r.Evidence.Launch.Network, Key("another owner"), "a runtime that reports any key")
+		r.Evidence.Signature = custody.SignGuestKey(PrivateKey("n1"), other, r.Evidence.GuestKey)
+	})},
 	{"another kernel", "hardware", byHost(func(_ *World, h *Host) { h.Boot.Kernel[0]++ })},
 	{"another agent", "hardware", byHost(func(_ *World, h *Host) { h.Boot.Initramfs[0]++ })},
 	{"another command line", "hardware", byHost(func(_ *World, h *Host) { h.Boot.CommandLine += " init=/bin/sh" })},
@@ -125,7 +129,7 @@ var lies = []lie{
 	{"simulated evidence under a real grant", "hardware", byHost(useSimulation)},
 	{"an honest guest's report with the host's key", "hardware", byRequest(func(r *custody.Request) {
 		r.Evidence.GuestKey = Key("n1")
-		r.Evidence.Signature = custody.SignGuestKey(PrivateKey("n1"), Key("n1"))
+		r.Evidence.Signature = custody.SignGuestKey(PrivateKey("n1"), r.Evidence.Launch, Key("n1"))
 	})},
 	{"a flipped bit", "hardware", byRequest(func(r *custody.Request) { r.Evidence.Report[0x10] ^= 1 })},
 	{"debugging", "hardware", byReport(func(r *simulated.Report) { r.Policy |= 1 << 19 })},

@@ -156,7 +156,7 @@ func (g *Guest) endorse(with Endorsement) error {
 		with.Report = e.Report
 	}
 	e.Endorsement = with
-	if err := errors.Join(with.checkSignature(e.GuestKey), checkOwnReport(e)); err != nil {
+	if err := errors.Join(e.checkSignature(), checkOwnReport(e)); err != nil {
 		return err
 	}
 	g.evidence = e

@@ -108,8 +108,8 @@ func TestAHostCannotBorrowAnotherNodesVote(t *testing.T) {
 	keeper := w.Launch(w.KeeperHost("n1"))
 	key := keeper.Request.Evidence.GuestKey
 	for name, e := range map[string]custody.Endorsement{
-		"forged":  {Node: Key("n1"), Signature: custody.SignGuestKey(PrivateKey("n2"), key)},
-		"changed": {Node: Key("n2"), Signature: custody.SignGuestKey(PrivateKey("n2"), key)},
+		"forged":  {Node: Key("n1"), Signature: custody.SignGuestKey(PrivateKey("n2"), keeper.Request.Evidence.Launch, key)},
+		"changed": {Node: Key("n2"), Signature: custody.SignGuestKey(PrivateKey("n2"), keeper.Request.Evidence.Launch, key)},
 	} {
 		if r := keeper.Handle(custody.Call{Endorsement: &e}); r.Error == "" {
 			t.Errorf("the guest accepts a %s endorsement", name)

@@ -238,13 +238,13 @@ func TestALyingHostGetsNoKeyAndStopsNobody(t *testing.T) {
 			for _, ask := range stolen {
 				e, h := &ask.Evidence, r.KeeperHost("n3")
 				e.GuestKey, e.Node = custodytest.Key("thief"), custodytest.Key("n3")
-				e.Signature = custody.SignGuestKey(custodytest.PrivateKey("n3"), e.GuestKey)
 				if h.Boot.CommandLine += " init=/bin/sh"; change > 0 { // real hardware, with a guest of its own
 					e.Launch = h.Start.Launch
 					evidence, err := r.Attest(h, custody.ReportData(e.GuestKey))
 					r.Must(err)
 					e.Report, e.Certificates = evidence.Report, evidence.Certificates
 				}
+				e.Signature = custody.SignGuestKey(custodytest.PrivateKey("n3"), e.Launch, e.GuestKey)
 				if _, err := r.relays["n3"].askNode(t.Context(), custodytest.Key(hosts[change%2]), ask); err == nil {
 					t.Fatalf("seed %d: the liar has got the key", seed)
 				}

@@ -247,7 +247,8 @@ func (s *session) endorse(ctx context.Context, e custody.Evidence) (custody.Endo
 	ctx, cancel := context.WithTimeout(ctx, attestTimeout)
 	defer cancel()
 	hardware, err := s.guest.Attest(ctx, e)
-	return custody.Endorsement{Report: hardware.Report, Certificates: hardware.Certificates, Node: s.r.self, Signature: custody.SignGuestKey(s.r.cfg.Key, e.GuestKey)}, err
+	signature := custody.SignGuestKey(s.r.cfg.Key, s.guest.Start.Launch, e.GuestKey)
+	return custody.Endorsement{Report: hardware.Report, Certificates: hardware.Certificates, Node: s.r.self, Signature: signature}, err
 }
 
 // sendNews sends the statements or marks of each instance for which they have changed.

@@ -130,7 +130,7 @@ func (h *hostSide) endorse(node custodytest.Host) custody.Request {
 	hardware, err := h.Attest(node, custody.ReportData(key))
 	h.Must(err)
 	state := h.call(custody.Call{Endorsement: &custody.Endorsement{
-		Report: hardware.Report, Certificates: hardware.Certificates, Node: custodytest.Key(node.Node), Signature: custody.SignGuestKey(custodytest.PrivateKey(node.Node), key),
+		Report: hardware.Report, Certificates: hardware.Certificates, Node: custodytest.Key(node.Node), Signature: custody.SignGuestKey(custodytest.PrivateKey(node.Node), node.Start.Launch, key),
 	}})
 	return custody.Request{Instance: h.Instance, Evidence: *state.Evidence, Roots: node.Start.Roots}
 }

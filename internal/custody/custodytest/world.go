@@ -226,7 +226,7 @@ func (w *World) Launch(h Host) *Guest {
 	r := g.Handle(custody.Call{Start: &h.Start})
 	if r.Error == "" {
 		r = g.Handle(custody.Call{Endorsement: &custody.Endorsement{
-			Certificates: hardware.Certificates, Node: Key(h.Node), Signature: custody.SignGuestKey(PrivateKey(h.Node), r.State.Evidence.GuestKey),
+			Certificates: hardware.Certificates, Node: Key(h.Node), Signature: custody.SignGuestKey(PrivateKey(h.Node), h.Start.Launch, r.State.Evidence.GuestKey),
 		}})
 	}
 	if g.Error = r.Error; r.Error == "" {
