@@ -62,6 +62,7 @@ type gate struct {
 	custody  *custody.Guest
 	log      *slog.Logger
 	statuses chan guest.Status // unbuffered; see announce
+	refresh  chan struct{}     // unbuffered; sendStatuses drops the status that it has in hand
 	end      chan guest.Power  // the gate itself must end the VM
 	copying  sync.Mutex        // held while an agent's output is copied
 
@@ -90,7 +91,8 @@ type replica struct {
 
 func newGate(m machine, c *custody.Guest, log *slog.Logger) *gate {
 	return &gate{
-		machine: m, custody: c, log: log, statuses: make(chan guest.Status), end: make(chan guest.Power, 1), changed: make(chan struct{}),
+		machine: m, custody: c, log: log, changed: make(chan struct{}),
+		statuses: make(chan guest.Status), refresh: make(chan struct{}), end: make(chan guest.Power, 1),
 		own: &guest.Status{Phase: guest.PhaseStarting, Why: codes.Why{Code: codes.AwaitsKey}, Reason: "waits for its key"},
 	}
 }

@@ -136,6 +136,7 @@ func (g *gate) sendStatuses(ctx context.Context) {
 		case out <- s:
 			sent = s
 		case <-changed:
+		case <-g.refresh:
 		case <-tick.C:
 			sent = guest.Status{}
 			g.mu.Lock()
@@ -150,6 +151,10 @@ func (g *gate) sendStatuses(ctx context.Context) {
 // announce returns when the final status has left the guest, or when ctx ends. The writer takes a status only
 // after it has written the previous one, so the second send waits for the first.
 func (g *gate) announce(ctx context.Context) {
+	select {
+	case g.refresh <- struct{}{}: // else an older status could follow the final one
+	case <-ctx.Done():
+	}
 	for range 2 {
 		select {
 		case g.statuses <- g.statusForHost():
