@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -25,7 +26,7 @@ func TestRefusedLogin(t *testing.T) {
 	must(t, err)
 	hostKey := string(ssh.MarshalAuthorizedKey(public))
 	web := api.Instance{
-		ID: "abc", Name: "web", Pack: somePack, Owner: stmt.KeyOf(h.owner),
+		ID: h.addInstance(crdt.Spec{Name: "web", Replicas: 1}), Name: "web", Pack: somePack, Owner: stmt.KeyOf(h.owner),
 		Replicas: []api.Replica{{Node: stmt.KeyOf(testKey(9)), SSHHostKey: &hostKey, Phase: "running", Ready: true, Live: "alive"}},
 	}
 	for _, c := range []struct {
