@@ -41,6 +41,8 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"crdt/internal/state", "ParseDocID", "", "a fixed length of base32; it accepts only what it would write"},
 	{"crdt/internal/statesync", "readSmall", "", "bounds a file, and interprets nothing"},
 	{"internal/livemove", "Stream.readFrame", "FuzzStream", ""},
+	{"internal/keyrelay", "Relay.Serve", "FuzzStream", ""},
+	{"internal/keyrelay", "Relay.exchange", "FuzzStream", ""},
 	{"internal/copies", "readMessage", "FuzzMessages", ""},
 	{"internal/copies", "readRequest", "FuzzMessages", ""},
 	{"internal/copies", "readAnswer", "FuzzMessages", ""},
