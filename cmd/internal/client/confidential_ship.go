@@ -92,6 +92,22 @@ func requireSameKind(s crdt.Spec, root *store.Root) error {
 	return nil
 }
 
+// changesLock reports whether a release begins or ends CONFIDENTIAL locked. present is the root of the pack of s, or
+// nil if no node shows it.
+func (c *Client) changesLock(s crdt.Spec, present, next *store.Root) (bool, error) {
+	if !s.IsConfidential() {
+		return false, nil
+	} else if present != nil {
+		return isLocked(present) != isLocked(next), nil
+	}
+	r, err := c.memory.Get(s.Owner, s.ID)
+	return slices.Contains(r.Locked, s.Pack) != isLocked(next), err
+}
+
+func isLocked(root *store.Root) bool {
+	return root != nil && root.Run.Confidential == storerun.ConfidentialLocked
+}
+
 func hintCopyFiles(e *usererr.Error, name string) error {
 	return e.Hint("to move its data, ship a new instance with --name %s-new, and copy the files: form cp %[1]s:PATH DIR, then form cp DIR %[1]s-new:PATH", name)
 }

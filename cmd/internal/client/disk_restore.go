@@ -103,6 +103,9 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 		}
 		volumes = root.Run.VolumeBytes()
 	} else if root := c.findRoot(ctx, s, pack); root != nil {
+		if o.KeepPack && isLocked(root) {
+			return "", "", usererr.Errorf(api.ExitUsage, "%s is locked, so its guest would erase disk %s; nothing was changed", i.Name, disk).Hint("omit --keep-pack")
+		}
 		volumes = root.Run.VolumeBytes()
 	}
 	if err := c.warnOtherPack(ctx, s, i, back, pack, o.KeepPack); err != nil {

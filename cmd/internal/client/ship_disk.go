@@ -55,6 +55,14 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		if isNamed := o.Pack.Defined() || o.Draft.Root == nil; files == SamePack && isNamed && !reflect.DeepEqual(before.Source, root.Source) {
 			files = SameFiles // the owner names this pack, which others can rebuild from another source
 		}
+		if changes, err := c.changesLock(old, before, root); err != nil {
+			return choice, err
+		} else if changes && o.KeepDisk {
+			return choice, usererr.Errorf(api.ExitUsage, "%s cannot keep its disk between CONFIDENTIAL and CONFIDENTIAL locked, because a locked guest erases its disk at each start; nothing was changed", old.Name).
+				Hint("omit --keep-disk; the volumes stay, and the present disk is set aside for seven days")
+		} else if changes {
+			o.NewDisk = true
+		}
 		if files == SamePack {
 			// The ship must be able to prove and serve the pack. Equal layers are not fetched again.
 			if _, err := c.EnsurePack(ctx, s, cid.MustParse(old.Pack)); err != nil {
