@@ -1,9 +1,14 @@
 package main
 
 import (
+	"os"
+	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
 	settings "github.com/formthefog/formation/store/run"
 )
 
@@ -20,4 +25,75 @@ func TestALockedReleaseNeverSharesItsDisk(t *testing.T) {
 			t.Errorf("pack %s runs on the disk %s too", pack, before)
 		}
 	}
+}
+
+var teeNode = stmt.KeyOf(testKey(9))
+
+// shipOn creates the instance db on some hosts, and returns its ID.
+func (h *teeHome) shipOn(hosts string) string {
+	h.t.Helper()
+	return h.expect(0, "ship "+h.pack+" --allow-simulated --on "+hosts)
+}
+
+// listed returns an instance as the honest node lists it.
+func (h *teeHome) listed(id string) (i api.Instance) {
+	h.t.Helper()
+	i, err := api.NewClient(api.UnixDialer(h.honestSocket())).Instance(h.t.Context(), id)
+	must(h.t, err)
+	return i
+}
+
+func (h *teeHome) honestSocket() string {
+	h.lie(nil)
+	return filepath.Join(h.dir, "liar")
+}
+
+func TestLeavingGivesUpNoDataOnAVouchedHost(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.shipOn(teeNode.String())
+	h.expect(0, "node vouch "+teeNode.String())
+	h.expect(0, "manage update db --on me --leave-now")
+	if slot := h.spec(id).Grant.Slot(0); slot.Rewinds > 0 {
+		t.Errorf("the replica may start empty: %+v", slot)
+	}
+}
+
+func TestALyingNodeBecomesNoHost(t *testing.T) {
+	h := newTEEHome(t)
+	id, stranger := h.shipOn(teeNode.String()), stmt.KeyOf(testKey(77))
+	h.expect(0, "node vouch "+teeNode.String())
+	i := h.listed(id)
+	i.Protection = []api.Protection{{Holder: stranger}}
+	h.lie(map[string]any{"/instances": []api.Instance{i}})
+	if h.expect(0, "manage update db --on me"); slices.Contains(h.spec(id).Leaving, stranger) {
+		t.Error("a stranger is signed in as leaving")
+	}
+
+	h.lie(map[string]any{"/nodes": []api.Node{{Key: stranger, Name: "berlin"}}})
+	h.expect(api.ExitUsage, "ship --name vault --on berlin "+h.pack, "could pose as berlin", stranger.String())
+}
+
+func TestADeletedConfidentialInstanceNeedsHosts(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.ship()
+	h.expect(0, "rm db --yes")
+	h.forget("*-deleted-hosts")
+	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: h.pack}}
+	h.expect(api.ExitUsage, "restore --deleted db", "does not know its hosts")
+	h.expect(api.ExitFailed, "restore --deleted db --on "+stmt.KeyOf(testKey(77)).String(), "is not one of the hosts")
+	h.expect(0, "restore --deleted db --on "+teeNode.String())
+	if !slices.ContainsFunc(h.daemon.View().Instances(), func(s crdt.Spec) bool { return slices.Equal(s.Operators, []stmt.Key{teeNode}) }) {
+		t.Error("the restored instance lacks its host")
+	}
+}
+
+// forget removes the folders of this machine whose names match a pattern.
+func (h *teeHome) forget(pattern string) {
+	must(h.t, filepath.WalkDir(h.dir, func(path string, d os.DirEntry, err error) error {
+		if matches, _ := filepath.Match(pattern, filepath.Base(path)); err == nil && matches && d.IsDir() {
+			must(h.t, os.RemoveAll(path))
+			return filepath.SkipDir
+		}
+		return err
+	}))
 }

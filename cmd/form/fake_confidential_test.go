@@ -88,8 +88,9 @@ func newTEEHome(t *testing.T) *teeHome {
 		}
 	})
 	h.pack = h.putPack(settings.ConfidentialOn)
-	labels := map[string]string{plan.ConfidentialLabel: plan.ConfidentialRun, plan.TEELabel: plan.TEESimulated}
-	must(t, d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs, Labels: labels}))
+	labels := map[string]string{plan.ConfidentialLabel: plan.ConfidentialRun, plan.TEELabel: plan.TEESimulated, plan.HostsLabel: plan.HostsNamed}
+	labels[plan.VolumesLabel], labels[plan.RestoresLabel] = plan.VolumesKept, plan.RestoresRun
+	must(t, d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
 	return h
 }
 

@@ -51,13 +51,11 @@ func (c *Client) planGrant(ctx context.Context, p *ShipPlan, owner stmt.Key, nam
 }
 
 // setGrant writes a grant into the spec of a ship, with the disks that the ship gives up or brings back.
-func (p *ShipPlan) setGrant(s *crdt.Spec, g *crdt.Grant, now api.Instance) {
+func (p *ShipPlan) setGrant(s *crdt.Spec, g *crdt.Grant) {
 	if s.Grant = g; p.request.returnsVolumes {
 		grant.AllowOlder(s, slotsOf(s)...)
 	}
-	if p.request.LeaveNow {
-		allowLeftData(s, now)
-	}
+	grant.AllowEmpty(s, p.leftSlots...)
 	grant.Follow(p.Before, s)
 }
 
@@ -124,7 +122,12 @@ func (c *Client) checkConfidentialHosts(ctx context.Context, s crdt.Spec, hasHos
 	var able []string
 	simulates := false
 	for _, n := range nodes {
-		if simulates = simulates || n.Labels[plan.TEELabel] == plan.TEESimulated; grant.Fits(s.Labels, n.Labels) {
+		if simulates = simulates || n.Labels[plan.TEELabel] == plan.TEESimulated; !grant.Fits(s.Labels, n.Labels) {
+			continue
+		}
+		if isProtected(s.Grant) {
+			able = append(able, n.Key.String())
+		} else {
 			able = append(able, c.NodeName(ctx, n.Key))
 		}
 	}
@@ -141,7 +144,7 @@ func (c *Client) checkConfidentialHosts(ctx context.Context, s crdt.Spec, hasHos
 	case !hasHosts && len(s.Operators) == 0 && !s.AnyHost:
 		return usererr.Errorf(api.ExitUsage, "%s is confidential, so you must choose its hosts; nothing was changed", s.Name).
 			Hint("name the nodes that you trust not to attack their own processors: --on %s", strings.Join(able[:min(len(able), maxShownNodes)], ",")).
-			Hint("or accept every node: --on %s", AnyHost)
+			Hint("check each on its own machine, with form node status").Hint("or accept every node: --on %s", AnyHost)
 	}
 	return nil
 }
@@ -220,15 +223,6 @@ func slotsOf(s *crdt.Spec) (slots []int) {
 		slots = append(slots, slot)
 	}
 	return slots
-}
-
-// allowLeftData lets the replicas of a changed spec start without the data on the nodes that are no longer its hosts.
-func allowLeftData(s *crdt.Spec, now api.Instance) {
-	for _, r := range now.Replicas {
-		if len(s.Operators) > 0 && !slices.Contains(s.Operators, r.Node) {
-			grant.AllowEmpty(s, r.Slot)
-		}
-	}
 }
 
 // liveHosts returns the nodes that have a replica, a copy or a vote, without those that are known to be dead.

@@ -130,8 +130,8 @@ func (c *Client) PinHosts(ctx context.Context, h Hosts) (Hosts, error) {
 }
 
 // resolveHosts looks names up, first among the keys in has: a stranger's node may have the name of a
-// present host.
-func (c *Client) resolveHosts(ctx context.Context, h Hosts, has []stmt.Key) (out hostChoice, err error) {
+// present host. g is the instance's grant, or nil.
+func (c *Client) resolveHosts(ctx context.Context, h Hosts, has []stmt.Key, g *crdt.Grant) (out hostChoice, err error) {
 	if len(h) == 0 || h[0] == AnyHost {
 		return hostChoice{isAny: len(h) > 0}, nil
 	}
@@ -149,7 +149,9 @@ func (c *Client) resolveHosts(ctx context.Context, h Hosts, has []stmt.Key) (out
 			if n, err = MatchNode(present, word); err != nil {
 				n, err = MatchNode(nodes, word)
 			}
-			key = n.Key
+			if key = n.Key; err == nil && isProtected(g) {
+				err = c.requireUnforgeable(word, n)
+			}
 		}
 		if err != nil {
 			return out, err

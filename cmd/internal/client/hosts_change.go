@@ -17,8 +17,8 @@ import (
 // A change of hosts has two steps, so that no data stays behind. The first names the new hosts, and lists
 // the former ones as leaving. The second, FinishLeaving, empties that list when they have handed over.
 
-// planHostChange checks the hosts of s, the next spec of the instance now, and returns its Leaving.
-func (c *Client) planHostChange(ctx context.Context, s crdt.Spec, now api.Instance, leaveNow bool) (leaving []stmt.Key, err error) {
+// planHostChange checks the hosts of s, the spec that follows before, and returns its Leaving.
+func (c *Client) planHostChange(ctx context.Context, before, s crdt.Spec, now api.Instance, leaveNow bool) (leaving []stmt.Key, err error) {
 	if len(s.Operators) == 0 {
 		return nil, nil
 	}
@@ -28,6 +28,12 @@ func (c *Client) planHostChange(ctx context.Context, s crdt.Spec, now api.Instan
 	}
 	if err != nil {
 		return nil, err
+	}
+	wasHost := func(stmt.Key) bool { return true }
+	if before.IsConfidential() { // a leaving node gets the key, and now is unsigned
+		if wasHost, err = c.verifyHosts(ctx, before); err != nil {
+			return nil, err
+		}
 	}
 	withCopies := s.HasCopies()
 	for _, k := range presentHosts(now) {
@@ -48,7 +54,7 @@ func (c *Client) planHostChange(ctx context.Context, s crdt.Spec, now api.Instan
 		case hasData && !withCopies:
 			return nil, usererr.Errorf(api.ExitFailed, "the volumes of %s exist only on %s, which would no longer be a host; nothing was changed", s.Name, name).
 				Hint("to let them move, add --replicate sync")
-		default:
+		case wasHost(k):
 			if runs && !withCopies && s.Replicas == 1 {
 				progress.Warn(ctx, KindCopies, "%s has no copies, so it starts with an empty disk; %s sets the present one aside\nhint: to take the disk along, add --replicate sync", s.Name, name)
 			}

@@ -80,7 +80,7 @@ func (c *Client) chooseHostsOfDeleted(ctx context.Context, p *RestorePlan) (host
 		}
 	}
 	if !hosts.isMade() {
-		if hosts, err = c.chooseHosts(ctx, p.target.On, s, true); err == nil && p.target.On == nil && p.Instance.ID == "" {
+		if hosts, err = c.chooseHosts(ctx, p.target.On, s, p.grant, true); err == nil && p.target.On == nil && p.Instance.ID == "" {
 			err = c.requireRecordedHosts(ctx, p, hosts)
 		}
 		if err != nil {
@@ -90,8 +90,20 @@ func (c *Client) chooseHostsOfDeleted(ctx context.Context, p *RestorePlan) (host
 	if begun := p.Instance.Spec; !hosts.isMade() && begun.Labels[crdt.HostsLabel] != "" {
 		hosts.keys = begun.Operators
 	}
+	if !hosts.isMade() && p.from != nil {
+		return hosts, usererr.Errorf(api.ExitUsage, "%s is confidential, and this machine does not know its hosts; nothing was restored", p.Name).
+			Hint("name the nodes that you trust, by their peer IDs: --on NODE,…")
+	}
 	if hosts.apply(&s); p.Instance.ID != "" {
 		return hosts, nil
+	}
+	if p.from != nil {
+		if isHost, err := c.verifyHosts(ctx, s); err != nil {
+			return hosts, err
+		} else if !isHost(p.deleted.node) {
+			return hosts, usererr.Errorf(api.ExitFailed, "the node %s offers the volumes, and is not one of the hosts; nothing was restored", p.deleted.node).
+				Hint("if you trust that node with the key of %s, add its peer ID to --on", p.Name)
+		}
 	}
 	list, err := c.listHosts(ctx, s)
 	if n, _ := list.find(p.deleted.node); err == nil && !list.allows(n) {

@@ -134,7 +134,7 @@ func (c *Client) requireSameHosts(ctx context.Context, i api.Instance, on Hosts)
 	if err != nil {
 		return err
 	}
-	hosts, err := c.resolveHosts(ctx, on, spec.Operators)
+	hosts, err := c.resolveHosts(ctx, on, spec.Operators, spec.Grant)
 	if err != nil || slices.Equal(hosts.keys, spec.Operators) {
 		return err
 	}

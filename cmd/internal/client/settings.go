@@ -276,7 +276,7 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 	if err != nil {
 		return err
 	}
-	hosts, err := c.resolveHosts(ctx, w.On, before.Operators)
+	hosts, err := c.resolveHosts(ctx, w.On, before.Operators, before.Grant)
 	if err != nil {
 		return err
 	}
@@ -304,7 +304,13 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 		setCopies(&after, w.Replicate)
 	}
 	if hosts.isMade() {
-		if after.Leaving, err = c.planHostChange(ctx, after, i, w.LeaveNow); err != nil {
+		if after.Leaving, err = c.planHostChange(ctx, before, after, i, w.LeaveNow); err != nil {
+			return err
+		}
+	}
+	var leftSlots []int
+	if w.LeaveNow {
+		if leftSlots, err = c.findLeftSlots(ctx, before, after, i); err != nil {
 			return err
 		}
 	}
@@ -321,9 +327,7 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 			s.Grant = new(*after.Grant)
 			s.Grant.Slots = slots
 		}
-		if w.LeaveNow {
-			allowLeftData(s, i)
-		}
+		grant.AllowEmpty(s, leftSlots...)
 	}
 	if maps.Equal(before.Env, after.Env) {
 		err = c.Change(ctx, i, change)

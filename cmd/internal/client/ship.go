@@ -105,10 +105,11 @@ type ShipPlan struct {
 	// Notices are the notes and warnings that the planning emitted.
 	Notices []progress.Event
 
-	request ShipRequest
-	change  func(*crdt.Spec)
-	had     []crdt.Secret
-	author  atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
+	request   ShipRequest
+	change    func(*crdt.Spec)
+	had       []crdt.Secret
+	leftSlots []int                       // see findLeftSlots
+	author    atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
 }
 
 // IsNew reports whether the plan creates an instance.
@@ -245,7 +246,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	}
 	p.Pack, p.ReplacesDisk, p.MixesFiles = disk.pack, disk.replaces, disk.mixesFiles
 	base := *cmp.Or(r.Spec, &p.Before)
-	hosts, err := c.chooseHosts(ctx, r.On, base, p.IsNew() && len(r.Nodes) == 0)
+	hosts, err := c.chooseHosts(ctx, r.On, base, granted, p.IsNew() && len(r.Nodes) == 0)
 	if err != nil {
 		return err
 	}
@@ -319,11 +320,16 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if err != nil {
 		return err
 	}
+	if r.LeaveNow {
+		if p.leftSlots, err = c.findLeftSlots(ctx, p.Before, next, now); err != nil {
+			return err
+		}
+	}
 	var unguarded error
 	p.change = func(s *crdt.Spec) {
 		release(s)
 		prove(s)
-		p.setGrant(s, granted, now)
+		p.setGrant(s, granted)
 		s.Leaving = leaving
 		if setCopies(s, copies); !p.IsNew() {
 			unguarded = p.guardRelease(s, serving, cmp.Or(r.ReadyWithin, readyLimitOf(now, p.Root)))
@@ -335,7 +341,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		if granted, err = c.refreshGrant(ctx, now, granted); err != nil {
 			return err
 		}
-		p.setGrant(&p.After, granted, now)
+		p.setGrant(&p.After, granted)
 	}
 	c.noteShip(ctx, p)
 	warnUnguarded(ctx, name, unguarded)

@@ -16,11 +16,11 @@ import (
 
 // chooseHosts returns the hosts that a ship signs. base is the spec that the ship starts from. The
 // caller's default counts only for a new instance that has no choice yet.
-func (c *Client) chooseHosts(ctx context.Context, on Hosts, base crdt.Spec, isNew bool) (hostChoice, error) {
+func (c *Client) chooseHosts(ctx context.Context, on Hosts, base crdt.Spec, g *crdt.Grant, isNew bool) (hostChoice, error) {
 	if on == nil && isNew && len(base.Operators) == 0 && !base.AnyHost {
 		on = c.cfg.Hosts
 	}
-	return c.resolveHosts(ctx, on, base.Operators)
+	return c.resolveHosts(ctx, on, base.Operators, g)
 }
 
 // planHosts checks the hosts of next, the spec after a ship, and returns its Leaving.
@@ -36,7 +36,7 @@ func (c *Client) planHosts(ctx context.Context, p *ShipPlan, next crdt.Spec, now
 	if !p.IsNew() && r.On == nil || len(r.Nodes) > 0 {
 		return next.Leaving, nil
 	}
-	return c.planHostChange(ctx, next, now, r.LeaveNow)
+	return c.planHostChange(ctx, p.Before, next, now, r.LeaveNow)
 }
 
 // maxPackProofs covers the releases that a rollback or a slow replica may still need.

@@ -107,7 +107,7 @@ func (c *Client) pushTaskPack(ctx context.Context, s *store.Store, r *taskReques
 
 // chooseTaskHosts looks up and checks the hosts that a request names, if any.
 func (c *Client) chooseTaskHosts(ctx context.Context, r TaskRequest) (hostChoice, error) {
-	hosts, err := c.resolveHosts(ctx, r.On, r.Instance.Spec.Operators)
+	hosts, err := c.resolveHosts(ctx, r.On, r.Instance.Spec.Operators, c.knownGrant(r.Instance.ID))
 	if err != nil || len(hosts.keys) == 0 {
 		return hosts, err
 	}
@@ -115,7 +115,7 @@ func (c *Client) chooseTaskHosts(ctx context.Context, r TaskRequest) (hostChoice
 	if err == nil {
 		hosts.apply(&spec)
 		spec.DiskBytes = min(spec.DiskBytes, TaskDisk)
-		_, err = c.planHostChange(ctx, spec, api.Instance{}, false)
+		_, err = c.planHostChange(ctx, crdt.Spec{}, spec, api.Instance{}, false)
 	}
 	return hosts, err
 }
