@@ -97,3 +97,22 @@ func (h *teeHome) forget(pattern string) {
 		return err
 	}))
 }
+
+func TestANameLeadsOnlyToTheInstanceThatIsSignedWithIt(t *testing.T) {
+	h := newTEEHome(t)
+	web := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.ship()
+	replica := api.Replica{Node: teeNode, Phase: "running", Ready: true, Address: new("10.1.2.3")}
+	h.lie(map[string]any{"/instances": []api.Instance{{ID: web, Name: "db", Owner: stmt.KeyOf(h.owner), Replicas: []api.Replica{replica}}}})
+	for _, line := range []string{"manage exec db -- x", "secret set db KEY", "proxy db 80"} {
+		h.forget("confidential")
+		h.expect(api.ExitNotAllowed, line, "offers "+web)
+	}
+	h.expect(api.ExitNotAllowed, "manage exec 10.1.2.3 -- x", "could belong to a confidential one")
+
+	h.lie(nil)
+	h.expect(0, "rm db --yes")
+	h.forget("confidential")
+	h.lie(map[string]any{"/instances": []api.Instance{{ID: web, Name: "db", Owner: stmt.KeyOf(h.owner), Replicas: []api.Replica{replica}}}})
+	h.expect(api.ExitNotAllowed, "manage exec db -- x", "that instance is web")
+}

@@ -47,6 +47,11 @@ func (c *Client) LoadAuthorWith(ctx context.Context, key ed25519.PrivateKey) (*c
 	if err != nil {
 		return nil, fmt.Errorf("read your existing instances: %w", err)
 	}
+	for _, s := range au.Instances() {
+		if err := c.checkQuery(s); err != nil {
+			return nil, err
+		}
+	}
 	au.Frugal = state.Budget > 0
 	return au, nil
 }

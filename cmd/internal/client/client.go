@@ -80,6 +80,7 @@ type Client struct {
 
 	memory          grant.Memory
 	specs           sync.Map // verified crdt.Spec by instance ID
+	queries         sync.Map // query by the ID of an instance that a node has offered without its spec
 	holders         sync.Map // *keyHolder by instance ID
 	toldUnprotected sync.Map // by instance ID
 

@@ -67,9 +67,8 @@ func (c *Client) learnSpec(ctx context.Context, network stmt.NetworkID, s crdt.S
 		return
 	}
 	_, isTask := TaskOf(s.Env, s.Labels)
-	names := append([]string{s.Name}, listServiceInstances(api.Instance{Name: s.Name, Spec: api.Spec{Env: s.Env}})...)
 	c.remember(ctx, s.Owner, s.ID, !isTask && c.isOwn(s.Owner), func(r *grant.Record) {
-		if r.Learn(s, network, names); isLocked && !slices.Contains(r.Locked, s.Pack) {
+		if r.Learn(s, network, namesOf(s)); isLocked && !slices.Contains(r.Locked, s.Pack) {
 			r.Locked = append(r.Locked, s.Pack)
 		}
 	})
@@ -103,7 +102,7 @@ func (c *Client) VerifiedSpec(ctx context.Context, id string) (crdt.Spec, error)
 		}
 	}
 	if s, has := c.specs.Load(id); has {
-		return s.(crdt.Spec), nil
+		return s.(crdt.Spec), c.checkQuery(s.(crdt.Spec))
 	}
 	return crdt.Spec{}, usererr.Errorf(api.ExitNotFound, "the connected node has no signed spec of the instance %.40q, so nothing was sent to it", id).
 		Hint("unless the instance was just deleted, distrust that node, and choose another with --peer")
@@ -165,33 +164,6 @@ func (c *Client) guardName(ctx context.Context, v *crdt.View, owner stmt.Key, wo
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential (%s), but the connected node offers %s in its place; nothing was sent", word, records[0].ID, cmp.Or(id, "an ordinary instance")).
 		Hint("distrust that node, and choose another with --peer")
-}
-
-// verifyFound checks the instance that a node has returned for h.
-func (c *Client) verifyFound(ctx context.Context, h Ref, i api.Instance) (api.Instance, error) {
-	owner, err := c.OwnerFilter()
-	if err != nil {
-		return i, err
-	}
-	if owner == nil || !h.Owner.IsZero() && h.Owner != *owner {
-		owner = &i.Owner
-	}
-	v, err := c.loadSpecs(ctx, *owner)
-	if err == nil {
-		err = c.guardName(ctx, v, *owner, h.Name, i.ID, false)
-	}
-	if err == nil && i.Owner != *owner {
-		_, err = c.loadSpecs(ctx, i.Owner)
-	}
-	if err != nil {
-		return api.Instance{}, err
-	}
-	if i = c.WithVerifiedFields(i); i.Simulated {
-		if _, told := c.toldUnprotected.LoadOrStore(i.ID, true); !told {
-			progress.Note(ctx, KindConfidential, "%s is %s", i.Name, Unprotected)
-		}
-	}
-	return i, nil
 }
 
 // WithVerifiedFields replaces what a node says about an instance's confidentiality by what this Client has verified.

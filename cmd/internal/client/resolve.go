@@ -208,6 +208,9 @@ func (c *Client) findForeign(ctx context.Context, h Ref, mine []api.Instance) (a
 	return api.Instance{}, e.Hint("to list your instances: form ls (add --all for other owners')")
 }
 
+// minIDPrefix is the shortest start of an ID that can name an instance.
+const minIDPrefix = 6
+
 // matchInstances returns the instances that match name. An exact name or ID wins over a mesh
 // address, and an address over a prefix of an ID.
 func matchInstances(all []api.Instance, name string) []api.Instance {
@@ -230,7 +233,7 @@ func matchInstances(all []api.Instance, name string) []api.Instance {
 			return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return hasAddress(r, name) })
 		})
 	}
-	if len(name) < 6 {
+	if len(name) < minIDPrefix {
 		return nil
 	}
 	return pick(func(i api.Instance) bool { return strings.HasPrefix(i.ID, name) })
