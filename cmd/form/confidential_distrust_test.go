@@ -116,3 +116,18 @@ func TestANameLeadsOnlyToTheInstanceThatIsSignedWithIt(t *testing.T) {
 	h.lie(map[string]any{"/instances": []api.Instance{{ID: web, Name: "db", Owner: stmt.KeyOf(h.owner), Replicas: []api.Replica{replica}}}})
 	h.expect(api.ExitNotAllowed, "manage exec db -- x", "that instance is web")
 }
+
+func TestAWithdrawnGrantIsNeverSignedAgain(t *testing.T) {
+	h := newTEEHome(t)
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.ship()
+	device := stmt.KeyOf(testKey(77)).String()
+	h.expect(0, "key device add "+device+" --may deploy:db")
+	earlier := api.Statements{Statements: h.daemon.OwnerStatements(stmt.KeyOf(h.owner))}
+	h.expect(0, "manage update db --plain-peer web")
+	h.lie(map[string]any{"/statements": earlier})
+	for _, line := range []string{"verify db --unpublish", "key device add " + device + " --may read", "key device rm " + device, "manage stop db"} {
+		h.expect(api.ExitFailed, line, "older state")
+	}
+	h.expect(0, "manage delegate web "+stmt.KeyOf(testKey(78)).String())
+}

@@ -230,7 +230,7 @@ func (c *Client) requireOwnersKey(verb string) error {
 // loadSpec returns an instance's spec from the owner's statements. An older node's api.Instance
 // omits the keys that it does not know.
 func (c *Client) loadSpec(ctx context.Context, i api.Instance) (*crdt.Author, crdt.Spec, error) {
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return nil, crdt.Spec{}, err
 	}

@@ -55,7 +55,7 @@ func (c *Client) loadSchedule(ctx context.Context, i api.Instance) (backup.Sched
 	if err := cmp.Or(c.RequireOwner(i), c.requireOwnersKey("command for scheduled backups")); err != nil {
 		return backup.Schedule{}, err
 	}
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return backup.Schedule{}, err
 	}

@@ -20,7 +20,8 @@ import (
 )
 
 // LoadAuthor returns an Author that knows the owner's current statements and signs with the
-// caller's key.
+// caller's key. It fails if the node shows an older state of any confidential instance, because
+// a change would sign that state again.
 func (c *Client) LoadAuthor(ctx context.Context) (*crdt.Author, error) {
 	key, err := c.Key()
 	if err != nil {
@@ -31,6 +32,19 @@ func (c *Client) LoadAuthor(ctx context.Context) (*crdt.Author, error) {
 
 // LoadAuthorWith is LoadAuthor for another key than the one that the Client connects with.
 func (c *Client) LoadAuthorWith(ctx context.Context, key ed25519.PrivateKey) (*crdt.Author, error) {
+	return c.loadAuthor(ctx, key, func(string) bool { return true })
+}
+
+// LoadAuthorFor is LoadAuthor for a caller that changes the specs of no other instances than these.
+func (c *Client) LoadAuthorFor(ctx context.Context, ids ...string) (*crdt.Author, error) {
+	key, err := c.Key()
+	if err != nil {
+		return nil, err
+	}
+	return c.loadAuthor(ctx, key, func(id string) bool { return slices.Contains(ids, id) })
+}
+
+func (c *Client) loadAuthor(ctx context.Context, key ed25519.PrivateKey, mayChange func(id string) bool) (*crdt.Author, error) {
 	network, err := c.Network(ctx)
 	if err != nil {
 		return nil, err
@@ -48,7 +62,11 @@ func (c *Client) LoadAuthorWith(ctx context.Context, key ed25519.PrivateKey) (*c
 		return nil, fmt.Errorf("read your existing instances: %w", err)
 	}
 	for _, s := range au.Instances() {
-		if err := c.checkQuery(s); err != nil {
+		err := c.checkQuery(s)
+		if err == nil && mayChange(s.ID) {
+			err = c.RequireCurrent(s)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -86,15 +104,12 @@ func (c *Client) signChange(ctx context.Context, i api.Instance, mutate func(*cr
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx, i.ID)
 	if err != nil {
 		return err
 	}
 	secrets := au.Secrets(i.ID)
 	before, _ := FindSpec(au, i.ID)
-	if err := c.RequireCurrent(before); err != nil {
-		return err
-	}
 	changesGrant := false
 	raws, err := au.Set(i.ID, func(s *crdt.Spec) {
 		mutate(s, secrets)
@@ -202,11 +217,14 @@ func (c *Client) Delegate(ctx context.Context, i api.Instance, key stmt.Key, all
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx, i.ID)
 	if err != nil {
 		return err
 	}
 	if d, _ := findDevice(au, key); d.May != "" {
+		if au, err = c.LoadAuthor(ctx); err != nil { // scopes may change any instance
+			return err
+		}
 		return c.delegateByScope(ctx, au, d, i.Name, allow)
 	}
 	return c.Change(ctx, i, func(s *crdt.Spec) {
@@ -220,7 +238,7 @@ func (c *Client) Delegate(ctx context.Context, i api.Instance, key stmt.Key, all
 // Delete deletes instances and their disks, in order. It returns how many it has deleted, also with
 // an error.
 func (c *Client) Delete(ctx context.Context, list ...api.Instance) (deleted int, err error) {
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return 0, err
 	}

@@ -152,7 +152,7 @@ func (c *Client) LogsInByExec(ctx context.Context, i api.Instance) (bool, error)
 	if err != nil {
 		return false, err
 	}
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return false, err
 	}

@@ -188,7 +188,7 @@ func (c *Client) lastEventOfDeleted(ctx context.Context, name string) (last hist
 	if err != nil {
 		return last, nil, err
 	}
-	author, err := c.LoadAuthor(ctx)
+	author, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return last, nil, err
 	}

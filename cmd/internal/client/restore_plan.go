@@ -343,7 +343,7 @@ func (c *Client) neededSecrets(ctx context.Context, m backup.Manifest) ([]string
 	if m.Settings != nil {
 		return m.Settings.SecretNames, nil
 	}
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -46,7 +46,7 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 	if err != nil {
 		return done, err
 	}
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx, i.ID)
 	if err != nil {
 		return done, err
 	}

@@ -29,7 +29,7 @@ func (c *Client) newSecretWriter(ctx context.Context, i api.Instance) (*secretWr
 	if err := c.RequireOwner(i); err != nil {
 		return nil, err
 	}
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return nil, err
 	}

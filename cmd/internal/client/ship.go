@@ -424,7 +424,7 @@ func (c *Client) confirmPlan(ctx context.Context, p *ShipPlan) (*crdt.Author, er
 			return au, err
 		}
 	}
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx, p.Before.ID)
 	if err != nil {
 		return nil, err
 	}

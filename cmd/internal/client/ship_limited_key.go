@@ -35,7 +35,7 @@ func (c *Client) CheckRights(ctx context.Context, doing, name string, sign func(
 	if limited, err := c.hasLimitedKey(); err != nil || !limited {
 		return err
 	}
-	au, err := c.LoadAuthor(ctx) // an Author remembers what it signs, so this one is not used again
+	au, err := c.LoadAuthorFor(ctx) // an Author remembers what it signs, so this one is not used again
 	if err != nil {
 		return err
 	}

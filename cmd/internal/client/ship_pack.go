@@ -48,7 +48,7 @@ func (c *Client) planPack(ctx context.Context, s *store.Store, p *ShipPlan) (au 
 			return nil, "", err
 		}
 	}
-	if au, err = c.LoadAuthor(ctx); err != nil {
+	if au, err = c.LoadAuthorFor(ctx); err != nil {
 		return nil, "", err
 	}
 	name = cmp.Or(r.Name, cmp.Or(r.Spec, &crdt.Spec{}).Name, d.Root.Name)

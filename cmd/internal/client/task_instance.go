@@ -91,16 +91,13 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 
 // signTask signs an instance for a task, with copies of the source's secrets.
 func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t signedTask, err error) {
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx, r.Instance.ID)
 	if err != nil {
 		return t, err
 	}
 	source, ok := FindSpec(au, r.Instance.ID)
 	if !ok {
 		return t, crdt.ErrNotFound
-	}
-	if err := c.RequireCurrent(source); err != nil {
-		return t, err
 	}
 	if r.root != nil {
 		if err := requireSameKind(source, r.root); err != nil {
@@ -180,7 +177,7 @@ func (c *Client) openSecret(s crdt.Secret) (Secret, error) {
 
 // releaseTask deletes a task's instance or makes it idle, unless another task has reused it.
 func (c *Client) releaseTask(ctx context.Context, instance, task string, maxDeletions int) error {
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx, instance)
 	if err != nil {
 		return err
 	}

@@ -55,7 +55,7 @@ func warnOrphan(ctx context.Context, i projectInstance) {
 
 // PlanDown finds the instances of a project. It changes nothing.
 func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, error) {
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +100,11 @@ func (p *DownPlan) keeps(i projectInstance) bool { return i.hasData() && !p.dele
 // Apply signs all changes before it submits one. It signs nothing if an instance that the plan
 // deletes has got data since; the error then wraps client.ErrStalePlan.
 func (p *DownPlan) Apply(ctx context.Context) error {
-	au, err := p.client.LoadAuthor(ctx)
+	var ids []string
+	for _, i := range p.instances {
+		ids = append(ids, i.ID)
+	}
+	au, err := p.client.LoadAuthorFor(ctx, ids...)
 	if err != nil {
 		return err
 	}

@@ -159,7 +159,7 @@ type service struct {
 // matchInstances finds the instance of each service. It fails if an unrelated instance has the
 // name.
 func (d *Plan) matchInstances(ctx context.Context) error {
-	au, err := d.client.LoadAuthor(ctx)
+	au, err := d.client.LoadAuthorFor(ctx)
 	if err != nil {
 		return err
 	}

@@ -138,7 +138,7 @@ func (v Verifier) Publish(ctx context.Context, target string, public bool) (isCo
 	if err := c.RequireOwner(i); err != nil {
 		return false, err
 	}
-	au, err := c.LoadAuthor(ctx)
+	au, err := c.LoadAuthorFor(ctx, i.ID)
 	if err != nil {
 		return false, err
 	}
