@@ -1,14 +1,22 @@
 package main
 
 import (
+	"context"
+	"crypto/ed25519"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/custody"
 	settings "github.com/formthefog/formation/store/run"
 )
 
@@ -130,4 +138,51 @@ func TestAWithdrawnGrantIsNeverSignedAgain(t *testing.T) {
 		h.expect(api.ExitFailed, line, "older state")
 	}
 	h.expect(0, "manage delegate web "+stmt.KeyOf(testKey(78)).String())
+}
+
+func TestAHostCannotPresentEmptyVolumes(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.ship()
+	if s := h.spec(id); !s.Grant.Slot(0).Filled || s.Restart > 0 {
+		t.Fatalf("after the ship: %+v", s)
+	}
+	must(t, h.change(func() { h.replicas[id].disk, h.replicas[id].booted, h.marks = teeDisk{}, "", nil }))
+	h.expect(api.ExitFailed, "secret sync db", "refuses its disk")
+	h.expect(0, "secret sync db --accept-disk")
+	if slot := h.spec(id).Grant.Slot(0); !slot.Filled || slot.Rewinds != 1 {
+		t.Errorf("after the new disk has its first mark: %+v", slot)
+	}
+}
+
+func TestTheOwnerAnswersOnlyAfterMostVoters(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.ship()
+	au, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	must(t, err)
+	raws, err := au.Set(id, func(s *crdt.Spec) {
+		s.Replicate, s.Partition, s.Restart = crdt.ReplicateSync, crdt.PartitionStopMinority, s.Restart+1
+		s.Voters = slices.SortedFunc(slices.Values([]stmt.Key{teeNode, stmt.KeyOf(testKey(77)), stmt.KeyOf(testKey(78))}), stmt.Key.Compare)
+	})
+	must(t, err)
+	_, err = h.daemon.onSubmit(raws...)
+	must(t, err)
+
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	c, err := client.Dial(ctx, client.Config{Route: swarm.Route{Socket: h.honestSocket()}, Key: func() (ed25519.PrivateKey, error) { return h.owner, nil }})
+	must(t, err)
+	defer c.Close()
+	i, err := c.FindWhole(ctx, client.Ref{Name: "db", Slot: -1})
+	must(t, err)
+	keys, err := c.SyncKey(progress.WithObserver(ctx, func(e progress.Event) {
+		if strings.Contains(e.Text, "only 1 of the 3 voters") {
+			cancel()
+		}
+	}), i)
+	var u *custody.Unlocked
+	must(t, h.change(func() { u, _ = h.replicas[id].guest.Unlocked() }))
+	if !errors.Is(err, context.Canceled) || u != nil {
+		t.Fatalf("%+v, %v; unlocked: %t", keys, err, u != nil)
+	}
+	h.expect(0, "secret sync db --accept-disk --replica 0", "key given to 1 guest")
 }

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -41,10 +40,12 @@ const (
 
 // keyHolder is the state of the owner's answers for one instance.
 type keyHolder struct {
-	mu       sync.Mutex // held during a round
-	refusals map[stmt.Key]*keyRefusal
-	given    int
-	diskAt   time.Time // since when a replica refuses its disk; zero if none does
+	mu         sync.Mutex // held during a round
+	refusals   map[stmt.Key]*keyRefusal
+	given      int
+	accepted   []int // see acceptAnyDisk
+	toldVoters bool
+	diskAt     time.Time // since when a replica refuses its disk; zero if none does
 }
 
 // keyRefusal is why a guest has not got the key.
@@ -92,6 +93,7 @@ func (c *Client) askForKeyRequests(ctx context.Context, id string, nodes []stmt.
 type keyRound struct {
 	keepers, holders []stmt.Key // of the nodes that have answered
 	waiting          int        // guests that had asked for the key, and were not refused
+	reports          map[stmt.Key]api.KeyRequests
 }
 
 // answerKeys gives the instance's key to each guest that asks for it with valid evidence. A limited key only looks.
@@ -106,6 +108,7 @@ func (c *Client) answerKeys(ctx context.Context, i api.Instance) (round keyRound
 		keepers = sortedKeys(keepers, r.Keepers)
 	}
 	maps.Copy(reports, c.askForKeyRequests(ctx, i.ID, withoutKeys(keepers, asked), BriefSurveyTimeout))
+	round.reports = reports
 	for node, r := range reports {
 		if round.waiting += len(r.Requests); slices.Contains(keepers, node) {
 			round.keepers = append(round.keepers, node)
@@ -122,9 +125,19 @@ func (c *Client) answerKeys(ctx context.Context, i api.Instance) (round keyRound
 	if err != nil {
 		return round, err
 	}
+	spec, _ := owner.View().Instance(i.ID)
+	votes, hasMajority := countVoters(spec, reports)
 	refusals := map[stmt.Key]*keyRefusal{}
 	for node, report := range reports {
 		for _, r := range report.Requests[:min(len(report.Requests), maxRequests)] {
+			if !hasMajority && h.needsVoters(r.Evidence.Launch) {
+				if !h.toldVoters {
+					progress.Note(ctx, KindConfidential, "only %d of the %d voters of %s reply, so its guests wait for their key: a majority must say which disk is the latest\n"+
+						"hint: if the others are lost, and you accept an older or empty disk: form secret sync %[3]s --accept-disk --replica N", votes, len(spec.Voters), spec.Name)
+				}
+				h.toldVoters = true
+				continue
+			}
 			err := c.answerGuest(ctx, owner, node, i.ID, r)
 			switch {
 			case ctx.Err() != nil:
@@ -368,6 +381,10 @@ func (c *Client) SpreadKey(ctx context.Context, id string, limit time.Duration) 
 		step.Title(fmt.Sprintf("%d of %d key keepers have the key of %s", keys.Holders, keys.Keepers, spec.Name))
 		isSettled := i.Generation >= spec.Generation && (i.Status != api.StatusPending || countClaimedSlots(i) >= countWantedSlots(i))
 		replicasHaveIt := isSettled && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return lacksKey(r, spec.Generation) })
+		if replicasHaveIt && c.mayFill(i) && c.requireMarkedData(holding, i, round.reports) {
+			spec, err = c.VerifiedSpec(holding, id)
+			return false, err
+		}
 		if !replicasHaveIt || 2*keys.Holders <= keys.Keepers {
 			mostlyAt = time.Time{}
 		} else if mostlyAt.IsZero() {
@@ -413,31 +430,4 @@ func (c *Client) SyncKey(ctx context.Context, i api.Instance) (Keys, error) {
 		err = usererr.Errorf(api.ExitFailed, "not all guests of %s have its key", i.Name).Hint("to see why: form status %s", i.Name)
 	}
 	return keys, err
-}
-
-// SlotsRefusingDisks returns the slots whose disks an owner may want to accept: slot, or with a negative one those
-// whose replicas refuse their disks.
-func SlotsRefusingDisks(i api.Instance, slot int) (slots []int, err error) {
-	switch {
-	case !i.Confidential:
-		return nil, usererr.Errorf(api.ExitUsage, "--accept-disk applies only to confidential instances, and %s is ordinary", i.Name)
-	case slot >= i.Desired.Replicas:
-		return nil, usererr.Errorf(api.ExitNotFound, "%s has no replica %d; its number of replicas is %d", i.Name, slot, i.Desired.Replicas)
-	case slot >= 0:
-		return []int{slot}, nil
-	}
-	for _, r := range i.Replicas {
-		if refusesDisk(r) && !slices.Contains(slots, r.Slot) {
-			slots = append(slots, r.Slot)
-		}
-	}
-	if len(slots) == 0 {
-		return nil, usererr.Errorf(api.ExitFailed, "no replica of %s refuses its disk; nothing was changed", i.Name).Hint("to allow an older disk at a replica's next start, add --replica N")
-	}
-	return slots, nil
-}
-
-// AcceptDisks lets the guests of some slots use the disks that their hosts give them next, even older or empty ones.
-func (c *Client) AcceptDisks(ctx context.Context, i api.Instance, slots []int) error {
-	return c.Change(ctx, i, func(s *crdt.Spec) { grant.AllowEmpty(s, slots...) })
 }

@@ -117,6 +117,9 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		}
 		return e.Hint("to see why: form manage explain %s", i.Name)
 	}
+	if c.mayFill(i) && c.requireMarkedData(ctx, i, c.askForKeyRequests(ctx, i.ID, liveHosts(i), BriefSurveyTimeout)) {
+		return c.WaitReady(ctx, inst, want) // until the nodes have that change
+	}
 	if i.Reason != "" {
 		progress.Warn(ctx, KindShortage, "%s: %s", i.Name, i.Reason)
 	}

@@ -170,6 +170,7 @@ func (c *Client) Takeover(ctx context.Context, p *TakeoverPlan) (done Moved, err
 	done = Moved{Slot: p.Slot, From: p.From}
 	if !p.Automatic {
 		order := p.order
+		c.acceptAnyDisk(p.instance.ID, p.Slot)
 		err = c.Change(ctx, p.instance, func(s *crdt.Spec) {
 			order.Era = max(order.Era, s.Takeovers[p.Slot].Era+1)
 			setOrder(&s.Takeovers, p.Slot, order)

@@ -31,6 +31,21 @@ func RequireData(s *crdt.Spec, slot int) {
 	}
 }
 
+// RequireMarkedData is RequireData for each slot whose volumes have one of the verified marks. Marks from before the
+// owner last allowed another disk do not count.
+func RequireMarkedData(s *crdt.Spec, marks []custody.Mark) (changed bool) {
+	for _, m := range marks {
+		if s.Grant == nil || !hasVolumes(s) || m.Instance != s.ID || m.Disk != string(custody.VolumesDisk) || m.Slot < 0 || m.Slot >= s.Replicas {
+			continue
+		}
+		if slot := s.Grant.Slot(m.Slot); !slot.Filled && slot.Rewinds == m.Rewinds {
+			RequireData(s, m.Slot)
+			changed = true
+		}
+	}
+	return changed
+}
+
 // AllowEmpty lets the next guests of some slots accept older and empty disks. It leaves an ordinary spec unchanged.
 func AllowEmpty(s *crdt.Spec, slots ...int) {
 	for _, slot := range slots {
@@ -43,7 +58,9 @@ func AllowEmpty(s *crdt.Spec, slots ...int) {
 // Follow completes any change of a spec. A slot that is scaled away may later start anew.
 func Follow(before crdt.Spec, s *crdt.Spec) {
 	SetLabels(s)
-	for slot := s.Replicas; slot < before.Replicas && hasMarks(&before); slot++ {
-		AllowEmpty(s, slot)
+	for slot := s.Replicas; slot < before.Replicas && before.Grant != nil; slot++ {
+		if hasMarks(&before) || before.Grant.Slot(slot).Filled {
+			AllowEmpty(s, slot)
+		}
 	}
 }
