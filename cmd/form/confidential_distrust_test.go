@@ -186,3 +186,45 @@ func TestTheOwnerAnswersOnlyAfterMostVoters(t *testing.T) {
 	}
 	h.expect(0, "secret sync db --accept-disk --replica 0", "key given to 1 guest")
 }
+
+func TestAFallbackLastsForOneConfidentialRelease(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.shipOn("any --env RELEASE=1")
+	h.expect(0, "manage update db --env RELEASE=2")
+	if s := h.spec(id); !s.HasFallback() {
+		t.Fatal("the second release has no fallback")
+	}
+	i := h.listed(id)
+	i.Replicas[0].Undone = "a lie"
+	h.lie(map[string]any{"/instances": []api.Instance{i}})
+	h.expect(0, "manage update db --env RELEASE=3", "gives its key to no earlier one")
+	if s := h.spec(id); s.HasFallback() {
+		t.Errorf("the fallback is %+v", s.Fallback)
+	}
+
+	h.lie(nil)
+	h.expect(0, "manage update db --env RELEASE=4")
+	h.expect(0, "ship --no-rollback "+h.pack)
+	if s := h.spec(id); s.HasFallback() {
+		t.Error("--no-rollback leaves the fallback granted")
+	}
+}
+
+func TestARestoreRevivesNoHostAndNoForeignPack(t *testing.T) {
+	h := newTEEHome(t)
+	id, file := h.ship(), filepath.Join(h.dir, "db.backup")
+	h.expect(0, "backup db --volumes-only -o "+file)
+	h.expect(0, "manage update db --on "+teeNode.String())
+	h.expect(0, "restore --name twin "+file)
+	for _, s := range h.daemon.View().Instances() {
+		if !slices.Equal(s.Operators, []stmt.Key{teeNode}) {
+			t.Errorf("%s has the hosts %v", s.Name, s.Operators)
+		}
+	}
+	h.expect(0, "rm db --yes")
+	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: h.putPack(settings.ConfidentialLocked)}}
+	h.expect(api.ExitNotAllowed, "restore --deleted db", "none of those that this machine has seen")
+
+	h.forget("confidential")
+	h.expect(0, "restore --name new --allow-simulated "+file, "any node as a host")
+}

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/custody"
 	"github.com/formthefog/formation/store"
@@ -31,6 +32,7 @@ import (
 type diskSource struct {
 	id, name string
 	slot     int
+	epoch    uint64      // of the spec in a backup
 	grant    *crdt.Grant // as it was then; it has the keys of disks that the slot had inherited itself
 }
 
@@ -98,7 +100,7 @@ func (c *Client) verifyConfidentialSource(ctx context.Context, p *RestorePlan) e
 	} else if len(values) == 0 && m.Settings != nil {
 		signed.Settings.Variables = m.Settings.Variables
 	}
-	p.Source, p.from = signed, &diskSource{id: spec.ID, name: spec.Name, slot: m.Slot, grant: spec.Grant}
+	p.Source, p.from = signed, &diskSource{id: spec.ID, name: spec.Name, slot: m.Slot, epoch: spec.Epoch, grant: spec.Grant}
 	return nil
 }
 
@@ -145,7 +147,11 @@ func (c *Client) verifyDeletedSource(ctx context.Context, p *RestorePlan, h Ref)
 	switch {
 	case err != nil || !v.Deleted(owner, id) || record.ID != "" && !record.IsCalled(h.Name):
 		return usererr.Errorf(api.ExitNotAllowed, "a node offers the volumes %.60q, which belong to no deleted instance %s of yours; nothing was restored", p.deleted.ID, h.Name).Hint("choose another node with --peer")
-	case !slices.Contains(record.Packs, p.Source.Pack) && !isAtHand && p.Instance.ID == "":
+	case p.Instance.ID != "" || slices.Contains(record.Packs, p.Source.Pack):
+	case record.ID != "":
+		return usererr.Errorf(api.ExitNotAllowed, "a node reports that %s ran the pack %s, which is none of those that this machine has seen it run; the pack could read all its data, so nothing was restored", h.Name, p.Source.Pack).
+			Hint("run the command on the machine that shipped it").Hint("or, if you trust that pack, delete %s, and fetch it: form pack pull %s", c.memory.File(owner, id), p.Source.Pack)
+	case !isAtHand:
 		return usererr.Errorf(api.ExitNotAllowed, "a node reports that %s ran the pack %s, and this machine cannot verify that; the pack could read all its data, so nothing was restored", h.Name, p.Source.Pack).
 			Hint("run the command on the machine that shipped it").Hint("or, if you trust that pack, fetch it and run the command again: form pack pull %s", p.Source.Pack)
 	}
@@ -187,6 +193,11 @@ func (c *Client) planConfidentialRestore(ctx context.Context, p *RestorePlan) (e
 	if err != nil {
 		return err
 	}
+	if target.ID == "" && p.deleted == nil {
+		if err := c.useLatestAccess(ctx, p, record); err != nil {
+			return err
+		}
+	}
 	// The owner may have tightened the grant since the backup. Only this machine's record is known to be the latest.
 	source := grant.Conditions(cmp.Or(record.Grant, p.from.grant))
 	wasSimulated := source.Simulated
@@ -211,6 +222,37 @@ func (c *Client) planConfidentialRestore(ctx context.Context, p *RestorePlan) (e
 		progress.Warn(ctx, KindConfidential, "%s was UNPROTECTED, so its hosts may have the key of these disks, and could read what %s writes to them\nhint: to be safe, copy the files to a new instance with form cp", p.from.name, p.Name)
 	}
 	return nil
+}
+
+// useLatestAccess gives a new instance the hosts and SSH keys that its source had last. A backup may have any spec that
+// was ever signed, so without a record it tells which it brings back.
+func (c *Client) useLatestAccess(ctx context.Context, p *RestorePlan, r grant.Record) error {
+	saved := p.Source.Settings
+	if r.ID != "" && r.Epoch >= p.from.epoch {
+		saved.SSHKeys, saved.Operators, saved.Hosts = r.SSHKeys, r.Hosts, ""
+		if r.AnyHost {
+			saved.Hosts = backup.HostsAny
+		} else if len(r.Hosts) > 0 {
+			saved.Hosts = plan.HostsNamed
+		}
+		return nil
+	}
+	own, err := c.authorizedKeys(nil, nil)
+	var revived []string
+	if p.target.On == nil && saved.Hosts == backup.HostsAny {
+		revived = append(revived, "any node as a host")
+	} else if p.target.On == nil {
+		for _, k := range saved.Operators {
+			revived = append(revived, "the host "+k.String())
+		}
+	}
+	for _, reader := range keyReaders(nil, crdt.Spec{SSHKeys: MissingFrom(saved.SSHKeys, own)}) {
+		revived = append(revived, "the SSH key "+reader.Name)
+	}
+	if err == nil && len(revived) > 0 {
+		progress.Warn(ctx, KindConfidential, "%s gets from the backup, although you may have removed them since: %s\nhint: --on names other hosts, and the next ship replaces the SSH keys", p.Name, strings.Join(revived, ", "))
+	}
+	return err
 }
 
 // allowDisks returns the change of the spec that lets the replica open the restored disks.

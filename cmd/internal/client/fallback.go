@@ -3,6 +3,8 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -34,6 +36,7 @@ type servingRelease struct {
 	// isFallback is true if the instance's own release is on trial or undone.
 	isFallback bool
 	undone     bool
+	latest     crdt.Spec // with isFallback: the instance's own
 }
 
 func findServingRelease(i api.Instance, spec crdt.Spec) servingRelease {
@@ -45,7 +48,8 @@ func findServingRelease(i api.Instance, spec crdt.Spec) servingRelease {
 		return r.Ready && (!r.OnTrial || r.Pack == spec.Pack && r.Pack != spec.Fallback.Pack)
 	})
 	if previous, ok := spec.Previous(); ok && (undone || !passed && anyReplica(func(r api.Replica) bool { return r.OnTrial })) {
-		return servingRelease{spec: previous, secrets: spec.Fallback.Secrets, works: true, isFallback: true, undone: undone}
+		spec.Env = maps.Clone(spec.Env)
+		return servingRelease{latest: spec, spec: previous, secrets: spec.Fallback.Secrets, works: true, isFallback: true, undone: undone}
 	}
 	// A job that has completed must not run again.
 	return servingRelease{spec: spec, works: anyReplica(func(r api.Replica) bool { return r.Ready && r.Code != codes.Completed })}
@@ -65,11 +69,19 @@ func IsOnTrial(i api.Instance) bool {
 	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.OnTrial && r.Generation >= i.Generation && r.Live != "dead" })
 }
 
+// errFallbackEnds means that a confidential release gets no fallback. A fallback gets the instance's key, and only
+// nodes say that it still serves, so it lasts for one release.
+var errFallbackEnds = errors.New("the last release has not passed its trial, and a confidential instance gives its key to no earlier one")
+
 // guard makes r the fallback of s, a changed spec. changed are the secrets that change with s.
 func (r servingRelease) guard(s *crdt.Spec, changed []crdt.FormerSecret, within time.Duration) error {
 	if !r.works || s.ReleaseID() == r.spec.ReleaseID() || s.Partition != r.spec.Partition || len(s.HeldFor)+len(r.spec.HeldFor) > 0 {
 		s.Fallback = crdt.Fallback{}
 		return nil
+	}
+	if r.isFallback && s.IsConfidential() && (s.Pack != r.latest.Pack || !maps.Equal(s.Env, r.latest.Env)) {
+		s.Fallback = crdt.Fallback{}
+		return errFallbackEnds
 	}
 	secrets := slices.Clone(r.secrets)
 	for _, c := range changed {
@@ -85,7 +97,7 @@ func (r servingRelease) guard(s *crdt.Spec, changed []crdt.FormerSecret, within 
 func (p *ShipPlan) guardRelease(s *crdt.Spec, serving servingRelease, within time.Duration) error {
 	unchanged := s.ReleaseID() == p.Before.ReleaseID()
 	switch {
-	case unchanged && !serving.isFallback:
+	case unchanged && !serving.isFallback && !(p.request.NoRollback && s.IsConfidential()):
 		return nil
 	case p.request.NoRollback:
 		s.Fallback = crdt.Fallback{}
@@ -152,7 +164,9 @@ func keepingFallback(ctx context.Context, i api.Instance, mutate func(*crdt.Spec
 }
 
 func warnUnguarded(ctx context.Context, name string, err error) {
-	if err != nil {
+	if errors.Is(err, errFallbackEnds) {
+		progress.Warn(ctx, KindConfidential, "the nodes cannot undo this release if it fails: %v\nhint: to keep the earlier one as the fallback next time, first run: form manage rollback %s", err, name)
+	} else if err != nil {
 		progress.Warn(ctx, KindShip, "the nodes cannot undo this release if it fails, because it changes too many variables or keys: %v\nhint: to undo it yourself: form manage rollback %s", err, name)
 	}
 }
@@ -253,7 +267,10 @@ func (c *Client) giveUpUndoneRelease(ctx context.Context, i api.Instance) (api.I
 		return i, nil
 	}
 	_, spec, err := c.loadSpec(ctx, i)
-	if err == nil && spec.HasFallback() {
+	if err == nil && spec.HasFallback() && spec.IsConfidential() {
+		return i, usererr.Errorf(api.ExitFailed, "a node reports that the last release of %s is undone; nothing was changed", i.Name).
+			Hint("to go on with the previous release, first run: form manage rollback %s", i.Name)
+	} else if err == nil && spec.HasFallback() {
 		i.Pack, err = c.confirmUndo(ctx, i, spec, false)
 	}
 	return i, err

@@ -29,6 +29,12 @@ type Record struct {
 	Packs   []string    `json:"packs"`            // that it has been granted, latest first
 	Locked  []string    `json:"locked,omitempty"` // those of Packs that are known to be locked
 	Deleted bool        `json:"deleted,omitempty"`
+
+	// These are of the latest spec, which has this Generation.
+	Generation uint64     `json:"generation"`
+	Hosts      []stmt.Key `json:"hosts,omitempty"`
+	AnyHost    bool       `json:"any_host,omitempty"`
+	SSHKeys    []string   `json:"ssh_keys,omitempty"`
 }
 
 // IsCalled reports whether a user's word may mean the instance: a name, its ID, or the start of that.
@@ -44,6 +50,9 @@ const maxPacks = 256
 func (r *Record) Learn(s crdt.Spec, network stmt.NetworkID, names []string) {
 	if s.Epoch < r.Epoch || r.Deleted {
 		return
+	}
+	if s.Epoch > r.Epoch || s.Generation >= r.Generation {
+		r.Generation, r.Hosts, r.AnyHost, r.SSHKeys = s.Generation, s.Operators, s.AnyHost, s.SSHKeys
 	}
 	r.Network, r.Names, r.Epoch, r.Grant = network.String(), names, s.Epoch, s.Grant
 	for _, pack := range []string{s.Fallback.Pack, s.Pack} {
