@@ -33,8 +33,8 @@ const rootEntitles = "evidence needs the pack's root, so a member of the swarm w
 
 type verifyOptions struct {
 	verify.Request
-	owner, export      string
-	publish, unpublish bool
+	owner, export, base string
+	publish, unpublish  bool
 }
 
 func newVerifyCommand(a *app) *cobra.Command {
@@ -43,7 +43,7 @@ func newVerifyCommand(a *app) *cobra.Command {
 		Use: "verify INSTANCE|CID|FILE|URL", Short: "check who ordered what, and which nodes say that they run it", Long: verifyLong,
 		Args: argsBetween(1, 1, "one INSTANCE, CID, FILE or URL"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			for _, name := range []string{"owner", "from", "rebuild", "file", "export", "require"} {
+			for _, name := range []string{"owner", "from", "rebuild", "file", "export", "require", "base"} {
 				switch f := cmd.Flags().Lookup(name); {
 				case f.Changed && f.Value.String() == "": // an unset variable must not turn a check off
 					return usererr.Errorf(api.ExitUsage, "--%s is empty", name)
@@ -61,6 +61,7 @@ func newVerifyCommand(a *app) *cobra.Command {
 	f := c.Flags()
 	f.StringVar(&o.owner, "owner", "", "fail unless this key owns the instance, or has signed the pack")
 	f.StringVar((*string)(&o.Require), "require", "", "fail unless the chain proves this protection: confidential or locked")
+	f.StringVar(&o.base, "base", "", "trust the firmware and kernel of this confidential base, a CID or a name (default: the bases that you have built or imported from files)")
 	f.StringVar(&o.From, "from", "", "take the pack from this CAR file or gateway's URL")
 	f.StringVar(&o.Rebuild.Source, "rebuild", "", "build the source in this folder, and compare the result with the pack")
 	f.StringVarP(&o.Rebuild.File, "file", "f", "", "with --rebuild: the Formfile or Dockerfile, if it has another name")
@@ -78,7 +79,7 @@ type verifyAnswer struct {
 }
 
 func (a *app) runVerify(ctx context.Context, o verifyOptions) (err error) {
-	v := verify.Verifier{Store: a.packStore(), Connect: a.connect}
+	v := verify.Verifier{Store: a.packStore(), Connect: a.connect, Base: o.base}
 	if o.publish || o.unpublish {
 		return a.publishChain(ctx, v, o.Target, o.publish)
 	}

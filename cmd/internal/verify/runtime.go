@@ -39,14 +39,20 @@ func (v Verifier) addRuntime(ctx context.Context, r *chain.Report, files *foundP
 		r.Add(chain.KindRuntime, chain.Unchecked, "only the base's author says what boots; to compare that with the files, add --from; by that word, %s", strings.Join(doubts, ", and "))
 		return nil
 	}
+	isTrusted, err := v.isTrustedBoot(ctx, files.store, b)
+	if err != nil {
+		return err
+	} else if !isTrusted {
+		doubts = append(doubts, "the firmware, kernel, initramfs and modules are not those of a base that you trust; build one with form base build --confidential, or name one with --base")
+	}
 	lie, err := findRuntimeLie(ctx, files, b)
 	switch {
 	case err != nil:
 		return err
 	case lie != "":
 		r.Add(chain.KindRuntime, chain.Failed, "%s", lie)
-	case isOwn && isKnownLine:
-		r.Add(chain.KindRuntime, chain.OK, "the files have the measured hashes and dm-verity roots, the kernel's command line is that of this version, and %s", agent)
+	case isOwn && isKnownLine && isTrusted:
+		r.Add(chain.KindRuntime, chain.OK, "the files have the measured hashes and dm-verity roots, the firmware, kernel, initramfs and modules are those of a base that you trust, the kernel's command line is that of this version, and %s", agent)
 	default:
 		r.Add(chain.KindRuntime, chain.Unchecked, "the files have the measured hashes and dm-verity roots; %s", strings.Join(doubts, ", and "))
 	}

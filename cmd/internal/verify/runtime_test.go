@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/u-root/u-root/pkg/cpio"
 
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/verify/chain"
 	"github.com/formthefog/formation/fogvm/base"
 	"github.com/formthefog/formation/internal/attest"
@@ -69,12 +71,16 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 		"honest":               {initramfs("agent"), nil, chain.OK, "equals"},
 		"an unknown agent":     {initramfs("evil"), func(b *store.Base, _ *store.Entry) { b.Runtime.Agent = hashOf("evil") }, chain.Unchecked, "differs"},
 		"another command line": {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Runtime.CommandLine += " rdinit=/bin/sh" }, chain.Unchecked, "command line"},
-		"a false agent":        {initramfs("evil"), nil, chain.Failed, "initramfs"},
-		"a second init":        {initramfs("agent", evil), nil, chain.Failed, "initramfs"},
-		"a third archive":      {append(initramfs("agent"), archiveOf(t, evil)...), nil, chain.Failed, "initramfs"},
-		"a false firmware":     {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Runtime.Firmware.Digest[0]++ }, chain.Failed, "another firmware"},
-		"a false system":       {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Rootfs.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
-		"a false layer":        {initramfs("agent"), func(_ *store.Base, layer *store.Entry) { layer.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
+		"an unknown kernel": {initramfs("agent"), func(b *store.Base, _ *store.Entry) {
+			b.Kernel, b.Kernel.Kind, b.Kernel.Format = b.Initrd, "kernel", "vmlinuz"
+		}, chain.Unchecked, "--base"},
+		"unknown modules":  {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Modules, b.Modules.Kind = b.Rootfs, "modules" }, chain.Unchecked, "--base"},
+		"a false agent":    {initramfs("evil"), nil, chain.Failed, "initramfs"},
+		"a second init":    {initramfs("agent", evil), nil, chain.Failed, "initramfs"},
+		"a third archive":  {append(initramfs("agent"), archiveOf(t, evil)...), nil, chain.Failed, "initramfs"},
+		"a false firmware": {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Runtime.Firmware.Digest[0]++ }, chain.Failed, "another firmware"},
+		"a false system":   {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Rootfs.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
+		"a false layer":    {initramfs("agent"), func(_ *store.Base, layer *store.Entry) { layer.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir, key := t.TempDir(), custodytest.PrivateKey("owner")
@@ -100,6 +106,15 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 				Initrd: image("initrd", "cpio", tc.initramfs), Modules: layer("modules"), Rootfs: layer("rootfs"),
 				Runtime: &store.Runtime{CommandLine: base.OwnCommandLine(), Agent: hashOf("agent"), Firmware: store.FirmwareSummary(imagetest.Must(attest.ParseFirmware(smallFirmware())))},
 			}
+			own := &client.Store{Dir: filepath.Join(dir, "own")}
+			if err := own.Use(t.Context(), func(to *store.Store) error {
+				var car bytes.Buffer
+				id := imagetest.Must(s.PutBase(t.Context(), b, key))
+				err := s.Export(t.Context(), id, &car)
+				return errors.Join(err, to.SetName(b.Name, imagetest.Must(to.Import(t.Context(), &car)), nil))
+			}); err != nil {
+				t.Fatal(err)
+			}
 			if tc.change != nil {
 				tc.change(&b, &top)
 			}
@@ -109,9 +124,18 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 			if err := s.Export(t.Context(), imagetest.Must(s.PutPack(t.Context(), root, key)), &car); err != nil {
 				t.Fatal(err)
 			}
-			done, err := Verifier{Agent: write("agent", []byte("agent"))}.Verify(t.Context(), Request{Target: write("db.car", car.Bytes())})
-			if err != nil || !hasLink(done.Report, chain.KindRuntime, tc.verdict, tc.text) {
-				t.Errorf("%+v, %v", done.Report, err)
+			check := func(v Verifier, verdict chain.Verdict, text string) {
+				t.Helper()
+				v.Agent = write("agent", []byte("agent"))
+				done, err := v.Verify(t.Context(), Request{Target: write("db.car", car.Bytes())})
+				if err != nil || !hasLink(done.Report, chain.KindRuntime, verdict, text) {
+					t.Errorf("%+v, %v", done.Report, err)
+				}
+			}
+			if check(Verifier{Store: own}, tc.verdict, tc.text); tc.verdict == chain.OK {
+				check(Verifier{}, chain.Unchecked, "form base build --confidential")
+				check(Verifier{Base: root.Base.String()}, chain.OK, "a base that you trust")
+				check(Verifier{Store: own, Base: b.Name}, chain.OK, "a base that you trust")
 			}
 		})
 	}

@@ -31,6 +31,8 @@ const KindVerify progress.Kind = "verify"
 type Verifier struct {
 	Store   *client.Store
 	Connect func(context.Context) (*client.Client, error) // the caller closes the Client
+	// Base is the CID or local name of the confidential base that the user trusts. It may be ""; see isTrustedBoot.
+	Base string
 
 	// The others are zero outside tests.
 	Transport *http.Transport
