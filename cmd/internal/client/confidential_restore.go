@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/custody"
 	"github.com/formthefog/formation/store"
@@ -289,11 +290,15 @@ func limitReaders(readers []Reader, spec crdt.Spec, isLocked bool) []Reader {
 	if spec.Grant == nil {
 		return readers
 	}
+	traffic := "and passes its site's traffic on, encrypted"
+	if len(policy.RawPorts(&spec)) > 0 {
+		traffic = "and sees the traffic of its public ports, except that of its site"
+	}
 	for n := range readers {
 		r := &readers[n]
 		switch r.Kind {
 		case ReaderNode, ReaderVoucher, ReaderAnyNode:
-			r.Why = strings.NewReplacer(", can get its secrets", "", ", has its secrets", "", "and sees the public traffic that it serves", "and passes its public traffic on").Replace(r.Why)
+			r.Why = strings.NewReplacer(", can get its secrets", "", ", has its secrets", "", seesTraffic, traffic).Replace(r.Why)
 			if r.Secrets && spec.Grant.Simulated {
 				r.Why += "; UNPROTECTED: a host can forge evidence, and get its key"
 			} else if r.Secrets {

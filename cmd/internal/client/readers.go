@@ -151,6 +151,9 @@ func keyReaders(devices []crdt.Device, s crdt.Spec) (out []Reader) {
 	return out
 }
 
+// seesTraffic is what an ingress reads of an ordinary instance; see limitReaders.
+const seesTraffic = "and sees the public traffic that it serves"
+
 // whyNodeReads is "" for a node that sees nothing of an instance, and is not named as a host. readsSecrets
 // is true if the node has the secrets, may get them, or has had them.
 func whyNodeReads(hosts hostList, n api.Node, i api.Instance, secrets []crdt.Secret, disks []NodeDisk) (why string, readsSecrets bool) {
@@ -173,7 +176,7 @@ func whyNodeReads(hosts hostList, n api.Node, i api.Instance, secrets []crdt.Sec
 	add(len(has) == 0 && readsSecrets, "is a host, and has nothing yet")
 	add(len(secrets) > 0 && !hasSecrets && (isPresent || hasPack && hosts.allows(n)), "can get its secrets")
 	_, isIngress := n.Labels[config.IngressLabel]
-	add(isIngress && len(policy.PublicPorts(&hosts.spec)) > 0 && plan.ServesSite(n.Labels, &hosts.spec), "is an ingress, and sees the public traffic that it serves")
+	add(isIngress && len(policy.PublicPorts(&hosts.spec)) > 0 && plan.ServesSite(n.Labels, &hosts.spec), "is an ingress, "+seesTraffic)
 	return strings.Join(has, ", "), readsSecrets
 }
 
