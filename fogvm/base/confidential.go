@@ -26,14 +26,15 @@ import (
 //
 //   - initcall_blacklist=acpi_init: the host's ACPI code is not measured, and could read the guest's
 //     memory. pci=lastbus=1 finds the devices without it.
-//   - console, 8250, sysrq: the host gets no output, and sends no keys.
+//   - console, 8250, i8042, sysrq: the host gets no output, and sends no keys.
 //   - no-kvmclock, random.*, efi, systemd.*: no clock, seed, variable or credential from the host.
+//   - nopv: the kernel uses none of the hypervisor's shortcuts.
 //   - ia32_emulation=0: a host can inject interrupt 0x80, which would be a system call.
 //   - oops=panic: a kernel that the host has confused does not continue.
 //
 // The other words are those of an ordinary guest.
 const confidentialCommandLine = "quiet panic=-1 rdinit=/init net.ifnames=0 rcupdate.rcu_expedited=1 " +
-	"i8042.noaux i8042.nomux i8042.nopnp i8042.dumbkbd " +
+	"i8042.noaux i8042.nomux i8042.nopnp i8042.dumbkbd i8042.nokbd nopv " +
 	"initcall_blacklist=acpi_init pci=lastbus=1 console=null 8250.nr_uarts=0 sysctl.kernel.sysrq=0 no-kvmclock " +
 	"random.trust_cpu=on random.trust_bootloader=off ia32_emulation=0 oops=panic efi=noruntime systemd.import_credentials=no"
 
@@ -83,7 +84,17 @@ func IsDerivedFrom(b *store.Base, parent cid.Cid) bool {
 	return b.Runtime != nil && strings.HasPrefix(b.Provenance, derivedFrom+parent.String()+";")
 }
 
-const derivedFrom = "derived from "
+// HasStockFirmware reports whether b declares Debian's firmware without the hardening. It catches a base from
+// an older build; only CheckRuntime catches one that lies.
+func HasStockFirmware(b *store.Base) bool {
+	return strings.Contains(b.Provenance, "; "+firmwarePackage) && !strings.Contains(b.Provenance, hardenedTo)
+}
+
+// Words of a provenance.
+const (
+	derivedFrom = "derived from "
+	hardenedTo  = " hardened to sha256 "
+)
 
 func deriveBase(ctx context.Context, o Options, c Confidential, work string) (*store.Base, error) {
 	parent, err := c.Source.Base(ctx, c.Parent)
@@ -123,6 +134,7 @@ func deriveBase(ctx context.Context, o Options, c Confidential, work string) (*s
 		b.Packages = append(b.Packages, deb.Title)
 		b.Provenance += "; " + deb.Title + " sha256 " + deb.SHA256
 	}
+	b.Provenance += p.Hardening
 	if err := p.storeImages(ctx, o, b, agent, work); err != nil {
 		return nil, err
 	}

@@ -2,6 +2,7 @@ package base
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/formthefog/formation/internal/ovmf"
 	"github.com/formthefog/formation/store"
 )
 
@@ -41,6 +43,7 @@ type parts struct {
 	Recipe        string // what they were made from, except the archive's content
 	KernelVersion string
 	Firmware      store.FirmwareSummary
+	Hardening     string // for the provenance
 	ModulesFiles  store.Digest
 	Packages      []debPackage
 
@@ -49,7 +52,7 @@ type parts struct {
 
 // obtainParts returns the parts in dir, after making them if they are missing or do not fit.
 func obtainParts(ctx context.Context, o Options, dir, work, rootfs string, rootfsSum []byte) (*parts, error) {
-	recipe := fmt.Sprintln(rootfsSum, o.Mirror, o.SecurityMirror, kernelPackage, controlModules, diskModules, teeModules, keptModules.String(), droppedModules.String())
+	recipe := fmt.Sprintln(ovmf.Recipe, rootfsSum, o.Mirror, o.SecurityMirror, kernelPackage, controlModules, diskModules, teeModules, keptModules.String(), droppedModules.String())
 	p, manifest := &parts{dir: dir}, filepath.Join(dir, partsFile)
 	if text, err := os.ReadFile(manifest); err == nil && json.Unmarshal(text, p) == nil && p.Recipe == recipe {
 		return p, nil
@@ -93,12 +96,29 @@ func (p *parts) addFirmware(ctx context.Context, o Options, work, keys string) e
 			failures = append(failures, fmt.Errorf("%s: %w", o.Suite, err))
 			continue
 		}
-		if p.Firmware, err = summarizeFirmware(filepath.Join(tree, firmwarePath)); err != nil {
+		if err := p.hardenFirmware(filepath.Join(tree, firmwarePath)); err != nil {
 			return fmt.Errorf("%s of %s cannot start a confidential guest: %w", firmwarePackage, o.Suite, err)
 		}
-		return appendFile(filepath.Join(p.dir, firmwareFile), filepath.Join(tree, firmwarePath))
+		return nil
 	}
 	return fmt.Errorf("cannot download %s from %s:\n%w", firmwarePackage, o.Mirror, errors.Join(failures...))
+}
+
+func (p *parts) hardenFirmware(from string) error {
+	stock, err := os.ReadFile(from)
+	if err != nil {
+		return err
+	}
+	image, err := ovmf.Harden(stock)
+	if err != nil {
+		return err
+	}
+	p.Hardening = fmt.Sprintf("; %s sha256 %x%s%x", filepath.Base(firmwarePath), sha256.Sum256(stock), hardenedTo, sha256.Sum256(image))
+	to := filepath.Join(p.dir, firmwareFile)
+	if err = os.WriteFile(to, image, 0o644); err == nil {
+		p.Firmware, err = summarizeFirmware(to)
+	}
+	return err
 }
 
 func (p *parts) addKernel(ctx context.Context, o Options, work, keys, rootfs string) error {

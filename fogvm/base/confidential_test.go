@@ -11,6 +11,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/ovmf/ovmftest"
 	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/store"
 )
@@ -37,6 +38,20 @@ func TestFirmwareThatChecksNoKernelIsRefused(t *testing.T) {
 	}
 	if summary, err := summarizeFirmware(file); err == nil {
 		t.Errorf("got %+v", summary)
+	}
+}
+
+func TestProvenanceTellsStockFirmware(t *testing.T) {
+	stock, p := filepath.Join(t.TempDir(), "stock"), parts{dir: t.TempDir()}
+	if err := os.WriteFile(stock, ovmftest.Stock(), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := p.hardenFirmware(stock); err == nil {
+		t.Error("an image without the tables for SEV-SNP was accepted")
+	}
+	old := "derived from x; ovmf-amdsev 1 sha256 00"
+	if !HasStockFirmware(&store.Base{Provenance: old}) || HasStockFirmware(&store.Base{Provenance: old + p.Hardening}) {
+		t.Errorf("the hardening is recorded as %q", p.Hardening)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/u-root/u-root/pkg/cpio"
 
 	"github.com/formthefog/formation/internal/attest"
+	"github.com/formthefog/formation/internal/ovmf"
 	"github.com/formthefog/formation/store"
 )
 
@@ -48,6 +49,9 @@ func CheckRuntime(s Source, b *store.Base) error {
 		return fmt.Errorf("%w: %w", ErrUntrue, err)
 	} else if !reflect.DeepEqual(store.FirmwareSummary(firmware), b.Runtime.Firmware) {
 		return fmt.Errorf("%w: another firmware is measured than the one that it contains", ErrUntrue)
+	}
+	if err := ovmf.Check(images[0]); err != nil {
+		return fmt.Errorf("%w: a host could boot what is not measured: %w", ErrUntrue, err)
 	}
 	agent, ok := findAgent(images[2])
 	if sum := sha256.Sum256(agent); !ok || !bytes.Equal(sum[:], b.Runtime.Agent) {

@@ -128,8 +128,8 @@ func TestFirmwareBootsOnlyWhatTheTableNames(t *testing.T) {
 	}{
 		{"shim", offer{"shim": unmeasured}, "K", true},
 		{"option ROM", offer{"rom": optionROM(marker('X', 11))}, "K", true},
-		{"default boot file", offer{`EFI\BOOT\BOOTX64.EFI`: unmeasured, "disk": unmeasured}, "K", false},
-		{"disk and no kernel", offer{"disk": unmeasured, "kernel": nil, "table": nil}, "", false},
+		{"default boot file", offer{`EFI\BOOT\BOOTX64.EFI`: unmeasured, "disk": unmeasured}, "K", true},
+		{"disk and no kernel", offer{"disk": unmeasured, "kernel": nil, "table": nil}, "", true},
 		{"other kernel", offer{"kernel": unmeasured}, "", false},
 		{"other initramfs", offer{"initrd": []byte("other")}, "", false},
 		{"other command line", offer{"cmdline": []byte("quiet x\x00")}, "", false},
@@ -143,7 +143,7 @@ func TestFirmwareBootsOnlyWhatTheTableNames(t *testing.T) {
 				t.Errorf("programs wrote %q, want %q", got, c.want)
 			}
 			if stock != "" && c.stockRuns {
-				if got, _ := boot(t, original, c.offer, "X", 10*honest); !slices.Contains([]byte(got), 'X') {
+				if got, _ := boot(t, original, c.offer, "X", 6*honest); !slices.Contains([]byte(got), 'X') {
 					t.Errorf("without the hardening, programs wrote only %q", got)
 				}
 			}

@@ -117,6 +117,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/attest", "parseWholeReport", "FuzzEvidence", ""},
 	{"internal/attest", "parseCertificate", "FuzzEvidence", ""},
 	{"internal/attest/tdx", "parseQuote", "FuzzQuote", ""},
+	{"internal/ovmf", "readVolume", "FuzzFirmwareVolumes", ""},
 	{"internal/flowlog", "parseRecord", "FuzzRecord", ""},
 	{"cmd/internal/abuse", "ParseAddress", "FuzzParse", ""},
 	{"cmd/internal/abuse", "ParseTime", "FuzzParse", ""},

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/fogvm/base"
 	"github.com/formthefog/formation/internal/verity"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -57,10 +58,14 @@ func computeVerity(ctx context.Context, s *store.Store, image store.Entry) (stor
 	return verity.Root(path)
 }
 
+var errStockFirmware = errors.New("the firmware of that base is not hardened, so a host could boot what is not measured")
+
 // findConfidentialBase returns the confidential sibling of a pack's base, from the store or the swarm.
 func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (cid.Cid, error) {
 	parent, err := p.Store.Base(ctx, root.Base)
 	switch {
+	case err == nil && base.HasStockFirmware(parent):
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "%s: %v", parent.Name, errStockFirmware).Hint("build it again: form base build --confidential")
 	case err != nil || parent.Runtime != nil:
 		return root.Base, err
 	case parent.Arch != "" && parent.Arch != "amd64":
@@ -70,6 +75,9 @@ func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (ci
 	name := parent.Name + ConfidentialSuffix
 	checkFit := func(id cid.Cid) error {
 		b, err := p.Store.Base(ctx, id)
+		if err == nil && base.HasStockFirmware(b) {
+			return errStockFirmware
+		}
 		// The layers of an image do not build on the base's files.
 		if err == nil && (b.Runtime == nil || root.Run.Image == "" && !b.Rootfs.SameFiles(parent.Rootfs)) {
 			return fmt.Errorf("the base of that name was not derived from %s", phrase.ShortCID(root.Base.String()))

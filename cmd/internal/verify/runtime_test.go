@@ -19,13 +19,15 @@ import (
 	"github.com/formthefog/formation/internal/attest"
 	"github.com/formthefog/formation/internal/custody/custodytest"
 	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/ovmf"
+	"github.com/formthefog/formation/internal/ovmf/ovmftest"
 	"github.com/formthefog/formation/internal/verity"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
 )
 
-// smallFirmware has only the tables of OVMF.
-func smallFirmware() []byte {
+// smallFirmware has only the volumes and tables of OVMF.
+func smallFirmware(isHardened bool) []byte {
 	words := func(values ...uint32) []byte { return imagetest.Must(binary.Append(nil, binary.LittleEndian, values)) }
 	entry := func(guid string, data ...[]byte) []byte {
 		body := slices.Concat(data...)
@@ -36,6 +38,9 @@ func smallFirmware() []byte {
 	image := make([]byte, 4096)
 	copy(image, append([]byte("ASEV"), words(28, 1, 1, 0x810000, 4096, 0x10)...))
 	copy(image[len(image)-32-len(footer):], footer)
+	if image = append(ovmftest.Stock(), image...); isHardened {
+		return imagetest.Must(ovmf.Harden(image))
+	}
 	return image
 }
 
@@ -81,6 +86,7 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 		"a false firmware": {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Runtime.Firmware.Digest[0]++ }, chain.Failed, "another firmware"},
 		"a false system":   {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Rootfs.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
 		"a false layer":    {initramfs("agent"), func(_ *store.Base, layer *store.Entry) { layer.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
+		"a stock firmware": {initramfs("agent"), nil, chain.Failed, "not measured"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir, key := t.TempDir(), custodytest.PrivateKey("owner")
@@ -101,10 +107,11 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 				e.Verity = imagetest.Must(verity.Root(write("copy", data)))
 				return e
 			}
+			firmware := smallFirmware(name != "a stock firmware")
 			top, b := layer("layer"), store.Base{
-				Name: "test:1", Firmware: image("firmware", "raw", smallFirmware()), Kernel: image("kernel", "vmlinuz", []byte("kernel")),
+				Name: "test:1", Firmware: image("firmware", "raw", firmware), Kernel: image("kernel", "vmlinuz", []byte("kernel")),
 				Initrd: image("initrd", "cpio", tc.initramfs), Modules: layer("modules"), Rootfs: layer("rootfs"),
-				Runtime: &store.Runtime{CommandLine: base.OwnCommandLine(), Agent: hashOf("agent"), Firmware: store.FirmwareSummary(imagetest.Must(attest.ParseFirmware(smallFirmware())))},
+				Runtime: &store.Runtime{CommandLine: base.OwnCommandLine(), Agent: hashOf("agent"), Firmware: store.FirmwareSummary(imagetest.Must(attest.ParseFirmware(firmware)))},
 			}
 			own := &client.Store{Dir: filepath.Join(dir, "own")}
 			if err := own.Use(t.Context(), func(to *store.Store) error {

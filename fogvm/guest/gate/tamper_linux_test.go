@@ -4,13 +4,11 @@ import (
 	"os"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/custody"
-	"github.com/formthefog/formation/internal/custody/custodytest"
 	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
@@ -145,37 +143,4 @@ func TestChangedLayerEndsTheBoot(t *testing.T) {
 	q, h := s.boot(l)
 	h.awaitStatus(guest.PhaseFailed, "layer 0 is not the one that the owner signed")
 	q.awaitEnd("guest-shutdown")
-}
-
-func TestFirmwareBootsOnlyWhatTheTableNames(t *testing.T) {
-	s := newRareSite(t, serverPack(run.ConfidentialOn))
-	keeper := s.honestLaunch(0)
-	keeper.disks, keeper.node.Start.Launch = nil, custody.KeeperLaunch(s.Network.ID(), custodytest.Key("owner"), s.pack.Base.String())
-	keeper.node.HostData = keeper.node.Start.Launch.HostData()
-	q, h := s.boot(keeper)
-	h.awaitStatus(guest.PhaseReady, "")
-	enough := q.cpuTime() * 5 / 4
-	q.stop(h)
-	lengthen := func(file string) string {
-		s.Must(os.WriteFile(s.path("changed"), append(s.readFile(file), 0, 0, 0, 0), 0o600))
-		return s.path("changed")
-	}
-	for name, change := range map[string]func(*launch){
-		"kernel":       func(l *launch) { l.kernel = lengthen(l.kernel) },
-		"initramfs":    func(l *launch) { l.initrd = lengthen(l.initrd) },
-		"command line": func(l *launch) { l.commandLine += " x" },
-		"no table":     func(l *launch) { l.table = nil },
-	} {
-		l := keeper
-		change(&l)
-		q := s.start(l)
-		// The firmware spins, or finds nothing to boot and idles.
-		for end := time.Now().Add(3 * enough); q.cpuTime() < enough && time.Now().Before(end) && len(q.reason) == 0; {
-			s.Must(q.port.SetReadDeadline(time.Now().Add(100 * time.Millisecond)))
-			if n, _ := q.port.Read(make([]byte, 1)); n > 0 {
-				t.Fatalf("%s: the guest has booted", name)
-			}
-		}
-		q.kill()
-	}
 }
