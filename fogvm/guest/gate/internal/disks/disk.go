@@ -3,7 +3,7 @@
 // A layer is read through dm-verity. A writable disk begins with 64 KiB for two copies of its sealed
 // custody.DiskHeader. The rest is btrfs with SHA-256 checksums, under aes-xts-plain64 with sectors of 4 KiB.
 //
-// The package formats only a disk that is empty, one whose format was interrupted, and the root disk of a
+// The package formats only a disk that is empty, one whose format was interrupted, and the scratch disk of a
 // locked release. It does not guarantee that all blocks of a disk come from one history: btrfs links its
 // nodes by generation, and not by hash.
 package disks
@@ -43,6 +43,8 @@ const (
 	superMagicAt    = 0x40
 	superGeneration = 0x48
 )
+
+var errNotScratch = errors.New("it has the files of an earlier release, which a locked release would erase; ship it again with --new-disk")
 
 // Disk is a writable disk that the guest has accepted.
 type Disk struct {
@@ -105,14 +107,15 @@ func (d *Disk) readState() error {
 			return err
 		}
 	}
-	if !isBlank {
-		if err := d.openHeader(start); err != nil {
-			return err
-		}
-	}
-	if isBlank || d.isScratch {
+	if isBlank {
 		d.header, d.found, d.needsSeal = custody.NewDiskHeader(), custody.FoundDisk{Blank: true}, !d.isScratch
 		return nil
+	}
+	if d.isScratch {
+		return errNotScratch
+	}
+	if err := d.openHeader(start); err != nil {
+		return err
 	}
 	d.found.Generation, err = readGeneration(start[headerArea+superOffset:][:sectorSize], d.header)
 	return err

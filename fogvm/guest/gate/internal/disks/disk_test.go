@@ -111,3 +111,17 @@ func TestLockedRootDiskGetsANewKeyAtEachBoot(t *testing.T) {
 		t.Error("the second boot can read the disk of the first")
 	}
 }
+
+func TestOnlyAScratchDiskIsFormattedWhenLockingChanges(t *testing.T) {
+	for _, c := range []struct {
+		from, to string
+		err      error
+	}{{run.ConfidentialOn, run.ConfidentialLocked, errNotScratch}, {run.ConfidentialLocked, run.ConfidentialOn, nil}} {
+		b := newBench(t, c.from)
+		b.Must(b.format(custody.RootDisk).seal())
+		b.Change(func(s *crdt.Spec) { s.Pack = b.NewPack("first", "runtime", c.to) })
+		if d, err := b.inspect(0, custody.RootDisk); !errors.Is(err, c.err) || err == nil && !d.found.Blank {
+			t.Errorf("from %s to %s: %v", c.from, c.to, err)
+		}
+	}
+}
