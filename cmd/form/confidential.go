@@ -19,7 +19,7 @@ import (
 
 // addGrantFlags adds the flags that say which guests get the key of a confidential instance.
 func addGrantFlags(f *pflag.FlagSet, o *grant.Options) {
-	f.BoolFunc("allow-simulated", "confidential: also accept simulated processors, which leaves the instance UNPROTECTED; =false takes that back", func(text string) error {
+	f.BoolFunc("allow-simulated", "confidential: also accept simulated processors, which leaves the instance UNPROTECTED for good; only for a new instance", func(text string) error {
 		allow, err := strconv.ParseBool(text)
 		o.Simulated = &allow
 		return err

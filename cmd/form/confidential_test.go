@@ -38,11 +38,13 @@ func TestConfidentialShipNeedsHardwareAndHosts(t *testing.T) {
 	if now := h.spec(id); now.Generation != before.Generation || now.Labels[plan.TEELabel] != "" {
 		t.Errorf("generation %d, was %d; labels %v", now.Generation, before.Generation, now.Labels)
 	}
-	h.expect(0, "manage update db --allow-simulated=false --plain-peer web --min-firmware milan=1.2.3.0x10", "may have kept its key")
-	if s := h.spec(id); s.Grant.Simulated || s.Labels[plan.TEELabel] != plan.TEESNP || s.Disk != before.Disk || s.Recreate != before.Recreate {
+	h.expect(api.ExitUsage, "manage update db --allow-simulated=false", "cannot change", "another --name")
+	h.expect(api.ExitUsage, "ship --allow-simulated=false "+h.pack, "cannot change")
+	h.expect(0, "manage update db --plain-peer web --min-firmware milan=1.2.3.0x10 --min-firmware genoa=255.255.255.255")
+	if s := h.spec(id); !s.Grant.Simulated || s.Disk != before.Disk || s.Recreate != before.Recreate {
 		t.Errorf("after the update: %+v", s)
 	}
-	h.expect(0, "manage inspect db", "Milan=1.2.3.16", "web", "neither its data nor its secrets")
+	h.expect(0, "manage inspect db", "Milan=1.2.3.16", "web", "a host can forge evidence")
 	h.expect(api.ExitFailed, "ship "+h.pack+" --env A=1", "db/0 on", "does not get its key", "--min-firmware")
 }
 
@@ -150,8 +152,8 @@ func TestALyingNodeGetsNothingInTheClear(t *testing.T) {
 	beforeDeletion := api.Statements{Statements: h.daemon.OwnerStatements(owner)}
 	h.expect(0, "rm db --yes")
 	otherID, id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1}), h.ship()
-	whileSimulated := api.Statements{Statements: h.daemon.OwnerStatements(owner)}
-	h.expect(0, "manage update db --allow-simulated=false")
+	beforeUpdate := api.Statements{Statements: h.daemon.OwnerStatements(owner)}
+	h.expect(0, "manage update db --plain-peer web")
 	as := func(id string) []api.Instance {
 		return []api.Instance{{ID: id, Name: "db", Owner: owner, Replicas: []api.Replica{{Node: stmt.KeyOf(testKey(9)), Phase: "running", Ready: true}}}}
 	}
@@ -167,7 +169,7 @@ func TestALyingNodeGetsNothingInTheClear(t *testing.T) {
 	}
 	h.lie(map[string]any{"/instances": []api.Instance{}, "/statements": api.Statements{}})
 	h.expect(api.ExitNotAllowed, "ship --secret KEY "+ordinary, "neither that instance nor its deletion")
-	h.lie(map[string]any{"/statements": whileSimulated})
+	h.lie(map[string]any{"/statements": beforeUpdate})
 	h.expect(api.ExitFailed, "manage restart db", "older state")
 	h.lie(map[string]any{"/instances": as(id)}) // it omits that db is confidential
 	h.expect(0, "manage exec db -- x", hunter)

@@ -189,8 +189,7 @@ func TestEvidenceCountsForBothGrantedReleases(t *testing.T) {
 }
 
 func TestSimulatedEvidenceCountsOnlyIfTheOwnerAsksAndIsNamed(t *testing.T) {
-	w := New(t, run.ConfidentialOn)
-	w.Change(func(s *crdt.Spec) { s.Grant = new(*s.Grant); s.Grant.Simulated = true })
+	w := NewSimulated(t, run.ConfidentialOn)
 	r := byHost(useSimulation)(w)
 	if got, err := (custody.Verifier{View: w.State.View()}).Verify(r.Instance, r.Evidence, r.Roots); err != nil || !got.Simulated {
 		t.Errorf("%+v, %v", got.Facts, err)

@@ -191,12 +191,8 @@ func noteGrant(ctx context.Context, before, after crdt.Spec) {
 		progress.Warn(ctx, KindConfidential, "%s is confidential, but its hosts can read its pack, and every member can read its settings and --env values\n"+
 			"hint: keep private values in secrets: form secret set %[1]s KEY", after.Name)
 	}
-	switch {
-	case after.Grant.Simulated && before.ID == "", after.Grant.Simulated && !before.Grant.Simulated:
+	if after.Grant.Simulated && before.ID == "" {
 		progress.Warn(ctx, KindConfidential, "%s is %s", after.Name, Unprotected)
-	case !after.Grant.Simulated && before.ID != "" && before.Grant.Simulated:
-		progress.Warn(ctx, KindConfidential, "%s now runs only on AMD SEV-SNP, but its hosts may have kept its key from the time when it was UNPROTECTED\n"+
-			"hint: to be safe, ship a new instance with new secrets, and copy the files with form cp", after.Name)
 	}
 }
 

@@ -7,6 +7,7 @@ package grant
 import (
 	"bytes"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -121,6 +122,9 @@ func (o Options) Apply(g *crdt.Grant) (*crdt.Grant, error) {
 	next := *g
 	if o.Simulated != nil {
 		next.Simulated = *o.Simulated
+	}
+	if next.Simulated != g.Simulated && !g.Key.IsZero() { // the instance exists
+		return nil, errors.New("--allow-simulated cannot change, because a host that has once got the key keeps it; ship a new instance with another --name, and copy the files with form cp")
 	}
 	next.Firmware = map[string]crdt.FirmwareLevels{}
 	maps.Copy(next.Firmware, g.Firmware)

@@ -16,7 +16,8 @@ import (
 type Grant struct {
 	// Key is the public half of the instance's key; see package instancekey. Author.Create sets it.
 	Key stmt.Key `cbor:"key" json:"key"`
-	// Simulated accepts the evidence of simulated processors, which every host can forge.
+	// Simulated accepts the evidence of simulated processors, which every host can forge. It never changes: a host
+	// that has once got the key keeps it.
 	Simulated bool `cbor:"simulated,omitempty" json:"simulated,omitempty"`
 	// Time is when the owner last signed the grant, in Unix seconds. Guests have no true clock, so they
 	// judge certificates at this time, and believe no earlier one.
@@ -121,6 +122,8 @@ func checkGrantStays(old, now *Spec) error {
 		return fmt.Errorf("%w: an instance is confidential from its creation, or never", ErrInvalid)
 	case old.Grant != nil && old.Grant.Key != now.Grant.Key:
 		return fmt.Errorf("%w: the key of a confidential instance cannot change", ErrInvalid)
+	case old.Grant != nil && old.Grant.Simulated != now.Grant.Simulated:
+		return fmt.Errorf("%w: an instance accepts simulated processors from its creation, or never", ErrInvalid)
 	}
 	return nil
 }

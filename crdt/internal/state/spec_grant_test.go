@@ -46,6 +46,7 @@ func TestOnlyTheOwnerChangesAGrantAndNobodyRemovesIt(t *testing.T) {
 	}{
 		"removed":     {id, func(s *Spec) { s.Grant = nil }},
 		"another key": {id, func(s *Spec) { s.Grant = &Grant{Key: pub("n1")} }},
+		"simulation":  {id, func(s *Spec) { s.Grant = new(*s.Grant); s.Grant.Simulated = !s.Grant.Simulated }},
 		"added later": {plain, func(s *Spec) { s.Grant = &Grant{Key: pub("n1")} }},
 	} {
 		if _, err := olga.Set(x.id, x.change); !errors.Is(err, ErrInvalid) {

@@ -45,6 +45,7 @@ type World struct {
 	Author    *crdt.Author
 	Processor *simulated.Processor
 	roots     map[string]custody.Roots // by the CID of a pack
+	simulates bool
 }
 
 // Must ends the test if err is not nil.
@@ -56,8 +57,13 @@ func (w *World) Must(err error) {
 }
 
 // New returns a World. confidential is the pack's setting, such as run.ConfidentialOn.
-func New(t testing.TB, confidential string) *World {
-	w := &World{TB: t, Network: custody.Network{Name: "test", Root: Key("root")}, roots: map[string]custody.Roots{}}
+func New(t testing.TB, confidential string) *World { return newWorld(t, confidential, false) }
+
+// NewSimulated is New with grants that also accept simulated processors.
+func NewSimulated(t testing.TB, confidential string) *World { return newWorld(t, confidential, true) }
+
+func newWorld(t testing.TB, confidential string, simulates bool) *World {
+	w := &World{TB: t, simulates: simulates, Network: custody.Network{Name: "test", Root: Key("root")}, roots: map[string]custody.Roots{}}
 	w.State = crdt.NewState(w.Network.ID(), w.Network.Root, crdt.NewModel())
 	w.Member(stmt.MemberBody{Key: Key("owner"), Role: stmt.RoleOwner})
 	for _, node := range []string{"n1", "n2", "n3", "stranger"} {
@@ -76,7 +82,7 @@ func New(t testing.TB, confidential string) *World {
 func (w *World) Create(name, pack string) string {
 	hosts := []stmt.Key{Key("n1"), Key("n2"), Key("n3")}
 	id, raws, err := w.Author.Create(crdt.Spec{
-		Name: name, Pack: pack, Replicas: 2, Operators: hosts, Voters: hosts, Replicate: crdt.ReplicateSync, Grant: custody.NewGrant(1_800_000_000, false),
+		Name: name, Pack: pack, Replicas: 2, Operators: hosts, Voters: hosts, Replicate: crdt.ReplicateSync, Grant: custody.NewGrant(1_800_000_000, w.simulates),
 	})
 	w.Apply(raws, err)
 	return id

@@ -136,7 +136,6 @@ func TestTheConclusionFollowsTheProtection(t *testing.T) {
 	if markedErr != nil || oldErr != nil || expiredErr != nil {
 		t.Fatal(markedErr, oldErr, expiredErr)
 	}
-	simulation := func(g *crdt.Grant) { g.Simulated = true }
 	lowLevels := func(g *crdt.Grant) { g.Firmware = map[string]crdt.FirmwareLevels{"Genoa": {}} }
 	milan := func(g *crdt.Grant) {
 		g.Firmware = map[string]crdt.FirmwareLevels{"Genoa": g.Firmware["Genoa"], "Milan": g.Firmware["Genoa"]}
@@ -153,8 +152,8 @@ func TestTheConclusionFollowsTheProtection(t *testing.T) {
 		"confidential":         {run.ConfidentialOn, nil, hardware, OK, ProtectionConfidential, OK, "can still log in"},
 		"locked":               {run.ConfidentialLocked, nil, hardware, OK, ProtectionLocked, OK, "can still read the volumes"},
 		"an unknown runtime":   {run.ConfidentialLocked, nil, hardware, Unchecked, ProtectionUnchecked, OK, "runtime is unchecked"},
-		"simulated":            {run.ConfidentialLocked, simulation, marked, OK, ProtectionSimulated, Unprotected, "UNPROTECTED"},
-		"simulation allowed":   {run.ConfidentialLocked, simulation, hardware, OK, ProtectionSimulated, OK, "UNPROTECTED"},
+		"simulated":            {run.ConfidentialLocked, nil, marked, OK, ProtectionSimulated, Unprotected, "UNPROTECTED"},
+		"simulation allowed":   {run.ConfidentialLocked, nil, hardware, OK, ProtectionSimulated, OK, "UNPROTECTED"},
 		"Milan allowed":        {run.ConfidentialLocked, milan, hardware, OK, ProtectionWeak, OK, "may be broken"},
 		"old firmware allowed": {run.ConfidentialLocked, lowLevels, hardware, OK, ProtectionWeak, OK, "may be broken"},
 		"old firmware":         {run.ConfidentialLocked, lowLevels, old, OK, ProtectionWeak, Weak, "may be broken"},
@@ -162,6 +161,9 @@ func TestTheConclusionFollowsTheProtection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newConfidentialWorld(t, tc.mode)
+			if tc.want == ProtectionSimulated {
+				w.World = custodytest.NewSimulated(t, tc.mode)
+			}
 			if tc.grant != nil {
 				w.changeGrant(tc.grant)
 			}
