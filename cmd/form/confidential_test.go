@@ -74,6 +74,20 @@ func TestOwnerReachesAConfidentialGuestPastItsHost(t *testing.T) {
 	}))
 }
 
+func TestALockedReleaseRefusesBundledVariables(t *testing.T) {
+	h := newTEEHome(t)
+	file, locked := filepath.Join(h.dir, "env"), h.putPack(settings.ConfidentialLocked)
+	var lines []string
+	for n := range crdt.MaxSecrets + 1 {
+		lines = append(lines, strings.Repeat("V", n%8+1)+string(rune('A'+n/8))+"=1")
+	}
+	must(t, os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o600))
+	ship := "ship --allow-simulated --on any --env-file " + file + " "
+	h.expect(api.ExitUsage, ship+locked, "cannot be locked")
+	h.expect(0, ship+h.pack)
+	h.expect(api.ExitUsage, "ship "+locked, "cannot be locked")
+}
+
 func TestConfidentialDataComesBack(t *testing.T) {
 	h := newTEEHome(t)
 	id := h.ship()

@@ -148,12 +148,19 @@ func TestALockedGuestGetsOnlyTheVariablesOfItsLaunch(t *testing.T) {
 	w.AskOwner(g)
 	w.SetSecret("LD_PRELOAD", "/data/spy.so", true)
 	w.SetSecret("file", "2", false)
+	w.SetSecret(run.VariablesSecret(0), "any names", true)
+	w.SetSecret(run.PrivateSecret("0123456789abcdef", 0), "any paths", false)
 	if tell(w, g, w.News()); secretsOf(w, g) != "TOKEN=1 file=2 " {
 		t.Errorf("the guest has %q", secretsOf(w, g))
 	}
 	w.AskOwner(late)
 	if _, err := late.Unlocked(); !errors.Is(err, custody.ErrNotGranted) {
 		t.Errorf("a launch that omits a variable: %v", err)
+	}
+	bundled := w.Launch(w.ReplicaHost("n1", 0))
+	w.AskOwner(bundled)
+	if u, err := bundled.Unlocked(); u != nil || err == nil {
+		t.Errorf("a launch with a bundle of variables: %v", err)
 	}
 }
 

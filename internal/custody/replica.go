@@ -62,6 +62,8 @@ func (g *Guest) tryUnlock() {
 		g.failure = err
 	} else if !slices.Equal(l.Variables, ReplicaLaunch(view, &u.Spec, u.Pack, l.Slot).Variables) {
 		g.failure = fmt.Errorf("%w: it has other secret variables", ErrNotGranted)
+	} else if slices.ContainsFunc(l.Variables, run.IsVariablesSecret) {
+		g.failure = errors.New("a locked release cannot have bundled variables, because its visitors would not see their names; set each with form secret set --env")
 	} else {
 		g.unlocked = u
 	}
@@ -89,7 +91,8 @@ type Secret struct {
 	Frame seal.Frame
 }
 
-// Secrets returns the current secrets of an unlocked replica. A locked one gets only the variables of its launch.
+// Secrets returns the current secrets of an unlocked replica. A locked one gets only the variables of its launch,
+// and no private files of a commit.
 func (g *Guest) Secrets() (all []Secret, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -102,7 +105,7 @@ func (g *Guest) Secrets() (all []Secret, err error) {
 		return nil, err
 	}
 	for _, s := range view.Secrets(u.Launch.Instance) {
-		if s.Name == crdt.BackupsSecret || u.IsLocked() && s.Env && !slices.Contains(u.Launch.Variables, s.Name) {
+		if s.Name == crdt.BackupsSecret || u.IsLocked() && (s.Env && !slices.Contains(u.Launch.Variables, s.Name) || run.PrivateArchiveOf(s.Name) != "") {
 			continue
 		}
 		frame, err := seal.Open(identity, s.Box, s.Sum)

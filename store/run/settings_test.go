@@ -41,3 +41,11 @@ func TestPairs(t *testing.T) {
 		t.Errorf("%q", got)
 	}
 }
+
+func TestALockedReleaseHasNoPrivateFiles(t *testing.T) {
+	for mode, ok := range map[string]bool{"": true, ConfidentialOn: true, ConfidentialLocked: false} {
+		if err := (Settings{Confidential: mode, PrivateFiles: "0123456789abcdef"}).Check(); (err == nil) != ok {
+			t.Errorf("%q: %v", mode, err)
+		}
+	}
+}

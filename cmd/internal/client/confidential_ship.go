@@ -106,6 +106,21 @@ func isLocked(root *store.Root) bool {
 	return root != nil && root.Run.Confidential == storerun.ConfidentialLocked
 }
 
+// refuseHiddenVariables refuses a locked release with bundled variables, on which its guests would not boot.
+func (p *ShipPlan) refuseHiddenVariables(name string) error {
+	given, obsolete := p.request.Secrets, obsoleteSecrets(p.had, p.request.Secrets)
+	isBundled := slices.ContainsFunc(given, func(s Secret) bool { return s.Env && !s.Remove && storerun.IsVariablesSecret(s.Name) }) ||
+		slices.ContainsFunc(p.had, func(s crdt.Secret) bool {
+			return s.Env && storerun.IsVariablesSecret(s.Name) && !slices.Contains(obsolete, s.Name)
+		})
+	if !isBundled || !isLocked(p.Root) {
+		return nil
+	}
+	return usererr.Errorf(api.ExitUsage, "%s cannot be locked: its visitors must see the name of each variable, and those from a compose file or a long --env-file are hidden; nothing was changed", name).
+		Hint("leave out locked, or ship it from a Formfile under a new name, with --secret-env NAME for each private variable").
+		Hint("in a compose file, environment, env_file and secrets all need hidden variables")
+}
+
 func hintCopyFiles(e *usererr.Error, name string) error {
 	return e.Hint("to move its data, ship a new instance with --name %s-new, and copy the files: form cp %[1]s:PATH DIR, then form cp DIR %[1]s-new:PATH", name)
 }

@@ -273,7 +273,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		warnMixed(ctx, name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")
 	}
 	restart, err := c.planSecrets(ctx, p, au)
-	if err != nil {
+	if err = cmp.Or(err, p.refuseHiddenVariables(name)); err != nil {
 		return err
 	}
 	warnNoPrivateFiles(ctx, name, p)
