@@ -49,6 +49,9 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err := makeWorkdir(dir, acc); err != nil {
 		return fmt.Errorf("workdir: %w", err)
 	}
+	if err := a.volumes.allowLinks(); err != nil {
+		return fmt.Errorf("allow links in the volumes: %w", err)
+	}
 	cmd := command{argv: cfg.Entrypoint, dir: dir, as: acc, image: cfg.Image != ""}
 	diag := &diagnoser{memory: a.memory, ports: cfg.exposedTCP(), sshPID: a.sshPID, cpuAt: time.Now()}
 	if cmd.image {

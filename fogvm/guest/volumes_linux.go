@@ -47,11 +47,26 @@ func (v volumes) mountAll(list []run.Volume, data run.Data, flags uintptr) error
 }
 
 // volumeFlags returns the mount flags of the volumes. A locked release runs only the programs of its pack.
+// Until allowLinks, the kernel also follows no link in its volumes: an earlier release may have planted one, to
+// turn a write or a mount of the agent against the pack's files.
 func volumeFlags(s run.Settings) uintptr {
 	if s.Confidential == run.ConfidentialLocked {
-		return unix.MS_NOEXEC | unix.MS_NOSUID | unix.MS_NODEV
+		return unix.MS_NOEXEC | unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOSYMFOLLOW
 	}
 	return 0
+}
+
+// allowLinks lets the app follow the links in its volumes. The agent must have made all files and mounts.
+func (v volumes) allowLinks() error {
+	const followsNoLinks = 0x2000 // ST_NOSYMFOLLOW
+	var st unix.Statfs_t
+	if unix.Statfs(v.home, &st) != nil || st.Flags&followsNoLinks == 0 { // no volumes, or not locked
+		return nil
+	}
+	return errors.Join(
+		unix.MountSetattr(unix.AT_FDCWD, v.root, unix.AT_RECURSIVE, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_NOSYMFOLLOW}),
+		unix.MountSetattr(unix.AT_FDCWD, v.home, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSYMFOLLOW}),
+	)
 }
 
 func (v volumes) mountDisk(flags uintptr) error {
@@ -146,7 +161,9 @@ func (v volumes) ensureFolder(one run.Volume) (string, error) {
 
 func (v volumes) ensureFolderFrom(one run.Volume, from string) (string, error) {
 	folder := filepath.Join(v.home, one.Folder())
-	if _, err := os.Stat(folder); !errors.Is(err, fs.ErrNotExist) {
+	if info, err := os.Stat(folder); errors.Is(err, unix.ELOOP) || err == nil && !info.IsDir() {
+		return "", errors.New("the volume disk has a link or a file in place of its folder")
+	} else if !errors.Is(err, fs.ErrNotExist) {
 		return folder, err
 	}
 	part := filepath.Join(v.home, fillingPrefix+one.Folder())

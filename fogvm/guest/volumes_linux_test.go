@@ -1,11 +1,14 @@
 package guest
 
 import (
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/store/run"
 )
@@ -113,6 +116,59 @@ func TestRestoredFoldersReplaceVolumes(t *testing.T) {
 			hasText(t, "new a", v.home, a, "x")
 			hasText(t, "new b", v.home, b, "x")
 			hasText(t, "old a", v.home, replacedFolder, a, "x")
+		}
+	}
+}
+
+// The test's thread has mounts of its own, with a tmpfs as the volume disk.
+func TestALockedGuestFollowsNoLinksInItsVolumesBeforeItsAppStarts(t *testing.T) {
+	skipUnlessRoot(t)
+	outer, inner := run.Volume{Path: "/data"}, run.Volume{Path: "/data/inner"}
+	mount := func(v volumes) error { return v.mountFolders([]run.Volume{outer, inner}, run.Data{}) }
+	for link, use := range map[string]func(volumes) error{
+		outer.Folder():                 mount,
+		outer.Folder() + "/inner":      mount,
+		unownedPrefix + outer.Folder(): mount,
+		restoredFolder:                 volumes.finishRestore,
+		outer.Folder() + "/of-the-app": nil,
+	} {
+		v := volumesAt(t)
+		target := filepath.Join(v.root, "etc")
+		if link == unownedPrefix+outer.Folder() {
+			target += "/x"
+		}
+		isSupported := true
+		check(t, onOwnThread(func() error {
+			if unix.Unshare(unix.CLONE_NEWNS) != nil || unix.MountSetattr(unix.AT_FDCWD, "/", unix.AT_RECURSIVE, &unix.MountAttr{Propagation: unix.MS_PRIVATE}) != nil {
+				isSupported = false
+				return nil
+			}
+			at := filepath.Join(v.home, link)
+			if err := errors.Join(
+				mountAt("tmpfs", v.root, "tmpfs", 0, ""), mountAt("tmpfs", v.home, "tmpfs", volumeFlags(run.Settings{Confidential: run.ConfidentialLocked}), ""),
+				replaceFile(v.root+"/etc/x", "of the pack", 0o644), os.MkdirAll(filepath.Dir(at), 0o755), os.Symlink(target, at),
+			); err != nil {
+				return err
+			}
+			if err := mountAt("tmpfs", "/run", "tmpfs", 0, ""); err != nil { // for volumesList
+				return err
+			}
+			if err := os.MkdirAll(filepath.Dir(volumesList), 0o755); err != nil {
+				return err
+			}
+			if use == nil {
+				err := errors.Join(mount(v), v.allowLinks())
+				hasText(t, "of the pack", v.root, "data/of-the-app/x")
+				return err
+			}
+			if use(v) == nil {
+				t.Errorf("the link %s was followed", link)
+			}
+			hasText(t, "of the pack", v.root, "etc/x")
+			return nil
+		}))
+		if !isSupported {
+			t.Skip("the test needs mounts of its own, and Linux 5.14")
 		}
 	}
 }
