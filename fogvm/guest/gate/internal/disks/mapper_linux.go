@@ -30,6 +30,9 @@ func AwaitDevice(prefix string, limit time.Duration) (string, error) {
 }
 
 // MapLayers puts each layer under dm-verity, and mounts the base's two at the folder base.
+//
+// From then on, a wrong or unreadable block stops the kernel. If it only failed a read, the host could choose
+// which files of the pack a program sees.
 func MapLayers(layers []Layer, base string, limit time.Duration) error {
 	trees, err := AwaitDevice(guest.TreesSerial, limit)
 	if err != nil {
@@ -50,6 +53,9 @@ func MapLayers(layers []Layer, base string, limit time.Duration) error {
 		}
 		if err != nil {
 			return fmt.Errorf("layer %d is not the one that the owner signed: %w", i, err)
+		}
+		if _, err := loadTable(l.Serial, "verity", table+" 2 panic_on_corruption panic_on_error", l.Blocks*block, unix.DM_READONLY_FLAG); err != nil {
+			return fmt.Errorf("layer %d: %w", i, err)
 		}
 		lowers = append(lowers, at)
 	}
@@ -72,6 +78,11 @@ func mountAt(source, at, kind string, flags uintptr, options string) error {
 // mapDevice creates a device of the device mapper with one target, and returns its path. go-dmverity would
 // make every device read-only.
 func mapDevice(serial, target, table string, size int64, flags uint32) (string, error) {
+	return loadTable(serial, target, table, size, flags, unix.DM_DEV_CREATE)
+}
+
+// loadTable gives a device a new table, after the requests in first.
+func loadTable(serial, target, table string, size int64, flags uint32, first ...uintptr) (string, error) {
 	control, err := os.OpenFile("/dev/mapper/control", os.O_RDWR, 0)
 	if err != nil {
 		return "", err
@@ -82,13 +93,15 @@ func mapDevice(serial, target, table string, size int64, flags uint32) (string, 
 		target unix.DmTargetSpec
 		table  [512]byte
 	}
-	for _, request := range []uintptr{unix.DM_DEV_CREATE, unix.DM_TABLE_LOAD, unix.DM_DEV_SUSPEND} { // the last one resumes
+	for _, request := range append(first, unix.DM_TABLE_LOAD, unix.DM_DEV_SUSPEND) { // the last one resumes
 		message.DmIoctl = unix.DmIoctl{Version: [3]uint32{unix.DM_VERSION_MAJOR}, Data_size: uint32(unsafe.Sizeof(message)), Data_start: unix.SizeofDmIoctl}
 		copy(message.Name[:], guest.MappedPrefix+serial)
 		if request == unix.DM_TABLE_LOAD {
 			message.Target_count, message.Flags, message.target.Length = 1, unix.DM_SECURE_DATA_FLAG|flags, uint64(size/512)
 			copy(message.target.Target_type[:], target)
 			copy(message.table[:], table)
+		} else if request == unix.DM_DEV_SUSPEND {
+			message.Flags = unix.DM_SKIP_LOCKFS_FLAG
 		}
 		if err := ioctl(control, request, unsafe.Pointer(&message)); err != nil {
 			return "", fmt.Errorf("set up dm-%s: %w", target, err)
