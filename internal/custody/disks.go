@@ -2,6 +2,8 @@ package custody
 
 import (
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -31,7 +34,7 @@ type DiskHeader struct {
 const diskMagic = "formation disk 1"
 
 // SealedHeaderSize is the size of a DiskHeader on the disk.
-const SealedHeaderSize = len(diskMagic) + chacha20poly1305.NonceSizeX + 64 + 32 + chacha20poly1305.Overhead
+const SealedHeaderSize = len(diskMagic) + chacha20poly1305.NonceSizeX + 64 + 32 + useSize + chacha20poly1305.Overhead
 
 // NewDiskHeader returns the header of a new disk.
 func NewDiskHeader() (h DiskHeader) {
@@ -40,16 +43,36 @@ func NewDiskHeader() (h DiskHeader) {
 	return h
 }
 
+// diskUse is sealed with a header. It keeps a root disk that the owner has discarded from coming back under the
+// name of its successor. It is zero for volumes, which have no name.
+type diskUse struct {
+	name    [32]byte // the hash of the disk's name
+	rewinds uint64   // of the slot's grant
+}
+
+const useSize = 32 + 8
+
+func (u *Unlocked) useOf(role DiskRole) diskUse {
+	if role != RootDisk {
+		return diskUse{}
+	}
+	return diskUse{sha256.Sum256([]byte(plan.Incarnation(&u.Spec, u.Spec.Pack))), u.Spec.Grant.Slot(u.Launch.Slot).Rewinds}
+}
+
 // SealHeader encrypts a header for one disk of the replica's slot.
 func (u *Unlocked) SealHeader(h DiskHeader, role DiskRole) []byte {
-	return append([]byte(diskMagic), wrap(u.Key.Disks(u.Launch.Slot), append(h.Key[:], h.ID[:]...), string(role))...)
+	use := u.useOf(role)
+	plain := binary.BigEndian.AppendUint64(slices.Concat(h.Key[:], h.ID[:], use.name[:]), use.rewinds)
+	return append([]byte(diskMagic), wrap(u.Key.Disks(u.Launch.Slot), plain, string(role))...)
 }
 
 // ErrForeignDisk means that a disk is not the replica's, or that its header is damaged.
 var ErrForeignDisk = errors.New("the disk does not belong to this replica, or its header is damaged")
 
 // OpenHeader decrypts a header. inherited is true if it comes from the instance or slot that the grant names as
-// the former one. The guest must then seal it again, after AcceptDisk.
+// the former one, or from a root disk of another name. The guest must then seal it again, after AcceptDisk.
+//
+// A root disk of another name gives ErrOlderDisk, unless the owner has allowed an older disk since it was sealed.
 func (g *Guest) OpenHeader(sealed []byte, role DiskRole) (h DiskHeader, inherited bool, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -62,7 +85,11 @@ func (g *Guest) OpenHeader(sealed []byte, role DiskRole) (h DiskHeader, inherite
 	}
 	sealed, slot := sealed[len(diskMagic):], u.Launch.Slot
 	plain, opened := unwrap(u.Key.Disks(slot), sealed, string(role))
-	if spec, err := confidentialSpec(g.known.state.View(), u.Launch.Instance); !opened && err == nil {
+	spec, err := confidentialSpec(g.known.state.View(), u.Launch.Instance)
+	if err != nil {
+		return h, false, err
+	}
+	if !opened {
 		for _, former := range InheritedKeys(spec.Grant, u.Key, slot) {
 			if plain, inherited = unwrap(former, sealed, string(role)); inherited {
 				break
@@ -71,6 +98,12 @@ func (g *Guest) OpenHeader(sealed []byte, role DiskRole) (h DiskHeader, inherite
 	}
 	if !opened && !inherited {
 		return h, false, ErrForeignDisk
+	}
+	use := diskUse{[32]byte(plain[64+32:]), binary.BigEndian.Uint64(plain[64+32+32:])}
+	if opened && use.name != u.useOf(role).name {
+		if inherited = use.rewinds < spec.Grant.Slot(slot).Rewinds; !inherited {
+			return h, false, fmt.Errorf("%w: the owner has replaced it with a new one", ErrOlderDisk)
+		}
 	}
 	return DiskHeader{Key: [64]byte(plain), ID: stmt.ID(plain[64:])}, inherited, nil
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/custody"
 	. "github.com/formthefog/formation/internal/custody/custodytest"
@@ -159,6 +160,35 @@ func TestASlotStillOpensWhatItInheritedEarlier(t *testing.T) {
 	for n, raw := range sealed {
 		if got, inherited, err := g.OpenHeader(raw, custody.VolumesDisk); err != nil || !inherited || got != header {
 			t.Errorf("header %d: inherited %t, %v", n, inherited, err)
+		}
+	}
+}
+
+func TestADiscardedRootDiskComesBackOnlyIfTheOwnerAsks(t *testing.T) {
+	w := New(t, run.ConfidentialOn)
+	w.Change(func(s *crdt.Spec) { s.NameDisk("first"); s.Recreate++; s.Grant = custody.Rewind(s.Grant, 0) })
+	_, u := startReplica(w, 0)
+	name, header := plan.Incarnation(&u.Spec, u.Spec.Pack), custody.NewDiskHeader()
+	root, volumes := u.SealHeader(header, custody.RootDisk), u.SealHeader(header, custody.VolumesDisk)
+	for _, step := range []struct {
+		name      string
+		change    func(*crdt.Spec)
+		inherited bool
+		err       error
+	}{
+		{"a release that keeps it", func(s *crdt.Spec) { s.Pack = w.NewPack("second", "runtime", run.ConfidentialOn) }, false, nil},
+		{"recreated", func(s *crdt.Spec) { s.Recreate++ }, false, custody.ErrOlderDisk},
+		{"a new disk", func(s *crdt.Spec) { s.NameDisk("second") }, false, custody.ErrOlderDisk},
+		{"a rollback", func(s *crdt.Spec) { s.NameDisk(name) }, false, nil},
+		{"a restore under a new name", func(s *crdt.Spec) { s.NameDisk("third"); s.Grant = custody.Rewind(s.Grant, 0) }, true, nil},
+	} {
+		w.Change(step.change)
+		g, _ := startReplica(w, 0)
+		if got, inherited, err := g.OpenHeader(root, custody.RootDisk); !errors.Is(err, step.err) || inherited != step.inherited || err == nil && got != header {
+			t.Errorf("%s: inherited %t, %v", step.name, inherited, err)
+		}
+		if _, inherited, err := g.OpenHeader(volumes, custody.VolumesDisk); inherited || err != nil {
+			t.Errorf("%s, the volumes: inherited %t, %v", step.name, inherited, err)
 		}
 	}
 }
