@@ -85,7 +85,7 @@ func (g *fakeGate) follow() {
 		if u != nil {
 			err = g.boot(u)
 		}
-		if errors.Is(err, custody.ErrOlderDisk) || errors.Is(err, custody.ErrForeignDisk) {
+		if errors.Is(err, custody.ErrOlderDisk) {
 			g.report(func(s *Status) { s.setReason(codes.OlderDisk, err.Error()) })
 		} else if err != nil {
 			g.terminate(err.Error())

@@ -41,7 +41,7 @@ type machine interface {
 	loadDrivers()
 	// openLayers maps the layers, and installs the packet filter.
 	openLayers(u *custody.Unlocked, cfg guest.Config) error
-	// openDisks is called again after custody.ErrOlderDisk and custody.ErrForeignDisk.
+	// openDisks is called again after custody.ErrOlderDisk.
 	openDisks(u *custody.Unlocked, hasVolumes bool) error
 	// startAgent lets process 1 enter the root file system.
 	startAgent(init string) error
@@ -220,7 +220,7 @@ func (g *gate) awaitKey(ctx context.Context) (u *custody.Unlocked, err error) {
 	return u, err
 }
 
-// awaitDisks waits while the guest refuses a disk, because the owner may still allow it.
+// awaitDisks waits while the guest refuses an older disk, because the owner may still allow it.
 func (g *gate) awaitDisks(ctx context.Context, r *replica) (err error) {
 	hasVolumes := len(guestconfig.Pack(&r.Spec, r.Pack).Run.Volumes) > 0
 	var tried *crdt.View
@@ -230,7 +230,10 @@ func (g *gate) awaitDisks(ctx context.Context, r *replica) (err error) {
 			return false
 		}
 		tried, err = view, g.machine.openDisks(r.Unlocked, hasVolumes)
-		if !errors.Is(err, custody.ErrOlderDisk) && !errors.Is(err, custody.ErrForeignDisk) {
+		if errors.Is(err, custody.ErrForeignDisk) {
+			err = fmt.Errorf("%w; restore a checkpoint or a backup", err)
+		}
+		if !errors.Is(err, custody.ErrOlderDisk) {
 			return true
 		}
 		reason := fmt.Sprintf("%v; if that is intended: form secret sync %s --accept-disk", err, r.Spec.Name)

@@ -107,6 +107,14 @@ func TestFailureOfEachStepEndsTheVMWithItsReason(t *testing.T) {
 	}
 }
 
+func TestForeignDiskEndsTheBoot(t *testing.T) {
+	h, _, _, node := startGate(t, func(step string) error { return map[string]error{"disks": custody.ErrForeignDisk}[step] })
+	h.unlock(node)
+	if s := h.awaitStatus(guest.PhaseFailed, "restore a checkpoint"); s.Why.Code != codes.BootFailed {
+		t.Errorf("the last status is %+v", s)
+	}
+}
+
 func TestRefusedDiskIsTriedAgainAfterNews(t *testing.T) {
 	refusal := custody.ErrOlderDisk
 	h, _, m, node := startGate(t, func(step string) (err error) {
