@@ -45,6 +45,9 @@ func (d *Disk) Mount(at, base string, log *slog.Logger) (_ *Mounted, err error) 
 			err = d.describe(err)
 		}
 	}()
+	if err := d.repair(log); err != nil {
+		return nil, fmt.Errorf("repair its superblock: %w", err)
+	}
 	table := fmt.Sprintf("aes-xts-plain64 %x 0 %s %d 3 allow_discards sector_size:%d iv_large_sectors", d.header.Key, d.path, headerArea/512, sectorSize)
 	device, err := mapDevice(string(d.role), "crypt", table, d.size, 0)
 	if err != nil {
@@ -67,8 +70,11 @@ func (d *Disk) Mount(at, base string, log *slog.Logger) (_ *Mounted, err error) 
 	if err := unix.Mount("", at, "", unix.MS_REMOUNT|unix.MS_NOATIME, mountOptions); err != nil {
 		return nil, fmt.Errorf("make it writable: %w", err)
 	}
-	if err := errors.Join(m.grow(), m.keepChecksums()); err != nil {
-		log.Warn("cannot prepare a disk; it may be full", "disk", d.role, "err", err)
+	if err := m.grow(); err != nil {
+		log.Warn("cannot enlarge a disk's file system", "disk", d.role, "err", err)
+	}
+	if err := m.keepChecksums(); err != nil {
+		return nil, fmt.Errorf("enforce its checksums: %w", err)
 	}
 	if err := d.seal(); err != nil {
 		return nil, err

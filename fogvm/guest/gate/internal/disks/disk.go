@@ -16,6 +16,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"slices"
 
@@ -40,6 +41,7 @@ const (
 	superOffset     = 64 << 10
 	superMirror     = 64 << 20
 	superMagic      = "_BHRfS_M"
+	superAddressAt  = 0x30
 	superMagicAt    = 0x40
 	superGeneration = 0x48
 )
@@ -59,6 +61,8 @@ type Disk struct {
 	// needsSeal means that a copy of the header is missing, damaged or inherited.
 	needsSeal bool
 	goodCopy  int64 // the offset of the copy that header comes from
+	// repairedSuper replaces a damaged first superblock, which is the only one that the kernel reads.
+	repairedSuper []byte
 }
 
 // Inspect decides about the device or file at path, and writes nothing. The guest must have its key. The error
@@ -117,8 +121,7 @@ func (d *Disk) readState() error {
 	if err := d.openHeader(start); err != nil {
 		return err
 	}
-	d.found.Generation, err = readGeneration(start[headerArea+superOffset:][:sectorSize], d.header)
-	return err
+	return d.readGeneration(f)
 }
 
 func isZero(b []byte) bool { return !slices.ContainsFunc(b, func(c byte) bool { return c != 0 }) }
@@ -151,18 +154,40 @@ func (d *Disk) openHeader(start []byte) error {
 	return nil
 }
 
-// readGeneration decrypts the superblock, so that the kernel never mounts a disk that is plainly too old.
-func readGeneration(encrypted []byte, h custody.DiskHeader) (uint64, error) {
-	cipher, err := xts.NewCipher(aes.NewCipher, h.Key[:])
+// readGeneration decrypts the superblock or else its mirror, so that the kernel never mounts a disk that is
+// plainly too old.
+func (d *Disk) readGeneration(f io.ReaderAt) error {
+	cipher, err := xts.NewCipher(aes.NewCipher, d.header.Key[:])
 	if err != nil {
-		return 0, err
+		return err
 	}
 	super := make([]byte, sectorSize)
-	cipher.Decrypt(super, encrypted, superOffset/sectorSize)
-	if sha256.Sum256(super[sha256.Size:]) != [sha256.Size]byte(super) || !bytes.HasPrefix(super[superMagicAt:], []byte(superMagic)) {
-		return 0, errors.New("its file system is damaged; restore a checkpoint or a backup")
+	for _, at := range []int64{superOffset, superMirror} {
+		if _, err := f.ReadAt(super, headerArea+at); err != nil {
+			return fmt.Errorf("read its file system: %w", err)
+		}
+		cipher.Decrypt(super, super, uint64(at/sectorSize))
+		if sha256.Sum256(super[sha256.Size:]) != [sha256.Size]byte(super) || !bytes.HasPrefix(super[superMagicAt:], []byte(superMagic)) {
+			continue
+		}
+		if d.found.Generation = binary.LittleEndian.Uint64(super[superGeneration:]); at != superOffset {
+			binary.LittleEndian.PutUint64(super[superAddressAt:], superOffset)
+			*(*[sha256.Size]byte)(super) = sha256.Sum256(super[sha256.Size:])
+			cipher.Encrypt(super, super, superOffset/sectorSize)
+			d.repairedSuper = super
+		}
+		return nil
 	}
-	return binary.LittleEndian.Uint64(super[superGeneration:]), nil
+	return errors.New("its file system is damaged; restore a checkpoint or a backup")
+}
+
+// repair does what btrfs rescue super-recover does. A mirror lacks what was synced since the last commit.
+func (d *Disk) repair(log *slog.Logger) error {
+	if d.repairedSuper == nil {
+		return nil
+	}
+	log.Warn("replacing a damaged superblock with its mirror; the last seconds before a crash may be lost", "disk", d.role)
+	return d.writeSynced(d.repairedSuper, headerArea+superOffset)
 }
 
 // format calls makeFileSystem if the disk is blank. The disk counts as blank until seal has run.

@@ -3,7 +3,9 @@ package disks
 import (
 	"crypto/aes"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
@@ -40,13 +42,15 @@ func (b bench) format(role custody.DiskRole) *Disk {
 	d, err := b.inspect(0, role)
 	b.Must(err)
 	b.Must(d.format(func() error {
-		super := make([]byte, sectorSize)
-		copy(super[superMagicAt:], superMagic+"\x05")
-		*(*[32]byte)(super) = sha256.Sum256(super[32:])
 		cipher, err := xts.NewCipher(aes.NewCipher, d.header.Key[:])
-		cipher.Encrypt(super, super, superOffset/sectorSize)
-		b.write(super, headerArea+superOffset)
-		b.write(super, headerArea+superMirror)
+		for _, at := range []uint64{superOffset, superMirror} {
+			super := make([]byte, sectorSize)
+			binary.LittleEndian.PutUint64(super[superAddressAt:], at)
+			copy(super[superMagicAt:], superMagic+"\x05")
+			*(*[32]byte)(super) = sha256.Sum256(super[32:])
+			cipher.Encrypt(super, super, at/sectorSize)
+			b.write(super, int64(headerArea+at))
+		}
 		return err
 	}))
 	return d
@@ -123,5 +127,23 @@ func TestOnlyAScratchDiskIsFormattedWhenLockingChanges(t *testing.T) {
 		if d, err := b.inspect(0, custody.RootDisk); !errors.Is(err, c.err) || err == nil && !d.found.Blank {
 			t.Errorf("from %s to %s: %v", c.from, c.to, err)
 		}
+	}
+}
+
+func TestTheMirrorReplacesADamagedSuperblock(t *testing.T) {
+	b := newBench(t, run.ConfidentialOn)
+	b.Must(b.format(custody.VolumesDisk).seal())
+	b.write([]byte("damage"), headerArea+superOffset+500)
+	for _, isDamaged := range []bool{true, false} {
+		d, err := b.inspect(0, custody.VolumesDisk)
+		if b.Must(err); d.found.Generation != 5 || (d.repairedSuper != nil) != isDamaged {
+			t.Fatalf("damaged: %t, found %+v", isDamaged, d.found)
+		}
+		b.Must(d.repair(slog.New(slog.DiscardHandler)))
+		b.write([]byte("damage"), headerArea+superMirror+500)
+	}
+	b.write([]byte("damage"), headerArea+superOffset+500)
+	if _, err := b.inspect(0, custody.VolumesDisk); err == nil {
+		t.Error("a disk without any superblock is accepted")
 	}
 }
