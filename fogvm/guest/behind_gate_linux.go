@@ -85,6 +85,9 @@ func (b BehindGate) runInit() (Power, error) {
 		if errno, ok := errors.AsType[syscall.Errno](err); ok {
 			result.Failure += ": " + errno.Error()
 		}
+		if isDiskFull(err) {
+			result.Failure += "; ship with a larger DISK"
+		}
 	}
 	if err := errors.Join(err, json.NewEncoder(gate).Encode(result)); err != nil {
 		_, _ = io.Copy(io.Discard, gate) // the gate tells the host, and ends the VM

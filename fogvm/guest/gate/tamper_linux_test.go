@@ -1,6 +1,7 @@
 package gate
 
 import (
+	"errors"
 	"os"
 	"slices"
 	"testing"
@@ -131,6 +132,40 @@ func TestOlderDiskWaitsForTheOwnerAndDamagedDataIsRefused(t *testing.T) {
 	}
 	t.Logf("CPU time of a later boot: %s", q.cpuTime())
 	h.expect(`cat /data/small; cat /data/second >/dev/null`, "kept\ncat: /data/second: Input/output error")
+}
+
+func TestGuestSurvivesFullAndTornDisksButNoChangedLayer(t *testing.T) {
+	s := newRareSite(t, serverPack(run.ConfidentialOn))
+	damage := func(file string, at int64) {
+		f, err := os.OpenFile(file, os.O_WRONLY, 0)
+		s.Must(err)
+		_, err = f.WriteAt([]byte("some damaged bytes"), at)
+		s.Must(errors.Join(err, f.Close()))
+	}
+	const fill = `for s in 64M 16M 4M 1M 64K; do while fallocate -l $s /filler$((i+=1)); do :; done; done; sync`
+	q, h := s.boot(s.honestLaunch(0))
+	h.awaitStatus(guest.PhaseReady, "")
+	h.expect(`echo kept >/data/file; `+fill, "No space left")
+	q.stop(h)
+
+	damage(s.path(guest.VolumesSerial), 128<<10) // the first superblock
+	q, h = s.boot(s.honestLaunch(0))
+	h.waitUntil("the agent", func() bool { return h.lastStatus().MeshKey != "" || h.lastStatus().Phase == guest.PhaseFailed })
+	t.Logf("with a full disk: %+v", h.lastStatus())
+	h.expect(`rm /filler* && sync && head -c 8M /dev/zero >/new && cat /data/file`, "kept")
+	// Small files use up the room for metadata too.
+	h.expect(fill+`; mkdir /small; yes | split -a 5 -b 2000 - /small/; sync`, "No space left")
+	q.stop(h)
+
+	s.Must(os.Truncate(s.path(guest.DiskSerial), 2*diskBytes))
+	l := s.honestLaunch(0)
+	s.copyFile(l.disks[0][1], s.path("layer"))
+	l.disks[0][1] = s.path("layer")
+	q, h = s.boot(l)
+	h.awaitStatus(guest.PhaseReady, "")
+	damage(s.path("layer"), 8<<10)
+	_, _ = h.tryRun(`echo 3 >/proc/sys/vm/drop_caches; cat /dev/dm-0 >/dev/null`) // the VM ends first
+	q.awaitEnd("guest-reset")
 }
 
 func TestChangedLayerEndsTheBoot(t *testing.T) {

@@ -82,10 +82,13 @@ func (d *Disk) Mount(at, base string, log *slog.Logger) (_ *Mounted, err error) 
 	return m, m.Mark()
 }
 
+// makeBtrfs chooses small nodes, because btrfs reserves room for dozens of them before each change. With the
+// usual 16 KiB, its first 8 MiB for metadata have no room even for a new folder once files have claimed the rest
+// of the disk, and the root cannot be mounted.
 func makeBtrfs(device, base string) error {
 	mkfs := &exec.Cmd{
 		Path: "/usr/lib/formation/mkfs.btrfs", Dir: "/", Env: []string{}, SysProcAttr: &syscall.SysProcAttr{Chroot: base},
-		Args: []string{"mkfs.btrfs", "--quiet", "--force", "--nodiscard", "--metadata", "single", "--csum", "sha256", "--sectorsize", "4096", device},
+		Args: []string{"mkfs.btrfs", "--quiet", "--force", "--nodiscard", "--metadata", "single", "--csum", "sha256", "--sectorsize", "4096", "--nodesize", "4096", device},
 	}
 	if output, err := mkfs.CombinedOutput(); err != nil {
 		return fmt.Errorf("mkfs.btrfs: %w: %s", err, bytes.TrimSpace(output))
