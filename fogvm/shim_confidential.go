@@ -42,7 +42,7 @@ func confidentialEnd(vm VM, last guest.Status, wasReady, hasReset bool) error {
 	case last.Phase == guest.PhaseFailed:
 		return cmp.Or(last.Why.Code, codes.BootFailed).Wrap(errors.New(cmp.Or(last.Reason, "the confidential guest has failed")))
 	case last.Phase != guest.PhaseStopping:
-		return codes.PoweredOff.Wrap(errors.New("the confidential guest ended without giving a reason; its kernel may have panicked, or lacked memory"))
+		return codes.PoweredOff.Wrap(errors.New("the confidential guest ended without giving a reason; its kernel may have panicked, lacked memory, or read a damaged layer of its pack"))
 	case hasReset:
 		return nil
 	case vm.MayPowerOff && wasReady:
