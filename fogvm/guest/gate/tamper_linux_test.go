@@ -63,8 +63,8 @@ func TestHostGainsNothingBesideSystemd(t *testing.T) {
 func TestLockedImageShutsItsOwnerOut(t *testing.T) {
 	cfg := serverPack(run.ConfidentialLocked)
 	cfg.Image = "example"
-	// The server starts only if the volume is noexec, and no SSH server listens (ports 22 and 65022).
-	cfg.Entrypoint = append([]string{"sh", "-c", `grep -q ' /data btrfs rw,nosuid,nodev,noexec' /proc/mounts && ! grep -qE ':(0016|FDFE) ' /proc/net/tcp* && exec "$@"`, "sh"}, cfg.Entrypoint...)
+	// The server starts only if the volume is noexec and follows links, and no SSH server listens (ports 22 and 65022).
+	cfg.Entrypoint = append([]string{"sh", "-c", `grep -q ' /data btrfs rw,nosuid,nodev,noexec' /proc/mounts && ln -s /proc /data/link && test -e /data/link/1 && ! grep -qE ':(0016|FDFE) ' /proc/net/tcp* && exec "$@"`, "sh"}, cfg.Entrypoint...)
 	s := newRareSite(t, cfg)
 	q, h := s.boot(s.honestLaunch(0))
 	if status := h.awaitStatus(guest.PhaseReady, ""); status.SSHHostKey != "" {
