@@ -101,8 +101,12 @@ func tryBadConfidentialChains(t *testing.T, needed mutants) {
 			h.Report = func(r *simulated.Report) { r.Policy |= 1 << 19 }
 			return w.visited(h)
 		}, KindEvidence, "debug"},
+		"other secret variables": {visitWith(func(_ world, c *Chain) {
+			e := &c.Evidence[0]
+			e.Launch.Variables = []string{"A"}
+			e.Signature = custody.SignGuestKey(custodytest.PrivateKey("n1"), e.Launch, e.GuestKey)
+		}), KindEvidence, "host data"},
 		"no root nodes":                  {visitWith(func(_ world, c *Chain) { c.Booted = nil }), KindEvidence, "missing"},
-		"other secret variables":         {visitWith(func(_ world, c *Chain) { c.Evidence[0].Launch.Variables = []string{"A"} }), KindEvidence, "host data"},
 		"another vendor":                 {visitWith(func(w world, _ *Chain) { w.want.Vendor = nil }), KindEvidence, "not AMD's"},
 		"the previous pack":              {afterRelease(func(w world, s *crdt.Spec) { s.Pack = w.NewPack("second", "runtime", run.ConfidentialLocked) }), KindEvidence, "previous release"},
 		"the previous variables":         {afterRelease(func(_ world, s *crdt.Spec) { s.Env = map[string]string{"A": "b"} }), KindEvidence, "previous release"},
