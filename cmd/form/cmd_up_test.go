@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/deploy"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
@@ -142,6 +143,16 @@ func TestUpReplacesAndRemovesSecrets(t *testing.T) {
 	if left := h.daemon.View().Secrets(web.ID); len(left) > 0 {
 		t.Errorf("%d secrets remain", len(left))
 	}
+}
+
+func TestUpDoesNotExposeAProjectThatWasConfidential(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("web: {image: app:1}")
+	a, _, _ := h.app()
+	memory := grant.Memory{Dir: a.kitDir().Confidential()}
+	must(t, memory.Update(stmt.KeyOf(h.owner), strings.Repeat("a", 32), true, func(r *grant.Record) { r.Names, r.Deleted = []string{"shop-web"}, true }))
+	h.expect("up -d", api.ExitUsage, "", "shop-web was confidential", "add --confidential")
+	h.expect("up -d -p other", 0, "web created")
 }
 
 func TestDownKeepsData(t *testing.T) {

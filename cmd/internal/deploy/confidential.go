@@ -36,8 +36,13 @@ func (d *Plan) chooseConfidential(s *service) (string, error) {
 				Hint("start a new project with form up --confidential -p %s-new, and copy the files with form cp", d.request.Project.Name)
 		}
 	}
-	if model == nil || d.request.Confidential != "" {
+	switch {
+	case d.request.Confidential != "":
 		return d.request.Confidential, nil
+	case model == nil && len(d.present) == 0:
+		return "", d.client.RefuseFormerlyConfidential(s.Instance)
+	case model == nil:
+		return "", nil
 	}
 	if root := cmp.Or(d.packs[s.Instance], d.packs[model.Name]); root != nil {
 		return root.Run.Confidential, nil
