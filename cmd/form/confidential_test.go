@@ -67,6 +67,7 @@ func TestOwnerReachesAConfidentialGuestPastItsHost(t *testing.T) {
 	for _, line := range []string{"manage exec vault -- x", "logs vault", "proxy vault 80", "run vault -- x"} {
 		h.expect(api.ExitNotAllowed, line, "vault is locked", "CONFIDENTIAL in place of")
 	}
+	h.expect(0, "secret set vault OTHER --wait", "cannot confirm it")
 	must(t, h.change(func() {
 		if h.plain > 0 {
 			t.Errorf("%d streams in the clear", h.plain)

@@ -73,6 +73,10 @@ const secretRetry = 500 * time.Millisecond
 // AwaitSecret waits until every replica on a live node has a secret's new value in its file. The
 // state does not show that, so each guest compares the file with the value.
 func (c *Client) AwaitSecret(ctx context.Context, id, name string, value []byte) error {
+	if c.knownGrant(id) != nil && ExitCode(c.RefuseLocked(ctx, id)) == api.ExitNotAllowed {
+		progress.Warn(ctx, KindSecrets, "a locked guest gets %s within seconds, but cannot confirm it, so form does not wait", name)
+		return nil
+	}
 	step := progress.Start(ctx, KindSecrets, "waiting until the replicas have "+name)
 	defer step.Done()
 	type place struct {
