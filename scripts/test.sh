@@ -28,6 +28,10 @@ if [ -z "$only" ]; then
 	start_computing_tests
 fi
 step base scripts/base.sh
+if [ -n "$all" ]; then
+	step confidential-base scripts/confidential-base.sh
+	export FORMATION_CONFIDENTIAL_BASE=$CACHE/confidential-base.car FORMATION_CONFIDENTIAL_FILES=$CACHE/confidential
+fi
 if [ -z "$only" ]; then
 	if [ -n "$all" ]; then
 		# These two steps compile much of the code once more. For every change, the tests in
