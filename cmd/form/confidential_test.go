@@ -116,7 +116,7 @@ func TestConfidentialDataComesBack(t *testing.T) {
 
 	// Another machine does not believe a backup that simulated evidence is acceptable.
 	must(t, os.RemoveAll(filepath.Join(h.dir, ".config", "form", "confidential")))
-	h.expect(api.ExitFailed, "restore --name new "+file, "--allow-simulated")
+	h.expect(api.ExitNotAllowed, "restore --name new "+file, "may have the key of these disks", "--allow-simulated")
 	h.expect(0, "restore --name new --allow-simulated "+file)
 	h.expect(0, "manage exec new -- x", "first "+hunter)
 

@@ -220,7 +220,8 @@ func (c *Client) planConfidentialRestore(ctx context.Context, p *RestorePlan) (e
 		progress.Warn(ctx, KindConfidential, "the hosts of %s can read all data and backups of %s, which were protected until now", p.Name, p.from.name)
 	}
 	if wasSimulated && !p.grant.Simulated {
-		progress.Warn(ctx, KindConfidential, "%s was UNPROTECTED, so its hosts may have the key of these disks, and could read what %s writes to them\nhint: to be safe, copy the files to a new instance with form cp", p.from.name, p.Name)
+		return usererr.Errorf(api.ExitNotAllowed, "%s was UNPROTECTED, so its hosts may have the key of these disks, and could read what %s writes to them; nothing was changed", p.from.name, p.Name).
+			Hint("restore into a new instance with --allow-simulated, and copy the files from there with form cp")
 	}
 	return nil
 }
