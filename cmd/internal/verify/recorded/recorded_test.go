@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-sev-guest/abi"
 	"github.com/google/go-sev-guest/proto/sevsnp"
 	amd "github.com/google/go-sev-guest/verify/testdata"
+	"github.com/google/go-sev-guest/verify/trust"
 	intel "github.com/google/go-tdx-guest/testing/testdata"
 
 	"github.com/formthefog/formation/cmd/internal/verify/chain"
@@ -28,7 +29,7 @@ func TestRecordedEvidenceShowsItsVerdictAndFields(t *testing.T) {
 		text, field string
 	}{
 		"DER":               {slices.Concat(amd.AttestationBytes, amd.VcekBytes), chain.Unprotected, "debug mode", "measurement"},
-		"PEM, in any order": {slices.Concat(amd.AttestationBytes, amd.MilanVcekBytes, asPEM), chain.Unprotected, "Milan", "host_data"},
+		"PEM, in any order": {slices.Concat(amd.AttestationBytes, trust.AskArkMilanVcekBytes, asPEM), chain.Unprotected, "Milan", "host_data"},
 		"extended report":   {slices.Concat(amd.AttestationBytes, table), chain.Unprotected, "Milan", "chip_id"},
 		"TDX":               {intel.RawQuote, chain.OK, "Intel", "rtmr3"},
 	} {
