@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -84,12 +85,17 @@ ENTRYPOINT ["/usr/lib/postgresql/15/bin/postgres", "-D", "/var/lib/postgresql/15
 	if got := u.must("manage", "exec", "-u", "root", "db", "--", "cat", "/run/secrets/PASSWORD"); got != secret {
 		t.Errorf("the new guest has the secret %q", got)
 	}
-	if !strings.Contains(u.must("logs", "db", "--tail", "10000"), row) {
-		t.Error("the owner finds no row in the log")
-	}
+	u.must("manage", "exec", "-u", "postgres", "db", "--", "psql", "-c", "insert into rows values (0, '"+row+"')") // nothing syncs the log before a crash
+	f.eventually(time.Minute, "the owner to find the row in the log", func() error {
+		if log := u.must("logs", "db"); !strings.Contains(log, row) {
+			return errors.New(log)
+		}
+		return nil
+	})
+	u.must("manage", "exec", "db", "--", "sync")
 	key := u.instanceKey("db")
 	disks := key.Disks(0)
-	f.searchHosts("create table rows", []byte(row), []byte(secret), key[:], key.Identity().Seed(), disks[:], key.HostKeySeed(0))
+	f.searchHosts("log_statement=mod", []byte(row), []byte(secret), key[:], key.Identity().Seed(), disks[:], key.HostKeySeed(0))
 }
 
 // TestE2EConfidentialLife uses one confidential instance as its owner would.
