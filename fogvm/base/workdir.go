@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -84,10 +83,4 @@ func removeStaleWorkDirs(parent string) error {
 		}
 	}
 	return nil
-}
-
-// parentDeathAttr sends a command SIGTERM when this process is killed. The signal follows the
-// thread that started the command, so the caller must stay on that thread until the command ends.
-func parentDeathAttr() *syscall.SysProcAttr {
-	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 }
