@@ -152,7 +152,7 @@ func TestUpDoesNotExposeAProjectThatWasConfidential(t *testing.T) {
 	memory := grant.Memory{Dir: a.kitDir().Confidential()}
 	must(t, memory.Update(stmt.KeyOf(h.owner), strings.Repeat("a", 32), true, func(r *grant.Record) { r.Names, r.Deleted = []string{"shop-web"}, true }))
 	h.expect("up -d", api.ExitUsage, "", "shop-web was confidential", "add --confidential")
-	h.expect("up -d -p other", 0, "web created")
+	h.expect("up -d -p other", 0, "other-web created")
 }
 
 func TestDownKeepsData(t *testing.T) {

@@ -199,6 +199,18 @@ func TestHostChecksTheKeyThatSigned(t *testing.T) {
 		t.Errorf("the history or the log has a command's secret:\n%s", text)
 	}
 
+	// The guest applies the scopes of this stream. web is ordinary, so a key that passes the node reaches none.
+	tried[api.ProtoOwner] = true
+	for name := range k.clients {
+		want := "web is not confidential"
+		if name == "stranger" {
+			want = "belongs to another owner"
+		}
+		if _, err := k.open(name, api.ProtoOwner, api.OwnerRequest{Instance: k.id}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s, as %s: %v; want %q", api.ProtoOwner, name, err, want)
+		}
+	}
+
 	protocols := k.protocols()
 	if !slices.Contains(protocols, "secret/1") {
 		t.Fatalf("the node offers only %q", protocols)
