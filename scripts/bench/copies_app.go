@@ -140,6 +140,6 @@ func (o *owner) compareCommits(ctx context.Context, ours, theirs, load string, t
 	if err := errors.Join(apps[0].close(), apps[1].close()); err != nil {
 		return 0, err
 	}
-	o.e.logf("copies: median of %d commits: %s %.2f ms, %s %.2f ms", len(took[0]), ours, 1000*median(took[0]), theirs, 1000*median(took[1]))
+	o.e.logf("the median of %d commits: %s %.2f ms, %s %.2f ms", len(took[0]), ours, 1000*median(took[0]), theirs, 1000*median(took[1]))
 	return median(took[0]) / median(took[1]), nil
 }
