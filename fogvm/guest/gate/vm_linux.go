@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -39,7 +40,15 @@ type vm struct {
 	mounted []*disks.Mounted
 }
 
-func (v *vm) loadDrivers() { v.missing = loadModules(v.diskModules) }
+// loadDrivers leaves out the module for SHA-256 on a processor without instructions for it. That can only be an
+// emulated one, on which the module's vector code takes three times as long as the kernel's plain code.
+func (v *vm) loadDrivers() {
+	list := slices.Collect(strings.Lines(v.diskModules))
+	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil && !slices.Contains(strings.Fields(string(info)), "sha_ni") {
+		list = slices.DeleteFunc(list, func(module string) bool { return strings.Contains(module, "sha256-ssse3") })
+	}
+	v.missing = loadModules(strings.Join(list, ""))
+}
 
 func (v *vm) openLayers(u *custody.Unlocked, cfg guest.Config) error {
 	layers := disks.ListLayers(guestconfig.Pack(&u.Spec, u.Pack), u.Base)

@@ -48,7 +48,8 @@ func (d *Disk) Mount(at, base string, log *slog.Logger) (_ *Mounted, err error) 
 	if err := d.repair(log); err != nil {
 		return nil, fmt.Errorf("repair its superblock: %w", err)
 	}
-	table := fmt.Sprintf("aes-xts-plain64 %x 0 %s %d 3 allow_discards sector_size:%d iv_large_sectors", d.header.Key, d.path, headerArea/512, sectorSize)
+	// no_write_workqueue encrypts in the writer's thread, which saves a commit two switches for each write.
+	table := fmt.Sprintf("aes-xts-plain64 %x 0 %s %d 4 allow_discards no_write_workqueue sector_size:%d iv_large_sectors", d.header.Key, d.path, headerArea/512, sectorSize)
 	device, err := mapDevice(string(d.role), "crypt", table, d.size, 0)
 	if err != nil {
 		return nil, err
