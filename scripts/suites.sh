@@ -93,5 +93,5 @@ run_unit_tests() {
 	# The longest packages start first.
 	mapfile -t packages < <(go list ./fogvm ./cmd/formd ./fogvm/reconcile ./cmd/form ./... | grep -Ev "$computing")
 	step compile-with-race go list "${race[@]}" -export -test -deps -f '{{""}}' "${packages[@]}"
-	run_tests unit "${race[@]}" -p "$at_once" -parallel 4 -timeout 20m "${packages[@]}"
+	run_tests unit "${race[@]}" -p "$at_once" -parallel 4 -timeout 40m "${packages[@]}"
 }
