@@ -130,7 +130,7 @@ func testAdopt(t *testing.T, r rig) {
 	if s := again.await(t, r, "web-0", "ready", ready); s.PID != before.PID || !s.StartedAt.Equal(before.StartedAt) {
 		t.Errorf("rebooted: %+v, was %+v", s, before)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), guestTime)
 	defer cancel()
 	if err := again.Shutdown(ctx); err != nil {
 		t.Fatal(err)
@@ -155,11 +155,15 @@ func testIncarnation(t *testing.T, r rig) {
 	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
 }
 
+// guestTime ends the wait for a guest that hangs. It says nothing about speed: beside other tests, an emulated
+// guest is up to ten times slower than alone.
+const guestTime = 5 * time.Minute
+
 // get asks a guest by HTTP through Dial.
 func get(t testing.TB, m *managed, id string, port int) string {
 	t.Helper()
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return m.Dial(ctx, id, port) }}, Timeout: 30 * time.Second}
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return m.Dial(ctx, id, port) }}, Timeout: guestTime}
 	resp, err := client.Get("http://guest/")
 	if err != nil {
 		t.Fatal(err)
@@ -175,7 +179,7 @@ func get(t testing.TB, m *managed, id string, port int) string {
 // exec runs a command and returns stdout and stderr together.
 func (x *managed) exec(t testing.TB, id string, req guest.ExecRequest) (string, int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), guestTime)
 	defer cancel()
 	client, server := net.Pipe()
 	failed := make(chan error, 1)
@@ -189,10 +193,10 @@ func (x *managed) exec(t testing.TB, id string, req guest.ExecRequest) (string, 
 	var out strings.Builder
 	code, err := guest.RunExec(ctx, client, guest.ExecIO{Stdout: &out, Stderr: &out})
 	if execErr := <-failed; execErr != nil {
-		t.Fatal(execErr)
+		err = execErr
 	}
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("run %q: %v; its output: %q", req.Argv, err, out.String())
 	}
 	return out.String(), code
 }

@@ -24,6 +24,10 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
+// entrypointEnv prints the variables of the rig's entrypoint. It starts no program for each process: an emulated
+// guest with two processors would need 25 times as long for that.
+const entrypointEnv = `comm=$(grep -slx python3 /proc/[0-9]*/comm); tr '\0' '\n' <"${comm%comm}environ"`
+
 func TestInsideTheGuest(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
@@ -54,10 +58,10 @@ func TestInsideTheGuest(t *testing.T) {
 		{"user", "id bigdog", "uid=1000(bigdog) gid=1000(bigdog) groups=1000(bigdog),27(sudo)"},
 		{"home", "stat -c '%U %a' /home/bigdog; ls -A /home/bigdog | grep -c bashrc", "bigdog 755\n1"},
 		{"environment", "echo $GREETING", "hello 'fog'"},
-		{"entrypoint environment", `for p in /proc/[0-9]*; do [ "$(cat $p/comm 2>/dev/null)" = python3 ] && tr '\0' '\n' <$p/environ | grep -E '^(GREETING|FORMATION_NAME|FORMATION_SLOT)=' | sort; done; true`, "FORMATION_NAME=web\nFORMATION_SLOT=0\nGREETING=hello 'fog'"},
+		{"entrypoint environment", entrypointEnv + ` | grep -E '^(GREETING|FORMATION_NAME|FORMATION_SLOT)=' | sort`, "FORMATION_NAME=web\nFORMATION_SLOT=0\nGREETING=hello 'fog'"},
 		{"secrets", `cd /run/secrets && stat -c '%n %U %a' * && cat DB && printf x && cat tls.key; grep -c ' /run ' /proc/mounts; ls /run/secrets -A | wc -l`, "DB root 400\ntls.key root 400\n" + hunterValue + "xa\nb\n1\n2"},
 		{"other users cannot read a secret", `setpriv --reuid 1000 --clear-groups cat /run/secrets/DB 2>&1 | grep -c denied`, "1"},
-		{"secret in the entrypoint's environment", `for p in /proc/[0-9]*; do [ "$(cat $p/comm 2>/dev/null)" = python3 ] && tr '\0' '\n' <$p/environ | grep -E '^(DB|tls)'; done; true`, "DB=" + hunterValue},
+		{"secret in the entrypoint's environment", entrypointEnv + ` | grep -E '^(DB|tls)'`, "DB=" + hunterValue},
 		{"secret in root's environment", `echo "$DB"`, hunterValue},
 		{"secret in no other environment", `su -l nobody -s /bin/sh -c 'env; cat /etc/environment /run/formation/sessions/*' 2>&1 | grep -c DB=; true`, "0"},
 		{"secret on no disk", "sync; grep -rl " + hunterValue[:8] + " /run/formation/disk/upper /etc /var | wc -l", "0"},
@@ -231,7 +235,7 @@ func sshRun(m *managed, id, user string, key ssh.Signer, hostKey, command string
 	if err != nil {
 		return "", fmt.Errorf("host key %q: %w", hostKey, err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), guestTime)
 	defer cancel()
 	conn, err := m.Dial(ctx, id, 22)
 	if err != nil {

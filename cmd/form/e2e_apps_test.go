@@ -258,7 +258,7 @@ func (s appStep) retry(do func() (string, error)) error {
 
 // client runs a local script while form forward connects it to a guest's port.
 func (u user) client(name, dir, port, script string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	forward := u.command(ctx, u.form, "forward", "0:"+port, name)
 	forward.Cancel = func() error { return forward.Process.Signal(os.Interrupt) }
