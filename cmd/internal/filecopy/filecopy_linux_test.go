@@ -12,12 +12,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func must(t testing.TB, err error) {
@@ -177,6 +179,40 @@ func TestStreamsAreTarArchives(t *testing.T) {
 	_, err = Upload(t.Context(), thisMachine, Request{Remote: dst, In: &archive})
 	if err != nil || readTree(t, dst) != readTree(t, src) {
 		t.Errorf("%v: %.80q", err, readTree(t, dst))
+	}
+}
+
+func TestAnInterruptedUploadLeavesNothing(t *testing.T) {
+	src := makeTree(t, "f="+strings.Repeat("1", 100_000))
+	// The agent sends all three in this order. On a slow machine, the script has no time between them.
+	for _, signals := range [][]syscall.Signal{{syscall.SIGHUP, syscall.SIGTERM}, {syscall.SIGKILL}} {
+		dst := makeTree(t, "f=old")
+		interrupted := Guest{Name: "web", Run: func(_ context.Context, argv []string, stdio guest.ExecIO) (int, error) {
+			cmd := exec.Command(argv[0], argv[1:]...)
+			cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+			in, err := cmd.StdinPipe()
+			must(t, errors.Join(err, cmd.Start()))
+			_, err = io.CopyN(in, stdio.Stdin, 50_000)
+			must(t, err)
+			testwait.Until(t, time.Minute, "a part of the file", func() bool {
+				parts, _ := filepath.Glob(dst + "/.form-cp-*/data") // the pattern is valid
+				return len(parts) > 0
+			})
+			for _, s := range signals {
+				_ = syscall.Kill(-cmd.Process.Pid, s) // the first may have ended the group
+			}
+			return 0, cmd.Wait()
+		}}
+		if _, err := Upload(t.Context(), interrupted, Request{Local: src + "/f", Remote: dst}); err == nil {
+			t.Error("the copy has succeeded")
+		}
+		testwait.Until(t, time.Minute, "the part to vanish", func() bool {
+			entries, err := os.ReadDir(dst)
+			return err == nil && len(entries) == 1
+		})
+		if got := readTree(t, dst); got != "f=old" {
+			t.Errorf("%v: left %.80q", signals, got)
+		}
 	}
 }
 

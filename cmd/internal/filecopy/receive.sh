@@ -73,6 +73,11 @@ fi
 # A folder may be a volume, so receive on its own file system.
 is_folder "$target" && folder=$target
 stage=$(mktemp -d "${folder%/}/.form-cp-XXXXXXXX") || exit 1
+# If the client leaves, the agent sends several signals to this process group, and soon SIGKILL. So a
+# job in another group waits for this shell's end, and removes what the trap could not.
+set -m
+coproc { read -r || rm -rf -- "$stage"; } >/dev/null 2>&1
+set +m
 trap 'rm -rf -- "$stage"' EXIT
 trap 'exit 1' HUP TERM PIPE
 tar --extract --file=- --preserve-permissions --numeric-owner "$owners" --warning=no-timestamp --no-unquote --directory="$stage" || exit 1
