@@ -132,6 +132,9 @@ func startGate() (*os.File, error) {
 // linkToGate is the hostLink of a confidential guest. A gate that is gone counts as a host that is gone, so
 // the agent ends the VM.
 func linkToGate(a *agent) (func(context.Context) error, error) {
+	if mesh, ok := a.mesh.(MeshLearner); ok {
+		mesh.LogRefusals(a.output)
+	}
 	return func(ctx context.Context) error {
 		gate, err := dialGate(GateSocket)
 		if err != nil {

@@ -76,6 +76,8 @@ type MeshLearner interface {
 	// Learn adds statements that the guest's gate has verified, so that the host cannot show the mesh
 	// older ones. They belong to no round. It may be called before Start.
 	Learn(statements [][]byte)
+	// LogRefusals makes the mesh name the owner's instances that it refuses as peers. It precedes Start.
+	LogRefusals(log io.Writer)
 }
 
 // MeshMover is a Mesh that follows its VM in a live move.

@@ -1,7 +1,10 @@
 package mesh
 
 import (
+	"fmt"
+	"io"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -20,6 +23,42 @@ func admitsPeer(view *crdt.View, own, other string) bool {
 		return true
 	}
 	return slices.Contains(us.Grant.PlainPeers, them.Name)
+}
+
+// maxRefusedNames limits the names in one line of the log.
+const maxRefusedNames = 5
+
+// LogRefusals implements [guest.MeshLearner]. WireGuard drops a stranger's packets silently, so the line comes
+// when a refused instance appears, and not when it connects.
+func (m *Mesh) LogRefusals(log io.Writer) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var logged []string
+	m.logPeers = func() {
+		view := m.verifier.currentView()
+		own, _ := view.Instance(m.pin.Instance)
+		if own.Grant == nil {
+			return
+		}
+		var refused, fresh []string
+		for _, other := range view.InstancesOf(m.pin.Owner) {
+			if _, isTask := guest.ParseTask(other.Env); isTask || admitsPeer(view.View, own.ID, other.ID) {
+				continue
+			}
+			if refused = append(refused, other.ID); !slices.Contains(logged, other.ID) {
+				fresh = append(fresh, other.Name)
+			}
+		}
+		if logged = refused; len(fresh) == 0 {
+			return
+		}
+		slices.Sort(fresh)
+		names := strings.Join(fresh[:min(len(fresh), maxRefusedNames)], ", ")
+		if more := len(fresh) - maxRefusedNames; more > 0 {
+			names += fmt.Sprintf(" and %d more", more)
+		}
+		fmt.Fprintf(log, "[no connections to or from %s: a host could pose as an unprotected instance. To allow one: form manage update %s --plain-peer NAME]\n", names, own.Name)
+	}
 }
 
 // Learn implements [guest.MeshLearner].

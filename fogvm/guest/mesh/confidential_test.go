@@ -2,9 +2,11 @@ package mesh
 
 import (
 	"log/slog"
+	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/store/run"
 )
 
 func TestConfidentialGuestAdmitsOnlyPeersThatNoHostCanPoseAs(t *testing.T) {
@@ -36,4 +38,41 @@ func TestConfidentialGuestAdmitsOnlyPeersThatNoHostCanPoseAs(t *testing.T) {
 	if v.End(false); len(v.currentView().Claims(w.id)) > 0 {
 		t.Error("the ordinary instance is still a peer")
 	}
+}
+
+func TestConfidentialGuestLogsEachRefusedInstanceOnce(t *testing.T) {
+	w := newWorld(t)
+	create := func(name string, grant *crdt.Grant) string {
+		id, raws, err := w.olga.Create(crdt.Spec{Name: name, Replicas: 1, Grant: grant})
+		w.publishAll(raws, err)
+		return id
+	}
+	cfg := w.config()
+	cfg.Instance, cfg.Confidential = create("vault", &crdt.Grant{Time: 1, PlainPeers: []string{"named"}}), run.ConfidentialOn
+	b := boot(t, t.TempDir(), cfg)
+	check(t, b.err)
+	var log strings.Builder
+	b.LogRefusals(&log)
+	expect := func(names string) {
+		t.Helper()
+		b.sendRound(w.host.MeshStatements(pub("olga")))
+		want := ""
+		if names != "" {
+			want = "[no connections to or from " + names + ": a host could pose as an unprotected instance. To allow one: form manage update vault --plain-peer NAME]\n"
+		}
+		if log.String() != want {
+			t.Errorf("the log has %q, want %q", &log, want)
+		}
+		log.Reset()
+	}
+	expect("app")
+	create("named", nil)
+	create("hidden", &crdt.Grant{Time: 1})
+	expect("")
+	for _, name := range strings.Fields("g f e d c b a") {
+		create(name, nil)
+	}
+	expect("a, b, c, d, e and 2 more")
+	w.publishAll(w.olga.Set(cfg.Instance, func(s *crdt.Spec) { s.Grant = &crdt.Grant{Key: s.Grant.Key, Time: 2} }))
+	expect("named")
 }

@@ -62,6 +62,7 @@ type Mesh struct {
 	endpoints map[wg.Key]netip.AddrPort
 	stream    net.Conn // the current update stream
 	learned   [][]byte // from Learn, until a verifier has them
+	logPeers  func()   // nil without LogRefusals
 
 	// Set by Start. mu guards verifier, savedHash, refused, lastRefusal and lastProblem.
 	pin         Pin
@@ -316,6 +317,9 @@ func (m *Mesh) configurePeers() int {
 	if m.mustRenew && len(m.endpoints) > 0 {
 		m.mustRenew = false
 		m.peers.RenewSessions()
+	}
+	if m.logPeers != nil {
+		m.logPeers()
 	}
 	text := ""
 	if err != nil {
