@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
+	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/custody"
 	. "github.com/formthefog/formation/internal/custody/custodytest"
@@ -100,6 +101,64 @@ func TestAGuestTakesNoKeyButItsOwners(t *testing.T) {
 		if r := g.Handle(custody.Call{Answer: &a}); r.Error == "" || len(r.State.Keys) > 0 {
 			t.Errorf("%s: %+v", name, r.State)
 		}
+	}
+}
+
+func TestReplayedEvidenceGetsABoxThatOnlyItsGuestOpens(t *testing.T) {
+	w := New(t, run.ConfidentialOn)
+	g, key := w.Launch(w.ReplicaHost("n1", 0)), w.InstanceKey()
+	answer := startKeepers(w)[0].Handle(custody.Call{Request: &g.Request}).Answer
+	if answer == nil || bytes.Contains(answer.Box, key[:]) {
+		t.Fatal("want an answer, with the key encrypted")
+	}
+	if _, err := seal.Reader(bytes.NewReader(answer.Box), PrivateKey("n1")); err == nil {
+		t.Error("the guest's host opens the box")
+	}
+	if r := g.Handle(custody.Call{Answer: answer}); r.Error != "" || len(r.State.Keys) != 1 {
+		t.Errorf("the guest itself: %+v", r)
+	}
+}
+
+func TestAGuestTakesNoGrantButItsOwners(t *testing.T) {
+	w := New(t, run.ConfidentialOn)
+	genuine, keeper := w.Spec(), startKeepers(w)[0]
+	stranger := w.Launch(w.ReplicaHost("stranger", 0))
+	// The owner signs what the host wants, but the host gets only the content.
+	wanted, err := w.Author.Set(w.Instance, func(s *crdt.Spec) { s.Operators = append(s.Operators, Key("stranger")) })
+	w.Must(err)
+	last := wanted[len(wanted)-1]
+	st, err := stmt.Verify(last, w.Network.ID())
+	w.Must(err)
+	st.Author = stmt.Key{}
+	byHost, err := stmt.Sign(PrivateKey("stranger"), *st)
+	w.Must(err)
+	unsigned := bytes.Clone(last)
+	unsigned[len(unsigned)-1] ^= 1
+	for name, forged := range map[string][]byte{"the host's signature": byHost, "a false signature": unsigned} {
+		keeper.Handle(custody.Call{News: &custody.News{Statements: [][]byte{forged}}})
+		if spec, _ := keeper.View().Instance(w.Instance); spec.Generation != genuine.Generation || stranger.Ask(keeper) == "" {
+			t.Errorf("a grant with %s counts", name)
+		}
+	}
+	if tell(w, keeper, &custody.News{Statements: wanted}); stranger.Ask(keeper) != "" {
+		t.Error("the same grant does not count with the owner's signature")
+	}
+}
+
+func TestAnOldGrantDoesNotComeBack(t *testing.T) {
+	w := New(t, run.ConfidentialOn)
+	keepers, outdated := startKeepers(w), w.News()
+	w.Change(func(s *crdt.Spec) { s.Grant = new(*s.Grant); s.Grant.Chips = [][]byte{make([]byte, 64)} })
+	tell(w, keepers[1], w.News())
+	tell(w, keepers[2], w.News())
+	g := w.Launch(w.ReplicaHost("n1", 0))
+	for _, k := range keepers[1:] {
+		if tell(w, k, outdated); !strings.Contains(g.Ask(k), "not among the allowed") {
+			t.Error("a key keeper obeys the grant that its host has replayed")
+		}
+	}
+	if u, err := askAll(w, g, keepers[0]); u != nil || err != nil {
+		t.Errorf("one key keeper that never heard of the new grant starts the guest: %v", err)
 	}
 }
 
