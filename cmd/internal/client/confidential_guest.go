@@ -115,7 +115,10 @@ func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec crdt.S
 		return nil, c.RequireCurrent(spec)
 	}
 	key, err := c.Key()
-	if err = cmp.Or(err, c.RefuseLocked(ctx, spec.ID)); err != nil {
+	if err == nil && !r.Status { // a locked guest tells how its app has ended
+		err = c.RefuseLocked(ctx, spec.ID)
+	}
+	if err != nil {
 		return nil, err
 	}
 	raw, err := c.OwnerStream(ctx, node, api.OwnerRequest{Instance: spec.ID, Slot: r.Slot})
@@ -192,6 +195,29 @@ func (c *Client) WithGuestReasons(ctx context.Context, i api.Instance) api.Insta
 		}
 	}
 	return i
+}
+
+// askForCrash returns how the app of a confidential release has ended in one of its replicas, or "".
+func (c *Client) askForCrash(ctx context.Context, i api.Instance) string {
+	isCrash := func(code codes.Code) bool { return code == codes.Exited || code == codes.Killed }
+	n := slices.IndexFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Pack == i.Pack && r.Live != "dead" && r.Undone == "" && isCrash(r.Code)
+	})
+	if n < 0 || c.knownGrant(i.ID) == nil || !c.isOwn(i.Owner) || !c.hasKeyAtHand() {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, reasonTimeout)
+	defer cancel()
+	spec, err := c.VerifiedSpec(ctx, i.ID)
+	var status guest.Status
+	if err == nil {
+		status, err = c.guestStatus(ctx, spec, i.Replicas[n])
+	}
+	if err != nil || !isCrash(status.Why.Code) {
+		c.cfg.Logger.Debug("a guest reports no crash", "slot", i.Replicas[n].Slot, "err", err)
+		return ""
+	}
+	return fmt.Sprintf("replica %d reported: %s", i.Replicas[n].Slot, guest.ClipReason(status.Reason))
 }
 
 // WithHostKeys gives the replicas of a confidential instance their true SSH host keys, in place of those in the

@@ -52,6 +52,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 	report := c.NewReporter(ctx, "waiting")
 	defer report.Done()
 	seen, deadline := false, readyDeadline{limit: want.Within}
+	crash := "" // only a confidential guest knows it, and an undo ends that guest
 	i, err := c.Wait(ctx, inst, func(w *Waiting, i api.Instance) (bool, error) {
 		report.Report(ctx, i)
 		if i.Pack != want.Pack {
@@ -63,7 +64,9 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 			}
 			return false, nil
 		}
-		seen = true
+		if seen = true; crash == "" {
+			crash = c.askForCrash(ctx, i)
+		}
 		if err := deadline.check(i, time.Now()); err != nil {
 			return false, err
 		}
@@ -104,6 +107,9 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 	}
 	c.WarnKilled(ctx, i)
 	if i.Status == api.StatusFailure {
+		if i.Code == codes.Undone && crash != "" {
+			i.Reason += "; " + crash
+		}
 		e := usererr.Errorf(api.ExitFailed, "%w", ReleaseFailure(StatusText(c.WithGuestReasons(ctx, i))))
 		hints, err := c.RefusalHints(ctx, i)
 		if err != nil {

@@ -7,7 +7,7 @@
 //
 // Guarantees:
 //   - The host can ask only for what guest.GateHandler lists.
-//   - A status for the host contains no text of the app or of the agent.
+//   - A status for the host contains no text of the app or of the agent. Nor does one for the owner of a locked release.
 //   - A failed boot ends the VM. No program of the pack runs before the packet filter is in place.
 //
 // Not guaranteed: protection from root in the guest, who can read the gate's memory. The host can also stop

@@ -47,18 +47,21 @@ func (m *fakeMachine) dialPort(context.Context, int) (*net.TCPConn, error) {
 
 // startGate runs a gate without a VM. Its host has hardware that the test's owner takes for real.
 func startGate(t *testing.T, fail func(step string) error) (*hostSide, *gate, *fakeMachine, custodytest.Host) {
-	w := custodytest.New(t, run.ConfidentialOn)
+	return startGateIn(custodytest.New(t, run.ConfidentialOn), fail)
+}
+
+func startGateIn(w *custodytest.World, fail func(step string) error) (*hostSide, *gate, *fakeMachine, custodytest.Host) {
 	node := w.ReplicaHost("n1", 0)
 	keys := custody.NewGuest(custody.GuestConfig{Vendor: w.Vendor(), Report: func(data [64]byte) ([]byte, error) {
 		e, err := w.Attest(node, data)
 		return e.Report, err
 	}})
-	m := &fakeMachine{dir: t.TempDir(), fail: fail}
+	m := &fakeMachine{dir: w.TempDir(), fail: fail}
 	g := newGate(m, keys, slog.New(slog.DiscardHandler))
 	near, far := net.Pipe()
 	go func() {
 		defer far.Close()
-		g.run(t.Context(), far, guest.Info{Version: guest.Version})
+		g.run(w.Context(), far, guest.Info{Version: guest.Version})
 	}()
 	return connectHost(w, near), g, m, node
 }
@@ -153,4 +156,39 @@ func TestHostGetsCodesButNoTextsAndCannotSetAnOldTime(t *testing.T) {
 	if h.received.contains(private) || m.steps.contains("[clock 1000]") {
 		t.Error("the host has got a text, or has set an old time")
 	}
+}
+
+func TestOwnerOfALockedReleaseGetsOnlyTheExitCode(t *testing.T) {
+	h, g, m, node := startGateIn(custodytest.New(t, run.ConfidentialLocked), failNever)
+	h.unlock(node)
+	h.waitUntil("the agent's start", func() bool { return m.steps.contains("[agent]") })
+	const private = "private"
+	for why, reason := range map[codes.Why]string{
+		{Code: codes.Exited, ExitCode: 3}:      "entrypoint exited with code 3",
+		{Code: codes.Killed, ExitCode: 139}:    "entrypoint was killed by signal 11",
+		{Code: codes.CheckFailed, ExitCode: 5}: "its check fails",
+		{Code: private, ExitCode: 5}:           "a locked guest does not give this reason",
+	} {
+		g.takeReport(guest.Status{Phase: guest.PhaseUnhealthy, Why: why, Reason: private, MeshProblem: private, SSHHostKey: private})
+		want := g.statusForHost()
+		if want.Why.ExitCode != 0 || strings.ContainsAny(want.Reason, "0123456789") {
+			t.Errorf("the host sees %+v", want)
+		}
+		if want.Reason = reason; why.Code == codes.Exited || why.Code == codes.Killed {
+			want.Why = why
+		}
+		if got := h.fullStatus(); got != want || strings.Contains(fmt.Sprint(got), private) {
+			t.Errorf("the owner sees %+v, want %+v", got, want)
+		}
+	}
+}
+
+func TestAnotherRecordedLaunchEndsTheVM(t *testing.T) {
+	h, _, m, node := startGate(t, failNever)
+	node.Start.Launch.Owner = custodytest.Key("n1")
+	h.tryCall(custody.Call{Start: &node.Start})
+	if h.awaitStatus(guest.PhaseFailed, "another launch"); m.steps.contains("[layers]") {
+		t.Error("the guest has opened its layers")
+	}
+	<-h.gone
 }

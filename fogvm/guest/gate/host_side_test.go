@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net"
 	"strings"
@@ -109,8 +110,10 @@ func (h *hostSide) tryCall(c custody.Call) (r custody.Reply) {
 	stream, err := h.conn.Custody()
 	h.Must(err)
 	defer stream.Close()
-	h.Must(custody.WriteMessage(stream, c))
-	h.Must(custody.ReadMessage(stream, custody.MaxMessage, &r))
+	written := custody.WriteMessage(stream, c) // may fail although it arrived, if the call ends the VM
+	if err := custody.ReadMessage(stream, custody.MaxMessage, &r); err != nil {
+		h.Fatal(errors.Join(written, err))
+	}
 	return r
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/base64"
+	"fmt"
 	"slices"
 	"time"
 
@@ -60,6 +61,22 @@ func (r *replica) censorStatus(from guest.Status) guest.Status {
 	return s
 }
 
+// censorForOwner builds the status for the owner of a locked release: the host's, and the number with which the
+// app has ended.
+func (r *replica) censorForOwner(from guest.Status) guest.Status {
+	s := r.censorStatus(from)
+	const signalled = 128
+	switch exit := from.Why.ExitCode; {
+	case s.Why.Code == codes.Exited && exit > 0:
+		s.Why.ExitCode, s.Reason = exit, fmt.Sprintf("entrypoint exited with code %d", exit)
+	case s.Why.Code == codes.Killed && exit > signalled:
+		s.Why.ExitCode, s.Reason = exit, fmt.Sprintf("entrypoint was killed by signal %d", exit-signalled)
+	case s.Why.Code == codes.Other:
+		s.Reason = "a locked guest does not give this reason"
+	}
+	return s
+}
+
 // setOwn replaces the gate's own status, unless that is final. detail is a reason for the owner, or "".
 func (g *gate) setOwn(s *guest.Status, detail string) {
 	g.mu.Lock()
@@ -105,7 +122,9 @@ func (g *gate) statusForHost() guest.Status {
 func (g *gate) statusForOwner() guest.Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.own == nil {
+	if g.own == nil && g.replica.IsLocked() {
+		return g.noteSilence(g.replica.censorForOwner(g.reported))
+	} else if g.own == nil {
 		return g.noteSilence(g.reported)
 	}
 	s := *g.own

@@ -91,8 +91,16 @@ func TestAHostCannotPoseAsTheGuestOrSwapReplicas(t *testing.T) {
 func TestALockedGuestShutsItsOwnerOut(t *testing.T) {
 	g := newEchoGuest(t)
 	g.Locked = true
-	if _, err := g.open("owner", Request{Status: true}); err == nil || !strings.Contains(err.Error(), "locked") {
-		t.Error(err)
+	exec := &guest.ExecRequest{Argv: []string{"id"}}
+	for _, r := range []Request{{Exec: exec}, {Port: 22}, {Logs: &LogOptions{}}, {Exec: exec, Status: true}} {
+		if _, err := g.open("owner", r); err == nil || !strings.Contains(err.Error(), "locked") {
+			t.Errorf("%+v: %v", r, err)
+		}
+	}
+	for key, allowed := range map[string]bool{"owner": true, "ci": true, "n1": false} {
+		if _, err := g.open(key, Request{Status: true}); (err == nil) != allowed {
+			t.Errorf("the status for %s: %v", key, err)
+		}
 	}
 }
 

@@ -24,7 +24,7 @@ type Server struct {
 	Identity ed25519.PrivateKey // the instance's
 	Instance string
 	Slot     int
-	Locked   bool              // refuse every request
+	Locked   bool              // refuse all but a status, which Open must then censor
 	View     func() *crdt.View // the statements that the guest has verified
 	// Open prepares an allowed request. If it succeeds, Serve calls use exactly once, and closes the stream
 	// when use returns. The context ends when the client loses its right.
@@ -90,7 +90,7 @@ func (s *Server) checkRequest(key stmt.Key, r Request) error {
 	switch {
 	case !exists || key != spec.Owner && (!listed || !allowed):
 		return codes.NotAllowed.Wrap(fmt.Errorf("the guest does not allow this to the key %s", key.Short()))
-	case s.Locked:
+	case s.Locked && r != (Request{Slot: r.Slot, Status: true}):
 		return codes.NotAllowed.Wrap(fmt.Errorf("%s is locked: nobody can reach its inside, not even its owner", spec.Name))
 	case r.Slot != s.Slot:
 		return fmt.Errorf("the node has connected you to replica %d instead of %d", s.Slot, r.Slot)
