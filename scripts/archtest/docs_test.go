@@ -61,3 +61,40 @@ func TestDocumentsHaveNoDeadLinks(t *testing.T) {
 		t.Error("no links were found in the documents")
 	}
 }
+
+var testDeclaration, testMention = regexp.MustCompile(`(?m)^func (Test\w+)\(`), regexp.MustCompile("`(Test[A-Z]\\w+)`")
+
+func TestDocumentsNameOnlyTestsThatExist(t *testing.T) {
+	root := "../.."
+	declared, mentioned := map[string]bool{}, map[string]string{}
+	err := filepath.WalkDir(root, func(name string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if d.IsDir() && name != root && (strings.HasPrefix(d.Name(), ".") || d.Name() == "node_modules") {
+			return filepath.SkipDir
+		}
+		var text []byte
+		switch {
+		case strings.HasSuffix(name, "_test.go"):
+			text, err = os.ReadFile(name)
+			for _, m := range testDeclaration.FindAllSubmatch(text, -1) {
+				declared[string(m[1])] = true
+			}
+		case strings.HasSuffix(name, ".md"):
+			text, err = os.ReadFile(name)
+			for _, m := range testMention.FindAllSubmatch(text, -1) {
+				mentioned[string(m[1])] = name
+			}
+		}
+		return err
+	})
+	if err != nil || len(mentioned) == 0 {
+		t.Fatalf("the documents name %d tests: %v", len(mentioned), err)
+	}
+	for test, page := range mentioned {
+		if !declared[test] {
+			t.Errorf("%s names %s, which does not exist", page, test)
+		}
+	}
+}

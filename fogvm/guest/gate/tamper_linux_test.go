@@ -2,9 +2,12 @@ package gate
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -37,9 +40,28 @@ func TestHostGainsNothingBesideSystemd(t *testing.T) {
 	s := newRareSite(t, cfg)
 	l := s.honestLaunch(0)
 	s.Must(os.WriteFile(s.path("aml"), markerTable(), 0o600))
-	l.more = []string{"-acpitable", "file=" + s.path("aml"), "-debugcon", "file:" + s.path("debug"), "-smbios", "type=11,value=io.systemd.credential:planted=1"}
-	q, h := s.boot(l)
+	l.more = []string{
+		"-acpitable", "file=" + s.path("aml"), "-debugcon", "file:" + s.path("debug"),
+		"-smbios", "type=11,value=io.systemd.credential:planted=1", "-fw_cfg", "name=opt/io.systemd.credentials/offered,string=1",
+	}
+
+	// A stock command line shows that the table works, and that a guest with another one gets no key.
+	stock := l
+	stock.commandLine = strings.Replace(l.commandLine, " initcall_blacklist=acpi_init", "", 1)
+	stock.node.Boot.CommandLine = stock.commandLine
+	stock.table = stock.node.Boot.HashTable()
+	q := s.start(stock)
+	h := connectHost(s.World, q.port)
+	if _, err := h.askOwner(h.endorse(stock.node), nil); err == nil || !strings.Contains(err.Error(), "measurement") {
+		t.Errorf("the owner's answer to another command line: %v", err)
+	}
+	if q.kill(); len(s.readFile(s.path("debug"))) == 0 {
+		t.Error("the host's AML does not even run in a kernel that interprets it")
+	}
+
+	q, h = s.boot(l) // QEMU empties the debug file
 	h.awaitStatus(guest.PhaseReady, "")
+	h.expect(`grep -ac planted /sys/firmware/dmi/tables/DMI`, "1")
 	h.expect(`cat /proc/1/comm; ls /run/credentials/@system 2>/dev/null; systemctl is-system-running`, "systemd\nrunning")
 	if _, err := h.tryRun(`kill -9 $PPID; sleep 600`); err == nil {
 		t.Error("the agent has survived")
@@ -52,12 +74,27 @@ func TestHostGainsNothingBesideSystemd(t *testing.T) {
 		t.Error("the successor obeys the host")
 	}
 	checkOwnersPort(h)
+	checkHostsKeyIsIgnored(h)
 	if debug := s.readFile(s.path("debug")); len(debug) > 0 {
 		t.Errorf("the kernel has run the host's AML: %q", debug)
 	}
 	_, _ = h.tryRun("poweroff") // the VM may end first
 	q.awaitEnd("guest-shutdown")
 	h.awaitStatus(guest.PhaseStopping, "")
+}
+
+// checkHostsKeyIsIgnored offers an SSH key as a node does to an ordinary guest. The owner's key shows that the
+// search works.
+func checkHostsKeyIsIgnored(h *hostSide) {
+	h.Helper()
+	hosts, owners := guest.NewHostKeySeed().Public(), guest.NewHostKeySeed().Public()
+	search := func(key string) string { return `grep -rqsF '` + key + `' /run/formation/authorized_keys.d` }
+	h.Change(func(spec *crdt.Spec) { spec.SSHKeys = []string{owners} })
+	h.call(custody.Call{News: h.News()})
+	h.expect(`for i in $(seq 300); do `+search(owners)+` && echo written && break; sleep 0.2; done`, "written")
+	h.Must(h.conn.Authorize([]string{hosts}))
+	h.Must(h.conn.SetTime(time.Unix(grantTime+1e6, 0))) // on the same stream, so the gate has read the key by then
+	h.expect(fmt.Sprintf(`until [ $(date +%%s) -ge %d ]; do sleep 0.2; done; %s || echo absent`, int64(grantTime+1e6), search(hosts)), "absent")
 }
 
 func TestLockedImageShutsItsOwnerOut(t *testing.T) {
@@ -70,8 +107,8 @@ func TestLockedImageShutsItsOwnerOut(t *testing.T) {
 	if status := h.awaitStatus(guest.PhaseReady, ""); status.SSHHostKey != "" {
 		t.Errorf("the status is %+v", status)
 	}
-	if _, err := h.openAs("owner", ownerstream.Request{Status: true}); err == nil {
-		t.Error("the owner has a stream")
+	if _, err := h.openAs("owner", ownerstream.Request{Logs: &ownerstream.LogOptions{}}); err == nil {
+		t.Error("the owner gets logs")
 	}
 	checkCard(q, h)
 	s.Must(h.conn.Power(guest.Power{Reboot: true}))
