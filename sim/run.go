@@ -50,8 +50,16 @@ func (r *Result) Broke(of des.Invariant) bool {
 	return slices.ContainsFunc(r.Bad, func(b des.Broken) bool { return b.Of == of })
 }
 
-// Run carries out a plan, with a mutant unless that is empty. If ctx ends, the result covers the
-// run up to then.
+// Refuses returns an error if the tier des cannot carry out a plan.
+func Refuses(p *scenario.Plan) error {
+	if p.Workload.Confidential > 0 || p.Expect.Keys > 0 {
+		return fmt.Errorf("scenario %s: the des tier cannot run a confidential instance", p.Name)
+	}
+	return nil
+}
+
+// Run carries out a plan that Refuses accepts, with a mutant unless that is empty. If ctx ends, the
+// result covers the run up to then.
 func Run(ctx context.Context, p *scenario.Plan, mutant des.Mutant) *Result {
 	return runUntil(ctx, p, mutant, "")
 }

@@ -46,6 +46,9 @@ var slowScenarios = []string{"chaos", "churn-threefold", "copies", "disk-full", 
 // Every scenario runs, keeps its invariants, and repeats itself.
 func TestScenarios(t *testing.T) {
 	for _, s := range Library() {
+		if Refuses(expand(t, s, 0, 0)) != nil {
+			continue // package live runs it
+		}
 		t.Run(s.Name, func(t *testing.T) {
 			if slices.Contains(slowScenarios, s.Name) {
 				testtier.NeedSlow(t)

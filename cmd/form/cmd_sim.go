@@ -89,6 +89,9 @@ func (f *simFlags) loadPlan(cmd *cobra.Command, name string) (*scenario.Plan, er
 	if err != nil {
 		return nil, usererr.Errorf(api.ExitUsage, "%v", err)
 	}
+	if !cmd.Flags().Changed("tier") && sim.Refuses(p) != nil {
+		f.tier = tierLive
+	}
 	switch {
 	case f.span < 0:
 		return nil, usererr.Errorf(api.ExitUsage, "--for: %v is negative", f.span)
@@ -142,7 +145,7 @@ the command to replay them, and exits 1. If you interrupt it, form reports the r
 exits 1.
 
 --tier live runs formd's real state and network code in virtual time, without VMs. Such a run is
-not reproducible, so it runs once.
+not reproducible, so it runs once. It is the default for a scenario with a confidential instance.
 
 --tier proc runs real daemons in real time, in temporary network namespaces and with the fake VM
 driver. The same seed gives the same schedule, but there is no hash. It needs Linux, root, ip,
@@ -268,6 +271,9 @@ func writeSimFile(name string, write func(io.Writer) error) error {
 const shrinkRuns = 300
 
 func (a *app) runSim(ctx context.Context, p *scenario.Plan, f *simFlags, shrink bool) error {
+	if err := sim.Refuses(p); err != nil {
+		return unsupportedTierError(p, err)
+	}
 	r := sim.Run(ctx, p, "")
 	if err := f.writeRecording(r.Recording); err != nil {
 		return err

@@ -136,11 +136,12 @@ expect: {settle: 1m}
 // The table in docs/scenarios.md lists the verbs and expectations that each tier does not refuse.
 func TestTiersAreDocumented(t *testing.T) {
 	refuses := map[string]func(*scenario.Plan) error{
-		tierDES: func(*scenario.Plan) error { return nil },
+		tierDES: sim.Refuses,
 		tierLive: func(p *scenario.Plan) error {
 			if live.Ignores(p.Expect) {
 				return errors.New("it does not look at it")
 			}
+			p.Workload.Confidential = 1
 			return live.Refuses(p)
 		},
 		tierProc: func(p *scenario.Plan) error { return proc.Refuse(p, tierProc) },
@@ -177,6 +178,7 @@ func TestTiersAreDocumented(t *testing.T) {
 		{"takeovers", scenario.Expect{Takeovers: "some"}}, {"takeover-budget", scenario.Expect{Budget: true}}, {"no-false-deaths", scenario.Expect{Alive: true}},
 		{"side-serves", scenario.Expect{Sides: 1}}, {"side-stops", scenario.Expect{Stops: 1}}, {"served-always", scenario.Expect{Always: true}},
 		{"sleepers-take-nothing", scenario.Expect{Slept: true}}, {"delivery-p99", scenario.Expect{Delivery: 1}}, {"sends", scenario.Expect{Sends: 1}},
+		{"keys", scenario.Expect{Keys: 1}},
 	} {
 		row(e.name, func(tier string) *scenario.Plan {
 			return &scenario.Plan{Scenario: &scenario.Scenario{Tiers: []string{tier}, Expect: e.is}, Nodes: 6}

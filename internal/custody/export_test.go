@@ -2,6 +2,7 @@ package custody
 
 import (
 	"slices"
+	"testing"
 
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -21,7 +22,18 @@ func (v Verifier) VerifyWithout(name string, r Request) error {
 	if err != nil {
 		return err
 	}
-	return c.pass(slices.DeleteFunc(slices.Clone(checks), func(k check) bool { return k.name == name }))
+	return c.pass(checksWithout(name))
+}
+
+// RemoveCheck makes every holder that mutant until the test ends. The test must not be parallel.
+func RemoveCheck(t *testing.T, name string) {
+	all := checks
+	checks = checksWithout(name)
+	t.Cleanup(func() { checks = all })
+}
+
+func checksWithout(name string) []check {
+	return slices.DeleteFunc(slices.Clone(checks), func(k check) bool { return k.name == name })
 }
 
 // AnswerWith makes an answer that is correct except for its key and sender.

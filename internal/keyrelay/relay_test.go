@@ -3,6 +3,7 @@ package keyrelay
 import (
 	"context"
 	"errors"
+	"io"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -162,6 +163,15 @@ func TestAStandbyGetsKeySecretsAndMarksWithoutTheOwner(t *testing.T) {
 	})
 }
 
+// The simulator's scenario lying-hosts shows what liars achieve. This test limits the delay that one can cause.
+func TestASilentVoterDelaysNobody(t *testing.T) {
+	inRig(t, func(t *testing.T, r *rig) {
+		r.setServer("n3", func(_ context.Context, _ stmt.Key, c net.Conn) { _, _ = io.Copy(io.Discard, c) })
+		r.wantUnlocked(r.boot("db-0", r.ReplicaHost("n1", 0)), time.Second)
+		r.wantUnlocked(r.boot("db-0", r.ReplicaHost("n2", 0)), time.Second)
+	})
+}
+
 func TestKeyKeepersPassTheKeyToANewRuntime(t *testing.T) {
 	inRig(t, func(t *testing.T, r *rig) {
 		r.Change(func(s *crdt.Spec) { s.Pack = r.NewPack("second", "newer runtime", run.ConfidentialOn) })
@@ -194,64 +204,4 @@ func TestWithoutAnyHolderTheClaimAsksForTheOwner(t *testing.T) {
 		r.askOwner("n3")
 		r.wantUnlocked(g, 0)
 	})
-}
-
-// n3 lies. It has no guest with valid evidence for a key that it knows, so no answer may be for such a key.
-func TestALyingHostGetsNoKeyAndStopsNobody(t *testing.T) {
-	for seed := range uint64(12) {
-		inRig(t, func(t *testing.T, r *rig) {
-			var mu sync.Mutex
-			var seen []custody.Request
-			dice, old := rand.New(rand.NewPCG(seed, 0)), response{}
-			r.setServer("n3", func(ctx context.Context, from stmt.Key, c net.Conn) {
-				defer c.Close()
-				var ask request
-				if custody.ReadMessage(c, maxRequest, &ask) != nil {
-					return
-				}
-				reply, _ := r.relays["n3"].respond(ctx, from, ask)
-				mu.Lock()
-				lie, delay := dice.IntN(4), time.Duration(dice.IntN(60))*time.Second
-				if ask.Key != nil {
-					seen = append(seen, *ask.Key)
-				}
-				if lie == 0 { // replay
-					reply, old = old, reply
-				} else if lie == 1 && ask.Key != nil { // forge
-					reply.Answer = &custody.Answer{GuestKey: ask.Key.Evidence.GuestKey, Box: []byte("forged")}
-				} else if lie == 1 {
-					reply.Reports = []report{{Instance: r.Instance, Marks: [][]byte{make([]byte, 100)}}}
-				}
-				mu.Unlock()
-				select {
-				case <-time.After(delay): // reorder, or withhold
-					_ = custody.WriteMessage(c, reply)
-				case <-ctx.Done():
-				}
-			})
-			r.wantUnlocked(r.boot("db-0", r.ReplicaHost("n1", 0)), time.Second)
-			r.wantUnlocked(r.boot("db-0", r.ReplicaHost("n2", 0)), time.Second)
-			mu.Lock()
-			stolen := append(slices.Clone(seen), r.relays["n1"].Evidence(r.Instance)...)
-			change := dice.IntN(3)
-			mu.Unlock()
-			for _, ask := range stolen {
-				e, h := &ask.Evidence, r.KeeperHost("n3")
-				e.GuestKey, e.Node = custodytest.Key("thief"), custodytest.Key("n3")
-				if h.Boot.CommandLine += " init=/bin/sh"; change > 0 { // real hardware, with a guest of its own
-					e.Launch = h.Start.Launch
-					evidence, err := r.Attest(h, custody.ReportData(e.GuestKey))
-					r.Must(err)
-					e.Report, e.Certificates = evidence.Report, evidence.Certificates
-				}
-				e.Signature = custody.SignGuestKey(custodytest.PrivateKey("n3"), e.Launch, e.GuestKey)
-				if _, err := r.relays["n3"].askNode(t.Context(), custodytest.Key(hosts[change%2]), ask); err == nil {
-					t.Fatalf("seed %d: the liar has got the key", seed)
-				}
-			}
-			if _, err := r.relays["n2"].respond(t.Context(), custodytest.Key("stranger"), request{Key: &stolen[0]}); err == nil {
-				t.Error("a node that is no host has got an answer")
-			}
-		})
-	}
 }

@@ -46,6 +46,9 @@ func (s *Swarm) Lossy(loss, duplicate float64) {
 // with kill -9, it loses only what it has not written. Start restarts it.
 func (s *Swarm) Crash(i int, machine bool) {
 	n := s.nodes[i]
+	if machine && s.fleet != nil {
+		s.fleet.LosePower(i)
+	}
 	if !n.up {
 		return
 	}

@@ -128,6 +128,9 @@ func (n *node) run() {
 		}
 		return err
 	})
+	if fleet := n.swarm.fleet; fleet != nil {
+		fleet.StartDaemon(ctx, n.i, state, net, n.running.Go)
+	}
 }
 
 func (n *node) awaitExit() error {

@@ -53,6 +53,7 @@ var steps = map[string]func(r *run, s scenario.Step, rng *rand.Rand) error{
 	}),
 	"change":  (*run).restartInstance,
 	"clog":    atNode(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { r.Clog(i); return nil }),
+	"corrupt": func(r *run, _ scenario.Step, _ *rand.Rand) error { r.fleet.Corrupt(); return nil },
 	"crash":   atNode(func(r *run, i int, s scenario.Step, _ *rand.Rand) error { r.Crash(i, s.Kind == "machine"); return nil }),
 	"cut":     atNode((*run).cutLinks),
 	"heal":    func(r *run, _ scenario.Step, _ *rand.Rand) error { r.Heal(); return nil },
@@ -63,6 +64,7 @@ var steps = map[string]func(r *run, s scenario.Step, rng *rand.Rand) error{
 		r.gone[i] = true
 		return nil
 	}),
+	"lie":  (*run).tellLies,
 	"loss": func(r *run, s scenario.Step, _ *rand.Rand) error { r.setLoss(s.Share); return nil },
 	"partition": func(r *run, s scenario.Step, rng *rand.Rand) error {
 		r.splitOff(rng.Perm(r.Nodes())[:max(1, int(cmp.Or(s.Share, 0.5)*float64(r.Nodes())))])
@@ -83,8 +85,8 @@ var steps = map[string]func(r *run, s scenario.Step, rng *rand.Rand) error{
 	"unclog": atNode(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { r.Unclog(i); return nil }),
 }
 
-// Refuses returns an error for each part of a plan that this tier cannot carry out. No replicas run
-// here, so it also refuses to pick nodes by what they run.
+// Refuses returns an error for each part of a plan that this tier cannot carry out. Only the replicas
+// of a confidential instance run here, so liars and the pick "serving" need such an instance.
 func Refuses(p *scenario.Plan) error {
 	var errs []error
 	no := func(format string, args ...any) { errs = append(errs, fmt.Errorf("tier live: "+format, args...)) }
@@ -97,26 +99,33 @@ func Refuses(p *scenario.Plan) error {
 	if len(p.Newcomers) == p.Nodes {
 		no("all nodes are newcomers")
 	}
-	if len(p.Liars) > 0 {
-		no("liars are not supported")
+	hasFleet := p.Workload.Confidential > 0
+	if len(p.Liars) > 0 && !hasFleet {
+		no("liars need workload.confidential")
+	}
+	if hasFleet && len(honestFounders(p)) == 0 {
+		no("workload.confidential needs a node that is neither a liar nor a newcomer")
 	}
 	seen := map[string]bool{}
 	for _, s := range p.Steps {
-		if steps[s.Do] == nil && !seen[s.Do] {
+		if (steps[s.Do] == nil || !hasFleet && (s.Do == "corrupt" || s.Do == "lie")) && !seen[s.Do] {
 			no("cannot do: %s", s.Do)
 		}
-		if slices.Contains([]scenario.Pick{scenario.Running, scenario.Serving, scenario.Drained}, s.Node) && !seen[string(s.Node)] {
+		if s.Do == "lie" && s.Kind != "" && !slices.Contains(lies, s.Kind) && !seen[s.Kind] {
+			no("cannot do: lie with kind %s", s.Kind)
+		}
+		if (s.Node == scenario.Running || s.Node == scenario.Drained || s.Node == scenario.Serving && !hasFleet) && !seen[string(s.Node)] {
 			no("cannot pick: %s", s.Node)
 		}
-		seen[s.Do], seen[string(s.Node)] = true, true
+		seen[s.Do], seen[s.Kind], seen[string(s.Node)] = true, true, true
 	}
 	return errors.Join(errs...)
 }
 
-// Ignores reports whether e expects anything besides Settle and Delivery, which are all that this
-// tier checks.
+// Ignores reports whether e expects anything besides Settle, Delivery and Keys, which are all that
+// this tier checks.
 func Ignores(e scenario.Expect) bool {
-	e.Settle, e.Delivery = 0, 0
+	e.Settle, e.Delivery, e.Keys = 0, 0, 0
 	return e != scenario.Expect{}
 }
 
@@ -137,10 +146,13 @@ func Play(ctx context.Context, t *testing.T, p *scenario.Plan) (res *Result) {
 			first = append(first, i)
 		}
 	}
-	Run(t, Config{Nodes: p.Nodes, Seed: p.Seed, Net: net, Founders: first}, func(_ *testing.T, s *Swarm) {
+	Run(t, Config{Nodes: p.Nodes, Seed: p.Seed, Net: net, Founders: first}, func(t *testing.T, s *Swarm) {
 		r := &run{
 			Swarm: s, ctx: ctx, plan: p, gone: map[int]bool{}, rng: chance.Stream(p.Seed, 0x6c697665),
 			res: &Result{Scenario: p.Name, Tier: Tier, Nodes: p.Nodes, Seed: p.Seed, Steps: len(p.Steps), Notes: []string{}, Bad: []des.Broken{}, Unknown: unknown},
+		}
+		if p.Workload.Confidential > 0 {
+			r.addFleet(t)
 		}
 		err := r.playSchedule()
 		if r.res.Cut = ctx.Err() != nil; err != nil && !r.res.Cut {

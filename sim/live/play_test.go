@@ -111,7 +111,7 @@ schedule:
 		t.Fatal("Refuses accepted a plan with unsupported steps")
 	}
 	want := "tier live: scenario test is not made for it\n" +
-		"tier live: liars are not supported\n" +
+		"tier live: liars need workload.confidential\n" +
 		"tier live: cannot do: suspend\n" +
 		"tier live: cannot pick: running"
 	if got := err.Error(); got != want {

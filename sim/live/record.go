@@ -37,6 +37,9 @@ func (r *run) stateNames(n *node) (is []string) {
 	default:
 		is = []string{record.Down}
 	}
+	if r.fleet != nil && r.fleet.Lies(n.i) {
+		is = append(is, record.Lying)
+	}
 	if r.net.isClogged(n.i) {
 		is = append(is, record.Clogged)
 	}

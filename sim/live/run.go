@@ -30,6 +30,7 @@ type run struct {
 	nextChangeAt time.Duration // when an owner next changes something
 	spread       []*trackedChange
 	rec          record.Looker
+	keyFaults    int // how many of the fleet's faults are reported
 }
 
 type scheduledAction struct {
@@ -79,6 +80,11 @@ func (r *run) playSchedule() error {
 	if err := r.awaitSettled(); err != nil {
 		return err
 	}
+	if r.fleet != nil {
+		if err := r.checkKeys(); err != nil {
+			return err
+		}
+	}
 	r.checkAtEnd()
 	return nil
 }
@@ -105,6 +111,11 @@ func (r *run) startSwarm() error {
 	}
 	if err := r.awaitConvergence(); err != nil {
 		return err
+	}
+	if r.fleet != nil {
+		if err := r.shipConfidential(); err != nil {
+			return err
+		}
 	}
 	r.beganAt, r.spread, r.rec = r.Now(), nil, record.Looker{} // the set-up is not part of the scenario
 	r.rec.Begin(r.sentByClass())
@@ -262,6 +273,10 @@ func atNode(do func(r *run, i int, s scenario.Step, rng *rand.Rand) error) func(
 			from = slices.DeleteFunc(r.allNodes(), func(i int) bool { return r.nodes[i].up || r.gone[i] || r.isAwaited(i) })
 		case scenario.Clogged:
 			from = r.Clogged()
+		case scenario.Honest:
+			from = slices.DeleteFunc(from, func(i int) bool { return slices.Contains(r.plan.Liars, i) })
+		case scenario.Serving:
+			from = r.fleet.Serving()
 		}
 		if n, ok := s.Node.Number(); ok {
 			from = []int{n}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/sim/live/internal/confidential"
 )
 
 // Config configures a Swarm. Nodes is required.
@@ -40,12 +41,15 @@ type Swarm struct {
 	nodes []*node
 	acked []stmt.Verified
 	began time.Time
+	fleet *confidential.Fleet // nil without a confidential instance
 	// Seen counts what was done to the swarm, by name.
 	Seen map[string]int
 }
 
 // MaxNodes limits a Swarm. Each node needs about a megabyte and a hundred goroutines.
 const MaxNodes = 1000
+
+const networkName = "live"
 
 // lastDial is longer than any dial takes.
 const lastDial = 2 * time.Minute
@@ -88,7 +92,7 @@ func newSwarm(cfg Config) (*Swarm, error) {
 	}
 	s := &Swarm{cfg: cfg, began: time.Now(), Seen: map[string]int{}, net: newNetwork(cfg.Net, cfg.Nodes, cfg.Seed)}
 	s.root = s.deriveKey("root", 0)
-	s.id = stmt.NewNetworkID("live", stmt.KeyOf(s.root))
+	s.id = stmt.NewNetworkID(networkName, stmt.KeyOf(s.root))
 	for i := range cfg.Nodes {
 		n, err := s.newNode(i)
 		if err != nil {

@@ -44,6 +44,7 @@ func Refuse(p *scenario.Plan, tier string) error {
 	no(e.Slept, "expect.sleepers-take-nothing")
 	no(e.Delivery > 0, "expect.delivery-p99")
 	no(e.Sends > 0, "expect.sends")
+	no(e.Keys > 0, "expect.keys")
 	for _, w := range p.Sometimes {
 		no(!slices.Contains(countedEvents, w), "sometimes: %s", w)
 	}

@@ -102,7 +102,10 @@ func (s *Scenario) validate() error {
 	say(slices.Contains([]string{"", "sync", "strict"}, w.Replicate), "workload.replicate: %q is not one of sync, strict", w.Replicate)
 	say(w.Replicate == "" || w.Partition != "fence", "workload.replicate: the simulator cannot combine it with fence")
 	say(w.After >= 0 && (w.After == 0 || w.Changes.Max > 0 && w.After < s.Until.Max), "workload.changes-after: %v needs workload.changes, and must be before until", w.After)
+	say(w.Confidential >= 0 && w.Confidential <= 64, "workload.confidential: %d replicas, at most 64", w.Confidential)
+	say(w.Confidential <= 0 || slices.Equal(s.Tiers, []string{"live"}), "workload.confidential: needs tiers: [live]")
 	e := s.Expect
+	say(e.Keys == 0 || e.Keys > 0 && w.Confidential > 0, "expect.keys: must be positive, and needs workload.confidential")
 	say(slices.Contains([]string{"", "lost", "none"}, e.Moves), "expect.moves: %q is not one of lost, none", e.Moves)
 	say(slices.Contains([]string{"", "some", "none"}, e.Takeovers), "expect.takeovers: %q is not one of some, none", e.Takeovers)
 	say(len(s.Schedule) <= maxEntries, "schedule: %d entries, at most %d", len(s.Schedule), maxEntries)

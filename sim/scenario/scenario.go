@@ -56,6 +56,9 @@ type Workload struct {
 	Replicate string `yaml:"replicate"` // sync or strict: all instances have standbys
 	VCPU      int    `yaml:"vcpu"`
 	MemoryMiB uint64 `yaml:"memory-mib"`
+	// Confidential is the number of replicas of one further instance, which is confidential. Only
+	// the tier live runs it.
+	Confidential int `yaml:"confidential"`
 	// Changes is the mean interval between changes by owners. Zero means no changes.
 	Changes Span `yaml:"changes"`
 	// After is when the changes begin. A swarm that has just started has no gossip meshes yet.
@@ -90,6 +93,9 @@ type Expect struct {
 	// limits the messages per node and statement.
 	Delivery time.Duration `yaml:"delivery-p99"`
 	Sends    float64       `yaml:"sends"`
+	// Keys limits the time from the last step until each confidential guest on an honest host has
+	// its key.
+	Keys time.Duration `yaml:"keys"`
 }
 
 // Entry is one item of a schedule: one or more actions, done once or repeatedly.

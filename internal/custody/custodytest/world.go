@@ -194,12 +194,18 @@ func (w *World) KeeperHost(node string) Host {
 }
 
 func (w *World) newHost(node string, l custody.Launch, cpus int) Host {
-	roots := w.roots[w.Spec().Pack]
-	_, base, err := roots.Pack(w.Spec().Pack)
+	h := w.HostOf(w.Network, l, w.Spec().Pack, cpus)
+	h.Node = node
+	return h
+}
+
+// HostOf returns the honest host of any launch from a pack of NewPack, or from its base. It names no node.
+func (w *World) HostOf(network custody.Network, l custody.Launch, pack string, cpus int) Host {
+	_, base, err := w.roots[pack].Pack(pack)
 	w.Must(err)
 	boot, err := custody.BootOf(base, cpus, false)
 	w.Must(err)
-	return Host{Node: node, Start: custody.Start{Network: w.Network, Launch: l, Roots: roots}, HostData: l.HostData(), Boot: boot, Processor: w.Processor}
+	return Host{Start: custody.Start{Network: network, Launch: l, Roots: w.roots[pack]}, HostData: l.HostData(), Boot: boot, Processor: w.Processor}
 }
 
 // Attest returns the hardware's evidence for any report data, as root in the host's guest would get it.
