@@ -26,6 +26,9 @@ import (
 // fetchTimeout limits the download of a chain.
 const fetchTimeout = time.Minute
 
+// maxRedirects is the limit of package http.
+const maxRedirects = 10
+
 // openFile opens a regular file. A pipe could not be read twice.
 func openFile(path string) (*os.File, error) {
 	info, err := os.Stat(path)
@@ -90,16 +93,31 @@ func (v Verifier) fetchChain(ctx context.Context, address string) (data []byte, 
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	via := cmp.Or(v.Transport, http.DefaultTransport.(*http.Transport))
-	data, from.SiteKey, err = downloadChain(ctx, &http.Client{Transport: via}, u, hint)
+	last := u
+	data, from.SiteKey, err = downloadChain(ctx, &http.Client{Transport: via, CheckRedirect: func(next *http.Request, earlier []*http.Request) error {
+		if last = next.URL; len(earlier) >= maxRedirects {
+			return fmt.Errorf("stopped after %d redirects", maxRedirects)
+		}
+		return nil
+	}}, u, hint)
 	refusal, isRefused := errors.AsType[*tls.CertificateVerificationError](err)
-	if !isRefused || from.Site == "" {
+	switch {
+	case !isRefused || from.Site == "":
 		return data, from, err
+	case u.Scheme == "http" && last.Hostname() == u.Hostname():
+		// A verdict on the other address would seem to cover this one, whose redirect anybody can change.
+		return nil, from, usererr.Errorf(api.ExitUsage, "http://%s redirects to HTTPS, and form can check the site's key only there", u.Host).
+			Hint("form verify https://%s", last.Host)
 	}
 	// A guest's signature of its key needs no authority. The check of the chain compares that key with this
 	// connection's, which the handshake has proven. Any other chain still needs a trusted certificate.
 	via = via.Clone()
 	via.TLSClientConfig = &tls.Config{InsecureSkipVerify: true}
-	data, from.SiteKey, _ = downloadChain(ctx, &http.Client{Transport: via, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}, u, hint)
+	var again error
+	data, from.SiteKey, again = downloadChain(ctx, &http.Client{Transport: via, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}, u, hint)
+	if missing, ok := errors.AsType[*usererr.Error](again); ok && missing.Code == api.ExitNotFound && last == u {
+		return nil, from, missing.Hint("the site's certificate %s; that matters only if the site is not confidential", describeDistrust(refusal))
+	}
 	if c, damage := chain.Decode(data); damage != nil || c.Site == nil {
 		return nil, from, err
 	}

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/verify/chain"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest/site"
@@ -127,6 +129,34 @@ func TestAVisitorTiesItsConnectionToTheEvidence(t *testing.T) {
 			if got, err := visit(impostor.Listener.Addr().String(), trust); err != nil || !hasLink(got.Report, chain.KindSite, chain.Failed, tc.text) {
 				t.Errorf("an ingress that ends TLS and %s: %+v, %v", name, got.Report, err)
 			}
+		}
+	}
+}
+
+func TestASelfSignedCertificateIsNotBlamedForOtherFaults(t *testing.T) {
+	w := custodytest.New(t, run.ConfidentialLocked)
+	unpublished := serveGuest(w)
+	plain := httptest.NewServer(http.RedirectHandler("https://db.example.com:8443"+chainfile.Path, http.StatusPermanentRedirect))
+	defer plain.Close()
+	via := &http.Transport{DialContext: func(ctx context.Context, network, asked string) (net.Conn, error) {
+		if strings.HasSuffix(asked, ":80") {
+			return dialerTo(plain.Listener.Addr().String()).Dial(ctx, "", network, 0)
+		}
+		return dialerTo(unpublished).Dial(ctx, "", network, 0)
+	}}
+	for target, want := range map[string]struct {
+		code int
+		hint string
+	}{
+		"https://db.example.com": {api.ExitNotFound, "form verify INSTANCE --publish"},
+		"http://db.example.com":  {api.ExitUsage, "form verify https://db.example.com:8443"},
+	} {
+		_, err := Verifier{Transport: via}.Verify(t.Context(), Request{Target: target})
+		if err == nil {
+			t.Fatalf("%s is verified", target)
+		}
+		if text, hints, code := client.Explain(err); code != want.code || !strings.HasSuffix(hints[0], want.hint) {
+			t.Errorf("%s: exit %d, %s, %q", target, code, text, hints)
 		}
 	}
 }
