@@ -19,9 +19,10 @@ type PackageStore interface {
 type LockError struct {
 	File string
 	Pos  formfile.Pos
-	// Dropped lists the locked packages of which the archive has only other versions. It is empty
-	// if a rebuild lacks the lock or the kept packages.
-	Dropped []lockfile.Package
+	// Dropped lists the locked packages of which the archive has only other versions. Changed lists those
+	// whose version it has, with another SHA-256. Both are empty if a rebuild lacks the lock or the
+	// kept packages.
+	Dropped, Changed []lockfile.Package
 	// Unlocked is set if a rebuild finds no part of the lock that fits the step and the base.
 	Unlocked bool
 }
@@ -31,17 +32,24 @@ func (e *LockError) Error() string {
 	if e.Unlocked {
 		why = "the lock is missing, or was written for another INSTALL or base"
 	}
-	if len(e.Dropped) > 0 {
-		var names []string
-		for _, p := range e.Dropped[:min(len(e.Dropped), 5)] {
-			names = append(names, p.Name+" "+p.Version)
-		}
-		if more := len(e.Dropped) - len(names); more > 0 {
-			names = append(names, fmt.Sprintf("%d more", more))
-		}
-		why = "the archive no longer has these locked packages: " + strings.Join(names, ", ")
+	switch {
+	case len(e.Changed) > 0:
+		why = "the archive has these locked versions, but with another SHA-256 than the lock: " + listPackages(e.Changed)
+	case len(e.Dropped) > 0:
+		why = "the archive no longer has these locked packages: " + listPackages(e.Dropped)
 	}
 	return fmt.Sprintf("%s:%d:%d: %s", e.File, e.Pos.Line, e.Pos.Col, why)
+}
+
+func listPackages(list []lockfile.Package) string {
+	var names []string
+	for _, p := range list[:min(len(list), 5)] {
+		names = append(names, p.Name+" "+p.Version)
+	}
+	if more := len(list) - len(names); more > 0 {
+		names = append(names, fmt.Sprintf("%d more", more))
+	}
+	return strings.Join(names, ", ")
 }
 
 // A lockRequest makes an INSTALL report its packages, and keep them.
@@ -60,6 +68,7 @@ const keptName = "packages.tar.zst"
 type lockReply struct {
 	Packages []lockfile.Package `json:"packages"`
 	Dropped  []lockfile.Package `json:"dropped,omitempty"` // as in LockError
+	Changed  []lockfile.Package `json:"changed,omitempty"` // as in LockError
 	Started  bool               `json:"started"`           // all packages were there, and dpkg has run
 	// Unlockable says why the step has installed packages that it can neither list nor keep.
 	Unlockable string `json:"unlockable,omitempty"`

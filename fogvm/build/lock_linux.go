@@ -74,8 +74,8 @@ func (b *builder) runInstall(ctx context.Context, s *plannedStep, info StepInfo)
 		}
 	}
 	dir, rep, err := b.tryInstall(ctx, s, info, nil)
-	if len(rep.Dropped) > 0 {
-		return "", &LockError{File: b.File.Source, Pos: s.step.Pos, Dropped: rep.Dropped}
+	if len(rep.Dropped)+len(rep.Changed) > 0 {
+		return "", &LockError{File: b.File.Source, Pos: s.step.Pos, Dropped: rep.Dropped, Changed: rep.Changed}
 	}
 	if step, ok := errors.AsType[*StepError](err); ok {
 		step.Locked = s.locked != nil && !rep.Started

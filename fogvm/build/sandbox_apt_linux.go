@@ -226,11 +226,15 @@ func (a aptRun) checkLock(debs []debFile) error {
 		if locked == nil {
 			continue
 		}
-		if i, ok := slices.BinarySearchFunc(locked.Packages, d.Package, lockfile.Compare); ok && locked.Packages[i] != d.Package {
+		switch i, ok := slices.BinarySearchFunc(locked.Packages, d.Package, lockfile.Compare); {
+		case !ok:
+		case locked.Packages[i].Version != d.Version:
 			out.Dropped = append(out.Dropped, locked.Packages[i])
+		case locked.Packages[i].SHA256 != d.SHA256:
+			out.Changed = append(out.Changed, locked.Packages[i])
 		}
 	}
-	if len(out.Dropped) > 0 || a.Lock.Replay && !slices.Equal(out.Packages, locked.Packages) {
+	if len(out.Dropped)+len(out.Changed) > 0 || a.Lock.Replay && !slices.Equal(out.Packages, locked.Packages) {
 		fmt.Fprintln(os.Stderr, "E: the indexes give other packages than the lock lists")
 		a.rep.ExitCode = aptFails
 		return errApt

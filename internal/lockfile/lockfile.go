@@ -92,25 +92,36 @@ func (l *Lock) Format() []byte {
 	return text
 }
 
-// Parse reads a lock. Its error starts with name and the line.
+// Error is a mistake in a lock.
+type Error struct {
+	File string
+	Line int
+	Msg  string
+}
+
+func (e *Error) Error() string { return fmt.Sprintf("%s:%d: %s", e.File, e.Line, e.Msg) }
+
+// Parse reads a lock. It fails with an *Error.
 func Parse(name string, data []byte) (*Lock, error) {
 	if len(data) > MaxBytes {
-		return nil, fmt.Errorf("%s:1: the file is larger than %d bytes", name, MaxBytes)
+		return nil, &Error{name, 1, fmt.Sprintf("the file is larger than %d bytes", MaxBytes)}
 	}
 	text, err := textfile.Read(data)
-	if err != nil {
-		return nil, fmt.Errorf("%s:%w", name, err)
+	if e, ok := errors.AsType[*textfile.Error](err); ok {
+		return nil, &Error{name, e.Line, e.Msg}
+	} else if err != nil {
+		return nil, &Error{name, 1, err.Error()}
 	}
 	var p parser
 	for i, line := range strings.Split(text, "\n") {
 		if words := strings.Fields(line); len(words) > 0 && !strings.HasPrefix(words[0], "#") {
 			if err := p.addLine(words[0], words[1:]); err != nil {
-				return nil, fmt.Errorf("%s:%d: %w", name, i+1, err)
+				return nil, &Error{name, i + 1, err.Error()}
 			}
 		}
 	}
 	if p.last != "resolved" && p.last != "package" {
-		return nil, fmt.Errorf("%s:%d: the file ends too early", name, strings.Count(text, "\n")+1)
+		return nil, &Error{name, strings.Count(text, "\n") + 1, "the file ends too early"}
 	}
 	return &p.lock, nil
 }

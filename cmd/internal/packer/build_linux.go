@@ -103,6 +103,7 @@ func explainBuildError(ctx context.Context, err error) error {
 	}
 	var step *build.StepError
 	var context *build.ContextError
+	var lock *build.LockError
 	switch {
 	case errors.As(err, &context):
 		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("%s", context.Hint())
@@ -114,7 +115,11 @@ func explainBuildError(ctx context.Context, err error) error {
 		e := usererr.Errorf(api.ExitFailed, "%s", text).Hint("%s", step.Hint())
 		e.Err = step
 		return e
-	case errors.As(err, new(*build.LockError)):
+	case errors.As(err, &lock) && len(lock.Changed) > 0:
+		return usererr.Errorf(api.ExitFailed, "%w", err).
+			Hint("if somebody has edited the lock, restore it").
+			Hint("otherwise the archive has replaced a file, which Debian never does; if you trust the new one, add --no-cache")
+	case errors.As(err, &lock):
 		return usererr.Errorf(api.ExitFailed, "%w", err).
 			Hint("to take the newest versions and update the lock, add --no-cache").
 			Hint("to keep the locked versions, import a pack that was built with them and exported with --packages")

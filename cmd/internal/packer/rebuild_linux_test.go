@@ -115,6 +115,13 @@ func TestStrangerRebuildsAfterTheArchiveHasChanged(t *testing.T) {
 		t.Errorf("the lock changed the second build: %s, then %s\n%s", id, again, notes)
 	}
 
+	edited := writeFiles(t, writeFiles(t, t.TempDir(), source), map[string]string{
+		"Formfile.lock": regexp.MustCompile(`(package words \S+ all) .*`).ReplaceAllString(source["Formfile.lock"], "$1 "+strings.Repeat("0", 64)),
+	})
+	if _, err := author.Build(t.Context(), Request{Source: edited}); err == nil || !strings.HasSuffix(err.Error(), "another SHA-256 than the lock: words 1:1+b1") {
+		t.Errorf("a build with a wrong hash in the lock: %v", err)
+	}
+
 	archive.publish("2") // version 1 is gone
 	dir := writeFiles(t, t.TempDir(), source)
 	if _, err := stranger.Build(t.Context(), Request{Source: dir}); err == nil || !strings.Contains(err.Error(), "no longer has these locked packages: greeter 1:1+b1, words 1:1+b1") {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/lockfile"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -31,6 +32,16 @@ func Validate(dir, file string) (Validation, error) {
 	v := Validation{File: src.name, Errors: formfile.ErrorList{}, Warnings: append([]*formfile.Warning{}, warnings...), Dockerfile: src.kind == sourceDockerfile}
 	if err != nil && !errors.As(err, &v.Errors) {
 		return v, err
+	}
+	if src.kind == sourceFormfile {
+		_, err := buildInput{source: src}.loadLock()
+		if e, isDamaged := errors.AsType[*lockfile.Error](err); isDamaged {
+			v.Errors = append(v.Errors, &formfile.Error{
+				File: e.File, Line: e.Line, Col: 1, Msg: e.Msg, Hint: "restore " + e.File + ", or write a new one with the newest packages: form pack build --no-cache",
+			})
+		} else if err != nil {
+			return v, err
+		}
 	}
 	v.OK = len(v.Errors) == 0
 	return v, nil
