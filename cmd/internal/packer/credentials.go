@@ -127,22 +127,22 @@ func warnCredentialFiles(ctx context.Context, dir string, sources []string, igno
 	if len(found) > 0 {
 		slices.Sort(found)
 		found = slices.Compact(found)
-		progress.Warn(ctx, KindCredentials, "these files look like credentials, and every member of the swarm can read a pack: %s\nhint: to leave them out, list them in %s", strings.Join(found[:min(len(found), 8)], ", "), ignoreFile)
+		progress.Warn(ctx, KindCredentials, "these files look like credentials, and everybody who gets the pack can read them: %s\nhint: to leave them out, list them in %s", strings.Join(found[:min(len(found), 8)], ", "), ignoreFile)
 	}
 	return nil
 }
 
-// WarnCredentials warns about credentials in a pack's settings, which every member can read.
+// WarnCredentials warns about credentials in a pack's settings.
 func WarnCredentials(ctx context.Context, root *store.Root) {
 	for _, u := range root.Run.Users {
 		if u.PasswordHash != "" {
-			progress.Warn(ctx, KindCredentials, "the pack contains a password hash (user %s), and every member of the swarm can read it\nhint: remove passwd: from USER, and log in with an SSH key instead", u.Name)
+			progress.Warn(ctx, KindCredentials, "the pack contains a password hash (user %s), and everybody who gets the pack can read it\nhint: remove passwd: from USER, and log in with an SSH key instead", u.Name)
 			break
 		}
 	}
 	for _, e := range root.Run.Env {
 		if isCredentialName(e.Key) && e.Value != "" {
-			progress.Warn(ctx, KindCredentials, "ENV %s looks like a credential, and every member of the swarm can read it\nhint: remove it, and set it as a secret instead: form ship --secret-env %s", e.Key, e.Key)
+			progress.Warn(ctx, KindCredentials, "ENV %s looks like a credential, and everybody who gets the pack can read it\nhint: remove it, and set it as a secret instead: form ship --secret-env %s", e.Key, e.Key)
 		}
 	}
 }
