@@ -104,6 +104,9 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 		{name: "a smaller disk with --new-disk", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to undo this release and get the old disk back: form manage disk restore web\n"},
+		{name: "the same files from a recorded source", next: func(w *packShelf) string {
+			return w.pack("one", "a", func(r *store.Root) { r.Source = &store.SourceRecord{Digest: make(store.Digest, 32)} })
+		}, keeps: true},
 		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) },
 			says: "web has different files, so its disk is replaced by an empty one; to undo this release and get the old disk back: form manage disk restore web; to keep it next time: --keep-disk\n"},
 		{name: "other files on an empty disk", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, empty: true},
