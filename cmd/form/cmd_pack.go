@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/gateway"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
@@ -25,6 +26,31 @@ func newPackCommand(a *app) *cobra.Command {
 	return newGroupCommand("pack", "build, inspect and share packs",
 		newPackValidateCommand(a), newPackBuildCommand(a), newShipCommand(a), newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
 		newPackDiffCommand(a), newPackSBOMCommand(a), newPackPublishCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
+}
+
+// resolvePack is packer.Resolve. For a name that several packs have, it asks the swarm for the release of that
+// instance.
+func (a *app) resolvePack(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
+	id, err := packer.Resolve(ctx, s, arg)
+	packs, areSeveral := errors.AsType[*packer.NameError](err)
+	list, _ := errors.AsType[*usererr.Error](err)
+	if !areSeveral {
+		return id, err
+	}
+	hint := ""
+	err = a.withSwarm(ctx, func(c *client.Client) (err error) {
+		id, hint, err = c.ChooseReleased(ctx, packs)
+		return err
+	})
+	switch {
+	case id.Defined():
+		return id, nil
+	case err != nil:
+		a.logger().Debug("no instance tells which pack is meant", "err", err)
+	default:
+		list.Hint("%s", hint)
+	}
+	return cid.Undef, list
 }
 
 func newPackLsCommand(a *app) *cobra.Command {

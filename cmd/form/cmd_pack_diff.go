@@ -10,7 +10,6 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/store"
 )
@@ -52,7 +51,7 @@ func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string) 
 	var ids [2]cid.Cid
 	var roots [2]*store.Root
 	for i, arg := range []string{from, to} {
-		id, err := packer.Resolve(ctx, s, arg)
+		id, err := a.resolvePack(ctx, s, arg)
 		if err != nil {
 			return err
 		}

@@ -51,7 +51,7 @@ root also links to the packages, and so is another CID.`,
 }
 
 func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o exportOptions) error {
-	id, err := packer.Resolve(ctx, s, arg)
+	id, err := a.resolvePack(ctx, s, arg)
 	if err != nil {
 		return err
 	}

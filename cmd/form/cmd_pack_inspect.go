@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -28,7 +27,7 @@ func newPackInspectCommand(a *app) *cobra.Command {
 }
 
 func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) error {
-	id, err := packer.Resolve(ctx, s, arg)
+	id, err := a.resolvePack(ctx, s, arg)
 	if err != nil {
 		return err
 	}

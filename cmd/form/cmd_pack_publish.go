@@ -6,13 +6,11 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -47,22 +45,16 @@ Without an argument, lists your published packs.`,
 			case len(args) == 0:
 				return a.withSwarm(ctx, func(c *client.Client) error { return a.listPublications(ctx, c) })
 			}
+			if undo {
+				return a.withStoreAndSwarm(ctx, func(s *store.Store, c *client.Client) error { return a.runUnpublish(ctx, s, c, args[0]) })
+			}
 			return a.withStore(ctx, func(s *store.Store) error {
-				id, err := cid.Decode(args[0])
+				id, err := a.resolvePack(ctx, s, args[0])
 				if err != nil {
-					if id, err = packer.Resolve(ctx, s, args[0]); err != nil {
-						return err
-					}
+					return err
 				}
 				return a.withSwarm(ctx, func(c *client.Client) error {
-					if !undo {
-						return a.runPublish(ctx, c, client.PublishRequest{Pack: id, Packages: packages, History: history}, yes)
-					}
-					if err := c.Unpublish(ctx, id); err != nil {
-						return err
-					}
-					a.p.Note("the pack is no longer published; copies that others have downloaded remain")
-					return a.answerCID(id)
+					return a.runPublish(ctx, c, client.PublishRequest{Pack: id, Packages: packages, History: history}, yes)
 				})
 			})
 		},
@@ -92,6 +84,18 @@ func (a *app) runPublish(ctx context.Context, c *client.Client, r client.Publish
 		return err
 	}
 	return a.p.PrintResult(p, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(p.URL, p.Pack)) })
+}
+
+func (a *app) runUnpublish(ctx context.Context, s *store.Store, c *client.Client, arg string) error {
+	id, err := c.FindPublished(ctx, s, arg)
+	if err != nil {
+		return err
+	}
+	if err := c.Unpublish(ctx, id); err != nil {
+		return err
+	}
+	a.p.Note("the pack is no longer published; copies that others have downloaded remain")
+	return a.answerCID(id)
 }
 
 func (a *app) listPublications(ctx context.Context, c *client.Client) error {

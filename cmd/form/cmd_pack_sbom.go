@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/sbom"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
@@ -27,7 +26,7 @@ npm are not listed.`,
 }
 
 func (a *app) runPackSBOM(ctx context.Context, s *store.Store, arg string) error {
-	id, err := packer.Resolve(ctx, s, arg)
+	id, err := a.resolvePack(ctx, s, arg)
 	if err != nil {
 		return err
 	}

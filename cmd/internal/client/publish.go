@@ -26,11 +26,13 @@ import (
 // KindPublish is the kind of events about who can get a published pack, and for how long.
 const KindPublish progress.Kind = "publish"
 
+const listPublished = "to list your published packs: form pack publish"
+
 // Publication is a pack that the caller has published, as the connected node serves it.
 type Publication struct {
 	Pack string `json:"cid"`
+	Name string `json:"name,omitempty"` // empty if neither that node nor the store has the pack
 	// The other fields are empty if that node does not have the pack.
-	Name     string `json:"name,omitempty"`
 	IPFSRoot string `json:"ipfs_root,omitempty"`
 	URL      string `json:"url,omitempty"` // also empty if the node's gateway is off
 	Kept     bool   `json:"kept"`          // even if no instance uses it
@@ -188,7 +190,7 @@ func (c *Client) Publish(ctx context.Context, planned PublishPlan) (Publication,
 			return fmt.Errorf("read pack %s: %w", planned.Pack, err)
 		}
 		if err := c.PushToEntry(ctx, planned.Pack, "pack"); err != nil {
-			return err
+			return c.explainRefusedPack(ctx, stmt.KeyOf(p.key), err)
 		}
 		packages := slot.Packages
 		if planned.Packages.Defined() {
@@ -222,6 +224,27 @@ func (c *Client) Publish(ctx context.Context, planned PublishPlan) (Publication,
 		progress.Note(ctx, KindPublish, "the packages of INSTALL are not published, because they may come from a private archive; others need them to rebuild the pack\nhint: to publish them too: form pack publish %s --packages", planned.Pack)
 	}
 	return list[at], nil
+}
+
+// explainRefusedPack names another node if err says that the connected one does not take the owner's pack.
+func (c *Client) explainRefusedPack(ctx context.Context, owner stmt.Key, err error) error {
+	if api.ExitCode(err) != api.ExitNotAllowed {
+		return err
+	}
+	_, entry, entryErr := c.EntryPeer(ctx)
+	nodes, nodesErr := c.API().Nodes(ctx)
+	members, membersErr := c.API().Members(ctx)
+	if cmp.Or(entryErr, nodesErr, membersErr) != nil {
+		return err
+	}
+	e := usererr.Errorf(api.ExitNotAllowed, "node %s refuses the pack, so nothing was published: %w", c.NodeName(ctx, peerKey(entry)), err)
+	isPublic := slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == owner && m.Budget > 0 })
+	for _, key := range acceptingNodes(nodes, crdt.Spec{Owner: owner, OwnerIsPublic: isPublic}, peerKey(entry)) {
+		if n := nodes[slices.IndexFunc(nodes, func(n api.Node) bool { return n.Key == key })]; len(n.Addrs) > 0 && n.Live != "dead" {
+			return e.Hint("node %s accepts your packs; to publish there, repeat the command with --peer %s", c.NodeName(ctx, key), n.Addrs[0])
+		}
+	}
+	return e.Hint("no other node accepts your packs; ask an operator to accept you, or start a node of your own and name it with --peer")
 }
 
 // pushPackages makes the entry node fetch the kept packages of a pack, and returns their IPFS root.
@@ -271,7 +294,7 @@ func (c *Client) Unpublish(ctx context.Context, pack cid.Cid) error {
 		}
 	}
 	if len(withdrawals) == 0 {
-		return usererr.Errorf(api.ExitNotFound, "you have not published %s", pack).Hint("to list your published packs: form pack publish")
+		return usererr.Errorf(api.ExitNotFound, "you have not published %s", pack).Hint(listPublished)
 	}
 	if err := c.submitPublications(ctx, p, withdrawals...); err != nil {
 		return err
@@ -315,7 +338,7 @@ func (c *Client) Publications(ctx context.Context) ([]Publication, error) {
 		}
 		out = append(out, p)
 	}
-	return out, nil
+	return out, c.addLocalNames(ctx, out)
 }
 
 // gatewayURL returns "" if the node's gateway is off. For a gateway on all addresses, it uses the node's best one.

@@ -32,6 +32,16 @@ func CheckName(name string) error {
 	return e
 }
 
+// NameError is the cause of Resolve's error if several packs have the name.
+type NameError struct {
+	Name    string
+	Matches []cid.Cid
+}
+
+func (e *NameError) Error() string {
+	return fmt.Sprintf("%d packs are named %s", len(e.Matches), e.Name)
+}
+
 // Resolve returns the pack that arg names: by its CID, a prefix of its CID, or a unique name.
 func Resolve(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
 	if id, err := cid.Decode(arg); err == nil {
@@ -66,6 +76,13 @@ func Resolve(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
 		fmt.Fprintf(&b, "\n  %s  %s  %s ago", i.CID, i.Kind, phrase.Age(i.Added))
 	}
 	e := usererr.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the CID")
+	if !slices.ContainsFunc(found, func(i store.Info) bool { return i.Name != arg || i.Kind != "pack" }) {
+		cause := &NameError{Name: arg}
+		for _, i := range found {
+			cause.Matches = append(cause.Matches, i.CID)
+		}
+		e.Err = cause
+	}
 	if len(found) > DefaultKeep {
 		e.Hint("to keep the newest %d of each name and remove the rest: form pack prune", DefaultKeep)
 	}
