@@ -85,6 +85,7 @@ type Config struct {
 	Dir     string                                                     // stores the marks
 
 	Certificates Certificates
+	Vendor       [][]byte // nil outside tests; see custody.Verifier
 	// OnChange is called when the results of Reason, KeysOf or Holders may have changed. Neither it nor OnUnlock
 	// may block.
 	OnChange func()
@@ -238,6 +239,19 @@ func (r *Relay) Evidence(instance string) (out []custody.Request) {
 	return out
 }
 
+// Endorsement returns that of any local guest that has or needs an instance's key, or nil. It shows this node's
+// processor.
+func (r *Relay) Endorsement(instance string) *custody.Endorsement {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, s := range r.allSessions() {
+		if s.isEndorsed() && slices.Contains(s.instances(), instance) {
+			return new(s.state.Evidence.Endorsement)
+		}
+	}
+	return nil
+}
+
 // Answer passes an answer of the instance's owner to the guest that it is for. It does nothing if that guest has
 // ended.
 func (r *Relay) Answer(ctx context.Context, instance string, a custody.Answer) error {
@@ -267,6 +281,8 @@ func (r *Relay) Reason(id string) string {
 		return ""
 	case s.problem != "":
 		return "waits for its key: " + s.problem
+	case s.refusal != "":
+		return "waits for its key, which its grant refuses: " + s.refusal
 	case s.failedRounds >= roundsBeforeHelp:
 		spec, _ := r.cfg.State.View().Instance(s.guest.Start.Launch.Instance)
 		return fmt.Sprintf("waits for its key: run form secret sync %s", spec.Name)

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -51,7 +52,7 @@ func inRig(t *testing.T, test func(*testing.T, *rig)) {
 		r := &rig{World: custodytest.New(t, run.ConfidentialOn), relays: map[string]*Relay{}, guests: map[string][]Guest{}, serve: map[stmt.Key]func(context.Context, stmt.Key, net.Conn){}}
 		for _, name := range hosts {
 			relay, err := New(Config{
-				Key: custodytest.PrivateKey(name), State: r, Dir: t.TempDir(), Keepers: func(string) []stmt.Key { return keysOf(hosts) },
+				Key: custodytest.PrivateKey(name), State: r, Vendor: r.Vendor(), Dir: t.TempDir(), Keepers: func(string) []stmt.Key { return keysOf(hosts) },
 				Guests: func() []Guest {
 					r.mu.Lock()
 					defer r.mu.Unlock()
@@ -203,5 +204,30 @@ func TestWithoutAnyHolderTheClaimAsksForTheOwner(t *testing.T) {
 		}
 		r.askOwner("n3")
 		r.wantUnlocked(g, 0)
+	})
+}
+
+func TestTheClaimSaysWhyTheGrantRefusesAGuest(t *testing.T) {
+	inRig(t, func(t *testing.T, r *rig) {
+		allowChips := func(chips ...[]byte) {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.Change(func(s *crdt.Spec) {
+				s.Grant = new(*s.Grant)
+				s.Grant.Chips = chips
+			})
+		}
+		allowChips(make([]byte, 64))
+		g := r.boot("db-0", r.ReplicaHost("n1", 0))
+		pass(time.Minute)
+		if got := r.relays["n1"].Reason("db-0"); !strings.Contains(got, "its grant refuses") || !strings.HasSuffix(got, "is not among the allowed ones") {
+			t.Errorf("the reason is %q", got)
+		}
+		if e := r.relays["n2"].Endorsement(r.Instance); e == nil || e.Node != custodytest.Key("n2") {
+			t.Errorf("a node with only a key keeper shows its processor as %+v", e)
+		}
+		allowChips()
+		r.relays["n1"].Kick()
+		r.wantUnlocked(g, time.Minute)
 	})
 }

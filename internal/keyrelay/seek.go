@@ -33,6 +33,7 @@ func (s *session) seekKeys(ctx context.Context) {
 		lacking := slices.DeleteFunc(s.instances(), func(instance string) bool { return !s.needs(instance) })
 		r.mu.Unlock()
 		err := eachAtOnce(lacking, func(instance string) error { return s.askHolders(ctx, instance) })
+		s.noteRefusal()
 		r.mu.Lock()
 		if s.failedRounds++; !slices.ContainsFunc(lacking, s.needs) {
 			s.failedRounds = 0
@@ -56,6 +57,24 @@ func (s *session) seekKeys(ctx context.Context) {
 		case <-s.retry:
 		case <-again:
 		}
+	}
+}
+
+// noteRefusal judges the evidence of a waiting replica as its holders do, because the owner cannot help one that the
+// grant refuses. A release that is no longer granted does not count: this node is about to replace it.
+func (s *session) noteRefusal() {
+	r, instance, text := s.r, s.guest.Start.Launch.Instance, ""
+	if request, _, isPending := s.pendingRequest(instance); isPending && instance != "" {
+		_, err := custody.Verifier{View: r.cfg.State.View(), Vendor: r.cfg.Vendor}.Verify(instance, request.Evidence, request.Roots)
+		if err != nil && !errors.Is(err, custody.ErrNotGranted) {
+			text = err.Error()
+		}
+	}
+	r.mu.Lock()
+	mayDiffer := len(s.refusal)+len(text) > 0
+	s.refusal = text
+	if r.mu.Unlock(); mayDiffer {
+		r.cfg.OnChange()
 	}
 }
 

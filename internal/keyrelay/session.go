@@ -42,6 +42,7 @@ type session struct {
 	state        custody.State
 	isInformed   bool   // it has had its first news, which must come before any answer
 	problem      string // why it has no evidence
+	refusal      string // why the grant refuses the evidence of a replica
 	failedRounds int
 	announced    []string // the instances for which OnUnlock was called
 
