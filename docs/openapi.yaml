@@ -358,6 +358,14 @@ components:
         news: {$ref: "#/components/schemas/News"}
         keepers: {type: array, items: {type: string}, description: "the nodes that should run a key keeper"}
         holders: {type: array, items: {type: string}, description: "the nodes whose key keeper has the key, as far as this node knows"}
+        endorsement:
+          type: object
+          description: "of any of this node's guests for the instance; it shows the node's processor"
+          properties:
+            report: {type: string}
+            certificates: {type: array, items: {type: string}}
+            node: {type: string}
+            signature: {type: string}
         revocation_lists: {type: array, items: {type: string}, description: "the newest of the processor's vendor; base64 of DER"}
     KeyAnswered:
       type: object

@@ -166,7 +166,7 @@ func (a *app) noteRemedies(ctx context.Context, c *client.Client, list []api.Ins
 		if err != nil {
 			a.p.Warn("%v", err)
 		}
-		for _, hint := range slices.Concat(hints, client.FetchHints(i), client.ConfidentialHints(i)) {
+		for _, hint := range slices.Concat(hints, client.FetchHints(i), c.ConfidentialHints(ctx, i)) {
 			a.p.Note("hint: %s", hint)
 		}
 	}

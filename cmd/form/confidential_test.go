@@ -40,12 +40,38 @@ func TestConfidentialShipNeedsHardwareAndHosts(t *testing.T) {
 	}
 	h.expect(api.ExitUsage, "manage update db --allow-simulated=false", "cannot change", "another --name")
 	h.expect(api.ExitUsage, "ship --allow-simulated=false "+h.pack, "cannot change")
-	h.expect(0, "manage update db --plain-peer web --min-firmware milan=1.2.3.0x10 --min-firmware genoa=255.255.255.255")
+	h.expect(0, "manage update db --plain-peer web --min-firmware milan=1.2.3.0x10", "you have no instance named web")
 	if s := h.spec(id); !s.Grant.Simulated || s.Disk != before.Disk || s.Recreate != before.Recreate {
 		t.Errorf("after the update: %+v", s)
 	}
 	h.expect(0, "manage inspect db", "Milan=1.2.3.16", "web", "a host can forge evidence")
-	h.expect(api.ExitFailed, "ship "+h.pack+" --env A=1", "db/0 on", "does not get its key", "--min-firmware")
+}
+
+// omit is expect for a text that the output must lack.
+func (h *teeHome) omit(code int, line, text string, says ...string) {
+	h.t.Helper()
+	if _, all := h.run(code, line, says...); strings.Contains(all, text) {
+		h.t.Errorf("form %s says %q in:\n%s", line, text, all)
+	}
+}
+
+func TestAGrantThatShutsOutItsHostIsRefused(t *testing.T) {
+	h := newTEEHome(t)
+	id, chip := h.ship(), strings.Repeat("ab", 64)
+	before := h.spec(id).Generation
+	h.expect(api.ExitFailed, "manage update db --chip "+chip, "is not among the allowed ones", "nothing was changed", "form manage stop db")
+	h.expect(api.ExitFailed, "ship "+h.pack+" --min-firmware genoa=255.255.255.255", "firmware", "nothing was changed")
+	h.expect(api.ExitFailed, "manage update db --min-firmware milan=1.1.1.1 --min-firmware genoa-", "Genoa are not allowed")
+	if now := h.spec(id).Generation; now != before {
+		t.Fatalf("the generation is %d, and was %d", now, before)
+	}
+	h.omit(0, "manage update db --min-firmware genoa=13.0.29.86", "would refuse")
+
+	h.expect(0, "manage stop db")
+	h.expect(0, "manage update db --chip "+chip, "would refuse")
+	h.expect(api.ExitFailed, "ship "+h.pack+" --env A=1", "db/0 on", "does not get its key", "--chip")
+	h.omit(0, "status db", "secret sync", "--chip")
+	h.expect(0, "manage update db --chip "+chip+"-", "may go offline")
 }
 
 func TestOwnerReachesAConfidentialGuestPastItsHost(t *testing.T) {

@@ -127,13 +127,20 @@ func (h *teeHome) putPack(confidential string) string {
 // expect runs a command line, checks its exit code and that its output has some texts, and returns its stdout.
 func (h *teeHome) expect(code int, line string, says ...string) string {
 	h.t.Helper()
+	out, _ := h.run(code, line, says...)
+	return out
+}
+
+// run is expect, and also returns all output.
+func (h *teeHome) run(code int, line string, says ...string) (stdout, all string) {
+	h.t.Helper()
 	got, out, talk := h.formWithStdin(hunter, append([]string{"--timeout", "2m"}, strings.Fields(line)...)...)
 	for _, text := range append(says, "") {
 		if got != code || !strings.Contains(out+talk, text) {
 			h.t.Fatalf("form %s: exit %d, want %d and %q in:\n%s%s", line, got, code, text, out, talk)
 		}
 	}
-	return strings.TrimSpace(out)
+	return strings.TrimSpace(out), out + talk
 }
 
 // ship creates the instance db, and returns its ID.
@@ -257,6 +264,7 @@ func (h *teeHome) Requests(_ context.Context, id string) (out api.KeyRequests) {
 	if r == nil || r.guest == nil {
 		return api.KeyRequests{News: out.News}
 	}
+	out.Endorsement = &r.keeper.Handle(custody.Call{}).State.Evidence.Endorsement
 	for _, g := range []*custody.Guest{r.guest, r.keeper} {
 		if state := g.Handle(custody.Call{}).State; state.Keys[id] == nil {
 			out.Requests = append(out.Requests, custody.Request{Instance: id, Evidence: *state.Evidence, Roots: h.roots})

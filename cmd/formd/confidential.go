@@ -203,6 +203,7 @@ func (k *nodeKeys) recordKeeperEvent(v fogvm.Event) {
 func (k *nodeKeys) Requests(ctx context.Context, instance string) (out api.KeyRequests) {
 	out.Requests, out.News = k.relay.Requests(instance)
 	out.Keepers, out.Holders = k.relay.Holders(instance)
+	out.Endorsement = k.relay.Endorsement(instance)
 	if k.tee.Kind == plan.TEESNP {
 		var err error
 		if out.RevocationLists, err = k.attester.RevocationLists(ctx, slices.Concat(out.Requests, k.relay.Evidence(instance)), k.d.now()); err != nil {

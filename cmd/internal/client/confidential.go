@@ -108,12 +108,15 @@ func (c *Client) VerifiedSpec(ctx context.Context, id string) (crdt.Spec, error)
 		Hint("unless the instance was just deleted, distrust that node, and choose another with --peer")
 }
 
-// knownGrant returns the grant of an instance that this Client has already verified, or nil. It asks no node.
-func (c *Client) knownGrant(id string) *crdt.Grant {
+// knownSpec returns the spec of an instance that this Client has already verified, or the zero value. It asks no node.
+func (c *Client) knownSpec(id string) crdt.Spec {
 	s, _ := c.specs.Load(id)
 	spec, _ := s.(crdt.Spec)
-	return spec.Grant
+	return spec
 }
+
+// knownGrant returns the grant of knownSpec, or nil.
+func (c *Client) knownGrant(id string) *crdt.Grant { return c.knownSpec(id).Grant }
 
 // RequireCurrent fails if this machine knows a later grant of an instance than the one in a verified spec. The
 // earlier one may accept what the owner has taken back since.
@@ -168,8 +171,7 @@ func (c *Client) guardName(ctx context.Context, v *crdt.View, owner stmt.Key, wo
 
 // WithVerifiedFields replaces what a node says about an instance's confidentiality by what this Client has verified.
 func (c *Client) WithVerifiedFields(i api.Instance) api.Instance {
-	stored, _ := c.specs.Load(i.ID)
-	s, _ := stored.(crdt.Spec)
+	s := c.knownSpec(i.ID)
 	if i.Confidential, i.Simulated = s.IsConfidential(), s.Grant != nil && s.Grant.Simulated; i.Confidential {
 		// Commands sign these values again.
 		i.Owner, i.Pack, i.Spec.SSHKeys, i.Spec.Operators, i.Spec.Voters, i.Spec.Labels = s.Owner, s.Pack, s.SSHKeys, s.Operators, s.Voters, s.Labels

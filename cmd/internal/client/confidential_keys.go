@@ -298,8 +298,7 @@ func (c *Client) checkConfidentialReplicas(i api.Instance) error {
 	for _, r := range h.refusals {
 		if r.isReplica && time.Since(r.since) >= refusalPatience && i.HasCode(codes.AwaitsKey) {
 			return usererr.Errorf(api.ExitFailed, "%w", codes.AwaitsKey.Wrap(errors.New(r.text))).
-				Hint("to see its conditions: form manage inspect %s", i.Name).
-				Hint("to change them: form manage update %s, with --on, --min-firmware or --chip", i.Name)
+				Hint("%s", conditionsHint(i.Name))
 		}
 	}
 	at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return refusesDisk(r) && r.Generation >= i.Generation })
@@ -314,17 +313,28 @@ func (c *Client) checkConfidentialReplicas(i api.Instance) error {
 	}
 	r := i.Replicas[at]
 	e := usererr.Errorf(api.ExitFailed, "%w", codes.OlderDisk.Wrap(fmt.Errorf("%s/%d refuses its disk, which is empty or older than the one that it should have", i.Name, r.Slot)))
-	e.Hints = ConfidentialHints(i)
+	e.Hints = olderDiskHints(i)
 	return e
 }
 
 func refusesDisk(r api.Replica) bool { return r.Code == codes.OlderDisk && r.Live != "dead" }
 
-// ConfidentialHints tell the owner what to do about replicas that wait for their key, or refuse their disk.
-func ConfidentialHints(i api.Instance) (hints []string) {
-	if i.HasCode(codes.AwaitsKey) {
+// ConfidentialHints tell the owner what to do about replicas that wait for their key or refuse their disk, and about
+// an undone release that visitors cannot verify.
+func (c *Client) ConfidentialHints(ctx context.Context, i api.Instance) (hints []string) {
+	spec := c.knownSpec(i.ID)
+	if i.HasCode(codes.AwaitsKey) && c.isReplicaRefused(ctx, i) {
+		hints = append(hints, conditionsHint(i.Name))
+	} else if i.HasCode(codes.AwaitsKey) {
 		hints = append(hints, "if no other guest has the key: form secret sync "+i.Name)
 	}
+	if spec.Grant != nil && spec.PublicChain && WhyUndone(i) != "" {
+		hints = append(hints, "visitors cannot verify its site while the release is undone; ship again, or run: form manage rollback "+i.Name)
+	}
+	return append(hints, olderDiskHints(i)...)
+}
+
+func olderDiskHints(i api.Instance) (hints []string) {
 	if at := slices.IndexFunc(i.Replicas, refusesDisk); at >= 0 {
 		hints = append(hints, "start the node that has its latest data, or load a backup with form restore",
 			fmt.Sprintf("to give up the later data, and go on with this disk: form secret sync %s --accept-disk --replica %d", i.Name, i.Replicas[at].Slot))

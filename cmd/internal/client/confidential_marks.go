@@ -37,8 +37,7 @@ func (h *keyHolder) needsVoters(l custody.Launch) bool {
 
 // mayFill reports whether the caller could sign that a further slot of an instance has data.
 func (c *Client) mayFill(i api.Instance) bool {
-	stored, _ := c.specs.Load(i.ID)
-	s, _ := stored.(crdt.Spec)
+	s := c.knownSpec(i.ID)
 	if s.Grant == nil || !hasVolumes(s) || !c.isOwn(s.Owner) || !c.hasKeyAtHand() {
 		return false
 	}

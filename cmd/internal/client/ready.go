@@ -115,7 +115,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		if err != nil {
 			progress.Warn(ctx, KindHosts, "%v", err)
 		}
-		if e.Hints = slices.Concat(hints, FetchHints(i), ConfidentialHints(i)); HasLog(i) || i.Code == codes.Undone {
+		if e.Hints = slices.Concat(hints, FetchHints(i), c.ConfidentialHints(ctx, i)); HasLog(i) || i.Code == codes.Undone {
 			e.Hint("to see its output: form logs %s", i.Name)
 		}
 		if i.Code == codes.Undone {

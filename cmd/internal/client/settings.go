@@ -286,6 +286,9 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 	if after.Grant, err = changeGrant(i.Name, before.Grant, w.Grant); err != nil {
 		return err
 	}
+	if err := c.checkGrantChange(ctx, before, after, i); err != nil {
+		return err
+	}
 	if grant.SetLabels(&after); after.Grant.String() != before.Grant.String() || !maps.Equal(before.Env, after.Env) {
 		if after.Grant, err = c.refreshGrant(ctx, i, after.Grant); err != nil {
 			return err

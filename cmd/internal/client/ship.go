@@ -320,6 +320,9 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if err != nil {
 		return err
 	}
+	if err := c.checkGrantChange(ctx, p.Before, next, now); err != nil {
+		return err
+	}
 	if r.LeaveNow {
 		if p.leftSlots, err = c.findLeftSlots(ctx, p.Before, next, now); err != nil {
 			return err

@@ -98,7 +98,9 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		firstCrash = cmp.Or(firstCrash, p.crash)
 		switch {
 		case i.Status == api.StatusFailure && i.Code == codes.Undone:
-			return false, client.ExplainUndo(usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("to see its output: form logs %s", i.Name), i)
+			e := usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("to see its output: form logs %s", i.Name)
+			e.Hints = append(e.Hints, d.client.ConfidentialHints(ctx, i)...)
+			return false, client.ExplainUndo(e, i)
 		case p.crash != "" && s.Restart == guest.RestartNever:
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
 		case p.completed || p.ready && !s.Job:
