@@ -263,6 +263,12 @@ func ClaimsWithin(budget uint64) int { return state.ClaimsWithin(budget) }
 // SecretName reports whether s is a valid name for a secret: see [state.SecretName].
 func SecretName(s string) bool { return state.SecretName(s) }
 
+// FormerSecretName returns a name for a value in View.FormerSecrets: see [state.FormerSecretName].
+func FormerSecretName(n int) string { return state.FormerSecretName(n) }
+
+// IsFormerSecretName reports whether a confidential instance reserves a name: see [state.IsFormerSecretName].
+func IsFormerSecretName(name string) bool { return state.IsFormerSecretName(name) }
+
 // OwnerOf returns the owner that an owner, spec or secret statement is about.
 func OwnerOf(st *stmt.Statement) stmt.Key { return state.OwnerOf(st) }
 

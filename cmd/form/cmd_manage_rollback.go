@@ -25,7 +25,8 @@ or MEMORY, keeps them, and rollback skips it. To undo such a release, ship the e
 again, or find the earlier pack with form pack ls and run form manage update INSTANCE CID. Both
 keep the disks if the files are the same.
 
-form manage history shows where each N leads.
+form manage history shows where each N leads. Secrets go back only from a release that is undone,
+or not yet ready.
 
 Volumes do not change, unless you add --volumes. They then return to their content at the end
 of that release, if the node still has it. Their current content becomes a checkpoint.`,

@@ -46,6 +46,9 @@ type teeHome struct {
 	marks    [][]byte
 	plain    int  // streams that the host could read
 	cutsLogs bool // the guest's log has no end
+	undoes   bool // the node gives up each release that has a fallback
+	// The guests of specs with a later generation never finish their boot; 0 means none.
+	slowAfter uint64
 }
 
 type teeReplica struct {
@@ -71,7 +74,9 @@ func newTEEHome(t *testing.T) *teeHome {
 	d := h.daemon
 	d.keys.Keys, d.onCheckpoint, d.onDisks = h, h.checkpoint, h.listDisks
 	d.status = func(v *crdt.View, s crdt.Spec) (string, string) {
-		if claims := v.Claims(s.ID); len(claims) > 0 && claims[0].Ready && claims[0].SpecGeneration == s.Generation {
+		if claims := v.Claims(s.ID); len(claims) > 0 && claims[0].Ready && s.WhyUndone(&claims[0]) != "" {
+			return api.StatusFailure, "the release was undone: it exited"
+		} else if len(claims) > 0 && claims[0].Ready && claims[0].SpecGeneration == s.Generation {
 			return api.StatusSuccess, ""
 		}
 		return api.StatusPending, ""
@@ -159,12 +164,21 @@ func (h *teeHome) change(f func()) error {
 		if s.Grant == nil {
 			continue
 		}
-		r, err := h.runReplica(s)
+		release, isUndone := s, h.undoes && s.HasFallback()
+		if isUndone {
+			release, _ = s.Previous()
+		}
+		r, err := h.runReplica(release, isUndone)
 		if err != nil {
 			return err
 		}
-		c := crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: r.code == codes.Ready, Pack: s.Pack, Generation: 1, SpecGeneration: s.Generation}
-		if !c.Ready {
+		c := crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: r.code == codes.Ready, Pack: release.Pack, Generation: 1, SpecGeneration: s.Generation}
+		if isUndone {
+			c.Release.Trial, c.Release.Undone = s.Fallback.From, "it exited"
+		}
+		if c.Ready && h.slowAfter > 0 && s.Generation > h.slowAfter {
+			c.Ready, c.Phase = false, crdt.ClaimLaunching
+		} else if !c.Ready {
 			c.Phase = crdt.ClaimLaunching
 			c.SetReason(codes.Why{Code: r.code}, string(r.code))
 		}
@@ -177,7 +191,7 @@ func (h *teeHome) newsOf(id string) *custody.News {
 	return &custody.News{Statements: h.daemon.GrantStatements(id, []stmt.Key{stmt.KeyOf(testKey(9))})}
 }
 
-func (h *teeHome) runReplica(s crdt.Spec) (r *teeReplica, err error) {
+func (h *teeHome) runReplica(s crdt.Spec, isPrevious bool) (r *teeReplica, err error) {
 	if h.replicas[s.ID] == nil {
 		h.replicas[s.ID] = &teeReplica{checkpoints: map[string]teeDisk{}}
 	}
@@ -204,8 +218,8 @@ func (h *teeHome) runReplica(s crdt.Spec) (r *teeReplica, err error) {
 			r.checkpoints["before-"+r.returnsTo], r.disk, r.returnsTo = r.disk, r.checkpoints[r.returnsTo], ""
 		}
 		r.booted, r.code = want, codes.AwaitsKey
-		if r.guest, err = h.boot(launch, base); err == nil && r.keeper == nil {
-			r.keeper, err = h.boot(custody.KeeperLaunch(testNet, s.Owner, pack.Base.String()), base)
+		if r.guest, err = h.boot(launch, base, isPrevious); err == nil && r.keeper == nil {
+			r.keeper, err = h.boot(custody.KeeperLaunch(testNet, s.Owner, pack.Base.String()), base, false)
 		}
 		if err != nil {
 			return nil, err
@@ -218,9 +232,9 @@ func (h *teeHome) runReplica(s crdt.Spec) (r *teeReplica, err error) {
 	return r, h.openDisk(r)
 }
 
-func (h *teeHome) boot(l custody.Launch, base *rootnode.Base) (*custody.Guest, error) {
+func (h *teeHome) boot(l custody.Launch, base *rootnode.Base, isPrevious bool) (*custody.Guest, error) {
 	g := custody.NewGuest(custody.GuestConfig{})
-	key := g.Handle(custody.Call{Start: &custody.Start{Network: custody.Network{Name: "test", Settings: testSettings}, Launch: l, Roots: h.roots}}).State.Evidence.GuestKey
+	key := g.Handle(custody.Call{Start: &custody.Start{Network: custody.Network{Name: "test", Settings: testSettings}, Launch: l, Roots: h.roots, Previous: isPrevious}}).State.Evidence.GuestKey
 	processor, err1 := simulatedProcessor()
 	boot, err2 := custody.BootOf(base, 1, true)
 	measurement, err3 := boot.Measurement()

@@ -100,20 +100,29 @@ func (r *Reconciler) setLaunch(vm *fogvm.VM, base *store.Base, l custody.Launch,
 }
 
 // makeConfidential completes the result of defineVM for a confidential instance.
-func (r *Reconciler) makeConfidential(ctx context.Context, vm *fogvm.VM, s crdt.Spec, slot int) error {
+func (r *Reconciler) makeConfidential(ctx context.Context, vm *fogvm.VM, s crdt.Spec, v plan.VM) error {
 	rt, err := r.loadRuntime(ctx, vm.Pack)
 	if err != nil {
 		return err
 	}
 	s.Pack = vm.Pack
-	return r.setLaunch(vm, rt.base, custody.ReplicaLaunch(r.cfg.View(), &s, rt.pack, slot), rt.roots)
+	if err := r.setLaunch(vm, rt.base, custody.ReplicaLaunch(r.cfg.View(), &s, rt.pack, v.Slot.Slot), rt.roots); err != nil {
+		return err
+	}
+	vm.Confidential.Start.Previous = v.Previous
+	return nil
 }
 
 // secretOutlines returns the secrets of a confidential instance with their sums in place of their values. The VM
 // manager sends none to the guest, but notes their names with the volumes, and reports their changes.
-func secretOutlines(view *crdt.View, instance string) []guest.Secret {
+func secretOutlines(view *crdt.View, instance string, isPrevious bool) []guest.Secret {
+	spec, _ := view.Instance(instance)
+	if previous, has := spec.Previous(); has && isPrevious {
+		spec = previous
+	}
+	secrets, _ := view.ReleaseSecrets(&spec)
 	out := []guest.Secret{}
-	for _, s := range view.Secrets(instance) {
+	for _, s := range secrets {
 		if isForGuest(s) {
 			out = append(out, guest.Secret{Name: s.Name, Env: s.Env, Value: s.Sum[:]})
 		}

@@ -164,7 +164,7 @@ func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.V
 	}
 	vm, err := defineVM(ctx, r.cfg.Content, s, v)
 	if err == nil && s.IsConfidential() {
-		err = r.makeConfidential(ctx, &vm, *s, v.Slot.Slot)
+		err = r.makeConfidential(ctx, &vm, *s, v)
 	}
 	if err != nil {
 		r.log.Error("cannot define the VM", "instance", v.Instance, "slot", v.Slot.Slot, "pack", v.Pack, "err", err)
@@ -183,11 +183,12 @@ func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
 		vm.OwnerKey = vm.Owner.String()
 	}
 	r.addSlotIdentity(&vm.VM)
+	hasFormer := s != nil && len(s.Fallback.Secrets) > 0 && (vm.Incarnation != plan.Incarnation(s, s.Pack) || vm.Restart != plan.RestartToken(s))
 	switch {
 	case vm.Confidential != nil:
-		vm.Secrets = secretOutlines(r.cfg.View(), v.Instance)
+		vm.Secrets = secretOutlines(r.cfg.View(), v.Instance, hasFormer)
 	case r.cfg.Vault == nil || v.Instance == "":
-	case s != nil && len(s.Fallback.Secrets) > 0 && (vm.Incarnation != plan.Incarnation(s, s.Pack) || vm.Restart != plan.RestartToken(s)):
+	case hasFormer:
 		vm.Secrets, vm.AwaitSecrets = r.cfg.Vault.formerSecrets(v.Instance)
 	default:
 		vm.Secrets, vm.AwaitSecrets = r.cfg.Vault.Secrets(v.Instance)

@@ -23,6 +23,8 @@ type Start struct {
 	Network Network `cbor:"network"`
 	Launch  Launch  `cbor:"launch"`
 	Roots   Roots   `cbor:"roots,omitempty"` // a replica's pack and base
+	// Previous chooses the fallback where it has the same Launch as the release. They may still differ in secrets.
+	Previous bool `cbor:"previous,omitempty"`
 }
 
 // Reply is a guest's response to a Call. Nothing in it is secret.

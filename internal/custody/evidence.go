@@ -112,7 +112,7 @@ func (v Verifier) readCandidate(instance string, e Evidence, roots Roots) (c *ca
 		c.Base, err = roots.Base(e.Launch.Root)
 		return c, err
 	}
-	if release, granted := findRelease(spec, e.Launch); granted {
+	if release, granted := findRelease(spec, e.Launch, false); granted {
 		c.Spec, c.isGranted = release, true
 	}
 	c.Pack, c.Base, err = roots.Pack(e.Launch.Root)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
@@ -220,6 +221,44 @@ func TestALockedGuestGetsOnlyTheVariablesOfItsLaunch(t *testing.T) {
 	w.AskOwner(bundled)
 	if u, err := bundled.Unlocked(); u != nil || err == nil {
 		t.Errorf("a launch with a bundle of variables: %v", err)
+	}
+}
+
+func TestOnlyTheFallbackGetsTheFormerSecrets(t *testing.T) {
+	w := New(t, run.ConfidentialLocked)
+	w.SetSecret("PASSWORD", "old", true)
+	w.SetSecret("file", "same", false)
+	old, running := w.State.View().Secrets(w.Instance)[0], w.Launch(w.ReplicaHost("n1", 0))
+	undone := w.ReplicaHost("n1", 0)
+	undone.Start.Previous = true
+	w.AskOwner(running)
+	changed := []crdt.FormerSecret{{Name: "ADDED"}, {Name: old.Name, Env: true, Sum: old.Sum[:]}}
+	kept := old
+	kept.Name, kept.Env = crdt.FormerSecretName(0), false
+	w.Apply(w.Author.SetSecret(w.Instance, kept))
+	w.SetSecret("PASSWORD", "new", true)
+	w.SetSecret("ADDED", "1", true)
+	w.Change(func(s *crdt.Spec) {
+		previous := *s
+		s.Restart++
+		w.Must(s.SetFallback(&previous, changed, time.Minute))
+	})
+	tell(w, running, w.News())
+	returned, next := w.Launch(undone), w.Launch(w.ReplicaHost("n1", 0))
+	w.AskOwner(returned)
+	w.AskOwner(next)
+	for g, want := range map[*Guest]string{running: "PASSWORD=old file=same ", returned: "PASSWORD=old file=same ", next: "ADDED=1 PASSWORD=new file=same "} {
+		if got := secretsOf(w, g); got != want {
+			t.Errorf("a guest has %q, want %q", got, want)
+		}
+	}
+
+	w.Change(func(s *crdt.Spec) { s.Fallback.Secrets = nil })
+	undone = w.ReplicaHost("n1", 0)
+	undone.Start.Previous = true
+	late := w.Launch(undone)
+	if w.AskOwner(late); secretsOf(w, late) != "ADDED=1 PASSWORD=new file=same " {
+		t.Errorf("after the owner has withdrawn them, the fallback has %q", secretsOf(w, late))
 	}
 }
 

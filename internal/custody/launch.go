@@ -49,7 +49,8 @@ func KeeperLaunch(network stmt.NetworkID, owner stmt.Key, base string) Launch {
 func ReplicaLaunch(v *crdt.View, spec *crdt.Spec, pack *rootnode.Root, slot int) Launch {
 	l := Launch{Network: v.Network(), Owner: spec.Owner, Root: spec.Pack, Instance: spec.ID, Slot: slot, Settings: settingsOf(spec)}
 	if pack.Run.Confidential == run.ConfidentialLocked {
-		for _, s := range v.Secrets(spec.ID) {
+		secrets, _ := v.ReleaseSecrets(spec)
+		for _, s := range secrets {
 			if s.Env {
 				l.Variables = append(l.Variables, s.Name)
 			}
@@ -101,9 +102,13 @@ func grantedReleases(spec crdt.Spec) []crdt.Spec {
 	return []crdt.Spec{spec}
 }
 
-// findRelease returns the granted release that a replica was launched with.
-func findRelease(spec crdt.Spec, l Launch) (crdt.Spec, bool) {
-	for _, s := range grantedReleases(spec) {
+// findRelease returns the granted release that a replica was launched with; see Start.Previous.
+func findRelease(spec crdt.Spec, l Launch, prefersPrevious bool) (crdt.Spec, bool) {
+	releases := grantedReleases(spec)
+	if prefersPrevious {
+		slices.Reverse(releases)
+	}
+	for _, s := range releases {
 		if s.Pack == l.Root && settingsOf(&s) == l.Settings {
 			return s, true
 		}

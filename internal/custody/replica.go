@@ -56,7 +56,7 @@ func (g *Guest) tryUnlock() {
 	// The first holder may have known less than a later one.
 	u := &Unlocked{Network: g.start.Network, Launch: l, Node: g.evidence.Node, Key: held.key}
 	var granted bool
-	if u.Spec, granted = findRelease(spec, l); !granted {
+	if u.Spec, granted = findRelease(spec, l, g.start.Previous); !granted {
 		g.failure = ErrNotGranted
 	} else if u.Pack, u.Base, err = g.start.Roots.Pack(l.Root); err != nil {
 		g.failure = err
@@ -91,8 +91,8 @@ type Secret struct {
 	Frame seal.Frame
 }
 
-// Secrets returns the current secrets of an unlocked replica. A locked one gets only the variables of its launch,
-// and no private files of a commit.
+// Secrets returns the current secrets of an unlocked replica's release. A locked one gets only the variables of its
+// launch, and no private files of a commit.
 func (g *Guest) Secrets() (all []Secret, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -104,7 +104,8 @@ func (g *Guest) Secrets() (all []Secret, err error) {
 	if _, err := confidentialSpec(view, u.Launch.Instance); err != nil {
 		return nil, err
 	}
-	for _, s := range view.Secrets(u.Launch.Instance) {
+	secrets, _ := view.ReleaseSecrets(&u.Spec)
+	for _, s := range secrets {
 		if s.Name == crdt.BackupsSecret || u.IsLocked() && (s.Env && !slices.Contains(u.Launch.Variables, s.Name) || run.PrivateArchiveOf(s.Name) != "") {
 			continue
 		}

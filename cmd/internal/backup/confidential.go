@@ -20,11 +20,13 @@ type Confidential struct {
 type signedSource struct {
 	Network    stmt.NetworkID `json:"network"`
 	Statements [][]byte       `json:"statements"`
+	// Generation tells a release from its fallback if both have the same pack.
+	Generation uint64 `json:"generation,omitempty"`
 }
 
 // SetConfidential marks a backup as that of a confidential instance. statements are from crdt.State.GrantStatements.
 func (m *Manifest) SetConfidential(s crdt.Spec, network stmt.NetworkID, statements [][]byte) {
-	m.Confidential = &Confidential{s.ID, s.Grant != nil && s.Grant.Simulated, signedSource{network, statements}}
+	m.Confidential = &Confidential{s.ID, s.Grant != nil && s.Grant.Simulated, signedSource{network, statements, s.Generation}}
 }
 
 // SignedSpec returns the release and the secrets of a confidential backup, as its owner has signed them. Anybody may
@@ -36,7 +38,7 @@ func (m Manifest) SignedSpec(owner stmt.Key) (crdt.Spec, []crdt.Secret, error) {
 	}
 	view := state.View()
 	spec, exists := view.Instance(m.Confidential.Instance)
-	if previous, has := spec.Previous(); has && spec.Pack != m.Pack {
+	if previous, has := spec.Previous(); has && (spec.Pack != m.Pack || previous.Pack == m.Pack && previous.Generation == m.Confidential.signed.Generation) {
 		spec = previous
 	}
 	switch {
@@ -47,7 +49,8 @@ func (m Manifest) SignedSpec(owner stmt.Key) (crdt.Spec, []crdt.Secret, error) {
 	case m.Slot < 0 || m.Slot >= crdt.MaxReplicas:
 		return crdt.Spec{}, nil, errors.New("it names no valid replica")
 	}
-	return spec, view.Secrets(spec.ID), nil
+	secrets, _ := view.ReleaseSecrets(&spec)
+	return spec, secrets, nil
 }
 
 func (m Manifest) stored() storedManifest {

@@ -93,11 +93,9 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 		return from, err
 	}
 	sealed, lacking := au.Secrets(i.ID), []string(nil)
-	if serving := findServingRelease(i, spec); serving.undone && spec.IsConfidential() { // it runs with the current secrets
+	if serving := findServingRelease(i, spec); serving.undone { // the data belongs to the release that serves
 		spec = serving.spec
-	} else if serving.undone { // the data belongs to the release that serves
-		spec = serving.spec
-		if sealed, lacking, err = c.formerSecrets(i.ID, sealed, serving.secrets); err != nil {
+		if sealed, lacking, err = c.formerSecrets(au, i.ID, serving.secrets); err != nil {
 			return from, err
 		}
 	}

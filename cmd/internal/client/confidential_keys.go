@@ -373,7 +373,8 @@ func (c *Client) SpreadKey(ctx context.Context, id string, limit time.Duration) 
 	}
 	step := progress.Start(ctx, KindConfidential, "waiting until the guests of "+spec.Name+" have its key")
 	defer step.Done()
-	holding, cancel := context.WithTimeout(ctx, limit)
+	until := time.Now().Add(limit)
+	holding, cancel := context.WithDeadline(ctx, until)
 	defer cancel()
 	var mostlyAt time.Time // since when only a minority of the key keepers lacks the key
 	hasEnded := false
@@ -411,9 +412,13 @@ func (c *Client) SpreadKey(ctx context.Context, id string, limit time.Duration) 
 	h.mu.Lock()
 	keys.Given = h.given
 	h.mu.Unlock()
-	switch {
-	case err != nil && (ctx.Err() != nil || holding.Err() == nil):
+	if err != nil && (ctx.Err() != nil || holding.Err() == nil) {
 		return keys, err
+	}
+	if err := c.awaitTrial(ctx, id, until); err != nil {
+		return keys, err
+	}
+	switch {
 	case keys.IsSpread:
 		progress.Note(ctx, KindConfidential, "the replicas of %s and %d of %d key keepers have its key, so this machine may go offline", spec.Name, keys.Holders, keys.Keepers)
 	case !hasEnded:

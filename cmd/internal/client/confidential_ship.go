@@ -222,10 +222,6 @@ func (c *Client) noteShip(ctx context.Context, p *ShipPlan) {
 			progress.Warn(ctx, KindConfidential, "%s is %s", p.After.Name, Unprotected)
 		}
 	}
-	if len(p.Secrets) > 0 && p.After.HasFallback() && len(p.After.Fallback.Secrets) > 0 {
-		progress.Note(ctx, KindConfidential, "if the nodes undo this release, the previous one runs with the new values of %s, because no node can keep the former ones\n"+
-			"hint: this machine then brings them back: form manage rollback %s", strings.Join(storerun.DescribeSecrets(p.Secrets), ", "), p.After.Name)
-	}
 }
 
 // slotsOf lists the slots of a spec.

@@ -199,6 +199,14 @@ func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec
 	if err != nil {
 		return "", err
 	}
+	hasOwnSecrets := true
+	if spec.IsConfidential() {
+		v, err := c.ownerView(ctx, spec.Owner)
+		if err != nil {
+			return "", err
+		}
+		_, hasOwnSecrets = v.ReleaseSecrets(&previous)
+	}
 	if err := c.restoreFormerSecrets(ctx, i, spec); err != nil {
 		return "", err
 	}
@@ -212,7 +220,7 @@ func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec
 		if back(s); restart {
 			grant.AllowOlder(s, slotsOf(s)...)
 		}
-		if restart || s.IsConfidential() && len(spec.Fallback.Secrets) > 0 { // it has started with the new secrets
+		if restart || !hasOwnSecrets {
 			s.Restart = spec.Restart + 1
 		}
 		s.VCPU, s.MemoryBytes, s.DiskBytes, s.Expose = previous.VCPU, previous.MemoryBytes, previous.DiskBytes, previous.Expose
@@ -224,7 +232,10 @@ func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec
 		return "", err
 	}
 	progress.Note(ctx, KindShip, "%s gives up its latest release, and stays with pack %s", i.Name, phrase.ShortCID(previous.Pack))
-	return previous.Pack, c.forgetReplacedSecrets(i.ID)
+	if spec.IsConfidential() && len(spec.Fallback.Secrets) > 0 {
+		err = c.sweepFormerSecrets(ctx, i)
+	}
+	return previous.Pack, cmp.Or(err, c.forgetReplacedSecrets(i.ID))
 }
 
 // restoreFormerSecrets signs the values again that the release of spec has replaced.
@@ -240,7 +251,7 @@ func (c *Client) restoreFormerSecrets(ctx context.Context, i api.Instance, spec 
 		return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, ErrStalePlan).Hint("form status %s", i.Name)
 	}
 	current := p.author.Secrets(i.ID)
-	former, err := c.requireFormerSecrets(spec, current)
+	former, err := c.requireFormerSecrets(p.author, spec)
 	if err != nil {
 		return err
 	}
@@ -285,14 +296,22 @@ func servingPack(i api.Instance) string {
 }
 
 // passToFallback lets a secret that the owner has just set or removed count for the previous release
-// too, while that release serves.
+// too, while that release serves. A host can start a confidential one at any time.
 func (p *secretWriter) passToFallback(ctx context.Context, name string) error {
 	isNamed := func(f crdt.FormerSecret) bool { return f.Name == name }
 	spec, _ := FindSpec(p.author, p.inst.ID)
-	if !slices.ContainsFunc(findServingRelease(p.inst, spec).secrets, isNamed) {
+	former := findServingRelease(p.inst, spec).secrets
+	if spec.IsConfidential() {
+		former = spec.Fallback.Secrets
+	}
+	if !slices.ContainsFunc(former, isNamed) {
 		return nil
 	}
-	return p.conn.Change(ctx, p.inst, func(s *crdt.Spec) {
+	err := p.conn.Change(ctx, p.inst, func(s *crdt.Spec) {
 		s.Fallback.Secrets = slices.DeleteFunc(slices.Clone(s.Fallback.Secrets), isNamed)
 	})
+	if err != nil || !spec.IsConfidential() {
+		return err
+	}
+	return p.conn.sweepFormerSecrets(ctx, p.inst)
 }

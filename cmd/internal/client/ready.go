@@ -123,6 +123,13 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		}
 		return e.Hint("to see why: form manage explain %s", i.Name)
 	}
+	if c.keepsFormerSecrets(i.ID) {
+		if isSigned, err := c.withdrawFormerSecrets(ctx, i); err != nil {
+			return err
+		} else if isSigned {
+			return c.WaitReady(ctx, inst, want) // until the nodes have that change
+		}
+	}
 	if c.mayFill(i) && c.requireMarkedData(ctx, i, c.askForKeyRequests(ctx, i.ID, liveHosts(i), BriefSurveyTimeout)) {
 		return c.WaitReady(ctx, inst, want) // until the nodes have that change
 	}

@@ -83,6 +83,9 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 	if err := c.requireGrantedPack(ctx, i.ID, to.Pack); err != nil {
 		return done, err
 	}
+	if slices.ContainsFunc(au.Secrets(i.ID), func(s crdt.Secret) bool { return isGuestSecret(s.Name) }) {
+		progress.Note(ctx, KindSecrets, "%s keeps its present secrets, also those that a later release has set\nhint: to change one: form secret set %[1]s KEY", i.Name)
+	}
 	withDisk := to.Name != "" && !slices.Contains(parents, to.Pack)
 	if withDisk {
 		if err := c.checkDiskUsable(ctx, i, to, disks.Disks); err != nil {

@@ -88,13 +88,17 @@ func (c *Client) forgetReplacedSecrets(instance string) error {
 
 // formerSecrets turns an instance's current secrets into those from before its release. lacking has
 // the ones whose values this machine does not have, named as by storerun.NeededSecret.
-func (c *Client) formerSecrets(instance string, current []crdt.Secret, changed []crdt.FormerSecret) (all []crdt.Secret, lacking []string, err error) {
+func (c *Client) formerSecrets(au *crdt.Author, instance string, changed []crdt.FormerSecret) (all []crdt.Secret, lacking []string, err error) {
+	current := au.Secrets(instance)
 	if len(changed) == 0 {
 		return current, nil, nil
 	}
 	kept, err := c.readReplacedSecrets(instance)
 	if err != nil {
 		return nil, nil, err
+	}
+	for _, s := range au.FormerSecrets(instance) {
+		kept = append(kept, replacedSecret{s.Sum[:], s.Box})
 	}
 	for _, s := range current {
 		kept = append(kept, replacedSecret{s.Sum[:], s.Box})
@@ -117,8 +121,8 @@ func (c *Client) formerSecrets(instance string, current []crdt.Secret, changed [
 }
 
 // requireFormerSecrets is formerSecrets for a caller that cannot do without any.
-func (c *Client) requireFormerSecrets(spec crdt.Spec, current []crdt.Secret) ([]crdt.Secret, error) {
-	all, lacking, err := c.formerSecrets(spec.ID, current, spec.Fallback.Secrets)
+func (c *Client) requireFormerSecrets(au *crdt.Author, spec crdt.Spec) ([]crdt.Secret, error) {
+	all, lacking, err := c.formerSecrets(au, spec.ID, spec.Fallback.Secrets)
 	if len(lacking) > 0 {
 		return nil, usererr.Errorf(api.ExitFailed, "the latest release of %s replaced secrets that the previous one needs, and this machine lacks their values: %s",
 			spec.Name, strings.Join(storerun.DescribeSecrets(lacking), ", ")).

@@ -117,6 +117,9 @@ func (p *secretWriter) sealSecret(name string, env bool, frame seal.Frame) ([][]
 }
 
 func (p *secretWriter) sealValue(s Secret) ([][]byte, error) {
+	if crdt.IsFormerSecretName(s.Name) && p.grant() != nil {
+		return nil, usererr.Errorf(api.ExitUsage, "the name %s is reserved for the secrets of the previous release", s.Name).Hint("choose another name")
+	}
 	frame, err := seal.New(s.Value)
 	if err != nil {
 		return nil, err

@@ -382,6 +382,13 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 		if err := c.keepReplacedSecrets(id, signed.Fallback.Secrets, p.had); err != nil {
 			return Shipment{}, err
 		}
+		if key, _ := c.Key(); signed.IsConfidential() && stmt.KeyOf(key) == signed.Owner { // au has that key
+			former, err := signFormerSecrets(ctx, au, signed, p.had)
+			if err != nil {
+				return Shipment{}, ExplainSignError("sign the former secrets of "+name, name, err)
+			}
+			secrets = append(former, secrets...)
+		}
 	}
 	// Submit both together, so that no node has the change without its secrets for long. For a
 	// running instance the secrets go first, because the change may restart it to pick them up.

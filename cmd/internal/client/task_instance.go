@@ -106,7 +106,7 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 	}
 	secrets := au.Secrets(source.ID)
 	if serving := findServingRelease(r.Instance, source); serving.undone {
-		if secrets, err = c.requireFormerSecrets(source, secrets); err != nil {
+		if secrets, err = c.requireFormerSecrets(au, source); err != nil {
 			return t, err
 		}
 		source = serving.spec

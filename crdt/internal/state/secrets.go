@@ -221,15 +221,18 @@ func (s *State) storedSecrets(id DocID) []*secretReg {
 	return out
 }
 
-// secretsOf returns an instance's secrets within MaxSecrets, sorted by name.
-func (s *State) secretsOf(id DocID) []Secret {
-	var out []Secret
+// secretsOf returns an instance's secrets within MaxSecrets, and its former ones. Both are sorted by name.
+func (s *State) secretsOf(id DocID, spec *Spec) (current, former []Secret) {
 	for _, r := range s.storedSecrets(id) {
-		if !r.gone && len(out) < MaxSecrets {
-			out = append(out, r.secret)
+		switch {
+		case r.gone:
+		case spec.IsConfidential() && IsFormerSecretName(r.secret.Name):
+			former = append(former, r.secret)
+		case len(current) < MaxSecrets:
+			current = append(current, r.secret)
 		}
 	}
-	return out
+	return current, former
 }
 
 func (s *State) indexSecrets(x *indexer) {
@@ -318,8 +321,9 @@ func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	}
 	held := a.state.secrets[doc]
 	old := held[b.Name]
-	switch live := len(a.state.secretsOf(doc)); {
-	case !b.Gone && (old == nil || old.gone) && live >= MaxSecrets:
+	isFormer := spec.IsConfidential() && IsFormerSecretName(b.Name)
+	switch live, _ := a.state.secretsOf(doc, &spec); {
+	case !b.Gone && (old == nil || old.gone) && len(live) >= MaxSecrets && !isFormer:
 		return nil, fmt.Errorf("%w: %d secrets", ErrQuota, MaxSecrets)
 	case old == nil && len(held) >= maxSecretNames:
 		return nil, fmt.Errorf("%w: the instance has used %d secret names, including removed ones", ErrQuota, maxSecretNames)

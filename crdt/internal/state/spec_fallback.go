@@ -41,7 +41,8 @@ type Fallback struct {
 	Secrets []FormerSecret `cbor:"secrets,omitempty"`
 }
 
-// FormerSecret identifies a secret's value before a release. Only the nodes still have that value.
+// FormerSecret identifies a secret's value before a release. Only the nodes still have that value,
+// or for a confidential instance View.FormerSecrets.
 type FormerSecret struct {
 	Name string `cbor:"name"`
 	Env  bool   `cbor:"env,omitempty"`

@@ -61,6 +61,8 @@ type instView struct {
 	claims  []Claim  // by (Slot, Node); members only
 	copies  []Claim  // see View.Copies; none without spec
 	secrets []Secret // by Name; none without spec
+
+	formerSecrets []Secret // see View.FormerSecrets
 }
 
 // nodeView is a View's entry for one node.

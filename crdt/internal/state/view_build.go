@@ -91,7 +91,7 @@ func (s *State) buildInst(id DocID) {
 	if iv.spec != nil {
 		iv.spec.Vouches, iv.spec.OwnerIsPublic = s.vouchesFor(iv.spec), s.members.budget[iv.spec.Owner] > 0
 		iv.dropUnprovenKeys()
-		iv.secrets = s.secretsOf(id)
+		iv.secrets, iv.formerSecrets = s.secretsOf(id, iv.spec)
 		iv.setCopies(s.byDoc.get(id))
 	}
 	var text string
