@@ -118,6 +118,7 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		"networks: [p]\nnetworks: {p: {external: true}}":                                     "5: note: networks.p.external: ignored",
 		"x-formation: {public: 80/sctp}":                                                     "4: error: …53/udp",
 		"\n  x: {image: Not/An Image}":                                                       "5: error: …not an image name",
+		"\n  x: {image: ./saved.tar}":                                                        "5: error: …is a path",
 		"volumes: [/etc]":                                                                    "4: error: …would hide",
 		"volumes: [./app.conf:/app.conf]":                                                    "4: warning: …app.conf does not exist",
 		"volumes: [./pg:/data]":                                                              "4: error: …part of a database",
