@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"maps"
 	"os"
@@ -159,6 +160,12 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 	r.must(r.c.Start(r.ctx, r.instance("named")))
 	stillHeld("named", "one of two secrets and a start")
 	r.waitForCode("named", codes.Held)
+	testwait.UntilNil(t, 2*time.Minute, "a status that names only the missing secret", func() error {
+		if reason := r.instance("named").Reason; !strings.HasSuffix(reason, "are set: PASSWORD") {
+			return errors.New(reason)
+		}
+		return nil
+	})
 	if err := r.c.WaitReady(r.ctx, r.instance("named").ID, verbs.Ready{Pack: r.pack.String()}); codes.Of(err) != codes.Held {
 		t.Errorf("a wait for the held app ends with %v, want the code %s", err, codes.Held)
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
+	"github.com/formthefog/formation/store/run"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -40,6 +41,9 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 			vm.Owner = d.Owner
 			vm.Size = crdt.Resources{
 				CPUs: max(vm.Size.CPUs, d.VCPU), Memory: max(vm.Size.Memory, d.MemoryBytes), Disk: max(vm.Size.Disk, d.DiskBytes+d.VolumeBytes),
+			}
+			if missing := unsetSecrets(d.VM); vm.Why.Code == codes.Held && len(missing) > 0 && len(missing) < len(d.MissingSecrets) {
+				vm.Reason = guest.ClipReason(guestconfig.HeldReason(missing))
 			}
 			out[id] = vm
 		}
@@ -60,6 +64,13 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 		out[id] = plan.VMStatus{Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason, Why: codes.Why{Code: codes.Other}, Size: vm.Size, Owner: vm.Owner, HasData: vm.HasData, HasVolumes: vm.HasVolumes}
 	}
 	return out
+}
+
+// unsetSecrets returns those that a held VM still lacks. Its guest names all that it was started for.
+func unsetSecrets(vm fogvm.VM) []string {
+	return slices.DeleteFunc(slices.Clone(vm.MissingSecrets), func(name string) bool {
+		return slices.ContainsFunc(vm.Secrets, func(s guest.Secret) bool { return name == s.Name || name == run.NeededSecret(s.Name, s.Env) })
+	})
 }
 
 func planStatusOf(s fogvm.Status) plan.VMStatus {

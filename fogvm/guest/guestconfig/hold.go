@@ -26,7 +26,12 @@ func holdOf(s *crdt.Spec) *guest.Hold {
 	case slices.Contains(s.HeldFor, crdt.UnknownSecrets):
 		return &guest.Hold{Code: codes.Held, Reason: "its app is held until its secrets are set; once it has all that it needs: form manage start " + s.Name}
 	case len(s.HeldFor) > 0:
-		return &guest.Hold{Code: codes.Held, Reason: "its app is held until these secrets are set: " + strings.Join(run.DescribeSecrets(s.HeldFor), ", ")}
+		return &guest.Hold{Code: codes.Held, Reason: HeldReason(s.HeldFor)}
 	}
 	return nil
+}
+
+// HeldReason describes an app that is held for some entries of crdt.Spec.HeldFor.
+func HeldReason(names []string) string {
+	return "its app is held until these secrets are set: " + strings.Join(run.DescribeSecrets(names), ", ")
 }
