@@ -23,9 +23,9 @@ import (
 // FakeSecretCommand prints the value of the secret that its argument names, as the fake VM has it.
 const FakeSecretCommand = "fake-secret"
 
-// fakeHeaderAt is where a confidential fake VM keeps a disk's header, followed by its generation. Each write of the
-// guest raises the generation. The guest does not encrypt what it writes.
-const fakeHeaderAt = MinDisk - 4096
+// fakeHeaderAt is where a confidential fake VM keeps a disk's header, like the second copy of a real one. Its generation
+// follows, which each write of the guest raises. The guest does not encrypt what it writes.
+const fakeHeaderAt = custody.HeaderArea / 2
 
 // fakeGate is the confidential part of a fake VM. It runs the real rules for keys, disks and the owner's stream,
 // as on a simulated processor.

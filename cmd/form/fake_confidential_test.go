@@ -69,6 +69,25 @@ type teeDisk struct {
 	Text       string
 }
 
+const teeTransferHead = "fogdisk1\x00\x00\x00\x00\x40\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x00"
+
+// transfer returns the disk as a node sends it: one block, with the header and then all fields in JSON.
+func (d teeDisk) transfer() []byte {
+	block := make([]byte, custody.HeaderArea)
+	fields, _ := json.Marshal(d) // it has only plain values
+	copy(block, d.Header)
+	copy(block[custody.SealedHeaderSize:], fields)
+	return append([]byte(teeTransferHead), block...)
+}
+
+func (d *teeDisk) receive(r io.Reader) error {
+	all := make([]byte, len(teeTransferHead)+custody.HeaderArea)
+	if _, err := io.ReadFull(r, all); err != nil {
+		return err
+	}
+	return json.Unmarshal(bytes.TrimRight(all[len(teeTransferHead)+custody.SealedHeaderSize:], "\x00"), d)
+}
+
 func newTEEHome(t *testing.T) *teeHome {
 	h := &teeHome{home: newHome(t), replicas: map[string]*teeReplica{}}
 	d := h.daemon
@@ -176,7 +195,9 @@ func (h *teeHome) change(f func()) error {
 		if isUndone {
 			c.Release.Trial, c.Release.Undone = s.Fallback.From, "it exited"
 		}
-		if c.Ready && h.slowAfter > 0 && s.Generation > h.slowAfter {
+		if s.Phase == crdt.PhaseStopped {
+			c.Ready, c.Phase = false, crdt.ClaimStopped
+		} else if c.Ready && h.slowAfter > 0 && s.Generation > h.slowAfter {
 			c.Ready, c.Phase = false, crdt.ClaimLaunching
 		} else if !c.Ready {
 			c.Phase = crdt.ClaimLaunching
@@ -203,6 +224,10 @@ func (h *teeHome) runReplica(s crdt.Spec, isPrevious bool) (r *teeReplica, err e
 			return r, nil
 		}
 		r.disk, r.restored, r.booted = disk, id, ""
+	}
+	if s.Phase == crdt.PhaseStopped {
+		r.booted = ""
+		return r, nil
 	}
 	pack, base, err := h.roots.Pack(s.Pack)
 	if err != nil {
@@ -297,7 +322,16 @@ func (h *teeHome) Answer(_ context.Context, id string, a custody.Answer) error {
 	})
 }
 
-func (h *teeHome) Evidence(context.Context, string) []custody.Request { return nil }
+func (h *teeHome) Evidence(_ context.Context, id string) []custody.Request {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if r := h.replicas[id]; r != nil && r.guest != nil {
+		if state := r.guest.Handle(custody.Call{}).State; state.Unlocked {
+			return []custody.Request{{Instance: id, Evidence: *state.Evidence, Roots: h.roots}}
+		}
+	}
+	return nil
+}
 
 func (h *teeHome) checkpoint(id string, q api.CheckpointRequest) error {
 	return h.change(func() {
@@ -329,7 +363,7 @@ func (h *teeHome) serveDisk(_ context.Context, _ peer.ID, c net.Conn) {
 	defer c.Close()
 	var q api.VolumesRequest
 	var disk teeDisk
-	if api.ReadHeader(c, &q) != nil || api.WriteHeader(c, api.StreamReply{OK: true}) != nil || q.Restore && json.NewDecoder(c).Decode(&disk) != nil {
+	if api.ReadHeader(c, &q) != nil || api.WriteHeader(c, api.StreamReply{OK: true}) != nil || q.Restore && disk.receive(c) != nil {
 		return
 	}
 	var data []byte
@@ -337,7 +371,7 @@ func (h *teeHome) serveDisk(_ context.Context, _ peer.ID, c net.Conn) {
 		if q.Restore {
 			h.replicas[q.Instance].checkpoints[q.Checkpoint] = disk
 		} else {
-			data, _ = json.Marshal(h.replicas[q.Instance].checkpoints[q.Checkpoint])
+			data = h.replicas[q.Instance].checkpoints[q.Checkpoint].transfer()
 		}
 	})
 	if err == nil && api.WriteHeader(c, api.VolumesReply{Size: int64(len(data))}) == nil {

@@ -36,6 +36,24 @@ const diskMagic = "formation disk 1"
 // SealedHeaderSize is the size of a DiskHeader on the disk.
 const SealedHeaderSize = len(diskMagic) + chacha20poly1305.NonceSizeX + 64 + 32 + useSize + chacha20poly1305.Overhead
 
+// HeaderArea is the size of the start of a disk, which is not encrypted. Each of its halves begins with a sealed header.
+const HeaderArea = 64 << 10
+
+// OpensHeaderArea reports whether one of keys opens a header in the HeaderArea of a disk.
+func OpensHeaderArea(area []byte, role DiskRole, keys [][32]byte) bool {
+	for half := range slices.Chunk(area, HeaderArea/2) {
+		if len(half) < SealedHeaderSize || string(half[:len(diskMagic)]) != diskMagic {
+			continue
+		}
+		for _, key := range keys {
+			if _, opens := unwrap(key, half[len(diskMagic):SealedHeaderSize], string(role)); opens {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // NewDiskHeader returns the header of a new disk.
 func NewDiskHeader() (h DiskHeader) {
 	rand.Read(h.Key[:]) // never fails (crypto/rand)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/diskcheck"
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -271,6 +273,45 @@ func (j *restoreJob) allowDisks() (func(*crdt.Spec), error) {
 			grant.RequireData(s, slot)
 		}
 	}, err
+}
+
+// writeCheckedDisks writes the source's disks. It fails for confidential ones that the source's keys do not open.
+func (j *restoreJob) writeCheckedDisks(w io.Writer, withDisk bool) error {
+	from := j.plan.from
+	if from == nil {
+		return j.plan.writeDisk(w, withDisk)
+	}
+	key, err := j.Key()
+	if err != nil {
+		return err
+	}
+	var roles []custody.DiskRole
+	if withDisk {
+		roles = append(roles, custody.RootDisk)
+	}
+	if !j.plan.Source.NoVolumes {
+		roles = append(roles, custody.VolumesDisk)
+	}
+	source := instancekey.Derive(key, from.id)
+	checked := diskcheck.NewWriter(w, append(custody.InheritedKeys(from.grant, source, from.slot), source.Disks(from.slot)), roles...)
+	if err := j.plan.writeDisk(checked, withDisk); err != nil {
+		return err
+	}
+	return checked.Finish()
+}
+
+// warnUnopened tells what nobody has checked, if a confidential restore ends without a guest. A held app has a guest,
+// which has opened its disks.
+func (j *restoreJob) warnUnopened(ctx context.Context) {
+	if j.plan.from == nil || j.inst.Desired.Phase != string(crdt.PhaseStopped) {
+		return
+	}
+	checked := "form has checked that your key opens them, but only a guest can check their files"
+	if j.plan.deleted != nil {
+		checked = "they never left their node, so form has checked neither their key nor their files"
+	}
+	progress.Warn(ctx, KindRestore, "%s is stopped, so no guest has opened the restored disks; %s\n"+
+		"hint: before you delete any backup: form manage start %[1]s --wait", j.inst.Name, checked)
 }
 
 // checkCommit refuses to put the files of a confidential guest into a pack, unless the caller insists.

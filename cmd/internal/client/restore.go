@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 	"unicode/utf8"
 
@@ -317,7 +318,7 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 		if r.Phase == string(crdt.ClaimUnhealthy) { // the other replicas do not count
 			i.Status = api.StatusFailure
 		}
-		isHeld := r.Code == codes.Held || r.Code == codes.AwaitsData && len(j.held) > 0 // the latter from an older node
+		isHeld := r.Code == codes.Held || r.Code == codes.AwaitsData && len(j.held) > 0 && j.plan.from == nil // the latter from an older node
 		switch {
 		case i.Desired.Phase == string(crdt.PhaseStopped) && r.Phase == string(crdt.ClaimStopped), isHeld && r.Generation >= i.Generation:
 			return true, nil
@@ -372,6 +373,9 @@ func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
 		progress.Warn(ctx, KindShortage, "%s: %s", i.Name, i.Reason)
 	}
 	j.warnOtherReplicas(ctx)
-	warnHeld(ctx, i, j.held)
+	j.warnUnopened(ctx)
+	warnHeld(ctx, i, slices.DeleteFunc(slices.Clone(j.held), func(name string) bool {
+		return slices.ContainsFunc(p.secrets, func(s Secret) bool { return s.provides(name) })
+	}))
 	return Restored{Instance: j.WithVerifiedFields(i), Node: j.host.Node, Made: p.Source.Made, HeldFor: j.held}, nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/diskcheck"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -31,7 +32,7 @@ func (j *restoreJob) upload(ctx context.Context, req api.VolumesRequest) error {
 		// The node acts as soon as it has the whole disk. So its last byte waits until the source has
 		// proved complete.
 		all := &lastByteKeeper{to: to}
-		err := j.plan.writeDisk(all, req.Disk != nil)
+		err := j.writeCheckedDisks(all, req.Disk != nil)
 		if err == nil {
 			_, all.err = to.Write(all.last)
 		}
@@ -88,6 +89,11 @@ func (j *restoreJob) explainUnchanged(ctx context.Context, err error) error {
 	case errors.Is(err, backup.ErrDamaged):
 		e.Code = api.ExitUsage
 		return e.Hint("the backup may be truncated; check its size, or use another one")
+	case errors.Is(err, diskcheck.ErrUnusable):
+		if e.Code = api.ExitUsage; j.plan.Replaces {
+			return e.Hint("use another backup")
+		}
+		return e.Hint("delete the instance, which has no data, and use another backup: form rm %s", name)
 	case e.Code == api.ExitNotFound: // the node has no VM for the replica yet
 		return e.Hint("run the command again once the replica has started; to see what it waits for: form manage explain %s", name)
 	case e.Code == api.ExitUnreachable:
