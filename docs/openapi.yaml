@@ -349,6 +349,7 @@ components:
         handed_over: {type: boolean, description: "it leaves hosts, and needs none of them any more"}
         confidential: {type: boolean, description: "it runs only in confidential guests"}
         simulated: {type: boolean, description: "its owner accepts simulated processors, so it is UNPROTECTED"}
+        locked: {type: boolean, description: "only in the output of form: its release shuts the owner out too"}
         service: {type: string, description: "only in the output of form: the compose service that has this name"}
         runs_in: {type: string, description: "with service: the instance whose VM runs it"}
     KeyRequests:

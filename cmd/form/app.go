@@ -38,8 +38,9 @@ type app struct {
 	getenv func(string) string
 	flags  globalFlags
 
-	command       string // such as "form pack build"; "" until it is known
-	parsed        bool   // the command line was accepted, so later errors are not usage errors
+	args          []string // the command line
+	command       string   // such as "form pack build"; "" until it is known
+	parsed        bool     // the command line was accepted, so later errors are not usage errors
 	openedKey     ed25519.PrivateKey
 	typedPassword string                // set if the user typed the key's password
 	via           via                   // --via of the commands that connect to guests

@@ -33,7 +33,7 @@ func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
 		"volume":       "`PATH`[:SIZE]: a folder that outlives releases (default 5G; repeatable)",
 		"command":      "`WORDS` that replace the CMD of an image, or the ENTRYPOINT of a Formfile",
 		"entrypoint":   "`WORDS` that replace the ENTRYPOINT of an image, and drop its CMD",
-		"confidential": "hide the guest from its host; the `MODE` locked shuts its owner out too",
+		"confidential": "hide the guest from its host; the `MODE` locked, as in --confidential=locked, shuts its owner out too",
 	} {
 		f.Func(flag, usage, func(value string) error { return o.Overrides.Add(flag, value) })
 	}

@@ -80,6 +80,11 @@ func (a *app) runForward(ctx context.Context, c *client.Client, i api.Instance, 
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
+	if i.Confidential {
+		if err := c.RefuseLocked(ctx, i.ID); err != nil {
+			return err
+		}
+	}
 	l, err := listenLocal(local, port)
 	if err != nil {
 		return err

@@ -72,7 +72,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region},
 		{"labels", strings.Join(labels, " ")}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
 		{"voters", strings.Join(voters, " ")}, {"delegates", keysText(i.Spec.Delegates)},
-	}, append(grantPairs(g), a.publicPairs(i)...)...)...)
+	}, append(grantPairs(g, i.Locked), a.publicPairs(i)...)...)...)
 	for _, o := range i.Omitted {
 		fmt.Fprintf(w, "left out: a change to %s by %s, signed %s, was not applied; you can make it again\n",
 			strings.Join(o.Keys, ", "), o.Author.Short(), o.SignedAt.Format(time.RFC3339))

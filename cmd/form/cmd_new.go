@@ -131,11 +131,13 @@ func (a *app) freeName(ctx context.Context, name string) (free string, err error
 		if err != nil {
 			return "", err
 		}
-		switch _, _, err := c.Find(ctx, h); {
+		switch i, _, err := c.Find(ctx, h); {
 		case err != nil && client.ExitCode(err) == api.ExitNotFound:
 			return free, nil
 		case err != nil:
 			return "", err
+		case name != "" && i.Locked:
+			return "", usererr.Errorf(api.ExitUsage, "instance %s already exists", name).Hint("choose another name")
 		case name != "":
 			return "", usererr.Errorf(api.ExitUsage, "instance %s already exists", name).Hint("log in: form ssh %s", name).Hint("or choose another name")
 		}

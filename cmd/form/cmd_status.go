@@ -101,6 +101,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 		Fake         []int              `json:"fake_replicas,omitempty"` // their slots
 		Confidential bool               `json:"confidential,omitempty"`
 		Simulated    bool               `json:"simulated,omitempty"`
+		Locked       bool               `json:"locked,omitempty"`
 	}
 	out := make([]status, 0, len(list))
 	for _, i := range list {
@@ -108,7 +109,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 		for _, r := range fakeReplicas(i) {
 			fake = append(fake, r.Slot)
 		}
-		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], fake, i.Confidential, i.Simulated})
+		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], fake, i.Confidential, i.Simulated, i.Locked})
 	}
 	var v any = out
 	if !ofPack {
@@ -146,7 +147,7 @@ func (a *app) noteReasons(list []api.Instance) {
 		switch {
 		case i.Status != api.StatusFailure:
 		case client.HasLog(i):
-			a.p.Note("hint: to see its output: form logs %s", i.Name)
+			a.p.Note("hint: %s", a.client.LogHint(i))
 		default:
 			a.p.Note("hint: to see why: form manage explain %s", i.Name)
 		}

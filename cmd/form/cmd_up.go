@@ -68,7 +68,7 @@ and keeps what the service wrote. --dry-run lists every difference from Docker.`
 	f.DurationVar(&o.ReadyWithin, "ready-within", 0, "undo an update that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
 	(*replicateFlag)(&o.Replicate).addFlag(f, "; applies to the services with volumes or copies")
 	(*hostsFlag)(&o.On).addFlag(f, " (default: as before, or the kit's)")
-	addConfidentialFlag(f, &o.Confidential, "hide all services from their hosts; the `MODE` locked shuts their owner out too (default: as before)")
+	addConfidentialFlag(f, &o.Confidential, "hide all services from their hosts; the `MODE` locked, as in --confidential=locked, shuts their owner out too (default: as before)")
 	addGrantFlags(f, &o.Grant)
 	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "take down services that are no longer in the file; their volumes stay")
 	f.StringArrayVar(&o.project.Public, "public", nil, "make this service's first port public through ingress nodes (repeatable)")
@@ -125,6 +125,9 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 		return a.attachServices(ctx, o.Project.Name, done.Running)
 	}
 	for _, s := range done.Running {
+		if a.client.WithVerifiedFields(api.Instance{ID: s.ID}).Locked {
+			continue
+		}
 		for _, port := range s.Ports {
 			a.p.Note("to reach %s from this machine: form forward %d:%d %s", s.Name, port.Local, port.Target, s.Instance)
 		}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -41,11 +42,25 @@ func addConfidentialFlag(f *pflag.FlagSet, mode *string, usage string) {
 	f.Lookup("confidential").NoOptDefVal = storerun.ConfidentialOn
 }
 
+// hintDetachedMode adds a hint to the error of a command line that has --confidential MODE, whose MODE counts as an
+// argument.
+func hintDetachedMode(args, hints []string) []string {
+	at := slices.Index(args, "--confidential") + 1
+	if at == 0 || at == len(args) || args[at] != storerun.ConfidentialOn && args[at] != storerun.ConfidentialLocked || slices.Contains(args[:at], "--") {
+		return hints
+	}
+	return append([]string{"a mode follows an equals sign: --confidential=" + args[at]}, hints...)
+}
+
 // confidentialText is the short form of an instance's confidentiality, for tables.
 func confidentialText(i api.Instance) string {
 	switch {
+	case i.Simulated && i.Locked:
+		return "UNPROTECTED,locked"
 	case i.Simulated:
 		return "UNPROTECTED"
+	case i.Locked:
+		return "locked"
 	case i.Confidential:
 		return "yes"
 	}
@@ -53,7 +68,7 @@ func confidentialText(i api.Instance) string {
 }
 
 // grantPairs describes the grant of a confidential instance, and is empty for nil.
-func grantPairs(g *crdt.Grant) [][2]string {
+func grantPairs(g *crdt.Grant, isLocked bool) [][2]string {
 	if g == nil {
 		return nil
 	}
@@ -61,8 +76,12 @@ func grantPairs(g *crdt.Grant) [][2]string {
 	if g.Simulated {
 		text = client.Unprotected
 	}
+	lock := ""
+	if isLocked {
+		lock = "yes: " + client.WhatALockForbids
+	}
 	signed := time.Unix(int64(g.Time), 0)
-	return append([][2]string{{"confidential", text}, {"grant signed", phrase.Time(&signed)}}, grant.Describe(g)...)
+	return append([][2]string{{"confidential", text}, {"locked", lock}, {"grant signed", phrase.Time(&signed)}}, grant.Describe(g)...)
 }
 
 type syncOptions struct {

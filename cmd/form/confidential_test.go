@@ -150,6 +150,75 @@ func TestConfidentialDataComesBack(t *testing.T) {
 	h.expect(api.ExitUsage, "restore --name plain "+file, "plain is ordinary")
 }
 
+func TestAConfidentialRestoreChecksWhatItCan(t *testing.T) {
+	h := newTEEHome(t)
+	id, good, bad := h.ship(), filepath.Join(h.dir, "good"), filepath.Join(h.dir, "bad")
+	h.expect(0, "manage exec db -- first")
+	h.expect(0, "backup db --volumes-only -o "+good)
+	h.expect(0, "manage exec db -- second")
+	damage := func() {
+		header := slices.Clone(h.replicas[id].disk.Header)
+		header[len(header)-1] ^= 1
+		h.replicas[id].disk.Header = header
+	}
+	must(t, h.change(damage))
+	h.expect(0, "backup db --volumes-only -o "+bad)
+	must(t, h.change(damage))
+	h.expect(0, "manage stop db")
+	before := h.spec(id).Generation
+	if h.expect(api.ExitUsage, "restore "+bad, "are unchanged", "their header is damaged"); h.spec(id).Generation != before {
+		t.Error("the restore of a damaged disk was signed")
+	}
+	h.expect(0, "restore "+good, "no guest has opened the restored disks", "form manage start db")
+	h.expect(0, "manage start db")
+	h.expect(0, "manage exec db -- x", "first")
+}
+
+func TestASlowBootIsNoMissingKey(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.ship()
+	must(t, h.change(func() { h.slowAfter = h.spec(id).Generation - 1 }))
+	h.omit(0, "ship --hold 1ms "+h.pack, "secret sync", "may go offline")
+	must(t, h.change(func() { h.replicas[id].booted, h.replicas[id].keeper = "", nil }))
+	h.expect(0, "ship --hold 1ns "+h.pack, "not all guests of db have its key")
+}
+
+func TestEveryCommandKnowsOfALock(t *testing.T) {
+	h := newTEEHome(t)
+	id, locked := h.ship(), h.putPack(settings.ConfidentialLocked)
+	h.expect(api.ExitUsage, "ship . --confidential locked", "--confidential=locked")
+	h.expect(0, "ship "+locked, "this release locks db")
+	if s := h.spec(id); !s.HasFallback() {
+		t.Fatal("the release without the lock is no longer granted")
+	}
+	h.omit(0, "ship "+locked, "locks db")
+	h.forget("confidential") // as on another machine
+	h.expect(0, "ls", "UNPROTECTED,locked")
+	h.expect(0, "status db --json", `"locked": true`)
+	h.expect(0, "manage inspect db", "no exec, SSH", "but not while it is locked")
+	for _, line := range []string{"run db -- x", "forward 0:80 db", "run db --pack " + locked + " -- x"} {
+		h.omit(api.ExitNotAllowed, line, "form manage exec", "locked")
+	}
+	if len(h.replicas) > 1 {
+		t.Error("a task was created")
+	}
+	h.omit(api.ExitUsage, "ship "+h.putPack(""), "form cp", "--confidential=locked")
+
+	au, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	must(t, err)
+	raws, err := au.Set(id, func(s *crdt.Spec) { s.PublicChain = true })
+	must(t, err)
+	_, err = h.daemon.onSubmit(raws...)
+	must(t, err)
+	h.expect(0, "ship "+locked+" --env A=1")
+	must(t, h.change(func() { h.undoes = true }))
+	h.expect(0, "secret sync db")
+	h.omit(0, "status db", "form logs", "a locked guest shows no output", "visitors cannot verify")
+	must(t, h.change(func() { h.undoes = false }))
+	h.expect(0, "ship "+h.pack, "this release unlocks db")
+	h.expect(0, "logs db", "a private line")
+}
+
 func TestOnlyTheOwnerAcceptsAnOlderDisk(t *testing.T) {
 	h := newTEEHome(t)
 	id := h.ship()

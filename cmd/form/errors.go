@@ -35,6 +35,9 @@ func (a *app) reportError(err error) int {
 	if len(hints) == 0 && !interrupted {
 		hints = []string{a.defaultHint(code)}
 	}
+	if code == api.ExitUsage || code == api.ExitNotFound {
+		hints = hintDetachedMode(a.args, hints)
+	}
 	a.p.Fail(text, hints)
 	if a.flags.json && !interrupted { // standard output stays empty, as scripts expect
 		answer := jsonError{Code: client.Code(err), Text: text, Hints: append([]string{}, hints...), Exit: code}

@@ -39,7 +39,7 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 
 	a := &app{
 		p: cli.NewPrinter(stdout, stderr), stdin: stdin, stdout: stdout, stderr: stderr,
-		getenv: os.Getenv,
+		getenv: os.Getenv, args: args,
 	}
 	root := newRootCommand(a)
 	root.SetArgs(args)

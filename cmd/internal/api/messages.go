@@ -67,6 +67,8 @@ type Instance struct {
 	// processors: the instance is then UNPROTECTED.
 	Confidential bool `json:"confidential,omitempty"`
 	Simulated    bool `json:"simulated,omitempty"`
+	// Only the client sets Locked, if it knows that the replicas run a pack that shuts the owner out.
+	Locked bool `json:"locked,omitempty"`
 	// Only the client sets these, if Name is that of a compose service in the instance RunsIn.
 	Service string `json:"service,omitempty"`
 	RunsIn  string `json:"runs_in,omitempty"`

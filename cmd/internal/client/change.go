@@ -128,7 +128,9 @@ func (c *Client) signChange(ctx context.Context, i api.Instance, mutate func(*cr
 	if _, err = c.API().Submit(ctx, raws); err != nil {
 		return err
 	}
-	return c.learnSigned(ctx, au, i.ID, false)
+	err = c.learnSigned(ctx, au, i.ID)
+	c.noteNewPack(ctx, before)
+	return err
 }
 
 // ExplainSignError adds a hint for a device or delegate whose key may not sign the change.

@@ -83,6 +83,7 @@ type Client struct {
 	queries         sync.Map // query by the ID of an instance that a node has offered without its spec
 	holders         sync.Map // *keyHolder by instance ID
 	toldUnprotected sync.Map // by instance ID
+	readLocks       sync.Map // by instance ID and pack; see learnLocks
 
 	namesMu sync.Mutex
 	names   crdt.NodeNames

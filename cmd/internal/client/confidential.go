@@ -35,7 +35,7 @@ func (c *Client) loadSpecs(ctx context.Context, owner stmt.Key) (*crdt.View, err
 	}
 	v := ViewOf(network, stmt.Key{}, withoutSecrets(network, raws))
 	for _, s := range v.InstancesOf(owner) {
-		c.learnSpec(ctx, network, s, false)
+		c.learnSpec(ctx, network, s)
 	}
 	records, err := c.memory.List(owner)
 	for _, r := range records {
@@ -59,7 +59,7 @@ func (c *Client) isOwn(owner stmt.Key) bool {
 }
 
 // learnSpec takes note of a spec that is verified, or that a node has accepted from this client.
-func (c *Client) learnSpec(ctx context.Context, network stmt.NetworkID, s crdt.Spec, isLocked bool) {
+func (c *Client) learnSpec(ctx context.Context, network stmt.NetworkID, s crdt.Spec) {
 	if old, has := c.specs.Load(s.ID); !has || old.(crdt.Spec).Generation <= s.Generation {
 		c.specs.Store(s.ID, s)
 	}
@@ -67,18 +67,14 @@ func (c *Client) learnSpec(ctx context.Context, network stmt.NetworkID, s crdt.S
 		return
 	}
 	_, isTask := TaskOf(s.Env, s.Labels)
-	c.remember(ctx, s.Owner, s.ID, !isTask && c.isOwn(s.Owner), func(r *grant.Record) {
-		if r.Learn(s, network, namesOf(s)); isLocked && !slices.Contains(r.Locked, s.Pack) {
-			r.Locked = append(r.Locked, s.Pack)
-		}
-	})
+	c.remember(ctx, s.Owner, s.ID, !isTask && c.isOwn(s.Owner), func(r *grant.Record) { r.Learn(s, network, namesOf(s)) })
 }
 
 // learnSigned is learnSpec for a spec that au has signed, and that a node has accepted.
-func (c *Client) learnSigned(ctx context.Context, au *crdt.Author, id string, isLocked bool) error {
+func (c *Client) learnSigned(ctx context.Context, au *crdt.Author, id string) error {
 	network, err := c.Network(ctx)
 	if s, exists := FindSpec(au, id); exists && err == nil {
-		c.learnSpec(ctx, network, s, isLocked)
+		c.learnSpec(ctx, network, s)
 	}
 	return err
 }
@@ -172,6 +168,7 @@ func (c *Client) guardName(ctx context.Context, v *crdt.View, owner stmt.Key, wo
 // WithVerifiedFields replaces what a node says about an instance's confidentiality by what this Client has verified.
 func (c *Client) WithVerifiedFields(i api.Instance) api.Instance {
 	s := c.knownSpec(i.ID)
+	i.Locked = c.runsLocked(s, i.Replicas)
 	if i.Confidential, i.Simulated = s.IsConfidential(), s.Grant != nil && s.Grant.Simulated; i.Confidential {
 		// Commands sign these values again.
 		i.Owner, i.Pack, i.Spec.SSHKeys, i.Spec.Operators, i.Spec.Voters, i.Spec.Labels = s.Owner, s.Pack, s.SSHKeys, s.Operators, s.Voters, s.Labels
@@ -190,6 +187,7 @@ func (c *Client) VerifyInstances(ctx context.Context, list []api.Instance) error
 			}
 			loaded[i.Owner] = true
 		}
+		c.learnLocks(ctx, c.knownSpec(i.ID))
 		list[n] = c.WithVerifiedFields(i)
 	}
 	return nil

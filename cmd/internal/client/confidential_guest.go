@@ -93,20 +93,6 @@ func (c *Client) ReplicaLog(ctx context.Context, node stmt.Key, id string, o api
 	return cmp.Or(ctx.Err(), error(api.Problemf(api.ExitUnreachable, "the connection ended before the end of the log")))
 }
 
-// RefuseLocked fails if all releases that an instance may run are known to shut the owner out.
-func (c *Client) RefuseLocked(ctx context.Context, id string) error {
-	spec, err := c.VerifiedSpec(ctx, id)
-	if err != nil || !spec.IsConfidential() {
-		return err
-	}
-	r, err := c.memory.Get(spec.Owner, id)
-	if err != nil || !slices.Contains(r.Locked, spec.Pack) || spec.HasFallback() && !slices.Contains(r.Locked, spec.Fallback.Pack) {
-		return err
-	}
-	return api.Problemf(api.ExitNotAllowed, "%s is locked: nobody can reach its inside, not even its owner", spec.Name).
-		WithHint("to get in, ship a release with CONFIDENTIAL in place of CONFIDENTIAL locked; form verify then shows that to everybody")
-}
-
 // ownerStreamTimeout limits the wait for a guest's reply.
 const ownerStreamTimeout = 45 * time.Second
 
@@ -136,6 +122,13 @@ func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec crdt.S
 	case errors.Is(err, ownerstream.ErrImpostor):
 		return nil, api.Problemf(api.ExitNotAllowed, "node %s has connected you to something that is no guest of %s; nothing was sent", c.NodeName(ctx, node), spec.Name).
 			WithHint("distrust that node, and name other hosts: form manage update " + spec.Name + " --on NODE,…")
+	case codes.Of(err) == codes.NotAllowed && stmt.KeyOf(key) != spec.Owner:
+		scope := crdt.ScopeRead
+		if r.Exec != nil || r.Port != 0 {
+			scope = crdt.ScopeShell + spec.Name
+		}
+		return nil, api.Problemf(api.ExitNotAllowed, "%v", err).
+			WithHint(fmt.Sprintf("use the owner's key, or let the owner add the scope %s to this key, with form key device add %s", scope, stmt.KeyOf(key)))
 	case codes.Of(err) == codes.NotAllowed:
 		return nil, api.Problemf(api.ExitNotAllowed, "%v", err)
 	case opening.Err() != nil || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
@@ -174,7 +167,7 @@ func (c *Client) WithGuestReasons(ctx context.Context, i api.Instance) api.Insta
 	reasons := make([]string, len(i.Replicas))
 	var asking sync.WaitGroup
 	for n, r := range i.Replicas[:min(len(i.Replicas), crdt.MaxReplicas)] {
-		if !r.Ready && r.Live != "dead" && r.Code != codes.AwaitsKey && ReplicaRank(r) < NotRunning {
+		if !r.Ready && r.Live != "dead" && r.Code != codes.AwaitsKey && r.Code != codes.Held && ReplicaRank(r) < NotRunning {
 			asking.Go(func() {
 				status, err := c.guestStatus(ctx, spec, r)
 				if reasons[n] = guest.ClipReason(status.Reason); err != nil {

@@ -88,6 +88,7 @@ func (c *Client) verifyFound(ctx context.Context, h Ref, i api.Instance) (api.In
 	} else {
 		c.queries.Delete(i.ID)
 	}
+	c.learnLocks(ctx, c.knownSpec(i.ID))
 	if i = c.WithVerifiedFields(i); i.Simulated {
 		if _, told := c.toldUnprotected.LoadOrStore(i.ID, true); !told {
 			progress.Note(ctx, KindConfidential, "%s is %s", i.Name, Unprotected)

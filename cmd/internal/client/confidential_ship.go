@@ -37,7 +37,7 @@ func (c *Client) planGrant(ctx context.Context, p *ShipPlan, owner stmt.Key, nam
 		}
 	}
 	if !p.IsNew() {
-		if err := cmp.Or(requireSameKind(p.Before, p.Root), c.RequireCurrent(p.Before)); err != nil {
+		if err := cmp.Or(c.requireSameKind(p.Before, p.Root), c.RequireCurrent(p.Before)); err != nil {
 			return nil, err
 		}
 	}
@@ -79,11 +79,14 @@ func refuseGrantOptions(name string, o grant.Options) error {
 }
 
 // requireSameKind refuses an ordinary pack for a confidential instance, and the reverse.
-func requireSameKind(s crdt.Spec, root *store.Root) error {
+func (c *Client) requireSameKind(s crdt.Spec, root *store.Root) error {
 	switch isConfidential := root.Run.Confidential != ""; {
 	case s.IsConfidential() && !isConfidential:
-		return hintCopyFiles(usererr.Errorf(api.ExitUsage, "%s is confidential, and this pack is not; an instance never changes between the two, so nothing was changed", s.Name).
-			Hint("to update it, add --confidential, or write CONFIDENTIAL in its Formfile"), s.Name)
+		e := usererr.Errorf(api.ExitUsage, "%s is confidential, and this pack is not; an instance never changes between the two, so nothing was changed", s.Name)
+		if c.runsLocked(s, nil) {
+			return e.Hint("to update it, add --confidential=locked, or write CONFIDENTIAL locked in its Formfile").Hint("to copy its files, first unlock it: ship with --confidential=on")
+		}
+		return hintCopyFiles(e.Hint("to update it, add --confidential, or write CONFIDENTIAL in its Formfile"), s.Name)
 	case !s.IsConfidential() && isConfidential:
 		return hintCopyFiles(usererr.Errorf(api.ExitUsage, "%s is ordinary, and this pack is confidential; an instance never changes between the two, so nothing was changed", s.Name), s.Name)
 	}
@@ -217,6 +220,8 @@ func (c *Client) noteShip(ctx context.Context, p *ShipPlan) {
 		return
 	}
 	noteGrant(ctx, p.Before, p.After)
+	c.learnLocks(ctx, p.Before)
+	noteLock(ctx, p.After.Name, c.runsLocked(p.Before, nil), isLocked(p.Root))
 	if !p.IsNew() && p.Before.Grant.Simulated && p.After.Grant.Simulated {
 		if _, told := c.toldUnprotected.LoadOrStore(p.Before.ID, true); !told {
 			progress.Warn(ctx, KindConfidential, "%s is %s", p.After.Name, Unprotected)

@@ -189,7 +189,7 @@ func (c *Client) awaitReplica(ctx context.Context, i api.Instance, slot int) err
 			return true, nil
 		}
 		if w.HasFailed(i) || isInCrashLoop(i) {
-			return false, usererr.Errorf(api.ExitFailed, "%s/%d is on its new node, but is not ready: %s", i.Name, slot, i.Reason).Hint("to see its output: form logs %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%s/%d is on its new node, but is not ready: %s", i.Name, slot, i.Reason).Hint("%s", c.LogHint(i))
 		}
 		_, err := c.ResyncSecrets(ctx, i)
 		return false, err

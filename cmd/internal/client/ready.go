@@ -116,9 +116,11 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 			progress.Warn(ctx, KindHosts, "%v", err)
 		}
 		if e.Hints = slices.Concat(hints, FetchHints(i), c.ConfidentialHints(ctx, i)); HasLog(i) || i.Code == codes.Undone {
-			e.Hint("to see its output: form logs %s", i.Name)
+			e.Hint("%s", c.LogHint(i))
 		}
-		if i.Code == codes.Undone {
+		if i.Code == codes.Undone && c.LacksLog(i) {
+			return ExplainUndo(e, i)
+		} else if i.Code == codes.Undone {
 			return ExplainUndo(e, i).Hint("to keep a failed release running for debugging, ship it with --no-rollback")
 		}
 		return e.Hint("to see why: form manage explain %s", i.Name)

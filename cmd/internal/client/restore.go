@@ -328,7 +328,7 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 			return true, nil
 		case w.HasFailed(i):
 			return false, usererr.Errorf(api.ExitFailed, "the volumes of %s are restored, but it is not ready: %w", i.Name, ReleaseFailure(cmp.Or(j.WithGuestReasons(ctx, i).Reason, r.Reason))).
-				Hint("to see its output: form logs %s", i.Name).Hint("to see why: form manage explain %s", i.Name)
+				Hint("%s", j.LogHint(i)).Hint("to see why: form manage explain %s", i.Name)
 		}
 		return false, nil
 	})

@@ -266,7 +266,7 @@ func (c *Client) AwaitService(ctx context.Context, i api.Instance) error {
 			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("form manage start %s --wait", i.Name)
 		}
 		if now.Status == api.StatusFailure && w.Passed(w.Begun, restartGrace) {
-			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %s", i.Name, now.Reason).Hint("form logs %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %s", i.Name, now.Reason).Hint("%s", c.LogHint(i))
 		}
 		w.Passed(time.Now(), 2*time.Second) // a service may change without its VM
 		return now.Status == api.StatusSuccess, nil

@@ -404,7 +404,10 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 		return Shipment{}, err
 	}
 	progress.Note(ctx, KindShip, "shipped: %s", id)
-	return Shipment{ID: id, Plan: p}, c.learnSigned(ctx, au, id, p.Root.Run.Confidential == storerun.ConfidentialLocked)
+	if err = c.learnSigned(ctx, au, id); err == nil {
+		c.learnLock(ctx, c.knownSpec(id), p.After.Pack, p.Root)
+	}
+	return Shipment{ID: id, Plan: p}, err
 }
 
 // maxReplans limits how often ApplyOrReplan follows the changes of others.

@@ -60,7 +60,9 @@ func (c *Client) RunTask(ctx context.Context, request TaskRequest) (exit int, er
 			return 0, err
 		}
 	}
-	c.noteNoVolumes(ctx, request)
+	if !c.runsLocked(c.knownSpec(i.ID), i.Replicas) { // its hint needs exec
+		c.noteNoVolumes(ctx, request)
+	}
 	if r.hosts, err = c.chooseTaskHosts(ctx, request); err != nil {
 		return 0, err
 	}
@@ -90,6 +92,10 @@ func (c *Client) pushTaskPack(ctx context.Context, s *store.Store, r *taskReques
 	}
 	if r.pack, r.root, err = c.CompletePack(ctx, ShipRequest{Draft: draft, Overrides: build.Overrides, Name: build.Name, Instance: r.Instance.ID}); err != nil {
 		return err
+	}
+	if isLocked(r.root) {
+		return usererr.Errorf(api.ExitNotAllowed, "this pack is locked, and a locked guest runs no task").
+			Hint("build one that is not, and pass its CID to --pack: form pack build --confidential=on")
 	}
 	if err := c.inheritProject(ctx, s, r); err != nil {
 		return err

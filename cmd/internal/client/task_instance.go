@@ -100,7 +100,7 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 		return t, crdt.ErrNotFound
 	}
 	if r.root != nil {
-		if err := requireSameKind(source, r.root); err != nil {
+		if err := c.requireSameKind(source, r.root); err != nil {
 			return t, err
 		}
 	}
@@ -110,6 +110,9 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 			return t, err
 		}
 		source = serving.spec
+	}
+	if r.root == nil && c.runsLocked(source, nil) { // RunTask has let it pass, because a replica still runs the release before
+		return t, lockedError(source.Name)
 	}
 	copies, err := c.openSecrets(secrets)
 	if err == nil {
@@ -136,7 +139,7 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 		return t, err
 	}
 	t.spec, _ = FindSpec(au, id)
-	if err := c.learnSigned(ctx, au, id, false); err != nil {
+	if err := c.learnSigned(ctx, au, id); err != nil {
 		return t, err
 	}
 	if !au.HasRoomForSecrets(id, secrets) {

@@ -203,6 +203,10 @@ func (d *Plan) reportConflicts(ctx context.Context, s *service) {
 }
 
 func (d *Plan) reportConflictsOf(ctx context.Context, s *service, instance, member string) {
+	if d.client.LacksLog(api.Instance{ID: s.id}) {
+		progress.Warn(ctx, KindConflict, "%s is locked, so it cannot report conflicts in its mounts", instance)
+		return
+	}
 	for slot := range s.Replicas {
 		name := instance
 		if s.Replicas > 1 {

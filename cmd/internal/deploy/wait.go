@@ -98,14 +98,14 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		firstCrash = cmp.Or(firstCrash, p.crash)
 		switch {
 		case i.Status == api.StatusFailure && i.Code == codes.Undone:
-			e := usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("to see its output: form logs %s", i.Name)
+			e := usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", d.client.LogHint(i))
 			e.Hints = append(e.Hints, d.client.ConfidentialHints(ctx, i)...)
 			return false, client.ExplainUndo(e, i)
 		case p.crash != "" && s.Restart == guest.RestartNever:
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
 		case p.completed || p.ready && !s.Job:
 			if firstCrash != "" {
-				progress.Warn(ctx, KindCrash, "%s failed at first and was restarted, so its set-up may be incomplete: %s\nhint: form logs %s", s.Name, firstCrash, i.Name)
+				progress.Warn(ctx, KindCrash, "%s failed at first and was restarted, so its set-up may be incomplete: %s\nhint: %s", s.Name, firstCrash, d.client.LogHint(i))
 			}
 			for _, u := range i.Public {
 				progress.Note(ctx, KindService, "public: %s", u.URL)
@@ -137,6 +137,8 @@ func (d *Plan) describeFailure(ctx context.Context, i api.Instance, reason strin
 	at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return !r.Ready && r.Live != "dead" })
 	if at < 0 {
 		return e
+	} else if d.client.LacksLog(i) {
+		return e.Hint("%s", d.client.LogHint(i))
 	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

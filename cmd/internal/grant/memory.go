@@ -24,11 +24,12 @@ type Record struct {
 	Network string   `json:"network"`
 	Names   []string `json:"names"` // its own first, and then those of the compose services in its VM
 	// Epoch is the highest of the spec. Each change of the grant or of the hosts begins a new one.
-	Epoch   uint64      `json:"epoch"`
-	Grant   *crdt.Grant `json:"grant"`
-	Packs   []string    `json:"packs"`            // that it has been granted, latest first
-	Locked  []string    `json:"locked,omitempty"` // those of Packs that are known to be locked
-	Deleted bool        `json:"deleted,omitempty"`
+	Epoch    uint64      `json:"epoch"`
+	Grant    *crdt.Grant `json:"grant"`
+	Packs    []string    `json:"packs"`              // that it has been granted, latest first
+	Locked   []string    `json:"locked,omitempty"`   // those of Packs that are known to be locked
+	Unlocked []string    `json:"unlocked,omitempty"` // and those that are known not to be
+	Deleted  bool        `json:"deleted,omitempty"`
 
 	// These are of the latest spec, which has this Generation.
 	Generation uint64     `json:"generation"`
@@ -60,7 +61,19 @@ func (r *Record) Learn(s crdt.Spec, network stmt.NetworkID, names []string) {
 			r.Packs = slices.Insert(r.Packs[:min(len(r.Packs), maxPacks-1)], 0, pack)
 		}
 	}
-	r.Locked = slices.DeleteFunc(r.Locked, func(pack string) bool { return !slices.Contains(r.Packs, pack) })
+	isForgotten := func(pack string) bool { return !slices.Contains(r.Packs, pack) }
+	r.Locked, r.Unlocked = slices.DeleteFunc(r.Locked, isForgotten), slices.DeleteFunc(r.Unlocked, isForgotten)
+}
+
+// LearnLock adds whether one of the Packs is locked.
+func (r *Record) LearnLock(pack string, isLocked bool) {
+	list := &r.Unlocked
+	if isLocked {
+		list = &r.Locked
+	}
+	if !slices.Contains(*list, pack) {
+		*list = append(*list, pack)
+	}
 }
 
 // Memory has a file for each Record. It is safe for concurrent use.
