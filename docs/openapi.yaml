@@ -359,15 +359,16 @@ components:
         news: {$ref: "#/components/schemas/News"}
         keepers: {type: array, items: {type: string}, description: "the nodes that should run a key keeper"}
         holders: {type: array, items: {type: string}, description: "the nodes whose key keeper has the key, as far as this node knows"}
-        endorsement:
-          type: object
-          description: "of any of this node's guests for the instance; it shows the node's processor"
-          properties:
-            report: {type: string}
-            certificates: {type: array, items: {type: string}}
-            node: {type: string}
-            signature: {type: string}
+        endorsement: {$ref: "#/components/schemas/Endorsement"}
         revocation_lists: {type: array, items: {type: string}, description: "the newest of the processor's vendor; base64 of DER"}
+    Endorsement:
+      type: object
+      description: "that part of a local guest's Evidence which shows the node's processor"
+      properties:
+        report: {type: string}
+        certificates: {type: array, items: {type: string}}
+        node: {type: string}
+        signature: {type: string}
     KeyAnswered:
       type: object
       properties:

@@ -303,7 +303,7 @@ func (h *teeHome) Requests(_ context.Context, id string) (out api.KeyRequests) {
 	if r == nil || r.guest == nil {
 		return api.KeyRequests{News: out.News}
 	}
-	out.Endorsement = &r.keeper.Handle(custody.Call{}).State.Evidence.Endorsement
+	out.Endorsement = r.keeper.Handle(custody.Call{}).State.Evidence.Endorsement
 	for _, g := range []*custody.Guest{r.guest, r.keeper} {
 		if state := g.Handle(custody.Call{}).State; state.Keys[id] == nil {
 			out.Requests = append(out.Requests, custody.Request{Instance: id, Evidence: *state.Evidence, Roots: h.roots})

@@ -239,17 +239,17 @@ func (r *Relay) Evidence(instance string) (out []custody.Request) {
 	return out
 }
 
-// Endorsement returns that of any local guest that has or needs an instance's key, or nil. It shows this node's
-// processor.
-func (r *Relay) Endorsement(instance string) *custody.Endorsement {
+// Endorsement returns that of any local guest that has or needs an instance's key, or the zero value. It shows
+// this node's processor.
+func (r *Relay) Endorsement(instance string) custody.Endorsement {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.allSessions() {
 		if s.isEndorsed() && slices.Contains(s.instances(), instance) {
-			return new(s.state.Evidence.Endorsement)
+			return s.state.Evidence.Endorsement
 		}
 	}
-	return nil
+	return custody.Endorsement{}
 }
 
 // Answer passes an answer of the instance's owner to the guest that it is for. It does nothing if that guest has

@@ -223,7 +223,7 @@ func TestTheClaimSaysWhyTheGrantRefusesAGuest(t *testing.T) {
 		if got := r.relays["n1"].Reason("db-0"); !strings.Contains(got, "its grant refuses") || !strings.HasSuffix(got, "is not among the allowed ones") {
 			t.Errorf("the reason is %q", got)
 		}
-		if e := r.relays["n2"].Endorsement(r.Instance); e == nil || e.Node != custodytest.Key("n2") {
+		if e := r.relays["n2"].Endorsement(r.Instance); e.Node != custodytest.Key("n2") {
 			t.Errorf("a node with only a key keeper shows its processor as %+v", e)
 		}
 		allowChips()

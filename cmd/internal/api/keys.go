@@ -33,7 +33,7 @@ type KeyRequests struct {
 	Keepers []stmt.Key `json:"keepers"`
 	Holders []stmt.Key `json:"holders"`
 	// Endorsement is that of any of the node's guests for the instance. It shows which processor the node has.
-	Endorsement *custody.Endorsement `json:"endorsement,omitempty"`
+	Endorsement custody.Endorsement `json:"endorsement,omitzero"`
 	// RevocationLists are the newest that the node has from its processor's vendor, in DER.
 	RevocationLists [][]byte `json:"revocation_lists,omitempty"`
 }

@@ -16,11 +16,8 @@ func AcceptSameProcessors(a, b *crdt.Grant) bool {
 }
 
 // JudgeProcessor returns why g refuses the processor that has signed the report in e, or nil. isKnown is false if e
-// is nil or has no genuine report. The report may be any guest's, so the verdict must never release a key.
-func JudgeProcessor(g *crdt.Grant, e *custody.Endorsement) (isKnown bool, refusal error) {
-	if e == nil {
-		return false, nil
-	}
+// has no genuine report. The report may be any guest's, so the verdict must never release a key.
+func JudgeProcessor(g *crdt.Grant, e custody.Endorsement) (isKnown bool, refusal error) {
 	policy := custody.PolicyOf(g)
 	recorded, err := attest.InspectSNP(e.Hardware(), policy)
 	if err != nil {
