@@ -19,7 +19,7 @@ func TestE2EConfidentialLockedCrash(t *testing.T) {
 	dir := t.TempDir()
 	ship := func(script string, more ...string) string {
 		must(t, os.WriteFile(filepath.Join(dir, "Formfile"), []byte("NAME vault\nCONFIDENTIAL locked\nMEM 320M\nNOCOPY\nENTRYPOINT [\"sh\", \"-c\", \""+script+"\"]\n"), 0o644))
-		out, talk, _ := u.run(append(append([]string{"ship", dir, "--wait=all"}, flags...), more...)...)
+		out, talk, _ := u.run(append(append([]string{"ship", dir, "--replicas", "1", "--wait"}, flags...), more...)...)
 		return out + talk
 	}
 	expect := func(got, want string) {
