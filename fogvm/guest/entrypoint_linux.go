@@ -117,11 +117,14 @@ func (a *agent) startApp(cfg Config, env environment) error {
 			a.onAppEvent(e)
 		}
 	} else {
-		log, err := openLog(cfg, "app.log")
-		if err != nil {
-			return err
+		app.out = a.output
+		if !cfg.isLocked() { // /var/log may be a volume, which the owner can read and fill with links
+			log, err := openLog(cfg, "app.log")
+			if err != nil {
+				return err
+			}
+			app.out = io.MultiWriter(log, a.output)
 		}
-		app.out = io.MultiWriter(log, a.output)
 		if cmd.image {
 			if err := a.forwardPID1ToApp(app); err != nil {
 				return err
