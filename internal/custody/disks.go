@@ -84,6 +84,23 @@ func (u *Unlocked) SealHeader(h DiskHeader, role DiskRole) []byte {
 	return append([]byte(diskMagic), wrap(u.Key.Disks(u.Launch.Slot), plain, string(role))...)
 }
 
+// SealHeader is Unlocked.SealHeader with the newest grant. If the guest has waited for the owner to allow a disk, that
+// permission is then used up.
+func (g *Guest) SealHeader(h DiskHeader, role DiskRole) ([]byte, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.unlocked == nil {
+		return nil, errNotUnlocked
+	}
+	u := *g.unlocked
+	spec, err := confidentialSpec(g.known.state.View(), u.Launch.Instance)
+	if err != nil {
+		return nil, err
+	}
+	u.Spec.Grant = spec.Grant
+	return u.SealHeader(h, role), nil
+}
+
 // ErrForeignDisk means that a disk is not the replica's, or that its header is damaged.
 var ErrForeignDisk = errors.New("the disk does not belong to this replica, or its header is damaged")
 

@@ -192,3 +192,19 @@ func TestADiscardedRootDiskComesBackOnlyIfTheOwnerAsks(t *testing.T) {
 		}
 	}
 }
+
+func TestAPermissionThatAGuestHasWaitedForDoesNotBringItsDiskBackLater(t *testing.T) {
+	w := New(t, run.ConfidentialOn)
+	w.Change(func(s *crdt.Spec) { s.NameDisk("first") })
+	waiting, _ := startReplica(w, 0)
+	w.Change(func(s *crdt.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
+	tell(w, waiting, w.News())
+	sealed, err := waiting.SealHeader(custody.NewDiskHeader(), custody.RootDisk)
+	w.Must(err)
+
+	w.Change(func(s *crdt.Spec) { s.NameDisk("second") })
+	next, _ := startReplica(w, 0)
+	if _, _, err := next.OpenHeader(sealed, custody.RootDisk); !errors.Is(err, custody.ErrOlderDisk) {
+		t.Errorf("the discarded disk: %v", err)
+	}
+}

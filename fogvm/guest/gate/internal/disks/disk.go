@@ -209,12 +209,15 @@ func (d *Disk) format(makeFileSystem func() error) error {
 
 // seal writes both copies of the header, if one needs it. It must precede the disk's first mark.
 func (d *Disk) seal() error {
-	u, err := d.keys.Unlocked()
-	if err != nil || !d.needsSeal {
+	if !d.needsSeal {
+		return nil
+	}
+	sealed, err := d.keys.SealHeader(d.header, d.role)
+	if err != nil {
 		return err
 	}
 	sector := make([]byte, sectorSize)
-	copy(sector, u.SealHeader(d.header, d.role))
+	copy(sector, sealed)
 	offsets := slices.Clone(headerOffsets)
 	if !d.found.Blank && d.goodCopy == offsets[0] { // never write over the only good copy first
 		slices.Reverse(offsets)
