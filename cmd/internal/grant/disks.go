@@ -55,9 +55,18 @@ func AllowEmpty(s *crdt.Spec, slots ...int) {
 	}
 }
 
-// Follow completes any change of a spec. A slot that is scaled away may later start anew.
+// Follow completes any change of a spec. A slot that is scaled away may later start anew. So may a root disk that
+// loses its copies: its marks would refuse its successor when the copies return.
 func Follow(before crdt.Spec, s *crdt.Spec) {
 	SetLabels(s)
+	if before.Grant != nil && s.Grant != nil && before.HasCopies() && !s.HasCopies() {
+		for slot := range min(s.Replicas, before.Replicas) {
+			if next := s.Grant.Slot(slot); next.Rewinds == before.Grant.Slot(slot).Rewinds {
+				next.Rewinds++
+				s.Grant = s.Grant.WithSlot(next)
+			}
+		}
+	}
 	for slot := s.Replicas; slot < before.Replicas && before.Grant != nil; slot++ {
 		if hasMarks(&before) || before.Grant.Slot(slot).Filled {
 			AllowEmpty(s, slot)

@@ -65,6 +65,20 @@ func TestSlotsThatAreScaledAwayMayStartAnew(t *testing.T) {
 	}
 }
 
+func TestMarksEndWithTheCopiesButVolumesStayFilled(t *testing.T) {
+	before := crdt.Spec{Replicas: 2, Replicate: crdt.ReplicateSync, Grant: &crdt.Grant{}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}}
+	RequireData(&before, 0)
+	off := before
+	off.Replicate = crdt.ReplicateOff
+	Follow(before, &off)
+	on := off
+	on.Replicate = crdt.ReplicateSync
+	Follow(off, &on)
+	if got := on.Grant; got.Slot(0).Rewinds != 1 || !got.Slot(0).Filled || got.Slot(1).Rewinds != 1 || got.Slot(1).Filled {
+		t.Errorf("%+v", got.Slots)
+	}
+}
+
 func TestRefreshKeepsTheNewestListAndATimeAtWhichItHolds(t *testing.T) {
 	const day = 24 * time.Hour
 	chip, now := must(simulated.New(simulated.Options{Unmarked: true})), time.Now().Truncate(time.Second)
