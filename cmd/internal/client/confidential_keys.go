@@ -235,10 +235,10 @@ func (c *Client) informHolder(ctx context.Context, i api.Instance, reports map[s
 			c.cfg.Logger.Debug("a node has sent invalid news", "node", from, "err", err)
 		}
 	}
+	learn(self.Node.Key, custody.News{Statements: own}) // first, because a host could use up the holder's room
 	for node, r := range reports {
 		learn(node, custody.News{Statements: r.News.Statements})
 	}
-	learn(self.Node.Key, custody.News{Statements: own})
 	for node, r := range reports {
 		learn(node, custody.News{Marks: r.News.Marks})
 	}
