@@ -6,11 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/attest"
 	"github.com/formthefog/formation/store/rootnode"
+	"github.com/formthefog/formation/store/run"
 )
 
 // Evidence is the proof of one boot of a guest. It is public, and needs no nonce: whatever is given in return is
@@ -163,6 +166,7 @@ var checks = []check{
 		return require(c.Launch.IsKeeper() || c.Launch.Slot >= 0 && c.Launch.Slot < c.Spec.Replicas, "the instance has no replica %d", c.Launch.Slot)
 	}},
 	{"release", func(c *candidate) error { return require(c.isGranted, "%w", ErrNotGranted) }},
+	{"ports", (*candidate).checkPorts},
 	{"hosts chosen", func(c *candidate) error {
 		return require(len(c.Spec.Operators) > 0 || c.Spec.AnyHost, "the owner has not chosen the instance's hosts")
 	}},
@@ -171,6 +175,22 @@ var checks = []check{
 	}},
 	{"signature", func(c *candidate) error { return c.checkSignature() }},
 	{"hardware", (*candidate).checkHardware},
+}
+
+// checkPorts keeps the owner of a locked release from opening a port that its pack keeps closed, and from choosing
+// another port for its site. The other entries of Spec.Expose are options for ingress nodes.
+func (c *candidate) checkPorts() error {
+	if c.Pack == nil || c.Pack.Run.Confidential != run.ConfidentialLocked {
+		return nil
+	}
+	opened := slices.DeleteFunc(slices.Clone(c.Spec.Expose), func(word string) bool {
+		_, isPort := policy.ParsePort(word)
+		return !isPort && strings.Contains(word, "/")
+	})
+	isSame := slices.EqualFunc(opened, c.Pack.Run.Expose, func(word string, p rootnode.Port) bool {
+		return word == policy.Port{Number: p.Port, Proto: p.Proto, Public: p.Public}.String()
+	})
+	return require(isSame, "the owner has given the locked release other ports than its pack has")
 }
 
 func (c *candidate) checkHardware() error {
@@ -188,9 +208,9 @@ func (c *candidate) checkHardware() error {
 	if want.Measurement, err = boot.Measurement(); err != nil {
 		return err
 	}
-	policy := PolicyOf(c.Spec.Grant)
-	policy.Roots = c.Vendor
-	if c.Facts, err = attest.VerifySNP(c.Hardware(), policy, want); err != nil {
+	conditions := PolicyOf(c.Spec.Grant)
+	conditions.Roots = c.Vendor
+	if c.Facts, err = attest.VerifySNP(c.Hardware(), conditions, want); err != nil {
 		return err
 	}
 	return require(c.Simulated == simulated, "the evidence is only partly simulated")

@@ -77,6 +77,15 @@ func byReport(change func(*simulated.Report)) func(*World) custody.Request {
 	return byHost(func(_ *World, h *Host) { h.Report = change })
 }
 
+// byLockedPorts is the request of an honest guest whose locked pack has the public ports 80 and 81.
+func byLockedPorts(expose ...string) func(*World) custody.Request {
+	return func(w *World) custody.Request {
+		pack := w.NewPack("second", "runtime", run.ConfidentialLocked, "80/tcp public", "81/tcp public")
+		w.Change(func(s *crdt.Spec) { s.Pack, s.Expose = pack, expose })
+		return requestOf(w, w.ReplicaHost("n1", 0))
+	}
+}
+
 func useSimulation(w *World, h *Host) {
 	var err error
 	h.Processor, err = simulated.New(simulated.Options{})
@@ -111,6 +120,9 @@ var lies = []lie{
 		w.Must(err)
 		return requestOf(w, h)
 	}},
+	{"a further port in a locked release", "ports", byLockedPorts("80/tcp public", "81/tcp public", "6379/tcp")},
+	{"such a port without its protocol", "ports", byLockedPorts("80/tcp public", "81/tcp public", "6379")},
+	{"another port as a locked site", "ports", byLockedPorts("81/tcp public", "80/tcp public")},
 	{"no hosts chosen", "hosts chosen", byOwner(func(w *World) { w.Change(func(s *crdt.Spec) { s.Operators = nil }) })},
 	{"a member that is no host", "host", byHost(func(_ *World, h *Host) { h.Node = "stranger" })},
 	{"a removed node", "host", byOwner(func(w *World) { w.Member(stmt.MemberBody{Key: Key("n1"), Revoked: true}) })},
@@ -185,6 +197,14 @@ func TestEvidenceCountsForBothGrantedReleases(t *testing.T) {
 		if got, err := verifierOf(w).Verify(r.Instance, r.Evidence, r.Roots); err != nil || got.Simulated {
 			t.Errorf("request %d: %+v, %v", i, got.Facts, err)
 		}
+	}
+}
+
+func TestALockedReleaseMayHaveOptionsForItsOwnPorts(t *testing.T) {
+	w := New(t, run.ConfidentialOn)
+	r := byLockedPorts("80/tcp public", "81/tcp public", "80/tcp sticky", "81/tcp as 8081")(w)
+	if _, err := verifierOf(w).Verify(r.Instance, r.Evidence, r.Roots); err != nil {
+		t.Error(err)
 	}
 }
 

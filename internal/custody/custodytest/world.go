@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/attest"
@@ -138,7 +139,7 @@ func (w *World) News() *custody.News {
 }
 
 // NewPack returns the CID of a pack. Equal texts give equal layers, or an equal base. No image exists.
-func (w *World) NewPack(layer, runtime, confidential string) string {
+func (w *World) NewPack(layer, runtime, confidential string, ports ...string) string {
 	entry := func(kind, text string) rootnode.Entry {
 		sum := sha256.Sum256([]byte(kind + text))
 		hash, err := multihash.Encode(sum[:], multihash.SHA2_256)
@@ -158,6 +159,10 @@ func (w *World) NewPack(layer, runtime, confidential string) string {
 	w.Must(err)
 	pack := rootnode.Root{Name: "db", Author: author, Base: baseID, Layers: []rootnode.Entry{entry("layer", layer)}}
 	pack.Run.Settings = run.Settings{Confidential: confidential}
+	for _, word := range ports {
+		p, _ := policy.ParsePort(word) // Encode refuses the zero port
+		pack.Run.Expose = append(pack.Run.Expose, rootnode.Port{Port: p.Number, Proto: p.Proto, Public: p.Public})
+	}
 	pack.Version = pack.FormatVersion()
 	rawPack, id, err := pack.Encode()
 	w.Must(err)
