@@ -230,6 +230,7 @@ func (s *site) boot(l launch) (*qemu, *hostSide) {
 	s.Helper()
 	q := s.start(l)
 	h := connectHost(s.World, q.port)
+	h.slot = l.node.Start.Launch.Slot
 	s.Logf("CPU time until the gate's hello: %s", q.cpuTime())
 	h.unlock(l.node, s.marks...)
 	return q, h

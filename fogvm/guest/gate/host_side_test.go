@@ -43,6 +43,7 @@ func (r *recording) contains(text string) bool {
 type hostSide struct {
 	*custodytest.World
 	conn     *guest.Conn
+	slot     int // that the owner asks for
 	received recording
 	gone     chan struct{} // closed after the last status
 
@@ -163,6 +164,7 @@ func (h *hostSide) openAs(who string, r ownerstream.Request) (halfCloser, error)
 	}
 	ctx, cancel := context.WithTimeout(h.Context(), patience)
 	defer cancel()
+	r.Slot = h.slot
 	c, err := ownerstream.Open(ctx, stream, custodytest.PrivateKey(who), h.Spec().Grant.Key, r)
 	if err != nil {
 		return nil, err

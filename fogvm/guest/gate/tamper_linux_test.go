@@ -100,9 +100,11 @@ func checkHostsKeyIsIgnored(h *hostSide) {
 func TestLockedImageShutsItsOwnerOut(t *testing.T) {
 	cfg := serverPack(run.ConfidentialLocked)
 	cfg.Image = "example"
-	// The server starts only if the volume is noexec and follows links, and no SSH server listens (ports 22 and 65022).
-	cfg.Entrypoint = append([]string{"sh", "-c", `grep -q ' /data btrfs rw,nosuid,nodev,noexec' /proc/mounts && ln -s /proc /data/link && test -e /data/link/1 && ! grep -qE ':(0016|FDFE) ' /proc/net/tcp* && exec "$@"`, "sh"}, cfg.Entrypoint...)
+	// The server starts only if the volume is noexec and follows links, the agent keeps no log, and no SSH server listens (ports 22 and 65022).
+	cfg.Entrypoint = append([]string{"sh", "-c", `grep -q ' /data btrfs rw,nosuid,nodev,noexec' /proc/mounts && ln -s /proc /data/link && test -e /data/link/1 && ! test -e /run/formation/disk/log/app.log && ! grep -qE ':(0016|FDFE) ' /proc/net/tcp* && exec "$@"`, "sh"}, cfg.Entrypoint...)
+	cfg.Expose = append([]rootnode.Port{{Port: 8079, Proto: "tcp", Public: true}}, cfg.Expose...) // the site, so that the others stay raw
 	s := newRareSite(t, cfg)
+	s.Change(func(spec *crdt.Spec) { spec.Expose = []string{"8079/tcp public", "8080/tcp public", "8081/tcp"} })
 	q, h := s.boot(s.honestLaunch(0))
 	if status := h.awaitStatus(guest.PhaseReady, ""); status.SSHHostKey != "" {
 		t.Errorf("the status is %+v", status)

@@ -68,6 +68,10 @@ func (d *Disk) Mount(at, base string, log *slog.Logger) (_ *Mounted, err error) 
 	if err := m.checkMounted(); err != nil {
 		return nil, err
 	}
+	claim, err := d.checkClaim(m.top)
+	if err != nil {
+		return nil, err
+	}
 	if err := unix.Mount("", at, "", unix.MS_REMOUNT|unix.MS_NOATIME, mountOptions); err != nil {
 		return nil, fmt.Errorf("make it writable: %w", err)
 	}
@@ -76,6 +80,9 @@ func (d *Disk) Mount(at, base string, log *slog.Logger) (_ *Mounted, err error) 
 	}
 	if err := m.keepChecksums(); err != nil {
 		return nil, fmt.Errorf("enforce its checksums: %w", err)
+	}
+	if err := claim(); err != nil {
+		return nil, fmt.Errorf("write the replica's name into it: %w", err)
 	}
 	if err := d.seal(); err != nil {
 		return nil, err
