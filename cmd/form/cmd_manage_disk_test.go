@@ -335,7 +335,8 @@ func TestRollbackAfterAChangeOfSettings(t *testing.T) {
 		t.Errorf("after the update: %+v; at first: %+v", now, spec)
 	}
 	h.daemon.disks = append(h.daemon.disks, api.Disk{Name: "old", State: api.DiskAside, Pack: zeroth, Bytes: 5 << 30, HasData: true})
-	h.wantMessage("manage rollback web", api.ExitOK, "going back to pack "+phrase.ShortCID(zeroth), "skips releases that changed only settings")
+	h.formWithStdin(hunter, "secret", "set", "web", "PASSWORD")
+	h.wantMessage("manage rollback web", api.ExitOK, "going back to pack "+phrase.ShortCID(zeroth), "skips releases that changed only settings", "web keeps its present secrets")
 }
 
 func TestReleaseWithVolumesSaysThatTheyStay(t *testing.T) {

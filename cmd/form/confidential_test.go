@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -132,6 +133,8 @@ func TestConfidentialDataComesBack(t *testing.T) {
 
 	// The disk of a held instance keeps its former header, also in a backup.
 	h.expect(0, "clone db held --volumes-only --no-secrets", "is held")
+	h.expect(0, "secret set db OTHER")
+	h.omit(0, "clone db half --volumes-only --no-secrets --secret PASSWORD", "PASSWORD", "are set: OTHER\n")
 	h.expect(0, "clone held again --volumes-only --secret PASSWORD")
 	h.expect(0, "manage exec again -- x", "second "+hunter)
 
@@ -172,6 +175,17 @@ func TestAConfidentialRestoreChecksWhatItCan(t *testing.T) {
 	h.expect(0, "restore "+good, "no guest has opened the restored disks", "form manage start db")
 	h.expect(0, "manage start db")
 	h.expect(0, "manage exec db -- x", "first")
+}
+
+func TestAGuestsRefusalNamesTheMissingScope(t *testing.T) {
+	h := newTEEHome(t)
+	h.ship()
+	ci, file := testKey(77), filepath.Join(h.dir, "ci.key")
+	must(t, keystore.Save(file, ci, nil))
+	h.expect(0, "key device add "+stmt.KeyOf(ci).String()+" --may deploy:db")
+	t.Setenv("FORM_KEY_FILE", file)
+	t.Setenv("FORM_OWNER", stmt.KeyOf(h.owner).String())
+	h.expect(api.ExitNotAllowed, "manage exec db -- x", "the scope shell:db")
 }
 
 func TestASlowBootIsNoMissingKey(t *testing.T) {

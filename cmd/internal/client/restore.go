@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 	"unicode/utf8"
 
@@ -374,8 +373,12 @@ func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
 	}
 	j.warnOtherReplicas(ctx)
 	j.warnUnopened(ctx)
-	warnHeld(ctx, i, slices.DeleteFunc(slices.Clone(j.held), func(name string) bool {
-		return slices.ContainsFunc(p.secrets, func(s Secret) bool { return s.provides(name) })
-	}))
+	if len(j.held) > 0 {
+		au, err := j.LoadAuthorFor(ctx)
+		if err != nil {
+			return done, err
+		}
+		warnHeld(ctx, i, namesNotIn(j.held, au.Secrets(i.ID)))
+	}
 	return Restored{Instance: j.WithVerifiedFields(i), Node: j.host.Node, Made: p.Source.Made, HeldFor: j.held}, nil
 }
