@@ -192,6 +192,10 @@ func TestGuestSurvivesFullAndTornDisksButNoChangedLayer(t *testing.T) {
 	h.waitUntil("the agent", func() bool { return h.lastStatus().MeshKey != "" || h.lastStatus().Phase == guest.PhaseFailed })
 	t.Logf("with a full disk: %+v", h.lastStatus())
 	h.expect(`rm /filler* && sync && head -c 8M /dev/zero >/new && cat /data/file`, "kept")
+	if t.Failed() {
+		h.expect("dmesg | grep -i btrfs | tail -n 60", "the kernel's log, for the failure above")
+		return
+	}
 	// Small files use up the room for metadata too.
 	h.expect(fill+`; mkdir /small; yes | split -a 5 -b 2000 - /small/; sync`, "No space left")
 	q.stop(h)
