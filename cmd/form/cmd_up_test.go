@@ -152,7 +152,21 @@ func TestUpDoesNotExposeAProjectThatWasConfidential(t *testing.T) {
 	memory := grant.Memory{Dir: a.kitDir().Confidential()}
 	must(t, memory.Update(stmt.KeyOf(h.owner), strings.Repeat("a", 32), true, func(r *grant.Record) { r.Names, r.Deleted = []string{"shop-web"}, true }))
 	h.expect("up -d", api.ExitUsage, "", "shop-web was confidential", "add --confidential")
+	must(t, memory.Update(stmt.KeyOf(h.owner), strings.Repeat("a", 32), true, func(r *grant.Record) { r.Names, r.Project = []string{"shop-renamed"}, "shop" }))
+	h.expect("up -d", api.ExitUsage, "", "shop-renamed was confidential", "add --confidential")
 	h.expect("up -d -p other", 0, "other-web created")
+}
+
+func TestAComposeFileCanDemandAConfidentialProject(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("web: {image: app:1}")
+	h.expect("up -d", 0, "web created")
+	for value, says := range map[string]string{
+		"true": "shop-web is ordinary", "locked": "shop-web is ordinary", "perhaps": "use true, false or locked", "[true]": "use true, false or locked",
+	} {
+		writeProjectFile(t, "compose.override.yaml", "x-formation: {confidential: "+value+"}\n")
+		h.expect("up -d", api.ExitUsage, "", says)
+	}
 }
 
 func TestDownKeepsData(t *testing.T) {

@@ -19,6 +19,13 @@ import (
 	settings "github.com/formthefog/formation/store/run"
 )
 
+func TestADeletedConfidentialInstanceDoesNotComeBackAsAnOrdinaryOne(t *testing.T) {
+	h := newTEEHome(t)
+	h.ship()
+	h.expect(0, "rm db --yes")
+	h.expect(api.ExitUsage, "ship "+h.putPack(""), "db was confidential", "--name")
+}
+
 func TestConfidentialShipNeedsHardwareAndHosts(t *testing.T) {
 	h := newTEEHome(t)
 	ordinary := h.putPack("")

@@ -67,7 +67,10 @@ func (c *Client) learnSpec(ctx context.Context, network stmt.NetworkID, s crdt.S
 		return
 	}
 	_, isTask := TaskOf(s.Env, s.Labels)
-	c.remember(ctx, s.Owner, s.ID, !isTask && c.isOwn(s.Owner), func(r *grant.Record) { r.Learn(s, network, namesOf(s)) })
+	c.remember(ctx, s.Owner, s.ID, !isTask && c.isOwn(s.Owner), func(r *grant.Record) {
+		r.Learn(s, network, namesOf(s))
+		r.Project = cmp.Or(s.Env[ProjectVariable], r.Project)
+	})
 }
 
 // learnSigned is learnSpec for a spec that au has signed, and that a node has accepted.

@@ -5,23 +5,24 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// RefuseFormerlyConfidential fails if this machine has known a confidential instance of this name, also a deleted
-// one. A command that creates instances by habit, as form up does after form down, calls it for an ordinary one.
-func (c *Client) RefuseFormerlyConfidential(name string) error {
-	owner, err := c.Owner()
-	if err != nil {
-		return err
-	}
+// refuseFormerlyConfidential fails if this machine has known a confidential instance of this name or compose project,
+// also a deleted one. Its owner may have forgotten a flag, and would give the same secrets to any host.
+func (c *Client) refuseFormerlyConfidential(owner stmt.Key, name, project string) error {
 	records, err := c.memory.List(owner)
 	if err != nil {
 		return err
 	}
 	for _, r := range records {
-		if slices.Contains(r.Names, name) {
-			return usererr.Errorf(api.ExitUsage, "%s was confidential, and would now give its secrets to its hosts; nothing was changed", name).
+		switch {
+		case project != "" && (r.Project == project || slices.Contains(r.Names, name)):
+			return usererr.Errorf(api.ExitUsage, "%s was confidential, and %s would now give its secrets to its hosts; nothing was changed", r.Names[0], name).
 				Hint("add --confidential and --on again").Hint("or choose another project name with -p, for an ordinary project")
+		case slices.Contains(r.Names, name):
+			return usererr.Errorf(api.ExitUsage, "%s was confidential, and would now give its secrets to its hosts; nothing was changed", name).
+				Hint("add --confidential and --on again").Hint("or choose another name with --name, for an ordinary instance")
 		}
 	}
 	return nil

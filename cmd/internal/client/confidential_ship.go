@@ -41,6 +41,11 @@ func (c *Client) planGrant(ctx context.Context, p *ShipPlan, owner stmt.Key, nam
 			return nil, err
 		}
 	}
+	if !isConfidential && p.IsNew() {
+		if err := c.refuseFormerlyConfidential(owner, name, r.Env.Set[ProjectVariable]); err != nil {
+			return nil, err
+		}
+	}
 	if !isConfidential {
 		return nil, refuseGrantOptions(name, r.Grant)
 	}

@@ -265,3 +265,6 @@ func ambiguousInstanceError(what string, found []api.Instance) error {
 
 // ServiceVariable names the compose service of an instance, in its environment.
 const ServiceVariable = "FORM_SERVICE"
+
+// ProjectVariable names the compose project of an instance, in its environment.
+const ProjectVariable = "FORM_PROJECT"

@@ -23,6 +23,8 @@ type Project struct {
 	Name     string     `json:"project"`  // a DNS label
 	Services []*Service `json:"services"` // the selected ones, by name
 	Findings []Finding  `json:"findings"` // by file and line
+	// Confidential is the run.Settings.Confidential that the file demands for all services.
+	Confidential string `json:"confidential,omitempty"`
 	// SharedVMs are the instances that run several of the services.
 	SharedVMs []*SharedVM `json:"-"`
 	// DockerName is the project's name in Docker. "a_b" and "a-b" are two projects with the same Name.

@@ -80,7 +80,7 @@ func (t *translator) translateProject() error {
 		return err
 	}
 	t.applyRules(reflect.ValueOf(t.project), nil, nil)
-	t.readExtension(nil, t.project.Extensions)
+	t.translateProjectExtension()
 	if len(t.project.Services) == 0 {
 		t.addFinding(Refusal, key{"services"}, "no service is active; add one, or choose a --profile")
 	}
@@ -245,7 +245,7 @@ func roundToMiB(n uint64) uint64 { return (n + 1<<20 - 1) >> 20 << 20 }
 
 // readExtension returns the x-formation below at, and refuses keys that are not allowed.
 func (t *translator) readExtension(at key, all types.Extensions, allowed ...string) map[string]any {
-	const known = "a service takes public, disk and replicate, and a volume takes size"
+	const known = "a project takes confidential; a service takes public, disk and replicate; a volume takes size"
 	values, ok := all[extension].(map[string]any)
 	if !ok && all[extension] != nil {
 		t.addFinding(Refusal, at.with(extension), "must be a mapping: %s", known)
@@ -268,6 +268,18 @@ func (t *translator) readDiskSize(at key, value any, otherwise uint64) uint64 {
 		return otherwise
 	}
 	return roundToMiB(uint64(size))
+}
+
+func (t *translator) translateProjectExtension() {
+	switch t.readExtension(nil, t.project.Extensions, "confidential")["confidential"] {
+	case nil, false:
+	case true:
+		t.out.Confidential = run.ConfidentialOn
+	case run.ConfidentialLocked:
+		t.out.Confidential = run.ConfidentialLocked
+	default:
+		t.addFinding(Refusal, key{extension, "confidential"}, "use true, false or locked")
+	}
 }
 
 func (t *translator) translateExtension(s *Service) {

@@ -29,20 +29,18 @@ func (d *Plan) findModel() (model *crdt.Spec) {
 
 // chooseConfidential returns a service's run.Settings.Confidential.
 func (d *Plan) chooseConfidential(s *service) (string, error) {
-	model := d.findModel()
+	model, wanted := d.findModel(), d.request.Project.Confidential
+	if wanted != run.ConfidentialLocked { // a flag does not unlock a file
+		wanted = cmp.Or(d.request.Confidential, wanted)
+	}
 	for _, i := range d.present {
-		if !i.IsConfidential() && (d.request.Confidential != "" || model != nil) {
+		if !i.IsConfidential() && (wanted != "" || model != nil) {
 			return "", usererr.Errorf(api.ExitUsage, "%s is ordinary, and an instance never becomes confidential; nothing was changed", i.Name).
 				Hint("start a new project with form up --confidential -p %s-new, and copy the files with form cp", d.request.Project.Name)
 		}
 	}
-	switch {
-	case d.request.Confidential != "":
-		return d.request.Confidential, nil
-	case model == nil && len(d.present) == 0:
-		return "", d.client.RefuseFormerlyConfidential(s.Instance)
-	case model == nil:
-		return "", nil
+	if wanted != "" || model == nil {
+		return wanted, nil
 	}
 	if root := cmp.Or(d.packs[s.Instance], d.packs[model.Name]); root != nil {
 		return root.Run.Confidential, nil

@@ -74,7 +74,7 @@ func (c Change) String() string {
 
 // ProjectVariable in a spec marks an instance as a service. Every node has the spec, so form down
 // works even while the nodes that have the pack are down.
-const ProjectVariable = "FORM_PROJECT"
+const ProjectVariable = client.ProjectVariable
 
 // Load reads a project. The caller sets o.Stdin and o.Environ. Mistakes that have a line in a file
 // are among the project's findings; see ReportFindings.

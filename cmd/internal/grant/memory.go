@@ -22,7 +22,8 @@ import (
 type Record struct {
 	ID      string   `json:"id"`
 	Network string   `json:"network"`
-	Names   []string `json:"names"` // its own first, and then those of the compose services in its VM
+	Names   []string `json:"names"`             // its own first, and then those of the compose services in its VM
+	Project string   `json:"project,omitempty"` // of compose
 	// Epoch is the highest of the spec. Each change of the grant or of the hosts begins a new one.
 	Epoch    uint64      `json:"epoch"`
 	Grant    *crdt.Grant `json:"grant"`
