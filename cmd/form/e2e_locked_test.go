@@ -29,8 +29,14 @@ func TestE2EConfidentialLockedCrash(t *testing.T) {
 		}
 	}
 	const crash = "echo output-$((6*7)); exit 3"
-	expect(ship("exec sleep infinity"), "SUCCESS")
-	expect(ship(crash), "replica 0 reported: entrypoint exited with code 3")
+	password := func(value string) string {
+		file := filepath.Join(t.TempDir(), "password")
+		must(t, os.WriteFile(file, []byte(value), 0o600))
+		return "--secret=PASSWORD=" + file
+	}
+	expect(ship("exec sleep infinity", password("old")), "SUCCESS")
+	// With a changed secret, form awaits the nodes' verdict before it waits for the app.
+	expect(ship(crash, password("new")), "replica 0 reported: entrypoint exited with code 3")
 	expect(ship("echo output-$((6*7)); kill -SEGV $$", "--no-rollback"), "replica 0 reports: entrypoint was killed by signal 11")
 	f.searchHosts("entrypoint exited with an error", []byte("exited with code 3"), []byte("by signal 11"), []byte("output-42"))
 }

@@ -81,6 +81,7 @@ type Client struct {
 	memory          grant.Memory
 	specs           sync.Map // verified crdt.Spec by instance ID
 	queries         sync.Map // query by the ID of an instance that a node has offered without its spec
+	crashes         sync.Map // see recallCrash
 	holders         sync.Map // *keyHolder by instance ID
 	toldUnprotected sync.Map // by instance ID
 	readLocks       sync.Map // by instance ID and pack; see learnLocks

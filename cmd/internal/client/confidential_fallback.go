@@ -126,6 +126,7 @@ func (c *Client) awaitTrial(ctx context.Context, id string, until time.Time) err
 		if err != nil {
 			return false, err
 		}
+		c.recallCrash(waiting, i)
 		isSigned, err := c.withdrawFormerSecrets(ctx, i)
 		isJudged = isSigned || WhyUndone(i) != "" || !c.keepsFormerSecrets(id)
 		return isJudged || w.HasFailed(i) || i.Desired.Phase == string(crdt.PhaseStopped), cmp.Or(err, c.serveKeys(waiting, w, i))

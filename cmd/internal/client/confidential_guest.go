@@ -190,6 +190,20 @@ func (c *Client) WithGuestReasons(ctx context.Context, i api.Instance) api.Insta
 	return i
 }
 
+// recallCrash is askForCrash with a memory for each pack. Only a guest knows how its app has ended, and an undo ends
+// that guest. So every wait for a release calls it.
+func (c *Client) recallCrash(ctx context.Context, i api.Instance) string {
+	release := [2]string{i.ID, i.Pack}
+	if crash, has := c.crashes.Load(release); has {
+		return crash.(string)
+	}
+	crash := c.askForCrash(ctx, i)
+	if crash != "" {
+		c.crashes.Store(release, crash)
+	}
+	return crash
+}
+
 // askForCrash returns how the app of a confidential release has ended in one of its replicas, or "".
 func (c *Client) askForCrash(ctx context.Context, i api.Instance) string {
 	isCrash := func(code codes.Code) bool { return code == codes.Exited || code == codes.Killed }

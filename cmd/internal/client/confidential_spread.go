@@ -57,6 +57,7 @@ func (c *Client) SpreadKey(ctx context.Context, id string, limit time.Duration) 
 		if err != nil {
 			return false, err
 		}
+		c.recallCrash(holding, i)
 		round, err := c.answerKeys(holding, i)
 		if err = cmp.Or(err, c.checkConfidentialReplicas(i)); err != nil {
 			return false, err

@@ -52,7 +52,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 	report := c.NewReporter(ctx, "waiting")
 	defer report.Done()
 	seen, deadline := false, readyDeadline{limit: want.Within}
-	crash := "" // only a confidential guest knows it, and an undo ends that guest
+	crash := ""
 	i, err := c.Wait(ctx, inst, func(w *Waiting, i api.Instance) (bool, error) {
 		report.Report(ctx, i)
 		if i.Pack != want.Pack {
@@ -64,9 +64,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 			}
 			return false, nil
 		}
-		if seen = true; crash == "" {
-			crash = c.askForCrash(ctx, i)
-		}
+		seen, crash = true, c.recallCrash(ctx, i)
 		if err := deadline.check(i, time.Now()); err != nil {
 			return false, err
 		}
