@@ -13,7 +13,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/attest/simulated"
 	"github.com/formthefog/formation/internal/chainfile"
-	"github.com/formthefog/formation/internal/custody"
 	"github.com/formthefog/formation/internal/custody/custodytest"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -65,12 +64,8 @@ func makeAttestedChain() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := custodytest.New(setUp{}, storerun.ConfidentialLocked)
-	w.Change(func(s *crdt.Spec) {
-		grant := custody.NewGrant(time.Now().Unix(), true)
-		grant.Key = s.Grant.Key
-		s.Grant, s.Replicas = grant, len(attestedHosts)
-	})
+	w := custodytest.NewSimulated(setUp{}, storerun.ConfidentialLocked)
+	w.Change(func(s *crdt.Spec) { s.Replicas = len(attestedHosts) })
 	pack := w.Spec().Pack
 	c := chainfile.Chain[struct{}]{Name: w.Network.Name, Root: w.Network.Root, Instance: w.Instance, Statements: w.News().Statements, Booted: w.Roots(pack)}
 	_, base, err := c.Booted.Pack(pack)
