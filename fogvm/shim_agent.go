@@ -157,6 +157,7 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 		// A replacement agent has the same keys, but reports before it has read them.
 		g.SSHHostKey, g.MeshKey = cmp.Or(g.SSHHostKey, before.SSHHostKey), cmp.Or(g.MeshKey, before.MeshKey)
 		s.applyGuestStatus(g)
+		s.passDiskVerdict(g)
 	})
 }
 

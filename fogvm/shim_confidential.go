@@ -30,6 +30,19 @@ func greetConfidentialGuest(conn *guest.Conn, cfg guest.Config) error {
 	return errors.Join(conn.SetTime(time.Now()), conn.Configure(guest.Config{Mesh: cfg.Mesh}))
 }
 
+// passDiskVerdict tells the log of the copies whether a confidential guest refuses its disks, or runs on them.
+func (s *shim) passDiskVerdict(g guest.Status) {
+	isRefused, isInUse := g.Why.Code == codes.OlderDisk, g.MeshKey != "" || g.Phase == guest.PhaseReady
+	if s.spec.VM.Confidential == nil || s.disks == nil || !isRefused && !isInUse {
+		return
+	}
+	if log := s.disks.Log(); log != nil {
+		if err := log.Doubt(isRefused); err != nil {
+			s.log.Warn("cannot note whether the guest refuses its disks", "err", err)
+		}
+	}
+}
+
 // errFirmwareSilent explains a confidential guest that has never answered. It has no console that could.
 func errFirmwareSilent(within time.Duration) error {
 	return codes.BootFailed.Wrap(fmt.Errorf("%s within %v: its firmware stops in silence if the kernel, the initramfs or the command line differs from its base's", endedNoBoot, within))

@@ -112,7 +112,7 @@ func (l *Log) request(fr frame, feeds ...*feed) ([]*feed, error) {
 	if feeds == nil {
 		feeds = slices.DeleteFunc(slices.Clone(l.feeds), func(f *feed) bool { return !f.streaming })
 		// A missing standby might outvote the holder.
-		if len(feeds) == 0 || slices.ContainsFunc(l.rule.Chosen.Standbys, func(m rules.Member) bool {
+		if len(feeds) == 0 || l.doubted || slices.ContainsFunc(l.rule.Chosen.Standbys, func(m rules.Member) bool {
 			return !slices.ContainsFunc(feeds, func(f *feed) bool { return f.to == m })
 		}) {
 			return nil, errNotInStep

@@ -156,7 +156,7 @@ func (f *follower) greet(fr frame) error {
 	}
 	c.publish()
 	m := c.now
-	f.send(jsonFrame(kindWelcome, welcome{ID: m.ID, Whole: m.Whole, Position: m.Position, History: m.History, Replaced: m.Replaced, Changed: m.Changed}))
+	f.send(jsonFrame(kindWelcome, welcome{ID: m.ID, Whole: m.Whole, Position: m.Position, History: m.History, Replaced: m.Replaced, Changed: m.unknownDisks()}))
 	return nil
 }
 

@@ -102,6 +102,7 @@ type Log struct {
 	waiters   []*time.Time  // when each began, oldest first
 	changed   chan struct{} // closed when a waiter should look again; nil without waiters
 	refusing  bool
+	doubted   bool // changes with both writing and mu
 	repaired  uint64
 	rhythm    flushRhythm
 	err       error // ErrClosed, or the failure after which the disks cannot be trusted
@@ -131,7 +132,7 @@ func (c *Copy) Lead(rule rules.Rule) (*Log, error) {
 		c: c, origin: c.now.Origin, disks: c.disks, writing: make(turn, 1), syncing: make(turn, 1),
 		comparison: comparison{pacing: make(turn, 1), running: make(turn, 1)},
 		rule:       rule, shape: c.now.shape, position: at, synced: at, confirmed: at, answered: answeredFlushes{overdue: at},
-		floor: floor{noted: at, durable: at},
+		floor: floor{noted: at, durable: at}, doubted: c.now.Doubted,
 	}
 	c.mu.Lock()
 	closed := c.closed
@@ -257,7 +258,7 @@ func (l *Log) store(at rules.Position, s shape, announce func()) error {
 		return err
 	}
 	m := l.c.now
-	m.Position, m.Upper, m.SealedAt, m.shape = at, at, at.Epoch, s
+	m.Position, m.Upper, m.SealedAt, m.shape, m.Doubted = at, at, at.Epoch, s, l.doubted
 	l.ahead.reserved = nil // the checkpoint lowers the stored bounds to the exact ones
 	if err := l.c.checkpoint(m); err != nil {
 		return l.fail(err)

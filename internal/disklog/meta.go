@@ -50,6 +50,7 @@ type meta struct {
 	Changed    [Disks]bool     `json:"changed"`
 	Relabeled  bool            `json:"relabeled"`
 	Identities [Disks]Identity `json:"identities"`
+	Doubted    bool            `json:"doubted,omitempty"` // see Log.Doubt
 	// Modified is set by a clean close, and reveals writes that went past the log.
 	Modified [Disks]int64 `json:"modified"`
 }
@@ -58,7 +59,7 @@ type meta struct {
 func (m *meta) commit(mark frame, s shape) {
 	m.Sealed = rules.Sealed{Whole: true, Position: mark.position(), Upper: mark.position()}
 	m.shape, m.WasHolder, m.Clean = s, false, mark.flag
-	m.Changed, m.Relabeled = [Disks]bool{}, false
+	m.Changed, m.Relabeled, m.Doubted = [Disks]bool{}, false, false
 }
 
 func encodeSlot(m meta) ([]byte, error) {

@@ -336,6 +336,9 @@ func (c *Client) ConfidentialHints(ctx context.Context, i api.Instance) (hints [
 
 func olderDiskHints(i api.Instance) (hints []string) {
 	if at := slices.IndexFunc(i.Replicas, refusesDisk); at >= 0 {
+		if len(i.Replicas[at].Copies) > 0 {
+			hints = append(hints, fmt.Sprintf("a standby may have the latest data: form manage move %s/%d", i.Name, i.Replicas[at].Slot))
+		}
 		hints = append(hints, "start the node that has its latest data, or load a backup with form restore",
 			fmt.Sprintf("to give up the later data, and go on with this disk: form secret sync %s --accept-disk --replica %d", i.Name, i.Replicas[at].Slot))
 	}
