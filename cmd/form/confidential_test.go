@@ -312,5 +312,6 @@ func TestALyingNodeGetsNothingInTheClear(t *testing.T) {
 
 	h.lie(nil)
 	h.expect(0, "rm db --yes")
-	h.expect(0, "ship --hold 1ms "+ordinary)
+	h.expect(api.ExitUsage, "ship --hold 1ms "+ordinary, "db was confidential")
+	h.expect(0, "ship --hold 1ms --name open "+ordinary)
 }
