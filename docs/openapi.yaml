@@ -70,6 +70,11 @@ paths:
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the owner's peer ID}]
       requestBody: {content: {application/json: {schema: {type: object, properties: {budget_bytes: {type: integer, minimum: 0, description: "without the other fields: changes only the budget of a member in any role; 0 lifts it"}, role: {enum: [owner, operator]}, quota: {type: object, description: "0 or absent means no limit", properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}}}}}}
       responses: {"200": {description: the member, content: {application/json: {schema: {$ref: "#/components/schemas/Member"}}}}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/members/{key}/statements:
+    get:
+      summary: The raw statements that decide about a key's membership, in base64 (not on the web address)
+      parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the key of a member or an invite}]
+      responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/MemberStatements"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/members/{key}/remove:
     post:
       summary: Remove a member (unix socket of a node with the root key only); an owner's instances stop, and return if it is readmitted
@@ -752,6 +757,11 @@ components:
       type: object
       properties:
         ids: {type: array, items: {type: string}}
+    MemberStatements:
+      type: object
+      properties:
+        statements: {type: array, items: {type: string, contentEncoding: base64}}
+        state_bytes: {type: integer, description: "in a public network, the memory that the key's statements take"}
     Statements:
       type: object
       properties:

@@ -89,6 +89,24 @@ func (s *server) handleMembers(w http.ResponseWriter, r *http.Request) error {
 	return replyJSON(w, list)
 }
 
+// MemberStatements is GET /v1/members/{key}/statements: what the holder of the root key must know before
+// it signs a change to that key's membership.
+type MemberStatements struct {
+	Statements [][]byte `json:"statements"`
+	State      uint64   `json:"state_bytes,omitempty"` // see Member
+}
+
+func (s *server) handleMemberStatements(w http.ResponseWriter, _ *http.Request, key stmt.Key) error {
+	out := MemberStatements{Statements: [][]byte{}}
+	if s.MemberStatements != nil {
+		out.Statements = append(out.Statements, s.MemberStatements(key)...)
+	}
+	if s.StateUsage != nil && s.State.View().Public() {
+		out.State = s.StateUsage(key)
+	}
+	return replyJSON(w, out)
+}
+
 func (s *server) withState(m Member) Member {
 	if m.Budget > 0 && s.StateUsage != nil {
 		m.State = s.StateUsage(m.Key)
@@ -263,6 +281,11 @@ func decodeForgetRequest(r *http.Request) (ForgetRequest, error) {
 // Members lists the members of the network.
 func (c *Client) Members(ctx context.Context) ([]Member, error) {
 	return get[[]Member](ctx, c, "/v1/members")
+}
+
+// MemberStatements returns the raw statements that decide about a key's membership.
+func (c *Client) MemberStatements(ctx context.Context, key stmt.Key) (MemberStatements, error) {
+	return get[MemberStatements](ctx, c, "/v1/members/"+key.String()+"/statements")
 }
 
 // AdmitMember admits an owner or changes its quota. It needs the unix socket of a node with the

@@ -35,6 +35,8 @@ var answers = map[string]reflect.Type{
 	"GET /v1/packs/{cid}/holders": reflect.TypeFor[Holders](), "POST /v1/packs/{cid}/fetch": reflect.TypeFor[FetchProgress](),
 	"GET /v1/history": reflect.TypeFor[history.PastEvent](), "GET /v1/bases": reflect.TypeFor[Base](), "POST /v1/bases": reflect.TypeFor[Base](), "POST /v1/invites": reflect.TypeFor[Invite](),
 	"GET /v1/members": reflect.TypeFor[Member](), "POST /v1/members/{key}/admit": reflect.TypeFor[Member](), "POST /v1/members/{key}/remove": reflect.TypeFor[Member](),
+	"GET /v1/members/{key}/statements": reflect.TypeFor[MemberStatements](),
+
 	"GET /v1/usage": reflect.TypeFor[ReplicaLoad](), "GET /v1/usage/history": reflect.TypeFor[LoadSeries](),
 	"GET /v1/usage/receipts": reflect.TypeFor[ReceiptPage](), "GET /v1/usage/owners": reflect.TypeFor[ReceiptOwner](),
 	"GET /v1/invites": reflect.TypeFor[InviteInfo](), "POST /v1/invites/{key}/revoke": reflect.TypeFor[InviteInfo](),

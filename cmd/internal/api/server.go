@@ -128,6 +128,8 @@ type Config struct {
 	Version string
 	// StateUsage returns how much of its budget a member uses. It may be nil.
 	StateUsage func(member stmt.Key) uint64
+	// MemberStatements returns the raw statements that decide about a key's membership. It may be nil.
+	MemberStatements func(key stmt.Key) [][]byte
 	// SecretSalts returns the salts of an instance's secrets that this node has, by name. It may be nil.
 	SecretSalts func(instance string) map[string][]byte
 	// Leave removes this node from its network. It may be nil.
@@ -230,6 +232,7 @@ func (s *server) routes() []route {
 		{"POST", "/v1/nodes/{key}/forget", local, withPathKey(s.handleForget)},
 		{"POST", "/v1/nodes/{key}/operator", local, withPathKey(s.handleNameOperator)},
 		{"GET", "/v1/members", public, s.handleMembers},
+		{"GET", "/v1/members/{key}/statements", member, withPathKey(s.handleMemberStatements)},
 		{"POST", "/v1/members/{key}/admit", local, withPathKey(s.handleAdmitMember)},
 		{"POST", "/v1/members/{key}/remove", local, withPathKey(s.handleRemoveMember)},
 		{"GET", "/v1/peers", member, s.handlePeers},

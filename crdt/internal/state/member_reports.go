@@ -138,6 +138,22 @@ func (s *State) inviteOf(a rec) (inv stmt.InviteBody, err error) {
 	return inv, stmt.Unmarshal(via.Body, &inv)
 }
 
+// MemberStatements returns what decides about one key's membership: the wildcard, the root's statements
+// about itself, the key's admissions and revocations, and the base names that it has published.
+func (s Local) MemberStatements(key stmt.Key) (out [][]byte) {
+	if raw := s.members.wildcard.raw; raw != nil {
+		out = append(out, raw)
+	}
+	if key != s.root {
+		out = append(out, s.members.statementsAbout(s.root)...)
+	}
+	out = append(out, s.members.statementsAbout(key)...)
+	for _, name := range s.baseNames[key] {
+		out = append(out, s.bases[baseKey{key, name}].raw)
+	}
+	return out
+}
+
 // RootAdmission is the root's latest statement about one role of a key.
 type RootAdmission struct {
 	Epoch, Seq uint64

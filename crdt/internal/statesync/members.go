@@ -187,6 +187,13 @@ func (r *Replica) Memberships() []state.Membership {
 	return r.state.Memberships()
 }
 
+// MemberStatements is [state.Local.MemberStatements].
+func (r *Replica) MemberStatements(key stmt.Key) [][]byte {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.MemberStatements(key)
+}
+
 // Invites is [state.Local.Invites].
 func (r *Replica) Invites() []state.InviteState {
 	r.mu.Lock()
