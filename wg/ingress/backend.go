@@ -199,6 +199,7 @@ type service struct {
 	backends []*backend
 	sticky   bool
 	owner    string
+	instance string
 	tags     map[string]*backend // by Replica.Tag
 
 	changing   bool            // Service.Changing

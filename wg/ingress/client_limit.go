@@ -9,6 +9,7 @@ import (
 // clientLimiter limits connections or flows, in total and per client.
 type clientLimiter struct {
 	total, perClient int
+	proxies          proxyRanges
 
 	mu       sync.Mutex
 	taken    int
@@ -48,7 +49,7 @@ func (g *clientLimiter) tryAcquire(c netip.Prefix) limitResult {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
-	case g.byClient[c] >= g.perClient:
+	case g.byClient[c] >= g.perClient && c != anyProxy:
 		return overClientLimit
 	case g.taken >= g.total:
 		return overTotalLimit
@@ -86,7 +87,7 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		who := clientOf(c.RemoteAddr())
+		who := l.clientOf(c.RemoteAddr())
 		switch l.limiter.tryAcquire(who) {
 		case withinLimits:
 			l.stats.addOpen(l.kind, 1)

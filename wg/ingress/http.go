@@ -40,6 +40,7 @@ func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "no such site here", http.StatusNotFound)
 		return
 	}
+	creditRequest(r, g.siteService(r.Host))
 	select {
 	case g.requestSlots <- struct{}{}:
 		defer func() { <-g.requestSlots }()
@@ -68,7 +69,7 @@ func writeUnavailable(w http.ResponseWriter) {
 
 func (g *Ingress) newProxy() http.Handler {
 	return &httputil.ReverseProxy{
-		Rewrite:    sitelink.RewriteRequest,
+		Rewrite:    rewriteRequest,
 		Transport:  retryingTransport{g},
 		BufferPool: &bufferPool{},
 		ErrorLog:   slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),

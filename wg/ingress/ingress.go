@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strconv"
 	"sync"
@@ -52,7 +54,7 @@ type Service struct {
 	Sticky bool
 	// Owner identifies the service's owner for [Certificates.SetSites].
 	Owner string
-	// Instance is for the caller; the ingress does not use it.
+	// Instance is for the caller; the ingress only repeats it in [Served].
 	Instance string
 	// Changing means that a replica is being replaced. While none answers, requests and TCP
 	// connections wait; see Limits.Hold.
@@ -123,6 +125,10 @@ type Config struct {
 	// Own may answer a request itself, before any site, and reports whether it did. host is the
 	// request's name in lower case. It may be nil.
 	Own func(w http.ResponseWriter, r *http.Request, host string) bool
+	// TrustedProxies are the addresses whose X-Forwarded-For and X-Forwarded-Proto count; see [Visitor].
+	TrustedProxies []netip.Prefix
+	// OnServed is called after each request for a site, and must not block. It may be nil.
+	OnServed func(Served)
 	// Host is the local address for plain ports. Empty means all addresses.
 	Host   string
 	Limits Limits
@@ -135,6 +141,7 @@ type Ingress struct {
 	log          *slog.Logger
 	proxy        http.Handler
 	limiter      *clientLimiter
+	proxied      *clientLimiter // limits the requests of each client behind a trusted proxy
 	wake         chan struct{}
 	wakeGuests   chan struct{}
 	requestSlots chan struct{} // limits concurrent HTTP requests
@@ -171,6 +178,7 @@ func New(c Config) (*Ingress, error) {
 		wakeGuests: make(chan struct{}, 1), guestOrders: map[string]*guestOrders{}}
 	g.plain, g.grpc = g.newTransport(false), g.newTransport(true)
 	g.proxy = g.newProxy()
+	g.limiter.proxies, g.proxied = c.TrustedProxies, newClientLimiter(math.MaxInt, c.Limits.ConnsOfOne)
 	return g, nil
 }
 
@@ -212,7 +220,7 @@ func (g *Ingress) Set(d Desired) {
 // buildService finds or creates the backends of s, and notes in kept whether their hosts are alive.
 // The caller holds g.mu.
 func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bool) *service {
-	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}, owner: s.Owner, changing: s.Changing, replaced: g.replaced}
+	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}, owner: s.Owner, instance: s.Instance, changing: s.Changing, replaced: g.replaced}
 	for _, r := range s.Replicas {
 		k := backendKey{r.ID, network, s.Port}
 		if kept[k] = !r.Gone; r.Gone {
@@ -316,7 +324,7 @@ func (g *Ingress) runHTTPServer(ctx, base context.Context, l net.Listener, h htt
 	protocols.SetHTTP2(true)
 	protocols.SetUnencryptedHTTP2(true)
 	s := &http.Server{
-		Handler: httppanics.Contain(h, func(w http.ResponseWriter, err error) {
+		Handler: httppanics.Contain(g.withVisitor(h), func(w http.ResponseWriter, err error) {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 		}), Protocols: &protocols, TLSConfig: certificates,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: 100, SendPingTimeout: limits.Stall, WriteByteTimeout: limits.Stall},
