@@ -119,6 +119,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/attest/tdx", "parseQuote", "FuzzQuote", ""},
 	{"internal/ovmf", "readVolume", "FuzzFirmwareVolumes", ""},
 	{"internal/flowlog", "parseRecord", "FuzzRecord", ""},
+	{"cmd/internal/download", "parseSums", "FuzzSums", ""},
 	{"cmd/internal/abuse", "ParseAddress", "FuzzParse", ""},
 	{"cmd/internal/abuse", "ParseTime", "FuzzParse", ""},
 	{"fogvm/internal/durable", "ReadJSON", "", "files that formd and the shim wrote; a VM is validated when it starts"},
