@@ -119,7 +119,7 @@ func (r *Resolver) Set(ctx context.Context, w Want) (by string, err error) {
 	if err := r.Undo(ctx); err != nil {
 		return "", err
 	}
-	if !sameNetworkAsInit() {
+	if !SameNetworkAsInit() {
 		return "", fmt.Errorf("splitdns: %w", errOtherNamespace)
 	}
 	var failed []error
@@ -260,9 +260,9 @@ func readNameservers(etc string) []string {
 	return out
 }
 
-// sameNetworkAsInit reports whether this thread is in init's network namespace, which the machine's
+// SameNetworkAsInit reports whether this thread is in init's network namespace, which the machine's
 // resolver serves. If init's namespace is unreadable, any unnamed namespace counts.
-func sameNetworkAsInit() bool {
+func SameNetworkAsInit() bool {
 	const own = "/proc/thread-self/ns/net"
 	mine, err1 := os.Readlink(own)
 	init, err2 := os.Readlink("/proc/1/ns/net")
