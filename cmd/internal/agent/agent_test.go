@@ -268,6 +268,15 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
+func TestPeersHaveTheirSSHHostKeys(t *testing.T) {
+	w := newWorld(t)
+	w.submit([][]byte{w.signClaim("two", 1, func(c *crdt.Claim) { c.SSHHostKey = "ssh-ed25519 AAAA" })}, nil)
+	known, err := Verify(w.identity(), w.laptop.PublicKey(), w.space, w.testimony())
+	if p := known.Peers; err != nil || len(p) != 2 || p[0].SSHHostKey != "" || p[1].SSHHostKey != "ssh-ed25519 AAAA" {
+		t.Errorf("peers %+v, %v; want a host key only for the second", p, err)
+	}
+}
+
 // Concurrent clients reach a guest through the agent's socket, WireGuard, the carrier and a host.
 func TestReachAndDial(t *testing.T) {
 	w := newWorld(t)

@@ -52,9 +52,11 @@ type Config struct {
 const (
 	// MTU is the packet size that every path supports.
 	MTU = 1280
-	// The intervals at which peers are fetched from a node: normally, and after a failure.
-	refreshInterval      = 10 * time.Second
-	refreshRetryInterval = 30 * time.Second
+	// refreshInterval is the time between two fetches of the peers. After a failure the wait starts
+	// short, because the network of a booting machine is often only seconds away, and then doubles.
+	refreshInterval  = 10 * time.Second
+	minRetryInterval = time.Second
+	maxRetryInterval = 30 * time.Second
 	// fetchTimeout limits one such request.
 	fetchTimeout = 20 * time.Second
 	// keepaliveInterval keeps the path of a silent connection open. Hosts forget an idle path after
@@ -206,13 +208,16 @@ func (m *Mesh) Run(ctx context.Context) error {
 // refreshLoop updates the peers periodically, when one stalls, and whenever Refresh asks.
 func (m *Mesh) refreshLoop(ctx context.Context) {
 	var stalls stallDetector
+	retry := minRetryInterval
 	for ctx.Err() == nil {
 		began := time.Now()
 		if err := m.updatePeers(ctx); err == nil {
+			retry = minRetryInterval
 			m.awaitRefresh(ctx, &stalls, refreshShare*time.Since(began), refreshInterval)
 		} else if ctx.Err() == nil {
 			m.cfg.Log.Warn("mesh: cannot update the peers", "err", err)
-			m.awaitRefresh(ctx, &stalls, refreshRetryInterval, refreshRetryInterval)
+			m.awaitRefresh(ctx, &stalls, retry, retry)
+			retry = min(2*retry, maxRetryInterval)
 		}
 	}
 }
@@ -230,12 +235,12 @@ func (m *Mesh) updatePeers(ctx context.Context) error {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	defer wakeup.Send(m.peersChanged)
 	if m.err = err; err != nil && !errors.Is(err, ErrUnlisted) {
 		return err
 	}
 	m.known = known
 	m.programPeers()
-	wakeup.Send(m.peersChanged)
 	return err
 }
 
@@ -257,7 +262,7 @@ func (m *Mesh) programPeers() {
 	}
 }
 
-// PeersChanged returns a channel that receives a value when the peers may have changed.
+// PeersChanged returns a channel that receives a value after each attempt to update the peers.
 func (m *Mesh) PeersChanged() <-chan struct{} { return m.peersChanged }
 
 // Peers returns the device's peers, and the error of the last attempt to update them.

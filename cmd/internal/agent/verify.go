@@ -45,6 +45,9 @@ const maxStatements = 1 << 16
 type Peer struct {
 	mesh.Peer
 	Endpoint string // as announced by its host; "": the node's endpoint
+	// SSHHostKey is unchecked text from the replica's host. It is "" for a confidential instance,
+	// whose host has no say in the matter.
+	SSHHostKey string
 }
 
 // String returns a name for messages.
@@ -101,19 +104,23 @@ func Verify(id Identity, key wg.Key, space wg.Space, t NodeReport) (VerifiedPeer
 	}
 	for _, p := range r.Book.Peers(parties) {
 		if p.Address6.IsValid() { // an older guest has no address once it has handed its slot over
-			r.Peers = append(r.Peers, Peer{Peer: p, Endpoint: endpointOf(v, p.Party)})
+			r.Peers = append(r.Peers, withClaim(v, p))
 		}
 	}
 	return r, nil
 }
 
-func endpointOf(v *crdt.View, p policy.Party) string {
+// withClaim adds what the replica's host has announced.
+func withClaim(v *crdt.View, p mesh.Peer) Peer {
 	for _, c := range v.Claims(p.Instance) {
 		if c.Node == p.Node && c.Slot == p.Slot {
-			return c.Endpoint
+			if spec, ok := v.Instance(p.Instance); !ok || spec.IsConfidential() {
+				c.SSHHostKey = ""
+			}
+			return Peer{Peer: p, Endpoint: c.Endpoint, SSHHostKey: c.SSHHostKey}
 		}
 	}
-	return ""
+	return Peer{Peer: p}
 }
 
 // Target selects a peer: a replica, a node if only Node is set, or the holder of an address.
