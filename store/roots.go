@@ -30,6 +30,7 @@ func (s *Store) PutPack(ctx context.Context, r Root, key ed25519.PrivateKey) (ci
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put pack %s: base: %w", r.Name, err)
 	}
+	r.Arch = base.PackArch()
 	entries := append(base.Entries(), r.Layers...)
 	c, err := s.putRoot(r.Encode, kindPack, entries, key)
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"runtime"
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -11,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -28,7 +30,7 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	maps.Copy(n.Labels, routes.IngressLabels(d.cfg)) // no conflict: these have the reserved prefix
 	n.Labels[api.StrangerLimitsLabel] = d.strangerLimits.Label()
 	maps.Copy(n.Labels, d.keys.tee.Labels())
-	n.Labels[plan.HostsLabel] = plan.HostsNamed
+	n.Labels[plan.HostsLabel], n.Labels[place.ArchLabel] = plan.HostsNamed, nodeArch(d.cfg, runtime.GOARCH)
 	if n.Total, err = resourceOffer(d.cfg); err != nil {
 		return n, err
 	}

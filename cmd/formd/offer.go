@@ -20,10 +20,21 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
+// vmArch is the only architecture on which formd runs VMs.
+const vmArch = "amd64"
+
+// nodeArch returns the architecture that a node on this processor publishes. Fake VMs run anywhere.
+func nodeArch(c config.Config, processor string) string {
+	if c.VMDriver == fogvm.DriverFake {
+		return vmArch
+	}
+	return processor
+}
+
 // resourceOffer returns the capacity to offer to instances: the configured values, or else what the
 // host can spare. It never exceeds the memory, with swap, and the free disk space that exist.
 func resourceOffer(c config.Config) (crdt.Resources, error) {
-	if c.VMDriver == fogvm.DriverQEMU && len(tools.Missing(vmTools)) > 0 {
+	if c.VMDriver == fogvm.DriverQEMU && (len(tools.Missing(vmTools)) > 0 || runtime.GOARCH != vmArch) {
 		return crdt.Resources{}, nil // no VM would start
 	}
 	r := crdt.Resources{CPUs: c.CPUs, Memory: uint64(c.Memory)}

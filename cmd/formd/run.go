@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"sync/atomic"
@@ -338,7 +339,9 @@ func (d *formd) openVMs() error {
 		return err
 	}
 	if c.Driver == fogvm.DriverQEMU {
-		if missing := tools.Missing(vmTools); len(missing) > 0 {
+		if runtime.GOARCH != vmArch {
+			d.warnAtStart("this node offers no capacity: VMs run only on " + vmArch + ", and its processor is " + runtime.GOARCH)
+		} else if missing := tools.Missing(vmTools); len(missing) > 0 {
 			detail, fix := tools.DescribeMissing(missing)
 			d.warnAtStart("this node offers no capacity: " + detail + "; " + fix + ", and restart formd")
 		}

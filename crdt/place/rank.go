@@ -66,6 +66,8 @@ func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 		return false, "the spec needs a newer version: " + strings.Join(spec.Critical, ", ")
 	case len(spec.Operators) > 0 && !spec.Names(c.Key, c.Operator):
 		return false, "not one of the instance's hosts"
+	case ArchOf(spec.Labels) != ArchOf(c.Labels):
+		return false, fmt.Sprintf("its processor is %.20s, and the pack is for %s", ArchOf(c.Labels), ArchOf(spec.Labels))
 	case spec.Region != "" && spec.Region != c.Region:
 		return false, fmt.Sprintf("region %q, wanted %q", c.Region, spec.Region)
 	case spec.GPU != "" && c.GPU == "":

@@ -87,6 +87,7 @@ type (
 		Message string        `cbor:"message,omitempty"`
 		Salt    []byte        `cbor:"salt,omitempty"`
 		Source  *SourceRecord `cbor:"source,omitempty"`
+		Arch    string        `cbor:"arch,omitempty"`
 		Author  []byte        `cbor:"author"`
 	}
 	wireBase struct {
@@ -121,7 +122,7 @@ type (
 func (r *Root) toWire() wireRoot {
 	w := wireRoot{
 		Version: r.Version, Kind: KindPack, Name: r.Name, About: r.Description, Base: link{Cid: r.Base},
-		Run: r.Run, Message: r.Message, Salt: r.Salt, Source: r.Source, Author: r.Author,
+		Run: r.Run, Message: r.Message, Salt: r.Salt, Source: r.Source, Arch: r.Arch, Author: r.Author,
 	}
 	if r.Parent != nil {
 		w.Parent = &link{Cid: *r.Parent}
@@ -135,7 +136,7 @@ func (r *Root) toWire() wireRoot {
 func (w wireRoot) toRoot() *Root {
 	r := &Root{
 		Version: w.Version, Name: w.Name, Description: w.About, Base: w.Base.Cid,
-		Run: w.Run, Message: w.Message, Salt: w.Salt, Source: w.Source, Author: w.Author,
+		Run: w.Run, Message: w.Message, Salt: w.Salt, Source: w.Source, Arch: w.Arch, Author: w.Author,
 	}
 	if w.Parent != nil {
 		r.Parent = &w.Parent.Cid

@@ -49,6 +49,9 @@ type Root struct {
 	Salt        []byte        `json:"salt,omitempty"`    // for password hashes; recorded to make builds reproducible
 	Source      *SourceRecord `json:"source,omitempty"`  // nil unless a Formfile was built
 
+	// Arch is the architecture of the base, as GOARCH, or "" for amd64. PutPack sets it.
+	Arch string `json:"arch,omitempty"`
+
 	// Author is the key that made the root's detached signature. PutPack sets it.
 	Author ed25519.PublicKey `json:"author"`
 }
@@ -227,4 +230,12 @@ func (d Digest) MarshalText() ([]byte, error) { return []byte(hex.EncodeToString
 func (d *Digest) UnmarshalText(text []byte) (err error) {
 	*d, err = hex.DecodeString(string(text))
 	return err
+}
+
+// PackArch returns the Root.Arch of a pack on this base.
+func (b *Base) PackArch() string {
+	if b.Arch == "amd64" {
+		return ""
+	}
+	return b.Arch
 }

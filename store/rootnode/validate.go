@@ -39,6 +39,8 @@ func (r *Root) Validate() error {
 		return corruptf("pack name %q is not a DNS label", r.Name)
 	case len(r.Author) != ed25519.PublicKeySize:
 		return corruptf("author of %d bytes", len(r.Author))
+	case r.Arch != "" && !dnsLabel.MatchString(r.Arch):
+		return corruptf("architecture %.40q", r.Arch)
 	case len(r.Layers) > MaxLayers:
 		return corruptf("%d layers, at most %d", len(r.Layers), MaxLayers)
 	case !r.Base.Defined() || r.Base.Type() != cid.DagCBOR:

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -185,6 +186,10 @@ func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	delete(s.Labels, plan.MountsLabel)
 	if root.Run.NeedsMerging() {
 		s.Labels = Edits{Set: map[string]string{plan.MountsLabel: plan.MountsMerged}}.ApplyTo(s.Labels)
+	}
+	delete(s.Labels, place.ArchLabel)
+	if root.Arch != "" {
+		s.Labels = Edits{Set: map[string]string{place.ArchLabel: root.Arch}}.ApplyTo(s.Labels)
 	}
 	setSpecServices(s, root)
 	s.Partition = root.Run.Partition

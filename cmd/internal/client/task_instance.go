@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -80,6 +81,9 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 	s.Labels = Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel, plan.CopiesLabel}}.ApplyTo(source.Labels)
 	if r.hosts.apply(&s); r.root != nil {
 		r.prove(&s)
+		if delete(s.Labels, place.ArchLabel); r.root.Arch != "" {
+			s.Labels[place.ArchLabel] = r.root.Arch
+		}
 		s.Pack, s.VCPU, s.MemoryBytes, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.MemoryBytes, r.root.Run.DiskBytes
 	} else if source.Labels[plan.VolumesLabel] != "" {
 		s.DiskBytes = min(s.DiskBytes, TaskDisk)

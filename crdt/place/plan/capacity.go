@@ -46,6 +46,10 @@ func (p *planner) countReservations() {
 				p.reserved[id] = crdt.Resources{Disk: max(vm.Size.Disk, need.Disk)}
 				continue
 			}
+			if isEndedTask(c) && exists && vm.Phase == VMStopped {
+				p.reserved[id] = crdt.Resources{Disk: vm.Size.Disk}
+				continue
+			}
 			if needsRoom(c) {
 				needs[id] = need
 			}

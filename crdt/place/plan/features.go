@@ -36,8 +36,11 @@ const FeatureGuestSettings = "guest-settings"
 // FeaturePassThrough means that a node, if it is an ingress, passes the TLS of confidential sites through.
 const FeaturePassThrough = "pass-through"
 
+// FeatureBuilds means that a node gives a task the volumes that its spec asks for, as a build needs.
+const FeatureBuilds = "builds"
+
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
-const OwnFeatures = unlistedFeatures + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
+const OwnFeatures = unlistedFeatures + "," + FeatureBuilds + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
 	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish +
 	"," + FeaturePassThrough
 

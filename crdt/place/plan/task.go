@@ -7,10 +7,23 @@ import (
 
 // endAbandonedTask plans no VM for a task whose guest has reported that no form uses it. Only the
 // owner can delete the instance, so the claim stays: it keeps other nodes from starting the task,
-// and tells the next form run to remove it. It reports whether the claim needs no further planning.
+// and tells the next form run to remove it. A task with volumes is a builder: it also ends when its
+// owner stops it, and its stopped VM keeps the volumes for the next build. endAbandonedTask reports
+// whether the claim needs no further planning.
 func (p *planner) endAbandonedTask(s *crdt.Spec, c crdt.Claim) bool {
-	if s.Labels[TasksLabel] != TasksRun || hasVolumes(s) || c.SpecGeneration < s.Generation || c.Why().Code != codes.TaskAbandoned {
+	if s.Labels[TasksLabel] != TasksRun {
 		return false
+	}
+	if hasVolumes(s) && s.Phase == crdt.PhaseStopped {
+		c.SpecGeneration = s.Generation
+		setReason(&c, codes.TaskAbandoned, "it keeps its cache for the next build")
+	}
+	if c.SpecGeneration < s.Generation || c.Why().Code != codes.TaskAbandoned {
+		return false
+	}
+	if vm, exists := p.VMs[VMID(c.Instance, c.Slot)]; exists && hasVolumes(s) {
+		p.keep[c.Pack] = true
+		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 	}
 	c.Phase, c.Ready, c.ReadyAt, c.SSHHostKey, c.MeshKey = crdt.ClaimStopped, false, 0, "", ""
 	p.out.Claims = append(p.out.Claims, c)
@@ -18,8 +31,10 @@ func (p *planner) endAbandonedTask(s *crdt.Spec, c crdt.Claim) bool {
 }
 
 // needsRoom reports whether a claim counts against its node's capacity.
-func needsRoom(c crdt.Claim) bool {
-	return c.Phase != crdt.ClaimFailed && (c.Phase != crdt.ClaimStopped || c.Why().Code != codes.TaskAbandoned)
+func needsRoom(c crdt.Claim) bool { return c.Phase != crdt.ClaimFailed && !isEndedTask(c) }
+
+func isEndedTask(c crdt.Claim) bool {
+	return c.Phase == crdt.ClaimStopped && c.Why().Code == codes.TaskAbandoned
 }
 
 // isAtRest reports whether the VM of a claim has ended by its guest's choice, and stays off.

@@ -58,3 +58,24 @@ func TestSwitchedOffReplicaKeepsItsSlotAndDisk(t *testing.T) {
 		t.Errorf("%d VMs; %s, %s: %s\n%s", c.countVMs(), word, code, reason, c.log.String())
 	}
 }
+
+func TestAnIdleBuilderKeepsItsVolumesAndNoMemory(t *testing.T) {
+	for name, code := range map[string]codes.Code{"its form was killed": codes.TaskAbandoned, "its form stopped it": ""} {
+		t.Run(name, func(t *testing.T) {
+			c, host := reportOnly(map[string]string{TasksLabel: TasksRun, VolumesLabel: VolumesKept}, VMRunning, code)
+			host.vms[VMID("a", 0)].report = nil
+			if code == "" {
+				c.change("a", "stops", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+			}
+			c.run(time.Minute)
+			claim, used := host.claims[Slot{"a", 0}], c.world(host).Used(host.key)
+			if len(host.vms) != 1 || c.countVMs() != 1 || used.Memory != 0 || claim.Phase != crdt.ClaimStopped {
+				t.Fatalf("%d VMs, %+v in use, claim %+v\n%s", c.countVMs(), used, claim, c.log.String())
+			}
+			c.change("a", "reuses", func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning; s.NameDisk("next") })
+			if c.run(time.Minute); !host.claims[Slot{"a", 0}].Ready {
+				t.Errorf("the next build does not run on the same node\n%s", c.log.String())
+			}
+		})
+	}
+}

@@ -14,6 +14,9 @@ import (
 	"github.com/formthefog/formation/store/rootnode"
 )
 
+// volumesLabel is plan.VolumesLabel. Guests do not link that package.
+const volumesLabel = "formd.volumes"
+
 // Of returns the configuration of the guest in a slot. root is the spec's whole pack. The caller adds
 // what belongs to the slot or the node: the SSH host key and the mesh.
 func Of(s *crdt.Spec, root *rootnode.Root, slot int) guest.Config {
@@ -31,7 +34,7 @@ func Pack(s *crdt.Spec, root *rootnode.Root) *rootnode.Root {
 }
 
 // reduceForTask removes the entrypoint, health check, ports and volumes from a pack if the instance
-// is a task of form run. For other instances it returns the pack itself and no task.
+// is a task of form run. A builder is a task whose spec asks for volumes, and keeps them. For other instances it returns the pack itself and no task.
 func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guest.Task) {
 	task, ok := guest.ParseTask(s.Env)
 	if !ok {
@@ -40,12 +43,15 @@ func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guest.Ta
 	if service := root.Run.FindService(s.Env[serviceVariable]); service != nil {
 		root = root.ServiceAlone(service)
 	}
-	for _, v := range root.Run.Volumes {
-		task.Folders = append(task.Folders, v.Path)
-	}
 	reduced := *root
 	run := &reduced.Run
-	run.Init, run.Entrypoint, run.Health, run.Expose, run.Volumes = guest.InitAgent, nil, nil, nil, nil
+	run.Init, run.Entrypoint, run.Health, run.Expose = guest.InitAgent, nil, nil, nil
+	if s.Labels[volumesLabel] == "" {
+		for _, v := range run.Volumes {
+			task.Folders = append(task.Folders, v.Path)
+		}
+		run.Volumes = nil
+	}
 	return &reduced, &task
 }
 
