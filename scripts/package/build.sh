@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # Builds dist/formation_VERSION_ARCH.deb with the programs, units, docs, manual pages and shell
-# completions.
+# completions. The same programs and SOURCE_DATE_EPOCH give the same package.
+#
+#   scripts/package/build.sh                    from make build
+#   scripts/package/build.sh BIN DIR VERSION    from the programs in BIN, into DIR
 . "$(dirname "$0")/../env.sh"
 nfpm_version=v2.45.2
 nfpm=$CACHE/bin/nfpm-$nfpm_version
@@ -9,23 +12,31 @@ if [ ! -x "$nfpm" ]; then
 	GOFLAGS= GOBIN=$CACHE/bin go install "github.com/goreleaser/nfpm/v2/cmd/nfpm@$nfpm_version"
 	mv "$CACHE/bin/nfpm" "$nfpm"
 fi
-make -s build
+if [ $# = 0 ]; then
+	make -s build
+	. scripts/package/version.sh
+	mkdir -p dist
+	rm -f dist/formation_*.deb
+	set -- bin dist "$VERSION"
+fi
+bin=$1 deb=$2/formation_$3
+: "${SOURCE_DATE_EPOCH:?}"
+umask 022
 
-# The version is the tag. Between tags it is the commit's time, so that a later build is an upgrade.
-describe=$(git -c safe.directory='*' describe --tags --exact-match 2>/dev/null || true)
-VERSION=${describe#v}
-[ -n "$VERSION" ] || VERSION=0.0.0~git$(TZ=UTC git -c safe.directory='*' log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd.%h)
+# For dpkg, 1.2.0~rc1 comes before 1.2.0. The file keeps the hyphen, because some servers rename a tilde.
+VERSION=${3//-/"~"}
 ARCH=$(go env GOARCH)
 case $ARCH in
 amd64) QEMU=qemu-system-x86 ;;
 arm64) QEMU=qemu-system-arm ;;
 *) die "no package for $ARCH" ;;
 esac
-export VERSION ARCH QEMU
+deb+=_$ARCH.deb
+root=$(mktemp -d)
+trap 'rm -rf "$root"' EXIT
+export VERSION ARCH QEMU TREE=$root
 
-root=$ROOT/dist/root
-rm -rf "$ROOT/dist"
-install -Dm 755 -t "$root/usr/bin" bin/form bin/formd bin/form-guest bin/form-guest-confidential
+install -Dm 755 -t "$root/usr/bin" "$bin"/{form,formd,form-guest,form-guest-confidential}
 install -Dm 755 -t "$root/usr/lib/formation" scripts/package/apparmor.sh scripts/validate_network_config.sh
 install -Dm 644 -t "$root/usr/lib/formation" scripts/validate_network_config_fix.sh
 install -Dm 644 -t "$root/usr/lib/systemd/system" scripts/package/*.service
@@ -41,13 +52,14 @@ ln -s ../examples "$doc/docs/examples"
 man=$root/usr/share/man/man1
 mkdir -p "$man" "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
 for program in form formd; do
-	bin/$program man "$man"
-	bin/$program completion bash >"$root/usr/share/bash-completion/completions/$program"
-	bin/$program completion zsh >"$root/usr/share/zsh/vendor-completions/_$program"
-	bin/$program completion fish >"$root/usr/share/fish/vendor_completions.d/$program.fish"
+	"$bin/$program" man "$man"
+	"$bin/$program" completion bash >"$root/usr/share/bash-completion/completions/$program"
+	"$bin/$program" completion zsh >"$root/usr/share/zsh/vendor-completions/_$program"
+	"$bin/$program" completion fish >"$root/usr/share/fish/vendor_completions.d/$program.fish"
 done
 gzip -9n "$man"/*.1
-"$nfpm" package --config scripts/package/nfpm.yaml --packager deb --target dist/ >&2
-# dist/ is the build context of the container images, so leave only the package in it.
-rm -rf "$root"
-ls dist/*.deb
+# Neither the modes nor the times of the checkout may reach the package.
+chmod -R u=rwX,go=rX,a-s "$root"
+find "$root" -exec touch -hd "@$SOURCE_DATE_EPOCH" {} +
+"$nfpm" package --config scripts/package/nfpm.yaml --packager deb --target "$deb" >&2
+echo "$deb"

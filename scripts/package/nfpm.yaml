@@ -1,4 +1,4 @@
-# The Debian package. scripts/package/build.sh fills dist/root and sets the variables.
+# The Debian package. scripts/package/build.sh fills the folder TREE and sets the variables.
 name: formation
 arch: ${ARCH}
 platform: linux
@@ -32,12 +32,15 @@ depends:
 suggests:
   - wireguard-tools
 contents:
-  - src: dist/root/
+  - src: ${TREE}/
+    expand: true
     dst: /
     type: tree
   - src: scripts/package/formd.toml
     dst: /etc/formd/formd.toml
     type: config|noreplace
+    file_info:
+      mode: 0644
 scripts:
   postinstall: scripts/package/postinst
   preremove: scripts/package/prerm
