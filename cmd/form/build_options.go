@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/download"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
@@ -58,6 +59,7 @@ func (a *app) completeRequest(r packer.Request, source string) (packer.Request, 
 func (a *app) packer(s *store.Store, trust ...string) *packer.Packer {
 	return &packer.Packer{
 		Store: s, CacheDir: a.kitDir().Cache, Key: a.openKey, Swarm: baseSource{a, s, trust},
+		Release: download.Own(a.getenv, a.kitDir().Cache),
 		Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Logger: a.logger(),
 	}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/download"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/tools"
@@ -22,8 +24,9 @@ import (
 
 type baseOptions struct {
 	packer.BaseRequest
-	publish bool
-	trust   []string
+	publish     bool
+	trust       []string
+	fromRelease bool
 }
 
 func newBaseCommand(a *app) *cobra.Command {
@@ -119,15 +122,24 @@ func (a *app) localTicket(ctx context.Context, c kit.Config) string {
 }
 
 // prepareBase puts the default base into the local store. If the swarm does not have the base,
-// prepareBase builds it and tries to publish it through the local formd.
+// prepareBase takes it from the release or builds it, and tries to publish it through the local formd.
 func (a *app) prepareBase(ctx context.Context) error {
 	return a.withStore(ctx, func(s *store.Store) error {
 		name := formfile.DefaultFrom
-		if _, err := a.packer(s).EnsureBase(ctx, name); err == nil || ctx.Err() != nil {
+		withoutRelease := a.packer(s)
+		withoutRelease.Release = nil
+		if _, err := withoutRelease.EnsureBase(ctx, name); err == nil || ctx.Err() != nil {
 			return err
 		}
-		a.p.Note("the swarm has no base %s yet; building it from the Debian archive, which takes a few minutes", name)
-		id, err := a.packer(s).BuildBase(ctx, packer.BaseRequest{Name: name})
+		id, err := a.packer(s).ImportReleasedBase(ctx, name)
+		if errors.Is(err, download.ErrMissing) {
+			a.p.Note("the swarm has no base %s yet; building it from the Debian archive, which takes a few minutes", name)
+			id, err = a.packer(s).BuildBase(ctx, packer.BaseRequest{Name: name})
+		} else if err == nil {
+			if _, refused := a.connectPublisher(ctx); refused != nil {
+				return ctx.Err() // every other form can get this base from its own release
+			}
+		}
 		if err != nil {
 			return err
 		}
@@ -151,10 +163,11 @@ func newBaseLsCommand(a *app) *cobra.Command {
 func newBaseImportCommand(a *app) *cobra.Command {
 	var o baseOptions
 	c := &cobra.Command{
-		Use: "import FILE.car|default|NAME", Short: "import a base from a file or from the swarm",
+		Use: "import FILE.car|default|NAME", Short: "import a base from a file, from the swarm or from the release of form",
 		Long: `Imports a base from a CAR file, or fetches it from the swarm by name ("default" means
 ` + formfile.DefaultFrom + `). A name counts only if its publisher is trusted: by the ticket, the kit, the
-local formd or --trust.`,
+local formd or --trust. With --from-release, the base comes from the release that this form
+belongs to, and replaces the base of that name on this machine.`,
 		Args: argsBetween(1, 1, "a FILE.car, \"default\" or a NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runBaseImport(cmd.Context(), s, args[0], o) })
@@ -163,6 +176,7 @@ local formd or --trust.`,
 	f := c.Flags()
 	f.StringVar(&o.Name, "name", "", "name for a base from a file (default: the name in the file)")
 	f.BoolVar(&o.publish, "publish", false, "send the base to the local formd and publish its name")
+	f.BoolVar(&o.fromRelease, "from-release", false, "take the base from the release of form, not from the swarm")
 	f.StringArrayVar(&o.trust, "trust", nil, "trust the base names that this key publishes (repeatable)")
 	return c
 }
@@ -188,7 +202,7 @@ func (a *app) runBaseImport(ctx context.Context, s *store.Store, arg string, o b
 func (a *app) importBase(ctx context.Context, s *store.Store, arg string, o baseOptions) (id cid.Cid, name string, err error) {
 	if arg == "default" {
 		arg = formfile.DefaultFrom
-	} else if _, err := os.Stat(arg); err == nil || filepath.Ext(arg) == ".car" || arg == "-" {
+	} else if _, err := os.Stat(arg); !o.fromRelease && (err == nil || filepath.Ext(arg) == ".car" || arg == "-") {
 		id, err := a.importCAR(ctx, s, arg)
 		if err != nil {
 			return id, "", err
@@ -203,7 +217,11 @@ func (a *app) importBase(ctx context.Context, s *store.Store, arg string, o base
 	if o.Name != "" {
 		return id, "", usererr.Errorf(api.ExitUsage, "--name applies only to a base from a file, and %s is not a file", arg)
 	}
-	id, err = a.packer(s, o.trust...).FetchBase(ctx, arg)
+	if o.fromRelease {
+		id, err = a.packer(s).ImportReleasedBase(ctx, arg)
+	} else {
+		id, err = a.packer(s, o.trust...).FetchBase(ctx, arg)
+	}
 	return id, arg, err
 }
 

@@ -79,7 +79,7 @@ settings that you pass.`,
 	f.BoolVar(&o.plain, "no-password", false, "do not encrypt the key")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "additional SSH public key, or file of keys, that may log in to every instance (repeatable)")
 	o.on.addFlag(f, "; the default for new instances")
-	f.BoolVar(&o.base, "base", false, "also get the default base: from the swarm, or else by a build of a few minutes")
+	f.BoolVar(&o.base, "base", false, "also get the default base: from the swarm, from the release of form, or else by a build of a few minutes")
 	f.BoolVar(&o.join, "join-formnet", false, "record that this machine should join the mesh, and print the command for it")
 	return c
 }

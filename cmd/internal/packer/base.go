@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/download"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/spell"
 	"github.com/formthefog/formation/cmd/internal/swarm"
@@ -47,7 +49,8 @@ func (p *Packer) BuildBase(ctx context.Context, r BaseRequest) (cid.Cid, error) 
 	return id, nil
 }
 
-// EnsureBase returns the base that FROM names, after fetching whatever the store lacks of it.
+// EnsureBase returns the base that FROM names, after fetching whatever the store lacks of it. The
+// swarm's base comes before the released one, because the nodes have it already.
 func (p *Packer) EnsureBase(ctx context.Context, from string) (cid.Cid, error) {
 	if id, err := cid.Decode(from); err == nil {
 		return id, p.EnsurePack(ctx, id)
@@ -64,7 +67,10 @@ func (p *Packer) EnsureBase(ctx context.Context, from string) (cid.Cid, error) {
 	if ferr == nil || ctx.Err() != nil {
 		return id, ferr
 	}
-	return cid.Undef, p.explainMissingBase(from, ferr)
+	if id, err = p.ImportReleasedBase(ctx, from); !errors.Is(err, download.ErrMissing) {
+		return id, err
+	}
+	return cid.Undef, p.explainMissingBase(from, ferr, err)
 }
 
 // EnsurePack fetches a pack or a base, unless the store already has all of it.
@@ -76,7 +82,8 @@ func (p *Packer) EnsurePack(ctx context.Context, id cid.Cid) error {
 }
 
 // explainMissingBase turns ferr, the error of fetching a base, into advice on how to get the base.
-func (p *Packer) explainMissingBase(from string, ferr error) error {
+// missing says why the release does not have it either, and may be nil.
+func (p *Packer) explainMissingBase(from string, ferr, missing error) error {
 	if refused := (*p2p.RefusedError)(nil); errors.As(ferr, &refused) { // building the base would not help
 		return fmt.Errorf("base %s is not on this machine: %w", from, ferr)
 	}
@@ -85,6 +92,10 @@ func (p *Packer) explainMissingBase(from string, ferr error) error {
 		Hint("%s", buildBaseHint(from)).
 		Hint(importBaseHint).
 		Hint("or fetch it from a peer that has it: add --peer to form base import %s", from)
+	if release, ok := errors.AsType[*usererr.Error](missing); ok && p.Release != nil && len(p.Release.Sums) > 0 {
+		e.Text += "; " + release.Text
+		e.Hints = slices.Concat(release.Hints, e.Hints)
+	}
 	var u *swarm.UnreachableError
 	if !errors.As(ferr, &u) {
 		for _, h := range hints {

@@ -10,6 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/download"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -60,7 +61,9 @@ func computeVerity(ctx context.Context, s *store.Store, image store.Entry) (stor
 
 var errStockFirmware = errors.New("the firmware of that base is not hardened, so a host could boot what is not measured")
 
-// findConfidentialBase returns the confidential sibling of a pack's base, from the store or the swarm.
+var errOtherParent = errors.New("the base of that name was not derived from")
+
+// findConfidentialBase returns the confidential sibling of a pack's base, from the store, the swarm or the release.
 func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (cid.Cid, error) {
 	parent, err := p.Store.Base(ctx, root.Base)
 	switch {
@@ -80,7 +83,7 @@ func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (ci
 		}
 		// The layers of an image do not build on the base's files.
 		if err == nil && (b.Runtime == nil || root.Run.Image == "" && !b.Rootfs.SameFiles(parent.Rootfs)) {
-			return fmt.Errorf("the base of that name was not derived from %s", phrase.ShortCID(root.Base.String()))
+			return fmt.Errorf("%w %s", errOtherParent, phrase.ShortCID(root.Base.String()))
 		}
 		return err
 	}
@@ -94,12 +97,20 @@ func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (ci
 	if id, err = p.fetchBaseIf(ctx, name, checkFit); err == nil || ctx.Err() != nil {
 		return id, err
 	}
+	id, rerr := p.importReleasedBaseIf(ctx, name, checkFit)
+	if !errors.Is(rerr, download.ErrMissing) && !errors.Is(rerr, errOtherParent) {
+		return id, rerr
+	}
 	command := "form base build --confidential"
 	if usual, err := p.Store.Resolve(formfile.DefaultFrom); err != nil || usual != root.Base {
 		command += " --name " + root.Base.String()
 	}
 	why, _, _ := p.Swarm.Explain(err)
-	return cid.Undef, usererr.Errorf(api.ExitNotFound, "%s needs the base %s, which could not be fetched: %s", root.Name, name, why).Hint("to build it: %s", command)
+	e := usererr.Errorf(api.ExitNotFound, "%s needs the base %s, which could not be fetched: %s", root.Name, name, why).Hint("to build it: %s", command)
+	if errors.Is(rerr, errOtherParent) {
+		e.Hint("or switch to the released base, which has such a sibling, and build again: form base import default --from-release")
+	}
+	return cid.Undef, e
 }
 
 // checkVerityRoots compares the dm-verity roots that a confidential pack and its base declare with their

@@ -115,7 +115,7 @@ func (p *Packer) pullUnlessBase(ctx context.Context, name string, policy image.P
 	if err == nil || ctx.Err() != nil || errors.Is(err, image.ErrInvalid) || formfile.IsOfficialImage(name) && !strings.HasPrefix(name, "debian") {
 		return img, err
 	}
-	err, pullErr := p.explainMissingBase(name, swarmErr), err
+	err, pullErr := p.explainMissingBase(name, swarmErr, nil), err
 	if e := (*usererr.Error)(nil); errors.As(err, &e) {
 		e.Text += fmt.Sprintf("\nno image of that name could be pulled either: %v", pullErr)
 	}

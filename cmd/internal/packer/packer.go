@@ -16,6 +16,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/download"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/store"
 )
@@ -27,9 +28,10 @@ type Packer struct {
 	CacheDir string                             // for build steps and the lists of images' layers
 	Key      func() (ed25519.PrivateKey, error) // signs the packs
 	Swarm    Swarm
-	Mirrors  string       // optional: the value of MirrorsVariable
-	Insecure string       // optional: the value of InsecureVariable
-	Logger   *slog.Logger // optional
+	Release  *download.Release // optional: supplies the bases that the swarm lacks
+	Mirrors  string            // optional: the value of MirrorsVariable
+	Insecure string            // optional: the value of InsecureVariable
+	Logger   *slog.Logger      // optional
 
 	rebuilt *store.Root // set by Rebuild: the pack under test
 }
