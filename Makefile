@@ -18,7 +18,7 @@ GOBUILD := GOMAXPROCS=1 $(GOBUILD) -p $(shell nproc) -tags netgo,osusergo '-gcfl
 	-ldflags "-s -w -X main.version=$(VERSION)"
 endif
 
-.PHONY: help build guest assemble deb setup up down demo fresh test test-all check e2e fuzz sim sim-vm soak bench clean
+.PHONY: help build guest assemble deb release setup up down demo fresh test test-all check e2e fuzz sim sim-vm soak bench clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1	\2/p' $(MAKEFILE_LIST)
@@ -37,6 +37,9 @@ assemble:
 
 deb: ## build a Debian package in dist/
 	@scripts/package/build.sh
+
+release: ## write everything that a user downloads into dist/release; RELEASE_URL=ADDRESS where it will be published
+	@scripts/release/build.sh
 
 setup: ## install missing system packages (Debian, Ubuntu)
 	@scripts/setup.sh

@@ -24,6 +24,7 @@ var docsNotRun = map[string]string{
 	"make demo":                           "installs packages and takes minutes; make fresh runs it",
 	"make test":                           "runs these tests",
 	"make deb":                            "compiles everything again; make fresh runs its script",
+	"make release":                        "compiles for four platforms; TestTwoReleasesAreEqual runs it for a release",
 	"make bench":                          "measures for minutes, and needs an idle host",
 	"go run ./scripts/bench":              "needs the checkout and Go's caches, which the test's hosts lack",
 	"go test":                             "make check runs these tests",
