@@ -37,6 +37,7 @@ type (
 	Spec           = state.Spec
 	Restore        = state.Restore
 	Backups        = state.Backups
+	Job            = state.Job
 	Move           = state.Move
 	MoveResult     = state.MoveResult
 	Takeover       = state.Takeover

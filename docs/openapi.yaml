@@ -166,6 +166,21 @@ paths:
       requestBody:
         content: {application/json: {schema: {$ref: "#/components/schemas/BackupRequest"}}}
       responses: {"200": {description: the accepted request, content: {application/json: {schema: {$ref: "#/components/schemas/BackupRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/jobs:
+    get:
+      summary: An instance's scheduled jobs and their last runs (keys that may read its logs)
+      parameters: [{$ref: "#/components/parameters/id"}]
+      responses: {"200": {description: the answer, content: {application/json: {schema: {$ref: "#/components/schemas/JobReport"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/jobs/{job}/runs:
+    post:
+      summary: Start a run now, on the report's leader (keys that may run commands)
+      parameters: [{$ref: "#/components/parameters/id"}, {name: job, in: path, required: true, schema: {type: string}}]
+      responses: {"200": {description: the answer, content: {application/json: {schema: {$ref: "#/components/schemas/JobRun"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/runs/{run}/output:
+    get:
+      summary: The end of a run's output, on the run's node (keys that may read logs)
+      parameters: [{$ref: "#/components/parameters/id"}, {name: run, in: path, required: true, schema: {type: string}}]
+      responses: {"200": {description: the answer, content: {application/json: {schema: {$ref: "#/components/schemas/JobOutput"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/backups/check-place:
     post:
       summary: Write, list, read and delete an object where the instance's backups would go (owner's own key only)
@@ -510,6 +525,8 @@ components:
         restoring: {type: array, items: {type: integer}, description: the slots that have an unfinished restore}
         held_for: {type: array, items: {type: string}, description: "the secrets that must be set before the app starts; $ marks a variable, and * stands for unknown ones"}
         backups: {$ref: "#/components/schemas/BackupSchedule"}
+        jobs: {type: array, items: {$ref: "#/components/schemas/Job"}}
+        jobs_paused: {type: boolean, description: the jobs run only on request}
         frozen: {type: boolean, description: "two different statements were signed for one change; the spec stays as it was at the start of its epoch until the owner changes it"}
         gpu: {type: string}
     Desired:
@@ -784,6 +801,55 @@ components:
         before_release: {type: boolean, description: a checkpoint that the node made when a release replaced its pack}
         disk_bytes: {type: integer, description: "of a checkpoint: the size of the replica's disk, if it is included; size_bytes is 0 without volumes"}
         restored: {type: string, description: the ID of the last restore whose data the node has given to the replica}
+    Job:
+      type: object
+      properties:
+        name: {type: string}
+        cron: {type: string}
+        zone: {type: string, description: absent means UTC}
+        command: {type: array, items: {type: string}}
+        timeout_seconds: {type: integer, description: absent means a day}
+        service: {type: string, description: "the compose service, if several share the VM"}
+        from_pack: {type: boolean, description: the next ship replaces it}
+    JobStatus:
+      type: object
+      properties:
+        name: {type: string}
+        cron: {type: string}
+        zone: {type: string, description: absent means UTC}
+        command: {type: array, items: {type: string}}
+        timeout_seconds: {type: integer, description: absent means a day}
+        service: {type: string, description: "the compose service, if several share the VM"}
+        from_pack: {type: boolean, description: the next ship replaces it}
+        next: {type: [string, "null"], format: date-time}
+        late_since: {type: [string, "null"], format: date-time, description: "a run is due, and has not started for five minutes or more"}
+        waits: {type: string, description: why no run can start}
+        problem: {type: string, description: "empty unless the job is late, or its last run has failed or follows missed ones"}
+    JobRun:
+      type: object
+      properties:
+        id: {type: string}
+        job: {type: string}
+        due: {type: [string, "null"], format: date-time, description: null for a run on request}
+        state: {enum: [running, succeeded, failed, timed-out, interrupted, lost]}
+        started: {type: string, format: date-time}
+        duration_seconds: {type: number}
+        exit_code: {type: [integer, "null"]}
+        reason: {type: string, description: why it has no exit code}
+        missed: {type: integer, description: due times since the previous run that had none}
+        slot: {type: integer}
+        node: {type: string, description: the node that has the output}
+    JobReport:
+      type: object
+      properties:
+        jobs: {type: array, items: {$ref: "#/components/schemas/JobStatus"}}
+        runs: {type: array, items: {$ref: "#/components/schemas/JobRun"}, description: oldest first}
+        leader: {type: string, description: the node that starts runs}
+    JobOutput:
+      type: object
+      properties:
+        output: {type: string, description: base64}
+        dropped_bytes: {type: integer}
     BackupSchedule:
       type: object
       properties:

@@ -27,6 +27,7 @@ RUN true
 EXPOSE 443 public sticky
 HEALTHCHECK --host=shop --start-period=1m HTTP 443/up
 RESTART never
+SCHEDULE --zone=Europe/Berlin --timeout=1h "30 2 * * *" ./report
 STOPSIGNAL SIGINT
 REPLICAS 3
 REPLICATE strict copies=4

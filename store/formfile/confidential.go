@@ -26,6 +26,9 @@ func (p *parser) checkConfidential() {
 	if len(f.GPUs) > 0 {
 		p.errorf(p.seen["GPU"], "a CONFIDENTIAL guest cannot use a GPU, because its host could read the GPU's memory").hint("remove one of the two lines")
 	}
+	if len(f.Jobs) > 0 {
+		p.errorf(p.seen["SCHEDULE"], "%v", run.ErrConfidentialJobs).hint("use a systemd timer or cron inside the guest")
+	}
 	if f.MemoryBytes < run.MinConfidentialMemory {
 		p.errorf(p.seen["MEM"], "a CONFIDENTIAL guest needs at least 256M of memory").hint("MEM 256M")
 	}

@@ -54,6 +54,7 @@ func init() {
 		"INIT":         {(*parser).parseInit, once, "INIT agent"},
 		"REPLICAS":     {(*parser).parseReplicas, once, "REPLICAS 2"},
 		"REPLICATE":    {(*parser).parseReplicate, once, "REPLICATE sync copies=3"},
+		"SCHEDULE":     {(*parser).parseSchedule, repeatable, `SCHEDULE --zone=Europe/Berlin "30 2 * * *" ./clean-up`},
 		"PARTITION":    {(*parser).parsePartition, once, "PARTITION keep"},
 		"CONFIDENTIAL": {(*parser).parseConfidential, once | optionalArgument, "CONFIDENTIAL locked"},
 		"LABEL":        {(*parser).parseLabel, repeatable | usesVariables, "LABEL version=1.2"},

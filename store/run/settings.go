@@ -53,6 +53,8 @@ type Settings struct {
 	// Replicate is the pack's choice of copies. Nodes follow the instance's spec, which form ship
 	// derives from it.
 	Replicate Replication `json:"replicate,omitzero" cbor:"replicate,omitempty"`
+	// Jobs are the SCHEDULE lines. Nodes follow the instance's spec, which form ship derives from them.
+	Jobs []Job `json:"jobs,omitempty" cbor:"jobs,omitempty"`
 	// Confidential hides the guest from its host: ConfidentialOn or ConfidentialLocked. Empty: it does not.
 	Confidential string `json:"confidential,omitempty" cbor:"confidential,omitempty"`
 }
@@ -94,7 +96,7 @@ func (s Settings) Check() error {
 	if s.PrivateFiles != "" && !privateID.MatchString(s.PrivateFiles) {
 		return fmt.Errorf("%.80q is not the ID of private files", s.PrivateFiles)
 	}
-	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls)); err != nil {
+	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls), checkJobs(s)); err != nil {
 		return err
 	}
 	if s.StartPeriod < 0 || s.StartPeriod > MaxStartPeriod {

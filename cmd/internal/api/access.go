@@ -51,6 +51,7 @@ var streamRules = map[string]access{
 	ProtoVolumes:      owner,
 	ProtoBackups:      owner,
 	ProtoPublic:       nodes,
+	ProtoJobs:         nodes,
 	"ae/1":            nodes,
 	"copies/1":        nodes,
 	"ingress-proof/1": nodes,

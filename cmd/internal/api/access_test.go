@@ -112,7 +112,7 @@ func TestEveryRouteAppliesItsRuleToEveryCaller(t *testing.T) {
 				t.Errorf("%s as %s: %s", what, name, res.Status)
 			}
 			// Statements carry their own signatures, and a pack does nothing until one names it.
-			if want && !c.Device.IsZero() && name != "all" && r.method != "GET" && r.path != "/v1/statements" && r.path != "/v1/packs/{cid}/fetch" {
+			if want && !c.Device.IsZero() && name != "all" && r.access != commands && r.method != "GET" && r.path != "/v1/statements" && r.path != "/v1/packs/{cid}/fetch" {
 				t.Errorf("%s lets the %s key change something", what, name)
 			}
 			if recorded := len(f.uses) > 0; recorded != (r.access == owner && named) {

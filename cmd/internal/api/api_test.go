@@ -226,7 +226,7 @@ func TestAccess(t *testing.T) {
 	}
 	may := map[access][]string{
 		public: {"web", "socket", "peer", "session"}, member: {"socket", "peer", "session"},
-		local: {"socket"}, owner_: {"session"}, keyGiver: {"session"}, reader: {"session"}, deployer: {"session"}, anyKey: {"session"}, localOrReader: {"socket", "session"}, accountant: {"socket", "session"}, shipper: {"socket", "session"},
+		local: {"socket"}, owner_: {"session"}, keyGiver: {"session"}, commands: {"session"}, reader: {"session"}, deployer: {"session"}, anyKey: {"session"}, localOrReader: {"socket", "session"}, accountant: {"socket", "session"}, shipper: {"socket", "session"},
 	}
 	for name, c := range callers {
 		_, _, url := serve(t, c)

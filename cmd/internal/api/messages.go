@@ -123,8 +123,10 @@ type Spec struct {
 	// Restoring lists the slots that have an unfinished restore.
 	Restoring []int `json:"restoring,omitempty"`
 	// HeldFor lists the secrets that must be set before the app starts; "*" stands for unknown ones.
-	HeldFor []string       `json:"held_for,omitempty"`
-	Backups BackupSchedule `json:"backups,omitzero"`
+	HeldFor    []string       `json:"held_for,omitempty"`
+	Backups    BackupSchedule `json:"backups,omitzero"`
+	Jobs       []Job          `json:"jobs,omitempty"`
+	JobsPaused bool           `json:"jobs_paused,omitempty"`
 	// Frozen reports that two different statements were signed for one change. The spec then stays
 	// as it was at the start of its epoch, until a change by the owner begins the next epoch.
 	Frozen bool `json:"frozen,omitempty"`

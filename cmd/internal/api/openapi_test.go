@@ -42,7 +42,9 @@ var answers = map[string]reflect.Type{
 	"GET /v1/invites": reflect.TypeFor[InviteInfo](), "POST /v1/invites/{key}/revoke": reflect.TypeFor[InviteInfo](),
 	"GET /v1/instances/{id}/backups": reflect.TypeFor[BackupStatus](), "POST /v1/instances/{id}/backups": reflect.TypeFor[BackupRequest](),
 	"GET /v1/instances/{id}/keys": reflect.TypeFor[KeyRequests](), "POST /v1/instances/{id}/keys": reflect.TypeFor[KeyAnswered](),
-	"GET /v1/instances/{id}/evidence":             reflect.TypeFor[custody.Request](),
+	"GET /v1/instances/{id}/evidence": reflect.TypeFor[custody.Request](),
+	"GET /v1/instances/{id}/jobs":     reflect.TypeFor[JobReport](), "POST /v1/instances/{id}/jobs/{job}/runs": reflect.TypeFor[JobRun](),
+	"GET /v1/instances/{id}/runs/{run}/output":    reflect.TypeFor[JobOutput](),
 	"POST /v1/instances/{id}/backups/check-place": reflect.TypeFor[CheckedPlace](),
 }
 

@@ -132,6 +132,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 			Restoring: slices.Sorted(maps.Keys(spec.Restores)), HeldFor: spec.HeldFor,
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
+			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused,
 			AnyHost: spec.AnyHost, Leaving: spec.Leaving, Frozen: spec.Frozen, Replicate: spec.Replicate, Copies: spec.Copies, Backups: BackupSchedule{spec.Backups.Seconds, spec.Backups.Keep},
 		},
 	}

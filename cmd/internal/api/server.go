@@ -96,7 +96,7 @@ type Root interface {
 	NameOperator(ctx context.Context, node, operator stmt.Key) error
 }
 
-// Config holds the handler's dependencies. Backups, Eraser, History, Keys, Metrics, Pprof, Usage, OnRefusal, OnUse, Logger, Now,
+// Config holds the handler's dependencies. Backups, Eraser, History, Jobs, Keys, Metrics, Pprof, Usage, OnRefusal, OnUse, Logger, Now,
 // PublicURLs, FreeCapacity and World are optional.
 type Config struct {
 	State       State
@@ -107,6 +107,7 @@ type Config struct {
 	Guests      Guests
 	Eraser      Eraser
 	Backups     Backups
+	Jobs        Jobs
 	Keys        Keys
 	Operator    Operator
 	Refusals    Refusals
@@ -252,6 +253,9 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/backups", reader, s.withBackups(s.listBackupStatuses)},
 		{"POST", "/v1/instances/{id}/backups", owner, s.withBackups(s.requestBackup)},
 		{"POST", "/v1/instances/{id}/backups/check-place", owner, s.withBackups(s.checkBackupPlace)},
+		{"GET", "/v1/instances/{id}/jobs", reader, s.withJobs(s.reportJobs)},
+		{"POST", "/v1/instances/{id}/jobs/{job}/runs", commands, s.withJobs(s.startJob)},
+		{"GET", "/v1/instances/{id}/runs/{run}/output", reader, s.withJobs(s.readJobOutput)},
 		{"GET", "/v1/volumes", reader, s.handleLeftVolumes},
 		{"POST", "/v1/volumes/{volumes}/erase", owner, s.handleEraseVolumes},
 		{"GET", "/v1/instances/{id}/logs", reader, s.handleLogs},

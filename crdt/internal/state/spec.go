@@ -85,6 +85,10 @@ type Spec struct {
 	// Backups shows how often nodes back the instance up.
 	Backups Backups
 
+	// Jobs are the scheduled jobs, by name. While JobsPaused is set, they run only on request.
+	Jobs       map[string]Job
+	JobsPaused bool
+
 	// Delegates are other keys that may change the instance. They cannot delete it or change its
 	// delegates. An Author sorts them.
 	Delegates []stmt.Key
@@ -271,6 +275,6 @@ func (s *Spec) clone() Spec {
 	c.Delegates, c.Leaving, c.PackProofs = slices.Clone(s.Delegates), slices.Clone(s.Leaving), slices.Clone(s.PackProofs)
 	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
 	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
-	c.Moves, c.Takeovers = maps.Clone(s.Moves), maps.Clone(s.Takeovers)
+	c.Moves, c.Takeovers, c.Jobs = maps.Clone(s.Moves), maps.Clone(s.Takeovers), maps.Clone(s.Jobs)
 	return c
 }

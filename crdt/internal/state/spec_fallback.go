@@ -37,6 +37,8 @@ type Fallback struct {
 	NewEnv      []string          `cbor:"newenv,omitempty"`
 	SSHKeys     []string          `cbor:"ssh,omitempty"` // only if OtherKeys
 	OtherKeys   bool              `cbor:"otherssh,omitempty"`
+	Jobs        map[string]Job    `cbor:"jobs,omitempty"` // those of its pack; only if OtherJobs
+	OtherJobs   bool              `cbor:"otherjobs,omitempty"`
 	// Secrets are those that the release has changed, added or removed.
 	Secrets []FormerSecret `cbor:"secrets,omitempty"`
 }
@@ -100,6 +102,7 @@ func (s *Spec) SetFallback(previous *Spec, secrets []FormerSecret, within time.D
 	if f.OtherKeys = !slices.Equal(s.SSHKeys, previous.SSHKeys); f.OtherKeys {
 		f.SSHKeys = previous.SSHKeys
 	}
+	f.keepJobs(previous.Jobs, s.Jobs)
 	var d differ
 	if d.diffFallback(&Fallback{}, &f); d.err != nil {
 		s.Fallback = Fallback{}
@@ -119,6 +122,7 @@ func (s *Spec) Previous() (p Spec, ok bool) {
 	p.Fallback, p.Generation = Fallback{}, f.From-1
 	p.Pack, p.Disk, p.Restart, p.Recreate, p.Expose = f.Pack, f.Disk, f.Restart, f.Recreate, f.Expose
 	p.VCPU, p.MemoryBytes, p.DiskBytes = f.VCPU, f.MemoryBytes, f.DiskBytes
+	p.Jobs = f.previousJobs(s.Jobs)
 	if f.OtherKeys {
 		p.SSHKeys = f.SSHKeys
 	}

@@ -126,6 +126,9 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	case keyPublicChain:
 		s.PublicChain = bytes.Equal(raw, cborTrue)
 		return s.PublicChain
+	case keyJobsPaused:
+		s.JobsPaused = bytes.Equal(raw, cborTrue)
+		return s.JobsPaused
 	case keyGrant:
 		return setIfValid(&s.Grant, raw, readGrant, (*Grant).isValid)
 	case keyCritical:
@@ -155,6 +158,9 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	}
 	if strings.HasPrefix(k, prefixRestore) {
 		return s.readRestore(k, raw)
+	}
+	if strings.HasPrefix(k, prefixJob) {
+		return s.readJob(k, raw)
 	}
 	if strings.HasPrefix(k, prefixMove) {
 		return setOrder(&s.Moves, prefixMove, k, raw)
@@ -235,6 +241,8 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	d.diffUint(keyCopies, uint64(old.Copies), uint64(s.Copies))
 	diffOrders(&d, prefixMove, old.Moves, s.Moves)
 	diffOrders(&d, prefixTakeover, old.Takeovers, s.Takeovers)
+	d.diffJobs(old.Jobs, s.Jobs)
+	d.diffBool(keyJobsPaused, old.JobsPaused, s.JobsPaused)
 	d.diffRestores(old.Restores, s.Restores)
 	d.diffFallback(&old.Fallback, &s.Fallback)
 	d.diffBackups(old.Backups, s.Backups)

@@ -42,7 +42,7 @@ const FeatureBuilds = "builds"
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureBuilds + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
 	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish +
-	"," + FeaturePassThrough
+	"," + FeatureJobs + "," + FeaturePassThrough
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.
