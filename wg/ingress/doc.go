@@ -13,7 +13,8 @@
 //   - A replica that is not ready gets no new traffic and keeps its open connections. A replica
 //     that is no longer listed keeps them for [Limits.Drain]. A replica that is gone loses them at
 //     once.
-//   - X-Forwarded-For contains the client's address, and never a value that the client sent.
+//   - X-Forwarded-For contains the client's address, and never a value that the client sent. Only
+//     [Config.TrustedProxies] can name another client than their own address.
 //   - Connections are limited in total and per client (for IPv6, per /64). Every wait that a client
 //     can cause is limited too.
 //   - The ingress never has the key of a [Service.PassThrough] site, and forwards no request for it.
