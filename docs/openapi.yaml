@@ -127,6 +127,14 @@ paths:
       summary: Salts of those secrets of an instance's guests that this node can decrypt (only the owner and keys that may deploy the instance)
       parameters: [{$ref: "#/components/parameters/id"}]
       responses: {"200": {description: salts, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/SecretSalt"}}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/access-log:
+    get:
+      summary: Requests that this node's ingress has served for the instance, oldest first (only the owner and keys that may read the instance)
+      parameters:
+        - {$ref: "#/components/parameters/id"}
+        - {name: after, in: query, schema: {type: string, format: date-time}, description: only later requests}
+        - {name: tail, in: query, schema: {type: integer, minimum: 0, maximum: 10000}, description: start with this many of the latest requests; 0 means all}
+      responses: {"200": {description: at most 1000 requests, content: {application/json: {schema: {$ref: "#/components/schemas/Page"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/keys:
     get:
       summary: This node's guests that need the key of a confidential instance, and the nodes that hold it (owner's session only)
@@ -951,6 +959,29 @@ components:
         set_at: {type: string, format: date-time}
         env: {type: boolean}
         nodes: {type: array, items: {type: string}}
+    Page:
+      type: object
+      properties:
+        entries: {type: array, items: {$ref: "#/components/schemas/Entry"}}
+        more: {type: boolean, description: "there are later requests; ask for those after the last one, without tail"}
+    Entry:
+      type: object
+      description: a request for a site; its texts are printable ASCII, with %XX for other bytes
+      properties:
+        time: {type: string, format: date-time, description: "when the response ended; on one node, each is later than the one before"}
+        client: {type: string, description: "an address, or a network such as 203.0.113.0/24"}
+        scheme: {type: string}
+        host: {type: string}
+        method: {type: string}
+        path: {type: string, description: without the query string}
+        protocol: {type: string}
+        status: {type: integer, description: 0 if the client left before the response began}
+        bytes: {type: integer, description: of the response's body}
+        seconds: {type: number}
+        broken: {type: boolean, description: the response ended half-way}
+        referrer: {type: string, description: only its scheme and host}
+        user_agent: {type: string}
+        dropped: {type: integer, description: earlier requests that the node could not record}
     SecretSalt:
       type: object
       properties:

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/accesslog"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/custody"
@@ -27,6 +28,7 @@ var answers = map[string]reflect.Type{
 	"GET /v1/instances/{id}/explain": reflect.TypeFor[Explain](), "GET /v1/instances/{id}/logs": reflect.TypeFor[LogLine](),
 	"GET /v1/instances/{id}/claims": reflect.TypeFor[Statements](), "GET /v1/instances/{id}/secrets": reflect.TypeFor[Secret](),
 	"POST /v1/instances/{id}/checkpoints":  reflect.TypeFor[CheckpointRequest](),
+	"GET /v1/instances/{id}/access-log":    reflect.TypeFor[accesslog.Page](),
 	"GET /v1/instances/{id}/secrets/salts": reflect.TypeFor[SecretSalt](),
 	"GET /v1/volumes":                      reflect.TypeFor[LeftVolumes](),
 	"POST /v1/volumes/{volumes}/erase":     reflect.TypeFor[LeftVolumes](),

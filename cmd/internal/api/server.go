@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/accesslog"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -118,6 +119,8 @@ type Config struct {
 	Admissions  Admissions
 
 	Mesh func() Mesh // returns the node's mesh status
+	// AccessLog has the requests that this node has served for sites. It may be nil.
+	AccessLog *accesslog.Log
 	// FindFlows searches the log of flows. If it is nil, the node has none.
 	FindFlows func(context.Context, FlowQuery) (FlowReport, error)
 	// PublicURLs returns the public URLs of an instance. If it is nil, instances have none.
@@ -259,6 +262,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/volumes", reader, s.handleLeftVolumes},
 		{"POST", "/v1/volumes/{volumes}/erase", owner, s.handleEraseVolumes},
 		{"GET", "/v1/instances/{id}/logs", reader, s.handleLogs},
+		{"GET", "/v1/instances/{id}/access-log", reader, s.handleAccessLog},
 		{"GET", "/v1/events", anyKey, s.handleEvents},
 		{"GET", "/v1/events/status", localOrReader, s.handleStatusEvents},
 		{"GET", "/v1/history", localOrReader, s.handleHistory},
