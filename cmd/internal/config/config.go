@@ -73,6 +73,10 @@ type Config struct {
 	IngressPorts  string   `toml:"ingress-ports"`  // LOW-HIGH range of plain ports; empty means none
 	// IngressAddress lists further addresses of this node that site names resolve to.
 	IngressAddress []string `toml:"ingress-address"`
+	// IngressTrustedProxy lists the addresses and networks of proxies in front of the ingress.
+	IngressTrustedProxy []string `toml:"ingress-trusted-proxy"`
+	// IngressLog is short, full or off; see AccessLogForm.
+	IngressLog string `toml:"ingress-log"`
 	// IngressTimeout is how long a site's replica may take to start a response; 0 means 10 min.
 	IngressTimeout Duration `toml:"ingress-timeout"`
 	Mesh           string   `toml:"mesh"`        // the host's mesh interface: auto, kernel, userspace or off
@@ -173,6 +177,7 @@ func Default(env Env) Config {
 		IngressHTTP:     "0.0.0.0:80",
 		IngressHTTPS:    "0.0.0.0:443",
 		IngressACME:     LetsEncrypt,
+		IngressLog:      "short",
 		IngressTimeout:  Duration(10 * time.Minute),
 		LogFormat:       "text",
 		LogLevel:        "info",

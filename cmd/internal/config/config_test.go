@@ -264,7 +264,7 @@ func TestEncodeLoads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range []*[]string{&got.Listen, &got.Bootstrap, &got.Accept, &got.AllowEgress, &got.BackupNetworks, &got.IngressDomain, &got.IngressAddress, &got.Operator} {
+	for _, p := range []*[]string{&got.Listen, &got.Bootstrap, &got.Accept, &got.AllowEgress, &got.BackupNetworks, &got.IngressDomain, &got.IngressAddress, &got.IngressTrustedProxy, &got.Operator} {
 		if len(*p) == 0 {
 			*p = nil
 		}

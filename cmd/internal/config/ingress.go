@@ -73,6 +73,7 @@ func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 			bad("ingress-address", "%q is not an IP address such as 203.0.113.7", a)
 		}
 	}
+	c.validateVisitors(bad)
 	if s := c.IngressTimeout.Seconds(); s != 0 && (s < 1 || s > 24*3600) {
 		bad("ingress-timeout", "%s is not between 1s and 24h", c.IngressTimeout)
 	}
