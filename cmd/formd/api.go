@@ -9,6 +9,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/formd/internal/sitegate"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/docs"
@@ -38,13 +39,14 @@ func (d *formd) openAPI() error {
 	d.metrics.MustRegister(newBackupCollector(d.backups.Statuses))
 	metrics, operatorMetrics := d.metricsHandlers()
 	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now, d.shutDown, d.published}
+	d.openAccessLog()
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state, StateUsage: d.state.Usage, MemberStatements: d.state.MemberStatements, Leave: d.leaveNetwork, SecretSalts: d.secrets.Salts,
 		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Keys: d.keys,
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
-		FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
+		AccessLog: d.accessLog, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
 		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record,
 		OnRefusal: func(ctx context.Context, err error) {
 			if p, reason := callingPeer(ctx), refusalReason(err); p != "" && reason != "" {
@@ -90,6 +92,7 @@ func (d *formd) openAPI() error {
 	d.node.Handle(api.ProtoVolumes, streams.handleVolumes)
 	d.node.Handle(api.ProtoBackups, d.backups.folderHandler(streams))
 	d.public = &publicPorts{vms: d.vms, view: d.state.View, refusals: d.accept.refusals, streams: streams, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}
+	d.public.gate = sitegate.New(d.passwordRuleOf, d.log.With("part", "passwords"))
 	d.node.Handle(api.ProtoPublic, d.public.handleStream)
 	d.streams.Handle(protoMesh, d.mesh.streamHandler(func(p peer.ID) bool { return d.admission.mayStay(d.state.View(), p) }, refused.recordRefusal))
 	return nil

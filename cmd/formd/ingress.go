@@ -61,6 +61,9 @@ func (d *formd) openIngress() (err error) {
 	c.Own = func(w http.ResponseWriter, r *http.Request, host string) bool {
 		return d.published.serveOwn(w, r, host) || s.chains.serve(w, r, host)
 	}
+	if err := d.configureVisitors(&c); err != nil {
+		return err
+	}
 	c.Limits.Answer = time.Duration(d.cfg.IngressTimeout)
 	if c.HTTP, err = s.listen(d.cfg.IngressHTTP); err != nil {
 		return listenProblem("--ingress-http", d.cfg.IngressHTTP, err)

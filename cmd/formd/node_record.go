@@ -7,10 +7,12 @@ import (
 	"runtime"
 	"strings"
 
+	"github.com/formthefog/formation/cmd/internal/accesslog"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/routes"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -29,6 +31,10 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	}
 	maps.Copy(n.Labels, routes.IngressLabels(d.cfg)) // no conflict: these have the reserved prefix
 	n.Labels[api.StrangerLimitsLabel] = d.strangerLimits.Label()
+	n.Labels[sitepass.Label] = sitepass.Checked
+	if form := d.cfg.AccessLogForm(); form != "" {
+		n.Labels[accesslog.Label] = form
+	}
 	maps.Copy(n.Labels, d.keys.tee.Labels())
 	n.Labels[plan.HostsLabel], n.Labels[place.ArchLabel] = plan.HostsNamed, nodeArch(d.cfg, runtime.GOARCH)
 	if n.Total, err = resourceOffer(d.cfg); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/formd/internal/sitegate"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/refusals"
 	"github.com/formthefog/formation/cmd/internal/routes"
@@ -43,6 +44,7 @@ type publicPorts struct {
 	refusals *refusals.List
 	streams  *guestStreams
 	slots    *fair.Semaphore
+	gate     *sitegate.Gate
 }
 
 // dialPort connects to a guest's port only if its instance makes it public. Errors are Problems.
@@ -63,17 +65,27 @@ func (p *publicPorts) dialPort(ctx context.Context, r api.PublicRequest) (net.Co
 	if !slices.ContainsFunc(p.vms.List(), func(s fogvm.Status) bool { return s.ID == id }) {
 		return nil, api.Problemf(api.ExitNotFound, "replica %d of %s does not run on this node", r.Slot, spec.Name)
 	}
-	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
-	defer cancel()
-	dial := p.vms.Dial
-	if r.Proto == "udp" {
-		dial = p.vms.DialUDP
-	}
-	c, err := dial(ctx, id, r.Port)
+	c, err := p.connect(ctx, id, r)
 	if err != nil {
 		return nil, api.Problemf(api.ExitUnreachable, "port %d/%s: %v", r.Port, r.Proto, err)
 	}
 	return c, nil
+}
+
+// connect leads every TCP connection through the gate, which asks for a site's password.
+func (p *publicPorts) connect(ctx context.Context, vm string, r api.PublicRequest) (net.Conn, error) {
+	dial := func(ctx context.Context) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, headerTimeout)
+		defer cancel()
+		if r.Proto == "udp" {
+			return p.vms.DialUDP(ctx, vm, r.Port)
+		}
+		return p.vms.Dial(ctx, vm, r.Port)
+	}
+	if r.Proto == "udp" {
+		return dial(ctx)
+	}
+	return p.gate.Connect(ctx, r.Instance, r.Port, dial)
 }
 
 // handleStream serves api.ProtoPublic to nodes of the network.

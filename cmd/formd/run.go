@@ -22,6 +22,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/formd/internal/nodekeys"
 	"github.com/formthefog/formation/cmd/formd/internal/published"
+	"github.com/formthefog/formation/cmd/internal/accesslog"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
@@ -127,6 +128,7 @@ type formd struct {
 	node       *p2p.Node
 	mesh       *mesh
 	flows      *flowlog.Log
+	accessLog  *accesslog.Log // may be nil
 	vms        *fogvm.Manager
 	keys       *nodeKeys
 	streams    checkedStreams
@@ -462,6 +464,10 @@ func (d *formd) serve(ctx context.Context) error {
 	below.Go(func() error { return wrapPartError("VMs", d.vms.Run(baseCtx)) })
 	below.Go(func() error { return wrapPartError("key keepers", d.keys.runKeepers(baseCtx)) })
 	below.Go(func() error { return wrapPartError("keys", d.keys.relay.Run(baseCtx)) })
+	below.Go(func() error { return wrapPartError("passwords", d.runSiteGate(baseCtx)) })
+	if d.accessLog != nil {
+		below.Go(func() error { d.accessLog.Run(baseCtx); return nil })
+	}
 	below.Go(func() error { return wrapPartError("usage", d.usage.Run(baseCtx)) })
 	below.Go(func() error { return wrapPartError("copies", d.copies.Run(baseCtx)) })
 	below.Go(func() error {

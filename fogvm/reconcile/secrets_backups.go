@@ -22,8 +22,11 @@ func mayReceive(view *crdt.View, node stmt.Key, secret string) bool {
 }
 
 // BackupsSecret returns the current value of an instance's crdt.BackupsSecret, or nil if this node lacks it.
-func (v *SecretStore) BackupsSecret(id string) []byte {
-	if f, ok := v.currentValue(id, crdt.BackupsSecret); ok {
+func (v *SecretStore) BackupsSecret(id string) []byte { return v.CurrentValue(id, crdt.BackupsSecret) }
+
+// CurrentValue returns the value that the owner has signed last for a secret, or nil if this node lacks it.
+func (v *SecretStore) CurrentValue(id, name string) []byte {
+	if f, ok := v.currentValue(id, name); ok {
 		return f.Value()
 	}
 	return nil
