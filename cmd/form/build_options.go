@@ -69,6 +69,9 @@ var dockerSecret = regexp.MustCompile(`^((type|src|source|env)=.*,)?id=`)
 // checkSecretFlags refuses a --secret of form ship that is meant for the build, or that would read
 // standard input when the image arrives there.
 func checkSecretFlags(arg string, o secretFlags) error {
+	if arg == "-" && o.sitePassword == "-" {
+		return usererr.Errorf(api.ExitUsage, "standard input cannot carry both the image and the password").Hint("read it from a file: --site-password password.txt")
+	}
 	for _, flag := range slices.Concat(o.files, o.vars) {
 		_, file, named := strings.Cut(flag, "=")
 		if arg == "-" && (!named || file == "-") {

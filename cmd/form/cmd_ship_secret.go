@@ -16,11 +16,15 @@ import (
 
 // secretFlags are the secrets that a ship sets: NAME=FILE, or NAME with the value on standard
 // input.
-type secretFlags struct{ files, vars, envFiles []string }
+type secretFlags struct {
+	files, vars, envFiles []string
+	sitePassword          string // a file
+}
 
 func (o *secretFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&o.files, "secret", nil, "set a secret before the instance starts: NAME=FILE, or NAME to read standard input (repeatable)")
 	f.StringArrayVar(&o.vars, "secret-env", nil, "like --secret, and also pass it to the entrypoint as an environment variable (repeatable)")
+	f.StringVar(&o.sitePassword, "site-password", "", "`file` with a password that the visitors of the site need from its first start, or - for standard input; see form site password set")
 	f.StringArrayVar(&o.envFiles, "env-file", nil, "file of NAME=VALUE lines, each set as by --secret-env; quotes around a value and # comments are removed (repeatable)")
 }
 
@@ -29,6 +33,9 @@ func (a *app) readSecrets(o secretFlags) ([]client.Secret, error) {
 	var out []client.Secret
 	var files []string
 	stdin := ""
+	if o.sitePassword == "-" {
+		stdin = "--site-password"
+	}
 	for n, arg := range slices.Concat(o.files, o.vars) {
 		name, file, named := strings.Cut(arg, "=")
 		c := client.Secret{Name: name, Env: n >= len(o.files)}
@@ -63,6 +70,10 @@ func (a *app) readSecrets(o secretFlags) ([]client.Secret, error) {
 		if err != nil {
 			return nil, err
 		}
+	}
+	if o.sitePassword != "" {
+		secret, err := a.readSitePasswordSecret(o.sitePassword)
+		return append(append(out, fromFiles...), secret), err
 	}
 	return append(out, fromFiles...), nil
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,7 +111,7 @@ var VariableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 // SetSecret sets a secret, and returns the number of nodes that can read it. env says whether the
 // entrypoint also gets it as a variable; nil keeps that setting.
 func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, value []byte, env *bool) (nodes int, err error) {
-	if err := RefuseFurtherService(i, "its secrets"); err != nil {
+	if err := cmp.Or(RefuseFurtherService(i, "its secrets"), refusePasswordSecret(i, name)); err != nil {
 		return 0, err
 	}
 	p, err := c.newSecretWriter(ctx, i)
@@ -148,7 +149,7 @@ func (c *Client) RemoveSecret(ctx context.Context, i api.Instance, name string) 
 	if !isGuestSecret(name) {
 		return usererr.Errorf(api.ExitUsage, "the secret %s has the schedule of backups", name).Hint("to end the schedule: form manage backups off %s", i.Name)
 	}
-	if err := RefuseFurtherService(i, "its secrets"); err != nil {
+	if err := cmp.Or(RefuseFurtherService(i, "its secrets"), refusePasswordSecret(i, name)); err != nil {
 		return err
 	}
 	p, err := c.newSecretWriter(ctx, i)

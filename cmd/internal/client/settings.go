@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/keystore"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
@@ -78,6 +79,9 @@ func (w Settings) check(name string) error {
 	}
 	if slices.Contains(w.Labels.Drop, plan.HostsLabel) {
 		return usererr.Errorf(api.ExitUsage, "--label: %s belongs to the instance's hosts", plan.HostsLabel).Hint("to let any node run it: --on any")
+	}
+	if slices.Contains(w.Labels.Drop, sitepass.Label) {
+		return usererr.Errorf(api.ExitUsage, "--label: %s belongs to the password of the site", sitepass.Label).Hint("to open the site: form site password rm %s", cmp.Or(name, "INSTANCE"))
 	}
 	if w.Region != nil && len(*w.Region) > maxRegion {
 		return usererr.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(*w.Region), maxRegion)

@@ -272,6 +272,10 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if disk.mixesFiles {
 		warnMixed(ctx, name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")
 	}
+	hasPassword, err := c.planSitePassword(ctx, p, au, name, now, granted != nil)
+	if err != nil {
+		return err
+	}
 	restart, err := c.planSecrets(ctx, p, au)
 	if err = cmp.Or(err, p.refuseHiddenVariables(name)); err != nil {
 		return err
@@ -300,6 +304,9 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		if restart {
 			s.Restart++
 		}
+		if hasPassword {
+			requirePasswordLabel(s)
+		}
 		if !p.IsNew() && len(r.Secrets) > 0 {
 			updateHold(s, p.had, withAllVariables(r.Secrets, r.AllVariables))
 		}
@@ -311,6 +318,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	release(&next)
 	next.Owner, next.Grant = au.Owner(), granted
 	grant.SetLabels(&next)
+	warnProtectedPorts(ctx, p, &next)
 	copies, err := c.planCopies(ctx, s, p, next, now)
 	if err != nil {
 		return err

@@ -24,6 +24,8 @@ type Secret struct {
 	Env   bool // also pass it to the entrypoint as a variable
 	// Remove deletes the instance's secret of this name, if its Env setting is the same.
 	Remove bool
+
+	password string // set by SitePasswordSecret
 }
 
 // CountSecrets counts the secrets that list sets, not those that it removes.
