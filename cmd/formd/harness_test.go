@@ -468,3 +468,10 @@ func (p *proc) waitForNodes(limit time.Duration, n int) {
 		return nil
 	})
 }
+
+// newSeed returns random bytes for an invite key.
+func newSeed() []byte {
+	seed := make([]byte, ed25519.SeedSize)
+	rand.Read(seed) // never fails (crypto/rand)
+	return seed
+}

@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"crypto/ed25519"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -21,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/rootkey"
 	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/whole"
@@ -37,7 +37,7 @@ type identity struct {
 	bootstrapFlags []string           // --bootstrap
 	warnings       []string           // for formd.warnAtStart
 	keys           keyFiles
-	createdInvites *inviteLog // nil disables the record of created invites
+	createdInvites *rootkey.InviteLog // nil disables the record of created invites
 
 	networkFile
 }
@@ -67,8 +67,7 @@ func (i *identity) hasJoined() bool {
 	return len(i.Invite) > 0 || i.RootKey == nil && !i.isOpenNetwork()
 }
 
-// privateName is the name of every unnamed network. Their root keys distinguish them.
-const privateName = "private"
+const privateName = rootkey.NetworkName
 
 // lockData creates the data directory and locks it for this process.
 func lockData(dir string) (*os.File, error) {
@@ -89,7 +88,7 @@ func lockData(dir string) (*os.File, error) {
 
 // loadIdentity reads the identity from the data directory, or creates it from the configuration.
 func loadIdentity(c config.Config, now time.Time) (*identity, error) {
-	id := &identity{bootstrapFlags: c.Bootstrap, createdInvites: &inviteLog{path: filepath.Join(c.Data, "invites.json")}}
+	id := &identity{bootstrapFlags: c.Bootstrap, createdInvites: &rootkey.InviteLog{Path: filepath.Join(c.Data, "invites.json")}}
 	var err error
 	if id.keys.password, err = findPassword(c.PasswordFile); err != nil {
 		return nil, err
@@ -187,7 +186,7 @@ func (i *identity) joinWithTicket(c config.Config, t stmt.Ticket, now time.Time)
 	if i.Admission, err = t.Join(i.nodeKey(), stmt.RoleNode, now); err != nil {
 		return joinProblem(c, err, i.hasPublicTicket())
 	}
-	i.Awaits = true
+	i.Awaits = len(t.Bootstrap)+len(c.Bootstrap) > 0 // a network's first node has nobody to wait for
 	return nil
 }
 
@@ -210,8 +209,8 @@ func (i *identity) resumeNetwork(c config.Config, now time.Time) error {
 	other := func(asked string) error {
 		hint := "a node belongs to one network: use another --data for another network"
 		if !i.isOpenNetwork() && i.inviteKey().IsZero() {
-			hint = "this node created its own network, because it first started without a ticket; if nothing runs in that network yet, remove " +
-				c.Data + " (with its root key and any VM disks) and start again; otherwise use another --data"
+			hint = "this node created its own network, because it first started without a ticket; a ticket replaces that network " +
+				"only if it has no instance, no disk and no other node; to keep both networks, use another --data"
 		}
 		return api.Problemf(api.ExitUsage, "%s belongs to network %q (%s), not to %s", c.Data, i.Name, i.networkID().Short(), asked).WithHint(hint)
 	}
@@ -352,13 +351,6 @@ func damagedFileProblem(path, why string) error {
 		hint += "; or move it away, and start with a ticket of the same network: formd run --join TICKET"
 	}
 	return api.Problemf(api.ExitFailed, "%s is damaged: %s", path, why).WithHint(hint)
-}
-
-// newSeed returns random bytes for an invite key.
-func newSeed() []byte {
-	seed := make([]byte, ed25519.SeedSize)
-	rand.Read(seed) // never fails (crypto/rand)
-	return seed
 }
 
 func isLoopback(addr string) bool {

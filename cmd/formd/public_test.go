@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/rootkey"
 	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -150,7 +151,7 @@ func TestANewcomerLearnsWhyItCannotJoin(t *testing.T) {
 	if checks, err := founder.local.Doctor(ctx); err != nil || !strings.Contains(fmt.Sprint(checks), "it is used up") {
 		t.Errorf("the founder's doctor says %v, %v", checks, err)
 	}
-	body, _ := inviteBody(parseTicket(t, first).Invite)
+	body, _ := rootkey.BodyOf(parseTicket(t, first).Invite)
 	if _, err := founder.local.RevokeInvite(ctx, body.Invite, true); err != nil {
 		t.Fatal(err)
 	}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/rootkey"
 	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -22,14 +22,8 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// Defaults and limits of a public ticket.
-const (
-	publicInviteTTL     = 30 * 24 * time.Hour
-	defaultPublicLimit  = 1000
-	maxPublicLimit      = 16384
-	maxBudget           = 64 << 20
-	publicTicketWarning = 3 * 24 * time.Hour // before it expires
-)
+// publicTicketWarning is how long before the ticket expires doctor warns.
+const publicTicketWarning = 3 * 24 * time.Hour
 
 // publishedTicket is the latest public ticket that this node made. An ingress serves it.
 type publishedTicket struct {
@@ -77,27 +71,11 @@ func (p *publishedTicket) serveOwn(w http.ResponseWriter, r *http.Request, host 
 
 // invitePublic makes the network public, and returns a new ticket to publish.
 func (o *operator) invitePublic(ctx context.Context, r api.InviteRequest, body stmt.InviteBody) (api.Invite, error) {
-	if err := o.requireRootKey("make a public ticket"); err != nil {
-		return api.Invite{}, err
+	older := ""
+	if v := o.state.View(); len(nodesWithoutBudgets(v)) > 0 {
+		older = summariseKeys(nodesWithoutBudgets(v), v.ShowNode)
 	}
-	v := o.state.View()
-	body.Public, body.Budget, body.Limit = true, cmp.Or(r.Budget, crdt.DefaultBudget), uint32(cmp.Or(r.Limit, defaultPublicLimit))
-	switch older := nodesWithoutBudgets(v); {
-	case r.Limit < 0 || r.Limit > maxPublicLimit:
-		return api.Invite{}, api.Problemf(api.ExitUsage, "a public ticket admits from 1 to %d members", maxPublicLimit)
-	case len(r.Operators) > 0 || slices.Contains(body.Roles, stmt.RoleOperator):
-		return api.Invite{}, api.Problemf(api.ExitUsage, "a public ticket neither names nor admits operators").WithHint("omit --operator and --role operator")
-	case v.AnyOwner():
-		return api.Invite{}, api.Problemf(api.ExitNotAllowed, "this node has accept = any, which admits owners without a ticket and without a budget").
-			WithHint(`admit the present owners with form member add KEY, set accept = ["public"], and restart formd`)
-	case len(older) > 0 && !v.Public(): // afterwards doctor warns, and a renewal must not fail
-		return api.Invite{}, api.Problemf(api.ExitFailed, "these nodes run an older formd, which cannot limit what public members store: %s", summariseKeys(older, v.ShowNode)).
-			WithHint("upgrade them, or remove them with form node forget")
-	}
-	if err := checkBudget(body.Budget); err != nil {
-		return api.Invite{}, err
-	}
-	if err := o.state.MakePublic(ctx); err != nil {
+	if err := o.rootRules().MakePublic(ctx, r, older); err != nil {
 		return api.Invite{}, err
 	}
 	inv, err := o.id.signInvite(o.addrs(), body)
@@ -108,40 +86,9 @@ func (o *operator) invitePublic(ctx context.Context, r api.InviteRequest, body s
 	return inv, o.published.replace(inv.Ticket)
 }
 
-func checkBudget(bytes uint64) error {
-	if bytes < crdt.MinBudget || bytes > maxBudget {
-		return api.Problemf(api.ExitUsage, "a budget of state is between %s and %s", phrase.Bytes(crdt.MinBudget), phrase.Bytes(maxBudget))
-	}
-	return nil
-}
-
-// setBudget gives a member another budget with the root key, or none with 0.
-func (o *operator) setBudget(ctx context.Context, key stmt.Key, r api.AdmitRequest) error {
-	if err := o.requireRootKey("change a budget"); err != nil {
-		return err
-	}
-	if r.Role != "" || r.Quota != (api.Quota{}) || key == o.id.Root || key == o.id.nodeKey() || !o.state.View().Public() {
-		return api.Problemf(api.ExitUsage, "a request with a budget has no role or quota, and is about a member of a public network other than the root key and its node")
-	}
-	if *r.Budget != 0 {
-		if err := checkBudget(*r.Budget); err != nil {
-			return err
-		}
-	}
-	err := o.state.SetBudget(ctx, key, *r.Budget)
-	if over, ok := errors.AsType[*crdt.BudgetError](err); ok {
-		return api.Problemf(api.ExitUsage, "%s already has %s of state, and nodes would drop what does not fit", key, phrase.Bytes(over.Needed)).
-			WithHint("choose a larger budget, or remove the member: form member rm " + key.String())
-	}
-	if errors.Is(err, crdt.ErrNotMember) {
-		return api.Problemf(api.ExitNotFound, "%s is not a member of this network", key).WithHint("to list the members: form member ls")
-	}
-	return err
-}
-
 // raiseBudgetHint tells how a member with this budget gets twice as much.
 func raiseBudgetHint(member stmt.Key, budget uint64) string {
-	return fmt.Sprintf("the holder of the root key can raise the budget: form member quota %s --max-state %dK", member, min(2*budget, maxBudget)>>10)
+	return fmt.Sprintf("the holder of the root key can raise the budget: form member quota %s --max-state %dK", member, min(2*budget, rootkey.MaxBudget)>>10)
 }
 
 func budgetProblem(e *crdt.BudgetError) error {
@@ -189,7 +136,7 @@ func (h *hostInfo) publicChecks() (out []api.Check) {
 func publicTicketCheck(ticket string, invites []crdt.InviteState, now time.Time) api.Check {
 	c := api.Check{Name: "public ticket", State: "warn", Fix: "make a new one, and publish it in place of the old one: form net invite --public"}
 	t, err := stmt.ParseTicket(ticket)
-	body, berr := inviteBody(t.Invite)
+	body, berr := rootkey.BodyOf(t.Invite)
 	if err != nil || berr != nil {
 		c.Detail = "the file public-ticket in the data folder is damaged"
 		return c

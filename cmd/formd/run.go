@@ -191,6 +191,9 @@ func (d *formd) openData() (err error) {
 	if d.lock, err = lockData(d.cfg.Data); err != nil {
 		return err
 	}
+	if err := d.setFormerNodeAside(); err != nil {
+		return err
+	}
 	if d.run, err = reconcile.HostRunID(d.cfg.Data); err != nil {
 		return err
 	}

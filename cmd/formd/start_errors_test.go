@@ -34,7 +34,7 @@ func ticketOfNewNetwork(t *testing.T, role stmt.Role, ttl time.Duration) string 
 	return id.buildTicket(nil).String()
 }
 
-// Only a node that created its own network is advised to remove its data, and formd removes nothing.
+// Only a node that created its own network is told when a ticket replaces that network.
 func TestTicketOfAnotherNetwork(t *testing.T) {
 	for _, first := range []config.Config{{}, {Network: "fog"}, {Join: ticketOfNewNetwork(t, stmt.RoleNode, time.Hour)}} {
 		first.Data = t.TempDir()
@@ -44,7 +44,7 @@ func TestTicketOfAnotherNetwork(t *testing.T) {
 		}
 		_, err = loadIdentity(config.Config{Data: first.Data, Join: ticketOfNewNetwork(t, stmt.RoleNode, time.Hour)}, time.Now())
 		hint := hintFor(err)
-		if api.ExitCode(err) != api.ExitUsage || !strings.Contains(hint, "another --data") || strings.Contains(hint, "remove "+first.Data) != before.Fresh {
+		if api.ExitCode(err) != api.ExitUsage || !strings.Contains(hint, "another --data") || strings.Contains(hint, "a ticket replaces that network") != before.Fresh {
 			t.Errorf("the node created its own network = %t: %v; hint: %s", before.Fresh, err, hint)
 		}
 		if after, err := loadIdentity(first, time.Now()); err != nil || after.networkID() != before.networkID() {
