@@ -54,6 +54,8 @@ type Config struct {
 	Logger *slog.Logger // may be nil
 	// ConfidentialDir remembers the caller's confidential instances; see grant.Memory. It may be "".
 	ConfidentialDir string
+	// InvitesDir remembers the invites that the caller signs as a network's founder. It may be "".
+	InvitesDir string
 
 	// For [Client.Packer]:
 	CacheDir   string   // "" means a folder beside the store

@@ -60,7 +60,7 @@ func (c *Client) PreviousQuota(ctx context.Context, key stmt.Key) (q api.Quota, 
 	if slices.ContainsFunc(list[at].Roles, isOwner) {
 		return list[at].Quota, false, nil
 	}
-	invites, err := c.API().Invites(ctx)
+	invites, err := c.Invites(ctx)
 	if err != nil {
 		return q, false, err
 	}
@@ -101,7 +101,7 @@ func ExceededLimits(uses, most api.Quota) (over []string) {
 // NoteTickets names the removed member's tickets that are still valid. Anyone who has such a ticket
 // can join again with a new key.
 func (c *Client) NoteTickets(ctx context.Context, m api.Member) error {
-	list, err := c.API().Invites(ctx)
+	list, err := c.Invites(ctx)
 	if err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (c *Client) NoteTickets(ctx context.Context, m api.Member) error {
 // FindInvite resolves name, which is a ticket, an invite's key or the end of that key. The node
 // need not know a ticket or a whole key.
 func (c *Client) FindInvite(ctx context.Context, name string) (api.InviteInfo, error) {
-	list, err := c.API().Invites(ctx)
+	list, err := c.Invites(ctx)
 	if err != nil {
 		return api.InviteInfo{}, err
 	}

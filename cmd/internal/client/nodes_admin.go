@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/rootkey"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -63,9 +64,13 @@ func (c *Client) PlanForget(ctx context.Context, r ForgetRequest) (p ForgetPlan,
 	return p, err
 }
 
-// Forget removes a node permanently: with the root key of the connected node, or else as the node's
-// operator.
+// Forget removes a node permanently: with the root key, or else as the node's operator.
 func (c *Client) Forget(ctx context.Context, p ForgetPlan) (api.Forgotten, error) {
+	if f, err := c.AsFounder(ctx); err != nil {
+		return api.Forgotten{}, err
+	} else if f != nil {
+		return api.Forgotten{Node: p.Node.Key}, f.change(ctx, p.Node.Key, func(r rootkey.Rules) error { return r.Forget(ctx, p.Node.Key, p.dropBases) })
+	}
 	done, err := c.API().Forget(ctx, p.Node.Key, api.ForgetRequest{DropBases: p.dropBases})
 	if api.ExitCode(err) == api.ExitNotAllowed && len(p.Node.Operators) > 0 {
 		return c.forgetAsOperator(ctx, p.Node, p.bases)
@@ -95,8 +100,7 @@ func (c *Client) forgetAsOperator(ctx context.Context, n api.Node, bases []stmt.
 	if err != nil {
 		return api.Forgotten{}, err
 	}
-	_, err = c.API().Submit(ctx, [][]byte{raw})
-	return api.Forgotten{Node: n.Key}, err
+	return api.Forgotten{Node: n.Key}, c.submitAbout(ctx, n.Key, [][]byte{raw})
 }
 
 // basesToKeep returns the base names that stay published when a node is forgotten, at most
@@ -143,10 +147,14 @@ func (c *Client) basesToKeep(ctx context.Context, node stmt.Key, drop bool) ([]s
 	return out, nil
 }
 
-// AssignOperator makes the root key of the connected node assign a node's operator. The zero key
-// removes the assignment.
+// AssignOperator makes the root key assign a node's operator. The zero key removes the assignment.
 func (c *Client) AssignOperator(ctx context.Context, n api.Node, operator stmt.Key) error {
-	err := c.API().NameOperator(ctx, n.Key, operator)
+	f, err := c.AsFounder(ctx)
+	if f != nil {
+		err = f.change(ctx, n.Key, func(r rootkey.Rules) error { return r.NameOperator(ctx, n.Key, operator) })
+	} else if err == nil {
+		err = c.API().NameOperator(ctx, n.Key, operator)
+	}
 	if err == nil {
 		warnUnconfirmedOperator(ctx, n, operator)
 	}

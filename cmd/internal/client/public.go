@@ -21,7 +21,7 @@ var PublicQuota = api.Quota{Instances: 4, Replicas: 8, CPUs: 16, Memory: 16 << 3
 // InvitePublic makes a ticket to publish, and warns of what newcomers would lack.
 func (c *Client) InvitePublic(ctx context.Context, r api.InviteRequest) (api.Invite, error) {
 	r.Public = true
-	inv, err := c.API().Invite(ctx, r)
+	inv, err := c.Invite(ctx, r)
 	if err != nil {
 		return inv, err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/internal/rootkey"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -45,8 +46,15 @@ func (a *admission) Hello(to peer.ID) ([]byte, error) {
 
 func (a *admission) signMembership(now time.Time) ([]byte, error) {
 	key := stmt.KeyOf(a.key)
-	if a.ticket == nil || len(a.ticket.InviteSeed) == 0 || !a.owner.IsZero() && a.owner != key {
+	if a.ticket == nil || !a.owner.IsZero() && a.owner != key {
 		return nil, nil // only the owner is a member, not its devices
+	}
+	root, err := rootkey.OfFounder(a.key, a.ticket.Root)
+	if root != nil { // the founder needs no invite
+		return stmt.SignMember(root, a.net, stmt.MemberBody{Key: key, Role: stmt.RoleOwner}, nil, 0, 0)
+	}
+	if err != nil || len(a.ticket.InviteSeed) == 0 {
+		return nil, err
 	}
 	raw, err := a.ticket.Join(key, stmt.RoleOwner, now)
 	if errors.Is(err, stmt.ErrExpired) {

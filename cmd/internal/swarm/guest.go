@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -153,7 +154,11 @@ func (c *Conn) addrsOf(ctx context.Context, node stmt.Key) ([]string, error) {
 	for _, n := range nodes {
 		c.addrs[n.Key] = n.Addrs
 	}
-	if len(c.addrs[node]) == 0 {
+	// A node behind NAT may not know the address at which this machine reaches it.
+	known = slices.DeleteFunc(slices.Clone(c.cfg.Peers), func(addr string) bool {
+		return !strings.HasSuffix(addr, "/p2p/"+node.String()) || slices.Contains(c.addrs[node], addr)
+	})
+	if c.addrs[node] = append(known, c.addrs[node]...); len(c.addrs[node]) == 0 {
 		return nil, api.Problemf(api.ExitUnreachable, "the swarm knows no address of node %s", node)
 	}
 	return c.addrs[node], nil
