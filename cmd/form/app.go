@@ -195,6 +195,15 @@ func (a *app) dial(ctx context.Context) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	c, err := a.dialRoute(ctx, route)
+	if err == nil {
+		a.client, a.nodeNames = c, func(k stmt.Key) string { return c.NodeName(ctx, k) }
+	}
+	return c, err
+}
+
+// dialRoute returns a client that the caller must close.
+func (a *app) dialRoute(ctx context.Context, route swarm.Route) (*client.Client, error) {
 	actsFor, err := a.ownerFromEnv()
 	if err != nil {
 		return nil, err
@@ -207,15 +216,11 @@ func (a *app) dial(ctx context.Context) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := client.Dial(ctx, client.Config{
+	return client.Dial(ctx, client.Config{
 		Route: route, Hosts: hosts, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
 		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(), ConfidentialDir: a.kitDir().Confidential(),
-		CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
+		InvitesDir: a.kitDir().Invites(), CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
 	})
-	if err == nil {
-		a.client, a.nodeNames = c, func(k stmt.Key) string { return c.NodeName(ctx, k) }
-	}
-	return c, err
 }
 
 func (a *app) withSwarm(ctx context.Context, f func(*client.Client) error) error {

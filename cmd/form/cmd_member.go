@@ -156,7 +156,10 @@ func newMemberAddCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "add KEY", Short: "admit an owner, or readmit a removed one",
 		Long: `Admits an owner with the root key, without a ticket. KEY is a peer ID, as form key show
-prints it. Run this command on a node that has the root key, through its local socket.
+prints it.
+
+This command needs the root key: use the kit that has founded the network, or the local socket
+of a node that has the key.
 
 A removed owner gets its instances back. Within seven days of the removal, it also gets their
 disks back, on the nodes that ran them. Without a --max flag, the owner keeps its limits:
@@ -205,8 +208,10 @@ owner's ticket. Replicas over a limit do not run; those that already run have pr
 --max-state changes the budget of state of an owner or a node in a public network. With 0, the
 member has no budget, and counts as invited.
 
-KEY is a peer ID or the end of one. Run this command on a node that has the root key, through
-its local socket.`,
+KEY is a peer ID or the end of one.
+
+This command needs the root key: use the kit that has founded the network, or the local socket
+of a node that has the key.`,
 		Example: `  form member quota 12D3Koo... --max-replicas 20 --max-memory 32G
   form member quota 12D3Koo... --max-replicas 0`,
 		Args: argsBetween(1, 1, "one KEY"),
@@ -236,7 +241,7 @@ its local socket.`,
 					}
 				}
 				if given("max-state") {
-					if _, err := c.API().AdmitMember(cmd.Context(), m.Key, newBudget); err != nil {
+					if _, err := c.AdmitMember(cmd.Context(), m.Key, newBudget); err != nil {
 						return err
 					}
 				}
@@ -251,7 +256,7 @@ its local socket.`,
 }
 
 func (a *app) admitMember(ctx context.Context, c *client.Client, key stmt.Key, r api.AdmitRequest) error {
-	m, err := c.API().AdmitMember(ctx, key, r)
+	m, err := c.AdmitMember(ctx, key, r)
 	if err != nil {
 		return err
 	}
@@ -268,8 +273,10 @@ instances back: with their disks within that time, and without them later.
 
 Removing a node is permanent, as with form node forget.
 
-KEY is a peer ID or the end of one. Run this command on a node that has the root key, through
-its local socket.`,
+KEY is a peer ID or the end of one.
+
+This command needs the root key: use the kit that has founded the network, or the local socket
+of a node that has the key.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runMemberRm(cmd.Context(), c, args[0], o) })
@@ -310,7 +317,7 @@ func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o 
 	if ok, err := a.confirm(ctx, title, "Remove", "Keep", o.yes); err != nil || !ok {
 		return err
 	}
-	done, err := c.API().RemoveMember(ctx, m.Key)
+	done, err := c.RemoveMember(ctx, m.Key)
 	if err != nil {
 		return err
 	}

@@ -23,12 +23,12 @@ import (
 func newNetInviteLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "list tickets, and how many members joined with each",
-		Long: `Lists the tickets that this node created, those that members joined with, and those that
+		Long: `Lists the tickets that this node or this kit created, those that members joined with, and those that
 were revoked. Each ticket is identified by the key of its invite.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				list, err := c.API().Invites(cmd.Context())
+				list, err := c.Invites(cmd.Context())
 				if err != nil {
 					return err
 				}
@@ -56,8 +56,10 @@ func newNetInviteRmCommand(a *app) *cobra.Command {
 		Use: "rm TICKET", Aliases: []string{"remove", "revoke"}, Short: "revoke a ticket, so that nobody else can join with it",
 		Long: `Revokes a ticket. Members that joined with it stay, unless you add --members: then their nodes
 leave the network and their instances stop, as with form member rm. TICKET is the ticket
-itself, its key, or the end of the key. Run this command on a node that has the root key,
-through its local socket.
+itself, its key, or the end of the key.
+
+This command needs the root key: use the kit that has founded the network, or the local socket
+of a node that has the key.
 
 Nodes of the first version ignore a plain revocation, and admit newcomers until the ticket
 expires. They do obey a revocation with --members.`,
@@ -89,7 +91,7 @@ func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, me
 			return err
 		}
 	}
-	done, err := c.API().RevokeInvite(ctx, inv.Invite, members)
+	done, err := c.RevokeInvite(ctx, inv.Invite, members)
 	if err != nil {
 		return err
 	}
@@ -119,11 +121,12 @@ func newNetInviteCommand(a *app) *cobra.Command {
 	var o inviteOptions
 	c := &cobra.Command{
 		Use: "invite", Short: "print a ticket that lets others join",
-		Long: `Asks the local formd for a ticket: the network's ID, addresses of nodes, and an invite that
+		Long: `Prints a ticket: the network's ID, addresses of nodes, and an invite that
 expires after --ttl. Until then anyone who has the ticket can join, so treat it like a
 password.
 
-A node that has the root key creates a new invite. A node that joined with an invite can pass
+The kit that has founded the network with form node add signs a new invite itself. Other kits ask
+the local formd. A node that has the root key creates a new invite. A node that joined with an invite can pass
 that invite on until it expires, but refuses a request for a more restricted one. The ticket
 of an open network has no invite.
 
@@ -195,7 +198,7 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	if o.public {
 		return a.runPublicInvite(ctx, c, r)
 	}
-	inv, err := c.API().Invite(ctx, r)
+	inv, err := c.Invite(ctx, r)
 	if err != nil {
 		return err
 	}

@@ -24,8 +24,8 @@ it. To join again, the machine needs a new key (an empty --data folder) and a ti
 You need not forget a node just because it is dead: its replicas run elsewhere, and after a
 week the other nodes stop counting it. Only a replica that needs its data waits for longer.
 
-NODE is a name, a peer ID or the end of one. Run this command on a node that has the root key,
-through its local socket. It also works from anywhere with the key of the node's operator,
+NODE is a name, a peer ID or the end of one. Use the kit that has founded the network, or the
+local socket of a node that has the root key. The command also works from anywhere with the key of the node's operator,
 as named by formd run --operator or by the node's ticket.
 
 Base names that the node published stay valid, because other nodes have the files. If you no

@@ -26,8 +26,8 @@ mesh, and form net join lets this machine reach the node by address and name. On
 has no effect, so nobody can reach your devices just by naming you. --remove withdraws your
 confirmation permanently.
 
-With OWNER, the root key assigns the operator. Run this variant on a node that has the root key,
-through its local socket. Nodes with the same operator then become peers, instances that list
+With OWNER, the root key assigns the operator. Use the kit that has founded the network, or the
+local socket of a node that has that key. Nodes with the same operator then become peers, instances that list
 the operator may run on the node, and replicas spread across operators. Pass "none" as OWNER
 to remove the assignment.`,
 		Args: argsBetween(1, 2, "a NODE and at most one OWNER"),

@@ -31,6 +31,8 @@ var docsNotRun = map[string]string{
 	"form base build":                     "takes minutes; scripts/base.sh runs it before the tests",
 	"form manage backups set db --to s3:": "needs a bucket; the tests of formd use a real S3 server",
 	"form restore s3:":                    "needs a bucket",
+	"form node add":                       "needs a server; the tests in scripts/servers run it",
+	"form node rm":                        "needs a server",
 	"sudo apt install":                    "needs the package; make fresh installs it",
 	"sudo systemctl":                      "needs systemd as process 1",
 	"docker build":                        "needs Docker and a public registry; TestImages in scripts/package follows the Containerfiles",

@@ -73,7 +73,7 @@ type Release struct {
 // Fetch returns a file of the release, and downloads it if necessary. Errors carry hints and an exit code.
 func (r *Release) Fetch(ctx context.Context, item Item) (File, error) {
 	if path := r.findUnlisted(item); path != "" {
-		return hashFile(path)
+		return HashFile(path)
 	}
 	name, sum := findItem(r.Sums, item)
 	if sum != "" {
@@ -117,14 +117,15 @@ func (r *Release) fetchFrom(ctx context.Context, place string, item Item, name, 
 }
 
 func checkFile(path, sum string) (File, error) {
-	f, err := hashFile(path)
+	f, err := HashFile(path)
 	if err == nil && f.SHA256 != sum {
 		return File{}, errDamaged
 	}
 	return f, err
 }
 
-func hashFile(path string) (File, error) {
+// HashFile describes any file. The error is ErrMissing if it does not exist.
+func HashFile(path string) (File, error) {
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return File{}, ErrMissing

@@ -69,6 +69,12 @@ func (d Dir) Receipts() string { return filepath.Join(d.Config, "receipts") }
 // Confidential returns the folder that remembers the owner's confidential instances.
 func (d Dir) Confidential() string { return filepath.Join(d.Config, "confidential") }
 
+// Invites returns the folder that remembers the invites that the owner has signed as a founder.
+func (d Dir) Invites() string { return filepath.Join(d.Config, "invites") }
+
+// Servers returns the file that remembers how form node add has reached each node's server.
+func (d Dir) Servers() string { return filepath.Join(d.Config, "servers.json") }
+
 // PinnedTicket returns the path of the last ticket from the web server of a public network.
 func (d Dir) PinnedTicket(host string) string { return filepath.Join(d.Config, "networks", host) }
 

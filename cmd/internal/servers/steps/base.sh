@@ -1,0 +1,3 @@
+# Makes the node store the base $source for good: a CID that other nodes have, or an upload.
+case $source in *.car) source=$stage/$source ;; esac
+formd base keep "$source"

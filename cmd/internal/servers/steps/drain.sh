@@ -1,0 +1,2 @@
+# Starts or ends a drain; $verb is drain or undrain.
+local_form node "$verb"

@@ -1,0 +1,2 @@
+# Reports the settings.
+fact settings cat $settings

@@ -1,0 +1,2 @@
+# Reports whether an earlier run has uploaded the file $file.
+fact staged yes_if test -e "$stage/$file"

@@ -1,0 +1,2 @@
+# Reports the running node.
+fact self local_form node status
