@@ -55,6 +55,10 @@ qemu-utils|qemu-io|tests our NBD server with an independent client
 libnbd-bin|nbdcopy|tests our NBD server with an independent client
 "
 fi
+if [ "${1:-}" = test ] && [ -n "${FORMATION_ALL:-}" ]; then
+	needs+="systemd-container|systemd-nspawn|reboots a machine that has joined the mesh
+"
+fi
 if [ "${1:-}" = bench ]; then
 	needs+="restic|restic|the backups that ours are measured against
 passt|passt|the user-mode network that ours is measured against

@@ -62,6 +62,7 @@ func (a *app) runDoctor(ctx context.Context) error {
 		}
 		checks = append(checks, c)
 	}
+	checks = append(checks, a.checkMesh(ctx)...)
 	err = a.p.PrintResult(checks, func(w io.Writer) {
 		for _, c := range checks {
 			if c.State == checkOK && a.p.Quiet {

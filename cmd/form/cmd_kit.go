@@ -80,7 +80,7 @@ settings that you pass.`,
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "additional SSH public key, or file of keys, that may log in to every instance (repeatable)")
 	o.on.addFlag(f, "; the default for new instances")
 	f.BoolVar(&o.base, "base", false, "also get the default base: from the swarm, from the release of form, or else by a build of a few minutes")
-	f.BoolVar(&o.join, "join-formnet", false, "record that this machine should join the mesh, and print the command for it")
+	f.BoolVar(&o.join, "join-formnet", false, "join the mesh permanently, as form net join --permanent does, or else say what is missing")
 	return c
 }
 
@@ -128,6 +128,9 @@ func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) b
 	}
 	if err = a.writeKit(o, c); err == nil && o.on != nil {
 		err = a.pinKitHosts(ctx)
+	}
+	if err == nil && o.join {
+		err = a.joinForKit(ctx)
 	}
 	if err != nil || !o.base {
 		return err
@@ -244,8 +247,8 @@ func (a *app) askKit(ctx context.Context, o *kitOptions, haveKey bool) error {
 	words := huh.NewGroup(huh.NewText().Title("Its 12 or 24 words").Value(&o.entered)).
 		WithHideFunc(func() bool { return o.key != keyImport || o.wordFile != "" })
 	mesh := huh.NewGroup(huh.NewConfirm().Title("Join the mesh (formnet) permanently?").
-		Description("Adds a network interface through which every program on this machine reaches your instances. It needs root. form ssh, form proxy and form forward work without it.").
-		Value(&o.join))
+		Description("Adds a network interface through which every program on this machine reaches your instances. It returns after a reboot, and needs root. form ssh, form proxy and form forward work without it.").
+		Value(&o.join)).WithHideFunc(func() bool { return joinOptions{permanent: true}.checkMachine() != nil })
 	if err := a.runWizard(ctx, huh.NewForm(swarm, key, words, mesh)); err != nil {
 		return err
 	}
@@ -326,13 +329,6 @@ func (a *app) answerKit(o kitOptions, path string) error {
 		case !ends.IsZero():
 			a.p.Note("network %s admits your key at your first command, such as form ls; run one before the ticket expires at %s", v.Network, ends.UTC().Format(time.RFC3339))
 		}
-	}
-	if c.JoinFormnet {
-		line := "form net join --detach"
-		if os.Geteuid() != 0 {
-			line = "sudo " + line
-		}
-		a.p.Note("to join the mesh: %s", line)
 	}
 	if o.key == keyNone {
 		a.p.Note("no key was created; set FORM_KEY_FILE, or run form key new or form key import")

@@ -199,19 +199,26 @@ func (a *app) agentIdleTimeout() time.Duration {
 	return agent.IdleTimeout
 }
 
-func (l agentLaunch) agentConfig(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err error) {
+// deviceConfig returns the agent's configuration without its Swarm, and the settings for connections.
+func (l agentLaunch) deviceConfig(log *slog.Logger) (cfg agent.Config, conn swarm.Config, err error) {
 	if len(l.Seed) != ed25519.SeedSize {
-		return cfg, nil, usererr.Errorf(api.ExitUsage, "only form itself can start an agent")
+		return cfg, conn, usererr.Errorf(api.ExitUsage, "only form itself can start an agent")
 	}
 	key := ed25519.NewKeyFromSeed(l.Seed)
 	network, err := hex.DecodeString(l.Network)
 	if err != nil || len(network) != len(cfg.Network) {
-		return cfg, nil, usererr.Errorf(api.ExitUsage, "%q is not a network ID", l.Network)
+		return cfg, conn, usererr.Errorf(api.ExitUsage, "%q is not a network ID", l.Network)
 	}
 	cfg = agent.Config{
 		Identity: agent.Identity{Network: stmt.NetworkID(network), Settings: l.Settings, Owner: l.Owner, Device: stmt.KeyOf(key)}, Now: agent.Boottime, Log: log,
 	}
-	if cfg.Key, err = kit.MeshKey(key); err != nil {
+	cfg.Key, err = kit.MeshKey(key)
+	return cfg, swarm.Config{Key: func() (ed25519.PrivateKey, error) { return key, nil }, Owner: l.Owner, Logger: log}, err
+}
+
+func (l agentLaunch) agentConfig(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err error) {
+	cfg, c, err := l.deviceConfig(log)
+	if err != nil {
 		return cfg, nil, err
 	}
 	w := l.route()
@@ -223,7 +230,6 @@ func (l agentLaunch) agentConfig(log *slog.Logger) (cfg agent.Config, way *swarm
 		w.Ticket = &t
 	}
 	device := swarm.NewDevice(l.Owner, func(ctx context.Context) (*swarm.Conn, error) {
-		c := swarm.Config{Key: func() (ed25519.PrivateKey, error) { return key, nil }, Owner: l.Owner, Logger: log}
 		return w.Dial(ctx, c, func(format string, args ...any) { log.Info(fmt.Sprintf(format, args...)) })
 	})
 	cfg.Swarm = device

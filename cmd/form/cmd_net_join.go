@@ -1,84 +1,92 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
-	"syscall"
+	"runtime"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/kit"
+	"github.com/formthefog/formation/cmd/form/internal/entrynodes"
+	"github.com/formthefog/formation/cmd/form/internal/meshjoin"
+	"github.com/formthefog/formation/cmd/form/internal/meshservice"
 	"github.com/formthefog/formation/cmd/internal/agent"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// joinDir contains the sockets and state of form net join. Only root can read it.
-const joinDir = "/run/form"
-
 // maxInterfaceName is in bytes.
 const maxInterfaceName = 15
 
-type joinOptions struct {
-	name   string
-	detach bool
-	noDNS  bool
+// thisMachine is where form net join --permanent installs its services.
+var thisMachine meshservice.Machine
 
-	incoming bool
+type joinOptions struct {
+	meshjoin.Join // the flags set Interface, Incoming and NoDNS
+	detach        bool
+	permanent     bool
 }
 
 func newNetJoinCommand(a *app) *cobra.Command {
-	o := joinOptions{name: "form0"}
+	var o joinOptions
 	c := &cobra.Command{
 		Use: "join", Short: "give this machine an interface on the mesh",
 		Long: `Creates a network interface whose peers are your replicas. Every program on this machine can
 then reach them by address or by name (NAME.dev.formation.cloud). Replicas cannot open
-connections to this machine unless you add --incoming.
+connections to this machine unless you add --incoming. The command needs Linux.
 
-The command runs in the foreground, which suits a service manager, and undoes its changes when
-it exits. With --detach it runs in the background until form net leave.
+With --permanent, a systemd service brings the interface back after every reboot, and plain ssh
+gets the keys for your instances. With --detach the interface lasts until the next reboot.
+form net leave undoes both. Otherwise the command runs in the foreground, and undoes its
+changes when it exits.
 
-The interface needs root. Without root, the command registers this machine's device with your
-key, and prints a sudo command that does not need your key.`,
+The interface needs root, but run the command as yourself. It registers this machine's device
+with your key, and prints a sudo command that does not need your key. On a terminal,
+--permanent runs that command for you.`,
+		Example: `  form net join --permanent
+  ssh bigdog@hello-server.dev.formation.cloud`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := checkInterface(o.name); err != nil {
+			if err := checkInterface(o.Interface); err != nil && cmd.Flags().Changed("interface") {
 				return err
 			}
 			return a.runNetJoin(cmd.Context(), o)
 		},
 	}
 	o.addFlags(c)
-	c.Flags().BoolVar(&o.detach, "detach", false, "run in the background")
+	c.Flags().BoolVar(&o.detach, "detach", false, "run in the background until the next reboot")
+	c.Flags().BoolVar(&o.permanent, "permanent", false, "install a service, so that the interface returns after a reboot")
 	return c
 }
 
 func (o *joinOptions) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&o.name, "interface", o.name, "name of the interface")
-	c.Flags().BoolVar(&o.incoming, "incoming", false, "let your replicas, and the operators of their hosts, open connections to this machine")
-	c.Flags().BoolVar(&o.noDNS, "no-dns", false, "do not configure this machine's DNS resolver")
+	c.Flags().StringVar(&o.Interface, "interface", "", "name of the interface (default: form0, or the next free number)")
+	c.Flags().BoolVar(&o.Incoming, "incoming", false, "let your replicas, and the operators of their hosts, open connections to this machine")
+	c.Flags().BoolVar(&o.NoDNS, "no-dns", false, "do not configure this machine's DNS resolver or /etc/hosts")
 }
 
-func (o joinOptions) boolFlags() (flags []string) {
-	if o.incoming {
-		flags = append(flags, "--incoming")
+// args returns the arguments of form that join in the background as o describes.
+func (o joinOptions) args() []string {
+	mode := "--detach"
+	if o.permanent {
+		mode = "--permanent"
 	}
-	if o.noDNS {
-		flags = append(flags, "--no-dns")
-	}
-	return flags
+	return append([]string{"net", "join", mode}, o.Flags()...)
 }
+
+func (o joinOptions) command() string { return "form " + strings.Join(o.args(), " ") }
 
 func checkInterface(name string) error {
-	ok := name != "" && len(name) <= maxInterfaceName
+	ok := name != "" && len(name) <= maxInterfaceName && name[0] != '-'
 	for _, r := range name {
 		ok = ok && (r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_')
 	}
@@ -88,131 +96,101 @@ func checkInterface(name string) error {
 	return nil
 }
 
-func newNetLeaveCommand(a *app) *cobra.Command {
-	return &cobra.Command{
-		Use: "leave", Short: "remove the interface that form net join created", Args: noArgs(),
-		Long: `Stops form net join, in the foreground or the background, and waits until its interface is
-gone. The device stays registered for the next time; form key device rm revokes it.`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runNetLeave(cmd.Context(), c) })
-		},
+// checkMachine refuses, before anything changes, a join that this machine cannot do.
+func (o joinOptions) checkMachine() error {
+	switch {
+	case runtime.GOOS != "linux":
+		return usererr.Errorf(api.ExitFailed, "form net join works only on Linux").
+			Hint("for ssh, scp, rsync and editors: form ssh-config").Hint("for one port: form forward").
+			Hint("for every program, with the WireGuard app: form net config --device laptop")
+	case o.permanent && !thisMachine.HasSystemd():
+		return usererr.Errorf(api.ExitFailed, "joining permanently needs systemd, which does not run on this machine").
+			Hint("to join until the next reboot: form net join --detach").
+			Hint("after that, another service manager can run this as root, in the foreground: form --config KIT net join")
 	}
-}
-
-func (a *app) runNetLeave(ctx context.Context, c *client.Client) error {
-	none := usererr.Errorf(api.ExitNotFound, "this machine has not joined").Hint("form net join")
-	d, err := a.loadInterfaceDevice(ctx, c)
-	if errors.Is(err, fs.ErrNotExist) {
-		return none
-	}
-	if err != nil {
-		return err
-	}
-	if os.Geteuid() != 0 {
-		return a.needsRootError("leave")
-	}
-	place, err := agent.LocationIn(joinDir, d.identity())
-	if err != nil {
-		return err
-	}
-	err = agent.Stop(ctx, place.Socket())
-	dead := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
-	if err != nil && !dead {
-		return err
-	}
-	if err := errors.Join(place.WaitForExit(ctx), restoreResolver(ctx, place.File("dns"))); err != nil {
-		return err
-	}
-	if dead {
-		return none
-	}
-	v := struct {
-		Left bool `json:"left"`
-	}{true}
-	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, "left") })
-}
-
-// loadInterfaceDevice returns the device of this machine's interface. If there is none, the error
-// wraps fs.ErrNotExist.
-func (a *app) loadInterfaceDevice(ctx context.Context, c *client.Client) (d ownDevice, err error) {
-	if d.owner, err = a.ownerKey(); err != nil {
-		return d, err
-	}
-	if d.network, d.Settings, err = c.NetworkSettings(ctx); err != nil {
-		return d, err
-	}
-	if d.key, err = kit.LoadDevice(a.kitDir().Interface()); err != nil {
-		return d, err
-	}
-	d.mesh, err = kit.MeshKey(d.key)
-	return d, err
-}
-
-// needsRootError returns an error whose hint is the sudo command to run.
-func (a *app) needsRootError(verb string, more ...string) error {
-	argv, err := a.selfCommand()
-	if err != nil {
-		return err
-	}
-	line := "sudo " + quoteProxyCommand(argv)
-	for _, way := range [][2]string{{"--api", a.flags.api}, {"--api", a.getenv("FORM_API")}} {
-		if way[1] != "" {
-			line += " " + way[0] + " " + quoteProxyCommand(way[1:])
-			break
-		}
-	}
-	for _, p := range a.flags.peers {
-		line += " --peer " + quoteProxyCommand([]string{p})
-	}
-	line += " net " + verb
-	for _, m := range more {
-		line += " " + m
-	}
-	return usererr.Errorf(api.ExitNotAllowed, "managing a network interface needs root").Hint("%s", line)
+	return nil
 }
 
 func (a *app) runNetJoin(ctx context.Context, o joinOptions) error {
-	l, err := a.joinLaunch(ctx)
+	if err := o.checkMachine(); err != nil {
+		return err
+	}
+	l, nodes, err := a.joinLaunch(ctx, o.permanent)
 	if err != nil {
 		return err
 	}
 	if os.Geteuid() != 0 {
-		more := []string{"--detach"}
-		if o.name != "form0" {
-			more = append(more, "--interface", o.name)
+		return a.runAsRoot(ctx, &l, o.permanent, o.args())
+	}
+	if o.Join, err = l.describe(o.Join); err != nil {
+		return err
+	}
+	all, err := machineJoins()
+	if err != nil {
+		return err
+	}
+	old, err := o.chooseInterface(all)
+	if err != nil {
+		return err
+	}
+	switch {
+	case o.permanent:
+		err = a.installService(ctx, o.Join, old, l, nodes)
+	case old.status != nil && old.Join == o.Join && o.detach:
+		o.permanent = old.service != nil
+	case old.service != nil && (old.status != nil || old.Join != o.Join):
+		o.permanent = true
+		return usererr.Errorf(api.ExitFailed, "this machine has joined permanently, as %s", old.Interface).
+			Hint("to change the interface: %s", o.command()).Hint("to remove it: form net leave")
+	case old.status != nil && !o.detach:
+		return usererr.Errorf(api.ExitFailed, "this machine has joined already, as %s", old.Interface).Hint("form net leave")
+	case o.detach:
+		err = a.startDetached(ctx, o.Join, old, l)
+	default:
+		return a.runInterface(ctx, l, meshjoin.Config{Join: o.Join, Up: func(ctx context.Context) error { return ignoreInterrupt(ctx, a.answerJoined(ctx, o)) }}, "")
+	}
+	if err != nil {
+		return err
+	}
+	return a.answerJoined(ctx, o)
+}
+
+// chooseInterface completes o.Interface, and returns the owner's earlier join of the same network, if any.
+func (o *joinOptions) chooseInterface(all []machineJoin) (old machineJoin, err error) {
+	if i := slices.IndexFunc(all, func(j machineJoin) bool { return j.Network == o.Network && j.Owner == o.Owner }); i >= 0 {
+		old = all[i]
+	}
+	isTaken := func(name string) bool {
+		if name == old.Interface {
+			return old.status == nil && meshjoin.Exists(name)
 		}
-		return a.needsRootError("join", append(more, o.boolFlags()...)...)
+		return meshjoin.Exists(name) || slices.ContainsFunc(all, func(j machineJoin) bool { return j.Interface == name })
 	}
-	if !o.detach {
-		return a.runInterface(ctx, l, o, func(j joinAnswer) error { return a.answerJoined(j) })
+	if o.Interface != "" && isTaken(o.Interface) {
+		return old, usererr.Errorf(api.ExitFailed, "this machine uses the interface name %s for something else", o.Interface).Hint("leave out --interface, or choose another name")
 	}
-	argv, err := a.selfCommand(append([]string{"net", "joined", "--interface", o.name}, o.boolFlags()...)...)
+	o.Interface = cmp.Or(o.Interface, old.Interface)
+	for n := 0; o.Interface == "" || isTaken(o.Interface); n++ {
+		o.Interface = fmt.Sprint("form", n)
+	}
+	return old, nil
+}
+
+func (a *app) startDetached(ctx context.Context, j meshjoin.Join, old machineJoin, l agentLaunch) error {
+	argv, err := a.selfCommand(append([]string{"net", "joined"}, j.Flags()...)...)
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(joinDir, 0o700); err != nil {
-		return err
+	if old.status != nil {
+		if _, err := meshjoin.Stop(ctx, old.status.Join); err != nil {
+			return err
+		}
 	}
-	if err := agent.Start(ctx, argv, l, filepath.Join(joinDir, o.name+".log")); err != nil {
-		return err
-	}
-	cfg, device, err := l.agentConfig(a.logger())
-	if err != nil {
-		return err
-	}
-	place, err := agent.LocationIn(joinDir, cfg.Identity)
-	if err != nil {
-		return errors.Join(err, device.Close())
-	}
-	s, err := agent.StatusOf(ctx, place.Socket())
-	if err != nil {
-		return errors.Join(err, device.Close())
-	}
-	return a.answerJoined(joinAnswer{Interface: o.name, Address: s.Address, Device: s.Device})
+	return agent.Start(ctx, argv, l, filepath.Join(meshjoin.PrivateDir, j.Interface+".log"))
 }
 
 func newNetJoinedCommand(a *app) *cobra.Command {
-	o := joinOptions{name: "form0"}
+	var o joinOptions
 	c := &cobra.Command{
 		Use: "joined", Short: "run the background process of form net join --detach", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -221,7 +199,10 @@ func newNetJoinedCommand(a *app) *cobra.Command {
 				return err
 			}
 			reported := false
-			err := a.runInterface(cmd.Context(), l, o, func(joinAnswer) error { reported = true; return agent.ReportReady(a.stdout, nil) })
+			err := a.runInterface(cmd.Context(), l, meshjoin.Config{Join: o.Join, Up: func(context.Context) error {
+				reported = true
+				return agent.ReportReady(a.stdout, nil)
+			}}, "")
 			if !reported {
 				err = errors.Join(err, agent.ReportReady(a.stdout, err))
 			}
@@ -232,97 +213,71 @@ func newNetJoinedCommand(a *app) *cobra.Command {
 	return c
 }
 
+// describe adds the device's identity to j.
+func (l agentLaunch) describe(j meshjoin.Join) (meshjoin.Join, error) {
+	cfg, _, err := l.deviceConfig(nil)
+	j.Network, j.Zone, j.Owner, j.Device = cfg.Network, l.Full().Zone, l.Owner, cfg.Device
+	return j, err
+}
+
+// runInterface runs a device's interface until ctx ends or form net leave stops it. nodesFile may be "".
+func (a *app) runInterface(ctx context.Context, l agentLaunch, cfg meshjoin.Config, nodesFile string) (err error) {
+	if cfg.Join, err = l.describe(cfg.Join); err != nil {
+		return err
+	}
+	device, conn, err := l.deviceConfig(slog.New(slog.NewTextHandler(a.stderr, nil)))
+	if err != nil {
+		return err
+	}
+	nodes := entrynodes.New(entrynodes.Config{Network: cfg.Network, Socket: l.Socket, Peers: l.Peers, Conn: conn, File: nodesFile})
+	defer closeKeepingError(nodes, &err)
+	cfg.Agent = device
+	cfg.Agent.Swarm = nodes
+	return meshjoin.Run(ctx, cfg)
+}
+
 type joinAnswer struct {
 	Interface string   `json:"interface"`
 	Address   string   `json:"address"`
 	Device    stmt.Key `json:"device"`
+	Permanent bool     `json:"permanent"`
+	Resolver  string   `json:"resolver"` // what makes the names resolve; "": they do not
 }
 
-func (a *app) answerJoined(j joinAnswer) error {
-	return a.p.PrintResult(j, func(w io.Writer) { fmt.Fprintf(w, "joined: interface %s, address %s\n", j.Interface, j.Address) })
-}
-
-// joinLaunch returns the configuration for the interface. The interface has its own device, because
-// the mesh agent uses the other one. Registering the device needs the owner's key; after that, root
-// connects with the device's key.
-func (a *app) joinLaunch(ctx context.Context) (l agentLaunch, err error) {
-	w, err := a.findRoute()
-	if err != nil {
-		return l, err
+// answerJoined checks a new interface, and tells the user what works. For a permanent one, a failed
+// check is an error.
+func (a *app) answerJoined(ctx context.Context, o joinOptions) error {
+	s, err := meshjoin.Await(ctx, o.Interface)
+	if s == nil {
+		return cmp.Or(err, fmt.Errorf("the interface %s ended right after it started", o.Interface))
 	}
-	do := func(c *client.Client) error {
-		d, err := a.ensureInterfaceDevice(ctx, c)
-		if err != nil {
-			return err
-		}
-		l = newAgentLaunch(w, d)
-		return nil
+	j := machineJoin{Join: s.Join, status: s}
+	if o.permanent {
+		j.service = &meshservice.Service{Join: s.Join}
 	}
-	key, err := kit.LoadDevice(a.kitDir().Interface())
-	if os.Geteuid() != 0 || err != nil {
-		return l, a.withSwarm(ctx, do)
-	}
-	owner, err := a.ownerKey()
-	if err != nil {
-		return l, err
-	}
-	c, err := client.Dial(ctx, client.Config{Route: w, Key: func() (ed25519.PrivateKey, error) { return key, nil }, ActsFor: owner, Logger: a.logger()})
-	if err != nil {
-		return l, err
-	}
-	defer closeKeepingError(c, &err)
-	return l, do(c)
-}
-
-// ensureInterfaceDevice returns the interface's device. It creates and registers one if necessary.
-func (a *app) ensureInterfaceDevice(ctx context.Context, c *client.Client) (ownDevice, error) {
-	d, err := a.loadInterfaceDevice(ctx, c)
-	if errors.Is(err, fs.ErrNotExist) {
-		d.key, _, err = kit.LoadOrCreateDevice(a.kitDir().Interface())
-		if err == nil {
-			d.mesh, err = kit.MeshKey(d.key)
-		}
-		if err == nil {
-			err = chownLikeDir(a.kitDir().Interface(), a.kitDir().Config)
+	v := joinAnswer{Interface: s.Interface, Address: s.Addresses[0].String(), Device: s.Device, Permanent: o.permanent, Resolver: s.Resolver}
+	works := s.Example() != ""
+	for _, c := range j.check(ctx) {
+		switch works = works && c.State == checkOK; {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case c.State == checkFail && o.permanent:
+			return usererr.Errorf(api.ExitFailed, "the service is installed, but %s", c.Detail).Hint("%s", c.Fix)
+		case c.State != checkOK:
+			a.p.Warn("%s\nhint: %s", c.Detail, c.Fix)
+		case c.Name != "mesh-interface":
+			a.p.Note("%s", c.Detail)
 		}
 	}
-	if err != nil {
-		return d, err
+	switch {
+	case works && o.permanent:
+		a.p.Note("to log in: ssh USER@%s", s.Example())
+	case works:
+		a.p.Note("to log in: ssh -i %s USER@%s", a.kitDir().SSHKey(), s.Example())
 	}
-	if listed, err := isRegistered(ctx, c, d); listed || err != nil {
-		return d, err
+	if o.detach && !o.permanent && thisMachine.HasSystemd() {
+		o.permanent = true
+		a.p.Note("the interface lasts until the next reboot; to keep it: %s", o.command())
 	}
-	name := deviceName(os.Hostname)
-	if name != "" {
-		name += "-net"
-	}
-	return d, a.registerDevice(ctx, c, d, name)
-}
-
-// isRegistered reports whether the owner has registered the device, according to the node. A false
-// answer can only keep the interface from working.
-func isRegistered(ctx context.Context, c *client.Client, d ownDevice) (bool, error) {
-	raws, err := c.API().OwnerStatements(ctx, d.owner)
-	if err != nil {
-		return false, err
-	}
-	for _, o := range client.ViewOf(d.network, stmt.Key{}, raws).Devices(d.owner) {
-		if o.Key == stmt.KeyOf(d.key) && o.MeshKey == stmt.Key(d.mesh.PublicKey()) {
-			return true, nil
-		}
-	}
-	return false, nil
-}
-
-// chownLikeDir gives a file that root created in a user's folder to that user.
-func chownLikeDir(file, dir string) error {
-	info, err := os.Stat(dir)
-	if err != nil {
-		return err
-	}
-	owner, ok := info.Sys().(*syscall.Stat_t)
-	if !ok || os.Geteuid() != 0 || owner.Uid == 0 {
-		return nil
-	}
-	return os.Lchown(file, int(owner.Uid), int(owner.Gid))
+	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "joined: interface %s, address %s\n", v.Interface, v.Address) })
 }

@@ -135,6 +135,11 @@ func (p Location) WaitForExit(ctx context.Context) error {
 	return nil
 }
 
+// Lock waits for an exclusive lock on the agent's file with the extension end.
+func (p Location) Lock(ctx context.Context, end string) (unlock func(), err error) {
+	return lockFile(ctx, p.File(end))
+}
+
 // ErrAlreadyRunning means that another process is the device's agent.
 var ErrAlreadyRunning = errors.New("agent: another agent is already running")
 
