@@ -52,7 +52,8 @@ ln -s ../examples "$doc/docs/examples"
 man=$root/usr/share/man/man1
 mkdir -p "$man" "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
 for program in form formd; do
-	"$bin/$program" man "$man"
+	# The pages show the defaults of flags. With these variables, every user gets those of root.
+	env -i XDG_STATE_HOME=/var/lib XDG_RUNTIME_DIR=/run "$bin/$program" man "$man"
 	"$bin/$program" completion bash >"$root/usr/share/bash-completion/completions/$program"
 	"$bin/$program" completion zsh >"$root/usr/share/zsh/vendor-completions/_$program"
 	"$bin/$program" completion fish >"$root/usr/share/fish/vendor_completions.d/$program.fish"
