@@ -241,6 +241,7 @@ type fakeVM struct {
 	disks *logged.Disks // nil: it has no log
 	moves *moveServer   // nil without disks
 	meter *meter.Meter
+	jobs  guest.JobTable
 	gate  *fakeGate // nil unless it is confidential
 
 	mu       sync.Mutex

@@ -3,10 +3,12 @@ package fogvm
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"net"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/fogvm/guest"
 )
@@ -21,9 +23,21 @@ func (v *fakeVM) runCommand(req guest.ExecRequest, c net.Conn) {
 		sendFakeOutput(c, value, err)
 	case len(req.Argv) > 0 && req.Argv[0] == FakeDiskCommand:
 		v.serveDiskCommand(req.Argv[1:], c)
+	case v.jobs.Serve(context.Background(), req, c, startFakeJob):
 	default:
 		v.serveExec(req, c)
 	}
+}
+
+// startFakeJob "runs" a job by printing its arguments. Only the program false fails.
+func startFakeJob(call guest.JobCall, out io.Writer, end func(guest.JobAnswer)) bool {
+	fmt.Fprintln(out, strings.Join(call.Argv, "\n"))
+	result := guest.JobAnswer{State: guest.JobExited}
+	if call.Argv[0] == "false" {
+		result.Exit = 1
+	}
+	end(result)
+	return true
 }
 
 func (v *fakeVM) servePort(port int, c net.Conn) {

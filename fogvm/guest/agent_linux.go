@@ -35,6 +35,7 @@ type agent struct {
 	secrets  *secretStore
 	private  privateFiles
 	mesh     Mesh // nil: no mesh
+	jobs     JobTable
 	volumes  volumes
 	memory   *memoryWatch // nil: the kernel log is unreadable
 	sshd     atomic.Pointer[supervisor]
@@ -63,9 +64,10 @@ type agent struct {
 	recheck        *time.Timer
 	config         Config
 	environment    environment
-	imageApp       *supervisor // nil unless the agent is process 1 and runs an image's entrypoint
-	diagnoser      *diagnoser  // nil: no application yet
-	hasHealthcheck bool        // the pack has a HEALTHCHECK
+	appCommand     func() command // without arguments; nil: no application yet
+	imageApp       *supervisor    // nil unless the agent is process 1 and runs an image's entrypoint
+	diagnoser      *diagnoser     // nil: no application yet
+	hasHealthcheck bool           // the pack has a HEALTHCHECK
 }
 
 func newAgent(log *slog.Logger, mesh Mesh) *agent {

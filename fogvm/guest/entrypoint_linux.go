@@ -87,6 +87,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	}
 	a.mu.Lock()
 	a.check, a.cond.hasCheck = check, check != nil
+	a.appCommand = func() command { return command{dir: dir, as: acc, image: cfg.Image != "", env: variables()} }
 	a.diagnoser, a.hasHealthcheck = diag, cfg.Health != nil
 	a.mu.Unlock()
 	if a.systemd != nil {

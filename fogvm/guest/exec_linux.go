@@ -44,7 +44,7 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 		_ = out.write(kind, answer) // the host may have stopped waiting
 		return
 	}
-	if a.services.Load().serveExec(req, stream) {
+	if a.services.Load().serveExec(req, stream) || !behindGate && a.jobs.Serve(ctx, req, stream, a.startJob) {
 		return
 	}
 	if slices.Contains(req.Env, WithdrawEnv) {
