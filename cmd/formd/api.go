@@ -36,14 +36,14 @@ func (d *formd) openAPI() error {
 		self: d.id.nodeKey(), version: versionText(), data: d.cfg.Data, state: d.state, isDiskWritable: d.isDiskWritable, synchronised: d.isSynchronised,
 		capacity: host.Capacity, world: place.worldOf, recorder: d.recorder, clockOffset: d.clocks.lastOffset,
 	}.withDescs())
-	d.metrics.MustRegister(newBackupCollector(d.backups.Statuses))
+	d.metrics.MustRegister(newBackupCollector(d.backups.Statuses), newJobCollector(d.jobs.Stats))
 	metrics, operatorMetrics := d.metricsHandlers()
 	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now, d.shutDown, d.published}
 	d.openAccessLog()
 	h := api.NewHandler(api.Config{
 		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Statements: d.state, StateUsage: d.state.Usage, MemberStatements: d.state.MemberStatements, Leave: d.leaveNetwork, SecretSalts: d.secrets.Salts,
-		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Keys: d.keys,
+		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Jobs: d.jobs, Keys: d.keys,
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		AccessLog: d.accessLog, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,

@@ -18,7 +18,7 @@ import (
 func metricRows(t *testing.T) []string {
 	t.Helper()
 	descs := make(chan *prometheus.Desc, 1024)
-	for _, c := range []prometheus.Collector{newCollector(nil, nil, nil, nil, guestService{}, nil, nil, nil), nodeCollector{}.withDescs(), newIngressCollector(nil), newBackupCollector(nil), ledger.New(ledger.Config{})} {
+	for _, c := range []prometheus.Collector{newCollector(nil, nil, nil, nil, guestService{}, nil, nil, nil), nodeCollector{}.withDescs(), newIngressCollector(nil), newBackupCollector(nil), newJobCollector(nil), ledger.New(ledger.Config{})} {
 		c.Describe(descs)
 	}
 	twinMetric(nil).Describe(descs)

@@ -37,6 +37,7 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	}
 	maps.Copy(n.Labels, d.keys.tee.Labels())
 	n.Labels[plan.HostsLabel], n.Labels[place.ArchLabel] = plan.HostsNamed, nodeArch(d.cfg, runtime.GOARCH)
+	n.Labels[plan.JobsLabel] = plan.JobsRun
 	if n.Total, err = resourceOffer(d.cfg); err != nil {
 		return n, err
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/jobs/runner"
 	"github.com/formthefog/formation/cmd/internal/packguard"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/refusals"
@@ -140,6 +141,7 @@ type formd struct {
 	clocks     *clockWatch
 	uses       *useRecorder
 	backups    *nodeBackups
+	jobs       *runner.Runner
 	usage      *ledger.Ledger
 	disk       *diskOffer
 	record     crdt.Node
@@ -171,6 +173,7 @@ func (d *formd) open() error {
 		{"VMs", d.openVMs},
 		{"reconciler", d.openReconciler},
 		{"backups", d.openBackups},
+		{"jobs", d.openJobs},
 		{"usage", d.openUsage},
 		{"api", d.openAPI},
 		{"ingress", d.openIngress},
@@ -491,6 +494,7 @@ func (d *formd) serve(ctx context.Context) error {
 	above.Go(func() error { d.uses.run(workCtx); return nil })
 	above.Go(func() error { d.guard.Run(workCtx, d.state.Watch(workCtx), d.log); return nil })
 	above.Go(func() error { return wrapPartError("backups", d.backups.run(workCtx)) })
+	above.Go(func() error { return wrapPartError("jobs", d.jobs.Run(workCtx)) })
 	above.Go(func() error { d.clocks.run(workCtx); return nil })
 	above.Go(func() error { d.upgradeRelayedConns(workCtx); return nil })
 	for _, s := range d.servers {

@@ -22,6 +22,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"crdt/internal/state", "readOps", "FuzzApply", ""},
 	{"crdt/internal/state", "decodeSecret", "FuzzApply", ""},
 	{"crdt/internal/state", "DecodeBody", "FuzzApply", ""},
+	{"cmd/internal/jobs/runner", "readMessage", "FuzzReadMessage", ""},
 	{"internal/schedule", "Parse", "FuzzParse", ""},
 	{"crdt/internal/state", "readFallback", "FuzzApply", ""},
 	{"crdt/internal/state", "readBackups", "FuzzApply", ""},

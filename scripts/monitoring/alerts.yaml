@@ -151,6 +151,21 @@ groups:
           summary: "the backups of {{ $value }} replicas on {{ $labels.instance }} are overdue"
           action: "on the host, find the instance and the reason with: form events"
 
+      - alert: FormationJobFailed
+        expr: formd_jobs_failing > 0 or increase(formd_jobs_failed_runs_total[15m]) > 0 or increase(formd_jobs_missed_runs_total[15m]) > 0
+        labels: {severity: warn}
+        annotations:
+          summary: "a scheduled job on {{ $labels.instance }} has failed, or has missed a run"
+          action: "on the host, find the instance and the job with: form events"
+
+      - alert: FormationJobLate
+        expr: formd_jobs_late > 0
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $value }} scheduled jobs on {{ $labels.instance }} are due, and cannot start"
+          action: "on the host, find the instance and the reason with: form events"
+
       - alert: FormationCertificateExpires
         expr: formd_ingress_certificates_expiry_timestamp_seconds - time() < 7 * 86400
         for: 1h

@@ -196,6 +196,19 @@ tests:
       - expr: 'ALERTS{alertname="FormationBackupOverdue",alertstate="firing"}'
         eval_time: 80m
         exp_samples: [{labels: 'ALERTS{alertname="FormationBackupOverdue",alertstate="firing",instance="n1",job="formation",severity="page"}', value: 1}]
+  # One run of a frequent job fails, and the next succeeds. Later no replica is ready.
+  - interval: 1m
+    input_series:
+      - {series: 'formd_jobs_failed_runs_total{instance="n1",job="formation"}', values: '0x9 1x80'}
+      - {series: 'formd_jobs_late{instance="n1",job="formation"}', values: '0x59 1x30'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname=~"FormationJob.*",alertstate="firing"}'
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="FormationJobFailed",alertstate="firing",instance="n1",job="formation",severity="warn"}', value: 1}]
+      - {expr: 'ALERTS{alertname=~"FormationJob.*"}', eval_time: 50m, exp_samples: []}
+      - expr: 'ALERTS{alertname="FormationJobLate",alertstate="firing"}'
+        eval_time: 70m
+        exp_samples: [{labels: 'ALERTS{alertname="FormationJobLate",alertstate="firing",instance="n1",job="formation",severity="warn"}', value: 1}]
   # Instances take the last of the memory.
   - interval: 1m
     input_series:
