@@ -72,7 +72,7 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 		list[n] = c.WithGuestReasons(ctx, i)
 	}
 	_, err = cid.Decode(arg)
-	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), err == nil); err != nil {
+	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), a.askJobStatuses(ctx, c, list), err == nil); err != nil {
 		return err
 	}
 	if a.noteRemedies(ctx, c, list); !o.watch {
@@ -88,7 +88,7 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 
 // printStatus prints the status of instances. With --json, the result is always a list for a pack,
 // and an object for a named instance.
-func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupStatus, ofPack bool) error {
+func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupStatus, jobs map[string][]api.JobStatus, ofPack bool) error {
 	type status struct {
 		ID           string             `json:"id"`
 		Name         string             `json:"name"`
@@ -98,6 +98,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 		Code         codes.Code         `json:"code"`
 		Protection   []api.Protection   `json:"protection,omitempty"`
 		Backups      []api.BackupStatus `json:"backups,omitempty"`
+		Jobs         []api.JobStatus    `json:"jobs,omitempty"`
 		Fake         []int              `json:"fake_replicas,omitempty"` // their slots
 		Confidential bool               `json:"confidential,omitempty"`
 		Simulated    bool               `json:"simulated,omitempty"`
@@ -109,7 +110,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 		for _, r := range fakeReplicas(i) {
 			fake = append(fake, r.Slot)
 		}
-		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], fake, i.Confidential, i.Simulated, i.Locked})
+		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], jobs[i.ID], fake, i.Confidential, i.Simulated, i.Locked})
 	}
 	var v any = out
 	if !ofPack {
@@ -122,6 +123,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 				a.p.Note("%s is %s", i.Name, client.Unprotected)
 			}
 			a.noteBackups(i, backups[i.ID])
+			a.noteJobs(i, jobs[i.ID])
 		}
 	}()
 	return a.p.PrintResult(v, func(w io.Writer) {

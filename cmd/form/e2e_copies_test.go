@@ -34,7 +34,7 @@ func fileCounter(name, dir string) counter {
 }
 
 // TestE2ECopies: an app that only has a VOLUME gets standbys when nodes join, and keeps every confirmed
-// write and its checkpoint through the death of its host and through a move.
+// write and its checkpoint through the death of its host and through a move. A run of a job goes on in that move.
 func TestE2ECopies(t *testing.T) {
 	t.Parallel()
 	if !hasRealVMs(t) {
@@ -43,7 +43,7 @@ func TestE2ECopies(t *testing.T) {
 	f, dir := newFleet(t, 1, "--takeover-delay", "2s"), t.TempDir()
 	u, app := f.as(f.nodes[0]), fileCounter("counter", "/data")
 	u.setUp()
-	must(t, os.WriteFile(filepath.Join(dir, "Formfile"), []byte("NAME counter\nMEM 256M\nNOCOPY\nVOLUME /data 1G\nENTRYPOINT [\"sleep\", \"infinity\"]\n"), 0o644))
+	must(t, os.WriteFile(filepath.Join(dir, "Formfile"), []byte("NAME counter\nMEM 256M\nNOCOPY\nVOLUME /data 1G\nENTRYPOINT [\"sleep\", \"infinity\"]\n"+scheduleLines), 0o644))
 	u.must("ship", dir, "--wait=all", "--timeout", "10m")
 	u.must("checkpoint", "create", app.name, "early")
 	for range 2 {
@@ -56,7 +56,7 @@ func TestE2ECopies(t *testing.T) {
 	bootID := func() string {
 		return u.must("manage", "exec", app.name, "--", "cat", "/proc/sys/kernel/random/boot_id")
 	}
-	before := bootID()
+	before, checkJobs := bootID(), f.startJobs(t, u, app.name)
 	if out := u.must("manage", "move", app.name, "--to", f.nodes[0].peer, "--wait", "--json"); bootID() != before {
 		t.Errorf("the guest has booted again in its move: %s", out)
 	}
@@ -64,6 +64,7 @@ func TestE2ECopies(t *testing.T) {
 		t.Errorf("after the move the replica runs on %s", holder.dir)
 	}
 	f.checkKept(u, app, confirmed)
+	checkJobs()
 }
 
 // TestE2ECopiesOfPostgreSQL kills the host of a database under inserts twenty times.

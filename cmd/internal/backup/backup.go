@@ -24,6 +24,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -60,14 +61,16 @@ type Manifest struct {
 
 // Settings are the settings of an instance that its pack does not determine.
 type Settings struct {
-	Labels    map[string]string `json:"labels,omitempty"`
-	Region    string            `json:"region,omitempty"`
-	SSHKeys   []string          `json:"ssh_keys,omitempty"`
-	Operators []stmt.Key        `json:"operators,omitempty"`
-	Hosts     string            `json:"hosts,omitempty"`     // HostsNamed or HostsAny, if the owner has chosen
-	Voters    int               `json:"voters,omitempty"`    // only their number: the nodes may be gone
-	Replicate string            `json:"replicate,omitempty"` // the mode of the instance's copies; "": never chosen
-	Copies    int               `json:"copies,omitempty"`
+	Labels     map[string]string   `json:"labels,omitempty"`
+	Region     string              `json:"region,omitempty"`
+	SSHKeys    []string            `json:"ssh_keys,omitempty"`
+	Operators  []stmt.Key          `json:"operators,omitempty"`
+	Hosts      string              `json:"hosts,omitempty"`     // HostsNamed or HostsAny, if the owner has chosen
+	Voters     int                 `json:"voters,omitempty"`    // only their number: the nodes may be gone
+	Replicate  string              `json:"replicate,omitempty"` // the mode of the instance's copies; "": never chosen
+	Copies     int                 `json:"copies,omitempty"`
+	Jobs       map[string]crdt.Job `json:"jobs,omitempty"`
+	JobsPaused bool                `json:"jobs_paused,omitempty"`
 	// SecretNames lists the instance's secrets as run.NeededSecret names them, also if the backup
 	// omits their values.
 	SecretNames []string `json:"secret_names,omitempty"`

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/grant"
+	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -114,6 +115,7 @@ func (c *Client) signChange(ctx context.Context, i api.Instance, mutate func(*cr
 	raws, err := au.Set(i.ID, func(s *crdt.Spec) {
 		mutate(s, secrets)
 		grant.Follow(before, s)
+		jobspec.ForgetPause(&before, s)
 		changesGrant = s.Grant.String() != before.Grant.String()
 	})
 	if changesGrant && errors.Is(err, crdt.ErrNotOwner) {

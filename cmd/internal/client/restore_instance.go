@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -101,6 +102,8 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 			return err
 		}
 		SetSpecPack(&spec, r.Pack, root)
+		spec.JobsPaused = saved.JobsPaused || p.Name != p.Source.Name // a copy must not send the invoices again
+		jobspec.Replace(&spec, saved.Jobs)
 		if withDisk { // it may have outgrown its pack
 			spec.DiskBytes = max(spec.DiskBytes, p.Source.DiskBytes+root.Run.VolumeBytes())
 		}

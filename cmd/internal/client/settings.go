@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/grant"
+	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -158,6 +159,8 @@ func ParseEdits(flag string, list []string) (Edits, error) {
 // release writes the pack and the settings into a spec. An update keeps the settings that it does
 // not mention.
 func (r ShipRequest) release(s *crdt.Spec, id cid.Cid, root *store.Root, update bool) {
+	jobspec.Replace(s, r.chooseJobs(s, root))
+	s.Pack = id.String() // so the jobs stay
 	SetSpecPack(s, id, root)
 	if !update || !r.InPlace {
 		s.Phase = crdt.PhaseRunning
@@ -176,6 +179,11 @@ func (r ShipRequest) release(s *crdt.Spec, id cid.Cid, root *store.Root, update 
 
 // SetSpecPack writes a pack and its settings into a spec, except the number of replicas.
 func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
+	jobs := s.Jobs
+	if s.Pack != id.String() {
+		jobs = jobspec.WithPack(jobs, &root.Run)
+	}
+	jobspec.Replace(s, jobs)
 	s.Pack = id.String()
 	s.VCPU, s.MemoryBytes, s.DiskBytes = root.Run.VCPU, root.Run.MemoryBytes, root.Run.HostDisk()
 	s.Labels = maps.Clone(s.Labels)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/grant"
+	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -319,6 +320,9 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	next.Owner, next.Grant = au.Owner(), granted
 	grant.SetLabels(&next)
 	warnProtectedPorts(ctx, p, &next)
+	if err := c.CheckJobs(ctx, p.Before, next, now); err != nil {
+		return err
+	}
 	copies, err := c.planCopies(ctx, s, p, next, now)
 	if err != nil {
 		return err
@@ -340,6 +344,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	p.change = func(s *crdt.Spec) {
 		release(s)
 		prove(s)
+		jobspec.ForgetPause(&p.Before, s)
 		p.setGrant(s, granted)
 		s.Leaving = leaving
 		if setCopies(s, copies); !p.IsNew() {

@@ -11,6 +11,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -186,7 +187,7 @@ const (
 	OtherFiles = iota
 	UnknownFiles
 	SameFiles
-	SamePack // everything is the same, except perhaps compression, author and the record of the source
+	SamePack // everything is the same, except perhaps compression, author, jobs and the record of the source
 )
 
 // ComparePacks compares an instance's current or earlier pack with its next one.
@@ -229,6 +230,7 @@ func (c *Client) compareRoots(ctx context.Context, s *store.Store, present strin
 	x, y := *old, *root
 	for _, r := range []*store.Root{&x, &y} {
 		r.Base, r.Layers, r.Author, r.Source = cid.Undef, nil, nil, nil
+		r.Run = jobspec.WithoutJobs(r.Run)
 	}
 	if !reflect.DeepEqual(x, y) {
 		return SameFiles, nil

@@ -98,6 +98,7 @@ type Service struct {
 	config    types.ServiceConfig
 	system    systemSettings
 	replicate run.Replication
+	jobs      []run.Job
 	siblings  types.Services
 	sources   *sources
 	variables map[string]string

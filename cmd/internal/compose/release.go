@@ -50,7 +50,7 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	cfg.VCPU, cfg.MemoryBytes, cfg.DiskBytes = s.VCPU, s.MemoryBytes, s.DiskBytes
 	cfg.Restart, cfg.Project, cfg.Aliases = s.Restart, s.project, s.Aliases
 	s.system.applyTo(&cfg.Settings)
-	cfg.Replicate = s.replicate
+	cfg.Replicate, cfg.Jobs = s.replicate, s.jobs
 	r := &Release{Run: cfg, Variables: maps.Clone(s.variables), service: s}
 	for _, text := range notes {
 		r.Findings = append(r.Findings, s.Finding(Note, "image", text))

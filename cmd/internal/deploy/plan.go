@@ -303,7 +303,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
-		if e.Kind == client.KindCommit || e.Kind == client.KindIgnored || e.Kind == client.KindCopies || e.Kind == client.KindHosts || e.Kind == client.KindConfidential {
+		if e.Kind == client.KindCommit || e.Kind == client.KindJobs || e.Kind == client.KindIgnored || e.Kind == client.KindCopies || e.Kind == client.KindHosts || e.Kind == client.KindConfidential {
 			progress.Emit(ctx, e)
 		}
 	}), s.want)
