@@ -30,6 +30,7 @@ services:
     ports: [80]
     volumes: [./media:/media, sockets:/var/run/album, static:/www/static:ro]
     mem_limit: 96m
+    x-formation: {jobs: {who: {schedule: "@yearly", command: echo $$TOKEN $$(id -un)}}}
   setup:
     image: worker
     command: sh -c 'echo set up >/share/setup'
@@ -102,6 +103,7 @@ func TestE2ESharedVM(t *testing.T) {
 		cat /proc/[0-9]*/environ 2>/dev/null | grep -q 'worker-toke[n]' || grep -rqs 'worker-ke[y]' /run/secrets || echo clean`)
 	inside("worker", "default picture photo worker-token worker-key I am web I am worker root:x", `cat /share/default /share/upload; echo $TOKEN; cat /run/secrets/key
 		wget -qO- web/name worker/name localhost:81/passwd; nslookup -type=a album-web 127.0.0.11; echo 7 >/run/pid`)
+	expect("web-token app", "jobs", "run", "album-web", "web-who")
 	inside("sidecar", "7 no secret", "cat /run/pid; grep -rqs worker-key /run/secrets || echo no secret")
 	expect("", "manage", "exec", "-u", "root", "album-web", "--", "sh", "-ec", "ln -s /var/run/album/log /dev/log; logger through the socket")
 	f.eventually(2*time.Minute, "the message in the worker's log", func() error {
@@ -135,8 +137,14 @@ func TestE2ESharedVM(t *testing.T) {
 
 	started := []string{"manage", "exec", "album-web", "--", "cut", "-d", " ", "-f", "22", "/proc/1/stat"}
 	before := lastLine(u.must(started...))
+	write("compose.yaml", strings.Replace(albumCompose, "@yearly", "@monthly", 1))
+	u.must("up", "-d", "--profile", "outside")
+	expect("web-who @monthly", "jobs", "album-web")
+	u.must("jobs", "add", "album-worker", "long", "@yearly", "--", "sleep", "1d")
+	u.must("jobs", "run", "album-worker", "long", "--detach")
 	u.must("manage", "restart", "album-worker", "--wait")
 	expect(before, started...)
+	expect("interrupted", "jobs", "album-worker")
 	inside("worker", "", "rm /sockets/log")
 	f.eventually(5*time.Minute, "the failure of the worker", func() error {
 		if got := words("status", "album-worker"); !strings.Contains(got, "FAILURE") {
@@ -152,6 +160,7 @@ func TestE2ESharedVM(t *testing.T) {
 	expect("stopped", "status", "album-sidecar", "--json")
 	u.must("clone", "album-web", "copy")
 	u.must("wait", "copy-worker")
+	expect("long @yearly UTC the jobs are paused", "jobs", "copy")
 	expect("photo worker-token I am web", "manage", "exec", "copy-worker", "--", "sh", "-ec", "cat /share/upload; echo $TOKEN; wget -qO- web/name")
 	u.must("rm", "--yes", "copy", "copy-worker", "copy-setup", "copy-sidecar")
 

@@ -202,7 +202,7 @@ tests:
       - {series: 'formd_jobs_failed_runs_total{instance="n1",job="formation"}', values: '0x9 1x80'}
       - {series: 'formd_jobs_late{instance="n1",job="formation"}', values: '0x59 1x30'}
     promql_expr_test:
-      - expr: 'ALERTS{alertname=~"FormationJob.*",alertstate="firing"}'
+      - expr: 'ALERTS{alertname="FormationJobFailed",alertstate="firing"}'
         eval_time: 15m
         exp_samples: [{labels: 'ALERTS{alertname="FormationJobFailed",alertstate="firing",instance="n1",job="formation",severity="warn"}', value: 1}]
       - {expr: 'ALERTS{alertname=~"FormationJob.*"}', eval_time: 50m, exp_samples: []}

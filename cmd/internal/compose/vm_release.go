@@ -112,6 +112,7 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 		for _, name := range p.service.ListCopies() {
 			service.Name, names = name, append(names, name)
 			r.Run.Services = append(r.Run.Services, service)
+			service.Run.Jobs = nil // only the first copy runs them
 			for variable, value := range p.Variables {
 				if name != s.vm.own {
 					variable = run.ServiceVariable(name, variable)

@@ -67,8 +67,9 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 	command := rootnode.RunConfig{Health: &rootnode.Health{Kind: "cmd", Command: []string{"true"}}}
 	command.Settings = run.Settings{
 		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
-		Hosts: []run.Host{{Name: "old", Address: "10.1.2.3"}}, Sysctls: []run.Sysctl{{Name: "vm.swappiness", Value: "1"}},
-		Mounts: []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3, Parts: 2}},
+		Hosts: []run.Host{{Name: "old", Address: "10.1.2.3"}}, Jobs: []run.Job{{Name: "a", Cron: "@daily", Zone: "UTC", Command: []string{"a"}, Timeout: 1}},
+		Sysctls: []run.Sysctl{{Name: "vm.swappiness", Value: "1"}},
+		Mounts:  []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3, Parts: 2}},
 		Data: run.Data{
 			Seeds: []run.Seed{{
 				Place: run.Place{Volume: "/v", Sub: "s"}, Name: "./n", Target: "/t", File: true, Missing: true, Source: "/s",

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -53,23 +52,20 @@ func WithPack(present map[string]crdt.Job, pack *rootnode.RunConfig) map[string]
 		for _, one := range jobs {
 			j := Convert(one, service)
 			if j.FromPack = true; service != "" {
-				one.Name = NameInService(service, one.Name)
+				one.Name = nameInService(service, one.Name)
 			}
 			all[one.Name] = j
 		}
 	}
 	add(pack.Jobs, "")
-	for i, service := range pack.Services {
-		// The copies of a scaled service have one configuration, and the first runs its jobs.
-		if i == 0 || len(service.Run.Jobs) == 0 || !reflect.DeepEqual(service.Run, pack.Services[i-1].Run) {
-			add(service.Run.Jobs, service.Name)
-		}
+	for _, service := range pack.Services {
+		add(service.Run.Jobs, service.Name)
 	}
 	return all
 }
 
-// NameInService returns the name of a job of a service that shares its VM.
-func NameInService(service, job string) string {
+// nameInService returns the name of a job of a service that shares its VM.
+func nameInService(service, job string) string {
 	return run.NameJob([]string{strings.ReplaceAll(service[:min(len(service), 20)], ".", "-")}, func(string) bool { return false }) + "-" + job
 }
 
