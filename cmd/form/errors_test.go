@@ -38,6 +38,7 @@ func TestExplainError(t *testing.T) {
 		{fmt.Errorf("x: %w", context.Canceled), 1, "interrupted"},
 		{formfile.ErrorList{{File: "F", Line: 1, Col: 2, Msg: "bad"}}, 2, "F:1:2: bad"},
 		{&swarm.UnreachableError{Peers: []string{"/ip4/x"}, Err: errors.New("dial")}, 4, "peer /ip4/x does not answer: dial"},
+		{&swarm.UnreachableError{Peers: []string{"/ip4/x"}, Err: context.DeadlineExceeded}, 6, "timed out: peer /ip4/x does not answer: context deadline exceeded"},
 		{&swarm.UnreachableError{Socket: "/nonexistent/s", Err: errors.New("dial")}, 4, "no formd answers on /nonexistent/s: there is no such socket"},
 		{&swarm.KeyError{Err: usererr.Errorf(3, "there is no key yet")}, 3, "there is no key yet"},
 		{fmt.Errorf("pack: %w", store.ErrNotFound), 3, "pack: not found"},

@@ -42,6 +42,9 @@ func Explain(err error) (text string, hints []string, code int) {
 		return Explain(key.Err)
 	case errors.As(err, &files):
 		return text, nil, api.ExitUsage
+	case errors.Is(err, context.DeadlineExceeded) && errors.As(err, &unreachable) && len(unreachable.Peers) > 0:
+		text, hints, _ = explainUnreachable(unreachable) // a dial has its own limit, which --timeout does not raise
+		return "timed out: " + text, hints, api.ExitTimeout
 	case errors.Is(err, context.DeadlineExceeded):
 		return "timed out", []string{"use --timeout to allow more time"}, api.ExitTimeout
 	case errors.Is(err, context.Canceled):
