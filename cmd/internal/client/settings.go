@@ -180,7 +180,11 @@ func (r ShipRequest) release(s *crdt.Spec, id cid.Cid, root *store.Root, update 
 // SetSpecPack writes a pack and its settings into a spec, except the number of replicas.
 func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	jobs := s.Jobs
-	if s.Pack != id.String() {
+	switch previous, _ := s.Previous(); id.String() {
+	case s.Pack:
+	case previous.Pack: // a ship may have changed its jobs after it was built
+		jobs = previous.Jobs
+	default:
 		jobs = jobspec.WithPack(jobs, &root.Run)
 	}
 	jobspec.Replace(s, jobs)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/ipfs/go-cid"
 
@@ -70,6 +71,21 @@ func TestAShipThatChangesOnlyJobsRestartsNothing(t *testing.T) {
 	must(t, c.Start(t.Context(), i))
 	if n.instances()[0].Jobs["own"].Added == stopped.Added {
 		t.Error("the job would make up for the time in which the instance was stopped")
+	}
+}
+
+func TestARollbackDoesNotBringBackAJobThatAShipHasRemoved(t *testing.T) {
+	t.Parallel()
+	c := newNode(t).dial()
+	first, second := putPack(t, c, "a"), putPack(t, c, "b")
+	var built store.Root
+	built.Run.Jobs = []storerun.Job{{Name: "purge", Cron: "@daily"}, {Name: "report", Cron: "@daily"}}
+	before := crdt.Spec{Pack: first.String(), Generation: 2, Jobs: map[string]crdt.Job{"report": {Cron: "@weekly", Command: []string{"true"}, FromPack: true}}}
+	s := before
+	SetSpecPack(&s, second, &store.Root{})
+	must(t, s.SetFallback(&before, nil, time.Minute))
+	if SetSpecPack(&s, first, &built); len(s.Jobs) != 1 || s.Jobs["report"].Cron != "@weekly" {
+		t.Errorf("the jobs are %+v", s.Jobs)
 	}
 }
 
