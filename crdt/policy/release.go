@@ -10,7 +10,7 @@ import (
 // WithServedPorts returns spec with the ports that its ready replicas have. These are the previous
 // release's until the new one is ready, unless the new one has no public port.
 func WithServedPorts(s Claims, spec crdt.Spec) crdt.Spec {
-	if slices.Equal(spec.Expose, spec.Fallback.Expose) || !spec.HasFallback() || len(PublicPorts(&spec)) == 0 {
+	if slices.Equal(spec.Expose, spec.Fallback.Expose) || !spec.HasFallback() || len(IngressPorts(&spec)) == 0 {
 		return spec
 	}
 	claims := countingClaims(s, spec)
@@ -19,7 +19,7 @@ func WithServedPorts(s Claims, spec crdt.Spec) crdt.Spec {
 	}
 	previous := spec
 	previous.Expose = spec.Fallback.Expose
-	if serves(spec.Fallback.Pack) && !serves(spec.Pack) && len(PublicPorts(&previous)) > 0 {
+	if serves(spec.Fallback.Pack) && !serves(spec.Pack) && len(IngressPorts(&previous)) > 0 {
 		return previous
 	}
 	return spec

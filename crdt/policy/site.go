@@ -27,7 +27,10 @@ func RawPorts(spec *crdt.Spec) []Port {
 
 // IngressPorts returns the ports of a guest that an ingress may connect to.
 func IngressPorts(spec *crdt.Spec) []Port {
-	if _, hasSite := SitePort(spec); hasSite && spec.IsConfidential() {
+	if !spec.IsConfidential() {
+		return appendDomainPorts(RawPorts(spec), spec)
+	}
+	if _, hasSite := SitePort(spec); hasSite {
 		return append(RawPorts(spec), Port{Number: SiteTLSPort, Proto: "tcp", Public: true})
 	}
 	return RawPorts(spec)

@@ -62,6 +62,8 @@ type Spec struct {
 	PackProofs []string
 	// PublicChain lets ingress nodes give the instance's signed statements to anybody.
 	PublicChain bool
+	// Domains are the rules of the owner's own DNS names; see internal/domain. They are no part of a release.
+	Domains []string
 	// Grant is nil unless the instance is confidential; but see IsConfidential.
 	Grant *Grant
 
@@ -276,5 +278,6 @@ func (s *Spec) clone() Spec {
 	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
 	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
 	c.Moves, c.Takeovers, c.Jobs = maps.Clone(s.Moves), maps.Clone(s.Takeovers), maps.Clone(s.Jobs)
+	c.Domains = slices.Clone(s.Domains)
 	return c
 }

@@ -30,6 +30,7 @@ const (
 	keyOperators   = "operators"
 	keyAnyHost     = "anyhost"
 	keyPublicChain = "publicchain"
+	keyDomains     = "domains"
 	keyLeaving     = "leaving"
 	keyPackProofs  = "proofs"
 	keyPartition   = "partition"
@@ -133,6 +134,8 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Grant, raw, readGrant, (*Grant).isValid)
 	case keyCritical:
 		return bytes.Equal(raw, criticalGrant)
+	case keyDomains:
+		return setIfValid(&s.Domains, raw, readTexts, anyValue)
 	case keyLeaving:
 		return setIfValid(&s.Leaving, raw, readKeys, anyValue)
 	case keyPackProofs:
@@ -230,6 +233,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	d.diffBool(keyAnyHost, old.AnyHost, s.AnyHost)
 	d.diffBool(keyPublicChain, old.PublicChain, s.PublicChain)
 	d.diffGrant(old.Grant, s.Grant)
+	diffList(&d, keyDomains, old.Domains, s.Domains)
 	diffList(&d, keyLeaving, old.Leaving, s.Leaving)
 	diffList(&d, keyPackProofs, old.PackProofs, s.PackProofs)
 	d.diffText(keyPartition, old.Partition, s.Partition)

@@ -39,10 +39,13 @@ const FeaturePassThrough = "pass-through"
 // FeatureBuilds means that a node gives a task the volumes that its spec asks for, as a build needs.
 const FeatureBuilds = "builds"
 
+// FeatureDomains means that a node opens the ports of own domains, and as an ingress serves those domains.
+const FeatureDomains = "domains"
+
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureBuilds + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
 	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish +
-	"," + FeatureJobs + "," + FeaturePassThrough
+	"," + FeatureJobs + "," + FeaturePassThrough + "," + FeatureDomains
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.
