@@ -25,6 +25,7 @@ COPY --chown=alice --chmod=755 a b /srv/
 INSTALL curl
 RUN true
 EXPOSE 443 public sticky
+DOMAIN shop.test
 HEALTHCHECK --host=shop --start-period=1m HTTP 443/up
 RESTART never
 SCHEDULE --zone=Europe/Berlin --timeout=1h "30 2 * * *" ./report
@@ -84,6 +85,7 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"InitWritten":    "without it the builder may choose another INIT, see checkInit",
 		"Steps":          "the builder executes them",
 		"NoCopy":         "it only keeps the builder from copying",
+		"Domains":        "they go into the spec, so that a change restarts no VM",
 		"Warnings":       "they are for the author",
 		"Users.Pos":      "it is for messages",
 		"Users.Password": "its hash arrives, which takes long to make; see TestHashPassword",

@@ -19,6 +19,7 @@ import (
 	"encoding/json"
 	"time"
 
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -99,6 +100,8 @@ type File struct {
 	Entrypoint  []string   `json:"entrypoint,omitempty"`
 	Labels      []Label    `json:"labels,omitempty"` // in order, no key twice
 	Warnings    []*Warning `json:"warnings,omitempty"`
+	// Domains go into the spec and not into the pack, so that a change of them restarts no VM.
+	Domains []domain.Rule `json:"domains,omitempty"`
 
 	run.Settings
 	UserPos Pos `json:"-"` // of the last USER that selects an account

@@ -47,6 +47,7 @@ func init() {
 		"RUN":          {(*parser).parseRun, repeatable | usesVariables, "RUN make install"},
 		"WORKDIR":      {(*parser).parseWorkdir, repeatable | usesVariables, "WORKDIR /app"},
 		"EXPOSE":       {(*parser).parseExpose, repeatable | usesVariables, "EXPOSE 8080/tcp"},
+		"DOMAIN":       {(*parser).parseDomain, repeatable | usesVariables, "DOMAIN shop.example.org"},
 		"HEALTHCHECK":  {(*parser).parseHealth, once, "HEALTHCHECK --interval=10s HTTP 8080/healthz"},
 		"RESTART":      {(*parser).parseRestart, once, "RESTART on-failure"},
 		"STOPSIGNAL":   {(*parser).parseStopSignal, once, "STOPSIGNAL SIGINT"},
