@@ -202,6 +202,9 @@ type service struct {
 	instance string
 	tags     map[string]*backend // by Replica.Tag
 
+	redirect    string
+	preferHTTPS bool
+
 	changing   bool            // Service.Changing
 	emptySince time.Time       // when it lost its last backend; zero: it has one, or never had
 	replaced   <-chan struct{} // closed when this value is outdated

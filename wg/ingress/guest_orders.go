@@ -32,6 +32,7 @@ type guestOrders struct {
 	asker    *backend // has the order under way
 	id       string
 	failures int
+	err      error     // of the last order
 	next     time.Time // earliest time of the next order
 }
 
@@ -188,7 +189,7 @@ func (g *Ingress) certifyGuests(ctx context.Context, name string, s *service) {
 		}
 		err := g.orderForGuest(ctx, name, s, b, *info)
 		g.changeGuestOrders(name, func(o *guestOrders) {
-			switch o.asker, o.id = nil, ""; {
+			switch o.asker, o.id, o.err = nil, "", err; {
 			case err == nil:
 				o.failures = 0
 				g.log.Info("a guest got a certificate", "domain", name)

@@ -24,8 +24,8 @@ const (
 	maxBufferedResponse = 64 << 10
 )
 
-// hostKey is the context key of a request's host name.
-type hostKey struct{}
+// routeKey is the context key of a request's route.
+type routeKey struct{}
 
 func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	if name := sitelink.SiteName(r.Host); g.guestService(name) != nil {
@@ -35,12 +35,14 @@ func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	if g.cfg.Own != nil && g.cfg.Own(w, r, sitelink.SiteName(r.Host)) {
 		return
 	}
-	if g.siteService(r.Host) == nil {
-		g.stats.countRefusal(refusedSite)
-		http.Error(w, "no such site here", http.StatusNotFound)
+	to, err := g.findRoute(r)
+	if err != nil {
+		g.refuseRoute(w, err)
 		return
 	}
-	creditRequest(r, g.siteService(r.Host))
+	if creditRequest(r, to.site); g.redirectRequest(w, r, to) {
+		return
+	}
 	select {
 	case g.requestSlots <- struct{}{}:
 		defer func() { <-g.requestSlots }()
@@ -58,7 +60,7 @@ func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		defer body.finish()
 		r.Body = body
 	}
-	g.proxy.ServeHTTP(paced, r.WithContext(context.WithValue(r.Context(), hostKey{}, r.Host)))
+	g.proxy.ServeHTTP(paced, r.WithContext(context.WithValue(r.Context(), routeKey{}, to)))
 	whole = true
 }
 
@@ -142,7 +144,7 @@ type retryingTransport struct{ *Ingress }
 
 // RoundTrip implements http.RoundTripper.
 func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	host, ok := r.Context().Value(hostKey{}).(string)
+	to, ok := r.Context().Value(routeKey{}).(route)
 	if !ok {
 		return nil, errNoReplica
 	}
@@ -155,7 +157,7 @@ func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	tried := map[*backend]bool{}
 	tag := stickyTag(r)
 	for began, sent := time.Now(), 0; sent < maxAttempts; {
-		s := g.siteService(host) // the replicas may have changed since the last attempt
+		s := g.siteService(to.key) // the replicas may have changed since the last attempt
 		if s == nil {
 			break
 		}
@@ -177,6 +179,7 @@ func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		var res *http.Response
 		if res, err = g.sendToBackend(r, b, via, body); err == nil {
 			s.setStickyCookie(res, b, tag)
+			to.addHSTS(res.Header, r)
 			return res, nil
 		}
 		if r.Context().Err() != nil || !mayRetry(r, body, err) {

@@ -62,6 +62,12 @@ type Service struct {
 	// PassThrough means that the replicas of a site end TLS themselves, at Port. The ingress passes
 	// the bytes through, and has no key for the name.
 	PassThrough bool
+	// Redirect is the host to which the clients of a site are sent. Such a site needs no replicas.
+	Redirect string
+	// PreferHTTPS redirects plain HTTP to HTTPS, once the site has a certificate.
+	PreferHTTPS bool
+	// HSTS tells browsers to use only HTTPS for the site's host.
+	HSTS bool
 }
 
 // Port is a plain TCP or UDP port of this machine.
@@ -72,7 +78,8 @@ type Port struct {
 
 // Desired is everything that an Ingress should serve.
 type Desired struct {
-	Sites map[string]Service // HTTP, by host name in lower case
+	// Sites are by host name in lower case. A path may follow, as in "shop.test/api"; the longest one wins.
+	Sites map[string]Service
 	Ports map[Port]Service
 	// Barred lists, by ID, replicas that no service has and whose connections must end at once.
 	Barred []string
@@ -152,6 +159,7 @@ type Ingress struct {
 
 	mu              sync.Mutex
 	sites           map[string]*service
+	hosts           map[string]siteHost // the hosts of sites
 	guests          map[string]*service // the sites that are passed through
 	guestOrders     map[string]*guestOrders
 	ports           map[Port]*service
@@ -190,7 +198,7 @@ func (g *Ingress) Set(d Desired) {
 	sites, guests, ports := g.sites, g.guests, g.ports
 	defer close(g.replaced)
 	g.sites, g.ports, g.replaced = map[string]*service{}, map[Port]*service{}, make(chan struct{})
-	g.guests = map[string]*service{}
+	g.guests, g.hosts = map[string]*service{}, indexHosts(d.Sites)
 	for name, s := range d.Sites {
 		now, before := g.sites, sites
 		if s.PassThrough {
@@ -221,6 +229,7 @@ func (g *Ingress) Set(d Desired) {
 // The caller holds g.mu.
 func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bool) *service {
 	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}, owner: s.Owner, instance: s.Instance, changing: s.Changing, replaced: g.replaced}
+	out.redirect, out.preferHTTPS = s.Redirect, s.PreferHTTPS
 	for _, r := range s.Replicas {
 		k := backendKey{r.ID, network, s.Port}
 		if kept[k] = !r.Gone; r.Gone {
@@ -257,15 +266,20 @@ func (g *Ingress) forgetBackend(b *backend) {
 	delete(g.byName, b.name)
 }
 
-func (g *Ingress) siteService(host string) *service {
-	name := sitelink.SiteName(host)
+// siteService returns the service under a key of Desired.Sites, or nil.
+func (g *Ingress) siteService(key string) *service {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.sites[name]
+	return g.sites[key]
 }
 
 // Serves reports whether the ingress itself answers the requests for a site of that name.
-func (g *Ingress) Serves(name string) bool { return g.siteService(name) != nil }
+func (g *Ingress) Serves(name string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	_, ok := g.hosts[sitelink.SiteName(name)]
+	return ok
+}
 
 func (g *Ingress) portService(p Port) *service {
 	g.mu.Lock()

@@ -29,9 +29,10 @@ const (
 	// to maxOrderBackoff. An authority allows five failures per name and hour.
 	minOrderBackoff = 5 * time.Minute
 	maxOrderBackoff = 24 * time.Hour
-	// dnsRetryInterval applies to names that do not resolve to this node. It is short, because the
-	// authority was not contacted.
-	dnsRetryInterval = time.Minute
+	// A name that does not resolve to this node is looked up again after a tenth of the time for which
+	// it has not, within these limits. They are short, because the authority was not contacted. A
+	// client or an owner that asks for the name waits only for the lower one.
+	minDNSRetry, maxDNSRetry = 2 * time.Second, time.Minute
 )
 
 // Reasons why a site has no certificate, besides the authority's errors.
@@ -50,6 +51,16 @@ type order struct {
 	err      error         // of the last attempt
 	failures int           // consecutive failures
 	next     time.Time     // earliest time of the next attempt
+	began    time.Time     // of the first attempt
+	ended    time.Time     // of the last attempt
+}
+
+// isPaused reports whether the next attempt must wait. asked is true if a client needs the certificate.
+func (o *order) isPaused(asked bool) bool {
+	if asked && errors.Is(o.err, ErrResolvesElsewhere) && time.Since(o.ended) >= minDNSRetry {
+		return false
+	}
+	return time.Now().Before(o.next)
 }
 
 // SetSites replaces the sites, given as a map from name to owner. Their certificates are obtained and
@@ -66,15 +77,19 @@ func (c *Certificates) SetSites(sites map[string]string) {
 
 // renewLoop obtains and renews the wanted certificates until c.ctx ends.
 func (c *Certificates) renewLoop() {
-	tick := time.NewTicker(renewInterval)
+	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for {
+	for last := time.Now(); ; {
 		select {
 		case <-c.ctx.Done():
 			return
 		case <-c.wake:
 		case <-tick.C:
+			if time.Since(last) < renewInterval && !c.hasPauseEnded(last) {
+				continue
+			}
 		}
+		last = time.Now()
 		c.mu.Lock()
 		wanted := slices.Sorted(maps.Keys(c.wanted))
 		for name, o := range c.orders {
@@ -90,6 +105,18 @@ func (c *Certificates) renewLoop() {
 			}
 		}
 	}
+}
+
+// hasPauseEnded reports whether the pause of any name has ended since a time.
+func (c *Certificates) hasPauseEnded(since time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, o := range c.orders {
+		if o.next.After(since) && !o.isPaused(false) {
+			return true
+		}
+	}
+	return false
 }
 
 // validCertificate returns the name's certificate with the latest expiry, or nil if none is valid.
@@ -166,14 +193,14 @@ func (c *Certificates) startOrder(name string, asked bool) (<-chan struct{}, err
 	c.mu.Lock()
 	o := c.orders[name]
 	if o == nil {
-		o = &order{}
+		o = &order{began: time.Now()}
 		c.orders[name] = o
 	}
 	if o.done != nil {
 		defer c.mu.Unlock()
 		return o.done, nil
 	}
-	if c.ctx.Err() != nil || time.Now().Before(o.next) {
+	if c.ctx.Err() != nil || o.isPaused(asked) {
 		c.mu.Unlock()
 		return nil, c.missingError(name)
 	}
@@ -186,14 +213,14 @@ func (c *Certificates) startOrder(name string, asked bool) (<-chan struct{}, err
 		err := c.ensureCertificate(name, asked)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		o.done, o.err = nil, err
+		o.done, o.err, o.ended = nil, err, time.Now()
 		switch {
 		case err == nil:
-			o.failures, o.next = 0, time.Now().Add(c.minBackoff)
+			o.failures, o.next = 0, time.Now().Add(c.pauseAfterSuccess(name))
 		case errors.Is(err, errOrderDeferred):
 			o.next = time.Time{} // a client may start an order at any time
 		case errors.Is(err, ErrResolvesElsewhere):
-			o.next = time.Now().Add(min(dnsRetryInterval, c.minBackoff))
+			o.next = time.Now().Add(min(max(time.Since(o.began)/10, minDNSRetry), maxDNSRetry, c.minBackoff))
 		default:
 			// The jitter keeps nodes that share a name from colliding again.
 			pause := c.backoffAfter(o.failures)
@@ -203,6 +230,14 @@ func (c *Certificates) startOrder(name string, asked bool) (<-chan struct{}, err
 		close(done)
 	}()
 	return done, nil
+}
+
+// pauseAfterSuccess ends in time for the renewal of a certificate with a short life.
+func (c *Certificates) pauseAfterSuccess(name string) time.Duration {
+	if cert := c.validCertificate(name); cert != nil {
+		return min(c.minBackoff, max(time.Until(cert.Leaf.NotAfter)/2, time.Second))
+	}
+	return c.minBackoff
 }
 
 // backoffAfter returns the pause for a name with the given number of earlier failures.

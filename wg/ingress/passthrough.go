@@ -156,8 +156,6 @@ func (g *Ingress) refuseGuestRequest(w http.ResponseWriter, r *http.Request, nam
 		if port != 443 {
 			name = net.JoinHostPort(name, strconv.Itoa(port))
 		}
-		target := *r.URL
-		target.Scheme, target.Host, target.User, target.Opaque = "https", name, nil, ""
-		http.Redirect(w, r, target.String(), http.StatusPermanentRedirect)
+		redirectTo(w, r, "https", name)
 	}
 }

@@ -129,7 +129,7 @@ func (g *Ingress) Stats() Stats {
 func (g *Ingress) Sites() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return slices.Sorted(maps.Keys(g.sites))
+	return slices.Sorted(maps.Keys(g.hosts))
 }
 
 type statusWriter struct {
