@@ -151,6 +151,11 @@ paths:
       summary: Evidence of a confidential instance's running replicas on this node
       parameters: [{$ref: "#/components/parameters/id"}]
       responses: {"200": {description: one entry per replica, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Request"}}}}}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/sites:
+    get:
+      summary: How this node's ingress serves the names of an instance; it also looks at their DNS records again (owner's session only)
+      parameters: [{$ref: "#/components/parameters/id"}]
+      responses: {"200": {description: "no sites, unless the node is an ingress", content: {application/json: {schema: {$ref: "#/components/schemas/Sites"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/disks:
     get:
       summary: Disks of an instance's replicas on this node, including those that were set aside (owner's session only)
@@ -432,6 +437,27 @@ components:
         slot: {type: integer}
         settings: {type: array, items: {type: integer}, description: "the 32 bytes of a hash of the spec's settings"}
         variables: {type: array, items: {type: string}, description: "the secrets that a locked release gets as variables"}
+    Sites:
+      type: object
+      properties:
+        generation: {type: integer, description: of the spec that the answer refers to}
+        addresses: {type: array, items: {type: string}, description: the addresses of the ingress that DNS records should name}
+        http_port: {type: integer, description: "0: not served"}
+        https_port: {type: integer, description: "0: not served"}
+        sites: {type: array, items: {$ref: "#/components/schemas/Site"}}
+    Site:
+      type: object
+      properties:
+        host: {type: string}
+        path: {type: string}
+        own: {type: boolean, description: "an own domain, and not a name that the ingress gives"}
+        state: {enum: [served, unproven, taken, refused]}
+        reason: {type: string}
+        needs_proof: {type: boolean, description: the owner is not an operator of the ingress}
+        dns_problem: {type: string, description: why an own domain does not lead to the ingress}
+        certificate: {enum: [valid, waiting, failed], description: absent unless an own domain is served by HTTPS}
+        certificate_problem: {type: string}
+        expires: {type: string, format: date-time}
     PublicURL:
       type: object
       required: [url, nodes, addresses]
@@ -439,6 +465,7 @@ components:
         url: {type: string, description: "an https, http, tcp or udp URL"}
         nodes: {type: array, items: {type: string}, description: "the nodes that serve it, according to their own records"}
         addresses: {type: array, items: {type: string}, description: "the known addresses of those nodes; the name must resolve to them"}
+        own: {type: boolean, description: "an own domain, which works once its DNS records exist"}
     Omitted:
       type: object
       properties:
@@ -530,6 +557,7 @@ components:
         delegates: {type: array, items: {type: string}}
         replicate: {enum: [sync, strict, async, "off"], description: absent is like off}
         copies: {type: integer, description: "with the holder's own; absent means 3"}
+        domains: {type: array, items: {type: string}, description: "the rules of the own domains; see docs/wire.md"}
         restoring: {type: array, items: {type: integer}, description: the slots that have an unfinished restore}
         held_for: {type: array, items: {type: string}, description: "the secrets that must be set before the app starts; $ marks a variable, and * stands for unknown ones"}
         backups: {$ref: "#/components/schemas/BackupSchedule"}

@@ -79,6 +79,8 @@ type PublicURL struct {
 	URL       string     `json:"url"`
 	Nodes     []stmt.Key `json:"nodes"`     // the nodes that serve it
 	Addresses []string   `json:"addresses"` // the known addresses of Nodes; never null
+	// Own is true for an own domain. It works only once its DNS records exist.
+	Own bool `json:"own,omitempty"`
 }
 
 // Omitted is a change to an instance that has no effect, because a later epoch of the instance's
@@ -120,6 +122,8 @@ type Spec struct {
 	// that may still hand over.
 	AnyHost bool       `json:"any_host,omitempty"`
 	Leaving []stmt.Key `json:"leaving,omitempty"`
+	// Domains are the rules of the own domains, as in a Formfile's DOMAIN.
+	Domains []string `json:"domains,omitempty"`
 	// Restoring lists the slots that have an unfinished restore.
 	Restoring []int `json:"restoring,omitempty"`
 	// HeldFor lists the secrets that must be set before the app starts; "*" stands for unknown ones.

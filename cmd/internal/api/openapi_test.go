@@ -29,6 +29,7 @@ var answers = map[string]reflect.Type{
 	"GET /v1/instances/{id}/claims": reflect.TypeFor[Statements](), "GET /v1/instances/{id}/secrets": reflect.TypeFor[Secret](),
 	"POST /v1/instances/{id}/checkpoints":  reflect.TypeFor[CheckpointRequest](),
 	"GET /v1/instances/{id}/access-log":    reflect.TypeFor[accesslog.Page](),
+	"GET /v1/instances/{id}/sites":         reflect.TypeFor[Sites](),
 	"GET /v1/instances/{id}/secrets/salts": reflect.TypeFor[SecretSalt](),
 	"GET /v1/volumes":                      reflect.TypeFor[LeftVolumes](),
 	"POST /v1/volumes/{volumes}/erase":     reflect.TypeFor[LeftVolumes](),

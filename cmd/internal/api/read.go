@@ -129,7 +129,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 		Public:   append([]PublicURL{}, s.PublicURLs(v, spec.ID)...),
 		Spec: Spec{
 			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, DiskBytes: spec.DiskBytes,
-			Restoring: slices.Sorted(maps.Keys(spec.Restores)), HeldFor: spec.HeldFor,
+			Restoring: slices.Sorted(maps.Keys(spec.Restores)), HeldFor: spec.HeldFor, Domains: spec.Domains,
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
 			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused,

@@ -125,6 +125,8 @@ type Config struct {
 	FindFlows func(context.Context, FlowQuery) (FlowReport, error)
 	// PublicURLs returns the public URLs of an instance. If it is nil, instances have none.
 	PublicURLs func(v *crdt.View, id string) []PublicURL
+	// Sites tells how this node's ingress serves an instance. If it is nil, the node is no ingress.
+	Sites func(ctx context.Context, id string) Sites
 	// FreeCapacity returns the capacity that a node's replicas leave. If it is nil, responses omit that.
 	FreeCapacity func(v *crdt.View, n crdt.Node) crdt.Resources
 	// World returns a view with this node's probes. If it is nil, responses omit copies and moves.
@@ -251,6 +253,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/keys", reader, s.withKeys(s.handleKeyRequests)},
 		{"POST", "/v1/instances/{id}/keys", keyGiver, s.withKeys(s.handleKeyAnswer)},
 		{"GET", "/v1/instances/{id}/evidence", public, s.withKeys(s.handleEvidence)},
+		{"GET", "/v1/instances/{id}/sites", reader, s.handleSites},
 		{"GET", "/v1/instances/{id}/disks", reader, s.handleDisks},
 		{"POST", "/v1/instances/{id}/checkpoints", owner, s.handleCheckpoint},
 		{"GET", "/v1/instances/{id}/backups", reader, s.withBackups(s.listBackupStatuses)},

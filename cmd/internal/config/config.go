@@ -77,6 +77,8 @@ type Config struct {
 	IngressTrustedProxy []string `toml:"ingress-trusted-proxy"`
 	// IngressLog is short, full or off; see AccessLogForm.
 	IngressLog string `toml:"ingress-log"`
+	// IngressResolver is the DNS server for the names of sites, as IP or IP:PORT; "" means the host's.
+	IngressResolver string `toml:"ingress-resolver"`
 	// IngressTimeout is how long a site's replica may take to start a response; 0 means 10 min.
 	IngressTimeout Duration `toml:"ingress-timeout"`
 	Mesh           string   `toml:"mesh"`        // the host's mesh interface: auto, kernel, userspace or off

@@ -40,6 +40,7 @@ func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.StringVar(&c.IngressPorts, "ingress-ports", c.IngressPorts, "range LOW-HIGH of public TCP and UDP ports to serve under their own numbers (default: none)")
 	fs.StringArrayVar(&c.IngressAddress, "ingress-address", c.IngressAddress, "address that site names resolve to and that this node cannot detect, such as a load balancer's (repeatable)")
 	bindVisitorFlags(fs, c)
+	fs.StringVar(&c.IngressResolver, "ingress-resolver", c.IngressResolver, "DNS server, as IP or IP:PORT, that the ingress asks about the names of sites (default: the host's)")
 	fs.Var(&c.IngressTimeout, "ingress-timeout", "how long a public site may take to start a response before the client gets a 504")
 	fs.StringVar(&c.Mesh, "mesh", c.Mesh, "this host's own mesh interface: auto (if formd may create one), kernel, userspace or off; guests are always on the mesh")
 	fs.IntVar(&c.MeshPort, "mesh-port", c.MeshPort, "UDP port of the mesh (0: the UDP port of --listen)")

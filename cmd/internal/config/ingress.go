@@ -74,10 +74,22 @@ func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 		}
 	}
 	c.validateVisitors(bad)
+	if _, ok := c.ResolverAddress(); !ok && c.IngressResolver != "" {
+		bad("ingress-resolver", "%q is not an address such as 192.0.2.53 or 192.0.2.53:5353", c.IngressResolver)
+	}
 	if s := c.IngressTimeout.Seconds(); s != 0 && (s < 1 || s > 24*3600) {
 		bad("ingress-timeout", "%s is not between 1s and 24h", c.IngressTimeout)
 	}
 	if _, _, err := ParsePorts(c.IngressPorts); err != nil {
 		bad("ingress-ports", "%v", err)
 	}
+}
+
+// ResolverAddress returns the address in IngressResolver, if it has one.
+func (c Config) ResolverAddress() (netip.AddrPort, bool) {
+	if a, err := netip.ParseAddr(c.IngressResolver); err == nil {
+		return netip.AddrPortFrom(a, 53), true
+	}
+	at, err := netip.ParseAddrPort(c.IngressResolver)
+	return at, err == nil && at.Port() != 0
 }

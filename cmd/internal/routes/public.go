@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/domain"
 )
 
 // Labels in which an ingress publishes its first domain (or noDomain), the ports of its sites, and
@@ -65,13 +66,13 @@ type ingressRecord struct {
 // parseIngressRecord reads a node record and reports whether the node is an ingress. It ignores
 // invalid ports and domains, because a node can publish anything.
 func parseIngressRecord(n *crdt.Node) (ingressRecord, bool) {
-	domain, ok := n.Labels[labelDomain]
+	shared, ok := n.Labels[labelDomain]
 	if !ok {
 		return ingressRecord{}, false
 	}
 	f := ingressRecord{node: n.Key, labels: n.Labels, address: externalAddress(n.Addrs), http: parsePort(n.Labels[labelHTTP]), https: parsePort(n.Labels[labelHTTPS])}
-	if domain != noDomain && config.IsValidDomain(domain) {
-		f.domain = domain
+	if shared != noDomain && config.IsValidDomain(shared) {
+		f.domain = shared
 	}
 	if low, high, err := config.ParsePorts(n.Labels[labelPorts]); err == nil {
 		f.low, f.high = low, high
@@ -121,6 +122,7 @@ func externalAddress(addrs []string) string {
 // URL is a public https, http, tcp or udp URL of an instance.
 type URL struct {
 	URL   string
+	Own   bool       // that of an own domain
 	Nodes []stmt.Key // the nodes that serve it, sorted by key
 	// Addresses lists the known addresses of Nodes, in order. The name must resolve to them.
 	Addresses []string
@@ -160,6 +162,10 @@ func PublicURLs(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
 				}
 				by[u].addNode(f)
 			}
+			for _, u := range f.domainURLs(&specs[i], wanted) {
+				by[u] = cmp.Or(by[u], &URL{URL: u, Own: true})
+				by[u].addNode(f)
+			}
 		}
 		all := slices.SortedFunc(maps.Values(by), func(a, b *URL) int { return cmp.Compare(a.URL, b.URL) })
 		for _, u := range all[:min(len(all), maxURLs)] {
@@ -173,6 +179,7 @@ func PublicURLs(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
 type demand struct {
 	names map[ownedName]int
 	ports map[policy.Port]int
+	hosts map[string]stmt.Key // the only owner who claims an own domain; zero if several do
 }
 
 type ownedName struct {
@@ -181,8 +188,14 @@ type ownedName struct {
 }
 
 func countDemand(specs []crdt.Spec) demand {
-	w := demand{map[ownedName]int{}, map[policy.Port]int{}}
+	w := demand{map[ownedName]int{}, map[policy.Port]int{}, map[string]stmt.Key{}}
 	for i := range specs {
+		for _, r := range domain.Rules(specs[i].Domains) {
+			owner, isClaimed := w.hosts[r.Host]
+			if w.hosts[r.Host] = specs[i].Owner; isClaimed && owner != specs[i].Owner {
+				w.hosts[r.Host] = stmt.Key{}
+			}
+		}
 		w.names[ownedName{specs[i].Owner, specs[i].Name}]++
 		for _, p := range policy.RawPorts(&specs[i]) {
 			w.ports[policy.ServedAs(&specs[i], p)]++
@@ -227,6 +240,20 @@ func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []policy.
 	for _, p := range ports {
 		if host != "" && p.Number >= f.low && p.Number <= f.high {
 			out = append(out, p.Proto+"://"+hostPort(host, p.Number, 0))
+		}
+	}
+	return out
+}
+
+// domainURLs returns the URLs of the own domains that lead to the app, and that no other owner claims.
+func (f *ingressRecord) domainURLs(spec *crdt.Spec, wanted demand) (out []string) {
+	for _, r := range domain.Rules(spec.Domains) {
+		switch {
+		case policy.DomainPort(spec, r) == 0 || wanted.hosts[r.Host] != spec.Owner || !slices.Contains(plan.FeaturesOf(f.labels), plan.FeatureDomains):
+		case f.https != 0:
+			out = append(out, "https://"+hostPort(r.Host, f.https, 443)+r.Path)
+		case f.http != 0 && !spec.IsConfidential():
+			out = append(out, "http://"+hostPort(r.Host, f.http, 80)+r.Path)
 		}
 	}
 	return out

@@ -1,4 +1,5 @@
-// Package routes computes what an ingress node serves, as a pure function of the view.
+// Package routes computes what an ingress node serves, as a pure function of the view, the proofs
+// and the previous holders.
 //
 // The first public TCP port of an instance, in the order of its pack, is a site. The site is named
 // <app>.<owner>.<zone> for each of the node's zones, where <owner> is names.Label of the owner's
@@ -6,11 +7,17 @@
 // node's port range is served under its own number, or that of policy.ServedAs. The site of a
 // confidential instance is only passed through to its guests, and has no such port.
 //
-// Guarantees: nodes with the same view and configuration serve the same routes. A name that
-// contains an owner leads only to that owner's instance. Two instances with the same owner and name
-// get no site. If several owners ask for <app>.<domain> or for a port, the owners in Config.First
-// win in that order, and otherwise the lowest key wins. The name that contains the owner avoids
-// this.
+// An own domain competes for its host if its owner is an operator or has a proof. One owner gets a host with all
+// its paths. Among several claims on a host or a port, the first of these wins:
+//  1. The holder of <app>.<domain> or of the port, unless it is stopped. An instance becomes the holder when
+//     it wins and has a ready replica.
+//  2. An owner with a proof.
+//  3. The holder of an own domain, unless it is stopped.
+//  4. The operators, in their order.
+//  5. A stopped holder, then an instance with a ready replica, then the lowest key.
+//
+// A name that contains an owner leads only to that owner's instance. Of two instances with the same owner and
+// name, only the holder has a site.
 //
 // Not guaranteed: a replica that reports that it is ready may still fail to answer.
 package routes
@@ -18,14 +25,17 @@ package routes
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -33,13 +43,17 @@ import (
 type Config struct {
 	Zones          []string   // suffixes of names that contain the owner
 	Domains        []string   // suffixes of names that do not
-	PriorityOwners []stmt.Key // owners that win conflicts, in this order
+	PriorityOwners []stmt.Key // the operators: they need no proof, and win conflicts in this order
 	// Low and High are the range of plain ports; 0 means that none is served.
 	Low, High int
 	// IsDead reports whether a node is known to be dead. If it is nil, no node is.
 	IsDead func(stmt.Key) bool
 	// Serves reports whether the operator lets an instance have routes. If it is nil, all may.
 	Serves func(*crdt.Spec) bool
+	// Holders are those of the previous Table.
+	Holders Holders
+	// CheckProof returns nil if DNS names the owner of a host. If it is nil, no owner has a proof.
+	CheckProof func(host string, owner stmt.Key) error
 }
 
 // Swarm is the part of the shared state that routes depend on. *crdt.View implements it.
@@ -68,9 +82,29 @@ func ParseReplicaID(id string) (instance string, p policy.Place, err error) {
 	return parts[0], p, nil
 }
 
-// Build returns the routes to serve, and describes the conflicts that prevent other routes.
+// Table is what an ingress serves, and why.
+type Table struct {
+	ingress.Desired
+	Problems []string              // the conflicts that prevent other routes
+	Holders  Holders               // for the next Config
+	Proofs   map[stmt.Key][]string // the hosts for which each owner needs a proof
+	OwnHosts map[string]bool       // the hosts of the own domains that are served
+	// Names has the state of each instance's own domains and names under Config.Domains, by its ID.
+	Names map[string][]api.Site
+}
+
+// Build returns the Desired and the Problems of BuildTable.
 func Build(s Swarm, c Config) (ingress.Desired, []string) {
-	b := builder{c: c, s: s, out: ingress.Desired{Sites: map[string]ingress.Service{}, Ports: map[ingress.Port]ingress.Service{}}}
+	t := BuildTable(s, c)
+	return t.Desired, t.Problems
+}
+
+// BuildTable decides which instance gets each name and port.
+func BuildTable(s Swarm, c Config) Table {
+	b := builder{c: c, s: s, names: map[string][]claim{}, ports: map[ingress.Port][]claim{}, out: Table{
+		Desired: ingress.Desired{Sites: map[string]ingress.Service{}, Ports: map[ingress.Port]ingress.Service{}},
+		Holders: Holders{}, Proofs: map[stmt.Key][]string{}, OwnHosts: map[string]bool{}, Names: map[string][]api.Site{},
+	}}
 	specs := slices.Clone(s.Instances())
 	slices.SortFunc(specs, func(x, y crdt.Spec) int {
 		return cmp.Or(cmp.Compare(b.ownerPriority(x.Owner), b.ownerPriority(y.Owner)), x.Owner.Compare(y.Owner), cmp.Compare(x.Name, y.Name), cmp.Compare(x.ID, y.ID))
@@ -85,14 +119,40 @@ func Build(s Swarm, c Config) (ingress.Desired, []string) {
 		}
 		i = j
 	}
-	return b.out, b.problems
+	b.assignNames()
+	b.assignPorts()
+	return b.out
 }
 
 type builder struct {
-	c        Config
-	s        Swarm
-	out      ingress.Desired
-	problems []string
+	c     Config
+	s     Swarm
+	out   Table
+	names map[string][]claim // by host, in the order of the instances
+	ports map[ingress.Port][]claim
+}
+
+// app is an instance that the ingress may serve.
+type app struct {
+	spec        *crdt.Spec // with the ports that its ready replicas have
+	replicas    []ingress.Replica
+	isChanging  bool
+	isReady     bool
+	isOperators bool
+}
+
+func (a *app) isStopped() bool { return a.spec.Phase == crdt.PhaseStopped || a.spec.Replicas == 0 }
+
+func (a *app) siteService(port int) ingress.Service {
+	s := ingress.Service{Port: port, Replicas: a.replicas, Changing: a.isChanging, Owner: a.spec.Owner.String(), Instance: a.spec.ID,
+		Sticky: policy.IsSticky(a.spec, policy.Port{Number: port, Proto: "tcp"})}
+	if a.spec.IsConfidential() {
+		s.Port, s.PassThrough = policy.SiteTLSPort, true
+		if a.isOperators {
+			s.Owner = "" // no limit on names
+		}
+	}
+	return s
 }
 
 func (b *builder) ownerPriority(owner stmt.Key) int {
@@ -102,55 +162,65 @@ func (b *builder) ownerPriority(owner stmt.Key) int {
 	return len(b.c.PriorityOwners)
 }
 
-// addInstance adds an instance's routes. named reports whether its name is unique for its owner.
-func (b *builder) addInstance(spec *crdt.Spec, named bool) {
+// addInstance adds an instance's claims. isUnique reports whether its name is unique for its owner.
+func (b *builder) addInstance(spec *crdt.Spec, isUnique bool) {
 	spec = new(policy.WithServedPorts(b.s, *spec))
-	if len(policy.PublicPorts(spec)) == 0 {
+	if len(policy.PublicPorts(spec)) == 0 && len(spec.Domains) == 0 {
 		return
 	}
-	replicas, changing := b.backendReplicas(spec), policy.IsChanging(b.s, *spec)
+	a := &app{spec: spec, replicas: b.backendReplicas(spec), isChanging: policy.IsChanging(b.s, *spec), isOperators: slices.Contains(b.c.PriorityOwners, spec.Owner)}
 	if b.c.Serves != nil && !b.c.Serves(spec) {
-		for _, r := range replicas {
+		for _, r := range a.replicas {
 			b.out.Barred = append(b.out.Barred, r.ID)
 		}
 		return
 	}
-	site, hasSite := policy.SitePort(spec)
-	switch {
-	case !hasSite:
-	case !named:
-		b.addProblem("%s: two instances of its owner have that name", spec.Name)
-	case spec.Name != "":
-		service := ingress.Service{Port: site.Number, Replicas: replicas, Changing: changing, Sticky: policy.IsSticky(spec, site), Owner: spec.Owner.String(), Instance: spec.ID}
-		if spec.IsConfidential() {
-			service.Port, service.PassThrough = policy.SiteTLSPort, true
-			if slices.Contains(b.c.PriorityOwners, spec.Owner) {
-				service.Owner = "" // no limit on names
-			}
-		}
-		for _, zone := range b.c.Zones {
-			b.out.Sites[spec.Name+"."+names.Label(spec.Owner)+"."+zone] = service
-		}
-		for _, domain := range b.c.Domains {
-			name := spec.Name + "." + domain
-			if _, taken := b.out.Sites[name]; taken {
-				b.addProblem("%s: another owner has that name", name)
-				continue
-			}
-			b.out.Sites[name] = service
+	a.isReady = slices.ContainsFunc(a.replicas, func(r ingress.Replica) bool { return !r.NotReady && !r.Gone })
+	if site, hasSite := policy.SitePort(spec); hasSite && spec.Name != "" {
+		b.addSite(a, site.Number, isUnique)
+	}
+	b.addDomains(a)
+	for _, inner := range policy.RawPorts(spec) {
+		if p := policy.ServedAs(spec, inner); p.Number >= b.c.Low && p.Number <= b.c.High {
+			at := ingress.Port{Network: p.Proto, Number: p.Number}
+			b.ports[at] = append(b.ports[at], claim{app: a, rule: domain.Rule{Port: inner.Number}})
 		}
 	}
-	for _, inner := range policy.RawPorts(spec) {
-		p := policy.ServedAs(spec, inner)
-		if p.Number < b.c.Low || p.Number > b.c.High {
-			continue
+}
+
+// addSite adds the names that the ingress gives.
+func (b *builder) addSite(a *app, port int, isUnique bool) {
+	owned := a.spec.Name + "." + names.Label(a.spec.Owner)
+	isHolder := b.c.Holders[owned].Instance == a.spec.ID
+	if !isUnique && !isHolder {
+		b.addProblem("%s: two instances of its owner have that name", a.spec.Name)
+		return
+	}
+	b.recordHolder(owned, a, isHolder)
+	for _, zone := range b.c.Zones {
+		b.out.Sites[owned+"."+zone] = a.siteService(port)
+	}
+	for _, shared := range b.c.Domains {
+		host := a.spec.Name + "." + shared
+		b.names[host] = append(b.names[host], claim{app: a, rule: domain.Rule{Host: host}})
+		if slices.Contains(b.c.Zones, shared) {
+			b.noteName(claim{app: a, rule: domain.Rule{Host: owned + "." + shared}}, api.SiteServed, "")
 		}
-		at := ingress.Port{Network: p.Proto, Number: p.Number}
-		if _, taken := b.out.Ports[at]; taken {
-			b.addProblem("%d/%s of %s: another instance has that port", p.Number, p.Proto, spec.Name)
-			continue
+	}
+}
+
+func (b *builder) assignPorts() {
+	for _, at := range slices.SortedFunc(maps.Keys(b.ports), func(x, y ingress.Port) int {
+		return cmp.Or(cmp.Compare(x.Number, y.Number), cmp.Compare(x.Network, y.Network))
+	}) {
+		key := policy.Port{Number: at.Number, Proto: at.Network}.String()
+		winner := b.chooseWinner(key, b.ports[at], func(c claim) bool { return c.spec.ID == b.c.Holders[key].Instance })
+		b.out.Ports[at] = ingress.Service{Port: winner.rule.Port, Replicas: winner.replicas, Changing: winner.isChanging}
+		for _, c := range b.ports[at] {
+			if c != winner {
+				b.addProblem("%s of %s: another instance has that port", key, c.spec.Name)
+			}
 		}
-		b.out.Ports[at] = ingress.Service{Port: inner.Number, Replicas: replicas, Changing: changing}
 	}
 }
 
@@ -173,7 +243,7 @@ func (b *builder) backendReplicas(spec *crdt.Spec) (out []ingress.Replica) {
 const maxProblems = 64
 
 func (b *builder) addProblem(format string, args ...any) {
-	if len(b.problems) < maxProblems {
-		b.problems = append(b.problems, fmt.Sprintf(format, args...))
+	if len(b.out.Problems) < maxProblems {
+		b.out.Problems = append(b.out.Problems, fmt.Sprintf(format, args...))
 	}
 }

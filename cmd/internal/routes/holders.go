@@ -1,0 +1,43 @@
+package routes
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store/whole"
+)
+
+// Holder is the instance that an ingress has served under a name or a port.
+type Holder struct {
+	Owner    stmt.Key `json:"owner"`
+	Instance string   `json:"instance"`
+}
+
+// Holders are by host name, by port, as in "7000/tcp", and by APP.OWNER.
+type Holders map[string]Holder
+
+// LoadHolders returns none if the file does not exist.
+func LoadHolders(path string) (h Holders, err error) {
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(text, &h)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read %s: %w", path, err)
+	}
+	return h, nil
+}
+
+// Save replaces the file.
+func (h Holders) Save(path string) error {
+	text, err := json.Marshal(h)
+	if err := errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700)); err != nil {
+		return err
+	}
+	return whole.Write(path, text, 0o600)
+}

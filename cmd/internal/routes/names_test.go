@@ -1,0 +1,78 @@
+package routes
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/wg/ingress"
+)
+
+func (w *world) addWithDomains(id string, owner int, domains ...string) {
+	w.add(id, id, owner, "80/tcp", 1)
+	w.specs[len(w.specs)-1].Domains = domains
+}
+
+// provenFor returns a Config.CheckProof for which DNS names one owner.
+func provenFor(owner int) func(string, stmt.Key) error {
+	return func(_ string, k stmt.Key) error {
+		if k != key('o', owner) {
+			return errors.New("another owner")
+		}
+		return nil
+	}
+}
+
+func TestDNSGivesAHostWithAllItsPathsToOneOwner(t *testing.T) {
+	w := &world{}
+	w.addWithDomains("a", 1, "shop.test", "shop.test/pay")
+	w.addWithDomains("b", 2, "shop.test")
+	w.addWithDomains("operators", 3, "shop.test")
+	for _, c := range []struct {
+		proven    int
+		operators []stmt.Key
+		want      string
+	}{{0, nil, ""}, {1, nil, "a"}, {2, nil, "b"}, {0, []stmt.Key{key('o', 3)}, "operators"}, {2, []stmt.Key{key('o', 3)}, "b"}} {
+		table := BuildTable(w, Config{PriorityOwners: c.operators, CheckProof: provenFor(c.proven)})
+		if _, hasPath := table.Sites["shop.test/pay"]; table.Sites["shop.test"].Instance != c.want || hasPath != (c.want == "a") {
+			t.Errorf("%+v: the sites are %+v", c, table.Sites)
+		}
+	}
+}
+
+func TestNoOtherOwnerTakesANameOrPortFromARunningSite(t *testing.T) {
+	w, c := &world{}, Config{Domains: []string{"apps.test"}, Low: 80, High: 80}
+	w.add("holder", "web", 5, "80/tcp public", 1)
+	c.Holders = BuildTable(w, c).Holders
+	w.add("lower-key", "web", 1, "80/tcp public", 2)
+	w.add("operators", "web", 6, "80/tcp public", 3)
+	w.addWithDomains("proven", 2, "web.apps.test", "web.apps.test/login")
+	c.PriorityOwners, c.CheckProof = []stmt.Key{key('o', 6)}, provenFor(2)
+	w.claims[0].Ready = false // as in a restart
+	table := BuildTable(w, c)
+	port := table.Ports[ingress.Port{Network: "tcp", Number: 80}]
+	if site := table.Sites["web.apps.test"]; len(table.Sites) != 1 || site.Instance != "holder" || len(port.Replicas) != len(site.Replicas) || len(port.Replicas) > 0 && port.Replicas[0] != site.Replicas[0] {
+		t.Errorf("the routes are %+v", table.Desired)
+	}
+	if names := table.Names["lower-key"]; len(names) != 1 || names[0].State != api.SiteTaken {
+		t.Errorf("the other owner is told %+v", names)
+	}
+	w.specs[0].Phase = crdt.PhaseStopped
+	if got := BuildTable(w, c).Sites["web.apps.test"].Instance; got != "proven" {
+		t.Errorf("once the holder is stopped, %q has the name", got)
+	}
+}
+
+func TestAConfidentialDomainIsPassedThroughOrRefused(t *testing.T) {
+	w := &world{}
+	w.add("i", "web", 1, "80/tcp public", 1)
+	w.specs[0].Grant, w.specs[0].Domains = &crdt.Grant{}, []string{"shop.test", "a.test/path", "b.test port=81", "c.test allow-http", "d.test redirect=shop.test", "e.test hsts"}
+	w.addWithDomains("plain", 1, "shop.test/api")
+	sites := BuildTable(w, Config{CheckProof: provenFor(1)}).Sites
+	if s := sites["shop.test"]; len(sites) != 1 || !s.PassThrough || s.Port != policy.SiteTLSPort {
+		t.Errorf("the sites are %+v", sites)
+	}
+}
