@@ -143,7 +143,7 @@ func (v Verifier) Publish(ctx context.Context, target string, public bool) (isCo
 		return false, err
 	}
 	spec, _ := client.FindSpec(au, i.ID)
-	if _, hasSite := policy.SitePort(&spec); public && !hasSite {
+	if _, hasSite := policy.SitePort(&spec); public && !hasSite && len(policy.DomainPorts(&spec)) == 0 {
 		return false, usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).Hint("write it to a file instead: form verify %s --export %[1]s.chain", i.Name)
 	}
 	raws, err := au.Set(i.ID, func(s *crdt.Spec) { s.PublicChain = public })

@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
@@ -135,6 +136,15 @@ func (v *visit) RemoteAddr() net.Addr {
 	return v.Conn.RemoteAddr()
 }
 
+// hasName reports whether an ingress could give the instance a name, or the owner has signed it as a domain.
+func (s *Site) hasName(host string) bool {
+	if names.IsSiteOf(host, s.replica.Spec.Name, s.replica.Spec.Owner) {
+		return true
+	}
+	spec, _ := s.cfg.Guest.View().Instance(s.replica.Spec.ID) // domains change without a restart
+	return domain.Index(domain.Rules(spec.Domains), host) >= 0
+}
+
 // serveIngress closes c, unless it is a visit. An ingress that misbehaves gets no explanation.
 func (s *Site) serveIngress(ctx context.Context, c net.Conn, serve func(*visit)) {
 	defer panics.Contain(panics.Stream, func(error) { c.Close() })
@@ -142,7 +152,7 @@ func (s *Site) serveIngress(ctx context.Context, c net.Conn, serve func(*visit))
 	var h sitelink.Hello
 	switch {
 	case c.SetDeadline(time.Now().Add(headerTimeout)) != nil || sitelink.ReadMessage(c, &h) != nil:
-	case !names.IsSiteOf(h.Name, s.replica.Spec.Name, s.replica.Spec.Owner):
+	case !s.hasName(h.Name):
 	case h.Kind == sitelink.KindVisit && c.SetDeadline(time.Time{}) == nil:
 		serve(&visit{c, h})
 		return

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -166,6 +167,18 @@ func TestOnlyRequestsForItsOwnSiteReachTheApp(t *testing.T) {
 		for client, want := range map[string]string{"192.0.2.7:1": "client [192.0.2.7]", "[fe80::1%any text]:1": "client [fe80::1]", "no address": "client []"} {
 			if status, body := r.get(client, "DB.example.com:443", "/"); status != http.StatusOK || body != want {
 				r.Errorf("a visit from %s: %d, %q", client, status, body)
+			}
+		}
+	})
+}
+
+func TestAGuestServesTheDomainsThatItsOwnerHasSigned(t *testing.T) {
+	inRig(t, func(r *rig) {
+		for _, domains := range [][]string{nil, {"shop.test"}, {"other.test"}} {
+			r.Change(func(s *crdt.Spec) { s.Domains = domains })
+			r.site.cfg.Guest.Handle(custody.Call{News: r.News()})
+			if _, err := r.visit(sitelink.Hello{Name: "shop.test"}, "shop.test"); (err == nil) != slices.Contains(domains, "shop.test") {
+				r.Errorf("with the domains %q, the handshake gives %v", domains, err)
 			}
 		}
 	})

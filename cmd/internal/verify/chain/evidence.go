@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/attest"
 	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -130,12 +131,13 @@ func (k *checker) checkGrant(g *crdt.Grant) {
 func (k *checker) checkConnection(c *Chain, spec *crdt.Spec) {
 	isSigned := c.Site != nil && slices.ContainsFunc(c.Evidence, func(e custody.Evidence) bool { return c.Site.IsSignedBy(e.GuestKey) })
 	site := k.want.Site
+	isItsName := names.IsSiteOf(site, spec.Name, spec.Owner) || domain.Index(domain.Rules(spec.Domains), site) >= 0
 	switch {
 	case k.fails("site's signature", c.Site != nil && !isSigned, KindSite, "no guest with evidence has signed the site's TLS key"):
 	case site == "" && c.Site != nil:
 		k.Add(KindSite, Unchecked, "a guest has made the TLS key %s; only a connection to its site shows who has that key now", pinOf(c.Site.Key))
 	case site == "":
-	case k.fails("site's name", !names.IsSiteOf(site, spec.Name, spec.Owner), KindSite, "%s serves the chain of another instance, %s.%s", site, spec.Name, names.Label(spec.Owner)):
+	case k.fails("site's name", !isItsName, KindSite, "%s serves the chain of another instance, %s.%s", site, spec.Name, names.Label(spec.Owner)):
 	case k.fails("site's key", c.Site == nil || !bytes.Equal(k.want.SiteKey, c.Site.Key), KindSite, "%s", describeForeignKey(site, k.want.SiteKey)):
 	case k.Holds():
 		k.isLive, k.SiteKey = true, pinOf(k.want.SiteKey)
