@@ -71,6 +71,7 @@ type Settings struct {
 	Copies     int                 `json:"copies,omitempty"`
 	Jobs       map[string]crdt.Job `json:"jobs,omitempty"`
 	JobsPaused bool                `json:"jobs_paused,omitempty"`
+	Domains    []string            `json:"domains,omitempty"` // as in the spec
 	// SecretNames lists the instance's secrets as run.NeededSecret names them, also if the backup
 	// omits their values.
 	SecretNames []string `json:"secret_names,omitempty"`

@@ -37,7 +37,7 @@ func Describe(s crdt.Spec, slot int) Manifest {
 		Name: s.Name, Slot: slot, Made: time.Now().UTC().Truncate(time.Second), Pack: s.Pack, Replicas: s.Replicas, Env: env,
 		Settings: &Settings{
 			Labels: labels, Region: s.Region, SSHKeys: s.SSHKeys, Operators: s.Operators, Hosts: hosts, Voters: len(s.Voters), SecretNames: slices.Clone(s.HeldFor),
-			Replicate: s.Replicate, Copies: s.Copies, Jobs: s.Jobs, JobsPaused: s.JobsPaused,
+			Replicate: s.Replicate, Copies: s.Copies, Jobs: s.Jobs, JobsPaused: s.JobsPaused, Domains: s.Domains,
 		},
 	}
 }

@@ -176,7 +176,7 @@ func whyNodeReads(hosts hostList, n api.Node, i api.Instance, secrets []crdt.Sec
 	add(len(has) == 0 && readsSecrets, "is a host, and has nothing yet")
 	add(len(secrets) > 0 && !hasSecrets && (isPresent || hasPack && hosts.allows(n)), "can get its secrets")
 	_, isIngress := n.Labels[config.IngressLabel]
-	add(isIngress && len(policy.PublicPorts(&hosts.spec)) > 0 && plan.ServesSite(n.Labels, &hosts.spec), "is an ingress, "+seesTraffic)
+	add(isIngress && len(policy.IngressPorts(&hosts.spec)) > 0 && plan.ServesSite(n.Labels, &hosts.spec), "is an ingress, "+seesTraffic)
 	return strings.Join(has, ", "), readsSecrets
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
 	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
+	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -86,6 +87,7 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 		Env: p.target.Env, Labels: p.target.Labels, Region: p.target.Region, SSHKeys: saved.SSHKeys, Voters: Voters{Count: saved.Voters},
 		Replicate: p.target.Replicate, On: p.target.On,
 	}}
+	r.Domains = owndomain.ForRestore(ctx, saved.Domains, p.Source.Name, p.Name)
 	if saved.Hosts != "" {
 		hostChoice{keys: saved.Operators, isAny: saved.Hosts == backup.HostsAny}.apply(&spec)
 	}

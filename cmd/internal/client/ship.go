@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
+	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -50,6 +51,8 @@ type ShipRequest struct {
 	Conditions *crdt.Grant
 
 	Settings
+	// Domains are joined by those of the Draft's Formfile.
+	Domains owndomain.Edit
 	Secrets []Secret
 	// AllVariables says that Secrets has all variables that the caller knows of, as from a file. A
 	// note names the instance's other variables.
@@ -340,13 +343,17 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 			return err
 		}
 	}
+	domains, err := c.planShipDomains(ctx, r, next, au)
+	if err != nil {
+		return err
+	}
 	var unguarded error
 	p.change = func(s *crdt.Spec) {
 		release(s)
 		prove(s)
 		jobspec.ForgetPause(&p.Before, s)
 		p.setGrant(s, granted)
-		s.Leaving = leaving
+		s.Leaving, s.Domains = leaving, domains
 		if setCopies(s, copies); !p.IsNew() {
 			unguarded = p.guardRelease(s, serving, cmp.Or(r.ReadyWithin, readyLimitOf(now, p.Root)))
 		}

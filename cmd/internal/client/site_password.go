@@ -168,12 +168,14 @@ func checkExceptedPorts(spec *crdt.Spec, except []int, wasDecided bool) error {
 	for _, n := range except {
 		if n == site.Number {
 			return usererr.Errorf(api.ExitUsage, "--except-port: %d is the port of the site of %s", n, spec.Name).Hint("to open the site: form site password rm %s", spec.Name)
+		} else if slices.Contains(policy.DomainPorts(spec), n) {
+			return usererr.Errorf(api.ExitUsage, "--except-port: a domain of %s leads to port %d, and every domain needs the password", spec.Name, n).Hint("to see its domains: form domain ls %s", spec.Name)
 		} else if !policy.IsPublic(spec, "tcp", n) {
 			return usererr.Errorf(api.ExitUsage, "--except-port: %s has no public TCP port %d", spec.Name, n).Hint("to see its ports: form manage inspect %s", spec.Name)
 		}
 	}
 	for _, p := range policy.PublicPorts(spec) {
-		if p.Proto == "tcp" && p != site && except == nil && !wasDecided {
+		if p.Proto == "tcp" && p != site && !slices.Contains(policy.DomainPorts(spec), p.Number) && except == nil && !wasDecided {
 			return usererr.Errorf(api.ExitUsage, "%s has the further public TCP port %d, which would then answer only HTTP requests with the password", spec.Name, p.Number).
 				Hint("to leave that port as it is: form site password set %s --except-port %d", spec.Name, p.Number).
 				Hint("to protect all ports: form site password set %s --except-port none", spec.Name)

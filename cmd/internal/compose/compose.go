@@ -14,6 +14,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store/run"
 )
@@ -89,6 +90,8 @@ type Service struct {
 	Views       []run.View   `json:"views,omitempty"` // further mounts of its volumes
 	// PublicUDP are the UDP ports that ingress nodes serve, each under its number Local.
 	PublicUDP []Port `json:"public_udp,omitempty"`
+	// Domains are the own DNS names that lead to it.
+	Domains []domain.Rule `json:"domains,omitempty"`
 
 	Pull    image.PullPolicy  `json:"-"`
 	Attach  bool              `json:"-"` // form up shows its output

@@ -14,6 +14,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	dockerspec "github.com/moby/docker-image-spec/specs-go/v1"
 
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
@@ -24,6 +25,7 @@ type Release struct {
 	Run       store.RunConfig
 	Files     []image.File      // for one more layer
 	Variables map[string]string // secret
+	Domains   []domain.Rule     // for the spec; they are no part of the pack
 	Findings  []Finding
 
 	service      *Service
@@ -55,7 +57,11 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	for _, text := range notes {
 		r.Findings = append(r.Findings, s.Finding(Note, "image", text))
 	}
+	first, _ := r.findFirstPort() // before the image's ports are gone
 	if err := r.exposePorts(); err != nil {
+		return nil, err
+	}
+	if err := r.addDomains(first); err != nil {
 		return nil, err
 	}
 	if s.vm != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/grant"
+	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -303,7 +304,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
-		if e.Kind == client.KindCommit || e.Kind == client.KindJobs || e.Kind == client.KindIgnored || e.Kind == client.KindCopies || e.Kind == client.KindHosts || e.Kind == client.KindConfidential {
+		if slices.Contains([]progress.Kind{client.KindCommit, client.KindJobs, client.KindIgnored, client.KindCopies, client.KindHosts, client.KindConfidential, owndomain.Kind}, e.Kind) {
 			progress.Emit(ctx, e)
 		}
 	}), s.want)
@@ -337,6 +338,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipRequest, err error) {
 	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas, w.On = s.Replicas, d.request.On
+	w.Domains = owndomain.Edit{File: r.Domains, HasFile: true, Rewritten: d.listRewritten()}
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
 		w.Replicate = d.request.Replicate
 	}

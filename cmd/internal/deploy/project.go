@@ -171,3 +171,22 @@ func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec crdt
 	}
 	return root, err
 }
+
+// listRewritten returns the IDs of the instances that the plan ships or deletes, so that a domain can move
+// from one service to another.
+func (d *Plan) listRewritten() (ids []string) {
+	for _, s := range d.services {
+		if s.old.ID != "" && s.Replicas > 0 {
+			ids = append(ids, s.old.ID)
+		}
+		for _, i := range s.former {
+			ids = append(ids, i.ID)
+		}
+	}
+	for _, i := range d.present {
+		if d.request.RemoveOrphans && !i.isDeclared(d.request.Project) && !i.hasData() {
+			ids = append(ids, i.ID)
+		}
+	}
+	return ids
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sites"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
@@ -107,8 +108,8 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 			if firstCrash != "" {
 				progress.Warn(ctx, KindCrash, "%s failed at first and was restarted, so its set-up may be incomplete: %s\nhint: %s", s.Name, firstCrash, d.client.LogHint(i))
 			}
-			for _, u := range i.Public {
-				progress.Note(ctx, KindService, "public: %s", u.URL)
+			if err := sites.Announce(ctx, d.client, i); err != nil {
+				progress.Warn(ctx, KindService, "could not read the public URLs of %s: %v", s.Name, err)
 			}
 			if s.Public && len(i.Public) == 0 {
 				progress.Warn(ctx, KindService, "no ingress node serves %s yet\nhint: form manage get urls %s", s.Name, i.Name)

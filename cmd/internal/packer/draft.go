@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -43,6 +44,9 @@ type Draft struct {
 	ID    cid.Cid // Undef until Root is stored
 	Root  *store.Root
 	image *image.Image // set for a new pack without a Formfile
+	// Domains are those of its Formfile, if it was just built from one. They are not in the pack.
+	Domains     []domain.Rule
+	HasFormfile bool
 }
 
 // Draft is the first half of Build, for a pack that will be shipped: it warns about credentials,
@@ -82,6 +86,9 @@ func (p *Packer) draftPack(ctx context.Context, in buildInput) (d Draft, err err
 	}
 	if d.ID, err = p.runBuild(ctx, in); err != nil {
 		return d, err
+	}
+	if d.Domains, d.HasFormfile = in.file.Domains, !in.generated; len(d.Domains) > 0 && !in.ships {
+		progress.Note(ctx, KindSettings, "a pack has no DOMAIN; ship the folder, or ship the pack with --domain %s", d.Domains[0].Address())
 	}
 	d.Root, err = p.Store.Pack(ctx, d.ID)
 	return d, err

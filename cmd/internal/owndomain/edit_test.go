@@ -1,0 +1,62 @@
+package owndomain
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/domain"
+)
+
+func rules(texts ...string) []domain.Rule { return domain.Rules(texts) }
+
+var other = crdt.Spec{ID: "other", Name: "blog", Domains: []string{"blog.test file", "back.test redirect=new.test"}}
+
+func TestEdits(t *testing.T) {
+	has := []string{"command.test hsts", "file.test file"}
+	for name, c := range map[string]struct {
+		Edit
+		want []string
+	}{
+		"a ship of an image or a rollback":        {Edit{}, has},
+		"--domain again":                          {Edit{Ensure: rules("command.test")}, has},
+		"form domain add again":                   {Edit{Set: rules("command.test")}, []string{"command.test", has[1]}},
+		"a file that has changed":                 {Edit{HasFile: true, File: rules("new.test/a")}, []string{has[0], "new.test/a file"}},
+		"a file with another instance's domain":   {Edit{HasFile: true, File: rules("blog.test")}, has[:1]},
+		"a domain moves within a compose project": {Edit{HasFile: true, File: rules("blog.test"), Rewritten: []string{"other"}}, []string{has[0], "blog.test file"}},
+		"a restore": {ForRestore(t.Context(), []string{"blog.test", "saved.test file"}, "web", "web"), append(has[:2:2], "saved.test file")},
+		"a clone":   {ForRestore(t.Context(), []string{"saved.test"}, "source", "web"), has},
+		"a removal": {Edit{Remove: []string{"command.test"}}, has[1:]},
+	} {
+		spec := crdt.Spec{ID: "i", Name: "web", Expose: []string{"80/tcp"}, Domains: has}
+		if got, err := c.Apply(t.Context(), spec, []crdt.Spec{spec, other}); err != nil || !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %q, %v; want %q", name, got, err, c.want)
+		}
+	}
+}
+
+func TestRefusals(t *testing.T) {
+	plain := crdt.Spec{Name: "web", Expose: []string{"80/tcp public"}}
+	confidential, full := plain, plain
+	confidential.Grant = &crdt.Grant{}
+	for n := range domain.MaxRules {
+		full.Domains = append(full.Domains, fmt.Sprintf("h%d.test", n))
+	}
+	for _, c := range []struct {
+		spec       crdt.Spec
+		rule, want string
+	}{
+		{plain, "blog.test", "belongs to your instance blog"},
+		{plain, "new.test redirect=back.test", "redirects back"},
+		{crdt.Spec{Expose: []string{"81/tcp", "82/tcp"}}, "new.test", "several and no usual one"},
+		{full, "new.test", "the limits are"},
+		{confidential, "new.test/api", "cannot have a path"},
+		{confidential, "new.test hsts", "cannot have HSTS"},
+	} {
+		if _, err := (Edit{Set: rules(c.rule)}).Apply(t.Context(), c.spec, []crdt.Spec{other}); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: got %v, want %q", c.rule, err, c.want)
+		}
+	}
+}
