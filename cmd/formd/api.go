@@ -46,7 +46,7 @@ func (d *formd) openAPI() error {
 		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Jobs: d.jobs, Keys: d.keys,
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
-		AccessLog: d.accessLog, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
+		AccessLog: d.accessLog, Sites: d.describeSites, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
 		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record,
 		OnRefusal: func(ctx context.Context, err error) {
 			if p, reason := callingPeer(ctx), refusalReason(err); p != "" && reason != "" {

@@ -102,7 +102,7 @@ func publicURLs(zone string) func(*crdt.View, string) []api.PublicURL {
 		}
 		var out []api.PublicURL
 		for _, u := range known[id] {
-			out = append(out, api.PublicURL{URL: u.URL, Nodes: u.Nodes, Addresses: append([]string{}, u.Addresses...)})
+			out = append(out, api.PublicURL{URL: u.URL, Own: u.Own, Nodes: u.Nodes, Addresses: append([]string{}, u.Addresses...)})
 		}
 		return out
 	}

@@ -176,6 +176,7 @@ func specChanges(was, is crdt.Spec) string {
 		changed(was.Takeovers[slot].Era != order.Era, "takeover of replica %d ordered", slot)
 		changed(was.Takeovers[slot].After != 0 && order.After == 0, "the order to take replica %d over has ended", slot)
 	}
+	changed(!slices.Equal(was.Domains, is.Domains), "its domains")
 	changed(was.Backups != is.Backups, "its schedule of backups")
 	changed(!maps.EqualFunc(was.Jobs, is.Jobs, crdt.Job.Equal) || was.JobsPaused != is.JobsPaused, "its scheduled jobs")
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -32,6 +31,7 @@ type publicSites struct {
 	certificates *ingress.Certificates // nil without HTTPS
 	listeners    []net.Listener
 	routes       routes.Config
+	names        *siteNames
 	challenges   *challengeExchange // nil without an ACME authority
 	operators    func() []stmt.Key
 	refusals     *refusals.List
@@ -39,7 +39,7 @@ type publicSites struct {
 	log          *slog.Logger
 	published    *publishedTicket
 	chains       *publicChains
-	rebuild      chan struct{} // wake-up: the published ticket has changed
+	rebuild      chan struct{} // wake-up: the published ticket or a proof has changed
 	ended        chan struct{} // closed when run returns
 }
 
@@ -71,7 +71,7 @@ func (d *formd) openIngress() (err error) {
 	if c.HTTPS, err = s.listen(d.cfg.IngressHTTPS); err != nil {
 		return listenProblem("--ingress-https", d.cfg.IngressHTTPS, err)
 	}
-	if c.HTTPS != nil {
+	if s.openNames(d, c); c.HTTPS != nil {
 		d.published.domains = d.cfg.IngressDomain
 		directory := d.cfg.IngressACME
 		if directory == config.InternalACME {
@@ -100,13 +100,7 @@ func (d *formd) openIngress() (err error) {
 // setUpChallenges restricts certificate orders to names that resolve to this node. It also shares
 // ACME challenges with the other nodes that those names resolve to.
 func (s *publicSites) setUpChallenges(d *formd, cc *ingress.CertConfig) {
-	names := &siteResolver{
-		lookup: func(ctx context.Context, name string) ([]netip.Addr, error) {
-			return net.DefaultResolver.LookupNetIP(ctx, "ip", name+".")
-		},
-		own:     func() []netip.Addr { return ownAddresses(d.cfg.IngressAddress, d.node.Addrs) },
-		domains: d.cfg.IngressDomain,
-	}
+	names := s.names.resolver
 	s.challenges = &challengeExchange{self: d.id.nodeKey(), node: d.node, nodes: func() []crdt.Node { return memberNodes(d.state.View()) }, names: names, semaphore: make(chan struct{}, maxProofs),
 		begun: func(ctx context.Context, name string) []byte { return s.certificates.PendingChallenge(ctx, name) }}
 	cc.CheckDNS, cc.FetchChallenges = names.checkResolvesHere, s.challenges.fetchProofs
@@ -155,6 +149,7 @@ func (s *publicSites) run(ctx context.Context, views <-chan *crdt.View, takenOut
 	defer end()
 	g, serving := errgroup.WithContext(serving)
 	g.Go(func() error { return s.Ingress.Run(serving) })
+	g.Go(func() error { s.names.prover.Run(serving); return nil })
 	g.Go(func() error { s.syncRoutes(serving, views); return nil })
 	g.Go(func() error {
 		select {
@@ -214,9 +209,11 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 			gone, refused = now, s.refusals.Version()
 			c := s.routes
 			c.PriorityOwners, c.IsDead = s.operators(), func(k stmt.Key) bool { return gone[k] }
-			desired, problems := routes.Build(view, c)
+			table := s.buildRoutes(view, c)
+			desired, problems := table.Desired, table.Problems
 			s.Set(desired)
 			s.chains.update(view, desired, gone)
+			s.names.markApplied(table)
 			s.requestCertificates(desired, c.PriorityOwners, s.published.servedNames()...)
 			if !slices.Equal(problems, logged) && len(problems) > 0 {
 				s.log.Warn("cannot serve some public sites or ports", "problems", strings.Join(problems, "; "))
@@ -236,10 +233,11 @@ func (s *publicSites) requestCertificates(d ingress.Desired, operators []stmt.Ke
 		return
 	}
 	ownerByName := make(map[string]string, len(d.Sites))
-	for name, site := range d.Sites {
+	for address, site := range d.Sites {
 		if site.PassThrough {
 			continue
 		}
+		name, _, _ := strings.Cut(address, "/")
 		ownerByName[name] = site.Owner
 		if slices.ContainsFunc(operators, func(k stmt.Key) bool { return k.String() == site.Owner }) {
 			ownerByName[name] = ""

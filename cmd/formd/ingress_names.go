@@ -20,7 +20,7 @@ import (
 // How long a lookup is cached if the name resolves to this node, and if not; the size of the cache.
 const (
 	ownNameTTL     = 5 * time.Minute
-	foreignNameTTL = time.Minute
+	foreignNameTTL = time.Second
 	maxCachedNames = 4096
 )
 
@@ -29,6 +29,8 @@ type siteResolver struct {
 	lookup  func(ctx context.Context, name string) ([]netip.Addr, error)
 	own     func() []netip.Addr // addresses of this node
 	domains []string            // the operator's domains, which are meant to resolve to this node
+	// isOwnDomain reports whether an owner's domain is served here. It may be nil.
+	isOwnDomain func(name string) bool
 
 	mu    sync.Mutex
 	cache map[string]cachedLookup
@@ -78,7 +80,7 @@ func (n *siteResolver) checkResolvesHere(ctx context.Context, name string) error
 		return fmt.Errorf("%w: %w", ingress.ErrResolvesElsewhere, err)
 	case n.includesOwnAddress(at):
 		return nil
-	case !slices.ContainsFunc(own, isPublic) && slices.ContainsFunc(at, isPublic) && n.isInOperatorDomain(name):
+	case !slices.ContainsFunc(own, isPublic) && slices.ContainsFunc(at, isPublic) && (n.isInOperatorDomain(name) || n.isOwnDomain != nil && n.isOwnDomain(name)):
 		// A node behind a NAT may not know its public address.
 		return nil
 	}

@@ -22,7 +22,7 @@ func (d *formd) passwordRuleOf(instance string) sitegate.Rule {
 		return sitegate.Rule{Deleted: !exists}
 	}
 	site, _ := policy.SitePort(&spec)
-	return sitegate.Rule{Required: true, Value: d.secrets.CurrentValue(instance, sitepass.SecretName), SitePort: site.Number}
+	return sitegate.Rule{Required: true, Value: d.secrets.CurrentValue(instance, sitepass.SecretName), SitePorts: append(policy.DomainPorts(&spec), site.Number)}
 }
 
 // runSiteGate checks the passwords of sites until ctx ends.

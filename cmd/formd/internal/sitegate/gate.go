@@ -33,7 +33,8 @@ type Rule struct {
 	Deleted  bool // the instance gets no new connections, and keeps its open ones
 	Required bool
 	Value    []byte // of sitepass.SecretName; nil if this node lacks it
-	SitePort int    // needs the password even if the value excepts it
+	// SitePorts are those that names lead to. They need the password even if the value excepts them.
+	SitePorts []int
 }
 
 // Dial connects to a port of a guest.
@@ -123,7 +124,7 @@ func (g *Gate) lockOf(instance string, port int, rule Rule) *lock {
 		}
 		g.locks[instance] = l
 	}
-	if l.verifier != nil && port != rule.SitePort && slices.Contains(l.verifier.Except, port) {
+	if l.verifier != nil && !slices.Contains(rule.SitePorts, port) && slices.Contains(l.verifier.Except, port) {
 		return nil
 	}
 	return l

@@ -40,7 +40,7 @@ func lockedBy(user string) *Rule {
 	v := verifier()
 	v.User = user
 	value, _ := v.Encode()
-	return &Rule{Required: true, Value: value, SitePort: sitePort}
+	return &Rule{Required: true, Value: value, SitePorts: []int{sitePort}}
 }
 
 // rig is a real ingress, a gate and an app.
@@ -198,7 +198,7 @@ func TestTheAppGetsOnlyRequestsWithThePassword(t *testing.T) {
 
 func TestASiteWithoutItsSecretIsClosed(t *testing.T) {
 	for _, value := range [][]byte{nil, []byte(password), []byte("{}")} {
-		r := newRig(t, &Rule{Required: true, Value: value, SitePort: sitePort})
+		r := newRig(t, &Rule{Required: true, Value: value, SitePorts: []int{sitePort}})
 		r.expect(503, "guest", password)
 		if got, err := askRaw(r.dialPort(databasePort)); got != 503 || r.requests.Load() > 0 {
 			t.Errorf("the value %q: %d, %v", value, got, err)
