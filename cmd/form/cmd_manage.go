@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/sites"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
@@ -136,7 +137,7 @@ the addresses that the DNS names must point to.`,
 }
 
 func explainNoURLs(i api.Instance) string {
-	if len(policy.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) == 0 {
+	if len(policy.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) == 0 && len(i.Spec.Domains) == 0 {
 		return i.Name + " has no public port; EXPOSE a port as public in its Formfile"
 	}
 	return i.Name + " has no URL: no known ingress node serves it, or another instance competes for the same name or port"
@@ -156,11 +157,10 @@ func (a *app) publicPairs(i api.Instance) (out [][2]string) {
 
 func (a *app) notePublicURLs(ctx context.Context, c *client.Client, inst string) {
 	i, err := c.API().Instance(ctx, inst)
+	if err == nil {
+		err = sites.Announce(ctx, c, i)
+	}
 	if err != nil {
 		a.p.Warn("could not read the public URLs: %v", err)
-		return
-	}
-	for _, u := range i.Public {
-		a.p.Note("public: %s", u.URL)
 	}
 }

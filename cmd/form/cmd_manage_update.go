@@ -73,7 +73,11 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 			r.Instance, r.Name = i.ID, i.Name
 			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.build, r, o.wait)
 		case !o.grant.IsZero(), slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on"}, o.given):
-			err = c.UpdateAs(ctx, i, r)
+			if err = a.ensureDomains(ctx, c, i, r.Domains); err == nil {
+				err = c.UpdateAs(ctx, i, r)
+			}
+		case o.given("domain"):
+			err = a.ensureDomains(ctx, c, i, r.Domains)
 		default:
 			done, err = "recreating", c.Recreate(ctx, i)
 		}

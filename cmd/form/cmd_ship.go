@@ -33,6 +33,7 @@ type shipOptions struct {
 	sshKeys   []string
 	env       []string
 	labels    []string
+	domains   []string
 	region    string
 	voters    string
 	on        client.Hosts
@@ -69,6 +70,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.DurationVar(&o.hold, "hold", client.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships (repeatable)")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; members can read it, so no secrets (repeatable)")
+	f.StringArrayVar(&o.domains, "domain", nil, "own DNS name that leads to the app, as HOST[/PATH] with the options of DOMAIN; later ships keep it (repeatable)")
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
 	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
 	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
@@ -124,6 +126,7 @@ the replicas, and encrypts the secret for them. Values come from files or standa
 from the command line.`,
 		Example: `  form ship
   form ship nginx:1.27 --public 80
+  form ship nginx:1.27 --domain example.org
   form ship -f Dockerfile.prod --memory 1G --volume /data:10G
   form ship --name worker --command 'node worker.js'
   docker save web | form ship -
@@ -194,7 +197,7 @@ func (a *app) draftPack(ctx context.Context, s *store.Store, source string, buil
 
 func (a *app) answerInstance(ctx context.Context, c *client.Client, inst string) error {
 	// The wait may have used up the timeout.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
 	defer cancel()
 	if !a.p.JSON {
 		a.notePublicURLs(ctx, c, inst)

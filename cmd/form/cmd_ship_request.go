@@ -37,6 +37,9 @@ func (a *app) readShipRequest(o shipOptions) (r client.ShipRequest, err error) {
 	if r.Labels, err = client.ParseEdits("--label", o.labels); err != nil {
 		return r, err
 	}
+	if r.Domains.Ensure, err = parseDomainFlags(o.domains); err != nil {
+		return r, err
+	}
 	if o.given("voters") {
 		if r.Voters, err = client.ParseVoters(o.voters); err != nil {
 			return r, err

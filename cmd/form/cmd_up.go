@@ -152,6 +152,9 @@ func writeProject(w io.Writer, p *compose.Project) {
 		if s.Public {
 			ports = append(ports, "public")
 		}
+		for _, r := range s.Domains {
+			ports = append(ports, r.Address())
+		}
 		for _, dep := range s.DependsOn {
 			after = append(after, dep.Service)
 		}

@@ -90,7 +90,7 @@ func newRootCommand(a *app) *cobra.Command {
 	add("run", newManageCommand(a), shortForm("manage", newManageLsCommand(a)), newStatusCommand(a), shortForm("manage", newManageLogsCommand(a)),
 		newWaitCommand(a), newJobsCommand(a), newEventsCommand(a), newTopCommand(a), newUsageCommand(a), shortForm("manage", newManageScaleCommand(a)), newRmCommand(a), newSecretCommand(a), newSiteCommand(a),
 		newCheckpointCommand(a), newBackupCommand(a), newRestoreCommand(a), newCloneCommand(a), newVerifyCommand(a))
-	add("reach", newSSHCommand(a), newCpCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
+	add("reach", newDomainCommand(a), newSSHCommand(a), newCpCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
 	add("swarm", newNodeCommand(a), newMemberCommand(a), newPeersCommand(a), newNetCommand(a), newDoctorCommand(a), newSimCommand(a))
 	add("setup", newKitCommand(a), newKeyCommand(a), newConfigCommand(a), newVersionCommand(a))
 	ui := newUnavailableCommand("ui", "open a console in the browser", "the console", "use form status, form ls and form node ls, or formd's HTTP API")

@@ -1,0 +1,264 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/owndomain"
+	"github.com/formthefog/formation/cmd/internal/sites"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/domain"
+	"github.com/formthefog/formation/internal/domain/typed"
+)
+
+func newDomainCommand(a *app) *cobra.Command {
+	c := newGroupCommand("domain", "serve instances under your own DNS names",
+		newDomainAddCommand(a), newDomainLsCommand(a), newDomainRmCommand(a), newDomainCheckCommand(a))
+	c.Long = `An ingress node serves an instance under your own name, by HTTPS. Point the name at the
+ingress with one DNS record. Unless you are an operator of that node, a TXT record must also
+prove that the name is yours. A change of domains restarts no VM.`
+	return c
+}
+
+// parseDomainFlags reads the values of --domain.
+func parseDomainFlags(values []string) (rules []domain.Rule, err error) {
+	for _, text := range values {
+		r, err := typed.ParseRule(text)
+		if err != nil {
+			return nil, usererr.Errorf(api.ExitUsage, "--domain: %w", err).Hint("for example: --domain shop.example.org")
+		}
+		rules = append(rules, r)
+	}
+	return rules, nil
+}
+
+func parseDomainAddress(text string) (domain.Rule, error) {
+	r, err := typed.ParseAddress(text)
+	if err != nil {
+		return r, usererr.Errorf(api.ExitUsage, "%w", err)
+	}
+	return r, nil
+}
+
+func newDomainAddCommand(a *app) *cobra.Command {
+	var options domain.Rule
+	var move bool
+	c := &cobra.Command{
+		Use: "add INSTANCE HOST[/PATH]", Short: "lead a DNS name, or a path of it, to an instance",
+		Long: `Adds a domain to an instance, or replaces its options, and prints the DNS records that it lacks.
+The port need not be public. The ingress reads the traffic, unless the instance is confidential.
+
+Several instances can share a host by paths. The longest path wins, in whole segments, and the
+app gets the path unchanged. Plain HTTP is redirected to HTTPS once the name has a certificate.`,
+		Example: `  form domain add web example.org
+  form domain add web www.example.org --redirect example.org
+  form domain add api example.org/api --port 9000`,
+		Args: argsBetween(2, 2, "an INSTANCE and a HOST"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r, err := parseDomainAddress(args[1])
+			if err != nil {
+				return err
+			}
+			if r.Port, r.HSTS, r.AllowHTTP = options.Port, options.HSTS, options.AllowHTTP; r.Port == 0 && cmd.Flags().Changed("port") {
+				return usererr.Errorf(api.ExitUsage, "port 0 is not between 1 and 65535")
+			}
+			if cmd.Flags().Changed("redirect") {
+				if r.Redirect, err = typed.ParseHost(options.Redirect); err != nil {
+					return usererr.Errorf(api.ExitUsage, "--redirect: %w", err)
+				}
+			}
+			if err := r.Check(); err != nil {
+				return usererr.Errorf(api.ExitUsage, "%w", err)
+			}
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				return a.addDomain(cmd.Context(), c, i, r, move)
+			})
+		},
+	}
+	f := c.Flags()
+	f.IntVar(&options.Port, "port", 0, "port of the app (default: its first public TCP port, else its only or usual web port)")
+	f.StringVar(&options.Redirect, "redirect", "", "send visitors to this host, with the same path")
+	f.BoolVar(&options.HSTS, "hsts", false, "tell browsers to use only HTTPS for this host, for a year")
+	f.BoolVar(&options.AllowHTTP, "allow-http", false, "answer plain HTTP too, instead of redirecting it to HTTPS")
+	f.BoolVar(&move, "move", false, "take the domain from another of your instances")
+	return c
+}
+
+func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r domain.Rule, move bool) error {
+	if r.Port == 0 && r.Redirect == "" {
+		if err := client.RefuseFurtherService(i, "its web port"); err != nil {
+			return usererr.Errorf(api.ExitUsage, "%s shares the VM of %s, so its port must be named", i.Name, i.RunsIn).Hint("add the service's port, as in --port 8080")
+		}
+	}
+	if err := sites.Change(ctx, c, i, owndomain.Edit{Set: []domain.Rule{r}}, move); err != nil {
+		return err
+	}
+	var survey sites.Survey
+	now, err := c.API().Instance(ctx, i.ID)
+	if err == nil {
+		survey, err = sites.Ask(ctx, c, now)
+	}
+	if err != nil {
+		a.p.Warn("the domain is added, but its ingress nodes could not be asked: %v\nhint: form domain check %s", err, r.Host)
+	} else {
+		survey.Advise(ctx, r)
+	}
+	findings := survey.Findings(r)
+	best, _ := sites.Best(findings)
+	if best.State == api.SiteServed && len(best.Records) == 0 && !i.Confidential {
+		a.p.Note("the ingress %s reads the site's traffic", best.NodeName)
+	}
+	return a.p.PrintResult(findings, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(best.URL, r.Address())) })
+}
+
+func newDomainLsCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "ls [INSTANCE]", Short: "list your domains", Aliases: []string{"list"},
+		Args: argsBetween(0, 1, "at most one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withOptionalInstance(cmd.Context(), args, func(c *client.Client, id string) error {
+				all, err := sites.List(cmd.Context(), c)
+				if err != nil {
+					return err
+				}
+				if all = slices.DeleteFunc(all, func(d sites.Domain) bool { return id != "" && d.Instance != id }); len(all) == 0 {
+					a.p.Note("no domains; see form domain add --help")
+				}
+				return a.p.PrintResult(all, func(w io.Writer) { printDomains(w, all) })
+			})
+		},
+	}
+}
+
+// withOptionalInstance passes the ID of the instance that args name, or "" without args.
+func (a *app) withOptionalInstance(ctx context.Context, args []string, f func(c *client.Client, id string) error) error {
+	if len(args) == 0 {
+		return a.withSwarm(ctx, func(c *client.Client) error { return f(c, "") })
+	}
+	return a.withWholeInstance(ctx, args[0], func(c *client.Client, i api.Instance) error {
+		if err := c.RequireOwner(i); err != nil {
+			return err
+		}
+		return f(c, i.ID)
+	})
+}
+
+func printDomains(w io.Writer, all []sites.Domain) {
+	var rows [][]string
+	for _, d := range all {
+		to, from := "port "+strconv.Itoa(d.AppPort), "command"
+		if d.Redirect != "" {
+			to = "redirect to " + d.Redirect
+		} else if d.AppPort == 0 {
+			to = "no port"
+		}
+		if d.FromFile {
+			from = "file"
+		}
+		options := strings.TrimSpace(domain.Rule{HSTS: d.HSTS, AllowHTTP: d.AllowHTTP}.String())
+		rows = append(rows, []string{d.Address(), d.Name, to, cmp.Or(options, "-"), from})
+	}
+	if len(rows) > 0 {
+		cli.Table(w, []string{"DOMAIN", "INSTANCE", "LEADS TO", "OPTIONS", "SET BY"}, rows)
+	}
+}
+
+func newDomainRmCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "rm [INSTANCE] HOST[/PATH]", Short: "remove a domain", Aliases: []string{"remove"},
+		Long: `Removes a domain. A port that only this domain led to is closed again. Other paths of the host stay.`,
+		Args: argsBetween(1, 2, "a HOST, optionally after its INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r, err := parseDomainAddress(args[len(args)-1])
+			if err != nil {
+				return err
+			}
+			return a.withOptionalInstance(cmd.Context(), args[:len(args)-1], func(c *client.Client, id string) error {
+				removed, err := sites.Remove(cmd.Context(), c, r.Address(), id)
+				if err != nil {
+					return err
+				}
+				return a.p.PrintResult(removed, func(w io.Writer) {
+					for _, d := range removed {
+						fmt.Fprintf(w, "removed %s from %s\n", d.Address(), d.Name)
+					}
+				})
+			})
+		},
+	}
+}
+
+func newDomainCheckCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "check [HOST[/PATH]|INSTANCE]", Short: "show whether domains work, and what they lack",
+		Long: `Asks each ingress about the domains: their proof, their address records and their certificate. The
+ingress looks at DNS again, and orders a missing certificate at once. The command fails unless each
+domain works at one ingress at least, and its instance has a ready replica.`,
+		Args: argsBetween(0, 2, "at most one HOST or INSTANCE, or an INSTANCE and a HOST"),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			var only domain.Rule
+			if last := len(args) - 1; last == 1 || last == 0 && strings.Contains(args[0], ".") {
+				if only, err = parseDomainAddress(args[last]); err != nil {
+					return err
+				}
+				args = args[:last]
+			}
+			return a.withOptionalInstance(cmd.Context(), args, func(c *client.Client, id string) error {
+				findings, failure := sites.Check(cmd.Context(), c, id, only)
+				if findings == nil {
+					return failure
+				}
+				return cmp.Or(a.p.PrintResult(findings, func(w io.Writer) { printFindings(w, findings) }), failure)
+			})
+		},
+	}
+}
+
+func printFindings(w io.Writer, findings []sites.Finding) {
+	var rows [][]string
+	for _, f := range findings {
+		proof, dns := "-", "-"
+		switch {
+		case f.State == api.SiteUnproven:
+			proof = "missing"
+		case f.State != api.SiteServed:
+		case f.NeedsProof:
+			proof = "ok"
+		default:
+			proof = "not needed"
+		}
+		if f.State == api.SiteServed && f.DNSProblem == "" {
+			dns = "ok"
+		} else if f.State == api.SiteServed {
+			dns = "not here"
+		}
+		rows = append(rows, []string{f.Host + f.Path, f.NodeName, proof, dns, cmp.Or(f.Certificate, "-"), cmp.Or(f.Problem, "ok: "+f.URL)})
+	}
+	if len(rows) > 0 {
+		cli.Table(w, []string{"DOMAIN", "INGRESS", "PROOF", "DNS", "CERTIFICATE", "RESULT"}, rows)
+	}
+}
+
+// ensureDomains applies --domain to an instance whose pack stays.
+func (a *app) ensureDomains(ctx context.Context, c *client.Client, i api.Instance, e owndomain.Edit) error {
+	if len(e.Ensure) == 0 {
+		return nil
+	}
+	if err := sites.Change(ctx, c, i, e, false); err != nil {
+		return err
+	}
+	if !a.p.JSON {
+		a.notePublicURLs(ctx, c, i.ID)
+	}
+	return nil
+}
