@@ -27,6 +27,8 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"crdt/internal/state", "readFallback", "FuzzApply", ""},
 	{"crdt/internal/state", "readBackups", "FuzzApply", ""},
 	{"crdt/internal/state", "readGrant", "FuzzApply", ""},
+	{"internal/domain", "Parse", "FuzzParse", ""},
+	{"cmd/internal/sitedns", "parseOwners", "FuzzOwners", ""},
 	{"cmd/internal/sitepass", "Parse", "FuzzParse", ""},
 	{"cmd/internal/accesslog", "parseSegment", "FuzzEntry", ""},
 	{"cmd/internal/accesslog", "readSegment", "FuzzEntry", ""},
