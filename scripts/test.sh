@@ -53,6 +53,6 @@ if [ -z "$only" ]; then
 fi
 step servers scripts/servers.sh "$CACHE/servers" ${all:+bare}
 # These tests run the programs in bin/, so -race would check little more than the tests themselves.
-FORMATION_BIN=$ROOT/bin FORMATION_BASE=$BASE_CAR FORMATION_SERVERS=$CACHE/servers \
+FORMATION_BIN=$ROOT/bin FORMATION_BASE=$BASE_CAR FORMATION_RESOLVED=$CACHE/resolved FORMATION_SERVERS=$CACHE/servers \
 	run_tests e2e -tags e2e -run '^TestE2E' -count 1 ${all:+"${race[@]}"} -parallel 4 -timeout "$e2e_limit" ./cmd/form ./scripts/servers
 finish_counting

@@ -37,6 +37,18 @@ cp "$2" home/alice/form
 chown -R 1000:1000 home/alice
 `
 
+// installResolved makes a running container use the systemd-resolved that is unpacked in /resolved.
+const installResolved = `cd /resolved
+cp usr/bin/resolvectl $(ls lib/systemd/systemd-resolved usr/lib/systemd/systemd-resolved 2>/dev/null) /usr/local/bin
+sed 's|^ExecStart=.*|ExecStart=!!/usr/local/bin/systemd-resolved|' $(find . -type f -name systemd-resolved.service) >/etc/systemd/system/systemd-resolved.service
+mkdir -p /etc/dbus-1/system.d
+cp usr/share/dbus-1/system.d/org.freedesktop.resolve1.conf /etc/dbus-1/system.d
+systemd-sysusers /resolved/usr/lib/sysusers.d/systemd-resolve.conf
+printf '[Resolve]\nFallbackDNS=\nLLMNR=no\nMulticastDNS=no\n' >/etc/systemd/resolved.conf
+echo 'nameserver 127.0.0.53' >/etc/resolv.conf
+systemctl enable systemd-resolved
+`
+
 // container is a machine with a real systemd, in its own network namespace.
 type container struct {
 	t     *testing.T
@@ -151,11 +163,14 @@ func TestE2EJoinPermanently(t *testing.T) {
 			return err
 		})
 	}
-	ship := func(release string) (hostKeys string) {
+	app := func(release string) string {
 		dir := t.TempDir()
 		must(t, os.WriteFile(filepath.Join(dir, "release"), []byte(release), 0o644))
 		must(t, os.WriteFile(filepath.Join(dir, "Formfile"), []byte("NAME web\nMEM 256M\nDISK 1G\nUSER username:bob\nCOPY release /\n"), 0o644))
-		owner.must("ship", dir, "--replicas", "2", "--wait=all", "--timeout", bootTime.String())
+		return dir
+	}
+	ship := func(release string) (hostKeys string) {
+		owner.must("ship", app(release), "--replicas", "2", "--wait=all", "--timeout", bootTime.String())
 		logIn(release)
 		return c.expect("alice", "ssh-keyscan -T 60 -t ed25519 0.web.dev.formation.cloud 1.web.dev.formation.cloud 2>/dev/null | sort", 0, "1.web.dev.formation.cloud ssh-ed25519")
 	}
@@ -198,6 +213,36 @@ func TestE2EJoinPermanently(t *testing.T) {
 	})
 	c.sudoAdvice(c.expect("alice", "form net join --permanent", api.ExitNotAllowed, "joins as a new device"), "joined: interface form0")
 	logIn("2")
+
+	// Another owner on the same machine has an instance of the same name. The first ticket has the old port.
+	const kitInit = "form kit init --yes --no-password --join-formnet --json --ticket "
+	c.expect("root", kitInit+f.ticket, 0, "has not joined the mesh", "addresses answers", "check that formd runs on that machine")
+	ticket := strings.TrimSpace(f.as(first).must("net", "invite"))
+	c.expect("root", kitInit+ticket+" 2>&1 >/root/answer; grep -c '^{' /root/answer; ! grep joined /root/answer", 0, "joined: interface form1")
+	second := f.user("FORM_API=unix://"+first.socket(), "FORM_CONFIG="+c.root+"/root/.config/form")
+	second.drop = owner.drop
+	second.must("ship", app("root's"), "--replicas", "1", "--wait", "--timeout", bootTime.String())
+	f.eventually(bootTime, "ssh to reach the second owner's instance by its long name", func() error {
+		_, err := c.try("root", `ssh -o BatchMode=yes -o ConnectTimeout=10 bob@$(grep -m1 ' web[.].*form1$' /etc/hosts | grep -o 'web[a-z0-9.-]*') cat /release | grep root`)
+		return err
+	})
+	c.expect("root", "form doctor", 0, "warn  mesh-names", "lead to the instances of another interface")
+	logIn("2")
+	c.expect("root", "form net leave; ! ip link show form1", 0, "left")
+
+	if unpacked := filepath.Join(os.Getenv("FORMATION_RESOLVED"), "root"); filepath.IsAbs(unpacked) && exec.Command("test", "-x", unpacked+"/usr/bin/resolvectl").Run() == nil {
+		near.Run("cp", "-a", unpacked, c.root+"/resolved")
+		c.expect("root", installResolved, 0)
+		c.powerOff()
+		c.boot()
+		logIn("2")
+		c.expect("alice", "form doctor; ! grep form /etc/hosts", 0, "web.dev.formation.cloud resolves, through systemd-resolved")
+	} else {
+		t.Log("not checked: systemd-resolved, because FORMATION_RESOLVED does not have it")
+	}
+
+	// On a terminal, form calls sudo itself. This sudo only shows its arguments.
+	c.expect("alice", `cd; printf '#!/bin/sh\necho "sudo: $*"; exit 7' >sudo; chmod +x sudo; script -qec 'form net leave' /dev/null`, 7, "form net leave --interface form0")
 
 	near.Run("ip", "link", "set", "eth0", "down") // leaving needs no node
 	c.sudoAdvice(c.expect("alice", "form net leave", api.ExitNotAllowed), "left")
