@@ -24,7 +24,7 @@ func TestE2EOwnDomains(t *testing.T) {
 	t.Parallel()
 	dns, web, dir := dnstest.Start(t), "127.0.0.1:"+lastingPort(t), t.TempDir()
 	flags := []string{"--ingress", "--ingress-http", web, "--ingress-https", "off", "--ingress-resolver", dns.Address.String()}
-	formfile := "NAME web\nMEM 256M\nREPLICAS 1\nVOLUME /data\nEXPOSE 8080\n" +
+	formfile := "NAME web\nMEM 256M\nDISK 1G\nNOCOPY\nREPLICAS 1\nVOLUME /data 1G\nEXPOSE 8080\n" +
 		`ENTRYPOINT ["sh", "-c", "mkdir -p /tmp/w && echo hello >/tmp/w/index.html && busybox httpd -h /tmp/w -p 9000 && exec busybox httpd -f -h /tmp/w -p 8080"]` + "\n"
 	if testtier.All() {
 		formfile += "INSTALL busybox\n"
@@ -105,12 +105,13 @@ func TestE2EOwnDomains(t *testing.T) {
 	me.must("rm", "web", "--yes")
 	says(0, "because copy has it", "restore", backup)
 	hasDomains("web", "www.shop.test redirect=shop.test")
+	me.must("rm", "web", "copy", "--yes")
 
-	const service = "{image: 'web:1', mem_limit: 256m, ports: [8080], command: [busybox, httpd, -f, -p, '8080', -h, /www]"
-	writeProjectFile(t, filepath.Join(dir, "compose.yaml"), "name: shop\nservices:\n  a: "+service+", x-formation: {domain: shop.test}}\n  b: "+service+"}\n")
+	const service = "{image: 'web:1', mem_limit: 256m, ports: [8080], command: [busybox, httpd, -f, -p, '8080', -h, /www], x-formation: {disk: 1G"
+	writeProjectFile(t, filepath.Join(dir, "compose.yaml"), "name: shop\nservices:\n  a: "+service+", domain: shop.test}}\n  b: "+service+"}}\n")
 	says(0, "public: http://shop.test:", "up", "-d")
 	started = *me.instance("shop-b").Replicas[0].StartedAt
-	writeProjectFile(t, filepath.Join(dir, "compose.yaml"), "name: shop\nservices:\n  a: "+service+"}\n  b: "+service+", x-formation: {domain: shop.test}}\n")
+	writeProjectFile(t, filepath.Join(dir, "compose.yaml"), "name: shop\nservices:\n  a: "+service+"}}\n  b: "+service+", domain: shop.test}}\n")
 	me.must("up", "-d")
 	hasDomains("shop-a")
 	hasDomains("shop-b", "shop.test file")
