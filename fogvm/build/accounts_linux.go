@@ -195,14 +195,6 @@ var (
 	userName     = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
 )
 
-// joinErrors returns a single error unwrapped.
-func joinErrors(errs []error) error {
-	if len(errs) == 1 {
-		return errs[0]
-	}
-	return errors.Join(errs...)
-}
-
 // finalizeUsers gives the users their final IDs. It fails if a step has taken one of those IDs, or
 // has changed the ID of a user who already owns files.
 func (b *builder) finalizeUsers() error {

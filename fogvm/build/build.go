@@ -45,6 +45,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/internal/lockfile"
+	"github.com/formthefog/formation/internal/squashfs"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -132,7 +133,7 @@ var ErrOffline = errors.New("the step needs a network")
 // ErrNoChanges means that a VM has changed none of its pack's files.
 var ErrNoChanges = errors.New("nothing has changed in the VM")
 
-// CommitOptions configure Commit. All except Message are required.
+// CommitOptions configure Commit. All except Message and Squash are required.
 type CommitOptions struct {
 	Changes  Changes
 	Parent   cid.Cid
@@ -141,6 +142,7 @@ type CommitOptions struct {
 	Store    Store
 	CacheDir string // as in Options
 	Key      ed25519.PrivateKey
+	Squash   squashfs.Writer // optional
 	// Finish, if not nil, is called once the changes are read. It may edit the new pack's settings,
 	// and reports whether it did.
 	Finish func(*store.RunConfig) (changed bool, err error)

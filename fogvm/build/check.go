@@ -34,3 +34,11 @@ func (c *buildContext) resolveStep(source string, s formfile.Step) (*copySet, []
 	}
 	return set, bad
 }
+
+// joinErrors returns a single error unwrapped.
+func joinErrors(errs []error) error {
+	if len(errs) == 1 {
+		return errs[0]
+	}
+	return errors.Join(errs...)
+}

@@ -3,7 +3,6 @@ package build
 import (
 	"cmp"
 	"context"
-	"crypto/ed25519"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -20,10 +19,10 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// Build executes opts.File and writes the pack to opts.Store. Callers can distinguish *StepError,
-// *ContextError, ErrUnsupported, the store's errors and ctx's error. Concurrent builds may share a
-// cache directory.
-func Build(ctx context.Context, opts Options) (_ *Result, err error) {
+// Execute runs the steps of opts.File and writes their layers to opts.Store. It needs no key. Callers can
+// distinguish *StepError, *ContextError, ErrUnsupported, the store's errors and ctx's error. Concurrent
+// builds may share a cache directory.
+func Execute(ctx context.Context, opts Options) (_ *Built, err error) {
 	if err := opts.validateAndFill(); err != nil {
 		return nil, err
 	}
@@ -62,7 +61,7 @@ func Build(ctx context.Context, opts Options) (_ *Result, err error) {
 	if err := b.mergeTail(ctx); err != nil {
 		return nil, err
 	}
-	res, err := b.writePack(ctx)
+	res, err := b.describeResult()
 	if err != nil {
 		return nil, err
 	}
@@ -86,8 +85,6 @@ func (o *Options) validateAndFill() error {
 		return errors.New("build: Context, File, Store and CacheDir are required")
 	case !o.Base.Defined():
 		return errors.New("build: Base is required")
-	case len(o.Key) != ed25519.PrivateKeySize && o.Rebuild == nil:
-		return errors.New("build: Key is required")
 	}
 	o.Formfile = cmp.Or(o.Formfile, formfileName)
 	if o.Reporter == nil {

@@ -21,9 +21,13 @@ type ImageOptions struct {
 	Store      Store
 	CacheDir   string
 	NoCache    bool
+	CacheBytes int64
 	Secrets    map[string][]byte
 	Reporter   Reporter
 	Offline    bool // no RUN has a network, and an ADD that downloads fails
+	// IgnoredBy is set for a copy of a Selection, and names the ignore file that was applied to the
+	// original. No other is read.
+	IgnoredBy string
 
 	maxLayers int // maxDockerfileLayers, or fewer in tests
 }

@@ -35,7 +35,7 @@ func BuildImage(ctx context.Context, opts ImageOptions) (_ *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	dir, err := openDockerContext(opts.Context, opts.Dockerfile)
+	dir, err := openDockerContext(opts)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +52,7 @@ func BuildImage(ctx context.Context, opts ImageOptions) (_ *Result, err error) {
 	if b.result.Layers, err = b.collectLayers(ctx); err != nil {
 		return nil, err
 	}
-	if _, err := w.evictSteps(ctx, defaultCacheBytes, time.Time{}); err != nil {
+	if _, err := w.evictSteps(ctx, cmp.Or(opts.CacheBytes, defaultCacheBytes), time.Time{}); err != nil {
 		return nil, fmt.Errorf("trim the cache: %w", err)
 	}
 	b.result.Warnings = append(dir.warnings, b.result.Warnings...)

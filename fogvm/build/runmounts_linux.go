@@ -11,21 +11,6 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-func mountsNode(step formfile.Step) *buildplan.Node {
-	run := &buildplan.Run{}
-	for _, m := range step.Mounts {
-		mount := buildplan.Mount{
-			Type: m.Type, Target: m.Target, Source: m.Source, ID: m.ID, Env: m.Env,
-			Required: m.Required, ReadOnly: m.ReadOnly, UID: m.UID, GID: m.GID, Mode: m.Mode,
-		}
-		if m.Type == formfile.MountBind {
-			mount.From = &buildplan.Node{Context: true}
-		}
-		run.Mounts = append(run.Mounts, mount)
-	}
-	return &buildplan.Node{Run: run}
-}
-
 // runWithMounts runs a command with its mounts. inputs comes from findInputs.
 func (s *sources) runWithMounts(ctx context.Context, c helperCall, mounts []buildplan.Mount, inputs []*tree) (_ reply, err error) {
 	run := c.req.Run

@@ -2,12 +2,9 @@ package build
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"math"
 	"os"
@@ -99,8 +96,6 @@ func serveRequest(req *request) (reply, error) {
 		return reply{}, setCapabilities(req.Target, req.Capabilities)
 	case modeRemove:
 		return reply{}, os.RemoveAll(req.Target)
-	case modeSquash:
-		return serveSquash(req.Pack)
 	}
 	return reply{}, fmt.Errorf("unknown mode %q", req.Mode)
 }
@@ -157,17 +152,6 @@ func servePack(req *request) (reply, error) {
 		return reply{}, err
 	}
 	return packLayer(req.Pack, low, req.Userns)
-}
-
-// serveSquash converts a tar stream to a squashfs image, as root of the sandbox.
-func serveSquash(req *packRequest) (reply, error) {
-	signal.Ignore(syscall.SIGPIPE)
-	sum := sha256.New()
-	err := writeSquashfs(req.Image, req.Latest, func(w io.Writer) error {
-		_, err := io.Copy(io.MultiWriter(sum, w), os.Stdin)
-		return err
-	})
-	return reply{Digest: hex.EncodeToString(sum.Sum(nil))}, err
 }
 
 func lastLine(b []byte) string {

@@ -18,7 +18,6 @@ const (
 	modeInspect = "inspect" // mount the base and read its accounts
 	modeExtract = "extract" // unpack a squashfs image into a directory
 	modeRemove  = "remove"  // delete a directory tree
-	modeSquash  = "squash"  // convert a tar stream (stdin) to a squashfs image
 
 	modeActions      = "actions"       // do COPY, ADD or WORKDIR of a Dockerfile
 	modeProbe        = "probe"         // test whether this host can mount the stack

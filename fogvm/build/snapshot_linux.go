@@ -15,107 +15,19 @@ import (
 	"syscall"
 	"time"
 
-	contfs "github.com/containerd/continuity/fs"
-	"github.com/tonistiigi/fsutil"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/textfile"
 	"github.com/formthefog/formation/store/formfile"
 )
-
-// openDockerContext opens the context of a Dockerfile. The Dockerfile's own ignore file, such as
-// Dockerfile.dockerignore, takes precedence over the context's.
-func openDockerContext(dir, dockerfile string) (*buildContext, error) {
-	c := &buildContext{warned: map[string]bool{}, ignore: ignoreRules(nil), ignoreName: dockerIgnoreFile}
-	for _, name := range []string{dockerfile + dockerIgnoreFile, filepath.Join(dir, dockerIgnoreFile), filepath.Join(dir, ".containerignore"), filepath.Join(dir, ignoreFile)} {
-		raw, err := os.ReadFile(name)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		} else if err != nil {
-			return nil, err
-		}
-		text, err := textfile.Decode(raw)
-		if at := (*textfile.Error)(nil); errors.As(err, &at) {
-			return nil, &ContextError{name, formfile.Pos{Line: at.Line, Col: at.Col}, at.Msg}
-		}
-		if c.ignoreName = filepath.Base(name); c.ignoreName == ignoreFile {
-			c.ignore, err = parseIgnore(text)
-		} else {
-			c.docker, err = parseDockerIgnore(text)
-			c.ignore = c.docker
-		}
-		if bad := (*ContextError)(nil); errors.As(err, &bad) {
-			bad.File = name
-		}
-		if err != nil {
-			return nil, err
-		}
-		break
-	}
-	var err error
-	if c.root, err = os.OpenRoot(dir); err != nil {
-		return nil, fmt.Errorf("open context: %w", err)
-	}
-	return c, nil
-}
-
-// relativeSource is a path of the context without its leading slash; "" is the whole context.
-func relativeSource(source string) string { return path.Clean("/" + source)[1:] }
-
-func (c *buildContext) checkSource(source string) error {
-	name := relativeSource(source)
-	if name == "" {
-		return nil
-	}
-	file, err := contfs.RootPath(c.root.Name(), name)
-	if err != nil {
-		return fmt.Errorf("%s: %w", name, err)
-	}
-	st, err := os.Lstat(file)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("%s: no such file in the context", name)
-	case err != nil:
-		return fmt.Errorf("%s: %w", name, err)
-	case c.ignore.matchPathOrParent(name, st.IsDir()) && !(c.docker != nil && st.IsDir() && c.docker.mayReinclude(name)):
-		return fmt.Errorf("%s: it is excluded by %s", name, c.ignoreName)
-	}
-	return nil
-}
 
 // selectFiles hashes the part of the context that a pattern matches, and the files that its
 // links lead to. Steps get a copy of that part, so no folder of the user is ever mounted.
 func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped bool) (*tree, error) {
 	pattern = relativeSource(pattern)
-	var filter fsutil.FilterOpt
-	if pattern != "" {
-		filter.FollowPaths = []string{pattern}
-	}
-	if c.docker != nil {
-		filter.ExcludePatterns = c.docker.patterns
-	}
 	var entries []copyEntry
 	key, firstNames, capabilities := newKey("context"), map[fileID]string{}, map[string][]byte{}
 	content := newSourceHash()
-	err := fsutil.WalkDir(ctx, c.root.Name(), &filter, func(name string, d fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case len(entries) == maxContextFiles:
-			return fmt.Errorf("more than %d files; list in %s what the build does not need", maxContextFiles, c.ignoreName)
-		case c.docker == nil && c.ignore.matchPathOrParent(name, d.IsDir()):
-			if d.IsDir() {
-				return fs.SkipDir
-			}
-			return nil
-		case name == formfileName && pattern != formfileName && !d.IsDir():
-			return nil // a change of MEM must not change the files
-		case c.isLock(name) && pattern != name && !d.IsDir():
-			return nil // the first build writes it
-		case d.Type().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0: // the library's Type has permissions too
-			c.addWarning("COPY leaves %s out: neither a file, a directory nor a symlink", name)
-			return nil
-		}
+	err := c.walkSelection(ctx, pattern, func(name string) error {
 		e, err := c.hashEntry(name, shipped, firstNames)
 		if err == nil && e.Type.IsRegular() {
 			err = readCapabilities(c.root.Name(), name, capabilities)
@@ -141,8 +53,6 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 	}
 	return &tree{id: key.hexSum(), content: content.h.Sum(nil), capabilities: capabilities, fill: func(ctx context.Context, dir string) error { return c.writeSnapshot(ctx, dir, entries) }}, nil
 }
-
-type fileID struct{ device, inode uint64 }
 
 const capabilityAttribute = "security.capability"
 

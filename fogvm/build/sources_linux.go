@@ -5,10 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"path"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/formthefog/formation/internal/buildplan"
 	"github.com/formthefog/formation/store"
@@ -75,21 +73,12 @@ func (s *sources) treeOf(n *buildplan.Node) *tree {
 
 // checkInputs finds missing files and secrets before the first slow step.
 func (s *sources) checkInputs(n *buildplan.Node) error {
-	for _, a := range n.Actions {
-		if a.From != nil && a.From.Context && !strings.ContainsAny(a.Source, `*?[\`) {
-			if err := s.ctxDir.checkSource(a.Source); err != nil {
-				return inputErrorf("COPY %v", err)
-			}
-		}
+	if err := s.ctxDir.checkSources(n); err != nil {
+		return inputErrorf("%v", err)
 	}
 	for _, m := range n.Mounts() {
 		if _, given := s.secrets[m.ID]; m.Type == formfile.MountSecret && m.Required && !given {
 			return inputErrorf("%s%s, and the build was not given it", missingSecret, m.ID)
-		}
-		if m.From != nil && m.From.Context {
-			if err := s.ctxDir.checkSource(m.Source); err != nil {
-				return inputErrorf("RUN --mount of %v", err)
-			}
 		}
 	}
 	return nil
@@ -100,15 +89,7 @@ func (s *sources) checkInputs(n *buildplan.Node) error {
 func (s *sources) findInputs(ctx context.Context, n *buildplan.Node, shipped bool) ([]*tree, error) {
 	var trees []*tree
 	for _, a := range n.Actions {
-		pattern := a.Source
-		if len(a.Include) == 1 { // COPY --parents; "**" may lead anywhere below
-			fixed, _, deep := strings.Cut(a.Include[0], "**")
-			if deep {
-				fixed = path.Dir(fixed)
-			}
-			pattern = path.Join(pattern, fixed)
-		}
-		t, err := s.findTree(ctx, a.From, pattern, shipped && len(a.Include)+len(a.Exclude) == 0)
+		t, err := s.findTree(ctx, a.From, patternOf(a), shipped && len(a.Include)+len(a.Exclude) == 0)
 		if err != nil {
 			return nil, err
 		}

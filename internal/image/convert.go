@@ -226,7 +226,7 @@ func (c *conversion) convertDiff(ctx context.Context, source string, d diff, b *
 	if out.image, err = c.newSpool(); err != nil {
 		return err
 	}
-	out.entry.Files, err = d.writeSquashfs(ctx, out.image, spools)
+	out.entry.Files, err = d.writeSquashfs(ctx, c.Squash, out.image, spools)
 	return err
 }
 

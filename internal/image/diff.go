@@ -119,7 +119,7 @@ func (d diff) writeTar(ctx context.Context, w io.Writer, spools map[string]io.Re
 }
 
 // writeSquashfs converts the diff, and returns the digest of its files.
-func (d diff) writeSquashfs(ctx context.Context, image *spool, spools map[string]io.ReaderAt) ([]byte, error) {
+func (d diff) writeSquashfs(ctx context.Context, squash squashfs.Writer, image *spool, spools map[string]io.ReaderAt) ([]byte, error) {
 	latest, ids := int64(fixedTime), map[int]bool{}
 	for _, e := range d.entries {
 		latest, ids[e.UID], ids[e.GID] = max(latest, e.Time), true, true
@@ -128,6 +128,6 @@ func (d diff) writeSquashfs(ctx context.Context, image *spool, spools map[string
 		return nil, invalidf("its files have more than %d different owners", maxOwners)
 	}
 	sum := sha256.New()
-	err := squashfs.Write(image.File, latest, func(w io.Writer) error { return d.writeTar(ctx, io.MultiWriter(sum, w), spools) })
+	err := squash.Write(ctx, image.File, latest, func(w io.Writer) error { return d.writeTar(ctx, io.MultiWriter(sum, w), spools) })
 	return sum.Sum(nil), err
 }

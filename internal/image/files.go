@@ -66,7 +66,7 @@ func (im *Importer) AddFiles(ctx context.Context, img *Image, files []File) (*Im
 		return nil, err
 	}
 	defer image.Close()
-	digest, err := t.takeDiff().writeSquashfs(ctx, image, map[string]io.ReaderAt{"": content})
+	digest, err := t.takeDiff().writeSquashfs(ctx, im.Squash, image, map[string]io.ReaderAt{"": content})
 	if err != nil {
 		return nil, err
 	}

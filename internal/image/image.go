@@ -19,6 +19,7 @@ import (
 
 	dockerspec "github.com/moby/docker-image-spec/specs-go/v1"
 
+	"github.com/formthefog/formation/internal/squashfs"
 	"github.com/formthefog/formation/store"
 )
 
@@ -76,6 +77,8 @@ type Importer struct {
 	Notify func(text string)
 	// Progress, if not nil, receives the bytes read so far. Calls for one image never overlap.
 	Progress func(name string, done, total int64)
+	// Squash, if not nil, writes the layers. Calls may overlap.
+	Squash squashfs.Writer
 
 	limits limits // zero values mean the defaults
 }

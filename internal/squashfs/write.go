@@ -8,6 +8,7 @@ package squashfs
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -39,6 +40,17 @@ func newCommand(image *os.File, latest int64) *exec.Cmd {
 	// Version 4.5.1 ignores -root-time for a tar stream.
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "SOURCE_DATE_EPOCH=" + strconv.FormatInt(latest, 10)}
 	return cmd
+}
+
+// A Writer does what Write does, for example on another machine. nil means Write itself.
+type Writer func(ctx context.Context, image *os.File, latest int64, write func(io.Writer) error) error
+
+// Write calls w, or the function Write if w is nil.
+func (w Writer) Write(ctx context.Context, image *os.File, latest int64, write func(io.Writer) error) error {
+	if w == nil {
+		return Write(image, latest, write)
+	}
+	return w(ctx, image, latest, write)
 }
 
 // Write fills image, which may be unnamed, from the tar stream that write produces. The root folder

@@ -1,0 +1,149 @@
+package build
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	contfs "github.com/containerd/continuity/fs"
+	"github.com/tonistiigi/fsutil"
+
+	"github.com/formthefog/formation/internal/buildplan"
+	"github.com/formthefog/formation/internal/textfile"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// openDockerContext opens the context of a Dockerfile. The Dockerfile's own ignore file, such as
+// Dockerfile.dockerignore, takes precedence over the context's.
+func openDockerContext(o ImageOptions) (*buildContext, error) {
+	c := &buildContext{warned: map[string]bool{}, ignore: ignoreRules(nil), ignoreName: dockerIgnoreFile}
+	dir := o.Context
+	names := []string{o.Dockerfile + dockerIgnoreFile, filepath.Join(dir, dockerIgnoreFile), filepath.Join(dir, ".containerignore"), filepath.Join(dir, ignoreFile)}
+	if o.IgnoredBy != "" {
+		names, c.ignoreName = nil, o.IgnoredBy
+	}
+	for _, name := range names {
+		raw, err := os.ReadFile(name)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		text, err := textfile.Decode(raw)
+		if at := (*textfile.Error)(nil); errors.As(err, &at) {
+			return nil, &ContextError{name, formfile.Pos{Line: at.Line, Col: at.Col}, at.Msg}
+		}
+		if c.ignoreName = filepath.Base(name); c.ignoreName == ignoreFile {
+			c.ignore, err = parseIgnore(text)
+		} else {
+			c.docker, err = parseDockerIgnore(text)
+			c.ignore = c.docker
+		}
+		if bad := (*ContextError)(nil); errors.As(err, &bad) {
+			bad.File = name
+		}
+		if err != nil {
+			return nil, err
+		}
+		break
+	}
+	var err error
+	if c.root, err = os.OpenRoot(dir); err != nil {
+		return nil, fmt.Errorf("open context: %w", err)
+	}
+	return c, nil
+}
+
+// relativeSource is a path of the context without its leading slash; "" is the whole context.
+func relativeSource(source string) string { return path.Clean("/" + source)[1:] }
+
+func (c *buildContext) checkSource(source string) error {
+	name := relativeSource(source)
+	if name == "" {
+		return nil
+	}
+	file, err := contfs.RootPath(c.root.Name(), name)
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	st, err := os.Lstat(file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("%s: no such file in the context", name)
+	case err != nil:
+		return fmt.Errorf("%s: %w", name, err)
+	case c.ignore.matchPathOrParent(name, st.IsDir()) && !(c.docker != nil && st.IsDir() && c.docker.mayReinclude(name)):
+		return fmt.Errorf("%s: it is excluded by %s", name, c.ignoreName)
+	}
+	return nil
+}
+
+// checkSources returns the first missing or excluded path of the context that a step names.
+func (c *buildContext) checkSources(n *buildplan.Node) error {
+	for _, a := range n.Actions {
+		if a.From != nil && a.From.Context && !strings.ContainsAny(a.Source, `*?[\`) {
+			if err := c.checkSource(a.Source); err != nil {
+				return fmt.Errorf("COPY %w", err)
+			}
+		}
+	}
+	for _, m := range n.Mounts() {
+		if m.From != nil && m.From.Context {
+			if err := c.checkSource(m.Source); err != nil {
+				return fmt.Errorf("RUN --mount of %w", err)
+			}
+		}
+	}
+	return nil
+}
+
+// patternOf returns the pattern that matches all that an action may read from its source.
+func patternOf(a buildplan.Action) string {
+	if len(a.Include) != 1 {
+		return a.Source
+	}
+	fixed, _, deep := strings.Cut(a.Include[0], "**") // COPY --parents; "**" may lead anywhere below
+	if deep {
+		fixed = path.Dir(fixed)
+	}
+	return path.Join(a.Source, fixed)
+}
+
+// walkSelection visits the paths that a relative pattern matches, and those that its links lead to.
+func (c *buildContext) walkSelection(ctx context.Context, pattern string, visit func(name string) error) error {
+	var filter fsutil.FilterOpt
+	if pattern != "" {
+		filter.FollowPaths = []string{pattern}
+	}
+	if c.docker != nil {
+		filter.ExcludePatterns = c.docker.patterns
+	}
+	visited := 0
+	return fsutil.WalkDir(ctx, c.root.Name(), &filter, func(name string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case visited == maxContextFiles:
+			return fmt.Errorf("more than %d files; list in %s what the build does not need", maxContextFiles, c.ignoreName)
+		case c.docker == nil && c.ignore.matchPathOrParent(name, d.IsDir()):
+			if d.IsDir() {
+				return fs.SkipDir
+			}
+			return nil
+		case name == formfileName && pattern != formfileName && !d.IsDir():
+			return nil // a change of MEM must not change the files
+		case c.isLock(name) && pattern != name && !d.IsDir():
+			return nil // the first build writes it
+		case d.Type().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0: // the library's Type has permissions too
+			c.addWarning("COPY leaves %s out: neither a file, a directory nor a symlink", name)
+			return nil
+		}
+		visited++
+		return visit(name)
+	})
+}
