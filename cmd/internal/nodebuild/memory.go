@@ -1,0 +1,125 @@
+package nodebuild
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/whole"
+)
+
+// memory has the results of earlier jobs, and the entries of their images. A record that cannot be read,
+// or whose images the store has lost, counts as absent.
+type memory struct {
+	dir   string
+	store *store.Store
+}
+
+// resultName returns "" for a request whose result may differ next time.
+func resultName(r *request) string {
+	if r.Rebuild || r.Image != nil && r.Image.Plan.mayChange() {
+		return ""
+	}
+	self, err := os.Executable()
+	if err != nil {
+		return ""
+	}
+	program, err := os.Stat(self) // another form may build differently
+	if err != nil {
+		return ""
+	}
+	plain := *r
+	plain.NoCache = false
+	parts := []any{program.Size(), program.ModTime(), plain, slices.Sorted(maps.Keys(r.Secrets))}
+	if f := r.Formfile; f != nil {
+		var lock []byte
+		if f.Lock != nil && len(f.Lock.Installs) > 0 {
+			lock = f.Lock.Format()
+		}
+		parts = append(parts, f.File.InitWritten, lock)
+	}
+	text, err := json.Marshal(parts)
+	if err != nil {
+		return ""
+	}
+	return fmt.Sprintf("result-%x.json", sha256.Sum256(text))
+}
+
+func (m memory) recallResult(r *request) *build.Built {
+	var built build.Built
+	name := resultName(r)
+	if name == "" || r.NoCache || !m.read(name, &built) || slices.ContainsFunc(built.Layers, m.lacks) {
+		return nil
+	}
+	for i := 0; built.Source != nil && i < len(built.Source.Installs); i++ {
+		if _, err := m.store.KeptPackages(built.Source.Installs[i]); err != nil {
+			return nil
+		}
+	}
+	return &built
+}
+
+// keepResult files a Formfile's result under its own lock, because the next build starts with that one.
+func (m memory) keepResult(r request, built *build.Built) error {
+	if r.Formfile != nil && built.Lock != nil {
+		r.Formfile = new(*r.Formfile)
+		r.Formfile.Lock = built.Lock
+	}
+	if name := resultName(&r); name != "" {
+		return m.write(name, built)
+	}
+	return nil
+}
+
+func imageName(sum store.Digest) string { return fmt.Sprintf("image-%x.json", []byte(sum)) }
+
+func (m memory) recallImage(sum store.Digest) (e store.Entry, ok bool) {
+	ok = m.read(imageName(sum), &e) && !m.lacks(e)
+	return e, ok
+}
+
+func (m memory) keepImage(e store.Entry) error { return m.write(imageName(e.SHA256), e) }
+
+func (m memory) lacks(e store.Entry) bool {
+	_, err := m.store.Path(e)
+	return err != nil
+}
+
+func (m memory) read(name string, into any) bool {
+	text, err := os.ReadFile(filepath.Join(m.dir, name))
+	return err == nil && json.Unmarshal(text, into) == nil
+}
+
+func (m memory) write(name string, value any) error {
+	text, err := json.Marshal(value)
+	if err = errors.Join(err, os.MkdirAll(m.dir, 0o700)); err != nil {
+		return err
+	}
+	return whole.Write(filepath.Join(m.dir, name), text, 0o600)
+}
+
+// Prune removes the files below dir that were last written before the given time.
+func Prune(dir string, before time.Time) error {
+	return filepath.WalkDir(dir, func(name string, d fs.DirEntry, err error) error {
+		var info fs.FileInfo
+		if err == nil {
+			info, err = d.Info()
+		}
+		if err == nil && info.Mode().IsRegular() && info.ModTime().Before(before) {
+			err = os.Remove(name)
+		}
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		return err
+	})
+}

@@ -1,0 +1,45 @@
+package nodebuild
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+)
+
+// installScript unpacks the package $1 and its dependencies into the running system. It keeps their files
+// in the folder $2, below a name that changes with the base. They come from the base's own archive, so
+// mksquashfs writes the same bytes as on a machine with that Debian release.
+const installScript = `set -e
+dir="$2/$1-$(cksum </var/lib/dpkg/status | cut -d' ' -f1)"
+if [ ! -d "$dir" ]; then
+	rm -rf "$2/$1"-*
+	mkdir -p "$dir.new/partial"
+	apt="apt-get -qq -o Acquire::Languages=none -o APT::Sandbox::User=root -o Dir::Cache::Archives=$dir.new"
+	$apt update --error-on=any
+	$apt install --download-only --no-install-recommends "$1"
+	sync "$dir.new"/*.deb
+	mv "$dir.new" "$dir"
+fi
+for file in "$dir"/*.deb; do
+	dpkg-deb --fsys-tarfile "$file" | tar -x --keep-directory-symlink -C /
+done`
+
+// installTools adds the programs that a job needs to a throw-away VM. Any other machine must have them.
+func (s *server) installTools(ctx context.Context, r *request) error {
+	needs := [][2]string{{"mksquashfs", "squashfs-tools"}}
+	if r.Image != nil && r.Image.Plan.usesGit() {
+		needs = append(needs, [2]string{"git", "git"})
+	}
+	for _, need := range needs {
+		if _, err := exec.LookPath(need[0]); err == nil || !s.throwAway {
+			continue
+		}
+		out, err := exec.CommandContext(ctx, "/bin/sh", "-c", installScript, "install", need[1], filepath.Join(s.cache.dir, "tools")).CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("the builder cannot get %s from Debian's archive, which its node must be able to reach: %w\n%s", need[1], err, bytes.TrimSpace(out))
+		}
+	}
+	return nil
+}
