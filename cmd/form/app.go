@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/download"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -47,6 +48,7 @@ type app struct {
 	store         *client.Store         // nil until it is needed
 	client        *client.Client        // nil before the first connection
 	nodeNames     func(stmt.Key) string // nil before the first connection
+	failedConnect error                 // of a caller that went on without the swarm; the next one gets it without a second wait
 
 	assumeYes bool // use the defaults instead of asking
 }
@@ -181,6 +183,10 @@ func (a *app) connect(ctx context.Context) (*client.Client, error) {
 	if a.client != nil {
 		return a.client, nil
 	}
+	if err := a.failedConnect; err != nil {
+		a.failedConnect = nil
+		return nil, err
+	}
 	c, err := a.dial(ctx)
 	if code := client.ExitCode(err); code == api.ExitUnreachable || errors.Is(err, p2p.ErrRefused) || errors.Is(err, swarm.ErrNetwork) {
 		if k, kerr := a.loadKit(); kerr == nil && a.renewTicket(ctx, k) {
@@ -220,6 +226,7 @@ func (a *app) dialRoute(ctx context.Context, route swarm.Route) (*client.Client,
 		Route: route, Hosts: hosts, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
 		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(), ConfidentialDir: a.kitDir().Confidential(),
 		InvitesDir: a.kitDir().Invites(), CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
+		Release: download.Own(a.getenv, a.kitDir().Cache), NoLocalBuilder: a.getenv(packer.OnNodeVariable) != "",
 	})
 }
 

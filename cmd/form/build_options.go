@@ -1,16 +1,19 @@
 package main
 
 import (
+	"context"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/ipfs/go-cid"
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/download"
+	"github.com/formthefog/formation/cmd/internal/nodebuild"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
@@ -25,6 +28,7 @@ func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
 	f.StringVar(&o.Target, "target", "", "the stage of the Dockerfile to build (default: the last)")
 	f.StringArrayVar(&o.BuildArgs, "build-arg", nil, "set an ARG of the Dockerfile: K=V, or K to use the value from the environment (repeatable)")
 	f.StringArrayVar(&o.BuildSecrets, "build-secret", nil, "id=ID,src=FILE or id=ID,env=NAME: a secret for RUN --mount=type=secret, kept out of the pack (repeatable)")
+	addPlatformFlag(f, &o.Site.Platform)
 	for flag, usage := range map[string]string{
 		"memory":       "memory `SIZE`, such as 1G (default: the Formfile's, else 512M)",
 		"cpus":         "number `N` of virtual CPUs (default: the Formfile's, else 1)",
@@ -41,6 +45,10 @@ func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
 	f.Lookup("confidential").NoOptDefVal = storerun.ConfidentialOn
 }
 
+func addPlatformFlag(f *pflag.FlagSet, platform *string) {
+	f.StringVar(platform, "platform", "", "build and pull for linux/amd64 or linux/arm64 (default: that of the swarm's nodes)")
+}
+
 // completeRequest adds the source, and this process's input and environment, to the flags of a build.
 func (a *app) completeRequest(r packer.Request, source string) (packer.Request, error) {
 	if source == "-" && cli.IsTerminal(a.stdin) {
@@ -54,14 +62,34 @@ func (a *app) completeRequest(r packer.Request, source string) (packer.Request, 
 	return r, nil
 }
 
-// packer returns a Packer for s. It connects only when it needs a base. trust names publishers of
+// packer returns a Packer for s. It connects only when it needs the swarm. trust names publishers of
 // bases in addition to those of the kit and the ticket.
 func (a *app) packer(s *store.Store, trust ...string) *packer.Packer {
 	return &packer.Packer{
 		Store: s, CacheDir: a.kitDir().Cache, Key: a.openKey, Swarm: baseSource{a, s, trust},
-		Release: download.Own(a.getenv, a.kitDir().Cache),
+		Release: download.Own(a.getenv, a.kitDir().Cache), Nodes: buildNodes{a}, NoLocalBuilder: a.getenv(packer.OnNodeVariable) != "",
 		Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Logger: a.logger(),
 	}
+}
+
+// buildNodes is the packer.Nodes of form. It connects at the first call.
+type buildNodes struct{ a *app }
+
+func (n buildNodes) Arch(ctx context.Context, site packer.Site) (string, error) {
+	c, err := n.a.connect(ctx)
+	if err != nil {
+		n.a.failedConnect = err
+		return "", err
+	}
+	return c.Arch(ctx, site)
+}
+
+func (n buildNodes) StartBuilder(ctx context.Context, site packer.Site, base cid.Cid) (*nodebuild.Machine, error) {
+	c, err := n.a.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return c.StartBuilder(ctx, site, base)
 }
 
 var dockerSecret = regexp.MustCompile(`^((type|src|source|env)=.*,)?id=`)

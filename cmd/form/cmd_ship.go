@@ -159,7 +159,7 @@ func (a *app) runShip(ctx context.Context, source string, build packer.Request, 
 	var done client.Shipment
 	// Close the store before waiting for the replicas: other form processes may need it.
 	err := a.withStore(ctx, func(s *store.Store) (err error) {
-		build.Name = r.Name
+		build.Name, build.Site.Hosts = r.Name, r.On
 		if r.Draft, err = a.draftPack(ctx, s, source, build); err != nil {
 			return err
 		}

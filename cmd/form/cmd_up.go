@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/deploy"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/image"
@@ -63,6 +64,7 @@ and keeps what the service wrote. --dry-run lists every difference from Docker.`
 	f.BoolVar(&o.project.Build, "build", false, "fail if a Dockerfile is missing; changed sources are always built")
 	f.StringVar(&o.pull, "pull", "policy", "when to pull images: always, missing, never, or policy (as the file says)")
 	f.BoolVar(&o.NoCache, "no-cache", false, "run every build step again")
+	addPlatformFlag(f, &o.Platform)
 	f.BoolVar(&o.Recreate, "force-recreate", false, "restart the named services, or all, even if they are unchanged")
 	f.BoolVar(&o.NoRollback, "no-rollback", false, "keep an update that does not become ready, for debugging, instead of returning to the previous one")
 	f.DurationVar(&o.ReadyWithin, "ready-within", 0, "undo an update that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
@@ -89,6 +91,9 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 	}
 	if o.pull != "policy" {
 		o.Pull = image.PullPolicy(o.pull)
+	}
+	if o.project.Arch, err = packer.ParsePlatform(o.Platform); err != nil {
+		return err
 	}
 	o.project.Stdin, o.project.Environ = a.stdin, os.Environ()
 	if o.Project, err = deploy.Load(ctx, o.project); err != nil {

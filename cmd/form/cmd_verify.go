@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/verify"
 	"github.com/formthefog/formation/cmd/internal/verify/chain"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
 )
 
 const verifyLong = `Prints each link from an instance's owner to the nodes that run it, with its verdict, and then what you
@@ -65,6 +66,7 @@ func newVerifyCommand(a *app) *cobra.Command {
 	f.StringVar(&o.From, "from", "", "take the pack from this CAR file or gateway's URL")
 	f.StringVar(&o.Rebuild.Source, "rebuild", "", "build the source in this folder, and compare the result with the pack")
 	f.StringVarP(&o.Rebuild.File, "file", "f", "", "with --rebuild: the Formfile or Dockerfile, if it has another name")
+	f.Var((*hostsFlag)(&o.Rebuild.On), "on", "with --rebuild: run the steps on one of these nodes, which you trust with the verdict")
 	f.StringVar(&o.export, "export", "", "write the chain to this file, which verifies offline")
 	f.BoolVar(&o.publish, "publish", false, "instead of checking, let your instance's site serve its chain to anybody")
 	f.BoolVar(&o.unpublish, "unpublish", false, "undo --publish")
@@ -91,6 +93,10 @@ func (a *app) runVerify(ctx context.Context, o verifyOptions) (err error) {
 	if o.Rebuild.File != "" && o.Rebuild.Source == "" {
 		return usererr.Errorf(api.ExitUsage, "--file needs --rebuild").Hint("name the folder of the source, as in: --rebuild .")
 	}
+	if len(o.Rebuild.On) > 0 && o.Rebuild.Source == "" {
+		return usererr.Errorf(api.ExitUsage, "--on needs --rebuild").Hint("name the folder of the source, as in: --rebuild .")
+	}
+	o.Rebuild.Packer = func(s *store.Store) *packer.Packer { return a.packer(s) }
 	o.Rebuild.Mirrors, o.Rebuild.Insecure = a.getenv(packer.MirrorsVariable), a.getenv(packer.InsecureVariable)
 	done, err := v.Verify(ctx, o.Request)
 	if err != nil {

@@ -27,7 +27,7 @@ import (
 const noRegistry = "*=127.0.0.1:0"
 
 func TestMain(m *testing.M) {
-	packer.SandboxMain() // form commit starts this binary to write a layer
+	packer.SandboxMain() // builds start this binary as their sandbox
 	if os.Getenv("FORM_TEST_MAIN") != "" {
 		main() // run as form, for a test or one of its child processes
 	}

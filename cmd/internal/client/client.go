@@ -23,6 +23,7 @@ import (
 	"github.com/ipfs/go-datastore"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/download"
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/swarm"
@@ -58,10 +59,12 @@ type Config struct {
 	InvitesDir string
 
 	// For [Client.Packer]:
-	CacheDir   string   // "" means a folder beside the store
-	Mirrors    string   // see packer.MirrorsVariable
-	Insecure   string   // see packer.InsecureVariable
-	Publishers []string // keys whose names of bases count, besides those of the ticket
+	CacheDir       string            // "" means a folder beside the store
+	Mirrors        string            // see packer.MirrorsVariable
+	Insecure       string            // see packer.InsecureVariable
+	Release        *download.Release // may be nil
+	NoLocalBuilder bool              // see packer.OnNodeVariable
+	Publishers     []string          // keys whose names of bases count, besides those of the ticket
 }
 
 // Client acts for one owner, over one connection to a swarm. The caller must close it.

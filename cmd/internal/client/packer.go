@@ -20,6 +20,7 @@ func (c *Client) Packer(s *store.Store) *packer.Packer {
 	return &packer.Packer{
 		Store: s, CacheDir: cmp.Or(c.cfg.CacheDir, c.cfg.Store.Dir+"-cache"), Key: c.Key, Swarm: baseSource{c, s},
 		Mirrors: c.cfg.Mirrors, Insecure: c.cfg.Insecure, Logger: c.cfg.Logger,
+		Release: c.cfg.Release, Nodes: c, NoLocalBuilder: c.cfg.NoLocalBuilder,
 	}
 }
 

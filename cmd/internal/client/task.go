@@ -85,7 +85,7 @@ func (c *Client) RunTask(ctx context.Context, request TaskRequest) (exit int, er
 // pushTaskPack builds or finds the pack that r names, and makes a node fetch it.
 func (c *Client) pushTaskPack(ctx context.Context, s *store.Store, r *taskRequest) error {
 	build := *r.Pack
-	build.Name = r.Instance.Name
+	build.Name, build.Site.Hosts = r.Instance.Name, r.On
 	draft, err := c.Packer(s).Draft(ctx, build)
 	if err != nil {
 		return err
@@ -154,6 +154,8 @@ func (c *Client) inheritProject(ctx context.Context, s *store.Store, r *taskRequ
 // errTaskContested means that the command has not started, and may be tried in another instance.
 var errTaskContested = errors.New("the task's instance was changed before the command started")
 
+var errTaskNotStarted = errors.New("the task's VM did not start, and the command has not run")
+
 // attemptTask gets an instance for the task, runs the command there and releases the instance.
 func (c *Client) attemptTask(ctx context.Context, r taskRequest, reuse bool) (exit int, err error) {
 	t, err := c.signTask(ctx, r, reuse)
@@ -219,7 +221,7 @@ func (c *Client) awaitTask(ctx context.Context, t signedTask) (i api.Instance, e
 		}
 		reason := cmp.Or(i.Reason, "no node has started it")
 		if w.HasFailed(i) || w.Passed(w.Begun, taskStartLimit) {
-			return false, usererr.Errorf(api.ExitFailed, "the task's VM did not start, and the command has not run: %s", reason).
+			return false, usererr.Errorf(api.ExitFailed, "%w: %s", errTaskNotStarted, reason).
 				Hint("a task needs free capacity on an up-to-date node; check form node ls, or ask for less with --memory and --disk")
 		}
 		step.Title("starting " + t.spec.Name + ": " + reason)

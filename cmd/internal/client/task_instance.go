@@ -227,7 +227,7 @@ func (c *Client) sweepTasks(ctx context.Context, owner stmt.Key, maxDeletions in
 	var errs []error
 	for _, i := range all {
 		t, ok := TaskOf(i.Spec.Env, i.Spec.Labels)
-		if !ok {
+		if !ok || t.Source == builderSource { // the next build takes it over, with its cache
 			continue
 		}
 		idle, orphan := i.Desired.Replicas == 0, !slices.ContainsFunc(all, func(o api.Instance) bool { return o.ID == t.Source })

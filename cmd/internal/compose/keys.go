@@ -66,7 +66,7 @@ var keyRules = func() map[string]keyRule {
 	note(s+".volumes", "consistency bind.selinux bind.propagation bind.recursive", "no folder of a host is mounted")
 	note(s+".volumes", "volume.nocopy", "a new volume begins with the image's files")
 	note(s+".build", "cache_from cache_to provenance sbom isolation network shm_size ulimits platforms",
-		"form builds for this machine's architecture, with its own sandbox and cache")
+		"form builds for the architecture of the swarm's nodes, with its own sandbox and cache")
 	note(s+".build.secrets", "uid gid mode", "set it in RUN --mount")
 	const oneNetwork = "all your instances share one private network"
 	note(s+".networks", "driver_opts gw_priority interface_name priority use_service_name_alias", oneNetwork)

@@ -31,6 +31,7 @@ type UpRequest struct {
 	Project       *compose.Project // from Load
 	Pull          image.PullPolicy // "" means the policy of each service
 	NoCache       bool
+	Platform      string        // as in packer.Site
 	Recreate      bool          // restart the services even if they are unchanged
 	Only          []string      // if set, Recreate applies only to these services
 	NoWait        bool          // wait for a service only as far as depends_on requires
@@ -119,6 +120,12 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 	if err := d.matchInstances(ctx); err != nil {
 		return err
 	}
+	at, done, err := d.packer.At(ctx, d.chooseSite())
+	if err != nil {
+		return err
+	}
+	defer done()
+	d.packer = at
 	for _, s := range d.services {
 		if s.Replicas == 0 {
 			continue
@@ -135,6 +142,16 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 		d.Findings = append(d.Findings, more...)
 	}
 	return ReportFindings(ctx, d.Findings)
+}
+
+// chooseSite returns where the project is built. Without --on, the hosts of one of its instances count.
+func (d *Plan) chooseSite() packer.Site {
+	r := d.request
+	site := packer.Site{Hosts: r.On, Platform: r.Platform, Ships: true, Confidential: r.Confidential != "" || r.Project.Confidential != "" || d.findModel() != nil}
+	if len(d.present) > 0 {
+		site.Instance = d.present[0].Name
+	}
+	return site
 }
 
 type imageSource struct {

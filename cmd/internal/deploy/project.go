@@ -6,12 +6,12 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 
@@ -87,7 +87,7 @@ func Load(ctx context.Context, o compose.Options) (*compose.Project, error) {
 }
 
 func loadProject(ctx context.Context, o compose.Options, load func(context.Context, compose.Options) (*compose.Project, error)) (*compose.Project, error) {
-	o.Arch = runtime.GOARCH
+	o.Arch = cmp.Or(o.Arch, packer.DefaultArch)
 	o.IsCredential, o.Excluder = packer.IsCredentialFile, readMountIgnore
 	p, err := load(ctx, o)
 	switch {
@@ -106,9 +106,6 @@ func loadProject(ctx context.Context, o compose.Options, load func(context.Conte
 func readMountIgnore(dir string) (func(string, bool) bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, ".formignore")); errors.Is(err, fs.ErrNotExist) {
 		return func(string, bool) bool { return false }, nil
-	}
-	if runtime.GOOS != "linux" {
-		return nil, errors.New("form reads its .formignore only on Linux")
 	}
 	return packer.LoadExcluder(dir)
 }

@@ -181,7 +181,9 @@ func (jobStore) PutPack(context.Context, store.Root, ed25519.PrivateKey) (cid.Ci
 	return cid.Undef, errors.New("a builder signs nothing")
 }
 
-func packagesName(install store.Digest) string { return fmt.Sprintf("packages-%x.json", []byte(install)) }
+func packagesName(install store.Digest) string {
+	return fmt.Sprintf("packages-%x.json", []byte(install))
+}
 
 func (s jobStore) KeepPackages(install store.Digest, e store.Entry) error {
 	return memory{dir: s.blobsDir()}.write(packagesName(install), e)

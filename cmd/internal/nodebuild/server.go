@@ -153,7 +153,9 @@ func (s *server) receiveBlobs(r *request) error {
 	for _, at := range want {
 		b := r.Blobs[at]
 		err := s.cache.write(b, func(w io.Writer) error { return receiveBlob(w, b, s.nextFrame) })
-		if i := slices.IndexFunc(r.Files, func(f build.SelectedFile) bool { return errors.Is(err, errMismatch) && slices.Equal(f.SHA256, b.SHA256) }); i >= 0 {
+		if i := slices.IndexFunc(r.Files, func(f build.SelectedFile) bool {
+			return errors.Is(err, errMismatch) && slices.Equal(f.SHA256, b.SHA256)
+		}); i >= 0 {
 			return fmt.Errorf("%s has changed while it was sent; build again", r.Files[i].Path)
 		} else if err != nil {
 			return fmt.Errorf("receive a file: %w", err)

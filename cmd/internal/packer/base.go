@@ -49,9 +49,9 @@ func (p *Packer) BuildBase(ctx context.Context, r BaseRequest) (cid.Cid, error) 
 	return id, nil
 }
 
-// EnsureBase returns the base that FROM names, after fetching whatever the store lacks of it. The
+// ensureNamedBase returns the base that FROM names, after fetching whatever the store lacks of it. The
 // swarm's base comes before the released one, because the nodes have it already.
-func (p *Packer) EnsureBase(ctx context.Context, from string) (cid.Cid, error) {
+func (p *Packer) ensureNamedBase(ctx context.Context, from string) (cid.Cid, error) {
 	if id, err := cid.Decode(from); err == nil {
 		return id, p.EnsurePack(ctx, id)
 	}
@@ -109,11 +109,11 @@ func (p *Packer) explainMissingBase(from string, ferr, missing error) error {
 
 // FetchBase looks a name up among the swarm's publishers and fetches the base.
 func (p *Packer) FetchBase(ctx context.Context, name string) (cid.Cid, error) {
-	return p.fetchBaseIf(ctx, name, func(cid.Cid) error { return nil })
+	return p.fetchBaseAs(ctx, name, name, func(cid.Cid) error { return nil })
 }
 
-// fetchBaseIf is FetchBase, but gives the base its name only if check accepts it.
-func (p *Packer) fetchBaseIf(ctx context.Context, name string, check func(cid.Cid) error) (id cid.Cid, err error) {
+// fetchBaseAs is FetchBase, but gives the base a local name of its own, and only if check accepts it.
+func (p *Packer) fetchBaseAs(ctx context.Context, name, local string, check func(cid.Cid) error) (id cid.Cid, err error) {
 	b, err := p.resolveBase(ctx, name)
 	if err != nil {
 		return cid.Undef, err
@@ -130,7 +130,7 @@ func (p *Packer) fetchBaseIf(ctx context.Context, name string, check func(cid.Ci
 	if err := check(id); err != nil {
 		return cid.Undef, err
 	}
-	return id, p.Store.SetName(name, id, b.Publisher[:])
+	return id, p.Store.SetName(local, id, b.Publisher[:])
 }
 
 // resolveBase returns the base that a trusted publisher offers under name.

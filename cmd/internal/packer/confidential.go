@@ -94,7 +94,7 @@ func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (ci
 		return cid.Undef, err
 	}
 	progress.Note(ctx, KindBase, "this machine has no base %s for %s; asking the swarm for it", name, root.Name)
-	if id, err = p.fetchBaseIf(ctx, name, checkFit); err == nil || ctx.Err() != nil {
+	if id, err = p.fetchBaseAs(ctx, name, name, checkFit); err == nil || ctx.Err() != nil {
 		return id, err
 	}
 	id, rerr := p.importReleasedBaseIf(ctx, name, checkFit)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"runtime"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -49,7 +48,7 @@ func PreviewDockerfile(ctx context.Context, b DockerBuild) (_ *image.Image, err 
 	}
 	needsImage := errors.New("the build needs an image")
 	compiled, err := dockerfile.Compile(ctx, b.File, text, dockerfile.Options{
-		Target: b.Target, Args: b.Args, Arch: runtime.GOARCH,
+		Target: b.Target, Args: b.Args, Arch: DefaultArch,
 		Pull: func(context.Context, string) (*image.Image, error) { return nil, needsImage },
 	})
 	if errors.Is(err, needsImage) {

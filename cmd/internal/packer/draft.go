@@ -47,6 +47,8 @@ type Draft struct {
 	// Domains are those of its Formfile, if it was just built from one. They are not in the pack.
 	Domains     []domain.Rule
 	HasFormfile bool
+
+	byChosenNode bool // a node that form chose has made layers
 }
 
 // Draft is the first half of Build, for a pack that will be shipped: it warns about credentials,
@@ -64,7 +66,7 @@ func (p *Packer) Draft(ctx context.Context, r Request) (d Draft, err error) {
 		if err != nil {
 			return d, err
 		}
-		in.ships = true
+		in.ships, in.site.Ships, in.site.Instance = true, true, in.instanceName()
 		return p.draftPack(ctx, in)
 	}
 	if err := r.refuseUnused(r.Source, false, false); err != nil {
@@ -73,6 +75,9 @@ func (p *Packer) Draft(ctx context.Context, r Request) (d Draft, err error) {
 	if _, err := readPullPolicy(r.Pull, image.PullNever); err != nil {
 		return d, err
 	}
+	if r.Site.Platform != "" {
+		return d, usererr.Errorf(api.ExitUsage, "%s is already built, so --platform has no effect", r.Source).Hint("omit it, or name the source of the pack")
+	}
 	if looksLikeImage(r.Source) {
 		progress.Note(ctx, KindSource, "%s is the name of a local pack; for the registry's image, write %[1]s:latest", r.Source)
 	}
@@ -80,7 +85,22 @@ func (p *Packer) Draft(ctx context.Context, r Request) (d Draft, err error) {
 	return d, err
 }
 
+// instanceName returns the name that the pack will have, or "" if only its image can tell.
+func (in buildInput) instanceName() string {
+	if in.file != nil {
+		return cmp.Or(in.name, in.file.Name)
+	}
+	name, _ := in.source.defaultName("") // draftImageOn reports the error
+	return cmp.Or(in.name, name)
+}
+
 func (p *Packer) draftPack(ctx context.Context, in buildInput) (d Draft, err error) {
+	p, done, err := p.At(ctx, in.site)
+	if err != nil {
+		return d, err
+	}
+	defer done()
+	defer func() { d.byChosenNode = p.site.usesNode.Load() && !in.site.OnNode }()
 	if in.source.kind != sourceFormfile {
 		return p.draftImagePack(ctx, in)
 	}
@@ -148,6 +168,9 @@ func (p *Packer) Finish(ctx context.Context, d Draft, name string, o Overrides) 
 	root, err := d.withFlags(ctx, name, o)
 	if err != nil {
 		return cid.Undef, err
+	}
+	if root.Run.Confidential != "" && d.byChosenNode { // by a flag of an earlier ship
+		return cid.Undef, RefuseConfidential(root.Name)
 	}
 	return p.Sign(ctx, root)
 }

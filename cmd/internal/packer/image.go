@@ -9,7 +9,6 @@ import (
 	"io"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strings"
 
 	"github.com/distribution/reference"
@@ -57,12 +56,25 @@ func (p *Packer) newImporter() (*image.Importer, error) {
 		return nil, usererr.Errorf(api.ExitUsage, "%s: %w", InsecureVariable, err).
 			Hint("for example: %s=registry.lan:5000,10.1.0.0/16", InsecureVariable)
 	}
-	return &image.Importer{Store: p.Store, CacheDir: filepath.Join(p.CacheDir, "images"), Arch: runtime.GOARCH, Mirrors: mirrors, Insecure: insecure}, nil
+	return &image.Importer{Store: p.Store, CacheDir: filepath.Join(p.CacheDir, "images"), Arch: p.arch(), Mirrors: mirrors, Insecure: insecure}, nil
+}
+
+// newConverter returns an importer that can write layers. The images are read on this machine in any
+// case, so no node needs the credentials of a registry.
+func (p *Packer) newConverter() (*image.Importer, error) {
+	im, err := p.newImporter()
+	if err != nil {
+		return nil, err
+	}
+	if im.Squash, err = p.LayerWriter(); im.Squash != nil {
+		im.CacheDir = filepath.Join(p.nodeCache(), "images")
+	}
+	return im, err
 }
 
 // importImage runs one import as a step, and emits the name of the image.
 func (p *Packer) importImage(ctx context.Context, title string, read func(*image.Importer) (*image.Image, error)) (*image.Image, error) {
-	im, err := p.newImporter()
+	im, err := p.newConverter()
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +205,7 @@ func noteImageConfig(ctx context.Context, img *image.Image, command []string) (s
 
 // AddFiles returns an image with copies of local files on top of img.
 func (p *Packer) AddFiles(ctx context.Context, img *image.Image, files []image.File) (*image.Image, error) {
-	im, err := p.newImporter()
+	im, err := p.newConverter()
 	if err != nil {
 		return nil, err
 	}

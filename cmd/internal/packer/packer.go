@@ -1,8 +1,8 @@
 // Package packer makes a pack from a folder, a Formfile, a Dockerfile or a container image.
 //
-// A Packer writes only to its store and its cache. It asks the swarm for bases, and changes nothing
-// there. It prints nothing: events go to the observer in the context (see package progress).
-// Dockerfiles and Formfiles can be built only on Linux, by a program that calls SandboxMain.
+// A Packer writes only to its store and its cache. It asks the swarm for bases, and for a builder if
+// this machine cannot build. It prints nothing: events go to the observer in the context (see package
+// progress). A program that builds must call SandboxMain.
 package packer
 
 import (
@@ -17,6 +17,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/download"
+	"github.com/formthefog/formation/cmd/internal/nodebuild"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/store"
 )
@@ -32,7 +33,11 @@ type Packer struct {
 	Mirrors  string            // optional: the value of MirrorsVariable
 	Insecure string            // optional: the value of InsecureVariable
 	Logger   *slog.Logger      // optional
+	Nodes    Nodes             // optional: without it, only this machine builds
+	// NoLocalBuilder leaves all steps and layers to a node, as on a Mac without mksquashfs.
+	NoLocalBuilder bool
 
+	site    *site       // set by At
 	rebuilt *store.Root // set by Rebuild: the pack under test
 }
 
@@ -76,6 +81,9 @@ func (p *Packer) Prune(ctx context.Context, since time.Time) error {
 		return err
 	}
 	if _, err := im.Prune(); err != nil {
+		return err
+	}
+	if err := nodebuild.Prune(p.nodeCaches(), since); err != nil {
 		return err
 	}
 	return p.pruneSteps(ctx, since)

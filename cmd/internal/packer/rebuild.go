@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/store"
 )
 
@@ -27,6 +28,11 @@ type RebuildRequest struct {
 	Verbose bool   // also emit the output of the build steps
 
 	Mirrors, Insecure string // as in Packer
+
+	// On names the nodes that may run the steps, through Packer. Without them, this machine runs the steps:
+	// the verdict is only as good as the node, so form chooses none.
+	On     []string
+	Packer func(*store.Store) *Packer
 }
 
 // Values of RebuildResult.Verdict.
@@ -130,12 +136,25 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 		res.Flags = strings.TrimSpace(res.Flags + " --name " + pack.Name)
 	}
 	// The cache is new and empty, so every step runs, and images are verified again.
-	p := &Packer{Store: s, Mirrors: r.Mirrors, Insecure: r.Insecure, rebuilt: pack}
+	p, site := &Packer{Store: s, Mirrors: r.Mirrors, Insecure: r.Insecure}, Site{Platform: cmp.Or(pack.Arch, DefaultArch)}
+	if len(r.On) > 0 {
+		p, site.Hosts, site.OnNode = new(*r.Packer(s)), r.On, true
+		res.Unchecked = append(res.Unchecked, fmt.Sprintf("The steps ran on %s, whose host could have changed their result.", strings.Join(r.On, " or ")))
+	}
+	p.rebuilt = pack
 	if p.CacheDir, err = os.MkdirTemp(r.WorkDir, "formation-rebuild"); err != nil {
 		return res, fmt.Errorf("rebuild: %w", err)
 	}
 	defer func() { err = errors.Join(err, removeCache(context.WithoutCancel(ctx), p.CacheDir)) }()
-	d, steps, err := p.rebuildDraft(ctx, in, &res)
+	at, done, err := p.At(ctx, site)
+	if err != nil {
+		return res, err
+	}
+	d, steps, err := at.rebuildDraft(ctx, in, &res)
+	done()
+	if len(r.On) == 0 && errors.Is(err, build.ErrUnsupported) {
+		return res, usererr.Errorf(api.ExitFailed, "%w", err).Hint("to rebuild on a node that you trust, add --on NODE")
+	}
 	if err != nil || res.Failure != nil {
 		return res, err
 	}

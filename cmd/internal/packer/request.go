@@ -29,6 +29,7 @@ type Request struct {
 	Verbose   bool   // also emit the output of the build steps
 	Generated bool   // a program wrote the Formfile, so its warnings are of no use to the user
 	Overrides Overrides
+	Site      Site // Build and Draft add what the source says
 
 	// BuildArgs and BuildSecrets are written as for docker build --build-arg and --secret. They may
 	// name variables of Env.
@@ -41,6 +42,7 @@ type Request struct {
 // buildInput is the validated source of a pack, with the flags of its build.
 type buildInput struct {
 	source  packSource
+	site    Site
 	name    string // of an image's pack; "" means the source's default name
 	pull    image.PullPolicy
 	target  string
@@ -92,6 +94,8 @@ func readContext(r Request) (in buildInput, err error) {
 	if err := r.refuseUnused(in.source.name, dockerfile, in.source.dir != ""); err != nil {
 		return in, err
 	}
+	in.site = r.Site
+	in.site.Confidential = r.Site.Confidential || r.Overrides.Has("confidential") || in.file != nil && in.file.Confidential != ""
 	if in.pull, err = readPullPolicy(r.Pull, in.pull); err != nil {
 		return in, err
 	}

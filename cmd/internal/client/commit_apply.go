@@ -11,6 +11,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -21,7 +22,7 @@ import (
 
 // Commit makes a pack from the changes in a replica, and updates the replicas one at a time. If the
 // pack does not run, the instance returns to its earlier pack. Once the pack is made, Commit returns
-// its CID also with an error. The program must call packer.SandboxMain.
+// its CID also with an error.
 func (c *Client) Commit(ctx context.Context, r CommitRequest) (id cid.Cid, err error) {
 	i, h := r.Instance, r.Replica
 	if err := r.Check(); err != nil {
@@ -186,8 +187,16 @@ func (c *Client) commitChanges(ctx context.Context, s *store.Store, opts CommitR
 		return cid.Undef, usererr.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
 			Hint("add the changes to its Formfile and ship that instead")
 	}
-	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.Message, Store: s, Key: filter.key,
-		CacheDir: c.Packer(s).StepCache(), Changes: filter.changes(root)}
+	site := packer.Site{Platform: cmp.Or(root.Arch, packer.DefaultArch), Instance: i.Name, Confidential: root.Run.Confidential != ""}
+	p, done, err := c.Packer(s).At(ctx, site)
+	if err != nil {
+		return cid.Undef, err
+	}
+	defer done()
+	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.Message, Store: s, Key: filter.key, CacheDir: p.CacheDir, Changes: filter.changes(root)}
+	if o.Squash, err = p.LayerWriter(); err != nil {
+		return cid.Undef, err
+	}
 	o.Finish = func(next *store.RunConfig) (bool, error) {
 		changed, err := filter.finish(&next.Settings)
 		if err != nil {
@@ -210,8 +219,6 @@ func (c *Client) commitChanges(ctx context.Context, s *store.Store, opts CommitR
 		}
 		return cid.Undef, usererr.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name).
 			Hint("changes from before the last commit or release are on an earlier disk: form manage disk ls %s", i.Name)
-	case errors.Is(err, build.ErrUnsupported):
-		return cid.Undef, usererr.Errorf(api.ExitFailed, "%w", err)
 	case err != nil:
 		return cid.Undef, explainPrivateError(err, h)
 	}

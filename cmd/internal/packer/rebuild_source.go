@@ -49,7 +49,7 @@ func (p *Packer) rebuildFormfile(ctx context.Context, in buildInput, res *Rebuil
 	}
 	task := progress.Start(ctx, KindBuild, "rebuilding "+in.file.Name)
 	defer task.Done()
-	built, err := build.Build(ctx, options)
+	built, err := p.runFormfile(ctx, options)
 	if err != nil {
 		return d, nil, explainBuildError(ctx, err)
 	}

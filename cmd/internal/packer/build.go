@@ -1,14 +1,9 @@
-//go:build linux
-
 package packer
 
 import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -16,20 +11,33 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/nodebuild"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/fogvm/base"
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/internal/dockerfile"
 	"github.com/formthefog/formation/internal/image"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	runcfg "github.com/formthefog/formation/store/run"
 )
 
-// SandboxMain runs a build step and never returns, if this process was started as a build sandbox.
-func SandboxMain() { build.SandboxMain() }
+// SandboxMain never returns if this process was started as a build sandbox, or as the builder on a node.
+func SandboxMain() {
+	build.SandboxMain()
+	nodebuild.Main()
+}
+
+// runFormfile is build.Build, with the steps on this machine or on a node.
+func (p *Packer) runFormfile(ctx context.Context, o build.Options) (*build.Result, error) {
+	built, err := runSteps(p,
+		func() (*build.Built, error) { return build.Execute(ctx, o) },
+		func(s *nodebuild.Session) (*build.Built, error) { return s.Execute(ctx, o) })
+	if err != nil {
+		return nil, err
+	}
+	return build.Sign(ctx, o, built)
+}
 
 // buildFormfile executes a Formfile. The base must be complete in the store.
 func (p *Packer) buildFormfile(ctx context.Context, in buildInput, baseID cid.Cid) (cid.Cid, error) {
@@ -47,7 +55,7 @@ func (p *Packer) buildFormfile(ctx context.Context, in buildInput, baseID cid.Ci
 	}
 	task := progress.Start(ctx, KindBuild, "building "+in.file.Name)
 	defer task.Done()
-	res, err := build.Build(ctx, options)
+	res, err := p.runFormfile(ctx, options)
 	task.Done()
 	if err != nil {
 		return cid.Undef, explainBuildError(ctx, err)
@@ -105,6 +113,12 @@ func explainBuildError(ctx context.Context, err error) error {
 	var context *build.ContextError
 	var lock *build.LockError
 	switch {
+	case errors.As(err, new(*usererr.Error)):
+		return err
+	case errors.Is(err, nodebuild.ErrFull):
+		return usererr.Errorf(api.ExitFailed, "%w\n%v", err, nodebuild.ErrFull).
+			Hint("the next build frees the oldest parts of the cache").
+			Hint("a new builder takes a quarter of its node's free disk; find this one with form ls, and remove it with form rm")
 	case errors.As(err, &context):
 		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("%s", context.Hint())
 	case errors.As(err, &step):
@@ -150,44 +164,6 @@ func LoadExcluder(dir string) (func(path string, isDir bool) bool, error) {
 	return out, nil
 }
 
-func (p *Packer) buildBase(ctx context.Context, o BaseRequest) (id cid.Cid, err error) {
-	key, err := p.Key()
-	if err != nil {
-		return cid.Undef, err
-	}
-	cache := p.CacheDir
-	if err := os.MkdirAll(cache, 0o700); err != nil {
-		return cid.Undef, fmt.Errorf("base: %w", err)
-	}
-	var parent *store.Base
-	var parentID cid.Cid
-	if o.Confidential {
-		if parentID, err = p.EnsureBase(ctx, o.Name); err != nil {
-			return cid.Undef, err
-		}
-		if parent, err = p.Store.Base(ctx, parentID); err != nil {
-			return cid.Undef, err
-		}
-		o.Name = parent.Name + ConfidentialSuffix
-	}
-	task := progress.Start(ctx, KindBase, "building base "+o.Name)
-	defer task.Done()
-	options := base.Options{
-		Name: o.Name, Suite: o.Suite, Arch: runtime.GOARCH, Mirror: o.Mirror, SecurityMirror: o.SecurityMirror, WorkDir: cache, Store: p.Store, Key: key, Out: progress.Output(ctx, KindBase),
-	}
-	if o.Confidential {
-		id, _, err = base.BuildConfidential(ctx, options, base.Confidential{Parent: parentID, Source: p.Store, Agent: o.Agent, PartsDir: o.Assembled})
-	} else if o.Assembled != "" {
-		id, _, err = base.BuildFrom(ctx, options, o.Assembled)
-	} else {
-		id, _, err = base.Build(ctx, options)
-	}
-	if err != nil && ctx.Err() != nil {
-		return cid.Undef, ctx.Err()
-	}
-	return id, err
-}
-
 // BuildDockerfile builds an image. Its error has an exit code and hints.
 func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.Image, err error) {
 	name, text := cmp.Or(b.File, "Dockerfile"), b.Inline
@@ -197,7 +173,7 @@ func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.I
 		}
 	}
 	compiled, err := dockerfile.Compile(ctx, name, text, dockerfile.Options{
-		Target: b.Target, Args: b.Args, Arch: runtime.GOARCH,
+		Target: b.Target, Args: b.Args, Arch: p.arch(),
 		Pull: func(ctx context.Context, ref string) (*image.Image, error) {
 			return p.PullImage(ctx, ref, cmp.Or(b.Pull, image.PullMissing))
 		},
@@ -209,10 +185,13 @@ func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.I
 		emitDiagnostic(ctx, w)
 	}
 	task := progress.Start(ctx, KindBuild, "building "+name)
-	res, err := build.BuildImage(ctx, build.ImageOptions{
+	o := build.ImageOptions{
 		Plan: compiled.Plan, Dockerfile: name, Context: b.Dir, Store: p.Store, CacheDir: p.StepCache(),
 		NoCache: b.NoCache, Offline: p.rebuilt != nil, Secrets: b.Secrets, Reporter: newReporter(ctx, b.Verbose),
-	})
+	}
+	res, err := runSteps(p,
+		func() (*build.Result, error) { return build.BuildImage(ctx, o) },
+		func(s *nodebuild.Session) (*build.Result, error) { return s.BuildImage(ctx, o) })
 	task.Done()
 	if err != nil {
 		return nil, explainBuildError(ctx, err)
