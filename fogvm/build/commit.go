@@ -24,7 +24,7 @@ func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid,
 	if err != nil {
 		return cid.Undef, files, err
 	}
-	defer func() { err = errors.Join(err, f.Close(), os.Remove(f.Name())) }()
+	defer func() { err = errors.Join(err, f.Close(), os.RemoveAll(f.Name())) }() // AddImage may have moved it
 	image, root, sum := f.Name(), o.Root, sha256.New()
 	err = o.Squash.Write(ctx, f, time.Now().Unix(), func(w io.Writer) (err error) {
 		if files, err = o.Changes.writeLayerTar(io.MultiWriter(sum, w), changes); err != nil {

@@ -163,18 +163,20 @@ func (s jobStore) AddImage(_ context.Context, name, kind, format string) (store.
 	}
 	hash, err := multihash.Encode(b.SHA256, multihash.SHA2_256)
 	if err == nil {
-		err = s.write(b, func(w io.Writer) error { return copyFile(w, name) })
+		err = moveSynced(name, s.blobPath(b.SHA256))
 	}
 	return store.Entry{Kind: kind, Format: format, Root: cid.NewCidV1(cid.Raw, hash), Size: b.Size, SHA256: b.SHA256}, err
 }
 
-func copyFile(w io.Writer, name string) error {
-	f, err := os.Open(name)
+func moveSynced(from, to string) error {
+	f, err := os.Open(from)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(w, f)
-	return errors.Join(err, f.Close())
+	if err := errors.Join(f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return os.Rename(from, to)
 }
 
 func (jobStore) PutPack(context.Context, store.Root, ed25519.PrivateKey) (cid.Cid, error) {

@@ -283,7 +283,7 @@ func (s *Session) fetchImage(ctx context.Context, l *link, j *job, claimed store
 		if err = l.fetchBlob(ctx, f, blobOf(claimed)); err == nil {
 			e, err = s.cfg.Store.AddImage(ctx, f.Name(), kind, format)
 		}
-		if err = errors.Join(err, f.Close(), os.Remove(f.Name())); err != nil {
+		if err = errors.Join(err, f.Close(), os.RemoveAll(f.Name())); err != nil { // AddImage may have moved it
 			return e, err
 		}
 	}
