@@ -60,8 +60,12 @@ say "release $VERSION: the Debian package"
 build_form linux-amd64 "$bin/form" "$(list_sums)formation_${VERSION}_amd64.deb="
 scripts/package/build.sh "$bin" "$files" "$VERSION" >/dev/null
 
+# The other programs send this one to a node that builds for them, so they need its hash.
+say "release $VERSION: form-linux-amd64"
+build_form linux-amd64 "$files/form-linux-amd64" "$(list_sums)"
 sums=$(list_sums)
 for platform in "${platforms[@]}"; do
+	[ "$platform" != linux-amd64 ] || continue
 	say "release $VERSION: form-$platform"
 	build_form "$platform" "$files/form-$platform" "$sums"
 done
