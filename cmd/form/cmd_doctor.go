@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/keystore"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/tools"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -43,7 +45,7 @@ all is well.`,
 }
 
 func (a *app) runDoctor(ctx context.Context) error {
-	checks := []api.Check{a.checkKit(), a.checkKey(), checkSSH(), checkBuild()}
+	checks := []api.Check{a.checkKit(), a.checkKey(), checkSSH(), a.checkBuild()}
 	dctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	node, local, err := a.checkNode(dctx)
@@ -182,14 +184,17 @@ var idTools = []tools.Tool{
 }
 
 // checkBuild looks for the programs that building needs. Shipping needs none of them.
-func checkBuild() api.Check {
+func (a *app) checkBuild() api.Check {
+	if runtime.GOOS != "linux" || a.getenv(packer.OnNodeVariable) != "" {
+		return api.Check{Name: "build", State: checkOK, Detail: "builds run in a VM on a node that you trust"}
+	}
 	needed := buildTools
 	if os.Geteuid() != 0 {
 		needed = slices.Concat(buildTools, idTools)
 	}
 	if missing := tools.Missing(needed); len(missing) > 0 {
 		detail, fix := tools.DescribeMissing(missing)
-		return api.Check{Name: "build", State: checkWarn, Detail: detail + "; needed to build packs or bases on this machine", Fix: fix}
+		return api.Check{Name: "build", State: checkWarn, Detail: detail + "; needed to build packs or bases on this machine; without them, a node builds packs", Fix: fix}
 	}
 	return api.Check{Name: "build", State: checkOK, Detail: "the tools for form pack build and form base build are installed"}
 }
