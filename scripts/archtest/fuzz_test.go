@@ -126,6 +126,8 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/attest/tdx", "parseQuote", "FuzzQuote", ""},
 	{"internal/ovmf", "readVolume", "FuzzFirmwareVolumes", ""},
 	{"internal/flowlog", "parseRecord", "FuzzRecord", ""},
+	{"cmd/internal/nodebuild", "readFrame", "FuzzReplies", ""},
+	{"cmd/internal/nodebuild", "readReply", "FuzzReplies", ""},
 	{"cmd/internal/download", "parseSums", "FuzzSums", ""},
 	{"cmd/internal/abuse", "ParseAddress", "FuzzParse", ""},
 	{"cmd/internal/abuse", "ParseTime", "FuzzParse", ""},
