@@ -105,7 +105,7 @@ func TestE2EBuildOnNodeShipsEverySource(t *testing.T) {
 		return builder
 	}
 
-	docker := r.writeApp(map[string]string{"page": "built on a node\n", "Dockerfile": "FROM musl:1\nCOPY page /page\nRUN cp /page /copy\nCMD [\"sleep\", \"9999\"]\n"})
+	docker := r.writeApp(map[string]string{"page": "built on a node\n", "Dockerfile": "FROM musl:1\nCOPY page /page\nRUN cp /page /copy\n"})
 	registry := imagetest.NewRegistry()
 	t.Cleanup(registry.Close)
 	imagetest.Must(registry.Push("library/musl:1", imagetest.Must(imagetest.Musl())))
