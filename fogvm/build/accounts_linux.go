@@ -94,11 +94,6 @@ func (s *plannedStep) changesAccounts() bool {
 	})
 }
 
-// isInside reports whether the clean absolute path p is dir or below it.
-func isInside(p, dir string) bool {
-	return p == dir || dir == "/" || strings.HasPrefix(p, dir+"/")
-}
-
 // usersIn returns the IDs that the guest gives the Formfile's users on an image. A user who exists
 // in the image keeps that ID; the others keep the IDs assigned for the base. If a step has given
 // such an ID to another account, the user gets a new one, unless the user already owns files.

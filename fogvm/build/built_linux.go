@@ -18,13 +18,18 @@ func (b *builder) describeResult() (*Built, error) {
 	b.lintPack()
 	built := &Built{
 		Layers: b.layers, LayerSteps: b.layerSteps, Steps: len(b.plan), CachedSteps: b.cached,
-		Warnings: slices.Concat(b.ctxDir.warnings, b.warnings), UIDs: map[string]int{}, Init: b.File.Init,
+		Warnings: slices.Concat(b.ctxDir.warnings, b.warnings), UIDs: b.listUIDs(), Init: b.File.Init,
 	}
 	built.Source, built.Lock = b.finishSource()
-	for _, u := range b.File.Users {
-		built.UIDs[u.Username] = b.users.Users[u.Username].UID
-	}
 	return built, nil
+}
+
+func (b *builder) listUIDs() map[string]int {
+	uids := map[string]int{}
+	for _, u := range b.File.Users {
+		uids[u.Username] = b.users.Users[u.Username].UID
+	}
+	return uids
 }
 
 const systemdPath = "/usr/lib/systemd/systemd"

@@ -54,7 +54,7 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 	var packs []store.RunConfig
 	convert := func(f formfile.File) store.RunConfig {
 		b := &builder{Options: Options{File: &f, Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}, users: assignUIDs(f.Users, accounts{})}
-		c, err := b.runConfig(&Built{Init: b.File.Init})
+		c, err := b.runConfig(&Built{Init: b.File.Init, UIDs: b.listUIDs()})
 		if err != nil {
 			t.Fatal(err)
 		}

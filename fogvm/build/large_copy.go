@@ -67,3 +67,8 @@ func (c *buildContext) warnIfLarge(cp *formfile.Copy, set *copySet) {
 	}
 	c.addWarning("%s; list in %s what the app does not need", text, c.ignoreName)
 }
+
+// isInside reports whether the clean absolute path p is dir or below it.
+func isInside(p, dir string) bool {
+	return p == dir || dir == "/" || strings.HasPrefix(p, dir+"/")
+}

@@ -12,10 +12,8 @@ import (
 
 // Paths of the files that are lent to a step. /run is a tmpfs, so its files reach no layer.
 const (
-	lendDir  = "/run/formation"
 	caBundle = "/etc/ssl/certs/ca-certificates.crt"
 	lentCA   = lendDir + "/ca-certificates.crt"
-	aptConf  = lendDir + "/apt.conf"
 	policyRC = "/usr/sbin/policy-rc.d"
 	resolv   = "/etc/resolv.conf"
 )

@@ -271,3 +271,8 @@ func (c *buildContext) writeTar(w io.Writer, set *copySet) error {
 	}
 	return tw.Close()
 }
+
+const (
+	lendDir = "/run/formation" // has the files that the builder lends to a step
+	aptConf = lendDir + "/apt.conf"
+)
