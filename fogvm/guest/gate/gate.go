@@ -15,12 +15,14 @@
 package gate
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -65,6 +67,8 @@ type gate struct {
 	refresh  chan struct{}     // unbuffered; sendStatuses drops the status that it has in hand
 	end      chan guest.Power  // the gate itself must end the VM
 	copying  sync.Mutex        // held while an agent's output is copied
+	// lastMarksTime is how long an ending guest waits for a host that does not ask for its marks.
+	lastMarksTime time.Duration
 
 	mu        sync.Mutex
 	changed   chan struct{} // closed and replaced by update
@@ -81,6 +85,7 @@ type gate struct {
 	home      stmt.Key
 	homeAt    string
 	complete  []guest.Secret // see readSecrets
+	sentMarks [][]byte       // in the last reply to the host
 }
 
 // replica is what a guest with its key runs. It never changes.
@@ -91,7 +96,7 @@ type replica struct {
 
 func newGate(m machine, c *custody.Guest, log *slog.Logger) *gate {
 	return &gate{
-		machine: m, custody: c, log: log, changed: make(chan struct{}),
+		machine: m, custody: c, log: log, changed: make(chan struct{}), lastMarksTime: 5 * time.Second,
 		statuses: make(chan guest.Status), refresh: make(chan struct{}), end: make(chan guest.Power, 1),
 		own: &guest.Status{Phase: guest.PhaseStarting, Why: codes.Why{Code: codes.AwaitsKey}, Reason: "waits for its key"},
 	}
@@ -290,7 +295,21 @@ func (g *gate) finish(ctx context.Context) {
 	last := g.statusForHost()
 	last.Phase, last.Why, last.Reason = guest.PhaseStopping, codes.Why{}, ""
 	g.setFinal(last)
+	g.awaitMarksSent(ctx)
 	ctx, cancel := context.WithTimeout(ctx, lastStatusTime)
 	defer cancel()
 	g.announce(ctx)
+}
+
+// awaitMarksSent waits until the host has asked for the latest marks. Without them, the next guest would accept
+// a disk that lacks the last writes.
+func (g *gate) awaitMarksSent(ctx context.Context) {
+	latest := g.custody.Handle(custody.Call{}).State.Marks
+	ctx, cancel := context.WithTimeout(ctx, g.lastMarksTime)
+	defer cancel()
+	g.await(ctx, func() bool {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		return slices.EqualFunc(g.sentMarks, latest, bytes.Equal)
+	})
 }

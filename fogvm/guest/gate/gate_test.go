@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/custody"
@@ -86,10 +87,9 @@ func TestGateWaitsForItsKeyAndRunsOnlySyncForItsHost(t *testing.T) {
 	if n, err := logs.Read(make([]byte, 1)); n > 0 || err == nil {
 		t.Error("the host gets logs")
 	}
-	h.Must(h.conn.Power(guest.Power{}))
-	<-h.gone
-	if s := h.lastStatus(); s.Phase != guest.PhaseStopping || m.steps.contains("[layers]") {
-		t.Errorf("the last status is %+v", s)
+	err = h.conn.Power(guest.Power{}) // may fail although it arrived, because it ends the VM
+	if s := h.awaitEnd(); s.Phase != guest.PhaseStopping || m.steps.contains("[layers]") {
+		t.Errorf("the last status is %+v; %v", s, err)
 	}
 }
 
@@ -107,6 +107,32 @@ func TestFailureOfEachStepEndsTheVMWithItsReason(t *testing.T) {
 		if s.Phase != guest.PhaseFailed || s.Why.Code != codes.BootFailed || !strings.HasSuffix(s.Reason, "no "+failing) || failing != "agent" && m.steps.contains("[agent]") {
 			t.Errorf("%s: the last status is %+v", failing, s)
 		}
+	}
+}
+
+func TestEndingGuestWaitsAWhileForItsHostToTakeItsLastMarks(t *testing.T) {
+	for _, limit := range []time.Duration{time.Hour, time.Millisecond} {
+		var g *gate
+		h, g, _, node := startGate(t, func(step string) error {
+			switch step {
+			case "disks":
+				return g.custody.AcceptDisk(custody.VolumesDisk, custody.FoundDisk{Blank: true})
+			case "agent":
+				g.lastMarksTime = limit
+				return errors.New("the end")
+			case "flush":
+				return g.custody.MarkDisk(custody.VolumesDisk, stmt.ID{1}, 7)
+			}
+			return nil
+		})
+		if h.unlock(node); limit == time.Hour {
+			h.waitUntil("the last mark", func() bool { return len(g.custody.Handle(custody.Call{}).State.Marks) == 1 })
+			h.awaitStatus(guest.PhaseFailed, "the end")
+			if marks := h.call(custody.Call{}).Marks; len(marks) != 1 {
+				t.Errorf("the host gets %d marks", len(marks))
+			}
+		}
+		h.awaitEnd()
 	}
 }
 

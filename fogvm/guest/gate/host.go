@@ -64,10 +64,13 @@ func (g *gate) ServeCustody(_ context.Context, stream net.Conn) {
 	if custody.ReadMessage(stream, custody.MaxMessage, &call) != nil {
 		return
 	}
-	_ = custody.WriteMessage(stream, g.custody.Handle(call))
-	if call.Start != nil || call.News != nil || call.Answer != nil {
-		g.update(func() {})
-	}
+	reply := g.custody.Handle(call)
+	isSent := custody.WriteMessage(stream, reply) == nil
+	g.update(func() { // the call may also have brought the key, or news
+		if isSent {
+			g.sentMarks = reply.State.Marks
+		}
+	})
 }
 
 // ServeMesh passes the host's statements to the agent, which verifies them, and passes its reports back

@@ -96,6 +96,17 @@ func (h *hostSide) waitUntil(what string, done func() bool) {
 	}
 }
 
+// awaitEnd returns the last status.
+func (h *hostSide) awaitEnd() guest.Status {
+	h.Helper()
+	select {
+	case <-h.gone:
+	case <-time.After(patience):
+		h.Fatalf("the guest does not end; its status is %+v", h.lastStatus())
+	}
+	return h.lastStatus()
+}
+
 // awaitStatus waits for a status with this phase, whose reason contains text.
 func (h *hostSide) awaitStatus(phase guest.Phase, text string) (s guest.Status) {
 	h.Helper()
