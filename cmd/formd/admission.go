@@ -132,7 +132,10 @@ func (a *admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (
 	if v := state.View(); len(h.Session) == 0 && v.Revoked(key) && !v.IsMember(key, stmt.RoleNode) {
 		return false, a.attachRevocation(codes.NodeNotMember.Wrap(fmt.Errorf("%s %s any more: it was removed; to join again it needs an empty --data and a new ticket", key, notMemberPhrase)), key, nil)
 	}
-	if wakeup.IsClosed(a.removed) && (len(h.Session) > 0 || !state.View().IsMember(key, stmt.RoleNode)) {
+	if wakeup.IsClosed(a.removed) && len(h.Session) > 0 {
+		return false, codes.NodeNotMember.Wrap(errNodeRemoved) // the code makes a client try its next peer
+	}
+	if wakeup.IsClosed(a.removed) && !state.View().IsMember(key, stmt.RoleNode) {
 		return false, errNodeRemoved // members may still connect and learn of the removal
 	}
 	if len(h.Member) > 0 {

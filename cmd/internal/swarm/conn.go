@@ -27,6 +27,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/p2p/exchange"
@@ -223,6 +224,7 @@ func (c *Conn) connectEntry(ctx context.Context) error {
 // dialPeers connects to the first of the configured peers that answers.
 func (c *Conn) dialPeers(ctx context.Context) error {
 	tried := &UnreachableError{}
+	var removed error
 	for _, addr := range c.cfg.Peers {
 		err := c.dialPeer(ctx, addr)
 		switch {
@@ -230,11 +232,16 @@ func (c *Conn) dialPeers(ctx context.Context) error {
 			return nil
 		case ctx.Err() != nil:
 			return ctx.Err()
+		case errors.Is(err, p2p.ErrRefused) && codes.Of(err) == codes.NodeNotMember: // a client is no node, so the peer means itself
+			removed = err
 		case isFinalError(err):
 			return err
 		}
 		tried.Peers = append(tried.Peers, addr)
 		tried.Err = errors.Join(tried.Err, err)
+	}
+	if removed != nil {
+		return removed
 	}
 	return tried
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 )
@@ -91,6 +92,7 @@ type gatekeeper struct {
 	net    stmt.NetworkID
 	mu     sync.Mutex
 	owners []stmt.Key
+	refuse error // the answer to everybody, unless it is nil
 }
 
 func (g *gatekeeper) Hello(peer.ID) ([]byte, error) { return stmt.EncodeHello(stmt.Hello{}) }
@@ -111,7 +113,7 @@ func (g *gatekeeper) Admit(_ context.Context, from peer.ID, b []byte) (bool, err
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.owners = append(g.owners, owner)
-	return true, nil
+	return true, g.refuse
 }
 
 func (g *gatekeeper) Gone(peer.ID) {}
@@ -142,8 +144,12 @@ func (q *queue) Addr() net.Addr { return &net.UnixAddr{Name: "libp2p"} }
 // serve runs a node that answers the API and echoes what is proxied to it.
 func serve(t *testing.T, id stmt.NetworkID) (*p2p.Node, *gatekeeper) {
 	t.Helper()
-	key := newKey(t, 9)
-	gate := &gatekeeper{self: stmt.KeyOf(key), net: id}
+	return serveAs(t, id, newKey(t, 9), nil)
+}
+
+func serveAs(t *testing.T, id stmt.NetworkID, key ed25519.PrivateKey, refuse error) (*p2p.Node, *gatekeeper) {
+	t.Helper()
+	gate := &gatekeeper{self: stmt.KeyOf(key), net: id, refuse: refuse}
 	n, err := p2p.New(p2p.Config{Key: key, Network: protocolName(id), Listen: []string{"/ip4/127.0.0.1/tcp/0"}, Admission: gate})
 	if err != nil {
 		t.Fatal(err)
@@ -252,6 +258,33 @@ func TestDialPeer(t *testing.T) {
 	}
 	if err := c.Reach(ctx, stmt.KeyOf(newKey(t, 77))); api.ExitCode(err) != api.ExitUnreachable {
 		t.Errorf("Reach of an unknown node: %v, want unreachable", err)
+	}
+}
+
+func TestDialSkipsARemovedNode(t *testing.T) {
+	id := stmt.NewNetworkID("test", stmt.Key{})
+	member, _ := serve(t, id)
+	removed, _ := serveAs(t, id, newKey(t, 10), codes.NodeNotMember.Wrap(errors.New("this node was removed")))
+	strict, _ := serveAs(t, id, newKey(t, 11), errors.New("your key was removed"))
+	dial := func(nodes ...*p2p.Node) error {
+		cfg := Config{Key: func() (ed25519.PrivateKey, error) { return newKey(t, 2), nil }}
+		for _, n := range nodes {
+			cfg.Peers = append(cfg.Peers, n.Addrs()[0])
+		}
+		c, err := Dial(t.Context(), cfg)
+		if err != nil {
+			return err
+		}
+		return c.Close()
+	}
+	if err := dial(removed, member); err != nil {
+		t.Errorf("with a member after the removed node: %v", err)
+	}
+	if err := dial(removed); !errors.Is(err, p2p.ErrRefused) {
+		t.Errorf("with only the removed node: %v, want its refusal", err)
+	}
+	if err := dial(strict, member); !errors.Is(err, p2p.ErrRefused) {
+		t.Errorf("after a refusal of the key: %v, want that refusal", err)
 	}
 }
 
