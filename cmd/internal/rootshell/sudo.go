@@ -51,7 +51,8 @@ func (s *Shell) becomeRoot(ctx context.Context, password func(attempt int) (stri
 
 // runSudo replaces the shell by one of root. It sends the password only when sudo asks for it.
 func (s *Shell) runSudo(withTerminal bool, password func(attempt int) (string, error)) error {
-	sudo := fmt.Sprintf("exec sudo -S -p %s /bin/sh -c %s", quote(s.mark+" password\n"), quote("echo; echo "+s.mark+" root; exec /bin/sh"))
+	// sudo quotes a command that it forbids. The backslash keeps the mark out of that message.
+	sudo := fmt.Sprintf("exec sudo -S -p %s /bin/sh -c %s", quote(s.mark+" password\n"), quote("echo; echo "+s.mark+`\ root; exec /bin/sh`))
 	command := sudo + " 2>&1"
 	if withTerminal {
 		// sudo's requiretty wants a controlling terminal. script provides one, and the data bypasses it.
