@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -35,6 +36,7 @@ func (s slotOf) String() string { return fmt.Sprintf("%s/%d", s.instance.Name, s
 type load struct {
 	moving    []string // what a drain takes to other nodes, with its progress
 	takeovers []slotOf // of a dead node; a standby has their data
+	asking    []string // IDs of the owner's instances whose replicas wait for a key or for secrets
 	losses    []loss
 	warnings  []string
 }
@@ -104,6 +106,9 @@ const addNodeHint = "first add a server with room for it: form node add USER@HOS
 
 // add judges one instance. eligible are the other live nodes that may run it.
 func (w *weigher) add(i api.Instance, eligible []api.Node) {
+	if i.Owner == w.owner && (i.HasCode(codes.AwaitsKey) || i.HasCode(codes.AwaitsSecrets)) {
+		w.asking = append(w.asking, i.ID)
+	}
 	losses := len(w.losses)
 	for _, p := range i.Protection {
 		w.addCopied(slotOf{i, p.Slot}, p, eligible)
@@ -217,6 +222,11 @@ func (p *RemovePlan) drain(ctx context.Context) error {
 		if left, err = weigh(ctx, p.swarm, p.node, false); err != nil {
 			return false, err
 		}
+		for _, id := range left.asking {
+			if err := answerReplicas(ctx, p.swarm, id); err != nil {
+				return false, err
+			}
+		}
 		if line := "moving " + strings.Join(left.moving, ", "); line != shown && len(left.moving) > 0 {
 			shown, since = line, time.Now()
 			task.State(line)
@@ -240,5 +250,18 @@ func (p *RemovePlan) drain(ctx context.Context) error {
 			progress.Warn(ctx, KindServer, "the node is still draining: %v", undoErr)
 		}
 	}
+	return err
+}
+
+// answerReplicas gives an instance's new nodes the secrets and the key that no other node has passed on.
+func answerReplicas(ctx context.Context, c *client.Client, id string) error {
+	i, _, err := c.Find(ctx, client.Ref{Text: id, Name: id, Slot: -1})
+	if err != nil {
+		return err
+	}
+	_, err = c.Wait(ctx, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) { // a wait answers requests for the key
+		_, err := c.ResyncSecrets(ctx, i)
+		return true, err
+	})
 	return err
 }

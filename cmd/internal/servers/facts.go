@@ -149,7 +149,7 @@ func (s *server) findNode(ctx context.Context, data string) error {
 	if err != nil {
 		return err
 	}
-	for _, name := range []string{"free-data", "running", "by-hand"} {
+	for _, name := range []string{"free-data", "running", "by-hand", "backups"} {
 		s.facts[name] = f[name]
 	}
 	if s.node, err = describeNode(f); err != nil {

@@ -5,6 +5,7 @@ fact leaving yes_if test -d "$data/former"
 fact root-key yes_if test -e "$data/root.key"
 [ -e "$data/network.json" ] || exit 0
 fact disks find "$data/vms" -mindepth 2 -type f ! -path '*/vms/.cache/*' ! -path '*/vms/.usage/*' ! -path '*/vms/.logs/*' -print -quit
+fact backups find "$data/backups" -type f -print -quit
 if flock -n "$data/lock" true; then
 	fact state formd state verify --json --data "$data"
 else
