@@ -339,7 +339,8 @@ func (a *app) answerKit(o kitOptions, path string) error {
 	case len(c.Hosts) > 0:
 		a.p.Note("to check the connection: form ls. An open network needs nothing more; a private one must also admit your key, with a ticket or with form member add")
 	default:
-		a.p.Note("to ship from a machine that is not a node, you also need a ticket: run form net invite --role owner on a node that has the root key, and pass the result to form kit init --ticket")
+		a.p.Note("to make a server your first node, or to get back the network that this key has founded: form node add USER@HOST")
+		a.p.Note("to ship to another network from a machine that is not a node, you also need a ticket: run form net invite --role owner on a node that has the root key, and pass the result to form kit init --ticket")
 	}
 	return a.p.PrintResult(v, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"kit", v.Config}, [2]string{"key file", v.KeyFile}, [2]string{"peer ID", v.PeerID},

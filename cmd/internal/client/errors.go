@@ -123,7 +123,8 @@ func explainUnreachable(u *swarm.UnreachableError) (text string, hints []string,
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		text += ": there is no such socket"
-		hints = append(hints, "start a daemon with formd run, which prints its socket in the \"ready\" line; if formd is running, its socket was deleted, so restart it")
+		hints = append(hints, "start a daemon with formd run, which prints its socket in the \"ready\" line; if formd is running, its socket was deleted, so restart it",
+			"or make a server your node: form node add USER@HOST")
 	case errors.Is(err, fs.ErrPermission), strings.Contains(u.Err.Error(), "permission denied"):
 		text += ": this user may not open it"
 		return text, []string{ // formd gives its socket mode 0600, so no group has access

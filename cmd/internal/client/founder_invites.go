@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/rootkey"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -78,7 +79,7 @@ func (c *Client) AddressTicket(ctx context.Context) (t stmt.Ticket, err error) {
 		return t, err
 	}
 	members, err := c.API().Members(ctx)
-	if err != nil {
+	if err != nil && Code(err) != codes.NoEndpoint { // the first version has no public members
 		return t, err
 	}
 	t = stmt.Ticket{Name: self.Network.Name, Root: self.Network.Root}
