@@ -3,6 +3,8 @@
 package servers
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -111,6 +113,42 @@ func TestE2ENodeAddOutlastsTroubleWithApt(t *testing.T) {
 	me.expect(1, add("root@one"), "has version 2, which is newer than the package's 1; nothing was changed")
 }
 
+func TestE2ENodeAddLogsIn(t *testing.T) {
+	t.Parallel()
+	l, add := newStockedLab(t)
+	s, me := l.newServer("one"), l.newUser("me")
+	check := func(target string, more ...string) []string { return add(target, append(more, "--dry-run")...) }
+	l.appendFile("wrong", "not it\n")
+	l.appendFile("ssh_config", "Host inner\n  HostName 127.0.0.1\n  ProxyJump root@one\n")
+	me.expect(5, check("deputy@one", "--sudo-password-file", l.path("wrong")), "refuses the password")
+	me.expect(5, check("deputy@one", "--sudo-password-file", ""), "no terminal to ask", "--sudo-password-file")
+	me.expect(4, check("root@one:2223"), "cannot log in", "Connection refused", "ssh -l root -p 2223 one")
+	me.expect(2, check("root@-oProxyCommand=x"), "is not [USER@]HOST")
+	me.expect(2, check("root@one", "--package", l.path("web.car")), "is not the package formation")
+	me.expect(0, check("root@inner"), "install formation 1")
+
+	t.Log("on a terminal, sudo's password is asked for, and again after a mistake")
+	typed := me.command(t.Context(), "script", "-qec", me.form+" "+strings.Join(check("deputy@one", "--sudo-password-file=", "--quiet"), " "), "/dev/null")
+	screen := &syncBuffer{}
+	typed.Env, typed.Stdout = me.environment(), screen
+	keyboard, err := typed.StdinPipe()
+	must(t, errors.Join(err, typed.Start()))
+	for n, password := range []string{"not it", sudoPassword} {
+		testwait.Until(t, patience(t), "the prompt", func() bool { return strings.Count(screen.String(), "password for sudo on deputy@one: ") > n })
+		_, err := fmt.Fprintln(keyboard, password)
+		must(t, err)
+	}
+	if err := typed.Wait(); err != nil || !strings.Contains(screen.String(), "install formation 1") {
+		t.Errorf("%v\n%s", err, screen)
+	}
+
+	t.Log("sudo without a password, and a user who may not use it")
+	s.sh("echo 'deputy ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers")
+	me.expect(0, check("deputy@one", "--sudo-password-file", ""), "install formation 1")
+	s.sh("echo 'deputy ALL=(ALL) NOPASSWD: /bin/true' >/etc/sudoers")
+	me.expect(5, check("deputy@one"), "does not give a root shell", "is not allowed")
+}
+
 // The steps build on each other.
 func TestE2ENetworkFromALaptop(t *testing.T) {
 	t.Parallel()
@@ -182,8 +220,21 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	me.ship("web", "--name", "idle")
 	me.must("manage", "stop", "idle")
 	me.expect(3, []string{"node", "rm", "one", "--ssh", "root@two"}, "two is not the server of one")
-	me.expect(0, []string{"node", "rm", "one"}, "move db/0")
+	me.ship("db", "--name", "cold", "--on", "one")
+	me.must("manage", "exec", "cold", "--", "fake-disk", "write", "volumes", "0", "frozen")
+	me.must("manage", "update", "cold", "--on", "any")
+	me.must("manage", "stop", "cold")
+	me.expect(0, []string{"node", "rm", "one", "--dry-run"}, "db/0", "cold/0", "remove the node from the network")
+	if steps := me.repeatUntilDone(one, []string{"node", "rm", "one"}); !slices.Contains(steps, "drain") || one.has("/usr/bin/formd") {
+		t.Errorf("want the node drained and uninstalled: %s", steps)
+	}
 	me.requireData("two")
+	me.must("manage", "start", "cold")
+	me.must("wait", "cold")
+	if got := me.must("manage", "exec", "cold", "--", "fake-disk", "read", "volumes", "0", "6"); got != "frozen" {
+		t.Errorf("the volume of the stopped app has %q", got)
+	}
+	me.must("rm", "--yes", "cold")
 
 	t.Log("a member adds a server with a ticket, and removes it as its operator")
 	l.appendFile("ticket", me.must("net", "invite", "--role", "node"))
@@ -202,6 +253,22 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	two.halt()
 	me.expect(0, []string{"node", "rm", "two"}, "let one take db/0 over", "nothing is uninstalled")
 	me.requireData("one")
+
+	t.Log("a node that was only forgotten gets a new key, and one of another network makes room on request")
+	three := l.newServer("three")
+	me.must(add("root@three")...)
+	me.must("node", "forget", "three", "--force")
+	testwait.Until(t, patience(t), "three to learn of its removal", func() bool {
+		return strings.Contains(string(readFile(t, three.path("/var/log/formd.log"))), "this node was removed")
+	})
+	me.requireData("one") // the kit asks the removed node first
+	me.expect(0, add("root@three"), "move the files of the removed node")
+	l.newUser("other").withKit().expect(0, add("root@three", "--replace"), "stop the node of network", "found a network")
+	if former := strings.Fields(three.sh("ls /var/lib/formd/former-*/node.key")); len(former) != 2 {
+		t.Errorf("want two former nodes: %s", former)
+	}
+
+	t.Log("the founder makes the network public")
 	me.expect(0, []string{"net", "invite", "--public"}, "the network is public")
 	me.expect(0, []string{"member", "quota", stranger.key(), "--max-state", "1M"}, "1 MiB")
 }

@@ -269,11 +269,15 @@ type result struct {
 	code      int
 }
 
+func (u user) environment() []string {
+	return append([]string{"HOME=" + u.home, "PATH=" + u.path("path") + ":/usr/sbin:/usr/bin:/sbin:/bin", "LAB=" + u.dir, "TERM=dumb"}, u.env...)
+}
+
 // start returns what form has said so far, and a function that waits for it.
 func (u user) start(args ...string) (*syncBuffer, func() result) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience(u.t))
 	cmd := u.command(ctx, append([]string{u.form}, args...)...)
-	cmd.Env = append([]string{"HOME=" + u.home, "PATH=" + u.path("path") + ":/usr/sbin:/usr/bin:/sbin:/bin", "LAB=" + u.dir}, u.env...)
+	cmd.Env = u.environment()
 	out, talk := &syncBuffer{}, &syncBuffer{}
 	cmd.Stdout, cmd.Stderr = out, talk
 	must(u.t, cmd.Start())
