@@ -1,0 +1,104 @@
+//go:build e2e && linux
+
+package servers
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testwait"
+)
+
+// fourStepsLimit is how long the four steps may take on an idle machine with two cores and no KVM.
+const fourStepsLimit = 120 * time.Second
+
+// startInternet runs a DNS server and Pebble, an ACME authority, and returns the authority's URL.
+func (l *lab) startInternet() string {
+	programs := filepath.Join(requireEnv(l.t, "FORMATION_SERVERS"), "pebble/usr/bin")
+	l.appendFile("pebble.json", fmt.Sprintf(`{"pebble": {"listenAddress": ":14000", "managementListenAddress": "127.0.0.1:15000",
+		"certificate": %q, "privateKey": %q, "httpPort": 80, "tlsPort": 443}}`, l.path("acme.crt"), l.path("acme.key")))
+	l.sh(fmt.Sprintf(`cd %q
+		openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=acme -addext subjectAltName=IP:%s -keyout acme.key -out acme.crt
+		echo nameserver %[2]s >resolv.conf && mount --bind resolv.conf /etc/resolv.conf
+		setsid -f %[3]q/pebble-challtestsrv -dns01 %[2]s:53 -http01 '' -https01 '' -tlsalpn01 '' -defaultIPv4 '' -defaultIPv6 '' >dns.log 2>&1
+		PEBBLE_VA_NOSLEEP=1 setsid -f %[3]q/pebble -config pebble.json -dnsserver %[2]s:53 >pebble.log 2>&1
+		curl -fsS --retry 60 --retry-delay 1 --retry-connrefused --insecure -o roots.pem https://127.0.0.1:15000/roots/0`, l.dir, laptopIP, programs))
+	return "https://" + laptopIP + ":14000/dir"
+}
+
+// newBareServer boots Debian with only systemd, sshd and sudo. It trusts Pebble as others trust Let's Encrypt.
+func (l *lab) newBareServer(name string) *server {
+	s := l.boot(name, filepath.Join(requireEnv(l.t, "FORMATION_SERVERS"), "bare"))
+	must(l.t, os.MkdirAll(s.path("/usr/local/share/ca-certificates"), 0o755))
+	must(l.t, os.WriteFile(s.path("/usr/local/share/ca-certificates/acme.crt"), readFile(l.t, l.path("acme.crt")), 0o644))
+	return s
+}
+
+// The release's files, real systemd, apt and VMs. The only flag beyond a user's names the lab's ACME authority.
+// The name lacks E2E, because scripts/test.sh runs this test alone, to time it.
+func TestFourStepsToASite(t *testing.T) {
+	testtier.NeedAll(t)
+	l := newLab(t)
+	acme := "ingress-acme=" + l.startInternet()
+	one, two := l.newBareServer("one"), l.newBareServer("two")
+	must(t, imagetest.Save(l.path("shop.tar"), "shop:1", imagetest.Must(imagetest.Musl())))
+	me := user{lab: l, home: l.path("me"), form: l.path("me/bin/form")}
+	fetch := func() (string, error) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		out, err := l.command(ctx, "curl", "-fsS", "--cacert", l.path("roots.pem"), "https://shop.test").CombinedOutput()
+		return string(out), err
+	}
+
+	lap := startStopwatch(t, one, two).lap
+	l.sh(fmt.Sprintf("sh %q/install.sh --dir %q", requireEnv(t, "FORMATION_RELEASE"), filepath.Dir(me.form)))
+	lap("form is installed")
+	t.Log(me.expect(0, []string{"node", "add", "root@one", "--set", acme}, "has no KVM", "DNS record at "+one.ip).talk)
+	lap("the node is added")
+	l.sh(fmt.Sprintf(`curl -fsS --data '{"host": "shop.test", "addresses": [%q]}' http://127.0.0.1:8055/add-a`, one.ip))
+	t.Log(me.expect(0, []string{"ship", l.path("shop.tar"), "--volume", "/data", "--domain", "shop.test"}).talk)
+	lap("the image is shipped")
+	var page string
+	testwait.UntilNil(t, patience(t), "https://shop.test", func() (err error) {
+		if page, err = fetch(); err != nil {
+			return fmt.Errorf("%w: %s", err, page)
+		}
+		return nil
+	})
+	if took := lap("the site answers with a valid certificate"); took > fourStepsLimit || page != "musl\n" {
+		t.Errorf("the site answers %q after %s, want the image's page within %s", page, took.Round(time.Second), fourStepsLimit)
+	}
+
+	me.must("manage", "exec", "shop", "--", "sh", "-c", "echo precious >/data/file && sync")
+	me.expect(1, []string{"node", "rm", "one"}, "shop/0 has its only copy here", "nothing was changed")
+	me.must("node", "add", "deputy@two", "--sudo-password-file", l.path("password"))
+	me.awaitCopies("shop", 1)
+	lap("a second node has a copy")
+
+	const findVM = `grep -l ^qemu-system /proc/[0-9]*/comm 2>/dev/null || true`
+	vms := strings.Fields(one.sh(findVM))
+	one.sh("echo another build >/var/lib/formation-package.sha256")
+	me.expect(0, []string{"node", "add", "root@one"}, "install formation")
+	if after := strings.Fields(one.sh(findVM)); len(vms) == 0 || !slices.Contains(after, vms[0]) {
+		t.Errorf("the upgrade has ended a VM: %s, then %s", vms, after)
+	}
+	if page, err := fetch(); err != nil || page != "musl\n" {
+		t.Errorf("after the upgrade, the site answers %q: %v", page, err)
+	}
+	lap("the first node is upgraded")
+
+	me.expect(0, []string{"node", "rm", "one"}, "move shop/0")
+	me.must("wait", "shop")
+	if got := me.must("manage", "exec", "shop", "--", "sh", "-c", "sync && cat /data/file"); got != "precious" || one.has("/usr/bin/formd") || one.sh(findVM) != "" || two.sh(findVM) == "" {
+		t.Errorf("want the app on the second server with its data, and the first uninstalled; the file has %q", got)
+	}
+	lap("the first node is removed")
+}
