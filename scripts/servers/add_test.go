@@ -224,6 +224,8 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	me.must("manage", "exec", "cold", "--", "fake-disk", "write", "volumes", "0", "frozen")
 	me.must("manage", "update", "cold", "--on", "any")
 	me.must("manage", "stop", "cold")
+	me.ship("web", "--name", "keyed", "--on", "one", "--secret", "TOKEN="+l.path("password"))
+	me.must("manage", "update", "keyed", "--on", "any")
 	me.expect(0, []string{"node", "rm", "one", "--dry-run"}, "db/0", "cold/0", "remove the node from the network")
 	if steps := me.repeatUntilDone(one, []string{"node", "rm", "one"}); !slices.Contains(steps, "drain") || one.has("/usr/bin/formd") {
 		t.Errorf("want the node drained and uninstalled: %s", steps)
@@ -234,7 +236,9 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	if got := me.must("manage", "exec", "cold", "--", "fake-disk", "read", "volumes", "0", "6"); got != "frozen" {
 		t.Errorf("the volume of the stopped app has %q", got)
 	}
+	me.must("wait", "keyed") // the new node has got the secret
 	me.must("rm", "--yes", "cold")
+	me.must("rm", "--yes", "keyed")
 
 	t.Log("a member adds a server with a ticket, and removes it as its operator")
 	l.appendFile("ticket", me.must("net", "invite", "--role", "node"))
