@@ -23,7 +23,7 @@ import (
 func TestE2ESiteVisitors(t *testing.T) {
 	t.Parallel()
 	app, port := t.TempDir(), lastingPort(t)
-	formfile, driver := "NAME web\nMEM 256M\nREPLICAS 1\nVOLUME /data\nEXPOSE "+port+" public\n", []string{"--vm-driver", "fake"}
+	formfile, driver := "NAME web\nMEM 256M\nDISK 1G\nREPLICAS 1\nVOLUME /data 1G\nEXPOSE "+port+" public\n", []string{"--vm-driver", "fake"}
 	if testtier.All() {
 		formfile, driver = formfile+"INSTALL busybox\n", nil
 	}
