@@ -59,6 +59,11 @@ func (k Key) Account() (*ecdsa.PrivateKey, error) {
 	return ecdsa.ParseRawPrivateKey(elliptic.P256(), expand(k[:], "acme", ""))
 }
 
+// Site returns the TLS key of a slot's site, unless its release is locked.
+func (k Key) Site(slot int) (*ecdsa.PrivateKey, error) {
+	return ecdsa.ParseRawPrivateKey(elliptic.P256(), expand(k[:], "site", strconv.Itoa(slot)))
+}
+
 // ProveMeshKey signs that a guest of the slot has this WireGuard key. The result goes into its claim.
 func (k Key) ProveMeshKey(slot int, meshKey string) []byte {
 	return ed25519.Sign(k.Identity(), meshMessage(slot, meshKey))

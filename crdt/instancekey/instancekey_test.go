@@ -1,6 +1,7 @@
 package instancekey
 
 import (
+	"crypto/ecdsa"
 	"crypto/ed25519"
 	"encoding/hex"
 	"encoding/json"
@@ -34,7 +35,17 @@ func TestKeysNeverChange(t *testing.T) {
 func TestEachPurposeHasItsOwnKey(t *testing.T) {
 	seen := map[string]bool{}
 	for _, k := range []Key{Derive(owner, "db"), Derive(owner, "web"), Derive(ed25519.NewKeyFromSeed([]byte(strings.Repeat("x", 32))), "db")} {
-		for _, derived := range []any{[32]byte(k), k.Identity().Seed(), k.Disks(0), k.Disks(1), k.FormerDisks(0), k.HostKeySeed(0), k.HostKeySeed(1)} {
+		scalar := func(key *ecdsa.PrivateKey, err error) []byte {
+			if err != nil {
+				t.Fatal(err)
+			}
+			raw, err := key.Bytes()
+			if err != nil {
+				t.Fatal(err)
+			}
+			return raw
+		}
+		for _, derived := range []any{scalar(k.Site(0)), scalar(k.Site(1)), scalar(k.Account()), [32]byte(k), k.Identity().Seed(), k.Disks(0), k.Disks(1), k.FormerDisks(0), k.HostKeySeed(0), k.HostKeySeed(1)} {
 			text := fmt.Sprintf("%x", derived)
 			if seen[text] {
 				t.Errorf("%s is derived twice", text)

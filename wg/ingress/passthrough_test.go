@@ -12,8 +12,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -29,11 +27,11 @@ import (
 const guestName = "db.example"
 
 // guestReplica runs the real site of a confidential guest in front of an app.
-func guestReplica(t *testing.T, w *custodytest.World, id, keyFile string, app http.Handler) *replica {
-	guest := w.Launch(w.ReplicaHost("n1", 0))
+func guestReplica(t *testing.T, w *custodytest.World, id string, slot int, app http.Handler) *replica {
+	guest := w.Launch(w.ReplicaHost("n1", slot))
 	w.AskOwner(guest)
 	behind, r := serveReplica(t, "app", app), listenReplica(t, id)
-	s, err := site.New(site.Config{Guest: guest.Guest, KeyFile: keyFile, DialApp: func(ctx context.Context) (net.Conn, error) {
+	s, err := site.New(site.Config{Guest: guest.Guest, DialApp: func(ctx context.Context) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", behind.l.Addr().String())
 	}})
 	w.Must(err)
@@ -128,7 +126,7 @@ func TestTLSOfAGuestIsPassedThrough(t *testing.T) {
 		}
 	})
 	w := custodytest.New(t, storerun.ConfidentialLocked)
-	guest := guestReplica(t, w, "a", "", app)
+	guest := guestReplica(t, w, "a", 0, app)
 	f := runGuestFront(t, replicas{"a": guest, "plain": serveReplica(t, "plain", echoHandler("plain"))}, false, nil)
 	f.Set(guestSites("a"))
 
@@ -174,10 +172,9 @@ func TestTLSOfAGuestIsPassedThrough(t *testing.T) {
 
 func TestEachGuestOrdersItsCertificateOnce(t *testing.T) {
 	w := custodytest.New(t, storerun.ConfidentialOn)
-	keys := t.TempDir()
 	rs := replicas{}
-	for id, key := range map[string]string{"a": "a", "b": "b", "restarted": "a"} {
-		rs[id] = guestReplica(t, w, id, filepath.Join(keys, key), echoHandler(id))
+	for id, slot := range map[string]int{"a": 0, "b": 1, "restarted": 0} { // no guest has another's disk
+		rs[id] = guestReplica(t, w, id, slot, echoHandler(id))
 	}
 	f := runGuestFront(t, rs, true, nil)
 	f.Set(guestSites("a", "b"))
@@ -198,7 +195,7 @@ func TestEachGuestOrdersItsCertificateOnce(t *testing.T) {
 
 func TestAChallengeReachesItsGuestThroughAnotherIngress(t *testing.T) {
 	w := custodytest.New(t, storerun.ConfidentialLocked)
-	rs := replicas{"a": guestReplica(t, w, "a", "", echoHandler("a")), "b": guestReplica(t, w, "b", "", echoHandler("b"))}
+	rs := replicas{"a": guestReplica(t, w, "a", 0, echoHandler("a")), "b": guestReplica(t, w, "b", 0, echoHandler("b"))}
 	other := runGuestFront(t, rs, false, nil)
 	other.Set(guestSites("b", "a"))
 	f := runGuestFront(t, rs, true, newACME(t, "", other.https))
@@ -208,9 +205,9 @@ func TestAChallengeReachesItsGuestThroughAnotherIngress(t *testing.T) {
 
 func TestALockedGuestThatKeepsRestartingGetsFewCertificates(t *testing.T) {
 	w := custodytest.New(t, storerun.ConfidentialLocked)
-	keyFile, rs := filepath.Join(t.TempDir(), "key"), replicas{}
+	rs := replicas{}
 	for _, id := range []string{"a", "b", "c"} {
-		rs[id] = guestReplica(t, w, id, keyFile, echoHandler(id))
+		rs[id] = guestReplica(t, w, id, 0, echoHandler(id))
 	}
 	f := runGuestFront(t, rs, true, nil)
 	for _, id := range []string{"a", "b"} {
@@ -225,9 +222,6 @@ func TestALockedGuestThatKeepsRestartingGetsFewCertificates(t *testing.T) {
 	_, _, err := f.visit("https://"+guestName, "")
 	if unknown, ok := errors.AsType[x509.UnknownAuthorityError](err); !ok || unknown.Cert.Issuer.CommonName != "db" || f.acme.guestOrders() != 2 {
 		t.Errorf("after %d orders: %v; want a self-signed certificate after two", f.acme.guestOrders(), err)
-	}
-	if _, err := os.Stat(keyFile); err == nil {
-		t.Error("a locked guest has stored its key")
 	}
 	// Visitors get the replica that has a certificate.
 	f.Set(guestSites("c", "a"))

@@ -8,7 +8,6 @@ import (
 
 	"github.com/formthefog/formation/crdt/policy"
 	guestsite "github.com/formthefog/formation/fogvm/guest/site"
-	"github.com/formthefog/formation/internal/custody"
 )
 
 // startSite ends TLS for the life of the process, if the instance has a site. It takes the port before any
@@ -23,7 +22,7 @@ func (v *vm) startSite() error {
 		return nil
 	}
 	s, err := guestsite.New(guestsite.Config{
-		Guest: v.keys, KeyFile: disksMount + string(custody.RootDisk) + "/site.key",
+		Guest: v.keys,
 		DialApp: func(ctx context.Context) (net.Conn, error) {
 			c, err := v.dialPort(ctx, app.Number)
 			if err != nil {

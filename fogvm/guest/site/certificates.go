@@ -9,42 +9,23 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
-	"fmt"
-	"io/fs"
-	"os"
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/internal/custody"
 	"github.com/formthefog/formation/internal/sitelink"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // maxNames limits the names whose certificates the guest remembers. Any node can invent a domain.
 const maxNames = 32
 
-// obtainKey returns the key in a file, which it creates if necessary. Without a path, the key is new.
-func obtainKey(path string) (*ecdsa.PrivateKey, error) {
-	if path == "" {
+// obtainKey gives an unlocked replica the same key in every release, because authorities issue only a few
+// certificates for a name. The owner can read such a guest anyway. A locked one gets a key that nobody else has.
+func obtainKey(u *custody.Unlocked) (*ecdsa.PrivateKey, error) {
+	if u.IsLocked() {
 		return ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	}
-	stored, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read the site's key: %w", err)
-	}
-	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), stored)
-	if err == nil {
-		return key, nil
-	}
-	if key, err = obtainKey(""); err != nil {
-		return nil, err
-	}
-	if stored, err = key.Bytes(); err == nil {
-		err = whole.Write(path, stored, 0o600)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("store the site's key: %w", err)
-	}
-	return key, nil
+	return u.Key.Site(u.Launch.Slot)
 }
 
 // chooseCertificate implements tls.Config.GetCertificate.

@@ -1,7 +1,8 @@
 // Package site ends the TLS of a confidential instance's site inside its guest, and passes requests to the app.
 //
 // Guarantees:
-//   - The private key is made in the guest, and never leaves it. It does not derive from the instance's key.
+//   - The private key never leaves the guest. That of a locked release is new at each start, and does not
+//     derive from the instance's key.
 //   - Only this package answers at chainfile.Path, whether the owner has published the chain or not.
 //   - Nothing that an ingress sends makes the guest connect to anything but the app's site.
 //
@@ -50,9 +51,6 @@ type Config struct {
 	Guest *custody.Guest // of an unlocked replica
 	// DialApp connects to the site's port. Apps trust loopback, so the connection must have another source.
 	DialApp func(ctx context.Context) (net.Conn, error)
-	// KeyFile is on an encrypted disk. It keeps the key, so that a restart needs no new certificate. A locked
-	// release ignores it, because the owner can open the disks.
-	KeyFile string
 }
 
 // Site serves one replica's site. Use New and Run.
@@ -72,17 +70,14 @@ type Site struct {
 	chain   []byte
 }
 
-// New makes or loads the site's key.
+// New makes or derives the site's key.
 func New(c Config) (*Site, error) {
 	u, err := c.Guest.Unlocked()
 	if err != nil || u == nil {
 		return nil, errors.Join(errors.New("site: the guest is not unlocked"), err)
 	}
-	if u.IsLocked() {
-		c.KeyFile = ""
-	}
 	s := &Site{cfg: c, replica: u, selfSigned: map[string]sitelink.Chain{}, ordered: map[string]sitelink.Chain{}}
-	if s.key, err = obtainKey(c.KeyFile); err != nil {
+	if s.key, err = obtainKey(u); err != nil {
 		return nil, err
 	}
 	s.keyBytes, err = x509.MarshalPKIXPublicKey(s.key.Public())

@@ -10,8 +10,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -117,12 +115,9 @@ func (r *rig) status() (s sitelink.Status) {
 
 func TestOnlyAnUnlockedReleaseKeepsItsKey(t *testing.T) {
 	for confidential, keeps := range map[string]bool{run.ConfidentialOn: true, run.ConfidentialLocked: false} {
-		w, cfg := custodytest.New(t, confidential), Config{KeyFile: filepath.Join(t.TempDir(), "site.key")}
-		w.Must(os.WriteFile(cfg.KeyFile, []byte("damaged"), 0o600))
-		isSame := bytes.Equal(newSite(w, cfg).keyBytes, newSite(w, cfg).keyBytes)
-		stored, err := os.ReadFile(cfg.KeyFile)
-		if w.Must(err); isSame != keeps || (string(stored) != "damaged") != keeps {
-			t.Errorf("%s: the next boot has the same key: %t; the file has %d bytes", confidential, isSame, len(stored))
+		w := custodytest.New(t, confidential)
+		if isSame := bytes.Equal(newSite(w, Config{}).keyBytes, newSite(w, Config{}).keyBytes); isSame != keeps {
+			t.Errorf("%s: a guest with a new disk has the same key: %t", confidential, isSame)
 		}
 	}
 	if _, err := New(Config{Guest: custody.NewGuest(custody.GuestConfig{})}); err == nil {
@@ -141,7 +136,7 @@ func TestAnIngressCannotSwapTheKeyOfASite(t *testing.T) {
 			}
 			return leaf.Raw
 		}
-		foreign, err1 := newSite(r.World, Config{}).signOwnCertificate(siteName)
+		foreign, err1 := newSite(custodytest.New(t, run.ConfidentialLocked), Config{}).signOwnCertificate(siteName)
 		fitting, err2 := r.site.signOwnCertificate("db.example.org") // stands for an authority's
 		r.Must(errors.Join(err1, err2))
 		if !bytes.Equal(shown(fitting), fitting[0]) {
