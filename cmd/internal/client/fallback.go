@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
@@ -109,6 +110,9 @@ func (p *ShipPlan) guardRelease(s *crdt.Spec, serving servingRelease, within tim
 	}
 	var changed []crdt.FormerSecret
 	for _, name := range p.Secrets {
+		if name == sitepass.SecretName { // it is no part of a release: the old one may have leaked
+			continue
+		}
 		former := crdt.FormerSecret{Name: name}
 		if at := slices.IndexFunc(p.had, func(h crdt.Secret) bool { return h.Name == name }); at >= 0 {
 			former.Env, former.Sum = p.had[at].Env, p.had[at].Sum[:]

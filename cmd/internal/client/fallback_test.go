@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 )
@@ -164,6 +165,26 @@ func TestRollbackOfAnUndoneReleaseBringsItsSecretsBack(t *testing.T) {
 	_, err := r.c.Rollback(t.Context(), RollbackRequest{Instance: r.instance()})
 	if must(t, err); r.passwordOf(r.first.ID) != "old" {
 		t.Errorf("the password is %q", r.passwordOf(r.first.ID))
+	}
+}
+
+func TestRollbackOfAnUndoneReleaseKeepsTheSitesPresentPassword(t *testing.T) {
+	r := newReleases(t)
+	for _, want := range []string{"the first password", "the second password"} {
+		secret, err := SitePasswordSecret(want)
+		must(t, err)
+		serving := r.spec()
+		r.claim(serving, crdt.ReleaseState{})
+		r.ship("broken with "+want, ShipRequest{Secrets: []Secret{secret}})
+		r.claim(serving, crdt.ReleaseState{Trial: r.spec().Fallback.From, Undone: "it exits"})
+		_, err = r.c.Rollback(t.Context(), RollbackRequest{Instance: r.instance()})
+		must(t, err)
+		key, err := r.c.Key()
+		must(t, err)
+		has, err := openVerifier(key, r.state.View().Secrets(serving.ID))
+		if must(t, err); r.spec().Pack != serving.Pack || has.User == "" || !has.Accepts(has.User, want) || r.spec().Labels[sitepass.Label] == "" {
+			t.Fatalf("after the rollback, the site does not ask for %s", want)
+		}
 	}
 }
 
