@@ -29,6 +29,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -186,6 +187,29 @@ func TestDownKeepsData(t *testing.T) {
 	t.Setenv("HOME", t.TempDir())
 	h.expect("down", api.ExitNotFound, "", "-p alone")
 	h.expect("down -p shop --volumes", 0, "db deleted, dev deleted", "form restore --deleted "+h.service("db").ID+" --name shop-db")
+}
+
+func TestDownKeepsWhatTheFileWouldNotBringBack(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("admin: {image: app:1}", "api: {image: app:1}", "cron: {image: app:1}",
+		"web: {image: app:1, ports: [80], x-formation: {domain: web.test}}")
+	h.expect("up -d", 0, "admin created, api created, cron created, web created")
+	a, _, _ := h.app()
+	for name, add := range map[string]func(*crdt.Spec){
+		"shop-admin": func(s *crdt.Spec) {
+			s.Labels = client.Edits{Set: map[string]string{sitepass.Label: sitepass.Checked}}.ApplyTo(s.Labels)
+		},
+		"shop-api":  func(s *crdt.Spec) { s.Domains = []string{"web.test/api port=80"} },
+		"shop-cron": func(s *crdt.Spec) { s.Jobs = map[string]crdt.Job{"dump": {Cron: "@daily", Command: []string{"/app"}}} },
+	} {
+		must(t, a.withWholeInstance(t.Context(), name, func(c *client.Client, i api.Instance) error { return c.Change(t.Context(), i, add) }))
+	}
+	h.expect("down", 0, "admin stopped, api stopped, cron stopped, web deleted", "keeps its site's password", "keeps the domain web.test/api", "keeps the job dump")
+	h.expect("up -d", 0, "admin started, api started, cron started, web created")
+	if h.service("admin").Labels[sitepass.Label] == "" || len(h.service("api").Domains) != 1 || len(h.service("cron").Jobs) != 1 {
+		t.Errorf("form up has lost an addition: %+v", h.daemon.View().Instances())
+	}
+	h.expect("down --volumes", 0, "admin deleted, api deleted, cron deleted, web deleted", "starts shop-admin without its site's password")
 }
 
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {

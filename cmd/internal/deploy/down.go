@@ -3,6 +3,7 @@ package deploy
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 
@@ -10,8 +11,10 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
 )
 
@@ -79,7 +82,7 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 	return planTakeDown(c, list, r.Volumes), nil
 }
 
-// planTakeDown stops the instances that have data, unless deleteData is set, and deletes the others.
+// planTakeDown stops the instances that have data or additions, unless deleteData is set, and deletes the others.
 func planTakeDown(c *client.Client, list []projectInstance, deleteData bool) *DownPlan {
 	p := &DownPlan{Changes: []Change{}, client: c, instances: list, deleteData: deleteData}
 	for _, i := range list {
@@ -95,7 +98,27 @@ func planTakeDown(c *client.Client, list []projectInstance, deleteData bool) *Do
 	return p
 }
 
-func (p *DownPlan) keeps(i projectInstance) bool { return i.hasData() && !p.deleteData }
+func (p *DownPlan) keeps(i projectInstance) bool {
+	return (i.hasData() || len(i.listAdditions()) > 0) && !p.deleteData
+}
+
+// listAdditions names what commands have given an instance, and its file would not bring back.
+func (i projectInstance) listAdditions() (names []string) {
+	if i.Labels[sitepass.Label] != "" {
+		names = append(names, "its site's password")
+	}
+	for _, r := range domain.Rules(i.Domains) {
+		if !r.FromFile {
+			names = append(names, "the domain "+r.Address())
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(i.Jobs)) {
+		if !i.Jobs[name].FromPack {
+			names = append(names, "the job "+name)
+		}
+	}
+	return names
+}
 
 // Apply signs all changes before it submits one. It signs nothing if an instance that the plan
 // deletes has got data since; the error then wraps client.ErrStalePlan.
@@ -132,9 +155,18 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 		}
 	}
 	for _, i := range p.instances {
+		kept := i.listAdditions()
 		if p.keeps(i) {
-			progress.Note(ctx, client.KindDisk, "%s keeps its data; to delete it: form rm %s", i.Name, i.listNames())
-		} else if i.hasVolumes() {
+			if i.hasData() {
+				kept = []string{"its data"}
+			}
+			progress.Note(ctx, client.KindDisk, "%s keeps %s; to delete it: form rm %s", i.Name, strings.Join(kept, ", "), i.listNames())
+			continue
+		}
+		if len(kept) > 0 {
+			progress.Warn(ctx, KindService, "the next form up starts %s without %s", i.Name, strings.Join(kept, ", "))
+		}
+		if i.hasVolumes() {
 			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %s --name %[1]s", i.Name, i.ID)
 		}
 	}
