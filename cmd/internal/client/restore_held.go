@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	storerun "github.com/formthefog/formation/store/run"
@@ -102,11 +103,13 @@ func warnHeld(ctx context.Context, i api.Instance, missing []string) {
 			"hint: once all are set, or if it needs none: form manage start %[1]s", name)
 	case len(missing) > 0:
 		first := strings.TrimPrefix(missing[0], "$")
-		set := "form secret set " + name + " " + first
-		if storerun.IsVariablesSecret(first) {
+		set, remove := "form secret set "+name+" "+first, "form secret rm "+name+" "+first
+		if first == sitepass.SecretName {
+			set, remove = "form site password set "+name, "form site password rm "+name
+		} else if storerun.IsVariablesSecret(first) {
 			set = "form up for the service itself; for a copy, with all its variables in FILE: form ship " + i.Pack + " --name " + name + " --env-file FILE"
 		}
-		progress.Warn(ctx, KindHeld, "the app of %s is held until these secrets are set: %s\nhint: to set one: %s\nhint: if it no longer needs that one: form secret rm %[1]s %[4]s",
-			name, strings.Join(storerun.DescribeSecrets(missing), ", "), set, first)
+		progress.Warn(ctx, KindHeld, "the app of %s is held until these secrets are set: %s\nhint: to set one: %s\nhint: if it no longer needs that one: %s",
+			name, strings.Join(storerun.DescribeSecrets(missing), ", "), set, remove)
 	}
 }

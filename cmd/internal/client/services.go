@@ -92,6 +92,15 @@ func RefuseFurtherService(i api.Instance, what string) error {
 		Hint("change %s in the compose file, and run form up", what)
 }
 
+// RequireWholeSite fails for a further service of a VM, because the services share the site's password and log.
+func RequireWholeSite(i api.Instance, what, command string) error {
+	if i.Service == "" || i.Name == i.RunsIn {
+		return nil
+	}
+	return usererr.Errorf(api.ExitUsage, "%s runs in the VM of %s, whose services have one %s", i.Name, i.RunsIn, what).
+		Hint("name that instance, as in: %s %s", command, i.RunsIn)
+}
+
 // RequireWholeVMs fails if a list from Find has some of the services of a VM, but not all.
 func RequireWholeVMs(list []api.Instance) error {
 	for _, i := range list {

@@ -127,7 +127,7 @@ func (c *Client) RemoveSitePassword(ctx context.Context, i api.Instance) error {
 }
 
 func (c *Client) openSitePassword(ctx context.Context, i api.Instance) (w *secretWriter, spec crdt.Spec, err error) {
-	if err := cmp.Or(c.RequireOwner(i), c.requireOwnersKey("change of a site's password"), RefuseFurtherService(i, "its password")); err != nil {
+	if err := cmp.Or(c.RequireOwner(i), c.requireOwnersKey("change of a site's password"), RequireWholeSite(i, "password", "form site password set")); err != nil {
 		return nil, spec, err
 	}
 	if w, err = c.newSecretWriter(ctx, i); err == nil {

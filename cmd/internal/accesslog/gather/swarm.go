@@ -27,7 +27,7 @@ type swarmSource struct {
 
 // SourceOf returns the ingress nodes that serve an instance.
 func SourceOf(c *client.Client, i api.Instance) (Source, error) {
-	if err := cmp.Or(c.RequireOwner(i), client.RefuseFurtherService(i, "its access log")); err != nil {
+	if err := cmp.Or(c.RequireOwner(i), client.RequireWholeSite(i, "access log", "form site log")); err != nil {
 		return nil, err
 	}
 	if i.Confidential {
