@@ -158,8 +158,17 @@ func Save(d Dir, c Config) error {
 // KeyPath returns the path of the owner's key.
 func (c Config) KeyPath(d Dir) string { return d.resolvePath(c.KeyFile, d.Key()) }
 
-// PasswordPath returns the path of the configured password file, or "".
-func (c Config) PasswordPath(d Dir) string { return d.resolvePath(c.PasswordFile, "") }
+// PasswordPath returns the path of the configured password file, or "". If the kit has been moved, it
+// finds the file that has moved along beside the key.
+func (c Config) PasswordPath(d Dir) string {
+	named, beside := d.resolvePath(c.PasswordFile, ""), c.KeyPath(d)+".password"
+	if _, err := os.Stat(named); errors.Is(err, fs.ErrNotExist) && filepath.Base(named) == filepath.Base(beside) {
+		if _, err := os.Stat(beside); err == nil {
+			return beside
+		}
+	}
+	return named
+}
 
 func (d Dir) resolvePath(p, none string) string {
 	switch {

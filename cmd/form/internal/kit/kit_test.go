@@ -67,6 +67,20 @@ func TestSaveLoad(t *testing.T) {
 	}
 }
 
+func TestAMovedKitFindsThePasswordBesideItsKey(t *testing.T) {
+	d := Dir{Config: t.TempDir()}
+	beside, gone := d.Key()+".password", t.TempDir()
+	if err := WriteFile(beside, []byte("x")); err != nil {
+		t.Fatal(err)
+	}
+	other := filepath.Join(gone, "my-password")
+	for named, want := range map[string]string{filepath.Join(gone, filepath.Base(beside)): beside, other: other, "": ""} {
+		if got := (Config{PasswordFile: named}).PasswordPath(d); got != want {
+			t.Errorf("password-file = %q leads to %q, want %q", named, got, want)
+		}
+	}
+}
+
 func TestParseAcceptsEditorEncodings(t *testing.T) {
 	for name, text := range map[string]string{
 		"a string instead of a list": "hosts = 'h'\nssh-keys = 'k'\nbase-publishers = 'p'\njoin-formnet = 'true'\n",
