@@ -114,6 +114,21 @@ func (a *app) readSitePasswordSecret(file string) (client.Secret, error) {
 	return client.SitePasswordSecret(password)
 }
 
+// readServicePasswords reads the values of form up --site-password.
+func (a *app) readServicePasswords(values []string) (_ map[string]client.Secret, err error) {
+	secrets := map[string]client.Secret{}
+	for _, value := range values {
+		service, file, _ := strings.Cut(value, "=")
+		if _, isRepeated := secrets[service]; isRepeated || file == "" {
+			return nil, usererr.Errorf(api.ExitUsage, "--site-password needs SERVICE=FILE, once for a service").Hint("for example: --site-password admin=password.txt")
+		}
+		if secrets[service], err = a.readSitePasswordSecret(file); err != nil {
+			return nil, err
+		}
+	}
+	return secrets, nil
+}
+
 func newSitePasswordRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm INSTANCE", Short: "open a site to everybody again", Args: argsBetween(1, 1, "one INSTANCE"),

@@ -30,6 +30,7 @@ type upOptions struct {
 	deploy.UpRequest
 	project        compose.Options
 	pull           string
+	sitePasswords  []string
 	detach, dryRun bool
 }
 
@@ -74,6 +75,7 @@ and keeps what the service wrote. --dry-run lists every difference from Docker.`
 	addGrantFlags(f, &o.Grant)
 	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "take down services that are no longer in the file; their volumes stay")
 	f.StringArrayVar(&o.project.Public, "public", nil, "make this service's first port public through ingress nodes (repeatable)")
+	f.StringArrayVar(&o.sitePasswords, "site-password", nil, "`SERVICE=FILE` with a password that the visitors of that service need from its first start (repeatable)")
 	f.BoolVar(&o.dryRun, "dry-run", false, "only show the services and all findings; needs no swarm and no image")
 	return c
 }
@@ -93,6 +95,9 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 		o.Pull = image.PullPolicy(o.pull)
 	}
 	if o.project.Arch, err = packer.ParsePlatform(o.Platform); err != nil {
+		return err
+	}
+	if o.SitePasswords, err = a.readServicePasswords(o.sitePasswords); err != nil {
 		return err
 	}
 	o.project.Stdin, o.project.Environ = a.stdin, os.Environ()

@@ -212,6 +212,27 @@ func TestDownKeepsWhatTheFileWouldNotBringBack(t *testing.T) {
 	h.expect("down --volumes", 0, "admin deleted, api deleted, cron deleted, web deleted", "starts shop-admin without its site's password")
 }
 
+func TestUpGivesASiteItsPasswordBeforeItsFirstStart(t *testing.T) {
+	h := newComposeHome(t)
+	writeProjectFile(t, "pw", hunter+"-and-more\r\n")
+	h.setServices("admin: {image: app:1, ports: [80]}", "web: {image: app:1}")
+	h.expect("up -d --site-password pw", api.ExitUsage, "", "SERVICE=FILE")
+	h.expect("up -d --site-password amdin=pw", api.ExitUsage, "", `no service "amdin"`)
+	h.expect("up -d --site-password admin=pw", 0, "admin created, web created", "shop-admin has a new password")
+	h.expect("up -d --site-password admin=pw", 0, "admin unchanged, web unchanged")
+	h.expect("up -d", 0, "admin unchanged, web unchanged")
+	for service, want := range map[string]bool{"admin": true, "web": false} {
+		s := h.service(service)
+		hasSecret := slices.ContainsFunc(h.daemon.View().Secrets(s.ID), func(s crdt.Secret) bool { return s.Name == sitepass.SecretName })
+		if hasSecret != want || (s.Labels[sitepass.Label] != "") != want {
+			t.Errorf("%s has the secret: %t, and the labels %v", service, hasSecret, s.Labels)
+		}
+	}
+	h.setServices("web: {image: app:1}")
+	h.expect("up -d --remove-orphans", 0, "web unchanged, admin stopped")
+	h.expect("up -d --remove-orphans", 0, "web unchanged")
+}
+
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {
 	h := newComposeHome(t)
 	h.addInstance(crdt.Spec{Name: "shop-web"})

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -232,6 +233,9 @@ func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error 
 	id := done.ID
 	s.plan = done.Plan
 	s.id, s.done = id, Updated
+	if slices.Contains(s.plan.Secrets, sitepass.SecretName) {
+		progress.Note(ctx, KindService, "the site of %s has a new password", s.Instance)
+	}
 	i, err := d.client.API().Instance(ctx, id)
 	switch {
 	case s.old.ID == "":

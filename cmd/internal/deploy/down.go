@@ -98,9 +98,9 @@ func planTakeDown(c *client.Client, list []projectInstance, deleteData bool) *Do
 	return p
 }
 
-func (p *DownPlan) keeps(i projectInstance) bool {
-	return (i.hasData() || len(i.listAdditions()) > 0) && !p.deleteData
-}
+func (p *DownPlan) keeps(i projectInstance) bool { return i.isWorthKeeping() && !p.deleteData }
+
+func (i projectInstance) isWorthKeeping() bool { return i.hasData() || len(i.listAdditions()) > 0 }
 
 // listAdditions names what commands have given an instance, and its file would not bring back.
 func (i projectInstance) listAdditions() (names []string) {

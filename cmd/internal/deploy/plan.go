@@ -44,6 +44,8 @@ type UpRequest struct {
 	// Confidential is run.Settings.Confidential for all services; "" keeps that of the project.
 	Confidential string
 	Grant        grant.Options
+	// SitePasswords are results of client.SitePasswordSecret, by service. Other services keep theirs.
+	SitePasswords map[string]client.Secret
 }
 
 func (r UpRequest) recreates(s *service) bool {
@@ -87,7 +89,7 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 	}
 	sortChanges(d.Changes)
 	d.orphans = slices.DeleteFunc(slices.Clone(d.present), func(i projectInstance) bool {
-		return i.isDeclared(r.Project) || slices.ContainsFunc(d.services, func(s *service) bool { return s.id == i.ID }) || i.Phase == crdt.PhaseStopped && i.hasData()
+		return i.isDeclared(r.Project) || slices.ContainsFunc(d.services, func(s *service) bool { return s.id == i.ID }) || i.Phase == crdt.PhaseStopped && i.isWorthKeeping()
 	})
 	if r.RemoveOrphans {
 		d.Changes = append(d.Changes, planTakeDown(c, d.orphans, false).Changes...)
@@ -116,8 +118,26 @@ func (d *Plan) predictAction(s *service) Action {
 	return Unchanged
 }
 
+// checkSitePasswords refuses a password that no instance would get, because its site would be open.
+func (d *Plan) checkSitePasswords() error {
+	for _, name := range slices.Sorted(maps.Keys(d.request.SitePasswords)) {
+		at := slices.IndexFunc(d.services, func(s *service) bool {
+			return s.Replicas > 0 && slices.ContainsFunc(s.listMembers(), func(m *compose.Service) bool { return m.Name == name })
+		})
+		if at < 0 {
+			return usererr.Errorf(api.ExitUsage, "--site-password: this command starts no service %q", name).Hint("to list the services: form up --dry-run")
+		} else if own := d.services[at].Name; own != name {
+			return usererr.Errorf(api.ExitUsage, "--site-password: %s runs in the VM of %s, whose services have one password", name, own).Hint("use --site-password %s=FILE", own)
+		}
+	}
+	return nil
+}
+
 func (d *Plan) prepareServices(ctx context.Context) error {
 	if err := d.matchInstances(ctx); err != nil {
+		return err
+	}
+	if err := d.checkSitePasswords(); err != nil {
 		return err
 	}
 	at, done, err := d.packer.At(ctx, d.chooseSite())
@@ -368,6 +388,9 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipReq
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Secrets)) {
 		w.Secrets = append(w.Secrets, client.Secret{Name: name, Value: s.Secrets[name]})
+	}
+	if password, ok := d.request.SitePasswords[s.Name]; ok {
+		w.Secrets = append(w.Secrets, password)
 	}
 	if n := client.CountSecrets(w.Secrets); n > crdt.MaxSecrets {
 		return w, usererr.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
