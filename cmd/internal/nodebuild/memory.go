@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -37,7 +38,7 @@ func resultName(r *request) string {
 	if err != nil {
 		return ""
 	}
-	plain := *r
+	plain, _ := splitPositions(*r)
 	plain.NoCache = false
 	parts := []any{program.Size(), program.ModTime(), plain, slices.Sorted(maps.Keys(r.Secrets))}
 	if f := r.Formfile; f != nil {
@@ -54,10 +55,49 @@ func resultName(r *request) string {
 	return fmt.Sprintf("result-%x.json", sha256.Sum256(text))
 }
 
+// splitPositions takes the lines and columns out of a request, because a new setting moves the steps
+// below it.
+func splitPositions(r request) (_ request, positions []formfile.Pos) {
+	if r.Formfile != nil {
+		f := *r.Formfile.File
+		f.Steps, f.Users = slices.Clone(f.Steps), slices.Clone(f.Users)
+		for i := range f.Steps {
+			positions, f.Steps[i].Pos = append(positions, f.Steps[i].Pos), formfile.Pos{}
+		}
+		for i := range f.Users {
+			positions, f.Users[i].Pos = append(positions, f.Users[i].Pos), formfile.Pos{}
+		}
+		r.Formfile = new(*r.Formfile)
+		r.Formfile.File = &f
+	}
+	if r.Image != nil {
+		r.Image = new(*r.Image)
+		r.Image.Plan = slices.Clone(r.Image.Plan)
+		for i := range r.Image.Plan {
+			n := &r.Image.Plan[i].Node
+			positions, n.Line = append(positions, formfile.Pos{Line: n.Line}), 0
+		}
+	}
+	return r, positions
+}
+
+// A result is the record of a job.
+type result struct {
+	Built     build.Built
+	Positions []formfile.Pos // of the request; a warning may name them
+}
+
 func (m memory) recallResult(r *request) *build.Built {
-	var built build.Built
+	var kept result
 	name := resultName(r)
-	if name == "" || r.NoCache || !m.read(name, &built) || slices.ContainsFunc(built.Layers, m.lacks) {
+	if name == "" || r.NoCache || !m.read(name, &kept) || slices.ContainsFunc(kept.Built.Layers, m.lacks) {
+		return nil
+	}
+	built := kept.Built
+	if _, positions := splitPositions(*r); len(built.Warnings) > 0 && !slices.Equal(positions, kept.Positions) {
+		return nil
+	}
+	if r.Squash != nil && len(built.Layers) != 1 {
 		return nil
 	}
 	for i := 0; built.Source != nil && i < len(built.Source.Installs); i++ {
@@ -75,7 +115,8 @@ func (m memory) keepResult(r request, built *build.Built) error {
 		r.Formfile.Lock = built.Lock
 	}
 	if name := resultName(&r); name != "" {
-		return m.write(name, built)
+		_, positions := splitPositions(r)
+		return m.write(name, result{*built, positions})
 	}
 	return nil
 }

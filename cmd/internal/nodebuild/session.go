@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/buildplan"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/run"
 )
 
 // Config has the settings of a Session.
@@ -148,13 +150,13 @@ func (s *Session) Execute(ctx context.Context, o build.Options) (*build.Built, e
 	if err != nil {
 		return nil, fmt.Errorf("base %s: %w", o.Base, err)
 	}
-	f := &formfileJob{File: withoutLogins(*o.File), Path: o.Formfile, BaseID: o.Base.String(), Rootfs: base.Rootfs, Image: o.Image, Lock: o.Lock}
+	f := &formfileJob{File: withoutSettings(*o.File), Path: o.Formfile, BaseID: o.Base.String(), Rootfs: base.Rootfs, Image: o.Image, Lock: o.Lock}
 	j := &job{request: request{Formfile: f, NoCache: o.NoCache, Rebuild: o.Rebuild != nil}}
 	j.addFiles(o.Context, selected.Files)
 	if j.addImages(s.cfg.Store, o.Image...); o.File.Image == "" {
 		j.addImages(s.cfg.Store, base.Rootfs)
 	}
-	for i, step := range o.File.Steps {
+	for i, step := range f.File.Steps {
 		if c := step.Copy; c != nil && c.Chmod != nil && *c.Chmod == 0 {
 			f.ZeroModes = append(f.ZeroModes, i)
 		}
@@ -181,8 +183,15 @@ func (s *Session) Execute(ctx context.Context, o build.Options) (*build.Built, e
 	return built, nil
 }
 
-// withoutLogins returns a Formfile without what only the pack's settings need of its users.
-func withoutLogins(f formfile.File) *formfile.File {
+// withoutSettings returns a Formfile without what only build.Sign reads. The builder then learns no
+// password, and a change of a setting outdates no result.
+func withoutSettings(f formfile.File) *formfile.File {
+	f.Description, f.VCPU, f.MemoryBytes, f.DiskBytes, f.GPUs = "", 0, 0, 0, nil
+	f.Expose, f.Health, f.Restart, f.Replicas, f.Partition, f.Labels, f.Domains = nil, nil, "", 0, "", nil, nil
+	f.Settings = run.Settings{User: f.User, Image: f.Image}
+	// Each step has the variables that it sees. The builder checks the accounts that the others name.
+	f.Steps = slices.DeleteFunc(slices.Clone(f.Steps), func(s formfile.Step) bool { return s.Op == formfile.OpEnv })
+	f.Env = slices.DeleteFunc(slices.Clone(f.Env), func(v formfile.EnvVar) bool { return !strings.HasPrefix(v.Scope, "user:") })
 	f.Users, f.Warnings = slices.Clone(f.Users), nil
 	for i := range f.Users {
 		f.Users[i].Password, f.Users[i].PasswordHash, f.Users[i].SSHKeys = "", "", nil
@@ -249,6 +258,9 @@ func (s *Session) collect(ctx context.Context, l *link, j *job, out *outcome) (e
 	if err := out.check(); err != nil {
 		return err
 	}
+	if j.Squash != nil && len(out.Built.Layers) != 1 {
+		return errProtocol
+	}
 	for i, e := range out.Built.Layers {
 		if out.Built.Layers[i], err = s.fetchImage(ctx, l, j, e, "layer", "squashfs"); err != nil {
 			return err
@@ -292,7 +304,8 @@ func (s *Session) fetchImage(ctx context.Context, l *link, j *job, claimed store
 }
 
 // Squash is a squashfs.Writer. It lets write finish before it sends anything, so a slow network or the start
-// of the builder does not hold the writer up.
+// of the builder does not hold the writer up. The store gets the layer too, so the same files need no builder
+// next time.
 func (s *Session) Squash(ctx context.Context, image *os.File, latest int64, write func(io.Writer) error) (err error) {
 	tar, err := build.CreateScratch(s.cfg.CacheDir)
 	if err != nil {
@@ -309,13 +322,13 @@ func (s *Session) Squash(ctx context.Context, image *os.File, latest int64, writ
 	}
 	j := &job{request: request{Squash: &squashJob{blob{sum.Sum(nil), size}, latest}}}
 	j.addBlob(j.Squash.Tar, source{"the files of a layer", func() (*os.File, error) { return os.Open(tar.Name()) }})
-	return s.withLink(ctx, func(l *link) error {
-		out, err := l.runJob(ctx, &j.request, j.sources, nil)
-		if err != nil {
-			return err
-		} else if len(out.Built.Layers) != 1 {
-			return errProtocol
-		}
-		return l.fetchBlob(ctx, io.NewOffsetWriter(image, 0), blobOf(out.Built.Layers[0]))
-	})
+	built, err := s.build(ctx, j, nil, nil)
+	if err != nil {
+		return err
+	}
+	name, err := s.cfg.Store.Path(built.Layers[0])
+	if err != nil {
+		return err
+	}
+	return copyBlob(io.NewOffsetWriter(image, 0), blobOf(built.Layers[0]), name)
 }

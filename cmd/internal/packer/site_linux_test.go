@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/internal/imagetest"
 	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/store"
@@ -155,6 +156,49 @@ func TestANodeBuildsTheSamePackFromOnlyTheFilesThatStepsRead(t *testing.T) {
 				t.Errorf("after one change the builder got %q", got)
 			}
 		})
+	}
+}
+
+func TestAChangeOfSettingsStartsNoBuilder(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ first, above, below string }{
+		"Formfile":   {"NAME web\nFROM scratch\n", "SCHEDULE @hourly /a\nMEMORY 1024\nEXPOSE 80\nLABEL a=b\nVOLUME /data\n", "ENV A=b\n"},
+		"Dockerfile": {"FROM scratch\n", "EXPOSE 80\nLABEL a=b\n", "ENV A=b\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			here, mac, n := newTwins(t)
+			const steps = "COPY a /\nENTRYPOINT [\"/start\"]\n"
+			r := Request{Source: t.TempDir(), Name: "web"}
+			for _, next := range []struct {
+				text     string
+				builders int32
+			}{{steps, 1}, {c.above + steps + c.below, 1}, {steps + "COPY a /b\n", 2}} {
+				writeFiles(t, r.Source, map[string]string{name: c.first + next.text, "a": "a"})
+				want, _ := buildPack(t, here, r)
+				got, err := mac.Build(t.Context(), r)
+				if must(t, err); got != want || n.started.Load() != next.builders {
+					t.Fatalf("%q: %d builders give %s, want %d and %s", next.text, n.started.Load(), got, next.builders, want)
+				}
+			}
+		})
+	}
+}
+
+func TestTheSameAddedFilesStartNoBuilder(t *testing.T) {
+	t.Parallel()
+	here, mac, n := newTwins(t)
+	add := func(p *Packer, text string) store.Entry {
+		at, done, err := p.At(t.Context(), Site{})
+		must(t, err)
+		defer done()
+		return imagetest.Must(at.AddFiles(t.Context(), &image.Image{}, []image.File{{Target: "/conf", Content: []byte(text)}})).Layers[0]
+	}
+	for i, text := range []string{"one", "one", "two", "two"} {
+		got, want := add(mac, text), add(here, text)
+		if got.Root != want.Root || !bytes.Equal(got.Files, want.Files) || int(n.started.Load()) != 1+i/2 {
+			t.Fatalf("layer %d: %d builders give %+v, want %d and %+v", i, n.started.Load(), got, 1+i/2, want)
+		}
 	}
 }
 
