@@ -54,6 +54,9 @@ func (c *Client) StartBuilder(ctx context.Context, site packer.Site, base cid.Ci
 		return nil, usererr.Errorf(api.ExitNotAllowed, "a build on a node starts an instance, which only the owner's own key may do").
 			Hint("use this key on a Linux machine that can build, or ship the CID of a pack that the owner has built")
 	}
+	if err := c.stopOrphans(ctx); err != nil {
+		return nil, err
+	}
 	err = c.WithStore(ctx, func(s *store.Store) (err error) {
 		for range taskReuseTries {
 			if m, err = c.attemptBuilder(ctx, s, site, base); !errors.Is(err, errTaskContested) {
@@ -95,7 +98,8 @@ func (c *Client) attemptBuilder(ctx context.Context, s *store.Store, site packer
 	if err != nil {
 		return nil, err
 	}
-	release := func() { c.releaseBuilder(ctx, t) }
+	unlock := c.lockBuilder(t.ID)
+	release := func() { unlock(c.releaseBuilder(ctx, t)) }
 	defer func() {
 		if err != nil { // a submission that returns an error may still have arrived
 			release()
@@ -109,6 +113,9 @@ func (c *Client) attemptBuilder(ctx context.Context, s *store.Store, site packer
 	}
 	node := c.NodeName(ctx, where.node.Key)
 	progress.Note(ctx, KindTask, "building on %s, in the VM %s", node, t.spec.Name)
+	if !t.reused && len(where.busy) > 0 {
+		progress.Note(ctx, KindTask, "its cache is empty, because other builds use %s", strings.Join(where.busy, " and "))
+	}
 	i, err := c.awaitTask(ctx, t)
 	if errors.Is(err, errTaskNotStarted) {
 		return nil, usererr.Errorf(api.ExitFailed, "the builder did not start on %s: %s", node, i.Reason).
@@ -168,12 +175,14 @@ func (c *Client) signBuilder(ctx context.Context, s *store.Store, au *crdt.Autho
 }
 
 // releaseBuilder stops a builder, unless another build has taken it. It works after ctx has ended.
-func (c *Client) releaseBuilder(ctx context.Context, t signedTask) {
+func (c *Client) releaseBuilder(ctx context.Context, t signedTask) (stopped bool) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
 	defer cancel()
-	if err := c.stopBuilder(ctx, t); err != nil {
+	err := c.stopBuilder(ctx, t)
+	if err != nil {
 		progress.Warn(ctx, KindTask, "the builder was not stopped: %v\nhint: its node stops it within minutes; to stop it now: form manage stop %s", err, t.spec.Name)
 	}
+	return err == nil
 }
 
 // builderStopWait limits the wait for a node to give the builder's room back.

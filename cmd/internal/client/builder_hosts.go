@@ -108,6 +108,7 @@ const (
 type builderPlace struct {
 	node api.Node
 	idle *crdt.Spec     // the builder to reuse; nil means a new one
+	busy []string       // the names of the node's builders that are in use
 	size crdt.Resources // Disk is that of the cache
 }
 
@@ -151,7 +152,9 @@ func (c *Client) placeBuilder(ctx context.Context, au *crdt.Author, nodes []api.
 			if !isBuilder(s.Env, s.Labels) || !slices.Equal(s.Operators, []stmt.Key{n.Key}) {
 				continue
 			}
-			if count++; p.idle == nil && s.DiskBytes > builderDisk && isIdleBuilder(s, instances) {
+			if count++; !isIdleBuilder(s, instances) {
+				p.busy = append(p.busy, s.Name)
+			} else if p.idle == nil && s.DiskBytes > builderDisk {
 				p.idle = &s
 			}
 		}

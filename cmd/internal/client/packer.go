@@ -18,11 +18,13 @@ import (
 // this connection. Use it inside [Client.WithStore].
 func (c *Client) Packer(s *store.Store) *packer.Packer {
 	return &packer.Packer{
-		Store: s, CacheDir: cmp.Or(c.cfg.CacheDir, c.cfg.Store.Dir+"-cache"), Key: c.Key, Swarm: baseSource{c, s},
+		Store: s, CacheDir: c.cacheDir(), Key: c.Key, Swarm: baseSource{c, s},
 		Mirrors: c.cfg.Mirrors, Insecure: c.cfg.Insecure, Logger: c.cfg.Logger,
 		Release: c.cfg.Release, Nodes: c, NoLocalBuilder: c.cfg.NoLocalBuilder,
 	}
 }
+
+func (c *Client) cacheDir() string { return cmp.Or(c.cfg.CacheDir, c.cfg.Store.Dir+"-cache") }
 
 type baseSource struct {
 	c     *Client
