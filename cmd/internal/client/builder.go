@@ -116,6 +116,9 @@ func (c *Client) attemptBuilder(ctx context.Context, s *store.Store, site packer
 	if !t.reused && len(where.busy) > 0 {
 		progress.Note(ctx, KindTask, "its cache is empty, because other builds use %s", strings.Join(where.busy, " and "))
 	}
+	if !t.reused {
+		progress.Note(ctx, KindTask, "a builder's first build can take minutes: its VM starts, and gets form's program and squashfs-tools")
+	}
 	i, err := c.awaitTask(ctx, t)
 	if errors.Is(err, errTaskNotStarted) {
 		return nil, usererr.Errorf(api.ExitFailed, "the builder did not start on %s: %s", node, i.Reason).

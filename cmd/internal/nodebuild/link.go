@@ -109,8 +109,10 @@ func (l *link) readLine() (string, error) {
 }
 
 func sendProgram(ctx context.Context, w io.Writer, program string) error {
-	step := progress.Start(ctx, KindTransfer, "sending the builder's program, once for each release")
+	const title = "sending the builder's program, once for each release"
+	step := progress.Start(ctx, KindTransfer, title)
 	defer step.Done()
+	step.State(title)
 	var zipped bytes.Buffer
 	z, err := gzip.NewWriterLevel(&zipped, gzip.BestSpeed)
 	if err == nil {
@@ -145,8 +147,8 @@ func (l *link) sendRequest(r *request) error {
 	return l.out.Flush()
 }
 
-// readReply returns the next reply that is not about a step, and reports the others.
-func readReply(in *bufio.Reader, reporter build.Reporter) (r reply, err error) {
+// readReply returns the next reply that is neither a note nor about a step, and reports the others.
+func readReply(ctx context.Context, in *bufio.Reader, reporter build.Reporter) (r reply, err error) {
 	for {
 		kind, payload, err := readFrame(in, maxReply)
 		switch r = (reply{}); {
@@ -158,6 +160,8 @@ func readReply(in *bufio.Reader, reporter build.Reporter) (r reply, err error) {
 			return r, errProtocol
 		case r.Failure != nil:
 			return r, r.Failure
+		case r.Note != "":
+			progress.Note(ctx, KindTransfer, "%.200s", printable(r.Note))
 		case r.Step == nil:
 			return r, nil
 		case r.Done == nil:
@@ -180,7 +184,7 @@ func (l *link) runJob(ctx context.Context, r *request, sources []source, reporte
 	if err := l.sendRequest(r); err != nil {
 		return nil, err
 	}
-	answer, err := readReply(l.in, reporter)
+	answer, err := readReply(ctx, l.in, reporter)
 	if err != nil {
 		return nil, err
 	} else if answer.Want == nil {
@@ -189,7 +193,7 @@ func (l *link) runJob(ctx context.Context, r *request, sources []source, reporte
 	if err := l.sendBlobs(ctx, *answer.Want, r.Blobs, sources); err != nil {
 		return nil, err
 	}
-	if answer, err = readReply(l.in, reporter); err == nil && answer.Outcome == nil {
+	if answer, err = readReply(ctx, l.in, reporter); err == nil && answer.Outcome == nil {
 		err = errProtocol
 	}
 	return answer.Outcome, err

@@ -10,10 +10,13 @@ import (
 
 // installScript unpacks the package $1 and its dependencies into the running system. It keeps their files
 // in the folder $2, below a name that changes with the base. They come from the base's own archive, so
-// mksquashfs writes the same bytes as on a machine with that Debian release.
+// mksquashfs writes the same bytes as on a machine with that Debian release. Its standard output has
+// only notes for the user.
 const installScript = `set -e
+exec 3>&1 1>&2
 dir="$2/$1-$(cksum </var/lib/dpkg/status | cut -d' ' -f1)"
 if [ ! -d "$dir" ]; then
+	echo "the builder downloads $1 from Debian's archive; later builds take it from the cache" >&3
 	rm -rf "$2/$1"-*
 	mkdir -p "$dir.new/partial"
 	apt="apt-get -qq -o Acquire::Languages=none -o APT::Sandbox::User=root -o Dir::Cache::Archives=$dir.new"
@@ -36,10 +39,22 @@ func (s *server) installTools(ctx context.Context, r *request) error {
 		if _, err := exec.LookPath(need[0]); err == nil || !s.throwAway {
 			continue
 		}
-		out, err := exec.CommandContext(ctx, "/bin/sh", "-c", installScript, "install", need[1], filepath.Join(s.cache.dir, "tools")).CombinedOutput()
-		if err != nil {
-			return fmt.Errorf("the builder cannot get %s from Debian's archive, which its node must be able to reach: %w\n%s", need[1], err, bytes.TrimSpace(out))
+		var out bytes.Buffer
+		cmd := exec.CommandContext(ctx, "/bin/sh", "-c", installScript, "install", need[1], filepath.Join(s.cache.dir, "tools"))
+		cmd.Stdout, cmd.Stderr = noteWriter{s}, &out
+		if err := cmd.Run(); err != nil {
+			return fmt.Errorf("the builder cannot get %s from Debian's archive, which its node must be able to reach: %w\n%s", need[1], err, bytes.TrimSpace(out.Bytes()))
 		}
 	}
 	return nil
+}
+
+// A noteWriter sends each write to form as a note.
+type noteWriter struct{ s *server }
+
+func (w noteWriter) Write(p []byte) (int, error) {
+	if note := bytes.TrimSpace(p); len(note) > 0 {
+		return len(p), w.s.send(reply{Note: string(note)})
+	}
+	return len(p), nil
 }

@@ -20,7 +20,7 @@ import (
 //	form     frameRequest (gob, which keeps the fields that JSON omits)
 //	builder  frameReply with Want
 //	form     each wanted blob, as frameData until an empty one
-//	builder  any frameOutput, and frameReply with a step; then frameReply with Outcome or Failure
+//	builder  any frameOutput, and frameReply with a step or a note; then frameReply with Outcome or Failure
 //
 // A request with Get is answered by that blob alone. Replies are JSON, which is safe for hostile input.
 const (
@@ -97,6 +97,7 @@ type reply struct {
 	Want    *[]int             `json:"want,omitempty"` // indexes of request.Blobs
 	Step    *build.StepInfo    `json:"step,omitempty"`
 	Done    *build.StepOutcome `json:"done,omitempty"` // of Step; nil if it starts
+	Note    string             `json:"note,omitempty"` // what the job waits for
 	Outcome *outcome           `json:"outcome,omitempty"`
 	Failure *failure           `json:"failure,omitempty"`
 }

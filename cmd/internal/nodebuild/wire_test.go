@@ -6,9 +6,12 @@ import (
 	"crypto/sha256"
 	"errors"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/fogvm/build"
 )
 
@@ -38,9 +41,30 @@ func TestRepliesOfABuilder(t *testing.T) {
 		"too long an output":      {framed(frameOutput, strings.Repeat("a", maxData+1)), errProtocol},
 		"half a frame":            {framed(frameReply, "{}")[:5], io.ErrUnexpectedEOF},
 	} {
-		if _, err := readReply(bufio.NewReader(strings.NewReader(c.stream)), &stepTexts{}); !errors.Is(err, c.want) {
+		if _, err := readReply(t.Context(), bufio.NewReader(strings.NewReader(c.stream)), &stepTexts{}); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
+	}
+}
+
+func TestABuilderSaysThatItDownloadsItsTools(t *testing.T) {
+	bin := t.TempDir() // without mksquashfs
+	for name, script := range map[string]string{"cksum": "", "cut": "", "rm": "", "mkdir": "", "apt-get": "echo no archive; exit 1"} {
+		if err := os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Setenv("PATH", bin)
+	var stream bytes.Buffer
+	s := &server{cache: cache{t.TempDir()}, throwAway: true, out: bufio.NewWriter(&stream)}
+	if err := s.installTools(t.Context(), &request{}); err == nil || !strings.Contains(err.Error(), "no archive") {
+		t.Errorf("a failed download gives %v", err)
+	}
+	var notes []string
+	ctx := progress.WithObserver(t.Context(), func(e progress.Event) { notes = append(notes, e.Text) })
+	_, err := readReply(ctx, bufio.NewReader(&stream), nil)
+	if !errors.Is(err, io.EOF) || len(notes) != 1 || !strings.Contains(notes[0], "downloads squashfs-tools") {
+		t.Errorf("form says %q, and then gets %v", notes, err)
 	}
 }
 
@@ -67,7 +91,7 @@ func FuzzReplies(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		for _, stream := range []string{string(data), framed(frameReply, string(data))} {
 			var shown stepTexts
-			r, err := readReply(bufio.NewReader(strings.NewReader(stream)), &shown)
+			r, err := readReply(t.Context(), bufio.NewReader(strings.NewReader(stream)), &shown)
 			if err != nil {
 				shown.WriteString(err.Error())
 			} else if r.Outcome != nil && r.Outcome.check() == nil {
