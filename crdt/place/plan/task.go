@@ -16,6 +16,9 @@ func (p *planner) endAbandonedTask(s *crdt.Spec, c crdt.Claim) bool {
 	}
 	if hasVolumes(s) && s.Phase == crdt.PhaseStopped {
 		c.SpecGeneration = s.Generation
+	}
+	// A builder's guest says that form run removes it, which is true only of other tasks.
+	if hasVolumes(s) && (s.Phase == crdt.PhaseStopped || c.Why().Code == codes.TaskAbandoned) {
 		setReason(&c, codes.TaskAbandoned, "it keeps its cache for the next build")
 	}
 	if c.SpecGeneration < s.Generation || c.Why().Code != codes.TaskAbandoned {

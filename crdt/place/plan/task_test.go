@@ -72,6 +72,9 @@ func TestAnIdleBuilderKeepsItsVolumesAndNoMemory(t *testing.T) {
 			if len(host.vms) != 1 || c.countVMs() != 1 || used.Memory != 0 || claim.Phase != crdt.ClaimStopped {
 				t.Fatalf("%d VMs, %+v in use, claim %+v\n%s", c.countVMs(), used, claim, c.log.String())
 			}
+			if want := "it keeps its cache for the next build"; claim.Reason != want {
+				t.Errorf("the reason is %q, want %q", claim.Reason, want)
+			}
 			c.change("a", "reuses", func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning; s.NameDisk("next") })
 			if c.run(time.Minute); !host.claims[Slot{"a", 0}].Ready {
 				t.Errorf("the next build does not run on the same node\n%s", c.log.String())
