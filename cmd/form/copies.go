@@ -52,9 +52,10 @@ func copiesCells(i api.Instance) []string {
 	return []string{fmt.Sprintf("%d/%d", inStep, worst.Wanted+1), takeover, risk}
 }
 
-// lacksCopies reports whether an instance has volumes, and only their own node keeps them.
+// lacksCopies reports whether an instance has volumes, and only their own node keeps them. The volume
+// of a task does not count, because it is a builder's cache.
 func lacksCopies(i api.Instance) bool {
-	return i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept && !i.HasCopies()
+	return i.Spec.Labels[plan.TasksLabel] != plan.TasksRun && i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept && !i.HasCopies()
 }
 
 // noteCopies prints what protects an instance's data, unless its reason has said so.

@@ -38,6 +38,14 @@ func TestStatusNamesTheCommandThatGivesCopies(t *testing.T) {
 	}
 }
 
+func TestTheCacheOfABuilderIsNotAtRisk(t *testing.T) {
+	var i api.Instance
+	i.Spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept, plan.TasksLabel: plan.TasksRun}
+	if cells := copiesCells(i); strings.Join(cells, "") != "" {
+		t.Errorf("form ls shows %q", cells)
+	}
+}
+
 func TestABadReplicateIsInvalidInput(t *testing.T) {
 	h := newHome(t)
 	for _, command := range []string{"ship", "up", "new", "clone a b", "restore a.backup", "manage update a"} {
