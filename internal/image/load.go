@@ -131,14 +131,14 @@ func (im *Importer) loadTar(ctx context.Context, file io.ReaderAt, size int64, t
 // index.json, which may lead to further platforms.
 func (im *Importer) loadArchive(ctx context.Context, a archive, tag string) (*Image, error) {
 	img, err := im.loadDockerSave(ctx, a, tag)
-	if !errors.Is(err, ErrNotFound) && !errors.Is(err, errPlatform) {
+	if !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrPlatform) {
 		return img, err
 	}
 	img, layoutErr := im.loadLayout(ctx, a, tag)
 	switch {
 	case layoutErr == nil:
 		return img, nil
-	case errors.Is(err, errPlatform):
+	case errors.Is(err, ErrPlatform):
 		return nil, err
 	case errors.Is(layoutErr, ErrNotFound):
 		return nil, invalidf("it has no manifest.json or index.json: it is incomplete, or contains plain files as docker export writes them; use docker save")

@@ -16,10 +16,10 @@ import (
 	dockerspec "github.com/moby/docker-image-spec/specs-go/v1"
 )
 
-var (
-	errPlatform = errors.New("wrong platform")
-	errSchema1  = invalidf("its manifest has the obsolete schema 1; push it again with a current Docker")
-)
+// ErrPlatform means that an image is for another system or processor. It comes with ErrInvalid.
+var ErrPlatform = errors.New("wrong platform")
+
+var errSchema1 = invalidf("its manifest has the obsolete schema 1; push it again with a current Docker")
 
 // blobSource is a repository of a registry, or an OCI layout. Its content is not yet verified.
 type blobSource interface {
@@ -109,9 +109,9 @@ func choosePlatform(manifests []v1.Descriptor, arch string) (v1.Descriptor, erro
 
 func refusePlatform(has, arch string) error {
 	if strings.HasPrefix(has, "windows/") {
-		return invalidf("%w: it is a Windows image, and guests run Linux; choose a tag for linux/%s", errPlatform, arch)
+		return invalidf("%w: it is a Windows image, and guests run Linux; choose a tag for linux/%s", ErrPlatform, arch)
 	}
-	return invalidf("%w: it is built for %.200q; choose a tag for linux/%s, or build it with --platform linux/%[3]s", errPlatform, has, arch)
+	return invalidf("%w: it is built for %.200q; choose a tag for linux/%s, or build it with --platform linux/%[3]s", ErrPlatform, has, arch)
 }
 
 func checkLayerCount(n int) error {

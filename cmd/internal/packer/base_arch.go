@@ -3,7 +3,7 @@ package packer
 import (
 	"cmp"
 	"context"
-	"errors"
+	"fmt"
 
 	"github.com/ipfs/go-cid"
 
@@ -30,8 +30,8 @@ func (p *Packer) EnsureBase(ctx context.Context, from string) (cid.Cid, error) {
 		}
 	}
 	id, err = p.fetchBaseAs(ctx, from, beside, func(id cid.Cid) error {
-		if _, fits := p.archOfBase(ctx, id); !fits {
-			return errors.New("the swarm's base of that name is not")
+		if arch, fits := p.archOfBase(ctx, id); !fits {
+			return fmt.Errorf("the swarm's base of that name is for %s", arch)
 		}
 		return nil
 	})

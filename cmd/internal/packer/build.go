@@ -179,7 +179,7 @@ func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.I
 		},
 	})
 	if err != nil {
-		return nil, cmp.Or(ctx.Err(), explainDockerfile(err))
+		return nil, cmp.Or(ctx.Err(), findNoBuilder(err), explainDockerfile(err))
 	}
 	for _, w := range compiled.Warnings {
 		emitDiagnostic(ctx, w)

@@ -112,7 +112,7 @@ func (p *Packer) pullUnlessBase(ctx context.Context, name string, policy image.P
 	if why, _, code := p.Swarm.Explain(swarmErr); err == nil && code != api.ExitNotFound {
 		progress.Warn(ctx, KindSource, "FROM %s is treated as an image, not as a base: %s\nhint: if you mean a base: form base import %s", name, why, name)
 	}
-	if err == nil || ctx.Err() != nil || errors.Is(err, image.ErrInvalid) || formfile.IsOfficialImage(name) && !strings.HasPrefix(name, "debian") {
+	if err == nil || ctx.Err() != nil || errors.Is(err, image.ErrInvalid) || findNoBuilder(err) != nil || formfile.IsOfficialImage(name) && !strings.HasPrefix(name, "debian") {
 		return img, err
 	}
 	err, pullErr := p.explainMissingBase(name, swarmErr, nil), err

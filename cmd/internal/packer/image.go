@@ -87,7 +87,7 @@ func (p *Packer) importImage(ctx context.Context, title string, read func(*image
 		return nil, ctx.Err()
 	}
 	if err != nil {
-		return nil, err
+		return nil, cmp.Or(findNoBuilder(err), err)
 	}
 	progress.Note(ctx, KindImage, "using image %s", img.Name)
 	return img, nil
@@ -154,6 +154,8 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 		return usererr.Errorf(api.ExitUnreachable, "%w", err).
 			Hint("check the network; HTTPS_PROXY sets a proxy, and %s a mirror", MirrorsVariable).
 			Hint("a registry without TLS must be listed in %s", InsecureVariable)
+	case errors.Is(err, image.ErrPlatform): // its text says what to do
+		return usererr.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, image.ErrInvalid):
 		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("if other tools can pull it, check for a proxy that changes the registry's answers")
 	}

@@ -218,6 +218,19 @@ func becauseOf(reason, err error) error {
 	return e
 }
 
+// A noBuilderError means that no builder has started. The image or line that needed one is not at fault.
+type noBuilderError struct{ error }
+
+func (e noBuilderError) Unwrap() error { return e.error }
+
+// findNoBuilder returns the noBuilderError in err without the text around it, or nil.
+func findNoBuilder(err error) error {
+	if e, ok := errors.AsType[noBuilderError](err); ok {
+		return e
+	}
+	return nil
+}
+
 func (p *Packer) startBuilder(ctx context.Context) (*nodebuild.Machine, error) {
 	reason := *p.site.reason.Load()
 	base, err := p.EnsureBase(ctx, formfile.DefaultFrom)
@@ -227,7 +240,7 @@ func (p *Packer) startBuilder(ctx context.Context) (*nodebuild.Machine, error) {
 	m, err := p.Nodes.StartBuilder(ctx, p.site.Site, base)
 	if err != nil && ctx.Err() == nil {
 		text, hints, code := p.Swarm.Explain(err)
-		return nil, becauseOf(reason, &usererr.Error{Code: code, Text: text, Hints: hints, Err: err})
+		return nil, noBuilderError{becauseOf(reason, &usererr.Error{Code: code, Text: text, Hints: hints, Err: err})}
 	}
 	if err == nil && !p.site.OnNode {
 		progress.Note(ctx, KindBuild, "a node builds, because %v", reason)

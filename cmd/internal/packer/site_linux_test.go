@@ -301,6 +301,19 @@ func TestBuildsThatNoNodeMayOrCanDo(t *testing.T) {
 	}
 }
 
+func TestAMissingNodeIsNotTheFaultOfALineOrAnImage(t *testing.T) {
+	t.Parallel()
+	for name, text := range map[string]string{"Dockerfile": "FROM app:1\n", "Formfile": "NAME web\nFROM app:1\n"} {
+		p := newPacker(t, nil, "app:1")
+		refusal := usererr.Errorf(api.ExitNotFound, "no node of that name")
+		withNodes(t, p).refusal = refusal
+		r := Request{Source: writeFiles(t, t.TempDir(), map[string]string{name: text}), Name: "web", Site: Site{Hosts: []string{"nosuch"}, OnNode: true}}
+		if _, err := p.Build(t.Context(), r); !hasExitCode(err, api.ExitNotFound) || err.Error() != refusal.Error() {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
 func TestAFlagOfAnEarlierShipMakesNoBuildOfANodeConfidential(t *testing.T) {
 	t.Parallel()
 	_, mac, _ := newTwins(t, "app:1")
@@ -327,6 +340,8 @@ func TestTheArchitectureComesFromTheNodesOrTheFlag(t *testing.T) {
 	must(t, p.Store.SetName("debian:12-arm64", imagetest.Must(p.Store.PutBase(t.Context(), arm, imagetest.Must(p.Key()))), nil))
 	if _, err := draft(""); err == nil || !strings.Contains(err.Error(), "choose a tag for linux/arm64") {
 		t.Errorf("an image for another processor than the nodes': %v", err)
+	} else if e, ok := errors.AsType[*usererr.Error](err); !ok || len(e.Hints) > 0 {
+		t.Errorf("an image for another processor gives %#v, want no hint", err)
 	}
 	p.Nodes = nil // a build without the swarm remembers its answer
 	scratch := Request{Source: writeFiles(t, t.TempDir(), map[string]string{"Formfile": "NAME web\nFROM scratch\nENTRYPOINT [\"/a\"]\n"})}
