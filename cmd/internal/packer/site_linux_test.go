@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/internal/imagetest"
 	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/store"
@@ -158,6 +159,49 @@ func TestANodeBuildsTheSamePackFromOnlyTheFilesThatStepsRead(t *testing.T) {
 	}
 }
 
+func TestAChangeOfSettingsStartsNoBuilder(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ first, above, below string }{
+		"Formfile":   {"NAME web\nFROM scratch\n", "SCHEDULE @hourly /a\nMEMORY 1024\nEXPOSE 80\nLABEL a=b\nVOLUME /data\n", "ENV A=b\n"},
+		"Dockerfile": {"FROM scratch\n", "EXPOSE 80\nLABEL a=b\n", "ENV A=b\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			here, mac, n := newTwins(t)
+			const steps = "COPY a /\nENTRYPOINT [\"/start\"]\n"
+			r := Request{Source: t.TempDir(), Name: "web"}
+			for _, next := range []struct {
+				text     string
+				builders int32
+			}{{steps, 1}, {c.above + steps + c.below, 1}, {steps + "COPY a /b\n", 2}} {
+				writeFiles(t, r.Source, map[string]string{name: c.first + next.text, "a": "a"})
+				want, _ := buildPack(t, here, r)
+				got, err := mac.Build(t.Context(), r)
+				if must(t, err); got != want || n.started.Load() != next.builders {
+					t.Fatalf("%q: %d builders give %s, want %d and %s", next.text, n.started.Load(), got, next.builders, want)
+				}
+			}
+		})
+	}
+}
+
+func TestTheSameAddedFilesStartNoBuilder(t *testing.T) {
+	t.Parallel()
+	here, mac, n := newTwins(t)
+	add := func(p *Packer, text string) store.Entry {
+		at, done, err := p.At(t.Context(), Site{})
+		must(t, err)
+		defer done()
+		return imagetest.Must(at.AddFiles(t.Context(), &image.Image{}, []image.File{{Target: "/conf", Content: []byte(text)}})).Layers[0]
+	}
+	for i, text := range []string{"one", "one", "two", "two"} {
+		got, want := add(mac, text), add(here, text)
+		if got.Root != want.Root || !bytes.Equal(got.Files, want.Files) || int(n.started.Load()) != 1+i/2 {
+			t.Fatalf("layer %d: %d builders give %+v, want %d and %+v", i, n.started.Load(), got, 1+i/2, want)
+		}
+	}
+}
+
 func TestANodeLocksPackagesRunsStepsAndRebuilds(t *testing.T) {
 	testtier.NeedSlow(t)
 	car := os.Getenv("FORMATION_BASE_CAR")
@@ -257,6 +301,19 @@ func TestBuildsThatNoNodeMayOrCanDo(t *testing.T) {
 	}
 }
 
+func TestAMissingNodeIsNotTheFaultOfALineOrAnImage(t *testing.T) {
+	t.Parallel()
+	for name, text := range map[string]string{"Dockerfile": "FROM app:1\n", "Formfile": "NAME web\nFROM app:1\n"} {
+		p := newPacker(t, nil, "app:1")
+		refusal := usererr.Errorf(api.ExitNotFound, "no node of that name")
+		withNodes(t, p).refusal = refusal
+		r := Request{Source: writeFiles(t, t.TempDir(), map[string]string{name: text}), Name: "web", Site: Site{Hosts: []string{"nosuch"}, OnNode: true}}
+		if _, err := p.Build(t.Context(), r); !hasExitCode(err, api.ExitNotFound) || err.Error() != refusal.Error() {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
 func TestAFlagOfAnEarlierShipMakesNoBuildOfANodeConfidential(t *testing.T) {
 	t.Parallel()
 	_, mac, _ := newTwins(t, "app:1")
@@ -283,6 +340,8 @@ func TestTheArchitectureComesFromTheNodesOrTheFlag(t *testing.T) {
 	must(t, p.Store.SetName("debian:12-arm64", imagetest.Must(p.Store.PutBase(t.Context(), arm, imagetest.Must(p.Key()))), nil))
 	if _, err := draft(""); err == nil || !strings.Contains(err.Error(), "choose a tag for linux/arm64") {
 		t.Errorf("an image for another processor than the nodes': %v", err)
+	} else if e, ok := errors.AsType[*usererr.Error](err); !ok || len(e.Hints) > 0 {
+		t.Errorf("an image for another processor gives %#v, want no hint", err)
 	}
 	p.Nodes = nil // a build without the swarm remembers its answer
 	scratch := Request{Source: writeFiles(t, t.TempDir(), map[string]string{"Formfile": "NAME web\nFROM scratch\nENTRYPOINT [\"/a\"]\n"})}
