@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -24,6 +25,10 @@ const KindJobs progress.Kind = "jobs"
 func (r ShipRequest) chooseJobs(s *crdt.Spec, root *store.Root) map[string]crdt.Job {
 	if len(r.Overrides) > 0 && r.Pack.Defined() && r.Pack.String() == s.Pack {
 		return s.Jobs
+	}
+	isRollback := r.keepCopies
+	if previous, ok := s.Previous(); ok && isRollback && previous.Pack == r.Pack.String() {
+		return previous.Jobs
 	}
 	return jobspec.WithPack(s.Jobs, &root.Run)
 }
@@ -45,6 +50,12 @@ func (c *Client) CheckJobs(ctx context.Context, before, after crdt.Spec, now api
 	for _, line := range jobspec.Describe(before.Jobs, after.Jobs) {
 		if !after.JobsPaused {
 			progress.Note(ctx, KindJobs, "%s %s", after.Name, line)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(before.Jobs)) {
+		if was := before.Jobs[name]; !was.FromPack && after.Jobs[name].FromPack {
+			progress.Warn(ctx, KindJobs, "the file's job %s replaces the one that form jobs add gave %s, which ran at %q: %s\n"+
+				"hint: to have both, rename the job in the file, and add yours again", name, after.Name, was.Cron, phrase.CommandLine(was.Command...))
 		}
 	}
 	if after.JobsPaused {

@@ -10,8 +10,10 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -100,5 +102,38 @@ func TestJobsThatNoNodeWouldRunAreRefused(t *testing.T) {
 	confidential := crdt.Spec{Grant: &crdt.Grant{}, Jobs: map[string]crdt.Job{"a": {Cron: "@daily"}}}
 	if err := c.CheckJobs(t.Context(), crdt.Spec{}, confidential, n.addInstance("db")); !errors.Is(err, storerun.ErrConfidentialJobs) {
 		t.Errorf("for a confidential instance: %v", err)
+	}
+}
+
+func TestAShipSaysWhichAddedJobItReplacesAndARollbackReturnsIt(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c := n.dial()
+	must(t, n.state.SetNode(t.Context(), crdt.Node{Addrs: n.addrs, Labels: map[string]string{plan.FeaturesLabel: plan.OwnFeatures}}))
+	first, second := putPack(t, c, "a"), putPack(t, c, "b")
+	var built store.Root
+	built.Run.Jobs = []storerun.Job{{Name: "dump", Cron: "@hourly", Command: []string{"true"}}}
+	own := crdt.Job{Cron: "@daily", Command: []string{"pg_dumpall"}}
+	before := crdt.Spec{Name: "db", Pack: first.String(), Generation: 2, Jobs: map[string]crdt.Job{"dump": own, "removed": own}}
+	shipped := before
+	ShipRequest{Pack: second}.release(&shipped, second, &built, true)
+	must(t, shipped.SetFallback(&before, nil, time.Minute))
+	ctx, heard := listen(t)
+	must(t, c.CheckJobs(ctx, before, shipped, api.Instance{}))
+	if got := heard.texts(progress.TypeWarning); len(got) != 1 || !strings.Contains(got[0], `job dump replaces the one that form jobs add gave db, which ran at "@daily": pg_dumpall`) {
+		t.Errorf("the warnings are %q", got)
+	}
+	delete(shipped.Jobs, "removed")
+	for how, goBack := range map[string]func(*crdt.Spec){
+		"by the nodes":     func(s *crdt.Spec) { *s, _ = s.Previous() },
+		"with the disks":   func(s *crdt.Spec) { SetSpecPack(s, first, &store.Root{}) },
+		"with empty disks": func(s *crdt.Spec) { ShipRequest{Pack: first, keepCopies: true}.release(s, first, &store.Root{}, true) },
+	} {
+		s := shipped
+		goBack(&s)
+		got := s.Jobs["dump"]
+		if got.Added = 0; len(s.Jobs) != 1 || !got.Equal(own) {
+			t.Errorf("after a rollback %s, the jobs are %+v", how, s.Jobs)
+		}
 	}
 }

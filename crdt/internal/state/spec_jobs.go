@@ -75,9 +75,13 @@ func selectJobs(all map[string]Job, fromPack bool) map[string]Job {
 	return out
 }
 
-// keepJobs records the jobs of the previous release's pack, if the next release has others.
+// keepJobs records the jobs of the previous release's pack, if the next release has others. It also records
+// the owner's jobs that a job of the next pack replaces.
 func (f *Fallback) keepJobs(previous, next map[string]Job) {
-	if was := selectJobs(previous, true); !maps.EqualFunc(was, selectJobs(next, true), Job.Equal) {
+	was := map[string]Job{}
+	maps.Copy(was, previous)
+	maps.DeleteFunc(was, func(name string, j Job) bool { return !j.FromPack && !next[name].FromPack })
+	if !maps.EqualFunc(was, selectJobs(next, true), Job.Equal) {
 		f.Jobs, f.OtherJobs = was, true
 	}
 }
@@ -87,7 +91,8 @@ func (f *Fallback) previousJobs(now map[string]Job) map[string]Job {
 	if !f.OtherJobs {
 		return now
 	}
-	out := selectJobs(f.Jobs, true)
+	out := map[string]Job{}
+	maps.Copy(out, f.Jobs)
 	maps.DeleteFunc(out, func(name string, j Job) bool { return !stmt.IsLabel(name) || !j.isValid() })
 	maps.Copy(out, selectJobs(now, false))
 	return out
