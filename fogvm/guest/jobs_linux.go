@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"crypto/rand"
 	"errors"
 	"io"
 	"os"
@@ -22,6 +23,10 @@ func (a *agent) startJob(call JobCall, out io.Writer, end func(JobAnswer)) bool 
 	a.workers.Go(func() {
 		cmd := appCommand()
 		cmd.argv, cmd.env = call.Argv, append(cmd.env, "FORMATION_JOB="+call.Job)
+		var err error
+		if cmd.group, err = newCgroup("/sys/fs/cgroup", "formation-job-"+rand.Text()); err != nil {
+			a.log.Warn("no control group for the job", "job", call.Job, "err", err)
+		}
 		result, err := a.runJob(withToolboxShell(cmd), time.Duration(call.Seconds)*time.Second, out)
 		if err != nil {
 			result = JobAnswer{State: JobNotStarted, Reason: err.Error()}
@@ -31,7 +36,9 @@ func (a *agent) startJob(call JobCall, out io.Writer, end func(JobAnswer)) bool 
 	return true
 }
 
+// runJob runs a command to its end, and kills the processes that it leaves. It removes cmd.group.
 func (a *agent) runJob(cmd command, limit time.Duration, out io.Writer) (JobAnswer, error) {
+	defer a.removeJobGroup(cmd.group)
 	r, w, err := os.Pipe()
 	if err != nil {
 		return JobAnswer{}, err
@@ -72,9 +79,25 @@ func (a *agent) runJob(cmd command, limit time.Duration, out io.Writer) (JobAnsw
 		}
 	}
 	killGroup(pid, syscall.SIGKILL)
+	cmd.group.terminate(0)
 	select {
 	case <-copied:
-	case <-time.After(time.Second): // a process that left the group has the pipe open
+	case <-time.After(time.Second): // a process outside the groups has the pipe open
 	}
 	return result, nil
+}
+
+// removeJobGroup removes the control group of a run that has ended.
+func (a *agent) removeJobGroup(g *cgroup) {
+	if g == nil {
+		return
+	}
+	// The group is busy for a moment after its last process has left the list.
+	err := syscall.Rmdir(g.dir)
+	for deadline := time.Now().Add(time.Second); err == syscall.EBUSY && time.Now().Before(deadline); err = syscall.Rmdir(g.dir) {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if err != nil {
+		a.log.Warn("the control group of a job stays", "err", err)
+	}
 }
