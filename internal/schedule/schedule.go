@@ -74,10 +74,27 @@ func Parse(expression, zone string) (*Schedule, error) {
 	const everyHour = 1<<24 - 1
 	wall := parsed.(*cron.SpecSchedule)
 	wall.Location = time.UTC
-	if wall.Next(time.Unix(0, 0)).IsZero() { // the library searches five years, with a leap day among them
+	// As in Debian's cron, day and weekday must both match if one of them starts with *, also with a step.
+	const bothMatch = 1 << 63 // the library's mark for a * without a step
+	wall.Dom, wall.Dow = wall.Dom&^bothMatch, wall.Dow&^bothMatch
+	if words[2][0] == '*' || words[4][0] == '*' {
+		wall.Dom |= bothMatch
+	}
+	if findNext(wall, time.Unix(0, 0)).IsZero() {
 		return nil, fmt.Errorf("the schedule %.80q is never due, because its months lack its days", expression)
 	}
 	return &Schedule{wall: wall, zone: location, repeats: wall.Hour&everyHour == everyHour || words[0][0] == '*'}, nil
+}
+
+// findNext is wall.Next beyond the five years that the library searches. A leap day has the same weekday
+// again after at most 40 years.
+func findNext(wall *cron.SpecSchedule, after time.Time) time.Time {
+	for years := 0; years < 40; years += 5 {
+		if next := wall.Next(after.AddDate(years, 0, 0)); !next.IsZero() {
+			return next
+		}
+	}
+	return time.Time{}
 }
 
 // normaliseField checks one field, and returns it as the library reads it.
@@ -128,12 +145,12 @@ func (s *Schedule) Zone() *time.Location { return s.zone }
 
 const day = 24 * 60 * 60
 
-// Next returns the first instant after t at which the schedule is due, or zero if there is none in five years.
+// Next returns the first instant after t at which the schedule is due, or zero if there is none in 40 years.
 func (s *Schedule) Next(t time.Time) time.Time {
 	after := t.Unix()
 	offset := s.offsetAt(after)
 	for {
-		wall := s.wall.Next(time.Unix(after+offset, 0))
+		wall := findNext(s.wall, time.Unix(after+offset, 0))
 		if wall.IsZero() {
 			return time.Time{}
 		}
