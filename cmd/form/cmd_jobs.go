@@ -74,10 +74,11 @@ without a shell. Every member of the swarm can read it, so pass passwords as sec
 				return err
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				if err := jobs.Set(cmd.Context(), c, i, j); err != nil {
+				name, err := jobs.Set(cmd.Context(), c, i, j)
+				if err != nil {
 					return err
 				}
-				return a.answerChange(i, "has the job "+j.Name)
+				return a.answerChange(i, "has the job "+name)
 			})
 		},
 	}
@@ -91,10 +92,11 @@ func newJobsRmCommand(a *app) *cobra.Command {
 		Use: "rm INSTANCE JOB", Short: "remove a job and the record of its runs", Args: argsBetween(2, 2, "an INSTANCE and a JOB"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				if err := jobs.Remove(cmd.Context(), c, i, args[1]); err != nil {
+				name := jobs.ResolveName(i, args[1])
+				if err := jobs.Remove(cmd.Context(), c, i, name); err != nil {
 					return err
 				}
-				return a.answerChange(i, "removed the job "+args[1])
+				return a.answerChange(i, "removed the job "+name)
 			})
 		},
 	}
@@ -108,7 +110,7 @@ func newJobsRunCommand(a *app) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			return a.withWholeInstance(ctx, args[0], func(c *client.Client, i api.Instance) error {
-				r, err := jobs.Start(ctx, c, i, args[1])
+				r, err := jobs.Start(ctx, c, i, jobs.ResolveName(i, args[1]))
 				if err != nil {
 					return err
 				}
@@ -142,7 +144,7 @@ func newJobsLogsCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				r, err := jobs.FindRun(i, report, argOr(args, 1, ""))
+				r, err := jobs.FindRun(i, report, jobs.ResolveName(i, argOr(args, 1, "")))
 				if err != nil {
 					return err
 				}

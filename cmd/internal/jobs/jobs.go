@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -31,15 +32,45 @@ func Check(j run.Job) error {
 	return nil
 }
 
-// Set adds a job, or replaces the one of that name. No VM restarts.
-func Set(ctx context.Context, c *client.Client, i api.Instance, j run.Job) error {
+// ResolveName returns the full name of a job. For a service that shares its VM, name may lack the service's
+// name in front. The name of no job stays as it is.
+func ResolveName(i api.Instance, name string) string {
+	full := jobspec.NameInService(i.Service, name)
+	if i.Service != "" && slices.ContainsFunc(i.Spec.Jobs, func(j api.Job) bool { return j.Name == full && j.Service == i.Service }) {
+		return full
+	}
+	return name
+}
+
+// chooseName returns the full name under which Set stores a job.
+func chooseName(i api.Instance, name string) (string, error) {
+	name = ResolveName(i, name)
+	isOwn := func(j api.Job) bool { return j.Name == name && cmp.Or(j.Service, i.Service) == i.Service }
+	if i.Service == "" || slices.ContainsFunc(i.Spec.Jobs, isOwn) {
+		return name, nil
+	}
+	if prefix := jobspec.NameInService(i.Service, ""); !strings.HasPrefix(name, prefix) {
+		name = prefix + name
+	}
+	if at := slices.IndexFunc(i.Spec.Jobs, func(j api.Job) bool { return j.Name == name && !isOwn(j) }); at >= 0 {
+		return "", usererr.Errorf(api.ExitUsage, "the job %s belongs to the service %s; nothing was changed", name, i.Spec.Jobs[at].Service).Hint("choose another name")
+	}
+	return name, nil
+}
+
+// Set adds a job, or replaces the one of that name, and returns its full name. No VM restarts.
+func Set(ctx context.Context, c *client.Client, i api.Instance, j run.Job) (string, error) {
 	if err := Check(j); err != nil {
-		return err
+		return "", err
 	}
 	if _, isTask := client.TaskOf(i.Spec.Env, i.Spec.Labels); isTask {
-		return usererr.Errorf(api.ExitUsage, "%s is a task of form run, which has no jobs", i.Name)
+		return "", usererr.Errorf(api.ExitUsage, "%s is a task of form run, which has no jobs", i.Name)
 	}
-	return change(ctx, c, i, j.Name, func(all map[string]crdt.Job) { all[j.Name] = jobspec.Convert(j, i.Service) })
+	name, err := chooseName(i, j.Name)
+	if err != nil {
+		return "", err
+	}
+	return name, change(ctx, c, i, name, func(all map[string]crdt.Job) { all[name] = jobspec.Convert(j, i.Service) })
 }
 
 // Remove deletes a job and its runs. A run that has started goes on.
@@ -70,6 +101,7 @@ func change(ctx context.Context, c *client.Client, i api.Instance, name string, 
 		jobspec.Replace(s, all)
 	}
 	after := before
+	after.Name = i.Name // the messages name the service, and not its VM
 	mutate(&after)
 	if err := c.CheckJobs(ctx, before, after, i); err != nil {
 		return err
@@ -77,12 +109,25 @@ func change(ctx context.Context, c *client.Client, i api.Instance, name string, 
 	return c.Change(ctx, i, mutate)
 }
 
-// Pause lets the due times of all jobs pass without a run, or with paused false no longer.
+// Pause lets the due times of all jobs pass without a run, or with paused false no longer. Services
+// that share a VM pause together.
 func Pause(ctx context.Context, c *client.Client, i api.Instance, paused bool) error {
 	if len(i.Spec.Jobs) == 0 {
 		return usererr.Errorf(api.ExitNotFound, "%s has no scheduled jobs", i.Name)
 	}
-	return c.Change(ctx, i, func(s *crdt.Spec) { s.JobsPaused = paused })
+	if err := c.Change(ctx, i, func(s *crdt.Spec) { s.JobsPaused = paused }); err != nil {
+		return err
+	}
+	var others []string
+	for _, j := range i.Spec.Jobs {
+		if i.Service != "" && j.Service != i.Service {
+			others = append(others, j.Name)
+		}
+	}
+	if len(others) > 0 {
+		progress.Warn(ctx, client.KindSharedVM, "this also applies to the jobs of the services that share the VM of %s: %s", i.Name, strings.Join(others, ", "))
+	}
+	return nil
 }
 
 func unknownJob(i api.Instance, name string) error {

@@ -52,7 +52,7 @@ func WithPack(present map[string]crdt.Job, pack *rootnode.RunConfig) map[string]
 		for _, one := range jobs {
 			j := Convert(one, service)
 			if j.FromPack = true; service != "" {
-				one.Name = nameInService(service, one.Name)
+				one.Name = NameInService(service, one.Name)
 			}
 			all[one.Name] = j
 		}
@@ -64,8 +64,8 @@ func WithPack(present map[string]crdt.Job, pack *rootnode.RunConfig) map[string]
 	return all
 }
 
-// nameInService returns the name of a job of a service that shares its VM.
-func nameInService(service, job string) string {
+// NameInService returns the name of a job of a service that shares its VM.
+func NameInService(service, job string) string {
 	return run.NameJob([]string{strings.ReplaceAll(service[:min(len(service), 20)], ".", "-")}, func(string) bool { return false }) + "-" + job
 }
 
