@@ -57,8 +57,9 @@ func newJobsAddCommand(a *app) *cobra.Command {
 	var limit time.Duration
 	c := &cobra.Command{
 		Use: "add INSTANCE JOB CRON -- COMMAND [ARG...]", Short: "add or replace a job; no VM restarts",
-		Long: `CRON is minute, hour, day, month and weekday in quotes, or a word such as @daily. The command runs
-without a shell. Every member of the swarm can read it, so pass passwords as secrets.`,
+		Long: `CRON is minute, hour, day, month and weekday in quotes, or a word such as @daily. A whole command
+in quotes runs in /bin/sh; several arguments run without a shell. Every member of the swarm can read
+the command, so pass passwords as secrets.`,
 		Example: `  form jobs add web clean-up "30 2 * * *" --zone Europe/Berlin -- ./clean-up --days 30
   form jobs add db dump @daily -- sh -c 'pg_dumpall >/data/dump.sql'`,
 		Args: argsBetween(4, -1, "an INSTANCE, a name for the job, a schedule in quotes, and a command"),
@@ -69,7 +70,7 @@ without a shell. Every member of the swarm can read it, so pass passwords as sec
 			if cmd.Flags().Changed("time-limit") && limit < time.Second {
 				return usererr.Errorf(api.ExitUsage, "--time-limit must be between 1s and 168h")
 			}
-			j := storerun.Job{Name: args[1], Cron: strings.Join(strings.Fields(args[2]), " "), Zone: zone, Command: args[3:], Timeout: int(limit / time.Second)}
+			j := storerun.Job{Name: args[1], Cron: strings.Join(strings.Fields(args[2]), " "), Zone: zone, Command: jobs.ParseCommand(args[3:]), Timeout: int(limit / time.Second)}
 			if err := jobs.Check(j); err != nil {
 				return err
 			}
@@ -122,7 +123,7 @@ func newJobsRunCommand(a *app) *cobra.Command {
 					return err
 				}
 				if r.ExitCode == nil {
-					return usererr.Errorf(api.ExitFailed, "the run %s has no exit code: %s", r.ID, r.Reason)
+					return usererr.Errorf(api.ExitFailed, "the run %s has no exit code: %s", r.ID, r.Reason).Hint("to see the job's command and its other runs: form jobs %s", i.Name)
 				}
 				if err := a.printJobOutput(ctx, c, i, r); err != nil || r.State == "succeeded" {
 					return err

@@ -7,12 +7,10 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 func TestJobsOfServicesThatShareAVM(t *testing.T) {
 	h := newComposeHome(t)
-	h.daemon.features = []string{plan.FeatureJobs}
 	const service = ": {image: app:1, volumes: [vv:/data], x-formation: {jobs: {report: {schedule: '@daily', command: ./report}}}}"
 	h.setServices("api"+service, "worker"+service)
 	h.expect("up -d", 0, "api created, worker created")
@@ -33,6 +31,23 @@ func TestJobsOfServicesThatShareAVM(t *testing.T) {
 		jobs := strings.Join(slices.Sorted(maps.Keys(h.service("api").Jobs)), " ")
 		if code != step.code || !strings.Contains(out+said, step.says) || jobs != step.jobs {
 			t.Errorf("form jobs %s: exit %d, jobs %q:\n%s%s", step.command, code, jobs, out, said)
+		}
+	}
+}
+
+func TestAJobsWholeCommandInQuotesRunsInAShell(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices(dbService)
+	h.expect("up -d", 0, "db created")
+	for _, c := range []struct{ args, want []string }{
+		{[]string{"echo hi > /x"}, []string{"/bin/sh", "-c", "echo hi > /x"}},
+		{[]string{"date>/x"}, []string{"/bin/sh", "-c", "date>/x"}},
+		{[]string{"./report"}, []string{"./report"}},
+		{[]string{"echo", "hi > /x"}, []string{"echo", "hi > /x"}},
+	} {
+		code, _, said := h.form(append([]string{"jobs", "add", "shop-db", "j", "@daily", "--"}, c.args...)...)
+		if got := h.service("db").Jobs["j"].Command; code != 0 || !slices.Equal(got, c.want) {
+			t.Errorf("%q: exit %d, command %q: %s", c.args, code, got, said)
 		}
 	}
 }

@@ -32,6 +32,14 @@ func Check(j run.Job) error {
 	return nil
 }
 
+// ParseCommand returns the command of a job. A whole command line in one argument runs in a shell, as in a crontab.
+func ParseCommand(args []string) []string {
+	if len(args) == 1 && strings.TrimSpace(args[0]) != "" && strings.ContainsAny(args[0], " \t\n|&;<>$`*") {
+		return []string{"/bin/sh", "-c", args[0]}
+	}
+	return args
+}
+
 // ResolveName returns the full name of a job. For a service that shares its VM, name may lack the service's
 // name in front. The name of no job stays as it is.
 func ResolveName(i api.Instance, name string) string {
