@@ -37,7 +37,7 @@ type Fallback struct {
 	NewEnv      []string          `cbor:"newenv,omitempty"`
 	SSHKeys     []string          `cbor:"ssh,omitempty"` // only if OtherKeys
 	OtherKeys   bool              `cbor:"otherssh,omitempty"`
-	Jobs        map[string]Job    `cbor:"jobs,omitempty"` // those of its pack; only if OtherJobs
+	Jobs        map[string]Job    `cbor:"jobs,omitempty"` // those of its pack, and added ones that the release replaced; only if OtherJobs
 	OtherJobs   bool              `cbor:"otherjobs,omitempty"`
 	// Secrets are those that the release has changed, added or removed.
 	Secrets []FormerSecret `cbor:"secrets,omitempty"`
