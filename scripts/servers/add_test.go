@@ -217,6 +217,11 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	me.ship("db", "--name", "scratch", "--replicate", "off", "--on", "one")
 	me.expect(1, []string{"node", "rm", "one"}, "the volumes of scratch/0 exist only on this node", "nothing was changed")
 	me.must("rm", "--yes", "scratch")
+	testwait.Until(t, patience(t), "a refusal because of the deleted app", func() bool {
+		r := me.run("node", "rm", "one", "--dry-run")
+		return r.code == 1 && strings.Contains(r.talk, "the volumes of the deleted scratch/0 exist only on this node")
+	})
+	me.must("manage", "disk", "erase", "--yes", "scratch")
 	me.ship("web", "--name", "idle")
 	me.must("manage", "stop", "idle")
 	me.expect(3, []string{"node", "rm", "one", "--ssh", "root@two"}, "two is not the server of one")

@@ -43,28 +43,28 @@ type load struct {
 
 // weigher judges instances for the removal of one node.
 type weigher struct {
-	node   api.Node
-	isDead bool
-	owner  stmt.Key
-	nodes  []api.Node // the others that are alive
+	node      api.Node
+	isDead    bool
+	owner     stmt.Key
+	nodes     []api.Node     // the others that are alive
+	instances []api.Instance // of all owners
 	load
 }
 
-// weigh finds what depends on a node.
-func weigh(ctx context.Context, c *client.Client, node api.Node, isDead bool) (load, error) {
-	w := weigher{node: node, isDead: isDead}
-	instances, err := c.API().Instances(ctx, nil)
-	if err != nil {
-		return w.load, err
+// weigh finds the replicas, copies and packs that depend on a node.
+func weigh(ctx context.Context, c *client.Client, node api.Node, isDead bool) (w weigher, err error) {
+	w = weigher{node: node, isDead: isDead}
+	if w.instances, err = c.API().Instances(ctx, nil); err != nil {
+		return w, err
 	}
 	if w.owner, err = c.Owner(); err != nil {
-		return w.load, err
+		return w, err
 	}
 	if w.nodes, err = c.API().Nodes(ctx); err != nil {
-		return w.load, err
+		return w, err
 	}
 	w.nodes = slices.DeleteFunc(w.nodes, func(n api.Node) bool { return n.Key == node.Key || n.Live == "dead" })
-	for _, i := range instances {
+	for _, i := range w.instances {
 		if !w.involves(i) {
 			continue
 		}
@@ -72,13 +72,13 @@ func weigh(ctx context.Context, c *client.Client, node api.Node, isDead bool) (l
 		if api.ExitCode(err) == api.ExitNotFound {
 			continue // it has just been deleted
 		} else if err != nil {
-			return w.load, err
+			return w, err
 		}
 		w.add(i, slices.DeleteFunc(slices.Clone(w.nodes), func(n api.Node) bool {
 			return !slices.ContainsFunc(explained.Eligible, func(e api.ExplainNode) bool { return e.Node == n.Key })
 		}))
 	}
-	return w.load, nil
+	return w, nil
 }
 
 func (w *weigher) involves(i api.Instance) bool {
@@ -100,6 +100,10 @@ func (w *weigher) hasOnlyPack(i api.Instance) bool {
 
 func (w *weigher) lose(hint, format string, args ...any) {
 	w.losses = append(w.losses, loss{fmt.Sprintf(format, args...), hint})
+}
+
+func (w *weigher) warn(format string, args ...any) {
+	w.warnings = append(w.warnings, fmt.Sprintf(format, args...))
 }
 
 const addNodeHint = "first add a server with room for it: form node add USER@HOST"
@@ -190,9 +194,9 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 		if !isIdle {
 			w.moving = append(w.moving, s.String())
 		}
-		w.warnings = append(w.warnings, fmt.Sprintf("%s has no volumes and no copies, so it starts afresh from its pack on another node\nhint: to take its disk along, %s", s, copies))
+		w.warn("%s has no volumes and no copies, so it starts afresh from its pack on another node\nhint: to take its disk along, %s", s, copies)
 	case runsElsewhere:
-		w.warnings = append(w.warnings, fmt.Sprintf("no other node can run %s, so %s goes on with fewer replicas", s, i.Name))
+		w.warn("no other node can run %s, so %s goes on with fewer replicas", s, i.Name)
 	default:
 		w.lose(addNodeHint, "no other node can run %s", s)
 	}
@@ -216,7 +220,7 @@ func (p *RemovePlan) drain(ctx context.Context) error {
 	}
 	task := progress.Start(ctx, KindServer, "moving replicas")
 	defer task.Done()
-	var left load
+	var left weigher
 	shown, since := "", time.Now()
 	err := p.swarm.Watch(ctx, "", func(w *client.Waiting) (_ bool, err error) {
 		if left, err = weigh(ctx, p.swarm, p.node, false); err != nil {

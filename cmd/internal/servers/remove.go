@@ -230,9 +230,12 @@ func (p *RemovePlan) awaitDeath(ctx context.Context) (bool, error) {
 }
 
 func (p *RemovePlan) planMoves(ctx context.Context) (err error) {
-	var l load
+	var l weigher
 	if p.swarm != nil {
-		if l, err = weigh(ctx, p.swarm, p.node, p.isDead); err != nil {
+		if l, err = weigh(ctx, p.swarm, p.node, p.isDead); err == nil && !p.isDead {
+			err = l.weighSetAside(ctx, p.swarm)
+		}
+		if err != nil {
 			return err
 		}
 	} else if p.server == nil || p.server.node.hasDisks && !p.server.node.isLeaving {
