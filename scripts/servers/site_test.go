@@ -79,7 +79,7 @@ func TestFourStepsToASite(t *testing.T) {
 
 	me.must("manage", "exec", "shop", "--", "sh", "-c", "echo precious >/data/file && sync")
 	me.expect(1, []string{"node", "rm", "one"}, "shop/0 has its only copy here", "nothing was changed")
-	me.must("node", "add", "deputy@two", "--sudo-password-file", l.path("password"))
+	me.must("node", "add", "deputy@two", "--sudo-password-file", l.path("password"), "--ingress", "--set", acme)
 	me.awaitCopies("shop", 1)
 	lap("a second node has a copy")
 
@@ -95,7 +95,7 @@ func TestFourStepsToASite(t *testing.T) {
 	}
 	lap("the first node is upgraded")
 
-	me.expect(0, []string{"node", "rm", "one"}, "move shop/0")
+	me.expect(0, []string{"node", "rm", "one"}, "move shop/0", "will no longer serve shop")
 	me.must("wait", "shop")
 	if got := me.must("manage", "exec", "shop", "--", "sh", "-c", "sync && cat /data/file"); got != "precious" || one.has("/usr/bin/formd") || one.sh(findVM) != "" || two.sh(findVM) == "" {
 		t.Errorf("want the app on the second server with its data, and the first uninstalled; the file has %q", got)

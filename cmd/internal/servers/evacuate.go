@@ -184,14 +184,14 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 	i := s.instance
 	runsElsewhere := slices.ContainsFunc(i.Replicas, func(o api.Replica) bool { return o.Node != w.node.Key && o.Ready })
 	copies := "first give it copies: form manage update " + i.Name + " --replicate sync"
-	switch isIdle := r.Phase == string(crdt.ClaimStopped) || r.Phase == string(crdt.ClaimFailed); {
+	switch {
 	case i.Spec.Labels[plan.VolumesLabel] != "" && w.isDead:
 		w.lose("start the node again: form node add USER@HOST", "the volumes of %s exist only on this node", s)
 	case i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies():
 		w.lose(copies, "the volumes of %s exist only on this node", s)
 	case w.isDead:
 	case w.canMove(s, eligible):
-		if !isIdle {
+		if !isIdle(r) {
 			w.moving = append(w.moving, s.String())
 		}
 		w.warn("%s has no volumes and no copies, so it starts afresh from its pack on another node\nhint: to take its disk along, %s", s, copies)

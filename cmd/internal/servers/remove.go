@@ -238,6 +238,7 @@ func (p *RemovePlan) planMoves(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
+		l.weighSites(ctx, p.swarm)
 	} else if p.server == nil || p.server.node.hasDisks && !p.server.node.isLeaving {
 		l.losses = []loss{{"it is the network's only node, and cannot tell which apps it has, because it does not answer", "start the node again: form node add USER@HOST"}}
 	}

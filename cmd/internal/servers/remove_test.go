@@ -6,6 +6,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // requireVerdict checks that a load has each wanted text, or that it has no loss and no warning if none is wanted.
@@ -62,5 +64,45 @@ func TestRemovalNamesTheDisksThatARollbackNeeds(t *testing.T) {
 		var w weigher
 		w.addEarlierDisks(api.Instance{Name: "web"}, []client.NodeDisk{{Disk: api.Disk{State: state}}})
 		requireVerdict(t, state, w.load, want...)
+	}
+}
+
+func TestRemovalOfAnIngressNamesItsSites(t *testing.T) {
+	here, there, dead := stmt.Key{1}, stmt.Key{2}, stmt.Key{3}
+	type urls = []api.PublicURL
+	domain := func(nodes ...stmt.Key) api.PublicURL {
+		return api.PublicURL{URL: "https://example.org/api", Own: true, Nodes: nodes}
+	}
+	given := func(host string, node stmt.Key) api.PublicURL {
+		return api.PublicURL{URL: "https://" + host, Nodes: []stmt.Key{node}}
+	}
+	const unserved = "no other ingress serves web at example.org\n"
+	refusal, warning := []string{"loses " + unserved, "--ingress"}, []string{"warns " + unserved, "--ingress"}
+	for name, c := range map[string]struct {
+		public                    urls
+		isStopped, isDead, isLast bool
+		want                      []string
+	}{
+		"no ingress":                 {public: urls{domain(there)}},
+		"the only ingress":           {public: urls{domain(here)}, want: refusal},
+		"the other one is dead":      {public: urls{domain(here, dead)}, want: refusal},
+		"the other lacks the domain": {public: urls{domain(here), given("web.b.test", there)}, want: refusal},
+		"a stopped site":             {public: urls{domain(here)}, isStopped: true, want: warning},
+		"a dead ingress":             {public: urls{domain(here)}, isDead: true, want: warning},
+		"the last node":              {public: urls{domain(here)}, isLast: true, want: warning},
+		"a second ingress":           {public: urls{domain(here, there)}, want: []string{"warns this node will no longer serve web at example.org", "point those records at two"}},
+		"only a given name":          {public: urls{given("web.a.test", here)}, want: []string{"loses no other ingress serves web at web.a.test"}},
+		"another given name":         {public: urls{given("web.a.test", here), given("web.b.test", there)}, want: []string{"warns web will no longer answer at https://web.a.test"}},
+	} {
+		w := weigher{node: api.Node{Key: here}, isDead: c.isDead}
+		if !c.isLast {
+			w.nodes = []api.Node{{Key: there}}
+		}
+		i := api.Instance{Name: "web", Public: c.public, Replicas: []api.Replica{{Node: there}}}
+		if c.isStopped {
+			i.Replicas[0].Phase = string(crdt.ClaimStopped)
+		}
+		w.addSites(i, func(stmt.Key) string { return "two" })
+		requireVerdict(t, name, w.load, c.want...)
 	}
 }
