@@ -154,6 +154,9 @@ func (p *AddPlan) planSettings(ctx context.Context) error {
 			p.addStep("set %s", statementOf(edited, key))
 		}
 	}
+	if p.isNew || p.owner.IsZero() || !slices.Contains(p.server.cfg.Operator, p.owner.String()) {
+		p.addStep("make your key an operator of the node; the node cannot withdraw that")
+	}
 	if !p.owner.IsZero() {
 		p.nameOperator()
 	}

@@ -144,6 +144,21 @@ func TestIngressIsChosenOnce(t *testing.T) {
 	}
 }
 
+func TestPlanListsANewOperator(t *testing.T) {
+	founder := stmt.Key{1}
+	for owner, isListed := range map[stmt.Key]bool{founder: false, {2}: true, {}: true} {
+		file := fmt.Sprintf("operator = [%q]\n", founder)
+		s := &server{facts: facts{"settings": file}}
+		if err := s.loadSettings(); err != nil {
+			t.Fatal(err)
+		}
+		p := AddPlan{server: s, settings: settings{Config: s.cfg}, membership: membership{owner: owner}}
+		if err := p.planSettings(t.Context()); err != nil || strings.Contains(fmt.Sprint(p.Steps), "make your key an operator") != isListed {
+			t.Errorf("owner %s: %q, %v", owner, p.Steps, err)
+		}
+	}
+}
+
 func TestNodeBehindNATIsTriedWhereSSHReachesIt(t *testing.T) {
 	got := listCandidates([]netip.Addr{netip.MustParseAddr("203.0.113.7")}, []string{
 		"/ip4/10.0.0.5/udp/51821/quic-v1/p2p/N", "/ip4/10.0.0.5/tcp/51821/p2p/N", "/ip4/127.0.0.1/tcp/51821/p2p/N", "/ip4/10.0.0.9/tcp/1/p2p/R/p2p-circuit/p2p/N",
