@@ -106,7 +106,16 @@ func (w *weigher) warn(format string, args ...any) {
 	w.warnings = append(w.warnings, fmt.Sprintf(format, args...))
 }
 
-const addNodeHint = "first add a server with room for it: form node add USER@HOST"
+// adviseOnRoom returns the hint for an instance that no other node can run.
+func (w *weigher) adviseOnRoom(i api.Instance, eligible []api.Node) string {
+	switch {
+	case len(eligible) == len(w.nodes):
+		return "first add a server with room for it: form node add USER@HOST"
+	case len(i.Spec.Operators) > 0:
+		return fmt.Sprintf("%s may run only on the hosts that --on has named; first name others: form manage update %[1]s --on NODE,…", i.Name)
+	}
+	return "to see why other nodes may not run it: form manage explain " + i.Name
+}
 
 // add judges one instance. eligible are the other live nodes that may run it.
 func (w *weigher) add(i api.Instance, eligible []api.Node) {
@@ -130,7 +139,7 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 	case i.Spec.Replicate == crdt.ReplicateStrict && len(eligible) < 2:
 		w.lose("or let it go on with one copy: form manage update "+i.Name+" --replicate sync", "%s would confirm no write, because its mode is strict, and one node would be left", i.Name)
 	case w.hasOnlyPack(i) && len(eligible) == 0:
-		w.lose(addNodeHint, "no other node has the pack of %s, or may run it", i.Name)
+		w.lose(w.adviseOnRoom(i, eligible), "no other node has the pack of %s, or may run it", i.Name)
 	case w.hasOnlyPack(i):
 		w.moving = append(w.moving, "the pack of "+i.Name)
 	}
@@ -170,9 +179,9 @@ func (w *weigher) addCopied(s slotOf, p api.Protection, eligible []api.Node) {
 	case w.isDead:
 		w.lose("its owner can run: form manage takeover "+s.String(), "%s of another owner waits for this node", s)
 	case !w.canMove(s, eligible) && hasOtherCopy:
-		w.lose(addNodeHint, "no other node has room to run %s", s)
+		w.lose(w.adviseOnRoom(s.instance, eligible), "no other node has room to run %s", s)
 	case !w.canMove(s, eligible):
-		w.lose(addNodeHint, "%s has its only copy here, and no other node can run it", s)
+		w.lose(w.adviseOnRoom(s.instance, eligible), "%s has its only copy here, and no other node can run it", s)
 	case behind > 0:
 		w.moving = append(w.moving, fmt.Sprintf("%s (%s to copy)", s, phrase.Bytes(behind)))
 	default:
@@ -198,7 +207,7 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 	case runsElsewhere:
 		w.warn("no other node can run %s, so %s goes on with fewer replicas", s, i.Name)
 	default:
-		w.lose(addNodeHint, "no other node can run %s", s)
+		w.lose(w.adviseOnRoom(s.instance, eligible), "no other node can run %s", s)
 	}
 }
 

@@ -106,3 +106,21 @@ func TestRemovalOfAnIngressNamesItsSites(t *testing.T) {
 		requireVerdict(t, name, w.load, c.want...)
 	}
 }
+
+func TestHintNamesWhyAnAppCannotMove(t *testing.T) {
+	here := stmt.Key{1}
+	full := []api.Node{{Key: stmt.Key{2}, FreeMemory: new(uint64(0))}}
+	for want, c := range map[string]struct {
+		nodes, eligible []api.Node
+		hosts           []stmt.Key
+	}{
+		"first add a server":          {hosts: []stmt.Key{here}},
+		"a server with room":          {nodes: full, eligible: full},
+		"form manage update pin --on": {nodes: full, hosts: []stmt.Key{here}},
+		"form manage explain pin":     {nodes: full},
+	} {
+		w := weigher{node: api.Node{Key: here}, nodes: c.nodes}
+		w.add(api.Instance{Name: "pin", Replicas: []api.Replica{{Node: here}}, Spec: api.Spec{MemoryBytes: 1, Operators: c.hosts}}, c.eligible)
+		requireVerdict(t, want, w.load, "loses no other node can run pin/0", want)
+	}
+}
