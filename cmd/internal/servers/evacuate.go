@@ -65,7 +65,7 @@ func weigh(ctx context.Context, c *client.Client, node api.Node, isDead bool) (w
 	}
 	w.nodes = slices.DeleteFunc(w.nodes, func(n api.Node) bool { return n.Key == node.Key || n.Live == "dead" })
 	for _, i := range w.instances {
-		if !w.involves(i) {
+		if w.addTakeover(i); !w.involves(i) {
 			continue
 		}
 		explained, err := c.API().Explain(ctx, i.ID)
@@ -142,6 +142,17 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 		w.lose(w.adviseOnRoom(i, eligible), "no other node has the pack of %s, or may run it", i.Name)
 	case w.hasOnlyPack(i):
 		w.moving = append(w.moving, "the pack of "+i.Name)
+	}
+	hasStandby := slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return len(p.Copies) > 0 })
+	if len(w.losses) == losses && hasStandby && hasPartIn(i, w.node.Key) && len(eligible) == 1 {
+		w.warn("%s will have only one copy, so the loss of one more node can lose its data\nhint: %s", i.Name, w.adviseOnRoom(i, eligible))
+	}
+}
+
+// addTakeover warns if two nodes are left, because neither of them has a majority without the other.
+func (w *weigher) addTakeover(i api.Instance) {
+	if len(w.nodes) == 2 && slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.Automatic }) {
+		w.warn("with two nodes left, a standby takes %s over only when you run form manage takeover\nhint: a third node makes that automatic again: form node add USER@HOST", i.Name)
 	}
 }
 

@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -122,5 +123,17 @@ func TestHintNamesWhyAnAppCannotMove(t *testing.T) {
 		w := weigher{node: api.Node{Key: here}, nodes: c.nodes}
 		w.add(api.Instance{Name: "pin", Replicas: []api.Replica{{Node: here}}, Spec: api.Spec{MemoryBytes: 1, Operators: c.hosts}}, c.eligible)
 		requireVerdict(t, want, w.load, "loses no other node can run pin/0", want)
+	}
+}
+
+func TestRemovalWarnsOfWeakerProtection(t *testing.T) {
+	here := stmt.Key{1}
+	others := []api.Node{{Key: stmt.Key{2}}, {Key: stmt.Key{3}}, {Key: stmt.Key{4}}}
+	for left, want := range map[int][]string{1: {"warns db will have only one copy"}, 2: {"warns with two nodes left", "form manage takeover"}, 3: nil} {
+		i := api.Instance{Name: "db", Protection: []api.Protection{{Holder: others[0].Key, Copies: []api.Copy{{Node: here, State: crdt.CopyInStep}}, Automatic: left > 1}}}
+		w := weigher{node: api.Node{Key: here}, nodes: others[:left]}
+		w.addTakeover(i)
+		w.add(i, w.nodes)
+		requireVerdict(t, fmt.Sprint(left, " nodes left"), w.load, want...)
 	}
 }
