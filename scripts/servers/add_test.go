@@ -207,7 +207,10 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	t.Log("a node that was installed without a ticket joins, and the data gets its copy")
 	must(t, os.WriteFile(two.path("/tmp/formation.deb"), readFile(t, l.path("formation_1.deb")), 0o644))
 	two.sh(`mkdir /etc/formd && printf 'vm-driver = "fake" # mine\nno-portmap = true\n' >/etc/formd/formd.toml && dpkg --force-confold -i /tmp/formation.deb`)
-	me.expect(0, add("deputy@two"), "give up the node's own network", "fetch the base debian:12 from the other nodes")
+	r = me.expect(0, add("deputy@two"), "give up the node's own network", "fetch the base debian:12 from the other nodes", "make your key an operator")
+	if strings.Contains(r.talk, "uploading the base") {
+		t.Errorf("the base was uploaded, against the plan:\n%s", r.talk)
+	}
 	if settings := two.sh("cat /etc/formd/formd.toml /var/lib/formd/former-*/root.key"); !strings.Contains(settings, "# mine") || !strings.Contains(settings, "ingress = false") {
 		t.Errorf("want the user's settings kept, and no ingress on a private address:\n%s", settings)
 	}
@@ -236,6 +239,10 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 		t.Errorf("want the node drained and uninstalled: %s", steps)
 	}
 	me.requireData("two")
+	r = first.expect(0, add("root@two"), "is up to date") // this kit knows only the removed node
+	if strings.Contains(r.talk, "is alone") || strings.Contains(r.talk, "starting the node") || strings.Contains(r.talk, "storing the base") {
+		t.Errorf("the last node is rightly alone, and nothing has changed:\n%s", r.talk)
+	}
 	me.must("manage", "start", "cold")
 	me.must("wait", "cold")
 	if got := me.must("manage", "exec", "cold", "--", "fake-disk", "read", "volumes", "0", "6"); got != "frozen" {

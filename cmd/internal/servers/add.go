@@ -69,7 +69,7 @@ func (p *AddPlan) Apply(ctx context.Context) (done Added, err error) {
 	if err != nil {
 		return done, err
 	}
-	if err := p.giveBase(ctx, base); err != nil {
+	if err := p.giveBase(ctx, node, base); err != nil {
 		return done, err
 	}
 	if _, err := p.server.runStep(ctx, rootshell.Step{Name: "finish"}, "clean up"); err != nil {
@@ -128,7 +128,11 @@ func (p *AddPlan) start(ctx context.Context) (self api.Self, err error) {
 			return self, err
 		}
 	}
-	err = s.do(ctx, "start", nil, "starting the node", "start the node")
+	title := "starting the node"
+	if !isChanged && p.pack.Path == "" && s.has("active") {
+		title = "checking the node"
+	}
+	err = s.do(ctx, "start", nil, title, "start the node")
 	if failed, ok := errors.AsType[*rootshell.FailedError](err); ok {
 		e := usererr.Errorf(api.ExitFailed, "formd does not start on %s%s", p.host(), failed.Output)
 		if isChanged && s.has("active") {
@@ -190,10 +194,21 @@ func (p *AddPlan) connect(ctx context.Context, self api.Self) (addr string, err 
 		return "", e
 	case addr == "":
 		progress.Warn(ctx, KindServer, "%s", withHints(blocked+"; it has reached the other nodes, but commands for its replicas may fail", hints))
-	case self.Alone != "":
+	}
+	err = p.enterNetwork(ctx, addr)
+	if addr != "" && self.Alone != "" && (err != nil || !p.isLastNode(ctx)) {
 		progress.Warn(ctx, KindServer, "the node is alone: %s", rootshell.Printable(self.Alone))
 	}
-	return addr, p.enterNetwork(ctx, addr)
+	return addr, err
+}
+
+// isLastNode reports whether all other nodes have been removed. The node still tries the addresses of its ticket.
+func (p *AddPlan) isLastNode(ctx context.Context) bool {
+	if p.isNew || p.server.node.awaitsAdmission { // it may never have learned of the others
+		return false
+	}
+	nodes, err := p.swarm.API().Nodes(ctx)
+	return err == nil && len(nodes) == 1
 }
 
 // enterNetwork connects anew, because the node that answered before may have restarted, and updates the kit.

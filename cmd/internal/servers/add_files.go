@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/ipfs/go-cid"
 
@@ -23,6 +24,9 @@ import (
 
 // packageHead is how much of a package the server needs to read its control files, in bytes.
 const packageHead = 512 << 10
+
+// baseNewsLimit is how long a new node may take to learn which nodes have the base.
+const baseNewsLimit = 20 * time.Second
 
 // releaseBase is the name of the base in a release.
 const releaseBase = "base-debian12-amd64.car"
@@ -112,6 +116,7 @@ func (p *AddPlan) planBase(ctx context.Context) (err error) {
 	}
 	switch {
 	case published != "" && p.isNew:
+		p.fetchesBase = true
 		p.addStep("fetch the base %s from the other nodes", formfile.DefaultFrom)
 	case published == "" && p.isNew && (p.isFounder() || p.swarm != nil) || p.base.Path != "":
 		p.addStep("upload the base %s", formfile.DefaultFrom)
@@ -165,17 +170,28 @@ func (p *AddPlan) importBase(ctx context.Context) (id cid.Cid, err error) {
 
 // giveBase makes the node store the network's base. If the network has none, the node gets the file. imported
 // is that file's CID, or undefined if it has not been read yet.
-func (p *AddPlan) giveBase(ctx context.Context, imported cid.Cid) (err error) {
+func (p *AddPlan) giveBase(ctx context.Context, node api.Node, imported cid.Cid) (err error) {
+	title := "storing the base"
 	keep := func(source string) error {
-		return p.server.do(ctx, "base", vars{"source": source}, "storing the base", "store the base")
+		return p.server.do(ctx, "base", vars{"source": source}, title, "store the base")
 	}
-	published, err := findPublishedBase(ctx, p.swarm)
-	if err != nil {
+	// The node that answers now may be the new one, which has yet to learn of the base and its holders.
+	published := ""
+	if _, err := poll(ctx, baseNewsLimit, func() (_ bool, err error) {
+		published, err = findPublishedBase(ctx, p.swarm)
+		return published != "" || !p.fetchesBase, err
+	}); err != nil {
 		return err
+	}
+	if published == "" && p.fetchesBase {
+		progress.Note(ctx, KindServer, "no node that answers has the base any more, so it comes from this machine")
 	}
 	if published != "" && (p.request.Base == "" || imported.String() == published) {
 		if _, err := cid.Decode(published); err != nil {
 			return err
+		}
+		if slices.Contains(node.Holds, published) {
+			title = "checking the base"
 		}
 		return keep(published)
 	}

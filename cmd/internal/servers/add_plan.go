@@ -52,6 +52,8 @@ type AddPlan struct {
 	pack    download.File // the package; zero if the installed one stays
 	version string        // of the package that the server has afterwards
 	base    download.File // zero until it is needed
+	// fetchesBase is true if a new node is to get the base from the other nodes.
+	fetchesBase bool
 
 	membership
 }
