@@ -119,7 +119,7 @@ func (a access) checkCaller(c Caller) error {
 	case a == nodes:
 		return Problemf(ExitNotAllowed, "%s is not a node of this network", c.Peer)
 	case a == local:
-		return Problemf(ExitNotAllowed, "only the node's own operator may do this").
+		return Problemf(ExitNotAllowed, "the node accepts this request only on its own host, even from an operator").
 			WithHint("run the command on the node's host, over its unix socket")
 	case a == localOrReader, a == accountant, a == shipper:
 		return Problemf(ExitNotAllowed, "this request needs the node's unix socket or a connection with an owner's session")

@@ -81,7 +81,7 @@ func (s *server) handleFetch(w http.ResponseWriter, r *http.Request) error {
 	}
 	c := CallerOf(r.Context())
 	if req.Pin && !c.Local {
-		return Problemf(ExitNotAllowed, "only the node's own operator may pin")
+		return Problemf(ExitNotAllowed, "only a user of the node's unix socket may pin")
 	}
 	if len(req.From) > 64 {
 		return Problemf(ExitUsage, "%d peers to fetch from; at most 64 are allowed", len(req.From))
