@@ -101,6 +101,15 @@ func TestFailedLoginQuotesSSH(t *testing.T) {
 	}
 }
 
+func TestOnlyAnUnknownHostKeyGetsItsHint(t *testing.T) {
+	for output, want := range map[string]bool{"Host key verification failed.": true, "Connection timed out": false} {
+		_, err := openLocal(t, "echo '"+output+"' >&2; exit 255")
+		if e, ok := errors.AsType[*usererr.Error](err); !ok || strings.Contains(e.Hints[0], "host key") != want {
+			t.Errorf("%s: %#v", output, err)
+		}
+	}
+}
+
 func TestCancelEndsAStep(t *testing.T) {
 	s, err := openLocal(t, `while read -r line; do case $line in *" form-"*) echo "form-${line#* form-}" | sed 's/ .*/ root/'; break;; esac; done; read -r _; echo begun; exec cat 3>&1 >/dev/null`)
 	if err != nil {

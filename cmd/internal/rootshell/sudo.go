@@ -30,8 +30,12 @@ func (s *Shell) becomeRoot(ctx context.Context, password func(attempt int) (stri
 		return ctx.Err()
 	} else if errors.Is(err, ErrLost) {
 		s.Close()
+		check := "check the server's address, and that this gives you a shell"
+		if strings.Contains(s.errors.text, "Host key verification failed") { // ssh has one exit code for all failures
+			check = "check the server's host key, and accept it there"
+		}
 		return usererr.Errorf(api.ExitUnreachable, "cannot log in to %s%s", s.Target, Excerpt(banner+s.errors.text)).
-			Hint("check that this gives you a shell, and accept the server's host key there: %s", s.Target.LoginCommand())
+			Hint("%s: %s", check, s.Target.LoginCommand())
 	} else if err != nil {
 		return err
 	}
