@@ -29,6 +29,16 @@ func TestPrintedWordsReplaceALostPassword(t *testing.T) {
 	must(t, err)
 }
 
+func TestKeyOfNodeAddNamesNoFlagsOfOtherCommands(t *testing.T) {
+	h := newHome(t)
+	t.Setenv("FORM_KEY_FILE", "")
+	a, _, talk := h.app()
+	must(t, a.ensureKey(true))
+	if said := talk.String(); !strings.Contains(said, "wrote a random one") || strings.Contains(said, "--no-password") || strings.Contains(said, "--password-file") {
+		t.Error(said)
+	}
+}
+
 func TestPromptReadsAllPastedWords(t *testing.T) {
 	row := strings.Repeat("  10 word    ", 6)
 	for _, lines := range [][]string{

@@ -153,7 +153,7 @@ func (a *app) defaultOperator(o *operatorOptions) error {
 		if kerr != nil {
 			return kerr
 		}
-		if err := a.storeKey(c.KeyPath(a.kitDir()), key, keyProtection{}, &c); err != nil {
+		if err := a.storeKey(c.KeyPath(a.kitDir()), key, keyProtection{lacksFlags: true}, &c); err != nil {
 			return err
 		}
 		a.showRecoveryWords(words)

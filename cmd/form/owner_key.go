@@ -237,6 +237,7 @@ type keyProtection struct {
 	plain        bool   // --no-password
 	passwordFile string // --password-file
 	force        bool   // replace existing files
+	lacksFlags   bool   // the command has none of these flags, so no hint may name them
 }
 
 // newPassword returns the password for a new key, or "" with p.plain. If none is given and it
@@ -259,7 +260,10 @@ func (a *app) newPassword(p keyProtection, beside string) (password, file string
 	if a.isInteractive() && !a.assumeYes {
 		return a.askNewPassword()
 	}
-	if _, err := os.Lstat(beside); err == nil && !p.force {
+	if _, err := os.Lstat(beside); err == nil && p.lacksFlags {
+		return "", "", usererr.Errorf(api.ExitFailed, "a password file already exists: %s", beside).
+			Hint("give the new key its own password with FORM_PASSWORD").Hint("or delete the file, if no key needs it any more")
+	} else if err == nil && !p.force {
 		return "", "", usererr.Errorf(api.ExitFailed, "a password file already exists: %s", beside).
 			Hint("give the new key its own password with FORM_PASSWORD or --password-file").Hint("use --force to replace the file, if no key needs it any more")
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -269,7 +273,11 @@ func (a *app) newPassword(p keyProtection, beside string) (password, file string
 	if err := kit.WriteFile(beside, []byte(password+"\n")); err != nil {
 		return "", "", err
 	}
-	a.p.Note("no password was given, so form wrote a random one to %s\nhint: to choose your own, use FORM_PASSWORD or --password-file; for none, use --no-password", beside)
+	hint := "\nhint: to choose your own, use FORM_PASSWORD or --password-file; for none, use --no-password"
+	if p.lacksFlags {
+		hint = ""
+	}
+	a.p.Note("no password was given, so form wrote a random one to %s%s", beside, hint)
 	return password, beside, nil
 }
 

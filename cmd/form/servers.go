@@ -108,7 +108,7 @@ func (a *app) ensureKey(assumeYes bool) error {
 	}
 	a.assumeYes = assumeYes
 	a.p.Note("creating your key in %s", a.kitDir().Config)
-	if err := a.storeKey(path, key, keyProtection{}, &c); err != nil {
+	if err := a.storeKey(path, key, keyProtection{lacksFlags: true}, &c); err != nil {
 		return err
 	}
 	if a.p.HasTerminal() {
