@@ -67,6 +67,13 @@ func TestExplainError(t *testing.T) {
 	}
 }
 
+func TestSilentNodesHintAtNewServers(t *testing.T) {
+	_, hints, _ := (&app{}).explainError(&swarm.UnreachableError{Peers: []string{"/ip4/x", "/ip4/y"}, Err: errors.New("dial")})
+	if all := strings.Join(hints, "\n"); !strings.Contains(all, "form node add USER@HOST") || !strings.Contains(all, "--ticket") {
+		t.Error(all)
+	}
+}
+
 func TestSocketPermissionHints(t *testing.T) {
 	_, hints, code := (&app{}).explainError(&swarm.UnreachableError{Socket: t.TempDir(), Err: os.ErrPermission})
 	if all := strings.Join(hints, "\n"); code != api.ExitNotAllowed || !strings.Contains(all, "sudo") || !strings.Contains(all, "--peer TICKET") || strings.Contains(all, "group") {

@@ -113,7 +113,8 @@ func explainUnreachable(u *swarm.UnreachableError) (text string, hints []string,
 	text = u.Error()
 	if u.Socket == "" {
 		if len(u.Peers) > 0 {
-			hints = append(hints, "check that formd runs on that machine and that its port is reachable from here; form doctor on that machine may help")
+			hints = append(hints, "check that formd runs on that machine and that its port is reachable from here; form doctor on that machine may help",
+				"if your network now has other servers, name one: form node add USER@HOST if you have founded it, else form kit init --ticket TICKET")
 		} else {
 			hints = append(hints, "to see which nodes are reachable: form peers, form node ls")
 		}
