@@ -35,8 +35,8 @@ func (l *lab) buildPackage(version string) string {
 	return deb
 }
 
-// buildPacks writes a tiny base beside the packages, where form looks for it, and two packs for the fake VM
-// driver: db.car with a volume, and web.car without.
+// buildPacks writes a tiny base beside the packages, where form looks for it, and three packs for the fake VM
+// driver: db.car with a volume, site.car with a public port, and web.car with neither.
 func (l *lab) buildPacks() {
 	t, ctx := l.t, l.t.Context()
 	s, err := store.Open(store.Config{Dir: l.path("store")})
@@ -59,9 +59,12 @@ func (l *lab) buildPacks() {
 	}, key)
 	must(t, err)
 	export("base-debian12-amd64.car", base)
-	for name, volumes := range map[string][]run.Volume{"db": {{Path: "/data", Bytes: 1 << 30}}, "web": nil} {
+	for name, volumes := range map[string][]run.Volume{"db": {{Path: "/data", Bytes: 1 << 30}}, "web": nil, "site": nil} {
 		root := store.Root{Name: name, Base: base, Layers: []store.Entry{image("layer", "squashfs")}}
 		root.Run.VCPU, root.Run.MemoryBytes, root.Run.DiskBytes, root.Run.Entrypoint, root.Run.Volumes = 1, 128<<20, 1<<30, []string{"/bin/true"}, volumes
+		if name == "site" {
+			root.Run.Expose = []store.Port{{Port: 80, Proto: "tcp", Public: true}}
+		}
 		pack, err := s.PutPack(ctx, root, key)
 		must(t, err)
 		export(name+".car", pack)
