@@ -142,8 +142,9 @@ func newNodeRmCommand(a *app) *cobra.Command {
 node from the network permanently, and uninstalls the package. If the node is dead, standbys take your
 replicas over, and the server may be unreachable.
 
-The command refuses if an app could not run elsewhere, or if data has no other copy. --accept-loss
-overrides that. Even then it deletes nothing: the node's data folder stays on the server.
+The command refuses if an app could not run elsewhere, if no other ingress serves a site, or if data has
+no other copy. The volumes of your deleted instances count as data. --accept-loss overrides these
+refusals. Even then the command deletes nothing: the node's data folder stays on the server.
 
 NODE is a name, a peer ID, the end of one, or the HOST of form node add. Repeat the command after an
 interruption.`,
