@@ -207,7 +207,10 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	t.Log("a node that was installed without a ticket joins, and the data gets its copy")
 	must(t, os.WriteFile(two.path("/tmp/formation.deb"), readFile(t, l.path("formation_1.deb")), 0o644))
 	two.sh(`mkdir /etc/formd && printf 'vm-driver = "fake" # mine\nno-portmap = true\n' >/etc/formd/formd.toml && dpkg --force-confold -i /tmp/formation.deb`)
-	me.expect(0, add("deputy@two"), "give up the node's own network", "fetch the base debian:12 from the other nodes")
+	r = me.expect(0, add("deputy@two"), "give up the node's own network", "fetch the base debian:12 from the other nodes", "make your key an operator")
+	if strings.Contains(r.talk, "uploading the base") {
+		t.Errorf("the base was uploaded, against the plan:\n%s", r.talk)
+	}
 	if settings := two.sh("cat /etc/formd/formd.toml /var/lib/formd/former-*/root.key"); !strings.Contains(settings, "# mine") || !strings.Contains(settings, "ingress = false") {
 		t.Errorf("want the user's settings kept, and no ingress on a private address:\n%s", settings)
 	}
@@ -217,6 +220,17 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	me.ship("db", "--name", "scratch", "--replicate", "off", "--on", "one")
 	me.expect(1, []string{"node", "rm", "one"}, "the volumes of scratch/0 exist only on this node", "nothing was changed")
 	me.must("rm", "--yes", "scratch")
+	testwait.Until(t, patience(t), "a refusal because of the deleted app", func() bool {
+		r := me.run("node", "rm", "one", "--dry-run")
+		return r.code == 1 && strings.Contains(r.talk, "the volumes of the deleted scratch/0 exist only on this node")
+	})
+	me.must("manage", "disk", "erase", "--yes", "scratch")
+	me.ship("site")
+	me.expect(1, []string{"node", "rm", "one"}, "no other ingress serves site at", "--ingress", "nothing was changed")
+	me.must(add("root@two", "--ingress")...)
+	me.expect(0, []string{"node", "rm", "one", "--dry-run"}, "will no longer serve site at", "point those records at two", "db will have only one copy")
+	me.must("rm", "--yes", "site")
+	me.awaitCopies("db", 1)
 	me.ship("web", "--name", "idle")
 	me.must("manage", "stop", "idle")
 	me.expect(3, []string{"node", "rm", "one", "--ssh", "root@two"}, "two is not the server of one")
@@ -231,6 +245,10 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 		t.Errorf("want the node drained and uninstalled: %s", steps)
 	}
 	me.requireData("two")
+	r = first.expect(0, add("root@two"), "is up to date") // this kit knows only the removed node
+	if strings.Contains(r.talk, "is alone") || strings.Contains(r.talk, "starting the node") || strings.Contains(r.talk, "storing the base") {
+		t.Errorf("the last node is rightly alone, and nothing has changed:\n%s", r.talk)
+	}
 	me.must("manage", "start", "cold")
 	me.must("wait", "cold")
 	if got := me.must("manage", "exec", "cold", "--", "fake-disk", "read", "volumes", "0", "6"); got != "frozen" {

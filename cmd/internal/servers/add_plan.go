@@ -52,6 +52,8 @@ type AddPlan struct {
 	pack    download.File // the package; zero if the installed one stays
 	version string        // of the package that the server has afterwards
 	base    download.File // zero until it is needed
+	// fetchesBase is true if a new node is to get the base from the other nodes.
+	fetchesBase bool
 
 	membership
 }
@@ -153,6 +155,9 @@ func (p *AddPlan) planSettings(ctx context.Context) error {
 		if edited != f["settings"] && !strings.HasPrefix(key, "join") && key != "network" {
 			p.addStep("set %s", statementOf(edited, key))
 		}
+	}
+	if p.isNew || p.owner.IsZero() || !slices.Contains(p.server.cfg.Operator, p.owner.String()) {
+		p.addStep("make your key an operator of the node; the node cannot withdraw that")
 	}
 	if !p.owner.IsZero() {
 		p.nameOperator()

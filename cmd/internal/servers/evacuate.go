@@ -43,42 +43,42 @@ type load struct {
 
 // weigher judges instances for the removal of one node.
 type weigher struct {
-	node   api.Node
-	isDead bool
-	owner  stmt.Key
-	nodes  []api.Node // the others that are alive
+	node      api.Node
+	isDead    bool
+	owner     stmt.Key
+	nodes     []api.Node     // the others that are alive
+	instances []api.Instance // of all owners
 	load
 }
 
-// weigh finds what depends on a node.
-func weigh(ctx context.Context, c *client.Client, node api.Node, isDead bool) (load, error) {
-	w := weigher{node: node, isDead: isDead}
-	instances, err := c.API().Instances(ctx, nil)
-	if err != nil {
-		return w.load, err
+// weigh finds the replicas, copies and packs that depend on a node.
+func weigh(ctx context.Context, c *client.Client, node api.Node, isDead bool) (w weigher, err error) {
+	w = weigher{node: node, isDead: isDead}
+	if w.instances, err = c.API().Instances(ctx, nil); err != nil {
+		return w, err
 	}
 	if w.owner, err = c.Owner(); err != nil {
-		return w.load, err
+		return w, err
 	}
 	if w.nodes, err = c.API().Nodes(ctx); err != nil {
-		return w.load, err
+		return w, err
 	}
 	w.nodes = slices.DeleteFunc(w.nodes, func(n api.Node) bool { return n.Key == node.Key || n.Live == "dead" })
-	for _, i := range instances {
-		if !w.involves(i) {
+	for _, i := range w.instances {
+		if w.addTakeover(i); !w.involves(i) {
 			continue
 		}
 		explained, err := c.API().Explain(ctx, i.ID)
 		if api.ExitCode(err) == api.ExitNotFound {
 			continue // it has just been deleted
 		} else if err != nil {
-			return w.load, err
+			return w, err
 		}
 		w.add(i, slices.DeleteFunc(slices.Clone(w.nodes), func(n api.Node) bool {
 			return !slices.ContainsFunc(explained.Eligible, func(e api.ExplainNode) bool { return e.Node == n.Key })
 		}))
 	}
-	return w.load, nil
+	return w, nil
 }
 
 func (w *weigher) involves(i api.Instance) bool {
@@ -102,7 +102,20 @@ func (w *weigher) lose(hint, format string, args ...any) {
 	w.losses = append(w.losses, loss{fmt.Sprintf(format, args...), hint})
 }
 
-const addNodeHint = "first add a server with room for it: form node add USER@HOST"
+func (w *weigher) warn(format string, args ...any) {
+	w.warnings = append(w.warnings, fmt.Sprintf(format, args...))
+}
+
+// adviseOnRoom returns the hint for an instance that no other node can run.
+func (w *weigher) adviseOnRoom(i api.Instance, eligible []api.Node) string {
+	switch {
+	case len(eligible) == len(w.nodes):
+		return "first add a server with room for it: form node add USER@HOST"
+	case len(i.Spec.Operators) > 0:
+		return fmt.Sprintf("%s may run only on the hosts that --on has named; first name others: form manage update %[1]s --on NODE,…", i.Name)
+	}
+	return "to see why other nodes may not run it: form manage explain " + i.Name
+}
 
 // add judges one instance. eligible are the other live nodes that may run it.
 func (w *weigher) add(i api.Instance, eligible []api.Node) {
@@ -126,9 +139,20 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 	case i.Spec.Replicate == crdt.ReplicateStrict && len(eligible) < 2:
 		w.lose("or let it go on with one copy: form manage update "+i.Name+" --replicate sync", "%s would confirm no write, because its mode is strict, and one node would be left", i.Name)
 	case w.hasOnlyPack(i) && len(eligible) == 0:
-		w.lose(addNodeHint, "no other node has the pack of %s, or may run it", i.Name)
+		w.lose(w.adviseOnRoom(i, eligible), "no other node has the pack of %s, or may run it", i.Name)
 	case w.hasOnlyPack(i):
 		w.moving = append(w.moving, "the pack of "+i.Name)
+	}
+	hasStandby := slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return len(p.Copies) > 0 })
+	if len(w.losses) == losses && hasStandby && hasPartIn(i, w.node.Key) && len(eligible) == 1 {
+		w.warn("%s will have only one copy, so the loss of one more node can lose its data\nhint: %s", i.Name, w.adviseOnRoom(i, eligible))
+	}
+}
+
+// addTakeover warns if two nodes are left, because neither of them has a majority without the other.
+func (w *weigher) addTakeover(i api.Instance) {
+	if len(w.nodes) == 2 && slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.Automatic }) {
+		w.warn("with two nodes left, a standby takes %s over only when you run form manage takeover\nhint: a third node makes that automatic again: form node add USER@HOST", i.Name)
 	}
 }
 
@@ -166,9 +190,9 @@ func (w *weigher) addCopied(s slotOf, p api.Protection, eligible []api.Node) {
 	case w.isDead:
 		w.lose("its owner can run: form manage takeover "+s.String(), "%s of another owner waits for this node", s)
 	case !w.canMove(s, eligible) && hasOtherCopy:
-		w.lose(addNodeHint, "no other node has room to run %s", s)
+		w.lose(w.adviseOnRoom(s.instance, eligible), "no other node has room to run %s", s)
 	case !w.canMove(s, eligible):
-		w.lose(addNodeHint, "%s has its only copy here, and no other node can run it", s)
+		w.lose(w.adviseOnRoom(s.instance, eligible), "%s has its only copy here, and no other node can run it", s)
 	case behind > 0:
 		w.moving = append(w.moving, fmt.Sprintf("%s (%s to copy)", s, phrase.Bytes(behind)))
 	default:
@@ -180,21 +204,21 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 	i := s.instance
 	runsElsewhere := slices.ContainsFunc(i.Replicas, func(o api.Replica) bool { return o.Node != w.node.Key && o.Ready })
 	copies := "first give it copies: form manage update " + i.Name + " --replicate sync"
-	switch isIdle := r.Phase == string(crdt.ClaimStopped) || r.Phase == string(crdt.ClaimFailed); {
+	switch {
 	case i.Spec.Labels[plan.VolumesLabel] != "" && w.isDead:
 		w.lose("start the node again: form node add USER@HOST", "the volumes of %s exist only on this node", s)
 	case i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies():
 		w.lose(copies, "the volumes of %s exist only on this node", s)
 	case w.isDead:
 	case w.canMove(s, eligible):
-		if !isIdle {
+		if !isIdle(r) {
 			w.moving = append(w.moving, s.String())
 		}
-		w.warnings = append(w.warnings, fmt.Sprintf("%s has no volumes and no copies, so it starts afresh from its pack on another node\nhint: to take its disk along, %s", s, copies))
+		w.warn("%s has no volumes and no copies, so it starts afresh from its pack on another node\nhint: to take its disk along, %s", s, copies)
 	case runsElsewhere:
-		w.warnings = append(w.warnings, fmt.Sprintf("no other node can run %s, so %s goes on with fewer replicas", s, i.Name))
+		w.warn("no other node can run %s, so %s goes on with fewer replicas", s, i.Name)
 	default:
-		w.lose(addNodeHint, "no other node can run %s", s)
+		w.lose(w.adviseOnRoom(s.instance, eligible), "no other node can run %s", s)
 	}
 }
 
@@ -216,7 +240,7 @@ func (p *RemovePlan) drain(ctx context.Context) error {
 	}
 	task := progress.Start(ctx, KindServer, "moving replicas")
 	defer task.Done()
-	var left load
+	var left weigher
 	shown, since := "", time.Now()
 	err := p.swarm.Watch(ctx, "", func(w *client.Waiting) (_ bool, err error) {
 		if left, err = weigh(ctx, p.swarm, p.node, false); err != nil {
