@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -81,7 +82,7 @@ app gets the path unchanged. Plain HTTP is redirected to HTTPS once the name has
 				return usererr.Errorf(api.ExitUsage, "%w", err)
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				return a.addDomain(cmd.Context(), c, i, r, move)
+				return a.addDomain(cmd.Context(), c, i, r, move, cmd.Flags().Changed)
 			})
 		},
 	}
@@ -90,18 +91,35 @@ app gets the path unchanged. Plain HTTP is redirected to HTTPS once the name has
 	f.StringVar(&options.Redirect, "redirect", "", "send visitors to this host, with the same path")
 	f.BoolVar(&options.HSTS, "hsts", false, "tell browsers to use only HTTPS for this host, for a year")
 	f.BoolVar(&options.AllowHTTP, "allow-http", false, "answer plain HTTP too, instead of redirecting it to HTTPS")
-	f.BoolVar(&move, "move", false, "take the domain from another of your instances")
+	f.BoolVar(&move, "move", false, "take the domain from another of your instances, with the options that you do not name")
 	return c
 }
 
-func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r domain.Rule, move bool) error {
-	if r.Port == 0 && r.Redirect == "" {
+// addDomain relies on the flags having the names of the options.
+func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r domain.Rule, move bool, isNamed func(flag string) bool) error {
+	named := r
+	if move {
+		all, err := sites.List(ctx, c)
+		if err != nil {
+			return err
+		}
+		if at := slices.IndexFunc(all, func(d sites.Domain) bool { return d.Address() == r.Address() }); at >= 0 {
+			r = owndomain.KeepOptions(r, all[at].Rule, isNamed)
+		}
+	}
+	if named.Port == 0 && r.Redirect == "" { // a port that moves along may be that of another service
 		if err := client.RefuseFurtherService(i, "its web port"); err != nil {
 			return usererr.Errorf(api.ExitUsage, "%s shares the VM of %s, so its port must be named", i.Name, i.RunsIn).Hint("add the service's port, as in --port 8080")
 		}
 	}
 	if err := sites.Change(ctx, c, i, owndomain.Edit{Set: []domain.Rule{r}}, move); err != nil {
+		if e, ok := errors.AsType[*usererr.Error](err); ok && r != named && client.ExitCode(err) == api.ExitUsage {
+			e.Hint("its options move along; to move it without them, first run: form domain rm %s", r.Address())
+		}
 		return err
+	}
+	if r != named {
+		a.p.Note("%s keeps its options: %s", r.Address(), strings.Join(owndomain.ListOptions(r), " "))
 	}
 	var survey sites.Survey
 	now, err := c.API().Instance(ctx, i.ID)

@@ -89,14 +89,14 @@ func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]st
 			progress.Warn(ctx, Kind, "%v", err)
 			continue
 		}
-		d.putRule(r)
+		d.putRule(ctx, r)
 	}
 	for i, r := range slices.Concat(e.Ensure, e.Set) {
 		if other := d.findHolder(r); other != "" {
 			return nil, usererr.Errorf(api.ExitFailed, "%s belongs to your instance %s", r.Address(), other).Hint("to move it to an existing instance: form domain add %s %s --move", spec.Name, r.Address())
 		}
 		if i >= len(e.Ensure) || r.String() != r.Address() || domain.Index(d.rules, r.Address()) < 0 {
-			d.putRule(r)
+			d.putRule(ctx, r)
 		}
 	}
 	for _, r := range d.rules {
@@ -118,8 +118,11 @@ type draft struct {
 	rules  []domain.Rule
 }
 
-func (d *draft) putRule(r domain.Rule) {
+func (d *draft) putRule(ctx context.Context, r domain.Rule) {
 	if at := domain.Index(d.rules, r.Address()); at >= 0 {
+		if dropped := listDropped(d.rules[at], r); len(dropped) > 0 {
+			progress.Note(ctx, Kind, "%s loses these options: %s", r.Address(), strings.Join(dropped, " "))
+		}
 		d.rules[at] = r
 	} else {
 		d.rules = append(d.rules, r)

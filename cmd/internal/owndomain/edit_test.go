@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/domain"
 )
@@ -57,6 +58,42 @@ func TestRefusals(t *testing.T) {
 	} {
 		if _, err := (Edit{Set: rules(c.rule)}).Apply(t.Context(), c.spec, []crdt.Spec{other}); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", c.rule, err, c.want)
+		}
+	}
+}
+
+func TestAMoveKeepsTheOptionsThatAreNotNamed(t *testing.T) {
+	for _, c := range []struct{ old, given, named, want string }{
+		{"a.test port=9000 hsts allow-http file", "a.test", "", "a.test port=9000 hsts allow-http"},
+		{"a.test redirect=b.test", "a.test hsts", "hsts", "a.test redirect=b.test hsts"},
+		{"a.test redirect=b.test hsts", "a.test port=81", "port", "a.test port=81 hsts"},
+		{"a.test port=81 hsts", "a.test redirect=b.test", "redirect hsts", "a.test redirect=b.test"},
+	} {
+		isNamed := func(option string) bool { return slices.Contains(strings.Fields(c.named), option) }
+		if got := KeepOptions(rules(c.given)[0], rules(c.old)[0], isNamed); got.String() != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
+// listenTo applies an edit, and returns its notes and warnings.
+func listenTo(t *testing.T, e Edit, spec crdt.Spec) (said string) {
+	t.Helper()
+	if _, err := e.Apply(progress.WithObserver(t.Context(), func(e progress.Event) { said += e.Text }), spec, nil); err != nil {
+		t.Fatal(err)
+	}
+	return said
+}
+
+func TestAReplacementNamesTheOptionsThatItDrops(t *testing.T) {
+	spec := crdt.Spec{Name: "web", Expose: []string{"80/tcp"}, Domains: []string{"a.test port=81 hsts file"}}
+	for rule, want := range map[string]string{
+		"a.test":              "a.test loses these options: port=81 hsts",
+		"a.test port=82":      "a.test loses these options: hsts",
+		"a.test port=82 hsts": "",
+	} {
+		if said := listenTo(t, Edit{Set: rules(rule)}, spec); said != want {
+			t.Errorf("%s: got %q, want %q", rule, said, want)
 		}
 	}
 }
