@@ -455,6 +455,7 @@ components:
         reason: {type: string}
         needs_proof: {type: boolean, description: the owner is not an operator of the ingress}
         dns_problem: {type: string, description: why an own domain does not lead to the ingress}
+        port_problem: {type: string, description: no ready replica accepts a connection on the port of an own domain}
         certificate: {enum: [valid, waiting, failed], description: absent unless an own domain is served by HTTPS}
         certificate_problem: {type: string}
         expires: {type: string, format: date-time}

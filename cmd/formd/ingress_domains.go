@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net"
 	"net/netip"
@@ -23,6 +24,7 @@ import (
 type siteNames struct {
 	resolver    *siteResolver
 	prover      *sitedns.Prover
+	dialer      ingress.Dialer
 	holdersFile string
 	holders     routes.Holders
 	isSaved     bool // the file has the holders
@@ -41,7 +43,7 @@ type appliedRoutes struct {
 func (s *publicSites) openNames(d *formd, c ingress.Config) {
 	server, _ := d.cfg.ResolverAddress()
 	dns := sitedns.NewResolver(server)
-	n := &siteNames{holdersFile: d.dataPath("ingress") + "/holders.json", isSaved: true, http: listenAddress(c.HTTP), https: listenAddress(c.HTTPS)}
+	n := &siteNames{dialer: c.Dialer, holdersFile: d.dataPath("ingress") + "/holders.json", isSaved: true, http: listenAddress(c.HTTP), https: listenAddress(c.HTTPS)}
 	n.applied.Store(&appliedRoutes{replaced: make(chan struct{})})
 	n.resolver = &siteResolver{
 		lookup:  dns.LookupAddresses,
@@ -133,6 +135,7 @@ func (d *formd) describeSites(ctx context.Context, id string) api.Sites {
 	for i := range out.Sites {
 		if site := &out.Sites[i]; site.Own && site.State == api.SiteServed {
 			checks.Go(func() { d.sites.inspectDomain(ctx, site) })
+			checks.Go(func() { site.PortProblem = findPortProblem(ctx, n.dialer, r.Sites[site.Host+site.Path]) })
 		}
 	}
 	checks.Wait()
@@ -155,6 +158,28 @@ func (s *publicSites) inspectDomain(ctx context.Context, site *api.Site) {
 	default:
 		site.Certificate, site.CertificateProblem = api.CertificateFailed, err.Error()
 	}
+}
+
+// A host may learn a domain later than the ingress, and opens its port only then.
+const portAttempts, portPause = 4, 500 * time.Millisecond
+
+// findPortProblem returns "" if a ready replica accepts a connection, or if none is ready. It skips
+// a confidential site, whose guest accepts connections in place of the app.
+func findPortProblem(ctx context.Context, dialer ingress.Dialer, s ingress.Service) string {
+	ready := slices.DeleteFunc(slices.Clone(s.Replicas), func(r ingress.Replica) bool { return r.NotReady || r.Gone })
+	if len(ready) == 0 || s.PassThrough {
+		return ""
+	}
+	for attempt := range portAttempts {
+		if attempt > 0 && !wakeup.Sleep(ctx, portPause) {
+			break
+		}
+		if c, err := dialer.Dial(ctx, ready[attempt%len(ready)].ID, "tcp", s.Port); err == nil {
+			_ = c.Close() // nothing was sent
+			return ""
+		}
+	}
+	return fmt.Sprintf("nothing answers on port %d of the instance", s.Port)
 }
 
 // listAddresses returns the addresses that the operator gave, or else the best one of this node.

@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/wg/ingress"
 )
 
 // domainRig is an ingress with fake VMs, Pebble, and a DNS server.
@@ -258,4 +259,26 @@ func TestCertificatesAreRenewedOnAFastClock(t *testing.T) {
 		serials[r.awaitAnswer("https://shop.test/", "200 hello from "+id).TLS.PeerCertificates[0].SerialNumber.String()] = true
 		return len(serials) == 3
 	})
+}
+
+// loopbackDialer reaches every replica on this machine.
+type loopbackDialer struct{}
+
+func (loopbackDialer) Dial(ctx context.Context, _, network string, port int) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, network, fmt.Sprint("127.0.0.1:", port))
+}
+
+func TestAnIngressNoticesThatNothingAnswersOnADomainsPort(t *testing.T) {
+	t.Parallel()
+	port := freePublicPort(t)
+	s := ingress.Service{Port: port, Replicas: []ingress.Replica{{ID: "r"}}}
+	wantSaid(t, findPortProblem(t.Context(), loopbackDialer{}, s), fmt.Sprint("nothing answers on port ", port))
+	l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if problem := findPortProblem(t.Context(), loopbackDialer{}, s); problem != "" {
+		t.Errorf("with a listener: %s", problem)
+	}
 }

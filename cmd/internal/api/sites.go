@@ -44,6 +44,8 @@ type Site struct {
 	NeedsProof bool `json:"needs_proof,omitempty"`
 	// DNSProblem tells why an own domain does not lead to the ingress; "" means that it does.
 	DNSProblem string `json:"dns_problem,omitempty"`
+	// PortProblem tells that no ready replica accepts a connection on the port of an own domain.
+	PortProblem string `json:"port_problem,omitempty"`
 	// Certificate is "" unless an own domain is served by HTTPS.
 	Certificate        string    `json:"certificate,omitempty"`
 	CertificateProblem string    `json:"certificate_problem,omitempty"`

@@ -134,6 +134,9 @@ type Finding struct {
 // stateUnknown is the state at an ingress that gives no answer.
 const stateUnknown = "unknown"
 
+// problemOrdering is the only Finding.Problem that ends by itself.
+const problemOrdering = "the certificate is being ordered"
+
 // Findings returns a Finding for each ingress.
 func (s Survey) Findings(r domain.Rule) []Finding {
 	out := []Finding{}
@@ -169,12 +172,14 @@ func (s Survey) findProblem(f Finding, r domain.Rule) string {
 		return "it serves neither HTTP nor HTTPS"
 	case f.DNSProblem != "" && f.Certificate != api.CertificateValid: // with a certificate, a CDN may be in front
 		return f.DNSProblem
+	case port != 0 && len(s.OlderHosts) > 0 && !policy.IsPublic(spec, "tcp", port):
+		return fmt.Sprintf("%s runs an older formd, which opens only public ports; upgrade it, or ship with --public %d", strings.Join(s.OlderHosts, ", "), port)
+	case f.PortProblem != "":
+		return f.PortProblem
 	case f.Certificate == api.CertificateFailed:
 		return "no certificate: " + f.CertificateProblem
 	case f.Certificate == api.CertificateWaiting:
-		return "the certificate is being ordered"
-	case port != 0 && len(s.OlderHosts) > 0 && !policy.IsPublic(spec, "tcp", port):
-		return fmt.Sprintf("%s runs an older formd, which opens only public ports; upgrade it, or ship with --public %d", strings.Join(s.OlderHosts, ", "), port)
+		return problemOrdering
 	}
 	return ""
 }
@@ -234,7 +239,10 @@ func (s Survey) Advise(ctx context.Context, r domain.Rule) {
 			reads = "passes the site's TLS through to the guest"
 		}
 		progress.Note(ctx, owndomain.Kind, "%s works once DNS has:%s\nthat is the ingress %s, which %s\nhint: then check it: form domain check %s", f.URL, &text, f.NodeName, reads, r.Host)
-	case f.Problem != "" && f.Certificate != api.CertificateWaiting:
+		if f.PortProblem != "" {
+			progress.Warn(ctx, owndomain.Kind, "%s: %s", r.Address(), f.PortProblem)
+		}
+	case f.Problem != "" && f.Problem != problemOrdering:
 		progress.Warn(ctx, owndomain.Kind, "%s does not work at the ingress %s: %s\nhint: to see every ingress: form domain check %s", r.Address(), f.NodeName, f.Problem, r.Host)
 	}
 }
@@ -246,7 +254,7 @@ func (s Survey) ShortestURL() string {
 	for _, r := range domain.Rules(s.Instance.Spec.Domains) {
 		// A certificate follows within seconds, and the first visitor waits for it.
 		switch f, _ := Best(s.Findings(r)); {
-		case r.Redirect != "" || f.URL == "" || f.Problem != "" && (f.Certificate != api.CertificateWaiting || f.DNSProblem != ""):
+		case r.Redirect != "" || f.URL == "" || f.Problem != "" && f.Problem != problemOrdering:
 		case r.Path == "":
 			hosts = append(hosts, f.URL)
 		default:

@@ -1,0 +1,37 @@
+package sites
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/internal/domain"
+)
+
+var shop = domain.Rule{Host: "shop.test"}
+
+// answerWith returns the answer of an ingress about shop.
+func answerWith(name, address string, site api.Site) Ingress {
+	site.Host, site.Own = shop.Host, true
+	return Ingress{Name: name, Sites: api.Sites{Addresses: []string{address}, HTTPSPort: 443, Sites: []api.Site{site}}}
+}
+
+func surveyShop(answers ...Ingress) Survey {
+	return Survey{Instance: api.Instance{Name: "web", Spec: api.Spec{Expose: []string{"80/tcp"}, Domains: []string{shop.String()}}}, Ingresses: answers}
+}
+
+func listenToAdvice(t *testing.T, s Survey) (said string) {
+	s.Advise(progress.WithObserver(t.Context(), func(e progress.Event) { said += e.Text + "\n" }), shop)
+	return said
+}
+
+func TestADomainWhosePortIsClosedDoesNotWork(t *testing.T) {
+	const closed = "nothing answers on port 80 of the instance"
+	for _, certificate := range []string{api.CertificateValid, api.CertificateWaiting} {
+		s := surveyShop(answerWith("s1", "192.0.2.1", api.Site{State: api.SiteServed, Certificate: certificate, PortProblem: closed}))
+		if f, said := s.Findings(shop)[0], listenToAdvice(t, s); f.Problem != closed || s.ShortestURL() != "" || !strings.Contains(said, closed) {
+			t.Errorf("%s: the problem is %q, the URL %q, and the advice %q", certificate, f.Problem, s.ShortestURL(), said)
+		}
+	}
+}
