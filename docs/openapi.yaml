@@ -455,6 +455,8 @@ components:
         reason: {type: string}
         needs_proof: {type: boolean, description: the owner is not an operator of the ingress}
         dns_problem: {type: string, description: why an own domain does not lead to the ingress}
+        leads_here: {type: boolean, description: "the address records of an own domain name the ingress, which may not serve it yet"}
+        taken_by_owner: {type: boolean, description: another instance of the same owner has the name}
         port_problem: {type: string, description: no ready replica accepts a connection on the port of an own domain}
         certificate: {enum: [valid, waiting, failed], description: absent unless an own domain is served by HTTPS}
         certificate_problem: {type: string}

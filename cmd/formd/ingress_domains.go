@@ -136,6 +136,8 @@ func (d *formd) describeSites(ctx context.Context, id string) api.Sites {
 		if site := &out.Sites[i]; site.Own && site.State == api.SiteServed {
 			checks.Go(func() { d.sites.inspectDomain(ctx, site) })
 			checks.Go(func() { site.PortProblem = findPortProblem(ctx, n.dialer, r.Sites[site.Host+site.Path]) })
+		} else if site.Own && site.State != api.SiteRefused { // an owner without a proof does not learn the addresses
+			checks.Go(func() { site.LeadsHere = n.resolver.checkResolvesHere(ctx, site.Host) == nil })
 		}
 	}
 	checks.Wait()
@@ -147,6 +149,7 @@ func (s *publicSites) inspectDomain(ctx context.Context, site *api.Site) {
 	if err := s.names.resolver.checkResolvesHere(ctx, site.Host); err != nil {
 		site.DNSProblem = err.Error()
 	}
+	site.LeadsHere = site.DNSProblem == ""
 	if s.certificates == nil {
 		return
 	}

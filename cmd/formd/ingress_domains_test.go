@@ -227,6 +227,9 @@ func TestOnlyTheOwnerThatDNSNamesIsServed(t *testing.T) {
 	first, said := shipSite(high, "web", true, domain.Rule{Host: "shop.test"})
 	proof := fmt.Sprintf("_formation.shop.test. TXT %q", policy.ProofText(stmt.KeyOf(highKey)))
 	wantSaid(t, said, proof, fmt.Sprintf("public: https://web.apps.test:%d\n", r.https))
+	if strings.Contains(said, "shop.test. A") {
+		t.Errorf("the owner is asked for a record that exists:\n%s", said)
+	}
 	second, said := shipSite(low, "web", true, domain.Rule{Host: "shop.test"})
 	if strings.Contains(said, "//web.apps.test") {
 		t.Errorf("the second owner is told the first one's name:\n%s", said)

@@ -44,6 +44,10 @@ type Site struct {
 	NeedsProof bool `json:"needs_proof,omitempty"`
 	// DNSProblem tells why an own domain does not lead to the ingress; "" means that it does.
 	DNSProblem string `json:"dns_problem,omitempty"`
+	// LeadsHere means that the address records of an own domain name the ingress, which may not serve it yet.
+	LeadsHere bool `json:"leads_here,omitempty"`
+	// TakenByOwner means that the instance that has the name belongs to the same owner.
+	TakenByOwner bool `json:"taken_by_owner,omitempty"`
 	// PortProblem tells that no ready replica accepts a connection on the port of an own domain.
 	PortProblem string `json:"port_problem,omitempty"`
 	// Certificate is "" unless an own domain is served by HTTPS.

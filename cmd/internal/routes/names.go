@@ -23,6 +23,7 @@ type claim struct {
 	rule     domain.Rule // of a name
 	isOwn    bool        // an own domain, and not APP.DOMAIN
 	isProven bool
+	isRival  bool // another instance of its owner has the name
 }
 
 func (b *builder) addDomains(a *app) {
@@ -112,6 +113,7 @@ func (b *builder) assignNames() {
 		for _, c := range claims {
 			if reason := b.findConflict(c, owner); reason != "" {
 				b.addProblem("%s: %s", c.rule.Address(), reason)
+				c.isRival = c.spec.Owner == owner
 				b.noteName(c, api.SiteTaken, reason)
 				continue
 			}
@@ -151,6 +153,6 @@ func (b *builder) serveName(c claim) {
 }
 
 func (b *builder) noteName(c claim, state, reason string) {
-	site := api.Site{Host: c.rule.Host, Path: c.rule.Path, Own: c.isOwn, State: state, Reason: reason, NeedsProof: c.isOwn && !c.isOperators}
+	site := api.Site{Host: c.rule.Host, Path: c.rule.Path, Own: c.isOwn, State: state, Reason: reason, NeedsProof: c.isOwn && !c.isOperators, TakenByOwner: c.isRival}
 	b.out.Names[c.spec.ID] = append(b.out.Names[c.spec.ID], site)
 }

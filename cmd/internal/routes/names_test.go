@@ -76,3 +76,12 @@ func TestAConfidentialDomainIsPassedThroughOrRefused(t *testing.T) {
 		t.Errorf("the sites are %+v", sites)
 	}
 }
+
+func TestAnOwnerLearnsThatItsOtherInstanceHasTheName(t *testing.T) {
+	w := &world{}
+	w.addWithDomains("a", 1, "shop.test")
+	w.addWithDomains("b", 1, "shop.test")
+	if got := BuildTable(w, Config{CheckProof: provenFor(1)}).Names["b"]; len(got) != 1 || !got[0].TakenByOwner {
+		t.Errorf("the owner is told %+v", got)
+	}
+}

@@ -151,7 +151,7 @@ func (s Survey) Findings(r domain.Rule) []Finding {
 		default:
 			f.Site, f.URL = g.Sites.Sites[at], g.formatURL(r.Host, r.Path)
 		}
-		if f.State == api.SiteUnproven || f.State == api.SiteServed && f.DNSProblem != "" {
+		if f.State == api.SiteUnproven && !f.LeadsHere || f.State == api.SiteServed && f.DNSProblem != "" {
 			f.Records = g.addressRecords(r.Host)
 		}
 		if f.State == api.SiteUnproven {
@@ -218,6 +218,7 @@ func Best(findings []Finding) (Finding, bool) {
 	}
 	rank := func(f Finding) int {
 		return slices.Index([]bool{f.Problem == "" && f.DNSProblem == "", f.Problem == "", f.State == api.SiteServed && f.DNSProblem == "",
+			f.LeadsHere && (f.State == api.SiteUnproven || f.TakenByOwner), // it will serve the name, so the address is right
 			f.State == api.SiteServed, f.State == api.SiteUnproven, f.State != stateUnknown, true}, true)
 	}
 	return slices.MinFunc(findings, func(a, b Finding) int { return cmp.Compare(rank(a), rank(b)) }), true
@@ -238,10 +239,18 @@ func (s Survey) Advise(ctx context.Context, r domain.Rule) {
 		if s.Instance.Confidential {
 			reads = "passes the site's TLS through to the guest"
 		}
-		progress.Note(ctx, owndomain.Kind, "%s works once DNS has:%s\nthat is the ingress %s, which %s\nhint: then check it: form domain check %s", f.URL, &text, f.NodeName, reads, r.Host)
+		fmt.Fprintf(&text, "\nthat is the ingress %s, which %s", f.NodeName, reads)
+		for _, g := range s.Ingresses {
+			if g.Err != nil && !errors.Is(g.Err, errOlder) && !f.LeadsHere {
+				fmt.Fprintf(&text, "\nif the name already leads to the ingress %s, which gave no answer, keep its address", g.Name)
+			}
+		}
+		progress.Note(ctx, owndomain.Kind, "%s works once DNS has:%s\nhint: then check it: form domain check %s", f.URL, &text, r.Host)
 		if f.PortProblem != "" {
 			progress.Warn(ctx, owndomain.Kind, "%s: %s", r.Address(), f.PortProblem)
 		}
+	case f.TakenByOwner: // as while form up swaps the domains of two services
+		progress.Note(ctx, owndomain.Kind, "%s leads to %s once your other instance has given up that name\nhint: to check it: form domain check %s", r.Address(), s.Instance.Name, r.Host)
 	case f.Problem != "" && f.Problem != problemOrdering:
 		progress.Warn(ctx, owndomain.Kind, "%s does not work at the ingress %s: %s\nhint: to see every ingress: form domain check %s", r.Address(), f.NodeName, f.Problem, r.Host)
 	}

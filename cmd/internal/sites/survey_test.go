@@ -1,6 +1,7 @@
 package sites
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -32,6 +33,25 @@ func TestADomainWhosePortIsClosedDoesNotWork(t *testing.T) {
 		s := surveyShop(answerWith("s1", "192.0.2.1", api.Site{State: api.SiteServed, Certificate: certificate, PortProblem: closed}))
 		if f, said := s.Findings(shop)[0], listenToAdvice(t, s); f.Problem != closed || s.ShortestURL() != "" || !strings.Contains(said, closed) {
 			t.Errorf("%s: the problem is %q, the URL %q, and the advice %q", certificate, f.Problem, s.ShortestURL(), said)
+		}
+	}
+}
+
+func TestAdviceLeavesARightAddressAlone(t *testing.T) {
+	elsewhere := answerWith("s2", "192.0.2.2", api.Site{State: api.SiteServed, DNSProblem: "it leads elsewhere"})
+	for _, c := range []struct {
+		s1           Ingress
+		want         string
+		namesAddress bool
+	}{
+		{answerWith("s1", "192.0.2.1", api.Site{State: api.SiteTaken, TakenByOwner: true, LeadsHere: true}), "once your other instance", false},
+		{answerWith("s1", "192.0.2.1", api.Site{State: api.SiteUnproven, LeadsHere: true}), "_formation.shop.test. TXT", false},
+		{answerWith("s1", "192.0.2.1", api.Site{State: api.SiteTaken, LeadsHere: true}), "A 192.0.2.2", true},
+		{answerWith("s1", "192.0.2.1", api.Site{State: api.SiteUnproven}), "A 192.0.2.2", true},
+		{Ingress{Name: "s1", Err: errors.New("it does not answer")}, "already leads to the ingress s1", true},
+	} {
+		if said := listenToAdvice(t, surveyShop(elsewhere, c.s1)); !strings.Contains(said, c.want) || strings.Contains(said, "shop.test. A") != c.namesAddress {
+			t.Errorf("with %+v, the advice is:\n%s", c.s1.Sites.Sites, said)
 		}
 	}
 }
