@@ -453,7 +453,7 @@ components:
         own: {type: boolean, description: "an own domain, and not a name that the ingress gives"}
         state: {enum: [served, unproven, taken, refused]}
         reason: {type: string}
-        needs_proof: {type: boolean, description: the owner is not an operator of the ingress}
+        needs_proof: {type: boolean, description: "the owner is not an operator of the ingress, or DNS names another owner"}
         dns_problem: {type: string, description: why an own domain does not lead to the ingress}
         leads_here: {type: boolean, description: "the address records of an own domain name the ingress, which may not serve it yet"}
         taken_by_owner: {type: boolean, description: another instance of the same owner has the name}

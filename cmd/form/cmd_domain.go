@@ -136,6 +136,9 @@ func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r
 	if best.State == api.SiteServed && len(best.Records) == 0 && !i.Confidential {
 		a.p.Note("the ingress %s reads the site's traffic", best.NodeName)
 	}
+	if best.State != api.SiteServed { // the URL may show the site of another owner
+		best.URL = ""
+	}
 	return a.p.PrintResult(findings, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(best.URL, r.Address())) })
 }
 

@@ -40,7 +40,7 @@ type Site struct {
 	Own    bool   `json:"own"`
 	State  string `json:"state"`
 	Reason string `json:"reason,omitempty"`
-	// NeedsProof means that the owner is not an operator of the ingress.
+	// NeedsProof means that the owner is not an operator of the ingress, or that DNS names another owner.
 	NeedsProof bool `json:"needs_proof,omitempty"`
 	// DNSProblem tells why an own domain does not lead to the ingress; "" means that it does.
 	DNSProblem string `json:"dns_problem,omitempty"`

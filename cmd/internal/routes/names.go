@@ -20,10 +20,11 @@ const MaxProofsPerOwner = 128
 // claim is an instance's wish for a name or a port that others may want too.
 type claim struct {
 	*app
-	rule     domain.Rule // of a name
-	isOwn    bool        // an own domain, and not APP.DOMAIN
-	isProven bool
-	isRival  bool // another instance of its owner has the name
+	rule         domain.Rule // of a name
+	isOwn        bool        // an own domain, and not APP.DOMAIN
+	isProven     bool
+	proofProblem string // why an own domain is not proven
+	isRival      bool   // another instance of its owner has the name
 }
 
 func (b *builder) addDomains(a *app) {
@@ -60,7 +61,7 @@ func (b *builder) admitDomain(c *claim) (state, reason string) {
 	} else if err := b.c.CheckProof(host, owner); err != nil {
 		reason = err.Error()
 	}
-	if c.isProven = reason == ""; !c.isProven && !c.isOperators {
+	if c.isProven, c.proofProblem = reason == "", reason; !c.isProven && !c.isOperators {
 		return api.SiteUnproven, reason
 	}
 	return api.SiteServed, ""
@@ -105,7 +106,8 @@ func preferTrue(x, y bool) int {
 func (b *builder) assignNames() {
 	for _, host := range slices.Sorted(maps.Keys(b.names)) {
 		claims, holder := b.names[host], b.c.Holders[host]
-		owner := b.chooseWinner(host, claims, func(c claim) bool { return c.spec.Owner == holder.Owner }).spec.Owner
+		winner := b.chooseWinner(host, claims, func(c claim) bool { return c.spec.Owner == holder.Owner })
+		owner := winner.spec.Owner
 		// Only the owner can set a domain, but a deploy key can rename its app.
 		slices.SortStableFunc(claims, func(x, y claim) int {
 			return cmp.Or(cmp.Compare(x.rule.Path, y.rule.Path), preferTrue(x.isOwn, y.isOwn), preferTrue(x.spec.ID == holder.Instance, y.spec.ID == holder.Instance))
@@ -114,7 +116,11 @@ func (b *builder) assignNames() {
 			if reason := b.findConflict(c, owner); reason != "" {
 				b.addProblem("%s: %s", c.rule.Address(), reason)
 				c.isRival = c.spec.Owner == owner
-				b.noteName(c, api.SiteTaken, reason)
+				if winner.isProven && c.isOwn && !c.isProven { // an operator, who now needs a proof too
+					b.noteName(c, api.SiteUnproven, c.proofProblem)
+				} else {
+					b.noteName(c, api.SiteTaken, reason)
+				}
 				continue
 			}
 			b.serveName(c)
@@ -153,6 +159,6 @@ func (b *builder) serveName(c claim) {
 }
 
 func (b *builder) noteName(c claim, state, reason string) {
-	site := api.Site{Host: c.rule.Host, Path: c.rule.Path, Own: c.isOwn, State: state, Reason: reason, NeedsProof: c.isOwn && !c.isOperators, TakenByOwner: c.isRival}
+	site := api.Site{Host: c.rule.Host, Path: c.rule.Path, Own: c.isOwn, State: state, Reason: reason, NeedsProof: c.isOwn && !c.isOperators || state == api.SiteUnproven, TakenByOwner: c.isRival}
 	b.out.Names[c.spec.ID] = append(b.out.Names[c.spec.ID], site)
 }

@@ -85,3 +85,13 @@ func TestAnOwnerLearnsThatItsOtherInstanceHasTheName(t *testing.T) {
 		t.Errorf("the owner is told %+v", got)
 	}
 }
+
+func TestAnOperatorLearnsThatDNSNamesAnotherOwner(t *testing.T) {
+	w := &world{}
+	w.addWithDomains("proven", 1, "shop.test")
+	w.addWithDomains("operators", 2, "shop.test")
+	got := BuildTable(w, Config{PriorityOwners: []stmt.Key{key('o', 2)}, CheckProof: provenFor(1)}).Names["operators"]
+	if len(got) != 1 || got[0].State != api.SiteUnproven || got[0].Reason != "another owner" || !got[0].NeedsProof {
+		t.Errorf("the operator is told %+v", got)
+	}
+}

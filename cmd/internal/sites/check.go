@@ -58,7 +58,8 @@ func Check(ctx context.Context, c *client.Client, instance string, only domain.R
 		findings = append(findings, found...)
 	}
 	if len(failed) > 0 {
-		return findings, usererr.Errorf(api.ExitFailed, "not working yet: %s", strings.Join(failed, ", "))
+		return findings, usererr.Errorf(api.ExitFailed, "not working yet: %s", strings.Join(failed, ", ")).
+			Hint("mend what the column RESULT names, and check again; a changed DNS record can take some minutes to arrive")
 	}
 	return findings, nil
 }

@@ -240,6 +240,9 @@ func (s Survey) Advise(ctx context.Context, r domain.Rule) {
 			reads = "passes the site's TLS through to the guest"
 		}
 		fmt.Fprintf(&text, "\nthat is the ingress %s, which %s", f.NodeName, reads)
+		if f.State == api.SiteUnproven {
+			fmt.Fprintf(&text, "\nit does not serve the name yet: %s", f.Reason)
+		}
 		for _, g := range s.Ingresses {
 			if g.Err != nil && !errors.Is(g.Err, errOlder) && !f.LeadsHere {
 				fmt.Fprintf(&text, "\nif the name already leads to the ingress %s, which gave no answer, keep its address", g.Name)
