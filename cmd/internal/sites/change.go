@@ -32,12 +32,30 @@ func List(ctx context.Context, c *client.Client) ([]Domain, error) {
 	}
 	out := []Domain{}
 	for _, s := range au.Instances() {
+		if len(s.Domains) > 0 && s.HasFallback() && !slices.Equal(s.Expose, s.Fallback.Expose) {
+			i, err := c.API().Instance(ctx, s.ID)
+			if err != nil {
+				return nil, err
+			}
+			s.Expose = findServedPorts(s, i.Replicas)
+		}
 		for _, r := range domain.Rules(s.Domains) {
 			out = append(out, Domain{r, s.ID, s.Name, policy.DomainPort(&s, r)})
 		}
 	}
 	slices.SortStableFunc(out, func(a, b Domain) int { return slices.Compare([]string{a.Host, a.Path}, []string{b.Host, b.Path}) })
 	return out, nil
+}
+
+// findServedPorts returns the ports of the fallback while only its pack is ready, as policy.WithServedPorts does.
+func findServedPorts(s crdt.Spec, replicas []api.Replica) []string {
+	serves := func(pack string) bool {
+		return slices.ContainsFunc(replicas, func(r api.Replica) bool { return r.Ready && r.Pack == pack })
+	}
+	if serves(s.Fallback.Pack) && !serves(s.Pack) {
+		return s.Fallback.Expose
+	}
+	return s.Expose
 }
 
 // Change edits the domains of an instance. With move, other instances of the owner give up the addresses that
