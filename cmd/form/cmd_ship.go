@@ -173,7 +173,7 @@ func (a *app) runShip(ctx context.Context, source string, build packer.Request, 
 	}
 	// The instance exists, even if the wait fails.
 	if err == nil && wait != "" {
-		err = a.client.WaitReady(ctx, done.ID, client.Ready{Pack: done.Plan.Pack.String(), All: wait == waitAll})
+		err = a.client.WaitReady(ctx, done.ID, client.Ready{Pack: done.Plan.Pack.String(), All: wait == waitAll, Shipped: done.Plan})
 	} else if err == nil {
 		err = a.client.WarnShortage(ctx, done.ID)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -44,6 +45,8 @@ type Ready struct {
 	// Within fails the release if a VM runs for so long without becoming ready; 0 means no limit.
 	// Nodes report such a replica as launching for ever.
 	Within time.Duration
+	// Shipped is the plan of the release, or nil. An error then names what an undo has not taken back.
+	Shipped *ShipPlan
 }
 
 // WaitReady waits until an instance is ready. If the release fails, the error wraps a
@@ -115,6 +118,9 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		}
 		if e.Hints = slices.Concat(hints, FetchHints(i), c.ConfidentialHints(ctx, i)); HasLog(i) || i.Code == codes.Undone {
 			e.Hint("%s", c.LogHint(i))
+		}
+		if p := want.Shipped; i.Code == codes.Undone && p != nil {
+			owndomain.ExplainUndo(e, i.Name, p.Before.Domains, p.After.Domains)
 		}
 		if i.Code == codes.Undone && c.LacksLog(i) {
 			return ExplainUndo(e, i)
