@@ -6,21 +6,50 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/owndomain"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/domain"
 )
 
-// PlanDomains returns the domains that spec has after an edit. It refuses a change by a limited key.
+// PlanDomains returns the domains that spec has after an edit. It refuses a change by a limited key. It emits
+// nothing about an edit that it refuses.
 func (c *Client) PlanDomains(ctx context.Context, e owndomain.Edit, spec crdt.Spec, mine []crdt.Spec) ([]string, error) {
-	domains, err := e.Apply(ctx, spec, mine)
-	if err != nil || slices.Equal(domains, spec.Domains) {
-		return domains, err
+	var remarks []progress.Event
+	domains, err := e.Apply(progress.WithObserver(ctx, func(e progress.Event) { remarks = append(remarks, e) }), spec, mine)
+	if err != nil {
+		return nil, err
 	}
-	if limited, err := c.hasLimitedKey(); err != nil || !limited {
-		return domains, err
+	if !slices.Equal(domains, spec.Domains) {
+		if limited, err := c.hasLimitedKey(); err != nil {
+			return nil, err
+		} else if limited {
+			return nil, usererr.Errorf(api.ExitNotAllowed, "only the owner's own key can change the domains of %s", spec.Name).
+				Hint("run the command once with the owner's key; this key can then ship with the same domains")
+		}
 	}
-	return nil, usererr.Errorf(api.ExitNotAllowed, "only the owner's own key can change the domains of %s", spec.Name).
-		Hint("run the command once with the owner's key; this key can then ship with the same domains")
+	for _, remark := range remarks {
+		progress.Emit(ctx, remark)
+	}
+	warnDomainPassword(ctx, spec, domains)
+	return domains, nil
+}
+
+// warnDomainPassword warns about each plain public port that new domains put behind the site's password.
+func warnDomainPassword(ctx context.Context, spec crdt.Spec, domains []string) {
+	if spec.Labels[sitepass.Label] == "" {
+		return
+	}
+	site, _ := policy.SitePort(&spec)
+	guarded := append(policy.DomainPorts(&spec), site.Number)
+	for _, r := range domain.Rules(domains) {
+		if policy.IsPublic(&spec, "tcp", r.Port) && !slices.Contains(guarded, r.Port) {
+			progress.Warn(ctx, owndomain.Kind, "%s leads to the public port %d of %s, so that port answers only HTTP requests with the site's password, despite --except-port\n"+
+				"hint: if other clients use that port: form domain rm %[1]s", r.Address(), r.Port, spec.Name)
+		}
+	}
 }
 
 // planShipDomains joins the domains of a request with those of its Formfile.
