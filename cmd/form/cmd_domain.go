@@ -109,7 +109,8 @@ func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r
 	}
 	if named.Port == 0 && r.Redirect == "" { // a port that moves along may be that of another service
 		if err := client.RefuseFurtherService(i, "its web port"); err != nil {
-			return usererr.Errorf(api.ExitUsage, "%s shares the VM of %s, so its port must be named", i.Name, i.RunsIn).Hint("add the service's port, as in --port 8080")
+			return usererr.Errorf(api.ExitUsage, "%s shares the VM of %s, so its port must be named", i.Name, i.RunsIn).
+				Hint("repeat the command with --port and the port on which the service %s listens", i.Service)
 		}
 	}
 	if err := sites.Change(ctx, c, i, owndomain.Edit{Set: []domain.Rule{r}}, move); err != nil {
@@ -169,6 +170,9 @@ func (a *app) withOptionalInstance(ctx context.Context, args []string, f func(c 
 	return a.withWholeInstance(ctx, args[0], func(c *client.Client, i api.Instance) error {
 		if err := c.RequireOwner(i); err != nil {
 			return err
+		}
+		if i.Service != "" {
+			a.p.Note("%s shares a VM, so this covers the domains of all services in %s; the port of a domain selects its service", i.Name, i.RunsIn)
 		}
 		return f(c, i.ID)
 	})
