@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -81,7 +82,7 @@ app gets the path unchanged. Plain HTTP is redirected to HTTPS once the name has
 				return usererr.Errorf(api.ExitUsage, "%w", err)
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				return a.addDomain(cmd.Context(), c, i, r, move)
+				return a.addDomain(cmd.Context(), c, i, r, move, cmd.Flags().Changed)
 			})
 		},
 	}
@@ -90,18 +91,36 @@ app gets the path unchanged. Plain HTTP is redirected to HTTPS once the name has
 	f.StringVar(&options.Redirect, "redirect", "", "send visitors to this host, with the same path")
 	f.BoolVar(&options.HSTS, "hsts", false, "tell browsers to use only HTTPS for this host, for a year")
 	f.BoolVar(&options.AllowHTTP, "allow-http", false, "answer plain HTTP too, instead of redirecting it to HTTPS")
-	f.BoolVar(&move, "move", false, "take the domain from another of your instances")
+	f.BoolVar(&move, "move", false, "take the domain from another of your instances, with the options that you do not name")
 	return c
 }
 
-func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r domain.Rule, move bool) error {
-	if r.Port == 0 && r.Redirect == "" {
+// addDomain relies on the flags having the names of the options.
+func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r domain.Rule, move bool, isNamed func(flag string) bool) error {
+	named := r
+	if move {
+		all, err := sites.List(ctx, c)
+		if err != nil {
+			return err
+		}
+		if at := slices.IndexFunc(all, func(d sites.Domain) bool { return d.Address() == r.Address() }); at >= 0 {
+			r = owndomain.KeepOptions(r, all[at].Rule, isNamed)
+		}
+	}
+	if named.Port == 0 && r.Redirect == "" { // a port that moves along may be that of another service
 		if err := client.RefuseFurtherService(i, "its web port"); err != nil {
-			return usererr.Errorf(api.ExitUsage, "%s shares the VM of %s, so its port must be named", i.Name, i.RunsIn).Hint("add the service's port, as in --port 8080")
+			return usererr.Errorf(api.ExitUsage, "%s shares the VM of %s, so its port must be named", i.Name, i.RunsIn).
+				Hint("repeat the command with --port and the port on which the service %s listens", i.Service)
 		}
 	}
 	if err := sites.Change(ctx, c, i, owndomain.Edit{Set: []domain.Rule{r}}, move); err != nil {
+		if e, ok := errors.AsType[*usererr.Error](err); ok && r != named && client.ExitCode(err) == api.ExitUsage {
+			e.Hint("its options move along; to move it without them, first run: form domain rm %s", r.Address())
+		}
 		return err
+	}
+	if r != named {
+		a.p.Note("%s keeps its options: %s", r.Address(), strings.Join(owndomain.ListOptions(r), " "))
 	}
 	var survey sites.Survey
 	now, err := c.API().Instance(ctx, i.ID)
@@ -117,6 +136,9 @@ func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r
 	best, _ := sites.Best(findings)
 	if best.State == api.SiteServed && len(best.Records) == 0 && !i.Confidential {
 		a.p.Note("the ingress %s reads the site's traffic", best.NodeName)
+	}
+	if best.State != api.SiteServed { // the URL may show the site of another owner
+		best.URL = ""
 	}
 	return a.p.PrintResult(findings, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(best.URL, r.Address())) })
 }
@@ -148,6 +170,9 @@ func (a *app) withOptionalInstance(ctx context.Context, args []string, f func(c 
 	return a.withWholeInstance(ctx, args[0], func(c *client.Client, i api.Instance) error {
 		if err := c.RequireOwner(i); err != nil {
 			return err
+		}
+		if i.Service != "" {
+			a.p.Note("%s shares a VM, so this covers the domains of all services in %s; the port of a domain selects its service", i.Name, i.RunsIn)
 		}
 		return f(c, i.ID)
 	})
@@ -203,7 +228,7 @@ func newDomainCheckCommand(a *app) *cobra.Command {
 		Use: "check [HOST[/PATH]|INSTANCE]", Short: "show whether domains work, and what they lack",
 		Long: `Asks each ingress about the domains: their proof, their address records and their certificate. The
 ingress looks at DNS again, and orders a missing certificate at once. The command fails unless each
-domain works at one ingress at least, and its instance has a ready replica.`,
+domain works at one ingress at least, and a ready replica answers on its port.`,
 		Args: argsBetween(0, 2, "at most one HOST or INSTANCE, or an INSTANCE and a HOST"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			var only domain.Rule

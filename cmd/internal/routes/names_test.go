@@ -76,3 +76,22 @@ func TestAConfidentialDomainIsPassedThroughOrRefused(t *testing.T) {
 		t.Errorf("the sites are %+v", sites)
 	}
 }
+
+func TestAnOwnerLearnsThatItsOtherInstanceHasTheName(t *testing.T) {
+	w := &world{}
+	w.addWithDomains("a", 1, "shop.test")
+	w.addWithDomains("b", 1, "shop.test")
+	if got := BuildTable(w, Config{CheckProof: provenFor(1)}).Names["b"]; len(got) != 1 || !got[0].TakenByOwner {
+		t.Errorf("the owner is told %+v", got)
+	}
+}
+
+func TestAnOperatorLearnsThatDNSNamesAnotherOwner(t *testing.T) {
+	w := &world{}
+	w.addWithDomains("proven", 1, "shop.test")
+	w.addWithDomains("operators", 2, "shop.test")
+	got := BuildTable(w, Config{PriorityOwners: []stmt.Key{key('o', 2)}, CheckProof: provenFor(1)}).Names["operators"]
+	if len(got) != 1 || got[0].State != api.SiteUnproven || got[0].Reason != "another owner" || !got[0].NeedsProof {
+		t.Errorf("the operator is told %+v", got)
+	}
+}
