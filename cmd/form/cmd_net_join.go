@@ -130,7 +130,7 @@ func (a *app) runNetJoin(ctx context.Context, o joinOptions) error {
 		return err
 	}
 	old, err := o.chooseInterface(all)
-	if err != nil {
+	if err = cmp.Or(err, old.refuseOtherKit(a.kitDir().Config)); err != nil {
 		return err
 	}
 	switch {
@@ -174,6 +174,21 @@ func (o *joinOptions) chooseInterface(all []machineJoin) (old machineJoin, err e
 		o.Interface = fmt.Sprint("form", n)
 	}
 	return old, nil
+}
+
+// refuseOtherKit keeps a copy of a kit from taking the service of the original, whose user would lose ssh.
+// Two interfaces of one owner would have the same routes. A kit that has moved may take its service along.
+func (j machineJoin) refuseOtherKit(dir string) error {
+	if j.service == nil {
+		return nil
+	}
+	theirs, gone := os.Stat(j.service.Kit)
+	if mine, err := os.Stat(dir); gone != nil || err == nil && os.SameFile(mine, theirs) {
+		return nil
+	}
+	return usererr.Errorf(api.ExitFailed, "the kit in %s has joined this machine for the same owner, as %s; nothing was changed", j.service.Kit, j.Interface).
+		Hint("every user can use that interface; log in with ssh -i and your kit's ssh/id_ed25519").
+		Hint("to replace it, first run: form net leave --interface %s", j.Interface)
 }
 
 func (a *app) startDetached(ctx context.Context, j meshjoin.Join, old machineJoin, l agentLaunch) error {

@@ -104,7 +104,7 @@ func (s Status) CheckInterface(rejoin string) api.Check {
 func (s Status) CheckNames(ctx context.Context) api.Check {
 	c := api.Check{Name: "mesh-names", State: "ok"}
 	if s.NoDNS {
-		c.Detail = "not set up, because of --no-dns"
+		c.Detail = "names are not set up, because of --no-dns"
 		return c
 	}
 	name := Name{s.ownName() + "." + s.Zone, s.Addresses}
@@ -121,7 +121,7 @@ func (s Status) CheckNames(ctx context.Context) api.Check {
 		c.State, c.Detail = "warn", fmt.Sprintf("%s of %s, such as %s, lead to the instances of another interface", phrase.Count(len(s.Yielded), "name"), s.Interface, s.Yielded[0])
 		c.Fix = "give the instances different names, or use their addresses from form status"
 	case example == "":
-		c.Detail = fmt.Sprintf("names in %s resolve, through %s; no instance is ready yet", s.Zone, s.Resolver)
+		c.Detail = fmt.Sprintf("names in %s resolve, through %s; the interface knows of no ready instance", s.Zone, s.Resolver)
 	default:
 		c.Detail = fmt.Sprintf("%s resolves, through %s", name.Name, s.Resolver)
 	}
