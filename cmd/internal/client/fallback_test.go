@@ -1,14 +1,18 @@
 package client
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/domain"
 )
 
 // releases is an instance whose first release has been ready.
@@ -185,6 +189,31 @@ func TestRollbackOfAnUndoneReleaseKeepsTheSitesPresentPassword(t *testing.T) {
 		if must(t, err); r.spec().Pack != serving.Pack || has.User == "" || !has.Accepts(has.User, want) || r.spec().Labels[sitepass.Label] == "" {
 			t.Fatalf("after the rollback, the site does not ask for %s", want)
 		}
+	}
+}
+
+func TestAnUndoneReleaseCostsNoDomain(t *testing.T) {
+	r := newReleases(t)
+	shop, www := domain.Rule{Host: "shop.test", Port: 80, HSTS: true}, domain.Rule{Host: "www.test", Redirect: "shop.test"}
+	r.ship("one", ShipRequest{Secrets: password("old"), Domains: owndomain.Edit{HasFile: true, File: []domain.Rule{shop, www}}})
+	serving := r.spec()
+	r.claim(serving, crdt.ReleaseState{})
+	file := owndomain.Edit{HasFile: true, File: []domain.Rule{{Host: "shop.test", Port: 3000}}}
+	p, err := r.c.PlanShip(t.Context(), ShipRequest{Pack: putPack(t, r.c, "broken"), Name: "web", Domains: file})
+	must(t, err)
+	_, err = r.c.Apply(t.Context(), p)
+	must(t, err)
+	r.claim(serving, crdt.ReleaseState{Trial: r.spec().Fallback.From, Undone: "it exits"})
+	r.code.Store(codes.Undone)
+	r.status.Store(api.StatusFailure)
+	failed := r.spec()
+
+	err = r.c.WaitReady(t.Context(), failed.ID, Ready{Pack: failed.Pack, Shipped: p})
+	if !errors.As(err, new(ReleaseFailure)) || strings.Contains(err.Error(), "domains") || len(serving.Domains) != 2 || !slices.Equal(r.spec().Domains, serving.Domains) {
+		t.Errorf("the wait ends with %v, and leaves the domains %q; want %q", err, r.spec().Domains, serving.Domains)
+	}
+	if r.wantFallback(serving); r.spec().Fallback.From != failed.Fallback.From {
+		t.Error("the nodes would try the failed release again")
 	}
 }
 

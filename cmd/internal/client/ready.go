@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -45,7 +44,7 @@ type Ready struct {
 	// Within fails the release if a VM runs for so long without becoming ready; 0 means no limit.
 	// Nodes report such a replica as launching for ever.
 	Within time.Duration
-	// Shipped is the plan of the release, or nil. An error then names what an undo has not taken back.
+	// Shipped is the plan of the release, or nil. After an undo, the wait then returns the domains that it took away.
 	Shipped *ShipPlan
 }
 
@@ -120,7 +119,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 			e.Hint("%s", c.LogHint(i))
 		}
 		if p := want.Shipped; i.Code == codes.Undone && p != nil {
-			owndomain.ExplainUndo(e, i.Name, p.Before.Domains, p.After.Domains)
+			c.ReturnDomains(ctx, e, i, p)
 		}
 		if i.Code == codes.Undone && c.LacksLog(i) {
 			return ExplainUndo(e, i)

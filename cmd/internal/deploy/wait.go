@@ -9,7 +9,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/sites"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -102,7 +101,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		case i.Status == api.StatusFailure && i.Code == codes.Undone:
 			e := usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", d.client.LogHint(i))
 			e.Hints = append(e.Hints, d.client.ConfidentialHints(ctx, i)...)
-			return false, client.ExplainUndo(owndomain.ExplainUndo(e, i.Name, s.plan.Before.Domains, s.plan.After.Domains), i)
+			return false, client.ExplainUndo(d.client.ReturnDomains(ctx, e, i, s.plan), i)
 		case p.crash != "" && s.Restart == guest.RestartNever:
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
 		case p.completed || p.ready && !s.Job:

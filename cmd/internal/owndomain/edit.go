@@ -73,7 +73,7 @@ func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]st
 			continue
 		}
 		if e.HasFile && r.FromFile && domain.Index(e.File, r.Address()) < 0 {
-			progress.Note(ctx, Kind, "%s loses the domain %s, which its file no longer has; neither an undone release nor a rollback brings it back", spec.Name, r.Address())
+			progress.Note(ctx, Kind, "%s loses the domain %s, which its file no longer has", spec.Name, r.Address())
 			continue
 		}
 		d.rules = append(d.rules, r)
