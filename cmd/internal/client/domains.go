@@ -37,9 +37,9 @@ func (c *Client) PlanDomains(ctx context.Context, e owndomain.Edit, spec crdt.Sp
 	return domains, nil
 }
 
-// ReturnDomains follows a ship whose release the nodes have undone. They cannot undo its domains, which only
-// the owner signs. So it gives back those that the ship has removed or changed, and adds to e what still differs.
-func (c *Client) ReturnDomains(ctx context.Context, e *usererr.Error, i api.Instance, p *ShipPlan) *usererr.Error {
+// RestoreDomainsAfterUndo signs the domains again that an undone ship has removed or changed. Nodes cannot,
+// because only the owner signs domains. It warns if that fails, and returns e with what still differs.
+func (c *Client) RestoreDomainsAfterUndo(ctx context.Context, e *usererr.Error, i api.Instance, p *ShipPlan) *usererr.Error {
 	now, shipped := p.After.Domains, domain.Rules(p.After.Domains)
 	lost := slices.DeleteFunc(domain.Rules(p.Before.Domains), func(r domain.Rule) bool { return slices.Contains(shipped, r) })
 	if len(lost) > 0 {

@@ -44,7 +44,7 @@ type Ready struct {
 	// Within fails the release if a VM runs for so long without becoming ready; 0 means no limit.
 	// Nodes report such a replica as launching for ever.
 	Within time.Duration
-	// Shipped is the plan of the release, or nil. After an undo, the wait then returns the domains that it took away.
+	// Shipped is the plan of the release, or nil. After an undo, the wait then restores the domains that the ship removed.
 	Shipped *ShipPlan
 }
 
@@ -119,7 +119,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 			e.Hint("%s", c.LogHint(i))
 		}
 		if p := want.Shipped; i.Code == codes.Undone && p != nil {
-			c.ReturnDomains(ctx, e, i, p)
+			c.RestoreDomainsAfterUndo(ctx, e, i, p)
 		}
 		if i.Code == codes.Undone && c.LacksLog(i) {
 			return ExplainUndo(e, i)

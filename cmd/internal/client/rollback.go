@@ -184,7 +184,7 @@ func (c *Client) shipOnEmptyDisks(ctx context.Context, r RollbackRequest, pack s
 	if err != nil {
 		return Reverted{}, fmt.Errorf("pack %s: %w", pack, err)
 	}
-	shipped, err := c.Ship(ctx, ShipRequest{Pack: id, Instance: r.Instance.ID, NewDisk: true, keepCopies: true, returnsVolumes: r.Volumes})
+	shipped, err := c.Ship(ctx, ShipRequest{Pack: id, Instance: r.Instance.ID, NewDisk: true, isRollback: true, returnsVolumes: r.Volumes})
 	if shipped.ID == "" {
 		return Reverted{}, err
 	}

@@ -68,7 +68,7 @@ type ShipRequest struct {
 	Hold        *time.Duration // for Ship; nil means DefaultHold
 
 	returnsVolumes bool // the replicas start with a checkpoint's volumes
-	keepCopies     bool // the pack's REPLICATE does not count, as in a rollback
+	isRollback     bool // the pack's REPLICATE does not count, and the previous release's jobs return
 }
 
 // Swap is a ship that fails with ErrOvertaken unless the instance still has a certain pack.

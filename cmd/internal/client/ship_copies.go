@@ -67,7 +67,7 @@ func (c *Client) planCopies(ctx context.Context, s *store.Store, p *ShipPlan, ne
 		wanted, isAsked = cmp.Or(copiesOf(*r.Spec), written, defaultCopies(p.Root)), false
 	case p.IsNew() && written.Mode == "":
 		wanted, isAsked = defaultCopies(p.Root), false
-	case r.Swap != nil || r.keepCopies || written.Mode == "" || written == has:
+	case r.Swap != nil || r.isRollback || written.Mode == "" || written == has:
 		return has, nil
 	case has.Mode != "" && !c.changesInstruction(ctx, s, p):
 		progress.Note(ctx, KindCopies, "%s keeps --replicate %s, although its pack has REPLICATE %s\nhint: to follow the pack: form manage update %[1]s --replicate %[4]s",

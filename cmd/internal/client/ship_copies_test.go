@@ -55,7 +55,7 @@ func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 	must(t, c.Update(t.Context(), n.instance(c, spec.ID), Settings{Replicate: replication(t, "sync copies=2")}))
 	other := putDatabase(t, c, "other", "off")
 	for name, r := range map[string]ShipRequest{
-		"a rollback": {Pack: other, keepCopies: true},
+		"a rollback": {Pack: other, isRollback: true},
 		"a commit":   {Pack: other, Swap: &Swap{From: spec.Pack}},
 	} {
 		expectCopies(t, name, planShip(t, c, r).After, "sync copies=2")

@@ -26,7 +26,7 @@ func (c *Client) chooseHosts(ctx context.Context, on Hosts, base crdt.Spec, g *c
 // planHosts checks the hosts of next, the spec after a ship, and returns its Leaving.
 func (c *Client) planHosts(ctx context.Context, p *ShipPlan, next crdt.Spec, now api.Instance) (leaving []stmt.Key, err error) {
 	r := p.request
-	if r.Swap == nil && !r.keepCopies {
+	if r.Swap == nil && !r.isRollback {
 		newSecrets := CountSecrets(r.Secrets) > 0 || p.IsNew() && len(next.HeldFor) > 0
 		what := privateData(newSecrets || len(p.had) > 0, hasVolumes(next))
 		if err := c.checkExposure(ctx, next, what, newSecrets || hasVolumes(next) && !hasVolumes(p.Before), "run the command with"); err != nil {

@@ -26,8 +26,7 @@ func (r ShipRequest) chooseJobs(s *crdt.Spec, root *store.Root) map[string]crdt.
 	if len(r.Overrides) > 0 && r.Pack.Defined() && r.Pack.String() == s.Pack {
 		return s.Jobs
 	}
-	isRollback := r.keepCopies
-	if previous, ok := s.Previous(); ok && isRollback && previous.Pack == r.Pack.String() {
+	if previous, ok := s.Previous(); ok && r.isRollback && previous.Pack == r.Pack.String() {
 		return previous.Jobs
 	}
 	return jobspec.WithPack(s.Jobs, &root.Run)

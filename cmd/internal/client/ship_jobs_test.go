@@ -127,7 +127,7 @@ func TestAShipSaysWhichAddedJobItReplacesAndARollbackReturnsIt(t *testing.T) {
 	for how, goBack := range map[string]func(*crdt.Spec){
 		"by the nodes":     func(s *crdt.Spec) { *s, _ = s.Previous() },
 		"with the disks":   func(s *crdt.Spec) { SetSpecPack(s, first, &store.Root{}) },
-		"with empty disks": func(s *crdt.Spec) { ShipRequest{Pack: first, keepCopies: true}.release(s, first, &store.Root{}, true) },
+		"with empty disks": func(s *crdt.Spec) { ShipRequest{Pack: first, isRollback: true}.release(s, first, &store.Root{}, true) },
 	} {
 		s := shipped
 		goBack(&s)
