@@ -164,7 +164,8 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 			continue
 		}
 		if len(kept) > 0 {
-			progress.Warn(ctx, KindService, "the next form up starts %s without %s", i.Name, strings.Join(kept, ", "))
+			progress.Warn(ctx, KindService, "the next form up starts %s without %s\n"+
+				"hint: to set such things again, use form up --site-password, form domain add and form jobs add", i.Name, strings.Join(kept, ", "))
 		}
 		if i.hasVolumes() {
 			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %s --name %[1]s", i.Name, i.ID)
