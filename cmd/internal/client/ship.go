@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -422,6 +423,9 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 		progress.Note(ctx, KindShip, "%s is already up to date", name)
 	} else if _, err := c.API().Submit(ctx, raws); err != nil {
 		return Shipment{}, err
+	}
+	if slices.Contains(p.Secrets, sitepass.SecretName) && !p.IsNew() {
+		progress.Note(ctx, KindSecrets, "the site of %s has a new password, which also holds if this release fails", name)
 	}
 	progress.Note(ctx, KindShip, "shipped: %s", id)
 	if err = c.learnSigned(ctx, au, id); err == nil {
