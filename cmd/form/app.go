@@ -210,24 +210,53 @@ func (a *app) dial(ctx context.Context) (*client.Client, error) {
 
 // dialRoute returns a client that the caller must close.
 func (a *app) dialRoute(ctx context.Context, route swarm.Route) (*client.Client, error) {
-	actsFor, err := a.ownerFromEnv()
+	cfg, err := a.clientConfig(route)
 	if err != nil {
 		return nil, err
+	}
+	return client.Dial(ctx, cfg)
+}
+
+// newRedialer returns the connection of a command that serves for hours. The caller must close it.
+// The key is opened now, because nobody could type its password later.
+func (a *app) newRedialer() (*client.Redialer, error) {
+	route, err := a.findRoute()
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := a.clientConfig(route)
+	if err != nil {
+		return nil, err
+	}
+	if !cfg.Keyless {
+		key, err := a.openKey()
+		if err != nil {
+			return nil, err
+		}
+		cfg.Key, cfg.PublicKey, cfg.KeyNeedsPrompt = func() (ed25519.PrivateKey, error) { return key, nil }, nil, nil
+	}
+	return client.NewRedialer(cfg), nil
+}
+
+func (a *app) clientConfig(route swarm.Route) (none client.Config, err error) {
+	actsFor, err := a.ownerFromEnv()
+	if err != nil {
+		return none, err
 	}
 	k, err := a.loadKit()
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	hosts, err := a.defaultHosts(k)
 	if err != nil {
-		return nil, err
+		return none, err
 	}
-	return client.Dial(ctx, client.Config{
+	return client.Config{
 		Route: route, Hosts: hosts, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
 		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(), ConfidentialDir: a.kitDir().Confidential(),
 		InvitesDir: a.kitDir().Invites(), CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
 		Release: download.Own(a.getenv, a.kitDir().Cache), NoLocalBuilder: a.getenv(packer.OnNodeVariable) != "",
-	})
+	}, nil
 }
 
 func (a *app) withSwarm(ctx context.Context, f func(*client.Client) error) error {
