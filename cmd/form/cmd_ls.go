@@ -41,15 +41,10 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 		}
 		o.all = owner == nil
 	}
-	list, err := c.API().Instances(ctx, owner)
-	if err == nil {
-		err = c.VerifyInstances(ctx, list)
-	}
+	list, err := c.ListInstances(ctx, owner)
 	if err != nil {
 		return err
 	}
-	list = orEmpty(c.ListServices(ctx, list))
-	slices.SortStableFunc(list, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
 	if len(list) == 0 && owner != nil {
 		if why := c.RemovalNotice(ctx, *owner); why != "" {
 			a.p.Note("%s", why)

@@ -131,15 +131,21 @@ func requireOneReplica(i api.Instance, h Ref, verb string) error {
 		Hint("form %s %s/0", verb, i.Name)
 }
 
-// ReadinessText returns "ready/desired", and marks a stopped instance.
-func ReadinessText(i api.Instance) string {
-	ready := map[int]bool{}
+// Readiness counts the slots that are ready, and those that should be.
+func Readiness(i api.Instance) (ready, wanted int) {
+	slots := map[int]bool{}
 	for _, r := range i.Replicas {
 		if r.Ready {
-			ready[r.Slot] = true
+			slots[r.Slot] = true
 		}
 	}
-	s := fmt.Sprintf("%d/%d", len(ready), countWantedSlots(i))
+	return len(slots), countWantedSlots(i)
+}
+
+// ReadinessText returns "ready/desired", and marks a stopped instance.
+func ReadinessText(i api.Instance) string {
+	ready, wanted := Readiness(i)
+	s := fmt.Sprintf("%d/%d", ready, wanted)
 	if i.Desired.Phase == "stopped" {
 		s += " stopped"
 	}

@@ -3,12 +3,28 @@ package client
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/stmt"
 )
+
+// ListInstances returns the instances of an owner by name, with an entry for each compose service. nil means all owners.
+func (c *Client) ListInstances(ctx context.Context, owner *stmt.Key) ([]api.Instance, error) {
+	list, err := c.API().Instances(ctx, owner)
+	if err == nil {
+		err = c.VerifyInstances(ctx, list)
+	}
+	if err != nil {
+		return nil, err
+	}
+	list = append([]api.Instance{}, c.ListServices(ctx, list)...)
+	slices.SortStableFunc(list, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
+	return list, nil
+}
 
 // FindByRefOrPack returns the instance that arg names, or for a CID all of the caller's instances
 // that run the pack.

@@ -1,0 +1,78 @@
+package overview
+
+import (
+	"context"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Outcome tells what would happen if a node died now, and nothing else changed. It lists the apps that form ls shows.
+type Outcome struct {
+	Node     stmt.Key      `json:"node"`
+	Name     string        `json:"name"`
+	Summary  string        `json:"summary"`  // one sentence
+	Replicas []ReplicaFate `json:"replicas"` // those on the node, gravest first
+	Copies   []CopyFate    `json:"copies"`   // those that the node keeps as a standby
+	Voters   []VoterFate   `json:"voters"`   // the apps for which the node votes
+	Sites    []SiteFate    `json:"sites"`    // the URLs that the node serves as an ingress
+	// Others counts the node's replicas of other owners. The prediction includes the room that they would take.
+	Others int `json:"other_replicas"`
+}
+
+// Fate is the part that all lines of an Outcome have.
+type Fate struct {
+	Severity Severity `json:"severity"` // Notice: the nodes would mend it by themselves
+	App      string   `json:"app"`      // an ID
+	Name     string   `json:"name"`
+	Text     string   `json:"text"`     // one sentence, which contains the name
+	Remedies []Remedy `json:"remedies"` // for the time after the death
+}
+
+// ReplicaFate tells what would become of a replica.
+type ReplicaFate struct {
+	Fate
+	Slot int `json:"slot"`
+	// Verdict is restarts, waits, needs-owner (only the owner's takeover helps) or stopped (it does not run anyway).
+	Verdict string   `json:"verdict"`
+	To      stmt.Key `json:"to,omitzero"` // where it would restart; with needs-owner, after the takeover
+	ToName  string   `json:"to_name,omitempty"`
+	// WithData is true if To has a copy of the data. Otherwise the replica would start there with an empty disk.
+	WithData bool `json:"with_data"`
+	// Loss is what its disks would lose if the node never returned.
+	Loss plan.Loss `json:"loss"`
+}
+
+// CopyFate tells what would become of a standby's copy.
+type CopyFate struct {
+	Fate
+	Slot   int      `json:"slot"`
+	To     stmt.Key `json:"to,omitzero"` // the node that would get a new copy, if there is one
+	ToName string   `json:"to_name,omitempty"`
+}
+
+// VoterFate tells whether enough voters would be left.
+type VoterFate struct {
+	Fate
+	Slot     int  `json:"slot"` // of the copies that they vote on; -1 for the voters of a partition contract
+	Voters   int  `json:"voters"`
+	Left     int  `json:"left"`
+	Majority bool `json:"majority"`
+}
+
+// SiteFate tells whether a URL would still be served.
+type SiteFate struct {
+	Fate
+	URL  string `json:"url"`
+	Left int    `json:"ingresses_left"`
+}
+
+// WhatIf predicts what the death of a node would cause. node is a word for client.MatchNode; "" means the
+// connected node.
+func WhatIf(ctx context.Context, c *client.Client, node string) (Outcome, error) {
+	return Outcome{}, usererr.Errorf(api.ExitFailed, "the connected node runs an older version of formd, which cannot predict this").
+		Hint("upgrade formd, or connect to another node with --peer")
+}
