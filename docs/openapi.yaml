@@ -234,7 +234,9 @@ paths:
   /v1/events/status:
     get:
       summary: "For waiting: a server-sent event at once, and another whenever an instance's status, its replicas or the holders of its pack change (unix socket, or a session)"
-      parameters: [{name: instance, in: query, description: "the instance's ID; without it, any instance", schema: {type: string}}]
+      parameters:
+        - {name: instance, in: query, description: "the instance's ID; without it, any instance", schema: {type: string}}
+        - {name: nodes, in: query, description: "also when a node joins, leaves, dies, returns, drains or changes its settings", schema: {type: boolean}}
       responses: {"200": {description: events of the kind status.changed, content: {text/event-stream: {schema: {$ref: "#/components/schemas/Event"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/history:
     get:

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/formd/internal/sitegate"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/docs"
 	"github.com/formthefog/formation/p2p/fair"
 )
@@ -27,7 +28,7 @@ func (d *formd) openAPI() error {
 		w, err := host.askPeer(ctx, p, false)
 		return w.skew, err
 	}}
-	place := &placement{self: d.id.nodeKey(), rec: d.rec, prober: d.prober}
+	place := newPlacement(d.id.nodeKey(), d.rec, d.prober)
 	vms := guestService{safelyRestoredVMs{d.sharedVMs(), d.rec.IsRestoreUnsafe}}
 	refused := d.streams.refused
 	d.uses = &useRecorder{events: d.recorder, view: d.state.View, budgets: map[useSource]*useBudget{}}
@@ -45,7 +46,7 @@ func (d *formd) openAPI() error {
 		Statements: d.state, StateUsage: d.state.Usage, MemberStatements: d.state.MemberStatements, Leave: d.leaveNetwork, SecretSalts: d.secrets.Salts,
 		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Jobs: d.jobs, Keys: d.keys,
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Usage: d.usage,
-		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
+		Mesh: d.mesh.currentStatus, PublicURLs: routes.CachePublicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		AccessLog: d.accessLog, Sites: d.describeSites, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
 		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record,
 		OnRefusal: func(ctx context.Context, err error) {

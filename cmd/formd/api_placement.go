@@ -1,11 +1,7 @@
 package main
 
 import (
-	"sync"
-	"time"
-
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -18,25 +14,14 @@ type placement struct {
 	self   stmt.Key
 	rec    *reconcile.Reconciler
 	prober *reconcile.Prober
-
-	mu      sync.Mutex
-	view    *crdt.View // the view that world was built from
-	world   plan.World
-	builtAt time.Time // when world was built
+	worlds api.WorldCache
 }
 
-// worldTTL is how long a cached World is used. Probe results may change while the view does not.
-const worldTTL = time.Second
-
-// worldOf returns the World of a view. It is cached, because one response covers many instances.
-func (p *placement) worldOf(v *crdt.View) plan.World {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if now := time.Now(); p.view != v || now.Sub(p.builtAt) > worldTTL {
-		p.view, p.world, p.builtAt = v, p.rec.WorldOf(v).Counted(), now
-	}
-	return p.world
+func newPlacement(self stmt.Key, rec *reconcile.Reconciler, prober *reconcile.Prober) *placement {
+	return &placement{self: self, rec: rec, prober: prober, worlds: api.WorldCache{Build: rec.WorldOf, Verdicts: prober.Verdicts}}
 }
+
+func (p *placement) worldOf(v *crdt.View) plan.World { return p.worlds.Of(v) }
 
 func (p *placement) Status(v *crdt.View, s crdt.Spec) (word, reason string, code codes.Code) {
 	return plan.StatusWithCode(p.worldOf(v), &s)
@@ -86,24 +71,4 @@ func (p *placement) Explain(v *crdt.View, s crdt.Spec) api.Explain {
 		Moves: e.Budget.Moves, MaxMoves: plan.MoveBudget, Window: int64(e.Budget.Window.Seconds()),
 	}
 	return out
-}
-
-// publicURLs returns a function that lists an instance's public URLs. It computes the URLs of all
-// instances once per view, because a list of instances asks for each one.
-func publicURLs(zone string) func(*crdt.View, string) []api.PublicURL {
-	var mu sync.Mutex
-	var of *crdt.View
-	var known map[string][]routes.URL
-	return func(v *crdt.View, id string) []api.PublicURL {
-		mu.Lock()
-		defer mu.Unlock()
-		if v != of {
-			of, known = v, routes.PublicURLs(v, v.Nodes(), zone)
-		}
-		var out []api.PublicURL
-		for _, u := range known[id] {
-			out = append(out, api.PublicURL{URL: u.URL, Own: u.Own, Nodes: u.Nodes, Addresses: append([]string{}, u.Addresses...)})
-		}
-		return out
-	}
 }

@@ -14,6 +14,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -76,6 +77,7 @@ type Prober struct {
 	serveSlots chan struct{} // one token per indirect probe for others
 	hints      *hints        // nil without Gossip
 	ticks      int           // so far; owned by Run
+	verdicts   atomic.Uint64
 
 	mu         sync.Mutex
 	interest   []stmt.Key
@@ -116,6 +118,9 @@ func (p *Prober) SetInterest(nodes []stmt.Key) {
 	defer p.mu.Unlock()
 	p.interest = nodes
 }
+
+// Verdicts counts the changes of the results of Dead and Sees, except those that a sleep causes.
+func (p *Prober) Verdicts() uint64 { return p.verdicts.Load() }
 
 // Changed receives a value after the result of Dead or Sees has changed.
 func (p *Prober) Changed() <-chan struct{} { return p.changed }
@@ -225,6 +230,7 @@ func (p *Prober) setPeers(now time.Duration) {
 	for k := range p.dead {
 		if unknown(k) || p.detector.Status(k).State != live.Dead {
 			delete(p.dead, k)
+			p.verdicts.Add(1)
 		}
 	}
 	maps.DeleteFunc(p.returnedAt, func(_ stmt.Key, at time.Duration) bool { return now >= at+returnGrace })
@@ -248,6 +254,9 @@ func (p *Prober) stepDetector(ctx context.Context, probes *sync.WaitGroup, now t
 		case live.Changed:
 			changed = p.recordChange(e) || changed
 		}
+	}
+	if changed {
+		p.verdicts.Add(1) // under mu, so that a caller who sees the change by Live sees this too
 	}
 	p.mu.Unlock()
 	for _, e := range effects {

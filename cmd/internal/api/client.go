@@ -131,6 +131,11 @@ func (c *Client) StatusEvents(ctx context.Context, instance string, event func(E
 	return stream(ctx, c, http.MethodGet, "/v1/events/status?instance="+url.QueryEscape(instance), nil, event)
 }
 
+// SwarmEvents is StatusEvents for all instances and all nodes. A node without plan.FeatureOverview leaves out the nodes.
+func (c *Client) SwarmEvents(ctx context.Context, event func(Event) error) error {
+	return stream(ctx, c, http.MethodGet, "/v1/events/status?nodes=true", nil, event)
+}
+
 // History calls event for each event in the answering node's history, oldest first. The unix socket
 // sees all events. An owner's session sees the events about its instances and about nodes.
 func (c *Client) History(ctx context.Context, o HistoryOptions, event func(history.PastEvent) error) error {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"net/http"
-	"reflect"
 	"slices"
 	"time"
 
@@ -118,47 +117,4 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) error {
 			}
 		}
 	}
-}
-
-// statusPause is the time between two looks at the instances for a stream of status events. A status
-// also depends on probes and on time, which change no view.
-const statusPause = 250 * time.Millisecond
-
-// handleStatusEvents sends an event at once, and again whenever the answers about the selected
-// instances change. The events have no content, so they tell a caller nothing that is not public.
-func (s *server) handleStatusEvents(w http.ResponseWriter, r *http.Request) error {
-	only, e := r.URL.Query().Get("instance"), newEventWriter(w)
-	look, idle := time.NewTicker(statusPause), time.NewTicker(keepAlive)
-	defer look.Stop()
-	defer idle.Stop()
-	var last []any
-	var err error
-	for err == nil {
-		if now := s.statusOf(only); !reflect.DeepEqual(now, last) {
-			last, err = now, e.send("", Event{Time: s.Now().UTC(), Kind: "status.changed", Instance: only})
-		}
-		select {
-		case <-r.Context().Done():
-			return nil
-		case <-look.C:
-		case <-idle.C:
-			err = e.sendKeepAlive()
-		}
-	}
-	return nil // the peer is gone
-}
-
-// statusOf returns what a wait may depend on: an instance and the holders of its pack, or for ""
-// all instances. It omits the present time, which is no change.
-func (s *server) statusOf(instance string) []any {
-	v, out := s.State.View(), []any{}
-	if spec, ok := v.Instance(instance); ok {
-		return append(out, s.convertInstance(v, spec, time.Time{}), s.holdersOf(v, spec.Pack))
-	}
-	if instance == "" {
-		for _, spec := range v.Instances() {
-			out = append(out, s.convertInstance(v, spec, time.Time{}))
-		}
-	}
-	return out
 }

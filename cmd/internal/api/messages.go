@@ -2,7 +2,7 @@
 // handler serves the unix socket and libp2p streams of protocol Proto.
 //
 // Guarantees: reads show only public, signed state. Writes carry statements that were signed
-// elsewhere, so the API cannot forge anything. A body has at most MaxBody bytes. Every error is a
+// elsewhere, so the API cannot forge anything. A request has at most MaxBody bytes. Every error is a
 // Problem that carries the exit code for the command line.
 //
 // Not guaranteed: a read shows this node's state, which may not be the newest in the swarm. An
@@ -31,7 +31,7 @@ const (
 	ProtoExec = "exec/1"
 	// ProtoVolumes carries the disk of a checkpoint (VolumesRequest first).
 	ProtoVolumes = "volumes/1"
-	// MaxBody limits a request body and every non-streamed response, in bytes.
+	// MaxBody limits a request body, in bytes. A response that is not streamed may be 64 times as large.
 	MaxBody = 1 << 20
 )
 

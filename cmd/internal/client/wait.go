@@ -71,6 +71,21 @@ func (c *Client) Wait(ctx context.Context, id string, goal Goal) (last api.Insta
 // Watch is Wait for a check that reads the state itself. It calls check when the instance or the
 // holders of its pack change. With the id "", it calls check when any instance changes.
 func (c *Client) Watch(ctx context.Context, id string, check func(*Waiting) (done bool, err error)) error {
+	return c.watch(ctx, watched{instance: id}, check)
+}
+
+// WatchSwarm is Watch for all instances and all nodes.
+func (c *Client) WatchSwarm(ctx context.Context, check func(*Waiting) (done bool, err error)) error {
+	return c.watch(ctx, watched{nodes: true}, check)
+}
+
+// watched selects the changes that end the pause of a wait.
+type watched struct {
+	instance string // "" means all
+	nodes    bool
+}
+
+func (c *Client) watch(ctx context.Context, what watched, check func(*Waiting) (done bool, err error)) error {
 	now := time.Now()
 	w := &Waiting{Begun: now, c: c, judge: failureJudge{begun: now}}
 	ctx, cancel := context.WithCancel(ctx)
@@ -86,7 +101,7 @@ func (c *Client) Watch(ctx context.Context, id string, check func(*Waiting) (don
 			return err
 		}
 		if first {
-			following.Go(func() { c.followChanges(ctx, id, changed, recheck) })
+			following.Go(func() { c.followChanges(ctx, what, changed, recheck) })
 		}
 		var alarm <-chan time.Time
 		if !w.alarm.IsZero() {
@@ -116,7 +131,7 @@ const (
 // followChanges signals changed whenever the instance may have changed, until ctx ends. Each end of
 // a stream counts as a change. So nothing is missed while no stream is open, a node that gives this
 // caller no stream is polled, and the caller's own request reports a node that is gone.
-func (c *Client) followChanges(ctx context.Context, id string, changed chan<- struct{}, recheck *time.Ticker) {
+func (c *Client) followChanges(ctx context.Context, what watched, changed chan<- struct{}, recheck *time.Ticker) {
 	c.keyMu.Lock()
 	session := c.key != nil // a wait must not ask for a password
 	c.keyMu.Unlock()
@@ -125,14 +140,20 @@ func (c *Client) followChanges(ctx context.Context, id string, changed chan<- st
 		if c.streams.Add(1) > maxStreams {
 			return errors.New("too many waits have a stream")
 		}
-		has, err := c.API().Supports(ctx, plan.FeatureStatusEvents)
-		if has {
+		self, err := c.API().Node(ctx)
+		if self.Node.Supports(plan.FeatureStatusEvents) {
 			defer recheck.Reset(eventsSilence)
-			return c.API().StatusEvents(ctx, id, func(api.Event) error {
-				recheck.Reset(statusSilence)
+			event := func(api.Event) error {
+				if !what.nodes || self.Node.Supports(plan.FeatureOverview) {
+					recheck.Reset(statusSilence)
+				}
 				wakeup.Send(changed)
 				return nil
-			})
+			}
+			if what.nodes {
+				return c.API().SwarmEvents(ctx, event)
+			}
+			return c.API().StatusEvents(ctx, what.instance, event)
 		}
 		if err != nil || !session {
 			return err
@@ -142,7 +163,7 @@ func (c *Client) followChanges(ctx context.Context, id string, changed chan<- st
 			return err
 		}
 		wakeup.Send(changed)
-		return owner.Events(ctx, id, func(api.Event) error { wakeup.Send(changed); return nil })
+		return owner.Events(ctx, what.instance, func(api.Event) error { wakeup.Send(changed); return nil })
 	}
 	for {
 		err := follow()

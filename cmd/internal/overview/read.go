@@ -65,7 +65,7 @@ func Read(ctx context.Context, c *client.Client) (Swarm, error) {
 // changed must not modify the Swarm.
 func Follow(ctx context.Context, c *client.Client, changed func(Swarm) error) error {
 	var last Swarm
-	return c.Watch(ctx, "", func(*client.Waiting) (bool, error) {
+	return c.WatchSwarm(ctx, func(*client.Waiting) (bool, error) {
 		s, err := Read(ctx, c)
 		if err != nil || isSame(last, s) {
 			return false, err

@@ -42,10 +42,14 @@ const FeatureBuilds = "builds"
 // FeatureDomains means that a node opens the ports of own domains, and as an ingress serves those domains.
 const FeatureDomains = "domains"
 
+// FeatureOverview means that a node tells a waiting client when nodes change, predicts what the death of a node
+// would cause, and records where replicas ran.
+const FeatureOverview = "overview"
+
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureBuilds + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
 	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish +
-	"," + FeatureJobs + "," + FeaturePassThrough + "," + FeatureDomains
+	"," + FeatureJobs + "," + FeaturePassThrough + "," + FeatureDomains + "," + FeatureOverview
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.
