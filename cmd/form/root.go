@@ -87,15 +87,12 @@ func newRootCommand(a *app) *cobra.Command {
 		return c
 	}
 	add("make", newPackCommand(a), newBaseCommand(a), shortForm("pack", newShipCommand(a)), newUpCommand(a), newDownCommand(a), newNewCommand(a), newCommitCommand(a))
-	add("run", newManageCommand(a), shortForm("manage", newManageLsCommand(a)), newStatusCommand(a), shortForm("manage", newManageLogsCommand(a)),
+	add("run", newUICommand(a), newManageCommand(a), shortForm("manage", newManageLsCommand(a)), newStatusCommand(a), shortForm("manage", newManageLogsCommand(a)),
 		newWaitCommand(a), newJobsCommand(a), newEventsCommand(a), newTopCommand(a), newUsageCommand(a), shortForm("manage", newManageScaleCommand(a)), newRmCommand(a), newSecretCommand(a), newSiteCommand(a),
 		newCheckpointCommand(a), newBackupCommand(a), newRestoreCommand(a), newCloneCommand(a), newVerifyCommand(a))
 	add("reach", newDomainCommand(a), newSSHCommand(a), newCpCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
 	add("swarm", newNodeCommand(a), newMemberCommand(a), newPeersCommand(a), newNetCommand(a), newDoctorCommand(a), newSimCommand(a))
 	add("setup", newKitCommand(a), newKeyCommand(a), newConfigCommand(a), newVersionCommand(a))
-	ui := newUnavailableCommand("ui", "open a console in the browser", "the console", "use form status, form ls and form node ls, or formd's HTTP API")
-	ui.Hidden = true
-	root.AddCommand(ui)
 	root.SetHelpCommandGroupID("setup")
 	root.SetCompletionCommandGroupID("setup")
 	tree.AddBuiltinCommands(root)
@@ -129,17 +126,4 @@ func argOr(args []string, n int, fallback string) string {
 		return args[n]
 	}
 	return fallback
-}
-
-// newUnavailableCommand returns a command that this version does not implement. It fails with what
-// the command needs, and with instead as a hint.
-func newUnavailableCommand(use, short, needs, instead string) *cobra.Command {
-	return &cobra.Command{
-		Use: use, Short: short + " (not in this version)", Args: cobra.ArbitraryArgs,
-		FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true}, // accept any flag
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return usererr.Errorf(api.ExitFailed, "%s needs %s, which this version of Formation does not have", cmd.CommandPath(), needs).
-				Hint("%s", instead)
-		},
-	}
 }

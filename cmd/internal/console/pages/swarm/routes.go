@@ -1,0 +1,32 @@
+// Package swarm serves the console's pages about the whole swarm: the overview, the history and what a node's death would cause.
+package swarm
+
+import (
+	"context"
+
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/console/route"
+	"github.com/formthefog/formation/cmd/internal/overview"
+	"github.com/formthefog/formation/cmd/internal/usage"
+)
+
+// NodeRequest names a node.
+type NodeRequest struct {
+	Node string `json:"node"`
+}
+
+// Routes returns the calls of these pages.
+func Routes(route.Machine) []route.Route {
+	return []route.Route{
+		route.Stream("swarm.follow", func(ctx context.Context, c *client.Client, _ route.None, send func(overview.Swarm) error) error {
+			return overview.Follow(ctx, c, send)
+		}),
+		route.Read("swarm.usage", func(ctx context.Context, c *client.Client, _ route.None) (usage.Loads[usage.NodeLoad], error) {
+			return usage.Top(ctx, c, usage.Scope{})
+		}),
+		route.Read("swarm.history", overview.History),
+		route.Read("swarm.what-if", func(ctx context.Context, c *client.Client, r NodeRequest) (overview.Outcome, error) {
+			return overview.WhatIf(ctx, c, r.Node)
+		}),
+	}
+}

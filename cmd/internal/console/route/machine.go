@@ -1,0 +1,8 @@
+package route
+
+// Machine has what routes need from the user's machine, besides the client. Routes read neither
+// the environment nor the working directory.
+type Machine struct {
+	// Folder is the absolute path in which form ui started. Pages use only files below it.
+	Folder string
+}

@@ -1,0 +1,103 @@
+// Actions and their progress. A task goes on when the user changes to another page.
+import { asCallError, openSocket } from "./calls.js";
+import { actionsEnded } from "./live.js";
+import { Signal } from "./signal.js";
+
+/**
+ * @typedef {object} Line
+ * @property {"step" | "note" | "warning"} kind
+ * @property {string} text
+ * @property {number} step
+ * @property {boolean} ended
+ * @property {number} done
+ * @property {number} total
+ */
+
+/**
+ * @typedef {object} TaskState
+ * @property {"running" | "done" | "failed"} status
+ * @property {Line[]} lines
+ * @property {string} output of programs, such as the steps of a build
+ * @property {import("./calls.js").CallError} [error]
+ */
+
+/**
+ * @template [Result=unknown]
+ * @typedef {object} Task
+ * @property {number} id
+ * @property {string} title
+ * @property {Signal<TaskState>} state
+ * @property {Promise<Result | undefined>} result is undefined if the task fails; state then has the error
+ */
+
+/** @type {Signal<Task[]>} the tasks in the corner of the screen */
+export const tray = new Signal([]);
+
+const maxLines = 200;
+const maxOutput = 100_000;
+const doneShownMs = 6000;
+let lastID = 0;
+
+/**
+ * @param {TaskState} state
+ * @param {Go.console.Progress} event
+ * @returns {TaskState}
+ */
+function withProgress(state, { type, text, step, done, total }) {
+  if (type === "output") return { ...state, output: (state.output + text).slice(-maxOutput) };
+  if (step === 0 || type === "start") {
+    const kind = type === "start" ? "step" : type === "note" ? "note" : "warning";
+    return { ...state, lines: [...state.lines.slice(1 - maxLines), { kind, text, step, ended: false, done, total }] };
+  }
+  const change = type === "end" ? { ended: true } : type === "bytes" ? { done, total } : { text };
+  return { ...state, lines: state.lines.map((line) => (line.step === step ? { ...line, ...change } : line)) };
+}
+
+/** @param {Task} task */
+export function dismiss(task) {
+  tray.value = tray.value.filter((other) => other !== task);
+}
+
+/**
+ * Shows a task in the tray. A task that has failed or warned stays until the user dismisses it.
+ * @param {Task} task
+ */
+export function showInTray(task) {
+  if (tray.value.includes(task)) return;
+  tray.value = [...tray.value, task];
+  task.result.then(() => {
+    const { status, lines } = task.state.value;
+    if (status === "done" && !lines.some((line) => line.kind === "warning")) setTimeout(() => dismiss(task), doneShownMs);
+  });
+}
+
+/**
+ * Starts an action. The caller shows the task with Progress, or passes it to showInTray.
+ * @template {keyof Actions} Name
+ * @param {string} title such as "Restart web"
+ * @param {Name} name
+ * @param {Actions[Name]["input"]} input
+ * @returns {Task<Actions[Name]["result"]>}
+ */
+export function startTask(title, name, input) {
+  /** @type {Signal<TaskState>} */
+  const state = new Signal({ status: "running", lines: [], output: "" });
+  const socket = openSocket(name, input, {
+    onProgress: (event) => {
+      state.value = withProgress(state.value, event);
+    },
+  });
+  const result = socket.ended
+    .then(
+      (value) => {
+        state.value = { ...state.value, status: "done" };
+        return value;
+      },
+      (error) => {
+        state.value = { ...state.value, status: "failed", error: asCallError(error) };
+        return undefined;
+      },
+    )
+    .finally(() => actionsEnded.value++);
+  return { id: ++lastID, title, state, result };
+}

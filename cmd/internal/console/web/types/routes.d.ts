@@ -1,0 +1,272 @@
+// Generated from the route table. To rewrite it: REWRITE=1 go test ./cmd/internal/console
+
+interface Reads {
+  "swarm.usage": { input: Partial<Go.route.None>; result: Go.usage.LoadsNodeLoad };
+  "swarm.history": { input: Partial<Go.overview.HistoryRequest>; result: Go.overview.Timeline };
+  "swarm.what-if": { input: Partial<Go.swarm.NodeRequest>; result: Go.overview.Outcome };
+}
+
+interface Streams {
+  "swarm.follow": { input: Partial<Go.route.None>; result: Go.overview.Swarm };
+}
+
+interface Actions {
+}
+
+interface Terminals {
+}
+
+declare namespace Go.api {
+  interface Load {
+    cpu_cores: number;
+    memory_bytes: number;
+    disk_bytes: number;
+    standby_bytes: number;
+    retained_bytes: number;
+    read_bytes_per_second: number;
+    written_bytes_per_second: number;
+    received_bytes_per_second: number;
+    sent_bytes_per_second: number;
+  }
+}
+
+declare namespace Go.client {
+  interface Remedy {
+    text: string;
+    command?: string;
+  }
+}
+
+declare namespace Go.console {
+  interface Failure {
+    text: string;
+    hints: Array<string>;
+    code: string;
+    exit: number;
+  }
+  interface Frame {
+    progress?: Go.console.Progress;
+    result?: any;
+    error?: Go.console.Failure;
+    done?: boolean;
+  }
+  interface Progress {
+    type: string;
+    kind: string;
+    text: string;
+    step: number;
+    done: number;
+    total: number;
+  }
+  interface SessionInfo {
+    read_only: boolean;
+  }
+}
+
+declare namespace Go.overview {
+  interface App {
+    id: string;
+    name: string;
+    owner?: string;
+    status: string;
+    reason: string;
+    code: string;
+    stopped: boolean;
+    wanted: number;
+    ready: number;
+    urls: Array<string>;
+    confidential: boolean;
+    simulated: boolean;
+    replicas: Array<Go.overview.Replica>;
+    copies: Array<Go.overview.Copy>;
+  }
+  interface Caller {
+    owner?: string;
+    socket: boolean;
+    keyless: boolean;
+  }
+  interface Concern {
+    severity: string;
+    kind: string;
+    app?: string;
+    node?: string;
+    name: string;
+    text: string;
+    remedies: Array<Go.client.Remedy>;
+  }
+  interface Copy {
+    slot: number;
+    node: string;
+    state: string;
+  }
+  interface CopyFate {
+    severity: string;
+    app: string;
+    name: string;
+    text: string;
+    remedies: Array<Go.client.Remedy>;
+    slot: number;
+    to?: string;
+    to_name?: string;
+  }
+  interface Effect {
+    kind: string;
+    node: string;
+    app?: string;
+    slot: number;
+  }
+  interface HistoryRequest {
+    since: number;
+    steps: number;
+  }
+  interface Node {
+    key: string;
+    name: string;
+    region: string;
+    live: string;
+    draining: boolean;
+    cpus: number;
+    memory_bytes: number;
+    disk_bytes: number;
+    free_memory_bytes: number | null;
+    free_disk_bytes: number | null;
+    replicas: number;
+    copies: number;
+  }
+  interface Outcome {
+    node: string;
+    name: string;
+    summary: string;
+    replicas: Array<Go.overview.ReplicaFate>;
+    copies: Array<Go.overview.CopyFate>;
+    voters: Array<Go.overview.VoterFate>;
+    sites: Array<Go.overview.SiteFate>;
+    other_replicas: number;
+  }
+  interface PastNode {
+    key: string;
+    dead: boolean;
+    draining: boolean;
+  }
+  interface Path {
+    from: string;
+    to: string;
+    relayed: boolean;
+    mesh: boolean;
+    latency_seconds: number;
+  }
+  interface Placement {
+    app: string;
+    slot: number;
+    node: string;
+  }
+  interface Replica {
+    slot: number;
+    node: string;
+    phase: string;
+    ready: boolean;
+  }
+  interface ReplicaFate {
+    severity: string;
+    app: string;
+    name: string;
+    text: string;
+    remedies: Array<Go.client.Remedy>;
+    slot: number;
+    verdict: string;
+    to?: string;
+    to_name?: string;
+    with_data: boolean;
+    loss: string;
+  }
+  interface SiteFate {
+    severity: string;
+    app: string;
+    name: string;
+    text: string;
+    remedies: Array<Go.client.Remedy>;
+    url: string;
+    ingresses_left: number;
+  }
+  interface State {
+    nodes: Array<Go.overview.PastNode>;
+    replicas: Array<Go.overview.Placement>;
+  }
+  interface Step {
+    time: string;
+    kind: string;
+    text: string;
+    reason: string;
+    app?: string;
+    node?: string;
+    effects: Array<Go.overview.Effect>;
+  }
+  interface Swarm {
+    network: string;
+    self: string;
+    caller: Go.overview.Caller;
+    nodes: Array<Go.overview.Node>;
+    apps: Array<Go.overview.App>;
+    paths: Array<Go.overview.Path>;
+    attention: Array<Go.overview.Concern>;
+  }
+  interface Timeline {
+    start: Go.overview.State;
+    steps: Array<Go.overview.Step>;
+    names: Record<string, string>;
+  }
+  interface VoterFate {
+    severity: string;
+    app: string;
+    name: string;
+    text: string;
+    remedies: Array<Go.client.Remedy>;
+    slot: number;
+    voters: number;
+    left: number;
+    majority: boolean;
+  }
+}
+
+declare namespace Go.report {
+  interface Problem {
+    code: string;
+    node?: string;
+    node_name?: string;
+    owner?: string;
+    text: string;
+  }
+}
+
+declare namespace Go.route {
+  interface None {
+  }
+}
+
+declare namespace Go.swarm {
+  interface NodeRequest {
+    node: string;
+  }
+}
+
+declare namespace Go.usage {
+  interface LoadsNodeLoad {
+    host: boolean;
+    replicas: Array<Go.usage.NodeLoad>;
+    problems: Array<Go.report.Problem>;
+  }
+  interface NodeLoad {
+    node: string;
+    node_name: string;
+    owner: string;
+    instance: string;
+    name: string;
+    slot: number;
+    state: string;
+    source: string;
+    reserved_cpus: number;
+    reserved_memory_bytes: number;
+    reserved_disk_bytes: number;
+    load: Go.api.Load;
+  }
+}

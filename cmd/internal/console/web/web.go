@@ -1,0 +1,107 @@
+// Package web has the files of the console's page, embedded in the program.
+//
+// Guarantees: the files in static/lib are exactly those that libraries.json names, with their
+// hashes and licences. The page needs no build step.
+package web
+
+import (
+	"bytes"
+	"compress/gzip"
+	"crypto/sha256"
+	"embed"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net/http"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+)
+
+//go:embed static
+var static embed.FS
+
+// contentTypes does not ask the system, whose table may name a type that browsers refuse for modules.
+var contentTypes = map[string]string{
+	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".svg": "image/svg+xml", ".txt": "text/plain; charset=utf-8",
+	".js": "text/javascript; charset=utf-8", ".mjs": "text/javascript; charset=utf-8",
+}
+
+var importMap = regexp.MustCompile(`(?s)<script type="importmap">(.*?)</script>`)
+
+// Files serves the page's files.
+type Files struct {
+	byPath        map[string]file
+	importMapHash string
+}
+
+type file struct {
+	contentType string
+	plain       []byte
+	compressed  func() ([]byte, error)
+}
+
+// Load reads the embedded files.
+func Load() (*Files, error) {
+	f := &Files{byPath: map[string]file{}}
+	err := fs.WalkDir(static, "static", func(name string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		contentType, known := contentTypes[path.Ext(name)]
+		if !known {
+			return fmt.Errorf("the console's file %s has no content type", name)
+		}
+		b, err := static.ReadFile(name)
+		served := strings.TrimSuffix(strings.TrimPrefix(name, "static"), "index.html")
+		f.byPath[served] = file{contentType, b, sync.OnceValues(func() ([]byte, error) { return compress(b) })}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	found := importMap.FindSubmatch(f.byPath["/"].plain)
+	if found == nil {
+		return nil, errors.New("the console's page has no import map")
+	}
+	sum := sha256.Sum256(bytes.ReplaceAll(found[1], []byte("\r\n"), []byte("\n"))) // as browsers read it
+	f.importMapHash = "sha256-" + base64.StdEncoding.EncodeToString(sum[:])
+	return f, nil
+}
+
+func compress(b []byte) ([]byte, error) {
+	var out bytes.Buffer
+	w := gzip.NewWriter(&out)
+	_, err := w.Write(b)
+	err = errors.Join(err, w.Close())
+	return out.Bytes(), err
+}
+
+// Paths returns the URL paths of all files, sorted.
+func (f *Files) Paths() []string { return slices.Sorted(maps.Keys(f.byPath)) }
+
+// ImportMapHash identifies the page's only inline script for a content security policy.
+func (f *Files) ImportMapHash() string { return f.importMapHash }
+
+func (f *Files) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	found, exists := f.byPath[r.URL.Path]
+	if !exists {
+		http.NotFound(w, r)
+		return
+	}
+	body := found.plain
+	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+		var err error
+		if body, err = found.compressed(); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+			return
+		}
+		w.Header().Set("Content-Encoding", "gzip")
+	}
+	w.Header().Set("Content-Type", found.contentType)
+	_, _ = w.Write(body) // an error means that the browser is gone
+}
