@@ -4,6 +4,7 @@ interface Reads {
   "swarm.usage": { input: Partial<Go.route.None>; result: Go.usage.LoadsNodeLoad };
   "swarm.history": { input: Partial<Go.overview.HistoryRequest>; result: Go.overview.Timeline };
   "swarm.what-if": { input: Partial<Go.swarm.NodeRequest>; result: Go.overview.Outcome };
+  "app.find": { input: Partial<Go.app.Request>; result: Go.api.Instance };
 }
 
 interface Streams {
@@ -17,6 +18,53 @@ interface Terminals {
 }
 
 declare namespace Go.api {
+  interface BackupSchedule {
+    every_seconds: number;
+    keep: string;
+  }
+  interface Copy {
+    node: string;
+    state: string;
+    behind_bytes: number;
+    in_step_at: string | null;
+    problem?: string;
+  }
+  interface Desired {
+    replicas: number;
+    phase: string;
+  }
+  interface Instance {
+    id: string;
+    name: string;
+    owner: string;
+    pack: string;
+    generation: number;
+    status: string;
+    reason: string;
+    code: string;
+    desired: Go.api.Desired;
+    replicas: Array<Go.api.Replica>;
+    public: Array<Go.api.PublicURL>;
+    spec: Go.api.Spec;
+    omitted?: Array<Go.api.Omitted>;
+    protection?: Array<Go.api.Protection>;
+    moves?: Array<Go.api.Move>;
+    handed_over?: boolean;
+    confidential?: boolean;
+    simulated?: boolean;
+    locked?: boolean;
+    service?: string;
+    runs_in?: string;
+  }
+  interface Job {
+    name: string;
+    cron: string;
+    zone?: string;
+    command: Array<string>;
+    timeout_seconds?: number;
+    service?: string;
+    from_pack: boolean;
+  }
   interface Load {
     cpu_cores: number;
     memory_bytes: number;
@@ -27,6 +75,104 @@ declare namespace Go.api {
     written_bytes_per_second: number;
     received_bytes_per_second: number;
     sent_bytes_per_second: number;
+  }
+  interface Move {
+    slot: number;
+    id: string;
+    to?: string;
+    state: string;
+    failure?: string;
+    restarted?: string;
+  }
+  interface Omitted {
+    id: string;
+    author: string;
+    epoch: number;
+    signed_at: string;
+    found_at: string;
+    keys: Array<string>;
+  }
+  interface Protection {
+    slot: number;
+    holder?: string;
+    holder_absent: boolean;
+    copies: Array<Go.api.Copy>;
+    standbys_in_step: number;
+    standbys_wanted: number;
+    automatic_takeover: boolean;
+    loss: string;
+    loss_since: string | null;
+    waiting: boolean;
+    needs_owner: boolean;
+    needs_accept_loss: boolean;
+    text: string;
+    successor?: string;
+    era: number;
+    epoch: number;
+  }
+  interface PublicURL {
+    url: string;
+    nodes: Array<string>;
+    addresses: Array<string>;
+    own?: boolean;
+  }
+  interface Replica {
+    node: string;
+    slot: number;
+    phase: string;
+    ready: boolean;
+    reason: string;
+    code: string;
+    exit_code?: number;
+    pack: string;
+    generation: number;
+    address: string | null;
+    address6: string | null;
+    mesh_key: string | null;
+    ssh_host_key: string | null;
+    endpoint: string | null;
+    accel: string | null;
+    started_at: string | null;
+    ready_at: string | null;
+    on_trial?: boolean;
+    undone?: string;
+    crash_loop?: boolean;
+    live: string;
+    copies: Array<Go.api.Copy>;
+    loss: string;
+  }
+  interface Spec {
+    restart: number;
+    vcpu: number;
+    memory_bytes: number;
+    disk_bytes: number;
+    env?: Record<string, string>;
+    ssh_keys?: Array<string>;
+    expose?: Array<string>;
+    labels?: Record<string, string>;
+    region?: string;
+    operators?: Array<string>;
+    partition?: string;
+    voters?: Array<string>;
+    gpu?: string;
+    delegates?: Array<string>;
+    replicate?: string;
+    copies?: number;
+    any_host?: boolean;
+    leaving?: Array<string>;
+    domains?: Array<string>;
+    restoring?: Array<number>;
+    held_for?: Array<string>;
+    backups?: Go.api.BackupSchedule;
+    jobs?: Array<Go.api.Job>;
+    jobs_paused?: boolean;
+    frozen?: boolean;
+  }
+}
+
+declare namespace Go.app {
+  interface Request {
+    app: string;
   }
 }
 
