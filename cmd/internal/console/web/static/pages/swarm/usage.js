@@ -1,0 +1,83 @@
+// What the apps use now, the busiest first.
+import { useState } from "preact/hooks";
+import { bytes, count } from "../../core/format.js";
+import { html } from "../../core/html.js";
+import { useRead, useSwarm } from "../../core/live.js";
+import { appRef, to } from "../../core/router.js";
+import { Card, Facts, Meter } from "../../ui/parts.js";
+import { Empty, whenRead } from "../../ui/states.js";
+
+const appsShown = 5;
+// Each measurement asks every node that runs a replica. With more nodes, the user starts it.
+const mostNodesUnasked = 24;
+
+/** @param {Go.usage.NodeLoad[]} replicas */
+function sumLoads(replicas) {
+  const sum = (/** @type {(r: Go.usage.NodeLoad) => number} */ of) => replicas.reduce((total, r) => total + of(r), 0);
+  return {
+    cores: sum((r) => r.load.cpu_cores),
+    memory: sum((r) => r.load.memory_bytes),
+    reserved: sum((r) => r.reserved_memory_bytes),
+    disk: sum((r) => r.load.disk_bytes + r.load.standby_bytes + r.load.retained_bytes),
+    network: sum((r) => r.load.received_bytes_per_second + r.load.sent_bytes_per_second),
+  };
+}
+
+/** @param {{ loads: Go.usage.LoadsNodeLoad, apps: Go.overview.App[] }} props */
+function Loads({ loads: { replicas, problems }, apps }) {
+  const all = sumLoads(replicas);
+  const byID = new Map(apps.map((app) => [app.id, app]));
+  const busiest = [...new Set(replicas.filter((r) => r.state === "running").map((r) => r.instance))].slice(0, appsShown);
+  const row = (/** @type {string} */ id) => {
+    const [app, own] = [byID.get(id), replicas.filter((r) => r.instance === id && r.state === "running")];
+    const { cores, memory, reserved } = sumLoads(own);
+    return html`
+      <li key=${id}>
+        <a href=${to("apps", app ? appRef(app) : id, "usage")}>${own[0].name}</a>
+        <${Meter} label="Memory of ${own[0].name}" used=${memory} total=${reserved} text="${bytes(memory)} of ${bytes(reserved)} · ${cores.toFixed(2)} cores" />
+      </li>
+    `;
+  };
+  const facts = [
+    ["CPU", `${all.cores.toFixed(2)} cores`],
+    ["Memory", bytes(all.memory)],
+    ["Disk", bytes(all.disk)],
+    ["Network", `${bytes(all.network)}/s`],
+  ];
+  return html`
+    <div class="usage">
+      <${Facts} facts=${facts} />
+      ${busiest.length > 0 && html`<ul>${busiest.map(row)}</ul>`}
+      ${replicas.some((r) => r.source === "fake") && html`<small>Some nodes run no real VMs, so their figures are made up.</small>`}
+      ${problems.length > 0 && html`<small>These figures lack ${count(problems.length, "node")}, which did not answer.</small>`}
+    </div>
+  `;
+}
+
+/** @param {{ apps: Go.overview.App[], everyMs: number }} props */
+function Measured({ apps, everyMs }) {
+  return whenRead(
+    useRead("swarm.usage", {}, { everyMs, live: false }),
+    "the usage",
+    (loads) => html`<${Loads} loads=${loads} apps=${apps} />`,
+  );
+}
+
+export function UsageCard() {
+  const { apps } = useSwarm();
+  const [asked, setAsked] = useState(false);
+  const hosts = new Set(apps.flatMap((app) => app.replicas.map((r) => r.node))).size;
+  const many = hosts > mostNodesUnasked;
+  let body = html`<${Measured} apps=${apps} everyMs=${many ? 300_000 : 5000} />`;
+  if (hosts === 0) {
+    body = html`<${Empty} title="Nothing runs"><p>Once an app runs, you see its CPU, memory, disk and network here.</p><//>`;
+  } else if (many && !asked) {
+    body = html`
+      <${Empty} title="Not measured yet">
+        <p>A measurement asks all ${count(hosts, "node")} that run your apps.</p>
+        <button type="button" onClick=${() => setAsked(true)}>Measure</button>
+      <//>
+    `;
+  }
+  return html`<${Card} title="Usage" command="form top">${body}<//>`;
+}
