@@ -4,7 +4,7 @@
 . "$(dirname "$0")/env.sh"
 . scripts/suites.sh
 
-command -v go >/dev/null || scripts/setup.sh
+{ command -v go && command -v npm; } >/dev/null || scripts/setup.sh check
 start_counting "$CACHE/check"
 check_source
 start_computing_tests

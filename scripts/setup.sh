@@ -2,6 +2,7 @@
 # Installs the missing packages that Formation needs, on Debian and Ubuntu.
 #
 #   scripts/setup.sh          packages for building and running
+#   scripts/setup.sh check    also the packages for make check
 #   scripts/setup.sh test     also the packages for tests
 #   scripts/setup.sh images   also the tools that build container images for tests
 #   scripts/setup.sh bench    also those tools, and the programs that benchmarks compare with
@@ -38,15 +39,18 @@ if [ "$(id -u)" != 0 ] || [ "${1:-}" = test ]; then
 	needs+="uidmap|newuidmap|builds images without root
 "
 fi
+if [ "${1:-}" = test ] || [ "${1:-}" = check ]; then
+	needs+="nodejs|node|checks the console's script, and our CAR files with an independent reader
+npm|npm|installs the programs for those checks
+"
+fi
 if [ "${1:-}" = test ]; then
-	needs+="nodejs|node|checks our CAR files with an independent reader
-npm|npm|checks our CAR files with an independent reader
-bind9-dnsutils|dig|tests our DNS server with an independent client
+	needs+="bind9-dnsutils|dig|tests our DNS server with an independent client
 iputils-ping|ping|pings over the mesh
 tcpdump|tcpdump|shows what a host sees of its guests
 rsync|rsync|copies over form proxy
 curl|curl|tests the ingress with an independent client
-chromium|chromium|renders the pages of simulated runs
+chromium|chromium|tests the console and the pages of simulated runs
 prometheus|promtool|checks the example alerts
 docker-registry|docker-registry|tests pulls against a real registry
 unzip|unzip|unpacks the S3 server for tests

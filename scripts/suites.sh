@@ -65,6 +65,14 @@ unformatted() {
 }
 export -f unformatted
 
+# install_web_tools installs the linter, the type checker and axe-core for the console, unless the lock is unchanged.
+install_web_tools() {
+	local web=cmd/internal/console/web
+	cmp -s $web/package-lock.json $web/node_modules/installed-lock.json && return
+	npm ci --prefix $web --ignore-scripts --no-audit --no-fund && cp $web/package-lock.json $web/node_modules/installed-lock.json
+}
+export -f install_web_tools
+
 check_source() {
 	local goversion staticcheck
 	# staticcheck must be built by the Go that go.mod names, or it cannot read its export data.
@@ -78,6 +86,7 @@ check_source() {
 	go build -o "$CACHE/bin/vet" ./scripts/vet
 
 	step gofmt bash -euo pipefail -c unformatted
+	step console-script bash -c 'install_web_tools && npm run --silent --prefix cmd/internal/console/web check'
 	step tidy go mod tidy -diff
 	step vet go vet -tags e2e -vettool="$CACHE/bin/vet" ./...
 	step staticcheck "$staticcheck" -tags e2e ./...

@@ -51,6 +51,7 @@ if [ -z "$only" ]; then
 		FORMATION_BASE=$(cat "$CACHE/base.cid") FORMATION_BASE_CAR=$BASE_CAR run_unit_tests
 	rm -rf "$fixtures"
 fi
+[ -z "$only" ] || step web-tools bash -c install_web_tools
 step servers scripts/servers.sh "$CACHE/servers" ${all:+bare}
 if [ -n "$all" ]; then
 	# A release for one platform, with the bases that are built already.

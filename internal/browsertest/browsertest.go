@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -27,8 +28,9 @@ var finder string
 
 // Tab is one tab of a browser.
 type Tab struct {
-	t   testing.TB
-	ctx context.Context
+	t              testing.TB
+	ctx            context.Context
+	errorsExpected *atomic.Bool
 	// Patience limits each wait.
 	Patience time.Duration
 }
@@ -53,6 +55,7 @@ func open(t testing.TB, parent context.Context) *Tab {
 	if err := chromedp.Do(ctx); err != nil {
 		t.Fatalf("start chromium: %v; scripts/setup.sh test installs it", err)
 	}
+	b := &Tab{t: t, ctx: ctx, errorsExpected: new(atomic.Bool), Patience: 2 * time.Minute}
 	var listening sync.WaitGroup
 	messages := chromedp.Console(ctx)
 	listening.Go(func() {
@@ -60,19 +63,31 @@ func open(t testing.TB, parent context.Context) *Tab {
 			if err != nil {
 				return // the tab is closed
 			}
-			if m.Type == chromedp.ConsoleException || m.Type == "error" && m.Source != "network" {
+			if isError := m.Type == chromedp.ConsoleException || m.Type == "error" && m.Source != "network"; isError && !b.errorsExpected.Load() {
 				t.Errorf("the page reports at %s:%d: %s", m.URL, m.Line+1, m.Text)
 			}
 		}
 	})
 	t.Cleanup(func() { end(); listening.Wait() })
-	b := &Tab{t: t, ctx: ctx, Patience: 2 * time.Minute}
 	b.Resize(desktopWidth, desktopHeight)
 	return b
 }
 
 // For returns the same tab for a subtest.
-func (b *Tab) For(t testing.TB) *Tab { return &Tab{t: t, ctx: b.ctx, Patience: b.Patience} }
+func (b *Tab) For(t testing.TB) *Tab {
+	same := *b
+	same.t = t
+	return &same
+}
+
+// ExpectErrors stops failing the test for the errors that this tab's pages report.
+func (b *Tab) ExpectErrors() { b.errorsExpected.Store(true) }
+
+// Close closes a tab from NewTab.
+func (b *Tab) Close() {
+	b.t.Helper()
+	b.must(chromedp.Cancel(b.ctx))
+}
 
 func (b *Tab) must(err error) {
 	b.t.Helper()
@@ -97,7 +112,7 @@ func (b *Tab) try(script string, result any) error {
 	ctx, cancel := context.WithTimeout(b.ctx, b.Patience)
 	defer cancel()
 	text, err := chromedp.Run(ctx, chromedp.Evaluate[string](
-		finder+"(async () => JSON.stringify(await ("+script+")) ?? 'null')()", chromedp.EvalAwaitPromise))
+		"(async () => {"+finder+"return JSON.stringify(await ("+script+")) ?? 'null'})()", chromedp.EvalAwaitPromise))
 	if err != nil || result == nil {
 		return err
 	}

@@ -1,5 +1,5 @@
 // Runs inside the page under test, and finds elements as a user would: by what is visible.
-globalThis.browsertest = {
+const browsertest = {
   /** @param {Element} element */
   nameOf(element) {
     const label = element instanceof HTMLElement && "labels" in element ? /** @type {HTMLInputElement} */ (element).labels?.[0] : undefined;
