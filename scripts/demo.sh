@@ -132,6 +132,8 @@ if [ -n "${KEEP:-}" ]; then
 	next_step ""
 	say "demo: the swarm keeps running. Try:"
 	say "  . .demo/env; . .demo/kit.env; bin/form ls; bin/form ssh hello-server; make down"
+	say "demo: to see it in a browser:"
+	say "  . .demo/env; . .demo/kit.env; bin/form ui"
 else
 	next_step "stop the swarm"
 	scripts/down.sh
