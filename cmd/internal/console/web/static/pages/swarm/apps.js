@@ -52,7 +52,10 @@ export function AppsCard({ first }) {
       { title: "Status", cell: showStatus },
       { title: "Ready", cell: (app) => `${app.ready} of ${app.wanted}` },
       { title: "Nodes", cell: showNodes },
-      { title: "Address", cell: (app) => app.urls.length > 0 && html`<${SiteLink} url=${app.urls[0]} />` },
+      {
+        title: "Address",
+        cell: (app) => app.urls.length > 0 && html`<${SiteLink} url=${app.urls.reduce((a, b) => (b.length < a.length ? b : a))} />`,
+      },
     ],
   });
   const empty = html`
@@ -61,7 +64,7 @@ export function AppsCard({ first }) {
       <div class="row"><a class="button" href=${to("deploy")}>Deploy your first app</a><${Command} text="form ship nginx:1.27 --wait" /></div>
     <//>
   `;
-  return html`<${Card} title="Apps" command="form ls">${apps.length ? list : empty}<//>`;
+  return html`<${Card} title="Apps" command="form ls">${apps.length ? html`<div class="apps stack">${list}</div>` : empty}<//>`;
 }
 
 export function AppsPage() {

@@ -43,25 +43,21 @@ function mapNodes({ nodes, apps, paths, self }) {
   const label = (/** @type {Go.overview.App} */ app, /** @type {number} */ slot) => (app.wanted > 1 ? `${app.name}/${slot}` : app.name);
   for (const app of instances) {
     for (const r of app.replicas) {
-      byKey
-        .get(r.node)
-        ?.guests.push({
-          app: app.id,
-          label: label(app, r.slot),
-          trouble: r.ready ? undefined : r.phase === "running" ? "not ready" : r.phase,
-        });
+      byKey.get(r.node)?.guests.push({
+        app: app.id,
+        label: label(app, r.slot),
+        trouble: r.ready ? undefined : r.phase === "running" ? "not ready" : r.phase,
+      });
     }
   }
   for (const app of instances) {
     for (const c of app.copies) {
-      byKey
-        .get(c.node)
-        ?.guests.push({
-          app: app.id,
-          label: label(app, c.slot),
-          copy: true,
-          trouble: c.state === "in-step" ? undefined : `copy ${c.state}`,
-        });
+      byKey.get(c.node)?.guests.push({
+        app: app.id,
+        label: label(app, c.slot),
+        copy: true,
+        trouble: c.state === "in-step" ? undefined : `copy ${c.state}`,
+      });
     }
   }
   return [...byKey.values()];

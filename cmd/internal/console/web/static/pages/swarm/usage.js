@@ -25,6 +25,7 @@ function sumLoads(replicas) {
 
 /** @param {{ loads: Go.usage.LoadsNodeLoad, apps: Go.overview.App[] }} props */
 function Loads({ loads: { replicas, problems }, apps }) {
+  if (replicas.length + problems.length === 0) return html`<p class="dim">The nodes take their first measurement within a few seconds.</p>`;
   const all = sumLoads(replicas);
   const byID = new Map(apps.map((app) => [app.id, app]));
   const busiest = [...new Set(replicas.filter((r) => r.state === "running").map((r) => r.instance))].slice(0, appsShown);
@@ -48,19 +49,16 @@ function Loads({ loads: { replicas, problems }, apps }) {
     <div class="usage">
       <${Facts} facts=${facts} />
       ${busiest.length > 0 && html`<ul>${busiest.map(row)}</ul>`}
-      ${replicas.some((r) => r.source === "fake") && html`<small>Some nodes run no real VMs, so their figures are made up.</small>`}
+      ${replicas.some((r) => r.source === "fake") && html`<small>Some nodes run no real VMs, so their CPU and memory are missing.</small>`}
       ${problems.length > 0 && html`<small>These figures lack ${count(problems.length, "node")}, which did not answer.</small>`}
     </div>
   `;
 }
 
-/** @param {{ apps: Go.overview.App[], everyMs: number }} props */
-function Measured({ apps, everyMs }) {
-  return whenRead(
-    useRead("swarm.usage", {}, { everyMs, live: false }),
-    "the usage",
-    (loads) => html`<${Loads} loads=${loads} apps=${apps} />`,
-  );
+/** @param {{ apps: Go.overview.App[], many: boolean }} props */
+function Measured({ apps, many }) {
+  const reading = useRead("swarm.usage", {}, { everyMs: many ? 300_000 : 5000, live: !many });
+  return whenRead(reading, "the usage", (loads) => html`<${Loads} loads=${loads} apps=${apps} />`);
 }
 
 export function UsageCard() {
@@ -68,7 +66,7 @@ export function UsageCard() {
   const [asked, setAsked] = useState(false);
   const hosts = new Set(apps.flatMap((app) => app.replicas.map((r) => r.node))).size;
   const many = hosts > mostNodesUnasked;
-  let body = html`<${Measured} apps=${apps} everyMs=${many ? 300_000 : 5000} />`;
+  let body = html`<${Measured} apps=${apps} many=${many} />`;
   if (hosts === 0) {
     body = html`<${Empty} title="Nothing runs"><p>Once an app runs, you see its CPU, memory, disk and network here.</p><//>`;
   } else if (many && !asked) {
