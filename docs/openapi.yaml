@@ -56,6 +56,11 @@ paths:
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the node's peer ID}]
       requestBody: {content: {application/json: {schema: {type: object, properties: {drop_bases: {type: boolean, description: also withdraw the base names that the node published}, leave: {type: boolean, description: "the answering node removes itself, without the root key"}}}}}}
       responses: {"200": {description: the node, content: {application/json: {schema: {$ref: "#/components/schemas/Forgotten"}}}}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/nodes/{key}/what-if:
+    get:
+      summary: What the other nodes would do if this one died (unix socket or libp2p). It changes nothing
+      parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the node's peer ID}]
+      responses: {"200": {description: the forecast, content: {application/json: {schema: {$ref: "#/components/schemas/Forecast"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/nodes/{key}/operator:
     post:
       summary: Assign a node to an operator with the root key (unix socket of a node with the root key only)
@@ -1180,6 +1185,43 @@ components:
         phase: {type: string}
         detail: {type: string}
         code: {type: string, description: "of a replica's reason in detail; see docs/codes.md"}
+    Forecast:
+      type: object
+      properties:
+        replicas: {type: array, items: {$ref: "#/components/schemas/ReplicaForecast"}, description: those that the node runs}
+        copies: {type: array, items: {$ref: "#/components/schemas/CopyForecast"}, description: those that it keeps as a standby}
+        voters: {type: array, items: {$ref: "#/components/schemas/VoterForecast"}, description: the groups of voters that it belongs to}
+    ReplicaForecast:
+      type: object
+      properties:
+        instance: {type: string}
+        slot: {type: integer}
+        verdict: {enum: [restarts, waits, needs-owner, stopped]}
+        to: {type: string, description: its next node}
+        with_data: {type: boolean, description: that node has a copy of its disks}
+        loss: {enum: [nothing, last-seconds, since, everything], description: what its disks would lose if the node never returned}
+        loss_since: {type: integer, description: "with the loss since: the time in Unix seconds, if it is known"}
+        needs_accept_loss: {type: boolean, description: the owner's takeover would have to allow the loss of confirmed writes}
+        lacks_pack: {type: boolean, description: only the dying node reports that it has the pack}
+        obstacle: {enum: [only-copy, no-node, no-majority], description: why it would wait}
+        why: {type: string, description: the same for people}
+    CopyForecast:
+      type: object
+      properties:
+        instance: {type: string}
+        slot: {type: integer}
+        standbys_in_step: {type: integer, description: the other standbys}
+        to: {type: string, description: the node that would get a new copy}
+        at_once: {type: boolean, description: otherwise after ten minutes}
+        writes_wait: {type: boolean, description: the replica could confirm no write until a standby is in step}
+    VoterForecast:
+      type: object
+      properties:
+        instance: {type: string}
+        slot: {type: integer, description: "of the copies that they vote on, or -1 for a partition contract"}
+        voters: {type: integer}
+        left: {type: integer}
+        majority: {type: boolean}
     PastEvent:
       type: object
       description: One entry of a node's history. Later versions may add kinds.

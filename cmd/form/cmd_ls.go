@@ -12,11 +12,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-type lsOptions struct{ all bool }
+type lsOptions struct{ all, attention bool }
 
 func newManageLsCommand(a *app) *cobra.Command {
 	var o lsOptions
@@ -24,12 +25,24 @@ func newManageLsCommand(a *app) *cobra.Command {
 		Use: "ls", Aliases: []string{"list"}, Short: "list instances", Args: noArgs(),
 		Long: `Lists your instances. If any has copies, three more columns describe the least protected replica of
 each. COPIES counts those in step, with the holder's own. TAKEOVER tells whether a standby would
-take over by itself. AT RISK is what the death of the holder would lose now.`,
+take over by itself. AT RISK is what the death of the holder would lose now.
+
+With --attention, the command lists what needs attention in your instances and in the nodes, gravest
+first, with the next steps. The exit code is 0 even if it finds something.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runLs(cmd.Context(), c, o) })
+			if o.attention && o.all {
+				return usererr.Errorf(api.ExitUsage, "--attention lists only your own instances").Hint("omit --all")
+			}
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+				if o.attention {
+					return a.runAttention(cmd.Context(), c)
+				}
+				return a.runLs(cmd.Context(), c, o)
+			})
 		},
 	}
 	c.Flags().BoolVarP(&o.all, "all", "a", false, "include other owners' instances")
+	c.Flags().BoolVar(&o.attention, "attention", false, "list what needs attention instead, with remedies")
 	return c
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -132,12 +133,20 @@ func nodeLabels(m map[string]string) string {
 }
 
 func newNodeStatusCommand(a *app) *cobra.Command {
-	return &cobra.Command{
+	var whatIf bool
+	c := &cobra.Command{
 		Use: "status [NODE]", Short: "show one node: its addresses, capacity and acceleration",
-		Long: "Shows the connected node, or NODE: a name, a peer ID or the end of a peer ID.",
+		Long: `Shows the connected node, or NODE: a name, a peer ID or the end of a peer ID.
+
+With --what-if, the command tells what would happen if that node died now: where each replica would
+restart, what it could lose, or why it would wait. The connected node computes this with the rules
+by which all nodes decide. Nothing is changed.`,
 		Args: argsBetween(0, 1, "at most one NODE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+				if whatIf {
+					return a.runWhatIf(cmd.Context(), c, cmp.Or(args...))
+				}
 				self, err := c.API().Node(cmd.Context())
 				if err != nil {
 					return err
@@ -175,6 +184,8 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 			})
 		},
 	}
+	c.Flags().BoolVar(&whatIf, "what-if", false, "tell what would happen if the node died")
+	return c
 }
 
 func networkName(n api.Network) string {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -21,7 +22,7 @@ var copiesHeader = []string{"COPIES", "TAKEOVER", "AT RISK"}
 // copiesCells sums up the copies of an instance's least protected replica. The holder's own counts.
 func copiesCells(i api.Instance) []string {
 	if len(i.Protection) == 0 {
-		if lacksCopies(i) {
+		if client.LacksCopies(i) {
 			return []string{"off", "", string(plan.LossEverything)}
 		}
 		return make([]string, len(copiesHeader))
@@ -52,21 +53,15 @@ func copiesCells(i api.Instance) []string {
 	return []string{fmt.Sprintf("%d/%d", inStep, worst.Wanted+1), takeover, risk}
 }
 
-// lacksCopies reports whether an instance has volumes, and only their own node keeps them. The volume
-// of a task does not count, because it is a builder's cache.
-func lacksCopies(i api.Instance) bool {
-	return i.Spec.Labels[plan.TasksLabel] != plan.TasksRun && i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept && !i.HasCopies()
-}
-
 // noteCopies prints what protects an instance's data, unless its reason has said so.
 func (a *app) noteCopies(i api.Instance) {
 	switch {
 	case slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent }): // the copies stay until a holder ends them
-	case lacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
+	case client.LacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
 		a.p.Note("%s: its copies are off, so its volumes exist on one node only", i.Name)
 		return
-	case lacksCopies(i):
-		a.p.Note("%s: its volumes exist on one node only\nhint: to keep copies on other nodes: form manage update %[1]s --replicate sync", i.Name)
+	case client.LacksCopies(i):
+		a.p.Note("%s: its volumes exist on one node only\nhint: %s", i.Name, client.CopiesRemedy(i))
 	}
 	for _, p := range i.Protection {
 		name, text := i.Name, p.Text

@@ -40,7 +40,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 		out = append(out, api.Check{Name: name, State: state, Detail: detail, Fix: fix})
 	}
 	for _, w := range h.warnings {
-		detail, fix := splitWarning(w)
+		detail, fix := api.SplitWarning(w)
 		add("start", "warn", detail, fix)
 	}
 	if len(out) == 0 {
@@ -97,15 +97,6 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 		add("password", "ok", fmt.Sprintf("the node's keys open with the password in %s", h.id.keys.password), "")
 	}
 	return out
-}
-
-// splitWarning splits a start warning of the form "detail; fix" or "detail (cause; fix)".
-func splitWarning(w string) (detail, fix string) {
-	detail, fix, _ = strings.Cut(w, "; ")
-	if strings.Count(detail, "(") > strings.Count(detail, ")") && strings.HasSuffix(fix, ")") {
-		return detail + ")", strings.TrimSuffix(fix, ")")
-	}
-	return detail, fix
 }
 
 // equivocationFailPeriod is how long the check fails after this node's own equivocation was found.

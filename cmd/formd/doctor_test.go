@@ -253,7 +253,7 @@ func TestSplitWarningKeepsParenthesesWhole(t *testing.T) {
 		{"slow: TCG (no /dev/kvm)", "slow: TCG (no /dev/kvm)", ""},
 		{"qemu (runs VMs) is missing; install it (as root)", "qemu (runs VMs) is missing", "install it (as root)"},
 	} {
-		if detail, fix := splitWarning(c.warning); detail != c.detail || fix != c.fix {
+		if detail, fix := api.SplitWarning(c.warning); detail != c.detail || fix != c.fix {
 			t.Errorf("%q: detail %q, fix %q", c.warning, detail, fix)
 		}
 	}

@@ -122,7 +122,7 @@ func twinChecks(s twinState, self stmt.Key, dead map[stmt.Key]time.Duration) (ou
 		}
 		out = append(out, api.Check{
 			Name: name, State: "warn", Detail: fmt.Sprintf("two hosts run with the key of %s: the one at %s keeps running, and the second is at %s", s.View().ShowNode(n.Key), displayAddr(at), displayAddr(n.Twin)),
-			Fix: "on the second host: stop formd, run formd guests stop, then give it an empty --data and its own ticket",
+			Fix: api.TwinFix,
 		})
 	}
 	return out

@@ -286,7 +286,7 @@ func TestInstanceJSONIsTheContract(t *testing.T) {
 func TestReplicasOfDeadNodes(t *testing.T) {
 	f, _, _ := serve(t, Caller{})
 	_, id := f.create(key(1))
-	s := &server{Config{State: f, Placement: deadly{f, stmt.KeyOf(key(11))}}}
+	s := &server{Config: Config{State: f, Placement: deadly{f, stmt.KeyOf(key(11))}}}
 	f.claim(key(11), crdt.Claim{Instance: id, Slot: 0, Generation: 1, Phase: crdt.ClaimRunning, Ready: true, StartedAt: 1700000000})
 	spec, _ := f.View().Instance(id)
 	got := s.visibleReplicas(f.View(), spec)

@@ -154,3 +154,15 @@ func DescribeAcceptLabel(label string) string {
 		return "owners " + keys
 	}
 }
+
+// TwinFix tells what to do about another node's Twin.
+const TwinFix = "on the second host: stop formd, run formd guests stop, then give it an empty --data and its own ticket"
+
+// SplitWarning splits a start warning of the form "detail; fix" or "detail (cause; fix)".
+func SplitWarning(w string) (detail, fix string) {
+	detail, fix, _ = strings.Cut(w, "; ")
+	if strings.Count(detail, "(") > strings.Count(detail, ")") && strings.HasSuffix(fix, ")") {
+		return detail + ")", strings.TrimSuffix(fix, ")")
+	}
+	return detail, fix
+}

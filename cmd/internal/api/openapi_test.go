@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/accesslog"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/custody"
 )
@@ -23,8 +24,9 @@ var answers = map[string]reflect.Type{
 	"GET /v1/owners/{key}/vouches":      reflect.TypeFor[Statements](),
 	"POST /v1/node/shutdown":            reflect.TypeFor[Shutdown](),
 	"POST /v1/node/drain":               reflect.TypeFor[DrainRequest](), "GET /v1/nodes": reflect.TypeFor[Node](), "GET /v1/nodes/names": reflect.TypeFor[NodeName](), "POST /v1/nodes/{key}/forget": reflect.TypeFor[Forgotten](), "POST /v1/nodes/{key}/operator": reflect.TypeFor[NodeOperator](), "GET /v1/peers": reflect.TypeFor[Peer](), "GET /v1/mesh": reflect.TypeFor[Mesh](),
-	"GET /v1/node/flows": reflect.TypeFor[FlowReport](),
-	"GET /v1/doctor":     reflect.TypeFor[Check](), "GET /v1/instances": reflect.TypeFor[Instance](), "GET /v1/instances/{id}": reflect.TypeFor[Instance](),
+	"GET /v1/nodes/{key}/what-if": reflect.TypeFor[plan.Forecast](),
+	"GET /v1/node/flows":          reflect.TypeFor[FlowReport](),
+	"GET /v1/doctor":              reflect.TypeFor[Check](), "GET /v1/instances": reflect.TypeFor[Instance](), "GET /v1/instances/{id}": reflect.TypeFor[Instance](),
 	"GET /v1/instances/{id}/explain": reflect.TypeFor[Explain](), "GET /v1/instances/{id}/logs": reflect.TypeFor[LogLine](),
 	"GET /v1/instances/{id}/claims": reflect.TypeFor[Statements](), "GET /v1/instances/{id}/secrets": reflect.TypeFor[Secret](),
 	"POST /v1/instances/{id}/checkpoints":  reflect.TypeFor[CheckpointRequest](),

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/accesslog"
@@ -153,7 +154,10 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-type server struct{ Config }
+type server struct {
+	Config
+	forecasts sync.Mutex // one at a time, because each may take a second in a large swarm
+}
 
 // NewHandler returns the API's handler. It is safe for concurrent use and trusts only CallerOf.
 func NewHandler(c Config) http.Handler {
@@ -173,7 +177,7 @@ func NewHandler(c Config) http.Handler {
 	if c.OnUse == nil {
 		c.OnUse = func(Use) {}
 	}
-	s := &server{c}
+	s := &server{Config: c}
 	mux := http.NewServeMux()
 	allow := map[string][]string{}
 	for _, r := range s.routes() {
@@ -235,6 +239,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/node/flows", local, s.handleFlows},
 		{"GET", "/v1/nodes", public, s.handleNodes},
 		{"GET", "/v1/nodes/names", public, s.handleNodeNames},
+		{"GET", "/v1/nodes/{key}/what-if", member, withPathKey(s.handleWhatIf)},
 		{"POST", "/v1/nodes/{key}/forget", local, withPathKey(s.handleForget)},
 		{"POST", "/v1/nodes/{key}/operator", local, withPathKey(s.handleNameOperator)},
 		{"GET", "/v1/members", public, s.handleMembers},

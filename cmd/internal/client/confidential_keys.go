@@ -313,7 +313,7 @@ func (c *Client) checkConfidentialReplicas(i api.Instance) error {
 	}
 	r := i.Replicas[at]
 	e := usererr.Errorf(api.ExitFailed, "%w", codes.OlderDisk.Wrap(fmt.Errorf("%s/%d refuses its disk, which is empty or older than the one that it should have", i.Name, r.Slot)))
-	e.Hints = olderDiskHints(i)
+	e.Hints = hintsOf(olderDiskRemedies(i))
 	return e
 }
 
@@ -326,21 +326,21 @@ func (c *Client) ConfidentialHints(ctx context.Context, i api.Instance) (hints [
 	if i.HasCode(codes.AwaitsKey) && c.isReplicaRefused(ctx, i) {
 		hints = append(hints, conditionsHint(i.Name))
 	} else if i.HasCode(codes.AwaitsKey) {
-		hints = append(hints, "if no other guest has the key: form secret sync "+i.Name)
+		hints = append(hints, KeyRemedy(i).String())
 	}
 	if spec.Grant != nil && spec.PublicChain && WhyUndone(i) != "" {
 		hints = append(hints, "visitors cannot verify its site while the release is undone; ship again, or run: form manage rollback "+i.Name)
 	}
-	return append(hints, olderDiskHints(i)...)
+	return append(hints, hintsOf(olderDiskRemedies(i))...)
 }
 
-func olderDiskHints(i api.Instance) (hints []string) {
+func olderDiskRemedies(i api.Instance) (out []Remedy) {
 	if at := slices.IndexFunc(i.Replicas, refusesDisk); at >= 0 {
 		if len(i.Replicas[at].Copies) > 0 {
-			hints = append(hints, fmt.Sprintf("a standby may have the latest data: form manage move %s/%d", i.Name, i.Replicas[at].Slot))
+			out = append(out, Remedy{"a standby may have the latest data", fmt.Sprintf("form manage move %s/%d", i.Name, i.Replicas[at].Slot)})
 		}
-		hints = append(hints, "start the node that has its latest data, or load a backup with form restore",
-			fmt.Sprintf("to give up the later data, and go on with this disk: form secret sync %s --accept-disk --replica %d", i.Name, i.Replicas[at].Slot))
+		out = append(out, Remedy{Text: "start the node that has its latest data, or load a backup with form restore"},
+			Remedy{"to give up the later data, and go on with this disk", fmt.Sprintf("form secret sync %s --accept-disk --replica %d", i.Name, i.Replicas[at].Slot)})
 	}
-	return hints
+	return out
 }

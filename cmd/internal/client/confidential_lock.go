@@ -105,11 +105,13 @@ func (c *Client) LacksLog(i api.Instance) bool {
 }
 
 // LogHint tells the owner how to see why an app fails.
-func (c *Client) LogHint(i api.Instance) string {
+func (c *Client) LogHint(i api.Instance) string { return c.logRemedy(i).String() }
+
+func (c *Client) logRemedy(i api.Instance) Remedy {
 	if c.LacksLog(i) {
-		return "a locked guest shows no output; to see it, ship the same app under another --name, with --confidential=on"
+		return Remedy{Text: "a locked guest shows no output; to see it, ship the same app under another --name, with --confidential=on"}
 	}
-	return "to see its output: form logs " + i.Name
+	return Remedy{"to see its output", "form logs " + i.Name}
 }
 
 // noteLock tells that a change begins or ends a lock.

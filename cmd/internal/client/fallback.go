@@ -184,7 +184,7 @@ func ExplainUndo(e *usererr.Error, i api.Instance) *usererr.Error {
 		e.Text += "\nits volumes were not rolled back, so they have whatever the failed release wrote"
 		e.Hint("to list their earlier states: form checkpoint ls %s", i.Name)
 	}
-	return e.Hint("to keep the previous release for good: form manage rollback %s", i.Name)
+	return e.Hint("%s", keepPreviousRemedy(i))
 }
 
 // confirmUndo makes the release that the nodes have returned to the instance's own. Its replicas keep

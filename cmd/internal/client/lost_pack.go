@@ -22,7 +22,7 @@ import (
 // failure is only a warning, because a node may still find the pack elsewhere.
 func (c *Client) supplyPack(ctx context.Context, i api.Instance) {
 	if err := c.pushMissingPack(ctx, i); err != nil && ctx.Err() == nil {
-		progress.Warn(ctx, KindSend, "the hosts of %s may lack its pack: %v\nhint: %s", i.Name, err, resendHint(i.Name, i.Pack))
+		progress.Warn(ctx, KindSend, "the hosts of %s may lack its pack: %v\nhint: %s", i.Name, err, ResendRemedy(i.Name, i.Pack))
 	}
 }
 
@@ -87,15 +87,18 @@ func (w *Waiting) mayBeMended(i api.Instance) bool {
 
 // FetchHints returns what the owner can do about an instance whose node cannot fetch its pack. It is
 // empty for other instances.
-func FetchHints(i api.Instance) []string {
+func FetchHints(i api.Instance) []string { return hintsOf(fetchRemedies(i)) }
+
+func fetchRemedies(i api.Instance) []Remedy {
 	if !i.HasCode(codes.FetchFailed) {
 		return nil
 	}
-	return []string{resendHint(i.Name, i.Pack), "or ship its files again, or restore a backup of this release: form restore FILE"}
+	return []Remedy{ResendRemedy(i.Name, i.Pack), {Text: "or ship its files again, or restore a backup of this release: form restore FILE"}}
 }
 
-func resendHint(name, pack string) string {
-	return fmt.Sprintf("if no node has the pack any more, send it from the machine that shipped it: form ship %s --name %s", pack, name)
+// ResendRemedy sends the pack of an instance again.
+func ResendRemedy(name, pack string) Remedy {
+	return Remedy{"if no node has the pack any more, send it from the machine that shipped it", fmt.Sprintf("form ship %s --name %s", pack, name)}
 }
 
 // backupPackHint is for a restore into an instance whose own pack may be lost.

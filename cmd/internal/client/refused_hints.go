@@ -20,7 +20,7 @@ func (c *Client) RefusalHints(ctx context.Context, i api.Instance) (hints []stri
 	if !i.HasCode(codes.Refused) {
 		return nil, nil
 	}
-	kept := slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Code != codes.Refused || r.Phase != string(crdt.ClaimStopped) })
+	kept := keptByRefusers(i)
 	l, err := c.listHosts(ctx, hostsSpec(i))
 	if err != nil {
 		return nil, fmt.Errorf("look up the operators that refuse %s: %w", i.Name, err)
@@ -33,14 +33,23 @@ func (c *Client) RefusalHints(ctx context.Context, i api.Instance) (hints []stri
 			hints = append(hints, fmt.Sprintf("to reach the operator of %s: %s", c.NodeName(ctx, n.Key), n.Contact))
 		}
 	}
-	move := fmt.Sprintf("to run it on other nodes: form manage update %s --on NODE", i.Name)
-	if len(kept) == 0 {
-		return append(hints, move), nil
+	return append(hints, hintsOf(refusalRemedies(i))...), nil
+}
+
+// keptByRefusers returns the replicas whose data stays on a node that refuses them.
+func keptByRefusers(i api.Instance) []api.Replica {
+	return slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Code != codes.Refused || r.Phase != string(crdt.ClaimStopped) })
+}
+
+func refusalRemedies(i api.Instance) []Remedy {
+	move := Remedy{Text: fmt.Sprintf("to run it on other nodes: form manage update %s --on NODE", i.Name)}
+	if len(keptByRefusers(i)) == 0 {
+		return []Remedy{move}
 	}
 	if !i.HasCopies() {
-		move += " --replicate sync"
+		move.Text += " --replicate sync"
 	}
-	return append(hints, move, "to save its data: form backup "+i.Name), nil
+	return []Remedy{move, {"to save its data", "form backup " + i.Name}}
 }
 
 // hostsSpec returns a spec with the fields that decide which nodes may host an instance.

@@ -56,7 +56,7 @@ func Read(ctx context.Context, c *client.Client) (Swarm, error) {
 	for _, i := range list {
 		s.Apps = append(s.Apps, compactApp(i, s.Caller.Owner))
 	}
-	s.Attention = findConcerns(c, self, nodes, names, list)
+	s.Attention = findConcerns(c, owner == nil, self, nodes, list)
 	return s, nil
 }
 

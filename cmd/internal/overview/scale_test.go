@@ -119,3 +119,16 @@ func BenchmarkRead(b *testing.B) {
 		})
 	}
 }
+
+// BenchmarkReadInAnOutage has 200 dead nodes, whose replicas wait for others.
+func BenchmarkReadInAnOutage(b *testing.B) {
+	swarm := overviewtest.New(b, 1000, 1000)
+	for n := range 200 {
+		swarm.KillNode(n + 1)
+	}
+	c := swarm.Dial(swarm.Config())
+	for b.Loop() {
+		_, err := overview.Read(b.Context(), c)
+		must(b, err)
+	}
+}

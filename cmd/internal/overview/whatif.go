@@ -2,6 +2,7 @@ package overview
 
 import (
 	"context"
+	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -37,9 +38,9 @@ type ReplicaFate struct {
 	Fate
 	Slot int `json:"slot"`
 	// Verdict is restarts, waits, needs-owner (only the owner's takeover helps) or stopped (it does not run anyway).
-	Verdict string   `json:"verdict"`
-	To      stmt.Key `json:"to,omitzero"` // where it would restart; with needs-owner, after the takeover
-	ToName  string   `json:"to_name,omitempty"`
+	Verdict plan.Verdict `json:"verdict"`
+	To      stmt.Key     `json:"to,omitzero"` // where it would restart; with needs-owner, after the takeover
+	ToName  string       `json:"to_name,omitempty"`
 	// WithData is true if To has a copy of the data. Otherwise the replica would start there with an empty disk.
 	WithData bool `json:"with_data"`
 	// Loss is what its disks would lose if the node never returned.
@@ -73,6 +74,78 @@ type SiteFate struct {
 // WhatIf predicts what the death of a node would cause. node is a word for client.MatchNode; "" means the
 // connected node.
 func WhatIf(ctx context.Context, c *client.Client, node string) (Outcome, error) {
-	return Outcome{}, usererr.Errorf(api.ExitFailed, "the connected node runs an older version of formd, which cannot predict this").
-		Hint("upgrade formd, or connect to another node with --peer")
+	owner, err := c.OwnerFilter()
+	if err != nil {
+		return Outcome{}, err
+	}
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return Outcome{}, err
+	}
+	if !self.Node.Supports(plan.FeatureOverview) {
+		return Outcome{}, usererr.Errorf(api.ExitFailed, "the connected node runs an older version of formd, which cannot predict the death of a node").
+			Hint("upgrade formd, or connect to another node with --peer")
+	}
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		return Outcome{}, err
+	}
+	dying := self.Node
+	if node != "" {
+		if dying, err = client.MatchNode(nodes, node); err != nil {
+			return Outcome{}, err
+		}
+	}
+	forecast, err := c.API().WhatIf(ctx, dying.Key)
+	if err != nil {
+		return Outcome{}, err
+	}
+	list, err := c.API().Instances(ctx, owner)
+	if err != nil {
+		return Outcome{}, err
+	}
+	return describeForecast(forecast, dying.Key, nodes, list, owner == nil), nil
+}
+
+// describeForecast words the parts of a forecast that concern the instances in list.
+func describeForecast(f plan.Forecast, dying stmt.Key, nodes []api.Node, list []api.Instance, keyless bool) Outcome {
+	n := narrator{names: nameNodes(nodes), commands: newCommands(list, keyless)}
+	n.dying = n.names.Show(dying)
+	o := Outcome{Node: dying, Name: n.dying, Replicas: []ReplicaFate{}, Copies: []CopyFate{}, Voters: []VoterFate{}, Sites: []SiteFate{}}
+	lives, byID := map[stmt.Key]bool{}, map[string]api.Instance{}
+	for _, node := range nodes {
+		lives[node.Key] = node.Live != "dead" && node.Key != dying
+	}
+	for _, i := range list {
+		byID[i.ID] = i
+		for _, u := range i.Public {
+			if slices.Contains(u.Nodes, dying) {
+				left := slices.DeleteFunc(slices.Clone(u.Nodes), func(k stmt.Key) bool { return !lives[k] })
+				o.Sites = append(o.Sites, n.describeSite(i, u.URL, len(left)))
+			}
+		}
+	}
+	for _, r := range f.Replicas {
+		if i, listed := byID[r.Instance]; listed {
+			o.Replicas = append(o.Replicas, n.describeReplica(i, r))
+		} else {
+			o.Others++
+		}
+	}
+	for _, c := range f.Copies {
+		if i, listed := byID[c.Instance]; listed {
+			o.Copies = append(o.Copies, n.describeCopy(i, c))
+		}
+	}
+	for _, v := range f.Voters {
+		if i, listed := byID[v.Instance]; listed {
+			o.Voters = append(o.Voters, n.describeVoters(i, v))
+		}
+	}
+	slices.SortStableFunc(o.Replicas, func(a, b ReplicaFate) int { return a.compare(b.Fate) })
+	slices.SortStableFunc(o.Copies, func(a, b CopyFate) int { return a.compare(b.Fate) })
+	slices.SortStableFunc(o.Voters, func(a, b VoterFate) int { return a.compare(b.Fate) })
+	slices.SortStableFunc(o.Sites, func(a, b SiteFate) int { return a.compare(b.Fate) })
+	o.Summary = summarize(o)
+	return o
 }

@@ -155,8 +155,17 @@ func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) c
 		return d.partOf(n.Key).Whole && w.takeoverRefusal(s, d, n.Key, usedBy(n.Key)) == ""
 	}
 	var out []stmt.Key
-	for i := range w.rankedNodes(s, able) {
-		out = append(out, w.Nodes[i].Key)
+	ranked := w
+	if w.Ranks == nil { // without a cache, ranking all nodes would be slow in a large swarm
+		ranked.Nodes = nil
+		for _, c := range d.parts {
+			if n := w.nodeRecord(c.Node); n != nil {
+				ranked.Nodes = append(ranked.Nodes, *n)
+			}
+		}
+	}
+	for i := range ranked.rankedNodes(s, able) {
+		out = append(out, ranked.Nodes[i].Key)
 	}
 	class := func(k stmt.Key) (n int) {
 		if w.nodeRecord(k).Draining || d.partOf(k).FailedAt >= max(s.Generation, 1) {

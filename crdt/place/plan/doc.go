@@ -38,6 +38,7 @@
 //	ordered_move.go     the owner moves a replica without copies
 //	vm.go               the owner changed or stopped the instance
 //
-// The texts for people are in status.go, explain.go, decision.go and wire_texts.go. The caches
-// in index.go, digest.go and ranks.go only make planning faster.
+// forecast.go predicts these decisions for the death of a node. The texts for people are in
+// status.go, explain.go, decision.go and wire_texts.go. The caches in index.go, digest.go and ranks.go
+// only make planning faster.
 package plan

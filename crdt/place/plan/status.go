@@ -176,8 +176,10 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 	}
 	p := planner{Input: Input{World: w}, used: w.usageByNode()}
 	takers := map[int]bool{}
-	for _, v := range p.findVacancies(s, claims) {
-		takers[v.slot] = len(v.turns) > 0
+	if vacant, _ := p.findVacantSlots(s, claims); len(vacant) > 0 && p.hasTaker(s, claims) {
+		for _, v := range vacant {
+			takers[v.slot] = true
+		}
 	}
 	for slot := range s.Replicas {
 		best, ok := w.displayedClaim(s, claims, slot)

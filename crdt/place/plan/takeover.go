@@ -37,18 +37,7 @@ type vacancy struct {
 // claim the slot now: not those that have a slot, failed to run one or are full. place.Rank orders
 // them so that no two vacancies wait for the same node.
 func (p *planner) findVacancies(s *crdt.Spec, claims []crdt.Claim) []vacancy {
-	var out []vacancy
-	held := map[stmt.Key]int{}
-	for slot := range s.Replicas {
-		holders := p.World.slotHolders(s, claims, slot)
-		_, waits := p.World.deadVolumeHolder(s, claims, slot)
-		if len(holders) == 0 && !waits && !p.isCopied(s, slot) && p.excessOf(s, slot).why == "" {
-			out = append(out, vacancy{slot: slot})
-		}
-		for _, c := range holders {
-			held[c.Node] = slot
-		}
-	}
+	out, held := p.findVacantSlots(s, claims)
 	if len(out) == 0 {
 		return nil
 	}
@@ -65,6 +54,40 @@ func (p *planner) findVacancies(s *crdt.Spec, claims []crdt.Claim) []vacancy {
 		}
 	}
 	return out
+}
+
+// findVacantSlots returns the vacancies of s without their turns, and the slots that nodes hold.
+func (p *planner) findVacantSlots(s *crdt.Spec, claims []crdt.Claim) (out []vacancy, held map[stmt.Key]int) {
+	held = map[stmt.Key]int{}
+	for slot := range s.Replicas {
+		holders := p.World.slotHolders(s, claims, slot)
+		_, waits := p.World.deadVolumeHolder(s, claims, slot)
+		if len(holders) == 0 && !waits && !p.isCopied(s, slot) && p.excessOf(s, slot).why == "" {
+			out = append(out, vacancy{slot: slot})
+		}
+		for _, c := range holders {
+			held[c.Node] = slot
+		}
+	}
+	return out, held
+}
+
+// hasTaker reports whether the vacancies of s have any turns. It ranks no node, and so is cheap in a large swarm.
+func (p *planner) hasTaker(s *crdt.Spec, claims []crdt.Claim) bool {
+	occupied := p.World.occupiedNodes(s, claims)
+	mayTake := p.World.eligibleFilter(s, func(n *crdt.Node) bool {
+		if !p.World.isAvailable(n) || occupied[n.Key] || !p.hasRoom(n, s) {
+			return false
+		}
+		eligible, _ := place.Eligible(*s, toCandidate(n))
+		return eligible
+	})
+	for i := range p.World.Nodes {
+		if mayTake(i) {
+			return true
+		}
+	}
+	return false
 }
 
 // takeoverSchedule returns when this node saw the slot become vacant. The node of rank r may claim

@@ -1,0 +1,51 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/overview"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+)
+
+// runAttention is form ls --attention.
+func (a *app) runAttention(ctx context.Context, c *client.Client) error {
+	s, err := overview.Read(ctx, c)
+	if err != nil {
+		return err
+	}
+	if len(s.Attention) == 0 && !a.p.JSON {
+		a.p.Note("nothing needs attention")
+	}
+	return a.p.PrintResult(s.Attention, func(w io.Writer) {
+		for _, concern := range s.Attention {
+			writeFinding(w, concern.Severity, concern.Text, concern.Remedies)
+		}
+	})
+}
+
+// runWhatIf is form node status --what-if.
+func (a *app) runWhatIf(ctx context.Context, c *client.Client, node string) error {
+	o, err := overview.WhatIf(ctx, c, node)
+	if err != nil {
+		return err
+	}
+	return a.p.PrintResult(o, func(w io.Writer) {
+		fmt.Fprintln(w, o.Summary)
+		for _, f := range o.Fates() {
+			writeFinding(w, f.Severity, f.Text, f.Remedies)
+		}
+		if o.Others > 0 {
+			fmt.Fprintf(w, "%s also runs %s of other owners\n", o.Name, phrase.Count(o.Others, "replica"))
+		}
+	})
+}
+
+func writeFinding(w io.Writer, severity overview.Severity, text string, remedies []overview.Remedy) {
+	fmt.Fprintf(w, "%-9s %s\n", severity, text)
+	for _, r := range remedies {
+		fmt.Fprintf(w, "%-9s hint: %s\n", "", r)
+	}
+}

@@ -1,0 +1,187 @@
+package overview
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+)
+
+// narrator words the lines of an Outcome.
+type narrator struct {
+	dying    string // the node's name
+	names    crdt.NodeNames
+	commands commands
+}
+
+func newFate(i api.Instance) Fate {
+	return Fate{Severity: Notice, App: i.ID, Name: i.Name, Remedies: []Remedy{}}
+}
+
+func (f Fate) compare(o Fate) int {
+	return cmp.Or(compareSeverities(f.Severity, o.Severity), strings.Compare(f.Name, o.Name))
+}
+
+// Fates returns the common part of all lines: the replicas, copies, voters and sites.
+func (o Outcome) Fates() (all []Fate) {
+	for _, r := range o.Replicas {
+		all = append(all, r.Fate)
+	}
+	for _, c := range o.Copies {
+		all = append(all, c.Fate)
+	}
+	for _, v := range o.Voters {
+		all = append(all, v.Fate)
+	}
+	for _, s := range o.Sites {
+		all = append(all, s.Fate)
+	}
+	return all
+}
+
+func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) ReplicaFate {
+	f := ReplicaFate{Fate: newFate(i), Slot: r.Slot, Verdict: r.Verdict, To: r.To, WithData: r.WithData, Loss: r.Loss}
+	if !r.To.IsZero() {
+		f.ToName = n.names.Show(r.To)
+	}
+	name, loss := replicaName(i, r.Slot), plan.ReplicaCopies{Loss: r.Loss, LossSince: r.LossSince}.DescribeLoss()
+	restart := Remedy{Text: "start " + n.dying + " again"}
+	switch {
+	case r.Verdict == plan.Restarts && r.WithData:
+		f.Text = fmt.Sprintf("%s would restart on %s with its data, and lose %s", name, f.ToName, loss)
+		if r.Loss != plan.LossNothing {
+			f.Severity = Warning
+		}
+	case r.Verdict == plan.Restarts:
+		f.Text = fmt.Sprintf("%s would restart on %s with an empty disk", name, f.ToName)
+	case r.Verdict == plan.NeedsOwner:
+		f.Severity, f.Text = Critical, fmt.Sprintf("%s would wait for its owner's order; %s could then take it over with its data, and lose %s", name, f.ToName, loss)
+		f.Remedies = n.commands.one(i, func(i api.Instance) Remedy { return client.TakeoverRemedy(i, r.Slot, r.NeedsAcceptLoss) })
+	case r.Verdict == plan.StaysOff:
+		f.Text = fmt.Sprintf("%s is stopped, and would lose %s if %s never returned", name, loss, n.dying)
+		if client.LacksCopies(i) {
+			f.Severity, f.Remedies = Warning, n.commands.remedies(i, protectData)
+		}
+	case r.Obstacle == plan.OnlyCopy:
+		f.Severity, f.Text = Critical, fmt.Sprintf("%s would wait, and lose %s if %s never returned: %s", name, loss, n.dying, r.Why)
+		f.Remedies = append([]Remedy{restart}, n.commands.remedies(i, protectData)...)
+	default:
+		f.Severity, f.Text, f.Remedies = Critical, fmt.Sprintf("%s would wait: %s", name, r.Why), []Remedy{restart}
+		if r.Obstacle == plan.NoRoom {
+			f.Remedies = append(f.Remedies, Remedy{Text: "or make room on a node that may run it; to add a node", Command: "form net invite"})
+		}
+		if ready, _ := client.Readiness(i); r.Obstacle == plan.NoRoom && ready > 1 && !i.HasCopies() { // the others go on serving
+			f.Severity = Warning
+		}
+	}
+	if r.Verdict == plan.Restarts && r.LacksPack {
+		f.Severity, f.Text = Critical, f.Text+", but no other node reports that it has the pack"
+		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy { return client.ResendRemedy(i.Name, i.Pack) })...)
+	}
+	if r.Verdict == plan.Restarts && i.Confidential {
+		f.Remedies = append(f.Remedies, n.commands.one(i, client.KeyRemedy)...)
+	}
+	return f
+}
+
+// protectData returns what only helps while the node lives.
+func protectData(i api.Instance) []Remedy {
+	out := []Remedy{{Text: "before that happens, save its data", Command: "form backup " + i.Name}}
+	if !i.HasCopies() {
+		out = append(out, client.CopiesRemedy(i))
+	}
+	return out
+}
+
+func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
+	f := CopyFate{Fate: newFate(i), Slot: c.Slot, To: c.To}
+	f.Text = fmt.Sprintf("%s would lose a copy, and keep %s in step", replicaName(i, c.Slot), phrase.Count(c.InStep, "standby"))
+	if c.InStep == 0 {
+		f.Severity, f.Text = Warning, replicaName(i, c.Slot)+" would have no standby in step"
+	}
+	if c.WritesWait {
+		f.Severity, f.Text = Critical, f.Text+", so its writes would wait"
+	}
+	if c.To.IsZero() {
+		f.Text += "; no other node could get a new copy"
+		f.Remedies = []Remedy{{Text: "to add a node", Command: "form net invite"}}
+		return f
+	}
+	when := "after " + plan.FormatDuration(plan.ReplaceAfter)
+	if f.ToName = n.names.Show(c.To); c.AtOnce {
+		when = "at once"
+	}
+	f.Text += fmt.Sprintf("; %s would get a new copy %s", f.ToName, when)
+	return f
+}
+
+func (n narrator) describeVoters(i api.Instance, v plan.VoterForecast) VoterFate {
+	f := VoterFate{Fate: newFate(i), Slot: v.Slot, Voters: v.Voters, Left: v.Left, Majority: v.Majority}
+	name, effect := i.Name, "none of its replicas could run"
+	if v.Slot >= 0 {
+		name, effect = "the copies of "+replicaName(i, v.Slot), "its standbys could not change, and its writes might wait for its owner"
+	}
+	f.Text = fmt.Sprintf("%s would keep %d of %d voters, a majority", name, v.Left, v.Voters)
+	if v.Majority {
+		return f
+	}
+	f.Severity, f.Text = Critical, fmt.Sprintf("%s would keep only %d of %d voters, so %s", name, v.Left, v.Voters, effect)
+	f.Remedies = n.commands.one(i, func(i api.Instance) Remedy {
+		if v.Slot >= 0 {
+			return client.TakeoverRemedy(i, v.Slot, false)
+		}
+		return Remedy{Text: "to choose other voters", Command: "form manage update " + i.Name + " --voters auto"}
+	})
+	return f
+}
+
+func (n narrator) describeSite(i api.Instance, url string, left int) SiteFate {
+	f := SiteFate{Fate: newFate(i), URL: url, Left: left}
+	if left == 0 {
+		f.Severity, f.Text = Critical, fmt.Sprintf("%s would lose the only ingress of %s", i.Name, url)
+		f.Remedies = []Remedy{{Text: "run formd with --ingress on another node, and add its address to DNS"}}
+		return f
+	}
+	f.Text = fmt.Sprintf("%s would keep %d of the ingress nodes of %s", i.Name, left, url)
+	f.Remedies = []Remedy{{Text: "remove the address of " + n.dying + " from DNS"}}
+	return f
+}
+
+func summarize(o Outcome) string {
+	var parts []string
+	add := func(n int, noun, words string) {
+		if n > 0 {
+			parts = append(parts, phrase.Count(n, noun)+" "+words)
+		}
+	}
+	verdicts, majorities, sites := map[plan.Verdict]int{}, 0, 0
+	for _, r := range o.Replicas {
+		verdicts[r.Verdict]++
+	}
+	for _, v := range o.Voters {
+		if !v.Majority {
+			majorities++
+		}
+	}
+	for _, s := range o.Sites {
+		if s.Left == 0 {
+			sites++
+		}
+	}
+	add(verdicts[plan.Restarts], "replica", "would restart on other nodes")
+	add(verdicts[plan.NeedsOwner], "replica", "would need a takeover by the owner")
+	add(verdicts[plan.Waits], "replica", "would wait")
+	add(verdicts[plan.StaysOff], "stopped replica", "would stay off")
+	add(len(o.Copies), "replica", "would lose a copy")
+	add(majorities, "group", "of voters would lose the majority")
+	add(sites, "URL", "would stop working")
+	if len(parts) == 0 {
+		parts = []string{"none of the apps that form ls shows would stop or lose data"}
+	}
+	return fmt.Sprintf("if %s died, %s", o.Name, strings.Join(parts, ", "))
+}

@@ -1,0 +1,249 @@
+package plan
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Forecast tells what the other nodes would do if one node died, and nothing else changed. Its lists are sorted by
+// instance and slot, and are never nil.
+type Forecast struct {
+	Replicas []ReplicaForecast `json:"replicas"` // those that the node runs
+	Copies   []CopyForecast    `json:"copies"`   // those that it keeps as a standby
+	Voters   []VoterForecast   `json:"voters"`   // the groups of voters that it belongs to
+}
+
+// Verdict tells what would become of a replica.
+type Verdict string
+
+// The verdicts of a ReplicaForecast.
+const (
+	Restarts   Verdict = "restarts"    // on another node, by itself
+	Waits      Verdict = "waits"       // for the node, for room or for voters
+	NeedsOwner Verdict = "needs-owner" // a standby takes over only on the owner's order
+	StaysOff   Verdict = "stopped"     // it does not run anyway
+)
+
+// Obstacle tells why a replica would wait.
+type Obstacle string
+
+// The obstacles of a ReplicaForecast.
+const (
+	OnlyCopy   Obstacle = "only-copy"   // no other node has its data
+	NoRoom     Obstacle = "no-node"     // no other node may run it, or has room for it
+	NoMajority Obstacle = "no-majority" // of the voters of its partition contract
+)
+
+// ReplicaForecast is about one replica.
+type ReplicaForecast struct {
+	Instance string   `json:"instance"`
+	Slot     int      `json:"slot"`
+	Verdict  Verdict  `json:"verdict"`
+	To       stmt.Key `json:"to,omitzero"` // its next node
+	WithData bool     `json:"with_data"`   // To has a copy of its disks
+	// Loss is what its disks would lose if the node never returned. LossSince is as in ReplicaCopies.
+	Loss      Loss  `json:"loss"`
+	LossSince int64 `json:"loss_since,omitempty"`
+	// NeedsAcceptLoss goes with NeedsOwner, as in ReplicaCopies.
+	NeedsAcceptLoss bool `json:"needs_accept_loss,omitempty"`
+	// LacksPack is true if only the dying node reports that it has the pack.
+	LacksPack bool `json:"lacks_pack,omitempty"`
+	// Obstacle and Why go with Waits. Why is for people.
+	Obstacle Obstacle `json:"obstacle,omitempty"`
+	Why      string   `json:"why,omitempty"`
+}
+
+// CopyForecast is about one standby's copy.
+type CopyForecast struct {
+	Instance string   `json:"instance"`
+	Slot     int      `json:"slot"`
+	InStep   int      `json:"standbys_in_step"` // the others
+	To       stmt.Key `json:"to,omitzero"`      // the node that would get a new copy
+	AtOnce   bool     `json:"at_once"`          // otherwise after ReplaceAfter
+	// WritesWait is true if the replica could confirm no write until a standby is in step.
+	WritesWait bool `json:"writes_wait"`
+}
+
+// VoterForecast is about the voters of a slot's copies, or with the slot -1 about those of a partition contract.
+type VoterForecast struct {
+	Instance string `json:"instance"`
+	Slot     int    `json:"slot"`
+	Voters   int    `json:"voters"`
+	Left     int    `json:"left"`
+	Majority bool   `json:"majority"`
+}
+
+// diedAt is the time of the death in a forecast. Zero would mean that the node answers.
+const diedAt = time.Second
+
+// ForecastDeath runs the plans of the other nodes on a copy of w in which node is dead. It assumes that they see
+// what w shows, and that they all have the same takeover delay.
+func (w World) ForecastDeath(node stmt.Key) Forecast {
+	after := w.withDead(node)
+	f := Forecast{Replicas: []ReplicaForecast{}, Copies: []CopyForecast{}, Voters: after.forecastVoters(node)}
+	var displaced []displacement
+	for i := range w.Instances {
+		s := activeSpec(&w.Instances[i])
+		for _, c := range w.Claims[s.ID] {
+			if c.Node == node && w.isDisplaced(s, c) {
+				displaced = append(displaced, displacement{instance: &w.Instances[i], slot: c.Slot})
+			}
+		}
+	}
+	slices.SortFunc(displaced, func(a, b displacement) int { return a.key().compare(b.key()) })
+	for i := range displaced {
+		displaced[i].judge(w, after)
+	}
+	after.rehearseTakeovers(displaced)
+	for _, d := range displaced {
+		f.Replicas = append(f.Replicas, d.conclude(after, node))
+	}
+	for i := range w.Instances {
+		s := activeSpec(&w.Instances[i])
+		for slot := range s.Replicas {
+			if d := w.copiedSlot(s, slot); d.holder != node && d.partOf(node).HasCopy {
+				f.Copies = append(f.Copies, after.rehearseNewCopy(s, slot))
+			}
+		}
+	}
+	return f
+}
+
+// withDead returns a World whose claims may be changed. The nodes that were dead already have been so for long.
+func (w World) withDead(node stmt.Key) World {
+	dead := map[stmt.Key]time.Duration{node: diedAt}
+	for k := range w.Dead { // any order: entries are independent
+		if k != node {
+			dead[k] = diedAt - ReplaceAfter
+		}
+	}
+	w.Dead, w.Seen, w.Stale, w.Ranks = dead, map[stmt.Key]bool{}, nil, &Ranks{}
+	for i := range w.Nodes {
+		w.Seen[w.Nodes[i].Key] = !w.isDead(w.Nodes[i].Key)
+	}
+	w.Claims, w.Copies = maps.Clone(w.Claims), maps.Clone(w.Copies)
+	w.recount()
+	return w
+}
+
+// recount renews the caches after a change of the claims.
+func (w *World) recount() {
+	w.used, w.shares, w.index = nil, nil, nil
+	*w = w.Counted()
+}
+
+// isDisplaced reports whether a slot depends on the node of c. A dead node keeps its claims after a takeover.
+func (w World) isDisplaced(s *crdt.Spec, c crdt.Claim) bool {
+	if c.Slot >= s.Replicas || c.Phase == crdt.ClaimFailed || c.Phase == crdt.ClaimDraining {
+		return false
+	}
+	if d := w.copiedSlot(s, c.Slot); d.exists() {
+		return d.holder == c.Node
+	}
+	return !w.isDead(c.Node) || len(w.slotHolders(s, w.Claims[s.ID], c.Slot)) == 0
+}
+
+// displacement is a replica on the dying node.
+type displacement struct {
+	instance *crdt.Spec
+	slot     int
+	pending  bool // other nodes would try to take it over
+	out      ReplicaForecast
+}
+
+func (d displacement) key() Slot { return Slot{d.instance.ID, d.slot} }
+
+// judge decides all that does not depend on the other displaced replicas.
+func (d *displacement) judge(before, after World) {
+	s := activeSpec(d.instance)
+	d.out = ReplicaForecast{Instance: s.ID, Slot: d.slot, Verdict: Waits, Loss: LossEverything}
+	claims, copied := after.Claims[s.ID], after.copiedSlot(s, d.slot).exists()
+	if copied {
+		// The holder's own report counts, because a death is no partition behind which it could go on.
+		r, _ := before.CopiesOf(s, d.slot, 0)
+		d.out.Loss, d.out.LossSince = r.Loss, r.LossSince
+	}
+	node, pinned := after.deadVolumeHolder(s, claims, d.slot)
+	switch holders := after.slotHolders(s, claims, d.slot); {
+	case len(holders) > 0: // it is moving there already
+		d.out.Verdict, d.out.To = Restarts, holders[0].Node
+	case after.minorityReason(s) != "":
+		d.out.Obstacle, d.out.Why = NoMajority, "each node "+after.minorityReason(s)+", too few to run it"
+	case pinned:
+		d.out.Obstacle, d.out.Why = OnlyCopy, "only "+after.nodeName(node)+" has its data"
+	case copied:
+		r, _ := after.CopiesOf(s, d.slot, 0)
+		d.pending = r.Automatic
+	default:
+		d.pending = isRunnable(s)
+	}
+}
+
+// conclude explains a replica that no node has taken over in the rehearsal.
+func (d displacement) conclude(after World, dead stmt.Key) ReplicaForecast {
+	s, out := activeSpec(d.instance), d.out
+	switch data := after.copiedSlot(s, d.slot); {
+	case out.Verdict == Restarts || out.Obstacle != "":
+	case data.exists():
+		r, _ := after.CopiesOf(s, d.slot, 0)
+		if !r.Takeover.Node.IsZero() {
+			out.Verdict, out.To, out.WithData, out.NeedsAcceptLoss = NeedsOwner, r.Takeover.Node, true, r.NeedsAcceptLoss
+			if r.NeedsAcceptLoss && out.Loss == LossNothing { // a standby that is dead already may have the last writes
+				out.Loss, out.LossSince = LossSinceTime, r.LossSince
+			}
+		} else if out.Obstacle, out.Why = NoRoom, after.whyNoTakeover(s, data); out.Loss == LossEverything {
+			out.Obstacle = OnlyCopy
+		}
+	case s.Phase != crdt.PhaseStopped:
+		p := planner{Input: Input{World: after}}
+		out.Obstacle, out.Why = NoRoom, cmp.Or(p.excessOf(s, d.slot).why, after.shortageReason(s, "no other node").text)
+	}
+	if s.Phase == crdt.PhaseStopped {
+		out.Verdict, out.Obstacle, out.Why = StaysOff, "", ""
+	}
+	hasPack := func(n crdt.Node) bool { return !after.isDead(n.Key) && slices.Contains(n.Holds, s.Pack) }
+	if n := after.nodeRecord(dead); n != nil && slices.Contains(n.Holds, s.Pack) {
+		out.LacksPack = !slices.ContainsFunc(after.Nodes, hasPack)
+	}
+	return out
+}
+
+// forecastVoters lists the groups of voters that a dead node belongs to. It omits the copies that the node held.
+func (w World) forecastVoters(dead stmt.Key) []VoterForecast {
+	out := []VoterForecast{}
+	for _, e := range w.Electorates() {
+		if all := len(e.Spec.Voters); slices.Contains(e.Dead, dead) {
+			out = append(out, VoterForecast{Instance: e.Spec.ID, Slot: -1, Voters: all, Left: all - e.Away(), Majority: !e.Lost()})
+		}
+	}
+	for i := range w.Instances {
+		s := activeSpec(&w.Instances[i])
+		for slot := range s.Replicas {
+			d := w.copiedSlot(s, slot)
+			if d.holder == dead || !peerIn(d.peers(), dead).Is(crdt.ListedVoter) {
+				continue
+			}
+			voters := append(peersWith(d.peers(), crdt.ListedVoter), d.holder)
+			v := VoterForecast{Instance: s.ID, Slot: slot, Voters: len(voters)}
+			v.Left = len(slices.DeleteFunc(voters, w.isAbsent))
+			v.Majority = 2*v.Left > v.Voters
+			out = append(out, v)
+		}
+	}
+	slices.SortFunc(out, func(a, b VoterForecast) int { return Slot{a.Instance, a.Slot}.compare(Slot{b.Instance, b.Slot}) })
+	return out
+}
+
+func peersWith(peers []crdt.CopyPeer, role crdt.CopyRoles) (out []stmt.Key) {
+	for _, p := range peers {
+		if p.Is(role) {
+			out = append(out, p.Node)
+		}
+	}
+	return out
+}
