@@ -252,6 +252,7 @@ paths:
         - {name: since, in: query, description: only events at or after this time, schema: {type: string, format: date-time}}
         - {name: last, in: query, description: only this many of the latest events, schema: {type: integer}}
         - {name: follow, in: query, description: keep sending new events, schema: {type: boolean}}
+        - {name: placement, in: query, description: "in place of all other events, those of the kinds replica-started, replica-moved and replica-left, for the replicas on all nodes; needs the feature overview", schema: {type: boolean}}
       responses: {"200": {description: events, content: {text/event-stream: {schema: {$ref: "#/components/schemas/PastEvent"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/usage:
     get:
@@ -1235,6 +1236,10 @@ components:
         slot: {type: integer, description: "the replica, or -1 for the whole instance"}
         signer: {type: string, description: the key that signed the session of an access to a replica}
         hosts: {type: array, items: {type: string}, description: "with instance-deleted: the hosts that the instance named"}
+        node_name: {type: string, description: "with node-left: the name that the node had"}
+        before: {type: array, items: {type: string}, description: "about placement: the nodes that had the replica"}
+        after: {type: array, items: {type: string}, description: "about placement: the nodes that have it from now on"}
+        reason: {type: string, description: "about placement: why, for people"}
         text: {type: string, description: "what happened, in one line for people"}
         operator: {type: boolean, description: only the node's operator sees the event}
     FetchProgress:

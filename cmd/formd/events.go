@@ -43,10 +43,10 @@ const (
 	kindUnbridged    = "vm-not-on-bridge"
 	kindPortBlocked  = "port-blocked"
 	kindNotLimited   = "vm-not-limited"
-	kindNodeDead     = "node-dead"
-	kindNodeAlive    = "node-alive"
-	kindNodeJoined   = "node-joined"
-	kindNodeLeft     = "node-left"
+	kindNodeDead     = history.KindNodeDead
+	kindNodeAlive    = history.KindNodeAlive
+	kindNodeJoined   = history.KindNodeJoined
+	kindNodeLeft     = history.KindNodeLeft
 	kindSynced       = "synchronised"
 	kindUnsynced     = "not-synchronised"
 	kindDiskFull     = "disk-full"
@@ -58,8 +58,8 @@ const (
 	kindRemoved      = "taken-out"
 	kindClocksDiffer = "clocks-differ"
 	kindClocksAgree  = "clocks-agree"
-	kindDraining     = "draining"
-	kindNotDraining  = "not-draining"
+	kindDraining     = history.KindDraining
+	kindNotDraining  = history.KindNotDraining
 	kindOwnerJoined  = "owner-joined"
 	kindOwnerLeft    = "owner-left"
 	kindQuota        = "quota-changed"
@@ -85,6 +85,10 @@ type eventRecorder struct {
 	leaseLostAt map[string]time.Duration // when each instance's lease was lost, as time since boot
 	openOutages outages                  // nodes that have not answered since formd started or woke
 	flaps       map[stmt.Key]*flap
+
+	placementLog  *history.Log
+	placements    history.Placements // this and the next field belong to the watch goroutine
+	hasPlacements bool               // placements has seen a view
 
 	mu            sync.Mutex
 	takeovers     uint64

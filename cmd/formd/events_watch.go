@@ -36,6 +36,7 @@ type observation struct {
 	revokedInvites                           map[stmt.Key]bool          // revoked invites
 	overQuota                                map[stmt.Key]plan.Overrun  // owners that exceed their quotas
 	specs                                    specView                   // nil disables events about specs and node records
+	state                                    *crdt.View                 // nil disables events about placement
 	view                                     claimView                  // nil disables events about replicas on other nodes
 	nodeName                                 func(stmt.Key) string      // formats node names; nil selects eventRecorder.nodeName
 }
@@ -43,7 +44,7 @@ type observation struct {
 func (d *formd) observeNode() observation {
 	v := d.state.View()
 	s := observation{
-		view: v, specs: v, owners: d.owners.get(v), nodeName: v.ShowNode,
+		state: v, view: v, specs: v, owners: d.owners.get(v), nodeName: v.ShowNode,
 		deciding: d.rec.Deciding(), stateUnwritable: d.state.Lag().Behind, peers: len(d.node.Peers()), dead: d.prober.Dead(), hasAnswered: d.prober.Sees, voteWriteError: d.leases.VoteWriteError(), leasesHeld: map[string]bool{}, leaseRefusals: map[string]string{}, twins: map[stmt.Key]string{},
 	}
 	s.overQuota, s.revokedInvites = d.limits.get(v, d.id.nodeKey(), d.state)
@@ -72,6 +73,7 @@ func (c *eventRecorder) watchNode(ctx context.Context, observe func() observatio
 	c.openOutages = c.loadOpenOutages()
 	last, at := observe(), boottime.Now()
 	ready := false // the node has synchronised at least once
+	c.recordPlacements(last, last.deciding)
 	for range wakeup.Every(ctx, observeInterval) {
 		woke := boottime.Now()
 		now := observe()
@@ -81,6 +83,7 @@ func (c *eventRecorder) watchNode(ctx context.Context, observe func() observatio
 		at = boottime.Now()
 		c.recordChanges(last, now, at, ready)
 		last, ready = now, ready || now.deciding
+		c.recordPlacements(now, ready)
 	}
 }
 
@@ -164,7 +167,7 @@ func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, r
 				if show == nil {
 					show = c.nodeName
 				}
-				c.recordWithNames(history.PastEvent{Kind: kindNodeLeft, Node: k, Text: "was removed from the network"}, show)
+				c.recordWithNames(history.PastEvent{Kind: kindNodeLeft, Node: k, NodeName: show(k), Text: "was removed from the network"}, show)
 				c.trackVacatedSlots(last.view, k, show(k))
 			}
 		}

@@ -116,6 +116,7 @@ type formd struct {
 	owners     ownerCache // used only by observeNode
 	limits     limitCache // used only by observeNode
 	history    *history.Log
+	placements *history.Log // where replicas ran
 	recorder   *eventRecorder
 	id         *identity
 	accept     *acceptance
@@ -242,9 +243,10 @@ func (d *formd) openHistory() {
 	version, file := versionText(), cmp.Or(d.file, "none")
 	d.log.Info("formd starts", "version", version, "network", d.shownNetworkName(), "config", file, "data", d.cfg.Data)
 	d.history = history.Open(d.dataPath("history"), history.DefaultLimits, d.log.With("part", "history"))
+	d.placements = history.Open(filepath.Join(d.dataPath("history"), "placement"), history.DefaultLimits, d.log.With("part", "history"))
 	d.recorder = &eventRecorder{
 		self: d.id.nodeKey(), name: resolveNodeName(d.cfg.Name), log: d.log, history: d.history, now: d.now, repeats: newRepeatLimiter(d.now), names: d.names, vmEnds: map[fogvm.Cause]uint64{}, suppressedVMs: map[string]bool{},
-		replica: func(vm string) reconcile.Replica { return d.rec.ReplicaOf(vm) },
+		replica: func(vm string) reconcile.Replica { return d.rec.ReplicaOf(vm) }, placementLog: d.placements,
 	}
 	d.recorder.recordStart(version, d.cfg, d.dataPath("last-config.toml"))
 }
@@ -568,6 +570,7 @@ func (d *formd) close() error {
 	}
 	if d.history != nil {
 		d.history.Close()
+		d.placements.Close()
 	}
 	if d.lock != nil {
 		errs = append(errs, d.lock.Close())

@@ -155,6 +155,9 @@ func (c *Client) History(ctx context.Context, o HistoryOptions, event func(histo
 	if o.Follow {
 		q.Set("follow", "true")
 	}
+	if o.Placement {
+		q.Set("placement", "true")
+	}
 	return stream(ctx, c, http.MethodGet, "/v1/history?"+q.Encode(), nil, event)
 }
 

@@ -21,11 +21,13 @@ type HistoryOptions struct {
 	Since    time.Time // only events at or after this time
 	Last     int       // only this many of the latest events; 0 means all
 	Follow   bool      // keep sending new events
+	// Placement selects the events about where replicas ran, in place of all others. It needs plan.FeatureOverview.
+	Placement bool
 }
 
 func parseHistoryOptions(r *http.Request) (o HistoryOptions, err error) {
 	q := r.URL.Query()
-	o.Instance, o.Follow = q.Get("instance"), q.Get("follow") == "true"
+	o.Instance, o.Follow, o.Placement = q.Get("instance"), q.Get("follow") == "true", q.Get("placement") == "true"
 	if s := q.Get("node"); s != "" {
 		if o.Node, err = stmt.ParseKey(s); err != nil {
 			return o, Problemf(ExitUsage, "node: %v", err)
@@ -66,7 +68,11 @@ func (s *server) handleHistory(w http.ResponseWriter, r *http.Request) error {
 	match := func(e *history.PastEvent) bool {
 		return o.selects(e, c) && (e.Instance == "" || c.MayRead(view, e.Name))
 	}
-	found, next, more := s.History.Select(0, match)
+	log := s.History
+	if o.Placement {
+		log = s.Placements
+	}
+	found, next, more := log.Select(0, match)
 	if o.Last > 0 && len(found) > o.Last {
 		found = found[len(found)-o.Last:]
 	}
@@ -88,7 +94,7 @@ func (s *server) handleHistory(w http.ResponseWriter, r *http.Request) error {
 			return nil
 		case <-more:
 			view = s.State.View()
-			found, next, more = s.History.Select(next, match)
+			found, next, more = log.Select(next, match)
 		case <-idle.C:
 			if err := out.sendKeepAlive(); err != nil {
 				return nil // the peer is gone

@@ -141,21 +141,16 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 	return i
 }
 
-// visibleReplicas returns the claims to show to a user. A dead node cannot withdraw its claim, so
-// the claim is omitted once another node runs the slot, and shown as unhealthy until then.
+// visibleReplicas converts plan.ShownClaims. The claim of a dead node is shown as unhealthy.
 func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
-	held, alive := map[int]bool{}, map[stmt.Key]string{}
+	alive := map[stmt.Key]string{}
 	for _, c := range v.Claims(spec.ID) {
 		alive[c.Node] = s.Placement.Live(c.Node)
-		held[c.Slot] = held[c.Slot] || alive[c.Node] != "dead"
 	}
 	claims := s.Placement.Claims(v, spec.ID) // must follow Live: a node's claims are in doubt once it answers again
 	out := []Replica{}
-	for _, c := range claims {
+	for _, c := range plan.ShownClaims(claims, func(k stmt.Key) bool { return alive[k] == "dead" }) {
 		live := alive[c.Node]
-		if live == "dead" && held[c.Slot] {
-			continue
-		}
 		address, address6 := c.SlotAddresses()
 		rep := Replica{
 			Node: c.Node, Slot: c.Slot, Phase: string(c.Phase), Ready: c.Ready, Reason: c.Reason, Pack: c.Pack, Generation: c.SpecGeneration,

@@ -98,7 +98,7 @@ type Root interface {
 	NameOperator(ctx context.Context, node, operator stmt.Key) error
 }
 
-// Config holds the handler's dependencies. Backups, Eraser, History, Jobs, Keys, Metrics, Pprof, Usage, OnRefusal, OnUse, Logger, Now,
+// Config holds the handler's dependencies. Backups, Eraser, History, Jobs, Keys, Metrics, Placements, Pprof, Usage, OnRefusal, OnUse, Logger, Now,
 // PublicURLs, FreeCapacity and World are optional.
 type Config struct {
 	State       State
@@ -115,6 +115,7 @@ type Config struct {
 	Refusals    Refusals
 	Root        Root
 	History     History
+	Placements  History // the events about placement
 	Usage       Usage
 	Memberships Memberships
 	Admissions  Admissions
@@ -170,6 +171,9 @@ func NewHandler(c Config) http.Handler {
 	}
 	if c.History == nil {
 		c.History = noHistory{}
+	}
+	if c.Placements == nil {
+		c.Placements = noHistory{}
 	}
 	if c.OnRefusal == nil {
 		c.OnRefusal = func(context.Context, error) {}

@@ -30,6 +30,16 @@ import (
 // KindProgramKilled is the kind of the event about a program that did not stop in time.
 const KindProgramKilled = "program-killed"
 
+// The kinds of the events that change the state of a node.
+const (
+	KindNodeDead    = "node-dead"
+	KindNodeAlive   = "node-alive"
+	KindNodeJoined  = "node-joined"
+	KindNodeLeft    = "node-left"
+	KindDraining    = "draining"
+	KindNotDraining = "not-draining"
+)
+
 // PastEvent is one entry of a node's history.
 type PastEvent struct {
 	Time time.Time `json:"time"`
@@ -46,6 +56,12 @@ type PastEvent struct {
 	Signer stmt.Key `json:"signer,omitzero"`
 	// Hosts are the hosts that a deleted instance named.
 	Hosts []stmt.Key `json:"hosts,omitempty"`
+	// NodeName is the name that a removed node had.
+	NodeName string `json:"node_name,omitempty"`
+	// Before and After are the nodes that had the replica, in an event about placement. Reason tells why they differ.
+	Before []stmt.Key `json:"before,omitempty"`
+	After  []stmt.Key `json:"after,omitempty"`
+	Reason string     `json:"reason,omitempty"`
 	// Text describes the event for people, in one line.
 	Text string `json:"text"`
 	// OperatorOnly reports that only the node's operator may see the event.
@@ -162,7 +178,7 @@ func (l *Log) appendEvent(e entry) {
 
 // Add stores an event. It never waits for the disk.
 func (l *Log) Add(e PastEvent) {
-	e.Text = sanitizeText(e.Text)
+	e.Text, e.Reason = sanitizeText(e.Text), sanitizeText(e.Reason)
 	b, err := json.Marshal(e)
 	if err != nil {
 		l.log.Error("cannot store an event", "event", e.Text, "err", err)

@@ -1,10 +1,16 @@
 package overview
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -83,18 +89,76 @@ const (
 	Undrained EffectKind = "undrained" // clear Draining
 )
 
-// History returns the past of the nodes, and of the apps that form ls shows.
+// History returns the past of the nodes, and of the apps that form ls shows. It asks only the connected node, which
+// records the moves of all replicas while it runs. An older node gives steps without their effects on replicas.
 func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline, error) {
-	s, err := Read(ctx, c)
-	t := Timeline{Start: State{Nodes: []PastNode{}, Replicas: []Placement{}}, Steps: []Step{}, Names: map[string]string{}}
-	for _, n := range s.Nodes {
-		t.Start.Nodes, t.Names[n.Key.String()] = append(t.Start.Nodes, PastNode{n.Key, n.Live == "dead", n.Draining}), n.Name
+	if r.Steps < 0 || r.Since < 0 {
+		return Timeline{}, usererr.Errorf(api.ExitUsage, "the number of steps and the time to look back must not be negative")
 	}
-	for _, a := range s.Apps {
-		t.Names[a.ID] = a.Name
-		for _, r := range a.Replicas {
-			t.Start.Replicas = append(t.Start.Replicas, Placement{a.ID, r.Slot, r.Node})
+	owner, err := c.OwnerFilter()
+	if err != nil {
+		return Timeline{}, err
+	}
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return Timeline{}, err
+	}
+	ask := api.HistoryOptions{Last: history.DefaultLimits.Events}
+	if r.Since > 0 {
+		ask.Since = time.Now().Add(-r.Since)
+	}
+	var events, placements []history.PastEvent
+	if self.Node.Supports(plan.FeatureHistory) {
+		if events, err = readEvents(ctx, c, ask, owner); err != nil {
+			return Timeline{}, err
 		}
 	}
-	return t, err
+	if ask.Placement = true; self.Node.Supports(plan.FeatureOverview) {
+		if placements, err = readEvents(ctx, c, ask, owner); err != nil {
+			return Timeline{}, err
+		}
+	}
+	present, err := Read(ctx, c) // last, so that no event is newer
+	if err != nil {
+		return Timeline{}, err
+	}
+	return buildTimeline(mergeEvents(events, placements), present, time.Now().UTC(), min(cmp.Or(r.Steps, DefaultSteps), MaxSteps)), nil
+}
+
+// readEvents returns the events about nodes, and about the instances of owner. nil means all owners.
+func readEvents(ctx context.Context, c *client.Client, ask api.HistoryOptions, owner *stmt.Key) (out []history.PastEvent, err error) {
+	left := ask.Last
+	err = c.API().History(ctx, ask, func(e history.PastEvent) error {
+		if left--; left < 0 || len(e.Text)+len(e.Reason)+len(e.Name)+len(e.Instance) > maxEventText || len(e.Before)+len(e.After) > maxEventNodes {
+			return usererr.Errorf(api.ExitFailed, "the connected node sends a larger history than any node keeps").Hint("choose another node with --peer")
+		}
+		if e.Instance == "" || owner == nil || e.Owner == *owner {
+			out = append(out, e)
+		}
+		return nil
+	})
+	return out, err
+}
+
+// The limits of one event are far above those of an honest node.
+const (
+	maxEventText  = 8 << 10
+	maxEventNodes = 2048
+)
+
+// ownMoves are the kinds of a node's events about the arrival and departure of its own replicas.
+var ownMoves = []plan.Change{plan.Started, plan.TookOver, plan.Moved, plan.TookBack, plan.GaveBack, plan.HandedOver, plan.Trimmed, plan.Released}
+
+// mergeEvents sorts both lists into one. It leaves out the events that the placements tell too. A node records a
+// placement up to a second after its own decision.
+func mergeEvents(events, placements []history.PastEvent) []history.PastEvent {
+	if len(placements) > 0 {
+		since := placements[0].Time.Add(-5 * time.Second)
+		events = slices.DeleteFunc(events, func(e history.PastEvent) bool {
+			return slices.Contains(ownMoves, plan.Change(e.Kind)) && e.Time.After(since)
+		})
+	}
+	all := slices.Concat(events, placements)
+	slices.SortStableFunc(all, func(a, b history.PastEvent) int { return a.Time.Compare(b.Time) })
+	return all
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/overview"
 	"github.com/formthefog/formation/cmd/internal/overview/overviewtest"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 func must(t testing.TB, err error) {
@@ -54,6 +55,7 @@ func next(t *testing.T, pictures <-chan overview.Swarm) overview.Swarm {
 
 // The test prints the times, and checks the amount of work, which does not depend on the machine.
 func TestThousandNodesAndApps(t *testing.T) {
+	testtier.NeedSlow(t)
 	const size = 1000
 	swarm := overviewtest.New(t, size, size)
 	for _, caller := range []struct {
@@ -73,7 +75,15 @@ func TestThousandNodesAndApps(t *testing.T) {
 		}
 	}
 
-	pictures := follow(t, swarm.Dial(swarm.Config()))
+	c, began := swarm.Dial(swarm.Config()), time.Now()
+	outcome, err := overview.WhatIf(t.Context(), c, overviewtest.NodeName(swarm.NodeOf(0)))
+	must(t, err)
+	t.Logf("WhatIf takes %v: %s", time.Since(began).Round(time.Millisecond), outcome.Summary)
+	if len(outcome.Replicas) == 0 || outcome.Replicas[0].To.IsZero() {
+		t.Errorf("the forecast is %+v", outcome)
+	}
+
+	pictures := follow(t, c)
 	victim := swarm.NodeOf(9)
 	idle := slices.IndexFunc(next(t, pictures).Nodes[1:], func(n overview.Node) bool { return n.Replicas == 0 }) + 1
 	for _, step := range []struct {
@@ -86,6 +96,11 @@ func TestThousandNodesAndApps(t *testing.T) {
 		{"a drain of an idle node", func() { swarm.ChangeNode(idle, func(n *crdt.Node) { n.Draining = true }) }, func(s overview.Swarm) bool { return s.Nodes[idle].Draining }},
 		{"the death of an idle node", func() { swarm.KillNode(idle) }, func(s overview.Swarm) bool { return s.Nodes[idle].Live == "dead" }},
 		{"the death of a busy node", func() { swarm.KillNode(victim) }, func(s overview.Swarm) bool { return s.Apps[9].Status == "PENDING" && s.Nodes[victim].Live == "dead" }},
+		{"the death of 200 nodes", func() {
+			for n := range 200 {
+				swarm.KillNode(size - 1 - n)
+			}
+		}, func(s overview.Swarm) bool { return s.Nodes[size-200].Live == "dead" }},
 	} {
 		began := time.Now()
 		step.change()
@@ -94,6 +109,9 @@ func TestThousandNodesAndApps(t *testing.T) {
 		t.Logf("%s arrives after %v", step.name, time.Since(began).Round(time.Millisecond))
 	}
 
+	swarm.ChangeApp(10, func(s *crdt.Spec) { s.Replicas = 3 })
+	for next(t, pictures).Apps[10].Wanted != 3 { // this picture has all earlier changes too
+	}
 	before, began := swarm.Statuses(), time.Now()
 	select {
 	case <-pictures:

@@ -58,8 +58,9 @@ type Node struct {
 type App struct {
 	ID           string     `json:"id"`
 	Name         string     `json:"name"`
-	Owner        stmt.Key   `json:"owner,omitzero"` // only if it is not the caller
-	Status       string     `json:"status"`         // PENDING, SUCCESS or FAILURE
+	RunsIn       string     `json:"runs_in,omitempty"` // for such a service, the name of the instance
+	Owner        stmt.Key   `json:"owner,omitzero"`    // only if it is not the caller
+	Status       string     `json:"status"`            // PENDING, SUCCESS or FAILURE
 	Reason       string     `json:"reason"`
 	Code         codes.Code `json:"code"`
 	Stopped      bool       `json:"stopped"`
@@ -112,7 +113,7 @@ func compactNodes(nodes []api.Node, names crdt.NodeNames) []Node {
 
 func compactApp(i api.Instance, caller stmt.Key) App {
 	a := App{
-		ID: i.ID, Name: i.Name, Status: i.Status, Reason: i.Reason, Code: i.Code, Stopped: isStopped(i),
+		ID: i.ID, Name: i.Name, RunsIn: i.RunsIn, Status: i.Status, Reason: i.Reason, Code: i.Code, Stopped: isStopped(i),
 		Confidential: i.Confidential, Simulated: i.Simulated, URLs: []string{}, Replicas: []Replica{}, Copies: []Copy{},
 	}
 	if i.Owner != caller {

@@ -1,0 +1,50 @@
+package main
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/overview"
+	"github.com/formthefog/formation/cmd/internal/overview/overviewtest"
+)
+
+func TestAttentionAndWhatIf(t *testing.T) {
+	h, swarm := newHome(t), overviewtest.New(t, 3, 4)
+	t.Setenv("FORM_API", "unix://"+swarm.Socket)
+	t.Setenv("FORM_KEY_FILE", "")
+	if code, out, talk := h.form("ls", "--attention"); code != 0 || out != "" || !strings.Contains(talk, "nothing needs attention") {
+		t.Errorf("a healthy swarm gives exit %d, %q and %q", code, out, talk)
+	}
+	if out := h.wantOutput("ls --attention --json"); out != "[]" {
+		t.Errorf("a healthy swarm gives %q", out)
+	}
+
+	host := overviewtest.NodeName(swarm.NodeOf(2))
+	if out := h.wantOutput("node status " + host + " --what-if"); !strings.Contains(out, "if "+host+" died") || !strings.Contains(out, "app-0002 would restart on node-") {
+		t.Errorf("the forecast is:\n%s", out)
+	}
+	var outcome overview.Outcome
+	must(t, json.Unmarshal([]byte(h.wantOutput("node status --what-if --json")), &outcome))
+	if outcome.Node != swarm.Nodes[0] || len(outcome.Sites) != 4 || outcome.Sites[0].Severity != overview.Critical {
+		t.Errorf("the connected node is the only ingress, but the forecast is %+v", outcome)
+	}
+	if code, _, _ := h.form("node", "status", "nobody", "--what-if"); code != api.ExitNotFound {
+		t.Errorf("an unknown node gives exit %d", code)
+	}
+
+	swarm.CrashApp(1, "it exited\x1b[2J with code 1")
+	swarm.KillNode(1 + swarm.NodeOf(1)%2)
+	if out := h.wantOutput("ls --attention"); !strings.HasPrefix(out, "critical app-0001 crashes at every start") || strings.Contains(out, "\x1b") {
+		t.Errorf("the list is:\n%s", out)
+	}
+	var list []overview.Concern
+	must(t, json.Unmarshal([]byte(h.wantOutput("ls --attention --json")), &list))
+	if len(list) != 2 {
+		t.Fatalf("the list is %+v", list)
+	}
+	for _, concern := range list {
+		h.wantOutput(strings.TrimPrefix(concern.Remedies[1].Command, "form "))
+	}
+}

@@ -1,0 +1,29 @@
+package main
+
+import (
+	"maps"
+	"time"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// recordPlacements records the replicas that have changed their nodes, anywhere in the swarm. The history of any node
+// can then show a move, also one away from a node that is dead.
+//
+// Until the node is ready, the state on its disk is the base of the next comparison, so it records what has happened
+// while formd was down. A new node has no such state, and must not record all replicas as new.
+func (c *eventRecorder) recordPlacements(now observation, ready bool) {
+	if now.state == nil || !ready && (c.hasPlacements || len(now.state.Instances()) == 0) {
+		return
+	}
+	dead := map[stmt.Key]time.Duration{}
+	for k := range c.openOutages { // probes have not confirmed them again yet
+		dead[k] = time.Second
+	}
+	maps.Copy(dead, now.dead)
+	for _, e := range c.placements.Observe(now.state, dead) {
+		e.Time = c.now().UTC().Truncate(time.Millisecond)
+		c.placementLog.Add(e)
+	}
+	c.hasPlacements = true
+}

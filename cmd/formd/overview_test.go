@@ -1,0 +1,215 @@
+package main
+
+import (
+	"context"
+	"crypto/ed25519"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/overview"
+	route "github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
+)
+
+// overviewRig is three real nodes with fake VMs. All apps but one start on the node victim.
+type overviewRig struct {
+	*copiesRig
+	witness, victim, other *proc
+}
+
+func newOverviewRig(t *testing.T) *overviewRig {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	t.Cleanup(cancel)
+	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: swarm(t, 3), key: newKey(t)}}}
+	r.witness, r.victim, r.other = r.procs[0], r.procs[1], r.procs[2]
+	r.cfg = verbs.Config{
+		Route: route.Route{Socket: r.witness.socket()}, Store: &verbs.Store{Dir: t.TempDir()},
+		Key: func() (ed25519.PrivateKey, error) { return r.key, nil },
+	}
+	r.dial()
+	withData, stateless := r.packWith("/data"), r.packWith("")
+	r.setDraining(true, r.witness, r.other)
+	victim, other := r.victim.key.String(), r.other.key.String()
+	for _, app := range []verbs.ShipRequest{
+		{Name: "web", Pack: stateless},
+		{Name: "api", Pack: stateless},
+		{Name: "db", Pack: withData, Settings: verbs.Settings{Replicate: syncCopies}},
+		{Name: "pair", Pack: withData, Settings: verbs.Settings{Replicate: syncCopies, On: verbs.Hosts{victim, other}}},
+		{Name: "files", Pack: withData},
+		{Name: "pinned", Pack: stateless, Settings: verbs.Settings{On: verbs.Hosts{victim}}},
+	} {
+		app.Settings.Replicas = 1
+		_, err := r.c.Ship(ctx, app)
+		r.must(err)
+	}
+	r.await("all apps to be ready", func(s overview.Swarm) bool {
+		return len(s.Apps) == 6 && !slices.ContainsFunc(s.Apps, func(a overview.App) bool { return a.Ready == 0 })
+	})
+	r.setDraining(false, r.witness, r.other)
+	r.awaitHolder(nil, 2)
+	testwait.Until(t, time.Minute, "the copy of pair", func() bool { return r.instance("pair").Protection[0].InStep == 1 })
+	r.addRow("before")
+	return r
+}
+
+// setDraining waits until all nodes know of the change.
+func (r *overviewRig) setDraining(draining bool, procs ...*proc) {
+	for _, p := range procs {
+		r.must(p.local.Drain(r.ctx, draining))
+	}
+	for _, asked := range r.procs {
+		testwait.Until(r.t, time.Minute, "the nodes to know of a drain", func() bool {
+			nodes, err := asked.local.Nodes(r.ctx)
+			r.must(err)
+			for _, n := range nodes {
+				if n.Draining != draining && slices.Contains(procs, r.procOf(n.Key)) {
+					return false
+				}
+			}
+			return true
+		})
+	}
+}
+
+func (r *overviewRig) await(what string, done func(overview.Swarm) bool) (s overview.Swarm) {
+	r.t.Helper()
+	testwait.UntilNil(r.t, time.Minute, what, func() (err error) {
+		if s, err = overview.Read(r.ctx, r.c); err == nil && !done(s) {
+			err = fmt.Errorf("%+v", s.Apps)
+		}
+		return err
+	})
+	return s
+}
+
+// runsOn returns the node on which an app's only replica is ready, or the zero key.
+func runsOn(s overview.Swarm, name string) stmt.Key {
+	for _, a := range s.Apps {
+		if a.Name == name && len(a.Replicas) == 1 && a.Replicas[0].Ready {
+			return a.Replicas[0].Node
+		}
+	}
+	return stmt.Key{}
+}
+
+func TestOverviewPredictsAndRecordsTheDeathOfANode(t *testing.T) {
+	r := newOverviewRig(t)
+	outcome, err := overview.WhatIf(r.ctx, r.c, r.victim.key.String())
+	r.must(err)
+	fates, verdicts := map[string]overview.ReplicaFate{}, map[string]string{}
+	t.Log(outcome.Summary)
+	for _, f := range outcome.Replicas {
+		t.Log(f.Text, f.Remedies)
+		fates[f.Name], verdicts[f.Name] = f, fmt.Sprintf("%s %v %s", f.Verdict, f.WithData, f.Loss)
+	}
+	if want := map[string]string{
+		"web": "restarts false everything", "api": "restarts false everything", "db": "restarts true nothing",
+		"pair": "needs-owner true nothing", "files": "waits false everything", "pinned": "waits false everything",
+	}; !maps.Equal(verdicts, want) {
+		t.Fatalf("the forecast is %v, want %v", verdicts, want)
+	}
+	ofStandby, err := overview.WhatIf(r.ctx, r.c, "")
+	r.must(err)
+	if len(ofStandby.Replicas) != 0 || len(ofStandby.Copies) != 1 || len(ofStandby.Voters) != 1 || !ofStandby.Voters[0].Majority {
+		t.Errorf("the connected node is only a standby and a voter of db, but the forecast is %+v", ofStandby)
+	}
+
+	r.victim.kill()
+	s := r.await("the takeovers, and the concerns about the other apps", func(s overview.Swarm) bool {
+		kinds := map[string]string{}
+		for _, c := range s.Attention {
+			if c.Severity == overview.Critical {
+				kinds[c.Name] = c.Kind
+			}
+		}
+		return !runsOn(s, "web").IsZero() && !runsOn(s, "api").IsZero() && !runsOn(s, "db").IsZero() &&
+			maps.Equal(kinds, map[string]string{"pair": "needs-takeover", "files": "waits-for-node", "pinned": "shortage"})
+	})
+	for _, c := range s.Attention {
+		t.Log(c.Severity, c.Text, c.Remedies)
+		if c.Kind == "needs-takeover" && c.Remedies[0] != fates["pair"].Remedies[0] {
+			t.Errorf("the remedy is %v, and the forecast was %v", c.Remedies[0], fates["pair"].Remedies)
+		}
+	}
+	order, err := r.c.PlanTakeover(r.ctx, verbs.TakeoverRequest{Instance: r.instance("pair"), Replica: verbs.Ref{Slot: 0}})
+	r.must(err)
+	_, err = r.c.Takeover(r.ctx, order)
+	r.must(err)
+	s = r.await("pair to run", func(s overview.Swarm) bool { return !runsOn(s, "pair").IsZero() })
+	for name, f := range fates {
+		if on := runsOn(s, name); on != f.To || on.IsZero() != (f.Verdict == plan.Waits) {
+			t.Errorf("%s runs on %v, but the forecast was: %s", name, on, f.Text)
+		}
+	}
+	r.addRow("after") // db has its data
+
+	drained := r.procOf(runsOn(s, "web"))
+	r.must(drained.local.Drain(r.ctx, true))
+	r.await("web to leave", func(s overview.Swarm) bool { return !runsOn(s, "web").IsZero() && runsOn(s, "web") != drained.key })
+	victim, want := outcome.Name, map[string][]string{}
+	for _, name := range []string{"web", "db", "pair"} {
+		want[name] = []string{victim + " did not answer"}
+	}
+	want["web"] = append(want["web"], r.c.NodeName(r.ctx, drained.key)+" was draining")
+	for _, line := range r.awaitTimeline(want) {
+		t.Log(line)
+	}
+	r.witness.terminate()
+	r.witness.start()
+	r.dial()
+	r.awaitTimeline(want)
+}
+
+// awaitTimeline waits for a timeline that leads from no replica to the present by recorded steps alone, and in which
+// the first moves of apps have these reasons. It returns the steps that have effects.
+func (r *overviewRig) awaitTimeline(reasons map[string][]string) (lines []string) {
+	r.t.Helper()
+	testwait.UntilNil(r.t, time.Minute, "the timeline", func() error {
+		timeline, err := overview.History(r.ctx, r.c, overview.HistoryRequest{})
+		r.must(err)
+		present, err := overview.Read(r.ctx, r.c)
+		r.must(err)
+		placed, dead, moves := map[overview.Placement]bool{}, map[stmt.Key]bool{}, map[string][]string{}
+		lines = nil
+		for _, step := range timeline.Steps {
+			if len(step.Effects) > 0 {
+				lines = append(lines, fmt.Sprintf("%s: %s (%s)", step.Kind, step.Text, step.Reason))
+			}
+			if name := timeline.Names[step.App]; step.Kind == history.KindReplicaMoved && len(moves[name]) < len(reasons[name]) {
+				moves[name] = append(moves[name], step.Reason)
+			}
+			for _, e := range step.Effects {
+				switch p := (overview.Placement{App: e.App, Slot: e.Slot, Node: e.Node}); {
+				case step.Kind == overview.KindUnrecorded:
+					return fmt.Errorf("unrecorded: %+v", step)
+				case e.Kind == overview.Arrived:
+					placed[p] = true
+				case e.Kind == overview.Left:
+					delete(placed, p)
+				case e.Kind == overview.Died, e.Kind == overview.Returned:
+					dead[e.Node] = e.Kind == overview.Died
+				}
+			}
+		}
+		want := map[overview.Placement]bool{}
+		for _, a := range present.Apps {
+			for _, replica := range a.Replicas {
+				want[overview.Placement{App: a.ID, Slot: replica.Slot, Node: replica.Node}] = true
+			}
+		}
+		if len(timeline.Start.Replicas) > 0 || !maps.Equal(placed, want) || !dead[r.victim.key] || !maps.EqualFunc(moves, reasons, slices.Equal) {
+			return fmt.Errorf("from %v:\n%s", timeline.Start, strings.Join(lines, "\n"))
+		}
+		return nil
+	})
+	return lines
+}

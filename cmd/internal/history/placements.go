@@ -1,0 +1,172 @@
+package history
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// The kinds of the events about placement. A node stores them in a Log of their own, so that the replicas of a large
+// swarm do not push its other events out.
+const (
+	KindReplicaStarted = "replica-started" // on a node, and no other had it
+	KindReplicaMoved   = "replica-moved"   // to a node; the former one may still have it
+	KindReplicaLeft    = "replica-left"
+)
+
+// Placements finds the changes of the nodes that have each replica, for all replicas of a swarm. The zero value has
+// seen nothing yet.
+type Placements struct {
+	view  *crdt.View
+	dead  map[stmt.Key]time.Duration
+	slots map[plan.Slot]slotPlacement
+}
+
+// slotPlacement is what Placements remembers of one slot.
+type slotPlacement struct {
+	shown  []crdt.Claim // by node
+	hidden []stmt.Key   // dead nodes that still claim it
+	// former is the last claim that has left the slot, or is about to. reason tells why, and may be empty.
+	former     crdt.Claim
+	formerName string
+	reason     string
+}
+
+// Observe returns an event, without a time, for each slot whose nodes have changed since the last call. The first call
+// returns none. Placements keeps dead.
+func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (events []PastEvent) {
+	if v == p.view && maps.EqualFunc(dead, p.dead, func(_, _ time.Duration) bool { return true }) {
+		return nil
+	}
+	c := placementChange{before: p.view, now: v, world: plan.WorldOf(v, stmt.Key{}, dead)}
+	slots := findPlacements(v, dead)
+	for key := range p.slots {
+		if _, isClaimed := slots[key]; !isClaimed {
+			slots[key] = slotPlacement{}
+		}
+	}
+	for key, now := range slots {
+		was := p.slots[key]
+		now.former, now.formerName, now.reason = was.former, was.formerName, was.reason
+		if p.view != nil && !slices.EqualFunc(was.shown, now.shown, func(a, b crdt.Claim) bool { return a.Node == b.Node }) {
+			events = append(events, c.describe(key, was, &now))
+		}
+		slots[key] = now
+		if spec, _ := v.Instance(key.Instance); len(now.shown) == 0 && key.Slot >= spec.Replicas { // no node will follow
+			delete(slots, key)
+		}
+	}
+	p.view, p.dead, p.slots = v, dead, slots
+	slices.SortFunc(events, func(a, b PastEvent) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
+	})
+	return events
+}
+
+func findPlacements(v *crdt.View, dead map[stmt.Key]time.Duration) map[plan.Slot]slotPlacement {
+	slots := map[plan.Slot]slotPlacement{}
+	isDead := func(k stmt.Key) bool { _, is := dead[k]; return is }
+	for _, spec := range v.Instances() {
+		claims := v.Claims(spec.ID)
+		shown := plan.ShownClaims(claims, isDead)
+		for _, c := range claims {
+			key := plan.Slot{Instance: spec.ID, Slot: c.Slot}
+			s := slots[key]
+			if slices.ContainsFunc(shown, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Node == c.Node }) {
+				s.shown = append(s.shown, c)
+			} else {
+				s.hidden = append(s.hidden, c.Node)
+			}
+			slots[key] = s
+		}
+	}
+	return slots
+}
+
+// placementChange is the step from one view to the next.
+type placementChange struct {
+	before, now *crdt.View
+	world       plan.World // of now
+}
+
+func (c placementChange) nodeName(k stmt.Key) string {
+	if _, exists := c.now.Node(k); !exists {
+		return c.before.ShowNode(k)
+	}
+	return c.now.ShowNode(k)
+}
+
+// describe returns the event of a slot whose nodes have changed, and notes in now who has left it.
+func (c placementChange) describe(key plan.Slot, was slotPlacement, now *slotPlacement) PastEvent {
+	spec, exists := c.now.Instance(key.Instance)
+	if !exists {
+		spec, _ = c.before.Instance(key.Instance)
+	}
+	e := PastEvent{Instance: key.Instance, Name: spec.Name, Owner: spec.Owner, Slot: key.Slot, Before: nodesOf(was.shown), After: nodesOf(now.shown)}
+	replica := fmt.Sprintf("%s/%d", cmp.Or(spec.Name, key.Instance), key.Slot)
+	arrived, hasArrived := newestExcept(now.shown, e.Before)
+	if !hasArrived {
+		left, _ := newestExcept(was.shown, e.After)
+		e.Kind, e.Node, e.Text = KindReplicaLeft, left.Node, fmt.Sprintf("%s left %s", replica, c.nodeName(left.Node))
+		switch holder, isHeld := newestExcept(now.shown, nil); {
+		case !exists:
+			e.Reason = "the instance was deleted"
+		case isHeld && left.Node == now.former.Node:
+			e.Reason = now.reason
+		case isHeld:
+			e.Reason = c.nodeName(holder.Node) + " runs it"
+		default:
+			c.noteFormer(&spec, left, now)
+			e.Reason = now.reason
+		}
+		return e
+	}
+	if former, had := newestExcept(was.shown, nil); had {
+		c.noteFormer(&spec, former, now)
+	}
+	name := c.nodeName(arrived.Node)
+	e.Kind, e.Node, e.Text = KindReplicaMoved, arrived.Node, fmt.Sprintf("%s moved from %s to %s", replica, now.formerName, name)
+	switch {
+	case slices.Contains(was.hidden, arrived.Node):
+		e.Text, now.reason = fmt.Sprintf("%s is back on %s", replica, name), name+" answered again, and still had the replica"
+	case now.former.Node.IsZero(), now.former.Node == arrived.Node:
+		e.Kind, e.Text, now.reason = KindReplicaStarted, fmt.Sprintf("%s started on %s", replica, name), ""
+	default:
+		now.reason = c.world.ExplainMove(&spec, now.former, arrived, now.reason)
+	}
+	e.Reason = now.reason
+	return e
+}
+
+func (c placementChange) noteFormer(spec *crdt.Spec, former crdt.Claim, s *slotPlacement) {
+	for _, latest := range c.now.Claims(spec.ID) {
+		if latest.Node == former.Node && latest.Slot == former.Slot && latest.Phase == crdt.ClaimFailed {
+			former = latest
+		}
+	}
+	s.former, s.formerName = former, c.nodeName(former.Node)
+	s.reason = c.world.ExplainDeparture(spec, former, s.formerName)
+}
+
+func nodesOf(claims []crdt.Claim) (nodes []stmt.Key) {
+	for _, c := range claims {
+		nodes = append(nodes, c.Node)
+	}
+	return nodes
+}
+
+// newestExcept returns the claim with the highest generation among those of other nodes.
+func newestExcept(claims []crdt.Claim, nodes []stmt.Key) (newest crdt.Claim, found bool) {
+	for _, c := range claims {
+		if !slices.Contains(nodes, c.Node) && (!found || c.Generation > newest.Generation) {
+			newest, found = c, true
+		}
+	}
+	return newest, found
+}
