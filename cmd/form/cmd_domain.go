@@ -32,17 +32,6 @@ prove that the name is yours. A change of domains restarts no VM.`
 }
 
 // parseDomainFlags reads the values of --domain.
-func parseDomainFlags(values []string) (rules []domain.Rule, err error) {
-	for _, text := range values {
-		r, err := typed.ParseRule(text)
-		if err != nil {
-			return nil, usererr.Errorf(api.ExitUsage, "--domain: %w", err).Hint("for example: --domain shop.example.org")
-		}
-		rules = append(rules, r)
-	}
-	return rules, nil
-}
-
 func parseDomainAddress(text string) (domain.Rule, error) {
 	r, err := typed.ParseAddress(text)
 	if err != nil {

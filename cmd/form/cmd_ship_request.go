@@ -37,7 +37,7 @@ func (a *app) readShipRequest(o shipOptions) (r client.ShipRequest, err error) {
 	if r.Labels, err = client.ParseEdits("--label", o.labels); err != nil {
 		return r, err
 	}
-	if r.Domains.Ensure, err = parseDomainFlags(o.domains); err != nil {
+	if r.Domains.Ensure, err = client.ParseDomains(o.domains); err != nil {
 		return r, err
 	}
 	if o.given("voters") {

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/domain"
+	"github.com/formthefog/formation/internal/domain/typed"
 )
 
 // PlanDomains returns the domains that spec has after an edit. It refuses a change by a limited key. It emits
@@ -108,4 +109,16 @@ func (c *Client) planShipDomains(ctx context.Context, r ShipRequest, next crdt.S
 // LearnSigned tells the client about a change of an instance that a caller has signed with au and submitted.
 func (c *Client) LearnSigned(ctx context.Context, au *crdt.Author, id string) error {
 	return c.learnSigned(ctx, au, id)
+}
+
+// ParseDomains parses the values of --domain.
+func ParseDomains(values []string) (rules []domain.Rule, err error) {
+	for _, text := range values {
+		r, err := typed.ParseRule(text)
+		if err != nil {
+			return nil, usererr.Errorf(api.ExitUsage, "--domain: %w", err).Hint("for example: --domain shop.example.org")
+		}
+		rules = append(rules, r)
+	}
+	return rules, nil
 }

@@ -70,6 +70,11 @@ func (c *Client) listReaders(ctx context.Context, i api.Instance, disks []NodeDi
 	if !exists {
 		return nil, ExplainSignError("read "+i.Name, i.Name, crdt.ErrNotFound)
 	}
+	return c.listReadersOf(ctx, v, spec, i, disks, spec.Grant != nil && c.RefuseLocked(ctx, i.ID) != nil)
+}
+
+// listReadersOf lists the readers that an instance has with this spec. v has the owner's statements.
+func (c *Client) listReadersOf(ctx context.Context, v *crdt.View, spec crdt.Spec, i api.Instance, disks []NodeDisk, isLocked bool) ([]Reader, error) {
 	hosts, err := c.listHosts(ctx, spec)
 	if err != nil {
 		return nil, err
@@ -91,7 +96,7 @@ func (c *Client) listReaders(ctx context.Context, i api.Instance, disks []NodeDi
 		out = append(out, Reader{Kind: ReaderAnyNode, Why: why, Secrets: true})
 	}
 	public, err := c.publicReaders(ctx, spec)
-	return append(limitReaders(out, spec, spec.Grant != nil && c.RefuseLocked(ctx, i.ID) != nil), public...), err
+	return append(limitReaders(out, spec, isLocked), public...), err
 }
 
 // publicReaders lists what the owner has opened to the world.

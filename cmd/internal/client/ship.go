@@ -115,6 +115,8 @@ type ShipPlan struct {
 	had       []crdt.Secret
 	leftSlots []int                       // see findLeftSlots
 	author    atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
+
+	dropsEmptyDisk bool // see CheckShownPlan
 }
 
 // IsNew reports whether the plan creates an instance.
@@ -249,7 +251,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if err != nil {
 		return err
 	}
-	p.Pack, p.ReplacesDisk, p.MixesFiles = disk.pack, disk.replaces, disk.mixesFiles
+	p.Pack, p.ReplacesDisk, p.MixesFiles, p.dropsEmptyDisk = disk.pack, disk.replaces, disk.mixesFiles, disk.dropsEmpty
 	base := *cmp.Or(r.Spec, &p.Before)
 	hosts, err := c.chooseHosts(ctx, r.On, base, granted, p.IsNew() && len(r.Nodes) == 0)
 	if err != nil {
@@ -471,7 +473,7 @@ func (c *Client) confirmPlan(ctx context.Context, p *ShipPlan) (*crdt.Author, er
 	}
 	sameSecret := func(x, y crdt.Secret) bool { return x.Name == y.Name && x.Env == y.Env && x.Sum == y.Sum }
 	if now.ID != p.Before.ID || now.Generation != p.Before.Generation || withSecrets && !slices.EqualFunc(au.Secrets(now.ID), p.had, sameSecret) {
-		return nil, usererr.Errorf(api.ExitFailed, "%s was not shipped: %w", p.After.Name, ErrStalePlan).Hint("check it, and ship again: form status %s", p.After.Name)
+		return nil, p.staleError()
 	}
 	return au, nil
 }

@@ -27,6 +27,7 @@ type diskChoice struct {
 	note       string  // printed before anything is signed; may be ""
 	replaces   bool    // a disk with data is set aside
 	mixesFiles bool    // a disk with data is kept under different files; see warnMixed
+	dropsEmpty bool    // a disk is set aside that has no data so far
 }
 
 // apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
@@ -99,6 +100,7 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		if o.KeepDisk && old.DiskBytes <= root.Run.HostDisk() || keep && len(old.Restores) > 0 {
 			choice.name = present
 		}
+		choice.dropsEmpty = choice.name != present
 		return choice, nil // no data to keep
 	}
 	if choice.pack.String() != old.Pack {

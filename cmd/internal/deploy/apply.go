@@ -223,7 +223,11 @@ func (d *Plan) changeSpec(ctx context.Context, s *service, mutate func(*crdt.Spe
 }
 
 func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error {
-	done, err := d.client.ApplyOrReplan(progress.WithObserver(ctx, nil), s.plan)
+	apply := d.client.ApplyOrReplan
+	if d.isShown {
+		apply = d.client.Apply
+	}
+	done, err := apply(progress.WithObserver(ctx, nil), s.plan)
 	if errors.Is(err, client.ErrNameTaken) {
 		return nameTakenError(s, err)
 	}

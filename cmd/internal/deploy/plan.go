@@ -46,6 +46,8 @@ type UpRequest struct {
 	Grant        grant.Options
 	// SitePasswords are results of client.SitePasswordSecret, by service. Other services keep theirs.
 	SitePasswords map[string]client.Secret
+	// Builders replaces the client as the source of nodes that build. It may be nil.
+	Builders packer.Nodes
 }
 
 func (r UpRequest) recreates(s *service) bool {
@@ -69,6 +71,7 @@ type Plan struct {
 	services []*service
 	orphans  []projectInstance
 	applied  atomic.Bool
+	isShown  bool // see ApplyShown
 }
 
 // PlanUp builds every pack and makes every check. It changes nothing in the swarm.
@@ -78,7 +81,9 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 	}
 	d := &Plan{client: c, request: r, images: map[imageSource]*image.Image{}}
 	err := c.WithStore(ctx, func(s *store.Store) error {
-		d.packer = c.Packer(s)
+		if d.packer = c.Packer(s); r.Builders != nil {
+			d.packer.Nodes = r.Builders
+		}
 		return d.prepareServices(ctx)
 	})
 	if err != nil {

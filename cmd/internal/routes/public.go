@@ -136,6 +136,11 @@ const maxURLs = 64
 // node. A site's URL uses the name that contains its owner. Names and ports that several instances
 // compete for are omitted, because each ingress decides which instance gets them.
 func PublicURLs(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
+	return URLsOf(s.Instances, nodes, zone)
+}
+
+// URLsOf is PublicURLs for specs that need not be signed yet. It calls instances only if there is an ingress.
+func URLsOf(instances func() []crdt.Spec, nodes []crdt.Node, zone string) map[string][]URL {
 	var fronts []ingressRecord
 	for i := range nodes {
 		if f, ok := parseIngressRecord(&nodes[i]); ok {
@@ -147,7 +152,7 @@ func PublicURLs(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
 	if len(fronts) == 0 {
 		return out
 	}
-	specs := s.Instances()
+	specs := instances()
 	wanted := countDemand(specs)
 	for i := range specs {
 		site, ports := wanted.uncontestedRoutes(&specs[i])
