@@ -74,6 +74,7 @@ func (a *app) serveConsole(ctx context.Context, cfg console.Config, instance str
 
 // describeMachine returns what the console's pages need from this machine.
 func (a *app) describeMachine() (m route.Machine, err error) {
+	m.Environ = os.Environ()
 	m.Folder, err = os.Getwd()
 	return m, err
 }

@@ -5,6 +5,8 @@ interface Reads {
   "swarm.history": { input: Partial<Go.overview.HistoryRequest>; result: Go.overview.Timeline };
   "swarm.what-if": { input: Partial<Go.swarm.NodeRequest>; result: Go.overview.Outcome };
   "app.find": { input: Partial<Go.app.Request>; result: Go.api.Instance };
+  "deploy.sources": { input: Partial<Go.route.None>; result: Go.deploying.Sources };
+  "deploy.last-lines": { input: Partial<Go.deploying.AppRequest>; result: Array<string> };
 }
 
 interface Streams {
@@ -12,6 +14,10 @@ interface Streams {
 }
 
 interface Actions {
+  "deploy.plan-ship": { input: Partial<Go.deploying.ShipRequest>; result: Go.deploying.Plan };
+  "deploy.plan-up": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
+  "deploy.plan-down": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
+  "deploy.apply": { input: Partial<Go.deploying.ApplyRequest>; result: Go.route.None };
 }
 
 interface Terminals {
@@ -177,6 +183,13 @@ declare namespace Go.app {
 }
 
 declare namespace Go.client {
+  interface Reader {
+    kind: string;
+    key?: string;
+    name?: string;
+    why: string;
+    secrets: boolean;
+  }
   interface Remedy {
     text: string;
     command?: string;
@@ -206,6 +219,68 @@ declare namespace Go.console {
   }
   interface SessionInfo {
     read_only: boolean;
+  }
+}
+
+declare namespace Go.deploying {
+  interface App {
+    name: string;
+    action: string;
+    losses?: Array<string>;
+    settings?: Array<Go.deploying.Setting>;
+    readers?: Array<Go.client.Reader>;
+    urls?: Array<string>;
+  }
+  interface AppRequest {
+    app: string;
+  }
+  interface ApplyRequest {
+    plan: string;
+    confirm: string;
+  }
+  interface Flag {
+    name: string;
+    value: string;
+  }
+  interface Plan {
+    needs_builder: boolean;
+    id: string;
+    name: string;
+    confirm: string;
+    apps: Array<Go.deploying.App>;
+  }
+  interface ProjectRequest {
+    source: string;
+    flags: Array<Go.deploying.Flag>;
+    build_on_node: boolean;
+  }
+  interface Secret {
+    name: string;
+    value: string;
+    env: boolean;
+  }
+  interface Setting {
+    name: string;
+    before: string;
+    after: string;
+  }
+  interface ShipRequest {
+    kind: string;
+    source: string;
+    flags: Array<Go.deploying.Flag>;
+    secrets: Array<Go.deploying.Secret>;
+    build_on_node: boolean;
+  }
+  interface Source {
+    path: string;
+    folder: string;
+    files: Array<string>;
+  }
+  interface Sources {
+    folder: string;
+    builds: Array<Go.deploying.Source>;
+    projects: Array<Go.deploying.Source>;
+    partial: boolean;
   }
 }
 

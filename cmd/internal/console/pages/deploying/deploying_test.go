@@ -1,0 +1,149 @@
+package deploying
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/console/route"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/run"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func touch(t *testing.T, dir string, names ...string) {
+	for _, name := range names {
+		must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755))
+		must(t, os.WriteFile(filepath.Join(dir, name), nil, 0o644))
+	}
+}
+
+func TestOnlyFilesBelowTheFolderAreSources(t *testing.T) {
+	top := t.TempDir()
+	dir := filepath.Join(top, "work")
+	touch(t, top, "outside/Formfile", "outside/compose.yaml")
+	touch(t, dir, "Formfile", "Formfile.lock", "Dockerfile", "api/Dockerfile", "api/Dockerfile.prod", "shop/compose.yaml", "shop/compose.override.yaml",
+		".git/Formfile", "node_modules/x/Dockerfile", "linked/notes")
+	must(t, os.Symlink("../outside", filepath.Join(dir, "link")))
+	must(t, os.Symlink("../../outside/Formfile", filepath.Join(dir, "linked/Formfile")))
+	got, err := findSources(t.Context(), dir)
+	must(t, err)
+	want := Sources{Folder: dir,
+		Builds: []Source{{"Dockerfile", ".", []string{"Dockerfile"}}, {"Formfile", ".", []string{}},
+			{"api/Dockerfile", "./api", []string{}}, {"api/Dockerfile.prod", "./api", []string{"api/Dockerfile.prod"}}},
+		Projects: []Source{{"shop/compose.yaml", "./shop", []string{"shop/compose.yaml", "shop/compose.override.yaml"}}}}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v\nwant %+v", got, want)
+	}
+	s := &server{machine: route.Machine{Folder: dir}}
+	t.Chdir(dir)
+	for _, kind := range []string{"folder", "image", "cid", "other"} {
+		for _, source := range []string{"../outside", "../outside/Formfile", top + "/outside", top + "/outside/Formfile", "link", "link/Formfile", "linked/Formfile", "-", ""} {
+			if err := s.setSource(t.Context(), &packer.Request{}, ShipRequest{Kind: kind, Source: source}); err == nil {
+				t.Errorf("%q is accepted as a source of kind %s", source, kind)
+			}
+		}
+	}
+	for _, source := range []string{"../outside/compose.yaml", "link/compose.yaml", "-"} {
+		if _, err := s.planDown(t.Context(), nil, ProjectRequest{Source: source}); client.ExitCode(err) != api.ExitNotFound {
+			t.Errorf("compose file %q: %v", source, err)
+		}
+	}
+}
+
+func TestTheSearchForSourcesIsBounded(t *testing.T) {
+	wide, deep := t.TempDir(), t.TempDir()
+	for n := range maxSources + 1 {
+		touch(t, wide, fmt.Sprintf("app%d/Formfile", n))
+	}
+	touch(t, deep, strings.Repeat("a/", maxDepth)+"Formfile", strings.Repeat("a/", maxDepth+1)+"Formfile")
+	for dir, want := range map[string]int{wide: maxSources, deep: 1} {
+		if got, err := findSources(t.Context(), dir); err != nil || len(got.Builds) != want || !got.Partial {
+			t.Errorf("found %d, want %d; partial: %t; %v", len(got.Builds), want, got.Partial, err)
+		}
+	}
+}
+
+func TestAHeldPlanIsAppliedOnceAndOnlyForAWhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, applied := &server{held: heldPlans{lifetime: planLifetime}}, 0
+		count := func(context.Context, *client.Client) error { applied++; return nil }
+		expect := func(what, id, typed string, want int, isStale bool) {
+			t.Helper()
+			applied = 0
+			_, err := s.apply(t.Context(), nil, ApplyRequest{id, typed})
+			if applied != want || (err == nil) != (want == 1) || isStale != (err != nil && client.Code(err) == codeStalePlan) {
+				t.Errorf("%s: applied %d times: %v", what, applied, err)
+			}
+		}
+		id := s.hold("web", []App{{}, {Losses: []string{"its disk"}}}, count).ID
+		expect("without the name", id, "", 0, false)
+		expect("with the name", id, "web", 1, false)
+		expect("again", id, "web", 0, true)
+
+		var ids []string
+		for range maxHeldPlans + 1 {
+			ids = append(ids, s.hold("web", nil, count).ID)
+		}
+		expect("the oldest of too many", ids[0], "", 0, true)
+		time.Sleep(planLifetime - time.Second)
+		expect("in time", ids[1], "", 1, false)
+		time.Sleep(2 * time.Second)
+		expect("too late", ids[2], "", 0, true)
+	})
+}
+
+func TestMistakesInOptionsNameTheirFlagAndNoSecret(t *testing.T) {
+	for want, r := range map[string]ShipRequest{
+		`--replicas "0"`:              {Flags: []Flag{{"replicas", "0"}}},
+		`--volume "data"`:             {Flags: []Flag{{"volume", "data"}}},
+		`--domain`:                    {Flags: []Flag{{"domain", "no name"}}},
+		`--env "A"`:                   {Flags: []Flag{{"env", "A"}}},
+		`--name`:                      {Flags: []Flag{{"name", "Web"}}},
+		`--keep-disk "false"`:         {Flags: []Flag{{"keep-disk", "false"}}},
+		`cannot be combined`:          {Flags: []Flag{{"keep-disk", ""}, {"new-disk", ""}}},
+		`has no option "file"`:        {Flags: []Flag{{"file", "../Formfile"}}},
+		`secret TOKEN is given twice`: {Secrets: []Secret{{"TOKEN", "tulip", true}, {"TOKEN", "tulip", false}}},
+		`secret TOKEN has no value`:   {Secrets: []Secret{{"TOKEN", "", true}}},
+		`zero byte`:                   {Secrets: []Secret{{"TOKEN", "tulip\x00", true}}},
+	} {
+		_, _, err := readShipFlags(r.Flags, r.Secrets)
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "tulip") || client.ExitCode(err) != api.ExitUsage {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	}
+}
+
+func TestFewerReplicasAndADroppedVolumeAreLosses(t *testing.T) {
+	with := func(replicas int, volumes ...run.Volume) release {
+		r := release{crdt.Spec{Name: "db", Replicas: replicas}, &store.Root{}}
+		r.root.Run.Volumes = volumes
+		return r
+	}
+	data := run.Volume{Path: "/data"}
+	for want, change := range map[string][2]release{
+		"": {with(1, data), with(2, data)},
+		"db loses 2 replicas, and the data that only they have.": {with(3, data), with(1, data)},
+		"db can no longer see the data in its volume /data.":     {with(1, data), with(1)},
+	} {
+		if got := strings.Join(listLosses(change[0], change[1], false), " "); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

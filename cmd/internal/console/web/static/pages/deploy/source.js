@@ -1,0 +1,149 @@
+// The first step: what to deploy, and with which options.
+import { useState } from "preact/hooks";
+import { html } from "../../core/html.js";
+import { useRead } from "../../core/live.js";
+import { CommandButton } from "../../ui/action.js";
+import { Check, Field } from "../../ui/fields.js";
+import { Icon } from "../../ui/icon.js";
+import { Card } from "../../ui/parts.js";
+import { Empty, whenRead } from "../../ui/states.js";
+import { edit, makePlan } from "./deployment.js";
+import { commandOf, optionsOf } from "./options.js";
+
+/** @typedef {import("./options.js").Draft} Draft */
+/** @typedef {{ draft: Draft, change: (change: Partial<Draft>) => void }} Editing */
+
+/** @type {[import("./options.js").Kind, string, string][]} */
+const kinds = [
+  ["image", "Container image", "From a registry"],
+  ["folder", "Folder", "Formfile or Dockerfile"],
+  ["compose", "Compose file", "Several services"],
+  ["cid", "Pack", "Built before, by its CID"],
+];
+
+/** @param {Editing} props */
+function Kinds({ draft, change }) {
+  return html`
+    <div class="deploy-kinds" role="radiogroup" aria-label="Kind of source">
+      ${kinds.map(
+        ([kind, title, about]) => html`
+          <label>
+            <input type="radio" name="kind" aria-label=${title} checked=${draft.kind === kind} onChange=${() => change({ kind })} />
+            <strong>${title}</strong><small>${about}</small>
+          </label>`,
+      )}
+    </div>
+  `;
+}
+
+/** @param {Editing & { found: Go.deploying.Sources }} props */
+function FileChoice({ draft, change, found }) {
+  const isProject = draft.kind === "compose";
+  const [what, files] = isProject ? ["compose file", found.projects] : ["Formfile or Dockerfile", found.builds];
+  if (files.length === 0) {
+    return html`
+      <${Empty} title="No ${what} was found" icon="deploy">
+        <p>The console looks below <code>${found.folder}</code>. Put your project there, or run <code>form ui</code> in its folder.</p>
+      <//>`;
+  }
+  const limit = found.partial ? " The list may be incomplete; if a file is missing, run form ui in its folder." : "";
+  return html`
+    <div class="fields">
+      <${Field} label="File" value=${draft.sources[draft.kind] ?? ""} required help="Below ${found.folder}.${limit}"
+        options=${[["", "Choose a file"], ...files.map((file) => [file.path, file.path])]}
+        onChange=${(/** @type {string} */ path) => change({ sources: { ...draft.sources, [draft.kind]: path } })} />
+      ${
+        isProject &&
+        html`<${Field} label="Action" value=${draft.down ? "down" : "up"} onChange=${(/** @type {string} */ verb) => change({ down: verb === "down" })}
+          options=${[["up", "Run its services"], ["down", "Take its services down"]]} />`
+      }
+    </div>
+  `;
+}
+
+/** @param {Editing} props */
+function TypedSource({ draft, change }) {
+  const [label, help] =
+    draft.kind === "image" ? ["Image", "Such as nginx:1.27 or ghcr.io/acme/web:1.0"] : ["CID", "Of a pack on this machine or in the swarm"];
+  return html`<${Field} label=${label} help=${help} required value=${draft.sources[draft.kind] ?? ""}
+    onChange=${(/** @type {string} */ text) => change({ sources: { ...draft.sources, [draft.kind]: text } })} />`;
+}
+
+/** @param {Editing & { options: ReturnType<typeof optionsOf> }} props */
+function Options({ draft, change, options }) {
+  const show = (/** @type {typeof options[number]} */ { key, kind, label, help, example, choices }) => {
+    const value = draft.values[key] ?? "";
+    const set = (/** @type {string} */ text) => change({ values: { ...draft.values, [key]: text } });
+    if (kind === "switch")
+      return html`<${Check} key=${key} label=${label} checked=${value !== ""} onChange=${(/** @type {boolean} */ on) => set(on ? "on" : "")} />`;
+    return html`<${Field} key=${key} label=${label} help=${help} placeholder=${example} options=${choices} rows=${kind === "lines" ? 2 : undefined}
+      value=${value} onChange=${set} />`;
+  };
+  const switches = options.filter((o) => o.kind === "switch");
+  return html`
+    <div class="deploy-fields">${options.filter((o) => o.kind !== "switch").map(show)}</div>
+    ${switches.length > 0 && html`<div class="deploy-switches">${switches.map(show)}</div>`}
+  `;
+}
+
+let lastSecretID = 0;
+
+/** @param {Editing} props */
+function Secrets({ draft: { secrets }, change }) {
+  const row = (/** @type {Draft["secrets"][number]} */ secret, /** @type {number} */ n) => {
+    const set = (/** @type {Partial<Go.deploying.Secret>} */ part) =>
+      change({ secrets: secrets.map((s) => (s === secret ? { ...s, ...part } : s)) });
+    return html`
+      <div class="deploy-secret" key=${secret.id}>
+        <${Field} label="Secret ${n + 1}" placeholder="NAME" value=${secret.name} onChange=${(/** @type {string} */ name) => set({ name })} />
+        <${Field} label="Value ${n + 1}" type="password" autocomplete="new-password" value=${secret.value}
+          onChange=${(/** @type {string} */ value) => set({ value })} />
+        <${Check} label="Also as a variable" checked=${secret.env} onChange=${(/** @type {boolean} */ env) => set({ env })} />
+        <button type="button" class="quiet" aria-label="Remove secret ${n + 1}" onClick=${() => change({ secrets: secrets.filter((s) => s !== secret) })}>
+          <${Icon} name="cross" />
+        </button>
+      </div>`;
+  };
+  const add = () => change({ secrets: [...secrets, { id: ++lastSecretID, name: "", value: "", env: true }] });
+  return html`
+    ${secrets.map(row)}
+    <div class="row">
+      <button type="button" onClick=${add}><${Icon} name="lock" />Add a secret</button>
+      <small>Encrypted for the app's hosts, and never shown again.</small>
+    </div>
+  `;
+}
+
+/** @param {{ deployment: import("./deployment.js").Deployment, draft: Draft }} props */
+export function SourceStep({ deployment, draft }) {
+  const editing = { draft, change: (/** @type {Partial<Draft>} */ change) => edit(deployment, change) };
+  const found = useRead("deploy.sources", {}, { everyMs: 15_000, live: false });
+  const isFile = draft.kind === "folder" || draft.kind === "compose";
+  const text = draft.sources[draft.kind]?.trim() ?? "";
+  const source = isFile ? found.data?.[draft.kind === "folder" ? "builds" : "projects"].find((file) => file.path === text) : text;
+  const command = commandOf(draft, source || { image: "IMAGE", cid: "CID", folder: ".", compose: "" }[draft.kind]);
+  const options = optionsOf(draft);
+  const more = options.filter((o) => o.more);
+  const [unfolded] = useState(more.some((o) => draft.values[o.key]));
+  const submit = (/** @type {SubmitEvent} */ event) => {
+    event.preventDefault();
+    if (source) makePlan(deployment, command);
+  };
+  return html`
+    <form class="stack" onSubmit=${submit}>
+      <${Card} title="Source">
+        <${Kinds} ...${editing} />
+        ${isFile ? whenRead(found, "the folder", (data) => html`<${FileChoice} ...${editing} found=${data} />`) : html`<${TypedSource} ...${editing} />`}
+      <//>
+      <${Card} title="Options">
+        <${Options} ...${editing} options=${options.filter((o) => !o.more)} />
+        ${draft.kind !== "compose" && html`<${Secrets} ...${editing} />`}
+        <details class="deploy-more" open=${unfolded}><summary>More options</summary><div class="stack"><${Options} ...${editing} options=${more} /></div></details>
+      <//>
+      <div class="deploy-next">
+        <${CommandButton} label="Show the plan" tone="primary" command=${command} disabled=${!source} />
+      </div>
+      ${isFile && !(draft.kind === "compose" && draft.down) && html`<small>To make the plan, this machine builds the source. The command runs in the console's folder.</small>`}
+    </form>
+  `;
+}
