@@ -1,6 +1,6 @@
 // The shell of the console: navigation, the state of the connection, and the present page.
 import { render } from "preact";
-import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
+import { useEffect, useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
 import { asCallError, consoleGone } from "./core/calls.js";
 import { html } from "./core/html.js";
 import { followSwarm, offline, swarm } from "./core/live.js";
@@ -67,7 +67,7 @@ function Console() {
   const main = useRef(/** @type {HTMLElement | null} */ (null));
   const page = parts.slice(0, 2).join("/");
   const firstPage = useRef(true);
-  useEffect(() => {
+  useLayoutEffect(() => {
     if (!firstPage.current) main.current?.focus({ preventScroll: true }); // so that Tab goes on in the new page
     firstPage.current = false;
     scrollTo(0, 0);
