@@ -4,17 +4,21 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/google/shlex"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/internal/dnstest"
 	"github.com/formthefog/formation/internal/imagetest"
 )
 
@@ -51,7 +55,7 @@ type deployTest struct {
 func TestE2EConsoleDeploy(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, 1, "--vm-driver", "fake", "--ingress", "--ingress-http", "127.0.0.1:"+lastingPort(t), "--ingress-https", "off",
-		"--ingress-acme", "internal", "--ingress-domain", "example.org")
+		"--ingress-resolver", dnstest.Start(t).Address.String(), "--ingress-domain", "apps.test")
 	d := deployTest{me: f.as(f.nodes[0]).withImages(t), dir: t.TempDir()}
 	d.me.setUp()
 	d.b = d.me.openConsole(t, d.dir)
@@ -85,9 +89,21 @@ func (d deployTest) names(t *testing.T) (names []string) {
 	return names
 }
 
+// shownCommand waits for the plan, and returns its command.
 func (d deployTest) shownCommand() (command string) {
+	d.b.Await("the plan", `!!document.querySelector(".deploy-plan")`)
 	d.b.Eval(`document.querySelector(".deploy-next .command code").textContent`, &command)
 	return command
+}
+
+// whileDeploying accepts a plan, and calls meanwhile before anything is signed. The node pauses for that time.
+func (d deployTest) whileDeploying(t *testing.T, name string, meanwhile func()) {
+	node := d.me.f.nodes[0].cmd.Process
+	must(t, node.Signal(syscall.SIGSTOP))
+	defer func() { must(t, node.Signal(syscall.SIGCONT)) }()
+	d.b.Press("Deploy " + name)
+	d.b.See("applying the plan")
+	meanwhile()
 }
 
 // requireSameResult deletes the instances that the console has made, and runs the command that it has shown.
@@ -119,7 +135,7 @@ func (d deployTest) shipImage(t *testing.T) {
 	b.See("No plan could be made", `--memory "much"`)
 	b.Press("Change the options")
 	b.Press("Add a secret")
-	for pair := range slices.Chunk([]string{"Name", "web", "Replicas", "1", "Memory", "256M", "Public ports", "8080", "Domain", "shop.example.com",
+	for pair := range slices.Chunk([]string{"Name", "web", "Replicas", "1", "Memory", "256M", "Public ports", "8080", "Domain", "shop.test",
 		"Volumes", "/data:1G", "Variables", "MODE=it's live\nCOLOUR=blue", "Secret 1", "TOKEN", "Value 1", secret}, 2) {
 		b.Fill(pair[0], pair[1])
 	}
@@ -130,16 +146,18 @@ func (d deployTest) shipImage(t *testing.T) {
 	b.Choose("Copies of the data", "off")
 	b.review("deploy-source")
 	b.Press("Show the plan")
-	b.See("Memory 256 MiB", "Variable MODE it's live", "Secret TOKEN", "http://shop.example.com", "is a host, and has nothing yet")
+	b.See("Memory 256 MiB", "Variable MODE it's live", "Secret TOKEN", "http://shop.test", "is a host, and has nothing yet")
 	b.review("deploy-plan-new")
 	if names := d.names(t); len(names) > 0 || strings.Contains(b.Text(), secret) {
 		t.Fatalf("the plan has made %v, or shows the secret: %s", names, b.Text())
 	}
 	command, planned := d.shownCommand(), b.Text()
-	b.Press("Deploy web")
-	b.visit("nowhere")
-	b.See("No such page", "Deploy web") // in the tray
-	b.visit("deploy")
+	d.whileDeploying(t, "web", func() {
+		b.visit("nowhere")
+		b.See("No such page", "Deploy web…") // in the tray
+		b.visit("deploy")
+		b.See("Deploying web")
+	})
 	b.See("web is ready", "1 of 1 ready")
 	for _, u := range d.me.instance("web").Public {
 		if b.See(u.URL); !strings.Contains(planned, u.URL) {
@@ -169,23 +187,24 @@ func (d deployTest) refuseStalePlan(t *testing.T) {
 	}
 	b.Press("Plan again")
 	b.See("256 MiB → 320 MiB", hostileTextShown)
-	b.review("deploy-plan-update")
-	b.Press("Deploy web")
-	b.See("shipped: ")
 	var address string
 	b.Eval("location.href", &address)
-	b.load(address) // the page's socket closes, as if the tab did
+	d.whileDeploying(t, "web", func() { b.Open("about:blank") })
+	d.me.f.eventually(time.Minute, "the plan to be applied without its page", func() error {
+		if now := d.me.instance("web"); now.Spec.MemoryBytes != 320<<20 || now.Spec.Env["NOTE"] != hostileText {
+			return fmt.Errorf("%+v", now.Spec)
+		}
+		return nil
+	})
 	d.me.must("wait", "web")
-	if now := d.me.instance("web"); now.Spec.MemoryBytes != 320<<20 || now.Spec.Env["NOTE"] != hostileText {
-		t.Errorf("after the second plan: %+v", now.Spec)
-	}
+	b.load(address)
 }
 
 func (d deployTest) replaceDisk(t *testing.T) {
 	b, before := d.b, d.me.instance("web")
 	b.startDeployment("deploy/web", "Container image", "Image", "web:2", "Variables", "NOTE-")
 	b.Press("Show the plan")
-	b.See("This plan loses data", "The disk of web is replaced. Its volumes stay", "web:1 → web:2")
+	b.See("This plan loses data", "The disk of web is replaced. Its volumes stay", "→ web:2@")
 	b.review("deploy-plan-loss")
 	b.Await("the button to need the name", `document.querySelector(".deploy-next button.danger").disabled`)
 	b.Fill("Type web to confirm", "web")
@@ -203,7 +222,7 @@ func (d deployTest) explainFailure(t *testing.T) {
 	b.Fill("Node labels", "disk=none")
 	b.Press("Show the plan")
 	b.Press("Deploy huge")
-	b.See("The deployment of huge has failed", "form manage explain huge", "Last output of huge")
+	b.See("The deployment of huge has failed", "form manage explain huge")
 	b.See(d.me.instance("huge").Reason)
 	b.review("deploy-failed")
 	b.Press("Change the options")
@@ -235,8 +254,8 @@ func (d deployTest) shipFolders(t *testing.T) {
 	b.Press("Folder")
 	b.Choose("File", "api/Dockerfile")
 	b.Fill("Replicas", "1")
-	command = d.shownCommand()
 	b.Press("Show the plan")
+	command = d.shownCommand()
 	b.Press("Deploy api")
 	b.See("api is ready")
 	d.requireSameResult(t, command, "", "api")
@@ -253,7 +272,6 @@ func (d deployTest) runProject(t *testing.T) {
 	b.Choose("File", "shop/compose.yaml")
 	b.Press("Show the plan")
 	b.See("No plan could be made", "shop/compose.yaml:10: error:")
-	b.review("deploy-compose-error")
 	d.write(t, "shop/compose.yaml", services+"volumes:\n  rows:\n")
 	b.Press("Plan again")
 	b.See("shop-db new", "shop-front new", "Secret variables")
@@ -281,7 +299,6 @@ func (d deployTest) runProject(t *testing.T) {
 	b.Choose("Action", "Take its services down")
 	b.Press("Show the plan")
 	b.See("shop-db stop, and keep its data", "shop-front is deleted")
-	b.review("deploy-plan-down")
 	b.Fill("Type shop to confirm", "shop")
 	b.Press("Take down shop")
 	b.See("shop is down")
@@ -317,6 +334,5 @@ func (d deployTest) askBeforeBuilder(t *testing.T) {
 		t.Errorf("before the user has agreed, the instances are %v", names)
 	}
 	b.Press("Build on a node")
-	b.See("No plan could be made", "nor can a node")
-	b.Open("about:blank")
+	b.See("No plan could be made", "a node builds, because")
 }

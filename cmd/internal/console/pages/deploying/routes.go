@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/console/route"
+	"github.com/formthefog/formation/cmd/internal/progress"
 )
 
 // server has the state that the routes share.
@@ -47,6 +48,7 @@ func (s *server) apply(ctx context.Context, c *client.Client, r ApplyRequest) (r
 	if err != nil {
 		return route.None{}, err
 	}
+	progress.Note(ctx, client.KindShip, "applying the plan")
 	return route.None{}, markStale(apply(ctx, c))
 }
 

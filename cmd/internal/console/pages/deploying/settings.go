@@ -139,7 +139,7 @@ func (r release) listDetails() [][2]string {
 // describeSecrets has a row for each secret that changes. A compose service has all its variables in a few.
 func describeSecrets(names []string) (rows []Setting) {
 	for _, name := range names {
-		row := Setting{Name: "Secret " + name, After: "changed, never shown"}
+		row := Setting{Name: "Secret " + name, After: "changes; never shown"}
 		if run.IsVariablesSecret(name) {
 			row.Name = "Secret variables"
 		}

@@ -26,7 +26,7 @@ import { form } from "../../core/format.js";
  */
 
 /** @type {Option} */
-const hosts = { flag: "on", label: "Hosts", help: "Nodes with commas between them, or me, or any", more: true };
+const hosts = { flag: "on", label: "Hosts", help: "Such as berlin,paris or me or any", more: true };
 /** @type {Option} */
 const copies = {
   flag: "replicate",

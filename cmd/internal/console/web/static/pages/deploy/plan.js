@@ -26,9 +26,16 @@ const actions = {
   deleted: ["bad", "delete"],
 };
 
+/** @type {Record<string, (value: string) => string>} by the name of a setting */
+const abbreviations = {
+  Pack: short,
+  Image: (name) => name.replace(/^docker\.io\/(library\/)?/, "").replace(/@sha256:(\w{8})\w+$/, "@$1…"),
+};
+
 /** @param {{ setting: Go.deploying.Setting, isNew: boolean }} props */
 function Setting({ setting: { name, before, after }, isNew }) {
-  const show = (/** @type {string} */ value) => (name === "Pack" ? html`<code title=${value}>${short(value)}</code>` : value);
+  const show = (/** @type {string} */ value) =>
+    name in abbreviations ? html`<span title=${value}>${abbreviations[name]?.(value)}</span>` : value;
   const changed = !isNew && before !== after;
   const change = html`${before && html`<del>${show(before)}</del> → `}<ins>${after ? show(after) : "none"}</ins>`;
   return html`<div class=${changed ? "changed" : ""}><dt>${name}</dt><dd class="lines">${changed ? change : show(after)}</dd></div>`;
@@ -36,7 +43,8 @@ function Setting({ setting: { name, before, after }, isNew }) {
 
 /** @param {{ reader: Go.client.Reader }} props */
 function Reader({ reader: { kind, key, name, why } }) {
-  const who = { owner: "You", "any-node": "Any node", anybody: "Anybody", "ssh-key": "An SSH key" }[kind] ?? (name || short(key ?? kind));
+  const who =
+    { owner: "Your key", "any-node": "Any node", anybody: "Anybody", "ssh-key": "An SSH key" }[kind] ?? (name || short(key ?? kind));
   return html`<li><strong title=${name}>${kind === "node" && key ? html`<${NodeLink} node=${key} />` : who}</strong><small>${why}</small></li>`;
 }
 
@@ -96,10 +104,10 @@ function Plan({ deployment, draft, attempt, plan }) {
   return html`
     ${losses.length > 0 && html`<${Notice} tone="bad"><strong>This plan loses data</strong>${losses.map((loss) => html`<p>${loss}</p>`)}<//>`}
     <${Remarks} tone="warn" lines=${warnings} />
-    ${isHarmless && html`<${Notice} tone="good"><p>This plan replaces no disk with data, and deletes nothing.</p><//>`}
+    ${isHarmless && html`<${Notice} tone="good"><p>This plan loses no data.</p><//>`}
     ${plan.apps.map((app) => html`<${AppPlan} key=${app.name} app=${app} />`)}
     ${plan.apps.length === 0 && html`<${Empty} title="There is nothing to do"><p>Check the file and the project's name.</p><//>`}
-    <${Remarks} tone="info" lines=${notes} />
+    ${notes.length > 0 && html`<div class="deploy-notes"><${Remarks} tone="info" lines=${notes} /></div>`}
     <form class="stack" onSubmit=${submit}>
       ${plan.confirm && html`<div class="deploy-fields"><${Field} label="Type ${plan.confirm} to confirm" value=${typed} onChange=${setTyped} /></div>`}
       <div class="deploy-next">

@@ -52,7 +52,7 @@ export function ProgressStep({ deployment, draft, attempt: { plan, applying, com
     if (status === "running") showInTray(applying);
     startOver(deployment, name);
   };
-  const failing = status === "failed" && !isDown ? apps.filter((app) => app.status !== "SUCCESS") : [];
+  const failing = status === "failed" && !isDown ? apps.filter((app) => app.status !== "SUCCESS" && app.replicas.length > 0) : [];
   return html`
     <section class="card deploy-result ${{ running: "info", done: "good", failed: "bad" }[status]}">
       <header role="status">
