@@ -71,6 +71,9 @@ func describeProject(ctx context.Context, c *client.Client, p *deploy.Plan) ([]A
 		if at < 0 {
 			at, apps = len(apps), append(apps, App{Action: predictAction(ship)})
 		}
+		if apps[at].Action == deploy.Unchanged { // form up does not count a new secret file as a change
+			apps[at].Action = predictAction(ship)
+		}
 		var err error
 		if apps[at], err = describeShip(ctx, c, ship, apps[at].Action); err != nil {
 			return nil, err
