@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/grant"
@@ -15,6 +17,8 @@ import (
 // CheckpointPlan is what the restore of a checkpoint would change. Its fields are for reading.
 type CheckpointPlan struct {
 	ReplacesDisk, ChangesPack bool
+	// WaysBack is set by RestoreCheckpoint. For each replica, it has the arguments of form that undo the restore.
+	WaysBack [][]string
 
 	inst     api.Instance
 	replicas []api.Replica
@@ -112,10 +116,12 @@ func (c *Client) reportReplaced(ctx context.Context, p *CheckpointPlan, r api.Re
 	if err != nil {
 		return err
 	}
-	more := ""
+	replica := fmt.Sprintf("%s/%d", p.inst.Name, r.Slot)
+	back := []string{"checkpoint", "restore", replica, replaced}
 	if p.disks[r.Slot].change != nil {
-		more = " --with-pack"
+		back = append(back, "--with-pack")
 	}
-	progress.Note(ctx, KindRestore, "the previous content of %s/%d is saved as a checkpoint; to return to it: form checkpoint restore %[1]s/%[2]d %s%s", p.inst.Name, r.Slot, replaced, more)
+	p.WaysBack = append(p.WaysBack, back)
+	progress.Note(ctx, KindRestore, "the previous content of %s is saved as a checkpoint; to return to it: form %s", replica, strings.Join(back, " "))
 	return nil
 }
