@@ -1,0 +1,70 @@
+package mcpserver
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
+	owner, deployer := client.OwnersRights, client.RightsOf("deploy:db")
+	for _, c := range []struct {
+		name     string
+		replicas int
+		has      string // data, volumes, a silent node, an old one, or a disk that is left
+		risk     risk
+		rights   client.Rights
+		want     string
+	}{
+		{"a ship over empty disks", 1, "", risk{replacesDisks: true}, deployer, "at once"},
+		{"a delegate's ship", 1, "data", risk{replacesDisks: true}, deployer, "ask false [] [form manage disk restore db d1]"},
+		{"an owner's ship", 1, "data", risk{replacesDisks: true}, owner, "ask true [] [form manage disk restore db d1]"},
+		{"a ship to a silent node", 1, "silent", risk{replacesDisks: true}, deployer, "ask false [] [form manage disk restore db]"},
+		{"a ship to an old node", 1, "old", risk{replacesDisks: true}, owner, "refuse"},
+		{"a ship with fewer replicas", 2, "data", risk{replacesDisks: true, keepsReplicas: 1}, owner, "ask false [] [form manage scale db 2 form manage disk restore db d1]"},
+		{"fewer empty replicas", 3, "", risk{keepsReplicas: 1}, deployer, "at once"},
+		{"fewer replicas on a silent node", 2, "silent", risk{keepsReplicas: 1}, deployer, "ask false [] [form manage scale db 2]"},
+		{"a delegate removes volumes", 2, "data volumes", risk{keepsReplicas: 1}, deployer, "refuse"},
+		{"an owner removes volumes", 3, "data volumes", risk{keepsReplicas: 1}, owner, "ask false [1 2] [form manage scale db 3 --wait=all]"},
+		{"deleting what never ran", 2, "", risk{deletes: true}, owner, "ask false [] []"},
+		{"deleting one disk", 1, "data", risk{deletes: true}, owner, "ask false [0] []"},
+		{"deleting a replica that has left its node", 1, "left", risk{deletes: true}, owner, "refuse"},
+		{"deleting two disks", 2, "data", risk{deletes: true}, owner, "refuse"},
+		{"deleting two replicas with volumes", 2, "data volumes", risk{deletes: true}, owner, "ask false [0 1] []"},
+		{"deleting volumes that no node shows", 1, "volumes silent", risk{deletes: true}, owner, "ask false [0] []"},
+	} {
+		i, node := api.Instance{Name: "db", Desired: api.Desired{Replicas: c.replicas}}, stmt.Key{1}
+		if strings.Contains(c.has, "volumes") {
+			i.Spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept}
+		}
+		var survey client.DiskSurvey
+		for slot := range c.replicas {
+			switch i.Replicas = append(i.Replicas, api.Replica{Slot: slot, Node: node}); {
+			case strings.Contains(c.has, "silent"):
+				survey.Silent = []stmt.Key{node}
+			case c.has == "left":
+				i.Replicas, survey.Disks = nil, []client.NodeDisk{{Disk: api.Disk{State: api.DiskAside}}}
+			case c.has == "old":
+				survey.Outdated = []stmt.Key{node}
+			default:
+				survey.Disks = append(survey.Disks, client.NodeDisk{Disk: api.Disk{Slot: slot, Name: "d1", State: api.DiskInUse, HasData: c.has != ""}})
+			}
+		}
+		c.risk.instance = i
+		p, err := (&Server{cfg: Config{Form: "form"}}).planProtection(c.risk, survey, c.rights)
+		got := fmt.Sprint("ask ", p.checkpoint, p.backups, p.wayBack)
+		if err != nil {
+			got = "refuse"
+		} else if len(p.explains) == 0 {
+			got = "at once"
+		}
+		if got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
+	}
+}

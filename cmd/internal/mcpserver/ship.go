@@ -1,0 +1,154 @@
+package mcpserver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+type shipInput struct {
+	Path     string            `json:"path,omitempty" jsonschema:"a folder with a Formfile or a Dockerfile, or an image file, within the server's folder; default ."`
+	Image    string            `json:"image,omitempty" jsonschema:"instead of path: an image in a registry, such as nginx:1.27, or the CID of a pack"`
+	Name     string            `json:"name,omitempty" jsonschema:"of the instance; default the pack's name"`
+	Replicas int               `json:"replicas,omitempty" jsonschema:"default the Formfile's, else 2, or 1 with a volume"`
+	Env      map[string]string `json:"env,omitempty" jsonschema:"variables to set; every member of the network can read them, so no secrets"`
+	Memory   string            `json:"memory,omitempty" jsonschema:"such as 1G; default the Formfile's, else 512M"`
+	CPUs     int               `json:"cpus,omitempty"`
+	Disk     string            `json:"disk,omitempty" jsonschema:"such as 2G; default the Formfile's, else 5G"`
+	Expose   []string          `json:"expose,omitempty" jsonschema:"ports that other instances may reach, such as 5432 or 53/udp"`
+	Public   []string          `json:"public,omitempty" jsonschema:"ports that anybody on the internet may reach"`
+	Volumes  []string          `json:"volumes,omitempty" jsonschema:"folders that outlive releases, such as /data or /data:10G"`
+	Command  string            `json:"command,omitempty" jsonschema:"replaces the image's CMD or the Formfile's ENTRYPOINT"`
+	DryRun   bool              `json:"dry_run,omitempty" jsonschema:"build and return the plan, but change nothing"`
+	waiting
+	timeLimit
+}
+
+// request returns what the input asks for, and the same as flags of form ship.
+func (in shipInput) request() (r client.ShipRequest, flags []string, err error) {
+	r.Name, r.Replicas = in.Name, in.Replicas
+	var env []string
+	for _, k := range slices.Sorted(maps.Keys(in.Env)) {
+		env = append(env, k+"="+in.Env[k])
+	}
+	number := func(n int) []string {
+		if n == 0 {
+			return nil
+		}
+		return []string{strconv.Itoa(n)}
+	}
+	for _, f := range []struct {
+		name      string
+		values    []string
+		overrides bool
+	}{
+		{"name", []string{in.Name}, false}, {"replicas", number(in.Replicas), false}, {"env", env, false},
+		{"memory", []string{in.Memory}, true}, {"cpus", number(in.CPUs), true}, {"disk", []string{in.Disk}, true},
+		{"expose", in.Expose, true}, {"public", in.Public, true}, {"volume", in.Volumes, true}, {"command", []string{in.Command}, true},
+	} {
+		for _, v := range f.values {
+			if v == "" {
+				continue
+			}
+			if flags = append(flags, "--"+f.name, v); f.overrides {
+				if err := r.Overrides.Add(f.name, v); err != nil {
+					return r, nil, usererr.Errorf(api.ExitUsage, "%s %q: %w", f.name, v, err)
+				}
+			}
+		}
+	}
+	if r.Env, err = client.ParseEdits("env", env); err != nil {
+		return r, nil, err
+	}
+	return r, flags, r.Check()
+}
+
+// shipPlan is the result of a dry run.
+type shipPlan struct {
+	Name         string `json:"name"`
+	Pack         string `json:"pack"`
+	New          bool   `json:"new"`
+	Changes      bool   `json:"changes"`
+	Replicas     int    `json:"replicas"`
+	ReplacesDisk bool   `json:"replaces_disk"`
+}
+
+func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outcome, error) {
+	r, flags, err := in.request()
+	source := in.Image
+	switch {
+	case err != nil:
+	case in.Image == "":
+		source, err = s.findSource(ctx, in.Path)
+	case in.Path != "":
+		err = usererr.Errorf(api.ExitUsage, "path and image cannot be combined").Hint("omit one of them")
+	default:
+		err = checkImageName(in.Image)
+	}
+	if err != nil {
+		return outcome{}, err
+	}
+	var p *client.ShipPlan
+	err = c.WithStore(ctx, func(packs *store.Store) (err error) {
+		if r.Draft, err = c.Packer(packs).Draft(ctx, packer.Request{Source: source, Name: r.Name, Overrides: r.Overrides}); err == nil {
+			p, err = c.PlanShip(ctx, r)
+		}
+		return err
+	})
+	if err != nil {
+		return outcome{}, err
+	}
+	if in.DryRun {
+		return outcome{result: shipPlan{p.After.Name, p.Pack.String(), p.IsNew(), p.ChangesSpec(), p.After.Replicas, p.ReplacesDisk}}, nil
+	}
+	apply := func(ctx context.Context, c *client.Client) (outcome, error) { return applyShip(ctx, c, p, in.Wait) }
+	if p.IsNew() {
+		return apply(ctx, c)
+	}
+	i, err := c.API().Instance(ctx, p.Before.ID)
+	if err != nil {
+		return outcome{}, err
+	}
+	return s.guard(ctx, c, risk{
+		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas,
+		action:  fmt.Sprintf("Update %s to pack %s, with %s", i.Name, phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
+		command: s.command(slices.Concat([]string{"ship", source}, flags)...),
+	}, apply)
+}
+
+// applyShip never plans again, because another plan may lose data that the person was not asked about.
+func applyShip(ctx context.Context, c *client.Client, p *client.ShipPlan, wait bool) (outcome, error) {
+	var done client.Shipment
+	err := c.WithStore(ctx, func(*store.Store) (err error) {
+		if done, err = c.Apply(ctx, p); err != nil {
+			return err
+		}
+		return c.Serve(ctx, done)
+	})
+	if done.ID == "" {
+		return outcome{}, err
+	}
+	if err == nil && wait {
+		err = c.WaitReady(ctx, done.ID, client.Ready{Pack: p.Pack.String(), Shipped: p})
+	} else if err == nil {
+		err = c.WarnShortage(ctx, done.ID)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second) // the wait may have used up the time
+	defer cancel()
+	i, unread := c.API().Instance(ctx, done.ID)
+	if unread != nil {
+		return outcome{result: change{p.After.Name, done.ID, "shipped"}}, cmp.Or(err, unread)
+	}
+	return outcome{result: summarise(i)}, err
+}

@@ -1,0 +1,170 @@
+package mcpserver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/google/jsonschema-go/jsonschema"
+	"github.com/modelcontextprotocol/go-sdk/mcp"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/p2p/panics"
+)
+
+// Time limits of a call, unless it sets timeout_seconds.
+const (
+	readTimeout   = time.Minute
+	changeTimeout = 10 * time.Minute
+)
+
+// effect is what a tool may do to the swarm.
+type effect int
+
+const (
+	reads effect = iota
+	changes
+	destroys
+)
+
+// tool is a tool that the server may list.
+type tool struct {
+	name  string
+	needs func(client.Rights) bool
+	add   func() // lists it
+}
+
+// outcome is what a tool returns. It may accompany an error.
+type outcome struct {
+	result any    // untrusted
+	cut    string // in the server's own words: what is missing, and how to get it
+	// wayBack has the commands that bring discarded data back, in order.
+	wayBack []string
+	// proposal is set instead if the tool needs the person's consent.
+	proposal *proposal
+}
+
+// timeLimit is a part of every tool's input.
+type timeLimit struct {
+	TimeoutSeconds int `json:"timeout_seconds,omitempty" jsonschema:"give up after this time; default 60 to read and 600 to change"`
+}
+
+func (l timeLimit) timeout() time.Duration { return time.Duration(l.TimeoutSeconds) * time.Second }
+
+type input interface{ timeout() time.Duration }
+
+// ranges has the lowest and the highest value of each number in an input.
+var ranges = map[string][2]float64{
+	"timeout_seconds": {1, 3600}, "since_seconds": {1, 366 * 86400}, "history_seconds": {60, 86400},
+	"limit": {1, maxItems}, "skip": {0, 100_000}, "replicas": {1, crdt.MaxReplicas}, "back": {1, 100}, "cpus": {1, 1024},
+}
+
+func schemaOf[In any]() *jsonschema.Schema {
+	schema, err := jsonschema.For[In](nil)
+	if err != nil {
+		panic(err) // the types are fixed, and a test lists every tool
+	}
+	for name, p := range schema.Properties { // any order: each is changed alone
+		if r, ok := ranges[name]; ok {
+			p.Minimum, p.Maximum = &r[0], &r[1]
+		}
+		if name == "action" {
+			p.Enum = []any{actionCreate, actionRestore}
+		}
+		if len(p.Types) == 2 { // a list that may be null; several models accept only one type
+			p.Type, p.Types = p.Types[1], nil
+		}
+	}
+	return schema
+}
+
+// newTool gives run what all tools share: a time limit, progress, consent and the form of the result.
+func newTool[In input](s *Server, name string, e effect, needs func(client.Rights) bool, description string, run func(context.Context, In) (outcome, error)) tool {
+	usual := changeTimeout
+	if e == reads {
+		usual = readTimeout
+	}
+	handle := func(ctx context.Context, req *mcp.CallToolRequest, in In) (*mcp.CallToolResult, any, error) {
+		ctx, cancel := context.WithTimeout(ctx, cmp.Or(in.timeout(), usual))
+		defer cancel()
+		defer context.AfterFunc(s.stopping, cancel)()
+		report := startReport(ctx, req, s.cfg.Logger)
+		call := fmt.Sprintf("%s %#v", name, in)
+		var out outcome
+		err := panics.Contained(panics.Stream, func() (err error) {
+			if ctx := progress.WithObserver(ctx, report.observe); req.Params.RequestState != "" {
+				out, err = s.resume(ctx, req, call, report)
+			} else {
+				out, err = run(ctx, in)
+			}
+			return err
+		})()
+		notes := report.finish()
+		if out.proposal != nil && err == nil {
+			var question *mcp.CallToolResult
+			if question, err = s.ask(req, call, out.proposal, notes); err == nil {
+				return question, nil, nil
+			}
+		}
+		if client.ExitCode(err) == api.ExitNotAllowed {
+			s.recheckRights()
+		}
+		return encodeResult(out, notes, explainTimeout(ctx, e, err)), nil, nil
+	}
+	return tool{name: name, needs: needs, add: func() {
+		mcp.AddTool(s.mcp, &mcp.Tool{
+			Name: name, Description: description, InputSchema: schemaOf[In](),
+			Annotations: &mcp.ToolAnnotations{ReadOnlyHint: e == reads, IdempotentHint: e == reads, DestructiveHint: new(e == destroys)},
+		}, handle)
+	}}
+}
+
+// explainTimeout replaces the hint at a flag of form.
+func explainTimeout(ctx context.Context, e effect, err error) error {
+	if _, written := errors.AsType[*usererr.Error](err); written || ctx.Err() == nil || !errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	text, _, _ := client.Explain(err)
+	late := usererr.Errorf(api.ExitTimeout, "%s", text).Hint("raise timeout_seconds to allow more time")
+	if e != reads {
+		late.Hint("the change may have happened; call status before you repeat it")
+	}
+	return late
+}
+
+// connected turns a function that needs the swarm into a tool's function.
+func connected[In any](s *Server, f func(context.Context, *client.Client, In) (outcome, error)) func(context.Context, In) (outcome, error) {
+	return func(ctx context.Context, in In) (out outcome, err error) {
+		err = s.cfg.Swarm.Use(ctx, func(c *client.Client) (err error) {
+			out, err = f(ctx, c, in)
+			return err
+		})
+		return out, err
+	}
+}
+
+// findReplica resolves NAME or NAME/N to an instance of the key's owner.
+func findReplica(ctx context.Context, c *client.Client, text string) (i api.Instance, h client.Ref, err error) {
+	if h, err = client.ParseRef(text); err != nil {
+		return i, h, err
+	}
+	if i, h, err = c.Find(ctx, h); err != nil {
+		return i, h, err
+	}
+	return i, h, c.RequireOwner(i)
+}
+
+// findInstance is findReplica for a tool that acts on all replicas.
+func findInstance(ctx context.Context, c *client.Client, text string) (api.Instance, error) {
+	i, h, err := findReplica(ctx, c, text)
+	if err != nil {
+		return i, err
+	}
+	return i, h.RequireWhole()
+}
