@@ -41,6 +41,7 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 		p: cli.NewPrinter(stdout, stderr), stdin: stdin, stdout: stdout, stderr: stderr,
 		getenv: os.Getenv, args: args,
 	}
+	a.getenv = a.withAgentKit(a.getenv)
 	root := newRootCommand(a)
 	root.SetArgs(args)
 	root.SetIn(stdin)

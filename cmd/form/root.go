@@ -92,7 +92,7 @@ func newRootCommand(a *app) *cobra.Command {
 		newCheckpointCommand(a), newBackupCommand(a), newRestoreCommand(a), newCloneCommand(a), newVerifyCommand(a))
 	add("reach", newDomainCommand(a), newSSHCommand(a), newCpCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
 	add("swarm", newNodeCommand(a), newMemberCommand(a), newPeersCommand(a), newNetCommand(a), newDoctorCommand(a), newSimCommand(a))
-	add("setup", newKitCommand(a), newKeyCommand(a), newConfigCommand(a), newVersionCommand(a))
+	add("setup", newKitCommand(a), newKeyCommand(a), newMCPCommand(a), newConfigCommand(a), newVersionCommand(a))
 	root.SetHelpCommandGroupID("setup")
 	root.SetCompletionCommandGroupID("setup")
 	tree.AddBuiltinCommands(root)

@@ -1,0 +1,360 @@
+//go:build e2e
+
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/modelcontextprotocol/go-sdk/mcp"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/testtier"
+)
+
+const (
+	readersTools   = "events explain history list logs status usage validate"
+	deployersTools = "events explain history list logs restart rollback scale ship status validate"
+	ownersTools    = "checkpoint delete events exec explain history list logs restart rollback scale ship status usage validate"
+)
+
+// TestE2EMCP drives the tools with each kind of key, on nodes with fake VMs.
+func TestE2EMCP(t *testing.T) {
+	t.Parallel()
+	f := emptyFleet(t)
+	first := f.start("--vm-driver", "fake") // it runs only its operator's instances
+	registry := imagetest.NewRegistry()
+	t.Cleanup(registry.Close)
+	imagetest.Must(registry.Push("acme/extra:1", imagetest.Must(imagetest.Scratch())))
+	f.env = append(f.env, packer.MirrorsVariable+"=*="+registry.Host)
+	me := f.as(first)
+	f.ticket = strings.TrimSpace(me.must("net", "invite"))
+	me.setUp()
+	project := writeMCPProject(f)
+	v1, v2 := filepath.Join(project, "v1.tar"), filepath.Join(project, "v2.tar")
+	for _, name := range []string{"web", "db"} {
+		me.must("ship", v1, "--name", name, "--replicas", "1", "--memory", "256M", "--disk", "1G", "--env", "PASSWORD=tulip-42", "--wait")
+	}
+	f.start("--vm-driver", "fake", "--join", f.ticket, "--accept", "owner:"+me.instance("web").Owner.String())
+	web := mcpArgs{"instance": "web"}
+	awaitData := func(u user, name string, disks int, more ...string) {
+		f.eventually(time.Minute, name+"'s disks to have data", func() error {
+			var list []api.Disk
+			must(t, json.Unmarshal([]byte(u.must(append(more, "manage", "disk", "ls", name, "--json")...)), &list))
+			n := 0
+			for _, d := range list {
+				if d.State == api.DiskInUse && d.HasData {
+					n++
+				}
+			}
+			if n != disks {
+				return fmt.Errorf("%+v", list)
+			}
+			return nil
+		})
+	}
+
+	t.Run("the owner's kit is refused", func(t *testing.T) {
+		if out, talk, code := me.run("mcp"); code != 5 || out != "" || !strings.Contains(talk, "form mcp init") {
+			t.Errorf("exit %d: %s%s", code, out, talk)
+		}
+	})
+
+	readersConfig := me.must("mcp", "init")
+	t.Run("read", func(t *testing.T) {
+		a := startMCPAgent(t, me, readersConfig, newestMCP)
+		a.expectTools(readersTools)
+		page := a.call("list", mcpArgs{"limit": 1}, "", `"name":"db"`, "skip=1")
+		if next := a.call("list", mcpArgs{"skip": 1}, "", `"name":"web"`); next.Cut != "" || strings.Contains(page.text, `"web"`) {
+			t.Errorf("two pages:\n%s\n%s", page.text, next.text)
+		}
+		if status := a.call("status", mcpArgs{"instance": "web", "wait": true}, "", "SUCCESS", "PASSWORD"); strings.Contains(status.text, "tulip") {
+			t.Errorf("status shows the value of a variable: %s", status.text)
+		}
+		a.call("status", mcpArgs{"instance": "wep"}, codes.NotFound)
+		a.call("explain", web, "", first.peer)
+		a.call("events", web, "", "web/0")
+		a.call("logs", web, "", `"text"`)
+		a.call("history", web, "", api.DiskInUse)
+		a.call("usage", web, "", "memory")
+		must(t, os.WriteFile(filepath.Join(project, "Formfile"), []byte("NAME web\nFORM x\n"), 0o600))
+		a.call("validate", nil, "", `"ok":false`, `"line":2`)
+		a.call("validate", mcpArgs{"path": a.kit}, codes.NotAllowed)
+		if _, err := a.session.CallTool(t.Context(), &mcp.CallToolParams{Name: "restart", Arguments: web}); err == nil {
+			t.Error("a tool that is not listed can be called")
+		}
+		pack := me.instance("web").Pack
+		a.expectRefusals("ship "+pack+" --name web --env A=b", "ship "+pack+" --name new", "scale web 2", "manage restart web", "checkpoint create web x",
+			"manage exec web -- true", "rm web", "net invite", "mcp init --name more")
+
+		key := a.key()
+		if again := me.must("mcp", "init"); again != readersConfig || a.key() != key {
+			t.Errorf("a second init has changed the key or the configuration: %s", again)
+		}
+		me.must("key", "device", "add", key, "--may", "shell:web")
+		f.eventually(time.Minute, "the client to hear of the new scopes", func() error {
+			if a.listChanges.Load() == 0 {
+				return errors.New("no notification")
+			}
+			return nil
+		})
+		a.expectTools("events exec explain history list logs status validate")
+		a.call("logs", mcpArgs{"instance": "db"}, codes.NotAllowed)
+	})
+
+	t.Run("deploy", func(t *testing.T) {
+		config := f.via(first).must("mcp", "init", "--name", "deployer", "--may", "deploy:web")
+		a := startMCPAgent(t, me, config, "2025-06-18")
+		a.expectTools(deployersTools)
+		before := me.instance("web")
+		a.call("rollback", web, codes.NotFound)
+		a.call("restart", mcpArgs{"instance": "web", "wait": true}, "")
+		a.call("scale", mcpArgs{"instance": "web", "replicas": 2, "wait": true}, "")
+		if now := me.instance("web"); now.Spec.Restart != before.Spec.Restart+1 || now.Desired.Replicas != 2 {
+			t.Fatalf("after restart and scale: %+v", now)
+		}
+		awaitData(me, "web", 2)
+		down := mcpArgs{"instance": "web", "replicas": 1}
+		a.callAndAnswer(false, "scale", down, codes.NotAllowed)
+		scaled := a.callAndAnswer(true, "scale", down, "")
+		awaitData(me, "web", 1)
+		a.goBack(scaled)
+		f.eventually(time.Minute, "the removed replica to get its disk back", func() error {
+			if events := me.must("events", "web", "--json"); !strings.Contains(events, "with the disk that it had here") {
+				return errors.New(events)
+			}
+			return nil
+		})
+
+		update := mcpArgs{"path": "v2.tar", "name": "web", "wait": true}
+		me.must("wait", "web")
+		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "dry_run": true}, "", `"replaces_disk":true`)
+		startMCPAgent(t, me, config, unableMCP).call("ship", update, codes.NotAllowed, "cannot ask", "form ship "+v2+" --name web")
+		a.callAndAnswer(false, "ship", update, codes.NotAllowed, "has not agreed")
+		a.whileAsked = []string{"manage", "restart", "web", "--wait=all"}
+		a.callAndAnswer(true, "ship", update, codes.Failed, "has changed since the person was asked")
+		if now := me.instance("web"); now.Pack != before.Pack {
+			t.Fatal("web was shipped without consent")
+		}
+		a.callAndAnswer(true, "ship", update, "", "SUCCESS", "form manage disk restore web")
+		if now := me.instance("web"); now.Pack == before.Pack || a.progress.Load() == 0 {
+			t.Fatalf("after a ship with %d notifications of progress: %+v", a.progress.Load(), now)
+		}
+		me.must("wait", "web")
+		awaitData(me, "web", 2)
+		shipped := me.instance("web").Pack
+		rolled := a.callAndAnswer(true, "rollback", mcpArgs{"instance": "web", "wait": true}, "", before.Pack)
+		if a.goBack(rolled); me.instance("web").Pack != shipped {
+			t.Error("the way back has not undone the rollback")
+		}
+
+		a.call("ship", mcpArgs{"path": "v2.tar", "name": "db"}, codes.NotAllowed)
+		a.call("ship", mcpArgs{"path": "v2.tar", "name": "new"}, codes.NotAllowed)
+		a.call("rollback", mcpArgs{"instance": "db"}, codes.NotAllowed)
+		a.call("ship", mcpArgs{"path": "..", "name": "web"}, codes.NotAllowed)
+		a.expectQuestions(0)
+		a.expectRefusals("ship "+v2+" --name db", "ship "+v1+" --name new", "scale db 2", "manage restart db", "logs db", "top",
+			"checkpoint create db x", "manage exec web -- true", "rm web")
+		reader := startMCPAgent(t, me, me.must("mcp", "init", "--may", "read"), newestMCP)
+		reader.expectRefusals("manage rollback web")
+
+		me.must("key", "device", "rm", a.key())
+		f.eventually(time.Minute, "the revoked key to lose its tools", func() error {
+			if got := a.tools(); got != "validate" {
+				return errors.New(got)
+			}
+			return nil
+		})
+		a.expectRefusals("ls")
+		if _, talk, code := me.run("mcp", "init", "--name", "deployer"); code != 5 || !strings.Contains(talk, "--name deployer-2") {
+			t.Errorf("init with a revoked key: exit %d: %s", code, talk)
+		}
+	})
+
+	t.Run("all", func(t *testing.T) {
+		me.must("ship", v1, "--name", "pair", "--replicas", "2", "--memory", "256M", "--disk", "1G", "--volume", "/data:1G", "--wait=all")
+		a := startMCPAgent(t, me, me.must("mcp", "init", "--name", "admin", "--may", "all"), newestMCP)
+		a.expectTools(strings.Replace(ownersTools, "delete ", "", 1))
+		a.expectRefusals("rm pair")
+		a.goBack(a.callAndAnswer(true, "scale", mcpArgs{"instance": "pair", "replicas": 1, "wait": true}, "", "--name pair/1"))
+		a.call("events", mcpArgs{"instance": "pair"}, "", "restored the volumes of pair/1")
+
+		me.must("ship", v1, "--name", "single", "--replicas", "1", "--memory", "256M", "--disk", "1G", "--wait")
+		for n := range 4 {
+			awaitData(me, "single", 1)
+			a.callAndAnswer(true, "ship", mcpArgs{"path": []string{v2, v1}[n%2], "name": "single", "wait": true}, "")
+		}
+		if list := me.must("checkpoint", "ls", "single"); strings.Count(list, "agent-") != 3 {
+			t.Errorf("four ships should leave three checkpoints:\n%s", list)
+		}
+		a.call("checkpoint", mcpArgs{"instance": "single", "action": "create", "name": "x"}, "")
+		a.call("checkpoint", mcpArgs{"instance": "single", "action": "restore", "name": "y"}, codes.NotFound)
+		a.goBack(a.callAndAnswer(true, "checkpoint", mcpArgs{"instance": "single", "action": "restore", "name": "x"}, ""))
+	})
+
+	t.Run("sandbox", func(t *testing.T) {
+		if _, talk, code := me.run("mcp", "init", "--sandbox"); code != 5 || !strings.Contains(talk, `accept = ["members"]`) {
+			t.Fatalf("no node accepts a sandbox, but: exit %d: %s", code, talk)
+		}
+		for range 2 {
+			f.start("--vm-driver", "fake", "--join", f.ticket)
+		}
+		var config string
+		f.eventually(time.Minute, "the first node to know the new ones", func() error {
+			var talk string
+			var code int
+			if config, talk, code = me.run("mcp", "init", "--sandbox", "--max-instances", "1"); code != 0 {
+				return errors.New(talk)
+			}
+			return nil
+		})
+		if _, talk, code := f.via(first).run("mcp", "init", "--sandbox", "--name", "rootless"); code != 5 || !strings.Contains(talk, "form member add") {
+			t.Errorf("a sandbox without the root key: exit %d: %s", code, talk)
+		}
+		a := startMCPAgent(t, me, config, newestMCP)
+		a.expectTools(ownersTools)
+		a.call("list", nil, "", `"result":[]`)
+		a.call("ship", mcpArgs{"path": "v1.tar", "name": "two", "memory": "256M", "disk": "1G", "replicas": 2, "volumes": []string{"/data:1G"}}, "")
+		me.must("--config", a.kit, "wait", "two")
+		a.goBack(a.callAndAnswer(true, "delete", mcpArgs{"instance": "two"}, "", "--name two/1"))
+		me.must("--config", a.kit, "wait", "two")
+		me.must("--config", a.kit, "rm", "two")
+
+		must(t, os.Mkdir(filepath.Join(project, "toy"), 0o700))
+		must(t, os.WriteFile(filepath.Join(project, "toy/Formfile"), []byte("NAME toy\nMEM 256M\nDISK 1G\nRUN echo built | tee /built\nENTRYPOINT sleep 1000\n"), 0o600))
+		a.call("ship", mcpArgs{"path": "toy", "wait": true}, "", "SUCCESS")
+		awaitData(me, "toy", 2, "--config", a.kit)
+		a.call("delete", mcpArgs{"instance": "toy"}, codes.NotAllowed, "could not be brought back", "--config "+a.kit+" rm toy")
+
+		a.call("ship", mcpArgs{"image": "acme/extra:1", "memory": "256M", "disk": "1G", "replicas": 1, "wait": true}, codes.Failed, `"code":"over-quota"`)
+		if out, talk, code := a.form("ship", v1, "--name", "extra", "--env", "A=b", "--wait"); code == 0 || !strings.Contains(talk, "quota") {
+			t.Errorf("plain form over the quota: exit %d: %s%s", code, out, talk)
+		}
+		a.callAndAnswer(false, "delete", mcpArgs{"instance": "extra"}, codes.NotAllowed)
+		a.callAndAnswer(true, "delete", mcpArgs{"instance": "extra"}, "", "deleted")
+
+		id := me.instance("web").ID
+		for _, tool := range []string{"logs", "restart", "rollback", "delete"} {
+			a.call(tool, mcpArgs{"instance": id}, codes.NotAllowed)
+		}
+		a.expectRefusals("logs "+id, "scale "+id+" 1", "manage restart "+id, "manage rollback "+id, "checkpoint create "+id, "manage exec "+id+" -- true", "rm "+id,
+			"member quota "+a.key()+" --max-replicas 9", "net invite")
+		me.must("member", "rm", a.key())
+		f.eventually(time.Minute, "the removed sandbox to lose its tools", func() error {
+			if got := a.tools(); got != "validate" {
+				return errors.New(got)
+			}
+			return nil
+		})
+	})
+
+	t.Run("the swarm is down at first", func(t *testing.T) {
+		for _, m := range f.nodes {
+			m.kill()
+		}
+		a := startMCPAgent(t, me, readersConfig, newestMCP)
+		a.expectTools(readersTools)
+		a.call("list", mcpArgs{"timeout_seconds": 1}, codes.TimedOut)
+		first.run()
+		f.eventually(2*time.Minute, "the server to connect", func() error {
+			res, err := a.session.CallTool(t.Context(), &mcp.CallToolParams{Name: "status", Arguments: web})
+			if err == nil && res.IsError {
+				err = fmt.Errorf("%s", res.Content[0].(*mcp.TextContent).Text)
+			}
+			return err
+		})
+	})
+}
+
+// TestE2EMCPData runs commands in a real VM, and follows each way back to its data.
+func TestE2EMCPData(t *testing.T) {
+	t.Parallel()
+	if !hasRealVMs(t) {
+		t.Skip("needs real guests")
+	}
+	f := newFleet(t, 1)
+	me := f.as(f.nodes[0])
+	me.setUp()
+	writeMCPProject(f)
+	a := startMCPAgent(t, me, me.must("mcp", "init", "--sandbox"), newestMCP)
+	shell := func(script string, want ...string) mcpAnswer {
+		t.Helper()
+		return a.call("exec", mcpArgs{"instance": "app", "command": []string{"sh", "-c", script}}, "", want...)
+	}
+	expectData := func(want string) {
+		t.Helper()
+		a.call("status", mcpArgs{"instance": "app", "wait": true}, "", "SUCCESS")
+		shell("echo $(cat /version) $(cat /note) $(cat /data/row)", `"stdout":"`+want+`\n"`)
+	}
+	a.call("ship", mcpArgs{"path": "v1.tar", "memory": "256M", "disk": "1G", "volumes": []string{"/data:1G"}, "wait": true}, "", "SUCCESS")
+
+	a.call("exec", mcpArgs{"instance": "app", "command": []string{"sh", "-c", `cat; printf '\033[31mred\033]0;title\007' >&2; exit 7`}, "stdin": "in"}, "",
+		`{"exit_code":7,"stderr":"red","stdout":"in"}`)
+	if long := shell(`head -c 3000000 /dev/zero | tr '\0' x; echo end`, `xend\n`); long.Cut == "" || len(long.text) > 16<<10 {
+		t.Errorf("3 MB of output became %d bytes, and the result says %q", len(long.text), long.Cut)
+	}
+	a.call("exec", mcpArgs{"instance": "app", "command": []string{"sleep", "1000"}, "timeout_seconds": 1}, codes.TimedOut, "timeout_seconds")
+	a.cancelCommand(f, shell)
+	me.with("tulip-42").must("--config", a.kit, "secret", "set", "app", "TOKEN", "--env", "--wait")
+	if got := shell("env; cat /run/secrets/TOKEN", "TOKEN=[secret]"); strings.Contains(got.text, "tulip") {
+		t.Errorf("exec shows a secret: %s", got.text)
+	}
+
+	shell("echo one >/note; echo one >/data/row; sync")
+	a.call("checkpoint", mcpArgs{"instance": "app", "action": "create", "name": "first"}, "")
+	shell("echo two >/note; echo two >/data/row; sync")
+	restored := a.callAndAnswer(true, "checkpoint", mcpArgs{"instance": "app", "action": "restore", "name": "first"}, "")
+	expectData("v1 one one")
+	data := "v1 one one"
+	if testtier.All() { // three more boots; TestE2EMCP has the same with fake VMs
+		data = "v1 two two"
+		a.goBack(restored)
+		expectData(data)
+		shipped := a.callAndAnswer(true, "ship", mcpArgs{"path": "v2.tar", "wait": true}, "")
+		expectData("v2 two")
+		a.goBack(shipped)
+		expectData(data)
+	}
+
+	deleted := a.callAndAnswer(true, "delete", mcpArgs{"instance": "app"}, "")
+	a.call("list", nil, "", `"result":[]`)
+	a.goBack(deleted)
+	expectData(data)
+	if got := me.must("--config", a.kit, "manage", "exec", "app", "--", "cat", "/run/secrets/TOKEN"); got != "tulip-42" {
+		t.Errorf("the secret after the way back: %q", got)
+	}
+}
+
+// cancelCommand checks that a cancelled call ends its command in the guest.
+func (a *mcpAgent) cancelCommand(f *fleet, shell func(string, ...string) mcpAnswer) {
+	ctx, cancel := context.WithCancel(a.t.Context())
+	defer cancel()
+	ended := make(chan error, 1)
+	go func() {
+		_, err := a.session.CallTool(ctx, &mcp.CallToolParams{Name: "exec", Arguments: mcpArgs{"instance": "app", "command": []string{"sh", "-c", "echo $$ >/tmp/pid; exec sleep 1000"}}})
+		ended <- err
+	}()
+	await := func(state string) {
+		f.eventually(time.Minute, "the command to be "+state, func() error {
+			if got := shell(`[ -s /tmp/pid ] && { [ -d /proc/$(cat /tmp/pid) ] && echo running || echo gone; }`); !strings.Contains(got.text, state) {
+				return errors.New(got.text)
+			}
+			return nil
+		})
+	}
+	await("running")
+	if cancel(); !errors.Is(<-ended, context.Canceled) {
+		a.t.Error("the call was not cancelled")
+	}
+	await("gone")
+}
