@@ -182,12 +182,14 @@ func TestE2EMCP(t *testing.T) {
 	})
 
 	t.Run("all", func(t *testing.T) {
-		me.must("ship", v1, "--name", "pair", "--replicas", "2", "--memory", "256M", "--disk", "1G", "--volume", "/data:1G", "--wait=all")
 		a := startMCPAgent(t, me, me.must("mcp", "init", "--name", "admin", "--may", "all"), newestMCP)
 		a.expectTools(strings.Replace(ownersTools, "delete ", "", 1))
-		a.expectRefusals("rm pair")
-		a.goBack(a.callAndAnswer(true, "scale", mcpArgs{"instance": "pair", "replicas": 1, "wait": true}, "", "--name pair/1"))
-		a.call("events", mcpArgs{"instance": "pair"}, "", "restored the volumes of pair/1")
+		a.expectRefusals("rm web")
+		if testtier.All() { // backups take time
+			me.must("ship", v1, "--name", "pair", "--replicas", "2", "--memory", "256M", "--disk", "1G", "--volume", "/data:1G", "--wait=all")
+			a.goBack(a.callAndAnswer(true, "scale", mcpArgs{"instance": "pair", "replicas": 1, "wait": true}, "", "--name pair/1"))
+			a.call("events", mcpArgs{"instance": "pair"}, "", "restored the volumes of pair/1")
+		}
 
 		me.must("ship", v1, "--name", "single", "--replicas", "1", "--memory", "256M", "--disk", "1G", "--wait")
 		for n := range 4 {
@@ -224,11 +226,13 @@ func TestE2EMCP(t *testing.T) {
 		a := startMCPAgent(t, me, config, newestMCP)
 		a.expectTools(ownersTools)
 		a.call("list", nil, "", `"result":[]`)
-		a.call("ship", mcpArgs{"path": "v1.tar", "name": "two", "memory": "256M", "disk": "1G", "replicas": 2, "volumes": []string{"/data:1G"}}, "")
-		me.must("--config", a.kit, "wait", "two")
-		a.goBack(a.callAndAnswer(true, "delete", mcpArgs{"instance": "two"}, "", "--name two/1"))
-		me.must("--config", a.kit, "wait", "two")
-		me.must("--config", a.kit, "rm", "two")
+		if testtier.All() { // backups take time
+			a.call("ship", mcpArgs{"path": "v1.tar", "name": "two", "memory": "256M", "disk": "1G", "replicas": 2, "volumes": []string{"/data:1G"}}, "")
+			me.must("--config", a.kit, "wait", "two")
+			a.goBack(a.callAndAnswer(true, "delete", mcpArgs{"instance": "two"}, "", "--name two/1"))
+			me.must("--config", a.kit, "wait", "two")
+			me.must("--config", a.kit, "rm", "two")
+		}
 
 		must(t, os.Mkdir(filepath.Join(project, "toy"), 0o700))
 		must(t, os.WriteFile(filepath.Join(project, "toy/Formfile"), []byte("NAME toy\nMEM 256M\nDISK 1G\nRUN echo built | tee /built\nENTRYPOINT sleep 1000\n"), 0o600))
