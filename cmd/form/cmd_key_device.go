@@ -115,7 +115,7 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 		Use: "ls", Aliases: []string{"list"}, Short: "list your devices", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				au, err := c.LoadAuthor(cmd.Context())
+				devices, err := c.Devices(cmd.Context())
 				if err != nil {
 					return err
 				}
@@ -124,10 +124,7 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				for _, d := range au.Devices() {
-					if d.Node {
-						continue
-					}
+				for _, d := range devices {
 					v := deviceRow{Key: d.Key, Name: d.Name, May: d.May.Words(), This: slices.Contains(self, d.Key)}
 					if !d.MeshKey.IsZero() {
 						v.MeshKey = fmt.Sprintf("%x", d.MeshKey[:])

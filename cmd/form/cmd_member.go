@@ -116,24 +116,12 @@ func (q *quotaFlags) addFlags(c *cobra.Command) {
 	f.Var((*limitSize)(&q.Disk), "max-disk", "maximum disk space in total, such as 100G (0: no limit)")
 }
 
-func (q *quotaFlags) anyGiven(flag func(string) bool) bool {
-	return slices.ContainsFunc([]string{"max-instances", "max-replicas", "max-cpus", "max-memory", "max-disk"}, flag)
-}
-
-// applyTo returns old with the limits that were given as flags.
-func (q *quotaFlags) applyTo(old api.Quota, given func(string) bool) api.Quota {
-	for _, x := range []struct {
-		flag string
-		set  func()
-	}{
-		{"max-instances", func() { old.Instances = q.Instances }}, {"max-replicas", func() { old.Replicas = q.Replicas }},
-		{"max-cpus", func() { old.CPUs = q.CPUs }}, {"max-memory", func() { old.Memory = q.Memory }}, {"max-disk", func() { old.Disk = q.Disk }},
-	} {
-		if given(x.flag) {
-			x.set()
-		}
+// change has the limits that were given as flags.
+func (q *quotaFlags) change(given func(string) bool) client.QuotaChange {
+	return client.QuotaChange{
+		Instances: ifGiven(given("max-instances"), q.Instances), Replicas: ifGiven(given("max-replicas"), q.Replicas), CPUs: ifGiven(given("max-cpus"), q.CPUs),
+		Memory: ifGiven(given("max-memory"), q.Memory), Disk: ifGiven(given("max-disk"), q.Disk),
 	}
-	return old
 }
 
 // limitSize is a byteSize that also accepts 0.
@@ -143,11 +131,9 @@ func (b *limitSize) String() string { return (*byteSize)(b).String() }
 func (b *limitSize) Type() string   { return "SIZE" }
 
 func (b *limitSize) Set(s string) error {
-	if s == "0" {
-		*b = 0
-		return nil
-	}
-	return (*byteSize)(b).Set(s)
+	n, err := phrase.ParseSizeLimit(s)
+	*b = limitSize(n)
+	return err
 }
 
 func newMemberAddCommand(a *app) *cobra.Command {
@@ -166,28 +152,16 @@ disks back, on the nodes that ran them. Without a --max flag, the owner keeps it
 the current ones, or after a removal those of its ticket.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			key, err := stmt.ParseKey(args[0])
+			key, err := client.ParseOwnerKey(args[0])
 			if err != nil {
-				return usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the owner's machine: form key show")
+				return err
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				if q.anyGiven(cmd.Flags().Changed) {
-					return a.admitMember(cmd.Context(), c, key, api.AdmitRequest{Role: role, Quota: q.Quota})
-				}
-				bounds, byTicket, err := c.PreviousQuota(cmd.Context(), key)
+				m, err := c.AddMember(cmd.Context(), key, role, q.change(cmd.Flags().Changed))
 				if err != nil {
 					return err
 				}
-				if err := a.admitMember(cmd.Context(), c, key, api.AdmitRequest{Role: role, Quota: bounds}); err != nil {
-					return err
-				}
-				switch {
-				case bounds == (api.Quota{}):
-					a.p.Note("this owner has no limits; to set one: form member quota %s --max-replicas 10", key)
-				case byTicket:
-					a.p.Note("the limits of its ticket apply again; to change them: form member quota %s --max-replicas 10", key)
-				}
-				return nil
+				return a.printMember(cmd.Context(), c, m)
 			})
 		},
 	}
@@ -217,35 +191,25 @@ of a node that has the key.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given := cmd.Flags().Changed
-			if !q.anyGiven(given) && !given("max-state") {
+			r := client.QuotaRequest{Member: args[0], Limits: q.change(given), Budget: ifGiven(given("max-state"), uint64(budget))}
+			if r.Limits.IsZero() && r.Budget == nil {
 				return usererr.Errorf(api.ExitUsage, "no limit was given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("to see the current limits: form member ls")
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				m, err := c.FindMember(cmd.Context(), args[0])
+				p, err := c.PlanQuota(cmd.Context(), r)
 				if err != nil {
 					return err
 				}
-				r, newBudget := api.AdmitRequest{Quota: q.applyTo(m.Quota, given)}, api.AdmitRequest{Budget: (*uint64)(&budget)}
-				switch {
-				case !q.anyGiven(given):
-					return a.admitMember(cmd.Context(), c, m.Key, newBudget)
-				case slices.Contains(m.Roles, string(stmt.RoleOperator)):
-					r.Role = string(stmt.RoleOperator)
-				case !slices.Contains(m.Roles, string(stmt.RoleOwner)):
-					return usererr.Errorf(api.ExitUsage, "%s is not an owner", m.Key).Hint("to admit it: form member add %s", m.Key)
-				}
-				if over := client.ExceededLimits(m.Usage, r.Quota); len(over) > 0 {
-					a.p.Warn("this owner has %s; replicas over the limit will stop", strings.Join(over, ", "))
+				if p.StopsReplicas {
 					if ok, err := a.confirm(cmd.Context(), "Lower the limits, and stop the replicas over them?", "Lower", "Keep", yes); err != nil || !ok {
 						return err
 					}
 				}
-				if given("max-state") {
-					if _, err := c.AdmitMember(cmd.Context(), m.Key, newBudget); err != nil {
-						return err
-					}
+				m, err := c.ApplyQuota(cmd.Context(), p)
+				if err != nil {
+					return err
 				}
-				return a.admitMember(cmd.Context(), c, m.Key, r)
+				return a.printMember(cmd.Context(), c, m)
 			})
 		},
 	}
@@ -255,11 +219,7 @@ of a node that has the key.`,
 	return c
 }
 
-func (a *app) admitMember(ctx context.Context, c *client.Client, key stmt.Key, r api.AdmitRequest) error {
-	m, err := c.AdmitMember(ctx, key, r)
-	if err != nil {
-		return err
-	}
+func (a *app) printMember(ctx context.Context, c *client.Client, m api.Member) error {
 	return a.p.PrintResult(m, func(w io.Writer) { writeMembers(ctx, c, w, []api.Member{m}) })
 }
 
@@ -301,64 +261,20 @@ func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o 
 		a.p.Note("%s is already removed", m.Key)
 		return a.p.PrintResult(m, func(w io.Writer) { fmt.Fprintln(w, m.Key) })
 	}
-	list, err := c.API().Instances(ctx, &m.Key)
+	p, err := c.PlanRemoval(ctx, m)
 	if err != nil {
 		return err
 	}
 	title := fmt.Sprintf("Remove %s from the network?", m.Key)
-	if len(list) > 0 {
-		var names []string
-		for _, i := range list {
-			names = append(names, i.Name)
-		}
-		a.p.Note("%s of this owner will stop: %s", phrase.Count(len(list), "instance"), strings.Join(names, ", "))
-		title = fmt.Sprintf("Remove %s from the network, and stop %s?", m.Key, phrase.Count(len(list), "instance"))
+	if p.Instances > 0 {
+		title = fmt.Sprintf("Remove %s from the network, and stop %s?", m.Key, phrase.Count(p.Instances, "instance"))
 	}
 	if ok, err := a.confirm(ctx, title, "Remove", "Keep", o.yes); err != nil || !ok {
 		return err
 	}
-	done, err := c.RemoveMember(ctx, m.Key)
+	done, err := c.ApplyRemoval(ctx, p)
 	if err != nil {
 		return err
 	}
-	a.p.Note("member %s is removed from the network", m.Key.Short())
-	if len(list) > 0 {
-		a.p.Note("nodes keep the disks for 7 days; to bring everything back: form member add %s%s", m.Key, quotaArgs(m.Quota))
-	}
-	if err := c.NoteTickets(ctx, m); err != nil {
-		return err
-	}
 	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Key) })
-}
-
-// quotaArgs returns the flags that set these limits, each after a space.
-func quotaArgs(q api.Quota) string {
-	var b strings.Builder
-	for _, n := range []struct {
-		flag  string
-		bound int
-	}{{"instances", q.Instances}, {"replicas", q.Replicas}, {"cpus", q.CPUs}} {
-		if n.bound > 0 {
-			fmt.Fprintf(&b, " --max-%s %d", n.flag, n.bound)
-		}
-	}
-	for _, n := range []struct {
-		flag  string
-		bound uint64
-	}{{"memory", q.Memory}, {"disk", q.Disk}} {
-		if n.bound > 0 {
-			fmt.Fprintf(&b, " --max-%s %s", n.flag, exactSize(n.bound))
-		}
-	}
-	return b.String()
-}
-
-// exactSize formats a size for the --max flags, in the largest unit that is exact.
-func exactSize(n uint64) string {
-	for _, unit := range "TGM" {
-		if shift := byteUnits[byte(unit)]; n%(1<<shift) == 0 {
-			return fmt.Sprintf("%d%c", n>>shift, unit)
-		}
-	}
-	return fmt.Sprintf("%dK", (n+1023)>>10)
 }

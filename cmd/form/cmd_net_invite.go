@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -74,33 +73,18 @@ expires. They do obey a revocation with --members.`,
 }
 
 func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, members, yes bool) error {
-	inv, err := c.FindInvite(ctx, name)
+	p, err := c.PlanRevocation(ctx, name, members)
 	if err != nil {
 		return err
 	}
-	if members && len(inv.Members) > 0 {
-		var keys []string
-		for _, k := range inv.Members {
-			keys = append(keys, k.Short())
-		}
-		a.p.Note("%s joined with this ticket: %s", phrase.Count(len(keys), "member"), strings.Join(keys[:min(len(keys), 50)], ", "))
-		if inv.Public {
-			a.p.Warn("the network drops their instances for good; to keep a member, first run: form member quota KEY --max-state 256K")
-		}
-		if ok, err := a.confirm(ctx, fmt.Sprintf("Revoke the ticket, and remove %s?", phrase.Count(len(keys), "member")), "Revoke", "Keep", yes); err != nil || !ok {
+	if p.Removes > 0 {
+		if ok, err := a.confirm(ctx, fmt.Sprintf("Revoke the ticket, and remove %s?", phrase.Count(p.Removes, "member")), "Revoke", "Keep", yes); err != nil || !ok {
 			return err
 		}
 	}
-	done, err := c.RevokeInvite(ctx, inv.Invite, members)
+	done, err := c.ApplyRevocation(ctx, p)
 	if err != nil {
 		return err
-	}
-	a.p.Note("the ticket is revoked; nobody else can join with it")
-	if members && len(inv.Members) > 0 {
-		a.p.Note("removed %s that joined with it", phrase.Count(len(inv.Members), "member"))
-	}
-	if !members && len(inv.Members) > 0 {
-		a.p.Note("%s joined with it and will stay; to remove them too: form net invite rm --members %s", phrase.Count(len(inv.Members), "member"), inv.Invite)
 	}
 	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Invite) })
 }
@@ -145,11 +129,11 @@ again. See docs/operators/public.md.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("ttl") {
 				o.ttl = 0
-			} else if o.ttl < time.Minute {
-				return usererr.Errorf(api.ExitUsage, "--ttl: %s is less than a minute", o.ttl)
+			} else if err := client.CheckTicketLifetime(o.ttl); err != nil {
+				return err
 			}
 			if o.public {
-				o.quota = (&quotaFlags{o.quota}).applyTo(client.PublicQuota, cmd.Flags().Changed)
+				o.quota = (&quotaFlags{o.quota}).change(cmd.Flags().Changed).ApplyTo(client.PublicQuota)
 			}
 			if cmd.Flags().Changed("max-members") && o.limit < 1 {
 				return usererr.Errorf(api.ExitUsage, "--max-members: %d is less than 1", o.limit)
@@ -198,17 +182,9 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	if o.public {
 		return a.runPublicInvite(ctx, c, r)
 	}
-	inv, err := c.Invite(ctx, r)
+	inv, err := c.CreateTicket(ctx, r)
 	if err != nil {
 		return err
-	}
-	until := "at any time, because the network is open"
-	if !inv.Expires.IsZero() {
-		until = "until " + phrase.Time(&inv.Expires)
-	}
-	a.p.Note("anyone who has this ticket can join %s", until)
-	if slices.Contains(o.roles, string(stmt.RoleOwner)) && !slices.Contains(o.roles, string(stmt.RoleNode)) {
-		c.WarnNoHost(ctx)
 	}
 	return a.p.PrintResult(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
 }
@@ -240,20 +216,7 @@ func (b *byteSize) String() string {
 func (b *byteSize) Type() string { return "SIZE" }
 
 func (b *byteSize) Set(s string) error {
-	wrong := fmt.Errorf("%q is not a size; write a whole number and K, M, G or T, as in 8G", s)
-	if s == "" {
-		return wrong
-	}
-	shift, ok := byteUnits[s[len(s)-1]]
-	if !ok {
-		return wrong
-	}
-	n, err := strconv.ParseUint(s[:len(s)-1], 10, 64)
-	if err != nil || n == 0 || n > 1<<62>>shift {
-		return wrong
-	}
-	*b = byteSize(n << shift)
-	return nil
+	n, err := phrase.ParseSize(s)
+	*b = byteSize(n)
+	return err
 }
-
-var byteUnits = map[byte]int{'K': 10, 'M': 20, 'G': 30, 'T': 40}

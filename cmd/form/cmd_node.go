@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -64,7 +63,7 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 	var rows [][]string
 	for _, n := range nodes {
 		row := []string{a.nodeName(n.Key), client.NodeStateText(n), fmt.Sprint(n.CPUs), freeOf(n.FreeMemory, n.Memory), freeOf(n.FreeDisk, n.Disk),
-			n.Accel, fmt.Sprint(n.Instances), n.Region, nodeLabels(n.Labels), n.Version}
+			n.Accel, fmt.Sprint(n.Instances), n.Region, client.NodeLabelsText(n.Labels), n.Version}
 		if wide {
 			row = append(row, n.Key.String(), strings.Join(hostAddrs(n.Addrs), " "))
 		}
@@ -84,10 +83,10 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 func nodeLimitsText(n api.Node) string {
 	var out []string
 	reserve, perOwner := plan.LimitsIn(n.Labels)
-	if text := limitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}); text != "" {
+	if text := client.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}); text != "" {
 		out = append(out, "reserved: "+text)
 	}
-	if text := limitsText(perOwner); text != "" {
+	if text := client.LimitsText(perOwner); text != "" {
 		out = append(out, "per owner: "+text)
 	}
 	return strings.Join(out, "; ")
@@ -110,26 +109,6 @@ func hostAddrs(addrs []string) []string {
 		}
 	}
 	return out
-}
-
-func labelText(m map[string]string) string {
-	var out []string
-	for _, k := range slices.Sorted(maps.Keys(m)) {
-		out = append(out, k+"="+m[k])
-	}
-	return strings.Join(out, " ")
-}
-
-// nodeLabels formats the labels that the operator set, and whose instances the node accepts.
-// formd's own labels appear in other columns, or are internal.
-func nodeLabels(m map[string]string) string {
-	own := maps.Clone(m)
-	maps.DeleteFunc(own, func(k, _ string) bool { return strings.HasPrefix(k, "formd.") })
-	text := labelText(own)
-	if label, says := m[plan.AcceptLabel]; says {
-		text = strings.TrimSpace("accept=" + api.DescribeAcceptLabel(label) + " " + text)
-	}
-	return text
 }
 
 func newNodeStatusCommand(a *app) *cobra.Command {
@@ -197,15 +176,6 @@ func networkName(n api.Network) string {
 
 func networkText(n api.Network) string { return networkName(n) + " (" + n.Short + ")" }
 
-// equivocationsText lists the versions for which a node has signed two different statements.
-func equivocationsText(list []api.Equivocation) string {
-	var out []string
-	for _, e := range list {
-		out = append(out, fmt.Sprintf("two %s statements under epoch %d, seq %d", e.Kind, e.Epoch, e.Seq))
-	}
-	return strings.Join(out, "; ")
-}
-
 func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 	copies := ""
 	if n.Copies > 0 {
@@ -219,30 +189,15 @@ func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 	cli.Pairs(w, append([][2]string{
 		{"name", n.Name}, {"node", n.Key.String()}, {"state", client.NodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
 		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)}, {"copies", copies},
-		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
+		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", client.NodeLabelsText(n.Labels)},
 		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
-		{"strangers share", strangerLimitsText(n.StrangerLimits)},
-		{"contact", n.Contact}, {"reserved", limitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk})}, {"per owner", limitsText(perOwner)},
-		{"vouched for by", keysText(vouchers)}, {"equivocated", equivocationsText(n.Equivocations)}, {"twin at", n.Twin},
+		{"strangers share", client.StrangerLimitsText(n.StrangerLimits)},
+		{"contact", n.Contact}, {"reserved", client.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk})}, {"per owner", client.LimitsText(perOwner)},
+		{"vouched for by", keysText(vouchers)}, {"equivocated", client.EquivocationsText(n.Equivocations)}, {"twin at", n.Twin},
 	}, more...)...)
 	for _, a := range n.Addrs {
 		fmt.Fprintln(w, "  "+a)
 	}
-}
-
-// limitsText lists the limits of q that are set.
-func limitsText(q stmt.Quota) string {
-	var out []string
-	add := func(isSet bool, text string) {
-		if isSet {
-			out = append(out, text)
-		}
-	}
-	add(q.Replicas > 0, phrase.Count(q.Replicas, "replica"))
-	add(q.CPUs > 0, phrase.Count(q.CPUs, "CPU"))
-	add(q.Memory > 0, phrase.Bytes(q.Memory)+" of memory")
-	add(q.Disk > 0, phrase.Bytes(q.Disk)+" of disk")
-	return strings.Join(out, ", ")
 }
 
 // nodeName returns a node's display name; see [crdt.NodeNames.Show].

@@ -163,7 +163,7 @@ func TestNodeLabels(t *testing.T) {
 		"accept=nobody":              {"formd.accept": "keys:"},
 		"accept=owners 6b238a828862": {"formd.accept": "keys:6b238a828862"},
 	} {
-		if got := nodeLabels(m); got != want {
+		if got := client.NodeLabelsText(m); got != want {
 			t.Errorf("%v: %q, want %q", m, got, want)
 		}
 	}

@@ -117,25 +117,3 @@ func writeFlowMatches(w io.Writer, matches []api.FlowMatch) {
 		}
 	}
 }
-
-// strangerLimitsText describes the limits that a node publishes; "" for an older node, which has none.
-func strangerLimitsText(l api.StrangerLimits) string {
-	if l.ClosedPorts == nil {
-		return ""
-	}
-	var parts []string
-	for _, limit := range []struct {
-		amount uint64
-		text   string
-	}{
-		{l.SendSpeed, "send " + phrase.Bytes(l.SendSpeed) + "/s"}, {l.ReceiveSpeed, "receive " + phrase.Bytes(l.ReceiveSpeed) + "/s"},
-		{l.Connections, fmt.Sprint(l.Connections, " new connections/s")},
-		{l.DiskSpeed, "disk " + phrase.Bytes(l.DiskSpeed) + "/s"}, {l.DiskOperations, fmt.Sprint(l.DiskOperations, " disk operations/s")},
-		{uint64(len(l.ClosedPorts)), "closed outgoing ports " + strings.Trim(fmt.Sprint(l.ClosedPorts), "[]")},
-	} {
-		if limit.amount > 0 {
-			parts = append(parts, limit.text)
-		}
-	}
-	return strings.Join(append(parts, "outgoing flows are logged"), ", ")
-}

@@ -37,6 +37,15 @@ func (c *Client) SetDevice(ctx context.Context, d crdt.Device) error {
 	return c.signDevice(ctx, au, d)
 }
 
+// Devices lists the keys that act for the owner.
+func (c *Client) Devices(ctx context.Context) ([]crdt.Device, error) {
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Clone(au.Devices()), func(d crdt.Device) bool { return d.Node }), nil
+}
+
 func findDevice(au *crdt.Author, key stmt.Key) (crdt.Device, bool) {
 	devices := au.Devices()
 	if i := slices.IndexFunc(devices, func(d crdt.Device) bool { return d.Key == key }); i >= 0 {
