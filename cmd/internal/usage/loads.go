@@ -46,7 +46,9 @@ func Top(ctx context.Context, c *client.Client, scope Scope) (out Loads[NodeLoad
 	if err != nil {
 		return out, err
 	}
-	sources := slices.DeleteFunc(s.sources, func(n source) bool { return !s.isHost && !used[n.key] })
+	sources := slices.DeleteFunc(s.sources, func(n source) bool {
+		return !s.isHost && !used[n.key] || !scope.Node.IsZero() && n.key != scope.Node
+	})
 	if err := openKeyFor(c, sources); err != nil {
 		return out, err
 	}

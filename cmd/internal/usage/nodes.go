@@ -38,6 +38,8 @@ type Scope struct {
 	// without a key has this view anyway. Owner narrows it.
 	Host  bool
 	Owner stmt.Key
+	// Node makes Top ask only this node. It may be zero.
+	Node stmt.Key
 }
 
 const (
