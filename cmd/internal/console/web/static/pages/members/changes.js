@@ -1,0 +1,82 @@
+// The dialogs that admit, limit and remove a member.
+import { useState } from "preact/hooks";
+import { form } from "../../core/format.js";
+import { html } from "../../core/html.js";
+import { useRead } from "../../core/live.js";
+import { startTask } from "../../core/tasks.js";
+import { Question } from "../../ui/action.js";
+import { Field } from "../../ui/fields.js";
+import { flag, keyEnd, Plan } from "../nodes/parts.js";
+import { LimitFields, limitFlags, makeLimits, noLimits, quotaText, sizeFlag } from "./limits.js";
+
+/** @type {[string, string][]} */
+const roles = [
+  ["owner", "Owner"],
+  ["operator", "Operator"],
+];
+
+/** @param {{ member?: Go.api.Member, close: () => void }} props member is one that was removed */
+export function AdmitQuestion({ member, close }) {
+  const [typed, setTyped] = useState("");
+  const [role, setRole] = useState("owner");
+  const [limits, setLimits] = useState(noLimits);
+  const key = member?.key ?? typed.trim();
+  return html`
+    <${Question} title=${member ? `Admit …${keyEnd(key)} again?` : "Admit a key"} label="Admit" disabled=${!key} onClose=${close}
+      command=${form("member", "add", key || "KEY", ...flag("role", role === "owner" ? "" : role), ...limitFlags(limits))}
+      start=${() => startTask(`Admit …${keyEnd(key)}`, "members.admit", { key, role, limits })}>
+      ${
+        member
+          ? html`<p>The owner gets its apps back. Within seven days of the removal, it also gets their disks back.</p>`
+          : html`<${Field} label="Peer ID" value=${typed} onChange=${setTyped} help="form key show prints it on the owner's machine." />`
+      }
+      <${Field} label="Role" value=${role} onChange=${setRole} options=${roles} />
+      <${LimitFields} legend="Quota" limits=${limits} onChange=${setLimits}
+        help=${member ? "If all fields are empty, the limits of its ticket apply again." : "If all fields are empty, a present member keeps its limits, and a new one has none."} />
+    <//>
+  `;
+}
+
+/**
+ * Returns the value of a flag: "" if the field is unchanged, and "0" if the user has emptied it.
+ * @param {string} before
+ * @param {string} now
+ */
+const changeOf = (before, now) => (now === before ? "" : now || "0");
+
+/** @param {{ member: Go.api.Member, access: Go.nodes.Access, close: () => void }} props */
+export function QuotaQuestion({ member: { key, quota, uses, budget_bytes }, access, close }) {
+  const before = makeLimits(({ name, isSize }) => (isSize ? sizeFlag(quota[name]) : String(quota[name] || "")));
+  const [typed, setTyped] = useState(before);
+  const [typedBudget, setBudget] = useState(sizeFlag(budget_bytes));
+  const limits = makeLimits(({ name }) => changeOf(before[name], typed[name]));
+  const budget = changeOf(sizeFlag(budget_bytes), typedBudget.trim());
+  const flags = [...limitFlags(limits), ...flag("max-state", budget)];
+  const plan = useRead("members.plan-quota", { key, limits, budget }, { live: false });
+  const stops = (plan.data?.warnings.length ?? 0) > 0;
+  return html`
+    <${Question} title="Quota of …${keyEnd(key)}" label=${stops ? "Lower and stop replicas" : "Save"} tone=${stops ? "danger" : "primary"}
+      command=${form("member", "quota", key, ...(flags.length > 0 ? flags : ["--max-replicas", quota.replicas ?? 0]))}
+      disabled=${flags.length === 0 || !plan.data} onClose=${close}
+      start=${() => startTask(`Change the quota of …${keyEnd(key)}`, "members.set-quota", { key, limits, budget, stop_replicas: stops })}>
+      <p>Replicas over a limit do not run. This owner now has ${uses.instances ? quotaText(uses) : "no app"}.</p>
+      <${LimitFields} legend="Limits" help="An empty field means no limit." limits=${typed} onChange=${setTyped} />
+      ${access.public && html`<${Field} label="Budget of state" value=${typedBudget} onChange=${setBudget} help="Such as 256K. Without one, the member counts as invited." />`}
+      ${(plan.data || plan.error) && html`<${Plan} reading=${plan} />`}
+    <//>
+  `;
+}
+
+/** @param {{ member: Go.api.Member, close: () => void }} props */
+export function RemoveQuestion({ member: { key }, close }) {
+  const plan = useRead("members.plan-removal", { key }, { live: false });
+  return html`
+    <${Question} title="Remove …${keyEnd(key)} from the network?" label="Remove" tone="danger" typeName=${keyEnd(key)}
+      command=${form("member", "rm", key)} disabled=${!plan.data || !!plan.error} onClose=${close}
+      start=${() => startTask(`Remove …${keyEnd(key)}`, "members.remove", { key })}>
+      <p>The owner's apps stop on all nodes, and no ticket admits this key again.</p>
+      <p>Nodes keep the disks for seven days, and then delete them. If you admit the owner again before that, everything comes back.</p>
+      <${Plan} reading=${plan} />
+    <//>
+  `;
+}

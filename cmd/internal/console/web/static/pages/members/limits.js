@@ -1,0 +1,65 @@
+// The limits of a quota: as fields, as flags and as text.
+import { bytes, count } from "../../core/format.js";
+import { html } from "../../core/html.js";
+import { Field } from "../../ui/fields.js";
+import { flag } from "../nodes/parts.js";
+
+/** @typedef {Go.nodes.Limits} Limits */
+/** @typedef {keyof Limits} Name */
+
+/** @type {{ name: Name, title: string, isSize?: boolean }[]} */
+export const limitKinds = [
+  { name: "instances", title: "Apps" },
+  { name: "replicas", title: "Replicas" },
+  { name: "cpus", title: "CPUs" },
+  { name: "memory", title: "Memory", isSize: true },
+  { name: "disk", title: "Disk", isSize: true },
+];
+
+/** @param {(kind: (typeof limitKinds)[number]) => string} textOf */
+export function makeLimits(textOf) {
+  return /** @type {Limits} */ (Object.fromEntries(limitKinds.map((kind) => [kind.name, textOf(kind)])));
+}
+
+export const noLimits = makeLimits(() => "");
+
+/**
+ * Writes a size as a flag takes it, or "" for no limit.
+ * @param {number} [n]
+ */
+export function sizeFlag(n) {
+  if (!n) return "";
+  const power = [4, 3, 2].find((p) => n % 1024 ** p === 0) ?? 1;
+  return `${Math.ceil(n / 1024 ** power)}${" KMGT"[power]}`;
+}
+
+/** @param {Limits} limits */
+export function limitFlags(limits) {
+  return limitKinds.flatMap(({ name }) => flag(`max-${name}`, limits[name]));
+}
+
+/** @param {Go.api.Quota} quota */
+export function quotaText({ instances, replicas, cpus, memory, disk }) {
+  const parts = [
+    instances && count(instances, "app"),
+    replicas && count(replicas, "replica"),
+    cpus && count(cpus, "CPU"),
+    memory && `${bytes(memory)} of memory`,
+    disk && `${bytes(disk)} of disk`,
+  ];
+  return parts.filter(Boolean).join(", ") || "no limit";
+}
+
+/** @param {{ legend: string, help: string, limits: Limits, onChange: (change: (last: Limits) => Limits) => void }} props */
+export function LimitFields({ legend, help, limits, onChange }) {
+  const field = (/** @type {(typeof limitKinds)[number]} */ { name, title, isSize }) =>
+    html`<${Field} label=${title} value=${limits[name]} inputmode=${isSize ? undefined : "numeric"}
+      onChange=${(/** @type {string} */ text) => onChange((last) => ({ ...last, [name]: text.trim() }))} />`;
+  return html`
+    <fieldset class="limits">
+      <legend>${legend}</legend>
+      <div class="fields">${limitKinds.map(field)}</div>
+      <small>Write sizes like 512M or 8G. ${help}</small>
+    </fieldset>
+  `;
+}

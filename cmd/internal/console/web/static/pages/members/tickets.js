@@ -1,0 +1,147 @@
+// Tickets: creating, listing and revoking them.
+import { useState } from "preact/hooks";
+import { count, form } from "../../core/format.js";
+import { html } from "../../core/html.js";
+import { useRead, useSwarm } from "../../core/live.js";
+import { startTask } from "../../core/tasks.js";
+import { CommandButton, Dialog, Question } from "../../ui/action.js";
+import { Check, Field } from "../../ui/fields.js";
+import { Badge, Card, Time } from "../../ui/parts.js";
+import { Empty, Notice, whenRead } from "../../ui/states.js";
+import { table } from "../../ui/table.js";
+import { flag, Key, keyEnd, Plan, Steps, Tags } from "../nodes/parts.js";
+import { LimitFields, limitFlags, noLimits, quotaText } from "./limits.js";
+
+/** @typedef {Go.api.InviteInfo} Ticket */
+/** @typedef {{ access: Go.nodes.Access, open: import("../nodes/parts.js").OpenDialog }} Props */
+
+/** @type {[string, string][]} */
+const lifetimes = [
+  ["1h", "1 hour"],
+  ["24h", "1 day"],
+  ["168h", "7 days"],
+  ["720h", "30 days"],
+  ["8760h", "1 year"],
+];
+
+/** @type {[string, string][]} */
+const roleTitles = [
+  ["owner", "Owners, who ship apps"],
+  ["node", "Nodes"],
+  ["operator", "Operators"],
+];
+
+/** @param {{ invite: Go.api.Invite, roles: string[], close: () => void }} props no roles means those of another ticket */
+function NewTicket({ invite: { ticket, expires }, roles, close }) {
+  const steps = [
+    ["The ticket", ticket],
+    (roles.length === 0 || roles.some((role) => role !== "node")) && ["To ship apps, the invited person runs", form("kit", "init", "--ticket", ticket)],
+    (roles.length === 0 || roles.includes("node")) && ["To add a machine as a node, its operator runs", `formd run --join ${ticket}`],
+  ];
+  return html`
+    <${Dialog} title="Your ticket" onClose=${close}>
+      <div class="stack new-ticket">
+        <${Notice} tone="warn">
+          <p><strong>Copy it now: the console shows it only once.</strong></p>
+          <p>Anyone who has it can join, so treat it like a password. ${expires && html`It expires <${Time} time=${expires} />.`}</p>
+        <//>
+        <${Steps} steps=${steps.filter(Boolean)} />
+        <footer><button type="button" onClick=${close}>Done</button></footer>
+      </div>
+    <//>
+  `;
+}
+
+/** @param {Props & { close: () => void }} props */
+function InviteQuestion({ access, open, close }) {
+  const [roles, setRoles] = useState(access.root ? ["owner", "node"] : []);
+  const [ttl, setTTL] = useState(access.root ? "24h" : "");
+  const [typed, setTyped] = useState(noLimits);
+  const admitsOwners = roles.some((role) => role !== "node");
+  const limits = admitsOwners ? typed : noLimits;
+  const choose = (/** @type {string} */ role) => (/** @type {boolean} */ on) =>
+    setRoles((last) => (on ? [...last, role] : last.filter((other) => other !== role)));
+  const fields = html`
+    <fieldset>
+      <legend>The ticket admits</legend>
+      <div class="row choices">${roleTitles.map(([role, title]) => html`<${Check} label=${title} checked=${roles.includes(role)} onChange=${choose(role)} />`)}</div>
+    </fieldset>
+    <${Field} label="Valid for" value=${ttl} onChange=${setTTL} options=${lifetimes} help="Those who have joined stay when it expires." />
+    ${admitsOwners && html`<${LimitFields} legend="Quota of each owner" help="An empty field means no limit." limits=${typed} onChange=${setTyped} />`}
+  `;
+  const withoutRoot = access.open
+    ? "The network is open, so its ticket admits anyone, without limits and for ever."
+    : "This node lacks the root key. It can only pass on the ticket that it joined with, until that expires.";
+  return html`
+    <${Question} title="Invite with a ticket" label="Create ticket" disabled=${access.root && roles.length === 0} onClose=${close}
+      command=${form("net", "invite", ...flag("role", roles.join(",")), ...flag("ttl", ttl), ...limitFlags(limits))}
+      start=${() => startTask("Create a ticket", "tickets.create", { roles, ttl, limits })}
+      onDone=${(/** @type {Go.api.Invite} */ invite) => open((done) => html`<${NewTicket} invite=${invite} roles=${roles} close=${done} />`)}>
+      ${access.root ? fields : html`<p>${withoutRoot}</p>`}
+    <//>
+  `;
+}
+
+/** @param {Props} props */
+export function Invite(props) {
+  return html`<${CommandButton} compact label="Invite…" tone="primary" command=${form("net", "invite")}
+    onClick=${() => props.open((close) => html`<${InviteQuestion} ...${props} close=${close} />`)} />`;
+}
+
+/** @param {{ ticket: Ticket, close: () => void }} props */
+function RevokeQuestion({ ticket, close }) {
+  const [members, setMembers] = useState(ticket.revoked);
+  const input = { ticket: ticket.invite, members };
+  const plan = useRead("tickets.plan-revocation", input, { live: false });
+  return html`
+    <${Question} title="Revoke the ticket …${keyEnd(ticket.invite)}?" label="Revoke" tone="danger" typeName=${members ? keyEnd(ticket.invite) : undefined}
+      command=${form("net", "invite", "rm", ticket.invite, members && "--members")} disabled=${!plan.data || !!plan.error} onClose=${close}
+      start=${() => startTask("Revoke the ticket", "tickets.revoke", input)}>
+      <p>Nobody else can join with it.${!members && " Those who have joined stay."}</p>
+      <${Check} label="Also remove the members that joined with it" checked=${members} onChange=${setMembers} />
+      ${members && html`<p>Their nodes leave the network for good, with the data that exists only there. Their apps stop, and lose their disks after seven days.</p>`}
+      <${Plan} reading=${plan} />
+    <//>
+  `;
+}
+
+const hasExpired = (/** @type {Ticket} */ t) => t.expires !== null && Date.parse(t.expires) < Date.now();
+const isValid = (/** @type {Ticket} */ t) => !t.revoked && !hasExpired(t);
+
+/** @param {{ ticket: Ticket }} props */
+function TicketBadge({ ticket }) {
+  if (!isValid(ticket)) return html`<${Badge} tone="dim">${ticket.revoked ? "revoked" : "expired"}<//>`;
+  return ticket.public ? html`<${Badge} tone="info">public<//>` : html`<${Badge} tone="good">valid<//>`;
+}
+
+/** @param {Props & { tickets: Ticket[] }} props */
+function TicketTable({ tickets, access, open }) {
+  /** @type {import("../../ui/table.js").Column<Ticket>[]} */
+  const columns = [
+    { title: "Ticket", cell: (t) => html`<${Key} id=${t.invite} />` },
+    { title: "State", cell: (t) => html`<${TicketBadge} ticket=${t} />` },
+    { title: "Admits", cell: (t) => html`<${Tags} words=${t.roles} />` },
+    { title: "Quota", cell: (t) => (t.roles.some((role) => role !== "node") ? quotaText(t.quota) : "–") },
+    { title: "Expires", cell: (t) => html`<${Time} time=${t.revoked ? null : t.expires} />` },
+    { title: "Joined", cell: (t) => `${count(t.members.length, "member")}${t.max_members ? ` of ${t.max_members}` : ""}` },
+  ];
+  const revoke = (/** @type {Ticket} */ t) =>
+    (isValid(t) || t.members.length > 0) &&
+    html`<${CommandButton} compact label=${t.revoked ? "Remove members…" : "Revoke…"} command=${form("net", "invite", "rm", t.invite, t.revoked && "--members")}
+      onClick=${() => open((close) => html`<${RevokeQuestion} ticket=${t} close=${close} />`)} />`;
+  if (access.root) columns.push({ title: "Actions", kind: "actions", cell: revoke });
+  const rows = [...tickets].sort((a, b) => Number(isValid(b)) - Number(isValid(a)) || (b.expires ?? "").localeCompare(a.expires ?? ""));
+  return table({ label: "tickets", rows, id: (t) => t.invite, search: (t) => `${t.invite} ${t.roles.join(" ")}`, columns, first: 10 });
+}
+
+/** @param {Props} props */
+export function Tickets(props) {
+  const reading = useRead("tickets.list", {}, { live: false });
+  const mayInvite = useSwarm().caller.socket || props.access.root;
+  const none = html`<${Empty} title="No tickets"><p>A ticket lets people and machines join. ${mayInvite ? "Choose Invite to create one." : "Ask the founder for one."}</p><//>`;
+  return html`
+    <${Card} title="Tickets" command=${form("net", "invite", "ls")}>
+      ${whenRead(reading, "the tickets", (tickets) => (tickets.length > 0 ? html`<${TicketTable} tickets=${tickets} ...${props} />` : none))}
+    <//>
+  `;
+}

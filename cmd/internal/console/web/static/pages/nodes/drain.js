@@ -1,0 +1,30 @@
+// Draining the node whose socket the console uses.
+import { useState } from "preact/hooks";
+import { form } from "../../core/format.js";
+import { html } from "../../core/html.js";
+import { startTask } from "../../core/tasks.js";
+import { Action, CommandButton, Question } from "../../ui/action.js";
+import { Check } from "../../ui/fields.js";
+
+/** @param {{ node: Go.overview.Node, close: () => void }} props */
+function DrainQuestion({ node, close }) {
+  const [wait, setWait] = useState(false);
+  return html`
+    <${Question} title="Drain ${node.name}?" label="Drain" command=${form("node", "drain", wait && "--wait")} onClose=${close}
+      start=${() => startTask(`Drain ${node.name}`, "node.drain", { node: node.key, on: true, wait })}>
+      <p>The node moves its replicas to other nodes, one at a time. It accepts no new ones until you undrain it, even after a restart.</p>
+      <p class="dim">A replica keeps running here if it fits nowhere else, or has volumes without copies.</p>
+      <${Check} label="Wait until the node is empty" checked=${wait} onChange=${setWait} />
+    <//>
+  `;
+}
+
+/** @param {{ node: Go.overview.Node, open: import("./parts.js").OpenDialog }} props */
+export function Drain({ node, open }) {
+  if (node.draining) {
+    return html`<${Action} compact label="Undrain" command=${form("node", "undrain")}
+      start=${() => startTask(`Undrain ${node.name}`, "node.drain", { node: node.key, on: false })} />`;
+  }
+  return html`<${CommandButton} compact label="Drain…" command=${form("node", "drain")}
+    onClick=${() => open((close) => html`<${DrainQuestion} node=${node} close=${close} />`)} />`;
+}
