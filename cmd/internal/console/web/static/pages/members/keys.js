@@ -36,7 +36,9 @@ function KeyList({ access, open }) {
     html`<${CommandButton} compact label="Remove key…" command=${form("key", "device", "rm", k.key)}
       onClick=${() => open((close) => html`<${RemoveKeyQuestion} limited=${k} close=${close} />`)} />`;
   if (!access.limited) columns.push({ title: "Actions", kind: "actions", cell: remove });
-  const add = [["Give a CI job, another device or an agent a key that may do less than yours:", form("key", "device", "add", "KEY", "--may", "read")]];
+  const add = [
+    ["Give a CI job, another device or an agent a key that may do less than yours:", form("key", "device", "add", "KEY", "--may", "read")],
+  ];
   return html`
     ${whenRead(useRead("keys.list", {}, { everyMs: 10_000, live: false }), "your keys", (rows) => rows.length > 0 && table({ label: "keys", rows, id: (k) => k.key, columns }))}
     ${access.limited ? html`<small>This console uses a limited key. Only the owner's own key can add or remove keys.</small>` : html`<${Steps} steps=${add} />`}

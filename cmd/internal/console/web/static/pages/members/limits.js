@@ -18,7 +18,9 @@ export const limitKinds = [
 
 /** @param {(kind: (typeof limitKinds)[number]) => string} textOf */
 export function makeLimits(textOf) {
-  return /** @type {Limits} */ (Object.fromEntries(limitKinds.map((kind) => [kind.name, textOf(kind)])));
+  const limits = { instances: "", replicas: "", cpus: "", memory: "", disk: "" };
+  for (const kind of limitKinds) limits[kind.name] = textOf(kind);
+  return limits;
 }
 
 export const noLimits = makeLimits(() => "");

@@ -54,13 +54,15 @@ function MemberTable({ rows, ...props }) {
     { title: "Roles", cell: (m) => html`<${Tags} words=${m.roles} />${m.removed && html`<${Badge} tone="dim">removed<//>`}` },
     ...limitKinds.map(({ name, title, isSize }) => ({
       title,
-      cell: (/** @type {Member} */ m) => ships(m) && html`<${Use} label=${title} used=${m.uses[name]} limit=${m.quota[name]} isSize=${isSize} />`,
+      cell: (/** @type {Member} */ m) =>
+        ships(m) && html`<${Use} label=${title} used=${m.uses[name]} limit=${m.quota[name]} isSize=${isSize} />`,
     })),
   ];
   const budget = (/** @type {Member} */ { state_bytes: used, budget_bytes: limit }) =>
     limit && (used ? html`<${Use} isSize label="State" used=${used} limit=${limit} />` : `at most ${bytes(limit)}`);
   if (rows.some((m) => m.budget_bytes)) columns.push({ title: "State", cell: budget });
-  if (props.access.root) columns.push({ title: "Actions", kind: "actions", cell: (m) => isPerson(m) && html`<${Actions} member=${m} ...${props} />` });
+  if (props.access.root)
+    columns.push({ title: "Actions", kind: "actions", cell: (m) => isPerson(m) && html`<${Actions} member=${m} ...${props} />` });
   const search = (/** @type {Member} */ m) => `${m.key} ${nodeName(m.key)} ${m.roles.join(" ")}`;
   return html`<div class="members">${table({ label: "members", rows, id: (m) => m.key, search, columns })}</div>`;
 }

@@ -35,7 +35,10 @@ const roleTitles = [
 function NewTicket({ invite: { ticket, expires }, roles, close }) {
   const steps = [
     ["The ticket", ticket],
-    (roles.length === 0 || roles.some((role) => role !== "node")) && ["To ship apps, the invited person runs", form("kit", "init", "--ticket", ticket)],
+    (roles.length === 0 || roles.some((role) => role !== "node")) && [
+      "To ship apps, the invited person runs",
+      form("kit", "init", "--ticket", ticket),
+    ],
     (roles.length === 0 || roles.includes("node")) && ["To add a machine as a node, its operator runs", `formd run --join ${ticket}`],
   ];
   return html`

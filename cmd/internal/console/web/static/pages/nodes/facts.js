@@ -96,7 +96,8 @@ export function Checks({ node, addresses: [address] }) {
 
 /** @param {{ node: Go.overview.Node, events: Go.history.PastEvent[] }} props */
 export function Events({ node, events }) {
-  const item = (/** @type {Go.history.PastEvent} */ e) => html`<li><small><${Time} time=${e.time} /></small><span class="lines">${e.text}</span></li>`;
+  const item = (/** @type {Go.history.PastEvent} */ e) =>
+    html`<li><small><${Time} time=${e.time} /></small><span class="lines">${e.text}</span></li>`;
   return html`
     <${Card} title="Recent events" command=${form("node", "status", node.name)} tools=${html`<a href=${to("history")}>History</a>`}>
       ${events.length > 0 ? html`<ul class="node-events">${[...events].reverse().map(item)}</ul>` : html`<p class="dim">The connected node has recorded none about ${node.name}.</p>`}

@@ -57,7 +57,14 @@ function OwnersGuests({ node, isOperated, open, owner, guests }) {
   const refuse = (/** @type {Guest} */ g) =>
     g.state !== "stored" && html`<${Refuse} label="Refuse…" node=${node} target=${g.instance} what=${g.name} open=${open} />`;
   if (isOperated) columns.push({ title: "Actions", kind: "actions", cell: refuse });
-  const totals = [count(sum((g) => g.cpus), "CPU"), `${bytes(sum((g) => g.memory_bytes))} of memory`, `${bytes(sum((g) => g.disk_bytes))} of disk`];
+  const totals = [
+    count(
+      sum((g) => g.cpus),
+      "CPU",
+    ),
+    `${bytes(sum((g) => g.memory_bytes))} of memory`,
+    `${bytes(sum((g) => g.disk_bytes))} of disk`,
+  ];
   return html`
     <div class="owner-guests">
       <div class="row">

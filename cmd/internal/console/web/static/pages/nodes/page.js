@@ -24,7 +24,10 @@ function Totals({ nodes }) {
   return html`
     <div class="node-figures">
       <${Figure} title="Alive" value=${alive.length.toLocaleString("en")} about="of ${count(nodes.length, "node")}" />
-      <${Figure} title="CPUs" value=${sum((n) => n.cpus).toLocaleString("en")} about="for ${count(sum((n) => n.replicas), "replica")}" />
+      <${Figure} title="CPUs" value=${sum((n) => n.cpus).toLocaleString("en")} about="for ${count(
+        sum((n) => n.replicas),
+        "replica",
+      )}" />
       <${Figure} title="Free memory" value=${bytes(freeMemory)} about="of ${bytes(memory)}" />
       <${Figure} title="Free disk" value=${bytes(freeDisk)} about="of ${bytes(disk)}" />
     </div>

@@ -53,7 +53,10 @@ export function Vouches({ node, details: { own_vouch, vouches }, access, open })
     id: (v) => v.by,
     columns: [
       { title: "By", cell: (v) => html`<${Key} id=${v.by} />` },
-      { title: "Up to", cell: (v) => [v.cpus && count(v.cpus, "CPU"), v.memory_bytes && bytes(v.memory_bytes)].filter(Boolean).join(", ") || "no limit" },
+      {
+        title: "Up to",
+        cell: (v) => [v.cpus && count(v.cpus, "CPU"), v.memory_bytes && bytes(v.memory_bytes)].filter(Boolean).join(", ") || "no limit",
+      },
       { title: "Region", cell: (v) => html`<span class="lines">${v.region || "–"}</span>` },
       { title: "Domain", cell: (v) => html`<span class="lines">${v.domain || "–"}</span>` },
     ],
