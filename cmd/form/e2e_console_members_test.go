@@ -33,7 +33,7 @@ func inviteOwner(t *testing.T, f *fleet, b consoleTab, review func(string)) (use
 	review("members-ticket")
 	b.Press("Done")
 	b.SeeNo(words[len(words)-1][:40])
-	owner, key := f.user().withOwnKit(t, words[3:]...)
+	owner, key := f.user("FORM_PEER="+f.nodes[0].addr).withOwnKit(t, words[3:]...)
 	owner.must("ls") // joins
 	return owner, key
 }
@@ -52,7 +52,6 @@ func ticketOf(t *testing.T, u user, member string) api.InviteInfo {
 
 func (r *nodesRig) invite(t *testing.T, b consoleTab) {
 	r.guest, r.guestKey = inviteOwner(r.f.t, r.f, b, b.review)
-	r.guest.extra = append(r.guest.extra, "FORM_PEER="+r.berlin.addr)
 	got := ticketOf(t, r.me, r.guestKey)
 	if days := time.Until(*got.Expires).Hours() / 24; days < 6.9 || days > 7 || !slices.Equal(got.Roles, []string{"owner"}) || got.Quota != (api.Quota{Replicas: 3, Memory: 2 << 30}) {
 		t.Errorf("the ticket lasts %.1f days: %+v", days, got)
@@ -134,7 +133,7 @@ func manageOwner(t *testing.T, b consoleTab, founder user, key string, review fu
 		t.Errorf("admitted again, it should have its ticket's limits: %+v", m)
 	}
 
-	_, stranger := founder.f.user().withOwnKit(t)
+	_, stranger := founder.f.via(founder.f.nodes[0]).withOwnKit(t)
 	b.Press("Admit a key…")
 	b.Fill("Peer ID", hostileText)
 	b.Press("Admit")

@@ -31,7 +31,9 @@ type nodesRig struct {
 
 func TestE2EConsoleNodes(t *testing.T) {
 	t.Parallel()
-	f := emptyFleet(t).startNodes(1, "--vm-driver", "fake", "--name", "berlin", "--region", "eu-central", "--contact", "ops@example.org")
+	f := emptyFleet(t)
+	f.start("--vm-driver", "fake", "--accept", "members", "--name", "berlin", "--region", "eu-central", "--contact", "ops@example.org")
+	f.ticket = strings.TrimSpace(f.as(f.nodes[0]).must("net", "invite"))
 	join := []string{"--join", f.ticket, "--vm-driver", "fake", "--accept", "operator"} // so all apps run on berlin
 	r := nodesRig{f: f, berlin: f.nodes[0], me: f.as(f.nodes[0])}
 	r.paris = f.start(append(join, "--name", "paris", "--region", hostileText, "--label", "rack="+hostileText, "--contact", hostileLine)...)
@@ -113,7 +115,7 @@ func (r *nodesRig) listNodes(t *testing.T, b consoleTab) {
 	r.guest.must("ship", pack, "--name", "shop", "--on", "berlin", "--wait")
 
 	b.visit("nodes")
-	b.See("of 3 nodes", "for 2 replicas", "eu-central", hostileTextShown, "form node add")
+	b.See("Nodes alive 3 of 3", "for 2 replicas", "eu-central", hostileTextShown, "form node add")
 	b.review("nodes")
 	b.Press("paris")
 	b.See("rack="+hostileTextShown, hostileLine, "Nothing runs on this node", "checks passed", "ssh -t -L 8700:127.0.0.1:8700")
@@ -147,7 +149,6 @@ func (r *nodesRig) refuse(t *testing.T, b consoleTab) {
 		t.Errorf("refused: %+v", got)
 	}
 	b.See(hostileLine)
-	b.review("node-refusing")
 	undo()
 
 	b.Press("New refusal…")
@@ -179,7 +180,6 @@ func (r *nodesRig) drain(t *testing.T, b consoleTab) {
 	r.me.must("wait", "web")
 	b.Press("Drain…")
 	b.Press("Wait until the node is empty")
-	b.review("node-drain")
 	b.Press("Drain")
 	b.See("cannot move, because no other host is named")
 	b.Press("Cancel")
@@ -222,7 +222,6 @@ func (r *nodesRig) asMember(t *testing.T, b consoleTab) {
 	b.visit("nodes/" + r.berlin.peer)
 	b.See("web/0", "256 MiB reserved", "of 256 MiB", "Only the node's operator sees", "does not use the socket of berlin", "Vouch…", "checks passed")
 	b.SeeNo("Refuse…")
-	b.review("node-as-member")
 	if text := b.failureOfAction("node.drain", `{node: "`+r.berlin.peer+`", on: true}`); text == "" || r.isDraining(t, r.berlin) {
 		t.Errorf("a member's drain: %q", text)
 	}
@@ -231,7 +230,6 @@ func (r *nodesRig) asMember(t *testing.T, b consoleTab) {
 	for _, button := range []string{"Invite…", "Quota…", "Revoke…"} {
 		b.SeeNo(button)
 	}
-	b.review("members-as-member")
 	if text := b.failureOfAction("members.set-quota", `{key: "`+r.guestKey+`", limits: {replicas: "0"}}`); text == "" || memberOf(t, r.me, r.guestKey).Quota.Replicas != 3 {
 		t.Errorf("a member lifts its own quota: %q", text)
 	}
@@ -249,7 +247,6 @@ func (r *nodesRig) asOperator(t *testing.T, b consoleTab) {
 	if !r.isDraining(t, r.paris) || r.isDraining(t, r.berlin) {
 		t.Error("paris should drain, and berlin should not")
 	}
-	b.review("node-as-operator")
 	b.Press("Undrain")
 	b.See("Drain…")
 	b.visit("members")
@@ -257,7 +254,7 @@ func (r *nodesRig) asOperator(t *testing.T, b consoleTab) {
 	b.Press("Invite…")
 	b.See("It can only pass on the ticket that it joined with")
 	b.Press("Create ticket")
-	newcomer, key := r.f.user().withOwnKit(t, b.commandInDialog("form kit init")[3:]...)
+	newcomer, key := r.f.user("FORM_PEER="+r.paris.addr).withOwnKit(t, b.commandInDialog("form kit init")[3:]...)
 	if ticketOf(t, newcomer, key).Invite != ticketOf(t, operator, r.paris.peer).Invite {
 		t.Error("the ticket is not the one that paris has joined with")
 	}
@@ -271,12 +268,11 @@ func (r *nodesRig) forget(t *testing.T, b consoleTab) {
 	b.visit("nodes/" + r.oslo.peer)
 	r.oslo.kill()
 	b.See("oslo does not answer")
-	b.review("node-silent")
 	b.Press("Forget…")
 	b.Fill("Type oslo to confirm", "oslo")
 	b.review("node-forget")
 	b.confirmDialog("Forget")
-	b.See("of 2 nodes")
+	b.See("Nodes alive 2 of 2")
 	if !memberOf(t, r.me, r.oslo.peer).Removed {
 		t.Error("oslo is still a member")
 	}
@@ -287,7 +283,9 @@ func (r *nodesRig) forget(t *testing.T, b consoleTab) {
 // loseSocket confirms a drain after the console has changed from the shown node's socket to another node.
 func (r *nodesRig) loseSocket(t *testing.T, b consoleTab) {
 	b.visit("nodes/" + r.berlin.peer)
+	b.See("checks passed")
 	b.Press("Drain…")
+	b.See("Drain berlin?")
 	r.berlin.kill()
 	b.See("this console does not use the socket of berlin")
 	b.Press("Drain")

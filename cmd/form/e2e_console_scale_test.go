@@ -72,6 +72,15 @@ func TestE2EConsoleAtScale(t *testing.T) {
 	if t.Logf("the first load: %d KB in %d requests, and %d KB for the swarm", loaded.Bytes/1000, loaded.Files, state/1000); loaded.Bytes+state > 300_000 {
 		t.Error("the limit is 300 KB")
 	}
+
+	withinASecond("the list of 1,000 nodes", func(int) time.Duration {
+		b.visit("apps")
+		b.SeeNo("All nodes")
+		return timeUntil("All nodes", func() { b.visit("nodes") })
+	})
+	b.Fill("Filter nodes", overviewtest.NodeName(999))
+	b.SeeNo(overviewtest.NodeName(7))
+	b.See(overviewtest.NodeName(999))
 }
 
 // countingConn counts the bytes that it receives.

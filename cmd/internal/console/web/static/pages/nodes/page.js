@@ -22,15 +22,15 @@ function Totals({ nodes }) {
   const [memory, disk] = [sum((n) => n.memory_bytes), sum((n) => n.disk_bytes)];
   const [freeMemory, freeDisk] = [sum((n) => n.free_memory_bytes ?? 0), sum((n) => n.free_disk_bytes ?? 0)];
   return html`
-    <div class="node-figures">
-      <${Figure} title="Alive" value=${alive.length.toLocaleString("en")} about="of ${count(nodes.length, "node")}" />
+    <dl class="figures">
+      <${Figure} title="Nodes alive" value=${alive.length.toLocaleString("en")} about="of ${nodes.length.toLocaleString("en")}" />
       <${Figure} title="CPUs" value=${sum((n) => n.cpus).toLocaleString("en")} about="for ${count(
         sum((n) => n.replicas),
         "replica",
       )}" />
-      <${Figure} title="Free memory" value=${bytes(freeMemory)} about="of ${bytes(memory)}" />
-      <${Figure} title="Free disk" value=${bytes(freeDisk)} about="of ${bytes(disk)}" />
-    </div>
+      <${Figure} title="Memory free" value=${bytes(freeMemory)} about="of ${bytes(memory)}" />
+      <${Figure} title="Disk free" value=${bytes(freeDisk)} about="of ${bytes(disk)}" />
+    </dl>
   `;
 }
 
@@ -45,8 +45,11 @@ export function NodesPage() {
       { title: "Node", cell: (n) => html`<${NodeLink} node=${n.key} />${n.key === self && html` <span class="tag">connected</span>`}` },
       { title: "State", cell: (n) => html`<${NodeBadge} live=${n.live} draining=${n.draining} />` },
       { title: "Region", cell: (n) => html`<span class="lines">${n.region || "–"}</span>` },
-      { title: "Memory", cell: (n) => html`<${Room} label="Memory" free=${n.free_memory_bytes} total=${n.memory_bytes} />` },
-      { title: "Disk", cell: (n) => html`<${Room} label="Disk" free=${n.free_disk_bytes} total=${n.disk_bytes} />` },
+      {
+        title: "Memory reserved",
+        cell: (n) => html`<${Room} label="Memory reserved" free=${n.free_memory_bytes} total=${n.memory_bytes} />`,
+      },
+      { title: "Disk reserved", cell: (n) => html`<${Room} label="Disk reserved" free=${n.free_disk_bytes} total=${n.disk_bytes} />` },
       { title: "CPUs", kind: "number", cell: (n) => n.cpus },
       { title: "Replicas", kind: "number", cell: (n) => n.replicas },
       { title: "Copies", kind: "number", cell: (n) => n.copies },
