@@ -46,7 +46,7 @@ function NewTicket({ invite: { ticket, expires }, roles, close }) {
       <div class="stack new-ticket">
         <${Notice} tone="warn">
           <p><strong>Copy it now: the console shows it only once.</strong></p>
-          <p>Anyone who has it can join, so treat it like a password. ${expires && html`It expires <${Time} time=${expires} />.`}</p>
+          <p>Anyone who has it can join, so treat it like a password. ${expires && `It expires on ${new Date(expires).toLocaleString("en", { dateStyle: "medium", timeStyle: "short" })}.`}</p>
         <//>
         <${Steps} steps=${steps.filter(Boolean)} />
         <footer><button type="button" onClick=${close}>Done</button></footer>

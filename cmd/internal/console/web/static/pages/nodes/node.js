@@ -69,11 +69,11 @@ function KnownNode({ node, open }) {
           ${whenRead(details, "the node's facts", (data) => html`<${NodeFacts} node=${node} details=${data} />`)}
         <//>
         ${d && access.data && html`<${Vouches} node=${node} details=${d} access=${access.data} open=${open} />`}
-        ${isOperated ? html`<${Refusals} node=${node} open=${open} />` : html`<${Elsewhere} node=${node} addresses=${d?.addresses ?? []} />`}
       </div>
       <div class="stack">
         ${node.live !== "dead" && html`<${WhatIf} node=${node.key} />`}
         ${node.live === "alive" && d && html`<${Checks} node=${node} addresses=${d.addresses} />`}
+        ${isOperated ? html`<${Refusals} node=${node} open=${open} />` : html`<${Elsewhere} node=${node} addresses=${d?.addresses ?? []} />`}
         ${d && html`<${Events} node=${node} events=${d.events} />`}
       </div>
     </div>
