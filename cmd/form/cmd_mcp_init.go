@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/keystore"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -69,7 +70,7 @@ An agent that has a shell on this machine can also read your own kit. See docs/a
 	o.quota.addFlags(c)
 	for flag, value := range map[string]string{
 		"max-instances": fmt.Sprint(sandboxQuota.Instances), "max-replicas": fmt.Sprint(sandboxQuota.Replicas), "max-cpus": fmt.Sprint(sandboxQuota.CPUs),
-		"max-memory": exactSize(sandboxQuota.Memory), "max-disk": exactSize(sandboxQuota.Disk),
+		"max-memory": phrase.ExactSize(sandboxQuota.Memory), "max-disk": phrase.ExactSize(sandboxQuota.Disk),
 	} {
 		f.Lookup(flag).DefValue = value
 	}

@@ -7,6 +7,18 @@ interface Reads {
   "app.find": { input: Partial<Go.app.Request>; result: Go.api.Instance };
   "deploy.sources": { input: Partial<Go.route.None>; result: Go.deploying.Sources };
   "deploy.last-lines": { input: Partial<Go.deploying.AppRequest>; result: Array<string> };
+  "node.details": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Details };
+  "node.guests": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Guests };
+  "node.checks": { input: Partial<Go.nodes.Ref>; result: Array<Go.api.Check> };
+  "node.refusals": { input: Partial<Go.nodes.Ref>; result: Array<Go.api.Refusal> };
+  "node.plan-forget": { input: Partial<Go.nodes.ForgetRequest>; result: Go.nodes.Plan };
+  "members.access": { input: Partial<Go.route.None>; result: Go.nodes.Access };
+  "members.list": { input: Partial<Go.route.None>; result: Array<Go.api.Member> };
+  "members.plan-quota": { input: Partial<Go.nodes.QuotaRequest>; result: Go.nodes.Plan };
+  "members.plan-removal": { input: Partial<Go.nodes.KeyRef>; result: Go.nodes.Plan };
+  "tickets.list": { input: Partial<Go.route.None>; result: Array<Go.api.InviteInfo> };
+  "tickets.plan-revocation": { input: Partial<Go.nodes.RevokeRequest>; result: Go.nodes.Plan };
+  "keys.list": { input: Partial<Go.route.None>; result: Array<Go.nodes.LimitedKey> };
 }
 
 interface Streams {
@@ -18,6 +30,16 @@ interface Actions {
   "deploy.plan-up": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
   "deploy.plan-down": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
   "deploy.apply": { input: Partial<Go.deploying.ApplyRequest>; result: Go.route.None };
+  "node.drain": { input: Partial<Go.nodes.DrainRequest>; result: number };
+  "node.refuse": { input: Partial<Go.nodes.RefuseRequest>; result: Go.api.Refused };
+  "node.vouch": { input: Partial<Go.nodes.VouchRequest>; result: Go.api.Vouch };
+  "node.forget": { input: Partial<Go.nodes.ForgetRequest>; result: Go.api.Forgotten };
+  "members.admit": { input: Partial<Go.nodes.AdmitRequest>; result: Go.api.Member };
+  "members.set-quota": { input: Partial<Go.nodes.QuotaRequest>; result: Go.api.Member };
+  "members.remove": { input: Partial<Go.nodes.KeyRef>; result: Go.api.Member };
+  "tickets.create": { input: Partial<Go.nodes.TicketRequest>; result: Go.api.Invite };
+  "tickets.revoke": { input: Partial<Go.nodes.RevokeRequest>; result: Go.api.InviteInfo };
+  "keys.remove": { input: Partial<Go.nodes.KeyRef>; result: Go.route.None };
 }
 
 interface Terminals {
@@ -27,6 +49,12 @@ declare namespace Go.api {
   interface BackupSchedule {
     every_seconds: number;
     keep: string;
+  }
+  interface Check {
+    name: string;
+    state: string;
+    detail: string;
+    fix?: string;
   }
   interface Copy {
     node: string;
@@ -38,6 +66,9 @@ declare namespace Go.api {
   interface Desired {
     replicas: number;
     phase: string;
+  }
+  interface Forgotten {
+    node: string;
   }
   interface Instance {
     id: string;
@@ -62,6 +93,23 @@ declare namespace Go.api {
     service?: string;
     runs_in?: string;
   }
+  interface Invite {
+    ticket: string;
+    expires?: string;
+    budget_bytes?: number;
+    max_members?: number;
+    served_at?: Array<string>;
+  }
+  interface InviteInfo {
+    invite: string;
+    roles: Array<string>;
+    expires: string | null;
+    quota: Go.api.Quota;
+    members: Array<string>;
+    revoked: boolean;
+    public: boolean;
+    max_members?: number;
+  }
   interface Job {
     name: string;
     cron: string;
@@ -81,6 +129,22 @@ declare namespace Go.api {
     written_bytes_per_second: number;
     received_bytes_per_second: number;
     sent_bytes_per_second: number;
+  }
+  interface Member {
+    key: string;
+    roles: Array<string>;
+    admissions: Array<Go.api.MemberAdmission>;
+    removed: boolean;
+    returns: boolean;
+    quota: Go.api.Quota;
+    uses: Go.api.Quota;
+    budget_bytes?: number;
+    state_bytes?: number;
+  }
+  interface MemberAdmission {
+    role: string;
+    invite: string | null;
+    expires: string | null;
   }
   interface Move {
     slot: number;
@@ -121,6 +185,25 @@ declare namespace Go.api {
     nodes: Array<string>;
     addresses: Array<string>;
     own?: boolean;
+  }
+  interface Quota {
+    instances?: number;
+    replicas?: number;
+    cpus?: number;
+    memory?: number;
+    disk?: number;
+  }
+  interface Refusal {
+    owner: string;
+    instance?: string;
+    name?: string;
+    reason: string;
+    since: string;
+  }
+  interface Refused {
+    refusal: Go.api.Refusal;
+    undone: boolean;
+    stopped: Array<string>;
   }
   interface Replica {
     node: string;
@@ -173,6 +256,15 @@ declare namespace Go.api {
     jobs?: Array<Go.api.Job>;
     jobs_paused?: boolean;
     frozen?: boolean;
+  }
+  interface Vouch {
+    by: string;
+    node: string;
+    cpus: number;
+    memory_bytes: number;
+    region: string;
+    domain: string;
+    withdrawn?: boolean;
   }
 }
 
@@ -284,10 +376,141 @@ declare namespace Go.deploying {
   }
 }
 
+declare namespace Go.history {
+  interface PastEvent {
+    time: string;
+    kind: string;
+    node?: string;
+    instance?: string;
+    name?: string;
+    owner?: string;
+    slot: number;
+    signer?: string;
+    hosts?: Array<string>;
+    node_name?: string;
+    before?: Array<string>;
+    after?: Array<string>;
+    reason?: string;
+    text: string;
+    operator?: boolean;
+  }
+}
+
+declare namespace Go.nodes {
+  interface Access {
+    root: boolean;
+    limited: boolean;
+    open: boolean;
+    public: boolean;
+  }
+  interface AdmitRequest {
+    key: string;
+    role: string;
+    limits: Go.nodes.Limits;
+  }
+  interface Details {
+    version: string;
+    accel: string;
+    addresses: Array<string>;
+    operators: Array<string>;
+    assigned?: string;
+    contact: string;
+    accepts: string;
+    labels: string;
+    reserved: string;
+    per_owner: string;
+    strangers: string;
+    packs: number;
+    twin: string;
+    equivocations: string;
+    unwritable: boolean;
+    vouches: Array<Go.api.Vouch>;
+    own_vouch?: Go.api.Vouch;
+    events: Array<Go.history.PastEvent>;
+  }
+  interface DrainRequest {
+    node: string;
+    on: boolean;
+    wait: boolean;
+  }
+  interface ForgetRequest {
+    node: string;
+    drop_bases: boolean;
+  }
+  interface Guest {
+    owner: string;
+    instance: string;
+    name: string;
+    slot: number;
+    state: string;
+    cpus: number;
+    memory_bytes: number;
+    disk_bytes: number;
+    load?: Go.api.Load;
+  }
+  interface Guests {
+    list: Array<Go.nodes.Guest>;
+    no_loads: Array<string>;
+  }
+  interface KeyRef {
+    key: string;
+  }
+  interface LimitedKey {
+    key: string;
+    name: string;
+    may: Array<string>;
+    mesh: boolean;
+  }
+  interface Limits {
+    instances: string;
+    replicas: string;
+    cpus: string;
+    memory: string;
+    disk: string;
+  }
+  interface Plan {
+    notes: Array<string>;
+    warnings: Array<string>;
+  }
+  interface QuotaRequest {
+    key: string;
+    limits: Go.nodes.Limits;
+    budget: string;
+    stop_replicas: boolean;
+  }
+  interface Ref {
+    node: string;
+  }
+  interface RefuseRequest {
+    node: string;
+    target: string;
+    reason: string;
+    undo: boolean;
+  }
+  interface RevokeRequest {
+    ticket: string;
+    members: boolean;
+  }
+  interface TicketRequest {
+    roles: Array<string>;
+    ttl: string;
+    limits: Go.nodes.Limits;
+  }
+  interface VouchRequest {
+    node: string;
+    cpus: string;
+    memory: string;
+    region: string;
+    domain: string;
+    undo: boolean;
+  }
+}
+
 declare namespace Go.overview {
   interface App {
     id: string;
     name: string;
+    runs_in?: string;
     owner?: string;
     status: string;
     reason: string;
