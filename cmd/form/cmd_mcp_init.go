@@ -88,7 +88,7 @@ func (o *mcpInitOptions) check() (may crdt.Scopes, err error) {
 	case o.sandbox && o.given("may"):
 		return "", usererr.Errorf(api.ExitUsage, "--may and --sandbox cannot be combined, because a sandbox has no rights on your instances").
 			Hint("run the command once with each; a client can use both servers")
-	case !o.sandbox && o.quota.anyGiven(o.given):
+	case !o.sandbox && !o.quota.change(o.given).IsZero():
 		return "", usererr.Errorf(api.ExitUsage, "only a sandbox has a quota").Hint("add --sandbox")
 	case o.given("may"):
 		if may, err = crdt.NewScopes(o.may...); err != nil {
@@ -266,21 +266,21 @@ func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInit
 	if isOwner {
 		quota = m.Quota
 	}
-	if quota = o.quota.applyTo(quota, o.given); !isOwner || quota != m.Quota {
+	if quota = o.quota.change(o.given).ApplyTo(quota); !isOwner || quota != m.Quota {
 		if over := client.ExceededLimits(m.Usage, quota); len(over) > 0 {
 			return "", usererr.Errorf(api.ExitFailed, "the sandbox has %s", strings.Join(over, ", ")).
-				Hint("to lower its limits and stop the replicas over them: form member quota %s%s", key, quotaArgs(quota))
+				Hint("to lower its limits and stop the replicas over them: form member quota %s%s", key, client.QuotaArgs(quota))
 		}
 		_, err = c.AdmitMember(ctx, key, api.AdmitRequest{Role: string(stmt.RoleOwner), Quota: quota})
 		if client.ExitCode(err) == api.ExitNotAllowed {
 			return "", usererr.Errorf(api.ExitNotAllowed, "only the network's root key admits a sandbox: %w", err).
-				Hint("run this with the founder's kit, or on the node with the root key: form member add %s%s", key, quotaArgs(quota)).
+				Hint("run this with the founder's kit, or on the node with the root key: form member add %s%s", key, client.QuotaArgs(quota)).
 				Hint("then repeat: form mcp init --sandbox --name %s", o.name)
 		} else if err != nil {
 			return "", err
 		}
 	}
-	return "its limits are:" + cmp.Or(quotaArgs(quota), " none"), nil
+	return "its limits are:" + cmp.Or(client.QuotaArgs(quota), " none"), nil
 }
 
 func (a *app) printMCPConfig(dir kit.Dir, o mcpInitOptions) error {

@@ -139,13 +139,13 @@ func (c *Client) ApplyRemoval(ctx context.Context, p RemovalPlan) (api.Member, e
 	}
 	progress.Note(ctx, KindMembers, "member %s is removed from the network", m.Key.Short())
 	if p.Instances > 0 {
-		progress.Note(ctx, KindMembers, "nodes keep the disks for 7 days; to bring everything back: form member add %s%s", m.Key, quotaArgs(m.Quota))
+		progress.Note(ctx, KindMembers, "nodes keep the disks for 7 days; to bring everything back: form member add %s%s", m.Key, QuotaArgs(m.Quota))
 	}
 	return done, c.NoteTickets(ctx, m)
 }
 
-// quotaArgs returns the flags that set these limits, each after a space.
-func quotaArgs(q api.Quota) string {
+// QuotaArgs returns the flags that set these limits, each after a space.
+func QuotaArgs(q api.Quota) string {
 	var b strings.Builder
 	for _, n := range []struct {
 		flag  string

@@ -13,7 +13,7 @@ func TestQuotaArgs(t *testing.T) {
 		" --max-instances 3 --max-replicas 10 --max-cpus 4": {Instances: 3, Replicas: 10, CPUs: 4},
 		" --max-memory 8G --max-disk 1536M":                 {Memory: 8 << 30, Disk: 1536 << 20},
 	} {
-		if got := quotaArgs(q); got != want {
+		if got := QuotaArgs(q); got != want {
 			t.Errorf("%+v: %q, want %q", q, got, want)
 		}
 	}
