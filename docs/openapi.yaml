@@ -47,7 +47,7 @@ paths:
         - {name: within, in: query, schema: {type: integer, default: 300}, description: the seconds that a flow may be before or after that time}
       responses: {"200": {description: the matches and the gaps, content: {application/json: {schema: {$ref: "#/components/schemas/FlowReport"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/nodes:
-    get: {summary: The nodes of the swarm, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Node"}}}}}}}
+    get: {summary: The nodes of the swarm, parameters: [{name: brief, in: query, description: "leave out addresses, packs, operators, vouches, and most labels with the fields that derive from them", schema: {type: boolean}}], responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Node"}}}}}}}
   /v1/nodes/names:
     get: {summary: The names of the nodes that have one, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/NodeName"}}}}}}}
   /v1/nodes/{key}/forget:

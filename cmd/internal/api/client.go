@@ -64,6 +64,12 @@ func (c *Client) Nodes(ctx context.Context) ([]Node, error) {
 	return get[[]Node](ctx, c, "/v1/nodes")
 }
 
+// BriefNodes is Nodes for an overview: addresses, packs, operators, vouches, labels and features may be missing.
+// plan.Unwritable still applies to the labels.
+func (c *Client) BriefNodes(ctx context.Context) ([]Node, error) {
+	return get[[]Node](ctx, c, "/v1/nodes?brief=true")
+}
+
 // NodeNames lists the names of nodes. It returns nil from a formd that is too old to know names.
 func (c *Client) NodeNames(ctx context.Context) ([]NodeName, error) {
 	names, err := get[[]NodeName](ctx, c, "/v1/nodes/names")

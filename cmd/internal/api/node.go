@@ -122,12 +122,27 @@ func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
 func (s *server) handleNodes(w http.ResponseWriter, r *http.Request) error {
 	v, self := s.State.View(), s.Host.Self(CallerOf(r.Context())).Node.Key
 	out, copies, vouches := []Node{}, countStandbyCopies(v), vouchesByNode(v, CallerOf(r.Context()).Owner)
+	brief := r.URL.Query().Get("brief") == "true"
+	if brief {
+		vouches = nil
+	}
 	for _, n := range v.Nodes() {
+		if brief {
+			n = withoutDetails(n)
+		}
 		node := s.describeNode(v, n, self)
 		node.Copies, node.Vouches = copies[n.Key], vouches[n.Key]
 		out = append(out, node)
 	}
 	return replyJSON(w, out)
+}
+
+// withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report a full disk.
+func withoutDetails(n crdt.Node) crdt.Node {
+	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !plan.Unwritable(n.Labels) {
+		n.Labels = nil
+	}
+	return n
 }
 
 func (s *server) handleNodeNames(w http.ResponseWriter, _ *http.Request) error {

@@ -33,7 +33,7 @@ func Read(ctx context.Context, c *client.Client) (Swarm, error) {
 		if self, err = c.API().Node(asking); err != nil {
 			return err
 		}
-		if nodes, err = c.API().Nodes(asking); err != nil {
+		if nodes, err = c.API().BriefNodes(asking); err != nil {
 			return err
 		}
 		if mesh, err = c.API().Mesh(asking); err != nil {

@@ -83,6 +83,11 @@ func TestThousandNodesAndApps(t *testing.T) {
 		t.Errorf("the forecast is %+v", outcome)
 	}
 
+	nodes, err := c.API().Nodes(t.Context()) // as form node ls does
+	if must(t, err); len(nodes) != size || len(nodes[size-1].Addrs) == 0 {
+		t.Errorf("the whole list has %d nodes", len(nodes))
+	}
+
 	pictures := follow(t, c)
 	victim := swarm.NodeOf(9)
 	idle := slices.IndexFunc(next(t, pictures).Nodes[1:], func(n overview.Node) bool { return n.Replicas == 0 }) + 1

@@ -86,7 +86,7 @@ func WhatIf(ctx context.Context, c *client.Client, node string) (Outcome, error)
 		return Outcome{}, usererr.Errorf(api.ExitFailed, "the connected node runs an older version of formd, which cannot predict the death of a node").
 			Hint("upgrade formd, or connect to another node with --peer")
 	}
-	nodes, err := c.API().Nodes(ctx)
+	nodes, err := c.API().BriefNodes(ctx)
 	if err != nil {
 		return Outcome{}, err
 	}

@@ -103,7 +103,7 @@ func (p *planner) rehearseClaim(d *displacement) (crdt.Claim, bool) {
 	data := p.World.copiedSlot(s, d.slot)
 	if !data.exists() {
 		at := slices.IndexFunc(p.out.Claims, func(c crdt.Claim) bool { return c.Instance == s.ID && c.Slot == d.slot })
-		if at < 0 {
+		if at < 0 || p.out.Claims[at].Phase == crdt.ClaimFailed {
 			return crdt.Claim{}, false
 		}
 		return p.out.Claims[at], true
