@@ -126,7 +126,7 @@ type fakeHypervisor struct{ f *Fake }
 func (h *fakeHypervisor) accelerator() (string, string) { return "fake", "" }
 
 func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
-	var run FakeRun
+	run := fakeRunOf(vm.Guest.Entrypoint)
 	if h.f.Script != nil {
 		run = h.f.Script(vm)
 	}

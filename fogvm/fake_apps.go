@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
 )
@@ -27,6 +28,16 @@ func (v *fakeVM) runCommand(req guest.ExecRequest, c net.Conn) {
 	default:
 		v.serveExec(req, c)
 	}
+}
+
+// fakeRunOf returns how an entrypoint behaves without a Script. As with jobs, only the program false fails,
+// after it has printed its arguments.
+func fakeRunOf(argv []string) FakeRun {
+	if len(argv) == 0 || argv[0] != "false" {
+		return FakeRun{}
+	}
+	const reason = "the app exited with code 1"
+	return FakeRun{Output: strings.Join(argv[1:], "\n") + "\n", Unhealthy: reason, DieAfter: 100 * time.Millisecond, DieReason: reason}
 }
 
 // startFakeJob "runs" a job by printing its arguments. Only the program false fails.
