@@ -12,7 +12,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt"
 )
 
 // changeVerb is a verb of the client that changes an instance.
@@ -28,18 +27,11 @@ func (a *app) changeInstance(ctx context.Context, arg, done string, wait waitFla
 		if err := verb(c, ctx, i); err != nil {
 			return err
 		}
-		if _, err := c.SpreadKey(ctx, i.ID, client.DefaultHold); err != nil {
-			return errors.Join(a.answerChange(i, done), err)
+		isReady, err := c.FinishChange(ctx, i, client.Finish{Wait: wait != "", All: wait == waitAll, Starts: starts})
+		if isReady && !a.p.JSON {
+			done = pastTense.Replace(done)
 		}
-		switch {
-		case wait == "":
-			c.WarnQuota(ctx, i.ID)
-		case !starts && i.Desired.Phase == string(crdt.PhaseStopped):
-			a.p.Warn("%s is stopped, so there is nothing to wait for\nhint: form manage start %s --wait", i.Name, i.Name)
-		default:
-			return a.waitAndAnswer(ctx, c, i, done, wait)
-		}
-		return a.answerChange(i, done)
+		return errors.Join(a.answerChange(i, done), err)
 	})
 }
 
@@ -49,10 +41,7 @@ var pastTense = strings.NewReplacer("starting", "started", "restarting", "restar
 // waitAndAnswer waits for a signed change, and reports the change even if the wait fails. After a
 // successful wait, people read the past tense of doing; the value in --json stays the same.
 func (a *app) waitAndAnswer(ctx context.Context, c *client.Client, i api.Instance, doing string, wait waitFlag) error {
-	err := c.WaitReady(ctx, i.ID, client.Ready{Pack: i.Pack, All: wait == waitAll})
-	if err == nil {
-		err = c.AwaitService(ctx, i)
-	}
+	err := c.AwaitChange(ctx, i, wait == waitAll)
 	if err == nil && !a.p.JSON {
 		doing = pastTense.Replace(doing)
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -86,46 +85,11 @@ app gets the path unchanged. Plain HTTP is redirected to HTTPS once the name has
 
 // addDomain relies on the flags having the names of the options.
 func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r domain.Rule, move bool, isNamed func(flag string) bool) error {
-	named := r
-	if move {
-		all, err := sites.List(ctx, c)
-		if err != nil {
-			return err
-		}
-		if at := slices.IndexFunc(all, func(d sites.Domain) bool { return d.Address() == r.Address() }); at >= 0 {
-			r = owndomain.KeepOptions(r, all[at].Rule, isNamed)
-		}
-	}
-	if named.Port == 0 && r.Redirect == "" { // a port that moves along may be that of another service
-		if err := client.RefuseFurtherService(i, "its web port"); err != nil {
-			return usererr.Errorf(api.ExitUsage, "%s shares the VM of %s, so its port must be named", i.Name, i.RunsIn).
-				Hint("repeat the command with --port and the port on which the service %s listens", i.Service)
-		}
-	}
-	if err := sites.Change(ctx, c, i, owndomain.Edit{Set: []domain.Rule{r}}, move); err != nil {
-		if e, ok := errors.AsType[*usererr.Error](err); ok && r != named && client.ExitCode(err) == api.ExitUsage {
-			e.Hint("its options move along; to move it without them, first run: form domain rm %s", r.Address())
-		}
+	findings, err := sites.Add(ctx, c, i, r, move, isNamed)
+	if err != nil {
 		return err
 	}
-	if r != named {
-		a.p.Note("%s keeps its options: %s", r.Address(), strings.Join(owndomain.ListOptions(r), " "))
-	}
-	var survey sites.Survey
-	now, err := c.API().Instance(ctx, i.ID)
-	if err == nil {
-		survey, err = sites.Ask(ctx, c, now)
-	}
-	if err != nil {
-		a.p.Warn("the domain is added, but its ingress nodes could not be asked: %v\nhint: form domain check %s", err, r.Host)
-	} else {
-		survey.Advise(ctx, r)
-	}
-	findings := survey.Findings(r)
 	best, _ := sites.Best(findings)
-	if best.State == api.SiteServed && len(best.Records) == 0 && !i.Confidential {
-		a.p.Note("the ingress %s reads the site's traffic", best.NodeName)
-	}
 	if best.State != api.SiteServed { // the URL may show the site of another owner
 		best.URL = ""
 	}

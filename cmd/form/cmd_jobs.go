@@ -18,7 +18,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/schedule"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 func newJobsCommand(a *app) *cobra.Command {
@@ -70,8 +69,8 @@ the command, so pass passwords as secrets.`,
 			if cmd.Flags().Changed("time-limit") && limit < time.Second {
 				return usererr.Errorf(api.ExitUsage, "--time-limit must be between 1s and 168h")
 			}
-			j := storerun.Job{Name: args[1], Cron: strings.Join(strings.Fields(args[2]), " "), Zone: zone, Command: jobs.ParseCommand(args[3:]), Timeout: int(limit / time.Second)}
-			if err := jobs.Check(j); err != nil {
+			j, err := jobs.Define(args[1], args[2], zone, args[3:], limit)
+			if err != nil {
 				return err
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {

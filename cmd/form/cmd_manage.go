@@ -14,7 +14,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/sites"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
 )
 
 func newManageCommand(a *app) *cobra.Command {
@@ -124,7 +123,7 @@ the addresses that the DNS names must point to.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(_ *client.Client, i api.Instance) error {
 				if len(i.Public) == 0 {
-					a.p.Note("%s", explainNoURLs(i))
+					a.p.Note("%s", sites.ExplainNoURLs(i))
 				}
 				return a.p.PrintResult(i.Public, func(w io.Writer) {
 					for _, u := range i.Public {
@@ -134,13 +133,6 @@ the addresses that the DNS names must point to.`,
 			})
 		},
 	}
-}
-
-func explainNoURLs(i api.Instance) string {
-	if len(policy.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) == 0 && len(i.Spec.Domains) == 0 {
-		return i.Name + " has no public port; EXPOSE a port as public in its Formfile"
-	}
-	return i.Name + " has no URL: no known ingress node serves it, or another instance competes for the same name or port"
 }
 
 // publicPairs lists an instance's URLs with the nodes that serve them.

@@ -107,7 +107,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 	out := make([]status, 0, len(list))
 	for _, i := range list {
 		var fake []int
-		for _, r := range fakeReplicas(i) {
+		for _, r := range client.FakeReplicas(i) {
 			fake = append(fake, r.Slot)
 		}
 		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], jobs[i.ID], fake, i.Confidential, i.Simulated, i.Locked})
@@ -146,15 +146,12 @@ func (a *app) noteReasons(list []api.Instance) {
 		if i.Reason != "" && (i.Status != api.StatusFailure || !cli.IsTerminal(a.stdout)) {
 			a.p.Note("%s: %s", i.Name, i.Reason)
 		}
-		switch {
-		case i.Status != api.StatusFailure:
-		case client.HasLog(i):
-			a.p.Note("hint: %s", a.client.LogHint(i))
-		default:
-			a.p.Note("hint: to see why: form manage explain %s", i.Name)
+		if hint := a.client.FailureHint(i); hint != "" {
+			a.p.Note("hint: %s", hint)
 		}
-		a.noteCopies(i)
-		a.noteHosts(i)
+		for _, remark := range client.Remarks(i, a.nodeName) {
+			a.p.Note("%s", remark)
+		}
 	}
 }
 
@@ -165,11 +162,11 @@ func (a *app) noteRemedies(ctx context.Context, c *client.Client, list []api.Ins
 		return
 	}
 	for _, i := range list {
-		hints, err := c.RefusalHints(ctx, i)
+		hints, err := c.StatusHints(ctx, i)
 		if err != nil {
 			a.p.Warn("%v", err)
 		}
-		for _, hint := range slices.Concat(hints, client.FetchHints(i), c.ConfidentialHints(ctx, i)) {
+		for _, hint := range hints {
 			a.p.Note("hint: %s", hint)
 		}
 	}

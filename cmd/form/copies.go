@@ -53,30 +53,6 @@ func copiesCells(i api.Instance) []string {
 	return []string{fmt.Sprintf("%d/%d", inStep, worst.Wanted+1), takeover, risk}
 }
 
-// noteCopies prints what protects an instance's data, unless its reason has said so.
-func (a *app) noteCopies(i api.Instance) {
-	switch {
-	case slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent }): // the copies stay until a holder ends them
-	case client.LacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
-		a.p.Note("%s: its copies are off, so its volumes exist on one node only", i.Name)
-		return
-	case client.LacksCopies(i):
-		a.p.Note("%s: its volumes exist on one node only\nhint: %s", i.Name, client.CopiesRemedy(i))
-	}
-	for _, p := range i.Protection {
-		name, text := i.Name, p.Text
-		if len(i.Protection) > 1 {
-			name += "/" + strconv.Itoa(p.Slot)
-		}
-		if p.Automatic && !p.HolderAbsent && !p.Waiting {
-			text += ", and a standby would take over by itself"
-		}
-		if isReason := len(i.Protection) == 1 && i.Status != api.StatusSuccess && (p.Waiting || p.HolderAbsent); !isReason {
-			a.p.Note("%s: %s", name, text)
-		}
-	}
-}
-
 func replicateText(s api.Spec) string {
 	return storerun.Replication{Mode: s.Replicate, Copies: s.Copies}.String()
 }

@@ -86,20 +86,6 @@ func (a *app) hostsText(i api.Instance) string {
 	return strings.Join(names, ", ")
 }
 
-// noteHosts names the replicas that are fake, and the nodes that an instance has not left yet.
-func (a *app) noteHosts(i api.Instance) {
-	for _, r := range fakeReplicas(i) {
-		a.p.Note("%s: replica %d is fake: its node %s starts no VMs", i.Name, r.Slot, a.nodeName(r.Node))
-	}
-	for _, k := range i.Spec.Leaving {
-		a.p.Note("%s is still leaving %s, which can read it until then\nhint: to finish, repeat: form manage update %[1]s --on …", i.Name, a.nodeName(k))
-	}
-}
-
-func fakeReplicas(i api.Instance) []api.Replica {
-	return slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return stringOrEmpty(r.Accel) != "fake" })
-}
-
 func writeReaders(w io.Writer, title string, readers []client.Reader) {
 	var rows [][]string
 	for _, r := range readers {

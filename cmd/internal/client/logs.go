@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ipfs/go-cid"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -25,6 +26,9 @@ type LogsRequest struct {
 	Tail   int       // start with this many of the latest lines of each replica; 0 means all
 	Since  time.Time // omit earlier lines
 	ByTime bool      // merge the replicas' lines by time, instead of one replica after the other
+	Pack   string    // only the lines of this pack's latest start; it excludes Follow
+	// AfterPast, if not nil, is called once the stored lines have been delivered.
+	AfterPast func()
 }
 
 // logSource is the log of one slot on one node.
@@ -45,7 +49,10 @@ func (c *Client) Logs(ctx context.Context, i api.Instance, h Ref, o LogsRequest,
 	if err := cmp.Or(c.RequireOwner(i), c.RefuseLocked(ctx, i.ID)); err != nil {
 		return err
 	}
-	ask := api.LogOptions{Tail: o.Tail, Since: o.Since}
+	if _, err := cid.Decode(o.Pack); o.Pack != "" && err != nil {
+		return usererr.Errorf(api.ExitUsage, "%q is not the CID of a pack", o.Pack).Hint("to list the releases: form manage history %s", i.Name)
+	}
+	ask := api.LogOptions{Tail: o.Tail, Since: o.Since, Pack: o.Pack}
 	if i.Service != "" {
 		ask.Tail = 0 // the node cannot count the lines of one service
 	}
@@ -79,6 +86,9 @@ func (c *Client) Logs(ctx context.Context, i api.Instance, h Ref, o LogsRequest,
 		if err := emit(l); err != nil {
 			return err
 		}
+	}
+	if o.AfterPast != nil {
+		o.AfterPast()
 	}
 	if !o.Follow {
 		return nil

@@ -103,11 +103,14 @@ func keepPreviousRemedy(i api.Instance) Remedy {
 	return Remedy{"to keep the previous release for good", "form manage rollback " + i.Name}
 }
 
-// LacksCopies reports whether an instance has volumes, and only their own node keeps them. The volume
-// of a task does not count, because it is a builder's cache.
-func LacksCopies(i api.Instance) bool {
-	return i.Spec.Labels[plan.TasksLabel] != plan.TasksRun && i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept && !i.HasCopies()
+// HasVolumes reports whether an instance has volumes. The volume of a task does not count, because it is a
+// builder's cache.
+func HasVolumes(i api.Instance) bool {
+	return i.Spec.Labels[plan.TasksLabel] != plan.TasksRun && i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept
 }
+
+// LacksCopies reports whether an instance has volumes, and only their own node keeps them.
+func LacksCopies(i api.Instance) bool { return HasVolumes(i) && !i.HasCopies() }
 
 // CopiesRemedy turns an instance's copies on.
 func CopiesRemedy(i api.Instance) Remedy {

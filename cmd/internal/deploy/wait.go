@@ -135,18 +135,15 @@ func (d *Plan) describeFailure(ctx context.Context, i api.Instance, reason strin
 	if i.HasCode(codes.OutOfMemory) || i.HasCode(codes.NoMemory) {
 		e.Hint("mem_limit sets the memory of a service; the default is 1 GiB")
 	}
-	at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return !r.Ready && r.Live != "dead" })
-	if at < 0 {
+	if !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return !r.Ready && r.Live != "dead" }) {
 		return e
 	} else if d.client.LacksLog(i) {
 		return e.Hint("%s", d.client.LogHint(i))
 	}
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	err := d.client.ReplicaLog(ctx, i.Replicas[at].Node, i.ID, api.LogOptions{Slot: i.Replicas[at].Slot, Tail: failureLines, Pack: i.Pack}, func(l api.LogLine) error {
+	lines, err := d.client.FailureLog(ctx, i, failureLines)
+	for _, l := range lines {
 		e.Text += "\n  | " + l.Text
-		return nil
-	})
+	}
 	if err != nil {
 		e.Text += fmt.Sprintf("\n  its log cannot be read: %v", err)
 	}
