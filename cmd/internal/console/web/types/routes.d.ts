@@ -4,7 +4,17 @@ interface Reads {
   "swarm.usage": { input: Partial<Go.route.None>; result: Go.usage.LoadsNodeLoad };
   "swarm.history": { input: Partial<Go.overview.HistoryRequest>; result: Go.overview.Timeline };
   "swarm.what-if": { input: Partial<Go.swarm.NodeRequest>; result: Go.overview.Outcome };
-  "app.find": { input: Partial<Go.app.Request>; result: Go.api.Instance };
+  "app.status": { input: Partial<Go.app.Request>; result: Go.app.Status };
+  "app.failure-log": { input: Partial<Go.app.Request>; result: Array<Go.api.LogLine> };
+  "app.explain": { input: Partial<Go.app.Request>; result: Go.api.Explain };
+  "app.events": { input: Partial<Go.app.EventsRequest>; result: Array<Go.history.PastEvent> };
+  "app.usage": { input: Partial<Go.app.UsageRequest>; result: Go.usage.LoadsNodeSeries };
+  "app.load": { input: Partial<Go.app.Request>; result: Go.usage.LoadsNodeLoad };
+  "app.takeover-plan": { input: Partial<Go.app.TakeoverRequest>; result: Go.app.TakeoverPlan };
+  "app.domains": { input: Partial<Go.app.Request>; result: Array<Go.sites.Finding> };
+  "app.earlier-releases": { input: Partial<Go.app.Request>; result: Array<string> };
+  "app.jobs": { input: Partial<Go.app.Request>; result: Go.api.JobReport };
+  "app.job-output": { input: Partial<Go.app.JobRequest>; result: Go.app.JobOutput };
   "deploy.sources": { input: Partial<Go.route.None>; result: Go.deploying.Sources };
   "deploy.last-lines": { input: Partial<Go.deploying.AppRequest>; result: Array<string> };
   "node.details": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Details };
@@ -23,9 +33,23 @@ interface Reads {
 
 interface Streams {
   "swarm.follow": { input: Partial<Go.route.None>; result: Go.overview.Swarm };
+  "app.logs": { input: Partial<Go.app.LogsRequest>; result: Go.app.LogBatch };
 }
 
 interface Actions {
+  "app.restart": { input: Partial<Go.app.Request>; result: Go.route.None };
+  "app.start": { input: Partial<Go.app.Request>; result: Go.route.None };
+  "app.stop": { input: Partial<Go.app.Request>; result: Go.route.None };
+  "app.scale": { input: Partial<Go.app.ScaleRequest>; result: Go.route.None };
+  "app.delete": { input: Partial<Go.app.Request>; result: Go.route.None };
+  "app.move": { input: Partial<Go.app.MoveRequest>; result: Go.route.None };
+  "app.takeover": { input: Partial<Go.app.TakeoverOrder>; result: Go.route.None };
+  "app.domain-add": { input: Partial<Go.app.DomainRequest>; result: Go.route.None };
+  "app.domain-remove": { input: Partial<Go.app.DomainRequest>; result: Go.route.None };
+  "app.job-run": { input: Partial<Go.app.JobRequest>; result: Go.api.JobRun };
+  "app.job-add": { input: Partial<Go.app.NewJob>; result: Go.route.None };
+  "app.job-remove": { input: Partial<Go.app.JobRequest>; result: Go.route.None };
+  "app.jobs-pause": { input: Partial<Go.app.PauseRequest>; result: Go.route.None };
   "deploy.plan-ship": { input: Partial<Go.deploying.ShipRequest>; result: Go.deploying.Plan };
   "deploy.plan-up": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
   "deploy.plan-down": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
@@ -43,6 +67,7 @@ interface Actions {
 }
 
 interface Terminals {
+  "app.terminal": { input: Partial<Go.app.TerminalRequest>; result: Go.app.Exit };
 }
 
 declare namespace Go.api {
@@ -66,6 +91,41 @@ declare namespace Go.api {
   interface Desired {
     replicas: number;
     phase: string;
+  }
+  interface Explain {
+    id: string;
+    name: string;
+    status: string;
+    reason: string;
+    code: string;
+    eligible: Array<Go.api.ExplainNode>;
+    excluded: Array<Go.api.ExplainNode>;
+    slots: Array<Go.api.ExplainSlot>;
+    budget: Go.api.ExplainBudget;
+  }
+  interface ExplainBudget {
+    takeovers: number;
+    takeovers_most: number;
+    repair_bytes: number;
+    repair_bytes_most: number;
+    moves: number;
+    moves_most: number;
+    window_seconds: number;
+  }
+  interface ExplainNode {
+    node: string;
+    live: string;
+    domain: string;
+    weight: number;
+    reason?: string;
+  }
+  interface ExplainSlot {
+    slot: number;
+    keeper: string | null;
+    rank: Array<string>;
+    due_seconds: number | null;
+    why: Array<string>;
+    claims: Array<Go.api.Replica>;
   }
   interface Forgotten {
     node: string;
@@ -119,6 +179,37 @@ declare namespace Go.api {
     service?: string;
     from_pack: boolean;
   }
+  interface JobReport {
+    jobs: Array<Go.api.JobStatus>;
+    runs: Array<Go.api.JobRun>;
+    leader: string;
+  }
+  interface JobRun {
+    id: string;
+    job: string;
+    due: string | null;
+    state: string;
+    started: string;
+    duration_seconds: number;
+    exit_code: number | null;
+    reason: string;
+    missed: number;
+    slot: number;
+    node: string;
+  }
+  interface JobStatus {
+    name: string;
+    cron: string;
+    zone?: string;
+    command: Array<string>;
+    timeout_seconds?: number;
+    service?: string;
+    from_pack: boolean;
+    next: string | null;
+    late_since: string | null;
+    waits: string;
+    problem: string;
+  }
   interface Load {
     cpu_cores: number;
     memory_bytes: number;
@@ -129,6 +220,16 @@ declare namespace Go.api {
     written_bytes_per_second: number;
     received_bytes_per_second: number;
     sent_bytes_per_second: number;
+  }
+  interface LoadPoint {
+    time: string;
+    seconds: number;
+    load: Go.api.Load;
+  }
+  interface LogLine {
+    slot: number;
+    text: string;
+    time?: string;
   }
   interface Member {
     key: string;
@@ -269,8 +370,104 @@ declare namespace Go.api {
 }
 
 declare namespace Go.app {
+  interface DomainRequest {
+    app: string;
+    address: string;
+    port: number;
+    redirect: string;
+  }
+  interface EventsRequest {
+    app: string;
+    hours: number;
+  }
+  interface Exit {
+    code: number;
+  }
+  interface JobOutput {
+    text: string;
+    dropped_bytes: number;
+  }
+  interface JobRequest {
+    app: string;
+    job: string;
+  }
+  interface LogBatch {
+    lines: Array<Go.api.LogLine>;
+    skipped: number;
+    warnings: Array<string>;
+  }
+  interface LogsRequest {
+    app: string;
+    slot: number | null;
+    pack: string;
+    search: string;
+  }
+  interface MoveRequest {
+    app: string;
+    slot: number;
+    to: string;
+  }
+  interface NewJob {
+    app: string;
+    job: string;
+    cron: string;
+    zone: string;
+    command: string;
+    time_limit: string;
+  }
+  interface PauseRequest {
+    app: string;
+    paused: boolean;
+  }
   interface Request {
     app: string;
+  }
+  interface ScaleRequest {
+    app: string;
+    replicas: number;
+  }
+  interface Status {
+    instance: Go.api.Instance;
+    ready: number;
+    wanted: number;
+    hints: Array<string>;
+    remarks: Array<Go.client.Remark>;
+    unprotected: string;
+    undone: string;
+    has_log: boolean;
+    has_volumes: boolean;
+    has_copies: boolean;
+    services: Array<string>;
+    no_urls: string;
+  }
+  interface TakeoverOrder {
+    app: string;
+    slot: number;
+    accept_loss: boolean;
+    from: string;
+    to: string;
+  }
+  interface TakeoverPlan {
+    from: string;
+    to: string;
+    loss: string;
+    automatic: boolean;
+  }
+  interface TakeoverRequest {
+    app: string;
+    slot: number;
+    accept_loss: boolean;
+  }
+  interface TerminalRequest {
+    app: string;
+    slot: number;
+    argv: Array<string>;
+    size: Go.route.Size;
+  }
+  interface UsageRequest {
+    app: string;
+    minutes: number;
+    step_minutes: number;
   }
 }
 
@@ -281,6 +478,10 @@ declare namespace Go.client {
     name?: string;
     why: string;
     secrets: boolean;
+  }
+  interface Remark {
+    text: string;
+    hint?: string;
   }
   interface Remedy {
     text: string;
@@ -685,6 +886,39 @@ declare namespace Go.report {
 declare namespace Go.route {
   interface None {
   }
+  interface Size {
+    rows: number;
+    cols: number;
+  }
+}
+
+declare namespace Go.sites {
+  interface Finding {
+    host: string;
+    path?: string;
+    own: boolean;
+    state: string;
+    reason?: string;
+    needs_proof?: boolean;
+    dns_problem?: string;
+    leads_here?: boolean;
+    taken_by_owner?: boolean;
+    port_problem?: string;
+    certificate?: string;
+    certificate_problem?: string;
+    expires?: string;
+    instance: string;
+    node: string;
+    node_name: string;
+    url?: string;
+    problem?: string;
+    records: Array<Go.sites.Record>;
+  }
+  interface Record {
+    name: string;
+    type: string;
+    value: string;
+  }
 }
 
 declare namespace Go.swarm {
@@ -697,6 +931,11 @@ declare namespace Go.usage {
   interface LoadsNodeLoad {
     host: boolean;
     replicas: Array<Go.usage.NodeLoad>;
+    problems: Array<Go.report.Problem>;
+  }
+  interface LoadsNodeSeries {
+    host: boolean;
+    replicas: Array<Go.usage.NodeSeries>;
     problems: Array<Go.report.Problem>;
   }
   interface NodeLoad {
@@ -712,5 +951,15 @@ declare namespace Go.usage {
     reserved_memory_bytes: number;
     reserved_disk_bytes: number;
     load: Go.api.Load;
+  }
+  interface NodeSeries {
+    node: string;
+    node_name: string;
+    owner: string;
+    instance: string;
+    name: string;
+    slot: number;
+    source: string;
+    points: Array<Go.api.LoadPoint>;
   }
 }

@@ -1,0 +1,43 @@
+// One line of a log. Terminal escapes stay text, and are dimmed.
+import { html } from "../../core/html.js";
+import { clock } from "./words.js";
+
+// biome-ignore lint/suspicious/noControlCharactersInRegex: it matches terminal escapes
+const escapes = /\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*\x07)/g;
+const maxParts = 40; // of a line, so that a hostile one cannot fill the page with elements
+
+/**
+ * Cuts a text at the matches of a pattern.
+ * @param {string} text
+ * @param {RegExp} pattern
+ * @param {(match: string) => unknown} showMatch
+ * @param {(rest: string) => unknown} showRest
+ */
+function cut(text, pattern, showMatch, showRest) {
+  const parts = [];
+  let end = 0;
+  for (const { 0: match, index } of text.matchAll(pattern)) {
+    if (parts.length >= maxParts) break;
+    parts.push(showRest(text.slice(end, index)), showMatch(match));
+    end = index + match.length;
+  }
+  return [...parts, showRest(text.slice(end))];
+}
+
+/** @param {{ line: Go.api.LogLine, search?: string, showSlot?: boolean }} props */
+export function LogLine({ line, search, showSlot }) {
+  const text = line.text.replace(/\r$/, "");
+  let budget = maxParts;
+  const dimmed = (/** @type {string} */ rest) =>
+    cut(rest, escapes, (code) => (budget-- > 0 ? html`<span class="escape">${code}</span>` : code), String);
+  const parts = search
+    ? cut(text, new RegExp(search.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "gi"), (match) => html`<mark>${match}</mark>`, dimmed)
+    : dimmed(text);
+  return html`
+    <div class="log-line">
+      ${line.time && html`<time datetime=${line.time}>${clock(line.time)}</time>`}
+      ${showSlot && html`<span class="slot">/${line.slot}</span>`}
+      <span class="text">${parts}</span>
+    </div>
+  `;
+}
