@@ -32,14 +32,14 @@ const measures = [
     sources: whole,
     format: rate,
     least: 1024,
-    parts: { " in": (l) => l.received_bytes_per_second, " out": (l) => l.sent_bytes_per_second },
+    parts: { " in": (l) => l.received_bytes_per_second, " out (dashed)": (l) => l.sent_bytes_per_second },
   },
   {
     title: "Disk traffic",
     sources: whole,
     format: rate,
     least: 1024,
-    parts: { " writes": (l) => l.written_bytes_per_second, " reads": (l) => l.read_bytes_per_second },
+    parts: { " writes": (l) => l.written_bytes_per_second, " reads (dashed)": (l) => l.read_bytes_per_second },
   },
   { title: "Disk space", sources: [...real, "fake"], format: bytes, least: 1024, parts: { "": diskOf } },
 ];
