@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
-	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -40,8 +37,8 @@ backup-dir. Flags that you omit keep their values; another place needs its crede
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			var r client.ScheduleRequest
-			if strings.HasPrefix(to, ".") || strings.HasPrefix(to, "~") {
-				return usererr.Errorf(api.ExitUsage, "--to names a folder of the node, not of this machine").Hint("give its absolute path, or a plain name for a folder in the node's backup-dir")
+			if err := client.CheckNodePlace(to); err != nil {
+				return err
 			}
 			if err := refuseEmptyFlags(cmd); err != nil {
 				return err
@@ -50,7 +47,7 @@ backup-dir. Flags that you omit keep their values; another place needs its crede
 				return err
 			}
 			if cmd.Flags().Changed("every") {
-				if r.Every, err = parseEvery(every); err != nil {
+				if r.Every, err = client.ParseEvery(every); err != nil {
 					return err
 				}
 			}
@@ -67,43 +64,16 @@ backup-dir. Flags that you omit keep their values; another place needs its crede
 				}
 				defer a.p.Note("hint: keep your recovery words, the place and its credentials somewhere safe; a restore needs nothing else")
 				return a.p.PrintResult(set, func(w io.Writer) {
-					fmt.Fprintf(w, "%s is backed up to %s every %s, keeping %s\n", i.Name, set.To, everyText(set.EverySeconds), set.Keep)
+					fmt.Fprintf(w, "%s is backed up to %s every %s, keeping %s\n", i.Name, set.To, client.EveryText(set.EverySeconds), set.Keep)
 				})
 			})
 		},
 	}
 	c.Flags().StringVar(&to, "to", "", "the place: s3://BUCKET/PATH, or a folder of the node")
-	c.Flags().StringVar(&every, "every", "", "time between two backups, such as 30m, 6h or 7d (default "+everyText(uint64(client.DefaultBackupEvery.Seconds()))+")")
+	c.Flags().StringVar(&every, "every", "", "time between two backups, such as 30m, 6h or 7d (default "+client.EveryText(uint64(client.DefaultBackupEvery.Seconds()))+")")
 	c.Flags().StringVar(&keep, "keep", "", "how many of the last backups stay, or a list of last=N, daily=N, weekly=N and monthly=N (default "+client.DefaultBackupKeep.String()+")")
 	s3.addFlags(c.Flags())
 	return c
-}
-
-// parseEvery reads a duration, which may also be a number of days.
-func parseEvery(text string) (time.Duration, error) {
-	d, err := time.ParseDuration(text)
-	if number, isDays := strings.CutSuffix(text, "d"); isDays {
-		var days uint64
-		days, err = strconv.ParseUint(number, 10, 16)
-		d = time.Duration(days) * 24 * time.Hour
-	}
-	if err != nil || d <= 0 {
-		return 0, usererr.Errorf(api.ExitUsage, "--every: %.40q is not a time such as 30m, 6h or 7d", text)
-	}
-	return d, nil
-}
-
-// everyText is the reverse of parseEvery.
-func everyText(seconds uint64) string {
-	for _, unit := range []struct {
-		seconds uint64
-		word    string
-	}{{24 * 3600, "d"}, {3600, "h"}, {60, "m"}} {
-		if seconds%unit.seconds == 0 {
-			return fmt.Sprint(seconds/unit.seconds, unit.word)
-		}
-	}
-	return fmt.Sprint(seconds, "s")
 }
 
 func newBackupsOffCommand(a *app) *cobra.Command {
@@ -164,7 +134,7 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 		case s.Waits != "":
 			a.p.Warn("the backups of %s wait; %s: %s", name, last, s.Waits)
 		default:
-			a.p.Note("%s is backed up every %s; %s", name, everyText(i.Spec.Backups.EverySeconds), last)
+			a.p.Note("%s is backed up every %s; %s", name, client.EveryText(i.Spec.Backups.EverySeconds), last)
 		}
 		if s.Lacks != "" {
 			a.p.Warn("the last backup of %s lacks %s", name, s.Lacks)
@@ -255,17 +225,10 @@ machine needs room for the download.` + backupsSourceHelp,
 				if err == nil {
 					err = a.printBackups(list, "intact")
 				}
-				damaged := slices.DeleteFunc(slices.Clone(list), func(b client.ListedBackup) bool { return b.Problem == "" })
-				switch {
-				case err != nil:
+				if err != nil {
 					return err
-				case len(list) == 0:
-					return usererr.Errorf(api.ExitNotFound, "no backup was left to check").Hint("run the same command again")
-				case len(damaged) > 0:
-					return usererr.Errorf(api.ExitFailed, "%d of %s cannot be restored", len(damaged), phrase.Count(len(list), "backup")).
-						Hint("later backups may build on the damaged data; to store everything anew: form manage backups now %s --full", damaged[0].Replica())
 				}
-				return nil
+				return client.RequireIntact(list)
 			})
 		},
 	}

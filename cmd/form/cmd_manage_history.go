@@ -53,8 +53,12 @@ func (a *app) runHistory(ctx context.Context, c *client.Client, i api.Instance) 
 		rows = append(rows, []string{st.Pack, state, st.Name, st.Message})
 	}
 	err = a.p.PrintResult(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
-	for n, d := range h.Releases {
-		a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", phrase.ShortCID(d.Pack), phrase.Time(d.Since), i.Name, n+1)
+	for _, s := range h.Steps {
+		if s.RanUntil != nil {
+			a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", phrase.ShortCID(s.Pack), phrase.Time(s.RanUntil), i.Name, s.Back)
+		} else if s.IsFallback {
+			a.p.Note("to give up the latest release, and stay with %s: form manage rollback %s", phrase.ShortCID(s.Pack), i.Name)
+		}
 	}
 	if n := slices.IndexFunc(steps, func(st client.HistoryEntry) bool { return len(st.Others) > 0 }); n >= 0 {
 		a.p.Note("to run a kept commit instead: form manage update %s %s", i.Name, steps[n].Others[0].Pack)

@@ -37,6 +37,7 @@ func newManageInspectCommand(a *app) *cobra.Command {
 					a.writeCopies(w, i)
 					a.writeSetAsideDisks(w, all)
 					writeReaders(w, "who can read it:", all.Readers)
+					fmt.Fprintf(w, "\n%s\n", all.summary)
 				})
 			})
 		},
@@ -105,6 +106,8 @@ type inspectedInstance struct {
 	Disks   []client.NodeDisk `json:"disks,omitempty"`
 	Readers []client.Reader   `json:"readers"`
 	Grant   *crdt.Grant       `json:"grant,omitempty"`
+
+	summary string // of the readers
 }
 
 // inspectInstance adds the disks if the user owns the instance. It skips nodes that do not answer.
@@ -115,7 +118,8 @@ func (a *app) inspectInstance(ctx context.Context, c *client.Client, i api.Insta
 			return out, err
 		}
 	}
-	out.Readers, out.Disks, err = c.ReadersAndDisks(ctx, i)
+	audience, err := c.Audience(ctx, i)
+	out.Readers, out.Disks, out.summary = audience.Readers, audience.Disks, audience.Summary
 	return out, err
 }
 

@@ -4,50 +4,31 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
-	"strings"
 
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/store"
 )
 
-type packDiff struct {
-	From    string        `json:"from"`
-	To      string        `json:"to"`
-	Same    bool          `json:"same"`
-	Fields  []fieldChange `json:"fields"`
-	Added   []diffLayer   `json:"layers_added"`
-	Removed []diffLayer   `json:"layers_removed"`
-	Shared  int           `json:"layers_shared"`
-}
-
-type fieldChange struct {
-	Field string `json:"field"`
-	From  string `json:"from"`
-	To    string `json:"to"`
-}
-
-type diffLayer struct {
-	Root string `json:"root"`
-	Size int64  `json:"size_bytes"`
-}
-
 func newPackDiffCommand(a *app) *cobra.Command {
-	return &cobra.Command{
+	var withFiles bool
+	c := &cobra.Command{
 		Use: "diff FROM TO", Short: "show the differences between two packs",
 		Long: `Compares the settings, base and layers of two local packs. It exits 0 whether or not they
 differ.`,
 		Args: argsBetween(2, 2, "two CIDs or NAMEs"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackDiff(cmd.Context(), s, args[0], args[1]) })
+			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackDiff(cmd.Context(), s, args[0], args[1], withFiles) })
 		},
 	}
+	c.Flags().BoolVar(&withFiles, "files", false, "also list the files that differ, apart from those of the base")
+	return c
 }
 
-func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string) error {
+func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string, withFiles bool) error {
 	var ids [2]cid.Cid
 	var roots [2]*store.Root
 	for i, arg := range []string{from, to} {
@@ -61,9 +42,13 @@ func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string) 
 		}
 		ids[i], roots[i] = id, root
 	}
-	d := diffPacks(roots[0], roots[1])
-	d.From, d.To = ids[0].String(), ids[1].String()
-	d.Same = ids[0] == ids[1]
+	d := packer.DiffRoots(ids[0], ids[1], roots[0], roots[1])
+	if withFiles {
+		var err error
+		if d.Files, err = packer.DiffFiles(ctx, s, roots[0], roots[1]); err != nil {
+			return err
+		}
+	}
 	return a.p.PrintResult(d, func(w io.Writer) {
 		if d.Same {
 			fmt.Fprintln(w, "the same pack")
@@ -78,56 +63,14 @@ func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string) 
 			fmt.Fprintf(w, "+ layer %s (%s)\n", l.Root, phrase.Bytes(uint64(l.Size)))
 		}
 		fmt.Fprintf(w, "  %s shared\n", phrase.Count(d.Shared, "layer"))
+		if d.Files == nil {
+			return
+		}
+		for _, f := range d.Files.List {
+			fmt.Fprintf(w, "%s: %q\n", f.Change, f.Path)
+		}
+		if d.Files.More > 0 {
+			fmt.Fprintf(w, "and %d more\n", d.Files.More)
+		}
 	})
-}
-
-func diffPacks(x, y *store.Root) packDiff {
-	d := packDiff{Fields: []fieldChange{}, Added: []diffLayer{}, Removed: []diffLayer{}}
-	fx, fy := packFields(x), packFields(y)
-	for i := range fx {
-		if fx[i][1] != fy[i][1] {
-			d.Fields = append(d.Fields, fieldChange{fx[i][0], fx[i][1], fy[i][1]})
-		}
-	}
-	has := func(list []store.Entry, e store.Entry) bool {
-		return slices.ContainsFunc(list, func(o store.Entry) bool { return o.Root == e.Root })
-	}
-	for _, e := range y.Layers {
-		if has(x.Layers, e) {
-			d.Shared++
-		} else {
-			d.Added = append(d.Added, diffLayer{e.Root.String(), e.Size})
-		}
-	}
-	for _, e := range x.Layers {
-		if !has(y.Layers, e) {
-			d.Removed = append(d.Removed, diffLayer{e.Root.String(), e.Size})
-		}
-	}
-	return d
-}
-
-// packFields returns the fields that form pack diff compares, in display order.
-func packFields(p *store.Root) [][2]string {
-	r := redactPack(p).Run
-	var users []string
-	for _, u := range r.Users {
-		users = append(users, fmt.Sprintf("%+v", u))
-	}
-	health := ""
-	if r.Health != nil {
-		health = fmt.Sprintf("%+v", *r.Health)
-	}
-	source := ""
-	if p.Source != nil {
-		source = fmt.Sprintf("%.8x", []byte(p.Source.Digest))
-	}
-	return append([][2]string{
-		{"name", p.Name}, {"description", p.Description}, {"base", p.Base.String()}, {"author", authorOf(p.Author)},
-		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)}, {"disk", phrase.Bytes(r.DiskBytes)},
-		{"users", strings.Join(users, " ")}, {"env", fmt.Sprintf("%v", r.Env)}, {"workdir", r.Workdir},
-		{"entrypoint", quoteArgs(r.Entrypoint)}, {"expose", fmt.Sprintf("%v", r.Expose)}, {"health", health},
-		{"restart", r.Restart}, {"init", r.Init}, {"partition", r.Partition}, {"replicas", fmt.Sprint(r.Replicas)},
-		{"gpu", fmt.Sprintf("%v", r.GPU)}, {"labels", labelsOf(r)}, {"source", source},
-	}, r.Settings.Pairs()...)
 }

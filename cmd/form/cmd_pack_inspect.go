@@ -5,15 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
 
@@ -56,31 +55,17 @@ func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) er
 // answerRoot prints a base or a pack, whichever is not nil.
 func (a *app) answerRoot(id cid.Cid, base *store.Base, pack *store.Root) error {
 	if base != nil {
-		v := baseJSON{CID: id.String(), Base: base, Packages: orEmpty(base.Packages), Author: authorOf(base.Author)}
+		v := baseJSON{CID: id.String(), Base: base, Packages: orEmpty(base.Packages), Author: packer.AuthorOf(base.Author)}
 		return a.p.PrintResult(v, func(w io.Writer) { writeBase(w, id, base) })
 	}
 	v := newPackJSON(id, pack)
 	return a.p.PrintResult(v, func(w io.Writer) { writePack(w, v, pack) })
 }
 
-// redactPack returns a pack without its password hashes and salt. Anyone who can read the pack can
-// get them, but they should not appear on screens or in logs.
-func redactPack(p *store.Root) *store.Root {
-	q := *p
-	q.Salt = nil
-	q.Run.Users = slices.Clone(p.Run.Users)
-	for i := range q.Run.Users {
-		if q.Run.Users[i].PasswordHash != "" {
-			q.Run.Users[i].PasswordHash = "[redacted]"
-		}
-	}
-	return &q
-}
-
 func writeBase(w io.Writer, id cid.Cid, b *store.Base) {
 	cli.Pairs(w,
 		[2]string{"cid", id.String()}, [2]string{"kind", "base"}, [2]string{"name", b.Name},
-		[2]string{"author", authorOf(b.Author)}, [2]string{"arch", b.Arch}, [2]string{"kernel", b.KernelVersion},
+		[2]string{"author", packer.AuthorOf(b.Author)}, [2]string{"arch", b.Arch}, [2]string{"kernel", b.KernelVersion},
 		[2]string{"packages", fmt.Sprint(len(b.Packages))}, [2]string{"made", b.Provenance})
 	fmt.Fprintln(w)
 	writeEntries(w, b.Entries()...)
@@ -119,19 +104,19 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 	}
 	cli.Pairs(w, append([][2]string{
 		{"cid", v.CID}, {"kind", "pack"}, {"name", p.Name}, {"published", published}, {"ipfs root", v.IPFSRoot},
-		{"description", p.Description}, {"author", authorOf(p.Author)},
+		{"description", p.Description}, {"author", packer.AuthorOf(p.Author)},
 		{"base", p.Base.String()}, {"parent", parent}, {"message", p.Message},
 		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)},
 		{"disk", phrase.Bytes(r.DiskBytes)}, {"replicas", replicas},
 		{"users", strings.Join(users, " ")}, {"env", strings.Join(env, " ")},
-		{"workdir", r.Workdir}, {"entrypoint", quoteArgs(r.Entrypoint)},
+		{"workdir", r.Workdir}, {"entrypoint", packer.QuoteArgs(r.Entrypoint)},
 		{"expose", strings.Join(expose, " ")}, {"restart", r.Restart},
-		{"init", r.Init}, {"partition", r.Partition}, {"labels", labelsOf(r)},
+		{"init", r.Init}, {"partition", r.Partition}, {"labels", packer.LabelsOf(r)},
 	}, r.Settings.Pairs()...)...)
 	if len(r.Services) > 0 {
 		var rows [][]string
 		for _, s := range r.Services {
-			rows = append(rows, []string{s.Name, s.Run.Image, quoteArgs(s.Run.Entrypoint)})
+			rows = append(rows, []string{s.Name, s.Run.Image, packer.QuoteArgs(s.Run.Entrypoint)})
 		}
 		fmt.Fprintln(w)
 		cli.Table(w, []string{"SERVICE", "IMAGE", "ENTRYPOINT"}, rows)
@@ -148,29 +133,6 @@ func writeEntries(w io.Writer, entries ...store.Entry) {
 		rows = append(rows, []string{e.Kind, e.Root.String(), phrase.Bytes(uint64(e.Size)), e.Format})
 	}
 	cli.Table(w, []string{"ENTRY", "ROOT", "SIZE", "FORMAT"}, rows)
-}
-
-func labelsOf(r store.RunConfig) string {
-	out := make([]string, len(r.Labels))
-	for i, l := range r.Labels {
-		out[i] = l.Key + "=" + l.Value
-	}
-	return quoteArgs(out)
-}
-
-func authorOf(pub []byte) string {
-	if len(pub) != len(stmt.Key{}) {
-		return ""
-	}
-	return stmt.Key(pub).String()
-}
-
-func quoteArgs(argv []string) string {
-	out := make([]string, len(argv))
-	for i, s := range argv {
-		out[i] = fmt.Sprintf("%q", s)
-	}
-	return strings.Join(out, " ")
 }
 
 // packJSON is a pack as --json shows it: the stored form, with the author as a peer ID, durations
@@ -223,10 +185,10 @@ type baseJSON struct {
 
 // newPackJSON converts a pack, and redacts its password hashes.
 func newPackJSON(id cid.Cid, pack *store.Root) packJSON {
-	p := redactPack(pack)
+	p := packer.Redact(pack)
 	r := p.Run
 	w := packJSON{
-		CID: id.String(), Root: p, Layers: orEmpty(p.Layers), Author: authorOf(p.Author),
+		CID: id.String(), Root: p, Layers: orEmpty(p.Layers), Author: packer.AuthorOf(p.Author),
 		Run: runJSON{
 			RunConfig: r, Users: []userJSON{}, Env: orEmpty(r.Env), Entrypoint: orEmpty(r.Entrypoint), Expose: orEmpty(r.Expose),
 			GPU: orEmpty(r.GPU), Labels: orEmpty(r.Labels),

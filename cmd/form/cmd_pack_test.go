@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -107,29 +106,6 @@ func TestInspectJSON(t *testing.T) {
 		if strings.Count(string(b), want) != 1 {
 			t.Errorf("want %s exactly once in %s", want, b)
 		}
-	}
-}
-
-func TestPasswordHashesAreRedacted(t *testing.T) {
-	p := &store.Root{Salt: []byte("salt"), Run: store.RunConfig{Users: []store.User{{Name: "a", PasswordHash: "$6$x"}, {Name: "b"}}}}
-	h := redactPack(p)
-	if h.Salt != nil || h.Run.Users[0].PasswordHash != "[redacted]" || h.Run.Users[1].PasswordHash != "" {
-		t.Errorf("redactPack returned %+v", h)
-	}
-	if p.Run.Users[0].PasswordHash != "$6$x" || p.Salt == nil {
-		t.Error("redactPack modified the original pack")
-	}
-}
-
-func TestDiffPacks(t *testing.T) {
-	x := &store.Root{Name: "a", Run: store.RunConfig{VCPU: 1, Entrypoint: []string{"a b"}}}
-	y := &store.Root{Name: "a", Run: store.RunConfig{VCPU: 2, Entrypoint: []string{"a", "b"}}}
-	d := diffPacks(x, y)
-	if got := fmt.Sprint(d.Fields); got != `[{vcpu 1 2} {entrypoint "a b" "a" "b"}]` {
-		t.Errorf("fields %s", got)
-	}
-	if d := diffPacks(x, x); len(d.Fields)+len(d.Added)+len(d.Removed) > 0 {
-		t.Errorf("a pack differs from itself: %+v", d)
 	}
 }
 

@@ -215,6 +215,9 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	out := []listed{}
 	for _, s := range list {
 		out = append(out, listed{s, readers, i.Simulated})
+		if client.AwaitsRestart(i, s) && !a.p.JSON {
+			defer a.p.Note("the variable %s was signed after the app started; to apply it: form manage restart %s --wait", s.Name, i.Name)
+		}
 	}
 	// Scripts count the lines of the table, so the readers follow on standard error.
 	if len(list) > 0 && !a.p.JSON {

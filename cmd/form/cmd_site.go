@@ -41,7 +41,7 @@ A later call changes the password, and keeps --user and --except-port unless you
 		Example: "  form site password set web\n  pwgen 20 1 | tee password.txt | form site password set web --user team",
 		Args:    argsBetween(1, 1, "one INSTANCE; the password comes on standard input"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if r.Except, err = parseExceptedPorts(except); err != nil {
+			if r.Except, err = client.ParseExceptedPorts(except); err != nil {
 				return err
 			}
 			if r.Password, err = a.readSitePassword(file); err != nil {
@@ -65,21 +65,6 @@ A later call changes the password, and keeps --user and --except-port unless you
 	c.Flags().StringVar(&file, "from-file", "", "read the password from a file")
 	c.Flags().StringSliceVar(&except, "except-port", nil, "further public TCP `ports` that need no password, such as a database's, or none")
 	return c
-}
-
-// parseExceptedPorts returns nil for no words, and an empty list for "none".
-func parseExceptedPorts(words []string) (ports []int, err error) {
-	if len(words) == 1 && words[0] == "none" {
-		return []int{}, nil
-	}
-	for _, word := range words {
-		n, err := strconv.ParseUint(word, 10, 16)
-		if err != nil || n == 0 {
-			return nil, usererr.Errorf(api.ExitUsage, "--except-port: %.40q is not a port", word).Hint("give port numbers, such as 5432,7000, or only the word none")
-		}
-		ports = append(ports, int(n))
-	}
-	return ports, nil
 }
 
 // readSitePassword reads a file, or with "" or "-" standard input. It never takes the password from an

@@ -89,12 +89,15 @@ func (a *app) hostsText(i api.Instance) string {
 func writeReaders(w io.Writer, title string, readers []client.Reader) {
 	var rows [][]string
 	for _, r := range readers {
-		key := ""
+		key, why := "", r.Why
+		if r.Reported {
+			why += " (not proven)"
+		}
 		if !r.Key.IsZero() {
 			key = r.Key.String()
 		}
-		rows = append(rows, []string{r.Kind, cmp.Or(r.Name, key), r.Why})
+		rows = append(rows, []string{r.Kind, cmp.Or(r.Name, key), why, cmp.Or(strings.Join(r.Reads, ","), "-")})
 	}
 	fmt.Fprintf(w, "\n%s\n", title)
-	cli.Table(w, []string{"PARTY", "WHO", "WHY"}, rows)
+	cli.Table(w, []string{"PARTY", "WHO", "WHY", "READS"}, rows)
 }

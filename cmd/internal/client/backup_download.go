@@ -9,9 +9,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/backups/series"
@@ -194,4 +196,17 @@ func (d *DownloadedBackup) checkPack(ctx context.Context, parent string) (err er
 		return fmt.Errorf("%w: it contains pack %s, but its manifest names %s", series.ErrDamaged, id, d.Manifest.Pack)
 	}
 	return err
+}
+
+// RequireIntact fails unless Verify has checked at least one backup, and has found no damage.
+func RequireIntact(list []ListedBackup) error {
+	damaged := slices.DeleteFunc(slices.Clone(list), func(b ListedBackup) bool { return b.Problem == "" })
+	switch {
+	case len(list) == 0:
+		return usererr.Errorf(api.ExitNotFound, "no backup was left to check").Hint("run the same command again")
+	case len(damaged) > 0:
+		return usererr.Errorf(api.ExitFailed, "%d of %s cannot be restored", len(damaged), phrase.Count(len(list), "backup")).
+			Hint("later backups may build on the damaged data; to store everything anew: form manage backups now %s --full", damaged[0].Replica())
+	}
+	return nil
 }

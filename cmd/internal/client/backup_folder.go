@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
@@ -65,4 +67,12 @@ func (f nodeFolder) List(ctx context.Context, folder string) (list []place.Entry
 func (f nodeFolder) Delete(ctx context.Context, name string) error {
 	_, err := f.request(ctx, api.BackupFolderDelete, name, 0)
 	return err
+}
+
+// CheckNodePlace refuses a place for scheduled backups that looks like a folder of the caller's machine.
+func CheckNodePlace(to string) error {
+	if strings.HasPrefix(to, ".") || strings.HasPrefix(to, "~") {
+		return usererr.Errorf(api.ExitUsage, "--to names a folder of the node, not of this machine").Hint("give its absolute path, or a plain name for a folder in the node's backup-dir")
+	}
+	return nil
 }

@@ -9,6 +9,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -358,4 +360,31 @@ func (c *Client) BackupStatuses(ctx context.Context, i api.Instance) (list []api
 // MayAskNodes reports whether the caller can ask an instance's nodes about it without a password prompt.
 func (c *Client) MayAskNodes(i api.Instance) bool {
 	return !c.cfg.Keyless && (c.cfg.KeyNeedsPrompt == nil || !c.cfg.KeyNeedsPrompt()) && c.RequireOwner(i) == nil
+}
+
+// ParseEvery reads the time between two backups, which may also be a number of days.
+func ParseEvery(text string) (time.Duration, error) {
+	d, err := time.ParseDuration(text)
+	if number, isDays := strings.CutSuffix(text, "d"); isDays {
+		var days uint64
+		days, err = strconv.ParseUint(number, 10, 16)
+		d = time.Duration(days) * 24 * time.Hour
+	}
+	if err != nil || d <= 0 {
+		return 0, usererr.Errorf(api.ExitUsage, "--every: %.40q is not a time such as 30m, 6h or 7d", text)
+	}
+	return d, nil
+}
+
+// EveryText is the reverse of ParseEvery.
+func EveryText(seconds uint64) string {
+	for _, unit := range []struct {
+		seconds uint64
+		word    string
+	}{{24 * 3600, "d"}, {3600, "h"}, {60, "m"}} {
+		if seconds%unit.seconds == 0 {
+			return fmt.Sprint(seconds/unit.seconds, unit.word)
+		}
+	}
+	return fmt.Sprint(seconds, "s")
 }

@@ -19,6 +19,7 @@ type CheckpointPlan struct {
 	ReplacesDisk, ChangesPack bool
 	// WaysBack is set by RestoreCheckpoint. For each replica, it has the arguments of form that undo the restore.
 	WaysBack [][]string
+	LeftOut  string // warns that the disk does not return; may be ""
 
 	inst     api.Instance
 	replicas []api.Replica
@@ -52,7 +53,7 @@ func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, repl
 		if err != nil {
 			return nil, err
 		}
-		p.disks[r.Slot], p.before[r.Slot] = d, list
+		p.disks[r.Slot], p.before[r.Slot], p.LeftOut = d, list, cmp.Or(p.LeftOut, d.leftOut)
 		p.ReplacesDisk, p.ChangesPack = p.ReplacesDisk || d.to != nil, p.ChangesPack || d.change != nil
 	}
 	return p, nil

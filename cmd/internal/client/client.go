@@ -148,6 +148,9 @@ func (c *Client) Owner() (stmt.Key, error) {
 // Ticket returns the ticket that the connection uses, or nil.
 func (c *Client) Ticket() *stmt.Ticket { return c.cfg.Route.Ticket }
 
+// PackStore returns the folder with the caller's packs, or nil.
+func (c *Client) PackStore() *Store { return c.cfg.Store }
+
 // WithStore calls f with the caller's packs; see [Store.Use].
 func (c *Client) WithStore(ctx context.Context, f func(*store.Store) error) error {
 	if c.cfg.Store == nil {

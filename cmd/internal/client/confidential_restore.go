@@ -21,11 +21,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/custody"
 	"github.com/formthefog/formation/store"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 // A restore hands the key of its source's disks to the guests of its target. Anybody can write a backup for an owner,
@@ -325,32 +323,4 @@ func (c *Client) checkCommit(ctx context.Context, r CommitRequest) error {
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, and a commit would put its changed files into a pack, which its hosts can read; nothing was committed", spec.Name).
 		Hint("to list those files: form commit %s --dry-run", spec.Name).Hint("if they may be read, add --reveal")
-}
-
-// limitReaders corrects the readers of a confidential instance, whose nodes have only ciphertext.
-func limitReaders(readers []Reader, spec crdt.Spec, isLocked bool) []Reader {
-	if spec.Grant == nil {
-		return readers
-	}
-	traffic := "and passes its site's traffic on, encrypted"
-	if len(policy.RawPorts(&spec)) > 0 {
-		traffic = "and sees the traffic of its public ports, except that of its site"
-	}
-	for n := range readers {
-		r := &readers[n]
-		switch r.Kind {
-		case ReaderNode, ReaderVoucher, ReaderAnyNode:
-			r.Why = strings.NewReplacer(", can get its secrets", "", ", has its secrets", "", seesTraffic, traffic).Replace(r.Why)
-			if r.Secrets && spec.Grant.Simulated {
-				r.Why += "; UNPROTECTED: a host can forge evidence, and get its key"
-			} else if r.Secrets {
-				r.Why, r.Secrets = r.Why+"; a host reads its pack and settings, but neither its data nor its secrets", false
-			}
-		case ReaderKey, ReaderSSHKey:
-			if isLocked && !slices.Contains(spec.Delegates, r.Key) {
-				r.Why, r.Secrets = r.Why+", but not while it is "+storerun.ConfidentialLocked, false
-			}
-		}
-	}
-	return readers
 }

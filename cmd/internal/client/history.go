@@ -30,8 +30,8 @@ type HistoryEntry struct {
 // History is the past of an instance's pack.
 type History struct {
 	Commits []HistoryEntry // the current pack and its parents, newest first
-	// Releases has a set-aside disk for each release that Rollback can return to, newest first.
-	Releases []NodeDisk
+	// Steps are the packs that Rollback can return to, newest first.
+	Steps []RollbackStep
 }
 
 // maxHistory limits the chain of parents that is followed.
@@ -49,11 +49,13 @@ func (c *Client) History(ctx context.Context, i api.Instance) (h History, err er
 			st.Running = len(h.Commits) == 0
 			h.Commits, at = append(h.Commits, st), st.parent
 		}
-		disks, err := c.SurveyDisks(ctx, i, false, BriefSurveyTimeout)
+		disks, err := c.SurveyDisks(ctx, i, true, BriefSurveyTimeout) // on all nodes, as Rollback counts
 		if err != nil {
 			return err
 		}
-		h.Releases = formerReleases(ctx, s, disks.Disks, i.Pack)
+		if h.Steps, err = c.listRollbackSteps(ctx, i, c.knownSpec(i.ID), disks.Disks); err != nil {
+			return err
+		}
 		return c.addOtherCommits(ctx, s, i, disks, h.Commits)
 	})
 	return h, err

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"crypto/ed25519"
 	"maps"
 	"slices"
 	"strings"
@@ -9,26 +10,39 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // The kinds of a Reader.
 const (
-	ReaderOwner   = "owner"
-	ReaderKey     = "key"     // a limited key of the owner
-	ReaderSSHKey  = "ssh-key" // may log in
-	ReaderNode    = "node"    // and so its operator
-	ReaderVoucher = "voucher" // can make further nodes hosts
-	ReaderAnyNode = "any-node"
-	ReaderAnybody = "anybody" // also outside the network
+	ReaderOwner    = "owner"
+	ReaderKey      = "key"      // a limited key of the owner
+	ReaderDelegate = "delegate" // another key that may change the instance
+	ReaderSSHKey   = "ssh-key"  // may log in
+	ReaderNode     = "node"     // and so its operator
+	ReaderVoucher  = "voucher"  // can make further nodes hosts
+	ReaderAnyNode  = "any-node"
+	ReaderBackups  = "backups" // the place of the scheduled backups
+	ReaderMembers  = "members" // of the network
+	ReaderAnybody  = "anybody" // also outside the network
 )
+
+// The parts of an instance that a Reader can read.
+const (
+	PartMemory   = "memory"
+	PartDisk     = "disk" // with the volumes and the checkpoints
+	PartSecrets  = "secrets"
+	PartShell    = "shell"
+	PartTraffic  = "traffic"
+	PartLogs     = "logs"
+	PartFiles    = "files"    // of the pack
+	PartSettings = "settings" // the spec, with the variables that are no secrets
+)
+
+var allParts = []string{PartMemory, PartDisk, PartSecrets, PartShell, PartTraffic, PartLogs, PartFiles, PartSettings}
 
 // Reader is a party that can read an instance, or can arrange to.
 type Reader struct {
@@ -38,71 +52,127 @@ type Reader struct {
 	Why  string   `json:"why"`
 	// Secrets is false for a party that gets only the logs, the pack or the public traffic.
 	Secrets bool `json:"secrets"`
+	// Reads are the parts that the party can read now. MayGet are the further parts that it can get without
+	// the owner's consent. Neither is nil.
+	Reads  []string `json:"reads"`
+	MayGet []string `json:"may_get"`
+	// Operators are the keys that the root key or the node itself has signed as the node's operators.
+	Operators []stmt.Key `json:"operators,omitempty"`
+	// Reported is true if a part of Why has no signed statement, and is only what a node reports.
+	Reported bool `json:"reported,omitempty"`
 }
 
-// Readers lists every party that can read an instance. The owner's keys, the hosts and the vouches
-// come from verified statements. For the owner, it asks the nodes for their disks, which reveal former
-// hosts.
+// reading returns r with further parts that it reads now, and that it may get.
+func (r Reader) reading(now, later []string) Reader {
+	now, later = slices.Concat(r.Reads, now), slices.Concat(r.MayGet, later)
+	r.Reads, r.MayGet = []string{}, []string{}
+	for _, part := range allParts {
+		if slices.Contains(now, part) {
+			r.Reads = append(r.Reads, part)
+		} else if slices.Contains(later, part) {
+			r.MayGet = append(r.MayGet, part)
+		}
+	}
+	r.Secrets = slices.Contains(now, PartSecrets) || slices.Contains(later, PartSecrets)
+	return r
+}
+
+// only returns r with no other parts than these.
+func (r Reader) only(now, later []string) Reader {
+	r.Reads, r.MayGet = nil, nil
+	return r.reading(now, later)
+}
+
+// Audience has every party that can read an instance.
+type Audience struct {
+	Summary string   `json:"summary"` // says in plain words who can read the data
+	Readers []Reader `json:"readers"`
+	// AskedNodes is true for the owner, who has asked the nodes for their Disks. Silent nodes may have more.
+	AskedNodes bool       `json:"asked_nodes"`
+	Silent     []stmt.Key `json:"silent,omitempty"`
+	Disks      []NodeDisk `json:"-"`
+}
+
+// Readers returns the Readers of the Audience.
 func (c *Client) Readers(ctx context.Context, i api.Instance) ([]Reader, error) {
-	readers, _, err := c.ReadersAndDisks(ctx, i)
-	return readers, err
+	a, err := c.Audience(ctx, i)
+	return a.Readers, err
 }
 
-// ReadersAndDisks is Readers, with the disks that it has found. Only the owner gets any.
-func (c *Client) ReadersAndDisks(ctx context.Context, i api.Instance) (readers []Reader, disks []NodeDisk, err error) {
-	if c.RequireOwner(i) == nil {
+// Audience lists every party that can read an instance. The owner's keys, the hosts, the vouches, the replicas,
+// the copies and the recipients of secrets come from verified statements, so the connected node can withhold
+// a statement, but cannot deny one that it has passed on. Its own word only ever adds a reader, which is then
+// marked as Reported. For the owner, Audience asks the nodes for their disks, which reveal former hosts.
+func (c *Client) Audience(ctx context.Context, i api.Instance) (a Audience, err error) {
+	if a.AskedNodes = c.RequireOwner(i) == nil; a.AskedNodes {
 		survey, err := c.SurveyDisks(ctx, i, true, BriefSurveyTimeout)
 		if err != nil {
-			return nil, nil, err
+			return a, err
 		}
-		disks = survey.Disks
+		a.Disks, a.Silent = survey.Disks, survey.Silent
 	}
-	readers, err = c.listReaders(ctx, i, disks)
-	return readers, disks, err
-}
-
-func (c *Client) listReaders(ctx context.Context, i api.Instance, disks []NodeDisk) ([]Reader, error) {
 	v, err := c.ownerView(ctx, i.Owner)
 	if err != nil {
-		return nil, err
+		return a, err
 	}
 	spec, exists := v.Instance(i.ID)
 	if !exists {
-		return nil, ExplainSignError("read "+i.Name, i.Name, crdt.ErrNotFound)
+		return a, ExplainSignError("read "+i.Name, i.Name, crdt.ErrNotFound)
 	}
-	return c.listReadersOf(ctx, v, spec, i, disks, spec.Grant != nil && c.RefuseLocked(ctx, i.ID) != nil)
+	if a.Readers, err = c.listReadersOf(ctx, v, spec, i, a.Disks, spec.Grant != nil && c.RefuseLocked(ctx, i.ID) != nil); err != nil {
+		return a, err
+	}
+	a.Summary = summarizeReaders(a.Readers, spec, a.AskedNodes)
+	return a, nil
 }
 
 // listReadersOf lists the readers that an instance has with this spec. v has the owner's statements.
 func (c *Client) listReadersOf(ctx context.Context, v *crdt.View, spec crdt.Spec, i api.Instance, disks []NodeDisk, isLocked bool) ([]Reader, error) {
+	signed, err := c.loadMembers(ctx, spec.Owner)
+	if err != nil {
+		return nil, err
+	}
 	hosts, err := c.listHosts(ctx, spec)
 	if err != nil {
 		return nil, err
 	}
-	out := append([]Reader{{Kind: ReaderOwner, Key: i.Owner, Why: "owns it", Secrets: true}}, keyReaders(v.Devices(i.Owner), spec)...)
-	for _, n := range hosts.nodes {
-		if why, secrets := whyNodeReads(hosts, n, i, v.Secrets(i.ID), disks); why != "" {
-			out = append(out, Reader{ReaderNode, n.Key, c.NodeName(ctx, n.Key), why, secrets})
-		}
-	}
-	for _, vouches := range hosts.spec.Vouches {
-		if vouches.By != i.Owner {
-			out = append(out, Reader{Kind: ReaderVoucher, Key: vouches.By, Why: "can make any node a host, by vouching for it", Secrets: true})
-		}
-	}
-	if len(spec.Operators) == 0 {
-		willing := slices.DeleteFunc(hosts.nodes, func(n api.Node) bool { return !plan.Welcomes(n.Labels, &hosts.spec) })
-		why := "it names no hosts, so every node that joins may run it; " + phrase.Count(len(willing), "node") + " would now"
-		out = append(out, Reader{Kind: ReaderAnyNode, Why: why, Secrets: true})
+	secrets := slices.Concat(v.Secrets(spec.ID), v.FormerSecrets(spec.ID))
+	nodes := nodeFacts{hosts: hosts, signed: signed, secrets: secrets, reported: i, disks: disks}.listReaders()
+	for n := range nodes {
+		nodes[n].Name = c.NodeName(ctx, nodes[n].Key)
 	}
 	public, err := c.publicReaders(ctx, spec)
-	return append(limitReaders(out, spec, isLocked), public...), err
+	if err != nil {
+		return nil, err
+	}
+	owner := Reader{Kind: ReaderOwner, Key: spec.Owner, Why: "owns it"}.reading(allParts, nil)
+	out := limitReaders(slices.Concat([]Reader{owner}, keyReaders(v.Devices(spec.Owner), spec), nodes, futureHosts(hosts, signed.Root())), spec, isLocked)
+	return slices.Concat(out, backupReaders(spec), public), nil
 }
 
-// publicReaders lists what the owner has opened to the world.
+func backupReaders(spec crdt.Spec) []Reader {
+	if spec.Backups == (crdt.Backups{}) {
+		return nil
+	}
+	return []Reader{Reader{Kind: ReaderBackups, Why: "stores its backups, which only the owner's key decrypts; sees their sizes and times"}.reading(nil, nil)}
+}
+
+// publicReaders lists what all members can read, and what the owner has opened to the world.
 func (c *Client) publicReaders(ctx context.Context, spec crdt.Spec) (out []Reader, err error) {
-	if spec.PublicChain {
-		out = append(out, Reader{Kind: ReaderAnybody, Why: "can read its settings and its variables, because its site serves its chain"})
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return nil, err
+	}
+	members := Reader{Kind: ReaderMembers, Why: "every member can read its settings, its variables and its status"}.reading([]string{PartSettings}, nil)
+	if len(spec.Operators) == 0 {
+		members.Why += ", and its pack, because it names no hosts"
+		members = members.reading([]string{PartFiles}, nil)
+	}
+	if self.Network.Public || self.Network.Open {
+		members.Why += "; anybody can join this network"
+	}
+	if out = append(out, members); spec.PublicChain {
+		out = append(out, Reader{Kind: ReaderAnybody, Why: "can read its settings and its variables, because its site serves its chain"}.reading([]string{PartSettings}, nil))
 	}
 	if has, err := c.API().Supports(ctx, plan.FeaturePublish); err != nil || !has {
 		return out, err
@@ -113,23 +183,19 @@ func (c *Client) publicReaders(ctx context.Context, spec crdt.Spec) (out []Reade
 	}
 	raws, err := c.API().PublicationStatements(ctx, spec.Owner)
 	slots, _ := ViewOf(network, stmt.Key{}, raws).PublicationsBy(spec.Owner)
-	if slices.ContainsFunc(slots, func(p crdt.Publication) bool { return p.Pack != "" && p.Pack == spec.Pack }) {
-		out = append(out, Reader{Kind: ReaderAnybody, Why: "can download its pack, which is published"})
+	if slices.ContainsFunc(slots, func(p crdt.Publication) bool {
+		return p.Pack != "" && (p.Pack == spec.Pack || p.Pack == spec.Fallback.Pack)
+	}) {
+		out = append(out, Reader{Kind: ReaderAnybody, Why: "can download its pack, which is published"}.reading([]string{PartFiles}, nil))
 	}
 	return out, err
 }
 
-// warnPublicVariables names the variables that a change shows to the world.
-func warnPublicVariables(ctx context.Context, before, after crdt.Spec) {
-	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(after.Env)), func(k string) bool { return before.Env[k] == after.Env[k] })
-	if after.PublicChain && len(changed) > 0 {
-		progress.Warn(ctx, KindPublish, "the site of %s serves its chain, so anybody can read the value of %s\nhint: keep private values in secrets: form secret set %[1]s NAME --env", after.Name, strings.Join(changed, ", "))
-	}
-}
-
 func keyReaders(devices []crdt.Device, s crdt.Spec) (out []Reader) {
+	forReading := []string{PartLogs, PartFiles, PartSettings}
 	for _, d := range devices {
-		r := Reader{Kind: ReaderKey, Key: d.Key, Name: d.Name, Secrets: true}
+		r := Reader{Kind: ReaderKey, Key: d.Key, Name: d.Name}
+		now, later := allParts, []string(nil)
 		switch {
 		case d.Node:
 			continue
@@ -138,58 +204,37 @@ func keyReaders(devices []crdt.Device, s crdt.Spec) (out []Reader) {
 		case d.MayRunCommands(s.Name):
 			r.Why = "may run commands in it"
 		case slices.Contains(s.Delegates, d.Key):
-			r.Why = "may deploy it"
+			r.Why, now, later = "may deploy it", forReading, allParts
 		case d.MayReachPorts(s.Name):
-			r.Why, r.Secrets = "may read its logs and its pack, and connect to its ports", false
+			r.Why, now = "may read its logs and its pack, and connect to its ports", forReading
 		case d.MayRead(s.Name):
-			r.Why, r.Secrets = "may read its logs and its pack", false
+			r.Why, now = "may read its logs and its pack", forReading
 		default:
 			continue
 		}
-		out = append(out, r)
+		out = append(out, r.reading(now, later))
+	}
+	for _, key := range s.Delegates {
+		if !slices.ContainsFunc(out, func(r Reader) bool { return r.Key == key }) {
+			out = append(out, Reader{Kind: ReaderDelegate, Key: key, Why: "may change its code and its SSH keys"}.reading([]string{PartSettings}, allParts))
+		}
 	}
 	for _, line := range s.SSHKeys {
 		if key, _, _, _, err := ssh.ParseAuthorizedKey([]byte(line)); err == nil {
-			out = append(out, Reader{Kind: ReaderSSHKey, Name: ssh.FingerprintSHA256(key), Why: "may log in, from the owner's mesh", Secrets: true})
+			r := Reader{Kind: ReaderSSHKey, Name: ssh.FingerprintSHA256(key), Why: "may log in, from the owner's mesh"}
+			if ofOwner, err := ssh.NewPublicKey(ed25519.PublicKey(s.Owner[:])); err == nil && ssh.FingerprintSHA256(ofOwner) == r.Name {
+				r.Key, r.Why = s.Owner, r.Why+"; it is the owner's own key"
+			}
+			out = append(out, r.reading(allParts, nil))
 		}
 	}
 	return out
 }
 
-// seesTraffic is what an ingress reads of an ordinary instance; see limitReaders.
-const seesTraffic = "and sees the public traffic that it serves"
-
-// whyNodeReads is "" for a node that sees nothing of an instance, and is not named as a host. readsSecrets
-// is true if the node has the secrets, may get them, or has had them.
-func whyNodeReads(hosts hostList, n api.Node, i api.Instance, secrets []crdt.Secret, disks []NodeDisk) (why string, readsSecrets bool) {
-	var has []string
-	add := func(is bool, text string) {
-		if is {
-			has = append(has, text)
-		}
+// warnPublicVariables names the variables that a change shows to the world.
+func warnPublicVariables(ctx context.Context, before, after crdt.Spec) {
+	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(after.Env)), func(k string) bool { return before.Env[k] == after.Env[k] })
+	if after.PublicChain && len(changed) > 0 {
+		progress.Warn(ctx, KindPublish, "the site of %s serves its chain, so anybody can read the value of %s\nhint: keep private values in secrets: form secret set %[1]s NAME --env", after.Name, strings.Join(changed, ", "))
 	}
-	runs := slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key })
-	isPresent, hasPack := slices.Contains(presentHosts(i), n.Key), slices.Contains(n.Holds, i.Pack)
-	hasSecrets := slices.ContainsFunc(secrets, func(s crdt.Secret) bool { return slices.Contains(SecretNodes(i, s.To), n.Key) })
-	add(runs, "runs a replica")
-	add(!runs && isPresent, "keeps a copy")
-	add(!isPresent && slices.ContainsFunc(disks, func(d NodeDisk) bool { return d.Node == n.Key }), "is a former host that still stores disks or volumes")
-	add(hasSecrets, "has its secrets")
-	add(slices.Contains(hosts.spec.Leaving, n.Key), "is leaving")
-	readsSecrets = len(has) > 0 || hosts.spec.Names(n.Key, n.Operator) || hasPack && hosts.allows(n)
-	add(!runs && hasPack, "has its pack")
-	add(len(has) == 0 && readsSecrets, "is a host, and has nothing yet")
-	add(len(secrets) > 0 && !hasSecrets && (isPresent || hasPack && hosts.allows(n)), "can get its secrets")
-	_, isIngress := n.Labels[config.IngressLabel]
-	add(isIngress && len(policy.IngressPorts(&hosts.spec)) > 0 && plan.ServesSite(n.Labels, &hosts.spec), "is an ingress, "+seesTraffic)
-	return strings.Join(has, ", "), readsSecrets
-}
-
-// SecretNodes returns the nodes that have a secret which is encrypted to some nodes. Those pass it on to
-// the other nodes that run a replica or keep a copy, unless a replica reports that this has failed.
-func SecretNodes(i api.Instance, encryptedTo []stmt.Key) []stmt.Key {
-	if len(encryptedTo) == 0 || i.HasCode(codes.AwaitsSecrets) {
-		return encryptedTo
-	}
-	return slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(encryptedTo, presentHosts(i))), stmt.Key.Compare))
 }

@@ -54,6 +54,7 @@ type RestorePlan struct {
 	Replaces bool
 	// ReplacesDisk and ChangesPack say what an existing instance gets beyond the volumes.
 	ReplacesDisk, ChangesPack bool
+	LeftOut                   string // warns that the disk does not return; may be ""
 	// HeldFor names the secrets that a new instance lacks. Its app does not start without them.
 	HeldFor []string
 
@@ -135,7 +136,7 @@ func (c *Client) completeRestorePlan(ctx context.Context, p *RestorePlan, openPa
 		}
 		if p.Source.DiskBytes > 0 || to.Scope == ScopeWithPack {
 			d, err := c.planDiskReturn(ctx, p.Instance, api.Replica{}, p.savedDisk(), to.Scope)
-			if p.ReplacesDisk, p.ChangesPack = d.to != nil, d.change != nil; err != nil || p.ChangesPack {
+			if p.ReplacesDisk, p.ChangesPack, p.LeftOut = d.to != nil, d.change != nil, d.leftOut; err != nil || p.ChangesPack {
 				return err
 			}
 		}

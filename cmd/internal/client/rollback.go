@@ -17,14 +17,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/store"
 )
 
 // RollbackRequest says how far an instance goes back.
 type RollbackRequest struct {
 	Instance api.Instance
-	Back     int  // the number of releases that replaced the disks; 0 means 1
-	Volumes  bool // the volumes return to their content at the end of that release
+	Back     int    // the number of releases that replaced the disks; 0 means 1
+	Volumes  bool   // the volumes return to their content at the end of that release
+	Pack     string // if set, the rollback fails unless Back leads to this pack
 	// Wait waits until a replica is ready, or with All until every replica is.
 	Wait, All bool
 }
@@ -51,42 +51,35 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 		return done, err
 	}
 	spec, _ := FindSpec(au, i.ID)
-	if serving := findServingRelease(i, spec); serving.isFallback && back == 1 {
-		return c.rollBackToFallback(ctx, r, spec, disks)
-	} else if serving.isFallback { // the first step back is to the release that serves
-		i.Pack, back = serving.spec.Pack, back-1
-		disks.Disks = slices.DeleteFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskAside && d.Pack == spec.Pack })
-	}
-	var former []NodeDisk
-	var parents []string
-	err = c.WithStore(ctx, func(s *store.Store) error {
-		parents, former = commitAncestors(ctx, s, i.Pack), formerReleases(ctx, s, disks.Disks, i.Pack)
-		return ctx.Err()
-	})
-	if i = r.Instance; err != nil {
+	steps, err := c.listRollbackSteps(ctx, i, spec, disks.Disks)
+	if err != nil {
 		return done, err
 	}
-	var to NodeDisk // has no name if only the pack remains
-	switch {
-	case back <= len(former):
-		to = former[back-1]
-	case back <= len(parents):
-		to.Pack = parents[back-1]
-	default:
+	if back > len(steps) {
 		c.NoteSilentNodes(ctx, disks)
 		return done, usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
-			i.Name, phrase.Count(back, "release"), max(len(former), len(parents))).
+			i.Name, phrase.Count(back, "release"), len(steps)).
 			Hint("to undo a change of settings, ship the earlier Formfile again").
 			Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
 			Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
 	}
+	step := steps[back-1]
+	switch {
+	case r.Pack != "" && r.Pack != step.Pack:
+		return done, usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, ErrStalePlan).Hint("to see its releases again: form manage history %s", i.Name)
+	case step.IsFallback:
+		return c.rollBackToFallback(ctx, r, spec, disks)
+	case steps[0].IsFallback:
+		disks.Disks = withoutAsideDisks(disks.Disks, spec.Pack)
+	}
+	to := step.disk
 	if err := c.requireGrantedPack(ctx, i.ID, to.Pack); err != nil {
 		return done, err
 	}
 	if slices.ContainsFunc(au.Secrets(i.ID), func(s crdt.Secret) bool { return isGuestSecret(s.Name) }) {
 		progress.Note(ctx, KindSecrets, "%s keeps its present secrets, also those that a later release has set\nhint: to change one: form secret set %[1]s KEY", i.Name)
 	}
-	withDisk := to.Name != "" && !slices.Contains(parents, to.Pack)
+	withDisk := step.Disks == DisksReturn
 	if withDisk {
 		if err := c.checkDiskUsable(ctx, i, to, disks.Disks); err != nil {
 			return done, err

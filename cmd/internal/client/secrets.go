@@ -185,3 +185,20 @@ func (c *Client) SyncSecrets(ctx context.Context, i api.Instance) (Synced, error
 	p.warnNoRecipients(ctx)
 	return Synced{Encrypted: n, Secrets: len(p.author.Secrets(i.ID)), Nodes: len(p.nodes)}, nil
 }
+
+// SecretNodes returns the nodes that have a secret which is encrypted to some nodes. Those pass it on to
+// the other nodes that run a replica or keep a copy, unless a replica reports that this has failed.
+func SecretNodes(i api.Instance, encryptedTo []stmt.Key) []stmt.Key {
+	if len(encryptedTo) == 0 || i.HasCode(codes.AwaitsSecrets) {
+		return encryptedTo
+	}
+	return slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(encryptedTo, presentHosts(i))), stmt.Key.Compare))
+}
+
+// AwaitsRestart reports whether a secret is a variable that was signed after a running replica became
+// ready. Its entrypoint may then have an earlier value. The two times come from different clocks.
+func AwaitsRestart(i api.Instance, s api.Secret) bool {
+	return s.Env && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Phase == string(crdt.ClaimRunning) && r.Live != "dead" && r.ReadyAt != nil && s.SetAt.After(*r.ReadyAt)
+	})
+}

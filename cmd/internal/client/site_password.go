@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -257,4 +258,19 @@ func refusePasswordSecret(i api.Instance, name string) error {
 	}
 	return usererr.Errorf(api.ExitUsage, "the secret %s has the password of the site", name).
 		Hint("to set the password: form site password set %s", i.Name).Hint("to open the site to everybody: form site password rm %s", i.Name)
+}
+
+// ParseExceptedPorts returns nil for no words, and an empty list for "none".
+func ParseExceptedPorts(words []string) (ports []int, err error) {
+	if len(words) == 1 && words[0] == "none" {
+		return []int{}, nil
+	}
+	for _, word := range words {
+		n, err := strconv.ParseUint(word, 10, 16)
+		if err != nil || n == 0 {
+			return nil, usererr.Errorf(api.ExitUsage, "--except-port: %.40q is not a port", word).Hint("give port numbers, such as 5432,7000, or only the word none")
+		}
+		ports = append(ports, int(n))
+	}
+	return ports, nil
 }

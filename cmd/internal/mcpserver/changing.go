@@ -133,7 +133,7 @@ func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInpu
 		if err != nil {
 			return outcome{}, err
 		}
-		if len(h.Releases) == 0 && len(h.Commits) <= 1 {
+		if len(h.Steps) == 0 && len(h.Commits) <= 1 {
 			return outcome{}, usererr.Errorf(api.ExitNotFound, "the nodes of %s have no disk of an earlier release", i.Name).Hint("ship the earlier files or settings again")
 		}
 	}

@@ -34,7 +34,8 @@ func (v Verifier) findInstance(ctx context.Context, target string) (*client.Clie
 	return c, i, err
 }
 
-func (v Verifier) verifyInstance(ctx context.Context, r Request) (Result, error) {
+// VerifyInstance is Verify for a Target that must not be taken for a file or a URL. It ignores Require.
+func (v Verifier) VerifyInstance(ctx context.Context, r Request) (Result, error) {
 	c, i, err := v.findInstance(ctx, r.Target)
 	if err != nil {
 		return Result{}, err

@@ -96,7 +96,7 @@ func (v Verifier) verifyTarget(ctx context.Context, r Request) (Result, error) {
 		}
 		return v.verifyEncoded(ctx, r, data, chain.Expected{})
 	}
-	return v.verifyInstance(ctx, r)
+	return v.VerifyInstance(ctx, r)
 }
 
 // isPath reports whether target means a file. A word that could name an instance never does, or a

@@ -146,7 +146,7 @@ func listEarlierReleases(ctx context.Context, c *client.Client, i api.Instance, 
 		}
 	}
 	add(spec.Fallback.Pack)
-	for _, d := range h.Releases {
+	for _, d := range h.Steps {
 		add(d.Pack)
 	}
 	return packs, err

@@ -15,6 +15,16 @@ interface Reads {
   "app.earlier-releases": { input: Partial<Go.app.Request>; result: Array<string> };
   "app.jobs": { input: Partial<Go.app.Request>; result: Go.api.JobReport };
   "app.job-output": { input: Partial<Go.app.JobRequest>; result: Go.app.JobOutput };
+  "releases.list": { input: Partial<Go.appdata.Request>; result: Array<Go.client.Release> };
+  "releases.diff": { input: Partial<Go.appdata.DiffRequest>; result: Go.packer.Diff };
+  "data.disks": { input: Partial<Go.appdata.Request>; result: Go.appdata.Disks };
+  "data.volumes": { input: Partial<Go.appdata.Request>; result: Array<Go.run.Volume> };
+  "checkpoint.plan": { input: Partial<Go.appdata.CheckpointRestore>; result: Go.appdata.RestorePlan };
+  "backups.status": { input: Partial<Go.appdata.Request>; result: Go.appdata.BackupStatus };
+  "backups.list": { input: Partial<Go.appdata.Request>; result: Go.appdata.BackupList };
+  "secrets.list": { input: Partial<Go.appdata.Request>; result: Go.appdata.Secrets };
+  "trust.readers": { input: Partial<Go.appdata.Request>; result: Go.client.Audience };
+  "trust.verify": { input: Partial<Go.appdata.Request>; result: Go.appdata.Verification };
   "deploy.sources": { input: Partial<Go.route.None>; result: Go.deploying.Sources };
   "deploy.last-lines": { input: Partial<Go.deploying.AppRequest>; result: Array<string> };
   "node.details": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Details };
@@ -50,6 +60,23 @@ interface Actions {
   "app.job-add": { input: Partial<Go.app.NewJob>; result: Go.route.None };
   "app.job-remove": { input: Partial<Go.app.JobRequest>; result: Go.route.None };
   "app.jobs-pause": { input: Partial<Go.app.PauseRequest>; result: Go.route.None };
+  "releases.rollback": { input: Partial<Go.appdata.RollbackRequest>; result: Go.route.None };
+  "data.restore-disk": { input: Partial<Go.appdata.DiskRequest>; result: Go.route.None };
+  "checkpoint.create": { input: Partial<Go.appdata.CheckpointRequest>; result: Go.route.None };
+  "checkpoint.restore": { input: Partial<Go.appdata.CheckpointRestore>; result: Go.route.None };
+  "checkpoint.delete": { input: Partial<Go.appdata.CheckpointRequest>; result: Go.route.None };
+  "backups.set": { input: Partial<Go.appdata.ScheduleRequest>; result: Go.client.ScheduleSet };
+  "backups.off": { input: Partial<Go.appdata.Request>; result: Go.route.None };
+  "backups.now": { input: Partial<Go.appdata.Request>; result: Array<Go.api.BackupStatus> };
+  "backups.verify": { input: Partial<Go.appdata.BackupRequest>; result: Go.route.None };
+  "backups.plan": { input: Partial<Go.appdata.BackupRestore>; result: Go.appdata.RestorePlan };
+  "backups.restore": { input: Partial<Go.appdata.BackupRestore>; result: Go.route.None };
+  "backups.to-file": { input: Partial<Go.appdata.FileRequest>; result: Go.appdata.WrittenFile };
+  "secrets.set": { input: Partial<Go.appdata.SetSecretRequest>; result: Go.route.None };
+  "secrets.remove": { input: Partial<Go.appdata.SecretRequest>; result: Go.route.None };
+  "secrets.sync": { input: Partial<Go.appdata.Request>; result: Go.route.None };
+  "site-password.set": { input: Partial<Go.appdata.PasswordRequest>; result: Go.client.SitePasswordSet };
+  "site-password.remove": { input: Partial<Go.appdata.Request>; result: Go.route.None };
   "deploy.plan-ship": { input: Partial<Go.deploying.ShipRequest>; result: Go.deploying.Plan };
   "deploy.plan-up": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
   "deploy.plan-down": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
@@ -74,6 +101,19 @@ declare namespace Go.api {
   interface BackupSchedule {
     every_seconds: number;
     keep: string;
+  }
+  interface BackupStatus {
+    slot: number;
+    last: string;
+    last_made: string | null;
+    running: boolean;
+    requested: string;
+    failure: string;
+    waits: string;
+    lacks: string;
+    damaged: number;
+    overdue: boolean;
+    schedule: string;
   }
   interface Check {
     name: string;
@@ -471,13 +511,189 @@ declare namespace Go.app {
   }
 }
 
+declare namespace Go.appdata {
+  interface BackupList {
+    place: string;
+    backups: Array<Go.client.ListedBackup>;
+    warnings: Array<string>;
+  }
+  interface BackupRequest {
+    app: string;
+    id: string;
+    slot: number;
+  }
+  interface BackupRestore {
+    app: string;
+    id: string;
+    slot: number;
+    scope: string;
+    agreed: Go.appdata.RestorePlan;
+  }
+  interface BackupStatus {
+    every: string;
+    keep: string;
+    replicas: Array<Go.api.BackupStatus>;
+  }
+  interface CheckpointRequest {
+    app: string;
+    name: string;
+    slot: number | null;
+    volumes_only: boolean;
+  }
+  interface CheckpointRestore {
+    app: string;
+    name: string;
+    slot: number | null;
+    volumes_only: boolean;
+    scope: string;
+    agreed: Go.appdata.RestorePlan;
+  }
+  interface DiffRequest {
+    from: string;
+    to: string;
+  }
+  interface DiskRequest {
+    app: string;
+    disk: string;
+  }
+  interface Disks {
+    disks: Array<Go.client.NodeDisk>;
+    silent: Array<string>;
+  }
+  interface FileRequest {
+    app: string;
+    file: string;
+    slot: number | null;
+    no_secrets: boolean;
+  }
+  interface PasswordRequest {
+    app: string;
+    user: string;
+    password: string;
+    except: string;
+  }
+  interface Request {
+    app: string;
+  }
+  interface RestorePlan {
+    replaces_disk: boolean;
+    changes_pack: boolean;
+    left_out: string;
+  }
+  interface RollbackRequest {
+    app: string;
+    back: number;
+    pack: string;
+    volumes: boolean;
+  }
+  interface ScheduleRequest {
+    app: string;
+    to: string;
+    every: string;
+    keep: string;
+    endpoint: string;
+    region: string;
+    access_key: string;
+    secret_key: string;
+  }
+  interface Secret {
+    name: string;
+    set_at: string;
+    env: boolean;
+    nodes: Array<string>;
+    about: string;
+    awaits_restart: boolean;
+  }
+  interface SecretRequest {
+    app: string;
+    name: string;
+  }
+  interface Secrets {
+    list: Array<Go.appdata.Secret>;
+    password: Go.appdata.Secret | null;
+    missing: Array<string>;
+    max_bytes: number;
+  }
+  interface SetSecretRequest {
+    app: string;
+    name: string;
+    value: string;
+    env: boolean | null;
+  }
+  interface Verification {
+    verified: boolean;
+    links: Array<Go.chain.Link>;
+    conclusion: string;
+  }
+  interface WrittenFile {
+    path: string;
+    size_bytes: number;
+  }
+}
+
+declare namespace Go.chain {
+  interface Link {
+    link: string;
+    verdict: string;
+    text: string;
+  }
+}
+
 declare namespace Go.client {
+  interface Audience {
+    summary: string;
+    readers: Array<Go.client.Reader>;
+    asked_nodes: boolean;
+    silent?: Array<string>;
+  }
+  interface ListedBackup {
+    id: string;
+    name: string;
+    instance: string;
+    slot: number;
+    made: string;
+    node?: string;
+    size_bytes: number;
+    added_bytes: number;
+    problem: string;
+  }
+  interface NodeDisk {
+    node: string;
+    slot: number;
+    name: string;
+    state: string;
+    size_bytes: number;
+    used_bytes: number;
+    has_data: boolean;
+    since: string | null;
+    until: string | null;
+    reason: string;
+    pack: string;
+    before_release?: boolean;
+    disk_bytes?: number;
+    restored?: string;
+  }
   interface Reader {
     kind: string;
     key?: string;
     name?: string;
     why: string;
     secrets: boolean;
+    reads: Array<string>;
+    may_get: Array<string>;
+    operators?: Array<string>;
+    reported?: boolean;
+  }
+  interface Release {
+    pack: string;
+    state: string;
+    why: string;
+    is_commit: boolean;
+    message: string;
+    author?: string;
+    author_name: string;
+    stored: string | null;
+    rollback: Go.client.RollbackStep | null;
   }
   interface Remark {
     text: string;
@@ -486,6 +702,23 @@ declare namespace Go.client {
   interface Remedy {
     text: string;
     command?: string;
+  }
+  interface RollbackStep {
+    back: number;
+    pack: string;
+    disks: string;
+    ran_until: string | null;
+    is_fallback: boolean;
+    has_volumes: boolean;
+  }
+  interface ScheduleSet {
+    to: string;
+    every_seconds: number;
+    keep: string;
+  }
+  interface SitePasswordSet {
+    user: string;
+    except_ports: Array<number>;
   }
 }
 
@@ -873,6 +1106,36 @@ declare namespace Go.overview {
   }
 }
 
+declare namespace Go.packer {
+  interface ChangedLayer {
+    root: string;
+    size_bytes: number;
+  }
+  interface Diff {
+    from: string;
+    to: string;
+    same: boolean;
+    fields: Array<Go.packer.FieldChange>;
+    layers_added: Array<Go.packer.ChangedLayer>;
+    layers_removed: Array<Go.packer.ChangedLayer>;
+    layers_shared: number;
+    files?: Go.packer.FileChanges;
+  }
+  interface FieldChange {
+    field: string;
+    from: string;
+    to: string;
+  }
+  interface FileChange {
+    path: string;
+    change: string;
+  }
+  interface FileChanges {
+    list: Array<Go.packer.FileChange>;
+    more: number;
+  }
+}
+
 declare namespace Go.report {
   interface Problem {
     code: string;
@@ -889,6 +1152,13 @@ declare namespace Go.route {
   interface Size {
     rows: number;
     cols: number;
+  }
+}
+
+declare namespace Go.run {
+  interface Volume {
+    path: string;
+    bytes: number;
   }
 }
 

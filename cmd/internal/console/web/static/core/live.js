@@ -60,10 +60,11 @@ export function nodeName(key) {
  * @template {keyof Reads} Name
  * @param {Name} name
  * @param {Reads[Name]["input"]} input
- * @param {{ everyMs?: number, live?: boolean }} [options] turn live off for a read that is slow or leaves events
+ * @param {{ everyMs?: number, live?: boolean, changes?: string | number }} [options] turn live off for a read that is slow or leaves
+ *   events; another value of changes repeats the read, and keeps the last result meanwhile
  * @returns {Reading<Reads[Name]["result"]>}
  */
-export function useRead(name, input, { everyMs = 5000, live = true } = {}) {
+export function useRead(name, input, { everyMs = 5000, live = true, changes } = {}) {
   const call = `${name} ${JSON.stringify(input)}`;
   const [state, setState] = useState(/** @type {Reading<Reads[Name]["result"]> & { call: string }} */ ({ call }));
   useEffect(() => {
@@ -93,6 +94,6 @@ export function useRead(name, input, { everyMs = 5000, live = true } = {}) {
       clearTimeout(timer);
       for (const stop of unfollow) stop();
     };
-  }, [call, everyMs, live]);
+  }, [call, everyMs, live, changes]);
   return state.call === call ? state : {};
 }

@@ -71,6 +71,7 @@ export function Dialog({ title, onClose, children }) {
  * @property {"primary" | "danger"} [tone]
  * @property {string} [typeName] the user must type this first; for whatever loses data
  * @property {boolean} [disabled]
+ * @property {boolean} [staysOpen] for a step that another one follows: success calls only onDone
  * @property {() => Task} start
  * @property {(result: any) => void} [onDone]
  * @property {() => void} onClose
@@ -82,7 +83,7 @@ export function Dialog({ title, onClose, children }) {
  * If the user closes it sooner, the task goes on in the tray.
  * @param {QuestionProps} props
  */
-export function Question({ title, label, command, tone = "primary", typeName, disabled, start, onDone, onClose, children }) {
+export function Question({ title, label, command, tone = "primary", typeName, disabled, staysOpen, start, onDone, onClose, children }) {
   const [typed, setTyped] = useState("");
   const [task, setTask] = useState(/** @type {Task | undefined} */ (undefined));
   const [running, setRunning] = useState(false);
@@ -104,6 +105,7 @@ export function Question({ title, label, command, tone = "primary", typeName, di
     setRunning(true);
     const result = await started.result;
     const done = started.state.value.status === "done";
+    if (done && staysOpen) unseen.current = undefined;
     if (done && unseen.current) onClose();
     if (done) return onDone?.(result);
     unseen.current = undefined;

@@ -44,7 +44,7 @@ function Setting({ setting: { name, before, after }, isNew }) {
 /** @param {{ reader: Go.client.Reader }} props */
 function Reader({ reader: { kind, key, name, why } }) {
   const who =
-    { owner: "Your key", "any-node": "Any node", anybody: "Anybody", "ssh-key": "An SSH key" }[kind] ?? (name || short(key ?? kind));
+    { owner: "Your key", "any-node": "Any node", anybody: "Anybody", "ssh-key": "An SSH key", members: "Members", backups: "The place of the backups" }[kind] ?? (name || short(key ?? kind));
   return html`<li><strong title=${name}>${kind === "node" && key ? html`<${NodeLink} node=${key} />` : who}</strong><small>${why}</small></li>`;
 }
 

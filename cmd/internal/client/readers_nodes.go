@@ -1,0 +1,172 @@
+package client
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/stmt"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// nodeFacts has what is known about the nodes of one instance.
+type nodeFacts struct {
+	// These are verified, apart from the nodes in hosts.
+	hosts   hostList
+	signed  *crdt.View // has the claims, the copies and the admissions
+	secrets []crdt.Secret
+
+	// These are only what nodes report.
+	reported api.Instance
+	disks    []NodeDisk
+}
+
+// listReaders also returns the nodes that only a statement names, and that the connected node does not list.
+func (f nodeFacts) listReaders() (out []Reader) {
+	spec := f.hosts.spec
+	keys := slices.Concat(spec.Leaving, presentHosts(f.reported))
+	for _, c := range slices.Concat(f.signed.Claims(spec.ID), f.signed.Copies(spec.ID), f.signed.Stranded(spec.ID)) {
+		keys = append(keys, c.Node)
+	}
+	for _, s := range f.secrets {
+		keys = append(keys, s.To...)
+	}
+	for _, vouches := range spec.Vouches {
+		for _, v := range vouches.List {
+			keys = append(keys, v.Node)
+		}
+	}
+	for _, n := range f.hosts.nodes {
+		keys = append(keys, n.Key)
+	}
+	slices.SortFunc(keys, stmt.Key.Compare)
+	for _, key := range slices.Compact(keys) {
+		if spec.Grant != nil && key == spec.Grant.Key { // the guests' key, to which the secrets are encrypted
+			continue
+		}
+		n, _ := f.hosts.find(key)
+		if r := f.describe(n); r.Why != "" {
+			out = append(out, r)
+		}
+	}
+	slices.SortStableFunc(out, func(a, b Reader) int { return len(b.Reads) - len(a.Reads) })
+	return out
+}
+
+// seesTraffic is what an ingress reads of an ordinary instance; see limitReaders.
+const seesTraffic = "and sees the public traffic that it serves"
+
+// describe returns a Reader without Why for a node that sees nothing of the instance, and is not named as a host.
+func (f nodeFacts) describe(n api.Node) Reader {
+	spec, r := f.hosts.spec, Reader{Kind: ReaderNode, Key: n.Key}
+	var why []string
+	add := func(isSigned, isReported bool, text string, now, later []string) bool {
+		if isSigned || isReported {
+			why, r.Reported = append(why, text), r.Reported || !isSigned
+			r = r.reading(append(now[:len(now):len(now)], PartSettings), later)
+		}
+		return isSigned || isReported
+	}
+	among := func(claims []crdt.Claim) bool {
+		return slices.ContainsFunc(claims, func(c crdt.Claim) bool { return c.Node == n.Key && c.Owner == spec.Owner })
+	}
+	runs := add(among(f.signed.Claims(spec.ID)), slices.ContainsFunc(f.reported.Replicas, func(o api.Replica) bool { return o.Node == n.Key }), "runs a replica", allParts, nil)
+	isPresent := runs || add(among(f.signed.Copies(spec.ID)), slices.Contains(presentHosts(f.reported), n.Key), "keeps a copy", []string{PartDisk, PartFiles}, allParts)
+	if !isPresent {
+		hasDisks := slices.ContainsFunc(f.disks, func(d NodeDisk) bool { return d.Node == n.Key })
+		add(among(f.signed.Stranded(spec.ID)), hasDisks, "is a former host that still stores disks or volumes", []string{PartDisk}, []string{PartSecrets})
+	}
+	// Hosts pass the secrets on to each other; see SecretNodes.
+	hasSecrets := add(slices.ContainsFunc(f.secrets, func(s crdt.Secret) bool {
+		return slices.Contains(s.To, n.Key) || len(s.To) > 0 && isPresent && !f.reported.HasCode(codes.AwaitsSecrets)
+	}), false, "has its secrets", []string{PartSecrets}, nil)
+	add(slices.Contains(spec.Leaving, n.Key), false, "is leaving", nil, allParts)
+
+	operator := f.signed.OperatorOf(n.Key)
+	isNamed, mayBeHost := spec.Names(n.Key, operator), spec.Names(n.Key, n.Operator) || f.hosts.allows(n)
+	hasPack := !isPresent && add(false, slices.Contains(n.Holds, spec.Pack), "has its pack", []string{PartFiles}, nil)
+	if len(why) == 0 {
+		add(isNamed, spec.Names(n.Key, n.Operator), "is a host, and has nothing yet", nil, allParts)
+	} else if isNamed || hasPack && mayBeHost {
+		r = r.reading(nil, allParts)
+	}
+	add(len(f.secrets) > 0 && !hasSecrets && (isPresent || hasPack && mayBeHost), false, "can get its secrets", nil, []string{PartSecrets})
+	_, isIngress := n.Labels[config.IngressLabel]
+	add(false, isIngress && len(policy.IngressPorts(&spec)) > 0 && plan.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)
+
+	if named, err := stmt.OperatorsOf(n.OperatorsStatement, f.signed.Network(), n.Key); err == nil { // else it names none
+		r.Operators = named
+	}
+	if !operator.IsZero() && !slices.Contains(r.Operators, operator) {
+		r.Operators = append(r.Operators, operator)
+	}
+	r.Why = strings.Join(why, ", ")
+	return r
+}
+
+// futureHosts lists the parties that can make a node a host, or become one.
+func futureHosts(hosts hostList, root stmt.Key) (out []Reader) {
+	spec := hosts.spec
+	for _, vouches := range spec.Vouches {
+		if vouches.By == spec.Owner {
+			continue
+		}
+		r := Reader{Kind: ReaderVoucher, Key: vouches.By, Why: "can make any node a host, by vouching for it"}
+		if len(vouches.List) == 0 {
+			r.Why = "is named as a host: it is a node that the connected node does not list, or a key that can vouch for nodes"
+		}
+		out = append(out, r.reading([]string{PartSettings}, allParts))
+	}
+	switch {
+	case len(spec.Operators) == 0:
+		willing := slices.DeleteFunc(slices.Clone(hosts.nodes), func(n api.Node) bool { return !plan.Welcomes(n.Labels, &spec) })
+		why := "it names no hosts, so every node that joins may run it; " + phrase.Count(len(willing), "node") + " would now"
+		out = append(out, Reader{Kind: ReaderAnyNode, Why: why}.reading([]string{PartFiles, PartSettings}, allParts))
+	case spec.Labels[plan.HostsLabel] == "": // an earlier version of form has named the hosts
+		r := Reader{Kind: ReaderVoucher, Key: root, Name: "the network's root key", Why: "can make any node a host, by assigning it to a named operator"}
+		out = append(out, r.reading([]string{PartSettings}, allParts))
+	}
+	return out
+}
+
+// limitReaders corrects the readers of a confidential instance, whose nodes have only ciphertext.
+func limitReaders(readers []Reader, spec crdt.Spec, isLocked bool) []Reader {
+	if spec.Grant == nil {
+		return readers
+	}
+	traffic, inPlain := "and passes its site's traffic on, encrypted", []string{PartFiles, PartSettings}
+	if len(policy.RawPorts(&spec)) > 0 {
+		traffic, inPlain = "and sees the traffic of its public ports, except that of its site", append(inPlain, PartTraffic)
+	}
+	plain := func(parts []string) []string { return MissingFrom(parts, MissingFrom(allParts, inPlain)) }
+	for n, r := range readers {
+		switch {
+		case r.Kind == ReaderNode, r.Kind == ReaderVoucher, r.Kind == ReaderAnyNode:
+			r.Why = strings.NewReplacer(", can get its secrets", "", ", has its secrets", "", seesTraffic, traffic).Replace(r.Why)
+			if r.Secrets && spec.Grant.Simulated {
+				r.Why += "; UNPROTECTED: a host can forge evidence, and get its key"
+				break
+			} else if r.Secrets {
+				r.Why += "; a host reads its pack and settings, but neither its data nor its secrets"
+			}
+			r = r.only(plain(r.Reads), plain(r.MayGet))
+		case !isLocked:
+		case r.Kind == ReaderOwner:
+			r.Why += "; it is " + storerun.ConfidentialLocked + ", so only another release lets the owner in"
+			r = r.only([]string{PartDisk, PartSecrets, PartFiles, PartSettings}, allParts)
+		case slices.Contains(spec.Delegates, r.Key):
+			r = r.only([]string{PartFiles, PartSettings}, allParts)
+		default:
+			r.Why += ", but not while it is " + storerun.ConfidentialLocked
+			r = r.only([]string{PartFiles, PartSettings}, nil)
+		}
+		readers[n] = r
+	}
+	return readers
+}

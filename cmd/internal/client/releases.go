@@ -1,0 +1,199 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+)
+
+// The values of RollbackStep.Disks.
+const (
+	DisksReturn = "return" // the replicas get the disks that ran with the pack
+	DisksEmpty  = "empty"
+	DisksStay   = "stay"
+)
+
+// RollbackStep is where Rollback leads with one value of Back.
+type RollbackStep struct {
+	Back     int        `json:"back"`
+	Pack     string     `json:"pack"`
+	Disks    string     `json:"disks"`
+	RanUntil *time.Time `json:"ran_until"` // nil if no disk tells
+	// IsFallback is true if the step gives up a release that is undone or on trial.
+	IsFallback bool `json:"is_fallback"`
+	// HasVolumes is true if each replica has a checkpoint from the end of that release.
+	HasVolumes bool `json:"has_volumes"`
+
+	disk NodeDisk // has no name if only the pack remains
+}
+
+func (c *Client) listRollbackSteps(ctx context.Context, i api.Instance, spec crdt.Spec, disks []NodeDisk) (steps []RollbackStep, err error) {
+	add := func(s RollbackStep, checkpoints map[int]NodeDisk) {
+		s.Back, s.HasVolumes = len(steps)+1, len(i.Replicas) > 0 && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return checkpoints[r.Slot].Node != r.Node })
+		steps = append(steps, s)
+	}
+	present := i.Pack
+	if serving := findServingRelease(i, spec); serving.isFallback { // the first step back is to the release that serves
+		step := RollbackStep{Pack: serving.spec.Pack, Disks: DisksReturn, IsFallback: true}
+		if serving.undone || plan.Incarnation(&serving.spec, serving.spec.Pack) == plan.Incarnation(&spec, spec.Pack) {
+			step.Disks = DisksStay
+		}
+		add(step, checkpointsBefore(disks, spec))
+		present, disks = step.Pack, withoutAsideDisks(disks, spec.Pack)
+	}
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		parents, former := commitAncestors(ctx, s, present), formerReleases(ctx, s, disks, present)
+		for _, pack := range parents[min(len(former), len(parents)):] {
+			former = append(former, NodeDisk{Disk: api.Disk{Pack: pack}})
+		}
+		for _, d := range former {
+			step := RollbackStep{Pack: d.Pack, Disks: DisksEmpty, RanUntil: d.Since, disk: d}
+			if d.Name != "" && !slices.Contains(parents, d.Pack) { // a parent's disk has the changes to undo
+				step.Disks = DisksReturn
+			}
+			add(step, latestCheckpoints(disks, d.Pack))
+		}
+		return ctx.Err()
+	})
+	return steps, err
+}
+
+func withoutAsideDisks(all []NodeDisk, pack string) []NodeDisk {
+	return slices.DeleteFunc(slices.Clone(all), func(d NodeDisk) bool { return d.State == api.DiskAside && d.Pack == pack })
+}
+
+// The values of Release.State.
+const (
+	ReleaseCurrent = "current"
+	ReleaseOnTrial = "on trial"
+	ReleaseUndone  = "undone"
+	ReleaseEarlier = "earlier"
+	ReleaseKept    = "kept" // a commit that the instance does not run
+)
+
+// Release is a pack that an instance runs, has run, or could run instead.
+type Release struct {
+	Pack     string `json:"pack"`
+	State    string `json:"state"`
+	Why      string `json:"why"` // the nodes have undone it
+	IsCommit bool   `json:"is_commit"`
+	Message  string `json:"message"`
+	// Author has signed the pack. It is zero if neither this machine nor a node has the pack. AuthorName is set
+	// if the author is one of the owner's limited keys.
+	Author     stmt.Key `json:"author,omitzero"`
+	AuthorName string   `json:"author_name"`
+	// Stored is when this machine built or fetched the pack, or nil if it lacks the pack.
+	Stored   *time.Time    `json:"stored"`
+	Rollback *RollbackStep `json:"rollback"` // nil if Rollback does not lead here
+}
+
+// Releases puts the History of an instance into one list, with its latest release and the one before. The latest
+// comes first. Nobody records all releases, so those that have left no disk and no commit are missing.
+func (c *Client) Releases(ctx context.Context, i api.Instance) (list []Release, err error) {
+	h, err := c.History(ctx, i)
+	if err != nil {
+		return nil, err
+	}
+	v, err := c.ownerView(ctx, i.Owner)
+	if err != nil {
+		return nil, err
+	}
+	spec, _ := v.Instance(i.ID)
+	list = orderReleases(i, spec, h)
+	return list, c.WithStore(ctx, func(s *store.Store) error {
+		local, err := s.List(ctx)
+		if err != nil {
+			return err
+		}
+		for n := range list {
+			r := &list[n]
+			entry, err := c.readHistoryEntry(ctx, s, r.Pack)
+			if err != nil {
+				return err
+			}
+			device, _ := v.Device(i.Owner, entry.Author)
+			r.IsCommit, r.Message, r.Author, r.AuthorName = entry.parent != "", entry.Message, entry.Author, device.Name
+			if at := slices.IndexFunc(local, func(p store.Info) bool { return p.CID.String() == r.Pack }); at >= 0 {
+				r.Stored = &local[at].Added
+			}
+		}
+		return nil
+	})
+}
+
+func orderReleases(i api.Instance, spec crdt.Spec, h History) (list []Release) {
+	add := func(r Release) {
+		if r.Pack != "" && !slices.ContainsFunc(list, func(o Release) bool { return o.Pack == r.Pack }) {
+			list = append(list, r)
+		}
+	}
+	previous, hasPrevious := spec.Previous()
+	switch why := WhyUndone(i); {
+	case why != "":
+		list = append(list, Release{Pack: i.Pack, State: ReleaseUndone, Why: why}, Release{Pack: servingPack(i), State: ReleaseCurrent})
+	case findServingRelease(i, spec).isFallback: // a release that changes only variables has its fallback's pack
+		list = append(list, Release{Pack: i.Pack, State: ReleaseOnTrial}, Release{Pack: previous.Pack, State: ReleaseEarlier})
+	default:
+		add(Release{Pack: i.Pack, State: ReleaseCurrent})
+	}
+	kept := []Release{}
+	for _, commit := range h.Commits {
+		for _, other := range commit.Others {
+			kept = append(kept, Release{Pack: other.Pack, State: ReleaseKept})
+		}
+	}
+	if hasPrevious && !slices.ContainsFunc(kept, func(r Release) bool { return r.Pack == previous.Pack }) {
+		add(Release{Pack: previous.Pack, State: ReleaseEarlier})
+	}
+	for _, step := range h.Steps {
+		add(Release{Pack: step.Pack, State: ReleaseEarlier})
+		if at := slices.IndexFunc(list[1:], func(r Release) bool { return r.Pack == step.Pack && r.Rollback == nil }); at >= 0 {
+			list[at+1].Rollback = &step
+		}
+	}
+	for _, commit := range h.Commits {
+		add(Release{Pack: commit.Pack, State: ReleaseEarlier})
+	}
+	for _, r := range kept {
+		add(r)
+	}
+	return list
+}
+
+// DiffPacks compares two packs, which may be only on nodes. It lists their files if this machine has both.
+func (c *Client) DiffPacks(ctx context.Context, from, to string) (d packer.Diff, err error) {
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		var ids [2]cid.Cid
+		var roots [2]*store.Root
+		hasBoth := true
+		for n, pack := range []string{from, to} {
+			if ids[n], err = cid.Decode(pack); err != nil {
+				return usererr.Errorf(api.ExitUsage, "%.80q is not the CID of a pack", pack)
+			}
+			if roots[n] = c.findRoot(ctx, s, pack); roots[n] == nil {
+				return usererr.Errorf(api.ExitNotFound, "neither this machine nor a reachable node has the pack %s", pack).Hint("compare it on the machine that built it")
+			}
+			complete, err := s.Complete(ctx, ids[n])
+			if err != nil && !errors.Is(err, store.ErrNotFound) {
+				return err
+			}
+			hasBoth = hasBoth && complete
+		}
+		if d = packer.DiffRoots(ids[0], ids[1], roots[0], roots[1]); hasBoth {
+			d.Files, err = packer.DiffFiles(ctx, s, roots[0], roots[1])
+		}
+		return err
+	})
+	return d, err
+}
