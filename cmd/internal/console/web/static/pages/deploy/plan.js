@@ -41,10 +41,19 @@ function Setting({ setting: { name, before, after }, isNew }) {
   return html`<div class=${changed ? "changed" : ""}><dt>${name}</dt><dd class="lines">${changed ? change : show(after)}</dd></div>`;
 }
 
+/** @type {Record<string, string>} by the kind of a reader */
+const parties = {
+  owner: "Your key",
+  "any-node": "Any node",
+  anybody: "Anybody",
+  members: "Members",
+  "ssh-key": "An SSH key",
+  backups: "The place of the backups",
+};
+
 /** @param {{ reader: Go.client.Reader }} props */
 function Reader({ reader: { kind, key, name, why } }) {
-  const who =
-    { owner: "Your key", "any-node": "Any node", anybody: "Anybody", "ssh-key": "An SSH key", members: "Members", backups: "The place of the backups" }[kind] ?? (name || short(key ?? kind));
+  const who = parties[kind] ?? (name || short(key ?? kind));
   return html`<li><strong title=${name}>${kind === "node" && key ? html`<${NodeLink} node=${key} />` : who}</strong><small>${why}</small></li>`;
 }
 
