@@ -356,14 +356,8 @@ func (p appPage) checkDelete() {
 // consoleAppOnRealVM types in the terminal of a running app, and reads its usage.
 func consoleAppOnRealVM(t *testing.T, f *fleet, me user, b consoleTab, app string) {
 	b = b.in(t)
-	enter := func(line string) { // Type sends a key's character even if the page has handled the key, so xterm would get both
-		b.Fill("Terminal input", line)
-		b.Type("\r")
-	}
-	b.visit("apps/" + app + "/terminal")
-	b.Press("Open a terminal")
-	b.Await("a prompt", `/[#$]\s*$/.test(document.querySelector(".xterm-rows")?.textContent ?? "")`)
-	enter("echo typed-$((6*7)) | tee /data/typed; sync; echo size $(stty size) wide")
+	b.openTerminal(app)
+	b.enterLine("echo typed-$((6*7)) | tee /data/typed; sync; echo size $(stty size) wide")
 	b.See("typed-42")
 	if out := me.must("manage", "exec", app+"/0", "--", "cat", "/data/typed"); out != "typed-42\n" {
 		t.Errorf("the terminal has written %q", out)
@@ -374,14 +368,14 @@ func consoleAppOnRealVM(t *testing.T, f *fleet, me user, b consoleTab, app strin
 	b.Resize(700, 900)
 	f.eventually(time.Minute, "the guest to learn the new size", func() error {
 		var columns []int
-		enter("echo size $(stty size) narrow")
+		b.enterLine("echo size $(stty size) narrow")
 		if b.Eval(sizes, &columns); !slices.ContainsFunc(columns, func(n int) bool { return n < 100 }) {
 			return fmt.Errorf("the guest has %v columns", columns)
 		}
 		return nil
 	})
 	b.Resize(1360, 900)
-	enter("exit 7")
+	b.enterLine("exit 7")
 	b.See("ended with exit code 7", "Reconnect")
 
 	b.Press("Usage")

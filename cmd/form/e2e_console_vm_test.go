@@ -59,13 +59,26 @@ func TestE2EConsoleOnRealVMs(t *testing.T) {
 	b.Await("the page never to have loaded again", "globalThis.neverReloaded === true")
 }
 
-// runInTerminal types a line into a new terminal of the app, and waits for a text.
-func (b consoleTab) runInTerminal(app, line, want string) {
+func (b consoleTab) openTerminal(app string) {
 	b.t.Helper()
 	b.visit("apps/" + app + "/terminal")
 	b.Press("Open a terminal")
 	b.Await("a prompt", `/[#$]\s*$/.test(document.querySelector(".xterm-rows")?.textContent ?? "")`)
-	b.Type(line + "\r")
+}
+
+// enterLine types into the open terminal. Type sends a key's character even if the page has handled the key, so
+// xterm would get each twice.
+func (b consoleTab) enterLine(line string) {
+	b.t.Helper()
+	b.Fill("Terminal input", line)
+	b.Type("\r")
+}
+
+// runInTerminal types a line into a new terminal of the app, and waits for a text.
+func (b consoleTab) runInTerminal(app, line, want string) {
+	b.t.Helper()
+	b.openTerminal(app)
+	b.enterLine(line)
 	b.See(want)
 }
 
