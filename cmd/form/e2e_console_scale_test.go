@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/overview/overviewtest"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/browsertest"
+	"github.com/formthefog/formation/internal/testtier"
 )
 
 // TestE2EConsoleAtScale measures the real form ui and Chromium. One process answers for the 1,000 nodes, with the real
@@ -32,28 +34,31 @@ func TestE2EConsoleAtScale(t *testing.T) {
 		})`, browsertest.Quote(text)), nil)
 		return time.Since(begun)
 	}
-	withinASecond := func(what string, measure func(try int) time.Duration) {
-		for try, begun := 0, time.Now(); ; try++ {
+	limit := 10 * time.Second // in make test, the tests of other packages run beside this one
+	if testtier.All() {
+		limit = time.Second
+	}
+	checkTime := func(what string, measure func(try int) time.Duration) {
+		var best time.Duration
+		for try := 0; try == 0 || try < 5 && best > time.Second; try++ {
 			took := measure(try)
-			if t.Logf("%s: %.2f s", what, took.Seconds()); took <= time.Second {
-				return
-			}
-			if time.Since(begun) > 3*time.Minute {
-				t.Errorf("%s took more than a second in each of %d tries", what, try+1)
-				return
-			}
+			t.Logf("%s: %.2f s", what, took.Seconds())
+			best = min(cmp.Or(best, took), took)
+		}
+		if best > limit {
+			t.Errorf("%s took %.2f s at best; the limit is %s", what, best.Seconds(), limit)
 		}
 	}
 
-	withinASecond("the overview of 1,000 nodes and 1,000 apps", func(int) time.Duration {
+	checkTime("the overview of 1,000 nodes and 1,000 apps", func(int) time.Duration {
 		link := console.newLink()
 		return timeUntil(overviewtest.AppName(7), func() { b.Open(link) })
 	})
-	withinASecond("a failed app on the page", func(try int) time.Duration {
+	checkTime("a failed app on the page", func(try int) time.Duration {
 		reason := fmt.Sprintf("crash %d.", try)
 		return timeUntil(reason, func() { swarm.CrashApp(0, reason) })
 	})
-	withinASecond("a dead node on the page", func(try int) time.Duration {
+	checkTime("a dead node on the page", func(try int) time.Duration {
 		return timeUntil(fmt.Sprintf("Nodes alive%d of", 999-try), func() { swarm.KillNode(500 + try) })
 	})
 
@@ -73,7 +78,7 @@ func TestE2EConsoleAtScale(t *testing.T) {
 		t.Error("the limit is 300 KB")
 	}
 
-	withinASecond("the list of 1,000 nodes", func(int) time.Duration {
+	checkTime("the list of 1,000 nodes", func(int) time.Duration {
 		b.visit("apps")
 		b.SeeNo("All nodes")
 		return timeUntil("All nodes", func() { b.visit("nodes") })

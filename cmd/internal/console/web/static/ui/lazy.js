@@ -1,0 +1,28 @@
+// Loads a page's script when the user first opens that page, so that the overview appears sooner.
+import { h } from "preact";
+import { asCallError } from "../core/calls.js";
+import { html } from "../core/html.js";
+import { Signal, useSignal } from "../core/signal.js";
+import { Failure, Loading } from "./states.js";
+
+/**
+ * @template {object} Props
+ * @param {() => Promise<import("preact").FunctionComponent<Props>>} load
+ * @returns {import("preact").FunctionComponent<Props>}
+ */
+export function lazy(load) {
+  /** @type {Signal<import("preact").FunctionComponent<Props>>} */
+  const page = new Signal(() => html`<${Loading} what="the page" />`);
+  /** @type {Promise<void> | undefined} */
+  let loading;
+  const failure = (/** @type {unknown} */ thrown) => () =>
+    html`<${Failure} error=${Object.assign(asCallError(thrown), { hints: ["check that form ui still runs, and reload this page"] })} />`;
+  return function Lazy(props) {
+    loading ??= load()
+      .catch(failure)
+      .then((loaded) => {
+        page.value = loaded;
+      });
+    return h(useSignal(page), props);
+  };
+}
