@@ -34,7 +34,7 @@ func TestE2EConsoleAtScale(t *testing.T) {
 		})`, browsertest.Quote(text)), nil)
 		return time.Since(begun)
 	}
-	limit := 10 * time.Second // in make test, the tests of other packages run beside this one
+	limit := 10 * time.Second // in make test, the tests of other packages run beside this one; make test-all demands the second
 	if testtier.All() {
 		limit = time.Second
 	}

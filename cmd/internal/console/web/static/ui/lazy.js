@@ -13,16 +13,18 @@ import { Failure, Loading } from "./states.js";
 export function lazy(load) {
   /** @type {Signal<import("preact").FunctionComponent<Props>>} */
   const page = new Signal(() => html`<${Loading} what="the page" />`);
-  /** @type {Promise<void> | undefined} */
-  let loading;
+  let started = false;
   const failure = (/** @type {unknown} */ thrown) => () =>
     html`<${Failure} error=${Object.assign(asCallError(thrown), { hints: ["check that form ui still runs, and reload this page"] })} />`;
   return function Lazy(props) {
-    loading ??= load()
-      .catch(failure)
-      .then((loaded) => {
-        page.value = loaded;
-      });
+    if (!started) {
+      started = true;
+      load()
+        .catch(failure)
+        .then((loaded) => {
+          page.value = loaded;
+        });
+    }
     return h(useSignal(page), props);
   };
 }
