@@ -33,6 +33,8 @@ var docsNotRun = map[string]string{
 	"form restore s3:":                    "needs a bucket",
 	"form node add":                       "needs a server; the tests in scripts/servers run it",
 	"form node rm":                        "needs a server",
+	"form ui":                             "serves until it is stopped; the TestE2EConsole tests run it",
+	"ssh -t -L 8700:":                     "needs a server",
 	"sudo apt update":                     "changes the host",
 	"sudo apt install":                    "needs the package; make fresh installs it",
 	"sudo systemctl":                      "needs systemd as process 1",
