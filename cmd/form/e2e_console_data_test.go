@@ -351,7 +351,10 @@ func (r dataRig) trust(t *testing.T, b consoleTab) {
 	if !strings.Contains(summary, "berlin") || !strings.Contains(summary, "paris") {
 		t.Errorf("the summary is %q", summary)
 	}
-	verdict, _, _ := r.me.run("verify", "shop") // it fails, because the VM is fake
+	verdict, _, code := r.me.run("verify", "shop")
+	if code != 1 {
+		t.Errorf("form verify exits with %d for a fake VM", code)
+	}
 	b.See(summary, "named hosts", "only pretends to run it", lastLine(verdict))
 	if strings.Contains(b.Text(), "oslo") {
 		t.Errorf("a node that is no host is listed: %s", b.Text())
@@ -359,7 +362,7 @@ func (r dataRig) trust(t *testing.T, b consoleTab) {
 	b.reviewTab("trust")
 
 	r.me.must("manage", "update", "shop", "--on", "any")
-	r.me.run("verify", "shop", "--publish")
+	r.me.must("verify", "shop", "--publish")
 	b.See("any node may host it", "every node of the network")
 	b.wantReader("Anybody", "Settings")
 	b.wantReader("Members of the network", "Files Settings")
