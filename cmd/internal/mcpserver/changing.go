@@ -46,19 +46,9 @@ type waiting struct {
 }
 
 // finishChange does what follows a signed change of the replicas. Its outcome is valid also with an error.
-func finishChange(ctx context.Context, c *client.Client, i api.Instance, done string, wait bool) (outcome, error) {
-	out := outcome{result: change{i.Name, i.ID, done}}
-	if _, err := c.SpreadKey(ctx, i.ID, client.DefaultHold); err != nil {
-		return out, err
-	}
-	if !wait {
-		c.WarnQuota(ctx, i.ID)
-		return out, nil
-	}
-	if err := c.WaitReady(ctx, i.ID, client.Ready{Pack: i.Pack}); err != nil {
-		return out, err
-	}
-	return out, c.AwaitService(ctx, i)
+func finishChange(ctx context.Context, c *client.Client, i api.Instance, done string, f client.Finish) (outcome, error) {
+	_, err := c.FinishChange(ctx, i, f)
+	return outcome{result: change{i.Name, i.ID, done}}, err
 }
 
 // findDeployable refuses an instance that the key may not change, so that the person is not asked in vain.
@@ -87,7 +77,7 @@ func restart(ctx context.Context, c *client.Client, in restartInput) (outcome, e
 	if err != nil {
 		return outcome{}, err
 	}
-	return finishChange(ctx, c, i, "restarting", in.Wait)
+	return finishChange(ctx, c, i, "restarting", client.Finish{Wait: in.Wait, Starts: true})
 }
 
 type scaleInput struct {
@@ -110,7 +100,7 @@ func (s *Server) scale(ctx context.Context, c *client.Client, in scaleInput) (ou
 		if err := c.Scale(ctx, i, in.Replicas); err != nil {
 			return outcome{}, err
 		}
-		return finishChange(ctx, c, i, fmt.Sprintf("scaling to %d", in.Replicas), in.Wait && i.Desired.Phase != string(crdt.PhaseStopped))
+		return finishChange(ctx, c, i, fmt.Sprintf("scaling to %d", in.Replicas), client.Finish{Wait: in.Wait})
 	})
 }
 

@@ -11,8 +11,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/distribution/reference"
-
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/packer"
@@ -172,18 +170,6 @@ func refuseKey(path string) error {
 	}
 	if isKey {
 		return usererr.Errorf(api.ExitNotAllowed, "%s looks like a private key, so its folder is not shipped", path).Hint("ask the person to move the key out of the folder")
-	}
-	return nil
-}
-
-// checkImageName refuses what the packer would read from this machine instead of a registry or the swarm.
-func checkImageName(name string) error {
-	untagged, _ := image.SplitTag(name)
-	_, asFile := os.Lstat(name)
-	_, asTaggedFile := os.Lstat(untagged)
-	if _, err := reference.ParseNormalizedNamed(name); err != nil || asFile == nil || asTaggedFile == nil && !formfile.IsOfficialImage(untagged) {
-		return usererr.Errorf(api.ExitUsage, "%q is not the name of an image in a registry, or a file has that name", name).
-			Hint("name an image like nginx:1.27 or ghcr.io/acme/web:1.0; for a file or a folder, use path")
 	}
 	return nil
 }

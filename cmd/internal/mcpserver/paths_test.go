@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/packer"
+
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/keystore"
@@ -59,7 +61,7 @@ func TestPathsStayInTheFolder(t *testing.T) {
 		"nginx:1.27": true, "ghcr.io/acme/web:1": true, "bafyreigtcsgbfja3a4o5fdxszmsw46xmunzlrekmmv4ixl56gnt6s47zba": true,
 		"outside": false, "outside/image.tar": false, "outside/image.tar:v1": false, "../x": false, top: false, "-": false, "https://example.org/x": false,
 	} {
-		if err := checkImageName(name); (err == nil) != ok {
+		if err := packer.CheckImageName(name); (err == nil) != ok {
 			t.Errorf("image %q: %v", name, err)
 		}
 	}

@@ -94,7 +94,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	case in.Path != "":
 		err = usererr.Errorf(api.ExitUsage, "path and image cannot be combined").Hint("omit one of them")
 	default:
-		err = checkImageName(in.Image)
+		err = packer.CheckImageName(in.Image)
 	}
 	if err != nil {
 		return outcome{}, err
