@@ -1,4 +1,4 @@
-// What a page shows instead of data: loading, empty and failed states.
+// The loading, empty and failed states of a page.
 import { html } from "../core/html.js";
 import { Hint } from "./command.js";
 import { Icon } from "./icon.js";

@@ -1,4 +1,4 @@
-// What has happened to an app.
+// The recent events of an app.
 import { useState } from "preact/hooks";
 import { form } from "../../core/format.js";
 import { html } from "../../core/html.js";

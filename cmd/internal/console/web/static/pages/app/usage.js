@@ -1,4 +1,4 @@
-// What an app's replicas use, now and over time.
+// The usage of an app's replicas, now and over time.
 import { useState } from "preact/hooks";
 import { bytes, form } from "../../core/format.js";
 import { html } from "../../core/html.js";

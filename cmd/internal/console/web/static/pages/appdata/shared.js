@@ -1,4 +1,4 @@
-// What the four tabs have in common.
+// The parts that the tabs about releases, data, secrets and readers share.
 import { short } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { nodeName } from "../../core/live.js";

@@ -1,4 +1,4 @@
-// Who can read an app, and the result of form verify.
+// The readers of an app, and the result of form verify.
 import { form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead } from "../../core/live.js";

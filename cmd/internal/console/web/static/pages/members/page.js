@@ -1,4 +1,4 @@
-// Who belongs to the network, the tickets that let others join, and the caller's limited keys.
+// The network's members, the tickets that let others join, and the caller's limited keys.
 import { html } from "../../core/html.js";
 import { useSwarm } from "../../core/live.js";
 import { PageHead } from "../../ui/parts.js";

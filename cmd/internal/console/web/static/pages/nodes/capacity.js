@@ -1,4 +1,4 @@
-// What nodes offer, and how much of it replicas have reserved.
+// The capacity of nodes, and how much of it replicas have reserved.
 import { bytes, count } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { Meter } from "../../ui/parts.js";

@@ -1,4 +1,4 @@
-// What a node says of itself: its facts, its own checks, and its events.
+// A node's own facts, checks and events.
 import { count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead, useSwarm } from "../../core/live.js";

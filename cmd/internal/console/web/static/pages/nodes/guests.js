@@ -1,4 +1,4 @@
-// What runs on a node, by owner.
+// The guests of a node, by owner.
 import { useState } from "preact/hooks";
 import { bytes, count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";

@@ -1,4 +1,4 @@
-// Who has signed that they trust a node.
+// The keys that vouch for a node.
 import { useState } from "preact/hooks";
 import { bytes, count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";

@@ -1,4 +1,4 @@
-// What the apps use now, the busiest first.
+// The present usage of the apps, the busiest first.
 import { useState } from "preact/hooks";
 import { bytes, count } from "../../core/format.js";
 import { html } from "../../core/html.js";

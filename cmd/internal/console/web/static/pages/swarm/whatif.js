@@ -1,4 +1,4 @@
-// What would happen if a node died now.
+// The planner's prediction for the death of a node.
 import { count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { nodeName, useRead, useSwarm } from "../../core/live.js";
