@@ -22,7 +22,7 @@ function SettingsCard({ app, instance, status }) {
   const facts = [
     ["CPUs", spec.vcpu || "default"],
     ["Memory", bytes(spec.memory_bytes)],
-    ["Disk", bytes(spec.disk_bytes)],
+    ["Disk and volumes", bytes(spec.disk_bytes)],
     ["Copies", copies],
     ["Hosts", hosts?.join(", ") ?? "any"],
     listed("Ports", spec.expose),
