@@ -29,7 +29,9 @@ func newOverviewRig(t *testing.T) *overviewRig {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
-	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: swarm(t, 3), key: newKey(t)}}}
+	// Nodes take turns, one delay apart. With a shorter delay, the second in turn wins if it notices the death sooner.
+	procs := swarm(t, 3, "--takeover-delay", "10s")
+	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: procs, key: newKey(t)}}}
 	r.witness, r.victim, r.other = r.procs[0], r.procs[1], r.procs[2]
 	r.cfg = verbs.Config{
 		Route: route.Route{Socket: r.witness.socket()}, Store: &verbs.Store{Dir: t.TempDir()},
