@@ -47,8 +47,9 @@ func (c *Client) verifyHosts(ctx context.Context, s crdt.Spec) (func(stmt.Key) b
 	}, nil
 }
 
-// loadMembers returns a view with the verified admissions of the nodes that run an owner's instances.
-func (c *Client) loadMembers(ctx context.Context, owner stmt.Key) (*crdt.View, error) {
+// loadMembers returns a view with the verified admissions of the nodes that run an owner's instances. It also
+// applies the further statements.
+func (c *Client) loadMembers(ctx context.Context, owner stmt.Key, further ...[]byte) (*crdt.View, error) {
 	network, err := c.Network(ctx)
 	if err != nil {
 		return nil, err
@@ -61,7 +62,7 @@ func (c *Client) loadMembers(ctx context.Context, owner stmt.Key) (*crdt.View, e
 		return nil, usererr.Errorf(api.ExitNotAllowed, "the peer's answers do not fit network %s", network.Short()).Hint("distrust that node, and choose another with --peer")
 	}
 	raws, err := c.API().MeshStatements(ctx, owner)
-	return ViewOf(network, self.Network.Root, raws), err
+	return ViewOf(network, self.Network.Root, append(raws, further...)), err
 }
 
 // findLeftSlots returns the slots whose data --leave-now gives up: their nodes were hosts of before, and are none of

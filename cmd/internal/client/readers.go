@@ -128,7 +128,14 @@ func (c *Client) Audience(ctx context.Context, i api.Instance) (a Audience, err 
 
 // listReadersOf lists the readers that an instance has with this spec. v has the owner's statements.
 func (c *Client) listReadersOf(ctx context.Context, v *crdt.View, spec crdt.Spec, i api.Instance, disks []NodeDisk, isLocked bool) ([]Reader, error) {
-	signed, err := c.loadMembers(ctx, spec.Owner)
+	var claims [][]byte // only these have the standbys' statements
+	if i.ID != "" {
+		var err error
+		if claims, err = c.API().ClaimStatements(ctx, i.ID); err != nil {
+			return nil, err
+		}
+	}
+	signed, err := c.loadMembers(ctx, spec.Owner, claims...)
 	if err != nil {
 		return nil, err
 	}

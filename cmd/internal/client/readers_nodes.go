@@ -76,11 +76,19 @@ func (f nodeFacts) describe(n api.Node) Reader {
 	among := func(claims []crdt.Claim) bool {
 		return slices.ContainsFunc(claims, func(c crdt.Claim) bool { return c.Node == n.Key && c.Owner == spec.Owner })
 	}
-	runs := add(among(f.signed.Claims(spec.ID)), slices.ContainsFunc(f.reported.Replicas, func(o api.Replica) bool { return o.Node == n.Key }), "runs a replica", allParts, nil)
+	running := "runs a replica"
+	if n.Live == "dead" {
+		running = "ran a replica when it last answered"
+	}
+	runs := add(among(f.signed.Claims(spec.ID)), slices.ContainsFunc(f.reported.Replicas, func(o api.Replica) bool { return o.Node == n.Key }), running, allParts, nil)
 	isPresent := runs || add(among(f.signed.Copies(spec.ID)), slices.Contains(presentHosts(f.reported), n.Key), "keeps a copy", []string{PartDisk, PartFiles}, allParts)
 	if !isPresent {
 		hasDisks := slices.ContainsFunc(f.disks, func(d NodeDisk) bool { return d.Node == n.Key })
-		add(among(f.signed.Stranded(spec.ID)), hasDisks, "is a former host that still stores disks or volumes", []string{PartDisk}, []string{PartSecrets})
+		stores := "is a former host that still stores disks or volumes"
+		if f.hosts.allows(n) {
+			stores = "still stores disks or volumes of an earlier replica"
+		}
+		add(among(f.signed.Stranded(spec.ID)), hasDisks, stores, []string{PartDisk}, []string{PartSecrets})
 	}
 	// Hosts pass the secrets on to each other; see SecretNodes.
 	hasSecrets := add(slices.ContainsFunc(f.secrets, func(s crdt.Secret) bool {
@@ -94,7 +102,9 @@ func (f nodeFacts) describe(n api.Node) Reader {
 	if len(why) == 0 {
 		add(isNamed, spec.Names(n.Key, n.Operator), "is a host, and has nothing yet", nil, allParts)
 	} else if isNamed || hasPack && mayBeHost {
-		r = r.reading(nil, allParts)
+		if r = r.reading(nil, allParts); isNamed && !isPresent {
+			why = slices.Insert(why, 0, "is a host")
+		}
 	}
 	add(len(f.secrets) > 0 && !hasSecrets && (isPresent || hasPack && mayBeHost), false, "can get its secrets", nil, []string{PartSecrets})
 	_, isIngress := n.Labels[config.IngressLabel]
@@ -125,7 +135,7 @@ func futureHosts(hosts hostList, root stmt.Key) (out []Reader) {
 	}
 	switch {
 	case len(spec.Operators) == 0:
-		willing := slices.DeleteFunc(slices.Clone(hosts.nodes), func(n api.Node) bool { return !plan.Welcomes(n.Labels, &spec) })
+		willing := slices.DeleteFunc(slices.Clone(hosts.nodes), func(n api.Node) bool { return n.Live == "dead" || !plan.Welcomes(n.Labels, &spec) })
 		why := "it names no hosts, so every node that joins may run it; " + phrase.Count(len(willing), "node") + " would now"
 		out = append(out, Reader{Kind: ReaderAnyNode, Why: why}.reading([]string{PartFiles, PartSettings}, allParts))
 	case spec.Labels[plan.HostsLabel] == "": // an earlier version of form has named the hosts

@@ -57,6 +57,20 @@ func TestANodesWordCanAddAReaderButCannotHideOne(t *testing.T) {
 	}
 }
 
+func TestAStandbyIsProvenByItsOwnStatement(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("web")
+	n.join("standby", testKey(7), false).publish(i.ID, crdt.Claim{CopyOnly: true, Copy: &crdt.Copy{Origin: 7, Epoch: firstEpoch, HasCopy: true, Whole: true}})
+
+	readers, err := c.Readers(t.Context(), i)
+	must(t, err)
+	at := slices.IndexFunc(readers, func(r Reader) bool { return r.Name == "standby" })
+	if at < 0 || readers[at].Why != "keeps a copy" || readers[at].Reported {
+		t.Errorf("the readers are %+v", readers)
+	}
+}
+
 func TestTheSummaryNamesWhoCanReadTheData(t *testing.T) {
 	owner := stmt.KeyOf(ownerKey)
 	parties := func() []Reader {

@@ -9,8 +9,8 @@ import (
 )
 
 // ClaimStatements returns the raw claims on an instance, and the admissions of their nodes and the
-// vouches for them, in dependency order. They prove to anybody which nodes run it. Do not modify the
-// byte slices.
+// vouches for them, in dependency order. They prove to anybody which nodes run it, and which keep
+// copies of its data. Do not modify the byte slices.
 func (s *State) ClaimStatements(id DocID) [][]byte {
 	claims, nodes := s.claimsOn(id)
 	vouches, signers := s.vouchStatements([]DocID{id}, nodes)
@@ -200,13 +200,13 @@ func compareRegs(a, b *claimReg) int {
 	return cmp.Or(cmp.Compare(a.key.slot, b.key.slot), a.key.node.Compare(b.key.node), a.key.owner.Compare(b.key.owner))
 }
 
-// claimsOn returns the raw claims on an instance, and their nodes without duplicates.
+// claimsOn returns the raw claims on an instance, also those that only report a copy, and their nodes without duplicates.
 func (s *State) claimsOn(id DocID) (claims [][]byte, nodes []stmt.Key) {
 	list := slices.SortedFunc(slices.Values(s.byDoc.get(id)), func(a, b *claimReg) int {
 		return cmp.Or(a.key.node.Compare(b.key.node), cmp.Compare(a.key.slot, b.key.slot), a.key.owner.Compare(b.key.owner))
 	})
 	for _, c := range list {
-		if !c.gone {
+		if !c.gone || c.hasCopy {
 			claims = append(claims, c.raw)
 		}
 		nodes = append(nodes, c.key.node)
