@@ -119,7 +119,7 @@ paths:
       responses: {"200": {description: eligible and excluded nodes and the ranking of each slot, content: {application/json: {schema: {$ref: "#/components/schemas/Explain"}}}}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/claims:
     get:
-      summary: "The raw claims on an instance and the admissions of their nodes, in base64; they prove which nodes run it"
+      summary: "The raw claims on an instance and the admissions of their nodes, in base64; they prove which nodes run it, and which keep copies of its data"
       parameters: [{$ref: "#/components/parameters/id"}]
       responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/secrets:
@@ -617,6 +617,7 @@ components:
         root: {type: string}
         open: {type: boolean}
         public: {type: boolean, description: "the root key has published a ticket, so anybody may be a member"}
+        any_owner: {type: boolean, description: "the root key admits owners without a ticket; absent if false"}
         prefix4: {type: string, description: the IPv4 prefix of the mesh}
         zone: {type: string, description: the DNS suffix of the mesh's names}
     Self:

@@ -49,7 +49,7 @@ func (h *hostInfo) Self(api.Caller) api.Self {
 		Node: node,
 		Network: api.Network{
 			Name: h.id.Name, ID: h.id.networkID().String(), Short: h.id.networkID().Short(), Root: h.id.Root, Open: h.id.isOpenNetwork(),
-			Public: h.state.View().Public(), Prefix4: h.id.Full().Prefix4.String(), Zone: h.id.Full().Zone,
+			Public: h.state.View().Public(), AnyOwner: h.state.View().AnyOwner(), Prefix4: h.id.Full().Prefix4.String(), Zone: h.id.Full().Zone,
 		},
 		HasRoot: h.id.RootKey != nil, Accept: h.accept.policy.String(), API: h.cfg.API, Web: h.web,
 		Metrics: h.metrics, Gateway: h.gateway(), DataDir: h.cfg.Data, Uptime: time.Since(h.started).Seconds(), Warnings: h.warnings,

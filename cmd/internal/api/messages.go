@@ -178,6 +178,8 @@ type Network struct {
 	Open  bool     `json:"open"` // no root key: anyone is a member
 	// Public means that the root key has published a ticket, so that anybody may be a member.
 	Public bool `json:"public"`
+	// AnyOwner means that the root key admits owners without a ticket, and so without a ticket's quota.
+	AnyOwner bool `json:"any_owner,omitempty"`
 	// Prefix4 is the IPv4 prefix of the mesh. Zone is the DNS suffix of its names.
 	Prefix4 string `json:"prefix4"`
 	Zone    string `json:"zone"`

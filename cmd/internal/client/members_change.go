@@ -185,6 +185,13 @@ func (c *Client) CreateTicket(ctx context.Context, r api.InviteRequest) (api.Inv
 		until = "until " + phrase.Time(&inv.Expires)
 	}
 	progress.Note(ctx, KindMembers, "anyone who has this ticket can join %s", until)
+	if r.Quota != (api.Quota{}) && !r.Public {
+		if self, err := c.API().Node(ctx); err != nil {
+			progress.Warn(ctx, KindQuota, "cannot tell whether owners need a ticket in this network: %v", err)
+		} else if self.Network.AnyOwner {
+			progress.Warn(ctx, KindQuota, "this network also admits owners without a ticket, because of --accept any, and they get no quota\nhint: to limit an owner: form member quota KEY")
+		}
+	}
 	if slices.Contains(r.Roles, string(stmt.RoleOwner)) && !slices.Contains(r.Roles, string(stmt.RoleNode)) {
 		c.WarnNoHost(ctx)
 	}
