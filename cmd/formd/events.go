@@ -87,8 +87,9 @@ type eventRecorder struct {
 	flaps       map[stmt.Key]*flap
 
 	placementLog  *history.Log
-	placements    history.Placements // this and the next field belong to the watch goroutine
+	placements    history.Placements // this and the next two fields belong to the watch goroutine
 	hasPlacements bool               // placements has seen a view
+	hasCaughtUp   bool               // and one from after the first synchronisation
 
 	mu            sync.Mutex
 	takeovers     uint64

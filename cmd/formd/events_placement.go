@@ -23,7 +23,10 @@ func (c *eventRecorder) recordPlacements(now observation, ready bool) {
 	maps.Copy(dead, now.dead)
 	for _, e := range c.placements.Observe(now.state, dead) {
 		e.Time = c.now().UTC().Truncate(time.Millisecond)
+		if !c.hasCaughtUp {
+			e.Text += " before this time, while the recording node was down"
+		}
 		c.placementLog.Add(e)
 	}
-	c.hasPlacements = true
+	c.hasPlacements, c.hasCaughtUp = true, ready
 }

@@ -31,7 +31,7 @@ type Placements struct {
 // slotPlacement is what Placements remembers of one slot.
 type slotPlacement struct {
 	shown  []crdt.Claim // by node
-	hidden []stmt.Key   // dead nodes that still claim it
+	hidden []stmt.Key   // dead or just returned nodes that still claim it
 	// former is the last claim that has left the slot, or is about to. reason tells why, and may be empty.
 	former     crdt.Claim
 	formerName string
@@ -45,7 +45,7 @@ func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (eve
 		return nil
 	}
 	c := placementChange{before: p.view, now: v, world: plan.WorldOf(v, stmt.Key{}, dead)}
-	slots := findPlacements(v, dead)
+	slots := p.findPlacements(v, dead)
 	for key := range p.slots {
 		if _, isClaimed := slots[key]; !isClaimed {
 			slots[key] = slotPlacement{}
@@ -69,7 +69,9 @@ func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (eve
 	return events
 }
 
-func findPlacements(v *crdt.View, dead map[stmt.Key]time.Duration) map[plan.Slot]slotPlacement {
+// findPlacements also hides the claim of a node that has returned, while another has taken the slot since. Such a
+// claim is usually withdrawn within seconds.
+func (p *Placements) findPlacements(v *crdt.View, dead map[stmt.Key]time.Duration) map[plan.Slot]slotPlacement {
 	slots := map[plan.Slot]slotPlacement{}
 	isDead := func(k stmt.Key) bool { _, is := dead[k]; return is }
 	for _, spec := range v.Instances() {
@@ -78,7 +80,9 @@ func findPlacements(v *crdt.View, dead map[stmt.Key]time.Duration) map[plan.Slot
 		for _, c := range claims {
 			key := plan.Slot{Instance: spec.ID, Slot: c.Slot}
 			s := slots[key]
-			if slices.ContainsFunc(shown, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Node == c.Node }) {
+			isStale := slices.Contains(p.slots[key].hidden, c.Node) &&
+				slices.ContainsFunc(shown, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Generation > c.Generation })
+			if !isStale && slices.ContainsFunc(shown, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Node == c.Node }) {
 				s.shown = append(s.shown, c)
 			} else {
 				s.hidden = append(s.hidden, c.Node)

@@ -99,6 +99,8 @@ func TestPlacementsTellWhyAReplicaMoves(t *testing.T) {
 	a.claim(1, crdt.Claim{Generation: 2})
 	a.expect("web/0 moved from n0 to n1 (n0 did not answer) 1 to 1")
 	a.dead = nil
+	a.expect("") // its old claim says nothing new
+	a.claim(0, crdt.Claim{Generation: 3})
 	a.expect("web/0 is back on n0 (n0 answered again, and still had the replica) 1 to 2")
 	a.release(0)
 	a.expect("web/0 left n0 (n1 runs it) 2 to 1")
