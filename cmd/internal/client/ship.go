@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -107,6 +108,9 @@ type ShipPlan struct {
 	ReplacesDisk  bool     // replicas that have data start with empty disks; the old ones are set aside
 	MixesFiles    bool     // a disk with data is kept under different files
 	Secrets       []string // the names of those that are set to a new value or removed
+	// LeftVolumes are folders that are no longer volumes. CoveredFolders become volumes, over a kept disk that has
+	// data. Either way, the app no longer sees what it has written there.
+	LeftVolumes, CoveredFolders []string
 	// Notices are the notes and warnings that the planning emitted.
 	Notices []progress.Event
 
@@ -252,6 +256,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		return err
 	}
 	p.Pack, p.ReplacesDisk, p.MixesFiles, p.dropsEmptyDisk = disk.pack, disk.replaces, disk.mixesFiles, disk.dropsEmpty
+	p.LeftVolumes, p.CoveredFolders = disk.leftVolumes, disk.newVolumes
 	base := *cmp.Or(r.Spec, &p.Before)
 	hosts, err := c.chooseHosts(ctx, r.On, base, granted, p.IsNew() && len(r.Nodes) == 0)
 	if err != nil {
@@ -275,6 +280,9 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	}
 	if disk.note != "" && r.Swap == nil {
 		progress.Note(ctx, KindDisk, "%s", disk.note)
+	}
+	if covered := strings.Join(p.CoveredFolders, ", "); covered != "" && r.Swap == nil && p.Root.Run.Project == "" {
+		progress.Warn(ctx, KindSettings, "%s gets a volume at %s, which hides what the app has written there so far; that stays on its disk\nhint: to see it again, ship without that volume", name, covered)
 	}
 	if disk.mixesFiles {
 		warnMixed(ctx, name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")

@@ -28,6 +28,8 @@ type diskChoice struct {
 	replaces   bool    // a disk with data is set aside
 	mixesFiles bool    // a disk with data is kept under different files; see warnMixed
 	dropsEmpty bool    // a disk is set aside that has no data so far
+	// The folders that stop being volumes, and those that become volumes over a disk that is kept.
+	leftVolumes, newVolumes []string
 }
 
 // apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
@@ -74,12 +76,17 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		}
 		if before != nil {
 			warnLostSettings(ctx, old.Name, before, root, o)
+			had, gets := pathsOf(before.Run.Volumes), pathsOf(root.Run.Volumes)
+			choice.leftVolumes, choice.newVolumes = MissingFrom(had, gets), MissingFrom(gets, had)
 			if o.Swap == nil {
 				c.warnDiscardedCommits(ctx, s, old, before, root)
 			}
 		}
 	}
 	keep := !o.NewDisk && (o.KeepDisk || files != OtherFiles)
+	if !keep {
+		choice.newVolumes = nil
+	}
 	if files == SamePack {
 		choice.pack = cid.MustParse(old.Pack)
 	}
@@ -100,6 +107,7 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		if o.KeepDisk && old.DiskBytes <= root.Run.HostDisk() || keep && len(old.Restores) > 0 {
 			choice.name = present
 		}
+		choice.newVolumes = nil
 		choice.dropsEmpty = choice.name != present
 		return choice, nil // no data to keep
 	}
