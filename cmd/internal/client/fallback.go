@@ -182,7 +182,7 @@ func ExplainUndo(e *usererr.Error, i api.Instance) *usererr.Error {
 	}
 	if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
 		e.Text += "\nits volumes were not rolled back, so they have whatever the failed release wrote"
-		e.Hint("to list their earlier states: form checkpoint ls %s", i.Name)
+		e.Hint("to see whether a checkpoint has an earlier state: form checkpoint ls %s", i.Name)
 	}
 	return e.Hint("%s", keepPreviousRemedy(i))
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // Remedy is a hint whose command a front end can show apart.
@@ -79,7 +80,11 @@ func TakeoverRemedy(i api.Instance, slot int, acceptLoss bool) Remedy {
 
 func secretRemedies(i api.Instance) (out []Remedy) {
 	for _, name := range i.Spec.HeldFor {
-		if crdt.SecretName(name) {
+		if up := (Remedy{"to set its variables again, in the folder of its compose file", "form up -d"}); storerun.IsVariablesSecret(name) {
+			if !slices.Contains(out, up) {
+				out = append(out, up)
+			}
+		} else if crdt.SecretName(name) {
 			out = append(out, Remedy{"to set the secret " + name, fmt.Sprintf("form secret set %s %s", i.Name, name)})
 		} else {
 			out = append(out, Remedy{"set its secrets; to list those that it has", "form secret ls " + i.Name})
