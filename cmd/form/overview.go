@@ -16,7 +16,11 @@ func (a *app) runAttention(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	if len(s.Attention) == 0 && !a.p.JSON {
+	duties, err := overview.CheckDuties(ctx, c)
+	if err != nil {
+		return err
+	}
+	if s.Attention = overview.WithDuties(s.Attention, duties); len(s.Attention) == 0 && !a.p.JSON {
 		a.p.Note("nothing needs attention")
 	}
 	return a.p.PrintResult(s.Attention, func(w io.Writer) {

@@ -63,6 +63,7 @@ type App struct {
 	Status       string     `json:"status"`            // PENDING, SUCCESS or FAILURE
 	Reason       string     `json:"reason"`
 	Code         codes.Code `json:"code"`
+	Undone       bool       `json:"undone"` // its latest release has failed, and the previous one serves
 	Stopped      bool       `json:"stopped"`
 	Wanted       int        `json:"wanted"`
 	Ready        int        `json:"ready"`
@@ -120,6 +121,7 @@ func compactApp(i api.Instance, caller stmt.Key) App {
 		a.Owner = i.Owner
 	}
 	a.Ready, a.Wanted = client.Readiness(i)
+	a.Undone = a.Ready > 0 && client.WhyUndone(i) != ""
 	for _, u := range i.Public {
 		a.URLs = append(a.URLs, u.URL)
 	}
