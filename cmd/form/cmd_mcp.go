@@ -3,12 +3,10 @@ package main
 import (
 	"cmp"
 	"context"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
 
-	"github.com/modelcontextprotocol/go-sdk/mcp"
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/kit"
@@ -48,7 +46,7 @@ func (a *app) runMCP(ctx context.Context, dir string) error {
 	case a.flags.api != "":
 		return usererr.Errorf(api.ExitUsage, "--api: a node's socket would give the agent the rights of the node's operator").Hint("omit --api")
 	}
-	transport := &mcp.IOTransport{Reader: io.NopCloser(a.stdin), Writer: unclosedWriter{a.stdout}}
+	transport := mcpserver.NewTransport(a.stdin, a.stdout)
 	a.stdin = strings.NewReader("") // no prompt may read the protocol
 	cfg, err := a.mcpConfig(agent, dir)
 	if err != nil {
@@ -107,7 +105,3 @@ func projectFolder(dir, home string) (string, error) {
 	}
 	return dir, nil
 }
-
-type unclosedWriter struct{ io.Writer }
-
-func (unclosedWriter) Close() error { return nil }

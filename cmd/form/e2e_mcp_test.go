@@ -90,9 +90,7 @@ func TestE2EMCP(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(project, "Formfile"), []byte("NAME web\nFORM x\n"), 0o600))
 		a.call("validate", nil, "", `"ok":false`, `"line":2`)
 		a.call("validate", mcpArgs{"path": a.kit}, codes.NotAllowed)
-		if _, err := a.session.CallTool(t.Context(), &mcp.CallToolParams{Name: "restart", Arguments: web}); err == nil {
-			t.Error("a tool that is not listed can be called")
-		}
+		a.call("restart", web, codes.NotAllowed, "may not use the tool restart")
 		pack := me.instance("web").Pack
 		a.expectRefusals("ship "+pack+" --name web --env A=b", "ship "+pack+" --name new", "scale web 2", "manage restart web", "checkpoint create web x",
 			"manage exec web -- true", "rm web", "net invite", "mcp init --name more")
@@ -138,7 +136,9 @@ func TestE2EMCP(t *testing.T) {
 
 		update := mcpArgs{"path": "v2.tar", "name": "web", "wait": true}
 		me.must("wait", "web")
-		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "dry_run": true}, "", `"replaces_disk":true`)
+		if dry := a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "dry_run": true}, "", `"replaces_disk":true`); strings.Contains(dry.text, "undo") {
+			t.Errorf("a dry run tells how to undo a release: %s", dry.text)
+		}
 		startMCPAgent(t, me, config, unableMCP).call("ship", update, codes.NotAllowed, "cannot ask", "form ship "+v2+" --name web")
 		a.callAndAnswer(false, "ship", update, codes.NotAllowed, "has not agreed")
 		a.whileAsked = []string{"manage", "restart", "web", "--wait=all"}
@@ -176,6 +176,7 @@ func TestE2EMCP(t *testing.T) {
 			return nil
 		})
 		a.expectRefusals("ls")
+		a.call("list", nil, codes.NotAllowed, "has taken this key's access away")
 		if _, talk, code := me.run("mcp", "init", "--name", "deployer"); code != 5 || !strings.Contains(talk, "--name deployer-2") {
 			t.Errorf("init with a revoked key: exit %d: %s", code, talk)
 		}
@@ -202,6 +203,10 @@ func TestE2EMCP(t *testing.T) {
 		a.call("checkpoint", mcpArgs{"instance": "single", "action": "create", "name": "x"}, "")
 		a.call("checkpoint", mcpArgs{"instance": "single", "action": "restore", "name": "y"}, codes.NotFound)
 		a.goBack(a.callAndAnswer(true, "checkpoint", mcpArgs{"instance": "single", "action": "restore", "name": "x"}, ""))
+
+		must(t, os.WriteFile(filepath.Join(project, "compose.yaml"), []byte("name: shop\nservices:\n  db:\n    image: acme/extra:1\n"), 0o600))
+		me.must("up", "-d", "-f", filepath.Join(project, "compose.yaml"))
+		a.call("ship", mcpArgs{"image": "acme/extra:1", "name": "shop-db"}, codes.NotAllowed, "a service of the compose project shop", "form up -d")
 	})
 
 	t.Run("sandbox", func(t *testing.T) {
@@ -233,6 +238,9 @@ func TestE2EMCP(t *testing.T) {
 			me.must("--config", a.kit, "wait", "two")
 			me.must("--config", a.kit, "rm", "two")
 		}
+
+		a.call("list", nil, "", "may have 4 replicas")
+		a.changeVolumes(project, config, func() { awaitData(me, "keeper", 1, "--config", a.kit) })
 
 		must(t, os.Mkdir(filepath.Join(project, "toy"), 0o700))
 		must(t, os.WriteFile(filepath.Join(project, "toy/Formfile"), []byte("NAME toy\nMEM 256M\nDISK 1G\nRUN echo built | tee /built\nENTRYPOINT sleep 1000\n"), 0o600))
@@ -278,6 +286,25 @@ func TestE2EMCP(t *testing.T) {
 			return err
 		})
 	})
+}
+
+// changeVolumes ships the same files with and without a volume, which hides data although no disk is replaced.
+func (a *mcpAgent) changeVolumes(project, config string, awaitData func()) {
+	for dir, line := range map[string]string{"with": "VOLUME /data 1G\n", "without": ""} {
+		writeProjectFile(a.t, filepath.Join(project, dir, "Formfile"), "NAME keeper\nNOCOPY\nREPLICAS 1\nMEM 256M\nDISK 1G\nENTRYPOINT sleep 1000\n"+line)
+	}
+	with, without, keeper := mcpArgs{"path": "with", "wait": true}, mcpArgs{"path": "without", "wait": true}, mcpArgs{"instance": "keeper"}
+	a.call("ship", with, "", "SUCCESS")
+	awaitData()
+	a.callAndAnswer(false, "ship", without, codes.NotAllowed, "has not agreed")
+	hidden := a.callAndAnswer(true, "ship", without, "", "SUCCESS")
+	awaitData()
+	a.call("delete", keeper, codes.NotAllowed, "a backup would lack")
+	a.callAndAnswer(false, "ship", with, codes.NotAllowed, "has not agreed")
+	a.goBack(hidden)
+	a.call("history", keeper, "", `"state":"volumes"`)
+	startMCPAgent(a.t, a.person, config, unableMCP).call("delete", keeper, codes.NotAllowed, "backup keeper/0 -o", "&& form --config "+a.kit+" rm keeper")
+	a.person.must("--config", a.kit, "rm", "keeper")
 }
 
 // TestE2EMCPData runs commands in a real VM, and follows each way back to its data.

@@ -80,8 +80,8 @@ func (s *Server) ask(req *mcp.CallToolRequest, call string, p *proposal, notes [
 		return nil, usererr.Errorf(api.ExitFailed, "%d questions wait for the person's answer; nothing was changed", maxQuestions).Hint("the person can run: %s", p.command)
 	}
 	// The box must be ticked, because some clients accept a form without fields by themselves.
-	form := &jsonschema.Schema{Type: "object", Required: []string{consentField}, Properties: map[string]*jsonschema.Schema{
-		consentField: {Type: "boolean", Title: "Yes, do it"},
+	form := &jsonschema.Schema{Type: "object", Properties: map[string]*jsonschema.Schema{
+		consentField: {Type: "boolean", Title: "Yes, do it", Default: []byte("false")},
 	}}
 	return &mcp.CallToolResult{
 		RequestState:  state,

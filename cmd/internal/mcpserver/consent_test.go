@@ -56,6 +56,7 @@ func TestOnlyATickedBoxIsConsent(t *testing.T) {
 			for answer, want := range map[*mcp.ElicitResult]string{
 				ticked: agreed, {Action: "accept"}: "has not agreed", {Action: "accept", Content: map[string]any{consentField: false}}: "has not agreed",
 				{Action: "decline", Content: ticked.Content}: "has not agreed", {Action: "cancel"}: "has not agreed",
+				{Action: "accept", Content: map[string]any{}}: "has not agreed",
 			} {
 				session := connect(t, protocol, &mcp.ClientOptions{
 					ElicitationHandler: func(context.Context, *mcp.ElicitRequest) (*mcp.ElicitResult, error) { return answer, nil },
@@ -122,6 +123,6 @@ func TestToolsHaveHintsAndCheckTheirInput(t *testing.T) {
 		"scale": {"instance": "web", "replicas": 0}, "delete": {"instance": "web", consentField: true}, "list": {"skip": -1},
 		"checkpoint": {"instance": "web", "action": "delete"}, "exec": {"instance": "web"},
 	} {
-		expectText(t, session, mcp.CallToolParams{Name: tool, Arguments: args}, "validating")
+		expectText(t, session, mcp.CallToolParams{Name: tool, Arguments: args}, "code invalid-input")
 	}
 }

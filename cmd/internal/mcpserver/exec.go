@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store/run"
@@ -43,6 +44,13 @@ func runCommand(ctx context.Context, c *client.Client, in execInput) (out outcom
 	i, h, err := findReplica(ctx, c, in.Instance)
 	if err != nil {
 		return out, err
+	}
+	if len(in.Command) == 1 && strings.Contains(in.Command[0], " ") { // only for an error: a program's path may have a space
+		defer func() {
+			if err != nil {
+				progress.Note(ctx, "exec", `command is the program and its arguments, one item each; for a shell, use ["sh", "-c", TEXT]`)
+			}
+		}()
 	}
 	secrets, err := readSecrets(ctx, c, i, h)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/codes"
@@ -40,8 +41,9 @@ type risk struct {
 	replacesDisks bool
 	keepsReplicas int // the number of replicas afterwards; 0 means as many as before
 	deletes       bool
-	action        string // starts the question
-	command       string // does the same with form
+	hides         []string // folders whose present content the app would no longer see
+	action        string   // starts the question
+	command       string   // does the same with form
 }
 
 // protection is how the data of a risk is kept. Its zero value means that no data is at risk.
@@ -56,7 +58,7 @@ type protection struct {
 // the data could not be brought back.
 func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change func(context.Context, *client.Client) (outcome, error)) (outcome, error) {
 	i := r.instance
-	if !r.deletes && !r.replacesDisks && r.keepsReplicas >= i.Desired.Replicas {
+	if !r.deletes && !r.replacesDisks && len(r.hides) == 0 && r.keepsReplicas >= i.Desired.Replicas {
 		return change(ctx, c)
 	}
 	if !stmt.IsLabel(wholeName(i)) { // the name goes into the question and into the names of files
@@ -78,7 +80,7 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 		return change(ctx, c)
 	}
 	return outcome{proposal: &proposal{
-		question: r.action + "? " + strings.Join(p.explains, " "), command: r.command,
+		question: r.action + "? " + strings.Join(p.explains, " "), command: s.commandWithBackups(r, p),
 		carryOut: func(ctx context.Context, c *client.Client) (outcome, error) {
 			restores, err := s.protect(ctx, c, r, p, rights)
 			if err != nil {
@@ -93,12 +95,28 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 	}}, nil
 }
 
+// commandWithBackups returns a command line for the person that keeps what the question promises.
+func (s *Server) commandWithBackups(r risk, p protection) string {
+	var steps []string
+	if len(p.backups) > 0 {
+		steps = append(steps, phrase.CommandLine("mkdir", "-p", s.cfg.Backups))
+	}
+	for _, slot := range p.backups {
+		steps = append(steps, s.command("backup", fmt.Sprintf("%s/%d", wholeName(r.instance), slot), "-o", s.backupFile(r.instance, slot)))
+	}
+	return strings.Join(append(steps, r.command), " && ")
+}
+
+func (s *Server) backupFile(i api.Instance, slot int) string {
+	return filepath.Join(s.cfg.Backups, fmt.Sprintf("%s-%d-%s.backup", wholeName(i), slot, time.Now().UTC().Format(stampLayout)))
+}
+
 // planProtection decides how the data survives a change; docs/agents.md has the rules as a table.
 func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.Rights) (p protection, err error) {
 	i, name := r.instance, wholeName(r.instance)
 	refuse := func(why string) *usererr.Error {
 		return usererr.Errorf(api.ExitNotAllowed, "the data of %s could not be brought back, because %s; nothing was changed", name, why).
-			Hint("the person can run: %s", r.command)
+			Hint("to do it without that way back, the person can run: %s", r.command)
 	}
 	if len(survey.Outdated) > 0 {
 		return p, refuse("a node with an older formd would delete it at once")
@@ -113,6 +131,12 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 	switch {
 	case r.deletes && hasDataElsewhere(i, survey):
 		return p, refuse("a replica with data does not run, so it cannot be backed up")
+	case (r.deletes || hasVolumes) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return slices.Contains(removed, r.Slot) && (r.Live == "dead" || slices.Contains(survey.Silent, r.Node))
+	}):
+		return p, refuse("the node of a replica does not answer").Hint("or start that node, and try again")
+	case r.deletes && hasHiddenVolumes(i, survey):
+		return p, refuse("its release has no volumes, so a backup would lack those of an earlier one").Hint("or ship it with its volumes again first")
 	case r.deletes && len(removed) == 0:
 		p.explains = append(p.explains, "No replica has data now. Its settings, its secrets and all disks that are set aside are deleted for good.")
 	case r.deletes && !hasVolumes && i.Desired.Replicas > 1:
@@ -136,6 +160,13 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		}
 		p.wayBack = append(p.wayBack, s.command(scale...))
 	}
+	if r.deletes && len(checkpointsOf(survey, func(string) bool { return true })) > 0 {
+		fate := "are deleted for good"
+		if hasVolumes {
+			fate = "only form restore --deleted brings back, within seven days"
+		}
+		p.explains = append(p.explains, "No backup has its checkpoints, which "+fate+".")
+	}
 	if r.replacesDisks && survey.HasData() {
 		restore := []string{"manage", "disk", "restore", name}
 		if at := slices.IndexFunc(survey.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskInUse }); at >= 0 {
@@ -145,6 +176,13 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		p.explains = append(p.explains, "This replaces its disks, with all that the app has written outside its volumes. "+
 			"The nodes keep the old disks for up to seven days, and form manage disk restore brings them back.")
 		p.checkpoint = rights.Volumes && (hasVolumes || i.Desired.Replicas == 1)
+	}
+	if len(r.hides) > 0 && len(slotsWithData(i, survey)) > 0 {
+		p.explains = append(p.explains, "This changes its volumes, so the app no longer sees the data that it has in "+phrase.Count(len(r.hides), "folder")+
+			". That data stays on its nodes, and the present release sees it again.")
+		if !r.replacesDisks {
+			p.wayBack = append(p.wayBack, s.command("ship", i.Pack, "--name", name, "--wait"))
+		}
 	}
 	return p, nil
 }
@@ -163,6 +201,13 @@ func slotsWithData(i api.Instance, survey client.DiskSurvey) (slots []int) {
 	}
 	slices.Sort(slots)
 	return slices.DeleteFunc(slices.Compact(slots), func(slot int) bool { return slot < 0 || slot >= i.Desired.Replicas })
+}
+
+// hasHiddenVolumes reports whether a replica's own node has volumes of it that its release does not use.
+func hasHiddenVolumes(i api.Instance, survey client.DiskSurvey) bool {
+	return slices.ContainsFunc(survey.Disks, func(d client.NodeDisk) bool {
+		return d.State == api.DiskVolumesLeft && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == d.Slot && r.Node == d.Node })
+	})
 }
 
 // hasDataElsewhere reports whether a replica that no node runs has left data behind.
@@ -192,8 +237,10 @@ func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protec
 		file, err := s.backUp(ctx, c, i, slot, !rights.Own)
 		if err != nil {
 			text, _, code := client.Explain(err)
-			return nil, usererr.Errorf(code, "nothing was changed, because %s/%d could not be backed up: %s", i.Name, slot, text).Hint("the person can run: %s", r.command)
+			return nil, usererr.Errorf(code, "nothing was changed, because %s/%d could not be backed up: %s", i.Name, slot, text).
+				Hint("to do it without a way back, the person can run: %s", r.command)
 		}
+		progress.Note(ctx, client.KindBackup, "%s has a backup of %s/%d", file, wholeName(i), slot)
 		words := []string{"restore", file}
 		if slot > 0 {
 			words = append(words, "--name", fmt.Sprintf("%s/%d", wholeName(i), slot))
@@ -217,7 +264,7 @@ func (s *Server) backUp(ctx context.Context, c *client.Client, i api.Instance, s
 	if err := os.MkdirAll(s.cfg.Backups, 0o700); err != nil {
 		return "", err
 	}
-	file = filepath.Join(s.cfg.Backups, fmt.Sprintf("%s-%d-%s.backup", wholeName(i), slot, time.Now().UTC().Format(stampLayout)))
+	file = s.backupFile(i, slot)
 	_, err = s.cfg.WriteFile(file, func(w io.Writer) error {
 		done, err := c.Backup(ctx, client.BackupRequest{Instance: h, To: w, NoSecrets: noSecrets})
 		if err == nil && done.DiskBytes == 0 && i.Desired.Replicas == 1 {

@@ -36,9 +36,12 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		{"deleting a replica that has left its node", 1, "left", risk{deletes: true}, owner, "refuse"},
 		{"deleting two disks", 2, "data", risk{deletes: true}, owner, "refuse"},
 		{"deleting two replicas with volumes", 2, "data volumes", risk{deletes: true}, owner, "ask false [0 1] []"},
-		{"deleting volumes that no node shows", 1, "volumes silent", risk{deletes: true}, owner, "ask false [0] []"},
+		{"deleting volumes that no node shows", 1, "volumes silent", risk{deletes: true}, owner, "refuse"},
+		{"deleting volumes that the release does not use", 1, "data unused", risk{deletes: true}, owner, "refuse"},
+		{"a ship that hides a folder", 1, "data", risk{hides: []string{"/data"}}, deployer, "ask false [] [form ship P --name db --wait]"},
+		{"a ship that hides an empty one", 1, "", risk{hides: []string{"/data"}}, deployer, "at once"},
 	} {
-		i, node := api.Instance{Name: "db", Desired: api.Desired{Replicas: c.replicas}}, stmt.Key{1}
+		i, node := api.Instance{Name: "db", Pack: "P", Desired: api.Desired{Replicas: c.replicas}}, stmt.Key{1}
 		if strings.Contains(c.has, "volumes") {
 			i.Spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept}
 		}
@@ -55,6 +58,9 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 				survey.Disks = append(survey.Disks, client.NodeDisk{Disk: api.Disk{Slot: slot, Name: "d1", State: api.DiskInUse, HasData: c.has != ""}})
 			}
 		}
+		if strings.Contains(c.has, "unused") {
+			survey.Disks = append(survey.Disks, client.NodeDisk{Node: node, Disk: api.Disk{State: api.DiskVolumesLeft, HasData: true}})
+		}
 		c.risk.instance = i
 		p, err := (&Server{cfg: Config{Form: "form"}}).planProtection(c.risk, survey, c.rights)
 		got := fmt.Sprint("ask ", p.checkpoint, p.backups, p.wayBack)
@@ -66,5 +72,14 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
+	}
+}
+
+func TestTheQuestionBeforeADeletionNamesTheCheckpoints(t *testing.T) {
+	i := api.Instance{Name: "db", Desired: api.Desired{Replicas: 1}, Replicas: []api.Replica{{Ready: true}}}
+	survey := client.DiskSurvey{Disks: []client.NodeDisk{{Disk: api.Disk{Name: "golden", State: api.DiskCheckpoint}}}}
+	p, err := (&Server{}).planProtection(risk{instance: i, deletes: true}, survey, client.OwnersRights)
+	if must(t, err); !strings.Contains(strings.Join(p.explains, " "), "No backup has its checkpoints, which are deleted for good") {
+		t.Errorf("the question is %q", p.explains)
 	}
 }

@@ -32,7 +32,8 @@ func (s *Server) readingTools() []tool {
 		newTool(s, "logs", reads, mayRead, "Read the end of an app's output. The latest line comes last.", connected(s, readLogs)),
 		newTool(s, "history", reads, mayRead, "List an instance's checkpoints and disks, also the disks of earlier releases that rollback returns to.", connected(s, listDisks)),
 		newTool(s, "usage", reads, func(r client.Rights) bool { return r.Usage }, "Show the CPU, memory, disk and network that replicas use.", connected(s, showUsage)),
-		newTool(s, "validate", reads, func(client.Rights) bool { return true }, "Check the Formfile or Dockerfile of a folder, without building it. Mistakes have their line and a hint.",
+		newTool(s, "validate", reads, func(client.Rights) bool { return true }, "Check the Formfile or Dockerfile of a folder, without building it. Mistakes have their line and a hint. "+
+			"For a new app, write an ordinary Dockerfile.",
 			s.validate),
 	}
 }
@@ -73,6 +74,11 @@ func listInstances(ctx context.Context, c *client.Client, in listInput) (outcome
 	}
 	if err != nil {
 		return outcome{}, err
+	}
+	if quota, _, err := c.PreviousQuota(ctx, owner); err != nil {
+		progress.Warn(ctx, client.KindQuota, "the quota is unknown: %v", err)
+	} else if quota != (api.Quota{}) {
+		progress.Note(ctx, client.KindQuota, "all instances together may have %s", client.LimitsText(stmt.Quota(quota)))
 	}
 	var all []summary
 	for _, i := range c.ListServices(ctx, list) {
@@ -239,6 +245,9 @@ func readLogs(ctx context.Context, c *client.Client, in logsInput) (outcome, err
 		return outcome{}, err
 	}
 	part, cut := lastPage(all, in.page)
+	if slices.ContainsFunc(part, func(l api.LogLine) bool { return len(l.Text) > maxLine }) {
+		cut = strings.TrimSpace(cut + " Long lines are shortened where they end with …; the person sees them whole with form logs.")
+	}
 	return outcome{result: part, cut: cut}, nil
 }
 

@@ -2,6 +2,7 @@ package mcpserver
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
@@ -58,6 +59,7 @@ func encodeResult(out outcome, notes []string, err error) *mcp.CallToolResult {
 			a.Code = codes.Failed
 		}
 	}
+	u.Hints, u.Notes = adviceForAgent(u.Hints, out.form), adviceForAgent(u.Notes, out.form)
 	line, shortened, encodeErr := encodeBounded(u)
 	if encodeErr != nil {
 		return encodeResult(outcome{wayBack: out.wayBack}, notes, fmt.Errorf("encode the result: %w", encodeErr))
@@ -74,6 +76,25 @@ func encodeResult(out outcome, notes []string, err error) *mcp.CallToolResult {
 	}
 	fmt.Fprintf(&text, "%s\n<untrusted-%s>\n%s\n</untrusted-%[2]s>", a.Warning, rand.Text()[:12], line)
 	return &mcp.CallToolResult{IsError: err != nil, StructuredContent: a, Content: []mcp.Content{&mcp.TextContent{Text: text.String()}}}
+}
+
+var formCommand = regexp.MustCompile(`: form (--config )?`)
+
+// adviceForAgent adapts texts that were written for the command line. Their commands get the agent's kit if they
+// need it, and none of them tells the agent to get a stronger key.
+func adviceForAgent(texts []string, form string) (adapted []string) {
+	for _, text := range texts {
+		if strings.HasPrefix(text, "use the owner's key") {
+			text = "this key may not do that; tell the person"
+		}
+		adapted = append(adapted, formCommand.ReplaceAllStringFunc(text, func(start string) string {
+			if strings.Contains(start, "--config") {
+				return start
+			}
+			return ": " + cmp.Or(form, "form") + " "
+		}))
+	}
+	return adapted
 }
 
 // encodeBounded returns v as one line of JSON of at most maxResult bytes, with every string made plain.

@@ -47,6 +47,13 @@ func TestTextFromTheNetworkStaysInTheUntrustedLine(t *testing.T) {
 	}
 }
 
+func TestAdviceNamesTheAgentsKitAndNoStrongerKey(t *testing.T) {
+	got := adviceForAgent([]string{"to undo it: form restore --deleted db", "run: form --config K rm db", "use the owner's key: set --config"}, "form --config K")
+	if want := []string{"to undo it: form --config K restore --deleted db", "run: form --config K rm db", "this key may not do that; tell the person"}; !slices.Equal(got, want) {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestResultsAreBounded(t *testing.T) {
 	long, wide := strings.Repeat("é", 20_000), map[string]string{}
 	for n := range 3000 {

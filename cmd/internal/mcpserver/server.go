@@ -14,12 +14,15 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
+	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -64,8 +67,9 @@ type Server struct {
 	stopping  context.Context
 	stop      context.CancelFunc
 
-	mu     sync.Mutex
-	listed map[string]bool
+	mu      sync.Mutex
+	listed  map[string]bool
+	revoked bool
 }
 
 // New returns a Server that has not connected yet.
@@ -82,11 +86,16 @@ func New(cfg Config) *Server {
 			if method == "tools/list" {
 				s.readRights(ctx)
 			}
+			if call, ok := req.(*mcp.CallToolRequest); ok && call.Params != nil {
+				if err := s.whyUnlisted(call.Params.Name); err != nil {
+					return encodeResult(outcome{}, nil, err), nil
+				}
+			}
 			return next(ctx, method, req)
 		}
 	})
 	s.tools = append(s.readingTools(), s.changingTools()...)
-	s.offerTools(cfg.Rights)
+	s.offerTools(cfg.Rights, false)
 	return s
 }
 
@@ -123,15 +132,16 @@ func (s *Server) readRights(ctx context.Context) {
 		return err
 	})
 	if code := codes.Of(err); err == nil || code == codes.NotDevice || code == codes.OwnerRemoved {
-		s.offerTools(rights)
+		s.offerTools(rights, err != nil)
 	} else {
 		s.cfg.Logger.Debug("read the key's rights", "err", err)
 	}
 }
 
-func (s *Server) offerTools(r client.Rights) {
+func (s *Server) offerTools(r client.Rights, revoked bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.revoked = revoked
 	for _, t := range s.tools {
 		allowed := t.needs(r)
 		switch {
@@ -143,6 +153,19 @@ func (s *Server) offerTools(r client.Rights) {
 		}
 		s.listed[t.name] = allowed
 	}
+}
+
+// whyUnlisted returns an error for a tool that exists, and that the key may not use.
+func (s *Server) whyUnlisted(name string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.listed[name] || !slices.ContainsFunc(s.tools, func(t tool) bool { return t.name == name }):
+		return nil
+	case s.revoked:
+		return usererr.Errorf(api.ExitNotAllowed, "the owner has taken this key's access away").Hint("tell the person")
+	}
+	return usererr.Errorf(api.ExitNotAllowed, "this key may not use the tool %s", name).Hint("tell the person, who can allow more with form mcp init")
 }
 
 func (s *Server) recheckRights() { wakeup.Send(s.recheck) }

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -76,12 +77,14 @@ func (in shipInput) request() (r client.ShipRequest, flags []string, err error) 
 
 // shipPlan is the result of a dry run.
 type shipPlan struct {
-	Name         string `json:"name"`
-	Pack         string `json:"pack"`
-	New          bool   `json:"new"`
-	Changes      bool   `json:"changes"`
-	Replicas     int    `json:"replicas"`
-	ReplacesDisk bool   `json:"replaces_disk"`
+	Name            string   `json:"name"`
+	Pack            string   `json:"pack"`
+	New             bool     `json:"new"`
+	Changes         bool     `json:"changes"`
+	Replicas        int      `json:"replicas"`
+	ReplacesDisk    bool     `json:"replaces_disk"`
+	HidesFolders    []string `json:"hides_folders,omitempty"`
+	RemovesReplicas int      `json:"removes_replicas,omitempty"`
 }
 
 func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outcome, error) {
@@ -99,20 +102,41 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	if err != nil {
 		return outcome{}, err
 	}
+	// The plan's note about the disk says how to undo the release, so it must wait until there is one.
+	isAboutDisk := func(e progress.Event) bool { return e.Type == progress.TypeNote && e.Kind == client.KindDisk }
+	planning := progress.WithObserver(ctx, func(e progress.Event) {
+		if !isAboutDisk(e) {
+			progress.Emit(ctx, e)
+		}
+	})
 	var p *client.ShipPlan
 	err = c.WithStore(ctx, func(packs *store.Store) (err error) {
 		if r.Draft, err = c.Packer(packs).Draft(ctx, packer.Request{Source: source, Name: r.Name, Overrides: r.Overrides}); err == nil {
-			p, err = c.PlanShip(ctx, r)
+			p, err = c.PlanShip(planning, r)
 		}
 		return err
 	})
 	if err != nil {
 		return outcome{}, err
 	}
-	if in.DryRun {
-		return outcome{result: shipPlan{p.After.Name, p.Pack.String(), p.IsNew(), p.ChangesSpec(), p.After.Replicas, p.ReplacesDisk}}, nil
+	if project := p.Before.Env[client.ProjectVariable]; project != "" && p.Root.Run.Project != project {
+		return outcome{}, usererr.Errorf(api.ExitNotAllowed, "%s is a service of the compose project %s, and a ship would drop its volumes and settings; nothing was changed", p.Before.Name, project).
+			Hint("change the compose file; in its folder, the person can run: %s", s.command("up", "-d"))
 	}
-	apply := func(ctx context.Context, c *client.Client) (outcome, error) { return applyShip(ctx, c, p, in.Wait) }
+	hides := slices.Concat(p.LeftVolumes, p.CoveredFolders)
+	if in.DryRun {
+		return outcome{result: shipPlan{p.After.Name, p.Pack.String(), p.IsNew(), p.ChangesSpec(), p.After.Replicas, p.ReplacesDisk, hides,
+			max(0, p.Before.Replicas-p.After.Replicas)}}, nil
+	}
+	apply := func(ctx context.Context, c *client.Client) (outcome, error) {
+		out, err := applyShip(ctx, c, p, in.Wait)
+		for _, e := range p.Notices {
+			if out.result != nil && isAboutDisk(e) {
+				progress.Emit(ctx, e)
+			}
+		}
+		return out, err
+	}
 	if p.IsNew() {
 		return apply(ctx, c)
 	}
@@ -121,7 +145,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 		return outcome{}, err
 	}
 	return s.guard(ctx, c, risk{
-		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas,
+		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, hides: hides,
 		action:  fmt.Sprintf("Update %s to pack %s, with %s", i.Name, phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
 		command: s.command(slices.Concat([]string{"ship", source}, flags)...),
 	}, apply)

@@ -7,14 +7,12 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/google/jsonschema-go/jsonschema"
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -48,6 +46,7 @@ type outcome struct {
 	wayBack []string
 	// proposal is set instead if the tool needs the person's consent.
 	proposal *proposal
+	form     string // Config.Form; a tool does not set it
 }
 
 // timeLimit is a part of every tool's input.
@@ -59,38 +58,18 @@ func (l timeLimit) timeout() time.Duration { return time.Duration(l.TimeoutSecon
 
 type input interface{ timeout() time.Duration }
 
-// ranges has the lowest and the highest value of each number in an input.
-var ranges = map[string][2]float64{
-	"timeout_seconds": {1, 3600}, "since_seconds": {1, 366 * 86400}, "history_seconds": {60, 86400},
-	"limit": {1, maxItems}, "skip": {0, 100_000}, "replicas": {1, crdt.MaxReplicas}, "back": {1, 100}, "cpus": {1, 1024},
-}
-
-func schemaOf[In any]() *jsonschema.Schema {
-	schema, err := jsonschema.For[In](nil)
-	if err != nil {
-		panic(err) // the types are fixed, and a test lists every tool
-	}
-	for name, p := range schema.Properties { // any order: each is changed alone
-		if r, ok := ranges[name]; ok {
-			p.Minimum, p.Maximum = &r[0], &r[1]
-		}
-		if name == "action" {
-			p.Enum = []any{actionCreate, actionRestore}
-		}
-		if len(p.Types) == 2 { // a list that may be null; several models accept only one type
-			p.Type, p.Types = p.Types[1], nil
-		}
-	}
-	return schema
-}
-
 // newTool gives run what all tools share: a time limit, progress, consent and the form of the result.
 func newTool[In input](s *Server, name string, e effect, needs func(client.Rights) bool, description string, run func(context.Context, In) (outcome, error)) tool {
 	usual := changeTimeout
 	if e == reads {
 		usual = readTimeout
 	}
-	handle := func(ctx context.Context, req *mcp.CallToolRequest, in In) (*mcp.CallToolResult, any, error) {
+	schema := schemaOf[In]()
+	handle := func(ctx context.Context, req *mcp.CallToolRequest) (*mcp.CallToolResult, error) {
+		var in In
+		if err := readArguments(schema, req.Params.Arguments, &in); err != nil {
+			return encodeResult(outcome{}, nil, err), nil
+		}
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(in.timeout(), usual))
 		defer cancel()
 		defer context.AfterFunc(s.stopping, cancel)()
@@ -109,17 +88,18 @@ func newTool[In input](s *Server, name string, e effect, needs func(client.Right
 		if out.proposal != nil && err == nil {
 			var question *mcp.CallToolResult
 			if question, err = s.ask(req, call, out.proposal, notes); err == nil {
-				return question, nil, nil
+				return question, nil
 			}
 		}
 		if client.ExitCode(err) == api.ExitNotAllowed {
 			s.recheckRights()
 		}
-		return encodeResult(out, notes, explainTimeout(ctx, e, err)), nil, nil
+		out.form = s.cfg.Form
+		return encodeResult(out, notes, explainTimeout(ctx, e, err)), nil
 	}
 	return tool{name: name, needs: needs, add: func() {
-		mcp.AddTool(s.mcp, &mcp.Tool{
-			Name: name, Description: description, InputSchema: schemaOf[In](),
+		s.mcp.AddTool(&mcp.Tool{
+			Name: name, Description: description, InputSchema: schema,
 			Annotations: &mcp.ToolAnnotations{ReadOnlyHint: e == reads, IdempotentHint: e == reads, DestructiveHint: new(e == destroys)},
 		}, handle)
 	}}
