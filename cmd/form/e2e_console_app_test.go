@@ -158,6 +158,14 @@ func (p appPage) checkJobs() {
 	p.PressBeside("Output", "exit code 1")
 	p.See("Output of broken", "false "+hostileTextShown+" Close")
 	p.review("app-job-output")
+	const failure = "the job broken of web has failed with exit code 1"
+	if out := p.me.must("ls", "--attention"); !strings.Contains(out, failure) {
+		p.t.Errorf("form ls --attention: %s", out)
+	}
+	p.visit("")
+	p.See(failure)
+	p.visit("apps/web/jobs")
+	p.PressBeside("Output", "exit code 1")
 	p.confirm("Close")
 	p.Press("Pause all")
 	p.awaitInstance("the jobs to pause", func(i api.Instance) bool { return i.Spec.JobsPaused })
@@ -346,7 +354,7 @@ func (p appPage) checkDelete() {
 	p.Fill("Type web to confirm", "web")
 	p.review("app-delete")
 	p.confirm("Delete")
-	p.See("web has been deleted", "form restore --deleted web")
+	p.See("web has been deleted", "Bring a deleted app back")
 	p.review("app-deleted")
 	if _, _, code := p.me.run("status", p.app); code != api.ExitNotFound {
 		p.t.Errorf("form status exits with %d", code)
@@ -375,6 +383,9 @@ func consoleAppOnRealVM(t *testing.T, f *fleet, me user, b consoleTab, app strin
 		return nil
 	})
 	b.Resize(1360, 900)
+	b.Await("a question before the tab closes", `!dispatchEvent(new Event("beforeunload", { cancelable: true }))`)
+	b.enterLine(`echo "locale=$LANG"`)
+	b.See("locale=C.UTF-8")
 	b.enterLine("exit 7")
 	b.See("ended with exit code 7", "Reconnect")
 

@@ -45,7 +45,8 @@ func TestE2EConsoleData(t *testing.T) {
 		name string
 		run  func(*testing.T, consoleTab)
 	}{
-		{"checkpoints", r.checkpoints}, {"backups", r.backups}, {"secrets", r.secrets}, {"releases", r.releases}, {"trust", r.trust}, {"a limited key", r.limitedKey},
+		{"checkpoints", r.checkpoints}, {"backups", r.backups}, {"secrets", r.secrets}, {"releases", r.releases}, {"trust", r.trust},
+		{"a deleted app", r.bringBack}, {"a limited key", r.limitedKey},
 	} {
 		if !t.Run(step.name, func(t *testing.T) { step.run(t, b.in(t)) }) {
 			return
@@ -209,6 +210,20 @@ func (r dataRig) backups(t *testing.T, b consoleTab) {
 		t.Errorf("the existing file has %q: %v", kept, err)
 	}
 
+	r.write("newer")
+	b.Press("Restore a file…")
+	b.Fill("Type shop to confirm", "shop")
+	for file, refusal := range map[string]string{"taken": "taken", "../above": "not below the console's folder", ".": "not a file", "none": "no such file"} {
+		b.Fill("File", file)
+		b.Press("Restore")
+		b.Await("the refusal of "+file, `document.querySelector("dialog .progress [role=alert]")?.textContent.includes(`+browsertest.Quote(refusal)+`)`)
+	}
+	b.reviewTab("data-restore-file")
+	b.Fill("File", "shop.backup")
+	b.Press("Restore")
+	b.SeeNo("Replace the data of shop?")
+	r.wantVolume(t, "saved")
+
 	countUses := func() int { return strings.Count(r.me.must("events", "shop", "--json"), `"volumes"`) }
 	before := countUses()
 	for _, tab := range [][2]string{{"releases", "signed by"}, {"trust", "Members of the network"}, {"data", id}} {
@@ -368,6 +383,34 @@ func (r dataRig) trust(t *testing.T, b consoleTab) {
 	b.wantReader("Members of the network", "Files Settings")
 }
 
+// bringBack makes a second app from the backup file, deletes it, and brings it back.
+func (r dataRig) bringBack(t *testing.T, b consoleTab) {
+	disk := func(words ...string) string {
+		return r.me.must(append([]string{"manage", "exec", "twin", "--", "fake-disk"}, words...)...)
+	}
+	b.visit("apps")
+	b.Press("Restore a file…")
+	b.Fill("File", "shop.backup")
+	b.Press("Restore")
+	b.See("shop exists, and has data")
+	b.Fill("Name", "twin")
+	b.Press("Restore")
+	b.Await("the new app's page", `location.hash === "#/apps/twin"`)
+	if got := disk("read", "volumes", "1048576", "5"); got != "saved" {
+		t.Fatalf("the new app has %q", got)
+	}
+	disk("write", "volumes", "1048576", "later")
+	r.me.must("rm", "twin", "--yes")
+	b.See("twin has been deleted")
+	b.Press("Bring a deleted app back…")
+	b.reviewTab("data-bring-back")
+	b.Press("Bring back")
+	b.See("Bring twin back: done")
+	if got := disk("read", "volumes", "1048576", "5"); got != "later" {
+		t.Errorf("the app has returned with %q", got)
+	}
+}
+
 func (r dataRig) limitedKey(t *testing.T, b consoleTab) {
 	reader := r.f.via(r.f.nodes[0])
 	reader.extra = append(reader.extra, "FORM_KEY_FILE="+filepath.Join(t.TempDir(), "reader.key"), "FORM_AGENT=off")
@@ -377,15 +420,15 @@ func (r dataRig) limitedKey(t *testing.T, b consoleTab) {
 	b.load(reader.startConsole(t, r.folder).link)
 	b.visit("apps/shop/data")
 	b.See("Checkpoints", "needs the owner's own key", "Volumes and disks")
-	b.Press("Create checkpoint…")
-	b.Fill("Name", "forbidden")
-	b.Press("Create")
-	b.See("read or change volumes")
+	b.See("limited key")
+	b.Await("every change to be disabled", `[...document.querySelectorAll(".action > button:first-child")].every((button) => button.disabled)`)
+	if text := b.failureOfAction("checkpoint.create", `{app: "shop", name: "forbidden"}`); !strings.Contains(text, "read or change volumes") {
+		t.Errorf("the refusal is %q", text)
+	}
 	b.review("data-refused")
 	if list := r.me.must("checkpoint", "ls", "shop"); strings.Contains(list, "forbidden") {
 		t.Errorf("a key that may only read has made a checkpoint: %s", list)
 	}
-	b.Press("Cancel")
 	b.visit("apps/shop/trust")
 	b.wantReader("reader", "Logs Files Settings")
 }

@@ -198,10 +198,15 @@ func (d deployTest) refuseStalePlan(t *testing.T) {
 	})
 	d.me.must("wait", "web")
 	b.load(address)
+	b.See("Deploy web: done") // the new page has taken the action over
 }
 
 func (d deployTest) replaceDisk(t *testing.T) {
 	b, before := d.b, d.me.instance("web")
+	b.visit("deploy/web")
+	b.See("Present settings", "Memory 320 MiB")
+	b.Await("the present image", `browsertest.find("Image", "").value === "web:1"`)
+	b.SeeNo("Default:")
 	b.startDeployment("deploy/web", "Container image", "Image", "web:2", "Variables", "NOTE-")
 	b.Press("Show the plan")
 	b.See("This plan loses data", "The disk of web is replaced. Its volumes stay", "→ web:2@")
@@ -225,7 +230,10 @@ func (d deployTest) explainFailure(t *testing.T) {
 	b.See("The deployment of huge has failed", "form manage explain huge")
 	b.See(d.me.instance("huge").Reason)
 	b.review("deploy-failed")
-	b.Press("Change the options")
+	b.visit("apps")
+	b.See("Bring a deleted app back")
+	b.visit("deploy") // has the form again, with its values, and no result that may be out of date
+	b.Await("the form", `browsertest.find("Name", "").value === "huge"`)
 	b.Fill("Name", "")
 	b.Fill("Node labels", "")
 	d.me.must("rm", "huge", "--yes")
@@ -283,6 +291,13 @@ func (d deployTest) runProject(t *testing.T) {
 	b.Press("Deploy shop")
 	b.See("shop is ready")
 	d.requireSameResult(t, command, "", "shop-db", "shop-front")
+
+	d.write(t, "shop/compose.yaml", "services:\n  front:\n    image: web:2\n")
+	b.visit("deploy/shop-front")
+	b.Choose("File", "shop/compose.yaml")
+	b.Press("Show the plan")
+	b.See("service db is no longer in the file, but its instance shop-db remains")
+	d.write(t, "shop/compose.yaml", services+"volumes:\n  rows:\n")
 
 	// One changed service keeps the whole plan from being signed.
 	b.startDeployment("deploy", "Compose file")

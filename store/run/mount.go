@@ -68,6 +68,9 @@ func HideArgument(n int) (word, variable string) {
 	return "${" + variable + "}", variable
 }
 
+// IsHiddenArgument reports whether a word is a placeholder of HideArgument.
+func IsHiddenArgument(word string) bool { return strings.HasPrefix(word, "${"+argumentPrefix) }
+
 // RevealArguments replaces the placeholders of HideArgument with their values in env ("K=V").
 func RevealArguments(argv, env []string) ([]string, error) {
 	values := map[string]string{}
@@ -77,7 +80,7 @@ func RevealArguments(argv, env []string) ([]string, error) {
 	}
 	var out []string
 	for _, word := range argv {
-		if strings.HasPrefix(word, "${"+argumentPrefix) {
+		if IsHiddenArgument(word) {
 			value, ok := values[word]
 			if !ok {
 				return nil, fmt.Errorf("the command needs the secret variable %s; run form up to set it", word)

@@ -16,12 +16,12 @@ import (
 // Rights say what a key may do with at least one instance of its owner. They help a front end to offer
 // only what can work; the nodes decide.
 type Rights struct {
-	Read    bool // see logs and events
-	Usage   bool // see the usage of all instances
-	Deploy  bool // ship, scale, restart and roll back
-	Shell   bool // run commands
-	Volumes bool // create and restore checkpoints
-	Own     bool // create and delete instances
+	Read    bool `json:"read"`    // see logs and events
+	Usage   bool `json:"usage"`   // see the usage of all instances
+	Deploy  bool `json:"deploy"`  // ship, scale, restart and roll back
+	Shell   bool `json:"shell"`   // run commands
+	Volumes bool `json:"volumes"` // create and restore checkpoints
+	Own     bool `json:"own"`     // create and delete instances
 }
 
 // OwnersRights are those of an owner's own key.

@@ -46,7 +46,8 @@ type Failure struct {
 
 // SessionInfo tells a page what kind of console it belongs to.
 type SessionInfo struct {
-	ReadOnly bool `json:"read_only"`
+	ReadOnly  bool `json:"read_only"`
+	Abandoned int  `json:"abandoned"` // the number of actions that /session/resume would give
 }
 
 func lastFrame(result any, err error) Frame {
@@ -65,7 +66,7 @@ func (c *Console) reply(w http.ResponseWriter, v any) {
 }
 
 func (c *Console) describeSession(w http.ResponseWriter, _ *http.Request, _ *session) {
-	c.reply(w, SessionInfo{ReadOnly: c.cfg.ReadOnly})
+	c.reply(w, SessionInfo{ReadOnly: c.cfg.ReadOnly, Abandoned: c.abandoned.count()})
 }
 
 func (c *Console) markActive(w http.ResponseWriter, r *http.Request, s *session) {
@@ -85,7 +86,10 @@ func (c *Console) serveRead(rt route.Route) func(http.ResponseWriter, *http.Requ
 			c.reply(w, lastFrame(nil, usererr.Errorf(api.ExitUsage, "read the input of %s: %w", rt.Name, err)))
 			return
 		}
-		c.reply(w, lastFrame(c.call(r.Context(), rt, route.Call{Input: input})))
+		ctx := progress.WithObserver(r.Context(), func(e progress.Event) { // a read repeats, and would fill the terminal
+			c.cfg.Logger.Debug("a read reports", "route", rt.Name, "text", e.Text)
+		})
+		c.reply(w, lastFrame(c.call(ctx, rt, route.Call{Input: input})))
 	}
 }
 

@@ -44,14 +44,15 @@ type Config struct {
 
 // Console is the server of one run of form ui.
 type Console struct {
-	cfg      Config
-	listener net.Listener
-	host     string // the only Host header that it answers
-	files    *web.Files
-	sessions *sessions
-	table    map[string]endpoint // by path
-	lifetime context.Context     // of Run
-	serving  sync.WaitGroup      // requests; http.Server does not wait for WebSockets
+	cfg       Config
+	listener  net.Listener
+	host      string // the only Host header that it answers
+	files     *web.Files
+	sessions  *sessions
+	abandoned abandoned
+	table     map[string]endpoint // by path
+	lifetime  context.Context     // of Run
+	serving   sync.WaitGroup      // requests; http.Server does not wait for WebSockets
 }
 
 // New opens the console's port. The caller must call Run, which closes it.

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/url"
+	"path"
 	"strings"
 	"sync"
 	"testing"
@@ -19,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/console/route"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func must(t *testing.T, err error) {
@@ -121,7 +123,7 @@ func (c running) trade(code string) (token string) {
 func (c running) openSocket(name, token, input string) *websocket.Conn {
 	c.t.Helper()
 	dialer := websocket.Dialer{Subprotocols: []string{subprotocol, token}}
-	conn, _, err := dialer.DialContext(c.t.Context(), "ws://"+c.host+"/api/"+name, http.Header{"Origin": {"http://" + c.host}})
+	conn, _, err := dialer.DialContext(c.t.Context(), "ws://"+c.host+path.Join("/api", name), http.Header{"Origin": {"http://" + c.host}})
 	must(c.t, err)
 	c.t.Cleanup(func() { _ = conn.Close() }) // the test may have closed it
 	must(c.t, conn.SetReadDeadline(time.Now().Add(time.Minute)))
@@ -191,6 +193,39 @@ func TestAnActionGoesOnWhenItsSocketEnds(t *testing.T) {
 	awaitClose(t, conn)
 	close(proceed)
 	must(t, <-ended)
+}
+
+func TestTheNextPageTakesOverAnActionThatHasLostItsPage(t *testing.T) {
+	proceed := make(chan struct{})
+	c := start(t, Config{Routes: []route.Route{route.Action("invite", func(ctx context.Context, _ *client.Client, _ route.None) (string, error) {
+		progress.Note(ctx, "test", "begun")
+		<-proceed
+		return "a ticket", nil
+	})}})
+	token := c.trade(c.newCode())
+	conn := c.openSocket("invite?title=Invite", token, "{}")
+	readFrame(t, conn)
+	for range 2 { // a page is loaded again, and then once more
+		must(t, conn.Close())
+		testwait.Until(t, time.Minute, "the action to be abandoned", func() bool {
+			_, info := c.request("/session/check", c.page(token))
+			return strings.Contains(info, `"abandoned":1`)
+		})
+		conn = c.openSocket("../session/resume", token, "{}")
+		if title, step := readFrame(t, conn), readFrame(t, conn); title.Result != "Invite" || step.Progress.Text != "begun" {
+			t.Fatalf("the next page gets %+v and %+v", title, step)
+		}
+	}
+	close(proceed)
+	if f := readFrame(t, conn); f != (Frame{Done: true}) {
+		t.Errorf("the end should come without its result: %+v", f)
+	}
+	awaitClose(t, conn)
+	seen := c.openSocket("invite?title=Invite", token, "{}")
+	awaitClose(t, seen)
+	if f := readFrame(t, c.openSocket("../session/resume", token, "{}")); f != (Frame{Done: true}) {
+		t.Errorf("an action whose end a page has seen comes again: %+v", f)
+	}
 }
 
 func TestStoppingTheConsoleInterruptsItsActionsAndWaitsForThem(t *testing.T) {

@@ -32,6 +32,7 @@ func (c *Console) routeTable() map[string]endpoint {
 		"/session/open":   {http.MethodPost, linkCode, c.describeSession},
 		"/session/check":  {http.MethodPost, reads, c.describeSession},
 		"/session/active": {http.MethodPost, reads, c.markActive},
+		"/session/resume": {http.MethodGet, reads, c.resumeAction},
 		"/session/lock":   {http.MethodPost, reads, c.lockSession},
 	}
 	for _, path := range c.files.Paths() {

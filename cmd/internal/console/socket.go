@@ -27,40 +27,53 @@ var upgrader = websocket.Upgrader{Subprotocols: []string{subprotocol}, EnableCom
 // messages both ways, and the page sends each new route.Size.
 func (c *Console) serveSocket(rt route.Route) func(http.ResponseWriter, *http.Request, *session) {
 	return func(w http.ResponseWriter, r *http.Request, s *session) {
-		c.serving.Add(1)
-		defer c.serving.Done()
-		conn, err := upgrader.Upgrade(w, r, nil)
-		if err != nil {
-			return // Upgrade has answered
-		}
-		open, end := context.WithCancel(c.lifetime)
-		defer end()
-		defer context.AfterFunc(s.open, end)()
-		context.AfterFunc(open, func() {
-			if err := conn.Close(); err != nil {
-				c.cfg.Logger.Debug("close a page's socket", "err", err)
+		c.withSocket(w, r, s, func(open context.Context, page *socket, input []byte) {
+			call := route.Call{Input: input, Send: func(v any) error { return page.send(Frame{Result: v}) }, Terminal: page.startReading(open, rt.Kind)}
+			ctx, record := open, func(Frame) {}
+			if rt.Kind == route.KindAction { // a closed tab must not leave a change half applied
+				a := newAction(r.URL.Query().Get("title"))
+				ctx, record = c.lifetime, a.add
+				defer context.AfterFunc(open, func() { c.abandoned.add(a) })()
 			}
+			ctx = progress.WithObserver(ctx, func(e progress.Event) {
+				f := Frame{Progress: new(Progress(e))}
+				record(f)
+				if err := page.send(f); err != nil {
+					c.cfg.Logger.Debug("send progress to a page", "err", err)
+				}
+			})
+			last := lastFrame(c.call(ctx, rt, call))
+			record(last)
+			c.sendLast(page, rt.Name, last)
 		})
-		conn.SetReadLimit(maxInput)
-		_, input, err := conn.ReadMessage()
-		if err != nil {
-			return // the page is gone, and nothing has begun
+	}
+}
+
+func (c *Console) sendLast(page *socket, route string, f Frame) {
+	if err := page.send(f); err != nil {
+		c.cfg.Logger.Debug("send a result to a page", "route", route, "err", err)
+	}
+}
+
+// withSocket accepts a WebSocket, and calls serve with its first message. open ends with the socket or its session.
+func (c *Console) withSocket(w http.ResponseWriter, r *http.Request, s *session, serve func(open context.Context, page *socket, input []byte)) {
+	c.serving.Add(1)
+	defer c.serving.Done()
+	conn, err := upgrader.Upgrade(w, r, nil)
+	if err != nil {
+		return // Upgrade has answered
+	}
+	open, end := context.WithCancel(c.lifetime)
+	defer end()
+	defer context.AfterFunc(s.open, end)()
+	context.AfterFunc(open, func() {
+		if err := conn.Close(); err != nil {
+			c.cfg.Logger.Debug("close a page's socket", "err", err)
 		}
-		page := &socket{conn: conn, end: end}
-		call := route.Call{Input: input, Send: func(v any) error { return page.send(Frame{Result: v}) }, Terminal: page.startReading(open, rt.Kind)}
-		ctx := open
-		if rt.Kind == route.KindAction { // a closed tab must not leave a change half applied
-			ctx = c.lifetime
-		}
-		ctx = progress.WithObserver(ctx, func(e progress.Event) {
-			p := Progress(e)
-			if err := page.send(Frame{Progress: &p}); err != nil {
-				c.cfg.Logger.Debug("send progress to a page", "err", err)
-			}
-		})
-		if err := page.send(lastFrame(c.call(ctx, rt, call))); err != nil {
-			c.cfg.Logger.Debug("send a result to a page", "route", rt.Name, "err", err)
-		}
+	})
+	conn.SetReadLimit(maxInput)
+	if _, input, err := conn.ReadMessage(); err == nil { // otherwise the page is gone, and nothing has begun
+		serve(open, &socket{conn: conn, end: end}, input)
 	}
 }
 

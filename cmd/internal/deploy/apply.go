@@ -60,9 +60,7 @@ func (d *Plan) Apply(ctx context.Context) (r Result, err error) {
 			r.Changes = append(r.Changes, down.Changes...)
 		}
 	default:
-		for _, i := range d.orphans {
-			warnOrphan(ctx, i)
-		}
+		d.WarnOrphans(ctx)
 	}
 	return r, err
 }

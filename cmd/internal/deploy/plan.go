@@ -74,6 +74,15 @@ type Plan struct {
 	isShown  bool // see ApplyShown
 }
 
+// WarnOrphans warns about the instances that stay although their service has left the file. Apply does so too.
+func (d *Plan) WarnOrphans(ctx context.Context) {
+	if !d.request.RemoveOrphans {
+		for _, i := range d.orphans {
+			warnOrphan(ctx, i)
+		}
+	}
+}
+
 // PlanUp builds every pack and makes every check. It changes nothing in the swarm.
 func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 	if r.Project.IsRefused() {

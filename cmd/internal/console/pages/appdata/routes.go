@@ -37,6 +37,8 @@ func Routes(m route.Machine) []route.Route {
 		route.Action("backups.plan", withApp(downloads.planRestore)), // it downloads the backup, and stores its pack
 		route.Action("backups.restore", withApp(downloads.restore)),
 		route.Action("backups.to-file", withApp(folder(m.Folder).writeBackup)),
+		route.Action("restore.file", folder(m.Folder).restoreFile),
+		route.Action("restore.deleted", restoreDeleted),
 
 		route.Read("secrets.list", withApp(listSecrets)),
 		route.Action("secrets.set", withApp(setSecret)),

@@ -130,20 +130,31 @@ func TestMistakesInOptionsNameTheirFlagAndNoSecret(t *testing.T) {
 	}
 }
 
-func TestFewerReplicasAndADroppedVolumeAreLosses(t *testing.T) {
-	with := func(replicas int, volumes ...run.Volume) release {
-		r := release{crdt.Spec{Name: "db", Replicas: replicas}, &store.Root{}}
-		r.root.Run.Volumes = volumes
-		return r
-	}
-	data := run.Volume{Path: "/data"}
-	for want, change := range map[string][2]release{
-		"": {with(1, data), with(2, data)},
-		"db loses 2 replicas, and the data that only they have.": {with(3, data), with(1, data)},
-		"db can no longer see the data in its volume /data.":     {with(1, data), with(1)},
+func TestFewerReplicasAndChangedVolumesAreLosses(t *testing.T) {
+	for want, p := range map[string]*client.ShipPlan{
+		"": {Before: crdt.Spec{Replicas: 1}, After: crdt.Spec{Replicas: 2}},
+		"db loses 2 replicas, and the data that only they have.":  {Before: crdt.Spec{Replicas: 3}, After: crdt.Spec{Replicas: 1}},
+		"db can no longer see the data in its volume /data.":      {LeftVolumes: []string{"/data"}},
+		"A new volume hides what db has written to /data so far.": {CoveredFolders: []string{"/data"}},
 	} {
-		if got := strings.Join(listLosses(change[0], change[1], false), " "); got != want {
+		p.After.Name, p.Root = "db", &store.Root{}
+		if got := strings.Join(listLosses(p), " "); got != want {
 			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestAPlanShowsNoPlaceholderOfASecretArgument(t *testing.T) {
+	hidden, _ := run.HideArgument(0)
+	if got := showCommand([]string{"httpd", hidden, hidden}); got != "httpd, with 2 secret arguments" {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestANewReleaseStartsFromTheImageThatTheUserTyped(t *testing.T) {
+	for shown, want := range map[string]string{"docker.io/library/nginx:1.27@sha256:ab": "nginx:1.27", "host:5000/web@sha256:ab": "host:5000/web@sha256:ab", "Dockerfile": "", "": ""} {
+		if got := imageToType(shown); got != want {
+			t.Errorf("%q gives %q", shown, got)
 		}
 	}
 }

@@ -68,7 +68,7 @@ func describeShip(ctx context.Context, c *client.Client, p *client.ShipPlan, act
 		}
 	}
 	after := release{p.After, p.Root}
-	app = App{Name: p.After.Name, Action: action, Losses: listLosses(before, after, p.ReplacesDisk)}
+	app = App{Name: p.After.Name, Action: action, Losses: listLosses(p)}
 	app.Settings = append(compareSettings(before, after, hostNamer(ctx, c)), describeSecrets(p.Secrets)...)
 	if app.Readers, err = c.PlannedReaders(ctx, p); err != nil {
 		return app, err
@@ -77,21 +77,25 @@ func describeShip(ctx context.Context, c *client.Client, p *client.ShipPlan, act
 	return app, err
 }
 
-func listLosses(before, after release, replacesDisk bool) (losses []string) {
+func listLosses(p *client.ShipPlan) (losses []string) {
+	before, after := p.Before, p.After
 	add := func(format string, args ...any) { losses = append(losses, fmt.Sprintf(format, args...)) }
-	if replacesDisk && before.Labels[plan.VolumesLabel] == plan.VolumesKept {
+	if p.ReplacesDisk && before.Labels[plan.VolumesLabel] == plan.VolumesKept {
 		add("The disk of %s is replaced. Its volumes stay, but it loses the files that it wrote elsewhere. Nodes keep the old disk for seven days.", after.Name)
-	} else if replacesDisk {
+	} else if p.ReplacesDisk {
 		add("The disk of %s is replaced, so it loses all files that it wrote. Nodes keep the old disk for seven days.", after.Name)
 	}
 	if gone := before.Replicas - after.Replicas; gone > 0 {
 		add("%s loses %s, and the data that only they have.", after.Name, phrase.Count(gone, "replica"))
 	}
-	if after.root.Run.Project != "" {
+	if p.Root.Run.Project != "" {
 		return losses // form up moves the data of a volume whose path changes, and has findings for the others
 	}
-	for _, path := range client.MissingFrom(before.volumePaths(), after.volumePaths()) {
+	for _, path := range p.LeftVolumes {
 		add("%s can no longer see the data in its volume %s.", after.Name, path)
+	}
+	for _, path := range p.CoveredFolders {
+		add("A new volume hides what %s has written to %s so far.", after.Name, path)
 	}
 	return losses
 }

@@ -50,6 +50,7 @@ func (s *server) planUp(ctx context.Context, c *client.Client, in ProjectRequest
 	if err != nil {
 		return nodes.explain(err)
 	}
+	p.WarnOrphans(ctx)
 	apps, err := describeProject(ctx, c, p)
 	if err != nil {
 		return Plan{}, err

@@ -31,13 +31,6 @@ type release struct {
 	root *store.Root
 }
 
-func (r release) volumePaths() (paths []string) {
-	for _, v := range cmp.Or(r.root, &store.Root{}).Run.Volumes {
-		paths = append(paths, v.Path)
-	}
-	return paths
-}
-
 // hostNamer returns a function that names the hosts of a spec.
 func hostNamer(ctx context.Context, c *client.Client) func(stmt.Key) string {
 	return func(k stmt.Key) string {
@@ -101,7 +94,7 @@ func (r release) listMain(nameHost func(stmt.Key) string) [][2]string {
 		{"Volumes", joinEach(cfg.Volumes, func(v run.Volume) string { return v.Path + " (" + size(v.Bytes) + ")" })},
 		{"Copies", run.Replication{Mode: r.Replicate, Copies: r.Copies}.String()},
 		{"Ports", strings.Join(r.Expose, ", ")}, {"Domains", joinEach(domain.Rules(r.Domains), domain.Rule.Address)},
-		{"Command", phrase.CommandLine(slices.Clone(cfg.Entrypoint)...)},
+		{"Command", showCommand(cfg.Entrypoint)},
 		{"Hosts", cmp.Or(joinEach(r.Operators, nameHost), "any node")}, {"Region", r.Region}, {"Confidential", cfg.Confidential},
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Jobs)) {
@@ -113,6 +106,15 @@ func (r release) listMain(nameHost func(stmt.Key) string) [][2]string {
 		}
 	}
 	return pairs
+}
+
+// showCommand puts words in place of the arguments that a compose service keeps in its secrets.
+func showCommand(argv []string) string {
+	shown := slices.DeleteFunc(slices.Clone(argv), run.IsHiddenArgument)
+	if hidden := len(argv) - len(shown); hidden > 0 {
+		return phrase.CommandLine(shown...) + ", with " + phrase.Count(hidden, "secret argument")
+	}
+	return phrase.CommandLine(shown...)
 }
 
 // listDetails needs the root.
@@ -127,7 +129,9 @@ func (r release) listDetails() [][2]string {
 		pairs = append(pairs, [2]string{"Health check", fmt.Sprintf("%+v", *cfg.Health)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Labels)) {
-		pairs = append(pairs, [2]string{"Node label " + name, r.Labels[name]})
+		if !strings.HasPrefix(name, "formd.") { // form sets these, for what other rows show
+			pairs = append(pairs, [2]string{"Node label " + name, r.Labels[name]})
+		}
 	}
 	for _, v := range cfg.Env {
 		pairs = append(pairs, [2]string{"Pack's variable " + v.Key, v.Value})

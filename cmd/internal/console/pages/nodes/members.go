@@ -13,10 +13,11 @@ import (
 
 // Access lets a page offer only what can work. The verbs and the nodes decide.
 type Access struct {
-	Root    bool `json:"root"`    // the caller is the founder, or uses the socket of a node with the root key
-	Limited bool `json:"limited"` // the caller's key acts for another owner
-	Open    bool `json:"open"`    // the network has no root key
-	Public  bool `json:"public"`
+	Root     bool `json:"root"`    // the caller is the founder, or uses the socket of a node with the root key
+	Limited  bool `json:"limited"` // the caller's key acts for another owner
+	Open     bool `json:"open"`    // the network has no root key
+	Public   bool `json:"public"`
+	AnyOwner bool `json:"any_owner"` // owners need no ticket
 }
 
 func readAccess(ctx context.Context, c *client.Client, _ route.None) (Access, error) {
@@ -28,7 +29,7 @@ func readAccess(ctx context.Context, c *client.Client, _ route.None) (Access, er
 	if err != nil {
 		return Access{}, err
 	}
-	a := Access{Root: founder != nil || self.HasRoot && c.IsLocal(), Open: self.Network.Open, Public: self.Network.Public}
+	a := Access{Root: founder != nil || self.HasRoot && c.IsLocal(), Open: self.Network.Open, Public: self.Network.Public, AnyOwner: self.Network.AnyOwner}
 	owner, err := c.OwnerFilter()
 	if owner == nil {
 		return a, err

@@ -24,6 +24,10 @@ func Routes(route.Machine) []route.Route {
 		route.Read("swarm.usage", func(ctx context.Context, c *client.Client, _ route.None) (usage.Loads[usage.NodeLoad], error) {
 			return usage.Top(ctx, c, usage.Scope{})
 		}),
+		route.Read("swarm.duties", func(ctx context.Context, c *client.Client, _ route.None) ([]overview.Concern, error) {
+			return overview.CheckDuties(ctx, c)
+		}),
+		route.Read("swarm.rights", func(ctx context.Context, c *client.Client, _ route.None) (client.Rights, error) { return c.Rights(ctx) }),
 		route.Read("swarm.history", overview.History),
 		route.Read("swarm.what-if", func(ctx context.Context, c *client.Client, r NodeRequest) (overview.Outcome, error) {
 			return overview.WhatIf(ctx, c, r.Node)

@@ -3,10 +3,11 @@ import { render } from "preact";
 import { useEffect, useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
 import { asCallError, consoleGone } from "./core/calls.js";
 import { html } from "./core/html.js";
-import { offline, swarm } from "./core/live.js";
+import { offline, rights, swarm, useRead } from "./core/live.js";
 import { path, to } from "./core/router.js";
 import { lock, session, sessionState } from "./core/session.js";
 import { useSignal } from "./core/signal.js";
+import { resumeTasks } from "./core/tasks.js";
 import { AppsPage } from "./pages/swarm/apps.js";
 import { OverviewPage } from "./pages/swarm/overview.js";
 import { Command } from "./ui/command.js";
@@ -64,7 +65,17 @@ function Offline({ error }) {
   return html`<${Failure} error=${error} /><p class="loading"><span class="spinner" />This page is out of date. The console keeps trying to reach a node.</p>`;
 }
 
+/** Keeps rights up to date, and tells if they are limited. The nodes decide, whatever the page knows. */
+function KeyBadge() {
+  const { data } = useRead("swarm.rights", {}, { everyMs: 30_000, live: false });
+  useEffect(() => {
+    rights.value = data;
+  }, [data]);
+  return data && !data.own && html`<a href=${to("members")} title="See what this key may do"><${Badge} tone="info">limited key<//></a>`;
+}
+
 function Console() {
+  useEffect(resumeTasks, []);
   const [now, problem, parts] = [useSignal(swarm), useSignal(offline), useSignal(path)];
   const main = useRef(/** @type {HTMLElement | null} */ (null));
   const page = parts.slice(0, 2).join("/");
@@ -87,6 +98,7 @@ function Console() {
       <div class="status">
         <${Badge} tone=${problem ? "bad" : now ? "good" : "dim"}>${problem ? "offline" : now ? "live" : "connecting"}<//>
         ${session.readOnly && html`<${Badge} tone="info">read-only<//>`}
+        ${now && !now.caller.keyless && html`<${KeyBadge} />`}
         <button type="button" class="quiet" onClick=${lock}><${Icon} name="lock" />Lock</button>
       </div>
     </header>

@@ -2,6 +2,8 @@
 
 interface Reads {
   "swarm.usage": { input: Partial<Go.route.None>; result: Go.usage.LoadsNodeLoad };
+  "swarm.duties": { input: Partial<Go.route.None>; result: Array<Go.overview.Concern> };
+  "swarm.rights": { input: Partial<Go.route.None>; result: Go.client.Rights };
   "swarm.history": { input: Partial<Go.overview.HistoryRequest>; result: Go.overview.Timeline };
   "swarm.what-if": { input: Partial<Go.swarm.NodeRequest>; result: Go.overview.Outcome };
   "app.status": { input: Partial<Go.app.Request>; result: Go.app.Status };
@@ -26,6 +28,7 @@ interface Reads {
   "trust.readers": { input: Partial<Go.appdata.Request>; result: Go.client.Audience };
   "trust.verify": { input: Partial<Go.appdata.Request>; result: Go.appdata.Verification };
   "deploy.sources": { input: Partial<Go.route.None>; result: Go.deploying.Sources };
+  "deploy.present": { input: Partial<Go.deploying.AppRequest>; result: Go.deploying.Present };
   "deploy.last-lines": { input: Partial<Go.deploying.AppRequest>; result: Array<string> };
   "node.details": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Details };
   "node.guests": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Guests };
@@ -72,6 +75,8 @@ interface Actions {
   "backups.plan": { input: Partial<Go.appdata.BackupRestore>; result: Go.appdata.RestorePlan };
   "backups.restore": { input: Partial<Go.appdata.BackupRestore>; result: Go.route.None };
   "backups.to-file": { input: Partial<Go.appdata.FileRequest>; result: Go.appdata.WrittenFile };
+  "restore.file": { input: Partial<Go.appdata.FileRestore>; result: Go.appdata.BroughtBack };
+  "restore.deleted": { input: Partial<Go.appdata.Request>; result: Go.appdata.BroughtBack };
   "secrets.set": { input: Partial<Go.appdata.SetSecretRequest>; result: Go.route.None };
   "secrets.remove": { input: Partial<Go.appdata.SecretRequest>; result: Go.route.None };
   "secrets.sync": { input: Partial<Go.appdata.Request>; result: Go.route.None };
@@ -534,6 +539,9 @@ declare namespace Go.appdata {
     keep: string;
     replicas: Array<Go.api.BackupStatus>;
   }
+  interface BroughtBack {
+    name: string;
+  }
   interface CheckpointRequest {
     app: string;
     name: string;
@@ -565,6 +573,11 @@ declare namespace Go.appdata {
     file: string;
     slot: number | null;
     no_secrets: boolean;
+  }
+  interface FileRestore {
+    file: string;
+    name: string;
+    replaces: string;
   }
   interface PasswordRequest {
     app: string;
@@ -703,6 +716,14 @@ declare namespace Go.client {
     text: string;
     command?: string;
   }
+  interface Rights {
+    read: boolean;
+    usage: boolean;
+    deploy: boolean;
+    shell: boolean;
+    volumes: boolean;
+    own: boolean;
+  }
   interface RollbackStep {
     back: number;
     pack: string;
@@ -745,6 +766,7 @@ declare namespace Go.console {
   }
   interface SessionInfo {
     read_only: boolean;
+    abandoned: number;
   }
 }
 
@@ -774,6 +796,13 @@ declare namespace Go.deploying {
     name: string;
     confirm: string;
     apps: Array<Go.deploying.App>;
+  }
+  interface Present {
+    name: string;
+    kind: string;
+    image: string;
+    pack: string;
+    settings: Array<Go.deploying.Setting>;
   }
   interface ProjectRequest {
     source: string;
@@ -836,6 +865,7 @@ declare namespace Go.nodes {
     limited: boolean;
     open: boolean;
     public: boolean;
+    any_owner: boolean;
   }
   interface AdmitRequest {
     key: string;
@@ -949,6 +979,7 @@ declare namespace Go.overview {
     status: string;
     reason: string;
     code: string;
+    undone: boolean;
     stopped: boolean;
     wanted: number;
     ready: number;

@@ -71,16 +71,35 @@ export async function read(name, input, signal) {
  * @param {Name} name
  * @param {(Streams & Actions & Terminals)[Name]["input"]} input
  * @param {Listeners} listeners
+ * @param {string} [title] of an action, for the page that takes it over if this one is closed
+ * @returns {Omit<ReturnType<typeof connect>, "ended"> & { ended: Promise<(Streams & Actions & Terminals)[Name]["result"]> }}
  */
-export function openSocket(name, input, { onProgress, onResult, onBytes }) {
-  const socket = new WebSocket(`ws://${location.host}/api/${name}`, ["formation", session.token]);
+export function openSocket(name, input, listeners, title) {
+  return connect(`/api/${name}${title ? `?${new URLSearchParams({ title })}` : ""}`, input, listeners);
+}
+
+/**
+ * Takes over an action whose page was closed. Its title comes first, as a result.
+ * @param {Listeners} listeners
+ */
+export function resumeAction(listeners) {
+  return connect("/session/resume", {}, listeners);
+}
+
+/**
+ * @param {string} path
+ * @param {unknown} input
+ * @param {Listeners} listeners
+ */
+function connect(path, input, { onProgress, onResult, onBytes }) {
+  const socket = new WebSocket(`ws://${location.host}${path}`, ["formation", session.token]);
   socket.binaryType = "arraybuffer";
   /** @type {(string | Uint8Array<ArrayBuffer>)[]} */
   const unsent = [JSON.stringify(input)];
   socket.onopen = () => {
     for (const message of unsent.splice(0)) socket.send(message);
   };
-  /** @type {Promise<(Streams & Actions & Terminals)[Name]["result"]>} */
+  /** @type {Promise<any>} */
   const ended = new Promise((resolve, reject) => {
     socket.onmessage = ({ data }) => {
       if (typeof data !== "string") return onBytes?.(new Uint8Array(data));

@@ -9,6 +9,8 @@ import { Signal, useSignal } from "./signal.js";
 export const swarm = new Signal(undefined);
 /** @type {Signal<CallError | undefined>} why swarm is not up to date */
 export const offline = new Signal(undefined);
+/** @type {Signal<Go.client.Rights | undefined>} those of the console's key, once they are known */
+export const rights = new Signal(undefined);
 /** Counts the actions of this tab that have ended. */
 export const actionsEnded = new Signal(0);
 

@@ -1,6 +1,7 @@
 // Actions and their progress. A task goes on when the user changes to another page.
-import { asCallError, openSocket } from "./calls.js";
+import { asCallError, openSocket, resumeAction } from "./calls.js";
 import { actionsEnded } from "./live.js";
+import { session } from "./session.js";
 import { Signal } from "./signal.js";
 
 /**
@@ -74,20 +75,36 @@ export function showInTray(task) {
 /**
  * Starts an action. The caller shows the task with Progress, or passes it to showInTray.
  * @template {keyof Actions} Name
- * @param {string} title such as "Restart web"
+ * @param {string} title such as "Restart web"; "" if no other page should hear of it
  * @param {Name} name
  * @param {Actions[Name]["input"]} input
  * @returns {Task<Actions[Name]["result"]>}
  */
 export function startTask(title, name, input) {
+  return followTask(title, (onProgress) => openSocket(name, input, { onProgress }, title).ended);
+}
+
+/** Shows in the tray the actions whose page was closed or loaded again before their end. */
+export function resumeTasks() {
+  for (; session.abandoned > 0; session.abandoned--) {
+    const onResult = (/** @type {string} */ title) => showInTray({ ...task, title });
+    /** @type {Task} */
+    const task = followTask("", (onProgress) => resumeAction({ onProgress, onResult }).ended);
+  }
+}
+
+/**
+ * @template Result
+ * @param {string} title
+ * @param {(onProgress: (event: Go.console.Progress) => void) => Promise<Result>} run
+ * @returns {Task<Result>}
+ */
+function followTask(title, run) {
   /** @type {Signal<TaskState>} */
   const state = new Signal({ status: "running", lines: [], output: "" });
-  const socket = openSocket(name, input, {
-    onProgress: (event) => {
-      state.value = withProgress(state.value, event);
-    },
-  });
-  const result = socket.ended
+  const result = run((event) => {
+    state.value = withProgress(state.value, event);
+  })
     .then(
       (value) => {
         state.value = { ...state.value, status: "done" };

@@ -1,7 +1,9 @@
-// Buttons that change something. Each has its form command beside it, and a read-only console disables them.
+// Buttons that change something. Each has its form command beside it, and a console that can only read disables them.
 import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { html } from "../core/html.js";
+import { rights, swarm } from "../core/live.js";
 import { session } from "../core/session.js";
+import { useSignal } from "../core/signal.js";
 import { showInTray } from "../core/tasks.js";
 import { Command } from "./command.js";
 import { Field } from "./fields.js";
@@ -21,10 +23,13 @@ import { Progress } from "./progress.js";
 
 /** @param {ButtonProps & { onClick?: () => void }} props without onClick, it submits its form */
 export function CommandButton({ label, command, tone, compact, disabled, onClick }) {
+  const may = useSignal(rights);
+  const onlyReads = may && !may.deploy && !may.shell && !swarm.value?.caller.socket; // the socket also drains and refuses
+  const whyNot = session.readOnly ? "This console is read-only" : onlyReads ? "This key may only read" : undefined;
   return html`
     <span class=${compact ? "action joined" : "action"}>
-      <button type=${onClick ? "button" : "submit"} class=${tone} disabled=${disabled || session.readOnly} onClick=${onClick}
-        title=${session.readOnly ? "This console is read-only" : undefined}>${label}</button>
+      <button type=${onClick ? "button" : "submit"} class=${tone} disabled=${disabled || !!whyNot} onClick=${onClick}
+        title=${whyNot}>${label}</button>
       <${Command} text=${command} compact=${compact} />
     </span>
   `;

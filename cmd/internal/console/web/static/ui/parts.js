@@ -1,6 +1,6 @@
 // The pieces from which pages are built.
 import { useEffect, useState } from "preact/hooks";
-import { fromNow } from "../core/format.js";
+import { bytes, fromNow } from "../core/format.js";
 import { html, visible } from "../core/html.js";
 import { nodeName } from "../core/live.js";
 import { to } from "../core/router.js";
@@ -41,8 +41,9 @@ export function Badge({ tone, children }) {
   return html`<span class="badge ${tone}">${children}</span>`;
 }
 
-/** @param {{ status: string, stopped?: boolean }} props status is that of an instance */
-export function AppBadge({ status, stopped }) {
+/** @param {{ status: string, stopped?: boolean, undone?: boolean }} props status is that of an instance */
+export function AppBadge({ status, stopped, undone }) {
+  if (undone) return html`<${Badge} tone="warn">release undone<//>`;
   if (status === "FAILURE") return html`<${Badge} tone="bad">failed<//>`;
   if (status === "PENDING") return html`<${Badge} tone="warn">pending<//>`;
   return stopped ? html`<${Badge} tone="dim">stopped<//>` : html`<${Badge} tone="good">running<//>`;
@@ -79,13 +80,22 @@ export function Time({ time }) {
   return html`<time datetime=${time} title=${new Date(time).toLocaleString()}>${fromNow(time)}</time>`;
 }
 
-/** @param {{ label: string, used: number, total: number, text: string }} props text states the figures */
-export function Meter({ label, used, total, text }) {
+/**
+ * The memory of a VM's process. It includes QEMU, and never falls, so a full meter is no sign of trouble.
+ * @param {{ label: string, used: number, guest: number, more?: string }} props
+ */
+export function MemoryMeter({ label, used, guest, more = "" }) {
+  const text = used > guest ? `${bytes(used)} (${bytes(guest)} guest + QEMU)` : `${bytes(used)} of ${bytes(guest)}`;
+  return html`<${Meter} label=${label} used=${used} total=${guest} text=${text + more} calm />`;
+}
+
+/** @param {{ label: string, used: number, total: number, text: string, calm?: boolean }} props text states the figures */
+export function Meter({ label, used, total, text, calm }) {
   const percent = total > 0 ? Math.max(0, Math.min(100, (100 * used) / total)) : 0;
   return html`
     <div class="meter">
       <div role="meter" aria-label=${label} aria-valuenow=${Math.round(percent)} aria-valuetext=${text}>
-        <span class=${percent >= 90 ? "full" : ""} style=${{ width: `${percent}%` }} />
+        <span class=${percent >= 90 && !calm ? "full" : ""} style=${{ width: `${percent}%` }} />
       </div>
       <small>${text}</small>
     </div>

@@ -2,7 +2,9 @@
 import { useState } from "preact/hooks";
 import { count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
+import { rights, useSwarm } from "../../core/live.js";
 import { to } from "../../core/router.js";
+import { useSignal } from "../../core/signal.js";
 import { startTask } from "../../core/tasks.js";
 import { Action, Ask, Question } from "../../ui/action.js";
 import { Command } from "../../ui/command.js";
@@ -50,7 +52,9 @@ function DeleteQuestion({ app, status, close }) {
   return html`
     <${Question} title="Delete ${name}?" label="Delete" tone="danger" command=${deleteCommand({ app, status })} typeName=${name}
       onClose=${close} start=${() => startTask(`Delete ${name}`, "app.delete", { app: id })}>
-      <p>Its replicas stop, its URLs no longer answer, and its disks and logs are deleted.</p>
+      <p>Its replicas stop, its URLs no longer answer, and its disks and logs are deleted.
+        <strong>So are its variables, secrets, domains, jobs and schedule of backups.</strong> To keep a way back to all data, variables and secrets, first save a
+        backup to a file, on the tab Data.</p>
       ${status.services.length > 1 && html`<${Notice} tone="warn"><p>This deletes ${status.services.join(", ")}, which share a VM.</p><//>`}
       ${data}
     <//>
@@ -59,12 +63,8 @@ function DeleteQuestion({ app, status, close }) {
 
 /** @param {{ status: Go.app.Status }} props */
 function Badges({ status: { instance, undone, ready } }) {
-  const state =
-    undone && ready > 0
-      ? html`<${Badge} tone="warn">release undone<//>`
-      : html`<${AppBadge} status=${instance.status} stopped=${instance.desired.phase === "stopped"} />`;
   return html`
-    ${state}
+    <${AppBadge} status=${instance.status} stopped=${instance.desired.phase === "stopped"} undone=${!!undone && ready > 0} />
     ${instance.simulated ? html`<${Badge} tone="bad">UNPROTECTED<//>` : instance.confidential && html`<${Badge} tone="info">confidential<//>`}
     ${instance.locked && html`<${Badge} tone="info">locked<//>`}
   `;
@@ -73,6 +73,8 @@ function Badges({ status: { instance, undone, ready } }) {
 /** @param {{ app: string, status: Go.app.Status }} props */
 export function Head({ app, status }) {
   const { name, desired } = status.instance;
+  const { keyless } = useSwarm().caller;
+  const mayDelete = useSignal(rights)?.own !== false && !keyless;
   const stopped = desired.phase === "stopped";
   const others = status.services.filter((service) => service !== name);
   const about = [
@@ -84,12 +86,12 @@ export function Head({ app, status }) {
     : { label: "Stop", command: form("manage", "stop", app), start: () => startTask(`Stop ${name}`, "app.stop", { app }) };
   return html`
     <${PageHead} title=${name} badge=${html`<${Badges} status=${status} />`} about=${about.filter(Boolean).join(" · ")}>
-      <${Action} compact label="Restart" command=${form("manage", "restart", app, ...waitFlags)} disabled=${stopped}
+      <${Action} compact label="Restart" command=${form("manage", "restart", app, ...waitFlags)} disabled=${stopped || keyless}
         start=${() => startTask(`Restart ${name}`, "app.restart", { app })} />
-      <${Action} compact ...${power} />
-      <${Ask} compact label="Scale" command=${form("scale", app, desired.replicas + 1)}
+      <${Action} compact disabled=${keyless} ...${power} />
+      <${Ask} compact label="Scale" disabled=${keyless} command=${form("scale", app, desired.replicas + 1)}
         ask=${(/** @type {() => void} */ close) => html`<${ScaleQuestion} app=${app} status=${status} close=${close} />`} />
-      <${Ask} compact label="Delete" tone="danger" command=${deleteCommand({ app, status })}
+      <${Ask} compact label="Delete" tone="danger" disabled=${!mayDelete} command=${deleteCommand({ app, status })}
         ask=${(/** @type {() => void} */ close) => html`<${DeleteQuestion} app=${app} status=${status} close=${close} />`} />
       <a class="button primary" href=${to("deploy", app)}>Deploy</a>
     <//>

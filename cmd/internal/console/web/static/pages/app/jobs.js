@@ -66,7 +66,7 @@ function JobTable({ app, jobs, onRemove }) {
         kind: "actions",
         cell: ({ name: job }) => html`
           <${Action} compact label="Run now" command=${form("jobs", "run", app, job, "--detach")}
-            start=${() => startTask(`Start a run of ${job}`, "app.job-run", { app, job })} />
+            start=${() => startTask(`Start ${job}, without waiting for its end`, "app.job-run", { app, job })} />
           <${CommandButton} compact label="Remove…" command=${form("jobs", "rm", app, job)} onClick=${() => onRemove(job)} />
         `,
       },

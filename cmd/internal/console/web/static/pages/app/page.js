@@ -1,12 +1,11 @@
 // The frame of an app's page: its head and its tabs.
 import { exit } from "../../core/calls.js";
-import { form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead } from "../../core/live.js";
 import { to } from "../../core/router.js";
-import { Command } from "../../ui/command.js";
 import { PageHead, Tabs } from "../../ui/parts.js";
 import { Empty, Failure, Notice, whenRead } from "../../ui/states.js";
+import { BringBack } from "../appdata/bring-back.js";
 import { dataTabs } from "../appdata/tabs.js";
 import { EventsCard } from "./events.js";
 import { Head } from "./head.js";
@@ -29,16 +28,19 @@ const tabs = [
 
 /** @param {{ app: string, error: import("../../core/calls.js").CallError }} props */
 function Missing({ app, error }) {
-  const { data: events } = useRead("app.events", { app, hours: 7 * 24 }, { everyMs: 30_000, live: false });
+  const { data: events } = useRead("app.events", { app, hours: 7 * 24 }, { everyMs: 5000, live: false });
   const name = events?.find((e) => e.kind === "instance-deleted")?.name;
-  const links = html`<p class="row"><a class="button" href=${to("apps")}>See all apps</a><a class="button" href=${to("deploy")}>Deploy an app</a></p>`;
+  const links = html`
+    <div class="row">
+      <${BringBack} name=${name ?? app} /><a class="button" href=${to("apps")}>See all apps</a><a class="button" href=${to("deploy")}>Deploy an app</a>
+    </div>
+  `;
   if (!name) return html`<${PageHead} title=${app} /><${Failure} error=${error} />${links}`;
   return html`
     <${PageHead} title=${name} />
     <section class="card">
       <${Empty} icon="apps" title="${name} has been deleted">
-        <p>If it had volumes, the nodes keep them for up to seven days. This command brings the app back with them:</p>
-        <${Command} text=${form("restore", "--deleted", name)} />
+        <p>If it had volumes, the nodes keep them for up to seven days.</p>
         ${links}
       <//>
     </section>

@@ -19,6 +19,7 @@ function SettingsCard({ app, instance, status }) {
   const hosts = spec.operators?.map((key) => (key === instance.owner ? "those that its owner vouches for" : nodeName(key)));
   const copies = status.has_copies ? `${spec.replicate}${spec.copies ? `, ${count(spec.copies, "copy", "copies")}` : ""}` : "off";
   const variables = Object.entries(spec.env ?? {});
+  const serving = instance.replicas.find((r) => r.ready)?.pack;
   const facts = [
     ["CPUs", spec.vcpu || "default"],
     ["Memory", bytes(spec.memory_bytes)],
@@ -30,11 +31,12 @@ function SettingsCard({ app, instance, status }) {
     !!spec.partition && ["Partition contract", spec.partition],
     listed("Voters", spec.voters?.map(nodeName)),
     listed("Delegates", spec.delegates?.map(short)),
-    ["Pack", html`<code title=${instance.pack}>${short(instance.pack)}</code>`],
+    !!serving && serving !== instance.pack && ["Pack that serves", html`<code title=${serving}>${short(serving)}</code>`],
+    [status.undone ? "Pack that failed" : "Pack", html`<code title=${instance.pack}>${short(instance.pack)}</code>`],
     ["ID", html`<code title=${instance.id}>${short(instance.id)}</code>`],
   ];
   return html`
-    <${Card} title="Settings" command=${form("manage", "inspect", app)}>
+    <${Card} title=${status.undone ? "Settings of the failed release" : "Settings"} command=${form("manage", "inspect", app)}>
       <${Facts} facts=${facts} />
       ${
         variables.length > 0 &&

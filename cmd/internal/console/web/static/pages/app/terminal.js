@@ -13,7 +13,8 @@ import { slotsOf } from "./words.js";
 /** @typedef {{ id: number, app: string, slot: number, argv: string[], screenReader: boolean }} Session */
 /** @typedef {{ code?: number, error?: import("../../core/calls.js").CallError }} End */
 
-const bestShell = "command -v bash >/dev/null && exec bash || exec sh";
+// Without a locale, bash drops every character that is not ASCII.
+const bestShell = '[ "$LANG" ] || export LANG=C.UTF-8; command -v bash >/dev/null && exec bash || exec sh';
 
 /**
  * Runs a session in an element until the signal aborts, and returns its exit code.
@@ -59,6 +60,11 @@ export function TerminalTab({ app, instance }) {
   const [end, setEnd] = useState(/** @type {End | undefined} */ (undefined));
   const argv = ["sh", "-c", program.trim() || bestShell];
   const running = !!session && !end;
+  useEffect(() => {
+    const ask = (/** @type {Event} */ event) => event.preventDefault(); // Ctrl-W is meant for the shell, but closes the tab
+    if (running) addEventListener("beforeunload", ask);
+    return () => removeEventListener("beforeunload", ask);
+  }, [running]);
   const connect = (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
     setEnd(undefined);

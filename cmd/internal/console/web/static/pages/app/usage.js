@@ -4,7 +4,7 @@ import { bytes, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { nodeName, useRead } from "../../core/live.js";
 import { Field } from "../../ui/fields.js";
-import { Card, Meter, NodeLink } from "../../ui/parts.js";
+import { Card, MemoryMeter, Meter, NodeLink } from "../../ui/parts.js";
 import { Empty, Notice, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { Chart } from "./chart.js";
@@ -92,10 +92,11 @@ function Figure({ measure: { title, sources, format, least, parts }, all, range 
 /** @param {{ replicas: Go.usage.NodeLoad[] }} props */
 function Now({ replicas }) {
   /** @type {(r: Go.usage.NodeLoad, label: string, used: number, total: number, format: (n: number) => string) => import("../../core/html.js").Children} */
-  const meter = (r, label, used, total, format) =>
-    r.state === "running" && real.includes(r.source)
-      ? html`<${Meter} label=${label} used=${used} total=${total} text="${format(used)} of ${format(total)}${label === "Memory" && used > total ? ", with QEMU" : ""}" />`
-      : html`<span class="dim">–</span>`;
+  const meter = (r, label, used, total, format) => {
+    if (r.state !== "running" || !real.includes(r.source)) return html`<span class="dim">–</span>`;
+    if (label === "Memory") return html`<${MemoryMeter} label=${label} used=${used} guest=${total} />`;
+    return html`<${Meter} label=${label} used=${used} total=${total} text="${format(used)} of ${format(total)}" />`;
+  };
   if (replicas.length === 0) return html`<p class="dim">No replica runs now.</p>`;
   return table({
     label: "Present usage",

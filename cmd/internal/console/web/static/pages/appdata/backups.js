@@ -9,6 +9,7 @@ import { Badge, Card, Facts, NodeLink, Time } from "../../ui/parts.js";
 import { Empty, Notice, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { BackupToFile, EndSchedule, Schedule } from "./backup-dialogs.js";
+import { ReplaceFromFile } from "./bring-back.js";
 import { RestoreEffects, ScopeField } from "./restore.js";
 import { announced, replicaRef } from "./shared.js";
 
@@ -138,6 +139,8 @@ export function Backups(props) {
     ${schedule && html`<${EndSchedule} ...${props} />`}
     <${Ask} label="Save to a file" compact command=${form("backup", replicaRef(props, 0), "-o", `${instance.name}.backup`)}
       ask=${(/** @type {() => void} */ close) => html`<${BackupToFile} ...${props} onClose=${close} />`} />
+    <${Ask} label="Restore a file" compact command=${form("restore", "FILE", "--name", instance.runs_in ?? instance.name)}
+      ask=${(/** @type {() => void} */ close) => html`<${ReplaceFromFile} ...${props} onClose=${close} />`} />
   `;
   return html`
     <${Card} title="Backups" command=${schedule && form("manage", "backups", "ls", app)} tools=${tools}>

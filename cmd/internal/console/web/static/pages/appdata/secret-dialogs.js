@@ -37,6 +37,7 @@ export function SetSecret({ app, instance, secrets, replaces, onClose }) {
   const [file, setFile] = useState(/** @type {ChosenFile | undefined} */ (undefined));
   const [env, setEnv] = useState(/** @type {boolean | null} */ (null));
   const existing = secrets.list.find((s) => s.name === name);
+  const isVariable = env ?? existing?.env ?? secrets.missing.includes(`$${name}`);
   const value = file ? file.content : new TextEncoder().encode(text);
   const size = value?.length ?? 0;
   const tooLong = size > secrets.max_bytes;
@@ -48,13 +49,13 @@ export function SetSecret({ app, instance, secrets, replaces, onClose }) {
   return html`
     <${Question} title=${replaces ? `Replace ${replaces}` : `Set a secret of ${instance.name}`} label="Set" start=${start} onClose=${onClose}
       disabled=${!name || !value || tooLong || (!file && !text)}
-      command=${form("secret", "set", app, name.split("=")[0] || "NAME", ...(file ? ["--from-file", file.name] : []), env !== null && (env ? "--env" : "--env=false"))}>
+      command=${form("secret", "set", app, name.split("=")[0] || "NAME", ...(file ? ["--from-file", file.name] : []), isVariable ? "--env" : env === false && "--env=false")}>
       ${!replaces && html`<${Field} label="Name" value=${name} onChange=${setName} help="The app reads the secret from /run/secrets/NAME." />`}
       <${Field} label="Value" class="masked" rows=${3} value=${file ? "" : text} disabled=${Boolean(file)} onChange=${setText}
         help="${about} Nobody can show it again." />
       <${FileField} limit=${secrets.max_bytes} onChange=${setFile} />
       ${file?.error !== undefined && html`<${Failure} error=${asCallError(file.error)} />`}
-      <${Check} label="Also pass it as an environment variable" checked=${env ?? existing?.env ?? secrets.missing.includes(`$${name}`)} onChange=${setEnv} />
+      <${Check} label="Also pass it as an environment variable" checked=${isVariable} onChange=${setEnv} />
       ${existing && html`<p class="warn toned">The present value of ${name} is replaced, and cannot be brought back.</p>`}
     <//>
   `;

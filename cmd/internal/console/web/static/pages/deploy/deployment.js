@@ -44,6 +44,17 @@ export function startOver(deployment, name) {
 }
 
 /**
+ * Forgets a deployment that has ended, because its result may no longer be true. After a failure, the form keeps its values.
+ * @param {Deployment} deployment
+ * @param {string} name
+ */
+export function forgetIfEnded(deployment, name) {
+  const status = deployment.value.attempt?.applying?.state.value.status;
+  if (status === "done") startOver(deployment, name);
+  if (status === "failed") edit(deployment);
+}
+
+/**
  * Returns to the form, and changes it.
  * @param {Deployment} deployment
  * @param {Partial<Draft>} [change]
@@ -63,8 +74,8 @@ export async function makePlan(deployment, command, onNode = false) {
   const verb = verbOf(draft);
   const planning =
     verb === "ship"
-      ? startTask("Plan", "deploy.plan-ship", { ...input, kind: draft.kind, secrets: secretsOf(draft) })
-      : startTask("Plan", `deploy.plan-${verb}`, input);
+      ? startTask("", "deploy.plan-ship", { ...input, kind: draft.kind, secrets: secretsOf(draft) })
+      : startTask("", `deploy.plan-${verb}`, input);
   deployment.value = { draft, attempt: { command, planning } };
   const plan = await planning.result;
   if (deployment.value.attempt?.planning === planning) deployment.value = { draft, attempt: { command, planning, plan } };

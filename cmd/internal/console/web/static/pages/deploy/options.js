@@ -8,6 +8,8 @@ import { form } from "../../core/format.js";
  * @typedef {object} Draft
  * @property {Kind} kind
  * @property {Partial<Record<Kind, string>>} sources
+ * @property {boolean} [isFilled] with the source of the present release
+ * @property {boolean} [isTouched] by the user
  * @property {boolean} down takes a compose project down
  * @property {Record<string, string>} values by the key of an option
  * @property {(Go.deploying.Secret & { id: number })[]} secrets
@@ -50,7 +52,7 @@ const noCache = { flag: "no-cache", label: "Build without the cache", kind: "swi
 /** @type {Option} */
 const project = { flag: "project-name", label: "Project name", help: "Default: the file's, or its folder's" };
 /** @type {Option} */
-const orphans = { flag: "remove-orphans", label: "Take down services that left the file", kind: "switch", more: true };
+const orphans = { flag: "remove-orphans", label: "Take down services that left the file", kind: "switch" };
 
 /** @type {Record<Verb, Option[]>} */
 const optionsByVerb = {

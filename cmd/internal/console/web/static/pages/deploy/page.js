@@ -9,7 +9,7 @@ import { Command } from "../../ui/command.js";
 import { Icon } from "../../ui/icon.js";
 import { PageHead } from "../../ui/parts.js";
 import { Notice } from "../../ui/states.js";
-import { deploymentOf, startOver } from "./deployment.js";
+import { deploymentOf, forgetIfEnded } from "./deployment.js";
 import { PlanStep } from "./plan.js";
 import { ProgressStep } from "./progress.js";
 import { SourceStep } from "./source.js";
@@ -37,12 +37,13 @@ function Steps({ current }) {
  */
 function useTrayWhileAway(deployment, name) {
   useLayoutEffect(() => {
+    forgetIfEnded(deployment, name); // the tray has shown its end
     const running = deployment.value.attempt?.applying;
     if (running) dismiss(running);
     return () => {
       const task = deployment.value.attempt?.applying;
       if (task?.state.value.status === "running") showInTray(task);
-      if (task?.state.value.status === "done") startOver(deployment, name);
+      forgetIfEnded(deployment, name);
     };
   }, [deployment]);
 }
@@ -73,7 +74,7 @@ export function DeployPage({ app = "" }) {
       ${swarm.caller.keyless && html`<${Notice} tone="warn"><p>You have no key to sign with. Make one, and start the console again.</p><${Command} text="form kit init" /><//>`}
       ${present?.owner && html`<${Notice} tone="warn"><p>This app has another owner. You would deploy an app of your own with the same name.</p><//>`}
       <div class="stack deploy-step" ref=${body} tabindex="-1">
-        ${current === 0 && html`<${SourceStep} deployment=${deployment} draft=${draft} />`}
+        ${current === 0 && html`<${SourceStep} deployment=${deployment} draft=${draft} app=${present && !present.owner ? present.id : undefined} />`}
         ${current === 1 && html`<${PlanStep} deployment=${deployment} draft=${draft} attempt=${attempt} />`}
         ${current === 2 && html`<${ProgressStep} deployment=${deployment} draft=${draft} attempt=${attempt} name=${name} />`}
       </div>

@@ -9,6 +9,7 @@ import { Card } from "../../ui/parts.js";
 import { Empty, whenRead } from "../../ui/states.js";
 import { edit, makePlan } from "./deployment.js";
 import { commandOf, optionsOf } from "./options.js";
+import { Present } from "./present.js";
 
 /** @typedef {import("./options.js").Draft} Draft */
 /** @typedef {{ draft: Draft, change: (change: Partial<Draft>) => void }} Editing */
@@ -28,7 +29,7 @@ function Kinds({ draft, change }) {
       ${kinds.map(
         ([kind, title, about]) => html`
           <label>
-            <input type="radio" name="kind" aria-label=${title} checked=${draft.kind === kind} onChange=${() => change({ kind })} />
+            <input type="radio" name="kind" aria-label=${title} checked=${draft.kind === kind} onClick=${() => change({ kind })} />
             <strong>${title}</strong><small>${about}</small>
           </label>`,
       )}
@@ -69,14 +70,14 @@ function TypedSource({ draft, change }) {
     onChange=${(/** @type {string} */ text) => change({ sources: { ...draft.sources, [draft.kind]: text } })} />`;
 }
 
-/** @param {Editing & { options: ReturnType<typeof optionsOf> }} props */
-function Options({ draft, change, options }) {
+/** @param {Editing & { options: ReturnType<typeof optionsOf>, isUpdate: boolean }} props an update keeps values, and takes no defaults */
+function Options({ draft, change, options, isUpdate }) {
   const show = (/** @type {typeof options[number]} */ { key, kind, label, help, example, choices }) => {
     const value = draft.values[key] ?? "";
     const set = (/** @type {string} */ text) => change({ values: { ...draft.values, [key]: text } });
     if (kind === "switch")
       return html`<${Check} key=${key} label=${label} checked=${value !== ""} onChange=${(/** @type {boolean} */ on) => set(on ? "on" : "")} />`;
-    return html`<${Field} key=${key} label=${label} help=${help} placeholder=${example} options=${choices} rows=${kind === "lines" ? 2 : undefined}
+    return html`<${Field} key=${key} label=${label} help=${isUpdate ? help?.replace(/\s*Default: .*/, "") : help} placeholder=${example} options=${choices} rows=${kind === "lines" ? 2 : undefined}
       value=${value} onChange=${set} />`;
   };
   const switches = options.filter((o) => o.kind === "switch");
@@ -114,9 +115,9 @@ function Secrets({ draft: { secrets }, change }) {
   `;
 }
 
-/** @param {{ deployment: import("./deployment.js").Deployment, draft: Draft }} props */
-export function SourceStep({ deployment, draft }) {
-  const editing = { draft, change: (/** @type {Partial<Draft>} */ change) => edit(deployment, change) };
+/** @param {{ deployment: import("./deployment.js").Deployment, draft: Draft, app?: string }} props app is the one that gets a new release */
+export function SourceStep({ deployment, draft, app }) {
+  const editing = { draft, change: (/** @type {Partial<Draft>} */ change) => edit(deployment, { ...change, isTouched: true }) };
   const found = useRead("deploy.sources", {}, { everyMs: 15_000, live: false });
   const isFile = draft.kind === "folder" || draft.kind === "compose";
   const text = draft.sources[draft.kind]?.trim() ?? "";
@@ -131,14 +132,15 @@ export function SourceStep({ deployment, draft }) {
   };
   return html`
     <form class="stack" onSubmit=${submit}>
+      ${app && html`<${Present} app=${app} deployment=${deployment} />`}
       <${Card} title="Source">
         <${Kinds} ...${editing} />
         ${isFile ? whenRead(found, "the folder", (data) => html`<${FileChoice} ...${editing} found=${data} />`) : html`<${TypedSource} ...${editing} />`}
       <//>
       <${Card} title="Options">
-        <${Options} ...${editing} options=${options.filter((o) => !o.more)} />
+        <${Options} ...${editing} isUpdate=${!!app} options=${options.filter((o) => !o.more)} />
         ${draft.kind !== "compose" && html`<${Secrets} ...${editing} />`}
-        <details class="deploy-more" open=${unfolded}><summary>More options</summary><div class="stack"><${Options} ...${editing} options=${more} /></div></details>
+        <details class="deploy-more" open=${unfolded}><summary>More options</summary><div class="stack"><${Options} ...${editing} isUpdate=${!!app} options=${more} /></div></details>
       <//>
       <div class="deploy-next">
         <${CommandButton} label="Show the plan" tone="primary" command=${command} disabled=${!source} />

@@ -27,6 +27,11 @@ export function MembersPage() {
   const [dialog, open] = useDialog();
   const cards = (/** @type {Go.nodes.Access} */ access) => html`
     ${!access.root && html`<${WhyNotMore} access=${access} />`}
+    ${
+      access.any_owner &&
+      !access.open &&
+      html`<${Notice} tone="info"><p>Owners need no ticket here, because the founder's node has run with <code>--accept any</code>. They appear once they have an app, and have no quota until you set one.</p><//>`
+    }
     <${Members} access=${access} open=${open} />
     <${Tickets} access=${access} open=${open} />
     <${Keys} access=${access} open=${open} />

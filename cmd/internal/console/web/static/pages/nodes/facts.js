@@ -100,7 +100,7 @@ export function Events({ node, events }) {
     html`<li><small><${Time} time=${e.time} /></small><span class="lines">${e.text}</span></li>`;
   return html`
     <${Card} title="Recent events" command=${form("node", "status", node.name)} tools=${html`<a href=${to("history")}>History</a>`}>
-      ${events.length > 0 ? html`<ul class="node-events">${[...events].reverse().map(item)}</ul>` : html`<p class="dim">The connected node has recorded none about ${node.name}.</p>`}
+      ${events.length > 0 ? html`<ul class="node-events">${[...events].reverse().map(item)}</ul>` : html`<p class="dim">${node.name} has not joined, died or drained lately. History shows the replicas that came and went.</p>`}
     <//>
   `;
 }

@@ -4,7 +4,7 @@ import { bytes, count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead, useSwarm } from "../../core/live.js";
 import { to } from "../../core/router.js";
-import { Badge, Card, Meter } from "../../ui/parts.js";
+import { Badge, Card, MemoryMeter, Meter } from "../../ui/parts.js";
 import { Empty, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { Key, keyEnd } from "./parts.js";
@@ -28,6 +28,7 @@ const states = new Map([
 function Use({ label, used, reserved, show }) {
   if (reserved === 0) return used ? show(used) : html`<span class="dim">–</span>`;
   if (used === undefined) return `${show(reserved)} reserved`;
+  if (/^Memory/.test(label)) return html`<${MemoryMeter} label=${label} used=${used} guest=${reserved} />`;
   return html`<${Meter} label=${label} used=${used} total=${reserved} text="uses ${show(used)} of ${show(reserved)}" />`;
 }
 

@@ -5,12 +5,14 @@ import { nodeName, useSwarm } from "../../core/live.js";
 import { appRef, to } from "../../core/router.js";
 import { Command } from "../../ui/command.js";
 import { Icon } from "../../ui/icon.js";
+import { lazy } from "../../ui/lazy.js";
 import { AppBadge, Badge, Card, NodeLink, PageHead, SiteLink } from "../../ui/parts.js";
 import { Empty } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { appColour } from "./map.js";
 
 const nodesInRow = 3;
+const BringBack = lazy(async () => (await import("../appdata/bring-back.js")).BringBack);
 
 export function DeployLink() {
   return html`<a class="button primary" href=${to("deploy")}><${Icon} name="deploy" />Deploy an app</a>`;
@@ -27,7 +29,7 @@ function showNodes(app) {
 function showStatus(app) {
   return html`
     <div class="row">
-      <${AppBadge} status=${app.status} stopped=${app.stopped} />
+      <${AppBadge} status=${app.status} stopped=${app.stopped} undone=${app.undone} />
       ${app.simulated ? html`<${Badge} tone="bad">UNPROTECTED<//>` : app.confidential && html`<${Badge} tone="info">confidential<//>`}
     </div>
     ${app.status !== "SUCCESS" && html`<small class="reason">${app.reason}</small>`}
@@ -70,5 +72,5 @@ export function AppsCard({ first }) {
 export function AppsPage() {
   const { apps, caller } = useSwarm();
   const about = caller.keyless ? "You have no key, so you see the apps of all owners." : count(apps.length, "app");
-  return html`<${PageHead} title="Apps" about=${about}><${DeployLink} /><//><${AppsCard} />`;
+  return html`<${PageHead} title="Apps" about=${about}>${!caller.keyless && html`<${BringBack} />`}<${DeployLink} /><//><${AppsCard} />`;
 }

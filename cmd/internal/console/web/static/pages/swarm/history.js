@@ -1,7 +1,7 @@
 // A slider through the swarm's past.
 import { useEffect, useRef, useState } from "preact/hooks";
 import { html } from "../../core/html.js";
-import { useRead } from "../../core/live.js";
+import { nodeName, useRead, useSwarm } from "../../core/live.js";
 import { Check } from "../../ui/fields.js";
 import { Card, PageHead } from "../../ui/parts.js";
 import { Empty, whenRead } from "../../ui/states.js";
@@ -75,9 +75,10 @@ function Player({ timeline: whole }) {
 }
 
 export function HistoryPage() {
+  const { self } = useSwarm();
   const empty = html`<section class="card"><${Empty} title="Nothing has happened yet" icon="history"><p>Deploy an app or add a node, and it appears here.</p><//></section>`;
   return html`
-    <${PageHead} title="History" about="Where each replica ran, and why it moved." />
+    <${PageHead} title="History" about="Where each replica ran, and why it moved, as ${nodeName(self)} has recorded it." />
     ${whenRead(useRead("swarm.history", {}, { everyMs: 15_000 }), "the history", (timeline) => (timeline.steps.length ? html`<${Player} timeline=${timeline} />` : empty))}
   `;
 }

@@ -2,7 +2,7 @@
 import { useMemo, useState } from "preact/hooks";
 import { bytes, count, digits } from "../../core/format.js";
 import { html } from "../../core/html.js";
-import { nodeName, useSwarm } from "../../core/live.js";
+import { nodeName, offline, useRead, useSwarm } from "../../core/live.js";
 import { to } from "../../core/router.js";
 import { Card, PageHead } from "../../ui/parts.js";
 import { AppsCard, DeployLink } from "./apps.js";
@@ -10,6 +10,7 @@ import { Concern } from "./concern.js";
 import { SwarmMap } from "./map.js";
 import { UsageCard } from "./usage.js";
 
+const severities = ["critical", "warning", "notice"];
 const concernsAtFirst = 4;
 const moreConcerns = 50;
 const appsAtFirst = 8;
@@ -101,12 +102,17 @@ function Attention({ concerns, keyless }) {
 export function OverviewPage() {
   const swarm = useSwarm();
   const nodes = useMemo(() => mapNodes(swarm), [swarm]);
-  const open = swarm.attention.length;
+  const duties = useRead("swarm.duties", {}, { everyMs: 30_000, live: false });
+  const concerns = [...swarm.attention, ...(duties.data ?? [])].sort(
+    (a, b) => severities.indexOf(a.severity) - severities.indexOf(b.severity),
+  );
+  const open = concerns.length;
   const about = `${open ? count(open, "thing needs", "things need") : "Nothing needs"} attention, as ${nodeName(swarm.self)} sees the swarm.`;
   return html`
     <${PageHead} title="Overview" about=${about}><${DeployLink} /><//>
     <${Figures} swarm=${swarm} />
-    ${open > 0 && html`<${Attention} concerns=${swarm.attention} keyless=${swarm.caller.keyless} />`}
+    ${open > 0 && html`<${Attention} concerns=${concerns} keyless=${swarm.caller.keyless} />`}
+    ${duties.error && !offline.value && html`<p class="dim">The state of jobs and backups is unknown: ${duties.error.message}</p>`}
     <div class="beside">
       <${Card} title="Map" command="form node ls"><${SwarmMap} nodes=${nodes} paths=${swarm.paths} /><//>
       <${UsageCard} />

@@ -4,7 +4,7 @@ import { bytes, count } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead, useSwarm } from "../../core/live.js";
 import { appRef, to } from "../../core/router.js";
-import { Card, Facts, Meter } from "../../ui/parts.js";
+import { Card, Facts, MemoryMeter } from "../../ui/parts.js";
 import { Empty, whenRead } from "../../ui/states.js";
 
 const appsShown = 5;
@@ -35,7 +35,7 @@ function Loads({ loads: { replicas, problems }, apps }) {
     return html`
       <li key=${id}>
         <a href=${to("apps", app ? appRef(app) : id, "usage")}>${own[0].name}</a>
-        <${Meter} label="Memory of ${own[0].name}" used=${memory} total=${reserved} text="${bytes(memory)} of ${bytes(reserved)} · ${cores.toFixed(2)} cores" />
+        <${MemoryMeter} label="Memory of ${own[0].name}" used=${memory} guest=${reserved} more=" · ${cores.toFixed(2)} cores" />
       </li>
     `;
   };
