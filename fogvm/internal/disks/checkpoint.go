@@ -94,7 +94,7 @@ func (s *Store) takeRequested(ctx context.Context, id, name, why string, mode co
 }
 
 // takeCheckpoint needs the replica's lock. It skips an automatic checkpoint if nothing has changed
-// since the newest one.
+// since the newest one, and that one can stand in for it.
 func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode) (made bool, err error) {
 	replica, err := s.host.FindReplica(c.VM)
 	if err != nil {
@@ -151,7 +151,7 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 		return false, fmt.Errorf("copy the volumes: %w", err)
 	}
 	durable.CrashPoint("volumes copied")
-	if chain := job.parts[0].chain; c.Auto != "" && len(chain) > 0 {
+	if chain := job.parts[0].chain; len(chain) > 0 && chain[0].canStandInFor(next.Checkpoint) {
 		_, changed, err := blocks.Stat(filepath.Join(part, changesFile))
 		if err != nil {
 			return false, err
@@ -174,6 +174,12 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 		s.log.Info("checkpoint", "instance", c.VM, "checkpoint", c.Name, "why", c.Why, "whole", copied.Whole)
 	}
 	return err == nil, err
+}
+
+// canStandInFor reports whether c makes a later checkpoint with the same content needless. A rollback finds the end of
+// a release by its kind and its pack.
+func (c Checkpoint) canStandInFor(later Checkpoint) bool {
+	return later.Auto == AutoPeriodic || later.Auto == AutoRelease && c.Auto == AutoRelease && c.Pack == later.Pack
 }
 
 // Checkpoints lists a VM's checkpoints, oldest first.

@@ -29,9 +29,6 @@ func (s *Store) CheckpointBeforeRelease(ctx context.Context, id string, stopTime
 	if s.checkpointEvery <= 0 || !s.isInUse(id) && !HasData(s.VolumesOf(id)) {
 		return
 	}
-	if note, err := readVolumesNote(s.VolumesOf(id)); err == nil && note.ReturnTo != "" {
-		return // the pending restore saves the current content anyway
-	}
 	if err := s.checkpointRelease(ctx, id, stopTimeout); err != nil && ctx.Err() == nil {
 		s.log.Warn("the checkpoint before the release is incomplete", "instance", id, "err", err)
 	}
@@ -51,6 +48,9 @@ func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout ti
 	}
 	// Keep the lock while the guest stops: the final copy builds on the first.
 	defer unlock()
+	if err := s.leaveRoomForRestore(s.VolumesOf(id)); err != nil {
+		return err
+	}
 	if !s.isInUse(id) {
 		_, err := s.checkpointAtRest(id, take)
 		return err
@@ -68,6 +68,22 @@ func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout ti
 		return err
 	}
 	return s.dropCheckpoint(s.VolumesOf(id), first) // the final checkpoint inherits its blocks
+}
+
+// leaveRoomForRestore fails if a checkpoint could take the room that a pending restore needs. That restore saves the
+// present content too, but not as the end of a release.
+func (s *Store) leaveRoomForRestore(volumes string) error {
+	note, err := readVolumesNote(volumes)
+	if err != nil || note.ReturnTo == "" {
+		return err
+	}
+	need, needErr := bytesToRestore(volumes, note.ReturnTo, note.ReturnDisk != DiskTarget{})
+	used, usedErr := allocatedBytes(filepath.Join(volumes, DiskFile))
+	spare, err := s.spareBytes()
+	if err := errors.Join(needErr, usedErr, err); err != nil || need+used <= spare {
+		return err
+	}
+	return fmt.Errorf("the restore of checkpoint %s needs the free space", note.ReturnTo)
 }
 
 // checkpointAtRest makes a checkpoint of a stopped VM's volumes, if that is quick enough.

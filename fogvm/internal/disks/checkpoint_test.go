@@ -105,6 +105,33 @@ func TestSendAndReceiveCheckpoint(t *testing.T) {
 	}
 }
 
+// Otherwise a rollback would take an older checkpoint for the end of the release.
+func TestEachReleaseEndsWithOneCheckpointOfItsOwn(t *testing.T) {
+	c := newChain(t)
+	endRelease := func(pack string, want ...string) {
+		t.Helper()
+		c.host.change("web-0", func(r *Replica) { r.Pack = pack })
+		c.s.CheckpointBeforeRelease(t.Context(), "web-0", time.Second)
+		list, err := c.s.Checkpoints("web-0")
+		must(t, err)
+		var got []string
+		for _, saved := range list {
+			if saved.Auto == AutoRelease {
+				got, c.has[saved.Name] = append(got, saved.Pack), "mine"
+			}
+		}
+		if fault := wrong(t, c.s.dir, c.has); !slices.Equal(got, want) || fault != "" {
+			t.Fatalf("the releases %v have a checkpoint, want %v; %s", got, want, fault)
+		}
+	}
+	c.take(t, "mine")
+	endRelease("v1", "v1") // although nothing has changed
+	endRelease("v1", "v1") // a second try
+	endRelease("v2", "v1", "v2")
+	must(t, c.s.RequestRestore("web-0", "mine"))
+	endRelease("v3", "v1", "v2", "v3") // a rollback of the volumes can be rolled back too
+}
+
 func TestNoAutomaticCheckpointWithoutSpace(t *testing.T) {
 	s, h := newTestStore(t, t.TempDir())
 	file := h.run(t, s, "web-0")
