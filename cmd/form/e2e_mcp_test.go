@@ -166,6 +166,7 @@ func TestE2EMCP(t *testing.T) {
 		a.expectRefusals("ship "+v2+" --name db", "ship "+v1+" --name new", "scale db 2", "manage restart db", "logs db", "top",
 			"checkpoint create db x", "manage exec web -- true", "rm web")
 		reader := startMCPAgent(t, me, me.must("mcp", "init", "--may", "read"), newestMCP)
+		a.expectRefusals("manage rollback db")
 		reader.expectRefusals("manage rollback web")
 
 		me.must("key", "device", "rm", a.key())

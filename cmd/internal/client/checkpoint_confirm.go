@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -16,6 +17,9 @@ const (
 	// takeoverPrefix starts the name of a checkpoint with the data that only a former holder had.
 	takeoverPrefix = beforePrefix + "takeover-"
 )
+
+// replacedName matches the checkpoints that a restore makes. A user may also start a name with beforePrefix.
+var replacedName = regexp.MustCompile(`^` + beforePrefix + `(restore-)?\d{8}-\d{6}$`)
 
 // checkpointReturn is a request that a replica's node has accepted.
 type checkpointReturn struct {

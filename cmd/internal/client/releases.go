@@ -32,8 +32,10 @@ type RollbackStep struct {
 	RanUntil *time.Time `json:"ran_until"` // nil if no disk tells
 	// IsFallback is true if the step gives up a release that is undone or on trial.
 	IsFallback bool `json:"is_fallback"`
-	// HasVolumes is true if each replica has a checkpoint from the end of that release.
-	HasVolumes bool `json:"has_volumes"`
+	// HasVolumes is true if each replica has a checkpoint from that release. VolumesAt is the time of the oldest of
+	// these: the end of the release, unless a node could make no checkpoint then.
+	HasVolumes bool       `json:"has_volumes"`
+	VolumesAt  *time.Time `json:"volumes_at,omitempty"`
 
 	disk NodeDisk // has no name if only the pack remains
 }
@@ -41,6 +43,11 @@ type RollbackStep struct {
 func (c *Client) listRollbackSteps(ctx context.Context, i api.Instance, spec crdt.Spec, disks []NodeDisk) (steps []RollbackStep, err error) {
 	add := func(s RollbackStep, checkpoints map[int]NodeDisk) {
 		s.Back, s.HasVolumes = len(steps)+1, len(i.Replicas) > 0 && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return checkpoints[r.Slot].Node != r.Node })
+		for _, r := range i.Replicas {
+			if at := checkpoints[r.Slot].Since; s.HasVolumes && (s.VolumesAt == nil || compareTimes(at, s.VolumesAt) < 0) {
+				s.VolumesAt = at
+			}
+		}
 		steps = append(steps, s)
 	}
 	present := i.Pack

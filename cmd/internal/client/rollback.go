@@ -36,6 +36,9 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 	if back < 0 {
 		return done, usererr.Errorf(api.ExitUsage, "%d is not a valid number of releases", back)
 	}
+	if err := c.CheckMayDeploy(ctx, i); err != nil { // the nodes would show such a key no disk
+		return done, err
+	}
 	disks, err := c.Disks(ctx, i)
 	if err == nil {
 		err = refuseDuringMove(i, -1)
@@ -215,11 +218,11 @@ func (c *Client) checkDiskUsable(ctx context.Context, i api.Instance, latest Nod
 }
 
 // latestCheckpoints returns, by slot, the latest checkpoint that was made while pack ran. It omits those of
-// a returning holder, whose data the replica has not gone on with.
+// a restore and of a returning holder, whose data the replica has not gone on with.
 func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
 	out := map[int]NodeDisk{}
 	for _, d := range all {
-		if strings.HasPrefix(d.Name, takeoverPrefix) {
+		if strings.HasPrefix(d.Name, takeoverPrefix) || replacedName.MatchString(d.Name) {
 			continue
 		}
 		last, found := out[d.Slot]
@@ -256,6 +259,7 @@ func (c *Client) scheduleVolumeRollback(ctx context.Context, i api.Instance, to 
 			i.Replicas = i.Replicas[:n] // another restore may be under way in the others
 			return nil, errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
 		}
+		progress.Note(ctx, KindDisk, "the volumes of %s/%d go back to checkpoint %s, from %s", i.Name, r.Slot, q.checkpoint, phrase.Time(to[r.Slot].Since))
 		for _, d := range all {
 			if d.Slot == r.Slot {
 				q.had = append(q.had, d.Disk)

@@ -62,10 +62,11 @@ func TestLatestCheckpointsOfARelease(t *testing.T) {
 	}
 	all := []NodeDisk{
 		checkpoint(0, "early", "v1", 1), checkpoint(0, "last", "v1", 3), checkpoint(0, "hour", "v1", 2), checkpoint(0, "later", "v2", 4),
-		checkpoint(0, "before-takeover-20260101-050000", "v1", 5), checkpoint(1, "other", "v1", 2), checkpoint(2, "unknown", "", 2), {Disk: api.Disk{Slot: 3, Pack: "v1", State: api.DiskAside, Since: at(9)}},
+		checkpoint(0, "before-20260101-060000", "v1", 6), checkpoint(0, "before-restore-20260101-070000", "v1", 7),
+		checkpoint(0, "before-takeover-20260101-050000", "v1", 5), checkpoint(1, "before-sale", "v1", 2), checkpoint(2, "unknown", "", 2), {Disk: api.Disk{Slot: 3, Pack: "v1", State: api.DiskAside, Since: at(9)}},
 	}
 	got := latestCheckpoints(all, "v1")
-	if len(got) != 2 || got[0].Name != "last" || got[1].Name != "other" || len(latestCheckpoints(all, "")) != 0 {
+	if len(got) != 2 || got[0].Name != "last" || got[1].Name != "before-sale" || len(latestCheckpoints(all, "")) != 0 {
 		t.Errorf("%+v", got)
 	}
 }

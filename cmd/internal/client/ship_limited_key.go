@@ -45,6 +45,14 @@ func (c *Client) CheckRights(ctx context.Context, doing, name string, sign func(
 	return nil
 }
 
+// CheckMayDeploy refuses a limited key that may not change an instance.
+func (c *Client) CheckMayDeploy(ctx context.Context, i api.Instance) error {
+	return c.CheckRights(ctx, "change "+i.Name, i.Name, func(au *crdt.Author) error {
+		_, err := au.Set(i.ID, func(s *crdt.Spec) { s.Restart++ })
+		return err
+	})
+}
+
 // checkPlanRights refuses a plan that the caller's key cannot apply, before a node gets its pack.
 func (c *Client) checkPlanRights(ctx context.Context, p *ShipPlan) error {
 	if limited, err := c.hasLimitedKey(); err != nil || !limited {

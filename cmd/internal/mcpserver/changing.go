@@ -12,7 +12,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -60,10 +59,7 @@ func findDeployable(ctx context.Context, c *client.Client, text string) (api.Ins
 	if err != nil {
 		return i, err
 	}
-	return i, c.CheckRights(ctx, "change "+i.Name, i.Name, func(au *crdt.Author) error {
-		_, err := au.Set(i.ID, func(s *crdt.Spec) { s.Restart++ })
-		return err
-	})
+	return i, c.CheckMayDeploy(ctx, i)
 }
 
 type restartInput struct {

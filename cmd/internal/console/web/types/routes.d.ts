@@ -731,6 +731,7 @@ declare namespace Go.client {
     ran_until: string | null;
     is_fallback: boolean;
     has_volumes: boolean;
+    volumes_at?: string;
   }
   interface ScheduleSet {
     to: string;

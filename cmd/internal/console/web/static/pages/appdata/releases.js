@@ -49,7 +49,7 @@ function Rollback({ app, instance, step, onClose }) {
         [
           "Volumes",
           volumes
-            ? "They return to the end of that release. Their present content becomes a checkpoint."
+            ? html`They return to the last checkpoint of that release, made <${Time} time=${step.volumes_at} />. Their present content becomes a checkpoint.`
             : "They keep their present content.",
         ],
         ["Secrets", step.is_fallback ? "Those that the latest release has changed go back too." : "They keep their present values."],
