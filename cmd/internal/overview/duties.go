@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/jobs"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/progress"
 )
 
 // appsAskedAtOnce leaves a client room for its other requests.
@@ -33,7 +34,11 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 	var asking errgroup.Group
 	asking.SetLimit(appsAskedAtOnce)
 	for n, i := range list {
-		if len(i.Spec.Jobs) == 0 && i.Spec.Backups == (api.BackupSchedule{}) || !c.MayAskNodes(i) {
+		if len(i.Spec.Jobs) == 0 && i.Spec.Backups == (api.BackupSchedule{}) {
+			continue
+		}
+		if !c.MayAskNodes(i) {
+			progress.Note(ctx, client.KindBackup, "hint: the state of the jobs and backups of %s needs its owner's key: form jobs %[1]s; form manage backups ls %[1]s", i.Name)
 			continue
 		}
 		asking.Go(func() error {
@@ -49,7 +54,8 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 			return nil
 		})
 	}
-	return append([]Concern{}, slices.Concat(found...)...), cmp.Or(asking.Wait(), ctx.Err())
+	err = cmp.Or(asking.Wait(), ctx.Err())
+	return append([]Concern{}, slices.Concat(found...)...), err
 }
 
 // WithDuties returns the concerns of Read and of CheckDuties, gravest first.
