@@ -9,7 +9,6 @@ import { form } from "../../core/format.js";
  * @property {Kind} kind
  * @property {Partial<Record<Kind, string>>} sources
  * @property {boolean} [isFilled] with the source of the present release
- * @property {boolean} [isTouched] by the user
  * @property {boolean} down takes a compose project down
  * @property {Record<string, string>} values by the key of an option
  * @property {(Go.deploying.Secret & { id: number })[]} secrets

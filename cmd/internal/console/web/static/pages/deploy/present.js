@@ -11,13 +11,11 @@ import { edit } from "./deployment.js";
 export function Present({ app, deployment }) {
   const reading = useRead("deploy.present", { app }, { everyMs: 60_000 });
   useEffect(() => {
-    if (!reading.data) return;
-    const { kind, image, pack } = reading.data;
     const { draft } = deployment.value;
-    if (draft.isFilled) return;
-    const chosen = draft.isTouched ? draft.kind : /** @type {typeof draft.kind} */ (kind); // what the user has chosen or typed stays
-    edit(deployment, { kind: chosen, sources: { image, cid: pack, ...draft.sources }, isFilled: true });
-  }, [reading.data]);
+    if (draft.isFilled || (!reading.data && !reading.error)) return;
+    const { kind = draft.kind, image, pack } = reading.data ?? {};
+    edit(deployment, { kind: /** @type {typeof draft.kind} */ (kind), sources: { image, cid: pack, ...draft.sources }, isFilled: true });
+  });
   const fact = (/** @type {Go.deploying.Setting} */ { name, before }) => [name, name === "Pack" ? short(before) : before];
   return html`
     <${Card} title="Present settings" command=${form("manage", "inspect", reading.data?.name ?? app)}>

@@ -117,7 +117,16 @@ function Secrets({ draft: { secrets }, change }) {
 
 /** @param {{ deployment: import("./deployment.js").Deployment, draft: Draft, app?: string }} props app is the one that gets a new release */
 export function SourceStep({ deployment, draft, app }) {
-  const editing = { draft, change: (/** @type {Partial<Draft>} */ change) => edit(deployment, { ...change, isTouched: true }) };
+  // The form waits for the present source, which would otherwise land in a field while the user types.
+  return html`
+    ${app && html`<${Present} app=${app} deployment=${deployment} />`}
+    ${(!app || draft.isFilled) && html`<${SourceForm} deployment=${deployment} draft=${draft} isUpdate=${!!app} />`}
+  `;
+}
+
+/** @param {{ deployment: import("./deployment.js").Deployment, draft: Draft, isUpdate: boolean }} props */
+function SourceForm({ deployment, draft, isUpdate }) {
+  const editing = { draft, change: (/** @type {Partial<Draft>} */ change) => edit(deployment, change) };
   const found = useRead("deploy.sources", {}, { everyMs: 15_000, live: false });
   const isFile = draft.kind === "folder" || draft.kind === "compose";
   const text = draft.sources[draft.kind]?.trim() ?? "";
@@ -132,15 +141,14 @@ export function SourceStep({ deployment, draft, app }) {
   };
   return html`
     <form class="stack" onSubmit=${submit}>
-      ${app && html`<${Present} app=${app} deployment=${deployment} />`}
       <${Card} title="Source">
         <${Kinds} ...${editing} />
         ${isFile ? whenRead(found, "the folder", (data) => html`<${FileChoice} ...${editing} found=${data} />`) : html`<${TypedSource} ...${editing} />`}
       <//>
       <${Card} title="Options">
-        <${Options} ...${editing} isUpdate=${!!app} options=${options.filter((o) => !o.more)} />
+        <${Options} ...${editing} isUpdate=${isUpdate} options=${options.filter((o) => !o.more)} />
         ${draft.kind !== "compose" && html`<${Secrets} ...${editing} />`}
-        <details class="deploy-more" open=${unfolded}><summary>More options</summary><div class="stack"><${Options} ...${editing} isUpdate=${!!app} options=${more} /></div></details>
+        <details class="deploy-more" open=${unfolded}><summary>More options</summary><div class="stack"><${Options} ...${editing} isUpdate=${isUpdate} options=${more} /></div></details>
       <//>
       <div class="deploy-next">
         <${CommandButton} label="Show the plan" tone="primary" command=${command} disabled=${!source} />

@@ -40,7 +40,11 @@ function Actions({ member, access, open }) {
       onClick=${() => open((close) => html`<${question} member=${member} access=${access} close=${close} />`)} />`;
   if (!ships(member)) return button("Admit again…", form("member", "add", member.key), AdmitQuestion);
   return [
-    button("Quota…", form("member", "quota", member.key, "--max-replicas", member.quota.replicas || member.uses.replicas || 1), QuotaQuestion),
+    button(
+      "Quota…",
+      form("member", "quota", member.key, "--max-replicas", member.quota.replicas || member.uses.replicas || 1),
+      QuotaQuestion,
+    ),
     !member.roles.includes("node") && button("Remove…", form("member", "rm", member.key), RemoveQuestion),
   ];
 }
