@@ -201,6 +201,11 @@ func TestE2EMCP(t *testing.T) {
 		if list := me.must("checkpoint", "ls", "single"); strings.Count(list, "agent-") != 3 {
 			t.Errorf("four ships should leave three checkpoints:\n%s", list)
 		}
+		awaitData(me, "single", 1)
+		a.callAndAnswer(true, "rollback", mcpArgs{"instance": "single", "back": 50}, codes.NotFound)
+		if list := me.must("checkpoint", "ls", "single"); strings.Count(list, "agent-") != 4 {
+			t.Errorf("a refused change should delete no checkpoint:\n%s", list)
+		}
 		a.call("checkpoint", mcpArgs{"instance": "single", "action": "create", "name": "x"}, "")
 		a.call("checkpoint", mcpArgs{"instance": "single", "action": "restore", "name": "y"}, codes.NotFound)
 		a.goBack(a.callAndAnswer(true, "checkpoint", mcpArgs{"instance": "single", "action": "restore", "name": "x"}, ""))

@@ -90,6 +90,11 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 			if out.result != nil || ctx.Err() != nil { // after a timeout, the change may have been signed
 				out.wayBack = slices.Concat(p.wayBack, restores)
 			}
+			if p.checkpoint && out.result != nil { // a refused change must not cost an earlier one its checkpoint
+				if err := dropOldGuards(ctx, c, i); err != nil {
+					progress.Warn(ctx, client.KindDisk, "older checkpoints named %s… remain: %v", guardPrefix, err)
+				}
+			}
 			return out, err
 		},
 	}}, nil
@@ -285,13 +290,14 @@ func makeGuardCheckpoint(ctx context.Context, c *client.Client, i api.Instance) 
 		return err
 	}
 	progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", name, guardsKept)
-	if err := dropOldGuards(ctx, c, i, replicas); err != nil {
-		progress.Warn(ctx, client.KindDisk, "older checkpoints named %s… remain: %v", guardPrefix, err)
-	}
 	return nil
 }
 
-func dropOldGuards(ctx context.Context, c *client.Client, i api.Instance, replicas []api.Replica) error {
+func dropOldGuards(ctx context.Context, c *client.Client, i api.Instance) error {
+	replicas, err := c.VolumeReplicas(i, client.Ref{Slot: -1}, false)
+	if err != nil {
+		return err
+	}
 	survey, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
 	if err != nil {
 		return err
