@@ -294,6 +294,7 @@ func (d deployTest) runProject(t *testing.T) {
 
 	d.write(t, "shop/compose.yaml", "services:\n  front:\n    image: web:2\n")
 	b.visit("deploy/shop-front")
+	b.See("Present settings", "--project-name shop")
 	b.Choose("File", "shop/compose.yaml")
 	b.Press("Show the plan")
 	b.See("service db is no longer in the file, but its instance shop-db remains")

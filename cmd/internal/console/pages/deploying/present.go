@@ -13,8 +13,9 @@ import (
 // Present is what a new release of an app starts from.
 type Present struct {
 	Name     string    `json:"name"`
-	Kind     string    `json:"kind"`  // of the source that it came from: image, folder or compose
-	Image    string    `json:"image"` // without its digest, unless it has no tag; "" if the pack is not from an image
+	Kind     string    `json:"kind"`    // of the source that it came from: image, folder or compose
+	Image    string    `json:"image"`   // without its digest, unless it has no tag; "" if the pack is not from an image
+	Project  string    `json:"project"` // of a compose service; one file can serve several projects
 	Pack     string    `json:"pack"`
 	Settings []Setting `json:"settings"` // with only Before
 }
@@ -39,13 +40,13 @@ func readPresent(ctx context.Context, c *client.Client, r AppRequest) (Present, 
 	if err != nil {
 		return Present{}, err
 	}
-	p := Present{Name: i.Name, Pack: now.Pack, Settings: pairUp(now.listMain(hostNamer(ctx, c)), nil)}
+	p := Present{Name: i.Name, Project: now.Env[client.ProjectVariable], Pack: now.Pack, Settings: pairUp(now.listMain(hostNamer(ctx, c)), nil)}
 	p.Settings = slices.DeleteFunc(p.Settings, func(s Setting) bool { return s.Before == "" })
 	if now.root != nil {
 		p.Image = imageToType(now.root.Run.Image)
 	}
 	switch {
-	case now.Env[client.ProjectVariable] != "":
+	case p.Project != "":
 		p.Kind = "compose"
 	case p.Image != "":
 		p.Kind = "image"

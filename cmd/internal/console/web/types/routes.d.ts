@@ -802,6 +802,7 @@ declare namespace Go.deploying {
     name: string;
     kind: string;
     image: string;
+    project: string;
     pack: string;
     settings: Array<Go.deploying.Setting>;
   }

@@ -13,8 +13,14 @@ export function Present({ app, deployment }) {
   useEffect(() => {
     const { draft } = deployment.value;
     if (draft.isFilled || (!reading.data && !reading.error)) return;
-    const { kind = draft.kind, image, pack } = reading.data ?? {};
-    edit(deployment, { kind: /** @type {typeof draft.kind} */ (kind), sources: { image, cid: pack, ...draft.sources }, isFilled: true });
+    const { kind = draft.kind, image, pack, project = "" } = reading.data ?? {};
+    const values = { "project project-name": project, ...draft.values }; // the file alone may name another project
+    edit(deployment, {
+      kind: /** @type {typeof draft.kind} */ (kind),
+      sources: { image, cid: pack, ...draft.sources },
+      values,
+      isFilled: true,
+    });
   });
   const fact = (/** @type {Go.deploying.Setting} */ { name, before }) => [name, name === "Pack" ? short(before) : before];
   return html`
