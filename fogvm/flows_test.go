@@ -78,6 +78,7 @@ func firstDiskIsBack(h *tableHost) {
 func makeGarbage(h *tableHost) {
 	must(h.t, h.disks.TakePeriodicCheckpoint(h.t.Context(), h.vm.ID))
 	must(h.t, h.release("second", "2"))
+	must(h.t, takeNine(h)) // the checkpoint of the release has these rows too, but gives way on a full disk
 	h.insert(10)
 	must(h.t, h.disks.TakePeriodicCheckpoint(h.t.Context(), h.vm.ID))
 	h.insert(11)
@@ -142,7 +143,7 @@ var flows = []flow{
 			h.vm.Restart++
 			return h.converge()
 		}},
-	{name: "garbage collection", prepare: makeGarbage, rows: 11, kept: []int{3, 4, 8, 11}, check: noGarbage,
+	{name: "garbage collection", prepare: makeGarbage, rows: 11, kept: []int{3, 4, 8, 9, 11}, check: noGarbage,
 		run: func(h *tableHost) error { return errors.Join(h.disks.PruneCheckpoints(), h.disks.Tidy()) }},
 }
 
