@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,35 +66,61 @@ func (c *Client) restoreDisk(ctx context.Context, r DiskRestoreRequest, disks Di
 	return done, err
 }
 
-// signDiskRestore signs the change to an earlier disk and its pack. It returns their names if the
-// change was signed, even with an error.
-func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRestoreRequest, disks DiskSurvey) (disk, pack string, err error) {
-	i := o.Instance
-	back, err := c.pickDisks(ctx, disks.Disks, i, o.Disk)
+// CheckDiskRestore refuses what RestoreDisk would refuse, so that a front end does not ask in vain. It changes nothing.
+func (c *Client) CheckDiskRestore(ctx context.Context, r DiskRestoreRequest) error {
+	disks, err := c.Disks(ctx, r.Instance)
 	if err != nil {
-		c.NoteSilentNodes(ctx, disks)
-		return "", "", err
+		return err
 	}
-	if o.Disk == "" {
+	return c.checkDiskRestore(ctx, r, disks)
+}
+
+func (c *Client) checkDiskRestore(ctx context.Context, r DiskRestoreRequest, disks DiskSurvey) error {
+	back, pack, err := c.chooseDisksAndPack(ctx, r, disks)
+	if err != nil || pack == r.Instance.Pack {
+		return err
+	}
+	return c.WithStore(ctx, func(s *store.Store) error {
+		if c.findRoot(ctx, s, pack) == nil {
+			return cmp.Or(ctx.Err(), lostPackError(r.Instance, back[0].Name, pack, nil))
+		}
+		return nil
+	})
+}
+
+// chooseDisksAndPack returns the disks that a request means, and the pack that is to run on them.
+func (c *Client) chooseDisksAndPack(ctx context.Context, r DiskRestoreRequest, disks DiskSurvey) (back []NodeDisk, pack string, err error) {
+	i := r.Instance
+	if back, err = c.pickDisks(ctx, disks.Disks, i, r.Disk); err != nil {
+		c.NoteSilentNodes(ctx, disks)
+		return nil, "", err
+	}
+	if r.Disk == "" {
 		err = c.checkLatestDisks(ctx, i, back, disks, false)
 	}
 	if err == nil && i.HasCopies() {
 		err = c.checkStaying(ctx, i.ID, i.Replicas...)
 	}
+	if err != nil || r.KeepPack {
+		return back, i.Pack, err
+	}
+	if pack, err = packOfDisk(i, back); err == nil && pack != i.Pack {
+		err = c.requireGrantedPack(ctx, i.ID, pack)
+	}
+	return back, pack, err
+}
+
+// signDiskRestore signs the change to an earlier disk and its pack. It returns their names if the
+// change was signed, even with an error.
+func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRestoreRequest, disks DiskSurvey) (disk, pack string, err error) {
+	i := o.Instance
+	back, pack, err := c.chooseDisksAndPack(ctx, o, disks)
 	if err != nil {
 		return "", "", err
 	}
-	disk, pack = back[0].Name, i.Pack
-	if !o.KeepPack {
-		if pack, err = packOfDisk(i, back); err != nil {
-			return "", "", err
-		}
-	}
+	disk = back[0].Name
 	change, handed, volumes := func(*crdt.Spec) {}, false, uint64(0)
 	if pack != i.Pack {
-		if err := c.requireGrantedPack(ctx, i.ID, pack); err != nil {
-			return "", "", err
-		}
 		var root *store.Root
 		if root, handed, err = c.findPack(ctx, s, i, back, pack); err != nil {
 			return "", "", err
@@ -185,14 +212,19 @@ func (c *Client) findPack(ctx context.Context, s *store.Store, i api.Instance, b
 		return nil, false, ctx.Err()
 	}
 	if root == nil {
-		e := usererr.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which no reachable node has", back[0].Name, pack)
-		if err != nil {
-			e = usererr.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which is unavailable: %w", back[0].Name, pack, err)
-		}
-		return nil, false, e.Hint("build the same files again: run form ship in their folder").
-			Hint("then restore only the disk: form manage disk restore %s %s --keep-pack", i.Name, back[0].Name)
+		return nil, false, lostPackError(i, back[0].Name, pack, err)
 	}
 	return root, handed, nil
+}
+
+// lostPackError tells that the pack of a disk cannot be read. cause may be nil.
+func lostPackError(i api.Instance, disk, pack string, cause error) error {
+	e := usererr.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which no reachable node has", disk, pack)
+	if cause != nil {
+		e = usererr.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which is unavailable: %w", disk, pack, cause)
+	}
+	return e.Hint("build the same files again: run form ship in their folder").
+		Hint("then restore only the disk: form manage disk restore %s %s --keep-pack", i.Name, disk)
 }
 
 // earlierPackChange returns the change to a spec that restores an earlier pack with its settings.

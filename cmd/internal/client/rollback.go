@@ -29,72 +29,112 @@ type RollbackRequest struct {
 	Wait, All bool
 }
 
-// Rollback returns an instance to an earlier pack, and to the disks that ran with it. Undoing a
-// commit gives empty disks, because the earlier ones contain the committed changes.
-func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted, err error) {
+// rollbackPlan is a rollback that has passed its checks.
+type rollbackPlan struct {
+	step        RollbackStep
+	spec        crdt.Spec
+	disks       DiskSurvey
+	checkpoints map[int]NodeDisk // by slot, from the end of the step's release
+	hasSecrets  bool
+}
+
+// PlanRollback tells where Rollback would lead, and refuses what Rollback would refuse. It changes nothing.
+// A front end asks with the step, and passes its Pack to Rollback.
+func (c *Client) PlanRollback(ctx context.Context, r RollbackRequest) (RollbackStep, error) {
+	p, err := c.planRollback(ctx, r)
+	if err == nil && !p.step.IsFallback && p.step.Disks == DisksReturn {
+		err = c.checkDiskRestore(ctx, DiskRestoreRequest{Instance: r.Instance, Disk: p.step.disk.Name}, p.disks)
+	}
+	return p.step, err
+}
+
+func (c *Client) planRollback(ctx context.Context, r RollbackRequest) (p rollbackPlan, err error) {
 	i, back := r.Instance, cmp.Or(r.Back, 1)
 	if back < 0 {
-		return done, usererr.Errorf(api.ExitUsage, "%d is not a valid number of releases", back)
+		return p, usererr.Errorf(api.ExitUsage, "%d is not a valid number of releases", back)
 	}
 	if err := c.CheckMayDeploy(ctx, i); err != nil { // the nodes would show such a key no disk
-		return done, err
+		return p, err
 	}
-	disks, err := c.Disks(ctx, i)
-	if err == nil {
+	if p.disks, err = c.Disks(ctx, i); err == nil {
 		err = refuseDuringMove(i, -1)
 	}
 	if err == nil && r.Volumes {
 		err = c.requireGrantKey(ctx, i.ID, "a rollback of its volumes")
 	}
 	if err != nil {
-		return done, err
+		return p, err
 	}
 	au, err := c.LoadAuthorFor(ctx, i.ID)
 	if err != nil {
-		return done, err
+		return p, err
 	}
-	spec, _ := FindSpec(au, i.ID)
-	steps, err := c.listRollbackSteps(ctx, i, spec, disks.Disks)
+	p.spec, _ = FindSpec(au, i.ID)
+	p.hasSecrets = slices.ContainsFunc(au.Secrets(i.ID), func(s crdt.Secret) bool { return isGuestSecret(s.Name) })
+	steps, err := c.listRollbackSteps(ctx, i, p.spec, p.disks.Disks)
 	if err != nil {
-		return done, err
+		return p, err
 	}
 	if back > len(steps) {
-		c.NoteSilentNodes(ctx, disks)
-		return done, usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
+		c.NoteSilentNodes(ctx, p.disks)
+		return p, usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
 			i.Name, phrase.Count(back, "release"), len(steps)).
 			Hint("to undo a change of settings, ship the earlier Formfile again").
 			Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
 			Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
 	}
-	step := steps[back-1]
-	switch {
-	case r.Pack != "" && r.Pack != step.Pack:
-		return done, usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, ErrStalePlan).Hint("to see its releases again: form manage history %s", i.Name)
-	case step.IsFallback:
-		return c.rollBackToFallback(ctx, r, spec, disks)
-	case steps[0].IsFallback:
-		disks.Disks = withoutAsideDisks(disks.Disks, spec.Pack)
+	switch p.step = steps[back-1]; {
+	case r.Pack != "" && r.Pack != p.step.Pack:
+		return p, usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, ErrStalePlan).Hint("to see its releases again: form manage history %s", i.Name)
+	case p.step.IsFallback:
+		p.checkpoints = checkpointsBefore(p.disks.Disks, p.spec)
+		if err = c.checkFallbackDisks(ctx, i, p.spec, p.disks); err == nil && len(p.spec.Fallback.Secrets) > 0 {
+			_, err = c.requireFormerSecrets(au, p.spec)
+		}
+	default:
+		if steps[0].IsFallback {
+			p.disks.Disks = withoutAsideDisks(p.disks.Disks, p.spec.Pack)
+		}
+		p.checkpoints = latestCheckpoints(p.disks.Disks, p.step.Pack)
+		err = c.checkEarlierRelease(ctx, i, p.step, p.disks)
 	}
-	to := step.disk
-	if err := c.requireGrantedPack(ctx, i.ID, to.Pack); err != nil {
-		return done, err
+	if err == nil && r.Volumes {
+		err = checkVolumeRollback(i, p.checkpoints)
 	}
-	if slices.ContainsFunc(au.Secrets(i.ID), func(s crdt.Secret) bool { return isGuestSecret(s.Name) }) {
-		progress.Note(ctx, KindSecrets, "%s keeps its present secrets, also those that a later release has set\nhint: to change one: form secret set %[1]s KEY", i.Name)
+	return p, err
+}
+
+// checkEarlierRelease fails if an instance may not run the pack of a step, or cannot get its latest disk.
+func (c *Client) checkEarlierRelease(ctx context.Context, i api.Instance, step RollbackStep, disks DiskSurvey) error {
+	if err := c.requireGrantedPack(ctx, i.ID, step.Pack); err != nil {
+		return err
 	}
-	withDisk := step.Disks == DisksReturn
-	if withDisk {
-		if err := c.checkDiskUsable(ctx, i, to, disks.Disks); err != nil {
-			return done, err
+	if step.Disks == DisksReturn {
+		if err := c.checkDiskUsable(ctx, i, step.disk, disks.Disks); err != nil {
+			return err
 		}
 	}
-	chosen := slices.DeleteFunc(slices.Clone(disks.Disks), func(d NodeDisk) bool { return d.State != api.DiskAside || d.Name != to.Name || !d.IsUsable(i) })
-	if err := c.checkLatestDisks(ctx, i, chosen, disks, true); err != nil {
+	chosen := slices.DeleteFunc(slices.Clone(disks.Disks), func(d NodeDisk) bool { return d.State != api.DiskAside || d.Name != step.disk.Name || !d.IsUsable(i) })
+	return c.checkLatestDisks(ctx, i, chosen, disks, true)
+}
+
+// Rollback returns an instance to an earlier pack, and to the disks that ran with it. Undoing a
+// commit gives empty disks, because the earlier ones contain the committed changes.
+func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted, err error) {
+	p, err := c.planRollback(ctx, r)
+	if err != nil {
 		return done, err
+	}
+	if p.step.IsFallback {
+		return c.rollBackToFallback(ctx, r, p)
+	}
+	i, to := r.Instance, p.step.disk
+	if p.hasSecrets {
+		progress.Note(ctx, KindSecrets, "%s keeps its present secrets, also those that a later release has set\nhint: to change one: form secret set %[1]s KEY", i.Name)
 	}
 	if r.Volumes {
 		var requests []checkpointReturn
-		if requests, err = c.scheduleVolumeRollback(ctx, i, latestCheckpoints(disks.Disks, to.Pack), disks.Disks); err != nil {
+		if requests, err = c.scheduleVolumeRollback(ctx, i, p.checkpoints, p.disks.Disks); err != nil {
 			return done, err
 		}
 		defer func() {
@@ -104,9 +144,9 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 			err = c.confirmVolumeRollback(ctx, r, done, requests, err)
 		}()
 	}
-	if withDisk {
+	if p.step.Disks == DisksReturn {
 		progress.Note(ctx, KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(to.Pack), phrase.Time(to.Since))
-		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, Wait: r.Wait, All: r.All, returnsVolumes: r.Volumes}, disks)
+		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, Wait: r.Wait, All: r.All, returnsVolumes: r.Volumes}, p.disks)
 	}
 	if to.Name != "" { // this disk contains the changes to undo
 		progress.Note(ctx, KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form manage disk restore %s %s", i.Name, to.Name)
@@ -115,19 +155,16 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 }
 
 // rollBackToFallback is Rollback for a release that is undone or still on trial.
-func (c *Client) rollBackToFallback(ctx context.Context, r RollbackRequest, spec crdt.Spec, disks DiskSurvey) (done Reverted, err error) {
+func (c *Client) rollBackToFallback(ctx context.Context, r RollbackRequest, p rollbackPlan) (done Reverted, err error) {
 	i := r.Instance
-	if err := c.checkFallbackDisks(ctx, i, spec, disks); err != nil {
-		return done, err
-	}
 	if r.Volumes {
 		var requests []checkpointReturn
-		if requests, err = c.scheduleVolumeRollback(ctx, i, checkpointsBefore(disks.Disks, spec), disks.Disks); err != nil {
+		if requests, err = c.scheduleVolumeRollback(ctx, i, p.checkpoints, p.disks.Disks); err != nil {
 			return done, err
 		}
 		defer func() { err = c.confirmVolumeRollback(ctx, r, done, requests, err) }()
 	}
-	if done.Pack, err = c.confirmUndo(ctx, i, spec, r.Volumes); err != nil && r.Volumes {
+	if done.Pack, err = c.confirmUndo(ctx, i, p.spec, r.Volumes); err != nil && r.Volumes {
 		return done, errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
 	}
 	if err == nil && r.Wait {
@@ -233,6 +270,22 @@ func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
 	return out
 }
 
+// checkVolumeRollback fails unless each replica can start with its checkpoint.
+func checkVolumeRollback(i api.Instance, to map[int]NodeDisk) error {
+	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move before its next start
+		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
+			Hint("start it, and run the command again: form manage start %s", i.Name)
+	}
+	for _, r := range i.Replicas {
+		if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
+			return usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
+				Hint("to list the checkpoints: form checkpoint ls %s", i.Name).
+				Hint("to roll back without changing the volumes, omit --volumes")
+		}
+	}
+	return nil
+}
+
 // scheduleVolumeRollback makes each replica use its checkpoint at its next start. It succeeds for
 // all replicas or for none.
 func (c *Client) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map[int]NodeDisk, all []NodeDisk) (requests []checkpointReturn, err error) {
@@ -242,16 +295,8 @@ func (c *Client) scheduleVolumeRollback(ctx context.Context, i api.Instance, to 
 	if err := refuseDuringMove(i, -1); err != nil {
 		return nil, err
 	}
-	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move before its next start
-		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
-			Hint("start it, and run the command again: form manage start %s", i.Name)
-	}
-	for _, r := range i.Replicas {
-		if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
-			return nil, usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
-				Hint("to list the checkpoints: form checkpoint ls %s", i.Name).
-				Hint("to roll back without changing the volumes, omit --volumes")
-		}
+	if err := checkVolumeRollback(i, to); err != nil {
+		return nil, err
 	}
 	for n, r := range i.Replicas {
 		q := checkpointReturn{replica: r, checkpoint: to[r.Slot].Name}
