@@ -189,22 +189,28 @@ func (c *Client) Start(ctx context.Context, i api.Instance) error {
 			dropRestoresLabel(s)
 		}
 		if i.HasCode(codes.SwitchedOff) { // its spec is running already, so only this tells its node
-			s.Restart++
+			restartServing(i, s)
 		}
 		setRunning(ctx, s, i, true)
 		warnHeld(ctx, i, namesNotIn(s.HeldFor, have))
 	})
 }
 
-// Restart reboots an instance's VMs and keeps their disks.
+// Restart reboots an instance's VMs and keeps their disks. It does not try an undone release again.
 func (c *Client) Restart(ctx context.Context, i api.Instance) error {
 	if handled, err := c.restartService(ctx, i); handled {
 		return err
 	}
+	if WhyUndone(i) != "" {
+		_, spec, err := c.loadSpec(ctx, i)
+		if err := cmp.Or(err, refuseUndoneConfidential(i, spec)); err != nil {
+			return err
+		}
+	}
 	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, have []crdt.Secret) {
 		setRunning(ctx, s, i, true)
-		s.Restart++
 		updateHold(s, have, nil)
+		restartServing(i, s)
 		warnHeld(ctx, i, namesNotIn(s.HeldFor, have))
 	})
 }

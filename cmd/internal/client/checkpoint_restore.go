@@ -76,6 +76,7 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 	done, err := c.requestCheckpoints(signCtx, i, p.replicas, func(r api.Replica) api.CheckpointRequest {
 		return api.CheckpointRequest{Verb: api.CheckpointReturn, Name: p.name, Disk: *cmp.Or(p.disks[r.Slot].to, &api.DiskTarget{})}
 	})
+	staysUndone := false
 	if err == nil {
 		err = c.Change(signCtx, i, func(s *crdt.Spec) {
 			for _, d := range p.disks {
@@ -87,7 +88,8 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 			for _, r := range done {
 				grant.AllowOlder(s, r.Slot)
 			}
-			s.Restart++
+			restartServing(i, s)
+			staysUndone = WhyUndone(i) != "" && s.HasFallback()
 		})
 	}
 	if err != nil && len(done) > 0 {
@@ -99,7 +101,7 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 		return false, err
 	}
 	p.disks[done[0].Slot].report(ctx, i.Name)
-	if err = c.WaitReady(ctx, i.ID, Ready{Pack: pack, All: true}); noteRestoreContinues(ctx, i, err) {
+	if err = c.WaitReady(ctx, i.ID, Ready{Pack: pack, All: true, WasUndone: staysUndone}); noteRestoreContinues(ctx, i, err) {
 		return false, err
 	}
 	for _, r := range done {

@@ -159,12 +159,37 @@ func (c *Client) changeVariables(ctx context.Context, i api.Instance, r ShipRequ
 func keepingFallback(ctx context.Context, i api.Instance, mutate func(*crdt.Spec)) func(*crdt.Spec) {
 	return func(s *crdt.Spec) {
 		serving, before := findServingRelease(i, *s), s.ReleaseID()
-		if mutate(s); s.ReleaseID() == before || s.Fallback.From == 0 {
+		if mutate(s); s.ReleaseID() == before || s.Fallback.From == 0 || serving.undone && s.HasFallback() {
 			return
 		}
 		serving.works = serving.isFallback
 		warnUnguarded(ctx, i.Name, serving.guard(s, nil, s.Fallback.Within()))
 	}
+}
+
+// restartServing reboots the VMs of an instance. If its release is undone, the previous one goes on serving.
+// Call it after the other changes of s.
+func restartServing(i api.Instance, s *crdt.Spec) {
+	if WhyUndone(i) != "" && s.HasFallback() && !s.IsConfidential() {
+		s.RestartBoth()
+	} else {
+		s.Restart++
+	}
+}
+
+// servesPrevious reports whether an instance's release is undone, and the previous one is ready in every live replica.
+func servesPrevious(i api.Instance) bool {
+	return i.Code == codes.Undone && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" && !r.Ready })
+}
+
+// refuseUndoneConfidential stops a change that needs the release that serves to be the instance's own. Only
+// the owner may decide that, because a host can lie about an undo.
+func refuseUndoneConfidential(i api.Instance, spec crdt.Spec) error {
+	if WhyUndone(i) == "" || !spec.HasFallback() || !spec.IsConfidential() {
+		return nil
+	}
+	return usererr.Errorf(api.ExitFailed, "a node reports that the last release of %s is undone; nothing was changed", i.Name).
+		Hint("to go on with the previous release, first run: form manage rollback %s", i.Name)
 }
 
 func warnUnguarded(ctx context.Context, name string, err error) {
@@ -282,10 +307,10 @@ func (c *Client) giveUpUndoneRelease(ctx context.Context, i api.Instance) (api.I
 		return i, nil
 	}
 	_, spec, err := c.loadSpec(ctx, i)
-	if err == nil && spec.HasFallback() && spec.IsConfidential() {
-		return i, usererr.Errorf(api.ExitFailed, "a node reports that the last release of %s is undone; nothing was changed", i.Name).
-			Hint("to go on with the previous release, first run: form manage rollback %s", i.Name)
-	} else if err == nil && spec.HasFallback() {
+	if err == nil {
+		err = refuseUndoneConfidential(i, spec)
+	}
+	if err == nil && spec.HasFallback() {
 		i.Pack, err = c.confirmUndo(ctx, i, spec, false)
 	}
 	return i, err

@@ -87,7 +87,6 @@ func TestUndoneReleaseIsTriedAgainWithTheSameFallback(t *testing.T) {
 	for name, again := range map[string]func(*releases){
 		"the same ship": func(r *releases) { r.ship("broken", ShipRequest{Secrets: password("wrong")}) },
 		"another ship":  func(r *releases) { r.ship("mended", ShipRequest{Secrets: password("third")}) },
-		"a restart":     func(r *releases) { must(r.t, r.c.Restart(r.t.Context(), r.instance())) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newReleases(t)
@@ -99,6 +98,42 @@ func TestUndoneReleaseIsTriedAgainWithTheSameFallback(t *testing.T) {
 				t.Errorf("want a new trial that names the first password: %+v", f)
 			}
 		})
+	}
+}
+
+func TestRestartOfAnUndoneInstanceRestartsTheReleaseThatServes(t *testing.T) {
+	r := newReleases(t)
+	broken := r.shipBroken()
+	must(t, r.c.Restart(t.Context(), r.instance()))
+	previous, ok := new(r.spec()).Previous()
+	if !ok || previous.Pack != r.first.Pack || plan.RestartToken(&previous) == plan.RestartToken(&r.first) {
+		t.Errorf("the release that serves does not restart: %+v", r.spec().Fallback)
+	}
+	if r.spec().Fallback.From != broken.Fallback.From || WhyUndone(r.instance()) == "" {
+		t.Error("the nodes would try the failed release again")
+	}
+	r.ship("broken", ShipRequest{Secrets: password("wrong")})
+	if r.wantFallback(previous); WhyUndone(r.instance()) != "" {
+		t.Error("a ship does not try the release again")
+	}
+}
+
+func TestPlanOfARollbackRefusesBeforeAnybodyIsAsked(t *testing.T) {
+	r := newReleases(t)
+	broken := r.shipBroken()
+	step, err := r.c.PlanRollback(t.Context(), RollbackRequest{Instance: r.instance()})
+	if must(t, err); !step.IsFallback || step.Disks != DisksStay || step.Pack != r.first.Pack {
+		t.Errorf("%+v", step)
+	}
+	must(t, r.c.forgetReplacedSecrets(broken.ID)) // as on another machine
+	for want, request := range map[string]RollbackRequest{"cannot go back 2": {Back: 2}, "PASSWORD": {}, ErrStalePlan.Error(): {Pack: broken.Pack}} {
+		request.Instance = r.instance()
+		if _, err := r.c.PlanRollback(t.Context(), request); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	}
+	if r.spec().Generation != broken.Generation {
+		t.Error("a plan has signed a change")
 	}
 }
 

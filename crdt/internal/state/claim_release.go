@@ -9,6 +9,8 @@ type ReleaseState struct {
 	// Undone tells why the replica has given that release up. It then runs the fallback. At most
 	// MaxUndone bytes are published.
 	Undone string `cbor:"undone,omitempty"`
+	// Restart is, with Undone, the Fallback.Restart that the replica has carried out.
+	Restart uint64 `cbor:"restart,omitempty"`
 	// CrashLoop is true if the app has failed at each of several starts, and was never ready.
 	CrashLoop bool `cbor:"loop,omitempty"`
 	// NextKey is the mesh key of the VM that starts beside the claim's VM; "": there is none.

@@ -112,6 +112,14 @@ func (s *Spec) SetFallback(previous *Spec, secrets []FormerSecret, within time.D
 	return nil
 }
 
+// RestartBoth restarts the replicas of a spec that has a fallback, whichever release they run. A replica that
+// has undone the spec's release does not try it again.
+func (s *Spec) RestartBoth() {
+	s.Fallback.Restart = max(s.Restart, s.Fallback.Restart) + 1
+	s.Restart = s.Fallback.Restart + 1 // the two may differ in nothing else, and later changes only raise this one
+	s.Fallback.For = s.ReleaseID()
+}
+
 // Previous returns the spec with the release of its Fallback, and that release's last generation.
 // ok is false if the spec has no fallback.
 func (s *Spec) Previous() (p Spec, ok bool) {

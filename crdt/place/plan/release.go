@@ -33,6 +33,10 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	if c.Release.Trial != trial.Trial {
 		c.Release.HasPrevious = false
 	}
+	wasUndone := c.Release.Undone != ""
+	if trial.Undone == "" {
+		c.Release.Restart = 0
+	}
 	if c.Release.Trial, c.Release.Undone = trial.Trial, trial.Undone; trial.Trial != 0 {
 		p.keep[s.Fallback.Pack] = true
 	}
@@ -40,6 +44,9 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 		return p.planRelease(s, claims, c)
 	}
 	previous, _ := s.Previous()
+	if vm := p.VMs[VMID(c.Instance, c.Slot)]; !wasUndone || !vm.Ready || vm.runs(&previous) {
+		c.Release.Restart = previous.Restart
+	}
 	p.keep[s.Pack] = true
 	firstVM := len(p.out.VMs)
 	if !p.planRelease(&previous, claims, c) {

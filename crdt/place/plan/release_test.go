@@ -186,6 +186,36 @@ func TestFailedReleaseIsUndone(t *testing.T) {
 	}
 }
 
+func TestRestartAfterAnUndoRebootsThePreviousReleaseInTurn(t *testing.T) {
+	h := newReleaseHost(t, true)
+	h.release(true)
+	h.newest(crashes(crashLoopRestarts))
+	h.newest(becomesReady)
+	boots := h.boots
+	h.spec().RestartBoth()
+	h.spec().Generation++
+	h.want(Pending, codes.Undone, "one") // so a wait does not end before the restart
+
+	previous, _ := h.spec().Previous()
+	previous.Replicas = 2
+	first, second := h.claim(), h.claim()
+	second.Slot = 1
+	isSecondsTurn := func() bool {
+		return (&planner{Input: h.in}).isRolloutTurn(&previous, []crdt.Claim{first, second}, second)
+	}
+	if isSecondsTurn() {
+		t.Error("two replicas restart at once")
+	}
+
+	h.pass(0)
+	h.want(Pending, codes.Undone, "one")
+	h.newest(becomesReady)
+	h.want(Failure, codes.Undone, "one")
+	if first = h.claim(); h.boots != boots+1 || !isSecondsTurn() {
+		t.Errorf("%d boots, want one, and then the next replica's turn: %+v", h.boots-boots, first)
+	}
+}
+
 func TestAFewCrashesDoNotUndoARelease(t *testing.T) {
 	h := newReleaseHost(t, true)
 	h.release(true)

@@ -193,7 +193,9 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 		}
 		switch {
 		case undone != "" && best.Ready:
-			t.ready++
+			if t.ready++; best.Release.Restart != s.Fallback.Restart {
+				first(&t.returning, code, "replica %d is about to restart the previous release", slot)
+			}
 		case undone != "" && (best.Phase == crdt.ClaimUnhealthy || best.Phase == crdt.ClaimFailed):
 			first(&t.broken, code, "the previous release fails too, in replica %d: %s", slot, cmp.Or(best.Reason, "no reason given"))
 		case undone != "":

@@ -178,7 +178,9 @@ func (p *planner) isRolloutTurn(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim)
 		if !ok || slot == c.Slot {
 			continue
 		}
-		if slot < c.Slot && (!best.Ready || best.SpecGeneration < s.Generation) {
+		// A restart of the fallback leaves its generation as it is.
+		awaitsRestart := c.Release.Undone != "" && best.Release.Undone != "" && best.Release.Restart != s.Restart
+		if slot < c.Slot && (!best.Ready || best.SpecGeneration < s.Generation || awaitsRestart) {
 			return false
 		}
 		serves = serves || best.Ready
