@@ -10,7 +10,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
 	"github.com/formthefog/formation/cmd/internal/diskcheck"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
@@ -99,8 +98,9 @@ func (j *restoreJob) explainUnchanged(ctx context.Context, err error) error {
 	case e.Code == api.ExitUnreachable:
 		return e.Hint("run the same command again")
 	}
-	if j.disk.to != nil {
-		e.Hint("the replica's disk must be as large as the backup's, %s; to enlarge it: form manage update %s --disk %s", phrase.Bytes(j.disk.bytes), name, FormfileSize(j.disk.bytes))
+	e.Hint("if the data is larger than the instance, enlarge it with form ship and a larger DISK or VOLUME, and run the command again; to see its sizes: form manage disk ls %s", name)
+	if j.plan.Replaces {
+		e.Hint("or restore into a new instance, with --name")
 	}
-	return e.Hint("they must be as large as the backup's were; to check their size: form manage disk ls %s", name).Hint("or restore into a new instance, with --name")
+	return e
 }

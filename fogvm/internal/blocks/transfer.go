@@ -126,7 +126,7 @@ func Receive(ctx context.Context, to *os.File, r io.Reader, most int64, room uin
 	case string(head[:len(transferMagic)]) != transferMagic:
 		return errors.New("it is not a disk")
 	case size == 0 || size > uint64(most):
-		return fmt.Errorf("it contains a disk of %d MiB, but the disk here has only %d MiB", size>>20, most>>20)
+		return fmt.Errorf("it contains a disk of %d MiB, but there is room for only %d MiB", size>>20, most>>20)
 	case total > uint64(blockCount(int64(size))):
 		return errors.New("it has more blocks than its disk")
 	case total*Size > room:
