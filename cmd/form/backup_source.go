@@ -223,7 +223,7 @@ func (a *app) runRestoreScheduled(cmd *cobra.Command, args []string, o restoreOp
 			return err
 		}
 		defer func() { err = errors.Join(err, d.Close()) }()
-		to.Scope = scope
+		to.Scope, to.New = scope, o.isNew
 		return a.withSwarm(ctx, func(c *client.Client) error {
 			p, err := c.PlanScheduledRestore(ctx, d, to)
 			if err != nil {

@@ -29,6 +29,7 @@ type restoreOptions struct {
 	deleted    string // the instance to restore
 	check      bool   // only verify the file
 	yes        bool
+	isNew      bool
 	acceptLoss bool
 }
 
@@ -106,8 +107,8 @@ name, the command creates it with the backup's pack, settings and secrets. Its a
 it has its data. If the backup lacks secrets, the app also waits until you have set them.
 
 An existing instance keeps its hosts, settings and secrets, and gets volumes and disk. The replica
-restarts, and its previous content becomes a checkpoint. The node needs space for both. If the
-command is interrupted, run it again.
+restarts, and its previous content becomes a checkpoint. The node needs space for both. --new
+refuses such an instance. If the command is interrupted, run it again.
 
 A disk fits only the pack that it was made on, so restoring it undoes later commits. After a
 release with other files, only the volumes return, unless you add --with-pack.
@@ -153,6 +154,7 @@ set its secrets again.`,
 	o.scheduled.addFlags(c.Flags())
 	c.Flags().BoolVar(&o.check, "check", false, "only check that FILE is complete and undamaged")
 	c.Flags().StringVar(&o.name, "name", "", "name of the instance, or NAME/N for another replica (default: as in the backup)")
+	c.Flags().BoolVar(&o.isNew, "new", false, "only create an instance; fail instead of replacing the data of one that has the name")
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask before replacing volumes; without a terminal, form never asks")
 	return c
 }
@@ -162,6 +164,9 @@ func (o restoreOptions) commandWords(usual string, source ...string) []string {
 	words := append([]string{"restore"}, source...)
 	if o.name != "" && o.name != usual {
 		words = append(words, "--name", o.name)
+	}
+	if o.isNew && o.deleted == "" {
+		words = append(words, "--new")
 	}
 	if o.scope.volumesOnly && o.deleted == "" {
 		words = append(words, "--volumes-only")
@@ -206,7 +211,7 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 	if err != nil {
 		return err
 	}
-	to.Scope = scope
+	to.Scope, to.New = scope, o.isNew
 	return a.withSwarm(ctx, func(c *client.Client) error {
 		p, err := c.PlanRestore(ctx, b, to)
 		if err != nil {

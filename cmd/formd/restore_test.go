@@ -231,6 +231,34 @@ func TestRestoreIntoAnExistingInstance(t *testing.T) {
 	}
 }
 
+// Volumes never shrink, so they can be larger than the pack in their backup says.
+func TestVolumesThatHaveOutgrownTheirPackAreRestored(t *testing.T) {
+	r := newDataRig(t)
+	small := r.pack
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		root, err := s.Pack(r.ctx, small)
+		r.must(err)
+		root.Run.Volumes = append(root.Run.Volumes, storerun.Volume{Path: "/removed", Bytes: root.Run.DiskBytes + 1<<30})
+		r.pack, err = s.PutPack(r.ctx, *root, r.key)
+		return err
+	}))
+	r.shipWithRows(verbs.Settings{})
+	r.pack = small
+	r.release("without that volume", nil)
+	file := r.backUp(false)
+
+	r.write("db", 7)
+	if _, err := r.restore(r.ctx, file, verbs.RestoreTarget{New: true}); verbs.ExitCode(err) != api.ExitUsage {
+		t.Errorf("a restore that may only create an instance: %v", err)
+	}
+	r.hasRows("db", 7)
+
+	r.remove("db")
+	_, err := r.restore(r.ctx, file, verbs.RestoreTarget{New: true, Replicate: storerun.Replication{Mode: storerun.ReplicateSync}})
+	r.must(err)
+	r.hasRows("db", 5)
+}
+
 func TestRestoreOfAnInstanceThatIsStoppedMeanwhile(t *testing.T) {
 	r := newDataRig(t)
 	r.shipWithRows(verbs.Settings{})
@@ -320,6 +348,12 @@ func TestRestoreOfADeletedInstanceNamesEarlierOnes(t *testing.T) {
 		t.Error("no warning names the earlier instance")
 	}
 	r.hasRows("db", 5)
+
+	r.remove("db")
+	done, err := r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: ids[0], Slot: -1}, verbs.RestoreTarget{})
+	if r.must(err); done.Instance.Name != "db" {
+		t.Errorf("restored by its ID, the instance is named %s", done.Instance.Name)
+	}
 }
 
 // Other volumes of that name are at hand, while those that the user means are on a stopped node.

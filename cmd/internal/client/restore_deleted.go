@@ -11,13 +11,19 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
 
 // RestoreDeleted ships the pack of a deleted instance again, and gives it the volumes that a node has
 // kept. Its settings and secrets were deleted, so its app is held until the secrets are set.
 func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (Restored, error) {
-	to.Name = cmp.Or(to.Name, h.Name)
+	if to.Name == "" {
+		var err error
+		if to.Name, err = c.nameOfDeleted(ctx, h, to.Command); err != nil {
+			return Restored{}, err
+		}
+	}
 	p := &RestorePlan{target: to}
 	pending, err := c.findResumable(ctx, p)
 	if e, ok := errors.AsType[*usererr.Error](err); ok && p.Instance.ID != "" {
@@ -64,6 +70,29 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 			"hint: to set one, also while this command waits: form secret set %[1]s KEY (add --env for a variable), then form manage restart %[1]s", p.Name)
 	}
 	return c.ApplyRestore(ctx, p)
+}
+
+// nameOfDeleted returns the name under which a deleted instance returns. If h is an ID, that is the name
+// which the instance had, unless another instance has taken it.
+func (c *Client) nameOfDeleted(ctx context.Context, h Ref, command string) (string, error) {
+	if !looksLikeID(h.Name) {
+		return h.Name, nil
+	}
+	last, _, historyErr := c.lastEventOfDeleted(ctx, h.Name) // has the name also once a resumed restore has taken the volumes
+	left, _, err := c.surveyDeleted(ctx)
+	name := last.Name
+	if at := slices.IndexFunc(left, h.ownedVolumes); at >= 0 {
+		name = cmp.Or(left[at].Name, name)
+	}
+	if err = cmp.Or(err, historyErr); err != nil || !stmt.IsLabel(name) || name == h.Name {
+		return h.Name, err
+	}
+	p := &RestorePlan{target: RestoreTarget{Name: name, Command: command}}
+	if _, err := c.findResumable(progress.WithObserver(ctx, func(progress.Event) {}), p); err != nil && p.Instance.ID != "" {
+		progress.Note(ctx, KindRestore, "another instance is now named %s, so this one is named after its ID; --name chooses another name", name)
+		return h.Name, nil
+	}
+	return name, nil // the restore repeats the check, and reports other errors
 }
 
 // chooseHostsOfDeleted returns the hosts of a restored instance: the caller's, or else those that it had.

@@ -37,6 +37,8 @@ type RestoreTarget struct {
 	// AllVariables says that Secrets has every secret variable that the app needs, as from a file.
 	AllVariables bool
 	Scope        Scope
+	// New refuses an instance that exists, unless it still waits for this replica's data.
+	New bool
 	// AcceptLoss lets RestoreDeleted take a standby's copy, if the holder's volumes cannot be found.
 	AcceptLoss bool
 	// Command tells people how to repeat the restore. The instance's status shows it while the
@@ -124,6 +126,9 @@ func (c *Client) completeRestorePlan(ctx context.Context, p *RestorePlan, openPa
 	err := c.WithStore(ctx, func(s *store.Store) error {
 		if err := c.findTarget(ctx, p); err != nil {
 			return err
+		}
+		if to.New && p.Replaces {
+			return usererr.Errorf(api.ExitUsage, "%s exists, and has data; nothing was changed", p.Name).Hint("choose another name, as with --name %s-restored", p.Name)
 		}
 		if err := c.planConfidentialRestore(ctx, p); err != nil {
 			return err
