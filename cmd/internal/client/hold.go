@@ -28,7 +28,7 @@ func (c *Client) ServeUntilStored(ctx context.Context, id cid.Cid, inst string, 
 			return false, err
 		}
 		h = now
-		task.Title(fmt.Sprintf("%d of %d peers have the pack", len(h.Nodes), h.Wanted))
+		task.Title(fmt.Sprintf("%s the pack; the target is %d", peersHoldText(len(h.Nodes)), h.Wanted))
 		i, err := c.API().Instance(hctx, inst)
 		if err != nil {
 			return false, err
