@@ -328,7 +328,7 @@ func (r dataRig) releases(t *testing.T, b consoleTab) {
 	b.Press("Roll back…")
 	b.See("The disks of that release return", "They keep their present content")
 	b.Press("Roll back the volumes too")
-	b.See("form manage rollback shop --volumes --wait")
+	b.See("form manage rollback shop --volumes --wait", "They return to the last checkpoint")
 	b.review("releases-rollback")
 	b.agreeTo("Roll back", "shop")
 	if got := r.me.instance("shop").Pack; got != first {
@@ -340,6 +340,7 @@ func (r dataRig) releases(t *testing.T, b consoleTab) {
 	b.See("Disks set aside")
 	b.reviewTab("data-disks")
 	b.Press("Restore disk…")
+	b.See("Each replica restarts with this disk")
 	b.agreeTo("Restore disk", "shop")
 	if got := r.me.instance("shop").Pack; got != second {
 		t.Fatalf("it runs %s, want %s", got, second)
@@ -392,7 +393,10 @@ func (r dataRig) bringBack(t *testing.T, b consoleTab) {
 	b.Press("Restore a file…")
 	b.Fill("File", "shop.backup")
 	b.Press("Restore")
-	b.See("shop exists, and has data")
+	b.See("shop exists, and has data", "form restore shop.backup --new")
+	if _, talk, code := r.me.run("restore", filepath.Join(r.folder, "shop.backup"), "--new"); code != 2 {
+		t.Errorf("the command beside the button exits with %d: %s", code, talk)
+	}
 	b.Fill("Name", "twin")
 	b.Press("Restore")
 	b.Await("the new app's page", `location.hash === "#/apps/twin"`)

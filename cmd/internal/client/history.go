@@ -21,6 +21,7 @@ type HistoryEntry struct {
 	Name    string   `json:"name"`
 	Message string   `json:"message"`
 	Author  stmt.Key `json:"author"`
+	Image   string   `json:"image,omitempty"` // the container image or Dockerfile that the pack was made from
 	// Others lists the commits on this pack that the instance does not run.
 	Others []HistoryEntry `json:"others,omitempty"`
 
@@ -79,7 +80,7 @@ func (c *Client) readHistoryEntry(ctx context.Context, s *store.Store, pack stri
 		return st, fmt.Errorf("pack %s: %w", pack, err)
 	}
 	if root != nil {
-		st.Name, st.Message = root.Name, root.Message
+		st.Name, st.Message, st.Image = root.Name, root.Message, root.Run.Image
 		copy(st.Author[:], root.Author)
 		if root.Parent != nil {
 			st.parent = root.Parent.String()

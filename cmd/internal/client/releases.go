@@ -96,6 +96,7 @@ type Release struct {
 	Why      string `json:"why"` // the nodes have undone it
 	IsCommit bool   `json:"is_commit"`
 	Message  string `json:"message"`
+	Image    string `json:"image"` // as in HistoryEntry
 	// Author has signed the pack. It is zero if neither this machine nor a node has the pack. AuthorName is set
 	// if the author is one of the owner's limited keys.
 	Author     stmt.Key `json:"author,omitzero"`
@@ -131,6 +132,7 @@ func (c *Client) Releases(ctx context.Context, i api.Instance) (list []Release, 
 			}
 			device, _ := v.Device(i.Owner, entry.Author)
 			r.IsCommit, r.Message, r.Author, r.AuthorName = entry.parent != "", entry.Message, entry.Author, device.Name
+			r.Image = entry.Image
 			if at := slices.IndexFunc(local, func(p store.Info) bool { return p.CID.String() == r.Pack }); at >= 0 {
 				r.Stored = &local[at].Added
 			}

@@ -34,9 +34,14 @@ type FileRestore struct {
 	Name string `json:"name"` // NAME or NAME/N; "" means the backup's
 	// Replaces is the ID of the app whose data the user has agreed to replace, or "" to make a new app.
 	Replaces string `json:"replaces"`
+	Scope    string `json:"scope"` // as in RestoreChoice
 }
 
 func (f folder) restoreFile(ctx context.Context, c *client.Client, r FileRestore) (none BroughtBack, _ error) {
+	scope, err := RestoreChoice{Scope: r.Scope}.readScope()
+	if err != nil {
+		return none, err
+	}
 	file, err := f.openFile(r.File)
 	if err != nil {
 		return none, err
@@ -54,12 +59,16 @@ func (f folder) restoreFile(ctx context.Context, c *client.Client, r FileRestore
 	if r.Name != "" && r.Name != b.Manifest.Name {
 		words = append(words, "--name", r.Name)
 	}
-	p, err := c.PlanRestore(ctx, b, client.RestoreTarget{Name: r.Name, Command: phrase.CommandLine(words...)})
+	if r.Replaces == "" {
+		words = append(words, "--new")
+	}
+	if r.Scope != "" {
+		words = append(words, "--"+r.Scope)
+	}
+	p, err := c.PlanRestore(ctx, b, client.RestoreTarget{Name: r.Name, Scope: scope, New: r.Replaces == "", Command: phrase.CommandLine(words...)})
 	switch {
 	case err != nil:
 		return none, err
-	case r.Replaces == "" && p.Replaces:
-		return none, usererr.Errorf(api.ExitUsage, "%s exists, and has data; nothing was changed", p.Name).Hint("choose another name, or replace its data on its tab Data")
 	case r.Replaces != "" && p.Instance.ID != r.Replaces:
 		return none, usererr.Errorf(api.ExitFailed, "%s is no longer the app that you were asked about; nothing was changed", p.Name).Hint("open its page again")
 	}

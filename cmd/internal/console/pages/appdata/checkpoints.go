@@ -42,6 +42,10 @@ type DiskRequest struct {
 	Disk string `json:"disk"`
 }
 
+func checkDisk(ctx context.Context, c *client.Client, i api.Instance, r DiskRequest) (route.None, error) {
+	return route.None{}, c.CheckDiskRestore(ctx, client.DiskRestoreRequest{Instance: i, Disk: r.Disk})
+}
+
 func restoreDisk(ctx context.Context, c *client.Client, i api.Instance, r DiskRequest) (route.None, error) {
 	_, err := c.RestoreDisk(ctx, client.DiskRestoreRequest{Instance: i, Disk: r.Disk, Wait: true})
 	return route.None{}, err

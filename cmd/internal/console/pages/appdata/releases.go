@@ -31,6 +31,10 @@ type RollbackRequest struct {
 	Volumes bool   `json:"volumes"`
 }
 
+func planRollback(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (client.RollbackStep, error) {
+	return c.PlanRollback(ctx, client.RollbackRequest{Instance: i, Back: r.Back, Pack: r.Pack, Volumes: r.Volumes})
+}
+
 func rollBack(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (route.None, error) {
 	client.NoteWholeVM(ctx, i)
 	_, err := c.Rollback(ctx, client.RollbackRequest{Instance: i, Back: r.Back, Pack: r.Pack, Volumes: r.Volumes, Wait: true})

@@ -18,10 +18,12 @@ func Routes(m route.Machine) []route.Route {
 	return []route.Route{
 		route.Read("releases.list", withApp(listReleases)),
 		route.Read("releases.diff", diffReleases),
+		route.Read("releases.plan", withApp(planRollback)),
 		route.Action("releases.rollback", withApp(rollBack)),
 
 		route.Read("data.disks", withApp(listDisks)),
 		route.Read("data.volumes", withApp(listVolumes)),
+		route.Read("data.check-disk", withApp(checkDisk)),
 		route.Action("data.restore-disk", withApp(restoreDisk)),
 		route.Action("checkpoint.create", withApp(createCheckpoint)),
 		route.Read("checkpoint.plan", withApp(planCheckpoint)),

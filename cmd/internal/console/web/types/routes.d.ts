@@ -19,8 +19,10 @@ interface Reads {
   "app.job-output": { input: Partial<Go.app.JobRequest>; result: Go.app.JobOutput };
   "releases.list": { input: Partial<Go.appdata.Request>; result: Array<Go.client.Release> };
   "releases.diff": { input: Partial<Go.appdata.DiffRequest>; result: Go.packer.Diff };
+  "releases.plan": { input: Partial<Go.appdata.RollbackRequest>; result: Go.client.RollbackStep };
   "data.disks": { input: Partial<Go.appdata.Request>; result: Go.appdata.Disks };
   "data.volumes": { input: Partial<Go.appdata.Request>; result: Array<Go.run.Volume> };
+  "data.check-disk": { input: Partial<Go.appdata.DiskRequest>; result: Go.route.None };
   "checkpoint.plan": { input: Partial<Go.appdata.CheckpointRestore>; result: Go.appdata.RestorePlan };
   "backups.status": { input: Partial<Go.appdata.Request>; result: Go.appdata.BackupStatus };
   "backups.list": { input: Partial<Go.appdata.Request>; result: Go.appdata.BackupList };
@@ -578,6 +580,7 @@ declare namespace Go.appdata {
     file: string;
     name: string;
     replaces: string;
+    scope: string;
   }
   interface PasswordRequest {
     app: string;
@@ -703,6 +706,7 @@ declare namespace Go.client {
     why: string;
     is_commit: boolean;
     message: string;
+    image: string;
     author?: string;
     author_name: string;
     stored: string | null;

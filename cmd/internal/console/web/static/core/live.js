@@ -62,11 +62,11 @@ export function nodeName(key) {
  * @template {keyof Reads} Name
  * @param {Name} name
  * @param {Reads[Name]["input"]} input
- * @param {{ everyMs?: number, live?: boolean, changes?: string | number }} [options] turn live off for a read that is slow or leaves
- *   events; another value of changes repeats the read, and keeps the last result meanwhile
+ * @param {{ everyMs?: number, live?: boolean, changes?: string | number, once?: boolean }} [options] turn live off for a read that is slow
+ *   or leaves events; another value of changes repeats the read, and keeps the last result meanwhile; once never repeats it
  * @returns {Reading<Reads[Name]["result"]>}
  */
-export function useRead(name, input, { everyMs = 5000, live = true, changes } = {}) {
+export function useRead(name, input, { once = false, everyMs = once ? Number.POSITIVE_INFINITY : 5000, live = !once, changes } = {}) {
   const call = `${name} ${JSON.stringify(input)}`;
   const [state, setState] = useState(/** @type {Reading<Reads[Name]["result"]> & { call: string }} */ ({ call }));
   useEffect(() => {
@@ -90,7 +90,7 @@ export function useRead(name, input, { everyMs = 5000, live = true, changes } = 
     };
     load();
     document.addEventListener("visibilitychange", () => outdated && load(), { signal: ended.signal });
-    const unfollow = [actionsEnded.follow(load), live ? swarm.follow(load) : () => {}];
+    const unfollow = [once ? () => {} : actionsEnded.follow(load), live ? swarm.follow(load) : () => {}];
     return () => {
       ended.abort();
       clearTimeout(timer);

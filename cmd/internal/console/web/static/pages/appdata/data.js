@@ -55,26 +55,33 @@ function showDisksInUse(disks) {
   });
 }
 
+/** @param {import("./shared.js").DialogProps & { disk: Disk, command: string }} props */
+function RestoreDisk({ app, instance, disk: { name, pack }, command, onClose }) {
+  const request = { app, disk: name };
+  const check = useRead("data.check-disk", request, { once: true });
+  const start = () => announced(startTask(`Restore disk ${name}`, "data.restore-disk", request));
+  const effects = [
+    [
+      "Disks",
+      "Each replica restarts with this disk, or with an empty one if it has none of this name. The present disks are set aside for a week.",
+    ],
+    ["Release", pack && pack !== instance.pack ? html`It returns to <${ShortID} id=${pack} />, which ran on this disk.` : "It stays."],
+    ["Volumes", "They keep their present content."],
+  ];
+  return html`
+    <${Question} title="Restore disk ${name}?" label="Restore disk" command=${command} disabled=${!check.data}
+      typeName=${check.data && instance.name} start=${start} onClose=${onClose}>
+      ${whenRead(check, "the plan", () => html`<${Effects} effects=${effects} />`)}
+    <//>
+  `;
+}
+
 /** @param {TabProps & { disks: Disk[] }} props */
 function SetAside({ app, instance, disks }) {
   const restore = (/** @type {Disk} */ d) => {
     const command = form("manage", "disk", "restore", app, d.name, "--wait");
-    const start = () => announced(startTask(`Restore disk ${d.name}`, "data.restore-disk", { app, disk: d.name }));
-    const ask = (/** @type {() => void} */ close) => html`
-      <${Question} title="Restore disk ${d.name}?" label="Restore disk" command=${command} typeName=${instance.name} start=${start} onClose=${close}>
-        <${Effects} effects=${[
-          [
-            "Disks",
-            "Each replica restarts with this disk, or with an empty one if it has none of this name. The present disks are set aside for a week.",
-          ],
-          [
-            "Release",
-            d.pack && d.pack !== instance.pack ? html`It returns to <${ShortID} id=${d.pack} />, which ran on this disk.` : "It stays.",
-          ],
-          ["Volumes", "They keep their present content."],
-        ]} />
-      <//>
-    `;
+    const ask = (/** @type {() => void} */ close) =>
+      html`<${RestoreDisk} app=${app} instance=${instance} disk=${d} command=${command} onClose=${close} />`;
     return html`<${Ask} label="Restore disk" compact command=${command} ask=${ask} />`;
   };
   return html`

@@ -24,6 +24,8 @@ const diskEffects = {
   stay: "The disks stay as they are.",
 };
 
+const keptVariables = "Those that you have set keep their present values. Those in the image or Formfile go back.";
+
 /**
  * @param {string} app
  * @param {Go.client.RollbackStep} step
@@ -35,11 +37,10 @@ const rollbackCommand = (app, step, volumes = false) =>
 function Rollback({ app, instance, step, onClose }) {
   const [wanted, setVolumes] = useState(false);
   const volumes = wanted && step.has_volumes;
-  const start = () =>
-    announced(startTask(`Roll back ${instance.name}`, "releases.rollback", { app, back: step.back, pack: step.pack, volumes }));
-  return html`
-    <${Question} title="Roll back ${instance.name}?" label="Roll back" command=${rollbackCommand(app, step, volumes)} start=${start}
-      typeName=${step.disks !== "stay" || volumes ? instance.name : undefined} onClose=${onClose}>
+  const request = { app, back: step.back, pack: step.pack, volumes };
+  const check = useRead("releases.plan", request, { once: true });
+  const start = () => announced(startTask(`Roll back ${instance.name}`, "releases.rollback", request));
+  const effects = html`
       <${Effects} effects=${[
         [
           "Release",
@@ -52,8 +53,13 @@ function Rollback({ app, instance, step, onClose }) {
             ? html`They return to the last checkpoint of that release, made <${Time} time=${step.volumes_at} />. Their present content becomes a checkpoint.`
             : "They keep their present content.",
         ],
-        ["Secrets", step.is_fallback ? "Those that the latest release has changed go back too." : "They keep their present values."],
+        ["Variables and secrets", step.is_fallback ? "Those that the latest release has changed go back too." : keptVariables],
       ]} />
+  `;
+  return html`
+    <${Question} title="Roll back ${instance.name}?" label="Roll back" command=${rollbackCommand(app, step, volumes)} start=${start}
+      disabled=${!check.data} typeName=${check.data && (step.disks !== "stay" || volumes) ? instance.name : undefined} onClose=${onClose}>
+      ${whenRead(check, "the plan", () => effects)}
       ${step.has_volumes && html`<${Check} label="Roll back the volumes too" checked=${volumes} onChange=${setVolumes} />`}
     <//>
   `;
@@ -67,6 +73,7 @@ function Release({ app, instance, release }) {
     <li class=${tones[release.state] ?? "earlier"}>
       <div>
         <div class="row">
+          ${release.image && html`<strong>${release.image}</strong>`}
           <strong><${ShortID} id=${release.pack} /></strong>
           <${Badge} tone=${tones[release.state] ?? "dim"}>${release.state}<//>
           <span class="dim">${release.is_commit ? "commit" : "release"}</span>
