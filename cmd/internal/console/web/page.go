@@ -3,6 +3,8 @@ package web
 import (
 	"bytes"
 	"cmp"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"path"
 	"regexp"
@@ -10,16 +12,20 @@ import (
 	"strings"
 )
 
-// A browser pays several milliseconds for each request, and learns of a module only when it has read the one
-// that imports it. So the served page has one stylesheet, and names the modules that it needs.
+// A browser pays about ten milliseconds for each request. So the served page has one stylesheet, and one module
+// for everything that the overview needs.
 
-const joinedStyles = "/css/all.css"
+const (
+	joinedStyles = "/css/all.css"
+	firstModule  = "/start.js"
+)
 
 var (
 	importMap    = regexp.MustCompile(`(?s)<script type="importmap">(.*?)</script>`)
 	stylesheet   = regexp.MustCompile(`<link rel="stylesheet" href="([^"]+)">\s*`)
-	importsMark  = regexp.MustCompile(`<!-- imports of (\S+) -->`)
-	staticImport = regexp.MustCompile(`(?m)^(?:import|}).*?from ?"([^"]+)";`)
+	staticImport = regexp.MustCompile(`(?m)^import (?:\{([^}]*)\} from |(\w+) from )?"([^"]+)";\n`)
+	lazyImport   = regexp.MustCompile(`import\("(\.)`)
+	declaration  = regexp.MustCompile(`(?m)^(?:export )?(?:async )?(?:const|let|function|class) (\w+)`)
 )
 
 // joinStyles replaces the stylesheets that the page links by one.
@@ -40,26 +46,94 @@ func joinStyles(files map[string][]byte) error {
 	return nil
 }
 
-// preloadModules replaces each comment <!-- imports of /FILE --> in the page by links to that module, and to all that it
-// imports. libraries is the page's import map.
-func preloadModules(files map[string][]byte, libraries map[string]string) error {
-	var found []string
-	for _, mark := range importsMark.FindAllSubmatch(files["/"], -1) {
-		var links []byte
-		next := len(found)
-		for found = append(found, string(mark[1])); next < len(found); next++ {
-			if files[found[next]] == nil {
-				return fmt.Errorf("the console's page needs the module %s, which does not exist", found[next])
-			}
-			links = fmt.Appendf(links, "<link rel=\"modulepreload\" href=%q>\n", found[next])
-			for _, match := range staticImport.FindAllSubmatch(files[found[next]], -1) {
-				module := cmp.Or(libraries[string(match[1])], path.Join(path.Dir(found[next]), string(match[1])))
-				if !slices.Contains(found, module) {
-					found = append(found, module)
-				}
+// moduleJoiner puts modules into one scope, each after those that it imports.
+type moduleJoiner struct {
+	files    map[string][]byte
+	joined   []string          // the paths of the modules
+	declared map[string]string // the module or library of each top-level name
+	text     []byte
+}
+
+// joinModules makes firstModule contain all of our modules that it imports, and export what they export. It returns
+// their paths, which the import map must lead to firstModule. Their top-level names must differ.
+func joinModules(files map[string][]byte) ([]string, error) {
+	j := moduleJoiner{files: files, declared: map[string]string{}}
+	if err := j.add(firstModule); err != nil {
+		return nil, fmt.Errorf("join the console's modules: %w", err)
+	}
+	for _, module := range j.joined {
+		delete(files, module)
+	}
+	files[firstModule] = j.text
+	return j.joined[1:], nil
+}
+
+func (j *moduleJoiner) add(module string) error {
+	if slices.Contains(j.joined, module) {
+		return nil
+	}
+	j.joined = append(j.joined, module)
+	source := bytes.ReplaceAll(j.files[module], []byte("\r\n"), []byte("\n"))
+	if len(source) == 0 {
+		return fmt.Errorf("%s does not exist", module)
+	}
+	for _, m := range staticImport.FindAllSubmatch(source, -1) {
+		var err error
+		switch names, defaultName, from := string(m[1]), string(m[2]), string(m[3]); {
+		case strings.Contains(names, " as "):
+			err = fmt.Errorf("%s renames an import", module)
+		case strings.HasPrefix(from, "."):
+			err = j.add(path.Join(path.Dir(module), from))
+		case defaultName != "":
+			err = j.importOnce(defaultName, defaultName, from)
+		default:
+			for name := range strings.FieldsSeq(strings.ReplaceAll(names, ",", " ")) {
+				err = cmp.Or(err, j.importOnce(name, "{ "+name+" }", from))
 			}
 		}
-		files["/"] = bytes.Replace(files["/"], mark[0], links, 1)
+		if err != nil {
+			return err
+		}
 	}
+	for _, m := range declaration.FindAllSubmatch(source, -1) {
+		if err := j.declare(string(m[1]), module); err != nil {
+			return err
+		}
+	}
+	source = lazyImport.ReplaceAll(source, []byte(`import("`+strings.TrimSuffix(path.Dir(module), "/")+`/$1`))
+	j.text = fmt.Appendf(j.text, "// %s\n%s", module, staticImport.ReplaceAll(source, nil))
 	return nil
+}
+
+func (j *moduleJoiner) importOnce(name, clause, library string) error {
+	if j.declared[name] == library {
+		return nil
+	}
+	j.text = fmt.Appendf(j.text, "import %s from %q;\n", clause, library)
+	return j.declare(name, library)
+}
+
+func (j *moduleJoiner) declare(name, source string) error {
+	if other := j.declared[name]; other != "" {
+		return fmt.Errorf("%s and %s both declare %s; rename one", other, source, name)
+	}
+	j.declared[name] = source
+	return nil
+}
+
+// redirectModules makes the page's import map lead these paths to firstModule, and returns the map.
+func redirectModules(files map[string][]byte, paths []string) ([]byte, error) {
+	var parsed struct {
+		Imports map[string]string `json:"imports"`
+	}
+	found := importMap.FindSubmatch(files["/"])
+	if found == nil || json.Unmarshal(found[1], &parsed) != nil {
+		return nil, errors.New("the console's page has no valid import map")
+	}
+	for _, p := range paths {
+		parsed.Imports[p] = firstModule
+	}
+	text, err := json.Marshal(parsed)
+	files["/"] = bytes.Replace(files["/"], found[1], text, 1)
+	return text, err
 }

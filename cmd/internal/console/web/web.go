@@ -11,7 +11,6 @@ import (
 	"crypto/sha256"
 	"embed"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -56,16 +55,16 @@ func Load() (*Files, error) {
 	if err != nil {
 		return nil, err
 	}
-	found := importMap.FindSubmatch(plain["/"])
-	var libraries struct{ Imports map[string]string }
-	if found == nil || json.Unmarshal(found[1], &libraries) != nil {
-		return nil, errors.New("the console's page has no valid import map")
-	}
-	sum := sha256.Sum256(bytes.ReplaceAll(found[1], []byte("\r\n"), []byte("\n"))) // as browsers read it
-	f := &Files{byPath: map[string]file{}, importMapHash: "sha256-" + base64.StdEncoding.EncodeToString(sum[:])}
-	if err := errors.Join(joinStyles(plain), preloadModules(plain, libraries.Imports)); err != nil {
+	joined, err := joinModules(plain)
+	if err := errors.Join(err, joinStyles(plain)); err != nil {
 		return nil, err
 	}
+	imports, err := redirectModules(plain, joined)
+	if err != nil {
+		return nil, err
+	}
+	sum := sha256.Sum256(imports)
+	f := &Files{byPath: map[string]file{}, importMapHash: "sha256-" + base64.StdEncoding.EncodeToString(sum[:])}
 	for name, b := range plain {
 		contentType, known := contentTypes[cmp.Or(path.Ext(name), ".html")]
 		if !known {

@@ -125,4 +125,4 @@ function Root() {
   return html`<main class="closed"><img src="/icon.svg" alt="" /><h1>${title}</h1><p class="dim">${text}</p><${Command} text="form ui" /></main>`;
 }
 
-render(html`<${Root} />`, /** @type {HTMLElement} */ (document.getElementById("console")));
+export const showConsole = () => render(html`<${Root} />`, /** @type {HTMLElement} */ (document.getElementById("console")));

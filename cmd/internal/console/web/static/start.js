@@ -1,12 +1,12 @@
-// Opens the session first, so that form ui reads the swarm while the browser loads the rest of the page.
+// Opens the session first, so that form ui reads the swarm while the browser draws the shell.
 import { followSwarm } from "./core/live.js";
 import { openSession, sessionState } from "./core/session.js";
+import { showConsole } from "./main.js";
 
 let unfollow = () => {};
 sessionState.follow(() => {
   unfollow();
   unfollow = sessionState.value === "open" ? followSwarm() : () => {};
 });
-await openSession();
-document.head.append(/** @type {HTMLTemplateElement} */ (document.getElementById("main")).content);
-await import("./main.js");
+openSession();
+showConsole();

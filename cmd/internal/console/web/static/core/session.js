@@ -13,7 +13,7 @@ const tabs = new BroadcastChannel("session");
  * @param {string} path
  * @param {string} secret
  */
-const post = (path, secret) => fetch(path, { method: "POST", headers: { Authorization: `Bearer ${secret}` } });
+const postSecret = (path, secret) => fetch(path, { method: "POST", headers: { Authorization: `Bearer ${secret}` } });
 
 /** Forgets the token, after the console has refused it. */
 export function endSession() {
@@ -24,7 +24,7 @@ export function endSession() {
 
 /** Locks the console for all tabs of this browser. */
 export async function lock() {
-  await post("/session/lock", session.token).finally(endSession);
+  await postSecret("/session/lock", session.token).finally(endSession);
 }
 
 /** A tab that the user opens from a link in the console has no token, and asks the tabs that have one. */
@@ -48,11 +48,11 @@ function takeCode() {
 export async function openSession() {
   const code = takeCode();
   try {
-    let answer = code ? await post("/session/open", code) : undefined;
+    let answer = code ? await postSecret("/session/open", code) : undefined;
     let token = answer?.headers.get("Formation-Token");
     if (!token) {
       token = session.token || (await askOtherTabs());
-      answer = token ? await post("/session/active", token) : undefined;
+      answer = token ? await postSecret("/session/active", token) : undefined;
     }
     if (!token || !answer?.ok) {
       endSession();
@@ -75,7 +75,7 @@ let reportedAt = 0;
 function reportActivity() {
   if (sessionState.value !== "open" || Date.now() - reportedAt < activityPauseMs) return;
   reportedAt = Date.now();
-  post("/session/active", session.token).then(
+  postSecret("/session/active", session.token).then(
     (answer) => answer.status === 401 && endSession(),
     () => {
       reportedAt = 0; // the banner of the live stream tells that form ui is gone
