@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -24,6 +25,7 @@ type EventsRequest struct {
 	Instance string        // a reference, or the name of a deleted instance; "" means all that the connected node has
 	Since    time.Duration // how far to look back; 0 means no limit
 	Nodes    []string      // further nodes to ask about Instance, such as its former hosts
+	AllHosts bool          // without Instance: also ask the nodes that run the caller's instances about those
 	Follow   bool          // also deliver new events, until the context ends
 }
 
@@ -57,6 +59,12 @@ func (c *Client) Events(ctx context.Context, o EventsRequest, event func(history
 		default:
 			return err
 		}
+	} else if o.AllHosts {
+		var err error
+		if hosts, err = c.listOwnHosts(ctx); err != nil {
+			return err
+		}
+		p.onlyInstances = true
 	}
 	if err := p.addSources(ctx, c, hosts, o.Nodes); err != nil {
 		return err
@@ -87,6 +95,23 @@ func (c *Client) Events(ctx context.Context, o EventsRequest, event func(history
 	return p.follow(ctx, ask)
 }
 
+// listOwnHosts returns at most maxSurveyNodes of the nodes that run the caller's instances.
+func (c *Client) listOwnHosts(ctx context.Context) (hosts []stmt.Key, err error) {
+	owner, err := c.Owner()
+	if err != nil {
+		return nil, err
+	}
+	mine, err := c.API().Instances(ctx, &owner)
+	for _, i := range mine {
+		hosts = append(hosts, presentHosts(i)...)
+	}
+	slices.SortFunc(hosts, stmt.Key.Compare)
+	if hosts = slices.Compact(hosts); len(hosts) > maxSurveyNodes {
+		progress.Note(ctx, KindSilent, "only %d of %d hosts are asked; to get all events of an instance, name it", maxSurveyNodes, len(hosts))
+	}
+	return hosts[:min(len(hosts), maxSurveyNodes)], err
+}
+
 // eventReader merges the histories of several nodes.
 type eventReader struct {
 	deliver    func(history.PastEvent) error
@@ -94,6 +119,16 @@ type eventReader struct {
 	deleted    string          // if set, the name or ID of a deleted instance; other events are skipped
 	shown      map[string]bool // events that were delivered
 	reportedAt map[string]time.Time
+	// onlyInstances takes the events about nodes from the first source alone, because every node records them.
+	onlyInstances bool
+}
+
+// wants reports whether an event of the source with this index is delivered.
+func (p *eventReader) wants(source int, e history.PastEvent) bool {
+	if p.onlyInstances && source > 0 && e.Instance == "" {
+		return false
+	}
+	return p.deleted == "" || e.Name == p.deleted || e.Instance == p.deleted
 }
 
 // duplicateWindow is the longest time between two nodes' reports of the same change.
@@ -140,18 +175,21 @@ func (p *eventReader) addSources(ctx context.Context, c *Client, hosts []stmt.Ke
 		}
 		required = append(required, n.Key)
 	}
-	asked := map[stmt.Key]bool{self.Node.Key: true}
-	for _, key := range slices.Concat(required, hosts) {
-		if asked[key] {
-			continue
-		}
-		asked[key] = true
-		dial, cancel := context.WithTimeout(ctx, hostTimeout)
-		node, err := c.APIOf(dial, key)
-		cancel()
-		switch {
+	keys := slices.Concat(required, hosts)
+	slices.SortFunc(keys, stmt.Key.Compare)
+	keys = slices.DeleteFunc(slices.Compact(keys), func(k stmt.Key) bool { return k == self.Node.Key })
+	nodes, errs := make([]*api.Client, len(keys)), make([]error, len(keys))
+	dial, cancel := context.WithTimeout(ctx, hostTimeout)
+	defer cancel()
+	var dialing sync.WaitGroup
+	for n, key := range keys {
+		dialing.Go(func() { nodes[n], errs[n] = c.APIOf(dial, key) })
+	}
+	dialing.Wait()
+	for n, key := range keys {
+		switch err := errs[n]; {
 		case err == nil:
-			p.sources = append(p.sources, node)
+			p.sources = append(p.sources, nodes[n])
 		case slices.Contains(required, key):
 			return fmt.Errorf("ask %s: %w", c.NodeName(ctx, key), err)
 		default:
@@ -161,7 +199,7 @@ func (p *eventReader) addSources(ctx context.Context, c *Client, hosts []stmt.Ke
 	return nil
 }
 
-// hostTimeout limits the time to connect to each additional node.
+// hostTimeout limits the time to connect to the additional nodes.
 const hostTimeout = 5 * time.Second
 
 // read returns the recorded events, oldest first.
@@ -175,7 +213,7 @@ func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history
 	var out []history.PastEvent
 	for i, s := range p.sources {
 		err := s.History(ctx, o, func(e history.PastEvent) error {
-			if p.deleted == "" || e.Name == p.deleted || e.Instance == p.deleted {
+			if p.wants(i, e) {
 				out = append(out, e)
 			}
 			return nil
@@ -219,9 +257,12 @@ func (p *eventReader) follow(ctx context.Context, o api.HistoryOptions) error {
 	o.Follow = true
 	events := make(chan history.PastEvent)
 	g, ctx := errgroup.WithContext(ctx)
-	for _, s := range p.sources {
+	for i, s := range p.sources {
 		g.Go(func() error {
 			return p.followNode(ctx, s, o, func(e history.PastEvent) error {
+				if !p.wants(i, e) {
+					return nil
+				}
 				select {
 				case events <- e:
 					return nil
@@ -237,9 +278,6 @@ func (p *eventReader) follow(ctx context.Context, o api.HistoryOptions) error {
 			case <-ctx.Done():
 				return ctx.Err()
 			case e := <-events:
-				if p.deleted != "" && e.Name != p.deleted && e.Instance != p.deleted {
-					continue
-				}
 				if err := p.deliverOnce(e); err != nil {
 					return err
 				}
