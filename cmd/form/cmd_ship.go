@@ -156,6 +156,11 @@ from the command line.`,
 
 // runShip builds the pack at source if necessary, ships it, and prints the instance's ID.
 func (a *app) runShip(ctx context.Context, source string, build packer.Request, r client.ShipRequest, wait waitFlag) error {
+	if a.getenv("FORM_OWNER") != "" { // an owner's own key needs no connection before the build
+		if err := a.withSwarm(ctx, func(c *client.Client) error { return c.CheckMayShip(ctx, r) }); err != nil {
+			return err
+		}
+	}
 	var done client.Shipment
 	// Close the store before waiting for the replicas: other form processes may need it.
 	err := a.withStore(ctx, func(s *store.Store) (err error) {

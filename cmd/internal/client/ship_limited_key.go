@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,6 +51,23 @@ func (c *Client) CheckMayDeploy(ctx context.Context, i api.Instance) error {
 	return c.CheckRights(ctx, "change "+i.Name, i.Name, func(au *crdt.Author) error {
 		_, err := au.Set(i.ID, func(s *crdt.Spec) { s.Restart++ })
 		return err
+	})
+}
+
+// CheckMayShip refuses a limited key that could sign no plan for a request, before anything is built. If only the
+// pack will tell the name, one instance that the key may change is enough.
+func (c *Client) CheckMayShip(ctx context.Context, r ShipRequest) error {
+	return c.CheckRights(ctx, "ship "+cmp.Or(r.Name, "an instance"), cmp.Or(r.Name, "INSTANCE"), func(au *crdt.Author) error {
+		_, _, refusal := au.Create(crdt.Spec{})
+		for _, s := range au.Instances() {
+			if r.Instance != "" && s.ID != r.Instance || r.Name != "" && s.Name != r.Name {
+				continue
+			}
+			if _, refusal = au.Set(s.ID, func(s *crdt.Spec) { s.Restart++ }); !errors.Is(refusal, crdt.ErrNotOwner) && !errors.Is(refusal, stmt.ErrAuthority) {
+				return nil // the plan finds other mistakes
+			}
+		}
+		return refusal
 	})
 }
 

@@ -37,6 +37,9 @@ func (s *server) planShip(ctx context.Context, c *client.Client, in ShipRequest)
 	if err := s.setSource(ctx, &build, in); err != nil {
 		return Plan{}, err
 	}
+	if err := c.CheckMayShip(ctx, r); err != nil {
+		return Plan{}, err
+	}
 	var p *client.ShipPlan
 	nodes := &builders{Nodes: c, allowed: in.BuildOnNode}
 	err = c.WithStore(ctx, func(packs *store.Store) (err error) {
@@ -50,6 +53,7 @@ func (s *server) planShip(ctx context.Context, c *client.Client, in ShipRequest)
 	if err != nil {
 		return nodes.explain(err)
 	}
+	c.WarnPlannedQuota(ctx, p)
 	app, err := describeShip(ctx, c, p, predictAction(p))
 	if err != nil {
 		return Plan{}, err
