@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,7 +12,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/mcpserver"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
@@ -28,14 +26,14 @@ It runs only with an agent's kit, and lists the tools that the kit's key may use
 that limit. Before a tool discards data, the client asks you. See docs/agents.md.`,
 		Example: "  form mcp init\n  form mcp init --may read --may deploy:web\n  form mcp init --sandbox",
 		Args:    noArgs(),
-		RunE:    func(cmd *cobra.Command, _ []string) error { return a.runMCP(cmd.Context(), dir) },
+		RunE:    func(cmd *cobra.Command, _ []string) error { return a.runMCP(cmd, dir) },
 	}
 	c.Flags().StringVar(&dir, "dir", ".", "the folder within which the agent may ship and validate")
 	c.AddCommand(newMCPInitCommand(a))
 	return c
 }
 
-func (a *app) runMCP(ctx context.Context, dir string) error {
+func (a *app) runMCP(cmd *cobra.Command, dir string) error {
 	agent, err := loadAgent(a.kitDir())
 	switch {
 	case err != nil:
@@ -52,11 +50,14 @@ func (a *app) runMCP(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
+	for _, c := range cmd.Root().Commands() {
+		cfg.Agent.Commands = append(append(cfg.Agent.Commands, c.Name()), c.Aliases...)
+	}
 	if cfg.Swarm, err = a.newRedialer(); err != nil {
 		return err
 	}
 	defer cfg.Swarm.Close()
-	return mcpserver.New(cfg).Run(ctx, transport)
+	return mcpserver.New(cfg).Run(cmd.Context(), transport)
 }
 
 func (a *app) mcpConfig(agent *agentKit, dir string) (cfg mcpserver.Config, err error) {
@@ -65,14 +66,16 @@ func (a *app) mcpConfig(agent *agentKit, dir string) (cfg mcpserver.Config, err 
 		return cfg, err
 	}
 	cfg = mcpserver.Config{
-		Rights: client.RightsOf(agent.May), Form: "form", Backups: filepath.Join(own.Data, "backups"), WriteFile: writeAtomically,
+		Rights: client.RightsOf(agent.May), Backups: filepath.Join(own.Data, "backups"), WriteFile: writeAtomically,
 		Version: cmp.Or(version, "devel"), Logger: a.logger(),
+		Agent: mcpserver.Agent{Name: filepath.Base(own.Config), Sandbox: agent.Sandbox, Kit: own.Config},
 	}
 	usual := kit.DefaultDir("", os.Getenv)
 	if agent.Sandbox {
-		cfg.Rights, cfg.Form = client.OwnersRights, phrase.CommandLine("form", "--config", own.Config)
-	} else if agent.MadeBy != usual.Config {
-		cfg.Form = phrase.CommandLine("form", "--config", agent.MadeBy)
+		cfg.Rights = client.OwnersRights
+	}
+	if agent.MadeBy != usual.Config {
+		cfg.Agent.PersonsKit = agent.MadeBy
 	}
 	for _, path := range []string{own.Config, agent.MadeBy, usual.Config, usual.Data, usual.Cache, os.Getenv("FORM_KEY_FILE"), os.Getenv("FORM_PASSWORD_FILE")} {
 		if path == "" {

@@ -46,7 +46,7 @@ type mcpAnswer struct {
 		Hints, Notes []string
 		WayBack      []string `json:"way_back"`
 	}
-	text string
+	text, question string
 }
 
 // newestMCP makes the client choose its newest protocol, and unableMCP also leaves it unable to ask.
@@ -145,12 +145,20 @@ func (a *mcpAgent) callAndAnswer(agree bool, tool string, args mcpArgs, code cod
 	a.agrees.Store(agree)
 	defer a.agrees.Store(false)
 	answer := a.call(tool, args, code, want...)
-	a.expectQuestions(1)
+	answer.question = a.expectQuestions(1)[0]
 	return answer
 }
 
+// expectAsked fails the test unless the person's question has each of want.
+func (a *mcpAgent) expectAsked(answer mcpAnswer, want ...string) {
+	a.t.Helper()
+	if slices.ContainsFunc(want, func(w string) bool { return !strings.Contains(answer.question, w) }) {
+		a.t.Errorf("want %q in the question: %s", want, answer.question)
+	}
+}
+
 // expectQuestions checks how often the person was asked since the last check.
-func (a *mcpAgent) expectQuestions(n int) {
+func (a *mcpAgent) expectQuestions(n int) (asked []string) {
 	a.t.Helper()
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -160,7 +168,8 @@ func (a *mcpAgent) expectQuestions(n int) {
 	for _, q := range a.questions {
 		a.t.Logf("the person is asked: %s", q)
 	}
-	a.questions = nil
+	asked, a.questions = a.questions, nil
+	return asked
 }
 
 // goBack types the commands that a result names as the way back.

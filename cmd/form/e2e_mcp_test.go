@@ -3,7 +3,6 @@
 package main
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -90,9 +89,9 @@ func TestE2EMCP(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(project, "Formfile"), []byte("NAME web\nFORM x\n"), 0o600))
 		a.call("validate", nil, "", `"ok":false`, `"line":2`)
 		a.call("validate", mcpArgs{"path": a.kit}, codes.NotAllowed)
-		a.call("restart", web, codes.NotAllowed, "may not use the tool restart")
+		a.call("restart", web, codes.NotAllowed, "may not use the tool restart", "form mcp init --name agent")
 		pack := me.instance("web").Pack
-		a.expectRefusals("ship "+pack+" --name web --env A=b", "ship "+pack+" --name new", "scale web 2", "manage restart web", "checkpoint create web x",
+		a.expectRefusals("ship acme/extra:1", "ship acme/missing:1 --name web", "ship "+pack+" --name web --env A=b", "ship "+pack+" --name new", "scale web 2", "manage restart web", "checkpoint create web x",
 			"manage exec web -- true", "rm web", "net invite", "mcp init --name more")
 
 		key := a.key()
@@ -139,8 +138,8 @@ func TestE2EMCP(t *testing.T) {
 		if dry := a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "dry_run": true}, "", `"replaces_disk":true`); strings.Contains(dry.text, "undo") {
 			t.Errorf("a dry run tells how to undo a release: %s", dry.text)
 		}
-		startMCPAgent(t, me, config, unableMCP).call("ship", update, codes.NotAllowed, "cannot ask", "form ship "+v2+" --name web")
-		a.callAndAnswer(false, "ship", update, codes.NotAllowed, "has not agreed")
+		startMCPAgent(t, me, config, unableMCP).call("ship", update, codes.NotAllowed, "cannot ask", "form --config "+a.kit+" ship "+v2+" --name web")
+		a.expectAsked(a.callAndAnswer(false, "ship", update, codes.NotAllowed, "has not agreed"), "Agent deployer", "your instances", v2, "key may not make one")
 		a.whileAsked = []string{"manage", "restart", "web", "--wait=all"}
 		a.callAndAnswer(true, "ship", update, codes.Failed, "has changed since the person was asked")
 		if now := me.instance("web"); now.Pack != before.Pack {
@@ -154,11 +153,18 @@ func TestE2EMCP(t *testing.T) {
 		awaitData(me, "web", 2)
 		shipped := me.instance("web").Pack
 		rolled := a.callAndAnswer(true, "rollback", mcpArgs{"instance": "web", "wait": true}, "", before.Pack)
+		a.expectAsked(rolled, "variables and secrets stay")
 		if a.goBack(rolled); me.instance("web").Pack != shipped {
 			t.Error("the way back has not undone the rollback")
 		}
 
-		a.call("ship", mcpArgs{"path": "v2.tar", "name": "db"}, codes.NotAllowed)
+		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "command": "sleep 7", "env": mcpArgs{"MODE": "x"}}, "")
+		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "reset": true, "memory": "256M", "disk": "1G", "unset_env": []string{"MODE"}}, "")
+		if now := me.instance("web"); now.Spec.Env["MODE"] != "" || strings.Contains(me.must("--config", a.kit, "pack", "inspect", now.Pack), "sleep 7") {
+			t.Errorf("the command or the variable has stayed: %+v", now)
+		}
+
+		a.call("ship", mcpArgs{"path": "v2.tar", "name": "db"}, codes.NotAllowed, "form mcp init --name deployer")
 		a.call("ship", mcpArgs{"path": "v2.tar", "name": "new"}, codes.NotAllowed)
 		a.call("rollback", mcpArgs{"instance": "db"}, codes.NotAllowed)
 		a.call("ship", mcpArgs{"path": "..", "name": "web"}, codes.NotAllowed)
@@ -202,13 +208,17 @@ func TestE2EMCP(t *testing.T) {
 			t.Errorf("four ships should leave three checkpoints:\n%s", list)
 		}
 		awaitData(me, "single", 1)
-		a.callAndAnswer(true, "rollback", mcpArgs{"instance": "single", "back": 50}, codes.NotFound)
-		if list := me.must("checkpoint", "ls", "single"); strings.Count(list, "agent-") != 4 {
-			t.Errorf("a refused change should delete no checkpoint:\n%s", list)
+		a.call("rollback", mcpArgs{"instance": "single", "back": 50}, codes.NotFound)
+		a.callAndAnswer(true, "ship", mcpArgs{"path": "v2.tar", "name": "single", "command": "false", "wait": true}, codes.Failed)
+		if undone := a.call("rollback", mcpArgs{"instance": "single", "wait": true}, "", "keeps its disks"); len(undone.Untrusted.WayBack) > 0 {
+			t.Errorf("no disk was replaced, but: %s", undone.text)
 		}
+		a.expectQuestions(0)
+		a.call("exec", mcpArgs{"instance": "single", "command": []string{"true"}}, "", "checkpoint agent-exec-")
 		a.call("checkpoint", mcpArgs{"instance": "single", "action": "create", "name": "x"}, "")
 		a.call("checkpoint", mcpArgs{"instance": "single", "action": "restore", "name": "y"}, codes.NotFound)
 		a.goBack(a.callAndAnswer(true, "checkpoint", mcpArgs{"instance": "single", "action": "restore", "name": "x"}, ""))
+		a.failCheckpoints(v1, func() { awaitData(me, "full", 1) })
 
 		must(t, os.WriteFile(filepath.Join(project, "compose.yaml"), []byte("name: shop\nservices:\n  db:\n    image: acme/extra:1\n"), 0o600))
 		me.must("up", "-d", "-f", filepath.Join(project, "compose.yaml"))
@@ -252,13 +262,22 @@ func TestE2EMCP(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(project, "toy/Formfile"), []byte("NAME toy\nMEM 256M\nDISK 1G\nRUN echo built | tee /built\nENTRYPOINT sleep 1000\n"), 0o600))
 		a.call("ship", mcpArgs{"path": "toy", "wait": true}, "", "SUCCESS")
 		awaitData(me, "toy", 2, "--config", a.kit)
+		var ofToy []json.RawMessage
+		must(t, json.Unmarshal(a.call("events", mcpArgs{"instance": "toy"}, "").Untrusted.Result, &ofToy))
+		for _, e := range ofToy {
+			if strings.Contains(string(e), "toy/") { // the others are recorded by every node
+				a.call("events", mcpArgs{"limit": 200}, "", string(e))
+			}
+		}
 		a.call("delete", mcpArgs{"instance": "toy"}, codes.NotAllowed, "could not be brought back", "--config "+a.kit+" rm toy")
 
+		a.call("ship", mcpArgs{"image": "acme/extra:1", "replicas": 1, "dry_run": true}, "", `"over_quota":["2 instances and may have 1"]`)
 		a.call("ship", mcpArgs{"image": "acme/extra:1", "memory": "256M", "disk": "1G", "replicas": 1, "wait": true}, codes.Failed, `"code":"over-quota"`)
 		if out, talk, code := a.form("ship", v1, "--name", "extra", "--env", "A=b", "--wait"); code == 0 || !strings.Contains(talk, "quota") {
 			t.Errorf("plain form over the quota: exit %d: %s%s", code, out, talk)
 		}
-		a.callAndAnswer(false, "delete", mcpArgs{"instance": "extra"}, codes.NotAllowed)
+		a.call("logs", mcpArgs{"instance": "toy/7"}, codes.NotFound, "form --config "+a.kit+" manage inspect toy")
+		a.expectAsked(a.callAndAnswer(false, "delete", mcpArgs{"instance": "extra"}, codes.NotAllowed), "in its sandbox")
 		a.callAndAnswer(true, "delete", mcpArgs{"instance": "extra"}, "", "deleted")
 
 		id := me.instance("web").ID
@@ -276,10 +295,27 @@ func TestE2EMCP(t *testing.T) {
 		})
 	})
 
-	t.Run("the swarm is down at first", func(t *testing.T) {
-		for _, m := range f.nodes {
-			m.kill()
+	t.Run("the connected node dies", func(t *testing.T) {
+		if !testtier.All() {
+			t.Skip("each dial to a dead node takes seconds")
 		}
+		config, second := me.must("mcp", "init", "--name", "admin"), f.nodes[1]
+		f.killAllBut(first)
+		a := startMCPAgent(t, me, config, newestMCP)
+		a.call("status", web, "")
+		second.run()
+		first.kill()
+		a.call("list", nil, "", `"name":"web"`)
+		first.run()
+		second.kill()
+		before := me.instance("db").Spec.Restart
+		if a.call("restart", mcpArgs{"instance": "db"}, ""); me.instance("db").Spec.Restart != before+1 {
+			t.Error("db was not restarted once")
+		}
+	})
+
+	t.Run("the swarm is down at first", func(t *testing.T) {
+		f.killAllBut(nil)
 		a := startMCPAgent(t, me, readersConfig, newestMCP)
 		a.expectTools(readersTools)
 		a.call("list", mcpArgs{"timeout_seconds": 1}, codes.TimedOut)
@@ -294,104 +330,14 @@ func TestE2EMCP(t *testing.T) {
 	})
 }
 
-// changeVolumes ships the same files with and without a volume, which hides data although no disk is replaced.
-func (a *mcpAgent) changeVolumes(project, config string, awaitData func()) {
-	for dir, line := range map[string]string{"with": "VOLUME /data 1G\n", "without": ""} {
-		writeProjectFile(a.t, filepath.Join(project, dir, "Formfile"), "NAME keeper\nNOCOPY\nREPLICAS 1\nMEM 256M\nDISK 1G\nENTRYPOINT sleep 1000\n"+line)
-	}
-	with, without, keeper := mcpArgs{"path": "with", "wait": true}, mcpArgs{"path": "without", "wait": true}, mcpArgs{"instance": "keeper"}
-	a.call("ship", with, "", "SUCCESS")
-	awaitData()
-	a.callAndAnswer(false, "ship", without, codes.NotAllowed, "has not agreed")
-	hidden := a.callAndAnswer(true, "ship", without, "", "SUCCESS")
-	awaitData()
-	a.call("delete", keeper, codes.NotAllowed, "a backup would lack")
-	a.callAndAnswer(false, "ship", with, codes.NotAllowed, "has not agreed")
-	a.goBack(hidden)
-	a.call("history", keeper, "", `"state":"volumes"`)
-	startMCPAgent(a.t, a.person, config, unableMCP).call("delete", keeper, codes.NotAllowed, "backup keeper/0 -o", "&& form --config "+a.kit+" rm keeper")
-	a.person.must("--config", a.kit, "rm", "keeper")
-}
-
-// TestE2EMCPData runs commands in a real VM, and follows each way back to its data.
-func TestE2EMCPData(t *testing.T) {
-	t.Parallel()
-	if !hasRealVMs(t) {
-		t.Skip("needs real guests")
-	}
-	f := newFleet(t, 1)
-	me := f.as(f.nodes[0])
-	me.setUp()
-	writeMCPProject(f)
-	a := startMCPAgent(t, me, me.must("mcp", "init", "--sandbox"), newestMCP)
-	shell := func(script string, want ...string) mcpAnswer {
-		t.Helper()
-		return a.call("exec", mcpArgs{"instance": "app", "command": []string{"sh", "-c", script}}, "", want...)
-	}
-	expectData := func(want string) {
-		t.Helper()
-		a.call("status", mcpArgs{"instance": "app", "wait": true}, "", "SUCCESS")
-		shell("echo $(cat /version) $(cat /note) $(cat /data/row)", `"stdout":"`+want+`\n"`)
-	}
-	a.call("ship", mcpArgs{"path": "v1.tar", "memory": "256M", "disk": "1G", "volumes": []string{"/data:1G"}, "wait": true}, "", "SUCCESS")
-
-	a.call("exec", mcpArgs{"instance": "app", "command": []string{"sh", "-c", `cat; printf '\033[31mred\033]0;title\007' >&2; exit 7`}, "stdin": "in"}, "",
-		`{"exit_code":7,"stderr":"red","stdout":"in"}`)
-	if long := shell(`head -c 3000000 /dev/zero | tr '\0' x; echo end`, `xend\n`); long.Cut == "" || len(long.text) > 16<<10 {
-		t.Errorf("3 MB of output became %d bytes, and the result says %q", len(long.text), long.Cut)
-	}
-	a.call("exec", mcpArgs{"instance": "app", "command": []string{"sleep", "1000"}, "timeout_seconds": 1}, codes.TimedOut, "timeout_seconds")
-	a.cancelCommand(f, shell)
-	me.with("tulip-42").must("--config", a.kit, "secret", "set", "app", "TOKEN", "--env", "--wait")
-	if got := shell("env; cat /run/secrets/TOKEN", "TOKEN=[secret]"); strings.Contains(got.text, "tulip") {
-		t.Errorf("exec shows a secret: %s", got.text)
-	}
-
-	shell("echo one >/note; echo one >/data/row; sync")
-	a.call("checkpoint", mcpArgs{"instance": "app", "action": "create", "name": "first"}, "")
-	shell("echo two >/note; echo two >/data/row; sync")
-	restored := a.callAndAnswer(true, "checkpoint", mcpArgs{"instance": "app", "action": "restore", "name": "first"}, "")
-	expectData("v1 one one")
-	data := "v1 one one"
-	if testtier.All() { // three more boots; TestE2EMCP has the same with fake VMs
-		data = "v1 two two"
-		a.goBack(restored)
-		expectData(data)
-		shipped := a.callAndAnswer(true, "ship", mcpArgs{"path": "v2.tar", "wait": true}, "")
-		expectData("v2 two")
-		a.goBack(shipped)
-		expectData(data)
-	}
-
-	deleted := a.callAndAnswer(true, "delete", mcpArgs{"instance": "app"}, "")
-	a.call("list", nil, "", `"result":[]`)
-	a.goBack(deleted)
-	expectData(data)
-	if got := me.must("--config", a.kit, "manage", "exec", "app", "--", "cat", "/run/secrets/TOKEN"); got != "tulip-42" {
-		t.Errorf("the secret after the way back: %q", got)
-	}
-}
-
-// cancelCommand checks that a cancelled call ends its command in the guest.
-func (a *mcpAgent) cancelCommand(f *fleet, shell func(string, ...string) mcpAnswer) {
-	ctx, cancel := context.WithCancel(a.t.Context())
-	defer cancel()
-	ended := make(chan error, 1)
-	go func() {
-		_, err := a.session.CallTool(ctx, &mcp.CallToolParams{Name: "exec", Arguments: mcpArgs{"instance": "app", "command": []string{"sh", "-c", "echo $$ >/tmp/pid; exec sleep 1000"}}})
-		ended <- err
-	}()
-	await := func(state string) {
-		f.eventually(time.Minute, "the command to be "+state, func() error {
-			if got := shell(`[ -s /tmp/pid ] && { [ -d /proc/$(cat /tmp/pid) ] && echo running || echo gone; }`); !strings.Contains(got.text, state) {
-				return errors.New(got.text)
+func (f *fleet) killAllBut(spared *member) {
+	for _, m := range f.nodes {
+		select {
+		case <-m.gone:
+		default:
+			if m != spared {
+				m.kill()
 			}
-			return nil
-		})
+		}
 	}
-	await("running")
-	if cancel(); !errors.Is(<-ended, context.Canceled) {
-		a.t.Error("the call was not cancelled")
-	}
-	await("gone")
 }

@@ -22,12 +22,12 @@ func (s *Server) changingTools() []tool {
 			"Different files replace the replicas' disks, so the person is asked first, as for added or removed volumes. Volumes stay. It takes no compose file. Nodes undo a release that does not become ready.", connected(s, s.ship)),
 		newTool(s, "scale", destroys, mayDeploy, "Change the number of replicas. The person is asked before replicas with data are removed.", connected(s, s.scale)),
 		newTool(s, "restart", changes, mayDeploy, "Reboot an instance's VMs, or start a stopped instance. Disks and volumes stay.", connected(s, restart)),
-		newTool(s, "rollback", destroys, mayDeploy, "Return to an earlier release, with the disk that it had. The person is asked first. "+
+		newTool(s, "rollback", destroys, mayDeploy, "Return to an earlier release, with the disk that it had. The person is asked before a disk is replaced. Volumes and variables stay. "+
 			"To undo a change of settings alone, ship the earlier settings.", connected(s, s.rollback)),
 		newTool(s, "checkpoint", destroys, func(r client.Rights) bool { return r.Volumes }, "Save an instance's data on its nodes, or restart it with saved data. "+
 			"The person is asked before a restore. The tool history lists checkpoints. Only the person deletes one, with form checkpoint rm.", connected(s, s.checkpoint)),
 		newTool(s, "exec", destroys, func(r client.Rights) bool { return r.Shell }, "Run a command in one replica, without a shell or a terminal, and return its exit code and "+
-			"the end of its output. Nothing undoes what the command deletes, so create a checkpoint first if you can.", connected(s, runCommand)),
+			"the end of its output. If the key may, the server first makes a checkpoint, at most every ten minutes. Nothing else undoes what the command deletes.", connected(s, s.exec)),
 		newTool(s, "delete", destroys, func(r client.Rights) bool { return r.Own }, "Delete an instance. The person is asked first, and its data is saved in a backup file.",
 			connected(s, s.delete)),
 	}
@@ -103,42 +103,6 @@ func (s *Server) scale(ctx context.Context, c *client.Client, in scaleInput) (ou
 	})
 }
 
-type rollbackInput struct {
-	Instance string `json:"instance" jsonschema:"name or ID"`
-	Back     int    `json:"back,omitempty" jsonschema:"the number of releases with different files to go back; default 1"`
-	waiting
-	timeLimit
-}
-
-func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInput) (outcome, error) {
-	i, err := findDeployable(ctx, c, in.Instance)
-	if err != nil {
-		return outcome{}, err
-	}
-	client.NoteWholeVM(ctx, i)
-	back := cmp.Or(in.Back, 1)
-	if !client.IsOnTrial(i) && client.WhyUndone(i) == "" {
-		h, err := c.History(ctx, i)
-		if err != nil {
-			return outcome{}, err
-		}
-		if len(h.Steps) == 0 && len(h.Commits) <= 1 {
-			return outcome{}, usererr.Errorf(api.ExitNotFound, "the nodes of %s have no disk of an earlier release", i.Name).Hint("ship the earlier files or settings again")
-		}
-	}
-	return s.guard(ctx, c, risk{
-		instance: i, replacesDisks: true,
-		action:  fmt.Sprintf("Roll %s back by %s", wholeName(i), phrase.Count(back, "release")),
-		command: s.command("manage", "rollback", wholeName(i), strconv.Itoa(back)),
-	}, func(ctx context.Context, c *client.Client) (outcome, error) {
-		done, err := c.Rollback(ctx, client.RollbackRequest{Instance: i, Back: back, Wait: in.Wait})
-		if done.Pack == "" {
-			return outcome{}, err
-		}
-		return outcome{result: change{i.Name, i.ID, "going back to pack " + done.Pack}}, err
-	})
-}
-
 const (
 	actionCreate  = "create"
 	actionRestore = "restore"
@@ -148,6 +112,7 @@ type checkpointInput struct {
 	Instance string `json:"instance" jsonschema:"name or ID; NAME/0 for one replica"`
 	Action   string `json:"action"`
 	Name     string `json:"name,omitempty" jsonschema:"of the checkpoint: lower-case letters, digits, dots and hyphens; default for create is the time"`
+	WithPack bool   `json:"with_pack,omitempty" jsonschema:"for restore: also return to the checkpoint's release, with its disk; otherwise only volumes return after a release"`
 	timeLimit
 }
 
@@ -162,7 +127,7 @@ func (s *Server) checkpoint(ctx context.Context, c *client.Client, in checkpoint
 		return outcome{}, err
 	}
 	if in.Action == actionRestore {
-		return s.restoreCheckpoint(ctx, c, i, h, replicas, in.Name)
+		return s.restoreCheckpoint(ctx, c, i, h, replicas, in)
 	}
 	name := cmp.Or(in.Name, time.Now().Format("2006-01-02-150405"))
 	if strings.HasPrefix(name, guardPrefix) { // it would displace those that the server has made
@@ -174,7 +139,12 @@ func (s *Server) checkpoint(ctx context.Context, c *client.Client, in checkpoint
 	return outcome{result: map[string]string{"checkpoint": name}}, nil
 }
 
-func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, replicas []api.Replica, name string) (outcome, error) {
+func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, replicas []api.Replica, in checkpointInput) (outcome, error) {
+	name, target := in.Name, replicaName(wholeName(i), h)
+	scope, words := client.ScopeUsual, []string{"checkpoint", "restore", target, name}
+	if in.WithPack {
+		scope, words = client.ScopeWithPack, append(words, "--with-pack")
+	}
 	survey, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
 	if err != nil {
 		return outcome{}, err
@@ -184,18 +154,20 @@ func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.
 		c.NoteSilentNodes(ctx, survey)
 		return outcome{}, usererr.Errorf(api.ExitNotFound, "%s has no checkpoint %q", i.Name, name).Hint("the tool history lists the checkpoints")
 	}
-	p, err := c.PlanCheckpointRestore(ctx, i, replicas, name, client.ScopeUsual)
+	p, err := c.PlanCheckpointRestore(ctx, i, replicas, name, scope)
 	if err != nil {
 		return outcome{}, err
 	}
-	target := wholeName(i)
-	if h.Slot >= 0 {
-		target += "/" + strconv.Itoa(h.Slot)
+	what := "Only its volumes go back, and lose what the app has written there since. Its release and all other files stay as they are."
+	if p.ChangesPack {
+		what = "It returns to the release of that time. Its disk and volumes lose what the app has written since."
+	} else if p.ReplacesDisk {
+		what = "Its disk and volumes lose what the app has written since."
 	}
 	return outcome{proposal: &proposal{
-		question: fmt.Sprintf("Restart %s with the data of checkpoint %s, from %s? The app loses what it has written since. Its node first saves the present data as another checkpoint.",
-			target, name, phrase.Time(saved[0].Since)),
-		command: s.command("checkpoint", "restore", target, name),
+		question: fmt.Sprintf("Restart %s with the data of checkpoint %s, from %s? %s Its node first saves the present data as another checkpoint.",
+			target, name, phrase.Time(saved[0].Since), what),
+		command: s.command(words...),
 		carryOut: func(ctx context.Context, c *client.Client) (out outcome, err error) {
 			if err := requireUnchanged(ctx, c, i); err != nil {
 				return out, err
@@ -233,7 +205,12 @@ func (s *Server) delete(ctx context.Context, c *client.Client, in instanceInput)
 // wholeName returns the name of the instance, also if i is one of its compose services.
 func wholeName(i api.Instance) string { return cmp.Or(i.RunsIn, i.Name) }
 
-// command returns a command line of form for the person.
-func (s *Server) command(words ...string) string {
-	return s.cfg.Form + " " + phrase.CommandLine(words...)
+// replicaName adds the slot that h names, if any.
+func replicaName(name string, h client.Ref) string {
+	if h.Slot < 0 {
+		return name
+	}
+	return name + "/" + strconv.Itoa(h.Slot)
 }
+
+func (s *Server) command(words ...string) string { return s.cfg.Agent.command(words...) }

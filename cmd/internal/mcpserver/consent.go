@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/rand"
 	"maps"
+	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -12,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
 
@@ -25,9 +28,14 @@ const (
 
 // proposal is a change that discards data, and waits for the person's consent.
 type proposal struct {
-	question string // only the server's words, checked names and numbers
+	question string // the server's words, checked names and numbers, and quoted texts of the agent
 	command  string // with which the person can make the change without the agent
 	carryOut func(context.Context, *client.Client) (outcome, error)
+}
+
+// quoteForPerson shows words of the agent in a question, as one quoted line of limited length.
+func quoteForPerson(words ...string) string {
+	return strconv.Quote(shorten(phrase.CommandLine(slices.Clone(words)...), 500))
 }
 
 // questions are the proposals that the person has been asked about. Consent is valid for one proposal, once.
@@ -85,7 +93,7 @@ func (s *Server) ask(req *mcp.CallToolRequest, call string, p *proposal, notes [
 	}}
 	return &mcp.CallToolResult{
 		RequestState:  state,
-		InputRequests: mcp.InputRequestMap{consentField: &mcp.ElicitParams{Mode: "form", Message: plainText(p.question), RequestedSchema: form}},
+		InputRequests: mcp.InputRequestMap{consentField: &mcp.ElicitParams{Mode: "form", Message: plainText(s.cfg.Agent.addKits(s.cfg.Agent.introduce(p.question))), RequestedSchema: form}},
 	}, nil
 }
 

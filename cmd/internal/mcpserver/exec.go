@@ -3,14 +3,18 @@ package mcpserver
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store/run"
 )
@@ -40,11 +44,30 @@ type execResult struct {
 	Stderr   string `json:"stderr"`
 }
 
-func runCommand(ctx context.Context, c *client.Client, in execInput) (out outcome, err error) {
+// exec asks the person only if the checkpoint fails. A command may be needed to mend the cause.
+func (s *Server) exec(ctx context.Context, c *client.Client, in execInput) (outcome, error) {
 	i, h, err := findReplica(ctx, c, in.Instance)
 	if err != nil {
-		return out, err
+		return outcome{}, err
 	}
+	err = s.checkpointBeforeCommand(ctx, c, i, h)
+	if err == nil {
+		return runCommand(ctx, c, i, h, in)
+	}
+	if _, failed := errors.AsType[checkpointFailure](err); !failed || ctx.Err() != nil || !stmt.IsLabel(i.Name) {
+		return outcome{}, err
+	}
+	progress.Warn(ctx, client.KindDisk, "the checkpoint before this command failed: %v", err)
+	target := replicaName(i.Name, h)
+	return outcome{proposal: &proposal{
+		question: fmt.Sprintf("Run a command in %s, although the checkpoint before it has failed? Nothing brings back what the command deletes. The command is %s, with %s of input.",
+			target, quoteForPerson(in.Command...), phrase.Bytes(uint64(len(in.Stdin)))),
+		command:  s.command(slices.Concat([]string{"manage", "exec", target, "--"}, in.Command)...),
+		carryOut: func(ctx context.Context, c *client.Client) (outcome, error) { return runCommand(ctx, c, i, h, in) },
+	}}, nil
+}
+
+func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, in execInput) (out outcome, err error) {
 	if len(in.Command) == 1 && strings.Contains(in.Command[0], " ") { // only for an error: a program's path may have a space
 		defer func() {
 			if err != nil {
@@ -110,7 +133,7 @@ func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client
 	files, environment, complete := strings.Cut(stdout.String(), environmentMark)
 	if code != 0 || !complete {
 		return nil, usererr.Errorf(api.ExitFailed, "the command was not run, because the secrets of %s could not be read to hide them in its output", i.Name).
-			Hint("the person can use form manage exec")
+			Hint("the person can use form manage exec %s", i.Name)
 	}
 	values := strings.Split(files, "\x00")
 	// The names in a bundle of variables are secret too, so any variable may come from there.

@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,19 +21,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-const (
-	// Before disks are replaced, the server makes a checkpoint with guardPrefix. It keeps the last
-	// guardsKept, because a replica may have only 16 checkpoints.
-	guardPrefix = "agent-"
-	guardsKept  = 3
-	stampLayout = "20060102-150405.000"
-)
-
-var (
-	checkpointName = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,39}$`)
-	guardName      = regexp.MustCompile(`^` + guardPrefix + `\d{8}-\d{6}\.\d{3}$`)
-)
-
 // risk is what a change would do to the data of an instance.
 type risk struct {
 	instance      api.Instance
@@ -42,14 +28,16 @@ type risk struct {
 	keepsReplicas int // the number of replicas afterwards; 0 means as many as before
 	deletes       bool
 	hides         []string // folders whose present content the app would no longer see
+	hasPack       bool     // the agent's store has the pack that serves now
 	action        string   // starts the question
+	details       []string // sentences that end it
 	command       string   // does the same with form
 }
 
 // protection is how the data of a risk is kept. Its zero value means that no data is at risk.
 type protection struct {
 	explains   []string // sentences for the person
-	checkpoint bool
+	checkpoint []api.Replica
 	backups    []int    // the slots to write to files
 	wayBack    []string // commands that work without those files
 }
@@ -80,34 +68,45 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 		return change(ctx, c)
 	}
 	return outcome{proposal: &proposal{
-		question: r.action + "? " + strings.Join(p.explains, " "), command: s.commandWithBackups(r, p),
-		carryOut: func(ctx context.Context, c *client.Client) (outcome, error) {
-			restores, err := s.protect(ctx, c, r, p, rights)
+		question: r.action + "? " + strings.Join(slices.Concat(p.explains, r.details), " "), command: s.commandWithProtection(r, p),
+		carryOut: func(ctx context.Context, c *client.Client) (out outcome, err error) {
+			restores, checkpoint, err := s.protect(ctx, c, r, p, rights)
 			if err != nil {
-				return outcome{}, err
+				return out, err
 			}
-			out, err := change(ctx, c)
-			if out.result != nil || ctx.Err() != nil { // after a timeout, the change may have been signed
-				out.wayBack = slices.Concat(p.wayBack, restores)
+			isRefused := true
+			if err = requireUnchanged(ctx, c, i); err == nil { // saving takes time
+				out, err = change(ctx, c)
+				// After a timeout or without an answer, the change may have been signed.
+				isRefused = out.result == nil && ctx.Err() == nil && !slices.Contains([]int{api.ExitTimeout, api.ExitUnreachable}, client.ExitCode(err))
 			}
-			if p.checkpoint && out.result != nil { // a refused change must not cost an earlier one its checkpoint
-				if err := dropOldGuards(ctx, c, i); err != nil {
-					progress.Warn(ctx, client.KindDisk, "older checkpoints named %s… remain: %v", guardPrefix, err)
-				}
+			if isRefused {
+				dropNeedless(ctx, c, i, p.checkpoint, checkpoint)
+				return out, err
+			}
+			if out.wayBack = slices.Concat(p.wayBack, restores); checkpoint != "" {
+				progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", checkpoint, guardsKept)
+			}
+			if checkpoint != "" && out.result != nil {
+				pruneSeries(ctx, c, i, p.checkpoint, guardPrefix)
 			}
 			return out, err
 		},
 	}}, nil
 }
 
-// commandWithBackups returns a command line for the person that keeps what the question promises.
-func (s *Server) commandWithBackups(r risk, p protection) string {
+// commandWithProtection returns a command line for the person that keeps what the question promises.
+func (s *Server) commandWithProtection(r risk, p protection) string {
 	var steps []string
 	if len(p.backups) > 0 {
 		steps = append(steps, phrase.CommandLine("mkdir", "-p", s.cfg.Backups))
 	}
 	for _, slot := range p.backups {
 		steps = append(steps, s.command("backup", fmt.Sprintf("%s/%d", wholeName(r.instance), slot), "-o", s.backupFile(r.instance, slot)))
+	}
+	name := "change-" + time.Now().UTC().Format("20060102-150405")
+	for _, replica := range p.checkpoint {
+		steps = append(steps, s.command("checkpoint", "create", fmt.Sprintf("%s/%d", wholeName(r.instance), replica.Slot), name))
 	}
 	return strings.Join(append(steps, r.command), " && ")
 }
@@ -152,7 +151,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		if i.Desired.Replicas > 1 {
 			what, lost = "volumes", "Files outside the volumes"
 		}
-		p.explains = append(p.explains, fmt.Sprintf("Its %s, pack, settings and secrets are first saved in %s, from where form restore brings them back. "+
+		p.explains = append(p.explains, fmt.Sprintf("Its %s, pack, settings and secrets are first saved in %s, from where form restore --new brings them back. "+
 			"%s are deleted for good, and so is what the app writes after the backup.", what, s.cfg.Backups, lost))
 	case len(removed) > 0:
 		scale := []string{"manage", "scale", name, strconv.Itoa(i.Desired.Replicas)}
@@ -162,31 +161,40 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		} else if hasVolumes {
 			p.backups, scale = removed, append(scale, "--wait=all") // a restore needs its replica
 			p.explains = append(p.explains, fmt.Sprintf("Their volumes are first saved in %s.", s.cfg.Backups))
+		} else if !r.replacesDisks {
+			p.explains = append(p.explains, "No checkpoint is made, because that needs volumes or a single replica.")
 		}
 		p.wayBack = append(p.wayBack, s.command(scale...))
 	}
 	if r.deletes && len(checkpointsOf(survey, func(string) bool { return true })) > 0 {
 		fate := "are deleted for good"
 		if hasVolumes {
-			fate = "only form restore --deleted brings back, within seven days"
+			fate = "only form restore --deleted " + name + " brings back, within seven days"
 		}
 		p.explains = append(p.explains, "No backup has its checkpoints, which "+fate+".")
 	}
 	if r.replacesDisks && survey.HasData() {
 		restore := []string{"manage", "disk", "restore", name}
-		if at := slices.IndexFunc(survey.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskInUse }); at >= 0 {
-			restore = append(restore, survey.Disks[at].Name)
+		if inUse := slices.DeleteFunc(slices.Clone(survey.Disks), func(d client.NodeDisk) bool { return d.State != api.DiskInUse }); len(inUse) > 0 {
+			latest := slices.IndexFunc(inUse, func(d client.NodeDisk) bool { return d.Pack == i.Pack }) // some replicas may have undone it
+			restore = append(restore, inUse[max(0, latest)].Name)
 		}
 		p.wayBack = append(p.wayBack, s.command(restore...))
 		p.explains = append(p.explains, "This replaces its disks, with all that the app has written outside its volumes. "+
-			"The nodes keep the old disks for up to seven days, and form manage disk restore brings them back.")
-		p.checkpoint = rights.Volumes && (hasVolumes || i.Desired.Replicas == 1)
+			"The nodes keep the old disks for up to seven days, and form manage disk restore "+name+" brings them back.")
+		var sentence string
+		p.checkpoint, sentence = planCheckpoint(i, survey, rights)
+		p.explains = append(p.explains, sentence)
 	}
 	if len(r.hides) > 0 && len(slotsWithData(i, survey)) > 0 {
 		p.explains = append(p.explains, "This changes its volumes, so the app no longer sees the data that it has in "+phrase.Count(len(r.hides), "folder")+
 			". That data stays on its nodes, and the present release sees it again.")
 		if !r.replacesDisks {
-			p.wayBack = append(p.wayBack, s.command("ship", i.Pack, "--name", name, "--wait"))
+			command := s.command
+			if r.hasPack { // nodes do not keep it for long
+				command = s.cfg.Agent.ownCommand
+			}
+			p.wayBack = append(p.wayBack, command("ship", servingPack(i), "--name", name, "--wait"))
 		}
 	}
 	return p, nil
@@ -223,42 +231,50 @@ func hasDataElsewhere(i api.Instance, survey client.DiskSurvey) bool {
 }
 
 // protect saves the data before a change that the person has agreed to. It returns the commands that
-// restore the backups.
-func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protection, rights client.Rights) (restores []string, err error) {
+// restore the backups, and the name of the checkpoint, if any.
+func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protection, rights client.Rights) (restores []string, checkpoint string, err error) {
 	i := r.instance
 	if err := requireUnchanged(ctx, c, i); err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	if r.deletes && len(p.backups) == 0 { // the app may have started while the person was asked
 		now, err := c.API().Instance(ctx, i.ID)
 		if err != nil {
-			return nil, err
+			return nil, "", err
 		}
 		if slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Ready }) {
-			return nil, changedMeanwhile(i)
+			return nil, "", changedMeanwhile(i)
 		}
 	}
 	for _, slot := range p.backups {
 		file, err := s.backUp(ctx, c, i, slot, !rights.Own)
 		if err != nil {
-			text, _, code := client.Explain(err)
-			return nil, usererr.Errorf(code, "nothing was changed, because %s/%d could not be backed up: %s", i.Name, slot, text).
-				Hint("to do it without a way back, the person can run: %s", r.command)
+			return nil, "", stoppedBy(err, fmt.Sprintf("%s/%d could not be backed up", i.Name, slot)).Hint("to do it without a way back, the person can run: %s", r.command)
 		}
 		progress.Note(ctx, client.KindBackup, "%s has a backup of %s/%d", file, wholeName(i), slot)
 		words := []string{"restore", file}
 		if slot > 0 {
 			words = append(words, "--name", fmt.Sprintf("%s/%d", wholeName(i), slot))
 		}
+		if r.deletes { // another instance may take the name
+			words = append(words, "--new")
+		}
 		restores = append(restores, s.command(words...))
 	}
-	if p.checkpoint {
-		// A broken app must still get its repair, and the person has agreed to what the nodes keep.
-		if err := makeGuardCheckpoint(ctx, c, i); err != nil {
-			progress.Warn(ctx, client.KindDisk, "the checkpoint before this change failed, so only the old disk has the data: %v", err)
+	if len(p.checkpoint) > 0 {
+		if checkpoint, err = makeCheckpoint(ctx, c, i, p.checkpoint, guardPrefix); err != nil {
+			return nil, "", stoppedBy(err, "the checkpoint failed").Hint("to do it without a checkpoint, the person can run: %s", r.command)
 		}
 	}
-	return restores, requireUnchanged(ctx, c, i)
+	return restores, checkpoint, nil
+}
+
+// servingPack returns the pack that an instance's users get, also after the nodes have undone a release.
+func servingPack(i api.Instance) string {
+	if at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Undone != "" && r.Pack != "" }); at >= 0 {
+		return i.Replicas[at].Pack
+	}
+	return i.Pack
 }
 
 func (s *Server) backUp(ctx context.Context, c *client.Client, i api.Instance, slot int, noSecrets bool) (file string, err error) {
@@ -280,50 +296,10 @@ func (s *Server) backUp(ctx context.Context, c *client.Client, i api.Instance, s
 	return file, err
 }
 
-func makeGuardCheckpoint(ctx context.Context, c *client.Client, i api.Instance) error {
-	replicas, err := c.VolumeReplicas(i, client.Ref{Slot: -1}, true)
-	if err != nil {
-		return err
-	}
-	name := guardPrefix + time.Now().UTC().Format(stampLayout)
-	if err := c.CreateCheckpoint(ctx, i, replicas, name, false); err != nil {
-		return err
-	}
-	progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", name, guardsKept)
-	return nil
-}
-
-func dropOldGuards(ctx context.Context, c *client.Client, i api.Instance) error {
-	replicas, err := c.VolumeReplicas(i, client.Ref{Slot: -1}, false)
-	if err != nil {
-		return err
-	}
-	survey, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
-	if err != nil {
-		return err
-	}
-	var names []string
-	for _, d := range checkpointsOf(survey, guardName.MatchString) {
-		names = append(names, d.Name)
-	}
-	slices.Sort(names)
-	names = slices.Compact(names)
-	for _, old := range names[:max(0, len(names)-guardsKept)] {
-		if err := c.DeleteCheckpoint(ctx, i, replicas, old); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func checkpointsOf(survey client.DiskSurvey, wanted func(name string) bool) []client.NodeDisk {
-	return slices.DeleteFunc(slices.Clone(survey.Disks), func(d client.NodeDisk) bool { return d.State != api.DiskCheckpoint || !wanted(d.Name) })
-}
-
 // requireUnchanged fails if the instance is no longer the one that the person was asked about.
 func requireUnchanged(ctx context.Context, c *client.Client, i api.Instance) error {
 	now, err := c.API().Instance(ctx, i.ID)
-	if err == nil && now.Generation != i.Generation {
+	if err == nil && (now.Generation != i.Generation || servingPack(now) != servingPack(i)) {
 		return changedMeanwhile(i)
 	}
 	return err

@@ -47,7 +47,7 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		}
 		var survey client.DiskSurvey
 		for slot := range c.replicas {
-			switch i.Replicas = append(i.Replicas, api.Replica{Slot: slot, Node: node}); {
+			switch i.Replicas = append(i.Replicas, api.Replica{Slot: slot, Node: node, Phase: "running"}); {
 			case strings.Contains(c.has, "silent"):
 				survey.Silent = []stmt.Key{node}
 			case c.has == "left":
@@ -62,8 +62,8 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 			survey.Disks = append(survey.Disks, client.NodeDisk{Node: node, Disk: api.Disk{State: api.DiskVolumesLeft, HasData: true}})
 		}
 		c.risk.instance = i
-		p, err := (&Server{cfg: Config{Form: "form"}}).planProtection(c.risk, survey, c.rights)
-		got := fmt.Sprint("ask ", p.checkpoint, p.backups, p.wayBack)
+		p, err := (&Server{}).planProtection(c.risk, survey, c.rights)
+		got := fmt.Sprint("ask ", len(p.checkpoint) > 0, p.backups, p.wayBack)
 		if err != nil {
 			got = "refuse"
 		} else if len(p.explains) == 0 {

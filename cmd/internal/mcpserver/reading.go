@@ -24,14 +24,14 @@ const maxLine = 2000
 func (s *Server) readingTools() []tool {
 	mayRead := func(r client.Rights) bool { return r.Read }
 	return []tool{
-		newTool(s, "list", reads, mayRead, "List the instances, with their status and URLs.", connected(s, listInstances)),
+		newTool(s, "list", reads, mayRead, "List the instances, with their status and URLs.", connectedToRead(s, listInstances)),
 		newTool(s, "status", reads, mayRead, "Show one instance: PENDING, SUCCESS or FAILURE with the reason, its replicas, size and URLs, and the names of its variables.",
-			connected(s, showStatus)),
-		newTool(s, "explain", reads, mayRead, "Explain why each replica runs on its node, or why it does not run.", connected(s, explainPlacement)),
-		newTool(s, "events", reads, mayRead, "List what has happened, and why: releases, crashes, takeovers, nodes that died. The latest event comes last.", connected(s, listEvents)),
-		newTool(s, "logs", reads, mayRead, "Read the end of an app's output. The latest line comes last.", connected(s, readLogs)),
-		newTool(s, "history", reads, mayRead, "List an instance's checkpoints and disks, also the disks of earlier releases that rollback returns to.", connected(s, listDisks)),
-		newTool(s, "usage", reads, func(r client.Rights) bool { return r.Usage }, "Show the CPU, memory, disk and network that replicas use.", connected(s, showUsage)),
+			connectedToRead(s, showStatus)),
+		newTool(s, "explain", reads, mayRead, "Explain why each replica runs on its node, or why it does not run.", connectedToRead(s, explainPlacement)),
+		newTool(s, "events", reads, mayRead, "List what has happened, and why: releases, crashes, takeovers, nodes that died. The latest event comes last.", connectedToRead(s, listEvents)),
+		newTool(s, "logs", reads, mayRead, "Read the end of an app's output. The latest line comes last.", connectedToRead(s, readLogs)),
+		newTool(s, "history", reads, mayRead, "List an instance's checkpoints and disks, also the disks of earlier releases that rollback returns to.", connectedToRead(s, listDisks)),
+		newTool(s, "usage", reads, func(r client.Rights) bool { return r.Usage }, "Show the CPU, memory, disk and network that replicas use.", connectedToRead(s, showUsage)),
 		newTool(s, "validate", reads, func(client.Rights) bool { return true }, "Check the Formfile or Dockerfile of a folder, without building it. Mistakes have their line and a hint. "+
 			"For a new app, write an ordinary Dockerfile.",
 			s.validate),
@@ -185,7 +185,7 @@ func explainPlacement(ctx context.Context, c *client.Client, in instanceInput) (
 }
 
 type eventsInput struct {
-	Instance     string `json:"instance,omitempty" jsonschema:"name or ID, also of a deleted instance; default all instances and nodes"`
+	Instance     string `json:"instance,omitempty" jsonschema:"name or ID, also of a deleted instance; default all present instances, and the nodes"`
 	SinceSeconds int    `json:"since_seconds,omitempty" jsonschema:"how far to look back; default a day"`
 	page
 	timeLimit
@@ -199,7 +199,7 @@ type event struct {
 
 func listEvents(ctx context.Context, c *client.Client, in eventsInput) (outcome, error) {
 	var all []event
-	ask := client.EventsRequest{Instance: in.Instance, Since: cmp.Or(time.Duration(in.SinceSeconds)*time.Second, 24*time.Hour)}
+	ask := client.EventsRequest{Instance: in.Instance, AllHosts: true, Since: cmp.Or(time.Duration(in.SinceSeconds)*time.Second, 24*time.Hour)}
 	err := c.Events(ctx, ask, func(e history.PastEvent) error {
 		all = keepLast(all, event{e.Time, e.Kind, shorten(e.Text, maxLine)}, in.Skip+in.limit()+1)
 		return nil

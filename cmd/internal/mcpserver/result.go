@@ -2,7 +2,6 @@ package mcpserver
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
@@ -50,19 +49,18 @@ var codeShape = regexp.MustCompile(`^[a-z]{1,16}([-_][a-z]{1,16}){0,2}$`)
 
 // encodeResult returns the same answer as structured content and as text. In the text, the untrusted part is
 // one line between two marks. The marks have a random word that is chosen after that line is complete.
-func encodeResult(out outcome, notes []string, err error) *mcp.CallToolResult {
-	a := answer{Cut: out.cut, Warning: untrustedWarning}
+func (agent Agent) encodeResult(out outcome, notes []string, err error) *mcp.CallToolResult {
+	a := answer{Cut: agent.addKits(out.cut), Warning: untrustedWarning}
 	u := untrusted{Result: out.result, WayBack: out.wayBack, Notes: notes}
 	if err != nil {
-		u.Error, u.Hints, _ = client.Explain(err)
+		u.Error, u.Hints = agent.explain(err)
 		if a.Code = client.Code(err); !codeShape.MatchString(string(a.Code)) {
 			a.Code = codes.Failed
 		}
 	}
-	u.Hints, u.Notes = adviceForAgent(u.Hints, out.form), adviceForAgent(u.Notes, out.form)
-	line, shortened, encodeErr := encodeBounded(u)
+	line, shortened, encodeErr := agent.encodeBounded(u)
 	if encodeErr != nil {
-		return encodeResult(outcome{wayBack: out.wayBack}, notes, fmt.Errorf("encode the result: %w", encodeErr))
+		return agent.encodeResult(outcome{wayBack: out.wayBack}, notes, fmt.Errorf("encode the result: %w", encodeErr))
 	}
 	if a.Untrusted = line; shortened {
 		a.Cut = strings.TrimSpace(a.Cut + " " + cutByServer)
@@ -78,27 +76,8 @@ func encodeResult(out outcome, notes []string, err error) *mcp.CallToolResult {
 	return &mcp.CallToolResult{IsError: err != nil, StructuredContent: a, Content: []mcp.Content{&mcp.TextContent{Text: text.String()}}}
 }
 
-var formCommand = regexp.MustCompile(`: form (--config )?`)
-
-// adviceForAgent adapts texts that were written for the command line. Their commands get the agent's kit if they
-// need it, and none of them tells the agent to get a stronger key.
-func adviceForAgent(texts []string, form string) (adapted []string) {
-	for _, text := range texts {
-		if strings.HasPrefix(text, "use the owner's key") {
-			text = "this key may not do that; tell the person"
-		}
-		adapted = append(adapted, formCommand.ReplaceAllStringFunc(text, func(start string) string {
-			if strings.Contains(start, "--config") {
-				return start
-			}
-			return ": " + cmp.Or(form, "form") + " "
-		}))
-	}
-	return adapted
-}
-
 // encodeBounded returns v as one line of JSON of at most maxResult bytes, with every string made plain.
-func encodeBounded(v any) (line []byte, shortened bool, err error) {
+func (agent Agent) encodeBounded(v any) (line []byte, shortened bool, err error) {
 	raw, err := json.Marshal(v)
 	if err != nil {
 		return nil, false, err
@@ -109,6 +88,7 @@ func encodeBounded(v any) (line []byte, shortened bool, err error) {
 	if err := decoder.Decode(&tree); err != nil {
 		return nil, false, err
 	}
+	tree = agent.addKitsIn(tree, "")
 	for t := (trimmer{text: maxText, items: maxItems}); t.text > 0; t.text, t.items = t.text/2, t.items*2/3 {
 		var b bytes.Buffer
 		encoder := json.NewEncoder(&b)

@@ -3,11 +3,15 @@ package mcpserver
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -19,29 +23,38 @@ import (
 )
 
 type shipInput struct {
-	Path     string            `json:"path,omitempty" jsonschema:"a folder with a Formfile or a Dockerfile, or an image file, within the server's folder; default ."`
-	Image    string            `json:"image,omitempty" jsonschema:"instead of path: an image in a registry, such as nginx:1.27, or the CID of a pack"`
-	Name     string            `json:"name,omitempty" jsonschema:"of the instance; default the pack's name"`
-	Replicas int               `json:"replicas,omitempty" jsonschema:"default the Formfile's, else 2, or 1 with a volume"`
-	Env      map[string]string `json:"env,omitempty" jsonschema:"variables to set; every member of the network can read them, so no secrets"`
-	Memory   string            `json:"memory,omitempty" jsonschema:"such as 1G; default the Formfile's, else 512M"`
-	CPUs     int               `json:"cpus,omitempty"`
-	Disk     string            `json:"disk,omitempty" jsonschema:"such as 2G; default the Formfile's, else 5G"`
-	Expose   []string          `json:"expose,omitempty" jsonschema:"ports that other instances may reach, such as 5432 or 53/udp"`
-	Public   []string          `json:"public,omitempty" jsonschema:"ports that anybody on the internet may reach"`
-	Volumes  []string          `json:"volumes,omitempty" jsonschema:"folders that outlive releases, such as /data or /data:10G"`
-	Command  string            `json:"command,omitempty" jsonschema:"replaces the image's CMD or the Formfile's ENTRYPOINT"`
-	DryRun   bool              `json:"dry_run,omitempty" jsonschema:"build and return the plan, but change nothing"`
+	Path       string            `json:"path,omitempty" jsonschema:"a folder with a Formfile or a Dockerfile, or an image file, within the server's folder; default ."`
+	Image      string            `json:"image,omitempty" jsonschema:"instead of path: an image in a registry, such as nginx:1.27, or the CID of a pack"`
+	Name       string            `json:"name,omitempty" jsonschema:"of the instance; default the pack's name"`
+	Replicas   int               `json:"replicas,omitempty" jsonschema:"default the Formfile's, else 2, or 1 with a volume"`
+	Env        map[string]string `json:"env,omitempty" jsonschema:"variables to set; every member of the network can read them, so no secrets"`
+	Memory     string            `json:"memory,omitempty" jsonschema:"such as 1G; default the Formfile's, else 512M"`
+	CPUs       int               `json:"cpus,omitempty"`
+	Disk       string            `json:"disk,omitempty" jsonschema:"such as 2G; default the Formfile's, else 5G"`
+	Expose     []string          `json:"expose,omitempty" jsonschema:"ports that other instances may reach, such as 5432 or 53/udp"`
+	Public     []string          `json:"public,omitempty" jsonschema:"ports that anybody on the internet may reach"`
+	Volumes    []string          `json:"volumes,omitempty" jsonschema:"folders that outlive releases, such as /data or /data:10G"`
+	Command    string            `json:"command,omitempty" jsonschema:"replaces the image's CMD or the Formfile's ENTRYPOINT"`
+	Entrypoint string            `json:"entrypoint,omitempty" jsonschema:"replaces the image's ENTRYPOINT; [] removes it"`
+	UnsetEnv   []string          `json:"unset_env,omitempty" jsonschema:"variables to remove; an update keeps all others"`
+	Reset      bool              `json:"reset,omitempty" jsonschema:"drop the memory, cpus, disk, ports, volumes, command and entrypoint of earlier ships, which an update otherwise keeps; repeat those that should stay"`
+	DryRun     bool              `json:"dry_run,omitempty" jsonschema:"build and return the plan, but change nothing"`
 	waiting
 	timeLimit
 }
 
 // request returns what the input asks for, and the same as flags of form ship.
 func (in shipInput) request() (r client.ShipRequest, flags []string, err error) {
-	r.Name, r.Replicas = in.Name, in.Replicas
+	r.Name, r.Replicas, r.Reset = in.Name, in.Replicas, in.Reset
 	var env []string
 	for _, k := range slices.Sorted(maps.Keys(in.Env)) {
 		env = append(env, k+"="+in.Env[k])
+	}
+	for _, k := range in.UnsetEnv {
+		if !client.VariableName.MatchString(k) {
+			return r, nil, usererr.Errorf(api.ExitUsage, "unset_env: %.80q is not the name of a variable", k)
+		}
+		env = append(env, k+"-")
 	}
 	number := func(n int) []string {
 		if n == 0 {
@@ -57,6 +70,7 @@ func (in shipInput) request() (r client.ShipRequest, flags []string, err error) 
 		{"name", []string{in.Name}, false}, {"replicas", number(in.Replicas), false}, {"env", env, false},
 		{"memory", []string{in.Memory}, true}, {"cpus", number(in.CPUs), true}, {"disk", []string{in.Disk}, true},
 		{"expose", in.Expose, true}, {"public", in.Public, true}, {"volume", in.Volumes, true}, {"command", []string{in.Command}, true},
+		{"entrypoint", []string{in.Entrypoint}, true},
 	} {
 		for _, v := range f.values {
 			if v == "" {
@@ -68,6 +82,9 @@ func (in shipInput) request() (r client.ShipRequest, flags []string, err error) 
 				}
 			}
 		}
+	}
+	if in.Reset {
+		flags = append(flags, "--reset")
 	}
 	if r.Env, err = client.ParseEdits("env", env); err != nil {
 		return r, nil, err
@@ -85,6 +102,7 @@ type shipPlan struct {
 	ReplacesDisk    bool     `json:"replaces_disk"`
 	HidesFolders    []string `json:"hides_folders,omitempty"`
 	RemovesReplicas int      `json:"removes_replicas,omitempty"`
+	OverQuota       []string `json:"over_quota,omitempty"`
 }
 
 func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outcome, error) {
@@ -98,6 +116,9 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 		err = usererr.Errorf(api.ExitUsage, "path and image cannot be combined").Hint("omit one of them")
 	default:
 		err = packer.CheckImageName(in.Image)
+	}
+	if err == nil {
+		err = c.CheckMayShip(ctx, r)
 	}
 	if err != nil {
 		return outcome{}, err
@@ -124,9 +145,10 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 			Hint("change the compose file; in its folder, the person can run: %s", s.command("up", "-d"))
 	}
 	hides := slices.Concat(p.LeftVolumes, p.CoveredFolders)
+	overQuota := c.WarnPlannedQuota(ctx, p)
 	if in.DryRun {
 		return outcome{result: shipPlan{p.After.Name, p.Pack.String(), p.IsNew(), p.ChangesSpec(), p.After.Replicas, p.ReplacesDisk, hides,
-			max(0, p.Before.Replicas-p.After.Replicas)}}, nil
+			max(0, p.Before.Replicas-p.After.Replicas), overQuota}}, nil
 	}
 	apply := func(ctx context.Context, c *client.Client) (outcome, error) {
 		out, err := applyShip(ctx, c, p, in.Wait)
@@ -144,11 +166,48 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	if err != nil {
 		return outcome{}, err
 	}
+	hasPack, err := storeHas(ctx, c, servingPack(i))
+	if err != nil {
+		return outcome{}, err
+	}
+	var details []string
+	if len(overQuota) > 0 {
+		details = append(details, "The release exceeds the quota, so its replicas may not start.")
+	}
+	if len(flags) > 0 {
+		details = append(details, "The agent's flags are "+quoteForPerson(flags...)+".")
+	}
 	return s.guard(ctx, c, risk{
-		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, hides: hides,
-		action:  fmt.Sprintf("Update %s to pack %s, with %s", i.Name, phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
-		command: s.command(slices.Concat([]string{"ship", source}, flags)...),
+		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, hides: hides, hasPack: hasPack, details: details,
+		action: fmt.Sprintf("Ship %s %s to %s, as pack %s with %s", in.sourceKind(source), quoteForPerson(source), i.Name,
+			phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
+		command: s.cfg.Agent.ownCommand(slices.Concat([]string{"ship", source}, flags)...),
 	}, apply)
+}
+
+func storeHas(ctx context.Context, c *client.Client, pack string) (has bool, err error) {
+	id, err := cid.Decode(pack)
+	if err != nil {
+		return false, fmt.Errorf("pack %.80q: %w", pack, err)
+	}
+	err = c.WithStore(ctx, func(s *store.Store) (err error) {
+		if has, err = s.Complete(ctx, id); errors.Is(err, store.ErrNotFound) {
+			return nil
+		}
+		return err
+	})
+	return has, err
+}
+
+func (in shipInput) sourceKind(source string) string {
+	if _, notCID := cid.Decode(source); notCID == nil {
+		return "the pack"
+	} else if in.Image != "" {
+		return "the image"
+	} else if info, err := os.Stat(source); err == nil && info.IsDir() {
+		return "the folder"
+	}
+	return "the image file"
 }
 
 // applyShip never plans again, because another plan may lose data that the person was not asked about.

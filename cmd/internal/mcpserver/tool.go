@@ -46,7 +46,6 @@ type outcome struct {
 	wayBack []string
 	// proposal is set instead if the tool needs the person's consent.
 	proposal *proposal
-	form     string // Config.Form; a tool does not set it
 }
 
 // timeLimit is a part of every tool's input.
@@ -68,7 +67,7 @@ func newTool[In input](s *Server, name string, e effect, needs func(client.Right
 	handle := func(ctx context.Context, req *mcp.CallToolRequest) (*mcp.CallToolResult, error) {
 		var in In
 		if err := readArguments(schema, req.Params.Arguments, &in); err != nil {
-			return encodeResult(outcome{}, nil, err), nil
+			return s.cfg.Agent.encodeResult(outcome{}, nil, err), nil
 		}
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(in.timeout(), usual))
 		defer cancel()
@@ -94,8 +93,7 @@ func newTool[In input](s *Server, name string, e effect, needs func(client.Right
 		if client.ExitCode(err) == api.ExitNotAllowed {
 			s.recheckRights()
 		}
-		out.form = s.cfg.Form
-		return encodeResult(out, notes, explainTimeout(ctx, e, err)), nil
+		return s.cfg.Agent.encodeResult(out, notes, explainTimeout(ctx, e, err)), nil
 	}
 	return tool{name: name, needs: needs, add: func() {
 		s.mcp.AddTool(&mcp.Tool{
@@ -113,20 +111,9 @@ func explainTimeout(ctx context.Context, e effect, err error) error {
 	text, _, _ := client.Explain(err)
 	late := usererr.Errorf(api.ExitTimeout, "%s", text).Hint("raise timeout_seconds to allow more time")
 	if e != reads {
-		late.Hint("the change may have happened; call status before you repeat it")
+		late.Hint(hintUncertain)
 	}
 	return late
-}
-
-// connected turns a function that needs the swarm into a tool's function.
-func connected[In any](s *Server, f func(context.Context, *client.Client, In) (outcome, error)) func(context.Context, In) (outcome, error) {
-	return func(ctx context.Context, in In) (out outcome, err error) {
-		err = s.cfg.Swarm.Use(ctx, func(c *client.Client) (err error) {
-			out, err = f(ctx, c, in)
-			return err
-		})
-		return out, err
-	}
 }
 
 // findReplica resolves NAME or NAME/N to an instance of the key's owner.
@@ -137,7 +124,10 @@ func findReplica(ctx context.Context, c *client.Client, text string) (i api.Inst
 	if i, h, err = c.Find(ctx, h); err != nil {
 		return i, h, err
 	}
-	return i, h, c.RequireOwner(i)
+	if err = c.RequireOwner(i); client.ExitCode(err) == api.ExitNotAllowed {
+		err = usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("the tool list shows the instances of this key's owner")
+	}
+	return i, h, err
 }
 
 // findInstance is findReplica for a tool that acts on all replicas.

@@ -1,0 +1,92 @@
+package mcpserver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/store"
+)
+
+type rollbackInput struct {
+	Instance string `json:"instance" jsonschema:"name or ID"`
+	Back     int    `json:"back,omitempty" jsonschema:"the number of releases with different files to go back; default 1"`
+	waiting
+	timeLimit
+}
+
+func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInput) (outcome, error) {
+	i, err := findInstance(ctx, c, in.Instance)
+	if err != nil {
+		return outcome{}, err
+	}
+	client.NoteWholeVM(ctx, i)
+	request := client.RollbackRequest{Instance: i, Back: cmp.Or(in.Back, 1), Wait: in.Wait}
+	step, err := c.PlanRollback(ctx, request)
+	if err != nil {
+		return outcome{}, err
+	}
+	request.Pack = step.Pack
+	r := rollbackRisk(i, step)
+	r.command = s.command("manage", "rollback", wholeName(i), strconv.Itoa(step.Back))
+	if r.keepsReplicas, err = replicasAfterRollback(ctx, c, i, step); err != nil {
+		return outcome{}, err
+	}
+	return s.guard(ctx, c, r, func(ctx context.Context, c *client.Client) (outcome, error) {
+		done, err := c.Rollback(ctx, request)
+		switch {
+		case done.Pack == "":
+			return outcome{}, err
+		case !r.replacesDisks:
+			return outcome{result: change{i.Name, i.ID, "gave up the latest release; it keeps its disks, with pack " + done.Pack}}, err
+		}
+		return outcome{result: change{i.Name, i.ID, "going back to pack " + done.Pack}}, err
+	})
+}
+
+func rollbackRisk(i api.Instance, step client.RollbackStep) risk {
+	r := risk{
+		instance: i, keepsReplicas: i.Desired.Replicas, replacesDisks: step.Disks != client.DisksStay,
+		action:  fmt.Sprintf("Roll %s back by %s", wholeName(i), phrase.Count(step.Back, "release")),
+		details: []string{"Its volumes, variables and secrets stay as they are now."},
+	}
+	if step.IsFallback {
+		r.details = []string{"Its volumes stay, and its variables and secrets return to those of the previous release."}
+	}
+	// Each replica undoes a release by itself, so others may still run it.
+	if step.IsFallback && client.WhyUndone(i) != "" && step.Pack != i.Pack {
+		r.replacesDisks = slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Undone == "" && r.Pack == i.Pack })
+	}
+	switch {
+	case step.Disks == client.DisksEmpty:
+		r.details = slices.Insert(r.details, 0, "It starts with empty disks.")
+	case step.RanUntil != nil:
+		r.details = slices.Insert(r.details, 0, "It gets the disks that it had until "+phrase.Time(step.RanUntil)+".")
+	}
+	return r
+}
+
+// replicasAfterRollback returns the number of replicas after a step. The earlier pack's REPLICAS returns with its
+// disks only if the present number is that of the present pack.
+func replicasAfterRollback(ctx context.Context, c *client.Client, i api.Instance, step client.RollbackStep) (replicas int, err error) {
+	if replicas = i.Desired.Replicas; step.IsFallback || replicas == 1 {
+		return replicas, nil
+	}
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		earlier, err := c.ReadPackRoot(ctx, s, step.Pack)
+		if err != nil || earlier == nil || earlier.Run.Replicas == 0 {
+			return err
+		}
+		present, err := c.ReadPackRoot(ctx, s, i.Pack)
+		if step.Disks == client.DisksEmpty || present != nil && present.Run.Replicas == replicas {
+			replicas = earlier.Run.Replicas
+		}
+		return err
+	})
+	return replicas, err
+}
