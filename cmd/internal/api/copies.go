@@ -120,12 +120,15 @@ func (s *server) addCopies(i *Instance, v *crdt.View, spec crdt.Spec, now time.T
 	}
 }
 
+// isStandbyCopy reports whether a part of crdt.View.Copies is a copy of another node's replica.
+func isStandbyCopy(c crdt.Claim) bool { return c.Copy.HasCopy && c.Copy.Holder != c.Node }
+
 // countStandbyCopies returns, by node, the copies that it keeps for other nodes' replicas.
 func countStandbyCopies(v *crdt.View) map[stmt.Key]int {
 	counts := map[stmt.Key]int{}
 	for _, spec := range v.Instances() {
 		for _, c := range v.Copies(spec.ID) {
-			if c.Copy.HasCopy && c.Copy.Holder != c.Node {
+			if isStandbyCopy(c) {
 				counts[c.Node]++
 			}
 		}

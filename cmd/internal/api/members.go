@@ -40,7 +40,9 @@ type Member struct {
 	Removed    bool              `json:"removed"`    // in some or all roles
 	CanReturn  bool              `json:"returns"`    // the root key can readmit this removed owner, with its instances
 	Quota      Quota             `json:"quota"`
-	Usage      Quota             `json:"uses"` // total of its replicas that nodes have claimed
+	Usage      Quota             `json:"uses"` // total of its replicas that nodes have claimed, and of their copies
+	// CopiesDisk is the part of Usage.Disk that standbys keep. A lower quota takes copies before it stops replicas.
+	CopiesDisk uint64 `json:"copies_disk_bytes,omitempty"`
 	// Budget is the most memory that its statements may take on a node, and State is what they take.
 	// Both are absent without a budget. Only the member and the unix socket get State.
 	Budget uint64 `json:"budget_bytes,omitempty"`
@@ -156,6 +158,11 @@ func (s *server) listMembers(v *crdt.View) []Member {
 			addRole(m, string(stmt.RoleOwner))
 		}
 		m.Usage.addUsage(spec, v.Claims(spec.ID))
+		for _, c := range v.Copies(spec.ID) {
+			if disk := place.Need(spec).Disk; isStandbyCopy(c) && c.Slot < spec.Replicas {
+				m.Usage.Disk, m.CopiesDisk = m.Usage.Disk+disk, m.CopiesDisk+disk
+			}
+		}
 	}
 	out := make([]Member, 0, len(all))
 	for _, m := range all { // any order: sorted below

@@ -58,17 +58,19 @@ func readGuests(ctx context.Context, c *client.Client, r Ref) (Guests, error) {
 func guestsOn(node stmt.Key, instances []api.Instance) []Guest {
 	list := []Guest{}
 	for _, i := range instances {
+		newGuest := func(slot int, state string) Guest {
+			return Guest{Owner: i.Owner, Instance: i.ID, Name: i.Name, Slot: slot, State: state, Disk: i.Spec.DiskBytes}
+		}
 		for _, r := range i.Replicas {
-			g := Guest{Owner: i.Owner, Instance: i.ID, Name: i.Name, Slot: r.Slot, State: api.LoadStandby, Disk: i.Spec.DiskBytes}
 			if r.Node == node {
-				g.State, g.CPUs, g.Memory = r.Phase, i.Spec.VCPU, i.Spec.MemoryBytes
-			} else if !slices.ContainsFunc(r.Copies, func(c api.Copy) bool { return c.Node == node }) {
-				continue
-			}
-			if at := indexOfGuest(list, i.ID, r.Slot); at < 0 {
+				g := newGuest(r.Slot, r.Phase)
+				g.CPUs, g.Memory = i.Spec.VCPU, i.Spec.MemoryBytes
 				list = append(list, g)
-			} else if r.Node == node { // during a move, a slot has two replicas
-				list[at] = g
+			}
+		}
+		for _, p := range i.Protection { // a copy stays while no node has the replica
+			if slices.ContainsFunc(p.Copies, func(c api.Copy) bool { return c.Node == node }) && indexOfGuest(list, i.ID, p.Slot) < 0 {
+				list = append(list, newGuest(p.Slot, api.LoadStandby))
 			}
 		}
 	}
@@ -80,7 +82,7 @@ func indexOfGuest(list []Guest, instance string, slot int) int {
 }
 
 // addLoads also adds what only the node knows, such as the disk of a deleted instance. The node's figures
-// for what is reserved replace those of the spec, which the replica may not have yet.
+// for what is reserved replace those of the spec, which the replica may not have yet. A node reports none for a copy.
 func addLoads(list []Guest, loads []usage.NodeLoad) []Guest {
 	for _, l := range loads {
 		at := indexOfGuest(list, l.Instance, l.Slot)
@@ -88,7 +90,10 @@ func addLoads(list []Guest, loads []usage.NodeLoad) []Guest {
 			at, list = len(list), append(list, Guest{Owner: l.Owner, Instance: l.Instance, Name: l.Name, Slot: l.Slot, State: l.State})
 		}
 		if g := &list[at]; g.Load == nil {
-			g.CPUs, g.Memory, g.Disk, g.Load = l.ReservedCPUs, l.ReservedMemory, l.ReservedDisk, &l.Load
+			g.CPUs, g.Memory, g.Load = l.ReservedCPUs, l.ReservedMemory, &l.Load
+			if g.State != api.LoadStandby {
+				g.Disk = l.ReservedDisk
+			}
 		}
 	}
 	return list
