@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usage"
 	"github.com/formthefog/formation/cmd/internal/usage/receipt"
+	"github.com/formthefog/formation/cmd/internal/usage/report"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -80,6 +81,11 @@ func (a *app) refreshTop(ctx context.Context, c *client.Client, scope usage.Scop
 		if trouble != nil {
 			text, _, _ := client.Explain(trouble)
 			fmt.Fprintln(&screen, "warning: "+text)
+		}
+		for _, p := range top.Problems {
+			if p.Code == report.OneNode {
+				fmt.Fprintln(&screen, p.Text)
+			}
 		}
 		a.writeTop(&screen, top)
 		lines := slices.Collect(strings.Lines(screen.String()))

@@ -63,6 +63,7 @@ func Top(ctx context.Context, c *client.Client, scope Scope) (out Loads[NodeLoad
 		}
 		return found, err
 	})
+	out.Problems = append(out.Problems, s.unasked...)
 	slices.SortStableFunc(out.Replicas, func(x, y NodeLoad) int {
 		return cmp.Or(cmp.Compare(x.State, y.State), -cmp.Compare(x.Load.CPUCores, y.Load.CPUCores), cmp.Compare(x.Name, y.Name), cmp.Compare(x.Slot, y.Slot))
 	})
@@ -103,6 +104,7 @@ func History(ctx context.Context, c *client.Client, scope Scope, length, step ti
 		}
 		return found, err
 	})
+	out.Problems = append(out.Problems, s.unasked...)
 	slices.SortStableFunc(out.Replicas, func(x, y NodeSeries) int {
 		return cmp.Or(cmp.Compare(x.Name, y.Name), cmp.Compare(x.Instance, y.Instance), cmp.Compare(x.Slot, y.Slot))
 	})

@@ -8,6 +8,7 @@
 package usage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,6 +64,8 @@ type survey struct {
 	instance *api.Instance // nil: all, or one that does not exist
 	nodes    []api.Node    // to choose from
 	sources  []source      // the same nodes
+	// unasked has one problem if the caller has asked about the whole swarm, and gets the view of one host.
+	unasked []report.Problem
 }
 
 // resolve returns a usable survey also with the error that the instance does not exist.
@@ -84,7 +87,11 @@ func resolve(ctx context.Context, c *client.Client, scope Scope) (s survey, notF
 			return s, nil, err
 		}
 	}
-	if err := s.listNodes(ctx, c); err != nil || scope.Instance == "" {
+	err = s.listNodes(ctx, c)
+	if err == nil && s.isHost && scope == (Scope{Instance: scope.Instance}) {
+		err = s.noteUnasked(ctx, c)
+	}
+	if err != nil || scope.Instance == "" {
 		return s, nil, err
 	}
 	ref, err := client.ParseWholeRef(scope.Instance)
@@ -123,6 +130,19 @@ func (s *survey) listNodes(ctx context.Context, c *client.Client) error {
 		s.sources = append(s.sources, from)
 	}
 	return err
+}
+
+// noteUnasked tells a caller without a key that the other nodes are missing, if there are any.
+func (s *survey) noteUnasked(ctx context.Context, c *client.Client) error {
+	nodes, err := c.API().BriefNodes(ctx)
+	if err != nil || len(nodes) <= 1 {
+		return err
+	}
+	self := s.sources[0]
+	text := fmt.Sprintf("these figures cover only %s, because only an owner's key can ask the other nodes", cmp.Or(self.name, self.key.Short()))
+	s.unasked = []report.Problem{{Code: report.OneNode, Node: self.key, NodeName: self.name, Text: text}}
+	progress.Note(ctx, KindUsage, "%s", text)
+	return nil
 }
 
 // openKeyFor opens the key if a node needs it, so that typing a password does not use up that node's time.
@@ -193,9 +213,9 @@ func (s source) problem(err error) report.Problem {
 const maxListedProblems = 20
 
 // Incomplete returns the error for a result with problems, or nil. Its exit code is api.ExitUnreachable if
-// nodes are only absent.
+// nodes are only absent. report.OneNode is no error, because an operator usually wants just that.
 func Incomplete(problems []report.Problem) error {
-	if len(problems) == 0 {
+	if problems = slices.DeleteFunc(slices.Clone(problems), func(p report.Problem) bool { return p.Code == report.OneNode }); len(problems) == 0 {
 		return nil
 	}
 	has := func(codes ...receipt.Fault) bool {

@@ -64,13 +64,14 @@ type Problem struct {
 	Text     string        `json:"text"`
 }
 
-// The codes of problems, besides those of package receipt. Overlap is only a warning.
+// The codes of problems, besides those of package receipt. Overlap and OneNode are only warnings.
 const (
 	Unreachable receipt.Fault = "unreachable" // the node did not answer
 	Failed      receipt.Fault = "failed"      // it answered with an error
 	Outdated    receipt.Fault = "outdated"    // its formd measures nothing
 	Gone        receipt.Fault = "gone"        // it had receipts, and has left the network
 	Overlap     receipt.Fault = "overlap"     // two of its receipts cover the same time
+	OneNode     receipt.Fault = "one-node"    // the caller has no key, so only the connected node was asked
 )
 
 // Row has the sums of one group. It omits what the query does not group by.

@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import { bytes, count } from "../../core/format.js";
 import { html } from "../../core/html.js";
-import { useRead, useSwarm } from "../../core/live.js";
+import { nodeName, useRead, useSwarm } from "../../core/live.js";
 import { appRef, to } from "../../core/router.js";
 import { Card, Facts, MemoryMeter } from "../../ui/parts.js";
 import { Empty, whenRead } from "../../ui/states.js";
@@ -21,6 +21,17 @@ function sumLoads(replicas) {
     disk: sum((r) => r.load.disk_bytes + r.load.standby_bytes + r.load.retained_bytes),
     network: sum((r) => r.load.received_bytes_per_second + r.load.sent_bytes_per_second),
   };
+}
+
+/** @param {Go.report.Problem[]} problems */
+function describeProblems(problems) {
+  const [one, older] = ["one-node", "outdated"].map((code) => problems.filter((p) => p.code === code));
+  const silent = problems.length - one.length - older.length;
+  return [
+    ...one.map((p) => `These figures cover only ${nodeName(p.node ?? "")}, because the console has no key to ask the other nodes.`),
+    older.length > 0 && `These figures lack ${count(older.length, "node")} with an older formd, which measures no usage.`,
+    silent > 0 && `These figures lack ${count(silent, "node")}, which did not answer.`,
+  ].filter(Boolean);
 }
 
 /** @param {{ loads: Go.usage.LoadsNodeLoad, apps: Go.overview.App[] }} props */
@@ -50,7 +61,7 @@ function Loads({ loads: { replicas, problems }, apps }) {
       <${Facts} facts=${facts} />
       ${busiest.length > 0 && html`<ul>${busiest.map(row)}</ul>`}
       ${replicas.some((r) => r.source === "fake") && html`<small>Some nodes run no real VMs, so their CPU and memory are missing.</small>`}
-      ${problems.length > 0 && html`<small>These figures lack ${count(problems.length, "node")}, which did not answer.</small>`}
+      ${describeProblems(problems).map((text) => html`<small>${text}</small>`)}
     </div>
   `;
 }
@@ -62,7 +73,7 @@ function Measured({ apps, many }) {
 }
 
 export function UsageCard() {
-  const { apps } = useSwarm();
+  const { apps, caller, self } = useSwarm();
   const [asked, setAsked] = useState(false);
   const hosts = new Set(apps.flatMap((app) => app.replicas.map((r) => r.node))).size;
   const many = hosts > mostNodesUnasked;
@@ -72,7 +83,7 @@ export function UsageCard() {
   } else if (many && !asked) {
     body = html`
       <${Empty} title="Not measured yet">
-        <p>A measurement asks all ${count(hosts, "node")} that run your apps.</p>
+        <p>${caller.keyless ? `Without a key, a measurement covers only ${nodeName(self)}.` : `A measurement asks all ${count(hosts, "node")} that run your apps.`}</p>
         <button type="button" onClick=${() => setAsked(true)}>Measure</button>
       <//>
     `;
