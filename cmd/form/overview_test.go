@@ -48,3 +48,26 @@ func TestAttentionAndWhatIf(t *testing.T) {
 		h.wantOutput(strings.TrimPrefix(concern.Remedies[1].Command, "form "))
 	}
 }
+
+func TestAttentionAndWhatIfWithOlderNodes(t *testing.T) {
+	h, swarm := newHome(t), overviewtest.New(t, 3, 4)
+	t.Setenv("FORM_API", "unix://"+swarm.Socket)
+	t.Setenv("FORM_KEY_FILE", "")
+	host := 1 + swarm.NodeOf(0)%2
+	swarm.MakeOlder(host)
+	if out := h.wantOutput("ls --attention --json"); out != "[]" {
+		t.Errorf("an older node in the swarm gives %q", out)
+	}
+	if out := h.wantOutput("node status --what-if " + overviewtest.NodeName(host)); !strings.HasPrefix(out, "if "+overviewtest.NodeName(host)+" died") {
+		t.Errorf("the forecast for an older node is:\n%s", out)
+	}
+
+	swarm.MakeOlder(0)
+	swarm.CrashApp(1, "it exited with code 1")
+	if out := h.wantOutput("ls --attention"); !strings.Contains(out, "critical app-0001") || !strings.Contains(out, "node-0000 runs an older version of formd") {
+		t.Errorf("the list of an older node is:\n%s", out)
+	}
+	if code, _, talk := h.form("node", "status", "--what-if"); code != api.ExitFailed || !strings.Contains(talk, "older version of formd") || !strings.Contains(talk, "--peer") {
+		t.Errorf("the forecast of an older node gives exit %d: %s", code, talk)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -145,11 +146,27 @@ func (in *inspector) checkCopies(i api.Instance, nodes int) {
 			in.addApp(Notice, "no-copies", i, "the data of "+name+" exists on one node only, because the swarm has no other",
 				[]Remedy{{Text: "to add a node", Command: "form net invite"}})
 		case p.InStep == 0:
-			in.addApp(Critical, "no-copy-in-step", i, name+" has no copy in step: "+p.Text, in.commands.one(i, inspect))
+			in.addApp(Critical, "no-copy-in-step", i, name+" has no copy in step: "+in.describeStandbys(p), in.commands.one(i, inspect))
 		case p.InStep < nodes-1:
-			in.addApp(Warning, "copies-missing", i, name+" lacks a copy: "+p.Text, in.commands.one(i, inspect))
+			in.addApp(Warning, "copies-missing", i, name+" lacks a copy: "+in.describeStandbys(p), in.commands.one(i, inspect))
 		}
 	}
+}
+
+// describeStandbys tells what is wrong with the standbys. p.Text would name the order for a takeover, which does
+// not apply while the holder runs.
+func (in *inspector) describeStandbys(p api.Protection) string {
+	text := fmt.Sprintf("%d of %d standbys in step", p.InStep, p.Wanted)
+	for _, c := range p.Copies {
+		if c.State == crdt.CopyInStep {
+			continue
+		}
+		text += fmt.Sprintf("; the copy on %s is %s", in.names.Show(c.Node), strings.ReplaceAll(string(c.State), "-", " "))
+		if c.Problem != "" {
+			text += ": " + c.Problem
+		}
+	}
+	return text
 }
 
 func (in *inspector) checkSettings(i api.Instance) {
@@ -178,6 +195,10 @@ func (in *inspector) checkSelf(self api.Self) {
 	doctor := Remedy{Text: "to check the node", Command: "form doctor"}
 	if self.Alone != "" {
 		in.addNode(Critical, "node-alone", self.Node.Key, " is cut off, so this picture may be out of date: "+self.Alone, doctor)
+	}
+	if !self.Node.Supports(plan.FeatureOverview) {
+		in.addNode(Notice, "node-outdated", self.Node.Key, " runs an older version of formd, which shows no copies and no forecasts, so this picture may lack concerns",
+			Remedy{Text: "upgrade formd, or connect to another node with --peer; to see the versions", Command: "form node ls"})
 	}
 	for _, warning := range self.Warnings {
 		detail, fix := api.SplitWarning(warning)

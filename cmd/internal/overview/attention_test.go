@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -17,7 +18,11 @@ import (
 const someID = "yl2tgsdvhpllryhp6rqf3g5cypptg6us"
 
 func threeNodes() []api.Node {
-	return []api.Node{{Key: stmt.Key{1}, Name: "n1", Live: "alive"}, {Key: stmt.Key{2}, Name: "n2", Live: "alive"}, {Key: stmt.Key{3}, Name: "n3", Live: "alive"}}
+	var nodes []api.Node
+	for n := byte(1); n <= 3; n++ {
+		nodes = append(nodes, api.Node{Key: stmt.Key{n}, Name: fmt.Sprint("n", n), Live: "alive", Features: []string{plan.FeatureOverview}})
+	}
+	return nodes
 }
 
 func healthyApp() api.Instance {
@@ -80,9 +85,21 @@ func TestConcernsAboutAnApp(t *testing.T) {
 	} {
 		i := healthyApp()
 		test.change(&i)
-		if got := summary(findConcerns(&client.Client{}, false, api.Self{}, threeNodes(), []api.Instance{i})); got != test.want {
+		if got := summary(findConcerns(&client.Client{}, false, api.Self{Node: threeNodes()[0]}, threeNodes(), []api.Instance{i})); got != test.want {
 			t.Errorf("got\n%s\nwant\n%s", got, test.want)
 		}
+	}
+}
+
+func TestAMissingCopyNamesItsStandbyAndNoTakeover(t *testing.T) {
+	i := healthyApp()
+	i.Protection = []api.Protection{{
+		Wanted: 2, InStep: 1, Epoch: 1, Text: "1 of 2 standbys in step; the death of n1 would lose nothing, and a takeover would need the owner: form manage takeover web",
+		Copies: []api.Copy{{Node: stmt.Key{2}, State: crdt.CopyInStep}, {Node: stmt.Key{3}, State: crdt.CopyLost, Problem: "its node does not answer"}},
+	}}
+	got := findConcerns(&client.Client{}, false, api.Self{Node: threeNodes()[0]}, threeNodes(), []api.Instance{i})
+	if want := "web lacks a copy: 1 of 2 standbys in step; the copy on n3 is lost: its node does not answer"; len(got) != 1 || got[0].Text != want {
+		t.Errorf("got %+v, want the text %q", got, want)
 	}
 }
 

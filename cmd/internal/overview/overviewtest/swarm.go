@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -44,6 +45,7 @@ type Swarm struct {
 
 	t         testing.TB
 	node      *node
+	isOlder   atomic.Bool
 	registers []*crdt.Registers // by node
 	authors   []*crdt.Author    // each has crdt.MaxInstances apps, except the last
 }
@@ -141,7 +143,7 @@ func (s *Swarm) serve() {
 	listener, err := net.Listen("unix", s.Socket)
 	s.must(err)
 	server := &http.Server{
-		Handler: s.node.handler(), ReadHeaderTimeout: time.Minute,
+		Handler: s.asItsVersion(s.node.handler()), ReadHeaderTimeout: time.Minute,
 		BaseContext: func(net.Listener) context.Context {
 			return api.WithCaller(context.Background(), api.Caller{Local: true})
 		},
