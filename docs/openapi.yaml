@@ -783,6 +783,7 @@ components:
         returns: {type: boolean, description: "the root key can readmit this removed owner, with its instances"}
         quota: {$ref: "#/components/schemas/Quota"}
         uses: {$ref: "#/components/schemas/Quota"}
+        copies_disk_bytes: {type: integer, description: the part of the disk in uses that standbys keep}
         budget_bytes: {type: integer, description: "the most memory that its statements may take on a node; absent without a budget"}
         state_bytes: {type: integer, description: "how much of the budget they take; only for the member, and on the unix socket"}
     MemberAdmission:
@@ -1191,8 +1192,11 @@ components:
       type: object
       properties:
         replicas: {type: array, items: {$ref: "#/components/schemas/ReplicaForecast"}, description: those that the node runs}
-        copies: {type: array, items: {$ref: "#/components/schemas/CopyForecast"}, description: those that it keeps as a standby}
+        copies: {type: array, items: {$ref: "#/components/schemas/CopyForecast"}, description: "those that it keeps as a standby, or as a holder that another would replace"}
         voters: {type: array, items: {$ref: "#/components/schemas/VoterForecast"}, description: the groups of voters that it belongs to}
+        has_root_key: {type: boolean, description: the node reports that it has the network's root key}
+        root_key_nodes: {type: array, items: {type: string}, description: the other live nodes that report it}
+        older: {type: boolean, description: the node's formd is too old to report whether it has the root key}
     ReplicaForecast:
       type: object
       properties:
@@ -1205,14 +1209,18 @@ components:
         loss_since: {type: integer, description: "with the loss since: the time in Unix seconds, if it is known"}
         needs_accept_loss: {type: boolean, description: the owner's takeover would have to allow the loss of confirmed writes}
         lacks_pack: {type: boolean, description: only the dying node reports that it has the pack}
-        obstacle: {enum: [only-copy, no-node, no-majority], description: why it would wait}
+        lacks_secrets: {type: boolean, description: no other node has all its secrets}
+        obstacle: {enum: [only-copy, no-node, no-majority, no-secrets], description: why it would wait}
         why: {type: string, description: the same for people}
     CopyForecast:
       type: object
       properties:
         instance: {type: string}
         slot: {type: integer}
+        holder: {type: string, description: "after the takeover, if the holder is the node that dies"}
         standbys_in_step: {type: integer, description: the other standbys}
+        standbys_wanted: {type: integer}
+        automatic_takeover: {type: boolean, description: "a standby would take over without the owner, should the holder die too before there is a new copy"}
         to: {type: string, description: the node that would get a new copy}
         at_once: {type: boolean, description: otherwise after ten minutes}
         writes_wait: {type: boolean, description: the replica could confirm no write until a standby is in step}

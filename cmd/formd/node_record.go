@@ -38,6 +38,9 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	maps.Copy(n.Labels, d.keys.tee.Labels())
 	n.Labels[plan.HostsLabel], n.Labels[place.ArchLabel] = plan.HostsNamed, nodeArch(d.cfg, runtime.GOARCH)
 	n.Labels[plan.JobsLabel] = plan.JobsRun
+	if d.id.RootKey != nil {
+		n.Labels[plan.RootKeyLabel] = plan.RootKeyKept
+	}
 	if n.Total, err = resourceOffer(d.cfg); err != nil {
 		return n, err
 	}

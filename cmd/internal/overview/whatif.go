@@ -17,9 +17,10 @@ type Outcome struct {
 	Name     string        `json:"name"`
 	Summary  string        `json:"summary"`  // one sentence
 	Replicas []ReplicaFate `json:"replicas"` // those on the node, gravest first
-	Copies   []CopyFate    `json:"copies"`   // those that the node keeps as a standby
+	Copies   []CopyFate    `json:"copies"`   // the replicas that would go on with one copy fewer
 	Voters   []VoterFate   `json:"voters"`   // the apps for which the node votes
 	Sites    []SiteFate    `json:"sites"`    // the URLs that the node serves as an ingress
+	Network  []NetworkFate `json:"network"`  // what concerns no single app
 	// Others counts the node's replicas of other owners. The prediction includes the room that they would take.
 	Others int `json:"other_replicas"`
 }
@@ -33,6 +34,18 @@ type Fate struct {
 	Remedies []Remedy `json:"remedies"` // for the time after the death
 }
 
+// NetworkFate tells what the network itself would lose. Its App is empty, and its Name is the node's.
+type NetworkFate struct {
+	Fate
+	Kind string `json:"kind"` // KindRootKey or KindRootKeyUnknown
+}
+
+// The kinds of a NetworkFate.
+const (
+	KindRootKey        = "root-key"
+	KindRootKeyUnknown = "root-key-unknown" // the node is too old to tell
+)
+
 // ReplicaFate tells what would become of a replica.
 type ReplicaFate struct {
 	Fate
@@ -45,14 +58,19 @@ type ReplicaFate struct {
 	WithData bool `json:"with_data"`
 	// Loss is what its disks would lose if the node never returned.
 	Loss plan.Loss `json:"loss"`
+	// LacksSecrets is true if no other node has all its secrets, so that it starts nowhere until its owner sends them.
+	LacksSecrets bool `json:"lacks_secrets"`
 }
 
-// CopyFate tells what would become of a standby's copy.
+// CopyFate tells how a replica would be protected without the node's copy. For a holder, that is after the takeover.
 type CopyFate struct {
 	Fate
 	Slot   int      `json:"slot"`
 	To     stmt.Key `json:"to,omitzero"` // the node that would get a new copy, if there is one
 	ToName string   `json:"to_name,omitempty"`
+	Left   int      `json:"copies_in_step"` // with the holder's own
+	// Automatic is true if a standby could still take over without the owner.
+	Automatic bool `json:"automatic_takeover"`
 }
 
 // VoterFate tells whether enough voters would be left.
@@ -104,6 +122,7 @@ func WhatIf(ctx context.Context, c *client.Client, node string) (Outcome, error)
 	if err != nil {
 		return Outcome{}, err
 	}
+	forecast.IsOlder = forecast.IsOlder && !self.Network.Open // such a network has no root key
 	return describeForecast(forecast, dying.Key, nodes, list, owner == nil), nil
 }
 
@@ -112,6 +131,7 @@ func describeForecast(f plan.Forecast, dying stmt.Key, nodes []api.Node, list []
 	n := narrator{names: nameNodes(nodes), commands: newCommands(list, keyless)}
 	n.dying = n.names.Show(dying)
 	o := Outcome{Node: dying, Name: n.dying, Replicas: []ReplicaFate{}, Copies: []CopyFate{}, Voters: []VoterFate{}, Sites: []SiteFate{}}
+	o.Network = n.describeRootKey(f)
 	lives, byID := map[stmt.Key]bool{}, map[string]api.Instance{}
 	for _, node := range nodes {
 		lives[node.Key] = node.Live != "dead" && node.Key != dying

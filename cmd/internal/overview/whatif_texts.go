@@ -3,6 +3,7 @@ package overview
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -27,8 +28,11 @@ func (f Fate) compare(o Fate) int {
 	return cmp.Or(compareSeverities(f.Severity, o.Severity), strings.Compare(f.Name, o.Name))
 }
 
-// Fates returns the common part of all lines: the replicas, copies, voters and sites.
+// Fates returns the common part of all lines: the network, replicas, copies, voters and sites.
 func (o Outcome) Fates() (all []Fate) {
+	for _, n := range o.Network {
+		all = append(all, n.Fate)
+	}
 	for _, r := range o.Replicas {
 		all = append(all, r.Fate)
 	}
@@ -44,8 +48,25 @@ func (o Outcome) Fates() (all []Fate) {
 	return all
 }
 
+func (n narrator) describeRootKey(forecast plan.Forecast) []NetworkFate {
+	f := NetworkFate{Fate: Fate{Severity: Notice, Name: n.dying, Remedies: []Remedy{}}, Kind: KindRootKey}
+	switch others := forecast.RootKeyNodes; {
+	case forecast.HasRootKey && len(others) > 0:
+		f.Text = fmt.Sprintf("%s has the network's root key, and %s reports that it has the key too", n.dying, n.names.Show(others[0]))
+	case forecast.HasRootKey:
+		f.Severity, f.Text = Warning, n.dying+" has the network's root key; without a copy of it, nobody could admit or remove nodes and owners"
+		f.Remedies = []Remedy{{Text: "before that happens, copy root.key from its data folder to a safe place"}}
+	case forecast.IsOlder && len(others) == 0:
+		f.Kind, f.Text = KindRootKeyUnknown, n.dying+" runs an older version of formd, which does not report whether it has the network's root key"
+		f.Remedies = []Remedy{{Text: "if its data folder has the file root.key, copy that to a safe place"}}
+	default:
+		return []NetworkFate{}
+	}
+	return []NetworkFate{f}
+}
+
 func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) ReplicaFate {
-	f := ReplicaFate{Fate: newFate(i), Slot: r.Slot, Verdict: r.Verdict, To: r.To, WithData: r.WithData, Loss: r.Loss}
+	f := ReplicaFate{Fate: newFate(i), Slot: r.Slot, Verdict: r.Verdict, To: r.To, WithData: r.WithData, Loss: r.Loss, LacksSecrets: r.LacksSecrets}
 	if !r.To.IsZero() {
 		f.ToName = n.names.Show(r.To)
 	}
@@ -79,8 +100,16 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 			f.Severity = Warning
 		}
 	}
-	if r.Verdict == plan.Restarts && r.LacksPack {
-		f.Severity, f.Text = Critical, f.Text+", but no other node reports that it has the pack"
+	if r.LacksSecrets && r.Verdict != plan.StaysOff && r.Obstacle != plan.OnlyCopy {
+		if r.Obstacle != plan.NoSecrets {
+			f.Text += "; no other node has its secrets"
+		}
+		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy {
+			return Remedy{Text: "once another node has claimed it, send the secrets", Command: "form secret sync " + i.Name}
+		})...)
+	}
+	if r.LacksPack && (r.Verdict == plan.Restarts || r.Obstacle == plan.NoSecrets) {
+		f.Severity, f.Text = Critical, f.Text+"; no other node reports that it has the pack"
 		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy { return client.ResendRemedy(i.Name, i.Pack) })...)
 	}
 	if r.Verdict == plan.Restarts && i.Confidential {
@@ -99,13 +128,21 @@ func protectData(i api.Instance) []Remedy {
 }
 
 func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
-	f := CopyFate{Fate: newFate(i), Slot: c.Slot, To: c.To}
-	f.Text = fmt.Sprintf("%s would lose a copy, and keep %s in step", replicaName(i, c.Slot), phrase.Count(c.InStep, "standby"))
-	if c.InStep == 0 {
-		f.Severity, f.Text = Warning, replicaName(i, c.Slot)+" would have no standby in step"
-	}
+	f := CopyFate{Fate: newFate(i), Slot: c.Slot, To: c.To, Left: c.InStep + 1, Automatic: c.Automatic}
+	f.Text = fmt.Sprintf("%s would keep %d of %d copies in step", replicaName(i, c.Slot), f.Left, max(f.Left, c.Wanted+1))
 	if c.WritesWait {
-		f.Severity, f.Text = Critical, f.Text+", so its writes would wait"
+		f.Text += ", so its writes would wait"
+	}
+	f.Text += fmt.Sprintf("; if %s died too, ", n.names.Show(c.Holder))
+	switch {
+	case c.Automatic:
+		f.Text += "a standby would take over by itself"
+	case c.InStep > 0:
+		f.Severity, f.Text = Warning, f.Text+"no standby would take over by itself"
+	case c.WritesWait:
+		f.Severity, f.Text = Critical, f.Text+"no standby could take over"
+	default:
+		f.Severity, f.Text = Warning, f.Text+"no standby could take over with all its data"
 	}
 	if c.To.IsZero() {
 		f.Text += "; no other node could get a new copy"
@@ -183,5 +220,9 @@ func summarize(o Outcome) string {
 	if len(parts) == 0 {
 		parts = []string{"none of the apps that form ls shows would stop or lose data"}
 	}
-	return fmt.Sprintf("if %s died, %s", o.Name, strings.Join(parts, ", "))
+	text := fmt.Sprintf("if %s died, %s", o.Name, strings.Join(parts, ", "))
+	if slices.ContainsFunc(o.Network, func(f NetworkFate) bool { return f.Severity == Warning }) {
+		text += "; no other node reports that it has the root key"
+	}
+	return text
 }

@@ -14,8 +14,13 @@ import (
 // instance and slot, and are never nil.
 type Forecast struct {
 	Replicas []ReplicaForecast `json:"replicas"` // those that the node runs
-	Copies   []CopyForecast    `json:"copies"`   // those that it keeps as a standby
+	Copies   []CopyForecast    `json:"copies"`   // those that it keeps as a standby, or as a holder that another would replace
 	Voters   []VoterForecast   `json:"voters"`   // the groups of voters that it belongs to
+	// HasRootKey is true if the node reports that it has the network's root key. RootKeyNodes are the others that do.
+	HasRootKey   bool       `json:"has_root_key"`
+	RootKeyNodes []stmt.Key `json:"root_key_nodes"`
+	// IsOlder is true if the node's formd is too old to report whether it has the root key.
+	IsOlder bool `json:"older,omitempty"`
 }
 
 // Verdict tells what would become of a replica.
@@ -24,7 +29,7 @@ type Verdict string
 // The verdicts of a ReplicaForecast.
 const (
 	Restarts   Verdict = "restarts"    // on another node, by itself
-	Waits      Verdict = "waits"       // for the node, for room or for voters
+	Waits      Verdict = "waits"       // for the node, for room, for voters or for its secrets
 	NeedsOwner Verdict = "needs-owner" // a standby takes over only on the owner's order
 	StaysOff   Verdict = "stopped"     // it does not run anyway
 )
@@ -37,6 +42,7 @@ const (
 	OnlyCopy   Obstacle = "only-copy"   // no other node has its data
 	NoRoom     Obstacle = "no-node"     // no other node may run it, or has room for it
 	NoMajority Obstacle = "no-majority" // of the voters of its partition contract
+	NoSecrets  Obstacle = "no-secrets"  // To would claim it, and would wait for its secrets
 )
 
 // ReplicaForecast is about one replica.
@@ -53,20 +59,26 @@ type ReplicaForecast struct {
 	NeedsAcceptLoss bool `json:"needs_accept_loss,omitempty"`
 	// LacksPack is true if only the dying node reports that it has the pack.
 	LacksPack bool `json:"lacks_pack,omitempty"`
+	// LacksSecrets is true if no other node has all its secrets. It then starts nowhere until its owner sends them.
+	LacksSecrets bool `json:"lacks_secrets,omitempty"`
 	// Obstacle and Why go with Waits. Why is for people.
 	Obstacle Obstacle `json:"obstacle,omitempty"`
 	Why      string   `json:"why,omitempty"`
 }
 
-// CopyForecast is about one standby's copy.
+// CopyForecast is about a slot that would lose one copy. If that is the holder's, it tells the state after the takeover.
 type CopyForecast struct {
 	Instance string   `json:"instance"`
 	Slot     int      `json:"slot"`
+	Holder   stmt.Key `json:"holder,omitzero"`
 	InStep   int      `json:"standbys_in_step"` // the others
-	To       stmt.Key `json:"to,omitzero"`      // the node that would get a new copy
-	AtOnce   bool     `json:"at_once"`          // otherwise after ReplaceAfter
+	Wanted   int      `json:"standbys_wanted"`
+	To       stmt.Key `json:"to,omitzero"` // the node that would get a new copy
+	AtOnce   bool     `json:"at_once"`     // otherwise after ReplaceAfter
 	// WritesWait is true if the replica could confirm no write until a standby is in step.
 	WritesWait bool `json:"writes_wait"`
+	// Automatic is true if a standby would take over without the owner, should Holder die too before there is a new copy.
+	Automatic bool `json:"automatic_takeover"`
 }
 
 // VoterForecast is about the voters of a slot's copies, or with the slot -1 about those of a partition contract.
@@ -85,7 +97,10 @@ const diedAt = time.Second
 // what w shows, and that they all have the same takeover delay.
 func (w World) ForecastDeath(node stmt.Key) Forecast {
 	after := w.withDead(node)
-	f := Forecast{Replicas: []ReplicaForecast{}, Copies: []CopyForecast{}, Voters: after.forecastVoters(node)}
+	f := Forecast{Replicas: []ReplicaForecast{}, Copies: []CopyForecast{}, RootKeyNodes: after.findRootKeyNodes()}
+	if n := w.nodeRecord(node); n != nil {
+		f.HasRootKey, f.IsOlder = n.Labels[RootKeyLabel] == RootKeyKept, !slices.Contains(FeaturesOf(n.Labels), FeatureOverview)
+	}
 	var displaced []displacement
 	for i := range w.Instances {
 		s := activeSpec(&w.Instances[i])
@@ -97,16 +112,22 @@ func (w World) ForecastDeath(node stmt.Key) Forecast {
 	}
 	slices.SortFunc(displaced, func(a, b displacement) int { return a.key().compare(b.key()) })
 	for i := range displaced {
-		displaced[i].judge(w, after)
+		displaced[i].judge(w, after, node)
 	}
 	after.rehearseTakeovers(displaced)
 	for _, d := range displaced {
 		f.Replicas = append(f.Replicas, d.conclude(after, node))
 	}
+	for i, r := range f.Replicas {
+		if r.Verdict == NeedsOwner {
+			after.rehearseOrder(activeSpec(displaced[i].instance), r.Slot, r.To)
+		}
+	}
+	f.Voters = after.forecastVoters(node)
 	for i := range w.Instances {
 		s := activeSpec(&w.Instances[i])
 		for slot := range s.Replicas {
-			if d := w.copiedSlot(s, slot); d.holder != node && d.partOf(node).HasCopy {
+			if d := after.copiedSlot(s, slot); d.holder != node && d.partOf(node).HasCopy {
 				f.Copies = append(f.Copies, after.rehearseNewCopy(s, slot))
 			}
 		}
@@ -159,9 +180,9 @@ type displacement struct {
 func (d displacement) key() Slot { return Slot{d.instance.ID, d.slot} }
 
 // judge decides all that does not depend on the other displaced replicas.
-func (d *displacement) judge(before, after World) {
+func (d *displacement) judge(before, after World, dead stmt.Key) {
 	s := activeSpec(d.instance)
-	d.out = ReplicaForecast{Instance: s.ID, Slot: d.slot, Verdict: Waits, Loss: LossEverything}
+	d.out = ReplicaForecast{Instance: s.ID, Slot: d.slot, Verdict: Waits, Loss: LossEverything, LacksSecrets: before.losesSecrets(s, dead)}
 	claims, copied := after.Claims[s.ID], after.copiedSlot(s, d.slot).exists()
 	if copied {
 		// The holder's own report counts, because a death is no partition behind which it could go on.
@@ -205,6 +226,8 @@ func (d displacement) conclude(after World, dead stmt.Key) ReplicaForecast {
 	}
 	if s.Phase == crdt.PhaseStopped {
 		out.Verdict, out.Obstacle, out.Why = StaysOff, "", ""
+	} else if out.Verdict == Restarts && out.LacksSecrets {
+		out.Verdict, out.Obstacle, out.Why = Waits, NoSecrets, after.nodeName(out.To)+" would claim it, but no other node has its secrets"
 	}
 	hasPack := func(n crdt.Node) bool { return !after.isDead(n.Key) && slices.Contains(n.Holds, s.Pack) }
 	if n := after.nodeRecord(dead); n != nil && slices.Contains(n.Holds, s.Pack) {
@@ -213,7 +236,7 @@ func (d displacement) conclude(after World, dead stmt.Key) ReplicaForecast {
 	return out
 }
 
-// forecastVoters lists the groups of voters that a dead node belongs to. It omits the copies that the node held.
+// forecastVoters lists the groups of voters that a dead node belongs to. It omits the copies that the node still holds.
 func (w World) forecastVoters(dead stmt.Key) []VoterForecast {
 	out := []VoterForecast{}
 	for _, e := range w.Electorates() {

@@ -108,10 +108,28 @@ func (p *planner) rehearseClaim(d *displacement) (crdt.Claim, bool) {
 		}
 		return p.out.Claims[at], true
 	}
-	c, part := p.newClaim(s, p.World.Claims[s.ID], d.slot), *data.partOf(p.Self)
-	part.Epoch, part.Holder, part.Holds = data.epoch+1, p.Self, true
+	return p.claimAsHolder(s, data), slices.ContainsFunc(p.out.Copies, func(want CopyWant) bool { return want.Slot == d.key() && want.Hold })
+}
+
+// claimAsHolder returns this node's claim after its takeover of a copied slot. The former holder stays a voter, and
+// is expected back as a standby.
+func (p *planner) claimAsHolder(s *crdt.Spec, d copiedSlot) crdt.Claim {
+	c, part := p.newClaim(s, p.World.Claims[s.ID], d.slot), *d.partOf(p.Self)
+	part.Epoch, part.Holder, part.Holds = d.epoch+1, p.Self, true
+	part.Peers = slices.DeleteFunc(slices.Clone(d.peers()), func(o crdt.CopyPeer) bool { return o.Node == p.Self || o.Node == d.holder })
+	part.Peers = append(part.Peers, crdt.CopyPeer{Node: d.holder, State: crdt.CopyLost, Roles: crdt.WantedStandby | crdt.WantedVoter | crdt.ListedVoter})
 	c.Copy = &part
-	return c, slices.ContainsFunc(p.out.Copies, func(want CopyWant) bool { return want.Slot == d.key() && want.Hold })
+	return c
+}
+
+// rehearseOrder lets a node take a slot over on the owner's order, which makes it the only voter.
+func (w *World) rehearseOrder(s *crdt.Spec, slot int, to stmt.Key) {
+	c := newPlanner(w.inputOf(to, diedAt)).claimAsHolder(s, w.copiedSlot(s, slot))
+	for i := range c.Copy.Peers {
+		c.Copy.Peers[i].Roles &^= crdt.WantedVoter | crdt.ListedVoter
+	}
+	w.publish(c)
+	w.recount()
 }
 
 // publish replaces a node's register for a slot. The caller must recount.
@@ -131,7 +149,12 @@ func (w *World) publish(c crdt.Claim) {
 func (w *World) rehearseNewCopy(s *crdt.Spec, slot int) CopyForecast {
 	d := w.copiedSlot(s, slot)
 	r, _ := w.CopiesOf(s, slot, 0)
-	out := CopyForecast{Instance: s.ID, Slot: slot, InStep: r.InStep, WritesWait: r.InStep == 0 && s.Replicate == crdt.ReplicateStrict}
+	out := CopyForecast{
+		Instance: s.ID, Slot: slot, Holder: d.holder, InStep: r.InStep, Wanted: r.Wanted, WritesWait: r.InStep == 0 && s.Replicate == crdt.ReplicateStrict,
+	}
+	// r.Automatic would count the dead standby, which the holder soon removes from the record.
+	votes := slices.DeleteFunc(peersWith(d.peers(), crdt.ListedVoter), w.isAbsent)
+	out.Automatic = r.InStep > 0 && 2*len(votes) > r.Voters && len(w.takeoverTurns(s, d, w.Used)) > 0
 	if r.HolderAbsent || w.isAbsent(d.holder) || !s.HasCopies() {
 		return out
 	}

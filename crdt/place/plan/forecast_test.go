@@ -86,7 +86,41 @@ func drawCrowdedCluster(t *rapid.T) *cluster {
 	return c
 }
 
+func TestForecastOfSecrets(t *testing.T) {
+	for _, test := range []struct {
+		name            string
+		nodes, replicas int
+		otherIsDead     bool
+		secret          string
+		want            string
+	}{
+		{"a spare has them", 3, 1, false, "TOKEN", "restarts  false"},
+		{"another replica has them", 3, 2, false, "TOKEN", "restarts  false"},
+		{"the other replica has just died", 4, 2, true, "TOKEN", "waits no-secrets true"},
+		{"guests need no settings of backups", 4, 2, true, crdt.BackupsSecret, "restarts  false"},
+		{"the only node", 1, 1, false, "TOKEN", "waits no-node true"},
+	} {
+		c := newCluster(test.nodes)
+		c.ship("web", test.replicas, "A")
+		c.run(20 * time.Second)
+		w := c.world(c.node(1))
+		claims := w.Claims["web"]
+		w.Secrets = func(string) []crdt.Secret { return []crdt.Secret{{Name: test.secret, To: []stmt.Key{claims[0].Node}}} }
+		if test.otherIsDead {
+			w.Dead = map[stmt.Key]time.Duration{claims[1].Node: time.Second}
+		}
+		r := w.ForecastDeath(claims[0].Node).Replicas[0]
+		if got := fmt.Sprintf("%s %s %v", r.Verdict, r.Obstacle, r.LacksSecrets); got != test.want {
+			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
+		}
+	}
+}
+
 func TestForecastOfCopies(t *testing.T) {
+	const (
+		oneLeft  = "1 in step, new copy on n0, at once false, writes wait false; 2 of 3 voters, majority true"
+		noneLeft = "0 in step, new copy on n0, at once false, writes wait false"
+	)
 	for _, test := range []struct {
 		name     string
 		nodes    int
@@ -95,13 +129,17 @@ func TestForecastOfCopies(t *testing.T) {
 		victim   int
 		want     string
 	}{
-		{"the holder of three", 3, []int{2, 3}, nil, 1, "restarts on n2, with data, loses nothing"},
-		{"the holder of two", 2, []int{2}, nil, 1, "needs-owner on n2, with data, loses nothing"},
+		{"the holder of three", 3, []int{2, 3}, nil, 1, "restarts on n2, with data, loses nothing; " + oneLeft},
+		{"the holder of three, with a spare", 4, []int{2, 3}, nil, 1,
+			"restarts on n2, with data, loses nothing; 1 in step, new copy on n4, at once false, writes wait false; 2 of 3 voters, majority true"},
+		{"the holder of five", 5, []int{2, 3, 4, 5}, func(c *copySwarm) { c.spec.Copies = 5 }, 1,
+			"restarts on n2, with data, loses nothing; 3 in step, automatic, new copy on n0, at once false, writes wait false; 4 of 5 voters, majority true"},
+		{"the holder of two", 2, []int{2}, nil, 1, "needs-owner on n2, with data, loses nothing; " + noneLeft},
 		{"the only copy", 1, nil, nil, 1, "waits only-copy, loses everything"},
-		{"an asynchronous holder", 3, []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateAsync }, 1, "restarts on n2, with data, loses last-seconds"},
-		{"a small standby", 3, []int{2, 3}, func(c *copySwarm) { c.node(2).Total.Memory = 1 << 20 }, 1, "restarts on n3, with data, loses nothing"},
+		{"an asynchronous holder", 3, []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateAsync }, 1, "restarts on n2, with data, loses last-seconds; " + oneLeft},
+		{"a small standby", 3, []int{2, 3}, func(c *copySwarm) { c.node(2).Total.Memory = 1 << 20 }, 1, "restarts on n3, with data, loses nothing; " + oneLeft},
 		{"no standby with room", 2, []int{2}, func(c *copySwarm) { c.node(2).Total.Memory = 1 << 20 }, 1, "waits no-node, loses nothing"},
-		{"the holder after a standby", 3, []int{2, 3}, func(c *copySwarm) { c.kill(3) }, 1, "needs-owner on n2, with data, loses since, must accept loss"},
+		{"the holder after a standby", 3, []int{2, 3}, func(c *copySwarm) { c.kill(3) }, 1, "needs-owner on n2, with data, loses since, must accept loss; " + noneLeft},
 		{"a standby with a spare", 4, []int{2, 3}, nil, 2, "1 in step, new copy on n4, at once false, writes wait false; 2 of 3 voters, majority true"},
 		{"a standby without a spare", 3, []int{2, 3}, nil, 2, "1 in step, new copy on n0, at once false, writes wait false; 2 of 3 voters, majority true"},
 		{"the last strict standby", 4, []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateStrict; c.kill(3) }, 2,
@@ -129,7 +167,13 @@ func describeForecast(f Forecast) (text string) {
 		}
 	}
 	for _, c := range f.Copies {
-		text += fmt.Sprintf("%d in step, new copy on %s, at once %v, writes wait %v", c.InStep, showKey(c.To), c.AtOnce, c.WritesWait)
+		if text != "" {
+			text += "; "
+		}
+		if text += fmt.Sprintf("%d in step", c.InStep); c.Automatic {
+			text += ", automatic"
+		}
+		text += fmt.Sprintf(", new copy on %s, at once %v, writes wait %v", showKey(c.To), c.AtOnce, c.WritesWait)
 	}
 	for _, v := range f.Voters {
 		text += fmt.Sprintf("; %d of %d voters, majority %v", v.Left, v.Voters, v.Majority)

@@ -34,6 +34,8 @@ type World struct {
 	MayRun func(s *crdt.Spec, node stmt.Key) bool
 	// Stranded is crdt.View.Stranded. It may be nil.
 	Stranded func(instance string) []crdt.Claim
+	// Secrets is crdt.View.Secrets. Only forecasts use it, and it may be nil.
+	Secrets func(instance string) []crdt.Secret
 	// AmongStrangers is true if anybody can add a node to the network.
 	AmongStrangers bool
 	// Quota returns the quota of an owner. nil means no quotas.
@@ -73,7 +75,7 @@ func (w World) Counted() World {
 // WorldOf builds a World from a view. It includes the claims of self even on unknown instances.
 func WorldOf(v *crdt.View, self stmt.Key, dead map[stmt.Key]time.Duration) World {
 	w := World{Nodes: v.Nodes(), Show: v.ShowNode, Claims: map[string][]crdt.Claim{}, Members: v.Admissions(), MayRun: v.MayRun, Quota: v.Quota, Deleted: v.Deleted, Admitted: v.OwnerAllowed, Dead: dead}
-	w.Stranded, w.AmongStrangers = v.Stranded, v.Open() || v.Public()
+	w.Stranded, w.Secrets, w.AmongStrangers = v.Stranded, v.Secrets, v.Open() || v.Public()
 	w.Device = func(owner, key stmt.Key) string {
 		for _, d := range v.Devices(owner) {
 			if d.Key == key {

@@ -7,7 +7,7 @@ const looks = { critical: ["bad", "alert"], warning: ["warn", "alert"], notice: 
 
 /**
  * One thing that is wrong or would be, with its remedies.
- * @param {{ severity: string, text: string, remedies: Go.client.Remedy[], name: string, href: string }} props
+ * @param {{ severity: string, text: string, remedies: Go.client.Remedy[], name: string, href?: string }} props
  */
 export function Concern({ severity, text, remedies, name, href }) {
   const [tone, icon] = looks[severity] ?? looks.notice;
@@ -18,7 +18,7 @@ export function Concern({ severity, text, remedies, name, href }) {
         <p>${text}</p>
         ${remedies.length > 0 && html`<ul class="remedies">${remedies.map((r) => html`<${Remedy} text=${r.text} command=${r.command} />`)}</ul>`}
       </div>
-      <a href=${href} aria-label="Open ${name}">Open</a>
+      ${href && html`<a href=${href} aria-label="Open ${name}">Open</a>`}
     </li>
   `;
 }

@@ -10,13 +10,13 @@ import { Concern } from "./concern.js";
 /** @param {{ outcome: Go.overview.Outcome }} props */
 function Outcome({ outcome }) {
   const { keyless } = useSwarm().caller;
-  /** @type {(title: string, fates: (Go.overview.ReplicaFate | Go.overview.CopyFate | Go.overview.VoterFate | Go.overview.SiteFate)[]) => unknown} */
+  /** @type {(title: string, fates: (Go.overview.NetworkFate | Go.overview.ReplicaFate | Go.overview.CopyFate | Go.overview.VoterFate | Go.overview.SiteFate)[]) => unknown} */
   const group = (title, fates) =>
     fates.length > 0 &&
-    html`<h3>${title}</h3><ul class="concerns">${fates.map((f) => html`<${Concern} ...${f} href=${to("apps", keyless ? f.app : f.name)} />`)}</ul>`;
+    html`<h3>${title}</h3><ul class="concerns">${fates.map((f) => html`<${Concern} ...${f} href=${f.app && to("apps", keyless ? f.app : f.name)} />`)}</ul>`;
   return html`
     <p><strong>${outcome.summary}</strong></p>
-    ${group("Replicas", outcome.replicas)}${group("Copies", outcome.copies)}${group("Votes", outcome.voters)}${group("Sites", outcome.sites)}
+    ${group("Network", outcome.network)}${group("Replicas", outcome.replicas)}${group("Copies", outcome.copies)}${group("Votes", outcome.voters)}${group("Sites", outcome.sites)}
     ${outcome.other_replicas > 0 && html`<small>The prediction includes the room for ${count(outcome.other_replicas, "replica")} of other owners.</small>`}
   `;
 }
