@@ -28,8 +28,8 @@ import (
 
 // Kinds of events. Package plan defines the kinds of placement decisions.
 const (
-	kindStart        = "formd-started"
-	kindStop         = "formd-stopped"
+	kindStart        = history.KindFormdStarted
+	kindStop         = history.KindFormdStopped
 	kindConfig       = "configuration-changed"
 	kindVersion      = "version-changed"
 	kindVMStarted    = "vm-started"
@@ -47,7 +47,7 @@ const (
 	kindNodeAlive    = history.KindNodeAlive
 	kindNodeJoined   = history.KindNodeJoined
 	kindNodeLeft     = history.KindNodeLeft
-	kindSynced       = "synchronised"
+	kindSynced       = history.KindSynchronised
 	kindUnsynced     = "not-synchronised"
 	kindDiskFull     = "disk-full"
 	kindDiskFree     = "disk-free"

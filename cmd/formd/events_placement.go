@@ -21,6 +21,9 @@ func (c *eventRecorder) recordPlacements(now observation, ready bool) {
 		dead[k] = time.Second
 	}
 	maps.Copy(dead, now.dead)
+	if c.placements.Returned = c.self; c.hasCaughtUp {
+		c.placements.Returned = stmt.Key{}
+	}
 	for _, e := range c.placements.Observe(now.state, dead) {
 		e.Time = c.now().UTC().Truncate(time.Millisecond)
 		if !c.hasCaughtUp {

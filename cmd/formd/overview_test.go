@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/ed25519"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/api"
 	verbs "github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/overview"
@@ -41,13 +43,14 @@ func newOverviewRig(t *testing.T) *overviewRig {
 	withData, stateless := r.packWith("/data"), r.packWith("")
 	r.setDraining(true, r.witness, r.other)
 	victim, other := r.victim.key.String(), r.other.key.String()
+	secrets := []verbs.Secret{{Name: "TOKEN", Value: []byte("x")}}
 	for _, app := range []verbs.ShipRequest{
-		{Name: "web", Pack: stateless},
+		{Name: "web", Pack: stateless, Secrets: secrets},
 		{Name: "api", Pack: stateless},
 		{Name: "db", Pack: withData, Settings: verbs.Settings{Replicate: syncCopies}},
 		{Name: "pair", Pack: withData, Settings: verbs.Settings{Replicate: syncCopies, On: verbs.Hosts{victim, other}}},
 		{Name: "files", Pack: withData},
-		{Name: "pinned", Pack: stateless, Settings: verbs.Settings{On: verbs.Hosts{victim}}},
+		{Name: "pinned", Pack: stateless, Secrets: secrets, Settings: verbs.Settings{On: verbs.Hosts{victim}}},
 	} {
 		app.Settings.Replicas = 1
 		_, err := r.c.Ship(ctx, app)
@@ -119,8 +122,15 @@ func TestOverviewPredictsAndRecordsTheDeathOfANode(t *testing.T) {
 	}; !maps.Equal(verdicts, want) {
 		t.Fatalf("the forecast is %v, want %v", verdicts, want)
 	}
+	r.wantLines(outcome, "form secret sync pinned", "db would keep 2 of 3 copies in step", "no standby would take over by itself",
+		"the copies of db would keep 2 of 3 voters", "pair would keep 1 of 3 copies in step")
+	if lines := linesOf(outcome); strings.Contains(lines, "root key") || strings.Count(lines, "form secret sync") != 1 {
+		t.Errorf("the node has no root key, and only the secrets of pinned are nowhere else, but the forecast is:\n%s", lines)
+	}
+	r.checkDiskOfCopies()
 	ofStandby, err := overview.WhatIf(r.ctx, r.c, "")
 	r.must(err)
+	r.wantLines(ofStandby, "has the network's root key; without a copy", "copy root.key")
 	if len(ofStandby.Replicas) != 0 || len(ofStandby.Copies) != 1 || len(ofStandby.Voters) != 1 || !ofStandby.Voters[0].Majority {
 		t.Errorf("the connected node is only a standby and a voter of db, but the forecast is %+v", ofStandby)
 	}
@@ -153,6 +163,14 @@ func TestOverviewPredictsAndRecordsTheDeathOfANode(t *testing.T) {
 		}
 	}
 	r.addRow("after") // db has its data
+	testwait.UntilNil(t, time.Minute, "the copies that the forecast has told", func() error {
+		for _, f := range outcome.Copies {
+			if p := r.instance(f.Name).Protection[0]; p.InStep+1 != f.Left || p.Automatic != f.Automatic {
+				return fmt.Errorf("%s, but the forecast was: %s", p.Text, f.Text)
+			}
+		}
+		return nil
+	})
 
 	drained := r.procOf(runsOn(s, "web"))
 	r.must(drained.local.Drain(r.ctx, true))
@@ -169,6 +187,108 @@ func TestOverviewPredictsAndRecordsTheDeathOfANode(t *testing.T) {
 	r.witness.start()
 	r.dial()
 	r.awaitTimeline(want)
+}
+
+// linesOf returns the texts and remedies of a forecast.
+func linesOf(o overview.Outcome) (lines string) {
+	for _, f := range o.Fates() {
+		lines += fmt.Sprintln(f.Text, f.Remedies)
+	}
+	return lines
+}
+
+func (r *overviewRig) wantLines(o overview.Outcome, parts ...string) {
+	r.t.Helper()
+	for _, part := range parts {
+		if lines := linesOf(o); !strings.Contains(lines, part) {
+			r.t.Errorf("the forecast lacks %q:\n%s", part, lines)
+		}
+	}
+}
+
+// checkDiskOfCopies compares the owner's usage with what the nodes have reserved for the replicas and their copies.
+func (r *overviewRig) checkDiskOfCopies() {
+	r.t.Helper()
+	var reserved uint64
+	for _, n := range r.await("the nodes", func(overview.Swarm) bool { return true }).Nodes {
+		reserved += n.Disk - *n.FreeDisk
+	}
+	owner, err := r.c.FindMember(r.ctx, stmt.KeyOf(r.key).String())
+	r.must(err)
+	if owner.Usage.Disk != reserved {
+		r.t.Errorf("the owner uses %d bytes of disk, but the nodes have reserved %d", owner.Usage.Disk, reserved)
+	}
+}
+
+func TestHistoryOfANodeThatWasDown(t *testing.T) {
+	t.Parallel()
+	procs := swarm(t, 3, "--takeover-delay", "10s") // both others notice the death before the takeover
+	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: t.Context(), procs: procs, key: newKey(t)}}, victim: procs[1]}
+	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
+	r.use(r.victim)
+	r.setDraining(true, procs[0], procs[2])
+	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Name: "web", Pack: r.packWith(""), Settings: verbs.Settings{Replicas: 1}})
+	r.must(err)
+	r.await("web to run", func(s overview.Swarm) bool { return runsOn(s, "web") == r.victim.key })
+	r.setDraining(false, procs[0], procs[2])
+	r.await("another node to have the pack", func(overview.Swarm) bool {
+		nodes, err := r.c.API().Nodes(r.ctx)
+		r.must(err)
+		return slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Self && len(n.Holds) > 0 })
+	})
+	victim := r.c.NodeName(r.ctx, r.victim.key)
+	r.awaitStory(r.c, "web started")
+
+	r.victim.kill()
+	r.use(procs[0])
+	second := r.procOf(runsOn(r.await("a takeover", func(s overview.Swarm) bool { return !runsOn(s, "web").IsZero() && runsOn(s, "web") != r.victim.key }), "web"))
+	story := "web started"
+	awaitWitnesses := func(more string) {
+		story += "; " + more
+		for _, p := range []*proc{procs[0], procs[2]} {
+			r.use(p)
+			r.awaitStory(r.c, story)
+		}
+	}
+	awaitWitnesses(victim + " died; web moved: " + victim + " did not answer")
+	r.must(second.local.Drain(r.ctx, true))
+	awaitWitnesses("web moved: " + r.c.NodeName(r.ctx, second.key) + " was draining")
+
+	r.victim.start()
+	r.use(r.victim)
+	witnessed := r.awaitStory(r.c, story+"; "+victim+" returned")
+	keyless, err := verbs.Dial(r.ctx, verbs.Config{Route: r.cfg.Route, Keyless: true})
+	r.must(err)
+	defer func() { r.must(keyless.Close()) }()
+	alone := r.awaitStory(keyless, fmt.Sprintf("web started; %[1]s died; %[1]s returned; web moved: %[1]s was down", victim))
+	if len(witnessed.Missing) != 0 || len(alone.Missing) != 1 {
+		t.Errorf("the timeline lacks %q with a key, and %q without one", witnessed.Missing, alone.Missing)
+	}
+}
+
+// awaitStory waits for a timeline whose starts, moves, deaths and returns begin as in want.
+func (r *overviewRig) awaitStory(c *verbs.Client, want string) (timeline overview.Timeline) {
+	r.t.Helper()
+	testwait.UntilNil(r.t, time.Minute, want, func() (err error) {
+		timeline, err = overview.History(r.ctx, c, overview.HistoryRequest{})
+		r.must(err)
+		var story []string
+		for _, step := range timeline.Steps {
+			switch {
+			case step.Kind == history.KindReplicaStarted:
+				story = append(story, timeline.Names[step.App]+" started")
+			case step.Kind == history.KindReplicaMoved:
+				story = append(story, timeline.Names[step.App]+" moved: "+step.Reason)
+			case len(step.Effects) == 1 && step.Node == r.victim.key && step.App == "" && step.Effects[0].Kind != overview.Joined:
+				story = append(story, timeline.Names[step.Node.String()]+" "+string(step.Effects[0].Kind))
+			}
+		}
+		if got := strings.Join(story, "; "); !strings.HasPrefix(got, want) {
+			return errors.New(got)
+		}
+		return nil
+	})
+	return timeline
 }
 
 // awaitTimeline waits for a timeline that leads from no replica to the present by recorded steps alone, and in which

@@ -30,6 +30,13 @@ import (
 // KindProgramKilled is the kind of the event about a program that did not stop in time.
 const KindProgramKilled = "program-killed"
 
+// The kinds of a node's events about its own formd. After a crash, the next start records the stop.
+const (
+	KindFormdStarted = "formd-started"
+	KindFormdStopped = "formd-stopped"
+	KindSynchronised = "synchronised"
+)
+
 // The kinds of the events that change the state of a node.
 const (
 	KindNodeDead    = "node-dead"

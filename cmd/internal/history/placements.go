@@ -23,6 +23,9 @@ const (
 // Placements finds the changes of the nodes that have each replica, for all replicas of a swarm. The zero value has
 // seen nothing yet.
 type Placements struct {
+	// Returned is a node that has been down since the last call of Observe, or zero. No view shows that.
+	Returned stmt.Key
+
 	view  *crdt.View
 	dead  map[stmt.Key]time.Duration
 	slots map[plan.Slot]slotPlacement
@@ -44,7 +47,7 @@ func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (eve
 	if v == p.view && maps.EqualFunc(dead, p.dead, func(_, _ time.Duration) bool { return true }) {
 		return nil
 	}
-	c := placementChange{before: p.view, now: v, world: plan.WorldOf(v, stmt.Key{}, dead)}
+	c := placementChange{before: p.view, now: v, returned: p.Returned, world: plan.WorldOf(v, stmt.Key{}, dead)}
 	slots := p.findPlacements(v, dead)
 	for key := range p.slots {
 		if _, isClaimed := slots[key]; !isClaimed {
@@ -96,6 +99,7 @@ func (p *Placements) findPlacements(v *crdt.View, dead map[stmt.Key]time.Duratio
 // placementChange is the step from one view to the next.
 type placementChange struct {
 	before, now *crdt.View
+	returned    stmt.Key
 	world       plan.World // of now
 }
 
@@ -156,6 +160,9 @@ func (c placementChange) noteFormer(spec *crdt.Spec, former crdt.Claim, s *slotP
 	}
 	s.former, s.formerName = former, c.nodeName(former.Node)
 	s.reason = c.world.ExplainDeparture(spec, former, s.formerName)
+	if s.reason == "" && former.Node == c.returned {
+		s.reason = s.formerName + " was down"
+	}
 }
 
 func nodesOf(claims []crdt.Claim) (nodes []stmt.Key) {

@@ -33,6 +33,8 @@ type Timeline struct {
 	Steps []Step `json:"steps"` // oldest first
 	// Names has the name of each node and app that appears, by key or ID. Some may no longer exist.
 	Names map[string]string `json:"names"`
+	// Missing has a sentence for each part of the past that the steps lack.
+	Missing []string `json:"missing"`
 }
 
 // State is the placement at one time.
@@ -89,8 +91,9 @@ const (
 	Undrained EffectKind = "undrained" // clear Draining
 )
 
-// History returns the past of the nodes, and of the apps that form ls shows. It asks only the connected node, which
-// records the moves of all replicas while it runs. An older node gives steps without their effects on replicas.
+// History returns the past of the nodes, and of the apps that form ls shows. It asks the connected node, which records
+// the moves of all replicas while it runs, and other hosts of these apps about the times when it did not. An older node
+// gives steps without their effects on replicas.
 func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline, error) {
 	if r.Steps < 0 || r.Since < 0 {
 		return Timeline{}, usererr.Errorf(api.ExitUsage, "the number of steps and the time to look back must not be negative")
@@ -107,14 +110,13 @@ func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline,
 	if r.Since > 0 {
 		ask.Since = time.Now().Add(-r.Since)
 	}
-	var events, placements []history.PastEvent
-	if self.Node.Supports(plan.FeatureHistory) {
-		if events, err = readEvents(ctx, c, ask, owner); err != nil {
-			return Timeline{}, err
-		}
+	own, err := readRecord(ctx, c.API(), self.Node, ask, owner)
+	if err != nil {
+		return Timeline{}, err
 	}
-	if ask.Placement = true; self.Node.Supports(plan.FeatureOverview) {
-		if placements, err = readEvents(ctx, c, ask, owner); err != nil {
+	downtimes := own.findDowntimes()
+	if owner != nil { // only a key can ask other nodes
+		if downtimes, err = own.fillFromWitnesses(ctx, c, downtimes, owner); err != nil {
 			return Timeline{}, err
 		}
 	}
@@ -122,13 +124,39 @@ func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline,
 	if err != nil {
 		return Timeline{}, err
 	}
-	return buildTimeline(mergeEvents(events, placements), present, time.Now().UTC(), min(cmp.Or(r.Steps, DefaultSteps), MaxSteps)), nil
+	t := buildTimeline(mergeEvents(own.events, own.placements), present, time.Now().UTC(), min(cmp.Or(r.Steps, DefaultSteps), MaxSteps))
+	t.Missing = []string{}
+	name := cmp.Or(t.Names[self.Node.Key.String()], self.Node.Key.Short())
+	if !self.Node.Supports(plan.FeatureOverview) {
+		t.Missing = append(t.Missing, name+" runs an older version of formd, which does not record where replicas ran, so the map has them where they are now. "+
+			"Upgrade formd, or connect to another node with --peer.")
+	}
+	if slices.ContainsFunc(downtimes, func(d downtime) bool {
+		return slices.ContainsFunc(t.Steps, func(s Step) bool { return s.Kind == history.KindReplicaMoved && d.contains(s.Time) })
+	}) {
+		t.Missing = append(t.Missing, "Replicas moved while "+name+" was down, and no other node could be asked about that. These steps have the time of its return.")
+	}
+	return t, nil
+}
+
+// record is the history of one node. Both lists are oldest first.
+type record struct{ events, placements []history.PastEvent }
+
+// readRecord reads as much as the version of the node keeps.
+func readRecord(ctx context.Context, from *api.Client, node api.Node, ask api.HistoryOptions, owner *stmt.Key) (r record, err error) {
+	if node.Supports(plan.FeatureHistory) {
+		r.events, err = readEvents(ctx, from, ask, owner)
+	}
+	if ask.Placement = true; err == nil && node.Supports(plan.FeatureOverview) {
+		r.placements, err = readEvents(ctx, from, ask, owner)
+	}
+	return r, err
 }
 
 // readEvents returns the events about nodes, and about the instances of owner. nil means all owners.
-func readEvents(ctx context.Context, c *client.Client, ask api.HistoryOptions, owner *stmt.Key) (out []history.PastEvent, err error) {
+func readEvents(ctx context.Context, from *api.Client, ask api.HistoryOptions, owner *stmt.Key) (out []history.PastEvent, err error) {
 	left := ask.Last
-	err = c.API().History(ctx, ask, func(e history.PastEvent) error {
+	err = from.History(ctx, ask, func(e history.PastEvent) error {
 		if left--; left < 0 || len(e.Text)+len(e.Reason)+len(e.Name)+len(e.Instance) > maxEventText || len(e.Before)+len(e.After) > maxEventNodes {
 			return usererr.Errorf(api.ExitFailed, "the connected node sends a larger history than any node keeps").Hint("choose another node with --peer")
 		}
@@ -159,6 +187,8 @@ func mergeEvents(events, placements []history.PastEvent) []history.PastEvent {
 		})
 	}
 	all := slices.Concat(events, placements)
-	slices.SortStableFunc(all, func(a, b history.PastEvent) int { return a.Time.Compare(b.Time) })
+	slices.SortStableFunc(all, compareTimes)
 	return all
 }
+
+func compareTimes(a, b history.PastEvent) int { return a.Time.Compare(b.Time) }

@@ -286,6 +286,7 @@ declare namespace Go.api {
     returns: boolean;
     quota: Go.api.Quota;
     uses: Go.api.Quota;
+    copies_disk_bytes?: number;
     budget_bytes?: number;
     state_bytes?: number;
   }
@@ -1023,6 +1024,8 @@ declare namespace Go.overview {
     slot: number;
     to?: string;
     to_name?: string;
+    copies_in_step: number;
+    automatic_takeover: boolean;
   }
   interface Effect {
     kind: string;
@@ -1033,6 +1036,14 @@ declare namespace Go.overview {
   interface HistoryRequest {
     since: number;
     steps: number;
+  }
+  interface NetworkFate {
+    severity: string;
+    app: string;
+    name: string;
+    text: string;
+    remedies: Array<Go.client.Remedy>;
+    kind: string;
   }
   interface Node {
     key: string;
@@ -1056,6 +1067,7 @@ declare namespace Go.overview {
     copies: Array<Go.overview.CopyFate>;
     voters: Array<Go.overview.VoterFate>;
     sites: Array<Go.overview.SiteFate>;
+    network: Array<Go.overview.NetworkFate>;
     other_replicas: number;
   }
   interface PastNode {
@@ -1093,6 +1105,7 @@ declare namespace Go.overview {
     to_name?: string;
     with_data: boolean;
     loss: string;
+    lacks_secrets: boolean;
   }
   interface SiteFate {
     severity: string;
@@ -1129,6 +1142,7 @@ declare namespace Go.overview {
     start: Go.overview.State;
     steps: Array<Go.overview.Step>;
     names: Record<string, string>;
+    missing: Array<string>;
   }
   interface VoterFate {
     severity: string;

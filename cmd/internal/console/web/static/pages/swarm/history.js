@@ -4,7 +4,7 @@ import { html } from "../../core/html.js";
 import { nodeName, useRead, useSwarm } from "../../core/live.js";
 import { Check } from "../../ui/fields.js";
 import { Card, PageHead } from "../../ui/parts.js";
-import { Empty, whenRead } from "../../ui/states.js";
+import { Empty, Notice, whenRead } from "../../ui/states.js";
 import { SwarmMap } from "./map.js";
 import { replay } from "./replay.js";
 
@@ -42,6 +42,7 @@ function StepList({ steps, position, go }) {
 
 /** @param {{ timeline: Go.overview.Timeline }} props */
 function Player({ timeline: whole }) {
+  const others = useSwarm().caller.keyless ? "" : undefined; // an owner's history lacks the replicas of other owners
   const [onlyMoves, setOnlyMoves] = useState(true);
   // The step is remembered by its content, because new events shift the numbers. Without one, the slider follows the present.
   const [chosen, choose] = useState(/** @type {string | undefined} */ (undefined));
@@ -64,7 +65,7 @@ function Player({ timeline: whole }) {
           <button type="button" onClick=${() => go(position + 1)}>Later</button>
         </div>
         <div class="caption" aria-live="polite"><strong>${caption}</strong>${step?.reason && html`<p class="dim">Why: ${step.reason}</p>`}</div>
-        <${SwarmMap} nodes=${replay({ ...whole, steps }, position)} />
+        <${SwarmMap} nodes=${replay({ ...whole, steps }, position).map((node) => ({ ...node, others }))} />
       <//>
       <${Card} title="Events" command="form events">
         <${Check} label="Only those that change the map" checked=${onlyMoves} onChange=${toggle} />
@@ -77,8 +78,12 @@ function Player({ timeline: whole }) {
 export function HistoryPage() {
   const { self } = useSwarm();
   const empty = html`<section class="card"><${Empty} title="Nothing has happened yet" icon="history"><p>Deploy an app or add a node, and it appears here.</p><//></section>`;
+  const show = (/** @type {Go.overview.Timeline} */ timeline) => html`
+    ${timeline.missing.map((text) => html`<${Notice} tone="info"><p>${text}</p><//>`)}
+    ${timeline.steps.length ? html`<${Player} timeline=${timeline} />` : empty}
+  `;
   return html`
     <${PageHead} title="History" about="Where each replica ran, and why it moved, as ${nodeName(self)} has recorded it." />
-    ${whenRead(useRead("swarm.history", {}, { everyMs: 15_000 }), "the history", (timeline) => (timeline.steps.length ? html`<${Player} timeline=${timeline} />` : empty))}
+    ${whenRead(useRead("swarm.history", {}, { everyMs: 15_000 }), "the history", show)}
   `;
 }

@@ -1,0 +1,153 @@
+package overview
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// A node that was down knows only the sum of what has happened meanwhile. A witness is a node that has seen each step.
+
+const (
+	maxWitnesses   = 3 // that are asked for one timeline
+	witnessTimeout = 5 * time.Second
+	// catchUpTime is the time after a start or its synchronisation in which a node still records what it has missed.
+	catchUpTime = 15 * time.Second
+	// recordingLag is the longest time between two nodes' records of one move.
+	recordingLag = 5 * time.Second
+)
+
+// downtime is a period that a node has not recorded.
+type downtime struct {
+	from     time.Time // of its last event before it stopped
+	returned time.Time
+	until    time.Time // it had caught up by then
+}
+
+func (d downtime) contains(t time.Time) bool { return t.After(d.from) && !t.After(d.until) }
+
+// findDowntimes returns the periods between the stops and starts of the recording node. It turns those events into
+// the node's death and return.
+func (r *record) findDowntimes() (out []downtime) {
+	if len(r.events) == 0 {
+		return nil
+	}
+	last := r.events[0].Time
+	var isDown, isCatchingUp bool
+	for n := range r.events {
+		switch e := &r.events[n]; {
+		case e.Kind == history.KindFormdStopped:
+			e.Kind, isDown = history.KindNodeDead, true
+			continue
+		case e.Kind == history.KindFormdStarted && isDown:
+			for _, p := range r.placements {
+				if p.Time.After(last) && p.Time.Before(e.Time) {
+					last = p.Time
+				}
+			}
+			out = append(out, downtime{from: last, returned: e.Time, until: e.Time.Add(catchUpTime)})
+			e.Kind, isDown, isCatchingUp = history.KindNodeAlive, false, true
+		case e.Kind == history.KindSynchronised && isCatchingUp:
+			out[len(out)-1].until, isCatchingUp = e.Time.Add(catchUpTime), false
+		}
+		last = r.events[n].Time
+	}
+	return out
+}
+
+// fillFromWitnesses adds what other nodes have recorded during downtimes, and returns the downtimes that remain. It
+// asks only nodes that have run the owner's replicas, because a stranger's could invent events.
+func (r *record) fillFromWitnesses(ctx context.Context, c *client.Client, downtimes []downtime, owner *stmt.Key) ([]downtime, error) {
+	if len(downtimes) == 0 {
+		return nil, nil
+	}
+	nodes, err := c.API().BriefNodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, k := range r.chooseWitnesses(nodes) {
+		if len(downtimes) == 0 {
+			break
+		}
+		seen, err := askWitness(ctx, c, k, downtimes[0].from, owner)
+		if err != nil {
+			progress.Note(ctx, client.KindSilent, "could not read the history of %s: %v", c.NodeName(ctx, k), err)
+			continue
+		}
+		downtimes = slices.DeleteFunc(downtimes, func(d downtime) bool { return r.fill(d, seen) })
+	}
+	return downtimes, ctx.Err()
+}
+
+// chooseWitnesses returns other live nodes that have got replicas, the latest first.
+func (r *record) chooseWitnesses(nodes []api.Node) (out []stmt.Key) {
+	mayAsk := map[stmt.Key]bool{}
+	for _, n := range nodes {
+		mayAsk[n.Key] = !n.Self && n.Live != "dead"
+	}
+	for _, e := range slices.Backward(r.placements) {
+		for _, k := range e.After {
+			if mayAsk[k] && len(out) < maxWitnesses {
+				out, mayAsk[k] = append(out, k), false
+			}
+		}
+	}
+	return out
+}
+
+func askWitness(ctx context.Context, c *client.Client, node stmt.Key, since time.Time, owner *stmt.Key) (record, error) {
+	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
+	defer cancel()
+	witness, err := c.APIOf(ctx, node)
+	if err != nil {
+		return record{}, err
+	}
+	self, err := witness.Node(ctx)
+	if err != nil {
+		return record{}, err
+	}
+	if !self.Node.Supports(plan.FeatureOverview) {
+		return record{}, client.ErrOutdated
+	}
+	return readRecord(ctx, witness, self.Node, api.HistoryOptions{Since: since, Last: history.DefaultLimits.Events}, owner)
+}
+
+// fill replaces what the node has concluded after a downtime by what a witness has seen. It returns false, and
+// changes nothing, if the witness was down at that time too.
+func (r *record) fill(d downtime, seen record) bool {
+	during := slices.DeleteFunc(slices.Concat(seen.events, seen.placements), func(e history.PastEvent) bool { return !d.contains(e.Time) })
+	if len(during) == 0 || slices.ContainsFunc(during, func(e history.PastEvent) bool {
+		return e.Kind == history.KindFormdStarted || e.Kind == history.KindFormdStopped
+	}) {
+		return false
+	}
+	for _, e := range seen.events {
+		if _, changes := nodeEffects[e.Kind]; changes && e.Time.After(d.from) && e.Time.Before(d.returned) {
+			r.events = append(r.events, e)
+		}
+	}
+	slotOf := func(e history.PastEvent) plan.Slot { return plan.Slot{Instance: e.Instance, Slot: e.Slot} }
+	var moves []history.PastEvent
+	isWitnessed := map[plan.Slot]bool{}
+	for _, e := range seen.placements {
+		if isPlacement(e) && e.Time.After(d.from) && e.Time.Before(d.until.Add(recordingLag)) {
+			moves, isWitnessed[slotOf(e)] = append(moves, e), true
+		}
+	}
+	all := append(slices.DeleteFunc(r.placements, func(e history.PastEvent) bool { return isWitnessed[slotOf(e)] && d.contains(e.Time) }), moves...)
+	slices.SortStableFunc(all, compareTimes)
+	hosts := map[plan.Slot][]stmt.Key{}
+	r.placements = slices.DeleteFunc(all, func(e history.PastEvent) bool { // both nodes have recorded the moves at the edges
+		before, isKnown := hosts[slotOf(e)]
+		hosts[slotOf(e)] = e.After
+		return isKnown && slices.Equal(before, e.After)
+	})
+	return true
+}
