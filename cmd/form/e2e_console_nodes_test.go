@@ -122,7 +122,7 @@ func (r *nodesRig) listNodes(t *testing.T, b consoleTab) {
 	b.SeeNo("Drain…")
 	b.review("node-other")
 	b.visit("nodes/" + r.berlin.peer)
-	b.See("web/0", "shop/0", endOfKey(r.guestKey)+" reserves 1 CPU, 256 MiB of memory", "of 256 MiB", "ops@example.org", "checks passed", "What if this node dies?")
+	b.See("web/0", "shop/0", endOfKey(r.guestKey)+" reserves 1 CPU, 256 MiB of memory", "of 256 MiB", "ops@example.org", "checks passed", "berlin has the network's root key")
 	b.review("node")
 }
 
@@ -219,6 +219,7 @@ func (r *nodesRig) vouch(t *testing.T, b consoleTab) {
 func (r *nodesRig) asMember(t *testing.T, b consoleTab) {
 	r.guest.must("wait", "shop")
 	b.load(r.guest.startConsole(t, t.TempDir()).link)
+	b.See("1 replica of other owners")
 	b.visit("nodes/" + r.berlin.peer)
 	b.See("web/0", "256 MiB reserved", "of 256 MiB", "Only the node's operator sees", "does not use the socket of berlin", "Vouch…", "checks passed")
 	b.SeeNo("Refuse…")
@@ -237,7 +238,16 @@ func (r *nodesRig) asMember(t *testing.T, b consoleTab) {
 
 func (r *nodesRig) asOperator(t *testing.T, b consoleTab) {
 	operator := r.f.user("FORM_API=unix://"+r.paris.socket(), "XDG_CONFIG_HOME="+t.TempDir())
+	if _, talk, code := operator.run("top", "--once"); code != 0 || !strings.Contains(talk, "cover only paris") {
+		t.Errorf("form top without a kit: exit %d: %s", code, talk)
+	}
+	if _, talk, _ := operator.run("top", "--once", "--all"); strings.Contains(talk, "cover only") {
+		t.Errorf("form top --all asks for one node, but says: %s", talk)
+	}
 	b.load(operator.startConsole(t, t.TempDir()).link)
+	b.See("These figures cover only paris")
+	b.visit("apps/shop/usage")
+	b.See("these figures cover only paris")
 	b.visit("nodes/" + r.berlin.peer)
 	b.See("web/0", "shop/0", "Only a member's key can ask another node", "does not use the socket of berlin")
 	b.visit("nodes/" + r.paris.peer)

@@ -21,6 +21,7 @@ import { to } from "../../core/router.js";
  * @property {string} state alive, draining, suspect, dead or unknown
  * @property {Guest[]} guests
  * @property {string} [note]
+ * @property {string} [others] what it has of other owners, in words. It is undefined if that is unknown
  */
 
 /** @typedef {MouseEvent & { currentTarget: Element }} Pointing */
@@ -68,7 +69,8 @@ function NodeCard({ node, at, chosen, choose }) {
       <ul>
         ${guests.slice(0, guestsOnCard).map(chip)}
         ${guests.length > guestsOnCard && html`<li><small>and ${guests.length - guestsOnCard} more</small></li>`}
-        ${guests.length === 0 && html`<li><small>no replica</small></li>`}
+        ${node.others && html`<li><small>${node.others}</small></li>`}
+        ${guests.length === 0 && !node.others && html`<li><small>${node.others === undefined ? "no replica of yours" : "no replica"}</small></li>`}
       </ul>
     </li>
   `;
@@ -124,7 +126,7 @@ function Dots({ nodes }) {
       ${pointed && html`<path class="marked" d=${shapeOf(index)} />`}
     </svg>
     <p class="dim pointed">
-      ${pointed ? [`${pointed.name}: ${pointed.state}`, pointed.note, ...pointed.guests.slice(0, 6).map((g) => g.label)].filter(Boolean).join(" · ") : "Point at a node to see what it runs."}
+      ${pointed ? [`${pointed.name}: ${pointed.state}`, pointed.note, ...pointed.guests.slice(0, 6).map((g) => g.label), pointed.others].filter(Boolean).join(" · ") : "Point at a node to see what it runs."}
     </p>
   `;
 }

@@ -21,8 +21,19 @@ const appsAtFirst = 8;
  */
 const distinctInstances = (apps) => [...new Map(apps.toReversed().map((app) => [app.id, app])).values()].reverse();
 
+/**
+ * @param {Go.overview.Node} node
+ * @param {import("./map.js").Guest[]} own
+ */
+function describeOthers(node, own) {
+  const ownCopies = own.filter((g) => g.copy).length;
+  const [replicas, copies] = [node.replicas - (own.length - ownCopies), node.copies - ownCopies];
+  const parts = [replicas > 0 && count(replicas, "replica"), copies > 0 && count(copies, "copy", "copies")].filter(Boolean);
+  return parts.length > 0 ? `${parts.join(" and ")} of other owners` : "";
+}
+
 /** @param {Go.overview.Swarm} swarm */
-function mapNodes({ nodes, apps, paths, self }) {
+function mapNodes({ nodes, apps, paths, self, caller }) {
   /** @type {Map<string, import("./map.js").MapNode>} */
   const byKey = new Map(
     nodes.map((n) => [
@@ -60,6 +71,11 @@ function mapNodes({ nodes, apps, paths, self }) {
         trouble: c.state === "in-step" ? undefined : `copy ${c.state}`,
       });
     }
+  }
+  for (const n of nodes) {
+    const shown = byKey.get(n.key);
+    // A dead node still counts the replicas that have moved away.
+    if (shown) shown.others = caller.keyless ? "" : n.live === "dead" ? undefined : describeOthers(n, shown.guests);
   }
   return [...byKey.values()];
 }
