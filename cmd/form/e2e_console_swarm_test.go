@@ -137,14 +137,14 @@ func TestE2EConsoleOlderNode(t *testing.T) {
 		for _, page := range []string{"", "apps/web", "nodes", "nodes/" + newer.peer, "nodes/" + older.peer, "members", "history"} {
 			b.visit(page)
 			b.See(wants[page])
-			b.review("older-node")
+			b.Await("the page to load", `!document.querySelector("p.loading[role=status]")`)
 			if text := b.Text(); strings.Contains(text, "no such endpoint") || strings.Contains(text, "did not answer") {
 				t.Errorf("the page %q hides that a node is older:\n%s", page, text)
 			}
 		}
 	}
 	wants := map[string]string{
-		"": "1 node with an older formd", "apps/web": "web/1", "nodes": "Nodes alive 2 of 2", "members": "Invite", "history": "web/1 started",
+		"": "1 node with an older formd", "apps/web": "web/1", "nodes": "Nodes alive 2 of 2", "members": "Owners and operators", "history": "web/1 started",
 		"nodes/" + newer.peer: "if newer died", "nodes/" + older.peer: "does not report whether it has the network's root key",
 	}
 	tour(me, wants)
@@ -163,6 +163,7 @@ func TestE2EConsoleOlderNode(t *testing.T) {
 			t.Errorf("the older node's forecast gives exit %d: %s", code, talk)
 		}
 	}
+	b.review("history-older-node")
 	b.visit("")
 	newer.kill()
 	b.See("newer does not answer") // the older node sends no event about that

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -59,7 +60,11 @@ func (s *server) handleRefuse(w http.ResponseWriter, r *http.Request) error {
 
 // Refusals lists what the answering node's operator refuses.
 func (c *Client) Refusals(ctx context.Context) ([]Refusal, error) {
-	return get[[]Refusal](ctx, c, "/v1/node/refusals")
+	list, err := get[[]Refusal](ctx, c, "/v1/node/refusals")
+	if codes.Of(err) == codes.NoEndpoint {
+		return nil, Problemf(ExitNotFound, "this node runs an older version of formd, which cannot refuse owners or apps").WithHint("upgrade formd").WithCode(codes.NoEndpoint)
+	}
+	return list, err
 }
 
 // Refuse adds or undoes a refusal of the answering node.
