@@ -62,6 +62,15 @@ func newOverviewRig(t *testing.T) *overviewRig {
 	r.setDraining(false, r.witness, r.other)
 	r.awaitHolder(nil, 2)
 	testwait.Until(t, time.Minute, "the copy of pair", func() bool { return r.instance("pair").Protection[0].InStep == 1 })
+	testwait.Until(t, time.Minute, "the spare of web to have its secret", func() bool {
+		return slices.ContainsFunc([]*proc{r.witness, r.other}, func(p *proc) bool {
+			node, err := r.c.APIOf(ctx, p.key)
+			r.must(err)
+			salts, err := node.SecretSalts(ctx, r.instance("web").ID)
+			r.must(err)
+			return len(salts) > 0
+		})
+	})
 	r.addRow("before")
 	return r
 }
