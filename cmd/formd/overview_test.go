@@ -269,9 +269,11 @@ func TestHistoryOfANodeThatWasDown(t *testing.T) {
 	keyless, err := verbs.Dial(r.ctx, verbs.Config{Route: r.cfg.Route, Keyless: true})
 	r.must(err)
 	defer func() { r.must(keyless.Close()) }()
-	alone := r.awaitStory(keyless, fmt.Sprintf("web started; %[1]s died; %[1]s returned; web moved: %[1]s was down", victim))
-	if len(witnessed.Missing) != 0 || len(alone.Missing) != 1 {
-		t.Errorf("the timeline lacks %q with a key, and %q without one", witnessed.Missing, alone.Missing)
+	testwait.Until(t, time.Minute, "a timeline without a key to say that it lacks moves", func() bool {
+		return len(r.awaitStory(keyless, fmt.Sprintf("web started; %[1]s died; %[1]s returned", victim)).Missing) == 1
+	})
+	if len(witnessed.Missing) != 0 {
+		t.Errorf("the timeline with a key says %q", witnessed.Missing)
 	}
 }
 

@@ -125,6 +125,11 @@ func TestPlacementsTellWhyAReplicaMoves(t *testing.T) {
 	a.release(2)
 	a.expect("web/0 moved from n2 to n0 (n2 had given it up, or did not answer n0) 1 to 1")
 
+	a.observed.Returned = a.keys[0]
+	a.release(0)
+	a.claim(1, crdt.Claim{Generation: 9, Move: crdt.MoveResult{ID: "0123456789abcdef"}})
+	a.expect("web/0 moved from n0 to n1 (n0 was down) 1 to 1")
+
 	a.sign(a.author.Delete(a.id))
-	a.expect("web/0 left n0 (the instance was deleted) 1 to 0")
+	a.expect("web/0 left n1 (the instance was deleted) 1 to 0")
 }

@@ -62,9 +62,8 @@ func (r *record) findDowntimes() (out []downtime) {
 	return out
 }
 
-// fillFromWitnesses adds what other nodes have recorded during downtimes, and returns the downtimes that remain. It
-// asks only nodes that have run the owner's replicas, because a stranger's could invent events.
-func (r *record) fillFromWitnesses(ctx context.Context, c *client.Client, downtimes []downtime, owner *stmt.Key) ([]downtime, error) {
+// fillFromWitnesses adds what other nodes have recorded during downtimes, and returns the downtimes that remain.
+func (r *record) fillFromWitnesses(ctx context.Context, c *client.Client, network api.Network, downtimes []downtime, owner *stmt.Key) ([]downtime, error) {
 	if len(downtimes) == 0 {
 		return nil, nil
 	}
@@ -72,7 +71,7 @@ func (r *record) fillFromWitnesses(ctx context.Context, c *client.Client, downti
 	if err != nil {
 		return nil, err
 	}
-	for _, k := range r.chooseWitnesses(nodes) {
+	for _, k := range r.chooseWitnesses(nodes, network.Open || network.Public) {
 		if len(downtimes) == 0 {
 			break
 		}
@@ -86,20 +85,37 @@ func (r *record) fillFromWitnesses(ctx context.Context, c *client.Client, downti
 	return downtimes, ctx.Err()
 }
 
-// chooseWitnesses returns other live nodes that have got replicas, the latest first.
-func (r *record) chooseWitnesses(nodes []api.Node) (out []stmt.Key) {
+// chooseWitnesses returns other live nodes, first those that have got the owner's replicas last. Among strangers, it
+// returns only such nodes, because any other could invent events.
+func (r *record) chooseWitnesses(nodes []api.Node, amongStrangers bool) (out []stmt.Key) {
 	mayAsk := map[stmt.Key]bool{}
 	for _, n := range nodes {
 		mayAsk[n.Key] = !n.Self && n.Live != "dead"
 	}
+	add := func(k stmt.Key) {
+		if mayAsk[k] && len(out) < maxWitnesses {
+			out, mayAsk[k] = append(out, k), false
+		}
+	}
 	for _, e := range slices.Backward(r.placements) {
 		for _, k := range e.After {
-			if mayAsk[k] && len(out) < maxWitnesses {
-				out, mayAsk[k] = append(out, k), false
-			}
+			add(k)
+		}
+	}
+	for _, n := range nodes {
+		if !amongStrangers {
+			add(n.Key)
 		}
 	}
 	return out
+}
+
+// hasMissedMoves reports whether the node has found replicas elsewhere after a downtime. If it takes one back at once,
+// only its decision shows that.
+func (r *record) hasMissedMoves(d downtime) bool {
+	return slices.ContainsFunc(slices.Concat(r.events, r.placements), func(e history.PastEvent) bool {
+		return (e.Kind == history.KindReplicaMoved || e.Kind == string(plan.TookBack)) && d.contains(e.Time)
+	})
 }
 
 func askWitness(ctx context.Context, c *client.Client, node stmt.Key, since time.Time, owner *stmt.Key) (record, error) {

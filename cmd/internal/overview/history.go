@@ -92,7 +92,7 @@ const (
 )
 
 // History returns the past of the nodes, and of the apps that form ls shows. It asks the connected node, which records
-// the moves of all replicas while it runs, and other hosts of these apps about the times when it did not. An older node
+// the moves of all replicas while it runs, and other nodes about the times when it did not. An older node
 // gives steps without their effects on replicas.
 func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline, error) {
 	if r.Steps < 0 || r.Since < 0 {
@@ -116,10 +116,11 @@ func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline,
 	}
 	downtimes := own.findDowntimes()
 	if owner != nil { // only a key can ask other nodes
-		if downtimes, err = own.fillFromWitnesses(ctx, c, downtimes, owner); err != nil {
+		if downtimes, err = own.fillFromWitnesses(ctx, c, self.Network, downtimes, owner); err != nil {
 			return Timeline{}, err
 		}
 	}
+	lacksMoves := slices.ContainsFunc(downtimes, own.hasMissedMoves)
 	present, err := Read(ctx, c) // last, so that no event is newer
 	if err != nil {
 		return Timeline{}, err
@@ -131,10 +132,8 @@ func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline,
 		t.Missing = append(t.Missing, name+" runs an older version of formd, which does not record where replicas ran, so the map has them where they are now. "+
 			"Upgrade formd, or connect to another node with --peer.")
 	}
-	if slices.ContainsFunc(downtimes, func(d downtime) bool {
-		return slices.ContainsFunc(t.Steps, func(s Step) bool { return s.Kind == history.KindReplicaMoved && d.contains(s.Time) })
-	}) {
-		t.Missing = append(t.Missing, "Replicas moved while "+name+" was down, and no other node could be asked about that. These steps have the time of its return.")
+	if lacksMoves {
+		t.Missing = append(t.Missing, "Replicas moved while "+name+" was down, and no other node could be asked about that. Those moves are missing, or have the time of its return.")
 	}
 	return t, nil
 }
