@@ -25,10 +25,11 @@ func newSecretCommand(a *app) *cobra.Command {
 	c := newGroupCommand("secret", "manage the secrets of an instance",
 		newSecretSetCommand(a), newSecretLsCommand(a), newSecretRmCommand(a), newSecretSyncCommand(a))
 	c.Long = `form encrypts a secret on this machine, for your own key and for the nodes that run the
-instance. Nobody else can read it. The guest gets it as the file /run/secrets/KEY before the
-entrypoint starts, and again whenever it changes.
+instance. Those nodes pass it on to the instance's standbys; form secret ls lists all who can
+read it. The guest gets it as the file /run/secrets/KEY before the entrypoint starts, and
+again whenever it changes.
 
-When a replica moves, the new node gets the secret from a node that still runs the instance.
+When a replica moves, the new node gets the secret from a node that still has it.
 If there is none, the replica waits for form secret sync.`
 	return c
 }
@@ -206,6 +207,10 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	if err != nil {
 		return err
 	}
+	keepers, err := c.SecretKeepers(ctx, i)
+	if err != nil {
+		return err
+	}
 	readers = slices.DeleteFunc(readers, func(r client.Reader) bool { return !r.Secrets })
 	type listed struct {
 		api.Secret
@@ -232,7 +237,7 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 			if s.Env {
 				env = "yes"
 			}
-			readers := phrase.Count(len(client.SecretNodes(i, s.Nodes)), "node")
+			readers := phrase.Count(len(keepers.Of(s)), "node")
 			if i.Confidential && s.Name != crdt.BackupsSecret {
 				readers = "its guests"
 			}

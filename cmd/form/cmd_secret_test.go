@@ -90,7 +90,7 @@ func TestSecrets(t *testing.T) {
 	h.addClaim(testKey(3), id, 1, crdt.ClaimLaunching)
 	file := filepath.Join(h.dir, "key.pem")
 	must(t, os.WriteFile(file, []byte("line\n"+hunter+"\n"), 0o600))
-	ok("web: secret tls.key is set, for 2 nodes", "", "secret", "set", "web", "tls.key", "--from-file", file)
+	ok("web: secret tls.key is set, for 3 nodes", "", "secret", "set", "web", "tls.key", "--from-file", file) // the node of a failed claim asks for it too
 	if got := secretReaders(t, h.secret(id, "tls.key"), "line\n"+hunter+"\n", 1, 2, 3, 4); string(got) != "\x01\x02\x03" {
 		t.Errorf("readers of the secret from a file: %v, want the owner and both nodes", got)
 	}

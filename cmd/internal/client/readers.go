@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"maps"
@@ -87,7 +88,8 @@ func (r Reader) only(now, later []string) Reader {
 type Audience struct {
 	Summary string   `json:"summary"` // says in plain words who can read the data
 	Readers []Reader `json:"readers"`
-	// AskedNodes is true for the owner, who has asked the nodes for their Disks. Silent nodes may have more.
+	IsOwner bool     `json:"is_owner"` // the caller has the owner's own key
+	// AskedNodes is true if the caller may read the instance, and has asked the nodes for their Disks. Silent nodes may have more.
 	AskedNodes bool       `json:"asked_nodes"`
 	Silent     []stmt.Key `json:"silent,omitempty"`
 	Disks      []NodeDisk `json:"-"`
@@ -104,7 +106,17 @@ func (c *Client) Readers(ctx context.Context, i api.Instance) ([]Reader, error) 
 // a statement, but cannot deny one that it has passed on. Its own word only ever adds a reader, which is then
 // marked as Reported. For the owner, Audience asks the nodes for their disks, which reveal former hosts.
 func (c *Client) Audience(ctx context.Context, i api.Instance) (a Audience, err error) {
-	if a.AskedNodes = c.RequireOwner(i) == nil; a.AskedNodes {
+	if c.RequireOwner(i) == nil {
+		limited, err := c.hasLimitedKey()
+		if err != nil {
+			return a, err
+		}
+		if err = c.RequireReader(ctx, cmp.Or(i.RunsIn, i.Name)); err != nil && ExitCode(err) != api.ExitNotAllowed {
+			return a, err
+		}
+		a.IsOwner, a.AskedNodes = !limited, err == nil
+	}
+	if a.AskedNodes {
 		survey, err := c.SurveyDisks(ctx, i, true, BriefSurveyTimeout)
 		if err != nil {
 			return a, err
@@ -122,29 +134,18 @@ func (c *Client) Audience(ctx context.Context, i api.Instance) (a Audience, err 
 	if a.Readers, err = c.listReadersOf(ctx, v, spec, i, a.Disks, spec.Grant != nil && c.RefuseLocked(ctx, i.ID) != nil); err != nil {
 		return a, err
 	}
-	a.Summary = summarizeReaders(a.Readers, spec, a.AskedNodes)
+	a.Summary = summarizeReaders(a.Readers, spec, a.IsOwner)
 	return a, nil
 }
 
 // listReadersOf lists the readers that an instance has with this spec. v has the owner's statements.
 func (c *Client) listReadersOf(ctx context.Context, v *crdt.View, spec crdt.Spec, i api.Instance, disks []NodeDisk, isLocked bool) ([]Reader, error) {
-	var claims [][]byte // only these have the standbys' statements
-	if i.ID != "" {
-		var err error
-		if claims, err = c.API().ClaimStatements(ctx, i.ID); err != nil {
-			return nil, err
-		}
-	}
-	signed, err := c.loadMembers(ctx, spec.Owner, claims...)
+	facts, err := c.loadNodeFacts(ctx, v, spec, i)
 	if err != nil {
 		return nil, err
 	}
-	hosts, err := c.listHosts(ctx, spec)
-	if err != nil {
-		return nil, err
-	}
-	secrets := slices.Concat(v.Secrets(spec.ID), v.FormerSecrets(spec.ID))
-	nodes := nodeFacts{hosts: hosts, signed: signed, secrets: secrets, reported: i, disks: disks}.listReaders()
+	facts.disks = disks
+	nodes := facts.listReaders()
 	for n := range nodes {
 		nodes[n].Name = c.NodeName(ctx, nodes[n].Key)
 	}
@@ -153,7 +154,7 @@ func (c *Client) listReadersOf(ctx context.Context, v *crdt.View, spec crdt.Spec
 		return nil, err
 	}
 	owner := Reader{Kind: ReaderOwner, Key: spec.Owner, Why: "owns it"}.reading(allParts, nil)
-	out := limitReaders(slices.Concat([]Reader{owner}, keyReaders(v.Devices(spec.Owner), spec), nodes, futureHosts(hosts, signed.Root())), spec, isLocked)
+	out := limitReaders(slices.Concat([]Reader{owner}, keyReaders(v.Devices(spec.Owner), spec), nodes, futureHosts(facts.hosts, facts.signed.Root())), spec, isLocked)
 	return slices.Concat(out, backupReaders(spec), public), nil
 }
 

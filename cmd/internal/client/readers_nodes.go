@@ -1,14 +1,16 @@
 package client
 
 import (
+	"context"
+	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -25,12 +27,33 @@ type nodeFacts struct {
 	// These are only what nodes report.
 	reported api.Instance
 	disks    []NodeDisk
+	leftAt   map[stmt.Key]time.Time // only for an instance with secrets
+}
+
+// loadNodeFacts leaves the disks out. v has the owner's statements.
+func (c *Client) loadNodeFacts(ctx context.Context, v *crdt.View, spec crdt.Spec, i api.Instance) (f nodeFacts, err error) {
+	var claims [][]byte // only these have the standbys' statements
+	if i.ID != "" {
+		if claims, err = c.API().ClaimStatements(ctx, i.ID); err != nil {
+			return nodeFacts{}, err
+		}
+	}
+	if f.signed, err = c.loadMembers(ctx, spec.Owner, claims...); err != nil {
+		return nodeFacts{}, err
+	}
+	if f.hosts, err = c.listHosts(ctx, spec); err != nil {
+		return nodeFacts{}, err
+	}
+	if f.reported, f.secrets = i, slices.Concat(v.Secrets(spec.ID), v.FormerSecrets(spec.ID)); len(f.secrets) > 0 {
+		f.leftAt, err = c.listDepartures(ctx, spec.ID)
+	}
+	return f, err
 }
 
 // listReaders also returns the nodes that only a statement names, and that the connected node does not list.
 func (f nodeFacts) listReaders() (out []Reader) {
-	spec := f.hosts.spec
-	keys := slices.Concat(spec.Leaving, presentHosts(f.reported))
+	spec, keepers := f.hosts.spec, f.findKeepers()
+	keys := slices.Concat(spec.Leaving, presentHosts(f.reported), slices.Collect(maps.Keys(f.leftAt)))
 	for _, c := range slices.Concat(f.signed.Claims(spec.ID), f.signed.Copies(spec.ID), f.signed.Stranded(spec.ID)) {
 		keys = append(keys, c.Node)
 	}
@@ -51,7 +74,7 @@ func (f nodeFacts) listReaders() (out []Reader) {
 			continue
 		}
 		n, _ := f.hosts.find(key)
-		if r := f.describe(n); r.Why != "" {
+		if r := f.describe(n, keepers); r.Why != "" {
 			out = append(out, r)
 		}
 	}
@@ -59,11 +82,17 @@ func (f nodeFacts) listReaders() (out []Reader) {
 	return out
 }
 
-// seesTraffic is what an ingress reads of an ordinary instance; see limitReaders.
-const seesTraffic = "and sees the public traffic that it serves"
+// These parts of a Why are true only for an ordinary instance; see limitReaders.
+const (
+	seesTraffic   = "and sees the public traffic that it serves"
+	hasItsSecrets = "has its secrets"
+	hadItsSecrets = "has had its secrets"
+	canGetSecrets = "can get its secrets"
+	mayHaveHad    = ", and may have had them as a standby"
+)
 
 // describe returns a Reader without Why for a node that sees nothing of the instance, and is not named as a host.
-func (f nodeFacts) describe(n api.Node) Reader {
+func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	spec, r := f.hosts.spec, Reader{Kind: ReaderNode, Key: n.Key}
 	var why []string
 	add := func(isSigned, isReported bool, text string, now, later []string) bool {
@@ -82,18 +111,26 @@ func (f nodeFacts) describe(n api.Node) Reader {
 	}
 	runs := add(among(f.signed.Claims(spec.ID)), slices.ContainsFunc(f.reported.Replicas, func(o api.Replica) bool { return o.Node == n.Key }), running, allParts, nil)
 	isPresent := runs || add(among(f.signed.Copies(spec.ID)), slices.Contains(presentHosts(f.reported), n.Key), "keeps a copy", []string{PartDisk, PartFiles}, allParts)
+	storesDisks := false
 	if !isPresent {
 		hasDisks := slices.ContainsFunc(f.disks, func(d NodeDisk) bool { return d.Node == n.Key })
 		stores := "is a former host that still stores disks or volumes"
 		if f.hosts.allows(n) {
 			stores = "still stores disks or volumes of an earlier replica"
 		}
-		add(among(f.signed.Stranded(spec.ID)), hasDisks, stores, []string{PartDisk}, []string{PartSecrets})
+		storesDisks = add(among(f.signed.Stranded(spec.ID)), hasDisks, stores, []string{PartDisk}, []string{PartSecrets})
 	}
-	// Hosts pass the secrets on to each other; see SecretNodes.
-	hasSecrets := add(slices.ContainsFunc(f.secrets, func(s crdt.Secret) bool {
-		return slices.Contains(s.To, n.Key) || len(s.To) > 0 && isPresent && !f.reported.HasCode(codes.AwaitsSecrets)
-	}), false, "has its secrets", []string{PartSecrets}, nil)
+	anySecret := func(test func(crdt.Secret) bool) bool { return slices.ContainsFunc(f.secrets, test) }
+	arePassedOn := anySecret(func(s crdt.Secret) bool { return len(s.To) > 0 })
+	isProven := anySecret(func(s crdt.Secret) bool { return slices.Contains(s.To, n.Key) }) || arePassedOn && slices.Contains(keepers.claiming, n.Key)
+	isStandby := add(false, !isProven && arePassedOn && slices.Contains(keepers.standbys, n.Key), "is its standby", nil, allParts)
+	hasSecrets := add(isProven, isStandby || arePassedOn && slices.Contains(keepers.reported, n.Key), hasItsSecrets, []string{PartSecrets}, nil)
+	if _, isRemembered := f.leftAt[n.Key]; !hasSecrets && !isPresent {
+		leftWithThem := anySecret(func(s crdt.Secret) bool { return keepers.leftAfter(n.Key, time.Unix(s.SetAt, 0)) })
+		add(false, leftWithThem && !storesDisks, "ran a replica earlier", nil, nil)
+		// A node does not tell when it stopped using its disks, so only the history can show that the secrets are newer.
+		hasSecrets = add(false, leftWithThem || storesDisks && !isRemembered && len(f.secrets) > 0, hadItsSecrets, []string{PartSecrets}, nil)
+	}
 	add(slices.Contains(spec.Leaving, n.Key), false, "is leaving", nil, allParts)
 
 	operator := f.signed.OperatorOf(n.Key)
@@ -101,12 +138,16 @@ func (f nodeFacts) describe(n api.Node) Reader {
 	hasPack := !isPresent && add(false, slices.Contains(n.Holds, spec.Pack), "has its pack", []string{PartFiles}, nil)
 	if len(why) == 0 {
 		add(isNamed, spec.Names(n.Key, n.Operator), "is a host, and has nothing yet", nil, allParts)
-	} else if isNamed || hasPack && mayBeHost {
+	} else if isNamed || (hasPack || hasSecrets) && mayBeHost {
 		if r = r.reading(nil, allParts); isNamed && !isPresent {
 			why = slices.Insert(why, 0, "is a host")
 		}
 	}
-	add(len(f.secrets) > 0 && !hasSecrets && (isPresent || hasPack && mayBeHost), false, "can get its secrets", nil, []string{PartSecrets})
+	canGet := canGetSecrets
+	if hasPack && (spec.Replicas == 1 || spec.Partition == crdt.PartitionFence) { // no node remembers the former standbys
+		canGet += mayHaveHad
+	}
+	add(len(f.secrets) > 0 && !hasSecrets && (isPresent || hasPack && mayBeHost), false, canGet, nil, []string{PartSecrets})
 	_, isIngress := n.Labels[config.IngressLabel]
 	add(false, isIngress && len(policy.IngressPorts(&spec)) > 0 && plan.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)
 
@@ -158,7 +199,7 @@ func limitReaders(readers []Reader, spec crdt.Spec, isLocked bool) []Reader {
 	for n, r := range readers {
 		switch {
 		case r.Kind == ReaderNode, r.Kind == ReaderVoucher, r.Kind == ReaderAnyNode:
-			r.Why = strings.NewReplacer(", can get its secrets", "", ", has its secrets", "", seesTraffic, traffic).Replace(r.Why)
+			r.Why = strings.NewReplacer(", "+canGetSecrets, "", mayHaveHad, "", ", "+hasItsSecrets, "", ", "+hadItsSecrets, "", seesTraffic, traffic).Replace(r.Why)
 			if r.Secrets && spec.Grant.Simulated {
 				r.Why += "; UNPROTECTED: a host can forge evidence, and get its key"
 				break

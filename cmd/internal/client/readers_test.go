@@ -1,13 +1,17 @@
 package client
 
 import (
+	"crypto/ed25519"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -100,6 +104,108 @@ func TestTheSummaryNamesWhoCanReadTheData(t *testing.T) {
 		}
 		if strings.Contains(readers[2].Why, "UNPROTECTED") != (name == "UNPROTECTED") {
 			t.Errorf("%s: the host %s", name, readers[2].Why)
+		}
+	}
+}
+
+// secretReaders returns the sorted names of the nodes that the audience of an instance shows with its secrets.
+func secretReaders(t *testing.T, c *Client, i api.Instance) (names []string) {
+	t.Helper()
+	readers, err := c.Readers(t.Context(), i)
+	must(t, err)
+	for _, r := range readers {
+		if r.Kind == ReaderNode && slices.Contains(r.Reads, PartSecrets) {
+			names = append(names, r.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+func TestTheSpareOfASingleReplicaHasItsSecrets(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("web")
+	host := n.join("a-host", testKey(7), false)
+	for k := range byte(5) {
+		n.join(fmt.Sprint("node", k), testKey(20+k), false)
+	}
+	host.publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
+	told, err := c.SetSecret(t.Context(), i, "DB", []byte("tulip"), nil)
+	must(t, err)
+	spare := func() stmt.Key { // as the nodes choose it
+		v := n.state.View()
+		spec, _ := v.Instance(i.ID)
+		return n.world(v).Standbys(&spec)[0]
+	}
+	first := spare()
+	want := []string{"a-host", c.NodeName(t.Context(), first)}
+	if got := secretReaders(t, c, i); !slices.Equal(got, want) || told != 2 {
+		t.Errorf("the secret is set for %d nodes, and %q read it; want %q", told, got, want)
+	}
+
+	n.dead.Store(first, true) // its disk still has them
+	want = append(want, c.NodeName(t.Context(), spare()))
+	if got := secretReaders(t, c, i); len(got) != 3 || len(MissingFrom(want, got)) > 0 {
+		t.Errorf("after the spare's death, %q read it; want %q", got, want)
+	}
+
+	must(t, c.Change(t.Context(), i, func(s *crdt.Spec) { s.Replicas = 2 }))
+	if got := secretReaders(t, c, i); !slices.Equal(got, want[:1]) {
+		t.Errorf("the spares of two replicas get no secrets, but %q read them", got)
+	}
+}
+
+func TestAFormerHostKnowsTheSecretsUntilTheyAreReplaced(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("web")
+	must(t, c.Change(t.Context(), i, func(s *crdt.Spec) { s.Replicas = 3 }))
+	host, former := n.join("host", testKey(7), false), n.join("former", testKey(8), false)
+	host.publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
+	_, err := c.SetSecret(t.Context(), i, "DB", []byte("tulip"), nil)
+	must(t, err)
+	for leftIn, want := range map[time.Duration][]string{time.Hour: {"former", "host"}, -time.Hour: {"host"}} {
+		n.past.Store([]history.PastEvent{{Time: time.Now().Add(leftIn), Instance: i.ID, Owner: i.Owner, Before: []stmt.Key{former.key}}})
+		if got := secretReaders(t, c, i); !slices.Equal(got, want) {
+			t.Errorf("a host has left %v after the secret was set, and %q read it", leftIn, got)
+		}
+	}
+
+	// One replica that waits does not take the secrets from another.
+	n.join("later", testKey(20), false).publish(i.ID, crdt.Claim{Slot: 1, Generation: 1, Phase: crdt.ClaimRunning})
+	waits := crdt.Claim{Slot: 2, Generation: 1, Phase: crdt.ClaimClaimed}
+	waits.SetReason(codes.Why{Code: codes.AwaitsSecrets}, crdt.AwaitsSecrets)
+	n.join("waits", testKey(10), false).publish(i.ID, waits)
+	readers, err := n.dial().Readers(t.Context(), n.instance(c, i.ID))
+	must(t, err)
+	for name, want := range map[string]string{"later": "runs a replica, has its secrets", "waits": "runs a replica, can get its secrets"} {
+		if !slices.ContainsFunc(readers, func(r Reader) bool { return r.Name == name && r.Why == want }) {
+			t.Errorf("want %s with %q in %+v", name, want, readers)
+		}
+	}
+}
+
+// dialAs returns a client on the node's socket that acts for the owner with another key.
+func (n *node) dialAs(key ed25519.PrivateKey) *Client {
+	c := n.dial()
+	cfg := c.cfg
+	cfg.ActsFor, cfg.Key = stmt.KeyOf(ownerKey), func() (ed25519.PrivateKey, error) { return key, nil }
+	limited, err := Dial(n.t.Context(), cfg)
+	must(n.t, err)
+	n.t.Cleanup(func() { must(n.t, limited.Close()) })
+	return limited
+}
+
+func TestALimitedKeyIsNotAddressedAsTheOwner(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("web")
+	must(t, c.SetDevice(t.Context(), crdt.Device{Key: stmt.KeyOf(testKey(7)), May: crdt.ScopeRead}))
+	for start, caller := range map[string]*Client{"You can": c, "Its owner can": n.dialAs(testKey(7))} {
+		a, err := caller.Audience(t.Context(), i)
+		if must(t, err); !strings.HasPrefix(a.Summary, start) {
+			t.Errorf("want %q at the start of %q", start, a.Summary)
 		}
 	}
 }

@@ -130,6 +130,7 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 	if err := c.checkExposure(ctx, spec, privateData(true, false), true, "form manage update "+i.Name); err != nil {
 		return 0, err
 	}
+	setAt := time.Now()
 	raws, err := p.sealValue(s)
 	if err != nil {
 		return 0, err
@@ -141,7 +142,12 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 		return 0, fmt.Errorf("%s is set, but the other secrets could not be re-encrypted: %w", name, err)
 	}
 	p.warnNoRecipients(ctx)
-	return len(p.nodes), errors.Join(p.passToFallback(ctx, name), p.afterSecretChange(ctx, ""))
+	err = errors.Join(p.passToFallback(ctx, name), p.afterSecretChange(ctx, ""))
+	keepers, keepersErr := c.SecretKeepers(ctx, i)
+	if keepersErr != nil {
+		keepersErr = fmt.Errorf("%s is set, but the nodes that get it could not be listed: %w", name, keepersErr)
+	}
+	return len(keepers.Of(api.Secret{Nodes: p.nodes, SetAt: setAt})), errors.Join(err, keepersErr)
 }
 
 // RemoveSecret removes a secret, or stops holding the app for one that is missing.
@@ -184,15 +190,6 @@ func (c *Client) SyncSecrets(ctx context.Context, i api.Instance) (Synced, error
 	}
 	p.warnNoRecipients(ctx)
 	return Synced{Encrypted: n, Secrets: len(p.author.Secrets(i.ID)), Nodes: len(p.nodes)}, nil
-}
-
-// SecretNodes returns the nodes that have a secret which is encrypted to some nodes. Those pass it on to
-// the other nodes that run a replica or keep a copy, unless a replica reports that this has failed.
-func SecretNodes(i api.Instance, encryptedTo []stmt.Key) []stmt.Key {
-	if len(encryptedTo) == 0 || i.HasCode(codes.AwaitsSecrets) {
-		return encryptedTo
-	}
-	return slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(encryptedTo, presentHosts(i))), stmt.Key.Compare))
 }
 
 // AwaitsRestart reports whether a secret is a variable that was signed after a running replica became

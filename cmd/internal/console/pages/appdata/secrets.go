@@ -22,19 +22,24 @@ type Secrets struct {
 	MaxBytes int      `json:"max_bytes"`
 }
 
-// Secret has the nodes that can read it now.
+// Secret has the nodes that have its value, or have had it.
 type Secret struct {
 	api.Secret
 	About         string `json:"about"` // set for a secret that form has named
 	AwaitsRestart bool   `json:"awaits_restart"`
+	NeedsSync     bool   `json:"needs_sync"` // it is encrypted to no node
 }
 
 func listSecrets(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Secrets, error) {
 	list, err := c.Secrets(ctx, i)
+	if err != nil {
+		return Secrets{}, err
+	}
+	keepers, err := c.SecretKeepers(ctx, i)
 	out := Secrets{List: []Secret{}, Missing: orEmpty(storerun.DescribeSecrets(i.Spec.HeldFor)), MaxBytes: crdt.MaxSecretValue}
 	for _, s := range list {
-		s.Nodes = orEmpty(client.SecretNodes(i, s.Nodes))
-		shown := Secret{Secret: s, AwaitsRestart: client.AwaitsRestart(i, s)}
+		shown := Secret{Secret: s, AwaitsRestart: client.AwaitsRestart(i, s), NeedsSync: len(s.Nodes) == 0}
+		shown.Nodes = orEmpty(keepers.Of(s))
 		if about := storerun.DescribeSecrets([]string{s.Name})[0]; about != s.Name {
 			shown.About = about
 		}

@@ -620,6 +620,7 @@ declare namespace Go.appdata {
     nodes: Array<string>;
     about: string;
     awaits_restart: boolean;
+    needs_sync: boolean;
   }
   interface SecretRequest {
     app: string;
@@ -660,6 +661,7 @@ declare namespace Go.client {
   interface Audience {
     summary: string;
     readers: Array<Go.client.Reader>;
+    is_owner: boolean;
     asked_nodes: boolean;
     silent?: Array<string>;
   }
@@ -728,6 +730,8 @@ declare namespace Go.client {
     shell: boolean;
     volumes: boolean;
     own: boolean;
+    deploys?: Array<string>;
+    shells?: Array<string>;
   }
   interface RollbackStep {
     back: number;
@@ -772,7 +776,6 @@ declare namespace Go.console {
   }
   interface SessionInfo {
     read_only: boolean;
-    abandoned: number;
   }
 }
 

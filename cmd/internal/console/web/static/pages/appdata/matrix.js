@@ -94,7 +94,7 @@ export function ReaderMatrix({ readers, isOwner }) {
   );
   return html`
     <p class="row marks">
-      <span class="now data"><span class="mark" />reads it now</span>
+      <span class="now data"><span class="mark" />reads it now, or may have kept it</span>
       <span class="later data"><span class="mark" />could get it, without asking the owner</span>
     </p>
     <table class="matrix" aria-label="who can read what">

@@ -63,10 +63,10 @@ export function TrustTab({ app, instance }) {
     <${Answer} instance=${instance} audience=${audience} />
     <${SilentNodes} nodes=${audience.silent} />
     <${Card} title="Who can read what" command=${form("manage", "inspect", app)}>
-      <${ReaderMatrix} readers=${audience.readers} isOwner=${audience.asked_nodes} />
+      <${ReaderMatrix} readers=${audience.readers} isOwner=${audience.is_owner} />
       <small>
         This machine has checked the signatures behind each row, except where it says “not proven”. A node can withhold a statement, but it cannot
-        forge one. ${!audience.asked_nodes && "Former hosts with old disks are missing, because only the owner may ask for those."}
+        forge one. ${!audience.asked_nodes && "Former hosts may be missing, because only a key that may read this app can ask for those."}
       </small>
     <//>
   `;
