@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
@@ -21,8 +22,8 @@ import (
 )
 
 // Explain maps an error to its text, hints and exit code.
-// The order of the cases matters: errors written for the user come first, then
-// timeouts and interrupts, then the errors of other packages.
+// The order of the cases matters: a revoked key explains every refusal, then come errors written for the user,
+// then timeouts and interrupts, then the errors of other packages.
 func Explain(err error) (text string, hints []string, code int) {
 	var (
 		userErr     *usererr.Error
@@ -36,6 +37,8 @@ func Explain(err error) (text string, hints []string, code int) {
 	)
 	text = err.Error()
 	switch {
+	case errors.Is(err, crdt.ErrRevokedKey):
+		return text, revokedKeyHints, api.ExitNotAllowed
 	case errors.As(err, &userErr):
 		return userErr.Text, userErr.Hints, userErr.Code
 	case errors.As(err, &key) && !errors.As(key.Err, &userErr):
@@ -103,6 +106,9 @@ func problemHints(p *api.Problem) []string {
 	if p.Hint != "" {
 		return []string{p.Hint}
 	}
+	if codes.Of(p) == codes.NotDevice { // the key had a session, so it was a device
+		return revokedKeyHints
+	}
 	if p.Exit == api.ExitUnreachable {
 		return []string{"run form doctor to look for the cause"}
 	}
@@ -158,6 +164,11 @@ func ExitCode(err error) int {
 	}
 	_, _, code := Explain(err)
 	return cmp.Or(code, api.ExitFailed)
+}
+
+var revokedKeyHints = []string{
+	"replace the revoked key: run form key new --out new.key, and set FORM_KEY_FILE=new.key",
+	"then the owner adds the new key's ID: form key device add KEY --may SCOPES",
 }
 
 const useOwnersKey = "use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER"

@@ -22,6 +22,11 @@ type Rights struct {
 	Shell   bool `json:"shell"`   // run commands
 	Volumes bool `json:"volumes"` // create and restore checkpoints
 	Own     bool `json:"own"`     // create and delete instances
+
+	// Deploys and Shells name the instances to which Deploy and Shell apply. With Volumes, both apply to all.
+	// Only [Client.Rights] fills them.
+	Deploys []string `json:"deploys,omitempty"`
+	Shells  []string `json:"shells,omitempty"`
 }
 
 // OwnersRights are those of an owner's own key.
@@ -58,11 +63,31 @@ func (c *Client) Rights(ctx context.Context) (Rights, error) {
 	}
 	d, listed := v.Device(c.cfg.ActsFor, stmt.KeyOf(key))
 	if !listed {
-		return Rights{}, api.Problemf(api.ExitNotAllowed, "%s is no longer a key of its owner", stmt.KeyOf(key)).WithCode(codes.NotDevice)
+		return Rights{}, c.explainUnlistedKey(ctx, stmt.KeyOf(key))
 	}
 	r := RightsOf(d.May)
-	r.Deploy = r.Deploy || slices.ContainsFunc(v.InstancesOf(c.cfg.ActsFor), func(s crdt.Spec) bool { return slices.Contains(s.Delegates, d.Key) })
+	for _, s := range v.InstancesOf(c.cfg.ActsFor) {
+		if slices.Contains(s.Delegates, d.Key) {
+			r.Deploy, r.Deploys = true, append(r.Deploys, s.Name)
+		}
+		if d.MayRunCommands(s.Name) {
+			r.Shells = append(r.Shells, s.Name)
+		}
+	}
 	return r, nil
+}
+
+// explainUnlistedKey tells a revoked key from one that the owner has not added yet.
+func (c *Client) explainUnlistedKey(ctx context.Context, key stmt.Key) error {
+	au, err := c.LoadAuthorFor(ctx)
+	if err != nil {
+		return err
+	}
+	if err := au.CheckNotRevoked(); err != nil {
+		return codes.NotDevice.Wrap(err)
+	}
+	return api.Problemf(api.ExitNotAllowed, "%s is not a key of its owner", key).WithCode(codes.NotDevice).
+		WithHint("the owner can add it: form key device add " + key.String() + " --may read")
 }
 
 // HostsForOtherOwner returns the caller's default hosts in words that mean the same for another owner. It

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"errors"
 	"fmt"
@@ -86,7 +87,19 @@ var ErrNotOwner = errors.New("crdt: this needs the owner's key")
 // requireOwnerKey returns ErrNotOwner unless the Author has the owner's key.
 func (a *Author) requireOwnerKey() error {
 	if key := stmt.KeyOf(a.key); key != a.owner {
-		return refuseKey(ErrNotOwner, "this needs the owner's key, and %s is a limited key", key)
+		return cmp.Or(a.CheckNotRevoked(), refuseKey(ErrNotOwner, "this needs the owner's key, and %s is a limited key", key))
+	}
+	return nil
+}
+
+// ErrRevokedKey means that the owner has removed the Author's key from its devices.
+var ErrRevokedKey = errors.New("the key is revoked")
+
+// CheckNotRevoked returns an error that wraps ErrRevokedKey, ErrNotOwner and stmt.ErrAuthority if the owner has
+// removed the Author's key.
+func (a *Author) CheckNotRevoked() error {
+	if key := stmt.KeyOf(a.key); a.state.IsDeviceRemoved(a.owner, key) {
+		return refuseKey(errors.Join(ErrRevokedKey, ErrNotOwner, stmt.ErrAuthority), "the owner has revoked the key %s, and cannot add it again", key)
 	}
 	return nil
 }
@@ -182,7 +195,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	for _, k := range spec.Delegates {
-		if !slices.Contains(old.Delegates, k) && a.state.isDeviceRemoved(a.owner, k) {
+		if !slices.Contains(old.Delegates, k) && a.state.IsDeviceRemoved(a.owner, k) {
 			return nil, fmt.Errorf("set %s: %w: device %s was removed permanently and needs a new key", id, ErrInvalid, k)
 		}
 	}
@@ -236,7 +249,7 @@ func valuesAfter(vals, ops []Op) []Op {
 func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, generation uint64, ops []Op) (st stmt.Statement, b specBody, err error) {
 	heads := d.headIDs()
 	// Another Author of the owner may have removed a device that d still names.
-	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.isDeviceRemoved(a.owner, k) })
+	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.IsDeviceRemoved(a.owner, k) })
 	root, b, err := a.newRoot(vals, left, d.device, d.counter, d.epoch+1, generation+1, heads[:min(len(heads), stmt.MaxDeps)])
 	if err != nil {
 		return st, b, err
@@ -251,6 +264,8 @@ func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, gen
 			a.bursts[d.id] = d.epoch + 1
 		}
 		return root, b, nil
+	case errors.Is(notOwner, ErrRevokedKey) && d.checkAuthor(stmt.KeyOf(a.key)) != nil:
+		return st, b, notOwner
 	case notOwner != nil && (changesContract(ops) || !slices.Equal(delegates, d.delegates)):
 		return st, b, refuseKey(ErrNotOwner, "a change of hosts, delegates, voters, the partition contract, the grant, the domains or the public chain, or a takeover, needs the owner's key, and %s is a limited key", stmt.KeyOf(a.key))
 	case notOwner != nil && (mustReroot || d.bytes > MaxDocBytes):
