@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/formfile"
@@ -21,7 +22,7 @@ import (
 )
 
 type serverOptions struct {
-	memory, disk, home string // sizes in Formfile syntax
+	memory, disk, home string // sizes, as typed
 	cpus               int
 	install            []string
 	replicate          storerun.Replication
@@ -148,7 +149,8 @@ func (a *app) freeName(ctx context.Context, name string) (free string, err error
 func (o serverOptions) renderFormfile(name string) (text string, err error) {
 	lines := [][2]string{
 		{"NAME " + name, ""}, {"FROM debian:12", ""}, {"REPLICAS 1", ""}, {"NOCOPY", ""}, {"INIT systemd", ""}, {"VOLUME /root 1G", ""},
-		{fmt.Sprint("VCPU ", o.cpus), "--cpus"}, {"MEM " + o.memory, "--memory"}, {"DISK " + o.disk, "--disk"}, {"VOLUME /home " + o.home, "--home"},
+		{fmt.Sprint("VCPU ", o.cpus), "--cpus"}, {"MEM " + phrase.InFormfileSyntax(o.memory), "--memory"},
+		{"DISK " + phrase.InFormfileSyntax(o.disk), "--disk"}, {"VOLUME /home " + phrase.InFormfileSyntax(o.home), "--home"},
 	}
 	if o.confidential {
 		lines = append(lines, [2]string{"CONFIDENTIAL", "--confidential"})

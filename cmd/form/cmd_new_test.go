@@ -33,7 +33,7 @@ func TestNewServerErrorsNameTheFlag(t *testing.T) {
 	for flag, change := range map[string]func(*serverOptions){
 		"--memory":  func(o *serverOptions) { o.memory = "lots" },
 		"--disk":    func(o *serverOptions) { o.disk = "0" },
-		"--home":    func(o *serverOptions) { o.home = "5 G" },
+		"--home":    func(o *serverOptions) { o.home = "5 /etc" },
 		"--cpus":    func(o *serverOptions) { o.cpus = -1 },
 		"--install": func(o *serverOptions) { o.install = []string{"git\nRUN true"} },
 	} {

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	storerun "github.com/formthefog/formation/store/run"
@@ -117,7 +118,7 @@ func parseTaskSize(flag, text, unit string, least, most config.Size) (uint64, er
 	if _, err := strconv.Atoi(text); err == nil {
 		text += unit
 	}
-	size, err := config.ParseSize(text)
+	size, err := config.ParseSize(phrase.InFormfileSyntax(text))
 	if err != nil {
 		return 0, usererr.Errorf(api.ExitUsage, "%s: %w", flag, err)
 	}

@@ -277,13 +277,21 @@ func TestEncodeLoads(t *testing.T) {
 func TestParseSize(t *testing.T) {
 	for text, want := range map[string]Size{
 		"0": 0, "12": 12, "1K": 1 << 10, "512M": 512 << 20, "512m": 512 << 20, "4G": 4 << 30, "4GiB": 4 << 30, "4GB": 4 << 30,
-		"2T": 2 << 40, " 7 ": 7, "15E": 0, "-1": 0, "1.5G": 0, "": 0, "G": 0, "99999999999G": 0, "0x10": 0, "1 G": 0,
+		"2T": 2 << 40, " 7 ": 7, "16E": 0, "-1": 0, "1.5G": 1536 << 20, "": 0, "G": 0, "99999999999G": 0, "0x10": 0, "1 G": 1 << 30,
+		"3.7 GiB": 3789 << 20, "512 B": 512,
 	} {
 		got, err := ParseSize(text)
 		bad := want == 0 && text != "0"
 		if got != want || (err != nil) != bad {
 			t.Errorf("ParseSize(%q) = %d, %v; want %d", text, got, err, want)
 		}
+	}
+}
+
+func TestAShareTakesSizesAsTheyArePrinted(t *testing.T) {
+	q, err := ParseShare("memory=1.5 GiB, disk=50 GiB cpus=2")
+	if err != nil || q.Memory != 1536<<20 || q.Disk != 50<<30 || q.CPUs != 2 {
+		t.Errorf("the share is %+v, %v", q, err)
 	}
 }
 

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -51,10 +52,12 @@ func CheckLine(text string, limit int) error {
 	return nil
 }
 
+var spaceBeforeUnit = regexp.MustCompile(` +((?i)[KMGTPE]?i?B\b)`)
+
 // ParseShare parses limits such as replicas=4,cpus=4,memory=4G,disk=50G. Those that it lacks are zero.
 func ParseShare(text string) (q stmt.Quota, err error) {
 	counts, sizes := map[string]*int{"replicas": &q.Replicas, "cpus": &q.CPUs}, map[string]*uint64{"memory": &q.Memory, "disk": &q.Disk}
-	for _, word := range strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' }) {
+	for _, word := range strings.FieldsFunc(spaceBeforeUnit.ReplaceAllString(text, "$1"), func(r rune) bool { return r == ',' || r == ' ' }) {
 		name, value, _ := strings.Cut(word, "=")
 		if count := counts[name]; count != nil {
 			if *count, err = strconv.Atoi(value); err != nil || *count < 1 || *count > 1<<20 {

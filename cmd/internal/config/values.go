@@ -12,32 +12,20 @@ import (
 	"time"
 
 	ma "github.com/multiformats/go-multiaddr"
+
+	"github.com/formthefog/formation/cmd/internal/phrase"
 )
 
-// Size is a number of bytes. Its text is a whole number with an optional binary unit: K, M, G or T.
+// Size is a number of bytes. Its text is a whole number of bytes, or a size for [phrase.ParseBytes].
 type Size uint64
 
-// ParseSize parses a Size. It refuses signs, fractions and overflow.
+// ParseSize parses a Size. It refuses signs and overflow.
 func ParseSize(s string) (Size, error) {
-	t := strings.ToUpper(strings.TrimSpace(s))
-	t = strings.TrimSuffix(t, "IB")
-	if len(t) > 1 && t[len(t)-1] == 'B' {
-		t = t[:len(t)-1]
-	}
-	shift := 0
-	if n := len(t); n > 0 {
-		if i := strings.IndexByte("KMGT", t[n-1]); i >= 0 {
-			shift, t = 10*(i+1), t[:n-1]
-		}
-	}
-	v, err := strconv.ParseUint(t, 10, 64)
+	n, err := strconv.ParseUint(strings.TrimSpace(s), 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("%q is not a size such as 512M or 4G", s)
+		n, err = phrase.ParseBytes(s)
 	}
-	if v > math.MaxUint64>>shift {
-		return 0, fmt.Errorf("%q is too large", s)
-	}
-	return Size(v << shift), nil
+	return Size(n), err
 }
 
 // String returns the shortest exact text.

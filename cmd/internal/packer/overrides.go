@@ -13,6 +13,7 @@ import (
 	"github.com/google/shlex"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -76,6 +77,9 @@ func (o *Overrides) Add(flag, value string) (err error) {
 		}
 	case "volume":
 		err = v.parseVolume()
+	case "memory", "disk":
+		v.value = phrase.InFormfileSyntax(value) // older versions read the value from the pack
+		err = v.parseAsInstruction(flag, v.value)
 	default:
 		err = v.parseAsInstruction(flag, value)
 	}
@@ -115,6 +119,8 @@ func (v *override) parseVolume() error {
 	v.path = path.Clean(at)
 	v.setting = "volume " + v.path
 	if sized {
+		size = phrase.InFormfileSyntax(size)
+		v.value = at + ":" + size
 		if err := v.parseAsInstruction("disk", size); err != nil {
 			return err
 		}

@@ -56,3 +56,15 @@ func TestBuildSecretsAreReadAsDockerReadsThem(t *testing.T) {
 		}
 	}
 }
+
+func TestOverridesTakeSizesAsTheyArePrinted(t *testing.T) {
+	var o Overrides
+	for flag, value := range map[string]string{"memory": "1.2 GiB", "disk": "1 TiB", "volume": "/data:10 GiB"} {
+		if err := o.Add(flag, value); err != nil {
+			t.Errorf("--%s %s: %v", flag, value, err)
+		}
+	}
+	if got := o.String(); got != "--disk 1024G --memory 1229M --volume /data:10G" {
+		t.Errorf("the flags are %s", got)
+	}
+}

@@ -2,6 +2,7 @@ package nodes
 
 import (
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -14,7 +15,7 @@ import (
 type flags struct{ err error }
 
 func parseFlag[T any](f *flags, name, text string, parse func(string) (T, error)) *T {
-	if text == "" || f.err != nil {
+	if text = strings.TrimSpace(text); text == "" || f.err != nil {
 		return nil
 	}
 	value, err := parse(text)

@@ -37,7 +37,7 @@ export function sizeFlag(n) {
 
 /** @param {Limits} limits */
 export function limitFlags(limits) {
-  return limitKinds.flatMap(({ name }) => flag(`max-${name}`, limits[name]));
+  return limitKinds.flatMap(({ name }) => flag(`max-${name}`, limits[name].trim()));
 }
 
 /** @param {Go.api.Quota} quota */
@@ -56,12 +56,12 @@ export function quotaText({ instances, replicas, cpus, memory, disk }) {
 export function LimitFields({ legend, help, limits, onChange }) {
   const field = (/** @type {(typeof limitKinds)[number]} */ { name, title, isSize }) =>
     html`<${Field} label=${title} value=${limits[name]} inputmode=${isSize ? undefined : "numeric"}
-      onChange=${(/** @type {string} */ text) => onChange((last) => ({ ...last, [name]: text.trim() }))} />`;
+      onChange=${(/** @type {string} */ text) => onChange((last) => ({ ...last, [name]: isSize ? text : text.trim() }))} />`;
   return html`
     <fieldset class="limits">
       <legend>${legend}</legend>
       <div class="fields">${limitKinds.map(field)}</div>
-      <small>Write sizes like 512M or 8G. ${help}</small>
+      <small>Write sizes like 512 MiB or 8G. ${help}</small>
     </fieldset>
   `;
 }
