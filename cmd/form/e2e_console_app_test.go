@@ -255,6 +255,8 @@ func (p appPage) checkLogs() {
 
 	p.Fill("Search", "NEEDLE")
 	p.Await("the match from before the flood", rows+` === 1 && document.querySelector(".log mark")?.textContent === "needle"`)
+	p.Fill("Search", "info a")
+	p.Await("a match across a colour code", rows+` === 1 && document.querySelector(".log mark")?.textContent === "INFO␛[0m a"`)
 	p.Choose("Replica", "web/0")
 	p.See("form logs -t -f web/0", "1 matching line")
 }

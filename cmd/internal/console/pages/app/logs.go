@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -27,7 +28,7 @@ type LogsRequest struct {
 	Request
 	Slot   *uint16 `json:"slot"`   // null means all
 	Pack   string  `json:"pack"`   // only the latest start of this release, without new lines
-	Search string  `json:"search"` // only lines with this text, in any case, from all that the nodes keep
+	Search string  `json:"search"` // only lines with this text, in any case and any colours, from all that the nodes keep
 }
 
 // LogBatch has the lines since the last batch. The first batch of a stream has the stored lines, and replaces
@@ -46,7 +47,7 @@ type logQueue struct {
 }
 
 func (q *logQueue) add(l api.LogLine, _ bool) error {
-	if q.search != "" && !strings.Contains(strings.ToLower(l.Text), q.search) {
+	if q.search != "" && !strings.Contains(strings.ToLower(phrase.WithoutEscapes(l.Text)), q.search) {
 		return nil
 	}
 	q.mu.Lock()

@@ -29,3 +29,16 @@ func TestABatchHasOnlyTheLatestMatchesAndClipsThem(t *testing.T) {
 		t.Errorf("the next batch is %+v", b)
 	}
 }
+
+func TestASearchSeesTheTextAsATerminalShowsIt(t *testing.T) {
+	const line = "\x1b[1;31mERROR\x1b(B\x1b[m \x1b]8;;https://example.com\x1b\\disk\x1b]8;;\a full"
+	for search, want := range map[string]int{"error disk full": 1, "31m": 0} {
+		q := &logQueue{search: search}
+		if err := q.add(api.LogLine{Text: line}, false); err != nil {
+			t.Fatal(err)
+		}
+		if got := q.take().Lines; len(got) != want {
+			t.Errorf("the search for %q finds %+v", search, got)
+		}
+	}
+}
