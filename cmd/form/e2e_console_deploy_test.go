@@ -202,7 +202,11 @@ func (d deployTest) refuseStalePlan(t *testing.T) {
 }
 
 func (d deployTest) replaceDisk(t *testing.T) {
-	b, before := d.b, d.me.instance("web")
+	var address string
+	d.b.Eval("location.href", &address)
+	other, b, before := d.b, consoleTab{d.b.NewTab(), t}, d.me.instance("web")
+	d.b = b
+	b.load(address)
 	b.visit("deploy/web")
 	b.See("Present settings", "Memory 320 MiB")
 	b.Await("the present image", `browsertest.find("Image", "").value === "web:1"`)
@@ -213,8 +217,12 @@ func (d deployTest) replaceDisk(t *testing.T) {
 	b.review("deploy-plan-loss")
 	b.Await("the button to need the name", `document.querySelector(".deploy-next button.danger").disabled`)
 	b.Fill("Type web to confirm", "web")
-	b.Press("Deploy web")
-	b.See("web is ready")
+	d.whileDeploying(t, "web", func() {
+		b.Close()
+		other.See("Deploy web…") // the open tab has taken the action over
+	})
+	other.SeeNo("Deploy web…")
+	other.See("Deploy web: done")
 	if now := d.me.instance("web"); now.Pack == before.Pack || !strings.Contains(d.me.must("manage", "disk", "ls", "web"), "aside") || now.Spec.Env["NOTE"] != "" {
 		t.Errorf("after the release: %+v", now)
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 )
 
-// An action outlives its page. The next page that opens takes it over, so that nobody misses a failure.
+// An action outlives its page. Another open page takes it over, or else the next that opens,
+// so that nobody misses a failure.
 
 const (
 	maxKeptFrames = 200 // of one action
@@ -70,6 +71,15 @@ func (a *action) replay(open context.Context, page *socket) (ended bool) {
 type abandoned struct {
 	mu      sync.Mutex
 	actions []*action
+	changed chan struct{} // closed when actions next changes; nil while no page waits for that
+}
+
+// notify wakes the pages that wait. The caller holds mu.
+func (b *abandoned) notify() {
+	if b.changed != nil {
+		close(b.changed)
+		b.changed = nil
+	}
 }
 
 // add ignores an action without a title, such as the making of a plan.
@@ -78,6 +88,7 @@ func (b *abandoned) add(a *action) {
 	defer b.mu.Unlock()
 	if a.title != "" {
 		b.actions = append(b.actions[max(0, len(b.actions)+1-maxAbandoned):], a)
+		b.notify()
 	}
 }
 
@@ -86,14 +97,36 @@ func (b *abandoned) take() (a *action) {
 	defer b.mu.Unlock()
 	if len(b.actions) > 0 {
 		a, b.actions = b.actions[0], b.actions[1:]
+		b.notify()
 	}
 	return a
 }
 
-func (b *abandoned) count() int {
+func (b *abandoned) count() (n int, changed <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(b.actions)
+	if b.changed == nil {
+		b.changed = make(chan struct{})
+	}
+	return len(b.actions), b.changed
+}
+
+// followAbandoned sends a page the number of abandoned actions, at once and after each change.
+func (c *Console) followAbandoned(w http.ResponseWriter, r *http.Request, s *session) {
+	c.withSocket(w, r, s, func(open context.Context, page *socket, _ []byte) {
+		page.startReading(open, "")
+		for {
+			n, changed := c.abandoned.count()
+			if page.send(Frame{Result: n}) != nil { // the page is gone
+				return
+			}
+			select {
+			case <-open.Done():
+				return
+			case <-changed:
+			}
+		}
+	})
 }
 
 // resumeAction gives a page the oldest abandoned action. The first frame has its title as the result.

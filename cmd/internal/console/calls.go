@@ -46,8 +46,7 @@ type Failure struct {
 
 // SessionInfo tells a page what kind of console it belongs to.
 type SessionInfo struct {
-	ReadOnly  bool `json:"read_only"`
-	Abandoned int  `json:"abandoned"` // the number of actions that /session/resume would give
+	ReadOnly bool `json:"read_only"`
 }
 
 func lastFrame(result any, err error) Frame {
@@ -66,7 +65,7 @@ func (c *Console) reply(w http.ResponseWriter, v any) {
 }
 
 func (c *Console) describeSession(w http.ResponseWriter, _ *http.Request, _ *session) {
-	c.reply(w, SessionInfo{ReadOnly: c.cfg.ReadOnly, Abandoned: c.abandoned.count()})
+	c.reply(w, SessionInfo{ReadOnly: c.cfg.ReadOnly})
 }
 
 func (c *Console) markActive(w http.ResponseWriter, r *http.Request, s *session) {

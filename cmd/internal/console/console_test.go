@@ -20,7 +20,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/console/route"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/internal/testwait"
 )
 
 func must(t *testing.T, err error) {
@@ -205,12 +204,15 @@ func TestTheNextPageTakesOverAnActionThatHasLostItsPage(t *testing.T) {
 	token := c.trade(c.newCode())
 	conn := c.openSocket("invite?title=Invite", token, "{}")
 	readFrame(t, conn)
-	for range 2 { // a page is loaded again, and then once more
+	otherTab := c.openSocket("../session/abandoned", token, "{}")
+	for range 2 { // a page is closed, and then the page that has taken over
+		if f := readFrame(t, otherTab); f.Result != 0.0 {
+			t.Fatalf("while a page has the action, another gets %+v", f)
+		}
 		must(t, conn.Close())
-		testwait.Until(t, time.Minute, "the action to be abandoned", func() bool {
-			_, info := c.request("/session/check", c.page(token))
-			return strings.Contains(info, `"abandoned":1`)
-		})
+		if f := readFrame(t, otherTab); f.Result != 1.0 {
+			t.Fatalf("after that page has closed, the other gets %+v", f)
+		}
 		conn = c.openSocket("../session/resume", token, "{}")
 		if title, step := readFrame(t, conn), readFrame(t, conn); title.Result != "Invite" || step.Progress.Text != "begun" {
 			t.Fatalf("the next page gets %+v and %+v", title, step)

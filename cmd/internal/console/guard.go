@@ -29,11 +29,12 @@ type endpoint struct {
 // routeTable returns everything that the console serves. Only guard reads the table.
 func (c *Console) routeTable() map[string]endpoint {
 	table := map[string]endpoint{
-		"/session/open":   {http.MethodPost, linkCode, c.describeSession},
-		"/session/check":  {http.MethodPost, reads, c.describeSession},
-		"/session/active": {http.MethodPost, reads, c.markActive},
-		"/session/resume": {http.MethodGet, reads, c.resumeAction},
-		"/session/lock":   {http.MethodPost, reads, c.lockSession},
+		"/session/open":      {http.MethodPost, linkCode, c.describeSession},
+		"/session/check":     {http.MethodPost, reads, c.describeSession},
+		"/session/active":    {http.MethodPost, reads, c.markActive},
+		"/session/abandoned": {http.MethodGet, reads, c.followAbandoned},
+		"/session/resume":    {http.MethodGet, reads, c.resumeAction},
+		"/session/lock":      {http.MethodPost, reads, c.lockSession},
 	}
 	for _, path := range c.files.Paths() {
 		table[path] = endpoint{http.MethodGet, anybody, func(w http.ResponseWriter, r *http.Request, _ *session) { c.files.ServeHTTP(w, r) }}

@@ -140,10 +140,28 @@ const reopenPauseMs = 1500;
  * @param {(error: CallError) => void} onError
  */
 export function follow(name, input, onResult, onError) {
+  return followPath(`/api/${name}`, input, onResult, onError);
+}
+
+/**
+ * Follows the number of actions that resumeAction would give, until the returned function is called.
+ * @param {(count: number) => void} onCount
+ */
+export function followAbandoned(onCount) {
+  return followPath("/session/abandoned", {}, onCount, () => onCount(0)); // the banner of the live stream tells that form ui is gone
+}
+
+/**
+ * @param {string} path
+ * @param {unknown} input
+ * @param {(result: any, first: boolean) => void} onResult
+ * @param {(error: CallError) => void} onError
+ */
+function followPath(path, input, onResult, onError) {
   let stop = () => {};
   const open = () => {
     let results = 0;
-    const socket = openSocket(name, input, { onResult: (result) => onResult(result, results++ === 0) });
+    const socket = connect(path, input, { onResult: (result) => onResult(result, results++ === 0) });
     let stopped = false;
     /** @type {ReturnType<typeof setTimeout> | undefined} */
     let timer;

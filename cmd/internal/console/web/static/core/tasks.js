@@ -1,7 +1,6 @@
 // Actions and their progress. A task goes on when the user changes to another page.
-import { asCallError, openSocket, resumeAction } from "./calls.js";
+import { asCallError, followAbandoned, openSocket, resumeAction } from "./calls.js";
 import { actionsEnded } from "./live.js";
-import { session } from "./session.js";
 import { Signal } from "./signal.js";
 
 /**
@@ -84,13 +83,28 @@ export function startTask(title, name, input) {
   return followTask(title, (onProgress) => openSocket(name, input, { onProgress }, title).ended);
 }
 
-/** Shows in the tray the actions whose page was closed or loaded again before their end. */
+/**
+ * Shows in the tray the actions whose page was closed or loaded again before their end, until the returned function is
+ * called. A hidden tab leaves them to one that the user sees.
+ */
 export function resumeTasks() {
-  for (; session.abandoned > 0; session.abandoned--) {
+  let abandoned = 0;
+  // Each takeover changes the number, and so leads to the next.
+  const resumeOne = () => {
+    if (abandoned === 0 || document.hidden) return;
     const onResult = (/** @type {string} */ title) => showInTray({ ...task, title });
     /** @type {Task} */
     const task = followTask("", (onProgress) => resumeAction({ onProgress, onResult }).ended);
-  }
+  };
+  const unfollow = followAbandoned((count) => {
+    abandoned = count;
+    resumeOne();
+  });
+  document.addEventListener("visibilitychange", resumeOne);
+  return () => {
+    unfollow();
+    document.removeEventListener("visibilitychange", resumeOne);
+  };
 }
 
 /**
