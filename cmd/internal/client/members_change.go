@@ -127,7 +127,16 @@ func (c *Client) PlanRemoval(ctx context.Context, m api.Member) (RemovalPlan, er
 	if len(names) > 0 {
 		progress.Note(ctx, KindMembers, "%s of this owner will stop: %s", phrase.Count(len(names), "instance"), strings.Join(names, ", "))
 	}
-	return RemovalPlan{Instances: len(names), member: m}, err
+	return RemovalPlan{Instances: len(names), member: m}, cmp.Or(err, c.warnOwnRemoval(ctx, m.Key))
+}
+
+// warnOwnRemoval warns if the caller is among the members that are to be removed.
+func (c *Client) warnOwnRemoval(ctx context.Context, members ...stmt.Key) error {
+	owner, err := c.OwnerFilter()
+	if owner != nil && slices.Contains(members, *owner) {
+		progress.Warn(ctx, KindMembers, "the member %s is you: your own instances stop, and the nodes then refuse your key", owner.Short())
+	}
+	return err
 }
 
 // ApplyRemoval removes the member, and tells how to undo that and which tickets still admit the person.
@@ -221,7 +230,7 @@ func (c *Client) PlanRevocation(ctx context.Context, name string, withMembers bo
 	if inv.Public {
 		progress.Warn(ctx, KindMembers, "the network drops their instances for good; to keep a member, first run: form member quota KEY --max-state 256K")
 	}
-	return p, nil
+	return p, c.warnOwnRemoval(ctx, inv.Members...)
 }
 
 // ApplyRevocation revokes the ticket, and tells what has become of its members.

@@ -1,10 +1,26 @@
 package client
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/crdt/stmt"
 )
+
+func TestARemovalWarnsTheMemberWhoRemovesItself(t *testing.T) {
+	t.Parallel()
+	c := newNode(t).dial()
+	for key, isCaller := range map[stmt.Key]bool{stmt.KeyOf(ownerKey): true, stmt.KeyOf(testKey(7)): false} {
+		ctx, heard := listen(t)
+		_, err := c.PlanRemoval(ctx, api.Member{Key: key})
+		must(t, err)
+		if got := strings.Join(heard.texts(progress.TypeWarning), "\n"); strings.Contains(got, "is you") != isCaller {
+			t.Errorf("the member is the caller: %v; the warnings are %q", isCaller, got)
+		}
+	}
+}
 
 // The command that form prints to readmit an owner has the owner's limits as flags.
 func TestQuotaArgs(t *testing.T) {

@@ -24,11 +24,14 @@ export function Field({ label, value, onChange, help, options, ...rest }) {
   `;
 }
 
-/** @param {{ label: string, checked: boolean, onChange: (checked: boolean) => void }} props */
-export function Check({ label, checked, onChange }) {
-  return html`
+/** @param {{ label: string, checked: boolean, onChange: (checked: boolean) => void, help?: string }} props */
+export function Check({ label, checked, onChange, help }) {
+  const id = useId();
+  const box = html`
     <label class="check">
-      <input type="checkbox" checked=${checked} onChange=${(/** @type {Input} */ e) => onChange(e.currentTarget.checked)} />${label}
+      <input type="checkbox" checked=${checked} aria-describedby=${help ? id : undefined}
+        onChange=${(/** @type {Input} */ e) => onChange(e.currentTarget.checked)} />${label}
     </label>
   `;
+  return help ? html`<div class="field">${box}<small id=${id}>${help}</small></div>` : box;
 }

@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import { form } from "../../core/format.js";
 import { html } from "../../core/html.js";
-import { useRead } from "../../core/live.js";
+import { useRead, useSwarm } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
 import { Question } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
@@ -49,7 +49,7 @@ export function QuotaQuestion({ member: { key, quota, uses, budget_bytes }, acce
   const before = makeLimits(({ name, isSize }) => (isSize ? sizeFlag(quota[name]) : String(quota[name] || "")));
   const [typed, setTyped] = useState(before);
   const [typedBudget, setBudget] = useState(sizeFlag(budget_bytes));
-  const limits = makeLimits(({ name }) => changeOf(before[name], typed[name]));
+  const limits = makeLimits(({ name }) => changeOf(before[name], typed[name].trim()));
   const budget = changeOf(sizeFlag(budget_bytes), typedBudget.trim());
   const flags = [...limitFlags(limits), ...flag("max-state", budget)];
   const plan = useRead("members.plan-quota", { key, limits, budget }, { live: false });
@@ -70,8 +70,9 @@ export function QuotaQuestion({ member: { key, quota, uses, budget_bytes }, acce
 /** @param {{ member: Go.api.Member, close: () => void }} props */
 export function RemoveQuestion({ member: { key }, close }) {
   const plan = useRead("members.plan-removal", { key }, { live: false });
+  const who = useSwarm().caller.owner === key ? "yourself" : `…${keyEnd(key)}`;
   return html`
-    <${Question} title="Remove …${keyEnd(key)} from the network?" label="Remove" tone="danger" typeName=${keyEnd(key)}
+    <${Question} title="Remove ${who} from the network?" label="Remove" tone="danger" typeName=${keyEnd(key)}
       command=${form("member", "rm", key)} disabled=${!plan.data || !!plan.error} onClose=${close}
       start=${() => startTask(`Remove …${keyEnd(key)}`, "members.remove", { key })}>
       <p>The owner's apps stop on all nodes, and no ticket admits this key again.</p>

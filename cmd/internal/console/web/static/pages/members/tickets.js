@@ -24,11 +24,11 @@ const lifetimes = [
   ["8760h", "1 year"],
 ];
 
-/** @type {[string, string][]} */
-const roleTitles = [
-  ["owner", "Owners, who ship apps"],
-  ["node", "Nodes"],
-  ["operator", "Operators"],
+/** @type {[role: string, title: string, grants: string][]} */
+const roleChoices = [
+  ["owner", "Owners", "They ship apps to the nodes that accept them, and see the settings of all apps."],
+  ["node", "Nodes", "They can run every app that names no hosts, and so read its memory, disks and secrets."],
+  ["operator", "Operators", "They are owners too. The role marks the people who administer nodes."],
 ];
 
 /** @param {{ invite: Go.api.Invite, roles: string[], close: () => void }} props no roles means those of another ticket */
@@ -57,7 +57,7 @@ function NewTicket({ invite: { ticket, expires }, roles, close }) {
 
 /** @param {Props & { close: () => void }} props */
 function InviteQuestion({ access, open, close }) {
-  const [roles, setRoles] = useState(access.root ? ["owner", "node"] : []);
+  const [roles, setRoles] = useState(access.root ? ["owner"] : []);
   const [ttl, setTTL] = useState(access.root ? "24h" : "");
   const [typed, setTyped] = useState(noLimits);
   const admitsOwners = roles.some((role) => role !== "node");
@@ -67,14 +67,14 @@ function InviteQuestion({ access, open, close }) {
   const fields = html`
     <fieldset>
       <legend>The ticket admits</legend>
-      <div class="row choices">${roleTitles.map(([role, title]) => html`<${Check} label=${title} checked=${roles.includes(role)} onChange=${choose(role)} />`)}</div>
+      <div class="stack choices">${roleChoices.map(([role, title, grants]) => html`<${Check} label=${title} help=${grants} checked=${roles.includes(role)} onChange=${choose(role)} />`)}</div>
     </fieldset>
     <${Field} label="Valid for" value=${ttl} onChange=${setTTL} options=${lifetimes} help="Those who have joined stay when it expires." />
     ${admitsOwners && html`<${LimitFields} legend="Quota of each owner" help="An empty field means no limit." limits=${typed} onChange=${setTyped} />`}
   `;
   const withoutRoot = access.open
     ? "The network is open, so its ticket admits anyone, without limits and for ever."
-    : "This node lacks the root key. It can only pass on the ticket that it joined with, until that expires.";
+    : "This node lacks the root key. It can only pass on the ticket that it joined with, until that expires. That ticket admits nodes, which can read every app that names no hosts.";
   return html`
     <${Question} title="Invite with a ticket" label="Create ticket" disabled=${access.root && roles.length === 0} onClose=${close}
       command=${form("net", "invite", ...flag("role", roles.join(",")), ...flag("ttl", ttl), ...limitFlags(limits))}
@@ -87,7 +87,7 @@ function InviteQuestion({ access, open, close }) {
 
 /** @param {Props} props */
 export function Invite(props) {
-  return html`<${CommandButton} compact label="Invite…" tone="primary" command=${form("net", "invite")}
+  return html`<${CommandButton} needs="nothing" compact label="Invite…" tone="primary" command=${form("net", "invite", ...flag("role", props.access.root ? "owner" : ""))}
     onClick=${() => props.open((close) => html`<${InviteQuestion} ...${props} close=${close} />`)} />`;
 }
 
@@ -130,7 +130,7 @@ function TicketTable({ tickets, access, open }) {
   ];
   const revoke = (/** @type {Ticket} */ t) =>
     (isValid(t) || t.members.length > 0) &&
-    html`<${CommandButton} compact label=${t.revoked ? "Remove members…" : "Revoke…"} command=${form("net", "invite", "rm", t.invite, t.revoked && "--members")}
+    html`<${CommandButton} needs="nothing" compact label=${t.revoked ? "Remove members…" : "Revoke…"} command=${form("net", "invite", "rm", t.invite, t.revoked && "--members")}
       onClick=${() => open((close) => html`<${RevokeQuestion} ticket=${t} close=${close} />`)} />`;
   if (access.root) columns.push({ title: "Actions", kind: "actions", cell: revoke });
   const rows = [...tickets].sort((a, b) => Number(isValid(b)) - Number(isValid(a)) || (b.expires ?? "").localeCompare(a.expires ?? ""));
