@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/rootkey"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/browsertest"
 )
 
 // These are the steps of TestE2EConsoleNodes on the page of members.
@@ -22,10 +23,10 @@ import (
 func inviteOwner(t *testing.T, f *fleet, b consoleTab, review func(string)) (user, string) {
 	b.visit("members")
 	b.Press("Invite…")
-	b.Press("Nodes")
+	b.See("read its memory, disks and secrets")
 	b.Choose("Valid for", "7 days")
 	b.Fill("Replicas", "3")
-	b.Fill("Memory", "2G")
+	b.Fill("Memory", "2 GiB")
 	review("members-invite")
 	b.Press("Create ticket")
 	words := b.commandInDialog("form kit init")
@@ -58,6 +59,16 @@ func (r *nodesRig) invite(t *testing.T, b consoleTab) {
 	}
 }
 
+// wantEnabled waits until a tab of an app has loaded, and has exactly these enabled buttons. The others must say why.
+func (b consoleTab) wantEnabled(tab, labels string) {
+	b.t.Helper()
+	b.Await("the tab "+tab+" to enable only "+labels, `(() => {
+		const buttons = [...document.querySelectorAll(".action > button:first-child")];
+		return document.querySelector("main [aria-current]")?.href.endsWith(`+browsertest.Quote(tab)+`) && !document.querySelector("p.loading") &&
+			buttons.filter((b) => !b.disabled || !b.title || b.title.includes("not known yet")).map((b) => b.textContent).join() === `+browsertest.Quote(labels)+`;
+	})()`)
+}
+
 func (r *nodesRig) limitedKeys(t *testing.T, b consoleTab) {
 	ci, key := r.f.via(r.berlin).withOwnKit(t)
 	r.me.must("key", "device", "add", key, "--name", "ci", "--may", "deploy:web")
@@ -74,6 +85,26 @@ func (r *nodesRig) limitedKeys(t *testing.T, b consoleTab) {
 	b.SeeNo("Remove key…")
 	b.visit("nodes/" + r.berlin.peer)
 	b.See("web/0", "The present use is missing", "A limited key cannot vouch")
+	b.visit("apps/web/trust")
+	b.See("Its owner", "This limited key may only deploy this app")
+	b.wantReader("The owner", "Memory Disk Secrets Shell Traffic Logs Files Settings")
+	for tab, enabled := range map[string]string{"secrets": "", "terminal": "", "data": "", "jobs": ",Add a job…"} {
+		b.visit("apps/web/" + tab)
+		b.wantEnabled(tab, "Restart,Stop,Scale…"+enabled)
+	}
+	r.me.must("key", "device", "add", key, "--may", "shell:web")
+	b.load(ci.startConsole(t, t.TempDir()).link)
+	b.visit("apps/web/terminal")
+	b.wantEnabled("terminal", "Open a terminal")
+	b.visit("deploy/web")
+	b.See("This key lacks the scope deploy:web")
+
+	b.load(r.f.user("FORM_API=unix://"+r.paris.socket(), "XDG_CONFIG_HOME="+t.TempDir()).startConsole(t, t.TempDir()).link)
+	for _, tab := range []string{"terminal", "data", "jobs"} {
+		b.visit("apps/" + r.me.instance("web").ID + "/" + tab)
+		b.wantEnabled(tab, "")
+	}
+	b.See("This console has no key to sign with")
 
 	b.load(r.link())
 	b.visit("members")

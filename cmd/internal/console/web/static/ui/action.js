@@ -1,13 +1,11 @@
-// Buttons that change something. Each has its form command beside it, and a console that can only read disables them.
+// Buttons that change something. Each has its form command beside it, and is disabled unless the key may use it.
 import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { html } from "../core/html.js";
-import { rights, swarm } from "../core/live.js";
-import { session } from "../core/session.js";
-import { useSignal } from "../core/signal.js";
 import { showInTray } from "../core/tasks.js";
 import { Command } from "./command.js";
 import { Field } from "./fields.js";
 import { Progress } from "./progress.js";
+import { useWhyNot } from "./rights.js";
 
 /** @typedef {import("../core/html.js").Children} Children */
 /** @typedef {import("../core/tasks.js").Task<any>} Task */
@@ -16,21 +14,21 @@ import { Progress } from "./progress.js";
  * @typedef {object} ButtonProps
  * @property {string} label
  * @property {string} command
+ * @property {import("./rights.js").Need} [needs] by default the owner's own key
  * @property {"primary" | "danger"} [tone]
  * @property {boolean} [compact] for rows and toolbars: the command shows on hover or focus
  * @property {boolean} [disabled]
  */
 
 /** @param {ButtonProps & { onClick?: () => void }} props without onClick, it submits its form */
-export function CommandButton({ label, command, tone, compact, disabled, onClick }) {
-  const may = useSignal(rights);
-  const onlyReads = may && !may.deploy && !may.shell && !swarm.value?.caller.socket; // the socket also drains and refuses
-  const whyNot = session.readOnly ? "This console is read-only" : onlyReads ? "This key may only read" : undefined;
+export function CommandButton({ label, command, needs = "owner", tone, compact, disabled, onClick }) {
+  const whyNot = useWhyNot(needs);
   return html`
     <span class=${compact ? "action joined" : "action"}>
       <button type=${onClick ? "button" : "submit"} class=${tone} disabled=${disabled || !!whyNot} onClick=${onClick}
         title=${whyNot}>${label}</button>
       <${Command} text=${command} compact=${compact} />
+      ${!compact && whyNot && html`<small>${whyNot}.</small>`}
     </span>
   `;
 }
@@ -85,7 +83,7 @@ export function Dialog({ title, onClose, children }) {
 
 /**
  * A dialog that starts a task. It stays open if the task fails, so that the user can correct the input.
- * If the user closes it sooner, the task goes on in the tray.
+ * If the user closes it sooner, the task goes on in the tray. The button that opens it names the needed right.
  * @param {QuestionProps} props
  */
 export function Question({ title, label, command, tone = "primary", typeName, disabled, staysOpen, start, onDone, onClose, children }) {
@@ -124,7 +122,7 @@ export function Question({ title, label, command, tone = "primary", typeName, di
         ${task && html`<${Progress} task=${task} />`}
         <footer>
           <button type="button" onClick=${onClose}>${running ? "Continue in the background" : "Cancel"}</button>
-          <${CommandButton} label=${label} command=${command} tone=${tone} disabled=${blocked} />
+          <${CommandButton} needs="nothing" label=${label} command=${command} tone=${tone} disabled=${blocked} />
         </footer>
       </form>
     <//>

@@ -2,9 +2,7 @@
 import { useState } from "preact/hooks";
 import { count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
-import { rights, useSwarm } from "../../core/live.js";
 import { to } from "../../core/router.js";
-import { useSignal } from "../../core/signal.js";
 import { startTask } from "../../core/tasks.js";
 import { Action, Ask, Question } from "../../ui/action.js";
 import { Command } from "../../ui/command.js";
@@ -73,8 +71,6 @@ function Badges({ status: { instance, undone, ready } }) {
 /** @param {{ app: string, status: Go.app.Status }} props */
 export function Head({ app, status }) {
   const { name, desired } = status.instance;
-  const { keyless } = useSwarm().caller;
-  const mayDelete = useSignal(rights)?.own !== false && !keyless;
   const stopped = desired.phase === "stopped";
   const others = status.services.filter((service) => service !== name);
   const about = [
@@ -86,12 +82,12 @@ export function Head({ app, status }) {
     : { label: "Stop", command: form("manage", "stop", app), start: () => startTask(`Stop ${name}`, "app.stop", { app }) };
   return html`
     <${PageHead} title=${name} badge=${html`<${Badges} status=${status} />`} about=${about.filter(Boolean).join(" · ")}>
-      <${Action} compact label="Restart" command=${form("manage", "restart", app, ...waitFlags)} disabled=${stopped || keyless}
+      <${Action} needs="deploy" compact label="Restart" command=${form("manage", "restart", app, ...waitFlags)} disabled=${stopped}
         start=${() => startTask(`Restart ${name}`, "app.restart", { app })} />
-      <${Action} compact disabled=${keyless} ...${power} />
-      <${Ask} compact label="Scale" disabled=${keyless} command=${form("scale", app, desired.replicas + 1)}
+      <${Action} needs="deploy" compact ...${power} />
+      <${Ask} needs="deploy" compact label="Scale" command=${form("scale", app, desired.replicas + 1)}
         ask=${(/** @type {() => void} */ close) => html`<${ScaleQuestion} app=${app} status=${status} close=${close} />`} />
-      <${Ask} compact label="Delete" tone="danger" disabled=${!mayDelete} command=${deleteCommand({ app, status })}
+      <${Ask} compact label="Delete" tone="danger" command=${deleteCommand({ app, status })}
         ask=${(/** @type {() => void} */ close) => html`<${DeleteQuestion} app=${app} status=${status} close=${close} />`} />
       <a class="button primary" href=${to("deploy", app)}>Deploy</a>
     <//>

@@ -65,9 +65,9 @@ function JobTable({ app, jobs, onRemove }) {
         title: "Actions",
         kind: "actions",
         cell: ({ name: job }) => html`
-          <${Action} compact label="Run now" command=${form("jobs", "run", app, job, "--detach")}
+          <${Action} needs="shell" compact label="Run now" command=${form("jobs", "run", app, job, "--detach")}
             start=${() => startTask(`Start ${job}, without waiting for its end`, "app.job-run", { app, job })} />
-          <${CommandButton} compact label="Remove…" command=${form("jobs", "rm", app, job)} onClick=${() => onRemove(job)} />
+          <${CommandButton} needs="deploy" compact label="Remove…" command=${form("jobs", "rm", app, job)} onClick=${() => onRemove(job)} />
         `,
       },
     ],
@@ -84,10 +84,10 @@ export function JobsTab({ app, instance }) {
   const tools = html`
     ${
       (names.length > 0 || paused) &&
-      html`<${Action} compact label="${verb} all" command=${form("jobs", verb.toLowerCase(), app)}
+      html`<${Action} needs="deploy" compact label="${verb} all" command=${form("jobs", verb.toLowerCase(), app)}
         start=${() => startTask(`${verb} the jobs`, "app.jobs-pause", { app, paused: !paused })} />`
     }
-    <${Ask} compact label="Add a job" command=${addCommand(app, {})}
+    <${Ask} needs="deploy" compact label="Add a job" command=${addCommand(app, {})}
       ask=${(/** @type {() => void} */ close) => html`<${AddQuestion} app=${app} names=${names} close=${close} />`} />
   `;
   const none = html`

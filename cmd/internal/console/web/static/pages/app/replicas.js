@@ -65,7 +65,7 @@ export function ReplicasCard({ app, instance, status }) {
         kind: "actions",
         cell: ({ slot, live }) =>
           live !== "dead" &&
-          html`<${CommandButton} compact label="Move…" command=${moveCommand(app, slot)} onClick=${() => ask({ Dialog: MoveQuestion, slot })} />`,
+          html`<${CommandButton} needs="deploy" compact label="Move…" command=${moveCommand(app, slot)} onClick=${() => ask({ Dialog: MoveQuestion, slot })} />`,
       },
     ],
   });

@@ -137,7 +137,7 @@ export function Backups(props) {
       command=${form("manage", "backups", "set", app, ...(schedule ? ["--every", status?.every ?? "1d"] : ["--to", instance.name]))}
       ask=${(/** @type {() => void} */ close) => html`<${Schedule} ...${props} status=${status} onClose=${close} />`} />
     ${schedule && html`<${EndSchedule} ...${props} />`}
-    <${Ask} label="Save to a file" compact command=${form("backup", replicaRef(props, 0), "-o", `${instance.name}.backup`)}
+    <${Ask} needs="volumes" label="Save to a file" compact command=${form("backup", replicaRef(props, 0), "-o", `${instance.name}.backup`)}
       ask=${(/** @type {() => void} */ close) => html`<${BackupToFile} ...${props} onClose=${close} />`} />
     <${Ask} label="Restore a file" compact command=${form("restore", "FILE", "--name", instance.runs_in ?? instance.name)}
       ask=${(/** @type {() => void} */ close) => html`<${ReplaceFromFile} ...${props} onClose=${close} />`} />

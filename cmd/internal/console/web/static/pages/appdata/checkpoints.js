@@ -59,9 +59,9 @@ function RowActions(props) {
     <//>
   `;
   return html`
-    <${Ask} label="Restore" compact command=${form("checkpoint", "restore", replica, name)}
+    <${Ask} needs="volumes" label="Restore" compact command=${form("checkpoint", "restore", replica, name)}
       ask=${(/** @type {() => void} */ close) => html`<${Restore} ...${props} onClose=${close} />`} />
-    <${Ask} label="Delete" tone="danger" compact command=${remove} ask=${askDelete} />
+    <${Ask} needs="volumes" label="Delete" tone="danger" compact command=${remove} ask=${askDelete} />
   `;
 }
 
@@ -72,7 +72,7 @@ export function Checkpoints({ app, instance, checkpoints }) {
   const rows = [...Map.groupBy(checkpoints, checkpointID).values()]
     .map((same) => ({ ...same[0], nodes: same.map((d) => d.node) }))
     .sort((a, b) => Date.parse(b.since ?? "") - Date.parse(a.since ?? ""));
-  const create = html`<${Ask} label="Create checkpoint" tone="primary" compact command=${form("checkpoint", "create", app)}
+  const create = html`<${Ask} needs="volumes" label="Create checkpoint" tone="primary" compact command=${form("checkpoint", "create", app)}
     ask=${(/** @type {() => void} */ close) => html`<${Create} app=${app} instance=${instance} onClose=${close} />`} />`;
   const list = table({
     label: "checkpoints",

@@ -82,7 +82,7 @@ function SetAside({ app, instance, disks }) {
     const command = form("manage", "disk", "restore", app, d.name, "--wait");
     const ask = (/** @type {() => void} */ close) =>
       html`<${RestoreDisk} app=${app} instance=${instance} disk=${d} command=${command} onClose=${close} />`;
-    return html`<${Ask} label="Restore disk" compact command=${command} ask=${ask} />`;
+    return html`<${Ask} needs="deploy" label="Restore disk" compact command=${command} ask=${ask} />`;
   };
   return html`
     <${Card} title="Disks set aside" command=${form("manage", "disk", "ls", app)}>

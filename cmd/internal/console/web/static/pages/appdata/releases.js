@@ -92,7 +92,7 @@ function Release({ app, instance, release }) {
       </div>
       ${
         step &&
-        html`<${Ask} label="Roll back" compact command=${rollbackCommand(app, step)}
+        html`<${Ask} needs="deploy" label="Roll back" compact command=${rollbackCommand(app, step)}
           ask=${(/** @type {() => void} */ close) => html`<${Rollback} app=${app} instance=${instance} step=${step} onClose=${close} />`} />`
       }
     </li>

@@ -41,7 +41,7 @@ function Attention({ app, instance, secrets }) {
       stale.length > 0 &&
       html`<${Notice} tone="warn">
         <p>A variable changes only when the app restarts. Set since its start: ${stale.join(", ")}.</p>
-        <${Action} label="Restart now" command=${form("manage", "restart", app, "--wait")} start=${() => startTask(`Restart ${instance.name}`, "app.restart", { app })} />
+        <${Action} needs="deploy" label="Restart now" command=${form("manage", "restart", app, "--wait")} start=${() => startTask(`Restart ${instance.name}`, "app.restart", { app })} />
       <//>`
     }
   `;
@@ -52,7 +52,7 @@ function SecretList(props) {
   const { app, instance, secrets } = props;
   const readers = (/** @type {Go.appdata.Secret} */ s) => {
     if (instance.confidential) return instance.simulated ? html`<${Badge} tone="bad">UNPROTECTED<//>` : "only its guests";
-    return s.nodes.length > 0 ? html`<${NodeLinks} nodes=${s.nodes} />` : html`<${Badge} tone="warn">none; sync it<//>`;
+    return html`<${NodeLinks} nodes=${s.nodes} /> ${s.needs_sync && html`<${Badge} tone="warn">no replica has it; sync it<//>`}`;
   };
   const tools = html`
     ${
@@ -83,7 +83,7 @@ function SecretList(props) {
   `;
   return html`
     <${Card} title="Secrets" command=${form("secret", "ls", app)} tools=${tools}>
-      ${secrets.list.length > 0 ? list : html`<${Empty} title="No secrets yet" icon="lock"><p>A secret is encrypted on this machine, for you and for the nodes that run the app.</p><//>`}
+      ${secrets.list.length > 0 ? list : html`<${Empty} title="No secrets yet" icon="lock"><p>A secret is encrypted on this machine, for the owner and for the nodes that run the app. They pass it on to its standbys.</p><//>`}
     <//>
   `;
 }

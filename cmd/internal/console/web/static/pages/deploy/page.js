@@ -8,6 +8,7 @@ import { dismiss, showInTray } from "../../core/tasks.js";
 import { Command } from "../../ui/command.js";
 import { Icon } from "../../ui/icon.js";
 import { PageHead } from "../../ui/parts.js";
+import { ButtonsApp } from "../../ui/rights.js";
 import { Notice } from "../../ui/states.js";
 import { deploymentOf, forgetIfEnded } from "./deployment.js";
 import { PlanStep } from "./plan.js";
@@ -64,6 +65,7 @@ export function DeployPage({ app = "" }) {
     body.current?.focus({ preventScroll: true }); // the button that had the focus is gone
     scrollTo(0, 0);
   }, [current]);
+  const target = draft.kind !== "compose" && draft.values["app name"]?.trim(); // otherwise the source names it
   const about = name
     ? "An empty option keeps its present value. You see the plan before anything changes."
     : "You see the plan before anything changes.";
@@ -73,11 +75,11 @@ export function DeployPage({ app = "" }) {
       ${session.readOnly && html`<${Notice} tone="info"><p>This console is read-only. To deploy, run the command below, or start another console.</p><${Command} text="form ui" /><//>`}
       ${swarm.caller.keyless && html`<${Notice} tone="warn"><p>You have no key to sign with. Make one, and start the console again.</p><${Command} text="form kit init" /><//>`}
       ${present?.owner && html`<${Notice} tone="warn"><p>This app has another owner. You would deploy an app of your own with the same name.</p><//>`}
-      <div class="stack deploy-step" ref=${body} tabindex="-1">
+      <div class="stack deploy-step" ref=${body} tabindex="-1"><${ButtonsApp.Provider} value=${target ? { name: target } : undefined}>
         ${current === 0 && html`<${SourceStep} deployment=${deployment} draft=${draft} app=${present && !present.owner ? present.id : undefined} />`}
         ${current === 1 && html`<${PlanStep} deployment=${deployment} draft=${draft} attempt=${attempt} />`}
         ${current === 2 && html`<${ProgressStep} deployment=${deployment} draft=${draft} attempt=${attempt} name=${name} />`}
-      </div>
+      <//></div>
     </div>
   `;
 }

@@ -43,7 +43,7 @@ function Setting({ setting: { name, before, after }, isNew }) {
 
 /** @type {Record<string, string>} by the kind of a reader */
 const parties = {
-  owner: "Your key",
+  owner: "The owner",
   "any-node": "Any node",
   anybody: "Anybody",
   members: "Members",
@@ -121,7 +121,7 @@ function Plan({ deployment, draft, attempt, plan }) {
       ${plan.confirm && html`<div class="deploy-fields"><${Field} label="Type ${plan.confirm} to confirm" value=${typed} onChange=${setTyped} /></div>`}
       <div class="deploy-next">
         <${Back} deployment=${deployment} />
-        <${CommandButton} label="${verbOf(draft) === "down" ? "Take down" : "Deploy"} ${plan.name}" tone=${plan.confirm ? "danger" : "primary"}
+        <${CommandButton} needs="deploy" label="${verbOf(draft) === "down" ? "Take down" : "Deploy"} ${plan.name}" tone=${plan.confirm ? "danger" : "primary"}
           command=${attempt.command} disabled=${blocked || plan.apps.length === 0} />
       </div>
     </form>
@@ -156,7 +156,7 @@ export function PlanStep(props) {
     <//>
     <div class="deploy-next">
       <${Back} deployment=${deployment} />
-      ${failed && html`<${CommandButton} label="Plan again" command=${attempt.command} onClick=${() => makePlan(deployment, attempt.command)} />`}
+      ${failed && html`<${CommandButton} needs="deploy" label="Plan again" command=${attempt.command} onClick=${() => makePlan(deployment, attempt.command)} />`}
     </div>
   `;
 }

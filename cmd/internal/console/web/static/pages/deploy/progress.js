@@ -69,7 +69,7 @@ export function ProgressStep({ deployment, draft, attempt: { plan, applying, com
       ${status === "failed" ? html`<${Back} deployment=${deployment} />` : html`<button type="button" onClick=${another}>Deploy something else</button>`}
       ${
         status === "failed" &&
-        html`<${CommandButton} label="Plan again" tone=${isStale ? "primary" : undefined} command=${command} onClick=${() => makePlan(deployment, command)} />`
+        html`<${CommandButton} needs="deploy" label="Plan again" tone=${isStale ? "primary" : undefined} command=${command} onClick=${() => makePlan(deployment, command)} />`
       }
     </div>
   `;

@@ -151,7 +151,7 @@ function SourceForm({ deployment, draft, isUpdate }) {
         <details class="deploy-more" open=${unfolded}><summary>More options</summary><div class="stack"><${Options} ...${editing} isUpdate=${isUpdate} options=${more} /></div></details>
       <//>
       <div class="deploy-next">
-        <${CommandButton} label="Show the plan" tone="primary" command=${command} disabled=${!source} />
+        <${CommandButton} needs="deploy" label="Show the plan" tone="primary" command=${command} disabled=${!source} />
       </div>
       ${isFile && !(draft.kind === "compose" && draft.down) && html`<small>To make the plan, this machine builds the source. The command runs in the console's folder.</small>`}
     </form>

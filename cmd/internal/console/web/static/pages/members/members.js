@@ -36,7 +36,7 @@ function Use({ label, used = 0, limit, isSize }) {
 function Actions({ member, access, open }) {
   /** @type {(label: string, command: string, question: Function) => unknown} */
   const button = (label, command, question) =>
-    html`<${CommandButton} compact label=${label} command=${command}
+    html`<${CommandButton} needs="nothing" compact label=${label} command=${command}
       onClick=${() => open((close) => html`<${question} member=${member} access=${access} close=${close} />`)} />`;
   if (!ships(member)) return button("Admit again…", form("member", "add", member.key), AdmitQuestion);
   return [
@@ -84,7 +84,7 @@ export function Members(props) {
     <${Check} label="Show nodes too" checked=${all} onChange=${setAll} />
     ${
       props.access.root &&
-      html`<${CommandButton} compact label="Admit a key…" command=${form("member", "add", "KEY")}
+      html`<${CommandButton} needs="nothing" compact label="Admit a key…" command=${form("member", "add", "KEY")}
         onClick=${() => props.open((close) => html`<${AdmitQuestion} close=${close} />`)} />`
     }
   `;

@@ -22,9 +22,9 @@ function DrainQuestion({ node, close }) {
 /** @param {{ node: Go.overview.Node, open: import("./parts.js").OpenDialog }} props */
 export function Drain({ node, open }) {
   if (node.draining) {
-    return html`<${Action} compact label="Undrain" command=${form("node", "undrain")}
+    return html`<${Action} needs="nothing" compact label="Undrain" command=${form("node", "undrain")}
       start=${() => startTask(`Undrain ${node.name}`, "node.drain", { node: node.key, on: false })} />`;
   }
-  return html`<${CommandButton} compact label="Drain…" command=${form("node", "drain")}
+  return html`<${CommandButton} needs="nothing" compact label="Drain…" command=${form("node", "drain")}
     onClick=${() => open((close) => html`<${DrainQuestion} node=${node} close=${close} />`)} />`;
 }

@@ -42,7 +42,7 @@ export function Silent({ node, details, access, open }) {
       <p>Other nodes take over the replicas of a dead node, except those that need its data. After a week, they stop counting it.</p>
       ${
         mayForget
-          ? html`<${CommandButton} label="Forget…" tone="danger" command=${form("node", "forget", node.key)}
+          ? html`<${CommandButton} needs="nothing" label="Forget…" tone="danger" command=${form("node", "forget", node.key)}
               onClick=${() => open((close) => html`<${ForgetQuestion} node=${node} close=${close} />`)} />`
           : html`<p class="dim">${whyNot}</p>`
       }

@@ -32,7 +32,7 @@ function RefuseQuestion({ node, target: given, what = "an owner or an app", clos
 
 /** @param {Props & { label: string, open: import("./parts.js").OpenDialog }} props */
 export function Refuse({ label, open, ...props }) {
-  return html`<${CommandButton} compact label=${label} command=${form("node", "refuse", props.target ?? "OWNER")}
+  return html`<${CommandButton} needs="nothing" compact label=${label} command=${form("node", "refuse", props.target ?? "OWNER")}
     onClick=${() => open((close) => html`<${RefuseQuestion} ...${props} close=${close} />`)} />`;
 }
 
@@ -51,7 +51,7 @@ export function Refusals({ node, open }) {
         {
           title: "Actions",
           kind: "actions",
-          cell: (r) => html`<${Action} compact label="Undo" command=${form("node", "refuse", targetOf(r), "--undo")}
+          cell: (r) => html`<${Action} needs="nothing" compact label="Undo" command=${form("node", "refuse", targetOf(r), "--undo")}
             start=${() => startTask("End the refusal", "node.refuse", { node: node.key, target: targetOf(r), undo: true })} />`,
         },
       ],
