@@ -234,15 +234,20 @@ func (c *Client) earlierPackChange(ctx context.Context, s *store.Store, i api.In
 	if err != nil {
 		return nil, err
 	}
-	replicas := i.Desired.Replicas
-	// If the number differs from the current pack's, the owner chose it, and it stays.
-	if now := c.findRoot(ctx, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == replicas {
-		replicas = root.Run.Replicas
-	}
+	replicas := c.replicasWithEarlierPack(ctx, s, i, root)
 	return func(s *crdt.Spec) {
 		SetSpecPack(s, cid.MustParse(pack), root)
 		s.Replicas, s.Voters = replicas, voters
 	}, ctx.Err()
+}
+
+// replicasWithEarlierPack returns the number of replicas that root asks for. If the present number differs from
+// the present pack's, the owner chose it, and it stays.
+func (c *Client) replicasWithEarlierPack(ctx context.Context, s *store.Store, i api.Instance, root *store.Root) int {
+	if now := c.findRoot(ctx, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == i.Desired.Replicas {
+		return root.Run.Replicas
+	}
+	return i.Desired.Replicas
 }
 
 // warnOtherPack warns if a disk is restored under different files than it ran with, or under files

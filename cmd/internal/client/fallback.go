@@ -316,8 +316,8 @@ func (c *Client) giveUpUndoneRelease(ctx context.Context, i api.Instance) (api.I
 	return i, err
 }
 
-// servingPack is the instance's pack, or the previous one if its release is undone.
-func servingPack(i api.Instance) string {
+// ServingPack is the instance's pack, or the previous one if its release is undone.
+func ServingPack(i api.Instance) string {
 	if at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Undone != "" && r.Pack != "" }); at >= 0 {
 		return i.Replicas[at].Pack
 	}

@@ -122,7 +122,7 @@ func TestPlanOfARollbackRefusesBeforeAnybodyIsAsked(t *testing.T) {
 	r := newReleases(t)
 	broken := r.shipBroken()
 	step, err := r.c.PlanRollback(t.Context(), RollbackRequest{Instance: r.instance()})
-	if must(t, err); !step.IsFallback || step.Disks != DisksStay || step.Pack != r.first.Pack {
+	if must(t, err); !step.IsFallback || step.Disks != DisksStay || step.Pack != r.first.Pack || step.Replicas != r.first.Replicas {
 		t.Errorf("%+v", step)
 	}
 	must(t, r.c.forgetReplacedSecrets(broken.ID)) // as on another machine
@@ -285,7 +285,7 @@ func TestTaskOfAnUndoneInstanceRunsTheReleaseThatServes(t *testing.T) {
 func TestCommitAfterAnUndoBuildsOnTheReleaseThatServes(t *testing.T) {
 	r := newReleases(t)
 	r.shipBroken()
-	if got := servingPack(r.instance()); got != r.first.Pack {
+	if got := ServingPack(r.instance()); got != r.first.Pack {
 		t.Errorf("the history starts at %s", got)
 	}
 	i, err := r.c.giveUpUndoneRelease(t.Context(), r.instance())

@@ -42,7 +42,7 @@ const maxHistory = 1000
 func (c *Client) History(ctx context.Context, i api.Instance) (h History, err error) {
 	h.Commits = []HistoryEntry{}
 	err = c.WithStore(ctx, func(s *store.Store) error {
-		for at := servingPack(i); at != "" && len(h.Commits) < maxHistory; {
+		for at := ServingPack(i); at != "" && len(h.Commits) < maxHistory; {
 			st, err := c.readHistoryEntry(ctx, s, at)
 			if err != nil {
 				return err

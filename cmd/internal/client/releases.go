@@ -36,6 +36,8 @@ type RollbackStep struct {
 	// these: the end of the release, unless a node could make no checkpoint then.
 	HasVolumes bool       `json:"has_volumes"`
 	VolumesAt  *time.Time `json:"volumes_at,omitempty"`
+	// Replicas is their number afterwards. Only PlanRollback sets it.
+	Replicas int `json:"replicas,omitempty"`
 
 	disk NodeDisk // has no name if only the pack remains
 }
@@ -150,7 +152,7 @@ func orderReleases(i api.Instance, spec crdt.Spec, h History) (list []Release) {
 	previous, hasPrevious := spec.Previous()
 	switch why := WhyUndone(i); {
 	case why != "":
-		list = append(list, Release{Pack: i.Pack, State: ReleaseUndone, Why: why}, Release{Pack: servingPack(i), State: ReleaseCurrent})
+		list = append(list, Release{Pack: i.Pack, State: ReleaseUndone, Why: why}, Release{Pack: ServingPack(i), State: ReleaseCurrent})
 	case findServingRelease(i, spec).isFallback: // a release that changes only variables has its fallback's pack
 		list = append(list, Release{Pack: i.Pack, State: ReleaseOnTrial}, Release{Pack: previous.Pack, State: ReleaseEarlier})
 	default:

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/store"
 )
 
 // RollbackRequest says how far an instance goes back.
@@ -45,6 +46,17 @@ func (c *Client) PlanRollback(ctx context.Context, r RollbackRequest) (RollbackS
 	if err == nil && !p.step.IsFallback && p.step.Disks == DisksReturn {
 		err = c.checkDiskRestore(ctx, DiskRestoreRequest{Instance: r.Instance, Disk: p.step.disk.Name}, p.disks)
 	}
+	if p.step.Replicas = r.Instance.Desired.Replicas; err != nil || p.step.IsFallback {
+		return p.step, err
+	}
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		if root := c.findRoot(ctx, s, p.step.Pack); root != nil && p.step.Disks == DisksReturn {
+			p.step.Replicas = c.replicasWithEarlierPack(ctx, s, r.Instance, root)
+		} else if root != nil {
+			p.step.Replicas = cmp.Or(root.Run.Replicas, p.step.Replicas) // as in a ship
+		}
+		return ctx.Err()
+	})
 	return p.step, err
 }
 

@@ -194,7 +194,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 			if r.hasPack { // nodes do not keep it for long
 				command = s.cfg.Agent.ownCommand
 			}
-			p.wayBack = append(p.wayBack, command("ship", servingPack(i), "--name", name, "--wait"))
+			p.wayBack = append(p.wayBack, command("ship", client.ServingPack(i), "--name", name, "--wait"))
 		}
 	}
 	return p, nil
@@ -269,14 +269,6 @@ func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protec
 	return restores, checkpoint, nil
 }
 
-// servingPack returns the pack that an instance's users get, also after the nodes have undone a release.
-func servingPack(i api.Instance) string {
-	if at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Undone != "" && r.Pack != "" }); at >= 0 {
-		return i.Replicas[at].Pack
-	}
-	return i.Pack
-}
-
 func (s *Server) backUp(ctx context.Context, c *client.Client, i api.Instance, slot int, noSecrets bool) (file string, err error) {
 	h, err := client.ParseRef(fmt.Sprintf("%s/%d", i.ID, slot))
 	if err != nil {
@@ -299,7 +291,7 @@ func (s *Server) backUp(ctx context.Context, c *client.Client, i api.Instance, s
 // requireUnchanged fails if the instance is no longer the one that the person was asked about.
 func requireUnchanged(ctx context.Context, c *client.Client, i api.Instance) error {
 	now, err := c.API().Instance(ctx, i.ID)
-	if err == nil && (now.Generation != i.Generation || servingPack(now) != servingPack(i)) {
+	if err == nil && (now.Generation != i.Generation || client.ServingPack(now) != client.ServingPack(i)) {
 		return changedMeanwhile(i)
 	}
 	return err

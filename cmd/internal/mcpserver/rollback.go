@@ -10,7 +10,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
-	"github.com/formthefog/formation/store"
 )
 
 type rollbackInput struct {
@@ -34,9 +33,6 @@ func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInpu
 	request.Pack = step.Pack
 	r := rollbackRisk(i, step)
 	r.command = s.command("manage", "rollback", wholeName(i), strconv.Itoa(step.Back))
-	if r.keepsReplicas, err = replicasAfterRollback(ctx, c, i, step); err != nil {
-		return outcome{}, err
-	}
 	return s.guard(ctx, c, r, func(ctx context.Context, c *client.Client) (outcome, error) {
 		done, err := c.Rollback(ctx, request)
 		switch {
@@ -51,7 +47,7 @@ func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInpu
 
 func rollbackRisk(i api.Instance, step client.RollbackStep) risk {
 	r := risk{
-		instance: i, keepsReplicas: i.Desired.Replicas, replacesDisks: step.Disks != client.DisksStay,
+		instance: i, keepsReplicas: step.Replicas, replacesDisks: step.Disks != client.DisksStay,
 		action:  fmt.Sprintf("Roll %s back by %s", wholeName(i), phrase.Count(step.Back, "release")),
 		details: []string{"Its volumes, variables and secrets stay as they are now."},
 	}
@@ -69,24 +65,4 @@ func rollbackRisk(i api.Instance, step client.RollbackStep) risk {
 		r.details = slices.Insert(r.details, 0, "It gets the disks that it had until "+phrase.Time(step.RanUntil)+".")
 	}
 	return r
-}
-
-// replicasAfterRollback returns the number of replicas after a step. The earlier pack's REPLICAS returns with its
-// disks only if the present number is that of the present pack.
-func replicasAfterRollback(ctx context.Context, c *client.Client, i api.Instance, step client.RollbackStep) (replicas int, err error) {
-	if replicas = i.Desired.Replicas; step.IsFallback || replicas == 1 {
-		return replicas, nil
-	}
-	err = c.WithStore(ctx, func(s *store.Store) error {
-		earlier, err := c.ReadPackRoot(ctx, s, step.Pack)
-		if err != nil || earlier == nil || earlier.Run.Replicas == 0 {
-			return err
-		}
-		present, err := c.ReadPackRoot(ctx, s, i.Pack)
-		if step.Disks == client.DisksEmpty || present != nil && present.Run.Replicas == replicas {
-			replicas = earlier.Run.Replicas
-		}
-		return err
-	})
-	return replicas, err
 }

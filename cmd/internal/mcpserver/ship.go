@@ -166,7 +166,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	if err != nil {
 		return outcome{}, err
 	}
-	hasPack, err := storeHas(ctx, c, servingPack(i))
+	hasPack, err := storeHas(ctx, c, client.ServingPack(i))
 	if err != nil {
 		return outcome{}, err
 	}

@@ -741,6 +741,7 @@ declare namespace Go.client {
     is_fallback: boolean;
     has_volumes: boolean;
     volumes_at?: string;
+    replicas?: number;
   }
   interface ScheduleSet {
     to: string;

@@ -40,12 +40,16 @@ function Rollback({ app, instance, step, onClose }) {
   const request = { app, back: step.back, pack: step.pack, volumes };
   const check = useRead("releases.plan", request, { once: true });
   const start = () => announced(startTask(`Roll back ${instance.name}`, "releases.rollback", request));
+  const replicas = check.data?.replicas ?? instance.desired.replicas;
   const effects = html`
       <${Effects} effects=${[
         [
           "Release",
           html`${instance.name} returns to <${ShortID} id=${step.pack} />${step.is_fallback ? ", and gives up its latest release." : ", and restarts."}`,
         ],
+        ...(replicas === instance.desired.replicas
+          ? []
+          : [["Replicas", `Their number changes from ${instance.desired.replicas} to ${replicas}, as that release asks.`]]),
         ["Disks", diskEffects[step.disks]],
         [
           "Volumes",
