@@ -98,7 +98,7 @@ var ErrRevokedKey = errors.New("the key is revoked")
 // CheckNotRevoked returns an error that wraps ErrRevokedKey, ErrNotOwner and stmt.ErrAuthority if the owner has
 // removed the Author's key.
 func (a *Author) CheckNotRevoked() error {
-	if key := stmt.KeyOf(a.key); a.state.IsDeviceRemoved(a.owner, key) {
+	if key := stmt.KeyOf(a.key); a.state.isDeviceRemoved(a.owner, key) {
 		return refuseKey(errors.Join(ErrRevokedKey, ErrNotOwner, stmt.ErrAuthority), "the owner has revoked the key %s, and cannot add it again", key)
 	}
 	return nil
@@ -195,7 +195,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	for _, k := range spec.Delegates {
-		if !slices.Contains(old.Delegates, k) && a.state.IsDeviceRemoved(a.owner, k) {
+		if !slices.Contains(old.Delegates, k) && a.state.isDeviceRemoved(a.owner, k) {
 			return nil, fmt.Errorf("set %s: %w: device %s was removed permanently and needs a new key", id, ErrInvalid, k)
 		}
 	}
@@ -249,7 +249,7 @@ func valuesAfter(vals, ops []Op) []Op {
 func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, generation uint64, ops []Op) (st stmt.Statement, b specBody, err error) {
 	heads := d.headIDs()
 	// Another Author of the owner may have removed a device that d still names.
-	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.IsDeviceRemoved(a.owner, k) })
+	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.isDeviceRemoved(a.owner, k) })
 	root, b, err := a.newRoot(vals, left, d.device, d.counter, d.epoch+1, generation+1, heads[:min(len(heads), stmt.MaxDeps)])
 	if err != nil {
 		return st, b, err

@@ -280,8 +280,8 @@ func (a *Author) Undelegate(key stmt.Key) (ids []string, raws [][]byte, err erro
 	return ids, raws, nil
 }
 
-// IsDeviceRemoved reports whether owner has removed the device key.
-func (s *State) IsDeviceRemoved(owner, key stmt.Key) bool {
+// isDeviceRemoved reports whether owner has removed the device key.
+func (s *State) isDeviceRemoved(owner, key stmt.Key) bool {
 	o := s.owners[owner]
 	return o != nil && slices.ContainsFunc(slices.Collect(maps.Values(o.stmts)), func(st *ownerStmt) bool {
 		_, gone := slices.BinarySearchFunc(st.body.Gone, key, stmt.Key.Compare)

@@ -90,7 +90,7 @@ func (s Local) IsMemberNode(key stmt.Key) bool { return s.members.hasRole(s.root
 func (s Local) CheckNodeRole(key stmt.Key) error { return s.checkRole(key, stmt.KindNode) }
 
 // IsDeviceRemoved reports whether owner has removed the device key.
-func (s Local) IsDeviceRemoved(owner, key stmt.Key) bool { return s.IsDeviceRemoved(owner, key) }
+func (s Local) IsDeviceRemoved(owner, key stmt.Key) bool { return s.isDeviceRemoved(owner, key) }
 
 // AnyOwnerSeq returns the seq of the root's latest statement about admitting any owner.
 func (s Local) AnyOwnerSeq() uint64 { return s.members.wildcard.seq }

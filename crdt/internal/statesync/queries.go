@@ -156,7 +156,7 @@ func (r *Replica) Stats() Stats {
 	}
 }
 
-// IsDeviceRemoved is [state.State.IsDeviceRemoved].
+// IsDeviceRemoved is [state.Local.IsDeviceRemoved].
 func (r *Replica) IsDeviceRemoved(owner, key stmt.Key) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
