@@ -155,10 +155,3 @@ func (r *Replica) Stats() Stats {
 		Equivocations: equivocations, Held: held, Pending: pending, LogBytes: r.log.sizeBytes(),
 	}
 }
-
-// IsDeviceRemoved is [state.Local.IsDeviceRemoved].
-func (r *Replica) IsDeviceRemoved(owner, key stmt.Key) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.state.IsDeviceRemoved(owner, key)
-}
