@@ -25,6 +25,7 @@ type memberState interface {
 	View() *crdt.View
 	Admit(ctx context.Context, raw []byte, vouched stmt.Key) (stmt.Key, stmt.Role, error)
 	Revocation(key stmt.Key, member []byte) []byte
+	RemovedDevice(owner, key stmt.Key) bool
 }
 
 // admission accepts connections from member nodes, and from clients that present a session of an
@@ -173,7 +174,10 @@ func (a *admission) admitSession(v *crdt.View, from peer.ID, key stmt.Key, raw [
 		return codes.OwnerUnknown.Wrap(fmt.Errorf("owner %s is not a member of this network; a ticket admits it", owner))
 	}
 	if !v.SpeaksFor(by, owner) {
-		return codes.NotDevice.Wrap(fmt.Errorf("%s is not a device of owner %s, or was removed; the owner can add it: form key device add", by, owner))
+		if a.state.RemovedDevice(owner, by) {
+			return codes.NotDevice.Wrap(fmt.Errorf("the owner has revoked the key %s for good; run form key new --out new.key, set FORM_KEY_FILE=new.key, and let the owner add that key: form key device add", by))
+		}
+		return codes.NotDevice.Wrap(fmt.Errorf("%s is not a device of owner %s; the owner can add it: form key device add", by, owner))
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -198,19 +199,19 @@ func TestRevocationDisconnectsNodesAndClients(t *testing.T) {
 		}
 		return stmt.Hello{Session: raw}
 	}
-	refused := func(when string) {
+	refused := func(when, reason string) {
 		t.Helper()
 		client := newKey(t)
 		b := encodeHello(t, phoneHello(client))
 		p := peerOf(stmt.KeyOf(client))
-		if _, err := a.Admit(ctx, p, b); err == nil || !a.sessionOwner(p).IsZero() {
-			t.Errorf("a device was admitted %s", when)
+		if _, err := a.Admit(ctx, p, b); err == nil || !strings.Contains(err.Error(), reason) || !a.sessionOwner(p).IsZero() {
+			t.Errorf("a device %s gets %v, want %q", when, err, reason)
 		}
 	}
 	conns := &fakeConns{dropped: make(chan peer.ID, 10)}
 	badID, goodID := admit(bad, stmt.Hello{Member: join(bad, stmt.RoleNode)}), admit(good, stmt.Hello{Member: join(good, stmt.RoleNode)})
 	clientID := admit(laptop, stmt.Hello{Member: join(owner, stmt.RoleOwner), Session: session})
-	refused("that nobody has listed")
+	refused("that nobody has listed", "the owner can add it")
 	say(pen.SetDevice(crdt.Device{Key: stmt.KeyOf(phone)}))
 	client := newKey(t)
 	phoneID = admit(client, phoneHello(client))
@@ -241,7 +242,7 @@ func TestRevocationDisconnectsNodesAndClients(t *testing.T) {
 	}{
 		{func() { revoke(bad) }, badID},
 		{func() { say(pen.RemoveDevice(stmt.KeyOf(phone))) }, phoneID},
-		{func() { refused("that was removed"); revoke(owner) }, clientID},
+		{func() { refused("that was removed", "has revoked the key"); revoke(owner) }, clientID},
 	} {
 		tt.revoke()
 		select {
