@@ -81,16 +81,16 @@ func (m *Manager) ReceiveRestore(ctx context.Context, id, restore string, r io.R
 	}
 	defer m.wakeWorker(id)
 	want, _, _ := m.desiredVM(id) // a VM that waits for its data has no size yet
-	return m.disks.ReceiveRestore(ctx, id, restore, mostVolumeBytes(want, w.currentStatus().Size), r)
+	return m.disks.ReceiveRestore(ctx, id, restore, m.mostVolumeBytes(want, w.currentStatus().Size), r)
 }
 
-// mostVolumeBytes limits the volumes that a restore brings, and is 0 for a VM without volumes. Volumes never shrink,
-// so a backup's can be larger than its pack asks for. Releases can enlarge them up to the same limit.
-func mostVolumeBytes(want VM, has Size) uint64 {
-	if want.VolumeBytes == 0 {
-		return has.VolumeBytes
+// mostVolumeBytes limits the volumes that a restore brings, and is 0 for a VM without volumes.
+func (m *Manager) mostVolumeBytes(want VM, has Size) uint64 {
+	size := max(want.VolumeBytes, has.VolumeBytes)
+	if size == 0 || m.cfg.MostVolumeBytes == nil {
+		return size
 	}
-	return max(want.VolumeBytes+want.DiskBytes, has.VolumeBytes)
+	return max(size, m.cfg.MostVolumeBytes(want.OwnerKey, size))
 }
 
 // TakeCheckpointWithDisk is TakeCheckpoint for the volumes, if the VM has any, and the disk, at one
@@ -122,7 +122,7 @@ func (m *Manager) ReceiveRestoreWithDisk(ctx context.Context, id, restore string
 	want, _, _ := m.desiredVM(id)
 	has, volumes := w.currentStatus().Size, uint64(0)
 	if withVolumes {
-		if volumes = mostVolumeBytes(want, has); volumes == 0 {
+		if volumes = m.mostVolumeBytes(want, has); volumes == 0 {
 			return fmt.Errorf("%s has no volumes", id)
 		}
 	}

@@ -65,6 +65,9 @@ type VM struct {
 	// Config.Copies, and never beside another: Next is ignored. A VM that runs restarts when this becomes true.
 	Copied bool `json:"copied,omitempty"`
 
+	// IsFallback says that the VM runs because a later release has failed. That release's disk is set aside with WhyUndone.
+	IsFallback bool `json:"-"`
+
 	// MayPowerOff keeps the VM off after its guest has shut down in order, until Incarnation or
 	// Restart changes, or Run has been false. Other VMs start again.
 	MayPowerOff bool `json:"may_power_off,omitempty"`
@@ -228,6 +231,9 @@ type Config struct {
 	// Templates selects the VMs that start from templates: "on" for all, "off" for none, and "auto"
 	// (also when empty) for emulated VMs.
 	Templates string
+	// MostVolumeBytes, if set, returns the size to which a restore may enlarge volumes of the given size and
+	// VM.OwnerKey. Volumes never shrink, so those in a backup can be larger than its pack asks for.
+	MostVolumeBytes func(owner string, present uint64) uint64
 	// Driver is DriverQEMU (also when empty) or DriverFake.
 	Driver string
 	// ShimCommand is the argv prefix that starts a shim; the run directory is

@@ -245,7 +245,7 @@ func TestVolumesThatHaveOutgrownTheirPackAreRestored(t *testing.T) {
 	r.shipWithRows(verbs.Settings{})
 	r.pack = small
 	r.release("without that volume", nil)
-	file := r.backUp(false)
+	file, size := r.backUp(false), r.instance("db").Spec.DiskBytes
 
 	r.write("db", 7)
 	if _, err := r.restore(r.ctx, file, verbs.RestoreTarget{New: true}); verbs.ExitCode(err) != api.ExitUsage {
@@ -254,8 +254,10 @@ func TestVolumesThatHaveOutgrownTheirPackAreRestored(t *testing.T) {
 	r.hasRows("db", 7)
 
 	r.remove("db")
-	_, err := r.restore(r.ctx, file, verbs.RestoreTarget{New: true, Replicate: storerun.Replication{Mode: storerun.ReplicateSync}})
-	r.must(err)
+	done, err := r.restore(r.ctx, file, verbs.RestoreTarget{New: true, Replicate: storerun.Replication{Mode: storerun.ReplicateSync}})
+	if r.must(err); done.Instance.Spec.DiskBytes != size {
+		t.Errorf("it asks for %d bytes, and the original asked for %d", done.Instance.Spec.DiskBytes, size)
+	}
 	r.hasRows("db", 5)
 }
 

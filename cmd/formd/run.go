@@ -340,7 +340,7 @@ func (d *formd) openVMs() error {
 	c := fogvm.Config{
 		Dir: d.dataPath(vmFolder), Accel: d.cfg.Accel, Driver: d.cfg.VMDriver, ShimCommand: []string{self, "vm"},
 		Templates: d.cfg.VMTemplates, CheckpointEvery: time.Duration(d.cfg.CheckpointEvery),
-		OnEvent: d.recorder.recordVMEvent, Logger: d.log.With("part", "fogvm"),
+		OnEvent: d.recorder.recordVMEvent, Logger: d.log.With("part", "fogvm"), MostVolumeBytes: d.mostVolumeBytes,
 	}
 	if c.Egress, err = config.ParseNetworks(d.cfg.AllowEgress); err != nil {
 		return usageProblem(err)

@@ -9,6 +9,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // handleVolumes serves api.ProtoVolumes.
@@ -66,4 +68,20 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 		// The write fails if the other side is gone.
 		_ = sendReply(api.VolumesReply{Error: problem.Error(), Exit: api.ExitCode(problem), Code: codes.Of(problem)})
 	}
+}
+
+// mostVolumeBytes lets a restore enlarge volumes as far as a release could: within this node's free capacity, and
+// within the owner's quota.
+func (d *formd) mostVolumeBytes(owner string, present uint64) uint64 {
+	v := d.state.View()
+	self, isPublished := v.Node(d.id.nodeKey())
+	key, err := stmt.ParseKey(owner)
+	if err != nil || !isPublished {
+		return present
+	}
+	most := present + plan.World(d.rec.World()).Free(self).Disk
+	if quota, bounded := v.Quota(key); bounded && quota.Disk > 0 {
+		return min(most, quota.Disk)
+	}
+	return most
 }

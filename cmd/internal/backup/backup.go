@@ -51,8 +51,6 @@ type Manifest struct {
 	// that it has only the disk.
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	NoVolumes bool   `json:"no_volumes,omitempty"`
-	// VolumeBytes is the size of the volumes, which may exceed that in the pack. It is 0 in a backup of an older form.
-	VolumeBytes uint64 `json:"volume_bytes,omitempty"`
 	// Settings is nil in a backup of an older form, which recorded not even the names of secrets.
 	Settings *Settings `json:"settings,omitempty"`
 	// Confidential is nil unless the disks are encrypted.

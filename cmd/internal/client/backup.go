@@ -156,9 +156,6 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	// The checkpoint is kept, so that the next backup copies only the changes.
 	from.checkpoint = stampedName(backupPrefix, from.manifest.Made)
 	saved, noDisk, err := c.takeCheckpoint(ctx, i, from.replica, from.checkpoint, "form "+verb, volumesOnly)
-	if err == nil && saved.Name == "" { // for the size of the volumes
-		saved, err = c.findCheckpoint(ctx, i, from.replica, from.checkpoint)
-	}
 	if err != nil {
 		return from, err
 	}
@@ -169,7 +166,6 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 		return from, nothingToCopy(i, noDisk)
 	}
 	from.manifest.DiskBytes, from.manifest.NoVolumes = saved.DiskBytes, saved.DiskBytes > 0 && saved.Bytes == 0
-	from.manifest.VolumeBytes = saved.Bytes
 	warnLeftOut(ctx, verb, i.Name, noDisk)
 	return from, nil
 }

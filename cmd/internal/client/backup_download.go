@@ -76,7 +76,6 @@ func downloadAndCheck(ctx context.Context, reader *series.Reader, b ListedBackup
 	if m := d.Manifest; m.Version == backup.VersionFiles || m.DiskBytes != uint64(system) || m.NoVolumes != (volumes == 0) || m.Name != d.content.Name || m.Slot != b.Slot {
 		return nil, fmt.Errorf("%w: its manifest does not fit its index", series.ErrDamaged)
 	}
-	d.Manifest.VolumeBytes = uint64(volumes)
 	return d, d.writeDisks(ctx, io.Discard, true)
 }
 

@@ -109,7 +109,6 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 		if withDisk { // it may have outgrown its pack
 			spec.DiskBytes = max(spec.DiskBytes, p.Source.DiskBytes+root.Run.VolumeBytes())
 		}
-		spec.DiskBytes = max(spec.DiskBytes, p.Source.VolumeBytes) // a node accepts volumes up to that size
 		if mark(&spec); len(spec.Restores) > 0 {
 			holdOtherReplicas(&spec)
 		}
