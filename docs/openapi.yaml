@@ -847,6 +847,7 @@ components:
         until: {type: [string, "null"], format: date-time, description: when the node deletes it at the latest}
         reason: {type: string}
         pack: {type: string, description: "CID of the pack that last ran with it; empty if unknown"}
+        undone: {type: boolean, description: the set-aside disk of a release that the node has undone}
         before_release: {type: boolean, description: a checkpoint that the node made when a release replaced its pack}
         disk_bytes: {type: integer, description: "of a checkpoint: the size of the replica's disk, if it is included; size_bytes is 0 without volumes"}
         restored: {type: string, description: the ID of the last restore whose data the node has given to the replica}

@@ -548,6 +548,9 @@ func (w *worker) clearRunDir(ctx context.Context, why string) error {
 		if w.have != nil {
 			incarnation = w.have.VM.Incarnation
 		}
+		if w.m.isUndone(w.id, incarnation) {
+			why = WhyUndone
+		}
 		if err := w.m.disks.SetAside(w.name, incarnation, w.owner, why); err != nil {
 			return err
 		}

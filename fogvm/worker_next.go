@@ -147,3 +147,14 @@ func newNextWorker(m *Manager, id string) *worker {
 }
 
 func (w *worker) isNext() bool { return w.name != w.id }
+
+// WhyUndone is the AsideDisk.Why of a release that was given up before it had become ready. It is stored on disk.
+const WhyUndone = "its release failed, and was undone"
+
+// isUndone reports whether a replica has left a disk in order to run its fallback.
+func (m *Manager) isUndone(id, incarnation string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	vm := m.desired[id]
+	return vm.IsFallback && vm.Incarnation != incarnation
+}

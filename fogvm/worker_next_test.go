@@ -79,11 +79,13 @@ func TestDiscardedNextVMLeavesTheOldOneAloneAndKeepsItsDisk(t *testing.T) {
 	r := fakeRig(t)
 	m := r.manage(t)
 	next, before := startBeside(t, r, m)
-	m.sync(t, r.vm)
+	fallback := r.vm
+	fallback.IsFallback = true
+	m.sync(t, fallback)
 	if s := m.await(t, r, "web-0", "one VM", func(s Status) bool { return s.Next == nil }); !ready(s) || !s.StartedAt.Equal(before.StartedAt) {
 		t.Errorf("the old VM: %+v", s)
 	}
-	if aside := m.AsideDisks(); len(aside) != 1 || aside[0].VM != "web-0" || aside[0].Incarnation != next.Incarnation {
+	if aside := m.AsideDisks(); len(aside) != 1 || aside[0].VM != "web-0" || aside[0].Incarnation != next.Incarnation || aside[0].Why != WhyUndone {
 		t.Fatalf("set aside: %+v", aside)
 	}
 	startBeside(t, r, m)

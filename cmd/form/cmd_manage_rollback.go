@@ -23,7 +23,7 @@ because the old disks contain the committed changes.
 A release replaces the disks if its files differ. One that changes only settings, such as ENV
 or MEMORY, keeps them, and rollback skips it. To undo such a release, ship the earlier Formfile
 again, or find the earlier pack with form pack ls and run form manage update INSTANCE CID. Both
-keep the disks if the files are the same.
+keep the disks if the files are the same. Rollback also skips a release that the nodes have undone.
 
 form manage history shows where each N leads. Secrets go back only from a release that is undone,
 or not yet ready.

@@ -100,7 +100,7 @@ func (g guestService) Disks(instance string) []api.Disk {
 			since, until := d.Since.UTC(), d.Until.UTC()
 			out = append(out, api.Disk{
 				Slot: slot, Name: d.Incarnation, State: api.DiskAside, Bytes: d.Bytes, Used: d.Used, HasData: true,
-				Since: &since, Until: &until, Reason: d.Why, Pack: d.Pack,
+				Since: &since, Until: &until, Reason: d.Why, Pack: d.Pack, Undone: d.Why == fogvm.WhyUndone,
 			})
 		}
 	}

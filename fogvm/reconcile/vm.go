@@ -190,7 +190,7 @@ func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
 	if s != nil { // a restore waits for no rollout, and also fills a stopped VM
 		vm.Restore, vm.MissingSecrets = s.Restores[v.Slot.Slot].ID, s.HeldFor
 	}
-	if !vm.Owner.IsZero() {
+	if vm.IsFallback = v.Previous; !vm.Owner.IsZero() {
 		vm.OwnerKey = vm.Owner.String()
 	}
 	r.addSlotIdentity(&vm.VM)

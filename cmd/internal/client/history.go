@@ -140,8 +140,9 @@ func commitAncestors(ctx context.Context, s *store.Store, pack string) (out []st
 }
 
 // formerReleases returns the formerDisks that Rollback counts. It omits the disks of
-// commits that descend from the current pack.
+// undone releases, and of commits that descend from the current pack.
 func formerReleases(ctx context.Context, s *store.Store, all []NodeDisk, present string) []NodeDisk {
+	all = slices.DeleteFunc(slices.Clone(all), func(d NodeDisk) bool { return d.Undone })
 	return slices.DeleteFunc(formerDisks(all, present), func(d NodeDisk) bool {
 		return slices.Contains(commitAncestors(ctx, s, d.Pack), present)
 	})

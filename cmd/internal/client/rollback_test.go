@@ -91,4 +91,8 @@ func TestFormerDisks(t *testing.T) {
 	if !slices.Equal(got, []string{"two", "one"}) {
 		t.Errorf("formerDisks = %v, want [two one]", got)
 	}
+	all[2].Undone, all[3].Undone = true, true
+	if left := formerReleases(t.Context(), nil, all, "v3"); len(left) != 1 || left[0].Name != "one" {
+		t.Errorf("a rollback would return to a release that was undone: %+v", left)
+	}
 }
