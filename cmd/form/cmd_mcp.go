@@ -50,9 +50,7 @@ func (a *app) runMCP(cmd *cobra.Command, dir string) error {
 	if err != nil {
 		return err
 	}
-	for _, c := range cmd.Root().Commands() {
-		cfg.Agent.Commands = append(append(cfg.Agent.Commands, c.Name()), c.Aliases...)
-	}
+	cfg.Agent.Commands = listCommandWords(cmd.Root())
 	if cfg.Swarm, err = a.newRedialer(); err != nil {
 		return err
 	}

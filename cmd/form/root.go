@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/tree"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 )
@@ -60,6 +61,12 @@ func newRootCommand(a *app) *cobra.Command {
 		}
 		a.parsed = true
 		a.p.JSON, a.p.Quiet = a.flags.json, a.flags.quiet
+		if kit := a.flags.config; kit != "" { // without it, a hint would act on another owner's instance of the same name
+			commands := listCommandWords(root)
+			a.p.AdaptCommands = func(text string) string {
+				return phrase.WithKits(text, commands, func(_, _ string) string { return kit })
+			}
+		}
 		if a.flags.timeout > 0 {
 			var ctx context.Context
 			ctx, cancel = context.WithTimeout(cmd.Context(), a.flags.timeout)
@@ -97,6 +104,14 @@ func newRootCommand(a *app) *cobra.Command {
 	root.SetCompletionCommandGroupID("setup")
 	tree.AddBuiltinCommands(root)
 	return root
+}
+
+// listCommandWords returns the words that may follow "form".
+func listCommandWords(root *cobra.Command) (words []string) {
+	for _, c := range root.Commands() {
+		words = append(append(words, c.Name()), c.Aliases...)
+	}
+	return words
 }
 
 // newGroupCommand returns a command that only contains subcommands.

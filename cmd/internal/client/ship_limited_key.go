@@ -54,11 +54,17 @@ func (c *Client) CheckMayDeploy(ctx context.Context, i api.Instance) error {
 	})
 }
 
+// ErrMayNotCreate means that a limited key would ship a new instance, which no scope allows.
+var ErrMayNotCreate = errors.New("a limited key cannot create an instance")
+
 // CheckMayShip refuses a limited key that could sign no plan for a request, before anything is built. If only the
 // pack will tell the name, one instance that the key may change is enough.
 func (c *Client) CheckMayShip(ctx context.Context, r ShipRequest) error {
 	return c.CheckRights(ctx, "ship "+cmp.Or(r.Name, "an instance"), cmp.Or(r.Name, "INSTANCE"), func(au *crdt.Author) error {
 		_, _, refusal := au.Create(crdt.Spec{})
+		if refusal != nil {
+			refusal = fmt.Errorf("%w: %w", ErrMayNotCreate, refusal)
+		}
 		for _, s := range au.Instances() {
 			if r.Instance != "" && s.ID != r.Instance || r.Name != "" && s.Name != r.Name {
 				continue

@@ -3,9 +3,7 @@ package mcpserver
 import (
 	"cmp"
 	"errors"
-	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -41,35 +39,18 @@ func (a Agent) kitFor(command, subcommand string) string {
 	return a.PersonsKit
 }
 
-func formWith(kit string) string {
-	if kit == "" {
-		return "form"
-	}
-	return phrase.CommandLine("form", "--config", kit)
-}
-
 // command returns a command line of form for the person. It needs at least two words.
 func (a Agent) command(words ...string) string {
-	return formWith(a.kitFor(words[0], words[1])) + " " + phrase.CommandLine(slices.Clone(words)...)
+	return phrase.FormWith(a.kitFor(words[0], words[1])) + " " + phrase.CommandLine(slices.Clone(words)...)
 }
 
 // ownCommand is command with the agent's kit, and so with its packs.
 func (a Agent) ownCommand(words ...string) string {
-	return formWith(a.Kit) + " " + phrase.CommandLine(slices.Clone(words)...)
+	return phrase.FormWith(a.Kit) + " " + phrase.CommandLine(slices.Clone(words)...)
 }
-
-var formCommand = regexp.MustCompile(`(^|[\s(])form ([a-z]+)( vouch)?\b`)
 
 // addKits gives each command of form in a text the kit that it needs.
-func (a Agent) addKits(text string) string {
-	return formCommand.ReplaceAllStringFunc(text, func(found string) string {
-		m := formCommand.FindStringSubmatch(found)
-		if !slices.Contains(a.Commands, m[2]) {
-			return found
-		}
-		return m[1] + formWith(a.kitFor(m[2], strings.TrimSpace(m[3]))) + " " + m[2] + m[3]
-	})
-}
+func (a Agent) addKits(text string) string { return phrase.WithKits(text, a.Commands, a.kitFor) }
 
 // adviceFields are the fields of a result whose texts may name commands. An app's output is in none of them.
 var adviceFields = []string{"error", "hints", "notes", "reason", "undone"}
@@ -99,6 +80,8 @@ func (a Agent) explain(err error) (text string, hints []string) {
 	_, byNode := errors.AsType[*api.Problem](err)
 	switch {
 	case exit != api.ExitNotAllowed:
+	case errors.Is(err, client.ErrMayNotCreate):
+		return text, []string{"tell the person, who can create the instance and allow this key to deploy it, or make a sandbox with: " + a.command("mcp", "init", "--name", "sandbox", "--sandbox")}
 	case errors.Is(err, crdt.ErrNotOwner), errors.Is(err, stmt.ErrAuthority):
 		return text, []string{a.hintMoreRights()}
 	case byNode:

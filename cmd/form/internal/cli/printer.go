@@ -24,6 +24,8 @@ import (
 type Printer struct {
 	JSON  bool // print results as JSON
 	Quiet bool // print no messages except warnings and errors
+	// AdaptCommands, if set, rewrites the commands in notes, warnings and hints.
+	AdaptCommands func(text string) string
 
 	mu   sync.Mutex
 	out  io.Writer
@@ -98,13 +100,13 @@ func (p *Printer) writeResult(s string) error {
 // Note prints a progress message, unless Quiet is set.
 func (p *Printer) Note(format string, args ...any) {
 	if !p.Quiet {
-		p.printMessage(fmt.Sprintf(format, args...))
+		p.printMessage(p.adapt(fmt.Sprintf(format, args...)))
 	}
 }
 
 // Warn prints a warning, even if Quiet is set.
 func (p *Printer) Warn(format string, args ...any) {
-	p.printMessage("warning: " + fmt.Sprintf(format, args...))
+	p.printMessage("warning: " + p.adapt(fmt.Sprintf(format, args...)))
 }
 
 // Fail prints an error and its hints.
@@ -112,9 +114,17 @@ func (p *Printer) Fail(text string, hints []string) {
 	var b strings.Builder
 	b.WriteString("error: " + text)
 	for _, h := range hints {
-		b.WriteString("\nhint: " + h)
+		b.WriteString("\nhint: " + p.adapt(h))
 	}
 	p.printMessage(b.String())
+}
+
+// adapt applies AdaptCommands.
+func (p *Printer) adapt(text string) string {
+	if p.AdaptCommands == nil {
+		return text
+	}
+	return p.AdaptCommands(text)
 }
 
 // Raw prints preformatted messages, such as FILE:LINE:COL: message.
