@@ -64,7 +64,7 @@ An agent that has a shell on this machine can also read your own kit. See docs/a
 	}
 	f := c.Flags()
 	f.StringVar(&o.name, "name", "", "name of the agent, if you have several (default: agent, or sandbox)")
-	f.StringVar(&o.dir, "dir", "", "the folder within which the agent may ship (default: where its client starts form mcp)")
+	f.StringVar(&o.dir, "dir", "", "the folder within which the agent may ship (default: as before, or where its client starts form mcp)")
 	f.StringArrayVar(&o.may, "may", nil, "what the key may do: read, deploy:APP, shell:APP or all (repeatable; default: as before, or read)")
 	f.BoolVar(&o.sandbox, "sandbox", false, "make the agent an owner of its own, with a quota")
 	o.quota.addFlags(c)
@@ -150,12 +150,13 @@ func (a *app) runMCPInit(ctx context.Context, o mcpInitOptions) error {
 		a.p.Note("to take its access away: form key device rm %s", agent.Key)
 	}
 	a.p.Note("an agent that has a shell on this machine can also read your own kit; see docs/agents.md")
+	o.dir = agent.Dir
 	return a.printMCPConfig(dir, o)
 }
 
 // prepareAgentKit creates the agent's key unless it exists, and returns the other files of its kit.
 func (a *app) prepareAgentKit(ctx context.Context, c *client.Client, o mcpInitOptions) (dir kit.Dir, agent *agentKit, config kit.Config, err error) {
-	agent = &agentKit{Sandbox: o.sandbox}
+	agent = &agentKit{Sandbox: o.sandbox, Dir: o.dir}
 	if agent.MadeBy, err = filepath.Abs(a.kitDir().Config); err != nil {
 		return dir, nil, config, err
 	}
@@ -183,7 +184,8 @@ func (a *app) prepareAgentKit(ctx context.Context, c *client.Client, o mcpInitOp
 	return dir, agent, config, err
 }
 
-// loadEarlierAgentKit returns the configuration in dir, if any. It refuses a kit that has another purpose.
+// loadEarlierAgentKit returns the configuration in dir, if any. It refuses a kit that has another purpose, and
+// gives agent the earlier folder unless it has one.
 func loadEarlierAgentKit(dir kit.Dir, agent *agentKit, ticket stmt.Ticket) (kit.Config, error) {
 	earlier, err := loadAgent(dir)
 	if err != nil {
@@ -207,6 +209,9 @@ func loadEarlierAgentKit(dir kit.Dir, agent *agentKit, ticket stmt.Ticket) (kit.
 	}
 	if why != "" {
 		return config, usererr.Errorf(api.ExitUsage, "the agent in %s %s", dir.Config, why).Hint("choose another name: --name %s-2", filepath.Base(dir.Config))
+	}
+	if earlier != nil {
+		agent.Dir = cmp.Or(agent.Dir, earlier.Dir)
 	}
 	return config, nil
 }
@@ -265,6 +270,10 @@ func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInit
 	quota, isOwner := sandboxQuota, slices.Contains(m.Roles, string(stmt.RoleOwner))
 	if isOwner {
 		quota = m.Quota
+	} else if m.Removed {
+		return "", usererr.Errorf(api.ExitNotAllowed, "the sandbox %s was removed from the network; nothing was changed", o.name).
+			Hint("to readmit it, which starts its instances again, check these limits and run: form member add %s%s", key, client.QuotaArgs(o.quota.change(o.given).ApplyTo(quota))).
+			Hint("or make a new one: form mcp init --sandbox --name %s-2", o.name)
 	}
 	if quota = o.quota.change(o.given).ApplyTo(quota); !isOwner || quota != m.Quota {
 		if over := client.ExceededLimits(m.Usage, quota); len(over) > 0 {

@@ -33,6 +33,7 @@ type agentKit struct {
 	Sandbox bool        `json:"sandbox"` // the key is an owner of its own
 	May     crdt.Scopes `json:"may"`     // as of the last form mcp init; the swarm has the present ones
 	Peers   []string    `json:"peers"`
+	Dir     string      `json:"dir,omitempty"` // the last --dir
 }
 
 func agentFile(d kit.Dir) string { return filepath.Join(d.Config, "agent.json") }

@@ -293,6 +293,13 @@ func TestE2EMCP(t *testing.T) {
 			}
 			return nil
 		})
+		if _, talk, code := me.run("mcp", "init", "--sandbox"); code != 5 || !strings.Contains(talk, "was removed") {
+			t.Errorf("init of a removed sandbox: exit %d: %s", code, talk)
+		}
+		me.must("mcp", "init", "--name", "fenced", "--dir", project)
+		if again := me.must("mcp", "init", "--name", "fenced"); !strings.Contains(again, `"--dir"`) {
+			t.Errorf("a second init has dropped the folder: %s", again)
+		}
 	})
 
 	t.Run("the connected node dies", func(t *testing.T) {
