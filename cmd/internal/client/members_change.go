@@ -92,9 +92,13 @@ func (c *Client) PlanQuota(ctx context.Context, r QuotaRequest) (p QuotaPlan, er
 	case !slices.Contains(m.Roles, string(stmt.RoleOwner)):
 		return p, usererr.Errorf(api.ExitUsage, "%s is not an owner", m.Key).Hint("to admit it: form member add %s", m.Key)
 	}
-	if over := ExceededLimits(m.Usage, admit.Quota); len(over) > 0 {
+	replicas := m.Usage
+	replicas.Disk -= min(m.CopiesDisk, replicas.Disk)
+	if over := ExceededLimits(replicas, admit.Quota); len(over) > 0 {
 		p.StopsReplicas = true
 		progress.Warn(ctx, KindQuota, "this owner has %s; replicas over the limit will stop", strings.Join(over, ", "))
+	} else if over := ExceededLimits(m.Usage, admit.Quota); len(over) > 0 {
+		progress.Warn(ctx, KindQuota, "this owner has %s; some of its replicas will lose copies", strings.Join(over, ", "))
 	}
 	p.requests = append(p.requests, admit)
 	return p, nil
