@@ -21,6 +21,9 @@ func (c *Client) NoteSilentNodes(ctx context.Context, s DiskSurvey) {
 	for _, n := range s.Silent {
 		progress.Note(ctx, KindSilent, "node %s does not answer; it may have more disks", c.NodeName(ctx, n))
 	}
+	for _, n := range s.Down {
+		progress.Note(ctx, KindSilent, "node %s is down; it has run a replica, and may have more disks", c.NodeName(ctx, n))
+	}
 	for _, n := range s.Outdated {
 		progress.Note(ctx, KindOldNode, "node %s runs an older version of formd, which does not set disks aside", c.NodeName(ctx, n))
 	}
@@ -45,13 +48,14 @@ type NodeDisk struct {
 type DiskSurvey struct {
 	Disks    []NodeDisk
 	Silent   []stmt.Key // did not answer
+	Down     []stmt.Key // former hosts that were not asked; only a survey of all nodes has them
 	Outdated []stmt.Key // run a version that deletes a replaced disk at once
 }
 
 // SurveyDisks asks the nodes that run a replica for their disks. With everywhere, it also asks
 // other live nodes, which may have run one before.
 func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere bool, limit time.Duration) (DiskSurvey, error) {
-	var nodes []stmt.Key
+	var nodes, down []stmt.Key
 	for _, r := range i.Replicas {
 		if !slices.Contains(nodes, r.Node) {
 			nodes = append(nodes, r.Node)
@@ -63,13 +67,24 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 			return DiskSurvey{}, err
 		}
 		for _, n := range all {
-			if n.Live == "alive" && !slices.Contains(nodes, n.Key) && len(nodes) < maxSurveyNodes {
+			switch {
+			case slices.Contains(nodes, n.Key):
+			case n.Live != "alive":
+				down = append(down, n.Key)
+			case len(nodes) < maxSurveyNodes:
 				nodes = append(nodes, n.Key)
 			}
 		}
 	}
 	var mu sync.Mutex
 	var out DiskSurvey
+	if len(down) > 0 {
+		leftAt, err := c.listDepartures(ctx, i.ID)
+		if err != nil {
+			return out, err
+		}
+		out.Down = slices.DeleteFunc(down, func(k stmt.Key) bool { return leftAt[k].IsZero() })
+	}
 	ask, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var g errgroup.Group

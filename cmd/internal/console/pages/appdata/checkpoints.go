@@ -3,6 +3,7 @@ package appdata
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -21,7 +22,7 @@ type Disks struct {
 
 func listDisks(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Disks, error) {
 	survey, err := c.Disks(ctx, i)
-	return Disks{orEmpty(survey.Disks), orEmpty(survey.Silent)}, err
+	return Disks{orEmpty(survey.Disks), orEmpty(slices.Concat(survey.Silent, survey.Down))}, err
 }
 
 // listVolumes returns the volumes that the app's pack declares.
