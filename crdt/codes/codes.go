@@ -92,7 +92,7 @@ const (
 	NoEndpoint    Code = "no-such-endpoint"
 	NoProgram     Code = "no-such-program"
 	PortClosed    Code = "port-closed"
-	VMEnded       Code = "vm-ended" // during the request
+	VMEnded       Code = "vm-ended" // or started, during the request
 	BadMembership Code = "bad-membership"
 	NodeNotMember Code = "node-not-member"
 	OwnerUnknown  Code = "owner-not-member"

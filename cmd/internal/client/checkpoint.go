@@ -90,8 +90,8 @@ func (c *Client) RequestCheckpoint(ctx context.Context, i api.Instance, r api.Re
 	case r.Live == "dead" && (ExitCode(err) == api.ExitTimeout || ExitCode(err) == api.ExitUnreachable):
 		return c.ExplainSilentNode(ctx, i, r, err)
 	case codes.Of(err) == codes.VMEnded:
-		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped while its volumes were being copied", i.Name, r.Slot).
-			Hint("run the command again; to see why the VM stopped: form events %s", i.Name)
+		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped or started while its volumes were being copied", i.Name, r.Slot).
+			Hint("run the command again; to see why: form events %s", i.Name)
 	case errors.Is(err, ErrOutdated):
 		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", c.NodeName(ctx, r.Node)).Hint("upgrade formd on that node")
 	case ExitCode(err) == api.ExitNotAllowed:

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 )
 
@@ -93,9 +94,9 @@ func (s *Store) writeChanges(ctx context.Context, j copyJob) (copied Copy, err e
 	switch after, gone := s.host.FindReplica(id); {
 	case gone != nil:
 	case before.VM == nil && (after.Launches != before.Launches || after.VM != nil):
-		err = errors.Join(err, errors.New("the VM started during the copy: try again"))
+		err = errors.Join(err, codes.VMEnded.Wrap(errors.New("the VM started during the copy: try again")))
 	case j.ask.DiskName != "" && after.Pack != j.replica.Pack:
-		err = errors.Join(err, errors.New("a release replaced the VM during the copy: try again"))
+		err = errors.Join(err, codes.VMEnded.Wrap(errors.New("a release replaced the VM during the copy: try again")))
 	}
 	return copied, err
 }
