@@ -99,6 +99,8 @@ func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 	result := execResult{Stdout: show(&stdout), Stderr: show(&stderr)}
 	if err == nil {
 		result.ExitCode = &code
+	} else if exit := client.ExitCode(err); exit == api.ExitFailed || exit == api.ExitTimeout {
+		progress.Warn(ctx, "exec", "the command may have run, in part or in whole; check its effects before you repeat it")
 	}
 	if result != (execResult{}) {
 		out.result = result

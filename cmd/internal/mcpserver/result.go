@@ -14,6 +14,7 @@ import (
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/codes"
 )
 
@@ -135,9 +136,6 @@ func (t *trimmer) trim(v any) any {
 	return v
 }
 
-// terminalSequence matches the sequences that colour text, move the cursor, or set a title or a link.
-var terminalSequence = regexp.MustCompile(`\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(\x07|\x1b\\)`)
-
 // plainText removes terminal sequences. It replaces other control characters, and the invisible ones by
 // which a text could tell a model more than it shows a person.
 func plainText(text string) string {
@@ -146,7 +144,7 @@ func plainText(text string) string {
 			return r
 		}
 		return unicode.ReplacementChar
-	}, terminalSequence.ReplaceAllString(strings.ReplaceAll(text, "\r\n", "\n"), ""))
+	}, phrase.WithoutEscapes(strings.ReplaceAll(text, "\r\n", "\n")))
 }
 
 // shorten returns the first limit bytes of a longer text, and an ellipsis.
