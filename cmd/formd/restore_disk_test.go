@@ -181,6 +181,30 @@ func TestCopiesOfAnInstanceWithoutVolumes(t *testing.T) {
 	r.runs("db", released, "")
 }
 
+func TestAReleaseWithoutTheVolumeIsNoSilentWayBack(t *testing.T) {
+	r := newDataRig(t)
+	withVolume := r.pack
+	r.pack = r.packWith("")
+	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Settings: verbs.Settings{Replicas: 1}})
+	r.must(err)
+	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	r.pack = withVolume
+	r.release("with the volume", nil)
+	r.must(r.checkpoint(r.ctx, "one"))
+
+	back := verbs.RollbackRequest{Instance: r.instance("db"), Wait: true}
+	step, err := r.c.PlanRollback(r.ctx, back)
+	if r.must(err); !slices.Equal(step.LeftVolumes, []string{"/data"}) {
+		t.Errorf("the plan hides the volumes %v", step.LeftVolumes)
+	}
+	_, err = r.c.Rollback(r.ctx, back)
+	r.must(err)
+	before := r.instance("db").Generation
+	if err := r.returnTo(r.ctx, "one", verbs.ScopeUsual); verbs.ExitCode(err) != api.ExitUsage || r.instance("db").Generation != before {
+		t.Errorf("a checkpoint of volumes that the release lacks: %v", err)
+	}
+}
+
 func TestEraseDeletedVolumes(t *testing.T) {
 	r := newDataRig(t)
 	r.shipWithRows(verbs.Settings{})

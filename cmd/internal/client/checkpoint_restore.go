@@ -11,7 +11,9 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 // CheckpointPlan is what the restore of a checkpoint would change. Its fields are for reading.
@@ -52,6 +54,10 @@ func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, repl
 		}
 		if err != nil {
 			return nil, err
+		}
+		if d.to == nil && i.Spec.Labels[plan.VolumesLabel] == "" && WhyUndone(i) == "" {
+			return nil, usererr.Errorf(api.ExitUsage, "only the volumes of checkpoint %s would return, and the present release of %s has none; nothing was changed", name, i.Name).
+				Hint("ship it with its volumes again; or return to that release with its disk: form checkpoint restore %s %s --with-pack", i.Name, name)
 		}
 		p.disks[r.Slot], p.before[r.Slot], p.LeftOut = d, list, cmp.Or(p.LeftOut, d.leftOut)
 		p.ReplacesDisk, p.ChangesPack = p.ReplacesDisk || d.to != nil, p.ChangesPack || d.change != nil

@@ -128,6 +128,9 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 		if change, err = c.earlierPackChange(ctx, s, i, pack, root); err != nil {
 			return "", "", err
 		}
+		if left := c.listLeftVolumes(ctx, s, i, root); len(left) > 0 {
+			progress.Warn(ctx, KindSettings, "that release has no VOLUME %s; the data stays on its node, but %s cannot see it until a release has that volume again", strings.Join(left, ", "), i.Name)
+		}
 		volumes = root.Run.VolumeBytes()
 	} else if root := c.findRoot(ctx, s, pack); root != nil {
 		if o.KeepPack && isLocked(root) {
@@ -248,6 +251,15 @@ func (c *Client) replicasWithEarlierPack(ctx context.Context, s *store.Store, i 
 		return root.Run.Replicas
 	}
 	return i.Desired.Replicas
+}
+
+// listLeftVolumes returns the volumes of the release that serves which root lacks.
+func (c *Client) listLeftVolumes(ctx context.Context, s *store.Store, i api.Instance, root *store.Root) []string {
+	now := c.findRoot(ctx, s, ServingPack(i))
+	if now == nil {
+		return nil
+	}
+	return MissingFrom(pathsOf(now.Run.Volumes), pathsOf(root.Run.Volumes))
 }
 
 // warnOtherPack warns if a disk is restored under different files than it ran with, or under files

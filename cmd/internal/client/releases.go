@@ -36,8 +36,9 @@ type RollbackStep struct {
 	// these: the end of the release, unless a node could make no checkpoint then.
 	HasVolumes bool       `json:"has_volumes"`
 	VolumesAt  *time.Time `json:"volumes_at,omitempty"`
-	// Replicas is their number afterwards. Only PlanRollback sets it.
-	Replicas int `json:"replicas,omitempty"`
+	// Replicas is their number afterwards, and LeftVolumes are the present volumes that Pack lacks. Only PlanRollback sets them.
+	Replicas    int      `json:"replicas,omitempty"`
+	LeftVolumes []string `json:"left_volumes,omitempty"`
 
 	disk NodeDisk // has no name if only the pack remains
 }

@@ -50,9 +50,14 @@ func (c *Client) PlanRollback(ctx context.Context, r RollbackRequest) (RollbackS
 		return p.step, err
 	}
 	err = c.WithStore(ctx, func(s *store.Store) error {
-		if root := c.findRoot(ctx, s, p.step.Pack); root != nil && p.step.Disks == DisksReturn {
+		root := c.findRoot(ctx, s, p.step.Pack)
+		if root == nil {
+			return ctx.Err()
+		}
+		p.step.LeftVolumes = c.listLeftVolumes(ctx, s, r.Instance, root)
+		if p.step.Disks == DisksReturn {
 			p.step.Replicas = c.replicasWithEarlierPack(ctx, s, r.Instance, root)
-		} else if root != nil {
+		} else {
 			p.step.Replicas = cmp.Or(root.Run.Replicas, p.step.Replicas) // as in a ship
 		}
 		return ctx.Err()

@@ -109,7 +109,7 @@ type ShipPlan struct {
 	MixesFiles    bool     // a disk with data is kept under different files
 	Secrets       []string // the names of those that are set to a new value or removed
 	// LeftVolumes are folders that are no longer volumes. CoveredFolders become volumes, over a kept disk that has
-	// data. Either way, the app no longer sees what it has written there.
+	// data, in an instance that has had volumes. If such a folder was a volume before, its earlier data hides the disk's.
 	LeftVolumes, CoveredFolders []string
 	// Notices are the notes and warnings that the planning emitted.
 	Notices []progress.Event
@@ -282,7 +282,8 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		progress.Note(ctx, KindDisk, "%s", disk.note)
 	}
 	if covered := strings.Join(p.CoveredFolders, ", "); covered != "" && r.Swap == nil && p.Root.Run.Project == "" {
-		progress.Warn(ctx, KindSettings, "%s gets a volume at %s, which hides what the app has written there so far; that stays on its disk\nhint: to see it again, ship without that volume", name, covered)
+		progress.Warn(ctx, KindSettings, "%s gets a volume at %s, which starts as a copy of that folder; if the folder was a volume before, it shows the data of that time instead\n"+
+			"hint: the present files stay on the disk; to see them again, ship without that volume", name, covered)
 	}
 	if disk.mixesFiles {
 		warnMixed(ctx, name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")

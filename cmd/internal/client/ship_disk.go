@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/ipfs/go-cid"
@@ -110,6 +111,9 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		choice.newVolumes = nil
 		choice.dropsEmpty = choice.name != present
 		return choice, nil // no data to keep
+	}
+	if len(disks.Silent) == 0 && !slices.ContainsFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskVolumes || d.State == api.DiskVolumesLeft }) {
+		choice.newVolumes = nil // its first volumes start as copies of their folders
 	}
 	if choice.pack.String() != old.Pack {
 		c.warnOldNodes(ctx, disks)

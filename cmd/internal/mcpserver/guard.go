@@ -139,7 +139,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		return slices.Contains(removed, r.Slot) && (r.Live == "dead" || slices.Contains(survey.Silent, r.Node))
 	}):
 		return p, refuse("the node of a replica does not answer").Hint("or start that node, and try again")
-	case r.deletes && hasHiddenVolumes(i, survey):
+	case hasHiddenVolumes(i, survey, func(slot int) bool { return r.deletes || r.keepsReplicas > 0 && slot >= r.keepsReplicas }):
 		return p, refuse("its release has no volumes, so a backup would lack those of an earlier one").Hint("or ship it with its volumes again first")
 	case r.deletes && len(removed) == 0:
 		p.explains = append(p.explains, "No replica has data now. Its settings, its secrets and all disks that are set aside are deleted for good.")
@@ -187,8 +187,8 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		p.explains = append(p.explains, sentence)
 	}
 	if len(r.hides) > 0 && len(slotsWithData(i, survey)) > 0 {
-		p.explains = append(p.explains, "This changes its volumes, so the app no longer sees the data that it has in "+phrase.Count(len(r.hides), "folder")+
-			". That data stays on its nodes, and the present release sees it again.")
+		p.explains = append(p.explains, "This adds or removes the volumes "+quoteForPerson(r.hides...)+". The app no longer sees the data of a removed volume. "+
+			"An added one gets the folder's present files, unless an earlier volume of that folder returns and hides them. Hidden data stays on its nodes, and the present release sees it again.")
 		if !r.replacesDisks {
 			command := s.command
 			if r.hasPack { // nodes do not keep it for long
@@ -216,10 +216,10 @@ func slotsWithData(i api.Instance, survey client.DiskSurvey) (slots []int) {
 	return slices.DeleteFunc(slices.Compact(slots), func(slot int) bool { return slot < 0 || slot >= i.Desired.Replicas })
 }
 
-// hasHiddenVolumes reports whether a replica's own node has volumes of it that its release does not use.
-func hasHiddenVolumes(i api.Instance, survey client.DiskSurvey) bool {
+// hasHiddenVolumes reports whether a removed replica's own node has volumes of it that its release does not use.
+func hasHiddenVolumes(i api.Instance, survey client.DiskSurvey, isRemoved func(slot int) bool) bool {
 	return slices.ContainsFunc(survey.Disks, func(d client.NodeDisk) bool {
-		return d.State == api.DiskVolumesLeft && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == d.Slot && r.Node == d.Node })
+		return d.State == api.DiskVolumesLeft && isRemoved(d.Slot) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == d.Slot && r.Node == d.Node })
 	})
 }
 

@@ -38,6 +38,7 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		{"deleting two replicas with volumes", 2, "data volumes", risk{deletes: true}, owner, "ask false [0 1] []"},
 		{"deleting volumes that no node shows", 1, "volumes silent", risk{deletes: true}, owner, "refuse"},
 		{"deleting volumes that the release does not use", 1, "data unused", risk{deletes: true}, owner, "refuse"},
+		{"removing a replica with such volumes", 2, "data unused", risk{keepsReplicas: 1}, owner, "refuse"},
 		{"a ship that hides a folder", 1, "data", risk{hides: []string{"/data"}}, deployer, "ask false [] [form ship P --name db --wait]"},
 		{"a ship that hides an empty one", 1, "", risk{hides: []string{"/data"}}, deployer, "at once"},
 	} {
@@ -59,7 +60,7 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 			}
 		}
 		if strings.Contains(c.has, "unused") {
-			survey.Disks = append(survey.Disks, client.NodeDisk{Node: node, Disk: api.Disk{State: api.DiskVolumesLeft, HasData: true}})
+			survey.Disks = append(survey.Disks, client.NodeDisk{Node: node, Disk: api.Disk{Slot: c.replicas - 1, State: api.DiskVolumesLeft, HasData: true}})
 		}
 		c.risk.instance = i
 		p, err := (&Server{}).planProtection(c.risk, survey, c.rights)

@@ -51,6 +51,9 @@ func rollbackRisk(i api.Instance, step client.RollbackStep) risk {
 		action:  fmt.Sprintf("Roll %s back by %s", wholeName(i), phrase.Count(step.Back, "release")),
 		details: []string{"Its volumes, variables and secrets stay as they are now."},
 	}
+	if r.hides = step.LeftVolumes; len(r.hides) > 0 {
+		r.details = []string{"Its variables and secrets stay as they are now."}
+	}
 	if step.IsFallback {
 		r.details = []string{"Its volumes stay, and its variables and secrets return to those of the previous release."}
 	}

@@ -133,9 +133,9 @@ func TestMistakesInOptionsNameTheirFlagAndNoSecret(t *testing.T) {
 func TestFewerReplicasAndChangedVolumesAreLosses(t *testing.T) {
 	for want, p := range map[string]*client.ShipPlan{
 		"": {Before: crdt.Spec{Replicas: 1}, After: crdt.Spec{Replicas: 2}},
-		"db loses 2 replicas, and the data that only they have.":  {Before: crdt.Spec{Replicas: 3}, After: crdt.Spec{Replicas: 1}},
-		"db can no longer see the data in its volume /data.":      {LeftVolumes: []string{"/data"}},
-		"A new volume hides what db has written to /data so far.": {CoveredFolders: []string{"/data"}},
+		"db loses 2 replicas, and the data that only they have.":                                     {Before: crdt.Spec{Replicas: 3}, After: crdt.Spec{Replicas: 1}},
+		"db can no longer see the data in its volume /data.":                                         {LeftVolumes: []string{"/data"}},
+		"If /data was a volume before, its data of that time hides what db has written there since.": {CoveredFolders: []string{"/data"}},
 	} {
 		p.After.Name, p.Root = "db", &store.Root{}
 		if got := strings.Join(listLosses(p), " "); got != want {

@@ -95,7 +95,7 @@ func listLosses(p *client.ShipPlan) (losses []string) {
 		add("%s can no longer see the data in its volume %s.", after.Name, path)
 	}
 	for _, path := range p.CoveredFolders {
-		add("A new volume hides what %s has written to %s so far.", after.Name, path)
+		add("If %s was a volume before, its data of that time hides what %s has written there since.", path, after.Name)
 	}
 	return losses
 }

@@ -689,6 +689,7 @@ declare namespace Go.client {
     reason: string;
     pack: string;
     before_release?: boolean;
+    undone?: boolean;
     disk_bytes?: number;
     restored?: string;
   }
@@ -742,6 +743,7 @@ declare namespace Go.client {
     has_volumes: boolean;
     volumes_at?: string;
     replicas?: number;
+    left_volumes?: Array<string>;
   }
   interface ScheduleSet {
     to: string;

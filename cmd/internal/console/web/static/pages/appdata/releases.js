@@ -57,6 +57,10 @@ function Rollback({ app, instance, step, onClose }) {
             ? html`They return to the last checkpoint of that release, made <${Time} time=${step.volumes_at} />. Their present content becomes a checkpoint.`
             : "They keep their present content.",
         ],
+        ...(check.data?.left_volumes ?? []).map((path) => [
+          path,
+          "That release lacks this volume. Its data stays on the node, but the app no longer sees it.",
+        ]),
         ["Variables and secrets", step.is_fallback ? "Those that the latest release has changed go back too." : keptVariables],
       ]} />
   `;
