@@ -200,6 +200,35 @@ func TestReleaseAndRollbackReachTheStandby(t *testing.T) {
 	b.expect("r1", "v2")
 }
 
+func TestAReleaseWithASmallerDiskComesWithTheTakeover(t *testing.T) {
+	a, b, vm := copiedPair(t)
+	larger := vm
+	larger.DiskBytes, larger.Restart = 2*vm.DiskBytes, 1
+	a.run(larger)
+	b.follow(a.runningLog())()
+	a.leave()
+
+	vm.Incarnation, vm.Pack = "2", "second"
+	b.hold(2)
+	b.run(vm)
+	b.expect("\x00", "v1")
+}
+
+func TestACheckpointOfSmallerVolumesReturnsUnderCopies(t *testing.T) {
+	a, _, vm := copiedPair(t)
+	must(t, a.TakeCheckpoint(t.Context(), vm.ID, "small", ""))
+	larger := withVolume(vm, 2*vm.VolumeBytes)
+	larger.Restart = 1
+	a.run(larger)
+	a.write("r2", "v2")
+
+	must(t, a.RequestRestore(vm.ID, "small"))
+	vm.Restart = 2 // its pack no longer asks for the larger volumes
+	a.sync(t, vm)
+	a.await(t, a.r, vm.ID, "ready", func(s Status) bool { return ready(s) && s.Restart == vm.Restart })
+	a.expect("r2", "v1")
+}
+
 func TestRestoresReachTheStandby(t *testing.T) {
 	for name, restore := range map[string]func(t *testing.T, a *copyNode, vm *VM){
 		"a checkpoint": func(t *testing.T, a *copyNode, vm *VM) {

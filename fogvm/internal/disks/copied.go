@@ -108,8 +108,17 @@ func (s *Store) CopyFiles(ctx context.Context, id, owner string) (disklog.Files,
 	note, err := s.settleCopy(ctx, id, owner)
 	if files.Label, files.MayChange[0] = note.Label, note.RootLent; err == nil && !note.Parked {
 		files.Label, err = LabelOf(run)
+		files.MayChange[0] = note.RootLent || hasAnotherRoot(run, files.Label)
 	}
 	return files, err
+}
+
+// hasAnotherRoot reports whether the present label names another root disk than the copy's last commit does. A
+// release has then replaced that disk, perhaps by a smaller one. If a label is unreadable, the disk counts as the same.
+func hasAnotherRoot(run string, present []byte) bool {
+	was, err := storedLabel(run)
+	now, nowErr := decodeLabel(present)
+	return err == nil && nowErr == nil && now.VM.Incarnation != "" && now.VM.Incarnation != was.VM.Incarnation
 }
 
 // StartFiles is CopyFiles for the shim, after the disks of its run directory were made.
@@ -126,6 +135,7 @@ func StartFiles(run string) (disklog.Files, error) {
 		return files, err
 	}
 	files.Label, err = LabelOf(run)
+	files.MayChange[0] = hasAnotherRoot(run, files.Label)
 	return files, err
 }
 

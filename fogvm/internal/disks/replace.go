@@ -30,6 +30,11 @@ func (s *Store) replaceParts(id string, next partPaths, run, pack, why string) e
 		if path != "" {
 			present[p] = filepath.Join(dirs[p], DiskFile)
 		}
+		if path != "" && s.HasCopy(id) {
+			if err := growToSizeOf(present[p], path); err != nil {
+				return err
+			}
+		}
 	}
 	saved := Checkpoint{VM: id, Why: why}
 	var was definition
@@ -60,6 +65,20 @@ func (s *Store) replaceParts(id string, next partPaths, run, pack, why string) e
 		durable.CrashPoint("restored data in place")
 	}
 	return nil
+}
+
+// growToSizeOf keeps a disk from shrinking when the file next replaces it. A copy would count such a disk as damaged.
+func growToSizeOf(present, next string) error {
+	old, err := os.Stat(present)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if info, err := os.Stat(next); err != nil || info.Size() >= old.Size() {
+		return err
+	}
+	return GrowDisk(next, uint64(old.Size()))
 }
 
 // changeDefinition sets a field of the VM in a run directory's definition, and keeps the others.
