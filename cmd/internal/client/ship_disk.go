@@ -112,7 +112,7 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		choice.dropsEmpty = choice.name != present
 		return choice, nil // no data to keep
 	}
-	if len(disks.Silent) == 0 && !slices.ContainsFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskVolumes || d.State == api.DiskVolumesLeft }) {
+	if len(disks.Silent)+len(disks.Idle) == 0 && !slices.ContainsFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskVolumes || d.State == api.DiskVolumesLeft }) {
 		choice.newVolumes = nil // its first volumes start as copies of their folders
 	}
 	if choice.pack.String() != old.Pack {

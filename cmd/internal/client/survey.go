@@ -50,10 +50,11 @@ type DiskSurvey struct {
 	Silent   []stmt.Key // did not answer
 	Down     []stmt.Key // former hosts that were not asked; only a survey of all nodes has them
 	Outdated []stmt.Key // run a version that deletes a replaced disk at once
+	Idle     []int      // slots that no node runs now, such as those over a quota, and that have data waiting for them
 }
 
-// SurveyDisks asks the nodes that run a replica for their disks. With everywhere, it also asks
-// other live nodes, which may have run one before.
+// SurveyDisks asks the nodes that run a replica for their disks. With everywhere, or if no node
+// runs one of the replicas, it also asks other live nodes, which may have run one before.
 func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere bool, limit time.Duration) (DiskSurvey, error) {
 	var nodes, down []stmt.Key
 	for _, r := range i.Replicas {
@@ -61,7 +62,8 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 			nodes = append(nodes, r.Node)
 		}
 	}
-	if everywhere {
+	isVacant := countClaimedSlots(i) < countWantedSlots(i)
+	if everywhere || isVacant {
 		all, err := c.API().Nodes(ctx)
 		if err != nil {
 			return DiskSurvey{}, err
@@ -112,7 +114,22 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 	slices.SortFunc(out.Disks, func(x, y NodeDisk) int {
 		return cmp.Or(cmp.Compare(x.Slot, y.Slot), -cmp.Compare(x.State, y.State), -compareTimes(x.Since, y.Since), x.Node.Compare(y.Node))
 	})
+	if isVacant {
+		out.Idle = findIdleSlots(i, out.Disks)
+	}
 	return out, ctx.Err()
+}
+
+func findIdleSlots(i api.Instance, disks []NodeDisk) (idle []int) {
+	for slot := range i.Desired.Replicas {
+		runs := slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot })
+		hasCopies := slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.Slot == slot && (!p.Holder.IsZero() || len(p.Copies) > 0) })
+		hasDisks := slices.ContainsFunc(disks, func(d NodeDisk) bool { return d.Slot == slot && d.HasData && d.State != api.DiskCheckpoint })
+		if !runs && (hasCopies || hasDisks) {
+			idle = append(idle, slot)
+		}
+	}
+	return idle
 }
 
 // disksOn lists an instance's disks on one node. It returns ErrOutdated if the node cannot.
@@ -139,7 +156,7 @@ func compareTimes(x, y *time.Time) int {
 // HasData reports whether a replica may have data on its disk. It assumes so for a node that gave
 // no answer.
 func (s DiskSurvey) HasData() bool {
-	return len(s.Silent) > 0 || len(s.Outdated) > 0 || slices.ContainsFunc(s.Disks, func(d NodeDisk) bool {
+	return len(s.Silent)+len(s.Outdated)+len(s.Idle) > 0 || slices.ContainsFunc(s.Disks, func(d NodeDisk) bool {
 		return d.State == api.DiskInUse && d.HasData
 	})
 }

@@ -87,6 +87,9 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 			if out.wayBack = slices.Concat(p.wayBack, restores); checkpoint != "" {
 				progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", checkpoint, guardsKept)
 			}
+			if now, isSummary := out.result.(summary); isSummary && now.Code == codes.Undone { // the nodes have brought the disks back
+				out.wayBack = slices.Concat([]string{s.command("manage", "rollback", wholeName(i))}, restores)
+			}
 			if checkpoint != "" && out.result != nil {
 				pruneSeries(ctx, c, i, p.checkpoint, guardPrefix)
 			}
@@ -133,7 +136,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		}
 	}
 	switch {
-	case r.deletes && hasDataElsewhere(i, survey):
+	case r.deletes && hasDataElsewhere(i, survey), hasVolumes && slices.ContainsFunc(removed, func(slot int) bool { return slices.Contains(survey.Idle, slot) }):
 		return p, refuse("a replica with data does not run, so it cannot be backed up")
 	case (r.deletes || hasVolumes) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 		return slices.Contains(removed, r.Slot) && (r.Live == "dead" || slices.Contains(survey.Silent, r.Node))
@@ -202,6 +205,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 
 // slotsWithData returns the slots whose disk or volumes may have data, in order.
 func slotsWithData(i api.Instance, survey client.DiskSurvey) (slots []int) {
+	slots = slices.Clone(survey.Idle)
 	for _, d := range survey.Disks {
 		if d.State == api.DiskVolumes || d.State == api.DiskInUse && d.HasData {
 			slots = append(slots, d.Slot)

@@ -39,6 +39,8 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		{"deleting volumes that no node shows", 1, "volumes silent", risk{deletes: true}, owner, "refuse"},
 		{"deleting volumes that the release does not use", 1, "data unused", risk{deletes: true}, owner, "refuse"},
 		{"removing a replica with such volumes", 2, "data unused", risk{keepsReplicas: 1}, owner, "refuse"},
+		{"a ship while no node runs the replica", 1, "idle", risk{replacesDisks: true}, owner, "ask false [] [form manage disk restore db]"},
+		{"removing volumes that no node runs", 2, "idle volumes", risk{keepsReplicas: 1}, owner, "refuse"},
 		{"a ship that hides a folder", 1, "data", risk{hides: []string{"/data"}}, deployer, "ask false [] [form ship P --name db --wait]"},
 		{"a ship that hides an empty one", 1, "", risk{hides: []string{"/data"}}, deployer, "at once"},
 	} {
@@ -53,6 +55,8 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 				survey.Silent = []stmt.Key{node}
 			case c.has == "left":
 				i.Replicas, survey.Disks = nil, []client.NodeDisk{{Disk: api.Disk{State: api.DiskAside}}}
+			case strings.Contains(c.has, "idle"):
+				i.Replicas, survey.Idle = nil, append(survey.Idle, slot)
 			case c.has == "old":
 				survey.Outdated = []stmt.Key{node}
 			default:
