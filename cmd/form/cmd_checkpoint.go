@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,6 +64,9 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				if err := c.RequireOwner(i); err != nil {
+					return err
+				}
+				if err := c.RequireReader(cmd.Context(), cmp.Or(i.RunsIn, i.Name)); err != nil {
 					return err
 				}
 				all, err := c.SurveyDisks(cmd.Context(), i, false, client.SurveyTimeout)

@@ -51,6 +51,9 @@ func (c *Client) Disks(ctx context.Context, i api.Instance) (DiskSurvey, error) 
 	if err := c.RequireOwner(i); err != nil {
 		return DiskSurvey{}, err
 	}
+	if err := c.RequireReader(ctx, cmp.Or(i.RunsIn, i.Name)); err != nil { // a survey takes a refusal for silence
+		return DiskSurvey{}, err
+	}
 	return c.SurveyDisks(ctx, i, true, SurveyTimeout)
 }
 

@@ -259,9 +259,6 @@ type historyInput struct {
 
 func listDisks(ctx context.Context, c *client.Client, in historyInput) (outcome, error) {
 	i, err := findInstance(ctx, c, in.Instance)
-	if err == nil {
-		err = c.RequireReader(ctx, cmp.Or(i.RunsIn, i.Name)) // a survey takes a refusal for silence
-	}
 	if err != nil {
 		return outcome{}, err
 	}
