@@ -64,6 +64,9 @@ func TestTargetBecomesAStandbyFirst(t *testing.T) {
 	c.record(db0, 2, 4, 2, 3)
 	c.expect(0, "n4: running hold standbys=23 voters=234")
 	c.expectMove("done")
+	c.kill(4)
+	c.expectMove("done")
+	c.revive(4)
 
 	c.forget(4) // the move does not fire again after a takeover
 	c.pass(0)

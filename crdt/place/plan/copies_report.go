@@ -309,6 +309,9 @@ func (w World) MoveOf(s *crdt.Spec, slot int) (state MoveState, failure string) 
 	s = activeSpec(s)
 	claims := w.Claims[s.ID]
 	holders := w.slotHolders(s, claims, slot)
+	if at := slices.IndexFunc(claims, func(c crdt.Claim) bool { return c.Slot == slot && c.Move.ID == move.ID && w.isDead(c.Node) }); at >= 0 && len(holders) == 0 {
+		holders = claims[at : at+1] // the move had ended before that node died
+	}
 	switch {
 	case len(holders) > 0 && !keepsCopies(w.nodeRecord(holders[0].Node)):
 		return MoveFailed, w.nodeName(holders[0].Node) + " runs an older version of formd"
