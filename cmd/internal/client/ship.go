@@ -399,6 +399,8 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 	id, raws, err := p.signSpec(au)
 	if !p.IsNew() {
 		progress.Note(ctx, KindShip, "updating %s (%s)", name, id)
+	} else if errors.Is(err, crdt.ErrNotOwner) {
+		err = fmt.Errorf("%w: %w", ErrMayNotCreate, err)
 	}
 	if err != nil {
 		return Shipment{}, ExplainSignError("sign "+name, name, err)
