@@ -252,7 +252,7 @@ paths:
         - {name: since, in: query, description: only events at or after this time, schema: {type: string, format: date-time}}
         - {name: last, in: query, description: only this many of the latest events, schema: {type: integer}}
         - {name: follow, in: query, description: keep sending new events, schema: {type: boolean}}
-        - {name: placement, in: query, description: "in place of all other events, those of the kinds replica-started, replica-moved and replica-left, for the replicas on all nodes; needs the feature overview", schema: {type: boolean}}
+        - {name: placement, in: query, description: "in place of all other events, those of the kinds replica-started, replica-moved, replica-left, copy-left and secrets-left, for the replicas on all nodes; needs the feature overview", schema: {type: boolean}}
       responses: {"200": {description: events, content: {text/event-stream: {schema: {$ref: "#/components/schemas/PastEvent"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/usage:
     get:
@@ -1225,6 +1225,8 @@ components:
         to: {type: string, description: the node that would get a new copy}
         at_once: {type: boolean, description: otherwise after ten minutes}
         writes_wait: {type: boolean, description: the replica could confirm no write until a standby is in step}
+        holder_absent: {type: boolean, description: the holder does not answer already}
+        last_copy: {type: boolean, description: "with holder_absent: no other node that answers has a whole copy"}
     VoterForecast:
       type: object
       properties:

@@ -38,8 +38,13 @@ func TestStatusNamesTheWithdrawnVouchOfTheOnlyHost(t *testing.T) {
 	})
 	c.run(time.Minute)
 	spec := c.specs["web"]
-	if _, reason := Status(c.world(c.node(2)), &spec); !strings.HasSuffix(reason, " has lost its vouch") {
+	w := c.world(c.node(2))
+	if _, reason := Status(w, &spec); !strings.HasSuffix(reason, " has lost its vouch") {
 		t.Errorf("the owner reads: %s", reason)
+	}
+	w.Claims["web"] = []crdt.Claim{{Node: c.node(1).key, Instance: "web", Phase: crdt.ClaimStopped}} // only n1 itself sees that
+	if word, reason := Status(w, &spec); word != Failure || !strings.HasSuffix(reason, " has lost its vouch") {
+		t.Errorf("through that host, the owner reads: %s, %s", word, reason)
 	}
 }
 

@@ -79,6 +79,10 @@ type CopyForecast struct {
 	WritesWait bool `json:"writes_wait"`
 	// Automatic is true if a standby would take over without the owner, should Holder die too before there is a new copy.
 	Automatic bool `json:"automatic_takeover"`
+	// HolderAbsent is true if Holder does not answer already. IsLast is true if then no other node that answers has a
+	// whole copy.
+	HolderAbsent bool `json:"holder_absent,omitempty"`
+	IsLast       bool `json:"last_copy,omitempty"`
 }
 
 // VoterForecast is about the voters of a slot's copies, or with the slot -1 about those of a partition contract.

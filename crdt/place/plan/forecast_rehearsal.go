@@ -152,10 +152,14 @@ func (w *World) rehearseNewCopy(s *crdt.Spec, slot int) CopyForecast {
 	out := CopyForecast{
 		Instance: s.ID, Slot: slot, Holder: d.holder, InStep: r.InStep, Wanted: r.Wanted, WritesWait: r.InStep == 0 && s.Replicate == crdt.ReplicateStrict,
 	}
+	if w.isAbsent(d.holder) {
+		out.HolderAbsent, out.IsLast, out.Automatic, out.WritesWait = true, r.Loss == LossEverything, r.Automatic, false
+		return out
+	}
 	// r.Automatic would count the dead standby, which the holder soon removes from the record.
 	votes := slices.DeleteFunc(peersWith(d.peers(), crdt.ListedVoter), w.isAbsent)
 	out.Automatic = r.InStep > 0 && 2*len(votes) > r.Voters && len(w.takeoverTurns(s, d, w.Used)) > 0
-	if r.HolderAbsent || w.isAbsent(d.holder) || !s.HasCopies() {
+	if r.HolderAbsent || !s.HasCopies() {
 		return out
 	}
 	for _, now := range []time.Duration{diedAt, diedAt + ReplaceAfter} {

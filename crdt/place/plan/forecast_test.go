@@ -142,6 +142,10 @@ func TestForecastOfCopies(t *testing.T) {
 		{"the holder after a standby", 3, []int{2, 3}, func(c *copySwarm) { c.kill(3) }, 1, "needs-owner on n2, with data, loses since, must accept loss; " + noneLeft},
 		{"a standby with a spare", 4, []int{2, 3}, nil, 2, "1 in step, new copy on n4, at once false, writes wait false; 2 of 3 voters, majority true"},
 		{"a standby without a spare", 3, []int{2, 3}, nil, 2, "1 in step, new copy on n0, at once false, writes wait false; 2 of 3 voters, majority true"},
+		{"the only standby of a dead holder", 2, []int{2}, func(c *copySwarm) { c.kill(1) }, 2,
+			"0 in step, no holder, the last true, new copy on n0, at once false, writes wait false"},
+		{"a standby of a dead holder", 3, []int{2, 3}, func(c *copySwarm) { c.kill(1) }, 2,
+			"1 in step, no holder, the last false, new copy on n0, at once false, writes wait false; 1 of 3 voters, majority false"},
 		{"the last strict standby", 4, []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateStrict; c.kill(3) }, 2,
 			"0 in step, new copy on n4, at once true, writes wait true; 1 of 3 voters, majority false"},
 	} {
@@ -172,6 +176,9 @@ func describeForecast(f Forecast) (text string) {
 		}
 		if text += fmt.Sprintf("%d in step", c.InStep); c.Automatic {
 			text += ", automatic"
+		}
+		if c.HolderAbsent {
+			text += fmt.Sprint(", no holder, the last ", c.IsLast)
 		}
 		text += fmt.Sprintf(", new copy on %s, at once %v, writes wait %v", showKey(c.To), c.AtOnce, c.WritesWait)
 	}

@@ -167,7 +167,8 @@ func (w World) WithoutStale(claims []crdt.Claim) []crdt.Claim {
 }
 
 func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
-	claims := w.WithoutStale(w.Claims[s.ID])
+	// A node's World has its own claims even if they no longer count for any other node.
+	claims := slices.DeleteFunc(slices.Clone(w.WithoutStale(w.Claims[s.ID])), func(c crdt.Claim) bool { return w.HasLostVouch(s, c.Node) })
 	var t slotSummary
 	first := func(to *cause, code codes.Code, format string, args ...any) {
 		if to.text == "" {
