@@ -20,7 +20,7 @@ import (
 
 // Kinds of events about changes by owners.
 const (
-	kindCreated        = "instance-created"
+	kindCreated        = history.KindInstanceCreated
 	kindChanged        = "instance-changed"
 	kindDeleted        = "instance-deleted"
 	kindVouchWithdrawn = "vouch-withdrawn"

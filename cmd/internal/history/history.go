@@ -30,6 +30,9 @@ import (
 // KindProgramKilled is the kind of the event about a program that did not stop in time.
 const KindProgramKilled = "program-killed"
 
+// KindInstanceCreated is the kind of the event about an instance that is new to a synchronised node.
+const KindInstanceCreated = "instance-created"
+
 // The kinds of a node's events about its own formd. After a crash, the next start records the stop.
 const (
 	KindFormdStarted = "formd-started"

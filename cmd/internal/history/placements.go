@@ -29,6 +29,9 @@ type Placements struct {
 	view  *crdt.View
 	dead  map[stmt.Key]time.Duration
 	slots map[plan.Slot]slotPlacement
+
+	standbys map[string]standbys // by instance
+	ranks    plan.Ranks
 }
 
 // slotPlacement is what Placements remembers of one slot.
@@ -41,8 +44,8 @@ type slotPlacement struct {
 	reason     string
 }
 
-// Observe returns an event, without a time, for each slot whose nodes have changed since the last call. The first call
-// returns none. Placements keeps dead.
+// Observe returns an event, without a time, for each slot whose nodes have changed since the last call, and for each
+// standby that has left. The first call returns none. Placements keeps dead.
 func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (events []PastEvent) {
 	if v == p.view && maps.EqualFunc(dead, p.dead, func(_, _ time.Duration) bool { return true }) {
 		return nil
@@ -69,7 +72,7 @@ func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (eve
 	slices.SortFunc(events, func(a, b PastEvent) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
 	})
-	return events
+	return append(events, p.observeStandbys(c)...)
 }
 
 // findPlacements also hides the claim of a node that has returned, while another has taken the slot since. Such a
@@ -148,8 +151,19 @@ func (c placementChange) describe(key plan.Slot, was slotPlacement, now *slotPla
 	default:
 		now.reason = c.world.ExplainMove(&spec, now.former, arrived, now.reason)
 	}
-	e.Reason = now.reason
+	if e.Reason = now.reason; e.Kind == KindReplicaMoved && c.startsEmpty(&spec, now.former, arrived) {
+		e.Text += ", with empty volumes"
+	}
 	return e
+}
+
+// startsEmpty reports whether the volumes of a replica have gone with a node that was removed.
+func (c placementChange) startsEmpty(spec *crdt.Spec, former, arrived crdt.Claim) bool {
+	_, isMember := c.now.Node(former.Node)
+	_, restores := spec.Restores[arrived.Slot]
+	hadCopy := slices.ContainsFunc(c.before.Copies(spec.ID), func(o crdt.Claim) bool { return o.Slot == arrived.Slot && o.Node != former.Node && o.Copy.HasCopy })
+	continues := former.Copy != nil && arrived.Copy != nil && former.Copy.Origin == arrived.Copy.Origin
+	return spec.Labels[plan.VolumesLabel] == plan.VolumesKept && !former.Node.IsZero() && !isMember && !restores && !hadCopy && !continues
 }
 
 func (c placementChange) noteFormer(spec *crdt.Spec, former crdt.Claim, s *slotPlacement) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -66,7 +67,7 @@ func (a *placedApp) publish(list []stmt.Verified, err error) {
 }
 
 func (a *placedApp) setNode(n int, draining bool) {
-	a.publish(a.registers[n].Node(a.state, crdt.Node{Key: a.keys[n], Name: fmt.Sprint("n", n), Draining: draining}))
+	a.publish(a.registers[n].Node(a.state, crdt.Node{Key: a.keys[n], Name: fmt.Sprint("n", n), Draining: draining, Total: crdt.Resources{CPUs: 8, Memory: 8 << 30, Disk: 100 << 30}}))
 }
 
 func (a *placedApp) claim(n int, c crdt.Claim) {
@@ -132,4 +133,40 @@ func TestPlacementsTellWhyAReplicaMoves(t *testing.T) {
 
 	a.sign(a.author.Delete(a.id))
 	a.expect("web/0 left n1 (the instance was deleted) 1 to 0")
+}
+
+func TestPlacementsTellWhichStandbysHaveLeft(t *testing.T) {
+	a := newPlacedApp(t)
+	a.setNode(2, true)
+	a.claim(0, crdt.Claim{Generation: 1})
+	a.sign(a.author.SetSecret(a.id, crdt.Secret{Name: "TOKEN", Sum: [32]byte{1}, Box: make([]byte, 200), To: a.keys[:1], SetAt: 1}))
+	a.expect("web/0 started on n0 () 0 to 1")
+	a.setNode(1, true)
+	a.expect("n1 no longer gets the secrets of web () 0 to 0")
+
+	a.sign(a.author.RemoveSecret(a.id, "TOKEN"))
+	a.publish(a.registers[1].Claims(a.state, []crdt.Claim{{Instance: a.id, Owner: a.author.Owner(), CopyOnly: true, Copy: &crdt.Copy{Origin: 7, Epoch: 1 << 32, HasCopy: true}}}))
+	a.expect("")
+	a.release(1)
+	a.expect("n1 no longer keeps a copy of web () 0 to 0")
+}
+
+func TestAReplicaStartsEmptyOnlyAfterTheRemovalOfItsOnlyCopy(t *testing.T) {
+	a := newPlacedApp(t)
+	c := placementChange{before: a.state.View(), now: a.state.View()}
+	spec, _ := c.now.Instance(a.id)
+	spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept}
+	removed, data := stmt.Key{9}, &crdt.Copy{Origin: 7}
+	for name, test := range map[string]struct {
+		former, arrived crdt.Claim
+		want            bool
+	}{
+		"the node was removed": {crdt.Claim{Node: removed, Copy: data}, crdt.Claim{}, true},
+		"a standby took over":  {crdt.Claim{Node: removed, Copy: data}, crdt.Claim{Copy: data}, false},
+		"the node handed over": {crdt.Claim{Node: a.keys[0]}, crdt.Claim{}, false},
+	} {
+		if got := c.startsEmpty(&spec, test.former, test.arrived); got != test.want {
+			t.Errorf("%s: got %v", name, got)
+		}
+	}
 }
