@@ -203,7 +203,7 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	if err != nil {
 		return err
 	}
-	readers, err := c.Readers(ctx, i)
+	audience, err := c.Audience(ctx, i)
 	if err != nil {
 		return err
 	}
@@ -211,7 +211,7 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	if err != nil {
 		return err
 	}
-	readers = slices.DeleteFunc(readers, func(r client.Reader) bool { return !r.Secrets })
+	readers := slices.DeleteFunc(audience.Readers, func(r client.Reader) bool { return !r.Secrets })
 	type listed struct {
 		api.Secret
 		Readers   []client.Reader `json:"readers"`
@@ -228,7 +228,7 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	if len(list) > 0 && !a.p.JSON {
 		var text strings.Builder
 		writeReaders(&text, "who can read them:", readers)
-		defer a.p.Note("%s", strings.TrimSuffix(text.String(), "\n"))
+		defer a.p.Note("%s", strings.TrimSuffix(text.String()+audience.Gap, "\n"))
 	}
 	return a.p.PrintResult(out, func(w io.Writer) {
 		var rows [][]string

@@ -53,14 +53,15 @@ type Reader struct {
 	Why  string   `json:"why"`
 	// Secrets is false for a party that gets only the logs, the pack or the public traffic.
 	Secrets bool `json:"secrets"`
-	// Reads are the parts that the party can read now. MayGet are the further parts that it can get without
-	// the owner's consent. Neither is nil.
+	// Reads are the parts that the party can read now, or may have kept. MayGet are the further parts that it
+	// can get without the owner's consent. Neither is nil.
 	Reads  []string `json:"reads"`
 	MayGet []string `json:"may_get"`
 	// Operators are the keys that the root key or the node itself has signed as the node's operators.
 	Operators []stmt.Key `json:"operators,omitempty"`
 	// Reported is true if a part of Why has no signed statement, and is only what a node reports.
 	Reported bool `json:"reported,omitempty"`
+	isFormer bool // of the data, it reads only what it may have kept
 }
 
 // reading returns r with further parts that it reads now, and that it may get.
@@ -93,6 +94,8 @@ type Audience struct {
 	AskedNodes bool       `json:"asked_nodes"`
 	Silent     []stmt.Key `json:"silent,omitempty"`
 	Disks      []NodeDisk `json:"-"`
+	// Gap is the Summary's last sentence if former hosts may be missing, and is otherwise empty.
+	Gap string `json:"-"`
 }
 
 // Readers returns the Readers of the Audience.
@@ -131,10 +134,24 @@ func (c *Client) Audience(ctx context.Context, i api.Instance) (a Audience, err 
 	if !exists {
 		return a, ExplainSignError("read "+i.Name, i.Name, crdt.ErrNotFound)
 	}
-	if a.Readers, err = c.listReadersOf(ctx, v, spec, i, a.Disks, spec.Grant != nil && c.RefuseLocked(ctx, i.ID) != nil); err != nil {
+	facts, err := c.loadNodeFacts(ctx, v, spec, i)
+	if err != nil {
 		return a, err
 	}
-	a.Summary = summarizeReaders(a.Readers, spec, a.IsOwner)
+	facts.disks = a.Disks
+	if a.Readers, err = c.listReadersFrom(ctx, v, spec, facts, spec.Grant != nil && c.RefuseLocked(ctx, i.ID) != nil); err != nil {
+		return a, err
+	}
+	if spec.Grant == nil || spec.Grant.Simulated { // otherwise no former host has had the data
+		isWhole, err := c.remembersAllHosts(ctx, i.ID, facts.former)
+		if err != nil {
+			return a, err
+		}
+		if !isWhole {
+			a.Gap = "Nodes that had it earlier may be missing, because the connected node does not tell its whole past."
+		}
+	}
+	a.Summary = summarizeReaders(a, spec)
 	return a, nil
 }
 
@@ -145,6 +162,10 @@ func (c *Client) listReadersOf(ctx context.Context, v *crdt.View, spec crdt.Spec
 		return nil, err
 	}
 	facts.disks = disks
+	return c.listReadersFrom(ctx, v, spec, facts, isLocked)
+}
+
+func (c *Client) listReadersFrom(ctx context.Context, v *crdt.View, spec crdt.Spec, facts nodeFacts, isLocked bool) ([]Reader, error) {
 	nodes := facts.listReaders()
 	for n := range nodes {
 		nodes[n].Name = c.NodeName(ctx, nodes[n].Key)

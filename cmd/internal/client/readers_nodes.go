@@ -27,7 +27,7 @@ type nodeFacts struct {
 	// These are only what nodes report.
 	reported api.Instance
 	disks    []NodeDisk
-	leftAt   map[stmt.Key]time.Time // only for an instance with secrets
+	former   formerHosts
 }
 
 // loadNodeFacts leaves the disks out. v has the owner's statements.
@@ -44,8 +44,8 @@ func (c *Client) loadNodeFacts(ctx context.Context, v *crdt.View, spec crdt.Spec
 	if f.hosts, err = c.listHosts(ctx, spec); err != nil {
 		return nodeFacts{}, err
 	}
-	if f.reported, f.secrets = i, slices.Concat(v.Secrets(spec.ID), v.FormerSecrets(spec.ID)); len(f.secrets) > 0 {
-		f.leftAt, err = c.listDepartures(ctx, spec.ID)
+	if f.reported, f.secrets = i, slices.Concat(v.Secrets(spec.ID), v.FormerSecrets(spec.ID)); i.ID != "" {
+		f.former, err = c.listFormerHosts(ctx, i.ID)
 	}
 	return f, err
 }
@@ -53,7 +53,7 @@ func (c *Client) loadNodeFacts(ctx context.Context, v *crdt.View, spec crdt.Spec
 // listReaders also returns the nodes that only a statement names, and that the connected node does not list.
 func (f nodeFacts) listReaders() (out []Reader) {
 	spec, keepers := f.hosts.spec, f.findKeepers()
-	keys := slices.Concat(spec.Leaving, presentHosts(f.reported), slices.Collect(maps.Keys(f.leftAt)))
+	keys := slices.Concat(spec.Leaving, presentHosts(f.reported), slices.Collect(maps.Keys(f.former.leftAt)))
 	for _, c := range slices.Concat(f.signed.Claims(spec.ID), f.signed.Copies(spec.ID), f.signed.Stranded(spec.ID)) {
 		keys = append(keys, c.Node)
 	}
@@ -88,7 +88,7 @@ const (
 	hasItsSecrets = "has its secrets"
 	hadItsSecrets = "has had its secrets"
 	canGetSecrets = "can get its secrets"
-	mayHaveHad    = ", and may have had them as a standby"
+	mayHaveHad    = "and may have had them as a standby"
 )
 
 // describe returns a Reader without Why for a node that sees nothing of the instance, and is not named as a host.
@@ -125,9 +125,12 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	isProven := anySecret(func(s crdt.Secret) bool { return slices.Contains(s.To, n.Key) }) || arePassedOn && slices.Contains(keepers.claiming, n.Key)
 	isStandby := add(false, !isProven && arePassedOn && slices.Contains(keepers.standbys, n.Key), "is its standby", nil, allParts)
 	hasSecrets := add(isProven, isStandby || arePassedOn && slices.Contains(keepers.reported, n.Key), hasItsSecrets, []string{PartSecrets}, nil)
-	if _, isRemembered := f.leftAt[n.Key]; !hasSecrets && !isPresent {
+	hasDataNow := hasData(r.Reads)
+	ran := add(false, !runs && slices.Contains(f.former.ran, n.Key), "ran a replica earlier", []string{PartMemory, PartDisk, PartTraffic, PartLogs, PartFiles}, nil)
+	add(false, !isPresent && !ran && slices.Contains(f.former.hadCopy, n.Key), "kept a copy earlier", []string{PartDisk, PartFiles}, nil)
+	_, isRemembered := f.former.leftAt[n.Key]
+	if !hasSecrets && !isPresent {
 		leftWithThem := anySecret(func(s crdt.Secret) bool { return keepers.leftAfter(n.Key, time.Unix(s.SetAt, 0)) })
-		add(false, leftWithThem && !storesDisks, "ran a replica earlier", nil, nil)
 		// A node does not tell when it stopped using its disks, so only the history can show that the secrets are newer.
 		hasSecrets = add(false, leftWithThem || storesDisks && !isRemembered && len(f.secrets) > 0, hadItsSecrets, []string{PartSecrets}, nil)
 	}
@@ -143,11 +146,10 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 			why = slices.Insert(why, 0, "is a host")
 		}
 	}
-	canGet := canGetSecrets
-	if hasPack && (spec.Replicas == 1 || spec.Partition == crdt.PartitionFence) { // no node remembers the former standbys
-		canGet += mayHaveHad
-	}
-	add(len(f.secrets) > 0 && !hasSecrets && (isPresent || hasPack && mayBeHost), false, canGet, nil, []string{PartSecrets})
+	canGet := add(len(f.secrets) > 0 && !hasSecrets && (isPresent || hasPack && mayBeHost), false, canGetSecrets, nil, []string{PartSecrets})
+	// The pack is the only trace of a former standby that the connected node does not remember.
+	add(false, canGet && hasPack && arePassedOn && !isRemembered && (spec.Replicas == 1 || spec.Partition == crdt.PartitionFence), mayHaveHad, []string{PartSecrets}, nil)
+	r.isFormer = !hasDataNow && hasData(r.Reads)
 	_, isIngress := n.Labels[config.IngressLabel]
 	add(false, isIngress && len(policy.IngressPorts(&spec)) > 0 && plan.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)
 
@@ -199,7 +201,7 @@ func limitReaders(readers []Reader, spec crdt.Spec, isLocked bool) []Reader {
 	for n, r := range readers {
 		switch {
 		case r.Kind == ReaderNode, r.Kind == ReaderVoucher, r.Kind == ReaderAnyNode:
-			r.Why = strings.NewReplacer(", "+canGetSecrets, "", mayHaveHad, "", ", "+hasItsSecrets, "", ", "+hadItsSecrets, "", seesTraffic, traffic).Replace(r.Why)
+			r.Why = strings.NewReplacer(", "+canGetSecrets, "", ", "+mayHaveHad, "", ", "+hasItsSecrets, "", ", "+hadItsSecrets, "", seesTraffic, traffic).Replace(r.Why)
 			if r.Secrets && spec.Grant.Simulated {
 				r.Why += "; UNPROTECTED: a host can forge evidence, and get its key"
 				break

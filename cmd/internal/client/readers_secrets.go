@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -19,7 +18,7 @@ type SecretKeepers struct {
 	claiming []stmt.Key             // by their own statements, these run a replica or keep a copy
 	reported []stmt.Key             // the same, by the word of the connected node
 	standbys []stmt.Key             // are next in line for a single replica
-	leftAt   map[stmt.Key]time.Time // when a node last lost a replica, as far as the connected node remembers
+	leftAt   map[stmt.Key]time.Time // when a node last lost its part, as far as the connected node remembers
 }
 
 // Of returns the sorted nodes that have a secret's present value, or have had it.
@@ -57,30 +56,11 @@ func (c *Client) SecretKeepers(ctx context.Context, i api.Instance) (SecretKeepe
 	return f.findKeepers(), err
 }
 
-// listDepartures returns when each node last lost a replica of an instance. An older node remembers none, and
-// a node tells only a key that may read the instance.
-func (c *Client) listDepartures(ctx context.Context, id string) (map[stmt.Key]time.Time, error) {
-	if has, err := c.API().Supports(ctx, plan.FeatureOverview); err != nil || !has {
-		return nil, err
-	}
-	leftAt := map[stmt.Key]time.Time{}
-	err := c.API().History(ctx, api.HistoryOptions{Instance: id, Placement: true}, func(e history.PastEvent) error {
-		for _, node := range withoutKeys(e.Before, e.After) {
-			leftAt[node] = e.Time
-		}
-		return nil
-	})
-	if ExitCode(err) == api.ExitNotAllowed {
-		return nil, nil
-	}
-	return leftAt, err
-}
-
 func (f nodeFacts) findKeepers() SecretKeepers {
 	if len(f.secrets) == 0 {
 		return SecretKeepers{}
 	}
-	k, spec := SecretKeepers{leftAt: f.leftAt}, f.hosts.spec
+	k, spec := SecretKeepers{leftAt: f.former.leftAt}, f.hosts.spec
 	var waiting []stmt.Key // a running replica waits only for newer values
 	for _, c := range slices.Concat(f.signed.Claims(spec.ID), f.signed.Copies(spec.ID)) {
 		if c.Why().Code == codes.AwaitsSecrets && c.Phase != crdt.ClaimRunning {

@@ -12,15 +12,19 @@ import (
 // maxSummaryNodes is the most nodes that a summary names.
 const maxSummaryNodes = 3
 
-// summarizeReaders says who can read an instance's data, which is its memory, disk and secrets.
-func summarizeReaders(readers []Reader, spec crdt.Spec, isOwner bool) string {
-	hasData := func(parts []string) bool {
-		return slices.ContainsFunc(parts, func(p string) bool { return p == PartMemory || p == PartDisk || p == PartSecrets })
-	}
-	var now, later []Reader
-	for _, r := range readers {
+// hasData reports whether parts include some of an instance's data, which is its memory, disk and secrets.
+func hasData(parts []string) bool {
+	return slices.ContainsFunc(parts, func(p string) bool { return p == PartMemory || p == PartDisk || p == PartSecrets })
+}
+
+// summarizeReaders says who can read an instance's data.
+func summarizeReaders(a Audience, spec crdt.Spec) string {
+	var now, earlier, later []Reader
+	for _, r := range a.Readers {
 		if r.Key == spec.Owner {
 			continue
+		} else if hasData(r.Reads) && r.isFormer {
+			earlier = append(earlier, r)
 		} else if hasData(r.Reads) {
 			now = append(now, r)
 		} else if hasData(r.MayGet) {
@@ -28,18 +32,21 @@ func summarizeReaders(readers []Reader, spec crdt.Spec, isOwner bool) string {
 		}
 	}
 	parties := append([]string{"its owner"}, nameParties(now)...)
-	if isOwner {
+	if a.IsOwner {
 		parties[0] = "you"
 	}
 	text := joinWithAnd(parties)
-	if len(now)+len(later) == 0 {
+	if len(now)+len(earlier)+len(later) == 0 && a.Gap == "" {
 		text = "only " + text
 	}
 	text = fmt.Sprintf("%s%s can read the data of %s.", strings.ToUpper(text[:1]), text[1:], spec.Name)
+	if len(earlier) > 0 {
+		text += " Earlier data may have been kept by " + joinWithAnd(nameParties(earlier)) + "."
+	}
 	if len(later) > 0 {
 		text += " It is also within the reach of " + joinWithAnd(nameParties(later)) + "."
 	}
-	return text
+	return strings.TrimSpace(text + " " + a.Gap)
 }
 
 func nameParties(readers []Reader) (parties []string) {

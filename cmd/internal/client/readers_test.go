@@ -99,7 +99,7 @@ func TestTheSummaryNamesWhoCanReadTheData(t *testing.T) {
 	} {
 		spec := crdt.Spec{Name: "web", Owner: owner, Grant: c.grant}
 		readers := limitReaders(parties(), spec, c.isLocked)
-		if got := summarizeReaders(readers, spec, true); got != c.want {
+		if got := summarizeReaders(Audience{Readers: readers, IsOwner: true}, spec); got != c.want {
 			t.Errorf("%s: %s", name, got)
 		}
 		if strings.Contains(readers[2].Why, "UNPROTECTED") != (name == "UNPROTECTED") {
@@ -206,6 +206,56 @@ func TestALimitedKeyIsNotAddressedAsTheOwner(t *testing.T) {
 		a, err := caller.Audience(t.Context(), i)
 		if must(t, err); !strings.HasPrefix(a.Summary, start) {
 			t.Errorf("want %q at the start of %q", start, a.Summary)
+		}
+	}
+}
+
+func TestAFormerHostMayHaveKeptWhatItHad(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("web")
+	must(t, c.Change(t.Context(), i, func(s *crdt.Spec) { s.Replicas = 3 }))
+	host, former := n.join("host", testKey(7), false), n.join("former", testKey(8), false)
+	host.publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
+	_, err := c.SetSecret(t.Context(), i, "DB", []byte("tulip"), nil)
+	must(t, err)
+	for kind, want := range map[string]string{
+		history.KindReplicaLeft: "memory disk secrets traffic logs files settings",
+		history.KindCopyLeft:    "disk secrets files settings",
+		history.KindSecretsLeft: "secrets settings",
+	} {
+		n.past.Store([]history.PastEvent{{Time: time.Now().Add(time.Hour), Kind: kind, Node: former.key, Instance: i.ID, Owner: i.Owner, Before: []stmt.Key{former.key}}})
+		a, err := c.Audience(t.Context(), i)
+		must(t, err)
+		if !slices.ContainsFunc(a.Readers, func(r Reader) bool { return r.Key == former.key && strings.Join(r.Reads, " ") == want }) ||
+			!strings.Contains(a.Summary, "may have been kept by the operator of former.") {
+			t.Errorf("after %s, want %q in %+v", kind, want, a)
+		}
+	}
+}
+
+func TestTheSummarySaysWhenFormerHostsMayBeMissing(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("web")
+	self, err := c.API().Node(t.Context())
+	must(t, err)
+	now := time.Now()
+	started := history.PastEvent{Time: now, Kind: history.KindReplicaStarted, Instance: i.ID, Owner: i.Owner}
+	created := history.PastEvent{Time: now, Kind: history.KindInstanceCreated, Instance: i.ID, Owner: i.Owner}
+	restarted := history.PastEvent{Time: now.Add(time.Minute), Kind: history.KindFormdStarted, Node: self.Node.Key}
+	for name, test := range map[string]struct {
+		past   []history.PastEvent
+		hasGap bool
+	}{
+		"the node saw it all":   {[]history.PastEvent{started, created}, false},
+		"the node joined later": {[]history.PastEvent{started}, true},
+		"the node was down":     {[]history.PastEvent{started, created, restarted}, true},
+	} {
+		n.past.Store(test.past)
+		a, err := c.Audience(t.Context(), i)
+		if must(t, err); strings.Contains(a.Summary, "may be missing") != test.hasGap {
+			t.Errorf("%s: %s", name, a.Summary)
 		}
 	}
 }

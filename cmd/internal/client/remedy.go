@@ -40,14 +40,17 @@ func (c *Client) Remedies(i api.Instance) []Remedy {
 	}
 	switch i.Code {
 	case codes.NoNode, codes.NoMemory:
-		out = append(out, Remedy{"to add a node", "form net invite"})
+		if HasDeadHost(i) {
+			out = append(out, startNodesRemedy)
+		}
+		out = append(out, RoomRemedy(i))
 		if ready, _ := Readiness(i); ready > 0 {
 			out = append(out, Remedy{"to ask only for the replicas that run", fmt.Sprintf("form manage scale %s %d", i.Name, ready)})
 		}
 	case codes.OverQuota:
 		out = append(out, Remedy{"delete or shrink instances, or ask for a larger quota; to see yours", "form member ls"})
 	case codes.NodeSilent, codes.NoMajority:
-		out = append(out, Remedy{"start the nodes that do not answer; to list them", "form node ls"})
+		out = append(out, startNodesRemedy)
 	case codes.Undone:
 		out = append(out, c.logRemedy(i), keepPreviousRemedy(i))
 	case codes.NeedsTakeover, codes.Held, codes.AwaitsSecrets, codes.AwaitsKey:
@@ -57,6 +60,21 @@ func (c *Client) Remedies(i api.Instance) []Remedy {
 		}
 	}
 	return append(out, Remedy{"to see why", "form manage explain " + i.Name})
+}
+
+var startNodesRemedy = Remedy{"start the nodes that do not answer; to list them", "form node ls"}
+
+// HasDeadHost reports whether a replica is on a node that does not answer, and no other node has taken it over.
+func HasDeadHost(i api.Instance) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live == "dead" })
+}
+
+// RoomRemedy lets a further node run an instance. A node that merely joins is not among its named hosts.
+func RoomRemedy(i api.Instance) Remedy {
+	if len(i.Spec.Operators) > 0 {
+		return Remedy{Text: fmt.Sprintf("only its named hosts may run it; to name others: form manage update %s --on NODE", i.Name)}
+	}
+	return Remedy{"to add a node", "form net invite"}
 }
 
 // TakeoverRemedies returns an order for each replica that only its owner's takeover can start.
