@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -112,7 +113,7 @@ func hostAddrs(addrs []string) []string {
 }
 
 func newNodeStatusCommand(a *app) *cobra.Command {
-	var whatIf bool
+	var whatIf, all bool
 	c := &cobra.Command{
 		Use: "status [NODE]", Short: "show one node: its addresses, capacity and acceleration",
 		Long: `Shows the connected node, or NODE: a name, a peer ID or the end of a peer ID.
@@ -122,9 +123,12 @@ restart, what it could lose, or why it would wait. The connected node computes t
 by which all nodes decide. Nothing is changed.`,
 		Args: argsBetween(0, 1, "at most one NODE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if all && !whatIf {
+				return usererr.Errorf(api.ExitUsage, "--all applies only to --what-if").Hint("add --what-if, or omit --all")
+			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				if whatIf {
-					return a.runWhatIf(cmd.Context(), c, cmp.Or(args...))
+					return a.runWhatIf(cmd.Context(), c, cmp.Or(args...), all)
 				}
 				self, err := c.API().Node(cmd.Context())
 				if err != nil {
@@ -164,6 +168,7 @@ by which all nodes decide. Nothing is changed.`,
 		},
 	}
 	c.Flags().BoolVar(&whatIf, "what-if", false, "tell what would happen if the node died")
+	c.Flags().BoolVar(&all, "all", false, "with --what-if, list the apps of other owners too")
 	return c
 }
 

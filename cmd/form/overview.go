@@ -7,7 +7,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/overview"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 )
 
 // runAttention is form ls --attention.
@@ -31,8 +30,12 @@ func (a *app) runAttention(ctx context.Context, c *client.Client) error {
 }
 
 // runWhatIf is form node status --what-if.
-func (a *app) runWhatIf(ctx context.Context, c *client.Client, node string) error {
-	o, err := overview.WhatIf(ctx, c, node)
+func (a *app) runWhatIf(ctx context.Context, c *client.Client, node string, all bool) error {
+	predict := overview.WhatIf
+	if all {
+		predict = overview.WhatIfForAll
+	}
+	o, err := predict(ctx, c, node)
 	if err != nil {
 		return err
 	}
@@ -40,9 +43,6 @@ func (a *app) runWhatIf(ctx context.Context, c *client.Client, node string) erro
 		fmt.Fprintln(w, o.Summary)
 		for _, f := range o.Fates() {
 			writeFinding(w, f.Severity, f.Text, f.Remedies)
-		}
-		if o.Others > 0 {
-			fmt.Fprintf(w, "%s also runs %s of other owners\n", o.Name, phrase.Count(o.Others, "replica"))
 		}
 	})
 }

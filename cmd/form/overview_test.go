@@ -25,6 +25,8 @@ func TestAttentionAndWhatIf(t *testing.T) {
 	if out := h.wantOutput("node status " + host + " --what-if"); !strings.Contains(out, "if "+host+" died") || !strings.Contains(out, "app-0002 would restart on node-") {
 		t.Errorf("the forecast is:\n%s", out)
 	}
+	h.wantOutput("node status "+host+" --what-if --all", "app-0002 would restart on node-")
+	h.wantMessage("node status --all", api.ExitUsage, "only to --what-if")
 	var outcome overview.Outcome
 	must(t, json.Unmarshal([]byte(h.wantOutput("node status --what-if --json")), &outcome))
 	if outcome.Node != swarm.Nodes[0] || len(outcome.Sites) != 4 || outcome.Sites[0].Severity != overview.Critical {

@@ -153,7 +153,7 @@ func TestOverviewPredictsAndRecordsTheDeathOfANode(t *testing.T) {
 			}
 		}
 		return !runsOn(s, "web").IsZero() && !runsOn(s, "api").IsZero() && !runsOn(s, "db").IsZero() &&
-			maps.Equal(kinds, map[string]string{"pair": "needs-takeover", "files": "waits-for-node", "pinned": "shortage"})
+			maps.Equal(kinds, map[string]string{"pair": "needs-takeover", "files": "waits-for-node", "pinned": "waits-for-node"})
 	})
 	for _, c := range s.Attention {
 		t.Log(c.Severity, c.Text, c.Remedies)

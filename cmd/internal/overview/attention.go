@@ -94,8 +94,10 @@ func classifyStatus(i api.Instance) (kind, words string) {
 		return "release-undone", "has returned to its previous release"
 	case slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.CrashLoop && !r.Ready && r.Live != "dead" }):
 		return "crash-loop", "crashes at every start"
-	case i.Code == codes.NodeSilent, i.Code == codes.NoMajority:
+	case i.Code == codes.NodeSilent, i.Code == codes.NoMajority, (i.Code == codes.NoNode || i.Code == codes.NoMemory) && client.HasDeadHost(i):
 		return "waits-for-node", "waits for nodes that do not answer"
+	case i.Code == codes.NoNode && len(i.Spec.Operators) > 0:
+		return "shortage", "lacks a host for its replicas"
 	case i.Code == codes.NoNode, i.Code == codes.NoMemory, i.Code == codes.OverQuota:
 		return "shortage", "lacks room for its replicas"
 	case i.Status == api.StatusFailure, i.HasCode(codes.FetchFailed), i.HasCode(codes.OlderDisk):

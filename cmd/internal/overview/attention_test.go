@@ -65,6 +65,11 @@ func TestConcernsAboutAnApp(t *testing.T) {
 		{func(i *api.Instance) { i.Status, i.Code = api.StatusFailure, codes.Undone }, "warning release-undone; logs web; manage rollback web; manage explain web"},
 		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.NoMemory, 3 }, "warning shortage; net invite; manage scale web 1; manage explain web"},
 		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.Exited, 2 }, "warning degraded; logs web; manage explain web"},
+		{func(i *api.Instance) {
+			fail(i, api.StatusFailure, codes.NoNode)
+			i.Spec.Operators, i.Replicas[0].Live = []stmt.Key{{1}}, "dead"
+		}, "critical waits-for-node; node ls; manage explain web"},
+		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.NoNode); i.Spec.Operators = []stmt.Key{{1}} }, "critical shortage; manage explain web"},
 		{func(i *api.Instance) { i.Code = codes.DiskFull }, "warning remark; logs web; manage explain web"},
 		{func(i *api.Instance) { fail(i, api.StatusPending, codes.Held); i.Spec.HeldFor = []string{"TOKEN", "*"} },
 			"critical secrets-missing; secret set web TOKEN; secret ls web; manage explain web"},

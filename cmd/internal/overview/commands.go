@@ -21,6 +21,7 @@ type Remedy = client.Remedy
 type commands struct {
 	uses    map[string]int // of each name
 	keyless bool
+	caller  *stmt.Key // needed only if the list has the apps of other owners too
 }
 
 func newCommands(list []api.Instance, keyless bool) commands {
@@ -44,8 +45,9 @@ func (c commands) remedies(i api.Instance, find func(api.Instance) []Remedy) []R
 	if _, err := cid.Decode(i.Pack); err != nil || !byName { // form ship would create an instance with the ID as its name
 		out = slices.DeleteFunc(out, func(r Remedy) bool { return strings.HasPrefix(r.Command, "form ship ") })
 	}
+	isForeign := c.keyless || c.caller != nil && *c.caller != i.Owner
 	for n, r := range out {
-		if c.keyless && r.Command != "" && !needsNoKey(r.Command) {
+		if isForeign && r.Command != "" && !needsNoKey(r.Command) {
 			out[n] = Remedy{Text: "for its owner: " + r.String()}
 		}
 	}

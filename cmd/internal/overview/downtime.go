@@ -135,6 +135,36 @@ func askWitness(ctx context.Context, c *client.Client, node stmt.Key, since time
 	return readRecord(ctx, witness, self.Node, api.HistoryOptions{Since: since, Last: history.DefaultLimits.Events}, owner)
 }
 
+// findMissedNodeEvents returns a witness's events about nodes that the recording node lacks. Those include the ends of
+// the outages that began during d, because a node records no return of a peer that it has never missed.
+func (r *record) findMissedNodeEvents(d downtime, seen []history.PastEvent) (missed []history.PastEvent) {
+	hasNoticed := func(e history.PastEvent, kinds ...string) bool {
+		return slices.ContainsFunc(r.events, func(own history.PastEvent) bool {
+			return own.Node == e.Node && slices.Contains(kinds, own.Kind) && !own.Time.Before(d.returned) && own.Time.Before(e.Time.Add(recordingLag))
+		})
+	}
+	isDead := map[stmt.Key]bool{}
+	for _, e := range seen {
+		effect, changes := nodeEffects[e.Kind]
+		isMissed := false
+		switch {
+		case !changes, !e.Time.After(d.from):
+		case e.Time.Before(d.returned):
+			if isMissed = true; effect == Died || effect == Returned {
+				isDead[e.Node] = effect == Died
+			}
+		case effect == Returned:
+			isMissed, isDead[e.Node] = isDead[e.Node] && !hasNoticed(e, history.KindNodeDead, history.KindNodeAlive), false
+		case effect != Died:
+			isMissed = d.contains(e.Time) && !hasNoticed(e, e.Kind)
+		}
+		if isMissed {
+			missed = append(missed, e)
+		}
+	}
+	return missed
+}
+
 // fill replaces what the node has concluded after a downtime by what a witness has seen. It returns false, and
 // changes nothing, if the witness was down at that time too.
 func (r *record) fill(d downtime, seen record) bool {
@@ -144,11 +174,12 @@ func (r *record) fill(d downtime, seen record) bool {
 	}) {
 		return false
 	}
-	for _, e := range seen.events {
-		if _, changes := nodeEffects[e.Kind]; changes && e.Time.After(d.from) && e.Time.Before(d.returned) {
-			r.events = append(r.events, e)
-		}
+	// A witness that crashed meanwhile records that only at its next start.
+	ofWitness := record{slices.Clone(seen.events), seen.placements}
+	if slices.ContainsFunc(ofWitness.findDowntimes(), func(o downtime) bool { return o.from.Before(d.returned) && o.returned.After(d.from) }) {
+		return false
 	}
+	r.events = append(r.events, r.findMissedNodeEvents(d, seen.events)...)
 	slotOf := func(e history.PastEvent) plan.Slot { return plan.Slot{Instance: e.Instance, Slot: e.Slot} }
 	var moves []history.PastEvent
 	isWitnessed := map[plan.Slot]bool{}

@@ -148,6 +148,7 @@ func readRecord(ctx context.Context, from *api.Client, node api.Node, ask api.Hi
 	}
 	if ask.Placement = true; err == nil && node.Supports(plan.FeatureOverview) {
 		r.placements, err = readEvents(ctx, from, ask, owner)
+		r.placements = slices.DeleteFunc(r.placements, func(e history.PastEvent) bool { return !isPlacement(e) }) // about standbys
 	}
 	return r, err
 }

@@ -34,16 +34,17 @@ type Fate struct {
 	Remedies []Remedy `json:"remedies"` // for the time after the death
 }
 
-// NetworkFate tells what the network itself would lose. Its App is empty, and its Name is the node's.
+// NetworkFate tells what the network itself, or its other owners, would lose. Its App is empty, and its Name is the node's.
 type NetworkFate struct {
 	Fate
-	Kind string `json:"kind"` // KindRootKey or KindRootKeyUnknown
+	Kind string `json:"kind"` // KindRootKey, KindRootKeyUnknown or KindOtherOwners
 }
 
 // The kinds of a NetworkFate.
 const (
 	KindRootKey        = "root-key"
 	KindRootKeyUnknown = "root-key-unknown" // the node is too old to tell
+	KindOtherOwners    = "other-owners"     // sums up the apps that the Outcome does not list
 )
 
 // ReplicaFate tells what would become of a replica.
@@ -68,9 +69,10 @@ type CopyFate struct {
 	Slot   int      `json:"slot"`
 	To     stmt.Key `json:"to,omitzero"` // the node that would get a new copy, if there is one
 	ToName string   `json:"to_name,omitempty"`
-	Left   int      `json:"copies_in_step"` // with the holder's own
+	Left   int      `json:"copies_in_step"` // with the holder's own, if it answers
 	// Automatic is true if a standby could still take over without the owner.
 	Automatic bool `json:"automatic_takeover"`
+	isLast    bool // no node that answers would have the data
 }
 
 // VoterFate tells whether enough voters would be left.
@@ -92,6 +94,15 @@ type SiteFate struct {
 // WhatIf predicts what the death of a node would cause. node is a word for client.MatchNode; "" means the
 // connected node.
 func WhatIf(ctx context.Context, c *client.Client, node string) (Outcome, error) {
+	return predictDeath(ctx, c, node, false)
+}
+
+// WhatIfForAll is WhatIf with a line for each app of every owner.
+func WhatIfForAll(ctx context.Context, c *client.Client, node string) (Outcome, error) {
+	return predictDeath(ctx, c, node, true)
+}
+
+func predictDeath(ctx context.Context, c *client.Client, node string, listsAll bool) (Outcome, error) {
 	owner, err := c.OwnerFilter()
 	if err != nil {
 		return Outcome{}, err
@@ -118,17 +129,23 @@ func WhatIf(ctx context.Context, c *client.Client, node string) (Outcome, error)
 	if err != nil {
 		return Outcome{}, err
 	}
-	list, err := c.API().Instances(ctx, owner)
+	filter := owner
+	if listsAll {
+		filter = nil
+	}
+	list, err := c.API().Instances(ctx, filter)
 	if err != nil {
 		return Outcome{}, err
 	}
 	forecast.IsOlder = forecast.IsOlder && !self.Network.Open // such a network has no root key
-	return describeForecast(forecast, dying.Key, nodes, list, owner == nil), nil
+	return describeForecast(forecast, dying, nodes, list, owner), nil
 }
 
-// describeForecast words the parts of a forecast that concern the instances in list.
-func describeForecast(f plan.Forecast, dying stmt.Key, nodes []api.Node, list []api.Instance, keyless bool) Outcome {
-	n := narrator{names: nameNodes(nodes), commands: newCommands(list, keyless)}
+// describeForecast words the parts of a forecast that concern the instances in list, and sums the others up. caller
+// is nil without a key.
+func describeForecast(f plan.Forecast, dyingNode api.Node, nodes []api.Node, list []api.Instance, caller *stmt.Key) Outcome {
+	n, dying := narrator{names: nameNodes(nodes), commands: newCommands(list, caller == nil)}, dyingNode.Key
+	n.commands.caller = caller
 	n.dying = n.names.Show(dying)
 	o := Outcome{Node: dying, Name: n.dying, Replicas: []ReplicaFate{}, Copies: []CopyFate{}, Voters: []VoterFate{}, Sites: []SiteFate{}}
 	o.Network = n.describeRootKey(f)
@@ -145,23 +162,30 @@ func describeForecast(f plan.Forecast, dying stmt.Key, nodes []api.Node, list []
 			}
 		}
 	}
+	var others othersTally
 	for _, r := range f.Replicas {
 		if i, listed := byID[r.Instance]; listed {
 			o.Replicas = append(o.Replicas, n.describeReplica(i, r))
 		} else {
 			o.Others++
+			others.addReplica(r)
 		}
 	}
 	for _, c := range f.Copies {
 		if i, listed := byID[c.Instance]; listed {
 			o.Copies = append(o.Copies, n.describeCopy(i, c))
+		} else {
+			others.addCopy(c)
 		}
 	}
 	for _, v := range f.Voters {
 		if i, listed := byID[v.Instance]; listed {
 			o.Voters = append(o.Voters, n.describeVoters(i, v))
+		} else if !v.Majority {
+			others.loseMajority++
 		}
 	}
+	o.Network = append(o.Network, n.describeOthers(others, nodeWord(dyingNode, n.names))...)
 	slices.SortStableFunc(o.Replicas, func(a, b ReplicaFate) int { return a.compare(b.Fate) })
 	slices.SortStableFunc(o.Copies, func(a, b CopyFate) int { return a.compare(b.Fate) })
 	slices.SortStableFunc(o.Voters, func(a, b VoterFate) int { return a.compare(b.Fate) })

@@ -3,7 +3,6 @@ package overview
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -94,7 +93,11 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 	default:
 		f.Severity, f.Text, f.Remedies = Critical, fmt.Sprintf("%s would wait: %s", name, r.Why), []Remedy{restart}
 		if r.Obstacle == plan.NoRoom {
-			f.Remedies = append(f.Remedies, Remedy{Text: "or make room on a node that may run it; to add a node", Command: "form net invite"})
+			f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy {
+				r := client.RoomRemedy(i)
+				r.Text = "or make room on a node that may run it; " + r.Text
+				return r
+			})...)
 		}
 		if ready, _ := client.Readiness(i); r.Obstacle == plan.NoRoom && ready > 1 && !i.HasCopies() { // the others go on serving
 			f.Severity = Warning
@@ -128,6 +131,9 @@ func protectData(i api.Instance) []Remedy {
 }
 
 func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
+	if c.HolderAbsent {
+		return n.describeCopyWithoutHolder(i, c)
+	}
 	f := CopyFate{Fate: newFate(i), Slot: c.Slot, To: c.To, Left: c.InStep + 1, Automatic: c.Automatic}
 	f.Text = fmt.Sprintf("%s would keep %d of %d copies in step", replicaName(i, c.Slot), f.Left, max(f.Left, c.Wanted+1))
 	if c.WritesWait {
@@ -146,7 +152,7 @@ func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
 	}
 	if c.To.IsZero() {
 		f.Text += "; no other node could get a new copy"
-		f.Remedies = []Remedy{{Text: "to add a node", Command: "form net invite"}}
+		f.Remedies = n.commands.one(i, client.RoomRemedy)
 		return f
 	}
 	when := "after " + plan.FormatDuration(plan.ReplaceAfter)
@@ -154,6 +160,22 @@ func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
 		when = "at once"
 	}
 	f.Text += fmt.Sprintf("; %s would get a new copy %s", f.ToName, when)
+	return f
+}
+
+func (n narrator) describeCopyWithoutHolder(i api.Instance, c plan.CopyForecast) CopyFate {
+	f := CopyFate{Fate: newFate(i), Slot: c.Slot, Left: c.InStep, Automatic: c.Automatic, isLast: c.IsLast}
+	name, holder := replicaName(i, c.Slot), n.names.Show(c.Holder)
+	f.Severity, f.Remedies = Critical, []Remedy{{Text: "before that happens, start " + holder + " again"}}
+	f.Text = fmt.Sprintf("%s would keep %d of %d copies in step, because its holder %s does not answer", name, f.Left, max(f.Left, c.Wanted+1), holder)
+	switch {
+	case c.IsLast:
+		f.Text = fmt.Sprintf("%s would lose its last reachable copy, because its holder %s does not answer; if neither node returned, it would lose all its data", name, holder)
+	case c.Automatic:
+		f.Severity, f.Text = Warning, f.Text+"; a standby would take over by itself"
+	default:
+		f.Text += "; no standby would take over by itself"
+	}
 	return f
 }
 
@@ -196,7 +218,12 @@ func summarize(o Outcome) string {
 			parts = append(parts, phrase.Count(n, noun)+" "+words)
 		}
 	}
-	verdicts, majorities, sites := map[plan.Verdict]int{}, 0, 0
+	verdicts, lastCopies, majorities, sites := map[plan.Verdict]int{}, 0, 0, 0
+	for _, c := range o.Copies {
+		if c.isLast {
+			lastCopies++
+		}
+	}
 	for _, r := range o.Replicas {
 		verdicts[r.Verdict]++
 	}
@@ -214,15 +241,21 @@ func summarize(o Outcome) string {
 	add(verdicts[plan.NeedsOwner], "replica", "would need a takeover by the owner")
 	add(verdicts[plan.Waits], "replica", "would wait")
 	add(verdicts[plan.StaysOff], "stopped replica", "would stay off")
-	add(len(o.Copies), "replica", "would lose a copy")
+	add(lastCopies, "replica", "would lose the last reachable copy")
+	add(len(o.Copies)-lastCopies, "replica", "would lose a copy")
 	add(majorities, "group", "of voters would lose the majority")
 	add(sites, "URL", "would stop working")
 	if len(parts) == 0 {
 		parts = []string{"none of the apps that form ls shows would stop or lose data"}
 	}
 	text := fmt.Sprintf("if %s died, %s", o.Name, strings.Join(parts, ", "))
-	if slices.ContainsFunc(o.Network, func(f NetworkFate) bool { return f.Severity == Warning }) {
-		text += "; no other node reports that it has the root key"
+	for _, f := range o.Network {
+		switch {
+		case f.Kind == KindOtherOwners:
+			text += "; apps of other owners would be affected"
+		case f.Severity == Warning:
+			text += "; no other node reports that it has the root key"
+		}
 	}
 	return text
 }
