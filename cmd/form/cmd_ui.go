@@ -6,9 +6,11 @@ import (
 	"errors"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"syscall"
 	"time"
 
+	"github.com/multiformats/go-multiaddr"
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/browser"
@@ -17,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/console"
 	"github.com/formthefog/formation/cmd/internal/console/route"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/cmd/internal/wellknown"
 )
 
 func newUICommand(a *app) *cobra.Command {
@@ -52,6 +55,9 @@ func (a *app) serveConsole(ctx context.Context, cfg console.Config, instance str
 	if err != nil {
 		return err
 	}
+	if cfg.Flags, err = a.listFlagsToCopy(); err != nil {
+		return err
+	}
 	swarm, err := a.newRedialer()
 	if err != nil {
 		return err
@@ -70,6 +76,37 @@ func (a *app) serveConsole(ctx context.Context, cfg console.Config, instance str
 	ended := make(chan error, 1)
 	go func() { ended <- server.Run(ctx) }()
 	return a.offerLinks(ctx, server, instance, open, ended)
+}
+
+// listFlagsToCopy returns the global flags without which a command could reach another kit, swarm or node
+// than the console does. A ticket is a secret, so the user must fill it in.
+func (a *app) listFlagsToCopy() (flags []console.Flag, err error) {
+	const hidden = "TICKET"
+	add := func(name, value string) {
+		if value != "" {
+			flags = append(flags, console.Flag{Name: name, Value: value})
+		}
+	}
+	if a.flags.config != "" {
+		kit, err := filepath.Abs(a.flags.config)
+		if err != nil {
+			return nil, err
+		}
+		add("config", kit)
+	}
+	add("api", a.flags.api)
+	for _, peer := range a.flags.peers {
+		if _, err := multiaddr.NewMultiaddr(peer); err != nil {
+			peer = hidden
+		}
+		add("peer", peer)
+	}
+	ticket := a.flags.ticket
+	if _, isPublic := wellknown.ParseAddress(ticket); ticket != "" && !isPublic {
+		ticket = hidden
+	}
+	add("ticket", ticket)
+	return flags, nil
 }
 
 // describeMachine returns what the console's pages need from this machine.

@@ -46,7 +46,7 @@ func TestE2EConsoleData(t *testing.T) {
 		run  func(*testing.T, consoleTab)
 	}{
 		{"checkpoints", r.checkpoints}, {"backups", r.backups}, {"secrets", r.secrets}, {"releases", r.releases}, {"trust", r.trust},
-		{"a deleted app", r.bringBack}, {"a limited key", r.limitedKey},
+		{"a deleted app", r.bringBack}, {"in the background", r.inBackground}, {"a limited key", r.limitedKey}, {"silent nodes", r.silentNodes},
 	} {
 		if !t.Run(step.name, func(t *testing.T) { step.run(t, b.in(t)) }) {
 			return
@@ -212,14 +212,20 @@ func (r dataRig) backups(t *testing.T, b consoleTab) {
 
 	r.write("newer")
 	b.Press("Restore a file…")
-	b.Fill("Type shop to confirm", "shop")
 	for file, refusal := range map[string]string{"taken": "taken", "../above": "not below the console's folder", ".": "not a file", "none": "no such file"} {
 		b.Fill("File", file)
-		b.Press("Restore")
+		b.Press("Show the plan")
 		b.Await("the refusal of "+file, `document.querySelector("dialog .progress [role=alert]")?.textContent.includes(`+browsertest.Quote(refusal)+`)`)
 	}
-	b.reviewTab("data-restore-file")
+	unplanned := `{file: "shop.backup", name: "shop", replaces: "` + r.me.instance("shop").ID + `"}`
+	if text := b.failureOfAction("restore.file", unplanned); !strings.Contains(text, "since this restore was planned") {
+		t.Errorf("a restore whose plan the user has not seen: %q", text)
+	}
 	b.Fill("File", "shop.backup")
+	b.Press("Show the plan")
+	b.See("shop gets the data that shop had at")
+	b.Fill("Type shop to confirm", "shop")
+	b.reviewTab("data-restore-file")
 	b.Press("Restore")
 	b.SeeNo("Replace the data of shop?")
 	r.wantVolume(t, "saved")
@@ -325,6 +331,18 @@ func (r dataRig) releases(t *testing.T, b consoleTab) {
 		t.Errorf("form pack diff prints: %s", diff)
 	}
 
+	deployer, key := r.f.via(r.f.nodes[0]).withOwnKit(t, "--ticket", r.f.ticket)
+	r.me.must("key", "device", "add", key, "--name", "ci", "--may", "deploy:shop")
+	deployer.extra = append(deployer.extra, "FORM_OWNER="+r.me.instance("shop").Owner.String())
+	limited := consoleTab{b.NewTab(), t}
+	limited.load(deployer.startConsole(t, r.folder).link)
+	limited.visit("apps/shop/releases")
+	limited.Press("Roll back…")
+	limited.See("This key lacks the scope all")
+	limited.Await("the box for volumes to be disabled", `!!document.querySelector("dialog [type=checkbox]:disabled")`)
+	limited.Close()
+	r.me.must("key", "device", "rm", key)
+
 	b.Press("Roll back…")
 	b.See("The disks of that release return", "They keep their present content")
 	b.Press("Roll back the volumes too")
@@ -403,6 +421,13 @@ func (r dataRig) bringBack(t *testing.T, b consoleTab) {
 	if got := disk("read", "volumes", "1048576", "5"); got != "saved" {
 		t.Fatalf("the new app has %q", got)
 	}
+	b.visit("apps/twin/data")
+	b.See("Volumes and disks")
+	b.Press("Restore a file…")
+	b.Fill("File", "shop.backup")
+	b.Press("Show the plan")
+	b.See("This is a backup of shop, and not of twin")
+	b.Press("Cancel")
 	disk("write", "volumes", "1048576", "later")
 	r.me.must("rm", "twin", "--yes")
 	b.See("twin has been deleted")
@@ -415,11 +440,44 @@ func (r dataRig) bringBack(t *testing.T, b consoleTab) {
 	}
 }
 
+// inBackground leaves the dialogs of two restores, of which one fails.
+func (r dataRig) inBackground(t *testing.T, b consoleTab) {
+	restoreAs := func(name string) {
+		b.Press("Restore a file…")
+		b.Fill("File", "shop.backup")
+		b.Fill("Name", name)
+		// Both in one turn of the page's script, so that the restore cannot end between them.
+		b.Await("the dialog to be left", `(() => {
+			const form = document.querySelector("dialog form");
+			if (!form.textContent.includes("--name `+name+`")) return false;
+			form.requestSubmit();
+			form.querySelector("footer > button").click();
+			return true;
+		})()`)
+	}
+	b.visit("apps")
+	restoreAs("twin")
+	b.See("Restore shop.backup: failed", "twin exists, and has data")
+	restoreAs("third")
+	b.Await("the newer result to be on top", `document.querySelectorAll(".task.failed").length === 1 &&
+		document.querySelector(".task.done:first-child")?.textContent.includes("third has the data")`)
+	var page string
+	if b.Eval("location.hash", &page); page != "#/apps" {
+		t.Errorf("a restore in the background has changed the page to %s", page)
+	}
+	b.visit("nodes")
+	b.SeeNo("twin exists, and has data")
+	b.PressBeside("Details", "Restore shop.backup: failed")
+	b.See("twin exists, and has data")
+	r.me.must("rm", "third", "--yes")
+}
+
 func (r dataRig) limitedKey(t *testing.T, b consoleTab) {
 	reader := r.f.via(r.f.nodes[0])
 	reader.extra = append(reader.extra, "FORM_KEY_FILE="+filepath.Join(t.TempDir(), "reader.key"), "FORM_AGENT=off")
 	reader.must("key", "new", "--no-password")
-	r.me.must("key", "device", "add", regexp.MustCompile(`12D3\w+`).FindString(reader.must("key", "show")), "--name", "reader", "--may", "read")
+	key := regexp.MustCompile(`12D3\w+`).FindString(reader.must("key", "show"))
+	r.me.must("key", "device", "add", key, "--name", "reader", "--may", "read")
 	reader.extra = append(reader.extra, "FORM_OWNER="+r.me.instance("shop").Owner.String())
 	b.load(reader.startConsole(t, r.folder).link)
 	b.visit("apps/shop/data")
@@ -435,6 +493,24 @@ func (r dataRig) limitedKey(t *testing.T, b consoleTab) {
 	}
 	b.visit("apps/shop/trust")
 	b.wantReader("reader", "Logs Files Settings")
+
+	r.me.must("key", "device", "add", key, "--may", "all")
+	b.load(reader.startConsole(t, r.folder).link)
+	b.visit("apps/shop/data")
+	b.Press("Save to a file…")
+	b.See("Only the owner's own key may do this", "--no-secrets")
+	b.Await("the box for secrets to be disabled", `!!document.querySelector("dialog [type=checkbox]:disabled:not(:checked)")`)
+}
+
+func (r dataRig) silentNodes(t *testing.T, b consoleTab) {
+	holder := r.f.memberOf(r.me.instance("shop").Replicas[0].Node.String())
+	other := r.f.nodes[slices.IndexFunc(r.f.nodes, func(m *member) bool { return m != holder })]
+	b.load(r.f.as(other).startConsole(t, r.folder).link)
+	holder.kill()
+	b.visit("apps/shop/releases")
+	b.See("No answer from")
+	b.visit("apps/shop/data")
+	b.See("Its checkpoints are unknown", "Its disks are unknown")
 }
 
 // consoleDataOnRealVM restores a checkpoint with the console alone, and sets a secret that the guest then reads.

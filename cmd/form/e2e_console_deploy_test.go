@@ -128,7 +128,7 @@ func (d deployTest) requireSameResult(t *testing.T, command, stdin string, names
 }
 
 func (d deployTest) shipImage(t *testing.T) {
-	const secret = "tulip-4711"
+	const secret = "tulip-4711\nrose"
 	b := d.b
 	b.startDeployment("deploy", "Container image", "Image", "web:1", "Memory", "much")
 	b.Press("Show the plan")
@@ -139,6 +139,7 @@ func (d deployTest) shipImage(t *testing.T) {
 		"Volumes", "/data:1G", "Variables", "MODE=it's live\nCOLOUR=blue", "Secret 1", "TOKEN", "Value 1", secret}, 2) {
 		b.Fill(pair[0], pair[1])
 	}
+	b.Await("the secret to keep its line break", `browsertest.find("Value 1", "").value.includes("\n")`)
 	b.Press("More options")
 	b.Fill("Disk", "1G")
 	b.Fill("Hosts", d.me.f.nodes[0].peer)
@@ -148,7 +149,7 @@ func (d deployTest) shipImage(t *testing.T) {
 	b.Press("Show the plan")
 	b.See("Memory 256 MiB", "Variable MODE it's live", "Secret TOKEN", "http://shop.test", "is a host, and has nothing yet")
 	b.review("deploy-plan-new")
-	if names := d.names(t); len(names) > 0 || strings.Contains(b.Text(), secret) {
+	if names := d.names(t); len(names) > 0 || strings.Contains(b.Text(), "tulip") {
 		t.Fatalf("the plan has made %v, or shows the secret: %s", names, b.Text())
 	}
 	command, planned := d.shownCommand(), b.Text()
@@ -226,6 +227,9 @@ func (d deployTest) replaceDisk(t *testing.T) {
 	if now := d.me.instance("web"); now.Pack == before.Pack || !strings.Contains(d.me.must("manage", "disk", "ls", "web"), "aside") || now.Spec.Env["NOTE"] != "" {
 		t.Errorf("after the release: %+v", now)
 	}
+	other.visit("apps/web/releases")
+	other.Await("the image's name without its digest", `document.querySelector(".releases strong")?.textContent.endsWith("web:2")`)
+	other.review("releases-of-images")
 }
 
 func (d deployTest) explainFailure(t *testing.T) {
@@ -275,7 +279,18 @@ func (d deployTest) shipFolders(t *testing.T) {
 	b.Press("Deploy api")
 	b.See("api is ready")
 	d.requireSameResult(t, command, "", "api")
-	d.me.must("rm", "api", "tool", "--yes")
+
+	must(t, imagetest.Save(filepath.Join(d.dir, "saved.tar"), "saved:1", imagetest.Must(imagetest.Musl())))
+	b.Press("Deploy something else")
+	b.See("such as ./saved.tar")
+	b.Fill("Image", "saved.tar")
+	b.Fill("Replicas", "1")
+	b.Press("Show the plan")
+	command = d.shownCommand()
+	b.Press("Deploy saved")
+	b.See("saved is ready")
+	d.requireSameResult(t, command, "", "saved")
+	d.me.must("rm", "api", "tool", "saved", "--yes")
 }
 
 func (d deployTest) runProject(t *testing.T) {

@@ -127,6 +127,9 @@ func (r *nodesRig) limitAndRemove(t *testing.T, b consoleTab) {
 	}
 	b.See(endOfKey(r.guestKey))
 	b.PressBeside("Quota…", endOfKey(r.guestKey))
+	b.See("--max-replicas 3 --max-memory 2G")
+	b.Fill("Memory", "1,5G")
+	b.See(`--max-memory: "1,5G"`)
 	b.Fill("Memory", "128M")
 	b.See("has 256 MiB of memory and may have 128 MiB")
 	b.review("members-quota")
@@ -159,6 +162,7 @@ func manageOwner(t *testing.T, b consoleTab, founder user, key string, review fu
 		t.Errorf("after the removal: %+v", m)
 	}
 	b.Press("Admit again…")
+	b.See("will have at most 3 replicas, 2 GiB of memory")
 	b.confirmDialog("Admit")
 	if m := memberOf(t, founder, key); !slices.Contains(m.Roles, "owner") || m.Quota != (api.Quota{Replicas: 3, Memory: 2 << 30}) {
 		t.Errorf("admitted again, it should have its ticket's limits: %+v", m)
@@ -167,15 +171,25 @@ func manageOwner(t *testing.T, b consoleTab, founder user, key string, review fu
 	_, stranger := founder.f.via(founder.f.nodes[0]).withOwnKit(t)
 	b.Press("Admit a key…")
 	b.Fill("Peer ID", hostileText)
-	b.Press("Admit")
 	b.See("run this on the owner's machine")
 	b.Fill("Peer ID", stranger)
 	b.Choose("Role", "Operator")
 	b.Fill("Apps", "2")
+	b.See("will have at most 2 apps")
 	review("members-admit")
 	b.confirmDialog("Admit")
 	if m := memberOf(t, founder, stranger); !slices.Contains(m.Roles, "operator") || m.Quota != (api.Quota{Instances: 2}) {
 		t.Errorf("admitted: %+v", m)
+	}
+
+	b.Press("Admit a key…")
+	b.Fill("Peer ID", key)
+	b.Fill("Apps", "2")
+	b.Fill("Replicas", "0")
+	b.See("will have at most 2 apps, 2 GiB of memory", "--max-instances 2 --max-replicas 0 --max-memory 2G")
+	b.confirmDialog("Admit")
+	if got := memberOf(t, founder, key).Quota; got != (api.Quota{Instances: 2, Memory: 2 << 30}) {
+		t.Errorf("a present member should keep the limits whose fields are empty: %+v", got)
 	}
 
 	b.PressBeside("Revoke…", "…"+ticket+"valid")
@@ -216,5 +230,11 @@ func (*nodesRig) asLaptopFounder(t *testing.T, b consoleTab) {
 	b.confirmDialog("Revoke")
 	if gone, stays := memberOf(t, founder, dropped), memberOf(t, founder, kept); len(gone.Roles) > 0 || len(stays.Roles) == 0 {
 		t.Errorf("only the ticket's member should be removed: %+v, %+v", gone, stays)
+	}
+	b.Press("Admit again…")
+	b.See("This owner will have no limit")
+	b.confirmDialog("Admit")
+	if got := memberOf(t, founder, dropped).Quota; got != (api.Quota{}) {
+		t.Errorf("the dialog has announced no limit, but the quota is %+v", got)
 	}
 }

@@ -181,7 +181,7 @@ func (r *nodesRig) drain(t *testing.T, b consoleTab) {
 	b.Press("Drain…")
 	b.Press("Wait until the node is empty")
 	b.Press("Drain")
-	b.See("cannot move, because no other host is named")
+	b.See("cannot move, because no other host is named", "berlin is draining now")
 	b.Press("Cancel")
 	if !r.isDraining(t, r.berlin) {
 		t.Error("berlin does not drain")
@@ -244,7 +244,8 @@ func (r *nodesRig) asOperator(t *testing.T, b consoleTab) {
 	if _, talk, _ := operator.run("top", "--once", "--all"); strings.Contains(talk, "cover only") {
 		t.Errorf("form top --all asks for one node, but says: %s", talk)
 	}
-	b.load(operator.startConsole(t, t.TempDir()).link)
+	socket := "unix://" + r.paris.socket()
+	b.load(operator.startConsole(t, t.TempDir(), "--api", socket, "--ticket", r.f.ticket).link)
 	b.See("These figures cover only paris")
 	b.visit("apps/shop/usage")
 	b.See("these figures cover only paris")
@@ -253,6 +254,9 @@ func (r *nodesRig) asOperator(t *testing.T, b consoleTab) {
 	b.visit("nodes/" + r.paris.peer)
 	b.See("To vouch, you need a key", "checks passed")
 	b.Press("Drain…")
+	if got := b.commandInDialog("form "); !slices.Equal(got, []string{"form", "--api", socket, "--ticket", "TICKET", "node", "drain"}) {
+		t.Errorf("the command should name the console's node, and hide its ticket: %q", got)
+	}
 	b.confirmDialog("Drain")
 	if !r.isDraining(t, r.paris) || r.isDraining(t, r.berlin) {
 		t.Error("paris should drain, and berlin should not")

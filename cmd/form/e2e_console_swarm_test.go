@@ -47,6 +47,17 @@ func TestE2EConsoleOverview(t *testing.T) {
 	b.See("Needs attention", "render", "web/1", "3 of 4", "of 512 MiB")
 	b.Await("two copies in step", `document.querySelectorAll(".chip.copy:not(.trouble)").length === 2`)
 	b.review("overview")
+	var overflows bool
+	b.Eval(`(() => {
+		const [map, card] = [".ring", ".ring .map-node"].map((s) => document.querySelector(s));
+		card.style.height = "200px"; // as with five long names
+		const overflows = card.getBoundingClientRect().top < map.getBoundingClientRect().top;
+		card.style.height = "";
+		return overflows;
+	})()`, &overflows)
+	if overflows {
+		t.Error("a tall card leaves the map")
+	}
 	b.Press("Apps")
 	b.See("3 apps", "2 of 2")
 	b.review("apps")
@@ -107,6 +118,8 @@ func TestE2EConsoleOverview(t *testing.T) {
 		}
 	}
 	b.See("offline", "The console keeps trying to reach a node")
+	b.visit("apps")
+	b.Await("the buttons to be disabled", `document.querySelector(".action > button:disabled")?.title === "The console is offline"`)
 	b.Press("Overview")
 	b.review("offline")
 	holder.run()

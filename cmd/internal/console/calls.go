@@ -46,7 +46,14 @@ type Failure struct {
 
 // SessionInfo tells a page what kind of console it belongs to.
 type SessionInfo struct {
-	ReadOnly bool `json:"read_only"`
+	ReadOnly bool   `json:"read_only"`
+	Flags    []Flag `json:"flags"`
+}
+
+// Flag is a global flag of form that chooses the kit, the swarm or the node.
+type Flag struct {
+	Name  string `json:"name"`
+	Value string `json:"value"`
 }
 
 func lastFrame(result any, err error) Frame {
@@ -65,7 +72,7 @@ func (c *Console) reply(w http.ResponseWriter, v any) {
 }
 
 func (c *Console) describeSession(w http.ResponseWriter, _ *http.Request, _ *session) {
-	c.reply(w, SessionInfo{ReadOnly: c.cfg.ReadOnly})
+	c.reply(w, SessionInfo{ReadOnly: c.cfg.ReadOnly, Flags: append([]Flag{}, c.cfg.Flags...)})
 }
 
 func (c *Console) markActive(w http.ResponseWriter, r *http.Request, s *session) {

@@ -37,6 +37,7 @@ type Config struct {
 	Listen    string // HOST:PORT on loopback; port 0 chooses one
 	Swarm     Swarm
 	Routes    []route.Route // see [Pages]
+	Flags     []Flag        // of form ui; the pages add them to the commands that they show
 	ReadOnly  bool
 	LockAfter time.Duration // without input from the user; 0 means never
 	Logger    *slog.Logger

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -33,27 +34,72 @@ type FileRestore struct {
 	File string `json:"file"` // relative to the console's folder
 	Name string `json:"name"` // NAME or NAME/N; "" means the backup's
 	// Replaces is the ID of the app whose data the user has agreed to replace, or "" to make a new app.
-	Replaces string `json:"replaces"`
-	Scope    string `json:"scope"` // as in RestoreChoice
+	Replaces string   `json:"replaces"`
+	Scope    string   `json:"scope"`  // as in RestoreChoice
+	Agreed   FilePlan `json:"agreed"` // with Replaces: the plan that the user has seen
 }
 
-func (f folder) restoreFile(ctx context.Context, c *client.Client, r FileRestore) (none BroughtBack, _ error) {
+// FilePlan says whose data a file has, and what its restore replaces.
+type FilePlan struct {
+	RestorePlan
+	Source   string    `json:"source"` // the name of the app that was backed up
+	Made     time.Time `json:"made"`
+	Warnings []string  `json:"warnings"`
+}
+
+func describeFilePlan(p *client.RestorePlan) FilePlan {
+	return FilePlan{RestorePlan{p.ReplacesDisk, p.ChangesPack, p.LeftOut}, p.Source.Name, p.Source.Made, []string{}}
+}
+
+func (f folder) planFileRestore(ctx context.Context, c *client.Client, r FileRestore) (shown FilePlan, err error) {
+	var warnings []string
+	ctx = progress.WithObserver(ctx, func(e progress.Event) {
+		if e.Type == progress.TypeWarning {
+			warnings = append(warnings, e.Text)
+		}
+	})
+	err = f.withRestorePlan(ctx, c, r, func(p *client.RestorePlan) error {
+		shown = describeFilePlan(p)
+		return nil
+	})
+	shown.Warnings = orEmpty(warnings)
+	return shown, err
+}
+
+func (f folder) restoreFile(ctx context.Context, c *client.Client, r FileRestore) (filled BroughtBack, err error) {
+	err = f.withRestorePlan(ctx, c, r, func(p *client.RestorePlan) error {
+		now := describeFilePlan(p)
+		if r.Replaces != "" && (now.RestorePlan != r.Agreed.RestorePlan || now.Source != r.Agreed.Source || !now.Made.Equal(r.Agreed.Made)) {
+			return usererr.Errorf(api.ExitFailed, "%s or %s has changed since this restore was planned; nothing was changed", p.Name, r.File).
+				Hint("open the restore again, and read its new plan")
+		}
+		done, err := c.ApplyRestore(ctx, p)
+		if filled.Name = done.Instance.Name; done.Instance.ID != "" {
+			progress.Note(ctx, client.KindRestore, "%s has the data that %s had at %s", p.Name, p.Source.Name, phrase.Time(&done.Made))
+		}
+		return err
+	})
+	return filled, err
+}
+
+// withRestorePlan plans a restore, and keeps its file open while use runs.
+func (f folder) withRestorePlan(ctx context.Context, c *client.Client, r FileRestore, use func(*client.RestorePlan) error) error {
 	scope, err := RestoreChoice{Scope: r.Scope}.readScope()
 	if err != nil {
-		return none, err
+		return err
 	}
 	file, err := f.openFile(r.File)
 	if err != nil {
-		return none, err
+		return err
 	}
 	defer file.Close() // read-only
 	key, err := c.Key()
 	if err != nil {
-		return none, err
+		return err
 	}
 	b, err := client.OpenBackup(file, r.File, key)
 	if err != nil {
-		return none, err
+		return err
 	}
 	words := []string{"form", "restore", r.File}
 	if r.Name != "" && r.Name != b.Manifest.Name {
@@ -68,15 +114,11 @@ func (f folder) restoreFile(ctx context.Context, c *client.Client, r FileRestore
 	p, err := c.PlanRestore(ctx, b, client.RestoreTarget{Name: r.Name, Scope: scope, New: r.Replaces == "", Command: phrase.CommandLine(words...)})
 	switch {
 	case err != nil:
-		return none, err
+		return err
 	case r.Replaces != "" && p.Instance.ID != r.Replaces:
-		return none, usererr.Errorf(api.ExitFailed, "%s is no longer the app that you were asked about; nothing was changed", p.Name).Hint("open its page again")
+		return usererr.Errorf(api.ExitFailed, "%s is no longer the app that you were asked about; nothing was changed", p.Name).Hint("open its page again")
 	}
-	done, err := c.ApplyRestore(ctx, p)
-	if done.Instance.ID != "" {
-		progress.Note(ctx, client.KindRestore, "%s has the data that %s had at %s", p.Name, b.Manifest.Name, phrase.Time(&done.Made))
-	}
-	return BroughtBack{done.Instance.Name}, err
+	return use(p)
 }
 
 // openFile opens an ordinary file, and follows no link out of the folder.

@@ -39,6 +39,7 @@ func Routes(m route.Machine) []route.Route {
 		route.Action("backups.plan", withApp(downloads.planRestore)), // it downloads the backup, and stores its pack
 		route.Action("backups.restore", withApp(downloads.restore)),
 		route.Action("backups.to-file", withApp(folder(m.Folder).writeBackup)),
+		route.Action("restore.plan-file", folder(m.Folder).planFileRestore), // it stores the backup's pack
 		route.Action("restore.file", folder(m.Folder).restoreFile),
 		route.Action("restore.deleted", restoreDeleted),
 

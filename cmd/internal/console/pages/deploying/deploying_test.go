@@ -37,14 +37,15 @@ func touch(t *testing.T, dir string, names ...string) {
 func TestOnlyFilesBelowTheFolderAreSources(t *testing.T) {
 	top := t.TempDir()
 	dir := filepath.Join(top, "work")
-	touch(t, top, "outside/Formfile", "outside/compose.yaml")
+	touch(t, top, "outside/Formfile", "outside/compose.yaml", "outside/web.tar")
 	touch(t, dir, "Formfile", "Formfile.lock", "Dockerfile", "api/Dockerfile", "api/Dockerfile.prod", "shop/compose.yaml", "shop/compose.override.yaml",
-		".git/Formfile", "node_modules/x/Dockerfile", "linked/notes")
+		".git/Formfile", "node_modules/x/Dockerfile", "linked/notes", "api/web.tar")
 	must(t, os.Symlink("../outside", filepath.Join(dir, "link")))
 	must(t, os.Symlink("../../outside/Formfile", filepath.Join(dir, "linked/Formfile")))
+	must(t, os.Symlink("../../outside/web.tar", filepath.Join(dir, "linked/web.tar")))
 	got, err := findSources(t.Context(), dir)
 	must(t, err)
-	want := Sources{Folder: dir,
+	want := Sources{Folder: dir, Images: []string{"./api/web.tar"},
 		Builds: []Source{{"Dockerfile", ".", []string{"Dockerfile"}}, {"Formfile", ".", []string{}},
 			{"api/Dockerfile", "./api", []string{}}, {"api/Dockerfile.prod", "./api", []string{"api/Dockerfile.prod"}}},
 		Projects: []Source{{"shop/compose.yaml", "./shop", []string{"shop/compose.yaml", "shop/compose.override.yaml"}}}}
@@ -54,10 +55,17 @@ func TestOnlyFilesBelowTheFolderAreSources(t *testing.T) {
 	s := &server{machine: route.Machine{Folder: dir}}
 	t.Chdir(dir)
 	for _, kind := range []string{"folder", "image", "cid", "other"} {
-		for _, source := range []string{"../outside", "../outside/Formfile", top + "/outside", top + "/outside/Formfile", "link", "link/Formfile", "linked/Formfile", "-", ""} {
+		for _, source := range []string{"../outside", "../outside/Formfile", top + "/outside", top + "/outside/Formfile", "link", "link/Formfile", "linked/Formfile", "-", "",
+			"../outside/web.tar", top + "/outside/web.tar", "link/web.tar", "linked/web.tar", "/api/web.tar"} {
 			if err := s.setSource(t.Context(), &packer.Request{}, ShipRequest{Kind: kind, Source: source}); err == nil {
 				t.Errorf("%q is accepted as a source of kind %s", source, kind)
 			}
+		}
+	}
+	for _, source := range []string{"api/web.tar", "./api/web.tar"} {
+		var build packer.Request
+		if err := s.setSource(t.Context(), &build, ShipRequest{Kind: "image", Source: source}); err != nil || build.Source != filepath.Join(dir, "api/web.tar") {
+			t.Errorf("the image file %s gives %q: %v", source, build.Source, err)
 		}
 	}
 	for _, source := range []string{"../outside/compose.yaml", "link/compose.yaml", "-"} {

@@ -18,12 +18,13 @@ import (
 	"github.com/formthefog/formation/cmd/internal/sites"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
 )
 
 // ShipRequest is a form ship.
 type ShipRequest struct {
 	Kind        string   `json:"kind"`   // image, cid or folder
-	Source      string   `json:"source"` // for a folder, the Path of one of Sources.Builds
+	Source      string   `json:"source"` // for a folder, the Path of one of Sources.Builds; an image may be one of Sources.Images
 	Flags       []Flag   `json:"flags"`
 	Secrets     []Secret `json:"secrets"`
 	BuildOnNode bool     `json:"build_on_node"` // the user's answer to Plan.NeedsBuilder
@@ -69,7 +70,14 @@ func (s *server) setSource(ctx context.Context, build *packer.Request, in ShipRe
 	}
 	switch in.Kind {
 	case "image":
-		return packer.CheckImageName(in.Source)
+		if !formfile.IsArchiveName(in.Source) {
+			return packer.CheckImageName(in.Source)
+		}
+		found, err := findSources(ctx, s.machine.Folder)
+		if err == nil {
+			build.Source, err = found.chooseImageFile(in.Source)
+		}
+		return err
 	case "cid":
 		if _, err := cid.Decode(in.Source); err != nil {
 			return usererr.Errorf(api.ExitUsage, "%.200q is not a whole CID", in.Source).Hint("to list the packs on this machine: form pack ls")

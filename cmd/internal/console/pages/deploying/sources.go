@@ -7,12 +7,14 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/store/formfile"
 )
 
 // The limits of the search for sources, which may start in a home folder.
@@ -27,6 +29,7 @@ type Sources struct {
 	Folder   string   `json:"folder"`
 	Builds   []Source `json:"builds"`   // Formfiles and Dockerfiles
 	Projects []Source `json:"projects"` // compose files
+	Images   []string `json:"images"`   // files whose names are those of archives, as "./web.tar"
 	Partial  bool     `json:"partial"`  // the search has reached a limit
 }
 
@@ -51,7 +54,7 @@ func findSources(ctx context.Context, folder string) (_ Sources, err error) {
 		return Sources{}, err
 	}
 	defer func() { err = errors.Join(err, root.Close()) }()
-	found, left := Sources{Folder: folder, Builds: []Source{}, Projects: []Source{}}, maxEntries
+	found, left := Sources{Folder: folder, Builds: []Source{}, Projects: []Source{}, Images: []string{}}, maxEntries
 	for queue := []string{"."}; len(queue) > 0 && ctx.Err() == nil; queue = queue[1:] {
 		if left <= 0 {
 			found.Partial = true
@@ -96,6 +99,14 @@ func readEntries(root *os.Root, dir string, limit int) ([]fs.DirEntry, error) {
 
 // addFile adds a file if its name is that of a source. beside are the entries of its folder.
 func (s *Sources) addFile(dir, name string, beside []fs.DirEntry) {
+	if formfile.IsArchiveName(name) {
+		if len(s.Images) == maxSources {
+			s.Partial = true
+		} else {
+			s.Images = append(s.Images, "./"+path.Join(dir, name))
+		}
+		return
+	}
 	isBuild := buildName.MatchString(name) && !slices.Contains([]string{".lock", ".dockerignore"}, path.Ext(name))
 	if !isBuild && (!composeName.MatchString(name) || strings.Contains(name, ".override.")) {
 		return
@@ -125,6 +136,18 @@ func chooseSource(offered []Source, chosen string) (Source, error) {
 	if at := slices.IndexFunc(offered, func(s Source) bool { return s.Path == chosen }); at >= 0 {
 		return offered[at], nil
 	}
-	return Source{}, usererr.Errorf(api.ExitNotFound, "%.200q is not among the files that the console has found below its folder", chosen).
+	return Source{}, notOfferedError(chosen)
+}
+
+// chooseImageFile is chooseSource for an image file. It returns an absolute path.
+func (s Sources) chooseImageFile(chosen string) (string, error) {
+	if !slices.Contains(s.Images, "./"+path.Clean(chosen)) {
+		return "", notOfferedError(chosen)
+	}
+	return filepath.Join(s.Folder, chosen), nil
+}
+
+func notOfferedError(chosen string) error {
+	return usererr.Errorf(api.ExitNotFound, "%.200q is not among the files that the console has found below its folder", chosen).
 		Hint("choose one from the list, or start the console in that file's folder: form ui")
 }

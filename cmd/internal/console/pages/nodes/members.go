@@ -47,24 +47,38 @@ func listMembers(ctx context.Context, c *client.Client, _ route.None) ([]api.Mem
 	return orEmpty(list), err
 }
 
-// AdmitRequest has the arguments of form member add.
+// AdmitRequest has the arguments of form member add. Unlike there, a limit that is not given stays as it was.
 type AdmitRequest struct {
 	Key    string `json:"key"`
 	Role   string `json:"role"`
 	Limits Limits `json:"limits"`
 }
 
-func admit(ctx context.Context, c *client.Client, r AdmitRequest) (api.Member, error) {
-	key, err := client.ParseOwnerKey(r.Key)
-	if err != nil {
-		return api.Member{}, err
+func (r AdmitRequest) plan(ctx context.Context, c *client.Client) (key stmt.Key, quota api.Quota, err error) {
+	if key, err = client.ParseOwnerKey(r.Key); err != nil {
+		return key, quota, err
 	}
 	var f flags
 	limits := f.limits(r.Limits)
 	if f.err != nil {
-		return api.Member{}, f.err
+		return key, quota, f.err
 	}
-	return c.AddMember(ctx, key, r.Role, limits)
+	quota, _, err = c.PreviousQuota(ctx, key)
+	return key, limits.ApplyTo(quota), err
+}
+
+// planAdmission returns the quota that the member would get.
+func planAdmission(ctx context.Context, c *client.Client, r AdmitRequest) (api.Quota, error) {
+	_, quota, err := r.plan(ctx, c)
+	return quota, err
+}
+
+func admit(ctx context.Context, c *client.Client, r AdmitRequest) (api.Member, error) {
+	key, quota, err := r.plan(ctx, c)
+	if err != nil {
+		return api.Member{}, err
+	}
+	return c.AdmitMember(ctx, key, api.AdmitRequest{Role: r.Role, Quota: quota})
 }
 
 // KeyRef names a member, or one of the caller's limited keys.

@@ -39,6 +39,7 @@ interface Reads {
   "node.plan-forget": { input: Partial<Go.nodes.ForgetRequest>; result: Go.nodes.Plan };
   "members.access": { input: Partial<Go.route.None>; result: Go.nodes.Access };
   "members.list": { input: Partial<Go.route.None>; result: Array<Go.api.Member> };
+  "members.plan-admission": { input: Partial<Go.nodes.AdmitRequest>; result: Go.api.Quota };
   "members.plan-quota": { input: Partial<Go.nodes.QuotaRequest>; result: Go.nodes.Plan };
   "members.plan-removal": { input: Partial<Go.nodes.KeyRef>; result: Go.nodes.Plan };
   "tickets.list": { input: Partial<Go.route.None>; result: Array<Go.api.InviteInfo> };
@@ -77,6 +78,7 @@ interface Actions {
   "backups.plan": { input: Partial<Go.appdata.BackupRestore>; result: Go.appdata.RestorePlan };
   "backups.restore": { input: Partial<Go.appdata.BackupRestore>; result: Go.route.None };
   "backups.to-file": { input: Partial<Go.appdata.FileRequest>; result: Go.appdata.WrittenFile };
+  "restore.plan-file": { input: Partial<Go.appdata.FileRestore>; result: Go.appdata.FilePlan };
   "restore.file": { input: Partial<Go.appdata.FileRestore>; result: Go.appdata.BroughtBack };
   "restore.deleted": { input: Partial<Go.appdata.Request>; result: Go.appdata.BroughtBack };
   "secrets.set": { input: Partial<Go.appdata.SetSecretRequest>; result: Go.route.None };
@@ -571,6 +573,14 @@ declare namespace Go.appdata {
     disks: Array<Go.client.NodeDisk>;
     silent: Array<string>;
   }
+  interface FilePlan {
+    replaces_disk: boolean;
+    changes_pack: boolean;
+    left_out: string;
+    source: string;
+    made: string;
+    warnings: Array<string>;
+  }
   interface FileRequest {
     app: string;
     file: string;
@@ -582,6 +592,7 @@ declare namespace Go.appdata {
     name: string;
     replaces: string;
     scope: string;
+    agreed: Go.appdata.FilePlan;
   }
   interface PasswordRequest {
     app: string;
@@ -763,6 +774,10 @@ declare namespace Go.console {
     code: string;
     exit: number;
   }
+  interface Flag {
+    name: string;
+    value: string;
+  }
   interface Frame {
     progress?: Go.console.Progress;
     result?: any;
@@ -779,6 +794,7 @@ declare namespace Go.console {
   }
   interface SessionInfo {
     read_only: boolean;
+    flags: Array<Go.console.Flag>;
   }
 }
 
@@ -848,6 +864,7 @@ declare namespace Go.deploying {
     folder: string;
     builds: Array<Go.deploying.Source>;
     projects: Array<Go.deploying.Source>;
+    images: Array<string>;
     partial: boolean;
   }
 }

@@ -3,7 +3,7 @@ import { Signal } from "./signal.js";
 
 /** @type {Signal<"opening" | "open" | "used-link" | "locked" | "stopped">} */
 export const sessionState = new Signal("opening");
-export const session = { token: sessionStorage.getItem("token") ?? "", readOnly: false };
+export const session = { token: sessionStorage.getItem("token") ?? "", readOnly: false, flags: /** @type {Go.console.Flag[]} */ ([]) };
 
 const activityPauseMs = 20_000;
 const otherTabsWaitMs = 400;
@@ -61,7 +61,7 @@ export async function openSession() {
     }
     /** @type {Go.console.SessionInfo} */
     const info = await answer.json();
-    Object.assign(session, { token, readOnly: info.read_only });
+    Object.assign(session, { token, readOnly: info.read_only, flags: info.flags });
     sessionStorage.setItem("token", token);
     sessionState.value = "open";
   } catch {

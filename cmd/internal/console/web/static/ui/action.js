@@ -1,6 +1,7 @@
 // Buttons that change something. Each has its form command beside it, and is disabled unless the key may use it.
 import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { html } from "../core/html.js";
+import { path } from "../core/router.js";
 import { showInTray } from "../core/tasks.js";
 import { Command } from "./command.js";
 import { Field } from "./fields.js";
@@ -76,7 +77,7 @@ export function Dialog({ title, onClose, children }) {
  * @property {boolean} [disabled]
  * @property {boolean} [staysOpen] for a step that another one follows: success calls only onDone
  * @property {() => Task} start
- * @property {(result: any) => void} [onDone]
+ * @property {(result: any) => void} [onDone] is not called once the user has left the dialog or its page
  * @property {() => void} onClose
  * @property {Children} [children] the explanation and the fields
  */
@@ -98,11 +99,16 @@ export function Question({ title, label, command, tone = "primary", typeName, di
     },
     [],
   );
+  const wasLeft = useRef(false);
+  const leave = () => {
+    wasLeft.current = true;
+    onClose();
+  };
   const blocked = running || disabled || (typeName !== undefined && typed.trim() !== typeName);
   const submit = async (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
     if (blocked || unseen.current) return;
-    const started = start();
+    const [started, page] = [start(), path.value];
     unseen.current = started;
     setTask(started);
     setRunning(true);
@@ -110,18 +116,19 @@ export function Question({ title, label, command, tone = "primary", typeName, di
     const done = started.state.value.status === "done";
     if (done && staysOpen) unseen.current = undefined;
     if (done && unseen.current) onClose();
-    if (done) return onDone?.(result);
+    if (done && !wasLeft.current && path.value === page) onDone?.(result);
+    if (done) return;
     unseen.current = undefined;
     setRunning(false);
   };
   return html`
-    <${Dialog} title=${title} onClose=${onClose}>
+    <${Dialog} title=${title} onClose=${leave}>
       <form class="stack" onSubmit=${submit}>
         ${children}
         ${typeName !== undefined && html`<${Field} label="Type ${typeName} to confirm" value=${typed} onChange=${setTyped} />`}
         ${task && html`<${Progress} task=${task} />`}
         <footer>
-          <button type="button" onClick=${onClose}>${running ? "Continue in the background" : "Cancel"}</button>
+          <button type="button" onClick=${leave}>${running ? "Continue in the background" : "Cancel"}</button>
           <${CommandButton} needs="nothing" label=${label} command=${command} tone=${tone} disabled=${blocked} />
         </footer>
       </form>

@@ -1,15 +1,28 @@
 // The form command that does the same as a button or a card.
 import { useEffect, useState } from "preact/hooks";
+import { form } from "../core/format.js";
 import { html, visible } from "../core/html.js";
+import { session } from "../core/session.js";
 import { Icon } from "./icon.js";
 
 const copiedShownMs = 1500;
 
 /**
- * Shows a command or another text, and copies it on a click. A compact one shows its text only on hover or focus.
- * @param {{ text: string, compact?: boolean }} props
+ * Gives a form command the flags of form ui, so that it uses the same kit and, unless it names a peer, the same node.
+ * @param {string} text
  */
-export function Command({ text, compact }) {
+function withConsolesFlags(text) {
+  const namesPeer = /^form \w+ --peer /.test(text);
+  const flags = session.flags.filter(({ name }) => !namesPeer || (name !== "api" && name !== "peer"));
+  return text.replace(/^form(?= )/, () => form(...flags.flatMap(({ name, value }) => [`--${name}`, value])));
+}
+
+/**
+ * Shows a command or another text, and copies it on a click. A compact one shows its text only on hover or focus.
+ * @param {{ text: string, compact?: boolean, elsewhere?: boolean }} props elsewhere is for a command that runs on another machine
+ */
+export function Command({ text: given, compact, elsewhere }) {
+  const text = elsewhere ? given : withConsolesFlags(given);
   const [note, setNote] = useState("");
   useEffect(() => {
     const timer = setTimeout(() => setNote(""), copiedShownMs);

@@ -1,6 +1,7 @@
 // Labelled inputs. Each has a value and reports changes, and keeps no state.
 import { useId } from "preact/hooks";
 import { html } from "../core/html.js";
+import { useWhyNot } from "./rights.js";
 
 /** @typedef {{ currentTarget: HTMLInputElement }} Input */
 
@@ -24,12 +25,18 @@ export function Field({ label, value, onChange, help, options, ...rest }) {
   `;
 }
 
-/** @param {{ label: string, checked: boolean, onChange: (checked: boolean) => void, help?: string }} props */
-export function Check({ label, checked, onChange, help }) {
+/**
+ * @param {{ label: string, checked: boolean, onChange: (checked: boolean) => void, help?: string,
+ *   needs?: import("./rights.js").Need }} props without that right, the box is disabled and says why
+ */
+export function Check({ label, checked, onChange, help: usualHelp, needs }) {
   const id = useId();
+  const whyNot = useWhyNot(needs ?? "nothing");
+  const disabled = !!needs && !!whyNot;
+  const help = disabled ? `${whyNot}.` : usualHelp;
   const box = html`
     <label class="check">
-      <input type="checkbox" checked=${checked} aria-describedby=${help ? id : undefined}
+      <input type="checkbox" checked=${checked} disabled=${disabled} aria-describedby=${help ? id : undefined}
         onChange=${(/** @type {Input} */ e) => onChange(e.currentTarget.checked)} />${label}
     </label>
   `;

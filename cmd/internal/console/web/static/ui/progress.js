@@ -1,6 +1,8 @@
 // The progress of tasks: within a page or a dialog, and in the tray.
+import { useEffect, useState } from "preact/hooks";
 import { bytes } from "../core/format.js";
 import { html } from "../core/html.js";
+import { path } from "../core/router.js";
 import { useSignal } from "../core/signal.js";
 import { dismiss, tray } from "../core/tasks.js";
 import { Icon } from "./icon.js";
@@ -31,24 +33,30 @@ export function Progress({ task }) {
   `;
 }
 
-/** @param {{ task: Task }} props */
+/**
+ * A task that has failed keeps only its title when the user changes the page, so that it covers little of the next.
+ * @param {{ task: Task }} props
+ */
 function TrayTask({ task }) {
   const { status } = useSignal(task.state);
+  const [folded, setFolded] = useState(false);
+  useEffect(() => (status === "failed" ? path.follow(() => setFolded(true)) : undefined), [status]);
   return html`
     <div class="task ${status}">
       <div class="row">
         ${status === "running" ? html`<span class="spinner" />` : html`<${Icon} name=${status === "done" ? "check" : "alert"} />`}
         <strong>${task.title}${status === "running" ? "…" : `: ${status}`}</strong>
+        <button type="button" class="quiet" aria-expanded=${!folded} onClick=${() => setFolded(!folded)}>Details</button>
         <button type="button" class="quiet" aria-label="Dismiss" onClick=${() => dismiss(task)} hidden=${status === "running"}>
           <${Icon} name="cross" />
         </button>
       </div>
-      <${Progress} task=${task} />
+      ${!folded && html`<${Progress} task=${task} />`}
     </div>
   `;
 }
 
 export function Tray() {
   const tasks = useSignal(tray);
-  return html`<aside class="tray" aria-label="Actions" aria-live="polite">${tasks.map((t) => html`<${TrayTask} key=${t.id} task=${t} />`)}</aside>`;
+  return html`<aside class="tray" aria-label="Actions" aria-live="polite">${tasks.toReversed().map((t) => html`<${TrayTask} key=${t.id} task=${t} />`)}</aside>`;
 }

@@ -1,7 +1,7 @@
 // Whether the console's key may use a button. The nodes decide, whatever the page knows.
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
-import { rights, swarm } from "../core/live.js";
+import { offline, rights, swarm } from "../core/live.js";
 import { session } from "../core/session.js";
 import { useSignal } from "../core/signal.js";
 
@@ -34,9 +34,10 @@ function whyLimitedKeyMayNot(need, may, app) {
  * @param {Need} need
  */
 export function useWhyNot(need) {
-  const [may, app] = [useSignal(rights), useContext(ButtonsApp)];
+  const [may, app, isOffline] = [useSignal(rights), useContext(ButtonsApp), !!useSignal(offline)];
   const caller = swarm.value?.caller; // it stays the same while the console runs
   if (session.readOnly) return "This console is read-only";
+  if (isOffline) return "The console is offline";
   if (need === "nothing") return undefined;
   if (caller?.keyless) return "This console has no key to sign with";
   if (app?.owner && app.owner !== caller?.owner) return "This app has another owner";

@@ -51,6 +51,7 @@ export function Trouble({ app, instance, status }) {
           failed &&
           html`<p class="row">
             ${status.has_log && html`<a class="button" href=${to("apps", app, "logs")}>Read the logs</a>`}
+            ${undone && html`<a class="button" href=${to("apps", app, "releases")}>Roll back in Releases</a>`}
             <a class="button" href=${to("deploy", app)}>Deploy a fix</a>
           </p>`
         }

@@ -5,6 +5,7 @@ import { html } from "../../core/html.js";
 import { startTask } from "../../core/tasks.js";
 import { Ask, Question } from "../../ui/action.js";
 import { Check, Field } from "../../ui/fields.js";
+import { useWhyNot } from "../../ui/rights.js";
 import { announced, replicaRef, timeStamp } from "./shared.js";
 
 /** @typedef {import("./shared.js").DialogProps} DialogProps */
@@ -80,7 +81,7 @@ export function EndSchedule({ app, instance }) {
 export function BackupToFile({ app, instance, onClose }) {
   const [file, setFile] = useState(() => `${instance.name}-${timeStamp()}.backup`);
   const [slot, setSlot] = useState("0");
-  const [withSecrets, setWithSecrets] = useState(true);
+  const [withSecrets, setWithSecrets] = useState(!useWhyNot("owner"));
   const slots = Array.from({ length: instance.desired.replicas }, (_, n) => [String(n), `${instance.name}/${n}`]);
   return html`
     <${Question} title="Save a backup of ${instance.name} to a file" label="Save" disabled=${!file} onClose=${onClose}
@@ -89,7 +90,7 @@ export function BackupToFile({ app, instance, onClose }) {
       <p>The file has the app's data, pack and settings. Only your key can open it, and <code>form restore</code> reads it on any network.</p>
       <${Field} label="File" value=${file} onChange=${setFile} help="A new file, below the folder in which form ui runs." />
       ${slots.length > 1 && html`<${Field} label="Replica" value=${slot} options=${slots} onChange=${setSlot} />`}
-      <${Check} label="Include the secrets" checked=${withSecrets} onChange=${setWithSecrets} />
+      <${Check} needs="owner" label="Include the secrets" checked=${withSecrets} onChange=${setWithSecrets} />
     <//>
   `;
 }

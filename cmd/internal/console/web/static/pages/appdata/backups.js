@@ -11,7 +11,7 @@ import { table } from "../../ui/table.js";
 import { BackupToFile, EndSchedule, Schedule } from "./backup-dialogs.js";
 import { ReplaceFromFile } from "./bring-back.js";
 import { RestoreEffects, ScopeField } from "./restore.js";
-import { announced, replicaRef } from "./shared.js";
+import { announced, replicaRef, silentHosts } from "./shared.js";
 
 /** @typedef {import("./shared.js").TabProps} TabProps */
 /** @typedef {Go.client.ListedBackup} Backup */
@@ -84,13 +84,14 @@ function Scheduled({ app, instance, status }) {
   // A listing costs requests to the place, so it repeats only after a new backup.
   const changes = status.replicas.map((s) => `${s.schedule} ${s.last}`).join();
   const reading = useRead("backups.list", { app }, { live: false, everyMs: Number.POSITIVE_INFINITY, changes });
+  const isPartial = silentHosts(instance).length > 0;
   const last = (/** @type {Go.api.BackupStatus} */ s) =>
-    html`<div>${s.running ? html`<${Badge} tone="info">running<//>` : s.last_made ? html`<${Time} time=${s.last_made} />` : "none yet"}</div>`;
+    html`<div>${s.running ? html`<${Badge} tone="info">running<//>` : s.last_made ? html`<${Time} time=${s.last_made} />` : isPartial ? "unknown" : "none yet"}</div>`;
   const show = (/** @type {Go.appdata.BackupList} */ { backups, warnings }) => html`
     ${warnings.length > 0 && html`<${Notice} tone="warn">${warnings.map((text) => html`<p class="lines">${text}</p>`)}<//>`}
     ${
       backups.length === 0
-        ? html`<p class="dim">The place has no backup of this app yet.</p>`
+        ? html`<p class="dim">${isPartial ? "No backup was found, but a node does not answer." : "The place has no backup of this app yet."}</p>`
         : table({
             label: "backups",
             rows: backups.toSorted((a, b) => Date.parse(b.made) - Date.parse(a.made)),

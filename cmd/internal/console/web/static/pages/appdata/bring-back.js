@@ -6,8 +6,9 @@ import { to } from "../../core/router.js";
 import { startTask } from "../../core/tasks.js";
 import { Ask, Question } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
-import { ScopeField } from "./restore.js";
-import { announced, Effects, replicaRef } from "./shared.js";
+import { Notice } from "../../ui/states.js";
+import { RestoreEffects, ScopeField } from "./restore.js";
+import { announced, replicaRef } from "./shared.js";
 
 const fileHelp = "Below the folder in which form ui runs.";
 const openApp = (/** @type {Go.appdata.BroughtBack} */ { name }) => location.assign(to("apps", name));
@@ -49,40 +50,37 @@ export function BringBack({ name = "" }) {
   `;
 }
 
-/** @type {Record<string, string>} by scope */
-const diskEffects = {
-  "": "It gets the content of the backup too, unless a release has changed the files since.",
-  "volumes-only": "It stays as it is.",
-  "with-pack": "It gets the content of the backup too.",
-};
-
-/** @type {Record<string, string>} by scope */
-const releaseEffects = {
-  "": "It stays, unless only commits have changed it since the backup.",
-  "volumes-only": "It stays.",
-  "with-pack": "It goes back to the one on which the backup was made.",
-};
-
-/** @param {import("./shared.js").DialogProps} props */
+/**
+ * Only the file tells whose data it has, so this dialog has two steps.
+ * @param {import("./shared.js").DialogProps} props
+ */
 export function ReplaceFromFile({ instance, onClose }) {
   const [{ id }] = useState(instance); // the name may come to mean another instance while the dialog is open
   const [[file, setFile], [slot, setSlot], [scope, setScope]] = [useState(""), useState("0"), useState("")];
+  const [plan, setPlan] = useState(/** @type {Go.appdata.FilePlan | undefined} */ (undefined));
   const app = instance.runs_in ?? instance.name;
   const name = replicaRef({ app, instance }, Number(slot));
   const slots = Array.from({ length: instance.desired.replicas }, (_, n) => [String(n), `${app}/${n}`]);
+  const request = { file, name, scope, replaces: id };
+  const command = form("restore", file || "FILE", "--name", name, scope ? `--${scope}` : undefined);
+  const shared = { title: `Replace the data of ${instance.name}?`, command, onClose };
+  if (!plan) {
+    return html`
+      <${Question} key="plan" ...${shared} label="Show the plan" disabled=${!file} staysOpen onDone=${setPlan}
+        start=${() => startTask(`Read ${file}`, "restore.plan-file", request)}>
+        <${Field} label="File" value=${file} onChange=${setFile} help=${fileHelp} />
+        ${slots.length > 1 && html`<${Field} label="Replica" value=${slot} options=${slots} onChange=${setSlot} />`}
+        <${ScopeField} scope=${scope} onChange=${setScope} />
+      <//>
+    `;
+  }
+  const warnings = [plan.source !== app && `This is a backup of ${plan.source}, and not of ${app}.`, ...plan.warnings];
   return html`
-    <${Question} title="Replace the data of ${instance.name}?" label="Restore" disabled=${!file} typeName=${instance.name} onClose=${onClose}
-      command=${form("restore", file || "FILE", "--name", name, scope ? `--${scope}` : undefined)}
-      start=${() => announced(startTask(`Restore ${file}`, "restore.file", { file, name, scope, replaces: id }))}>
-      <${Field} label="File" value=${file} onChange=${setFile} help=${fileHelp} />
-      ${slots.length > 1 && html`<${Field} label="Replica" value=${slot} options=${slots} onChange=${setSlot} />`}
-      <${ScopeField} scope=${scope} onChange=${setScope} />
-      <${Effects} effects=${[
-        ["Volumes", "They get the content of the backup, without what was written since."],
-        ["Disk", diskEffects[scope]],
-        ["Release", releaseEffects[scope]],
-        ["Undo", `The present content becomes a new checkpoint. Then ${name} restarts.`],
-      ]} />
+    <${Question} key="restore" ...${shared} label="Restore" typeName=${instance.name}
+      start=${() => announced(startTask(`Restore ${file}`, "restore.file", { ...request, agreed: plan }))}>
+      <p>${name} gets the data that ${plan.source} had at ${new Date(plan.made).toLocaleString()}.</p>
+      ${warnings.map((text) => text && html`<${Notice} tone="warn"><p class="lines">${text}</p><//>`)}
+      <${RestoreEffects} plan=${plan} source="backup" replica=${name} />
     <//>
   `;
 }

@@ -67,8 +67,8 @@ function RowActions(props) {
 
 const checkpointID = (/** @type {Go.client.NodeDisk} */ d) => `${d.slot} ${d.name}`;
 
-/** @param {import("./shared.js").TabProps & { checkpoints: Go.client.NodeDisk[] }} props */
-export function Checkpoints({ app, instance, checkpoints }) {
+/** @param {import("./shared.js").TabProps & { checkpoints: Go.client.NodeDisk[], isPartial: boolean }} props */
+export function Checkpoints({ app, instance, checkpoints, isPartial }) {
   const rows = [...Map.groupBy(checkpoints, checkpointID).values()]
     .map((same) => ({ ...same[0], nodes: same.map((d) => d.node) }))
     .sort((a, b) => Date.parse(b.since ?? "") - Date.parse(a.since ?? ""));
@@ -92,9 +92,12 @@ export function Checkpoints({ app, instance, checkpoints }) {
       { title: "Actions", kind: "actions", cell: (d) => html`<${RowActions} app=${app} instance=${instance} checkpoint=${d} />` },
     ],
   });
+  const none = isPartial
+    ? html`<p class="dim">Its checkpoints are unknown while a node does not answer.</p>`
+    : html`<${Empty} title="No checkpoints yet" icon="history"><p>Create one before a risky change. You can then return to the data of that moment.</p><//>`;
   return html`
     <${Card} title="Checkpoints" command=${form("checkpoint", "ls", app)} tools=${create}>
-      ${rows.length > 0 ? list : html`<${Empty} title="No checkpoints yet" icon="history"><p>Create one before a risky change. You can then return to the data of that moment.</p><//>`}
+      ${rows.length > 0 ? list : none}
     <//>
   `;
 }

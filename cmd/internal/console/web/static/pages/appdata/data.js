@@ -32,8 +32,12 @@ function VolumePaths({ app, instance }) {
   );
 }
 
-/** @param {Disk[]} disks */
-function showDisksInUse(disks) {
+/**
+ * @param {Disk[]} disks
+ * @param {boolean} isPartial a node has not answered
+ */
+function showDisksInUse(disks, isPartial) {
+  if (disks.length === 0 && isPartial) return html`<p class="dim">Its disks are unknown while a node does not answer.</p>`;
   if (disks.length === 0) return html`<p class="dim">No node has a disk of this app yet. A replica creates one when it starts.</p>`;
   const use = (/** @type {Disk} */ d) =>
     d.used_bytes > 0
@@ -108,14 +112,18 @@ function SetAside({ app, instance, disks }) {
 export function DataTab(props) {
   const reading = useRead("data.disks", { app: props.app }, whenAppChanges(props.instance, 10_000));
   const show = (/** @type {Go.appdata.Disks} */ { disks, silent }) => {
+    const isPartial = !!silent?.length;
     const aside = disks.filter((d) => d.state === "aside");
     return html`
       <${SilentNodes} nodes=${silent} />
-      <${Checkpoints} ...${props} checkpoints=${disks.filter((d) => d.state === "checkpoint")} />
+      <${Checkpoints} ...${props} isPartial=${isPartial} checkpoints=${disks.filter((d) => d.state === "checkpoint")} />
       <${Backups} ...${props} />
       <${Card} title="Volumes and disks" command=${form("manage", "disk", "ls", props.app)}>
         <${VolumePaths} ...${props} />
-        ${showDisksInUse(disks.filter((d) => d.state in diskTitles))}
+        ${showDisksInUse(
+          disks.filter((d) => d.state in diskTitles),
+          isPartial,
+        )}
       <//>
       ${aside.length > 0 && html`<${SetAside} ...${props} disks=${aside} />`}
     `;

@@ -10,7 +10,7 @@ import { Check } from "../../ui/fields.js";
 import { Badge, Card, Time } from "../../ui/parts.js";
 import { whenRead } from "../../ui/states.js";
 import { Differences } from "./differences.js";
-import { announced, Effects, SharedVM, ShortID, whenAppChanges } from "./shared.js";
+import { announced, Effects, SharedVM, ShortID, SilentNodes, silentHosts, whenAppChanges } from "./shared.js";
 
 /** @typedef {import("./shared.js").TabProps} TabProps */
 
@@ -68,7 +68,7 @@ function Rollback({ app, instance, step, onClose }) {
     <${Question} title="Roll back ${instance.name}?" label="Roll back" command=${rollbackCommand(app, step, volumes)} start=${start}
       disabled=${!check.data} typeName=${check.data && (step.disks !== "stay" || volumes) ? instance.name : undefined} onClose=${onClose}>
       ${whenRead(check, "the plan", () => effects)}
-      ${step.has_volumes && html`<${Check} label="Roll back the volumes too" checked=${volumes} onChange=${setVolumes} />`}
+      ${step.has_volumes && html`<${Check} needs=${instance.confidential ? "owner" : "volumes"} label="Roll back the volumes too" checked=${volumes} onChange=${setVolumes} />`}
     <//>
   `;
 }
@@ -81,7 +81,7 @@ function Release({ app, instance, release }) {
     <li class=${tones[release.state] ?? "earlier"}>
       <div>
         <div class="row">
-          ${release.image && html`<strong>${release.image}</strong>`}
+          ${release.image && html`<strong class="lines" title=${release.image}>${release.image.split("@")[0]}</strong>`}
           <strong><${ShortID} id=${release.pack} /></strong>
           <${Badge} tone=${tones[release.state] ?? "dim"}>${release.state}<//>
           <span class="dim">${release.is_commit ? "commit" : "release"}</span>
@@ -110,17 +110,19 @@ function Release({ app, instance, release }) {
 /** @param {TabProps} props */
 export function ReleasesTab({ app, instance }) {
   const reading = useRead("releases.list", { app }, whenAppChanges(instance, 60_000));
+  const silent = silentHosts(instance);
   const show = (/** @type {Go.client.Release[]} */ list) => html`
     <ol class="releases">
       ${list.map((r, n) => html`<${Release} key=${`${r.pack} ${n === 0}`} app=${app} instance=${instance} release=${r} />`)}
     </ol>
     <small>
-      ${list.length === 1 && html`Earlier releases appear here after you <a href=${to("deploy", app)}>deploy again</a>. `}
+      ${list.length === 1 && silent.length === 0 && html`Earlier releases appear here after you <a href=${to("deploy", app)}>deploy again</a>. `}
       Rollback reaches the releases whose disks were replaced within the last week. To undo a change of settings, deploy the earlier ones.
     </small>
   `;
   return html`
     <${SharedVM} app=${app} instance=${instance} />
+    <${SilentNodes} nodes=${silent} />
     <${Card} title="Releases" command=${form("manage", "history", app)}>${whenRead(reading, "the releases", show)}<//>
     ${reading.data && html`<${Differences} releases=${reading.data} />`}
   `;

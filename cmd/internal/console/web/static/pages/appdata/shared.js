@@ -58,6 +58,14 @@ export function NodeLinks({ nodes }) {
   return nodes.map((node, n) => html`${n > 0 && ", "}<${NodeLink} node=${node} />`);
 }
 
+/**
+ * Returns the nodes that have a replica of the app, and do not answer.
+ * @param {Go.api.Instance} instance
+ */
+export function silentHosts({ replicas }) {
+  return [...new Set(replicas.filter((r) => r.live === "dead" || r.live === "suspect").map((r) => r.node))];
+}
+
 /** @param {{ nodes?: string[] }} props */
 export function SilentNodes({ nodes = [] }) {
   if (nodes.length === 0) return null;

@@ -16,7 +16,7 @@ import { Present } from "./present.js";
 
 /** @type {[import("./options.js").Kind, string, string][]} */
 const kinds = [
-  ["image", "Container image", "From a registry"],
+  ["image", "Container image", "From a registry or a file"],
   ["folder", "Folder", "Formfile or Dockerfile"],
   ["compose", "Compose file", "Several services"],
   ["cid", "Pack", "Built before, by its CID"],
@@ -62,12 +62,15 @@ function FileChoice({ draft, change, found }) {
   `;
 }
 
-/** @param {Editing} props */
-function TypedSource({ draft, change }) {
+/** @param {Editing & { imageFiles?: string[] }} props */
+function TypedSource({ draft, change, imageFiles = [] }) {
   const [label, help] =
-    draft.kind === "image" ? ["Image", "Such as nginx:1.27 or ghcr.io/acme/web:1.0"] : ["CID", "Of a pack on this machine or in the swarm"];
-  return html`<${Field} label=${label} help=${help} required value=${draft.sources[draft.kind] ?? ""}
-    onChange=${(/** @type {string} */ text) => change({ sources: { ...draft.sources, [draft.kind]: text } })} />`;
+    draft.kind === "image"
+      ? ["Image", `Such as nginx:1.27, or a file below the console's folder, such as ${imageFiles[0] ?? "./web.tar"}`]
+      : ["CID", "Of a pack on this machine or in the swarm"];
+  return html`<${Field} label=${label} help=${help} required value=${draft.sources[draft.kind] ?? ""} list="image-files"
+    onChange=${(/** @type {string} */ text) => change({ sources: { ...draft.sources, [draft.kind]: text } })} />
+    <datalist id="image-files">${draft.kind === "image" && imageFiles.map((file) => html`<option>${file}</option>`)}</datalist>`;
 }
 
 /** @param {Editing & { options: ReturnType<typeof optionsOf>, isUpdate: boolean }} props an update keeps values, and takes no defaults */
@@ -97,7 +100,7 @@ function Secrets({ draft: { secrets }, change }) {
     return html`
       <div class="deploy-secret" key=${secret.id}>
         <${Field} label="Secret ${n + 1}" placeholder="NAME" value=${secret.name} onChange=${(/** @type {string} */ name) => set({ name })} />
-        <${Field} label="Value ${n + 1}" type="password" autocomplete="new-password" value=${secret.value}
+        <${Field} label="Value ${n + 1}" class="masked" rows=${1} value=${secret.value}
           onChange=${(/** @type {string} */ value) => set({ value })} />
         <${Check} label="Also as a variable" checked=${secret.env} onChange=${(/** @type {boolean} */ env) => set({ env })} />
         <button type="button" class="quiet" aria-label="Remove secret ${n + 1}" onClick=${() => change({ secrets: secrets.filter((s) => s !== secret) })}>
@@ -143,7 +146,7 @@ function SourceForm({ deployment, draft, isUpdate }) {
     <form class="stack" onSubmit=${submit}>
       <${Card} title="Source">
         <${Kinds} ...${editing} />
-        ${isFile ? whenRead(found, "the folder", (data) => html`<${FileChoice} ...${editing} found=${data} />`) : html`<${TypedSource} ...${editing} />`}
+        ${isFile ? whenRead(found, "the folder", (data) => html`<${FileChoice} ...${editing} found=${data} />`) : html`<${TypedSource} ...${editing} imageFiles=${found.data?.images} />`}
       <//>
       <${Card} title="Options">
         <${Options} ...${editing} isUpdate=${isUpdate} options=${options.filter((o) => !o.more)} />

@@ -6,8 +6,9 @@ import { useRead, useSwarm } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
 import { Question } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
+import { Notice, whenRead } from "../../ui/states.js";
 import { flag, keyEnd, Plan } from "../nodes/parts.js";
-import { LimitFields, limitFlags, makeLimits, noLimits, quotaText, sizeFlag } from "./limits.js";
+import { LimitFields, limitFlags, limitsOf, makeLimits, noLimits, presentQuotaCommand, quotaText, sizeFlag } from "./limits.js";
 
 /** @type {[string, string][]} */
 const roles = [
@@ -15,15 +16,25 @@ const roles = [
   ["operator", "Operator"],
 ];
 
+/** @param {Go.api.Quota} quota */
+function showNewQuota(quota) {
+  const hasLimits = Object.values(quota).some(Boolean);
+  return html`<${Notice} tone=${hasLimits ? "info" : "warn"}><p>This owner will have ${hasLimits && "at most "}${quotaText(quota)}.</p><//>`;
+}
+
 /** @param {{ member?: Go.api.Member, close: () => void }} props member is one that was removed */
 export function AdmitQuestion({ member, close }) {
   const [typed, setTyped] = useState("");
   const [role, setRole] = useState("owner");
   const [limits, setLimits] = useState(noLimits);
   const key = member?.key ?? typed.trim();
+  const plan = useRead("members.plan-admission", { key, role, limits }, { live: false });
+  // The command lifts each limit that it omits, so it names those that stay too.
+  const planned = limitsOf(plan.data ?? {});
+  const flags = limitFlags(makeLimits(({ name }) => limits[name].trim() || planned[name]));
   return html`
-    <${Question} title=${member ? `Admit …${keyEnd(key)} again?` : "Admit a key"} label="Admit" disabled=${!key} onClose=${close}
-      command=${form("member", "add", key || "KEY", ...flag("role", role === "owner" ? "" : role), ...limitFlags(limits))}
+    <${Question} title=${member ? `Admit …${keyEnd(key)} again?` : "Admit a key"} label="Admit" disabled=${!plan.data || !!plan.error} onClose=${close}
+      command=${form("member", "add", plan.data ? key : "KEY", ...flag("role", role === "owner" ? "" : role), ...flags)}
       start=${() => startTask(`Admit …${keyEnd(key)}`, "members.admit", { key, role, limits })}>
       ${
         member
@@ -32,7 +43,8 @@ export function AdmitQuestion({ member, close }) {
       }
       <${Field} label="Role" value=${role} onChange=${setRole} options=${roles} />
       <${LimitFields} legend="Quota" limits=${limits} onChange=${setLimits}
-        help=${member ? "If all fields are empty, the limits of its ticket apply again." : "If all fields are empty, a present member keeps its limits, and a new one has none."} />
+        help="An empty field changes no limit, and 0 lifts one." />
+      ${key && whenRead(plan, "its limits", showNewQuota)}
     <//>
   `;
 }
@@ -45,8 +57,9 @@ export function AdmitQuestion({ member, close }) {
 const changeOf = (before, now) => (now === before ? "" : now || "0");
 
 /** @param {{ member: Go.api.Member, access: Go.nodes.Access, close: () => void }} props */
-export function QuotaQuestion({ member: { key, quota, uses, budget_bytes }, access, close }) {
-  const before = makeLimits(({ name, isSize }) => (isSize ? sizeFlag(quota[name]) : String(quota[name] || "")));
+export function QuotaQuestion({ member, access, close }) {
+  const { key, quota, uses, budget_bytes } = member;
+  const before = limitsOf(quota);
   const [typed, setTyped] = useState(before);
   const [typedBudget, setBudget] = useState(sizeFlag(budget_bytes));
   const limits = makeLimits(({ name }) => changeOf(before[name], typed[name].trim()));
@@ -56,7 +69,7 @@ export function QuotaQuestion({ member: { key, quota, uses, budget_bytes }, acce
   const stops = (plan.data?.warnings.length ?? 0) > 0;
   return html`
     <${Question} title="Quota of …${keyEnd(key)}" label=${stops ? "Lower and stop replicas" : "Save"} tone=${stops ? "danger" : "primary"}
-      command=${form("member", "quota", key, ...(flags.length > 0 ? flags : ["--max-replicas", quota.replicas ?? 0]))}
+      command=${flags.length > 0 ? form("member", "quota", key, ...flags) : presentQuotaCommand(member)}
       disabled=${flags.length === 0 || !plan.data} onClose=${close}
       start=${() => startTask(`Change the quota of …${keyEnd(key)}`, "members.set-quota", { key, limits, budget, stop_replicas: stops })}>
       <p>Replicas over a limit do not run. This owner now has ${uses.instances ? quotaText(uses) : "no app"}.</p>
@@ -76,7 +89,7 @@ export function RemoveQuestion({ member: { key }, close }) {
       command=${form("member", "rm", key)} disabled=${!plan.data || !!plan.error} onClose=${close}
       start=${() => startTask(`Remove …${keyEnd(key)}`, "members.remove", { key })}>
       <p>The owner's apps stop on all nodes, and no ticket admits this key again.</p>
-      <p>Nodes keep the disks for seven days, and then delete them. If you admit the owner again before that, everything comes back.</p>
+      <p>Nodes keep the disks for seven days, and then delete them. If you admit the owner again before that, its apps and disks come back. The network forgets a quota that you have set.</p>
       <${Plan} reading=${plan} />
     <//>
   `;

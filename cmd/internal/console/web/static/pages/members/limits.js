@@ -1,5 +1,5 @@
 // The limits of a quota: as fields, as flags and as text.
-import { bytes, count } from "../../core/format.js";
+import { bytes, count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { Field } from "../../ui/fields.js";
 import { flag } from "../nodes/parts.js";
@@ -33,6 +33,20 @@ export function sizeFlag(n) {
   if (!n) return "";
   const power = [4, 3, 2].find((p) => n % 1024 ** p === 0) ?? 1;
   return `${Math.ceil(n / 1024 ** power)}${" KMGT"[power]}`;
+}
+
+/** @param {Go.api.Quota} quota */
+export function limitsOf(quota) {
+  return makeLimits(({ name, isSize }) => (isSize ? sizeFlag(quota[name]) : String(quota[name] || "")));
+}
+
+/**
+ * Returns a command that names the member's present limits, and so changes nothing until the user edits it.
+ * @param {Go.api.Member} member
+ */
+export function presentQuotaCommand({ key, quota }) {
+  const flags = limitFlags(limitsOf(quota));
+  return form("member", "quota", key, ...(flags.length > 0 ? flags : ["--max-replicas", 0]));
 }
 
 /** @param {Limits} limits */

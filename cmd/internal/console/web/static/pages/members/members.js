@@ -10,7 +10,7 @@ import { Empty, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { Key, keyEnd, Tags } from "../nodes/parts.js";
 import { AdmitQuestion, QuotaQuestion, RemoveQuestion } from "./changes.js";
-import { limitKinds } from "./limits.js";
+import { limitKinds, presentQuotaCommand } from "./limits.js";
 
 /** @typedef {Go.api.Member} Member */
 /** @typedef {{ access: Go.nodes.Access, open: import("../nodes/parts.js").OpenDialog }} Props */
@@ -40,11 +40,7 @@ function Actions({ member, access, open }) {
       onClick=${() => open((close) => html`<${question} member=${member} access=${access} close=${close} />`)} />`;
   if (!ships(member)) return button("Admit again…", form("member", "add", member.key), AdmitQuestion);
   return [
-    button(
-      "Quota…",
-      form("member", "quota", member.key, "--max-replicas", member.quota.replicas || member.uses.replicas || 1),
-      QuotaQuestion,
-    ),
+    button("Quota…", presentQuotaCommand(member), QuotaQuestion),
     !member.roles.includes("node") && button("Remove…", form("member", "rm", member.key), RemoveQuestion),
   ];
 }

@@ -48,7 +48,7 @@ function NewTicket({ invite: { ticket, expires }, roles, close }) {
           <p><strong>Copy it now: the console shows it only once.</strong></p>
           <p>Anyone who has it can join, so treat it like a password. ${expires && `It expires on ${new Date(expires).toLocaleString("en", { dateStyle: "medium", timeStyle: "short" })}.`}</p>
         <//>
-        <${Steps} steps=${steps.filter(Boolean)} />
+        <${Steps} steps=${steps.filter(Boolean)} elsewhere />
         <footer><button type="button" onClick=${close}>Done</button></footer>
       </div>
     <//>
@@ -75,11 +75,16 @@ function InviteQuestion({ access, open, close }) {
   const withoutRoot = access.open
     ? "The network is open, so its ticket admits anyone, without limits and for ever."
     : "This node lacks the root key. It can only pass on the ticket that it joined with, until that expires. That ticket admits nodes, which can read every app that names no hosts.";
+  const start = () => {
+    const task = startTask("Create a ticket", "tickets.create", { roles, ttl, limits });
+    // This is the only chance to see the ticket, so it appears even if the user has closed this dialog.
+    task.result.then((invite) => invite && open((done) => html`<${NewTicket} invite=${invite} roles=${roles} close=${done} />`));
+    return task;
+  };
   return html`
     <${Question} title="Invite with a ticket" label="Create ticket" disabled=${access.root && roles.length === 0} onClose=${close}
       command=${form("net", "invite", ...flag("role", roles.join(",")), ...flag("ttl", ttl), ...limitFlags(limits))}
-      start=${() => startTask("Create a ticket", "tickets.create", { roles, ttl, limits })}
-      onDone=${(/** @type {Go.api.Invite} */ invite) => open((done) => html`<${NewTicket} invite=${invite} roles=${roles} close=${done} />`)}>
+      start=${start}>
       ${access.root ? fields : html`<p>${withoutRoot}</p>`}
     <//>
   `;

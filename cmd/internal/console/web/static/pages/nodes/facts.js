@@ -88,7 +88,7 @@ export function Checks({ node, addresses: [address] }) {
   const isConnected = node.key === self;
   if (!isConnected && caller.keyless) {
     return html`<${Card} title="Checks"><p class="dim">Only a member's key can ask another node. Run this on the node's host:</p>
-      <div><${Command} text=${form("doctor")} /></div><//>`;
+      <div><${Command} text=${form("doctor")} elsewhere /></div><//>`;
   }
   const command = isConnected ? form("doctor") : address && form("doctor", "--peer", address);
   return html`<${Card} title="Checks" command=${command}><${CheckResults} node=${node.key} /><//>`;

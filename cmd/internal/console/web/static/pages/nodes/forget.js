@@ -15,9 +15,7 @@ function ForgetQuestion({ node, close }) {
   const [dropBases, setDropBases] = useState(false);
   const input = { node: node.key, drop_bases: dropBases };
   const plan = useRead("node.plan-forget", input, { live: false });
-  const leavePage = () => {
-    if (location.hash === to("nodes", node.key)) location.hash = to("nodes");
-  };
+  const leavePage = () => location.assign(to("nodes"));
   return html`
     <${Question} title="Forget ${node.name}?" label="Forget" tone="danger" typeName=${node.name.includes("…") ? keyEnd(node.key) : node.name}
       command=${form("node", "forget", node.key, dropBases && "--drop-bases")} disabled=${!plan.data || !!plan.error}

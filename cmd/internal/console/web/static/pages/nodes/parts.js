@@ -54,9 +54,9 @@ export function Plan({ reading }) {
   ]);
 }
 
-/** @param {{ steps: [text: Children, command: string][] }} props */
-export function Steps({ steps }) {
-  return html`<ul class="how-to">${steps.map(([text, command]) => html`<li><span>${text}</span><${Command} text=${command} /></li>`)}</ul>`;
+/** @param {{ steps: [text: Children, command: string][], elsewhere?: boolean }} props see Command */
+export function Steps({ steps, elsewhere }) {
+  return html`<ul class="how-to">${steps.map(([text, command]) => html`<li><span>${text}</span><${Command} text=${command} elsewhere=${elsewhere} /></li>`)}</ul>`;
 }
 
 /**

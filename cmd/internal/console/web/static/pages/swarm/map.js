@@ -64,7 +64,7 @@ function NodeCard({ node, at, chosen, choose }) {
     </li>
   `;
   return html`
-    <li class="map-node ${node.state}" style=${at && { left: `${at.x}%`, top: `${at.y}%` }}>
+    <li class="map-node ${node.state}" style=${at && { left: `${at.x}%`, "--y": `${at.y}cqh` }}>
       <div><span class="glyph" /><a href=${to("nodes", node.key)}>${node.name}</a><small>${node.state === "alive" ? node.note : node.state}</small></div>
       <ul>
         ${guests.slice(0, guestsOnCard).map(chip)}
