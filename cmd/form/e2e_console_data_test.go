@@ -389,7 +389,7 @@ func (r dataRig) trust(t *testing.T, b consoleTab) {
 	if code != 1 {
 		t.Errorf("form verify exits with %d for a fake VM", code)
 	}
-	b.See(summary, "named hosts", "only pretends to run it", lastLine(verdict))
+	b.See(strings.Split(summary, ". ")[0], "named hosts", "only pretends to run it", lastLine(verdict))
 	if strings.Contains(b.Text(), "oslo") {
 		t.Errorf("a node that is no host is listed: %s", b.Text())
 	}

@@ -237,7 +237,8 @@ func TestAWithdrawnVouchStopsTheReplicaAndKeepsItsVolumes(t *testing.T) {
 	})
 	vouch(r.procs[1], false)
 	r.waitFor("db", "the former host", isReadyOn(r.procs[1]))
-	r.hasRows("db", 5)
+	// That claim may be from before the stop.
+	testwait.Until(t, time.Minute, "the VM to run with its rows", func() bool { return r.wantRows("db", 5) == 1 })
 }
 
 func TestAStandbyTakesOverFromAHolderThatHasLostItsVouch(t *testing.T) {
