@@ -51,9 +51,10 @@ type Console struct {
 	files     *web.Files
 	sessions  *sessions
 	abandoned abandoned
-	table     map[string]endpoint // by path
-	lifetime  context.Context     // of Run
-	serving   sync.WaitGroup      // requests; http.Server does not wait for WebSockets
+	shared    map[string]*sharedStream // by the name of the route
+	table     map[string]endpoint      // by path
+	lifetime  context.Context          // of Run
+	serving   sync.WaitGroup           // requests; http.Server does not wait for WebSockets
 }
 
 // New opens the console's port. The caller must call Run, which closes it.
@@ -67,6 +68,12 @@ func New(cfg Config) (*Console, error) {
 		return nil, err
 	}
 	c := &Console{cfg: cfg, listener: listener, host: host, files: files, sessions: newSessions(cfg.LockAfter)}
+	c.shared = map[string]*sharedStream{}
+	for _, r := range cfg.Routes {
+		if r.Shared {
+			c.shared[r.Name] = newSharedStream(r)
+		}
+	}
 	c.table = c.routeTable()
 	return c, nil
 }
@@ -105,6 +112,9 @@ func (c *Console) NewLink(app string) string {
 func (c *Console) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	c.lifetime = ctx
+	for _, s := range c.shared {
+		c.serving.Go(func() { c.runShared(ctx, s) })
+	}
 	server := &http.Server{
 		Handler: http.HandlerFunc(c.guard), BaseContext: func(net.Listener) context.Context { return ctx },
 		ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 256 << 10, // other local servers' cookies arrive here too

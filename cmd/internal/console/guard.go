@@ -44,6 +44,9 @@ func (c *Console) routeTable() map[string]endpoint {
 		if r.Kind == route.KindRead {
 			e.method, e.serve = http.MethodPost, c.serveRead(r)
 		}
+		if r.Shared {
+			e.serve = c.serveShared(c.shared[r.Name])
+		}
 		if r.Kind.Changes() {
 			e.access = changes
 		}

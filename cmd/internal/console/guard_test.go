@@ -26,7 +26,11 @@ func (s *countedSwarm) UseUntilLost(ctx context.Context, _ func(context.Context,
 
 func TestStrangersGetNothingFromAnyRoute(t *testing.T) {
 	var swarm countedSwarm
-	c := start(t, Config{Swarm: &swarm, Routes: Pages(route.Machine{})})
+	routes := Pages(route.Machine{})
+	for n := range routes {
+		routes[n].Shared = false // the console's own calls must not count
+	}
+	c := start(t, Config{Swarm: &swarm, Routes: routes})
 	other := start(t, Config{})
 	used, unused, locked := c.newCode(), c.newCode(), c.trade(c.newCode())
 	token := c.trade(used)

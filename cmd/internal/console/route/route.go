@@ -35,6 +35,7 @@ func (k Kind) Changes() bool { return k != KindRead && k != KindStream }
 type Route struct {
 	Name    string // such as "app.restart"
 	Kind    Kind
+	Shared  bool         // see SharedStream
 	In, Out reflect.Type // the script's types are generated from these
 	Serve   func(ctx context.Context, c *client.Client, call Call) (result any, err error)
 }
@@ -77,6 +78,16 @@ func Stream[In, Out any](name string, f func(ctx context.Context, c *client.Clie
 	return define[In, Out](name, KindStream, func(ctx context.Context, c *client.Client, in In, call Call) (any, error) {
 		return nil, f(ctx, c, in, func(out Out) error { return call.Send(out) })
 	})
+}
+
+// SharedStream is Stream for results that replace each other. The console runs f once for all pages, from its own
+// start on. f must not change a result that it has sent.
+func SharedStream[Out any](name string, f func(ctx context.Context, c *client.Client, send func(Out) error) error) Route {
+	r := Stream(name, func(ctx context.Context, c *client.Client, _ None, send func(Out) error) error {
+		return f(ctx, c, send)
+	})
+	r.Shared = true
+	return r
 }
 
 // Terminal returns a route of KindTerminal. Its context ends when the page closes the terminal.

@@ -18,9 +18,7 @@ type NodeRequest struct {
 // Routes returns the calls of these pages.
 func Routes(route.Machine) []route.Route {
 	return []route.Route{
-		route.Stream("swarm.follow", func(ctx context.Context, c *client.Client, _ route.None, send func(overview.Swarm) error) error {
-			return overview.Follow(ctx, c, send)
-		}),
+		route.SharedStream("swarm.follow", overview.Follow),
 		route.Read("swarm.usage", func(ctx context.Context, c *client.Client, _ route.None) (usage.Loads[usage.NodeLoad], error) {
 			return usage.Top(ctx, c, usage.Scope{})
 		}),

@@ -1,4 +1,4 @@
-// Opens the session first, so that form ui reads the swarm while the browser draws the shell.
+// Opens the session first, so that the swarm arrives while the browser draws the shell.
 import { followSwarm } from "./core/live.js";
 import { openSession, sessionState } from "./core/session.js";
 import { showConsole } from "./main.js";
