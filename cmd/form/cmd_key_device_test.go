@@ -79,8 +79,8 @@ func TestDevices(t *testing.T) {
 	}
 	t.Setenv("FORM_KEY_FILE", file)
 	t.Setenv("FORM_OWNER", owner.String())
-	run("manage scale web 5", api.ExitNotAllowed, "not a delegate")
-	run("manage scale other 5", api.ExitNotAllowed, "not a delegate")
+	run("manage scale web 5", api.ExitNotAllowed, "has revoked the key")
+	run("manage scale other 5", api.ExitNotAllowed, "has revoked the key")
 	if web, other := h.spec(web), h.spec(other); web.Replicas != 3 || other.Replicas != 1 || len(other.Delegates) != 0 {
 		t.Fatalf("a removed device has changed an instance: %+v, %+v", web, other)
 	}
