@@ -41,7 +41,7 @@ func ParseSize(s string) (uint64, error) {
 	return n, err
 }
 
-// ParseSizeLimit is ParseSize that also accepts a bare 0, for no limit. Whoever writes 0G may mean the opposite.
+// ParseSizeLimit is ParseSize that also accepts a bare 0, for no limit. A user who writes 0G may mean the opposite.
 func ParseSizeLimit(s string) (uint64, error) {
 	if s == "0" {
 		return 0, nil
