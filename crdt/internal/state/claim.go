@@ -55,6 +55,9 @@ type Claim struct {
 	// MeshKeyProof is a confidential guest's signature of MeshKey, in base64 without padding. A View has no
 	// MeshKey for such a guest without it.
 	MeshKeyProof string
+	// Disk is the size of the replica's disk and volumes in bytes, which can differ from the spec's. It is 0 if the
+	// owner has no quota of disk, the VM does not exist yet, or the node is older.
+	Disk uint64
 }
 
 // Why returns the code of the claim's reason, from a node of any version. It is zero without a reason.
@@ -122,6 +125,7 @@ type claimBody struct {
 	Home           claimHome  `cbor:"home,omitzero"`
 	Follows        claimFlag  `cbor:"follows,omitempty"`
 	MeshKeyProof   claimProof `cbor:"meshproof,omitempty"`
+	Disk           claimDisk  `cbor:"disk,omitempty"`
 
 	Release claimRelease `cbor:"release,omitzero"`
 	Copy    *claimCopy   `cbor:"copy,omitempty"`
@@ -140,6 +144,20 @@ func (c *claimCode) UnmarshalCBOR(b []byte) error {
 	type plain claimCode
 	if stmt.Unmarshal(b, (*plain)(c)) != nil {
 		*c = claimCode{}
+	}
+	return nil
+}
+
+// claimDisk is Claim.Disk in a claim.
+type claimDisk uint64
+
+// maxClaimDisk is the size of the largest disk and the largest volumes together.
+const maxClaimDisk = 1 << 47
+
+// UnmarshalCBOR reads another type or an impossible size as unknown; see claimCode.
+func (d *claimDisk) UnmarshalCBOR(b []byte) error {
+	if stmt.Unmarshal(b, (*uint64)(d)) != nil || *d > maxClaimDisk {
+		*d = 0
 	}
 	return nil
 }
@@ -168,7 +186,7 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel),
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt, Release: c.Release.encode(),
 			Home: claimHome{c.Home.Node, textOrEmpty(c.Home.Address), textOrEmpty(c.Home.Address6)}, Follows: claimFlag(c.Follows),
-			Move: c.Move.encode(), MeshKeyProof: claimProof(textOrEmpty(c.MeshKeyProof)),
+			Move: c.Move.encode(), MeshKeyProof: claimProof(textOrEmpty(c.MeshKeyProof)), Disk: claimDisk(c.Disk),
 		}
 	}
 	if !gone || c.CopyOnly {
@@ -236,7 +254,7 @@ func (b *claimBody) toClaim(r rec) Claim {
 		Accel: string(b.Accel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
 		Home: Home{b.Home.Node, string(b.Home.Address), string(b.Home.Address6)}, Follows: bool(b.Follows),
 		Epoch: r.epoch, Seq: r.seq, Release: ReleaseState(b.Release), Copy: b.Copy.toCopy(r.author), Move: MoveResult(b.Move),
-		MeshKeyProof: string(b.MeshKeyProof),
+		MeshKeyProof: string(b.MeshKeyProof), Disk: uint64(b.Disk),
 	}
 	if b.Code.Code != "" {
 		c.SetReason(codes.Why(b.Code).Or(c.Reason), c.Reason)

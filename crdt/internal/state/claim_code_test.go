@@ -91,3 +91,15 @@ func TestClaimCarriesItsHome(t *testing.T) {
 		}
 	}
 }
+
+func TestAnImpossibleDiskInAClaimIsUnknown(t *testing.T) {
+	for value, want := range map[any]uint64{5 << 30: 5 << 30, maxClaimDisk + 1: 0, -1: 0, "x": 0} {
+		body, err := stmt.Marshal(map[string]any{"inst": DocID{1}, "slot": 0, "owner": pub("olga"), "disk": value})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if b, err := decodeClaim(&stmt.Statement{Body: body}); err != nil || b.toClaim(rec{}).Disk != want {
+			t.Errorf("the value %v arrives as %+v: %v", value, b, err)
+		}
+	}
+}
