@@ -505,6 +505,7 @@ components:
         address6: {type: [string, "null"]}
         mesh_key: {type: [string, "null"]}
         ssh_host_key: {type: [string, "null"]}
+        disk_bytes: {type: integer, description: "the size of its disk and volumes, if its owner has a quota of disk"}
         endpoint: {type: [string, "null"]}
         accel: {type: [string, "null"]}
         started_at: {type: [string, "null"], format: date-time}
@@ -529,6 +530,7 @@ components:
         copies: {type: array, description: "without the holder's own", items: {$ref: "#/components/schemas/Copy"}}
         standbys_in_step: {type: integer}
         standbys_wanted: {type: integer}
+        over_quota: {type: boolean, description: "the owner's quota has no room for a wanted standby"}
         automatic_takeover: {type: boolean, description: a standby would take over without the owner}
         loss: {enum: [nothing, last-seconds, since, everything], description: "the confirmed writes that would be lost if the holder never returned"}
         loss_since: {type: [string, "null"], format: date-time, description: "with the loss since, if it is known"}

@@ -90,7 +90,7 @@ func (m *Manager) mostVolumeBytes(want VM, has Size) uint64 {
 	if size == 0 || m.cfg.MostVolumeBytes == nil {
 		return size
 	}
-	return max(size, m.cfg.MostVolumeBytes(want.OwnerKey, size))
+	return max(size, m.cfg.MostVolumeBytes(want.ID, Size{DiskBytes: max(want.DiskBytes, has.DiskBytes), VolumeBytes: size}))
 }
 
 // TakeCheckpointWithDisk is TakeCheckpoint for the volumes, if the VM has any, and the disk, at one

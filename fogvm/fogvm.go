@@ -174,6 +174,8 @@ type Status struct {
 	Volumes guest.DiskUse `json:"volumes,omitzero"`
 	// HasVolumes is like HasData, for the volumes on this host.
 	HasVolumes bool `json:"has_volumes,omitempty"`
+	// KeptVolumeBytes is the size of those volumes, also if the VM's pack does not use them.
+	KeptVolumeBytes uint64 `json:"kept_volume_bytes,omitempty"`
 	// Restored is the last VM.Restore whose data was put into those volumes.
 	Restored string `json:"restored,omitempty"`
 
@@ -231,9 +233,9 @@ type Config struct {
 	// Templates selects the VMs that start from templates: "on" for all, "off" for none, and "auto"
 	// (also when empty) for emulated VMs.
 	Templates string
-	// MostVolumeBytes, if set, returns the size to which a restore may enlarge volumes of the given size and
-	// VM.OwnerKey. Volumes never shrink, so those in a backup can be larger than its pack asks for.
-	MostVolumeBytes func(owner string, present uint64) uint64
+	// MostVolumeBytes, if set, returns the size to which a restore may enlarge the volumes of a VM that has the
+	// given size. Volumes never shrink, so those in a backup can be larger than its pack asks for.
+	MostVolumeBytes func(id string, has Size) uint64
 	// Driver is DriverQEMU (also when empty) or DriverFake.
 	Driver string
 	// ShimCommand is the argv prefix that starts a shim; the run directory is

@@ -51,12 +51,13 @@ type worker struct {
 	inst         runningVM  // nil: not running
 	conns        *openConns // of inst
 	incarnation  string     // of have
-	status       Status     // except Size, HasData, HasVolumes, Restored, Pack and Settings
+	status       Status     // except Size, HasData, HasVolumes, KeptVolumeBytes, Restored, Pack and Settings
 	size         Size       // of have
 	pack         string     // of have
 	settings     uint64     // of have
 	hasData      bool
 	hasVolumes   bool
+	volumeBytes  uint64
 	restored     string
 	identity     identity
 	confidential *VM       // of have; nil unless that is confidential
@@ -170,7 +171,7 @@ func (w *worker) currentStatus() Status {
 	defer w.mu.Unlock()
 	s := w.status
 	s.Size, s.HasData, s.HasVolumes, s.Pack, s.Settings = w.size, w.hasData, w.hasVolumes, w.pack, w.settings
-	s.Restored, s.OwnerKey, s.Hostname = w.restored, w.identity.owner, w.identity.hostname
+	s.KeptVolumeBytes, s.Restored, s.OwnerKey, s.Hostname = w.volumeBytes, w.restored, w.identity.owner, w.identity.hostname
 	if s.Phase == Launching && s.Reason == "" && w.cause != "" {
 		s.setReason(codes.VMRestarting, guest.ClipReason("it starts again after a failure: "+w.cause))
 	}
@@ -196,7 +197,9 @@ func (w *worker) setDefinition(spec *shimSpec) {
 	}
 	data := spec != nil && diskHasData(w.dir)
 	kept, restored := disks.HasData(disks.VolumeDir(w.dir)), w.m.disks.Restored(w.id)
+	volumeBytes := w.m.disks.VolumeBytes(w.id)
 	w.mu.Lock()
+	w.volumeBytes = max(volumeBytes, size.VolumeBytes)
 	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack || w.restored != restored
 	w.restored, w.incarnation, w.hasLog = restored, incarnation, spec == nil || spec.Rule != nil
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings

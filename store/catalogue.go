@@ -106,7 +106,7 @@ func (s *Store) loadInfo(ctx context.Context, c cid.Cid) (Info, error) {
 	i := Info{CID: c, Kind: rec.Kind, Author: n.author(), Added: time.Unix(rec.Added, 0).UTC()}
 	entries := n.entries()
 	if n.pack != nil {
-		i.Name, i.Base = n.pack.Name, n.pack.Base
+		i.Name, i.Base, i.VolumeBytes = n.pack.Name, n.pack.Base, n.pack.Run.VolumeBytes()
 		all, err := s.allEntries(n)
 		if errors.Is(err, ErrNotFound) { // a fetch has just begun
 			return i, nil

@@ -75,6 +75,8 @@ type Info struct {
 	Pinned   bool
 	Complete bool
 	Added    time.Time
+	// VolumeBytes is the size of a pack's volumes.
+	VolumeBytes uint64
 }
 
 // Name is a local name of a base.

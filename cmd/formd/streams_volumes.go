@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
 )
 
 // handleVolumes serves api.ProtoVolumes.
@@ -72,16 +72,19 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 
 // mostVolumeBytes lets a restore enlarge volumes as far as a release could: within this node's free capacity, and
 // within the owner's quota.
-func (d *formd) mostVolumeBytes(owner string, present uint64) uint64 {
-	v := d.state.View()
+func (d *formd) mostVolumeBytes(id string, has fogvm.Size) uint64 {
+	v, w := d.state.View(), plan.World(d.rec.World())
 	self, isPublished := v.Node(d.id.nodeKey())
-	key, err := stmt.ParseKey(owner)
-	if err != nil || !isPublished {
-		return present
+	for _, c := range w.Own(d.id.nodeKey()) {
+		spec, exists := v.Instance(c.Instance)
+		if !isPublished || !exists || plan.VMID(c.Instance, c.Slot) != id {
+			continue
+		}
+		most := has.VolumeBytes + w.Free(self).Disk
+		if allowed, bounded := w.MostDisk(&spec, c.Slot); bounded {
+			return min(most, allowed-min(allowed, has.DiskBytes))
+		}
+		return most
 	}
-	most := present + plan.World(d.rec.World()).Free(self).Disk
-	if quota, bounded := v.Quota(key); bounded && quota.Disk > 0 {
-		return min(most, quota.Disk)
-	}
-	return most
+	return has.VolumeBytes
 }

@@ -59,7 +59,8 @@ type packCache struct {
 
 	mu             sync.Mutex
 	complete       map[string]bool
-	queue          []string // wanted, most urgent first
+	volumes        map[string]uint64 // the size of each complete pack's volumes
+	queue          []string          // wanted, most urgent first
 	keep           []string
 	used           map[string]bool // by any instance
 	keepIsComplete bool            // keep lists every pack that is needed here
@@ -114,7 +115,7 @@ func (p *packCache) statusOf(cids []string) map[string]plan.PackStatus {
 			}
 		}
 		if p.complete[c] {
-			s = plan.PackStatus{State: plan.Complete, Bytes: p.bytes[c]}
+			s = plan.PackStatus{State: plan.Complete, Bytes: p.bytes[c], VolumeBytes: p.volumes[c]}
 		}
 		out[c] = s
 	}
@@ -206,15 +207,16 @@ func (p *packCache) scanStore(ctx context.Context) {
 		p.log.Error("cannot list packs", "err", err)
 		return
 	}
-	complete := map[string]bool{}
+	complete, volumes := map[string]bool{}, map[string]uint64{}
 	for _, i := range list {
 		if i.Complete {
-			complete[i.CID.String()] = true
+			c := i.CID.String()
+			complete[c], volumes[c] = true, i.VolumeBytes
 		}
 	}
 	p.mu.Lock()
 	same := maps.Equal(complete, p.complete)
-	p.complete = complete
+	p.complete, p.volumes = complete, volumes
 	p.mu.Unlock()
 	if !same {
 		wakeup.Send(p.found)

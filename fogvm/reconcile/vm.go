@@ -61,7 +61,10 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 			out[id] = vm
 			continue
 		}
-		out[id] = plan.VMStatus{Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason, Why: codes.Why{Code: codes.Other}, Size: vm.Size, Owner: vm.Owner, HasData: vm.HasData, HasVolumes: vm.HasVolumes}
+		out[id] = plan.VMStatus{
+			Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason, Why: codes.Why{Code: codes.Other},
+			Size: vm.Size, DiskBytes: vm.DiskBytes, VolumeBytes: vm.VolumeBytes, Owner: vm.Owner, HasData: vm.HasData, HasVolumes: vm.HasVolumes,
+		}
 	}
 	return out
 }
@@ -79,7 +82,8 @@ func planStatusOf(s fogvm.Status) plan.VMStatus {
 		Booted: !s.AgentAt.IsZero(),
 		Reason: s.Reason, Why: s.Why, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
 		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, MeshKeyProof: s.MeshKeyProof, Fenced: s.Fenced,
-		Size:    crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
+		Size:      crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
+		DiskBytes: s.Size.DiskBytes, VolumeBytes: s.KeptVolumeBytes,
 		HasData: s.HasData, HasVolumes: s.HasVolumes, DiskUsed: s.Disk.Used, Restarts: s.Restarts, Serves: s.Serves, StartedBeside: s.StartedBeside,
 	}
 	if s.Next != nil {

@@ -29,6 +29,8 @@ type Protection struct {
 	Copies       []Copy `json:"copies"` // without the holder's own; never null
 	InStep       int    `json:"standbys_in_step"`
 	Wanted       int    `json:"standbys_wanted"`
+	// OverQuota is true if the owner's quota has no room for a wanted standby.
+	OverQuota bool `json:"over_quota,omitempty"`
 	// Automatic is true if a standby would take over without the owner.
 	Automatic bool `json:"automatic_takeover"`
 	// Loss is what the replica would lose if the holder never returned.
@@ -87,7 +89,7 @@ func ProtectionsOf(w plan.World, spec crdt.Spec, now time.Time) (out []Protectio
 			continue
 		}
 		p := Protection{
-			Slot: slot, Holder: r.Holder, HolderAbsent: r.HolderAbsent, Copies: []Copy{}, InStep: r.InStep, Wanted: r.Wanted,
+			Slot: slot, Holder: r.Holder, HolderAbsent: r.HolderAbsent, Copies: []Copy{}, InStep: r.InStep, Wanted: r.Wanted, OverQuota: r.OverQuota,
 			Automatic: r.Automatic, Loss: r.Loss, LossSince: unixTimeOrNil(r.LossSince), Waiting: r.Waiting, NeedsOwner: r.NeedsOwner,
 			NeedsAcceptLoss: r.NeedsAcceptLoss, Text: r.Text, Successor: r.Takeover.Node, Era: r.Takeover.Era, Epoch: r.Takeover.After,
 		}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"slices"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -159,7 +161,7 @@ func (s *server) listMembers(v *crdt.View) []Member {
 		}
 		m.Usage.addUsage(spec, v.Claims(spec.ID))
 		for _, c := range v.Copies(spec.ID) {
-			if disk := place.Need(spec).Disk; isStandbyCopy(c) && c.Slot < spec.Replicas {
+			if disk := countedDisk(spec, v.Claims(spec.ID), c.Slot); isStandbyCopy(c) && c.Slot < spec.Replicas {
 				m.Usage.Disk, m.CopiesDisk = m.Usage.Disk+disk, m.CopiesDisk+disk
 			}
 		}
@@ -189,7 +191,14 @@ func (q *Quota) addUsage(spec crdt.Spec, claims []crdt.Claim) {
 	q.Replicas += n
 	q.CPUs += n * need.CPUs
 	q.Memory += uint64(n) * need.Memory
-	q.Disk += uint64(n) * need.Disk
+	for slot := range slots { // any order: a sum
+		q.Disk += countedDisk(spec, claims, slot)
+	}
+}
+
+// countedDisk returns the size that a slot's host reports, or else the spec's.
+func countedDisk(spec crdt.Spec, claims []crdt.Claim, slot int) uint64 {
+	return cmp.Or(plan.ReportedDisk(claims, slot), place.Need(spec).Disk)
 }
 
 // replyWithMember responds with the current state of one member.

@@ -161,6 +161,8 @@ type Replica struct {
 	Undone  string `json:"undone,omitempty"`
 	// CrashLoop is true if the app has failed at each of several starts, and was never ready.
 	CrashLoop bool `json:"crash_loop,omitempty"`
+	// DiskBytes is the size of its disk and volumes, if its owner has a quota of disk.
+	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	// Live is the state of the replica's node according to the answering node's probes: alive,
 	// suspect, dead or unknown. It is only a hint.
 	Live string `json:"live"`

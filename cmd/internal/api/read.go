@@ -158,7 +158,7 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel),
 			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
 			OnTrial: spec.IsOnTrial(&c), Undone: spec.WhyUndone(&c), CrashLoop: c.Release.CrashLoop,
-			Copies: []Copy{}, Loss: plan.LossEverything,
+			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk,
 		}
 		why := c.Why()
 		if live == "dead" {

@@ -206,6 +206,9 @@ func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 		} else if want.Run {
 			vm.Phase = VMLaunching
 		}
+		if c.quota.Disk > 0 {
+			c.sizeDisks(&vm, in.VMs[want.ID], want, h.packs[want.Pack])
+		}
 		h.vms[want.ID] = vm
 	}
 	for _, want := range out.Copies {
@@ -215,6 +218,20 @@ func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 		}
 	}
 	return changed
+}
+
+// sizeDisks lets the disks of a VM grow as the spec asks. They never shrink.
+func (c *copySwarm) sizeDisks(vm *VMStatus, before VMStatus, want VM, pack PackStatus) {
+	if vm.Size, vm.DiskBytes, vm.VolumeBytes = before.Size, before.DiskBytes, before.VolumeBytes; want.Keep {
+		return
+	}
+	if vm.Incarnation != before.Incarnation {
+		vm.DiskBytes = 0
+	}
+	vm.DiskBytes, vm.VolumeBytes = max(vm.DiskBytes, c.spec.DiskBytes-pack.VolumeBytes), max(vm.VolumeBytes, pack.VolumeBytes)
+	if vm.Size = (crdt.Resources{CPUs: c.spec.VCPU, Memory: c.spec.MemoryBytes, Disk: vm.DiskBytes}); pack.VolumeBytes > 0 {
+		vm.Size.Disk += vm.VolumeBytes
+	}
 }
 
 // String lists what each live node claims and wants. It leaves out those that only follow.

@@ -23,10 +23,10 @@ func (p *planner) planHolder(r *slotRole, kept bool) bool {
 	case unsupportedReason(s) != "" && r.hasClaim:
 		p.releaseClaim(c, codes.Unsupported, unsupportedReason(s))
 		return false
-	case over.why != "" && !over.change && r.hasClaim:
+	case over.stops() && r.hasClaim:
 		p.releaseClaim(c, codes.OverQuota, over.why)
 		return false
-	case unsupportedReason(s) != "", over.why != "" && !over.change:
+	case unsupportedReason(s) != "", over.stops():
 		return false
 	case !r.hasClaim:
 		c = p.claimTakenOver(r)

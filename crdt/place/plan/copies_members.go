@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -180,61 +179,4 @@ func (p *planner) chooseVoters(r *slotRole, standbys []stmt.Key) []stmt.Key {
 		return voters[:len(voters)-1]
 	}
 	return voters
-}
-
-// allowedStandbys returns how many standbys a slot may have within its owner's quota.
-func (p *planner) allowedStandbys(s *crdt.Spec, slot int) int {
-	if p.standbyQuotas == nil {
-		p.standbyQuotas = map[stmt.Key]map[Slot]int{}
-	}
-	allowed, known := p.standbyQuotas[s.Owner]
-	if !known {
-		allowed = p.World.standbyQuota(s.Owner)
-		p.standbyQuotas[s.Owner] = allowed
-	}
-	if allowed == nil {
-		return s.WantedCopies() - 1
-	}
-	return allowed[Slot{s.ID, slot}]
-}
-
-// standbyQuota shares the disk that an owner's replicas leave of the quota. Every slot gets its first
-// standby before any gets a second, and existing standbys come before new ones. It returns nil if the
-// owner's disk is unlimited.
-func (w World) standbyQuota(owner stmt.Key) map[Slot]int {
-	if w.Quota == nil {
-		return nil
-	}
-	quota, bounded := w.Quota(owner)
-	if !bounded || quota.Disk == 0 {
-		return nil
-	}
-	left, over := quota.Disk, w.overQuota(owner)
-	shares := slices.DeleteFunc(w.quotaShares(owner), func(sh quotaShare) bool {
-		excess := over[Slot{sh.spec.ID, sh.slot}]
-		return excess.why != "" && !excess.change
-	})
-	present := map[Slot]int{}
-	for _, sh := range shares {
-		left -= min(left, place.Need(*sh.spec).Disk)
-		for _, peer := range w.copiedSlot(sh.spec, sh.slot).peers() {
-			if peer.Is(crdt.ListedStandby) {
-				present[Slot{sh.spec.ID, sh.slot}]++
-			}
-		}
-	}
-	slices.SortFunc(shares, func(a, b quotaShare) int {
-		x, y := Slot{a.spec.ID, a.slot}, Slot{b.spec.ID, b.slot}
-		return cmp.Or(cmp.Compare(present[y], present[x]), x.compare(y))
-	})
-	allowed := map[Slot]int{}
-	for round := 1; round < crdt.MaxCopies; round++ {
-		for _, sh := range shares {
-			if need := place.Need(*sh.spec).Disk; round < sh.spec.WantedCopies() && need <= left {
-				left -= need
-				allowed[Slot{sh.spec.ID, sh.slot}]++
-			}
-		}
-	}
-	return allowed
 }

@@ -25,6 +25,8 @@ type ReplicaCopies struct {
 	InStep   int // of Standbys
 	Wanted   int // the number of standbys that the spec asks for
 	Voters   int // including the holder
+	// OverQuota is true if the owner's quota has no room for a wanted standby.
+	OverQuota bool
 	// Automatic is true if a standby would take over without the owner, should the holder die now.
 	Automatic bool
 	// Loss is what a takeover would lose if the holder never returned. LossSince goes with
@@ -101,6 +103,10 @@ func (w World) CopiesOf(s *crdt.Spec, slot int, now int64) (r ReplicaCopies, ok 
 	used := w.usageByNode()
 	turns := w.takeoverTurns(s, d, func(k stmt.Key) crdt.Resources { return used[k] })
 	w.reportStandbys(&r, d, now)
+	if len(r.Standbys) < min(r.Wanted, len(w.Nodes)-1) {
+		allowed, counts := w.standbyQuota(s.Owner)[Slot{s.ID, slot}]
+		r.OverQuota = counts && allowed <= len(r.Standbys)
+	}
 	w.reportWaiting(&r, s, d, turns)
 	w.reportLoss(&r, s, d)
 	r.Automatic = r.Automatic && len(turns) > 0 && !r.NeedsOwner
@@ -238,6 +244,8 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 	text := fmt.Sprintf("%d of %d standbys in step", r.InStep, r.Wanted)
 	if r.InStep < r.Wanted && r.InStep == len(w.Nodes)-1 {
 		text += ", as the network has no other node"
+	} else if r.OverQuota {
+		text += ", as its owner's quota of disk allows no more"
 	}
 	text += fmt.Sprintf("; the death of %s would lose %s", holder, r.DescribeLoss())
 	switch {

@@ -32,6 +32,7 @@
 //	hosts.go            the owner names other hosts, a vouch ends, or the operator refuses the replica
 //	terms.go            the operator's limits leave no room
 //	quota.go            the owner is over its quota
+//	quota_disk.go       kept disks and standbys use that quota up
 //	capacity.go         the node has no room
 //	volumes.go          why a replica with volumes stays where it is
 //	copies*.go          the replica has copies: standbys, takeovers with the data, and moves

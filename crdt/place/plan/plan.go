@@ -142,6 +142,9 @@ type VMStatus struct {
 	// Size is the largest size that the VM was defined with and may still have. Zero means unknown;
 	// the size in the spec is then assumed.
 	Size crdt.Resources
+	// DiskBytes and VolumeBytes are the sizes of its two disks on this host. Volumes that its pack does not use
+	// count here, but not in Size.
+	DiskBytes, VolumeBytes uint64
 	// HasData is true if a guest has written to the VM's disk. No other node has that data.
 	HasData bool
 	// HasVolumes is true if a guest has written to the VM's volumes, which fit any incarnation.
@@ -199,6 +202,8 @@ type PackStatus struct {
 	Code     codes.Code // of Reason
 	Attempts int        // consecutive failed attempts
 	Bytes    int64      // total size to fetch; 0: not known yet
+	// VolumeBytes is the size of the volumes of a complete pack.
+	VolumeBytes uint64
 }
 
 // fetchAttempts is the number of failed fetches after which a claim changes from "fetching" to
@@ -328,6 +333,7 @@ func (p *planner) planInstance(s *crdt.Spec) {
 		p.trackVacancies(s, claims)
 	}
 	p.finishCopies(s, roles, firstClaim)
+	p.reportDisks(s, p.out.Claims[firstClaim:])
 	p.planSpare(all, claims, runs)
 }
 

@@ -8,12 +8,15 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/diskquota"
 )
+
+const reasonOverQuota = "over its owner's quota: "
 
 // The order in which slots count against their owner's quota.
 const (
 	shareRuns    = iota // claimed at the current spec
-	shareChanges        // claimed at an older spec
+	shareChanges        // claimed at an older spec, or with a smaller disk
 	shareNew            // not claimed
 )
 
@@ -23,6 +26,8 @@ type quotaShare struct {
 	class int
 }
 
+func (sh quotaShare) key() Slot { return Slot{sh.spec.ID, sh.slot} }
+
 type quotaExcess struct {
 	why string
 	// change is true if only the owner's last change exceeds the quota. The replica then keeps its
@@ -30,22 +35,30 @@ type quotaExcess struct {
 	change bool
 }
 
+func (e quotaExcess) stops() bool { return e.why != "" && !e.change }
+
 // overQuota returns the slots of an owner that may not run, and why. It returns nil if the owner
 // has no quota. Claimed slots count first, so a new instance, another replica or a larger size
 // never stops a running replica. Ties go to the lower instance ID, then to the lower slot. Liveness
 // is ignored, so equal views give equal results.
 func (w World) overQuota(owner stmt.Key) map[Slot]quotaExcess {
+	over, _ := w.judgeQuota(owner)
+	return over
+}
+
+// judgeQuota is overQuota, and also returns the account of an owner with a quota of disk.
+func (w World) judgeQuota(owner stmt.Key) (over map[Slot]quotaExcess, disks diskquota.Account) {
 	if w.Quota == nil {
-		return nil
+		return nil, disks
 	}
 	quota, bounded := w.Quota(owner)
 	if !bounded {
-		return nil
+		return nil, disks
 	}
-	over := map[Slot]quotaExcess{}
+	over = map[Slot]quotaExcess{}
 	var sum stmt.Quota
-	begun := map[string]bool{}
-	for _, sh := range w.quotaShares(owner) {
+	begun, shares := map[string]bool{}, w.quotaShares(owner)
+	for _, sh := range shares {
 		next, need := sum, place.Need(*sh.spec)
 		if !begun[sh.spec.ID] {
 			next.Instances++
@@ -55,7 +68,7 @@ func (w World) overQuota(owner stmt.Key) map[Slot]quotaExcess {
 		if bound := exceededLimit(next, quota); bound != "" {
 			few := stmt.Quota{Instances: next.Instances, Replicas: next.Replicas}
 			change := sh.class == shareChanges && exceededLimit(few, quota) == ""
-			over[Slot{sh.spec.ID, sh.slot}] = quotaExcess{"over its owner's quota: " + bound + " allowed", change}
+			over[sh.key()] = quotaExcess{reasonOverQuota + bound + " allowed", change}
 			if !change {
 				continue
 			}
@@ -63,7 +76,10 @@ func (w World) overQuota(owner stmt.Key) map[Slot]quotaExcess {
 		}
 		sum, begun[sh.spec.ID] = next, true
 	}
-	return over
+	if quota.Disk > 0 {
+		disks = w.refuseDisks(quota.Disk, shares, over)
+	}
+	return over, disks
 }
 
 // quotaShares lists the slots that count against an owner's quota, in the order in which they
@@ -81,7 +97,7 @@ func (w World) quotaShares(owner stmt.Key) []quotaShare {
 				continue
 			}
 			now := shareRuns
-			if c.SpecGeneration < s.Generation {
+			if c.SpecGeneration < s.Generation || c.Disk != 0 && c.Disk < place.Need(*s).Disk {
 				now = shareChanges
 			}
 			if before, seen := class[c.Slot]; !seen || now < before {

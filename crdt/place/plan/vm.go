@@ -110,6 +110,10 @@ func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) b
 	}
 	if p.Packs[s.Pack].State != Complete {
 		p.fetchPack(s.Pack, true)
+	} else if exists && !current && c.SpecGeneration < s.Generation && c.Release.Undone == "" {
+		if why := p.keptDiskRefusal(s, c, vm); why != "" {
+			return p.refuseChange(s, c, why)
+		}
 	}
 	if p.Secrets[s.ID] != "" && (!current || vm.Phase == VMStopped && vm.Why.Code != codes.SwitchedOff) {
 		p.awaitSecrets(s, c, vm, exists)

@@ -114,6 +114,9 @@ func Send(ctx context.Context, w io.Writer, from Source, size func(int64) error)
 	return nil
 }
 
+// ErrTooLarge means that a received disk exceeds the size that the caller allows.
+var ErrTooLarge = errors.New("the data does not fit")
+
 // Receive writes the disk from Send into the empty file to. It rejects a disk that is larger than
 // most bytes, or whose blocks need more than room bytes.
 func Receive(ctx context.Context, to *os.File, r io.Reader, most int64, room uint64) error {
@@ -126,7 +129,7 @@ func Receive(ctx context.Context, to *os.File, r io.Reader, most int64, room uin
 	case string(head[:len(transferMagic)]) != transferMagic:
 		return errors.New("it is not a disk")
 	case size == 0 || size > uint64(most):
-		return fmt.Errorf("it contains a disk of %d MiB, but there is room for only %d MiB", size>>20, most>>20)
+		return fmt.Errorf("%w: it contains a disk of %d MiB, but there is room for only %d MiB", ErrTooLarge, size>>20, most>>20)
 	case total > uint64(blockCount(int64(size))):
 		return errors.New("it has more blocks than its disk")
 	case total*Size > room:

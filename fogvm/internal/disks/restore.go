@@ -158,6 +158,8 @@ func receiveDisk(ctx context.Context, volumes string, r io.Reader, most [partCou
 		if err != nil {
 			if p == diskPart {
 				err = fmt.Errorf("the replica's disk: %w", err)
+			} else if errors.Is(err, blocks.ErrTooLarge) {
+				err = fmt.Errorf("%w; larger volumes need room on the node and in the owner's quota", err)
 			}
 			return "", errors.Join(err, os.RemoveAll(part))
 		}

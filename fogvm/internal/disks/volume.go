@@ -80,6 +80,12 @@ func VolumeDir(dir string) string {
 	return filepath.Join(filepath.Dir(dir), volumesDir, filepath.Base(dir))
 }
 
+// VolumeBytes returns the size of a VM's volumes on this host, or 0.
+func (s *Store) VolumeBytes(id string) uint64 {
+	size, _ := diskSizes(s.pathOf(id, volumesPart))
+	return size
+}
+
 // Start describes a VM that is about to start.
 type Start struct {
 	ID, Owner, Hostname, Pack string
