@@ -126,6 +126,8 @@ func (c *Client) signChange(ctx context.Context, i api.Instance, mutate func(*cr
 	if len(raws) == 0 {
 		return nil // nothing changes
 	}
+	after, _ := FindSpec(au, i.ID)
+	c.warnFewerCopies(ctx, before, after)
 	c.ExpectStop(i.ID)
 	if _, err = c.API().Submit(ctx, raws); err != nil {
 		return err

@@ -48,7 +48,7 @@ func (c *Client) Remedies(i api.Instance) []Remedy {
 			out = append(out, Remedy{"to ask only for the replicas that run", fmt.Sprintf("form manage scale %s %d", i.Name, ready)})
 		}
 	case codes.OverQuota:
-		out = append(out, Remedy{"delete or shrink instances, or ask for a larger quota; to see yours", "form member ls"})
+		out = append(out, QuotaRemedy)
 	case codes.NodeSilent, codes.NoMajority:
 		out = append(out, startNodesRemedy)
 	case codes.Undone:
@@ -61,6 +61,9 @@ func (c *Client) Remedies(i api.Instance) []Remedy {
 	}
 	return append(out, Remedy{"to see why", "form manage explain " + i.Name})
 }
+
+// QuotaRemedy is for replicas and copies that the owner's quota has no room for.
+var QuotaRemedy = Remedy{"ask for less, delete an instance, or get a larger quota; to see yours", "form member ls"}
 
 var startNodesRemedy = Remedy{"start the nodes that do not answer; to list them", "form node ls"}
 

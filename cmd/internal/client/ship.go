@@ -381,6 +381,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	c.noteShip(ctx, p)
 	warnUnguarded(ctx, name, unguarded)
 	warnPublicVariables(ctx, p.Before, p.After)
+	c.warnFewerCopies(ctx, p.Before, p.After)
 	return c.checkPlanRights(ctx, p)
 }
 

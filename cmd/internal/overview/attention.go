@@ -140,6 +140,9 @@ func (in *inspector) checkCopies(i api.Instance, nodes int) {
 	for _, p := range i.Protection {
 		name := replicaName(i, p.Slot)
 		inspect := func(i api.Instance) Remedy {
+			if p.OverQuota {
+				return client.QuotaRemedy
+			}
 			return Remedy{Text: "unless a standby is catching up, start its node, free space there, or add a node; to list the standbys", Command: "form manage inspect " + i.Name}
 		}
 		switch {
@@ -159,6 +162,9 @@ func (in *inspector) checkCopies(i api.Instance, nodes int) {
 // not apply while the holder runs.
 func (in *inspector) describeStandbys(p api.Protection) string {
 	text := fmt.Sprintf("%d of %d standbys in step", p.InStep, p.Wanted)
+	if p.OverQuota {
+		text += ", as its owner's quota of disk allows no more"
+	}
 	for _, c := range p.Copies {
 		if c.State == crdt.CopyInStep {
 			continue
