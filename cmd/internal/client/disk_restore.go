@@ -95,6 +95,11 @@ func (c *Client) checkDiskRestore(ctx context.Context, r DiskRestoreRequest, dis
 func (c *Client) chooseDisksAndPack(ctx context.Context, r DiskRestoreRequest, disks DiskSurvey) (back []NodeDisk, pack string, err error) {
 	i := r.Instance
 	if back, err = c.pickDisks(ctx, disks.Disks, i, r.Disk); err != nil {
+		if ExitCode(err) == api.ExitNotFound {
+			if silent := c.RequireHostsAnswered(ctx, i, disks, "that disk of "+i.Name); silent != nil {
+				return nil, "", silent
+			}
+		}
 		c.NoteSilentNodes(ctx, disks)
 		return nil, "", err
 	}

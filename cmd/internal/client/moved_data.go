@@ -83,7 +83,7 @@ func (c *Client) checkLatestDisks(ctx context.Context, i api.Instance, chosen []
 		if stayed, err := c.hasStayedSince(ctx, i, d); err != nil {
 			return err
 		} else if !stayed {
-			return older(usererr.Errorf(api.ExitUnreachable, "a later disk of %s/%d may be on a node that does not answer: %s; nothing was changed", i.Name, d.Slot, strings.Join(silent, ", ")).
+			return older(usererr.Errorf(api.ExitUnreachable, "a later disk of %s/%d may be on a node that does not answer: %s; %w", i.Name, d.Slot, strings.Join(silent, ", "), ErrUnchanged).
 				Hint("start that node, and try again"))
 		}
 	}

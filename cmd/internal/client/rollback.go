@@ -93,12 +93,7 @@ func (c *Client) planRollback(ctx context.Context, r RollbackRequest) (p rollbac
 		return p, err
 	}
 	if back > len(steps) {
-		c.NoteSilentNodes(ctx, p.disks)
-		return p, usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
-			i.Name, phrase.Count(back, "release"), len(steps)).
-			Hint("to undo a change of settings, ship the earlier Formfile again").
-			Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
-			Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
+		return p, c.explainMissingRelease(ctx, i, p.disks, back, len(steps))
 	}
 	switch p.step = steps[back-1]; {
 	case r.Pack != "" && r.Pack != p.step.Pack:
@@ -119,6 +114,22 @@ func (c *Client) planRollback(ctx context.Context, r RollbackRequest) (p rollbac
 		err = checkVolumeRollback(i, p.checkpoints)
 	}
 	return p, err
+}
+
+// explainMissingRelease returns the error for a rollback by more releases than a survey has found.
+func (c *Client) explainMissingRelease(ctx context.Context, i api.Instance, disks DiskSurvey, back, found int) error {
+	err := c.RequireHostsAnswered(ctx, i, disks, "the disk of that release of "+i.Name)
+	if e, isSilent := errors.AsType[*usererr.Error](err); isSilent {
+		return e.Hint("or go back without that disk: find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name)
+	} else if err != nil {
+		return err
+	}
+	c.NoteSilentNodes(ctx, disks)
+	return usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
+		i.Name, phrase.Count(back, "release"), found).
+		Hint("to undo a change of settings, ship the earlier Formfile again").
+		Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
+		Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
 }
 
 // checkEarlierRelease fails if an instance may not run the pack of a step, or cannot get its latest disk.

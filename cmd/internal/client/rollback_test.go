@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -94,5 +95,34 @@ func TestFormerDisks(t *testing.T) {
 	all[2].Undone, all[3].Undone = true, true
 	if left := formerReleases(t.Context(), nil, all, "v3"); len(left) != 1 || left[0].Name != "one" {
 		t.Errorf("a rollback would return to a release that was undone: %+v", left)
+	}
+}
+
+func TestAMissingDiskMayBeOnAFormerHostThatIsSilent(t *testing.T) {
+	for name, tt := range map[string]struct {
+		wasHost, isDead bool
+		exit            int
+	}{
+		"a dead former host":          {true, true, api.ExitUnreachable},
+		"one that has only just died": {true, false, api.ExitUnreachable},
+		"another dead node":           {false, true, api.ExitNotFound},
+		"another silent node":         {false, false, api.ExitNotFound},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHolder(t)
+			h.disks.Store([]api.Disk{{Name: "now", State: api.DiskInUse}})
+			if tt.isDead {
+				h.dead.Store(h.b.key, true)
+			}
+			if tt.wasHost {
+				h.past.Store([]history.PastEvent{{Time: *hoursAgo(1), Instance: h.id, Owner: h.spec().Owner, Before: []stmt.Key{h.b.key}, After: []stmt.Key{h.a.key}}})
+			}
+			_, rollback := h.c.PlanRollback(h.ctx, RollbackRequest{Instance: h.now()})
+			for _, err := range []error{rollback, h.c.CheckDiskRestore(h.ctx, DiskRestoreRequest{Instance: h.now()})} {
+				if ExitCode(err) != tt.exit || strings.Contains(err.Error(), "does not answer: b") != tt.wasHost || errors.Is(err, ErrUnchanged) != tt.wasHost {
+					t.Errorf("exit %d: %v", ExitCode(err), err)
+				}
+			}
+		})
 	}
 }

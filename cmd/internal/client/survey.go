@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -27,6 +29,33 @@ func (c *Client) NoteSilentNodes(ctx context.Context, s DiskSurvey) {
 	for _, n := range s.Outdated {
 		progress.Note(ctx, KindOldNode, "node %s runs an older version of formd, which does not set disks aside", c.NodeName(ctx, n))
 	}
+}
+
+// ErrUnchanged marks an error that has come before any change, even if a node did not answer.
+var ErrUnchanged = errors.New("nothing was changed")
+
+// RequireHostsAnswered fails if a survey lacks a present or former host of an instance. Call it before
+// reporting that something does not exist. missing names that thing, such as "a disk of web".
+func (c *Client) RequireHostsAnswered(ctx context.Context, i api.Instance, s DiskSurvey, missing string) error {
+	if len(s.Silent)+len(s.Down) == 0 {
+		return nil
+	}
+	leftAt, err := c.listDepartures(ctx, i.ID)
+	if err != nil {
+		return err
+	}
+	var names []string
+	for _, n := range slices.Concat(s.Silent, s.Down) {
+		if !leftAt[n].IsZero() || slices.Contains(presentHosts(i), n) {
+			names = append(names, c.NodeName(ctx, n))
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	slices.Sort(names)
+	return usererr.Errorf(api.ExitUnreachable, "%s may be on a node that does not answer: %s; %w", missing, strings.Join(names, ", "), ErrUnchanged).
+		Hint("start that node, and try again")
 }
 
 const (

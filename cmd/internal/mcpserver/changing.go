@@ -151,6 +151,9 @@ func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.
 	}
 	saved := checkpointsOf(survey, func(n string) bool { return n == name })
 	if len(saved) == 0 || !checkpointName.MatchString(name) || !stmt.IsLabel(wholeName(i)) {
+		if err := c.RequireHostsAnswered(ctx, i, survey, "that checkpoint of "+i.Name); err != nil {
+			return outcome{}, err
+		}
 		c.NoteSilentNodes(ctx, survey)
 		return outcome{}, usererr.Errorf(api.ExitNotFound, "%s has no checkpoint %q", i.Name, name).Hint("the tool history lists the checkpoints")
 	}

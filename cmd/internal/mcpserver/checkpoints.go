@@ -174,12 +174,10 @@ type checkpointFailure struct{ error }
 
 func (f checkpointFailure) Unwrap() error { return f.error }
 
-var errUnchanged = errors.New("nothing was changed")
-
 // stoppedBy explains that a change was not made, because its data could not be saved. It keeps the hints of err.
 func stoppedBy(err error, what string) *usererr.Error {
 	text, hints, code := client.Explain(err)
-	e := usererr.Errorf(code, "%w, because %s: %s", errUnchanged, what, text)
+	e := usererr.Errorf(code, "%w, because %s: %s", client.ErrUnchanged, what, text)
 	e.Hints = slices.Clone(hints)
 	return e
 }

@@ -71,7 +71,7 @@ func connected[In any](s *Server, f func(context.Context, *client.Client, In) (o
 			out, err = f(ctx, c, in)
 			return err
 		})
-		if isUnanswered(ctx, err) && !errors.Is(err, errUnchanged) {
+		if isUnanswered(ctx, err) && !errors.Is(err, client.ErrUnchanged) {
 			text, hints, _ := client.Explain(err)
 			err = &usererr.Error{Code: api.ExitUnreachable, Text: text, Hints: append([]string{hintUncertain}, hints...), Err: err}
 		}
