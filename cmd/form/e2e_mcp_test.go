@@ -209,7 +209,10 @@ func TestE2EMCP(t *testing.T) {
 		}
 		awaitData(me, "single", 1)
 		a.call("rollback", mcpArgs{"instance": "single", "back": 50}, codes.NotFound)
-		a.callAndAnswer(true, "ship", mcpArgs{"path": "v2.tar", "name": "single", "command": "false", "wait": true}, codes.Failed)
+		failed := a.callAndAnswer(true, "ship", mcpArgs{"path": "v2.tar", "name": "single", "command": "false", "wait": true}, codes.Failed)
+		if len(failed.Untrusted.WayBack) > 0 || strings.Contains(failed.text, "disk restore") {
+			t.Errorf("the disk is back, but: %s", failed.text)
+		}
 		if undone := a.call("rollback", mcpArgs{"instance": "single", "wait": true}, "", "keeps its disks"); len(undone.Untrusted.WayBack) > 0 {
 			t.Errorf("no disk was replaced, but: %s", undone.text)
 		}

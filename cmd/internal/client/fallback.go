@@ -64,6 +64,12 @@ func WhyUndone(i api.Instance) (why string) {
 	return why
 }
 
+// IsUndoneEverywhere reports whether an instance's release is undone, and no replica still runs its pack.
+// Each replica undoes a release by itself.
+func IsUndoneEverywhere(i api.Instance) bool {
+	return WhyUndone(i) != "" && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Undone == "" && r.Pack == i.Pack })
+}
+
 // IsOnTrial reports whether a replica runs the instance's release, and its node has yet to decide
 // whether to undo it.
 func IsOnTrial(i api.Instance) bool {
@@ -200,10 +206,13 @@ func warnUnguarded(ctx context.Context, name string, err error) {
 	}
 }
 
-// ExplainUndo adds to the error about a failed release what has happened to its instance.
-func ExplainUndo(e *usererr.Error, i api.Instance) *usererr.Error {
+// ExplainUndo adds to the error about a failed release what has happened to its instance. shipped may be nil.
+func ExplainUndo(e *usererr.Error, i api.Instance, shipped *ShipPlan) *usererr.Error {
 	if slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Ready && r.Undone != "" }) {
 		e.Text += "\nthe previous release serves"
+	}
+	if shipped != nil && shipped.ReplacesDisk && IsUndoneEverywhere(i) {
+		e.Text += "\nthe nodes have returned to the previous disks, so no disk needs a restore"
 	}
 	if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
 		e.Text += "\nits volumes were not rolled back, so they have whatever the failed release wrote"

@@ -128,9 +128,9 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 			c.RestoreDomainsAfterUndo(ctx, e, i, p)
 		}
 		if i.Code == codes.Undone && c.LacksLog(i) {
-			return ExplainUndo(e, i)
+			return ExplainUndo(e, i, want.Shipped)
 		} else if i.Code == codes.Undone {
-			return ExplainUndo(e, i).Hint("to keep a failed release running for debugging, ship it with --no-rollback")
+			return ExplainUndo(e, i, want.Shipped).Hint("to keep a failed release running for debugging, ship it with --no-rollback")
 		}
 		return e.Hint("to see why: form manage explain %s", i.Name)
 	}

@@ -40,6 +40,7 @@ type protection struct {
 	checkpoint []api.Replica
 	backups    []int    // the slots to write to files
 	wayBack    []string // commands that work without those files
+	scaleBack  []string // the one among them that brings removed replicas back, if any
 }
 
 // guard makes a change at once if it discards no data. Otherwise it proposes the change, or refuses it if
@@ -84,11 +85,8 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 				dropNeedless(ctx, c, i, p.checkpoint, checkpoint)
 				return out, err
 			}
-			if out.wayBack = slices.Concat(p.wayBack, restores); checkpoint != "" {
+			if out.wayBack = slices.Concat(s.wayBackAfter(out, i, p), restores); checkpoint != "" {
 				progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", checkpoint, guardsKept)
-			}
-			if now, isSummary := out.result.(summary); isSummary && now.Code == codes.Undone { // the nodes have brought the disks back
-				out.wayBack = slices.Concat([]string{s.command("manage", "rollback", wholeName(i))}, restores)
 			}
 			if checkpoint != "" && out.result != nil {
 				pruneSeries(ctx, c, i, p.checkpoint, guardPrefix)
@@ -96,6 +94,18 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 			return out, err
 		},
 	}}, nil
+}
+
+// wayBackAfter returns the commands that undo what is left of a change. Nodes that undo a release bring its
+// disks back, but no removed replica.
+func (s *Server) wayBackAfter(out outcome, i api.Instance, p protection) []string {
+	if out.isUndone {
+		return p.scaleBack
+	}
+	if now, isSummary := out.result.(summary); isSummary && now.Code == codes.Undone { // some replicas still run the release
+		return slices.Concat([]string{s.command("manage", "rollback", wholeName(i))}, p.scaleBack)
+	}
+	return p.wayBack
 }
 
 // commandWithProtection returns a command line for the person that keeps what the question promises.
@@ -167,7 +177,8 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		} else if !r.replacesDisks {
 			p.explains = append(p.explains, "No checkpoint is made, because that needs volumes or a single replica.")
 		}
-		p.wayBack = append(p.wayBack, s.command(scale...))
+		p.scaleBack = []string{s.command(scale...)}
+		p.wayBack = append(p.wayBack, p.scaleBack...)
 	}
 	if r.deletes && len(checkpointsOf(survey, func(string) bool { return true })) > 0 {
 		fate := "are deleted for good"

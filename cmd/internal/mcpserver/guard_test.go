@@ -7,6 +7,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -86,5 +88,24 @@ func TestTheQuestionBeforeADeletionNamesTheCheckpoints(t *testing.T) {
 	p, err := (&Server{}).planProtection(risk{instance: i, deletes: true}, survey, client.OwnersRights)
 	if must(t, err); !strings.Contains(strings.Join(p.explains, " "), "No backup has its checkpoints, which are deleted for good") {
 		t.Errorf("the question is %q", p.explains)
+	}
+}
+
+func TestTheWayBackOmitsWhatTheNodesHaveUndone(t *testing.T) {
+	runs, undone := api.Replica{Pack: "new"}, api.Replica{Pack: "old", Undone: "it exits"}
+	p := protection{wayBack: []string{"scale", "restore"}, scaleBack: []string{"scale"}}
+	for want, i := range map[string]api.Instance{
+		"[scale restore]":                 {Replicas: []api.Replica{runs, runs}},
+		"[form manage rollback db scale]": {Code: codes.Undone, Replicas: []api.Replica{runs, undone}},
+		"[scale]":                         {Code: codes.Undone, Replicas: []api.Replica{undone, undone}},
+	} {
+		i.Name, i.Pack = "db", "new"
+		out := outcome{result: summarise(i), isUndone: client.IsUndoneEverywhere(i)}
+		if got := fmt.Sprint((&Server{}).wayBackAfter(out, i, p)); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+		if e := client.ExplainUndo(&usererr.Error{}, i, &client.ShipPlan{ReplacesDisk: true}); strings.Contains(e.Text, "previous disks") != out.isUndone {
+			t.Errorf("with the way back %s, the error says %q", want, e.Text)
+		}
 	}
 }

@@ -57,9 +57,8 @@ func rollbackRisk(i api.Instance, step client.RollbackStep) risk {
 	if step.IsFallback {
 		r.details = []string{"Its volumes stay, and its variables and secrets return to those of the previous release."}
 	}
-	// Each replica undoes a release by itself, so others may still run it.
 	if step.IsFallback && client.WhyUndone(i) != "" && step.Pack != i.Pack {
-		r.replacesDisks = slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Undone == "" && r.Pack == i.Pack })
+		r.replacesDisks = !client.IsUndoneEverywhere(i)
 	}
 	switch {
 	case step.Disks == client.DisksEmpty:

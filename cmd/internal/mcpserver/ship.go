@@ -153,7 +153,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	apply := func(ctx context.Context, c *client.Client) (outcome, error) {
 		out, err := applyShip(ctx, c, p, in.Wait)
 		for _, e := range p.Notices {
-			if out.result != nil && isAboutDisk(e) {
+			if out.result != nil && !out.isUndone && isAboutDisk(e) {
 				progress.Emit(ctx, e)
 			}
 		}
@@ -233,5 +233,5 @@ func applyShip(ctx context.Context, c *client.Client, p *client.ShipPlan, wait b
 	if unread != nil {
 		return outcome{result: change{p.After.Name, done.ID, "shipped"}}, cmp.Or(err, unread)
 	}
-	return outcome{result: summarise(i)}, err
+	return outcome{result: summarise(i), isUndone: client.IsUndoneEverywhere(i)}, err
 }

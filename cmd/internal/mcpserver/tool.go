@@ -44,6 +44,8 @@ type outcome struct {
 	cut    string // in the server's own words: what is missing, and how to get it
 	// wayBack has the commands that bring discarded data back, in order.
 	wayBack []string
+	// isUndone means that every replica has returned to the release and the disk from before a ship.
+	isUndone bool
 	// proposal is set instead if the tool needs the person's consent.
 	proposal *proposal
 }
