@@ -270,10 +270,9 @@ func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInit
 	quota, isOwner := sandboxQuota, slices.Contains(m.Roles, string(stmt.RoleOwner))
 	if isOwner {
 		quota = m.Quota
+		c.RememberQuota(ctx, key, quota) // another kit may have set it
 	} else if m.Removed {
-		return "", usererr.Errorf(api.ExitNotAllowed, "the sandbox %s was removed from the network; nothing was changed", o.name).
-			Hint("to readmit it, which starts its instances again, check these limits and run: form member add %s%s", key, client.QuotaArgs(o.quota.change(o.given).ApplyTo(quota))).
-			Hint("or make a new one: form mcp init --sandbox --name %s-2", o.name)
+		return "", explainRemovedSandbox(ctx, c, key, o)
 	}
 	if quota = o.quota.change(o.given).ApplyTo(quota); !isOwner || quota != m.Quota {
 		if over := client.ExceededLimits(m.Usage, quota); len(over) > 0 {
@@ -290,6 +289,18 @@ func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInit
 		}
 	}
 	return "its limits are:" + cmp.Or(client.QuotaArgs(quota), " none"), nil
+}
+
+func explainRemovedSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInitOptions) error {
+	e := usererr.Errorf(api.ExitNotAllowed, "the sandbox %s was removed from the network; nothing was changed", o.name)
+	quota, isKnown := c.RecallQuota(ctx, key)
+	if !isKnown {
+		quota = sandboxQuota
+		e.Hint("this kit does not know the limits that the sandbox had, so these commands start from the defaults")
+	}
+	limits := client.QuotaArgs(o.quota.change(o.given).ApplyTo(quota))
+	return e.Hint("to readmit it, which starts its instances again, check these limits and run: form member add %s%s", key, limits).
+		Hint("or make a new one: form mcp init --sandbox --name %s-2%s", o.name, limits)
 }
 
 func (a *app) printMCPConfig(dir kit.Dir, o mcpInitOptions) error {

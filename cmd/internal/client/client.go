@@ -57,6 +57,8 @@ type Config struct {
 	ConfidentialDir string
 	// InvitesDir remembers the invites that the caller signs as a network's founder. It may be "".
 	InvitesDir string
+	// QuotasDir remembers the limits of owners beyond their removal. It may be "".
+	QuotasDir string
 
 	// For [Client.Packer]:
 	CacheDir       string            // "" means a folder beside the store

@@ -148,7 +148,12 @@ func (c *Client) submitAbout(ctx context.Context, key stmt.Key, raws [][]byte) e
 
 // AdmitMember admits an owner, or changes its quota. Like the other verbs in this file, it needs the
 // founder's key, or the socket of a node with the root key.
-func (c *Client) AdmitMember(ctx context.Context, key stmt.Key, r api.AdmitRequest) (api.Member, error) {
+func (c *Client) AdmitMember(ctx context.Context, key stmt.Key, r api.AdmitRequest) (_ api.Member, err error) {
+	defer func() {
+		if err == nil && r.Budget == nil {
+			c.RememberQuota(ctx, key, r.Quota)
+		}
+	}()
 	f, err := c.AsFounder(ctx)
 	if err != nil {
 		return api.Member{}, err

@@ -50,9 +50,12 @@ func (c *Client) AddMember(ctx context.Context, key stmt.Key, role string, limit
 	if err != nil {
 		return api.Member{}, err
 	}
+	earlier, _ := c.RecallQuota(ctx, key)
 	m, err := c.AdmitMember(ctx, key, api.AdmitRequest{Role: role, Quota: quota})
 	switch {
 	case err != nil:
+	case quota == (api.Quota{}) && earlier != quota:
+		progress.Note(ctx, KindMembers, "this owner has no limits; to set its earlier ones: form member quota %s%s", key, QuotaArgs(earlier))
 	case quota == (api.Quota{}):
 		progress.Note(ctx, KindMembers, "this owner has no limits; to set one: form member quota %s --max-replicas 10", key)
 	case byTicket:
@@ -146,6 +149,9 @@ func (c *Client) warnOwnRemoval(ctx context.Context, members ...stmt.Key) error 
 // ApplyRemoval removes the member, and tells how to undo that and which tickets still admit the person.
 func (c *Client) ApplyRemoval(ctx context.Context, p RemovalPlan) (api.Member, error) {
 	m := p.member
+	if slices.Contains(m.Roles, string(stmt.RoleOwner)) || slices.Contains(m.Roles, string(stmt.RoleOperator)) {
+		c.RememberQuota(ctx, m.Key, m.Quota)
+	}
 	done, err := c.RemoveMember(ctx, m.Key)
 	if err != nil {
 		return done, err

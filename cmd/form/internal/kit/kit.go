@@ -72,6 +72,9 @@ func (d Dir) Confidential() string { return filepath.Join(d.Config, "confidentia
 // Invites returns the folder that remembers the invites that the owner has signed as a founder.
 func (d Dir) Invites() string { return filepath.Join(d.Config, "invites") }
 
+// Quotas returns the folder that remembers the limits of other owners beyond their removal.
+func (d Dir) Quotas() string { return filepath.Join(d.Config, "quotas") }
+
 // Servers returns the file that remembers how form node add has reached each node's server.
 func (d Dir) Servers() string { return filepath.Join(d.Config, "servers.json") }
 

@@ -1,0 +1,43 @@
+package main
+
+import (
+	"crypto/ed25519"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func TestARemovedSandboxIsOfferedTheLimitsThatItHad(t *testing.T) {
+	h := newHome(t)
+	ctx, key := t.Context(), stmt.KeyOf(testKey(5))
+	h.daemon.members = []crdt.Membership{{Key: key, Returns: true}}
+	c, err := client.Dial(ctx, client.Config{
+		Route: swarm.Route{Socket: h.socket()}, Key: func() (ed25519.PrivateKey, error) { return h.owner, nil }, QuotasDir: t.TempDir(),
+	})
+	must(t, err)
+	defer func() { must(t, c.Close()) }()
+	expect := func(want string) {
+		t.Helper()
+		_, hints, _ := client.Explain(explainRemovedSandbox(ctx, c, key, mcpInitOptions{name: "sandbox", given: func(string) bool { return false }}))
+		if all := strings.Join(hints, "\n"); !strings.Contains(all, want) {
+			t.Errorf("want %q in:\n%s", want, all)
+		}
+	}
+	expect("does not know the limits")
+
+	_, err = c.AdmitMember(ctx, key, api.AdmitRequest{Quota: api.Quota{Replicas: 1}})
+	must(t, err)
+	expect(key.String() + " --max-replicas 1\n")
+
+	p, err := c.PlanRemoval(ctx, api.Member{Key: key, Roles: []string{"owner"}, Quota: api.Quota{Memory: 1 << 30}})
+	must(t, err)
+	_, err = c.ApplyRemoval(ctx, p)
+	must(t, err)
+	expect(key.String() + " --max-memory 1G\n")
+	expect("--name sandbox-2 --max-memory 1G")
+}
