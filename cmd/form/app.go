@@ -175,6 +175,7 @@ func (a *app) findRoute() (w swarm.Route, err error) {
 		return w, err
 	}
 	w.Peers, w.Ticket, err = expandTickets(w.Peers, w.Ticket)
+	w.NoNetwork = w.Ticket == nil && len(w.Peers) == 0 && cmp.Or(a.flags.api, a.getenv("FORM_API"), k.API) == ""
 	return w, err
 }
 

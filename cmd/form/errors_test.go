@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -67,10 +68,23 @@ func TestExplainError(t *testing.T) {
 	}
 }
 
-func TestSilentNodesHintAtNewServers(t *testing.T) {
-	_, hints, _ := (&app{}).explainError(&swarm.UnreachableError{Peers: []string{"/ip4/x", "/ip4/y"}, Err: errors.New("dial")})
-	if all := strings.Join(hints, "\n"); !strings.Contains(all, "form node add USER@HOST") || !strings.Contains(all, "--ticket") {
-		t.Error(all)
+func TestSilentNodesHintAtATicketOnlyIfNoneAnswers(t *testing.T) {
+	for _, isOne := range []bool{false, true} {
+		_, hints, _ := (&app{}).explainError(&swarm.UnreachableError{Peers: []string{"/ip4/x", "/ip4/y"}, Err: errors.New("dial"), IsOneNode: isOne})
+		if all := strings.Join(hints, "\n"); strings.Contains(all, "form node add") || strings.Contains(all, "--ticket") == isOne {
+			t.Errorf("only one node is silent = %v: %s", isOne, all)
+		}
+	}
+}
+
+func TestOnlyAUserWithoutANetworkIsToldToAddANode(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "s")
+	if code, _, talk := newHome(t).form("ls", "--api", socket); code != api.ExitUnreachable || strings.Contains(talk, "form node add") {
+		t.Errorf("a named socket: exit %d: %s", code, talk)
+	}
+	_, err := swarm.Route{Socket: socket, NoNetwork: true}.Dial(t.Context(), swarm.Config{}, nil)
+	if _, hints, _ := (&app{}).explainError(err); !strings.Contains(strings.Join(hints, "\n"), "form node add") {
+		t.Errorf("without a network: %q", hints)
 	}
 }
 

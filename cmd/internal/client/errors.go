@@ -119,8 +119,10 @@ func explainUnreachable(u *swarm.UnreachableError) (text string, hints []string,
 	text = u.Error()
 	if u.Socket == "" {
 		if len(u.Peers) > 0 {
-			hints = append(hints, "check that formd runs on that machine and that its port is reachable from here; form doctor on that machine may help",
-				"if your network now has other servers, name one: form node add USER@HOST if you have founded it, else form kit init --ticket TICKET")
+			hints = append(hints, "check that formd runs on that machine and that its port is reachable from here; form doctor on that machine may help")
+		}
+		if len(u.Peers) > 0 && !u.IsOneNode {
+			hints = append(hints, "if your network now has other servers, get a new ticket for it, and run: form kit init --ticket TICKET")
 		} else {
 			hints = append(hints, "to see which nodes are reachable: form peers, form node ls")
 		}
@@ -130,8 +132,10 @@ func explainUnreachable(u *swarm.UnreachableError) (text string, hints []string,
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		text += ": there is no such socket"
-		hints = append(hints, "start a daemon with formd run, which prints its socket in the \"ready\" line; if formd is running, its socket was deleted, so restart it",
-			"or make a server your node: form node add USER@HOST")
+		hints = append(hints, "start a daemon with formd run, which prints its socket in the \"ready\" line; if formd is running, its socket was deleted, so restart it")
+		if u.NoNetwork {
+			hints = append(hints, "if you have no network yet, make a server your first node: form node add USER@HOST")
+		}
 	case errors.Is(err, fs.ErrPermission), strings.Contains(u.Err.Error(), "permission denied"):
 		text += ": this user may not open it"
 		return text, []string{ // formd gives its socket mode 0600, so no group has access

@@ -130,7 +130,9 @@ func (r *Redialer) acquire(ctx context.Context) (*connection, error) {
 }
 
 func (r *Redialer) dial(ctx context.Context) (*Client, error) {
-	c, err := Dial(ctx, r.cfg)
+	cfg := r.cfg
+	cfg.Route.NoNetwork = cfg.Route.NoNetwork && r.network == stmt.NetworkID{}
+	c, err := Dial(ctx, cfg)
 	if err != nil && len(r.spares) > 0 && !r.cfg.Keyless && ctx.Err() == nil {
 		other := r.cfg
 		other.Route.Socket, other.Route.Peers = "", r.spares

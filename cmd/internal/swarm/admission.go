@@ -83,6 +83,10 @@ type UnreachableError struct {
 	Socket string
 	Peers  []string
 	Err    error
+	// IsOneNode means that the swarm answers, and Peers are the addresses of one of its nodes.
+	IsOneNode bool
+	// NoNetwork is that of the Route.
+	NoNetwork bool
 }
 
 func (e *UnreachableError) Error() string {

@@ -380,5 +380,5 @@ func (c *Conn) dialAny(ctx context.Context, addrs []string) (peer.ID, error) {
 	if i := slices.IndexFunc(errs, func(err error) bool { return errors.Is(err, p2p.ErrRefused) }); i >= 0 {
 		return "", errs[i]
 	}
-	return "", &UnreachableError{Peers: addrs, Err: errors.Join(errs...)}
+	return "", &UnreachableError{Peers: addrs, Err: errors.Join(errs...), IsOneNode: true}
 }

@@ -2,6 +2,7 @@ package swarm
 
 import (
 	"context"
+	"errors"
 
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -11,6 +12,8 @@ type Route struct {
 	Socket string
 	Peers  []string
 	Ticket *stmt.Ticket // may be nil
+	// NoNetwork means that the user has named no network, and Socket is only the default.
+	NoNetwork bool
 }
 
 // Dial connects by the socket, or else by the peers. It calls note when it falls back to the peers.
@@ -19,6 +22,9 @@ func (r Route) Dial(ctx context.Context, cfg Config, note func(format string, ar
 	if r.Socket != "" {
 		cfg.API = r.Socket
 		c, err := Dial(ctx, cfg)
+		if silent, ok := errors.AsType[*UnreachableError](err); ok {
+			silent.NoNetwork = r.NoNetwork
+		}
 		if err == nil || len(r.Peers) == 0 || ctx.Err() != nil {
 			return c, err
 		}
