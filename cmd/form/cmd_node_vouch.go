@@ -18,6 +18,7 @@ import (
 func newNodeVouchCommand(a *app) *cobra.Command {
 	var r client.VouchRequest
 	var region, domain string
+	var yes bool
 	c := &cobra.Command{
 		Use: "vouch [NODE]", Short: "sign that you trust a node, and what it is",
 		Long: `Makes NODE a host of every instance that names your key with --on; for your own, that is
@@ -47,6 +48,16 @@ Without an argument, lists your vouches.`,
 					return a.listVouches(cmd.Context(), c)
 				}
 				r.Node, r.Region, r.Domain = args[0], ifGiven(given("region"), region), ifGiven(given("domain"), domain)
+				if r.Undo {
+					p, err := c.PlanWithdrawal(cmd.Context(), r.Node)
+					if err != nil {
+						return err
+					}
+					if ok, err := a.confirm(cmd.Context(), "Withdraw your vouch for "+a.nodeName(p.Node)+"?", "Withdraw", "Keep", yes || p.IsHarmless()); err != nil || !ok {
+						return err
+					}
+					r.Node = p.Node.String()
+				}
 				v, err := c.Vouch(cmd.Context(), r)
 				if err != nil {
 					return err
@@ -67,6 +78,7 @@ Without an argument, lists your vouches.`,
 	f.StringVar(&region, "region", "", "the node's region")
 	f.StringVar(&domain, "domain", "", "the node's failure domain, such as a rack; replicas avoid sharing one")
 	f.BoolVar(&r.Undo, "undo", false, "withdraw the vouch")
+	f.BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	return c
 }
 

@@ -210,6 +210,7 @@ func (r *nodesRig) vouch(t *testing.T, b consoleTab) {
 		t.Errorf("vouches: %+v", got)
 	}
 	b.Press("Withdraw…")
+	b.See("depends on your vouch")
 	b.confirmDialog("Withdraw")
 	if left := jsonOf[[]api.Vouch](t, r.me, "node", "vouch"); len(left) > 0 {
 		t.Errorf("vouches after the withdrawal: %+v", left)

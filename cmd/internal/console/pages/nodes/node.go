@@ -160,6 +160,13 @@ func vouch(ctx context.Context, c *client.Client, r VouchRequest) (api.Vouch, er
 	return c.Vouch(ctx, v)
 }
 
+func planWithdrawal(ctx context.Context, c *client.Client, r Ref) (Plan, error) {
+	return collectPlan(ctx, func(ctx context.Context) error {
+		_, err := c.PlanWithdrawal(ctx, r.Node.String())
+		return err
+	})
+}
+
 // ForgetRequest names a node that is not alive.
 type ForgetRequest struct {
 	Ref

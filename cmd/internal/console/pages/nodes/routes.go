@@ -19,6 +19,7 @@ func Routes(route.Machine) []route.Route {
 		route.Read("node.checks", readChecks),
 		route.Read("node.refusals", readRefusals),
 		route.Read("node.plan-forget", planForget),
+		route.Read("node.plan-withdrawal", planWithdrawal),
 		route.Action("node.drain", drain),
 		route.Action("node.refuse", refuse),
 		route.Action("node.vouch", vouch),

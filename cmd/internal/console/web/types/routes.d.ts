@@ -37,6 +37,7 @@ interface Reads {
   "node.checks": { input: Partial<Go.nodes.Ref>; result: Array<Go.api.Check> };
   "node.refusals": { input: Partial<Go.nodes.Ref>; result: Array<Go.api.Refusal> };
   "node.plan-forget": { input: Partial<Go.nodes.ForgetRequest>; result: Go.nodes.Plan };
+  "node.plan-withdrawal": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Plan };
   "members.access": { input: Partial<Go.route.None>; result: Go.nodes.Access };
   "members.list": { input: Partial<Go.route.None>; result: Array<Go.api.Member> };
   "members.plan-admission": { input: Partial<Go.nodes.AdmitRequest>; result: Go.api.Quota };

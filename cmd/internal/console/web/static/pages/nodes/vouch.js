@@ -2,13 +2,13 @@
 import { useState } from "preact/hooks";
 import { bytes, count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
-import { useSwarm } from "../../core/live.js";
+import { useRead, useSwarm } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
 import { CommandButton, Question } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
 import { Card } from "../../ui/parts.js";
 import { table } from "../../ui/table.js";
-import { flag, Key, Steps } from "./parts.js";
+import { flag, Key, Plan, Steps } from "./parts.js";
 
 /** @param {{ node: Go.overview.Node, close: () => void }} props */
 function VouchQuestion({ node, close }) {
@@ -33,12 +33,13 @@ function VouchQuestion({ node, close }) {
 
 /** @param {{ node: Go.overview.Node, close: () => void }} props */
 function WithdrawQuestion({ node, close }) {
+  const plan = useRead("node.plan-withdrawal", { node: node.key }, { live: false });
   return html`
     <${Question} title="Withdraw your vouch for ${node.name}?" label="Withdraw" tone="danger" onClose=${close}
-      command=${form("node", "vouch", node.key, "--undo")}
+      command=${form("node", "vouch", node.key, "--undo")} disabled=${!plan.data || !!plan.error}
       start=${() => startTask(`Withdraw the vouch for ${node.name}`, "node.vouch", { node: node.key, undo: true })}>
-      <p>The node stops the replicas that depend on your vouch, and other hosts take them over.</p>
-      <p class="dim">A replica whose data is only there waits, and does not start empty elsewhere.</p>
+      <p>The node may then no longer host the apps that depend on your vouch.</p>
+      <${Plan} reading=${plan} />
     <//>
   `;
 }
