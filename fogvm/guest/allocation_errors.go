@@ -3,6 +3,8 @@ package guest
 import (
 	"fmt"
 	"strings"
+
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // allocationErrors are the messages of programs whose memory allocation failed. limit is the
@@ -33,7 +35,7 @@ func explainAllocationFailure(output string, total uint64) string {
 			if total > 0 {
 				of = fmt.Sprintf(" within %d MiB", total>>20)
 			}
-			text := fmt.Sprintf("out of memory: the app could not allocate more%s (%s); raise MEM", of, keepStart(l, room))
+			text := fmt.Sprintf("out of memory: the app could not allocate more%s (%s); raise MEM", of, clip.KeepStart(l, room))
 			if r.limit != "" {
 				text += ", and " + r.limit + " if the app sets it"
 			}

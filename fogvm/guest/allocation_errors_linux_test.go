@@ -10,7 +10,7 @@ func TestExplainAllocationFailure(t *testing.T) {
 		{"Python", "Traceback (most recent call last):\n  File \"<string>\", line 1, in <module>\nMemoryError\n",
 			"out of memory: the app could not allocate more within 256 MiB (MemoryError); raise MEM"},
 		{"NumPy", "numpy.core._exceptions._ArrayMemoryError: Unable to allocate 8.00 GiB for an array with shape (1073741824,) and data type int64\n",
-			"out of memory: the app could not allocate more within 256 MiB (numpy.core._exceptions._ArrayMemoryError: Unable to allocate 8.00 GiB for an array with shape (1073741824,) and data …); raise MEM"},
+			"out of memory: the app could not allocate more within 256 MiB (numpy.core._exceptions._ArrayMemoryError: Unable to allocate 8.00 GiB for an array with shape (1073741824,) and data…); raise MEM"},
 		{"C++", "terminate called after throwing an instance of 'std::bad_alloc'\n  what():  std::bad_alloc\n",
 			"out of memory: the app could not allocate more within 256 MiB (terminate called after throwing an instance of 'std::bad_alloc'); raise MEM"},
 		{"the C library", "starting\nsh: 1: Cannot fork: Cannot allocate memory\n",

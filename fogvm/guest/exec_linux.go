@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -38,7 +39,7 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 	if len(req.Argv) == 3 && req.Argv[0] == fillCommand {
 		kind, answer := FrameExit, encodeExit(0)
 		if err := fillGrownDisk(ctx, req.Argv[1], req.Argv[2]); err != nil {
-			kind, answer = FrameError, []byte(keepEnd(err.Error(), maxExecError))
+			kind, answer = FrameError, []byte(clip.KeepEnd(err.Error(), maxExecError))
 		}
 		a.refreshStatus()
 		_ = out.write(kind, answer) // the host may have stopped waiting
@@ -70,7 +71,7 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 		if req.Codes {
 			_ = out.write(FrameCode, []byte(codes.Of(err)))
 		}
-		_ = out.write(FrameError, []byte(keepEnd(err.Error(), maxExecError)))
+		_ = out.write(FrameError, []byte(clip.KeepEnd(err.Error(), maxExecError)))
 		return
 	}
 	if s.offered = req.OfferStdin && !s.tty; s.offered {

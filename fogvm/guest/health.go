@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -189,7 +190,7 @@ func httpProbe(ctx context.Context, u *url.URL, name string) error {
 	if n >= 200 && n <= 399 {
 		return nil
 	}
-	text := fmt.Sprintf("GET %s: %s (sent with Host %s", u.RequestURI(), keepStart(status, 60), cmp.Or(name, u.Host))
+	text := fmt.Sprintf("GET %s: %s (sent with Host %s", u.RequestURI(), clip.KeepStart(status, 60), cmp.Or(name, u.Host))
 	switch n {
 	case 400, 403, 421: // how frameworks refuse an unknown Host
 		if name == "" {

@@ -3,6 +3,8 @@ package guest
 import (
 	"slices"
 	"strings"
+
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // errorKeywords identify the lines of output that describe a failure, the clearest first.
@@ -21,14 +23,14 @@ func summarizeOutput(output string, room int) string {
 	for _, words := range errorKeywords {
 		for i, l := range lines {
 			if l == strings.TrimLeft(l, " \t") && containsAny(strings.ToLower(l), words) {
-				return keepStart(strings.Join(lines[i:], " | "), room)
+				return clip.KeepStart(strings.Join(lines[i:], " | "), room)
 			}
 		}
 	}
 	for len(lines) > 1 && len(strings.Join(lines, " | ")) > room {
 		lines = lines[1:]
 	}
-	return keepEnd(lines[0], room) + strings.Join(append([]string{""}, lines[1:]...), " | ")
+	return clip.KeepEnd(lines[0], room) + strings.Join(append([]string{""}, lines[1:]...), " | ")
 }
 
 func containsAny(s string, words []string) bool {
@@ -62,11 +64,4 @@ func withoutColours(s string) string {
 		}
 		s = s[:i] + s[min(end+1, len(s)):]
 	}
-}
-
-func keepStart(s string, n int) string {
-	if len(s) <= n {
-		return s
-	}
-	return strings.ToValidUTF8(s[:max(0, n-3)], "") + "…"
 }

@@ -24,7 +24,7 @@ more information on how to properly start the server.
 		{"Python: the exception, not the code", "Traceback (most recent call last):\n  File \"/app/main.py\", line 1, in <module>\n    raise NetworkError()\nModuleNotFoundError: No module named 'shared'\n", 60,
 			"ModuleNotFoundError: No module named 'shared'"},
 		{"Node: the error, not the stack", "node:internal/modules/cjs/loader:1080\n  throw err;\n  ^\n\nError: Cannot find module 'express'\nRequire stack:\n- /app/server.js\n    at Module._resolveFilename\n", 60,
-			"Error: Cannot find module 'express' | Require stack: | - …"},
+			"Error: Cannot find module 'express' | Require stack: | -…"},
 		{"a clearer error line is preferred", "config not found, taking defaults, which is fine\nlistening soon\nFATAL: no database\n", 30, "FATAL: no database"},
 		{"without an error line, the end is kept", "one one one\ntwo two two\nthree three\n", 26, "two two two | three three"},
 		{"curl's progress meter is skipped", "  % Total    % Received % Xferd  Average Speed   Time    Time     Time  Current\n                                 Dload  Upload   Total   Spent    Left  Speed\n" +

@@ -9,6 +9,8 @@ import (
 	"unicode"
 
 	"golang.org/x/crypto/ssh"
+
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // MaxReason limits a Status.Reason, in bytes. Reasons travel in signed claims, which are bounded.
@@ -71,13 +73,6 @@ func ClipReason(s string) string {
 			return ' '
 		}
 		return r
-	}, strings.ToValidUTF8(keepEnd(s, 2*MaxReason), "?"))
-	return strings.ToValidUTF8(keepEnd(s, MaxReason), "")
-}
-
-func keepEnd(s string, n int) string {
-	if len(s) <= n {
-		return s
-	}
-	return "…" + s[len(s)-n+3:]
+	}, strings.ToValidUTF8(clip.KeepEnd(s, 2*MaxReason), "?"))
+	return clip.KeepEnd(s, MaxReason)
 }

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -397,7 +398,7 @@ func (g *serviceGroup) serveExec(req ExecRequest, stream net.Conn) bool {
 	}
 	out := &frameWriter{w: stream}
 	if err := g.runCommand(req, stream, out); err != nil {
-		_ = out.write(FrameError, []byte(keepEnd(err.Error(), maxExecError))) // the client may be gone
+		_ = out.write(FrameError, []byte(clip.KeepEnd(err.Error(), maxExecError))) // the client may be gone
 	}
 	return true
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -73,10 +74,10 @@ func combineStatuses(all []serviceState, proven bool) (s Status, allWell bool) {
 	case completed:
 		s.Phase, s.Why, s.Reason = PhaseReady, all[0].status.Why, all[0].status.Reason
 	case worst == nil:
-		s.Phase, s.Reason = PhaseReady, keepStart(strings.Join(notes, "; "), MaxReason)
+		s.Phase, s.Reason = PhaseReady, clip.KeepStart(strings.Join(notes, "; "), MaxReason)
 	default:
 		own := worst.describe()
-		s.Phase, s.Why, s.Reason = own.Phase, own.Why, keepStart(worst.Name+": "+own.Reason, MaxReason)
+		s.Phase, s.Why, s.Reason = own.Phase, own.Why, clip.KeepStart(worst.Name+": "+own.Reason, MaxReason)
 		if proven && publicWell && (public || anyServes) {
 			s.Phase = PhaseReady
 		}

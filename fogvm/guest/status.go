@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // settleTime is how long an application without checks has to run to be ready.
@@ -100,7 +101,7 @@ func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration
 	case !c.configured, c.applying:
 		s.Phase = PhaseStarting
 	case c.hold != nil:
-		set(PhaseStarting, c.hold.Code, keepStart(c.hold.Reason, MaxReason))
+		set(PhaseStarting, c.hold.Code, clip.KeepStart(c.hold.Reason, MaxReason))
 	case c.withdrawn > 0:
 		set(PhaseStarting, codes.Starting, "form commit is reading its changes")
 	case c.services != nil:
@@ -167,6 +168,6 @@ func (c condition) addWarnings(s *Status) {
 	case s.Reason == "":
 		s.Why.Code, s.Reason = codes.DiskFull, c.diskProblem
 	default:
-		s.Reason = keepStart(c.diskProblem+"; "+s.Reason, MaxReason)
+		s.Reason = clip.KeepStart(c.diskProblem+"; "+s.Reason, MaxReason)
 	}
 }

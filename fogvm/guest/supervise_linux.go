@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -89,7 +90,7 @@ func (e *supervisor) run(ctx context.Context, grace func() time.Duration) {
 			return
 		}
 		next := fmt.Sprintf(" (next start in %s)", delay)
-		e.report(appEvent{restarts: restarts, failedAt: failed, why: why, cause: text, reason: keepStart(text, MaxReason-len(next)) + next})
+		e.report(appEvent{restarts: restarts, failedAt: failed, why: why, cause: text, reason: clip.KeepStart(text, MaxReason-len(next)) + next})
 		if !wakeup.Sleep(ctx, delay) {
 			return
 		}
@@ -107,13 +108,13 @@ func (e *supervisor) exitReason(end runResult) (codes.Why, string) {
 	if e.explain != nil {
 		if code, text := e.explain(end); text != "" {
 			why.Code = code
-			return why, keepStart(text, MaxReason)
+			return why, clip.KeepStart(text, MaxReason)
 		}
 	}
 	text := fmt.Sprintf("entrypoint exited with code %d", end.code)
 	switch {
 	case end.err != nil:
-		return codes.Why{Code: codes.CouldNotStart}, keepStart("entrypoint could not start: "+end.err.Error(), MaxReason)
+		return codes.Why{Code: codes.CouldNotStart}, clip.KeepStart("entrypoint could not start: "+end.err.Error(), MaxReason)
 	case end.code == unknownCode:
 		text = "entrypoint ended (its exit code is unknown, because the agent was restarted)"
 	case end.forked:

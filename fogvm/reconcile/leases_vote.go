@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -74,7 +75,7 @@ func (l *Leases) askVoter(ctx context.Context, a lease.Ask) (lease.Answer, error
 	if err := errors.Join(writeMessage(c, r), readLeaseFrame(c, &answer)); err != nil {
 		return lease.Answer{}, err
 	}
-	return lease.Answer{Granted: answer.Granted, Busy: answer.Busy, Later: answer.Later, Reason: answer.Reason[:min(len(answer.Reason), maxReason)]}, nil
+	return lease.Answer{Granted: answer.Granted, Busy: answer.Busy, Later: answer.Later, Reason: clip.KeepStart(answer.Reason, maxReason)}, nil
 }
 
 func (l *Leases) serveVote(ctx context.Context, from peer.ID, c net.Conn) {

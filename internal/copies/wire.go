@@ -15,6 +15,7 @@ import (
 	"unicode"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 	rules "github.com/formthefog/formation/internal/copyrules"
 )
 
@@ -133,7 +134,7 @@ func readAnswer(r io.Reader, from stmt.Key) (a answer, err error) {
 			return r
 		}
 		return ' '
-	}, strings.ToValidUTF8(a.Refusal[:min(len(a.Refusal), maxRefusal)], ""))
+	}, strings.ToValidUTF8(clip.KeepStart(a.Refusal, maxRefusal), ""))
 	switch {
 	case a.Member != rules.Member{} && a.Member.Node != from:
 		return a, errors.New("the answer is another node's")

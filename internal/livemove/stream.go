@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 	"unicode"
+
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // A frame is one byte for its type, its length in three bytes, and its content.
@@ -93,7 +95,7 @@ func (s *Stream) readFrame(want byte) ([]byte, error) {
 			return r
 		}
 		return ' '
-	}, strings.ToValidUTF8(failure.Text[:min(len(failure.Text), maxText)], ""))
+	}, strings.ToValidUTF8(clip.KeepStart(failure.Text, maxText), ""))
 	return nil, failure
 }
 

@@ -24,6 +24,7 @@ import (
 	"unicode"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -210,10 +211,7 @@ func sanitizeText(s string) string {
 		}
 		return r
 	}, strings.ToValidUTF8(s, "?"))
-	if len(s) > maxText {
-		s = strings.ToValidUTF8(s[:maxText-len("…")], "") + "…"
-	}
-	return s
+	return clip.KeepStart(s, maxText)
 }
 
 // Select returns the matching events from sequence number from on, oldest first. It also returns

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // Claim is a node's statement that it runs one slot of an instance. It is a register that only Node
@@ -181,7 +182,7 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 	if !gone {
 		b = claimBody{
 			Instance: doc, Slot: c.Slot, Owner: c.Owner, Generation: c.Generation, Phase: sharedText(c.Phase),
-			Ready: c.Ready, Reason: sharedText(cutText(c.Reason, maxReason)), Pack: textOrEmpty(c.Pack), Address: textOrEmpty(c.Address),
+			Ready: c.Ready, Reason: sharedText(cutReason(c.Reason, maxReason)), Pack: textOrEmpty(c.Pack), Address: textOrEmpty(c.Address),
 			Address6: textOrEmpty(c.Address6), MeshKey: textOrEmpty(c.MeshKey), SSHHostKey: textOrEmpty(c.SSHHostKey),
 			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel),
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt, Release: c.Release.encode(),
@@ -205,7 +206,7 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 		out, err = stmt.Marshal(b)
 	}
 	if over := len(out) - MaxClaim; err == nil && over > 0 && b.Reason != "" {
-		b.Reason = sharedText(cutText(string(b.Reason), max(len(b.Reason)-over, 0)))
+		b.Reason = sharedText(cutReason(string(b.Reason), max(len(b.Reason)-over, 0)))
 		out, err = stmt.Marshal(b)
 	}
 	if err != nil {
@@ -261,6 +262,9 @@ func (b *claimBody) toClaim(r rec) Claim {
 	}
 	return c
 }
+
+// cutReason is cutText for a text that people read.
+func cutReason(s string, n int) string { return clip.KeepStart(strings.ToValidUTF8(s, "?"), n) }
 
 // cutText returns s as valid UTF-8 of at most n bytes.
 func cutText(s string, n int) string {

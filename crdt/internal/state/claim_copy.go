@@ -157,9 +157,9 @@ func (c *Copy) encode(author stmt.Key) *claimCopy {
 }
 
 func (c *claimCopy) cutTexts(n int) {
-	c.Waits, c.Restarts = cutText(c.Waits, n), cutText(c.Restarts, n)
+	c.Waits, c.Restarts = cutReason(c.Waits, n), cutReason(c.Restarts, n)
 	for i := range c.Peers {
-		c.Peers[i].Problem = cutText(c.Peers[i].Problem, n)
+		c.Peers[i].Problem = cutReason(c.Peers[i].Problem, n)
 	}
 }
 
@@ -175,7 +175,7 @@ func (m *claimMove) UnmarshalCBOR(b []byte) error {
 }
 
 func (m MoveResult) encode() claimMove {
-	return claimMove{cutText(m.ID, MaxMoveID), cutText(m.Failed, maxCopyText), cutText(m.Restarted, maxCopyText)}
+	return claimMove{cutText(m.ID, MaxMoveID), cutReason(m.Failed, maxCopyText), cutReason(m.Restarted, maxCopyText)}
 }
 
 // shrink removes the least important detail of a copy or a move, and reports whether there was one.
@@ -193,9 +193,9 @@ func (b *claimBody) shrink(size int) bool {
 	case size-max(len(b.Reason)-shortText, 0) <= MaxClaim:
 		return false
 	case len(b.Move.Failed) > shortText || len(b.Release.Undone) > shortText:
-		b.Move.Failed, b.Release.Undone = cutText(b.Move.Failed, shortText), cutText(b.Release.Undone, shortText)
+		b.Move.Failed, b.Release.Undone = cutReason(b.Move.Failed, shortText), cutReason(b.Release.Undone, shortText)
 	case len(b.Move.Restarted) > shortText:
-		b.Move.Restarted = cutText(b.Move.Restarted, shortText)
+		b.Move.Restarted = cutReason(b.Move.Restarted, shortText)
 	case len(c.Missing) > 1:
 		c.Missing = c.Missing[:1]
 	case len(c.Peers) > 0:

@@ -112,3 +112,13 @@ func TestStandbyIsAmongCopiesButNotClaims(t *testing.T) {
 		t.Errorf("the withdrawn copy is still there: %v", got)
 	}
 }
+
+func TestAClaimCutsItsReasonsBetweenWords(t *testing.T) {
+	long := strings.Repeat("database ", 50)
+	got := roundTrip(t, Claim{Node: pub("n1"), Instance: DocID{1}.String(), Owner: pub("olga"), Reason: long, Release: ReleaseState{Trial: 1, Undone: long}})
+	for _, text := range []string{got.Reason, got.Release.Undone} {
+		if !strings.HasSuffix(text, " database…") {
+			t.Errorf("got %q", text)
+		}
+	}
+}

@@ -40,6 +40,6 @@ func (r *claimRelease) UnmarshalCBOR(b []byte) error {
 }
 
 func (r ReleaseState) encode() claimRelease {
-	r.Undone, r.NextKey = cutText(r.Undone, MaxUndone), string(textOrEmpty(r.NextKey))
+	r.Undone, r.NextKey = cutReason(r.Undone, MaxUndone), string(textOrEmpty(r.NextKey))
 	return claimRelease(r)
 }

@@ -68,7 +68,7 @@ func TestClaimWithAnUndoneReleaseFits(t *testing.T) {
 		t.Fatal(err)
 	}
 	read, err := decodeClaim(&stmt.Statement{Body: body})
-	if c.Release.Undone = long[:MaxUndone]; err != nil || read.toClaim(rec{}).Release != c.Release {
+	if c.Release.Undone = long[:MaxUndone-len("…")] + "…"; err != nil || read.toClaim(rec{}).Release != c.Release {
 		t.Errorf("%+v, %v", read, err)
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -228,7 +229,7 @@ func withResult(r ledger.Run, a guest.JobAnswer) ledger.Run {
 		}
 	default:
 		reason := guest.ClipReason(a.Reason)
-		r.State, r.Reason = ledger.Failed, cmp.Or(strings.ToValidUTF8(reason[:min(len(reason), ledger.MaxReason)], ""), "it could not start")
+		r.State, r.Reason = ledger.Failed, cmp.Or(clip.KeepStart(reason, ledger.MaxReason), "it could not start")
 	}
 	return r
 }
