@@ -74,11 +74,13 @@ func admittedText(list []api.MemberAdmission) string {
 	if len(list) == 0 {
 		return ""
 	}
+	// A change of the quota adds an admission by the root key, so a ticket tells better how the member joined.
+	list = slices.DeleteFunc(slices.Clone(list), func(a api.MemberAdmission) bool { return a.Invite == nil })
+	if len(list) == 0 {
+		return "the root"
+	}
 	last := list[0]
 	for _, a := range list {
-		if a.Invite == nil {
-			return "the root"
-		}
 		if a.Expires != nil && (last.Expires == nil || a.Expires.After(*last.Expires)) {
 			last = a
 		}

@@ -157,3 +157,13 @@ func TestExceededLimits(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestAMemberKeepsItsTicketAfterAChangeOfItsQuota(t *testing.T) {
+	invite := stmt.KeyOf(testKey(7))
+	byRoot, byTicket := api.MemberAdmission{Role: "owner"}, api.MemberAdmission{Role: "owner", Invite: &invite}
+	for want, list := range map[string][]api.MemberAdmission{"": nil, "the root": {byRoot}, "ticket " + invite.Short(): {byRoot, byTicket}} {
+		if got := admittedText(list); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

@@ -20,9 +20,10 @@ const isPerson = (/** @type {Member} */ m) => (ships(m) && !m.roles.includes("ro
 
 /** @param {Member} member */
 function admittedText({ admissions }) {
-  const [first] = admissions;
-  if (!first) return "";
-  return first.invite && admissions.every((a) => a.invite) ? `by ticket …${keyEnd(first.invite)}` : "by the root key";
+  if (admissions.length === 0) return "";
+  // A change of the quota adds an admission by the root key. The last ticket is the one that form member ls shows.
+  const invite = admissions.findLast((a) => a.invite)?.invite;
+  return invite ? `by ticket …${keyEnd(invite)}` : "by the root key";
 }
 
 /** @param {{ label: string, used?: number, limit?: number, isSize?: boolean }} props */
