@@ -35,7 +35,7 @@ A checkpoint is lost if its node's disk is lost. To get a file, use form backup.
 		Args: argsBetween(1, 2, "an INSTANCE and at most one CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))
-			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *client.Client, i api.Instance, slots []api.Replica) error {
+			return a.withVolumeReplicas(cmd.Context(), args[0], func(c *client.Client, i api.Instance, slots []api.Replica) error {
 				if err := c.CreateCheckpoint(cmd.Context(), i, slots, name, volumesOnly); err != nil {
 					return err
 				}
@@ -93,7 +93,7 @@ func newCheckpointRestoreCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "restore INSTANCE[/N] CHECKPOINT", Short: "restart with the data of a checkpoint",
 		Long: `Restarts every replica that has the checkpoint, or replica N, with the saved volumes and
-disk. Their current content becomes a checkpoint too, so nothing is lost.
+disk. Their current content becomes a checkpoint too, so nothing is lost. A stopped instance starts.
 
 A disk fits only the pack that it was made on, so restoring it undoes later commits. After a
 release with other files, only the volumes return, unless you add --with-pack.`,
@@ -103,7 +103,12 @@ release with other files, only the volumes return, unless you add --with-pack.`,
 			if err != nil {
 				return err
 			}
-			return a.withVolumeReplicas(cmd.Context(), args[0], false, func(c *client.Client, i api.Instance, slots []api.Replica) error {
+			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
+				client.NoteWholeVM(cmd.Context(), i)
+				slots, err := c.RestorableReplicas(i, h)
+				if err != nil {
+					return err
+				}
 				return a.restoreCheckpoint(cmd.Context(), c, i, slots, args[1], scope, yes)
 			})
 		},
@@ -117,7 +122,7 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm INSTANCE[/N] CHECKPOINT", Short: "delete a checkpoint", Args: argsBetween(2, 2, "an INSTANCE and a CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *client.Client, i api.Instance, slots []api.Replica) error {
+			return a.withVolumeReplicas(cmd.Context(), args[0], func(c *client.Client, i api.Instance, slots []api.Replica) error {
 				if err := c.DeleteCheckpoint(cmd.Context(), i, slots, args[1]); err != nil {
 					return err
 				}
@@ -128,10 +133,10 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 }
 
 // withVolumeReplicas calls f with the replicas that arg names; see client.VolumeReplicas.
-func (a *app) withVolumeReplicas(ctx context.Context, arg string, stopped bool, f func(*client.Client, api.Instance, []api.Replica) error) error {
+func (a *app) withVolumeReplicas(ctx context.Context, arg string, f func(*client.Client, api.Instance, []api.Replica) error) error {
 	return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
 		client.NoteWholeVM(ctx, i)
-		slots, err := c.VolumeReplicas(i, h, stopped)
+		slots, err := c.VolumeReplicas(i, h)
 		if err != nil {
 			return err
 		}

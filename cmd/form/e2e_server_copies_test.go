@@ -63,7 +63,9 @@ func TestE2EServerCopies(t *testing.T) {
 	const identity, files = "cat /etc/machine-id; ssh-keyscan -t ed25519 127.0.0.1 2>/dev/null", "cat /srv/index /root/note; id -un deploy; hostname"
 	original := strings.Split(sh("box", identity), "\n")
 	sh("box", "rm /srv/index /root/note")
-	u.must("checkpoint", "restore", "box", "later")
+	u.must("manage", "stop", "box")
+	u.must("wait", "box", "--for", "stopped")
+	u.must("checkpoint", "restore", "box", "later") // which starts it
 	u.must("clone", "box", "box2")
 	for _, name := range []string{"box", "box2"} {
 		if got := sh(name, files); got != "site\nkept\ndeploy\n"+name+"\n" {

@@ -18,13 +18,13 @@ import (
 )
 
 // VolumeReplicas returns the replicas that h names: one or all of one of the caller's instances. If
-// stopped is true and none runs, it returns the stopped ones, which have volumes too.
-func (c *Client) VolumeReplicas(i api.Instance, h Ref, stopped bool) ([]api.Replica, error) {
+// none runs, it returns the stopped ones, which have volumes too.
+func (c *Client) VolumeReplicas(i api.Instance, h Ref) ([]api.Replica, error) {
 	if err := c.RequireOwner(i); err != nil {
 		return nil, err
 	}
 	slots, err := ReachableReplicas(i, h)
-	if err != nil && stopped {
+	if err != nil {
 		slots = slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool {
 			return r.Phase != string(crdt.ClaimStopped) || r.Live == "dead" || h.Slot >= 0 && r.Slot != h.Slot
 		})

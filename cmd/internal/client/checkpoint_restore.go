@@ -13,12 +13,15 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 // CheckpointPlan is what the restore of a checkpoint would change. Its fields are for reading.
 type CheckpointPlan struct {
 	ReplacesDisk, ChangesPack bool
+	// Starts means that the instance is stopped, and runs afterwards. A node restores a checkpoint only at a start.
+	Starts bool
 	// WaysBack is set by RestoreCheckpoint. For each replica, it has the arguments of form that undo the restore.
 	WaysBack [][]string
 	LeftOut  string // warns that the disk does not return; may be ""
@@ -30,9 +33,32 @@ type CheckpointPlan struct {
 	before   map[int][]api.Disk // by slot: the checkpoints of earlier restores
 }
 
+// RestorableReplicas returns the replicas that h names, and that a restart would boot. Those run, or
+// the owner or their guest has stopped them.
+func (c *Client) RestorableReplicas(i api.Instance, h Ref) ([]api.Replica, error) {
+	if err := c.RequireOwner(i); err != nil {
+		return nil, err
+	}
+	replicas, err := ReachableReplicas(i, h)
+	for _, r := range i.Replicas {
+		isOff := r.Phase == string(crdt.ClaimStopped) && (i.Desired.Phase == string(crdt.PhaseStopped) || r.Code == codes.SwitchedOff)
+		isListed := slices.ContainsFunc(replicas, func(o api.Replica) bool { return o.Slot == r.Slot })
+		copies, _ := i.ProtectionOf(r.Slot)
+		holds := r.Live != "dead" && cmp.Or(copies.Holder, r.Node) == r.Node
+		if isOff && holds && !isListed && (h.Slot < 0 || h.Slot == r.Slot) {
+			replicas = append(replicas, r)
+		}
+	}
+	if len(replicas) == 0 {
+		return nil, err
+	}
+	return replicas, nil
+}
+
 // PlanCheckpointRestore works out how replicas would return to a checkpoint. It changes nothing.
 func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, replicas []api.Replica, name string, scope Scope) (*CheckpointPlan, error) {
 	p := &CheckpointPlan{inst: i, replicas: replicas, name: name, disks: map[int]diskReturn{}, before: map[int][]api.Disk{}}
+	p.Starts = i.Desired.Phase == string(crdt.PhaseStopped)
 	if err := c.requireGrantKey(ctx, i.ID, "the restore of a checkpoint"); err != nil {
 		return nil, err
 	}
@@ -94,6 +120,9 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 			for _, r := range done {
 				grant.AllowOlder(s, r.Slot)
 			}
+			if p.Starts {
+				s.Phase = crdt.PhaseRunning
+			}
 			restartServing(i, s)
 			staysUndone = WhyUndone(i) != "" && s.HasFallback()
 		})
@@ -107,6 +136,9 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 		return false, err
 	}
 	p.disks[done[0].Slot].report(ctx, i.Name)
+	if p.Starts {
+		progress.Note(ctx, KindRestore, "%s was stopped, and starts with the checkpoint's data; to stop it again: form manage stop %[1]s", i.Name)
+	}
 	if err = c.WaitReady(ctx, i.ID, Ready{Pack: pack, All: true, WasUndone: staysUndone}); noteRestoreContinues(ctx, i, err) {
 		return false, err
 	}

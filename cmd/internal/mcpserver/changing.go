@@ -122,12 +122,12 @@ func (s *Server) checkpoint(ctx context.Context, c *client.Client, in checkpoint
 		return outcome{}, err
 	}
 	client.NoteWholeVM(ctx, i)
-	replicas, err := c.VolumeReplicas(i, h, in.Action == actionCreate)
+	if in.Action == actionRestore {
+		return s.restoreCheckpoint(ctx, c, i, h, in)
+	}
+	replicas, err := c.VolumeReplicas(i, h)
 	if err != nil {
 		return outcome{}, err
-	}
-	if in.Action == actionRestore {
-		return s.restoreCheckpoint(ctx, c, i, h, replicas, in)
 	}
 	name := cmp.Or(in.Name, time.Now().Format("2006-01-02-150405"))
 	if strings.HasPrefix(name, guardPrefix) { // it would displace those that the server has made
@@ -139,7 +139,11 @@ func (s *Server) checkpoint(ctx context.Context, c *client.Client, in checkpoint
 	return outcome{result: map[string]string{"checkpoint": name}}, nil
 }
 
-func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, replicas []api.Replica, in checkpointInput) (outcome, error) {
+func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, in checkpointInput) (outcome, error) {
+	replicas, err := c.RestorableReplicas(i, h)
+	if err != nil {
+		return outcome{}, err
+	}
 	name, target := in.Name, replicaName(wholeName(i), h)
 	scope, words := client.ScopeUsual, []string{"checkpoint", "restore", target, name}
 	if in.WithPack {
@@ -166,6 +170,9 @@ func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.
 		what = "It returns to the release of that time. Its disk and volumes lose what the app has written since."
 	} else if p.ReplacesDisk {
 		what = "Its disk and volumes lose what the app has written since."
+	}
+	if p.Starts {
+		what += " The instance is stopped now, and runs afterwards."
 	}
 	return outcome{proposal: &proposal{
 		question: fmt.Sprintf("Restart %s with the data of checkpoint %s, from %s? %s Its node first saves the present data as another checkpoint.",

@@ -60,13 +60,17 @@ type CheckpointRequest struct {
 	VolumesOnly bool   `json:"volumes_only"` // for a new checkpoint
 }
 
-func (r CheckpointRequest) findReplicas(ctx context.Context, c *client.Client, i api.Instance, stopped bool) ([]api.Replica, error) {
+func (r CheckpointRequest) findReplicas(ctx context.Context, c *client.Client, i api.Instance) ([]api.Replica, error) {
 	client.NoteWholeVM(ctx, i)
-	return c.VolumeReplicas(i, client.Ref{Text: r.App, Name: r.App, Slot: *cmp.Or(r.Slot, new(-1))}, stopped)
+	return c.VolumeReplicas(i, r.ref())
+}
+
+func (r CheckpointRequest) ref() client.Ref {
+	return client.Ref{Text: r.App, Name: r.App, Slot: *cmp.Or(r.Slot, new(-1))}
 }
 
 func createCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRequest) (route.None, error) {
-	replicas, err := r.findReplicas(ctx, c, i, true)
+	replicas, err := r.findReplicas(ctx, c, i)
 	if err == nil {
 		err = c.CreateCheckpoint(ctx, i, replicas, r.Name, r.VolumesOnly)
 	}
@@ -74,7 +78,7 @@ func createCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r C
 }
 
 func deleteCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRequest) (route.None, error) {
-	replicas, err := r.findReplicas(ctx, c, i, true)
+	replicas, err := r.findReplicas(ctx, c, i)
 	if err == nil {
 		err = c.DeleteCheckpoint(ctx, i, replicas, r.Name)
 	}
@@ -120,7 +124,8 @@ func (r CheckpointRestore) plan(ctx context.Context, c *client.Client, i api.Ins
 	if err != nil {
 		return nil, shown, err
 	}
-	replicas, err := r.findReplicas(ctx, c, i, false)
+	client.NoteWholeVM(ctx, i)
+	replicas, err := c.RestorableReplicas(i, r.ref())
 	if err != nil {
 		return nil, shown, err
 	}

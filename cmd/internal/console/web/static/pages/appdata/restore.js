@@ -22,7 +22,10 @@ export function RestoreEffects({ plan, source, replica }) {
       ["Volumes", `They get the content of the ${source}, without what was written since.`],
       ["Disk", plan.replaces_disk ? `It gets the content of the ${source} too.` : "It stays as it is."],
       ["Release", plan.changes_pack ? `It goes back to the one on which the ${source} was made.` : "It stays."],
-      ["Undo", `The present content becomes a new checkpoint. Then ${replica} restarts.`],
+      [
+        "Undo",
+        `The present content becomes a new checkpoint. Then ${replica} restarts.${source === "checkpoint" ? " A stopped app starts." : ""}`,
+      ],
     ]} />
     ${
       leftOut &&
