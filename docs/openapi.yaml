@@ -387,6 +387,7 @@ components:
         omitted: {type: array, items: {$ref: "#/components/schemas/Omitted"}}
         protection: {type: array, description: "for each slot that has copies or should have them", items: {$ref: "#/components/schemas/Protection"}}
         moves: {type: array, description: "the owner's last order to move each replica", items: {$ref: "#/components/schemas/Move"}}
+        stranded_on: {type: array, items: {type: string}, description: "the nodes for whose data a replica waits, and that were removed or have lost their vouch"}
         handed_over: {type: boolean, description: "it leaves hosts, and needs none of them any more"}
         confidential: {type: boolean, description: "it runs only in confidential guests"}
         simulated: {type: boolean, description: "its owner accepts simulated processors, so it is UNPROTECTED"}
@@ -830,6 +831,12 @@ components:
       properties:
         statements: {type: array, items: {type: string, contentEncoding: base64}}
         state_bytes: {type: integer, description: "in a public network, the memory that the key's statements take"}
+        copies: {type: array, items: {$ref: "#/components/schemas/NodeCopies"}, description: "the copies that a revocation of the key must list"}
+    NodeCopies:
+      type: object
+      properties:
+        node: {type: string}
+        slots: {type: string, contentEncoding: base64, description: "nine bytes for each replica; see wire.md"}
     Statements:
       type: object
       properties:

@@ -48,7 +48,7 @@ func (d *formd) openAPI() error {
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Placements: d.placements, Usage: d.usage,
 		Mesh: d.mesh.currentStatus, PublicURLs: routes.CachePublicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		AccessLog: d.accessLog, Sites: d.describeSites, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
-		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record,
+		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record, CopiesRemovedWith: d.state.CopiesRemovedWith,
 		OnRefusal: func(ctx context.Context, err error) {
 			if p, reason := callingPeer(ctx), refusalReason(err); p != "" && reason != "" {
 				refused.recordRefusal(p, reason, err)

@@ -35,7 +35,7 @@ func (d *formd) leaveNetwork(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	body := stmt.MemberBody{Key: self, Role: stmt.RoleNode, Revoked: true}.WithBases(d.state.View().BasesOf(self))
+	body := stmt.MemberBody{Key: self, Role: stmt.RoleNode, Revoked: true}.WithBases(d.state.View().BasesOf(self)).WithCopies(d.state.CopiesRemovedWith(self))
 	raw, err := stmt.SignMember(d.id.Key, d.id.networkID(), body, via, 0, 0)
 	if err != nil {
 		return err

@@ -40,10 +40,15 @@ type dataRig struct {
 }
 
 func newDataRig(t *testing.T) *dataRig {
+	return newDataRigOn(t, func(*dataRig) []*proc { return swarm(t, 2) })
+}
+
+func newDataRigOn(t *testing.T, startNodes func(*dataRig) []*proc) *dataRig {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	t.Cleanup(cancel)
-	r := &dataRig{t: t, ctx: ctx, procs: swarm(t, 2), key: newKey(t)}
+	r := &dataRig{t: t, ctx: ctx, key: newKey(t)}
+	r.procs = startNodes(r)
 	r.cfg = verbs.Config{
 		Route: route.Route{Socket: r.procs[0].socket()}, Store: &verbs.Store{Dir: t.TempDir()},
 		Key: func() (ed25519.PrivateKey, error) { return r.key, nil },

@@ -59,6 +59,9 @@ type MemberBody struct {
 	// Bases, in the revocation of a node, lists up to MaxBases of its base names that still count.
 	// It is nil if there are none. The pointer keeps MemberBody a comparable type.
 	Bases *[]BaseBody `cbor:"bases,omitempty"`
+	// Had, in the revocation of a node or an invite, lists the copies that the removed nodes had. It is
+	// nil if there are none.
+	Had *[]NodeCopies `cbor:"had,omitempty"`
 	// Public, in the root's admission of its own key as an owner, makes the network public. Older
 	// versions store and relay that statement, which changes nothing for them.
 	Public bool `cbor:"public,omitempty"`
@@ -72,6 +75,22 @@ func (m MemberBody) WithBases(bases []BaseBody) MemberBody {
 	m.Bases = nil
 	if len(bases) > 0 {
 		m.Bases = &bases
+	}
+	return m
+}
+
+// NodeCopies names the replicas of which a node has a copy.
+type NodeCopies struct {
+	Node Key `cbor:"node" json:"node"`
+	// Slots has nine bytes for each replica: the first eight of its instance's ID, and its slot.
+	Slots []byte `cbor:"slots" json:"slots"`
+}
+
+// WithCopies returns m with this list of copies, which may be empty.
+func (m MemberBody) WithCopies(had []NodeCopies) MemberBody {
+	m.Had = nil
+	if len(had) > 0 {
+		m.Had = &had
 	}
 	return m
 }

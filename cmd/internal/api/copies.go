@@ -108,6 +108,7 @@ func (s *server) addCopies(i *Instance, v *crdt.View, spec crdt.Spec, now time.T
 	}
 	w := s.World(v)
 	i.Protection = ProtectionsOf(w, spec, now)
+	i.StrandedOn = w.StrandedOn(&spec)
 	i.HandedOver = len(spec.Leaving) > 0 && len(w.StillLeaving(&spec)) == 0
 	for n, r := range i.Replicas {
 		if p, ok := i.ProtectionOf(r.Slot); ok && p.Holder == r.Node {

@@ -98,12 +98,17 @@ func (s *server) handleMembers(w http.ResponseWriter, r *http.Request) error {
 type MemberStatements struct {
 	Statements [][]byte `json:"statements"`
 	State      uint64   `json:"state_bytes,omitempty"` // see Member
+	// Copies are those that a revocation of the key must list.
+	Copies []stmt.NodeCopies `json:"copies,omitempty"`
 }
 
 func (s *server) handleMemberStatements(w http.ResponseWriter, _ *http.Request, key stmt.Key) error {
 	out := MemberStatements{Statements: [][]byte{}}
 	if s.MemberStatements != nil {
 		out.Statements = append(out.Statements, s.MemberStatements(key)...)
+	}
+	if s.CopiesRemovedWith != nil {
+		out.Copies = s.CopiesRemovedWith(key)
 	}
 	if s.StateUsage != nil && s.State.View().Public() {
 		out.State = s.StateUsage(key)

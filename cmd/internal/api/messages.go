@@ -63,6 +63,8 @@ type Instance struct {
 	Moves      []Move       `json:"moves,omitempty"`
 	// HandedOver is true if Spec.Leaving has nodes, and the instance needs none of them any more.
 	HandedOver bool `json:"handed_over,omitempty"`
+	// StrandedOn has the nodes for whose data a replica waits, and that were removed or have lost their vouch.
+	StrandedOn []stmt.Key `json:"stranded_on,omitempty"`
 	// Confidential is true if the instance has a grant. Simulated is true if that grant accepts simulated
 	// processors: the instance is then UNPROTECTED.
 	Confidential bool `json:"confidential,omitempty"`

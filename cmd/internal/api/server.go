@@ -138,6 +138,8 @@ type Config struct {
 	StateUsage func(member stmt.Key) uint64
 	// MemberStatements returns the raw statements that decide about a key's membership. It may be nil.
 	MemberStatements func(key stmt.Key) [][]byte
+	// CopiesRemovedWith returns the copies that the revocation of a key must list. It may be nil.
+	CopiesRemovedWith func(key stmt.Key) []stmt.NodeCopies
 	// SecretSalts returns the salts of an instance's secrets that this node has, by name. It may be nil.
 	SecretSalts func(instance string) map[string][]byte
 	// Leave removes this node from its network. It may be nil.

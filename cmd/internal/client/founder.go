@@ -54,9 +54,12 @@ func (c *Client) AsFounder(ctx context.Context) (*Founder, error) {
 // change applies a request to the verified statements about a key, and submits what the rules have signed.
 // others are further keys that the request may change.
 func (f *Founder) change(ctx context.Context, key stmt.Key, apply func(rootkey.Rules) error, others ...stmt.Key) (err error) {
+	copies := map[stmt.Key][]stmt.NodeCopies{}
 	state, err := crdt.Open(crdt.ReplicaConfig{
 		Disk: crdt.NewDisk(), Key: f.root, RootKey: f.root, Network: f.network.NetworkID(), Root: f.network.Root, Engine: crdt.NewModel(),
 		Now: func() time.Time { return time.Time{} }, // members stay when their invites expire
+
+		CopiesRemovedWith: func(k stmt.Key) []stmt.NodeCopies { return copies[k] },
 	})
 	if err != nil {
 		return err
@@ -68,7 +71,7 @@ func (f *Founder) change(ctx context.Context, key stmt.Key, apply func(rootkey.R
 		if err != nil {
 			return err
 		}
-		usage[k] = has.State
+		usage[k], copies[k] = has.State, has.Copies
 		for _, raw := range has.Statements {
 			known[string(raw)] = true
 			_, _ = state.Submit(ctx, raw) // a statement that is invalid or stale has no effect

@@ -29,6 +29,9 @@ func (c *Client) planHostChange(ctx context.Context, before, s crdt.Spec, now ap
 	if err != nil {
 		return nil, err
 	}
+	if err := c.checkStranded(ctx, before, l, now, leaveNow); err != nil {
+		return nil, err
+	}
 	wasHost := func(stmt.Key) bool { return true }
 	if before.IsConfidential() { // a leaving node gets the key, and now is unsigned
 		if wasHost, err = c.verifyHosts(ctx, before); err != nil {
@@ -62,6 +65,33 @@ func (c *Client) planHostChange(ctx context.Context, before, s crdt.Spec, now ap
 		}
 	}
 	return leaving[:min(len(leaving), crdt.MaxHosts)], c.warnDisksLeftBehind(ctx, now, l)
+}
+
+// checkStranded refuses new hosts that would start a replica empty, because its data is on nodes that
+// cannot hand over.
+func (c *Client) checkStranded(ctx context.Context, before crdt.Spec, l hostList, now api.Instance, leaveNow bool) error {
+	var hosts []string
+	for _, k := range l.spec.Operators {
+		hosts = append(hosts, k.String())
+	}
+	for _, k := range now.StrandedOn {
+		n, isMember := l.find(k)
+		keepsHosts := slices.Equal(before.Operators, l.spec.Operators) && !slices.Contains(before.Leaving, k)
+		name := c.NodeName(ctx, k)
+		startEmpty := fmt.Sprintf("to start empty, for example to restore a backup: form manage update %s --on %s --leave-now", now.Name, strings.Join(hosts, ","))
+		switch {
+		case keepsHosts, l.allows(n), !isMember && !l.spec.HasCopies():
+		case leaveNow:
+			progress.Warn(ctx, KindHosts, "%s gives up its data on %s\nhint: to bring a backup back: form restore FILE", now.Name, name)
+		case isMember:
+			return usererr.Errorf(api.ExitFailed, "the data of %s is on %s, which has lost its vouch and cannot hand over; nothing was changed", now.Name, name).
+				Hint("to keep the data, first run: form manage update %s --on %s", now.Name, k).Hint("%s", startEmpty)
+		default:
+			return usererr.Errorf(api.ExitFailed, "the data of %s was on %s, which was removed from the network; nothing was changed", now.Name, name).
+				Hint("%s", startEmpty)
+		}
+	}
+	return nil
 }
 
 // presentHosts returns the nodes that have a replica of an instance, or a copy of its data.

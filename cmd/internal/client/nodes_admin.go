@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/rootkey"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -96,7 +97,12 @@ func (c *Client) forgetAsOperator(ctx context.Context, n api.Node, bases []stmt.
 		return api.Forgotten{}, usererr.Errorf(api.ExitNotAllowed, "your key is not an operator of %s", c.NodeName(ctx, n.Key)).
 			Hint("to see its operators: form node status %s", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/operators/maintenance.md")
 	}
-	raw, err := stmt.SignMember(key, network, stmt.MemberBody{Key: n.Key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases), n.OperatorsStatement, 0, 0)
+	has, err := c.API().MemberStatements(ctx, n.Key)
+	if err != nil && Code(err) != codes.NoEndpoint { // an older node knows no copies
+		return api.Forgotten{}, err
+	}
+	body := stmt.MemberBody{Key: n.Key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases).WithCopies(has.Copies)
+	raw, err := stmt.SignMember(key, network, body, n.OperatorsStatement, 0, 0)
 	if err != nil {
 		return api.Forgotten{}, err
 	}

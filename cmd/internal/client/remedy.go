@@ -50,7 +50,9 @@ func (c *Client) Remedies(i api.Instance) []Remedy {
 	case codes.OverQuota:
 		out = append(out, QuotaRemedy)
 	case codes.NodeSilent, codes.NoMajority:
-		out = append(out, startNodesRemedy)
+		if len(i.StrandedOn) == 0 { // a removed node cannot return, and the status names the next step
+			out = append(out, startNodesRemedy)
+		}
 	case codes.Undone:
 		out = append(out, c.logRemedy(i), keepPreviousRemedy(i))
 	case codes.NeedsTakeover, codes.Held, codes.AwaitsSecrets, codes.AwaitsKey:

@@ -150,7 +150,7 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 			e := usererr.Errorf(api.ExitFailed, "%s; nothing was restored", StatusText(i)).Hint("to see why: form manage explain %s", i.Name)
 			if i.HasCode(codes.FetchFailed) && i.Pack != j.plan.Source.Pack {
 				e.Hint("%s", backupPackHint(i.Name, j.plan.Source.Pack))
-			} else if j.plan.deleted == nil && r.Node.IsZero() {
+			} else if j.plan.deleted == nil && r.Node.IsZero() && len(i.StrandedOn) == 0 {
 				e.Hint("if no node has its labels or region, drop them, and run the command again: form manage update %s --label KEY- --region ''", i.Name)
 			}
 			return false, e

@@ -27,6 +27,8 @@ type View struct {
 	bases        []Base // by (Name, Publisher)
 	devices      map[stmt.Key][]Device
 
+	removedCopies []stmt.NodeCopies // by Node
+
 	sorted sync.Once
 	specs  []Spec // by ID; filled by sorted
 	listed *nodeList

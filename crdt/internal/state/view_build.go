@@ -31,10 +31,10 @@ func (s *State) View() *View {
 	} else {
 		v.listed = &nodeList{from: v.nodes}
 	}
-	if s.view != nil && !s.dirtyBases {
-		v.bases = s.view.bases
+	if s.view != nil && !s.dirtyBases { // every revocation sets dirtyBases
+		v.bases, v.removedCopies = s.view.bases, s.view.removedCopies
 	} else {
-		v.bases = s.buildBases()
+		v.bases, v.removedCopies = s.buildBases(), s.listRemovedCopies()
 	}
 	s.dirtyInst, s.dirtyNode = resetSet(s.dirtyInst), resetSet(s.dirtyNode)
 	s.dirty, s.dirtyBases, s.dirtyNodes = false, false, false

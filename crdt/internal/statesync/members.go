@@ -37,12 +37,12 @@ func (r *Replica) AdmitMember(ctx context.Context, key stmt.Key, role stmt.Role)
 
 // RevokeMember revokes key permanently. This node must have the root key.
 func (r *Replica) RevokeMember(ctx context.Context, key stmt.Key) error {
-	return r.signMember(ctx, stmt.MemberBody{Key: key, Revoked: true}, 0, 0)
+	return r.signMember(ctx, stmt.MemberBody{Key: key, Revoked: true}.WithCopies(r.CopiesRemovedWith(key)), 0, 0)
 }
 
 // RevokeNode permanently revokes only the node role of key. This node must have the root key.
 func (r *Replica) RevokeNode(ctx context.Context, key stmt.Key) error {
-	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}, 0, 0)
+	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}.WithCopies(r.CopiesRemovedWith(key)), 0, 0)
 }
 
 // NameOperator sets a node's operator; zero means none. The latest statement wins. This node must
@@ -79,7 +79,7 @@ const publicEpoch = 1 << 32
 
 // ForgetNode is like RevokeNode, but the node's base names in bases still count afterwards.
 func (r *Replica) ForgetNode(ctx context.Context, key stmt.Key, bases []stmt.BaseBody) error {
-	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases), 0, 0)
+	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases).WithCopies(r.CopiesRemovedWith(key)), 0, 0)
 }
 
 // AdmitOwner admits key as an owner with quota q, and also as an operator if role is RoleOperator.
@@ -157,6 +157,7 @@ func (r *Replica) StopInvite(ctx context.Context, invite stmt.Key) error {
 // invite: they are treated like nodes, and their statements are dropped, which undoes a flood. This
 // node must have the root key.
 func (r *Replica) RevokeInvite(ctx context.Context, invite stmt.Key) error {
+	had := r.CopiesRemovedWith(invite) // before the instances of its owners disappear
 	var raws [][]byte
 	for _, inv := range r.Invites() {
 		if inv.Invite != invite || inv.Public {
@@ -177,7 +178,17 @@ func (r *Replica) RevokeInvite(ctx context.Context, invite stmt.Key) error {
 	if _, err := r.Submit(ctx, raws...); err != nil {
 		return err
 	}
-	return r.signMember(ctx, stmt.MemberBody{Key: invite, Revoked: true, OfInvite: true}, 0, 0)
+	return r.signMember(ctx, stmt.MemberBody{Key: invite, Revoked: true, OfInvite: true}.WithCopies(had), 0, 0)
+}
+
+// CopiesRemovedWith is [state.Local.CopiesRemovedWith], unless the configuration replaces it.
+func (r *Replica) CopiesRemovedWith(key stmt.Key) []stmt.NodeCopies {
+	if r.cfg.CopiesRemovedWith != nil {
+		return r.cfg.CopiesRemovedWith(key)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.CopiesRemovedWith(key)
 }
 
 // Memberships is [state.Local.Memberships].

@@ -34,6 +34,8 @@ type ReplicaConfig struct {
 	Run uint64
 	// Root is the network's root key, zero for an open network.
 	Root stmt.Key
+	// CopiesRemovedWith gives a Replica without claims the copies that a revocation must list. It may be nil.
+	CopiesRemovedWith func(key stmt.Key) []stmt.NodeCopies
 	// RootKey is the private root key, or nil. Only the methods that admit and remove members use
 	// it.
 	RootKey ed25519.PrivateKey

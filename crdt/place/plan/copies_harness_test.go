@@ -22,7 +22,8 @@ type copySwarm struct {
 	dead      map[stmt.Key]time.Duration
 	quota     stmt.Quota
 	deleted   bool
-	notReady  string // a disk whose VMs do not become ready
+	removed   []stmt.Key // their revocations list a copy
+	notReady  string     // a disk whose VMs do not become ready
 	hosts     map[int]*copyHost
 	decisions []string
 }
@@ -131,6 +132,7 @@ func (c *copySwarm) world() World {
 		Quota:   func(stmt.Key) (stmt.Quota, bool) { return c.quota, c.quota != stmt.Quota{} },
 		Deleted: func(stmt.Key, string) bool { return c.deleted },
 	}
+	w.RemovedHosts = func(*crdt.Spec, int) []stmt.Key { return c.removed }
 	w.Stranded = func(string) (out []crdt.Claim) {
 		for _, n := range c.nodes {
 			if w.HasLostVouch(&c.spec, n.Key) {

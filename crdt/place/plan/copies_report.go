@@ -96,6 +96,9 @@ func (w World) CopiesOf(s *crdt.Spec, slot int, now int64) (r ReplicaCopies, ok 
 			r.Holder = h[0].Node
 		}
 		r.Text = "no copy yet"
+		if len(w.lostCopies(s, slot)) > 0 {
+			r.Text = "all copies were on nodes that were removed"
+		}
 		return r, s.HasCopies()
 	}
 	_, live := w.liveHolder(d)
@@ -206,6 +209,8 @@ func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
 	}
 }
 
+const reasonNoCopyLeft = "has no usable copy on any node; to start it empty, for example to restore a backup: form manage update %s --replicate off"
+
 func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []stmt.Key) string {
 	holder, command := w.nodeName(r.Holder), "form manage takeover "+s.Name
 	if s.Replicas > 1 {
@@ -233,7 +238,7 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 	case w.isAbandoned(d) && !s.HasCopies():
 		return "starts empty, because no node has a usable copy"
 	case w.isAbandoned(d):
-		return fmt.Sprintf("has no usable copy on any node; to start it empty, for example to restore a backup: form manage update %s --replicate off", s.Name)
+		return fmt.Sprintf(reasonNoCopyLeft, s.Name)
 	case r.HolderAbsent && slices.Contains(turns, r.Holder): // the record names it before its claim arrives
 		return fmt.Sprintf("waits for %s to start it with its data", holder)
 	case r.HolderAbsent && len(turns) > 0:

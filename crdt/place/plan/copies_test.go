@@ -89,6 +89,28 @@ func TestReplicaWithoutAnyCopyIsNoFailureOnceItMayStartEmpty(t *testing.T) {
 	c.expectStatus("PENDING awaits-copy: 0 of 1 replicas ready: replica 0 starts empty, because no node has a usable copy")
 }
 
+func TestReplicaWaitsWhenAllItsCopiesAreRemoved(t *testing.T) {
+	c := newCopySwarm(t, 4)
+	c.start(2, 3)
+	c.removed = c.keys(1, 2, 3)
+	c.spec.Operators, c.spec.Leaving = c.keys(4), c.keys(1)
+	for id := 1; id <= 3; id++ {
+		c.forget(id)
+	}
+	c.expect(0, "")
+	c.expect(time.Hour, "")
+	c.expectStatus("FAILURE node-silent: replica 0 has no usable copy on any node; to start it empty, for example to restore a backup: form manage update db --replicate off")
+	if len(c.world().StillLeaving(&c.spec)) != 1 {
+		t.Error("a removed host counts as if it had handed over")
+	}
+	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff })
+	c.expect(0, "n4: running")
+	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateSync })
+	c.pass(0)
+	c.record(db0, 1, 4)
+	c.expect(0, "n4: running hold")
+}
+
 func TestTheLastStandbyIsReplacedAtOnce(t *testing.T) {
 	c := newCopySwarm(t, 3)
 	c.spec.Copies = 2

@@ -86,6 +86,8 @@ func (w World) strandedClaim(s *crdt.Spec, claims []crdt.Claim, slot int) (crdt.
 // awaitedVolumesText explains why a slot waits for the node that deadVolumeHolder has returned.
 func (w World) awaitedVolumesText(s *crdt.Spec, node stmt.Key) cause {
 	switch name := w.nodeName(node); {
+	case s.HasCopies() && w.nodeRecord(node) == nil:
+		return cause{codes.NodeSilent, fmt.Sprintf(reasonNoCopyLeft, s.Name)}
 	case !w.MayRun(s, node):
 		return cause{codes.NoNode, fmt.Sprintf("waits for %s, which has its data and has lost its vouch; name that node with --on, or restore a backup", name)}
 	case !hasVolumes(s):
@@ -165,6 +167,7 @@ func (w World) StillLeaving(s *crdt.Spec) (out []stmt.Key) {
 			needed := d.holder == k || indexOfPeer(d.peers(), k) >= 0 || !w.isDead(k) && d.partOf(k).HasCopy || slices.ContainsFunc(claims, func(c crdt.Claim) bool {
 				return c.Node == k && c.Slot == slot && !d.exists() && (w.isPinnedByVolumes(s, c) || c.Ready && !w.isDead(k) && (hasSuccessor[slot] || len(holders) > 0))
 			})
+			needed = needed || slices.Contains(w.lostCopies(s, slot), k)
 			if needed && !slices.Contains(out, k) && !s.Names(k, cmp.Or(w.nodeRecord(k), &crdt.Node{}).Operator) {
 				out = append(out, k)
 			}

@@ -1,6 +1,8 @@
 package plan
 
 import (
+	"slices"
+
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -15,8 +17,8 @@ const VolumesKept = "kept"
 
 // A replica whose volumes have no copies stays on its node. It moves neither to a better node nor in
 // a drain. While its node does not answer, the replica waits, and no node starts it with empty
-// volumes. That happens only once the node is removed from the network. The same holds for all disks
-// of a replica that should have copies, until its node has begun the copying.
+// volumes. That happens only once the node is removed from the network. A replica that should have
+// copies waits in the same way until its node has begun the copying, and also after that node's removal.
 
 func hasVolumes(s *crdt.Spec) bool { return s.Labels[VolumesLabel] == VolumesKept }
 
@@ -35,7 +37,7 @@ func hasStarted(c crdt.Claim) bool {
 }
 
 // deadVolumeHolder returns the node that has the volumes of a slot, if that node does not answer or has
-// lost its vouch.
+// lost its vouch. With copies, the node may also have been removed.
 func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (node stmt.Key, ok bool) {
 	if !hasVolumes(s) && !s.HasCopies() || w.copiedSlot(s, slot).exists() {
 		return node, false
@@ -50,7 +52,43 @@ func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (no
 		}
 		node, generation, ok = c.Node, c.Generation, w.isDead(c.Node) && w.isPinnedByVolumes(s, c)
 	}
-	return node, ok
+	if ok {
+		return node, true
+	}
+	if removed := w.lostCopies(s, slot); len(removed) > 0 {
+		return removed[0], true
+	}
+	return node, false
+}
+
+// lostCopies returns the removed nodes that had a slot's data, if no other node has the data or the slot.
+// The owner gives that data up by turning copies off, or by dropping those nodes from the hosts.
+func (w World) lostCopies(s *crdt.Spec, slot int) []stmt.Key {
+	hasSlot := func(c crdt.Claim) bool {
+		return c.Slot == slot && (hasStarted(c) || c.Phase != crdt.ClaimFailed && !w.isDead(c.Node))
+	}
+	if !s.HasCopies() || w.RemovedHosts == nil || slices.ContainsFunc(w.Claims[s.ID], hasSlot) {
+		return nil
+	}
+	if d := w.copiedSlot(s, slot); d.exists() && !w.isAbandoned(d) {
+		return nil
+	}
+	return w.RemovedHosts(s, slot)
+}
+
+// StrandedOn returns the nodes for whose data a replica waits, and that cannot hand it over: they were
+// removed from the network, or have lost their vouch.
+func (w World) StrandedOn(s *crdt.Spec) (nodes []stmt.Key) {
+	s = activeSpec(s)
+	for slot := range s.Replicas {
+		nodes = append(nodes, w.lostCopies(s, slot)...)
+		c, stranded := w.strandedClaim(s, w.Claims[s.ID], slot)
+		if stranded && !slices.ContainsFunc(w.copiedSlot(s, slot).parts, func(c crdt.Claim) bool { return c.Copy.Whole }) {
+			nodes = append(nodes, c.Node)
+		}
+	}
+	slices.SortFunc(nodes, stmt.Key.Compare)
+	return slices.Compact(nodes)
 }
 
 // AwaitedNodes returns the nodes with data for which a replica waits. They must stay in the state

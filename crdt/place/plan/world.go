@@ -34,6 +34,8 @@ type World struct {
 	MayRun func(s *crdt.Spec, node stmt.Key) bool
 	// Stranded is crdt.View.Stranded. It may be nil.
 	Stranded func(instance string) []crdt.Claim
+	// RemovedHosts is crdt.View.RemovedHosts. It may be nil.
+	RemovedHosts func(s *crdt.Spec, slot int) []stmt.Key
 	// Secrets is crdt.View.Secrets. Only forecasts use it, and it may be nil.
 	Secrets func(instance string) []crdt.Secret
 	// AmongStrangers is true if anybody can add a node to the network.
@@ -76,6 +78,7 @@ func (w World) Counted() World {
 func WorldOf(v *crdt.View, self stmt.Key, dead map[stmt.Key]time.Duration) World {
 	w := World{Nodes: v.Nodes(), Show: v.ShowNode, Claims: map[string][]crdt.Claim{}, Members: v.Admissions(), MayRun: v.MayRun, Quota: v.Quota, Deleted: v.Deleted, Admitted: v.OwnerAllowed, Dead: dead}
 	w.Stranded, w.Secrets, w.AmongStrangers = v.Stranded, v.Secrets, v.Open() || v.Public()
+	w.RemovedHosts = v.RemovedHosts
 	w.Device = func(owner, key stmt.Key) string {
 		for _, d := range v.Devices(owner) {
 			if d.Key == key {

@@ -197,6 +197,7 @@ declare namespace Go.api {
     protection?: Array<Go.api.Protection>;
     moves?: Array<Go.api.Move>;
     handed_over?: boolean;
+    stranded_on?: Array<string>;
     confidential?: boolean;
     simulated?: boolean;
     locked?: boolean;

@@ -1,0 +1,150 @@
+package state
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// The removal of a node drops its claims, which may be the only sign that a replica has data. So the
+// revocation lists the node's copies.
+
+// slotTag is one entry of stmt.NodeCopies.Slots.
+type slotTag [9]byte
+
+func tagSlot(instance DocID, slot int) (t slotTag) {
+	copy(t[:], instance[:8])
+	t[8] = byte(slot)
+	return t
+}
+
+const (
+	// maxCopiesBytes lets the list fit into a statement beside the longest base names and operators.
+	maxCopiesBytes = 2750
+	// nodeCopiesBytes is the most that an encoded stmt.NodeCopies takes beside its slots.
+	nodeCopiesBytes = 49
+)
+
+// listRemovedCopies returns the lists of all revocations, sorted by node.
+func (s *State) listRemovedCopies() (out []stmt.NodeCopies) {
+	for _, r := range s.members.revokes { // any order: sorted below
+		out = append(out, listedCopies(r)...)
+	}
+	for node, r := range s.members.disowned { // any order: sorted below
+		if had := listedCopies(r); len(had) == 1 && had[0].Node == node { // an operator speaks only for its node
+			out = append(out, had[0])
+		}
+	}
+	slices.SortFunc(out, func(a, b stmt.NodeCopies) int {
+		return cmp.Or(a.Node.Compare(b.Node), bytes.Compare(a.Slots, b.Slots))
+	})
+	return out
+}
+
+func listedCopies(revocation rec) []stmt.NodeCopies {
+	m, _ := memberBodyOf(revocation) // it was decoded on arrival
+	return *cmp.Or(m.Had, new([]stmt.NodeCopies))
+}
+
+// RemovedHosts returns the nodes that had a copy of a slot when they were removed from the network. If
+// the spec names hosts, only those count, so that no stranger can hold a replica back.
+func (v *View) RemovedHosts(spec *Spec, slot int) (nodes []stmt.Key) {
+	if len(v.removedCopies) == 0 {
+		return nil
+	}
+	id, err := ParseDocID(spec.ID)
+	if err != nil { // no revocation can name such an instance
+		return nil
+	}
+	want := tagSlot(id, slot)
+	for _, had := range v.removedCopies {
+		for tag := range slices.Chunk(had.Slots, len(want)) {
+			if bytes.Equal(tag, want[:]) && !v.IsMember(had.Node, stmt.RoleNode) && v.hasTrusted(spec, had.Node) {
+				nodes = append(nodes, had.Node)
+			}
+		}
+	}
+	return slices.Compact(nodes)
+}
+
+// hasTrusted is like MayRun, but ignores membership and the withdrawal of a vouch.
+func (v *View) hasTrusted(spec *Spec, node stmt.Key) bool {
+	return len(spec.Operators) == 0 || slices.Contains(spec.Leaving, node) || slices.ContainsFunc(spec.Operators, func(k stmt.Key) bool {
+		_, vouched := v.VouchesBy(k).For(node)
+		return k == node || vouched
+	})
+}
+
+// CopiesRemovedWith returns the list for the revocation of a node or an invite. It has room for 300
+// replicas of one node, and prefers those with the fewest copies.
+func (s Local) CopiesRemovedWith(key stmt.Key) []stmt.NodeCopies {
+	isRemoved := func(node stmt.Key) bool {
+		return node == key || s.members.admitted[node][admitKey{stmt.RoleNode, key}] != nil
+	}
+	var found []removedCopy
+	counts := map[slotTag]int{}
+	v := s.View()
+	for _, iv := range v.insts.all() {
+		if iv.spec == nil || !iv.spec.HasCopies() {
+			continue
+		}
+		id, _ := ParseDocID(iv.spec.ID) // the View has formatted it
+		for _, c := range s.byDoc.get(id) {
+			if c.key.owner != iv.spec.Owner || c.isTombstone() || !showsData(c.toClaim()) {
+				continue
+			}
+			tag := tagSlot(id, c.key.slot)
+			if counts[tag]++; isRemoved(c.key.node) {
+				found = append(found, removedCopy{c.key.node, tag})
+			}
+		}
+	}
+	// The new revocation may replace an earlier one.
+	earlier := slices.DeleteFunc(slices.Clone(v.removedCopies), func(had stmt.NodeCopies) bool { return !isRemoved(had.Node) })
+	if r, ok := s.members.revokes[revokeKey{key, ""}]; ok {
+		earlier = append(earlier, listedCopies(r)...)
+	}
+	for _, had := range earlier {
+		for rest := had.Slots; len(rest) >= len(slotTag{}); rest = rest[len(slotTag{}):] {
+			found = append(found, removedCopy{had.Node, slotTag(rest)})
+		}
+	}
+	slices.SortFunc(found, func(a, b removedCopy) int {
+		return cmp.Or(cmp.Compare(counts[a.tag], counts[b.tag]), bytes.Compare(a.tag[:], b.tag[:]), a.node.Compare(b.node))
+	})
+	return packCopies(slices.Compact(found))
+}
+
+type removedCopy struct {
+	node stmt.Key
+	tag  slotTag
+}
+
+// showsData reports whether a claim's node has disks of the replica. The copying may not have begun.
+func showsData(c Claim) bool {
+	if c.Copy != nil {
+		return c.Copy.HasCopy || !c.CopyOnly
+	}
+	return c.Phase == ClaimRunning || c.Phase == ClaimUnhealthy || c.Phase == ClaimStopped || c.Phase == ClaimLaunching
+}
+
+// packCopies groups the first copies by node, as far as they fit into a revocation.
+func packCopies(copies []removedCopy) (out []stmt.NodeCopies) {
+	size := 0
+	for _, c := range copies {
+		at := slices.IndexFunc(out, func(had stmt.NodeCopies) bool { return had.Node == c.node })
+		if size += len(c.tag); at < 0 {
+			size += nodeCopiesBytes
+		}
+		if size > maxCopiesBytes {
+			break
+		}
+		if at < 0 {
+			at, out = len(out), append(out, stmt.NodeCopies{Node: c.node})
+		}
+		out[at].Slots = append(out[at].Slots, c.tag[:]...)
+	}
+	return out
+}
