@@ -9,7 +9,10 @@ info:
     API cannot forge anything. The transport identifies the caller: the unix
     socket belongs to the node's operator, and a libp2p connection acts for the
     owner whose session it presented. "Owner's session" includes a session that
-    one of the owner's limited keys signed. Errors are application/problem+json, with
+    one of the owner's limited keys signed. A request on the unix socket may name its
+    key in the header Formation-Key, and the owner that it acts for in
+    Formation-Owner. With a limited key, it gets only what both the socket and that
+    key may do. Errors are application/problem+json, with
     the command line's exit code in "exit". A body has at most 1 MiB, except in
     streams.
 paths:
@@ -629,6 +632,7 @@ components:
         node: {$ref: "#/components/schemas/Node"}
         network: {$ref: "#/components/schemas/Network"}
         has_root: {type: boolean}
+        limited_key: {type: boolean, description: "the request has named a limited key on the unix socket"}
         accept: {type: string}
         api: {type: string}
         web: {type: string}

@@ -235,6 +235,7 @@ func (a *app) newRedialer() (*client.Redialer, error) {
 			return nil, err
 		}
 		cfg.Key, cfg.PublicKey, cfg.KeyNeedsPrompt = func() (ed25519.PrivateKey, error) { return key, nil }, nil, nil
+		cfg.KnownKey = stmt.KeyOf(key)
 	}
 	return client.NewRedialer(cfg), nil
 }
@@ -253,7 +254,7 @@ func (a *app) clientConfig(route swarm.Route) (none client.Config, err error) {
 		return none, err
 	}
 	return client.Config{
-		Route: route, Hosts: hosts, Key: a.openKey, PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
+		Route: route, Hosts: hosts, Key: a.openKey, KnownKey: a.knownKey(k), PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
 		SSHKeys: func() ([]string, error) { return a.extraSSHKeys(nil) }, Store: a.packStore(), Logger: a.logger(), ConfidentialDir: a.kitDir().Confidential(),
 		InvitesDir: a.kitDir().Invites(), CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
 		Release: download.Own(a.getenv, a.kitDir().Cache), NoLocalBuilder: a.getenv(packer.OnNodeVariable) != "", QuotasDir: a.kitDir().Quotas(),

@@ -84,7 +84,7 @@ func (r *nodesRig) limitedKeys(t *testing.T, b consoleTab) {
 	b.See("deploy:web", "This console uses a limited key")
 	b.SeeNo("Remove key…")
 	b.visit("nodes/" + r.berlin.peer)
-	b.See("web/0", "The present use is missing", "A limited key cannot vouch")
+	b.See("web/0", "The present use is missing", "A limited key cannot vouch", "A limited key cannot drain")
 	b.visit("apps/web/trust")
 	b.See("Its owner", "This limited key may only deploy this app")
 	b.wantReader("The owner", "Memory Disk Secrets Shell Traffic Logs Files Settings")

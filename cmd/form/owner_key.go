@@ -73,6 +73,15 @@ func (a *app) ownerFromEnv() (stmt.Key, error) {
 	return k, nil
 }
 
+// knownKey returns the caller's public key if the kit names it, and otherwise the zero key.
+func (a *app) knownKey(c kit.Config) stmt.Key {
+	key, err := stmt.ParseKey(c.Owner)
+	if err != nil || a.getenv("FORM_KEY_FILE") != "" { // ownerKey reports an invalid owner
+		return stmt.Key{}
+	}
+	return key
+}
+
 // ownKey returns the caller's own public key, which is an owner's or a device's.
 func (a *app) ownKey() (stmt.Key, error) {
 	if a.getenv("FORM_OWNER") == "" {

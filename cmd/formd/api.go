@@ -41,8 +41,9 @@ func (d *formd) openAPI() error {
 	metrics, operatorMetrics := d.metricsHandlers()
 	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now, d.shutDown, d.published}
 	d.openAccessLog()
+	state := &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log}
 	h := api.NewHandler(api.Config{
-		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
+		State: state, OwnerOfKey: state.ownerOfKey,
 		Statements: d.state, StateUsage: d.state.Usage, MemberStatements: d.state.MemberStatements, Leave: d.leaveNetwork, SecretSalts: d.secrets.Salts,
 		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Jobs: d.jobs, Keys: d.keys,
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Placements: d.placements, Usage: d.usage,

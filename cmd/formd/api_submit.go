@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -23,13 +25,14 @@ type submitter struct {
 
 // Submit merges owners' statements. Errors are Problems.
 func (s *submitter) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error) {
+	onSocket := api.CallerOf(ctx).Local || api.CallerOf(ctx).Limited
 	keep := make([][]byte, 0, len(raws))
 	for i, raw := range raws {
 		st, err := stmt.Verify(raw, s.id.networkID())
 		if err != nil {
 			return nil, submitProblem(err)
 		}
-		if st.Kind == stmt.KindSession && api.CallerOf(ctx).Local {
+		if st.Kind == stmt.KindSession && onSocket {
 			if err := s.adoptSessionOwner(ctx, st); err != nil {
 				return nil, err
 			}
@@ -41,7 +44,7 @@ func (s *submitter) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, erro
 			if err := s.checkAuthor(crdt.OwnerOf(st), st.Author); err != nil {
 				return nil, err
 			}
-			if api.CallerOf(ctx).Local && crdt.OwnerOf(st) == st.Author { // a delegate never becomes an operator
+			if onSocket && crdt.OwnerOf(st) == st.Author { // a delegate never becomes an operator
 				if err := s.adoptOperator(ctx, st.Author); err != nil {
 					return nil, err
 				}
@@ -89,8 +92,42 @@ func (s *submitter) adoptSessionOwner(ctx context.Context, st *stmt.Statement) e
 	return s.adoptOperator(ctx, owner)
 }
 
+// ownerOfKey returns the owner of a present or revoked limited key, and any other key itself. An owner can
+// list a key without its consent, so a key that is an owner too is limited only by an operator's scopes.
+func (s *submitter) ownerOfKey(key stmt.Key) stmt.Key {
+	v, operators := s.View(), s.accept.currentOperators()
+	if slices.Contains(operators, key) {
+		return key
+	}
+	for _, owner := range operators {
+		if d, _ := v.Device(owner, key); d.May != "" {
+			return owner
+		}
+	}
+	owners := append(operators, v.Members()...)
+	for _, spec := range v.Instances() { // some networks admit every owner, and list none
+		owners = append(owners, spec.Owner)
+	}
+	if slices.Contains(owners, key) || key == v.Root() {
+		return key
+	}
+	for _, owner := range owners {
+		if _, listed := v.Device(owner, key); listed || s.RemovedDevice(owner, key) {
+			return owner
+		}
+	}
+	return key
+}
+
 // adoptOperator makes an owner an operator of this node and a member of its network.
 func (s *submitter) adoptOperator(ctx context.Context, owner stmt.Key) error {
+	if actsFor := s.ownerOfKey(owner); actsFor != owner {
+		return api.Problemf(api.ExitNotAllowed, "%s is a limited key of %s, so it cannot become this node's operator", owner, actsFor).WithCode(codes.LimitedKey).
+			WithHint("to act for that owner, set FORM_OWNER=" + actsFor.String() + "; to make the key an operator, start formd with --operator " + owner.String())
+	}
+	if api.CallerOf(ctx).Limited { // it only passes an owner's statement on
+		return nil
+	}
 	if err := s.accept.addOperator(owner); err != nil {
 		return err
 	}

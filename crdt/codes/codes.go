@@ -98,6 +98,7 @@ const (
 	OwnerUnknown  Code = "owner-not-member"
 	OwnerRemoved  Code = "owner-removed"
 	NotDevice     Code = "not-a-device"
+	LimitedKey    Code = "limited-key"
 )
 
 // IsValid reports whether c has the shape of a code. It need not be known to this version.

@@ -23,7 +23,7 @@ const (
 	public        access = iota + 1 // every admitted caller
 	member                          // the unix socket and libp2p connections
 	nodes                           // other nodes; the handler checks what each node is entitled to
-	local                           // the unix socket only: the node's operator
+	local                           // the unix socket only, and no limited key: the node's operator
 	localOrReader                   // the unix socket, which sees everything, or any session
 	accountant                      // the unix socket, an owner's own key, or a key that may read all its instances
 	shipper                         // the unix socket, an owner's own key, or a delegate of an instance
@@ -98,18 +98,27 @@ func (a access) check(c Caller, v *crdt.View, spec *crdt.Spec) error {
 	if a >= anyKey && spec != nil && spec.Owner != c.Owner {
 		return Problemf(ExitNotAllowed, "instance %s belongs to another owner", spec.ID).WithHint(useOwnerKey)
 	}
-	if c.Device.IsZero() {
+	if c.Device.IsZero() || c.Limited && !a.isOperatorsRight() { // an unlisted key must be able to learn why
 		return nil
 	}
 	return a.checkLimitedKey(c, v, spec)
+}
+
+// isOperatorsRight reports whether the rule gives the unix socket more than it gives every member.
+func (a access) isOperatorsRight() bool {
+	return a == local || a == localOrReader || a == accountant || a == shipper
 }
 
 const useOwnerKey = "use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER"
 
 // checkCaller checks how the caller is connected.
 func (a access) checkCaller(c Caller) error {
-	session := !c.Owner.IsZero()
+	session := !c.Owner.IsZero() && !c.Limited
 	switch {
+	case c.Limited && (a == member || a == localOrReader || a == accountant):
+		return nil
+	case c.Limited && (a == local || a == shipper): // a delegate sends its packs with a session
+		return Problemf(ExitNotAllowed, "the limited key %s may not act as the node's operator", c.Device).WithCode(codes.LimitedKey).WithHint(useOwnerKey)
 	case a == public, a == member && (c.Local || c.Peer != ""), a == nodes && c.Node, a == local && c.Local:
 		return nil
 	case (a == localOrReader || a == accountant || a == shipper) && (c.Local || session), a >= anyKey && session:
@@ -229,6 +238,9 @@ func (s *server) authorise(rule access, r *http.Request) error {
 	}
 	err := rule.check(c, v, &spec)
 	if rule == owner {
+		if c.Limited { // an event names only a key that has signed
+			c = Caller{Local: true}
+		}
 		slot, action := describeRequest(r)
 		s.OnUse(Use{Caller: c, Instance: spec, Slot: slot, Kind: UseVolumes, Action: action, Refused: err != nil})
 	}

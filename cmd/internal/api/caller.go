@@ -10,7 +10,11 @@ import (
 // Caller identifies the sender of a request, as proved by the transport.
 type Caller struct {
 	// Local is true on the unix socket, which proves a uid but not ownership of instances.
+	// It is false if the request names a limited key.
 	Local bool
+	// Limited is true for such a request on the unix socket. Owner and Device are then set, but not proved,
+	// so they only take rights away.
+	Limited bool
 	// Peer is the libp2p peer ID; empty on the unix socket and the web address.
 	Peer string
 	// Node is true for a libp2p peer whose key is a member node. In an open network, every key is.

@@ -35,6 +35,7 @@ func UnixDialer(address string) Dialer {
 type Client struct {
 	http      *http.Client
 	transport *http.Transport
+	nameKey   KeyNamer // may be nil; its errors are returned as they are
 }
 
 // NewClient returns a client that connects with dial and keeps idle connections until Close.
@@ -338,6 +339,9 @@ func (c *Client) do(ctx context.Context, method, path string, body any) (*http.R
 	}
 	if body != nil {
 		req.Header.Set("Content-Type", "application/json")
+	}
+	if err := c.addKeyHeaders(req); err != nil {
+		return nil, err
 	}
 	res, err := c.http.Do(req)
 	if err != nil {

@@ -216,6 +216,8 @@ type Self struct {
 	Uptime   float64  `json:"uptime_seconds"`
 	Warnings []string `json:"warnings"`
 	Alone    string   `json:"alone,omitempty"` // why the node is not connected to its network, and what to do
+	// LimitedKey is true if the request has named a limited key on the unix socket.
+	LimitedKey bool `json:"limited_key,omitempty"`
 }
 
 // Health is GET /v1/health.

@@ -113,7 +113,8 @@ func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
 		self.Node.Copies, self.Node.Vouches = countStandbyCopies(s.State.View())[n.Key], vouchesByNode(s.State.View(), c.Owner)[n.Key]
 	}
 	self.Node.Features = strings.Split(plan.OwnFeatures, ",") // the record may be missing, or from before an upgrade
-	if !c.Local {
+	self.LimitedKey = c.Limited
+	if !c.Local && !c.Limited {
 		self.API, self.DataDir = "", ""
 	}
 	return replyJSON(w, self)

@@ -142,6 +142,8 @@ type Config struct {
 	CopiesRemovedWith func(key stmt.Key) []stmt.NodeCopies
 	// SecretSalts returns the salts of an instance's secrets that this node has, by name. It may be nil.
 	SecretSalts func(instance string) map[string][]byte
+	// OwnerOfKey returns the owner of a limited key, and any other key itself. It may be nil.
+	OwnerOfKey func(key stmt.Key) stmt.Key
 	// Leave removes this node from its network. It may be nil.
 	Leave func(ctx context.Context) error
 	// Publishers are the keys whose base names this node trusts.
@@ -211,7 +213,7 @@ func NewHandler(c Config) http.Handler {
 		// Older versions of form match on "no such endpoint".
 		WriteProblem(w, Problemf(ExitNotFound, "%s %s: no such endpoint; see /v1/openapi.yaml", r.Method, r.URL.Path).WithCode(codes.NoEndpoint))
 	})
-	return mux
+	return s.limitSocketCallers(mux)
 }
 
 func methodNotAllowedHandler(methods []string) http.HandlerFunc {

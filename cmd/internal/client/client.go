@@ -40,6 +40,8 @@ type Config struct {
 	Key func() (ed25519.PrivateKey, error)
 	// PublicKey returns the caller's public key without opening the private one. It may be nil.
 	PublicKey func() (stmt.Key, error)
+	// KnownKey is the public half of Key, if that is known without a password. It may be zero.
+	KnownKey stmt.Key
 	// ActsFor is the owner that a device key acts for. It is zero if Key is the owner's key.
 	ActsFor stmt.Key
 	// Keyless says that the caller has no key. On a node's socket it can still read all instances.
@@ -104,7 +106,7 @@ func Dial(ctx context.Context, cfg Config) (_ *Client, err error) {
 	defer step.Done()
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	c := &Client{cfg: cfg, memory: grant.Memory{Dir: cfg.ConfidentialDir}}
-	conn := swarm.Config{Key: c.Key, Owner: cfg.ActsFor, Logger: cfg.Logger}
+	conn := swarm.Config{Key: c.Key, Owner: cfg.ActsFor, NameKey: c.nameKey, Logger: cfg.Logger}
 	if cfg.Store != nil {
 		served := servedBlocks{blockstore.NewBlockstore(datastore.NewNullDatastore()), cfg.Store}
 		conn.Blocks, conn.Source, conn.MayGet = served, served, c.mayGet

@@ -47,7 +47,7 @@ func Read(ctx context.Context, c *client.Client) (Swarm, error) {
 	}
 	names := nameNodes(nodes)
 	s := Swarm{
-		Network: self.Network.Name, Self: self.Node.Key, Caller: Caller{Socket: c.IsLocal(), Keyless: owner == nil},
+		Network: self.Network.Name, Self: self.Node.Key, Caller: Caller{Socket: c.IsOperator(self), Keyless: owner == nil},
 		Nodes: compactNodes(nodes, names), Apps: make([]App, 0, len(list)), Paths: findPaths(self.Node.Key, nodes, mesh, peers),
 	}
 	if owner != nil {

@@ -51,6 +51,8 @@ type Config struct {
 	Key func() (ed25519.PrivateKey, error)
 	// Owner is the owner that a device key acts for. It is zero if Key is the owner's key.
 	Owner stmt.Key
+	// NameKey names the key in requests on the unix socket. It may be nil.
+	NameKey api.KeyNamer
 	// Blocks and Source provide the blocks that peers may fetch from this Conn. Without them, the
 	// Conn cannot fetch blocks either.
 	Blocks blockstore.Blockstore
@@ -85,7 +87,7 @@ func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 		}
 		return c, nil
 	}
-	c.local = api.NewClient(api.UnixDialer(cfg.API))
+	c.local = api.NewSocketClient(cfg.API, cfg.NameKey)
 	hctx, cancel := context.WithTimeout(ctx, localTimeout)
 	defer cancel()
 	if _, err := c.local.Health(hctx); err != nil {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -27,7 +28,7 @@ func (c *Conn) introduceOwner(ctx context.Context, id stmt.NetworkID, node stmt.
 		return fmt.Errorf("sign session: %w", err)
 	}
 	if _, err := c.local.Submit(ctx, [][]byte{raw}); err != nil {
-		if ctx.Err() != nil || api.ExitCode(err) == api.ExitUnreachable {
+		if ctx.Err() != nil || api.ExitCode(err) == api.ExitUnreachable || codes.Of(err) == codes.LimitedKey {
 			return err
 		}
 		c.cfg.Logger.Debug("the local formd does not know this owner", "owner", owner, "err", err)

@@ -40,7 +40,7 @@ func readGuests(ctx context.Context, c *client.Client, r Ref) (Guests, error) {
 		return Guests{}, err
 	}
 	g := Guests{NoLoads: []string{}}
-	loads, err := usage.Top(ctx, c, usage.Scope{Node: r.Node, Host: c.IsLocal() && self.Node.Key == r.Node})
+	loads, err := usage.Top(ctx, c, usage.Scope{Node: r.Node, Host: c.IsOperator(self) && self.Node.Key == r.Node})
 	if err != nil {
 		text, _, _ := client.Explain(err)
 		g.NoLoads = append(g.NoLoads, text)

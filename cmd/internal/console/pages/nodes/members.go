@@ -13,7 +13,7 @@ import (
 
 // Access lets a page offer only what can work. The verbs and the nodes decide.
 type Access struct {
-	Root     bool `json:"root"`    // the caller is the founder, or uses the socket of a node with the root key
+	Root     bool `json:"root"`    // the caller is the founder, or the operator of a node with the root key
 	Limited  bool `json:"limited"` // the caller's key acts for another owner
 	Open     bool `json:"open"`    // the network has no root key
 	Public   bool `json:"public"`
@@ -29,13 +29,13 @@ func readAccess(ctx context.Context, c *client.Client, _ route.None) (Access, er
 	if err != nil {
 		return Access{}, err
 	}
-	a := Access{Root: founder != nil || self.HasRoot && c.IsLocal(), Open: self.Network.Open, Public: self.Network.Public, AnyOwner: self.Network.AnyOwner}
+	a := Access{Root: founder != nil || self.HasRoot && c.IsOperator(self), Open: self.Network.Open, Public: self.Network.Public, AnyOwner: self.Network.AnyOwner}
 	owner, err := c.OwnerFilter()
 	if owner == nil {
 		return a, err
 	}
 	key, err := c.Key()
-	a.Limited = err == nil && stmt.KeyOf(key) != *owner
+	a.Limited = self.LimitedKey || err == nil && stmt.KeyOf(key) != *owner
 	return a, err
 }
 

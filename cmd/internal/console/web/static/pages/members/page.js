@@ -16,7 +16,7 @@ function WhyNotMore({ access }) {
   return html`
     <${Notice} tone="info">
       <p><strong>Only the network's founder can admit, limit or remove members, and revoke tickets.</strong></p>
-      <p>If you are the founder, run <code>form ui</code> with the kit that founded the network, or on the node that has the root key.</p>
+      <p>If you are the founder, run <code>form ui</code> with the kit that founded the network, or without a limited key on the node that has the root key.</p>
     <//>
   `;
 }

@@ -28,8 +28,11 @@ function hostOf(addresses) {
   return hosts.find((host) => host && !/^(127\.|0\.0\.0\.0$|fe80:)/.test(host)) ?? "SERVER";
 }
 
-/** @param {{ node: Go.overview.Node, addresses: string[] }} props */
-function Elsewhere({ node, addresses }) {
+/** @param {{ node: Go.overview.Node, addresses: string[], limited: boolean }} props */
+function Elsewhere({ node, addresses, limited }) {
+  if (limited) {
+    return html`<${Card} title="Drain and refuse"><p class="dim">A limited key cannot drain a node or refuse its guests.</p><//>`;
+  }
   const command = `ssh -t -L 8700:127.0.0.1:8700 root@${hostOf(addresses)} form ui --listen 127.0.0.1:8700`;
   return html`
     <${Card} title="Drain and refuse">
@@ -73,7 +76,7 @@ function KnownNode({ node, open }) {
       <div class="stack">
         ${node.live !== "dead" && html`<${WhatIf} node=${node.key} />`}
         ${node.live === "alive" && d && html`<${Checks} node=${node} addresses=${d.addresses} />`}
-        ${isOperated ? html`<${Refusals} node=${node} open=${open} />` : html`<${Elsewhere} node=${node} addresses=${d?.addresses ?? []} />`}
+        ${isOperated ? html`<${Refusals} node=${node} open=${open} />` : html`<${Elsewhere} node=${node} addresses=${d?.addresses ?? []} limited=${access.data?.limited ?? false} />`}
         ${d && html`<${Events} node=${node} events=${d.events} />`}
       </div>
     </div>
