@@ -9,7 +9,7 @@ import (
 )
 
 // The removal of a node drops its claims, which may be the only sign that a replica has data. So the
-// revocation lists the node's copies.
+// revocation lists the last copies that go with the node.
 
 // slotTag is one entry of stmt.NodeCopies.Slots.
 type slotTag [9]byte
@@ -78,13 +78,14 @@ func (v *View) hasTrusted(spec *Spec, node stmt.Key) bool {
 }
 
 // CopiesRemovedWith returns the list for the revocation of a node or an invite. It has room for 300
-// replicas of one node, and prefers those with the fewest copies.
+// replicas of one node. It omits those of which a remaining host has a whole copy: the list is permanent,
+// and would hold back a slot that the owner removes and adds again.
 func (s Local) CopiesRemovedWith(key stmt.Key) []stmt.NodeCopies {
 	isRemoved := func(node stmt.Key) bool {
 		return node == key || s.members.admitted[node][admitKey{stmt.RoleNode, key}] != nil
 	}
 	var found []removedCopy
-	counts := map[slotTag]int{}
+	survives := map[slotTag]bool{}
 	v := s.View()
 	for _, iv := range v.insts.all() {
 		if iv.spec == nil || !iv.spec.HasCopies() {
@@ -96,11 +97,14 @@ func (s Local) CopiesRemovedWith(key stmt.Key) []stmt.NodeCopies {
 				continue
 			}
 			tag := tagSlot(id, c.key.slot)
-			if counts[tag]++; isRemoved(c.key.node) {
+			if isRemoved(c.key.node) {
 				found = append(found, removedCopy{c.key.node, tag})
+			} else if part := c.toClaim().Copy; part != nil && part.Whole && v.MayRun(iv.spec, c.key.node) {
+				survives[tag] = true
 			}
 		}
 	}
+	found = slices.DeleteFunc(found, func(c removedCopy) bool { return survives[c.tag] })
 	// The new revocation may replace an earlier one.
 	earlier := slices.DeleteFunc(slices.Clone(v.removedCopies), func(had stmt.NodeCopies) bool { return !isRemoved(had.Node) })
 	if r, ok := s.members.revokes[revokeKey{key, ""}]; ok {
@@ -112,7 +116,7 @@ func (s Local) CopiesRemovedWith(key stmt.Key) []stmt.NodeCopies {
 		}
 	}
 	slices.SortFunc(found, func(a, b removedCopy) int {
-		return cmp.Or(cmp.Compare(counts[a.tag], counts[b.tag]), bytes.Compare(a.tag[:], b.tag[:]), a.node.Compare(b.node))
+		return cmp.Or(bytes.Compare(a.tag[:], b.tag[:]), a.node.Compare(b.node))
 	})
 	return packCopies(slices.Compact(found))
 }

@@ -19,6 +19,12 @@ func TestARevocationKeepsTheSignOfANodesData(t *testing.T) {
 	w.raws = append(w.raws, raws...)
 	w.claim("n1", 1, 1, Claim{Instance: id, Owner: pub("olga"), Phase: ClaimRunning}, false)
 	w.claim("n1", 1, 2, Claim{Instance: id, Owner: pub("olga"), Slot: 1, Phase: ClaimClaimed}, false)
+	w.admit("n2", stmt.RoleNode)
+	w.claim("n1", 1, 3, Claim{Instance: id, Owner: pub("olga"), Slot: 2, Phase: ClaimRunning}, false)
+	for slot, isWhole := range map[int]bool{0: false, 2: true} {
+		part := &Copy{Origin: 7, Epoch: 1, Holder: node, HasCopy: true, Whole: isWhole}
+		w.claim("n2", 1, uint64(1+slot), Claim{Instance: id, Owner: pub("olga"), Slot: slot, CopyOnly: true, Copy: part}, false)
+	}
 	witness, newcomer := w.state(), w.state()
 	applyAll(witness, w.raws)
 	w.member(stmt.MemberBody{Key: node, Role: stmt.RoleNode, Revoked: true}.WithCopies(Local{witness}.CopiesRemovedWith(node)))
@@ -28,11 +34,12 @@ func TestARevocationKeepsTheSignOfANodesData(t *testing.T) {
 		spec       Spec
 		slot, want int
 	}{
-		"any host":                  {Spec{}, 0, 1},
-		"a slot that never started": {Spec{}, 1, 0},
-		"a named host":              {Spec{Operators: []stmt.Key{node}}, 0, 1},
-		"a leaving host":            {Spec{Operators: []stmt.Key{pub("n2")}, Leaving: []stmt.Key{node}}, 0, 1},
-		"no host":                   {Spec{Operators: []stmt.Key{pub("n2")}}, 0, 0},
+		"any host":                   {Spec{}, 0, 1},
+		"a slot that never started":  {Spec{}, 1, 0},
+		"a slot whose data survives": {Spec{}, 2, 0},
+		"a named host":               {Spec{Operators: []stmt.Key{node}}, 0, 1},
+		"a leaving host":             {Spec{Operators: []stmt.Key{pub("n2")}, Leaving: []stmt.Key{node}}, 0, 1},
+		"no host":                    {Spec{Operators: []stmt.Key{pub("n2")}}, 0, 0},
 	} {
 		tt.spec.ID = id
 		for _, s := range []*State{witness, newcomer} {
