@@ -322,6 +322,7 @@ declare namespace Go.api {
     copies: Array<Go.api.Copy>;
     standbys_in_step: number;
     standbys_wanted: number;
+    over_quota?: boolean;
     automatic_takeover: boolean;
     loss: string;
     loss_since: string | null;
@@ -379,6 +380,7 @@ declare namespace Go.api {
     on_trial?: boolean;
     undone?: string;
     crash_loop?: boolean;
+    disk_bytes?: number;
     live: string;
     copies: Array<Go.api.Copy>;
     loss: string;
