@@ -2,7 +2,7 @@
 // form predicts their decisions.
 //
 // Disks never shrink, so a replica can have more than its spec asks for. Only its host knows that size, and a host
-// may lie. So the size can prevent growth and cost a second standby, but it never costs a replica its last standby.
+// may lie. So the size can prevent growth and cost a second standby, but it never costs another replica its last standby.
 package diskquota
 
 import (
@@ -83,7 +83,7 @@ func ShareStandbys(limit uint64, replicas []Replica) []int {
 	for round := range rounds {
 		for _, i := range order {
 			r := replicas[i]
-			keepsLast := round == 0 && r.Standbys > 0 && r.Asks <= leftBySpecs
+			keepsLast := round == 0 && r.Standbys > 0 && 2*r.Size()-r.Asks <= leftBySpecs // only its own host is believed
 			if round < r.WantedStandbys && (keepsLast || r.Size() <= left) {
 				left, leftBySpecs = left-min(left, r.Size()), leftBySpecs-min(leftBySpecs, r.Asks)
 				allowed[i]++

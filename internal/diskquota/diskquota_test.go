@@ -21,7 +21,8 @@ func TestShareStandbys(t *testing.T) {
 		{"a kept size counts", 29, []Replica{{Asks: 2, Has: 10, WantedStandbys: 2}}, []int{1}},
 		{"a host's word costs no last standby", 100, []Replica{{Asks: 1, Has: 1 << 40}, old}, []int{0, 1}},
 		{"a refused change costs no standby", 31, []Replica{Replica{Asks: 500, Has: 1}.Unchanged(), old}, []int{0, 2}},
-		{"a lower quota does", 19, []Replica{old}, []int{0}},
+		{"a lower quota counts a replica's own kept size", 19, []Replica{{Asks: 2, Has: 10, Standbys: 1, WantedStandbys: 2}}, []int{0}},
+		{"a lower quota costs the last standby", 19, []Replica{old}, []int{0}},
 	} {
 		if got := ShareStandbys(tt.limit, tt.replicas); !slices.Equal(got, tt.want) {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)

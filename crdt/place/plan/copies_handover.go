@@ -45,6 +45,11 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 	if ordered && move.To == p.Self {
 		c.Move, ordered, move = crdt.MoveResult{ID: move.ID}, false, crdt.Move{}
 	}
+	if ordered && r.before.Handover == 0 {
+		if why := p.quotaMoveRefusal(s, *c); why != "" {
+			c.Move, ordered, move = crdt.MoveResult{ID: move.ID, Failed: why}, false, crdt.Move{}
+		}
+	}
 	failed := p.hasFailedHere(r, *c)
 	if !s.HasCopies() || p.self == nil || !ordered && !failed && !p.self.Draining && !p.leavesWithHost(s) && !p.World.isExcluded(s, p.self) {
 		return handover{}

@@ -71,7 +71,9 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	vm, exists := p.VMs[id]
 	first, firstVM, refusal := len(p.out.Claims), len(p.out.VMs), place.OutOfBounds(*s)
 	if over := p.excessOf(s, c.Slot); over.change {
-		refusal = over.why
+		if refusal = over.why; smallerFallback(s) != nil {
+			p.markUndone(s, &c, refusal)
+		}
 	}
 	switch {
 	case exists && p.isSwitching(r, h):

@@ -33,6 +33,7 @@
 //	terms.go            the operator's limits leave no room
 //	quota.go            the owner is over its quota
 //	quota_disk.go       kept disks and standbys use that quota up
+//	quota_undo.go       that quota refuses the release of a replica with copies
 //	capacity.go         the node has no room
 //	volumes.go          why a replica with volumes stays where it is
 //	copies*.go          the replica has copies: standbys, takeovers with the data, and moves

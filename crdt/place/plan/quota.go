@@ -105,7 +105,10 @@ func (w World) quotaShares(owner stmt.Key) []quotaShare {
 			}
 		}
 		for slot := range s.Replicas {
-			if now, claimed := class[slot]; claimed {
+			now, claimed := class[slot]
+			if claimed && s.WhyUndone(newestClaim(w.Claims[s.ID], slot)) != "" && smallerFallback(s) != nil {
+				out = append(out, quotaShare{smallerFallback(s), slot, shareRuns})
+			} else if claimed {
 				out = append(out, quotaShare{s, slot, now})
 			} else if w.copiedSlot(s, slot).exists() { // its takeover is no new replica
 				out = append(out, quotaShare{s, slot, shareRuns})

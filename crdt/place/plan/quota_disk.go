@@ -23,14 +23,17 @@ func (w World) diskLimit(owner stmt.Key) uint64 {
 }
 
 // ReportedDisk returns the crdt.Claim.Disk of a slot's newest claim, or 0.
-func ReportedDisk(claims []crdt.Claim, slot int) uint64 {
+func ReportedDisk(claims []crdt.Claim, slot int) uint64 { return newestClaim(claims, slot).Disk }
+
+// newestClaim returns an empty claim if the slot has none.
+func newestClaim(claims []crdt.Claim, slot int) *crdt.Claim {
 	newest := &crdt.Claim{}
 	for i := range claims {
 		if c := &claims[i]; c.Slot == slot && cmp.Or(cmp.Compare(c.Generation, newest.Generation), c.Node.Compare(newest.Node)) > 0 {
 			newest = c
 		}
 	}
-	return newest.Disk
+	return newest
 }
 
 // reportDisks puts the sizes of this node's VMs into its claims on s, if a quota needs them.
@@ -75,7 +78,7 @@ func (w World) refuseDisks(limit uint64, shares []quotaShare, over map[Slot]quot
 	}
 	for _, sh := range shares {
 		if r := w.diskOf(sh); over[sh.key()].why == "" && !account.Grant(r) {
-			over[sh.key()] = quotaExcess{describeAccount(account) + kept, !r.IsNew}
+			over[sh.key()] = quotaExcess{describeAccount(account) + "; it needs " + formatGiB(r.Size()) + kept, !r.IsNew}
 		}
 	}
 	return account
@@ -96,7 +99,7 @@ func (w World) MostDisk(s *crdt.Spec, slot int) (most uint64, bounded bool) {
 	}
 	over, account := w.judgeQuota(s.Owner)
 	r := w.diskOf(quotaShare{s, slot, shareRuns})
-	if over[Slot{s.ID, slot}].why == "" {
+	if over[Slot{s.ID, slot}].why == "" && s.WhyUndone(newestClaim(w.Claims[s.ID], slot)) == "" {
 		r.Has = r.Size() // the account has granted that
 	}
 	return account.Most(r), true
@@ -104,7 +107,18 @@ func (w World) MostDisk(s *crdt.Spec, slot int) (most uint64, bounded bool) {
 
 // keptDiskRefusal refuses a release that fits by its spec, but not with the larger disk or volumes that its VM keeps.
 // It reserves the room otherwise. The pack must be complete.
-func (p *planner) keptDiskRefusal(s *crdt.Spec, c crdt.Claim, vm VMStatus) string {
+func (p *planner) keptDiskRefusal(s *crdt.Spec, c *crdt.Claim) string {
+	grown, why := p.judgeKeptDisks(s, *c)
+	if why != "" {
+		p.markUndone(s, c, why)
+		return why
+	}
+	return p.tryReserve(grown, *c)
+}
+
+// judgeKeptDisks returns s with the size to which its release would enlarge a replica, and why that is over the quota.
+func (p *planner) judgeKeptDisks(s *crdt.Spec, c crdt.Claim) (grown *crdt.Spec, why string) {
+	vm := p.VMs[VMID(c.Instance, c.Slot)]
 	asks, volumes := place.Need(*s).Disk, p.Packs[s.Pack].VolumeBytes
 	disk := asks - min(asks, volumes)
 	if vm.Incarnation == Incarnation(s, s.Pack) {
@@ -113,14 +127,15 @@ func (p *planner) keptDiskRefusal(s *crdt.Spec, c crdt.Claim, vm VMStatus) strin
 	if volumes > 0 {
 		volumes = max(volumes, vm.VolumeBytes)
 	}
-	grown := *s
-	if grown.DiskBytes = disk + volumes; grown.DiskBytes <= max(asks, vm.Size.Disk) {
-		return ""
+	if disk+volumes <= max(asks, vm.Size.Disk) {
+		return s, ""
 	}
+	grown = new(*s)
+	grown.DiskBytes = disk + volumes
 	if most, bounded := p.World.MostDisk(s, c.Slot); bounded && grown.DiskBytes > most {
-		return fmt.Sprintf("%sits disk and volumes never shrink, so they would have %s, and %s are allowed", reasonOverQuota, formatGiB(grown.DiskBytes), formatGiB(most))
+		why = fmt.Sprintf("%sits disk and volumes never shrink, so they would have %s, and %s are allowed", reasonOverQuota, formatGiB(grown.DiskBytes), formatGiB(most))
 	}
-	return p.tryReserve(&grown, c)
+	return grown, why
 }
 
 // allowedStandbys returns how many standbys a slot may have within its owner's quota.

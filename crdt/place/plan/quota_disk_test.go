@@ -49,13 +49,16 @@ func TestVolumesThatASmallerReleaseKeepsCountAgainstTheQuota(t *testing.T) {
 	c.ship("small", 2, 1)
 	c.expect(0, "n1: running hold")
 	c.expectWeb(2, "")
-	c.expectWeb(3, "over its owner's quota: 12288 MiB of disk allowed, and replicas have 10 GiB; db keeps 10 GiB, as disks never shrink")
+	c.expectWeb(3, "over its owner's quota: 12288 MiB of disk allowed, and replicas have 10 GiB; it needs 3 GiB; db keeps 10 GiB, as disks never shrink")
 
 	c.ship("swapped", 8, 1)
 	c.expectSize(10)
 	if got, want := c.hosts[1].out.Claims[0].Reason, reasonChangeRefused+"over its owner's quota: its disk and volumes never shrink, so they would have 16 GiB, and 12 GiB are allowed"; got != want {
 		t.Errorf("the reason is %q, want %q", got, want)
 	}
+	c.change(func(s *crdt.Spec) { s.Moves = map[int]crdt.Move{0: {ID: "m"}} })
+	c.pass(0)
+	c.expectMove("failed: first ship a release that fits; the latest is over its owner's quota: its disk and volumes never shrink, so they would have 16 GiB, and 12 GiB are allowed")
 	c.ship("fits", 4, 1)
 	c.expectSize(12)
 
@@ -68,7 +71,7 @@ func TestVolumesThatASmallerReleaseKeepsCountAgainstTheQuota(t *testing.T) {
 func TestNoShipCostsALastStandby(t *testing.T) {
 	c := newQuotaSwarm(t, 30, 2, 3)
 	c.expectWeb(10, "")
-	c.expectWeb(11, "over its owner's quota: 30720 MiB of disk allowed, and replicas have 10 GiB and their last standbys 10 GiB")
+	c.expectWeb(11, "over its owner's quota: 30720 MiB of disk allowed, and replicas have 10 GiB and their last standbys 10 GiB; it needs 11 GiB")
 	for gib, want := range map[uint64]int{10: 1, 11: 2} {
 		if got := c.withWeb(gib).standbyQuota(c.spec.Owner)[db0]; got != want {
 			t.Errorf("beside a new instance of %d GiB, db may have %d standbys, want %d", gib, got, want)

@@ -111,7 +111,7 @@ func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) b
 	if p.Packs[s.Pack].State != Complete {
 		p.fetchPack(s.Pack, true)
 	} else if exists && !current && c.SpecGeneration < s.Generation && c.Release.Undone == "" {
-		if why := p.keptDiskRefusal(s, c, vm); why != "" {
+		if why := p.keptDiskRefusal(s, &c); why != "" {
 			return p.refuseChange(s, c, why)
 		}
 	}

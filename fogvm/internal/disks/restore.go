@@ -159,7 +159,7 @@ func receiveDisk(ctx context.Context, volumes string, r io.Reader, most [partCou
 			if p == diskPart {
 				err = fmt.Errorf("the replica's disk: %w", err)
 			} else if errors.Is(err, blocks.ErrTooLarge) {
-				err = fmt.Errorf("%w; larger volumes need room on the node and in the owner's quota", err)
+				err = fmt.Errorf("%w; larger volumes need room on the node and in the owner's quota, which also counts a standby's copy", err)
 			}
 			return "", errors.Join(err, os.RemoveAll(part))
 		}
