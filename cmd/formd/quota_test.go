@@ -1,11 +1,14 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	verbs "github.com/formthefog/formation/cmd/internal/client"
@@ -16,28 +19,45 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// shipSizes ships a pack with a disk and a volume of so many GiB.
-func (r *dataRig) shipSizes(request verbs.ShipRequest, disk, volume uint64) verbs.Shipment {
-	r.t.Helper()
+// packOfSize returns a pack with a disk and a volume of so many GiB.
+func (r *dataRig) packOfSize(disk, volume uint64) (id cid.Cid) {
 	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
 		root, err := s.Pack(r.ctx, r.pack)
 		r.must(err)
 		root.Run.DiskBytes, root.Run.Volumes[0].Bytes = disk<<30, volume<<30
-		request.Pack, err = s.PutPack(r.ctx, *root, r.key)
+		id, err = s.PutPack(r.ctx, *root, r.key)
 		return err
 	}))
+	return id
+}
+
+func (r *dataRig) shipSizes(request verbs.ShipRequest, disk, volume uint64) verbs.Shipment {
+	r.t.Helper()
+	request.Pack = r.packOfSize(disk, volume)
 	done, err := r.c.Ship(r.ctx, request)
 	r.must(err)
 	return done
 }
 
+// setDiskQuota returns when every node knows the quota.
+func (r *dataRig) setDiskQuota(gib uint64) {
+	_, err := r.procs[0].local.AdmitMember(r.ctx, stmt.KeyOf(r.key), api.AdmitRequest{Quota: api.Quota{Disk: gib << 30}})
+	r.must(err)
+	r.waitForOwner(fmt.Sprintf("a quota of %d GiB", gib), func(m api.Member) bool { return m.Quota.Disk == gib<<30 })
+}
+
 // waitForDiskUsage waits until every node counts so many GiB against the owner's quota.
 func (r *dataRig) waitForDiskUsage(gib uint64) {
 	r.t.Helper()
+	r.waitForOwner(fmt.Sprintf("a usage of %d GiB", gib), func(m api.Member) bool { return m.Usage.Disk == gib<<30 })
+}
+
+func (r *dataRig) waitForOwner(what string, has func(api.Member) bool) {
+	r.t.Helper()
 	for _, p := range r.procs {
-		testwait.UntilNil(r.t, time.Minute, fmt.Sprintf("a usage of %d GiB", gib), func() error {
+		testwait.UntilNil(r.t, time.Minute, what, func() error {
 			members, err := p.local.Members(r.ctx)
-			if err == nil && !slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == stmt.KeyOf(r.key) && m.Usage.Disk == gib<<30 }) {
+			if err == nil && !slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == stmt.KeyOf(r.key) && has(m) }) {
 				err = fmt.Errorf("%+v", members)
 			}
 			return err
@@ -47,8 +67,7 @@ func (r *dataRig) waitForDiskUsage(gib uint64) {
 
 func TestTheQuotaCountsVolumesAtTheSizeThatTheyKeep(t *testing.T) {
 	r := newDataRig(t)
-	_, err := r.procs[0].local.AdmitMember(r.ctx, stmt.KeyOf(r.key), api.AdmitRequest{Quota: api.Quota{Disk: 7 << 30}})
-	r.must(err)
+	r.setDiskQuota(7)
 	db := verbs.ShipRequest{Name: "db"}
 	for _, volume := range []uint64{4, 1} {
 		done := r.shipSizes(db, 1, volume)
@@ -79,4 +98,59 @@ func TestTheQuotaCountsVolumesAtTheSizeThatTheyKeep(t *testing.T) {
 	r.must(r.c.WaitReady(r.ctx, done.ID, verbs.Ready{Pack: done.Plan.Pack.String()}))
 	r.waitForDiskUsage(7)
 	r.hasRows("db", 5)
+}
+
+func TestAReplicaMovesAndSurvivesItsNodeAfterTheQuotaHasRefusedItsRelease(t *testing.T) {
+	for name, tt := range map[string]struct{ disk, volume uint64 }{"a larger volume": {1, 4}, "swapped sizes": {3, 1}} {
+		t.Run(name, func(t *testing.T) {
+			r := newCopiesRig(t)
+			serves := r.shipSizes(verbs.ShipRequest{Name: "db"}, 1, 3)
+			r.must(r.c.WaitReady(r.ctx, serves.ID, verbs.Ready{Pack: serves.Plan.Pack.String()}))
+			first := r.awaitHolder(nil, 1)
+			r.addRow("before")
+
+			tooLarge := verbs.ShipRequest{Name: "db", Pack: r.packOfSize(tt.disk, tt.volume)}
+			early, err := r.c.PlanShip(r.ctx, tooLarge)
+			r.must(err)
+			r.setDiskQuota(8)
+			r.procs = append(r.procs, newProc(t, "--join", r.procs[0].ticket(), "--takeover-delay", "1s").start())
+			r.waitForDiskUsage(8)
+			if _, err := r.c.PlanShip(r.ctx, tooLarge); !errors.Is(err, verbs.ErrUnchanged) {
+				t.Errorf("a plan beyond the quota: %v", err)
+			}
+			_, err = r.c.Apply(r.ctx, early)
+			r.must(err)
+			r.waitForCode("db", codes.Undone)
+
+			r.awaitHolder(nil, 1)
+			_, err = r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, Wait: true})
+			r.must(err)
+			second := r.awaitHolder(first, 1)
+			r.addRow("moved")
+
+			r.use(first)
+			testwait.Until(t, time.Minute, "a standby that would take over", func() bool {
+				p, _ := r.instance("db").ProtectionOf(0)
+				return p.Holder == second.key && p.Automatic
+			})
+			second.kill()
+			third := r.awaitHolder(second, 1)
+			r.addRow("taken over")
+			for _, replica := range r.instance("db").Replicas {
+				if replica.Node == third.key && (replica.DiskBytes != 4<<30 || replica.Pack != serves.Plan.Pack.String()) {
+					t.Errorf("the new holder runs %+v, want the previous release with 4 GiB", replica)
+				}
+			}
+		})
+	}
+}
+
+func TestAShipDoesNotTakeTheVolumesOfASilentNodeForItsDisk(t *testing.T) {
+	r := newCopiesRig(t)
+	holder := r.awaitHolder(nil, 1)
+	r.use(r.otherThan(holder))
+	r.awaitHolder(nil, 1)
+	holder.kill()
+	_, err := r.c.PlanShip(r.ctx, verbs.ShipRequest{Name: "db", Pack: r.packOfSize(1, 2)})
+	r.must(err)
 }

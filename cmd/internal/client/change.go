@@ -127,7 +127,9 @@ func (c *Client) signChange(ctx context.Context, i api.Instance, mutate func(*cr
 		return nil // nothing changes
 	}
 	after, _ := FindSpec(au, i.ID)
-	c.warnFewerCopies(ctx, before, after)
+	if err := c.checkDiskQuota(ctx, before, after); err != nil {
+		return err
+	}
 	c.ExpectStop(i.ID)
 	if _, err = c.API().Submit(ctx, raws); err != nil {
 		return err

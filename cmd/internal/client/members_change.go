@@ -100,6 +100,9 @@ func (c *Client) PlanQuota(ctx context.Context, r QuotaRequest) (p QuotaPlan, er
 	if over := ExceededLimits(replicas, admit.Quota); len(over) > 0 {
 		p.StopsReplicas = true
 		progress.Warn(ctx, KindQuota, "this owner has %s; replicas over the limit will stop", strings.Join(over, ", "))
+		if admit.Quota.Disk > 0 && replicas.Disk > admit.Quota.Disk {
+			progress.Note(ctx, KindQuota, "a replica keeps running if its release asks for a disk that fits, and only its older volumes are larger")
+		}
 	} else if over := ExceededLimits(m.Usage, admit.Quota); len(over) > 0 {
 		progress.Warn(ctx, KindQuota, "this owner has %s; some of its replicas will lose copies", strings.Join(over, ", "))
 	}

@@ -120,7 +120,8 @@ type ShipPlan struct {
 	leftSlots []int                       // see findLeftSlots
 	author    atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
 
-	dropsEmptyDisk bool // see CheckShownPlan
+	dropsEmptyDisk bool   // see CheckShownPlan
+	keptSize       uint64 // see diskChoice.size
 }
 
 // IsNew reports whether the plan creates an instance.
@@ -256,7 +257,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		return err
 	}
 	p.Pack, p.ReplacesDisk, p.MixesFiles, p.dropsEmptyDisk = disk.pack, disk.replaces, disk.mixesFiles, disk.dropsEmpty
-	p.LeftVolumes, p.CoveredFolders = disk.leftVolumes, disk.newVolumes
+	p.LeftVolumes, p.CoveredFolders, p.keptSize = disk.leftVolumes, disk.newVolumes, disk.size
 	base := *cmp.Or(r.Spec, &p.Before)
 	hosts, err := c.chooseHosts(ctx, r.On, base, granted, p.IsNew() && len(r.Nodes) == 0)
 	if err != nil {
@@ -378,10 +379,12 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		}
 		p.setGrant(&p.After, granted)
 	}
+	if err := c.checkDiskQuota(ctx, inUse, p.withKeptSize()); err != nil {
+		return err
+	}
 	c.noteShip(ctx, p)
 	warnUnguarded(ctx, name, unguarded)
 	warnPublicVariables(ctx, p.Before, p.After)
-	c.warnFewerCopies(ctx, p.Before, p.After)
 	return c.checkPlanRights(ctx, p)
 }
 

@@ -31,6 +31,8 @@ type diskChoice struct {
 	dropsEmpty bool    // a disk is set aside that has no data so far
 	// The folders that stop being volumes, and those that become volumes over a disk that is kept.
 	leftVolumes, newVolumes []string
+	// size is that of the disk and the volumes afterwards, which never shrink; 0: as the pack asks.
+	size uint64
 }
 
 // apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
@@ -51,7 +53,7 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		return choice, nil
 	}
 	present := plan.Incarnation(&old, old.Pack)
-	files := SameFiles
+	files, oldVolumes := SameFiles, root.Run.VolumeBytes()
 	if old.Pack != id.String() {
 		before := c.findRoot(ctx, s, old.Pack)
 		if files, err = c.compareRoots(ctx, s, old.Pack, before, id, root); err != nil {
@@ -76,6 +78,7 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 			}
 		}
 		if before != nil {
+			oldVolumes = before.Run.VolumeBytes()
 			warnLostSettings(ctx, old.Name, before, root, o)
 			had, gets := pathsOf(before.Run.Volumes), pathsOf(root.Run.Volumes)
 			choice.leftVolumes, choice.newVolumes = MissingFrom(had, gets), MissingFrom(gets, had)
@@ -102,6 +105,9 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 	disks, err := c.SurveyDisks(ctx, i, false, SurveyTimeout)
 	if err != nil {
 		return choice, err
+	}
+	if volumes := root.Run.VolumeBytes(); volumes > 0 {
+		choice.size = root.Run.DiskBytes + max(volumes, disks.LargestVolumeDisk())
 	}
 	if !disks.HasData() {
 		// An app may write before it is ready, and a restore may be about to fill the disk.
@@ -133,7 +139,7 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 	if files == UnknownFiles && !o.KeepDisk {
 		choice.note = fmt.Sprintf("the current pack of %s cannot be found, so the files cannot be compared and the disk is kept; use --new-disk for an empty one", old.Name)
 	}
-	return choice, refuseSmallerDisk(old, root.Run.DiskBytes, disks)
+	return choice, refuseSmallerDisk(old, oldVolumes, root.Run.DiskBytes, disks)
 }
 
 func (c *Client) warnOldNodes(ctx context.Context, s DiskSurvey) {
@@ -171,10 +177,11 @@ func replacedDiskNote(name string, files, otherPack bool) string {
 // ErrDiskShrinks means that a ship would keep a disk that is larger than the pack allows.
 var ErrDiskShrinks = errors.New("cannot shrink")
 
-// refuseSmallerDisk fails if a disk that is kept would have to shrink.
-func refuseSmallerDisk(old crdt.Spec, want uint64, disks DiskSurvey) error {
+// refuseSmallerDisk fails if a disk that is kept would have to shrink. oldVolumes is the part of the spec's size that
+// its volumes take, which a silent node does not tell.
+func refuseSmallerDisk(old crdt.Spec, oldVolumes, want uint64, disks DiskSurvey) error {
 	size, used := disks.LargestDisk()
-	size = max(size, old.DiskBytes-min(old.DiskBytes, disks.LargestVolumeDisk()))
+	size = max(size, old.DiskBytes-min(old.DiskBytes, max(oldVolumes, disks.LargestVolumeDisk())))
 	if want >= size {
 		return nil
 	}

@@ -1,5 +1,4 @@
-// Package quota predicts how the nodes will count a change against its owner's quota. The nodes decide: they also
-// know how a replica's size divides into disk and volumes, neither of which shrinks.
+// Package quota predicts how the nodes will count a change against its owner's quota. The nodes decide.
 package quota
 
 import (
@@ -16,6 +15,8 @@ import (
 type Effect struct {
 	// Needs is the quota with which all replicas get the change.
 	Needs api.Quota
+	// Enlarges is true if an existing replica grows under a quota of disk.
+	Enlarges bool
 	// FewerCopies has a sentence for each replica of the changed instance that lacks a copy, and for each other replica
 	// that loses one.
 	FewerCopies []string
@@ -52,14 +53,14 @@ func Predict(diskLimit uint64, instances []api.Instance, next crdt.Spec, nodes i
 	}
 	var after diskquota.Account
 	var disks []diskquota.Replica
-	grows := false
+	adds := false
 	for _, r := range all {
-		grows = grows || r.isChanged && (r.IsNew || r.Has != 0 && r.Has < r.Asks)
+		adds, e.Enlarges = adds || r.IsNew, e.Enlarges || r.isChanged && r.Has != 0 && r.Has < r.Asks
 		r.Has, r.IsNew = r.Size(), false
 		after.Add(r.Replica)
 		disks = append(disks, r.Replica)
 	}
-	if grows {
+	if adds || e.Enlarges {
 		e.Needs.Disk = after.Replicas + after.Standbys
 	}
 	for n, allowed := range diskquota.ShareStandbys(diskLimit, disks) {
@@ -94,6 +95,8 @@ func listReplicas(i api.Instance, s crdt.Spec, isChanged bool) (list []replica) 
 		}
 		if isChanged {
 			r.WantedStandbys = s.WantedCopies() - 1
+		} else if r.Has != 0 && i.Status == api.StatusFailure { // its latest release may be refused or undone
+			r.Replica = r.Unchanged()
 		}
 		if isChanged || !r.IsNew {
 			list = append(list, r)
