@@ -109,7 +109,7 @@ func newNode(t *testing.T) *node {
 }
 
 func (n *node) serve(l net.Listener, caller api.Caller) {
-	handler := api.NewHandler(api.Config{State: n.state, Statements: n.state, Placement: n, Packs: n, Host: n, Guests: n, History: n, Placements: n, World: n.world})
+	handler := api.NewHandler(api.Config{State: n.state, Statements: n.state, Memberships: n.state, Placement: n, Packs: n, Host: n, Guests: n, History: n, Placements: n, World: n.world})
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, drop := context.WithCancel(api.WithCaller(r.Context(), caller))
 		defer drop()
