@@ -62,6 +62,18 @@ func (c *Client) RecallQuota(ctx context.Context, owner stmt.Key) (q api.Quota, 
 	return q, err == nil
 }
 
+// ForgottenQuota returns the limits that the kit remembers of a removed owner, if the network would admit that owner
+// without any.
+func (c *Client) ForgottenQuota(ctx context.Context, owner stmt.Key) (none api.Quota, _ error) {
+	if previous, _, err := c.PreviousQuota(ctx, owner); err != nil || previous != none {
+		return none, err
+	}
+	if q, isKnown := c.RecallQuota(ctx, owner); isKnown {
+		return q, nil
+	}
+	return none, nil
+}
+
 func (c *Client) quotaFile(ctx context.Context, owner stmt.Key) (string, error) {
 	network, err := c.Network(ctx)
 	return filepath.Join(c.cfg.QuotasDir, fmt.Sprintf("%s-%s.json", network, owner)), err

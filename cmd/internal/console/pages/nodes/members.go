@@ -67,6 +67,25 @@ func (r AdmitRequest) plan(ctx context.Context, c *client.Client) (key stmt.Key,
 	return key, limits.ApplyTo(quota), err
 }
 
+// EarlierQuota has the limits of a removed owner that only the kit remembers.
+type EarlierQuota struct {
+	Quota    api.Quota `json:"quota"`
+	Warnings []string  `json:"warnings"`
+}
+
+func readEarlierQuota(ctx context.Context, c *client.Client, r AdmitRequest) (e EarlierQuota, _ error) {
+	key, err := client.ParseOwnerKey(r.Key)
+	if err != nil {
+		return e, err
+	}
+	p, err := collectPlan(ctx, func(ctx context.Context) (err error) {
+		e.Quota, err = c.ForgottenQuota(ctx, key)
+		return err
+	})
+	e.Warnings = p.Warnings
+	return e, err
+}
+
 // planAdmission returns the quota that the member would get.
 func planAdmission(ctx context.Context, c *client.Client, r AdmitRequest) (api.Quota, error) {
 	_, quota, err := r.plan(ctx, c)

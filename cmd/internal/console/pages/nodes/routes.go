@@ -27,6 +27,7 @@ func Routes(route.Machine) []route.Route {
 
 		route.Read("members.access", readAccess),
 		route.Read("members.list", listMembers),
+		route.Read("members.earlier-quota", readEarlierQuota),
 		route.Read("members.plan-admission", planAdmission),
 		route.Read("members.plan-quota", planQuota),
 		route.Read("members.plan-removal", planRemoval),

@@ -40,6 +40,7 @@ interface Reads {
   "node.plan-withdrawal": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Plan };
   "members.access": { input: Partial<Go.route.None>; result: Go.nodes.Access };
   "members.list": { input: Partial<Go.route.None>; result: Array<Go.api.Member> };
+  "members.earlier-quota": { input: Partial<Go.nodes.AdmitRequest>; result: Go.nodes.EarlierQuota };
   "members.plan-admission": { input: Partial<Go.nodes.AdmitRequest>; result: Go.api.Quota };
   "members.plan-quota": { input: Partial<Go.nodes.QuotaRequest>; result: Go.nodes.Plan };
   "members.plan-removal": { input: Partial<Go.nodes.KeyRef>; result: Go.nodes.Plan };
@@ -930,6 +931,10 @@ declare namespace Go.nodes {
     node: string;
     on: boolean;
     wait: boolean;
+  }
+  interface EarlierQuota {
+    quota: Go.api.Quota;
+    warnings: Array<string>;
   }
   interface ForgetRequest {
     node: string;

@@ -22,11 +22,21 @@ function showNewQuota(quota) {
   return html`<${Notice} tone=${hasLimits ? "info" : "warn"}><p>This owner will have ${hasLimits && "at most "}${quotaText(quota)}.</p><//>`;
 }
 
-/** @param {{ member?: Go.api.Member, close: () => void }} props member is one that was removed */
-export function AdmitQuestion({ member, close }) {
+/** @param {{ member: Go.api.Member, close: () => void }} props */
+export function AdmitAgainQuestion({ member, close }) {
+  const { data, error } = useRead("members.earlier-quota", { key: member.key }, { once: true });
+  if (!data && !error) return null;
+  const problems = whenRead({ data, error }, "its earlier limits", ({ warnings }) =>
+    warnings.map((text) => html`<${Notice} tone="warn"><p>${text}</p><//>`),
+  );
+  return html`<${AdmitQuestion} member=${member} earlier=${limitsOf(data?.quota ?? {})} problems=${problems} close=${close} />`;
+}
+
+/** @param {{ member?: Go.api.Member, earlier?: Go.nodes.Limits, problems?: unknown, close: () => void }} props member is one that was removed */
+export function AdmitQuestion({ member, earlier = noLimits, problems, close }) {
   const [typed, setTyped] = useState("");
   const [role, setRole] = useState("owner");
-  const [limits, setLimits] = useState(noLimits);
+  const [limits, setLimits] = useState(earlier);
   const key = member?.key ?? typed.trim();
   const plan = useRead("members.plan-admission", { key, role, limits }, { live: false });
   // The command lifts each limit that it omits, so it names those that stay too.
@@ -44,6 +54,7 @@ export function AdmitQuestion({ member, close }) {
       <${Field} label="Role" value=${role} onChange=${setRole} options=${roles} />
       <${LimitFields} legend="Quota" limits=${limits} onChange=${setLimits}
         help="An empty field changes no limit, and 0 lifts one." />
+      ${problems}
       ${key && whenRead(plan, "its limits", showNewQuota)}
     <//>
   `;

@@ -9,7 +9,7 @@ import { Badge, Card, Meter, NodeLink } from "../../ui/parts.js";
 import { Empty, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { Key, keyEnd, Tags } from "../nodes/parts.js";
-import { AdmitQuestion, QuotaQuestion, RemoveQuestion } from "./changes.js";
+import { AdmitAgainQuestion, AdmitQuestion, QuotaQuestion, RemoveQuestion } from "./changes.js";
 import { limitKinds, presentQuotaCommand } from "./limits.js";
 
 /** @typedef {Go.api.Member} Member */
@@ -39,7 +39,7 @@ function Actions({ member, access, open }) {
   const button = (label, command, question) =>
     html`<${CommandButton} needs="nothing" compact label=${label} command=${command}
       onClick=${() => open((close) => html`<${question} member=${member} access=${access} close=${close} />`)} />`;
-  if (!ships(member)) return button("Admit again…", form("member", "add", member.key), AdmitQuestion);
+  if (!ships(member)) return button("Admit again…", form("member", "add", member.key), AdmitAgainQuestion);
   return [
     button("Quota…", presentQuotaCommand(member), QuotaQuestion),
     !member.roles.includes("node") && button("Remove…", form("member", "rm", member.key), RemoveQuestion),
