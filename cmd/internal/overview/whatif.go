@@ -146,7 +146,7 @@ func predictDeath(ctx context.Context, c *client.Client, node string, listsAll b
 func describeForecast(f plan.Forecast, dyingNode api.Node, nodes []api.Node, list []api.Instance, caller *stmt.Key) Outcome {
 	n, dying := narrator{names: nameNodes(nodes), commands: newCommands(list, caller == nil)}, dyingNode.Key
 	n.commands.caller = caller
-	n.dying = n.names.Show(dying)
+	n.dying, n.isDead = n.names.Show(dying), dyingNode.Live == "dead"
 	o := Outcome{Node: dying, Name: n.dying, Replicas: []ReplicaFate{}, Copies: []CopyFate{}, Voters: []VoterFate{}, Sites: []SiteFate{}}
 	o.Network = n.describeRootKey(f)
 	lives, byID := map[stmt.Key]bool{}, map[string]api.Instance{}

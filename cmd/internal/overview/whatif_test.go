@@ -32,3 +32,15 @@ func TestAForecastTellsWhatOtherOwnersWouldLose(t *testing.T) {
 		t.Errorf("with the apps of all owners, the outcome is %+v", o)
 	}
 }
+
+func TestTheRemediesOfAForecastFitTheNodesState(t *testing.T) {
+	nodes := threeNodes()
+	f := plan.Forecast{Replicas: []plan.ReplicaForecast{{Instance: someID, Verdict: plan.Waits, Obstacle: plan.OnlyCopy}}}
+	for live, want := range map[string]string{"alive": "if that happens, start n1 again", "dead": "start n1 again"} {
+		nodes[0].Live = live
+		got := describeForecast(f, nodes[0], nodes, []api.Instance{healthyApp()}, nil).Replicas[0].Remedies
+		if offersBackup := len(got) > 1; got[0].Text != want || offersBackup != (live == "alive") {
+			t.Errorf("the node is %s, and the remedies are %q", live, got)
+		}
+	}
+}

@@ -15,8 +15,17 @@ import (
 // narrator words the lines of an Outcome.
 type narrator struct {
 	dying    string // the node's name
+	isDead   bool   // the node is dead already
 	names    crdt.NodeNames
 	commands commands
+}
+
+// beforeDeath begins a remedy that should not wait for the node's death.
+func (n narrator) beforeDeath() string {
+	if n.isDead {
+		return ""
+	}
+	return "before that happens, "
 }
 
 func newFate(i api.Instance) Fate {
@@ -54,7 +63,7 @@ func (n narrator) describeRootKey(forecast plan.Forecast) []NetworkFate {
 		f.Text = fmt.Sprintf("%s has the network's root key, and %s reports that it has the key too", n.dying, n.names.Show(others[0]))
 	case forecast.HasRootKey:
 		f.Severity, f.Text = Warning, n.dying+" has the network's root key; without a copy of it, nobody could admit or remove nodes and owners"
-		f.Remedies = []Remedy{{Text: "before that happens, copy root.key from its data folder to a safe place"}}
+		f.Remedies = []Remedy{{Text: n.beforeDeath() + "copy root.key from its data folder to a safe place"}}
 	case forecast.IsOlder && len(others) == 0:
 		f.Kind, f.Text = KindRootKeyUnknown, n.dying+" runs an older version of formd, which does not report whether it has the network's root key"
 		f.Remedies = []Remedy{{Text: "if its data folder has the file root.key, copy that to a safe place"}}
@@ -71,6 +80,10 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 	}
 	name, loss := replicaName(i, r.Slot), plan.ReplicaCopies{Loss: r.Loss, LossSince: r.LossSince}.DescribeLoss()
 	restart := Remedy{Text: "start " + n.dying + " again"}
+	protect := []Remedy{}
+	if !n.isDead {
+		restart.Text, protect = "if that happens, "+restart.Text, n.commands.remedies(i, protectData)
+	}
 	switch {
 	case r.Verdict == plan.Restarts && r.WithData:
 		f.Text = fmt.Sprintf("%s would restart on %s with its data, and lose %s", name, f.ToName, loss)
@@ -85,11 +98,13 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 	case r.Verdict == plan.StaysOff:
 		f.Text = fmt.Sprintf("%s is stopped, and would lose %s if %s never returned", name, loss, n.dying)
 		if client.LacksCopies(i) {
-			f.Severity, f.Remedies = Warning, n.commands.remedies(i, protectData)
+			if f.Severity, f.Remedies = Warning, protect; n.isDead {
+				f.Remedies = []Remedy{restart}
+			}
 		}
 	case r.Obstacle == plan.OnlyCopy:
 		f.Severity, f.Text = Critical, fmt.Sprintf("%s would wait, and lose %s if %s never returned: %s", name, loss, n.dying, r.Why)
-		f.Remedies = append([]Remedy{restart}, n.commands.remedies(i, protectData)...)
+		f.Remedies = append([]Remedy{restart}, protect...)
 	default:
 		f.Severity, f.Text, f.Remedies = Critical, fmt.Sprintf("%s would wait: %s", name, r.Why), []Remedy{restart}
 		if r.Obstacle == plan.NoRoom {
@@ -166,7 +181,7 @@ func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
 func (n narrator) describeCopyWithoutHolder(i api.Instance, c plan.CopyForecast) CopyFate {
 	f := CopyFate{Fate: newFate(i), Slot: c.Slot, Left: c.InStep, Automatic: c.Automatic, isLast: c.IsLast}
 	name, holder := replicaName(i, c.Slot), n.names.Show(c.Holder)
-	f.Severity, f.Remedies = Critical, []Remedy{{Text: "before that happens, start " + holder + " again"}}
+	f.Severity, f.Remedies = Critical, []Remedy{{Text: n.beforeDeath() + "start " + holder + " again"}}
 	f.Text = fmt.Sprintf("%s would keep %d of %d copies in step, because its holder %s does not answer", name, f.Left, max(f.Left, c.Wanted+1), holder)
 	switch {
 	case c.IsLast:
