@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -189,9 +190,13 @@ func (c *Client) readLeftLogs(ctx context.Context, i api.Instance, o api.LogOpti
 	var mu sync.Mutex
 	var used atomic.Int64
 	var asking sync.WaitGroup
+	mayHaveRun := sync.OnceValue(func() func(api.Node) bool { return c.findPossibleHosts(ctx, i) })
 	for _, n := range nodes[:min(len(nodes), maxSurveyNodes)] {
 		asking.Go(func() {
 			logs, err := c.readLeftLogsOn(ctx, n.Key, i.ID, o, &used)
+			if errors.Is(err, errNoQuickAnswer) && !mayHaveRun()(n) {
+				return
+			}
 			if err != nil && ctx.Err() == nil && api.ExitCode(err) != api.ExitNotFound {
 				progress.Note(ctx, KindSilent, "node %s may have earlier lines: %v", c.NodeName(ctx, n.Key), err)
 			}
@@ -204,11 +209,29 @@ func (c *Client) readLeftLogs(ctx context.Context, i api.Instance, o api.LogOpti
 	return past
 }
 
+var errNoQuickAnswer = errors.New("it did not answer in time")
+
+// findPossibleHosts returns a test for the nodes that may have run a replica: those that the connected node remembers,
+// and all allowed hosts if its history has gaps. After an error, every node passes.
+func (c *Client) findPossibleHosts(ctx context.Context, i api.Instance) func(api.Node) bool {
+	former, formerErr := c.listFormerHosts(ctx, i.ID)
+	isComplete, historyErr := c.remembersAllHosts(ctx, i.ID, former)
+	hosts, hostsErr := c.listHosts(ctx, crdt.Spec{Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels})
+	err := errors.Join(formerErr, historyErr, hostsErr)
+	if err != nil {
+		c.cfg.Logger.Debug("cannot tell which nodes have run the instance", "err", err)
+	}
+	return func(n api.Node) bool {
+		return err != nil || slices.Contains(former.ran, n.Key) || !isComplete && hosts.allows(n)
+	}
+}
+
 func (c *Client) readLeftLogsOn(ctx context.Context, key stmt.Key, id string, o api.LogOptions, used *atomic.Int64) ([]pastLog, error) {
 	brief, cancel := context.WithTimeout(ctx, BriefSurveyTimeout)
 	defer cancel()
 	if _, err := c.APIWith(brief, key, plan.FeatureLogTimes); err != nil {
-		return nil, errors.New("it does not answer")
+		c.cfg.Logger.Debug("cannot ask a node for earlier logs", "node", key, "err", err)
+		return nil, errNoQuickAnswer
 	}
 	ctx, cancel = context.WithTimeout(ctx, SurveyTimeout)
 	defer cancel()
