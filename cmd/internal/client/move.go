@@ -107,7 +107,8 @@ func (c *Client) checkMove(ctx context.Context, i api.Instance, slot int, name s
 		return from, to, usererr.Errorf(api.ExitFailed, "%s cannot move, because %s", i.Name, why).Hint("first give it copies: form manage update %s --replicate sync", i.Name)
 	}
 	r, err := c.volumeReplica(ctx, i, slot)
-	if e, ok := errors.AsType[*usererr.Error](err); ok && r.Live == "dead" && i.HasCopies() {
+	copies, _ := i.ProtectionOf(slot)
+	if e, ok := errors.AsType[*usererr.Error](err); ok && r.Live == "dead" && !copies.Successor.IsZero() {
 		e.Hint("or let a standby take over: form manage takeover %s/%d", i.Name, slot)
 	}
 	if err != nil {

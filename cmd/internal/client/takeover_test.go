@@ -251,3 +251,18 @@ func TestTheAPIShowsCopies(t *testing.T) {
 		t.Errorf("a drain would leave %+v, %v", left, err)
 	}
 }
+
+func TestAMoveSuggestsATakeoverOnlyWithAStandby(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, "sync", crdt.CopyInStep)
+	p.killHolder()
+	for _, hasStandby := range []bool{true, false} {
+		if !hasStandby {
+			must(t, p.a.state.SetClaims(t.Context(), nil))
+		}
+		_, err := p.c.Move(t.Context(), MoveRequest{Instance: p.instance(p.c, p.id), Replica: Ref{Slot: -1}})
+		if _, hints, _ := Explain(err); strings.Contains(strings.Join(hints, "\n"), "form manage takeover") != hasStandby {
+			t.Errorf("with a standby: %v; the hints are %q", hasStandby, hints)
+		}
+	}
+}
