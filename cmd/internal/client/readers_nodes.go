@@ -110,7 +110,9 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 		running = "ran a replica when it last answered"
 	}
 	runs := add(among(f.signed.Claims(spec.ID)), slices.ContainsFunc(f.reported.Replicas, func(o api.Replica) bool { return o.Node == n.Key }), running, allParts, nil)
-	isPresent := runs || add(among(f.signed.Copies(spec.ID)), slices.Contains(presentHosts(f.reported), n.Key), "keeps a copy", []string{PartDisk, PartFiles}, allParts)
+	copies := slices.DeleteFunc(slices.Clone(f.signed.Copies(spec.ID)), func(c crdt.Claim) bool { return !c.Copy.HasCopy })
+	isPresent := runs || add(among(copies), slices.Contains(presentHosts(f.reported), n.Key), "keeps a copy", []string{PartDisk, PartFiles}, allParts)
+	votes := !isPresent && add(among(f.signed.Copies(spec.ID)), false, "votes on takeovers", nil, allParts)
 	storesDisks := false
 	if !isPresent {
 		hasDisks := slices.ContainsFunc(f.disks, func(d NodeDisk) bool { return d.Node == n.Key })
@@ -146,7 +148,7 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 			why = slices.Insert(why, 0, "is a host")
 		}
 	}
-	canGet := add(len(f.secrets) > 0 && !hasSecrets && (isPresent || hasPack && mayBeHost), false, canGetSecrets, nil, []string{PartSecrets})
+	canGet := add(len(f.secrets) > 0 && !hasSecrets && (isPresent || votes || hasPack && mayBeHost), false, canGetSecrets, nil, []string{PartSecrets})
 	// The pack is the only trace of a former standby that the connected node does not remember.
 	add(false, canGet && hasPack && arePassedOn && !isRemembered && (spec.Replicas == 1 || spec.Partition == crdt.PartitionFence), mayHaveHad, []string{PartSecrets}, nil)
 	r.isFormer = !hasDataNow && hasData(r.Reads)

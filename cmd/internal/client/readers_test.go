@@ -259,3 +259,17 @@ func TestTheSummarySaysWhenFormerHostsMayBeMissing(t *testing.T) {
 		}
 	}
 }
+
+func TestAVoterKeepsNoCopy(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("web")
+	n.join("voter", testKey(7), false).publish(i.ID, crdt.Claim{CopyOnly: true, Copy: &crdt.Copy{Origin: 7, Epoch: firstEpoch}})
+
+	readers, err := c.Readers(t.Context(), i)
+	must(t, err)
+	at := slices.IndexFunc(readers, func(r Reader) bool { return r.Name == "voter" })
+	if at < 0 || readers[at].Why != "votes on takeovers" || hasData(readers[at].Reads) {
+		t.Errorf("the readers are %+v", readers)
+	}
+}
