@@ -460,3 +460,13 @@ func TestAttachedUpShowsEachLineOnceAndEndsWithItsServices(t *testing.T) {
 		t.Errorf("exit %d, %q, and:\n%s", exit, lines, &talk)
 	}
 }
+
+func TestUpGivesTheRemedyForTheQuota(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices(dbService)
+	h.states.Store("shop-db", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "replica 0 is over its owner's quota: 1 CPU allowed"})
+	code, _, talk := h.form("up", "-d", "--timeout", "1m")
+	if code != api.ExitFailed || !strings.Contains(talk, client.QuotaRemedy.String()) || strings.Contains(talk, "manage stop") {
+		t.Errorf("exit %d: %s", code, talk)
+	}
+}

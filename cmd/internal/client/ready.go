@@ -121,8 +121,8 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		if err != nil {
 			progress.Warn(ctx, KindHosts, "%v", err)
 		}
-		if e.Hints = slices.Concat(hints, FetchHints(i), c.ConfidentialHints(ctx, i)); HasLog(i) || i.Code == codes.Undone {
-			e.Hint("%s", c.LogHint(i))
+		if e.Hints = slices.Concat(hints, FetchHints(i), c.ConfidentialHints(ctx, i)); HasLog(i) || i.Code == codes.Undone || i.Code == codes.OverQuota {
+			e.Hint("%s", c.notReadyHint(i))
 		}
 		if p := want.Shipped; i.Code == codes.Undone && p != nil {
 			c.RestoreDomainsAfterUndo(ctx, e, i, p)

@@ -148,7 +148,9 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 			return j.hostKnowsSecrets(ctx)
 		case err == nil && w.HasFailed(i), r.Node.IsZero() && i.Status == api.StatusFailure:
 			e := usererr.Errorf(api.ExitFailed, "%s; nothing was restored", StatusText(i)).Hint("to see why: form manage explain %s", i.Name)
-			if i.HasCode(codes.FetchFailed) && i.Pack != j.plan.Source.Pack {
+			if i.Code == codes.OverQuota {
+				e.Hint("%s", QuotaRemedy)
+			} else if i.HasCode(codes.FetchFailed) && i.Pack != j.plan.Source.Pack {
 				e.Hint("%s", backupPackHint(i.Name, j.plan.Source.Pack))
 			} else if j.plan.deleted == nil && r.Node.IsZero() && len(i.StrandedOn) == 0 {
 				e.Hint("if no node has its labels or region, drop them, and run the command again: form manage update %s --label KEY- --region ''", i.Name)
@@ -327,7 +329,7 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 			return true, nil
 		case w.HasFailed(i):
 			return false, usererr.Errorf(api.ExitFailed, "the volumes of %s are restored, but it is not ready: %w", i.Name, ReleaseFailure(cmp.Or(j.WithGuestReasons(ctx, i).Reason, r.Reason))).
-				Hint("%s", j.LogHint(i)).Hint("to see why: form manage explain %s", i.Name)
+				Hint("%s", j.notReadyHint(i)).Hint("to see why: form manage explain %s", i.Name)
 		}
 		return false, nil
 	})

@@ -275,7 +275,7 @@ func (c *Client) AwaitService(ctx context.Context, i api.Instance) error {
 			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("form manage start %s --wait", i.Name)
 		}
 		if now.Status == api.StatusFailure && w.Passed(w.Begun, restartGrace) {
-			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %s", i.Name, now.Reason).Hint("%s", c.LogHint(i))
+			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %s", i.Name, now.Reason).Hint("%s", c.notReadyHint(i))
 		}
 		w.Passed(time.Now(), 2*time.Second) // a service may change without its VM
 		return now.Status == api.StatusSuccess, nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -29,10 +30,18 @@ func (c *Client) FailureHint(i api.Instance) string {
 	switch {
 	case i.Status != api.StatusFailure:
 		return ""
-	case HasLog(i):
-		return c.LogHint(i)
+	case HasLog(i), i.Code == codes.OverQuota:
+		return c.notReadyHint(i)
 	}
 	return "to see why: form manage explain " + i.Name
+}
+
+// notReadyHint is LogHint, unless the quota is the cause, of which the app's output tells nothing.
+func (c *Client) notReadyHint(i api.Instance) string {
+	if i.Code == codes.OverQuota {
+		return QuotaRemedy.String()
+	}
+	return c.LogHint(i)
 }
 
 // StatusHints tell what to do about an instance that is refused, or lacks its pack or its key. They are valid

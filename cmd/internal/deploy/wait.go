@@ -117,6 +117,8 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 			return true, nil
 		case delivered && d.mayLeave(s, p):
 			return true, nil
+		case i.Code == codes.OverQuota && w.HasFailed(i):
+			return false, usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", client.QuotaRemedy)
 		case w.HasFailed(i):
 			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to stop it: form manage stop %s", i.Name)
 		case p.started && !s.Job && !hasDeadline && !client.IsOnTrial(i) && w.Passed(startedAt, s.readyTimeout()):
