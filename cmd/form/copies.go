@@ -28,8 +28,12 @@ func copiesCells(i api.Instance) []string {
 		return make([]string, len(copiesHeader))
 	}
 	losses := []plan.Loss{plan.LossNothing, plan.LossSeconds, plan.LossSinceTime, plan.LossEverything}
-	worst, inStep, takeover := i.Protection[0], crdt.MaxCopies, "automatic"
-	for _, p := range i.Protection {
+	counted := slices.DeleteFunc(slices.Clone(i.Protection), func(p api.Protection) bool { return !mayHaveData(i, p) })
+	if len(counted) == 0 {
+		counted = i.Protection
+	}
+	worst, inStep, takeover := counted[0], crdt.MaxCopies, "automatic"
+	for _, p := range counted {
 		if slices.Index(losses, p.Loss) > slices.Index(losses, worst.Loss) {
 			worst = p
 		}
@@ -51,6 +55,12 @@ func copiesCells(i api.Instance) []string {
 		risk = "recent writes"
 	}
 	return []string{fmt.Sprintf("%d/%d", inStep, worst.Wanted+1), takeover, risk}
+}
+
+// mayHaveData is false for a replica that no node has started, which has nothing to lose.
+func mayHaveData(i api.Instance, p api.Protection) bool {
+	return p.Epoch != 0 || !p.Holder.IsZero() || len(i.StrandedOn) > 0 ||
+		slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == p.Slot })
 }
 
 func replicateText(s api.Spec) string {

@@ -61,12 +61,14 @@ func TestLsShowsTheLeastProtectedReplica(t *testing.T) {
 	safe := api.Protection{Holder: node, Successor: node, InStep: 2, Wanted: 2, Automatic: true, Loss: plan.LossNothing}
 	ofTwo := api.Protection{Holder: node, Successor: node, InStep: 1, Wanted: 2, Loss: plan.LossNothing}
 	orphan := api.Protection{Holder: node, HolderAbsent: true, Successor: node, InStep: 1, Wanted: 2, Loss: plan.LossSinceTime}
+	neverStarted := api.Protection{Slot: 1, Wanted: 1, Loss: plan.LossEverything}
 	alone := api.Protection{Holder: node, Wanted: 2, Loss: plan.LossEverything}
 	for want, all := range map[string][]api.Protection{
 		"3/3|automatic|nothing":    {safe},
 		"2/3|manual|nothing":       {safe, ofTwo},
 		"1/3|manual|recent writes": {orphan, safe},
 		"1/3|none|everything":      {safe, alone, ofTwo},
+		"2/2|manual|nothing":       {{Holder: node, Successor: node, InStep: 1, Wanted: 1, Loss: plan.LossNothing}, neverStarted},
 		"||":                       nil,
 	} {
 		if got := strings.Join(copiesCells(api.Instance{Protection: all}), "|"); got != want {
