@@ -48,11 +48,16 @@ func (c commands) remedies(i api.Instance, find func(api.Instance) []Remedy) []R
 	isForeign := c.keyless || c.caller != nil && *c.caller != i.Owner
 	for n, r := range out {
 		if isForeign && r.Command != "" && !needsNoKey(r.Command) {
-			out[n] = Remedy{Text: "for its owner: " + r.String()}
+			out[n] = Remedy{Text: forOwner + r.String()}
 		}
 	}
 	return out
 }
+
+const forOwner = "for its owner: "
+
+// IsForAnotherOwner reports whether a remedy needs another key than the caller's.
+func IsForAnotherOwner(r Remedy) bool { return strings.HasPrefix(r.Text, forOwner) }
 
 // one is remedies for a single remedy.
 func (c commands) one(i api.Instance, find func(api.Instance) Remedy) []Remedy {

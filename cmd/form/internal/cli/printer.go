@@ -100,13 +100,13 @@ func (p *Printer) writeResult(s string) error {
 // Note prints a progress message, unless Quiet is set.
 func (p *Printer) Note(format string, args ...any) {
 	if !p.Quiet {
-		p.printMessage(p.adapt(fmt.Sprintf(format, args...)))
+		p.printMessage(p.Adapt(fmt.Sprintf(format, args...)))
 	}
 }
 
 // Warn prints a warning, even if Quiet is set.
 func (p *Printer) Warn(format string, args ...any) {
-	p.printMessage("warning: " + p.adapt(fmt.Sprintf(format, args...)))
+	p.printMessage("warning: " + p.Adapt(fmt.Sprintf(format, args...)))
 }
 
 // Fail prints an error and its hints.
@@ -114,13 +114,13 @@ func (p *Printer) Fail(text string, hints []string) {
 	var b strings.Builder
 	b.WriteString("error: " + text)
 	for _, h := range hints {
-		b.WriteString("\nhint: " + p.adapt(h))
+		b.WriteString("\nhint: " + p.Adapt(h))
 	}
 	p.printMessage(b.String())
 }
 
-// adapt applies AdaptCommands.
-func (p *Printer) adapt(text string) string {
+// Adapt applies AdaptCommands.
+func (p *Printer) Adapt(text string) string {
 	if p.AdaptCommands == nil {
 		return text
 	}
