@@ -61,10 +61,10 @@ func newRootCommand(a *app) *cobra.Command {
 		}
 		a.parsed = true
 		a.p.JSON, a.p.Quiet = a.flags.json, a.flags.quiet
-		if kit := a.flags.config; kit != "" { // without it, a hint would act on another owner's instance of the same name
+		if a.flags.config != "" { // without it, a hint would act on another owner's instance of the same name
 			commands := listCommandWords(root)
 			a.p.AdaptCommands = func(text string) string {
-				return phrase.WithKits(text, commands, func(_, _ string) string { return kit })
+				return phrase.WithKits(text, commands, a.kitForHint)
 			}
 		}
 		if a.flags.timeout > 0 {
@@ -141,4 +141,13 @@ func argOr(args []string, n int, fallback string) string {
 		return args[n]
 	}
 	return fallback
+}
+
+// kitForHint returns the --config of a command in a hint. A limited key cannot grant rights, and form does not know
+// its owner's kit.
+func (a *app) kitForHint(_, subcommand string) string {
+	if (subcommand == "delegate" || subcommand == "device add") && a.getenv("FORM_OWNER") != "" {
+		return ""
+	}
+	return a.flags.config
 }
