@@ -355,7 +355,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
-		if slices.Contains([]progress.Kind{client.KindCommit, client.KindJobs, client.KindIgnored, client.KindCopies, client.KindHosts, client.KindConfidential, owndomain.Kind}, e.Kind) {
+		if slices.Contains([]progress.Kind{client.KindCommit, client.KindJobs, client.KindIgnored, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, owndomain.Kind}, e.Kind) {
 			progress.Emit(ctx, e)
 		}
 	}), s.want)
