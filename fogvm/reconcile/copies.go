@@ -55,6 +55,9 @@ func planCopyStatusOf(s copies.Status) plan.CopyStatus {
 	}
 	for _, p := range s.Peers {
 		out.Peers = append(out.Peers, crdt.CopyPeer{Node: p.Node, State: crdt.CopyState(p.State), BehindBytes: p.BehindBytes, InStepAt: unixOf(p.InStepAt), Problem: p.Problem})
+		if p.LacksCheckpoints {
+			out.LackCheckpoints = append(out.LackCheckpoints, p.Node)
+		}
 	}
 	return out
 }
@@ -76,7 +79,7 @@ func (r *Reconciler) wantCopies(wants []plan.CopyWant) {
 		out[i] = copies.Want{
 			ID: plan.VMID(w.Instance, w.Slot.Slot), Owner: w.Owner.String(), Mode: copyrules.Mode(w.Mode), Off: w.Off, Hold: w.Hold, Found: w.Found,
 			Override: copyrules.Override{Era: w.Override.Era, After: copyrules.Epoch(w.Override.After), AcceptLoss: w.Override.AcceptLoss},
-			Standbys: w.Standbys, Voters: w.Voters, HandTo: w.HandTo, Known: w.Known, Origin: w.Origin, Deleted: w.Deleted,
+			Standbys: w.Standbys, Voters: w.Voters, Target: w.Target, HandTo: w.HandTo, Known: w.Known, Origin: w.Origin, Deleted: w.Deleted,
 			MoveTo: w.MoveTo, MoveFrom: w.MoveFrom,
 		}
 	}

@@ -20,10 +20,11 @@ import (
 // feed keeps the log and the checkpoints flowing to one node.
 type feed struct {
 	end         context.CancelFunc
-	retry       chan struct{} // there is a new log
-	streaming   atomic.Bool   // it has caught up
-	hasMirrored atomic.Bool   // the holder has got the checkpoints that only this node had
-	inStepAt    time.Time     // only the part's loop touches these two
+	retry       chan struct{}          // there is a new log
+	streaming   atomic.Bool            // it has caught up
+	hasMirrored atomic.Bool            // the holder has got the checkpoints that only this node had
+	sentStamp   atomic.Pointer[string] // of the checkpoints that the node has got; nil while it lacks some
+	inStepAt    time.Time              // only the part's loop touches these two
 	behind      uint64
 	mu          sync.Mutex
 	lastError   string
@@ -155,14 +156,19 @@ const checkpointsEvery = time.Second
 
 // feedCheckpoints mirrors the checkpoints whenever they change, once the standby has the disks.
 func (p *part) feedCheckpoints(ctx context.Context, h *holder, node stmt.Key, f *feed) {
-	var sent *string
-	for pause := checkpointsEvery; wakeup.Sleep(ctx, pause); {
+	var failedStamp string
+	var retryAt time.Time
+	for pause := checkpointsEvery; wakeup.Sleep(ctx, checkpointsEvery); {
 		if !f.streaming.Load() || !p.leadState().rule.Holds() {
-			sent = nil // it may be a new copy when it returns
+			f.sentStamp.Store(nil) // it may be a new copy when it returns
 			continue
 		}
 		stamp, err := p.s.cfg.Host.CheckpointsStamp(p.id)
-		if err == nil && (sent == nil || *sent != stamp) {
+		if stamp == failedStamp && time.Now().Before(retryAt) {
+			continue // a change ends the pause, because the owner may have deleted a damaged checkpoint
+		}
+		if sent := f.sentStamp.Load(); err == nil && (sent == nil || *sent != stamp) {
+			f.sentStamp.Store(nil)
 			if err = p.sendCheckpoints(ctx, h, node); err == nil {
 				_, err = p.changeMembership(func(m *membership) error {
 					if m.isActive() {
@@ -175,12 +181,27 @@ func (p *part) feedCheckpoints(ctx context.Context, h *holder, node stmt.Key, f 
 		if err != nil {
 			f.setProblem(&f.mirrorFail, "its checkpoints are not copied: "+err.Error())
 			pause = min(2*pause, 10*failedRetry)
+			failedStamp, retryAt = stamp, time.Now().Add(pause)
 			continue
 		}
 		f.setProblem(&f.mirrorFail, "")
 		f.hasMirrored.Store(true)
-		sent, pause = &stamp, checkpointsEvery
+		f.sentStamp.Store(&stamp)
+		pause, retryAt = checkpointsEvery, time.Time{}
 	}
+}
+
+// noteNewCheckpoints marks the target of a move if it lacks a checkpoint that its feed has yet to notice.
+func (p *part) noteNewCheckpoints(peers []Peer, target stmt.Key) {
+	at := slices.IndexFunc(peers, func(peer Peer) bool { return peer.Node == target })
+	if at < 0 || peers[at].LacksCheckpoints {
+		return
+	}
+	stamp, err := p.s.cfg.Host.CheckpointsStamp(p.id)
+	if err != nil {
+		peers[at].Problem = "the holder cannot list its checkpoints: " + err.Error()
+	}
+	peers[at].LacksCheckpoints = err != nil || stamp != peers[at].sentStamp
 }
 
 func (p *part) sendCheckpoints(ctx context.Context, h *holder, node stmt.Key) error {
@@ -228,7 +249,10 @@ func (p *part) showPeers(h *holder, status disklog.Status) {
 	var peers []Peer
 	for node, f := range h.feeds {
 		link, linked := linkTo(status, node)
-		peer := Peer{Node: node, State: Behind, Problem: f.problem()}
+		peer := Peer{Node: node, State: Behind, Problem: f.problem(), LacksCheckpoints: true}
+		if sent := f.sentStamp.Load(); sent != nil {
+			peer.LacksCheckpoints, peer.sentStamp = false, *sent
+		}
 		if linked {
 			f.behind = link.BehindBytes
 		}

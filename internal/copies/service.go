@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/disklog"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -152,9 +153,18 @@ func (s *Service) retire(p *part) bool {
 
 // Statuses returns, by ID, the status of each replica in whose data this node has a part.
 func (s *Service) Statuses() map[string]Status {
+	out, targets := s.collectStatuses()
+	for p, target := range targets { // this reads files, so it needs to run without the locks
+		p.noteNewCheckpoints(out[p.id].Peers, target)
+	}
+	return out
+}
+
+// collectStatuses also returns the targets of moves.
+func (s *Service) collectStatuses() (map[string]Status, map[*part]stmt.Key) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := make(map[string]Status, len(s.parts))
+	out, targets := make(map[string]Status, len(s.parts)), map[*part]stmt.Key{}
 	for id, p := range s.parts {
 		if status, isMember := p.status(s.wants[id]); isMember {
 			if d := s.departures[id]; d != nil {
@@ -162,9 +172,12 @@ func (s *Service) Statuses() map[string]Status {
 			}
 			status.MovesLive = s.cfg.VMs != nil
 			out[id] = status
+			if target := s.wants[id].Target; !target.IsZero() {
+				targets[p] = target
+			}
 		}
 	}
-	return out
+	return out, targets
 }
 
 // Has reports whether this node has a part in a replica's data.

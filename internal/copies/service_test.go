@@ -512,6 +512,25 @@ func TestAReplacedStandbyIsDroppedLastAndDeletesItsCopy(t *testing.T) {
 	})
 }
 
+func TestTheTargetOfAMoveLacksANewCheckpointAtOnce(t *testing.T) {
+	withTwo(t, rules.Sync, func(s *swarm, a, b *node) {
+		w := a.wantToHold(b)
+		w.Target = keysOf(b)[0]
+		a.set(w)
+		hasAll := func() bool { peers := a.status().Peers; return len(peers) == 1 && !peers[0].LacksCheckpoints }
+		setStamp := func(stamp string) {
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			a.stamp = stamp
+		}
+		s.until(5*time.Second, "the checkpoints to arrive", hasAll)
+		setStamp("one that cannot be sent")
+		s.never(90*time.Second, "the target has all checkpoints", hasAll)
+		setStamp("")
+		s.until(3*time.Second, "a retry after the checkpoint's deletion", hasAll)
+	})
+}
+
 func TestAFormerHolderKeepsACheckpointThatOnlyItHas(t *testing.T) {
 	withThree(t, rules.Sync, func(s *swarm, a, b, c *node) {
 		a.mu.Lock()

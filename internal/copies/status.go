@@ -42,6 +42,11 @@ type Peer struct {
 	BehindBytes uint64
 	InStepAt    time.Time // zero: never, as far as this holder knows
 	Problem     string
+	// LacksCheckpoints is true until the peer has got the holder's checkpoints. Except for Want.Target,
+	// a new checkpoint shows only after a moment.
+	LacksCheckpoints bool
+
+	sentStamp string // of the checkpoints that it has got
 }
 
 // PeerState is how far a Peer's copy is.

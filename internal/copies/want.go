@@ -33,4 +33,6 @@ type Want struct {
 	Origin uint64
 	// Deleted ends this node's part, and leaves its files to the Host.
 	Deleted bool
+	// Target is the node that a move waits for; see Peer.LacksCheckpoints.
+	Target stmt.Key
 }

@@ -39,6 +39,8 @@ type CopyStatus struct {
 	Missing    []stmt.Key
 	NeedsOwner bool
 	Peers      []crdt.CopyPeer // without Roles
+	// LackCheckpoints are the peers that have not got all of the holder's checkpoints.
+	LackCheckpoints []stmt.Key
 }
 
 // CopyWant is what the copying service should do about one slot.
@@ -58,6 +60,8 @@ type CopyWant struct {
 	Known            []stmt.Key // other nodes that have a part
 	Origin           uint64     // of the data that counts
 	Deleted          bool       // the instance is deleted, so this node's part ends
+	// Target is the node that a move waits for. CopyStatus.LackCheckpoints is exact for that node.
+	Target stmt.Key
 }
 
 // CopyTimer names a time that a node remembers about a copied slot or a move.
@@ -74,6 +78,7 @@ const (
 	timerStalled   = "stalled"   // since when a standby receives nothing
 	timerPreparing = "preparing" // since when the target of a move makes no progress
 	timerReleased  = "released"  // since when the VM is stopped for that target
+	timerUncopied  = "uncopied"  // since when checkpoints fail to reach that target
 	timerGaveUp    = "gave-up"   // when a move to that node failed
 
 	timerSwitching  = "switching"   // since when the VM is paused for the target of a live move

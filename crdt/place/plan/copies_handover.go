@@ -2,6 +2,7 @@ package plan
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -9,12 +10,15 @@ import (
 )
 
 // To move a copied replica, the holder names a target, which becomes a standby. When the target is in step
-// and has the pack, the secrets and room, the holder moves its VM live; see copies_live.go. Or it stops the
-// VM and consents to a takeover. If the target does not take over in time, the holder starts its VM again.
+// and has the checkpoints, the pack, the secrets and room, the holder moves its VM live; see copies_live.go.
+// Or it stops the VM and consents to a takeover.
+// If the target does not take over in time, the holder starts its VM again.
 
 const (
 	// prepareLimit is how long a target may neither catch up nor be prepared.
 	prepareLimit = 10 * time.Minute
+	// checkpointsLimit is how long a move waits for checkpoints whose transfer keeps failing.
+	checkpointsLimit = 2 * time.Minute
 	// handoverLimit is how long the VM stays stopped for a target.
 	handoverLimit = time.Minute
 	// handoverPause is how long a holder avoids a target that has failed, unless the owner names it.
@@ -189,7 +193,17 @@ func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (
 		}
 		return r.stoppingStep(target), ""
 	}
+	r.want.Target = target
 	peer := peerIn(r.status.Peers, target)
+	// A host that shuts down cannot wait. It keeps the checkpoints, as does a node that gives up below.
+	if peer.State == crdt.CopyInStep && slices.Contains(r.status.LackCheckpoints, target) && !p.leavesWithHost(r.spec) {
+		if peer.Problem == "" || !p.hasLasted(CopyTimer{r.Slot, timerUncopied, target}, checkpointsLimit) {
+			return 0, ""
+		}
+		if ordered {
+			return 0, name + " lacks a checkpoint; free space there, or delete a damaged one with form checkpoint rm: " + peer.Problem
+		}
+	}
 	switch {
 	case peer.State == crdt.CopyCatchingUp:
 	case r.status.Holds && peer.State == crdt.CopyInStep && r.data.partOf(target).Prepared >= max(r.spec.Generation, 1):

@@ -53,6 +53,43 @@ func TestSwitchedOffServerIsHandedOverAsItIs(t *testing.T) {
 	}
 }
 
+func TestHandoverWaitsForTheCheckpoints(t *testing.T) {
+	for _, tt := range []struct {
+		name          string
+		drains        bool
+		problem, want string
+	}{
+		{"a move", false, "", handedToSecond},
+		{"a drain", true, "", handedToSecond},
+		{"a damaged one fails a move", false, "damaged", steady},
+		{"a damaged one only delays a drain", true, "damaged", handedToSecond},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			c := newCopySwarm(t, 3)
+			c.start(2, 3)
+			lack := func(problem string, nodes ...stmt.Key) {
+				s := c.hosts[1].copies[db0]
+				s.LackCheckpoints, s.Peers[0].Problem = nodes, problem
+				c.hosts[1].copies[db0] = s
+			}
+			lack("", c.key(2))
+			if c.node(1).Draining = tt.drains; !tt.drains {
+				c.orderMove("m1", c.key(2))
+			}
+			c.expect(0, steady)
+			c.expect(time.Hour, steady)
+			if lack(""); tt.problem != "" {
+				lack(tt.problem, c.key(2))
+				c.expect(0, steady)
+				c.now += checkpointsLimit
+			}
+			if c.expect(0, tt.want); tt.want == steady {
+				c.expectMove("failed: n2 lacks a checkpoint; free space there, or delete a damaged one with form checkpoint rm: damaged")
+			}
+		})
+	}
+}
+
 func TestTargetBecomesAStandbyFirst(t *testing.T) {
 	c := newCopySwarm(t, 4)
 	c.start(2, 3)
