@@ -74,6 +74,9 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 					return err
 				}
 				c.NoteSilentNodes(cmd.Context(), all)
+				if err := c.NoteAbsentHosts(cmd.Context(), i, all); err != nil {
+					return err
+				}
 				list := slices.DeleteFunc(all.Disks, func(d client.NodeDisk) bool { return d.State != api.DiskCheckpoint })
 				return a.p.PrintResult(append([]client.NodeDisk{}, list...), func(w io.Writer) {
 					rows := [][]string{}

@@ -50,6 +50,27 @@ func (c *Client) CreateCheckpoint(ctx context.Context, i api.Instance, replicas 
 	return nil
 }
 
+// NoteAbsentHosts names the present and former hosts of an instance that do not answer. They may have
+// checkpoints that its replicas lack. It omits the nodes that NoteSilentNodes names for the survey.
+func (c *Client) NoteAbsentHosts(ctx context.Context, i api.Instance, noted DiskSurvey) error {
+	all, err := c.SurveyDisks(ctx, i, true, BriefSurveyTimeout)
+	if err != nil {
+		return err
+	}
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	for _, n := range nodes {
+		isHost := slices.Contains(presentHosts(i), n.Key) || slices.Contains(all.Down, n.Key)
+		isAbsent := n.Live != "alive" || slices.Contains(all.Silent, n.Key)
+		if isHost && isAbsent && !slices.Contains(noted.Silent, n.Key) && !slices.Contains(noted.Down, n.Key) {
+			progress.Warn(ctx, KindSilent, "node %s does not answer; it may have more checkpoints", c.NodeName(ctx, n.Key))
+		}
+	}
+	return nil
+}
+
 // DeleteCheckpoint deletes a checkpoint of each replica that has it, also on former hosts. It fails if no
 // node has it.
 func (c *Client) DeleteCheckpoint(ctx context.Context, i api.Instance, replicas []api.Replica, name string) error {
