@@ -100,6 +100,11 @@ func (c *Client) chooseDisksAndPack(ctx context.Context, r DiskRestoreRequest, d
 				return nil, "", silent
 			}
 		}
+		if at := slices.IndexFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskAside }); at >= 0 && r.Disk == "" {
+			if silent := c.checkSilentHolders(ctx, i, disks, disks.Disks[at]); silent != nil {
+				return nil, "", silent
+			}
+		}
 		c.NoteSilentNodes(ctx, disks)
 		return nil, "", err
 	}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -64,16 +65,27 @@ func (c *Client) checkLatestDisks(ctx context.Context, i api.Instance, chosen []
 	if !i.HasCopies() || len(chosen) == 0 {
 		return nil
 	}
-	older := func(e *usererr.Error) error {
-		return e.Hint("to use the disk of %s anyway: form manage disk restore %s %s", phrase.Time(chosen[0].Since), i.Name, chosen[0].Name)
-	}
 	for _, d := range disks.Disks { // the latest of each slot comes first
 		isLater := !slices.ContainsFunc(chosen, func(o NodeDisk) bool { return o.Slot == d.Slot && compareTimes(o.Since, d.Since) >= 0 })
 		counts := d.Name == chosen[0].Name || !sameName && compareTimes(d.Since, chosen[0].Since) > 0
 		if d.State == api.DiskAside && !d.IsUsable(i) && isLater && counts {
 			e := usererr.Errorf(api.ExitFailed, "the latest disk of %s/%d stayed on %s when the replica left that node; nothing was changed", i.Name, d.Slot, c.NodeName(ctx, d.Node))
-			return older(c.hintMoveBack(ctx, e, i, d.Slot, d.Node, thenRunAgain))
+			e = hintDiskAnyway(c.hintMoveBack(ctx, e, i, d.Slot, d.Node, thenRunAgain), i, chosen[0])
+			return cmp.Or(c.checkSilentHolders(ctx, i, disks, d), error(e))
 		}
+	}
+	return c.checkSilentHolders(ctx, i, disks, chosen...)
+}
+
+func hintDiskAnyway(e *usererr.Error, i api.Instance, d NodeDisk) *usererr.Error {
+	return e.Hint("to use the disk of %s anyway: form manage disk restore %s %s", phrase.Time(d.Since), i.Name, d.Name)
+}
+
+// checkSilentHolders fails if a node that does not answer may have a later disk than the chosen ones. Its
+// error goes before the advice to move a replica to such a disk, because that move would be in vain.
+func (c *Client) checkSilentHolders(ctx context.Context, i api.Instance, disks DiskSurvey, chosen ...NodeDisk) error {
+	if !i.HasCopies() {
+		return nil
 	}
 	silent, err := c.silentHolders(ctx, disks)
 	if err != nil || len(silent) == 0 {
@@ -83,8 +95,8 @@ func (c *Client) checkLatestDisks(ctx context.Context, i api.Instance, chosen []
 		if stayed, err := c.hasStayedSince(ctx, i, d); err != nil {
 			return err
 		} else if !stayed {
-			return older(usererr.Errorf(api.ExitUnreachable, "a later disk of %s/%d may be on a node that does not answer: %s; %w", i.Name, d.Slot, strings.Join(silent, ", "), ErrUnchanged).
-				Hint("start that node, and try again"))
+			return hintDiskAnyway(usererr.Errorf(api.ExitUnreachable, "a later disk of %s/%d may be on a node that does not answer: %s; %w", i.Name, d.Slot, strings.Join(silent, ", "), ErrUnchanged).
+				Hint("start that node, and try again"), i, d)
 		}
 	}
 	return nil
@@ -104,6 +116,9 @@ func (c *Client) silentHolders(ctx context.Context, disks DiskSurvey) (names []s
 // hasStayedSince reports whether the events of a disk's node show that no other node has run the replica
 // since the disk was set aside.
 func (c *Client) hasStayedSince(ctx context.Context, i api.Instance, d NodeDisk) (bool, error) {
+	if !d.IsUsable(i) {
+		return false, nil
+	}
 	node, err := c.APIOf(ctx, d.Node)
 	if err != nil {
 		return false, err

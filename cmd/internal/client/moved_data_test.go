@@ -245,6 +245,20 @@ func TestOlderDiskIsNotChosenIfAFormerHolderHasALaterOne(t *testing.T) {
 	h.wantError(err, "the latest disk of db/0 stayed on b")
 }
 
+func TestNoMoveToADiskIsAdvisedWhileAFormerHolderIsSilent(t *testing.T) {
+	h := newHolder(t)
+	h.dead.Store(h.b.key, true)
+	left := NodeDisk{stmt.KeyOf(testKey(11)), api.Disk{Name: "first", State: api.DiskAside, Pack: h.firstPack, Since: hoursAgo(1)}}
+	here := NodeDisk{h.a.key, left.Disk}
+	here.Since = hoursAgo(5)
+	const want = "a later disk of db/0 may be on a node that does not answer: b"
+	for _, disks := range []DiskSurvey{{Disks: []NodeDisk{left}}, {Disks: []NodeDisk{left, here}}} {
+		h.wantError(h.c.checkEarlierRelease(h.ctx, h.now(), RollbackStep{Pack: h.firstPack, Disks: DisksReturn, disk: left}, disks), want)
+		_, err := h.c.restoreDisk(h.ctx, DiskRestoreRequest{Instance: h.now()}, disks)
+		h.wantError(err, want)
+	}
+}
+
 func TestFailedCommitDoesNotReturnToADiskOnAnotherNode(t *testing.T) {
 	h := newHolder(t)
 	before := h.now()

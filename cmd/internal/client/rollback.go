@@ -139,7 +139,7 @@ func (c *Client) checkEarlierRelease(ctx context.Context, i api.Instance, step R
 	}
 	if step.Disks == DisksReturn {
 		if err := c.checkDiskUsable(ctx, i, step.disk, disks.Disks); err != nil {
-			return err
+			return cmp.Or(c.checkSilentHolders(ctx, i, disks, step.disk), err)
 		}
 	}
 	chosen := slices.DeleteFunc(slices.Clone(disks.Disks), func(d NodeDisk) bool { return d.State != api.DiskAside || d.Name != step.disk.Name || !d.IsUsable(i) })
