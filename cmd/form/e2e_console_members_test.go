@@ -99,6 +99,15 @@ func (r *nodesRig) limitedKeys(t *testing.T, b consoleTab) {
 	b.visit("deploy/web")
 	b.See("This key lacks the scope deploy:web")
 
+	late, lateKey := r.f.via(r.berlin).withOwnKit(t)
+	late.extra = append(late.extra, "FORM_OWNER="+r.me.instance("web").Owner.String())
+	r.me.must("key", "device", "add", lateKey, "--may", "deploy:web")
+	b.load(late.startConsole(t, t.TempDir()).link)
+	b.visit("apps/web/secrets")
+	b.wantEnabled("secrets", "Restart,Stop,Scale…")
+	r.me.must("key", "device", "rm", lateKey)
+	b.wantEnabled("secrets", "")
+
 	b.load(r.f.user("FORM_API=unix://"+r.paris.socket(), "XDG_CONFIG_HOME="+t.TempDir()).startConsole(t, t.TempDir()).link)
 	for _, tab := range []string{"terminal", "data", "jobs"} {
 		b.visit("apps/" + r.me.instance("web").ID + "/" + tab)

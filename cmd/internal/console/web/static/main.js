@@ -1,9 +1,9 @@
 // The shell of the console: navigation, the state of the connection, and the present page.
 import { render } from "preact";
 import { useEffect, useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
-import { asCallError, consoleGone } from "./core/calls.js";
+import { asCallError, consoleGone, exit } from "./core/calls.js";
 import { html } from "./core/html.js";
-import { offline, rights, swarm, useRead } from "./core/live.js";
+import { offline, rights, rightsError, swarm, useRead } from "./core/live.js";
 import { path, to } from "./core/router.js";
 import { lock, session, sessionState } from "./core/session.js";
 import { useSignal } from "./core/signal.js";
@@ -67,16 +67,19 @@ function Offline({ error }) {
 
 /** Keeps rights up to date, and tells if they are limited. The nodes decide, whatever the page knows. */
 function KeyBadge() {
-  const { data } = useRead("swarm.rights", {}, { everyMs: 30_000, live: false });
+  const { data: last, error } = useRead("swarm.rights", {}, { everyMs: rights.value?.own ? 30_000 : 5000, live: false });
+  const data = error && (error.exit === exit.notAllowed || !rights.value) ? undefined : last; // other errors change no rights
   useEffect(() => {
     rights.value = data;
-  }, [data]);
+    rightsError.value = data ? undefined : error;
+  }, [data, error]);
   return data && !data.own && html`<a href=${to("members")} title="See what this key may do"><${Badge} tone="info">limited key<//></a>`;
 }
 
 function Console() {
   useEffect(resumeTasks, []);
   const [now, problem, parts] = [useSignal(swarm), useSignal(offline), useSignal(path)];
+  const keyProblem = useSignal(rightsError);
   const main = useRef(/** @type {HTMLElement | null} */ (null));
   const page = parts.slice(0, 2).join("/");
   const firstPage = useRef(true);
@@ -103,7 +106,7 @@ function Console() {
       </div>
     </header>
     <main ref=${main} tabindex="-1">
-      ${problem && html`<${Offline} error=${problem} />`}
+      ${problem ? html`<${Offline} error=${problem} />` : keyProblem && html`<${Failure} error=${keyProblem} />`}
       ${now ? html`<${Page} parts=${parts} />` : !problem && html`<${Loading} what="the swarm" />`}
     </main>
     <${Tray} />

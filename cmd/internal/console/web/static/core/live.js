@@ -11,6 +11,8 @@ export const swarm = new Signal(undefined);
 export const offline = new Signal(undefined);
 /** @type {Signal<Go.client.Rights | undefined>} those of the console's key, once they are known */
 export const rights = new Signal(undefined);
+/** @type {Signal<CallError | undefined>} why there are no rights, as for a revoked key */
+export const rightsError = new Signal(undefined);
 /** Counts the actions of this tab that have ended. */
 export const actionsEnded = new Signal(0);
 

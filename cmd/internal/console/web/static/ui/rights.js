@@ -1,7 +1,7 @@
 // Whether the console's key may use a button. The nodes decide, whatever the page knows.
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
-import { offline, rights, swarm } from "../core/live.js";
+import { offline, rights, rightsError, swarm } from "../core/live.js";
 import { session } from "../core/session.js";
 import { useSignal } from "../core/signal.js";
 
@@ -35,12 +35,14 @@ function whyLimitedKeyMayNot(need, may, app) {
  */
 export function useWhyNot(need) {
   const [may, app, isOffline] = [useSignal(rights), useContext(ButtonsApp), !!useSignal(offline)];
+  const error = useSignal(rightsError);
   const caller = swarm.value?.caller; // it stays the same while the console runs
   if (session.readOnly) return "This console is read-only";
   if (isOffline) return "The console is offline";
   if (need === "nothing") return undefined;
   if (caller?.keyless) return "This console has no key to sign with";
   if (app?.owner && app.owner !== caller?.owner) return "This app has another owner";
+  if (error) return [error.message, ...error.hints].join("; ");
   if (!may) return "The rights of this key are not known yet";
   return may.own ? undefined : whyLimitedKeyMayNot(need, may, app);
 }
