@@ -62,6 +62,7 @@ const (
 	FetchesPack   Code = "fetches-next-pack" // the old VM runs meanwhile
 	FetchFailed   Code = "fetch-failed"
 	ChangeRefused Code = "change-refused" // the replica keeps its old settings
+	KeepsSize     Code = "keeps-size"     // the disks are larger than the spec asks, and cannot shrink
 	StartsBeside  Code = "starts-beside"  // the old VM serves until the new one is ready
 	Switching     Code = "switching"      // the new VM serves, and the old one stops
 	Undone        Code = "undone"         // the release failed, and the previous one runs

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -99,6 +100,15 @@ func TestDiskDoesNotShrink(t *testing.T) {
 	}
 	for _, b := range append(c.bad, c.settled()...) {
 		t.Error(b)
+	}
+}
+
+func TestVolumesThatOutgrewTheirReleaseHaveACode(t *testing.T) {
+	c := newQuotaSwarm(t, 12)
+	c.ship("small", 2, 1)
+	c.expect(0, "n1: running hold")
+	if word, reason, code := StatusWithCode(c.world(), &c.spec); word != Success || code != codes.KeepsSize {
+		t.Errorf("the status is %s %s: %s", word, code, reason)
 	}
 }
 

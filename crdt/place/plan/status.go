@@ -74,7 +74,7 @@ func StatusWithCode(w World, s *crdt.Spec) (word, reason string, code codes.Code
 
 // orIfVague returns code, or otherwise if code tells nothing.
 func orIfVague(code, otherwise codes.Code) codes.Code {
-	if code == "" || code == codes.Other {
+	if code == "" || code == codes.Other || code == codes.KeepsSize {
 		return otherwise
 	}
 	return code
@@ -215,6 +215,9 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			if best.SpecGeneration >= s.Generation {
 				t.current++
 				if best.Reason != "" {
+					if t.note.code == codes.KeepsSize && code != codes.KeepsSize {
+						t.note = cause{} // a mere notice must not hide another replica's problem
+					}
 					first(&t.note, code, "replica %d: %s", slot, best.Reason)
 				}
 			} else if code == codes.ChangeRefused {

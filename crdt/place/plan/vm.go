@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/binary"
@@ -138,7 +137,9 @@ func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) b
 		if c.Reason == "" && p.Secrets[s.ID] != "" {
 			setReason(&c, codes.AwaitsSecrets, p.Secrets[s.ID])
 		}
-		c.Reason = cmp.Or(c.Reason, kept)
+		if c.Reason == "" && kept != "" {
+			setReason(&c, codes.KeepsSize, kept)
+		}
 	case vm.Ready && (c.Release.Trial != 0 || vm.Incarnation == incarnation && vm.Settings == SettingsToken(s)):
 		c = before // it serves while its disks grow or its volumes are copied, or until it is stopped
 		p.observeVM(&c, vm)
