@@ -47,6 +47,8 @@ func (c *Client) Remedies(i api.Instance) []Remedy {
 		if ready, _ := Readiness(i); ready > 0 {
 			out = append(out, Remedy{"to ask only for the replicas that run", fmt.Sprintf("form manage scale %s %d", i.Name, ready)})
 		}
+	case codes.KeepsSize:
+		return append(out, Remedy{"to end this notice, ship it with DISK and VOLUME at their present sizes; to list those", "form manage disk ls " + i.Name})
 	case codes.OverQuota:
 		out = append(out, QuotaRemedy)
 	case codes.NodeSilent, codes.NoMajority:

@@ -106,6 +106,8 @@ func classifyStatus(i api.Instance) (kind, words string) {
 		return "", ""
 	case ready < wanted:
 		return "degraded", "runs with fewer replicas"
+	case i.Code == codes.KeepsSize:
+		return "keeps-size", "has more space than its release asks for"
 	}
 	return "remark", "serves, but reports a problem"
 }
@@ -124,6 +126,8 @@ func (in *inspector) checkStatus(i api.Instance) {
 	severity := Warning
 	if ready, _ := client.Readiness(i); ready == 0 || kind == "needs-takeover" { // its writes wait
 		severity = Critical
+	} else if kind == "keeps-size" {
+		severity = Notice
 	}
 	text := i.Name + " " + words
 	if i.Reason != "" {
@@ -142,6 +146,9 @@ func (in *inspector) checkCopies(i api.Instance, nodes int) {
 		inspect := func(i api.Instance) Remedy {
 			if p.OverQuota {
 				return client.QuotaRemedy
+			}
+			if len(i.Spec.Operators) > 0 && len(p.Copies) == p.InStep { // no other host has begun a copy
+				return Remedy{Text: "only its named hosts may keep a copy; if they all run and have room, name more hosts with form manage update --on; to list them", Command: "form manage inspect " + i.Name}
 			}
 			return Remedy{Text: "unless a standby is catching up, start its node, free space there, or add a node; to list the standbys", Command: "form manage inspect " + i.Name}
 		}

@@ -70,6 +70,7 @@ func TestConcernsAboutAnApp(t *testing.T) {
 			i.Spec.Operators, i.Replicas[0].Live = []stmt.Key{{1}}, "dead"
 		}, "critical waits-for-node; node ls; manage explain web"},
 		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.NoNode); i.Spec.Operators = []stmt.Key{{1}} }, "critical shortage; manage explain web"},
+		{func(i *api.Instance) { i.Code = codes.KeepsSize }, "notice keeps-size; manage disk ls web"},
 		{func(i *api.Instance) { i.Code = codes.DiskFull }, "warning remark; logs web; manage explain web"},
 		{func(i *api.Instance) { fail(i, api.StatusPending, codes.Held); i.Spec.HeldFor = []string{"TOKEN", "*"} },
 			"critical secrets-missing; secret set web TOKEN; secret ls web; manage explain web"},
@@ -139,5 +140,14 @@ func TestPathsAreThoseThatTheNodeKnows(t *testing.T) {
 	want := []Path{{From: self, To: nodes[2].Key, Relayed: true, Latency: 0.25}, {From: self, To: nodes[1].Key, Mesh: true, Latency: 0.125}}
 	if got := findPaths(self, nodes, mesh, peers); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestAnAppWithOneHostIsAdvisedToNameMore(t *testing.T) {
+	i := healthyApp()
+	i.Spec.Operators, i.Protection = []stmt.Key{{1}}, []api.Protection{{Wanted: 2, Epoch: 1}}
+	got := findConcerns(&client.Client{}, false, api.Self{Node: threeNodes()[0]}, threeNodes(), []api.Instance{i})
+	if len(got) != 1 || !strings.Contains(got[0].Remedies[0].Text, "name more hosts") {
+		t.Errorf("got %+v", got)
 	}
 }
