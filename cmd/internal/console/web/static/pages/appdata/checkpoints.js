@@ -23,7 +23,7 @@ function Create({ app, instance, onClose }) {
   return html`
     <${Question} title="Create a checkpoint of ${instance.name}" label="Create" disabled=${!name} start=${start} onClose=${onClose}
       command=${form("checkpoint", "create", app, name, volumesOnly && "--volumes-only")}>
-      <p>The node saves the data as it is now, and the app keeps running. A checkpoint is lost with its node's disk; a backup is not.</p>
+      <p>The node saves the data as it is now, and the app keeps running. Any standbys keep the checkpoint too. Only a backup survives the loss of all those nodes.</p>
       <${Field} label="Name" value=${name} onChange=${setName} />
       ${instance.desired.replicas === 1 && html`<${Check} label="Save only the volumes, not the disk" checked=${volumesOnly} onChange=${setVolumesOnly} />`}
     <//>
