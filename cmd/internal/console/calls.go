@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
+	"regexp"
 	"runtime/debug"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -56,12 +57,18 @@ type Flag struct {
 	Value string `json:"value"`
 }
 
+// failureStatus matches client.StatusText of a failed app, which is worded for scripts.
+var failureStatus = regexp.MustCompile(`FAILURE \{ reason: (.*) \}`)
+
+// rewordFailures leaves only the reason of each such status in a message.
+func rewordFailures(text string) string { return failureStatus.ReplaceAllString(text, "$1") }
+
 func lastFrame(result any, err error) Frame {
 	if err == nil {
 		return Frame{Result: result, Done: true}
 	}
 	text, hints, exit := client.Explain(err)
-	return Frame{Error: &Failure{Text: text, Hints: append([]string{}, hints...), Code: client.Code(err), Exit: exit}, Done: true}
+	return Frame{Error: &Failure{Text: rewordFailures(text), Hints: append([]string{}, hints...), Code: client.Code(err), Exit: exit}, Done: true}
 }
 
 func (c *Console) reply(w http.ResponseWriter, v any) {

@@ -36,6 +36,9 @@ func (c *Console) serveSocket(rt route.Route) func(http.ResponseWriter, *http.Re
 				defer context.AfterFunc(open, func() { c.abandoned.add(a) })()
 			}
 			ctx = progress.WithObserver(ctx, func(e progress.Event) {
+				if e.Type != progress.TypeOutput {
+					e.Text = rewordFailures(e.Text)
+				}
 				f := Frame{Progress: new(Progress(e))}
 				record(f)
 				if err := page.send(f); err != nil {
