@@ -47,6 +47,20 @@ func readServiceProgress(i api.Instance) (p serviceProgress) {
 	return p
 }
 
+// toldCrashes has the crashes of a service that its progress has shown. Their texts cannot be compared,
+// because they quote the app's output.
+type toldCrashes map[codes.Code]bool
+
+// isRepeated reports whether a service's status is a kind of crash that was shown before, and notes it.
+func (t toldCrashes) isRepeated(i api.Instance) bool {
+	if i.Status == api.StatusSuccess || !i.Code.IsCrash() {
+		return false
+	}
+	repeated := t[i.Code]
+	t[i.Code] = true
+	return repeated
+}
+
 // readyTimeout returns how long the service may run without becoming ready.
 func (s *service) readyTimeout() time.Duration {
 	limit := readyGrace + time.Duration(s.plan.Root.Run.StartPeriod)*time.Second
@@ -71,7 +85,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		keeper = d.client.NewSecretDelivery()
 	}
 	var startedAt time.Time
-	firstCrash := ""
+	firstCrash, told := "", toldCrashes{}
 	// The states of all services appear as lines, also on a terminal.
 	report := d.client.NewReporter(progress.WithObserver(ctx, func(e progress.Event) {
 		if e.Type == progress.TypeState {
@@ -90,7 +104,9 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		if _, err := d.client.ResyncSecrets(ctx, i); err != nil {
 			return false, err
 		}
-		report.Report(ctx, i)
+		if !told.isRepeated(i) {
+			report.Report(ctx, i)
+		}
 		p := readServiceProgress(i)
 		if p.started && startedAt.IsZero() {
 			startedAt = time.Now()
