@@ -148,6 +148,27 @@ func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
 	}
 }
 
+func TestAMoveToANewNodeEndsOnlyWhenThatNodeHasTheCheckpoints(t *testing.T) {
+	r := newCopiesRig(t)
+	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Copies = 2 }))
+	r.awaitHolder(nil, 1)
+	i, names := r.instance("db"), []string{"one", "two", "three"}
+	for _, name := range names {
+		r.addRow(name)
+		r.must(r.c.CreateCheckpoint(r.ctx, i, i.Replicas, name, false))
+	}
+	target := newProc(t, "--join", r.procs[0].ticket()).start()
+	testwait.UntilNil(t, time.Minute, "a move to the new node", func() error {
+		_, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: target.key.String(), Wait: true})
+		return err
+	})
+	for _, name := range names {
+		if _, err := os.Stat(filepath.Join(target.dir, "data", "vms", ".volumes", i.ID+"-0", "checkpoints", name)); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
 	r := newCopiesRig(t)
 	first := r.awaitHolder(nil, 1)
