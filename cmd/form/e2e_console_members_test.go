@@ -106,6 +106,7 @@ func (r *nodesRig) limitedKeys(t *testing.T, b consoleTab) {
 	b.visit("apps/web/secrets")
 	b.wantEnabled("secrets", "Restart,Stop,Scale…")
 	r.me.must("key", "device", "rm", lateKey)
+	b.See("the owner has revoked the key")
 	b.wantEnabled("secrets", "")
 
 	b.load(r.f.user("FORM_API=unix://"+r.paris.socket(), "XDG_CONFIG_HOME="+t.TempDir()).startConsole(t, t.TempDir()).link)

@@ -62,6 +62,7 @@ function Offline({ error }) {
   if (error.code === consoleGone) {
     return html`<${Notice} tone="bad"><p>form ui has stopped, so this page is out of date. Start it again, and open the new link.</p><${Command} text="form ui" /><//>`;
   }
+  if (error.exit === exit.notAllowed) return html`<${Failure} error=${error} /><p class="dim">This page is out of date.</p>`;
   return html`<${Failure} error=${error} /><p class="loading"><span class="spinner" />This page is out of date. The console keeps trying to reach a node.</p>`;
 }
 
