@@ -35,8 +35,9 @@ finish_counting() {
 # step NAME COMMAND... runs a command as one test.
 step() { "$count" step "$events/steps.json" "$@" || failed=1; }
 
-# run_tests NAME ARGS... runs go test. Its own vet would repeat a part of check_source.
-run_tests() { "$count" go "$events/$1.json" -vet=off "${@:2}" || failed=1; }
+# run_tests NAME ARGS... runs go test. Its own vet would repeat a part of check_source. The linker runs once for
+# each package, and is faster with less garbage collection. The tests keep the usual setting.
+run_tests() { "$count" go "$events/$1.json" -vet=off '-toolexec=env GOGC=400' "${@:2}" || failed=1; }
 
 # start_computing_tests runs them in the background with the lowest priority. They use the CPU while
 # other tests wait, and do not make those miss a deadline.
