@@ -42,8 +42,10 @@ func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key
 			chosen = append(chosen, k)
 		}
 	}
-	if !slices.ContainsFunc(chosen, func(k stmt.Key) bool { return !p.World.isDead(k) }) {
+	if firstLive := slices.IndexFunc(chosen, func(k stmt.Key) bool { return !p.World.isDead(k) }); firstLive < 0 {
 		chosen, weak = nil, append(chosen, weak...)
+	} else if firstLive >= n { // a surplus copy, as after a move
+		chosen, weak = slices.Clone(chosen[firstLive:]), slices.Concat(chosen[:firstLive], weak)
 	}
 	for len(chosen) < n {
 		k, found := p.bestNewMember(r.spec, chosen, func(node *crdt.Node) bool {

@@ -120,6 +120,15 @@ func TestTheLastStandbyIsReplacedAtOnce(t *testing.T) {
 	c.expect(0, "n1: running hold standbys=3 voters=123")
 }
 
+func TestASurplusCopyReplacesTheLastStandbyAtOnce(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.spec.Copies = 2
+	c.start(2, 3)
+	c.expect(0, "n1: running hold standbys=2 voters=123")
+	c.kill(2)
+	c.expect(0, "n1: running hold standbys=3 voters=123")
+}
+
 func TestStandbyIsPreparedAndCountsOnlyDisk(t *testing.T) {
 	c := newCopySwarm(t, 4)
 	c.start(2, 3)
