@@ -5,6 +5,16 @@ import { html } from "../core/html.js";
 import { Signal, useSignal } from "../core/signal.js";
 import { Failure, Loading } from "./states.js";
 
+/** A browser never repeats a failed import, so this reloads the tab if form ui answers, at most once a minute. */
+async function reloadOnce() {
+  const key = "reloaded-at";
+  if (Date.now() - Number(sessionStorage.getItem(key)) < 60_000) return;
+  const answer = await fetch("/", { cache: "no-store" }).catch(() => undefined); // the page shows the failure
+  if (!answer?.ok) return;
+  sessionStorage.setItem(key, String(Date.now()));
+  location.reload();
+}
+
 /**
  * @template {object} Props
  * @param {() => Promise<import("preact").FunctionComponent<Props>>} load
@@ -20,7 +30,10 @@ export function lazy(load) {
     if (!started) {
       started = true;
       load()
-        .catch(failure)
+        .catch((thrown) => {
+          reloadOnce();
+          return failure(thrown);
+        })
         .then((loaded) => {
           page.value = loaded;
         });
