@@ -74,6 +74,7 @@ func (c *eventRecorder) watchNode(ctx context.Context, observe func() observatio
 	last, at := observe(), boottime.Now()
 	ready := false // the node has synchronised at least once
 	c.recordPlacements(last, last.deciding)
+	last.deciding = false // the history has the synchronisation, also if it came before the first observation
 	for range wakeup.Every(ctx, observeInterval) {
 		woke := boottime.Now()
 		now := observe()

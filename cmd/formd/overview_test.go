@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -27,12 +28,31 @@ type overviewRig struct {
 	witness, victim, other *proc
 }
 
+// recordingSwarm returns three nodes whose histories have begun. A new node records only the replicas that arrive after
+// its first synchronisation.
+func recordingSwarm(t *testing.T) []*proc {
+	// Nodes take turns, one delay apart. With a shorter delay, the second in turn wins if it notices the death sooner.
+	procs := swarm(t, 3, "--takeover-delay", "10s")
+	for _, p := range procs {
+		testwait.UntilNil(t, time.Minute, "a node to record its synchronisation", func() error {
+			missing := errors.New("the event is missing")
+			err := p.local.History(t.Context(), api.HistoryOptions{}, func(e history.PastEvent) error {
+				if e.Kind == history.KindSynchronised {
+					missing = nil
+				}
+				return nil
+			})
+			return cmp.Or(err, missing)
+		})
+	}
+	return procs
+}
+
 func newOverviewRig(t *testing.T) *overviewRig {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
-	// Nodes take turns, one delay apart. With a shorter delay, the second in turn wins if it notices the death sooner.
-	procs := swarm(t, 3, "--takeover-delay", "10s")
+	procs := recordingSwarm(t)
 	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: procs, key: newKey(t)}}}
 	r.witness, r.victim, r.other = r.procs[0], r.procs[1], r.procs[2]
 	r.cfg = verbs.Config{
@@ -231,7 +251,7 @@ func (r *overviewRig) checkDiskOfCopies() {
 
 func TestHistoryOfANodeThatWasDown(t *testing.T) {
 	t.Parallel()
-	procs := swarm(t, 3, "--takeover-delay", "10s") // both others notice the death before the takeover
+	procs := recordingSwarm(t)
 	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: t.Context(), procs: procs, key: newKey(t)}}, victim: procs[1]}
 	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
 	r.use(r.victim)
