@@ -44,6 +44,9 @@ func (n *node) join(name string, key ed25519.PrivateKey, old bool) member {
 }
 
 func (m member) gossip() {
+	if m.state == m.via.state { // it would resend a spec that the client may just have replaced
+		return
+	}
 	_, err := m.via.state.Submit(m.via.t.Context(), m.state.Held()...)
 	must(m.via.t, err)
 }
