@@ -108,6 +108,9 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 	done, err := c.requestCheckpoints(signCtx, i, p.replicas, func(r api.Replica) api.CheckpointRequest {
 		return api.CheckpointRequest{Verb: api.CheckpointReturn, Name: p.name, Disk: *cmp.Or(p.disks[r.Slot].to, &api.DiskTarget{})}
 	})
+	if err == nil && p.ChangesPack {
+		i, err = c.giveUpUndoneRelease(signCtx, i)
+	}
 	staysUndone := false
 	if err == nil {
 		err = c.Change(signCtx, i, func(s *crdt.Spec) {

@@ -29,6 +29,11 @@ type DiskRestoreRequest struct {
 	returnsVolumes bool // the replicas also start with a checkpoint's volumes
 }
 
+// leavesLatestRelease is false if the disk is to run with the pack of the latest release, also of an undone one.
+func (r DiskRestoreRequest) leavesLatestRelease(pack string) bool {
+	return r.KeepPack || pack != r.Instance.Pack
+}
+
 // Reverted is what an instance has returned to. Pack is "" if nothing was signed. It is set also
 // with an error that happened after the signing.
 type Reverted struct {
@@ -80,7 +85,7 @@ func (c *Client) CheckDiskRestore(ctx context.Context, r DiskRestoreRequest) err
 
 func (c *Client) checkDiskRestore(ctx context.Context, r DiskRestoreRequest, disks DiskSurvey) error {
 	back, pack, err := c.chooseDisksAndPack(ctx, r, disks)
-	if err != nil || pack == r.Instance.Pack {
+	if err != nil || r.KeepPack || pack == r.Instance.Pack {
 		return err
 	}
 	return c.WithStore(ctx, func(s *store.Store) error {
@@ -114,11 +119,16 @@ func (c *Client) chooseDisksAndPack(ctx context.Context, r DiskRestoreRequest, d
 	if err == nil && i.HasCopies() {
 		err = c.checkStaying(ctx, i.ID, i.Replicas...)
 	}
-	if err != nil || r.KeepPack {
-		return back, i.Pack, err
+	if err != nil {
+		return nil, "", err
 	}
-	if pack, err = packOfDisk(i, back); err == nil && pack != i.Pack {
+	if r.KeepPack {
+		pack = ServingPack(i)
+	} else if pack, err = packOfDisk(i, back); err == nil && pack != i.Pack {
 		err = c.requireGrantedPack(ctx, i.ID, pack)
+	}
+	if err == nil && r.leavesLatestRelease(pack) {
+		_, err = c.checkGiveUp(ctx, i)
 	}
 	return back, pack, err
 }
@@ -131,7 +141,9 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 	if err != nil {
 		return "", "", err
 	}
-	disk = back[0].Name
+	if disk = back[0].Name; o.KeepPack {
+		i.Pack = pack // that of the release that serves
+	}
 	change, handed, volumes := func(*crdt.Spec) {}, false, uint64(0)
 	if pack != i.Pack {
 		var root *store.Root
@@ -164,6 +176,11 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 	}
 	if now := slices.IndexFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskInUse && d.HasData }); now >= 0 {
 		progress.Note(ctx, KindDisk, "the current disk is set aside; to go back to it: form manage disk restore %s %s", i.Name, disks.Disks[now].Name)
+	}
+	if o.leavesLatestRelease(pack) {
+		if i, err = c.giveUpUndoneRelease(ctx, i); err != nil {
+			return "", "", err
+		}
 	}
 	err = c.Change(ctx, i, func(s *crdt.Spec) {
 		change(s)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/ipfs/go-cid"
@@ -20,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // A release names the one that serves as its fallback, so that the nodes can undo it by themselves
@@ -126,6 +128,30 @@ func (p *ShipPlan) guardRelease(s *crdt.Spec, serving servingRelease, within tim
 		changed = append(changed, former)
 	}
 	return serving.guard(s, changed, within)
+}
+
+// warnKeptSettings names the variables and secrets that a ship takes over from an undone release, which they may have
+// broken. A compose file sets them all again.
+func (r servingRelease) warnKeptSettings(ctx context.Context, p *ShipPlan) {
+	if !r.undone || p.Root.Run.Project != "" {
+		return
+	}
+	var kept []string
+	for _, name := range slices.Sorted(maps.Keys(p.After.Env)) {
+		_, isSet := p.request.Env.Set[name]
+		if serves, has := r.spec.Env[name]; !isSet && (!has || serves != p.After.Env[name]) {
+			kept = append(kept, name)
+		}
+	}
+	var secrets []string
+	for _, former := range r.secrets {
+		if !slices.ContainsFunc(p.request.Secrets, func(s Secret) bool { return s.Name == former.Name }) {
+			secrets = append(secrets, former.Name)
+		}
+	}
+	if kept = append(kept, storerun.DescribeSecrets(secrets)...); len(kept) > 0 {
+		progress.Warn(ctx, KindSettings, "%s keeps the values that its undone release gave to %s\nhint: to ship without them, first run: form manage rollback %[1]s", p.After.Name, strings.Join(kept, ", "))
+	}
 }
 
 // readyLimitOf returns how long a release of root may take to become ready in an instance.
@@ -309,20 +335,29 @@ func (c *Client) restoreFormerSecrets(ctx context.Context, i api.Instance, spec 
 	return p.submit(ctx, raws)
 }
 
-// giveUpUndoneRelease prepares a change that builds on the release that serves. It returns the
-// instance as it is then.
+// giveUpUndoneRelease prepares a change that builds on the release that serves. Without it, a change of the pack
+// would bring the variables and secrets of the failed release to life. It returns the instance as it is then.
 func (c *Client) giveUpUndoneRelease(ctx context.Context, i api.Instance) (api.Instance, error) {
-	if WhyUndone(i) == "" {
-		return i, nil
-	}
-	_, spec, err := c.loadSpec(ctx, i)
-	if err == nil {
-		err = refuseUndoneConfidential(i, spec)
-	}
+	spec, err := c.checkGiveUp(ctx, i)
 	if err == nil && spec.HasFallback() {
 		i.Pack, err = c.confirmUndo(ctx, i, spec, false)
 	}
 	return i, err
+}
+
+// checkGiveUp refuses what giveUpUndoneRelease would refuse. It returns the spec if its release is undone.
+func (c *Client) checkGiveUp(ctx context.Context, i api.Instance) (spec crdt.Spec, err error) {
+	if WhyUndone(i) == "" {
+		return spec, nil
+	}
+	au, spec, err := c.loadSpec(ctx, i)
+	if err == nil {
+		err = refuseUndoneConfidential(i, spec)
+	}
+	if err == nil && spec.HasFallback() && len(spec.Fallback.Secrets) > 0 {
+		_, err = c.requireFormerSecrets(au, spec)
+	}
+	return spec, err
 }
 
 // ServingPack is the instance's pack, or the previous one if its release is undone.

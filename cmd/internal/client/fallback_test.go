@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/owndomain"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
@@ -293,5 +294,19 @@ func TestCommitAfterAnUndoBuildsOnTheReleaseThatServes(t *testing.T) {
 	shipNow(t, r.c, ShipRequest{Pack: putPack(t, r.c, "commit"), Instance: i.ID, NewDisk: true, Swap: &Swap{From: i.Pack}})
 	if r.passwordOf(i.ID) != "old" {
 		t.Errorf("the commit has the password %q", r.passwordOf(i.ID))
+	}
+}
+
+func TestAPlanAfterAnUndoneReleaseNamesWhatItKeepsOfThatRelease(t *testing.T) {
+	r := newReleases(t)
+	r.ship("first try", ShipRequest{Settings: Settings{Env: Edits{Set: map[string]string{"A": "1", "B": "2"}}}})
+	r.shipBroken()
+	ctx, heard := listen(t)
+	p, err := r.c.PlanShip(ctx, ShipRequest{Name: "web", Pack: putPack(t, r.c, "mended"), Settings: Settings{Env: Edits{Set: map[string]string{"B": "2"}}}})
+	if must(t, err); p.Serving.Pack != r.first.Pack || len(p.Serving.Env) != len(r.first.Env) {
+		t.Errorf("the release that serves is %+v", p.Serving)
+	}
+	if said := strings.Join(heard.texts(progress.TypeWarning), "\n"); !strings.Contains(said, "undone release gave to A, PASSWORD\n") {
+		t.Errorf("the warnings are %q", said)
 	}
 }

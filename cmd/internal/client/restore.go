@@ -210,6 +210,11 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 			return err
 		}
 	}
+	if j.disk.change != nil {
+		if j.inst, err = j.giveUpUndoneRelease(signCtx, j.inst); err != nil {
+			return err
+		}
+	}
 	if err := j.sign(signCtx, func(s *crdt.Spec) {
 		j.nameRestore(s)
 		if j.disk.change != nil {

@@ -108,7 +108,9 @@ func (c *Client) planRollback(ctx context.Context, r RollbackRequest) (p rollbac
 			p.disks.Disks = withoutAsideDisks(p.disks.Disks, p.spec.Pack)
 		}
 		p.checkpoints = latestCheckpoints(p.disks.Disks, p.step.Pack)
-		err = c.checkEarlierRelease(ctx, i, p.step, p.disks)
+		if _, err = c.checkGiveUp(ctx, i); err == nil {
+			err = c.checkEarlierRelease(ctx, i, p.step, p.disks)
+		}
 	}
 	if err == nil && r.Volumes {
 		err = checkVolumeRollback(i, p.checkpoints)
@@ -244,6 +246,9 @@ func (c *Client) shipOnEmptyDisks(ctx context.Context, r RollbackRequest, pack s
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return Reverted{}, fmt.Errorf("pack %s: %w", pack, err)
+	}
+	if _, err := c.giveUpUndoneRelease(ctx, r.Instance); err != nil {
+		return Reverted{}, err
 	}
 	shipped, err := c.Ship(ctx, ShipRequest{Pack: id, Instance: r.Instance.ID, NewDisk: true, isRollback: true, returnsVolumes: r.Volumes})
 	if shipped.ID == "" {

@@ -103,6 +103,7 @@ func (r ShipRequest) Check() error {
 // ShipPlan is what a ship would change. Its fields are for reading.
 type ShipPlan struct {
 	Before, After crdt.Spec // Before.ID is "" for a new instance
+	Serving       crdt.Spec // Before, or the previous release if the nodes have undone Before
 	Pack          cid.Cid
 	Root          *store.Root
 	ReplacesDisk  bool     // replicas that have data start with empty disks; the old ones are set aside
@@ -248,6 +249,9 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		}
 	}
 	serving := findServingRelease(now, p.Before)
+	if p.Serving = p.Before; serving.undone {
+		p.Serving = serving.spec
+	}
 	inUse := p.Before
 	if serving.isFallback && (serving.undone || p.Pack.String() != p.Before.Pack) {
 		inUse = serving.spec
@@ -383,6 +387,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		return err
 	}
 	c.noteShip(ctx, p)
+	serving.warnKeptSettings(ctx, p)
 	warnUnguarded(ctx, name, unguarded)
 	warnPublicVariables(ctx, p.Before, p.After)
 	return c.checkPlanRights(ctx, p)

@@ -1,0 +1,74 @@
+package main
+
+import (
+	"slices"
+	"testing"
+
+	verbs "github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/store"
+)
+
+func colour(value string) verbs.Settings {
+	return verbs.Settings{Env: verbs.Edits{Set: map[string]string{"COLOUR": value}}}
+}
+
+// shipBroken ships other files, another variable and another password, and waits until the previous release serves again.
+func (r *dataRig) shipBroken() {
+	request := verbs.ShipRequest{Name: "db", Settings: colour("blue"), Secrets: []verbs.Secret{{Name: password.Name, Value: []byte("wrong")}}}
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		root, err := s.Pack(r.ctx, r.pack)
+		r.must(err)
+		other, err := s.Pack(r.ctx, (&client{t: r.t, owner: r.key, store: s}).pack("broken"))
+		r.must(err)
+		root.Layers, root.Run.Entrypoint = other.Layers, []string{"false"}
+		request.Pack, err = s.PutPack(r.ctx, *root, r.key)
+		return err
+	}))
+	shipped, err := r.c.Ship(r.ctx, request)
+	r.must(err)
+	r.waitForCode("db", codes.Undone)
+	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: request.Pack.String(), WasUndone: true}))
+}
+
+func TestNoWayBackRevivesTheSettingsOfAnUndoneRelease(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(colour("red"), password)
+	r.edit("db", "saved")
+	r.must(r.checkpoint(r.ctx, "one"))
+	file := r.backUp(false)
+	spec, err := r.c.VerifiedSpec(r.ctx, r.instance("db").ID)
+	r.must(err)
+
+	for _, way := range []struct {
+		name         string
+		afterRelease bool
+		goBack       func() error
+	}{
+		{"a checkpoint", false, func() error { return r.returnTo(r.ctx, "one", verbs.ScopeUsual) }},
+		{"a backup", false, func() error {
+			_, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
+			return err
+		}},
+		{"a rollback by two releases", true, func() error {
+			_, err := r.c.Rollback(r.ctx, verbs.RollbackRequest{Instance: r.instance("db"), Back: 2, Wait: true})
+			return err
+		}},
+		{"an earlier disk", true, func() error {
+			_, err := r.c.RestoreDisk(r.ctx, verbs.DiskRestoreRequest{Instance: r.instance("db"), Disk: plan.Incarnation(&spec, spec.Pack), Wait: true})
+			return err
+		}},
+	} {
+		if way.afterRelease {
+			r.release(way.name, nil)
+		}
+		r.edit("db", "later")
+		r.shipBroken()
+		r.must(way.goBack())
+		r.runs("db", r.pack, "saved")
+		if got, secrets := r.instance("db").Spec.Env["COLOUR"], r.secretsOf("db"); got != "red" || !slices.Equal(secrets, []string{"PASSWORD=tulip-42"}) {
+			t.Fatalf("after %s, the app has the colour %s and the secrets %q", way.name, got, secrets)
+		}
+	}
+}
