@@ -92,6 +92,17 @@ func RefuseFurtherService(i api.Instance, what string) error {
 		Hint("change %s in the compose file, and run form up", what)
 }
 
+// refuseServiceName fails if a new instance would take the name, and so the traffic, of a service in a shared VM.
+func refuseServiceName(all []crdt.Spec, name string) error {
+	for _, spec := range all {
+		if slices.ContainsFunc(names.Services(spec.Name, spec.Env), func(s names.Service) bool { return s.Instance == name }) {
+			return usererr.Errorf(api.ExitUsage, "%s is a compose service that runs in the VM of %s; nothing was changed", name, spec.Name).
+				Hint("change it in the compose file, and run form up").Hint("or choose another name with --name")
+		}
+	}
+	return nil
+}
+
 // RequireWholeSite fails for a further service of a VM, because the services share the site's password and log.
 func RequireWholeSite(i api.Instance, what, command string) error {
 	if i.Service == "" || i.Name == i.RunsIn {
