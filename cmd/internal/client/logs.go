@@ -185,6 +185,7 @@ func (c *Client) readLeftLogs(ctx context.Context, i api.Instance, o api.LogOpti
 	if err != nil {
 		progress.Warn(ctx, KindSilent, "cannot look for earlier logs on other nodes: %v", err)
 	}
+	c.noteDeadFormerHosts(ctx, i, nodes)
 	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Live != "alive" || !n.Supports(plan.FeatureLogTimes) })
 	o.Left = true
 	var mu sync.Mutex
@@ -207,6 +208,25 @@ func (c *Client) readLeftLogs(ctx context.Context, i api.Instance, o api.LogOpti
 	}
 	asking.Wait()
 	return past
+}
+
+// noteDeadFormerHosts names the nodes that have run a replica, and that readLeftLogs cannot ask.
+func (c *Client) noteDeadFormerHosts(ctx context.Context, i api.Instance, nodes []api.Node) {
+	dead := slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool {
+		return n.Live == "alive" || slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key }) // readHeldLog names that one
+	})
+	if len(dead) == 0 {
+		return
+	}
+	former, err := c.listFormerHosts(ctx, i.ID)
+	if err != nil {
+		progress.Note(ctx, KindSilent, "nodes that do not answer may have earlier lines: %v", err)
+	}
+	for _, n := range dead {
+		if slices.Contains(former.ran, n.Key) {
+			progress.Note(ctx, KindSilent, "node %s may have earlier lines: it does not answer", c.NodeName(ctx, n.Key))
+		}
+	}
 }
 
 var errNoQuickAnswer = errors.New("it did not answer in time")

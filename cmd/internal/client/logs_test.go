@@ -1,10 +1,12 @@
 package client
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -20,5 +22,20 @@ func TestOnlyPossibleHostsMayHaveEarlierLines(t *testing.T) {
 		if got := mayHaveRun(api.Node{Key: key}); got != want {
 			t.Errorf("node %s: got %v, want %v", key, got, want)
 		}
+	}
+}
+
+func TestLogsNameAFormerHostThatIsDead(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("solo")
+	former, other := n.join("former", testKey(6), false).key, n.join("other", testKey(7), false).key
+	n.past.Store([]history.PastEvent{{Kind: history.KindReplicaMoved, Instance: i.ID, Owner: i.Owner, Before: []stmt.Key{former}}})
+	n.dead.Store(former, true)
+	n.dead.Store(other, true)
+	ctx, heard := listen(t)
+	c.readLeftLogs(ctx, i, api.LogOptions{})
+	if said := heard.texts(progress.TypeNote); !slices.Equal(said, []string{"node former may have earlier lines: it does not answer"}) {
+		t.Errorf("the notes are %q", said)
 	}
 }
