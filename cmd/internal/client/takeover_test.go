@@ -266,3 +266,18 @@ func TestAMoveSuggestsATakeoverOnlyWithAStandby(t *testing.T) {
 		}
 	}
 }
+
+func TestTakeoverSucceedsAfterTheCopiesWereTurnedOff(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, "sync", crdt.CopyInStep)
+	p.killHolder()
+	must(t, p.c.Change(t.Context(), p.instance(p.c, p.id), func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff }))
+	plan, err := p.planTakeover(t.Context(), true)
+	must(t, err)
+	p.b.publish(p.id, crdt.Claim{Phase: crdt.ClaimRunning}) // the record of the copies has ended
+	p.a.publish(p.id, crdt.Claim{Phase: crdt.ClaimRunning, Ready: true, Generation: 2 * firstEpoch})
+	if _, known := p.instance(p.c, p.id).ProtectionOf(0); known {
+		t.Fatal("the replica still has copies")
+	}
+	must(t, p.c.awaitTakeover(t.Context(), plan))
+}
