@@ -189,5 +189,8 @@ func (c *Client) RequireReader(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	if _, listed := v.Device(c.cfg.ActsFor, stmt.KeyOf(key)); !listed { // only a socket lets such a key get this far
+		return c.explainUnlistedKey(ctx, stmt.KeyOf(key))
+	}
 	return api.Caller{Owner: c.cfg.ActsFor, Device: stmt.KeyOf(key)}.CheckRead(v, name)
 }

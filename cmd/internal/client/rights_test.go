@@ -35,3 +35,12 @@ func TestARevokedKeyIsToldToMakeANewOne(t *testing.T) {
 		t.Errorf("the code is %s", Code(ofRights))
 	}
 }
+
+func TestAnUnlistedKeyIsNotToldThatTheNodesAreSilent(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	i := n.addInstance("web")
+	if survey, err := n.dialAs(testKey(7)).Disks(t.Context(), i); ExitCode(err) != api.ExitNotAllowed {
+		t.Errorf("got %+v, %v", survey, err)
+	}
+}
