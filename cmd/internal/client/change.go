@@ -268,7 +268,9 @@ func (c *Client) Delete(ctx context.Context, list ...api.Instance) (deleted int,
 		if err := c.forgetReplacedSecrets(i.ID); err != nil {
 			return n + 1, err
 		}
-		if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
+		if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept && len(presentHosts(i)) == 0 {
+			progress.Note(ctx, KindDisk, "no node ran %s at the end; if one did earlier, it keeps the volumes for seven days: form restore --deleted %[1]s", cmp.Or(i.RunsIn, i.Name))
+		} else if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
 			progress.Note(ctx, KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %[1]s", cmp.Or(i.RunsIn, i.Name))
 		}
 	}
