@@ -54,7 +54,7 @@ func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string, 
 			fmt.Fprintln(w, "the same pack")
 		}
 		for _, f := range d.Fields {
-			fmt.Fprintf(w, "~ %s: %s -> %s\n", f.Field, f.From, f.To)
+			fmt.Fprintf(w, "~ %s: %s -> %s\n", f.Field, f.FromText, f.ToText)
 		}
 		for _, l := range d.Removed {
 			fmt.Fprintf(w, "- layer %s (%s)\n", l.Root, phrase.Bytes(uint64(l.Size)))

@@ -30,6 +30,9 @@ type FieldChange struct {
 	Field string `json:"field"`
 	From  string `json:"from"`
 	To    string `json:"to"`
+	// FromText and ToText are the same values for people. Their form may change.
+	FromText string `json:"from_text"`
+	ToText   string `json:"to_text"`
 }
 
 // ChangedLayer is a layer that only one of two packs has.
@@ -44,7 +47,7 @@ func DiffRoots(from, to cid.Cid, x, y *store.Root) Diff {
 	fx, fy := packFields(x), packFields(y)
 	for i := range fx {
 		if fx[i][1] != fy[i][1] {
-			d.Fields = append(d.Fields, FieldChange{fx[i][0], fx[i][1], fy[i][1]})
+			d.Fields = append(d.Fields, FieldChange{fx[i][0], fx[i][1], fy[i][1], describeField(x, fx[i]), describeField(y, fy[i])})
 		}
 	}
 	has := func(list []store.Entry, e store.Entry) bool {

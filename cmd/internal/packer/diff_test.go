@@ -24,10 +24,31 @@ func TestDiffPacks(t *testing.T) {
 	x := &store.Root{Name: "a", Run: store.RunConfig{VCPU: 1, Entrypoint: []string{"a b"}}}
 	y := &store.Root{Name: "a", Run: store.RunConfig{VCPU: 2, Entrypoint: []string{"a", "b"}}}
 	d := DiffRoots(cid.Undef, cid.Undef, x, y)
-	if got := fmt.Sprint(d.Fields); got != `[{vcpu 1 2} {entrypoint "a b" "a" "b"}]` {
+	if got := fmt.Sprint(d.Fields); got != `[{vcpu 1 2 1 2} {entrypoint "a b" "a" "b" "a b" "a" "b"}]` {
 		t.Errorf("fields %s", got)
 	}
 	if d := DiffRoots(cid.Undef, cid.Undef, x, x); len(d.Fields)+len(d.Added)+len(d.Removed) > 0 {
 		t.Errorf("a pack differs from itself: %+v", d)
+	}
+}
+
+func TestADiffDescribesListsForPeopleAndKeepsTheirReleasedForm(t *testing.T) {
+	to := &store.Root{Run: store.RunConfig{
+		Env:    []store.EnvVar{{Scope: "system", Key: "A", Value: "x y"}, {Scope: "user:ann", Key: "B"}},
+		Expose: []store.Port{{Port: 80, Proto: "tcp", Public: true}, {Port: 53, Proto: "udp"}},
+		Health: &store.Health{Kind: "http", Port: 80, Path: "/up", Interval: 5000},
+		Users:  []store.User{{Name: "ann", Sudo: true, PasswordHash: "$6$secret"}},
+	}}
+	want := map[string]string{
+		"env": `A="x y", B="" (user:ann)`, "expose": "80/tcp (public), 53/udp", "health": "http :80/up (every 5s)", "users": "ann (sudo, a password)",
+	}
+	fields := DiffRoots(cid.Undef, cid.Undef, &store.Root{}, to).Fields
+	for _, f := range fields {
+		if f.FromText != "" || f.ToText != want[f.Field] || f.Field == "env" && f.To != "[{system A x y} {user:ann B }]" {
+			t.Errorf("got %+v, want %s", f, want[f.Field])
+		}
+	}
+	if len(fields) != len(want) {
+		t.Errorf("the fields are %v", fields)
 	}
 }

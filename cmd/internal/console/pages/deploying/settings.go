@@ -3,13 +3,13 @@ package deploying
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -126,7 +126,7 @@ func (r release) listDetails() [][2]string {
 		{"Users", joinEach(cfg.Users, func(u store.User) string { return u.Name })},
 	}
 	if cfg.Health != nil {
-		pairs = append(pairs, [2]string{"Health check", fmt.Sprintf("%+v", *cfg.Health)})
+		pairs = append(pairs, [2]string{"Health check", packer.DescribeHealth(cfg.Health)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Labels)) {
 		if !strings.HasPrefix(name, "formd.") { // form sets these, for what other rows show

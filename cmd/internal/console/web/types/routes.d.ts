@@ -836,6 +836,7 @@ declare namespace Go.deploying {
     image: string;
     project: string;
     pack: string;
+    undone: boolean;
     settings: Array<Go.deploying.Setting>;
   }
   interface ProjectRequest {
@@ -1208,6 +1209,8 @@ declare namespace Go.packer {
     field: string;
     from: string;
     to: string;
+    from_text: string;
+    to_text: string;
   }
   interface FileChange {
     path: string;

@@ -17,8 +17,8 @@ function showSettings(fields) {
     id: (f) => f.field,
     columns: [
       { title: "Setting", cell: (f) => f.field },
-      { title: "From", cell: (f) => html`<code class="changed bad">${f.from || "none"}</code>` },
-      { title: "To", cell: (f) => html`<code class="changed good">${f.to || "none"}</code>` },
+      { title: "From", cell: (f) => html`<code class="changed bad">${f.from_text || "none"}</code>` },
+      { title: "To", cell: (f) => html`<code class="changed good">${f.to_text || "none"}</code>` },
     ],
   });
 }
