@@ -160,7 +160,10 @@ func TestAPlanShowsNoPlaceholderOfASecretArgument(t *testing.T) {
 }
 
 func TestANewReleaseStartsFromTheImageThatTheUserTyped(t *testing.T) {
-	for shown, want := range map[string]string{"docker.io/library/nginx:1.27@sha256:ab": "nginx:1.27", "host:5000/web@sha256:ab": "host:5000/web@sha256:ab", "Dockerfile": "", "": ""} {
+	for shown, want := range map[string]string{
+		"docker.io/library/nginx:1.27@sha256:ab": "nginx:1.27", "host:5000/web@sha256:ab": "host:5000/web@sha256:ab", "Dockerfile": "", "": "",
+		"redis:1@sha256:ab": "", "acme/web:1@sha256:ab": "", "localhost/web:1@sha256:ab": "", // from image files
+	} {
 		if got := imageToType(shown); got != want {
 			t.Errorf("%q gives %q", shown, got)
 		}

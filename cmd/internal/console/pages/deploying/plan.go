@@ -57,10 +57,10 @@ func describeChange(c deploy.Change, losesVolumes bool) App {
 }
 
 func describeShip(ctx context.Context, c *client.Client, p *client.ShipPlan, action deploy.Action) (app App, err error) {
-	before := release{Spec: p.Before}
+	before := release{Spec: p.Serving}
 	if !p.IsNew() {
 		err := c.WithStore(ctx, func(s *store.Store) (err error) {
-			before.root, err = c.ReadPackRoot(ctx, s, p.Before.Pack)
+			before.root, err = c.ReadPackRoot(ctx, s, before.Pack)
 			return err
 		})
 		if err != nil {

@@ -14,9 +14,10 @@ import (
 type Present struct {
 	Name     string    `json:"name"`
 	Kind     string    `json:"kind"`    // of the source that it came from: image, folder or compose
-	Image    string    `json:"image"`   // without its digest, unless it has no tag; "" if the pack is not from an image
+	Image    string    `json:"image"`   // without its digest, unless it has no tag; "" if the pack is not from a registry
 	Project  string    `json:"project"` // of a compose service; one file can serve several projects
 	Pack     string    `json:"pack"`
+	Undone   bool      `json:"undone"`   // the nodes have undone that release, and the previous one serves
 	Settings []Setting `json:"settings"` // with only Before
 }
 
@@ -40,15 +41,16 @@ func readPresent(ctx context.Context, c *client.Client, r AppRequest) (Present, 
 	if err != nil {
 		return Present{}, err
 	}
-	p := Present{Name: i.Name, Project: now.Env[client.ProjectVariable], Pack: now.Pack, Settings: pairUp(now.listMain(hostNamer(ctx, c)), nil)}
+	p := Present{Name: i.Name, Project: now.Env[client.ProjectVariable], Pack: now.Pack, Undone: client.WhyUndone(i) != "", Settings: pairUp(now.listMain(hostNamer(ctx, c)), nil)}
 	p.Settings = slices.DeleteFunc(p.Settings, func(s Setting) bool { return s.Before == "" })
-	if now.root != nil {
+	isImage := now.root != nil && strings.Contains(now.root.Run.Image, "@") // a Dockerfile has no digest
+	if isImage {
 		p.Image = imageToType(now.root.Run.Image)
 	}
 	switch {
 	case p.Project != "":
 		p.Kind = "compose"
-	case p.Image != "":
+	case isImage:
 		p.Kind = "image"
 	default:
 		p.Kind = "folder"
@@ -56,14 +58,14 @@ func readPresent(ctx context.Context, c *client.Client, r AppRequest) (Present, 
 	return p, nil
 }
 
-// imageToType returns the name by which a user has asked for an image. Only one from a registry has a digest.
+// imageToType returns the name by which a user has asked a registry for an image. A pull records the registry, so a
+// name without one is the tag in an image file. On Docker Hub, that tag may belong to a stranger.
 func imageToType(shown string) string {
-	shown = strings.TrimPrefix(shown, "docker.io/library/")
-	name, _, hasDigest := strings.Cut(shown, "@")
-	switch {
-	case !hasDigest:
+	if registry, _, hasPath := strings.Cut(shown, "/"); !hasPath || !strings.ContainsAny(registry, ".:") {
 		return ""
-	case strings.Contains(path.Base(name), ":"):
+	}
+	shown = strings.TrimPrefix(shown, "docker.io/library/")
+	if name, _, _ := strings.Cut(shown, "@"); strings.Contains(path.Base(name), ":") {
 		return name
 	}
 	return shown
