@@ -53,7 +53,8 @@ const ranges = [
 
 /** @param {{ problems: Go.report.Problem[] }} props */
 function Problems({ problems }) {
-  return problems.length > 0 && html`<${Notice} tone="warn">${problems.slice(0, 5).map((p) => html`<p>${p.text}</p>`)}<//>`;
+  const lines = problems.slice(0, 5).map((p) => html`<p>${p.node_name && `Node ${p.node_name}: `}${p.text}</p>`);
+  return lines.length > 0 && html`<${Notice} tone="warn">${lines}<//>`;
 }
 
 /** @param {{ measure: Measure, all: Go.usage.NodeSeries[], range: (typeof ranges)[number] }} props */
