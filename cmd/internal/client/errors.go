@@ -49,7 +49,7 @@ func Explain(err error) (text string, hints []string, code int) {
 		text, hints, _ = explainUnreachable(unreachable) // a dial has its own limit, which --timeout does not raise
 		return "timed out: " + text, hints, api.ExitTimeout
 	case errors.Is(err, context.DeadlineExceeded):
-		return "timed out", []string{"use --timeout to allow more time"}, api.ExitTimeout
+		return "timed out", []string{TimeoutHint}, api.ExitTimeout
 	case errors.Is(err, context.Canceled):
 		return "interrupted", nil, api.ExitFailed
 	case errors.As(err, &unreachable):
@@ -176,3 +176,6 @@ var revokedKeyHints = []string{
 }
 
 const useOwnersKey = "use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER"
+
+// TimeoutHint names a flag of form. Other front ends replace it.
+const TimeoutHint = "use --timeout to allow more time"

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -51,7 +52,7 @@ func (d *Plan) explainTimeout(err error) error {
 	if d.request.NoWait || !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	e := usererr.Errorf(api.ExitTimeout, "timed out").Hint("use --timeout to allow more time").Hint(noWaitHint)
+	e := usererr.Errorf(api.ExitTimeout, "timed out").Hint(client.TimeoutHint).Hint(noWaitHint)
 	e.Err = err
 	return e
 }

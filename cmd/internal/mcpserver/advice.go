@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -77,9 +78,14 @@ func (a Agent) addKitsIn(v any, field string) any {
 // explain is client.Explain for an agent. A refused agent must not look for a stronger key, as a person would.
 func (a Agent) explain(err error) (text string, hints []string) {
 	text, hints, exit := client.Explain(err)
+	if at := slices.Index(hints, client.TimeoutHint); at >= 0 { // from a step of the call
+		hints = slices.Replace(slices.Clone(hints), at, at+1, hintTimeout)
+	}
 	_, byNode := errors.AsType[*api.Problem](err)
 	switch {
 	case exit != api.ExitNotAllowed:
+	case errors.Is(err, crdt.ErrRevokedKey), client.Code(err) == codes.NotDevice:
+		return text, []string{"tell the person, who can make an agent with a new key: " + a.command("mcp", "init", "--name", cmp.Or(a.Name, "agent")+"-2")}
 	case errors.Is(err, client.ErrMayNotCreate):
 		return text, []string{"tell the person, who can create the instance and allow this key to deploy it, or make a sandbox with: " + a.command("mcp", "init", "--name", "sandbox", "--sandbox")}
 	case errors.Is(err, crdt.ErrNotOwner), errors.Is(err, stmt.ErrAuthority):
@@ -98,7 +104,7 @@ func (a Agent) hintMoreRights() string {
 	if a.Sandbox {
 		return "tell the person, and use no other key"
 	}
-	return "tell the person, who can allow more by adding --may and all scopes to: " + a.initCommand()
+	return "tell the person, who can allow more by listing each scope with --may in: " + a.initCommand()
 }
 
 // initCommand returns the command that updates the agent's kit.

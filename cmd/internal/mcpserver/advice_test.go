@@ -1,6 +1,7 @@
 package mcpserver
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -40,12 +41,19 @@ func TestEachCommandGetsTheKitThatItNeeds(t *testing.T) {
 
 func TestARefusedAgentIsSentToThePerson(t *testing.T) {
 	for err, want := range map[error]string{
-		client.ExplainSignError("sign db", "db", crdt.ErrNotOwner):           "[tell the person, who can allow more by adding --may and all scopes to: form mcp init --name ci]",
-		api.Problemf(api.ExitNotAllowed, "no").WithHint("take another key"):  "[tell the person, and use no other key for the person: take another key]",
+		client.ExplainSignError("sign db", "db", crdt.ErrNotOwner):          "[tell the person, who can allow more by listing each scope with --may in: form mcp init --name ci]",
+		api.Problemf(api.ExitNotAllowed, "no").WithHint("take another key"): "[tell the person, and use no other key for the person: take another key]",
+		crdt.ErrRevokedKey: "[tell the person, who can make an agent with a new key: form mcp init --name ci-2]",
 		usererr.Errorf(api.ExitNotAllowed, "no").Hint("copy the files here"): "[copy the files here]",
 	} {
 		if _, hints := (Agent{Name: "ci"}).explain(err); fmt.Sprint(hints) != want {
 			t.Errorf("%v: got %q", err, hints)
 		}
+	}
+}
+
+func TestAStepThatTimesOutNamesTheArgumentAndNotTheFlag(t *testing.T) {
+	if _, hints := (Agent{}).explain(stoppedBy(context.DeadlineExceeded, "the backup failed")); fmt.Sprint(hints) != "["+hintTimeout+"]" {
+		t.Errorf("the hints are %q", hints)
 	}
 }

@@ -19,7 +19,7 @@ func (s *Server) changingTools() []tool {
 	mayDeploy := func(r client.Rights) bool { return r.Deploy }
 	return []tool{
 		newTool(s, "ship", destroys, mayDeploy, "Build a folder, or take an image, and run it. An instance of that name is updated; only an owner's key creates one. "+
-			"Different files replace the replicas' disks, so the person is asked first, as for added or removed volumes. Volumes stay. It takes no compose file. Nodes undo a release that does not become ready.", connected(s, s.ship)),
+			"Different files replace the replicas' disks, so the person is asked first, as for added or removed volumes and for fewer copies. Volumes stay. It takes no compose file. Nodes undo a release that does not become ready.", connected(s, s.ship)),
 		newTool(s, "scale", destroys, mayDeploy, "Change the number of replicas. The person is asked before replicas with data are removed.", connected(s, s.scale)),
 		newTool(s, "restart", changes, mayDeploy, "Reboot an instance's VMs, or start a stopped instance. Disks and volumes stay.", connected(s, restart)),
 		newTool(s, "rollback", destroys, mayDeploy, "Return to an earlier release, with the disk that it had. The person is asked before a disk is replaced. Volumes and variables stay. "+

@@ -28,6 +28,7 @@ type risk struct {
 	keepsReplicas int // the number of replicas afterwards; 0 means as many as before
 	deletes       bool
 	hides         []string // folders whose present content the app would no longer see
+	keepsCopies   int      // the number of copies afterwards, with the holder's, if that is fewer; otherwise 0
 	hasPack       bool     // the agent's store has the pack that serves now
 	action        string   // starts the question
 	details       []string // sentences that end it
@@ -47,7 +48,7 @@ type protection struct {
 // the data could not be brought back.
 func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change func(context.Context, *client.Client) (outcome, error)) (outcome, error) {
 	i := r.instance
-	if !r.deletes && !r.replacesDisks && len(r.hides) == 0 && r.keepsReplicas >= i.Desired.Replicas {
+	if !r.deletes && !r.replacesDisks && len(r.hides) == 0 && r.keepsCopies == 0 && r.keepsReplicas >= i.Desired.Replicas {
 		return change(ctx, c)
 	}
 	if !stmt.IsLabel(wholeName(i)) { // the name goes into the question and into the names of files
@@ -102,10 +103,16 @@ func (s *Server) wayBackAfter(out outcome, i api.Instance, p protection) []strin
 	if out.isUndone {
 		return p.scaleBack
 	}
-	if now, isSummary := out.result.(summary); isSummary && now.Code == codes.Undone { // some replicas still run the release
+	if out.hasCode(codes.Undone) || out.hasCode(codes.OverQuota) { // only some replicas may have another disk
 		return slices.Concat([]string{s.command("manage", "rollback", wholeName(i))}, p.scaleBack)
 	}
 	return p.wayBack
+}
+
+// hasCode reports whether the result is the status of an instance, with that code.
+func (out outcome) hasCode(code codes.Code) bool {
+	now, isSummary := out.result.(summary)
+	return isSummary && now.Code == code
 }
 
 // commandWithProtection returns a command line for the person that keeps what the question promises.
@@ -147,7 +154,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 	}
 	switch {
 	case r.deletes && hasDataElsewhere(i, survey), hasVolumes && slices.ContainsFunc(removed, func(slot int) bool { return slices.Contains(survey.Idle, slot) }):
-		return p, refuse("a replica with data does not run, so it cannot be backed up")
+		return p, refuse("a replica with data does not run, so it cannot be backed up").Hint("or try again when status shows that it runs, or that it is gone")
 	case (r.deletes || hasVolumes) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 		return slices.Contains(removed, r.Slot) && (r.Live == "dead" || slices.Contains(survey.Silent, r.Node))
 	}):
@@ -199,6 +206,14 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		var sentence string
 		p.checkpoint, sentence = planCheckpoint(i, survey, rights)
 		p.explains = append(p.explains, sentence)
+	}
+	if r.keepsCopies > 0 && slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return len(p.Copies) >= r.keepsCopies }) {
+		if slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent }) {
+			return p, refuse("it would lose copies while the node of a replica does not answer").Hint("or start that node, and try again")
+		}
+		p.explains = append(p.explains, fmt.Sprintf("Standbys delete their copies, so that each replica's data is on only %s. If that data is lost, only a backup brings it back.",
+			phrase.Count(r.keepsCopies, "node")))
+		p.wayBack = append(p.wayBack, s.command("manage", "update", name, "--replicate", fmt.Sprintf("%s,copies=%d", i.Spec.Replicate, i.Protection[0].Wanted+1)))
 	}
 	if len(r.hides) > 0 && len(slotsWithData(i, survey)) > 0 {
 		p.explains = append(p.explains, "This adds or removes the volumes "+quoteForPerson(r.hides...)+". The app no longer sees the data of a removed volume. "+

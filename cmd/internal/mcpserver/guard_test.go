@@ -44,6 +44,9 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		{"a ship while no node runs the replica", 1, "idle", risk{replacesDisks: true}, owner, "ask false [] [form manage disk restore db]"},
 		{"removing volumes that no node runs", 2, "idle volumes", risk{keepsReplicas: 1}, owner, "refuse"},
 		{"a ship that hides a folder", 1, "data", risk{hides: []string{"/data"}}, deployer, "ask false [] [form ship P --name db --wait]"},
+		{"a ship that turns copies off", 1, "data copies", risk{keepsCopies: 1}, deployer, "ask false [] [form manage update db --replicate sync,copies=3]"},
+		{"the same while the holder is dead", 1, "silent copies", risk{keepsCopies: 1}, owner, "refuse"},
+		{"a ship that wants only the copies that exist", 1, "data copies", risk{keepsCopies: 2}, deployer, "at once"},
 		{"a ship that hides an empty one", 1, "", risk{hides: []string{"/data"}}, deployer, "at once"},
 	} {
 		i, node := api.Instance{Name: "db", Pack: "P", Desired: api.Desired{Replicas: c.replicas}}, stmt.Key{1}
@@ -67,6 +70,9 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		}
 		if strings.Contains(c.has, "unused") {
 			survey.Disks = append(survey.Disks, client.NodeDisk{Node: node, Disk: api.Disk{Slot: c.replicas - 1, State: api.DiskVolumesLeft, HasData: true}})
+		}
+		if strings.Contains(c.has, "copies") {
+			i.Spec.Replicate, i.Protection = "sync", []api.Protection{{Wanted: 2, Copies: []api.Copy{{}}, HolderAbsent: len(survey.Silent) > 0}}
 		}
 		c.risk.instance = i
 		p, err := (&Server{}).planProtection(c.risk, survey, c.rights)
@@ -94,11 +100,16 @@ func TestTheQuestionBeforeADeletionNamesTheCheckpoints(t *testing.T) {
 func TestTheWayBackOmitsWhatTheNodesHaveUndone(t *testing.T) {
 	runs, undone := api.Replica{Pack: "new"}, api.Replica{Pack: "old", Undone: "it exits"}
 	p := protection{wayBack: []string{"scale", "restore"}, scaleBack: []string{"scale"}}
-	for want, i := range map[string]api.Instance{
-		"[scale restore]":                 {Replicas: []api.Replica{runs, runs}},
-		"[form manage rollback db scale]": {Code: codes.Undone, Replicas: []api.Replica{runs, undone}},
-		"[scale]":                         {Code: codes.Undone, Replicas: []api.Replica{undone, undone}},
+	for _, c := range []struct {
+		want     string
+		instance api.Instance
+	}{
+		{"[scale restore]", api.Instance{Replicas: []api.Replica{runs, runs}}},
+		{"[form manage rollback db scale]", api.Instance{Code: codes.Undone, Replicas: []api.Replica{runs, undone}}},
+		{"[form manage rollback db scale]", api.Instance{Code: codes.OverQuota, Replicas: []api.Replica{{Pack: "old"}}}},
+		{"[scale]", api.Instance{Code: codes.Undone, Replicas: []api.Replica{undone, undone}}},
 	} {
+		want, i := c.want, c.instance
 		i.Name, i.Pack = "db", "new"
 		out := outcome{result: summarise(i), isUndone: client.IsUndoneEverywhere(i)}
 		if got := fmt.Sprint((&Server{}).wayBackAfter(out, i, p)); got != want {

@@ -31,7 +31,7 @@ type folder struct {
 func openFolder(root string, private []string) (f folder, err error) {
 	if root == "" {
 		return f, usererr.Errorf(api.ExitNotAllowed, "form mcp was started in the home folder or above it, so it reads no files").
-			Hint("the person can add --dir and the project's folder to the arguments of form mcp")
+			Hint("the person can add --dir and the project's folder to this server's arguments, in the client's configuration")
 	}
 	if f.root, err = filepath.EvalSymlinks(root); err != nil {
 		return f, err

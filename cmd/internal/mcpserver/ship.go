@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/store"
 )
 
@@ -102,6 +103,7 @@ type shipPlan struct {
 	ReplacesDisk    bool     `json:"replaces_disk"`
 	HidesFolders    []string `json:"hides_folders,omitempty"`
 	RemovesReplicas int      `json:"removes_replicas,omitempty"`
+	RemovesCopies   int      `json:"removes_copies,omitempty"` // of each replica
 	OverQuota       []string `json:"over_quota,omitempty"`
 }
 
@@ -116,6 +118,9 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 		err = usererr.Errorf(api.ExitUsage, "path and image cannot be combined").Hint("omit one of them")
 	default:
 		err = packer.CheckImageName(in.Image)
+	}
+	if err == nil {
+		err = s.refuseComposeService(ctx, c, r.Name, source)
 	}
 	if err == nil {
 		err = c.CheckMayShip(ctx, r)
@@ -141,19 +146,19 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 		return outcome{}, err
 	}
 	if project := p.Before.Env[client.ProjectVariable]; project != "" && p.Root.Run.Project != project {
-		return outcome{}, usererr.Errorf(api.ExitNotAllowed, "%s is a service of the compose project %s, and a ship would drop its volumes and settings; nothing was changed", p.Before.Name, project).
-			Hint("change the compose file; in its folder, the person can run: %s", s.command("up", "-d"))
+		return outcome{}, s.composeServiceError(p.Before.Name, project)
 	}
 	hides := slices.Concat(p.LeftVolumes, p.CoveredFolders)
 	overQuota := c.WarnPlannedQuota(ctx, p)
+	removesCopies := max(0, p.Before.WantedCopies()-p.After.WantedCopies())
 	if in.DryRun {
 		return outcome{result: shipPlan{p.After.Name, p.Pack.String(), p.IsNew(), p.ChangesSpec(), p.After.Replicas, p.ReplacesDisk, hides,
-			max(0, p.Before.Replicas-p.After.Replicas), overQuota}}, nil
+			max(0, p.Before.Replicas-p.After.Replicas), removesCopies, overQuota}}, nil
 	}
 	apply := func(ctx context.Context, c *client.Client) (outcome, error) {
 		out, err := applyShip(ctx, c, p, in.Wait)
 		for _, e := range p.Notices {
-			if out.result != nil && !out.isUndone && isAboutDisk(e) {
+			if out.result != nil && !out.isUndone && !out.hasCode(codes.OverQuota) && isAboutDisk(e) {
 				progress.Emit(ctx, e)
 			}
 		}
@@ -177,12 +182,36 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	if len(flags) > 0 {
 		details = append(details, "The agent's flags are "+quoteForPerson(flags...)+".")
 	}
+	keepsCopies := 0
+	if removesCopies > 0 {
+		keepsCopies = p.After.WantedCopies()
+	}
 	return s.guard(ctx, c, risk{
-		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, hides: hides, hasPack: hasPack, details: details,
+		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, keepsCopies: keepsCopies, hides: hides, hasPack: hasPack, details: details,
 		action: fmt.Sprintf("Ship %s %s to %s, as pack %s with %s", in.sourceKind(source), quoteForPerson(source), i.Name,
 			phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
 		command: s.cfg.Agent.ownCommand(slices.Concat([]string{"ship", source}, flags)...),
 	}, apply)
+}
+
+// refuseComposeService comes before the check of the key's rights, whose hints would not help. Only a pack that
+// form up has made can replace a service, and only the plan tells that.
+func (s *Server) refuseComposeService(ctx context.Context, c *client.Client, name, source string) error {
+	if _, notCID := cid.Decode(source); notCID == nil || name == "" {
+		return nil
+	}
+	i, _, err := c.Find(ctx, client.Ref{Text: name, Name: name, Slot: -1})
+	if project := i.Spec.Env[client.ProjectVariable]; err == nil && i.Name == name && project != "" {
+		return s.composeServiceError(name, project)
+	} else if client.ExitCode(err) == api.ExitNotFound {
+		return nil
+	}
+	return err
+}
+
+func (s *Server) composeServiceError(name, project string) error {
+	return usererr.Errorf(api.ExitNotAllowed, "%s is a service of the compose project %s, and a ship would drop its volumes and settings; nothing was changed", name, project).
+		Hint("change the compose file; in its folder, the person can run: %s", s.command("up", "-d"))
 }
 
 func storeHas(ctx context.Context, c *client.Client, pack string) (has bool, err error) {

@@ -105,13 +105,15 @@ func newTool[In input](s *Server, name string, e effect, needs func(client.Right
 	}}
 }
 
+const hintTimeout = "raise timeout_seconds to allow more time"
+
 // explainTimeout replaces the hint at a flag of form.
 func explainTimeout(ctx context.Context, e effect, err error) error {
 	if _, written := errors.AsType[*usererr.Error](err); written || ctx.Err() == nil || !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	text, _, _ := client.Explain(err)
-	late := usererr.Errorf(api.ExitTimeout, "%s", text).Hint("raise timeout_seconds to allow more time")
+	late := usererr.Errorf(api.ExitTimeout, "%s", text).Hint(hintTimeout)
 	if e != reads {
 		late.Hint(hintUncertain)
 	}
