@@ -107,9 +107,11 @@ func (a *app) checkKit() api.Check {
 	return c
 }
 
-func (a *app) hasNoKitOrKey() bool {
+func (a *app) hasNoKitOrKey() bool { return a.hasNoKit() && a.hasNoKey() }
+
+func (a *app) hasNoKit() bool {
 	_, err := kit.Load(a.kitDir())
-	return errors.Is(err, kit.ErrNoKit) && a.hasNoKey()
+	return errors.Is(err, kit.ErrNoKit)
 }
 
 // hasNoKey reports whether FORM_KEY_FILE is unset and the kit has no key file.

@@ -38,6 +38,9 @@ func (a *app) runMCP(cmd *cobra.Command, dir string) error {
 	switch {
 	case err != nil:
 		return err
+	case agent == nil && a.flags.config != "" && a.hasNoKit():
+		return usererr.Errorf(api.ExitNotAllowed, "%s has no kit", a.kitDir().Config).
+			Hint("create the agent's kit from your own, and give its client the configuration that this prints: form mcp init")
 	case agent == nil:
 		return usererr.Errorf(api.ExitNotAllowed, "%s is not an agent's kit, and an agent must not get your own key", a.kitDir().Config).
 			Hint("create the agent's kit, and give its client the configuration that this prints: form mcp init")

@@ -41,3 +41,10 @@ func TestARemovedSandboxIsOfferedTheLimitsThatItHad(t *testing.T) {
 	expect(key.String() + " --max-memory 1G\n")
 	expect("--name sandbox-2 --max-memory 1G")
 }
+
+func TestTheHintForAMissingAgentsKitDoesNotNameThatKit(t *testing.T) {
+	code, _, said := newHome(t).form("mcp", "--config", t.TempDir())
+	if code != api.ExitNotAllowed || !strings.Contains(said, "has no kit") || !strings.HasSuffix(said, ": form mcp init\n") {
+		t.Errorf("exit %d: %s", code, said)
+	}
+}
