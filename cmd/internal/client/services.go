@@ -92,12 +92,16 @@ func RefuseFurtherService(i api.Instance, what string) error {
 		Hint("change %s in the compose file, and run form up", what)
 }
 
-// refuseServiceName fails if a new instance would take the name, and so the traffic, of a service in a shared VM.
+// refuseServiceName fails if a ship would take the traffic of a service in a shared VM, or replace that whole VM.
 func refuseServiceName(all []crdt.Spec, name string) error {
+	if at := slices.IndexFunc(all, func(s crdt.Spec) bool { return s.Name == name }); at >= 0 {
+		all = all[at : at+1] // an instance of that name wins over another's service
+	}
 	for _, spec := range all {
-		if slices.ContainsFunc(names.Services(spec.Name, spec.Env), func(s names.Service) bool { return s.Instance == name }) {
-			return usererr.Errorf(api.ExitUsage, "%s is a compose service that runs in the VM of %s; nothing was changed", name, spec.Name).
-				Hint("change it in the compose file, and run form up").Hint("or choose another name with --name")
+		services := names.Services(spec.Name, spec.Env)
+		if len(services) > 1 && slices.ContainsFunc(services, func(s names.Service) bool { return s.Instance == name }) {
+			return usererr.Errorf(api.ExitUsage, "%s is a compose service that shares its VM with others; nothing was changed", name).
+				Hint("change it in the compose file, and run: form up -d").Hint("or ship under another name")
 		}
 	}
 	return nil

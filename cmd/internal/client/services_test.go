@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 )
 
-func TestANewInstanceCannotTakeTheNameOfAServiceInASharedVM(t *testing.T) {
+func TestAShipCannotTakeTheNameOfAServiceInASharedVM(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	c := n.dial()
@@ -16,8 +16,10 @@ func TestANewInstanceCannotTakeTheNameOfAServiceInASharedVM(t *testing.T) {
 		s.Env = map[string]string{names.ServicesVariable: names.FormatServices("side", []string{"side", "web"})}
 	}))
 	pack := putPack(t, c, "other files")
-	if _, err := c.PlanShip(t.Context(), ShipRequest{Name: "shop-web", Pack: pack}); err == nil || !strings.Contains(err.Error(), "runs in the VM of shop-side") {
-		t.Errorf("got %v", err)
+	for _, name := range []string{"shop-web", "shop-side"} {
+		if _, err := c.PlanShip(t.Context(), ShipRequest{Name: name, Pack: pack}); err == nil || !strings.Contains(err.Error(), "shares its VM") {
+			t.Errorf("%s: got %v", name, err)
+		}
 	}
 	_, err := c.PlanShip(t.Context(), ShipRequest{Name: "shop-api", Pack: pack})
 	must(t, err)

@@ -58,8 +58,8 @@ func (c *Client) planPack(ctx context.Context, s *store.Store, p *ShipPlan) (au 
 	if !p.IsNew() && (r.New || r.Spec != nil) {
 		return nil, "", usererr.Errorf(api.ExitFailed, "%s was not created: %w", name, ErrNameTaken).Hint("choose another name with --name")
 	}
-	if p.IsNew() && r.Spec == nil && d.Root.Run.Project == "" { // form up may move a service out of its VM
-		if err := refuseServiceName(au.Instances(), name); err != nil {
+	if r.Spec == nil && !r.isRollback && d.Root.Run.Project == "" { // form up may move a service out of its VM
+		if err := refuseServiceName(au.Instances(), cmp.Or(p.Before.Name, name)); err != nil {
 			return nil, "", err
 		}
 	}
