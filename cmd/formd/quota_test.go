@@ -14,6 +14,7 @@ import (
 	verbs "github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store"
@@ -153,4 +154,25 @@ func TestAShipDoesNotTakeTheVolumesOfASilentNodeForItsDisk(t *testing.T) {
 	holder.kill()
 	_, err := r.c.PlanShip(r.ctx, verbs.ShipRequest{Name: "db", Pack: r.packOfSize(1, 2)})
 	r.must(err)
+}
+
+func TestTheDiskInUseIsTheWayBackFromAReleaseThatTheQuotaRefuses(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{})
+	r.edit("db", "saved")
+	spec, err := r.c.VerifiedSpec(r.ctx, r.instance("db").ID)
+	r.must(err)
+	back := verbs.DiskRestoreRequest{Instance: r.instance("db"), Disk: plan.Incarnation(&spec, spec.Pack), Wait: true}
+	if _, err := r.c.RestoreDisk(r.ctx, back); verbs.ExitCode(err) != api.ExitUsage {
+		t.Errorf("the restore of the spec's own disk: %v", err)
+	}
+	r.setDiskQuota(3)
+	r.shipSizes(verbs.ShipRequest{Name: "db", NewDisk: true, NoRollback: true}, 1, 4)
+	r.waitForCode("db", codes.OverQuota)
+
+	back.Instance = r.instance("db")
+	_, err = r.c.RestoreDisk(r.ctx, back)
+	r.must(err)
+	r.runs("db", r.pack, "saved")
+	r.hasRows("db", 5)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 )
 
@@ -171,10 +172,10 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 			progress.Warn(ctx, KindDisk, "replica %d on %s has no such disk, and starts with an empty one", r.Slot, c.NodeName(ctx, r.Node))
 		}
 	}
-	if pack != i.Pack {
-		progress.Note(ctx, KindDisk, "%s returns to the pack that disk %s ran with; to run the current pack on this disk later: form manage update %s %s --keep-disk", i.Name, disk, i.Name, i.Pack)
+	if serves := ServingPack(i); pack != serves {
+		progress.Note(ctx, KindDisk, "%s returns to the pack that disk %s ran with; to run the current pack on this disk later: form manage update %s %s --keep-disk", i.Name, disk, i.Name, serves)
 	}
-	if now := slices.IndexFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskInUse && d.HasData }); now >= 0 {
+	if now := slices.IndexFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskInUse && d.HasData && d.Name != disk }); now >= 0 {
 		progress.Note(ctx, KindDisk, "the current disk is set aside; to go back to it: form manage disk restore %s %s", i.Name, disks.Disks[now].Name)
 	}
 	if o.leavesLatestRelease(pack) {
@@ -336,7 +337,7 @@ func (c *Client) pickDisks(ctx context.Context, all []NodeDisk, i api.Instance, 
 	}
 	switch {
 	case name != "" && len(aside) == 0 && slices.ContainsFunc(all, func(d NodeDisk) bool { return d.Name == name }):
-		return nil, usererr.Errorf(api.ExitUsage, "%s already uses disk %s", i.Name, name)
+		return c.pickDisksInUse(ctx, all, i, name)
 	case name != "" && len(aside) == 0 && len(names) > 0:
 		return nil, usererr.Errorf(api.ExitNotFound, "no disk %q of %s is set aside; these are: %s", name, i.Name, strings.Join(names, ", "))
 	case len(aside) == 0:
@@ -351,4 +352,16 @@ func (c *Client) pickDisks(ctx context.Context, all []NodeDisk, i api.Instance, 
 	}
 	latest := slices.MaxFunc(here, func(x, y NodeDisk) int { return compareTimes(x.Since, y.Since) })
 	return slices.DeleteFunc(here, func(d NodeDisk) bool { return d.Name != latest.Name }), nil
+}
+
+// pickDisksInUse returns the disks of that name if the spec has left them, and their nodes have not followed. The quota
+// may have refused that release.
+func (c *Client) pickDisksInUse(ctx context.Context, all []NodeDisk, i api.Instance, name string) ([]NodeDisk, error) {
+	inUse := slices.DeleteFunc(slices.Clone(all), func(d NodeDisk) bool { return d.Name != name || d.State != api.DiskInUse })
+	if len(inUse) > 0 {
+		if _, spec, err := c.loadSpec(ctx, i); err != nil || plan.Incarnation(&spec, spec.Pack) != name {
+			return inUse, err
+		}
+	}
+	return nil, usererr.Errorf(api.ExitUsage, "%s already uses disk %s", i.Name, name)
 }

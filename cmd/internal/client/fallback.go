@@ -295,7 +295,7 @@ func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec
 	if err != nil {
 		return "", err
 	}
-	progress.Note(ctx, KindShip, "%s gives up its latest release, and stays with pack %s", i.Name, phrase.ShortCID(previous.Pack))
+	progress.Note(ctx, KindShip, "%s gives up its latest release, with that release's variables and secrets; the previous one has pack %s", i.Name, phrase.ShortCID(previous.Pack))
 	if spec.IsConfidential() && len(spec.Fallback.Secrets) > 0 {
 		err = c.sweepFormerSecrets(ctx, i)
 	}

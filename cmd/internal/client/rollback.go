@@ -160,7 +160,7 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 	}
 	i, to := r.Instance, p.step.disk
 	if p.hasSecrets {
-		progress.Note(ctx, KindSecrets, "%s keeps its present secrets, also those that a later release has set\nhint: to change one: form secret set %[1]s KEY", i.Name)
+		progress.Note(ctx, KindSecrets, "%s keeps its present secrets, which may be newer than that release\nhint: to change one: form secret set %[1]s KEY", i.Name)
 	}
 	if r.Volumes {
 		var requests []checkpointReturn
