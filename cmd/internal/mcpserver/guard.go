@@ -103,7 +103,7 @@ func (s *Server) wayBackAfter(out outcome, i api.Instance, p protection) []strin
 	if out.isUndone {
 		return p.scaleBack
 	}
-	if out.hasCode(codes.Undone) || out.hasCode(codes.OverQuota) { // only some replicas may have another disk
+	if out.hasCode(codes.Undone) { // some replicas still run the release
 		return slices.Concat([]string{s.command("manage", "rollback", wholeName(i))}, p.scaleBack)
 	}
 	return p.wayBack
@@ -208,7 +208,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		p.explains = append(p.explains, sentence)
 	}
 	if r.keepsCopies > 0 && slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return len(p.Copies) >= r.keepsCopies }) {
-		if slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent }) {
+		if lacksHolder(i, survey) {
 			return p, refuse("it would lose copies while the node of a replica does not answer").Hint("or start that node, and try again")
 		}
 		p.explains = append(p.explains, fmt.Sprintf("Standbys delete their copies, so that each replica's data is on only %s. If that data is lost, only a backup brings it back.",
@@ -227,6 +227,11 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		}
 	}
 	return p, nil
+}
+
+// lacksHolder reports whether the node of a replica with copies is dead, or has not answered a survey.
+func lacksHolder(i api.Instance, survey client.DiskSurvey) bool {
+	return slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent || slices.Contains(survey.Silent, p.Holder) })
 }
 
 // slotsWithData returns the slots whose disk or volumes may have data, in order.
@@ -273,6 +278,14 @@ func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protec
 			return nil, "", err
 		}
 		if slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Ready }) {
+			return nil, "", changedMeanwhile(i)
+		}
+	}
+	if r.keepsCopies > 0 { // a holder may have died while the person was asked
+		survey, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
+		if err != nil {
+			return nil, "", err
+		} else if lacksHolder(i, survey) {
 			return nil, "", changedMeanwhile(i)
 		}
 	}

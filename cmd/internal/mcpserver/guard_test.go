@@ -72,7 +72,7 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 			survey.Disks = append(survey.Disks, client.NodeDisk{Node: node, Disk: api.Disk{Slot: c.replicas - 1, State: api.DiskVolumesLeft, HasData: true}})
 		}
 		if strings.Contains(c.has, "copies") {
-			i.Spec.Replicate, i.Protection = "sync", []api.Protection{{Wanted: 2, Copies: []api.Copy{{}}, HolderAbsent: len(survey.Silent) > 0}}
+			i.Spec.Replicate, i.Protection = "sync", []api.Protection{{Wanted: 2, Copies: []api.Copy{{}}, Holder: node}}
 		}
 		c.risk.instance = i
 		p, err := (&Server{}).planProtection(c.risk, survey, c.rights)
@@ -106,7 +106,7 @@ func TestTheWayBackOmitsWhatTheNodesHaveUndone(t *testing.T) {
 	}{
 		{"[scale restore]", api.Instance{Replicas: []api.Replica{runs, runs}}},
 		{"[form manage rollback db scale]", api.Instance{Code: codes.Undone, Replicas: []api.Replica{runs, undone}}},
-		{"[form manage rollback db scale]", api.Instance{Code: codes.OverQuota, Replicas: []api.Replica{{Pack: "old"}}}},
+		{"[scale restore]", api.Instance{Code: codes.OverQuota, Replicas: []api.Replica{{Pack: "old"}}}},
 		{"[scale]", api.Instance{Code: codes.Undone, Replicas: []api.Replica{undone, undone}}},
 	} {
 		want, i := c.want, c.instance
