@@ -13,7 +13,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/grant"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -295,7 +294,7 @@ func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec
 	if err != nil {
 		return "", err
 	}
-	progress.Note(ctx, KindShip, "%s gives up its latest release, with that release's variables and secrets; the previous one has pack %s", i.Name, phrase.ShortCID(previous.Pack))
+	progress.Note(ctx, KindShip, "%s gives up its latest release, and the changes that it made to variables and secrets", i.Name)
 	if spec.IsConfidential() && len(spec.Fallback.Secrets) > 0 {
 		err = c.sweepFormerSecrets(ctx, i)
 	}
