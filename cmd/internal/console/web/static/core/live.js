@@ -1,6 +1,6 @@
 // The swarm as it is now, and reads that repeat themselves when it changes.
 import { useEffect, useState } from "preact/hooks";
-import { asCallError, follow, read } from "./calls.js";
+import { asCallError, exit, follow, read } from "./calls.js";
 import { Signal, useSignal } from "./signal.js";
 
 /** @typedef {import("./calls.js").CallError} CallError */
@@ -88,7 +88,8 @@ export function useRead(name, input, { once = false, everyMs = once ? Number.POS
       if (ended.signal.aborted) return;
       busy = false;
       setState((last) => ({ ...(last.call === call ? last : {}), ...next, call }));
-      if (outdated || Number.isFinite(everyMs)) timer = setTimeout(load, outdated ? 250 : everyMs);
+      const pause = next.error?.exit === exit.unreachable ? Math.min(everyMs, 5000) : everyMs; // the console may soon have another node
+      if (outdated || Number.isFinite(everyMs)) timer = setTimeout(load, outdated ? 250 : pause);
     };
     load();
     document.addEventListener("visibilitychange", () => outdated && load(), { signal: ended.signal });
