@@ -286,7 +286,8 @@ func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protec
 		if err != nil {
 			return nil, "", err
 		} else if lacksHolder(i, survey) {
-			return nil, "", changedMeanwhile(i)
+			return nil, "", usererr.Errorf(api.ExitFailed, "the node of a replica of %s no longer answers, so its copies must stay; nothing was done", i.Name).
+				Hint("call status, and try again when every replica runs")
 		}
 	}
 	for _, slot := range p.backups {
