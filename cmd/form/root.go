@@ -144,7 +144,7 @@ func argOr(args []string, n int, fallback string) string {
 }
 
 // kitForHint returns the --config of a command in a hint. A limited key cannot grant rights, and form does not know
-// its owner's kit. Nor does form know the kit that would create a missing agent's.
+// its owner's kit. A folder without a kit cannot run form mcp init either.
 func (a *app) kitForHint(command, subcommand string) string {
 	if (subcommand == "delegate" || subcommand == "device add") && a.getenv("FORM_OWNER") != "" || command == "mcp" && a.hasNoKit() {
 		return ""

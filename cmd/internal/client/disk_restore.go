@@ -30,7 +30,8 @@ type DiskRestoreRequest struct {
 	returnsVolumes bool // the replicas also start with a checkpoint's volumes
 }
 
-// leavesLatestRelease is false if the disk is to run with the pack of the latest release, also of an undone one.
+// leavesLatestRelease reports whether the restore gives up an undone release. Only the restore of that release's own
+// disk and pack tries it again.
 func (r DiskRestoreRequest) leavesLatestRelease(pack string) bool {
 	return r.KeepPack || pack != r.Instance.Pack
 }

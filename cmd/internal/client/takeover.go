@@ -201,7 +201,7 @@ func (c *Client) awaitTakeover(ctx context.Context, t *TakeoverPlan) error {
 		case isHeld(p) && p.Holder == t.To && p.Epoch > t.order.After:
 			return true, nil
 		case !known && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == t.Slot && r.Node == t.To }):
-			return true, nil // the copies were turned off meanwhile, so the new holder has ended their record
+			return true, nil // the owner has turned copies off, so only the claim shows the new holder
 		case isHeld(p) && known:
 			return false, usererr.Errorf(api.ExitFailed, "%s did not take %s over, because %s holds it now", node, name, c.NodeName(ctx, p.Holder)).Hint("form status %s", i.Name)
 		case known && (p.Holder == t.To && p.Epoch > t.order.After || p.Successor == t.To && !(p.NeedsOwner && w.Passed(w.Begun, orderLimit))):

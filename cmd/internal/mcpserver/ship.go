@@ -194,8 +194,8 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	}, apply)
 }
 
-// refuseComposeService comes before the check of the key's rights, whose hints would not help. Only a pack that
-// form up has made can replace a service, and only the plan tells that.
+// refuseComposeService refuses a service's name before the key's rights are checked, because more rights would not
+// help. It lets a CID pass: form up may have made that pack, which only the plan can tell.
 func (s *Server) refuseComposeService(ctx context.Context, c *client.Client, name, source string) error {
 	if _, notCID := cid.Decode(source); notCID == nil || name == "" {
 		return nil
