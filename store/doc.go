@@ -20,7 +20,7 @@
 //
 // Limits:
 //   - Only one process can open a store; Open fails with ErrLocked for others. Processes that set
-//     Config.Shared take turns instead, one transaction at a time.
+//     Config.Shared take turns instead: one transaction at a time, and one writer for each image.
 //   - Nothing is deleted until GC is called. Pins and the caller of GC decide what is kept.
 //   - Blocks and Verify detect disk damage in a complete image. QEMU's reads do not.
 //   - A signature proves who made a pack, not that the pack may run here. The signed shared state

@@ -262,28 +262,3 @@ func (s *Store) Path(e Entry) (string, error) {
 	}
 	return s.imagePath(e.Root), nil
 }
-
-// lockEntry waits until the caller is the only one that creates the image of an entry.
-func (s *Store) lockEntry(ctx context.Context, root cid.Cid) (release func(), err error) {
-	for {
-		s.mu.Lock()
-		wait, taken := s.entryLocks[root]
-		if !taken {
-			done := make(chan struct{})
-			s.entryLocks[root] = done
-			s.mu.Unlock()
-			return func() {
-				s.mu.Lock()
-				delete(s.entryLocks, root)
-				s.mu.Unlock()
-				close(done)
-			}, nil
-		}
-		s.mu.Unlock()
-		select {
-		case <-wait:
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	}
-}

@@ -9,7 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
+	"slices"
 	"sync"
 	"time"
 
@@ -177,7 +177,7 @@ func (s *Store) removeUnknownFiles(known map[string]bool) error {
 	}
 	for _, f := range files {
 		p := filepath.Join(dir, f.Name())
-		ours := strings.HasSuffix(p, ".img") || strings.HasSuffix(p, ".part") || strings.HasSuffix(p, ".tmp")
+		ours := slices.Contains([]string{".img", ".part", ".tmp", ".lock"}, filepath.Ext(p))
 		if ours && !known[p] {
 			if err := os.Remove(p); err != nil {
 				return err

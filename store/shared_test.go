@@ -1,11 +1,16 @@
 package store
 
 import (
+	"bytes"
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/libp2p/go-libp2p/core/peer"
 )
 
 // openShared opens a store like a second process would: each Open has its own locks.
@@ -90,5 +95,49 @@ func TestOnlyAProcessAloneCleansUp(t *testing.T) {
 	openShared(t, dir)
 	if _, err := os.Stat(onItsWay); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the temporary file left by a crash was not removed: %v", err)
+	}
+}
+
+// While one process imports an image, another neither imports, fetches nor builds the same one.
+func TestSharedStoresWriteAnImageInTurn(t *testing.T) {
+	for _, verb := range []string{"import", "fetch", "build"} {
+		t.Run(verb, func(t *testing.T) {
+			t.Parallel()
+			net, origin, _ := newOriginAndNode(t)
+			layer, file, dir := randomBytes(1, 1<<20), filepath.Join(t.TempDir(), "layer"), t.TempDir()
+			check(t, os.WriteFile(file, layer, 0o600))
+			pack := packOf(t, origin, "hello", layer)
+			car := exportBytes(t, origin, pack)
+			first, second := openShared(t, dir), openShared(t, dir)
+			net.join("second", second)
+			write := func(ctx context.Context) (err error) {
+				switch verb {
+				case "import":
+					_, err = second.Import(ctx, bytes.NewReader(car))
+				case "fetch":
+					err = second.Fetch(ctx, pack, FetchOptions{From: []peer.ID{"origin"}})
+				case "build":
+					_, err = second.AddImage(ctx, file, "layer", "squashfs")
+				}
+				return err
+			}
+			waited := make(chan error, 1)
+			interfere := sync.OnceFunc(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				if err := write(ctx); !errors.Is(err, context.DeadlineExceeded) {
+					t.Errorf("the second process did not wait for the first: %v", err)
+				}
+				go func() { waited <- write(t.Context()) }()
+			})
+			first.disk.writeAt = func(f *os.File, data []byte, off int64) (int, error) {
+				interfere()
+				return f.WriteAt(data, off)
+			}
+			_, err := first.Import(t.Context(), bytes.NewReader(car))
+			check(t, errors.Join(err, <-waited))
+			checkPack(t, second, pack, layer)
+			checkEmptyOfTmp(t, second)
+		})
 	}
 }

@@ -1,0 +1,78 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/ipfs/go-cid"
+)
+
+// entryLockRetry is the time between attempts to lock a file. A blocking flock cannot be cancelled.
+const entryLockRetry = 50 * time.Millisecond
+
+// lockEntry waits until the caller is the only one, in any process, that creates the image of an entry.
+// A caller that needs several entries locks them in the order of their CIDs.
+func (s *Store) lockEntry(ctx context.Context, root cid.Cid) (release func(), err error) {
+	releaseInProcess, err := s.lockEntryInProcess(ctx, root)
+	if err != nil || !s.cfg.Shared {
+		return releaseInProcess, err
+	}
+	f, err := s.lockEntryFile(ctx, root)
+	if err != nil {
+		releaseInProcess()
+		return nil, err
+	}
+	return func() {
+		f.Close()
+		releaseInProcess()
+	}, nil
+}
+
+// lockEntryFile returns a file whose lock ends when it is closed, or when the process dies. Others may
+// wait for the same file, so only recoverFromCrash removes it.
+func (s *Store) lockEntryFile(ctx context.Context, root cid.Cid) (*os.File, error) {
+	f, err := os.OpenFile(filepath.Join(s.cfg.Dir, "images", root.String()+".lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		switch locked, err := tryLockExclusive(f); {
+		case err != nil:
+			return nil, errors.Join(err, f.Close())
+		case locked:
+			return f, nil
+		}
+		select {
+		case <-time.After(entryLockRetry):
+		case <-ctx.Done():
+			return nil, errors.Join(ctx.Err(), f.Close())
+		}
+	}
+}
+
+func (s *Store) lockEntryInProcess(ctx context.Context, root cid.Cid) (release func(), err error) {
+	for {
+		s.mu.Lock()
+		wait, taken := s.entryLocks[root]
+		if !taken {
+			done := make(chan struct{})
+			s.entryLocks[root] = done
+			s.mu.Unlock()
+			return func() {
+				s.mu.Lock()
+				delete(s.entryLocks, root)
+				s.mu.Unlock()
+				close(done)
+			}, nil
+		}
+		s.mu.Unlock()
+		select {
+		case <-wait:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
