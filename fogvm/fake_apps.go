@@ -15,6 +15,9 @@ import (
 )
 
 func (v *fakeVM) runCommand(req guest.ExecRequest, c net.Conn) {
+	if req.OfferStdin && guest.WriteFrame(c, guest.FrameTaken, make([]byte, 4)) != nil { // invites the offer, as an agent does
+		return
+	}
 	switch {
 	case slices.Equal(req.Argv, []string{FakeMemoryCommand}):
 		memory, err := v.runningMemory()

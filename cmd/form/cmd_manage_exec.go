@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -36,7 +37,7 @@ environment, including its secrets.
 In a container image, the command runs as the image's user and in its working directory, as
 with docker exec. Common tools that the image lacks, such as sh and ls, are provided.
 
-Piped input goes to the command if the command reads it, and if it starts within ten seconds.
+Piped input goes to the command if the command reads it, however late the input starts.
 So a command that reads nothing leaves a shell loop's input alone. -i and -T always pass the
 input on, and -i=false never does.`,
 		Example: `  form manage exec hello-server -- uname -a
@@ -78,7 +79,7 @@ input on, and -i=false never does.`,
 // runWithPipedInput runs a command for which no flag says whether it gets standard input.
 func (a *app) runWithPipedInput(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, command client.Command) (int, error) {
 	in := findPipedInput(a.stdin, func() {
-		a.p.Warn("no input arrived within %s, so the command gets none\nhint: -i waits for input, and -i=false passes none", inputPatience)
+		a.p.Note("no input has arrived for %s; a command that reads keeps waiting for it, unless you use -i=false", inputPatience)
 	})
 	if in == nil {
 		return c.RunCommand(ctx, i, h, command)
@@ -86,7 +87,8 @@ func (a *app) runWithPipedInput(ctx context.Context, c *client.Client, i api.Ins
 	command.OfferStdin, command.IO.Offer = true, in
 	code, err := c.RunCommand(ctx, i, h, command)
 	if err == nil && in.wasIgnored() {
-		a.p.Warn("the command did not get the piped input\nhint: -i passes it on, and -i=false passes none")
+		return 0, usererr.Errorf(cmp.Or(code, api.ExitFailed), "the command ran without the piped input").
+			Hint("-i passes the input on, and -i=false passes none")
 	}
 	return code, err
 }

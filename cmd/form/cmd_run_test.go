@@ -70,7 +70,7 @@ func newTaskHome(t *testing.T) *taskHome {
 	return h
 }
 
-// serveExec prints a command's name and exits with 7. "die" cuts the stream; "hang" never ends.
+// serveExec prints a command's name and exits with 7. "true" succeeds; "die" cuts the stream; "hang" never ends.
 func (h *taskHome) serveExec(_ context.Context, _ peer.ID, c net.Conn) {
 	defer c.Close()
 	var r api.ExecRequest
@@ -86,8 +86,12 @@ func (h *taskHome) serveExec(_ context.Context, _ peer.ID, c net.Conn) {
 	if task.Argv[0] == "die" {
 		return
 	}
+	exit := byte(7)
+	if task.Argv[0] == "true" {
+		exit = 0
+	}
 	if task.Argv[0] != "hang" {
-		if err := errors.Join(guest.WriteFrame(c, guest.FrameStdout, []byte(task.Argv[0])), guest.WriteFrame(c, guest.FrameExit, []byte{0, 0, 0, 7})); err != nil {
+		if err := errors.Join(guest.WriteFrame(c, guest.FrameStdout, []byte(task.Argv[0])), guest.WriteFrame(c, guest.FrameExit, []byte{0, 0, 0, exit})); err != nil {
 			h.t.Error(err)
 		}
 	}

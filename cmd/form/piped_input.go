@@ -3,6 +3,7 @@ package main
 import (
 	"io"
 	"os"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -11,8 +12,8 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// inputPatience is how long a command waits for input that no flag has announced. A script may have
-// inherited a pipe that stays open and silent, and its commands must not wait for ever.
+// inputPatience is how long input may be silent before form says so. The input stays open: a pipe
+// that a script has inherited looks like one whose writer is slow.
 const inputPatience = 10 * time.Second
 
 // pipedInput is standard input that form offers to a command; see guest.Peeker.
@@ -20,7 +21,7 @@ type pipedInput struct {
 	*os.File
 	mode     os.FileMode
 	patience time.Duration
-	onSilent func() // called when the patience ends
+	onSilent func() // called once, when the patience ends
 	invited  atomic.Bool
 	failed   atomic.Bool // this system cannot peek at the input
 }
@@ -51,6 +52,7 @@ func (p *pipedInput) Invite() { p.invited.Store(true) }
 
 // Peek implements guest.Peeker.
 func (p *pipedInput) Peek(done <-chan struct{}) []byte {
+	noteSilence := sync.OnceFunc(p.onSilent)
 	for end := time.Now().Add(p.patience); !p.isReadable(100 * time.Millisecond); {
 		select {
 		case <-done:
@@ -58,8 +60,7 @@ func (p *pipedInput) Peek(done <-chan struct{}) []byte {
 		default:
 		}
 		if time.Now().After(end) {
-			p.onSilent()
-			return nil
+			noteSilence()
 		}
 	}
 	start, err := p.peekNow()

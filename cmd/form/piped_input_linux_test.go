@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -9,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/cmd/internal/api"
 )
 
 func TestPeekingLeavesTheInput(t *testing.T) {
@@ -29,7 +32,7 @@ func TestPeekingLeavesTheInput(t *testing.T) {
 	for _, f := range []*os.File{file, pipe, os.NewFile(uintptr(pair[0]), "socket")} {
 		in := findPipedInput(f, func() { t.Errorf("%s is silent", f.Name()) })
 		if !in.wasIgnored() {
-			t.Errorf("%s: an older guest drops the input without a warning", f.Name())
+			t.Errorf("%s: an older guest drops the input unnoticed", f.Name())
 		}
 		in.Invite()
 		if got := in.Peek(nil); string(got) != text || in.wasIgnored() {
@@ -45,15 +48,48 @@ func TestPeekingLeavesTheInput(t *testing.T) {
 	}
 }
 
-func TestAPipeThatStaysSilentEndsTheInput(t *testing.T) {
+func TestInputThatComesLateIsOffered(t *testing.T) {
 	r, w, err := os.Pipe()
 	must(t, err)
 	defer r.Close()
 	defer w.Close()
-	warned := false
-	in := findPipedInput(r, func() { warned = true })
+	in := findPipedInput(r, func() {
+		_, err := w.WriteString("late")
+		must(t, err)
+	})
 	in.patience = time.Millisecond
-	if got := in.Peek(nil); len(got) > 0 || !warned {
-		t.Errorf("peeked %q; warned: %v", got, warned)
+	if got := in.Peek(nil); string(got) != "late" {
+		t.Errorf("peeked %q, want the input that came after the note", got)
+	}
+}
+
+func TestASilentPipeDoesNotOutlastTheCommand(t *testing.T) {
+	r, w, err := os.Pipe()
+	must(t, err)
+	defer r.Close()
+	defer w.Close()
+	ended := make(chan struct{})
+	in := findPipedInput(r, func() { close(ended) })
+	in.patience = time.Millisecond
+	in.Invite()
+	if got := in.Peek(ended); len(got) > 0 || in.wasIgnored() {
+		t.Errorf("peeked %q; ignored: %v", got, in.wasIgnored())
+	}
+}
+
+// The guests of a taskHome take no offers, like those of acb620b3.
+func TestExecFailsIfTheGuestCannotBeOfferedItsInput(t *testing.T) {
+	h := newTaskHome(t)
+	h.wantMessage("manage start web", api.ExitOK)
+	for input, want := range map[string]int{"": api.ExitOK, "a dump": api.ExitFailed} {
+		r, w, err := os.Pipe()
+		must(t, err)
+		defer r.Close()
+		_, err = w.WriteString(input)
+		must(t, errors.Join(err, w.Close()))
+		var talk strings.Builder
+		if code := run(strings.Fields("manage exec web/0 -- true"), r, io.Discard, &talk); code != want || strings.Contains(talk.String(), "hint: -i passes") != (input != "") {
+			t.Errorf("input %q: exit %d, want %d\n%s", input, code, want, &talk)
+		}
 	}
 }
