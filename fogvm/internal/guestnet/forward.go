@@ -58,7 +58,9 @@ func newForwarder(limits forwardLimits, cfg Config) *forwarder {
 
 // attachToStack makes f the handler of every packet in s that has no endpoint yet.
 func (f *forwarder) attachToStack(s *stack.Stack) {
-	const handshakes = 16 // concurrent; the guest retransmits further SYNs
+	// The stack drops SYNs beyond this number. Every slot may wait for a silent address, and the
+	// further handshakes are refused at once.
+	handshakes := f.limits.tcp + 16
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcp.NewForwarder(s, 0, handshakes, f.openTCP).HandlePacket)
 	s.SetTransportProtocolHandler(udp.ProtocolNumber, udp.NewForwarder(s, f.openUDP).HandlePacket)
 }

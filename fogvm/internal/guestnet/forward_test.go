@@ -273,6 +273,41 @@ func TestTCPConnectionsAreBounded(t *testing.T) {
 	})
 }
 
+func TestAttemptsAtASilentAddressDelayNoOtherConnection(t *testing.T) {
+	n, s := guestStack(t, defaultLimits, echoes(t))
+	defer n.Close()
+	dial, waiting := n.forward.dial, make(chan struct{}, defaultLimits.tcp)
+	n.forward.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+		if network != "tcp" || netip.MustParseAddrPort(address).Port() == 80 {
+			return dial(ctx, network, address)
+		}
+		waiting <- struct{}{}
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	var attempts sync.WaitGroup
+	defer attempts.Wait()
+	defer cancel()
+	for i := range 400 {
+		attempts.Go(func() {
+			if _, err := gonet.DialContextTCP(ctx, s, somewhere(81), ipv4.ProtocolNumber); err == nil {
+				t.Error("the silent address answered")
+			}
+		})
+		select {
+		case <-waiting:
+		case <-ctx.Done():
+			t.Fatalf("the host made only %d attempts", i)
+		}
+	}
+	c, err := gonet.DialContextTCP(ctx, s, somewhere(80), ipv4.ProtocolNumber)
+	if err != nil || !echoed(c, 5*time.Second) {
+		t.Fatalf("no answer from the healthy address: %v", err)
+	}
+	c.Close()
+}
+
 func TestClosingTheNetworkLeavesNothing(t *testing.T) {
 	outside := echoes(t)
 	before := runtime.NumGoroutine()
