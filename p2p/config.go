@@ -158,6 +158,10 @@ type Config struct {
 	// Numerous lists protocols of which one peer may keep hundreds of streams open. Only the limits for
 	// each peer and for the whole node apply to them, and not the lower ones for each protocol.
 	Numerous []string
+	// Tunnels lists protocols with a stream for each connection of somebody else, such as a site's
+	// visitor. Each may have 1,024 streams with a peer, or 192 over QUIC, and leaves room for the
+	// node's own streams.
+	Tunnels []string
 	// Portmap asks the router for a port by UPnP or NAT-PMP.
 	Portmap bool
 	// ClientOnly configures a node for a CLI: it does not listen, serve DHT records, gossip or

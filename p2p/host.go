@@ -113,7 +113,8 @@ func partsOf(cfg *Config, p parsedAddrs, o hostOptions) (*hostParts, error) {
 func newResources(cfg *Config, o hostOptions, used *activePeers) (network.ResourceManager, error) {
 	scaling := rcmgr.DefaultLimits
 	limitServices(&scaling)
-	limiter := rcmgr.NewFixedLimiter(liftProtocolLimits(limitsFor(scaling.AutoScale(), cfg.Network), cfg.Numerous, cfg.Network))
+	limits := liftProtocolLimits(limitsFor(scaling.AutoScale(), cfg.Network), cfg.Numerous, cfg.Network)
+	limiter := rcmgr.NewFixedLimiter(addTunnelLimits(limits, cfg.Tunnels, cfg.Network))
 	burst := rate.Limit{RPS: perIPRate, Burst: perIPBurst}
 	rm, err := rcmgr.NewResourceManager(limiter,
 		rcmgr.WithMetricsDisabled(),

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 
 	"github.com/libp2p/go-libp2p/core/network"
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -26,6 +27,10 @@ func (n *Node) Open(ctx context.Context, p peer.ID, proto string) (net.Conn, err
 	s, err := n.host.NewStream(ctx, p, protocolID(proto, n.cfg.Network))
 	if err != nil {
 		return nil, fmt.Errorf("open %s to %s: %w", proto, p, err)
+	}
+	if slices.Contains(n.cfg.Tunnels, proto) && isCrowdedQUIC(s.Conn()) {
+		s.Reset()
+		return nil, fmt.Errorf("open %s to %s over QUIC: %w", proto, p, network.ErrResourceLimitExceeded)
 	}
 	return streamConn{s}, nil
 }

@@ -304,7 +304,7 @@ func (d *formd) openNetwork() (err error) {
 		Bootstrap: slices.Concat(d.cfg.Bootstrap, d.id.Bootstrap, knownAddrs(d.state.View(), d.id.nodeKey())),
 		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(), MayGet: d.mayGetBlock,
 		MDNS: !d.cfg.NoMDNS, Portmap: !d.cfg.NoPortmap, Admission: d.admission, Refused: d.membership.handleRefusalProof, Logger: d.log.With("part", "p2p"),
-		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto},
+		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto}, Tunnels: []string{api.ProtoPublic, api.ProtoProxy},
 	}
 	if d.mesh.key, err = loadMeshKey(d.dataPath("mesh.key")); err != nil {
 		return err

@@ -314,7 +314,7 @@ func (c *Conn) startNode(ctx context.Context, id stmt.NetworkID) error {
 		return fmt.Errorf("make a connection identity: %w", err)
 	}
 	node, err := p2p.New(p2p.Config{
-		Key: identity, Network: protocolName(id), ClientOnly: true,
+		Key: identity, Network: protocolName(id), ClientOnly: true, Tunnels: []string{api.ProtoProxy},
 		Blocks: c.cfg.Blocks, Source: c.cfg.Source, MayGet: c.cfg.MayGet, Logger: c.cfg.Logger,
 		Admission: &admission{key: key, owner: c.cfg.Owner, client: stmt.KeyOf(identity), net: id, ticket: c.cfg.Ticket},
 	})
