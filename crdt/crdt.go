@@ -58,6 +58,9 @@ type (
 	Home           = state.Home
 	Base           = state.Base
 	DocID          = state.DocID
+Record = state.Record
+KeptSecret = state.KeptSecret
+SecretChange = state.SecretChange
 	Registers      = state.Registers
 	Secret         = state.Secret
 	State          = state.State
@@ -96,6 +99,7 @@ const (
 	ScopeAll              = state.ScopeAll
 	MaxHosts              = state.MaxHosts
 	MaxPublications       = state.MaxPublications
+MaxRecords = state.MaxRecords
 	MaxVouches            = state.MaxVouches
 	MaxVouchInstances     = state.MaxVouchInstances
 	MaxOwnNodes           = state.MaxOwnNodes
@@ -301,3 +305,9 @@ func SignPublication(key ed25519.PrivateKey, network stmt.NetworkID, p Publicati
 func SignVouch(key ed25519.PrivateKey, network stmt.NetworkID, v Vouch) ([]byte, error) {
 	return state.SignVouch(key, network, v)
 }
+
+// EncodeSpec is [state.EncodeSpec].
+func EncodeSpec(s Spec) ([]byte, error) { return state.EncodeSpec(s) }
+
+// DecodeSpec is [state.DecodeSpec].
+func DecodeSpec(raw []byte) (Spec, error) { return state.DecodeSpec(raw) }

@@ -305,9 +305,15 @@ paths:
       summary: The raw statements by which an owner has published or withdrawn packs, in base64
       parameters: [{name: key, in: path, required: true, schema: {type: string}}]
       responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
+  /v1/owners/{key}/records:
+    get:
+      summary: The raw records of an instance's releases, or without an instance those of the owner's deletions, in base64
+      parameters: [{name: key, in: path, required: true, schema: {type: string}}, {name: instance, in: query, schema: {type: string}}]
+      responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
   /v1/statements:
     post:
-      summary: Submit signed statements (unix socket and libp2p)
+      summary: Submit signed statements (unix socket and libp2p). With an instance, the node refuses all of them (409) unless it has that revision
+      parameters: [{name: instance, in: query, schema: {type: string}}, {name: revision, in: query, description: see docs/wire.md, schema: {type: string}}]
       requestBody:
         content: {application/json: {schema: {type: object, required: [statements], properties: {statements: {type: array, items: {type: string, contentEncoding: base64}}}}}}
       responses: {"200": {description: their IDs, content: {application/json: {schema: {$ref: "#/components/schemas/SubmitResponse"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}

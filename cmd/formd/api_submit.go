@@ -40,7 +40,7 @@ func (s *submitter) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, erro
 		}
 		keep = append(keep, raw)
 		switch st.Kind {
-		case stmt.KindOwner, stmt.KindSpec, stmt.KindSecret, stmt.KindVouch, stmt.KindPublish:
+		case stmt.KindOwner, stmt.KindSpec, stmt.KindSecret, stmt.KindVouch, stmt.KindPublish, stmt.KindRecord:
 			if err := s.checkAuthor(crdt.OwnerOf(st), st.Author); err != nil {
 				return nil, err
 			}

@@ -272,7 +272,7 @@ func referencedInstances(st *stmt.Statement, body map[string]any) (out []string)
 		}
 	}
 	switch st.Kind {
-	case stmt.KindClaim:
+	case stmt.KindClaim, stmt.KindRecord:
 		add(body["inst"])
 	case stmt.KindOwner:
 		for _, list := range []string{"live", "dead"} {

@@ -23,6 +23,11 @@ func (s *server) handleSubmit(w http.ResponseWriter, r *http.Request) error {
 			return Problemf(ExitUsage, "statement %d has %d bytes; at most %d are allowed", i, len(raw), stmt.MaxStatement)
 		}
 	}
+	unlock, err := s.lockRevision(r)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	ids, err := s.State.Submit(r.Context(), req.Statements...)
 	if err != nil {
 		return err

@@ -298,7 +298,7 @@ func kindRank(k stmt.Kind) int {
 		return rankOwner
 	case stmt.KindSpec:
 		return rankSpec
-	case stmt.KindSecret:
+	case stmt.KindSecret, stmt.KindRecord:
 		return rankSecret
 	case stmt.KindNode:
 		return rankNode

@@ -148,6 +148,7 @@ func (s *State) buildIndex(old *index) *index {
 		s.indexDoc(x, id, d)
 	}
 	s.indexSecrets(x)
+	s.indexRecords(x)
 	s.indexVouches(x)
 	s.indexPublications(x)
 	for key, n := range s.nodes.all() {

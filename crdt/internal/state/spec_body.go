@@ -38,10 +38,10 @@ func ownerOf(author, own stmt.Key) stmt.Key {
 	return own
 }
 
-// OwnerOf returns the owner that an owner, spec or secret statement is about: its author, or the
+// OwnerOf returns the owner that an owner, spec, secret or record statement is about: its author, or the
 // owner that a delegate names.
 func OwnerOf(st *stmt.Statement) stmt.Key {
-	if st.Kind != stmt.KindSpec {
+	if st.Kind != stmt.KindSpec && st.Kind != stmt.KindRecord {
 		return st.Author
 	}
 	var b specBody

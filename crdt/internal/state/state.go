@@ -61,6 +61,7 @@ type State struct {
 	vouchers      shards[stmt.Key, voucher]
 	dirtyVouchers map[stmt.Key]struct{}
 	publications  shards[stmt.Key, []storedPublication]
+	records shards[stmt.Key, []*recordPart] // by owner
 	dirtyBases    bool
 	dirtyNodes    bool // a node record was added, changed or removed
 	dirty         bool
@@ -217,7 +218,7 @@ func (s *State) precheck(st *stmt.Statement, read *Decoded) error {
 		return s.precheckSpec(st, read)
 	case stmt.KindSecret:
 		return s.precheckSecret(st)
-	case stmt.KindMember, stmt.KindOwner, stmt.KindBase, stmt.KindVouch, stmt.KindPublish:
+	case stmt.KindMember, stmt.KindOwner, stmt.KindBase, stmt.KindVouch, stmt.KindPublish, stmt.KindRecord:
 	default:
 		return fmt.Errorf("%w: %q is not a kind of state", ErrInvalid, st.Kind)
 	}
@@ -278,6 +279,8 @@ func (s *State) applyOne(st *stmt.Statement, read *Decoded, now time.Time) (chan
 		changed, err = s.applySpec(st, read)
 	case stmt.KindSecret:
 		changed, err = s.applySecret(st)
+	case stmt.KindRecord:
+changed, err = s.applyRecord(st)
 	case stmt.KindNode:
 		changed, err = s.applyNode(st)
 	case stmt.KindClaim:

@@ -88,12 +88,13 @@ func decodeGossip(msg []byte) ([][]byte, error) {
 func batchByTopic(sts []*stmt.Statement) map[string][][][]byte {
 	out := map[string][][][]byte{}
 	size := map[string]int{}
+	hasRecords := map[string]bool{} // an older node forwards no message that has a record
 	for _, st := range sts {
 		t := topicOf(st.Author)
-		n := len(out[t])
-		if n == 0 || size[t]+len(st.Raw) > gossipBatch || len(out[t][n-1]) == maxGossipStmts {
+		n, isRecord := len(out[t]), st.Kind == stmt.KindRecord
+		if n == 0 || isRecord != hasRecords[t] || size[t]+len(st.Raw) > gossipBatch || len(out[t][n-1]) == maxGossipStmts {
 			out[t] = append(out[t], nil)
-			size[t] = 0
+			size[t], hasRecords[t] = 0, isRecord
 			n++
 		}
 		out[t][n-1] = append(out[t][n-1], st.Raw)

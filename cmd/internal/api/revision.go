@@ -1,0 +1,62 @@
+package api
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+
+	"github.com/formthefog/formation/crdt"
+)
+
+// Revision changes whenever an instance's spec or the value of one of its secrets does.
+func Revision(spec crdt.Spec, secrets []crdt.Secret) string {
+	h := sha256.New()
+	for _, s := range secrets {
+		h.Write(s.Sum[:])
+	}
+	return fmt.Sprintf("%d.%d.%x", spec.Epoch, spec.Generation, h.Sum(nil)[:8])
+}
+
+// lockRevision refuses a submission that builds on another revision of its instance than this node has. Until unlock,
+// other such submissions for that instance wait.
+func (s *server) lockRevision(r *http.Request) (unlock func(), err error) {
+	id, done := r.URL.Query().Get("instance"), make(chan struct{})
+	if id == "" {
+		return func() {}, nil
+	}
+	for {
+		other, isBusy := s.submitting.LoadOrStore(id, done)
+		if !isBusy {
+			break
+		}
+		select {
+		case <-other.(chan struct{}):
+		case <-r.Context().Done():
+			return nil, r.Context().Err()
+		}
+	}
+	unlock = func() {
+		s.submitting.Delete(id)
+		close(done)
+	}
+	v := s.State.View()
+	if spec, exists := v.Instance(id); exists && Revision(spec, v.Secrets(id)) != r.URL.Query().Get("revision") {
+		unlock()
+		p := Problemf(ExitFailed, "another command has changed %s in the meantime", spec.Name).WithHint("run the command again")
+		p.Status = http.StatusConflict
+		return nil, p
+	}
+	return unlock, nil
+}
+
+// SubmitOn is Submit for statements that build on a Revision of an instance. If the node has another one, it stores
+// nothing, and isStale is true. An older node does not compare them.
+func (c *Client) SubmitOn(ctx context.Context, instance, revision string, raws [][]byte) (isStale bool, err error) {
+	query := url.Values{"instance": {instance}, "revision": {revision}}
+	_, err = send[SubmitResponse](ctx, c, http.MethodPost, "/v1/statements?"+query.Encode(), SubmitRequest{Statements: raws})
+	p, isProblem := errors.AsType[*Problem](err)
+	return isProblem && p.Status == http.StatusConflict, err
+}
