@@ -58,9 +58,9 @@ type (
 	Home           = state.Home
 	Base           = state.Base
 	DocID          = state.DocID
-Record = state.Record
-KeptSecret = state.KeptSecret
-SecretChange = state.SecretChange
+	Record         = state.Record
+	KeptSecret     = state.KeptSecret
+	SecretChange   = state.SecretChange
 	Registers      = state.Registers
 	Secret         = state.Secret
 	State          = state.State
@@ -99,7 +99,7 @@ const (
 	ScopeAll              = state.ScopeAll
 	MaxHosts              = state.MaxHosts
 	MaxPublications       = state.MaxPublications
-MaxRecords = state.MaxRecords
+	MaxRecords            = state.MaxRecords
 	MaxVouches            = state.MaxVouches
 	MaxVouchInstances     = state.MaxVouchInstances
 	MaxOwnNodes           = state.MaxOwnNodes

@@ -29,7 +29,7 @@ func (r *dataRig) shipBroken() {
 	shipped, err := r.c.Ship(r.ctx, request)
 	r.must(err)
 	r.waitForCode("db", codes.Undone)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: request.Pack.String(), WasUndone: true}))
+	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: request.Pack.String(), AnyRelease: true}))
 }
 
 func TestNoWayBackRevivesTheSettingsOfAnUndoneRelease(t *testing.T) {

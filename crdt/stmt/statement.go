@@ -52,7 +52,7 @@ const (
 	KindBase     Kind = "base"     // a publisher's name for a base
 	KindVouch    Kind = "vouch"    // a member's word for a node
 	KindPublish  Kind = "publish"  // an owner opens a pack to the world
-	KindRecord Kind = "record" // a part of the record of a release or a deletion
+	KindRecord   Kind = "record"   // a part of the record of a release or a deletion
 )
 
 // Statement is a decoded statement, or one to be signed.

@@ -45,9 +45,7 @@ func (s *server) lockRevision(r *http.Request) (unlock func(), err error) {
 	v := s.State.View()
 	if spec, exists := v.Instance(id); exists && Revision(spec, v.Secrets(id)) != r.URL.Query().Get("revision") {
 		unlock()
-		p := Problemf(ExitFailed, "another command has changed %s in the meantime", spec.Name).WithHint("run the command again")
-		p.Status = http.StatusConflict
-		return nil, p
+		return nil, Problemf(ExitFailed, "another command has changed %s in the meantime", spec.Name).withStatus(http.StatusConflict)
 	}
 	return unlock, nil
 }

@@ -161,8 +161,8 @@ type Config struct {
 
 type server struct {
 	Config
-	submitting sync.Map // by instance ID: a channel that closes when its conditional submission ends
-	forecasts sync.Mutex // one at a time, because each may take a second in a large swarm
+	submitting sync.Map   // by instance ID: a channel that closes when its conditional submission ends
+	forecasts  sync.Mutex // one at a time, because each may take a second in a large swarm
 }
 
 // NewHandler returns the API's handler. It is safe for concurrent use and trusts only CallerOf.
@@ -291,7 +291,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/owners/{key}/mesh", public, withPathKey(s.handleMeshStatements)},
 		{"GET", "/v1/owners/{key}/vouches", public, withPathKey(s.handleVouchStatements)},
 		{"GET", "/v1/owners/{key}/publications", public, withPathKey(s.handlePublicationStatements)},
-{"GET", "/v1/owners/{key}/records", public, withPathKey(s.handleRecordStatements)},
+		{"GET", "/v1/owners/{key}/records", public, withPathKey(s.handleRecordStatements)},
 		{"POST", "/v1/statements", member, s.handleSubmit},
 		{"GET", "/v1/packs", public, s.handlePacks},
 		{"GET", "/v1/packs/{cid}", public, s.handlePack},

@@ -84,7 +84,7 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if err := cmp.Or(c.RequireOwner(i), requireOneReplica(i, h, verb)); err != nil {
 		return from, err
 	}
-	au, spec, err := c.loadSpec(ctx, i)
+	au, _, err := c.loadSpec(ctx, i)
 	if err != nil {
 		return from, err
 	}
@@ -92,13 +92,11 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if err != nil {
 		return from, err
 	}
-	sealed, lacking := au.Secrets(i.ID), []string(nil)
-	if serving := findServingRelease(i, spec); serving.undone { // the data belongs to the release that serves
-		spec = serving.spec
-		if sealed, lacking, err = c.formerSecrets(au, i.ID, serving.secrets); err != nil {
-			return from, err
-		}
+	serving, err := c.Serving(ctx, au, i)
+	if err != nil {
+		return from, err
 	}
+	spec, sealed, lacking := serving.Spec, serving.Secrets, serving.Lacking
 	from.inst, from.manifest = i, backup.Describe(spec, max(h.Slot, 0))
 	if from.manifest.Settings.SecretNames = append(from.manifest.Settings.SecretNames, lacking...); len(lacking) > 0 && !noSecrets {
 		progress.Warn(ctx, KindBackup, "the undone release of %s replaced secrets, and only the machine that shipped it has the values in use; the copy's app waits until you set: %s",

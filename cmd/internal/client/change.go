@@ -10,8 +10,6 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/grant"
-	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -89,54 +87,14 @@ func (c *Client) WarnQuota(ctx context.Context, instance string) {
 }
 
 // Change signs and submits what mutate changes in the spec of one of the caller's instances.
+// It may call mutate several times.
 func (c *Client) Change(ctx context.Context, i api.Instance, mutate func(*crdt.Spec)) error {
-	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, _ []crdt.Secret) { mutate(s) })
+	return c.signNext(ctx, i, edit{change: mutate})
 }
 
 // changeWithSecrets is Change for a mutate that depends on the instance's secrets.
 func (c *Client) changeWithSecrets(ctx context.Context, i api.Instance, mutate func(*crdt.Spec, []crdt.Secret)) error {
-	return c.signChange(ctx, i, func(s *crdt.Spec, secrets []crdt.Secret) {
-		keepingFallback(ctx, i, func(s *crdt.Spec) { mutate(s, secrets) })(s)
-	})
-}
-
-// signChange is changeWithSecrets for a mutate that sets the fallback itself.
-func (c *Client) signChange(ctx context.Context, i api.Instance, mutate func(*crdt.Spec, []crdt.Secret)) error {
-	if err := c.RequireOwner(i); err != nil {
-		return err
-	}
-	au, err := c.LoadAuthorFor(ctx, i.ID)
-	if err != nil {
-		return err
-	}
-	secrets := au.Secrets(i.ID)
-	before, _ := FindSpec(au, i.ID)
-	changesGrant := false
-	raws, err := au.Set(i.ID, func(s *crdt.Spec) {
-		mutate(s, secrets)
-		grant.Follow(before, s)
-		jobspec.ForgetPause(&before, s)
-		changesGrant = s.Grant.String() != before.Grant.String()
-	})
-	if changesGrant && errors.Is(err, crdt.ErrNotOwner) {
-		return grantKeyError(i.Name, "a change of its grant or of its disks")
-	} else if err != nil {
-		return ExplainSignError("sign the change of "+i.Name, i.Name, err)
-	}
-	if len(raws) == 0 {
-		return nil // nothing changes
-	}
-	after, _ := FindSpec(au, i.ID)
-	if err := c.checkDiskQuota(ctx, before, after); err != nil {
-		return err
-	}
-	c.ExpectStop(i.ID)
-	if _, err = c.API().Submit(ctx, raws); err != nil {
-		return err
-	}
-	err = c.learnSigned(ctx, au, i.ID)
-	c.noteNewPack(ctx, before)
-	return err
+	return c.signNext(ctx, i, edit{}.withSecrets(mutate))
 }
 
 // ExplainSignError adds a hint for a device or delegate whose key may not sign the change.
@@ -186,18 +144,16 @@ func (c *Client) Stop(ctx context.Context, i api.Instance) error {
 // Start starts a stopped instance. For one that is not stopped, it ends the waits that only the owner
 // can judge: for secrets whose names are unknown, and for the backups of further replicas.
 func (c *Client) Start(ctx context.Context, i api.Instance) error {
-	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, have []crdt.Secret) {
+	e := edit{restarts: i.HasCode(codes.SwitchedOff)} // its spec is running already, so only this tells its node
+	return c.signNext(ctx, i, e.withSecrets(func(s *crdt.Spec, have []crdt.Secret) {
 		if s.Phase != crdt.PhaseStopped {
 			maps.DeleteFunc(s.Restores, func(_ int, r crdt.Restore) bool { return r == notBegun })
 			updateHold(s, have, []Secret{{Name: crdt.UnknownSecrets}})
 			dropRestoresLabel(s)
 		}
-		if i.HasCode(codes.SwitchedOff) { // its spec is running already, so only this tells its node
-			restartServing(i, s)
-		}
 		setRunning(ctx, s, i, true)
 		warnHeld(ctx, i, namesNotIn(s.HeldFor, have))
-	})
+	}))
 }
 
 // Restart reboots an instance's VMs and keeps their disks. It does not try an undone release again.
@@ -205,18 +161,11 @@ func (c *Client) Restart(ctx context.Context, i api.Instance) error {
 	if handled, err := c.restartService(ctx, i); handled {
 		return err
 	}
-	if WhyUndone(i) != "" {
-		_, spec, err := c.loadSpec(ctx, i)
-		if err := cmp.Or(err, refuseUndoneConfidential(i, spec)); err != nil {
-			return err
-		}
-	}
-	return c.changeWithSecrets(ctx, i, func(s *crdt.Spec, have []crdt.Secret) {
+	return c.signNext(ctx, i, edit{restarts: true, check: requireTrustedServing}.withSecrets(func(s *crdt.Spec, have []crdt.Secret) {
 		setRunning(ctx, s, i, true)
 		updateHold(s, have, nil)
-		restartServing(i, s)
 		warnHeld(ctx, i, namesNotIn(s.HeldFor, have))
-	})
+	}))
 }
 
 // Scale sets the number of replicas. A stopped instance stays stopped.
@@ -258,15 +207,8 @@ func (c *Client) Delete(ctx context.Context, list ...api.Instance) (deleted int,
 	}
 	for n, i := range list {
 		c.RememberHosts(ctx, au, i.ID)
-		raws, err := au.Delete(i.ID)
-		if err == nil {
-			_, err = c.API().Submit(ctx, raws)
-		}
-		if err != nil {
+		if err := c.DeleteWith(ctx, au, i.ID); err != nil {
 			return n, ExplainSignError("delete "+i.Name, i.Name, err)
-		}
-		if err := c.forgetReplacedSecrets(i.ID); err != nil {
-			return n + 1, err
 		}
 		if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept && len(presentHosts(i)) == 0 {
 			progress.Note(ctx, KindDisk, "no node ran %s at the end; if one did earlier, it keeps the volumes for seven days: form restore --deleted %[1]s", cmp.Or(i.RunsIn, i.Name))

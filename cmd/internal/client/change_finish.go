@@ -25,11 +25,10 @@ func (c *Client) FinishChange(ctx context.Context, i api.Instance, f Finish) (is
 		c.WarnQuota(ctx, i.ID)
 	case !f.Starts && i.Desired.Phase == string(crdt.PhaseStopped):
 		progress.Warn(ctx, KindWait, "%s is stopped, so there is nothing to wait for\nhint: form manage start %[1]s --wait", i.Name)
-	case WhyUndone(i) != "":
-		err := c.WaitReady(ctx, i.ID, Ready{Pack: i.Pack, All: f.All, WasUndone: true})
-		return err == nil, err
 	default:
-		err := c.AwaitChange(ctx, i, f.All)
+		if err = c.WaitReady(ctx, i.ID, Ready{Pack: i.Pack, All: f.All, AnyRelease: true}); err == nil {
+			err = c.AwaitService(ctx, i)
+		}
 		return err == nil, err
 	}
 	return false, nil

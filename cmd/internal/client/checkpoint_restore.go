@@ -108,12 +108,8 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 	done, err := c.requestCheckpoints(signCtx, i, p.replicas, func(r api.Replica) api.CheckpointRequest {
 		return api.CheckpointRequest{Verb: api.CheckpointReturn, Name: p.name, Disk: *cmp.Or(p.disks[r.Slot].to, &api.DiskTarget{})}
 	})
-	if err == nil && p.ChangesPack {
-		i, err = c.giveUpUndoneRelease(signCtx, i)
-	}
-	staysUndone := false
 	if err == nil {
-		err = c.Change(signCtx, i, func(s *crdt.Spec) {
+		err = c.signNext(signCtx, i, edit{verb: verbRestore, givesUp: p.ChangesPack, restarts: true, change: func(s *crdt.Spec) {
 			for _, d := range p.disks {
 				if d.change != nil { // only a single replica has one
 					d.change(s)
@@ -126,9 +122,7 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 			if p.Starts {
 				s.Phase = crdt.PhaseRunning
 			}
-			restartServing(i, s)
-			staysUndone = WhyUndone(i) != "" && s.HasFallback()
-		})
+		}})
 	}
 	if err != nil && len(done) > 0 {
 		// Cancel the request, or a later restart would bring back the old data unexpectedly.
@@ -142,7 +136,7 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 	if p.Starts {
 		progress.Note(ctx, KindRestore, "%s was stopped, and starts with the checkpoint's data; to stop it again: form manage stop %[1]s", i.Name)
 	}
-	if err = c.WaitReady(ctx, i.ID, Ready{Pack: pack, All: true, WasUndone: staysUndone}); noteRestoreContinues(ctx, i, err) {
+	if err = c.WaitReady(ctx, i.ID, Ready{Pack: pack, All: true, AnyRelease: !p.ChangesPack}); noteRestoreContinues(ctx, i, err) {
 		return false, err
 	}
 	for _, r := range done {

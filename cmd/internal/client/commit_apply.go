@@ -34,9 +34,10 @@ func (c *Client) Commit(ctx context.Context, r CommitRequest) (id cid.Cid, err e
 	if err := c.checkCommit(ctx, r); err != nil {
 		return cid.Undef, err
 	}
-	if i, err = c.giveUpUndoneRelease(ctx, i); err != nil {
+	if err = c.signNext(ctx, i, edit{verb: verbRollback, givesUp: true}); err != nil {
 		return cid.Undef, err
 	}
+	i.Pack = ServingPack(i)
 	r.Instance = i
 	parent, err := c.replicaPack(ctx, i, h)
 	if err == nil {

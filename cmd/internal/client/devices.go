@@ -96,16 +96,18 @@ func (c *Client) delegateByScope(ctx context.Context, au *crdt.Author, d crdt.De
 }
 
 func (c *Client) signDevice(ctx context.Context, au *crdt.Author, d crdt.Device) error {
-	raws, err := au.SetDevice(d)
-	switch {
-	case errors.Is(err, crdt.ErrNotFound):
-		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: form key device ls")
-	case errors.Is(err, crdt.ErrInvalid):
-		return usererr.Errorf(api.ExitUsage, "%w", err)
-	case err != nil:
-		return ExplainSignError("change a device", "", err)
-	}
-	return c.submitInBatches(ctx, raws)
+	return c.changeDevice(ctx, au, d.Key, func() ([][]byte, error) {
+		raws, err := au.SetDevice(d)
+		switch {
+		case errors.Is(err, crdt.ErrNotFound):
+			return nil, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: form key device ls")
+		case errors.Is(err, crdt.ErrInvalid):
+			return nil, usererr.Errorf(api.ExitUsage, "%w", err)
+		case err != nil:
+			return nil, ExplainSignError("change a device", "", err)
+		}
+		return raws, nil
+	})
 }
 
 func (c *Client) submitInBatches(ctx context.Context, raws [][]byte) error {
@@ -128,18 +130,22 @@ func (c *Client) RemoveDevice(ctx context.Context, key stmt.Key) (instances []st
 	if err != nil {
 		return nil, err
 	}
-	raws, gone := au.RemoveDevice(key)
-	if gone != nil && !errors.Is(gone, crdt.ErrNotFound) {
-		return nil, ExplainSignError("remove a device", "", gone)
-	}
-	ids, more, err := au.Undelegate(key)
-	switch {
-	case err != nil:
-		return nil, ExplainSignError("remove the device from the delegates", "", err)
-	case gone != nil && len(ids) == 0:
-		return nil, usererr.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: form key device ls")
-	}
-	if err := c.submitInBatches(ctx, append(raws, more...)); err != nil {
+	var ids []string
+	err = c.changeDevice(ctx, au, key, func() (more [][]byte, err error) {
+		raws, gone := au.RemoveDevice(key)
+		if gone != nil && !errors.Is(gone, crdt.ErrNotFound) {
+			return nil, ExplainSignError("remove a device", "", gone)
+		}
+		ids, more, err = au.Undelegate(key)
+		switch {
+		case err != nil:
+			return nil, ExplainSignError("remove the device from the delegates", "", err)
+		case gone != nil && len(ids) == 0:
+			return nil, usererr.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: form key device ls")
+		}
+		return append(raws, more...), nil
+	})
+	if err != nil {
 		return nil, err
 	}
 	var names []string

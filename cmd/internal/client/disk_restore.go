@@ -130,7 +130,7 @@ func (c *Client) chooseDisksAndPack(ctx context.Context, r DiskRestoreRequest, d
 		err = c.requireGrantedPack(ctx, i.ID, pack)
 	}
 	if err == nil && r.leavesLatestRelease(pack) {
-		_, err = c.checkGiveUp(ctx, i)
+		err = c.checkNext(ctx, i, edit{givesUp: true})
 	}
 	return back, pack, err
 }
@@ -179,12 +179,7 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 	if now := slices.IndexFunc(disks.Disks, func(d NodeDisk) bool { return d.State == api.DiskInUse && d.HasData && d.Name != disk }); now >= 0 {
 		progress.Note(ctx, KindDisk, "the current disk is set aside; to go back to it: form manage disk restore %s %s", i.Name, disks.Disks[now].Name)
 	}
-	if o.leavesLatestRelease(pack) {
-		if i, err = c.giveUpUndoneRelease(ctx, i); err != nil {
-			return "", "", err
-		}
-	}
-	err = c.Change(ctx, i, func(s *crdt.Spec) {
+	err = c.signNext(ctx, i, edit{verb: verbRestore, givesUp: o.leavesLatestRelease(pack), change: func(s *crdt.Spec) {
 		change(s)
 		s.NameDisk(disk)
 		for _, r := range i.Replicas {
@@ -195,7 +190,7 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 		for _, d := range back {
 			s.DiskBytes = max(s.DiskBytes, d.Bytes+volumes) // a disk cannot shrink
 		}
-	})
+	}})
 	if err != nil {
 		return "", "", err
 	}

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -27,7 +29,8 @@ type NodeVolumes struct {
 type ErasePlan struct {
 	Name    string
 	Volumes []NodeVolumes
-	silent  []string // the nodes that did not answer
+	silent  []string      // the nodes that did not answer
+	records []crdt.Record // with the settings and secrets of the deleted instances
 }
 
 // deletionSpread is ample time for all nodes to act on the deletion of an instance.
@@ -46,6 +49,12 @@ func (c *Client) PlanErase(ctx context.Context, h Ref) (*ErasePlan, error) {
 		return nil, err
 	}
 	p := &ErasePlan{Name: h.Name}
+	if p.records, err = c.DeletedRecords(ctx); err != nil {
+		return nil, err
+	}
+	p.records = slices.DeleteFunc(p.records, func(r crdt.Record) bool {
+		return r.Spec.Name != h.Name && r.Spec.ID != h.Name || h.Slot >= 0 && r.Spec.Replicas > 1
+	})
 	err = c.Watch(ctx, "", func(w *Waiting) (bool, error) {
 		all, silent, err := c.surveyVolumes(ctx, (*api.Client).DeletedVolumes)
 		p.Volumes, p.silent = nil, silent
@@ -59,7 +68,7 @@ func (c *Client) PlanErase(ctx context.Context, h Ref) (*ErasePlan, error) {
 		return err != nil || settled || w.Passed(w.Begun, deletionSpread), err
 	})
 	switch {
-	case err != nil || len(p.Volumes) > 0:
+	case err != nil || len(p.Volumes) > 0 || len(p.records) > 0 && len(p.silent) == 0:
 		return p, err
 	case len(p.silent) > 0:
 		return nil, p.silentError()
@@ -96,6 +105,12 @@ func (c *Client) Erase(ctx context.Context, p *ErasePlan) (erased []NodeVolumes,
 		default:
 			errs = append(errs, usererr.Errorf(ExitCode(err), "erase the volumes of %s/%d on %s: %w", v.Name, v.Slot, c.NodeName(ctx, v.Node), err).Hint("run the command again"))
 		}
+	}
+	if len(errs) == 0 && len(p.records) > 0 {
+		if err := c.eraseRecords(ctx, p.records); err != nil {
+			return erased, fmt.Errorf("erase the settings and secrets of %s: %w", p.Name, err)
+		}
+		progress.Note(ctx, KindErase, "erased the settings and secrets of the deleted %s", p.Name)
 	}
 	if len(p.silent) > 0 {
 		errs = append(errs, p.silentError())

@@ -9,12 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ipfs/go-cid"
-
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
-	"github.com/formthefog/formation/cmd/internal/sitepass"
+	"github.com/formthefog/formation/cmd/internal/release"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
@@ -55,6 +52,46 @@ func findServingRelease(i api.Instance, spec crdt.Spec) servingRelease {
 	}
 	// A job that has completed must not run again.
 	return servingRelease{spec: spec, works: anyReplica(func(r api.Replica) bool { return r.Ready && r.Code != codes.Completed })}
+}
+
+// orLatest returns the spec of r if the latest release is undone, and otherwise latest.
+func (r servingRelease) orLatest(latest crdt.Spec) crdt.Spec {
+	if r.undone {
+		return r.spec
+	}
+	return latest
+}
+
+// replacedBy returns the release whose disk a ship of pack keeps or sets aside.
+func (r servingRelease) replacedBy(latest crdt.Spec, pack string) crdt.Spec {
+	if r.isFallback && pack != latest.Pack {
+		return r.spec
+	}
+	return r.orLatest(latest)
+}
+
+// findSecrets turns an instance's current secrets into those of r. It takes their values from kept, or else from
+// unnamed. A secret whose value is in neither has no Box.
+func (r servingRelease) findSecrets(current, kept, unnamed []crdt.Secret) []crdt.Secret {
+	all := slices.Clone(current)
+	for _, f := range r.secrets {
+		if release.PartOfSecret(f.Name) != release.Release { // a delegate can write a fallback
+			continue
+		}
+		isNamed := func(s crdt.Secret) bool { return s.Name == f.Name }
+		if all = slices.DeleteFunc(all, isNamed); len(f.Sum) == 0 { // the latest release has added it
+			continue
+		}
+		former := crdt.Secret{Name: f.Name, Env: f.Env, Sum: [32]byte(f.Sum)}
+		for n, s := range slices.Concat(unnamed, kept, current) {
+			if s.Sum == former.Sum && (n < len(unnamed) || isNamed(s)) {
+				former.Box = s.Box
+			}
+		}
+		all = append(all, former)
+	}
+	slices.SortFunc(all, func(a, b crdt.Secret) int { return strings.Compare(a.Name, b.Name) })
+	return all
 }
 
 // WhyUndone returns why the nodes have undone an instance's release, or "" if they have not.
@@ -117,7 +154,7 @@ func (p *ShipPlan) guardRelease(s *crdt.Spec, serving servingRelease, within tim
 	}
 	var changed []crdt.FormerSecret
 	for _, name := range p.Secrets {
-		if name == sitepass.SecretName { // it is no part of a release: the old one may have leaked
+		if release.PartOfSecret(name) != release.Release {
 			continue
 		}
 		former := crdt.FormerSecret{Name: name}
@@ -177,50 +214,15 @@ func (c *Client) changeVariables(ctx context.Context, i api.Instance, r ShipRequ
 			return err
 		}
 	}
-	return c.signChange(ctx, i, func(s *crdt.Spec, _ []crdt.Secret) {
-		serving := findServingRelease(i, *s)
-		serving.works = serving.works && !r.NoRollback
-		change(s)
-		warnUnguarded(ctx, i.Name, serving.guard(s, nil, within))
-	})
-}
-
-// keepingFallback wraps a change that is no ship. While the previous release serves, it stays the
-// fallback: a restart must not replace it by the release that failed.
-func keepingFallback(ctx context.Context, i api.Instance, mutate func(*crdt.Spec)) func(*crdt.Spec) {
-	return func(s *crdt.Spec) {
-		serving, before := findServingRelease(i, *s), s.ReleaseID()
-		if mutate(s); s.ReleaseID() == before || s.Fallback.From == 0 || serving.undone && s.HasFallback() {
-			return
-		}
-		serving.works = serving.isFallback
-		warnUnguarded(ctx, i.Name, serving.guard(s, nil, s.Fallback.Within()))
+	if r.NoRollback {
+		within = 0
 	}
-}
-
-// restartServing reboots the VMs of an instance. If its release is undone, the previous one goes on serving.
-// Call it after the other changes of s.
-func restartServing(i api.Instance, s *crdt.Spec) {
-	if WhyUndone(i) != "" && s.HasFallback() && !s.IsConfidential() {
-		s.RestartBoth()
-	} else {
-		s.Restart++
-	}
+	return c.signNext(ctx, i, edit{change: change, trial: &within})
 }
 
 // servesPrevious reports whether an instance's release is undone, and the previous one is ready in every live replica.
 func servesPrevious(i api.Instance) bool {
 	return i.Code == codes.Undone && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" && !r.Ready })
-}
-
-// refuseUndoneConfidential stops a change that needs the release that serves to be the instance's own. Only
-// the owner may decide that, because a host can lie about an undo.
-func refuseUndoneConfidential(i api.Instance, spec crdt.Spec) error {
-	if WhyUndone(i) == "" || !spec.HasFallback() || !spec.IsConfidential() {
-		return nil
-	}
-	return usererr.Errorf(api.ExitFailed, "a node reports that the last release of %s is undone; nothing was changed", i.Name).
-		Hint("to go on with the previous release, first run: form manage rollback %s", i.Name)
 }
 
 func warnUnguarded(ctx context.Context, name string, err error) {
@@ -246,117 +248,14 @@ func ExplainUndo(e *usererr.Error, i api.Instance, shipped *ShipPlan) *usererr.E
 	return e.Hint("%s", keepPreviousRemedy(i))
 }
 
-// confirmUndo makes the release that the nodes have returned to the instance's own. Its replicas keep
-// running, unless their volumes go back too. Its secrets come back as well. It returns that release's
-// pack.
-func (c *Client) confirmUndo(ctx context.Context, i api.Instance, spec crdt.Spec, restart bool) (pack string, err error) {
-	previous, _ := spec.Previous()
-	back := func(*crdt.Spec) {}
-	err = c.WithStore(ctx, func(s *store.Store) error {
-		root, err := c.ReadPackRoot(ctx, s, previous.Pack)
-		if err == nil && root != nil {
-			back = func(s *crdt.Spec) { SetSpecPack(s, cid.MustParse(previous.Pack), root) } // for its labels
+// confirmFallback returns the edit that makes the fallback of a spec the instance's own release.
+func confirmFallback(spec crdt.Spec) edit {
+	return edit{verb: verbRollback, givesUp: true, isConfirmed: true, check: func(st *appState) error {
+		if !st.serving.isFallback || st.spec.Fallback.From != spec.Fallback.From {
+			return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", spec.Name, ErrStalePlan).Hint("form status %s", spec.Name)
 		}
-		return err
-	})
-	if err != nil {
-		return "", err
-	}
-	hasOwnSecrets := true
-	if spec.IsConfidential() {
-		v, err := c.ownerView(ctx, spec.Owner)
-		if err != nil {
-			return "", err
-		}
-		_, hasOwnSecrets = v.ReleaseSecrets(&previous)
-	}
-	if err := c.restoreFormerSecrets(ctx, i, spec); err != nil {
-		return "", err
-	}
-	stale := false
-	err = c.Change(ctx, i, func(s *crdt.Spec) {
-		if stale = s.Fallback.From != spec.Fallback.From || !s.HasFallback(); stale {
-			return
-		}
-		*s, _ = s.Previous()
-		s.Generation = spec.Generation
-		if back(s); restart {
-			grant.AllowOlder(s, slotsOf(s)...)
-		}
-		if restart || !hasOwnSecrets {
-			s.Restart = spec.Restart + 1
-		}
-		s.VCPU, s.MemoryBytes, s.DiskBytes, s.Expose = previous.VCPU, previous.MemoryBytes, previous.DiskBytes, previous.Expose
-	})
-	if stale {
-		return "", usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, ErrStalePlan).Hint("form status %s", i.Name)
-	}
-	if err != nil {
-		return "", err
-	}
-	progress.Note(ctx, KindShip, "%s gives up its latest release, and the changes that it made to variables and secrets", i.Name)
-	if spec.IsConfidential() && len(spec.Fallback.Secrets) > 0 {
-		err = c.sweepFormerSecrets(ctx, i)
-	}
-	return previous.Pack, cmp.Or(err, c.forgetReplacedSecrets(i.ID))
-}
-
-// restoreFormerSecrets signs the values again that the release of spec has replaced.
-func (c *Client) restoreFormerSecrets(ctx context.Context, i api.Instance, spec crdt.Spec) error {
-	if len(spec.Fallback.Secrets) == 0 {
 		return nil
-	}
-	p, err := c.newSecretWriter(ctx, i)
-	if err != nil {
-		return err
-	}
-	if now, _ := FindSpec(p.author, i.ID); now.Fallback.From != spec.Fallback.From {
-		return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, ErrStalePlan).Hint("form status %s", i.Name)
-	}
-	current := p.author.Secrets(i.ID)
-	former, err := c.requireFormerSecrets(p.author, spec)
-	if err != nil {
-		return err
-	}
-	list, err := c.openSecrets(former)
-	if err != nil {
-		return err
-	}
-	for _, s := range current {
-		if !slices.ContainsFunc(former, func(f crdt.Secret) bool { return f.Name == s.Name }) {
-			list = append(list, Secret{Name: s.Name, Env: s.Env, Remove: true})
-		}
-	}
-	raws, err := p.sealAll(list)
-	if err != nil || len(raws) == 0 {
-		return err
-	}
-	return p.submit(ctx, raws)
-}
-
-// giveUpUndoneRelease prepares a change that builds on the release that serves. Without it, a change of the pack
-// would bring the variables and secrets of the failed release to life. It returns the instance as it is then.
-func (c *Client) giveUpUndoneRelease(ctx context.Context, i api.Instance) (api.Instance, error) {
-	spec, err := c.checkGiveUp(ctx, i)
-	if err == nil && spec.HasFallback() {
-		i.Pack, err = c.confirmUndo(ctx, i, spec, false)
-	}
-	return i, err
-}
-
-// checkGiveUp refuses what giveUpUndoneRelease would refuse. It returns the spec if its release is undone.
-func (c *Client) checkGiveUp(ctx context.Context, i api.Instance) (spec crdt.Spec, err error) {
-	if WhyUndone(i) == "" {
-		return spec, nil
-	}
-	au, spec, err := c.loadSpec(ctx, i)
-	if err == nil {
-		err = refuseUndoneConfidential(i, spec)
-	}
-	if err == nil && spec.HasFallback() && len(spec.Fallback.Secrets) > 0 {
-		_, err = c.requireFormerSecrets(au, spec)
-	}
-	return spec, err
+	}}
 }
 
 // ServingPack is the instance's pack, or the previous one if its release is undone.

@@ -121,12 +121,13 @@ func TestRestartOfAnUndoneInstanceRestartsTheReleaseThatServes(t *testing.T) {
 
 func TestPlanOfARollbackRefusesBeforeAnybodyIsAsked(t *testing.T) {
 	r := newReleases(t)
+	r.old.Store(true) // it stores no records
 	broken := r.shipBroken()
 	step, err := r.c.PlanRollback(t.Context(), RollbackRequest{Instance: r.instance()})
 	if must(t, err); !step.IsFallback || step.Disks != DisksStay || step.Pack != r.first.Pack || step.Replicas != r.first.Replicas {
 		t.Errorf("%+v", step)
 	}
-	must(t, r.c.forgetReplacedSecrets(broken.ID)) // as on another machine
+	must(t, r.c.forgetLocalRecords(broken.ID)) // as on another machine
 	for want, request := range map[string]RollbackRequest{"cannot go back 2": {Back: 2}, "PASSWORD": {}, ErrStalePlan.Error(): {Pack: broken.Pack}} {
 		request.Instance = r.instance()
 		if _, err := r.c.PlanRollback(t.Context(), request); err == nil || !strings.Contains(err.Error(), want) {
@@ -183,8 +184,7 @@ func TestNoRollbackSignsNoFallback(t *testing.T) {
 func TestRollbackWithARestartStartsNoTrial(t *testing.T) {
 	r := newReleases(t)
 	broken := r.shipBroken()
-	_, err := r.c.confirmUndo(t.Context(), r.instance(), broken, true)
-	must(t, err)
+	must(t, r.c.signNext(t.Context(), r.instance(), confirmFallback(broken).withOrder(func(*crdt.Spec) {})))
 	if s := r.spec(); s.Restart <= broken.Restart || s.Fallback.From != 0 {
 		t.Errorf("want a restart without a fallback: %+v", s)
 	}
@@ -255,8 +255,9 @@ func TestAnUndoneReleaseCostsNoDomain(t *testing.T) {
 
 func TestRollbackWithoutTheFormerSecretsIsRefusedUntilTheyAreSet(t *testing.T) {
 	r := newReleases(t)
+	r.old.Store(true) // it stores no records
 	broken := r.shipBroken()
-	must(t, r.c.forgetReplacedSecrets(broken.ID)) // as on another machine
+	must(t, r.c.forgetLocalRecords(broken.ID)) // as on another machine
 	_, err := r.c.Rollback(t.Context(), RollbackRequest{Instance: r.instance()})
 	if err == nil || !strings.Contains(err.Error(), "PASSWORD") || r.spec().Generation != broken.Generation {
 		t.Fatalf("want a refusal that names the secret: %v", err)
@@ -289,8 +290,8 @@ func TestCommitAfterAnUndoBuildsOnTheReleaseThatServes(t *testing.T) {
 	if got := ServingPack(r.instance()); got != r.first.Pack {
 		t.Errorf("the history starts at %s", got)
 	}
-	i, err := r.c.giveUpUndoneRelease(t.Context(), r.instance())
-	must(t, err)
+	must(t, r.c.signNext(t.Context(), r.instance(), edit{givesUp: true}))
+	i := r.instance()
 	shipNow(t, r.c, ShipRequest{Pack: putPack(t, r.c, "commit"), Instance: i.ID, NewDisk: true, Swap: &Swap{From: i.Pack}})
 	if r.passwordOf(i.ID) != "old" {
 		t.Errorf("the commit has the password %q", r.passwordOf(i.ID))

@@ -44,8 +44,8 @@ type Ready struct {
 	// Within fails the release if a VM runs for so long without becoming ready; 0 means no limit.
 	// Nodes report such a replica as launching for ever.
 	Within time.Duration
-	// WasUndone says that the release was undone before the change. The wait then succeeds once the previous one is ready.
-	WasUndone bool
+	// AnyRelease says that the change was no release. The wait then succeeds with whichever release serves.
+	AnyRelease bool
 	// Shipped is the plan of the release, or nil. After an undo, the wait then restores the domains that the ship removed.
 	Shipped *ShipPlan
 }
@@ -108,7 +108,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		return err
 	}
 	c.WarnKilled(ctx, i)
-	if want.WasUndone && servesPrevious(i) {
+	if want.AnyRelease && servesPrevious(i) {
 		progress.Note(ctx, KindShip, "%s runs its previous release, because the latest one was undone\nhint: %s", i.Name, keepPreviousRemedy(i))
 		return nil
 	}

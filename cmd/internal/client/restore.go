@@ -211,7 +211,7 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 		}
 	}
 	if j.disk.change != nil {
-		if j.inst, err = j.giveUpUndoneRelease(signCtx, j.inst); err != nil {
+		if err := j.signNext(signCtx, j.inst, edit{verb: verbRestore, givesUp: true}); err != nil {
 			return err
 		}
 	}

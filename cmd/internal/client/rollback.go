@@ -12,6 +12,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -100,15 +101,15 @@ func (c *Client) planRollback(ctx context.Context, r RollbackRequest) (p rollbac
 		return p, usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, ErrStalePlan).Hint("to see its releases again: form manage history %s", i.Name)
 	case p.step.IsFallback:
 		p.checkpoints = checkpointsBefore(p.disks.Disks, p.spec)
-		if err = c.checkFallbackDisks(ctx, i, p.spec, p.disks); err == nil && len(p.spec.Fallback.Secrets) > 0 {
-			_, err = c.requireFormerSecrets(au, p.spec)
+		if err = c.checkFallbackDisks(ctx, i, p.spec, p.disks); err == nil {
+			err = c.checkNext(ctx, i, confirmFallback(p.spec))
 		}
 	default:
 		if steps[0].IsFallback {
 			p.disks.Disks = withoutAsideDisks(p.disks.Disks, p.spec.Pack)
 		}
 		p.checkpoints = latestCheckpoints(p.disks.Disks, p.step.Pack)
-		if _, err = c.checkGiveUp(ctx, i); err == nil {
+		if err = c.checkNext(ctx, i, edit{givesUp: true}); err == nil {
 			err = c.checkEarlierRelease(ctx, i, p.step, p.disks)
 		}
 	}
@@ -194,7 +195,13 @@ func (c *Client) rollBackToFallback(ctx context.Context, r RollbackRequest, p ro
 		}
 		defer func() { err = c.confirmVolumeRollback(ctx, r, done, requests, err) }()
 	}
-	if done.Pack, err = c.confirmUndo(ctx, i, p.spec, r.Volumes); err != nil && r.Volumes {
+	e := confirmFallback(p.spec)
+	if r.Volumes {
+		e = e.withOrder(func(s *crdt.Spec) { grant.AllowOlder(s, slotsOf(s)...) })
+	}
+	if err = c.signNext(ctx, i, e); err == nil {
+		done.Pack = p.step.Pack
+	} else if r.Volumes {
 		return done, errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
 	}
 	if err == nil && r.Wait {
@@ -247,7 +254,7 @@ func (c *Client) shipOnEmptyDisks(ctx context.Context, r RollbackRequest, pack s
 	if err != nil {
 		return Reverted{}, fmt.Errorf("pack %s: %w", pack, err)
 	}
-	if _, err := c.giveUpUndoneRelease(ctx, r.Instance); err != nil {
+	if err := c.signNext(ctx, r.Instance, edit{verb: verbRollback, givesUp: true}); err != nil {
 		return Reverted{}, err
 	}
 	shipped, err := c.Ship(ctx, ShipRequest{Pack: id, Instance: r.Instance.ID, NewDisk: true, isRollback: true, returnsVolumes: r.Volumes})

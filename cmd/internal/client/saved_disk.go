@@ -99,7 +99,7 @@ type savedDisk struct {
 type diskReturn struct {
 	savedDisk
 	to      *api.DiskTarget  // nil: the replica keeps its disk
-	change  func(*crdt.Spec) // nil: the instance keeps its pack. Otherwise call giveUpUndoneRelease first
+	change  func(*crdt.Spec) // nil: the instance keeps its pack. Otherwise its edit needs givesUp
 	leftOut string           // a warning, unless the disk returns or the user does not want it
 }
 
@@ -162,7 +162,7 @@ func (c *Client) planDiskReturn(ctx context.Context, i api.Instance, r api.Repli
 			err = usererr.Errorf(api.ExitFailed, "%s is stopped, and can return to the pack of %s only while it runs; nothing was changed", i.Name, saved.what).
 				Hint("start it, and run the command again: form manage start %s", i.Name).Hint("or keep its disk and pack: add --volumes-only")
 		default:
-			if _, err = c.checkGiveUp(ctx, i); err != nil {
+			if err = c.checkNext(ctx, i, edit{givesUp: true}); err != nil {
 				return err
 			}
 			var earlier func(*crdt.Spec)

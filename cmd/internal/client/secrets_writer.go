@@ -120,6 +120,9 @@ func (p *secretWriter) sealValue(s Secret) ([][]byte, error) {
 	if crdt.IsFormerSecretName(s.Name) && p.grant() != nil {
 		return nil, usererr.Errorf(api.ExitUsage, "the name %s is reserved for the secrets of the previous release", s.Name).Hint("choose another name")
 	}
+	if s.frame != nil {
+		return p.sealSecret(s.Name, s.Env, s.frame)
+	}
 	frame, err := seal.New(s.Value)
 	if err != nil {
 		return nil, err

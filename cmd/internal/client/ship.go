@@ -73,6 +73,19 @@ type ShipRequest struct {
 	isRollback     bool // the pack's REPLICATE does not count, and the previous release's jobs return
 }
 
+// verb names the request's release in its record.
+func (r ShipRequest) verb() string {
+	switch {
+	case r.isRollback:
+		return verbRollback
+	case r.Swap != nil:
+		return verbCommit
+	case r.Spec != nil:
+		return verbRestore
+	}
+	return verbShip
+}
+
 // Swap is a ship that fails with ErrOvertaken unless the instance still has a certain pack.
 type Swap struct {
 	From string // that pack
@@ -249,13 +262,8 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		}
 	}
 	serving := findServingRelease(now, p.Before)
-	if p.Serving = p.Before; serving.undone {
-		p.Serving = serving.spec
-	}
-	inUse := p.Before
-	if serving.isFallback && (serving.undone || p.Pack.String() != p.Before.Pack) {
-		inUse = serving.spec
-	}
+	p.Serving = serving.orLatest(p.Before)
+	inUse := serving.replacedBy(p.Before, p.Pack.String())
 	disk, err := c.chooseDisk(ctx, s, inUse, p.Pack, p.Root, r)
 	if err != nil {
 		return err
@@ -405,46 +413,24 @@ func (c *Client) Apply(ctx context.Context, p *ShipPlan) (Shipment, error) {
 		return Shipment{}, err
 	}
 	r, name := p.request, p.After.Name
-	id, raws, err := p.signSpec(au)
+	st, err := c.readState(ctx, au, api.Instance{ID: p.Before.ID})
+	if err != nil {
+		return Shipment{}, err
+	}
 	if !p.IsNew() {
-		progress.Note(ctx, KindShip, "updating %s (%s)", name, id)
-	} else if errors.Is(err, crdt.ErrNotOwner) {
-		err = fmt.Errorf("%w: %w", ErrMayNotCreate, err)
+		progress.Note(ctx, KindShip, "updating %s (%s)", name, p.Before.ID)
 	}
-	if err != nil {
-		return Shipment{}, ExplainSignError("sign "+name, name, err)
-	}
-	secrets, err := c.signSecrets(ctx, au, id, p.IsNew(), r.Secrets)
-	if err != nil {
-		return Shipment{}, ExplainSignError("sign the secrets of "+name, name, err)
+	id, isSigned, err := c.signEdit(ctx, st, edit{verb: r.verb(), change: p.change, secrets: r.Secrets, isPlanned: true})
+	if errors.Is(err, errRaced) {
+		return Shipment{}, p.staleError()
+	} else if err != nil {
+		return Shipment{}, err
 	}
 	if chosen := r.Swap != nil || r.Spec != nil || r.Replicas > 0 || p.Root.Run.Replicas > 0; !chosen && p.After.Replicas > 1 {
 		progress.Note(ctx, KindDisk, "%d replicas, each with its own disk; for an app that stores data, set REPLICAS 1", p.After.Replicas)
 	}
-	if signed, _ := FindSpec(au, id); !p.IsNew() && signed.Fallback.From != p.Before.Fallback.From {
-		if err := c.keepReplacedSecrets(id, signed.Fallback.Secrets, p.had); err != nil {
-			return Shipment{}, err
-		}
-		if key, _ := c.Key(); signed.IsConfidential() && stmt.KeyOf(key) == signed.Owner { // au has that key
-			former, err := signFormerSecrets(ctx, au, signed, p.had)
-			if err != nil {
-				return Shipment{}, ExplainSignError("sign the former secrets of "+name, name, err)
-			}
-			secrets = append(former, secrets...)
-		}
-	}
-	// Submit both together, so that no node has the change without its secrets for long. For a
-	// running instance the secrets go first, because the change may restart it to pick them up.
-	if p.IsNew() {
-		raws = append(raws, secrets...)
-	} else {
-		raws = append(secrets, raws...)
-		c.ExpectStop(id)
-	}
-	if len(raws) == 0 {
+	if !isSigned {
 		progress.Note(ctx, KindShip, "%s is already up to date", name)
-	} else if _, err := c.API().Submit(ctx, raws); err != nil {
-		return Shipment{}, err
 	}
 	if slices.Contains(p.Secrets, sitepass.SecretName) && !p.IsNew() {
 		progress.Note(ctx, KindSecrets, "the site of %s has a new password, which also holds if this release fails", name)

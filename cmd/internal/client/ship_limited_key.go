@@ -86,24 +86,17 @@ func (c *Client) checkPlanRights(ctx context.Context, p *ShipPlan) error {
 		return grantKeyError(p.After.Name, "a change of its grant or of its disks")
 	}
 	err := c.CheckRights(ctx, "sign "+p.After.Name, p.After.Name, func(au *crdt.Author) error {
-		_, _, err := p.signSpec(au)
+		if p.IsNew() {
+			_, _, err := au.Create(p.After)
+			return err
+		}
+		_, err := au.Set(p.Before.ID, p.change)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	return c.requireSameSecrets(ctx, p)
-}
-
-// signSpec signs the plan's spec, and returns the instance's ID.
-func (p *ShipPlan) signSpec(au *crdt.Author) (id string, raws [][]byte, err error) {
-	if p.IsNew() {
-		var spec crdt.Spec
-		p.change(&spec)
-		return au.Create(spec)
-	}
-	raws, err = au.Set(p.Before.ID, p.change)
-	return p.Before.ID, raws, err
 }
 
 // saltsTimeout limits the wait for one node's salts.

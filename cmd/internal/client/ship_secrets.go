@@ -25,7 +25,8 @@ type Secret struct {
 	// Remove deletes the instance's secret of this name, if its Env setting is the same.
 	Remove bool
 
-	password string // set by SitePasswordSecret
+	password string     // set by SitePasswordSecret
+	frame    seal.Frame // of an earlier value, which returns with its sum
 }
 
 // CountSecrets counts the secrets that list sets, not those that it removes.

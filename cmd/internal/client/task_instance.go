@@ -108,13 +108,11 @@ func (c *Client) signTask(ctx context.Context, r taskRequest, reuse bool) (t sig
 			return t, err
 		}
 	}
-	secrets := au.Secrets(source.ID)
-	if serving := findServingRelease(r.Instance, source); serving.undone {
-		if secrets, err = c.requireFormerSecrets(au, source); err != nil {
-			return t, err
-		}
-		source = serving.spec
+	serving, err := c.Serving(ctx, au, r.Instance)
+	if err = cmp.Or(err, serving.RequireSecrets()); err != nil {
+		return t, err
 	}
+	source, secrets := serving.Spec, serving.Secrets
 	if r.root == nil && c.runsLocked(source, nil) { // RunTask has let it pass, because a replica still runs the release before
 		return t, lockedError(source.Name)
 	}

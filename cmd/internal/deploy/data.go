@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/release"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -25,8 +26,7 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// keepDiskVariable is set in a spec while the disk may have data that no volume has.
-const keepDiskVariable = "FORM_KEEP_DISK"
+const keepDiskVariable = release.KeepDiskVariable
 
 // Values of keepDiskVariable.
 const (

@@ -142,7 +142,7 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, client.ErrStalePlan).Hint("it has data now; run the command again to stop it")
 		default:
 			p.client.RememberHosts(ctx, au, i.ID)
-			raws, err = au.Delete(i.ID)
+			err = p.client.DeleteWith(ctx, au, i.ID)
 		}
 		if err != nil {
 			return client.ExplainSignError("take down "+i.Name, i.Name, err)

@@ -111,8 +111,8 @@ func (s *State) spend(key stmt.Key, cost uint64, id stmt.ID) {
 	if s.spent[key] += cost; s.spent[key] > s.members.budget[key] {
 		s.enforceBudget(key, id)
 	} else {
-s.fitRecords(key)
-}
+		s.fitRecords(key)
+	}
 }
 
 // enforceBudget drops the statements of key that do not fit in its budget, if it has one. fresh is a
@@ -142,7 +142,7 @@ func (s *State) enforceBudget(key stmt.Key, fresh stmt.ID) {
 		}
 		s.spent[key] = used
 	}
-s.fitRecords(key)
+	s.fitRecords(key)
 }
 
 // Usage returns how much of a budget the statements of key take, whether or not key has one.

@@ -164,9 +164,11 @@ func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) 
 		text, p = d.text, s.closeEpoch(d, heads, ch.epoch)
 		s.forgetIDs(d)
 		s.engine.Drop(id)
-if !slices.Equal(d.delegates, b.Delegates) {
-s.dropRecords(d.owner, func(p *recordPart) bool { return p.doc == id && p.author != ch.author && !slices.Contains(b.Delegates, p.author) })
-}
+		if !slices.Equal(d.delegates, b.Delegates) {
+			s.dropRecords(d.owner, func(p *recordPart) bool {
+				return p.doc == id && p.author != ch.author && !slices.Contains(b.Delegates, p.author)
+			})
+		}
 	}
 	ch.past = []actorSeq{{ch.actor, 1}}
 	d = &document{
@@ -396,7 +398,7 @@ func (s *State) dropDoc(d *document) {
 	s.forgetIDs(d)
 	s.engine.Drop(d.id)
 	s.dropSecrets(d.id)
-s.dropRecords(d.owner, func(p *recordPart) bool { return p.doc == d.id && !p.deleted })
+	s.dropRecords(d.owner, func(p *recordPart) bool { return p.doc == d.id && !p.deleted })
 	s.docs.delete(d.id)
 	of := s.writableDocsOf(d.owner)
 	if delete(of, d.id); len(of) == 0 {

@@ -395,7 +395,7 @@ func (s *State) evictUnauthorised(key stmt.Key) {
 	}
 	slices.SortFunc(out, bytes.Compare) // which statements fit in pending must not depend on map order
 	if s.checkRole(key, stmt.KindSpec) != nil {
-s.dropRecords(key, func(*recordPart) bool { return true }) // if the owner returns, anti-entropy brings them back
+		s.dropRecords(key, func(*recordPart) bool { return true }) // if the owner returns, anti-entropy brings them back
 		out = append(out, s.removeOwner(key)...)
 	}
 	for _, raw := range out {

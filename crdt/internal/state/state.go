@@ -61,7 +61,7 @@ type State struct {
 	vouchers      shards[stmt.Key, voucher]
 	dirtyVouchers map[stmt.Key]struct{}
 	publications  shards[stmt.Key, []storedPublication]
-	records shards[stmt.Key, []*recordPart] // by owner
+	records       shards[stmt.Key, []*recordPart] // by owner
 	dirtyBases    bool
 	dirtyNodes    bool // a node record was added, changed or removed
 	dirty         bool
@@ -280,7 +280,7 @@ func (s *State) applyOne(st *stmt.Statement, read *Decoded, now time.Time) (chan
 	case stmt.KindSecret:
 		changed, err = s.applySecret(st)
 	case stmt.KindRecord:
-changed, err = s.applyRecord(st)
+		changed, err = s.applyRecord(st)
 	case stmt.KindNode:
 		changed, err = s.applyNode(st)
 	case stmt.KindClaim:

@@ -24,7 +24,7 @@ type View struct {
 	members      *memberView
 	vouchers     *shards[stmt.Key, voucher]
 	publications *shards[stmt.Key, []storedPublication]
-records *shards[stmt.Key, []*recordPart]
+	records      *shards[stmt.Key, []*recordPart]
 	bases        []Base // by (Name, Publisher)
 	devices      map[stmt.Key][]Device
 

@@ -61,9 +61,9 @@ func (r *Replica) commitStatements(ctx context.Context, sts []*stmt.Statement, l
 				r.warnUnpublishable(err) // the other claims must still go out; SetClaims retries this one
 				continue
 			}
-if st.Kind == stmt.KindRecord && errors.Is(err, state.ErrQuota) {
-continue // records yield to all other statements, so a full budget must not fail the change
-}
+			if st.Kind == stmt.KindRecord && errors.Is(err, state.ErrQuota) {
+				continue // records yield to all other statements, so a full budget must not fail the change
+			}
 			failed = fmt.Errorf("%s statement %.8s: %w", st.Kind, st.ID, err)
 			break
 		}
