@@ -84,7 +84,8 @@ func newTransfer(j *Job, parts []*Part, first *FirstPeer) *transfer {
 	for _, s := range t.sched.segments {
 		t.lacking[s.part] += s.count
 	}
-	t.buffers = make(chan []byte, max(6, leafBufferMem/t.longest))
+	// With tiny leaves, the channels alone would otherwise take hundreds of megabytes.
+	t.buffers = make(chan []byte, min(max(6, leafBufferMem/t.longest), 1024))
 	t.received = make(chan receivedLeaf, 2)
 	t.written = make(chan writtenLeaf, cap(t.buffers)+wantInFlight)
 	for range cap(t.buffers) {
