@@ -109,6 +109,21 @@ func (f *Fake) Secrets(id string) []guest.Secret {
 	return nil
 }
 
+// Ready returns the VMs that are ready and not paused for a move, with their present secrets.
+func (f *Fake) Ready() (list []VM) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, v := range f.vms {
+		v.mu.Lock()
+		if vm := v.vm; v.status.Ready && !v.isMoving {
+			vm.Secrets = v.secrets
+			list = append(list, vm)
+		}
+		v.mu.Unlock()
+	}
+	return list
+}
+
 // Kill ends a running VM as a crash would. It returns false if the VM is not running.
 func (f *Fake) Kill(id, reason string) bool {
 	f.mu.Lock()

@@ -26,7 +26,6 @@ import (
 	circuitclient "github.com/libp2p/go-libp2p/p2p/protocol/circuitv2/client"
 	libp2ptls "github.com/libp2p/go-libp2p/p2p/security/tls"
 	quic "github.com/libp2p/go-libp2p/p2p/transport/quic"
-	"github.com/libp2p/go-libp2p/p2p/transport/tcp"
 	ma "github.com/multiformats/go-multiaddr"
 	manet "github.com/multiformats/go-multiaddr/net"
 )
@@ -38,7 +37,7 @@ type hostParts struct {
 	resources network.ResourceManager
 	gater     connmgr.ConnectionGater // nil: allow all connections
 	bytes     metrics.Reporter        // nil: do not count traffic
-	cfg       *Config                 // for QUIC's sockets
+	cfg       *Config                 // for the sockets
 	rank      network.DialRanker      // nil: rankDials
 	options   basichost.HostOpts
 
@@ -166,8 +165,7 @@ func (p *hostParts) newSwarm(parts *closers, cfg *Config, key crypto.PrivKey, bu
 	if err != nil {
 		return nil, nil, err
 	}
-	// Disable SO_REUSEPORT, so that binding another node's port is an error.
-	byTCP, err := tcp.NewTCPTransport(up, p.resources, nil, tcp.DisableReuseport())
+	byTCP, err := newTCPTransport(cfg.TCP, up, p.resources)
 	if err != nil {
 		return nil, nil, fmt.Errorf("TCP: %w", err)
 	}
@@ -193,7 +191,7 @@ func (p *hostParts) startAutoNAT(parts *closers, h *basichost.BasicHost) error {
 		if err != nil {
 			return err
 		}
-		dialer, _, err := p.newSwarm(parts, &Config{}, key, eventbus.NewBus(), swarm.WithDialRanker(swarm.NoDelayDialRanker))
+		dialer, _, err := p.newSwarm(parts, &Config{TCP: p.cfg.TCP}, key, eventbus.NewBus(), swarm.WithDialRanker(swarm.NoDelayDialRanker))
 		if err != nil {
 			return err
 		}

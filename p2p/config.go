@@ -148,6 +148,9 @@ type Config struct {
 	// with an explicit IP and port, and the node has no others. It neither dials peers back to test
 	// their reachability nor learns its own addresses from them.
 	Simulated bool
+	// TCP replaces the host's TCP sockets. A node that knows only TCP addresses can then run in
+	// virtual time too. Optional.
+	TCP TCP
 	// Avoid reports whether to block connections to and from a peer. Optional.
 	Avoid func(p peer.ID) bool
 	// Trace receives the gossip library's events. Optional.

@@ -21,6 +21,11 @@ const discoverTimeout = 15 * time.Second
 // returns the network that the peer claims to be in. This authenticates the peer's ID, but not its
 // membership. It returns ErrNoNetwork unless the peer claims exactly one network.
 func Discover(ctx context.Context, addr string) (network string, id peer.ID, err error) {
+	return DiscoverOver(ctx, nil, addr)
+}
+
+// DiscoverOver is Discover with the sockets of Config.TCP.
+func DiscoverOver(ctx context.Context, sockets TCP, addr string) (network string, id peer.ID, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("discover %s: %w", addr, err)
@@ -32,7 +37,7 @@ func Discover(ctx context.Context, addr string) (network string, id peer.ID, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
-	h, err := newTemporaryHost()
+	h, err := newTemporaryHost(sockets)
 	if err != nil {
 		return "", "", err
 	}
@@ -61,7 +66,7 @@ func Discover(ctx context.Context, addr string) (network string, id peer.ID, err
 }
 
 // newTemporaryHost returns a host with a random key and no listeners.
-func newTemporaryHost() (host.Host, error) {
+func newTemporaryHost(sockets TCP) (host.Host, error) {
 	key, _, err := crypto.GenerateEd25519Key(rand.Reader)
 	if err != nil {
 		return nil, err
@@ -72,6 +77,6 @@ func newTemporaryHost() (host.Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	parts := &hostParts{key: key, resources: resources, cfg: &Config{}, options: basichost.HostOpts{UserAgent: userAgent, EnablePing: true}}
+	parts := &hostParts{key: key, resources: resources, cfg: &Config{TCP: sockets}, options: basichost.HostOpts{UserAgent: userAgent, EnablePing: true}}
 	return parts.assembleHost()
 }

@@ -58,7 +58,7 @@ func (d *formd) openAPI() error {
 	})
 	d.peers = newPeerListener(refused.recordRefusal)
 	d.addServer(httpServer(h, func(ctx context.Context) api.Caller { return d.admission.callerOf(callingPeer(ctx)) }, d.log), d.peers)
-	socket, err := listenSocket(d.cfg.Socket())
+	socket, err := d.sim.listenSocket(d.cfg.Socket())
 	if err != nil {
 		return err
 	}

@@ -65,10 +65,10 @@ func (d *formd) openIngress() (err error) {
 		return err
 	}
 	c.Limits.Answer = time.Duration(d.cfg.IngressTimeout)
-	if c.HTTP, err = s.listen(d.cfg.IngressHTTP); err != nil {
+	if c.HTTP, err = s.listen(d.sim, d.cfg.IngressHTTP); err != nil {
 		return listenProblem("--ingress-http", d.cfg.IngressHTTP, err)
 	}
-	if c.HTTPS, err = s.listen(d.cfg.IngressHTTPS); err != nil {
+	if c.HTTPS, err = s.listen(d.sim, d.cfg.IngressHTTPS); err != nil {
 		return listenProblem("--ingress-https", d.cfg.IngressHTTPS, err)
 	}
 	if s.openNames(d, c); c.HTTPS != nil {
@@ -107,11 +107,11 @@ func (s *publicSites) setUpChallenges(d *formd, cc *ingress.CertConfig) {
 	d.streams.Handle(protoProof, s.challenges.handleStream)
 }
 
-func (s *publicSites) listen(address string) (net.Listener, error) {
+func (s *publicSites) listen(sim simulation, address string) (net.Listener, error) {
 	if address == config.Off {
 		return nil, nil
 	}
-	l, err := net.Listen("tcp", address)
+	l, err := sim.listenTCP(address)
 	if err == nil {
 		s.listeners = append(s.listeners, l)
 	}

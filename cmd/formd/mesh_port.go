@@ -10,7 +10,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/p2p"
-	"github.com/formthefog/formation/wg/carrier"
 )
 
 // freePortTries is how many random UDP ports are tried until the same TCP port is free too.
@@ -122,7 +121,7 @@ func ipFamily(a netip.Addr) string {
 
 // openShared opens the UDP socket, and a p2p node whose QUIC transport shares it.
 func (d *formd) openShared(c p2p.Config, s sharedPort) error {
-	socket, err := carrier.Listen(s.port, s.at)
+	socket, err := d.sim.listenUDP(s.port, s.at)
 	if err != nil {
 		return &p2p.ListenError{Addr: fmt.Sprintf("/%s/%s/udp/%d", ipFamily(s.at), s.at, s.port), Err: err}
 	}

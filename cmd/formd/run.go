@@ -107,6 +107,7 @@ type formd struct {
 	logView        atomic.Pointer[crdt.View]              // provides instance names for log
 	stdout, stderr io.Writer
 	now            func() time.Time
+	sim            simulation
 	started        time.Time
 	stop           context.CancelCauseFunc // ends serve
 	isLeaving      atomic.Bool             // see shutDown
@@ -300,7 +301,7 @@ func (d *formd) openNetwork() (err error) {
 	c := p2p.Config{
 		// Use the full ID: a client that knows only an address reads the network ID from the
 		// protocol names, and signs its session for that network.
-		Key: d.id.Key, Network: d.id.networkID().String(), Listen: d.cfg.Listen,
+		Key: d.id.Key, Network: d.id.networkID().String(), Listen: d.cfg.Listen, TCP: d.sim.tcp,
 		Bootstrap: slices.Concat(d.cfg.Bootstrap, d.id.Bootstrap, knownAddrs(d.state.View(), d.id.nodeKey())),
 		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(), MayGet: d.mayGetBlock,
 		MDNS: !d.cfg.NoMDNS, Portmap: !d.cfg.NoPortmap, Admission: d.admission, Refused: d.membership.handleRefusalProof, Logger: d.log.With("part", "p2p"),
@@ -338,7 +339,7 @@ func (d *formd) openVMs() error {
 		return err
 	}
 	c := fogvm.Config{
-		Dir: d.dataPath(vmFolder), Accel: d.cfg.Accel, Driver: d.cfg.VMDriver, ShimCommand: []string{self, "vm"},
+		Dir: d.dataPath(vmFolder), Accel: d.cfg.Accel, Driver: d.cfg.VMDriver, Fake: d.sim.vms, ShimCommand: []string{self, "vm"},
 		Templates: d.cfg.VMTemplates, CheckpointEvery: time.Duration(d.cfg.CheckpointEvery),
 		OnEvent: d.recorder.recordVMEvent, Logger: d.log.With("part", "fogvm"), MostVolumeBytes: d.mostVolumeBytes,
 	}

@@ -12,8 +12,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// simulatedBoot is zero unless Simulate was called.
+var simulatedBoot time.Time
+
+// Simulate makes Now count from boot by Go's clock, for a process that runs in virtual time. Call it before
+// any goroutine uses Now. It does not affect a Timer.
+func Simulate(boot time.Time) { simulatedBoot = boot }
+
 // Now returns the time since boot. It never decreases.
 func Now() time.Duration {
+	if !simulatedBoot.IsZero() {
+		return time.Since(simulatedBoot)
+	}
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
 		panic("boottime: " + err.Error()) // every kernel since 2.6.39 has it

@@ -48,12 +48,15 @@ type ipSocket struct {
 
 // Listen opens a UDP port (0 picks a free one) on at, or on all addresses if at is invalid.
 func Listen(port uint16, at netip.Addr) (*Socket, error) {
-	s := &Socket{ended: make(chan struct{}), bindChanged: make(chan struct{})}
 	if at.IsValid() && !at.IsUnspecified() {
-		s.udp = &plainBind{at: at}
-	} else {
-		s.udp = conn.NewStdNetBind()
+		return ListenWith(&plainBind{at: at}, port)
 	}
+	return ListenWith(conn.NewStdNetBind(), port)
+}
+
+// ListenWith opens a port of udp, which may be simulated.
+func ListenWith(udp conn.Bind, port uint16) (*Socket, error) {
+	s := &Socket{udp: udp, ended: make(chan struct{}), bindChanged: make(chan struct{})}
 	receivers, bound, err := s.udp.Open(port)
 	if err != nil {
 		return nil, fmt.Errorf("carrier: listen on UDP port %d: %w", port, err)

@@ -47,6 +47,7 @@ type Config struct {
 	API    string       // unix socket of a formd; empty: use Peers
 	Peers  []string     // multiaddrs ending in /p2p/…, tried in order
 	Ticket *stmt.Ticket // may be nil
+	TCP    p2p.TCP      // nil, except in a simulation
 	// Key opens the owner's key. It is called at most once.
 	Key func() (ed25519.PrivateKey, error)
 	// Owner is the owner that a device key acts for. It is zero if Key is the owner's key.
@@ -257,7 +258,7 @@ func isFinalError(err error) bool {
 func (c *Conn) dialPeer(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	name, _, err := p2p.Discover(ctx, addr)
+	name, _, err := p2p.DiscoverOver(ctx, c.cfg.TCP, addr)
 	if err != nil {
 		return err
 	}
@@ -314,7 +315,7 @@ func (c *Conn) startNode(ctx context.Context, id stmt.NetworkID) error {
 		return fmt.Errorf("make a connection identity: %w", err)
 	}
 	node, err := p2p.New(p2p.Config{
-		Key: identity, Network: protocolName(id), ClientOnly: true, Tunnels: []string{api.ProtoProxy},
+		Key: identity, Network: protocolName(id), ClientOnly: true, TCP: c.cfg.TCP, Tunnels: []string{api.ProtoProxy},
 		Blocks: c.cfg.Blocks, Source: c.cfg.Source, MayGet: c.cfg.MayGet, Logger: c.cfg.Logger,
 		Admission: &admission{key: key, owner: c.cfg.Owner, client: stmt.KeyOf(identity), net: id, ticket: c.cfg.Ticket},
 	})

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/p2p"
 )
 
 // Route lists the ways into a swarm: first a daemon's socket, if set, then peers.
@@ -12,13 +13,14 @@ type Route struct {
 	Socket string
 	Peers  []string
 	Ticket *stmt.Ticket // may be nil
+	TCP    p2p.TCP      // nil, except in a simulation
 	// NoNetwork means that the user has named no network, and Socket is only the default.
 	NoNetwork bool
 }
 
 // Dial connects by the socket, or else by the peers. It calls note when it falls back to the peers.
 func (r Route) Dial(ctx context.Context, cfg Config, note func(format string, args ...any)) (*Conn, error) {
-	cfg.Ticket = r.Ticket
+	cfg.Ticket, cfg.TCP = r.Ticket, r.TCP
 	if r.Socket != "" {
 		cfg.API = r.Socket
 		c, err := Dial(ctx, cfg)

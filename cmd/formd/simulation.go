@@ -1,0 +1,42 @@
+package main
+
+import (
+	"net"
+	"net/netip"
+
+	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/p2p"
+	"github.com/formthefog/formation/wg/carrier"
+)
+
+// simulation replaces the host's sockets, so that a test can run whole nodes in virtual time. It is zero
+// in the program.
+type simulation struct {
+	tcp    p2p.TCP
+	udp    conn.Bind
+	socket net.Listener // of the local API
+	vms    *fogvm.Fake
+}
+
+func (s simulation) listenTCP(address string) (net.Listener, error) {
+	if s.tcp != nil {
+		return s.tcp.Listen("tcp", address)
+	}
+	return net.Listen("tcp", address)
+}
+
+func (s simulation) listenUDP(port uint16, at netip.Addr) (*carrier.Socket, error) {
+	if s.udp != nil {
+		return carrier.ListenWith(s.udp, port)
+	}
+	return carrier.Listen(port, at)
+}
+
+func (s simulation) listenSocket(path string) (net.Listener, error) {
+	if s.socket != nil {
+		return s.socket, nil
+	}
+	return listenSocket(path)
+}
