@@ -16,23 +16,25 @@ import (
 	"github.com/formthefog/formation/internal/testtier"
 )
 
-// releasedCommit is the latest release.
-const releasedCommit = "acb620b3"
-
-// releasedPrograms returns a folder with the programs of releasedCommit. It builds them from the
-// repository's history, unless FORMATION_RELEASED_BIN names such a folder.
+// releasedPrograms returns a folder with the programs of the last release without copies.
 func releasedPrograms(t *testing.T) string {
-	if bin := os.Getenv("FORMATION_RELEASED_BIN"); bin != "" {
+	return programsOf(t, "acb620b3", "FORMATION_RELEASED_BIN")
+}
+
+// programsOf returns a folder with the programs of a commit. It builds them from the repository's
+// history, unless the environment variable names such a folder.
+func programsOf(t *testing.T, commit, variable string) string {
+	if bin := os.Getenv(variable); bin != "" {
 		return bin
 	}
-	if out, err := exec.Command("git", "cat-file", "-e", releasedCommit+"^{commit}").CombinedOutput(); err != nil {
-		t.Skipf("SKIP: mixed versions are not checked, because this checkout lacks the commit %s; run git fetch --unshallow (%v: %s)", releasedCommit, err, out)
+	if out, err := exec.Command("git", "cat-file", "-e", commit+"^{commit}").CombinedOutput(); err != nil {
+		t.Skipf("SKIP: mixed versions are not checked, because this checkout lacks the commit %s; run git fetch --unshallow (%v: %s)", commit, err, out)
 	}
 	dir := t.TempDir()
 	const script = `set -eo pipefail; git -C ../.. archive "$0" | tar -C "$1" -xf -; make -C "$1" build VERSION="$0"`
-	build := exec.Command("bash", "-c", script, releasedCommit, dir)
+	build := exec.Command("bash", "-c", script, commit, dir)
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", releasedCommit, err, out)
+		t.Fatalf("build %s: %v\n%s", commit, err, out)
 	}
 	return filepath.Join(dir, "bin")
 }
