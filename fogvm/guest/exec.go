@@ -26,7 +26,8 @@ type ExecIO struct {
 
 // RunExec drives a command until it ends, and closes conn. conn is a stream of exec frames, from
 // Conn.Exec or a relay of it. The exit code is 128 + signal if a signal ended the command. A
-// blocked read of Stdin may outlive the call; its goroutine ends when that read returns.
+// blocked read of Stdin may outlive the call; its goroutine ends when that read returns. If the input
+// fails after its first byte, the exit code 0 becomes an error.
 func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
@@ -35,11 +36,13 @@ func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err er
 	defer conn.Close()
 	out := &frameWriter{w: conn}
 	window := newStdinCredit()
+	inputErr := make(chan error, 1)
 	go func() {
 		if stdio.Offer == nil {
-			out.copyStdin(stdio.Stdin, window, done)
+			out.copyStdin(stdio.Stdin, window, done, inputErr)
 		} else if out.offerStdin(stdio.Offer, window, done) {
-			out.copyStdin(stdio.Offer, window, done)
+			out.hasSentInput = true
+			out.copyStdin(stdio.Offer, window, done, inputErr)
 		}
 	}()
 	go out.copyEvents(done, stdio.Resize, stdio.Signals)
@@ -66,7 +69,10 @@ func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err er
 			}
 			window.addCredit(binary.BigEndian.Uint32(payload))
 		case FrameExit:
-			return int(int32(binary.BigEndian.Uint32(payload))), nil
+			if code = int(int32(binary.BigEndian.Uint32(payload))); code == 0 && len(inputErr) > 0 {
+				return 0, fmt.Errorf("the command got only a part of its input: %w", <-inputErr)
+			}
+			return code, nil
 		case FrameCode:
 			cause = codes.Code(payload)
 		case FrameError:
@@ -84,6 +90,8 @@ func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err er
 type frameWriter struct {
 	mu sync.Mutex
 	w  io.Writer
+
+	hasSentInput bool // belongs to the goroutine that sends the input
 }
 
 func (f *frameWriter) write(t FrameType, payload []byte) error {
@@ -92,8 +100,9 @@ func (f *frameWriter) write(t FrameType, payload []byte) error {
 	return WriteFrame(f.w, t, payload)
 }
 
-// copyStdin sends r as fast as the window allows, and then FrameEOF.
-func (f *frameWriter) copyStdin(r io.Reader, window *stdinCredit, done <-chan struct{}) {
+// copyStdin sends r as fast as the window allows, and then FrameEOF. Before that frame, it reports a
+// read error to failed. Input that is unreadable from the start, as under nohup, counts as empty.
+func (f *frameWriter) copyStdin(r io.Reader, window *stdinCredit, done <-chan struct{}, failed chan<- error) {
 	buf := make([]byte, MaxFrame)
 	for r != nil {
 		size := window.reserveFrame(done)
@@ -107,8 +116,12 @@ func (f *frameWriter) copyStdin(r io.Reader, window *stdinCredit, done <-chan st
 		} else if f.write(FrameStdin, buf[:n]) != nil {
 			return // the connection is lost; RunExec reports that
 		}
+		f.hasSentInput = f.hasSentInput || n > 0
 		if err != nil {
-			break // treat a read error as the end of the input
+			if f.hasSentInput && !errors.Is(err, io.EOF) {
+				failed <- err
+			}
+			break
 		}
 	}
 	_ = f.write(FrameEOF, nil)

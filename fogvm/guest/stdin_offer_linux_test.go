@@ -1,9 +1,11 @@
 package guest
 
 import (
+	"errors"
 	"io"
 	"strings"
 	"testing"
+	"testing/iotest"
 )
 
 type offeredText struct {
@@ -42,5 +44,17 @@ func TestOfferedInputIsConsumedOnlyIfTheCommandReads(t *testing.T) {
 				t.Errorf("exit %d, %v, output %.20q, invited %v", code, err, out.String(), in.invited)
 			}
 		})
+	}
+}
+
+func TestInputThatBreaksOffIsAnError(t *testing.T) {
+	broken := errors.New("input/output error")
+	for start, want := range map[string]error{"half a dump": broken, "": nil} {
+		client, ended := execRequestOn(t, ExecRequest{Argv: []string{"cat"}})
+		in := io.MultiReader(strings.NewReader(start), iotest.ErrReader(broken))
+		_, err := RunExec(t.Context(), client, ExecIO{Stdin: in, Stdout: io.Discard, Stderr: io.Discard})
+		if awaitClosed(t, "the session", ended); !errors.Is(err, want) {
+			t.Errorf("after %q: got %v, want %v", start, err, want)
+		}
 	}
 }
