@@ -174,7 +174,7 @@ paths:
       summary: Create, restore or delete a checkpoint of a replica on this node (only a session that the owner's own key signed); the disks endpoint lists the checkpoints
       parameters: [{$ref: "#/components/parameters/id"}]
       requestBody:
-        content: {application/json: {schema: {type: object, required: [slot, verb, name], properties: {slot: {type: integer, minimum: 0}, verb: {enum: [take, return, drop, inherit], description: "return and inherit take effect at the replica's next start"}, name: {type: string, description: "1 to 40 characters of a-z, 0-9, - and .; for inherit, the id of a LeftVolumes"}, why: {type: string, maxLength: 200}}}}}
+        content: {application/json: {schema: {type: object, required: [slot, verb, name], properties: {slot: {type: integer, minimum: 0}, verb: {enum: [take, return, drop, inherit, bind], description: "return and inherit take effect at the replica's next start; bind makes the checkpoint the data of a restore that the spec may then name"}, restore: {type: string}, name: {type: string, description: "1 to 40 characters of a-z, 0-9, - and .; for inherit, the id of a LeftVolumes"}, why: {type: string, maxLength: 200}}}}}
       responses: {"200": {description: the completed request, content: {application/json: {schema: {$ref: "#/components/schemas/CheckpointRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/backups:
     get:
@@ -869,6 +869,7 @@ components:
         undone: {type: boolean, description: the set-aside disk of a release that the node has undone}
         before_release: {type: boolean, description: a checkpoint that the node made when a release replaced its pack}
         disk_bytes: {type: integer, description: "of a checkpoint: the size of the replica's disk, if it is included; size_bytes is 0 without volumes"}
+        replaced_by: {type: string, description: "of a checkpoint: the ID of the restore that has replaced its content"}
         restored: {type: string, description: the ID of the last restore whose data the node has given to the replica}
     Job:
       type: object
@@ -1060,7 +1061,8 @@ components:
       type: object
       properties:
         slot: {type: integer}
-        verb: {enum: [take, return, drop, inherit]}
+        verb: {enum: [take, return, drop, inherit, bind]}
+        restore: {type: string, description: "with bind: the ID of the restore"}
         with_disk: {type: boolean, description: "with take: include the replica's disk"}
         disk: {$ref: "#/components/schemas/DiskTarget"}
         name: {type: string}

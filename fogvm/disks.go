@@ -60,6 +60,16 @@ func (m *Manager) DropCheckpoint(id, name string) error { return m.disks.DropChe
 // cancels the request.
 func (m *Manager) RequestRestore(id, name string) error { return m.disks.RequestRestore(id, name) }
 
+// BindCheckpoint makes a checkpoint the data of a restore, with its disk unless to is zero. Nothing changes
+// until a VM that is to run names the restore. On a standby, it only waits until the holder has sent both
+// the binding and the checkpoint.
+func (m *Manager) BindCheckpoint(ctx context.Context, id, restore, name string, to DiskTarget) error {
+	if err := checkVMID(id); err != nil {
+		return err
+	}
+	return m.disks.BindCheckpoint(ctx, id, restore, name, to)
+}
+
 // SendCheckpoint writes a checkpoint's disk to w, for ReceiveCheckpoint. It first calls size with
 // the number of bytes that it will write.
 func (m *Manager) SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error {

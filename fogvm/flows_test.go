@@ -124,6 +124,13 @@ var flows = []flow{
 			return h.converge()
 		},
 		check: func(h *tableHost) { h.wantRestored("r1", 4) }},
+	{name: "checkpoint that the spec names", rows: 4, kept: []int{3, 4, 8, 9},
+		prepare: func(h *tableHost) { h.bind("r1", "rows-4") },
+		run: func(h *tableHost) error {
+			h.vm.Restore = "r1"
+			return h.converge()
+		},
+		check: func(h *tableHost) { h.wantRestored("r1", 4) }},
 	{name: "restore --deleted that the spec names", rows: 9, kept: []int{0, 3, 4, 8},
 		prepare: func(h *tableHost) { h.replace("new-0") },
 		run: func(h *tableHost) error {

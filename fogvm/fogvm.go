@@ -60,6 +60,11 @@ type VM struct {
 	// (see Manager.ReceiveRestore), the VM restarts with that data. Until then, a VM whose volumes
 	// have no data does not start.
 	Restore string `json:"restore,omitempty"`
+	// PrecedesRestore says that this definition may be of an earlier release than the one that Restore was
+	// ordered with. A checkpoint (see Manager.BindCheckpoint) is then not restored yet.
+	PrecedesRestore bool `json:"precedes_restore,omitempty"`
+	// NeedsRestore says that any data on this host is outdated, so that the VM starts only with that of Restore.
+	NeedsRestore bool `json:"needs_restore,omitempty"`
 
 	// Copied says that other nodes keep copies of the VM's disks. The VM starts only with a rule from
 	// Config.Copies, and never beside another: Next is ignored. A VM that runs restarts when this becomes true.

@@ -395,7 +395,11 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		if !w.growOnline(ctx, want) {
 			return false, w.m.cfg.Backoff, nil
 		}
-		if w.have.VM.Restart == want.Restart && !w.hasOutdatedLaunch(want) {
+		restores, err := w.isCheckpointDue(want)
+		if err != nil {
+			return false, w.m.cfg.Backoff, err
+		}
+		if w.have.VM.Restart == want.Restart && !w.hasOutdatedLaunch(want) && !restores {
 			if err := errors.Join(w.notePack(want.Pack), w.syncSSHKeys(ctx, want.Guest.SSHKeys), w.syncSecrets(ctx, want), w.syncLabel(ctx)); err != nil {
 				return false, w.m.cfg.Backoff, err
 			}
@@ -446,6 +450,9 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 		*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart,
 			Accel: accel, Launches: st.Launches + 1, StartedAt: time.Now()}
 	})
+	if err := w.restoreCheckpoint(ctx, want); err != nil {
+		return fmt.Errorf("start VM: %w", err)
+	}
 	if w.have == nil {
 		if err := w.findDisk(ctx, want); err != nil {
 			return fmt.Errorf("start VM: %w", err)

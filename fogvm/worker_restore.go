@@ -16,9 +16,12 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 	if want.Restore == "" || want.Restore == status.Restored || w.isNext() {
 		return false, nil
 	}
+	if bound, err := w.m.disks.IsBound(w.id, want.Restore); bound || err != nil {
+		return false, err // see restoreCheckpoint
+	}
 	arrived, err := w.m.disks.HasRestoreData(w.id, want.Restore)
 	if err == nil && !arrived {
-		hasData := status.HasVolumes || want.VolumeBytes == 0 && status.HasData
+		hasData := !want.NeedsRestore && (status.HasVolumes || want.VolumeBytes == 0 && status.HasData)
 		if waits = want.Run && !hasData && w.currentVM() == nil; waits {
 			w.updateStatus(func(st *Status) {
 				*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
@@ -46,6 +49,26 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 	w.setDefinition(w.have) // reads what the volumes have now
 	w.m.emitEvent(Event{ID: w.id, Kind: VolumesRestored})
 	return false, nil
+}
+
+// isCheckpointDue reports whether the next start of want has to restore a checkpoint.
+func (w *worker) isCheckpointDue(want VM) (bool, error) {
+	if want.Restore == "" || want.PrecedesRestore || w.isNext() {
+		return false, nil
+	}
+	return w.m.disks.IsBound(w.id, want.Restore)
+}
+
+// restoreCheckpoint is the first step of a start, so that a release and its data arrive together.
+func (w *worker) restoreCheckpoint(ctx context.Context, want VM) error {
+	if due, err := w.isCheckpointDue(want); err != nil || !due {
+		return err
+	}
+	if err := w.m.disks.RestoreBound(ctx, w.id, want.Restore); err != nil {
+		return err
+	}
+	w.setDefinition(w.have) // reads what the volumes have now
+	return nil
 }
 
 // takeRestoredDisk puts a restored disk in place that would otherwise wait for the VM's start among

@@ -131,3 +131,54 @@ func TestDeletedVolumesRememberTheNamesOfTheirSecrets(t *testing.T) {
 		t.Errorf("the unused volumes are %+v; want them to name the secrets API and DB", left)
 	}
 }
+
+func (h *tableHost) bind(restore, checkpoint string) {
+	must(h.t, h.BindCheckpoint(h.t.Context(), h.vm.ID, restore, checkpoint, DiskTarget{}))
+}
+
+func TestBoundCheckpointReturnsWithItsReleaseAndOnlyOnce(t *testing.T) {
+	h := newTableHost(t, t.TempDir())
+	h.bind("r1", "rows-4")
+	h.vm.Restart++
+	h.wantRestored("", 9) // no spec names it
+
+	h.vm.Restore, h.vm.PrecedesRestore = "r1", true
+	h.wantRestored("", 9)
+	h.clock = h.clock.Add(48 * time.Hour)
+	must(t, h.disks.Tidy())
+	if h.DropCheckpoint(h.vm.ID, "rows-4") == nil {
+		t.Fatal("the checkpoint of a signed order was deleted")
+	}
+	h.vm.Pack, h.vm.Incarnation, h.vm.PrecedesRestore = "second", "2", false
+	h.wantRestored("r1", 4)
+
+	h.insert(6)
+	h.boot(h.cfg.Dir)
+	h.vm.Restart++
+	h.wantRestored("r1", 6)
+
+	h.bind("r2", "rows-8")
+	h.vm.Restore = "r2"
+	h.wantRestored("r2", 8)
+	h.vm.Restore, h.vm.Restart = "r1", h.vm.Restart+1 // a key that may deploy can sign this
+	h.wantRestored("r2", 8)
+}
+
+func TestBindingThatNoSpecNamesExpires(t *testing.T) {
+	h := newTableHost(t, t.TempDir())
+	h.bind("r1", "rows-4")
+	h.clock = h.clock.Add(2 * time.Hour)
+	must(t, h.disks.Tidy())
+	h.vm.Restore = "r1"
+	h.wantRestored("", 9)
+}
+
+func TestOutdatedVolumesDoNotStartInPlaceOfLostOnes(t *testing.T) {
+	h := newTableHost(t, t.TempDir())
+	h.vm.Run = false
+	h.step()
+	h.vm.Run, h.vm.Restore, h.vm.NeedsRestore = true, "r1", true
+	if s := h.step(); s.Why.Code != codes.AwaitsData {
+		t.Errorf("the status is %+v, want it to wait", s)
+	}
+}

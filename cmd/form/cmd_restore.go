@@ -224,6 +224,9 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 func (a *app) confirmAndRestore(ctx context.Context, c *client.Client, p *client.RestorePlan, yes bool) error {
 	if p.Replaces {
 		question := fmt.Sprintf("Replace the %s of %s with the backup from %s?", restoredParts(p.ReplacesDisk, p.ChangesPack), p.Name, p.Source.Made.Local().Format(time.DateTime))
+		if p.IsLost {
+			question = "No node that answers has the present data. " + question
+		}
 		if ok, err := a.confirm(ctx, question, "Replace", "Keep", yes); err != nil || !ok {
 			return err
 		}

@@ -28,6 +28,7 @@ type hostedVMs interface {
 	TakeCheckpoint(ctx context.Context, id, name, why string) error
 	TakeCheckpointWithDisk(ctx context.Context, id, name, why string) error
 	RequestRestoreWithDisk(id, name string, to fogvm.DiskTarget) error
+	BindCheckpoint(ctx context.Context, id, restore, name string, to fogvm.DiskTarget) error
 	DropCheckpoint(id, name string) error
 	TransferVolumes(from, to, owner string) error
 	DeletedVolumes(owner string) ([]fogvm.UnusedVolumes, error)
@@ -91,7 +92,7 @@ func (g guestService) Disks(instance string) []api.Disk {
 			made := c.Made.UTC()
 			out = append(out, api.Disk{
 				Slot: slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, DiskBytes: c.DiskBytes, Used: c.Used, HasData: true, Since: &made, Reason: c.Why, Pack: c.Pack,
-				BeforeRelease: c.Auto == fogvm.AutoRelease,
+				BeforeRelease: c.Auto == fogvm.AutoRelease, ReplacedBy: c.ReplacedBy,
 			})
 		}
 	}
@@ -126,12 +127,14 @@ func (g guestService) Checkpoint(ctx context.Context, owner stmt.Key, instance s
 		err = take(ctx, vm, r.Name, r.Why)
 	case api.CheckpointReturn:
 		err = g.vms.RequestRestoreWithDisk(vm, r.Name, diskTarget(r.Disk))
+	case api.CheckpointBind:
+		err = g.vms.BindCheckpoint(ctx, vm, r.Restore, r.Name, diskTarget(r.Disk))
 	case api.CheckpointDrop:
 		err = g.vms.DropCheckpoint(vm, r.Name)
 	case api.CheckpointInherit:
 		err = g.vms.TransferVolumes(r.Name, vm, owner.String())
 	default:
-		return api.Problemf(api.ExitUsage, "%q is not one of %s, %s, %s and %s", r.Verb, api.CheckpointTake, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
+		return api.Problemf(api.ExitUsage, "%q is not one of %s, %s, %s, %s and %s", r.Verb, api.CheckpointTake, api.CheckpointBind, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
 	}
 	return checkpointProblem(err)
 }

@@ -173,7 +173,8 @@ func specChanges(was, is crdt.Spec) string {
 	}
 	for _, slot := range slices.Sorted(maps.Keys(is.Takeovers)) {
 		order := is.Takeovers[slot]
-		changed(was.Takeovers[slot].Era != order.Era, "takeover of replica %d ordered", slot)
+		changed(was.Takeovers[slot].Floor < order.Floor, "replica %d no longer waits for the nodes that have its data", slot)
+		changed(was.Takeovers[slot].Era != order.Era && order.Floor == 0, "takeover of replica %d ordered", slot)
 		changed(was.Takeovers[slot].After != 0 && order.After == 0, "the order to take replica %d over has ended", slot)
 	}
 	changed(!slices.Equal(was.Domains, is.Domains), "its domains")

@@ -83,7 +83,7 @@ func planStatusOf(s fogvm.Status) plan.VMStatus {
 		Reason: s.Reason, Why: s.Why, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
 		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, MeshKeyProof: s.MeshKeyProof, Fenced: s.Fenced,
 		Size:      crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
-		DiskBytes: s.Size.DiskBytes, VolumeBytes: s.KeptVolumeBytes,
+		DiskBytes: s.Size.DiskBytes, VolumeBytes: s.KeptVolumeBytes, Restored: s.Restored,
 		HasData: s.HasData, HasVolumes: s.HasVolumes, DiskUsed: s.Disk.Used, Restarts: s.Restarts, Serves: s.Serves, StartedBeside: s.StartedBeside,
 	}
 	if s.Next != nil {
@@ -191,8 +191,9 @@ func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.V
 
 // completeVM sets the parts of a definition that follow the state without a restart. s may be nil.
 func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
-	if s != nil { // a restore waits for no rollout, and also fills a stopped VM
+	if s != nil { // an upload waits for no rollout, and also fills a stopped VM
 		vm.Restore, vm.MissingSecrets = s.Restores[v.Slot.Slot].ID, s.HeldFor
+		vm.PrecedesRestore = vm.Restore != "" && (v.Keep || vm.Incarnation != v.Incarnation || vm.Restart != v.Restart)
 	}
 	if vm.IsFallback = v.Previous; !vm.Owner.IsZero() {
 		vm.OwnerKey = vm.Owner.String()
@@ -257,7 +258,7 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 	vm := fogvm.VM{
 		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Fenced: v.Fenced, Copied: v.Copied,
 		VCPU: size.CPUs, MemoryBytes: size.Memory, DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
-		Settings: plan.SettingsToken(s), Guest: config,
+		Settings: plan.SettingsToken(s), Guest: config, NeedsRestore: v.NeedsRestore,
 	}
 	setStopTimeout(&vm, s.Partition)
 	// Under the other contracts, another node would take a stopped replica over.

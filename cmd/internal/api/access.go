@@ -250,6 +250,7 @@ func (s *server) authorise(rule access, r *http.Request) error {
 var checkpointActions = map[string]string{
 	CheckpointTake:    "create the checkpoint %.40q of",
 	CheckpointReturn:  "restore the checkpoint %.40q of",
+	CheckpointBind:    "restore the checkpoint %.40q of",
 	CheckpointDrop:    "delete the checkpoint %.40q of",
 	CheckpointInherit: "give the volumes %.80q to",
 }

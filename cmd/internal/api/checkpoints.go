@@ -15,6 +15,9 @@ const (
 	CheckpointDrop   = "drop"
 	// CheckpointInherit gives the replica, at its next start, the LeftVolumes whose ID is Name.
 	CheckpointInherit = "inherit"
+	// CheckpointBind makes the checkpoint the data of a restore that the spec may then name. A standby answers
+	// once it has its holder's binding. It needs plan.FeatureOrders.
+	CheckpointBind = "bind"
 )
 
 // CheckpointRequest acts on a checkpoint of a replica on the answering node.
@@ -26,7 +29,9 @@ type CheckpointRequest struct {
 
 	// These two need plan.FeatureDiskCopies.
 	WithDisk bool       `json:"with_disk,omitempty"` // CheckpointTake includes the replica's disk
-	Disk     DiskTarget `json:"disk,omitzero"`       // CheckpointReturn restores that disk too
+	Disk     DiskTarget `json:"disk,omitzero"`       // CheckpointReturn and CheckpointBind restore that disk too
+
+	Restore string `json:"restore,omitempty"` // its ID, with CheckpointBind
 }
 
 // DiskTarget says which disk of a replica a restore replaces.

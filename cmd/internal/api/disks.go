@@ -41,6 +41,8 @@ type Disk struct {
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	// Restored is the ID of the last restore whose data the node has given to the replica.
 	Restored string `json:"restored,omitempty"`
+	// ReplacedBy is the ID of the restore that has made this checkpoint of what it replaced.
+	ReplacedBy string `json:"replaced_by,omitempty"`
 }
 
 func (s *server) handleDisks(w http.ResponseWriter, r *http.Request) error {

@@ -129,7 +129,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 		Public:   append([]PublicURL{}, s.PublicURLs(v, spec.ID)...),
 		Spec: Spec{
 			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, DiskBytes: spec.DiskBytes,
-			Restoring: slices.Sorted(maps.Keys(spec.Restores)), HeldFor: spec.HeldFor, Domains: spec.Domains,
+			Restoring: restoringSlots(v, &spec), HeldFor: spec.HeldFor, Domains: spec.Domains,
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
 			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused,
@@ -220,4 +220,11 @@ func (s *server) handleOwnerStatements(w http.ResponseWriter, _ *http.Request, o
 
 func (s *server) handleMeshStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {
 	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.DeviceStatements(owner)...)})
+}
+
+// restoringSlots returns the slots with a restore that no node has finished.
+func restoringSlots(v *crdt.View, spec *crdt.Spec) []int {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(spec.Restores)), func(slot int) bool {
+		return slices.ContainsFunc(v.Claims(spec.ID), func(c crdt.Claim) bool { return c.Slot == slot && !spec.AwaitsRestore(&c) })
+	})
 }

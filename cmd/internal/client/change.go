@@ -147,7 +147,7 @@ func (c *Client) Start(ctx context.Context, i api.Instance) error {
 	e := edit{restarts: i.HasCode(codes.SwitchedOff)} // its spec is running already, so only this tells its node
 	return c.signNext(ctx, i, e.withSecrets(func(s *crdt.Spec, have []crdt.Secret) {
 		if s.Phase != crdt.PhaseStopped {
-			maps.DeleteFunc(s.Restores, func(_ int, r crdt.Restore) bool { return r == notBegun })
+			maps.DeleteFunc(s.Restores, func(slot int, r crdt.Restore) bool { return r == notBegun || isFutile(r, i, slot) })
 			updateHold(s, have, []Secret{{Name: crdt.UnknownSecrets}})
 			dropRestoresLabel(s)
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -16,6 +17,16 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 )
+
+const (
+	// beforePrefix starts the name of each checkpoint that has what a restore replaced.
+	beforePrefix = "before-"
+	// takeoverPrefix starts the name of a checkpoint with the data that only a former holder had.
+	takeoverPrefix = beforePrefix + "takeover-"
+)
+
+// replacedName matches the checkpoints that a restore makes. A user may also start a name with beforePrefix.
+var replacedName = regexp.MustCompile(`^` + beforePrefix + `(restore-)?\d{8}-\d{6}$`)
 
 // VolumeReplicas returns the replicas that h names: one or all of one of the caller's instances. If
 // none runs, it returns the stopped ones, which have volumes too.

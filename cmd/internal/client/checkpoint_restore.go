@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -30,7 +29,6 @@ type CheckpointPlan struct {
 	replicas []api.Replica
 	name     string
 	disks    map[int]diskReturn // by slot
-	before   map[int][]api.Disk // by slot: the checkpoints of earlier restores
 }
 
 // RestorableReplicas returns the replicas that h names, and that a restart would boot. Those run, or
@@ -41,7 +39,7 @@ func (c *Client) RestorableReplicas(i api.Instance, h Ref) ([]api.Replica, error
 	}
 	replicas, err := ReachableReplicas(i, h)
 	for _, r := range i.Replicas {
-		isOff := r.Phase == string(crdt.ClaimStopped) && (i.Desired.Phase == string(crdt.PhaseStopped) || r.Code == codes.SwitchedOff)
+		isOff := r.Phase == string(crdt.ClaimStopped) && (i.Desired.Phase == string(crdt.PhaseStopped) || r.Code == codes.SwitchedOff) || r.Code == codes.AwaitsData
 		isListed := slices.ContainsFunc(replicas, func(o api.Replica) bool { return o.Slot == r.Slot })
 		copies, _ := i.ProtectionOf(r.Slot)
 		holds := r.Live != "dead" && cmp.Or(copies.Holder, r.Node) == r.Node
@@ -57,7 +55,7 @@ func (c *Client) RestorableReplicas(i api.Instance, h Ref) ([]api.Replica, error
 
 // PlanCheckpointRestore works out how replicas would return to a checkpoint. It changes nothing.
 func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, replicas []api.Replica, name string, scope Scope) (*CheckpointPlan, error) {
-	p := &CheckpointPlan{inst: i, replicas: replicas, name: name, disks: map[int]diskReturn{}, before: map[int][]api.Disk{}}
+	p := &CheckpointPlan{inst: i, replicas: replicas, name: name, disks: map[int]diskReturn{}}
 	p.Starts = i.Desired.Phase == string(crdt.PhaseStopped)
 	if err := c.requireGrantKey(ctx, i.ID, "the restore of a checkpoint"); err != nil {
 		return nil, err
@@ -85,7 +83,7 @@ func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, repl
 			return nil, usererr.Errorf(api.ExitUsage, "only the volumes of checkpoint %s would return, and the present release of %s has none; nothing was changed", name, i.Name).
 				Hint("ship it with its volumes again; or return to that release with its disk: form checkpoint restore %s %s --with-pack", i.Name, name)
 		}
-		p.disks[r.Slot], p.before[r.Slot], p.LeftOut = d, list, cmp.Or(p.LeftOut, d.leftOut)
+		p.disks[r.Slot], p.LeftOut = d, cmp.Or(p.LeftOut, d.leftOut)
 		p.ReplacesDisk, p.ChangesPack = p.ReplacesDisk || d.to != nil, p.ChangesPack || d.change != nil
 	}
 	return p, nil
@@ -100,66 +98,51 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 			return false, err
 		}
 	}
-	if err := c.checkStaying(ctx, i.ID, p.replicas...); err != nil {
-		return false, err
+	o := &dataOrder{c: c, inst: i, starts: p.Starts}
+	for _, r := range p.replicas {
+		if d, has := p.disks[r.Slot]; has || len(p.disks) == 0 { // if none has the checkpoint, the node says so
+			o.returns = append(o.returns, checkpointReturn{replica: r, checkpoint: p.name, disk: *cmp.Or(d.to, &api.DiskTarget{})})
+		}
 	}
-	signCtx, cancel := uninterruptible(ctx)
-	defer cancel()
-	done, err := c.requestCheckpoints(signCtx, i, p.replicas, func(r api.Replica) api.CheckpointRequest {
-		return api.CheckpointRequest{Verb: api.CheckpointReturn, Name: p.name, Disk: *cmp.Or(p.disks[r.Slot].to, &api.DiskTarget{})}
-	})
-	if err == nil {
-		err = c.signNext(signCtx, i, edit{verb: verbRestore, givesUp: p.ChangesPack, restarts: true, change: func(s *crdt.Spec) {
+	err = o.bindAndSign(ctx, func(order func(*crdt.Spec)) error {
+		return c.signNext(ctx, i, edit{verb: verbRestore, givesUp: p.ChangesPack, change: func(s *crdt.Spec) {
 			for _, d := range p.disks {
 				if d.change != nil { // only a single replica has one
 					d.change(s)
 					pack = s.Pack
 				}
 			}
-			for _, r := range done {
-				grant.AllowOlder(s, r.Slot)
-			}
 			if p.Starts {
 				s.Phase = crdt.PhaseRunning
 			}
-		}})
-	}
-	if err != nil && len(done) > 0 {
-		// Cancel the request, or a later restart would bring back the old data unexpectedly.
-		_, undone := c.requestCheckpoints(signCtx, i, done, func(api.Replica) api.CheckpointRequest { return api.CheckpointRequest{Verb: api.CheckpointReturn} })
-		err = errors.Join(err, undone)
-	}
+		}}.withOrder(order))
+	})
 	if err != nil {
 		return false, err
 	}
-	p.disks[done[0].Slot].report(ctx, i.Name)
+	p.disks[o.returns[0].replica.Slot].report(ctx, i.Name)
 	if p.Starts {
 		progress.Note(ctx, KindRestore, "%s was stopped, and starts with the checkpoint's data; to stop it again: form manage stop %[1]s", i.Name)
 	}
-	if err = c.WaitReady(ctx, i.ID, Ready{Pack: pack, All: true, AnyRelease: !p.ChangesPack}); noteRestoreContinues(ctx, i, err) {
+	if err := o.confirm(ctx); err != nil {
 		return false, err
 	}
-	for _, r := range done {
-		if notRestored := c.reportReplaced(ctx, p, r); notRestored != nil {
-			return false, errors.Join(notRestored, err)
-		}
+	for _, q := range o.returns {
+		p.reportReplaced(ctx, q)
 	}
-	return true, err
+	return true, c.WaitReady(ctx, i.ID, Ready{Pack: pack, All: true, AnyRelease: !p.ChangesPack})
 }
 
-// reportReplaced names the checkpoint that undoes a replica's restore. It fails if the node has not
-// restored the replica, because that has left or another release came first.
-func (c *Client) reportReplaced(ctx context.Context, p *CheckpointPlan, r api.Replica) error {
-	replaced, err := c.confirmReturn(ctx, p.inst.ID, checkpointReturn{r, p.name, p.before[r.Slot]})
-	if err != nil {
-		return err
+// reportReplaced names the checkpoint that undoes a replica's restore. After a takeover, only the former holder may have it.
+func (p *CheckpointPlan) reportReplaced(ctx context.Context, q checkpointReturn) {
+	if q.replaced == "" {
+		return
 	}
-	replica := fmt.Sprintf("%s/%d", p.inst.Name, r.Slot)
-	back := []string{"checkpoint", "restore", replica, replaced}
-	if p.disks[r.Slot].change != nil {
+	replica := fmt.Sprintf("%s/%d", p.inst.Name, q.replica.Slot)
+	back := []string{"checkpoint", "restore", replica, q.replaced}
+	if p.disks[q.replica.Slot].change != nil {
 		back = append(back, "--with-pack")
 	}
 	p.WaysBack = append(p.WaysBack, back)
 	progress.Note(ctx, KindRestore, "the previous content of %s is saved as a checkpoint; to return to it: form %s", replica, strings.Join(back, " "))
-	return nil
 }

@@ -57,8 +57,8 @@ func (c *Client) planGrant(ctx context.Context, p *ShipPlan, owner stmt.Key, nam
 
 // setGrant writes a grant into the spec of a ship, with the disks that the ship gives up or brings back.
 func (p *ShipPlan) setGrant(s *crdt.Spec, g *crdt.Grant) {
-	if s.Grant = g; p.request.returnsVolumes {
-		grant.AllowOlder(s, slotsOf(s)...)
+	if s.Grant = g; p.request.order != nil {
+		p.request.order(s)
 	}
 	grant.AllowEmpty(s, p.leftSlots...)
 	grant.Follow(p.Before, s)

@@ -27,7 +27,7 @@ type DiskRestoreRequest struct {
 	// Wait waits until a replica is ready, or with All until every replica is.
 	Wait, All bool
 
-	returnsVolumes bool // the replicas also start with a checkpoint's volumes
+	order func(*crdt.Spec) // see signOrder; nil: the volumes stay
 }
 
 // leavesLatestRelease reports whether the restore gives up an undone release. Only the restore of that release's own
@@ -183,12 +183,15 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 		change(s)
 		s.NameDisk(disk)
 		for _, r := range i.Replicas {
-			if o.returnsVolumes || s.HasCopies() { // only then does a guest know its last disk
+			if o.order == nil && s.HasCopies() { // only then does a guest know its last disk
 				grant.AllowOlder(s, r.Slot)
 			}
 		}
 		for _, d := range back {
 			s.DiskBytes = max(s.DiskBytes, d.Bytes+volumes) // a disk cannot shrink
+		}
+		if o.order != nil {
+			o.order(s)
 		}
 	}})
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 	"unicode/utf8"
 
@@ -26,7 +27,7 @@ import (
 //     nobody: it stops the VM, swaps the volumes, and starts the app.
 //  4. The node confirms the ID, and the client takes it out of the spec.
 //
-// restore_older.go has the steps for nodes that cannot do this.
+// restore_order.go does the same for checkpoints. older_restore.go has the steps for nodes that cannot do this.
 
 // The kinds of the events of backups and restores.
 const (
@@ -64,12 +65,18 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 			return done, err
 		}
 	}
+	if p.IsLost {
+		if err := job.replaceLostHost(ctx); err != nil {
+			return done, err
+		}
+	}
 	if p.Instance.ID != "" {
 		c.supplyPack(ctx, p.Instance)
 	}
 	if err := job.awaitHost(ctx); err != nil {
 		return done, err
 	}
+	job.hadData = p.Replaces && job.host.Code != codes.AwaitsData
 	if err := refuseDuringMove(job.inst, p.Slot); err != nil {
 		return done, err
 	}
@@ -108,6 +115,7 @@ type restoreJob struct {
 	held    []string // Spec.HeldFor, as last signed
 	// lostHost is true if the replica has left host, or a standby is about to take it over.
 	lostHost bool
+	hadData  bool // the restore replaces data on host
 }
 
 // command returns RestoreTarget.Command as it fits into a spec.
@@ -158,6 +166,10 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 			return false, e
 		case err == nil || i.Status == api.StatusPending:
 			return false, nil
+		case r.Live == "dead" && e != nil && i.Code == codes.NeedsTakeover:
+			return false, e.Hint("or let a standby take over, and then restore again: form manage takeover %s/%d", i.Name, r.Slot)
+		case r.Live == "dead" && e != nil && j.plan.Replaces && j.plan.files == nil:
+			return false, e.Hint("or run the command again, to restore it on another node")
 		case r.Live == "dead" && e != nil:
 			return false, e.Hint("if the node is lost for good, give up its volumes and then restore again: form node forget %s", r.Node)
 		}
@@ -206,16 +218,15 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 	signCtx, cancel := uninterruptible(ctx)
 	defer cancel()
 	if from := j.plan.deleted; from != nil {
+		if err := j.returnHostsEarly(signCtx); err != nil {
+			return err
+		}
 		if err := j.RequestCheckpoint(signCtx, j.inst, j.host, api.CheckpointRequest{Verb: api.CheckpointInherit, Name: from.ID}); err != nil {
 			return err
 		}
 	}
-	if j.disk.change != nil {
-		if err := j.signNext(signCtx, j.inst, edit{verb: verbRestore, givesUp: true}); err != nil {
-			return err
-		}
-	}
-	if err := j.sign(signCtx, func(s *crdt.Spec) {
+	if err := j.signRelease(signCtx, j.disk.change != nil, func(s *crdt.Spec) {
+		j.passFloor(s)
 		j.nameRestore(s)
 		if j.disk.change != nil {
 			j.disk.change(s)
@@ -244,13 +255,18 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 }
 
 // sign changes the spec. It tries again if another device has just begun a new epoch of the spec.
-func (j *restoreJob) sign(ctx context.Context, mutate func(*crdt.Spec)) (err error) {
+func (j *restoreJob) sign(ctx context.Context, mutate func(*crdt.Spec)) error {
+	return j.signRelease(ctx, false, mutate)
+}
+
+// signRelease is sign for a change that may bring another release; see edit.givesUp.
+func (j *restoreJob) signRelease(ctx context.Context, givesUp bool, mutate func(*crdt.Spec)) (err error) {
 	for range maxReplans {
-		err = j.Change(ctx, j.inst, func(s *crdt.Spec) {
+		err = j.signNext(ctx, j.inst, edit{verb: verbRestore, givesUp: givesUp, change: func(s *crdt.Spec) {
 			mutate(s)
 			j.held = s.HeldFor
 			j.waiting = waitingSlots(*s)
-		})
+		}})
 		if err == nil || ExitCode(err) != api.ExitFailed || ctx.Err() != nil {
 			break
 		}
@@ -266,10 +282,29 @@ func (j *restoreJob) finishRestore(s *crdt.Spec) {
 		delete(s.Restores, j.plan.Slot)
 	}
 	if j.plan.deleted != nil {
-		s.Operators = nil // the volumes keep the replica on that node
-		j.plan.hosts.apply(s)
+		j.returnHosts(s)
 	}
 	dropRestoresLabel(s)
+}
+
+// returnHosts ends the time in which the node with a deleted instance's volumes is its only host.
+func (j *restoreJob) returnHosts(s *crdt.Spec) {
+	s.Operators = nil
+	j.plan.hosts.apply(s)
+}
+
+// returnHostsEarly lets the order keep the replica on its node, if all nodes understand that. The instance then
+// gets its standbys even if this command is killed.
+func (j *restoreJob) returnHostsEarly(ctx context.Context) error {
+	nodes, err := j.API().Nodes(ctx)
+	if err != nil || slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureOrders) }) {
+		return err
+	}
+	j.entry.On = j.host.Node
+	return j.sign(ctx, func(s *crdt.Spec) {
+		j.nameRestore(s)
+		j.returnHosts(s)
+	})
 }
 
 // confirmPause is the time between two questions to the node. A stopped replica's claim does not
@@ -370,9 +405,9 @@ func (j *restoreJob) report(ctx context.Context) (done Restored, err error) {
 	if err := j.warnReplacedDisk(ctx); err != nil {
 		return done, err
 	}
-	if p.Replaces && j.disk.to != nil {
+	if j.hadData && j.disk.to != nil {
 		progress.Note(ctx, KindRestore, "the previous disk and volumes are saved as a checkpoint: form checkpoint ls %s", i.Name)
-	} else if p.Replaces {
+	} else if j.hadData {
 		progress.Note(ctx, KindRestore, "the previous volumes are saved as a checkpoint: form checkpoint ls %s", i.Name)
 	}
 	if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) {

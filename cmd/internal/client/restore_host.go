@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -40,7 +41,7 @@ func (j *restoreJob) hostReplica(ctx context.Context, i api.Instance) (api.Repli
 
 // mustWaitForData reports whether only a restore in the spec keeps the replica from starting empty.
 func (j *restoreJob) mustWaitForData(ctx context.Context) (bool, error) {
-	if !j.plan.Replaces {
+	if !j.plan.Replaces || j.host.Code == codes.AwaitsData {
 		return true, nil
 	}
 	_, spec, err := j.loadSpec(ctx, j.inst)

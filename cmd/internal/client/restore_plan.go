@@ -54,6 +54,8 @@ type RestorePlan struct {
 	Slot     int
 	// Replaces is true if the replica may have data, which then becomes a checkpoint.
 	Replaces bool
+	// IsLost means that no node that answers has that data. Another node then takes the replica.
+	IsLost bool
 	// ReplacesDisk and ChangesPack say what an existing instance gets beyond the volumes.
 	ReplacesDisk, ChangesPack bool
 	LeftOut                   string // warns that the disk does not return; may be ""
@@ -273,7 +275,9 @@ func (c *Client) findTarget(ctx context.Context, p *RestorePlan) error {
 		return err
 	}
 	_, spec, err := c.loadSpec(ctx, i)
-	p.Replaces = !awaitsData(spec, i, p.Slot)
+	wasLost := spec.RestoreFloor(p.Slot) > 0
+	p.Replaces = wasLost || !awaitsData(spec, i, p.Slot)
+	p.IsLost = p.Replaces && p.writeDisk != nil && (isLost(i, p.Slot) || wasLost && !hasHolder(i, p.Slot))
 	return err
 }
 
@@ -303,7 +307,7 @@ func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restor
 func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error) {
 	to := p.target
 	if p.Replaces {
-		if err := c.requireSameHosts(ctx, p.Instance, to.On); err != nil {
+		if err := c.requireSameHosts(ctx, p.Instance, to.On); err != nil && !p.mayChangeHosts() {
 			return err
 		}
 		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(to.Secrets) > 0 || to.Region != nil || to.Replicate.Mode != "" {

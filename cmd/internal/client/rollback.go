@@ -12,7 +12,6 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
@@ -156,58 +155,49 @@ func (c *Client) Rollback(ctx context.Context, r RollbackRequest) (done Reverted
 	if err != nil {
 		return done, err
 	}
-	if p.step.IsFallback {
-		return c.rollBackToFallback(ctx, r, p)
+	sign := func(order func(*crdt.Spec)) (err error) {
+		done, err = c.signRollback(ctx, r.Instance, p, order)
+		return err
 	}
-	i, to := r.Instance, p.step.disk
+	if r.Volumes {
+		err = c.returnWithData(ctx, r.Instance, p.checkpoints, sign)
+	} else {
+		err = sign(nil)
+	}
+	switch {
+	case err != nil:
+	case r.Wait:
+		err = c.WaitReady(ctx, r.Instance.ID, Ready{Pack: done.Pack, All: r.All})
+	case !p.step.IsFallback && p.step.Disks != DisksReturn:
+		err = c.WarnShortage(ctx, r.Instance.ID)
+	}
+	return done, err
+}
+
+// signRollback signs the release of a plan. order is nil if the volumes stay.
+func (c *Client) signRollback(ctx context.Context, i api.Instance, p rollbackPlan, order func(*crdt.Spec)) (done Reverted, err error) {
+	if p.step.IsFallback {
+		e := confirmFallback(p.spec)
+		if order != nil {
+			e = e.withOrder(order)
+		}
+		if err = c.signNext(ctx, i, e); err == nil {
+			done.Pack = p.step.Pack
+		}
+		return done, err
+	}
+	to := p.step.disk
 	if p.hasSecrets {
 		progress.Note(ctx, KindSecrets, "%s keeps its present secrets, which may be newer than that release\nhint: to change one: form secret set %[1]s KEY", i.Name)
 	}
-	if r.Volumes {
-		var requests []checkpointReturn
-		if requests, err = c.scheduleVolumeRollback(ctx, i, p.checkpoints, p.disks.Disks); err != nil {
-			return done, err
-		}
-		defer func() {
-			if err != nil {
-				err = errors.Join(err, c.undoVolumeRollback(context.WithoutCancel(ctx), i.ID, to.Pack))
-			}
-			err = c.confirmVolumeRollback(ctx, r, done, requests, err)
-		}()
-	}
 	if p.step.Disks == DisksReturn {
 		progress.Note(ctx, KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(to.Pack), phrase.Time(to.Since))
-		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, Wait: r.Wait, All: r.All, returnsVolumes: r.Volumes}, p.disks)
+		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, order: order}, p.disks)
 	}
 	if to.Name != "" { // this disk contains the changes to undo
 		progress.Note(ctx, KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form manage disk restore %s %s", i.Name, to.Name)
 	}
-	return c.shipOnEmptyDisks(ctx, r, to.Pack)
-}
-
-// rollBackToFallback is Rollback for a release that is undone or still on trial.
-func (c *Client) rollBackToFallback(ctx context.Context, r RollbackRequest, p rollbackPlan) (done Reverted, err error) {
-	i := r.Instance
-	if r.Volumes {
-		var requests []checkpointReturn
-		if requests, err = c.scheduleVolumeRollback(ctx, i, p.checkpoints, p.disks.Disks); err != nil {
-			return done, err
-		}
-		defer func() { err = c.confirmVolumeRollback(ctx, r, done, requests, err) }()
-	}
-	e := confirmFallback(p.spec)
-	if r.Volumes {
-		e = e.withOrder(func(s *crdt.Spec) { grant.AllowOlder(s, slotsOf(s)...) })
-	}
-	if err = c.signNext(ctx, i, e); err == nil {
-		done.Pack = p.step.Pack
-	} else if r.Volumes {
-		return done, errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
-	}
-	if err == nil && r.Wait {
-		err = c.WaitReady(ctx, i.ID, Ready{Pack: done.Pack, All: r.All})
-	}
-	return done, err
+	return c.shipOnEmptyDisks(ctx, i, to.Pack, order)
 }
 
 // checkFallbackDisks fails if a replica with copies has ended its trial, and has left the disk of the
@@ -225,20 +215,6 @@ func (c *Client) checkFallbackDisks(ctx context.Context, i api.Instance, spec cr
 	return nil
 }
 
-// confirmVolumeRollback adds to the error of a signed rollback that its volumes have not gone back. It
-// waits for that unasked if the instance has copies, because a replica that leaves its node loses the request.
-func (c *Client) confirmVolumeRollback(ctx context.Context, r RollbackRequest, done Reverted, requests []checkpointReturn, err error) error {
-	i := r.Instance
-	if done.Pack == "" || err != nil && !errors.As(err, new(ReleaseFailure)) || !i.HasCopies() && (!r.Wait || i.Desired.Phase == string(crdt.PhaseStopped)) {
-		return err
-	}
-	if unconfirmed := c.awaitReturns(ctx, i, requests); unconfirmed != nil {
-		progress.Warn(ctx, KindDisk, "%s is rolled back to pack %s, but its volumes may not be", i.Name, phrase.ShortCID(done.Pack))
-		return errors.Join(unconfirmed, err)
-	}
-	return err
-}
-
 // checkpointsBefore returns, by slot, the checkpoint from the end of the release that a spec falls
 // back to. That release has run again since, so it may have later checkpoints.
 func checkpointsBefore(all []NodeDisk, spec crdt.Spec) map[int]NodeDisk {
@@ -249,26 +225,19 @@ func checkpointsBefore(all []NodeDisk, spec crdt.Spec) map[int]NodeDisk {
 	return latestCheckpoints(all, spec.Fallback.Pack)
 }
 
-func (c *Client) shipOnEmptyDisks(ctx context.Context, r RollbackRequest, pack string) (Reverted, error) {
+func (c *Client) shipOnEmptyDisks(ctx context.Context, i api.Instance, pack string, order func(*crdt.Spec)) (Reverted, error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return Reverted{}, fmt.Errorf("pack %s: %w", pack, err)
 	}
-	if err := c.signNext(ctx, r.Instance, edit{verb: verbRollback, givesUp: true}); err != nil {
+	if err := c.signNext(ctx, i, edit{verb: verbRollback, givesUp: true}); err != nil {
 		return Reverted{}, err
 	}
-	shipped, err := c.Ship(ctx, ShipRequest{Pack: id, Instance: r.Instance.ID, NewDisk: true, isRollback: true, returnsVolumes: r.Volumes})
+	shipped, err := c.Ship(ctx, ShipRequest{Pack: id, Instance: i.ID, NewDisk: true, isRollback: true, order: order})
 	if shipped.ID == "" {
 		return Reverted{}, err
 	}
-	done := Reverted{Pack: shipped.Plan.Pack.String()}
-	switch {
-	case err != nil:
-		return done, err
-	case r.Wait:
-		return done, c.WaitReady(ctx, shipped.ID, Ready{Pack: done.Pack, All: r.All})
-	}
-	return done, c.WarnShortage(ctx, shipped.ID)
+	return Reverted{Pack: shipped.Plan.Pack.String()}, err
 }
 
 // checkDiskUsable refuses a rollback if the release's latest disk is not on the node that runs the
@@ -312,9 +281,8 @@ func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
 
 // checkVolumeRollback fails unless each replica can start with its checkpoint.
 func checkVolumeRollback(i api.Instance, to map[int]NodeDisk) error {
-	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move before its next start
-		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
-			Hint("start it, and run the command again: form manage start %s", i.Name)
+	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move away from the earlier disk before its next start
+		return stoppedRollbackError(i)
 	}
 	for _, r := range i.Replicas {
 		if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
@@ -326,47 +294,7 @@ func checkVolumeRollback(i api.Instance, to map[int]NodeDisk) error {
 	return nil
 }
 
-// scheduleVolumeRollback makes each replica use its checkpoint at its next start. It succeeds for
-// all replicas or for none.
-func (c *Client) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map[int]NodeDisk, all []NodeDisk) (requests []checkpointReturn, err error) {
-	if i, err = c.API().Instance(ctx, i.ID); err != nil { // a replica may have moved during the survey
-		return nil, err
-	}
-	if err := refuseDuringMove(i, -1); err != nil {
-		return nil, err
-	}
-	if err := checkVolumeRollback(i, to); err != nil {
-		return nil, err
-	}
-	for n, r := range i.Replicas {
-		q := checkpointReturn{replica: r, checkpoint: to[r.Slot].Name}
-		if err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: q.checkpoint}); err != nil {
-			i.Replicas = i.Replicas[:n] // another restore may be under way in the others
-			return nil, errors.Join(err, c.cancelVolumeRollback(context.WithoutCancel(ctx), i))
-		}
-		progress.Note(ctx, KindDisk, "the volumes of %s/%d go back to checkpoint %s, from %s", i.Name, r.Slot, q.checkpoint, phrase.Time(to[r.Slot].Since))
-		for _, d := range all {
-			if d.Slot == r.Slot {
-				q.had = append(q.had, d.Disk)
-			}
-		}
-		requests = append(requests, q)
-	}
-	return requests, nil
-}
-
-// undoVolumeRollback cancels scheduleVolumeRollback, unless the instance has switched to pack.
-func (c *Client) undoVolumeRollback(ctx context.Context, id, pack string) error {
-	i, err := c.API().Instance(ctx, id)
-	if err != nil || i.Pack == pack {
-		return err
-	}
-	return c.cancelVolumeRollback(ctx, i)
-}
-
-func (c *Client) cancelVolumeRollback(ctx context.Context, i api.Instance) (err error) {
-	for _, r := range i.Replicas {
-		err = errors.Join(err, c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn}))
-	}
-	return err
+func stoppedRollbackError(i api.Instance) error {
+	return usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
+		Hint("start it, and run the command again: form manage start %s", i.Name)
 }

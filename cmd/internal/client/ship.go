@@ -69,8 +69,8 @@ type ShipRequest struct {
 	InPlace     bool           // an update keeps the instance's phase and number of replicas
 	Hold        *time.Duration // for Ship; nil means DefaultHold
 
-	returnsVolumes bool // the replicas start with a checkpoint's volumes
-	isRollback     bool // the pack's REPLICATE does not count, and the previous release's jobs return
+	order      func(*crdt.Spec) // see signOrder; nil: the volumes stay
+	isRollback bool             // the pack's REPLICATE does not count, and the previous release's jobs return
 }
 
 // verb names the request's release in its record.
@@ -192,7 +192,7 @@ func (c *Client) Serve(ctx context.Context, done Shipment) error {
 	var spreading errgroup.Group
 	serving, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if len(done.Plan.After.Restores) == 0 { // a restore has no guests yet
+	if !done.Plan.IsNew() || len(done.Plan.After.Restores) == 0 { // a restore has no guests yet
 		spreading.Go(func() (err error) {
 			if _, err = c.SpreadKey(serving, done.ID, hold); err != nil {
 				cancel(err)

@@ -23,6 +23,8 @@ type ReleaseState struct {
 	// fallback's disk stayed on the node DiskOn.
 	Stranded uint64   `cbor:"stranded,omitempty"`
 	DiskOn   stmt.Key `cbor:"diskon,omitzero"`
+	// Restored is the Restore.Tag of the restore that the spec names, once the replica has its data.
+	Restored uint64 `cbor:"data,omitempty"`
 }
 
 // MaxUndone limits ReleaseState.Undone, so that a claim fits MaxClaim without its reason.

@@ -42,6 +42,12 @@ type Takeover struct {
 	After uint64 `cbor:"after"`
 	// AcceptLoss allows a copy that may lack confirmed writes.
 	AcceptLoss bool `cbor:"loss,omitempty"`
+
+	// Restore and Floor are set if no node that answers has the replica's data. Node is then the owner's key,
+	// which no node has. While the spec names the restore with this ID, any host may claim the slot, and waits
+	// for that data. Its claim has at least the generation Floor, and so outranks the nodes that return.
+	Restore string `cbor:"restore,omitempty"`
+	Floor   uint64 `cbor:"floor,omitempty"`
 }
 
 // HasCopies reports whether the owner wants standbys to keep copies of the replicas' disks.

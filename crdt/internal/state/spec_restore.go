@@ -1,6 +1,8 @@
 package state
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"strconv"
@@ -13,11 +15,33 @@ import (
 // volumes once. A node that lacks the data does not start the replica.
 type Restore struct {
 	// ID is a DNS label that no other restore of the instance has. The owner uploads the data under
-	// this name, or hands over the volumes of the deleted VM that had this ID.
+	// this name, binds a checkpoint to it, or hands over the volumes of the deleted VM that had this ID.
 	ID string `cbor:"id"`
 	// Command tells people how to repeat a restore that was interrupted. It is empty if the restore
-	// has yet to begin.
+	// has yet to begin, or is that of a checkpoint.
 	Command string `cbor:"command,omitempty"`
+	// On is the only node that may claim the slot, because the data cannot leave that node; zero: any.
+	On stmt.Key `cbor:"on,omitzero"`
+}
+
+// Tag stands for the ID in a claim, which has little room. It is never 0.
+func (r Restore) Tag() uint64 {
+	sum := sha256.Sum256([]byte(r.ID))
+	return binary.BigEndian.Uint64(sum[:])&maxCounter | 1
+}
+
+// AwaitsRestore reports whether the spec names a restore that the replica of a claim has not finished.
+func (s *Spec) AwaitsRestore(c *Claim) bool {
+	r, named := s.Restores[c.Slot]
+	return named && c.Release.Restored != r.Tag()
+}
+
+// RestoreFloor returns the Takeover.Floor of a slot while its restore replaces lost data, and otherwise 0.
+func (s *Spec) RestoreFloor(slot int) uint64 {
+	if order := s.Takeovers[slot]; order.Restore != "" && order.Restore == s.Restores[slot].ID {
+		return min(order.Floor, MaxGeneration)
+	}
+	return 0
 }
 
 // MaxRestoreCommand is the most bytes of Restore.Command.

@@ -58,7 +58,7 @@ func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm 
 		return false
 	case s.HasCopies() || p.isCopied(s, c.Slot): // they would share a log
 		return false
-	case s.Partition == crdt.PartitionFence || vm.Fenced || len(s.HeldFor) > 0 || len(s.Restores) > 0:
+	case s.Partition == crdt.PartitionFence || vm.Fenced || len(s.HeldFor) > 0 || s.AwaitsRestore(&c):
 		return false
 	case slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot != c.Slot && o.Ready && !p.World.isDead(o.Node) }):
 		return false // another replica serves meanwhile

@@ -225,6 +225,8 @@ func (p *planner) planCopiedSlots(roles []*slotRole, own []crdt.Claim) (others [
 		switch isHolder := r.data.holder == p.Self && r.part != nil && r.part.Origin == r.data.origin; {
 		case !r.spec.HasCopies() && p.World.isAbandoned(r.data): // the owner lets the slot start anew
 			r.want.Deleted = true
+		case !r.status.HasCopy && p.World.isGivenUp(r.spec, r.data): // a mere voter may then claim the slot
+			r.want.Deleted = true
 		case isHolder && r.hasClaim && p.endsCopying(r):
 			r.claim.Generation, r.part = r.nextGeneration(), nil
 			own = append(own, r.claim)
@@ -419,5 +421,6 @@ func (p *planner) ownInstances() func(func(int) bool) {
 
 // isCopied reports whether any node has a part in a slot's data. No node may claim it as vacant.
 func (p *planner) isCopied(s *crdt.Spec, slot int) bool {
-	return p.World.copiedSlot(s, slot).exists() || p.Copies[Slot{s.ID, slot}].Origin != 0
+	d := p.World.copiedSlot(s, slot)
+	return d.exists() && !p.World.isGivenUp(s, d) || p.Copies[Slot{s.ID, slot}].Origin != 0
 }

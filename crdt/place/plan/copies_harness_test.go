@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -199,8 +200,10 @@ func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 	}
 	clear(h.vms)
 	for _, want := range out.VMs {
-		vm := VMStatus{Incarnation: want.Incarnation, Restart: want.Restart, Phase: VMStopped, HasData: in.VMs[want.ID].HasData}
-		if st, isMember := h.copies[want.Slot]; want.Run && (st.Holds || !isMember && !want.Copied) {
+		vm := VMStatus{Incarnation: want.Incarnation, Restart: want.Restart, Phase: VMStopped, HasData: in.VMs[want.ID].HasData, Restored: in.VMs[want.ID].Restored}
+		if st, isMember := h.copies[want.Slot]; want.NeedsRestore && vm.Restored == "" {
+			vm.Phase, vm.Why.Code, vm.Reason = VMLaunching, codes.AwaitsData, "waits for its data"
+		} else if want.Run && (st.Holds || !isMember && !want.Copied) {
 			vm.Phase, vm.Ready, vm.HasData, vm.StartedAt = VMRunning, true, true, 1
 			if vm.ReadyAt = 1; want.Incarnation == c.notReady {
 				vm.Phase, vm.Ready, vm.ReadyAt, vm.Booted = VMLaunching, false, 0, true

@@ -209,7 +209,7 @@ func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
 	}
 }
 
-const reasonNoCopyLeft = "has no usable copy on any node; to start it empty, for example to restore a backup: form manage update %s --replicate off"
+const reasonNoCopyLeft = "has no usable copy on any node; load a backup with form restore, or start it empty: form manage update %s --replicate off"
 
 func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []stmt.Key) string {
 	holder, command := w.nodeName(r.Holder), "form manage takeover "+s.Name
@@ -354,7 +354,7 @@ func MoveRefusal(s *crdt.Spec) string {
 // awaitedTakeover explains why a copied slot has no holder that may run it. It is empty if it has one.
 // The code is AwaitsCopy if that should pass by itself.
 func (w World) awaitedTakeover(s *crdt.Spec, slot int) cause {
-	if !w.copiedSlot(s, slot).exists() {
+	if d := w.copiedSlot(s, slot); !d.exists() || w.isGivenUp(s, d) {
 		return cause{}
 	}
 	switch r, _ := w.CopiesOf(s, slot, 0); {

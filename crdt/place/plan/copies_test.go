@@ -84,7 +84,7 @@ func TestReplicaWithoutAnyCopyIsNoFailureOnceItMayStartEmpty(t *testing.T) {
 	c.forget(1)
 	c.forget(2)
 	c.pass(0)
-	c.expectStatus("FAILURE node-silent: replica 0 has no usable copy on any node; to start it empty, for example to restore a backup: form manage update db --replicate off")
+	c.expectStatus("FAILURE node-silent: replica 0 has no usable copy on any node; load a backup with form restore, or start it empty: form manage update db --replicate off")
 	c.spec.Replicate = crdt.ReplicateOff
 	c.expectStatus("PENDING awaits-copy: 0 of 1 replicas ready: replica 0 starts empty, because no node has a usable copy")
 }
@@ -99,7 +99,7 @@ func TestReplicaWaitsWhenAllItsCopiesAreRemoved(t *testing.T) {
 	}
 	c.expect(0, "")
 	c.expect(time.Hour, "")
-	c.expectStatus("FAILURE node-silent: replica 0 has no usable copy on any node; to start it empty, for example to restore a backup: form manage update db --replicate off")
+	c.expectStatus("FAILURE node-silent: replica 0 has no usable copy on any node; load a backup with form restore, or start it empty: form manage update db --replicate off")
 	if len(c.world().StillLeaving(&c.spec)) != 1 {
 		t.Error("a removed host counts as if it had handed over")
 	}

@@ -49,10 +49,13 @@ const FeatureOverview = "overview"
 // FeatureRecords means that a node stores the records of releases and deletions.
 const FeatureRecords = "records"
 
+// FeatureOrders means that a node binds checkpoints to restores, and claims a slot whose lost data a restore replaces.
+const FeatureOrders = "orders"
+
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureBuilds + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
 	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish +
-	"," + FeatureJobs + "," + FeaturePassThrough + "," + FeatureDomains + "," + FeatureOverview + "," + FeatureRecords
+	"," + FeatureJobs + "," + FeaturePassThrough + "," + FeatureDomains + "," + FeatureOverview + "," + FeatureRecords + "," + FeatureOrders
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.

@@ -22,6 +22,9 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return false
 	case why.text != "":
 		return p.planProhibited(s, claims, c, why)
+	case isRestoredElsewhere(s, claims, c):
+		p.releaseClaim(c, codes.Released, reasonRestoredElsewhere)
+		return false
 	case c.Slot >= s.Replicas:
 		p.releaseClaim(c, codes.Released, reasonScaledDown)
 		return false

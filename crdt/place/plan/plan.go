@@ -134,6 +134,7 @@ type VMStatus struct {
 	ReadyAt     int64
 	SSHHostKey  string
 	MeshKey     string
+	Restored    string // the ID of the last restore whose data it got
 	// MeshKeyProof is crdt.Claim.MeshKeyProof.
 	MeshKeyProof string
 	Fenced       bool // it runs only while a lease lasts
@@ -177,6 +178,8 @@ type VM struct {
 	Restart     uint64
 	// Keep leaves the VM exactly as it was last defined, for example until its turn in a rollout.
 	Keep bool
+	// NeedsRestore is as in fogvm.VM.
+	NeedsRestore bool
 	// Previous defines the VM by the spec's fallback.
 	Previous bool
 	// Next, if not nil, is a second VM of the replica, which runs beside this one. It takes this
@@ -333,6 +336,7 @@ func (p *planner) planInstance(s *crdt.Spec) {
 		p.trackVacancies(s, claims)
 	}
 	p.finishCopies(s, roles, firstClaim)
+	p.reportRestores(s, p.out.Claims[firstClaim:])
 	p.reportDisks(s, p.out.Claims[firstClaim:])
 	p.planSpare(all, claims, runs)
 }

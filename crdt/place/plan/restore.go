@@ -1,8 +1,11 @@
 package plan
 
 import (
+	"slices"
+
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // Nodes that act on Spec.Restores and Spec.HeldFor set RestoresLabel to RestoresRun. A new instance
@@ -24,4 +27,57 @@ func reportAwaitedData(s *crdt.Spec, c *crdt.Claim, vm VMStatus) {
 		remedy = "; if its restore was interrupted, run it again: " + again
 	}
 	setReason(c, codes.AwaitsData, vm.Reason+remedy)
+}
+
+// reportRestores notes in this node's claims which restores are finished. A restore stays in the spec if its
+// command was killed, and must then hold nothing back.
+func (p *planner) reportRestores(s *crdt.Spec, own []crdt.Claim) {
+	for i := range own {
+		c := &own[i]
+		c.Release.Restored = 0
+		if r, named := s.Restores[c.Slot]; named && p.VMs[VMID(c.Instance, c.Slot)].Restored == r.ID {
+			c.Release.Restored = r.Tag()
+		}
+	}
+}
+
+// mayGetRestore reports whether the data of a slot's restore, if it has one, can reach a node.
+func (w World) mayGetRestore(s *crdt.Spec, slot int, node stmt.Key) bool {
+	on := s.Restores[slot].On
+	return on.IsZero() || on == node || w.nodeRecord(on) == nil || !w.MayRun(s, on)
+}
+
+// The owner can restore a replica whose data is only on absent nodes; see crdt.Takeover.Floor.
+
+// replacesLostData reports whether a claim was made for such a restore, and the spec still names that restore.
+func replacesLostData(s *crdt.Spec, c crdt.Claim) bool {
+	floor := s.RestoreFloor(c.Slot)
+	return floor > 0 && c.Generation >= floor
+}
+
+// isGivenUp reports whether such a restore replaces the data of a copied slot. A usable copy that answers
+// goes first, and the restore then keeps its content as a checkpoint.
+func (w World) isGivenUp(s *crdt.Spec, d copiedSlot) bool {
+	return d.generation < s.RestoreFloor(d.slot) && !slices.ContainsFunc(d.parts, func(c crdt.Claim) bool {
+		return (c.Copy.Whole || c.Node == d.holder) && !w.isAbsent(c.Node)
+	})
+}
+
+// preferReturnedData drops the holders that still wait for such a restore, if the node with the data has returned.
+func preferReturnedData(s *crdt.Spec, holders []crdt.Claim) []crdt.Claim {
+	if !slices.ContainsFunc(holders, func(c crdt.Claim) bool { return hasStarted(c) && c.Generation < s.RestoreFloor(c.Slot) }) {
+		return holders
+	}
+	return slices.DeleteFunc(holders, func(c crdt.Claim) bool { return replacesLostData(s, c) && s.AwaitsRestore(&c) })
+}
+
+const reasonRestoredElsewhere = "its owner has restored it on another node; this node keeps the earlier data"
+
+// isRestoredElsewhere reports whether such a restore has replaced the data of a claim. The node with the
+// restored data need not answer.
+func isRestoredElsewhere(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+	floor := s.Takeovers[c.Slot].Floor
+	return c.Generation < floor && slices.ContainsFunc(claims, func(o crdt.Claim) bool {
+		return o.Slot == c.Slot && o.Generation >= floor && hasStarted(o) && !(replacesLostData(s, o) && s.AwaitsRestore(&o))
+	})
 }

@@ -52,3 +52,51 @@ func TestEndOfAHoldRestartsTheReplicaButEndOfARestoreDoesNot(t *testing.T) {
 		t.Error("a restored replica would boot a second time")
 	}
 }
+
+func (c *copySwarm) orderRestoreOfLostData() {
+	c.change(func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "r1"}} })
+	c.expect(0, "")
+	c.expect(time.Hour, "") // a key that may only deploy can sign that much
+	c.change(func(s *crdt.Spec) {
+		s.Takeovers = map[int]crdt.Takeover{0: {Node: s.Owner, Era: 1, Restore: "r1", Floor: 1 << 20}}
+	})
+	c.pass(0)
+}
+
+func TestARestoreReplacesCopiesOnDeadOrRemovedNodes(t *testing.T) {
+	for _, lose := range []func(*copySwarm, int){(*copySwarm).kill, (*copySwarm).forget} {
+		c := newCopySwarm(t, 4)
+		c.start(2, 3)
+		c.removed = c.keys(1, 2, 3)
+		for id := 1; id <= 3; id++ {
+			lose(c, id)
+		}
+		c.orderRestoreOfLostData()
+		c.expect(time.Minute, "n4: claimed hold found")
+	}
+}
+
+func TestAReturningNodeKeepsItsReplicaOnlyUntilTheRestoreHasItsData(t *testing.T) {
+	for _, isRestored := range []bool{false, true} {
+		c := newCopySwarm(t, 2)
+		c.spec.Replicate, c.spec.Labels[VolumesLabel] = crdt.ReplicateOff, VolumesKept
+		c.node(1).Labels[VolumesLabel], c.node(2).Labels[VolumesLabel] = VolumesKept, VolumesKept
+		c.expect(0, "n1: running")
+		c.kill(1)
+		c.orderRestoreOfLostData()
+		c.expect(time.Minute, "n2: claimed")
+		if !isRestored {
+			c.revive(1)
+			c.expect(0, "n1: running")
+			continue
+		}
+		c.hosts[2].vms["db-0"] = VMStatus{Restored: "r1"}
+		c.expect(0, "n2: running")
+		c.kill(2)
+		c.revive(1)
+		c.expect(0, "")
+		c.expect(time.Hour, "")
+		c.revive(2)
+		c.expect(0, "n2: running")
+	}
+}

@@ -60,7 +60,7 @@ func (w World) slotHolders(s *crdt.Spec, claims []crdt.Claim, slot int) []crdt.C
 			out = append(out, c)
 		}
 	}
-	if len(out) < 2 {
+	if out = preferReturnedData(s, out); len(out) < 2 {
 		return out
 	}
 	rank := map[stmt.Key]int{}

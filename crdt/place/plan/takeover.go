@@ -48,7 +48,7 @@ func (p *planner) findVacancies(s *crdt.Spec, claims []crdt.Claim) []vacancy {
 	}
 	for i := range out {
 		for _, k := range p.World.rankForSlot(s, out[i].slot, able, held) {
-			if !occupied[k] {
+			if !occupied[k] && p.World.mayGetRestore(s, out[i].slot, k) {
 				out[i].turns = append(out[i].turns, k)
 			}
 		}
@@ -180,6 +180,9 @@ func (p *planner) newClaim(s *crdt.Spec, claims []crdt.Claim, slot int) crdt.Cla
 		if o.Slot == slot && o.Generation >= c.Generation {
 			c.Generation = takeoverGeneration(s, o.Generation)
 		}
+	}
+	if floor := s.RestoreFloor(slot); floor > 0 {
+		c.Generation = max(c.Generation, floor) | 1 // odd, so that no node takes the slot back
 	}
 	return c
 }

@@ -199,6 +199,7 @@ func wantedVM(s *crdt.Spec, c crdt.Claim) VM {
 	return VM{
 		ID: VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true,
 		Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Fenced: s.Partition == crdt.PartitionFence, Copied: s.HasCopies(),
+		NeedsRestore: replacesLostData(s, c),
 	}
 }
 

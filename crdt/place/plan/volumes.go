@@ -53,7 +53,7 @@ func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (no
 		node, generation, ok = c.Node, c.Generation, w.isDead(c.Node) && w.isPinnedByVolumes(s, c)
 	}
 	if ok {
-		return node, true
+		return node, generation >= s.RestoreFloor(slot)
 	}
 	if removed := w.lostCopies(s, slot); len(removed) > 0 {
 		return removed[0], true
@@ -62,12 +62,12 @@ func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (no
 }
 
 // lostCopies returns the removed nodes that had a slot's data, if no other node has the data or the slot.
-// The owner gives that data up by turning copies off, or by dropping those nodes from the hosts.
+// The owner gives that data up by a restore, by turning copies off, or by dropping those nodes from the hosts.
 func (w World) lostCopies(s *crdt.Spec, slot int) []stmt.Key {
 	hasSlot := func(c crdt.Claim) bool {
 		return c.Slot == slot && (hasStarted(c) || c.Phase != crdt.ClaimFailed && !w.isDead(c.Node))
 	}
-	if !s.HasCopies() || w.RemovedHosts == nil || slices.ContainsFunc(w.Claims[s.ID], hasSlot) {
+	if !s.HasCopies() || w.RemovedHosts == nil || s.RestoreFloor(slot) > 0 || slices.ContainsFunc(w.Claims[s.ID], hasSlot) {
 		return nil
 	}
 	if d := w.copiedSlot(s, slot); d.exists() && !w.isAbandoned(d) {

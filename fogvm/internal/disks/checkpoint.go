@@ -44,6 +44,8 @@ type Checkpoint struct {
 	Auto string `json:"auto,omitempty"`
 	// Pack is the VM.Pack that ran at the time; empty: unknown.
 	Pack string `json:"pack,omitempty"`
+	// ReplacedBy is the ID of the restore that has replaced this content, if one has made the checkpoint.
+	ReplacedBy string `json:"replaced_by,omitempty"`
 
 	Bytes     uint64 `json:"-"` // the size of the volumes' disk; 0: it has no volumes
 	DiskBytes uint64 `json:"-"` // the size of the VM's disk, which fits only Pack; 0: not included
@@ -213,13 +215,21 @@ func (s *Store) DropCheckpoint(id, name string) error {
 	return s.dropUnlessNeeded(id, name)
 }
 
+// isNeeded reports whether a restore waits for a checkpoint. Deletions must go on if a note is damaged.
+func (s *Store) isNeeded(c Checkpoint) bool {
+	pending, err := s.pendingBindings(c.VM)
+	if err != nil {
+		s.log.Warn("cannot tell whether a restore needs a checkpoint", "instance", c.VM, "err", err)
+	}
+	return slices.ContainsFunc(pending, func(b binding) bool { return b.Checkpoint == c.Name })
+}
+
 // dropUnlessNeeded needs the replica's lock.
 func (s *Store) dropUnlessNeeded(id, name string) error {
-	dir := s.VolumesOf(id)
-	if note, err := readVolumesNote(dir); err == nil && name != "" && note.ReturnTo == name {
+	if s.isNeeded(Checkpoint{VM: id, Name: name}) {
 		return fmt.Errorf("checkpoint %s is needed for a restore at the next start", name)
 	}
-	return s.dropCheckpoint(dir, name)
+	return s.dropCheckpoint(s.VolumesOf(id), name)
 }
 
 // CheckpointPacks returns the packs that the disks in this host's checkpoints need.

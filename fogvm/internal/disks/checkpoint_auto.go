@@ -179,7 +179,7 @@ func (s *Store) PruneCheckpoints() error {
 	if err != nil {
 		return err
 	}
-	for _, c := range expiredCheckpoints(list, s.Now()) {
+	for _, c := range slices.DeleteFunc(expiredCheckpoints(list, s.Now()), s.isNeeded) {
 		if _, err := s.dropAuto(c, "it has expired"); err != nil {
 			return err
 		}
@@ -193,7 +193,11 @@ func (s *Store) PruneCheckpoints() error {
 		if err != nil || sum <= (free+sum)/autoShare {
 			return err
 		}
-		if dropped, err := s.dropAuto(list[0], "automatic checkpoints use too much of the host's disk"); !dropped {
+		oldest := slices.IndexFunc(list, func(c Checkpoint) bool { return !s.isNeeded(c) })
+		if oldest < 0 {
+			return nil
+		}
+		if dropped, err := s.dropAuto(list[oldest], "automatic checkpoints use too much of the host's disk"); !dropped {
 			return err
 		}
 	}

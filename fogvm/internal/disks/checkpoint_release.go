@@ -48,7 +48,7 @@ func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout ti
 	}
 	// Keep the lock while the guest stops: the final copy builds on the first.
 	defer unlock()
-	if err := s.leaveRoomForRestore(s.VolumesOf(id)); err != nil {
+	if err := s.leaveRoomForRestore(id); err != nil {
 		return err
 	}
 	if !s.isInUse(id) {
@@ -72,18 +72,19 @@ func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout ti
 
 // leaveRoomForRestore fails if a checkpoint could take the room that a pending restore needs. That restore saves the
 // present content too, but not as the end of a release.
-func (s *Store) leaveRoomForRestore(volumes string) error {
-	note, err := readVolumesNote(volumes)
-	if err != nil || note.ReturnTo == "" {
+func (s *Store) leaveRoomForRestore(id string) error {
+	pending, err := s.pendingBindings(id)
+	if err != nil || len(pending) == 0 {
 		return err
 	}
-	need, needErr := bytesToRestore(volumes, note.ReturnTo, note.ReturnDisk != DiskTarget{})
+	volumes, b := s.VolumesOf(id), pending[len(pending)-1]
+	need, needErr := bytesToRestore(volumes, b.Checkpoint, b.withDisk())
 	used, usedErr := allocatedBytes(filepath.Join(volumes, DiskFile))
 	spare, err := s.spareBytes()
 	if err := errors.Join(needErr, usedErr, err); err != nil || need+used <= spare {
 		return err
 	}
-	return fmt.Errorf("the restore of checkpoint %s needs the free space", note.ReturnTo)
+	return fmt.Errorf("the restore of checkpoint %s needs the free space", b.Checkpoint)
 }
 
 // checkpointAtRest makes a checkpoint of a stopped VM's volumes, if that is quick enough.

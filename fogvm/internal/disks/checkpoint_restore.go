@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// The restore of a checkpoint has two steps: the client names a checkpoint, then the owner signs a restart. The
+// An older form knows no bindings. It names a checkpoint in a request, and then signs a restart. The
 // second step may never happen, so the request applies only to a restart, and it expires.
 
 const (
@@ -51,11 +51,8 @@ func (s *Store) RequestRestore(id, name string) error {
 func (s *Store) RequestRestoreWithDisk(id, name string, to DiskTarget) error {
 	dir := s.VolumesOf(id)
 	if name != "" {
-		if err := s.checkRoomToRestore(dir, name, to != DiskTarget{}); err != nil {
+		if err := s.checkRestorable(dir, name, to != DiskTarget{}); err != nil {
 			return err
-		}
-		if err := verifyCheckpoint(dir, name, to != DiskTarget{}); err != nil {
-			return fmt.Errorf("%s is not restored: %w", name, err)
 		}
 	}
 	s.asideMu.Lock()
@@ -96,10 +93,15 @@ func (s *Store) checkRoomToRestore(volumes, name string, withDisk bool) error {
 	return err
 }
 
-// verifyCheckpoint reads all that a restore would write, while the VM still runs.
-func verifyCheckpoint(volumes, name string, withDisk bool) error {
-	_, err := visitStacksToRestore(volumes, name, withDisk, blocks.Stack.Verify)
-	return err
+// checkRestorable reads all that a restore would write, while the VM still runs.
+func (s *Store) checkRestorable(volumes, name string, withDisk bool) error {
+	if err := s.checkRoomToRestore(volumes, name, withDisk); err != nil {
+		return err
+	}
+	if _, err := visitStacksToRestore(volumes, name, withDisk, blocks.Stack.Verify); err != nil {
+		return fmt.Errorf("%s is not restored: %w", name, err)
+	}
+	return nil
 }
 
 // bytesToRestore returns the most space that the disks of a checkpoint need.
@@ -142,7 +144,7 @@ func visitStacksToRestore(volumes, name string, withDisk bool, visit func(blocks
 func (s *Store) expireRestores() error {
 	var errs []error
 	for _, r := range s.host.Replicas() {
-		errs = append(errs, s.expireUploads(r.ID, uploadExpiry))
+		errs = append(errs, s.expireUploads(r.ID, uploadExpiry), s.expireBindings(r.ID))
 		dir := s.VolumesOf(r.ID)
 		note, err := readVolumesNote(dir)
 		if err != nil || note.ReturnTo == "" || note.Unlike == "" || s.Now().Sub(note.Asked) < restoreExpiry {
@@ -177,14 +179,21 @@ func (s *Store) carryOutRequest(ctx context.Context, vm Start, r restoreRequest)
 	return left, nil
 }
 
-func (s *Store) restoreCheckpoint(ctx context.Context, id string, r restoreRequest) (err error) {
+func (s *Store) restoreCheckpoint(ctx context.Context, id string, r restoreRequest) error {
+	return s.withCheckpointDisks(ctx, id, r.ReturnTo, r.ReturnDisk != DiskTarget{}, func(next partPaths) error {
+		return s.replaceParts(id, next, filepath.Join(s.dir, id), r.ReturnDisk.Pack, Checkpoint{Why: whyReplaced + r.ReturnTo})
+	})
+}
+
+// withCheckpointDisks writes a checkpoint to raw disks, and calls use with the replica's lock. It deletes those that use leaves.
+func (s *Store) withCheckpointDisks(ctx context.Context, id, name string, withDisk bool, use func(partPaths) error) (err error) {
 	unlock, err := s.lock(ctx, id)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	dir, withDisk := s.VolumesOf(id), r.ReturnDisk != DiskTarget{}
-	need, err := bytesToRestore(dir, r.ReturnTo, withDisk)
+	dir := s.VolumesOf(id)
+	need, err := bytesToRestore(dir, name, withDisk)
 	if err != nil {
 		return err
 	}
@@ -193,7 +202,7 @@ func (s *Store) restoreCheckpoint(ctx context.Context, id string, r restoreReque
 		return err
 	}
 	defer space.release()
-	c, all, err := findCheckpoint(dir, r.ReturnTo)
+	c, all, err := findCheckpoint(dir, name)
 	if err != nil {
 		return err
 	}
@@ -210,5 +219,5 @@ func (s *Store) restoreCheckpoint(ctx context.Context, id string, r restoreReque
 		}
 	}
 	durable.CrashPoint("checkpoint written to a disk")
-	return s.replaceParts(id, next, filepath.Join(s.dir, id), r.ReturnDisk.Pack, "saved before a restore from "+r.ReturnTo)
+	return use(next)
 }

@@ -43,6 +43,8 @@ type inventory struct {
 	Version int               `json:"version"`
 	Have    map[string]string `json:"have"`              // keys, by name
 	Deleted []string          `json:"deleted,omitempty"` // keys, oldest first
+	// Bindings are the holder's, and replace those of the standby.
+	Bindings []binding `json:"bindings,omitempty"`
 }
 
 func (v inventory) has(c Checkpoint) bool { return v.Have[c.Name] == c.key() }
@@ -51,13 +53,16 @@ func (v inventory) check() error {
 	if v.Version != mirrorVersion {
 		return fmt.Errorf("the other node copies checkpoints in version %d, and this one in version %d; upgrade the older node", v.Version, mirrorVersion)
 	}
+	if len(v.Bindings) > maxBindings || slices.ContainsFunc(v.Bindings, binding.isMalformed) {
+		return errBadMirror
+	}
 	if len(v.Have) > maxMirrored || len(v.Deleted) > maxMirrored || slices.ContainsFunc(v.Deleted, func(key string) bool { return len(key) != keySize }) {
 		return errBadMirror
 	}
 	return nil
 }
 
-// CheckpointsStamp returns a text that changes when the set of a VM's checkpoints does.
+// CheckpointsStamp returns a text that changes when the set of a VM's checkpoints or bindings does.
 func (s *Store) CheckpointsStamp(id string) (string, error) {
 	root := filepath.Join(s.VolumesOf(id), checkpointsDir)
 	entries, err := durable.ReadDirIfExists(root)
@@ -69,7 +74,11 @@ func (s *Store) CheckpointsStamp(id string) (string, error) {
 			fmt.Fprintln(sum, e.Name(), note.Made.UnixNano(), note.Dropped, err == nil)
 		}
 	}
-	return hex.EncodeToString(sum.Sum(nil)[:keySize]), err
+	bindings, bindingsErr := s.readBindings(id)
+	for _, b := range bindings {
+		fmt.Fprintln(sum, b)
+	}
+	return hex.EncodeToString(sum.Sum(nil)[:keySize]), errors.Join(err, bindingsErr)
 }
 
 // SendCheckpoints is the holder's part of the mirror. speed is in bytes per second; 0 means no limit. The
@@ -81,6 +90,9 @@ func (s *Store) SendCheckpoints(ctx context.Context, id string, conn io.ReadWrit
 	}
 	defer func() { err = m.finish(err) }()
 	own, err := m.takeInventory(nil)
+	if err == nil {
+		own.Bindings, err = s.readBindings(id)
+	}
 	if err != nil {
 		return err
 	}
@@ -108,6 +120,7 @@ func (s *Store) ReceiveCheckpoints(ctx context.Context, id string, conn io.ReadW
 	if err != nil {
 		return err
 	}
+	bindErr := s.changeBindings(id, func([]binding) []binding { return theirs.Bindings })
 	if err := m.freeNames(theirs); err != nil {
 		return err
 	}
@@ -123,7 +136,7 @@ func (s *Store) ReceiveCheckpoints(ctx context.Context, id string, conn io.ReadW
 	}
 	// Deleted checkpoints go last, because new ones may have inherited their blocks. They also go after
 	// an error, which may be that they have filled the disk.
-	if err := errors.Join(m.receiveMissing(theirs), m.dropDeleted(theirs)); err != nil {
+	if err := errors.Join(bindErr, m.receiveMissing(theirs), m.dropDeleted(theirs)); err != nil {
 		return err
 	}
 	if err := m.sendMissing(theirs); err != nil {

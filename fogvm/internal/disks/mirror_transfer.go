@@ -30,7 +30,7 @@ type offer struct {
 
 func (o offer) check() error {
 	if !checkpointName.MatchString(o.Name) || !slices.Contains([]string{"", AutoPeriodic, AutoRelease}, o.Auto) ||
-		len(o.Pack) > 256 || printableText(o.Pack) != o.Pack || o.Sizes == [partCount]uint64{} || slices.Max(o.Sizes[:]) > maxMirroredBytes {
+		len(o.ReplacedBy) > 63 || len(o.Pack) > 256 || printableText(o.Pack) != o.Pack || o.Sizes == [partCount]uint64{} || slices.Max(o.Sizes[:]) > maxMirroredBytes {
 		return errBadMirror
 	}
 	return nil

@@ -20,10 +20,12 @@ type DiskTarget struct {
 	Leaves string `json:"leaves,omitempty"`
 }
 
+const whyReplaced = "saved before a restore from "
+
 // replaceParts renames files over the parts of a stopped VM. The previous content of those parts
-// becomes one checkpoint. run is the run directory that gets the disk, which then belongs to pack.
+// becomes the checkpoint saved. run is the run directory that gets the disk, which then belongs to pack.
 // The caller has the replica's lock, and repeats the call after a crash.
-func (s *Store) replaceParts(id string, next partPaths, run, pack, why string) error {
+func (s *Store) replaceParts(id string, next partPaths, run, pack string, saved Checkpoint) error {
 	dirs := [partCount]string{s.VolumesOf(id), run}
 	var present partPaths
 	for p, path := range next {
@@ -36,7 +38,7 @@ func (s *Store) replaceParts(id string, next partPaths, run, pack, why string) e
 			}
 		}
 	}
-	saved := Checkpoint{VM: id, Why: why}
+	saved.VM = id
 	var was definition
 	hasDefinition := next[diskPart] != "" && exists(filepath.Join(run, DefinitionFile))
 	if hasDefinition {

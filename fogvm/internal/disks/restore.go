@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// A restore replaces a VM's volumes with data from elsewhere: an upload, or the volumes of a deleted
+// A restore replaces a VM's volumes with data from elsewhere: an upload, a bound checkpoint, or the volumes of a deleted
 // instance (see TransferVolumes). The ID of the latter kind is that of the VM that left the volumes.
 // The data changes nothing until the owner's spec names the restore.
 // The VM's worker then calls ApplyRestore.
@@ -32,10 +32,11 @@ const (
 	uploadFile   = "upload.json" // uploadNote
 )
 
-// uploadNote describes an upload that includes the VM's disk.
+// uploadNote describes an upload that includes the VM's disk, or was made from a checkpoint.
 type uploadNote struct {
-	To    DiskTarget `json:"to"`
-	Owner string     `json:"owner,omitempty"`
+	To         DiskTarget `json:"to"`
+	Owner      string     `json:"owner,omitempty"`
+	Checkpoint string     `json:"checkpoint,omitempty"`
 }
 
 // readUploadNote returns the zero note for an upload without a disk.
@@ -116,7 +117,7 @@ func (s *Store) receiveRestore(ctx context.Context, id, restore string, most [pa
 	}
 	upload := filepath.Join(part, DiskFile)
 	if most[diskPart] > 0 {
-		upload, err = part, s.saveUploadNote(id, part, to)
+		upload, err = part, s.saveUploadNote(id, part, uploadNote{To: to})
 	}
 	if err == nil {
 		err = os.Rename(upload, filepath.Join(dir, uploadPrefix+restore))
@@ -124,12 +125,12 @@ func (s *Store) receiveRestore(ctx context.Context, id, restore string, most [pa
 	return errors.Join(err, os.RemoveAll(part), durable.SyncFolder(dir), durable.SyncFolder(filepath.Dir(dir)))
 }
 
-func (s *Store) saveUploadNote(id, upload string, to DiskTarget) error {
+func (s *Store) saveUploadNote(id, upload string, note uploadNote) error {
 	replica, err := s.host.FindReplica(id)
 	if err != nil {
 		return err
 	}
-	note := uploadNote{To: to, Owner: replica.Owner}
+	note.Owner = replica.Owner
 	return errors.Join(s.noteOwner(id, replica.Owner), durable.SaveJSON(filepath.Join(upload, uploadFile), note))
 }
 
@@ -241,6 +242,9 @@ func (s *Store) ApplyRestore(ctx context.Context, id, restore string) error {
 			err = cmp.Or(readErr, ErrNoVolumes)
 		}
 	}
+	if last := s.Restored(id); err == nil { // only the note has kept that restore from a second run
+		err = s.dropBindings(id, func(b binding) bool { return b.Restore == last })
+	}
 	if err == nil {
 		err = durable.SaveJSON(filepath.Join(dir, restoreFile), restoreNote{ID: restore, Unfinished: true})
 	}
@@ -264,7 +268,7 @@ func (s *Store) finishRestore(ctx context.Context, id string) error {
 	}
 	defer unlock()
 	// An earlier request for a checkpoint must not undo this restore.
-	if err := errors.Join(s.moveUploadIn(id, filepath.Join(dir, uploadPrefix+note.ID)), s.RequestRestore(id, "")); err != nil {
+	if err := errors.Join(s.moveUploadIn(id, note.ID), s.RequestRestore(id, "")); err != nil {
 		return err
 	}
 	if exists(filepath.Join(dir, DiskFile)) {
@@ -277,8 +281,8 @@ func (s *Store) finishRestore(ctx context.Context, id string) error {
 }
 
 // moveUploadIn replaces a VM's parts with those that remain of an upload.
-func (s *Store) moveUploadIn(id, upload string) error {
-	const why = "saved before a restore from a backup"
+func (s *Store) moveUploadIn(id, restore string) error {
+	upload, saved := filepath.Join(s.VolumesOf(id), uploadPrefix+restore), Checkpoint{Why: whyReplaced + "a backup", ReplacedBy: restore}
 	info, err := os.Stat(upload)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -286,11 +290,14 @@ func (s *Store) moveUploadIn(id, upload string) error {
 	case err != nil:
 		return err
 	case !info.IsDir():
-		return s.replaceParts(id, partPaths{volumesPart: upload}, "", "", why)
+		return s.replaceParts(id, partPaths{volumesPart: upload}, "", "", saved)
 	}
 	note, err := readUploadNote(upload)
 	if err != nil {
 		return err
+	}
+	if note.Checkpoint != "" {
+		saved.Why = whyReplaced + note.Checkpoint
 	}
 	var next partPaths
 	for p, name := range wholeFiles {
@@ -306,7 +313,7 @@ func (s *Store) moveUploadIn(id, upload string) error {
 			return err
 		}
 	}
-	if err := s.replaceParts(id, next, run, note.To.Pack, why); err != nil {
+	if err := s.replaceParts(id, next, run, note.To.Pack, saved); err != nil {
 		return err
 	}
 	return s.removeDirLocked(upload)

@@ -112,9 +112,10 @@ type Store struct {
 	log             *slog.Logger
 	tidy            chan struct{} // wakes tidyAside; buffered
 
-	pruning   sync.Mutex // held by PruneCheckpoints
-	receiving sync.Mutex // held while a checkpoint arrives
-	asideMu   sync.Mutex // held while folders move, or the note of any volumes changes
+	pruning    sync.Mutex // held by PruneCheckpoints
+	receiving  sync.Mutex // held while a checkpoint arrives
+	bindingsMu sync.Mutex // held while a bindingsFile changes
+	asideMu    sync.Mutex // held while folders move, or the note of any volumes changes
 
 	space     reservations
 	admitting sync.Mutex   // held by admitFirstAuto

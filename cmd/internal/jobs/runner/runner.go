@@ -233,11 +233,10 @@ const pausedByOwner = "the jobs are paused"
 
 // whyUnready is empty if the leader's replica can run a job.
 func (i Instance) whyUnready() string {
-	_, restoring := i.Spec.Restores[i.Roles.Leader.Slot]
 	switch {
 	case !i.Roles.Leader.Ready:
 		return "no replica is ready"
-	case restoring || i.Spec.Env[guest.VolumesVariable] == guest.VolumesAwaited:
+	case i.Spec.AwaitsRestore(&i.Roles.Leader) || i.Spec.Env[guest.VolumesVariable] == guest.VolumesAwaited:
 		return "a restore has not finished"
 	}
 	return ""

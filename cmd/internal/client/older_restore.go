@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -139,4 +141,71 @@ func (j *restoreJob) sendFiles(ctx context.Context) error {
 		return err
 	}
 	return j.runInGuest(ctx, j.inst, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)
+}
+
+// A node without plan.FeatureOrders restores a checkpoint by a note, which applies to the next restart that the
+// owner signs. The note expires, stays behind in a move, and has no ID to confirm.
+
+// leaveNote asks an older node to restore a checkpoint.
+func (o *dataOrder) leaveNote(ctx context.Context, q *checkpointReturn) (err error) {
+	if q.had, err = o.c.checkpointsNamed(ctx, o.inst, q.replica, beforePrefix); err != nil && !errors.Is(err, ErrOutdated) {
+		return err
+	}
+	return o.c.RequestCheckpoint(ctx, o.inst, q.replica, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: q.checkpoint, Disk: q.disk})
+}
+
+// signWithNotes is bindAndSign for older nodes. Unless the change is signed, it cancels the notes, because a later
+// restart would bring the old data back.
+func (o *dataOrder) signWithNotes(ctx context.Context, sign signOrder) error {
+	if o.inst.Desired.Phase == string(crdt.PhaseStopped) && !o.starts {
+		return stoppedRollbackError(o.inst)
+	}
+	_, before, err := o.c.loadSpec(ctx, o.inst)
+	if err != nil {
+		return err
+	}
+	noteCtx, cancel := uninterruptible(ctx)
+	defer cancel()
+	noted := 0 // another restore may be under way in the others
+	for err == nil && noted < len(o.returns) {
+		if err = o.leaveNote(noteCtx, &o.returns[noted]); err == nil {
+			noted++
+		}
+	}
+	if err == nil {
+		err = sign(o.allowOlderDisks)
+	}
+	if err == nil {
+		return nil
+	}
+	ctx, cancel = uninterruptible(ctx)
+	defer cancel()
+	if _, now, loadErr := o.c.loadSpec(ctx, o.inst); loadErr == nil && noted == len(o.returns) && now.ReleaseID() != before.ReleaseID() {
+		return err // it arose after the signing
+	}
+	for _, q := range o.returns[:noted] {
+		err = errors.Join(err, o.c.RequestCheckpoint(ctx, o.inst, q.replica, api.CheckpointRequest{Verb: api.CheckpointReturn}))
+	}
+	return err
+}
+
+// inferReturn takes a new checkpoint of replaced content as proof that an older node has obeyed its note. After a
+// move it proves nothing: a standby may have got it without the restored data.
+func (q *checkpointReturn) inferReturn(now api.Replica, disks []api.Disk) {
+	for _, d := range disks {
+		isNew := !slices.ContainsFunc(q.had, func(old api.Disk) bool { return old.Name == d.Name })
+		if isNew && now.Node == q.replica.Node && d.State == api.DiskCheckpoint && strings.HasPrefix(d.Name, beforePrefix) && !strings.HasPrefix(d.Name, takeoverPrefix) {
+			q.isDone, q.replaced = true, d.Name
+		}
+	}
+}
+
+// olderHostsError tells how older nodes come to accept the backup of a replica whose data is lost.
+func olderHostsError(s crdt.Spec) error {
+	e := usererr.Errorf(api.ExitUnreachable, "the data of %s is on a node that does not answer, and the other nodes are too old to replace it; nothing was restored", s.Name).
+		Hint("start that node again, or upgrade formd on another").Hint("or, if the node is lost for good, remove it with form node forget, and restore again")
+	if s.HasCopies() {
+		e.Hint("before that restore, let the replica start empty: form manage update %s --replicate off", s.Name)
+	}
+	return e
 }
