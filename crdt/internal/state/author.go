@@ -185,7 +185,10 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	}
 	old := &Spec{}
 	old.setValues(vals)
-	d.fillMetadata(old)
+	signed := old.Fallback
+	if err := d.mergeFallback(d.fillMetadata(old)); err != nil {
+		return nil, fmt.Errorf("set %s: %w", id, err)
+	}
 	spec := old.clone()
 	mutate(&spec)
 	if spec.Term = old.Term; !slices.Equal(spec.Voters, old.Voters) {
@@ -206,6 +209,12 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	spec.Delegates = sortedKeys(spec.Delegates)
 	if len(ops) == 0 && slices.Equal(spec.Delegates, old.Delegates) {
 		return nil, nil
+	}
+	if !slices.ContainsFunc(ops, func(op Op) bool { return op.Key == keyFallback }) && (signed.From != old.Fallback.From || signed.For != old.Fallback.For) {
+		old.Fallback = signed // this change joins the branches, so it signs the merged fallback
+		if ops, err = spec.opsFrom(old); err != nil {
+			return nil, fmt.Errorf("set %s: %w", id, err)
+		}
 	}
 	change, body, err := a.nextStatement(d, valuesAfter(vals, ops), spec.Delegates, old.Generation, ops)
 	if _, isRefusal := errors.AsType[keyRefusal](err); isRefusal {

@@ -161,7 +161,10 @@ func (s *State) buildSpec(d *document) *Spec {
 		spec = &Spec{}
 		spec.setValues(vals)
 	}
-	return d.fillMetadata(spec)
+	if d.mergeFallback(d.fillMetadata(spec)) != nil {
+		return nil
+	}
+	return spec
 }
 
 // fillMetadata sets the fields of spec that are not values of the document.
