@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
 	storerun "github.com/formthefog/formation/store/run"
@@ -177,7 +178,7 @@ func specChanges(was, is crdt.Spec) string {
 		changed(was.Takeovers[slot].Era != order.Era && order.Floor == 0, "takeover of replica %d ordered", slot)
 		changed(was.Takeovers[slot].After != 0 && order.After == 0, "the order to take replica %d over has ended", slot)
 	}
-	changed(!slices.Equal(was.Domains, is.Domains), "its domains")
+	changed(!slices.Equal(policy.CurrentDomains(was.Domains), policy.CurrentDomains(is.Domains)), "its domains")
 	changed(was.Backups != is.Backups, "its schedule of backups")
 	changed(!maps.EqualFunc(was.Jobs, is.Jobs, crdt.Job.Equal) || was.JobsPaused != is.JobsPaused, "its scheduled jobs")
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)

@@ -57,7 +57,7 @@ func (p *publicPorts) dialPort(ctx context.Context, r api.PublicRequest) (net.Co
 	if _, refused := p.refusals.Refuses(spec.Owner, spec.ID); refused {
 		return nil, api.Problemf(api.ExitNotAllowed, "this node's operator refuses %s", spec.Name)
 	}
-	served, port := policy.WithServedPorts(view, spec), policy.Port{Number: r.Port, Proto: r.Proto, Public: true}
+	served, port := policy.AsServed(view, spec), policy.Port{Number: r.Port, Proto: r.Proto, Public: true}
 	if !slices.Contains(policy.IngressPorts(&spec), port) && !slices.Contains(policy.IngressPorts(&served), port) {
 		return nil, api.Problemf(api.ExitNotAllowed, "%s does not expose %d/%s as public", spec.Name, r.Port, r.Proto)
 	}

@@ -22,7 +22,9 @@ func (d *formd) passwordRuleOf(instance string) sitegate.Rule {
 		return sitegate.Rule{Deleted: !exists}
 	}
 	site, _ := policy.SitePort(&spec)
-	return sitegate.Rule{Required: true, Value: d.secrets.CurrentValue(instance, sitepass.SecretName), SitePorts: append(policy.DomainPorts(&spec), site.Number)}
+	served := policy.AsServed(view, spec)
+	ports := slices.Concat(policy.DomainPorts(&spec), policy.DomainPorts(&served), []int{site.Number})
+	return sitegate.Rule{Required: true, Value: d.secrets.CurrentValue(instance, sitepass.SecretName), SitePorts: ports}
 }
 
 // runSiteGate checks the passwords of sites until ctx ends.

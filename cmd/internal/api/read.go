@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -129,7 +130,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 		Public:   append([]PublicURL{}, s.PublicURLs(v, spec.ID)...),
 		Spec: Spec{
 			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, DiskBytes: spec.DiskBytes,
-			Restoring: restoringSlots(v, &spec), HeldFor: spec.HeldFor, Domains: spec.Domains,
+			Restoring: restoringSlots(v, &spec), HeldFor: spec.HeldFor, Domains: policy.ServedDomains(v, spec),
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
 			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused,

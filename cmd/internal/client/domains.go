@@ -38,48 +38,12 @@ func (c *Client) PlanDomains(ctx context.Context, e owndomain.Edit, spec crdt.Sp
 	return domains, nil
 }
 
-// RestoreDomainsAfterUndo signs the domains again that an undone ship has removed or changed. Nodes cannot,
-// because only the owner signs domains. It warns if that fails, and returns e with what still differs.
-func (c *Client) RestoreDomainsAfterUndo(ctx context.Context, e *usererr.Error, i api.Instance, p *ShipPlan) *usererr.Error {
-	now, shipped := p.After.Domains, domain.Rules(p.After.Domains)
-	lost := slices.DeleteFunc(domain.Rules(p.Before.Domains), func(r domain.Rule) bool { return slices.Contains(shipped, r) })
-	if len(lost) > 0 {
-		if returned, err := c.restoreDomains(ctx, i, lost, now); err != nil {
-			progress.Warn(ctx, owndomain.Kind, "%s does not get its earlier domains back: %v", i.Name, err)
-		} else if !slices.Equal(returned, now) {
-			now = returned
-			progress.Note(ctx, owndomain.Kind, "%s gets back the domains that the failed release removed or changed", i.Name)
-		}
+// keepFormerDomains lets the fallback of next keep the domains that a ship removes or changes. The ship of a
+// limited key changes none.
+func (c *Client) keepFormerDomains(before, next *crdt.Spec) {
+	if c.requireOwnersKey("change of domains") == nil {
+		next.Domains = policy.KeepFormerDomains(before, next)
 	}
-	return owndomain.ExplainUndo(e, i.Name, p.Before.Domains, now)
-}
-
-// restoreDomains adds rules to an instance that still has the expected domains, and returns all its domains.
-func (c *Client) restoreDomains(ctx context.Context, i api.Instance, rules []domain.Rule, expected []string) ([]string, error) {
-	au, err := c.LoadAuthor(ctx)
-	if err != nil {
-		return nil, err
-	}
-	spec, _ := FindSpec(au, i.ID)
-	if !slices.Equal(spec.Domains, expected) {
-		return nil, ErrStalePlan
-	}
-	served := spec
-	if spec.HasFallback() { // the rules must fit the release that serves
-		served.Expose = spec.Fallback.Expose
-	}
-	domains, err := c.PlanDomains(ctx, owndomain.Edit{Restore: rules}, served, au.Instances())
-	if err != nil || slices.Equal(domains, expected) {
-		return domains, err
-	}
-	raws, err := au.Set(i.ID, func(s *crdt.Spec) { s.Domains = domains })
-	if err == nil {
-		_, err = c.API().Submit(ctx, raws)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return domains, c.LearnSigned(ctx, au, i.ID)
 }
 
 // warnDomainPassword warns about each plain public port that new domains put behind the site's password.

@@ -35,3 +35,32 @@ func TestOnlyAnAcceptedEditOfDomainsWarns(t *testing.T) {
 		}
 	}
 }
+
+func TestTheFallbackKeepsTheDomainsOfItsFile(t *testing.T) {
+	r := newReleases(t)
+	ship := func(files string, rules ...string) {
+		r.ship(files, ShipRequest{Domains: owndomain.Edit{HasFile: true, File: domain.Rules(rules)}})
+	}
+	expect := func(want string) {
+		t.Helper()
+		if got := strings.Join(r.instance().Spec.Domains, ", "); got != want {
+			t.Fatalf("got %q, want %q; the spec has %q", got, want, r.spec().Domains)
+		}
+	}
+	ship("one", "a.test port=80", "b.test port=80")
+	for _, files := range []string{"broken", "still broken"} {
+		ship(files, "b.test port=81")
+		r.claim(r.first, crdt.ReleaseState{Trial: r.spec().Fallback.From, Undone: "it exits"})
+		expect("a.test port=80 file, b.test port=80 file")
+	}
+	ship("two", "b.test port=81")
+	ready := r.spec()
+	r.claim(ready, crdt.ReleaseState{})
+	expect("b.test port=81 file")
+	if ship("two", "b.test port=81"); r.spec().Generation != ready.Generation {
+		t.Error("a ship without changes has signed one")
+	}
+	if ship("three", "b.test port=81"); len(r.spec().Domains) != 1 {
+		t.Errorf("former domains outlast their release: %q", r.spec().Domains)
+	}
+}

@@ -381,6 +381,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		s.Leaving, s.Domains = leaving, domains
 		if setCopies(s, copies); !p.IsNew() {
 			unguarded = p.guardRelease(s, serving, cmp.Or(r.ReadyWithin, readyLimitOf(now, p.Root)))
+			c.keepFormerDomains(&p.Before, s)
 		}
 	}
 	p.After = p.Before

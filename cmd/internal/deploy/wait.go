@@ -117,7 +117,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		case i.Status == api.StatusFailure && i.Code == codes.Undone:
 			e := usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", d.client.LogHint(i))
 			e.Hints = append(e.Hints, d.client.ConfidentialHints(ctx, i)...)
-			return false, client.ExplainUndo(d.client.RestoreDomainsAfterUndo(ctx, e, i, s.plan), i, s.plan)
+			return false, client.ExplainUndo(e, i, s.plan)
 		case p.crash != "" && s.Restart == guest.RestartNever:
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
 		case p.completed || p.ready && !s.Job:

@@ -66,6 +66,12 @@ func (e Edit) listOthers(id string, mine []crdt.Spec) (others []crdt.Spec) {
 // Apply returns the new value of spec.Domains. spec has the release that will run, and mine are all instances
 // of its owner.
 func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]string, error) {
+	for _, address := range e.Remove {
+		spec.Domains = policy.ForgetFormerDomain(spec.Domains, address)
+	}
+	for _, r := range e.Set {
+		spec.Domains = policy.ForgetFormerDomain(spec.Domains, r.Address())
+	}
 	before := domain.Rules(spec.Domains)
 	d := draft{spec: &spec, others: e.listOthers(spec.ID, mine)}
 	for _, r := range before {
@@ -180,7 +186,7 @@ func (d *draft) checkRule(r domain.Rule) error {
 	return nil
 }
 
-// encodeRules keeps the entries that only a newer version can read.
+// encodeRules keeps the former domains, and the entries that only a newer version can read.
 func (d *draft) encodeRules() (out []string, err error) {
 	for _, r := range d.rules {
 		out = append(out, r.String())
@@ -191,8 +197,8 @@ func (d *draft) encodeRules() (out []string, err error) {
 		}
 	}
 	encoded, err := stmt.Marshal(out)
-	if err == nil && (len(out) > domain.MaxRules || len(encoded) > crdt.MaxValue) {
-		return nil, usererr.Errorf(api.ExitUsage, "%s would have %d domains in %d bytes; the limits are %d and %d", d.spec.Name, len(out), len(encoded), domain.MaxRules, crdt.MaxValue).
+	if count := len(policy.CurrentDomains(out)); err == nil && (count > domain.MaxRules || len(encoded) > crdt.MaxValue) {
+		return nil, usererr.Errorf(api.ExitUsage, "%s would have %d domains in %d bytes; the limits are %d and %d", d.spec.Name, count, len(encoded), domain.MaxRules, crdt.MaxValue).
 			Hint("see which it has: form domain ls %s", d.spec.Name)
 	}
 	return out, err

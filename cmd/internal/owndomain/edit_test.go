@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/progress"
-	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/domain"
 )
@@ -96,19 +95,5 @@ func TestAReplacementNamesTheOptionsThatItDrops(t *testing.T) {
 		if said := listenTo(t, Edit{Set: rules(rule)}, spec); said != want {
 			t.Errorf("%s: got %q, want %q", rule, said, want)
 		}
-	}
-}
-
-func TestAnUndoneReleaseTellsHowToGetItsDomainsBack(t *testing.T) {
-	before := []string{"same.test", "www.test redirect=same.test file", "a.test/x port=81 hsts file"}
-	e := ExplainUndo(&usererr.Error{}, "web", before, []string{"same.test file", "a.test/x file", "new.test file"})
-	if want := "\nits domains were not rolled back: www.test is removed, a.test/x has other options, new.test is added"; e.Text != want || !slices.Equal(e.Hints, []string{
-		"to get it back as it was: form domain add web www.test --redirect same.test",
-		"to get it back as it was: form domain add web a.test/x --port 81 --hsts",
-	}) {
-		t.Errorf("got %q, %q", e.Text, e.Hints)
-	}
-	if e := ExplainUndo(&usererr.Error{}, "web", before, before); e.Text != "" || e.Hints != nil {
-		t.Errorf("without a change: %q, %q", e.Text, e.Hints)
 	}
 }

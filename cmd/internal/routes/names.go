@@ -22,14 +22,15 @@ type claim struct {
 	*app
 	rule         domain.Rule // of a name
 	isOwn        bool        // an own domain, and not APP.DOMAIN
+	isFormer     bool        // an own domain that only the previous release has
 	isProven     bool
 	proofProblem string // why an own domain is not proven
 	isRival      bool   // another instance of its owner has the name
 }
 
-func (b *builder) addDomains(a *app) {
+func (b *builder) addDomains(a *app, current []domain.Rule) {
 	for _, r := range domain.Rules(a.spec.Domains) {
-		c := claim{app: a, rule: r, isOwn: true}
+		c := claim{app: a, rule: r, isOwn: true, isFormer: domain.Index(current, r.Address()) < 0}
 		if state, reason := b.admitDomain(&c); state != api.SiteServed {
 			b.noteName(c, state, reason)
 			continue
@@ -110,7 +111,8 @@ func (b *builder) assignNames() {
 		owner := winner.spec.Owner
 		// Only the owner can set a domain, but a deploy key can rename its app.
 		slices.SortStableFunc(claims, func(x, y claim) int {
-			return cmp.Or(cmp.Compare(x.rule.Path, y.rule.Path), preferTrue(x.isOwn, y.isOwn), preferTrue(x.spec.ID == holder.Instance, y.spec.ID == holder.Instance))
+			return cmp.Or(cmp.Compare(x.rule.Path, y.rule.Path), preferTrue(!x.isFormer, !y.isFormer), preferTrue(x.isOwn, y.isOwn),
+				preferTrue(x.spec.ID == holder.Instance, y.spec.ID == holder.Instance))
 		})
 		for _, c := range claims {
 			if reason := b.findConflict(c, owner); reason != "" {

@@ -3,6 +3,7 @@ package routes
 import (
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
@@ -94,4 +95,47 @@ func TestAnOperatorLearnsThatDNSNamesAnotherOwner(t *testing.T) {
 	if len(got) != 1 || got[0].State != api.SiteUnproven || got[0].Reason != "another owner" || !got[0].NeedsProof {
 		t.Errorf("the operator is told %+v", got)
 	}
+}
+
+func TestADomainEndsOnlyWithAReleaseThatIsReady(t *testing.T) {
+	w := &world{}
+	w.addWithDomains("web", 1, "shop.test file")
+	s := &w.specs[0]
+	s.Pack, s.Generation = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", 1
+	first := *s
+	release := func(fallback crdt.Spec) {
+		s.Restart++
+		if err := s.SetFallback(&fallback, nil, time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		s.Generation++
+		w.claims[0].Release = crdt.ReleaseState{Trial: s.Fallback.From, Undone: "it exits"}
+	}
+	expect := func(when, instance string) {
+		t.Helper()
+		site := BuildTable(w, Config{CheckProof: provenFor(1), Holders: Holders{"shop.test": {s.Owner, "web"}}}).Sites["shop.test"]
+		if site.Instance != instance || instance != "" && site.Port != 80 {
+			t.Errorf("%s: got %+v, want %q", when, site, instance)
+		}
+	}
+	s.Domains, s.Expose = nil, nil
+	release(first)
+	s.Domains = policy.KeepFormerDomains(&first, s)
+	expect("undone", "web")
+	undone := *s
+	s.RestartBoth()
+	expect("restarted", "web")
+	*s = undone
+	release(first)
+	expect("a delegate's release is undone too", "web")
+
+	w.addWithDomains("other", 1, "shop.test")
+	expect("the owner has moved it", "other")
+	w.specs, s = w.specs[:1], &w.specs[0]
+
+	w.claims[0].Release, w.claims[0].SpecGeneration = crdt.ReleaseState{}, s.Generation
+	expect("ready", "")
+	s.Expose = first.Expose
+	release(*s)
+	expect("a later release is undone", "")
 }

@@ -136,7 +136,13 @@ const maxURLs = 64
 // node. A site's URL uses the name that contains its owner. Names and ports that several instances
 // compete for are omitted, because each ingress decides which instance gets them.
 func PublicURLs(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
-	return URLsOf(s.Instances, nodes, zone)
+	return URLsOf(func() []crdt.Spec {
+		specs := slices.Clone(s.Instances())
+		for i := range specs {
+			specs[i].Domains = policy.ServedDomains(s, specs[i])
+		}
+		return specs
+	}, nodes, zone)
 }
 
 // URLsOf is PublicURLs for specs that need not be signed yet. It calls instances only if there is an ingress.

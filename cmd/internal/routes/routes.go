@@ -134,7 +134,7 @@ type builder struct {
 
 // app is an instance that the ingress may serve.
 type app struct {
-	spec        *crdt.Spec // with the ports that its ready replicas have
+	spec        *crdt.Spec // see policy.AsServed
 	replicas    []ingress.Replica
 	isChanging  bool
 	isReady     bool
@@ -164,7 +164,8 @@ func (b *builder) ownerPriority(owner stmt.Key) int {
 
 // addInstance adds an instance's claims. isUnique reports whether its name is unique for its owner.
 func (b *builder) addInstance(spec *crdt.Spec, isUnique bool) {
-	spec = new(policy.WithServedPorts(b.s, *spec))
+	signed := spec.Domains
+	spec = new(policy.AsServed(b.s, *spec))
 	if len(policy.PublicPorts(spec)) == 0 && len(spec.Domains) == 0 {
 		return
 	}
@@ -179,7 +180,7 @@ func (b *builder) addInstance(spec *crdt.Spec, isUnique bool) {
 	if site, hasSite := policy.SitePort(spec); hasSite && spec.Name != "" {
 		b.addSite(a, site.Number, isUnique)
 	}
-	b.addDomains(a)
+	b.addDomains(a, domain.Rules(signed))
 	for _, inner := range policy.RawPorts(spec) {
 		if p := policy.ServedAs(spec, inner); p.Number >= b.c.Low && p.Number <= b.c.High {
 			at := ingress.Port{Network: p.Proto, Number: p.Number}

@@ -32,12 +32,10 @@ func List(ctx context.Context, c *client.Client) ([]Domain, error) {
 	}
 	out := []Domain{}
 	for _, s := range au.Instances() {
-		if len(s.Domains) > 0 && s.HasFallback() && !slices.Equal(s.Expose, s.Fallback.Expose) {
-			i, err := c.API().Instance(ctx, s.ID)
-			if err != nil {
+		if len(s.Domains) > 0 {
+			if s, err = readServed(ctx, c, s); err != nil {
 				return nil, err
 			}
-			s.Expose = findServedPorts(s, i.Replicas)
 		}
 		for _, r := range domain.Rules(s.Domains) {
 			out = append(out, Domain{r, s.ID, s.Name, policy.DomainPort(&s, r)})
@@ -47,15 +45,14 @@ func List(ctx context.Context, c *client.Client) ([]Domain, error) {
 	return out, nil
 }
 
-// findServedPorts returns the ports of the fallback while only its pack is ready, as policy.WithServedPorts does.
-func findServedPorts(s crdt.Spec, replicas []api.Replica) []string {
-	serves := func(pack string) bool {
-		return slices.ContainsFunc(replicas, func(r api.Replica) bool { return r.Ready && r.Pack == pack })
+// readServed returns a spec as ingress nodes serve it.
+func readServed(ctx context.Context, c *client.Client, s crdt.Spec) (crdt.Spec, error) {
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return s, err
 	}
-	if serves(s.Fallback.Pack) && !serves(s.Pack) {
-		return s.Fallback.Expose
-	}
-	return s.Expose
+	claims, err := c.API().ClaimStatements(ctx, s.ID)
+	return policy.AsServed(client.ViewOf(self.Network.NetworkID(), self.Network.Root, claims), s), err
 }
 
 // Change edits the domains of an instance. With move, other instances of the owner give up the addresses that
@@ -87,7 +84,7 @@ func Change(ctx context.Context, c *client.Client, i api.Instance, e owndomain.E
 	}
 	for _, r := range e.Set {
 		for _, other := range au.Instances() {
-			if move && other.ID != i.ID && domain.Index(domain.Rules(other.Domains), r.Address()) >= 0 {
+			if move && other.ID != i.ID && domain.Index(domain.Rules(policy.PreviousDomains(&other)), r.Address()) >= 0 {
 				if err := sign(other.ID, owndomain.Edit{Remove: []string{r.Address()}}); err != nil {
 					return err
 				}

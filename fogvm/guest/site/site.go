@@ -28,6 +28,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/custody"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/sitelink"
@@ -137,6 +138,9 @@ func (s *Site) hasName(host string) bool {
 		return true
 	}
 	spec, _ := s.cfg.Guest.View().Instance(s.replica.Spec.ID) // domains change without a restart
+	if s.replica.Spec.Generation < spec.Fallback.From {
+		spec.Domains = policy.PreviousDomains(&spec)
+	}
 	return domain.Index(domain.Rules(spec.Domains), host) >= 0
 }
 

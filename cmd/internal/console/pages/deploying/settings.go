@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
@@ -122,7 +123,7 @@ func (r release) listDetails() [][2]string {
 	cfg := r.root.Run
 	pairs := [][2]string{
 		{"State", string(r.Phase)}, {"SSH keys", strings.Join(r.SSHKeys, "\n")}, {"Partition", r.Partition}, {"GPU", r.GPU},
-		{"Domain rules", strings.Join(r.Domains, "\n")}, {"Working folder", cfg.Workdir}, {"Restart", cfg.Restart}, {"Init", cfg.Init},
+		{"Domain rules", strings.Join(policy.CurrentDomains(r.Domains), "\n")}, {"Working folder", cfg.Workdir}, {"Restart", cfg.Restart}, {"Init", cfg.Init},
 		{"Users", joinEach(cfg.Users, func(u store.User) string { return u.Name })},
 	}
 	if cfg.Health != nil {
