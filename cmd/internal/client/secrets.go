@@ -17,10 +17,23 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // CheckSecret fails if a name or a value cannot be a secret, or with env a variable.
 func CheckSecret(key string, value []byte, env bool) error {
+	return cmp.Or(refuseReservedSecret(key), checkSecretForm(key, value, env))
+}
+
+// check is CheckSecret that also accepts the parts that form itself has made.
+func (s Secret) check() error {
+	if storerun.IsVariablesSecret(s.Name) && (s.Env || s.Remove) || storerun.PrivateArchiveOf(s.Name) != "" {
+		return checkSecretForm(s.Name, s.Value, false)
+	}
+	return CheckSecret(s.Name, s.Value, s.Env)
+}
+
+func checkSecretForm(key string, value []byte, env bool) error {
 	switch {
 	case !crdt.SecretName(key):
 		return usererr.Errorf(api.ExitUsage, "%.80q is not a valid secret name", key).

@@ -17,7 +17,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
 	"github.com/formthefog/formation/cmd/internal/keystore"
-	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
@@ -75,14 +74,8 @@ func (w Settings) check(name string) error {
 	if w.Replicas < 0 || w.Replicas > crdt.MaxReplicas {
 		return usererr.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", w.Replicas, crdt.MaxReplicas)
 	}
-	if err := cmp.Or(w.Env.check("--env", checkEnv), w.Labels.check("--label", checkLabel)); err != nil {
+	if err := cmp.Or(w.Env.check("--env", checkEnv), w.Labels.check("--label", checkLabel), refuseReservedLabels(w.Labels.Drop, name)); err != nil {
 		return err
-	}
-	if slices.Contains(w.Labels.Drop, plan.HostsLabel) {
-		return usererr.Errorf(api.ExitUsage, "--label: %s belongs to the instance's hosts", plan.HostsLabel).Hint("to let any node run it: --on any")
-	}
-	if slices.Contains(w.Labels.Drop, sitepass.Label) {
-		return usererr.Errorf(api.ExitUsage, "--label: %s belongs to the password of the site", sitepass.Label).Hint("to open the site: form site password rm %s", cmp.Or(name, "INSTANCE"))
 	}
 	if w.Region != nil && len(*w.Region) > maxRegion {
 		return usererr.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(*w.Region), maxRegion)
@@ -138,11 +131,14 @@ func (e Edits) check(flag string, valid func(k, v string) error) error {
 	return nil
 }
 
-// ParseEdits parses K=V, and K- to remove K. Errors name the flag.
+// ParseEdits parses K=V, and K- to remove K. It refuses the reserved variables. Errors name the flag.
 func ParseEdits(flag string, list []string) (Edits, error) {
 	e := Edits{Set: map[string]string{}}
 	for _, w := range list {
 		k, v, set := strings.Cut(w, "=")
+		if err := refuseReservedVariable(flag, strings.TrimSuffix(k, "-")); err != nil {
+			return e, err
+		}
 		if !set {
 			var ok bool
 			if k, ok = strings.CutSuffix(w, "-"); !ok || k == "" {

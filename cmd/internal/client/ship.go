@@ -25,7 +25,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 // DefaultHold is how long a ship waits for the swarm to store its pack.
@@ -106,7 +105,7 @@ func (r ShipRequest) Check() error {
 		return err
 	}
 	for _, s := range r.Secrets {
-		if err := CheckSecret(s.Name, s.Value, s.Env && !storerun.IsVariablesSecret(s.Name)); err != nil {
+		if err := s.check(); err != nil {
 			return err
 		}
 	}
