@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/backups/series"
@@ -166,7 +167,7 @@ func (b *nodeBackups) describeReplica(r backupjobs.Replica, c fogvm.Checkpoint) 
 	}
 	// The data belongs to the release that serves.
 	claim, _ := b.findClaim(v, spec.ID, r.Slot)
-	previous, isPrevious := spec.Previous()
+	previous, isPrevious := policy.Previous(&spec)
 	if isPrevious = isPrevious && (spec.WhyUndone(&claim) != "" || c.Pack == previous.Pack && c.Pack != spec.Pack); isPrevious {
 		spec = previous
 	}

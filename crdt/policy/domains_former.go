@@ -64,6 +64,14 @@ func PreviousDomains(spec *crdt.Spec) []string {
 	return append(former, out...)
 }
 
+// Previous is Spec.Previous with the PreviousDomains.
+func Previous(spec *crdt.Spec) (previous crdt.Spec, ok bool) {
+	if previous, ok = spec.Previous(); ok {
+		previous.Domains = PreviousDomains(spec)
+	}
+	return previous, ok
+}
+
 // KeepFormerDomains returns the Domains for next, a change of before that has its new rules and its fallback.
 func KeepFormerDomains(before, next *crdt.Spec) []string {
 	if next.Fallback.From == before.Fallback.From {

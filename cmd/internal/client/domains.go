@@ -38,12 +38,20 @@ func (c *Client) PlanDomains(ctx context.Context, e owndomain.Edit, spec crdt.Sp
 	return domains, nil
 }
 
-// keepFormerDomains lets the fallback of next keep the domains that a ship removes or changes. The ship of a
+// keepFormerDomains lets the fallback of next keep the domains that its release removes or changes. A
 // limited key changes none.
 func (c *Client) keepFormerDomains(before, next *crdt.Spec) {
-	if c.requireOwnersKey("change of domains") == nil {
+	// A change of domains re-roots the spec, so outdated entries stay until there is another fallback.
+	if c.requireOwnersKey("change of domains") == nil && (next.HasFallback() || !slices.Equal(before.Domains, next.Domains)) {
 		next.Domains = policy.KeepFormerDomains(before, next)
 	}
+}
+
+// reviveFormerDomains returns the domains of a spec whose fallback becomes its release. Those that another instance
+// has meanwhile stay there.
+func (c *Client) reviveFormerDomains(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]string, error) {
+	previous, _ := spec.Previous()
+	return c.PlanDomains(ctx, owndomain.Edit{Restore: domain.Rules(MissingFrom(policy.PreviousDomains(&spec), spec.Domains))}, previous, mine)
 }
 
 // warnDomainPassword warns about each plain public port that new domains put behind the site's password.

@@ -53,6 +53,8 @@ func TestTheFallbackKeepsTheDomainsOfItsFile(t *testing.T) {
 		r.claim(r.first, crdt.ReleaseState{Trial: r.spec().Fallback.From, Undone: "it exits"})
 		expect("a.test port=80 file, b.test port=80 file")
 	}
+	must(t, r.c.signNext(t.Context(), r.instance(), edit{givesUp: true}))
+	expect("b.test port=80 file, a.test port=80 file")
 	ship("two", "b.test port=81")
 	ready := r.spec()
 	r.claim(ready, crdt.ReleaseState{})

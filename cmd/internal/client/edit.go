@@ -117,7 +117,7 @@ func (c *Client) signEdit(ctx context.Context, st *appState, e edit) (id string,
 			return "", false, err
 		}
 	}
-	after, raws, err := st.signSpec(ctx, e)
+	after, raws, err := c.signEditedSpec(ctx, st, e)
 	if err != nil {
 		return "", false, err
 	}
@@ -152,7 +152,7 @@ func (c *Client) signEdit(ctx context.Context, st *appState, e edit) (id string,
 	return after.ID, true, nil
 }
 
-func (st *appState) signSpec(ctx context.Context, e edit) (after crdt.Spec, raws [][]byte, err error) {
+func (c *Client) signEditedSpec(ctx context.Context, st *appState, e edit) (after crdt.Spec, raws [][]byte, err error) {
 	id, before := st.inst.ID, st.spec
 	mutate := func(s *crdt.Spec) {
 		if e.change != nil {
@@ -160,6 +160,7 @@ func (st *appState) signSpec(ctx context.Context, e edit) (after crdt.Spec, raws
 		}
 		if !e.isPlanned {
 			st.chooseFallback(ctx, s, e)
+			c.keepFormerDomains(&before, s)
 			grant.Follow(before, s)
 			jobspec.ForgetPause(&before, s)
 		}
@@ -259,8 +260,13 @@ func (c *Client) buildOnServing(ctx context.Context, st *appState, e edit) (edit
 		e.restarts = e.restarts || !hasOwnSecrets
 	}
 	e.returnsSecrets = func() []crdt.Secret { return st.formerSecrets }
+	domains, err := c.reviveFormerDomains(ctx, st.spec, st.author.Instances())
+	if err != nil {
+		return e, err
+	}
 	e.change = func(s *crdt.Spec) {
 		*s, _ = s.Previous()
+		s.Domains = domains
 		if s.Generation = st.spec.Generation; root != nil {
 			SetSpecPack(s, cid.MustParse(previous.Pack), root) // for its labels
 		}

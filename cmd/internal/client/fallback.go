@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -46,7 +47,7 @@ func findServingRelease(i api.Instance, spec crdt.Spec) servingRelease {
 	passed := anyReplica(func(r api.Replica) bool { // a VM that started beside the old one serves before its trial ends
 		return r.Ready && (!r.OnTrial || r.Pack == spec.Pack && r.Pack != spec.Fallback.Pack)
 	})
-	if previous, ok := spec.Previous(); ok && (undone || !passed && anyReplica(func(r api.Replica) bool { return r.OnTrial })) {
+	if previous, ok := policy.Previous(&spec); ok && (undone || !passed && anyReplica(func(r api.Replica) bool { return r.OnTrial })) {
 		spec.Env = maps.Clone(spec.Env)
 		return servingRelease{latest: spec, spec: previous, secrets: spec.Fallback.Secrets, works: true, isFallback: true, undone: undone}
 	}
