@@ -228,7 +228,7 @@ func TestRollbackOfAnUndoneReleaseKeepsTheSitesPresentPassword(t *testing.T) {
 	}
 }
 
-func TestAnUndoneReleaseCostsNoDomain(t *testing.T) {
+func TestAnUndoneReleaseCostsNoDomainOnOlderNodes(t *testing.T) {
 	r := newReleases(t)
 	shop, www := domain.Rule{Host: "shop.test", Port: 80, HSTS: true}, domain.Rule{Host: "www.test", Redirect: "shop.test"}
 	r.ship("one", ShipRequest{Secrets: password("old"), Domains: owndomain.Edit{HasFile: true, File: []domain.Rule{shop, www}}})

@@ -124,6 +124,7 @@ func (c *Client) WaitReady(ctx context.Context, inst string, want Ready) error {
 		if e.Hints = slices.Concat(hints, FetchHints(i), c.ConfidentialHints(ctx, i)); HasLog(i) || i.Code == codes.Undone || i.Code == codes.OverQuota {
 			e.Hint("%s", c.notReadyHint(i))
 		}
+		ReviveDomainsForOlderNodes(ctx, c, i, want.Shipped)
 		if i.Code == codes.Undone && c.LacksLog(i) {
 			return ExplainUndo(e, i, want.Shipped)
 		} else if i.Code == codes.Undone {

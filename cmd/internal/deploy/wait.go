@@ -117,6 +117,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		case i.Status == api.StatusFailure && i.Code == codes.Undone:
 			e := usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", d.client.LogHint(i))
 			e.Hints = append(e.Hints, d.client.ConfidentialHints(ctx, i)...)
+			client.ReviveDomainsForOlderNodes(ctx, d.client, i, s.plan)
 			return false, client.ExplainUndo(e, i, s.plan)
 		case p.crash != "" && s.Restart == guest.RestartNever:
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
