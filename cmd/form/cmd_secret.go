@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -19,11 +20,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 func newSecretCommand(a *app) *cobra.Command {
 	c := newGroupCommand("secret", "manage the secrets of an instance",
-		newSecretSetCommand(a), newSecretLsCommand(a), newSecretRmCommand(a), newSecretSyncCommand(a))
+		newSecretSetCommand(a), newSecretGetCommand(a), newSecretLsCommand(a), newSecretRmCommand(a), newSecretSyncCommand(a))
 	c.Long = `form encrypts a secret on this machine, for your own key and for the nodes that run the
 instance. Those nodes pass it on to the instance's standbys; form secret ls lists all who can
 read it. The guest gets it as the file /run/secrets/KEY before the entrypoint starts, and
@@ -80,6 +82,52 @@ next starts, for example after form manage restart.`,
 	c.Flags().BoolVar(&o.wait, "wait", false, "wait until the running replicas have the new file, at most --timeout")
 	c.Flags().StringVar(&o.file, "from-file", "", "read the value from a file")
 	return c
+}
+
+func newSecretGetCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "get INSTANCE NAME", Short: "print the value of a secret, or of a compose service's variable",
+		Long: `Decrypts the value of the release that serves, with the owner's key. No VM needs to run. The output
+is the value byte for byte; only a terminal gets a line break after it.`,
+		Example: "  form secret get shop-web APP_KEY\n  form secret get web tls.key > tls.key",
+		Args:    argsBetween(2, 2, "an INSTANCE and a NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				s, err := c.ReadSecret(cmd.Context(), i, args[1])
+				if err != nil {
+					return err
+				}
+				if a.p.JSON { // JSON cannot have every byte in a string
+					return a.p.PrintResult(map[string]any{"name": s.Name, "env": s.Env, "value": string(s.Value), "base64": base64.StdEncoding.EncodeToString(s.Value)}, nil)
+				}
+				if cli.IsTerminal(a.stdout) {
+					s.Value = append(bytes.TrimSuffix(s.Value, []byte("\n")), '\n')
+				}
+				_, err = a.stdout.Write(s.Value)
+				return err
+			})
+		},
+	}
+}
+
+// addBundledVariables adds the names inside a bundle to a list of secrets, if the key can read them.
+func (a *app) addBundledVariables(ctx context.Context, c *client.Client, i api.Instance, list []api.Secret) []api.Secret {
+	bundle := slices.IndexFunc(list, func(s api.Secret) bool { return storerun.IsVariablesSecret(s.Name) })
+	if bundle < 0 {
+		return list
+	}
+	all, err := c.ReadSecrets(ctx, i)
+	if err != nil {
+		a.p.Note("the variables in %s are not listed: %v", list[bundle].Name, err)
+	}
+	for _, s := range all {
+		if !slices.ContainsFunc(list, func(o api.Secret) bool { return o.Name == s.Name }) {
+			row := list[bundle]
+			row.Name, row.Env = s.Name, s.Env
+			list = append(list, row)
+		}
+	}
+	return list
 }
 
 func newSecretLsCommand(a *app) *cobra.Command {
@@ -217,10 +265,11 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 		Readers   []client.Reader `json:"readers"`
 		Simulated bool            `json:"simulated,omitempty"`
 	}
-	out := []listed{}
-	for _, s := range list {
+	out, signed := []listed{}, len(list)
+	list = a.addBundledVariables(ctx, c, i, list)
+	for n, s := range list {
 		out = append(out, listed{s, readers, i.Simulated})
-		if client.AwaitsRestart(i, s) && !a.p.JSON {
+		if n < signed && client.AwaitsRestart(i, s) && !a.p.JSON {
 			defer a.p.Note("the variable %s was signed after the app started; to apply it: form manage restart %s --wait", s.Name, i.Name)
 		}
 	}

@@ -47,7 +47,10 @@ Ctrl-C ends that, but the services keep running until form down.
 
 Variables are sent as secrets. Mounted files from this machine are copied into the pack, which
 members of the swarm can read. A writable mount lives in a volume: form up brings in local changes,
-and keeps what the service wrote. --dry-run lists every difference from Docker.`,
+and keeps what the service wrote. --dry-run lists every difference from Docker.
+
+Files and variables that this machine lacks stay as they are deployed. form up removes a file only if
+this checkout once had it, or if git shows it as deleted.`,
 		Example: "  form up --dry-run\n  form up\n  form up -d --public web\n  form up -f compose.yaml -f compose.prod.yaml -p shop",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.NoWait && cmd.Flags().Changed("wait") {
@@ -74,9 +77,12 @@ and keeps what the service wrote. --dry-run lists every difference from Docker.`
 	addConfidentialFlag(f, &o.Confidential, "hide all services from their hosts; the `MODE` locked, as in --confidential=locked, shuts their owner out too (default: as before)")
 	addGrantFlags(f, &o.Grant)
 	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "take down services that are no longer in the file; their volumes stay")
-	f.StringArrayVar(&o.project.Public, "public", nil, "make this service's first port public through ingress nodes (repeatable)")
+	f.StringArrayVar(&o.project.Public, "public", nil, "make this service's first port public through ingress nodes, until --private (repeatable)")
+	f.StringArrayVar(&o.project.Private, "private", nil, "end an earlier --public of this `SERVICE` (repeatable)")
+	f.StringArrayVar(&o.project.Unset, "unset", nil, "drop the stored value of a `VARIABLE` that is not set here (repeatable)")
+	f.StringArrayVar(&o.project.Prune, "prune", nil, "remove the files that other checkouts have shipped below this local `PATH`, and that it lacks (repeatable)")
 	f.StringArrayVar(&o.sitePasswords, "site-password", nil, "`SERVICE=FILE` with a password that the visitors of that service need from its first start (repeatable)")
-	f.BoolVar(&o.dryRun, "dry-run", false, "only show the services and all findings; needs no swarm and no image")
+	f.BoolVar(&o.dryRun, "dry-run", false, "only show the services and all findings, also the files that would be removed; needs no image, and works without a swarm")
 	return c
 }
 
@@ -104,11 +110,16 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 	if o.Project, err = deploy.Load(ctx, o.project); err != nil {
 		return err
 	}
-	err = deploy.ReportFindings(ctx, o.Project.Findings)
 	if o.dryRun {
-		return errors.Join(err, a.p.PrintResult(o.Project, func(w io.Writer) { writeProject(w, o.Project) }))
+		return a.previewProject(ctx, o.Project)
 	}
-	if err != nil {
+	if err := deploy.ReportLoaded(ctx, o.Project); err != nil {
+		return err
+	}
+	if _, err := a.connect(ctx); err != nil {
+		if o.Project.IsIncomplete {
+			err = cmp.Or(deploy.ReportFindings(ctx, o.Project.Findings), err)
+		}
 		return err
 	}
 	var done deploy.Result
@@ -143,6 +154,25 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 		}
 	}
 	return nil
+}
+
+// previewProject is the dry run. Without a swarm, it shows the project as a first form up would run it.
+func (a *app) previewProject(ctx context.Context, p *compose.Project) error {
+	if !p.IsRefused() || p.IsIncomplete {
+		err := a.withSwarm(ctx, func(c *client.Client) error {
+			compared, err := deploy.Preview(ctx, c, p)
+			if err == nil {
+				p = compared
+			}
+			return err
+		})
+		if errors.Is(err, context.Canceled) {
+			return err
+		} else if err != nil && !a.p.JSON {
+			a.p.Note("not compared with the swarm, so this shows neither removed files nor stored values: %v", err)
+		}
+	}
+	return errors.Join(deploy.ReportFindings(ctx, p.Findings), a.p.PrintResult(p, func(w io.Writer) { writeProject(w, p) }))
 }
 
 func writeProject(w io.Writer, p *compose.Project) {

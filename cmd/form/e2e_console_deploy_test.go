@@ -324,7 +324,7 @@ func (d deployTest) runProject(t *testing.T) {
 	d.write(t, "shop/compose.yaml", services+"volumes:\n  rows:\n")
 
 	// One changed service keeps the whole plan from being signed.
-	b.startDeployment("deploy", "Compose file")
+	b.startDeployment("deploy", "Compose file", "Private services", "front")
 	b.Choose("File", "shop/compose.yaml")
 	b.Press("Show the plan")
 	b.See("shop-db no change", "shop-front update", "no longer public")

@@ -28,6 +28,8 @@ type File struct {
 	Mode     uint32 // of Target itself; 0: readable by all, and executable if Source is
 	// Exclude reports whether to leave out a path, relative to the folder. It may be nil.
 	Exclude func(rel string) bool
+	// Further is a second local folder, whose whole content joins that of the folder Source. It may be "".
+	Further string
 }
 
 // AddFiles returns the image with one more layer, which contains the files. Equal content gives an
@@ -167,15 +169,22 @@ func normalizeMode(mode fs.FileMode) int64 {
 }
 
 func (a *fileAdder) addFolder(ctx context.Context, top entry, f File) error {
+	top.Type = tar.TypeDir
+	if err := cmp.Or(a.applyEntry(&top), a.applyEntry(&entry{Name: top.Name, Type: typeOpaque})); err != nil {
+		return err
+	}
+	if err := a.addEntries(ctx, top, f); err != nil || f.Further == "" {
+		return err
+	}
+	return a.addEntries(ctx, top, File{Source: f.Further})
+}
+
+func (a *fileAdder) addEntries(ctx context.Context, top entry, f File) error {
 	root, err := os.OpenRoot(f.Source)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	top.Type = tar.TypeDir
-	if err := cmp.Or(a.applyEntry(&top), a.applyEntry(&entry{Name: top.Name, Type: typeOpaque})); err != nil {
-		return err
-	}
 	return fs.WalkDir(root.FS(), ".", func(name string, d fs.DirEntry, err error) error {
 		if err := cmp.Or(err, ctx.Err()); err != nil || name == "." {
 			return err

@@ -6,6 +6,8 @@
 // seed's version is stored beside the app's. After a crash, the next merge gives the right result,
 // with the same seed or with another. Links in the volume are never followed.
 //
+// An upload leaves the volume only if a seed names it; see Notes.
+//
 // Only content counts as a change by the app: entrypoints often change owners and modes.
 package seed
 
@@ -169,6 +171,11 @@ func (g Merger) listSeed(s run.Seed, m *merge, secrets map[string][]byte, lackin
 		}
 		items[name] = item{entry: e}
 	}
+	notes, err := g.readNotes(s.Source)
+	if err != nil {
+		return nil, fmt.Errorf("read the notes of the seed: %w", err)
+	}
+	m.keepUploads(items, notes)
 	return items, nil
 }
 

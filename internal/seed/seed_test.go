@@ -2,6 +2,7 @@ package seed
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -361,4 +362,25 @@ func FuzzDecodeState(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestUploadsLeaveOnlyByName(t *testing.T) {
+	v := newVM(t, t.TempDir())
+	boot := func(n Notes, files, want tree) {
+		t.Helper()
+		text, err := json.Marshal(n)
+		must(t, err)
+		write(t, v.Root, tree{"seed" + NotesSuffix: string(text)})
+		v.expect(v.boot(files), "", want)
+	}
+	photo := [][]byte{[]byte("d/photo")}
+	v.boot(tree{"code": "1", "d/photo": "jpeg"})
+	all := tree{"code": "2", "new": "2", "d/photo": "jpeg"}
+	boot(Notes{Uploads: photo}, all, all)
+	boot(Notes{}, tree{"code": "1"}, tree{"code": "1", "d/photo": "jpeg"}) // a rollback, or an older form
+	boot(Notes{}, tree{"code": "3"}, tree{"code": "3", "d/photo": "jpeg"})
+	boot(Notes{Removed: photo}, tree{"code": "4"}, tree{"code": "4"})
+
+	boot(Notes{Handover: "1"}, tree{"a": "1"}, tree{"a": "1", "code": "4"})
+	boot(Notes{Handover: "1"}, tree{"b": "1"}, tree{"b": "1", "code": "4"})
 }

@@ -20,6 +20,7 @@ type header struct {
 	Stamp     string         `json:"stamp"` // of the seed; "" during a merge
 	User      int            `json:"user"`  // the last user other than root for whom the files were prepared
 	Conflicts []openConflict `json:"conflicts,omitempty"`
+	Handover  string         `json:"handover,omitempty"` // the last one of the Notes
 }
 
 // openConflict is a conflict whose copy the user has not removed yet.

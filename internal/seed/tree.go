@@ -42,6 +42,7 @@ type entry struct {
 	// Adopted means that the app had written this content before the seed had it. Deleting the local
 	// file then deletes nothing: it may have been a download.
 	Adopted bool `json:"adopted,omitempty"`
+	Upload  bool `json:"upload,omitempty"` // see Notes
 }
 
 func (e entry) hasContentOf(o entry) bool { return e.Kind == o.Kind && e.Sum == o.Sum }

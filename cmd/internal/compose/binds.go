@@ -108,6 +108,7 @@ func (t *translator) translateBind(s *Service, at key, v types.ServiceVolumeConf
 // copyMount ships a read-only mount whose files are in no volume.
 func (t *translator) copyMount(s *Service, m sourceMount) {
 	switch {
+	case (m.missing || isEmptyFolder(m.source)) && t.keepCopy(s, fileCopy{File: image.File{Target: m.target}, at: m.at}, m.source):
 	case m.missing && m.file:
 		t.addFinding(Warning, m.at, "%s does not exist, so nothing is mounted at %s; create it if the service needs it", showPath(m.source), m.target)
 	case m.missing || isEmptyFolder(m.source):

@@ -1,7 +1,7 @@
 // Package compose translates a compose project into instances. It reads the project's files, and
 // needs neither a swarm nor an image.
 //
-// Guarantees: every key is translated or has a Finding with its file and line. Values of variables
+// Guarantees: every key is translated or has a Finding with its file and line. A service's variables
 // and secrets appear in no run configuration and no JSON. If the files are valid by the compose
 // specification, one Load returns all findings.
 //
@@ -32,6 +32,12 @@ type Project struct {
 	DockerName string `json:"-"`
 	// DeclaredInstances has the instance names of all services, including those that are not selected.
 	DeclaredInstances []string `json:"-"`
+	// Folder is the base of the project's relative paths.
+	Folder string `json:"-"`
+	// IsIncomplete means that this machine lacks a variable or a file. Inherit may withdraw findings about those.
+	IsIncomplete bool `json:"-"`
+	// NeedsOwner means that Inherit has refused the project because it got no secrets.
+	NeedsOwner bool `json:"-"`
 
 	loaded translator // as it was before the translation
 }
@@ -106,6 +112,11 @@ type Service struct {
 	sources   *sources
 	variables map[string]string
 	copies    map[string]fileCopy // by Mount.Path
+
+	stored      storedService
+	inputs      inputs
+	kept        map[string]keptFiles // of copies, by the path in the pack
+	staysPublic bool                 // neither the file nor a flag makes it public
 
 	udpPorts  []Port
 	publicTCP []int // 0 stands for the first port

@@ -86,12 +86,14 @@ func (t *translator) addCopy(s *Service, c fileCopy) {
 func (t *translator) copyPath(s *Service, at key, f image.File, outside bool) {
 	shown, c := showPath(f.Source), fileCopy{File: f, at: at}
 	info, err := os.Stat(f.Source)
+	found := newListing()
 	switch {
+	case errors.Is(err, fs.ErrNotExist) && t.keepCopy(s, c, f.Source):
+		return
 	case err != nil:
 		t.addFinding(Refusal, at, "%s: %v", shown, errors.Unwrap(err))
 		return
 	case info.IsDir():
-		found := newListing()
 		err = t.scanFolder(s, found, sourceMount{source: f.Source, target: f.Target, outside: outside}, ".")
 		c.Exclude, c.credentials = found.excludes, sortedKeys(found.credentials)
 	case !info.Mode().IsRegular():
@@ -100,15 +102,18 @@ func (t *translator) copyPath(s *Service, at key, f image.File, outside bool) {
 	case t.isCredential(f.Source, info, outside) || isWithin(f.Target, secretsDir):
 		if value, ok := t.readCredential(at, f.Source, f.Target, Refusal); ok {
 			t.addSecret(s, at, run.Mount{Path: f.Target, UID: f.UID, GID: f.GID, Mode: f.Mode}, value)
+			found.credentials["."] = true
+			t.completeCopy(s, c, f.Source, found)
 		}
 		return
 	default:
-		err = s.countCopied(f.Source, info)
+		found.included["."], err = true, s.countCopied(f.Source, info)
 	}
 	if err != nil {
 		t.refuseCopy(at, f.Source, err)
 		return
 	}
+	t.completeCopy(s, c, f.Source, found)
 	t.addCopy(s, c)
 	t.addFinding(Warning, at, "%s %s", shown, copiedText)
 }

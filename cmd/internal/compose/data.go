@@ -102,9 +102,15 @@ type seedFiles struct {
 	run.Seed
 	local string // the path on this machine
 	listing
+	kept      keptFiles
+	notes     []byte // seed.Notes; nil: none
+	handsOver bool   // they have a new Handover
 }
 
 func (f seedFiles) toImageFile() image.File {
+	if len(f.included) == 0 {
+		f.local = ""
+	}
 	if f.File {
 		return image.File{Source: f.local, Target: path.Join(f.Source, path.Base(f.Target))}
 	}
@@ -142,9 +148,15 @@ func (t *translator) addSeed(s *Service, h *home, mounts []sourceMount) {
 			return
 		}
 	}
+	t.out.IsIncomplete = t.out.IsIncomplete || f.Missing && f.File
+	if err := t.completeSeed(s, h.at, &f); err != nil {
+		t.refuseComparison(h.at, f.local, err)
+	}
+	if len(f.included)+len(f.kept.paths)+len(f.notes) > 0 {
+		f.Source = path.Join(copiesDir, "seed-"+hashPath(h.OnDisk()))
+	}
 	switch {
 	case len(f.included) > 0:
-		f.Source = path.Join(copiesDir, "seed-"+hashPath(h.OnDisk()))
 		t.addFinding(Warning, h.at, "%s %s; what the service writes to %s stays in a volume", showPath(h.source), copiedText, h.target)
 	case f.Missing && h.file:
 		t.addFinding(Warning, h.at, "%s does not exist, so %s starts as the image's file, or empty, and is kept in a volume", showPath(h.source), h.target)

@@ -87,7 +87,7 @@ func (h *history) up(t *rapid.T) {
 	present := map[string]*store.Root{}
 	if h.now != nil && !p.IsRefused() {
 		present["shop-web"] = &store.Root{Run: h.now.run}
-		p, err = p.Inherit(present)
+		p, err = p.Inherit(t.Context(), Deployed{Packs: present})
 		must(t, err)
 	}
 	r, err := p.Services[0].NewRelease(&image.Image{Name: fmt.Sprint("web:", h.image)})

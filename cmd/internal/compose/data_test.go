@@ -94,7 +94,7 @@ func TestOnlyMountsThatNeedANewNodeAskForOne(t *testing.T) {
 func update(t *testing.T, old store.RunConfig, mounts string, local files) (*Release, []Finding) {
 	t.Helper()
 	present := map[string]*store.Root{"shop-web": {Run: old}}
-	p, err := loadProject(t, web+"volumes: ["+mounts+"]\nvolumes: {vv: }", local).Inherit(present)
+	p, err := loadProject(t, web+"volumes: ["+mounts+"]\nvolumes: {vv: }", local).Inherit(t.Context(), Deployed{Packs: present})
 	check(t, err)
 	r, err := p.Services[0].NewRelease(&image.Image{Name: "web"})
 	check(t, err)

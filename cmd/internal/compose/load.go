@@ -41,6 +41,9 @@ type Options struct {
 	Environ  []string // "K=V"
 	Services []string // empty: all services of the active profiles
 	Public   []string // the services to make public
+	Private  []string // the services that are no longer public
+	Unset    []string // the variables that give up their stored values
+	Prune    []string // the mounted paths that give up the files which this machine lacks
 	Build    bool     // never pull an image in place of a missing Dockerfile
 	Arch     string   // as GOARCH
 
@@ -72,18 +75,34 @@ func ProjectLabel(name string) (string, error) {
 
 func loadAndTranslate(ctx context.Context, o Options, translate func(*translator) error) (*Project, error) {
 	t := &translator{options: o, sources: &sources{parsed: map[string][]document{}}, out: &Project{Services: []*Service{}, Findings: []Finding{}}}
+	var err error
+	t.warnings, err = captureWarnings(func() (err error) {
+		t.details, err = t.readFiles()
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if t.out.Findings = append(t.out.Findings, t.sources.checkAnchors()...); t.out.IsRefused() {
+		return t.out, nil
+	}
+	t.raw, t.known = t.sources.readRawServices(), t.details.Environment.Clone()
+	return t.parseAndTranslate(ctx, translate)
+}
+
+func (t *translator) parseAndTranslate(ctx context.Context, translate func(*translator) error) (*Project, error) {
+	t.out.Folder, t.out.loaded = t.details.WorkingDir, *t
+	t.ctx, t.details.Environment = ctx, t.details.Environment.Clone() // the loader adds the project's name
 	warnings, err := captureWarnings(func() (err error) {
-		details, err := t.readFiles()
-		if err != nil {
-			return err
-		}
-		if t.out.Findings = append(t.out.Findings, t.sources.checkAnchors()...); t.out.IsRefused() {
-			return nil
-		}
-		if t.project, err = t.parseProject(ctx, details); err != nil {
-			t.out.Findings = t.sources.explainError(err)
+		t.project, err = t.parseProject(ctx, t.details)
+		if t.out.IsIncomplete = t.lacksVariables(); err != nil {
+			t.out.Findings, t.out.DockerName = t.sources.explainError(err), t.details.Environment[consts.ComposeProjectName]
+			t.out.Name, err = ProjectLabel(t.out.DockerName)
+			t.out.IsIncomplete = t.out.IsIncomplete && err == nil
 			return ctx.Err()
 		}
+		t.project.Environment.Merge(t.kept)
+		t.sources.env = t.project.Environment
 		if t.out.Name, err = ProjectLabel(t.project.Name); err != nil {
 			return err
 		}
@@ -91,13 +110,12 @@ func loadAndTranslate(ctx context.Context, o Options, translate func(*translator
 		for _, name := range sortedKeys(t.all) {
 			t.out.DeclaredInstances = append(t.out.DeclaredInstances, run.ServiceInstance(t.out.Name, name))
 		}
-		t.out.loaded = *t
 		return translate(t)
 	})
 	if err != nil {
 		return nil, err
 	}
-	for _, text := range warnings {
+	for _, text := range slices.Concat(t.warnings, warnings) {
 		t.out.Findings = append(t.out.Findings, t.sources.explainWarning(text))
 	}
 	t.out.Findings = sortFindings(t.out.Findings)
@@ -164,6 +182,7 @@ func (t *translator) parseProject(ctx context.Context, d types.ConfigDetails) (p
 	return loader.LoadWithContext(ctx, d, func(o *loader.Options) {
 		name := cmp.Or(t.options.Name, d.Environment[consts.ComposeProjectName])
 		o.SetProjectName(cmp.Or(name, loader.NormalizeProjectName(filepath.Base(d.WorkingDir))), name != "")
+		o.Interpolate.Substitute = t.substitute
 		o.SkipResolveEnvironment, o.SkipResolveLabels = true, true
 		if o.Profiles = t.options.Profiles; len(o.Profiles) == 0 {
 			o.Profiles = strings.Fields(strings.ReplaceAll(d.Environment[consts.ComposeProfiles], ",", " "))

@@ -46,7 +46,9 @@ func (t *translator) translateMounts(s *Service) {
 	for _, ref := range s.config.Secrets {
 		at := s.key("secrets").item(ref.Source)
 		m := t.readReference(at, secretsDir, types.FileReferenceConfig(ref))
-		if value, ok := t.readObject(key{"secrets", ref.Source}, types.FileObjectConfig(t.secrets[ref.Source]), secretLimit(m.Path)); ok {
+		if value, ok := t.keepSecretFile(s, at, t.secrets[ref.Source].File, m.Path); ok {
+			t.addSecret(s, at, m, value)
+		} else if value, ok := t.readObject(key{"secrets", ref.Source}, types.FileObjectConfig(t.secrets[ref.Source]), secretLimit(m.Path)); ok {
 			t.addSecret(s, at, m, value)
 		}
 	}

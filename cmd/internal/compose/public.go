@@ -21,8 +21,16 @@ func (t *translator) translatePublic(s *Service, value any) {
 	if !ok && value != nil && fmt.Sprint(value) != "false" {
 		list = []any{value}
 	}
+	s.inputs.PublicByFile = len(list) > 0
 	if len(list) == 0 && slices.Contains(t.options.Public, s.Name) {
 		list = []any{true}
+	}
+	switch isPrivate := slices.Contains(t.options.Private, s.Name); {
+	case isPrivate && len(list) > 0:
+		t.addFinding(Refusal, s.key(extension, "public"), "--private %s contradicts this key or --public; remove one", s.Name)
+	case !isPrivate && value == nil && len(list) == 0 && !s.stored.inputs.PublicByFile:
+		list = s.listKeptPorts()
+		s.staysPublic = len(list) > 0
 	}
 	for _, item := range list {
 		if s.Public = true; !s.addPublic(fmt.Sprint(item)) {
@@ -35,6 +43,24 @@ func (t *translator) translatePublic(s *Service, value any) {
 				"%d/udp is not forwarded to this machine; other services reach it, and x-formation: {public: %[1]d/udp} opens it to all", p.Target)
 		}
 	}
+}
+
+// listKeptPorts returns the ports that an earlier --public has opened, as values for addPublic.
+func (s *Service) listKeptPorts() (list []any) {
+	wasPublic := false
+	for _, old := range s.stored.run.Expose {
+		listed := s.Ports
+		if wasPublic = wasPublic || old.Public; old.Proto == "udp" {
+			listed = s.udpPorts
+		}
+		if old.Public && slices.ContainsFunc(listed, func(p Port) bool { return p.Target == old.Port }) {
+			list = append(list, fmt.Sprintf("%d/%s", old.Port, old.Proto))
+		}
+	}
+	if wasPublic && len(list) == 0 { // the port has changed, or is the image's
+		return []any{true}
+	}
+	return list
 }
 
 // addPublic reports whether text is "true" or a port.
@@ -97,7 +123,9 @@ func (r *Release) exposePorts() error {
 	for _, number := range s.publicTCP {
 		p, ok := store.Port{Port: number, Proto: "tcp"}, true
 		if number == 0 {
-			if p, ok = r.findFirstPort(); !ok {
+			if p, ok = r.findFirstPort(); !ok && s.staysPublic {
+				continue
+			} else if !ok {
 				return ErrNoPublicPort
 			}
 		}
@@ -110,6 +138,9 @@ func (r *Release) exposePorts() error {
 			port.ServedAs = p.Local
 		}
 		ports = append(ports, port)
+	}
+	if s.staysPublic && len(ports) > 0 {
+		r.Findings = append(r.Findings, s.Finding(Note, "ports", "the service stays public; to end that, add --private "+s.Name))
 	}
 	for _, p := range s.Ports {
 		if !p.loopback { // a node with a bridge opens exposed ports to its LAN

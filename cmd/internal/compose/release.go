@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/internal/seed"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
 )
@@ -23,13 +24,14 @@ import (
 // Release is a service together with its image: the content of its pack and its variables.
 type Release struct {
 	Run       store.RunConfig
-	Files     []image.File      // for one more layer
+	Files     []image.File      // for one more layer; see ExtractKept
 	Variables map[string]string // secret
 	Domains   []domain.Rule     // for the spec; they are no part of the pack
 	Findings  []Finding
 
 	service      *Service
 	imageVolumes []run.Volume // of a member of a SharedVM, which Combine mounts
+	needsInputs  bool         // see OmitInputs
 }
 
 // NewRelease applies the service's settings to an image, which it does not modify.
@@ -74,9 +76,9 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	r.hideArguments()
 	if len(s.Secrets) > 0 { // a changed variable restarts the instance; a changed file does not
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q", s.Secrets))
-		r.Variables["FORM_SECRETS_VERSION"] = hex.EncodeToString(sum[:4])
+		r.Variables[secretsVersionVariable] = hex.EncodeToString(sum[:4])
 	}
-	return r, r.Run.Settings.Check()
+	return r, cmp.Or(r.addInputs(), r.Run.Settings.Check())
 }
 
 func (s *Service) overrideConfig(to *dockerspec.DockerOCIImageConfig) {
@@ -131,6 +133,9 @@ func (r *Release) placeMounts() {
 	for _, f := range s.seeds {
 		if f.Source != "" {
 			r.Files = append(r.Files, f.toImageFile())
+		}
+		if f.notes != nil {
+			r.Files = append(r.Files, image.File{Target: f.Source + seed.NotesSuffix, Content: f.notes})
 		}
 	}
 	labels := map[string]string{}

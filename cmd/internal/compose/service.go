@@ -2,12 +2,12 @@ package compose
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"math"
 	"path"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -31,6 +31,7 @@ const (
 
 // translator is the state of one Load.
 type translator struct {
+	ctx     context.Context
 	options Options
 	sources *sources
 	project *types.Project // only the selected services
@@ -43,6 +44,15 @@ type translator struct {
 	previous map[string]store.RunConfig // of the present instances, by name; see Inherit
 	vms      map[string]*SharedVM       // by service
 	ports    map[int]string             // the service that has a local port
+
+	details  types.ConfigDetails
+	warnings []string               // from reading them
+	raw      map[string]*rawService // by service
+	known    types.Mapping          // the variables that are set or kept
+	kept     types.Mapping          // see recoverVariables
+	lost     map[string]bool
+	deployed Deployed
+	stored   map[string]storedService // see listStored
 }
 
 func (t *translator) addFinding(level Level, at key, format string, args ...any) {
@@ -93,11 +103,14 @@ func (t *translator) translateProject() error {
 			Name: name, Instance: run.ServiceInstance(t.out.Name, name), Secrets: map[string][]byte{},
 			project: t.out.Name, config: t.project.Services[name], siblings: t.all, sources: t.sources, copies: map[string]fileCopy{},
 		}
+		s.stored, s.kept = t.stored[s.Instance], map[string]keptFiles{}
+		t.checkOverrides(s)
 		t.translateSharing(s)
 		t.translateNames(s, aliases)
 		t.translateImage(s)
 		t.translateProcess(s)
 		t.translateEnvironment(s)
+		t.recordVariables(s)
 		t.translateDependencies(s)
 		t.translateRestart(s)
 		t.translateSize(s)
@@ -107,11 +120,11 @@ func (t *translator) translateProject() error {
 		t.out.Services = append(t.out.Services, s)
 	}
 	t.finishSharedVMs()
-	return nil
+	return cmp.Or(t.checkPruned(), t.checkUnset())
 }
 
 func (t *translator) selectServices() (err error) {
-	for _, name := range slices.Concat(t.options.Services, t.options.Public) {
+	for _, name := range slices.Concat(t.options.Services, t.options.Public, t.options.Private) {
 		if _, ok := t.all[name]; !ok {
 			return fmt.Errorf("the project has no service %q; it has %s", name, strings.Join(sortedKeys(t.all), ", "))
 		}
@@ -123,6 +136,11 @@ func (t *translator) selectServices() (err error) {
 	if t.project, err = t.project.WithProfiles(profiles); err != nil {
 		return err
 	}
+	if len(t.options.Profiles) == 0 { // as a service with its own VM does, these keep running without their profile
+		for _, name := range t.listRunningMembers() {
+			t.enableService(name)
+		}
+	}
 	active := t.project
 	if t.project, err = active.WithSelectedServices(t.options.Services); err != nil {
 		return err
@@ -132,6 +150,21 @@ func (t *translator) selectServices() (err error) {
 	}
 	t.project = t.project.WithoutUnnecessaryResources()
 	return nil
+}
+
+// enableService activates a service and those that it requires, without the rest of their profiles.
+func (t *translator) enableService(name string) {
+	c, isDisabled := t.project.DisabledServices[name]
+	if !isDisabled {
+		return
+	}
+	t.project.Services[name] = c
+	delete(t.project.DisabledServices, name)
+	for other, d := range c.DependsOn {
+		if d.Required {
+			t.enableService(other)
+		}
+	}
 }
 
 func (t *translator) translateProcess(s *Service) {
@@ -156,17 +189,7 @@ func (t *translator) translateEnvironment(s *Service) {
 	s.variables = map[string]string{}
 	own := s.config.Environment.Resolve(t.project.Environment.Resolve)
 	known := t.project.Environment.Clone().Merge(own.ToMapping())
-	for _, f := range s.config.EnvFiles {
-		at := s.key("env_file").item(filepath.Base(f.Path))
-		switch err := readEnvFile(f, known, s.variables); {
-		case errors.Is(err, fs.ErrNotExist):
-			if f.Required {
-				t.addFinding(Refusal, at, "%s does not exist; create it, or set required: false", showPath(f.Path))
-			}
-		case err != nil:
-			t.addFinding(Refusal, at, "%v", err)
-		}
-	}
+	t.readEnvFiles(s, known)
 	for name, value := range own {
 		if delete(s.variables, name); value != nil {
 			s.variables[name] = *value

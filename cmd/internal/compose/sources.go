@@ -218,16 +218,8 @@ func (s *sources) findInherited(docs []document, d document, k key, followed map
 		return keyLocation{}
 	}
 	followed[n] = true
-	if _, name := findChild(n, "file"); name != nil {
-		file := resolvePath(d.dir, s.interpolate(name.Value))
-		if docs = s.parsed[file]; docs == nil {
-			if text, err := readText(file); err == nil {
-				docs = s.parseText(file, filepath.Dir(file), text)
-			}
-		}
-	}
-	_, service := findChild(n, "service")
-	return s.findIn(docs, key{"services", s.interpolate(cmp.Or(service, n).Value)}.with(k[2:]...), followed)
+	docs, service := s.findExtended(docs, d, n)
+	return s.findIn(docs, key{"services", service}.with(k[2:]...), followed)
 }
 
 // anyScalar reports whether k exists and has a value that matches, before interpolation.

@@ -19,25 +19,8 @@ const (
 	anchorVolume = copiesDir + "/kept"
 )
 
-// Inherit translates a project again for its present instances, so that all data stays where the
-// services have written it. present has their packs, by instance name. The findings of the result
-// are only the new ones.
-func (p *Project) Inherit(present map[string]*store.Root) (*Project, error) {
-	t := p.loaded
-	t.previous, t.private = map[string]store.RunConfig{}, slices.Clone(t.private)
-	for name, root := range present {
-		t.previous[name] = root.Run
-	}
-	t.out = &Project{Name: p.Name, DockerName: p.DockerName, DeclaredInstances: p.DeclaredInstances, loaded: p.loaded}
-	if err := t.translateProject(); err != nil {
-		return nil, err
-	}
-	t.out.Findings = slices.DeleteFunc(sortFindings(t.out.Findings), func(f Finding) bool { return slices.Contains(p.Findings, f) })
-	return t.out, nil
-}
-
 // CompareVolumes adds findings about data that the release would no longer see. Here, data belong
-// to an instance; in Docker they follow the volume's name. present is as for Inherit.
+// to an instance; in Docker they follow the volume's name. present is Deployed.Packs.
 func (r *Release) CompareVolumes(present map[string]*store.Root) {
 	s := r.service
 	report := func(level Level, target, format string, args ...any) {
@@ -85,18 +68,22 @@ func (r *Release) KeepVolumeDisk() {
 	}
 }
 
+// isSameConfig compares as JSON, because a stored pack does not distinguish empty lists from absent ones.
+func isSameConfig(a, b store.RunConfig) (bool, error) {
+	x, err := json.Marshal(a)
+	if err != nil {
+		return false, err
+	}
+	y, err := json.Marshal(b)
+	return bytes.Equal(x, y), err
+}
+
 // KeepAliases keeps the old aliases, and so avoids a restart, if only aliases changed that the
 // service does not seem to use. old is its current configuration, with the same files.
 func (r *Release) KeepAliases(old store.RunConfig) error {
 	s, kept := r.service, r.Run
 	kept.Aliases = old.Aliases
-	// Compare as JSON, because a stored pack does not distinguish empty lists from absent ones.
-	x, err := json.Marshal(kept)
-	if err != nil {
-		return err
-	}
-	y, err := json.Marshal(old)
-	if err != nil || !bytes.Equal(x, y) {
+	if same, err := isSameConfig(kept, old); !same {
 		return err
 	}
 	settings := strings.ToLower(fmt.Sprintf("%s %s %s %s", slices.Collect(maps.Values(r.Variables)), s.Secrets, r.Run.Entrypoint, r.Run.Env))

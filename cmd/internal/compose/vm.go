@@ -94,7 +94,7 @@ func (t *translator) listSharedVolumes(service string, visited ...string) (list 
 // listSourceMounts returns the mounts that a service would have in a SharedVM, without findings.
 func (t *translator) listSourceMounts(service string) []sourceMount {
 	quiet := *t
-	quiet.out = &Project{}
+	quiet.out, quiet.deployed = &Project{}, Deployed{}
 	s := &Service{Name: service, Secrets: map[string][]byte{}, config: t.all[service], copies: map[string]fileCopy{}, vm: &SharedVM{}}
 	for _, v := range t.listSharedVolumes(service) {
 		quiet.translateVolume(s, v)

@@ -169,7 +169,7 @@ func (t *translator) addSharedSeeds(vm *SharedVM) {
 		if !isLocalName(h.name) {
 			continue
 		}
-		found := &Service{Secrets: map[string][]byte{}}
+		found := &Service{Instance: vm.Instance, Secrets: map[string][]byte{}}
 		t.addSeed(found, h, mounts)
 		for _, s := range whole {
 			s.seeds = append(s.seeds, found.seeds...)

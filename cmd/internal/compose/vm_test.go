@@ -61,7 +61,7 @@ func TestWhichServicesShareAVM(t *testing.T) {
 // withVolume names the service. It returns nil for a refusal.
 func releaseAll(t *testing.T, text string, present map[string]*store.Root, withVolume string) map[string]*store.Root {
 	t.Helper()
-	p, err := loadProject(t, text, nil).Inherit(present)
+	p, err := loadProject(t, text, nil).Inherit(t.Context(), Deployed{Packs: present})
 	check(t, err)
 	release := func(s *Service) *Release {
 		img := &image.Image{Name: "app"}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -34,41 +33,16 @@ const (
 	carriesOver  = "carry" // the next start copies those writes into volumes, or has done so
 )
 
-// formerRelease is a release to which the nodes have returned.
-type formerRelease struct {
+// servingRelease is the release that an instance runs. Its pack tells where the data is.
+type servingRelease struct {
 	crdt.Spec
 	root *store.Root
 }
 
-// findUndone fills Plan.undone. The spec of such an instance still has the pack that has failed, but
-// the data is where the previous pack has it.
-func (d *Plan) findUndone(ctx context.Context) error {
-	d.undone = map[string]formerRelease{}
-	for _, present := range d.present {
-		previous, ok := present.Previous()
-		if !ok || previous.Pack == present.Pack || !present.hasData() && previous.Env[keepDiskVariable] == "" {
-			continue
-		}
-		i, err := d.client.API().Instance(ctx, present.ID)
-		if err != nil {
-			return err
-		}
-		if client.WhyUndone(i) == "" {
-			continue
-		}
-		root, err := readPackOf(ctx, d.client, d.packer.Store, previous)
-		if err != nil {
-			return fmt.Errorf("read the pack that %s runs: %w", present.Name, err)
-		}
-		d.undone[present.Name] = formerRelease{previous, root}
-	}
-	return nil
-}
-
 // listServingPacks returns the packs that the project's instances run, by name.
 func (d *Plan) listServingPacks() map[string]*store.Root {
-	packs := maps.Clone(d.packs)
-	for name, r := range d.undone {
+	packs := map[string]*store.Root{}
+	for name, r := range d.serving {
 		packs[name] = r.root
 	}
 	return packs
@@ -89,10 +63,7 @@ func hasCarriedOver(i api.Instance) bool {
 // planCarryOver decides whether the replicas must keep their disks, because the data of writable
 // copies is still there. img has the release's files.
 func (d *Plan) planCarryOver(ctx context.Context, s *service, r *compose.Release, img *image.Image) (keepDisk bool, err error) {
-	serving, ok := d.undone[s.Instance]
-	if !ok {
-		serving = formerRelease{s.old.Spec, d.packs[s.Instance]}
-	}
+	serving := d.serving[s.Instance]
 	old, state := serving.root, serving.Env[keepDiskVariable]
 	switch {
 	case !r.CarriesOver():

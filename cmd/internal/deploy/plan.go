@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/checkout"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/grant"
@@ -63,10 +64,11 @@ type Plan struct {
 
 	client   *client.Client
 	request  UpRequest
-	packer   *packer.Packer           // only during PlanUp, while the store is open
-	present  []projectInstance        // before this run
-	packs    map[string]*store.Root   // of present, by name; only those that could be read
-	undone   map[string]formerRelease // by name, for those whose latest release the nodes have undone
+	packer   *packer.Packer            // only during PlanUp, while the store is open
+	present  []projectInstance         // before this run
+	packs    map[string]*store.Root    // of present, by name; only those that could be read
+	serving  map[string]servingRelease // as packs
+	checkout *checkout.Checkout
 	images   map[imageSource]*image.Image
 	services []*service
 	orphans  []projectInstance
@@ -85,7 +87,7 @@ func (d *Plan) WarnOrphans(ctx context.Context) {
 
 // PlanUp builds every pack and makes every check. It changes nothing in the swarm.
 func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
-	if r.Project.IsRefused() {
+	if r.Project.IsRefused() && !r.Project.IsIncomplete {
 		return nil, ReportFindings(ctx, r.Project.Findings)
 	}
 	d := &Plan{client: c, request: r, images: map[imageSource]*image.Image{}}
@@ -103,7 +105,7 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 	}
 	sortChanges(d.Changes)
 	d.orphans = slices.DeleteFunc(slices.Clone(d.present), func(i projectInstance) bool {
-		return i.isDeclared(r.Project) || slices.ContainsFunc(d.services, func(s *service) bool { return s.id == i.ID }) || i.Phase == crdt.PhaseStopped && i.isWorthKeeping()
+		return i.isDeclared(d.request.Project) || slices.ContainsFunc(d.services, func(s *service) bool { return s.id == i.ID }) || i.Phase == crdt.PhaseStopped && i.isWorthKeeping()
 	})
 	if r.RemoveOrphans {
 		d.Changes = append(d.Changes, planTakeDown(c, d.orphans, false).Changes...)
@@ -160,6 +162,7 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 	}
 	defer done()
 	d.packer = at
+	reported := len(d.Findings)
 	for _, s := range d.services {
 		if s.Replicas == 0 {
 			continue
@@ -175,7 +178,7 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 		}
 		d.Findings = append(d.Findings, more...)
 	}
-	return ReportFindings(ctx, d.Findings)
+	return ReportFindings(ctx, d.Findings[reported:])
 }
 
 // chooseSite returns where the project is built. Without --on, the hosts of one of its instances count.
@@ -217,7 +220,7 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 	}
 	mine := au.Instances()
 	d.present = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project)
-	if err := d.inheritData(ctx); err != nil {
+	if err := d.inheritData(ctx, au); err != nil {
 		return err
 	}
 	for _, declared := range d.request.Project.ListInstances() {
@@ -241,34 +244,6 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 		d.services = append(d.services, s)
 	}
 	return ctx.Err()
-}
-
-// inheritData reads the packs of the present instances, and adapts the project to them.
-func (d *Plan) inheritData(ctx context.Context) (err error) {
-	d.packs = map[string]*store.Root{}
-	for _, i := range d.present {
-		if root, err := readPackOf(ctx, d.client, d.packer.Store, i.Spec); err == nil {
-			d.packs[i.Name] = root
-		} else if ctx.Err() == nil && d.needsPackOf(i) {
-			return usererr.Errorf(api.ExitUnreachable, "the pack of %s tells where its data is, and cannot be read; nothing was changed: %v", i.Name, err).
-				Hint("start the node that runs it, and run form up again: form status %s", i.Name)
-		} else if ctx.Err() == nil {
-			progress.Warn(ctx, KindService, "the pack of %s cannot be read, so its volumes are not compared with the file: %v", i.Name, err)
-		}
-	}
-	if len(d.packs) == 0 {
-		return nil
-	}
-	if err := d.findUndone(ctx); err != nil {
-		return err
-	}
-	if d.request.Project, err = d.request.Project.Inherit(d.listServingPacks()); err != nil {
-		return err
-	}
-	if d.Findings = d.request.Project.Findings; d.request.Project.IsRefused() {
-		return ReportFindings(ctx, d.Findings)
-	}
-	return nil
 }
 
 // obtainImage pulls or builds a service's image, once for all services that share it.
@@ -308,7 +283,7 @@ func (d *Plan) makeRelease(ctx context.Context, s *service) (*compose.Release, *
 		return nil, nil, []compose.Finding{s.Refuse(err)}, nil
 	}
 	if len(r.Files) > 0 {
-		if img, err = d.packer.AddFiles(ctx, img, r.Files); err != nil {
+		if img, err = d.addFiles(ctx, img, r); err != nil {
 			return nil, nil, nil, err
 		}
 	}
@@ -328,6 +303,9 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 		return refusals, err
 	}
 	if err := d.checkNodes(ctx, s, r); err != nil {
+		return nil, err
+	}
+	if err := d.checkHandovers(ctx, s); err != nil {
 		return nil, err
 	}
 	keepDisk, err := d.planCarryOver(ctx, s, r, img)
@@ -375,11 +353,14 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 	if s.old.hasVolumes() {
 		r.KeepVolumeDisk()
 	}
-	if !s.Public && len(policy.PublicPorts(&s.old.Spec)) > 0 {
+	if len(policy.PublicPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Public }) {
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "ports",
-			fmt.Sprintf("the service is no longer public; repeat --public %s, or set x-formation: {public: true}", s.Name)))
+			fmt.Sprintf("the service is no longer public; to open it again, use --public %s, or set x-formation: {public: true}", s.Name)))
 	}
 	if old := d.packs[s.Instance]; old != nil && store.SameFiles(old.Layers, img.Layers) && !d.request.recreates(s) {
+		if err := r.OmitInputs(old.Run); err != nil {
+			return err
+		}
 		return r.KeepAliases(old.Run)
 	}
 	return nil

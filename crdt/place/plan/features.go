@@ -23,6 +23,9 @@ const (
 // FeatureUsage means that a node measures what replicas use, and signs receipts.
 const FeatureUsage = "usage"
 
+// FeatureUploads means that a node's guests keep the uploads of a writable mount under a pack that lacks them.
+const FeatureUploads = "uploads"
+
 // FeatureBudgets means that a node enforces the budgets of a public network.
 const FeatureBudgets = "budgets"
 
@@ -53,7 +56,7 @@ const FeatureRecords = "records"
 const FeatureOrders = "orders"
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
-const OwnFeatures = unlistedFeatures + "," + FeatureBuilds + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
+const OwnFeatures = unlistedFeatures + "," + FeatureUploads + "," + FeatureBuilds + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
 	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish +
 	"," + FeatureJobs + "," + FeaturePassThrough + "," + FeatureDomains + "," + FeatureOverview + "," + FeatureRecords + "," + FeatureOrders
 

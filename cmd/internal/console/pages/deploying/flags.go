@@ -125,7 +125,7 @@ func readSecrets(given []Secret) (out []client.Secret, err error) {
 
 func readUpFlags(flags []Flag) (o compose.Options, r deploy.UpRequest, err error) {
 	err = flagTable{
-		"project-name": text(&o.Name), "profile": list(&o.Profiles), "public": list(&o.Public),
+		"project-name": text(&o.Name), "profile": list(&o.Profiles), "public": list(&o.Public), "private": list(&o.Private),
 		"on": parsed(&r.On, client.ParseHosts), "replicate": parsed(&r.Replicate, run.ParseReplication),
 		"no-cache": toggle(&r.NoCache), "force-recreate": toggle(&r.Recreate), "remove-orphans": toggle(&r.RemoveOrphans),
 		"no-rollback": toggle(&r.NoRollback), "ready-within": parsed(&r.ReadyWithin, time.ParseDuration),

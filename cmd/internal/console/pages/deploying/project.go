@@ -41,7 +41,7 @@ func (s *server) planUp(ctx context.Context, c *client.Client, in ProjectRequest
 	if r.Project, err = deploy.Load(ctx, o); err != nil {
 		return Plan{}, err
 	}
-	if err := deploy.ReportFindings(ctx, r.Project.Findings); err != nil {
+	if err := deploy.ReportLoaded(ctx, r.Project); err != nil {
 		return Plan{}, err
 	}
 	nodes := &builders{Nodes: c, allowed: in.BuildOnNode}

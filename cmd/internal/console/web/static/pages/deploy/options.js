@@ -89,6 +89,7 @@ const optionsByVerb = {
   up: [
     project,
     { flag: "public", label: "Public services", kind: "words", help: "Anybody can reach their first port" },
+    { flag: "private", label: "Private services", kind: "words", help: "No longer public" },
     { flag: "profile", label: "Profiles", kind: "words", help: "Besides the services without one" },
     hosts,
     copies,
