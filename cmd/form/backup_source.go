@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -91,7 +92,9 @@ func (a *app) withBackups(ctx context.Context, arg string, o backupSourceFlags, 
 			return err
 		}
 		defer l.Close()
-		l.KeepOnly(client.Ref{Slot: h.Slot})
+		if l.KeepOnly(client.Ref{Slot: h.Slot}); h.Name == i.ID {
+			l.KeepOwn()
+		}
 		return use(l)
 	})
 	if e, ok := errors.AsType[*usererr.Error](err); ok && !isInstance && o.node != "" && client.ExitCode(err) == api.ExitNotFound {
@@ -172,7 +175,7 @@ type scheduledFlags struct {
 func (o *scheduledFlags) addFlags(f *pflag.FlagSet) {
 	o.backupSourceFlags.addFlags(f)
 	f.Lookup("instance").Usage = "restore a scheduled backup of this NAME, NAME/N or ID; without a PLACE, from the place of its schedule"
-	f.StringVar(&o.id, "backup", "", "restore this scheduled backup (default: the newest)")
+	f.StringVar(&o.id, "backup", "", "restore this scheduled backup; with --project, a list with commas (default: the newest)")
 }
 
 // isScheduled reports whether the arguments of form restore name scheduled backups instead of a file.
@@ -184,9 +187,12 @@ func (o scheduledFlags) isScheduled(args []string) bool {
 	return err == nil && info.IsDir() || err != nil && strings.Contains(args[0], "://")
 }
 
-// commandWords returns the arguments that name the backup b again.
-func (o scheduledFlags) commandWords(args []string, b client.ListedBackup) []string {
-	words := append(args[:len(args):len(args)], "--backup", b.ID)
+// commandWords returns the arguments that name a backup again.
+func (o scheduledFlags) commandWords(args []string, id string) []string {
+	words := slices.Clone(args)
+	if id != "" {
+		words = append(words, "--backup", id)
+	}
 	if len(args) == 0 {
 		words = append(words, "--instance", o.instance)
 	}
@@ -214,7 +220,7 @@ func (a *app) runRestoreScheduled(cmd *cobra.Command, args []string, o restoreOp
 		if err != nil {
 			return err
 		}
-		to, err := a.readTarget(cmd, o.targetFlags, o.name, o.commandWords(b.Name, from.commandWords(args, b)...)...)
+		to, err := a.readTarget(cmd, o.targetFlags, o.name, o.commandWords(b.Name, from.commandWords(args, b.ID)...)...)
 		if err != nil {
 			return err
 		}
@@ -230,11 +236,7 @@ func (a *app) runRestoreScheduled(cmd *cobra.Command, args []string, o restoreOp
 				return err
 			}
 			a.p.Note("backup %s of %s was made by node %s", b.ID, b.Replica(), a.nodeName(b.Node))
-			if err := a.confirmAndRestore(ctx, c, p, o.yes); err != nil || p.Replaces {
-				return err
-			}
-			a.p.Note("hint: %s is a new instance, so it has no schedule of backups yet; see form manage backups set --help", p.Name)
-			return nil
+			return a.confirmAndRestore(ctx, c, p, o.yes)
 		})
 	}
 	if len(args) == 1 {

@@ -13,28 +13,34 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/projectbackup"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/internal/backups/series"
 )
 
 func newManageBackupsCommand(a *app) *cobra.Command {
-	return newGroupCommand("backups", "let the nodes back an instance up on a schedule",
+	return newGroupCommand("backups", "let the nodes back an instance or a project up on a schedule",
 		newBackupsSetCommand(a), newBackupsOffCommand(a), newBackupsNowCommand(a), newBackupsLsCommand(a), newBackupsVerifyCommand(a), newBackupsRmCommand(a))
 }
 
 func newBackupsSetCommand(a *app) *cobra.Command {
 	var s3 s3Flags
 	var to, every, keep string
+	var project projectFlag
 	c := &cobra.Command{
-		Use: "set INSTANCE --to DIR|s3://BUCKET/PATH", Short: "set or change the schedule of an instance's backups",
+		Use: "set INSTANCE|--project NAME --to DIR|s3://BUCKET/PATH", Short: "set or change the schedule of backups",
 		Long: `From now on, the node that runs a replica backs it up, also while you are offline. A backup has
 all that form backup writes, stores only what has changed, and only your key can read it.
 
 The command fails unless the node can write to the place. DIR is a folder of the node, within its
-backup-dir. Flags that you omit keep their values; another place needs its credentials again.`,
+backup-dir. Flags that you omit keep their values; another place needs its credentials again.
+
+--project schedules all services of a compose project, also those without data, and those that a
+later form up adds.`,
 		Example: `  form manage backups set db --to s3://backups/db --s3-endpoint https://s3.example.com --s3-credentials s3.env
-  form manage backups set db --every 1h --keep last=24,daily=7,weekly=4,monthly=12`,
-		Args: argsBetween(1, 1, "one INSTANCE"),
+  form manage backups set db --every 1h --keep last=24,daily=7,weekly=4,monthly=12
+  form backups set --project blog --to nightly`,
+		Args: project.checkArgs(0, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			var r client.ScheduleRequest
 			if err := client.CheckNodePlace(to); err != nil {
@@ -56,15 +62,18 @@ backup-dir. Flags that you omit keep their values; another place needs its crede
 					return usererr.Errorf(api.ExitUsage, "--keep: %w", err)
 				}
 			}
+			if project != "" {
+				return a.setProjectBackups(cmd.Context(), project, r)
+			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				client.NoteWholeVM(cmd.Context(), i)
 				set, err := c.SetBackups(cmd.Context(), i, r)
 				if err != nil {
 					return err
 				}
-				defer a.p.Note("hint: keep your recovery words, the place and its credentials somewhere safe; a restore needs nothing else")
+				defer a.p.Note(keepWordsHint)
 				return a.p.PrintResult(set, func(w io.Writer) {
-					fmt.Fprintf(w, "%s is backed up to %s every %s, keeping %s\n", i.Name, set.To, client.EveryText(set.EverySeconds), set.Keep)
+					fmt.Fprintln(w, projectbackup.Scheduled{Name: i.Name, ScheduleSet: set})
 				})
 			})
 		},
@@ -73,29 +82,43 @@ backup-dir. Flags that you omit keep their values; another place needs its crede
 	c.Flags().StringVar(&every, "every", "", "time between two backups, such as 30m, 6h or 7d (default "+client.EveryText(uint64(client.DefaultBackupEvery.Seconds()))+")")
 	c.Flags().StringVar(&keep, "keep", "", "how many of the last backups stay, or a list of last=N, daily=N, weekly=N and monthly=N (default "+client.DefaultBackupKeep.String()+")")
 	s3.addFlags(c.Flags())
-	return c
+	return project.addTo(c)
+}
+
+const keepWordsHint = "hint: keep your recovery words, the place and its credentials somewhere safe; a restore needs nothing else"
+
+func describeEndedBackups(to string) string {
+	return "no more backups; the existing ones stay in " + cmp.Or(to, "their place")
 }
 
 func newBackupsOffCommand(a *app) *cobra.Command {
-	return &cobra.Command{
-		Use: "off INSTANCE", Short: "end the schedule; the backups stay", Args: argsBetween(1, 1, "one INSTANCE"),
+	var project projectFlag
+	return project.addTo(&cobra.Command{
+		Use: "off INSTANCE|--project NAME", Short: "end the schedule; the backups stay", Args: project.checkArgs(0, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if project != "" {
+				return a.endProjectBackups(cmd.Context(), project)
+			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				to, err := c.EndBackups(cmd.Context(), i)
 				if err != nil {
 					return err
 				}
-				return a.answerChange(i, "no more backups; the existing ones stay in "+cmp.Or(to, "their place"))
+				return a.answerChange(i, describeEndedBackups(to))
 			})
 		},
-	}
+	})
 }
 
 func newBackupsNowCommand(a *app) *cobra.Command {
 	var full bool
+	var project projectFlag
 	c := &cobra.Command{
-		Use: "now INSTANCE[/N]", Short: "make the next scheduled backup now, and wait for it", Args: argsBetween(1, 1, "one INSTANCE"),
+		Use: "now INSTANCE[/N]|--project NAME", Short: "make the next scheduled backup now, and wait for it", Args: project.checkArgs(0, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if project != "" {
+				return a.backUpProject(cmd.Context(), project, full)
+			}
 			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				made, err := c.BackUpNow(cmd.Context(), i, h.Slot, full)
 				if err != nil {
@@ -111,7 +134,7 @@ func newBackupsNowCommand(a *app) *cobra.Command {
 		},
 	}
 	c.Flags().BoolVar(&full, "full", false, "store everything anew, as after verify has found damage")
-	return c
+	return project.addTo(c)
 }
 
 // noteBackups tells how the scheduled backups of an instance go.
@@ -167,11 +190,18 @@ s3://BUCKET/PATH, or a folder that starts with / or a dot. The folder is on this
 
 func newBackupsLsCommand(a *app) *cobra.Command {
 	var from backupSourceFlags
+	var project projectFlag
 	c := &cobra.Command{
-		Use: "ls INSTANCE[/N]|PLACE", Aliases: []string{"list"}, Short: "list scheduled backups", Args: argsBetween(1, 1, "one INSTANCE or PLACE"),
+		Use: "ls INSTANCE[/N]|PLACE|--project NAME", Aliases: []string{"list"}, Short: "list scheduled backups", Args: project.checkArgs(1, "one INSTANCE or PLACE"),
 		Long: "Lists the backups of each replica, oldest first. SIZE is what a restore downloads, and ADDED what the backup has stored." + backupsSourceHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return a.listProjectBackups(cmd.Context(), project, from)
+			}
 			return a.withBackups(cmd.Context(), args[0], from, true, func(l *client.BackupList) error {
+				if project != "" {
+					projectbackup.KeepOnly(l, string(project))
+				}
 				if len(l.Backups) == 0 {
 					a.p.Note("%s has no such backups for your key", l.Place)
 				}
@@ -180,7 +210,7 @@ func newBackupsLsCommand(a *app) *cobra.Command {
 		},
 	}
 	from.addFlags(c.Flags())
-	return c
+	return project.addTo(c)
 }
 
 // printBackups prints a table, in which fine stands for the state of a backup without a problem.
@@ -218,6 +248,9 @@ them, rebuilds their disks and packs, and checks every hash. It exits 1 if any i
 machine needs room for the download.` + backupsSourceHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withBackups(cmd.Context(), args[0], from, false, func(l *client.BackupList) error {
+				if len(args) == 1 {
+					l.KeepOwn()
+				}
 				list, err := l.Select(args[1:]...)
 				if err == nil {
 					list, err = l.Verify(cmd.Context(), list, a.packStore())
@@ -260,6 +293,9 @@ goes on; form manage backups off ends it.` + backupsSourceHelp,
 }
 
 func (a *app) removeBackups(ctx context.Context, l *client.BackupList, ids []string, yes bool) error {
+	if len(ids) == 0 {
+		l.KeepOwn()
+	}
 	list, err := l.Select(ids...)
 	if err != nil && len(ids) == 0 {
 		return cmp.Or(l.Remove(ctx, nil), err) // an earlier removal may have left unused data

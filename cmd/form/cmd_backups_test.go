@@ -4,6 +4,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -46,6 +47,11 @@ func TestImpossibleSchedulesAreRefused(t *testing.T) {
 	for _, verb := range []string{"manage backups ls db", "manage backups off db", "manage backups now db", "restore --instance db"} {
 		h.answers(verb, api.ExitNotFound, "db has no schedule")
 	}
+	h.answers("backups set db --project blog --to x", api.ExitUsage, "cannot be combined")
+	h.answers("backups now --project=", api.ExitUsage, "--project is empty")
+	h.answers("backups ls --project blog", api.ExitNotFound, "no instance of a project")
+	h.answers("restore --project blog", api.ExitUsage, "PLACE")
+	h.answers("restore . --project blog --name db", api.ExitUsage, "applies to one instance")
 	h.answers("secret rm db "+crdt.BackupsSecret, api.ExitUsage, "form manage backups off db")
 
 	// The daemon of this test cannot write backups.
@@ -105,4 +111,14 @@ func TestBackupsInAFolderNeedOnlyTheKey(t *testing.T) {
 	h.answers("manage backups rm "+dir+" nosuch", api.ExitNotFound, "has no backup")
 	h.answers("manage backups rm "+dir+" --all --instance b", api.ExitOK, "deleted 1 backup of b")
 	h.answers("manage backups verify "+dir, api.ExitOK, ids["a"])
+}
+
+func TestUpRecordsDependenciesForARestore(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("db: {image: 'app:1'}", "web: {image: 'app:1', depends_on: [db]}")
+	h.answers("up -d", api.ExitOK, "created")
+	if needs := h.service("web").Needs; !slices.Equal(needs, []string{"shop-db"}) {
+		t.Errorf("web needs %v", needs)
+	}
+	h.answers("backups now --project shop", api.ExitNotFound, "form backups set --project shop")
 }

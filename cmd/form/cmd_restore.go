@@ -25,6 +25,7 @@ type restoreOptions struct {
 	targetFlags
 	scope      scopeFlags
 	scheduled  scheduledFlags
+	project    projectFlag
 	name       string
 	deleted    string // the instance to restore
 	check      bool   // only verify the file
@@ -110,22 +111,28 @@ An existing instance keeps its hosts, settings and secrets, and gets volumes and
 restarts, and its previous content becomes a checkpoint. The node needs space for both. --new
 refuses such an instance. If the command is interrupted, run it again.
 
+The backup of another instance brings its site's password along, and needs --on if the target has
+other hosts. Under its own name, it also adds its domains, jobs and schedule of backups.
+
 A disk fits only the pack that it was made on, so restoring it undoes later commits. After a
 release with other files, only the volumes return, unless you add --with-pack.
 
 A PLACE, which is s3://BUCKET/PATH or a folder, has the backups of form manage backups set. The
 command restores the newest one, unless you name another with --backup. --instance without a PLACE
-uses the place in that instance's schedule.
+uses the place in that instance's schedule. --project restores all services of a compose project
+from a PLACE, in the order of their dependencies.
 
 --deleted needs no file, because nodes keep the volumes of a deleted instance for a week. The
-instance returns with its pack, volumes and hosts, but without its other settings. Only the machine
-that deleted it remembers the hosts; elsewhere, name them with --on. Its app waits until you have
-set its secrets again.`,
+instance returns with its pack, volumes, settings and secrets, also one that had no volumes.`,
 		Example: `  form restore db.backup
   form restore db.backup --name db-copy --label host=beta
   form restore s3://backups/db --s3-endpoint https://s3.example.com --s3-credentials s3.env
-  form restore --deleted db --secret DB_PASSWORD=password.txt`,
+  form restore /mnt/nas/nightly --project blog
+  form restore --deleted db`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if cmd.Flags().Changed("project") {
+				return a.runRestoreProject(cmd, args, o)
+			}
 			if o.scheduled.isScheduled(args) {
 				return a.runRestoreScheduled(cmd, args, o)
 			}
@@ -156,7 +163,7 @@ set its secrets again.`,
 	c.Flags().StringVar(&o.name, "name", "", "name of the instance, or NAME/N for another replica (default: as in the backup)")
 	c.Flags().BoolVar(&o.isNew, "new", false, "only create an instance; fail instead of replacing the data of one that has the name")
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask before replacing volumes; without a terminal, form never asks")
-	return c
+	return o.project.addTo(c)
 }
 
 // commandWords returns the arguments that repeat a restore of source, whose own name is usual.
@@ -254,6 +261,8 @@ func (a *app) answerRestored(done client.Restored, err error) error {
 	switch {
 	case done.Instance.ID == "":
 		return err
+	case done.Made.IsZero() && done.Node.IsZero():
+		return errors.Join(a.answerChange(done.Instance, "restored"), err)
 	case done.Made.IsZero():
 		return errors.Join(a.answerChange(done.Instance, "restored, with its volumes on "+a.nodeName(done.Node)), err)
 	}

@@ -3,7 +3,9 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http/httptest"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -133,13 +135,25 @@ func TestRestoreTakesAStandbysCopyOnlyWithAcceptLoss(t *testing.T) {
 	}
 }
 
-func TestRmRemembersTheHostsForARestore(t *testing.T) {
+// deleteAsOlderForm deletes an instance without a record.
+func (h *home) deleteAsOlderForm(id string) {
+	au, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	must(h.t, err)
+	raws, err := au.Delete(id)
+	must(h.t, err)
+	_, err = h.daemon.Submit(h.t.Context(), raws...)
+	must(h.t, err)
+}
+
+func TestARestoreReadsTheHostsThatAnOlderFormRemembered(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
 	labels := map[string]string{plan.HostsLabel: plan.HostsNamed, plan.VolumesLabel: plan.VolumesKept}
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}, Labels: labels})
-	h.wantMessage("rm --yes db", api.ExitOK)
+	h.deleteAsOlderForm(id)
+	a, _, _ := h.app()
+	writeProjectFile(t, filepath.Join(a.packStore().Dir+"-deleted-hosts", id), fmt.Sprintf(`{"hosts":[%q]}`, stmt.KeyOf(testKey(2))))
 	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: somePack}}
 	h.wantMessage("restore --deleted db", api.ExitFailed, "which is not one of the hosts")
 }

@@ -84,8 +84,7 @@ func TestALyingNodeBecomesNoHost(t *testing.T) {
 func TestADeletedConfidentialInstanceNeedsHosts(t *testing.T) {
 	h := newTEEHome(t)
 	id := h.ship()
-	h.expect(0, "rm db --yes")
-	h.forget("*-deleted-hosts")
+	h.deleteAsOlderForm(id)
 	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: h.pack}}
 	h.expect(api.ExitUsage, "restore --deleted db", "does not know its hosts")
 	h.expect(api.ExitFailed, "restore --deleted db --on "+stmt.KeyOf(testKey(77)).String(), "is not one of the hosts")
@@ -221,10 +220,22 @@ func TestARestoreRevivesNoHostAndNoForeignPack(t *testing.T) {
 			t.Errorf("%s has the hosts %v", s.Name, s.Operators)
 		}
 	}
-	h.expect(0, "rm db --yes")
+	h.deleteAsOlderForm(id)
 	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: h.putPack(settings.ConfidentialLocked)}}
 	h.expect(api.ExitNotAllowed, "restore --deleted db", "none of those that this machine has seen")
 
 	h.forget("confidential")
 	h.expect(0, "restore --name new --allow-simulated "+file, "any node as a host")
+}
+
+func TestADeletedConfidentialInstanceReturnsAsItsOwnerSignedIt(t *testing.T) {
+	h := newTEEHome(t)
+	id := h.ship()
+	h.expect(0, "rm db --yes")
+	h.forget("confidential")
+	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: h.putPack(settings.ConfidentialLocked)}}
+	h.expect(0, "restore --deleted db")
+	if s := h.daemon.View().Instances()[0]; s.Pack != h.pack || s.Grant == nil {
+		t.Errorf("db runs %s with the grant %v", s.Pack, s.Grant)
+	}
 }

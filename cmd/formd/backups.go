@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/backupjobs"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -89,10 +90,9 @@ func (b *nodeBackups) listReplicas() (list []backupjobs.Replica, known bool) {
 			continue
 		}
 		r := backupjobs.Replica{VM: vm.ID, Spec: spec, Slot: slot, Secret: b.d.secrets.BackupsSecret(instance), NoFolder: b.d.refuseFolder(&spec)}
-		if spec.Backups == (crdt.Backups{}) { // only the secret can tell whether the owner has ended the schedule
-			if _, err := backup.ParseSchedule(r.Secret, instance); err != nil {
-				continue
-			}
+		schedule, err := backup.ParseSchedule(r.Secret, instance)
+		if err != nil && spec.Backups == (crdt.Backups{}) { // only the secret can tell whether the owner has ended the schedule
+			continue
 		}
 		r.Restored, r.HasVolumes = vm.Restored != "", vm.Size.VolumeBytes > 0
 		r.BeganHere = !spec.HasCopies() && !r.Restored
@@ -103,7 +103,8 @@ func (b *nodeBackups) listReplicas() (list []backupjobs.Replica, known bool) {
 			r.Waits = "another node may have newer data"
 		case restore != "" && restore != vm.Restored || vm.Why.Code == codes.AwaitsData:
 			r.Waits = "its restore has not finished"
-		case spec.Labels[plan.VolumesLabel] == "" && spec.Replicas > 1:
+		case hasOnlySettings(spec) && schedule.Project != nil:
+		case hasOnlySettings(spec):
 			r.Waits = "it has no volumes, and the disks of several replicas are not backed up"
 		case !vm.HasVolumes && (vm.Size.VolumeBytes > 0 || !vm.HasData):
 			r.Waits = "it has no data yet"
@@ -112,6 +113,8 @@ func (b *nodeBackups) listReplicas() (list []backupjobs.Replica, known bool) {
 	}
 	return list, true
 }
+
+func hasOnlySettings(s crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == "" && s.Replicas > 1 }
 
 // CheckpointNames implements backupjobs.Host.
 func (b *nodeBackups) CheckpointNames(vm string) (names []string, err error) {
@@ -127,6 +130,9 @@ func (b *nodeBackups) DropCheckpoint(vm, name string) error { return b.d.vms.Dro
 
 // Capture implements backupjobs.Host.
 func (b *nodeBackups) Capture(ctx context.Context, r backupjobs.Replica, checkpoint, since string) (out backupjobs.Capture, err error) {
+	if hasOnlySettings(r.Spec) {
+		return b.captureSettings(ctx, r, checkpoint)
+	}
 	take := b.d.sharedVMs().TakeCheckpointWithDisk
 	if r.Spec.Replicas > 1 {
 		take = b.d.sharedVMs().TakeCheckpoint
@@ -158,6 +164,17 @@ func (b *nodeBackups) Capture(ctx context.Context, r backupjobs.Replica, checkpo
 	return out, nil
 }
 
+// captureSettings is Capture for a replica that has no data to back up.
+func (b *nodeBackups) captureSettings(ctx context.Context, r backupjobs.Replica, checkpoint string) (out backupjobs.Capture, err error) {
+	m, lacks := b.describeReplica(r, fogvm.Checkpoint{})
+	m.NoVolumes = true
+	out = backupjobs.Capture{Source: series.Source{Name: m.Name, Checkpoint: checkpoint}, Lacks: lacks, Close: func() error { return nil }}
+	if out.Packs, err = b.listPacks(ctx, r.Spec.Owner, m.Pack); err == nil {
+		out.Manifest, err = m.Encode()
+	}
+	return out, err
+}
+
 // describeReplica returns the manifest of a checkpoint's backup, and what that backup lacks.
 func (b *nodeBackups) describeReplica(r backupjobs.Replica, c fogvm.Checkpoint) (m backup.Manifest, lacks string) {
 	v := b.d.state.View()
@@ -173,6 +190,12 @@ func (b *nodeBackups) describeReplica(r backupjobs.Replica, c fogvm.Checkpoint) 
 	}
 	var gaps []string
 	m = backup.Describe(spec, r.Slot)
+	if schedule, err := backup.ParseSchedule(r.Secret, spec.ID); err == nil { // no backup begins with another value
+		m.Schedule, m.Restored = &schedule, schedule.Restored
+	}
+	if m.Restored.IsZero() && r.Restored { // the owner has set the schedule after the restore
+		m.Restored = m.Made
+	}
 	if m.Pack = cmp.Or(c.Pack, m.Pack); c.DiskBytes > 0 && c.Pack != "" {
 		m.DiskBytes, m.NoVolumes = c.DiskBytes, c.Bytes == 0
 	} else if spec.Replicas == 1 {
@@ -197,7 +220,7 @@ func (b *nodeBackups) describeReplica(r backupjobs.Replica, c fogvm.Checkpoint) 
 			gaps = append(gaps, "the values of the secrets, which the node does not have")
 		}
 	}
-	if err := m.AddSecrets(secrets, true); err != nil {
+	if err := m.AddSecrets(backup.WithPassword(secrets, b.d.secrets.CurrentValue(spec.ID, sitepass.SecretName)), true); err != nil {
 		gaps = append(gaps, "the names of the secret variables")
 	}
 	return m, strings.Join(gaps, "; ")

@@ -9,6 +9,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	verbs "github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
@@ -31,20 +33,54 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 	r.must(err)
 
 	r.remove("db")
-	testwait.Until(t, time.Minute, "the event of the deletion", func() bool {
-		return slices.ContainsFunc(r.c.RecentEvents(r.ctx, api.HistoryOptions{Instance: before.ID}), func(e history.PastEvent) bool { return e.Kind == kindDeleted })
-	})
-	db, own := verbs.Ref{Name: "db", Slot: -1}, r.cfg.Store
 	r.cfg.Store = &verbs.Store{Dir: t.TempDir()} // another laptop
 	r.dial()
-	_, err = r.c.RestoreDeleted(r.ctx, db, verbs.RestoreTarget{})
-	wantRefusal(err, "--on "+before.Spec.Operators[0].String()+","+before.Spec.Operators[1].String())
-
-	r.cfg.Store = own
-	r.dial()
-	_, err = r.c.RestoreDeleted(r.ctx, db, verbs.RestoreTarget{})
+	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
 	r.must(err)
 	if r.hasRows("db", 5); !slices.Equal(r.instance("db").Spec.Operators, before.Spec.Operators) {
 		t.Errorf("db has the hosts %v, and had %v", r.instance("db").Spec.Operators, before.Spec.Operators)
+	}
+
+	ofRestored := api.HistoryOptions{Instance: r.instance("db").ID}
+	testwait.Until(t, time.Minute, "the history to have the instance", func() bool {
+		return slices.ContainsFunc(r.c.RecentEvents(r.ctx, ofRestored), func(e history.PastEvent) bool { return e.Slot < 0 })
+	})
+	r.removeAsOlderForm("db")
+	testwait.Until(t, time.Minute, "the event of the deletion", func() bool {
+		return slices.ContainsFunc(r.c.RecentEvents(r.ctx, ofRestored), func(e history.PastEvent) bool { return e.Kind == kindDeleted })
+	})
+	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
+	wantRefusal(err, "if they are right, run the command with --on ")
+}
+
+// removeAsOlderForm deletes an instance without a record.
+func (r *dataRig) removeAsOlderForm(name string) {
+	id := r.instance(name).ID
+	au, err := r.c.LoadAuthor(r.ctx)
+	r.must(err)
+	raws, err := au.Delete(id)
+	r.must(err)
+	_, err = r.c.API().Submit(r.ctx, raws)
+	r.must(err)
+}
+
+func TestDeletedAppReturnsWholeOnAnotherLaptop(t *testing.T) {
+	t.Parallel()
+	r := newBackupRig(t)
+	r.must(r.c.Change(r.ctx, r.shipService("web", 1), func(s *crdt.Spec) { s.Env[names.ServicesVariable] = "web:web,php" }))
+	for _, app := range []struct{ name, asked string }{{"db", "db"}, {"blog-web", "blog-php"}} {
+		r.addPolicy(r.instance(app.name))
+		_, err := r.c.SetBackups(r.ctx, r.instance(app.name), nightly)
+		r.must(err)
+		r.remove(app.name)
+		r.cfg.Store = &verbs.Store{Dir: t.TempDir()}
+		r.dial()
+		_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: app.asked, Slot: -1}, verbs.RestoreTarget{})
+		r.must(err)
+		r.hasPolicy(app.name)
+		r.must(r.c.Change(r.ctx, r.instance(app.name), func(s *crdt.Spec) { s.Domains = nil })) // the next app uses the same
+	}
+	if r.hasRows("db", 5); r.instance("db").Spec.Env["MODE"] != "live" || !slices.Contains(r.secretsOf("db"), "PASSWORD=tulip") {
+		t.Errorf("db has the variables %v and the secrets %q", r.instance("db").Spec.Env, r.secretsOf("db"))
 	}
 }

@@ -180,7 +180,7 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 	r.must(r.c.RemoveSecret(r.ctx, r.instance("beside"), "TOKEN"))
 	r.waitForCode("beside", codes.Ready)
 
-	r.remove("db")
+	r.removeAsOlderForm("db")
 	held(r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{Name: "back"}))("$TOKEN", "PASSWORD")
 	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "back", Secrets: []verbs.Secret{password, {Name: "TOKEN", Value: token.Value}}})
 	r.must(err)

@@ -16,7 +16,6 @@ import (
 	"archive/tar"
 	"compress/gzip"
 	"crypto/ed25519"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -36,12 +35,15 @@ const (
 	// VersionSystem adds the replica's disk. It is a new version so that an older form, which would
 	// restore only the volumes, refuses the file.
 	VersionSystem = 3
+	// VersionSettings has neither disk nor volumes. Nodes write it for a project's service that has several replicas.
+	VersionSettings = 4
 )
 
 // Manifest describes the instance in a backup.
 type Manifest struct {
-	Version  int               `json:"version"` // set by Write
-	Name     string            `json:"name"`    // of the instance
+	Version  int               `json:"version"`            // set by Write
+	Name     string            `json:"name"`               // of the instance
+	Instance string            `json:"instance,omitempty"` // its ID; older versions did not record it
 	Slot     int               `json:"slot"`
 	Made     time.Time         `json:"made"`
 	Pack     string            `json:"pack"` // its CID
@@ -57,10 +59,19 @@ type Manifest struct {
 	Confidential *Confidential `json:"confidential,omitempty"`
 	// Secrets is empty if the backup omits them. They are not in a Manifest's JSON, which is printed.
 	Secrets []Secret `json:"-"`
+	// Schedule is the instance's schedule of backups, with its credentials. It is nil if the backup omits secrets.
+	Schedule *Schedule `json:"-"`
+	// Restored is the time until which the instance supersedes the backups of others with its name. It is zero
+	// for an instance that began empty.
+	Restored time.Time `json:"restored,omitzero"`
 }
 
 // Settings are the settings of an instance that its pack does not determine.
 type Settings struct {
+	// Whole is nil in a backup of an older version. The fields up to Domains repeat parts of it for those versions,
+	// so use Manifest.Spec, and add no others.
+	Whole *crdt.Spec `json:"-"`
+
 	Labels     map[string]string   `json:"labels,omitempty"`
 	Region     string              `json:"region,omitempty"`
 	SSHKeys    []string            `json:"ssh_keys,omitempty"`
@@ -89,8 +100,10 @@ type Secret struct {
 // storedManifest is the content of backup.json.
 type storedManifest struct {
 	Manifest
-	Secrets []Secret      `json:"secrets,omitempty"`
-	Signed  *signedSource `json:"signed,omitempty"`
+	Secrets  []Secret      `json:"secrets,omitempty"`
+	Signed   *signedSource `json:"signed,omitempty"`
+	Schedule *Schedule     `json:"schedule,omitempty"`
+	Whole    []byte        `json:"spec,omitempty"` // from crdt.EncodeSpec
 }
 
 const (
@@ -165,7 +178,7 @@ func writeParts(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) er
 		return err
 	}
 	to := tar.NewWriter(packed)
-	text, err := json.Marshal(m.stored())
+	text, err := m.marshal()
 	if err != nil {
 		return err
 	}

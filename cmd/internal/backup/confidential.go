@@ -52,11 +52,3 @@ func (m Manifest) SignedSpec(owner stmt.Key) (crdt.Spec, []crdt.Secret, error) {
 	secrets, _ := view.ReleaseSecrets(&spec)
 	return spec, secrets, nil
 }
-
-func (m Manifest) stored() storedManifest {
-	s := storedManifest{Manifest: m, Secrets: m.Secrets}
-	if m.Confidential != nil {
-		s.Signed = &m.Confidential.signed
-	}
-	return s
-}

@@ -18,6 +18,10 @@ type Schedule struct {
 	Keep     series.Keep   `json:"keep"`
 	Place    place.Address `json:"place"`
 	Key      []byte        `json:"key"` // a series.Key
+	// Project has the IDs of all instances of a compose project by name, if the schedule is that of the project.
+	Project map[string]string `json:"project,omitempty"`
+	// Restored is when the owner gave the instance the data of an earlier one, or zero.
+	Restored time.Time `json:"restored,omitzero"`
 }
 
 // Limits of the time between two backups.

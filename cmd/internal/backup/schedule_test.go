@@ -4,13 +4,14 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
 )
 
 func FuzzSchedule(f *testing.F) {
-	valid, err := json.Marshal(Schedule{"db", 60, series.Keep{Last: 1}, place.Address{To: "s3://bucket/a", Endpoint: "https://s3.test", AccessKey: "a", SecretKey: "b"}, make([]byte, 32)})
+	valid, err := json.Marshal(Schedule{"db", 60, series.Keep{Last: 1}, place.Address{To: "s3://bucket/a", Endpoint: "https://s3.test", AccessKey: "a", SecretKey: "b"}, make([]byte, 32), map[string]string{"blog-db": "id"}, time.Unix(1, 0)})
 	if _, parseErr := ParseSchedule(valid, "db"); err != nil || parseErr != nil {
 		f.Fatal(err, parseErr)
 	}

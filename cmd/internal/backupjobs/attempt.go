@@ -73,7 +73,8 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 			out.newest = list[len(list)-1]
 		}
 		mayBeEmpty := a.BeganHere && out.newest.ID != "" && out.newest.Node != self
-		if mayBeEmpty && !a.HasVolumes { // volumes have a birth, which Write checks
+		// Volumes have a birth, which Write checks. A compose service without volumes expects to lose its files.
+		if mayBeEmpty && !a.HasVolumes && a.schedule.Project == nil {
 			out.err = a.errBeganAnew()
 			return out
 		}

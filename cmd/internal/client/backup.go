@@ -135,6 +135,13 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	for _, s := range secrets {
 		values = append(values, backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value})
 	}
+	if !noSecrets && !isLimited {
+		if s, err := c.LoadSchedule(ctx, i); err != nil {
+			return from, err
+		} else if s.Instance != "" {
+			from.manifest.Schedule = &s
+		}
+	}
 	if err := from.manifest.AddSecrets(values, !noSecrets); err != nil { // the data matters more than the names
 		progress.Warn(ctx, KindBackup, "the backup cannot name the secret variables of %s: %v", i.Name, err)
 	}

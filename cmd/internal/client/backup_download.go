@@ -47,6 +47,11 @@ func (l *BackupList) Download(ctx context.Context, b ListedBackup, beside *Store
 	if err != nil {
 		return nil, errors.Join(err, reader.Close())
 	}
+	// A node wrote the manifest, and must not send the next backups to a bucket of its choice.
+	if s := d.Manifest.Schedule; s != nil && s.Place.IsS3() && !isSamePlace(s.Place, l.address) {
+		d.Manifest.Schedule = nil
+	}
+	d.Manifest.Instance = b.Instance
 	return d, nil
 }
 
@@ -124,7 +129,7 @@ func (d *DownloadedBackup) openPack() (io.Reader, error) {
 // PlanScheduledRestore is PlanRestore for a scheduled backup.
 func (c *Client) PlanScheduledRestore(ctx context.Context, d *DownloadedBackup, to RestoreTarget) (*RestorePlan, error) {
 	write := func(w io.Writer, withSystem bool) error { return d.writeDisks(ctx, w, withSystem) }
-	return c.completeRestorePlan(ctx, &RestorePlan{Source: d.Manifest, target: to, writeDisk: write}, d.openPack)
+	return c.completeRestorePlan(ctx, &RestorePlan{Source: d.Manifest, target: to, writeDisk: write, wasScheduled: true}, d.openPack)
 }
 
 // Verify restores backups without keeping the result: it decrypts them, rebuilds their disks, checks the hash

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -27,6 +28,9 @@ type BackupList struct {
 	series  []series.Series // also those without backups
 	silent  []string        // nodes that keep a copy of the instance, and whose folder could not be read
 	release func()
+	address place.Address // zero for a folder of nodes
+	own     string        // the ID of the instance whose schedule has named the place
+	isNamed bool          // all backups are those of one app, whatever its VM was called
 }
 
 // ListedBackup is one scheduled backup.
@@ -41,6 +45,8 @@ type ListedBackup struct {
 	StoredBytes int64     `json:"added_bytes"`   // of what it has added to the place
 	Problem     string    `json:"problem"`       // empty: none is known
 
+	manifest *backup.Manifest // nil if it cannot be read
+	latest   *backup.Manifest // the last one of its series that can be read
 	birth    string
 	approved bool
 	in       *series.Series
@@ -52,16 +58,26 @@ func (b ListedBackup) Replica() string {
 	return fmt.Sprintf("%s/%d", cmp.Or(b.Name, b.Instance), b.Slot)
 }
 
+// Manifest returns the backup's manifest, or for a damaged one the latest of its replica, or only its name.
+func (b ListedBackup) Manifest() backup.Manifest {
+	return *cmp.Or(b.manifest, b.latest, &backup.Manifest{Name: b.Name})
+}
+
+// Names returns the name of the backup's instance, and those of the other services that its VM ran last.
+func (b ListedBackup) Names() []string {
+	return backup.ListNames(b.Name, cmp.Or(b.latest, &backup.Manifest{}).Env)
+}
+
 // Close releases the connections to the place.
 func (l *BackupList) Close() { l.release() }
 
-// ListBackupsIn lists the backups in a bucket, or in a folder of this machine. It needs no swarm. only is
-// the ID of an instance, or "" for all.
-func ListBackupsIn(ctx context.Context, a place.Address, key ed25519.PrivateKey, only string) (*BackupList, error) {
+// ListBackupsIn lists the backups in a bucket, or in a folder of this machine. It needs no swarm. only has
+// IDs and names of instances; without any, or with "", it lists all.
+func ListBackupsIn(ctx context.Context, a place.Address, key ed25519.PrivateKey, only ...string) (*BackupList, error) {
 	if err := a.Check(); err != nil {
 		return nil, explainAddress(a, err)
 	}
-	l := &BackupList{Place: a.To, key: key, release: func() {}}
+	l := &BackupList{Place: a.To, address: a, key: key, release: func() {}}
 	var from place.Place = place.Folder{Dir: a.To}
 	if a.IsS3() {
 		bucket, err := place.OpenS3(a, nil)
@@ -79,13 +95,15 @@ func ListBackupsIn(ctx context.Context, a place.Address, key ed25519.PrivateKey,
 	return l, nil
 }
 
-func (l *BackupList) add(ctx context.Context, from place.Place, only string) error {
+func (l *BackupList) add(ctx context.Context, from place.Place, only []string) error {
 	found, err := series.Find(ctx, from, l.key)
 	if err != nil {
 		return l.explain(err)
 	}
 	for _, s := range found {
-		if only != "" && s.Instance != only {
+		if wanted, err := l.isWanted(ctx, s, only); err != nil {
+			return l.explain(err)
+		} else if !wanted {
 			continue
 		}
 		list, err := s.List(ctx)
@@ -93,23 +111,50 @@ func (l *BackupList) add(ctx context.Context, from place.Place, only string) err
 			return l.explain(err)
 		}
 		l.series = append(l.series, s)
-		name := ""
-		for _, b := range list {
-			name = cmp.Or(b.Name, name)
+		name, manifests := "", make([]*backup.Manifest, len(list))
+		var last *backup.Manifest
+		for n, b := range list {
+			manifests[n] = l.readManifest(b)
+			name, last = cmp.Or(b.Name, name), cmp.Or(manifests[n], last)
 		}
 		var latest time.Time
-		for _, b := range list {
+		for n, b := range list {
 			if b.Made.After(latest) {
 				latest = b.Made
 			}
 			listed := ListedBackup{ID: b.ID, Name: cmp.Or(b.Name, name), Instance: s.Instance, Slot: s.Slot, Made: b.Made, Node: b.Node, Bytes: b.Bytes, StoredBytes: b.Stored, birth: b.Birth, approved: b.Approved, in: &s, rank: latest}
-			if b.Problem != nil {
+			if listed.manifest, listed.latest = manifests[n], last; b.Problem != nil {
 				listed.Problem = b.Problem.Error()
 			}
 			l.Backups = append(l.Backups, listed)
 		}
 	}
 	return nil
+}
+
+func (l *BackupList) isWanted(ctx context.Context, s series.Series, only []string) (bool, error) {
+	if cmp.Or(only...) == "" || slices.Contains(only, s.Instance) {
+		return true, nil
+	}
+	b, err := s.Peek(ctx)
+	return shareName(ListedBackup{Name: b.Name, latest: l.readManifest(b)}.Names(), only), err
+}
+
+func shareName(a, b []string) bool {
+	return slices.ContainsFunc(a, func(name string) bool { return slices.Contains(b, name) })
+}
+
+// readManifest returns nil for a damaged manifest, which Download and Verify report.
+func (l *BackupList) readManifest(b series.Backup) *backup.Manifest {
+	text, err := b.OpenManifest(l.key)
+	if err != nil {
+		return nil
+	}
+	m, err := backup.DecodeManifest(text)
+	if err != nil {
+		return nil
+	}
+	return &m
 }
 
 func (l *BackupList) explain(err error) error {
@@ -122,12 +167,17 @@ func (l *BackupList) explain(err error) error {
 	return usererr.Errorf(ExitCode(err), "%s: %w", l.Place, err)
 }
 
-// KeepOnly drops the backups of other instances or replicas than of. Its Name may be an instance's ID.
+// KeepOnly drops the backups of other instances or replicas than of. Its Name may be an instance's ID, or the name of
+// a service in a shared VM.
 func (l *BackupList) KeepOnly(of Ref) {
-	l.Backups = slices.DeleteFunc(l.Backups, func(b ListedBackup) bool {
-		return of.Name != "" && b.Name != of.Name && b.Instance != of.Name || of.Slot >= 0 && b.Slot != of.Slot
+	l.isNamed = l.isNamed || of.Name != ""
+	l.Backups = slices.DeleteFunc(slices.Clone(l.Backups), func(b ListedBackup) bool {
+		return of.Name != "" && !slices.Contains(b.Names(), of.Name) && b.Instance != of.Name || of.Slot >= 0 && b.Slot != of.Slot
 	})
 }
+
+// KeepOwn drops the backups of other instances with the same name from a result of ListBackupsOf.
+func (l *BackupList) KeepOwn() { l.KeepOnly(Ref{Name: l.own, Slot: -1}) }
 
 // Select returns the backups with these IDs, or without IDs all. It fails rather than return none.
 func (l *BackupList) Select(ids ...string) (list []ListedBackup, err error) {
@@ -153,13 +203,11 @@ func (l *BackupList) Newest(id string) (newest ListedBackup, err error) {
 	}
 	var replicas []string
 	for _, b := range list {
-		if !slices.Contains(replicas, b.Replica()) {
+		if !slices.Contains(replicas, b.Replica()) && (!l.isNamed || replicas == nil || b.Slot != list[0].Slot) {
 			replicas = append(replicas, b.Replica())
 		}
-		if b.in == newest.in || !b.Made.Before(newest.Made) { // within a series, the order of the list counts
-			newest = b
-		}
 	}
+	newest = FindNewest(list)
 	if len(replicas) > 1 {
 		return newest, usererr.Errorf(api.ExitUsage, "%s has backups of %s", l.Place, strings.Join(replicas, ", ")).Hint("choose one: add --instance %s", replicas[0])
 	}
@@ -167,22 +215,44 @@ func (l *BackupList) Newest(id string) (newest ListedBackup, err error) {
 		return newest, usererr.Errorf(api.ExitUsage, "the newest backup may be on %s, whose folder cannot be read", strings.Join(l.silent, " or ")).
 			Hint("try again later, or add --backup %s for the newest of the others, of %s", newest.ID, newest.Made.Local().Format(time.DateTime))
 	}
-	return newest, requireSameBirth(list, newest)
+	if hidden, ok := l.FindHidden(newest); ok && id == "" {
+		return newest, usererr.Errorf(api.ExitUsage, "%s started without its earlier data before its newest backup was made", newest.Replica()).
+			Hint("add --backup %s for the last backup of the earlier data, or --backup %s for the newest", hidden.ID, newest.ID)
+	}
+	return newest, nil
 }
 
-// requireSameBirth refuses the backup of a replica that had to start empty. A node makes one only if its
-// own folder has no earlier backups.
-func requireSameBirth(list []ListedBackup, newest ListedBackup) error {
-	if newest.Node.IsZero() || slices.ContainsFunc(list, func(b ListedBackup) bool { return b.birth == newest.birth && b.approved }) {
-		return nil
-	}
-	for _, b := range slices.Backward(list) {
-		if b.birth != newest.birth && b.in != newest.in && !b.Node.IsZero() {
-			return usererr.Errorf(api.ExitUsage, "%s started without its earlier data before its newest backup was made", newest.Replica()).
-				Hint("add --backup %s for the last backup of the earlier data, or --backup %s for the newest", b.ID, newest.ID)
+// FindNewest returns the newest of one replica's backups. Within a series, the order of the list counts.
+func FindNewest(list []ListedBackup) (newest ListedBackup) {
+	for _, b := range list {
+		if b.in == newest.in || cmp.Or(b.Made.Compare(newest.Made), b.Manifest().Restored.Compare(newest.Manifest().Restored)) >= 0 {
+			newest = b
 		}
 	}
-	return nil
+	return newest
+}
+
+// FindHidden returns the latest backup of one replica's list whose data its newest backup may lack.
+func (l *BackupList) FindHidden(newest ListedBackup) (hidden ListedBackup, ok bool) {
+	m := newest.Manifest()
+	approved := slices.ContainsFunc(l.Backups, func(b ListedBackup) bool {
+		return b.Instance == newest.Instance && b.birth == newest.birth && b.approved
+	})
+	for _, b := range l.Backups {
+		var differs bool
+		switch {
+		case newest.Node.IsZero() || b.Node.IsZero() || b.in == newest.in:
+		case b.Name != newest.Name && b.Manifest().NoVolumes: // that service has joined the VM
+		case b.Instance == newest.Instance, m.Instance == "": // the latter from an older node, which records no restore
+			differs = b.birth != newest.birth && !approved
+		default: // form backups now does not tell that the owner knows of another instance
+			differs = b.Made.After(m.Restored)
+		}
+		if differs && !b.rank.Before(hidden.rank) {
+			hidden, ok = b, true
+		}
+	}
+	return hidden, ok
 }
 
 // Remove deletes some of the listed backups, and frees the space that the others do not need. It also frees

@@ -17,7 +17,7 @@ import (
 )
 
 // ListBackupsOn lists the backups in a folder of some nodes. only is as for ListBackupsIn.
-func (c *Client) ListBackupsOn(ctx context.Context, nodes []stmt.Key, folder, only string) (*BackupList, error) {
+func (c *Client) ListBackupsOn(ctx context.Context, nodes []stmt.Key, folder string, only ...string) (*BackupList, error) {
 	key, err := c.Key()
 	if err = cmp.Or(err, c.requireOwnersKey("command for scheduled backups")); err != nil {
 		return nil, err
@@ -35,7 +35,7 @@ func (c *Client) ListBackupsOn(ctx context.Context, nodes []stmt.Key, folder, on
 	return l, nil
 }
 
-func (c *Client) listFolder(ctx context.Context, key ed25519.PrivateKey, f nodeFolder, only string) (*BackupList, error) {
+func (c *Client) listFolder(ctx context.Context, key ed25519.PrivateKey, f nodeFolder, only []string) (*BackupList, error) {
 	if _, err := c.backupsAPI(ctx, f.node); err != nil {
 		return nil, err
 	}
@@ -80,7 +80,9 @@ func (c *Client) addFormerNodes(ctx context.Context, l *BackupList, i api.Instan
 	var all sync.WaitGroup
 	for at, n := range nodes {
 		if errs[at] = errSilent; n.Live != "dead" {
-			all.Go(func() { lists[at], errs[at] = c.listFolder(ask, l.key, nodeFolder{c, n.Key, folder}, i.ID) })
+			all.Go(func() {
+				lists[at], errs[at] = c.listFolder(ask, l.key, nodeFolder{c, n.Key, folder}, namesOfBackups(i))
+			})
 		}
 	}
 	all.Wait()
@@ -111,10 +113,18 @@ func countCopiesOn(i api.Instance, node stmt.Key) (n int) {
 	return n
 }
 
-// ListBackupsOf lists the backups of an instance, in the place of its schedule. It reads a folder on node, or
-// if that is zero on all nodes.
-func (c *Client) ListBackupsOf(ctx context.Context, i api.Instance, node stmt.Key) (*BackupList, error) {
-	s, err := c.loadSchedule(ctx, i)
+func namesOfBackups(i api.Instance) []string { return []string{i.ID, cmp.Or(i.RunsIn, i.Name)} }
+
+// ListBackupsOf lists the backups of an instance and of others that had its name, in the place of its schedule. It
+// reads a folder on node, or if that is zero on all nodes.
+func (c *Client) ListBackupsOf(ctx context.Context, i api.Instance, node stmt.Key) (l *BackupList, err error) {
+	defer func() {
+		if l != nil {
+			l.own, l.isNamed = i.ID, true
+		}
+	}()
+	only := namesOfBackups(i)
+	s, err := c.LoadSchedule(ctx, i)
 	switch {
 	case err != nil:
 		return nil, err
@@ -125,18 +135,18 @@ func (c *Client) ListBackupsOf(ctx context.Context, i api.Instance, node stmt.Ke
 		if err != nil {
 			return nil, err
 		}
-		return ListBackupsIn(ctx, s.Place, key, i.ID)
+		return ListBackupsIn(ctx, s.Place, key, only...)
 	case !node.IsZero():
-		return c.ListBackupsOn(ctx, []stmt.Key{node}, s.Place.To, i.ID)
+		return c.ListBackupsOn(ctx, []stmt.Key{node}, s.Place.To, only...)
 	}
 	replicas, err := c.backedUpReplicas(ctx, i, -1)
 	if e, ok := errors.AsType[*usererr.Error](err); ok {
 		return nil, e.Hint("if another node has the folder %s, name that node with --node", s.Place.To)
 	}
 	nodes := nodesOfReplicas(replicas)
-	l, refusal := c.ListBackupsOn(ctx, nodes, s.Place.To, i.ID)
+	l, refusal := c.ListBackupsOn(ctx, nodes, s.Place.To, only...)
 	if ExitCode(refusal) == api.ExitNotAllowed { // the replica may have moved to a node without such a folder
-		if l, err = c.ListBackupsOn(ctx, nil, s.Place.To, i.ID); err != nil {
+		if l, err = c.ListBackupsOn(ctx, nil, s.Place.To, only...); err != nil {
 			return nil, err
 		}
 		nodes = nil

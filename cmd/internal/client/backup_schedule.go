@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -31,6 +30,8 @@ type ScheduleRequest struct {
 	Place place.Address // with another To or Endpoint, nothing of the earlier place is kept
 	Every time.Duration
 	Keep  series.Keep
+	// Project is as in backup.Schedule.
+	Project map[string]string
 }
 
 // DefaultBackupEvery is the time between two backups, unless the owner chooses.
@@ -52,8 +53,8 @@ const (
 
 func isGuestSecret(name string) bool { return name != crdt.BackupsSecret }
 
-// loadSchedule returns an instance's schedule with its credentials, or the zero value if it has none.
-func (c *Client) loadSchedule(ctx context.Context, i api.Instance) (backup.Schedule, error) {
+// LoadSchedule returns an instance's schedule with its credentials, or the zero value if it has none.
+func (c *Client) LoadSchedule(ctx context.Context, i api.Instance) (backup.Schedule, error) {
 	if err := cmp.Or(c.RequireOwner(i), c.requireOwnersKey("command for scheduled backups")); err != nil {
 		return backup.Schedule{}, err
 	}
@@ -82,47 +83,95 @@ func noScheduleError(i api.Instance) *usererr.Error {
 
 // SetBackups makes the nodes back an instance up. It changes nothing unless each node that runs the
 // instance has just written to the place, and returns once those nodes follow the schedule.
-func (c *Client) SetBackups(ctx context.Context, i api.Instance, r ScheduleRequest) (done ScheduleSet, err error) {
-	s, err := c.loadSchedule(ctx, i)
+func (c *Client) SetBackups(ctx context.Context, i api.Instance, r ScheduleRequest) (ScheduleSet, error) {
+	p, err := PlanSchedule(ctx, c, i, r)
 	if err != nil {
-		return done, err
+		return ScheduleSet{}, err
 	}
-	key, err := c.Key()
+	return p.Apply(ctx)
+}
+
+// SchedulePlan is a schedule whose place the nodes of an instance have tried.
+type SchedulePlan struct {
+	c        *Client
+	inst     api.Instance
+	before   place.Address
+	schedule backup.Schedule
+	replicas []api.Replica
+}
+
+// PlanSchedule is the part of SetBackups that changes nothing.
+func PlanSchedule(ctx context.Context, c *Client, i api.Instance, r ScheduleRequest) (*SchedulePlan, error) {
+	old, err := c.LoadSchedule(ctx, i)
 	if err != nil {
-		return done, err
+		return nil, err
 	}
-	before, indexKey := s.Place, series.DeriveKey(key, i.ID)
-	s.Instance, s.Key, s.Keep = i.ID, indexKey[:], cmp.Or(r.Keep, s.Keep, DefaultBackupKeep)
-	s.Seconds, s.Place = uint64(max(cmp.Or(r.Every, s.Every(), DefaultBackupEvery), 0)/time.Second), mergePlaces(before, r.Place)
-	switch err := s.Check(); {
+	s, err := c.bindSchedule(r.ApplyTo(old), i)
+	switch {
 	case s.Place.To == "":
-		return done, usererr.Errorf(api.ExitUsage, "%s has no schedule yet, so it needs a place", i.Name).Hint("add --to s3://BUCKET/PATH, or --to with a folder of its node")
+		return nil, usererr.Errorf(api.ExitUsage, "%s has no schedule yet, so it needs a place", i.Name).Hint("add --to s3://BUCKET/PATH, or --to with a folder of its node")
 	case err != nil:
-		return done, explainAddress(s.Place, err)
-	case i.Spec.Labels[plan.VolumesLabel] == "" && i.Desired.Replicas > 1:
-		return done, nothingToCopy(i, fmt.Sprintf("it has %d replicas", i.Desired.Replicas))
+		return nil, explainAddress(s.Place, err)
+	case i.Spec.Labels[plan.VolumesLabel] == "" && i.Desired.Replicas > 1 && s.Project == nil:
+		return nil, nothingToCopy(i, fmt.Sprintf("it has %d replicas", i.Desired.Replicas))
 	}
 	replicas, err := c.backedUpReplicas(ctx, i, -1)
 	if err != nil {
-		return done, err
+		return nil, err
 	}
 	for _, node := range nodesOfReplicas(replicas) {
-		if err := c.checkPlaceOn(ctx, node, i, s.Place); err != nil {
-			return done, err
+		if r.Project != nil {
+			if _, err := c.APIWith(ctx, node, plan.FeatureProjectBackups); errors.Is(err, ErrOutdated) {
+				return nil, usererr.Errorf(api.ExitFailed, "node %s cannot back up a project: %w; nothing was changed", c.NodeName(ctx, node), err).
+					Hint("upgrade formd on that node; until then, name each instance in place of --project")
+			} else if err != nil {
+				return nil, err
+			}
+		}
+		if err := c.checkPlaceOn(ctx, node, i, s.Place); errors.Is(err, ErrOutdated) {
+			return nil, err
+		} else if err != nil {
+			return nil, usererr.Errorf(ExitCode(err), "%w; nothing was changed", err).Hint("correct the place, and run the command again; see form backups set --help")
 		}
 	}
-	value, err := json.Marshal(s)
-	if err == nil {
-		err = c.signSchedule(ctx, i, s, value)
-	}
+	return &SchedulePlan{c, i, old.Place, s, replicas}, nil
+}
+
+// Apply signs the schedule, and returns once the nodes follow it.
+func (p *SchedulePlan) Apply(ctx context.Context) (ScheduleSet, error) {
+	s := p.schedule
+	sum, err := SignSchedule(ctx, p.c, p.inst, s)
 	if err != nil {
-		return done, err
+		return ScheduleSet{}, err
 	}
-	if before.To != "" && (before.To != s.Place.To || before.Endpoint != s.Place.Endpoint) {
-		progress.Note(ctx, KindBackup, "the backups in %s stay there, and no longer expire", before)
+	if p.before.To != "" && !isSamePlace(p.before, s.Place) {
+		progress.Note(ctx, KindBackup, "the backups in %s stay there, and no longer expire", p.before)
 	}
-	sum := sha256.Sum256(value)
-	return ScheduleSet{s.Place.To, api.BackupSchedule{EverySeconds: s.Seconds, Keep: s.Keep.String()}}, c.awaitSchedule(ctx, i, replicas, hex.EncodeToString(sum[:]))
+	return ScheduleSet{s.Place.To, api.BackupSchedule{EverySeconds: s.Seconds, Keep: s.Keep.String()}}, p.c.awaitSchedule(ctx, p.inst, p.replicas, sum)
+}
+
+// ApplyTo returns a schedule with the request's values.
+func (r ScheduleRequest) ApplyTo(s backup.Schedule) backup.Schedule {
+	s.Seconds = uint64(max(cmp.Or(r.Every, s.Every(), DefaultBackupEvery), 0) / time.Second)
+	if s.Keep, s.Place = cmp.Or(r.Keep, s.Keep, DefaultBackupKeep), mergePlaces(s.Place, r.Place); r.Project != nil {
+		s.Project = r.Project
+	}
+	return s
+}
+
+// bindSchedule makes a schedule that of an instance, and checks it.
+func (c *Client) bindSchedule(s backup.Schedule, i api.Instance) (backup.Schedule, error) {
+	key, err := c.Key()
+	if err != nil {
+		return s, err
+	}
+	indexKey := series.DeriveKey(key, i.ID)
+	s.Instance, s.Key = i.ID, indexKey[:]
+	return s, s.Check()
+}
+
+func isSamePlace(a, b place.Address) bool {
+	return strings.TrimRight(a.To, "/") == strings.TrimRight(b.To, "/") && strings.TrimRight(a.Endpoint, "/") == strings.TrimRight(b.Endpoint, "/")
 }
 
 // mergePlaces fills in what given omits. Credentials never go to another place than they were given for.
@@ -197,8 +246,7 @@ func (c *Client) checkPlaceOn(ctx context.Context, node stmt.Key, i api.Instance
 	checked, err := n.CheckBackupPlace(ctx, i.ID, api.BackupPlace(to))
 	switch {
 	case err != nil:
-		return usererr.Errorf(ExitCode(err), "node %s cannot keep backups in %s: %w; nothing was changed", name, to, err).
-			Hint("correct the place, and run the command again; see form manage backups set --help")
+		return usererr.Errorf(ExitCode(err), "node %s cannot keep backups in %s: %w", name, to, err)
 	case checked.SameDisk:
 		progress.Warn(ctx, KindBackup, "%s on node %s is on the same disk as %s, so these backups do not survive the loss of that disk\n"+
 			"hint: use s3://BUCKET/PATH, or have the node's operator set backup-dir to another disk or a NAS", checked.Folder, name, i.Name)
@@ -208,27 +256,36 @@ func (c *Client) checkPlaceOn(ctx context.Context, node stmt.Key, i api.Instance
 	return nil
 }
 
-// signSchedule signs the spec first, because its label keeps the secret away from older nodes.
-func (c *Client) signSchedule(ctx context.Context, i api.Instance, s backup.Schedule, value []byte) error {
+// SignSchedule gives an instance a schedule, without trying its place. It returns the api.BackupStatus.Schedule
+// of a node that follows it.
+func SignSchedule(ctx context.Context, c *Client, i api.Instance, s backup.Schedule) (sum string, err error) {
+	if s, err = c.bindSchedule(s, i); err != nil {
+		return "", err
+	}
+	value, err := json.Marshal(s)
+	if err != nil {
+		return "", err
+	}
+	// The spec comes first, because its label keeps the secret away from older nodes.
 	if err := c.Change(ctx, i, func(spec *crdt.Spec) {
 		spec.Backups = crdt.Backups{Seconds: s.Seconds, Keep: s.Keep.String()}
 		spec.Labels = Edits{Set: map[string]string{plan.BackupsLabel: plan.BackupsMade}}.ApplyTo(spec.Labels)
 	}); err != nil {
-		return err
+		return "", err
 	}
 	w, err := c.newSecretWriter(ctx, i)
 	if err != nil {
-		return err
+		return "", err
 	}
 	if !w.author.HasRoomForSecrets(i.ID, []crdt.Secret{{Name: crdt.BackupsSecret}}) {
-		return usererr.Errorf(api.ExitFailed, "your instances have too many secrets to add the one for the backups of %s", i.Name).
+		return "", usererr.Errorf(api.ExitFailed, "your instances have too many secrets to add the one for the backups of %s", i.Name).
 			Hint("delete secrets or instances that you do not need, and run the command again")
 	}
 	raws, err := w.sealValue(Secret{Name: crdt.BackupsSecret, Value: value})
 	if err != nil {
-		return err
+		return "", err
 	}
-	return w.submit(ctx, raws)
+	return fmt.Sprintf("%x", sha256.Sum256(value)), w.submit(ctx, raws)
 }
 
 // awaitSchedule waits until the nodes of the replicas follow the schedule with a sum.
@@ -271,7 +328,7 @@ func (c *Client) pollBackupStatus(ctx context.Context, i api.Instance, r api.Rep
 
 // EndBackups removes an instance's schedule. Its backups stay. It returns their place, if it is known.
 func (c *Client) EndBackups(ctx context.Context, i api.Instance) (to string, err error) {
-	s, err := c.loadSchedule(ctx, i)
+	s, err := c.LoadSchedule(ctx, i)
 	if err != nil {
 		return "", err
 	}
@@ -291,75 +348,6 @@ func (c *Client) EndBackups(ctx context.Context, i api.Instance) (to string, err
 	return s.Place.To, c.Change(ctx, i, func(spec *crdt.Spec) {
 		spec.Backups, spec.Labels = crdt.Backups{}, Edits{Drop: []string{plan.BackupsLabel}}.ApplyTo(spec.Labels)
 	})
-}
-
-// BackUpNow makes the next scheduled backup of one replica, or with slot -1 of each, and waits for it.
-// With full, it uses nothing of earlier backups.
-func (c *Client) BackUpNow(ctx context.Context, i api.Instance, slot int, full bool) (made []api.BackupStatus, err error) {
-	if s, err := c.loadSchedule(ctx, i); err != nil {
-		return nil, err
-	} else if s.Instance == "" {
-		return nil, noScheduleError(i)
-	}
-	replicas, err := c.backedUpReplicas(ctx, i, slot)
-	if err != nil {
-		return nil, err
-	}
-	step := progress.Start(ctx, KindBackup, "backing up "+i.Name)
-	defer step.Done()
-	for _, r := range replicas {
-		before, err := c.pollBackupStatus(ctx, i, r, func(api.BackupStatus) bool { return true })
-		if err != nil {
-			return made, err
-		}
-		n, err := c.APIOf(ctx, r.Node)
-		if err == nil {
-			err = n.RequestBackup(ctx, i.ID, api.BackupRequest{Slot: r.Slot, Full: full})
-		}
-		if err != nil {
-			return made, err
-		}
-		status, err := c.pollBackupStatus(ctx, i, r, func(s api.BackupStatus) bool { return !s.Running })
-		if err != nil {
-			return made, err
-		}
-		if status.Failure != "" || status.Requested == before.Requested || status.Requested == "" {
-			return made, usererr.Errorf(api.ExitFailed, "the backup of %s/%d did not succeed: %s", i.Name, r.Slot, cmp.Or(status.Failure, status.Waits, "its node has restarted, or no longer runs it")).
-				Hint("form events %s", i.Name)
-		}
-		made = append(made, status)
-	}
-	return made, nil
-}
-
-// BackupStatuses asks the nodes of an instance about its scheduled backups. It returns nil if the instance
-// has no schedule. A node that does not answer gives a status whose Waits says so.
-func (c *Client) BackupStatuses(ctx context.Context, i api.Instance) (list []api.BackupStatus) {
-	if i.Spec.Backups == (api.BackupSchedule{}) {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, SurveyTimeout)
-	defer cancel()
-	for slot := range countWantedSlots(i) {
-		var status api.BackupStatus
-		r, err := c.volumeReplica(ctx, i, slot)
-		if err == nil {
-			status, err = c.pollBackupStatus(ctx, i, r, func(api.BackupStatus) bool { return true })
-		}
-		if err != nil {
-			status.Waits = "their state is unknown: " + err.Error()
-		} else if status.Schedule == "" && status.Waits == "" {
-			status.Waits = "its node does not follow the schedule yet"
-		}
-		status.Slot = slot
-		list = append(list, status)
-	}
-	return list
-}
-
-// MayAskNodes reports whether the caller can ask an instance's nodes about it without a password prompt.
-func (c *Client) MayAskNodes(i api.Instance) bool {
-	return !c.cfg.Keyless && (c.cfg.KeyNeedsPrompt == nil || !c.cfg.KeyNeedsPrompt()) && c.RequireOwner(i) == nil
 }
 
 // ParseEvery reads the time between two backups, which may also be a number of days.

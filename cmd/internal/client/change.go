@@ -206,7 +206,6 @@ func (c *Client) Delete(ctx context.Context, list ...api.Instance) (deleted int,
 		return 0, err
 	}
 	for n, i := range list {
-		c.RememberHosts(ctx, au, i.ID)
 		if err := c.DeleteWith(ctx, au, i.ID); err != nil {
 			return n, ExplainSignError("delete "+i.Name, i.Name, err)
 		}

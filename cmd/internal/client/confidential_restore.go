@@ -35,6 +35,7 @@ type diskSource struct {
 	slot     int
 	epoch    uint64      // of the spec in a backup
 	grant    *crdt.Grant // as it was then; it has the keys of disks that the slot had inherited itself
+	isLatest bool        // it is from the record of the deletion
 }
 
 // addStatements adds the owner's statements about a confidential instance to its backup.
@@ -89,7 +90,8 @@ func (c *Client) verifyConfidentialSource(ctx context.Context, p *RestorePlan) e
 	}
 	signed := backup.Describe(spec, m.Slot)
 	signed.Version, signed.Made, signed.DiskBytes, signed.NoVolumes, signed.Confidential = m.Version, m.Made, m.DiskBytes, m.NoVolumes, m.Confidential
-	if m.Settings != nil { // further names can only hold the app
+	signed.Schedule = m.Schedule // its hosts have the same data
+	if m.Settings != nil {       // further names can only hold the app
 		signed.Settings.SecretNames = slices.Compact(slices.Sorted(slices.Values(slices.Concat(signed.Settings.SecretNames, m.Settings.SecretNames))))
 	}
 	var values []backup.Secret
@@ -194,12 +196,15 @@ func (c *Client) planConfidentialRestore(ctx context.Context, p *RestorePlan) (e
 	if err != nil {
 		return err
 	}
-	if target.ID == "" && p.deleted == nil {
+	if target.ID == "" && p.deleted == nil && !p.from.isLatest {
 		if err := c.useLatestAccess(ctx, p, record); err != nil {
 			return err
 		}
 	}
 	// The owner may have tightened the grant since the backup. Only this machine's record is known to be the latest.
+	if p.from.isLatest {
+		record.Grant = cmp.Or(record.Grant, p.from.grant)
+	}
 	source := grant.Conditions(cmp.Or(record.Grant, p.from.grant))
 	wasSimulated := source.Simulated
 	source.Simulated = wasSimulated && record.Grant != nil
@@ -231,7 +236,7 @@ func (c *Client) planConfidentialRestore(ctx context.Context, p *RestorePlan) (e
 func (c *Client) useLatestAccess(ctx context.Context, p *RestorePlan, r grant.Record) error {
 	saved := p.Source.Settings
 	if r.ID != "" && r.Epoch >= p.from.epoch {
-		saved.SSHKeys, saved.Operators, saved.Hosts = r.SSHKeys, r.Hosts, ""
+		saved.Whole.SSHKeys, saved.Whole.Operators, saved.Whole.AnyHost, saved.Hosts = r.SSHKeys, r.Hosts, r.AnyHost, ""
 		if r.AnyHost {
 			saved.Hosts = backup.HostsAny
 		} else if len(r.Hosts) > 0 {

@@ -41,12 +41,16 @@ func (h Ref) ownedVolumes(v deletedVolumes) bool {
 // unless h names another. It settles for other volumes of that name only when every node has
 // answered, and no VM can still be shutting down. It takes a copy that may be older than the last
 // holder's volumes only with acceptLoss.
-func (c *Client) findDeleted(ctx context.Context, h Ref, acceptLoss bool) (deletedVolumes, error) {
+func (c *Client) findDeleted(ctx context.Context, h Ref, records []crdt.Record, acceptLoss bool) (deletedVolumes, error) {
 	step := progress.Start(ctx, KindRestore, "looking for the volumes of "+h.Name)
 	defer step.Done()
 	last, recorded, err := c.lastEventOfDeleted(ctx, h.Name)
 	if err != nil {
 		return deletedVolumes{}, err
+	}
+	// The history may lack a brief or very recent instance. Only one without a record can be later than the first record.
+	if len(records) > 0 && (last.Time.Before(records[0].Time) || slices.ContainsFunc(records, func(r crdt.Record) bool { return r.Spec.ID == last.Instance })) && !recorded[records[0].Spec.ID] {
+		last = history.PastEvent{Instance: records[0].Spec.ID, Time: records[0].Time}
 	}
 	var all, named []deletedVolumes
 	var silent []string

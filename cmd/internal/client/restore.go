@@ -60,6 +60,9 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 	if p.deleted != nil {
 		job.entry.ID = p.deleted.ID
 	}
+	if !p.Source.HasData() {
+		return job.restoreWithoutData(ctx)
+	}
 	if !p.Replaces {
 		if err := job.prepareInstance(ctx); err != nil {
 			return done, err
@@ -85,6 +88,9 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 			return done, err
 		}
 	}
+	if err := job.adoptPolicy(ctx); err != nil {
+		return done, err
+	}
 	carriesOut, err := c.carryOutRestores(ctx, job.host.Node)
 	if err != nil {
 		return done, err
@@ -98,6 +104,9 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 		return done, err
 	}
 	if _, err := c.SpreadKey(ctx, job.inst.ID, DefaultHold); err != nil {
+		return done, err
+	}
+	if err := job.finishPolicy(ctx); err != nil {
 		return done, err
 	}
 	return job.report(ctx)

@@ -4,24 +4,44 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"maps"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
-// RestoreDeleted ships the pack of a deleted instance again, and gives it the volumes that a node has
-// kept. Its settings and secrets were deleted, so its app is held until the secrets are set.
+// onFlag joins the hosts to the command of a restore, so that a resumed one knows that the owner has named some.
+const onFlag = " --on "
+
+// RestoreDeleted creates a deleted instance again from its last record, and gives it the volumes that a node has kept.
 func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (Restored, error) {
-	if to.Name == "" {
-		var err error
-		if to.Name, err = c.nameOfDeleted(ctx, h, to.Command); err != nil {
+	if err := c.requireOwnersKey("restore"); err != nil {
+		return Restored{}, err
+	}
+	asked := h.Name
+	h, records, err := c.findDeletedRecords(ctx, h)
+	if err == nil && (to.Name == "" || to.Name == asked && asked != h.Name) {
+		to.Name, err = c.nameOfDeleted(ctx, h, records, to.Command)
+	}
+	if err != nil {
+		return Restored{}, err
+	}
+	if len(records) > 0 && !hasVolumes(records[0].Spec) {
+		if has, err := c.hasLeftVolumes(ctx, h, records[0]); err != nil {
 			return Restored{}, err
+		} else if !has {
+			return c.restoreRecord(ctx, records[0], to)
 		}
 	}
 	p := &RestorePlan{target: to}
@@ -34,19 +54,91 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 	if err != nil {
 		return Restored{}, err
 	}
-	var left deletedVolumes
+	if p.target.Command = cmp.Or(pending.Command, p.command()); to.On != nil && !strings.Contains(p.target.Command, onFlag) {
+		p.target.Command = fmt.Sprintf("%.*s", crdt.MaxRestoreCommand, p.target.Command+onFlag+strings.Join(to.On, ","))
+	}
+	p.deleted = &deletedVolumes{}
 	if i := p.Instance; i.ID == "" {
-		left, err = c.findDeleted(ctx, h, to.AcceptLoss)
+		*p.deleted, err = c.findDeleted(ctx, h, records, to.AcceptLoss)
 	} else {
 		var spec crdt.Spec
 		_, spec, err = c.loadSpec(ctx, i)
-		left.LeftVolumes = api.LeftVolumes{ID: pending.ID, Pack: i.Pack, Secrets: spec.HeldFor}
+		p.deleted.LeftVolumes = api.LeftVolumes{ID: pending.ID, Pack: i.Pack, Secrets: spec.HeldFor}
+	}
+	if err == nil {
+		err = c.planDeleted(ctx, p, h, records)
 	}
 	if err != nil {
 		return Restored{}, err
 	}
-	p.deleted, p.Source = &left, backup.Manifest{Pack: left.Pack, Replicas: 1, Settings: &backup.Settings{SecretNames: left.Secrets}}
-	if err = c.verifyDeletedSource(ctx, p, h); err == nil {
+	return c.ApplyRestore(ctx, p)
+}
+
+// findDeletedRecords returns the records of the deleted instances that h names, newest first. For a service in a
+// shared VM, it returns the name of that VM.
+func (c *Client) findDeletedRecords(ctx context.Context, h Ref) (Ref, []crdt.Record, error) {
+	all, err := c.DeletedRecords(ctx)
+	if at := slices.IndexFunc(all, func(r crdt.Record) bool { return slices.Contains(backup.ListNames(r.Spec.Name, r.Spec.Env), h.Name) }); at >= 0 && all[at].Spec.Name != h.Name {
+		progress.Note(ctx, KindSharedVM, "%s ran in the VM of %s, so this applies to all services of that VM", h.Name, all[at].Spec.Name)
+		h.Name = all[at].Spec.Name
+	}
+	return h, slices.DeleteFunc(all, func(r crdt.Record) bool { return r.Spec.Name != h.Name && r.Spec.ID != h.Name }), err
+}
+
+// hasLeftVolumes reports whether an older form has deleted an instance with volumes after that of a record.
+func (c *Client) hasLeftVolumes(ctx context.Context, h Ref, r crdt.Record) (bool, error) {
+	left, _, err := c.surveyDeleted(ctx)
+	last, _, historyErr := c.lastEventOfDeleted(ctx, h.Name)
+	if err := cmp.Or(err, historyErr); err != nil {
+		return false, err
+	}
+	for _, v := range left {
+		if id := v.instanceID(); id != r.Spec.ID && h.ownedVolumes(v) {
+			if id == last.Instance && last.Time.After(r.Time) {
+				return true, nil
+			}
+			progress.Warn(ctx, KindRestore, "an earlier %s left volumes\nhint: %s", h.Name, v.offer())
+		}
+	}
+	return false, nil
+}
+
+// useRecord makes a deletion's record the source of a plan.
+func (c *Client) useRecord(p *RestorePlan, r crdt.Record) error {
+	secrets, err := c.OpenRecordSecrets(r)
+	if err != nil {
+		return err
+	}
+	p.Source = backup.Describe(r.Spec, 0)
+	p.Source.Made, p.Source.NoVolumes = time.Time{}, p.deleted == nil
+	var values []backup.Secret
+	for _, s := range secrets {
+		if schedule, err := backup.ParseSchedule(s.Value, r.Spec.ID); err == nil && !isGuestSecret(s.Name) {
+			p.Source.Schedule = &schedule
+		} else if isGuestSecret(s.Name) && !(r.Spec.IsConfidential() && crdt.IsFormerSecretName(s.Name)) {
+			values = append(values, backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value})
+		}
+	}
+	if r.Spec.Grant != nil {
+		p.from = &diskSource{id: r.Spec.ID, name: r.Spec.Name, grant: r.Spec.Grant, isLatest: true}
+	}
+	return p.Source.AddSecrets(values, true)
+}
+
+// restoreRecord is RestoreDeleted for an instance without volumes.
+func (c *Client) restoreRecord(ctx context.Context, r crdt.Record, to RestoreTarget) (Restored, error) {
+	p := &RestorePlan{target: to}
+	if err := c.useRecord(p, r); err != nil {
+		return Restored{}, err
+	}
+	_, err := c.findResumable(ctx, p)
+	if i := p.Instance; i.Pack == r.Spec.Pack && maps.Equal(i.Spec.Env, to.Env.ApplyTo(p.Source.Env)) {
+		// No spec names this kind of restore. An interrupted one has yet to deliver the secrets or the schedule.
+		if schedule, loadErr := c.LoadSchedule(ctx, i); loadErr != nil || i.Status == api.StatusPending || i.HasCode(codes.AwaitsSecrets) || p.Source.Schedule != nil && schedule.Instance == "" {
+			err = loadErr
+		}
+	}
+	if err == nil {
 		err = c.planConfidentialRestore(ctx, p)
 	}
 	if err == nil {
@@ -55,33 +147,77 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 	if err != nil {
 		return Restored{}, err
 	}
-	if p.hosts, err = c.chooseHostsOfDeleted(ctx, p); err != nil {
-		return Restored{}, err
-	}
-	if to.On != nil { // the command that resumes this one may lack --on
-		c.rememberChoice(ctx, left.instanceID(), p.Name, p.hosts)
-	}
-	if known, err := c.carryOutRestores(ctx, left.node); err != nil {
-		return Restored{}, err
-	} else if !known && len(to.Secrets) == 0 && c.isComposeService(ctx, left.Pack) {
-		p.HeldFor = []string{crdt.UnknownSecrets} // an older node does not record the names
-	} else if !known && len(to.Secrets) == 0 {
-		progress.Note(ctx, KindSecrets, "%s is a new instance, so its app starts without secrets, such as passwords\n"+
-			"hint: to set one, also while this command waits: form secret set %[1]s KEY (add --env for a variable), then form manage restart %[1]s", p.Name)
-	}
+	progress.Note(ctx, KindRestore, "%s had no volumes, so it starts with the files of its pack", r.Spec.Name)
 	return c.ApplyRestore(ctx, p)
+}
+
+// planDeleted completes a plan that has its volumes.
+func (c *Client) planDeleted(ctx context.Context, p *RestorePlan, h Ref, records []crdt.Record) (err error) {
+	left := p.deleted
+	p.Source = backup.Manifest{Pack: left.Pack, Settings: &backup.Settings{SecretNames: left.Secrets}}
+	at := slices.IndexFunc(records, func(r crdt.Record) bool { return r.Spec.ID == left.instanceID() })
+	if at >= 0 {
+		err = c.useRecord(p, matchRelease(records[at], left.Pack))
+	}
+	if err != nil {
+		return err
+	}
+	if p.from == nil {
+		err = c.verifyDeletedSource(ctx, p, h)
+	} else if p.from.slot, err = strconv.Atoi(strings.TrimPrefix(left.ID, p.from.id+"-")); err != nil {
+		return usererr.Errorf(api.ExitFailed, "a node offers the volumes %.60q, which belong to no replica; nothing was restored", left.ID)
+	}
+	if err == nil {
+		err = c.planConfidentialRestore(ctx, p)
+	}
+	if err == nil {
+		err = c.planNewInstance(ctx, p)
+	}
+	if err == nil {
+		p.hosts, err = c.chooseHostsOfDeleted(ctx, p)
+	}
+	if err != nil {
+		return err
+	}
+	if p.Source.Replicas > 1 {
+		progress.Warn(ctx, KindRestore, "%s had %d replicas, and returns with one\nhint: to add empty ones: form scale %[1]s %d", p.Name, p.Source.Replicas)
+	}
+	if p.Source.Replicas = 1; at < 0 {
+		return c.planWithoutRecord(ctx, p)
+	}
+	return nil
+}
+
+// matchRelease returns a record with its previous release if the volumes belong to that one. The app is then held
+// for the secrets that the later release has replaced.
+func matchRelease(r crdt.Record, pack string) crdt.Record {
+	previous, has := r.Spec.Previous()
+	if !has || !r.Spec.IsConfidential() || pack == r.Spec.Pack || pack != previous.Pack { // other records have the release that served
+		return r
+	}
+	r.Secrets = slices.DeleteFunc(slices.Clone(r.Secrets), func(s crdt.SecretChange) bool {
+		isReplaced := slices.ContainsFunc(r.Spec.Fallback.Secrets, func(f crdt.FormerSecret) bool { return f.Name == s.Was.Name })
+		if isReplaced {
+			previous.HeldFor = append(slices.Clip(previous.HeldFor), storerun.NeededSecret(s.Was.Name, s.Was.Env))
+		}
+		return isReplaced
+	})
+	r.Spec = previous
+	return r
 }
 
 // nameOfDeleted returns the name under which a deleted instance returns. If h is an ID, that is the name
 // which the instance had, unless another instance has taken it.
-func (c *Client) nameOfDeleted(ctx context.Context, h Ref, command string) (string, error) {
+func (c *Client) nameOfDeleted(ctx context.Context, h Ref, records []crdt.Record, command string) (string, error) {
 	if !looksLikeID(h.Name) {
 		return h.Name, nil
 	}
 	last, _, historyErr := c.lastEventOfDeleted(ctx, h.Name) // has the name also once a resumed restore has taken the volumes
 	left, _, err := c.surveyDeleted(ctx)
 	name := last.Name
-	if at := slices.IndexFunc(left, h.ownedVolumes); at >= 0 {
+	if len(records) > 0 {
+		name = records[0].Spec.Name
+	} else if at := slices.IndexFunc(left, h.ownedVolumes); at >= 0 {
 		name = cmp.Or(left[at].Name, name)
 	}
 	if err = cmp.Or(err, historyErr); err != nil || !stmt.IsLabel(name) || name == h.Name {
@@ -103,13 +239,25 @@ func (c *Client) chooseHostsOfDeleted(ctx context.Context, p *RestorePlan) (host
 	if s.Owner, err = c.Owner(); err != nil {
 		return hosts, err
 	}
-	if p.target.On == nil {
+	saved := p.Source.Spec()
+	switch {
+	case p.target.On != nil:
+	case strings.Contains(p.target.Command, onFlag):
+		_, spec, err := c.loadSpec(ctx, p.Instance)
+		if err != nil || spec.AnyHost {
+			return hostChoice{isAny: true}, err
+		}
+		progress.Warn(ctx, KindHosts, "the interrupted command had --on, and this one has not, so %s stays on its present node\nhint: to name its hosts afterwards, use form manage update %[1]s --on", p.Name)
+		return hostChoice{keys: spec.Operators}, nil
+	case saved.ID != "":
+		hosts = hostChoice{keys: saved.Operators, isAny: saved.AnyHost}
+	default:
 		if hosts, err = c.recallHosts(p.deleted.instanceID()); err != nil {
 			return hosts, err
 		}
 	}
 	if !hosts.isMade() {
-		if hosts, err = c.chooseHosts(ctx, p.target.On, s, p.grant, true); err == nil && p.target.On == nil && p.Instance.ID == "" {
+		if hosts, err = c.chooseHosts(ctx, p.target.On, s, p.grant, true); err == nil && p.target.On == nil && p.Instance.ID == "" && saved.ID == "" {
 			err = c.requireRecordedHosts(ctx, p, hosts)
 		}
 		if err != nil {
@@ -141,13 +289,4 @@ func (c *Client) chooseHostsOfDeleted(ctx context.Context, p *RestorePlan) (host
 			Hint("add --on %s; afterwards, form manage update %s --on NODE moves the instance", name, p.Name)
 	}
 	return hosts, cmp.Or(err, c.checkExposure(ctx, s, privateData(false, true), true, "run the command with"))
-}
-
-func (c *Client) isComposeService(ctx context.Context, pack string) (is bool) {
-	_ = c.WithStore(ctx, func(s *store.Store) error { // the ship that follows reports a broken store
-		root := c.findRoot(ctx, s, pack)
-		is = root != nil && root.Run.Project != ""
-		return nil
-	})
-	return is
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/release"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -79,49 +80,122 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	if j.inst.ID != "" {
 		return j.resumeInstance(ctx, mark)
 	}
-	spec := crdt.Spec{
-		Name: p.Name, Phase: crdt.PhaseRunning, Replicas: max(p.Source.Replicas, 1), Env: p.Source.Env,
-		Labels: saved.Labels, Region: saved.Region, Operators: saved.Operators, HeldFor: p.HeldFor, Replicate: saved.Replicate, Copies: saved.Copies, Grant: p.grant,
-	}
-	r := ShipRequest{Spec: &spec, Secrets: p.secrets, Settings: Settings{
-		Env: p.target.Env, Labels: p.target.Labels, Region: p.target.Region, SSHKeys: saved.SSHKeys, Voters: Voters{Count: saved.Voters},
-		Replicate: p.target.Replicate, On: p.target.On,
+	return j.createInstance(ctx, mark)
+}
+
+// makeShipRequest returns the ship that creates a plan's instance.
+func (p *RestorePlan) makeShipRequest(ctx context.Context, c *Client, s *store.Store) (r ShipRequest, err error) {
+	saved, to := p.Source.Spec(), p.target
+	var spec crdt.Spec
+	release.Copy(&spec, saved, release.Release)
+	release.Copy(&spec, saved, release.Policy)
+	spec.Name, spec.Phase, spec.Replicas, spec.HeldFor, spec.Grant = p.Name, crdt.PhaseRunning, saved.Replicas, p.HeldFor, p.grant
+	// Nobody has signed the source, and it must not give back a right that the owner has revoked since.
+	spec.Delegates, spec.Unknown, spec.PublicChain = nil, nil, false
+	// The ship and adoptPolicy check these against the present swarm.
+	spec.Disk, spec.Voters, spec.Domains, spec.Jobs, spec.Backups = "", nil, nil, nil, crdt.Backups{}
+	r = ShipRequest{Spec: &spec, Secrets: p.secrets, Domains: owndomain.ForRestore(ctx, saved.Domains, saved.Name, p.Name), Settings: Settings{
+		Env: to.Env, Labels: to.Labels, Region: to.Region, SSHKeys: saved.SSHKeys, Replicate: to.Replicate, On: to.On,
+		Voters: Voters{Count: cmp.Or(p.Source.Settings, &backup.Settings{}).Voters},
 	}}
-	r.Domains = owndomain.ForRestore(ctx, saved.Domains, p.Source.Name, p.Name)
-	if saved.Hosts != "" {
-		hostChoice{keys: saved.Operators, isAny: saved.Hosts == backup.HostsAny}.apply(&spec)
-	}
 	if p.deleted != nil {
 		p.hosts.apply(&spec)
-		r.Nodes, r.On = []stmt.Key{only}, nil
+		r.Nodes, r.On = []stmt.Key{p.deleted.node}, nil
 	}
 	if r.Pack, err = cid.Decode(p.Source.Pack); err != nil {
-		return err
+		return r, err
 	}
+	root, err := c.EnsurePack(ctx, s, r.Pack)
+	if err != nil {
+		return r, err
+	}
+	SetSpecPack(&spec, r.Pack, root)
+	spec.JobsPaused = saved.JobsPaused || p.Name != saved.Name // a copy must not send the invoices again
+	jobspec.Replace(&spec, saved.Jobs)
+	if p.Source.DiskBytes > 0 && to.Scope != ScopeVolumes { // it may have outgrown its pack
+		spec.DiskBytes = max(spec.DiskBytes, p.Source.DiskBytes+root.Run.VolumeBytes())
+	}
+	return r, nil
+}
+
+// CheckNewInstance fails if ApplyRestore could not create the plan's instance, as when its hosts are gone.
+func (p *RestorePlan) CheckNewInstance(ctx context.Context, c *Client) error {
+	if p.Instance.ID != "" {
+		return nil
+	}
+	ctx = progress.WithObserver(ctx, nil) // the restore tells the same
+	return c.WithStore(ctx, func(s *store.Store) error {
+		r, err := p.makeShipRequest(ctx, c, s)
+		if err == nil {
+			_, err = c.PlanShip(ctx, r)
+		}
+		return err
+	})
+}
+
+// createInstance ships the plan's instance. mark makes it wait for its data.
+func (j *restoreJob) createInstance(ctx context.Context, mark func(*crdt.Spec)) error {
+	p := j.plan
 	return j.WithStore(ctx, func(s *store.Store) error {
-		root, err := j.EnsurePack(ctx, s, r.Pack)
+		r, err := p.makeShipRequest(ctx, j.Client, s)
 		if err != nil {
 			return err
 		}
-		SetSpecPack(&spec, r.Pack, root)
-		spec.JobsPaused = saved.JobsPaused || p.Name != p.Source.Name // a copy must not send the invoices again
-		jobspec.Replace(&spec, saved.Jobs)
-		if withDisk { // it may have outgrown its pack
-			spec.DiskBytes = max(spec.DiskBytes, p.Source.DiskBytes+root.Run.VolumeBytes())
-		}
-		if mark(&spec); len(spec.Restores) > 0 {
-			holdOtherReplicas(&spec)
+		if mark(r.Spec); len(r.Spec.Restores) > 0 {
+			holdOtherReplicas(r.Spec)
 		}
 		shipped, err := j.Ship(ctx, r)
 		if errors.Is(err, ErrNameTaken) {
 			return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime; nothing was restored", p.Name).Hint("run the same command again")
 		}
-		if j.inst = (api.Instance{ID: shipped.ID, Name: p.Name}); err == nil {
+		if j.inst = (api.Instance{ID: shipped.ID, Name: p.Name}); err == nil && p.Source.HasData() {
 			progress.Note(ctx, KindRestore, "%s starts its app once its volumes are restored; if this command is interrupted, run it again", p.Name)
 		}
 		return err
 	})
 }
+
+// restoreWithoutData is ApplyRestore for a source that has only a pack, settings and secrets.
+func (j *restoreJob) restoreWithoutData(ctx context.Context) (done Restored, err error) {
+	if j.inst.ID == "" {
+		err = j.createInstance(ctx, func(s *crdt.Spec) {
+			if len(s.HeldFor) > 0 { // an older node would start the app
+				s.Labels = Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
+			}
+		})
+	}
+	if err == nil {
+		j.inst, err = AwaitClaim(ctx, j.Client, j.inst.ID)
+	}
+	if err == nil {
+		err = j.adoptPolicy(ctx)
+	}
+	if err == nil {
+		err = j.finishPolicy(ctx)
+	}
+	held := j.inst.Spec.HeldFor
+	if err == nil && len(held) == 0 && j.inst.Desired.Phase != string(crdt.PhaseStopped) {
+		err = j.WaitReady(ctx, j.inst.ID, Ready{Pack: j.inst.Pack, AnyRelease: true})
+	}
+	if err == nil {
+		j.inst, err = j.API().Instance(ctx, j.inst.ID)
+	}
+	if err != nil {
+		return done, err
+	}
+	warnHeld(ctx, j.inst, held)
+	return Restored{Instance: j.WithVerifiedFields(j.inst), Made: j.plan.Source.Made, HeldFor: held}, nil
+}
+
+// AwaitClaim returns an instance once a node has claimed one of its replicas, or if none is going to.
+func AwaitClaim(ctx context.Context, c *Client, id string) (api.Instance, error) {
+	return c.Wait(ctx, id, func(_ *Waiting, i api.Instance) (bool, error) {
+		return slices.ContainsFunc(i.Replicas, holdsSlot) || i.Status != api.StatusPending, nil
+	})
+}
+
+// AwaitsData reports whether an interrupted restore has left a replica without data. s is the spec of i.
+func AwaitsData(s crdt.Spec, i api.Instance, slot int) bool { return awaitsData(s, i, slot) }
 
 // notBegun is the restore of a replica that waits for a backup of its own.
 var notBegun = crdt.Restore{ID: "not-begun"}

@@ -39,6 +39,8 @@ type RestoreTarget struct {
 	Scope        Scope
 	// New refuses an instance that exists, unless it still waits for this replica's data.
 	New bool
+	// DiskIsOptional restores only the settings from a backup without volumes, if its disk does not fit.
+	DiskIsOptional bool
 	// AcceptLoss lets RestoreDeleted take a standby's copy, if the holder's volumes cannot be found.
 	AcceptLoss bool
 	// Command tells people how to repeat the restore. The instance's status shows it while the
@@ -73,6 +75,9 @@ type RestorePlan struct {
 	grant *crdt.Grant // with from: the target's
 
 	hosts hostChoice // of a deleted instance, once it has its volumes
+
+	password     *Secret // for the site of an existing instance
+	wasScheduled bool    // the source is a scheduled backup
 }
 
 // CheckBackup reads a backup to its end, and returns an error unless it is complete and made for
@@ -110,7 +115,8 @@ func explainBackupError(label string, err error) error {
 }
 
 // PlanRestore works out how a backup would be restored. It puts the backup's pack into the store,
-// and changes nothing in the swarm. An existing instance keeps its settings and secrets; see Scope.
+// and changes nothing in the swarm. An existing instance keeps its release and secrets; see Scope and
+// restore_policy.go.
 func (c *Client) PlanRestore(ctx context.Context, b *backup.File, to RestoreTarget) (*RestorePlan, error) {
 	p := &RestorePlan{Source: b.Manifest, target: to, writeDisk: b.Disks}
 	if b.Manifest.Version == backup.VersionFiles {
@@ -137,6 +143,14 @@ func (c *Client) completeRestorePlan(ctx context.Context, p *RestorePlan, openPa
 		}
 		if err := c.importBackupPack(ctx, s, p.Source.Pack, openPack); err != nil {
 			return err
+		}
+		if to.DiskIsOptional && p.Source.NoVolumes && p.Source.HasData() && (to.Scope == ScopeVolumes ||
+			to.Scope == ScopeUsual && p.Replaces && !c.haveSameFiles(ctx, s, p.Instance.Pack, p.Source.Pack)) {
+			progress.Note(ctx, KindLeftOut, "%s has no volumes, and the files that it had changed are left out; --with-pack restores them", p.Name)
+			p.Source.DiskBytes = 0
+		}
+		if !p.Source.HasData() {
+			return nil
 		}
 		if p.Instance.ID == "" {
 			return c.checkNewInstanceGetsData(ctx, p)
@@ -292,7 +306,7 @@ func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restor
 		return crdt.Restore{}, err
 	}
 	for slot := range spec.Replicas {
-		if r := pendingRestore(spec, slot); awaitsData(spec, p.Instance, slot) && r.Command == p.command() {
+		if r := pendingRestore(spec, slot); awaitsData(spec, p.Instance, slot) && (r.Command == p.command() || strings.HasPrefix(r.Command, p.command()+onFlag)) {
 			progress.Note(ctx, KindRestore, "%s exists without its volumes; resuming the interrupted command", p.Name)
 			p.Replaces = false
 			return r, nil
@@ -306,11 +320,14 @@ func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restor
 // planNewInstance sets the secrets of an instance that has no data yet, and those that it lacks.
 func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error) {
 	to := p.target
-	if p.Replaces {
-		if err := c.requireSameHosts(ctx, p.Instance, to.On); err != nil && !p.mayChangeHosts() {
+	if p.Instance.ID != "" && p.deleted == nil {
+		if err := c.planProtection(ctx, p); err != nil {
 			return err
 		}
-		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(to.Secrets) > 0 || to.Region != nil || to.Replicate.Mode != "" {
+	}
+	if p.Replaces {
+		others := slices.DeleteFunc(slices.Clone(to.Secrets), isSitePassword)
+		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(others) > 0 || to.Region != nil || to.Replicate.Mode != "" {
 			progress.Warn(ctx, KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: form manage update %[1]s, form secret set %[1]s", p.Name)
 		}
 		return nil

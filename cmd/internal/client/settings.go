@@ -47,6 +47,8 @@ type Settings struct {
 	// earlier ships, or a key that was removed could log in for ever.
 	SSHKeys     []string
 	KeepSSHKeys bool // the instance keeps its keys instead
+	// Needs replaces crdt.Spec.Needs, unless it is nil.
+	Needs []string
 }
 
 // Edits are changes to a map.
@@ -233,6 +235,9 @@ func (w Settings) change(s *crdt.Spec) {
 	s.Env, s.Labels = w.Env.ApplyTo(s.Env), w.Labels.ApplyTo(s.Labels)
 	if w.Region != nil {
 		s.Region = *w.Region
+	}
+	if w.Needs != nil {
+		s.Needs = w.Needs
 	}
 	if !w.KeepSSHKeys {
 		s.SSHKeys = w.SSHKeys

@@ -66,21 +66,7 @@ func (c *Client) SetSitePassword(ctx context.Context, i api.Instance, r SitePass
 	if err := c.requirePasswordHosts(ctx, i); err != nil {
 		return done, err
 	}
-	if !w.author.HasRoomForSecrets(i.ID, []crdt.Secret{{Name: secret.Name}}) {
-		return done, usererr.Errorf(api.ExitFailed, "your instances have too many secrets to add the password of %s", i.Name).
-			Hint("delete secrets or instances that you do not need, and run the command again")
-	}
-	// The secret comes first: with only the label, the hosts would close every port.
-	raws, err := w.sealValue(secret)
-	if err == nil {
-		err = w.submit(ctx, raws)
-	}
-	if err == nil {
-		err = c.Change(ctx, i, requirePasswordLabel)
-	}
-	if err == nil {
-		err = errors.Join(w.passToFallback(ctx, secret.Name), w.afterSecretChange(ctx, ""))
-	}
+	err = w.signSitePassword(ctx, secret)
 	var frame seal.Frame
 	if err == nil {
 		frame, err = openPassword(w.key, w.author.Secrets(i.ID))
@@ -90,6 +76,25 @@ func (c *Client) SetSitePassword(ctx context.Context, i api.Instance, r SitePass
 	}
 	w.warnNoRecipients(ctx)
 	return SitePasswordSet{cmp.Or(r.User, old.User, sitepass.DefaultUser), append([]int{}, r.Except...)}, c.awaitSitePassword(ctx, i, frame.Salt())
+}
+
+func (p *secretWriter) signSitePassword(ctx context.Context, secret Secret) error {
+	if !p.author.HasRoomForSecrets(p.inst.ID, []crdt.Secret{{Name: secret.Name}}) {
+		return usererr.Errorf(api.ExitFailed, "your instances have too many secrets to add the password of %s", p.inst.Name).
+			Hint("delete secrets or instances that you do not need, and run the command again")
+	}
+	// The secret comes first: with only the label, the hosts would close every port.
+	raws, err := p.sealValue(secret)
+	if err == nil {
+		err = p.submit(ctx, raws)
+	}
+	if err == nil {
+		err = p.conn.Change(ctx, p.inst, requirePasswordLabel)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(p.passToFallback(ctx, secret.Name), p.afterSecretChange(ctx, ""))
 }
 
 func (r SitePassword) secretFor(user string) (Secret, error) {

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/projectbackup"
 	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -61,6 +62,13 @@ func (d *Plan) Apply(ctx context.Context) (r Result, err error) {
 		}
 	default:
 		d.WarnOrphans(ctx)
+	}
+	if ctx.Err() == nil { // also for the services that run beside a failed one
+		if backupsErr := projectbackup.Extend(ctx, d.client, d.request.Project.DockerName); err == nil {
+			err = backupsErr
+		} else if backupsErr != nil {
+			progress.Warn(ctx, client.KindBackup, "%v", backupsErr)
+		}
 	}
 	return r, err
 }

@@ -141,7 +141,6 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 		case p.keeps(projectInstance{Spec: now}):
 			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, client.ErrStalePlan).Hint("it has data now; run the command again to stop it")
 		default:
-			p.client.RememberHosts(ctx, au, i.ID)
 			err = p.client.DeleteWith(ctx, au, i.ID)
 		}
 		if err != nil {

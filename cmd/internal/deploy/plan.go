@@ -328,6 +328,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if s.want, err = d.makeShipRequest(s, r); err != nil {
 		return nil, err
 	}
+	s.want.Needs = d.listNeeds(s, pack.String())
 	if s.want.Pack, s.want.KeepDisk = pack, keepDisk; keepDisk {
 		s.want.Env.Set[keepDiskVariable] = carriesOver
 	}

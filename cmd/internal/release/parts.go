@@ -36,7 +36,7 @@ var fields = map[Part][]string{
 	Release: {"Pack", "Disk", "VCPU", "MemoryBytes", "DiskBytes", "Expose", "Partition", "GPU"},
 	Policy: {
 		"Name", "Replicas", "SSHKeys", "Region", "Voters", "Operators", "AnyHost", "PackProofs", "PublicChain", "Grant",
-		"Replicate", "Copies", "Backups", "JobsPaused", "Delegates", "Unknown",
+		"Replicate", "Copies", "Backups", "JobsPaused", "Needs", "Delegates", "Unknown",
 	},
 	Order:   {"Phase", "Restart", "Recreate", "Leaving", "Fallback", "Moves", "Takeovers", "Restores", "HeldFor"},
 	byEntry: {"Env", "Labels", "Jobs", "Domains"},

@@ -84,6 +84,9 @@ type Spec struct {
 	// is not empty, the replicas run no program of the pack.
 	HeldFor []string
 
+	// Needs names the owner's instances that a restore starts before this one. Nodes ignore it.
+	Needs []string
+
 	// Backups shows how often nodes back the instance up.
 	Backups Backups
 
@@ -278,6 +281,6 @@ func (s *Spec) clone() Spec {
 	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
 	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
 	c.Moves, c.Takeovers, c.Jobs = maps.Clone(s.Moves), maps.Clone(s.Takeovers), maps.Clone(s.Jobs)
-	c.Domains = slices.Clone(s.Domains)
+	c.Domains, c.Needs = slices.Clone(s.Domains), slices.Clone(s.Needs)
 	return c
 }

@@ -33,6 +33,7 @@ const (
 	keyDomains     = "domains"
 	keyLeaving     = "leaving"
 	keyPackProofs  = "proofs"
+	keyNeeds       = "needs"
 	keyPartition   = "partition"
 	keyVoters      = "voters"
 	keyTerm        = "term"
@@ -138,6 +139,8 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Domains, raw, readTexts, anyValue)
 	case keyLeaving:
 		return setIfValid(&s.Leaving, raw, readKeys, anyValue)
+	case keyNeeds:
+		return setIfValid(&s.Needs, raw, readTexts, anyValue)
 	case keyPackProofs:
 		return setIfValid(&s.PackProofs, raw, readTexts, anyValue)
 	case keyPartition:
@@ -235,6 +238,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	d.diffGrant(old.Grant, s.Grant)
 	diffList(&d, keyDomains, old.Domains, s.Domains)
 	diffList(&d, keyLeaving, old.Leaving, s.Leaving)
+	diffList(&d, keyNeeds, old.Needs, s.Needs)
 	diffList(&d, keyPackProofs, old.PackProofs, s.PackProofs)
 	d.diffText(keyPartition, old.Partition, s.Partition)
 	diffList(&d, keyVoters, old.Voters, s.Voters)

@@ -9,3 +9,7 @@ const (
 
 // FeatureBackups means that a node makes scheduled backups.
 const FeatureBackups = "backups"
+
+// FeatureProjectBackups means that a node's backups have the whole spec and the schedule, and that it also backs up a
+// project's services without data.
+const FeatureProjectBackups = "project-backups"

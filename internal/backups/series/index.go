@@ -108,7 +108,7 @@ const entrySize = 2 + 2 + 4 + 4 + sha256.Size
 func blockCount(size int64) int64 { return (size + BlockSize - 1) / BlockSize }
 
 func (x *index) describe(id string) Backup {
-	b := Backup{ID: id, Made: time.Unix(x.Made, 0).UTC(), Name: x.Name, Node: x.node, Birth: x.Birth, Approved: x.Approved, seq: x.Seq}
+	b := Backup{ID: id, Made: time.Unix(x.Made, 0).UTC(), Name: x.Name, Node: x.node, Birth: x.Birth, Approved: x.Approved, seq: x.Seq, sealedManifest: string(x.Manifest)}
 	for name, o := range x.Objects { // any order: sums
 		if b.Bytes += o.Size; strings.HasPrefix(name, id) {
 			b.Stored += o.Size

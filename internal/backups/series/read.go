@@ -91,8 +91,8 @@ func (r *Reader) Download(ctx context.Context, id string) (*Content, error) {
 		return nil, err
 	}
 	c := &Content{Backup: x.describe(id), r: r, x: x}
-	if c.Manifest, err = r.unseal(x.Manifest); err != nil {
-		return nil, damaged("its manifest: %v", err)
+	if c.Manifest, err = c.OpenManifest(r.owner); err != nil {
+		return nil, err
 	}
 	isPage := map[string]bool{}
 	for _, d := range x.Disks {
@@ -110,7 +110,7 @@ func (r *Reader) Download(ctx context.Context, id string) (*Content, error) {
 			return nil, err
 		}
 		if !isPage[name] {
-			if data, err = r.unseal(data); err != nil {
+			if data, err = unseal(data, r.owner); err != nil {
 				return nil, damaged("%s/%s: %v", dataFolder, name, err)
 			}
 		}
@@ -123,8 +123,8 @@ func (r *Reader) Download(ctx context.Context, id string) (*Content, error) {
 	return c, nil
 }
 
-func (r *Reader) unseal(box []byte) ([]byte, error) {
-	plain, err := seal.Reader(bytes.NewReader(box), r.owner)
+func unseal(box []byte, owner ed25519.PrivateKey) ([]byte, error) {
+	plain, err := seal.Reader(bytes.NewReader(box), owner)
 	if err != nil {
 		return nil, err
 	}

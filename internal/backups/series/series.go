@@ -18,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"path"
 	"regexp"
 	"slices"
@@ -119,7 +120,17 @@ type Backup struct {
 	// Problem is nil if the index is authentic and the place lists every object with its size.
 	Problem error
 
-	seq uint64
+	seq            uint64
+	sealedManifest string
+}
+
+// OpenManifest returns the Source.Manifest of a backup whose index is readable.
+func (b Backup) OpenManifest(owner ed25519.PrivateKey) ([]byte, error) {
+	text, err := unseal([]byte(b.sealedManifest), owner)
+	if err != nil {
+		return nil, damaged("its manifest: %v", err)
+	}
+	return text, nil
 }
 
 // listObjects returns the sizes of the objects in a folder whose names fit a pattern, or would
@@ -173,6 +184,22 @@ func (s Series) List(ctx context.Context) ([]Backup, error) {
 		list = slices.Insert(list, at, b)
 	}
 	return list, nil
+}
+
+// Peek returns the readable backup with the latest ID, or the zero value. Unlike List, it usually reads one index.
+func (s Series) Peek(ctx context.Context) (Backup, error) {
+	ids, err := s.listObjects(ctx, indexFolder, indexName)
+	if err != nil {
+		return Backup{}, err
+	}
+	for _, id := range slices.Backward(slices.Sorted(maps.Keys(ids))) {
+		if x, err := s.loadIndex(ctx, id); err == nil {
+			return x.describe(id), nil
+		} else if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrNewer) {
+			return Backup{}, err
+		}
+	}
+	return Backup{}, nil
 }
 
 // Has reports whether the series still has a backup, intact or not.

@@ -19,8 +19,8 @@ function DeletedQuestion({ name, onClose }) {
   return html`
     <${Question} title="Bring a deleted app back" label="Bring back" disabled=${!app} onClose=${onClose} onDone=${openApp}
       command=${form("restore", "--deleted", app || "NAME")} start=${() => announced(startTask(`Bring ${app} back`, "restore.deleted", { app }))}>
-      <p>The nodes keep the volumes of a deleted app for up to seven days. It returns with these, its pack and its hosts.
-        You then set its variables, secrets, domains, jobs and backups again.</p>
+      <p>The nodes keep the volumes of a deleted app for up to seven days. It returns with these, its pack, its hosts,
+        variables, secrets, domains, jobs and schedule of backups.</p>
       <${Field} label="Name of the deleted app" value=${app} onChange=${setApp} />
     <//>
   `;
