@@ -103,10 +103,22 @@ func (c *Client) DeleteCheckpoint(ctx context.Context, i api.Instance, replicas 
 			places = append(places, api.Replica{Node: d.Node, Slot: d.Slot})
 		}
 	}
-	_, err = c.requestCheckpoints(ctx, i, places, func(api.Replica) api.CheckpointRequest {
-		return api.CheckpointRequest{Verb: api.CheckpointDrop, Name: name}
-	})
-	return err
+	var missing error
+	isFound := false
+	for _, r := range places {
+		switch err := c.RequestCheckpoint(ctx, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: name}); {
+		case err == nil:
+			isFound = true
+		case ExitCode(err) == api.ExitNotFound:
+			missing = err
+		default:
+			return err
+		}
+	}
+	if !isFound {
+		return usererr.Errorf(api.ExitNotFound, "%w", missing).Hint("to list the checkpoints: form checkpoint ls %s", i.Name)
+	}
+	return nil
 }
 
 // RequestCheckpoint sends req to a replica's node.
@@ -131,26 +143,6 @@ func (c *Client) RequestCheckpoint(ctx context.Context, i api.Instance, r api.Re
 	}
 	return usererr.Errorf(ExitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, c.NodeName(ctx, r.Node), err).
 		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
-}
-
-// requestCheckpoints sends a request for each replica, and returns the replicas that have the checkpoint.
-// It fails if none has it.
-func (c *Client) requestCheckpoints(ctx context.Context, i api.Instance, slots []api.Replica, request func(api.Replica) api.CheckpointRequest) (done []api.Replica, err error) {
-	var missing error
-	for _, r := range slots {
-		switch err := c.RequestCheckpoint(ctx, i, r, request(r)); {
-		case err == nil:
-			done = append(done, r)
-		case ExitCode(err) == api.ExitNotFound:
-			missing = err
-		default:
-			return done, err
-		}
-	}
-	if len(done) == 0 {
-		return nil, usererr.Errorf(api.ExitNotFound, "%w", missing).Hint("to list the checkpoints: form checkpoint ls %s", i.Name)
-	}
-	return done, nil
 }
 
 // checkpointsNamed lists the checkpoints of a replica whose names start with prefix.

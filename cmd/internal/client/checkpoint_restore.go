@@ -79,7 +79,7 @@ func (c *Client) PlanCheckpointRestore(ctx context.Context, i api.Instance, repl
 		if err != nil {
 			return nil, err
 		}
-		if d.to == nil && i.Spec.Labels[plan.VolumesLabel] == "" && WhyUndone(i) == "" {
+		if d.to == nil && i.Spec.Labels[plan.VolumesLabel] == "" && ServingPack(i) == i.Pack {
 			return nil, usererr.Errorf(api.ExitUsage, "only the volumes of checkpoint %s would return, and the present release of %s has none; nothing was changed", name, i.Name).
 				Hint("ship it with its volumes again; or return to that release with its disk: form checkpoint restore %s %s --with-pack", i.Name, name)
 		}

@@ -372,7 +372,7 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 		switch {
 		case i.Desired.Phase == string(crdt.PhaseStopped) && r.Phase == string(crdt.ClaimStopped), isHeld && r.Generation >= i.Generation:
 			return true, nil
-		case r.Ready && (i.Status == api.StatusSuccess || r.Undone != "" && WhyUndone(j.plan.Instance) != "" && j.disk.change == nil),
+		case r.Ready && (i.Status == api.StatusSuccess || servesPrevious(i) && j.disk.change == nil),
 			len(j.waiting) > 0 && r.Generation >= i.Generation && (r.Ready || r.Code == codes.Checking): // it may need the others to be ready
 			j.held = nil // another command may have ended the hold
 			return true, nil

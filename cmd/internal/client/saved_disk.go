@@ -131,16 +131,19 @@ func (c *Client) planDiskReturn(ctx context.Context, i api.Instance, r api.Repli
 			return d, err
 		}
 	}
-	_, spec, err := c.loadSpec(ctx, i)
+	au, spec, err := c.loadSpec(ctx, i)
 	if err != nil {
 		return d, err
 	}
 	// After a failed release, the disk to replace is that of the release that serves. The spec must
 	// then return to it too.
-	serving := findServingRelease(i, spec)
-	standsIn := serving.undone && plan.Incarnation(&serving.spec, serving.spec.Pack) != plan.Incarnation(&spec, spec.Pack)
+	serving, err := c.Serving(ctx, au, i)
+	if err != nil {
+		return d, err
+	}
+	standsIn := plan.Incarnation(&serving.Spec, serving.Spec.Pack) != plan.Incarnation(&spec, spec.Pack)
 	if standsIn {
-		spec = serving.spec
+		spec = serving.Spec
 	}
 	to := &api.DiskTarget{Name: plan.Incarnation(&spec, spec.Pack), Pack: spec.Pack}
 	if saved.pack == spec.Pack && !standsIn {
