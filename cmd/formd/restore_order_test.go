@@ -130,3 +130,20 @@ func TestARestoreAloneReplacesTheOnlyHost(t *testing.T) {
 	r.awaitDisk("the volumes of the returned node", func(d verbs.NodeDisk) bool { return d.Node == lost.key && d.State == api.DiskVolumesLeft })
 	r.hasRows("db", 5)
 }
+
+func TestARollbackBringsItsVolumesAlsoToAStoppedInstance(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{})
+	for _, isStopped := range []bool{false, true} {
+		r.release(strconv.FormatBool(isStopped), nil)
+		r.write("db", 9)
+		if isStopped {
+			r.must(r.c.Stop(r.ctx, r.instance("db")))
+		}
+		_, err := r.c.Rollback(r.ctx, verbs.RollbackRequest{Instance: r.instance("db"), Volumes: true})
+		r.must(err)
+		r.must(r.c.Start(r.ctx, r.instance("db")))
+		r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String()}))
+		r.hasRows("db", 5)
+	}
+}

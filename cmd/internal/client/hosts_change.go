@@ -16,6 +16,7 @@ import (
 
 // A change of hosts has two steps, so that no data stays behind. The first names the new hosts, and lists
 // the former ones as leaving. The second, FinishLeaving, empties that list when they have handed over.
+// Upgraded nodes end their rights without it, on the claims of the new hosts; see crdt.View.MayRun.
 
 // planHostChange checks the hosts of s, the spec that follows before, and returns its Leaving.
 func (c *Client) planHostChange(ctx context.Context, before, s crdt.Spec, now api.Instance, leaveNow bool) (leaving []stmt.Key, err error) {

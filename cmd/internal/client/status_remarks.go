@@ -58,7 +58,7 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 		all = append(all, Remark{Text: fmt.Sprintf("%s: replica %d is fake: its node %s starts no VMs", i.Name, r.Slot, nodeName(r.Node))})
 	}
 	for _, k := range i.Spec.Leaving {
-		all = append(all, Remark{fmt.Sprintf("%s is still leaving %s, which can read it until then", i.Name, nodeName(k)),
+		all = append(all, Remark{fmt.Sprintf("%s is still leaving %s, which may be able to read it until then", i.Name, nodeName(k)),
 			fmt.Sprintf("to finish, repeat: form manage update %s --on …", i.Name)})
 	}
 	return all

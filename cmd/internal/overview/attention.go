@@ -196,7 +196,7 @@ func (in *inspector) checkSettings(i api.Instance) {
 		}))
 	}
 	for _, k := range i.Spec.Leaving {
-		in.addApp(Notice, "leaving", i, fmt.Sprintf("%s is still leaving %s, which can read it until then", i.Name, in.names.Show(k)),
+		in.addApp(Notice, "leaving", i, fmt.Sprintf("%s is still leaving %s, which may be able to read it until then", i.Name, in.names.Show(k)),
 			[]Remedy{{Text: "to finish, repeat the form manage update that has changed its hosts"}})
 	}
 }

@@ -25,6 +25,8 @@ type ReleaseState struct {
 	DiskOn   stmt.Key `cbor:"diskon,omitzero"`
 	// Restored is the Restore.Tag of the restore that the spec names, once the replica has its data.
 	Restored uint64 `cbor:"data,omitempty"`
+	// Left is the Spec.LeavingTag, if the node is a named host and finds that the leaving ones have handed over.
+	Left uint64 `cbor:"left,omitempty"`
 }
 
 // MaxUndone limits ReleaseState.Undone, so that a claim fits MaxClaim without its reason.

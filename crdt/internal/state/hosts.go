@@ -1,6 +1,7 @@
 package state
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -51,12 +52,12 @@ func (s *Spec) Names(node, operator stmt.Key) bool {
 }
 
 // MayRun reports whether the claims of a node count for an instance. The node must be a member. If the
-// spec names hosts, the node must be one of them, or be leaving.
+// spec names hosts, the node must be one of them, or be leaving and still be needed.
 func (v *View) MayRun(spec *Spec, node stmt.Key) bool {
 	if !v.IsMember(node, stmt.RoleNode) {
 		return false
 	}
-	if len(spec.Operators) == 0 || slices.Contains(spec.Leaving, node) {
+	if len(spec.Operators) == 0 || slices.Contains(spec.Leaving, node) && !v.hasHandedOver(spec) {
 		return true
 	}
 	// The spec may come from an Author, which knows no vouches.
@@ -64,6 +65,36 @@ func (v *View) MayRun(spec *Spec, node stmt.Key) bool {
 		vouch, has := v.VouchesBy(k).For(node)
 		return k == node || has && !vouch.Withdrawn
 	})
+}
+
+// LeavingTag identifies a change of hosts in claims. It is never 0. Each such change begins an epoch, so a claim from an
+// earlier one between the same nodes does not count.
+func (s *Spec) LeavingTag() uint64 {
+	text := fmt.Appendf(nil, "%d %d ", s.Epoch, len(s.Operators))
+	for _, k := range slices.Concat(s.Operators, s.Leaving) {
+		text = append(text, k[:]...)
+	}
+	return hashToTag(string(text))
+}
+
+// hasHandedOver reports whether each slot has a named host that no longer needs the leaving ones.
+func (v *View) hasHandedOver(spec *Spec) bool {
+	iv, ok := v.insts.get(spec.ID)
+	if !ok || iv.spec == nil {
+		return false
+	}
+	slots, tag := spec.Replicas, spec.LeavingTag()
+	if spec.Partition == PartitionFence { // the others are standbys
+		slots = min(slots, 1)
+	}
+	for slot := range slots {
+		if !slices.ContainsFunc(iv.claims, func(c Claim) bool {
+			return c.Slot == slot && c.Release.Left == tag && iv.spec.Names(c.Node, v.OperatorOf(c.Node))
+		}) {
+			return false
+		}
+	}
+	return slots > 0
 }
 
 // Stranded returns the claims on an instance that no longer count because a vouch was withdrawn while

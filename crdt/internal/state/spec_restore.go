@@ -25,8 +25,10 @@ type Restore struct {
 }
 
 // Tag stands for the ID in a claim, which has little room. It is never 0.
-func (r Restore) Tag() uint64 {
-	sum := sha256.Sum256([]byte(r.ID))
+func (r Restore) Tag() uint64 { return hashToTag(r.ID) }
+
+func hashToTag(text string) uint64 {
+	sum := sha256.Sum256([]byte(text))
 	return binary.BigEndian.Uint64(sum[:])&maxCounter | 1
 }
 

@@ -85,3 +85,35 @@ func TestVouchesMergeInAnyOrder(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyTheNamedHostsOfAllSlotsEndTheRightsOfALeavingOne(t *testing.T) {
+	w, _ := vouchedWorld(t)
+	au := w.author("olga", w.raws)
+	id := w.createSpec(au, Spec{Name: "web", Replicas: 2, Operators: []stmt.Key{pub("n1")}, Leaving: []stmt.Key{pub("n2")}})
+	first, _ := w.merged().View().Instance(id)
+	mayRun := func() bool {
+		v := w.merged().View()
+		spec, _ := v.Instance(id)
+		return v.MayRun(&spec, pub("n2"))
+	}
+	for n, step := range []struct {
+		node string
+		slot int
+		want bool
+	}{{"n1", 0, true}, {"n2", 1, true}, {"n1", 1, false}} {
+		w.claim(step.node, 1, uint64(2+n), Claim{Instance: id, Owner: pub("olga"), Slot: step.slot, Phase: ClaimRunning, Release: ReleaseState{Left: first.LeavingTag()}}, false)
+		if mayRun() != step.want {
+			t.Fatalf("the leaving node has the wrong rights after %+v", step)
+		}
+	}
+	for range 2 { // back, and forth again
+		raws, err := au.Set(id, func(s *Spec) { s.Operators, s.Leaving = s.Leaving, s.Operators })
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.raws = append(w.raws, raws...)
+	}
+	if !mayRun() {
+		t.Error("the claims from an earlier change of hosts have ended this one")
+	}
+}

@@ -175,3 +175,15 @@ func (w World) StillLeaving(s *crdt.Spec) (out []stmt.Key) {
 	}
 	return out
 }
+
+// reportHandedOver notes in the claims of a named host that no leaving node is needed. That ends the rights of those
+// nodes while the owner is away.
+func (p *planner) reportHandedOver(s *crdt.Spec, own []crdt.Claim) {
+	for i := range own {
+		c := &own[i]
+		c.Release.Left = 0
+		if len(s.Leaving) > 0 && hasStarted(*c) && p.self != nil && p.World.isNamed(s, p.self) && len(p.World.StillLeaving(s)) == 0 {
+			c.Release.Left = s.LeavingTag()
+		}
+	}
+}

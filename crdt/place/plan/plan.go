@@ -337,6 +337,7 @@ func (p *planner) planInstance(s *crdt.Spec) {
 	}
 	p.finishCopies(s, roles, firstClaim)
 	p.reportRestores(s, p.out.Claims[firstClaim:])
+	p.reportHandedOver(s, p.out.Claims[firstClaim:])
 	p.reportDisks(s, p.out.Claims[firstClaim:])
 	p.planSpare(all, claims, runs)
 }
