@@ -201,11 +201,16 @@ func (q *checkpointReturn) inferReturn(now api.Replica, disks []api.Disk) {
 }
 
 // olderHostsError tells how older nodes come to accept the backup of a replica whose data is lost.
-func olderHostsError(s crdt.Spec) error {
+func olderHostsError(s crdt.Spec, i api.Instance, slot int) error {
 	e := usererr.Errorf(api.ExitUnreachable, "the data of %s is on a node that does not answer, and the other nodes are too old to replace it; nothing was restored", s.Name).
-		Hint("start that node again, or upgrade formd on another").Hint("or, if the node is lost for good, remove it with form node forget, and restore again")
+		Hint("start that node again, or upgrade formd on another")
+	for _, r := range i.Replicas {
+		if r.Slot == slot && r.Live == "dead" {
+			e.Hint("if the node is lost for good, give up its volumes and then restore again: form node forget %s", r.Node)
+		}
+	}
 	if s.HasCopies() {
-		e.Hint("before that restore, let the replica start empty: form manage update %s --replicate off", s.Name)
+		e.Hint("once the nodes of all copies are removed, start it empty, and restore again: form manage update %s --replicate off", s.Name)
 	}
 	return e
 }

@@ -113,7 +113,7 @@ func (j *restoreJob) checkNextHosts(ctx context.Context, s crdt.Spec) (differ bo
 		return false, usererr.Errorf(api.ExitUnreachable, "none of the hosts of %s answers; nothing was restored", s.Name).
 			Hint("start one of them, or name other hosts: run the command with --on NODE")
 	case !slices.ContainsFunc(live, func(n api.Node) bool { return n.Supports(plan.FeatureOrders) }):
-		return false, olderHostsError(s)
+		return false, olderHostsError(s, j.inst, j.plan.Slot)
 	}
 	return !slices.Equal(former, s.Operators), nil
 }
