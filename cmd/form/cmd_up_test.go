@@ -209,7 +209,7 @@ func TestDownKeepsWhatTheFileWouldNotBringBack(t *testing.T) {
 	if h.service("admin").Labels[sitepass.Label] == "" || len(h.service("api").Domains) != 1 || len(h.service("cron").Jobs) != 1 {
 		t.Errorf("form up has lost an addition: %+v", h.daemon.View().Instances())
 	}
-	h.expect("down --volumes", 0, "admin deleted, api deleted, cron deleted, web deleted", "starts shop-admin without its site's password")
+	h.expect("down --volumes", 0, "admin deleted, api deleted, cron deleted, web deleted", "starts shop-cron without the job dump")
 }
 
 func TestUpGivesASiteItsPasswordBeforeItsFirstStart(t *testing.T) {

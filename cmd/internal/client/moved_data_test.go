@@ -283,7 +283,7 @@ func TestDeletedVolumesThatHadCopiesNeedAllNodesOrConsent(t *testing.T) {
 			h.left = []api.LeftVolumes{{ID: "gone-0", Name: "old", Pack: somePack, Origin: tt.origin}}
 			h.past.Store([]history.PastEvent{{Time: *hoursAgo(1), Kind: "instance-deleted", Instance: "gone", Name: "old", Owner: h.spec().Owner, Slot: -1}})
 			h.dead.Store(h.b.key, true)
-			_, err := h.c.findDeleted(h.ctx, Ref{Name: "old", Slot: -1}, tt.acceptLoss)
+			_, err := h.c.findDeleted(h.ctx, Ref{Name: "old", Slot: -1}, nil, tt.acceptLoss)
 			h.wantError(err, tt.want)
 		})
 	}

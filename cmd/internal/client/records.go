@@ -189,6 +189,12 @@ func (c *Client) DeleteWith(ctx context.Context, au *crdt.Author, id string) err
 	return c.forgetLocalRecords(id)
 }
 
+// ReadRecords returns the stored records of one of an author's instances, oldest first.
+func ReadRecords(ctx context.Context, c *Client, au *crdt.Author, id string) ([]crdt.Record, error) {
+	_, err := c.loadRecords(ctx, au, id)
+	return au.Records(id), err
+}
+
 // DeletedRecords returns the last records of the caller's deleted instances, newest first.
 func (c *Client) DeletedRecords(ctx context.Context) ([]crdt.Record, error) {
 	au, err := c.LoadAuthorFor(ctx)

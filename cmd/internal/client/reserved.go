@@ -39,7 +39,7 @@ func refuseReservedLabels(dropped []string, instance string) error {
 		case plan.CopiesLabel:
 			return refuse("the instance's copies").Hint("to end them: --replicate off")
 		case plan.BackupsLabel:
-			return refuse("the schedule of backups").Hint("to end it: form manage backups off %s", instance)
+			return refuse("the schedule of backups").Hint("to end it: form backups off %s", instance)
 		}
 		return refuse("form, which derives it from the instance's pack and settings").Hint("to see why a node does not run the instance: form manage explain %s", instance)
 	}

@@ -50,6 +50,9 @@ type ShipRequest struct {
 	Swap *Swap
 	// Conditions replace the default grant of a new confidential instance. It may be nil.
 	Conditions *crdt.Grant
+	// Predecessors pass their protection on. Without any, a new instance follows the last deleted one of its name.
+	Predecessors []Predecessor
+	asked        *ShipRequest // as it was before it inherited anything
 
 	Settings
 	// Domains are joined by those of the Draft's Formfile.
@@ -132,6 +135,8 @@ type ShipPlan struct {
 	had       []crdt.Secret
 	leftSlots []int                       // see findLeftSlots
 	author    atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
+
+	inheritedBackups crdt.Backups
 
 	dropsEmptyDisk bool   // see CheckShownPlan
 	keptSize       uint64 // see diskChoice.size
@@ -237,11 +242,14 @@ func (c *Client) PlanShip(ctx context.Context, r ShipRequest) (*ShipPlan, error)
 }
 
 func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) error {
-	r := p.request
 	au, name, err := c.planPack(ctx, s, p)
+	if err == nil {
+		err = c.inheritProtection(ctx, p, au, name)
+	}
 	if err != nil {
 		return err
 	}
+	r := p.request
 	granted, err := c.planGrant(ctx, p, au.Owner(), name)
 	if err != nil {
 		return err
@@ -332,7 +340,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		if restart {
 			s.Restart++
 		}
-		if hasPassword {
+		if p.setInheritedBackups(s); hasPassword {
 			requirePasswordLabel(s)
 		}
 		if !p.IsNew() && len(r.Secrets) > 0 {
@@ -453,7 +461,7 @@ func (c *Client) ApplyOrReplan(ctx context.Context, p *ShipPlan) (Shipment, erro
 		if !errors.Is(err, ErrStalePlan) || replans == maxReplans {
 			return done, err
 		}
-		if p, err = c.PlanShip(ctx, p.request); err != nil {
+		if p, err = c.PlanShip(ctx, *p.request.asked); err != nil {
 			return Shipment{}, err
 		}
 	}

@@ -25,8 +25,9 @@ type Secret struct {
 	// Remove deletes the instance's secret of this name, if its Env setting is the same.
 	Remove bool
 
-	password string     // set by SitePasswordSecret
-	frame    seal.Frame // of an earlier value, which returns with its sum
+	password   string     // set by SitePasswordSecret
+	scheduleOf string     // the other instance whose schedule of backups this is
+	frame      seal.Frame // of an earlier value, which returns with its sum
 }
 
 // CountSecrets counts the secrets that list sets, not those that it removes.
@@ -53,6 +54,11 @@ func (p *secretWriter) sealAll(list []Secret) (raws [][]byte, err error) {
 	for _, c := range list {
 		if c.Remove || c.isCurrent(have, p.key) {
 			continue
+		}
+		if c.scheduleOf != "" {
+			if c.Value, err = p.conn.rebindSchedule(c, p.inst); err != nil {
+				return nil, err
+			}
 		}
 		more, err := p.sealValue(c)
 		if err != nil {

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,6 +93,7 @@ func (d *Plan) startServices(ctx context.Context) error {
 		progress.Note(ctx, KindService, "services that were shipped keep running; run form up again to continue")
 		return d.explainTimeout(err)
 	}
+	transferErr := d.finishTransfers(ctx)
 	failure := &usererr.Error{Code: api.ExitFailed}
 	for _, s := range d.services {
 		switch {
@@ -111,8 +113,8 @@ func (d *Plan) startServices(ctx context.Context) error {
 	spreadErr := d.spreadKeys(ctx) // also for the services that run beside a failed one
 	if failure.Text != "" {
 		return failure
-	} else if spreadErr != nil {
-		return spreadErr
+	} else if err := cmp.Or(transferErr, spreadErr); err != nil {
+		return err
 	}
 	if err := d.awaitHolders(ctx); err != nil {
 		return err
@@ -243,7 +245,7 @@ func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error 
 	id := done.ID
 	s.plan = done.Plan
 	s.id, s.done = id, Updated
-	if slices.Contains(s.plan.Secrets, sitepass.SecretName) {
+	if _, isGiven := d.request.SitePasswords[s.Name]; isGiven && slices.Contains(s.plan.Secrets, sitepass.SecretName) {
 		progress.Note(ctx, KindService, "the site of %s has a new password", s.Instance)
 	}
 	i, err := d.client.API().Instance(ctx, id)

@@ -60,9 +60,7 @@ func (d *Plan) setGrant(s *service, w *client.ShipRequest) error {
 	if w.On == nil && model.AnyHost {
 		w.On = client.Hosts{client.AnyHost}
 	} else if w.On == nil {
-		for _, key := range model.Operators {
-			w.On = append(w.On, key.String())
-		}
+		w.On = client.HostsOf(model.Operators)
 	}
 	return d.client.RequireCurrent(*model)
 }

@@ -104,8 +104,11 @@ func (i projectInstance) isWorthKeeping() bool { return i.hasData() || len(i.lis
 
 // listAdditions names what commands have given an instance, and its file would not bring back.
 func (i projectInstance) listAdditions() (names []string) {
-	if i.Labels[sitepass.Label] != "" {
+	if i.Labels[sitepass.Label] != "" && !i.passedPassword {
 		names = append(names, "its site's password")
+	}
+	if i.Backups != (crdt.Backups{}) && !i.passedBackups {
+		names = append(names, "its schedule of backups")
 	}
 	for _, r := range domain.Rules(i.Domains) {
 		if !r.FromFile {
@@ -138,7 +141,7 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 		case p.keeps(i):
 			p.client.ExpectStop(i.ID)
 			raws, err = p.signStop(ctx, au, i)
-		case p.keeps(projectInstance{Spec: now}):
+		case p.keeps(projectInstance{Spec: now, passedPassword: i.passedPassword, passedBackups: i.passedBackups}):
 			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, client.ErrStalePlan).Hint("it has data now; run the command again to stop it")
 		default:
 			err = p.client.DeleteWith(ctx, au, i.ID)
@@ -162,9 +165,10 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 			progress.Note(ctx, client.KindDisk, "%s keeps %s; to delete it: form rm %s", i.Name, strings.Join(kept, ", "), i.listNames())
 			continue
 		}
-		if len(kept) > 0 {
+		i.passedPassword = true // the record of its deletion has it
+		if kept = i.listAdditions(); len(kept) > 0 {
 			progress.Warn(ctx, KindService, "the next form up starts %s without %s\n"+
-				"hint: to set such things again, use form up --site-password, form domain add and form jobs add", i.Name, strings.Join(kept, ", "))
+				"hint: to set such things again, use form domain add, form jobs add and form backups set", i.Name, strings.Join(kept, ", "))
 		}
 		if i.hasVolumes() {
 			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %s --name %[1]s", i.Name, i.ID)

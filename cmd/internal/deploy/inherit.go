@@ -121,8 +121,7 @@ func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[str
 			isSettled[s.Instance] = true
 		}
 	}
-	records, err := d.client.DeletedRecords(ctx)
-	for _, r := range records {
+	for _, r := range d.deleted {
 		if r.Spec.Env[ProjectVariable] != p.DockerName || isSettled[r.Spec.Name] || !p.Declares(r.Spec.Name) {
 			continue
 		}
@@ -136,7 +135,7 @@ func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[str
 			packs[r.Spec.Name] = &store.Root{}
 		}
 	}
-	return packs, err
+	return packs, nil
 }
 
 func mapSecrets(list []client.Secret) map[string][]byte {
@@ -160,7 +159,7 @@ func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving client.
 		d.serving[i.Name] = servingRelease{serving.Spec, root}
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case d.needsPackOf(i) || d.needsPackOf(projectInstance{serving.Spec, i.service}):
+	case d.needsPackOf(i) || d.needsPackOf(projectInstance{Spec: serving.Spec, service: i.service}):
 		return usererr.Errorf(api.ExitUnreachable, "the pack of %s tells where its data is, and cannot be read; nothing was changed: %v", i.Name, err).
 			Hint("start the node that runs it, and run form up again: form status %s", i.Name)
 	default:

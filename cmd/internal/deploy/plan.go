@@ -74,6 +74,12 @@ type Plan struct {
 	orphans  []projectInstance
 	applied  atomic.Bool
 	isShown  bool // see ApplyShown
+
+	author    *crdt.Author             // from which present was read; it signs nothing
+	deleted   []crdt.Record            // of the owner's instances, newest first
+	past      map[string][]crdt.Record // see readPast
+	renamed   []string                 // the former names of the services that this plan renames
+	dissolved []projectInstance        // shared VMs whose services all move out
 }
 
 // WarnOrphans warns about the instances that stay although their service has left the file. Apply does so too.
@@ -104,9 +110,9 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 		d.Changes = append(d.Changes, s.splitChange(s.describe(d.predictAction(s)))...)
 	}
 	sortChanges(d.Changes)
-	d.orphans = slices.DeleteFunc(slices.Clone(d.present), func(i projectInstance) bool {
-		return i.isDeclared(d.request.Project) || slices.ContainsFunc(d.services, func(s *service) bool { return s.id == i.ID }) || i.Phase == crdt.PhaseStopped && i.isWorthKeeping()
-	})
+	if err := d.planTransfers(ctx); err != nil {
+		return nil, err
+	}
 	if r.RemoveOrphans {
 		d.Changes = append(d.Changes, planTakeDown(c, d.orphans, false).Changes...)
 	}
@@ -199,10 +205,11 @@ type imageSource struct {
 // service is the state of one service of a Plan.
 type service struct {
 	*compose.Service
-	old    projectInstance   // zero for a new service
-	former []projectInstance // of the services that join its VM
-	want   client.ShipRequest
-	plan   *client.ShipPlan // nil without replicas
+	old     projectInstance   // zero for a new service
+	former  []projectInstance // of the services that join its VM
+	origins []origin          // whose additions move to it
+	want    client.ShipRequest
+	plan    *client.ShipPlan // nil without replicas
 
 	started  chan struct{} // closed once its app runs; id and done are final then
 	finished chan struct{} // closed once it is ready or has failed; err is final then
@@ -216,6 +223,10 @@ type service struct {
 func (d *Plan) matchInstances(ctx context.Context) error {
 	au, err := d.client.LoadAuthorFor(ctx)
 	if err != nil {
+		return err
+	}
+	d.author, d.past = au, map[string][]crdt.Record{}
+	if d.deleted, err = d.client.DeletedRecords(ctx); err != nil {
 		return err
 	}
 	mine := au.Instances()
@@ -332,9 +343,12 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if s.want.Pack, s.want.KeepDisk = pack, keepDisk; keepDisk {
 		s.want.Env.Set[keepDiskVariable] = carriesOver
 	}
+	if err := d.traceOrigins(ctx, s, r); err != nil {
+		return nil, err
+	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
-		if slices.Contains([]progress.Kind{client.KindCommit, client.KindJobs, client.KindIgnored, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, owndomain.Kind}, e.Kind) {
+		if slices.Contains([]progress.Kind{client.KindCommit, client.KindJobs, client.KindIgnored, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, client.KindInherited, owndomain.Kind}, e.Kind) {
 			progress.Emit(ctx, e)
 		}
 	}), s.want)

@@ -133,6 +133,8 @@ func emitFinding(ctx context.Context, f compose.Finding) {
 type projectInstance struct {
 	crdt.Spec
 	service string
+	// Each of its services has these in its new instance.
+	passedPassword, passedBackups bool
 }
 
 func (i projectInstance) hasVolumes() bool { return i.Labels[plan.VolumesLabel] == plan.VolumesKept }
@@ -147,13 +149,13 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []c
 		switch marked, service := spec.Env[ProjectVariable], spec.Env[client.ServiceVariable]; {
 		case !ok:
 		case marked == p.DockerName && storerun.ServiceInstance(project, service) == spec.Name:
-			out = append(out, projectInstance{spec, service})
+			out = append(out, projectInstance{Spec: spec, service: service})
 		case marked == "" && spec.Labels[plan.VolumesLabel] == plan.VolumesKept:
 			// An instance from form restore has the pack, but not the variables.
 			if root, err := readPackOf(ctx, c, s, spec); err != nil {
 				progress.Warn(ctx, KindService, "skipping %s, because its pack cannot be read: %v", spec.Name, err)
 			} else if root.Run.Project == project && root.Name == spec.Name {
-				out = append(out, projectInstance{spec, rest})
+				out = append(out, projectInstance{Spec: spec, service: rest})
 			}
 		}
 	}

@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"context"
+	"slices"
 
 	"github.com/formthefog/formation/crdt"
 )
@@ -9,7 +10,7 @@ import (
 // checkRights refuses a plan whose stops, restarts or deletions the caller's key cannot sign, so that no
 // project is left half deployed. PlanShip has checked the ships.
 func (d *Plan) checkRights(ctx context.Context) error {
-	var leaving []projectInstance
+	leaving := slices.Clone(d.dissolved)
 	if d.request.RemoveOrphans {
 		leaving = append(leaving, d.orphans...)
 	}

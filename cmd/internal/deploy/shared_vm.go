@@ -218,5 +218,8 @@ func (d *Plan) deleteFormerInstances(ctx context.Context, s *service) error {
 	if len(s.former) == 0 {
 		return nil
 	}
+	if err := d.runTransfers(ctx, s, true); err != nil {
+		return err
+	}
 	return planTakeDown(d.client, s.former, false).Apply(ctx)
 }

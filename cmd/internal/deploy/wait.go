@@ -81,7 +81,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 	pack := s.plan.Pack.String()
 	_, hasDeadline := ctx.Deadline()
 	var keeper *client.SecretDelivery
-	if client.CountSecrets(s.want.Secrets) > 0 {
+	if s.plan.HasSecrets() {
 		keeper = d.client.NewSecretDelivery()
 	}
 	var startedAt time.Time

@@ -102,7 +102,7 @@ func (r release) listMain(nameHost func(stmt.Key) string) [][2]string {
 		pairs = append(pairs, [2]string{"Job " + name, r.Jobs[name].Cron + ": " + phrase.CommandLine(slices.Clone(r.Jobs[name].Command)...)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Env)) {
-		if name != client.ProjectVariable && name != client.ServiceVariable {
+		if name != client.ProjectVariable && name != client.ServiceVariable && name != client.RenamedVariable {
 			pairs = append(pairs, [2]string{"Variable " + name, cmp.Or(r.Env[name], `""`)})
 		}
 	}

@@ -1,0 +1,157 @@
+package main
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/seal"
+	"github.com/formthefog/formation/internal/backups/place"
+)
+
+const (
+	appService   = "app: {image: app:1, volumes: [vv:/media]}"
+	proxyService = "proxy: {image: app:2, restart: 'no', ports: [8000], x-formation: {public: true, domain: notes.test}}"
+)
+
+var (
+	joinedProxy  = strings.Replace(proxyService, "ports", "volumes: [vv:/media], ports", 1)
+	renamedProxy = strings.Replace(proxyService, "proxy", "front", 1)
+)
+
+// privateSite is a project whose proxy has a password, an added domain, an added job and a schedule of backups.
+type privateSite struct {
+	*composeHome
+	password string
+}
+
+func newPrivateSite(t *testing.T) *privateSite {
+	h := &privateSite{composeHome: newComposeHome(t)}
+	h.daemon.claims = func(inner func(crdt.Spec) []crdt.Claim) func(crdt.Spec) []crdt.Claim {
+		return func(s crdt.Spec) []crdt.Claim {
+			if len(policy.IngressPorts(&s)) > 0 && s.Labels[sitepass.Label] == "" {
+				t.Errorf("generation %d of %s is open", s.Generation, s.Name)
+			}
+			return inner(s)
+		}
+	}(h.daemon.claims)
+	writeProjectFile(t, "pw", "tulip-field-42")
+	h.setServices(appService, proxyService)
+	h.expect("up -d --site-password proxy=pw", 0, "app created, proxy created")
+	h.password = h.valueOf("proxy", sitepass.SecretName)
+	h.change("proxy", func(c *client.Client, i api.Instance) error {
+		_, err := client.SignSchedule(t.Context(), c, i, client.ScheduleRequest{Place: place.Address{To: "nightly"}}.ApplyTo(backup.Schedule{}))
+		must(t, err)
+		return c.Change(t.Context(), i, func(s *crdt.Spec) {
+			s.Domains, s.Jobs = append(s.Domains, "added.test"), map[string]crdt.Job{"dump": {Cron: "@daily", Command: []string{"/app"}}}
+			s.Labels[plan.JobsLabel] = plan.JobsRun
+		})
+	})
+	return h
+}
+
+func (h *privateSite) change(service string, do func(*client.Client, api.Instance) error) {
+	h.t.Helper()
+	a, _, _ := h.app()
+	must(h.t, a.withWholeInstance(h.t.Context(), "shop-"+service, do))
+}
+
+func (h *privateSite) valueOf(service, secret string) string {
+	h.t.Helper()
+	s := h.secret(h.service(service).ID, secret)
+	frame, err := seal.Open(h.owner, s.Box, s.Sum)
+	must(h.t, err)
+	return string(frame.Value())
+}
+
+// expectSite checks an instance's password and schedule, and its domains and jobs.
+func (h *privateSite) expectSite(service, want string) {
+	h.t.Helper()
+	s := h.service(service)
+	if got := fmt.Sprint(policy.CurrentDomains(s.Domains), slices.Sorted(maps.Keys(s.Jobs))); got != want || h.valueOf(service, sitepass.SecretName) != h.password {
+		h.t.Errorf("%s has %s, want %s and the first password", service, got, want)
+	}
+	if _, err := backup.ParseSchedule([]byte(h.valueOf(service, crdt.BackupsSecret)), s.ID); err != nil || s.Backups.Seconds == 0 {
+		h.t.Errorf("%s has the schedule %+v: %v", service, s.Backups, err)
+	}
+}
+
+func TestEverythingFollowsAServiceIntoAndOutOfAVM(t *testing.T) {
+	h := newPrivateSite(t)
+	h.setServices(appService, joinedProxy)
+	h.expect("up -d", 0, "app updated, proxy updated", "gets the site's password of shop-proxy")
+	h.expectSite("app", "[notes.test port=8000 file added.test port=8000] [proxy-dump]")
+	if h.service("proxy").ID != "" || h.service("app").Jobs["proxy-dump"].Service != "proxy" {
+		t.Errorf("the instances are %+v", h.daemon.View().Instances())
+	}
+	h.expect("up -d", 0, "app unchanged, proxy unchanged")
+
+	// Each of these ends where an interrupted command could.
+	h.setServices(appService, proxyService)
+	h.expect("up -d app", 0, "app updated")
+	h.states.Store("shop-proxy", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "entrypoint exited with code 1"})
+	h.expect("up -d", api.ExitFailed, "app unchanged, proxy created", "password of shop-app")
+	h.expectSite("proxy", "[notes.test file] []")
+	h.states.Delete("shop-proxy")
+	h.expect("up -d", 0, "app unchanged, proxy unchanged")
+	h.expectSite("proxy", "[notes.test file added.test port=8000] [dump]")
+	h.expectSite("app", "[] []")
+}
+
+func TestEverythingFollowsARenamedService(t *testing.T) {
+	h := newPrivateSite(t)
+	h.change("proxy", func(c *client.Client, i api.Instance) error {
+		_, err := c.SetSecret(t.Context(), i, "TOKEN", []byte(hunter), nil)
+		return err
+	})
+	h.setServices(appService, joinedProxy)
+	h.expect("up -d", api.ExitUsage, "", "form secret rm shop-proxy TOKEN")
+
+	h.setServices(appService, renamedProxy)
+	h.expect("up -d", 0, "app unchanged, front created", "shop-proxy remains")
+	h.expectSite("front", "[] []")
+	h.expect("up -d --remove-orphans", 0, "app unchanged, front updated, proxy deleted")
+	h.expectSite("front", "[notes.test file added.test] [dump]")
+
+	h.setServices(appService, "edge: {image: app:1, ports: [8000], x-formation: {public: true}}")
+	h.expect("up -d --remove-orphans", 0, "app unchanged, edge created, front deleted")
+	if h.expectSite("edge", "[added.test] [dump]"); h.valueOf("edge", "TOKEN") != hunter {
+		t.Error("the secret has another value")
+	}
+
+	h.setServices(appService, "other: {image: app:1, ports: [80], x-formation: {public: true}}")
+	h.expect("up -d --remove-orphans", 0, "app unchanged, other created, edge stopped", "gets the site's password of shop-edge")
+	if secrets := h.daemon.View().Secrets(h.service("other").ID); slices.ContainsFunc(secrets, func(s crdt.Secret) bool { return s.Name == "TOKEN" }) {
+		t.Error("another program has got the secret")
+	}
+}
+
+func TestAPasswordOutlastsItsInstance(t *testing.T) {
+	h := newPrivateSite(t)
+	h.expect("down --volumes", 0, "app deleted, proxy deleted")
+	h.setServices("front: {image: app:2, ports: [8000], x-formation: {public: true}}")
+	h.expect("up -d", 0, "front created", "password of the deleted shop-proxy")
+	h.expect("down --volumes", 0, "front deleted")
+	h.setServices(appService, joinedProxy)
+	h.expect("up -d", 0, "app created, proxy created", "password of the deleted shop-proxy")
+}
+
+func TestTwoPasswordsDoNotShareAVM(t *testing.T) {
+	h := newPrivateSite(t)
+	h.expect("up -d --site-password app=pw", 0, "app updated, proxy unchanged")
+	before := h.service("app").Generation
+	h.setServices(appService, joinedProxy)
+	if h.expect("up -d", api.ExitUsage, "", "--site-password app=FILE"); h.service("app").Generation != before {
+		t.Error("the refused project has changed")
+	}
+	h.expect("up -d --site-password app=pw", 0, "app updated, proxy updated")
+}

@@ -1,0 +1,336 @@
+package deploy
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
+	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/domain"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// A service changes its instance when it is renamed, or joins or leaves a shared VM. Its protection, secrets and
+// schedule of backups go with the ship; see transfer.go for the rest. Every form up finds the origins from the
+// swarm alone, so it completes a move that was interrupted (decision 0076).
+
+// origin is where a service ran before.
+type origin struct {
+	from   projectInstance
+	was    string           // the service's name there; "" if the member takes only a domain of its file
+	ran    crdt.Spec        // the last spec of from that ran the service
+	config *store.RunConfig // the service's there; nil if the pack of from does not tell
+	member *compose.Service
+}
+
+func (d *Plan) newOrigin(from projectInstance, was string, ran crdt.Spec, m *compose.Service) origin {
+	o := origin{from: from, was: was, ran: ran, member: m}
+	if pack := d.packs[from.Name]; pack != nil && client.RunsService(from.Spec, storerun.ServiceInstance(d.request.Project.Name, was)) {
+		o.config = runOf(&pack.Run, was)
+	}
+	return o
+}
+
+// renameEntry is the origin's word in client.RenamedVariable.
+func (o origin) renameEntry() string { return o.member.Name + "=" + o.was + "@" + o.from.ID }
+
+// runOf returns the settings of one service of a pack.
+func runOf(pack *store.RunConfig, service string) *store.RunConfig {
+	if s := pack.FindService(service); s != nil {
+		return &s.Run
+	}
+	return pack
+}
+
+// portsOf returns a spec with the ports of a pack or service.
+func portsOf(cfg *store.RunConfig) *crdt.Spec {
+	var s crdt.Spec
+	client.SetSpecPack(&s, cid.Undef, &store.Root{Run: store.RunConfig{Expose: cfg.Expose}})
+	return &s
+}
+
+func (d *Plan) declares(service string) bool {
+	p := d.request.Project
+	return slices.Contains(p.DeclaredInstances, storerun.ServiceInstance(p.Name, service))
+}
+
+// isRewritten reports whether the plan ships an instance, or replaces it by a shared VM.
+func (d *Plan) isRewritten(id string) bool {
+	return slices.ContainsFunc(d.services, func(s *service) bool { return s.Replicas > 0 && (s.old.ID == id || s.replaces(id)) })
+}
+
+func (s *service) replaces(id string) bool {
+	return slices.ContainsFunc(s.former, func(i projectInstance) bool { return i.ID == id })
+}
+
+// traceOrigins adds the predecessors of the services of s to its request.
+func (d *Plan) traceOrigins(ctx context.Context, s *service, r *compose.Release) error {
+	for _, m := range s.listMembers() {
+		if m.Replicas == 0 {
+			continue
+		}
+		if err := d.traceMember(ctx, s, m, runOf(&r.Run, m.Name)); err != nil {
+			return err
+		}
+		for _, i := range d.present {
+			if d.request.RemoveOrphans && i.ID != s.id && !i.isDeclared(d.request.Project) && sharesDomain(i.Spec, m) {
+				s.addOrigin(origin{from: i, member: m})
+				s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: i.ID, SkipHosts: s.id != ""})
+			}
+		}
+		if s.id != "" && !client.RunsService(s.old.Spec, m.Instance) {
+			s.want.Domains.Set = pinDomains(s.old.Spec, &r.Run)
+		}
+	}
+	return nil
+}
+
+// addOrigin plans a transfer.
+func (s *service) addOrigin(o origin) {
+	s.origins, s.want.Domains.Rewritten = append(s.origins, o), append(s.want.Domains.Rewritten, o.from.ID)
+}
+
+func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, cfg *store.RunConfig) error {
+	isNew := !client.RunsService(s.old.Spec, m.Instance)
+	for _, i := range d.present {
+		if o := d.newOrigin(i, m.Name, i.Spec, m); i.ID != s.id && client.RunsService(i.Spec, m.Instance) {
+			if s.addOrigin(o); isNew || s.replaces(i.ID) {
+				return d.inherit(s, o)
+			}
+			return nil
+		}
+	}
+	deleted := slices.IndexFunc(d.deleted, func(r crdt.Record) bool { return client.RunsService(r.Spec, m.Instance) })
+	left, leftAt, err := d.findLeftVM(ctx, s, m, isNew)
+	if err != nil {
+		return err
+	}
+	hasLeft := left.member != nil && (deleted < 0 || leftAt.IsZero() || !d.deleted[deleted].Time.After(leftAt))
+	if hasLeft {
+		s.origins = append(s.origins, left)
+	}
+	if !isNew {
+		d.resumeRename(s, m)
+		return nil
+	}
+	vanished := d.listVanished(m)
+	renamed, isRename := d.findRenamed(vanished, cfg)
+	if hasLeft {
+		err = d.inherit(s, left)
+	} else if isRename {
+		err = d.beginRename(ctx, s, renamed)
+	}
+	if deleted >= 0 { // it comes last, because the first password counts
+		id := d.deleted[deleted].Spec.ID
+		if isOutdated := hasLeft && !leftAt.IsZero() || isRename && d.isRenamed(id, m.Name); !isOutdated {
+			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id})
+		}
+	}
+	if hasLeft || isRename {
+		return err
+	}
+	// The file may have renamed and changed a service at once, so protection follows even where nothing else does.
+	guess := func(id string) {
+		s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, SkipPassword: !isSite(m), SkipHosts: s.id != ""})
+	}
+	for _, o := range vanished {
+		if o.from.ID != s.id && (deleted < 0 || o.from.Phase != crdt.PhaseStopped) {
+			guess(o.from.ID)
+		}
+	}
+	if id := d.findDeletedRelative(cfg); deleted < 0 && id != "" {
+		guess(id)
+	}
+	return nil
+}
+
+// findLeftVM finds the shared VM whose earlier release ran m, and when that ended. Both may be zero.
+func (d *Plan) findLeftVM(ctx context.Context, s *service, m *compose.Service, isNew bool) (o origin, at time.Time, err error) {
+	for _, i := range d.present {
+		if i.ID == s.id || len(i.listAdditions()) == 0 && (!isNew || len(i.Operators) == 0) {
+			continue
+		}
+		past, err := d.readPast(ctx, i)
+		if err != nil {
+			return o, at, err
+		}
+		for n, next := range past[1:] {
+			if ran := past[n].Spec; client.RunsService(ran, m.Instance) && (o.from.ID == i.ID || !next.Time.Before(at)) {
+				ran.Domains = next.Spec.Domains // with those that were added while it ran
+				o, at = d.newOrigin(i, m.Name, ran, m), next.Time
+			}
+		}
+	}
+	return o, at, nil
+}
+
+// readPast returns the known releases of an instance, oldest first, and then its spec.
+func (d *Plan) readPast(ctx context.Context, i projectInstance) ([]crdt.Record, error) {
+	if past := d.past[i.ID]; past != nil {
+		return past, nil
+	}
+	past, err := client.ReadRecords(ctx, d.client, d.author, i.ID)
+	if err != nil {
+		return nil, err
+	}
+	if previous, ok := i.Previous(); ok && len(past) == 0 { // older nodes keep no records
+		past = append(past, crdt.Record{Spec: previous})
+	}
+	d.past[i.ID] = append(past, crdt.Record{Spec: i.Spec})
+	return d.past[i.ID], nil
+}
+
+func sharesDomain(s crdt.Spec, m *compose.Service) bool {
+	return slices.ContainsFunc(m.Domains, func(r domain.Rule) bool { return domain.Index(domain.Rules(s.Domains), r.Address()) >= 0 })
+}
+
+// isRenamed reports whether another service has taken the place of one that ran in an instance.
+func (d *Plan) isRenamed(id, was string) bool {
+	names := func(env map[string]string) bool { return strings.Contains(env[client.RenamedVariable], "="+was+"@"+id) }
+	return slices.ContainsFunc(d.present, func(i projectInstance) bool { return names(i.Env) }) ||
+		slices.ContainsFunc(d.deleted, func(r crdt.Record) bool { return names(r.Spec.Env) }) ||
+		slices.ContainsFunc(d.services, func(s *service) bool { return names(s.want.Env.Set) && slices.ContainsFunc(s.listMembers(), isSite) })
+}
+
+func isSite(m *compose.Service) bool { return m.Public || len(m.Domains) > 0 }
+
+// listVanished returns the services that the file no longer has, and whose new name m could be.
+func (d *Plan) listVanished(m *compose.Service) (all []origin) {
+	for _, i := range d.present {
+		services := i.listServices()
+		for _, was := range services {
+			isReplica := slices.ContainsFunc(d.request.Project.Services, func(o *compose.Service) bool { return slices.Contains(o.ListCopies(), was.Name) })
+			if !d.declares(was.Name) && !isReplica && !d.isRenamed(i.ID, was.Name) {
+				all = append(all, d.newOrigin(i, was.Name, i.Spec, m))
+			}
+		}
+	}
+	return all
+}
+
+// findRenamed returns the only vanished service with a domain of the new one, or else with its command and ports.
+func (d *Plan) findRenamed(vanished []origin, cfg *store.RunConfig) (origin, bool) {
+	hasDomain := func(o origin) bool { return sharesDomain(o.ran, o.member) }
+	hasProgram := func(o origin) bool {
+		old := o.config
+		if old == nil || len(o.from.listServices()) == 1 && !hasDomain(o) && slices.ContainsFunc(d.request.Project.Services, func(m *compose.Service) bool { return sharesDomain(o.ran, m) }) {
+			return false
+		}
+		return slices.Equal(old.Entrypoint, cfg.Entrypoint) && slices.EqualFunc(old.Expose, cfg.Expose, func(a, b store.Port) bool { return a.Port == b.Port })
+	}
+	for _, matches := range []func(origin) bool{
+		func(o origin) bool { return hasDomain(o) && len(o.from.listServices()) == 1 }, hasProgram,
+	} {
+		found := slices.DeleteFunc(slices.Clone(vanished), func(o origin) bool { return !matches(o) || slices.Contains(d.renamed, o.was) })
+		if len(found) == 1 {
+			return found[0], true
+		}
+	}
+	return origin{}, false
+}
+
+// findDeletedRelative returns the ID of the project's last deleted instance with the same web port, and with
+// a service that the file no longer has. It may be "".
+func (d *Plan) findDeletedRelative(cfg *store.RunConfig) string {
+	for _, r := range d.deleted {
+		i := projectInstance{Spec: r.Spec, service: r.Spec.Env[client.ServiceVariable]}
+		if p := d.request.Project; i.Env[ProjectVariable] != p.DockerName || i.Name != storerun.ServiceInstance(p.Name, i.service) {
+			continue
+		}
+		for _, was := range i.listServices() {
+			if !d.declares(was.Name) && !d.isRenamed(i.ID, was.Name) && policy.WebPort(&i.Spec) == policy.WebPort(portsOf(cfg)) {
+				return i.ID
+			}
+		}
+	}
+	return ""
+}
+
+// beginRename notes a rename in the new instance, because the old one runs on until --remove-orphans.
+func (d *Plan) beginRename(ctx context.Context, s *service, o origin) error {
+	d.renamed = append(d.renamed, o.was)
+	if len(o.from.listAdditions())+len(o.from.Operators) > 0 {
+		progress.Note(ctx, client.KindInherited, "%s takes the place of the service %s", o.member.Name, o.was)
+		entries := strings.Fields(s.want.Env.ApplyTo(s.old.Env)[client.RenamedVariable])
+		entries = append(entries[max(0, len(entries)-storerun.MaxServices):], o.renameEntry())
+		s.want.Env.Set[client.RenamedVariable] = strings.Join(entries, " ")
+	}
+	if d.request.RemoveOrphans || d.isRewritten(o.from.ID) {
+		s.addOrigin(o)
+	}
+	return d.inherit(s, o)
+}
+
+// resumeRename finds a rename that an earlier form up has begun. A delegate can write its note, so no secret follows now.
+func (d *Plan) resumeRename(s *service, m *compose.Service) {
+	for entry := range strings.FieldsSeq(s.old.Env[client.RenamedVariable]) {
+		rest, isOwn := strings.CutPrefix(entry, m.Name+"=")
+		was, id, _ := strings.Cut(rest, "@")
+		at := slices.IndexFunc(d.present, func(i projectInstance) bool { return i.ID == id })
+		if !isOwn || at < 0 || d.declares(was) || !d.request.RemoveOrphans && !d.isRewritten(id) {
+			continue
+		}
+		i := d.present[at]
+		if s.addOrigin(d.newOrigin(i, was, i.Spec, m)); !d.isRewritten(id) && len(i.Domains) > 0 {
+			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, SkipHosts: true})
+		}
+	}
+}
+
+// inherit lets the ship of s take everything from an origin that the service needs for its first start.
+func (d *Plan) inherit(s *service, o origin) error {
+	added := d.listAddedSecrets(o)
+	if o.member.Instance != s.Instance && len(added) > 0 {
+		return usererr.Errorf(api.ExitUsage, "%s would run in the VM of %s, where it gets only the secrets of the compose file, and not %s; nothing was changed", o.member.Name, s.Instance, strings.Join(added, ", ")).
+			Hint("name each under secrets or environment in the file; to read a value: form secret get %s %s", o.from.Name, added[0]).
+			Hint("then remove each: form secret rm %s %s", o.from.Name, added[0])
+	}
+	if o.from.ID == s.id {
+		return nil
+	}
+	s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: o.from.ID, Secrets: append(added, crdt.BackupsSecret)})
+	if s.id != "" {
+		return nil
+	}
+	if len(o.from.Operators) > 0 {
+		s.want.On = d.request.On // instead of those of another confidential service
+	}
+	if o.from.Region != "" {
+		s.want.Region = &o.from.Region
+	}
+	s.want.Labels.Set = client.Edits{Set: o.from.Labels}.ApplyTo(s.want.Labels.Set)
+	maps.DeleteFunc(s.want.Labels.Set, func(k, _ string) bool { return strings.HasPrefix(k, config.ReservedLabel) })
+	return nil
+}
+
+// listAddedSecrets returns the secrets that form secret set has given a service. In a shared VM, only the service
+// that the instance is named after gets those.
+func (d *Plan) listAddedSecrets(o origin) (added []string) {
+	if o.was != o.from.service {
+		return nil
+	}
+	others := []string{sitepass.SecretName, crdt.BackupsSecret}
+	if pack := d.packs[o.from.Name]; pack != nil {
+		others = append(others, listSecretFiles(pack)...)
+	}
+	for _, s := range d.author.Secrets(o.from.ID) {
+		if _, inFile := o.member.Secrets[s.Name]; !inFile && !slices.Contains(others, s.Name) &&
+			!storerun.IsVariablesSecret(s.Name) && !storerun.BelongsToFurtherService(s.Name) && storerun.PrivateArchiveOf(s.Name) == "" {
+			added = append(added, s.Name)
+		}
+	}
+	return added
+}
