@@ -116,7 +116,7 @@ func (c *Client) takeSnapshot(ctx context.Context, s *store.Store, h Ref, noSecr
 	if !hasVolumes && volumesOnly {
 		return from, nothingToCopy(i, "--volumes-only omits it")
 	}
-	if awaitsData(spec, i, from.manifest.Slot) {
+	if AwaitsData(spec, i, from.manifest.Slot) {
 		return from, usererr.Errorf(api.ExitFailed, "%s has no data yet, because its restore has not finished", i.Name).Hint("form status %s", i.Name)
 	}
 	var values []backup.Secret

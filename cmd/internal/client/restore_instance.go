@@ -31,8 +31,8 @@ func pendingRestore(s crdt.Spec, slot int) crdt.Restore {
 	return s.Restores[slot]
 }
 
-// awaitsData reports whether a replica belongs to an unfinished restore, and has never run its app.
-func awaitsData(s crdt.Spec, i api.Instance, slot int) bool {
+// AwaitsData reports whether a replica belongs to an unfinished restore, and has never run its app.
+func AwaitsData(s crdt.Spec, i api.Instance, slot int) bool {
 	return waitsByVariables(s) || s.Restores[slot].ID != "" && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 		return r.Slot == slot && (r.Ready || r.StartedAt != nil || r.Phase == string(crdt.ClaimStopped))
 	})
@@ -193,9 +193,6 @@ func AwaitClaim(ctx context.Context, c *Client, id string) (api.Instance, error)
 		return slices.ContainsFunc(i.Replicas, holdsSlot) || i.Status != api.StatusPending, nil
 	})
 }
-
-// AwaitsData reports whether an interrupted restore has left a replica without data. s is the spec of i.
-func AwaitsData(s crdt.Spec, i api.Instance, slot int) bool { return awaitsData(s, i, slot) }
 
 // notBegun is the restore of a replica that waits for a backup of its own.
 var notBegun = crdt.Restore{ID: "not-begun"}

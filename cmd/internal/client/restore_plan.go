@@ -18,7 +18,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -208,55 +207,6 @@ func (c *Client) importBackupPack(ctx context.Context, s *store.Store, pack stri
 	return err
 }
 
-// Clone creates an instance with the pack, settings and secrets of another, and with a copy of one
-// replica's data, as in a backup. With noSecrets, its app is held until the owner has set other secrets.
-func (c *Client) Clone(ctx context.Context, from Ref, to RestoreTarget, noSecrets bool) (done Restored, err error) {
-	if !stmt.IsLabel(to.Name) {
-		return done, usererr.Errorf(api.ExitUsage, "%.80q is not a valid instance name", to.Name).Hint("use at most 63 lower-case letters, digits and hyphens")
-	}
-	p := &RestorePlan{target: to}
-	if _, err := c.findResumable(ctx, p); err != nil {
-		return done, err
-	}
-	var source snapshot
-	if err := c.WithStore(ctx, func(s *store.Store) (err error) {
-		source, err = c.takeSnapshot(ctx, s, from, noSecrets, to.Scope == ScopeVolumes, "clone")
-		return err
-	}); err != nil {
-		return done, err
-	}
-	p.Source, p.Slot = source.manifest, source.manifest.Slot
-	if err = c.verifyConfidentialSource(ctx, p); err == nil {
-		err = c.planConfidentialRestore(ctx, p)
-	}
-	if err != nil {
-		return done, err
-	}
-	// The node keeps an open checkpoint readable, even if a backup deletes it meanwhile.
-	var restoreErr error
-	err = c.readSnapshot(ctx, source, func(sizes api.VolumesReply, disks io.Reader) error {
-		p.writeDisk = func(w io.Writer, withDisk bool) (err error) {
-			if withDisk {
-				_, err = io.CopyN(w, disks, sizes.DiskSize)
-			} else {
-				_, err = io.CopyN(io.Discard, disks, sizes.DiskSize)
-			}
-			if err == nil {
-				_, err = io.CopyN(w, disks, sizes.Size)
-			}
-			return err
-		}
-		if restoreErr = c.planNewInstance(ctx, p); restoreErr == nil {
-			done, restoreErr = c.ApplyRestore(ctx, p)
-		}
-		return nil
-	})
-	if err := cmp.Or(restoreErr, err); err != nil {
-		return done, err
-	}
-	return done, c.dropBackups(ctx, source.inst, source.replica, source.checkpoint)
-}
-
 // findTarget sets the plan's Name, Slot, Instance and Replaces.
 func (c *Client) findTarget(ctx context.Context, p *RestorePlan) error {
 	to := p.target
@@ -290,7 +240,7 @@ func (c *Client) findTarget(ctx context.Context, p *RestorePlan) error {
 	}
 	_, spec, err := c.loadSpec(ctx, i)
 	wasLost := spec.RestoreFloor(p.Slot) > 0
-	p.Replaces = wasLost || !awaitsData(spec, i, p.Slot)
+	p.Replaces = wasLost || !AwaitsData(spec, i, p.Slot)
 	p.IsLost = p.Replaces && p.writeDisk != nil && (isLost(i, p.Slot) || wasLost && !hasHolder(i, p.Slot))
 	return err
 }
@@ -306,7 +256,7 @@ func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restor
 		return crdt.Restore{}, err
 	}
 	for slot := range spec.Replicas {
-		if r := pendingRestore(spec, slot); awaitsData(spec, p.Instance, slot) && (r.Command == p.command() || strings.HasPrefix(r.Command, p.command()+onFlag)) {
+		if r := pendingRestore(spec, slot); AwaitsData(spec, p.Instance, slot) && (r.Command == p.command() || strings.HasPrefix(r.Command, p.command()+onFlag)) {
 			progress.Note(ctx, KindRestore, "%s exists without its volumes; resuming the interrupted command", p.Name)
 			p.Replaces = false
 			return r, nil
