@@ -329,7 +329,7 @@ func TestRollbackAfterAChangeOfSettings(t *testing.T) {
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}))
 	h.daemon.disks = []api.Disk{{Name: "x", State: api.DiskInUse, Bytes: 5 << 30, HasData: true}}
 	h.wantMessage("ship "+second, api.ExitOK, "")
-	h.wantMessage("manage rollback web", api.ExitNotFound, "counts only releases that replaced the disk", "form pack ls", "form manage update web CID")
+	h.wantMessage("manage rollback web", api.ExitNotFound, "counts only releases that replaced the disk", "form rollback web", "form releases web")
 	h.wantMessage("manage update web "+first, api.ExitOK, "")
 	if now := h.spec(spec.ID); now.Pack != first || now.MemoryBytes != spec.MemoryBytes || plan.Incarnation(&now, first) != plan.Incarnation(&spec, first) {
 		t.Errorf("after the update: %+v; at first: %+v", now, spec)
@@ -352,5 +352,5 @@ func TestReleaseWithVolumesSaysThatTheyStay(t *testing.T) {
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Holds: []string{first}, Addrs: h.daemon.addrs}))
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}))
 	h.daemon.disks = []api.Disk{{Name: "x", State: api.DiskInUse, Bytes: 5 << 30, Used: 2 << 30, HasData: true}}
-	h.wantMessage("ship "+next, api.ExitOK, "web keeps its volumes;", "hint: to undo this release: form manage rollback web\n")
+	h.wantMessage("ship "+next, api.ExitOK, "web keeps its volumes;", "hint: to undo this release: form rollback web\n")
 }

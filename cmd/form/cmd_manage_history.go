@@ -22,10 +22,8 @@ A pack has a parent if form commit made it from another pack.
 Other commits on these packs appear as "kept" above their parent. They are listed if they
 were made on this machine, or if a replica ran them within the last week.
 
-This is not a list of all releases. Below the table, the command names the packs that
-form manage rollback can return to: those whose disks a later release replaced. A release that
-changed only settings keeps the disks, so the pack before it is not named; form pack ls lists
-the packs on this machine.`,
+Below the table, the command names the packs that form manage rollback can return to: those
+whose disks a later release replaced. form releases lists all releases.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {

@@ -20,13 +20,8 @@ their earlier disks back, with the last pack that ran on them. The current disks
 for a week, so a second rollback undoes the first. Rolling back a commit uses empty disks,
 because the old disks contain the committed changes.
 
-A release replaces the disks if its files differ. One that changes only settings, such as ENV
-or MEMORY, keeps them, and rollback skips it. To undo such a release, ship the earlier Formfile
-again, or find the earlier pack with form pack ls and run form manage update INSTANCE CID. Both
-keep the disks if the files are the same. Rollback also skips a release that the nodes have undone.
-
-form manage history shows where each N leads. Secrets go back only from a release that is undone,
-or not yet ready.
+form manage history shows where each N leads. Variables and secrets go back only from a release
+that is undone or not yet ready. To return to a whole release, use form rollback.
 
 Volumes do not change, unless you add --volumes. They then return to their content at the end
 of that release, if the node still has it. Their current content becomes a checkpoint.`,

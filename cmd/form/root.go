@@ -95,7 +95,7 @@ func newRootCommand(a *app) *cobra.Command {
 	}
 	add("make", newPackCommand(a), newBaseCommand(a), shortForm("pack", newShipCommand(a)), newUpCommand(a), newDownCommand(a), newNewCommand(a), newCommitCommand(a))
 	add("run", newUICommand(a), newManageCommand(a), shortForm("manage", newManageLsCommand(a)), newStatusCommand(a), shortForm("manage", newManageLogsCommand(a)),
-		newWaitCommand(a), newJobsCommand(a), newEventsCommand(a), newTopCommand(a), newUsageCommand(a), shortForm("manage", newManageScaleCommand(a)), newRmCommand(a), newSecretCommand(a), newSiteCommand(a),
+		newWaitCommand(a), newReleasesCommand(a), newRollbackCommand(a), newJobsCommand(a), newEventsCommand(a), newTopCommand(a), newUsageCommand(a), shortForm("manage", newManageScaleCommand(a)), newRmCommand(a), newSecretCommand(a), newSiteCommand(a),
 		newCheckpointCommand(a), newBackupCommand(a), shortForm("manage", newManageBackupsCommand(a)), newRestoreCommand(a), newCloneCommand(a), newVerifyCommand(a))
 	add("reach", newDomainCommand(a), newSSHCommand(a), newCpCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
 	add("swarm", newNodeCommand(a), newMemberCommand(a), newPeersCommand(a), newNetCommand(a), newDoctorCommand(a), newSimCommand(a))

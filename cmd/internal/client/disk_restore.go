@@ -156,7 +156,7 @@ func (c *Client) signDiskRestore(ctx context.Context, s *store.Store, o DiskRest
 			return "", "", err
 		}
 		if left := c.listLeftVolumes(ctx, s, i, root); len(left) > 0 {
-			progress.Warn(ctx, KindSettings, "that release has no VOLUME %s; the data stays on its node, but %s cannot see it until a release has that volume again", strings.Join(left, ", "), i.Name)
+			warnLeftVolumes(ctx, i.Name, left)
 		}
 		volumes = root.Run.VolumeBytes()
 	} else if root := c.findRoot(ctx, s, pack); root != nil {
@@ -290,6 +290,10 @@ func (c *Client) listLeftVolumes(ctx context.Context, s *store.Store, i api.Inst
 		return nil
 	}
 	return MissingFrom(pathsOf(now.Run.Volumes), pathsOf(root.Run.Volumes))
+}
+
+func warnLeftVolumes(ctx context.Context, name string, left []string) {
+	progress.Warn(ctx, KindSettings, "that release has no VOLUME %s; the data stays on its node, but %s cannot see it until a release has that volume again", strings.Join(left, ", "), name)
 }
 
 // warnOtherPack warns if a disk is restored under different files than it ran with, or under files

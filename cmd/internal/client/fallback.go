@@ -187,7 +187,7 @@ func (r servingRelease) warnKeptSettings(ctx context.Context, p *ShipPlan) {
 		}
 	}
 	if kept = append(kept, storerun.DescribeSecrets(secrets)...); len(kept) > 0 {
-		progress.Warn(ctx, KindSettings, "%s keeps the values that its undone release gave to %s\nhint: to ship without them, first run: form manage rollback %[1]s", p.After.Name, strings.Join(kept, ", "))
+		progress.Warn(ctx, KindSettings, "%s keeps the values that its undone release gave to %s\nhint: to ship without them, first run: form rollback %[1]s", p.After.Name, strings.Join(kept, ", "))
 	}
 }
 
@@ -228,9 +228,9 @@ func servesPrevious(i api.Instance) bool {
 
 func warnUnguarded(ctx context.Context, name string, err error) {
 	if errors.Is(err, errFallbackEnds) {
-		progress.Warn(ctx, KindConfidential, "the nodes cannot undo this release if it fails: %v\nhint: to keep the earlier one as the fallback next time, first run: form manage rollback %s", err, name)
+		progress.Warn(ctx, KindConfidential, "the nodes cannot undo this release if it fails: %v\nhint: to keep the earlier one as the fallback next time, first run: form rollback %s", err, name)
 	} else if err != nil {
-		progress.Warn(ctx, KindShip, "the nodes cannot undo this release if it fails, because it changes too many variables or keys: %v\nhint: to undo it yourself: form manage rollback %s", err, name)
+		progress.Warn(ctx, KindShip, "the nodes cannot undo this release if it fails, because it changes too many variables or keys: %v\nhint: to undo it yourself: form rollback %s", err, name)
 	}
 }
 

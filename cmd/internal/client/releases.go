@@ -45,12 +45,8 @@ type RollbackStep struct {
 
 func (c *Client) listRollbackSteps(ctx context.Context, i api.Instance, spec crdt.Spec, disks []NodeDisk) (steps []RollbackStep, err error) {
 	add := func(s RollbackStep, checkpoints map[int]NodeDisk) {
-		s.Back, s.HasVolumes = len(steps)+1, len(i.Replicas) > 0 && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return checkpoints[r.Slot].Node != r.Node })
-		for _, r := range i.Replicas {
-			if at := checkpoints[r.Slot].Since; s.HasVolumes && (s.VolumesAt == nil || compareTimes(at, s.VolumesAt) < 0) {
-				s.VolumesAt = at
-			}
-		}
+		s.Back, s.VolumesAt = len(steps)+1, oldestCheckpointTime(i, checkpoints)
+		s.HasVolumes = s.VolumesAt != nil
 		steps = append(steps, s)
 	}
 	present := i.Pack

@@ -129,9 +129,8 @@ func (c *Client) explainMissingRelease(ctx context.Context, i api.Instance, disk
 	c.NoteSilentNodes(ctx, disks)
 	return usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
 		i.Name, phrase.Count(back, "release"), found).
-		Hint("to undo a change of settings, ship the earlier Formfile again").
-		Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
-		Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
+		Hint("to return to any release, also one that changed only settings: form rollback %s", i.Name).
+		Hint("to list the releases: form releases %s", i.Name)
 }
 
 // checkEarlierRelease fails if an instance may not run the pack of a step, or cannot get its latest disk.

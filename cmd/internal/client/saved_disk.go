@@ -119,7 +119,7 @@ func (c *Client) planDiskReturn(ctx context.Context, i api.Instance, r api.Repli
 	case scope == ScopeVolumes:
 		return d, nil
 	case saved.bytes == 0 && scope == ScopeWithPack:
-		return d, usererr.Errorf(api.ExitUsage, "%s has only volumes, and no disk", saved.what).Hint("omit --with-pack; to return to an earlier release: form manage rollback %s", i.Name)
+		return d, usererr.Errorf(api.ExitUsage, "%s has only volumes, and no disk", saved.what).Hint("omit --with-pack; to return to an earlier release: form rollback %s", i.Name)
 	case saved.bytes == 0:
 		d.leftOut = fmt.Sprintf("%s has only volumes, so the files of %s outside them are not restored", saved.what, i.Name)
 		return d, nil

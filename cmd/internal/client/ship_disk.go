@@ -130,7 +130,7 @@ func (c *Client) chooseDisk(ctx context.Context, s *store.Store, old crdt.Spec, 
 		if old.Labels[plan.VolumesLabel] == plan.VolumesKept {
 			choice.note = fmt.Sprintf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: form manage disk ls %[1]s", old.Name)
 			if old.Pack != choice.pack.String() {
-				choice.note += "\nhint: to undo this release: form manage rollback " + old.Name
+				choice.note += "\nhint: to undo this release: form rollback " + old.Name
 			}
 		}
 		return choice, nil

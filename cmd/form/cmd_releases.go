@@ -1,0 +1,46 @@
+package main
+
+import (
+	"cmp"
+	"io"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/cmd/internal/release"
+)
+
+func newReleasesCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "releases INSTANCE", Short: "list an instance's last ten releases, with author, time and changes",
+		Long: `The swarm keeps a signed record of each release, so every machine shows the same list.
+CHANGES compares a release with the one below it; --json has all changes in full.
+form rollback returns to a release.`,
+		Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				list, err := c.ListReleases(cmd.Context(), i)
+				if err != nil {
+					return err
+				}
+				var rows [][]string
+				for _, r := range list {
+					author := cmp.Or(r.AuthorName, r.Author.String())
+					if r.Author == i.Owner {
+						author = "owner"
+					} else if r.Author.IsZero() {
+						author = "-"
+					}
+					rows = append(rows, []string{strconv.Itoa(r.Number), r.State, phrase.Time(r.Time), author, cmp.Or(r.Verb, "-"), phrase.ShortCID(r.Pack), release.Summarize(r.Changes)})
+				}
+				return a.p.PrintResult(list, func(w io.Writer) {
+					cli.Table(w, []string{"RELEASE", "STATE", "TIME", "AUTHOR", "KIND", "PACK", "CHANGES"}, rows)
+				})
+			})
+		},
+	}
+}

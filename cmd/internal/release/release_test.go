@@ -1,0 +1,133 @@
+package release
+
+import (
+	"crypto/ed25519"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func TestEveryFieldOfASpecHasOnePart(t *testing.T) {
+	left := slices.Concat(slices.Collect(maps.Values(fields))...)
+	for f := range reflect.TypeFor[crdt.Spec]().Fields() {
+		if at := slices.Index(left, f.Name); at >= 0 {
+			left = slices.Delete(left, at, at+1)
+		} else {
+			t.Errorf("Spec.%s is neither release, policy nor order; add it to fields in parts.go", f.Name)
+		}
+	}
+	if len(left) > 0 {
+		t.Errorf("these are no fields, or have two parts: %v", left)
+	}
+}
+
+func TestCopyOfAReleaseKeepsPolicyAndOrders(t *testing.T) {
+	spec := func(release, rest string) crdt.Spec {
+		return crdt.Spec{
+			Pack: release, Disk: release + ".0", Region: rest, HeldFor: []string{rest},
+			Env:     map[string]string{release: "1", "FORM_STOPPED": rest},
+			Labels:  map[string]string{"formd.volumes": release, "formd.passwords": rest, "formd.jobs": "run"},
+			Jobs:    map[string]crdt.Job{"of-" + release: {FromPack: true}, rest: {}},
+			Domains: []string{rest + ".added.test", release + ".test file"},
+		}
+	}
+	got := spec("new", "new")
+	if Copy(&got, spec("old", "old"), Release); !reflect.DeepEqual(got, spec("old", "new")) {
+		t.Errorf("got  %+v\nwant %+v", got, spec("old", "new"))
+	}
+}
+
+func TestSecretsGoBackUnlessTheOwnerHasRotatedThem(t *testing.T) {
+	parse := func(text string) (list []crdt.Secret) {
+		for entry := range strings.FieldsSeq(text) {
+			name, _, _ := strings.Cut(entry, "=")
+			list = append(list, crdt.Secret{Name: name, Sum: sha256.Sum256([]byte(entry)), Box: []byte(entry)})
+		}
+		return list
+	}
+	// Each step lists all secrets after a release, or with ! after form secret. The result is that for the first release.
+	for steps, want := range map[string]string{
+		"K=a; K=b L=c; L=d":   "K=a",
+		"K=a; K=b; !K=c":      "K=c",
+		"K=a; K=b; !K=c; K=d": "K=c",
+		"K=a; !K=c; K=d":      "K=c",
+		"K=a; K=b; !K=b L=c":  "K=a L=c",
+		"K=a; K=b; !":         "",
+		"K=a; ; K=b; !":       "",
+		"formation.site-password=a; formation.site-password=b":      "formation.site-password=b",
+		"formation.env.0=a formation.env.1=a; formation.env.0=b; !": "",
+	} {
+		var h History
+		var now []crdt.Secret
+		for step := range strings.SplitSeq(steps, "; ") {
+			text, isByHand := strings.CutPrefix(step, "!")
+			if !isByHand {
+				h = h.With(crdt.Record{Secrets: ChangedSecrets(now, parse(text))})
+			}
+			now = parse(text)
+		}
+		if got, _ := h.SecretsAt(0, now); !reflect.DeepEqual(got, parse(want)) {
+			t.Errorf("%s: got %v, want %s", steps, got, want)
+		}
+	}
+}
+
+func TestHistoryHasRisingNumbersAndEndsWithTheSpec(t *testing.T) {
+	owner, ci := stmt.Key{1}, stmt.Key{2}
+	record := func(signer stmt.Key, number int, pack string) crdt.Record {
+		return crdt.Record{Signer: signer, Author: signer, Number: number, Verb: "ship", Spec: crdt.Spec{Pack: pack}}
+	}
+	records := []crdt.Record{record(owner, 1, "a"), record(owner, 2, "b"), record(ci, 2, "at-once"), record(ci, 1<<30, "forged")}
+	got := ""
+	for _, r := range ReadHistory(records, crdt.Spec{Owner: owner, Generation: 4, Pack: "merged"}, nil) {
+		got += fmt.Sprintf("%d:%s ", r.Number, r.Spec.Pack)
+	}
+	if want := "1:a 2:b 3:at-once 4:merged "; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestNodesKeepEarlierPacksAndThoseOfRecentDeletions(t *testing.T) {
+	const first, second = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	key, network, now := ed25519.NewKeyFromSeed(make([]byte, 32)), stmt.NewNetworkID("test", stmt.Key{}), time.Now()
+	node, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: key, Network: network, Engine: crdt.NewModel()})
+	must(err)
+	defer func() { must(node.Close()) }()
+	submit := func(raws [][]byte, err error) {
+		must(err)
+		_, err = node.Submit(t.Context(), raws...)
+		must(err)
+	}
+	expect := func(at time.Time, want ...string) {
+		t.Helper()
+		if got := PacksToKeep(node.View(), stmt.KeyOf(key), at); !slices.Equal(got, want) {
+			t.Errorf("the node keeps %v, want %v", got, want)
+		}
+	}
+	au, err := crdt.NewAuthor(key, network, nil)
+	must(err)
+	id, raws, err := au.Create(crdt.Spec{Name: "web", Pack: second})
+	submit(raws, err)
+	submit(au.SignRecord(crdt.Record{Number: 1, Spec: crdt.Spec{ID: id, Pack: first}}))
+	expect(now)
+	must(node.SetNode(t.Context(), crdt.Node{Holds: []string{second}}))
+	expect(now, first)
+	submit(au.Delete(id))
+	submit(au.SignRecord(crdt.Record{Number: 1, Time: now, Spec: crdt.Spec{ID: id, Pack: second}, Deleted: true}))
+	expect(now, second)
+	expect(now.Add(deletedPackLife))
+}
