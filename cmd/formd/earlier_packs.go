@@ -11,7 +11,7 @@ import (
 
 // earlierPacks lists the packs that owners may go back to: those of checkpoints, and those of recorded releases
 // while a fifth of the host's disk is free.
-func (d *daemon) earlierPacks() ([]string, error) {
+func (d *formd) earlierPacks() ([]string, error) {
 	packs, err := d.vms.CheckpointPacks()
 	var fs unix.Statfs_t
 	statErr := unix.Statfs(d.cfg.Data, &fs)
