@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -10,11 +11,13 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/seal"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
 )
 
@@ -154,4 +157,40 @@ func TestTwoPasswordsDoNotShareAVM(t *testing.T) {
 		t.Error("the refused project has changed")
 	}
 	h.expect("up -d --site-password app=pw", 0, "app updated, proxy updated")
+}
+
+func TestAnInterruptedUpOpensNoSite(t *testing.T) {
+	h := newPrivateSite(t)
+	h.setServices(appService, joinedProxy)
+	h.expect("up -d", 0, "app updated, proxy updated")
+	h.setServices(appService, renamedProxy)
+	h.expect("up -d app", 0, "app updated")
+	h.expect("up -d", 0, "app unchanged, front created")
+	h.expectSite("front", "[notes.test file added.test port=8000] [dump]")
+
+	h.setServices(appService, proxyService)
+	h.expect("up -d --remove-orphans", 0, "app unchanged, proxy created, front deleted")
+	h.expectSite("proxy", "[notes.test file added.test port=8000] [dump]")
+
+	h.setServices(appService, "proxy: {image: app:2}", "cache: {image: app:1, ports: [80], x-formation: {domain: notes.test}}")
+	h.expect("up -d proxy", 0, "proxy updated")
+	h.expect("up -d cache", 0, "cache created", "gets the site's password")
+}
+
+func TestALimitedKeyCannotLeaveAPasswordBehind(t *testing.T) {
+	h := newPrivateSite(t)
+	file := filepath.Join(h.dir, "ci.key")
+	must(t, keystore.Save(file, testKey(7), nil))
+	if code, _, talk := h.form("key", "device", "add", stmt.KeyOf(testKey(7)).String(), "--may", "deploy:shop-app,deploy:shop-proxy"); code != 0 {
+		t.Fatal(talk)
+	}
+	t.Setenv("FORM_KEY_FILE", file)
+	t.Setenv("FORM_OWNER", stmt.KeyOf(h.owner).String())
+	before := h.service("app").Generation
+	for _, name := range []string{"proxy", "front"} {
+		h.setServices(appService, name+": {image: app:2, volumes: [vv:/media], ports: [8000], x-formation: {public: true}}")
+		if h.expect("up -d", api.ExitNotAllowed, "", "password or secrets of shop-proxy"); h.service("app").Generation != before {
+			t.Errorf("%s: the refused project has changed", name)
+		}
+	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
@@ -103,7 +104,7 @@ func (s *service) addOrigin(o origin) {
 	s.origins, s.want.Domains.Rewritten = append(s.origins, o), append(s.want.Domains.Rewritten, o.from.ID)
 }
 
-func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, cfg *store.RunConfig) error {
+func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, cfg *store.RunConfig) (err error) {
 	isNew := !client.RunsService(s.old.Spec, m.Instance)
 	for _, i := range d.present {
 		if o := d.newOrigin(i, m.Name, i.Spec, m); i.ID != s.id && client.RunsService(i.Spec, m.Instance) {
@@ -114,13 +115,13 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 		}
 	}
 	deleted := slices.IndexFunc(d.deleted, func(r crdt.Record) bool { return client.RunsService(r.Spec, m.Instance) })
-	left, leftAt, err := d.findLeftVM(ctx, s, m, isNew)
-	if err != nil {
-		return err
-	}
+	left, leftAt := d.findLeftVM(s, m)
 	hasLeft := left.member != nil && (deleted < 0 || leftAt.IsZero() || !d.deleted[deleted].Time.After(leftAt))
 	if hasLeft {
 		s.origins = append(s.origins, left)
+	}
+	if deleted < 0 && len(policy.IngressPorts(&s.old.Spec)) == 0 {
+		defer d.addFormerHolders(s, m) // last, because the first password counts
 	}
 	if !isNew {
 		d.resumeRename(s, m)
@@ -128,7 +129,7 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 	}
 	vanished := d.listVanished(m)
 	renamed, isRename := d.findRenamed(vanished, cfg)
-	if hasLeft {
+	if hasLeft && !(isRename && d.isRenamed(left.from.ID, m.Name)) {
 		err = d.inherit(s, left)
 	} else if isRename {
 		err = d.beginRename(ctx, s, renamed)
@@ -147,7 +148,7 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 		s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, SkipPassword: !isSite(m), SkipHosts: s.id != ""})
 	}
 	for _, o := range vanished {
-		if o.from.ID != s.id && (deleted < 0 || o.from.Phase != crdt.PhaseStopped) {
+		if o.from.ID != s.id && (deleted < 0 || o.from.Phase != crdt.PhaseStopped && o.ran.Generation == o.from.Generation) {
 			guess(o.from.ID)
 		}
 	}
@@ -158,14 +159,11 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 }
 
 // findLeftVM finds the shared VM whose earlier release ran m, and when that ended. Both may be zero.
-func (d *Plan) findLeftVM(ctx context.Context, s *service, m *compose.Service, isNew bool) (o origin, at time.Time, err error) {
+func (d *Plan) findLeftVM(s *service, m *compose.Service) (o origin, at time.Time) {
 	for _, i := range d.present {
-		if i.ID == s.id || len(i.listAdditions()) == 0 && (!isNew || len(i.Operators) == 0) {
+		past := d.past[i.ID]
+		if i.ID == s.id || len(past) == 0 {
 			continue
-		}
-		past, err := d.readPast(ctx, i)
-		if err != nil {
-			return o, at, err
 		}
 		for n, next := range past[1:] {
 			if ran := past[n].Spec; client.RunsService(ran, m.Instance) && (o.from.ID == i.ID || !next.Time.Before(at)) {
@@ -174,23 +172,38 @@ func (d *Plan) findLeftVM(ctx context.Context, s *service, m *compose.Service, i
 			}
 		}
 	}
-	return o, at, nil
+	return o, at
 }
 
-// readPast returns the known releases of an instance, oldest first, and then its spec.
-func (d *Plan) readPast(ctx context.Context, i projectInstance) ([]crdt.Record, error) {
-	if past := d.past[i.ID]; past != nil {
-		return past, nil
+// addFormerHolders lets the password follow a domain that an interrupted form up has taken from another service.
+func (d *Plan) addFormerHolders(s *service, m *compose.Service) {
+	if slices.ContainsFunc(d.present, func(i projectInstance) bool { return sharesDomain(i.Spec, m) }) {
+		return
 	}
-	past, err := client.ReadRecords(ctx, d.client, d.author, i.ID)
-	if err != nil {
-		return nil, err
+	for _, i := range d.present {
+		if i.ID != s.id && slices.ContainsFunc(d.past[i.ID], func(r crdt.Record) bool { return sharesDomain(r.Spec, m) }) {
+			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: i.ID, SkipHosts: s.id != ""})
+		}
 	}
-	if previous, ok := i.Previous(); ok && len(past) == 0 { // older nodes keep no records
-		past = append(past, crdt.Record{Spec: previous})
+}
+
+// readPast reads the releases of the instances that have anything to pass on, oldest first. Each list ends with the spec.
+func (d *Plan) readPast(ctx context.Context) error {
+	d.past = map[string][]crdt.Record{}
+	for _, i := range d.present {
+		if len(i.listAdditions())+len(i.Operators) == 0 {
+			continue
+		}
+		past, err := client.ReadRecords(ctx, d.client, d.author, i.ID)
+		if err != nil {
+			return err
+		}
+		if previous, ok := policy.Previous(&i.Spec); ok && len(past) == 0 { // older nodes keep no records
+			past = append(past, crdt.Record{Spec: previous})
+		}
+		d.past[i.ID] = append(past, crdt.Record{Spec: i.Spec})
 	}
-	d.past[i.ID] = append(past, crdt.Record{Spec: i.Spec})
-	return d.past[i.ID], nil
+	return nil
 }
 
 func sharesDomain(s crdt.Spec, m *compose.Service) bool {
@@ -199,23 +212,36 @@ func sharesDomain(s crdt.Spec, m *compose.Service) bool {
 
 // isRenamed reports whether another service has taken the place of one that ran in an instance.
 func (d *Plan) isRenamed(id, was string) bool {
-	names := func(env map[string]string) bool { return strings.Contains(env[client.RenamedVariable], "="+was+"@"+id) }
-	return slices.ContainsFunc(d.present, func(i projectInstance) bool { return names(i.Env) }) ||
-		slices.ContainsFunc(d.deleted, func(r crdt.Record) bool { return names(r.Spec.Env) }) ||
-		slices.ContainsFunc(d.services, func(s *service) bool { return names(s.want.Env.Set) && slices.ContainsFunc(s.listMembers(), isSite) })
+	tells := func(env map[string]string) bool { return strings.Contains(env[client.RenamedVariable], "="+was+"@"+id) }
+	return slices.ContainsFunc(d.present, func(i projectInstance) bool { return tells(i.Env) }) ||
+		slices.ContainsFunc(d.deleted, func(r crdt.Record) bool { return tells(r.Spec.Env) }) ||
+		slices.ContainsFunc(d.services, func(s *service) bool { return tells(s.want.Env.Set) && slices.ContainsFunc(s.listMembers(), isSite) })
 }
 
 func isSite(m *compose.Service) bool { return m.Public || len(m.Domains) > 0 }
 
-// listVanished returns the services that the file no longer has, and whose new name m could be.
+// listVanished returns the services that the file no longer has, and whose new name m could be. They include those of
+// the release before, because form up may have been interrupted after it shipped their VM.
 func (d *Plan) listVanished(m *compose.Service) (all []origin) {
 	for _, i := range d.present {
-		services := i.listServices()
-		for _, was := range services {
-			isReplica := slices.ContainsFunc(d.request.Project.Services, func(o *compose.Service) bool { return slices.Contains(o.ListCopies(), was.Name) })
-			if !d.declares(was.Name) && !isReplica && !d.isRenamed(i.ID, was.Name) {
-				all = append(all, d.newOrigin(i, was.Name, i.Spec, m))
+		add := func(ran crdt.Spec, was string, isTaken bool) {
+			isReplica := slices.ContainsFunc(d.request.Project.Services, func(o *compose.Service) bool { return slices.Contains(o.ListCopies(), was) })
+			if !d.declares(was) && !isReplica && !isTaken {
+				all = append(all, d.newOrigin(i, was, ran, m))
 			}
+		}
+		for _, was := range i.listServices() {
+			add(i.Spec, was.Name, !d.isRewritten(i.ID) && d.isRenamed(i.ID, was.Name))
+		}
+		for _, r := range slices.Backward(d.past[i.ID]) {
+			if r.Spec.Env[names.ServicesVariable] == i.Env[names.ServicesVariable] {
+				continue
+			}
+			r.Spec.Domains = slices.Concat(r.Spec.Domains, i.Domains)
+			for _, was := range names.Services(i.Name, r.Spec.Env) {
+				add(r.Spec, was.Name, client.RunsService(i.Spec, was.Instance) || d.isRenamed(i.ID, was.Name))
+			}
+			break
 		}
 	}
 	return all
@@ -232,7 +258,9 @@ func (d *Plan) findRenamed(vanished []origin, cfg *store.RunConfig) (origin, boo
 		return slices.Equal(old.Entrypoint, cfg.Entrypoint) && slices.EqualFunc(old.Expose, cfg.Expose, func(a, b store.Port) bool { return a.Port == b.Port })
 	}
 	for _, matches := range []func(origin) bool{
-		func(o origin) bool { return hasDomain(o) && len(o.from.listServices()) == 1 }, hasProgram,
+		func(o origin) bool {
+			return hasDomain(o) && (len(o.from.listServices()) == 1 || o.was != o.from.service)
+		}, hasProgram,
 	} {
 		found := slices.DeleteFunc(slices.Clone(vanished), func(o origin) bool { return !matches(o) || slices.Contains(d.renamed, o.was) })
 		if len(found) == 1 {
@@ -284,7 +312,13 @@ func (d *Plan) resumeRename(s *service, m *compose.Service) {
 			continue
 		}
 		i := d.present[at]
-		if s.addOrigin(d.newOrigin(i, was, i.Spec, m)); !d.isRewritten(id) && len(i.Domains) > 0 {
+		ran := i.Spec
+		for _, r := range d.past[id] {
+			if client.RunsService(r.Spec, storerun.ServiceInstance(d.request.Project.Name, was)) {
+				ran.Env, ran.Expose = r.Spec.Env, r.Spec.Expose
+			}
+		}
+		if s.addOrigin(d.newOrigin(i, was, ran, m)); !d.isRewritten(id) && len(i.Domains) > 0 {
 			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, SkipHosts: true})
 		}
 	}

@@ -225,12 +225,15 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.author, d.past = au, map[string][]crdt.Record{}
+	d.author = au
 	if d.deleted, err = d.client.DeletedRecords(ctx); err != nil {
 		return err
 	}
 	mine := au.Instances()
 	d.present = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project)
+	if err := d.readPast(ctx); err != nil {
+		return err
+	}
 	if err := d.inheritData(ctx, au); err != nil {
 		return err
 	}

@@ -268,7 +268,7 @@ func (d *Plan) runTransfers(ctx context.Context, s *service, fromFormer bool) er
 		if err != nil {
 			return err
 		}
-		if len(moved) > 0 {
+		if len(moved) > 0 && o.from.ID != s.id {
 			progress.Note(ctx, client.KindInherited, "%s gets %s from %s", s.Instance, strings.Join(moved, ", "), o.from.Name)
 		}
 	}
