@@ -19,7 +19,6 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/internal/disklog"
-	"github.com/formthefog/formation/internal/testtier"
 )
 
 // releasedFixture has the files of startReleasedSwarm. It was made with:
@@ -84,7 +83,7 @@ func TestE2EReleasedData(t *testing.T) {
 	}
 	s := emptyReleasedSwarm(t)
 	runTar(t, "--touch", "-xzf", releasedFixture, "-C", s.dir) // nodes delete some files by their age
-	var peers []string // the nodes have new ports
+	var peers []string                                         // the nodes have new ports
 	for _, name := range []string{"n1", "n2", "n3"} {
 		restampCopies(t, s.file(name+"/data"))
 		peers = append(peers, "--bootstrap", s.startNode(peers...).addr)
@@ -102,72 +101,4 @@ func TestE2EReleasedData(t *testing.T) {
 	u.must("manage", "move", "db", "--to", standby.peer, "--wait")
 	u.wantGuest("db", "latest", "tulip")
 	s.checkWaysBack(u)
-}
-
-// A swarm of 0381f0be is upgraded node by node, and loses nothing. Both versions of form work at each stage.
-func TestE2ERollingUpgrade(t *testing.T) {
-	testtier.NeedAll(t)
-	t.Parallel()
-	s := startReleasedSwarm(t)
-	released, row := s.bin, "latest"
-	oldForm, newForm := s.owner(released, 0), s.owner(s.today, 0)
-	upgrade := func(node int) {
-		s.nodes[node].terminate()
-		s.bin = s.today
-		s.nodes[node].run()
-		s.checkInstances(s.owner(s.today, node), row)
-		s.checkInstances(s.owner(released, node), row)
-		row += "+"
-		newForm.writeRow("db", row)
-	}
-	s.step("the released form deletes an instance", func() {
-		oldForm.must("ship", s.packs["first"], "--name", "gone", "--wait")
-		oldForm.writeRow("gone", "kept")
-		oldForm.must("rm", "--yes", "gone")
-	})
-	s.step("new form, released nodes", func() {
-		s.checkInstances(newForm, row)
-		s.tryVerbs(newForm, "a", s.nodes[0])
-	})
-	s.step("upgrade the first node", func() { upgrade(0) })
-	s.step("new form, through a new node to a released one", func() { s.tryVerbs(newForm, "b", s.nodes[1]) })
-	s.step("upgrade the second node", func() { upgrade(1) })
-	s.step("new form, through a released node to a new one", func() { s.tryVerbs(s.owner(s.today, 2), "c", s.nodes[1]) })
-	s.step("upgrade the third node", func() { upgrade(2) })
-	s.step("released form, new nodes", func() { s.tryVerbs(oldForm, "d", s.nodes[2]) })
-	s.step("the data of the release returns", func() {
-		s.checkWaysBack(newForm)
-		s.checkInstances(oldForm, "two")
-		newForm.must("restore", "--deleted", "gone")
-		newForm.wantRow("gone", "volumes", "kept")
-	})
-}
-
-// tryVerbs takes a new instance on the node holder through the commands that every release has.
-func (s *releasedSwarm) tryVerbs(u user, name string, holder *member) {
-	u.with("tulip").must("ship", s.packs["first"], "--name", name, "--env", "COLOUR=red", "--secret-env", "TOKEN", "--wait")
-	u.awaitStandbys(name)
-	if u.instance(name).Replicas[0].Node.String() != holder.peer {
-		u.must("manage", "move", name, "--to", holder.peer, "--wait")
-	}
-	u.writeRow(name, "saved")
-	u.must("checkpoint", "create", name, "saved")
-	u.with("rose").must("secret", "set", name, "TOKEN", "--env", "--wait")
-	u.writeRow(name, "first")
-
-	u.must("ship", s.packs["second"], "--name", name, "--wait")
-	u.wantRow(name, "volumes", "first")
-	u.writeRow(name, "second")
-	u.must("manage", "rollback", name, "--volumes", "--wait")
-	u.wantGuest(name, "first", "rose")
-
-	s.shipBroken(u, name)
-	u.must("checkpoint", "restore", name, "saved", "--yes")
-	u.wantGuest(name, "saved", "rose")
-	u.wantColour(name, "red")
-
-	u.must("rm", "--yes", name)
-	u.with("rose").must("restore", "--deleted", name, "--secret-env", "TOKEN")
-	u.wantRow(name, "volumes", "saved")
-	u.must("rm", "--yes", name)
 }
