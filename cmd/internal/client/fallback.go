@@ -63,6 +63,11 @@ func (r servingRelease) orLatest(latest crdt.Spec) crdt.Spec {
 	return latest
 }
 
+// hasDiskInUse reports whether a return to r leaves the replicas their present disks.
+func (r servingRelease) hasDiskInUse(latest crdt.Spec) bool {
+	return release.DiskOf(r.spec) == release.DiskOf(r.orLatest(latest))
+}
+
 // replacedBy returns the release whose disk a ship of pack keeps or sets aside.
 func (r servingRelease) replacedBy(latest crdt.Spec, pack string) crdt.Spec {
 	if r.isFallback && pack != latest.Pack {

@@ -198,10 +198,17 @@ func ReadRecords(ctx context.Context, c *Client, au *crdt.Author, id string) ([]
 // DeletedRecords returns the last records of the caller's deleted instances, newest first.
 func (c *Client) DeletedRecords(ctx context.Context) ([]crdt.Record, error) {
 	au, err := c.LoadAuthorFor(ctx)
-	if err == nil {
-		_, err = c.loadRecords(ctx, au, "")
-	}
 	if err != nil {
+		return nil, err
+	}
+	return c.readDeletedRecords(ctx, au)
+}
+
+func (c *Client) readDeletedRecords(ctx context.Context, au *crdt.Author) ([]crdt.Record, error) {
+	if au.NumDeletions() == 0 {
+		return nil, nil
+	}
+	if _, err := c.loadRecords(ctx, au, ""); err != nil {
 		return nil, err
 	}
 	return slices.DeleteFunc(au.DeletedRecords(), func(r crdt.Record) bool { return r.Spec.Name == "" }), nil

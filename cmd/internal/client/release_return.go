@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
@@ -126,6 +127,9 @@ func (c *Client) PlanReturn(ctx context.Context, r ReturnRequest) (*ReturnPlan, 
 	}
 	at, isFallback := st.chooseRelease(r.Release)
 	switch {
+	case at >= 0 && !isFallback && r.Release == 0 && opensPort(st.spec, st.history[at].Spec):
+		return nil, usererr.Errorf(api.ExitFailed, "release %d of %s has a public port that is private now; nothing was changed", st.history[at].Number, i.Name).
+			Hint("to make it public again, name the release: form rollback %s --release %d", i.Name, st.history[at].Number)
 	case at >= 0 || isFallback:
 	case r.Release == 0:
 		return nil, usererr.Errorf(api.ExitNotFound, "%s has no earlier release that has served", i.Name).Hint("to list its releases: form releases %s", i.Name)
@@ -155,13 +159,21 @@ func (c *Client) PlanReturn(ctx context.Context, r ReturnRequest) (*ReturnPlan, 
 	return p, nil
 }
 
+// opensPort reports whether next makes a port public that present has, but keeps private.
+func opensPort(present, next crdt.Spec) bool {
+	return slices.ContainsFunc(policy.PublicPorts(&next), func(p policy.Port) bool {
+		p.Public = false
+		return slices.Contains(present.Expose, p.String()) && !policy.IsPublic(&present, p.Proto, p.Number)
+	})
+}
+
 // planReturnToFallback keeps the release that the latest one has not replaced yet. Its VMs go on running.
 func (c *Client) planReturnToFallback(ctx context.Context, p *ReturnPlan, st *appState, disks DiskSurvey) error {
 	p.edit, p.Pack = confirmFallback(st.spec), st.serving.spec.Pack
 	if p.Pack != st.spec.Pack {
 		p.checkpoints = checkpointsBefore(disks.Disks, st.spec)
 	}
-	if release.DiskOf(st.serving.spec) != release.DiskOf(st.serving.orLatest(st.spec)) {
+	if !st.serving.hasDiskInUse(st.spec) {
 		p.Disks = DisksReturn
 	}
 	c.listReturnChanges(p, st, st.serving.spec, st.formerSecrets)

@@ -174,3 +174,14 @@ func TestADeletionRecordsTheReleaseThatServedUntilItIsErased(t *testing.T) {
 		t.Errorf("%d records remain: %v", len(list), err)
 	}
 }
+
+func TestOnlyANamedReleaseMakesAPrivatePortPublicAgain(t *testing.T) {
+	r := newReleases(t)
+	for _, port := range []string{"80/tcp public", "80/tcp"} {
+		must(t, r.c.signNext(t.Context(), r.instance(), edit{verb: verbShip, change: func(s *crdt.Spec) { s.Expose = []string{port} }}))
+	}
+	if _, err := r.c.PlanReturn(t.Context(), ReturnRequest{Instance: r.instance()}); err == nil || !strings.Contains(err.Error(), "private now") {
+		t.Errorf("want a refusal: %v", err)
+	}
+	r.returnTo(2)
+}

@@ -12,7 +12,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -52,7 +51,7 @@ func (c *Client) listRollbackSteps(ctx context.Context, i api.Instance, spec crd
 	present := i.Pack
 	if serving := findServingRelease(i, spec); serving.isFallback { // the first step back is to the release that serves
 		step := RollbackStep{Pack: serving.spec.Pack, Disks: DisksReturn, IsFallback: true}
-		if serving.undone || plan.Incarnation(&serving.spec, serving.spec.Pack) == plan.Incarnation(&spec, spec.Pack) {
+		if serving.hasDiskInUse(spec) {
 			step.Disks = DisksStay
 		}
 		add(step, checkpointsBefore(disks, spec))

@@ -93,7 +93,7 @@ func (h *inheritance) findSources(ctx context.Context) error {
 	if !p.IsNew() && len(r.Predecessors)+len(gained) == 0 {
 		return nil
 	}
-	deleted, err := h.client.DeletedRecords(ctx)
+	deleted, err := h.client.readDeletedRecords(ctx, h.author)
 	if err != nil {
 		return err
 	}
