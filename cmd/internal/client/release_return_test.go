@@ -185,3 +185,27 @@ func TestOnlyANamedReleaseMakesAPrivatePortPublicAgain(t *testing.T) {
 	}
 	r.returnTo(2)
 }
+
+func TestARotatedComposeVariableOutlastsRollbacksAndOldFiles(t *testing.T) {
+	r := newReleases(t)
+	request := ShipRequest{Pack: putPack(t, r.c, "one")}
+	for _, value := range []string{"first", "leaked"} {
+		var err error
+		request.Secrets, err = BundleVariables(map[string]string{"APP_KEY": value})
+		must(t, err)
+		r.ship("one", request)
+		r.becomeReady()
+	}
+	if got := release.Summarize(r.list()[0].Changes); got != "secret APP_KEY changed" {
+		t.Errorf("the release shows %q", got)
+	}
+	_, err := r.c.SetSecret(t.Context(), r.instance(), "APP_KEY", []byte("rotated"), nil)
+	must(t, err)
+	r.returnTo(0)
+	if s, err := r.c.ReadSecret(t.Context(), r.instance(), "APP_KEY"); err != nil || !s.Env || string(s.Value) != "rotated" {
+		t.Errorf("the app gets %+v: %v", s, err)
+	}
+	if notes := fmt.Sprint(planShip(t, r.c, request).Notices); !strings.Contains(notes, "form secret rm web APP_KEY") {
+		t.Errorf("a ship does not say that its value has no effect: %s", notes)
+	}
+}

@@ -136,6 +136,9 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 	s.Env = slices.Contains(spec.HeldFor, "$"+name) || slices.ContainsFunc(p.author.Secrets(i.ID), func(o crdt.Secret) bool { return o.Name == name && o.Env })
 	if env != nil {
 		s.Env = *env
+	} else if bundle, err := c.openBundle(p.author.Secrets(i.ID)); err == nil { // an unreadable bundle gives the app no variables
+		_, isBundled := bundle[name]
+		s.Env = s.Env || isBundled
 	}
 	if err := CheckSecret(name, value, s.Env); err != nil {
 		return 0, err

@@ -74,5 +74,8 @@ func (c *Client) ReadSecret(ctx context.Context, i api.Instance, name string) (S
 	if at := slices.IndexFunc(all, func(s Secret) bool { return s.Name == name }); at >= 0 {
 		return all[at], nil
 	}
+	if _, isPlain := i.Spec.Env[name]; isPlain {
+		return Secret{}, usererr.Errorf(api.ExitNotFound, "the variable %.80q of %s is no secret", name, i.Name).Hint("to see it: form manage inspect %s --json", i.Name)
+	}
 	return Secret{}, usererr.Errorf(api.ExitNotFound, "the app of %s gets no secret or variable %.80q", i.Name, name).Hint("to list them: form secret ls %s", i.Name)
 }

@@ -98,6 +98,7 @@ func (c *Client) planSecrets(ctx context.Context, p *ShipPlan, au *crdt.Author) 
 		return false, nil
 	}
 	p.Secrets = obsoleteSecrets(p.had, list)
+	noteRotatedVariables(ctx, p, key)
 	for _, s := range list {
 		changes := !s.isCurrent(p.had, key)
 		if changes && !s.Remove {
@@ -106,6 +107,24 @@ func (c *Client) planSecrets(ctx context.Context, p *ShipPlan, au *crdt.Author) 
 		restart = restart || changes && s.Env && !p.IsNew()
 	}
 	return restart, nil
+}
+
+// noteRotatedVariables names the variables of a ship's bundle to which form secret set has given another value.
+func noteRotatedVariables(ctx context.Context, p *ShipPlan, key ed25519.PrivateKey) {
+	parts := map[string][]byte{}
+	for _, s := range p.request.Secrets {
+		if !s.Remove && storerun.IsVariablesSecret(s.Name) {
+			parts[s.Name] = s.Value
+		}
+	}
+	entries, _ := storerun.UnpackVariables(parts) // BundleVariables has made them
+	for _, entry := range entries {
+		name, value, _ := strings.Cut(entry, "=")
+		hasOwn := slices.ContainsFunc(p.had, func(s crdt.Secret) bool { return s.Name == name && s.Env })
+		if hasOwn && !slices.Contains(p.Secrets, name) && !(Secret{Name: name, Value: []byte(value), Env: true}).isCurrent(p.had, key) {
+			progress.Note(ctx, KindInherited, "%s keeps the value that form secret set gave to %s\nhint: to use that of the file: form secret rm %[1]s %[2]s", p.Before.Name, name)
+		}
+	}
 }
 
 // noteKeptVariables names the instance's variables that the ship's files lack. The user may have
