@@ -65,6 +65,8 @@ type VM struct {
 	PrecedesRestore bool `json:"precedes_restore,omitempty"`
 	// NeedsRestore says that any data on this host is outdated, so that the VM starts only with that of Restore.
 	NeedsRestore bool `json:"needs_restore,omitempty"`
+	// RestoreIsRequired says that the release of this definition runs only with the data of Restore.
+	RestoreIsRequired bool `json:"restore_is_required,omitempty"`
 
 	// Copied says that other nodes keep copies of the VM's disks. The VM starts only with a rule from
 	// Config.Copies, and never beside another: Next is ignored. A VM that runs restarts when this becomes true.

@@ -73,6 +73,12 @@ func (w *worker) followCopies(ctx context.Context, want VM) error {
 			w.drainTime = drainAlone
 			return w.stopVM(ctx)
 		}
+	case want.NeedsRestore && w.m.disks.IsStandby(w.id) && !w.m.isMember(w.id):
+		if err := w.m.withIdleDisks(w.id, true, func() error { return w.m.disks.GiveUpStandby(ctx, w.id) }); err != nil {
+			return diskRefusal{err}
+		}
+		w.unsure = true
+		return errDisksMoved
 	case w.m.disks.IsParked(w.id) && (want.Run || want.Copied):
 		if err := w.borrowDisks(ctx, want); want.Run || errors.Is(err, errDisksMoved) {
 			return err

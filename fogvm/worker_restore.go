@@ -10,7 +10,7 @@ import (
 
 // restoreVolumes carries out want.Restore if its data is here, and stops the VM to do so. waits is
 // true if the VM has no data at all, and so must not start. A VM with data of its own keeps running
-// until the restore's data arrives.
+// until the restore's data arrives, unless the restore is required.
 func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err error) {
 	status := w.currentStatus()
 	if want.Restore == "" || want.Restore == status.Restored || w.isNext() {
@@ -21,7 +21,12 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 	}
 	arrived, err := w.m.disks.HasRestoreData(w.id, want.Restore)
 	if err == nil && !arrived {
-		hasData := !want.NeedsRestore && (status.HasVolumes || want.VolumeBytes == 0 && status.HasData)
+		if want.RestoreIsRequired {
+			if err := w.stopVM(ctx); err != nil {
+				return false, err
+			}
+		}
+		hasData := !want.NeedsRestore && !want.RestoreIsRequired && (status.HasVolumes || want.VolumeBytes == 0 && status.HasData)
 		if waits = want.Run && !hasData && w.currentVM() == nil; waits {
 			w.updateStatus(func(st *Status) {
 				*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}

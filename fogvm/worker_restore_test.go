@@ -182,3 +182,14 @@ func TestOutdatedVolumesDoNotStartInPlaceOfLostOnes(t *testing.T) {
 		t.Errorf("the status is %+v, want it to wait", s)
 	}
 }
+
+func TestBindingWithoutItsCheckpointKeepsTheReleaseWaiting(t *testing.T) {
+	h := newTableHost(t, t.TempDir())
+	h.bind("r1", "rows-4")
+	h.clock = h.clock.Add(time.Minute)
+	must(t, h.DropCheckpoint(h.vm.ID, "rows-4"))
+	h.vm.Restore, h.vm.RestoreIsRequired, h.vm.Restart = "r1", true, h.vm.Restart+1
+	if s := h.step(); s.Why.Code != codes.AwaitsData {
+		t.Errorf("the status is %+v, want it to wait", s)
+	}
+}

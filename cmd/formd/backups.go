@@ -96,17 +96,20 @@ func (b *nodeBackups) listReplicas() (list []backupjobs.Replica, known bool) {
 		}
 		r.Restored, r.HasVolumes = vm.Restored != "", vm.Size.VolumeBytes > 0
 		r.BeganHere = !spec.HasCopies() && !r.Restored
-		_, isClaimed := b.findClaim(v, instance, slot)
-		restore := spec.Restores[slot].ID
+		claim, isClaimed := b.findClaim(v, instance, slot)
+		// A replica with data of its own may never get that of a restore, so its backups go on.
+		restore, floor := spec.Restores[slot].ID, spec.RestoreFloor(slot)
+		hasData := vm.HasVolumes || vm.Size.VolumeBytes == 0 && vm.HasData
+		isOutdated := floor > 0 && claim.Generation >= floor
 		switch {
 		case !isClaimed || vm.Why.Code == codes.AwaitsCopy || !b.d.rec.WorldOf(v).Keeps(&spec, b.d.id.nodeKey()):
 			r.Waits = "another node may have newer data"
-		case restore != "" && restore != vm.Restored || vm.Why.Code == codes.AwaitsData:
+		case restore != "" && restore != vm.Restored && (!hasData || isOutdated) || vm.Why.Code == codes.AwaitsData:
 			r.Waits = "its restore has not finished"
 		case hasOnlySettings(spec) && schedule.Project != nil:
 		case hasOnlySettings(spec):
 			r.Waits = "it has no volumes, and the disks of several replicas are not backed up"
-		case !vm.HasVolumes && (vm.Size.VolumeBytes > 0 || !vm.HasData):
+		case !hasData:
 			r.Waits = "it has no data yet"
 		}
 		list = append(list, r)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,7 +14,10 @@ import (
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/testwait"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 func (r *dataRig) addNode() *proc {
@@ -102,6 +106,12 @@ func TestARestoreAloneReplacesAllCopies(t *testing.T) {
 }
 
 func TestARestoreAloneReplacesTheOnlyHost(t *testing.T) {
+	t.Parallel()
+	t.Run("running", func(t *testing.T) { replaceTheOnlyHost(t, false) })
+	t.Run("stopped", func(t *testing.T) { replaceTheOnlyHost(t, true) })
+}
+
+func replaceTheOnlyHost(t *testing.T, isStopped bool) {
 	r := newDataRig(t)
 	next, lost := r.procs[0], r.procs[1]
 	r.shipWithRows(verbs.Settings{On: verbs.Hosts{lost.key.String()}})
@@ -109,6 +119,9 @@ func TestARestoreAloneReplacesTheOnlyHost(t *testing.T) {
 	r.write("db", 9)
 	lost.kill()
 	r.waitForCode("db", codes.NodeSilent)
+	if isStopped {
+		r.must(r.c.Stop(r.ctx, r.instance("db")))
+	}
 	if _, err := r.restore(r.ctx, file, verbs.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), "none of the hosts") {
 		t.Fatalf("without a host, the restore ends with %v", err)
 	}
@@ -125,9 +138,14 @@ func TestARestoreAloneReplacesTheOnlyHost(t *testing.T) {
 	r.waitForCode("db", codes.AwaitsData)
 	_, err := r.restore(r.ctx, file, to)
 	r.must(err)
+	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String()}))
 	lost.start()
 	r.waitUntilBack()
 	r.awaitDisk("the volumes of the returned node", func(d verbs.NodeDisk) bool { return d.Node == lost.key && d.State == api.DiskVolumesLeft })
+	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{Name: "db-old", On: verbs.Hosts{lost.key.String()}})
+	r.must(err)
+	r.hasRows("db-old", 9)
 	r.hasRows("db", 5)
 }
 
@@ -146,4 +164,71 @@ func TestARollbackBringsItsVolumesAlsoToAStoppedInstance(t *testing.T) {
 		r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String()}))
 		r.hasRows("db", 5)
 	}
+}
+
+// The orders name data that the node lacks, as after a takeover.
+func TestAnOrderWithoutItsDataHoldsBackOnlyAReleaseThatRequiresIt(t *testing.T) {
+	t.Parallel()
+	r := newBackupRig(t, "--backup-dir", t.TempDir())
+	_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: "nightly"}})
+	r.must(err)
+	r.awaitBackup()
+	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "upload", Command: "form restore"}} }))
+	r.waitFor("db", "a remark on the restore", func(i api.Instance) bool {
+		return slices.ContainsFunc(verbs.Remarks(i, stmt.Key.String), func(m verbs.Remark) bool { return strings.Contains(m.Text, "is not confirmed") })
+	})
+	r.backUpNow()
+
+	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) {
+		s.Restores, s.Restart = map[int]crdt.Restore{0: {ID: "checkpoint", Required: true}}, s.Restart+1
+	}))
+	r.waitForCode("db", codes.AwaitsData)
+	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String()}))
+	r.hasRows("db", 5)
+}
+
+func TestARestoreAloneFillsAStoppedInstanceOnANodeWithAnIncompleteCopy(t *testing.T) {
+	r := newCopiesRig(t)
+	holder := r.awaitHolder(nil, 1)
+	next := r.otherThan(holder)
+	r.use(next)
+	r.addRow("saved")
+	file := r.backUp(false)
+	r.must(r.c.Stop(r.ctx, r.instance("db")))
+	r.waitForCode("db", codes.Stopped)
+	volumes := r.volumesFile(r.instance("db"), api.Replica{Node: next.key})
+	holder.kill()
+	next.kill()
+	r.must(os.Truncate(volumes, 4096))
+	next.start()
+	r.dial()
+	r.waitFor("db", "the loss of all copies", func(i api.Instance) bool {
+		p, _ := i.ProtectionOf(0)
+		return p.HolderAbsent && p.Successor.IsZero()
+	})
+	done, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
+	r.must(err)
+	if done.Node != next.key || done.Instance.Desired.Phase != string(crdt.PhaseStopped) {
+		t.Fatalf("db is restored on %s, and is %s", done.Node, done.Instance.Desired.Phase)
+	}
+	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.awaitHolder(holder, 0)
+	r.addRow("restored")
+}
+
+func TestARollbackBringsTheVolumesOfEachReplica(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{Replicas: 1, Replicate: storerun.Replication{Mode: crdt.ReplicateOff}})
+	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Replicas = 2 }))
+	id := r.instance("db").ID
+	r.must(r.c.WaitReady(r.ctx, id, verbs.Ready{Pack: r.pack.String(), All: true}))
+	r.must(r.c.WaitReady(r.ctx, id, verbs.Ready{Pack: r.release("next", nil).String(), All: true}))
+	r.write("db", 9)
+	_, err := r.c.Rollback(r.ctx, verbs.RollbackRequest{Instance: r.instance("db"), Volumes: true, Wait: true, All: true})
+	r.must(err)
+	for slot := range 2 {
+		r.awaitDisk("restored volumes", func(d verbs.NodeDisk) bool { return d.Slot == slot && d.Restored != "" })
+	}
+	r.wantRows("db", 0, 5)
 }

@@ -194,6 +194,8 @@ func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
 	if s != nil { // an upload waits for no rollout, and also fills a stopped VM
 		vm.Restore, vm.MissingSecrets = s.Restores[v.Slot.Slot].ID, s.HeldFor
 		vm.PrecedesRestore = vm.Restore != "" && (v.Keep || vm.Incarnation != v.Incarnation || vm.Restart != v.Restart)
+		vm.RestoreIsRequired = s.Restores[v.Slot.Slot].Required && !vm.PrecedesRestore
+		vm.NeedsRestore = vm.NeedsRestore && s.RestoreFloor(v.Slot.Slot) > 0 // a kept definition outlasts the order
 	}
 	if vm.IsFallback = v.Previous; !vm.Owner.IsZero() {
 		vm.OwnerKey = vm.Owner.String()

@@ -98,7 +98,7 @@ func (c *Client) RestoreCheckpoint(ctx context.Context, p *CheckpointPlan) (rest
 			return false, err
 		}
 	}
-	o := &dataOrder{c: c, inst: i, starts: p.Starts}
+	o := &dataOrder{c: c, inst: i}
 	for _, r := range p.replicas {
 		if d, has := p.disks[r.Slot]; has || len(p.disks) == 0 { // if none has the checkpoint, the node says so
 			o.returns = append(o.returns, checkpointReturn{replica: r, checkpoint: p.name, disk: *cmp.Or(d.to, &api.DiskTarget{})})

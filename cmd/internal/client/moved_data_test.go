@@ -288,3 +288,15 @@ func TestDeletedVolumesThatHadCopiesNeedAllNodesOrConsent(t *testing.T) {
 		})
 	}
 }
+
+func TestAnOlderNodeAcceptsTheRollbackOfStoppedVolumes(t *testing.T) {
+	h := newHolder(t)
+	must(t, h.c.Change(h.ctx, h.now(), func(s *crdt.Spec) {
+		s.Replicate, s.Phase = crdt.ReplicateOff, crdt.PhaseStopped
+		delete(s.Labels, plan.CopiesLabel)
+	}))
+	h.wantError(returnVerbs["rollback --volumes"](h, h.now()), "")
+	if s := h.spec(); s.Pack != h.firstPack || s.Phase != crdt.PhaseStopped || len(s.Restores) > 0 || h.requests.Load() != 1 {
+		t.Errorf("after %d requests, the spec is %+v", h.requests.Load(), s)
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -157,9 +158,6 @@ func (o *dataOrder) leaveNote(ctx context.Context, q *checkpointReturn) (err err
 // signWithNotes is bindAndSign for older nodes. Unless the change is signed, it cancels the notes, because a later
 // restart would bring the old data back.
 func (o *dataOrder) signWithNotes(ctx context.Context, sign signOrder) error {
-	if o.inst.Desired.Phase == string(crdt.PhaseStopped) && !o.starts {
-		return stoppedRollbackError(o.inst)
-	}
 	_, before, err := o.c.loadSpec(ctx, o.inst)
 	if err != nil {
 		return err
@@ -187,6 +185,14 @@ func (o *dataOrder) signWithNotes(ctx context.Context, sign signOrder) error {
 		err = errors.Join(err, o.c.RequestCheckpoint(ctx, o.inst, q.replica, api.CheckpointRequest{Verb: api.CheckpointReturn}))
 	}
 	return err
+}
+
+// warnNotesExpire tells how a stopped instance gets its data from older nodes.
+func (o *dataOrder) warnNotesExpire(ctx context.Context) {
+	for _, q := range o.returns {
+		progress.Warn(ctx, KindDisk, "%s is stopped, and on older nodes its volumes go back only if it starts within five minutes: form manage start %[1]s\n"+
+			"hint: after that, start it with: form checkpoint restore %[1]s/%d %s", o.inst.Name, q.replica.Slot, q.checkpoint)
+	}
 }
 
 // inferReturn takes a new checkpoint of replaced content as proof that an older node has obeyed its note. After a

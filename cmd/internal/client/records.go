@@ -157,12 +157,9 @@ func (c *Client) submitWithRecords(ctx context.Context, st *appState, raws, reco
 // DeleteWith deletes one of an author's instances. The last record keeps the release that served, the policy and all
 // secrets, for RestoreDeleted.
 func (c *Client) DeleteWith(ctx context.Context, au *crdt.Author, id string) error {
-	last, err := c.Serving(ctx, au, api.Instance{ID: id})
+	r, err := c.lastRecord(ctx, au, id)
 	if err != nil {
 		return err
-	}
-	if spec, _ := FindSpec(au, id); spec.IsConfidential() { // see requireTrustedServing
-		last = Serving{Spec: spec, Secrets: au.Secrets(id)}
 	}
 	raws, err := au.Delete(id)
 	if err != nil {
@@ -170,12 +167,7 @@ func (c *Client) DeleteWith(ctx context.Context, au *crdt.Author, id string) err
 	}
 	st := &appState{}
 	var records [][]byte
-	if last.Spec.ID != "" && last.Spec.Labels[plan.TasksLabel] == "" {
-		r := crdt.Record{Number: 1, Author: au.Owner(), Time: au.Now(), Spec: last.Spec, Deleted: true}
-		r.Spec.HeldFor = slices.Concat(r.Spec.HeldFor, last.Lacking)
-		for _, s := range last.Secrets {
-			r.Secrets = append(r.Secrets, crdt.SecretChange{Was: release.AsKept(s)})
-		}
+	if r.Spec.ID != "" && r.Spec.Labels[plan.TasksLabel] == "" {
 		if st.records, err = c.findRecordSource(ctx, au, ""); err == nil {
 			records, err = c.signRecord(au, r)
 		}
@@ -250,4 +242,21 @@ func (c *Client) eraseRecords(ctx context.Context, list []crdt.Record) error {
 		return nil
 	}
 	return c.submitInBatches(ctx, raws)
+}
+
+// lastRecord returns the record that the deletion of an instance leaves.
+func (c *Client) lastRecord(ctx context.Context, au *crdt.Author, id string) (crdt.Record, error) {
+	last, err := c.Serving(ctx, au, api.Instance{ID: id})
+	if err != nil {
+		return crdt.Record{}, err
+	}
+	if spec, _ := FindSpec(au, id); spec.IsConfidential() { // see requireTrustedServing
+		last = Serving{Spec: spec, Secrets: au.Secrets(id)}
+	}
+	r := crdt.Record{Number: 1, Author: au.Owner(), Time: au.Now(), Spec: last.Spec, Deleted: true}
+	r.Spec.HeldFor = slices.Concat(r.Spec.HeldFor, last.Lacking)
+	for _, s := range last.Secrets {
+		r.Secrets = append(r.Secrets, crdt.SecretChange{Was: release.AsKept(s)})
+	}
+	return r, nil
 }

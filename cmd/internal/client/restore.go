@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 	"unicode/utf8"
 
@@ -220,6 +219,11 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 	if err != nil {
 		return j.explainUnchanged(ctx, err)
 	}
+	if j.disk.change != nil && j.hadData && j.inst.HasCopies() { // a standby must not run the backup's release on later data
+		if j.entry.Required, err = j.allObeyOrders(ctx); err != nil {
+			return j.explainUnchanged(ctx, err)
+		}
+	}
 	mustWait, err := j.mustWaitForData(ctx)
 	if err = cmp.Or(j.checkStaying(ctx, j.inst.ID, j.host), err); err != nil {
 		return err
@@ -305,8 +309,7 @@ func (j *restoreJob) returnHosts(s *crdt.Spec) {
 // returnHostsEarly lets the order keep the replica on its node, if all nodes understand that. The instance then
 // gets its standbys even if this command is killed.
 func (j *restoreJob) returnHostsEarly(ctx context.Context) error {
-	nodes, err := j.API().Nodes(ctx)
-	if err != nil || slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureOrders) }) {
+	if all, err := j.allObeyOrders(ctx); err != nil || !all {
 		return err
 	}
 	j.entry.On = j.host.Node

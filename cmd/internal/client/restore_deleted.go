@@ -57,13 +57,27 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 	if p.target.Command = cmp.Or(pending.Command, p.command()); to.On != nil && !strings.Contains(p.target.Command, onFlag) {
 		p.target.Command = fmt.Sprintf("%.*s", crdt.MaxRestoreCommand, p.target.Command+onFlag+strings.Join(to.On, ","))
 	}
+	var living crdt.Record
+	if len(records) == 0 {
+		if living, err = c.recordOfLiving(ctx, h); err != nil {
+			return Restored{}, err
+		}
+	}
 	p.deleted = &deletedVolumes{}
 	if i := p.Instance; i.ID == "" {
-		*p.deleted, err = c.findDeleted(ctx, h, records, to.AcceptLoss)
+		if living.Spec.ID != "" {
+			*p.deleted, err = c.findUnused(ctx, h, living.Spec)
+		}
+		if err == nil && p.deleted.ID == "" {
+			*p.deleted, err = c.findDeleted(ctx, h, records, to.AcceptLoss)
+		}
 	} else {
 		var spec crdt.Spec
 		_, spec, err = c.loadSpec(ctx, i)
 		p.deleted.LeftVolumes = api.LeftVolumes{ID: pending.ID, Pack: i.Pack, Secrets: spec.HeldFor}
+	}
+	if living.Spec.ID != "" {
+		records = append(records, living)
 	}
 	if err == nil {
 		err = c.planDeleted(ctx, p, h, records)

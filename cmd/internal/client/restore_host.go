@@ -39,9 +39,10 @@ func (j *restoreJob) hostReplica(ctx context.Context, i api.Instance) (api.Repli
 	return r, err
 }
 
-// mustWaitForData reports whether only a restore in the spec keeps the replica from starting empty.
+// mustWaitForData reports whether only a restore in the spec keeps the replica from starting empty, or with
+// the data of another release.
 func (j *restoreJob) mustWaitForData(ctx context.Context) (bool, error) {
-	if !j.plan.Replaces || j.host.Code == codes.AwaitsData {
+	if !j.plan.Replaces || j.entry.Required || j.host.Code == codes.AwaitsData {
 		return true, nil
 	}
 	_, spec, err := j.loadSpec(ctx, j.inst)

@@ -33,7 +33,7 @@ func pendingRestore(s crdt.Spec, slot int) crdt.Restore {
 
 // AwaitsData reports whether a replica belongs to an unfinished restore, and has never run its app.
 func AwaitsData(s crdt.Spec, i api.Instance, slot int) bool {
-	return waitsByVariables(s) || s.Restores[slot].ID != "" && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+	return waitsByVariables(s) || s.Restores[slot].ID != "" && !s.Restores[slot].Required && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 		return r.Slot == slot && (r.Ready || r.StartedAt != nil || r.Phase == string(crdt.ClaimStopped))
 	})
 }

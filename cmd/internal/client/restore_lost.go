@@ -94,10 +94,6 @@ func (j *restoreJob) replaceLostHost(ctx context.Context) error {
 
 // checkNextHosts fails unless a node can obey the order. It reports whether the restore names other hosts than s.
 func (j *restoreJob) checkNextHosts(ctx context.Context, s crdt.Spec) (differ bool, err error) {
-	if s.Phase == crdt.PhaseStopped {
-		return false, usererr.Errorf(api.ExitFailed, "%s is stopped, so no other node takes it; nothing was restored", s.Name).
-			Hint("start it, which makes it wait for its data, and run the command again: form manage start %s", s.Name)
-	}
 	former := s.Operators
 	choice, err := j.resolveHosts(ctx, j.plan.target.On, s.Operators, s.Grant)
 	if err != nil {

@@ -35,7 +35,6 @@ type dataOrder struct {
 	c       *Client
 	inst    api.Instance
 	returns []checkpointReturn
-	starts  bool   // the change starts a stopped instance
 	id      string // "" for older nodes
 }
 
@@ -67,11 +66,15 @@ func (c *Client) returnWithData(ctx context.Context, i api.Instance, checkpoints
 	if err := o.bindAndSign(ctx, sign); err != nil {
 		return err
 	}
-	if i.Desired.Phase == string(crdt.PhaseStopped) {
+	switch {
+	case i.Desired.Phase != string(crdt.PhaseStopped):
+		return o.confirm(ctx)
+	case o.id == "":
+		o.warnNotesExpire(ctx)
+	default:
 		progress.Note(ctx, KindDisk, "%s is stopped, so its volumes go back when it starts: form manage start %[1]s", i.Name)
-		return nil
 	}
-	return o.confirm(ctx)
+	return nil
 }
 
 // nodesWithOrders returns the nodes that have plan.FeatureOrders, and are not dead.
@@ -84,6 +87,12 @@ func (c *Client) nodesWithOrders(ctx context.Context) (map[stmt.Key]bool, error)
 		}
 	}
 	return able, err
+}
+
+// allObeyOrders reports whether every node has plan.FeatureOrders.
+func (c *Client) allObeyOrders(ctx context.Context) (bool, error) {
+	nodes, err := c.API().Nodes(ctx)
+	return !slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureOrders) }), err
 }
 
 // bindAndSign does steps 1 and 2.
@@ -111,7 +120,7 @@ func (o *dataOrder) bindAndSign(ctx context.Context, sign signOrder) error {
 	return sign(func(s *crdt.Spec) {
 		s.Restores = maps.Clone(s.Restores) // a plan's spec shares the map with its predecessor
 		for _, r := range replicas {
-			setOrder(&s.Restores, r.Slot, crdt.Restore{ID: o.id})
+			setOrder(&s.Restores, r.Slot, crdt.Restore{ID: o.id, Required: true})
 		}
 		o.allowOlderDisks(s)
 	})
@@ -124,7 +133,7 @@ func (o *dataOrder) allowOlderDisks(s *crdt.Spec) {
 }
 
 // bind asks the holder, and then the standbys that could take over. A standby that fails does not prevent the
-// restore, because the owner may be unable to mend it.
+// restore, because the owner may be unable to mend it. If it takes over, the replica waits.
 func (o *dataOrder) bind(ctx context.Context, q checkpointReturn) error {
 	request := api.CheckpointRequest{Slot: q.replica.Slot, Verb: api.CheckpointBind, Restore: o.id, Name: q.checkpoint, Disk: q.disk}
 	if err := o.c.RequestCheckpoint(ctx, o.inst, q.replica, request); err != nil {
@@ -140,7 +149,11 @@ func (o *dataOrder) bind(ctx context.Context, q checkpointReturn) error {
 			err = node.Checkpoint(ctx, o.inst.ID, request)
 		}
 		if err != nil && ctx.Err() == nil {
-			progress.Warn(ctx, KindCopies, "the standby on %s cannot finish this restore if it takes over meanwhile: %v", o.c.NodeName(ctx, standby.Node), err)
+			outcome := "waits for the data"
+			if errors.Is(err, ErrOutdated) {
+				outcome = "starts without the data"
+			}
+			progress.Warn(ctx, KindCopies, "the standby on %s cannot finish this restore; if it takes over meanwhile, the replica %s: %v", o.c.NodeName(ctx, standby.Node), outcome, err)
 		}
 	}
 	return ctx.Err()
@@ -245,11 +258,16 @@ func findRestored(disks []api.Disk, id string) (isDone bool, replaced string) {
 	return isDone, replaced
 }
 
-// isFutile reports whether a restore can no longer happen: its replica runs on without it, or waits for a checkpoint
+// isFutile reports whether a restore can no longer happen: its replica runs on without it, or waits for required data
 // that its node lacks.
 func isFutile(order crdt.Restore, i api.Instance, slot int) bool {
 	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 		return r.Slot == slot && holdsSlot(r) && r.Generation >= i.Generation &&
-			(order.Command == "" && r.Code == codes.AwaitsData || order.ID == lostRestore && r.Ready)
+			((order.Command == "" || order.Required) && r.Code == codes.AwaitsData || runsWithoutRestore(i, r))
 	})
+}
+
+// runsWithoutRestore reports whether a replica is ready under a spec that names a restore, and has not got its data.
+func runsWithoutRestore(i api.Instance, r api.Replica) bool {
+	return r.Ready && holdsSlot(r) && r.Generation >= i.Generation && slices.Contains(i.Spec.Restoring, r.Slot)
 }

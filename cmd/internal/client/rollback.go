@@ -281,7 +281,8 @@ func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
 // checkVolumeRollback fails unless each replica can start with its checkpoint.
 func checkVolumeRollback(i api.Instance, to map[int]NodeDisk) error {
 	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move away from the earlier disk before its next start
-		return stoppedRollbackError(i)
+		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
+			Hint("start it, and run the command again: form manage start %s", i.Name)
 	}
 	for _, r := range i.Replicas {
 		if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
@@ -291,9 +292,4 @@ func checkVolumeRollback(i api.Instance, to map[int]NodeDisk) error {
 		}
 	}
 	return nil
-}
-
-func stoppedRollbackError(i api.Instance) error {
-	return usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
-		Hint("start it, and run the command again: form manage start %s", i.Name)
 }

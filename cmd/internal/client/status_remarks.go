@@ -51,11 +51,17 @@ func (c *Client) StatusHints(ctx context.Context, i api.Instance) ([]string, err
 	return slices.Concat(hints, FetchHints(i), c.ConfidentialHints(ctx, i)), err
 }
 
-// Remarks tell what protects an instance's data, which replicas are fake, and which nodes it has not left yet.
+// Remarks tell what protects an instance's data, which replicas are fake or not restored, and which nodes it has not left yet.
 func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 	all := remarksOnCopies(i)
 	for _, r := range FakeReplicas(i) {
 		all = append(all, Remark{Text: fmt.Sprintf("%s: replica %d is fake: its node %s starts no VMs", i.Name, r.Slot, nodeName(r.Node))})
+	}
+	for _, r := range i.Replicas {
+		if runsWithoutRestore(i, r) {
+			all = append(all, Remark{fmt.Sprintf("the restore of %s/%d is not confirmed, so it may run with its earlier data", i.Name, r.Slot),
+				"if the restore was interrupted, repeat it, or withdraw it: form manage start " + i.Name})
+		}
 	}
 	for _, k := range i.Spec.Leaving {
 		all = append(all, Remark{fmt.Sprintf("%s is still leaving %s, which may be able to read it until then", i.Name, nodeName(k)),

@@ -12,7 +12,7 @@ import (
 )
 
 // Restore names the data that a replica must run with. The replica's node puts that data into its
-// volumes once. A node that lacks the data does not start the replica.
+// volumes once. A node that lacks the data does not start the replica empty.
 type Restore struct {
 	// ID is a DNS label that no other restore of the instance has. The owner uploads the data under
 	// this name, binds a checkpoint to it, or hands over the volumes of the deleted VM that had this ID.
@@ -22,6 +22,8 @@ type Restore struct {
 	Command string `cbor:"command,omitempty"`
 	// On is the only node that may claim the slot, because the data cannot leave that node; zero: any.
 	On stmt.Key `cbor:"on,omitzero"`
+	// Required keeps the replica from running the spec's release with data of its own.
+	Required bool `cbor:"required,omitempty"`
 }
 
 // Tag stands for the ID in a claim, which has little room. It is never 0.

@@ -225,7 +225,7 @@ func (p *planner) planCopiedSlots(roles []*slotRole, own []crdt.Claim) (others [
 		switch isHolder := r.data.holder == p.Self && r.part != nil && r.part.Origin == r.data.origin; {
 		case !r.spec.HasCopies() && p.World.isAbandoned(r.data): // the owner lets the slot start anew
 			r.want.Deleted = true
-		case !r.status.HasCopy && p.World.isGivenUp(r.spec, r.data): // a mere voter may then claim the slot
+		case !r.status.Whole && p.World.isGivenUp(r.spec, r.data): // a node without a usable copy may then claim the slot
 			r.want.Deleted = true
 		case isHolder && r.hasClaim && p.endsCopying(r):
 			r.claim.Generation, r.part = r.nextGeneration(), nil

@@ -332,6 +332,8 @@ func (p *planner) planInstance(s *crdt.Spec) {
 		// node sees them then too, and resumes with the disk that it has.
 	case !kept && p.self != nil && isRunnable(s):
 		runs = p.claimVacancy(s, claims, busy) || p.claimOrderedMove(s, claims, busy) || p.tryMove(s, claims, busy)
+	case !kept && p.self != nil && hasClaimableSlot(s):
+		runs = p.claimVacancy(s, claims, busy)
 	default:
 		p.trackVacancies(s, claims)
 	}

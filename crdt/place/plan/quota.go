@@ -112,7 +112,7 @@ func (w World) quotaShares(owner stmt.Key) []quotaShare {
 				out = append(out, quotaShare{s, slot, now})
 			} else if w.copiedSlot(s, slot).exists() { // its takeover is no new replica
 				out = append(out, quotaShare{s, slot, shareRuns})
-			} else if isRunnable(s) {
+			} else if isClaimable(s, slot) {
 				out = append(out, quotaShare{s, slot, shareNew})
 			}
 		}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -15,10 +16,17 @@ const (
 	RestoresRun   = "run"
 )
 
+const reasonLacksRestore = "its node lacks the data of its restore; restore it again, or start it with the data that it has: form manage start "
+
 // reportAwaitedData changes the claim of a VM that has not started because its restore's data is
-// missing. The node has nothing to lose yet, so the claim must not pin the replica to it.
+// missing. If the node has nothing to lose yet, the claim must not pin the replica to it.
 func reportAwaitedData(s *crdt.Spec, c *crdt.Claim, vm VMStatus) {
 	if vm.Why.Code != codes.AwaitsData || vm.StartedAt != 0 {
+		return
+	}
+	if s.Restores[c.Slot].Required && (vm.HasVolumes || vm.HasData) {
+		c.Phase = crdt.ClaimUnhealthy
+		setReason(c, codes.AwaitsData, reasonLacksRestore+s.Name)
 		return
 	}
 	c.Phase = crdt.ClaimClaimed
@@ -37,6 +45,11 @@ func (p *planner) reportRestores(s *crdt.Spec, own []crdt.Claim) {
 		c.Release.Restored = 0
 		if r, named := s.Restores[c.Slot]; named && p.VMs[VMID(c.Instance, c.Slot)].Restored == r.ID {
 			c.Release.Restored = r.Tag()
+		} else if s.Phase == crdt.PhaseStopped && c.Phase == crdt.ClaimStopped && replacesLostData(s, *c) {
+			c.Phase = crdt.ClaimClaimed
+			if _, exists := p.VMs[VMID(c.Instance, c.Slot)]; exists {
+				reportAwaitedData(s, c, VMStatus{Why: codes.Why{Code: codes.AwaitsData}, Reason: "waits for its data"})
+			}
 		}
 	}
 }
@@ -55,11 +68,25 @@ func replacesLostData(s *crdt.Spec, c crdt.Claim) bool {
 	return floor > 0 && c.Generation >= floor
 }
 
+// isClaimable reports whether a slot should be filled. That of a stopped instance is filled only for such a restore.
+func isClaimable(s *crdt.Spec, slot int) bool {
+	return isRunnable(s) || s.RestoreFloor(slot) > 0 && unsupportedReason(s) == "" && place.OutOfBounds(*s) == ""
+}
+
+func hasClaimableSlot(s *crdt.Spec) bool {
+	for slot := range s.Replicas {
+		if isClaimable(s, slot) {
+			return true
+		}
+	}
+	return false
+}
+
 // isGivenUp reports whether such a restore replaces the data of a copied slot. A usable copy that answers
 // goes first, and the restore then keeps its content as a checkpoint.
 func (w World) isGivenUp(s *crdt.Spec, d copiedSlot) bool {
 	return d.generation < s.RestoreFloor(d.slot) && !slices.ContainsFunc(d.parts, func(c crdt.Claim) bool {
-		return (c.Copy.Whole || c.Node == d.holder) && !w.isAbsent(c.Node)
+		return (c.Copy.Whole || c.Node == d.holder && (!c.CopyOnly || c.Copy.Holds)) && !w.isAbsent(c.Node)
 	})
 }
 

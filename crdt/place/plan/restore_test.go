@@ -100,3 +100,16 @@ func TestAReturningNodeKeepsItsReplicaOnlyUntilTheRestoreHasItsData(t *testing.T
 		c.expect(0, "n2: running")
 	}
 }
+
+func TestAStoppedReplicaIsClaimedOnlyForARestore(t *testing.T) {
+	c := newCopySwarm(t, 2)
+	c.start()
+	c.change(func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+	c.pass(0)
+	c.kill(1)
+	c.orderRestoreOfLostData()
+	c.pass(time.Minute)
+	if out := c.hosts[2].out; len(out.VMs) != 1 || out.VMs[0].Run {
+		t.Errorf("the next node wants %+v, and not one stopped VM", out.VMs)
+	}
+}

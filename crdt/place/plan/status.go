@@ -90,6 +90,9 @@ func withSeparator(separator, text string) string {
 func stoppedStatus(w World, s *crdt.Spec) (string, string, codes.Code) {
 	for _, c := range w.Claims[s.ID] {
 		if !w.isDead(c.Node) && c.Phase != crdt.ClaimStopped && c.Phase != crdt.ClaimFailed {
+			if c.Why().Code == codes.AwaitsData && replacesLostData(s, c) {
+				return Pending, fmt.Sprintf("replica %d %s", c.Slot, c.Reason), codes.AwaitsData
+			}
 			return Pending, fmt.Sprintf("replica %d is stopping", c.Slot), codes.Stopping
 		}
 	}

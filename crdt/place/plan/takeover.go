@@ -137,7 +137,7 @@ func (p *planner) claimVacancy(s *crdt.Spec, claims []crdt.Claim, busy bool) boo
 	var pick *vacancy
 	var isTakeover bool // a takeover, which counts against the budget
 	for _, v := range p.findVacancies(s, claims) {
-		if p.awaitsEarlierHandover(s, claims, v.slot) {
+		if !isClaimable(s, v.slot) || p.awaitsEarlierHandover(s, claims, v.slot) {
 			continue
 		}
 		start, delay, perRank := p.takeoverSchedule(s, claims, v.slot)

@@ -74,7 +74,14 @@ func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) b
 	vm, exists := p.VMs[id]
 	p.keep[c.Pack], p.keep[s.Pack] = true, true
 	if s.Phase == crdt.PhaseStopped {
-		p.stopVM(s, c, vm, exists)
+		switch {
+		case exists || !replacesLostData(s, c):
+			p.stopVM(s, c, vm, exists)
+		case p.Packs[s.Pack].State != Complete:
+			p.awaitPack(s, c, vm, false)
+		default:
+			p.planStoppedVM(s, c)
+		}
 		return true
 	}
 	incarnation, restart := Incarnation(s, s.Pack), RestartToken(s)

@@ -86,9 +86,12 @@ func (s *Store) findBinding(id, restore string) (b binding, found bool, err erro
 	return all[at], err == nil && note.ID != restore, err
 }
 
-// IsBound reports whether a restore is that of a checkpoint, and has yet to begin.
+// IsBound reports whether a restore is that of a checkpoint on this node, and has yet to begin.
 func (s *Store) IsBound(id, restore string) (bool, error) {
-	_, found, err := s.findBinding(id, restore)
+	b, found, err := s.findBinding(id, restore)
+	if found && errors.Is(b.findCheckpoint(s.VolumesOf(id)), ErrNoCheckpoint) { // RestoreBound reports other errors
+		return false, nil
+	}
 	return found, err
 }
 

@@ -2,6 +2,7 @@ package disks
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -201,4 +202,49 @@ func (s *Store) noteDeletedStandby(id string) error {
 		return errors.Join(removeFile(s.pathOf(id, volumesPart)), s.noteLabel(id, label{}), s.MarkVolumesLeft(id))
 	}
 	return errors.Join(s.noteLabel(id, l), s.MarkVolumesLeft(id))
+}
+
+// GiveUpStandby makes way for a restore on a node that is left with a standby's copy. A whole copy becomes ordinary
+// disks. The volumes of any other become a checkpoint, so that no VM starts on them.
+func (s *Store) GiveUpStandby(ctx context.Context, id string) error {
+	if whole, err := isWholeCopy(s.runDir(id)); err != nil {
+		return err
+	} else if whole {
+		return s.EndCopy(id, true)
+	}
+	unlock, err := s.lock(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	dir := s.VolumesOf(id)
+	if s.VolumeBytes(id) > 0 {
+		saved := Checkpoint{VM: id, Why: "an incomplete copy, which may be unusable"}
+		if err := s.moveToCheckpoint(partPaths{volumesPart: s.pathOf(id, volumesPart)}, dir, saved); err != nil {
+			return err
+		}
+	}
+	if err := s.removeCopyDir(id); err != nil {
+		return err
+	}
+	for _, name := range []string{DiskFile, dataFile, restoreFile, standbyFile} { // after a crash, the last one causes a rerun
+		if err := removeFile(filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func isWholeCopy(run string) (bool, error) {
+	if !exists(logFiles(run).Dir) {
+		return false, nil
+	}
+	c, err := disklog.Open(logFiles(run))
+	if errors.Is(err, disklog.ErrNoCopy) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	state := c.State()
+	return state.Whole && !state.Unapplied, c.Close()
 }

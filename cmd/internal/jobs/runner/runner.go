@@ -236,7 +236,7 @@ func (i Instance) whyUnready() string {
 	switch {
 	case !i.Roles.Leader.Ready:
 		return "no replica is ready"
-	case i.Spec.AwaitsRestore(&i.Roles.Leader) || i.Spec.Env[guest.VolumesVariable] == guest.VolumesAwaited:
+	case i.Spec.Env[guest.VolumesVariable] == guest.VolumesAwaited: // under any other restore, a ready replica has data
 		return "a restore has not finished"
 	}
 	return ""

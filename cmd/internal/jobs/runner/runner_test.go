@@ -322,3 +322,12 @@ func FuzzReadMessage(f *testing.F) {
 		}
 	})
 }
+
+func TestARestoreThatNeverGetsItsDataHoldsNoJobBack(t *testing.T) {
+	inSwarm(t, beforeDue, nightly, func(s *swarm) {
+		s.change(func() { s.spec.Restores = map[int]crdt.Restore{0: {ID: "upload"}} })
+		if s.runUntil("02:31:00"); s.listStarted() == "" {
+			t.Error("the job has not run")
+		}
+	})
+}
