@@ -103,5 +103,7 @@ run_unit_tests() {
 	# The longest packages start first.
 	mapfile -t packages < <(go list ./fogvm ./cmd/formd ./fogvm/reconcile ./cmd/form ./... | grep -Ev "$computing")
 	step compile-with-race go list "${race[@]}" -export -test -deps -f '{{""}}' "${packages[@]}"
-	run_tests unit "${race[@]}" -p "$at_once" -parallel 4 -timeout 40m "${packages[@]}"
+	run_tests unit "${race[@]}" -p "$at_once" -parallel 4 -timeout 40m -skip '^TestModel$' "${packages[@]}"
+	# The model test only computes, so -race would leave it a tenth of its sequences.
+	run_tests model -timeout 40m -run '^TestModel$' ./cmd/formd
 }

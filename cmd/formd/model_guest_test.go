@@ -1,0 +1,188 @@
+package main_test
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/internal/sitepass"
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/seed"
+	"github.com/formthefog/formation/internal/squashfs"
+)
+
+// fakeGuest plays the agent and the app of a ready VM.
+type fakeGuest struct {
+	fogvm.VM
+	node *node
+}
+
+// volume is stored as JSON at the start of the disk for volumes.
+type volume struct {
+	Rows  numbers
+	Files map[string][]byte // by path
+}
+
+const volumeBytes = 16 << 10
+
+// listGuests returns the guests by the IDs of their instances.
+func (s *swarm) listGuests() map[string][]fakeGuest {
+	all := map[string][]fakeGuest{}
+	for _, n := range s.nodes {
+		for _, vm := range n.vms.Ready() {
+			all[vm.Guest.Instance] = append(all[vm.Guest.Instance], fakeGuest{vm, n})
+		}
+	}
+	return all
+}
+
+// writeRow lets each app write a row.
+func (s *swarm) writeRow(row int) error {
+	for _, list := range s.listGuests() {
+		g := list[0]
+		if g.Guest.Project == proxyProject {
+			continue
+		}
+		v, err := g.readVolume()
+		if err != nil {
+			return err
+		}
+		v.Rows |= 1 << row
+		text, err := json.Marshal(v)
+		if err == nil {
+			err = g.node.vms.WriteDisk(g.ID, "volumes", 0, append(text, 0))
+		}
+		if err != nil {
+			return fmt.Errorf("%s cannot write: %w", g.Guest.Hostname, err)
+		}
+	}
+	return nil
+}
+
+func (g fakeGuest) describe(f facts) error {
+	variables, err := guest.BundledVariables(g.Secrets)
+	if err != nil {
+		return err
+	}
+	values := map[string]string{}
+	for _, v := range g.Guest.Env {
+		values[v.Key] = v.Value
+	}
+	for _, v := range variables {
+		name, value, _ := strings.Cut(v, "=")
+		values[name] = value
+	}
+	for _, s := range g.Secrets {
+		values[s.Name] = string(s.Value)
+	}
+	f.set("guest's variable", values["MODE"])
+	f.set("guest's secret", values["TOKEN"])
+	if text, ok := values[sitepass.SecretName]; ok {
+		password, err := sitepass.Parse([]byte(text))
+		if err != nil {
+			return err
+		}
+		f.set("password", password.User)
+	}
+	if g.Guest.Project == proxyProject {
+		return nil
+	}
+	version, err := g.readVersion()
+	if err != nil {
+		return err
+	}
+	f.set("guest's files", string(version))
+	v, err := g.readVolume()
+	var uploads numbers
+	for name := range v.Files {
+		if n, ok := strings.CutPrefix(path.Base(name), "photo"); ok {
+			uploads |= 1 << number(n)
+		}
+	}
+	f.set("guest's rows", v.Rows)
+	f.set("guest's uploads", uploads)
+	return err
+}
+
+// readVersion reads the number in the pack's files. The layer of a shipped app is only that number.
+func (g fakeGuest) readVersion() ([]byte, error) {
+	if g.Guest.Project == "" {
+		return os.ReadFile(g.Lowers[0])
+	}
+	root, err := g.extractFiles()
+	if err != nil {
+		return nil, err
+	}
+	files, err := readFiles(root)
+	for name, content := range files {
+		if path.Base(name) == "version" {
+			return content, err
+		}
+	}
+	return nil, err
+}
+
+// extractFiles returns a folder with the local files that form up has put into the pack.
+func (g fakeGuest) extractFiles() (string, error) {
+	dir := filepath.Join(os.TempDir(), "files-"+g.Pack)
+	if _, err := os.Stat(dir); err == nil {
+		return dir, nil
+	}
+	return dir, squashfs.Extract(context.Background(), g.Lowers[0], dir)
+}
+
+// readVolume returns the volume after the agent's own code has merged the checkout's files into it.
+func (g fakeGuest) readVolume() (v volume, err error) {
+	raw, err := g.node.vms.ReadDisk(g.ID, "volumes", 0, volumeBytes)
+	if text, _, _ := bytes.Cut(raw, []byte{0}); err == nil && len(text) > 0 {
+		err = json.Unmarshal(text, &v)
+	}
+	if err != nil || len(g.Guest.Data.Seeds) == 0 {
+		return v, err
+	}
+	m := seed.Merger{Release: filepath.Base(g.Lowers[0]), UID: os.Getuid(), GID: os.Getgid(), Sync: func() error { return nil }, Log: slog.New(slog.DiscardHandler)}
+	if m.Root, err = g.extractFiles(); err != nil {
+		return v, err
+	}
+	if m.Volumes, err = os.MkdirTemp("", "volumes-"); err != nil {
+		return v, err
+	}
+	uploads := g.Guest.Data.Seeds[0]
+	if err := errors.Join(writeFiles(m.Volumes, v.Files), os.MkdirAll(filepath.Join(m.Volumes, uploads.OnDisk()), 0o755)); err != nil {
+		return v, err
+	}
+	if _, err := m.Merge(uploads); err != nil {
+		return v, err
+	}
+	v.Files, err = readFiles(m.Volumes)
+	return v, err
+}
+
+func readFiles(dir string) (map[string][]byte, error) {
+	files := map[string][]byte{}
+	return files, fs.WalkDir(os.DirFS(dir), ".", func(name string, e fs.DirEntry, err error) error {
+		if err == nil && e.Type().IsRegular() {
+			files[name], err = os.ReadFile(filepath.Join(dir, name))
+		}
+		return err
+	})
+}
+
+func writeFiles[T string | []byte](dir string, files map[string]T) error {
+	for name, content := range files {
+		name = filepath.Join(dir, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(content), 0o644)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

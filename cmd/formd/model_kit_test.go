@@ -1,0 +1,136 @@
+package main_test
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/progress"
+	route "github.com/formthefog/formation/cmd/internal/swarm"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// prepareDownloads returns a folder with what a new kit would download: a base, and an image whose name is
+// in the file "image".
+func prepareDownloads(t *testing.T) string {
+	ctx, dir, must := t.Context(), t.TempDir(), imagetest.Must[store.Entry]
+	registry := imagetest.NewRegistry()
+	defer registry.Close()
+	layer := imagetest.Must(imagetest.Layer(imagetest.Program("bin/app", "app"), imagetest.Program("bin/false", "false")))
+	name := imagetest.Must(registry.Push("app:1", imagetest.Must(imagetest.Image(v1.Config{Cmd: []string{"/bin/app"}}, layer))))
+	err := (&client.Store{Dir: filepath.Join(dir, "store")}).Use(ctx, func(s *store.Store) error {
+		base, err := s.PutBase(ctx, store.Base{
+			Name: formfile.DefaultFrom, Kernel: must(addImage(ctx, s, "kernel", "vmlinuz", "k")), Initrd: must(addImage(ctx, s, "initrd", "cpio", "i")),
+			Modules: must(addImage(ctx, s, "modules", "squashfs", "m")), Rootfs: must(addImage(ctx, s, "rootfs", "squashfs", "r")),
+		}, keyOf(laptop))
+		if err != nil {
+			return err
+		}
+		_, err = (&packer.Packer{Store: s, CacheDir: filepath.Join(dir, "cache")}).PullImage(ctx, name, image.PullMissing)
+		return errors.Join(err, s.SetName(formfile.DefaultFrom, base, keyOf(laptop).Public().(ed25519.PublicKey)), writeFiles(dir, map[string]string{"image": name}))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+func addImage(ctx context.Context, s *store.Store, kind, format, content string) (store.Entry, error) {
+	dir, err := os.MkdirTemp("", "image-")
+	if err != nil {
+		return store.Entry{}, err
+	}
+	defer os.RemoveAll(dir)
+	if err := writeFiles(dir, map[string]string{kind: content}); err != nil {
+		return store.Entry{}, err
+	}
+	return s.AddImage(ctx, filepath.Join(dir, kind), kind, format)
+}
+
+// resetKit leaves a kit with its key, the ticket and the downloads. Its checkout is gone too.
+func (s *swarm) resetKit(kit string) error {
+	dir := filepath.Join(s.dir, kit)
+	return errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(s.downloads)))
+}
+
+// nodeOf gives each kit another node to connect to.
+func (s *swarm) nodeOf(kit string) *node { return s.nodes[slices.Index(kitNames, kit)] }
+
+func (s *swarm) configOf(kit string, entry *node, p *process) client.Config {
+	dir := filepath.Join(s.dir, kit)
+	cfg := client.Config{
+		Route: route.Route{Peers: []string{entry.address}, Ticket: &s.ticket, TCP: p},
+		Key:   func() (ed25519.PrivateKey, error) { return keyOf(kit), nil },
+		Store: &client.Store{Dir: filepath.Join(dir, "store")}, CacheDir: filepath.Join(dir, "cache"), ConfidentialDir: filepath.Join(dir, "confidential"),
+	}
+	if kit == ci {
+		cfg.ActsFor = stmt.KeyOf(keyOf(laptop))
+	}
+	return cfg
+}
+
+// form is one run of the program form.
+type form struct {
+	command
+	swarm    *swarm
+	ctx      context.Context
+	client   *client.Client
+	instance api.Instance // zero if the app does not exist
+}
+
+var errKilled = errors.New("killed")
+
+func (s *swarm) runCommand(c command, entry *node) (err error) {
+	p := s.net.newProcess(fmt.Sprint("10.0.1.", 1+c.n%250))
+	defer p.kill()
+	ctx, cancel := context.WithTimeout(p.alive, patience)
+	defer cancel()
+	f := &form{command: c, swarm: s, ctx: progress.WithObserver(ctx, func(e progress.Event) {
+		if os.Getenv(logVariable) != "" && e.Text != "" {
+			fmt.Printf("       %s: %s\n", c.kit, e.Text)
+		}
+	})}
+	if verbs[c.verb].is(event) {
+		err = verbs[c.verb].run(f)
+	} else {
+		err = f.connectAndRun(entry, p)
+	}
+	if p.alive.Err() != nil {
+		err = errKilled
+	}
+	if err != nil {
+		fmt.Printf("       %s: %v\n", c.kit, err)
+	}
+	return err
+}
+
+func (f *form) connectAndRun(entry *node, p *process) (err error) {
+	if f.client, err = client.Dial(f.ctx, f.swarm.configOf(f.kit, entry, p)); err != nil {
+		return err
+	}
+	defer f.client.Close()
+	if f.instance, err = f.client.FindWhole(f.ctx, refOf(f.app)); f.app == proxy && client.ExitCode(err) == api.ExitNotFound {
+		f.instance, err = f.client.FindWhole(f.ctx, refOf(renamedProxy))
+	}
+	if err != nil && client.ExitCode(err) != api.ExitNotFound {
+		return err
+	}
+	p.writesLeft.Store(int64(f.killedAfter))
+	return verbs[f.verb].run(f)
+}
+
+func refOf(app string) client.Ref { return client.Ref{Text: app, Name: app, Slot: -1} }

@@ -1,0 +1,163 @@
+package main_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/libp2p/go-libp2p/gologshim"
+
+	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/testtier"
+)
+
+// The variables of TestModel; see CONTRIBUTING.md.
+const (
+	countVariable = "FORMATION_SEQUENCES"
+	seedVariable  = "FORMATION_SEED"
+	stepsVariable = "FORMATION_STEPS"
+	logVariable   = "FORMATION_NODE_LOG"
+	// TestModel passes these to the process that plays one sequence.
+	folderVariable    = "FORMD_TEST_FOLDER"
+	downloadsVariable = "FORMD_TEST_DOWNLOADS"
+)
+
+// crossings are sequences that every run plays.
+var crossings = map[string]string{
+	"a fresh clone keeps uploads, variables and the public site": "laptop up shop-app 1; desktop up-fresh shop-app 2",
+	"a rollback returns variables and secrets on any machine":    "laptop ship web 1; laptop ship web 2; laptop wipe web 3; desktop rollback web 4; ci update web 5; ci rollback web 6",
+	"another machine gives an undone release up":                 "laptop ship web 1; laptop backup web 2; laptop ship-broken web 3; desktop restore web 4",
+	"a release that merges with a restart is undone":             "laptop ship web 1; laptop ship-broken web 2 & ci restart web 3 apart",
+	"protection follows a service": "laptop up-renamed notes-proxy 1; laptop password notes-proxy 2; laptop domain notes-proxy 3; laptop job notes-proxy 4; " +
+		"desktop up-alone notes-proxy 5; desktop up-shared notes-proxy 6",
+	"a backup protects a new instance": "laptop ship web 1; laptop password web 2; laptop domain web 3; laptop backup web 4; laptop password-rm web 5; " +
+		"laptop delete web 6; desktop ship web 7; desktop restore web 8",
+	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +
+		"laptop hosts web 6; laptop delete web 7; desktop undelete web 8",
+}
+
+// TestModel plays sequences of verbs through the client and three whole nodes with fake VMs. After each
+// step, guests and visitors must get what the model in model_test.go says.
+func TestModel(t *testing.T) {
+	if dir := os.Getenv(folderVariable); dir != "" {
+		playHere(t, dir)
+		return
+	}
+	r := &runner{downloads: prepareDownloads(t)}
+	if text := os.Getenv(stepsVariable); text != "" {
+		report, err := r.play(t, mustParse(t, text))
+		if t.Log("\n" + report); err != nil {
+			t.Error(err)
+		}
+		return
+	}
+	t.Cleanup(func() {
+		t.Logf("%d sequences, with %v of CPU each", r.played.Load(), time.Duration(r.cpu.Load()/max(1, r.played.Load())).Round(time.Millisecond))
+	})
+	for name, text := range crossings {
+		t.Run(name, func(t *testing.T) { r.check(t, mustParse(t, text)) })
+	}
+	for _, o := range operations {
+		t.Run(o.name, func(t *testing.T) {
+			if os.Getenv(countVariable) == "" {
+				testtier.NeedAll(t)
+			}
+			r.check(t, mustParse(t, beforeOperation+o.steps))
+		})
+	}
+	first := readNumber(t, seedVariable, "1")
+	for i := range readNumber(t, countVariable, "10") {
+		t.Run(fmt.Sprint("seed ", first+i), func(t *testing.T) { r.check(t, generate(first+i)) })
+	}
+}
+
+func mustParse(t *testing.T, text string) sequence {
+	s, err := parseSequence(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func readNumber(t *testing.T, variable, usual string) uint64 {
+	n, err := strconv.ParseUint(cmp.Or(os.Getenv(variable), usual), 10, 64)
+	if err != nil {
+		t.Fatalf("%s: %v", variable, err)
+	}
+	return n
+}
+
+// runner gives each sequence a process, because libraries keep timers in global pools, which two synctest
+// bubbles cannot share. A sequence that panics or hangs then shrinks like any other.
+type runner struct {
+	downloads   string
+	played, cpu atomic.Int64
+	hasShrunk   atomic.Bool // one fault may fail many sequences, so only the first shrinks
+}
+
+func (r *runner) check(t *testing.T, s sequence) {
+	t.Parallel()
+	report, err := r.play(t, s)
+	if err == nil {
+		return
+	}
+	if !testing.Short() && !r.hasShrunk.Swap(true) {
+		s = shrink(s, func(s sequence) bool {
+			shorter, err := r.play(t, s)
+			if err != nil {
+				report = shorter
+			}
+			return err != nil
+		})
+	}
+	t.Errorf("%v\n%s\nto replay it: %s='%v' go test ./cmd/formd -run TestModel", err, report, stepsVariable, s)
+}
+
+func (r *runner) play(t *testing.T, s sequence) (report string, err error) {
+	dir, err := os.MkdirTemp("/dev/shm", "model-") // in memory, because the nodes flush thousands of files
+	if err != nil {
+		dir = t.TempDir()
+	}
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestModel$", "-test.timeout=3m")
+	cmd.Env = append(os.Environ(), folderVariable+"="+dir, downloadsVariable+"="+r.downloads, stepsVariable+"="+s.String(),
+		"TMPDIR="+dir, "HOME="+dir, "GOMAXPROCS=1", "GOGC=400", "GORACE=halt_on_error=1 atexit_sleep_ms=0")
+	output, err := cmd.CombinedOutput()
+	if state := cmd.ProcessState; state != nil {
+		r.played.Add(1)
+		r.cpu.Add(int64(state.UserTime() + state.SystemTime()))
+	}
+	return strings.TrimSpace(string(output)), errors.Join(err, os.RemoveAll(dir))
+}
+
+// playHere plays one sequence in virtual time, and ends the process with the nodes still running.
+func playHere(t *testing.T, dir string) {
+	steps := mustParse(t, os.Getenv(stepsVariable))
+	gologshim.SetDefaultHandler(slog.DiscardHandler) // libp2p would log that each connection lacks keep-alives
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.New("the simulated network has no DNS")
+	}}
+	synctest.Test(t, func(*testing.T) {
+		time.Sleep(time.Until(time.Date(2030, time.June, 1, 12, 0, 0, 0, time.UTC)))
+		boottime.Simulate(time.Now().Add(-time.Hour))
+		s, err := startSwarm(dir, os.Getenv(downloadsVariable))
+		if err == nil {
+			err = s.play(steps)
+		}
+		if err != nil {
+			fmt.Println("FAULT:", err)
+			os.Exit(1)
+		}
+		os.Exit(0)
+	})
+}

@@ -1,0 +1,192 @@
+package main_test
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing/synctest"
+	"time"
+
+	formd "github.com/formthefog/formation/cmd/formd"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
+)
+
+// swarm is three nodes, each of them an ingress, and the kits of one owner.
+type swarm struct {
+	dir, downloads string
+	net            network
+	outside        *process // of visitors and observers
+	nodes          []*node
+	ticket         stmt.Ticket
+	owner          *client.Client      // observes
+	scopes         []string            // of the limited key
+	domains        map[string][]string // by app; see noteDomains
+}
+
+type node struct {
+	cfg     config.Config
+	ip      string
+	key     stmt.Key
+	address string
+	api     *api.Client // over its local socket
+	state   *crdt.Replica
+	vms     *fogvm.Fake
+	kill    func() error
+}
+
+func keyOf(kit string) ed25519.PrivateKey {
+	seed := sha256.Sum256(fmt.Append(nil, kit == ci))
+	return ed25519.NewKeyFromSeed(seed[:])
+}
+
+func startSwarm(dir, downloads string) (s *swarm, err error) {
+	s = &swarm{dir: dir, downloads: downloads, domains: map[string][]string{}}
+	s.outside = s.net.newProcess("10.0.2.1")
+	if err := os.Mkdir(filepath.Join(dir, "nas"), 0o700); err != nil {
+		return nil, err
+	}
+	ticket := ""
+	for i := range 3 {
+		n := s.newNode(i+1, ticket)
+		if err := s.start(n); err != nil {
+			return nil, err
+		}
+		if s.nodes = append(s.nodes, n); i == 0 {
+			text, err := os.ReadFile(n.cfg.InviteFile)
+			if err != nil {
+				return nil, err
+			}
+			ticket = strings.TrimSpace(string(text))
+		}
+	}
+	if s.ticket, err = stmt.ParseTicket(ticket); err != nil {
+		return nil, err
+	}
+	for _, kit := range kitNames {
+		if err := s.resetKit(kit); err != nil {
+			return nil, err
+		}
+	}
+	return s, s.awaitNodes()
+}
+
+// allowDeploys gives the limited key the scopes of all apps, once a new one exists.
+func (s *swarm) allowDeploys(w world) error {
+	var scopes []string
+	for name, a := range w.apps {
+		if a.exists() && name != proxy {
+			scopes = append(scopes, "deploy:"+name)
+		}
+	}
+	if len(client.MissingFrom(scopes, s.scopes)) == 0 {
+		return nil
+	}
+	may, err := crdt.NewScopes(scopes...)
+	if err != nil {
+		return err
+	}
+	s.scopes = scopes
+	err = s.owner.SetDevice(context.Background(), crdt.Device{Key: stmt.KeyOf(keyOf(ci)), Name: ci, May: may})
+	return errors.Join(err, retry(s.checkAgreement))
+}
+
+func (s *swarm) checkAgreement() error {
+	synctest.Wait()
+	if slices.ContainsFunc(s.nodes, func(n *node) bool { return n.state.Fingerprint() != s.nodes[0].state.Fingerprint() }) {
+		return errors.New("the nodes have different statements")
+	}
+	return nil
+}
+
+func (s *swarm) newNode(number int, ticket string) *node {
+	c, ip := config.Default(config.Env{Getenv: func(string) string { return s.dir }}), fmt.Sprint("10.0.0.", number)
+	c.Name, c.Join, c.Operator = fmt.Sprint("n", number), ticket, []string{stmt.KeyOf(keyOf(laptop)).String()}
+	c.Data, c.BackupDir, c.InviteFile = filepath.Join(s.dir, c.Name), filepath.Join(s.dir, "nas"), filepath.Join(s.dir, "ticket")
+	c.Listen, c.NoMDNS, c.NoPortmap = []string{"/ip4/" + ip + "/tcp/4001"}, true, true
+	c.Web, c.Gateway, c.Mesh, c.IngressHTTPS, c.PasswordFile = config.Off, config.Off, config.Off, config.Off, config.Off
+	c.Ingress, c.IngressHTTP, c.IngressDomain = true, ip+":80", []string{"apps.test"}
+	c.VMDriver, c.CPUs, c.Memory, c.Disk = fogvm.DriverFake, 8, 16<<30, 100<<30
+	c.TakeoverDelay, c.LogLevel = config.Duration(time.Second), cmp.Or(os.Getenv(logVariable), "error")
+	return &node{cfg: c, ip: ip}
+}
+
+// readyLine receives a node's standard output.
+type readyLine chan struct{}
+
+func (r readyLine) Write(b []byte) (int, error) { close(r); return len(b), nil }
+
+func (s *swarm) start(n *node) error {
+	p, vms, log := s.net.newProcess(n.ip), &fogvm.Fake{}, io.Discard
+	if os.Getenv(logVariable) != "" {
+		log = os.Stdout
+	}
+	socket, err := p.Listen("tcp", n.ip+":1")
+	if err != nil {
+		return err
+	}
+	ready := make(readyLine)
+	state, ended := formd.StartSimulated(p.alive, n.cfg, p, socket, vms, ready, log)
+	select {
+	case <-ready:
+	case err := <-ended:
+		return fmt.Errorf("start %s: %w", n.cfg.Name, err)
+	}
+	n.state, n.vms, n.kill = state, vms, func() error {
+		p.kill()
+		err := <-ended
+		for _, vm := range vms.Ready() {
+			vms.Kill(vm.ID, "its host died")
+		}
+		return err
+	}
+	n.api = api.NewClient(func(ctx context.Context) (net.Conn, error) { return s.outside.DialContext(ctx, "tcp", n.ip+":1") })
+	self, err := n.api.Node(p.alive)
+	n.key, n.address = self.Node.Key, n.cfg.Listen[0]+"/p2p/"+self.Node.Key.String()
+	return err
+}
+
+// awaitNodes waits until every node sees the others alive, and connects the owner again.
+func (s *swarm) awaitNodes() error {
+	err := retry(func() error {
+		for _, n := range s.nodes {
+			seen, err := n.api.Nodes(context.Background())
+			if err != nil || len(seen) < len(s.nodes) || slices.ContainsFunc(seen, func(o api.Node) bool { return o.Live != "alive" }) {
+				return errors.Join(fmt.Errorf("%s does not see all nodes alive", n.cfg.Name), err)
+			}
+		}
+		return nil
+	})
+	if err == nil && s.owner != nil {
+		err = s.owner.Close()
+	}
+	if err == nil {
+		s.owner, err = client.Dial(context.Background(), s.configOf(laptop, s.nodes[0], s.outside))
+	}
+	return err
+}
+
+// patience limits each command and each wait, in virtual time.
+const patience = 2 * time.Minute
+
+// retry calls check until it succeeds, and otherwise returns its last error.
+func retry(check func() error) error {
+	for began := time.Now(); ; time.Sleep(250*time.Millisecond + time.Since(began)/4) {
+		if err := check(); err == nil || time.Since(began) > patience {
+			return err
+		}
+	}
+}

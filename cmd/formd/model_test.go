@@ -1,0 +1,375 @@
+package main_test
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// This file is the model: what each verb must do to an app. It knows no node, spec or kit, so no result can
+// depend on the machine that ran a command. Every value is the number of the command that set it; 0 means none.
+
+// The apps. form ship makes web, form clone makes twin, and form up makes shop and proxy. The proxy is a
+// service without data of its own, whose instance changes with its compose file.
+const web, twin, shop, proxy = "web", "twin", "shop-app", "notes-proxy"
+
+var appNames = []string{web, twin, shop, proxy}
+
+// release is what a way back returns.
+type release struct {
+	files, variable, secret int
+	job, domain             int     // of the Formfile or compose file
+	uploads                 numbers // that its pack brings to the volume
+	isBroken                bool
+}
+
+// policy is what commands add to an app. Going back never changes it.
+type policy struct {
+	password, job, domain   int
+	hosts, copies, schedule int
+}
+
+// data is the content of the volume.
+type data struct {
+	rows    numbers // the app writes one after each step
+	uploads numbers
+}
+
+// numbers is a set with one bit for each number.
+type numbers uint64
+
+const maxNumber = 63
+
+func (s numbers) String() string {
+	var list []int
+	for n := range maxNumber + 1 {
+		if s&(1<<n) != 0 {
+			list = append(list, n)
+		}
+	}
+	return fmt.Sprint(list)
+}
+
+type app struct {
+	birth  int // tells it from earlier apps of its name
+	serves release
+	failed release // the nodes have undone it, and the next ship or update builds on it
+	policy
+	data
+	earlier    []release // those that have served, oldest first
+	checkpoint *app
+	// replaced is the app before its last ship, while its node has the disk of that release.
+	replaced   *app
+	jobsPaused bool
+}
+
+func (a app) exists() bool   { return a.serves.files != 0 }
+func (a app) isUndone() bool { return a.failed.files != 0 }
+
+// world has the apps by name. No verb changes a slice or a pointer's target in place.
+type world struct{ apps, deleted, backups map[string]app }
+
+func newWorld() world { return world{map[string]app{}, map[string]app{}, map[string]app{}} }
+
+// after returns the world after a command that is done.
+func (w world) after(c command) world {
+	w = world{maps.Clone(w.apps), maps.Clone(w.deleted), maps.Clone(w.backups)}
+	if effect := verbs[c.verb].effect; effect != nil && !c.isForbidden() {
+		a := w.apps[c.app]
+		isNew := !a.exists()
+		effect(w, &a, c)
+		a.uploads |= a.serves.uploads
+		if former := w.deleted[c.app]; isNew && a.exists() { // a deletion does not end the protection of a name
+			a.birth, a.password, a.hosts = c.n, cmp.Or(a.password, former.password), cmp.Or(a.hosts, former.hosts)
+		}
+		w.apps[c.app] = a
+	}
+	return w
+}
+
+// withRow returns the world after each app has written a row.
+func (w world) withRow(row int) world {
+	w.apps = maps.Clone(w.apps)
+	for name, a := range w.apps {
+		if a.exists() {
+			a.rows |= 1 << row
+			w.apps[name] = a
+		}
+	}
+	return w
+}
+
+// release lets the next release serve, unless it is broken.
+func (a *app) release(edit func(*release)) {
+	next := cmp.Or(a.failed, a.serves)
+	if edit(&next); next.isBroken {
+		a.failed = next
+		return
+	}
+	if before := *a; a.exists() && next != a.serves {
+		a.earlier, a.replaced = append(slices.Clip(a.earlier), a.serves), nil
+		if next.files != a.serves.files && !a.isUndone() {
+			a.replaced = &before
+		}
+	}
+	a.serves, a.failed = next, release{}
+}
+
+// revived returns an app as a backup, a clone or a deletion keeps it.
+func (a app) revived() app {
+	return app{birth: a.birth, serves: a.serves, policy: a.policy, data: a.data, jobsPaused: a.jobsPaused}
+}
+
+// restoreData gives an undone release up, if the data comes with a disk of the release that serves.
+func (a *app) restoreData(saved app) {
+	if a.data = saved.data; saved.serves.files == a.serves.files {
+		a.failed = release{}
+	}
+}
+
+// verb is one kind of command.
+type verb struct {
+	weight int // how often sequences have it
+	traits trait
+	// fits reports whether the verb makes sense now. nil means that it does if the app exists.
+	fits   func(w world, a app, name string) bool
+	effect func(w world, a *app, c command) // nil: nothing may change
+	run    func(*form) error
+}
+
+type trait int
+
+const (
+	delegable    trait = 1 << iota // a limited key may do it
+	mayNeedOwner                   // a limited key does all of it, or is refused
+	concurrent                     // it may run at the same time as another such verb
+	repeated                       // if form is killed, the user runs it again, as the manual says
+	releases                       // it fails if the nodes undo the release
+	event                          // it happens without form
+	forProxy                       // it also applies to the proxy
+)
+
+func (v verb) is(t trait) bool { return v.traits&t != 0 }
+
+func isWeb(_ world, _ app, name string) bool     { return name == web }
+func isShop(_ world, _ app, name string) bool    { return name == shop }
+func isProxy(_ world, _ app, name string) bool   { return name == proxy }
+func isShipped(_ world, a app, name string) bool { return name != shop && a.exists() }
+func isUp(_ world, a app, name string) bool      { return name == shop && a.exists() }
+func hasCopies(_ world, a app, _ string) bool    { return a.exists() && copiesMode(a.copies) != "off" }
+
+func keepProxy(_ world, a *app, _ command) { a.serves.files = 1 }
+
+var verbs = map[string]verb{
+	"ship": {weight: 4, traits: concurrent | releases, fits: isWeb, run: (*form).ship, effect: func(_ world, a *app, c command) {
+		a.release(func(r *release) { *r = release{files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n} })
+	}},
+	"ship-files": {weight: 3, traits: concurrent | releases | delegable, fits: isShipped, run: (*form).shipFiles, effect: func(_ world, a *app, c command) {
+		a.release(func(r *release) { r.files, r.job, r.isBroken = c.n, c.n, false })
+	}},
+	"ship-broken": {weight: 4, traits: concurrent | releases, fits: isShipped, run: (*form).shipBroken, effect: func(_ world, a *app, c command) {
+		a.release(func(r *release) { r.files, r.variable, r.secret, r.job, r.isBroken = c.n, c.n, c.n, c.n, true })
+	}},
+	"update": {weight: 3, traits: concurrent | releases | delegable, fits: isShipped, run: (*form).update, effect: func(_ world, a *app, c command) {
+		a.release(func(r *release) { r.variable = c.n })
+	}},
+	"restart": {weight: 1, traits: concurrent | delegable, run: (*form).restart},
+
+	"up": {weight: 3, traits: releases, fits: isShop, run: (*form).up, effect: func(_ world, a *app, c command) {
+		a.release(func(r *release) {
+			*r = release{files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n, uploads: a.serves.uploads | 1<<c.n}
+		})
+	}},
+	"up-broken": {weight: 2, traits: releases, fits: isUp, run: (*form).upBroken, effect: func(_ world, a *app, c command) {
+		a.release(func(r *release) { r.files, r.isBroken = c.n, true })
+	}},
+	// A fresh clone has no .env and no uploads, and its user passes no flag.
+	"up-fresh": {weight: 3, traits: releases, fits: isUp, run: (*form).upFresh, effect: func(_ world, a *app, c command) {
+		a.release(func(r *release) {
+			*r = release{files: c.n, variable: c.n, secret: a.serves.secret, job: c.n, domain: c.n, uploads: a.serves.uploads}
+		})
+	}},
+	// The proxy gets its own VM, another name, or the volume of another service. Its policy follows.
+	"up-alone":   {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upAlone, effect: keepProxy},
+	"up-renamed": {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upRenamed, effect: keepProxy},
+	"up-shared":  {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upShared, effect: keepProxy},
+
+	// No way back returns a value that form secret set has replaced.
+	"secret": {weight: 3, traits: concurrent | repeated, fits: isShipped, run: (*form).setSecret, effect: func(_ world, a *app, c command) {
+		a.serves.secret, a.earlier = c.n, slices.Clone(a.earlier)
+		for i := range a.earlier {
+			a.earlier[i].secret = c.n
+		}
+		if a.isUndone() {
+			a.failed.secret = c.n
+		}
+	}},
+	"password": {weight: 2, traits: forProxy | concurrent | repeated, run: (*form).setPassword, effect: func(_ world, a *app, c command) { a.password = c.n }},
+	"password-rm": {weight: 1, traits: forProxy | repeated, run: (*form).removePassword,
+		fits:   func(_ world, a app, _ string) bool { return a.password != 0 },
+		effect: func(_ world, a *app, _ command) { a.password = 0 }},
+	"domain": {weight: 2, traits: forProxy | concurrent, run: (*form).addDomain,
+		fits:   func(_ world, a app, _ string) bool { return a.exists() && a.domain == 0 },
+		effect: func(_ world, a *app, c command) { a.domain = c.n }},
+	"domain-rm": {weight: 1, run: (*form).removeDomain,
+		fits:   func(_ world, a app, _ string) bool { return a.domain != 0 },
+		effect: func(_ world, a *app, _ command) { a.domain = 0 }},
+	"job":      {weight: 2, traits: forProxy | concurrent | delegable, run: (*form).addJob, effect: func(_ world, a *app, c command) { a.job = c.n }},
+	"copies":   {weight: 1, traits: delegable, run: (*form).setCopies, effect: func(_ world, a *app, c command) { a.copies = c.n }},
+	"schedule": {weight: 1, traits: concurrent | repeated, run: (*form).scheduleBackups, effect: func(_ world, a *app, c command) { a.schedule = c.n }},
+	"hosts": {weight: 1, traits: repeated, fits: hasCopies, run: (*form).nameHosts, effect: func(_ world, a *app, c command) {
+		a.hosts, a.replaced = c.n, nil
+	}},
+
+	"rollback": {weight: 4, run: (*form).rollBack, traits: mayNeedOwner,
+		fits: func(_ world, a app, _ string) bool { return a.isUndone() || len(a.earlier) > 0 },
+		effect: func(_ world, a *app, _ command) {
+			if !a.isUndone() {
+				a.release(func(r *release) { *r = a.earlier[len(a.earlier)-1] })
+			}
+			a.failed, a.replaced = release{}, nil
+		}},
+	"rollback-volumes": {weight: 3, run: (*form).rollBackWithVolumes,
+		fits: func(_ world, a app, _ string) bool { return !a.isUndone() && a.replaced != nil },
+		effect: func(_ world, a *app, _ command) {
+			a.data = a.replaced.data
+			a.release(func(r *release) { *r = a.earlier[len(a.earlier)-1] })
+			a.replaced = nil
+		}},
+	"rollback-to-first": {weight: 2, run: (*form).rollBackToFirst, traits: mayNeedOwner,
+		fits: func(_ world, a app, _ string) bool { return len(a.earlier) > 0 && a.earlier[0] != a.serves },
+		effect: func(_ world, a *app, _ command) {
+			a.release(func(r *release) { *r = a.earlier[0] })
+			a.replaced = nil
+		}},
+	// form manage rollback gives an undone release up. Otherwise it returns only the files and their jobs.
+	"manage-rollback": {weight: 3, run: (*form).rollBackFiles, traits: mayNeedOwner,
+		fits: func(_ world, a app, name string) bool { return name != shop && (a.isUndone() || a.replaced != nil) },
+		effect: func(_ world, a *app, _ command) {
+			if !a.isUndone() {
+				a.release(func(r *release) { r.files, r.job = a.replaced.serves.files, a.replaced.serves.job })
+			}
+			a.failed, a.replaced = release{}, nil
+		}},
+	"manage-rollback-volumes": {weight: 3, run: (*form).rollBackFilesAndVolumes,
+		fits: func(_ world, a app, name string) bool { return name != shop && !a.isUndone() && a.replaced != nil },
+		effect: func(_ world, a *app, _ command) {
+			old := *a.replaced
+			a.release(func(r *release) { r.files, r.job = old.serves.files, old.serves.job })
+			a.data, a.replaced = old.data, nil
+		}},
+
+	"checkpoint": {weight: 3, run: (*form).createCheckpoint,
+		fits:   func(_ world, a app, _ string) bool { return a.exists() && a.checkpoint == nil },
+		effect: func(_ world, a *app, _ command) { a.checkpoint = new(a.revived()) }},
+	"checkpoint-restore": {weight: 4, run: (*form).restoreCheckpoint,
+		fits:   func(_ world, a app, _ string) bool { return a.checkpoint != nil },
+		effect: func(_ world, a *app, _ command) { a.restoreData(*a.checkpoint) }},
+	"backup": {weight: 3, traits: repeated, run: (*form).backUp, effect: func(w world, a *app, c command) { w.backups[c.app] = a.revived() }},
+	"restore": {weight: 5, traits: repeated, run: (*form).restore,
+		fits: func(w world, a app, name string) bool {
+			saved := w.backups[name] // another instance must not have other hosts
+			return saved.exists() && (!a.exists() || a.birth == saved.birth || saved.hosts == 0 || saved.hosts == a.hosts)
+		},
+		effect: func(w world, a *app, c command) {
+			saved := w.backups[c.app]
+			if !a.exists() {
+				*a = saved
+			} else if a.birth != saved.birth { // the data brings along the policy that the app lacks
+				a.password, a.domain = cmp.Or(a.password, saved.password), cmp.Or(a.domain, saved.domain)
+				a.job, a.schedule = cmp.Or(a.job, saved.job), cmp.Or(a.schedule, saved.schedule)
+			}
+			a.restoreData(saved)
+		}},
+	"clone": {weight: 1, traits: repeated, run: (*form).clone,
+		fits: func(w world, a app, name string) bool { return name == twin && !a.exists() && w.apps[web].exists() },
+		effect: func(w world, a *app, _ command) {
+			*a = w.apps[web].revived()
+			a.serves.domain, a.domain, a.schedule, a.jobsPaused = 0, 0, 0, true
+		}},
+	"delete": {weight: 2, run: (*form).delete, effect: func(w world, a *app, c command) { w.deleted[c.app], *a = *a, app{} }},
+	"undelete": {weight: 8, traits: repeated, run: (*form).undelete,
+		fits: func(w world, a app, name string) bool { return !a.exists() && w.deleted[name].exists() },
+		effect: func(w world, a *app, c command) {
+			*a = w.deleted[c.app].revived()
+			a.checkpoint = w.deleted[c.app].checkpoint
+			delete(w.deleted, c.app)
+		}},
+
+	"move": {weight: 2, traits: delegable, fits: hasCopies, run: (*form).move, effect: func(_ world, a *app, _ command) { a.replaced = nil }},
+	// The app's node dies. It returns after a standby has taken over, or at once if none can.
+	"node-dies": {weight: 2, traits: event, run: (*form).killNode, effect: func(w world, a *app, _ command) {
+		for name, other := range w.apps {
+			other.replaced = nil
+			w.apps[name] = other
+		}
+		a.replaced = nil
+	}},
+	// The kit loses everything but its key and the ticket.
+	"wipe": {weight: 2, traits: forProxy | event, run: (*form).wipeKit, fits: func(world, app, string) bool { return true }},
+}
+
+func copiesMode(n int) string {
+	if n == 0 {
+		return "sync"
+	}
+	return []string{"async", "strict", "async", "off"}[n%4]
+}
+
+// hostNames returns all three nodes, or two of them.
+func hostNames(n int) []string {
+	if n == 0 {
+		return nil
+	}
+	return slices.DeleteFunc([]string{"n1", "n2", "n3"}, func(name string) bool { return name == fmt.Sprint("n", n%4) })
+}
+
+func fileDomain(n int) string       { return fmt.Sprintf("file%d.test", n) }
+func addedDomain(app string) string { return "added-" + app + ".test" }
+func publicName(app string) string  { return app + ".apps.test" }
+
+// facts describe an app from outside. They omit what it does not have.
+type facts map[string]string
+
+func (f facts) set(name string, value any) {
+	if text := fmt.Sprint(value); !slices.Contains([]string{"", "0", "[]", "false"}, text) {
+		f[name] = text
+	}
+}
+
+// facts returns what the app's guest, its visitors and its owner must get.
+func (a app) facts(name string) facts {
+	f := facts{}
+	if !a.exists() {
+		return f
+	}
+	answer := "200 " + name
+	if f.set("password", a.password); a.password != 0 {
+		answer = "401"
+	}
+	f.set("GET its public name", answer)
+	if a.serves.domain != 0 {
+		f.set("GET "+fileDomain(a.serves.domain), answer)
+	}
+	if a.domain != 0 {
+		f.set("GET "+addedDomain(name), answer)
+	}
+	f.set("job added", a.job)
+	f.set("hosts", hostNames(a.hosts))
+	f.set("guests", 1)
+	if name == proxy {
+		return f
+	}
+	f.set("guest's files", a.serves.files)
+	f.set("guest's variable", a.serves.variable)
+	f.set("guest's secret", a.serves.secret)
+	f.set("guest's rows", a.rows)
+	f.set("guest's uploads", a.uploads)
+	f.set("job file", a.serves.job)
+	f.set("jobs are paused", a.jobsPaused)
+	f.set("copies", copiesMode(a.copies))
+	f.set("hours between backups", a.schedule)
+	f.set("release is undone", a.isUndone())
+	return f
+}

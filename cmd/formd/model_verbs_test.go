@@ -1,0 +1,334 @@
+package main_test
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/deploy"
+	"github.com/formthefog/formation/cmd/internal/jobs"
+	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/sites"
+	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/domain"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/run"
+)
+
+// Each verb of the model makes the calls that its command in cmd/form makes with --wait.
+
+func (f *form) value() string { return strconv.Itoa(f.n) }
+
+func (f *form) variable() client.Settings {
+	return client.Settings{Env: client.Edits{Set: map[string]string{"MODE": f.value()}}}
+}
+
+func (f *form) secrets() []client.Secret {
+	return []client.Secret{{Name: "TOKEN", Value: []byte(f.value())}}
+}
+
+func (f *form) job(name string) run.Job {
+	return run.Job{Name: name, Cron: "@yearly", Command: []string{"echo", f.value()}}
+}
+
+func (f *form) ship() error {
+	file := packer.Draft{HasFormfile: true, Domains: []domain.Rule{{Host: fileDomain(f.n)}}}
+	return f.shipProgram("app", client.ShipRequest{Draft: file, Settings: f.variable(), Secrets: f.secrets()})
+}
+
+func (f *form) shipFiles() error { return f.shipProgram("app", client.ShipRequest{}) }
+
+func (f *form) shipBroken() error {
+	return f.shipProgram("false", client.ShipRequest{Settings: f.variable(), Secrets: f.secrets()})
+}
+
+func (f *form) shipProgram(program string, r client.ShipRequest) error {
+	var done client.Shipment
+	err := f.client.WithStore(f.ctx, func(s *store.Store) error {
+		base, err := s.Resolve(formfile.DefaultFrom)
+		if err != nil {
+			return err
+		}
+		layer, err := addImage(f.ctx, s, "layer", "squashfs", f.value())
+		if err != nil {
+			return err
+		}
+		r.Draft.Root = &store.Root{Name: f.app, Base: base, Layers: []store.Entry{layer}, Run: store.RunConfig{
+			VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp", Public: true}},
+			Settings: run.Settings{Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, Jobs: []run.Job{f.job("file")}},
+		}}
+		done, err = f.client.Ship(f.ctx, r)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return f.client.WaitReady(f.ctx, done.ID, client.Ready{Pack: done.Plan.Pack.String(), Shipped: done.Plan})
+}
+
+func (f *form) updateSettings(s client.Settings) error {
+	s.KeepSSHKeys = true
+	return f.client.UpdateAs(f.ctx, f.instance, client.ShipRequest{Settings: s, InPlace: true})
+}
+
+func (f *form) update() error {
+	if err := f.updateSettings(f.variable()); err != nil {
+		return err
+	}
+	return f.client.AwaitChange(f.ctx, f.instance, false)
+}
+
+func (f *form) setCopies() error {
+	return f.updateSettings(client.Settings{Replicate: run.Replication{Mode: copiesMode(f.n)}})
+}
+
+func (f *form) nameHosts() error { return f.updateSettings(client.Settings{On: hostNames(f.n)}) }
+
+func (f *form) restart() error {
+	if err := f.client.Restart(f.ctx, f.instance); err != nil {
+		return err
+	}
+	_, err := f.client.FinishChange(f.ctx, f.instance, client.Finish{Wait: true, Starts: true})
+	return err
+}
+
+const shopFile = `name: shop
+services:
+  app:
+    image: IMAGE
+    entrypoint: ["%[1]s"]
+    ports: ["80"]
+    environment: {MODE: "%[2]d", TOKEN: "${TOKEN}"}
+    volumes:
+      - ./code:/code:ro
+      - {type: bind, source: ./uploads, target: /uploads, x-formation: {size: 1G}}
+    x-formation:
+      disk: 1G
+      domain: [%[3]s]
+      jobs: {file: {schedule: "@yearly", command: [echo, "%[2]d"]}}
+`
+
+func (f *form) up() error {
+	return f.upShop("app", fileDomain(f.n), map[string]string{".env": "TOKEN=" + f.value(), "uploads/photo" + f.value(): f.value()}, "app")
+}
+
+func (f *form) upBroken() error {
+	return f.upShop("false", "", map[string]string{".env": "TOKEN=" + f.value()}, "app")
+}
+
+func (f *form) upFresh() error { return f.upShop("app", fileDomain(f.n), map[string]string{}) }
+
+// upShop adds the files of the repository to those that git ignores.
+func (f *form) upShop(program, host string, files map[string]string, public ...string) error {
+	files["code/version"], files["uploads/.gitkeep"], files[".gitignore"] = f.value(), "", ".env\nphoto*\n"
+	return f.upProject(fmt.Sprintf(shopFile, program, f.n, host), files, public)
+}
+
+const proxyProject, renamedProxy = "notes", "notes-gate"
+
+const notesFile = `name: notes
+services:
+  db: {image: IMAGE, volumes: ["rows:/data"], x-formation: {disk: 1G}}
+  %s: {image: IMAGE, volumes: [%s], ports: ["80"], x-formation: {disk: 1G, public: true}}
+volumes:
+  rows: {x-formation: {size: 1G}}
+`
+
+func (f *form) upAlone() error   { return f.upProject(fmt.Sprintf(notesFile, "proxy", ""), nil, nil) }
+func (f *form) upRenamed() error { return f.upProject(fmt.Sprintf(notesFile, "gate", ""), nil, nil) }
+func (f *form) upShared() error {
+	return f.upProject(fmt.Sprintf(notesFile, "proxy", `"rows:/data"`), nil, nil)
+}
+
+// upProject runs form up --remove-orphans in a new checkout.
+func (f *form) upProject(file string, files map[string]string, public []string) error {
+	name, err := os.ReadFile(filepath.Join(f.swarm.downloads, "image"))
+	if err != nil {
+		return err
+	}
+	dir := filepath.Join(f.swarm.dir, f.kit, "checkout"+f.value())
+	if err := errors.Join(writeFiles(dir, files), writeFiles(dir, map[string]string{
+		"compose.yaml": strings.ReplaceAll(file, "IMAGE", strconv.Quote(string(name))),
+		".git/HEAD":    "ref: refs/heads/main\n", ".git/objects/.keep": "", ".git/refs/.keep": "",
+	})); err != nil {
+		return err
+	}
+	project, err := deploy.Load(f.ctx, compose.Options{Files: []string{filepath.Join(dir, "compose.yaml")}, Public: public})
+	if err != nil {
+		return err
+	}
+	return f.client.WithStore(f.ctx, func(*store.Store) error {
+		_, _, err := deploy.Up(f.ctx, f.client, deploy.UpRequest{Project: project, Pull: image.PullNever, RemoveOrphans: true})
+		return err
+	})
+}
+
+func (f *form) setSecret() error {
+	_, err := f.client.SetSecret(f.ctx, f.instance, "TOKEN", []byte(f.value()), nil)
+	return err
+}
+
+// loginOf has the password's number as its user name, which can be read without the slow hash.
+func loginOf(n int) client.SitePassword {
+	return client.SitePassword{User: strconv.Itoa(n), Password: fmt.Sprint("password-", n)}
+}
+
+func (f *form) setPassword() error {
+	i, err := f.findVM()
+	if err == nil {
+		_, err = f.client.SetSitePassword(f.ctx, i, loginOf(f.n))
+	}
+	return err
+}
+
+func (f *form) removePassword() error {
+	i, err := f.findVM()
+	if err != nil {
+		return err
+	}
+	return f.client.RemoveSitePassword(f.ctx, i)
+}
+
+// findVM returns the instance whose password protects the app. Services in one VM have one password.
+func (f *form) findVM() (api.Instance, error) {
+	return f.client.FindWhole(f.ctx, refOf(cmp.Or(f.instance.RunsIn, f.instance.Name)))
+}
+
+func (f *form) addDomain() error {
+	_, err := sites.Add(f.ctx, f.client, f.instance, domain.Rule{Host: addedDomain(f.app), Port: 80}, false, nil)
+	return err
+}
+
+func (f *form) removeDomain() error {
+	_, err := sites.Remove(f.ctx, f.client, addedDomain(f.app), f.instance.ID)
+	return err
+}
+
+func (f *form) addJob() error {
+	_, err := jobs.Set(f.ctx, f.client, f.instance, f.job("added"))
+	return err
+}
+
+func (f *form) scheduleBackups() error {
+	_, err := f.client.SetBackups(f.ctx, f.instance, client.ScheduleRequest{Place: place.Address{To: "nightly"}, Every: time.Duration(f.n) * time.Hour})
+	return err
+}
+
+func (f *form) rollBack() error            { return f.returnTo(0, false) }
+func (f *form) rollBackWithVolumes() error { return f.returnTo(0, true) }
+func (f *form) rollBackToFirst() error     { return f.returnTo(1, false) }
+
+func (f *form) returnTo(release int, volumes bool) error {
+	_, err := f.client.Return(f.ctx, client.ReturnRequest{Instance: f.instance, Release: release, Volumes: volumes, Wait: true})
+	return err
+}
+
+func (f *form) rollBackFiles() error {
+	_, err := f.client.Rollback(f.ctx, client.RollbackRequest{Instance: f.instance, Wait: true})
+	return err
+}
+
+func (f *form) rollBackFilesAndVolumes() error {
+	_, err := f.client.Rollback(f.ctx, client.RollbackRequest{Instance: f.instance, Volumes: true, Wait: true})
+	return err
+}
+
+func (f *form) createCheckpoint() error {
+	replicas, err := f.client.VolumeReplicas(f.instance, refOf(f.app))
+	if err != nil {
+		return err
+	}
+	return f.client.CreateCheckpoint(f.ctx, f.instance, replicas, "saved", false)
+}
+
+func (f *form) restoreCheckpoint() error {
+	replicas, err := f.client.RestorableReplicas(f.instance, refOf(f.app))
+	if err != nil {
+		return err
+	}
+	p, err := f.client.PlanCheckpointRestore(f.ctx, f.instance, replicas, "saved", client.ScopeUsual)
+	if err == nil {
+		_, err = f.client.RestoreCheckpoint(f.ctx, p)
+	}
+	return err
+}
+
+func (f *form) backupFile() string { return filepath.Join(f.swarm.dir, f.app+".backup") }
+
+func (f *form) backUp() error {
+	var file bytes.Buffer
+	if _, err := f.client.Backup(f.ctx, client.BackupRequest{Instance: refOf(f.app), To: &file}); err != nil {
+		return err
+	}
+	return os.WriteFile(f.backupFile(), file.Bytes(), 0o600)
+}
+
+func (f *form) restore() error {
+	file, err := os.Open(f.backupFile())
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	b, err := client.OpenBackup(file, "the backup", keyOf(f.kit))
+	if err == nil {
+		_, err = f.client.Restore(f.ctx, b, client.RestoreTarget{Command: "form restore"})
+	}
+	return err
+}
+
+func (f *form) clone() error {
+	_, err := f.client.Clone(f.ctx, refOf(web), client.RestoreTarget{Name: f.app, Command: "form clone"}, false)
+	return err
+}
+
+func (f *form) delete() error {
+	_, err := f.client.Delete(f.ctx, f.instance)
+	return err
+}
+
+func (f *form) undelete() error {
+	_, err := f.client.RestoreDeleted(f.ctx, refOf(f.app), client.RestoreTarget{Command: "form restore --deleted"})
+	return err
+}
+
+func (f *form) move() error {
+	_, err := f.client.Move(f.ctx, client.MoveRequest{Instance: f.instance, Replica: refOf(f.app), Wait: true})
+	return err
+}
+
+func (f *form) wipeKit() error { return f.swarm.resetKit(f.kit) }
+
+func (f *form) killNode() error {
+	s := f.swarm
+	s.awaitRest() // async copies may lack the last row
+	i, err := s.owner.FindWhole(f.ctx, refOf(f.app))
+	if err != nil {
+		return err
+	}
+	holder := s.listGuests()[i.ID][0].node
+	if err := holder.kill(); err != nil {
+		return err
+	}
+	err = retry(func() error {
+		if slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.Automatic }) && len(s.listGuests()[i.ID]) == 0 {
+			return errors.New("no standby has taken over")
+		}
+		return nil
+	})
+	if err := errors.Join(err, s.start(holder)); err != nil {
+		return err
+	}
+	return s.awaitNodes()
+}
