@@ -131,7 +131,9 @@ func (s *swarm) awaitMatch(before, possible []world, all step) (matching []world
 				matching = append(matching, w)
 			}
 		}
-		if len(matching) == 0 && !s.isMerge(got, before, possible, all) {
+		if s.isMerge(got, before, possible, all) {
+			matching = nil // even if the values match, the order of the releases' records is open
+		} else if len(matching) == 0 {
 			return errors.New(strings.Join(nearest, "\n       "))
 		}
 		return nil

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -24,8 +25,8 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// prepareDownloads returns a folder with what a new kit would download: a base, and an image whose name is
-// in the file "image".
+// prepareDownloads returns a folder with what a new kit would download: a base, an image whose name is
+// in the file "image", and a git repository.
 func prepareDownloads(t *testing.T) string {
 	ctx, dir, must := t.Context(), t.TempDir(), imagetest.Must[store.Entry]
 	registry := imagetest.NewRegistry()
@@ -45,6 +46,11 @@ func prepareDownloads(t *testing.T) string {
 	})
 	if err != nil {
 		t.Fatal(err)
+	}
+	git := exec.CommandContext(ctx, "sh", "-ec", "git init --template= repository; git -C repository -c user.name=a -c user.email=a@test commit --allow-empty -m start")
+	git.Dir, git.Env = dir, []string{"PATH=" + os.Getenv("PATH")}
+	if output, err := git.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, output)
 	}
 	return dir
 }

@@ -159,10 +159,9 @@ func (f *form) upProject(file string, files map[string]string, public []string) 
 		return err
 	}
 	dir := filepath.Join(f.swarm.dir, f.kit, "checkout"+f.value())
-	if err := errors.Join(writeFiles(dir, files), writeFiles(dir, map[string]string{
-		"compose.yaml": strings.ReplaceAll(file, "IMAGE", strconv.Quote(string(name))),
-		".git/HEAD":    "ref: refs/heads/main\n", ".git/objects/.keep": "", ".git/refs/.keep": "",
-	})); err != nil {
+	cloned, err := readFiles(filepath.Join(f.swarm.downloads, "repository"))
+	cloned["compose.yaml"] = []byte(strings.ReplaceAll(file, "IMAGE", strconv.Quote(string(name))))
+	if err := errors.Join(err, writeFiles(dir, cloned), writeFiles(dir, files)); err != nil {
 		return err
 	}
 	project, err := deploy.Load(f.ctx, compose.Options{Files: []string{filepath.Join(dir, "compose.yaml")}, Public: public})
