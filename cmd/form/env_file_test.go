@@ -88,14 +88,14 @@ func TestLargeEnvFileIsShippedAsABundle(t *testing.T) {
 	for _, step := range []struct {
 		variables, secrets int
 		restarts           uint64
-	}{{5, 5, 0}, {300, 3, 1}, {300, 3, 1}, {200, 2, 2}} {
+	}{{5, 5, 0}, {300, 3, 1}, {300, 3, 1}, {200, 3, 1}} {
 		var text []byte
 		for n := range step.variables {
 			text = fmt.Appendf(text, "V%03d=%030d\n", n, n)
 		}
 		must(t, os.WriteFile(file, text, 0o600))
 		code, out, talk := h.form("ship", pack, "--env-file", file, "--hold", "50ms")
-		if code != 0 || strings.Contains(talk, "keeps variables") {
+		if code != 0 || strings.Contains(talk, "keeps variables") != (step.variables == 200) {
 			t.Fatalf("%+v: exit %d: %s", step, code, talk)
 		}
 		id = strings.TrimSpace(out)

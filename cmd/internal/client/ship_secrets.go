@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 
@@ -97,6 +98,12 @@ func (c *Client) planSecrets(ctx context.Context, p *ShipPlan, au *crdt.Author) 
 	if stmt.KeyOf(key) != au.Owner() { // checkPlanRights refuses a change
 		return false, nil
 	}
+	if p.request.AllVariables {
+		if list, err = c.keepBundledVariables(ctx, p); err != nil {
+			return false, err
+		}
+		p.request.Secrets = list
+	}
 	p.Secrets = obsoleteSecrets(p.had, list)
 	noteRotatedVariables(ctx, p, key)
 	for _, s := range list {
@@ -125,6 +132,37 @@ func noteRotatedVariables(ctx context.Context, p *ShipPlan, key ed25519.PrivateK
 			progress.Note(ctx, KindInherited, "%s keeps the value that form secret set gave to %s\nhint: to use that of the file: form secret rm %[1]s %[2]s", p.Before.Name, name)
 		}
 	}
+}
+
+// keepBundledVariables returns a ship's secrets. If those replace a bundle, it adds the variables that they lack.
+func (c *Client) keepBundledVariables(ctx context.Context, p *ShipPlan) ([]Secret, error) {
+	parts := map[string][]byte{}
+	others := slices.DeleteFunc(slices.Clone(p.request.Secrets), func(s Secret) bool {
+		if !s.Remove && storerun.IsVariablesSecret(s.Name) {
+			parts[s.Name] = s.Value
+		}
+		return parts[s.Name] != nil
+	})
+	given, err := storerun.UnpackVariables(parts)
+	if len(given) == 0 {
+		return p.request.Secrets, err
+	}
+	all, err := c.openBundle(p.had)
+	if err != nil && !errors.Is(err, storerun.ErrPartialVariables) { // this ship mends such a bundle
+		return nil, err
+	}
+	kept := maps.Clone(all)
+	for _, entry := range given {
+		name, value, _ := strings.Cut(entry, "=")
+		all[name] = value
+		delete(kept, name)
+	}
+	if len(kept) > 0 {
+		progress.Note(ctx, KindSecrets, "%s keeps variables that this ship does not name: %s\nhint: to drop them, remove all variables of the file, and ship again: form secret rm %[1]s %[3]s",
+			p.Before.Name, listPaths(slices.Sorted(maps.Keys(kept))), storerun.VariablesSecret(0))
+	}
+	bundle, err := BundleVariables(all)
+	return append(bundle, others...), err
 }
 
 // noteKeptVariables names the instance's variables that the ship's files lack. The user may have
