@@ -346,7 +346,7 @@ func (r dataRig) releases(t *testing.T, b consoleTab) {
 	b.Press("Roll back…")
 	b.See("The disks of that release return", "They keep their present content")
 	b.Press("Roll back the volumes too")
-	b.See("form manage rollback shop --volumes --wait", "They return to the last checkpoint")
+	b.See("form rollback shop --release", "--volumes --wait", "They return to the last checkpoint")
 	b.review("releases-rollback")
 	b.agreeTo("Roll back", "shop")
 	if got := r.me.instance("shop").Pack; got != first {

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -162,6 +164,15 @@ func TestE2EMCP(t *testing.T) {
 		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "reset": true, "memory": "256M", "disk": "1G", "unset_env": []string{"MODE"}}, "")
 		if now := me.instance("web"); now.Spec.Env["MODE"] != "" || strings.Contains(me.must("--config", a.kit, "pack", "inspect", now.Pack), "sleep 7") {
 			t.Errorf("the command or the variable has stayed: %+v", now)
+		}
+
+		me.must("wait", "web")
+		me.must("manage", "update", "web", "--env", "PASSWORD=typo", "--wait")
+		listed := a.call("history", mcpArgs{"instance": "web", "releases": true}, "", "PASSWORD")
+		previous := imagetest.Must(strconv.Atoi(regexp.MustCompile(`"number":(\d+)`).FindAllStringSubmatch(listed.text, 2)[1][1]))
+		returned := a.call("rollback", mcpArgs{"instance": "web", "release": previous, "wait": true}, "")
+		if got := me.instance("web").Spec.Env["PASSWORD"]; got != "tulip-42" || strings.Contains(listed.text+returned.text, got) {
+			t.Errorf("PASSWORD is %q, and the agent saw: %s %s", got, listed.text, returned.text)
 		}
 
 		a.call("ship", mcpArgs{"path": "v2.tar", "name": "db"}, codes.NotAllowed, "form mcp init --name deployer")

@@ -15,6 +15,9 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
+// KindDifferences marks the remarks that compare two releases. They quote the values of public variables.
+const KindDifferences progress.Kind = "differences"
+
 // ReleaseRecord describes one release of an instance.
 type ReleaseRecord struct {
 	Number int    `json:"number"`
@@ -118,7 +121,7 @@ func (c *Client) warnLaterSettings(ctx context.Context, st *appState, after crdt
 		now := st.author.Secrets(after.ID)
 		changes := release.DiffValues(release.KindVariable, release.Variables(r.Spec), release.Variables(after))
 		if changes = append(changes, c.describeSecretChanges(release.ChangedSecrets(secrets, now), now)...); len(changes) > 0 {
-			progress.Warn(ctx, KindSettings, "%s runs the files of release %d with later settings: %s\nhint: to return to the whole release: form rollback %[1]s --release %[2]d",
+			progress.Warn(ctx, KindDifferences, "%s runs the files of release %d with later settings: %s\nhint: to return to the whole release: form rollback %[1]s --release %[2]d",
 				after.Name, r.Number, release.Summarize(changes))
 		}
 		return

@@ -92,7 +92,7 @@ func (c *Client) Return(ctx context.Context, r ReturnRequest) (signed *ReturnPla
 
 func (p *ReturnPlan) report(ctx context.Context, name string) {
 	if p.Release > 0 {
-		progress.Note(ctx, KindShip, "%s returns to release %d: %s", name, p.Release, cmp.Or(release.Summarize(p.Changes), "nothing differs"))
+		progress.Note(ctx, KindDifferences, "%s returns to release %d: %s", name, p.Release, cmp.Or(release.Summarize(p.Changes), "nothing differs"))
 	}
 	if len(p.KeptSecrets) > 0 {
 		progress.Note(ctx, KindSecrets, "these secrets were set or removed outside a release since then, and stay as they are: %s", strings.Join(p.KeptSecrets, ", "))

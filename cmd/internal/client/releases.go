@@ -10,9 +10,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/release"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
 
@@ -87,95 +87,62 @@ const (
 	ReleaseKept    = "kept" // a commit that the instance does not run
 )
 
-// Release is a pack that an instance runs, has run, or could run instead.
+// Release is a ReleaseRecord with the details of its pack. A pack without a record has the Number 0.
 type Release struct {
-	Pack     string `json:"pack"`
-	State    string `json:"state"`
-	Why      string `json:"why"` // the nodes have undone it
+	ReleaseRecord
+	Summary  string `json:"summary"` // of Changes
 	IsCommit bool   `json:"is_commit"`
 	Message  string `json:"message"`
-	Image    string `json:"image"` // as in HistoryEntry
-	// Author has signed the pack. It is zero if neither this machine nor a node has the pack. AuthorName is set
-	// if the author is one of the owner's limited keys.
-	Author     stmt.Key `json:"author,omitzero"`
-	AuthorName string   `json:"author_name"`
-	// Stored is when this machine built or fetched the pack, or nil if it lacks the pack.
-	Stored   *time.Time    `json:"stored"`
-	Rollback *RollbackStep `json:"rollback"` // nil if Rollback does not lead here
+	Image    string `json:"image"`     // as in HistoryEntry
+	IsStored bool   `json:"is_stored"` // this machine has the pack
+	Back     int    `json:"back"`      // without a record: the RollbackRequest.Back that leads here, or 0
 }
 
-// Releases puts the History of an instance into one list, with its latest release and the one before. The latest
-// comes first. Nobody records all releases, so those that have left no disk and no commit are missing.
+// Releases is ListReleases, followed by the packs of the instance's History that have no record.
 func (c *Client) Releases(ctx context.Context, i api.Instance) (list []Release, err error) {
+	records, err := c.ListReleases(ctx, i)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range records {
+		list = append(list, Release{ReleaseRecord: r, Summary: release.Summarize(r.Changes)})
+	}
 	h, err := c.History(ctx, i)
 	if err != nil {
 		return nil, err
 	}
-	v, err := c.ownerView(ctx, i.Owner)
-	if err != nil {
-		return nil, err
+	add := func(pack, state string, back int) {
+		if !slices.ContainsFunc(list, func(o Release) bool { return o.Pack == pack }) {
+			list = append(list, Release{ReleaseRecord: ReleaseRecord{Pack: pack, State: state, Changes: []release.Change{}}, Back: back})
+		}
 	}
-	spec, _ := v.Instance(i.ID)
-	list = orderReleases(i, spec, h)
+	for _, step := range h.Steps {
+		add(step.Pack, ReleaseEarlier, step.Back)
+	}
+	for _, commit := range h.Commits {
+		for _, other := range commit.Others {
+			add(other.Pack, ReleaseKept, 0)
+		}
+	}
 	return list, c.WithStore(ctx, func(s *store.Store) error {
 		local, err := s.List(ctx)
 		if err != nil {
 			return err
 		}
+		entries := map[string]HistoryEntry{}
 		for n := range list {
 			r := &list[n]
-			entry, err := c.readHistoryEntry(ctx, s, r.Pack)
-			if err != nil {
-				return err
+			if _, isRead := entries[r.Pack]; !isRead {
+				if entries[r.Pack], err = c.readHistoryEntry(ctx, s, r.Pack); err != nil {
+					return err
+				}
 			}
-			device, _ := v.Device(i.Owner, entry.Author)
-			r.IsCommit, r.Message, r.Author, r.AuthorName = entry.parent != "", entry.Message, entry.Author, device.Name
-			r.Image = entry.Image
-			if at := slices.IndexFunc(local, func(p store.Info) bool { return p.CID.String() == r.Pack }); at >= 0 {
-				r.Stored = &local[at].Added
-			}
+			entry := entries[r.Pack]
+			r.IsCommit, r.Message, r.Image = entry.parent != "", entry.Message, entry.Image
+			r.IsStored = slices.ContainsFunc(local, func(p store.Info) bool { return p.CID.String() == r.Pack })
 		}
 		return nil
 	})
-}
-
-func orderReleases(i api.Instance, spec crdt.Spec, h History) (list []Release) {
-	add := func(r Release) {
-		if r.Pack != "" && !slices.ContainsFunc(list, func(o Release) bool { return o.Pack == r.Pack }) {
-			list = append(list, r)
-		}
-	}
-	previous, hasPrevious := spec.Previous()
-	switch why := WhyUndone(i); {
-	case why != "":
-		list = append(list, Release{Pack: i.Pack, State: ReleaseUndone, Why: why}, Release{Pack: ServingPack(i), State: ReleaseCurrent})
-	case findServingRelease(i, spec).isFallback: // a release that changes only variables has its fallback's pack
-		list = append(list, Release{Pack: i.Pack, State: ReleaseOnTrial}, Release{Pack: previous.Pack, State: ReleaseEarlier})
-	default:
-		add(Release{Pack: i.Pack, State: ReleaseCurrent})
-	}
-	kept := []Release{}
-	for _, commit := range h.Commits {
-		for _, other := range commit.Others {
-			kept = append(kept, Release{Pack: other.Pack, State: ReleaseKept})
-		}
-	}
-	if hasPrevious && !slices.ContainsFunc(kept, func(r Release) bool { return r.Pack == previous.Pack }) {
-		add(Release{Pack: previous.Pack, State: ReleaseEarlier})
-	}
-	for _, step := range h.Steps {
-		add(Release{Pack: step.Pack, State: ReleaseEarlier})
-		if at := slices.IndexFunc(list[1:], func(r Release) bool { return r.Pack == step.Pack && r.Rollback == nil }); at >= 0 {
-			list[at+1].Rollback = &step
-		}
-	}
-	for _, commit := range h.Commits {
-		add(Release{Pack: commit.Pack, State: ReleaseEarlier})
-	}
-	for _, r := range kept {
-		add(r)
-	}
-	return list
 }
 
 // DiffPacks compares two packs, which may be only on nodes. It lists their files if this machine has both.

@@ -13,11 +13,12 @@ func TestReleasesNameTheUndoneOneAndTheWayBack(t *testing.T) {
 	if len(list) != 2 {
 		t.Fatalf("the releases are %+v", list)
 	}
-	if got := list[0]; got.Pack != broken.Pack || got.State != ReleaseUndone || got.Why != "it exits" || got.Rollback != nil {
+	if got := list[0]; got.Pack != broken.Pack || got.State != ReleaseUndone || got.Why != "it exits" || got.Number != list[1].Number+1 {
 		t.Errorf("the latest release is %+v", got)
 	}
-	step := list[1].Rollback
-	if list[1].Pack != r.first.Pack || list[1].State != ReleaseCurrent || step == nil || step.Back != 1 || step.Disks != DisksStay {
+	step, err := r.c.PlanRollback(t.Context(), RollbackRequest{Instance: r.instance()})
+	must(t, err)
+	if list[1].Pack != r.first.Pack || list[1].State != ReleaseCurrent || step.Back != 1 || step.Disks != DisksStay {
 		t.Fatalf("the release that serves is %+v, with the step %+v", list[1], step)
 	}
 

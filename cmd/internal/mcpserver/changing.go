@@ -22,8 +22,8 @@ func (s *Server) changingTools() []tool {
 			"Different files replace the replicas' disks, so the person is asked first, as for added or removed volumes and for fewer copies. Volumes stay. It takes no compose file. Nodes undo a release that does not become ready.", connected(s, s.ship)),
 		newTool(s, "scale", destroys, mayDeploy, "Change the number of replicas. The person is asked before replicas with data are removed.", connected(s, s.scale)),
 		newTool(s, "restart", changes, mayDeploy, "Reboot an instance's VMs, or start a stopped instance. Disks and volumes stay.", connected(s, restart)),
-		newTool(s, "rollback", destroys, mayDeploy, "Return to an earlier release, with the disk that it had. The person is asked before a disk is replaced. Volumes and variables stay. "+
-			"To undo a change of settings alone, ship the earlier settings.", connected(s, s.rollback)),
+		newTool(s, "rollback", destroys, mayDeploy, "Return to an earlier release, with the disk that it had. The person is asked before a disk is replaced. Volumes stay. "+
+			"Variables stay too, unless release is given, which also undoes a change of settings alone.", connected(s, s.rollback)),
 		newTool(s, "checkpoint", destroys, func(r client.Rights) bool { return r.Volumes }, "Save an instance's data on its nodes, or restart it with saved data. "+
 			"The person is asked before a restore. The tool history lists checkpoints. Only the person deletes one, with form checkpoint rm.", connected(s, s.checkpoint)),
 		newTool(s, "exec", destroys, func(r client.Rights) bool { return r.Shell }, "Run a command in one replica, without a shell or a terminal, and return its exit code and "+

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/release"
 	"github.com/formthefog/formation/cmd/internal/usage"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -30,7 +31,7 @@ func (s *Server) readingTools() []tool {
 		newTool(s, "explain", reads, mayRead, "Explain why each replica runs on its node, or why it does not run.", connectedToRead(s, explainPlacement)),
 		newTool(s, "events", reads, mayRead, "List what has happened, and why: releases, crashes, takeovers, nodes that died. The latest event comes last.", connectedToRead(s, listEvents)),
 		newTool(s, "logs", reads, mayRead, "Read the end of an app's output. The latest line comes last.", connectedToRead(s, readLogs)),
-		newTool(s, "history", reads, mayRead, "List an instance's checkpoints and disks, also the disks of earlier releases that rollback returns to.", connectedToRead(s, listDisks)),
+		newTool(s, "history", reads, mayRead, "List an instance's checkpoints and disks, also the disks of earlier releases that rollback returns to; or its numbered releases.", connectedToRead(s, listHistory)),
 		newTool(s, "usage", reads, func(r client.Rights) bool { return r.Usage }, "Show the CPU, memory, disk and network that replicas use.", connectedToRead(s, showUsage)),
 		newTool(s, "validate", reads, func(client.Rights) bool { return true }, "Check the Formfile or Dockerfile of a folder, without building it. Mistakes have their line and a hint. "+
 			"For a new app, write an ordinary Dockerfile.",
@@ -253,14 +254,30 @@ func readLogs(ctx context.Context, c *client.Client, in logsInput) (outcome, err
 
 type historyInput struct {
 	Instance string `json:"instance" jsonschema:"name or ID"`
+	Releases bool   `json:"releases,omitempty" jsonschema:"list the last releases instead, newest first, with number, author and changes"`
 	page
 	timeLimit
 }
 
-func listDisks(ctx context.Context, c *client.Client, in historyInput) (outcome, error) {
+func listHistory(ctx context.Context, c *client.Client, in historyInput) (outcome, error) {
 	i, err := findInstance(ctx, c, in.Instance)
 	if err != nil {
 		return outcome{}, err
+	}
+	if in.Releases {
+		list, err := c.ListReleases(ctx, i)
+		if err != nil {
+			return outcome{}, err
+		}
+		for _, r := range list {
+			for n, change := range r.Changes {
+				if change.Kind == release.KindVariable { // an agent sees only the names of variables
+					r.Changes[n].From, r.Changes[n].To = "", ""
+				}
+			}
+		}
+		part, cut := firstPage(list, in.page)
+		return outcome{result: part, cut: cut}, nil
 	}
 	survey, err := c.Disks(ctx, i)
 	if err != nil {

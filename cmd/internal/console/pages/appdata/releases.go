@@ -23,20 +23,33 @@ func diffReleases(ctx context.Context, c *client.Client, r DiffRequest) (packer.
 	return c.DiffPacks(ctx, r.From, r.To)
 }
 
-// RollbackRequest has the step that the user has agreed to.
+// RollbackRequest has the release that the user has agreed to.
 type RollbackRequest struct {
 	Request
-	Back    int    `json:"back"`
-	Pack    string `json:"pack"`
-	Volumes bool   `json:"volumes"`
+	Release int  `json:"release"`
+	Volumes bool `json:"volumes"`
 }
 
-func planRollback(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (client.RollbackStep, error) {
-	return c.PlanRollback(ctx, client.RollbackRequest{Instance: i, Back: r.Back, Pack: r.Pack, Volumes: r.Volumes})
+// RollbackPlan is a plan with its changes in words.
+type RollbackPlan struct {
+	client.ReturnPlan
+	Lines []string `json:"lines"`
+}
+
+func planRollback(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (RollbackPlan, error) {
+	p, err := c.PlanReturn(ctx, client.ReturnRequest{Instance: i, Release: r.Release, Volumes: r.Volumes})
+	if err != nil {
+		return RollbackPlan{}, err
+	}
+	out := RollbackPlan{*p, []string{}}
+	for _, change := range p.Changes {
+		out.Lines = append(out.Lines, change.String())
+	}
+	return out, nil
 }
 
 func rollBack(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (route.None, error) {
 	client.NoteWholeVM(ctx, i)
-	_, err := c.Rollback(ctx, client.RollbackRequest{Instance: i, Back: r.Back, Pack: r.Pack, Volumes: r.Volumes, Wait: true})
+	_, err := c.Return(ctx, client.ReturnRequest{Instance: i, Release: r.Release, Volumes: r.Volumes, Wait: true})
 	return route.None{}, err
 }

@@ -70,7 +70,7 @@ export function Differences({ releases }) {
   const to = distinct.find((r) => r.pack === chosen.to) ?? distinct[0];
   const options = distinct.map((r) => [r.pack, `${short(r.pack)} (${r.state})`]);
   return html`
-    <${Card} title="Differences" command=${from.stored && to.stored ? form("pack", "diff", from.pack, to.pack, "--files") : undefined}>
+    <${Card} title="Differences" command=${from.is_stored && to.is_stored ? form("pack", "diff", from.pack, to.pack, "--files") : undefined}>
       <div class="fields compared">
         <${Field} label="From" value=${from.pack} options=${options} onChange=${(/** @type {string} */ pack) => choose({ ...chosen, from: pack })} />
         <${Field} label="To" value=${to.pack} options=${options} onChange=${(/** @type {string} */ pack) => choose({ ...chosen, to: pack })} />

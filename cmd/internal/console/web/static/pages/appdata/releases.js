@@ -24,58 +24,48 @@ const diskEffects = {
   stay: "The disks stay as they are.",
 };
 
-const keptVariables = "Those that you have set keep their present values. Those in the image or Formfile go back.";
-
 /**
  * @param {string} app
- * @param {Go.client.RollbackStep} step
+ * @param {number} release
  */
-const rollbackCommand = (app, step, volumes = false) =>
-  form("manage", "rollback", app, step.back > 1 && step.back, volumes && "--volumes", "--wait");
+const rollbackCommand = (app, release, volumes = false) => form("rollback", app, "--release", release, volumes && "--volumes", "--wait");
 
-/** @param {import("./shared.js").DialogProps & { step: Go.client.RollbackStep }} props */
-function Rollback({ app, instance, step, onClose }) {
-  const [wanted, setVolumes] = useState(false);
-  const volumes = wanted && step.has_volumes;
-  const request = { app, back: step.back, pack: step.pack, volumes };
+/** @param {import("./shared.js").DialogProps & { release: number }} props */
+function Rollback({ app, instance, release, onClose }) {
+  const [volumes, setVolumes] = useState(false);
+  const request = { app, release, volumes };
   const check = useRead("releases.plan", request, { once: true });
   const start = () => announced(startTask(`Roll back ${instance.name}`, "releases.rollback", request));
-  const replicas = check.data?.replicas ?? instance.desired.replicas;
-  const effects = html`
+  const showEffects = (/** @type {Go.appdata.RollbackPlan} */ plan) => html`
       <${Effects} effects=${[
-        [
-          "Release",
-          html`${instance.name} returns to <${ShortID} id=${step.pack} />${step.is_fallback ? ", and gives up its latest release." : ", and restarts."}`,
-        ],
-        ...(replicas === instance.desired.replicas
-          ? []
-          : [["Replicas", `Their number changes from ${instance.desired.replicas} to ${replicas}, as that release asks.`]]),
-        ["Disks", diskEffects[step.disks]],
+        ["Release", `${instance.name} returns to release ${release}, with its files, variables and secrets.`],
+        ["Changes", plan.lines.join(", ") || "Nothing differs."],
+        ["Disks", diskEffects[plan.disks]],
         [
           "Volumes",
           volumes
-            ? html`They return to the last checkpoint of that release, made <${Time} time=${step.volumes_at} />. Their present content becomes a checkpoint.`
+            ? html`They return to the last checkpoint of that release, made <${Time} time=${plan.volumes_at} />. Their present content becomes a checkpoint.`
             : "They keep their present content.",
         ],
-        ...(check.data?.left_volumes ?? []).map((path) => [
+        ...(plan.left_volumes ?? []).map((path) => [
           path,
           "That release lacks this volume. Its data stays on the node, but the app no longer sees it.",
         ]),
-        ["Variables and secrets", step.is_fallback ? "Those that the latest release has changed go back too." : keptVariables],
+        ...plan.kept_secrets.map((name) => [name, "This secret was set or removed since then, and stays as it is."]),
       ]} />
   `;
   return html`
-    <${Question} title="Roll back ${instance.name}?" label="Roll back" command=${rollbackCommand(app, step, volumes)} start=${start}
-      disabled=${!check.data} typeName=${check.data && (step.disks !== "stay" || volumes) ? instance.name : undefined} onClose=${onClose}>
-      ${whenRead(check, "the plan", () => effects)}
-      ${step.has_volumes && html`<${Check} needs=${instance.confidential ? "owner" : "volumes"} label="Roll back the volumes too" checked=${volumes} onChange=${setVolumes} />`}
+    <${Question} title="Roll back ${instance.name}?" label="Roll back" command=${rollbackCommand(app, release, volumes)} start=${start}
+      disabled=${!check.data} typeName=${check.data && (check.data.disks !== "stay" || volumes) ? instance.name : undefined} onClose=${onClose}>
+      ${whenRead(check, "the plan", showEffects)}
+      ${(volumes || check.data?.volumes_at) && html`<${Check} needs=${instance.confidential ? "owner" : "volumes"} label="Roll back the volumes too" checked=${volumes} onChange=${setVolumes} />`}
     <//>
   `;
 }
 
-/** @param {TabProps & { release: Go.client.Release }} props */
-function Release({ app, instance, release }) {
-  const { rollback: step, author } = release;
+/** @param {TabProps & { release: Go.client.Release, isLatest: boolean }} props */
+function Release({ app, instance, release, isLatest }) {
+  const { number, author } = release;
   const started = release.state === "current" && instance.replicas.find((r) => r.pack === release.pack)?.started_at;
   return html`
     <li class=${tones[release.state] ?? "earlier"}>
@@ -84,8 +74,9 @@ function Release({ app, instance, release }) {
           ${release.image && html`<strong class="lines" title=${release.image}>${release.image.split("@")[0]}</strong>`}
           <strong><${ShortID} id=${release.pack} /></strong>
           <${Badge} tone=${tones[release.state] ?? "dim"}>${release.state}<//>
-          <span class="dim">${release.is_commit ? "commit" : "release"}</span>
+          <span class="dim">${release.is_commit ? "commit" : "release"} ${number || ""}</span>
         </div>
+        ${release.summary && html`<p class="lines">${release.summary}</p>`}
         ${release.message && html`<p class="lines">${release.message}</p>`}
         ${
           release.why &&
@@ -93,15 +84,17 @@ function Release({ app, instance, release }) {
         }
         <small class="details">
           ${author && html`<span>signed by ${author === instance.owner ? "the owner" : release.author_name || html`<${ShortID} id=${author} />`}</span>`}
-          ${release.stored ? html`<span>built or fetched <${Time} time=${release.stored} /></span>` : html`<span>not on this machine</span>`}
+          ${release.time && html`<span>${release.verb} <${Time} time=${release.time} /></span>`}
           ${started && html`<span>started <${Time} time=${started} /></span>`}
-          ${step?.ran_until && html`<span>replaced <${Time} time=${step.ran_until} /></span>`}
+          ${release.back > 0 && html`<span>no record; to return to its files: <code>${form("manage", "rollback", app, release.back)}</code></span>`}
         </small>
       </div>
       ${
-        step &&
-        html`<${Ask} needs="deploy" label="Roll back" compact command=${rollbackCommand(app, step)}
-          ask=${(/** @type {() => void} */ close) => html`<${Rollback} app=${app} instance=${instance} step=${step} onClose=${close} />`} />`
+        number > 0 &&
+        !isLatest &&
+        release.state !== "undone" &&
+        html`<${Ask} needs="deploy" label="Roll back" compact command=${rollbackCommand(app, number)}
+          ask=${(/** @type {() => void} */ close) => html`<${Rollback} app=${app} instance=${instance} release=${number} onClose=${close} />`} />`
       }
     </li>
   `;
@@ -113,17 +106,17 @@ export function ReleasesTab({ app, instance }) {
   const silent = silentHosts(instance);
   const show = (/** @type {Go.client.Release[]} */ list) => html`
     <ol class="releases">
-      ${list.map((r, n) => html`<${Release} key=${`${r.pack} ${n === 0}`} app=${app} instance=${instance} release=${r} />`)}
+      ${list.map((r, n) => html`<${Release} key=${`${r.pack} ${r.number}`} isLatest=${n === 0} app=${app} instance=${instance} release=${r} />`)}
     </ol>
     <small>
       ${list.length === 1 && silent.length === 0 && html`Earlier releases appear here after you <a href=${to("deploy", app)}>deploy again</a>. `}
-      Rollback reaches the releases whose disks were replaced within the last week. To undo a change of settings, deploy the earlier ones.
+      The swarm keeps the last ten releases, and a replaced disk for a week.
     </small>
   `;
   return html`
     <${SharedVM} app=${app} instance=${instance} />
     <${SilentNodes} nodes=${silent} />
-    <${Card} title="Releases" command=${form("manage", "history", app)}>${whenRead(reading, "the releases", show)}<//>
+    <${Card} title="Releases" command=${form("releases", app)}>${whenRead(reading, "the releases", show)}<//>
     ${reading.data && html`<${Differences} releases=${reading.data} />`}
   `;
 }
