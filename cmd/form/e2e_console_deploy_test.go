@@ -315,6 +315,14 @@ func (d deployTest) runProject(t *testing.T) {
 	b.See("shop is ready")
 	d.requireSameResult(t, command, "", "shop-db", "shop-front")
 
+	// A machine without packs, base and .env changes nothing.
+	d.write(t, "shop/.env", "")
+	other := d.me
+	other.extra = append(slices.Clone(other.extra), "XDG_DATA_HOME="+t.TempDir(), "XDG_CACHE_HOME="+t.TempDir())
+	if out := other.must("up", "-d", "-f", filepath.Join(d.dir, "shop/compose.yaml")); strings.Count(out, "unchanged") != 2 {
+		t.Errorf("form up on another machine: %s", out)
+	}
+
 	d.write(t, "shop/compose.yaml", "services:\n  front:\n    image: web:2\n")
 	b.visit("deploy/shop-front")
 	b.See("Present settings", "--project-name shop")

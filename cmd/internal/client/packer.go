@@ -38,6 +38,33 @@ func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) error {
 	return b.c.FetchPack(ctx, b.store, id)
 }
 
+func (b baseSource) OwnBases(ctx context.Context, name string) (ids []cid.Cid, err error) {
+	key, err := b.c.Key()
+	if err != nil {
+		return nil, err
+	}
+	au, err := b.c.LoadAuthorFor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, spec := range au.Instances() {
+		root := b.c.findRoot(ctx, b.store, spec.Pack)
+		// A delegate or a stranger must not choose the base of the owner's other instances. The owner
+		// also signs their packs again, for a commit or for flags.
+		if root == nil || slices.Contains(ids, root.Base) || !slices.Contains([]stmt.Key{au.Owner(), stmt.KeyOf(key)}, stmt.Key(root.Author)) ||
+			root.Parent != nil || packer.Label(root.Run, packer.FlagsLabel) != "" {
+			continue
+		}
+		_, base, err := b.c.readRoot(ctx, b.store, root.Base, cid.MustParse(spec.Pack))
+		if err != nil {
+			return ids, err
+		} else if base != nil && base.Name == name {
+			ids = append(ids, root.Base)
+		}
+	}
+	return ids, ctx.Err()
+}
+
 // Bases lists the published bases. A base is Trusted if the ticket, Config.Publishers, more or a
 // local formd names its publisher.
 func (c *Client) Bases(ctx context.Context, more ...string) ([]api.Base, error) {

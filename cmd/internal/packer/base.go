@@ -70,7 +70,29 @@ func (p *Packer) ensureNamedBase(ctx context.Context, from string) (cid.Cid, err
 	if id, err = p.ImportReleasedBase(ctx, from); !errors.Is(err, download.ErrMissing) {
 		return id, err
 	}
+	if _, _, code := p.Swarm.Explain(ferr); code == api.ExitNotFound {
+		if id, err := p.findOwnBase(ctx, from); err != nil {
+			progress.Note(ctx, KindBase, "cannot take the base from your instances: %v", err)
+		} else if id.Defined() {
+			return id, nil
+		}
+	}
 	return cid.Undef, p.explainMissingBase(from, ferr, err)
+}
+
+// findOwnBase fetches a base that another machine of the user has built or imported. It may return cid.Undef.
+func (p *Packer) findOwnBase(ctx context.Context, name string) (cid.Cid, error) {
+	ids, err := p.Swarm.OwnBases(ctx, name)
+	for _, id := range ids {
+		if err := p.EnsurePack(ctx, id); err != nil {
+			return cid.Undef, err
+		}
+		if _, fits := p.archOfBase(ctx, id); fits {
+			progress.Note(ctx, KindBase, "using the base %s of your instances", name)
+			return id, nil
+		}
+	}
+	return cid.Undef, err
 }
 
 // EnsurePack fetches a pack or a base, unless the store already has all of it.

@@ -45,6 +45,8 @@ type Packer struct {
 type Swarm interface {
 	// Bases lists the published bases. Trusted is set if the user trusts the publisher.
 	Bases(context.Context) ([]api.Base, error)
+	// OwnBases returns the bases of that name under the packs that the user has signed and runs.
+	OwnBases(ctx context.Context, name string) ([]cid.Cid, error)
 	// FetchPack downloads a pack or a base into the Packer's store.
 	FetchPack(context.Context, cid.Cid) error
 	// Explain returns the text, hints and exit code for an error of the other methods.

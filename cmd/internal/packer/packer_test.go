@@ -30,6 +30,8 @@ type fakeSwarm []api.Base
 func (s fakeSwarm) Bases(context.Context) ([]api.Base, error) { return s, nil }
 func (fakeSwarm) FetchPack(context.Context, cid.Cid) error    { return store.ErrNoPeer }
 
+func (fakeSwarm) OwnBases(context.Context, string) ([]cid.Cid, error) { return nil, nil }
+
 func (fakeSwarm) Explain(err error) (string, []string, int) {
 	if e, ok := errors.AsType[*usererr.Error](err); ok {
 		return e.Text, e.Hints, e.Code
