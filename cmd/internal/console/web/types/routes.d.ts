@@ -19,7 +19,7 @@ interface Reads {
   "app.job-output": { input: Partial<Go.app.JobRequest>; result: Go.app.JobOutput };
   "releases.list": { input: Partial<Go.appdata.Request>; result: Array<Go.client.Release> };
   "releases.diff": { input: Partial<Go.appdata.DiffRequest>; result: Go.packer.Diff };
-  "releases.plan": { input: Partial<Go.appdata.RollbackRequest>; result: Go.client.RollbackStep };
+  "releases.plan": { input: Partial<Go.appdata.RollbackRequest>; result: Go.appdata.RollbackPlan };
   "data.disks": { input: Partial<Go.appdata.Request>; result: Go.appdata.Disks };
   "data.volumes": { input: Partial<Go.appdata.Request>; result: Array<Go.run.Volume> };
   "data.check-disk": { input: Partial<Go.appdata.DiskRequest>; result: Go.route.None };
@@ -613,10 +613,19 @@ declare namespace Go.appdata {
     changes_pack: boolean;
     left_out: string;
   }
+  interface RollbackPlan {
+    release: number;
+    pack: string;
+    disks: string;
+    changes: Array<Go.release.Change>;
+    kept_secrets: Array<string>;
+    left_volumes?: Array<string>;
+    volumes_at?: string;
+    lines: Array<string>;
+  }
   interface RollbackRequest {
     app: string;
-    back: number;
-    pack: string;
+    release: number;
     volumes: boolean;
   }
   interface ScheduleRequest {
@@ -708,6 +717,7 @@ declare namespace Go.client {
     undone?: boolean;
     disk_bytes?: number;
     restored?: string;
+    replaced_by?: string;
   }
   interface Reader {
     kind: string;
@@ -721,16 +731,21 @@ declare namespace Go.client {
     reported?: boolean;
   }
   interface Release {
-    pack: string;
+    number: number;
     state: string;
     why: string;
+    pack: string;
+    verb: string;
+    time: string | null;
+    author?: string;
+    author_name: string;
+    changes: Array<Go.release.Change>;
+    summary: string;
     is_commit: boolean;
     message: string;
     image: string;
-    author?: string;
-    author_name: string;
-    stored: string | null;
-    rollback: Go.client.RollbackStep | null;
+    is_stored: boolean;
+    back: number;
   }
   interface Remark {
     text: string;
@@ -749,17 +764,6 @@ declare namespace Go.client {
     own: boolean;
     deploys?: Array<string>;
     shells?: Array<string>;
-  }
-  interface RollbackStep {
-    back: number;
-    pack: string;
-    disks: string;
-    ran_until: string | null;
-    is_fallback: boolean;
-    has_volumes: boolean;
-    volumes_at?: string;
-    replicas?: number;
-    left_volumes?: Array<string>;
   }
   interface ScheduleSet {
     to: string;
@@ -1219,6 +1223,16 @@ declare namespace Go.packer {
   interface FileChanges {
     list: Array<Go.packer.FileChange>;
     more: number;
+  }
+}
+
+declare namespace Go.release {
+  interface Change {
+    kind: string;
+    name: string;
+    action: string;
+    from: string;
+    to: string;
   }
 }
 
