@@ -182,7 +182,16 @@ func (c *Client) planReturnToFallback(ctx context.Context, p *ReturnPlan, st *ap
 
 func (c *Client) listReturnChanges(p *ReturnPlan, st *appState, to crdt.Spec, secrets []crdt.Secret) {
 	p.Changes = append(p.Changes, release.Diff(st.spec, to)...)
-	p.Changes = append(p.Changes, c.describeSecretChanges(release.ChangedSecrets(st.secrets, secrets), secrets)...)
+	for _, change := range c.describeSecretChanges(release.ChangedSecrets(st.secrets, secrets), secrets) {
+		overridesBundle := func(s crdt.Secret) bool {
+			return s.Name == change.Name && s.Env && slices.ContainsFunc(st.secrets, func(o crdt.Secret) bool { return o.Sum == s.Sum })
+		}
+		if slices.ContainsFunc(secrets, overridesBundle) {
+			p.KeptSecrets = append(p.KeptSecrets, change.Name)
+		} else {
+			p.Changes = append(p.Changes, change)
+		}
+	}
 }
 
 func (c *Client) planReturnToRecord(ctx context.Context, s *store.Store, p *ReturnPlan, st *appState, at int, disks DiskSurvey) error {

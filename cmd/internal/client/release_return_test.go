@@ -201,6 +201,10 @@ func TestARotatedComposeVariableOutlastsRollbacksAndOldFiles(t *testing.T) {
 	}
 	_, err := r.c.SetSecret(t.Context(), r.instance(), "APP_KEY", []byte("rotated"), nil)
 	must(t, err)
+	p, err := r.c.PlanReturn(t.Context(), ReturnRequest{Instance: r.instance()})
+	if must(t, err); len(p.Changes) > 0 || fmt.Sprint(p.KeptSecrets) != "[APP_KEY]" {
+		t.Errorf("the plan changes %v, and keeps %v", p.Changes, p.KeptSecrets)
+	}
 	r.returnTo(0)
 	if s, err := r.c.ReadSecret(t.Context(), r.instance(), "APP_KEY"); err != nil || !s.Env || string(s.Value) != "rotated" {
 		t.Errorf("the app gets %+v: %v", s, err)
