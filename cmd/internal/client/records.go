@@ -46,6 +46,7 @@ func (c *Client) recordRelease(ctx context.Context, st *appState, after crdt.Spe
 			r.Kept = append(r.Kept, change.Was)
 		}
 	}
+	r = st.history.DropFailures(r, st.secrets, st.author.Secrets(after.ID))
 	more, err := c.signRecord(st.author, st.history.With(r).Latest())
 	return append(raws, more...), err
 }

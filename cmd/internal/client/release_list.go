@@ -55,7 +55,7 @@ func (c *Client) ListReleases(ctx context.Context, i api.Instance) (list []Relea
 			continue
 		}
 		r := st.describeRelease(at)
-		if at > 0 && h[at-1].Number == r.Number-1 {
+		if at > 0 && (at > h.First() || h[at-1].Number == r.Number-1) {
 			r.Changes = append(r.Changes, release.Diff(h[at-1].Spec, h[at].Spec)...)
 		}
 		after, _ := h.SecretsAt(at, st.secrets)

@@ -88,11 +88,13 @@ func TestTheLastTenReleasesReturnWithTheSameDisk(t *testing.T) {
 	}
 }
 
-func TestFailedReleasesDoNotPushOutTheSecretsThatServe(t *testing.T) {
+func TestFailedReleasesDoNotPushOutTheOneThatServed(t *testing.T) {
 	r := newReleases(t)
 	for range crdt.MaxRecords + 2 {
 		r.shipBroken()
 	}
+	r.ship("two", ShipRequest{})
+	r.becomeReady()
 	r.returnTo(0)
 	r.wantFirst("old")
 }

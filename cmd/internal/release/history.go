@@ -67,6 +67,26 @@ func (h History) FindLast(s crdt.Spec) int {
 	return at
 }
 
+// maxFailures is how many failed releases in a row keep their records.
+const maxFailures = 4
+
+// DropFailures lets the next record take the place of a long run of its author's failed releases, which would push out
+// those that have served. before and after are the secrets around that record's release.
+func (h History) DropFailures(next crdt.Record, before, after []crdt.Secret) crdt.Record {
+	all, first := h.With(next), len(h)
+	for first > 0 && all.HasFailed(first-1) && h[first-1].Signer == next.Author {
+		first--
+	}
+	if len(h)-first >= maxFailures {
+		before, _ = h.SecretsAt(first-1, before)
+		next.DropsFrom, next.AfterFailure, next.Secrets = h[first].Number, h[first].AfterFailure, ChangedSecrets(before, after)
+		if first > 0 { // the first of them may have dropped others
+			next.DropsFrom = h[first-1].Number + 1
+		}
+	}
+	return next
+}
+
 // OwnersSpecAt returns the spec of the last release up to an index that the owner has made, or else now.
 func (h History) OwnersSpecAt(at int, now crdt.Spec) crdt.Spec {
 	for _, r := range slices.Backward(h[:at+1]) {

@@ -26,6 +26,8 @@ type Record struct {
 	// AfterFailure means that the release before this one had not passed its trial.
 	AfterFailure bool
 	Deleted      bool
+	// DropsFrom, if not 0, makes nodes drop the signer's earlier records from this number on. Only SignRecord reads it.
+	DropsFrom int
 
 	// Signer has signed the record. The owner signs the records of a delegate again before it removes that key.
 	Signer stmt.Key
@@ -105,7 +107,7 @@ func (a *Author) SignRecord(r Record) (raws [][]byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	b := recordBody{Sum: sha256.Sum256(content), Deleted: r.Deleted}
+	b := recordBody{Sum: sha256.Sum256(content), Deleted: r.Deleted, DropsFrom: uint64(r.DropsFrom)}
 	if b.Instance, err = ParseDocID(r.Spec.ID); err != nil {
 		return nil, err
 	}

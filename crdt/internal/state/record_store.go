@@ -27,12 +27,13 @@ const (
 // recordBody is the body of a record statement. In the envelope, Seq is the record's number. Epoch is the spec's
 // generation, or for a deletion the number of the owner's deletions.
 type recordBody struct {
-	Instance DocID    `cbor:"inst"`
-	Owner    stmt.Key `cbor:"own,omitzero"` // only from a delegate
-	Deleted  bool     `cbor:"gone,omitempty"`
-	Sum      stmt.ID  `cbor:"sum"` // of the data of all parts
-	Part     int      `cbor:"part,omitempty"`
-	Data     []byte   `cbor:"data"`
+	Instance  DocID    `cbor:"inst"`
+	Owner     stmt.Key `cbor:"own,omitzero"` // only from a delegate
+	Deleted   bool     `cbor:"gone,omitempty"`
+	DropsFrom uint64   `cbor:"drop,omitempty"`
+	Sum       stmt.ID  `cbor:"sum"` // of the data of all parts
+	Part      int      `cbor:"part,omitempty"`
+	Data      []byte   `cbor:"data"`
 }
 
 func (b *recordBody) validate(st *stmt.Statement) error {
@@ -49,11 +50,12 @@ func (b *recordBody) validate(st *stmt.Statement) error {
 // so Views and forks share it.
 type recordPart struct {
 	rec
-	doc     DocID
-	deleted bool
-	sum     stmt.ID
-	index   int
-	data    []byte
+	doc       DocID
+	deleted   bool
+	sum       stmt.ID
+	index     int
+	dropsFrom uint64
+	data      []byte
 }
 
 func (p *recordPart) cost() uint64 { return statementCost + byteCost*uint64(len(p.raw)) }
@@ -103,7 +105,7 @@ func (s *State) applyRecord(st *stmt.Statement) (bool, error) {
 	case d.owner != owner || d.checkAuthor(st.Author) != nil:
 		return false, fmt.Errorf("%w: %s signs no records of %s", stmt.ErrAuthority, st.Author, b.Instance)
 	}
-	p := &recordPart{rec: recOf(st), doc: b.Instance, deleted: b.Deleted, sum: b.Sum, index: b.Part, data: b.Data}
+	p := &recordPart{rec: recOf(st), doc: b.Instance, deleted: b.Deleted, sum: b.Sum, index: b.Part, dropsFrom: b.DropsFrom, data: b.Data}
 	old, _ := s.records.get(owner)
 	at, isKnown := slices.BinarySearchFunc(old, p, compareParts)
 	rest := old[at:]
@@ -140,6 +142,7 @@ func selectRecords(parts []*recordPart, room uint64) []*recordPart {
 			used += parts[n].cost()
 		}
 	}
+	var newer *recordPart // the last part of the series that has an age
 	lastOf := map[DocID]*recordPart{}
 	for n, p := range parts {
 		switch {
@@ -150,10 +153,13 @@ func selectRecords(parts []*recordPart, room uint64) []*recordPart {
 			continue
 		case n == 0 || compareSeries(p, parts[n-1]) != 0:
 			age = 0
-		case !p.isOfRecord(parts[n-1]):
+		case p.isOfRecord(newer):
+		case newer.dropsFrom != 0 && p.seq >= newer.dropsFrom:
+			continue
+		default:
 			age++
 		}
-		if age < MaxRecords {
+		if newer = p; age < MaxRecords {
 			byAge[age] = append(byAge[age], n)
 		}
 	}

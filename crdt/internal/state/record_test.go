@@ -37,8 +37,12 @@ func (r *recorded) keep(raws [][]byte, err error) [][]byte {
 	return raws
 }
 
+// sign adds a record. Number 20 drops those from 3 on.
 func (r *recorded) sign(key string, number, secrets int) [][]byte {
 	record := Record{Number: number, Author: pub("olga"), Time: testNow, Verb: "ship", Spec: r.spec}
+	if number == 20 {
+		record.DropsFrom = 3
+	}
 	for n := range secrets {
 		record.Secrets = append(record.Secrets, SecretChange{Was: KeptSecret{Name: fmt.Sprint("S", n), Box: bytes.Repeat([]byte{1}, 4500)}})
 	}
@@ -112,7 +116,9 @@ func TestRecordsConvergeInWhatABudgetLeaves(t *testing.T) {
 		for n := range rapid.IntRange(1, 24).Draw(t, "records") {
 			r.sign(rapid.SampledFrom([]string{"olga", "ci"}).Draw(t, "signer"), 1+n/2, rapid.IntRange(0, 2).Draw(t, "secrets"))
 		}
-		switch rapid.IntRange(0, 2).Draw(t, "end") {
+		switch rapid.IntRange(0, 3).Draw(t, "end") {
+		case 3:
+			r.sign("olga", 20, 2)
 		case 1:
 			r.keep(r.olga.Set(r.spec.ID, func(s *Spec) { s.Delegates = nil }))
 		case 2:
