@@ -16,12 +16,15 @@ type History []crdt.Record
 // ReadHistory orders an instance's stored records. If an older form or a merge has left a release without a record,
 // it adds one without a Signer; replaced are the changes of secrets that this release is known to have made.
 func ReadHistory(records []crdt.Record, now crdt.Spec, replaced []crdt.SecretChange) (h History) {
+	isMerged := false // the last records were signed at once, so none of them has served alone
 	for _, r := range records {
 		isAdopted := func(o crdt.Record) bool { return o.Signer == now.Owner && o.Author == r.Author && o.Time.Equal(r.Time) }
 		if r.Signer != now.Owner && (slices.ContainsFunc(records, isAdopted) || !isPlausible(r, h, now)) {
 			continue
 		}
 		if r.Verb != "" || len(h) == 0 || !RunsSame(r.Spec, h.Latest().Spec) { // two machines may record one release afterwards
+			isMerged = h.Latest().Verb != "" && r.Verb != "" && r.Number <= h.Latest().Number && r.Spec.Generation == h.Latest().Spec.Generation
+			r.AfterFailure = r.AfterFailure || isMerged
 			h = h.With(r)
 		}
 	}
@@ -31,7 +34,7 @@ func ReadHistory(records []crdt.Record, now crdt.Spec, replaced []crdt.SecretCha
 	if previous, ok := policy.Previous(&now); ok && h.FindLast(previous) < 0 {
 		h = h.With(crdt.Record{Spec: previous})
 	}
-	return h.With(crdt.Record{Spec: now, Secrets: replaced})
+	return h.With(crdt.Record{Spec: now, Secrets: replaced, AfterFailure: isMerged})
 }
 
 // isPlausible keeps a delegate from using up the numbers, or from recording what is yet to come. Each of its releases

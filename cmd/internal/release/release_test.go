@@ -87,7 +87,11 @@ func TestHistoryHasRisingNumbersAndEndsWithTheSpec(t *testing.T) {
 	}
 	records := []crdt.Record{record(owner, 1, "a"), record(owner, 2, "b"), record(ci, 2, "at-once"), record(ci, 1<<30, "forged")}
 	got := ""
-	for _, r := range ReadHistory(records, crdt.Spec{Owner: owner, Generation: 4, Pack: "merged"}, nil) {
+	h := ReadHistory(records, crdt.Spec{Owner: owner, Generation: 4, Pack: "merged"}, nil)
+	if at := h.FindPrevious(nil); at != 0 {
+		t.Errorf("a rollback leads to index %d, and not before the releases that have merged", at)
+	}
+	for _, r := range h {
 		got += fmt.Sprintf("%d:%s ", r.Number, r.Spec.Pack)
 	}
 	if want := "1:a 2:b 3:at-once 4:merged "; got != want {
