@@ -151,3 +151,29 @@ func TestAFolderWithoutGitRemembersItsOwnFiles(t *testing.T) {
 	h.expect("up -d", 0, "web updated", `stay in the volume: "/src/b"`)
 	h.expect("up -d", 0, "web unchanged")
 }
+
+func TestARotatedVariableStaysRotatedWithoutItsFile(t *testing.T) {
+	const service = ": {image: app:1, environment: ['KEY=${KEY}']}"
+	h := newComposeHome(t)
+	h.setServices("web" + service)
+	h.runShell("echo KEY=leaked >.env; printf fresh >fresh; printf third >third")
+	h.expect("up -d", 0, "web created")
+	h.runShell("rm .env")
+	set := func(instance, name, file string) {
+		if code, _, talk := h.form("secret", "set", instance, name, "--from-file", file); code != 0 {
+			t.Fatal(talk)
+		}
+	}
+	set("shop-web", "KEY", "fresh")
+	set("shop-web", "ADDED", "third")
+	h.expect("down", 0, "web deleted")
+	h.setServices("web"+service, "worker"+service)
+	h.expect("up -d", 0, "web created, worker created")
+	h.expect("secret get shop-web ADDED", 0, "third")
+	h.expect("secret get shop-worker KEY", 0, "fresh")
+
+	set("shop-worker", "KEY", "third")
+	h.expect("up -d", 0, "web unchanged, worker updated")
+	h.expect("secret get shop-web KEY", 0, "fresh")
+	h.expect("secret get shop-worker KEY", 0, "third")
+}

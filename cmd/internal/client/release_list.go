@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
@@ -89,26 +88,6 @@ func (c *Client) describeSecretChanges(changes []crdt.SecretChange, after []crdt
 		}
 	}
 	return release.DiffValues(release.KindSecret, from, to)
-}
-
-// openBundle returns the variables in the bundle among secrets.
-func (c *Client) openBundle(secrets []crdt.Secret) (map[string]string, error) {
-	parts, vars := map[string][]byte{}, map[string]string{}
-	for _, s := range secrets {
-		if storerun.IsVariablesSecret(s.Name) {
-			opened, err := c.openSecret(s)
-			if err != nil {
-				return nil, err
-			}
-			parts[s.Name] = opened.Value
-		}
-	}
-	entries, err := storerun.UnpackVariables(parts)
-	for _, entry := range entries {
-		name, value, _ := strings.Cut(entry, "=")
-		vars[name] = value
-	}
-	return vars, err
 }
 
 // warnLaterSettings names the variables and secrets that stay although an instance returns to an earlier pack.

@@ -188,6 +188,9 @@ func (c *Client) RemoveSecret(ctx context.Context, i api.Instance, name string) 
 	if err != nil {
 		return err
 	}
+	if bundle, err := c.openBundle(p.author.Secrets(i.ID)); err == nil && bundle[name] != "" {
+		progress.Note(ctx, KindSecrets, "at its next start, %s gets the %s of its last deployed file again\nhint: to see that value: form secret get %[1]s %[2]s", i.Name, name)
+	}
 	return errors.Join(p.passToFallback(ctx, name), p.afterSecretChange(ctx, name))
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/crdt"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -22,6 +23,49 @@ func (c *Client) OpenServing(s Serving) ([]Secret, error) {
 		return nil, err
 	}
 	return c.openSecrets(s.Secrets)
+}
+
+// MapSecrets returns the values of opened secrets by name. The bundle among them has the values that the app gets: a
+// variable from form secret set replaces the bundle's, which may have leaked.
+func MapSecrets(list []Secret) map[string][]byte {
+	values, vars := map[string][]byte{}, bundledIn(list)
+	for _, s := range list {
+		values[s.Name] = s.Value
+		if _, isBundled := vars[s.Name]; isBundled && s.Env {
+			vars[s.Name] = string(s.Value)
+		}
+	}
+	parts, err := BundleVariables(vars)
+	if err != nil || len(vars) == 0 { // the stored bundle has fitted
+		return values
+	}
+	maps.DeleteFunc(values, func(name string, _ []byte) bool { return storerun.IsVariablesSecret(name) })
+	for _, s := range parts {
+		values[s.Name] = s.Value
+	}
+	return values
+}
+
+// bundledIn returns the variables in the bundle among opened secrets. As for a guest, a partial bundle has none.
+func bundledIn(list []Secret) map[string]string {
+	parts, vars := map[string][]byte{}, map[string]string{}
+	for _, s := range list {
+		if !s.Remove && storerun.IsVariablesSecret(s.Name) {
+			parts[s.Name] = s.Value
+		}
+	}
+	entries, _ := storerun.UnpackVariables(parts)
+	for _, entry := range entries {
+		name, value, _ := strings.Cut(entry, "=")
+		vars[name] = value
+	}
+	return vars
+}
+
+// openBundle is bundledIn for encrypted secrets.
+func (c *Client) openBundle(secrets []crdt.Secret) (map[string]string, error) {
+	opened, err := c.openSecrets(slices.DeleteFunc(slices.Clone(secrets), func(s crdt.Secret) bool { return !storerun.IsVariablesSecret(s.Name) }))
+	return bundledIn(opened), err
 }
 
 // ReadSecrets returns the secrets that the app or service gets, sorted by name. Bundled variables have

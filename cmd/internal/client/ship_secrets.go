@@ -118,17 +118,10 @@ func (c *Client) planSecrets(ctx context.Context, p *ShipPlan, au *crdt.Author) 
 
 // noteRotatedVariables names the variables of a ship's bundle to which form secret set has given another value.
 func noteRotatedVariables(ctx context.Context, p *ShipPlan, key ed25519.PrivateKey) {
-	parts := map[string][]byte{}
-	for _, s := range p.request.Secrets {
-		if !s.Remove && storerun.IsVariablesSecret(s.Name) {
-			parts[s.Name] = s.Value
-		}
-	}
-	entries, _ := storerun.UnpackVariables(parts) // BundleVariables has made them
-	for _, entry := range entries {
-		name, value, _ := strings.Cut(entry, "=")
+	vars := bundledIn(p.request.Secrets)
+	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		hasOwn := slices.ContainsFunc(p.had, func(s crdt.Secret) bool { return s.Name == name && s.Env })
-		if hasOwn && !slices.Contains(p.Secrets, name) && !(Secret{Name: name, Value: []byte(value), Env: true}).isCurrent(p.had, key) {
+		if hasOwn && !slices.Contains(p.Secrets, name) && !(Secret{Name: name, Value: []byte(vars[name]), Env: true}).isCurrent(p.had, key) {
 			progress.Note(ctx, KindInherited, "%s keeps the value that form secret set gave to %s\nhint: to use that of the file: form secret rm %[1]s %[2]s", p.Before.Name, name)
 		}
 	}
@@ -136,24 +129,17 @@ func noteRotatedVariables(ctx context.Context, p *ShipPlan, key ed25519.PrivateK
 
 // keepBundledVariables returns a ship's secrets. If those replace a bundle, it adds the variables that they lack.
 func (c *Client) keepBundledVariables(ctx context.Context, p *ShipPlan) ([]Secret, error) {
-	parts := map[string][]byte{}
-	others := slices.DeleteFunc(slices.Clone(p.request.Secrets), func(s Secret) bool {
-		if !s.Remove && storerun.IsVariablesSecret(s.Name) {
-			parts[s.Name] = s.Value
-		}
-		return parts[s.Name] != nil
-	})
-	given, err := storerun.UnpackVariables(parts)
+	given := bundledIn(p.request.Secrets)
 	if len(given) == 0 {
-		return p.request.Secrets, err
+		return p.request.Secrets, nil
 	}
+	others := slices.DeleteFunc(slices.Clone(p.request.Secrets), func(s Secret) bool { return !s.Remove && storerun.IsVariablesSecret(s.Name) })
 	all, err := c.openBundle(p.had)
-	if err != nil && !errors.Is(err, storerun.ErrPartialVariables) { // this ship mends such a bundle
+	if err != nil {
 		return nil, err
 	}
 	kept := maps.Clone(all)
-	for _, entry := range given {
-		name, value, _ := strings.Cut(entry, "=")
+	for name, value := range given {
 		all[name] = value
 		delete(kept, name)
 	}

@@ -74,9 +74,16 @@ type use struct {
 	dropsVariable bool
 }
 
+// keepsOwnValue reports whether the setting only passes one variable on, and the service has stored its result.
+func (u use) keepsOwnValue() bool {
+	_, isStored := u.stored.variables[u.name]
+	return isStored && u.key == "environment" && reference.FindString(u.text) == u.text && len(u.listVariables()) == 1
+}
+
 // recoverVariables fills t.kept, and names in t.lost the variables whose stored values cannot be told.
 func (t *translator) recoverVariables() {
 	t.known, t.kept, t.lost = t.known.Clone(), types.Mapping{}, map[string]bool{}
+	t.differs = map[string]bool{}
 	uses := map[string][]use{}
 	for _, service := range sortedKeys(t.raw) {
 		r, stored := t.raw[service], t.stored[run.ServiceInstance(t.out.Name, service)]
@@ -94,6 +101,9 @@ func (t *translator) recoverVariables() {
 				continue
 			}
 			values, hadValue := t.findValues(name, uses)
+			if t.differs[name] = len(values) > 1; t.differs[name] && !slices.ContainsFunc(uses[name], func(u use) bool { return !u.keepsOwnValue() }) {
+				values = values[:1] // recordVariables gives each service its own
+			}
 			if t.lost[name] = len(values) > 1 || len(values) == 0 && hadValue; len(values) == 1 {
 				t.kept[name], t.known[name] = values[0], values[0]
 			}
@@ -213,12 +223,20 @@ func (t *translator) recordVariables(s *Service) {
 		value, isSet := t.known[name]
 		if _, ok := t.kept[name]; ok {
 			t.addFinding(Note, s.key(), "the variable %s is not set here, and keeps its stored value; to drop that, add --unset %[1]s", name)
+			for _, one := range r.settings {
+				if _, refers := one.listVariables()[name]; refers && t.differs[name] {
+					value = s.stored.variables[one.name]
+					s.variables[one.name] = value
+				}
+			}
 		}
 		switch {
 		case slices.Contains(machineVariables, name):
 		case t.lost[name] && s.stored.isSealed:
 			t.out.NeedsOwner = true
 			t.addFinding(Refusal, s.key(), "the variable %s is not set here, and this key cannot read its stored value; set it, or use the owner's key", name)
+		case t.lost[name] && t.differs[name]:
+			t.addFinding(Refusal, s.key(), "the variable %s is not set here, and the services have different values for it; choose one in .env (form secret get shows them)", name)
 		case t.lost[name]:
 			t.addFinding(Refusal, s.key(), "the variable %s is not set here, and the deployed settings do not tell its value; set it in .env (form secret get shows them), or add --unset %[1]s", name)
 		case !isSet:

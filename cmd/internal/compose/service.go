@@ -51,6 +51,7 @@ type translator struct {
 	known    types.Mapping          // the variables that are set or kept
 	kept     types.Mapping          // see recoverVariables
 	lost     map[string]bool
+	differs  map[string]bool // the services have stored different values
 	deployed Deployed
 	stored   map[string]storedService // see listStored
 }

@@ -77,7 +77,7 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 			return nil, err
 		}
 		if opened, err := d.client.OpenServing(serving); err == nil {
-			secrets[i.Name] = mapSecrets(opened)
+			secrets[i.Name] = client.MapSecrets(opened)
 		} else if client.ExitCode(err) != api.ExitNotAllowed && d.request.Project.IsIncomplete { // a limited key replaces no secret
 			return nil, fmt.Errorf("this machine lacks variables or files, and those of %s cannot be read: %w", i.Name, err)
 		}
@@ -129,21 +129,13 @@ func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[str
 		if err != nil {
 			return nil, err
 		}
-		isSettled[r.Spec.Name], secrets[r.Spec.Name] = true, mapSecrets(opened)
+		isSettled[r.Spec.Name], secrets[r.Spec.Name] = true, client.MapSecrets(opened)
 		if packs[r.Spec.Name], err = readPackOf(ctx, d.client, d.packer.Store, r.Spec); err != nil {
 			progress.Note(ctx, KindService, "the pack of the deleted %s is gone, so only its variables are known", r.Spec.Name)
 			packs[r.Spec.Name] = &store.Root{}
 		}
 	}
 	return packs, nil
-}
-
-func mapSecrets(list []client.Secret) map[string][]byte {
-	values := map[string][]byte{}
-	for _, s := range list {
-		values[s.Name] = s.Value
-	}
-	return values
 }
 
 // readPacks fills the entries of an instance in Plan.packs and Plan.serving.

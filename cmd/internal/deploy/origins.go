@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/release"
 	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -137,7 +138,7 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 	if deleted >= 0 { // it comes last, because the first password counts
 		id := d.deleted[deleted].Spec.ID
 		if isOutdated := hasLeft && !leftAt.IsZero() || isRename && d.isRenamed(id, m.Name); !isOutdated {
-			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id})
+			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, Secrets: d.listDeletedSecrets(ctx, s, m, d.deleted[deleted])})
 		}
 	}
 	if hasLeft || isRename {
@@ -356,12 +357,27 @@ func (d *Plan) listAddedSecrets(o origin) (added []string) {
 	if o.was != o.from.service {
 		return nil
 	}
+	return selectAddedSecrets(d.author.Secrets(o.from.ID), d.packs[o.from.Name], o.member)
+}
+
+// listDeletedSecrets is listAddedSecrets for a service that returns after form down.
+func (d *Plan) listDeletedSecrets(ctx context.Context, s *service, m *compose.Service, r crdt.Record) []string {
+	all := release.KeptValues([]crdt.Record{r})
+	if r.Spec.Name != m.Instance || s.Instance != m.Instance || len(selectAddedSecrets(all, nil, m)) == 0 {
+		return nil
+	}
+	pack, _ := readPackOf(ctx, d.client, d.packer.Store, r.Spec) // without it, the secrets of the earlier file return too
+	return selectAddedSecrets(all, pack, m)
+}
+
+// selectAddedSecrets names the secrets that belong neither to a pack, which may be nil, nor to a service's file.
+func selectAddedSecrets(all []crdt.Secret, pack *store.Root, m *compose.Service) (added []string) {
 	others := []string{sitepass.SecretName, crdt.BackupsSecret}
-	if pack := d.packs[o.from.Name]; pack != nil {
+	if pack != nil {
 		others = append(others, listSecretFiles(pack)...)
 	}
-	for _, s := range d.author.Secrets(o.from.ID) {
-		if _, inFile := o.member.Secrets[s.Name]; !inFile && !slices.Contains(others, s.Name) &&
+	for _, s := range all {
+		if _, inFile := m.Secrets[s.Name]; !inFile && !slices.Contains(others, s.Name) &&
 			!storerun.IsVariablesSecret(s.Name) && !storerun.BelongsToFurtherService(s.Name) && storerun.PrivateArchiveOf(s.Name) == "" {
 			added = append(added, s.Name)
 		}
