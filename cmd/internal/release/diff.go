@@ -44,7 +44,7 @@ type Change struct {
 
 // String describes the change in a few words, on one line.
 func (c Change) String() string {
-	what := c.Kind + " " + shorten(c.Name)
+	what := c.Kind + " " + shorten(strings.TrimPrefix(c.Name, "formation.service.")) // leaves SERVICE/NAME
 	switch {
 	case c.Name == "":
 		return "other " + c.Kind

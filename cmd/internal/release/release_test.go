@@ -45,6 +45,13 @@ func TestCopyOfAReleaseKeepsPolicyAndOrders(t *testing.T) {
 	}
 }
 
+func TestADiffLeavesTheCommandsOfJobsAlone(t *testing.T) {
+	s := crdt.Spec{Jobs: map[string]crdt.Job{"cron": {FromPack: true, Command: []string{"php cron.php"}}}}
+	if changes := Diff(s, s); len(changes) > 0 || s.Jobs["cron"].Command[0] != "php cron.php" {
+		t.Errorf("got the changes %v, and the job %q", changes, s.Jobs["cron"].Command)
+	}
+}
+
 func TestSecretsGoBackUnlessTheOwnerHasRotatedThem(t *testing.T) {
 	parse := func(text string) (list []crdt.Secret) {
 		for entry := range strings.FieldsSeq(text) {
