@@ -1,6 +1,7 @@
 package main_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -66,12 +67,14 @@ func (s *swarm) runStep(worlds []world, all step) (possible []world, err error) 
 	}
 	running.Wait()
 	for i, c := range all {
-		if c.isForbidden() && !errors.Is(results[i], errKilled) && client.ExitCode(results[i]) != api.ExitNotAllowed {
+		isDoneAlready := results[i] == nil && len(all) > 1 && all[0].verb == all[1].verb
+		if c.isForbidden() && !isDoneAlready && !errors.Is(results[i], errKilled) && client.ExitCode(results[i]) != api.ExitNotAllowed {
 			return nil, fmt.Errorf("%v must be refused, and got: %v", c, results[i])
 		}
 	}
 	c, result := all[0], results[0]
-	if errors.Is(result, errKilled) && verbs[c.verb].is(repeated) {
+	// A new instance needs form until a node has its secrets.
+	if errors.Is(result, errKilled) && (verbs[c.verb].is(repeated) || !worlds[0].apps[c.app].exists()) {
 		// The exit code does not count: the command may refuse because nothing is left to do.
 		s.awaitRest()
 		c.killedAfter = 0
@@ -81,9 +84,7 @@ func (s *swarm) runStep(worlds []world, all step) (possible []world, err error) 
 	for _, w := range worlds {
 		switch done := w.after(c); {
 		case len(all) > 1:
-			possible = slices.Concat(possible,
-				outcomes(outcomes([]world{w}, c, result), all[1], results[1]),
-				outcomes(outcomes([]world{w}, all[1], results[1]), c, result))
+			possible = slices.Concat(possible, inOrder(w, c, result, all[1], results[1]), inOrder(w, all[1], results[1], c, result))
 		case errors.Is(result, errKilled) || c.isForbidden():
 			possible = append(possible, done, w)
 		case c.kit == ci && verbs[c.verb].is(mayNeedOwner) && client.ExitCode(result) == api.ExitNotAllowed:
@@ -96,6 +97,16 @@ func (s *swarm) runStep(worlds []world, all step) (possible []world, err error) 
 		return nil, fmt.Errorf("%v must not exit with %d", c, client.ExitCode(result))
 	}
 	return possible, nil
+}
+
+// inOrder returns the worlds after two commands that ran at once, if they count in this order.
+func inOrder(w world, first command, firstResult error, second command, secondResult error) []world {
+	between := outcomes([]world{w}, first, firstResult)
+	if verbs[first.verb].is(releases) && verbs[second.verb].is(releases) { // the first release may never serve
+		done := w.after(first).apps[first.app]
+		between = append(between, w.with(first.app, func(a *app) { a.failed = cmp.Or(done.failed, done.serves) }))
+	}
+	return outcomes(between, second, secondResult)
 }
 
 // outcomes returns the worlds after a command that ran beside another. If it has failed, it may be done or not.
@@ -151,6 +162,9 @@ func (s *swarm) isMerge(got map[string]facts, before, possible []world, all step
 		possible = slices.Concat(possible, before)
 	} else if !verbs[all[0].verb].is(releases) || !verbs[all[1].verb].is(releases) {
 		return false
+	}
+	for _, w := range possible { // a release that works may get values of one that does not
+		possible = append(possible, w.with(all[0].app, func(a *app) { a.serves = cmp.Or(a.failed, a.serves) }))
 	}
 	unexplained := possible[0].differences(got)
 	for _, w := range possible {
@@ -250,7 +264,7 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 	s.describePolicy(i, f)
 	report, err := jobs.Report(ctx, s.owner, i)
 	for _, j := range report.Jobs {
-		f.set("job "+strings.TrimPrefix(j.Name, j.Service+"-"), j.Command[len(j.Command)-1])
+		f.set("job "+strings.TrimPrefix(j.Name, j.Service+"-"), strings.TrimPrefix(strings.Join(j.Command, "|"), "echo|number "))
 	}
 	return err
 }

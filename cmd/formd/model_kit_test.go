@@ -129,7 +129,7 @@ func (f *form) connectAndRun(entry *node, p *process) (err error) {
 		return err
 	}
 	defer f.client.Close()
-	if f.instance, err = f.client.FindWhole(f.ctx, refOf(f.app)); f.app == proxy && client.ExitCode(err) == api.ExitNotFound {
+	if f.instance, err = f.client.FindWhole(f.ctx, refOf(f.app)); f.app == proxy && appOf(f.instance) != proxy {
 		f.instance, err = f.client.FindWhole(f.ctx, refOf(renamedProxy))
 	}
 	if err != nil && client.ExitCode(err) != api.ExitNotFound {

@@ -90,13 +90,20 @@ func (w world) after(c command) world {
 
 // withRow returns the world after each app has written a row.
 func (w world) withRow(row int) world {
-	w.apps = maps.Clone(w.apps)
 	for name, a := range w.apps {
 		if a.exists() {
-			a.rows |= 1 << row
-			w.apps[name] = a
+			w = w.with(name, func(a *app) { a.rows |= 1 << row })
 		}
 	}
+	return w
+}
+
+// with returns a world in which one app differs.
+func (w world) with(name string, change func(*app)) world {
+	a := w.apps[name]
+	change(&a)
+	w.apps = maps.Clone(w.apps)
+	w.apps[name] = a
 	return w
 }
 

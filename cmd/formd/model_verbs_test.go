@@ -40,7 +40,7 @@ func (f *form) secrets() []client.Secret {
 }
 
 func (f *form) job(name string) run.Job {
-	return run.Job{Name: name, Cron: "@yearly", Command: []string{"echo", f.value()}}
+	return run.Job{Name: name, Cron: "@yearly", Command: []string{"echo", "number " + f.value()}}
 }
 
 func (f *form) ship() error {
@@ -117,7 +117,7 @@ services:
     x-formation:
       disk: 1G
       domain: [%[3]s]
-      jobs: {file: {schedule: "@yearly", command: [echo, "%[2]d"]}}
+      jobs: {file: {schedule: "@yearly", command: [echo, "number %[2]d"]}}
 `
 
 func (f *form) up() error {
