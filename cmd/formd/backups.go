@@ -106,6 +106,8 @@ func (b *nodeBackups) listReplicas() (list []backupjobs.Replica, known bool) {
 			r.Waits = "another node may have newer data"
 		case restore != "" && restore != vm.Restored && (!hasData || isOutdated) || vm.Why.Code == codes.AwaitsData:
 			r.Waits = "its restore has not finished"
+		case r.Restored && vm.Phase == fogvm.Launching && vm.Launches <= 1 && vm.AgentAt.IsZero(): // only the start puts a restored disk in place
+			r.Waits = "its VM is starting"
 		case hasOnlySettings(spec) && schedule.Project != nil:
 		case hasOnlySettings(spec):
 			r.Waits = "it has no volumes, and the disks of several replicas are not backed up"
