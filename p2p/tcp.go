@@ -20,12 +20,18 @@ type TCP interface {
 
 // newTCPTransport uses the host's sockets if sockets is nil.
 func newTCPTransport(sockets TCP, up transport.Upgrader, resources network.ResourceManager) (transport.Transport, error) {
-	if sockets == nil {
-		// Disable SO_REUSEPORT, so that binding another node's port is an error.
-		return tcp.NewTCPTransport(up, resources, nil, tcp.DisableReuseport())
+	option := tcp.DisableReuseport() // so that binding another node's port is an error
+	if sockets != nil {
+		option = tcp.WithDialerForAddr(func(ma.Multiaddr) (tcp.ContextDialer, error) { return sockets, nil })
 	}
-	t, err := tcp.NewTCPTransport(up, resources, nil, tcp.WithDialerForAddr(func(ma.Multiaddr) (tcp.ContextDialer, error) { return sockets, nil }))
-	return &simulatedTransport{t, sockets, up}, err
+	t, err := tcp.NewTCPTransport(up, resources, nil, option)
+	if err != nil {
+		return nil, err
+	}
+	if sockets == nil {
+		return t, nil
+	}
+	return &simulatedTransport{t, sockets, up}, nil
 }
 
 // simulatedTransport replaces the listeners, for which the library has no option.
