@@ -153,12 +153,13 @@ func (s *swarm) awaitMatch(before, possible []world, all step) (matching []world
 }
 
 // isMerge reports whether two commands that were apart have left what the nodes promise for a partition. Two
-// releases merge value by value, and the status names a change that a new root has omitted.
+// releases merge value by value, only one value of a secret survives, and the status names a change that a new
+// root has omitted.
 func (s *swarm) isMerge(got map[string]facts, before, possible []world, all step) bool {
 	if len(all) == 1 || !all[1].isApart {
 		return false
 	}
-	if slices.ContainsFunc(s.nodes, (*node).reportsOmission) {
+	if slices.ContainsFunc(s.nodes, (*node).reportsOmission) || all.has("secret") && (all.has("ship") || all.has("ship-broken")) {
 		possible = slices.Concat(possible, before)
 	} else if !verbs[all[0].verb].is(releases) || !verbs[all[1].verb].is(releases) {
 		return false

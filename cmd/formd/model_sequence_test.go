@@ -31,6 +31,10 @@ type step []command
 
 type sequence []step
 
+func (s step) has(verb string) bool {
+	return slices.ContainsFunc(s, func(c command) bool { return c.verb == verb })
+}
+
 func (c command) isForbidden() bool {
 	return c.kit == ci && !verbs[c.verb].is(delegable|mayNeedOwner|event)
 }
@@ -123,8 +127,7 @@ func generate(seed uint64) (all sequence) {
 		case v.is(concurrent) && w.apps[c.app].exists() && rng.IntN(5) == 0:
 			s = append(s, draw(func(o command) bool { return verbs[o.verb].is(concurrent) && o.kit != c.kit && o.app == c.app }))
 			// A release that knows of no ready replica has no fallback, so a broken one must not see a restart.
-			has := func(verb string) bool { return c.verb == verb || s[1].verb == verb }
-			s[1].isApart = rng.IntN(2) == 0 || has("ship-broken") && has("restart")
+			s[1].isApart = rng.IntN(2) == 0 || s.has("ship-broken") && s.has("restart")
 		case !v.is(event) && n > 1 && rng.IntN(5) == 0:
 			s[0].killedAfter = int(2 * math.Pow(50, rng.Float64())) // short commands send 10 messages, long ones over 100
 		}

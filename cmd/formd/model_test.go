@@ -62,6 +62,8 @@ type app struct {
 	// replaced is the app before its last ship, while its node has the disk of that release.
 	replaced   *app
 	jobsPaused bool
+	// hasJoined means that the proxy has shared a VM. That VM keeps the password, so a second join may be refused.
+	hasJoined bool
 }
 
 func (a app) exists() bool   { return a.serves.files != 0 }
@@ -200,7 +202,9 @@ var verbs = map[string]verb{
 	// The proxy gets its own VM, another name, or the volume of another service. Its policy follows.
 	"up-alone":   {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upAlone, effect: keepProxy},
 	"up-renamed": {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upRenamed, effect: keepProxy},
-	"up-shared":  {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upShared, effect: keepProxy},
+	"up-shared": {weight: 1, traits: releases | repeated | forProxy, run: (*form).upShared,
+		fits:   func(_ world, a app, name string) bool { return name == proxy && a.exists() && !a.hasJoined },
+		effect: func(_ world, a *app, _ command) { a.hasJoined = true }},
 
 	// No way back returns a value that form secret set has replaced.
 	"secret": {weight: 3, traits: concurrent | repeated, fits: isShipped, run: (*form).setSecret, effect: func(_ world, a *app, c command) {
