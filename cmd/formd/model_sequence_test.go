@@ -126,8 +126,7 @@ func generate(seed uint64) (all sequence) {
 		switch v := verbs[c.verb]; {
 		case v.is(concurrent) && w.apps[c.app].exists() && rng.IntN(5) == 0:
 			s = append(s, draw(func(o command) bool { return verbs[o.verb].is(concurrent) && o.kit != c.kit && o.app == c.app }))
-			// A release that knows of no ready replica has no fallback, so a broken one must not see a restart.
-			s[1].isApart = rng.IntN(2) == 0 || s.has("ship-broken") && s.has("restart")
+			s[1].isApart = rng.IntN(2) == 0
 		case !v.is(event) && n > 1 && rng.IntN(5) == 0:
 			s[0].killedAfter = int(2 * math.Pow(50, rng.Float64())) // short commands send 10 messages, long ones over 100
 		}

@@ -51,8 +51,12 @@ func findServingRelease(i api.Instance, spec crdt.Spec) servingRelease {
 		spec.Env = maps.Clone(spec.Env)
 		return servingRelease{latest: spec, spec: previous, secrets: spec.Fallback.Secrets, works: true, isFallback: true, undone: undone}
 	}
+	isRebooting := func(r api.Replica) bool { // on the owner's order, and not after a failure
+		return spec.Restart > 0 && spec.Phase != crdt.PhaseStopped && len(spec.Restores) == 0 && i.Status == api.StatusPending &&
+			(r.Code == codes.Stopping || r.Phase == string(crdt.ClaimLaunching) && r.Code != codes.VMRestarting)
+	}
 	// A job that has completed must not run again.
-	return servingRelease{spec: spec, works: anyReplica(func(r api.Replica) bool { return r.Ready && r.Code != codes.Completed })}
+	return servingRelease{spec: spec, works: anyReplica(isRebooting) || anyReplica(func(r api.Replica) bool { return r.Ready && r.Code != codes.Completed })}
 }
 
 // orLatest returns the spec of r if the latest release is undone, and otherwise latest.

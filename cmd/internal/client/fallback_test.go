@@ -84,6 +84,15 @@ func TestReleaseFallsBackToTheLastOneThatWasReady(t *testing.T) {
 	r.wantFallback(third)
 }
 
+func TestAReleaseDuringARestartHasAFallback(t *testing.T) {
+	r := newReleases(t)
+	must(t, r.c.Restart(t.Context(), r.instance()))
+	restarted := r.spec()
+	must(t, r.state.SetClaims(t.Context(), []crdt.Claim{{Instance: restarted.ID, Generation: 1, Phase: crdt.ClaimLaunching, SpecGeneration: restarted.Generation}}))
+	r.ship("two", ShipRequest{})
+	r.wantFallback(restarted)
+}
+
 func TestUndoneReleaseIsTriedAgainWithTheSameFallback(t *testing.T) {
 	for name, again := range map[string]func(*releases){
 		"the same ship": func(r *releases) { r.ship("broken", ShipRequest{Secrets: password("wrong")}) },
