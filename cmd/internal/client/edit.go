@@ -55,8 +55,24 @@ const (
 // errRaced means that the node has refused a change, because another one came first.
 var errRaced = fmt.Errorf("%w", ErrStalePlan)
 
-// maxRaces limits how often signNext starts again. In each race, one command gets through.
-const maxRaces = 32
+// RetryRaces calls change again while it fails because SubmitOn has lost a race. In each race, one command gets through.
+func RetryRaces(change func() error) error {
+	const maxRaces = 64
+	for races := 0; ; races++ {
+		if err := change(); !errors.Is(err, errRaced) || races == maxRaces {
+			return err
+		}
+	}
+}
+
+// SubmitOn submits statements, unless the node has another spec or other secrets than those that they build on.
+func SubmitOn(ctx context.Context, c *Client, before crdt.Spec, secrets []crdt.Secret, raws [][]byte) error {
+	isStale, err := c.API().SubmitOn(ctx, before.ID, api.Revision(before, secrets), raws)
+	if isStale {
+		return usererr.Errorf(api.ExitFailed, "%s was not changed: %w", before.Name, errRaced).Hint("run the command again")
+	}
+	return err
+}
 
 // signNext applies an edit to one of the caller's instances. If another command comes first, it applies the edit to
 // the result of that one, so it may call the edit's functions several times.
@@ -64,7 +80,7 @@ func (c *Client) signNext(ctx context.Context, i api.Instance, e edit) error {
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
-	for races := 0; ; races++ {
+	return RetryRaces(func() error {
 		au, err := c.LoadAuthorFor(ctx, i.ID)
 		if err != nil {
 			return err
@@ -74,15 +90,12 @@ func (c *Client) signNext(ctx context.Context, i api.Instance, e edit) error {
 			return err
 		}
 		_, isSigned, err := c.signEdit(ctx, st, e)
-		if errors.Is(err, errRaced) && races < maxRaces {
-			continue
-		}
 		if isSigned {
 			err = c.learnSigned(ctx, au, i.ID)
 			c.noteNewPack(ctx, st.spec)
 		}
 		return err
-	}
+	})
 }
 
 // checkNext refuses an edit whose release signNext could not build on. It changes nothing.

@@ -280,15 +280,18 @@ func ServingPack(i api.Instance) string {
 // too, while that release serves. A host can start a confidential one at any time.
 func (p *secretWriter) passToFallback(ctx context.Context, name string) error {
 	isNamed := func(f crdt.FormerSecret) bool { return f.Name == name }
-	spec, _ := FindSpec(p.author, p.inst.ID)
-	former := findServingRelease(p.inst, spec).secrets
+	st, err := p.conn.readState(ctx, p.author, p.inst)
+	if err != nil {
+		return err
+	}
+	spec, former := st.spec, st.serving.secrets
 	if spec.IsConfidential() {
 		former = spec.Fallback.Secrets
 	}
 	if !slices.ContainsFunc(former, isNamed) {
 		return nil
 	}
-	err := p.conn.Change(ctx, p.inst, func(s *crdt.Spec) {
+	err = p.conn.Change(ctx, p.inst, func(s *crdt.Spec) {
 		s.Fallback.Secrets = slices.DeleteFunc(slices.Clone(s.Fallback.Secrets), isNamed)
 	})
 	if err != nil || !spec.IsConfidential() {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/release"
-	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
@@ -143,10 +142,7 @@ func (c *Client) submitWithRecords(ctx context.Context, st *appState, raws, reco
 			room, raws, late = room-len(late[n]), append(raws, late[n]), late[:n]
 		}
 	}
-	isStale, err := c.API().SubmitOn(ctx, st.spec.ID, api.Revision(st.spec, st.secrets), raws)
-	switch {
-	case isStale:
-		return cmp.Or(drop(), error(usererr.Errorf(api.ExitFailed, "%s was not changed: %w", st.spec.Name, errRaced).Hint("run the command again")))
+	switch err := SubmitOn(ctx, c, st.spec, st.secrets, raws); {
 	case err != nil && ctx.Err() == nil && ExitCode(err) != api.ExitUnreachable: // otherwise the node may have the change
 		return cmp.Or(drop(), err)
 	case err != nil:

@@ -127,6 +127,14 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 	if err := cmp.Or(RefuseFurtherService(i, "its secrets"), refusePasswordSecret(i, name)); err != nil {
 		return 0, err
 	}
+	err = RetryRaces(func() (err error) {
+		nodes, err = c.trySetSecret(ctx, i, name, value, env)
+		return err
+	})
+	return nodes, err
+}
+
+func (c *Client) trySetSecret(ctx context.Context, i api.Instance, name string, value []byte, env *bool) (nodes int, err error) {
 	p, err := c.newSecretWriter(ctx, i)
 	if err != nil {
 		return 0, err
@@ -146,12 +154,12 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 	if err := c.checkExposure(ctx, spec, privateData(true, false), true, "form manage update "+i.Name); err != nil {
 		return 0, err
 	}
-	setAt := time.Now()
+	setAt, had := time.Now(), p.author.Secrets(i.ID)
 	raws, err := p.sealValue(s)
 	if err != nil {
 		return 0, err
 	}
-	if err := p.submit(ctx, raws); err != nil {
+	if err := SubmitOn(ctx, c, spec, had, raws); err != nil {
 		return 0, err
 	}
 	if _, err := p.reencrypt(ctx, name); err != nil {

@@ -61,10 +61,15 @@ func Change(ctx context.Context, c *client.Client, i api.Instance, e owndomain.E
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
+	return client.RetryRaces(func() error { return signChange(ctx, c, i, e, move) })
+}
+
+func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndomain.Edit, move bool) error {
 	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return err
 	}
+	before, _ := client.FindSpec(au, i.ID)
 	var raws [][]byte
 	sign := func(id string, e owndomain.Edit) error {
 		spec, ok := client.FindSpec(au, id)
@@ -96,7 +101,7 @@ func Change(ctx context.Context, c *client.Client, i api.Instance, e owndomain.E
 		return err
 	}
 	// The new instance comes first, so that the name never lacks one.
-	if _, err = c.API().Submit(ctx, slices.Concat(raws[given:], raws[:given])); err != nil {
+	if err := client.SubmitOn(ctx, c, before, au.Secrets(i.ID), slices.Concat(raws[given:], raws[:given])); err != nil {
 		return err
 	}
 	return c.LearnSigned(ctx, au, i.ID)
