@@ -22,6 +22,9 @@ func ReadHistory(records []crdt.Record, now crdt.Spec, replaced []crdt.SecretCha
 		if r.Signer != now.Owner && (slices.ContainsFunc(records, isAdopted) || !isPlausible(r, h, now)) {
 			continue
 		}
+		if last := h.Latest(); last.Verb == "" && r.Verb != "" && len(h) > 0 && r.Number <= last.Number && RunsSame(r.Spec, last.Spec) {
+			h = h[:len(h)-1] // a stand-in for r, by a machine whose node had no records
+		}
 		if r.Verb != "" || len(h) == 0 || !RunsSame(r.Spec, h.Latest().Spec) { // two machines may record one release afterwards
 			isMerged = h.Latest().Verb != "" && r.Verb != "" && r.Number <= h.Latest().Number && r.Spec.Generation == h.Latest().Spec.Generation
 			r.AfterFailure = r.AfterFailure || isMerged

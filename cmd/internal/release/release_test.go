@@ -106,6 +106,16 @@ func TestHistoryHasRisingNumbersAndEndsWithTheSpec(t *testing.T) {
 	}
 }
 
+func TestAReleaseWithTwoRecordsCountsOnceInEitherOrder(t *testing.T) {
+	spec := crdt.Spec{Pack: "a"}
+	shipped, standIn := crdt.Record{Number: 1, Verb: "ship", Spec: spec}, crdt.Record{Number: 1, Spec: spec}
+	for _, records := range [][]crdt.Record{{shipped, standIn}, {standIn, shipped}} {
+		if h := ReadHistory(records, spec, nil); len(h) != 1 || h[0].Verb != "ship" {
+			t.Errorf("got %+v", h)
+		}
+	}
+}
+
 func TestNodesKeepEarlierPacksAndThoseOfRecentDeletions(t *testing.T) {
 	const first, second = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"
 	must := func(err error) {
