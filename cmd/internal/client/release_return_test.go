@@ -126,8 +126,8 @@ func TestCommandsAtOnceAllCount(t *testing.T) {
 		g.Go(func() error { return r.c.Update(t.Context(), i, variable(fmt.Sprint("V", n), "set")) })
 	}
 	must(t, g.Wait())
-	if r.wantFallback(r.first); len(r.spec().Env) != 6 || len(r.list()) != 7 {
-		t.Errorf("got %v in %d releases", r.spec().Env, len(r.list()))
+	if r.wantFallback(r.first); len(r.spec().Env) != 6 || r.list()[0].Number != 7 {
+		t.Errorf("got %v in release %d", r.spec().Env, r.list()[0].Number)
 	}
 }
 
