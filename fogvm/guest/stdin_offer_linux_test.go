@@ -50,11 +50,13 @@ func TestOfferedInputIsConsumedOnlyIfTheCommandReads(t *testing.T) {
 func TestInputThatBreaksOffIsAnError(t *testing.T) {
 	broken := errors.New("input/output error")
 	for start, want := range map[string]error{"half a dump": broken, "": nil} {
-		client, ended := execRequestOn(t, ExecRequest{Argv: []string{"cat"}})
-		in := io.MultiReader(strings.NewReader(start), iotest.ErrReader(broken))
-		_, err := RunExec(t.Context(), client, ExecIO{Stdin: in, Stdout: io.Discard, Stderr: io.Discard})
-		if awaitClosed(t, "the session", ended); !errors.Is(err, want) {
-			t.Errorf("after %q: got %v, want %v", start, err, want)
-		}
+		t.Run(start, func(t *testing.T) { // two agents at once would reap each other's children
+			client, ended := execRequestOn(t, ExecRequest{Argv: []string{"cat"}})
+			in := io.MultiReader(strings.NewReader(start), iotest.ErrReader(broken))
+			_, err := RunExec(t.Context(), client, ExecIO{Stdin: in, Stdout: io.Discard, Stderr: io.Discard})
+			if awaitClosed(t, "the session", ended); !errors.Is(err, want) {
+				t.Errorf("got %v, want %v", err, want)
+			}
+		})
 	}
 }
