@@ -234,7 +234,7 @@ func (h *fakeHypervisor) adopt(_ context.Context, dir string) (runningVM, error)
 	}
 	h.f.mu.Lock()
 	defer h.f.mu.Unlock()
-	if v := h.f.vms[NextID(dir)]; v != nil && h.f.vms[dir] == nil {
+	if v, old := h.f.vms[NextID(dir)], h.f.vms[dir]; v != nil && (old == nil || wakeup.IsClosed(old.ended)) {
 		if _, err := os.Lstat(NextID(dir)); err != nil { // its directory has been renamed
 			delete(h.f.vms, NextID(dir))
 			h.f.vms[dir] = v
