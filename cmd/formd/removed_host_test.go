@@ -46,7 +46,8 @@ func (r *dataRig) wantOtherHostRefused() {
 
 func TestAReplicaWhoseOnlyCopyWasRemovedStartsEmptyOnlyOnRequest(t *testing.T) {
 	for name, consent := range map[string]func(*dataRig){
-		"leave now": (*dataRig).leaveLostHost,
+		"restore alone": func(*dataRig) {},
+		"leave now":     (*dataRig).leaveLostHost,
 		"replicate off": func(r *dataRig) {
 			r.must(r.c.Update(r.ctx, r.instance("db"), verbs.Settings{Replicate: storerun.Replication{Mode: storerun.ReplicateOff}, KeepSSHKeys: true}))
 		},
@@ -62,9 +63,6 @@ func TestAReplicaWhoseOnlyCopyWasRemovedStartsEmptyOnlyOnRequest(t *testing.T) {
 				t.Fatalf("db has %d replicas, and the status %s: %s", len(i.Replicas), i.Status, i.Reason)
 			}
 			r.wantOtherHostRefused()
-			if _, err := r.restore(r.ctx, file, verbs.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), "--replicate off") {
-				t.Errorf("a restore names no next step: %v", err)
-			}
 			consent(r)
 			_, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
 			r.must(err)
