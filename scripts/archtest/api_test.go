@@ -5,6 +5,7 @@ import (
 	"compress/gzip"
 	"flag"
 	"go/ast"
+	"go/constant"
 	"go/parser"
 	"go/token"
 	"go/types"
@@ -68,6 +69,17 @@ func TestBreakingChangesAreFound(t *testing.T) {
 	}
 }
 
+func TestFeaturesMayOnlyBeAdded(t *testing.T) {
+	with := func(list string) []*types.Package {
+		return []*types.Package{compileSource(t, "p", `package p; const OwnFeatures = "`+list+`"`, nil)}
+	}
+	for list, want := range map[string]int{"a,new,b": 0, "a,new": 1} {
+		if got := breakingChanges(with("a,b"), with(list)); len(got) != want {
+			t.Errorf("%s: got %q", list, got)
+		}
+	}
+}
+
 var (
 	qualifier   = regexp.MustCompile(`[\w./-]+\.`)
 	identifier  = regexp.MustCompile(`\w+`)
@@ -121,6 +133,9 @@ func breakingChanges(released, current []*types.Package) (found []string) {
 				if i > 0 && subject != nil && !subject.IsAlias() {
 					continue
 				}
+				if hasMoreFeatures(old, home, c.Message) {
+					continue
+				}
 				m := typeChange.FindStringSubmatch(c.Message)
 				if !c.Compatible && (m == nil || resolve(m[1]) != resolve(m[2])) && (i == 0 || !nameRemoved.MatchString(c.Message)) {
 					found = append(found, old.Path()+": "+c.Message)
@@ -129,6 +144,17 @@ func breakingChanges(released, current []*types.Package) (found []string) {
 		}
 	}
 	return found
+}
+
+// hasMoreFeatures reports whether a change only adds to plan.OwnFeatures, which lists what this version can do.
+func hasMoreFeatures(old, now *types.Package, change string) bool {
+	if !strings.HasPrefix(change, "OwnFeatures: value changed") {
+		return false
+	}
+	features := func(p *types.Package) []string {
+		return strings.Split(constant.StringVal(p.Scope().Lookup("OwnFeatures").(*types.Const).Val()), ",")
+	}
+	return !slices.ContainsFunc(features(old), func(f string) bool { return !slices.Contains(features(now), f) })
 }
 
 // loadPublicPackages returns the packages of a checkout that another module can import.
