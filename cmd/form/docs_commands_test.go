@@ -28,6 +28,8 @@ var docsNotRun = map[string]string{
 	"make bench":                    "measures for minutes, and needs an idle host",
 	"go run ./scripts/bench":        "needs the checkout and Go's caches, which the test's hosts lack",
 	"go test":                       "make check runs these tests",
+	"FORMATION_SEQUENCES=":          "takes an hour; make check runs the first sequences",
+	"FORMATION_STEPS=":              "needs the checkout and Go's caches",
 	"form base build":               "takes minutes; scripts/base.sh runs it before the tests",
 	"form backups set --project":    "needs a compose project; the tests of formd back one up",
 	"form restore /mnt/nas/nightly": "needs a NAS and a second network, which the tests of formd have",
