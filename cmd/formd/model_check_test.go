@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/jobs"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -201,10 +202,10 @@ func (w world) differences(seen map[string]facts) map[string]string {
 // observe returns the facts of each app, as its guest has them and one node shows them. It fails until the
 // apps have settled.
 func (s *swarm) observe(at *node) (map[string]facts, error) {
-	if err := s.checkAgreement(); err != nil {
+	ctx := context.Background()
+	if err := cmp.Or(s.checkAgreement(), s.checkConfirmed(ctx)); err != nil {
 		return nil, err
 	}
-	ctx := context.Background()
 	instances, err := at.api.Instances(ctx, nil)
 	if err != nil {
 		return nil, err
@@ -227,6 +228,20 @@ func (s *swarm) observe(at *node) (map[string]facts, error) {
 		return nil, errors.New("the guest of a deleted instance runs")
 	}
 	return seen, nil
+}
+
+// checkConfirmed fails while a node doubts the claims of one that has just returned.
+func (s *swarm) checkConfirmed(ctx context.Context) error {
+	for _, n := range s.nodes {
+		instances, err := n.api.Instances(ctx, nil)
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(instances, func(i api.Instance) bool { return i.HasCode(codes.Unconfirmed) }) {
+			return fmt.Errorf("%s doubts a claim", n.cfg.Name)
+		}
+	}
+	return nil
 }
 
 // appOf returns "" for those instances of the proxy's project that have no site.
