@@ -67,15 +67,20 @@ func RunsService(s crdt.Spec, name string) bool {
 	return len(shared) == 0 && s.Name == name || slices.ContainsFunc(shared, func(o names.Service) bool { return o.Instance == name })
 }
 
-// inheritProtection completes the request of a plan that has its pack. A restore brings its own protection.
+// inheritProtection completes the request of a plan that has its pack. A restore brings its own protection, but
+// its backup may be older than the site's password.
 func (c *Client) inheritProtection(ctx context.Context, p *ShipPlan, au *crdt.Author, name string) error {
 	p.request.asked = new(p.request)
-	if p.request.Spec != nil {
-		return nil
-	}
 	p.request.Secrets = slices.Clone(p.request.Secrets)
 	h := inheritance{client: c, author: au, plan: p, name: name}
-	for _, step := range []func(context.Context) error{h.findSources, h.keepConfidential, h.keepHosts, h.keepPassword, h.keepSecrets} {
+	steps := []func(context.Context) error{h.findSources, h.keepConfidential, h.keepHosts, h.keepPassword, h.keepSecrets}
+	if saved := p.request.Spec; saved != nil {
+		if !p.IsNew() || saved.Labels[sitepass.Label] != "" {
+			return nil
+		}
+		steps = []func(context.Context) error{h.findSources, h.keepPassword}
+	}
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return err
 		}
