@@ -213,6 +213,7 @@ func TestARestoreAloneFillsAStoppedInstanceOnANodeWithAnIncompleteCopy(t *testin
 		t.Fatalf("db is restored on %s, and is %s", done.Node, done.Instance.Desired.Phase)
 	}
 	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: done.Instance.Pack})) // gives the node the secrets, if it lacks them
 	r.awaitHolder(holder, 0)
 	r.addRow("restored")
 }
