@@ -43,8 +43,8 @@ var crossings = map[string]string{
 		"desktop up-alone notes-proxy 5; desktop up-shared notes-proxy 6",
 	"a backup protects a new instance": "laptop ship web 1; laptop password web 2; laptop domain web 3; laptop backup web 4; laptop password-rm web 5; " +
 		"laptop delete web 6; desktop ship web 7; desktop restore web 8",
-	"an older backup opens no site": "laptop ship web 1; laptop backup web 2; laptop password web 3; " +
-		"laptop delete web 4; desktop restore web 5",
+	"an older backup opens no site": "laptop ship web 1; laptop backup web 2; laptop password web 3; laptop hosts web 5; " +
+		"laptop delete web 6; desktop restore web 7; desktop password web 8; desktop delete web 9; laptop restore web 10",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +
 		"laptop hosts web 6; laptop delete web 7; desktop undelete web 8",
 }

@@ -281,7 +281,10 @@ var verbs = map[string]verb{
 	"restore": {weight: 5, traits: repeated, run: (*form).restore,
 		fits: func(w world, a app, name string) bool {
 			saved := w.backups[name] // another instance must not have other hosts
-			return saved.exists() && (!a.exists() || a.birth == saved.birth || saved.hosts == 0 || saved.hosts == a.hosts)
+			if !a.exists() {
+				a = w.deleted[name]
+			}
+			return saved.exists() && (a.birth == saved.birth || saved.hosts == 0 || saved.hosts == a.hosts)
 		},
 		effect: func(w world, a *app, c command) {
 			saved := w.backups[c.app]
@@ -299,7 +302,15 @@ var verbs = map[string]verb{
 			*a = w.apps[web].revived()
 			a.serves.domain, a.domain, a.schedule, a.jobsPaused = 0, 0, 0, true
 		}},
-	"delete": {weight: 2, run: (*form).delete, effect: func(w world, a *app, c command) { w.deleted[c.app], *a = *a, app{} }},
+	"delete": {weight: 2, run: (*form).delete, effect: func(w world, a *app, c command) {
+		if saved := w.backups[c.app]; saved.exists() { // no restore undoes a later password or later hosts
+			if saved.password = cmp.Or(a.password, saved.password); saved.birth == a.birth {
+				saved.hosts = a.hosts
+			}
+			w.backups[c.app] = saved
+		}
+		w.deleted[c.app], *a = *a, app{}
+	}},
 	"undelete": {weight: 8, traits: repeated, run: (*form).undelete,
 		fits: func(w world, a app, name string) bool { return !a.exists() && w.deleted[name].exists() },
 		effect: func(w world, a *app, c command) {

@@ -196,18 +196,21 @@ func (c *Client) planConfidentialRestore(ctx context.Context, p *RestorePlan) (e
 	if err != nil {
 		return err
 	}
+	deleted, err := c.DeletedRecords(ctx)
+	if err != nil {
+		return err
+	}
+	isKnown := record.Grant != nil || p.from.isLatest
+	record = p.from.withDeletion(record, deleted)
 	if target.ID == "" && p.deleted == nil && !p.from.isLatest {
 		if err := c.useLatestAccess(ctx, p, record); err != nil {
 			return err
 		}
 	}
-	// The owner may have tightened the grant since the backup. Only this machine's record is known to be the latest.
-	if p.from.isLatest {
-		record.Grant = cmp.Or(record.Grant, p.from.grant)
-	}
+	// The owner may have tightened the grant since the backup.
 	source := grant.Conditions(cmp.Or(record.Grant, p.from.grant))
 	wasSimulated := source.Simulated
-	source.Simulated = wasSimulated && record.Grant != nil
+	source.Simulated = wasSimulated && isKnown
 	if p.grant = target.Grant; target.ID == "" {
 		if p.grant, err = changeGrant(p.Name, source, p.target.Grant); err != nil {
 			return err

@@ -253,7 +253,7 @@ func (c *Client) chooseHostsOfDeleted(ctx context.Context, p *RestorePlan) (host
 	if s.Owner, err = c.Owner(); err != nil {
 		return hosts, err
 	}
-	saved := p.Source.Spec()
+	saved := p.savedSpec()
 	switch {
 	case p.target.On != nil:
 	case strings.Contains(p.target.Command, onFlag):

@@ -60,7 +60,7 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	}
 	inSpec, err := j.carryOutRestores(ctx, only)
 	saved, withDisk := cmp.Or(p.Source.Settings, &backup.Settings{}), p.Source.DiskBytes > 0 && p.target.Scope != ScopeVolumes
-	isPlaced := len(saved.Labels)+len(saved.Operators)+len(p.target.Labels.Set) > 0 || saved.Region != "" || p.target.Region != nil || p.target.On != nil
+	isPlaced := len(saved.Labels)+len(p.savedSpec().Operators)+len(p.target.Labels.Set) > 0 || saved.Region != "" || p.target.Region != nil || p.target.On != nil
 	if err == nil && !inSpec && withDisk && (!isPlaced || p.Source.NoVolumes) { // keep it off the nodes that would leave the disk out
 		inSpec, err = j.anyNodeRestoresDisks(ctx)
 	}
@@ -85,7 +85,7 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 
 // makeShipRequest returns the ship that creates a plan's instance.
 func (p *RestorePlan) makeShipRequest(ctx context.Context, c *Client, s *store.Store) (r ShipRequest, err error) {
-	saved, to := p.Source.Spec(), p.target
+	saved, to := p.savedSpec(), p.target
 	var spec crdt.Spec
 	release.Copy(&spec, saved, release.Release)
 	release.Copy(&spec, saved, release.Policy)

@@ -73,7 +73,8 @@ type RestorePlan struct {
 	from  *diskSource // nil unless the source is confidential
 	grant *crdt.Grant // with from: the target's
 
-	hosts hostChoice // of a deleted instance, once it has its volumes
+	hosts      hostChoice // of a deleted instance, once it has its volumes
+	laterHosts hostChoice // see savedSpec
 
 	password     *Secret // for the site of an existing instance
 	wasScheduled bool    // the source is a scheduled backup
@@ -270,6 +271,9 @@ func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restor
 // planNewInstance sets the secrets of an instance that has no data yet, and those that it lacks.
 func (c *Client) planNewInstance(ctx context.Context, p *RestorePlan) (err error) {
 	to := p.target
+	if err := p.updateProtection(ctx, c); err != nil {
+		return err
+	}
 	if p.Instance.ID != "" && p.deleted == nil {
 		if err := c.planProtection(ctx, p); err != nil {
 			return err

@@ -77,7 +77,7 @@ func (c *Client) planProtection(ctx context.Context, p *RestorePlan) error {
 
 // requireSavedHosts fails if other nodes than the source's hosts could get the data, unless the owner names them.
 func (c *Client) requireSavedHosts(ctx context.Context, p *RestorePlan, target crdt.Spec) error {
-	saved, has := p.Source.Spec().Operators, slices.Concat(target.Operators, target.Leaving)
+	saved, has := p.savedSpec().Operators, slices.Concat(target.Operators, target.Leaving)
 	// The owner has chosen the hosts of an unfinished restore for this data. An older file may be the instance's own.
 	isChosen := (len(has) > 0 || target.AnyHost) && (!p.Replaces || p.Source.Instance == "" && p.isSameApp())
 	if len(saved) == 0 || p.isOwnBackup() || p.target.On != nil || isChosen ||

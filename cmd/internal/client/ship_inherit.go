@@ -67,25 +67,37 @@ func RunsService(s crdt.Spec, name string) bool {
 	return len(shared) == 0 && s.Name == name || slices.ContainsFunc(shared, func(o names.Service) bool { return o.Instance == name })
 }
 
-// inheritProtection completes the request of a plan that has its pack. A restore brings its own protection, but
-// its backup may be older than the site's password.
+// inheritProtection completes the request of a plan that has its pack. For a restore, see restore_inherit.go.
 func (c *Client) inheritProtection(ctx context.Context, p *ShipPlan, au *crdt.Author, name string) error {
 	p.request.asked = new(p.request)
 	p.request.Secrets = slices.Clone(p.request.Secrets)
 	h := inheritance{client: c, author: au, plan: p, name: name}
-	steps := []func(context.Context) error{h.findSources, h.keepConfidential, h.keepHosts, h.keepPassword, h.keepSecrets}
-	if saved := p.request.Spec; saved != nil {
-		if !p.IsNew() || saved.Labels[sitepass.Label] != "" {
-			return nil
-		}
-		steps = []func(context.Context) error{h.findSources, h.keepPassword}
+	if p.request.Spec != nil {
+		return nil
 	}
-	for _, step := range steps {
+	for _, step := range []func(context.Context) error{h.findSources, h.keepConfidential, h.keepHosts, h.keepPassword, h.keepSecrets} {
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// listInstances returns the owner's present instances, and then the deleted ones, newest first.
+func (h *inheritance) listInstances(ctx context.Context) (all []source, _ error) {
+	deleted, err := h.client.readDeletedRecords(ctx, h.author)
+	for _, s := range h.author.Instances() {
+		all = append(all, source{spec: s})
+	}
+	for _, record := range deleted {
+		all = append(all, source{spec: record.Spec, deletion: &record})
+	}
+	return all, err
+}
+
+// findLastHolder returns the index of the first of listInstances that has a domain, or -1.
+func findLastHolder(all []source, d domain.Rule) int {
+	return slices.IndexFunc(all, func(s source) bool { return domain.Index(domain.Rules(s.spec.Domains), d.Address()) >= 0 })
 }
 
 // findSources finds the request's predecessors, the last instance of the same name, and the last one of each new domain.
@@ -98,16 +110,9 @@ func (h *inheritance) findSources(ctx context.Context) error {
 	if !p.IsNew() && len(r.Predecessors)+len(gained) == 0 {
 		return nil
 	}
-	deleted, err := h.client.readDeletedRecords(ctx, h.author)
+	all, err := h.listInstances(ctx)
 	if err != nil {
 		return err
-	}
-	var all []source // present ones first, then the newest
-	for _, s := range h.author.Instances() {
-		all = append(all, source{spec: s})
-	}
-	for _, record := range deleted {
-		all = append(all, source{spec: record.Spec, deletion: &record})
 	}
 	for _, named := range r.Predecessors {
 		at := slices.IndexFunc(all, func(s source) bool { return s.spec.ID == named.ID })
@@ -121,7 +126,7 @@ func (h *inheritance) findSources(ctx context.Context) error {
 		h.sources = append(h.sources, all[at])
 	}
 	for _, d := range gained {
-		at := slices.IndexFunc(all, func(s source) bool { return domain.Index(domain.Rules(s.spec.Domains), d.Address()) >= 0 })
+		at := findLastHolder(all, d)
 		if at < 0 || slices.ContainsFunc(h.sources, func(s source) bool { return s.spec.ID == all[at].spec.ID }) {
 			continue
 		}
