@@ -12,8 +12,8 @@ import (
 
 // A former domain is a rule that the latest release has removed or changed. It serves with the fallback. A
 // delegate can write a fallback, so the rule stays in Spec.Domains instead, as "RULE former=FROM.RELEASE".
-// Either number ties it to the fallback: a restart keeps Fallback.From, and a further release keeps the
-// previous one's ReleaseID.
+// Either number ties it to the fallback: Fallback.From, or after a further release the lastingID of the
+// previous one.
 
 const formerOption = " former="
 
@@ -25,6 +25,11 @@ func parseFormer(entry string) (r domain.Rule, from, release string, ok bool) {
 		r, ok = domain.Parse(text)
 	}
 	return r, from, release, ok
+}
+
+// lastingID is the ReleaseID without the orders and the policy, which a delegate can change while the release serves.
+func lastingID(s crdt.Spec) uint64 {
+	return (&crdt.Spec{Pack: s.Pack, Disk: s.Disk, Expose: s.Expose, Env: s.Env}).ReleaseID()
 }
 
 func isFormer(entry string) bool { return strings.Contains(entry, formerOption) }
@@ -53,7 +58,7 @@ func PreviousDomains(spec *crdt.Spec) []string {
 		return out
 	}
 	previous, _ := spec.Previous()
-	wantFrom, wantRelease := strconv.FormatUint(spec.Fallback.From, 10), strconv.FormatUint(previous.ReleaseID(), 10)
+	wantFrom, wantRelease := strconv.FormatUint(spec.Fallback.From, 10), strconv.FormatUint(lastingID(previous), 10)
 	var former []string
 	for _, entry := range spec.Domains[:min(len(spec.Domains), 2*domain.MaxRules)] {
 		if r, from, release, ok := parseFormer(entry); ok && (from == wantFrom || release == wantRelease) {
@@ -87,7 +92,7 @@ func KeepFormerDomains(before, next *crdt.Spec) []string {
 	}
 	for _, r := range domain.Rules(had) {
 		if !slices.Contains(out, r.String()) {
-			out = append(out, fmt.Sprintf("%s%s%d.%d", r, formerOption, next.Fallback.From, previous.ReleaseID()))
+			out = append(out, fmt.Sprintf("%s%s%d.%d", r, formerOption, next.Fallback.From, lastingID(previous)))
 		}
 	}
 	return out
