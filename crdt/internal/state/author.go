@@ -210,7 +210,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	if len(ops) == 0 && slices.Equal(spec.Delegates, old.Delegates) {
 		return nil, nil
 	}
-	if !slices.ContainsFunc(ops, func(op Op) bool { return op.Key == keyFallback }) && (signed.From != old.Fallback.From || signed.For != old.Fallback.For) {
+	if !slices.ContainsFunc(ops, func(op Op) bool { return op.Key == keyFallback }) && fmt.Sprint(signed) != fmt.Sprint(old.Fallback) {
 		old.Fallback = signed // this change joins the branches, so it signs the merged fallback
 		if ops, err = spec.opsFrom(old); err != nil {
 			return nil, fmt.Errorf("set %s: %w", id, err)

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 
@@ -18,6 +19,8 @@ type branch struct {
 	head   *change
 	setter *change // the last change that set or removed the fallback; may be nil
 	spec   Spec
+	// rotated are the secrets that have left a fallback since the branches parted, because the owner set them.
+	rotated []FormerSecret
 }
 
 // follows reports whether o is c or one of its ancestors.
@@ -26,13 +29,29 @@ func (c *change) follows(o *change) bool { return c.seqOf(o.actor) >= o.seq }
 // mergeFallback gives merged, the spec of d, the fallback that a concurrent change has removed or outdated.
 // A confidential instance gets none, because only a signed fallback may receive its key.
 func (d *document) mergeFallback(merged *Spec) error {
-	if len(d.order) == 1 || d.linear != nil || merged.IsConfidential() || len(merged.HeldFor) > 0 || merged.HasFallback() {
+	if len(d.order) == 1 || d.linear != nil || merged.IsConfidential() || len(merged.HeldFor) > 0 || merged.HasFallback() && len(merged.Fallback.Secrets) == 0 {
 		return nil
 	}
 	all, err := d.replayBranches()
 	if err != nil {
 		return err
 	}
+	if !merged.HasFallback() {
+		deriveFallback(merged, all)
+	}
+	for _, b := range all {
+		merged.Fallback.Secrets = slices.DeleteFunc(slices.Clone(merged.Fallback.Secrets), func(s FormerSecret) bool {
+			return slices.ContainsFunc(b.rotated, s.equals)
+		})
+	}
+	return nil
+}
+
+func (s FormerSecret) equals(o FormerSecret) bool {
+	return s.Name == o.Name && bytes.Equal(s.Sum, o.Sum)
+}
+
+func deriveFallback(merged *Spec, all []*branch) {
 	guarded := slices.DeleteFunc(slices.Clone(all), func(b *branch) bool {
 		return !b.spec.HasFallback() || slices.ContainsFunc(all, func(o *branch) bool {
 			return o.head.follows(b.setter) && (o.setter != b.setter || !o.spec.HasFallback()) // its author has ended this fallback
@@ -46,7 +65,7 @@ func (d *document) mergeFallback(merged *Spec) error {
 		})
 	})
 	if at < 0 {
-		return nil
+		return
 	}
 	signed := guarded[at].spec.Fallback
 	previous, _ := guarded[at].spec.Previous()
@@ -66,7 +85,6 @@ func (d *document) mergeFallback(merged *Spec) error {
 		merged.Fallback = next.Fallback
 		merged.Fallback.From = signed.From // claims name the trial by it
 	}
-	return nil
 }
 
 // replayBranches returns nil for a document with one head.
@@ -86,7 +104,7 @@ func (d *document) replayBranches() (all []*branch, err error) {
 	}
 	for _, b := range all {
 		engine := NewModel()
-		apply := engine.Root
+		apply, last := engine.Root, Spec{}
 		for n, c := range d.order {
 			if !b.head.follows(c) {
 				continue
@@ -95,9 +113,18 @@ func (d *document) replayBranches() (all []*branch, err error) {
 				return nil, err
 			}
 			apply = engine.Apply
-			if slices.ContainsFunc(changes[n].Ops, func(op Op) bool { return op.Key == keyFallback }) {
-				b.setter = c
+			at := slices.IndexFunc(changes[n].Ops, func(op Op) bool { return op.Key == keyFallback })
+			if at < 0 {
+				continue
 			}
+			var now Spec
+			now.setValues(changes[n].Ops[at : at+1])
+			if now.Fallback.From == last.Fallback.From && slices.ContainsFunc(all, func(o *branch) bool { return !o.head.follows(c) }) {
+				b.rotated = append(b.rotated, slices.DeleteFunc(last.Fallback.Secrets, func(s FormerSecret) bool {
+					return slices.ContainsFunc(now.Fallback.Secrets, s.equals)
+				})...)
+			}
+			b.setter, last = c, now
 		}
 		values, err := engine.Values(d.id)
 		if err != nil {

@@ -76,3 +76,34 @@ func TestAFallbackOutlastsConcurrentChanges(t *testing.T) {
 		}
 	}
 }
+
+func TestARotatedSecretLeavesTheFallbackOfAConcurrentRelease(t *testing.T) {
+	w := newWorld(t)
+	first := Spec{Name: "web", Pack: fallbackPack, Replicas: 1}
+	id, base, err := w.author("owner", nil).Create(first)
+	if err != nil {
+		t.Fatal(err)
+	}
+	sign := func(known [][]byte, change func(*Spec)) [][]byte {
+		raws, err := w.author("owner", known).Set(id, change)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return slices.Concat(known, raws)
+	}
+	former := []FormerSecret{{Name: "KEPT", Sum: make([]byte, 32)}, {Name: "LEAKED", Sum: make([]byte, 32)}}
+	release := func(s *Spec) {
+		s.Restart++
+		if err := s.SetFallback(&first, former, time.Minute); err != nil {
+			t.Fatal(err)
+		}
+	}
+	base = sign(base, release)
+	rotation := sign(base, func(s *Spec) { s.Fallback.Secrets = former[:1] })
+	merged := slices.Concat(sign(sign(base, release), release), rotation[len(base):])
+	for _, raws := range [][][]byte{merged, sign(merged, func(s *Spec) { s.Replicas++ })} {
+		if s := w.author("owner", raws).Instances()[0]; !s.HasFallback() || !reflect.DeepEqual(s.Fallback.Secrets, former[:1]) {
+			t.Errorf("after %d statements, the fallback is %+v", len(raws), s.Fallback)
+		}
+	}
+}
