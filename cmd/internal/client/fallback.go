@@ -276,25 +276,39 @@ func ServingPack(i api.Instance) string {
 	return i.Pack
 }
 
-// passToFallback lets a secret that the owner has just set or removed count for the previous release
-// too, while that release serves. A host can start a confidential one at any time.
-func (p *secretWriter) passToFallback(ctx context.Context, name string) error {
-	isNamed := func(f crdt.FormerSecret) bool { return f.Name == name }
+// rotate submits what sign changes about one secret. That counts for the previous release too, while that release
+// serves. A host can start a confidential one at any time.
+func (p *secretWriter) rotate(ctx context.Context, name string, sign func() ([][]byte, error)) error {
+	return p.retryRaces(ctx, func() error { return p.tryRotate(ctx, name, sign) })
+}
+
+func (p *secretWriter) tryRotate(ctx context.Context, name string, sign func() ([][]byte, error)) error {
 	st, err := p.conn.readState(ctx, p.author, p.inst)
 	if err != nil {
 		return err
 	}
-	spec, former := st.spec, st.serving.secrets
-	if spec.IsConfidential() {
-		former = spec.Fallback.Secrets
+	raws, err := sign()
+	if err != nil {
+		return err
 	}
-	if !slices.ContainsFunc(former, isNamed) {
+	isNamed := func(f crdt.FormerSecret) bool { return f.Name == name }
+	isPassed := (st.serving.isFallback || st.spec.IsConfidential()) && slices.ContainsFunc(st.spec.Fallback.Secrets, isNamed)
+	if isPassed {
+		_, more, err := p.conn.signEditedSpec(ctx, st, edit{change: func(s *crdt.Spec) {
+			s.Fallback.Secrets = slices.DeleteFunc(slices.Clone(s.Fallback.Secrets), isNamed)
+		}})
+		if err != nil {
+			return err
+		}
+		raws = append(raws, more...)
+	}
+	if len(raws) == 0 {
 		return nil
 	}
-	err = p.conn.Change(ctx, p.inst, func(s *crdt.Spec) {
-		s.Fallback.Secrets = slices.DeleteFunc(slices.Clone(s.Fallback.Secrets), isNamed)
-	})
-	if err != nil || !spec.IsConfidential() {
+	if err := SubmitOn(ctx, p.conn, st.spec, st.secrets, raws); err != nil || !isPassed {
+		return err
+	}
+	if err := p.conn.learnSigned(ctx, p.author, p.inst.ID); err != nil || !st.spec.IsConfidential() {
 		return err
 	}
 	return p.conn.sweepFormerSecrets(ctx, p.inst)

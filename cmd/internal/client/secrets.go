@@ -127,14 +127,6 @@ func (c *Client) SetSecret(ctx context.Context, i api.Instance, name string, val
 	if err := cmp.Or(RefuseFurtherService(i, "its secrets"), refusePasswordSecret(i, name)); err != nil {
 		return 0, err
 	}
-	err = RetryRaces(func() (err error) {
-		nodes, err = c.trySetSecret(ctx, i, name, value, env)
-		return err
-	})
-	return nodes, err
-}
-
-func (c *Client) trySetSecret(ctx context.Context, i api.Instance, name string, value []byte, env *bool) (nodes int, err error) {
 	p, err := c.newSecretWriter(ctx, i)
 	if err != nil {
 		return 0, err
@@ -154,19 +146,15 @@ func (c *Client) trySetSecret(ctx context.Context, i api.Instance, name string, 
 	if err := c.checkExposure(ctx, spec, privateData(true, false), true, "form manage update "+i.Name); err != nil {
 		return 0, err
 	}
-	setAt, had := time.Now(), p.author.Secrets(i.ID)
-	raws, err := p.sealValue(s)
-	if err != nil {
-		return 0, err
-	}
-	if err := SubmitOn(ctx, c, spec, had, raws); err != nil {
+	setAt := time.Now()
+	if err := p.rotate(ctx, name, func() ([][]byte, error) { return p.sealValue(s) }); err != nil {
 		return 0, err
 	}
 	if _, err := p.reencrypt(ctx, name); err != nil {
 		return 0, fmt.Errorf("%s is set, but the other secrets could not be re-encrypted: %w", name, err)
 	}
 	p.warnNoRecipients(ctx)
-	err = errors.Join(p.passToFallback(ctx, name), p.afterSecretChange(ctx, ""))
+	err = p.afterSecretChange(ctx, "")
 	keepers, keepersErr := c.SecretKeepers(ctx, i)
 	if keepersErr != nil {
 		keepersErr = fmt.Errorf("%s is set, but the nodes that get it could not be listed: %w", name, keepersErr)
@@ -186,20 +174,20 @@ func (c *Client) RemoveSecret(ctx context.Context, i api.Instance, name string) 
 	if err != nil {
 		return err
 	}
-	raws, err := p.removeSecret(name)
-	if spec, _ := FindSpec(p.author, i.ID); errors.Is(err, crdt.ErrNoSecret) && slices.ContainsFunc(spec.HeldFor, Secret{Name: name, Remove: true}.provides) {
-		err = nil
-	}
-	if err == nil {
-		err = p.submit(ctx, raws)
-	}
+	err = p.rotate(ctx, name, func() ([][]byte, error) {
+		raws, err := p.removeSecret(name)
+		if spec, _ := FindSpec(p.author, i.ID); errors.Is(err, crdt.ErrNoSecret) && slices.ContainsFunc(spec.HeldFor, Secret{Name: name, Remove: true}.provides) {
+			return nil, nil
+		}
+		return raws, err
+	})
 	if err != nil {
 		return err
 	}
 	if bundle, err := c.openBundle(p.author.Secrets(i.ID)); err == nil && bundle[name] != "" {
 		progress.Note(ctx, KindSecrets, "at its next start, %s gets the %s of its last deployed file again\nhint: to see that value: form secret get %[1]s %[2]s", i.Name, name)
 	}
-	return errors.Join(p.passToFallback(ctx, name), p.afterSecretChange(ctx, name))
+	return p.afterSecretChange(ctx, name)
 }
 
 // Synced counts what SyncSecrets has done.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -133,8 +134,35 @@ func (p *secretWriter) sealValue(s Secret) ([][]byte, error) {
 // reencrypt encrypts again each secret whose recipients are out of date, except the one named skip.
 // It returns their number.
 func (p *secretWriter) reencrypt(ctx context.Context, skip string) (n int, err error) {
+	err = p.retryRaces(ctx, func() (err error) {
+		n, err = p.tryReencrypt(ctx, skip)
+		return err
+	})
+	return n, err
+}
+
+// retryRaces is RetryRaces that reads the owner's statements again after each race.
+func (p *secretWriter) retryRaces(ctx context.Context, change func() error) error {
+	return RetryRaces(func() error {
+		err := change()
+		if !errors.Is(err, errRaced) {
+			return err
+		}
+		au, loadErr := p.conn.LoadAuthorFor(ctx)
+		if loadErr != nil {
+			return loadErr
+		}
+		p.author = au
+		return err
+	})
+}
+
+// tryReencrypt must not bring back a value that another command has just replaced.
+func (p *secretWriter) tryReencrypt(ctx context.Context, skip string) (n int, err error) {
 	var raws [][]byte
-	for _, c := range p.author.Secrets(p.inst.ID) {
+	spec, _ := FindSpec(p.author, p.inst.ID)
+	had := p.author.Secrets(p.inst.ID)
+	for _, c := range had {
 		if c.Name == skip || slices.Equal(c.To, sortedKeys(p.recipientsOf(c.Name))) {
 			continue
 		}
@@ -152,7 +180,7 @@ func (p *secretWriter) reencrypt(ctx context.Context, skip string) (n int, err e
 	if len(raws) == 0 {
 		return 0, nil
 	}
-	return n, p.submit(ctx, raws)
+	return n, SubmitOn(ctx, p.conn, spec, had, raws)
 }
 
 // maxSubmit limits the raw statements in one request, so that their base64 form fits into MaxBody.

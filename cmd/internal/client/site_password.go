@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -84,17 +83,14 @@ func (p *secretWriter) signSitePassword(ctx context.Context, secret Secret) erro
 			Hint("delete secrets or instances that you do not need, and run the command again")
 	}
 	// The secret comes first: with only the label, the hosts would close every port.
-	raws, err := p.sealValue(secret)
-	if err == nil {
-		err = p.submit(ctx, raws)
-	}
+	err := p.rotate(ctx, secret.Name, func() ([][]byte, error) { return p.sealValue(secret) })
 	if err == nil {
 		err = p.conn.Change(ctx, p.inst, requirePasswordLabel)
 	}
 	if err != nil {
 		return err
 	}
-	return errors.Join(p.passToFallback(ctx, secret.Name), p.afterSecretChange(ctx, ""))
+	return p.afterSecretChange(ctx, "")
 }
 
 func (r SitePassword) secretFor(user string) (Secret, error) {
@@ -112,19 +108,21 @@ func (c *Client) RemoveSitePassword(ctx context.Context, i api.Instance) error {
 	if err != nil {
 		return err
 	}
-	raws, err := w.removeSecret(sitepass.SecretName)
-	switch {
-	case errors.Is(err, crdt.ErrNoSecret) && spec.Labels[sitepass.Label] == "":
+	isPassword := func(s crdt.Secret) bool { return s.Name == sitepass.SecretName }
+	if spec.Labels[sitepass.Label] == "" && !slices.ContainsFunc(w.author.Secrets(i.ID), isPassword) {
 		return usererr.Errorf(api.ExitNotFound, "%s has no password", i.Name).Hint("to set one: form site password set %s", i.Name)
-	case err != nil && !errors.Is(err, crdt.ErrNoSecret):
-		return err
 	}
 	err = c.Change(ctx, i, func(s *crdt.Spec) { s.Labels = Edits{Drop: []string{sitepass.Label}}.ApplyTo(s.Labels) })
 	if err == nil {
-		err = w.submit(ctx, raws)
+		err = w.rotate(ctx, sitepass.SecretName, func() ([][]byte, error) {
+			if !slices.ContainsFunc(w.author.Secrets(i.ID), isPassword) {
+				return nil, nil
+			}
+			return w.removeSecret(sitepass.SecretName)
+		})
 	}
 	if err == nil {
-		err = errors.Join(w.passToFallback(ctx, sitepass.SecretName), w.afterSecretChange(ctx, sitepass.SecretName))
+		err = w.afterSecretChange(ctx, sitepass.SecretName)
 	}
 	if err != nil {
 		return err
