@@ -43,7 +43,7 @@ func (d *formd) openAPI() error {
 	d.openAccessLog()
 	state := &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log}
 	h := api.NewHandler(api.Config{
-		State: state, OwnerOfKey: state.ownerOfKey,
+		State: state, OwnerOfKey: state.ownerOfKey, AwaitTurn: d.openTurns(place),
 		Statements: d.state, StateUsage: d.state.Usage, MemberStatements: d.state.MemberStatements, Leave: d.leaveNetwork, SecretSalts: d.secrets.Salts,
 		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Jobs: d.jobs, Keys: d.keys,
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Placements: d.placements, Usage: d.usage,

@@ -60,9 +60,9 @@ func (s *swarm) runStep(worlds []world, all step) (possible []world, err error) 
 	var running sync.WaitGroup
 	for i, c := range all {
 		entry := s.nodeOf(all[0].kit)
-		if c.isApart {
+		if c.distance != "" {
 			entry = s.nodeOf(c.kit)
-			s.net.holdGossip(100 * time.Millisecond)
+			s.net.holdGossip(delays[c.distance])
 		}
 		running.Go(func() { results[i] = s.runCommand(c, entry) })
 	}
@@ -153,11 +153,11 @@ func (s *swarm) awaitMatch(before, possible []world, all step) (matching []world
 	return matching, err
 }
 
-// isMerge reports whether two commands that were apart have left what the nodes promise for a partition. Two
+// isMerge reports whether two commands that were cut off have left what the nodes promise for a partition. Two
 // releases merge value by value, only one value of a secret survives, and the status names a change that a new
 // root has omitted.
 func (s *swarm) isMerge(got map[string]facts, before, possible []world, all step) bool {
-	if len(all) == 1 || !all[1].isApart {
+	if len(all) == 1 || all[1].distance != cut {
 		return false
 	}
 	if slices.ContainsFunc(s.nodes, (*node).reportsOmission) || all.has("secret") && (all.has("ship") || all.has("ship-broken")) {

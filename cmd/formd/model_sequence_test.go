@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 )
 
 // The kits. Two have the owner's key, and ci has a key that may only deploy.
@@ -17,14 +18,19 @@ const laptop, desktop, ci = "laptop", "desktop", "ci"
 
 var kitNames = []string{laptop, desktop, ci}
 
-// command is written as "laptop ship web 3", which may be followed by "killed 12" or "apart".
+// command is written as "laptop ship web 3", which may be followed by "killed 12", "apart" or "cut".
 type command struct {
 	kit, verb, app string
 	n              int // the value that it sets; no two commands of a sequence have the same
 	killedAfter    int // how many messages form sends after it has connected; 0 means all
-	// isApart sends the second command of a step to another node, which learns of the first too late.
-	isApart bool
+	// distance, if not empty, sends the second command of a step to another node.
+	distance string
 }
+
+// Nodes that are apart hear of each other late. If they are cut off, they give up waiting for each other.
+const apart, cut = "apart", "cut"
+
+var delays = map[string]time.Duration{apart: 100 * time.Millisecond, cut: 2100 * time.Millisecond}
 
 // step has commands that run at once. " & " separates them, and "; " separates steps.
 type step []command
@@ -53,8 +59,8 @@ func (c command) String() string {
 	text := fmt.Sprintf("%s %s %s %d", c.kit, c.verb, c.app, c.n)
 	if c.killedAfter > 0 {
 		text += fmt.Sprint(" killed ", c.killedAfter)
-	} else if c.isApart {
-		text += " apart"
+	} else if c.distance != "" {
+		text += " " + c.distance
 	}
 	return text
 }
@@ -70,7 +76,7 @@ func join[T fmt.Stringer](list []T, separator string) string {
 	return strings.Join(texts, separator)
 }
 
-var commandSyntax = regexp.MustCompile(`^\s*(\S+) (\S+) (\S+) ([1-9]\d?)(?: killed (\d{1,4})|( apart))?\s*$`)
+var commandSyntax = regexp.MustCompile(`^\s*(\S+) (\S+) (\S+) ([1-9]\d?)(?: killed (\d{1,4})| (apart|cut))?\s*$`)
 
 func parseSequence(text string) (all sequence, err error) {
 	for part := range strings.SplitSeq(text, ";") {
@@ -80,7 +86,7 @@ func parseSequence(text string) (all sequence, err error) {
 			if m == nil || !slices.Contains(kitNames, m[1]) || verbs[m[2]].run == nil || !slices.Contains(appNames, m[3]) || number(m[4]) > maxNumber {
 				return nil, fmt.Errorf("%q is not a command such as %q", one, "laptop ship web 3")
 			}
-			s = append(s, command{m[1], m[2], m[3], number(m[4]), number(m[5]), m[6] != ""})
+			s = append(s, command{m[1], m[2], m[3], number(m[4]), number(m[5]), m[6]})
 		}
 		if all = append(all, s); len(s) > 2 {
 			return nil, fmt.Errorf("%q has more than two commands", part)
@@ -126,7 +132,7 @@ func generate(seed uint64) (all sequence) {
 		switch v := verbs[c.verb]; {
 		case v.is(concurrent) && w.apps[c.app].exists() && rng.IntN(5) == 0:
 			s = append(s, draw(func(o command) bool { return verbs[o.verb].is(concurrent) && o.kit != c.kit && o.app == c.app }))
-			s[1].isApart = rng.IntN(2) == 0
+			s[1].distance = pick(apart, "", cut, apart)
 		case !v.is(event) && n > 1 && rng.IntN(5) == 0:
 			s[0].killedAfter = int(2 * math.Pow(50, rng.Float64())) // short commands send 10 messages, long ones over 100
 		}
@@ -161,7 +167,7 @@ func (s step) simplifications() []sequence {
 		return append(list, sequence{s[:1]}, sequence{s[1:]}, sequence{s[:1], s[1:]})
 	}
 	whole, local := s[0], s[0]
-	whole.killedAfter, whole.isApart, local.kit = 0, false, laptop
+	whole.killedAfter, whole.distance, local.kit = 0, "", laptop
 	for _, c := range []command{whole, local} {
 		if c != s[0] {
 			list = append(list, sequence{{c}})

@@ -61,6 +61,7 @@ var streamRules = map[string]access{
 	"probe-via/1":     nodes,
 	"hostkey/1":       nodes,
 	"secret/1":        nodes,
+	"turn/1":          nodes,
 }
 
 // CheckStream returns a Problem unless c may use a libp2p protocol. spec is the instance that the

@@ -11,11 +11,11 @@ import (
 	"github.com/formthefog/formation/crdt"
 )
 
-// Revision changes whenever an instance's spec or the value of one of its secrets does.
+// Revision changes whenever an instance's spec or one of its secrets does.
 func Revision(spec crdt.Spec, secrets []crdt.Secret) string {
 	h := sha256.New()
 	for _, s := range secrets {
-		h.Write(s.Sum[:])
+		h.Write(s.Box)
 	}
 	return fmt.Sprintf("%d.%d.%x", spec.Epoch, spec.Generation, h.Sum(nil)[:8])
 }
@@ -41,6 +41,13 @@ func (s *server) lockRevision(r *http.Request) (unlock func(), err error) {
 	unlock = func() {
 		s.submitting.Delete(id)
 		close(done)
+	}
+	if s.AwaitTurn != nil {
+		s.AwaitTurn(r.Context(), id)
+	}
+	if err := r.Context().Err(); err != nil { // the client has left before its turn
+		unlock()
+		return nil, err
 	}
 	v := s.State.View()
 	if spec, exists := v.Instance(id); exists && Revision(spec, v.Secrets(id)) != r.URL.Query().Get("revision") {

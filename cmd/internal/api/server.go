@@ -144,6 +144,8 @@ type Config struct {
 	SecretSalts func(instance string) map[string][]byte
 	// OwnerOfKey returns the owner of a limited key, and any other key itself. It may be nil.
 	OwnerOfKey func(key stmt.Key) stmt.Key
+	// AwaitTurn waits a limited time for changes of an instance that have entered at other nodes. It may be nil.
+	AwaitTurn func(ctx context.Context, instance string)
 	// Leave removes this node from its network. It may be nil.
 	Leave func(ctx context.Context) error
 	// Publishers are the keys whose base names this node trusts.

@@ -1,0 +1,50 @@
+package main
+
+import (
+	"context"
+	"net"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/cmd/formd/internal/turns"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/reconcile"
+)
+
+const protoTurn = "turn/1"
+
+// openTurns answers other nodes' requests for a turn, and returns the function for api.Config.AwaitTurn.
+func (d *formd) openTurns(place api.Placement) func(ctx context.Context, instance string) {
+	queue := &turns.Queue{
+		Self: d.id.nodeKey(),
+		Find: func(instance string) (stmt.Key, string, bool) {
+			v := d.state.View()
+			spec, _ := v.Instance(instance)
+			for _, c := range v.Claims(instance) {
+				if place.Live(c.Node) != "dead" {
+					return c.Node, api.Revision(spec, v.Secrets(instance)), true
+				}
+			}
+			return stmt.Key{}, "", false
+		},
+		Dial: func(ctx context.Context, node stmt.Key) (net.Conn, error) {
+			return d.streams.Open(ctx, reconcile.PeerOf(node), protoTurn)
+		},
+	}
+	d.streams.Handle(protoTurn, func(_ context.Context, from peer.ID, c net.Conn) {
+		defer c.Close()
+		node, err := stmt.KeyOfPeerID(string(from))
+		if err == nil {
+			err = queue.Serve(node, c)
+		}
+		if err != nil {
+			d.log.Debug("cannot answer a request for a turn", "peer", from, "err", err)
+		}
+	})
+	return func(ctx context.Context, instance string) {
+		if err := queue.Await(ctx, instance); err != nil {
+			d.log.Debug("a change goes on without its turn", "instance", instance, "err", err)
+		}
+	}
+}
