@@ -34,9 +34,10 @@ type servingRelease struct {
 	secrets []crdt.FormerSecret // those that differ from the instance's current secrets
 	works   bool                // it is worth returning to
 	// isFallback is true if the instance's own release is on trial or undone.
-	isFallback bool
-	undone     bool
-	latest     crdt.Spec // with isFallback: the instance's own
+	isFallback         bool
+	undone             bool
+	isUndoneEverywhere bool
+	latest             crdt.Spec // with isFallback: the instance's own
 }
 
 func findServingRelease(i api.Instance, spec crdt.Spec) servingRelease {
@@ -49,7 +50,7 @@ func findServingRelease(i api.Instance, spec crdt.Spec) servingRelease {
 	})
 	if previous, ok := policy.Previous(&spec); ok && (undone || !passed && anyReplica(func(r api.Replica) bool { return r.OnTrial })) {
 		spec.Env = maps.Clone(spec.Env)
-		return servingRelease{latest: spec, spec: previous, secrets: spec.Fallback.Secrets, works: true, isFallback: true, undone: undone}
+		return servingRelease{latest: spec, spec: previous, secrets: spec.Fallback.Secrets, works: true, isFallback: true, undone: undone, isUndoneEverywhere: IsUndoneEverywhere(i)}
 	}
 	isRebooting := func(r api.Replica) bool { // on the owner's order, and not after a failure
 		return spec.Restart > 0 && spec.Phase != crdt.PhaseStopped && len(spec.Restores) == 0 && i.Status == api.StatusPending &&
@@ -69,7 +70,7 @@ func (r servingRelease) orLatest(latest crdt.Spec) crdt.Spec {
 
 // hasDiskInUse reports whether a return to r leaves the replicas their present disks.
 func (r servingRelease) hasDiskInUse(latest crdt.Spec) bool {
-	return release.DiskOf(r.spec) == release.DiskOf(r.orLatest(latest))
+	return r.isUndoneEverywhere || r.undone && r.spec.Pack == latest.Pack || release.DiskOf(r.spec) == release.DiskOf(latest)
 }
 
 // replacedBy returns the release whose disk a ship of pack keeps or sets aside.

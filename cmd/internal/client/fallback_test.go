@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/owndomain"
@@ -318,5 +319,20 @@ func TestAPlanAfterAnUndoneReleaseNamesWhatItKeepsOfThatRelease(t *testing.T) {
 	}
 	if said := strings.Join(heard.texts(progress.TypeWarning), "\n"); !strings.Contains(said, "undone release gave to A, PASSWORD\n") {
 		t.Errorf("the warnings are %q", said)
+	}
+}
+
+func TestARollbackReplacesADiskOnlyWhereTheReleaseStillRuns(t *testing.T) {
+	previous := crdt.Spec{Pack: "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"}
+	latest := crdt.Spec{Pack: "new", Disk: "new"}
+	if err := latest.SetFallback(&previous, nil, time.Minute); err != nil {
+		t.Fatal(err)
+	}
+	i := api.Instance{Pack: latest.Pack, Replicas: []api.Replica{{Pack: previous.Pack, Undone: "it crashed"}}}
+	if !findServingRelease(i, latest).hasDiskInUse(latest) {
+		t.Error("the previous release has its disk already")
+	}
+	if i.Replicas = append(i.Replicas, api.Replica{Slot: 1, Pack: latest.Pack}); findServingRelease(i, latest).hasDiskInUse(latest) {
+		t.Error("a replica that still runs the release loses its disk")
 	}
 }

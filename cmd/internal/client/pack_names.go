@@ -31,7 +31,7 @@ func (c *Client) ChooseReleased(ctx context.Context, packs *packer.NameError) (i
 	switch {
 	case at < 0:
 		return cid.Undef, "the instance " + i.Name + " runs none of them; to fetch its pack: form pack pull " + i.Pack, nil
-	case slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Undone != "" }):
+	case ServingPack(i) != i.Pack:
 		return cid.Undef, "nodes have undone the release " + i.Pack + " of the instance " + i.Name + "; see form status " + i.Name, nil
 	}
 	progress.Note(ctx, KindPackName, "%d packs are named %s; taking %s, the current release of that instance", len(packs.Matches), packs.Name, i.Pack)

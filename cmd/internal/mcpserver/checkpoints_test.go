@@ -52,14 +52,3 @@ func TestEachSeriesKeepsItsOwnCheckpoints(t *testing.T) {
 		}
 	}
 }
-
-func TestARollbackAfterAnUndoneReleaseReplacesNoDisk(t *testing.T) {
-	i := api.Instance{Pack: "new", Replicas: []api.Replica{{Pack: "old", Undone: "it crashed"}}}
-	step := client.RollbackStep{Back: 1, Pack: "old", Disks: client.DisksStay, IsFallback: true}
-	if rollbackRisk(i, step).replacesDisks {
-		t.Error("the previous release has its disk already")
-	}
-	if i.Replicas = append(i.Replicas, api.Replica{Slot: 1, Pack: "new"}); !rollbackRisk(i, step).replacesDisks {
-		t.Error("a replica that still runs the release loses its disk")
-	}
-}

@@ -99,9 +99,6 @@ func rollbackRisk(i api.Instance, step client.RollbackStep) risk {
 	if step.IsFallback {
 		r.details = []string{"Its volumes stay, and its variables and secrets return to those of the previous release."}
 	}
-	if step.IsFallback && client.WhyUndone(i) != "" && step.Pack != i.Pack {
-		r.replacesDisks = !client.IsUndoneEverywhere(i)
-	}
 	switch {
 	case step.Disks == client.DisksEmpty:
 		r.details = slices.Insert(r.details, 0, "It starts with empty disks.")
