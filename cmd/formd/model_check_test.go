@@ -277,7 +277,13 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 			f.set("GET "+host, answer)
 		}
 	}
-	s.describePolicy(i, f)
+	if s.describePolicy(i, f); appOf(i) != proxy {
+		secret, err := s.owner.ReadSecret(ctx, i, "TOKEN")
+		if err != nil {
+			return err
+		}
+		f.set("form secret get", string(secret.Value))
+	}
 	report, err := jobs.Report(ctx, s.owner, i)
 	for _, j := range report.Jobs {
 		f.set("job "+strings.TrimPrefix(j.Name, j.Service+"-"), strings.TrimPrefix(strings.Join(j.Command, "|"), "echo|number "))

@@ -48,6 +48,8 @@ var crossings = map[string]string{
 		"laptop delete web 6; desktop ship web 7; desktop restore web 8",
 	"an older backup opens no site": "laptop ship web 1; laptop backup web 2; laptop password web 3; laptop hosts web 5; " +
 		"laptop delete web 6; desktop restore web 7; desktop password web 8; desktop delete web 9; laptop restore web 10",
+	"a project returns whole": "laptop up shop-app 1; laptop password shop-app 2; laptop job shop-app 3; laptop backup-on-node shop-app 4; " +
+		"laptop delete shop-app 5; desktop restore shop-app 6; desktop down-up-fresh shop-app 7",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +
 		"laptop hosts web 6; laptop delete web 7; desktop undelete web 8",
 }

@@ -35,6 +35,7 @@ type swarm struct {
 	owner          *client.Client      // observes
 	scopes         []string            // of the limited key
 	domains        map[string][]string // by app; see noteDomains
+	nodeBackups    map[string]string   // by app: the ID of its last backup, if a node has made that
 }
 
 type node struct {
@@ -54,7 +55,7 @@ func keyOf(kit string) ed25519.PrivateKey {
 }
 
 func startSwarm(dir, downloads string) (s *swarm, err error) {
-	s = &swarm{dir: dir, downloads: downloads, domains: map[string][]string{}}
+	s = &swarm{dir: dir, downloads: downloads, domains: map[string][]string{}, nodeBackups: map[string]string{}}
 	s.outside = s.net.newProcess("10.0.2.1")
 	if err := os.Mkdir(filepath.Join(dir, "nas"), 0o700); err != nil {
 		return nil, err

@@ -170,6 +170,12 @@ func hasCopies(_ world, a app, _ string) bool    { return a.exists() && copiesMo
 
 func keepProxy(_ world, a *app, _ command) { a.serves.files = 1 }
 
+func releaseFresh(_ world, a *app, c command) {
+	a.release(func(r *release) {
+		*r = release{files: c.n, variable: c.n, secret: a.serves.secret, job: c.n, domain: c.n, uploads: a.serves.uploads}
+	})
+}
+
 var verbs = map[string]verb{
 	"ship": {weight: 4, traits: concurrent | releases, fits: isWeb, run: (*form).ship, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) { *r = release{files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n} })
@@ -183,7 +189,8 @@ var verbs = map[string]verb{
 	"update": {weight: 3, traits: concurrent | releases | delegable, fits: isShipped, run: (*form).update, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) { r.variable = c.n })
 	}},
-	"restart": {weight: 1, traits: concurrent | delegable, run: (*form).restart},
+	"restart":    {weight: 1, traits: concurrent | delegable, run: (*form).restart},
+	"stop-start": {weight: 1, traits: repeated | delegable, run: (*form).stopAndStart},
 
 	"up": {weight: 3, traits: releases, fits: isShop, run: (*form).up, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) {
@@ -194,11 +201,8 @@ var verbs = map[string]verb{
 		a.release(func(r *release) { r.files, r.isBroken = c.n, true })
 	}},
 	// A fresh clone has no .env and no uploads, and its user passes no flag.
-	"up-fresh": {weight: 3, traits: releases, fits: isUp, run: (*form).upFresh, effect: func(_ world, a *app, c command) {
-		a.release(func(r *release) {
-			*r = release{files: c.n, variable: c.n, secret: a.serves.secret, job: c.n, domain: c.n, uploads: a.serves.uploads}
-		})
-	}},
+	"up-fresh":      {weight: 3, traits: releases, fits: isUp, run: (*form).upFresh, effect: releaseFresh},
+	"down-up-fresh": {weight: 1, traits: releases | repeated, fits: isUp, run: (*form).downAndUpFresh, effect: releaseFresh},
 	// The proxy gets its own VM, another name, or the volume of another service. Its policy follows.
 	"up-alone":   {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upAlone, effect: keepProxy},
 	"up-renamed": {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upRenamed, effect: keepProxy},
@@ -278,6 +282,11 @@ var verbs = map[string]verb{
 		fits:   func(_ world, a app, _ string) bool { return a.checkpoint != nil },
 		effect: func(_ world, a *app, _ command) { a.restoreData(*a.checkpoint) }},
 	"backup": {weight: 3, traits: repeated, run: (*form).backUp, effect: func(w world, a *app, c command) { w.backups[c.app] = a.revived() }},
+	// The node makes this backup. For shop, the commands are those for a project.
+	"backup-on-node": {weight: 2, traits: repeated, run: (*form).backUpOnNode, effect: func(w world, a *app, c command) {
+		a.schedule = c.n
+		w.backups[c.app] = a.revived()
+	}},
 	"restore": {weight: 5, traits: repeated, run: (*form).restore,
 		fits: func(w world, a app, name string) bool {
 			saved := w.backups[name] // another instance must not have other hosts
@@ -386,6 +395,7 @@ func (a app) facts(name string) facts {
 	f.set("guest's files", a.serves.files)
 	f.set("guest's variable", a.serves.variable)
 	f.set("guest's secret", a.serves.secret)
+	f.set("form secret get", a.serves.secret)
 	f.set("guest's rows", a.rows)
 	f.set("guest's uploads", a.uploads)
 	f.set("job file", a.serves.job)

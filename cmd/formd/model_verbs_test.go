@@ -1,7 +1,6 @@
 package main_test
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -10,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -19,7 +17,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/jobs"
 	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/cmd/internal/sites"
-	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
@@ -104,6 +101,20 @@ func (f *form) restart() error {
 	return err
 }
 
+func (f *form) stopAndStart() error {
+	if err := f.client.Stop(f.ctx, f.instance); err != nil {
+		return err
+	}
+	f.swarm.awaitRest()
+	if err := f.client.Start(f.ctx, f.instance); err != nil {
+		return err
+	}
+	_, err := f.client.FinishChange(f.ctx, f.instance, client.Finish{Wait: true, Starts: true})
+	return err
+}
+
+const shopProject = "shop"
+
 const shopFile = `name: shop
 services:
   app:
@@ -129,6 +140,23 @@ func (f *form) upBroken() error {
 }
 
 func (f *form) upFresh() error { return f.upShop("app", fileDomain(f.n), map[string]string{}) }
+
+func (f *form) downAndUpFresh() error {
+	if f.kit == ci { // it may stop the app, and could not start it with another secret
+		return f.upFresh()
+	}
+	p, err := deploy.PlanDown(f.ctx, f.client, deploy.DownRequest{Project: &compose.Project{Name: shopProject, DockerName: shopProject}, All: true})
+	if err == nil {
+		err = p.Apply(f.ctx)
+	}
+	if err == nil {
+		err = p.Wait(f.ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return f.upFresh()
+}
 
 // upShop adds the files of the repository to those that git ignores.
 func (f *form) upShop(program, host string, files map[string]string, public ...string) error {
@@ -220,11 +248,6 @@ func (f *form) addJob() error {
 	return err
 }
 
-func (f *form) scheduleBackups() error {
-	_, err := f.client.SetBackups(f.ctx, f.instance, client.ScheduleRequest{Place: place.Address{To: "nightly"}, Every: time.Duration(f.n) * time.Hour})
-	return err
-}
-
 func (f *form) rollBack() error            { return f.returnTo(0, false) }
 func (f *form) rollBackWithVolumes() error { return f.returnTo(0, true) }
 func (f *form) rollBackToFirst() error     { return f.returnTo(1, false) }
@@ -260,29 +283,6 @@ func (f *form) restoreCheckpoint() error {
 	p, err := f.client.PlanCheckpointRestore(f.ctx, f.instance, replicas, "saved", client.ScopeUsual)
 	if err == nil {
 		_, err = f.client.RestoreCheckpoint(f.ctx, p)
-	}
-	return err
-}
-
-func (f *form) backupFile() string { return filepath.Join(f.swarm.dir, f.app+".backup") }
-
-func (f *form) backUp() error {
-	var file bytes.Buffer
-	if _, err := f.client.Backup(f.ctx, client.BackupRequest{Instance: refOf(f.app), To: &file}); err != nil {
-		return err
-	}
-	return os.WriteFile(f.backupFile(), file.Bytes(), 0o600)
-}
-
-func (f *form) restore() error {
-	file, err := os.Open(f.backupFile())
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	b, err := client.OpenBackup(file, "the backup", keyOf(f.kit))
-	if err == nil {
-		_, err = f.client.Restore(f.ctx, b, client.RestoreTarget{Command: "form restore"})
 	}
 	return err
 }

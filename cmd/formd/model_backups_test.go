@@ -1,0 +1,100 @@
+package main_test
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/projectbackup"
+	"github.com/formthefog/formation/internal/backups/place"
+)
+
+const backupPlace = "nightly"
+
+func (f *form) scheduleBackups() error {
+	r := client.ScheduleRequest{Place: place.Address{To: backupPlace}, Every: time.Duration(f.n) * time.Hour}
+	if f.app != shop {
+		_, err := f.client.SetBackups(f.ctx, f.instance, r)
+		return err
+	}
+	p, err := projectbackup.Load(f.ctx, f.client, shopProject)
+	if err == nil {
+		_, err = p.Set(f.ctx, r)
+	}
+	return err
+}
+
+func (f *form) backUpOnNode() error {
+	if err := f.scheduleBackups(); err != nil {
+		return err
+	}
+	i, err := f.client.FindWhole(f.ctx, refOf(f.app))
+	if err != nil {
+		return err
+	}
+	made, err := f.client.BackUpNow(f.ctx, i, -1, false)
+	if err == nil {
+		f.swarm.nodeBackups[f.app] = made[0].Requested
+	}
+	return err
+}
+
+func (f *form) backupFile() string { return filepath.Join(f.swarm.dir, f.app+".backup") }
+
+func (f *form) backUp() error {
+	var file bytes.Buffer
+	if _, err := f.client.Backup(f.ctx, client.BackupRequest{Instance: refOf(f.app), To: &file}); err != nil {
+		return err
+	}
+	delete(f.swarm.nodeBackups, f.app)
+	return os.WriteFile(f.backupFile(), file.Bytes(), 0o600)
+}
+
+func (f *form) restore() error {
+	if id := f.swarm.nodeBackups[f.app]; id != "" {
+		return f.restoreFromPlace(id)
+	}
+	file, err := os.Open(f.backupFile())
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	b, err := client.OpenBackup(file, "the backup", keyOf(f.kit))
+	if err == nil {
+		_, err = f.client.Restore(f.ctx, b, client.RestoreTarget{Command: "form restore"})
+	}
+	return err
+}
+
+func (f *form) restoreFromPlace(id string) error {
+	list, err := client.ListBackupsIn(f.ctx, place.Address{To: filepath.Join(f.swarm.dir, "nas", backupPlace)}, keyOf(laptop)) // another key would find none
+	if err != nil {
+		return err
+	}
+	defer list.Close()
+	to := client.RestoreTarget{Command: "form restore"}
+	if f.app == shop {
+		p, err := projectbackup.PlanRestore(f.ctx, f.client, projectbackup.RestoreRequest{Project: shopProject, From: list, Backups: []string{id}, Target: to})
+		if err != nil {
+			return err
+		}
+		_, err = p.Apply(f.ctx)
+		return errors.Join(err, p.Close())
+	}
+	chosen, err := list.Newest(id)
+	if err != nil {
+		return err
+	}
+	b, err := list.Download(f.ctx, chosen, f.client.PackStore())
+	if err != nil {
+		return err
+	}
+	p, err := f.client.PlanScheduledRestore(f.ctx, b, to)
+	if err == nil {
+		_, err = f.client.ApplyRestore(f.ctx, p)
+	}
+	return errors.Join(err, b.Close())
+}
