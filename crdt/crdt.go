@@ -290,6 +290,9 @@ func IsBenign(err error) bool { return state.IsBenign(err) }
 // NewScopes checks the words that say what a limited key may do. Errors wrap ErrInvalid.
 func NewScopes(words ...string) (Scopes, error) { return state.NewScopes(words...) }
 
+// TasksLabel marks the instance of a task. A change cannot add it to an existing instance.
+const TasksLabel = state.TasksLabel
+
 // A spec that names its hosts requires the node label HostsLabel to be HostsNamed.
 const (
 	HostsLabel = state.HostsLabel

@@ -270,3 +270,30 @@ func TestRemovedDeviceChangesNothing(t *testing.T) {
 		t.Errorf("naming a removed device as delegate: got %v, want ErrInvalid", err)
 	}
 }
+
+func TestADelegateCannotTurnAnInstanceIntoATask(t *testing.T) {
+	w, a, id, _ := delegated(t)
+	s, mark := w.state(), map[string]string{TasksLabel: "run"}
+	apply := func(raws [][]byte, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.raws = append(w.raws, raws...)
+		applyAll(s, w.raws)
+	}
+	want := func(id, label string) {
+		t.Helper()
+		if got, _ := s.View().Instance(id); got.Replicas != 2 || got.Labels[TasksLabel] != label {
+			t.Errorf("got %+v, want 2 replicas and the label %q", got, label)
+		}
+	}
+	task, raws, err := a.Create(Spec{Name: "task", Labels: mark})
+	apply(raws, err)
+	apply(a.Set(task, func(s *Spec) { s.Replicas = 2 }))
+	want(task, "run")
+	apply(w.delegate("dee", "olga", w.raws).Set(id, func(s *Spec) { s.Replicas, s.Labels = 2, mark }))
+	want(id, "")
+	apply(w.author("olga", w.raws).Set(id, func(s *Spec) { s.Delegates = nil })) // a new root
+	want(id, "")
+}

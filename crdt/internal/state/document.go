@@ -298,6 +298,12 @@ func compareChanges(a, b *change) int {
 	return cmp.Or(cmp.Compare(a.depth, b.depth), a.id.Compare(b.id))
 }
 
+// TasksLabel marks the instance of a task or a builder. Nodes discard its disks, and form deletes or reuses it unasked.
+// So the label counts only if the root has it, which no delegate can sign.
+const TasksLabel = "formd.tasks"
+
+const keyTasksLabel = prefixLabel + TasksLabel
+
 // mergedValues returns the keys and values of a document, in any order.
 func (s *State) mergedValues(d *document) ([]Op, error) {
 	vals := d.linear
@@ -315,7 +321,15 @@ func (s *State) mergedValues(d *document) ([]Op, error) {
 	for k, v := range vals { // any order: as documented
 		out = append(out, Op{Key: k, Value: v})
 	}
-	return out, nil
+	if _, isTask := vals[keyTasksLabel]; !isTask {
+		return out, nil
+	}
+	isLabel := func(op Op) bool { return op.Key == keyTasksLabel }
+	root, err := decodeChange(d.root)
+	if !slices.ContainsFunc(root.Ops, isLabel) {
+		out = slices.DeleteFunc(out, isLabel)
+	}
+	return out, err
 }
 
 // appendLinear applies a change at the end of a linear history.

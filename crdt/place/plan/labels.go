@@ -33,7 +33,7 @@ const (
 // Nodes that can run the tasks of form run set TasksLabel to TasksRun. A task's spec requires the
 // label, because an older node would start the pack's entrypoint instead.
 const (
-	TasksLabel = "formd.tasks"
+	TasksLabel = crdt.TasksLabel
 	TasksRun   = "run"
 )
 
