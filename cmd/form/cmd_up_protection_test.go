@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/custody"
 )
 
 const (
@@ -193,4 +195,102 @@ func TestALimitedKeyCannotLeaveAPasswordBehind(t *testing.T) {
 			t.Errorf("%s: the refused project has changed", name)
 		}
 	}
+}
+
+func (h *privateSite) edit(service string, mutate func(*crdt.Spec)) {
+	h.t.Helper()
+	h.change(service, func(c *client.Client, i api.Instance) error { return c.Change(h.t.Context(), i, mutate) })
+}
+
+func TestTheSettingsOfCommandsFollowAService(t *testing.T) {
+	h := &privateSite{composeHome: newComposeHome(t)}
+	const rest = "image: app:2, restart: 'no', expose: [8000], x-formation: {jobs: {dump: {schedule: '@daily', command: [/app]}}}}"
+	expectSettings := func(service string) {
+		t.Helper()
+		if s := h.service(service); !policy.IsPublic(&s, "tcp", 8000) || s.Env["AUTH"] != "on" || s.Region != "eu" || s.Labels["disk"] != "ssd" || !s.JobsPaused {
+			t.Fatalf("%s is %+v", service, s)
+		}
+	}
+	h.setServices(appService, "proxy: {"+rest)
+	h.expect("up -d --public proxy", 0, "app created, proxy created")
+	h.edit("proxy", func(s *crdt.Spec) {
+		s.Env["AUTH"], s.Region, s.Labels["disk"], s.JobsPaused, s.Replicate = "on", "eu", "ssd", true, "off"
+	})
+	if code, _, talk := h.form("key", "device", "add", stmt.KeyOf(testKey(7)).String(), "--may", "deploy:shop-proxy"); code != 0 {
+		t.Fatal(talk)
+	}
+	h.setServices(appService, "front: {"+rest)
+	h.expect("up -d --remove-orphans", 0, "app unchanged, front created, proxy deleted", "stays public", "--may deploy:shop-proxy,deploy:shop-front")
+	if expectSettings("front"); h.service("front").Replicate != "off" {
+		t.Error("the mode of copies is lost")
+	}
+	h.expect("down", 0, "app stopped, front deleted")
+	h.expect("up -d", 0, "app started, front created")
+	expectSettings("front")
+
+	h.setServices(appService, "front: {volumes: [vv:/media], "+rest)
+	h.edit("app", func(s *crdt.Spec) { s.Env["AUTH"] = "off" })
+	h.expect("up -d", api.ExitUsage, "", "--env AUTH-")
+	h.edit("app", func(s *crdt.Spec) { delete(s.Env, "AUTH") })
+	h.expect("up -d", api.ExitUsage, "", "--label disk-")
+	h.edit("app", func(s *crdt.Spec) { s.Labels["disk"] = "ssd" })
+	h.expect("up -d", api.ExitUsage, "", "--region ''")
+	h.edit("app", func(s *crdt.Spec) { s.Region = "eu" })
+	h.expect("up -d", 0, "app updated, front updated")
+	expectSettings("app")
+
+	h.setServices(appService, "front: {"+rest)
+	h.expect("up -d app", 0, "app updated")
+	h.expect("up -d", 0, "app unchanged, front created")
+	expectSettings("front")
+	h.edit("front", func(s *crdt.Spec) { s.Replicas = 3 })
+	h.expect("up -d", 0, "app unchanged, front updated", "set scale: 3")
+
+	h.setServices(appService, "edge: {"+rest)
+	h.expect("up -d --private edge", 0, "app unchanged, edge created")
+	if s := h.service("edge"); len(policy.PublicPorts(&s)) > 0 {
+		t.Error("--private has no effect")
+	}
+}
+
+func TestAChangedServiceGetsThePasswordWithItsFirstPublicPort(t *testing.T) {
+	h := newPrivateSite(t)
+	h.setServices(appService, "front: {image: app:2, ports: [80]}")
+	h.expect("up -d", 0, "app unchanged, front created")
+	h.expect("up -d --public front", 0, "app unchanged, front updated", "password of shop-proxy")
+	h.expect("down --volumes --remove-orphans", 0, "app deleted, front deleted, proxy deleted")
+	h.setServices("edge: {image: app:2, ports: [3000]}")
+	h.expect("up -d --public edge", 0, "edge created", "password of the deleted")
+}
+
+func TestDownKeepsVolumesWhoseLabelIsGone(t *testing.T) {
+	h := &privateSite{composeHome: newComposeHome(t)}
+	h.setServices(appService)
+	h.expect("up -d", 0, "app created")
+	h.edit("app", func(s *crdt.Spec) { delete(s.Labels, plan.VolumesLabel) })
+	h.setServices("other: {image: app:2, ports: [80]}")
+	h.expect("up -d --remove-orphans", 0, "other created, app stopped")
+	h.expect("down --remove-orphans", 0, "app stopped, other deleted", "the volumes of an earlier release")
+}
+
+func TestAFurtherServiceGetsTheProtectionOfItsProject(t *testing.T) {
+	h, host := &privateSite{composeHome: newComposeHome(t)}, stmt.KeyOf(testKey(9))
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Total: crdt.Resources{CPUs: 8, Memory: 1 << 36, Disk: 1 << 40}, Labels: map[string]string{
+		plan.HostsLabel: plan.HostsNamed, plan.ImagesLabel: plan.ImagesRun, plan.FeaturesLabel: plan.OwnFeatures,
+	}}))
+	h.setServices("web: {image: app:1}", "tool: {image: app:2, profiles: [more]}")
+	h.expect("up -d --on "+host.String(), 0, "web created")
+	h.expect("up -d --profile more", 0, "tool created, web unchanged")
+	if got := h.service("tool").Operators; !slices.Equal(got, []stmt.Key{host}) {
+		t.Errorf("tool has the hosts %v", got)
+	}
+
+	id := h.addInstance(crdt.Spec{Name: "vault-old", Expose: []string{"80/tcp"}, Grant: custody.NewGrant(1, true), Env: map[string]string{client.ProjectVariable: "vault", client.ServiceVariable: "old"}})
+	h.change("web", func(c *client.Client, _ api.Instance) error {
+		_, err := c.Delete(t.Context(), api.Instance{ID: id})
+		return err
+	})
+	a, _, _ := h.app()
+	must(t, os.RemoveAll(a.kitDir().Confidential())) // as on another machine
+	h.expect("up -d -p vault", api.ExitUsage, "", "vault-old was confidential")
 }

@@ -46,6 +46,9 @@ func refuseReservedLabels(dropped []string, instance string) error {
 	return nil
 }
 
+// IsReservedVariable reports whether only form's own verbs set a variable.
+func IsReservedVariable(name string) bool { return refuseReservedVariable("", name) != nil }
+
 // refuseReservedVariable fails for a variable that users may neither set nor remove.
 func refuseReservedVariable(flag, name string) error {
 	var command string

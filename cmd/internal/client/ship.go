@@ -340,7 +340,7 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 		if restart {
 			s.Restart++
 		}
-		if p.setInheritedBackups(s); hasPassword {
+		if p.setInherited(s); hasPassword {
 			requirePasswordLabel(s)
 		}
 		if !p.IsNew() && len(r.Secrets) > 0 {

@@ -35,6 +35,7 @@ type Predecessor struct {
 	Secrets []string
 	// These leave a part of the protection behind.
 	SkipPassword, SkipHosts bool
+	JobsPaused              bool // the jobs of the ship are paused too
 }
 
 // source is a Predecessor that was found.
@@ -336,8 +337,11 @@ func (c *Client) rebindSchedule(inherited Secret, i api.Instance) ([]byte, error
 	return json.Marshal(s)
 }
 
-// setInheritedBackups writes the public part of an inherited schedule into a spec.
-func (p *ShipPlan) setInheritedBackups(s *crdt.Spec) {
+// setInherited writes an inherited pause of jobs, and the public part of an inherited schedule, into a spec.
+func (p *ShipPlan) setInherited(s *crdt.Spec) {
+	if len(s.Jobs) > 0 && slices.ContainsFunc(p.request.Predecessors, func(o Predecessor) bool { return o.JobsPaused }) {
+		s.JobsPaused = true
+	}
 	if p.inheritedBackups != (crdt.Backups{}) {
 		s.Backups, s.Labels = p.inheritedBackups, Edits{Set: map[string]string{plan.BackupsLabel: plan.BackupsMade}}.ApplyTo(s.Labels)
 	}

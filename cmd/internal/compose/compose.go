@@ -117,6 +117,7 @@ type Service struct {
 	inputs      inputs
 	kept        map[string]keptFiles // of copies, by the path in the pack
 	staysPublic bool                 // neither the file nor a flag makes it public
+	isUndecided bool                 // neither says whether it is public
 
 	udpPorts  []Port
 	publicTCP []int // 0 stands for the first port

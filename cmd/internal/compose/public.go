@@ -8,8 +8,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/run"
 )
 
 // ErrNoPublicPort means that neither the file nor the image names a port of a public service.
@@ -28,9 +30,9 @@ func (t *translator) translatePublic(s *Service, value any) {
 	switch isPrivate := slices.Contains(t.options.Private, s.Name); {
 	case isPrivate && len(list) > 0:
 		t.addFinding(Refusal, s.key(extension, "public"), "--private %s contradicts this key or --public; remove one", s.Name)
-	case !isPrivate && value == nil && len(list) == 0 && !s.stored.inputs.PublicByFile:
-		list = s.listKeptPorts()
-		s.staysPublic = len(list) > 0
+	case !isPrivate && value == nil && len(list) == 0:
+		s.isUndecided = true
+		s.keepPorts(s.stored)
 	}
 	for _, item := range list {
 		if s.Public = true; !s.addPublic(fmt.Sprint(item)) {
@@ -45,22 +47,41 @@ func (t *translator) translatePublic(s *Service, value any) {
 	}
 }
 
-// listKeptPorts returns the ports that an earlier --public has opened, as values for addPublic.
-func (s *Service) listKeptPorts() (list []any) {
-	wasPublic := false
-	for _, old := range s.stored.run.Expose {
+// MayStayPublic reports whether the service is private, although neither the file nor a flag asks for that.
+func (s *Service) MayStayPublic() bool { return s.isUndecided && !s.Public }
+
+// KeepPublic continues the --public of the service named was in an instance's pack. It applies to later releases.
+func (s *Service) KeepPublic(instance string, pack *store.Root, was string) error {
+	stored, err := Deployed{Packs: map[string]*store.Root{instance: pack}}.listStored(s.project)
+	s.keepPorts(stored[run.ServiceInstance(s.project, was)])
+	return err
+}
+
+// NamesPort reports whether the file or the image names a port of the service.
+func (s *Service) NamesPort(img *image.Image, p store.Port) bool {
+	text := fmt.Sprintf("%d/%s", p.Port, p.Proto)
+	_, inImage := img.Config.ExposedPorts[text]
+	return inImage || slices.ContainsFunc(s.config.Expose, func(o string) bool { return o == text || o+"/tcp" == text }) ||
+		slices.ContainsFunc(slices.Concat(s.Ports, s.udpPorts), func(o Port) bool { return o.Target == p.Port })
+}
+
+// keepPorts opens the ports that an earlier --public has opened.
+func (s *Service) keepPorts(from storedService) {
+	if from.inputs.PublicByFile {
+		return
+	}
+	for _, old := range from.run.Expose {
 		listed := s.Ports
-		if wasPublic = wasPublic || old.Public; old.Proto == "udp" {
+		if s.staysPublic = s.staysPublic || old.Public; old.Proto == "udp" {
 			listed = s.udpPorts
 		}
 		if old.Public && slices.ContainsFunc(listed, func(p Port) bool { return p.Target == old.Port }) {
-			list = append(list, fmt.Sprintf("%d/%s", old.Port, old.Proto))
+			s.Public = s.addPublic(fmt.Sprintf("%d/%s", old.Port, old.Proto))
 		}
 	}
-	if wasPublic && len(list) == 0 { // the port has changed, or is the image's
-		return []any{true}
+	if s.staysPublic && !s.Public { // the port has changed, or is the image's
+		s.Public = s.addPublic("true")
 	}
-	return list
 }
 
 // addPublic reports whether text is "true" or a port.

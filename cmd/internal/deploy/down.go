@@ -66,6 +66,11 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 	err = c.WithStore(ctx, func(s *store.Store) error {
 		for _, i := range findProject(ctx, c, s, au.Instances(), r.Project) {
 			if r.All || i.isDeclared(r.Project) {
+				past, err := client.ReadRecords(ctx, c, au, i.ID)
+				if err != nil {
+					return err
+				}
+				i.hadVolumes = hadVolumes(past)
 				list = append(list, i)
 			} else {
 				warnOrphan(ctx, i)
@@ -102,8 +107,16 @@ func (p *DownPlan) keeps(i projectInstance) bool { return i.isWorthKeeping() && 
 
 func (i projectInstance) isWorthKeeping() bool { return i.hasData() || len(i.listAdditions()) > 0 }
 
+// hadVolumes does not rely on the present label, which a rollback or a delegate can remove while a node has the volumes.
+func hadVolumes(past []crdt.Record) bool {
+	return slices.ContainsFunc(past, func(r crdt.Record) bool { return projectInstance{Spec: r.Spec}.hasVolumes() })
+}
+
 // listAdditions names what commands have given an instance, and its file would not bring back.
 func (i projectInstance) listAdditions() (names []string) {
+	if i.hadVolumes && !i.hasData() {
+		names = append(names, "the volumes of an earlier release")
+	}
 	if i.Labels[sitepass.Label] != "" && !i.passedPassword {
 		names = append(names, "its site's password")
 	}

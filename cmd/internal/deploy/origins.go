@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
-	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/release"
 	"github.com/formthefog/formation/cmd/internal/sitepass"
@@ -110,7 +108,7 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 	for _, i := range d.present {
 		if o := d.newOrigin(i, m.Name, i.Spec, m); i.ID != s.id && client.RunsService(i.Spec, m.Instance) {
 			if s.addOrigin(o); isNew || s.replaces(i.ID) {
-				return d.inherit(s, o)
+				return d.inherit(ctx, s, o)
 			}
 			return nil
 		}
@@ -126,37 +124,63 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 	}
 	if !isNew {
 		d.resumeRename(s, m)
+		if isSite(m) && len(policy.IngressPorts(&s.old.Spec)) == 0 && s.old.Labels[sitepass.Label] == "" { // it was no site when it came
+			d.guessPredecessors(s, m, cfg, deleted >= 0)
+		}
 		return nil
 	}
-	vanished := d.listVanished(m)
-	renamed, isRename := d.findRenamed(vanished, cfg)
+	renamed, isRename := d.findRenamed(d.listVanished(m), cfg)
 	if hasLeft && !(isRename && d.isRenamed(left.from.ID, m.Name)) {
-		err = d.inherit(s, left)
+		err = d.inherit(ctx, s, left)
 	} else if isRename {
 		err = d.beginRename(ctx, s, renamed)
 	}
 	if deleted >= 0 { // it comes last, because the first password counts
 		id := d.deleted[deleted].Spec.ID
 		if isOutdated := hasLeft && !leftAt.IsZero() || isRename && d.isRenamed(id, m.Name); !isOutdated {
-			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, Secrets: d.listDeletedSecrets(ctx, s, m, d.deleted[deleted])})
+			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{
+				ID: id, Secrets: d.listDeletedSecrets(ctx, s, m, d.deleted[deleted]), JobsPaused: s.id == "" && !hasLeft && !isRename && d.deleted[deleted].Spec.JobsPaused,
+			})
 		}
 	}
 	if hasLeft || isRename {
 		return err
 	}
-	// The file may have renamed and changed a service at once, so protection follows even where nothing else does.
-	guess := func(id string) {
-		s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, SkipPassword: !isSite(m), SkipHosts: s.id != ""})
+	if d.guessPredecessors(s, m, cfg, deleted >= 0); deleted < 0 {
+		return nil
 	}
-	for _, o := range vanished {
-		if o.from.ID != s.id && (deleted < 0 || o.from.Phase != crdt.PhaseStopped && o.ran.Generation == o.from.Generation) {
-			guess(o.from.ID)
+	last := d.deleted[deleted].Spec
+	o := origin{from: projectInstance{Spec: last}, was: m.Name, ran: last, member: m}
+	if last.Env[ProjectVariable] != d.request.Project.DockerName {
+		return nil
+	} else if err := d.keepPublic(ctx, s, o); err != nil || s.id != "" || last.Name != s.Instance || o.from.hasData() { // --volumes begins anew
+		return err
+	}
+	return d.keepSettings(ctx, s, o)
+}
+
+// guessPredecessors lets protection follow where nothing else does, because the file may have renamed and changed a
+// service at once. isKnown tells that a deleted instance has run m.
+func (d *Plan) guessPredecessors(s *service, m *compose.Service, cfg *store.RunConfig, isKnown bool) {
+	var ids []string
+	for _, o := range d.listVanished(m) {
+		if o.from.ID != s.id && (!isKnown || o.from.Phase != crdt.PhaseStopped && o.ran.Generation == o.from.Generation) {
+			ids = append(ids, o.from.ID)
 		}
 	}
-	if id := d.findDeletedRelative(cfg); deleted < 0 && id != "" {
-		guess(id)
+	if !isKnown {
+		ids = append(ids, d.listDeletedRelatives(s, cfg)...)
 	}
-	return nil
+	for _, id := range ids {
+		s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, SkipPassword: !isSite(m), SkipHosts: s.id != ""})
+	}
+	// A further service, as of a profile, may get the stored variables of the others.
+	hasOtherHosts := func(i projectInstance) bool {
+		return len(i.Operators) == 0 || !slices.Equal(i.Operators, d.present[0].Operators)
+	}
+	if !isKnown && s.id == "" && len(d.present) > 0 && !slices.ContainsFunc(d.present, hasOtherHosts) {
+		s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: d.present[0].ID, SkipPassword: true})
+	}
 }
 
 // findLeftVM finds the shared VM whose earlier release ran m, and when that ended. Both may be zero.
@@ -188,11 +212,11 @@ func (d *Plan) addFormerHolders(s *service, m *compose.Service) {
 	}
 }
 
-// readPast reads the releases of the instances that have anything to pass on, oldest first. Each list ends with the spec.
+// readPast reads the releases of the instances that have had several, oldest first. Each list ends with the spec.
 func (d *Plan) readPast(ctx context.Context) error {
 	d.past = map[string][]crdt.Record{}
-	for _, i := range d.present {
-		if len(i.listAdditions())+len(i.Operators) == 0 {
+	for n, i := range d.present {
+		if i.Generation <= 1 {
 			continue
 		}
 		past, err := client.ReadRecords(ctx, d.client, d.author, i.ID)
@@ -202,7 +226,7 @@ func (d *Plan) readPast(ctx context.Context) error {
 		if previous, ok := policy.Previous(&i.Spec); ok && len(past) == 0 { // older nodes keep no records
 			past = append(past, crdt.Record{Spec: previous})
 		}
-		d.past[i.ID] = append(past, crdt.Record{Spec: i.Spec})
+		d.past[i.ID], d.present[n].hadVolumes = append(past, crdt.Record{Spec: i.Spec}), hadVolumes(past)
 	}
 	return nil
 }
@@ -256,7 +280,10 @@ func (d *Plan) findRenamed(vanished []origin, cfg *store.RunConfig) (origin, boo
 		if old == nil || len(o.from.listServices()) == 1 && !hasDomain(o) && slices.ContainsFunc(d.request.Project.Services, func(m *compose.Service) bool { return sharesDomain(o.ran, m) }) {
 			return false
 		}
-		return slices.Equal(old.Entrypoint, cfg.Entrypoint) && slices.EqualFunc(old.Expose, cfg.Expose, func(a, b store.Port) bool { return a.Port == b.Port })
+		had := slices.DeleteFunc(slices.Clone(old.Expose), func(p store.Port) bool { // only --public may have exposed it
+			return p.Public && o.member.MayStayPublic() && !exposes(portsOf(cfg), p.Port) && o.member.NamesPort(d.images[imageSourceOf(o.member)], p)
+		})
+		return slices.Equal(old.Entrypoint, cfg.Entrypoint) && slices.EqualFunc(had, cfg.Expose, func(a, b store.Port) bool { return a.Port == b.Port })
 	}
 	for _, matches := range []func(origin) bool{
 		func(o origin) bool {
@@ -271,36 +298,44 @@ func (d *Plan) findRenamed(vanished []origin, cfg *store.RunConfig) (origin, boo
 	return origin{}, false
 }
 
-// findDeletedRelative returns the ID of the project's last deleted instance with the same web port, and with
-// a service that the file no longer has. It may be "".
-func (d *Plan) findDeletedRelative(cfg *store.RunConfig) string {
+// listDeletedRelatives returns the IDs of the project's deleted instances with a service that the file no longer has:
+// those with the same web port, and for a VM's first site also the other sites. A project without instances stays
+// confidential, whatever its services are.
+func (d *Plan) listDeletedRelatives(s *service, cfg *store.RunConfig) (ids []string) {
+	var others []string
+	seen := map[string]bool{}
 	for _, r := range d.deleted {
 		i := projectInstance{Spec: r.Spec, service: r.Spec.Env[client.ServiceVariable]}
-		if p := d.request.Project; i.Env[ProjectVariable] != p.DockerName || i.Name != storerun.ServiceInstance(p.Name, i.service) {
+		if p := d.request.Project; seen[i.Name] || i.Env[ProjectVariable] != p.DockerName || i.Name != storerun.ServiceInstance(p.Name, i.service) {
 			continue
 		}
-		for _, was := range i.listServices() {
-			if !d.declares(was.Name) && !d.isRenamed(i.ID, was.Name) && policy.WebPort(&i.Spec) == policy.WebPort(portsOf(cfg)) {
-				return i.ID
-			}
+		seen[i.Name] = true
+		hasVanished := slices.ContainsFunc(i.listServices(), func(was names.Service) bool { return !d.declares(was.Name) && !d.isRenamed(i.ID, was.Name) })
+		isFirstSite := len(policy.IngressPorts(&s.old.Spec)) == 0 && slices.ContainsFunc(s.listMembers(), isSite)
+		switch {
+		case hasVanished && policy.WebPort(&i.Spec) == policy.WebPort(portsOf(cfg)):
+			ids = append(ids, i.ID)
+		case hasVanished && isFirstSite && len(policy.IngressPorts(&i.Spec)) > 0, len(seen) == 1 && len(d.present) == 0 && i.IsConfidential():
+			others = append(others, i.ID)
 		}
 	}
-	return ""
+	return append(ids, others...)
 }
 
 // beginRename notes a rename in the new instance, because the old one runs on until --remove-orphans.
 func (d *Plan) beginRename(ctx context.Context, s *service, o origin) error {
 	d.renamed = append(d.renamed, o.was)
-	if len(o.from.listAdditions())+len(o.from.Operators) > 0 {
-		progress.Note(ctx, client.KindInherited, "%s takes the place of the service %s", o.member.Name, o.was)
-		entries := strings.Fields(s.want.Env.ApplyTo(s.old.Env)[client.RenamedVariable])
-		entries = append(entries[max(0, len(entries)-storerun.MaxServices):], o.renameEntry())
-		s.want.Env.Set[client.RenamedVariable] = strings.Join(entries, " ")
-	}
+	entries := strings.Fields(s.want.Env.ApplyTo(s.old.Env)[client.RenamedVariable])
+	entries = append(entries[max(0, len(entries)-storerun.MaxServices):], o.renameEntry())
+	s.want.Env.Set[client.RenamedVariable] = strings.Join(entries, " ")
 	if d.request.RemoveOrphans || d.isRewritten(o.from.ID) {
 		s.addOrigin(o)
 	}
-	return d.inherit(s, o)
+	err := d.inherit(ctx, s, o)
+	if !s.isReopened {
+		progress.Note(ctx, client.KindInherited, "%s takes the place of the service %s", o.member.Name, o.was)
+	}
+	return err
 }
 
 // resumeRename finds a rename that an earlier form up has begun. A delegate can write its note, so no secret follows now.
@@ -326,29 +361,33 @@ func (d *Plan) resumeRename(s *service, m *compose.Service) {
 }
 
 // inherit lets the ship of s take everything from an origin that the service needs for its first start.
-func (d *Plan) inherit(s *service, o origin) error {
+func (d *Plan) inherit(ctx context.Context, s *service, o origin) error {
 	added := d.listAddedSecrets(o)
 	if o.member.Instance != s.Instance && len(added) > 0 {
 		return usererr.Errorf(api.ExitUsage, "%s would run in the VM of %s, where it gets only the secrets of the compose file, and not %s; nothing was changed", o.member.Name, s.Instance, strings.Join(added, ", ")).
 			Hint("name each under secrets or environment in the file; to read a value: form secret get %s %s", o.from.Name, added[0]).
 			Hint("then remove each: form secret rm %s %s", o.from.Name, added[0])
 	}
-	if o.from.ID == s.id {
+	isNew := !client.RunsService(s.old.Spec, o.member.Instance)
+	if isNew && (o.was == o.member.Name || o.config != nil && o.from.Phase != crdt.PhaseStopped) { // a guess reopens nothing that has ended
+		if err := d.keepPublic(ctx, s, o); err != nil {
+			return err
+		}
+	}
+	if o.from.ID == s.id || s.isReopened {
 		return nil
 	}
-	s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: o.from.ID, Secrets: append(added, crdt.BackupsSecret)})
-	if s.id != "" {
-		return nil
-	}
-	if len(o.from.Operators) > 0 {
+	s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{
+		ID: o.from.ID, Secrets: append(added, crdt.BackupsSecret), JobsPaused: isNew && (o.from.JobsPaused || len(o.from.Jobs) == 0 && o.ran.JobsPaused) && len(s.old.Jobs) == 0,
+	})
+	if s.id == "" && len(o.from.Operators) > 0 {
 		s.want.On = d.request.On // instead of those of another confidential service
 	}
-	if o.from.Region != "" {
-		s.want.Region = &o.from.Region
+	if !isNew {
+		return nil
 	}
-	s.want.Labels.Set = client.Edits{Set: o.from.Labels}.ApplyTo(s.want.Labels.Set)
-	maps.DeleteFunc(s.want.Labels.Set, func(k, _ string) bool { return strings.HasPrefix(k, config.ReservedLabel) })
-	return nil
+	d.warnLeftDelegates(ctx, s, o)
+	return d.keepSettings(ctx, s, o)
 }
 
 // listAddedSecrets returns the secrets that form secret set has given a service. In a shared VM, only the service

@@ -202,6 +202,13 @@ type imageSource struct {
 	build *compose.Build
 }
 
+func imageSourceOf(s *compose.Service) imageSource {
+	if s.Build != nil {
+		return imageSource{build: s.Build}
+	}
+	return imageSource{ref: s.Image}
+}
+
 // service is the state of one service of a Plan.
 type service struct {
 	*compose.Service
@@ -210,6 +217,9 @@ type service struct {
 	origins []origin          // whose additions move to it
 	want    client.ShipRequest
 	plan    *client.ShipPlan // nil without replicas
+
+	release    *compose.Release
+	isReopened bool // release lacks a public port of an origin
 
 	started  chan struct{} // closed once its app runs; id and done are final then
 	finished chan struct{} // closed once it is ready or has failed; err is final then
@@ -262,10 +272,7 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 
 // obtainImage pulls or builds a service's image, once for all services that share it.
 func (d *Plan) obtainImage(ctx context.Context, s *service) (img *image.Image, err error) {
-	b, source := s.Build, imageSource{build: s.Build}
-	if b == nil {
-		source.ref = s.Image
-	}
+	b, source := s.Build, imageSourceOf(s.Service)
 	switch img = d.images[source]; {
 	case img != nil:
 	case b == nil:
@@ -346,8 +353,13 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if s.want.Pack, s.want.KeepDisk = pack, keepDisk; keepDisk {
 		s.want.Env.Set[keepDiskVariable] = carriesOver
 	}
+	renamed := d.renamed
+	s.release, s.origins, s.isReopened = r, nil, false
 	if err := d.traceOrigins(ctx, s, r); err != nil {
 		return nil, err
+	} else if s.isReopened {
+		d.renamed = renamed
+		return d.prepareService(ctx, s)
 	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
@@ -370,6 +382,10 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 	r.CompareVolumes(d.listServingPacks())
 	if s.old.hasVolumes() {
 		r.KeepVolumeDisk()
+	}
+	if s.old.Replicas > s.Replicas {
+		r.Findings = append(r.Findings, s.Finding(compose.Warning, "scale",
+			fmt.Sprintf("the service goes from %d replicas to the file's %d; to keep them, set scale: %[1]d", s.old.Replicas, s.Replicas)))
 	}
 	if len(policy.PublicPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Public }) {
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "ports",

@@ -135,6 +135,7 @@ type projectInstance struct {
 	service string
 	// Each of its services has these in its new instance.
 	passedPassword, passedBackups bool
+	hadVolumes                    bool // in an earlier release
 }
 
 func (i projectInstance) hasVolumes() bool { return i.Labels[plan.VolumesLabel] == plan.VolumesKept }
