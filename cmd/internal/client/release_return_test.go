@@ -215,3 +215,16 @@ func TestARotatedComposeVariableOutlastsRollbacksAndOldFiles(t *testing.T) {
 		t.Errorf("a ship does not say that its value has no effect: %s", notes)
 	}
 }
+
+func TestOneSecretTooManyDoesNotAdviseDeletingInstances(t *testing.T) {
+	r := newReleases(t)
+	var all []Secret
+	for n := range crdt.MaxSecrets {
+		all = append(all, Secret{Name: fmt.Sprint("key", n), Value: []byte("x")})
+	}
+	r.ship("one", ShipRequest{Secrets: all[1:]}) // it adds one
+	_, err := r.c.SetSecret(t.Context(), r.instance(), "more", []byte("x"), nil)
+	if _, hints, code := Explain(err); code != api.ExitUsage || len(hints) != 1 || !strings.Contains(hints[0], "form secret rm") {
+		t.Errorf("got %v, with exit code %d and the hints %q", err, code, hints)
+	}
+}

@@ -114,7 +114,12 @@ func (p *secretWriter) sealSecret(name string, env bool, frame seal.Frame) ([][]
 	if err != nil {
 		return nil, err
 	}
-	return p.author.SetSecret(p.inst.ID, crdt.Secret{Name: name, Env: env, Box: box, Sum: frame.Sum(), To: to})
+	raws, err := p.author.SetSecret(p.inst.ID, crdt.Secret{Name: name, Env: env, Box: box, Sum: frame.Sum(), To: to})
+	if errors.Is(err, crdt.ErrQuota) && len(p.author.Secrets(p.inst.ID)) >= crdt.MaxSecrets {
+		err = usererr.Errorf(api.ExitUsage, "%w; a site's password and a schedule of backups each count as one", err).
+			Hint("remove a secret that the instance no longer needs, with form secret rm")
+	}
+	return raws, err
 }
 
 func (p *secretWriter) sealValue(s Secret) ([][]byte, error) {
