@@ -85,7 +85,8 @@ func (g Merger) Merge(s run.Seed) (conflicts []Conflict, err error) {
 	if err != nil {
 		return nil, err
 	}
-	stamp := hashText(fmt.Sprintf("%q %q %t %q %q", g.Release, s.Source, s.Missing, secrets, lacking))
+	// The stamp differs from that of version 0381f0be, whose states do not mark the uploads.
+	stamp := hashText(fmt.Sprintf("2 %q %q %t %q %q", g.Release, s.Source, s.Missing, secrets, lacking))
 	if m.Stamp != stamp {
 		items, err := g.listSeed(s, m, secrets, lacking)
 		if err == nil {

@@ -55,12 +55,36 @@ func (r *repository) runGit(ctx context.Context, input string, args ...string) (
 	return string(out), nil
 }
 
-// ListIgnored returns those paths of a mount that git ignores.
-func ListIgnored(ctx context.Context, m Mount, paths []string) (map[string]bool, error) {
+// programSuffixes end the names of files that servers load by themselves. If such a file outlasted the
+// release that it has broken, it would break the previous one too.
+var programSuffixes = strings.Fields(".php .py .rb .js .mjs .ts .sh .conf .htaccess")
+
+// ListUploads returns those paths of a mount that may be data: all that git ignores, and the new files
+// that git does not track, except programs.
+func ListUploads(ctx context.Context, m Mount, paths []string, isNew func(rel string) bool) (uploads map[string]bool, err error) {
+	uploads, tracked, prefix := map[string]bool{}, map[string]bool{}, "."
 	if r := findRepository(ctx, m.Local); r != nil {
-		return r.listIgnored(ctx, paths)
+		if uploads, err = r.listIgnored(ctx, paths); err != nil {
+			return nil, err
+		}
+		prefix = r.rest
+		out, err := r.runGit(ctx, "", "ls-files", "-z", "--", ":(literal)"+prefix)
+		if err != nil {
+			return nil, err
+		}
+		for name := range strings.SplitSeq(out, "\x00") {
+			tracked[name] = true
+		}
 	}
-	return map[string]bool{}, ctx.Err()
+	for _, rel := range paths {
+		if !isNew(rel) || tracked[path.Join(prefix, rel)] || slices.Contains(programSuffixes, path.Ext(rel)) {
+			continue
+		}
+		if info, err := os.Lstat(filepath.Join(m.Local, rel)); err != nil || !info.IsDir() {
+			uploads[rel] = true
+		}
+	}
+	return uploads, ctx.Err()
 }
 
 func (r *repository) listIgnored(ctx context.Context, paths []string) (map[string]bool, error) {

@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/internal/seed"
 	"github.com/formthefog/formation/internal/squashfs"
 )
 
@@ -70,14 +72,27 @@ func (s Shipped) ListLacking(ctx context.Context, m Mount) (Lacking, error) {
 	})
 }
 
-// ReadFile returns the content of a single file, or nothing if it is missing.
-func (s Shipped) ReadFile(ctx context.Context) ([]byte, error) {
-	var content bytes.Buffer
-	err := s.walk(ctx, func(_ string, f *squashfs.File) error {
-		_, err := f.WriteTo(&content)
+// ListPaths returns all paths, each with whether it is a folder.
+func (s Shipped) ListPaths(ctx context.Context) (map[string]bool, error) {
+	paths := map[string]bool{}
+	return paths, s.walk(ctx, func(rel string, f *squashfs.File) error {
+		paths[rel] = f.Typeflag == tar.TypeDir
+		return nil
+	})
+}
+
+// ReadNotes returns the notes of a seed's folder.
+func (s Shipped) ReadNotes(ctx context.Context) (n seed.Notes, err error) {
+	var text bytes.Buffer
+	s.Path += seed.NotesSuffix
+	err = s.walk(ctx, func(_ string, f *squashfs.File) error {
+		_, err := f.WriteTo(&text)
 		return err
 	})
-	return content.Bytes(), err
+	if err == nil && text.Len() > 0 {
+		err = json.Unmarshal(text.Bytes(), &n)
+	}
+	return n, err
 }
 
 // Extract creates the file or folder name in root, with only the sorted paths and their parents.

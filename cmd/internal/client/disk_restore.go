@@ -27,7 +27,8 @@ type DiskRestoreRequest struct {
 	// Wait waits until a replica is ready, or with All until every replica is.
 	Wait, All bool
 
-	order func(*crdt.Spec) // see signOrder; nil: the volumes stay
+	order      func(*crdt.Spec) // see signOrder; nil: the volumes stay
+	isRollback bool             // its plan has checked the uploads
 }
 
 // leavesLatestRelease reports whether the restore gives up an undone release. Only the restore of that release's own
@@ -128,6 +129,9 @@ func (c *Client) chooseDisksAndPack(ctx context.Context, r DiskRestoreRequest, d
 		pack = ServingPack(i)
 	} else if pack, err = packOfDisk(i, back); err == nil && pack != i.Pack {
 		err = c.requireGrantedPack(ctx, i.ID, pack)
+	}
+	if err == nil && !r.isRollback {
+		err = checkUploadsStay(ctx, c, i, pack)
 	}
 	if err == nil && r.leavesLatestRelease(pack) {
 		err = c.checkNext(ctx, i, edit{givesUp: true})

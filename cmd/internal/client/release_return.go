@@ -136,6 +136,11 @@ func (c *Client) PlanReturn(ctx context.Context, r ReturnRequest) (*ReturnPlan, 
 	default:
 		return nil, usererr.Errorf(api.ExitNotFound, "%s has no release %d; the swarm keeps the last %d", i.Name, r.Release, crdt.MaxRecords).Hint("to list them: form releases %s", i.Name)
 	}
+	if at >= 0 && !r.Volumes {
+		if err := checkUploadsStay(ctx, c, st.inst, st.history[at].Spec.Pack); err != nil {
+			return nil, err
+		}
+	}
 	disks, err := c.SurveyDisks(ctx, st.inst, false, SurveyTimeout)
 	if err != nil {
 		return nil, err

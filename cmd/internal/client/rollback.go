@@ -44,7 +44,7 @@ type rollbackPlan struct {
 func (c *Client) PlanRollback(ctx context.Context, r RollbackRequest) (RollbackStep, error) {
 	p, err := c.planRollback(ctx, r)
 	if err == nil && !p.step.IsFallback && p.step.Disks == DisksReturn {
-		err = c.checkDiskRestore(ctx, DiskRestoreRequest{Instance: r.Instance, Disk: p.step.disk.Name}, p.disks)
+		err = c.checkDiskRestore(ctx, DiskRestoreRequest{Instance: r.Instance, Disk: p.step.disk.Name, isRollback: true}, p.disks)
 	}
 	if p.step.Replicas = r.Instance.Desired.Replicas; err != nil || p.step.IsFallback {
 		return p.step, err
@@ -114,6 +114,8 @@ func (c *Client) planRollback(ctx context.Context, r RollbackRequest) (p rollbac
 	}
 	if err == nil && r.Volumes {
 		err = checkVolumeRollback(i, p.checkpoints)
+	} else if err == nil {
+		err = checkUploadsStay(ctx, c, i, p.step.Pack)
 	}
 	return p, err
 }
@@ -191,7 +193,7 @@ func (c *Client) signRollback(ctx context.Context, i api.Instance, p rollbackPla
 	}
 	if p.step.Disks == DisksReturn {
 		progress.Note(ctx, KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(to.Pack), phrase.Time(to.Since))
-		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, order: order}, p.disks)
+		return c.restoreDisk(ctx, DiskRestoreRequest{Instance: i, Disk: to.Name, order: order, isRollback: true}, p.disks)
 	}
 	if to.Name != "" { // this disk contains the changes to undo
 		progress.Note(ctx, KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form manage disk restore %s %s", i.Name, to.Name)

@@ -268,6 +268,11 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 			return err
 		}
 	}
+	if r.Draft.Root == nil && r.Draft.ID.Defined() { // the owner names a pack, which may be an earlier one
+		if err := checkUploadsStay(ctx, c, now, r.Draft.ID.String()); err != nil {
+			return err
+		}
+	}
 	serving := findServingRelease(now, p.Before)
 	p.Serving = serving.orLatest(p.Before)
 	inUse := serving.replacedBy(p.Before, p.Pack.String())

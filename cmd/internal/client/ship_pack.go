@@ -30,6 +30,25 @@ func (c *Client) CompletePack(ctx context.Context, r ShipRequest) (cid.Cid, *sto
 	return p.Pack, p.Root, err
 }
 
+// FetchLayers completes a pack in the store, and returns the files of its layers.
+func FetchLayers(ctx context.Context, c *Client, s *store.Store, pack string) (root *store.Root, files []string, err error) {
+	id, err := cid.Decode(pack)
+	if err != nil {
+		return nil, nil, err
+	}
+	if root, err = c.EnsurePack(ctx, s, id); err != nil {
+		return nil, nil, err
+	}
+	for _, layer := range root.Layers {
+		file, err := s.Path(layer)
+		if err != nil {
+			return nil, nil, err
+		}
+		files = append(files, file)
+	}
+	return root, files, nil
+}
+
 // planPack sets a plan's Before, Pack and Root, and returns the instance's name. It applies the
 // overrides of this and earlier ships. An existing pack without overrides stays unchanged, which a
 // rollback relies on.

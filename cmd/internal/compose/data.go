@@ -124,6 +124,8 @@ func (f seedFiles) localPath(rel string) string {
 	return filepath.Join(f.local, rel)
 }
 
+func nameSeedFolder(at run.Place) string { return path.Join(copiesDir, "seed-"+hashPath(at.OnDisk())) }
+
 // addSeed ships the local files of a home, as far as mounts show them.
 func (t *translator) addSeed(s *Service, h *home, mounts []sourceMount) {
 	f := seedFiles{Seed: run.Seed{Place: h.Place, Name: h.name, Target: h.target, File: h.file, Carry: h.carry}, local: h.source, listing: newListing()}
@@ -153,7 +155,7 @@ func (t *translator) addSeed(s *Service, h *home, mounts []sourceMount) {
 		t.refuseComparison(h.at, f.local, err)
 	}
 	if len(f.included)+len(f.kept.paths)+len(f.notes) > 0 {
-		f.Source = path.Join(copiesDir, "seed-"+hashPath(h.OnDisk()))
+		f.Source = nameSeedFolder(h.Place)
 	}
 	switch {
 	case len(f.included) > 0:

@@ -26,6 +26,8 @@ type Deployed struct {
 	Secrets map[string]map[string][]byte
 	// FetchLayers returns the files of the Layers of one of the Packs.
 	FetchLayers func(instance string) ([]string, error)
+	// Abandoned has the files of the layers of each pack that an instance has gone back from.
+	Abandoned map[string][][]string
 	// Checkout is the project's folder. Without it, no mounted files are compared.
 	Checkout *checkout.Checkout
 }

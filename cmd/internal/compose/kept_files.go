@@ -49,12 +49,15 @@ type comparison struct {
 	checkout.Difference
 	files   keptFiles
 	secrets []string // the rest of Kept
+
+	hadSecrets []string
+	leftOver   []string // see findLeftOver
 }
 
 // compareMount compares a mount with the path source of a stored service, and with its secret files.
 // It reports the outcome as findings.
 func (t *translator) compareMount(at key, m checkout.Mount, old storedService, source string, secrets []string) (c comparison, err error) {
-	if source != "" {
+	if c.hadSecrets = secrets; source != "" {
 		c.files.from, err = t.openShipped(old, source)
 		if err != nil && !isWithin(m.Local, t.deployed.Checkout.Pruned...) {
 			return c, err
@@ -250,22 +253,53 @@ func (t *translator) completeSeed(s *Service, at key, f *seedFiles) error {
 		return nil
 	}
 	f.handsOver = (old.Missing || len(c.Excluded) > 0) && !isWithin(f.local, t.deployed.Checkout.Pruned...)
+	if c.leftOver, err = t.findLeftOver(at, m, nameSeedFolder(f.Place), t.deployed.Abandoned[s.Instance], c.Difference); err != nil {
+		return err
+	}
 	return t.writeNotes(f, m, c, t.deployed.Packs[s.Instance])
+}
+
+// findLeftOver returns the files that the owner has deleted, and that only abandoned releases have shipped. The
+// volume may still have them as uploads. It reports them as findings.
+func (t *translator) findLeftOver(at key, m checkout.Mount, source string, packs [][]string, decided checkout.Difference) ([]string, error) {
+	all := checkout.Lacking{}
+	for _, layers := range packs {
+		shipped := checkout.Shipped{Layers: layers, Path: source}
+		notes, err1 := shipped.ReadNotes(t.ctx)
+		lacking, err2 := shipped.ListLacking(t.ctx, m)
+		if err := cmp.Or(err1, err2); err != nil {
+			return nil, err
+		}
+		for _, name := range notes.Uploads {
+			if rel := string(name); !m.Ships(rel) && filepath.IsLocal(rel) {
+				all[rel] = cmp.Or(lacking[rel], checkout.Secret)
+			}
+		}
+	}
+	for _, rel := range slices.Concat(decided.Kept, decided.Removed) {
+		delete(all, rel)
+	}
+	d, err := t.deployed.Checkout.Compare(t.ctx, m, all)
+	t.reportDifference(at, m, checkout.Difference{Kept: d.Kept, Removed: d.Removed}, all)
+	return d.Removed, err
 }
 
 // writeNotes continues the notes of the previous seed, so that equal files give an equal pack.
 func (t *translator) writeNotes(f *seedFiles, m checkout.Mount, c comparison, previous *store.Root) error {
-	var old seed.Notes
-	text, err := checkout.Shipped{Layers: c.files.from.Layers, Path: c.files.from.Path + seed.NotesSuffix}.ReadFile(t.ctx)
-	if err == nil && len(text) > 0 {
-		err = json.Unmarshal(text, &old)
+	old, err := c.files.from.ReadNotes(t.ctx)
+	if err != nil {
+		return err
 	}
+	had, err := c.files.from.ListPaths(t.ctx)
 	if err != nil {
 		return err
 	}
 	paths := slices.Concat(sortedKeys(m.Files), sortedKeys(m.Secrets), c.files.paths, c.secrets)
 	slices.Sort(paths)
-	uploads, err := checkout.ListIgnored(t.ctx, m, paths)
+	uploads, err := checkout.ListUploads(t.ctx, m, paths, func(rel string) bool { // no rollback leads behind the first release
+		_, isOld := had[rel]
+		return previous != nil && !isOld && !slices.Contains(c.hadSecrets, rel)
+	})
 	if err != nil {
 		return err
 	}
@@ -278,6 +312,9 @@ func (t *translator) writeNotes(f *seedFiles, m checkout.Mount, c comparison, pr
 	}
 	for _, name := range old.Removed { // a stopped replica may have missed that release
 		removed[string(name)] = true
+	}
+	for _, rel := range c.leftOver {
+		removed[rel] = true
 	}
 	for _, rel := range c.Removed {
 		if uploads[rel] || next.Handover != "" {

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ipfs/go-cid"
-
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/compose"
@@ -100,22 +98,14 @@ func (d *Plan) compareCopies(ctx context.Context, s *service, r *compose.Release
 }
 
 func (d *Plan) extractCopies(ctx context.Context, pack, dir string) error {
-	id, err := cid.Decode(pack)
-	if err != nil {
-		return err
-	}
-	root, err := d.client.EnsurePack(ctx, d.packer.Store, id)
+	root, layers, err := client.FetchLayers(ctx, d.client, d.packer.Store, pack)
 	if err != nil {
 		return err
 	}
 	if root.Parent != nil || len(root.Layers) == 0 {
 		return errors.New("form up did not make its pack")
 	}
-	layer, err := d.packer.Store.Path(root.Layers[0])
-	if err != nil {
-		return err
-	}
-	return squashfs.Extract(ctx, layer, dir)
+	return squashfs.Extract(ctx, layers[0], dir)
 }
 
 // checkNodes fails if a service needs a node that merges files, and would leave its data or wait

@@ -7,8 +7,6 @@ import (
 	"os"
 	"slices"
 
-	"github.com/ipfs/go-cid"
-
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/checkout"
 	"github.com/formthefog/formation/cmd/internal/client"
@@ -70,7 +68,7 @@ func (d *Plan) inheritData(ctx context.Context, au *crdt.Author) error {
 // completeProject reads the releases that serve, and translates the project with them.
 func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose.Project, err error) {
 	d.packs, d.serving = map[string]*store.Root{}, map[string]servingRelease{}
-	secrets := map[string]map[string][]byte{}
+	secrets, abandoned := map[string]map[string][]byte{}, map[string][][]string{}
 	for _, i := range d.present {
 		serving, err := d.client.Serving(ctx, au, api.Instance{ID: i.ID})
 		if err != nil {
@@ -80,6 +78,9 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 			secrets[i.Name] = client.MapSecrets(opened)
 		} else if client.ExitCode(err) != api.ExitNotAllowed && d.request.Project.IsIncomplete { // a limited key replaces no secret
 			return nil, fmt.Errorf("this machine lacks variables or files, and those of %s cannot be read: %w", i.Name, err)
+		}
+		if abandoned[i.Name], err = d.fetchAbandoned(ctx, au, i, serving.Spec.Pack); err != nil {
+			return nil, err
 		}
 		if err := d.readPacks(ctx, i, serving); err != nil {
 			return nil, err
@@ -93,8 +94,11 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 		return nil, err
 	}
 	p, err = d.request.Project.Inherit(ctx, compose.Deployed{
-		Packs: d.listServingPacks(), Deleted: deleted, Secrets: secrets, Checkout: d.checkout,
-		FetchLayers: func(instance string) ([]string, error) { return d.fetchLayers(ctx, d.serving[instance].Pack) },
+		Packs: d.listServingPacks(), Deleted: deleted, Secrets: secrets, Checkout: d.checkout, Abandoned: abandoned,
+		FetchLayers: func(instance string) ([]string, error) {
+			_, layers, err := client.FetchLayers(ctx, d.client, d.packer.Store, d.serving[instance].Pack)
+			return layers, err
+		},
 	})
 	switch {
 	case ctx.Err() != nil:
@@ -160,24 +164,29 @@ func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving client.
 	return nil
 }
 
-// fetchLayers returns the files of a pack's layers.
-func (d *Plan) fetchLayers(ctx context.Context, pack string) (files []string, err error) {
-	id, err := cid.Decode(pack)
+// fetchAbandoned returns an entry of compose.Deployed.Abandoned.
+func (d *Plan) fetchAbandoned(ctx context.Context, au *crdt.Author, i projectInstance, serving string) (all [][]string, err error) {
+	if !i.hasVolumes() {
+		return nil, nil
+	}
+	records, err := client.ReadRecords(ctx, d.client, au, i.ID)
 	if err != nil {
 		return nil, err
 	}
-	root, err := d.client.EnsurePack(ctx, d.packer.Store, id)
-	if err != nil {
-		return nil, err
-	}
-	for _, layer := range root.Layers {
-		file, err := d.packer.Store.Path(layer)
-		if err != nil {
-			return nil, err
+	first := max(0, slices.IndexFunc(records, func(r crdt.Record) bool { return r.Spec.Pack == serving }))
+	seen := map[string]bool{serving: true}
+	for _, r := range append(records[first:], crdt.Record{Spec: i.Spec}) {
+		if seen[r.Spec.Pack] || r.Spec.Labels[plan.MountsLabel] == "" {
+			continue
 		}
-		files = append(files, file)
+		seen[r.Spec.Pack] = true
+		if _, layers, err := client.FetchLayers(ctx, d.client, d.packer.Store, r.Spec.Pack); err != nil {
+			progress.Note(ctx, KindService, "%s has gone back from a release that cannot be read, so its uploads stay: %v", i.Name, err)
+		} else {
+			all = append(all, layers)
+		}
 	}
-	return files, nil
+	return all, ctx.Err()
 }
 
 // addFiles returns an image with the local files of a release, and with those that it keeps.

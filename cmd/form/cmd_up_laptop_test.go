@@ -1,0 +1,73 @@
+package main
+
+import (
+	"fmt"
+	"sync/atomic"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/checkout"
+	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+)
+
+// expectNotes checks the uploads and the removed files of the first seed of shop-web.
+func (h *composeHome) expectNotes(want string) {
+	h.t.Helper()
+	_, c, _ := h.app()
+	must(h.t, c.WithStore(h.t.Context(), func(s *store.Store) error {
+		root, layers, err := client.FetchLayers(h.t.Context(), c, s, h.service("web").Pack)
+		must(h.t, err)
+		n, err := checkout.Shipped{Layers: layers, Path: root.Run.Data.Seeds[0].Source}.ReadNotes(h.t.Context())
+		if got := fmt.Sprintf("%s %s", n.Uploads, n.Removed); got != want {
+			h.t.Errorf("uploads and removed files: %s, want %s", got, want)
+		}
+		return err
+	}))
+}
+
+func (h *composeHome) mustRun(args ...string) {
+	h.t.Helper()
+	if code, _, talk := h.form(args...); code != 0 {
+		h.t.Fatalf("form %s: exit %d\n%s", args, code, talk)
+	}
+}
+
+func TestARollbackDeletesOnlySources(t *testing.T) {
+	for name, script := range map[string]string{"without git": ":", "untracked": "echo 1 >src/tracked; git init -q; commit"} {
+		t.Run(name, func(t *testing.T) {
+			h := newComposeHome(t)
+			var isOnElder atomic.Bool
+			claims := h.daemon.claims
+			h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+				list := claims(s)
+				if isOnElder.Load() {
+					list[0].Node = stmt.KeyOf(testKey(8))
+				}
+				return list
+			}
+			h.setServices("web: {image: app:1, volumes: [./src:/src]}")
+			writeProjectFile(t, "src/first", "1")
+			h.expect("up -d", 0, "web created")
+			first := h.service("web").Pack
+			h.runShell(script + "; mkdir src/d; echo 1 >src/d/photo; echo 1 >src/film; echo 1 >src/broken.php")
+			h.expect("up -d", 0, "web updated")
+			h.expectNotes("[d/photo film] []")
+			h.expect("up -d", 0, "web unchanged")
+
+			h.mustRun("rollback", "shop-web")
+			h.runShell("rm src/film")
+			h.expect("up -d", 0, "web updated", `deleted from src: "/src/film"`)
+			h.expectNotes("[d/photo] [film]")
+			h.expect("up -d", 0, "web unchanged")
+
+			h.addNode(testKey(8), "elder", nil)
+			isOnElder.Store(true)
+			for _, back := range []string{"rollback shop-web", "manage update shop-web " + first} {
+				h.expect(back, api.ExitFailed, "", `have brought: "/src/d/photo"; nothing was changed`)
+			}
+		})
+	}
+}
