@@ -68,7 +68,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	o.undo.addFlags(f)
 	o.wait.addFlag(f)
 	f.DurationVar(&o.hold, "hold", client.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
-	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships (repeatable)")
+	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships and other kits, and none only removes them (repeatable)")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; members can read it, so no secrets (repeatable)")
 	f.StringArrayVar(&o.domains, "domain", nil, "own DNS name that leads to the app, as HOST[/PATH] with the options of DOMAIN; later ships keep it (repeatable)")
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")

@@ -45,7 +45,12 @@ func (a *app) readShipRequest(o shipOptions) (r client.ShipRequest, err error) {
 			return r, err
 		}
 	}
-	if r.SSHKeys, err = a.extraSSHKeys(o.sshKeys); err != nil {
+	if _, _, err := a.readKitSSHKeys(); err != nil {
+		return r, err
+	}
+	if slices.Equal(o.sshKeys, []string{"none"}) {
+		r.SSHKeys = []string{}
+	} else if r.SSHKeys, err = readAllSSHKeys(o.sshKeys); err != nil {
 		return r, err
 	}
 	if err := r.Check(); err != nil {
@@ -56,14 +61,35 @@ func (a *app) readShipRequest(o shipOptions) (r client.ShipRequest, err error) {
 	return r, err
 }
 
-// extraSSHKeys returns the keys that may log in besides the kit's own: those in the kit's
-// configuration, and those in more.
-func (a *app) extraSSHKeys(more []string) (out []string, err error) {
+// readKitSSHKeys returns the further keys in the kit's configuration, and those that it had at earlier ships.
+func (a *app) readKitSSHKeys() (listed, removed []string, err error) {
 	k, err := a.loadKit()
-	if err != nil {
-		return nil, err
+	if err == nil {
+		listed, err = readAllSSHKeys(k.SSHKeys)
 	}
-	for _, s := range append(slices.Clone(k.SSHKeys), more...) {
+	if err != nil {
+		return nil, nil, err
+	}
+	file := a.kitDir().ListedSSHKeys()
+	text, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, nil, err
+	}
+	had := strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' })
+	if added := client.MissingFrom(listed, had); len(added) > 0 {
+		if err := kit.WriteFile(file, []byte(strings.Join(slices.Concat(had, added), "\n"))); err != nil {
+			a.p.Note("the kit cannot remember its SSH keys, so removing one needs --ssh-key none: %v", err)
+		}
+	}
+	return listed, client.MissingFrom(had, listed), nil
+}
+
+// readAllSSHKeys returns nil only for an empty list, and not for empty files.
+func readAllSSHKeys(list []string) (out []string, err error) {
+	if len(list) > 0 {
+		out = []string{}
+	}
+	for _, s := range list {
 		lines, err := readSSHKeys(s)
 		if err != nil {
 			return nil, err

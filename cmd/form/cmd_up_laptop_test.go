@@ -2,14 +2,17 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/checkout"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/imagetest"
 	"github.com/formthefog/formation/store"
 )
 
@@ -70,4 +73,30 @@ func TestARollbackDeletesOnlySources(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAShipKeepsTheSSHKeysOfOtherKits(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("web: {image: app:1}")
+	one, two := imagetest.Must(keystore.AuthorizedKey(testKey(5))), imagetest.Must(keystore.AuthorizedKey(testKey(6)))
+	upFrom := func(kit, key, done string, want ...string) {
+		t.Helper()
+		t.Setenv("FORM_CONFIG", h.dir+"/"+kit)
+		if key != "" {
+			key = fmt.Sprintf("ssh-keys = [%q]", key)
+		}
+		writeProjectFile(t, h.dir+"/"+kit+"/config.toml", key)
+		if h.expect("up -d", 0, "web "+done); !slices.Equal(h.service("web").SSHKeys[1:], want) {
+			t.Errorf("the further keys are %q, want %q", h.service("web").SSHKeys[1:], want)
+		}
+	}
+	upFrom("a", one, "created", one)
+	upFrom("b", "", "unchanged", one)
+	upFrom("b", two, "updated", two, one)
+	upFrom("a", one, "unchanged", two, one)
+	upFrom("a", "", "updated", two)
+	h.mustRun("manage", "update", "shop-web", "--ssh-key", "none")
+	upFrom("c", "", "unchanged")
+	h.mustRun("manage", "update", "shop-web", "--ssh-key", one)
+	upFrom("c", "", "updated")
 }

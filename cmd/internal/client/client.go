@@ -49,7 +49,8 @@ type Config struct {
 	// KeyNeedsPrompt reports whether Key would ask for a password, which a status must not cause. It may be nil.
 	KeyNeedsPrompt func() bool
 	// SSHKeys returns further keys that may log in to every instance that is shipped. It may be nil.
-	SSHKeys func() ([]string, error)
+	// The owner has deleted the removed ones from that list.
+	SSHKeys func() (listed, removed []string, err error)
 	// Hosts are those of new instances whose request names none. It may be nil.
 	Hosts Hosts
 	// Store has the caller's packs. Verbs that send or fetch a pack need it.

@@ -247,7 +247,8 @@ func (c *Client) useLatestAccess(ctx context.Context, p *RestorePlan, r grant.Re
 		}
 		return nil
 	}
-	own, err := c.authorizedKeys(nil, nil)
+	var own Settings
+	err := own.chooseSSHKeys(ctx, c, crdt.Spec{})
 	var revived []string
 	if p.target.On == nil && saved.Hosts == backup.HostsAny {
 		revived = append(revived, "any node as a host")
@@ -256,11 +257,11 @@ func (c *Client) useLatestAccess(ctx context.Context, p *RestorePlan, r grant.Re
 			revived = append(revived, "the host "+k.String())
 		}
 	}
-	for _, reader := range keyReaders(nil, crdt.Spec{SSHKeys: MissingFrom(saved.SSHKeys, own)}) {
+	for _, reader := range keyReaders(nil, crdt.Spec{SSHKeys: MissingFrom(saved.SSHKeys, own.SSHKeys)}) {
 		revived = append(revived, "the SSH key "+reader.Name)
 	}
 	if err == nil && len(revived) > 0 {
-		progress.Warn(ctx, KindConfidential, "%s gets from the backup, although you may have removed them since: %s\nhint: --on names other hosts, and the next ship replaces the SSH keys", p.Name, strings.Join(revived, ", "))
+		progress.Warn(ctx, KindConfidential, "%s gets from the backup, although you may have removed them since: %s\nhint: --on names other hosts, and form manage update %[1]s --ssh-key none removes the SSH keys", p.Name, strings.Join(revived, ", "))
 	}
 	return err
 }

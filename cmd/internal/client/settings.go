@@ -16,7 +16,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/grant"
 	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
-	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
@@ -44,9 +43,10 @@ type Settings struct {
 	// Grant changes the conditions of a confidential instance.
 	Grant grant.Options
 	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
-	// earlier ships, or a key that was removed could log in for ever.
+	// earlier ships. If the list is nil, the keys of the owner's other kits stay.
 	SSHKeys     []string
-	KeepSSHKeys bool // the instance keeps its keys instead
+	KeepSSHKeys bool     // the instance keeps its keys instead
+	kitKeys     []string // see chooseSSHKeys
 	// Needs replaces crdt.Spec.Needs, unless it is nil.
 	Needs []string
 }
@@ -240,43 +240,8 @@ func (w Settings) change(s *crdt.Spec) {
 		s.Needs = w.Needs
 	}
 	if !w.KeepSSHKeys {
-		s.SSHKeys = w.SSHKeys
+		s.SSHKeys, s.KitKeys = w.SSHKeys, w.kitKeys
 	}
-}
-
-// authorizedKeys returns the caller's SSH key, those of Config.SSHKeys, and more. A limited key
-// only adds more to the keys that the instance has, or its ship would lock the owner out.
-func (c *Client) authorizedKeys(has, more []string) ([]string, error) {
-	key, err := c.Key()
-	if err == nil && !c.cfg.ActsFor.IsZero() && c.cfg.ActsFor != stmt.KeyOf(key) {
-		if all := slices.Concat(has, more); len(all) > 0 {
-			return joinKeys(all[0], all), nil
-		}
-		return nil, nil
-	}
-	if err == nil {
-		key, err = keystore.SSHKey(key)
-	}
-	if err != nil {
-		return nil, err
-	}
-	own, err := keystore.AuthorizedKey(key)
-	var always []string
-	if err == nil && c.cfg.SSHKeys != nil {
-		always, err = c.cfg.SSHKeys()
-	}
-	return joinKeys(own, slices.Concat(always, more)), err
-}
-
-// joinKeys returns own followed by the other keys, without duplicates.
-func joinKeys(own string, others []string) []string {
-	keys := []string{own}
-	for _, k := range others {
-		if !slices.Contains(keys, k) {
-			keys = append(keys, k)
-		}
-	}
-	return keys
 }
 
 // Update changes an instance's settings, and keeps its pack and its disks.
@@ -291,10 +256,10 @@ func (c *Client) UpdateAs(ctx context.Context, i api.Instance, r ShipRequest) (e
 	if err := cmp.Or(r.Check(), c.RequireOwner(i)); err != nil {
 		return err
 	}
-	if w.SSHKeys, err = c.authorizedKeys(i.Spec.SSHKeys, w.SSHKeys); err != nil {
-		return err
-	}
 	_, before, err := c.loadSpec(ctx, i)
+	if err == nil {
+		err = w.chooseSSHKeys(ctx, c, before)
+	}
 	if err != nil {
 		return err
 	}

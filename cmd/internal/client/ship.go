@@ -259,7 +259,8 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	if r.Swap != nil && p.Before.Pack != r.Swap.From {
 		return ErrOvertaken
 	}
-	if r.SSHKeys, err = c.authorizedKeys(p.Before.SSHKeys, r.SSHKeys); err != nil {
+	r.KeepSSHKeys = r.KeepSSHKeys || r.isRollback || r.Swap != nil
+	if err := r.chooseSSHKeys(ctx, c, *cmp.Or(r.Spec, &p.Before)); err != nil {
 		return err
 	}
 	var now api.Instance

@@ -35,7 +35,7 @@ const (
 var fields = map[Part][]string{
 	Release: {"Pack", "Disk", "VCPU", "MemoryBytes", "DiskBytes", "Expose", "Partition", "GPU"},
 	Policy: {
-		"Name", "Replicas", "SSHKeys", "Region", "Voters", "Operators", "AnyHost", "PackProofs", "PublicChain", "Grant",
+		"Name", "Replicas", "SSHKeys", "KitKeys", "Region", "Voters", "Operators", "AnyHost", "PackProofs", "PublicChain", "Grant",
 		"Replicate", "Copies", "Backups", "JobsPaused", "Needs", "Delegates", "Unknown",
 	},
 	Order:   {"Phase", "Restart", "Recreate", "Leaving", "Fallback", "Moves", "Takeovers", "Restores", "HeldFor"},

@@ -86,6 +86,8 @@ type Spec struct {
 
 	// Needs names the owner's instances that a restore starts before this one. Nodes ignore it.
 	Needs []string
+	// KitKeys marks those SSHKeys that come from a kit of the owner. Nodes ignore it.
+	KitKeys []string
 
 	// Backups shows how often nodes back the instance up.
 	Backups Backups
@@ -281,6 +283,6 @@ func (s *Spec) clone() Spec {
 	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
 	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
 	c.Moves, c.Takeovers, c.Jobs = maps.Clone(s.Moves), maps.Clone(s.Takeovers), maps.Clone(s.Jobs)
-	c.Domains, c.Needs = slices.Clone(s.Domains), slices.Clone(s.Needs)
+	c.Domains, c.Needs, c.KitKeys = slices.Clone(s.Domains), slices.Clone(s.Needs), slices.Clone(s.KitKeys)
 	return c
 }

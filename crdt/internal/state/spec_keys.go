@@ -34,6 +34,7 @@ const (
 	keyLeaving     = "leaving"
 	keyPackProofs  = "proofs"
 	keyNeeds       = "needs"
+	keyKitKeys     = "kitkeys"
 	keyPartition   = "partition"
 	keyVoters      = "voters"
 	keyTerm        = "term"
@@ -139,6 +140,8 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Domains, raw, readTexts, anyValue)
 	case keyLeaving:
 		return setIfValid(&s.Leaving, raw, readKeys, anyValue)
+	case keyKitKeys:
+		return setIfValid(&s.KitKeys, raw, readTexts, anyValue)
 	case keyNeeds:
 		return setIfValid(&s.Needs, raw, readTexts, anyValue)
 	case keyPackProofs:
@@ -238,6 +241,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	d.diffGrant(old.Grant, s.Grant)
 	diffList(&d, keyDomains, old.Domains, s.Domains)
 	diffList(&d, keyLeaving, old.Leaving, s.Leaving)
+	diffList(&d, keyKitKeys, old.KitKeys, s.KitKeys)
 	diffList(&d, keyNeeds, old.Needs, s.Needs)
 	diffList(&d, keyPackProofs, old.PackProofs, s.PackProofs)
 	d.diffText(keyPartition, old.Partition, s.Partition)

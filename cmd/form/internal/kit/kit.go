@@ -63,6 +63,9 @@ func (d Dir) File() string { return filepath.Join(d.Config, "config.toml") }
 // SSHKey returns the path of the SSH private key. The public key's path adds ".pub".
 func (d Dir) SSHKey() string { return filepath.Join(d.Config, "ssh", "id_ed25519") }
 
+// ListedSSHKeys returns the file that remembers every key that Config.SSHKeys has had.
+func (d Dir) ListedSSHKeys() string { return filepath.Join(d.Config, "ssh", "listed") }
+
 // Receipts returns the folder that remembers the last receipt of each node.
 func (d Dir) Receipts() string { return filepath.Join(d.Config, "receipts") }
 
