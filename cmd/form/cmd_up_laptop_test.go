@@ -100,3 +100,31 @@ func TestAShipKeepsTheSSHKeysOfOtherKits(t *testing.T) {
 	h.mustRun("manage", "update", "shop-web", "--ssh-key", one)
 	upFrom("c", "", "updated")
 }
+
+func TestALostEnvFileChoosesNoOtherProject(t *testing.T) {
+	h := newComposeHome(t)
+	writeProjectFile(t, "clone/compose.yaml", "services: {web: {image: app:1}}")
+	t.Chdir("clone")
+	writeProjectFile(t, "live.yaml", "services: {web: {image: app:2}, x: {image: app:1, profiles: [more]}}")
+	writeProjectFile(t, ".env", "COMPOSE_PROJECT_NAME=shop\nCOMPOSE_FILE=live.yaml\nCOMPOSE_PROFILES=more")
+	h.expect("up -d", 0, "web created, x created")
+	h.runShell("rm .env")
+	h.expect("up -d", api.ExitUsage, "", "add -p shop")
+	h.expect("up -d -p shop --remove-orphans", api.ExitUsage, "", "use -f live.yaml")
+	h.expect("up -d -p shop -f live.yaml --remove-orphans", 0, "web unchanged")
+	h.expect("up -d -p shop -f compose.yaml", 0, "web updated")
+	h.expect("up -d -p shop", 0, "web unchanged")
+	h.expect("up -d -p clone", 0, "clone-web created")
+	h.expect("up -d", 0, "clone-web unchanged")
+}
+
+func TestAFolderWithAnotherNameMakesNoSilentCopy(t *testing.T) {
+	h := newComposeHome(t)
+	for _, dir := range []string{"shop", "clone"} {
+		writeProjectFile(t, dir+"/compose.yaml", "services: {web: {image: app:1, ports: ['80'], x-formation: {domains: [shop.example.org]}}}")
+	}
+	h.expect("up -d -f shop/compose.yaml", 0, "web created")
+	h.expect("up -d -f clone/compose.yaml", api.ExitUsage, "", "has its domain shop.example.org")
+	writeProjectFile(t, "clone/compose.yaml", "services: {web: {image: app:1}}")
+	h.expect("up -d -f clone/compose.yaml", 0, "clone-web created", "add -p shop")
+}

@@ -9,8 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/compose-spec/compose-go/v2/consts"
-
 	"github.com/formthefog/formation/cmd/internal/checkout"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
@@ -47,6 +45,9 @@ type inputs struct {
 	// Overrides are the compose files after the first that mention the service.
 	Overrides    []string `json:"overrides,omitempty"`
 	PublicByFile bool     `json:"public_by_file,omitempty"`
+	// Files are the compose files, if an env file has chosen them.
+	Files          []string `json:"files,omitempty"`
+	NamedByEnvFile bool     `json:"named_by_env_file,omitempty"`
 }
 
 func isInputsLabel(l store.EnvVar) bool { return strings.HasPrefix(l.Key, inputsLabel) }
@@ -187,7 +188,7 @@ func (t *translator) checkOverrides(s *Service) {
 	if len(s.inputs.Overrides) > 0 {
 		t.deployed.Checkout.Add(m)
 	}
-	if len(t.options.Files) > 0 || t.details.Environment[consts.ComposeFilePath] != "" {
+	if t.namesFiles() {
 		return
 	}
 	lacking := checkout.Lacking{}
@@ -222,7 +223,7 @@ func (r *Release) addInputs() error {
 	if string(text) != "{}" || len(r.Variables) > 0 {
 		r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: inputsLabel + s.Name, Value: string(text)})
 	}
-	r.needsInputs = s.stored.hasInputs || len(s.inputs.Unset)+len(s.inputs.Plain)+len(s.inputs.Overrides) > 0 || !s.stored.isSealed && !maps.Equal(s.stored.variables, r.Variables)
+	r.needsInputs = s.stored.hasInputs || len(s.inputs.Unset)+len(s.inputs.Plain)+len(s.inputs.Overrides)+len(s.inputs.Files) > 0 || !s.stored.isSealed && !maps.Equal(s.stored.variables, r.Variables)
 	return err
 }
 

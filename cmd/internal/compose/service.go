@@ -106,6 +106,7 @@ func (t *translator) translateProject() error {
 		}
 		s.stored, s.kept = t.stored[s.Instance], map[string]keptFiles{}
 		t.checkOverrides(s)
+		t.recordChoice(s)
 		t.translateSharing(s)
 		t.translateNames(s, aliases)
 		t.translateImage(s)
@@ -121,6 +122,7 @@ func (t *translator) translateProject() error {
 		t.out.Services = append(t.out.Services, s)
 	}
 	t.finishSharedVMs()
+	t.checkChosenFiles()
 	return cmp.Or(t.checkPruned(), t.checkUnset())
 }
 

@@ -37,7 +37,9 @@ func Preview(ctx context.Context, c *client.Client, p *compose.Project) (out *co
 	}
 	err = c.WithStore(ctx, func(s *store.Store) error {
 		d := &Plan{client: c, request: UpRequest{Project: p}, packer: c.Packer(s), present: findProject(ctx, c, s, au.Instances(), p)}
-		out, err = d.completeProject(ctx, au)
+		if d.deleted, err = c.DeletedRecords(ctx); err == nil {
+			out, err = d.completeProject(ctx, au)
+		}
 		return err
 	})
 	return out, err
@@ -105,7 +107,8 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 		return nil, ctx.Err()
 	case err != nil:
 		return nil, usererr.Errorf(api.ExitUsage, "%w", err)
-	case p.IsRefused():
+	}
+	if p.Findings = append(p.Findings, d.compareOtherProjects(ctx, au.Instances(), p)...); p.IsRefused() {
 		return p, nil
 	}
 	return p, checkServices(ctx, p)

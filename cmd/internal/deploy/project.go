@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,7 +24,9 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -162,6 +165,40 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []c
 	}
 	slices.SortFunc(out, func(x, y projectInstance) int { return strings.Compare(x.Name, y.Name) })
 	return out
+}
+
+// compareOtherProjects returns the findings about a project without instances that may only have lost its name.
+func (d *Plan) compareOtherProjects(ctx context.Context, mine []crdt.Spec, p *compose.Project) (all []compose.Finding) {
+	wasDeployed := slices.ContainsFunc(d.deleted, func(r crdt.Record) bool { return r.Spec.Env[ProjectVariable] == p.DockerName })
+	if len(d.present) > 0 || wasDeployed || !p.IsNamedByDefault() {
+		return nil
+	}
+	others := map[string][]crdt.Spec{}
+	for _, spec := range mine {
+		project, i := spec.Env[ProjectVariable], projectInstance{Spec: spec, service: spec.Env[client.ServiceVariable]}
+		if project != "" && project != p.DockerName && slices.ContainsFunc(i.listServices(), func(s names.Service) bool { return p.Declares(storerun.ServiceInstance(p.Name, s.Name)) }) {
+			others[project] = append(others[project], spec)
+		}
+	}
+	for _, project := range slices.Sorted(maps.Keys(others)) {
+		found, err := d.compareProject(ctx, p, project, others[project])
+		if all = append(all, found...); err != nil {
+			progress.Warn(ctx, KindService, "the project %s is new, and cannot be compared with your project %s: %v\nhint: to update that one, add -p %[2]s", p.DockerName, project, err)
+		}
+	}
+	return all
+}
+
+func (d *Plan) compareProject(ctx context.Context, p *compose.Project, other string, specs []crdt.Spec) (_ []compose.Finding, err error) {
+	packs := map[string]*store.Root{}
+	var domains []string
+	for _, spec := range specs {
+		if packs[spec.Name], err = readPackOf(ctx, d.client, d.packer.Store, spec); err != nil {
+			return nil, err
+		}
+		domains = append(domains, spec.Domains...)
+	}
+	return p.CompareWith(other, packs, domain.Rules(domains))
 }
 
 func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec crdt.Spec) (*store.Root, error) {
