@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/checkout"
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/keystore"
+	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/imagetest"
@@ -127,4 +129,33 @@ func TestAFolderWithAnotherNameMakesNoSilentCopy(t *testing.T) {
 	h.expect("up -d -f clone/compose.yaml", api.ExitUsage, "", "has its domain shop.example.org")
 	writeProjectFile(t, "clone/compose.yaml", "services: {web: {image: app:1}}")
 	h.expect("up -d -f clone/compose.yaml", 0, "clone-web created", "add -p shop")
+}
+
+func TestANewLaptopKeepsTheDeployedImage(t *testing.T) {
+	h := newComposeHome(t)
+	u := shipper{h.home, imagetest.NewRegistry()}
+	t.Cleanup(u.registry.Close)
+	t.Setenv(packer.MirrorsVariable, "*="+u.registry.Host)
+	h.setServices("db: {image: db}")
+	u.push("library/db:latest", "16")
+	h.expect("up -d", 0, "db created")
+	u.push("library/db:latest", "17")
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	h.expect("up -d", 0, "db unchanged", "--pull always")
+	h.expect("up -d --pull always", 0, "db updated")
+	t.Setenv("XDG_CACHE_HOME", "")
+	h.expect("up -d", 0, "db unchanged")
+}
+
+func TestALostBuildArgumentIsRefused(t *testing.T) {
+	u := newShipper(t, imagetest.NewRegistry())
+	u.push("library/nginx:latest", "1")
+	u.write("Dockerfile", "FROM nginx\nARG SHOP_URL=localhost\nENV URL=$SHOP_URL\n")
+	const ship = "ship --name web --build-arg SHOP_URL"
+	u.expect(0, "shipped", ship)
+	t.Setenv("SHOP_URL", "example.org")
+	u.expect(0, "updating", ship)
+	must(t, os.Unsetenv("SHOP_URL"))
+	u.expect(api.ExitUsage, "export SHOP_URL", ship)
+	u.expect(0, "updating", "ship --name web")
 }

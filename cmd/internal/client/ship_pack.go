@@ -86,6 +86,11 @@ func (c *Client) planPack(ctx context.Context, s *store.Store, p *ShipPlan) (au 
 	if p.Pack, p.Root = d.ID, d.Root; exists && len(r.Overrides) == 0 {
 		return au, name, nil
 	}
+	if !p.IsNew() && d.DependsOnPresent() {
+		if d, err = compareDraft(ctx, c, s, d, p.Before); err != nil {
+			return nil, "", err
+		}
+	}
 	own, err := packer.RecordedOverrides(d.Root.Run)
 	var earlier packer.Overrides
 	if err == nil && !r.Reset && !p.IsNew() {
@@ -105,6 +110,20 @@ func (c *Client) planPack(ctx context.Context, s *store.Store, p *ShipPlan) (au 
 		return nil, "", fmt.Errorf("pack %s: %w", p.Pack, err)
 	}
 	return au, name, nil
+}
+
+// compareDraft returns an instance's present pack in place of a draft that differs only because its steps ran again.
+func compareDraft(ctx context.Context, c *Client, s *store.Store, d packer.Draft, spec crdt.Spec) (packer.Draft, error) {
+	present := c.findRoot(ctx, s, spec.Pack)
+	if present == nil {
+		return d, ctx.Err()
+	} else if !d.Repeats(present) {
+		return d, d.CheckArgs(present)
+	}
+	d.ID, d.Root = cid.MustParse(spec.Pack), present
+	progress.Note(ctx, KindSettings, "%s keeps its files, because its source is unchanged\nhint: to ship the results of a new build, add --no-cache", spec.Name)
+	_, err := c.EnsurePack(ctx, s, d.ID)
+	return d, err
 }
 
 // earlierOverrides returns the overrides that an instance's current pack was made with.

@@ -48,7 +48,9 @@ type Draft struct {
 	Domains     []domain.Rule
 	HasFormfile bool
 
-	byChosenNode bool // a node that form chose has made layers
+	byChosenNode bool     // a node that form chose has made layers
+	unsetArgs    []string // see CheckArgs
+	isRepeatable bool     // see Repeats
 }
 
 // Draft is the first half of Build, for a pack that will be shipped: it warns about credentials,
@@ -67,7 +69,10 @@ func (p *Packer) Draft(ctx context.Context, r Request) (d Draft, err error) {
 			return d, err
 		}
 		in.ships, in.site.Ships, in.site.Instance = true, true, in.instanceName()
-		return p.draftPack(ctx, in)
+		if d, err = p.draftPack(ctx, in); err == nil {
+			d.recordInputs(r, in)
+		}
+		return d, err
 	}
 	if err := r.refuseUnused(r.Source, false, false); err != nil {
 		return d, err

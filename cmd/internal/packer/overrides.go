@@ -25,6 +25,7 @@ const (
 	shipLabels      = "formation.ship."
 	pulledLabel     = shipLabels + "pulled"     // the reference of the image that the pack runs
 	entrypointLabel = shipLabels + "entrypoint" // JSON: the arguments that precede a --command
+	argsLabel       = shipLabels + "args"       // the names of the build arguments that came from the environment
 	FlagsLabel      = shipLabels + "flags"      // the overrides, as on a command line
 )
 
