@@ -166,14 +166,16 @@ func TestARotatedVariableStaysRotatedWithoutItsFile(t *testing.T) {
 	}
 	set("shop-web", "KEY", "fresh")
 	set("shop-web", "ADDED", "third")
+	h.expect("up -d", 0, "web unchanged")
 	h.expect("down", 0, "web deleted")
 	h.setServices("web"+service, "worker"+service)
 	h.expect("up -d", 0, "web created, worker created")
 	h.expect("secret get shop-web ADDED", 0, "third")
-	h.expect("secret get shop-worker KEY", 0, "fresh")
+	h.expect("secret get shop-worker KEY", 0, "leaked") // as from the laptop that has the file
 
-	set("shop-worker", "KEY", "third")
-	h.expect("up -d", 0, "web unchanged, worker updated")
+	h.runShell("echo KEY=third >other")
+	h.expect("up -d worker --env-file other", 0, "worker updated")
+	h.expect("up -d", 0, "web unchanged, worker unchanged")
 	h.expect("secret get shop-web KEY", 0, "fresh")
 	h.expect("secret get shop-worker KEY", 0, "third")
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -10,8 +11,11 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/checkout"
 	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/cmd/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/deploy"
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/imagetest"
@@ -123,7 +127,7 @@ func TestALostEnvFileChoosesNoOtherProject(t *testing.T) {
 func TestAFolderWithAnotherNameMakesNoSilentCopy(t *testing.T) {
 	h := newComposeHome(t)
 	for _, dir := range []string{"shop", "clone"} {
-		writeProjectFile(t, dir+"/compose.yaml", "services: {web: {image: app:1, ports: ['80'], x-formation: {domains: [shop.example.org]}}}")
+		writeProjectFile(t, dir+"/compose.yaml", "services: {web: {image: app:1, ports: ['80'], x-formation: {domain: shop.example.org}}}")
 	}
 	h.expect("up -d -f shop/compose.yaml", 0, "web created")
 	h.expect("up -d -f clone/compose.yaml", api.ExitUsage, "", "has its domain shop.example.org")
@@ -158,4 +162,63 @@ func TestALostBuildArgumentIsRefused(t *testing.T) {
 	must(t, os.Unsetenv("SHOP_URL"))
 	u.expect(api.ExitUsage, "export SHOP_URL", ship)
 	u.expect(0, "updating", "ship --name web")
+}
+
+func TestANewLaptopKeepsTheFilesOfAnUnchangedFormfile(t *testing.T) {
+	busybox, err := exec.LookPath("busybox")
+	if err != nil || exec.Command("ldd", busybox).Run() == nil {
+		t.Skip("SKIP: apt-get install busybox-static")
+	}
+	u := newShipper(t, imagetest.NewRegistry())
+	u.write("busybox", string(imagetest.Must(os.ReadFile(busybox))))
+	u.write("a", "1")
+	u.write("Formfile", `NAME web
+FROM scratch
+COPY --chmod=755 busybox a /
+RUN ["/busybox", "dd", "if=/dev/urandom", "of=/salt", "count=1"]
+ENTRYPOINT ["/a"]`)
+	id := u.expect(0, "shipped", "ship")
+	t.Setenv("XDG_CACHE_HOME", u.dir+"/new")
+	u.expect(0, "keeps its files", "ship")
+	u.expect(0, "already up to date", "ship")
+	for _, step := range [][2]string{{"1", "ship --no-cache"}, {"2", "ship"}} {
+		before := u.spec(id).Pack
+		u.write("a", step[0])
+		if u.expect(0, "updating", step[1]); u.spec(id).Pack == before {
+			t.Errorf("%q has kept the pack", step)
+		}
+	}
+}
+
+func TestDownForgetsNoOverrideAndNeedsNoVariable(t *testing.T) {
+	for _, variables := range []string{"[]", "['A=${PW:?}']"} {
+		h := newComposeHome(t)
+		h.setServices("web: {image: app:1, environment: " + variables + "}")
+		writeProjectFile(t, "live.yaml", "services: {web: {environment: [AUTH=on]}}")
+		writeProjectFile(t, "values", "PW=1")
+		h.expect("up -d -f compose.yaml -f live.yaml --env-file values", 0, "web created")
+		h.expect("down", 0, "web deleted")
+		h.expect("up -d", api.ExitUsage, "", "settings from live.yaml")
+	}
+}
+
+func TestAKeptVariableRevertsNoConcurrentChange(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("web: {image: app:1, environment: ['A=${ONE}', 'B=${TWO}']}")
+	_, c, _ := h.app()
+	with := func(environ ...string) deploy.UpRequest {
+		return deploy.UpRequest{Project: imagetest.Must(deploy.Load(t.Context(), compose.Options{Environ: environ}))}
+	}
+	_, _, err := deploy.Up(t.Context(), c, with("ONE=0", "TWO=0"))
+	must(t, err)
+	var raced atomic.Bool
+	_, _, err = deploy.Up(progress.WithObserver(t.Context(), func(e progress.Event) {
+		if e.Text == "starting shop" && !raced.Swap(true) {
+			_, _, err := deploy.Up(t.Context(), c, with("TWO=2"))
+			must(t, err)
+		}
+	}), c, with("ONE=1"))
+	must(t, err)
+	h.expect("secret get shop-web A", 0, "1")
+	h.expect("secret get shop-web B", 0, "2")
 }

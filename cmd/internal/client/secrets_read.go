@@ -25,22 +25,10 @@ func (c *Client) OpenServing(s Serving) ([]Secret, error) {
 	return c.openSecrets(s.Secrets)
 }
 
-// MapSecrets returns the values of opened secrets by name. The bundle among them has the values that the app gets: a
-// variable from form secret set replaces the bundle's, which may have leaked.
+// MapSecrets returns the values of opened secrets by name.
 func MapSecrets(list []Secret) map[string][]byte {
-	values, vars := map[string][]byte{}, bundledIn(list)
+	values := map[string][]byte{}
 	for _, s := range list {
-		values[s.Name] = s.Value
-		if _, isBundled := vars[s.Name]; isBundled && s.Env {
-			vars[s.Name] = string(s.Value)
-		}
-	}
-	parts, err := BundleVariables(vars)
-	if err != nil || len(vars) == 0 { // the stored bundle has fitted
-		return values
-	}
-	maps.DeleteFunc(values, func(name string, _ []byte) bool { return storerun.IsVariablesSecret(name) })
-	for _, s := range parts {
 		values[s.Name] = s.Value
 	}
 	return values

@@ -46,6 +46,9 @@ type ShipRequest struct {
 	// settings do not change it, but Name, Settings and the pack's CID do. Without a Disk or
 	// Voters, it gets new ones.
 	Spec *crdt.Spec
+	// BuildsOn is the spec from whose release the request has taken files or variables. If the instance
+	// has another release by now, the ship fails with ErrOvertaken. It may be nil.
+	BuildsOn *crdt.Spec
 	// Swap changes only an instance's pack and disk.
 	Swap *Swap
 	// Conditions replace the default grant of a new confidential instance. It may be nil.
@@ -258,6 +261,11 @@ func (c *Client) fillPlan(ctx context.Context, s *store.Store, p *ShipPlan) erro
 	packer.WarnCredentials(ctx, p.Root)
 	if r.Swap != nil && p.Before.Pack != r.Swap.From {
 		return ErrOvertaken
+	}
+	if on := r.BuildsOn; on != nil && (on.Pack != p.Before.Pack || on.Restart != p.Before.Restart) { // new variables raise Restart
+		e := usererr.Errorf(api.ExitFailed, "another command has updated %s in the meantime", name).Hint("run the command again")
+		e.Err = ErrOvertaken
+		return e
 	}
 	r.KeepSSHKeys = r.KeepSSHKeys || r.isRollback || r.Swap != nil
 	if err := r.chooseSSHKeys(ctx, c, *cmp.Or(r.Spec, &p.Before)); err != nil {

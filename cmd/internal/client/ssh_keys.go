@@ -20,8 +20,17 @@ func (w *Settings) chooseSSHKeys(ctx context.Context, c *Client, before crdt.Spe
 	if err != nil || w.KeepSSHKeys {
 		return err
 	}
+	var listed, removed, kept []string
+	if c.cfg.SSHKeys != nil {
+		if listed, removed, err = c.cfg.SSHKeys(); err != nil {
+			return err
+		}
+	}
 	if !c.cfg.ActsFor.IsZero() && c.cfg.ActsFor != stmt.KeyOf(key) {
-		if w.SSHKeys, w.kitKeys = slices.Concat(before.SSHKeys, w.SSHKeys), before.KitKeys; len(w.SSHKeys) > 0 {
+		if _, isUp := w.Env.Set[ProjectVariable]; isUp { // form up adds no keys of such a kit
+			listed = nil
+		}
+		if w.SSHKeys, w.kitKeys = slices.Concat(before.SSHKeys, listed, w.SSHKeys), before.KitKeys; len(w.SSHKeys) > 0 {
 			w.SSHKeys = joinKeys(w.SSHKeys[0], w.SSHKeys)
 		}
 		return nil
@@ -31,10 +40,6 @@ func (w *Settings) chooseSSHKeys(ctx context.Context, c *Client, before crdt.Spe
 		return err
 	}
 	own, err := keystore.AuthorizedKey(derived)
-	var listed, removed, kept []string
-	if err == nil && c.cfg.SSHKeys != nil {
-		listed, removed, err = c.cfg.SSHKeys()
-	}
 	if err != nil {
 		return err
 	}

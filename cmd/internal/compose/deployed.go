@@ -17,7 +17,7 @@ import (
 // Deployed is what the swarm has of a project. The maps are by instance name.
 type Deployed struct {
 	Packs map[string]*store.Root
-	// Deleted are the last packs of services that have no instance. They pass on only variables and secrets.
+	// Deleted are the last packs of services that have no instance. They pass on only variables, secrets and inputs.
 	Deleted map[string]*store.Root
 	// Secrets has no entry for an instance whose secrets the caller cannot read. It may have instances
 	// that Packs lacks.
@@ -103,7 +103,7 @@ func (d Deployed) listStored(project string) (map[string]storedService, error) {
 			}
 			isDeleted := d.Deleted[instance] != nil
 			if isDeleted {
-				s.run.Expose, s.run.Data, s.inputs.Overrides = nil, run.Data{}, nil
+				s.run.Expose, s.run.Data = nil, run.Data{}
 				s.run.Mounts = slices.DeleteFunc(slices.Clone(s.run.Mounts), func(m run.Mount) bool { return m.Kind != run.MountSecret })
 			}
 			if other, twice := all[name]; !twice || !isDeleted && (s.member != "" || d.Deleted[other.instance] != nil) {

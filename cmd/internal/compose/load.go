@@ -60,7 +60,14 @@ func Load(ctx context.Context, o Options) (*Project, error) {
 
 // LoadNames reads only Name and Declared, so it succeeds for a project that cannot run.
 func LoadNames(ctx context.Context, o Options) (*Project, error) {
-	return loadAndTranslate(ctx, o, func(*translator) error { return nil })
+	p, err := loadAndTranslate(ctx, o, func(*translator) error { return nil })
+	if err == nil && p.IsRefused() && p.IsIncomplete { // the names of services need no variable
+		p.Findings = nil
+		for _, name := range sortedKeys(p.loaded.raw) {
+			p.DeclaredInstances = append(p.DeclaredInstances, run.ServiceInstance(p.Name, name))
+		}
+	}
+	return p, err
 }
 
 var projectName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,60}$`)

@@ -98,12 +98,12 @@ func (d *Plan) startServices(ctx context.Context) error {
 	for _, s := range d.services {
 		switch {
 		case s.err == nil:
-		case d.isOptional(s):
+		case d.isOptional(s) && !isOvertaken(s.err):
 			progress.Warn(ctx, KindService, "%s, which is not required: %v", s.Name, s.err)
 		default:
 			failure.Text = strings.TrimSpace(fmt.Sprintf("%s\n%s: %v", failure.Text, s.Name, s.err))
-			if failure.Code = max(failure.Code, api.ExitCode(s.err)); errors.Is(s.err, client.ErrNameTaken) {
-				failure.Err = client.ErrNameTaken
+			if failure.Code = max(failure.Code, api.ExitCode(s.err)); isOvertaken(s.err) {
+				failure.Err = s.err
 			}
 			if e, ok := errors.AsType[*usererr.Error](s.err); ok {
 				failure.Code, failure.Hints = max(failure.Code, e.Code), append(failure.Hints, e.Hints...)
@@ -270,16 +270,21 @@ func nameTakenError(s *service, err error) error {
 	return e
 }
 
-// Up plans and applies a request. If another command, such as a restore, creates one of the instances
-// meanwhile, Up plans once more and updates that instance. planned is false if nothing was applied.
+func isOvertaken(err error) bool {
+	return errors.Is(err, client.ErrNameTaken) || errors.Is(err, client.ErrOvertaken)
+}
+
+// Up plans and applies a request. If another command, such as a restore, creates or updates one of the
+// instances meanwhile, Up plans again on that result. planned is false if nothing was applied.
 func Up(ctx context.Context, c *client.Client, r UpRequest) (done Result, planned bool, err error) {
-	for range 2 {
+	const maxPlans = 5
+	for range maxPlans {
 		var p *Plan
 		if p, err = PlanUp(ctx, c, r); err == nil {
 			planned = true
 			done, err = p.Apply(ctx)
 		}
-		if !errors.Is(err, client.ErrNameTaken) {
+		if !isOvertaken(err) {
 			break
 		}
 	}

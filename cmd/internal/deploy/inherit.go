@@ -118,7 +118,7 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 // the instances without data, whose variables may be the keys to the data of others.
 func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[string]map[string][]byte) (map[string]*store.Root, error) {
 	p, packs := d.request.Project, map[string]*store.Root{}
-	if key, err := d.client.Key(); err != nil || stmt.KeyOf(key) != au.Owner() || !p.IsIncomplete {
+	if key, err := d.client.Key(); err != nil || stmt.KeyOf(key) != au.Owner() {
 		return nil, err
 	}
 	isSettled := map[string]bool{}
@@ -132,11 +132,19 @@ func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[str
 		if r.Spec.Env[ProjectVariable] != p.DockerName || isSettled[r.Spec.Name] || !p.Declares(r.Spec.Name) {
 			continue
 		}
+		if isSettled[r.Spec.Name] = true; !p.IsIncomplete { // this machine may still lack a compose file
+			if root, err := readPackOf(ctx, d.client, d.packer.Store, r.Spec); err != nil {
+				progress.Note(ctx, KindService, "the pack of the deleted %s is gone, so its compose files are unknown", r.Spec.Name)
+			} else {
+				packs[r.Spec.Name] = &store.Root{Run: store.RunConfig{Labels: root.Run.Labels}}
+			}
+			continue
+		}
 		opened, err := d.client.OpenRecordSecrets(r)
 		if err != nil {
 			return nil, err
 		}
-		isSettled[r.Spec.Name], secrets[r.Spec.Name] = true, client.MapSecrets(opened)
+		secrets[r.Spec.Name] = client.MapSecrets(opened)
 		if packs[r.Spec.Name], err = readPackOf(ctx, d.client, d.packer.Store, r.Spec); err != nil {
 			progress.Note(ctx, KindService, "the pack of the deleted %s is gone, so only its variables are known", r.Spec.Name)
 			packs[r.Spec.Name] = &store.Root{}

@@ -176,7 +176,7 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 		more, err := d.prepareService(ctx, s)
 		if errors.Is(err, client.ErrNameTaken) {
 			return nameTakenError(s, err)
-		} else if errors.Is(err, client.ErrOutdated) {
+		} else if errors.Is(err, client.ErrOutdated) || isOvertaken(err) {
 			return err
 		} else if err != nil {
 			progress.Note(ctx, KindService, "service %s cannot be shipped, so nothing was changed", s.Name)
@@ -404,6 +404,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipRequest, err error) {
 	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas, w.On = s.Replicas, d.request.On
+	w.BuildsOn = &s.old.Spec
 	w.Domains = owndomain.Edit{File: r.Domains, HasFile: true, Rewritten: d.listRewritten()}
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
 		w.Replicate = d.request.Replicate
