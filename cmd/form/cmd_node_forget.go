@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -23,6 +24,7 @@ it. To join again, the machine needs a new key (an empty --data folder) and a ti
 
 You need not forget a node just because it is dead: its replicas run elsewhere, and after a
 week the other nodes stop counting it. Only a replica that needs its data waits for longer.
+If it has no copies, this command starts it with empty volumes, so run form restore first.
 
 NODE is a name, a peer ID or the end of one. Use the kit that has founded the network, or the
 local socket of a node that has the root key. The command also works from anywhere with the key of the node's operator,
@@ -46,7 +48,11 @@ func (a *app) runForget(ctx context.Context, c *client.Client, name string, o fo
 	if err != nil {
 		return err
 	}
-	if ok, err := a.confirm(ctx, fmt.Sprintf("Remove %s (%s) from the network permanently?", p.Name, p.Node.Key), "Forget", "Keep", o.yes); err != nil || !ok {
+	question := fmt.Sprintf("Remove %s (%s) from the network permanently", p.Name, p.Node.Key)
+	if len(p.Emptied) > 0 {
+		question += ", and start " + strings.Join(p.Emptied, ", ") + " with empty volumes"
+	}
+	if ok, err := a.confirm(ctx, question+"?", "Forget", "Keep", o.yes); err != nil || !ok {
 		return err
 	}
 	done, err := c.Forget(ctx, p)

@@ -123,7 +123,7 @@ uses the place in that instance's schedule. --project restores all services of a
 from a PLACE, in the order of their dependencies.
 
 --deleted needs no file, because nodes keep the volumes of a deleted instance for a week. The
-instance returns with its pack, volumes, settings and secrets, also one that had no volumes.
+instance returns with its pack, replicas, volumes, settings and secrets, also one that had no volumes.
 For an instance that still exists, --deleted with --name takes the volumes that a lost node
 has kept.`,
 		Example: `  form restore db.backup

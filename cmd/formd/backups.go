@@ -97,26 +97,33 @@ func (b *nodeBackups) listReplicas() (list []backupjobs.Replica, known bool) {
 		r.Restored, r.HasVolumes = vm.Restored != "", vm.Size.VolumeBytes > 0
 		r.BeganHere = !spec.HasCopies() && !r.Restored
 		claim, isClaimed := b.findClaim(v, instance, slot)
-		// A replica with data of its own may never get that of a restore, so its backups go on.
-		restore, floor := spec.Restores[slot].ID, spec.RestoreFloor(slot)
-		hasData := vm.HasVolumes || vm.Size.VolumeBytes == 0 && vm.HasData
-		isOutdated := floor > 0 && claim.Generation >= floor
-		switch {
-		case !isClaimed || vm.Why.Code == codes.AwaitsCopy || !b.d.rec.WorldOf(v).Keeps(&spec, b.d.id.nodeKey()):
+		r.Waits = whyBackupWaits(spec, claim, vm, schedule.Project != nil)
+		if !isClaimed || vm.Why.Code == codes.AwaitsCopy || !b.d.rec.WorldOf(v).Keeps(&spec, b.d.id.nodeKey()) {
 			r.Waits = "another node may have newer data"
-		case restore != "" && restore != vm.Restored && (!hasData || isOutdated) || vm.Why.Code == codes.AwaitsData:
-			r.Waits = "its restore has not finished"
-		case r.Restored && vm.Phase == fogvm.Launching && vm.Launches <= 1 && vm.AgentAt.IsZero(): // only the start puts a restored disk in place
-			r.Waits = "its VM is starting"
-		case hasOnlySettings(spec) && schedule.Project != nil:
-		case hasOnlySettings(spec):
-			r.Waits = "it has no volumes, and the disks of several replicas are not backed up"
-		case !hasData:
-			r.Waits = "it has no data yet"
 		}
 		list = append(list, r)
 	}
 	return list, true
+}
+
+// whyBackupWaits returns "" if the holder of a replica can back it up now.
+func whyBackupWaits(spec crdt.Spec, claim crdt.Claim, vm fogvm.Status, isProject bool) string {
+	// A replica with data of its own may never get that of a restore, so its backups go on.
+	restore, floor := spec.Restores[claim.Slot].ID, spec.RestoreFloor(claim.Slot)
+	hasData := vm.HasVolumes || vm.Size.VolumeBytes == 0 && vm.HasData
+	isOutdated := floor > 0 && claim.Generation >= floor
+	switch {
+	case restore != "" && restore != vm.Restored && (!hasData || isOutdated) || vm.Why.Code == codes.AwaitsData:
+		return "its restore has not finished"
+	case vm.Restored != "" && vm.Phase == fogvm.Launching && vm.Launches <= 1 && vm.AgentAt.IsZero(): // only the start puts a restored disk in place
+		return "its VM is starting"
+	case hasOnlySettings(spec) && isProject:
+	case hasOnlySettings(spec):
+		return "it has no volumes, and the disks of several replicas are not backed up"
+	case !hasData:
+		return "it has no data yet"
+	}
+	return ""
 }
 
 func hasOnlySettings(s crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == "" && s.Replicas > 1 }

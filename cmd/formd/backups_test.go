@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/s3test"
 	"github.com/formthefog/formation/internal/backups/series"
@@ -323,4 +324,22 @@ func TestOnlyTheOwnersKeyReachesBackups(t *testing.T) {
 		}
 		return err
 	})
+}
+
+func TestABackupWaitsOnlyForTheFirstStartOfARestoredVM(t *testing.T) {
+	for name, tt := range map[string]struct {
+		vm    fogvm.Status
+		waits bool
+	}{
+		"starting":          {fogvm.Status{Restored: "r1", Phase: fogvm.Launching, Launches: 1}, true},
+		"its agent answers": {fogvm.Status{Restored: "r1", Phase: fogvm.Launching, Launches: 1, AgentAt: time.Now()}, false},
+		"crashing":          {fogvm.Status{Restored: "r1", Phase: fogvm.Launching, Launches: 2}, false},
+		"stopped":           {fogvm.Status{Restored: "r1", Phase: fogvm.Stopped}, false},
+		"not restored":      {fogvm.Status{Phase: fogvm.Launching, Launches: 1}, false},
+	} {
+		tt.vm.HasVolumes = true
+		if why := whyBackupWaits(crdt.Spec{Replicas: 1}, crdt.Claim{}, tt.vm, false); (why != "") != tt.waits {
+			t.Errorf("%s: the reason to wait is %q", name, why)
+		}
+	}
 }

@@ -1,11 +1,14 @@
 package main
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -16,7 +19,9 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/testtier"
 	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -114,7 +119,7 @@ func TestARestoreAloneReplacesTheOnlyHost(t *testing.T) {
 func replaceTheOnlyHost(t *testing.T, isStopped bool) {
 	r := newDataRig(t)
 	next, lost := r.procs[0], r.procs[1]
-	r.shipWithRows(verbs.Settings{On: verbs.Hosts{lost.key.String()}})
+	r.shipWithRows(verbs.Settings{On: verbs.Hosts{lost.key.String()}}, password)
 	file := r.backUp(false)
 	r.write("db", 9)
 	lost.kill()
@@ -138,8 +143,8 @@ func replaceTheOnlyHost(t *testing.T, isStopped bool) {
 	r.waitForCode("db", codes.AwaitsData)
 	_, err := r.restore(r.ctx, file, to)
 	r.must(err)
-	r.must(r.c.Start(r.ctx, r.instance("db")))
-	r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String()}))
+	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })) // like a deploy key, it sends no secrets
+	r.waitForCode("db", codes.Ready)
 	lost.start()
 	r.waitUntilBack()
 	r.awaitDisk("the volumes of the returned node", func(d verbs.NodeDisk) bool { return d.Node == lost.key && d.State == api.DiskVolumesLeft })
@@ -213,7 +218,6 @@ func TestARestoreAloneFillsAStoppedInstanceOnANodeWithAnIncompleteCopy(t *testin
 		t.Fatalf("db is restored on %s, and is %s", done.Node, done.Instance.Desired.Phase)
 	}
 	r.must(r.c.Start(r.ctx, r.instance("db")))
-	r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: done.Instance.Pack})) // gives the node the secrets, if it lacks them
 	r.awaitHolder(holder, 0)
 	r.addRow("restored")
 }
@@ -232,4 +236,127 @@ func TestARollbackBringsTheVolumesOfEachReplica(t *testing.T) {
 		r.awaitDisk("restored volumes", func(d verbs.NodeDisk) bool { return d.Slot == slot && d.Restored != "" })
 	}
 	r.wantRows("db", 0, 5)
+}
+
+func TestAnUploadFollowsATakeover(t *testing.T) {
+	testtier.NeedSlow(t)
+	r := newCopiesRig(t)
+	r.addNode()
+	first := r.awaitHolder(nil, 2)
+	r.use(r.otherThan(first))
+	r.awaitHolder(nil, 2)
+	r.addRow("saved")
+	b, err := verbs.OpenBackup(bytes.NewReader(r.backUp(false)), "the backup", r.key)
+	r.must(err)
+	r.runOnDisk("write", "volumes", "0", "wrong")
+	p, err := r.c.PlanRestore(r.ctx, b, verbs.RestoreTarget{})
+	r.must(err)
+	kill := sync.OnceFunc(first.kill)
+	_, err = r.c.ApplyRestore(progress.WithObserver(r.ctx, func(e progress.Event) {
+		if e.Kind == verbs.KindRestore && e.Type == progress.TypeEnd { // the node has the upload
+			kill()
+		}
+	}), p)
+	r.must(err)
+	r.awaitHolder(first, 1)
+	r.addRow("restored")
+}
+
+// replaceHost makes the first node the host of db, and gives it the pack, but no secrets.
+func (r *dataRig) replaceHost() {
+	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "other", Settings: verbs.Settings{On: hostsOf(r.procs[0])}})
+	r.must(err)
+	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Operators = []stmt.Key{r.procs[0].key} }))
+}
+
+func TestAStartSendsTheSecretsThatNoNodeHas(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])}, password)
+	r.forgetHost()
+	r.replaceHost()
+	r.waitForCode("db", codes.AwaitsSecrets)
+	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.waitForCode("db", codes.Ready)
+}
+
+func TestARestoreAloneFollowsTheRemovalOfTheOnlyNode(t *testing.T) {
+	t.Parallel()
+	for _, state := range []string{"started empty", "stopped", "without a host"} {
+		t.Run(state, func(t *testing.T) {
+			dir := t.TempDir()
+			r := newDataRigOn(t, func(*dataRig) []*proc { return swarm(t, 2, "--backup-dir", dir) })
+			r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
+			_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: "shared"}})
+			r.must(err)
+			r.awaitBackup()
+			if state == "stopped" {
+				r.must(r.c.Stop(r.ctx, r.instance("db")))
+			}
+			r.forgetHost()
+			to := verbs.RestoreTarget{On: hostsOf(r.procs[0])}
+			if state != "without a host" {
+				r.replaceHost()
+			}
+			if state == "started empty" {
+				r.waitForCode("db", codes.Ready)
+				_, err := r.c.SyncSecrets(r.ctx, r.instance("db"))
+				r.must(err)
+				testwait.Until(t, time.Minute, "the node to refuse an empty backup", func() bool {
+					return strings.Contains(fmt.Sprint(r.c.BackupStatuses(r.ctx, r.instance("db"))), "form restore --instance db/0")
+				})
+			}
+			l := r.listBackups()
+			b, err := l.Newest("")
+			r.must(err)
+			d, err := l.Download(r.ctx, b, r.cfg.Store)
+			r.must(err)
+			defer d.Close()
+			p, err := r.c.PlanScheduledRestore(r.ctx, d, to)
+			r.must(err)
+			_, err = r.c.ApplyRestore(r.ctx, p)
+			r.must(err)
+			r.hasRows("db", 5)
+			r.awaitBackup() // the node has the schedule
+		})
+	}
+}
+
+func TestNoWayBackPublishesAPrivatePort(t *testing.T) {
+	r := newDataRig(t)
+	setPublic := func(is bool) {
+		r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+			root, err := s.Pack(r.ctx, r.pack)
+			r.must(err)
+			root.Run.Expose = []store.Port{{Port: 80, Proto: "tcp", Public: is}}
+			r.pack, err = s.PutPack(r.ctx, *root, r.key)
+			return err
+		}))
+	}
+	setPublic(true)
+	r.shipWithRows(verbs.Settings{})
+	r.edit("db", "public")
+	r.must(r.checkpoint(r.ctx, "public"))
+	file := r.backUp(false)
+	setPublic(false)
+	r.release("private", nil)
+	_, restoreErr := r.restore(r.ctx, file, verbs.RestoreTarget{Scope: verbs.ScopeWithPack})
+	_, rollbackErr := r.c.PlanRollback(r.ctx, verbs.RollbackRequest{Instance: r.instance("db")})
+	_, diskErr := r.c.RestoreDisk(r.ctx, verbs.DiskRestoreRequest{Instance: r.instance("db")})
+	for n, err := range []error{restoreErr, rollbackErr, diskErr, r.returnTo(r.ctx, "public", verbs.ScopeWithPack)} {
+		if err == nil || !strings.Contains(err.Error(), "is private now") {
+			t.Errorf("way %d: %v", n, err)
+		}
+	}
+}
+
+func TestTheRevocationOfATicketNamesTheVolumesThatAreLost(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
+	node, err := r.c.FindMember(r.ctx, r.procs[1].key.String())
+	r.must(err)
+	heard := ""
+	_, err = r.c.PlanRevocation(progress.WithObserver(r.ctx, func(e progress.Event) { heard += e.Text }), node.Admissions[0].Invite.String(), true)
+	if r.must(err); !strings.Contains(heard, "the volumes of db/0 exist only on") {
+		t.Error(heard)
+	}
 }

@@ -414,7 +414,9 @@ func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
 			if r.must(err); !waited.Load() || done.Node != far.key {
 				t.Fatalf("waited: %v; restored on %s, want %s", waited.Load(), done.Node, far.key)
 			}
-			r.hasRows("db", 5)
+			if got := r.runOnVolumes(0, "read", "6"); got != "rrrrr\x00" {
+				t.Errorf("db/0 has %q", got)
+			}
 		})
 	}
 }

@@ -218,11 +218,40 @@ func (c *byteCounter) Write(p []byte) (int, error) {
 type File struct {
 	Manifest Manifest
 	in       *tar.Reader
-	all      io.Reader // read to its end, to verify that the file is complete
+	all      io.Reader    // read to its end, to verify that the file is complete
+	rewind   func() error // returns to the first disk; nil for a pipe
+	isUsed   bool         // Disks was called
 }
+
+// CanRewind reports whether Disks can be called more than once.
+func (f *File) CanRewind() bool { return f.rewind != nil }
 
 // Open reads a backup's manifest.
 func Open(r io.Reader, key ed25519.PrivateKey) (*File, error) {
+	seeker, ok := r.(io.Seeker)
+	if !ok {
+		return openStream(r, key)
+	}
+	start, seekErr := seeker.Seek(0, io.SeekCurrent)
+	f, err := openStream(r, key)
+	if err != nil || seekErr != nil { // a pipe cannot seek
+		return f, err
+	}
+	f.rewind = func() error {
+		if _, err := seeker.Seek(start, io.SeekStart); err != nil {
+			return err
+		}
+		again, err := openStream(r, key)
+		if err != nil {
+			return err
+		}
+		f.in, f.all = again.in, again.all
+		return f.expectEntry(packName)
+	}
+	return f, nil
+}
+
+func openStream(r io.Reader, key ed25519.PrivateKey) (*File, error) {
 	opened, err := seal.Reader(r, key)
 	switch {
 	case errors.Is(err, seal.ErrNotForUs):
@@ -254,6 +283,12 @@ func (f *File) Disk(w io.Writer) error { return f.Disks(w, false) }
 // Disks writes to w the replica's disk, if withSystem is set, and then the disk with the volumes. They
 // are complete only if Disks returns nil. An error from w is not reported as ErrDamaged.
 func (f *File) Disks(w io.Writer, withSystem bool) error {
+	if f.isUsed && f.CanRewind() {
+		if err := f.rewind(); err != nil {
+			return err
+		}
+	}
+	f.isUsed = true
 	for _, name := range f.Manifest.diskNames() {
 		if err := f.expectEntry(name); err != nil {
 			return err

@@ -129,7 +129,7 @@ func (d *DownloadedBackup) openPack() (io.Reader, error) {
 // PlanScheduledRestore is PlanRestore for a scheduled backup.
 func (c *Client) PlanScheduledRestore(ctx context.Context, d *DownloadedBackup, to RestoreTarget) (*RestorePlan, error) {
 	write := func(w io.Writer, withSystem bool) error { return d.writeDisks(ctx, w, withSystem) }
-	return c.completeRestorePlan(ctx, &RestorePlan{Source: d.Manifest, target: to, writeDisk: write, wasScheduled: true}, d.openPack)
+	return c.completeRestorePlan(ctx, &RestorePlan{Source: d.Manifest, target: to, writeDisk: write, isRepeatable: true, wasScheduled: true}, d.openPack)
 }
 
 // Verify restores backups without keeping the result: it decrypts them, rebuilds their disks, checks the hash

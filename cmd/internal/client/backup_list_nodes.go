@@ -140,10 +140,10 @@ func (c *Client) ListBackupsOf(ctx context.Context, i api.Instance, node stmt.Ke
 		return c.ListBackupsOn(ctx, []stmt.Key{node}, s.Place.To, only...)
 	}
 	replicas, err := c.backedUpReplicas(ctx, i, -1)
-	if e, ok := errors.AsType[*usererr.Error](err); ok {
+	if e, ok := errors.AsType[*usererr.Error](err); ok && len(i.Replicas) > 0 { // without any, all nodes are asked below
 		return nil, e.Hint("if another node has the folder %s, name that node with --node", s.Place.To)
 	}
-	nodes := nodesOfReplicas(replicas)
+	nodes, noNode := nodesOfReplicas(replicas), err
 	l, refusal := c.ListBackupsOn(ctx, nodes, s.Place.To, only...)
 	if ExitCode(refusal) == api.ExitNotAllowed { // the replica may have moved to a node without such a folder
 		if l, err = c.ListBackupsOn(ctx, nil, s.Place.To, only...); err != nil {
@@ -156,5 +156,5 @@ func (c *Client) ListBackupsOf(ctx context.Context, i api.Instance, node stmt.Ke
 	if err := c.addFormerNodes(ctx, l, i, s.Place.To, nodes); err != nil || len(l.Backups) > 0 {
 		return l, err
 	}
-	return l, refusal
+	return l, cmp.Or(refusal, noNode)
 }

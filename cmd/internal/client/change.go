@@ -144,6 +144,9 @@ func (c *Client) Stop(ctx context.Context, i api.Instance) error {
 // Start starts a stopped instance. For one that is not stopped, it ends the waits that only the owner
 // can judge: for secrets whose names are unknown, and for the backups of further replicas.
 func (c *Client) Start(ctx context.Context, i api.Instance) error {
+	if err := supplyIdleReplicas(ctx, c, i); err != nil {
+		return err
+	}
 	e := edit{restarts: i.HasCode(codes.SwitchedOff)} // its spec is running already, so only this tells its node
 	return c.signNext(ctx, i, e.withSecrets(func(s *crdt.Spec, have []crdt.Secret) {
 		if s.Phase != crdt.PhaseStopped {
@@ -156,9 +159,20 @@ func (c *Client) Start(ctx context.Context, i api.Instance) error {
 	}))
 }
 
+// supplyIdleReplicas lets replicas start although the caller does not wait for them.
+func supplyIdleReplicas(ctx context.Context, c *Client, i api.Instance) error {
+	if i.Desired.Phase != string(crdt.PhaseStopped) && !i.HasCode(codes.AwaitsSecrets) {
+		return nil
+	}
+	return supplySecrets(ctx, c, i)
+}
+
 // Restart reboots an instance's VMs and keeps their disks. It does not try an undone release again.
 func (c *Client) Restart(ctx context.Context, i api.Instance) error {
 	if handled, err := c.restartService(ctx, i); handled {
+		return err
+	}
+	if err := supplyIdleReplicas(ctx, c, i); err != nil {
 		return err
 	}
 	return c.signNext(ctx, i, edit{restarts: true, check: requireTrustedServing}.withSecrets(func(s *crdt.Spec, have []crdt.Secret) {

@@ -268,7 +268,7 @@ func lostPackError(i api.Instance, disk, pack string, cause error) error {
 // Settings that the owner made outside the pack stay.
 func (c *Client) earlierPackChange(ctx context.Context, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*crdt.Spec), error) {
 	voters, err := c.chooseVoters(ctx, Voters{}, root.Run.Partition, placementOf(i))
-	if err != nil {
+	if err = cmp.Or(err, refuseOpenedPort(ctx, c, i, pack)); err != nil {
 		return nil, err
 	}
 	replicas := c.replicasWithEarlierPack(ctx, s, i, root)

@@ -23,6 +23,9 @@ import (
 // shutdownWait is a little longer than a VM may take to shut down.
 const shutdownWait = 130 * time.Second
 
+// deletionGrace is how long the nodes may take to hear of a deletion that has left no record.
+const deletionGrace = 2 * time.Second
+
 // deletedVolumes are the volumes of a deleted instance, with their node.
 type deletedVolumes struct {
 	node stmt.Key
@@ -40,13 +43,13 @@ func (h Ref) ownedVolumes(v deletedVolumes) bool {
 // findDeleted finds the volumes of the last deleted instance that h names: those of replica 0,
 // unless h names another. It settles for other volumes of that name only when every node has
 // answered, and no VM can still be shutting down. It takes a copy that may be older than the last
-// holder's volumes only with acceptLoss.
-func (c *Client) findDeleted(ctx context.Context, h Ref, records []crdt.Record, acceptLoss bool) (deletedVolumes, error) {
+// holder's volumes only with acceptLoss. The other volumes of that name follow in the result.
+func (c *Client) findDeleted(ctx context.Context, h Ref, records []crdt.Record, acceptLoss bool) ([]deletedVolumes, error) {
 	step := progress.Start(ctx, KindRestore, "looking for the volumes of "+h.Name)
 	defer step.Done()
 	last, recorded, err := c.lastEventOfDeleted(ctx, h.Name)
 	if err != nil {
-		return deletedVolumes{}, err
+		return nil, err
 	}
 	// The history may lack a brief or very recent instance. Only one without a record can be later than the first record.
 	if len(records) > 0 && (last.Time.Before(records[0].Time) || slices.ContainsFunc(records, func(r crdt.Record) bool { return r.Spec.ID == last.Instance })) && !recorded[records[0].Spec.ID] {
@@ -79,6 +82,11 @@ func (c *Client) findDeleted(ctx context.Context, h Ref, records []crdt.Record, 
 			wanted = false // without a history, only the silent nodes know whether there was a later instance
 		}
 		longAgo := last.Instance != "" && time.Since(last.Time) > shutdownWait
+		if len(named) == 0 && (last.Instance == "" || longAgo) {
+			if stops, err := isShuttingDown(ctx, c, h, all); err != nil || !stops {
+				return w.Passed(w.Begun, deletionGrace), err
+			}
+		}
 		// Better volumes than an older copy may appear once the holder's VM has shut down.
 		if done = wanted && (!named[0].mayBeOlder || longAgo) || longAgo && len(silent) > 0 || w.Passed(w.Begun, shutdownWait); !done {
 			explain()
@@ -87,34 +95,36 @@ func (c *Client) findDeleted(ctx context.Context, h Ref, records []crdt.Record, 
 	})
 	switch {
 	case err != nil:
-		return deletedVolumes{}, err
+		return nil, err
 	case !wanted && len(silent) > 0:
 		e := usererr.Errorf(api.ExitUnreachable, "the volumes of %s may be on a node that does not answer: %s", h.Name, strings.Join(silent[:min(len(silent), 10)], ", ")).
 			Hint("start that node, and try again")
 		for _, v := range named {
 			e.Hint("%s", v.offer())
 		}
-		return deletedVolumes{}, e
+		return nil, e
 	case len(named) == 0:
-		return deletedVolumes{}, c.noVolumesError(ctx, h, all)
+		return nil, c.noVolumesError(ctx, h, all)
 	}
 	v := named[0]
 	if v.Pack == "" {
-		return v, usererr.Errorf(api.ExitFailed, "the pack of %s is unknown", h.Name)
+		return nil, usererr.Errorf(api.ExitFailed, "the pack of %s is unknown", h.Name)
 	}
-	// A holder that was down during a takeover and the deletion takes its volumes for the latest.
-	if v.mayBeOlder || v.Origin != 0 && len(silent) > 0 {
-		if err := c.acceptOlderCopy(ctx, h, v, silent, acceptLoss); err != nil {
-			return deletedVolumes{}, err
-		}
-	}
-	for _, other := range named[1:] {
-		progress.Warn(ctx, KindRestore, "%s also left other volumes\nhint: %s", h.Name, other.offer())
+	if err := c.acceptOlderCopy(ctx, h, v, silent, acceptLoss); err != nil {
+		return nil, err
 	}
 	if v.Since != nil {
 		progress.Note(ctx, KindRestore, "using the volumes of %s, deleted at %s; for another instance of this name, pass its ID and --name", v.ID, v.Since.Format(time.RFC3339))
 	}
-	return v, nil
+	return named, nil
+}
+
+// isShuttingDown reports whether a VM still uses volumes that h names. left are the volumes that are free.
+func isShuttingDown(ctx context.Context, c *Client, h Ref, left []deletedVolumes) (bool, error) {
+	all, _, err := c.surveyVolumes(ctx, (*api.Client).DeletedVolumes)
+	return slices.ContainsFunc(all, func(v deletedVolumes) bool {
+		return h.ownedVolumes(v) && !slices.ContainsFunc(left, func(o deletedVolumes) bool { return o.ID == v.ID && o.node == v.node })
+	}), err
 }
 
 // keepBestCopies leaves one entry in the place of each replica's copies: its last holder's volumes, or
@@ -140,6 +150,10 @@ func keepBestCopies(list []deletedVolumes) (out []deletedVolumes) {
 }
 
 func (c *Client) acceptOlderCopy(ctx context.Context, h Ref, v deletedVolumes, silent []string, acceptLoss bool) error {
+	// A holder that was down during a takeover and the deletion takes its volumes for the latest.
+	if !v.mayBeOlder && (v.Origin == 0 || len(silent) == 0) {
+		return nil
+	}
 	text := fmt.Sprintf("only a standby's copy of %s/%d was found, on %s, and it may lack the last writes", v.Name, v.Slot, c.NodeName(ctx, v.node))
 	later := "the holder's volumes"
 	if !v.mayBeOlder {

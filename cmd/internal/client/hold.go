@@ -38,7 +38,8 @@ func (c *Client) ServeUntilStored(ctx context.Context, id cid.Cid, inst string, 
 			return false, err
 		}
 		// h is computed from the claims, so it is too low while slots may still be claimed.
-		settled := i.Status != api.StatusPending || countClaimedSlots(i) >= countWantedSlots(i)
+		settled := i.Status != api.StatusPending || countClaimedSlots(i) >= countWantedSlots(i) ||
+			i.HasCode(codes.AwaitsData) // it stays pending until the caller restores it, also if no node is left for a slot
 		enough := settled && given && len(h.Nodes) >= h.Wanted
 		failed := i.Status == api.StatusFailure && !w.mayBeMended(i)
 		refused = failed && i.Code == codes.ChangeRefused

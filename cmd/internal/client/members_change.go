@@ -243,7 +243,13 @@ func (c *Client) PlanRevocation(ctx context.Context, name string, withMembers bo
 	if inv.Public {
 		progress.Warn(ctx, KindMembers, "the network drops their instances for good; to keep a member, first run: form member quota KEY --max-state 256K")
 	}
-	return p, c.warnOwnRemoval(ctx, inv.Members...)
+	nodes, err := c.API().Nodes(ctx)
+	for _, n := range nodes {
+		if err == nil && slices.Contains(inv.Members, n.Key) {
+			_, err = warnLostData(ctx, c, n.Key)
+		}
+	}
+	return p, cmp.Or(err, c.warnOwnRemoval(ctx, inv.Members...))
 }
 
 // ApplyRevocation revokes the ticket, and tells what has become of its members.

@@ -300,3 +300,22 @@ func TestAnOlderNodeAcceptsTheRollbackOfStoppedVolumes(t *testing.T) {
 		t.Errorf("after %d requests, the spec is %+v", h.requests.Load(), s)
 	}
 }
+
+func TestARollbackOfVolumesTellsASilentNodeFromAMissingCheckpoint(t *testing.T) {
+	a, b := stmt.KeyOf(testKey(9)), stmt.KeyOf(testKey(10))
+	onB := map[int]NodeDisk{0: {b, api.Disk{Name: "saved"}}}
+	for name, tt := range map[string]struct {
+		replicas []api.Replica
+		silent   []stmt.Key
+		want     int
+	}{
+		"missing":    {[]api.Replica{{Node: a}}, nil, api.ExitNotFound},
+		"silent":     {[]api.Replica{{Node: a}}, []stmt.Key{a}, api.ExitUnreachable},
+		"dead":       {[]api.Replica{{Node: a, Live: "dead"}}, nil, api.ExitUnreachable},
+		"taken over": {[]api.Replica{{Node: a, Live: "dead"}, {Node: b}}, nil, api.ExitOK},
+	} {
+		if err := checkVolumeRollback(api.Instance{Replicas: tt.replicas}, onB, tt.silent...); ExitCode(err) != tt.want {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

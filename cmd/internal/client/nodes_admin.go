@@ -27,7 +27,8 @@ type ForgetRequest struct {
 // ForgetPlan is a removal that has been checked.
 type ForgetPlan struct {
 	Node      api.Node
-	Name      string // as shown to users
+	Name      string   // as shown to users
+	Emptied   []string // the replicas that will start with empty volumes
 	dropBases bool
 	bases     []stmt.BaseBody // that stay published
 }
@@ -51,18 +52,26 @@ func (c *Client) PlanForget(ctx context.Context, r ForgetRequest) (p ForgetPlan,
 	if p.bases, err = c.basesToKeep(ctx, n.Key, r.DropBases); err != nil {
 		return p, err
 	}
-	left, err := replicasOn(ctx, c, n.Key, true)
-	if names := namesWithVolumes(left); len(names) > 0 {
-		progress.Warn(ctx, KindDisk, "the volumes of %s exist only on %s; those replicas will start elsewhere with empty volumes", strings.Join(names, ", "), p.Name)
+	p.Emptied, err = warnLostData(ctx, c, n.Key)
+	return p, err
+}
+
+// warnLostData tells which data goes with a node, and returns the replicas that would start with empty volumes.
+func warnLostData(ctx context.Context, c *Client, node stmt.Key) (emptied []string, err error) {
+	name := c.NodeName(ctx, node)
+	left, err := replicasOn(ctx, c, node, true)
+	if emptied = namesWithVolumes(left); len(emptied) > 0 {
+		progress.Warn(ctx, KindDisk, "the volumes of %s exist only on %s; those replicas will start elsewhere with empty volumes\n"+
+			"hint: form restore gives them the data of a backup; if you run it before this command, they never serve without data", strings.Join(emptied, ", "), name)
 	}
 	for _, l := range left {
 		if l.copied && l.replica.Loss == plan.LossEverything {
-			progress.Warn(ctx, KindDisk, "no node that answers has a usable copy of %s/%d, whose data is on %s\nhint: form status %[1]s", l.instance, l.replica.Slot, p.Name)
+			progress.Warn(ctx, KindDisk, "no node that answers has a usable copy of %s/%d, whose data is on %s\nhint: form status %[1]s", l.instance, l.replica.Slot, name)
 		} else if l.copied && l.replica.Loss != plan.LossNothing {
-			progress.Warn(ctx, KindDisk, "the copies of %s/%d may lack the latest writes on %s\nhint: form status %[1]s", l.instance, l.replica.Slot, p.Name)
+			progress.Warn(ctx, KindDisk, "the copies of %s/%d may lack the latest writes on %s\nhint: form status %[1]s", l.instance, l.replica.Slot, name)
 		}
 	}
-	return p, err
+	return emptied, err
 }
 
 // Forget removes a node permanently: with the root key, or else as the node's operator.

@@ -155,7 +155,7 @@ func (c *Client) PlanReturn(ctx context.Context, r ReturnRequest) (*ReturnPlan, 
 		err = c.WithStore(ctx, func(s *store.Store) error { return c.planReturnToRecord(ctx, s, p, st, at, disks) })
 	}
 	if err == nil && r.Volumes {
-		err = checkVolumeRollback(st.inst, p.checkpoints)
+		err = checkVolumeRollback(st.inst, p.checkpoints, disks.Silent...)
 	}
 	if err != nil {
 		return nil, err

@@ -38,7 +38,7 @@ const (
 // Restored is the result of a restore whose data is in the replica's volumes.
 type Restored struct {
 	Instance api.Instance
-	Node     stmt.Key  // has the volumes
+	Node     stmt.Key  // has the volumes; of several replicas, those of the first
 	Made     time.Time // of the data; zero for a deleted instance
 	HeldFor  []string  // as in crdt.Spec; the app runs only if it is empty
 }
@@ -75,29 +75,18 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 	if p.Instance.ID != "" {
 		c.supplyPack(ctx, p.Instance)
 	}
-	if err := job.awaitHost(ctx); err != nil {
+	if err := job.prepareHost(ctx); err != nil {
 		return done, err
-	}
-	job.hadData = p.Replaces && job.host.Code != codes.AwaitsData
-	if err := refuseDuringMove(job.inst, p.Slot); err != nil {
-		return done, err
-	}
-	if p.Source.DiskBytes > 0 || p.Replaces { // decide only now, when the node and the latest pack are known
-		if job.disk, err = c.planDiskReturn(ctx, job.inst, job.host, p.savedDisk(), p.target.Scope); err != nil {
-			return done, err
-		}
 	}
 	if err := job.adoptPolicy(ctx); err != nil {
 		return done, err
 	}
-	carriesOut, err := c.carryOutRestores(ctx, job.host.Node)
-	if err != nil {
-		return done, err
-	}
-	if (carriesOut || p.from != nil) && p.files == nil {
-		err = job.restoreOnNode(ctx)
-	} else {
-		err = job.restoreStepByStep(ctx)
+	err = job.deliverData(ctx)
+	first := job.host.Node
+	for err == nil && job.selectNextReplica() || err != nil && job.followTakeover(ctx) {
+		if err = job.prepareHost(ctx); err == nil {
+			err = job.deliverData(ctx)
+		}
 	}
 	if err != nil {
 		return done, err
@@ -108,7 +97,39 @@ func (c *Client) ApplyRestore(ctx context.Context, p *RestorePlan) (done Restore
 	if err := job.finishPolicy(ctx); err != nil {
 		return done, err
 	}
-	return job.report(ctx)
+	if done, err = job.report(ctx); err == nil && p.deleted != nil {
+		done.Node = first
+	}
+	return done, err
+}
+
+// prepareHost finds the node that gets the data, and gives it the secrets.
+func (j *restoreJob) prepareHost(ctx context.Context) (err error) {
+	p := j.plan
+	if err := j.awaitHost(ctx); err != nil {
+		return err
+	}
+	j.hadData = p.Replaces && j.host.Code != codes.AwaitsData
+	if err := refuseDuringMove(j.inst, p.Slot); err != nil {
+		return err
+	}
+	if p.Source.DiskBytes > 0 || p.Replaces { // decide only now, when the node and the latest pack are known
+		if j.disk, err = j.planDiskReturn(ctx, j.inst, j.host, p.savedDisk(), p.target.Scope); err != nil {
+			return err
+		}
+	}
+	return supplySecrets(ctx, j.Client, j.inst)
+}
+
+func (j *restoreJob) deliverData(ctx context.Context) error {
+	carriesOut, err := j.carryOutRestores(ctx, j.host.Node)
+	if err != nil {
+		return err
+	}
+	if (carriesOut || j.plan.from != nil) && j.plan.files == nil {
+		return j.restoreOnNode(ctx)
+	}
+	return j.restoreStepByStep(ctx)
 }
 
 // restoreJob is one run of ApplyRestore.
@@ -124,6 +145,8 @@ type restoreJob struct {
 	// lostHost is true if the replica has left host, or a standby is about to take it over.
 	lostHost bool
 	hadData  bool // the restore replaces data on host
+	// isUnconfirmed is true from the start of an upload until the node confirms the restore.
+	isUnconfirmed bool
 }
 
 // command returns RestoreTarget.Command as it fits into a spec.
@@ -150,59 +173,6 @@ func (j *restoreJob) follow(ctx context.Context, goal Goal) error {
 	return err
 }
 
-// awaitHost waits until the replica has a VM on some node, because a node accepts data only for a VM.
-func (j *restoreJob) awaitHost(ctx context.Context) error {
-	return j.follow(ctx, func(w *Waiting, i api.Instance) (bool, error) {
-		r, err := j.volumeReplica(ctx, i, j.plan.Slot)
-		j.host = r
-		defined := r.Ready || r.Code == codes.AwaitsData || r.Code == codes.Held || r.Phase == string(crdt.ClaimStopped) ||
-			j.plan.Replaces && (r.StartedAt != nil || r.Phase == string(crdt.ClaimUnhealthy))
-		e, _ := errors.AsType[*usererr.Error](err)
-		switch {
-		case err == nil && defined && holdsSlot(r):
-			w.checkAgainAt(time.Now().Add(confirmPause))
-			return j.hostKnowsSecrets(ctx)
-		case err == nil && w.HasFailed(i), r.Node.IsZero() && i.Status == api.StatusFailure:
-			e := usererr.Errorf(api.ExitFailed, "%s; nothing was restored", StatusText(i)).Hint("to see why: form manage explain %s", i.Name)
-			if i.Code == codes.OverQuota {
-				e.Hint("%s", QuotaRemedy)
-			} else if i.HasCode(codes.FetchFailed) && i.Pack != j.plan.Source.Pack {
-				e.Hint("%s", backupPackHint(i.Name, j.plan.Source.Pack))
-			} else if j.plan.deleted == nil && r.Node.IsZero() && len(i.StrandedOn) == 0 {
-				e.Hint("if no node has its labels or region, drop them, and run the command again: form manage update %s --label KEY- --region ''", i.Name)
-			}
-			return false, e
-		case err == nil || i.Status == api.StatusPending:
-			return false, nil
-		case r.Live == "dead" && e != nil && i.Code == codes.NeedsTakeover:
-			return false, e.Hint("or let a standby take over, and then restore again: form manage takeover %s/%d", i.Name, r.Slot)
-		case r.Live == "dead" && e != nil && j.plan.Replaces && j.plan.files == nil:
-			return false, e.Hint("or run the command again, to restore it on another node")
-		case r.Live == "dead" && e != nil:
-			return false, e.Hint("if the node is lost for good, give up its volumes and then restore again: form node forget %s", r.Node)
-		}
-		return false, err
-	})
-}
-
-// hostKnowsSecrets reports whether the node has heard of a new instance's secrets. They travel apart
-// from the spec, and the node would start the app as soon as it has the data.
-func (j *restoreJob) hostKnowsSecrets(ctx context.Context) (bool, error) {
-	if len(j.plan.secrets) == 0 {
-		return true, nil
-	}
-	signed, err := j.Secrets(ctx, j.inst)
-	if err != nil {
-		return false, err
-	}
-	node, err := j.APIOf(ctx, j.host.Node)
-	if err != nil {
-		return false, err
-	}
-	known, err := node.Secrets(ctx, j.inst.ID)
-	return len(known) >= len(signed), err
-}
-
 // restoreOnNode does steps 2 to 4, and waits for the app.
 func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 	allowDisks, err := j.allowDisks()
@@ -211,6 +181,7 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 		allowDisks = func(*crdt.Spec) {}
 	}
 	if err == nil && j.plan.deleted == nil {
+		j.isUnconfirmed = true
 		err = j.upload(ctx, api.VolumesRequest{Checkpoint: j.entry.ID, Restore: true, Disk: j.disk.to, NoVolumes: j.plan.Source.NoVolumes})
 	}
 	if err == nil {
@@ -250,11 +221,12 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 		return err
 	}
 	if err = j.awaitData(ctx); err == nil {
+		j.isUnconfirmed = false
 		err = j.sign(ctx, j.finishRestore)
 	} else if j.lostHost && !mustWait {
 		return j.withdraw(ctx, err)
 	}
-	if err == nil {
+	if err == nil && len(j.plan.further) == 0 { // the app may need its other replicas
 		err = j.awaitApp(ctx)
 	}
 	if err != nil {

@@ -64,23 +64,30 @@ func (c *Client) RestoreDeleted(ctx context.Context, h Ref, to RestoreTarget) (R
 		}
 	}
 	p.deleted = &deletedVolumes{}
+	replicas := 1
 	if i := p.Instance; i.ID == "" {
 		if living.Spec.ID != "" {
 			*p.deleted, err = c.findUnused(ctx, h, living.Spec)
 		}
 		if err == nil && p.deleted.ID == "" {
-			*p.deleted, err = c.findDeleted(ctx, h, records, to.AcceptLoss)
+			replicas, err = p.findReplicas(ctx, c, h, records)
 		}
 	} else {
 		var spec crdt.Spec
 		_, spec, err = c.loadSpec(ctx, i)
 		p.deleted.LeftVolumes = api.LeftVolumes{ID: pending.ID, Pack: i.Pack, Secrets: spec.HeldFor}
+		for slot := p.Slot + 1; slot < spec.Replicas; slot++ {
+			if r := spec.Restores[slot]; !r.On.IsZero() && AwaitsData(spec, i, slot) {
+				p.further = append(p.further, deletedVolumes{node: r.On, LeftVolumes: api.LeftVolumes{ID: r.ID, Slot: slot}})
+			}
+		}
+		replicas = spec.Replicas
 	}
 	if living.Spec.ID != "" {
 		records = append(records, living)
 	}
 	if err == nil {
-		err = c.planDeleted(ctx, p, h, records)
+		err = c.planDeleted(ctx, p, h, records, replicas)
 	}
 	if err != nil {
 		return Restored{}, err
@@ -166,7 +173,7 @@ func (c *Client) restoreRecord(ctx context.Context, r crdt.Record, to RestoreTar
 }
 
 // planDeleted completes a plan that has its volumes.
-func (c *Client) planDeleted(ctx context.Context, p *RestorePlan, h Ref, records []crdt.Record) (err error) {
+func (c *Client) planDeleted(ctx context.Context, p *RestorePlan, h Ref, records []crdt.Record, replicas int) (err error) {
 	left := p.deleted
 	p.Source = backup.Manifest{Pack: left.Pack, Settings: &backup.Settings{SecretNames: left.Secrets}}
 	at := slices.IndexFunc(records, func(r crdt.Record) bool { return r.Spec.ID == left.instanceID() })
@@ -193,10 +200,10 @@ func (c *Client) planDeleted(ctx context.Context, p *RestorePlan, h Ref, records
 	if err != nil {
 		return err
 	}
-	if p.Source.Replicas > 1 {
+	if p.Source.Replicas > 1 && replicas == 1 {
 		progress.Warn(ctx, KindRestore, "%s had %d replicas, and returns with one\nhint: to add empty ones: form scale %[1]s %d", p.Name, p.Source.Replicas)
 	}
-	if p.Source.Replicas = 1; at < 0 {
+	if p.Source.Replicas = replicas; at < 0 {
 		return c.planWithoutRecord(ctx, p)
 	}
 	return nil
@@ -261,6 +268,9 @@ func (c *Client) chooseHostsOfDeleted(ctx context.Context, p *RestorePlan) (host
 		if err != nil || spec.AnyHost {
 			return hostChoice{isAny: true}, err
 		}
+		if len(p.further) > 0 && len(spec.Operators) == 1 {
+			return hosts, usererr.Errorf(api.ExitUsage, "the interrupted command had --on, and the other replicas of %s need those hosts", p.Name).Hint("%s", p.target.Command)
+		}
 		progress.Warn(ctx, KindHosts, "the interrupted command had --on, and this one has not, so %s stays on its present node\nhint: to name its hosts afterwards, use form manage update %[1]s --on", p.Name)
 		return hostChoice{keys: spec.Operators}, nil
 	case saved.ID != "":
@@ -288,19 +298,24 @@ func (c *Client) chooseHostsOfDeleted(ctx context.Context, p *RestorePlan) (host
 	if hosts.apply(&s); p.Instance.ID != "" {
 		return hosts, nil
 	}
-	if p.from != nil {
-		if isHost, err := c.verifyHosts(ctx, s); err != nil {
-			return hosts, err
-		} else if !isHost(p.deleted.node) {
-			return hosts, usererr.Errorf(api.ExitFailed, "the node %s offers the volumes, and is not one of the hosts; nothing was restored", p.deleted.node).
+	list, err := c.listHosts(ctx, s)
+	isHost := func(stmt.Key) bool { return true }
+	if err == nil && p.from != nil {
+		isHost, err = c.verifyHosts(ctx, s)
+	}
+	if err != nil {
+		return hosts, err
+	}
+	for _, v := range p.listDeleted() {
+		if !isHost(v.node) {
+			return hosts, usererr.Errorf(api.ExitFailed, "the node %s offers the volumes, and is not one of the hosts; nothing was restored", v.node).
 				Hint("if you trust that node with the key of %s, add its peer ID to --on", p.Name)
 		}
+		if n, _ := list.find(v.node); !list.allows(n) {
+			name := c.NodeName(ctx, n.Key)
+			return hosts, usererr.Errorf(api.ExitFailed, "the volumes are on %s, which is not one of the hosts; nothing was restored", name).
+				Hint("add --on %s; afterwards, form manage update %s --on NODE moves the instance", name, p.Name)
+		}
 	}
-	list, err := c.listHosts(ctx, s)
-	if n, _ := list.find(p.deleted.node); err == nil && !list.allows(n) {
-		name := c.NodeName(ctx, n.Key)
-		return hosts, usererr.Errorf(api.ExitFailed, "the volumes are on %s, which is not one of the hosts; nothing was restored", name).
-			Hint("add --on %s; afterwards, form manage update %s --on NODE moves the instance", name, p.Name)
-	}
-	return hosts, cmp.Or(err, c.checkExposure(ctx, s, privateData(false, true), true, "run the command with"))
+	return hosts, c.checkExposure(ctx, s, privateData(false, true), true, "run the command with")
 }

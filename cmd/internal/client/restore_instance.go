@@ -142,6 +142,7 @@ func (j *restoreJob) createInstance(ctx context.Context, mark func(*crdt.Spec)) 
 			return err
 		}
 		if mark(r.Spec); len(r.Spec.Restores) > 0 {
+			j.pinReplicas(r.Spec)
 			holdOtherReplicas(r.Spec)
 		}
 		shipped, err := j.Ship(ctx, r)
@@ -166,6 +167,9 @@ func (j *restoreJob) restoreWithoutData(ctx context.Context) (done Restored, err
 	}
 	if err == nil {
 		j.inst, err = AwaitClaim(ctx, j.Client, j.inst.ID)
+	}
+	if err == nil {
+		err = supplySecrets(ctx, j.Client, j.inst)
 	}
 	if err == nil {
 		err = j.adoptPolicy(ctx)
@@ -229,7 +233,7 @@ func (j *restoreJob) warnOtherReplicas(ctx context.Context) {
 		progress.Warn(ctx, KindRestore, "each replica has its own volumes; %s/%d and any others without data wait for theirs\n"+
 			"hint: restore a backup into each: form restore FILE --name %[1]s/%[2]d\nhint: or start them empty: form manage start %[1]s", i.Name, j.waiting[0])
 	}
-	if j.plan.Instance.ID == "" && len(j.waiting) < others {
+	if j.plan.Instance.ID == "" && j.plan.deleted == nil && len(j.waiting) < others {
 		progress.Warn(ctx, KindRestore, "only %s/%d has the data; %s started with empty volumes", i.Name, j.plan.Slot, phrase.Count(others-len(j.waiting), "other replica"))
 	}
 }

@@ -36,6 +36,19 @@ func isLost(i api.Instance, slot int) bool {
 	return !hasHolder(i, slot) && copies.Successor.IsZero() && (hasDied || copies.HolderAbsent || len(i.StrandedOn) > 0)
 }
 
+// staysUnclaimed reports whether a replica has no node and gets none by itself, as after the removal of its node.
+func staysUnclaimed(ctx context.Context, c *Client, s crdt.Spec, i api.Instance, slot int) (bool, error) {
+	copies, _ := i.ProtectionOf(slot)
+	if !copies.Successor.IsZero() || slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot }) {
+		return false, nil
+	}
+	if isStopped := s.Phase == crdt.PhaseStopped; isStopped || len(s.Operators) == 0 {
+		return isStopped, nil
+	}
+	hosts, err := c.listHosts(ctx, s)
+	return !slices.ContainsFunc(hosts.allowed(), func(n api.Node) bool { return n.Live != "dead" }), err
+}
+
 // mayChangeHosts reports whether the restore may give an existing instance other hosts, because that leaves no data behind.
 func (p *RestorePlan) mayChangeHosts() bool {
 	for slot := range p.Instance.Desired.Replicas {

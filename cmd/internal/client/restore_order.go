@@ -59,6 +59,9 @@ func (c *Client) returnWithData(ctx context.Context, i api.Instance, checkpoints
 	}
 	o := &dataOrder{c: c, inst: i}
 	for _, r := range i.Replicas {
+		if r.Live == "dead" {
+			continue
+		}
 		to := checkpoints[r.Slot]
 		o.returns = append(o.returns, checkpointReturn{replica: r, checkpoint: to.Name})
 		progress.Note(ctx, KindDisk, "the volumes of %s/%d go back to checkpoint %s, from %s", i.Name, r.Slot, to.Name, phrase.Time(to.Since))

@@ -70,6 +70,9 @@ type RestorePlan struct {
 	files     *backup.File // of version 1
 	deleted   *deletedVolumes
 
+	isRepeatable bool             // writeDisk can be called again
+	further      []deletedVolumes // of the replicas that follow deleted
+
 	from  *diskSource // nil unless the source is confidential
 	grant *crdt.Grant // with from: the target's
 
@@ -118,7 +121,7 @@ func explainBackupError(label string, err error) error {
 // and changes nothing in the swarm. An existing instance keeps its release and secrets; see Scope and
 // restore_policy.go.
 func (c *Client) PlanRestore(ctx context.Context, b *backup.File, to RestoreTarget) (*RestorePlan, error) {
-	p := &RestorePlan{Source: b.Manifest, target: to, writeDisk: b.Disks}
+	p := &RestorePlan{Source: b.Manifest, target: to, writeDisk: b.Disks, isRepeatable: b.CanRewind()}
 	if b.Manifest.Version == backup.VersionFiles {
 		p.writeDisk, p.files = nil, b
 	}
@@ -243,6 +246,9 @@ func (c *Client) findTarget(ctx context.Context, p *RestorePlan) error {
 	wasLost := spec.RestoreFloor(p.Slot) > 0
 	p.Replaces = wasLost || !AwaitsData(spec, i, p.Slot)
 	p.IsLost = p.Replaces && p.writeDisk != nil && (isLost(i, p.Slot) || wasLost && !hasHolder(i, p.Slot))
+	if err == nil && p.Replaces && p.writeDisk != nil && !p.IsLost {
+		p.IsLost, err = staysUnclaimed(ctx, c, spec, i, p.Slot)
+	}
 	return err
 }
 
@@ -259,7 +265,7 @@ func (c *Client) findResumable(ctx context.Context, p *RestorePlan) (crdt.Restor
 	for slot := range spec.Replicas {
 		if r := pendingRestore(spec, slot); AwaitsData(spec, p.Instance, slot) && (r.Command == p.command() || strings.HasPrefix(r.Command, p.command()+onFlag)) {
 			progress.Note(ctx, KindRestore, "%s exists without its volumes; resuming the interrupted command", p.Name)
-			p.Replaces = false
+			p.Replaces, p.Slot = false, slot
 			return r, nil
 		}
 	}

@@ -263,6 +263,9 @@ func (j *restoreJob) warnNotReturned(ctx context.Context) error {
 	if saved.PublicChain && !spec.PublicChain && p.isSameApp() {
 		progress.Warn(ctx, KindSettings, "visitors can no longer verify %s\nhint: to allow that again, see form verify --help", p.Name)
 	}
+	if saved.Phase == crdt.PhaseStopped && p.Instance.ID == "" {
+		progress.Note(ctx, KindRestore, "%s was stopped, but a new instance starts; to stop it afterwards: form manage stop %s", saved.Name, p.Name)
+	}
 	if len(saved.Unknown) > 0 {
 		progress.Warn(ctx, KindSettings, "%s does not get these settings, which need a newer form: %.60q", p.Name, slices.Sorted(maps.Keys(saved.Unknown)))
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
 
@@ -113,7 +114,7 @@ func (c *Client) planRollback(ctx context.Context, r RollbackRequest) (p rollbac
 		}
 	}
 	if err == nil && r.Volumes {
-		err = checkVolumeRollback(i, p.checkpoints)
+		err = checkVolumeRollback(i, p.checkpoints, p.disks.Silent...)
 	} else if err == nil {
 		err = checkUploadsStay(ctx, c, i, p.step.Pack)
 	}
@@ -137,7 +138,7 @@ func (c *Client) explainMissingRelease(ctx context.Context, i api.Instance, disk
 
 // checkEarlierRelease fails if an instance may not run the pack of a step, or cannot get its latest disk.
 func (c *Client) checkEarlierRelease(ctx context.Context, i api.Instance, step RollbackStep, disks DiskSurvey) error {
-	if err := c.requireGrantedPack(ctx, i.ID, step.Pack); err != nil {
+	if err := cmp.Or(c.requireGrantedPack(ctx, i.ID, step.Pack), refuseOpenedPort(ctx, c, i, step.Pack)); err != nil {
 		return err
 	}
 	if step.Disks == DisksReturn {
@@ -147,6 +148,25 @@ func (c *Client) checkEarlierRelease(ctx context.Context, i api.Instance, step R
 	}
 	chosen := slices.DeleteFunc(slices.Clone(disks.Disks), func(d NodeDisk) bool { return d.State != api.DiskAside || d.Name != step.disk.Name || !d.IsUsable(i) })
 	return c.checkLatestDisks(ctx, i, chosen, disks, true)
+}
+
+// refuseOpenedPort fails if an earlier pack would publish a port that the release that serves keeps private.
+func refuseOpenedPort(ctx context.Context, c *Client, i api.Instance, pack string) error {
+	return c.WithStore(ctx, func(s *store.Store) error {
+		readPorts := func(pack string) crdt.Spec {
+			spec := crdt.Spec{Expose: i.Spec.Expose}
+			if root := c.findRoot(ctx, s, pack); root != nil {
+				SetSpecPack(&spec, cid.Undef, root)
+			}
+			return spec
+		}
+		if len(i.Spec.Expose) == 0 && ServingPack(i) == i.Pack || !opensPort(readPorts(ServingPack(i)), readPorts(pack)) {
+			return ctx.Err()
+		}
+		return usererr.Errorf(api.ExitFailed, "that release of %s has a public port that is private now; nothing was changed", i.Name).
+			Hint("to publish it again, first name that release with form rollback --release; to list them: form releases %s", i.Name).
+			Hint("a restore with --volumes-only keeps the port private")
+	})
 }
 
 // Rollback returns an instance to an earlier pack, and to the disks that ran with it. Undoing a
@@ -281,12 +301,19 @@ func latestCheckpoints(all []NodeDisk, pack string) map[int]NodeDisk {
 }
 
 // checkVolumeRollback fails unless each replica can start with its checkpoint.
-func checkVolumeRollback(i api.Instance, to map[int]NodeDisk) error {
+func checkVolumeRollback(i api.Instance, to map[int]NodeDisk, silent ...stmt.Key) error {
 	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move away from the earlier disk before its next start
 		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
 			Hint("start it, and run the command again: form manage start %s", i.Name)
 	}
 	for _, r := range i.Replicas {
+		if r.Live == "dead" && hasHolder(i, r.Slot) { // a standby has taken over
+			continue
+		}
+		if r.Live == "dead" || slices.Contains(silent, r.Node) {
+			return usererr.Errorf(api.ExitUnreachable, "the node with the checkpoints of %s/%d does not answer; nothing was changed", i.Name, r.Slot).
+				Hint("check its nodes, and run the command again: form status %s", i.Name)
+		}
 		if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
 			return usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
 				Hint("to list the checkpoints: form checkpoint ls %s", i.Name).

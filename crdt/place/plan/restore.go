@@ -57,6 +57,11 @@ func (p *planner) reportRestores(s *crdt.Spec, own []crdt.Claim) {
 // mayGetRestore reports whether the data of a slot's restore, if it has one, can reach a node.
 func (w World) mayGetRestore(s *crdt.Spec, slot int, node stmt.Key) bool {
 	on := s.Restores[slot].On
+	for _, other := range s.Restores { // any order: one match decides
+		if other.On == node && on != node && s.Restores[slot].ID != "" {
+			return false // a node runs only one replica
+		}
+	}
 	return on.IsZero() || on == node || w.nodeRecord(on) == nil || !w.MayRun(s, on)
 }
 
