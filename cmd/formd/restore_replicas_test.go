@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -132,4 +133,23 @@ func TestTheRestoreOfAnUnknownNameDoesNotWait(t *testing.T) {
 	if _, err := r.c.RestoreDeleted(ctx, verbs.Ref{Name: "typo", Slot: -1}, verbs.RestoreTarget{}); verbs.ExitCode(err) != api.ExitNotFound {
 		t.Error(err)
 	}
+}
+
+func TestVolumesThatTheLastReleaseDidNotUseReturnOnRequest(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{})
+	r.pack = r.packWith("")
+	r.release("without volumes", nil)
+	id := r.instance("db").ID
+	r.remove("db")
+	var offered atomic.Bool
+	_, err := r.c.RestoreDeleted(progress.WithObserver(r.ctx, func(e progress.Event) {
+		offered.CompareAndSwap(false, strings.Contains(e.Text, "--deleted "+id+"/0 --name db-old"))
+	}), verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
+	if r.must(err); !offered.Load() {
+		t.Error("no warning names the volumes")
+	}
+	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: id}, verbs.RestoreTarget{Name: "db-old"})
+	r.must(err)
+	r.hasRows("db-old", 5)
 }

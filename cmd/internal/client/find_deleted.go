@@ -23,7 +23,7 @@ import (
 // shutdownWait is a little longer than a VM may take to shut down.
 const shutdownWait = 130 * time.Second
 
-// deletionGrace is how long the nodes may take to hear of a deletion that has left no record.
+// deletionGrace is how long the nodes may take to hear of a deletion.
 const deletionGrace = 2 * time.Second
 
 // deletedVolumes are the volumes of a deleted instance, with their node.

@@ -13,11 +13,13 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/backup"
+	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -106,18 +108,25 @@ func (c *Client) findDeletedRecords(ctx context.Context, h Ref) (Ref, []crdt.Rec
 	return h, slices.DeleteFunc(all, func(r crdt.Record) bool { return r.Spec.Name != h.Name && r.Spec.ID != h.Name }), err
 }
 
-// hasLeftVolumes reports whether an older form has deleted an instance with volumes after that of a record.
+// hasLeftVolumes reports whether an older form has deleted an instance with volumes after that of a record, or
+// whether h names a replica whose volumes the record's release no longer used. It offers all other volumes.
 func (c *Client) hasLeftVolumes(ctx context.Context, h Ref, r crdt.Record) (bool, error) {
-	left, _, err := c.surveyDeleted(ctx)
+	if !wakeup.Sleep(ctx, min(time.Until(r.Time.Add(deletionGrace)), deletionGrace)) {
+		return false, ctx.Err()
+	}
+	left, _, err := c.surveyVolumes(ctx, (*api.Client).DeletedVolumes)
 	last, _, historyErr := c.lastEventOfDeleted(ctx, h.Name)
 	if err := cmp.Or(err, historyErr); err != nil {
 		return false, err
 	}
-	for _, v := range left {
-		if id := v.instanceID(); id != r.Spec.ID && h.ownedVolumes(v) {
-			if id == last.Instance && last.Time.After(r.Time) {
-				return true, nil
-			}
+	for _, v := range keepBestCopies(left) {
+		switch id := v.instanceID(); {
+		case !h.ownedVolumes(v):
+		case id == r.Spec.ID && h.Slot < 0:
+			progress.Warn(ctx, KindRestore, "an earlier release of %s left volumes, which expire at %s\nhint: %s", h.Name, phrase.Time(v.Until), v.offer())
+		case id == r.Spec.ID, id == last.Instance && last.Time.After(r.Time):
+			return true, nil
+		default:
 			progress.Warn(ctx, KindRestore, "an earlier %s left volumes\nhint: %s", h.Name, v.offer())
 		}
 	}
@@ -212,6 +221,9 @@ func (c *Client) planDeleted(ctx context.Context, p *RestorePlan, h Ref, records
 // matchRelease returns a record with its previous release if the volumes belong to that one. The app is then held
 // for the secrets that the later release has replaced.
 func matchRelease(r crdt.Record, pack string) crdt.Record {
+	if !hasVolumes(r.Spec) && !r.Spec.IsConfidential() { // only the last pack that used the volumes can show them
+		r.Spec.Pack = pack
+	}
 	previous, has := r.Spec.Previous()
 	if !has || !r.Spec.IsConfidential() || pack == r.Spec.Pack || pack != previous.Pack { // other records have the release that served
 		return r
