@@ -135,20 +135,17 @@ func TestAFolderWithAnotherNameMakesNoSilentCopy(t *testing.T) {
 	h.expect("up -d -f clone/compose.yaml", 0, "clone-web created", "add -p shop")
 }
 
-func TestANewLaptopKeepsTheDeployedImage(t *testing.T) {
+func TestAMachineWithoutACacheDeploysAMovedTag(t *testing.T) {
 	h := newComposeHome(t)
 	u := shipper{h.home, imagetest.NewRegistry()}
 	t.Cleanup(u.registry.Close)
 	t.Setenv(packer.MirrorsVariable, "*="+u.registry.Host)
-	h.setServices("db: {image: db}")
-	u.push("library/db:latest", "16")
-	h.expect("up -d", 0, "db created")
-	u.push("library/db:latest", "17")
+	h.setServices("web: {image: web}")
+	u.push("library/web:latest", "1")
+	h.expect("up -d", 0, "web created")
+	u.push("library/web:latest", "2")
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
-	h.expect("up -d", 0, "db unchanged", "--pull always")
-	h.expect("up -d --pull always", 0, "db updated")
-	t.Setenv("XDG_CACHE_HOME", "")
-	h.expect("up -d", 0, "db unchanged")
+	h.expect("up -d", 0, "web updated")
 }
 
 func TestALostBuildArgumentIsRefused(t *testing.T) {

@@ -165,11 +165,6 @@ func (p *Project) Inherit(ctx context.Context, d Deployed) (_ *Project, err erro
 // Declares reports whether the file has the service of an instance. It works also for a refused project.
 func (p *Project) Declares(instance string) bool { return p.loaded.findRaw(instance) != nil }
 
-// DeployedImage returns the Run.Image of the service's release that serves, and its instance.
-func (s *Service) DeployedImage() (image, instance string) {
-	return s.stored.run.Image, s.stored.instance
-}
-
 // nameFile returns a name for a file of the project that is the same in every checkout.
 func (t *translator) nameFile(name string) string {
 	if rel, err := filepath.Rel(t.details.WorkingDir, name); err == nil && filepath.IsLocal(rel) {

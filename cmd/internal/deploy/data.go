@@ -17,7 +17,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/internal/squashfs"
 	"github.com/formthefog/formation/store"
@@ -45,17 +44,6 @@ func (d *Plan) listServingPacks() map[string]*store.Root {
 		packs[name] = r.root
 	}
 	return packs
-}
-
-// findKeptImage returns the image that the owner has deployed for a service, or "". A limited key keeps none:
-// it runs in CI, which pushes a tag and expects a machine without a cache to pull it.
-func (d *Plan) findKeptImage(s *compose.Service) string {
-	name, instance := s.DeployedImage()
-	key, err := d.client.Key()
-	if r, ok := d.serving[instance]; err != nil || !ok || stmt.KeyOf(key) != r.Owner || stmt.Key(r.root.Author) != r.Owner {
-		return ""
-	}
-	return name
 }
 
 // hasCarriedOver reports whether every replica has been seen running after that copy.

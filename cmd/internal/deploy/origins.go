@@ -281,7 +281,7 @@ func (d *Plan) findRenamed(vanished []origin, cfg *store.RunConfig) (origin, boo
 			return false
 		}
 		had := slices.DeleteFunc(slices.Clone(old.Expose), func(p store.Port) bool { // only --public may have exposed it
-			return p.Public && o.member.MayStayPublic() && !exposes(portsOf(cfg), p.Port) && o.member.NamesPort(d.images[d.imageSourceOf(o.member)], p)
+			return p.Public && o.member.MayStayPublic() && !exposes(portsOf(cfg), p.Port) && o.member.NamesPort(d.images[imageSourceOf(o.member)], p)
 		})
 		return slices.Equal(old.Entrypoint, cfg.Entrypoint) && slices.EqualFunc(had, cfg.Expose, func(a, b store.Port) bool { return a.Port == b.Port })
 	}

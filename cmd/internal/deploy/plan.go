@@ -198,15 +198,15 @@ func (d *Plan) chooseSite() packer.Site {
 }
 
 type imageSource struct {
-	ref, kept string
-	build     *compose.Build
+	ref   string
+	build *compose.Build
 }
 
-func (d *Plan) imageSourceOf(s *compose.Service) imageSource {
+func imageSourceOf(s *compose.Service) imageSource {
 	if s.Build != nil {
 		return imageSource{build: s.Build}
 	}
-	return imageSource{ref: s.Image, kept: d.findKeptImage(s)}
+	return imageSource{ref: s.Image}
 }
 
 // service is the state of one service of a Plan.
@@ -272,18 +272,18 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 
 // obtainImage pulls or builds a service's image, once for all services that share it.
 func (d *Plan) obtainImage(ctx context.Context, s *service) (img *image.Image, err error) {
-	b, source, kept := s.Build, d.imageSourceOf(s.Service), d.findKeptImage(s.Service)
+	b, source := s.Build, imageSourceOf(s.Service)
 	switch img = d.images[source]; {
 	case img != nil:
 	case b == nil:
-		img, err = d.packer.Keeping(kept).PullImage(ctx, s.Image, cmp.Or(d.request.Pull, s.Pull))
+		img, err = d.packer.PullImage(ctx, s.Image, cmp.Or(d.request.Pull, s.Pull))
 	default:
 		pull := image.PullMissing
 		if b.Pull {
 			pull = image.PullAlways
 		}
 		progress.Note(ctx, KindService, "building %s", s.Name)
-		img, err = d.packer.Keeping(kept).BuildDockerfile(ctx, packer.DockerBuild{
+		img, err = d.packer.BuildDockerfile(ctx, packer.DockerBuild{
 			Dir: b.Context, File: b.Dockerfile, Inline: b.Inline, Target: b.Target, Args: b.Args, Secrets: b.Secrets,
 			Pull: cmp.Or(d.request.Pull, pull), NoCache: b.NoCache || d.request.NoCache,
 		})

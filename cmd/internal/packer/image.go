@@ -102,9 +102,6 @@ func (p *Packer) PullImage(ctx context.Context, ref string, policy image.PullPol
 		}
 		return img, err
 	}
-	if pinned, name := pinImage(ref, p.kept); pinned != "" && policy == image.PullMissing && !strings.Contains(ref, "@") {
-		return p.pullKept(ctx, ref, pinned, name)
-	}
 	return p.pullImage(ctx, ref, policy)
 }
 

@@ -39,7 +39,6 @@ type Packer struct {
 
 	site    *site       // set by At
 	rebuilt *store.Root // set by Rebuild: the pack under test
-	kept    string      // set by Keeping
 }
 
 // Swarm supplies the bases that the store lacks.

@@ -1,8 +1,6 @@
 package packer
 
 import (
-	"context"
-	"errors"
 	"reflect"
 	"slices"
 	"strings"
@@ -10,9 +8,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -59,30 +55,4 @@ func (d Draft) Repeats(present *store.Root) bool {
 	root := *d.Root
 	root.Layers = present.Layers
 	return d.isRepeatable && !store.SameFiles(present.Layers, d.Root.Layers) && reflect.DeepEqual(root, *present)
-}
-
-// Keeping returns a Packer for which the image in a pack's Run.Image is not missing, wherever its tag points now.
-func (p *Packer) Keeping(image string) *Packer {
-	keeping := *p
-	keeping.kept = image
-	return &keeping
-}
-
-func (p *Packer) pullKept(ctx context.Context, ref, pinned, name string) (*image.Image, error) {
-	im, err := p.newConverter()
-	if err != nil {
-		return nil, err
-	}
-	if cached, err := im.Pull(ctx, ref, image.PullNever); err == nil && cached.Name == name {
-		return p.pullImage(ctx, ref, image.PullMissing)
-	}
-	img, err := p.pullImage(ctx, pinned, image.PullMissing)
-	if errors.Is(err, image.ErrNotFound) {
-		progress.Warn(ctx, KindImage, "the registry no longer has the deployed version of %s, so the tag counts", ref)
-		return p.pullImage(ctx, ref, image.PullMissing)
-	} else if err == nil {
-		img.Name = name
-		progress.Note(ctx, KindImage, "%s stays at its deployed version\nhint: to look for a newer one, add --pull always", ref)
-	}
-	return img, err
 }

@@ -206,12 +206,7 @@ func (p *Packer) recordedImage(ref string) (pinned, name string) {
 	if p.rebuilt == nil {
 		return "", ""
 	}
-	return pinImage(ref, p.rebuilt.Run.Image)
-}
-
-// pinImage returns ref by its digest, and its full name, if a pack's Run.Image has recorded that ref.
-func pinImage(ref, image string) (pinned, name string) {
-	name = strings.TrimPrefix(image, dockerfileOrigin)
+	name = strings.TrimPrefix(p.rebuilt.Run.Image, dockerfileOrigin)
 	recorded, err := reference.ParseNamed(name)
 	canonical, ok := recorded.(reference.Canonical)
 	if err != nil || !ok {
