@@ -219,3 +219,19 @@ func TestAKeptVariableRevertsNoConcurrentChange(t *testing.T) {
 	h.expect("secret get shop-web A", 0, "1")
 	h.expect("secret get shop-web B", 0, "2")
 }
+
+func TestDownKeepsTheMountedFilesThatACheckoutLacks(t *testing.T) {
+	h := newComposeHome(t)
+	for _, checkout := range []string{"first", "second"} {
+		writeProjectFile(t, checkout+"/compose.yaml", "name: shop\nservices: {web: {image: app:1, volumes: ['./site:/site:ro']}}")
+		writeProjectFile(t, checkout+"/site/index.html", "hello")
+	}
+	writeProjectFile(t, "first/site/photo.jpg", "tulips")
+	h.expect("up -d -f first/compose.yaml", 0, "web created")
+	before := h.service("web").Pack
+	h.expect("down -f second/compose.yaml", 0, "web deleted")
+	h.expect("up -d -f second/compose.yaml", 0, "web created", `this checkout lacks: "/site/photo.jpg"`)
+	if after := h.service("web").Pack; after != before {
+		t.Errorf("the service has the pack %q, want %q", after, before)
+	}
+}

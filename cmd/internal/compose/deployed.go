@@ -17,12 +17,12 @@ import (
 // Deployed is what the swarm has of a project. The maps are by instance name.
 type Deployed struct {
 	Packs map[string]*store.Root
-	// Deleted are the last packs of services that have no instance. They pass on only variables, secrets and inputs.
+	// Deleted are the last packs of services that have no instance. They pass on nothing of their volumes.
 	Deleted map[string]*store.Root
 	// Secrets has no entry for an instance whose secrets the caller cannot read. It may have instances
 	// that Packs lacks.
 	Secrets map[string]map[string][]byte
-	// FetchLayers returns the files of the Layers of one of the Packs.
+	// FetchLayers returns the files of the Layers of one of the Packs or the Deleted.
 	FetchLayers func(instance string) ([]string, error)
 	// Abandoned has the files of the layers of each pack that an instance has gone back from.
 	Abandoned map[string][][]string
@@ -104,7 +104,7 @@ func (d Deployed) listStored(project string) (map[string]storedService, error) {
 			isDeleted := d.Deleted[instance] != nil
 			if isDeleted {
 				s.run.Expose, s.run.Data = nil, run.Data{}
-				s.run.Mounts = slices.DeleteFunc(slices.Clone(s.run.Mounts), func(m run.Mount) bool { return m.Kind != run.MountSecret })
+				s.run.Mounts = slices.DeleteFunc(slices.Clone(s.run.Mounts), func(m run.Mount) bool { return m.Kind != run.MountSecret && m.Kind != run.MountCopy })
 			}
 			if other, twice := all[name]; !twice || !isDeleted && (s.member != "" || d.Deleted[other.instance] != nil) {
 				all[name] = s

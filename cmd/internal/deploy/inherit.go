@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // ReportLoaded is ReportFindings for a result of Load that goes to PlanUp. The findings of an incomplete
@@ -88,7 +89,8 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 			return nil, err
 		}
 	}
-	deleted, err := d.readDeleted(ctx, au, secrets)
+	deletedLayers := map[string][]string{}
+	deleted, err := d.readDeleted(ctx, au, secrets, deletedLayers)
 	if err != nil {
 		return nil, err
 	}
@@ -98,6 +100,9 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 	p, err = d.request.Project.Inherit(ctx, compose.Deployed{
 		Packs: d.listServingPacks(), Deleted: deleted, Secrets: secrets, Checkout: d.checkout, Abandoned: abandoned,
 		FetchLayers: func(instance string) ([]string, error) {
+			if layers, ok := deletedLayers[instance]; ok {
+				return layers, nil
+			}
 			_, layers, err := client.FetchLayers(ctx, d.client, d.packer.Store, d.serving[instance].Pack)
 			return layers, err
 		},
@@ -114,9 +119,9 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 	return p, checkServices(ctx, p)
 }
 
-// readDeleted returns compose.Deployed.Deleted, and adds the secrets of those instances. form down deletes
+// readDeleted returns compose.Deployed.Deleted, and adds the secrets and layers of those instances. form down deletes
 // the instances without data, whose variables may be the keys to the data of others.
-func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[string]map[string][]byte) (map[string]*store.Root, error) {
+func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[string]map[string][]byte, layers map[string][]string) (map[string]*store.Root, error) {
 	p, packs := d.request.Project, map[string]*store.Root{}
 	if key, err := d.client.Key(); err != nil || stmt.KeyOf(key) != au.Owner() {
 		return nil, err
@@ -132,25 +137,27 @@ func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[str
 		if r.Spec.Env[ProjectVariable] != p.DockerName || isSettled[r.Spec.Name] || !p.Declares(r.Spec.Name) {
 			continue
 		}
-		if isSettled[r.Spec.Name] = true; !p.IsIncomplete { // this machine may still lack a compose file
-			if root, err := readPackOf(ctx, d.client, d.packer.Store, r.Spec); err != nil {
-				progress.Note(ctx, KindService, "the pack of the deleted %s is gone, so its compose files are unknown", r.Spec.Name)
-			} else {
-				packs[r.Spec.Name] = &store.Root{Run: store.RunConfig{Labels: root.Run.Labels}}
-			}
-			continue
-		}
+		isSettled[r.Spec.Name] = true
 		opened, err := d.client.OpenRecordSecrets(r)
 		if err != nil {
 			return nil, err
 		}
 		secrets[r.Spec.Name] = client.MapSecrets(opened)
-		if packs[r.Spec.Name], err = readPackOf(ctx, d.client, d.packer.Store, r.Spec); err != nil {
-			progress.Note(ctx, KindService, "the pack of the deleted %s is gone, so only its variables are known", r.Spec.Name)
+		root, err := readPackOf(ctx, d.client, d.packer.Store, r.Spec)
+		if packs[r.Spec.Name] = root; err == nil && hasCopiedFiles(root.Run) {
+			_, layers[r.Spec.Name], err = client.FetchLayers(ctx, d.client, d.packer.Store, r.Spec.Pack)
+		}
+		if err != nil {
+			progress.Note(ctx, KindService, "the pack of the deleted %s is gone, so its variables are known, but not its mounted files", r.Spec.Name)
 			packs[r.Spec.Name] = &store.Root{}
 		}
 	}
 	return packs, nil
+}
+
+func hasCopiedFiles(cfg store.RunConfig) bool {
+	return slices.ContainsFunc(cfg.Mounts, func(m storerun.Mount) bool { return m.Kind == storerun.MountCopy }) ||
+		slices.ContainsFunc(cfg.Services, func(s store.Service) bool { return hasCopiedFiles(s.Run) })
 }
 
 // readPacks fills the entries of an instance in Plan.packs and Plan.serving.
