@@ -12,7 +12,7 @@ import (
 
 // A former domain is a rule that the latest release has removed or changed. It serves with the fallback. A
 // delegate can write a fallback, so the rule stays in Spec.Domains instead, as "RULE former=FROM.RELEASE".
-// Either number ties it to the fallback: Fallback.From, or after a further release the lastingID of the
+// Either number ties it to the fallback: Fallback.From, or after a further release an ID of the
 // previous one.
 
 const formerOption = " former="
@@ -29,7 +29,7 @@ func parseFormer(entry string) (r domain.Rule, from, release string, ok bool) {
 
 // lastingID is the ReleaseID without the orders and the policy, which a delegate can change while the release serves.
 func lastingID(s crdt.Spec) uint64 {
-	return (&crdt.Spec{Pack: s.Pack, Disk: s.Disk, Expose: s.Expose, Env: s.Env}).ReleaseID()
+	return (&crdt.Spec{Pack: s.Pack, Disk: s.Disk, Env: s.Env}).ReleaseID()
 }
 
 func isFormer(entry string) bool { return strings.Contains(entry, formerOption) }
@@ -58,10 +58,11 @@ func PreviousDomains(spec *crdt.Spec) []string {
 		return out
 	}
 	previous, _ := spec.Previous()
-	wantFrom, wantRelease := strconv.FormatUint(spec.Fallback.From, 10), strconv.FormatUint(lastingID(previous), 10)
+	wantFrom := strconv.FormatUint(spec.Fallback.From, 10)
+	wantRelease := []string{strconv.FormatUint(lastingID(previous), 10), strconv.FormatUint(previous.ReleaseID(), 10)}
 	var former []string
 	for _, entry := range spec.Domains[:min(len(spec.Domains), 2*domain.MaxRules)] {
-		if r, from, release, ok := parseFormer(entry); ok && (from == wantFrom || release == wantRelease) {
+		if r, from, release, ok := parseFormer(entry); ok && (from == wantFrom || slices.Contains(wantRelease, release)) {
 			former = append(former, r.String())
 			out = slices.DeleteFunc(out, func(text string) bool { address, _, _ := strings.Cut(text, " "); return address == r.Address() })
 		}
@@ -90,9 +91,13 @@ func KeepFormerDomains(before, next *crdt.Spec) []string {
 	if previous.ReleaseID() != before.ReleaseID() {
 		had = PreviousDomains(before)
 	}
+	id := lastingID(previous)
+	if id == lastingID(*next) { // the rules must not return when next is the fallback
+		id = previous.ReleaseID()
+	}
 	for _, r := range domain.Rules(had) {
 		if !slices.Contains(out, r.String()) {
-			out = append(out, fmt.Sprintf("%s%s%d.%d", r, formerOption, next.Fallback.From, lastingID(previous)))
+			out = append(out, fmt.Sprintf("%s%s%d.%d", r, formerOption, next.Fallback.From, id))
 		}
 	}
 	return out
