@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 	"unicode/utf8"
 
@@ -344,14 +345,15 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 			i.Status = api.StatusFailure
 		}
 		isHeld := r.Code == codes.Held || r.Code == codes.AwaitsData && len(j.held) > 0 && j.plan.from == nil // the latter from an older node
+		isOtherLost := slices.ContainsFunc(i.Replicas, func(o api.Replica) bool { return o.Slot != r.Slot && isLost(i, o.Slot) })
 		switch {
 		case i.Desired.Phase == string(crdt.PhaseStopped) && r.Phase == string(crdt.ClaimStopped), isHeld && r.Generation >= i.Generation:
 			return true, nil
 		case r.Ready && (i.Status == api.StatusSuccess || servesPrevious(i) && j.disk.change == nil),
-			len(j.waiting) > 0 && r.Generation >= i.Generation && (r.Ready || r.Code == codes.Checking): // it may need the others to be ready
+			(len(j.waiting) > 0 || isOtherLost) && r.Generation >= i.Generation && (r.Ready || r.Code == codes.Checking): // it may need the others to be ready
 			j.held = nil // another command may have ended the hold
 			return true, nil
-		case w.HasFailed(i):
+		case w.HasFailed(i) && (!isOtherLost || w.Passed(w.Begun, restartGrace)): // a lost replica fails each change until this one has it
 			return false, usererr.Errorf(api.ExitFailed, "the volumes of %s are restored, but it is not ready: %w", i.Name, ReleaseFailure(cmp.Or(j.WithGuestReasons(ctx, i).Reason, r.Reason))).
 				Hint("%s", j.notReadyHint(i)).Hint("to see why: form manage explain %s", i.Name)
 		}
