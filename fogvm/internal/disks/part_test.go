@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -273,5 +274,22 @@ func TestOutdatedDiskKeepsItsDataUnderANewName(t *testing.T) {
 		if !found || err != nil || v.read() != want {
 			t.Errorf("after %s, its new name gives %q: %v", what, v.read(), err)
 		}
+	}
+}
+
+func TestAnUploadAgesByTheNodesClockAndNotTheFileSystems(t *testing.T) {
+	v := newServer(t, content{"ab", "cd"})
+	must(t, v.s.TakeCheckpointWithDisk(t.Context(), "web-0", "one", ""))
+	var sent bytes.Buffer
+	must(t, v.s.SendCheckpointWithDisk(t.Context(), "web-0", "one", &sent, func(int64, int64) error { return nil }))
+	now := time.Now().Add(2 * uploadExpiry)
+	v.s.Now = func() time.Time { return now }
+	must(t, v.s.ReceiveRestoreWithDisk(t.Context(), "web-0", "unsigned", onDisk1, testDiskBytes, testDiskBytes, &sent))
+	for _, want := range []bool{true, false} {
+		must(t, v.s.expireUploads("web-0", uploadExpiry))
+		if has, err := v.s.HasRestoreData("web-0", "unsigned"); err != nil || has != want {
+			t.Errorf("the node has the upload: %t, want %t: %v", has, want, err)
+		}
+		now = now.Add(uploadExpiry)
 	}
 }

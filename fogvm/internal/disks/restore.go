@@ -119,6 +119,9 @@ func (s *Store) receiveRestore(ctx context.Context, id, restore string, most [pa
 	if most[diskPart] > 0 {
 		upload, err = part, s.saveUploadNote(id, part, uploadNote{To: to})
 	}
+	if err == nil { // expireUploads compares with this clock, and the file system may have another
+		err = os.Chtimes(upload, time.Time{}, s.Now())
+	}
 	if err == nil {
 		err = os.Rename(upload, filepath.Join(dir, uploadPrefix+restore))
 	}
