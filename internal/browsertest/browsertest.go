@@ -125,10 +125,10 @@ func Quote(s string) string {
 	return string(text)
 }
 
-// Text returns what the page shows, with each run of white space as one space.
+// Text returns what the page shows, with each run of white space as one space. It waits while the page reloads.
 func (b *Tab) Text() (text string) {
 	b.t.Helper()
-	b.Eval("document.body.innerText", &text)
+	testwait.UntilNil(b.t, b.Patience, "the page to have a text", func() error { return b.try("document.body.innerText", &text) })
 	return strings.Join(strings.Fields(text), " ")
 }
 
