@@ -45,6 +45,9 @@ type Copy struct {
 	Restarts string `cbor:"restarts,omitempty"`
 	// Prepared is the Spec.Generation for which that target has the pack, the secrets and room.
 	Prepared uint64 `cbor:"prepared,omitempty"`
+	// Trial is, from a standby, how the holder last fared with a release on trial. The holder's claim
+	// may be gone before its successor reads it.
+	Trial ReleaseState `cbor:"release,omitzero"`
 }
 
 // CopyPeer is a standby or a voter, as the holder sees it.
@@ -157,7 +160,7 @@ func (c *Copy) encode(author stmt.Key) *claimCopy {
 }
 
 func (c *claimCopy) cutTexts(n int) {
-	c.Waits, c.Restarts = cutReason(c.Waits, n), cutReason(c.Restarts, n)
+	c.Waits, c.Restarts, c.Trial.Undone = cutReason(c.Waits, n), cutReason(c.Restarts, n), cutReason(c.Trial.Undone, n)
 	for i := range c.Peers {
 		c.Peers[i].Problem = cutReason(c.Peers[i].Problem, n)
 	}
@@ -188,7 +191,7 @@ func (b *claimBody) shrink(size int) bool {
 	switch {
 	case b.Copy == nil && b.Move.ID == "":
 		return false
-	case max(len(c.Waits), len(c.Restarts)) > shortText || slices.ContainsFunc(c.Peers, func(p CopyPeer) bool { return len(p.Problem) > shortText }):
+	case max(len(c.Waits), len(c.Restarts), len(c.Trial.Undone)) > shortText || slices.ContainsFunc(c.Peers, func(p CopyPeer) bool { return len(p.Problem) > shortText }):
 		c.cutTexts(shortText)
 	case size-max(len(b.Reason)-shortText, 0) <= MaxClaim:
 		return false
@@ -198,6 +201,8 @@ func (b *claimBody) shrink(size int) bool {
 		b.Move.Restarted = cutReason(b.Move.Restarted, shortText)
 	case len(c.Missing) > 1:
 		c.Missing = c.Missing[:1]
+	case c.Trial != ReleaseState{}: // only beside the claim of a former holder
+		c.Trial = ReleaseState{}
 	case len(c.Peers) > 0:
 		c.Peers = c.Peers[:len(c.Peers)-1]
 	default:

@@ -50,7 +50,7 @@ func (p *planner) claimTakenOver(r *slotRole) crdt.Claim {
 	c := p.newClaim(r.spec, r.claims, r.Slot.Slot)
 	p.describeHandover(r, &d, &c)
 	p.recordReason(d)
-	c.Generation, c.Release = r.nextGeneration(), inheritRelease(r.spec, r.claims, c, d.Other)
+	c.Generation, c.Release = r.nextGeneration(), inheritRelease(r, c, d.Other)
 	p.reserveRoom(r)
 	return c
 }

@@ -19,6 +19,7 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 	if r.status.Origin != r.data.origin {
 		return false
 	}
+	r.part.Trial = r.lastTrial(p.Self)
 	holder, live := p.World.liveHolder(r.data)
 	mayRun := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.excessOf(s, r.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
 		p.World.takeoverRefusal(s, r.data, p.Self, p.usageWithout(r.Slot)) == ""

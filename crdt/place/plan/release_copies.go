@@ -35,15 +35,41 @@ func (p *planner) awaitsTrial(s *crdt.Spec, c crdt.Claim) bool {
 	return previousDisk(s) != "" && s.IsOnTrial(&c) && !c.Release.HasPrevious && s.Phase != crdt.PhaseStopped && !cannotReturn
 }
 
+// lastTrial returns the crdt.Copy.Trial of a standby.
+func (r *slotRole) lastTrial(self stmt.Key) crdt.ReleaseState {
+	was := r.before.Trial
+	if last := r.lastHolder(self); last != nil {
+		was = last.Release
+	}
+	if !r.status.HasCopy || !r.spec.HasFallback() || max(was.Trial, was.Stranded) != r.spec.Fallback.From {
+		return crdt.ReleaseState{}
+	}
+	return crdt.ReleaseState{Trial: was.Trial, Undone: was.Undone, HasPrevious: was.HasPrevious, Stranded: was.Stranded, DiskOn: was.DiskOn}
+}
+
+// lastHolder returns the claim of the last other holder, or nil if it is gone. A dead node may still have an earlier one.
+func (r *slotRole) lastHolder(self stmt.Key) *crdt.Claim {
+	if last := lastOtherClaim(r.claims, crdt.Claim{Node: self, Slot: r.Slot.Slot}); last != nil && last.Generation >= r.before.Generation {
+		return last
+	}
+	return nil
+}
+
 // inheritRelease returns the release's state in the first claim c of a copied replica's new holder.
 // holder is the former one, which may have given up its claim.
-func inheritRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, holder stmt.Key) (r crdt.ReleaseState) {
+func inheritRelease(role *slotRole, c crdt.Claim, holder stmt.Key) (r crdt.ReleaseState) {
+	s, claims := role.spec, role.claims
+	if was := role.lastTrial(c.Node); role.lastHolder(c.Node) == nil && was != (crdt.ReleaseState{}) {
+		claims = []crdt.Claim{{Node: holder, Slot: c.Slot, SpecGeneration: s.Generation, Release: was}}
+	}
 	last := lastOtherClaim(claims, c)
 	if last == nil {
 		last = &crdt.Claim{Node: holder}
 	}
 	was := last.Release
 	switch {
+	case previousDisk(s) == "" && s.HasFallback() && was.Trial == s.Fallback.From:
+		r.Trial, r.Undone = was.Trial, was.Undone
 	case previousDisk(s) == "":
 	case isStranded(s, last):
 		r.Stranded, r.DiskOn = was.Stranded, was.DiskOn

@@ -94,3 +94,29 @@ func TestReleaseIsUndoneAfterATakeoverWithThePreviousDisk(t *testing.T) {
 		})
 	}
 }
+
+func TestAReleaseStaysUndoneIfTheFormerClaimIsGoneFirst(t *testing.T) {
+	for name, leave := range map[string]func(*copySwarm){
+		"the holder yields before its successor plans": func(c *copySwarm) {
+			c.orderMove("m1", stmt.Key{})
+			c.expect(0, handedToSecond)
+			c.record(db0, 2, 2, 1, 3)
+			for c.step(c.key(1), c.hosts[1]) {
+			}
+		},
+		"the holder is forgotten": func(c *copySwarm) {
+			c.forget(1)
+			c.pass(0)
+			c.record(db0, 2, 2, 3)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newTrial(t)
+			c.pass(0)
+			c.pass(time.Minute)
+			leave(c)
+			c.pass(0)
+			c.expectDisk(2, "one")
+		})
+	}
+}
