@@ -70,7 +70,9 @@ func parseEnvFile(text string) ([]envVar, error) {
 		if !client.VariableName.MatchString(name) {
 			return nil, fmt.Errorf("%d: invalid variable name before =; use letters, digits and _, and do not start with a digit", n+1)
 		}
-		value = strings.TrimSpace(value)
+		if trimmed := strings.TrimSpace(value); !strings.HasPrefix(trimmed, "#") { // A=#x is a value, and A= #x a comment
+			value = trimmed
+		}
 		if end := closingLine(value, lines[i+1:]); end > 0 {
 			value = strings.TrimSpace(value + "\n" + strings.Join(lines[i+1:i+1+end], "\n"))
 			i += end
@@ -110,7 +112,7 @@ func closingLine(value string, next []string) int {
 func unquoteEnvValue(s string) (string, error) {
 	if s == "" || s[0] != '"' && s[0] != '\'' {
 		for i := range s {
-			if s[i] == '#' && (i == 0 || s[i-1] == ' ' || s[i-1] == '\t') {
+			if s[i] == '#' && i > 0 && (s[i-1] == ' ' || s[i-1] == '\t') {
 				return strings.TrimSpace(s[:i]), nil
 			}
 		}

@@ -21,6 +21,8 @@ func TestEnvFiles(t *testing.T) {
 		{`A='it is "so"'`, `it is "so"`},
 		{`A="say "hi""`, `say "hi"`},
 		{"A=before#after", "before#after"},
+		{"A=#fff", "#fff"},
+		{"A= # a comment", ""},
 		{"A=before # a comment", "before"},
 		{`A="x # y" # a comment`, "x # y"},
 		{"A=Grüße 🚀", "Grüße 🚀"},
