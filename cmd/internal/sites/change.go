@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/cmd/internal/owndomain"
 	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
@@ -87,11 +88,15 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 		raws = append(raws, signed...)
 		return nil
 	}
+	var opened []string
 	for _, r := range e.Set {
 		for _, other := range au.Instances() {
 			if move && other.ID != i.ID && domain.Index(domain.Rules(policy.PreviousDomains(&other)), r.Address()) >= 0 {
 				if err := sign(other.ID, owndomain.Edit{Remove: []string{r.Address()}}); err != nil {
 					return err
+				}
+				if other.Labels[sitepass.Label] != "" && before.Labels[sitepass.Label] == "" {
+					opened = append(opened, r.Address())
 				}
 			}
 		}
@@ -103,6 +108,9 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 	// The new instance comes first, so that the name never lacks one.
 	if err := client.SubmitOn(ctx, c, before, au.Secrets(i.ID), slices.Concat(raws[given:], raws[:given])); err != nil {
 		return err
+	}
+	for _, address := range opened {
+		progress.Warn(ctx, owndomain.Kind, "%s now leads to %s, which has no password\nhint: to set one: form site password set %[2]s", address, before.Name)
 	}
 	return c.LearnSigned(ctx, au, i.ID)
 }
