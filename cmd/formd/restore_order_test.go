@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -358,5 +359,26 @@ func TestTheRevocationOfATicketNamesTheVolumesThatAreLost(t *testing.T) {
 	_, err = r.c.PlanRevocation(progress.WithObserver(r.ctx, func(e progress.Event) { heard += e.Text }), node.Admissions[0].Invite.String(), true)
 	if r.must(err); !strings.Contains(heard, "the volumes of db/0 exist only on") {
 		t.Error(heard)
+	}
+}
+
+func TestARestoreEndsIfItsNodeLosesTheUpload(t *testing.T) {
+	testtier.NeedSlow(t)
+	t.Parallel()
+	r := newDataRig(t)
+	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
+	b, err := verbs.OpenBackup(bytes.NewReader(r.backUp(false)), "the backup", r.key)
+	r.must(err)
+	_, err = r.c.Restore(progress.WithObserver(r.ctx, func(e progress.Event) {
+		if e.Kind == verbs.KindRestore && e.Type == progress.TypeEnd {
+			uploads, err := filepath.Glob(r.procs[1].dir + "/*/*/*/upload-*")
+			r.must(err)
+			for _, name := range uploads {
+				r.must(os.RemoveAll(name))
+			}
+		}
+	}), b, verbs.RestoreTarget{})
+	if !strings.Contains(fmt.Sprint(err), "no longer has the upload") || len(r.instance("db").Spec.Restoring) > 0 {
+		t.Errorf("the restore ends with %v, and leaves the orders %v", err, r.instance("db").Spec.Restoring)
 	}
 }

@@ -299,6 +299,11 @@ const confirmPause = 500 * time.Millisecond
 // awaitData waits until the node confirms the restore, and its claim keeps the replica there.
 func (j *restoreJob) awaitData(ctx context.Context) error {
 	var checked uint64 // the generation whose spec was last seen to name the restore
+	lastBusy := time.Now()
+	reportsOrders, err := j.nodesWithOrders(ctx)
+	if err != nil {
+		return err
+	}
 	return j.follow(ctx, func(w *Waiting, i api.Instance) (bool, error) {
 		r, err := j.hostReplica(ctx, i)
 		if err != nil {
@@ -306,6 +311,9 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 		}
 		w.checkAgainAt(time.Now().Add(confirmPause))
 		has, err := j.hasData(ctx, j.host.Node)
+		if err != nil || !reportsOrders[r.Node] || !runsWithoutRestore(i, r) {
+			lastBusy = time.Now()
+		}
 		switch {
 		case err != nil && ExitCode(err) != api.ExitUnreachable && ExitCode(err) != api.ExitFailed:
 			return false, err // otherwise formd may be restarting
@@ -315,6 +323,9 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 			return false, j.overtakenError()
 		case w.HasFailed(i) && w.Passed(w.Begun, restartGrace): // the app may have been failing before
 			return false, usererr.Errorf(api.ExitFailed, "%s; its node keeps trying to restore it", StatusText(i)).Hint("to see why: form events %s", i.Name)
+		case w.Passed(lastBusy, confirmGrace):
+			return false, j.withdraw(ctx, usererr.Errorf(api.ExitFailed, "the node of %s/%d no longer has the upload, and runs on with its earlier data", i.Name, r.Slot).
+				Hint("run the same command again"))
 		case checked == i.Generation:
 			return false, nil
 		}
