@@ -157,7 +157,7 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 		case s.Waits != "":
 			a.p.Warn("the backups of %s wait; %s: %s", name, last, s.Waits)
 		default:
-			a.p.Note("%s is backed up every %s; %s", name, client.EveryText(i.Spec.Backups.EverySeconds), last)
+			a.p.Note("%s is backed up every %s; %s", name, client.EveryText(cmp.Or(s.Follows, i.Spec.Backups).EverySeconds), last)
 		}
 		if s.Lacks != "" {
 			a.p.Warn("the last backup of %s lacks %s", name, s.Lacks)

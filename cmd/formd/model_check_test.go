@@ -277,7 +277,7 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 			f.set("GET "+host, answer)
 		}
 	}
-	if s.describePolicy(i, f); appOf(i) != proxy {
+	if s.describePolicy(ctx, i, f); appOf(i) != proxy {
 		secret, err := s.owner.ReadSecret(ctx, i, "TOKEN")
 		if err != nil {
 			return err
@@ -316,7 +316,7 @@ func (s *swarm) noteDomains(worlds []world) {
 	}
 }
 
-func (s *swarm) describePolicy(i api.Instance, f facts) {
+func (s *swarm) describePolicy(ctx context.Context, i api.Instance, f facts) {
 	var hosts []string
 	for _, n := range s.nodes {
 		if slices.Contains(i.Spec.Operators, n.key) {
@@ -328,7 +328,9 @@ func (s *swarm) describePolicy(i api.Instance, f facts) {
 	}
 	f.set("copies", "off")
 	f.set("copies", i.Spec.Replicate)
-	f.set("hours between backups", i.Spec.Backups.EverySeconds/3600)
+	for _, status := range s.owner.BackupStatuses(ctx, i) {
+		f.set("hours between backups", status.Follows.EverySeconds/3600)
+	}
 	f.set("jobs are paused", i.Spec.JobsPaused)
 	f.set("release is undone", i.Replicas[0].Undone != "")
 }

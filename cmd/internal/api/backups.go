@@ -77,6 +77,8 @@ type BackupStatus struct {
 	Overdue bool   `json:"overdue"`
 	// Schedule identifies the schedule that the node follows: the SHA-256 sum of the secret's value.
 	Schedule string `json:"schedule"`
+	// Follows is that schedule. The spec may show another after a merge, or a delegate's change. Older nodes omit it.
+	Follows BackupSchedule `json:"follows,omitzero"`
 }
 
 // Backups makes the scheduled backups of this node's replicas.

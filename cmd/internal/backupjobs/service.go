@@ -379,7 +379,7 @@ func (s *Service) Statuses(instance string) (list []api.BackupStatus) {
 			status.LastMade = new(j.LastMade)
 		}
 		if sum := sha256.Sum256(j.replica.Secret); j.unusable == nil {
-			status.Schedule = hex.EncodeToString(sum[:])
+			status.Schedule, status.Follows = hex.EncodeToString(sum[:]), api.BackupSchedule{EverySeconds: j.schedule.Seconds, Keep: j.schedule.Keep.String()}
 		} else {
 			status.Waits = j.unusable.Error()
 		}

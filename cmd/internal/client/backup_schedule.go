@@ -266,26 +266,20 @@ func SignSchedule(ctx context.Context, c *Client, i api.Instance, s backup.Sched
 	if err != nil {
 		return "", err
 	}
-	// The spec comes first, because its label keeps the secret away from older nodes.
-	if err := c.Change(ctx, i, func(spec *crdt.Spec) {
-		spec.Backups = crdt.Backups{Seconds: s.Seconds, Keep: s.Keep.String()}
-		spec.Labels = Edits{Set: map[string]string{plan.BackupsLabel: plan.BackupsMade}}.ApplyTo(spec.Labels)
-	}); err != nil {
-		return "", err
-	}
-	w, err := c.newSecretWriter(ctx, i)
-	if err != nil {
-		return "", err
-	}
-	if !w.author.HasRoomForSecrets(i.ID, []crdt.Secret{{Name: crdt.BackupsSecret}}) {
-		return "", usererr.Errorf(api.ExitFailed, "your instances have too many secrets to add the one for the backups of %s", i.Name).
-			Hint("delete secrets or instances that you do not need, and run the command again")
-	}
-	raws, err := w.sealValue(Secret{Name: crdt.BackupsSecret, Value: value})
-	if err != nil {
-		return "", err
-	}
-	return fmt.Sprintf("%x", sha256.Sum256(value)), w.submit(ctx, raws)
+	return fmt.Sprintf("%x", sha256.Sum256(value)), c.signNext(ctx, i, edit{
+		check: func(st *appState) error {
+			if st.author.HasRoomForSecrets(i.ID, []crdt.Secret{{Name: crdt.BackupsSecret}}) {
+				return nil
+			}
+			return usererr.Errorf(api.ExitFailed, "your instances have too many secrets to add the one for the backups of %s", i.Name).
+				Hint("delete secrets or instances that you do not need, and run the command again")
+		},
+		change: func(spec *crdt.Spec) { // its label keeps the secret away from older nodes
+			spec.Backups = crdt.Backups{Seconds: s.Seconds, Keep: s.Keep.String()}
+			spec.Labels = Edits{Set: map[string]string{plan.BackupsLabel: plan.BackupsMade}}.ApplyTo(spec.Labels)
+		},
+		secrets: []Secret{{Name: crdt.BackupsSecret, Value: value}},
+	})
 }
 
 // awaitSchedule waits until the nodes of the replicas follow the schedule with a sum.
@@ -332,21 +326,17 @@ func (c *Client) EndBackups(ctx context.Context, i api.Instance) (to string, err
 	if err != nil {
 		return "", err
 	}
-	w, err := c.newSecretWriter(ctx, i)
-	if err != nil {
-		return "", err
-	}
-	raws, err := w.removeSecret(crdt.BackupsSecret)
-	if spec, _ := FindSpec(w.author, i.ID); errors.Is(err, crdt.ErrNoSecret) && spec.Backups == (crdt.Backups{}) {
-		return "", noScheduleError(i)
-	} else if err != nil && !errors.Is(err, crdt.ErrNoSecret) {
-		return "", err
-	}
-	if err := w.submit(ctx, raws); err != nil {
-		return "", err
-	}
-	return s.Place.To, c.Change(ctx, i, func(spec *crdt.Spec) {
-		spec.Backups, spec.Labels = crdt.Backups{}, Edits{Drop: []string{plan.BackupsLabel}}.ApplyTo(spec.Labels)
+	return s.Place.To, c.signNext(ctx, i, edit{
+		check: func(st *appState) error {
+			if st.spec.Backups == (crdt.Backups{}) && !slices.ContainsFunc(st.secrets, func(s crdt.Secret) bool { return s.Name == crdt.BackupsSecret }) {
+				return noScheduleError(i)
+			}
+			return nil
+		},
+		change: func(spec *crdt.Spec) {
+			spec.Backups, spec.Labels = crdt.Backups{}, Edits{Drop: []string{plan.BackupsLabel}}.ApplyTo(spec.Labels)
+		},
+		secrets: []Secret{{Name: crdt.BackupsSecret, Remove: true}},
 	})
 }
 

@@ -53,7 +53,7 @@ func (p *secretWriter) sealAll(list []Secret) (raws [][]byte, err error) {
 		raws = append(raws, more...)
 	}
 	for _, c := range list {
-		if c.Remove || c.isCurrent(have, p.key) {
+		if c.Remove || isGuestSecret(c.Name) && c.isCurrent(have, p.key) { // a node may lack the schedule, and no replica waits for it
 			continue
 		}
 		if c.scheduleOf != "" {

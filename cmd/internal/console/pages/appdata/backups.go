@@ -25,8 +25,12 @@ func readBackupStatus(ctx context.Context, c *client.Client, i api.Instance, _ R
 	if err := c.RequireOwner(i); err != nil {
 		return BackupStatus{}, err
 	}
-	every := cmp.Or(i.Spec.Backups.EverySeconds, uint64(client.DefaultBackupEvery.Seconds()))
-	return BackupStatus{client.EveryText(every), cmp.Or(i.Spec.Backups.Keep, client.DefaultBackupKeep.String()), orEmpty(c.BackupStatuses(ctx, i))}, nil
+	s, replicas := i.Spec.Backups, orEmpty(c.BackupStatuses(ctx, i))
+	for _, r := range replicas {
+		s = cmp.Or(r.Follows, s)
+	}
+	every := cmp.Or(s.EverySeconds, uint64(client.DefaultBackupEvery.Seconds()))
+	return BackupStatus{client.EveryText(every), cmp.Or(s.Keep, client.DefaultBackupKeep.String()), replicas}, nil
 }
 
 // BackupList has the backups in the place of an app's schedule.

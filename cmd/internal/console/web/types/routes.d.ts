@@ -125,6 +125,7 @@ declare namespace Go.api {
     damaged: number;
     overdue: boolean;
     schedule: string;
+    follows?: Go.api.BackupSchedule;
   }
   interface Check {
     name: string;
