@@ -10,7 +10,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
-	"github.com/formthefog/formation/internal/attest"
+	"github.com/formthefog/formation/internal/confidential/attest"
 )
 
 // descriptors are the file descriptors that QEMU inherits. QEMU opens none of a VM's files by path.

@@ -7,9 +7,9 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
-	"github.com/formthefog/formation/internal/attest"
-	"github.com/formthefog/formation/internal/custody"
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/confidential/attest"
+	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/testing/golden"
 )
 
 // The golden files have one argument per line, for review.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // write puts a word on a VM's disk, as its guest would; read returns it.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
-	"github.com/formthefog/formation/internal/attest"
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/attest"
+	"github.com/formthefog/formation/internal/confidential/custody"
 )
 
 // Confidential makes a VM a confidential guest, which boots from measured files and takes no orders from its host.

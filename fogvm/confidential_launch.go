@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
-	"github.com/formthefog/formation/internal/verity"
+	"github.com/formthefog/formation/internal/confidential/verity"
 )
 
 // defineConfidential completes the definition of a confidential VM in the run directory dir.

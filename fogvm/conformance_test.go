@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestConformanceFake(t *testing.T) { conformance(t, fakeRig) }

@@ -11,8 +11,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/logged"
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/replication/disklog"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -6,7 +6,7 @@ import (
 	"io"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
-	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/replication/disklog"
 )
 
 func checkVMID(id string) error {

@@ -9,9 +9,9 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/disklog"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/replication/disklog"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // copyNode is a Manager with a service for copies whose decisions the test makes.

@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/logged"
-	"github.com/formthefog/formation/internal/disklog"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/replication/disklog"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func awaitsCopy(s Status) bool { return s.Phase == Launching && s.Why.Code == codes.AwaitsCopy }

@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/meter"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
-	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/logged"
-	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // FakeDiskCommand is the one program that a fake VM really runs. DISK is "root" or "volumes".

@@ -11,8 +11,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/logged"
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/livemove"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/replication/livemove"
 )
 
 // FakeMemoryCommand prints a fake VM's memory, like Fake.Memory.

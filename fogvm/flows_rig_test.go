@@ -15,7 +15,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // tableHost is a Manager whose VM keeps a table in its volumes. Instead of calling Run, the test

@@ -6,7 +6,7 @@ import (
 	"net"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // ErrPortClosed means that the guest refused the connection.

@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/logged"
-	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // These calls are all that a shim can do beyond its own process. A guest may have taken the shim over,

@@ -19,8 +19,8 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/logged"
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // testKeeper answers for a shim in this process.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func (m *managed) readLog(t *testing.T, o LogOptions) string {

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // shimVerb makes this test binary the shim of the VMs it starts.

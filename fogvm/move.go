@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
-	"github.com/formthefog/formation/internal/livemove"
+	"github.com/formthefog/formation/internal/replication/livemove"
 )
 
 // The Manager is the livemove.Host of the service for copies.

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/livemove"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/replication/livemove"
 )
 
 // The values of shimRequest.Move. After the reply to opMove, the connection is a livemove.Stream. A shim

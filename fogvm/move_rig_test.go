@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/copies"
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/livemove"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/replication/copies"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/replication/livemove"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // moveSwarm has real Managers and real services for copies. The test plays their plans.

@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
-	"github.com/formthefog/formation/internal/copies"
-	"github.com/formthefog/formation/internal/livemove"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/replication/copies"
+	"github.com/formthefog/formation/internal/replication/livemove"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // fakeMoves is a moveSwarm of three nodes, whose VM has written to both disks.

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/livemove"
+	"github.com/formthefog/formation/internal/replication/livemove"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // The chain of checkpoints that acb620b3 wrote (see cmd/formd/testdata/released/make-volumes.sh)

@@ -29,7 +29,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/limits"
 	"github.com/formthefog/formation/fogvm/internal/tsc"
-	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/internal/durable"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // renewerVerb makes this test binary start a shim and renew its VM's lease until it is killed.

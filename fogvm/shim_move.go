@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/livemove"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/replication/livemove"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // hostGoesDown sends SIGTERM to every process, like a host that shuts down.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/limits"
-	"github.com/formthefog/formation/internal/flowlog"
+	"github.com/formthefog/formation/internal/node/flowlog"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )

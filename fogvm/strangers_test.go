@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/flowlog"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/node/flowlog"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestShimOfAReleaseIsAGapInTheLog(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store/run"
 )
 

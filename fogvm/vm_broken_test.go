@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // halfAnswer is a server that sends one word and keeps the connection open.

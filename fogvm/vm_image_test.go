@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store/run"
 )
 

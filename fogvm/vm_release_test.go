@@ -13,8 +13,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testtier"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // readyAtOnce spares a guest without ports the ten seconds that it must otherwise run to be ready.

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testtier"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // entrypointEnv prints the variables of the rig's entrypoint. It starts no program for each process: an emulated

@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/meter"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // knownLoad writes 24 MiB, reads 12 MiB, and fills 200 MiB of memory. It then receives 4 MiB and sends 2 MiB.

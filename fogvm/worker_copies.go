@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
-	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // Copied disks belong to Config.Copies. The worker borrows them only for work that it can do now,

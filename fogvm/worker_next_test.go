@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // startBeside runs the rig's VM, and a next VM beside it. It returns the next VM.

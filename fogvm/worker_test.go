@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // failing returns a fault that fails op the first n times.

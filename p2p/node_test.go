@@ -22,7 +22,7 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 const testNet = "abcdefgh12345678"

@@ -8,7 +8,7 @@ failed=0
 
 # These packages run without -race. They use one goroutine, so -race would only slow them down;
 # sim/live takes ten times as long with it. None of their tests waits for the real clock.
-computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt/(internal/state|lease|live|place|place/plan|stmt)|cmd/internal/(keystore|verify/chain)|internal/(backups/series|copyrules|custody)|scripts/(archtest|vet))$'
+computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt/(internal/state|lease|live|place|place/plan|stmt)|internal/(backups/series|confidential/(chain|custody)|protocol/keystore|replication/copyrules)|scripts/(archtest|vet))$'
 
 # The race detector makes these libraries ten times slower, and they only compute on their arguments.
 race=(-race)
@@ -68,7 +68,7 @@ export -f unformatted
 
 # install_web_tools installs the linter, the type checker and axe-core for the console, unless the lock is unchanged.
 install_web_tools() {
-	local web=cmd/internal/console/web
+	local web=internal/owner/console/web
 	cmp -s $web/package-lock.json $web/node_modules/installed-lock.json && return
 	npm ci --prefix $web --ignore-scripts --no-audit --no-fund && cp $web/package-lock.json $web/node_modules/installed-lock.json
 }
@@ -87,7 +87,7 @@ check_source() {
 	go build -o "$CACHE/bin/vet" ./scripts/vet
 
 	step gofmt bash -euo pipefail -c unformatted
-	step console-script bash -c 'install_web_tools && npm run --silent --prefix cmd/internal/console/web check'
+	step console-script bash -c 'install_web_tools && npm run --silent --prefix internal/owner/console/web check'
 	step tidy go mod tidy -diff
 	step vet go vet -tags e2e -vettool="$CACHE/bin/vet" ./...
 	step staticcheck "$staticcheck" -tags e2e ./...

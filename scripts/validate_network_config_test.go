@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 

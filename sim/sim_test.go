@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/scenario"
 )

@@ -13,7 +13,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/testing/golden"
 )
 
 // sampleRoot sets every field, so that the golden file covers them all. Settings stays empty,

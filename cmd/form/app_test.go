@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/kit"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // The kit's hosts and the ticket's peers are a fallback, even for the kit's own socket. A route

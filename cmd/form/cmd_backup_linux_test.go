@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/backup"
-	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/owner/client"
 	settings "github.com/formthefog/formation/store/run"
 )
 

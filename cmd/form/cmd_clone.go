@@ -3,7 +3,7 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/internal/owner/client"
 )
 
 func newCloneCommand(a *app) *cobra.Command {

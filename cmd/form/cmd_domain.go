@@ -12,13 +12,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/owndomain"
-	"github.com/formthefog/formation/cmd/internal/sites"
-	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/internal/domain"
-	"github.com/formthefog/formation/internal/domain/typed"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/owndomain"
+	"github.com/formthefog/formation/internal/owner/sites"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/domain/typed"
+	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 func newDomainCommand(a *app) *cobra.Command {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestJobsOfServicesThatShareAVM(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/text/phrase"
 )
 
 func newManageDiskEraseCommand(a *app) *cobra.Command {

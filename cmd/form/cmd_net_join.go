@@ -15,13 +15,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/entrynodes"
-	"github.com/formthefog/formation/cmd/form/internal/meshjoin"
-	"github.com/formthefog/formation/cmd/form/internal/meshservice"
-	"github.com/formthefog/formation/cmd/internal/agent"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/agent"
+	"github.com/formthefog/formation/internal/owner/entrynodes"
+	"github.com/formthefog/formation/internal/owner/meshjoin"
+	"github.com/formthefog/formation/internal/owner/meshservice"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // maxInterfaceName is in bytes.

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/form/internal/meshservice"
+	"github.com/formthefog/formation/internal/owner/meshservice"
 )
 
 func TestACopyOfAKitDoesNotTakeItsService(t *testing.T) {

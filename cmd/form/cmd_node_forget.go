@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/internal/owner/client"
 )
 
 type forgetOptions struct {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/internal/owner/client"
 )
 
 func newNodeLeaveCommand(a *app) *cobra.Command {

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/internal/flowlog"
+	"github.com/formthefog/formation/internal/node/flowlog"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestWhoAnswersAReport(t *testing.T) {

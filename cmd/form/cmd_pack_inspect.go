@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/store"
 )
 

@@ -11,10 +11,10 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/gateway"
-	"github.com/formthefog/formation/cmd/internal/grant"
-	"github.com/formthefog/formation/cmd/internal/packer"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/gateway"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )

@@ -13,11 +13,11 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/usererr"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/sim/live"
 	"github.com/formthefog/formation/sim/proc"
 	"github.com/formthefog/formation/sim/scenario"

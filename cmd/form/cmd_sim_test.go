@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/testing/golden"
 	"github.com/formthefog/formation/sim"
 	"github.com/formthefog/formation/sim/live"
 	"github.com/formthefog/formation/sim/proc"

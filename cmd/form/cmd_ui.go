@@ -14,12 +14,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/browser"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/console"
-	"github.com/formthefog/formation/cmd/internal/console/route"
-	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/cmd/internal/wellknown"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console"
+	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/wellknown"
+	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 func newUICommand(a *app) *cobra.Command {

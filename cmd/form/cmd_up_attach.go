@@ -8,10 +8,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/compose"
-	"github.com/formthefog/formation/cmd/internal/deploy"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 const attachLines = 200 // earlier log lines to show

@@ -9,18 +9,18 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/backup"
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/keystore"
-	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/backups/place"
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 )
 
 const (

@@ -4,10 +4,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestAHostCannotSwapTheSSHKeyOfAConfidentialGuest(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/doctest"
+	"github.com/formthefog/formation/internal/testing/doctest"
 )
 
 const docsFixturesFile = "testdata/docs_fixtures.md"

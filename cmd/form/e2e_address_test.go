@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestE2EReleasedAddressFollowsItsReplica starts a server with the released programs. Its addresses

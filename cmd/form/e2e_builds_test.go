@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/internal/imagetest"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // buildRig is one node, and two users with one key. Only here has a local builder.

@@ -13,9 +13,9 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/internal/imagetest"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // Both web and worker listen on port 80. The worker holds a lock, and prints what arrives on a unix socket.

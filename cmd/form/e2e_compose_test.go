@@ -16,8 +16,8 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/testing/imagetest"
 )
 
 const shopCompose = `name: shop

@@ -21,9 +21,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/crdt/instancekey"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // teeMode is the processor of the nodes. scripts/check-hardware.sh sets a real one.

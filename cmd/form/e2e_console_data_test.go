@@ -16,10 +16,10 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/browsertest"
-	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/testing/browsertest"
+	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )

@@ -16,10 +16,10 @@ import (
 
 	"github.com/google/shlex"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/internal/dnstest"
-	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/dnstest"
+	"github.com/formthefog/formation/internal/testing/imagetest"
 )
 
 // withImages returns a user whose registry has web:1 and web:2, two small images with different files.

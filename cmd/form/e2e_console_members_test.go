@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/keystore"
-	"github.com/formthefog/formation/cmd/internal/rootkey"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/browsertest"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/internal/protocol/rootkey"
+	"github.com/formthefog/formation/internal/testing/browsertest"
 )
 
 // These are the steps of TestE2EConsoleNodes on the page of members.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/google/shlex"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/internal/browsertest"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/browsertest"
 )
 
 // hostileLine is for the texts in which nodes allow no control characters.

@@ -12,10 +12,10 @@ import (
 
 	"github.com/gorilla/websocket"
 
-	"github.com/formthefog/formation/cmd/internal/overview/overviewtest"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/browsertest"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/owner/overview/overviewtest"
+	"github.com/formthefog/formation/internal/testing/browsertest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestE2EConsoleAtScale measures the real form ui and Chromium. One process answers for the 1,000 nodes, with the real

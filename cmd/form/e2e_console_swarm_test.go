@@ -13,9 +13,9 @@ import (
 
 	"github.com/chromedp/chromedp/kb"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/internal/browsertest"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/browsertest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestE2EConsoleOverview watches three nodes from their first app to the death of the node that the console uses.

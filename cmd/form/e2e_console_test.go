@@ -14,7 +14,7 @@ import (
 
 	"github.com/google/shlex"
 
-	"github.com/formthefog/formation/internal/browsertest"
+	"github.com/formthefog/formation/internal/testing/browsertest"
 )
 
 const axeScript = "../internal/console/web/node_modules/axe-core/axe.min.js"

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/browsertest"
+	"github.com/formthefog/formation/internal/testing/browsertest"
 )
 
 // TestE2EConsoleOnRealVMs deploys an app in the browser, and types in its terminal. It then kills the app's node,

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // counter is an app that stores numbers.

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 const diskFormfile = `NAME keeps

@@ -23,11 +23,11 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/internal/doctest"
-	"github.com/formthefog/formation/internal/imagetest"
-	"github.com/formthefog/formation/internal/testtier"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/testing/doctest"
+	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 

@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/internal/dnstest"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/dnstest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestE2EOwnDomains leads names to ports that are not public, from a Formfile, commands and a compose file. Only

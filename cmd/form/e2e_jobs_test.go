@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // scheduleLines give an instance a job that waits for a file, and one that runs each minute.

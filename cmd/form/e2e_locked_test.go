@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestE2EConfidentialLockedCrash: the owner of a locked release learns its exit code, even if nodes undo it.

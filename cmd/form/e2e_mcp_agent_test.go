@@ -18,7 +18,7 @@ import (
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/testing/imagetest"
 )
 
 // mcpAgent is the SDK's client, connected to a real form mcp.

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/agent"
+	"github.com/formthefog/formation/internal/owner/agent"
 )
 
 // checkMeshClients reaches the guests over the mesh with stock clients, as an unprivileged user on

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testtier"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // countScript prints the numbers from 1 on, five a second.

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestE2EConfidentialOlderDisk: a host's volumes are set back. The owner moves the replica to its standby, and the

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // TestE2EClosedPorts: a client that connects to a closed port of a guest gets an error, however

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/packer"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/packing/packer"
 )
 
 // In this project, web needs db in order to start. Both exit at once at their stop signal, and both

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/custody/custodytest"
+	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )

@@ -18,7 +18,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/replication/disklog"
 )
 
 // releasedFixture has the files of startReleasedSwarm. It was made with:

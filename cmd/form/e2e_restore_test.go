@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/imagetest"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // The command of a service with variables is a secret, so its app cannot start without them.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // A swarm of 0381f0be is upgraded node by node, and loses nothing. Both versions of form work at each stage.

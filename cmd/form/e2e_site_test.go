@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/accesslog/gather"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/sitepass"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/owner/sites/gather"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestE2ESiteVisitors follows a site's password and log through an ingress on another node. Only

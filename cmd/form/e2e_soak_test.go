@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/sim/proc"
 	"github.com/formthefog/formation/sim/record"
 )

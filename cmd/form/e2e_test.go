@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // bootTime limits the fetch and boot of a guest, under emulation on a busy machine.

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // releasedPrograms returns a folder with the programs of the last release without copies.

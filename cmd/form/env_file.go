@@ -6,11 +6,11 @@ import (
 	"os"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/textfile"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/textfile"
+	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // maxEnvFile is far more than fits into the secrets of an instance.

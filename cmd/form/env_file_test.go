@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/internal/client"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/kit"
 )
 
 func TestEnvFiles(t *testing.T) {

@@ -20,18 +20,18 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/internal/abuse"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/history"
-	"github.com/formthefog/formation/cmd/internal/keystore"
-	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/flowlog"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/node/abuse"
+	"github.com/formthefog/formation/internal/node/flowlog"
+	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/internal/testing/testwait"
+	"github.com/formthefog/formation/internal/text/progress"
 )
 
 // somePack is a CID that no node has.

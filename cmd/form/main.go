@@ -17,9 +17,9 @@ import (
 	"syscall"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/internal/packer"
-	"github.com/formthefog/formation/cmd/internal/progress"
-	"github.com/formthefog/formation/cmd/internal/tools"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/tools"
 )
 
 func main() {

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/overview"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/overview"
 )
 
 // runAttention is form ls --attention.

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/overview"
-	"github.com/formthefog/formation/cmd/internal/overview/overviewtest"
+	"github.com/formthefog/formation/internal/owner/overview"
+	"github.com/formthefog/formation/internal/owner/overview/overviewtest"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestAttentionAndWhatIf(t *testing.T) {

@@ -7,11 +7,11 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/usererr"
-	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/kit"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/wellknown"
+	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // The kit pins the ticket that an address gave first, and so its network. Commands use the pinned

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/testing/golden"
 )
 
 // longForms are the commands that the reference describes under their top-level names.

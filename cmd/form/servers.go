@@ -10,16 +10,16 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/form/internal/kit"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/download"
-	"github.com/formthefog/formation/cmd/internal/rootshell"
-	"github.com/formthefog/formation/cmd/internal/servers"
-	"github.com/formthefog/formation/cmd/internal/swarm"
-	"github.com/formthefog/formation/cmd/internal/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/download"
+	"github.com/formthefog/formation/internal/owner/kit"
+	"github.com/formthefog/formation/internal/owner/rootshell"
+	"github.com/formthefog/formation/internal/owner/servers"
+	"github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // loginOptions are the flags of the commands that log in to a server.

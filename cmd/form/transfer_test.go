@@ -9,10 +9,10 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // onlyOperators is the label of a node that accepts the instances of one key.

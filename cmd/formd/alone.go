@@ -4,7 +4,7 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/internal/phrase"
+	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/p2p"
 )
 

@@ -9,11 +9,11 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/formd/internal/sitegate"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/docs"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/routes"
+	"github.com/formthefog/formation/internal/node/sitegate"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/p2p/fair"
 )
 

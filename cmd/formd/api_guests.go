@@ -11,10 +11,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // hostedVMs is the part of *fogvm.Manager that the API uses.

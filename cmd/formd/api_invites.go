@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/rootkey"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/rootkey"
 )
 
 // firstInviteTTL is the lifetime of a new network's first ticket.

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {

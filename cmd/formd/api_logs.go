@@ -7,9 +7,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // Logs returns the entrypoint's output of one replica, or of those that have left this node.

@@ -10,12 +10,12 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/formd/internal/published"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/packguard"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/node/packguard"
+	"github.com/formthefog/formation/internal/node/published"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/store"
 )
 

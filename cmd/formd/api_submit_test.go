@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // The API reports a change with missing dependencies as pending. It applies when they arrive.

@@ -12,18 +12,18 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/internal/backup"
-	"github.com/formthefog/formation/cmd/internal/backupjobs"
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/history"
-	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/node/backupjobs"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )

@@ -7,15 +7,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	verbs "github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/jobs/jobspec"
-	"github.com/formthefog/formation/cmd/internal/progress"
-	"github.com/formthefog/formation/cmd/internal/projectbackup"
-	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
+	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/projectbackup"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
+	"github.com/formthefog/formation/internal/text/progress"
 )
 
 // shipService runs a service of the project blog. Only db has a volume.

@@ -7,9 +7,9 @@ import (
 	"os"
 	"slices"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // bridgeConfig returns the bridge on which the operators' guests get a second network card, or nil.

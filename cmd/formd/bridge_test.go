@@ -4,8 +4,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/config"
 )
 
 func TestOnlyOperatorsGuestsJoinTheBridge(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	verbs "github.com/formthefog/formation/cmd/internal/client"
+	verbs "github.com/formthefog/formation/internal/owner/client"
 )
 
 // shipBackUpAndRestore is a whole front end: it needs nothing but the client. use runs the app.

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/internal/copies"
+	"github.com/formthefog/formation/internal/replication/copies"
 )
 
 // openCopies creates the service that keeps copies of disks, and connects it to the VMs and the network.

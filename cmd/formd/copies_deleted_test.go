@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	verbs "github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/internal/testwait"
+	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestTheDataOfADeletedInstanceComesFromItsLastHolder(t *testing.T) {

@@ -13,12 +13,12 @@ import (
 	"testing"
 	"time"
 
-	verbs "github.com/formthefog/formation/cmd/internal/client"
-	route "github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testwait"
+	verbs "github.com/formthefog/formation/internal/owner/client"
+	route "github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	storerun "github.com/formthefog/formation/store/run"
 )
 

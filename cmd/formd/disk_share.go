@@ -6,12 +6,12 @@ import (
 	"io"
 	"slices"
 
-	"github.com/formthefog/formation/cmd/internal/backupjobs"
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/backupjobs"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/text/phrase"
 )
 
 // diskShare returns the bytes of disk that the operator allows an owner, or 0 for no limit.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/doctest"
+	"github.com/formthefog/formation/internal/testing/doctest"
 )
 
 func TestDocumentedCommandsExist(t *testing.T) {

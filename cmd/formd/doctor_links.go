@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
 )
 
 // A link is bad if it has at least minLinkProbes probes and one in badProbeRatio is lost or slow.

@@ -11,13 +11,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/internal/golden"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/golden"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestDoctorFindingsAndFixes(t *testing.T) {

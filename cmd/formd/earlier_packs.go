@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/cmd/internal/release"
+	"github.com/formthefog/formation/internal/protocol/release"
 )
 
 // earlierPacks lists the packs that owners may go back to: those of checkpoints, and those of recorded releases

@@ -3,7 +3,7 @@ package main
 import (
 	"fmt"
 
-	"github.com/formthefog/formation/internal/copies"
+	"github.com/formthefog/formation/internal/replication/copies"
 )
 
 // kindCopyTaken differs from plan.TookOver, the claim that follows it.

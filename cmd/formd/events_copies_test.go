@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/copies"
+	"github.com/formthefog/formation/internal/replication/copies"
 )
 
 func TestChangesOfCopiesAreRecordedButDoNotFloodTheHistory(t *testing.T) {

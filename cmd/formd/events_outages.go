@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/history"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/text/phrase"
 )
 
 // outages holds the start times of outages that were under way when formd stopped or the host

@@ -8,14 +8,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/history"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/text/phrase"
 	storerun "github.com/formthefog/formation/store/run"
 )
 

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // On a new network, an owner's session on the unix socket is enough to ship packs.

@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // errFound stops the reading of a history.

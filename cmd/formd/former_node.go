@@ -10,10 +10,10 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/formd/internal/former"
-	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/former"
+	"github.com/formthefog/formation/internal/protocol/wellknown"
 )
 
 // setFormerNodeAside empties the data folder if form has asked for that, or if the ticket replaces a

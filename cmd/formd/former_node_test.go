@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/config"
 )
 
 func TestTicketReplacesOnlyAnUnusedNetwork(t *testing.T) {

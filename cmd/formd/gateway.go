@@ -8,9 +8,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/formd/internal/published"
-	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/published"
 	"github.com/formthefog/formation/store"
 )
 

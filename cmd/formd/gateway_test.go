@@ -15,15 +15,15 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/formd/internal/published"
-	"github.com/formthefog/formation/cmd/internal/api"
-	verbs "github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/gateway"
-	"github.com/formthefog/formation/cmd/internal/packguard"
-	"github.com/formthefog/formation/cmd/internal/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/node/packguard"
+	"github.com/formthefog/formation/internal/node/published"
+	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/gateway"
+	"github.com/formthefog/formation/internal/testing/testwait"
+	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
 )
 

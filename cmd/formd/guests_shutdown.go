@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // Limits of --move-timeout, and how much longer formd may take to answer.

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/formthefog/formation/cmd/formd/internal/nodekeys"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/keystore"
+	"github.com/formthefog/formation/internal/node/nodekeys"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/keystore"
 )
 
 // keyFiles reads and creates the key files of one start.

@@ -12,10 +12,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/routes"
-	"github.com/formthefog/formation/cmd/internal/sitedns"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/node/routes"
+	"github.com/formthefog/formation/internal/node/sitedns"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/ingress"
 )

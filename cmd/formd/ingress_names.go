@@ -13,7 +13,7 @@ import (
 
 	ma "github.com/multiformats/go-multiaddr"
 
-	"github.com/formthefog/formation/cmd/internal/routes"
+	"github.com/formthefog/formation/internal/node/routes"
 	"github.com/formthefog/formation/wg/ingress"
 )
 

@@ -12,12 +12,12 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/formthefog/formation/cmd/formd/internal/nodekeys"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/tree"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/nodekeys"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/keystore"
 )
 
 // keyCommand is formd key encrypt and formd key decrypt.

@@ -17,14 +17,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/p2p"
 )
 

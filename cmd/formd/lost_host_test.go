@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	verbs "github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt/codes"
+	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // loseOnlyHost runs db on one node, saves it, and kills that node. It returns the backup.

@@ -13,10 +13,10 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/history"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -14,9 +14,9 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	meshview "github.com/formthefog/formation/cmd/internal/mesh"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/protocol/api"
+	meshview "github.com/formthefog/formation/internal/protocol/mesh"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/p2p/fair"
 	"github.com/formthefog/formation/wg"

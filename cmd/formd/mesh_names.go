@@ -19,11 +19,11 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	meshview "github.com/formthefog/formation/cmd/internal/mesh"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/api"
+	meshview "github.com/formthefog/formation/internal/protocol/mesh"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg"
 	meshdns "github.com/formthefog/formation/wg/dns"

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/p2p"
 )
 

@@ -15,9 +15,9 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/p2p/fair"
 	"github.com/formthefog/formation/wg/carrier"
 )

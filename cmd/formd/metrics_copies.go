@@ -3,9 +3,9 @@ package main
 import (
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // copyCensus counts the copies of all instances.

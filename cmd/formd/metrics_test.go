@@ -10,8 +10,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/formthefog/formation/cmd/internal/usage/ledger"
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/node/usage/ledger"
+	"github.com/formthefog/formation/internal/testing/golden"
 )
 
 // metricRows returns the table rows of docs/metrics.md, generated from the collectors.

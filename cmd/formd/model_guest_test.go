@@ -13,11 +13,11 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/seed"
-	"github.com/formthefog/formation/internal/squashfs"
+	"github.com/formthefog/formation/internal/guest/seed"
+	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 )
 
 // fakeGuest plays the agent and the app of a ready VM.

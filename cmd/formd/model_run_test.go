@@ -19,7 +19,7 @@ import (
 	"github.com/libp2p/go-libp2p/gologshim"
 
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // The variables of TestModel; see CONTRIBUTING.md.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/testing/golden"
 )
 
 // beforeOperation gives every setting of web a value, saves the app, and then changes every setting.

@@ -14,10 +14,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/tools"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/tools"
 )
 
 // vmArch is the only architecture on which formd runs VMs.

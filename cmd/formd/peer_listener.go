@@ -10,7 +10,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/p2p/fair"
 )
 

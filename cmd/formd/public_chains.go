@@ -5,10 +5,10 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/formthefog/formation/cmd/internal/verify/chain"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/chainfile"
+	"github.com/formthefog/formation/internal/confidential/chain"
+	"github.com/formthefog/formation/internal/confidential/chainfile"
 	"github.com/formthefog/formation/wg/ingress"
 )
 

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/wellknown"
 )
 
 // refreshTimeout is how long the start of a member waits for the web server, which it does not need.

@@ -6,12 +6,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/cmd/formd/internal/uploads"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/node/uploads"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
 )
 
 // uploadWindow is how long an unused pack can stay in the store: its retention, and the next collection.

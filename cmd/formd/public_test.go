@@ -18,12 +18,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/rootkey"
-	"github.com/formthefog/formation/cmd/internal/wellknown"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/rootkey"
+	"github.com/formthefog/formation/internal/protocol/wellknown"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // webServer publishes a ticket on loopback.

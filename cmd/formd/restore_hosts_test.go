@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	verbs "github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/node/history"
+	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {

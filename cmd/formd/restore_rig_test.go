@@ -16,13 +16,13 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	verbs "github.com/formthefog/formation/cmd/internal/client"
-	route "github.com/formthefog/formation/cmd/internal/swarm"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/testwait"
+	verbs "github.com/formthefog/formation/internal/owner/client"
+	route "github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )

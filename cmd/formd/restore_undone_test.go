@@ -4,9 +4,9 @@ import (
 	"slices"
 	"testing"
 
-	verbs "github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	verbs "github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/store"
 )
 

@@ -11,10 +11,10 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/p2p"
 )
 

@@ -4,8 +4,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/accesslog"
-	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/internal/node/accesslog"
+	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/wg/ingress"
 )
 

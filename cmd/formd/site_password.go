@@ -6,10 +6,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/cmd/formd/internal/sitegate"
-	"github.com/formthefog/formation/cmd/internal/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/node/sitegate"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 )
 
 // passwordRuleOf requires a password if the spec or the secrets do. A delegate can change the spec but no

@@ -4,10 +4,10 @@ import (
 	"crypto/ed25519"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	verbs "github.com/formthefog/formation/cmd/internal/client"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestALimitedKeyIsNoOperatorOnTheSocket(t *testing.T) {

@@ -12,10 +12,10 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/cmd/internal/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/p2p"
 )
 

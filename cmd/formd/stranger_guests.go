@@ -3,12 +3,12 @@ package main
 import (
 	"context"
 
-	"github.com/formthefog/formation/cmd/internal/abuse"
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/flowlog"
+	"github.com/formthefog/formation/internal/node/abuse"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/flowlog"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // openStrangerPolicy opens the log of flows, and returns the rules for the guests of strangers.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // streamUseInterval is how often one key's streams to one confidential replica become an event. Each connection to

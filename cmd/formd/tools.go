@@ -3,8 +3,8 @@ package main
 import (
 	"os/exec"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/tools"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/tools"
 )
 
 // vmTools are the programs without which no VM starts.

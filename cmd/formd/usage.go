@@ -6,10 +6,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/cmd/internal/usage/ledger"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/node/usage/ledger"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func (d *formd) openUsage() error {

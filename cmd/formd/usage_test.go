@@ -13,12 +13,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/api"
-	verbs "github.com/formthefog/formation/cmd/internal/client"
-	"github.com/formthefog/formation/cmd/internal/usage"
-	"github.com/formthefog/formation/cmd/internal/usage/report"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/testwait"
+	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/usage"
+	"github.com/formthefog/formation/internal/owner/usage/report"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestOwnersAndOperatorsSeeTheirUsageAndNobodyElseDoes(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/testing/golden"
 )
 
 const tick = 250 * time.Millisecond

@@ -22,7 +22,7 @@ import (
 	"github.com/multiformats/go-multihash"
 	"github.com/u-root/u-root/pkg/cpio"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
 )
 

@@ -17,8 +17,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/attest"
-	"github.com/formthefog/formation/internal/verity"
+	"github.com/formthefog/formation/internal/confidential/attest"
+	"github.com/formthefog/formation/internal/confidential/verity"
 	"github.com/formthefog/formation/store"
 )
 

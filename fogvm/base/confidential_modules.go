@@ -20,7 +20,7 @@ import (
 
 	"github.com/u-root/u-root/pkg/cpio"
 
-	"github.com/formthefog/formation/internal/squashfs"
+	"github.com/formthefog/formation/internal/packing/squashfs"
 )
 
 // The modules in a confidential initramfs. It has no modprobe, so a cipher comes before its users.

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/formthefog/formation/internal/ovmf"
+	"github.com/formthefog/formation/internal/confidential/ovmf"
 	"github.com/formthefog/formation/store"
 )
 

@@ -10,9 +10,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/imagetest"
-	"github.com/formthefog/formation/internal/ovmf/ovmftest"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/confidential/ovmf/ovmftest"
+	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // mmdebstrap dies with a killed build. The next build removes only the dead build's files.

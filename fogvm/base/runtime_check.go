@@ -12,8 +12,8 @@ import (
 
 	"github.com/u-root/u-root/pkg/cpio"
 
-	"github.com/formthefog/formation/internal/attest"
-	"github.com/formthefog/formation/internal/ovmf"
+	"github.com/formthefog/formation/internal/confidential/attest"
+	"github.com/formthefog/formation/internal/confidential/ovmf"
 	"github.com/formthefog/formation/store"
 )
 

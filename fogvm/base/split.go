@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/squashfs"
+	"github.com/formthefog/formation/internal/packing/squashfs"
 	"github.com/formthefog/formation/store"
 )
 

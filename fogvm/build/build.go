@@ -44,8 +44,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/lockfile"
-	"github.com/formthefog/formation/internal/squashfs"
+	"github.com/formthefog/formation/internal/packing/lockfile"
+	"github.com/formthefog/formation/internal/packing/squashfs"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/squashfs"
+	"github.com/formthefog/formation/internal/packing/squashfs"
 )
 
 // maxAccountFile limits /etc/passwd and related files, which are read into memory.

@@ -13,7 +13,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/lockfile"
+	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store/formfile"
 )
 

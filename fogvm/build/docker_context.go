@@ -13,8 +13,8 @@ import (
 	contfs "github.com/containerd/continuity/fs"
 	"github.com/tonistiigi/fsutil"
 
-	"github.com/formthefog/formation/internal/buildplan"
-	"github.com/formthefog/formation/internal/textfile"
+	"github.com/formthefog/formation/internal/packing/buildplan"
+	"github.com/formthefog/formation/internal/text/textfile"
 	"github.com/formthefog/formation/store/formfile"
 )
 

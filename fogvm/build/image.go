@@ -1,7 +1,7 @@
 package build
 
 import (
-	"github.com/formthefog/formation/internal/buildplan"
+	"github.com/formthefog/formation/internal/packing/buildplan"
 )
 
 // Limits on the layers of a pack that is built from an image. A guest can stack 62; the rest are

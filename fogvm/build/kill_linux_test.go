@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestKilled(t *testing.T) {

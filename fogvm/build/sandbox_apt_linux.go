@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/lockfile"
+	"github.com/formthefog/formation/internal/packing/lockfile"
 )
 
 // This file runs in the sandbox. It lets apt do all resolving and verifying: a lock becomes pins,

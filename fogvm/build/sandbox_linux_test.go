@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // othersMount reports whether a line of mountinfo belongs to concurrent tests of other packages.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/text/clip"
 )
 
 // allocationErrors are the messages of programs whose memory allocation failed. limit is the

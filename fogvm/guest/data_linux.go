@@ -12,7 +12,7 @@ import (
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/seed"
+	"github.com/formthefog/formation/internal/guest/seed"
 	"github.com/formthefog/formation/store/run"
 )
 

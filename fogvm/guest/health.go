@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/text/clip"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

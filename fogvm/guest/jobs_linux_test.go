@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestARunLeavesNoProcessBehind(t *testing.T) {

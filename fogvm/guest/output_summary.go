@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/text/clip"
 )
 
 // errorKeywords identify the lines of output that describe a failure, the clearest first.

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/text/clip"
 )
 
 // MaxReason limits a Status.Reason, in bytes. Reasons travel in signed claims, which are bounded.

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/internal/tmpfiles"
+	"github.com/formthefog/formation/internal/guest/tmpfiles"
 )
 
 // makeRuntimeFiles creates what packages expect in folders such as /run, which are empty at each

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/formthefog/formation/internal/tmpfiles"
+	"github.com/formthefog/formation/internal/guest/tmpfiles"
 )
 
 // The boot creates what packages expect in /run, and follows no links.

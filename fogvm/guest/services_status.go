@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/text/clip"
 	"github.com/formthefog/formation/store/run"
 )
 

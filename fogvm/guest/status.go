@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/text/clip"
 )
 
 // settleTime is how long an application without checks has to run to be ready.

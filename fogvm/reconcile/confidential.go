@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/custody"
-	"github.com/formthefog/formation/internal/keyrelay"
+	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/confidential/keyrelay"
 	"github.com/formthefog/formation/store"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/copies"
-	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/replication/copies"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/store"
 )
 

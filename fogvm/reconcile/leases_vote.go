@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/text/clip"
 	"github.com/formthefog/formation/store/whole"
 )
 

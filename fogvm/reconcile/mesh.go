@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/meshaddr"
+	"github.com/formthefog/formation/internal/protocol/meshaddr"
 	"github.com/formthefog/formation/wg"
 )
 

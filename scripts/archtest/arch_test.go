@@ -19,7 +19,7 @@ import (
 
 const module = "github.com/formthefog/formation/"
 
-// rule is one package's row of the table in ARCHITECTURE.md.
+// rule is one package's row of the table in packages.md.
 type rule struct {
 	pkg     string   // a path, or a pattern that ends in "/..."
 	may     []string // the packages of this module that it may import directly
@@ -28,10 +28,10 @@ type rule struct {
 
 var quoted = regexp.MustCompile("`([^`]+)`")
 
-// readRules parses the table of packages in ARCHITECTURE.md.
+// readRules parses the table of packages in packages.md.
 func readRules(t *testing.T) (rules []rule) {
 	t.Helper()
-	page, err := os.ReadFile("../../ARCHITECTURE.md")
+	page, err := os.ReadFile("packages.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func readRules(t *testing.T) (rules []rule) {
 		}
 	}
 	if len(rules) == 0 {
-		t.Fatal("ARCHITECTURE.md has no table of packages")
+		t.Fatal("packages.md has no table of packages")
 	}
 	return rules
 }
@@ -134,14 +134,14 @@ func ruleFor(rules []rule, pkg string) (rule, bool) {
 func forbiddenImports(rules []rule, pkg string, imports []string) (found []string) {
 	r, ok := ruleFor(rules, pkg)
 	if !ok {
-		return []string{fmt.Sprintf("%s has no row in the table of ARCHITECTURE.md; add one", pkg)}
+		return []string{fmt.Sprintf("%s has no row in the table of packages.md; add one", pkg)}
 	}
 	for _, i := range imports {
 		target, own := strings.CutPrefix(i, module)
 		targetRule, _ := ruleFor(rules, target)
 		if own && !strings.HasPrefix(target, pkg+"/internal/") && !strings.Contains(targetRule.purpose, "**common**") &&
 			!slices.ContainsFunc(r.may, func(p string) bool { return matches(p, target) }) {
-			found = append(found, fmt.Sprintf("%s imports %s, which ARCHITECTURE.md does not allow (%s)", pkg, target, r.purpose))
+			found = append(found, fmt.Sprintf("%s imports %s, which packages.md does not allow (%s)", pkg, target, r.purpose))
 		}
 	}
 	return found
@@ -151,7 +151,7 @@ func TestEveryRowNamesAPackage(t *testing.T) {
 	for _, r := range readRules(t) {
 		for _, pattern := range append([]string{r.pkg}, r.may...) {
 			if !slices.ContainsFunc(ours(t), func(p listed) bool { return matches(module+pattern, p.ImportPath) }) {
-				t.Errorf("ARCHITECTURE.md names %s, which does not exist", pattern)
+				t.Errorf("packages.md names %s, which does not exist", pattern)
 			}
 		}
 	}
@@ -230,7 +230,7 @@ var frontEndOnly = regexp.MustCompile(`"(flag|golang.org/x/term|github.com/(spf1
 func TestClientServesEveryFrontEnd(t *testing.T) {
 	var files []string
 	for _, name := range []string{"client", "deploy"} {
-		more, err := filepath.Glob("../../cmd/internal/" + name + "/*.go")
+		more, err := filepath.Glob("../../internal/owner/" + name + "/*.go")
 		if err != nil || len(more) == 0 {
 			t.Fatalf("%s: %d files: %v", name, len(more), err)
 		}

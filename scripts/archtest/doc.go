@@ -1,4 +1,4 @@
 // Package archtest contains the tests of the repository as a whole. They enforce the imports and
-// the purity that the table in ARCHITECTURE.md declares, the released Go names, fuzz targets for
+// the purity that the table in packages.md declares, the released Go names, fuzz targets for
 // parsers, and the links in the docs.
 package archtest

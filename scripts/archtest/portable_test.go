@@ -6,7 +6,7 @@ import (
 
 	gopackages "golang.org/x/tools/go/packages"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // form needs neither cgo nor Linux. The test checks the types of form and of all its dependencies

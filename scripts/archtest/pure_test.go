@@ -16,7 +16,7 @@ import (
 	"testing"
 )
 
-// drivers matches the files that may touch the world, in packages that ARCHITECTURE.md calls pure.
+// drivers matches the files that may touch the world, in packages that packages.md calls pure.
 var drivers = map[string]*regexp.Regexp{"wg": regexp.MustCompile(`^(mesh|fake)\.go$`)}
 
 // impure lists the functions and packages that read the world. Methods of a *rand.Rand that was
@@ -47,7 +47,7 @@ func TestCoreIsPure(t *testing.T) {
 		}
 	}
 	if len(patterns) == 0 {
-		t.Fatal("ARCHITECTURE.md marks no package as pure")
+		t.Fatal("packages.md marks no package as pure")
 	}
 	deps, err := goList(append([]string{"-export", "-deps"}, patterns...)...)
 	if err != nil {

@@ -16,20 +16,20 @@ import (
 // textSearches lists the functions besides codes.FromText that may search a reason or the text of an
 // error, and why. An entry is a package's folder, or the folder and a function.
 var textSearches = map[string]string{
-	"cmd/formd listenProblem":                "libp2p keeps only the text of the system's error",
-	"cmd/internal/client explainUnreachable": "api.Client keeps only the text of the system's error",
-	"cmd/internal/agent isRefused":           "gVisor keeps only the text of its error",
-	"fogvm/internal/guestnet DialTCP":        "gVisor keeps only the text of its error",
-	"cmd/internal/compose":                   "the compose library reports positions only in texts",
-	"sim/scenario explainYAMLError":          "the YAML library reports positions only in texts",
-	"internal/doctest Resolve":               "pflag has no type for the error",
-	"cmd/formd hasText":                      "libp2p keeps only the texts of some transports' errors",
-	"p2p IsClockError":                       "libp2p's TLS has no type for the error",
-	"cmd/internal/wellknown unreachable":     "a Reason of crypto/x509 is a number, not a text",
-	"p2p warnIfClockSkew":                    "it quotes the dates from an error of TLS",
-	"cmd/internal/api Err":                   "it separates the hint from a stream's error",
-	"cmd/internal/swarm firstLine":           "it only shortens a message",
-	"crdt/place/plan shortageReason":         "it only mends the grammar of a message",
+	"cmd/formd listenProblem":                  "libp2p keeps only the text of the system's error",
+	"internal/owner/client explainUnreachable": "api.Client keeps only the text of the system's error",
+	"internal/owner/agent isRefused":           "gVisor keeps only the text of its error",
+	"fogvm/internal/guestnet DialTCP":          "gVisor keeps only the text of its error",
+	"internal/owner/compose":                   "the compose library reports positions only in texts",
+	"sim/scenario explainYAMLError":            "the YAML library reports positions only in texts",
+	"internal/testing/doctest Resolve":         "pflag has no type for the error",
+	"cmd/formd hasText":                        "libp2p keeps only the texts of some transports' errors",
+	"p2p IsClockError":                         "libp2p's TLS has no type for the error",
+	"internal/protocol/wellknown unreachable":  "a Reason of crypto/x509 is a number, not a text",
+	"p2p warnIfClockSkew":                      "it quotes the dates from an error of TLS",
+	"internal/protocol/api Err":                "it separates the hint from a stream's error",
+	"internal/owner/swarm firstLine":           "it only shortens a message",
+	"crdt/place/plan shortageReason":           "it only mends the grammar of a message",
 }
 
 // Programs decide by codes, so that a message can be reworded without changing a decision.

@@ -12,8 +12,8 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"github.com/formthefog/formation/internal/image"
-	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/internal/packing/image"
+	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 )
 

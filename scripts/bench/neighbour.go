@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/flowlog"
+	"github.com/formthefog/formation/internal/node/flowlog"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 

@@ -11,9 +11,9 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/attest/simulated"
-	"github.com/formthefog/formation/internal/chainfile"
-	"github.com/formthefog/formation/internal/custody/custodytest"
+	"github.com/formthefog/formation/internal/confidential/attest/simulated"
+	"github.com/formthefog/formation/internal/confidential/chainfile"
+	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 	storerun "github.com/formthefog/formation/store/run"
 )
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // newRepository returns a git repository with only the scripts.

@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/formthefog/formation/internal/testtier"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // repeatUntilDone interrupts a command at each of its steps in turn, and returns those steps.

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/imagetest"
-	"github.com/formthefog/formation/internal/testtier"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // fourStepsLimit is how long the four steps may take on an idle machine with two cores and no KVM.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	rules "github.com/formthefog/formation/internal/copyrules"
+	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // write is the content of a copy: a guest's last write, and all before it.

@@ -10,10 +10,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	rules "github.com/formthefog/formation/internal/copyrules"
+	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
-// The files copies*.go model the service that keeps copies (internal/copies). Package copyrules makes
+// The files copies*.go model the service that keeps copies (internal/replication/copies). Package copyrules makes
 // its decisions, and plan.Plan its wishes. It works in rounds: it sends requests at one tick, and acts on
 // their answers at the next. A copy of any size arrives in one message.
 

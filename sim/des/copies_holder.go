@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	rules "github.com/formthefog/formation/internal/copyrules"
+	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // copyLead is the epoch that a node leads.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	rules "github.com/formthefog/formation/internal/copyrules"
+	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 type copyOp int64

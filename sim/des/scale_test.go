@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // long enables the tests that take many minutes of CPU.

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // Four hosts, of which the owner names two and vouches for two, among 101 nodes that claim 4 TiB each.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/live/internal/confidential"
 	"github.com/formthefog/formation/sim/scenario"

@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/testing/golden"
 )
 
 func sampleRecording() *Recording {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/testing/golden"
 )
 
 // docs/scenarios.md lists every verb with its description from Verbs.

@@ -11,7 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/formthefog/formation/internal/textfile"
+	"github.com/formthefog/formation/internal/text/textfile"
 )
 
 // Limits of a scenario file.

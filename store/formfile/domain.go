@@ -3,8 +3,8 @@ package formfile
 import (
 	"strings"
 
-	"github.com/formthefog/formation/internal/domain"
-	"github.com/formthefog/formation/internal/domain/typed"
+	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/domain/typed"
 )
 
 func (p *parser) parseDomain(in *instr) {

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"unicode/utf8"
 
-	"github.com/formthefog/formation/internal/golden"
-	"github.com/formthefog/formation/internal/textfile"
+	"github.com/formthefog/formation/internal/testing/golden"
+	"github.com/formthefog/formation/internal/text/textfile"
 )
 
 // TestGood compares the parsed valid files with testdata/good/*.json.

@@ -23,7 +23,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun/netstack"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/embedded"
 	"github.com/formthefog/formation/wg/wgtest"

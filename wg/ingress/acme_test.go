@@ -25,7 +25,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // acmeServer is an ACME authority (RFC 8555) on loopback, for one account and one order at a time.

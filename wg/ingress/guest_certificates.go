@@ -17,7 +17,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 	"github.com/formthefog/formation/store/whole"
 )
 

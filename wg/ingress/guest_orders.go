@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func (f *front) sets(s Service) { f.Set(Desired{Sites: map[string]Service{"site": s}}) }

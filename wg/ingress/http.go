@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // A client waits for its site's first certificate, even beyond the usual handshake timeout.

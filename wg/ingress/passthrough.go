@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 	"github.com/formthefog/formation/p2p/panics"
 )
 

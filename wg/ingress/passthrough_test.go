@@ -18,9 +18,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest/site"
-	"github.com/formthefog/formation/internal/custody/custodytest"
-	"github.com/formthefog/formation/internal/sitelink"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	storerun "github.com/formthefog/formation/store/run"
 )
 

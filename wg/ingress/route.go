@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 )
 
 // siteHost is what the sites of one host have in common.

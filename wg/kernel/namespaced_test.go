@@ -22,7 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/carrier"
 	"github.com/formthefog/formation/wg/wgtest"

@@ -58,11 +58,11 @@ type Spec struct {
 	Vouches []Vouches
 	// OwnerIsPublic means that the owner is a public member: it has a budget. The View fills it.
 	OwnerIsPublic bool
-	// PackProofs show that the owner knows the content of its latest packs; see cmd/internal/packguard.
+	// PackProofs show that the owner knows the content of its latest packs; see internal/node/packguard.
 	PackProofs []string
 	// PublicChain lets ingress nodes give the instance's signed statements to anybody.
 	PublicChain bool
-	// Domains are the rules of the owner's own DNS names; see internal/domain. They are no part of a release.
+	// Domains are the rules of the owner's own DNS names; see internal/protocol/domain. They are no part of a release.
 	Domains []string
 	// Grant is nil unless the instance is confidential; but see IsConfidential.
 	Grant *Grant

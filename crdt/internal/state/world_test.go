@@ -17,7 +17,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestMain lowers rapid's number of cases, because each one signs and merges a long history.

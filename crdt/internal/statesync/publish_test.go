@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/internal/noderecord"
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // These repeat limits of package state.

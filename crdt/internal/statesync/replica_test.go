@@ -14,7 +14,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // fakeNet connects replicas in memory. Gossip reaches every replica that is not cut off, or none if

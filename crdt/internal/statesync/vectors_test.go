@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/testing/golden"
 )
 
 // vector is one example of docs/wire.md for a second implementation.

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/copyrules"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // ReplicaCopies tells how well the data of one replica is protected, as one node sees it.

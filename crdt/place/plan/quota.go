@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/diskquota"
+	"github.com/formthefog/formation/internal/protocol/diskquota"
 )
 
 const reasonOverQuota = "over its owner's quota: "

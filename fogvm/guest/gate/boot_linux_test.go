@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )

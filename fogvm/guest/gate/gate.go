@@ -31,7 +31,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )

@@ -16,8 +16,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
-	"github.com/formthefog/formation/internal/custody"
-	"github.com/formthefog/formation/internal/custody/custodytest"
+	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/p2p/panics"
 )
 

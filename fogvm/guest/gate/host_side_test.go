@@ -13,8 +13,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
-	"github.com/formthefog/formation/internal/custody"
-	"github.com/formthefog/formation/internal/custody/custodytest"
+	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 )
 
 // patience limits every wait. It is long, because an emulated VM on a busy machine is slow.

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/attest/guestreport"
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/attest/guestreport"
+	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/store/rootnode"
 )
 

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest/gate/internal/disks"
 	"github.com/formthefog/formation/fogvm/guest/gate/internal/firewall"
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/custody"
 )
 
 // Mount points that only the gate sees.

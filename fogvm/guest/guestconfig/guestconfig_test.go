@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/runtest"
+	"github.com/formthefog/formation/internal/testing/runtest"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/meshaddr"
+	"github.com/formthefog/formation/internal/protocol/meshaddr"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
 )

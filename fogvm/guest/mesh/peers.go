@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/meshaddr"
+	"github.com/formthefog/formation/internal/protocol/meshaddr"
 	"github.com/formthefog/formation/wg"
 )
 

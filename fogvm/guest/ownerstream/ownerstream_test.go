@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/custody/custodytest"
+	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 	"github.com/formthefog/formation/store/run"
 )
 

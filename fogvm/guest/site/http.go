@@ -9,8 +9,8 @@ import (
 	"net/http/httputil"
 	"time"
 
-	"github.com/formthefog/formation/internal/chainfile"
-	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/confidential/chainfile"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 )
 
 func (s *Site) newHandler() http.Handler {

@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/crypto/acme"
 
-	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 )
 
 const (

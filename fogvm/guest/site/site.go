@@ -29,9 +29,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/custody"
-	"github.com/formthefog/formation/internal/domain"
-	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )

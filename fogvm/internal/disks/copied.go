@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
-	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/replication/disklog"
 )
 
 // Other nodes may keep copies of a VM's disks. Such a VM has a folder in copiesDir, on its holder and

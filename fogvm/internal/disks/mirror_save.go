@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
-	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/replication/disklog"
 )
 
 // savedCopyPrefix begins the names of the checkpoints that SaveCopy makes.

@@ -20,8 +20,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
-	"github.com/formthefog/formation/internal/disklog"
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/replication/disklog"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 const mirrorVM = "web-0"

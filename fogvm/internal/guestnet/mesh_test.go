@@ -23,7 +23,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func addrPort(s string) netip.AddrPort { return netip.MustParseAddrPort(s) }

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
-	"github.com/formthefog/formation/internal/flowlog"
+	"github.com/formthefog/formation/internal/node/flowlog"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/formthefog/formation/internal/fairshare"
-	"github.com/formthefog/formation/internal/flowlog"
+	"github.com/formthefog/formation/internal/node/fairshare"
+	"github.com/formthefog/formation/internal/node/flowlog"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

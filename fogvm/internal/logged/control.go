@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/replication/disklog"
 )
 
 // Each call has a connection of its own, with one request and one reply. After the reply to opFeed,

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/replication/disklog"
 )
 
 // The paused VM of a live move keeps its connections to Disks that have no open Log. It must not run

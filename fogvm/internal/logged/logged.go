@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/nbd"
-	"github.com/formthefog/formation/internal/copyrules"
-	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/replication/disklog"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

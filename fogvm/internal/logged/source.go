@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
-	"github.com/formthefog/formation/internal/disklog"
+	"github.com/formthefog/formation/internal/replication/disklog"
 )
 
 // Source does for Disks everything that needs a path. It may be in another process, so that Disks can

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/formthefog/formation/internal/testtier"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // listen serves disk until the test ends. run starts a real client; "URI" stands for the server.

@@ -19,8 +19,8 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/formthefog/formation/internal/backups/place"
-	"github.com/formthefog/formation/internal/testtier"
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 const bucket = "backups"

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/testwait"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestTheBrowserGetsAPrivateFileInsteadOfTheLink(t *testing.T) {

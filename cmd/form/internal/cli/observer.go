@@ -3,7 +3,7 @@ package cli
 import (
 	"io"
 
-	"github.com/formthefog/formation/cmd/internal/progress"
+	"github.com/formthefog/formation/internal/text/progress"
 )
 
 // Observe shows an event of a call. It is a progress.Observer.

@@ -27,9 +27,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/custody"
-	"github.com/formthefog/formation/internal/custody/custodytest"
-	"github.com/formthefog/formation/internal/keyrelay"
+	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
+	"github.com/formthefog/formation/internal/confidential/keyrelay"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store/run"
 )

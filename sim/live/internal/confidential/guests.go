@@ -6,10 +6,10 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/formthefog/formation/internal/attest"
-	"github.com/formthefog/formation/internal/custody"
-	"github.com/formthefog/formation/internal/custody/custodytest"
-	"github.com/formthefog/formation/internal/keyrelay"
+	"github.com/formthefog/formation/internal/confidential/attest"
+	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
+	"github.com/formthefog/formation/internal/confidential/keyrelay"
 )
 
 const keeperID = "the key keeper"

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/custody"
 )
 
 // claimAttribute, on the top folder of a file system, names the replica that uses it. A clone keeps the key and

@@ -22,7 +22,7 @@ import (
 
 	"golang.org/x/crypto/xts"
 
-	"github.com/formthefog/formation/internal/custody"
+	"github.com/formthefog/formation/internal/confidential/custody"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/verity/veritysize"
+	"github.com/formthefog/formation/internal/confidential/verity/veritysize"
 	"github.com/formthefog/formation/store/rootnode"
 )
 

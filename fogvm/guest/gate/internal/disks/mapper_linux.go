@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/verity/veritysize"
+	"github.com/formthefog/formation/internal/confidential/verity/veritysize"
 )
 
 // AwaitDevice returns the virtio disk whose serial begins with prefix. The serial is only the host's hint

@@ -1,0 +1,63 @@
+// Package abuse answers abuse reports: it reads the addresses and times that such reports contain, and
+// finds them in a node's log of flows. It contacts nobody, and judges nothing.
+package abuse
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/internal/node/flowlog"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+// zoneSpan covers a report whose time has any wrong time zone.
+const zoneSpan = 26 * time.Hour
+
+var gapReasons = map[flowlog.Cause]string{
+	flowlog.NotKept:     "the log does not reach back that far",
+	flowlog.Overflow:    "it opened more connections than its shim could keep for formd",
+	flowlog.Interrupted: "its VM or the host ended before its flows were saved",
+	flowlog.OlderShim:   "an older version of formd started it, so its flows are not logged",
+	flowlog.Damaged:     "a part of the log is damaged",
+}
+
+// Find answers a query from a node's log.
+func Find(ctx context.Context, log *flowlog.Log, q api.FlowQuery) (api.FlowReport, error) {
+	out := api.FlowReport{At: q.At.UTC(), Within: int(q.Within.Seconds()), Matches: []api.FlowMatch{}, Gaps: []api.FlowGap{}}
+	found, err := log.Find(ctx, flowlog.Query(q))
+	if err != nil {
+		return out, err
+	}
+	for _, m := range found.Matches {
+		match := api.FlowMatch{Guest: describeGuest(m.Guest), By: string(m.Role), Certain: m.Certain, Count: m.Count, First: m.First, Last: m.Last, Flows: []api.Flow{}}
+		for _, f := range m.Flows {
+			protocol := "tcp"
+			if f.UDP {
+				protocol = "udp"
+			}
+			match.Flows = append(match.Flows, api.Flow{Protocol: protocol, Source: f.From.String(), Destination: f.To.String(), Start: f.Start, LastSeen: f.Seen, Refused: f.From == flowlog.NoSource})
+		}
+		out.Matches = append(out.Matches, match)
+	}
+	for _, g := range found.Gaps {
+		out.Gaps = append(out.Gaps, api.FlowGap{From: g.From, To: g.To, Code: string(g.Cause), Reason: gapReasons[g.Cause], Guest: describeGuest(g.Guest)})
+	}
+	if len(out.Matches) > 0 || q.Within >= zoneSpan {
+		return out, nil
+	}
+	q.Within = zoneSpan
+	found, err = log.Find(ctx, flowlog.Query(q))
+	if i := slices.IndexFunc(found.Matches, func(m flowlog.Match) bool { return m.Certain }); i >= 0 {
+		out.Nearest = &found.Matches[i].Flows[0].Start
+	}
+	return out, err
+}
+
+func describeGuest(g flowlog.Guest) api.FlowGuest {
+	instance, slot, _ := strings.Cut(g.VM, "-")
+	number, _ := strconv.Atoi(slot) // formd names each VM "INSTANCE-SLOT"
+	return api.FlowGuest{Instance: instance, Name: g.Name, Slot: number, Owner: g.Owner}
+}

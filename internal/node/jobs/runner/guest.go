@@ -1,0 +1,70 @@
+package runner
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/node/jobs/ledger"
+)
+
+// ErrNoVM means that a replica's VM does not run, or is stopping.
+var ErrNoVM = errors.New("the replica's VM does not run")
+
+// callTimeout limits each call that does not wait for a run.
+const callTimeout = 30 * time.Second
+
+// greetGuest returns the name of the boot of the leader's guest.
+func (w *worker) greetGuest(ctx context.Context, i Instance) (boot string, err error) {
+	r := ledger.Run{Slot: i.Roles.Leader.Slot, Service: i.Jobs[w.job].Service, Boot: newID()}
+	answer, err := w.callGuest(ctx, r, guest.JobCall{Verb: guest.JobHello})
+	switch {
+	case codes.Of(err) == codes.NoProgram:
+		return "", fmt.Errorf("an older formd has started its VM; restart it once: form manage restart %s", i.Spec.Name)
+	case err == nil && !ledger.IsID(answer.Boot):
+		return "", errors.New("its guest gives an invalid answer")
+	}
+	return answer.Boot, err
+}
+
+func (w *worker) callGuest(ctx context.Context, r ledger.Run, call guest.JobCall) (answer guest.JobAnswer, err error) {
+	limit := callTimeout
+	if call.Verb == guest.JobWait {
+		limit = refresh // the next step waits again
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	call.Boot, call.Run, call.Job = r.Boot, r.ID, w.job
+	text, err := json.Marshal(call)
+	if err != nil {
+		return answer, err
+	}
+	conn, err := w.cfg.Exec(ctx, w.instance, r.Slot, guest.ExecRequest{Argv: []string{guest.JobCommand, string(text)}, Service: r.Service, Codes: true})
+	if err != nil {
+		return answer, err
+	}
+	var out answerBuffer
+	if _, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdout: &out, Stderr: io.Discard}); err != nil {
+		return answer, codes.Of(err).Wrap(fmt.Errorf("ask the guest: %s", guest.ClipReason(err.Error())))
+	}
+	if err := json.Unmarshal(out.text.Bytes(), &answer); err != nil || len(answer.Output) > guest.MaxJobOutput {
+		return guest.JobAnswer{}, errors.New("its guest gives an invalid answer")
+	}
+	return answer, nil
+}
+
+// answerBuffer has room for one guest.JobAnswer.
+type answerBuffer struct{ text bytes.Buffer }
+
+func (b *answerBuffer) Write(p []byte) (int, error) {
+	if b.text.Len()+len(p) > 2*guest.MaxJobOutput {
+		return 0, errors.New("the answer is too long")
+	}
+	return b.text.Write(p)
+}

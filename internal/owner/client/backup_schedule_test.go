@@ -1,0 +1,41 @@
+package client
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+func TestOlderNodeGetsNoSchedule(t *testing.T) {
+	n := newNode(t)
+	c, i := n.dial(), n.addInstance("web")
+	i.Desired.Replicas, i.Replicas = 1, []api.Replica{{Node: stmt.KeyOf(nodeKey)}}
+	n.runReplica(i.ID)
+	_, err := c.Network(t.Context()) // the featureless node names neither its network nor its addresses
+	must(t, errors.Join(err, c.Reach(t.Context(), stmt.KeyOf(nodeKey))))
+	n.featureless.Store(true)
+	_, err = c.SetBackups(t.Context(), i, ScheduleRequest{Place: place.Address{To: "nightly"}})
+	if spec, _ := n.state.View().Instance(i.ID); !errors.Is(err, ErrOutdated) || spec.Backups.Seconds != 0 || len(n.state.View().Secrets(i.ID)) > 0 {
+		t.Errorf("got %v, and the spec %+v", err, spec)
+	}
+}
+
+func TestCredentialsStayWithTheirPlace(t *testing.T) {
+	old := place.Address{To: "s3://one", Endpoint: "https://one.test", Region: "r", AccessKey: "a", SecretKey: "b"}
+	newKeys := old
+	newKeys.AccessKey, newKeys.SecretKey = "c", "d"
+	for given, want := range map[place.Address]place.Address{
+		{}:                               old,
+		{To: old.To}:                     old,
+		{AccessKey: "c", SecretKey: "d"}: newKeys,
+		{To: "s3://two"}:                 {To: "s3://two"},
+		{Endpoint: "https://two.test"}:   {To: old.To, Endpoint: "https://two.test"},
+	} {
+		if got := mergePlaces(old, given); got != want {
+			t.Errorf("%#v gives %#v", given, got)
+		}
+	}
+}

@@ -1,0 +1,186 @@
+// Package client has the verbs of Formation for every front end: ship, change, wait, secrets and
+// the rest.
+//
+// Guarantees: a Client is safe for concurrent use. It reads no environment variable, does not
+// depend on the working directory, and never prints or asks. A call reports its progress to the
+// observer in its context; see package progress. [Explain] turns every error into a text, hints and
+// an exit code.
+//
+// Not guaranteed: that texts stay the same. Decide by exit codes and by the kinds of events.
+package client
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ipfs/boxo/blockstore"
+	"github.com/ipfs/go-datastore"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/download"
+	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+// Config has the settings of a Client.
+type Config struct {
+	Route swarm.Route
+	// Key opens the caller's private key. It is called when the key is first needed, and only once.
+	Key func() (ed25519.PrivateKey, error)
+	// PublicKey returns the caller's public key without opening the private one. It may be nil.
+	PublicKey func() (stmt.Key, error)
+	// KnownKey is the public half of Key, if that is known without a password. It may be zero.
+	KnownKey stmt.Key
+	// ActsFor is the owner that a device key acts for. It is zero if Key is the owner's key.
+	ActsFor stmt.Key
+	// Keyless says that the caller has no key. On a node's socket it can still read all instances.
+	Keyless bool
+	// KeyNeedsPrompt reports whether Key would ask for a password, which a status must not cause. It may be nil.
+	KeyNeedsPrompt func() bool
+	// SSHKeys returns further keys that may log in to every instance that is shipped. It may be nil.
+	// The owner has deleted the removed ones from that list.
+	SSHKeys func() (listed, removed []string, err error)
+	// Hosts are those of new instances whose request names none. It may be nil.
+	Hosts Hosts
+	// Store has the caller's packs. Verbs that send or fetch a pack need it.
+	Store  *Store
+	Logger *slog.Logger // may be nil
+	// ConfidentialDir remembers the caller's confidential instances; see grant.Memory. It may be "".
+	ConfidentialDir string
+	// InvitesDir remembers the invites that the caller signs as a network's founder. It may be "".
+	InvitesDir string
+	// QuotasDir remembers the limits of owners beyond their removal. It may be "".
+	QuotasDir string
+
+	// For [Client.Packer]:
+	CacheDir       string            // "" means a folder beside the store
+	Mirrors        string            // see packer.MirrorsVariable
+	Insecure       string            // see packer.InsecureVariable
+	Release        *download.Release // may be nil
+	NoLocalBuilder bool              // see packer.OnNodeVariable
+	Publishers     []string          // keys whose names of bases count, besides those of the ticket
+}
+
+// Client acts for one owner, over one connection to a swarm. The caller must close it.
+type Client struct {
+	*swarm.Conn
+	cfg Config
+
+	keyMu  sync.Mutex // also keeps cfg.Key and cfg.PublicKey from running at once
+	key    ed25519.PrivateKey
+	keyErr error
+
+	streams            atomic.Int32 // of events, for waits
+	offers             sync.Map     // by packOffer
+	changedAt          sync.Map     // time.Time by instance ID; see ExpectStop
+	awaitsSecretsSince sync.Map     // time.Time by instance ID; only for a limited key
+	packSentAt         sync.Map     // time.Time by CID: when a node last received the pack from this client
+	refusedAt          sync.Map     // seenRefusal by instance ID
+
+	memory          grant.Memory
+	specs           sync.Map // verified crdt.Spec by instance ID
+	queries         sync.Map // query by the ID of an instance that a node has offered without its spec
+	crashes         sync.Map // see recallCrash
+	holders         sync.Map // *keyHolder by instance ID
+	toldUnprotected sync.Map // by instance ID
+	readLocks       sync.Map // by instance ID and pack; see learnLocks
+
+	namesMu sync.Mutex
+	names   crdt.NodeNames
+	namesAt time.Time
+}
+
+// Dial connects to a swarm.
+func Dial(ctx context.Context, cfg Config) (_ *Client, err error) {
+	step := progress.Start(ctx, KindConnect, "connecting")
+	defer step.Done()
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	c := &Client{cfg: cfg, memory: grant.Memory{Dir: cfg.ConfidentialDir}}
+	conn := swarm.Config{Key: c.Key, Owner: cfg.ActsFor, NameKey: c.nameKey, Logger: cfg.Logger}
+	if cfg.Store != nil {
+		served := servedBlocks{blockstore.NewBlockstore(datastore.NewNullDatastore()), cfg.Store}
+		conn.Blocks, conn.Source, conn.MayGet = served, served, c.mayGet
+	}
+	c.Conn, err = cfg.Route.Dial(ctx, conn, func(format string, args ...any) { progress.Note(ctx, KindConnect, format, args...) })
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// Key returns the caller's private key.
+func (c *Client) Key() (ed25519.PrivateKey, error) {
+	c.keyMu.Lock()
+	defer c.keyMu.Unlock()
+	switch {
+	case c.key != nil || c.keyErr != nil:
+	case c.cfg.Key == nil:
+		c.keyErr = usererr.Errorf(api.ExitNotFound, "this needs a key, and the client has none")
+	default:
+		c.key, c.keyErr = c.cfg.Key()
+	}
+	return c.key, c.keyErr
+}
+
+// Owner returns the owner that the caller is or acts for. It opens the key only if it must.
+func (c *Client) Owner() (stmt.Key, error) {
+	if !c.cfg.ActsFor.IsZero() {
+		return c.cfg.ActsFor, nil
+	}
+	if c.cfg.PublicKey != nil {
+		c.keyMu.Lock()
+		defer c.keyMu.Unlock()
+		return c.cfg.PublicKey()
+	}
+	key, err := c.Key()
+	if err != nil {
+		return stmt.Key{}, err
+	}
+	return stmt.KeyOf(key), nil
+}
+
+// Ticket returns the ticket that the connection uses, or nil.
+func (c *Client) Ticket() *stmt.Ticket { return c.cfg.Route.Ticket }
+
+// PackStore returns the folder with the caller's packs, or nil.
+func (c *Client) PackStore() *Store { return c.cfg.Store }
+
+// WithStore calls f with the caller's packs; see [Store.Use].
+func (c *Client) WithStore(ctx context.Context, f func(*store.Store) error) error {
+	if c.cfg.Store == nil {
+		return errors.New("this needs a pack store, and the client has none")
+	}
+	return c.cfg.Store.Use(ctx, f)
+}
+
+// The kinds of the events that this package emits.
+const (
+	KindConnect  progress.Kind = "connect"
+	KindStore    progress.Kind = "store"    // the pack store is busy
+	KindFetch    progress.Kind = "fetch"    // a pack comes from the swarm
+	KindSend     progress.Kind = "send"     // a pack goes to a node
+	KindHold     progress.Kind = "hold"     // how many nodes have stored a pack
+	KindWait     progress.Kind = "wait"     // an instance's state during a wait
+	KindShortage progress.Kind = "shortage" // fewer replicas run than the owner asked for
+	KindQuota    progress.Kind = "quota"    // the owner's quota holds a change back
+	KindSilent   progress.Kind = "silent"   // a node does not answer
+	KindOldNode  progress.Kind = "old-node" // a node's formd is too old for something
+	KindDisk     progress.Kind = "disk"     // what happens to a disk or a volume
+	KindShip     progress.Kind = "ship"     // an instance is signed
+	KindSettings progress.Kind = "settings" // an update keeps or loses a setting of earlier ships
+	KindVoters   progress.Kind = "voters"
+	KindMembers  progress.Kind = "members" // what a change to the network's nodes, members or devices entails
+	KindNoEvents progress.Kind = "no-events"
+	KindSecrets  progress.Kind = "secrets" // which nodes can read the secrets
+)

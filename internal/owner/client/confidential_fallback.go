@@ -1,0 +1,143 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+)
+
+// The fallback of a confidential release gets the secrets that the release has replaced; see crdt.View.ReleaseSecrets.
+// A host may start the fallback whenever it likes, and a replaced password may have leaked. So the owner withdraws
+// those values as soon as the release has passed its trial.
+
+// signFormerSecrets makes the instance's former secrets those that its fallback names. had are its secrets before the
+// release. Without room for all, it keeps none, and warns.
+func signFormerSecrets(ctx context.Context, au *crdt.Author, spec crdt.Spec, had []crdt.Secret) (raws [][]byte, err error) {
+	isWanted := func(s crdt.Secret) bool {
+		return spec.HasFallback() && slices.ContainsFunc(spec.Fallback.Secrets, func(f crdt.FormerSecret) bool { return bytes.Equal(f.Sum, s.Sum[:]) })
+	}
+	before := au.FormerSecrets(spec.ID)
+	next := slices.DeleteFunc(slices.Clone(before), func(s crdt.Secret) bool { return !isWanted(s) })
+	isNamed := func(name string) bool {
+		return slices.ContainsFunc(next, func(s crdt.Secret) bool { return s.Name == name })
+	}
+	kept, n := len(next), 0
+	for _, s := range had {
+		if !isWanted(s) || !isGuestSecret(s.Name) || slices.ContainsFunc(next, func(o crdt.Secret) bool { return o.Sum == s.Sum }) {
+			continue
+		}
+		for isNamed(crdt.FormerSecretName(n)) { // a name is used again, because even a removed one takes room
+			n++
+		}
+		s.Name, s.Env = crdt.FormerSecretName(n), false
+		next = append(next, s)
+	}
+	hasRoom := au.HasRoomForSecrets(spec.ID, next)
+	for _, s := range next[kept:] {
+		if !hasRoom {
+			break
+		}
+		more, err := au.SetSecret(spec.ID, s)
+		if hasRoom = !errors.Is(err, crdt.ErrQuota); err != nil && hasRoom {
+			return nil, err
+		}
+		raws = append(raws, more...)
+	}
+	if !hasRoom && len(next) > kept {
+		next = nil
+		progress.Warn(ctx, KindConfidential, "your instances have too many secrets to keep the former ones of %s; if the nodes undo this release, the previous one runs with the new values\n"+
+			"hint: to bring them back then: form rollback %[1]s", spec.Name)
+	}
+	for _, s := range au.FormerSecrets(spec.ID) {
+		if !isNamed(s.Name) {
+			more, err := au.RemoveSecret(spec.ID, s.Name)
+			if err != nil {
+				return nil, err
+			}
+			raws = append(raws, more...)
+		}
+	}
+	return raws, nil
+}
+
+// sweepFormerSecrets removes the former secrets that an instance's fallback no longer names.
+func (c *Client) sweepFormerSecrets(ctx context.Context, i api.Instance) error {
+	au, spec, err := c.loadSpec(ctx, i)
+	if err != nil {
+		return err
+	}
+	raws, err := signFormerSecrets(ctx, au, spec, nil)
+	if err == nil && len(raws) > 0 {
+		_, err = c.API().Submit(ctx, raws)
+	}
+	return err
+}
+
+// keepsFormerSecrets reports whether a confidential instance's fallback has other secrets, which the caller can withdraw.
+func (c *Client) keepsFormerSecrets(id string) bool {
+	s := c.knownSpec(id)
+	if s.Grant == nil || !s.HasFallback() || len(s.Fallback.Secrets) == 0 || !c.isOwn(s.Owner) || !c.hasKeyAtHand() {
+		return false
+	}
+	limited, err := c.hasLimitedKey()
+	return err == nil && !limited
+}
+
+// withdrawFormerSecrets gives the fallback the current secrets, if no replica will return to it. Call it only if
+// keepsFormerSecrets.
+func (c *Client) withdrawFormerSecrets(ctx context.Context, i api.Instance) (isSigned bool, err error) {
+	from := c.knownSpec(i.ID).Fallback.From
+	mayReturn := func(r api.Replica) bool { return r.Live != "dead" && (r.OnTrial || r.Generation < from) }
+	if i.Generation < from || i.Status != api.StatusSuccess || WhyUndone(i) != "" || slices.ContainsFunc(i.Replicas, mayReturn) {
+		return false, nil
+	}
+	err = c.Change(ctx, i, func(s *crdt.Spec) {
+		if isSigned = s.Fallback.From == from && len(s.Fallback.Secrets) > 0; isSigned {
+			s.Fallback.Secrets = nil
+		}
+	})
+	if err != nil {
+		return false, err
+	}
+	return isSigned, c.sweepFormerSecrets(ctx, i)
+}
+
+// awaitTrial waits until the nodes have judged a confidential release that has changed secrets, and withdraws the
+// former ones if it has passed. After until, it only warns.
+func (c *Client) awaitTrial(ctx context.Context, id string, until time.Time) error {
+	if !c.keepsFormerSecrets(id) {
+		return nil
+	}
+	spec := c.knownSpec(id)
+	step := progress.Start(ctx, KindConfidential, "waiting until the release of "+spec.Name+" is ready, to withdraw its former secrets")
+	defer step.Done()
+	waiting, cancel := context.WithDeadline(ctx, until)
+	defer cancel()
+	isJudged := false
+	err := c.Watch(waiting, id, func(w *Waiting) (bool, error) {
+		i, err := c.API().Instance(waiting, id)
+		if err != nil {
+			return false, err
+		}
+		c.recallCrash(waiting, i)
+		isSigned, err := c.withdrawFormerSecrets(ctx, i)
+		isJudged = isSigned || WhyUndone(i) != "" || !c.keepsFormerSecrets(id)
+		return isJudged || w.HasFailed(i) || i.Desired.Phase == string(crdt.PhaseStopped), cmp.Or(err, c.serveKeys(waiting, w, i))
+	})
+	step.Done()
+	if err != nil && (ctx.Err() != nil || waiting.Err() == nil) {
+		return err
+	}
+	if !isJudged {
+		progress.Warn(ctx, KindConfidential, "the release of %s is not ready yet, so its hosts can still start the previous one with the former secrets\n"+
+			"hint: once it is ready, withdraw them: form secret sync %[1]s", spec.Name)
+	}
+	return nil
+}

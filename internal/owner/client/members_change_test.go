@@ -1,0 +1,36 @@
+package client
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+)
+
+func TestARemovalWarnsTheMemberWhoRemovesItself(t *testing.T) {
+	t.Parallel()
+	c := newNode(t).dial()
+	for key, isCaller := range map[stmt.Key]bool{stmt.KeyOf(ownerKey): true, stmt.KeyOf(testKey(7)): false} {
+		ctx, heard := listen(t)
+		_, err := c.PlanRemoval(ctx, api.Member{Key: key})
+		must(t, err)
+		if got := strings.Join(heard.texts(progress.TypeWarning), "\n"); strings.Contains(got, "is you") != isCaller {
+			t.Errorf("the member is the caller: %v; the warnings are %q", isCaller, got)
+		}
+	}
+}
+
+// The command that form prints to readmit an owner has the owner's limits as flags.
+func TestQuotaArgs(t *testing.T) {
+	for want, q := range map[string]api.Quota{
+		"": {},
+		" --max-instances 3 --max-replicas 10 --max-cpus 4": {Instances: 3, Replicas: 10, CPUs: 4},
+		" --max-memory 8G --max-disk 1536M":                 {Memory: 8 << 30, Disk: 1536 << 20},
+	} {
+		if got := QuotaArgs(q); got != want {
+			t.Errorf("%+v: %q, want %q", q, got, want)
+		}
+	}
+}

@@ -1,0 +1,58 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+// maxContacts limits the operators that RefusalHints names.
+const maxContacts = 4
+
+// RefusalHints returns what the owner can do about an instance that an operator refuses. It is empty for
+// other instances.
+func (c *Client) RefusalHints(ctx context.Context, i api.Instance) (hints []string, err error) {
+	if !i.HasCode(codes.Refused) {
+		return nil, nil
+	}
+	kept := keptByRefusers(i)
+	l, err := c.listHosts(ctx, hostsSpec(i))
+	if err != nil {
+		return nil, fmt.Errorf("look up the operators that refuse %s: %w", i.Name, err)
+	}
+	for _, n := range l.nodes {
+		_, refuses := plan.RefusalIn(n.Labels, &l.spec)
+		keeps := slices.ContainsFunc(kept, func(r api.Replica) bool { return r.Node == n.Key })
+		// Any node can publish a refusal, so it counts only if no replica names the one that matters.
+		if n.Contact != "" && len(hints) < maxContacts && (keeps || len(kept) == 0 && refuses && l.allows(n)) {
+			hints = append(hints, fmt.Sprintf("to reach the operator of %s: %s", c.NodeName(ctx, n.Key), n.Contact))
+		}
+	}
+	return append(hints, hintsOf(refusalRemedies(i))...), nil
+}
+
+// keptByRefusers returns the replicas whose data stays on a node that refuses them.
+func keptByRefusers(i api.Instance) []api.Replica {
+	return slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Code != codes.Refused || r.Phase != string(crdt.ClaimStopped) })
+}
+
+func refusalRemedies(i api.Instance) []Remedy {
+	move := Remedy{Text: fmt.Sprintf("to run it on other nodes: form manage update %s --on NODE", i.Name)}
+	if len(keptByRefusers(i)) == 0 {
+		return []Remedy{move}
+	}
+	if !i.HasCopies() {
+		move.Text += " --replicate sync"
+	}
+	return []Remedy{move, {"to save its data", "form backup " + i.Name}}
+}
+
+// hostsSpec returns a spec with the fields that decide which nodes may host an instance.
+func hostsSpec(i api.Instance) crdt.Spec {
+	return crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
+}

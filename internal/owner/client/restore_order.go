@@ -1,0 +1,276 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// Replicas return to checkpoints in three steps:
+//
+//  1. Their nodes bind the checkpoints to a random ID. This changes nothing, and so needs no undoing.
+//  2. One change of the spec names the release and the ID. From here on the nodes need nobody.
+//  3. The nodes confirm the ID, and the client takes it out of the spec.
+
+// signOrder signs one change that calls order and restarts the replicas.
+type signOrder = func(order func(*crdt.Spec)) error
+
+// dataOrder is one run of those steps.
+type dataOrder struct {
+	c       *Client
+	inst    api.Instance
+	returns []checkpointReturn
+	id      string // "" for older nodes
+}
+
+// checkpointReturn is one replica's part of a dataOrder.
+type checkpointReturn struct {
+	replica    api.Replica
+	checkpoint string
+	disk       api.DiskTarget // zero: only the volumes return
+
+	isDone      bool
+	isMissed    bool   // the replica has started without the data
+	replaced    string // the checkpoint with its previous content
+	silentSince time.Time
+	had         []api.Disk // see leaveNote
+}
+
+// returnWithData signs a release together with the volumes of a checkpoint for each slot. It waits until the
+// replicas have that data, but not until they are ready. A stopped instance gets the data at its next start.
+func (c *Client) returnWithData(ctx context.Context, i api.Instance, checkpoints map[int]NodeDisk, sign signOrder) error {
+	if err := checkVolumeRollback(i, checkpoints); err != nil {
+		return err
+	}
+	o := &dataOrder{c: c, inst: i}
+	for _, r := range i.Replicas {
+		if r.Live == "dead" {
+			continue
+		}
+		to := checkpoints[r.Slot]
+		o.returns = append(o.returns, checkpointReturn{replica: r, checkpoint: to.Name})
+		progress.Note(ctx, KindDisk, "the volumes of %s/%d go back to checkpoint %s, from %s", i.Name, r.Slot, to.Name, phrase.Time(to.Since))
+	}
+	if err := o.bindAndSign(ctx, sign); err != nil {
+		return err
+	}
+	switch {
+	case i.Desired.Phase != string(crdt.PhaseStopped):
+		return o.confirm(ctx)
+	case o.id == "":
+		o.warnNotesExpire(ctx)
+	default:
+		progress.Note(ctx, KindDisk, "%s is stopped, so its volumes go back when it starts: form manage start %[1]s", i.Name)
+	}
+	return nil
+}
+
+// nodesWithOrders returns the nodes that have plan.FeatureOrders, and are not dead.
+func (c *Client) nodesWithOrders(ctx context.Context) (map[stmt.Key]bool, error) {
+	nodes, err := c.API().Nodes(ctx)
+	able := map[stmt.Key]bool{}
+	for _, n := range nodes {
+		if n.Live != "dead" && n.Supports(plan.FeatureOrders) {
+			able[n.Key] = true
+		}
+	}
+	return able, err
+}
+
+// allObeyOrders reports whether every node has plan.FeatureOrders.
+func (c *Client) allObeyOrders(ctx context.Context) (bool, error) {
+	nodes, err := c.API().Nodes(ctx)
+	return !slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureOrders) }), err
+}
+
+// bindAndSign does steps 1 and 2.
+func (o *dataOrder) bindAndSign(ctx context.Context, sign signOrder) error {
+	var replicas []api.Replica
+	for _, q := range o.returns {
+		replicas = append(replicas, q.replica)
+	}
+	able, err := o.c.nodesWithOrders(ctx)
+	if err = cmp.Or(err, o.c.checkStaying(ctx, o.inst.ID, replicas...)); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(replicas, func(r api.Replica) bool { return !able[r.Node] }) {
+		return o.signWithNotes(ctx, sign)
+	}
+	o.id = strings.ToLower(rand.Text()) // a key that may only deploy must not guess an ID that was never signed
+	for _, q := range o.returns {
+		if err := o.bind(ctx, q); err != nil {
+			return err
+		}
+	}
+	if err := o.c.checkStaying(ctx, o.inst.ID, replicas...); err != nil {
+		return err
+	}
+	return sign(func(s *crdt.Spec) {
+		s.Restores = maps.Clone(s.Restores) // a plan's spec shares the map with its predecessor
+		for _, r := range replicas {
+			setOrder(&s.Restores, r.Slot, crdt.Restore{ID: o.id, Required: true})
+		}
+		o.allowOlderDisks(s)
+	})
+}
+
+func (o *dataOrder) allowOlderDisks(s *crdt.Spec) {
+	for _, q := range o.returns {
+		grant.AllowOlder(s, q.replica.Slot)
+	}
+}
+
+// bind asks the holder, and then the standbys that could take over. A standby that fails does not prevent the
+// restore, because the owner may be unable to mend it. If it takes over, the replica waits.
+func (o *dataOrder) bind(ctx context.Context, q checkpointReturn) error {
+	request := api.CheckpointRequest{Slot: q.replica.Slot, Verb: api.CheckpointBind, Restore: o.id, Name: q.checkpoint, Disk: q.disk}
+	if err := o.c.RequestCheckpoint(ctx, o.inst, q.replica, request); err != nil {
+		return err
+	}
+	protection, _ := o.inst.ProtectionOf(q.replica.Slot)
+	for _, standby := range protection.Copies {
+		if standby.State != crdt.CopyInStep || standby.Node == q.replica.Node {
+			continue
+		}
+		node, err := o.c.APIWith(ctx, standby.Node, plan.FeatureOrders)
+		if err == nil {
+			err = node.Checkpoint(ctx, o.inst.ID, request)
+		}
+		if err != nil && ctx.Err() == nil {
+			outcome := "waits for the data"
+			if errors.Is(err, ErrOutdated) {
+				outcome = "starts without the data"
+			}
+			progress.Warn(ctx, KindCopies, "the standby on %s cannot finish this restore; if it takes over meanwhile, the replica %s: %v", o.c.NodeName(ctx, standby.Node), outcome, err)
+		}
+	}
+	return ctx.Err()
+}
+
+// confirm does step 3. It also withdraws an order that a replica has missed, which must not replace later writes.
+func (o *dataOrder) confirm(ctx context.Context) error {
+	report := o.c.NewReporter(ctx, "waiting")
+	defer report.Done()
+	var failure error
+	i, err := o.c.Wait(ctx, o.inst.ID, func(w *Waiting, i api.Instance) (bool, error) {
+		report.Report(ctx, i)
+		w.checkAgainAt(time.Now().Add(confirmPause))
+		isOver := true
+		failure = nil
+		for n := range o.returns {
+			if q := &o.returns[n]; !q.isDone {
+				waits, err := o.checkReturn(ctx, w, i, q)
+				isOver, failure = isOver && !waits, errors.Join(failure, err)
+			}
+		}
+		if isOver {
+			return true, nil
+		}
+		_, err := o.c.ResyncSecrets(ctx, i)
+		return false, err
+	})
+	if report.Done(); err == nil && o.id != "" {
+		err = o.c.Change(ctx, i, func(s *crdt.Spec) {
+			for _, q := range o.returns {
+				if slot := q.replica.Slot; s.Restores[slot].ID == o.id && (q.isDone || q.isMissed) {
+					delete(s.Restores, slot)
+				}
+			}
+			dropRestoresLabel(s)
+		})
+	}
+	if noteRestoreContinues(ctx, o.inst, err) {
+		return err
+	}
+	return errors.Join(err, failure)
+}
+
+// confirmGrace is how long a failure may be from before an order, or a replica may take to change its node.
+const confirmGrace = 30 * time.Second
+
+// checkReturn asks the present node of a replica. Unless q is done then, the error tells why not.
+func (o *dataOrder) checkReturn(ctx context.Context, w *Waiting, i api.Instance, q *checkpointReturn) (waits bool, _ error) {
+	slot := q.replica.Slot
+	r, err := o.c.volumeReplica(ctx, i, slot)
+	var disks []api.Disk
+	if err == nil {
+		disks, err = o.c.disksOn(ctx, r.Node, i.ID)
+	}
+	if err != nil {
+		if q.silentSince.IsZero() {
+			q.silentSince = time.Now()
+		}
+		return o.id != "" && (i.Code == codes.AwaitsCopy || !w.Passed(q.silentSince, confirmGrace)),
+			usererr.Errorf(ExitCode(err), "cannot confirm the restore of %s/%d, which its node may still carry out: %w", i.Name, slot, err).
+				Hint("to see whether it has a new checkpoint named before-…: form checkpoint ls %s", i.Name)
+	}
+	q.silentSince, disks = time.Time{}, slices.DeleteFunc(disks, func(d api.Disk) bool { return d.Slot != slot })
+	if o.id == "" {
+		q.inferReturn(r, disks)
+	} else {
+		q.isDone, q.replaced = findRestored(disks, o.id)
+	}
+	if q.isDone {
+		return false, nil
+	}
+	_, spec, err := o.c.loadSpec(ctx, i)
+	if err != nil {
+		return false, err
+	}
+	isCurrent := r.Generation >= spec.Generation
+	isCopying := o.id != "" && (q.replaced != "" && r.Node == q.replica.Node || !slices.Contains(i.Spec.Restoring, slot)) // the node confirms once its standbys have the data
+	e := usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s yet (%s); its node may still restore it when the replica starts again", i.Name, slot, q.checkpoint, StatusText(i))
+	switch {
+	case o.id != "" && spec.Restores[slot].ID != o.id:
+		e = usererr.Errorf(api.ExitFailed, "another command has changed or restored %s/%d in the meantime, so it may not have the data of checkpoint %s", i.Name, slot, q.checkpoint)
+	case isCurrent && r.Ready && !isCopying && (o.id == "" || r.Node != q.replica.Node), o.id == "" && r.Node != q.replica.Node:
+		q.isMissed = true
+		e = usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s; it has restarted with the data that it had", i.Name, slot, q.checkpoint).
+			Hint("to restore it now: form checkpoint restore %s/%d %s", i.Name, slot, q.checkpoint)
+	case spec.Phase == crdt.PhaseStopped:
+	case r.Code == codes.Stopping, r.Phase == string(crdt.ClaimLaunching) && r.Code != codes.VMRestarting:
+		waits = true
+	default:
+		waits = !(w.HasFailed(i) || r.Code == codes.AwaitsData || isCurrent && !isCopying && (r.Ready || r.Phase == string(crdt.ClaimUnhealthy))) || !w.Passed(w.Begun, confirmGrace)
+	}
+	return waits, e.Hint("to see what happened meanwhile: form events %s", i.Name)
+}
+
+// findRestored reports whether a replica's disks have the data of a restore, and names the checkpoint of what it replaced.
+func findRestored(disks []api.Disk, id string) (isDone bool, replaced string) {
+	for _, d := range disks {
+		if isDone = isDone || d.Restored == id; d.ReplacedBy == id {
+			replaced = d.Name
+		}
+	}
+	return isDone, replaced
+}
+
+// isFutile reports whether a restore can no longer happen: its replica runs on without it, or waits for required data
+// that its node lacks.
+func isFutile(order crdt.Restore, i api.Instance, slot int) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Slot == slot && holdsSlot(r) && r.Generation >= i.Generation &&
+			((order.Command == "" || order.Required) && r.Code == codes.AwaitsData || runsWithoutRestore(i, r))
+	})
+}
+
+// runsWithoutRestore reports whether a replica is ready under a spec that names a restore, and has not got its data.
+func runsWithoutRestore(i api.Instance, r api.Replica) bool {
+	return r.Ready && holdsSlot(r) && r.Generation >= i.Generation && slices.Contains(i.Spec.Restoring, r.Slot)
+}

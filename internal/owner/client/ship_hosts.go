@@ -1,0 +1,64 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/packguard"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/store"
+)
+
+// chooseHosts returns the hosts that a ship signs. base is the spec that the ship starts from. The
+// caller's default counts only for a new instance that has no choice yet.
+func (c *Client) chooseHosts(ctx context.Context, on Hosts, base crdt.Spec, g *crdt.Grant, isNew bool) (hostChoice, error) {
+	if on == nil && isNew && len(base.Operators) == 0 && !base.AnyHost {
+		on = c.cfg.Hosts
+	}
+	return c.resolveHosts(ctx, on, base.Operators, g)
+}
+
+// planHosts checks the hosts of next, the spec after a ship, and returns its Leaving.
+func (c *Client) planHosts(ctx context.Context, p *ShipPlan, next crdt.Spec, now api.Instance) (leaving []stmt.Key, err error) {
+	r := p.request
+	if r.Swap == nil && !r.isRollback {
+		newSecrets := CountSecrets(r.Secrets) > 0 || p.IsNew() && len(next.HeldFor) > 0
+		what := privateData(newSecrets || len(p.had) > 0, hasVolumes(next))
+		if err := c.checkExposure(ctx, next, what, newSecrets || hasVolumes(next) && !hasVolumes(p.Before), "run the command with"); err != nil {
+			return nil, err
+		}
+	}
+	if !p.IsNew() && r.On == nil || len(r.Nodes) > 0 {
+		return next.Leaving, nil
+	}
+	return c.planHostChange(ctx, p.Before, next, now, r.LeaveNow)
+}
+
+// maxPackProofs covers the releases that a rollback or a slow replica may still need.
+const maxPackProofs = 4
+
+// provePack returns a change that shows the hosts that an owner has a pack. Its author needs no proof.
+func provePack(ctx context.Context, s *store.Store, owner stmt.Key, pack cid.Cid) (func(*crdt.Spec), error) {
+	root, err := s.Pack(ctx, pack)
+	if err != nil {
+		return nil, err
+	}
+	if stmt.Key(root.Author) == owner {
+		return func(*crdt.Spec) {}, nil
+	}
+	block, err := s.Blocks().Get(ctx, pack)
+	if err != nil {
+		return nil, fmt.Errorf("read pack %s: %w", pack, err)
+	}
+	proof := packguard.Proof(owner, block.RawData())
+	return func(spec *crdt.Spec) {
+		if !slices.Contains(spec.PackProofs, proof) {
+			spec.PackProofs = append([]string{proof}, spec.PackProofs[:min(len(spec.PackProofs), maxPackProofs-1)]...)
+		}
+	}, nil
+}

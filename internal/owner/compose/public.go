@@ -1,0 +1,178 @@
+package compose
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/formthefog/formation/internal/packing/image"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/run"
+)
+
+// ErrNoPublicPort means that neither the file nor the image names a port of a public service.
+var ErrNoPublicPort = errors.New("it has no port to make public; list one under ports")
+
+// translatePublic chooses the public ports. value is that of x-formation.public.
+func (t *translator) translatePublic(s *Service, value any) {
+	list, ok := value.([]any)
+	if !ok && value != nil && fmt.Sprint(value) != "false" {
+		list = []any{value}
+	}
+	s.inputs.PublicByFile = len(list) > 0
+	if len(list) == 0 && slices.Contains(t.options.Public, s.Name) {
+		list = []any{true}
+	}
+	switch isPrivate := slices.Contains(t.options.Private, s.Name); {
+	case isPrivate && len(list) > 0:
+		t.addFinding(Refusal, s.key(extension, "public"), "--private %s contradicts this key or --public; remove one", s.Name)
+	case !isPrivate && value == nil && len(list) == 0:
+		s.isUndecided = true
+		s.keepPorts(s.stored)
+	}
+	for _, item := range list {
+		if s.Public = true; !s.addPublic(fmt.Sprint(item)) {
+			t.addFinding(Refusal, s.key(extension, "public"), "use true, false, a port such as 80 or 53/udp, or a list of ports")
+		}
+	}
+	for _, p := range s.udpPorts {
+		if !slices.ContainsFunc(s.PublicUDP, func(o Port) bool { return o.Target == p.Target }) {
+			t.addFinding(Warning, s.key("ports").item(strconv.Itoa(p.Target)+"/udp"),
+				"%d/udp is not forwarded to this machine; other services reach it, and x-formation: {public: %[1]d/udp} opens it to all", p.Target)
+		}
+	}
+}
+
+// MayStayPublic reports whether the service is private, although neither the file nor a flag asks for that.
+func (s *Service) MayStayPublic() bool { return s.isUndecided && !s.Public }
+
+// KeepPublic continues the --public of the service named was in an instance's pack. It applies to later releases.
+func (s *Service) KeepPublic(instance string, pack *store.Root, was string) error {
+	stored, err := Deployed{Packs: map[string]*store.Root{instance: pack}}.listStored(s.project)
+	s.keepPorts(stored[run.ServiceInstance(s.project, was)])
+	return err
+}
+
+// NamesPort reports whether the file or the image names a port of the service.
+func (s *Service) NamesPort(img *image.Image, p store.Port) bool {
+	text := fmt.Sprintf("%d/%s", p.Port, p.Proto)
+	_, inImage := img.Config.ExposedPorts[text]
+	return inImage || slices.ContainsFunc(s.config.Expose, func(o string) bool { return o == text || o+"/tcp" == text }) ||
+		slices.ContainsFunc(slices.Concat(s.Ports, s.udpPorts), func(o Port) bool { return o.Target == p.Port })
+}
+
+// keepPorts opens the ports that an earlier --public has opened.
+func (s *Service) keepPorts(from storedService) {
+	if from.inputs.PublicByFile {
+		return
+	}
+	for _, old := range from.run.Expose {
+		listed := s.Ports
+		if s.staysPublic = s.staysPublic || old.Public; old.Proto == "udp" {
+			listed = s.udpPorts
+		}
+		if old.Public && slices.ContainsFunc(listed, func(p Port) bool { return p.Target == old.Port }) {
+			s.Public = s.addPublic(fmt.Sprintf("%d/%s", old.Port, old.Proto))
+		}
+	}
+	if s.staysPublic && !s.Public { // the port has changed, or is the image's
+		s.Public = s.addPublic("true")
+	}
+}
+
+// addPublic reports whether text is "true" or a port.
+func (s *Service) addPublic(text string) bool {
+	addUDP := func(p Port) {
+		if !slices.ContainsFunc(s.PublicUDP, func(o Port) bool { return o.Target == p.Target }) {
+			s.PublicUDP = append(s.PublicUDP, Port{Local: cmp.Or(p.Local, p.Target), Target: p.Target})
+		}
+	}
+	if text == "true" { // the first port, and in any case the first TCP port
+		if len(s.udpPorts) > 0 && s.config.Ports[0].Protocol == "udp" {
+			addUDP(s.udpPorts[0])
+		}
+		if len(s.PublicUDP) == 0 || len(s.Ports) > 0 {
+			s.publicTCP = append(s.publicTCP, 0)
+		}
+		return true
+	}
+	number, proto, _ := strings.Cut(text, "/")
+	n := parsePort(number)
+	isNamed := func(p Port) bool { return p.Target == n || p.Local == n }
+	switch udp := slices.IndexFunc(s.udpPorts, isNamed); {
+	case n == 0 || proto != "" && proto != "tcp" && proto != "udp":
+		return false
+	case udp >= 0 && (proto == "udp" || proto == "" && !slices.ContainsFunc(s.Ports, isNamed)):
+		addUDP(s.udpPorts[udp])
+	case proto == "udp":
+		addUDP(Port{Target: n})
+	default:
+		s.publicTCP = append(s.publicTCP, n)
+	}
+	return true
+}
+
+// findFirstPort returns the first port in ports, expose or the image's EXPOSE; TCP before UDP.
+func (r *Release) findFirstPort() (store.Port, bool) {
+	var all []store.Port
+	for _, p := range r.service.Ports {
+		all = append(all, store.Port{Port: p.Target, Proto: "tcp"})
+	}
+	for _, text := range r.service.config.Expose {
+		if number, proto, _ := strings.Cut(text, "/"); parsePort(number) != 0 {
+			all = append(all, store.Port{Port: parsePort(number), Proto: cmp.Or(proto, "tcp")})
+		}
+	}
+	all = append(all, r.Run.Expose...)
+	for _, proto := range []string{"tcp", "udp"} {
+		if at := slices.IndexFunc(all, func(p store.Port) bool { return p.Proto == proto }); at >= 0 {
+			return store.Port{Port: all[at].Port, Proto: proto}, true
+		}
+	}
+	return store.Port{}, false
+}
+
+// exposePorts exposes the published ports instead of the image's. Exposed ports decide when a
+// replica is ready, and a worker opens none. Services can reach all of each other's ports anyway.
+func (r *Release) exposePorts() error {
+	s := r.service
+	var ports []store.Port
+	for _, number := range s.publicTCP {
+		p, ok := store.Port{Port: number, Proto: "tcp"}, true
+		if number == 0 {
+			if p, ok = r.findFirstPort(); !ok && s.staysPublic {
+				continue
+			} else if !ok {
+				return ErrNoPublicPort
+			}
+		}
+		p.Public = true
+		ports = append(ports, p)
+	}
+	for _, p := range s.PublicUDP {
+		port := store.Port{Port: p.Target, Proto: "udp", Public: true}
+		if p.Local != p.Target {
+			port.ServedAs = p.Local
+		}
+		ports = append(ports, port)
+	}
+	if s.staysPublic && len(ports) > 0 {
+		r.Findings = append(r.Findings, s.Finding(Note, "ports", "the service stays public; to end that, add --private "+s.Name))
+	}
+	for _, p := range s.Ports {
+		if !p.loopback { // a node with a bridge opens exposed ports to its LAN
+			ports = append(ports, store.Port{Port: p.Target, Proto: "tcp"})
+		}
+	}
+	compare := func(a, b store.Port) int { return cmp.Or(a.Port-b.Port, cmp.Compare(a.Proto, b.Proto)) }
+	slices.SortStableFunc(ports, compare)
+	r.Run.Expose = slices.CompactFunc(ports, func(a, b store.Port) bool { return compare(a, b) == 0 })
+	if len(r.Run.Expose) > formfile.MaxExpose {
+		return fmt.Errorf("it has %d ports; list at most %d", len(r.Run.Expose), formfile.MaxExpose)
+	}
+	return nil
+}

@@ -1,0 +1,122 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// waitLimit is the --timeout of the commands that wait. A page has no Ctrl-C.
+const waitLimit = 10 * time.Minute
+
+// startWith runs Start or Restart, and waits until the app is ready.
+func startWith(verb func(*client.Client, context.Context, api.Instance) error) func(context.Context, *client.Client, api.Instance, Request) (route.None, error) {
+	return func(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
+		ctx, cancel := context.WithTimeout(ctx, waitLimit)
+		defer cancel()
+		return finish(ctx, c, i, client.Finish{Wait: true, Starts: true}, verb(c, ctx, i))
+	}
+}
+
+// finish completes a change, unless signing it has failed with err.
+func finish(ctx context.Context, c *client.Client, i api.Instance, f client.Finish, err error) (route.None, error) {
+	if err == nil {
+		_, err = c.FinishChange(ctx, i, f)
+	}
+	return route.None{}, err
+}
+
+func stop(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
+	return finish(ctx, c, i, client.Finish{}, c.Stop(ctx, i))
+}
+
+// ScaleRequest sets the number of replicas.
+type ScaleRequest struct {
+	Request
+	Replicas int `json:"replicas"`
+}
+
+func scale(ctx context.Context, c *client.Client, i api.Instance, r ScaleRequest) (route.None, error) {
+	if r.Replicas < 1 || r.Replicas > crdt.MaxReplicas {
+		return route.None{}, usererr.Errorf(api.ExitUsage, "%d is not a number of replicas between 1 and %d", r.Replicas, crdt.MaxReplicas).
+			Hint("to run no replicas: form manage stop %s", i.Name)
+	}
+	return finish(ctx, c, i, client.Finish{}, c.Scale(ctx, i, r.Replicas))
+}
+
+func deleteApp(ctx context.Context, c *client.Client, i api.Instance, _ Request) (none route.None, err error) {
+	if err = cmp.Or(c.RequireOwner(i), client.RequireWholeVMs([]api.Instance{i})); err == nil {
+		_, err = c.Delete(ctx, i)
+	}
+	return none, err
+}
+
+// MoveRequest moves a replica.
+type MoveRequest struct {
+	Request
+	Slot uint16 `json:"slot"`
+	To   string `json:"to"` // "" lets the swarm choose
+}
+
+func move(ctx context.Context, c *client.Client, i api.Instance, r MoveRequest) (route.None, error) {
+	ctx, cancel := context.WithTimeout(ctx, waitLimit)
+	defer cancel()
+	client.NoteWholeVM(ctx, i)
+	_, err := c.Move(ctx, client.MoveRequest{Instance: i, Replica: replicaOf(i, &r.Slot), To: r.To, Wait: true})
+	return route.None{}, err
+}
+
+// TakeoverRequest asks for the plan of a takeover.
+type TakeoverRequest struct {
+	Request
+	Slot       uint16 `json:"slot"`
+	AcceptLoss bool   `json:"accept_loss"`
+}
+
+func (r TakeoverRequest) plan(ctx context.Context, c *client.Client, i api.Instance) (*client.TakeoverPlan, error) {
+	return c.PlanTakeover(ctx, client.TakeoverRequest{Instance: i, Replica: replicaOf(i, &r.Slot), AcceptLoss: r.AcceptLoss})
+}
+
+// TakeoverPlan has the fields of client.TakeoverPlan that the user confirms.
+type TakeoverPlan struct {
+	From      stmt.Key `json:"from"`
+	To        stmt.Key `json:"to"`
+	Loss      string   `json:"loss"`
+	Automatic bool     `json:"automatic"`
+}
+
+func planTakeover(ctx context.Context, c *client.Client, i api.Instance, r TakeoverRequest) (TakeoverPlan, error) {
+	p, err := r.plan(ctx, c, i)
+	if err != nil {
+		return TakeoverPlan{}, err
+	}
+	return TakeoverPlan{p.From, p.To, p.Loss, p.Automatic}, nil
+}
+
+// TakeoverOrder carries out a takeover if its plan still has the nodes that the user has seen.
+type TakeoverOrder struct {
+	TakeoverRequest
+	From stmt.Key `json:"from"`
+	To   stmt.Key `json:"to"`
+}
+
+func takeOver(ctx context.Context, c *client.Client, i api.Instance, r TakeoverOrder) (none route.None, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, waitLimit)
+	defer cancel()
+	p, err := r.plan(ctx, c, i)
+	if err != nil {
+		return none, err
+	}
+	if !p.Automatic && (p.From != r.From || p.To != r.To) {
+		return none, usererr.Errorf(api.ExitFailed, "the plan for %s/%d has changed; nothing was taken over", i.Name, r.Slot).Hint("read the new plan, and confirm it")
+	}
+	_, err = c.Takeover(ctx, p)
+	return none, err
+}

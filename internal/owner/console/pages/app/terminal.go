@@ -1,0 +1,58 @@
+package app
+
+import (
+	"context"
+	"math"
+
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/route"
+)
+
+// TerminalRequest is form manage exec -it.
+type TerminalRequest struct {
+	Request
+	Slot uint16     `json:"slot"`
+	Argv []string   `json:"argv"`
+	Size route.Size `json:"size"`
+}
+
+// Exit is the end of a terminal's program.
+type Exit struct {
+	Code int `json:"code"`
+}
+
+func runTerminal(ctx context.Context, c *client.Client, r TerminalRequest, screen route.Screen) (Exit, error) {
+	i, err := r.find(ctx, c)
+	if err == nil {
+		err = c.RequireOwner(i)
+	}
+	if err != nil {
+		return Exit{}, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	sizes := make(chan guest.WindowSize)
+	go func() {
+		for {
+			select {
+			case size := <-screen.Resized:
+				select {
+				case sizes <- windowSize(size):
+				case <-ctx.Done():
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	code, err := c.RunCommand(ctx, i, replicaOf(i, &r.Slot), client.Command{
+		ExecRequest: guest.ExecRequest{Argv: r.Argv, TTY: true, Size: windowSize(r.Size)},
+		IO:          guest.ExecIO{Stdin: screen, Stdout: screen, Stderr: screen, Resize: sizes},
+	})
+	return Exit{code}, err
+}
+
+func windowSize(s route.Size) guest.WindowSize {
+	return guest.WindowSize{Rows: uint16(min(max(s.Rows, 1), math.MaxUint16)), Cols: uint16(min(max(s.Cols, 1), math.MaxUint16))}
+}

@@ -1,0 +1,140 @@
+package appdata
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// BackupStatus has an app's schedule as the flags take it, or without a schedule the defaults.
+type BackupStatus struct {
+	Every    string             `json:"every"`
+	Keep     string             `json:"keep"`
+	Replicas []api.BackupStatus `json:"replicas"`
+}
+
+func readBackupStatus(ctx context.Context, c *client.Client, i api.Instance, _ Request) (BackupStatus, error) {
+	if err := c.RequireOwner(i); err != nil {
+		return BackupStatus{}, err
+	}
+	s, replicas := i.Spec.Backups, orEmpty(c.BackupStatuses(ctx, i))
+	for _, r := range replicas {
+		s = cmp.Or(r.Follows, s)
+	}
+	every := cmp.Or(s.EverySeconds, uint64(client.DefaultBackupEvery.Seconds()))
+	return BackupStatus{client.EveryText(every), cmp.Or(s.Keep, client.DefaultBackupKeep.String()), replicas}, nil
+}
+
+// BackupList has the backups in the place of an app's schedule.
+type BackupList struct {
+	Place    string                `json:"place"`
+	Backups  []client.ListedBackup `json:"backups"`
+	Warnings []string              `json:"warnings"` // about nodes that may have more
+}
+
+func listBackups(ctx context.Context, c *client.Client, i api.Instance, _ Request) (BackupList, error) {
+	warnings := []string{}
+	l, err := c.ListBackupsOf(progress.WithObserver(ctx, func(e progress.Event) {
+		if e.Type == progress.TypeWarning {
+			warnings = append(warnings, e.Text)
+		}
+	}), i, stmt.Key{})
+	if err != nil {
+		return BackupList{}, err
+	}
+	defer l.Close()
+	return BackupList{l.Place, orEmpty(l.Backups), warnings}, nil
+}
+
+// ScheduleRequest has the flags of form manage backups set. An empty one keeps its value.
+type ScheduleRequest struct {
+	Request
+	To        string `json:"to"`
+	Every     string `json:"every"`
+	Keep      string `json:"keep"`
+	Endpoint  string `json:"endpoint"`
+	Region    string `json:"region"`
+	AccessKey string `json:"access_key"`
+	SecretKey string `json:"secret_key"`
+}
+
+func setSchedule(ctx context.Context, c *client.Client, i api.Instance, r ScheduleRequest) (done client.ScheduleSet, err error) {
+	want := client.ScheduleRequest{Place: place.Address{To: r.To, Endpoint: r.Endpoint, Region: r.Region, AccessKey: r.AccessKey, SecretKey: r.SecretKey}}
+	if err := client.CheckNodePlace(r.To); err != nil {
+		return done, err
+	}
+	if (r.AccessKey == "") != (r.SecretKey == "") {
+		return done, usererr.Errorf(api.ExitUsage, "the bucket needs both an access key and its secret")
+	}
+	if r.Every != "" {
+		if want.Every, err = client.ParseEvery(r.Every); err != nil {
+			return done, err
+		}
+	}
+	if r.Keep != "" {
+		if want.Keep, err = series.ParseKeep(r.Keep); err != nil {
+			return done, usererr.Errorf(api.ExitUsage, "--keep: %w", err)
+		}
+	}
+	client.NoteWholeVM(ctx, i)
+	return c.SetBackups(ctx, i, want)
+}
+
+func endSchedule(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
+	to, err := c.EndBackups(ctx, i)
+	if err == nil {
+		progress.Note(ctx, client.KindBackup, "the existing backups stay in %s", cmp.Or(to, "their place"))
+	}
+	return route.None{}, err
+}
+
+func backUpNow(ctx context.Context, c *client.Client, i api.Instance, _ Request) ([]api.BackupStatus, error) {
+	return c.BackUpNow(ctx, i, -1, false)
+}
+
+// BackupRequest names a scheduled backup.
+type BackupRequest struct {
+	Request
+	ID   string `json:"id"`
+	Slot int    `json:"slot"`
+}
+
+// withBackup calls use with the backup that r names.
+func (r BackupRequest) withBackup(ctx context.Context, c *client.Client, i api.Instance, use func(*client.BackupList, client.ListedBackup) error) error {
+	l, err := c.ListBackupsOf(ctx, i, stmt.Key{})
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	l.KeepOnly(client.Ref{Slot: r.Slot})
+	list, err := l.Select(r.ID)
+	if err != nil {
+		return err
+	}
+	return use(l, list[0])
+}
+
+func verifyBackups(ctx context.Context, c *client.Client, i api.Instance, r BackupRequest) (route.None, error) {
+	return route.None{}, r.withBackup(ctx, c, i, func(l *client.BackupList, b client.ListedBackup) error {
+		checked, err := l.Verify(ctx, []client.ListedBackup{b}, c.PackStore())
+		if err != nil {
+			return err
+		}
+		if err := client.RequireIntact(checked); err != nil {
+			for _, b := range checked {
+				progress.Warn(ctx, client.KindBackup, "backup %s: %s", b.ID, b.Problem)
+			}
+			return err
+		}
+		progress.Note(ctx, client.KindBackup, "backup %s is intact", b.ID)
+		return nil
+	})
+}

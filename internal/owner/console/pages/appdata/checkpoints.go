@@ -1,0 +1,152 @@
+package appdata
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// Disks is what the nodes store for an app.
+type Disks struct {
+	Disks  []client.NodeDisk `json:"disks"`
+	Silent []stmt.Key        `json:"silent"` // these nodes may have more
+}
+
+func listDisks(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Disks, error) {
+	survey, err := c.Disks(ctx, i)
+	return Disks{orEmpty(survey.Disks), orEmpty(slices.Concat(survey.Silent, survey.Down))}, err
+}
+
+// listVolumes returns the volumes that the app's pack declares.
+func listVolumes(ctx context.Context, c *client.Client, i api.Instance, _ Request) (list []storerun.Volume, err error) {
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		root, err := c.ReadPackRoot(ctx, s, i.Pack)
+		if root != nil {
+			list = root.Run.Volumes
+		}
+		return err
+	})
+	return orEmpty(list), err
+}
+
+// DiskRequest names a disk that was set aside.
+type DiskRequest struct {
+	Request
+	Disk string `json:"disk"`
+}
+
+func checkDisk(ctx context.Context, c *client.Client, i api.Instance, r DiskRequest) (route.None, error) {
+	return route.None{}, c.CheckDiskRestore(ctx, client.DiskRestoreRequest{Instance: i, Disk: r.Disk})
+}
+
+func restoreDisk(ctx context.Context, c *client.Client, i api.Instance, r DiskRequest) (route.None, error) {
+	_, err := c.RestoreDisk(ctx, client.DiskRestoreRequest{Instance: i, Disk: r.Disk, Wait: true})
+	return route.None{}, err
+}
+
+// CheckpointRequest names a checkpoint.
+type CheckpointRequest struct {
+	Request
+	Name        string `json:"name"`
+	Slot        *int   `json:"slot"`         // nil means every replica
+	VolumesOnly bool   `json:"volumes_only"` // for a new checkpoint
+}
+
+func (r CheckpointRequest) findReplicas(ctx context.Context, c *client.Client, i api.Instance) ([]api.Replica, error) {
+	client.NoteWholeVM(ctx, i)
+	return c.VolumeReplicas(i, r.ref())
+}
+
+func (r CheckpointRequest) ref() client.Ref {
+	return client.Ref{Text: r.App, Name: r.App, Slot: *cmp.Or(r.Slot, new(-1))}
+}
+
+func createCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRequest) (route.None, error) {
+	replicas, err := r.findReplicas(ctx, c, i)
+	if err == nil {
+		err = c.CreateCheckpoint(ctx, i, replicas, r.Name, r.VolumesOnly)
+	}
+	return route.None{}, err
+}
+
+func deleteCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRequest) (route.None, error) {
+	replicas, err := r.findReplicas(ctx, c, i)
+	if err == nil {
+		err = c.DeleteCheckpoint(ctx, i, replicas, r.Name)
+	}
+	return route.None{}, err
+}
+
+// RestorePlan is what a restore replaces besides the volumes.
+type RestorePlan struct {
+	ReplacesDisk bool   `json:"replaces_disk"`
+	ChangesPack  bool   `json:"changes_pack"`
+	LeftOut      string `json:"left_out"`
+}
+
+// RestoreChoice says how much a restore brings back.
+type RestoreChoice struct {
+	Scope  string      `json:"scope"`  // "", or the name of the command's flag
+	Agreed RestorePlan `json:"agreed"` // the plan that the user has seen
+}
+
+func (r RestoreChoice) readScope() (client.Scope, error) {
+	scope, known := map[string]client.Scope{"": client.ScopeUsual, "volumes-only": client.ScopeVolumes, "with-pack": client.ScopeWithPack}[r.Scope]
+	if !known {
+		return 0, usererr.Errorf(api.ExitUsage, "%.40q is neither volumes-only nor with-pack", r.Scope)
+	}
+	return scope, nil
+}
+
+func (r RestoreChoice) requireAgreed(i api.Instance, p RestorePlan) error {
+	if p != r.Agreed {
+		return usererr.Errorf(api.ExitFailed, "%s has changed since this restore was planned; nothing was changed", i.Name).Hint("open the restore again, and read its new plan")
+	}
+	return nil
+}
+
+// CheckpointRestore asks for the restore of a checkpoint, or for its plan.
+type CheckpointRestore struct {
+	CheckpointRequest
+	RestoreChoice
+}
+
+func (r CheckpointRestore) plan(ctx context.Context, c *client.Client, i api.Instance) (p *client.CheckpointPlan, shown RestorePlan, err error) {
+	scope, err := r.readScope()
+	if err != nil {
+		return nil, shown, err
+	}
+	client.NoteWholeVM(ctx, i)
+	replicas, err := c.RestorableReplicas(i, r.ref())
+	if err != nil {
+		return nil, shown, err
+	}
+	if p, err = c.PlanCheckpointRestore(ctx, i, replicas, r.Name, scope); err != nil {
+		return nil, shown, err
+	}
+	return p, RestorePlan{p.ReplacesDisk, p.ChangesPack, p.LeftOut}, nil
+}
+
+func planCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRestore) (RestorePlan, error) {
+	_, shown, err := r.plan(ctx, c, i)
+	return shown, err
+}
+
+func restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRestore) (route.None, error) {
+	p, shown, err := r.plan(ctx, c, i)
+	if err == nil {
+		err = r.requireAgreed(i, shown)
+	}
+	if err == nil {
+		_, err = c.RestoreCheckpoint(ctx, p)
+	}
+	return route.None{}, err
+}

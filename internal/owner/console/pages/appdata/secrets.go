@@ -1,0 +1,113 @@
+package appdata
+
+import (
+	"context"
+	"strings"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// Secrets describes an app's secrets, without their values.
+type Secrets struct {
+	List     []Secret `json:"list"`
+	Password *Secret  `json:"password"` // of the site, or nil
+	Missing  []string `json:"missing"`  // the app waits until these are set
+	MaxBytes int      `json:"max_bytes"`
+}
+
+// Secret has the nodes that have its value, or have had it.
+type Secret struct {
+	api.Secret
+	About         string `json:"about"` // set for a secret that form has named
+	AwaitsRestart bool   `json:"awaits_restart"`
+	NeedsSync     bool   `json:"needs_sync"` // it is encrypted to no node
+}
+
+func listSecrets(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Secrets, error) {
+	list, err := c.Secrets(ctx, i)
+	if err != nil {
+		return Secrets{}, err
+	}
+	keepers, err := c.SecretKeepers(ctx, i)
+	out := Secrets{List: []Secret{}, Missing: orEmpty(storerun.DescribeSecrets(i.Spec.HeldFor)), MaxBytes: crdt.MaxSecretValue}
+	for _, s := range list {
+		shown := Secret{Secret: s, AwaitsRestart: client.AwaitsRestart(i, s), NeedsSync: len(s.Nodes) == 0}
+		shown.Nodes = orEmpty(keepers.Of(s))
+		if about := storerun.DescribeSecrets([]string{s.Name})[0]; about != s.Name {
+			shown.About = about
+		}
+		switch s.Name {
+		case crdt.BackupsSecret: // the schedule has its own card
+		case sitepass.SecretName:
+			out.Password = &shown
+		default:
+			out.List = append(out.List, shown)
+		}
+	}
+	return out, err
+}
+
+// SecretRequest names a secret.
+type SecretRequest struct {
+	Request
+	Name string `json:"name"`
+}
+
+// SetSecretRequest has the exact bytes of a value.
+type SetSecretRequest struct {
+	SecretRequest
+	Value []byte `json:"value"`
+	Env   *bool  `json:"env"` // nil keeps the setting
+}
+
+func setSecret(ctx context.Context, c *client.Client, i api.Instance, r SetSecretRequest) (route.None, error) {
+	_, err := c.SetSecret(ctx, i, r.Name, r.Value, r.Env)
+	return route.None{}, err
+}
+
+func removeSecret(ctx context.Context, c *client.Client, i api.Instance, r SecretRequest) (route.None, error) {
+	return route.None{}, c.RemoveSecret(ctx, i, r.Name)
+}
+
+func syncSecrets(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
+	n, err := c.SyncSecrets(ctx, i)
+	if err != nil {
+		return route.None{}, err
+	}
+	if i.Confidential {
+		_, err = c.SyncKey(ctx, i)
+	} else {
+		progress.Note(ctx, client.KindSecrets, "%d of %d secrets encrypted again, for %s", n.Encrypted, n.Secrets, phrase.Count(n.Nodes, "node"))
+	}
+	return route.None{}, err
+}
+
+// PasswordRequest has the password of a site. An empty User or Except keeps its value.
+type PasswordRequest struct {
+	Request
+	User     string `json:"user"`
+	Password string `json:"password"`
+	Except   string `json:"except"` // as --except-port takes it
+}
+
+func setSitePassword(ctx context.Context, c *client.Client, i api.Instance, r PasswordRequest) (done client.SitePasswordSet, err error) {
+	except, err := client.ParseExceptedPorts(strings.FieldsFunc(r.Except, func(c rune) bool { return c == ',' }))
+	if err != nil {
+		return done, err
+	}
+	if done, err = c.SetSitePassword(ctx, i, client.SitePassword{User: r.User, Password: r.Password, Except: except}); err == nil {
+		progress.Note(ctx, client.KindSecrets, "%s asks for the password of the user %s", i.Name, done.User)
+	}
+	return done, err
+}
+
+func removeSitePassword(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
+	return route.None{}, c.RemoveSitePassword(ctx, i)
+}

@@ -1,0 +1,190 @@
+package nodes
+
+import (
+	"context"
+	"slices"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// Access lets a page offer only what can work. The verbs and the nodes decide.
+type Access struct {
+	Root     bool `json:"root"`    // the caller is the founder, or the operator of a node with the root key
+	Limited  bool `json:"limited"` // the caller's key acts for another owner
+	Open     bool `json:"open"`    // the network has no root key
+	Public   bool `json:"public"`
+	AnyOwner bool `json:"any_owner"` // owners need no ticket
+}
+
+func readAccess(ctx context.Context, c *client.Client, _ route.None) (Access, error) {
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return Access{}, err
+	}
+	founder, err := c.AsFounder(ctx)
+	if err != nil {
+		return Access{}, err
+	}
+	a := Access{Root: founder != nil || self.HasRoot && c.IsOperator(self), Open: self.Network.Open, Public: self.Network.Public, AnyOwner: self.Network.AnyOwner}
+	owner, err := c.OwnerFilter()
+	if owner == nil {
+		return a, err
+	}
+	key, err := c.Key()
+	a.Limited = self.LimitedKey || err == nil && stmt.KeyOf(key) != *owner
+	return a, err
+}
+
+func listMembers(ctx context.Context, c *client.Client, _ route.None) ([]api.Member, error) {
+	list, err := c.API().Members(ctx)
+	for i, m := range list {
+		list[i].Roles, list[i].Admissions = orEmpty(m.Roles), orEmpty(m.Admissions)
+	}
+	return orEmpty(list), err
+}
+
+// AdmitRequest has the arguments of form member add. Unlike there, a limit that is not given stays as it was.
+type AdmitRequest struct {
+	Key    string `json:"key"`
+	Role   string `json:"role"`
+	Limits Limits `json:"limits"`
+}
+
+func (r AdmitRequest) plan(ctx context.Context, c *client.Client) (key stmt.Key, quota api.Quota, err error) {
+	if key, err = client.ParseOwnerKey(r.Key); err != nil {
+		return key, quota, err
+	}
+	var f flags
+	limits := f.limits(r.Limits)
+	if f.err != nil {
+		return key, quota, f.err
+	}
+	quota, _, err = c.PreviousQuota(ctx, key)
+	return key, limits.ApplyTo(quota), err
+}
+
+// EarlierQuota has the limits of a removed owner that only the kit remembers.
+type EarlierQuota struct {
+	Quota    api.Quota `json:"quota"`
+	Warnings []string  `json:"warnings"`
+}
+
+func readEarlierQuota(ctx context.Context, c *client.Client, r AdmitRequest) (e EarlierQuota, _ error) {
+	key, err := client.ParseOwnerKey(r.Key)
+	if err != nil {
+		return e, err
+	}
+	p, err := collectPlan(ctx, func(ctx context.Context) (err error) {
+		e.Quota, err = c.ForgottenQuota(ctx, key)
+		return err
+	})
+	e.Warnings = p.Warnings
+	return e, err
+}
+
+// planAdmission returns the quota that the member would get.
+func planAdmission(ctx context.Context, c *client.Client, r AdmitRequest) (api.Quota, error) {
+	_, quota, err := r.plan(ctx, c)
+	return quota, err
+}
+
+func admit(ctx context.Context, c *client.Client, r AdmitRequest) (api.Member, error) {
+	key, quota, err := r.plan(ctx, c)
+	if err != nil {
+		return api.Member{}, err
+	}
+	return c.AdmitMember(ctx, key, api.AdmitRequest{Role: r.Role, Quota: quota})
+}
+
+// KeyRef names a member, or one of the caller's limited keys.
+type KeyRef struct {
+	Key stmt.Key `json:"key"`
+}
+
+// QuotaRequest has the arguments of form member quota.
+type QuotaRequest struct {
+	KeyRef
+	Limits       Limits `json:"limits"`
+	Budget       string `json:"budget"`
+	StopReplicas bool   `json:"stop_replicas"` // the user has seen that replicas would stop
+}
+
+func (r QuotaRequest) plan(ctx context.Context, c *client.Client) (client.QuotaPlan, error) {
+	var f flags
+	q := client.QuotaRequest{Member: r.Key.String(), Limits: f.limits(r.Limits), Budget: f.sizeLimit("max-state", r.Budget)}
+	if f.err != nil {
+		return client.QuotaPlan{}, f.err
+	}
+	return c.PlanQuota(ctx, q)
+}
+
+func planQuota(ctx context.Context, c *client.Client, r QuotaRequest) (Plan, error) {
+	return collectPlan(ctx, func(ctx context.Context) error {
+		_, err := r.plan(ctx, c)
+		return err
+	})
+}
+
+func setQuota(ctx context.Context, c *client.Client, r QuotaRequest) (api.Member, error) {
+	p, err := r.plan(ctx, c)
+	if err != nil {
+		return api.Member{}, err
+	}
+	if p.StopsReplicas && !r.StopReplicas {
+		return api.Member{}, usererr.Errorf(api.ExitFailed, "these limits would stop replicas, so the quota is unchanged").Hint("raise the limits, or confirm again")
+	}
+	return c.ApplyQuota(ctx, p)
+}
+
+// planOwnersRemoval refuses a node, whose removal has its own plan.
+func planOwnersRemoval(ctx context.Context, c *client.Client, key stmt.Key) (client.RemovalPlan, error) {
+	m, err := c.FindMember(ctx, key.String())
+	if err != nil {
+		return client.RemovalPlan{}, err
+	}
+	if slices.Contains(m.Roles, string(stmt.RoleNode)) {
+		return client.RemovalPlan{}, usererr.Errorf(api.ExitUsage, "%s is a node", c.NodeName(ctx, key)).Hint("forget it on its page, or run: form member rm %s", key)
+	}
+	return c.PlanRemoval(ctx, m)
+}
+
+func planRemoval(ctx context.Context, c *client.Client, r KeyRef) (Plan, error) {
+	return collectPlan(ctx, func(ctx context.Context) error {
+		_, err := planOwnersRemoval(ctx, c, r.Key)
+		return err
+	})
+}
+
+func removeMember(ctx context.Context, c *client.Client, r KeyRef) (api.Member, error) {
+	p, err := planOwnersRemoval(ctx, c, r.Key)
+	if err != nil {
+		return api.Member{}, err
+	}
+	return c.ApplyRemoval(ctx, p)
+}
+
+// LimitedKey is a key that acts for the caller.
+type LimitedKey struct {
+	Key  stmt.Key `json:"key"`
+	Name string   `json:"name"`
+	May  []string `json:"may"` // empty for a key without scopes
+	Mesh bool     `json:"mesh"`
+}
+
+func listKeys(ctx context.Context, c *client.Client, _ route.None) ([]LimitedKey, error) {
+	devices, err := c.Devices(ctx)
+	list := []LimitedKey{}
+	for _, d := range devices {
+		list = append(list, LimitedKey{Key: d.Key, Name: d.Name, May: orEmpty(d.May.Words()), Mesh: !d.MeshKey.IsZero()})
+	}
+	return list, err
+}
+
+func removeKey(ctx context.Context, c *client.Client, r KeyRef) (route.None, error) {
+	_, err := c.RemoveDevice(ctx, r.Key)
+	return route.None{}, err
+}

@@ -1,0 +1,245 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/checkout"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/packing/image"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// ReportLoaded is ReportFindings for a result of Load that goes to PlanUp. The findings of an incomplete
+// project depend on the swarm, so PlanUp reports those.
+func ReportLoaded(ctx context.Context, p *compose.Project) error {
+	if p.IsIncomplete {
+		return nil
+	}
+	return ReportFindings(ctx, p.Findings)
+}
+
+// Preview returns a project as PlanUp would run it, with all findings that need no image. It builds and changes nothing.
+func Preview(ctx context.Context, c *client.Client, p *compose.Project) (out *compose.Project, err error) {
+	au, err := c.LoadAuthorFor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		d := &Plan{client: c, request: UpRequest{Project: p}, packer: c.Packer(s), present: findProject(ctx, c, s, au.Instances(), p)}
+		if d.deleted, err = c.DeletedRecords(ctx); err == nil {
+			out, err = d.completeProject(ctx, au)
+		}
+		return err
+	})
+	return out, err
+}
+
+// inheritData adapts the project to its present instances, and reports the findings that are new.
+func (d *Plan) inheritData(ctx context.Context, au *crdt.Author) error {
+	loaded := d.request.Project
+	p, err := d.completeProject(ctx, au)
+	if err != nil {
+		return err
+	}
+	d.request.Project = p
+	d.Findings = slices.DeleteFunc(slices.Clone(p.Findings), func(f compose.Finding) bool { return !loaded.IsIncomplete && slices.Contains(loaded.Findings, f) })
+	err = ReportFindings(ctx, d.Findings)
+	if e, ok := errors.AsType[*usererr.Error](err); ok && p.NeedsOwner {
+		e.Code = api.ExitNotAllowed
+	}
+	if err != nil {
+		return err
+	}
+	if err := d.checkout.Save(ctx); err != nil && ctx.Err() == nil {
+		progress.Warn(ctx, KindService, "this checkout cannot remember its files, so deleting one may need --prune: %v", err)
+	}
+	return nil
+}
+
+// completeProject reads the releases that serve, and translates the project with them.
+func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose.Project, err error) {
+	d.packs, d.serving = map[string]*store.Root{}, map[string]servingRelease{}
+	secrets, abandoned := map[string]map[string][]byte{}, map[string][][]string{}
+	for _, i := range d.present {
+		serving, err := d.client.Serving(ctx, au, api.Instance{ID: i.ID})
+		if err != nil {
+			return nil, err
+		}
+		if opened, err := d.client.OpenServing(serving); err == nil {
+			secrets[i.Name] = client.MapSecrets(opened)
+		} else if client.ExitCode(err) != api.ExitNotAllowed && d.request.Project.IsIncomplete { // a limited key replaces no secret
+			return nil, fmt.Errorf("this machine lacks variables or files, and those of %s cannot be read: %w", i.Name, err)
+		}
+		if abandoned[i.Name], err = d.fetchAbandoned(ctx, au, i, serving.Spec.Pack); err != nil {
+			return nil, err
+		}
+		if err := d.readPacks(ctx, i, serving); err != nil {
+			return nil, err
+		}
+	}
+	deletedLayers := map[string][]string{}
+	deleted, err := d.readDeleted(ctx, au, secrets, deletedLayers)
+	if err != nil {
+		return nil, err
+	}
+	if d.checkout, err = checkout.Open(ctx, d.request.Project.Folder, d.packer.CacheDir); err != nil {
+		return nil, err
+	}
+	p, err = d.request.Project.Inherit(ctx, compose.Deployed{
+		Packs: d.listServingPacks(), Deleted: deleted, Secrets: secrets, Checkout: d.checkout, Abandoned: abandoned,
+		FetchLayers: func(instance string) ([]string, error) {
+			if layers, ok := deletedLayers[instance]; ok {
+				return layers, nil
+			}
+			_, layers, err := client.FetchLayers(ctx, d.client, d.packer.Store, d.serving[instance].Pack)
+			return layers, err
+		},
+	})
+	switch {
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case err != nil:
+		return nil, usererr.Errorf(api.ExitUsage, "%w", err)
+	}
+	if p.Findings = append(p.Findings, d.compareOtherProjects(ctx, au.Instances(), p)...); p.IsRefused() {
+		return p, nil
+	}
+	return p, checkServices(ctx, p)
+}
+
+// readDeleted returns compose.Deployed.Deleted, and adds the secrets and layers of those instances. form down deletes
+// the instances without data, whose variables may be the keys to the data of others.
+func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[string]map[string][]byte, layers map[string][]string) (map[string]*store.Root, error) {
+	p, packs := d.request.Project, map[string]*store.Root{}
+	if key, err := d.client.Key(); err != nil || stmt.KeyOf(key) != au.Owner() {
+		return nil, err
+	}
+	isSettled := map[string]bool{}
+	for _, i := range d.present {
+		isSettled[i.Name] = true
+		for _, s := range i.listServices() {
+			isSettled[s.Instance] = true
+		}
+	}
+	for _, r := range d.deleted {
+		if r.Spec.Env[ProjectVariable] != p.DockerName || isSettled[r.Spec.Name] || !p.Declares(r.Spec.Name) {
+			continue
+		}
+		isSettled[r.Spec.Name] = true
+		opened, err := d.client.OpenRecordSecrets(r)
+		if err != nil {
+			return nil, err
+		}
+		secrets[r.Spec.Name] = client.MapSecrets(opened)
+		root, err := readPackOf(ctx, d.client, d.packer.Store, r.Spec)
+		if packs[r.Spec.Name] = root; err == nil && hasCopiedFiles(root.Run) {
+			_, layers[r.Spec.Name], err = client.FetchLayers(ctx, d.client, d.packer.Store, r.Spec.Pack)
+		}
+		if err != nil {
+			progress.Note(ctx, KindService, "the pack of the deleted %s is gone, so its variables are known, but not its mounted files", r.Spec.Name)
+			packs[r.Spec.Name] = &store.Root{}
+		}
+	}
+	return packs, nil
+}
+
+func hasCopiedFiles(cfg store.RunConfig) bool {
+	return slices.ContainsFunc(cfg.Mounts, func(m storerun.Mount) bool { return m.Kind == storerun.MountCopy }) ||
+		slices.ContainsFunc(cfg.Services, func(s store.Service) bool { return hasCopiedFiles(s.Run) })
+}
+
+// readPacks fills the entries of an instance in Plan.packs and Plan.serving.
+func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving client.Serving) error {
+	root, err := readPackOf(ctx, d.client, d.packer.Store, i.Spec)
+	if err == nil {
+		if d.packs[i.Name] = root; serving.Spec.Pack != i.Pack {
+			root, err = readPackOf(ctx, d.client, d.packer.Store, serving.Spec)
+		}
+	}
+	switch {
+	case err == nil:
+		d.serving[i.Name] = servingRelease{serving.Spec, root}
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case d.needsPackOf(i) || d.needsPackOf(projectInstance{Spec: serving.Spec, service: i.service}):
+		return usererr.Errorf(api.ExitUnreachable, "the pack of %s tells where its data is, and cannot be read; nothing was changed: %v", i.Name, err).
+			Hint("start the node that runs it, and run form up again: form status %s", i.Name)
+	default:
+		progress.Warn(ctx, KindService, "the pack of %s cannot be read, so its volumes are not compared with the file: %v", i.Name, err)
+	}
+	return nil
+}
+
+// fetchAbandoned returns an entry of compose.Deployed.Abandoned.
+func (d *Plan) fetchAbandoned(ctx context.Context, au *crdt.Author, i projectInstance, serving string) (all [][]string, err error) {
+	if !i.hasVolumes() {
+		return nil, nil
+	}
+	records, err := client.ReadRecords(ctx, d.client, au, i.ID)
+	if err != nil {
+		return nil, err
+	}
+	first := max(0, slices.IndexFunc(records, func(r crdt.Record) bool { return r.Spec.Pack == serving }))
+	seen := map[string]bool{serving: true}
+	for _, r := range append(records[first:], crdt.Record{Spec: i.Spec}) {
+		if seen[r.Spec.Pack] || r.Spec.Labels[plan.MountsLabel] == "" {
+			continue
+		}
+		seen[r.Spec.Pack] = true
+		if _, layers, err := client.FetchLayers(ctx, d.client, d.packer.Store, r.Spec.Pack); err != nil {
+			progress.Note(ctx, KindService, "%s has gone back from a release that cannot be read, so its uploads stay: %v", i.Name, err)
+		} else {
+			all = append(all, layers)
+		}
+	}
+	return all, ctx.Err()
+}
+
+// addFiles returns an image with the local files of a release, and with those that it keeps.
+func (d *Plan) addFiles(ctx context.Context, img *image.Image, r *compose.Release) (_ *image.Image, err error) {
+	dir, err := os.MkdirTemp("", "form-kept-")
+	if err != nil {
+		return nil, err
+	}
+	if err = r.ExtractKept(ctx, dir); err == nil {
+		img, err = d.packer.AddFiles(ctx, img, r.Files)
+	}
+	return img, errors.Join(err, os.RemoveAll(dir))
+}
+
+// checkHandovers fails if an older guest could delete files that the release neither has nor names.
+func (d *Plan) checkHandovers(ctx context.Context, s *service) error {
+	var paths []string
+	for _, m := range s.listMembers() {
+		paths = append(paths, m.ListHandovers()...)
+	}
+	if len(paths) == 0 || s.old.Generation <= 1 && s.old.Labels[plan.MountsLabel] == "" { // no seed has had files
+		return nil
+	}
+	i, err := d.client.API().Instance(ctx, s.id)
+	if err != nil {
+		return err
+	}
+	nodes, err := d.client.API().Nodes(ctx)
+	for _, n := range nodes {
+		if !n.Supports(plan.FeatureUploads) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key }) {
+			name := d.client.NodeName(ctx, n.Key)
+			e := usererr.Errorf(api.ExitFailed, "the volume of %s may have files that %s no longer ships, and the older formd of node %s would delete them; nothing was changed", s.Name, paths[0], name)
+			e.Err = client.ErrOutdated
+			return e.Hint("upgrade formd on %s, and run form up again", name).Hint("or delete those files: form up --prune %s", paths[0])
+		}
+	}
+	return err
+}

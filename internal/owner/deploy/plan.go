@@ -1,0 +1,437 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/checkout"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/owndomain"
+	"github.com/formthefog/formation/internal/packing/image"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/run"
+)
+
+// UpRequest says how to run a project.
+type UpRequest struct {
+	Project       *compose.Project // from Load
+	Pull          image.PullPolicy // "" means the policy of each service
+	NoCache       bool
+	Platform      string        // as in packer.Site
+	Recreate      bool          // restart the services even if they are unchanged
+	Only          []string      // if set, Recreate applies only to these services
+	NoWait        bool          // wait for a service only as far as depends_on requires
+	RemoveOrphans bool          // take down the services that are no longer in the file
+	NoRollback    bool          // keep an update that does not become ready
+	ReadyWithin   time.Duration // as in client.ShipRequest
+	// Replicate is for the services that have volumes or copies.
+	Replicate run.Replication
+	On        client.Hosts // of all services; nil keeps those of existing ones
+	// Confidential is run.Settings.Confidential for all services; "" keeps that of the project.
+	Confidential string
+	Grant        grant.Options
+	// SitePasswords are results of client.SitePasswordSecret, by service. Other services keep theirs.
+	SitePasswords map[string]client.Secret
+	// Builders replaces the client as the source of nodes that build. It may be nil.
+	Builders packer.Nodes
+}
+
+func (r UpRequest) recreates(s *service) bool {
+	return r.Recreate && (len(r.Only) == 0 || slices.ContainsFunc(s.listMembers(), func(m *compose.Service) bool { return slices.Contains(r.Only, m.Name) }))
+}
+
+// Plan is a project whose packs are built and checked. It can be applied once.
+type Plan struct {
+	// Changes has an entry for each service, and for each orphan that will be taken down. Apply also
+	// restarts a failed job, and a service whose depends_on asks for that.
+	Changes  []Change
+	Findings []compose.Finding // about the images and the present instances
+
+	client   *client.Client
+	request  UpRequest
+	packer   *packer.Packer            // only during PlanUp, while the store is open
+	present  []projectInstance         // before this run
+	packs    map[string]*store.Root    // of present, by name; only those that could be read
+	serving  map[string]servingRelease // as packs
+	checkout *checkout.Checkout
+	images   map[imageSource]*image.Image
+	services []*service
+	orphans  []projectInstance
+	applied  atomic.Bool
+	isShown  bool // see ApplyShown
+
+	author    *crdt.Author             // from which present was read; it signs nothing
+	deleted   []crdt.Record            // of the owner's instances, newest first
+	past      map[string][]crdt.Record // see readPast
+	renamed   []string                 // the former names of the services that this plan renames
+	dissolved []projectInstance        // shared VMs whose services all move out
+}
+
+// WarnOrphans warns about the instances that stay although their service has left the file. Apply does so too.
+func (d *Plan) WarnOrphans(ctx context.Context) {
+	if !d.request.RemoveOrphans {
+		for _, i := range d.orphans {
+			warnOrphan(ctx, i)
+		}
+	}
+}
+
+// PlanUp builds every pack and makes every check. It changes nothing in the swarm.
+func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
+	if r.Project.IsRefused() && !r.Project.IsIncomplete {
+		return nil, ReportFindings(ctx, r.Project.Findings)
+	}
+	d := &Plan{client: c, request: r, images: map[imageSource]*image.Image{}}
+	err := c.WithStore(ctx, func(s *store.Store) error {
+		if d.packer = c.Packer(s); r.Builders != nil {
+			d.packer.Nodes = r.Builders
+		}
+		return d.prepareServices(ctx)
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range d.services {
+		d.Changes = append(d.Changes, s.splitChange(s.describe(d.predictAction(s)))...)
+	}
+	sortChanges(d.Changes)
+	if err := d.planTransfers(ctx); err != nil {
+		return nil, err
+	}
+	if r.RemoveOrphans {
+		d.Changes = append(d.Changes, planTakeDown(c, d.orphans, false).Changes...)
+	}
+	if err := d.checkRights(ctx); err != nil {
+		return nil, err
+	}
+	return d, nil
+}
+
+func (d *Plan) predictAction(s *service) Action {
+	switch {
+	case s.Replicas == 0 && s.id == "":
+		return Skipped
+	case s.Replicas == 0:
+		return Stopped
+	case s.id == "":
+		return Created
+	case s.old.Phase == crdt.PhaseStopped:
+		return Started
+	case s.plan.ChangesSpec():
+		return Updated
+	case d.request.recreates(s):
+		return Restarted
+	}
+	return Unchanged
+}
+
+// checkSitePasswords refuses a password that no instance would get, because its site would be open.
+func (d *Plan) checkSitePasswords() error {
+	for _, name := range slices.Sorted(maps.Keys(d.request.SitePasswords)) {
+		at := slices.IndexFunc(d.services, func(s *service) bool {
+			return s.Replicas > 0 && slices.ContainsFunc(s.listMembers(), func(m *compose.Service) bool { return m.Name == name })
+		})
+		if at < 0 {
+			return usererr.Errorf(api.ExitUsage, "--site-password: this command starts no service %q", name).Hint("to list the services: form up --dry-run")
+		} else if own := d.services[at].Name; own != name {
+			return usererr.Errorf(api.ExitUsage, "--site-password: %s runs in the VM of %s, whose services have one password", name, own).Hint("use --site-password %s=FILE", own)
+		}
+	}
+	return nil
+}
+
+func (d *Plan) prepareServices(ctx context.Context) error {
+	if err := d.matchInstances(ctx); err != nil {
+		return err
+	}
+	if err := d.checkSitePasswords(); err != nil {
+		return err
+	}
+	at, done, err := d.packer.At(ctx, d.chooseSite())
+	if err != nil {
+		return err
+	}
+	defer done()
+	d.packer = at
+	reported := len(d.Findings)
+	for _, s := range d.services {
+		if s.Replicas == 0 {
+			continue
+		}
+		more, err := d.prepareService(ctx, s)
+		if errors.Is(err, client.ErrNameTaken) {
+			return nameTakenError(s, err)
+		} else if errors.Is(err, client.ErrOutdated) || isOvertaken(err) {
+			return err
+		} else if err != nil {
+			progress.Note(ctx, KindService, "service %s cannot be shipped, so nothing was changed", s.Name)
+			return err
+		}
+		d.Findings = append(d.Findings, more...)
+	}
+	return ReportFindings(ctx, d.Findings[reported:])
+}
+
+// chooseSite returns where the project is built. Without --on, the hosts of one of its instances count.
+func (d *Plan) chooseSite() packer.Site {
+	r := d.request
+	site := packer.Site{Hosts: r.On, Platform: r.Platform, Ships: true, Confidential: r.Confidential != "" || r.Project.Confidential != "" || d.findModel() != nil}
+	if len(d.present) > 0 {
+		site.Instance = d.present[0].Name
+	}
+	return site
+}
+
+type imageSource struct {
+	ref   string
+	build *compose.Build
+}
+
+func imageSourceOf(s *compose.Service) imageSource {
+	if s.Build != nil {
+		return imageSource{build: s.Build}
+	}
+	return imageSource{ref: s.Image}
+}
+
+// service is the state of one service of a Plan.
+type service struct {
+	*compose.Service
+	old     projectInstance   // zero for a new service
+	former  []projectInstance // of the services that join its VM
+	origins []origin          // whose additions move to it
+	want    client.ShipRequest
+	plan    *client.ShipPlan // nil without replicas
+
+	release    *compose.Release
+	isReopened bool // release lacks a public port of an origin
+
+	started  chan struct{} // closed once its app runs; id and done are final then
+	finished chan struct{} // closed once it is ready or has failed; err is final then
+	id       string
+	done     Action
+	err      error
+}
+
+// matchInstances finds the instance of each service. It fails if an unrelated instance has the
+// name.
+func (d *Plan) matchInstances(ctx context.Context) error {
+	au, err := d.client.LoadAuthorFor(ctx)
+	if err != nil {
+		return err
+	}
+	d.author = au
+	if d.deleted, err = d.client.DeletedRecords(ctx); err != nil {
+		return err
+	}
+	mine := au.Instances()
+	d.present = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project)
+	if err := d.readPast(ctx); err != nil {
+		return err
+	}
+	if err := d.inheritData(ctx, au); err != nil {
+		return err
+	}
+	for _, declared := range d.request.Project.ListInstances() {
+		s := &service{Service: declared, done: Skipped, started: make(chan struct{}), finished: make(chan struct{})}
+		for _, spec := range mine {
+			at := slices.IndexFunc(d.present, func(i projectInstance) bool { return i.ID == spec.ID })
+			switch {
+			case spec.Name != s.Instance:
+			case at < 0:
+				return d.foreignInstanceError(spec.Name)
+			case s.id != "":
+				return usererr.Errorf(api.ExitUsage, "your instances %s and %s are both called %s; nothing was changed", s.id, spec.ID, spec.Name).
+					Hint("delete one of them by its ID with form rm")
+			default:
+				s.old, s.id = d.present[at], spec.ID
+			}
+		}
+		if err := d.matchFormerInstances(s, mine); err != nil {
+			return err
+		}
+		d.services = append(d.services, s)
+	}
+	return ctx.Err()
+}
+
+// obtainImage pulls or builds a service's image, once for all services that share it.
+func (d *Plan) obtainImage(ctx context.Context, s *service) (img *image.Image, err error) {
+	b, source := s.Build, imageSourceOf(s.Service)
+	switch img = d.images[source]; {
+	case img != nil:
+	case b == nil:
+		img, err = d.packer.PullImage(ctx, s.Image, cmp.Or(d.request.Pull, s.Pull))
+	default:
+		pull := image.PullMissing
+		if b.Pull {
+			pull = image.PullAlways
+		}
+		progress.Note(ctx, KindService, "building %s", s.Name)
+		img, err = d.packer.BuildDockerfile(ctx, packer.DockerBuild{
+			Dir: b.Context, File: b.Dockerfile, Inline: b.Inline, Target: b.Target, Args: b.Args, Secrets: b.Secrets,
+			Pull: cmp.Or(d.request.Pull, pull), NoCache: b.NoCache || d.request.NoCache,
+		})
+	}
+	d.images[source] = img
+	return img, err
+}
+
+// makeRelease returns a service's release, and its image with the release's files. It returns no
+// release with a refusal.
+func (d *Plan) makeRelease(ctx context.Context, s *service) (*compose.Release, *image.Image, []compose.Finding, error) {
+	img, err := d.obtainImage(ctx, s)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	r, err := s.NewRelease(img)
+	if err != nil {
+		return nil, nil, []compose.Finding{s.Refuse(err)}, nil
+	}
+	if len(r.Files) > 0 {
+		if img, err = d.addFiles(ctx, img, r); err != nil {
+			return nil, nil, nil, err
+		}
+	}
+	return r, img, nil, nil
+}
+
+func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Finding, error) {
+	makeRelease := d.makeRelease
+	if s.SharedVM() != nil {
+		makeRelease = d.combineMembers
+	}
+	r, img, refusals, err := makeRelease(ctx, s)
+	if err != nil {
+		emitFinding(ctx, s.Finding(compose.Refusal, "image", "cannot be prepared"))
+	}
+	if r == nil {
+		return refusals, err
+	}
+	if err := d.checkNodes(ctx, s, r); err != nil {
+		return nil, err
+	}
+	if err := d.checkHandovers(ctx, s); err != nil {
+		return nil, err
+	}
+	keepDisk, err := d.planCarryOver(ctx, s, r, img)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.compareRelease(s, r, img); err != nil {
+		return nil, err
+	}
+	if r.Run.Confidential, err = d.chooseConfidential(s); err != nil {
+		return nil, err
+	}
+	pack, err := d.packer.PutImage(ctx, s.Instance, img, r.Run)
+	if err != nil {
+		return nil, err
+	}
+	if pack, err = d.client.KeepCommits(ctx, d.packer.Store, s.old.Spec, d.packs[s.Instance], pack); err != nil {
+		return nil, err
+	}
+	if s.want, err = d.makeShipRequest(s, r); err != nil {
+		return nil, err
+	}
+	s.want.Needs = d.listNeeds(s, pack.String())
+	if s.want.Pack, s.want.KeepDisk = pack, keepDisk; keepDisk {
+		s.want.Env.Set[keepDiskVariable] = carriesOver
+	}
+	renamed := d.renamed
+	s.release, s.origins, s.isReopened = r, nil, false
+	if err := d.traceOrigins(ctx, s, r); err != nil {
+		return nil, err
+	} else if s.isReopened {
+		d.renamed = renamed
+		return d.prepareService(ctx, s)
+	}
+	// The notes of a ship mention Formfiles and flags that a compose project does not have.
+	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
+		if slices.Contains([]progress.Kind{client.KindCommit, client.KindJobs, client.KindIgnored, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, client.KindInherited, owndomain.Kind}, e.Kind) {
+			progress.Emit(ctx, e)
+		}
+	}), s.want)
+	if e, ok := errors.AsType[*usererr.Error](err); ok && errors.Is(err, client.ErrDiskShrinks) {
+		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
+	}
+	if err == nil && s.plan.ReplacesDisk && s.old.Env[keepDiskVariable] == writesCopies {
+		r.Findings = append(r.Findings, s.Finding(compose.Warning, "volumes",
+			"the files that the service wrote to its former mounts are set aside; to get them back within seven days: form manage disk restore "+s.Instance))
+	}
+	return r.Findings, err
+}
+
+// compareRelease adapts a release to the instance that it updates.
+func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) error {
+	r.CompareVolumes(d.listServingPacks())
+	if s.old.hasVolumes() {
+		r.KeepVolumeDisk()
+	}
+	if s.old.Replicas > s.Replicas {
+		r.Findings = append(r.Findings, s.Finding(compose.Warning, "scale",
+			fmt.Sprintf("the service goes from %d replicas to the file's %d; to keep them, set scale: %[1]d", s.old.Replicas, s.Replicas)))
+	}
+	if len(policy.PublicPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Public }) {
+		r.Findings = append(r.Findings, s.Finding(compose.Warning, "ports",
+			fmt.Sprintf("the service is no longer public; to open it again, use --public %s, or set x-formation: {public: true}", s.Name)))
+	}
+	if old := d.packs[s.Instance]; old != nil && store.SameFiles(old.Layers, img.Layers) && !d.request.recreates(s) {
+		if err := r.OmitInputs(old.Run); err != nil {
+			return err
+		}
+		return r.KeepAliases(old.Run)
+	}
+	return nil
+}
+
+// makeShipRequest collects the settings of an instance that are not in its pack.
+func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipRequest, err error) {
+	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
+	w.Replicas, w.On = s.Replicas, d.request.On
+	w.BuildsOn = &s.old.Spec
+	w.Domains = owndomain.Edit{File: r.Domains, HasFile: true, Rewritten: d.listRewritten()}
+	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
+		w.Replicate = d.request.Replicate
+	}
+	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guest.StoppedVariable}}
+	if err := cmp.Or(d.setGrant(s, &w), w.Check()); err != nil {
+		return w, err
+	}
+	if w.Secrets, err = client.BundleVariables(r.Variables); err != nil {
+		return w, err
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Secrets)) {
+		w.Secrets = append(w.Secrets, client.Secret{Name: name, Value: s.Secrets[name]})
+	}
+	if password, ok := d.request.SitePasswords[s.Name]; ok {
+		w.Secrets = append(w.Secrets, password)
+	}
+	if n := client.CountSecrets(w.Secrets); n > crdt.MaxSecrets {
+		return w, usererr.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
+			Hint("move large values that are not secret into configs")
+	}
+	if old := d.packs[s.Instance]; old != nil {
+		for _, name := range listSecretFiles(old) {
+			if _, stays := s.Secrets[name]; !stays {
+				w.Secrets = append(w.Secrets, client.Secret{Name: name, Remove: true})
+			}
+		}
+	}
+	return w, nil
+}

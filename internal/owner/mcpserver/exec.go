@@ -1,0 +1,188 @@
+package mcpserver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store/run"
+)
+
+const (
+	// A result has the last maxOutput bytes of each stream. The server keeps more, so that it finds a
+	// secret that crosses the cut.
+	maxOutput  = 12 << 10
+	keptOutput = 512 << 10
+	// minSecret is the length of the shortest text that is hidden. Shorter ones occur in any output.
+	minSecret    = 6
+	hiddenSecret = "[secret]"
+)
+
+type execInput struct {
+	Instance string   `json:"instance" jsonschema:"name or ID; NAME/0 for a certain replica"`
+	Command  []string `json:"command" jsonschema:"the program and its arguments; for a shell command: sh, -c and the text"`
+	User     string   `json:"user,omitempty" jsonschema:"default root, or the user of a container image"`
+	Workdir  string   `json:"workdir,omitempty"`
+	Stdin    string   `json:"stdin,omitempty" jsonschema:"the command's input"`
+	timeLimit
+}
+
+type execResult struct {
+	ExitCode *int   `json:"exit_code,omitempty"` // nil if the command has not ended
+	Stdout   string `json:"stdout"`
+	Stderr   string `json:"stderr"`
+}
+
+// exec asks the person only if the checkpoint fails. A command may be needed to mend the cause.
+func (s *Server) exec(ctx context.Context, c *client.Client, in execInput) (outcome, error) {
+	i, h, err := findReplica(ctx, c, in.Instance)
+	if err != nil {
+		return outcome{}, err
+	}
+	err = s.checkpointBeforeCommand(ctx, c, i, h)
+	if err == nil {
+		return runCommand(ctx, c, i, h, in)
+	}
+	if _, failed := errors.AsType[checkpointFailure](err); !failed || ctx.Err() != nil || !stmt.IsLabel(i.Name) {
+		return outcome{}, err
+	}
+	progress.Warn(ctx, client.KindDisk, "the checkpoint before this command failed: %v", err)
+	target := replicaName(i.Name, h)
+	return outcome{proposal: &proposal{
+		question: fmt.Sprintf("Run a command in %s, although the checkpoint before it has failed? Nothing brings back what the command deletes. The command is %s, with %s of input.",
+			target, quoteForPerson(in.Command...), phrase.Bytes(uint64(len(in.Stdin)))),
+		command:  s.command(slices.Concat([]string{"manage", "exec", target, "--"}, in.Command)...),
+		carryOut: func(ctx context.Context, c *client.Client) (outcome, error) { return runCommand(ctx, c, i, h, in) },
+	}}, nil
+}
+
+func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, in execInput) (out outcome, err error) {
+	if len(in.Command) == 1 && strings.Contains(in.Command[0], " ") { // only for an error: a program's path may have a space
+		defer func() {
+			if err != nil {
+				progress.Note(ctx, "exec", `command is the program and its arguments, one item each; for a shell, use ["sh", "-c", TEXT]`)
+			}
+		}()
+	}
+	secrets, err := readSecrets(ctx, c, i, h)
+	if err != nil {
+		return out, err
+	}
+	var stdout, stderr tailBuffer
+	command := client.Command{
+		ExecRequest: guest.ExecRequest{Argv: in.Command, User: in.User, Workdir: in.Workdir},
+		IO:          guest.ExecIO{Stdout: &stdout, Stderr: &stderr},
+	}
+	if in.Stdin != "" {
+		command.IO.Stdin = strings.NewReader(in.Stdin)
+	}
+	code, err := c.RunCommand(ctx, i, h, command)
+	show := func(b *tailBuffer) string {
+		text := hideSecrets(plainText(b.String()), secrets)
+		if len(text) > maxOutput {
+			out.cut = "Only the end of the output is shown; to see more, filter it in the command, as with grep or head."
+			return "…" + strings.ToValidUTF8(text[len(text)-maxOutput:], "")
+		}
+		return text
+	}
+	result := execResult{Stdout: show(&stdout), Stderr: show(&stderr)}
+	if err == nil {
+		result.ExitCode = &code
+	} else if exit := client.ExitCode(err); exit == api.ExitFailed || exit == api.ExitTimeout {
+		progress.Warn(ctx, "exec", "the command may have run, in part or in whole; check its effects before you repeat it")
+	}
+	if result != (execResult{}) {
+		out.result = result
+	}
+	return out, err
+}
+
+// printSecrets prints each secret file with a zero byte after it, and then the environment.
+const printSecrets = `for f in ` + guest.SecretsDir + `/* ` + guest.SecretsDir + `/.[!.]*; do if [ -f "$f" ]; then cat "$f" || exit; printf '\0'; fi; done
+printf %s '` + environmentMark + `'; cat /proc/self/environ`
+
+const environmentMark = "-- environment --"
+
+// usualVariables are in every environment, and are no secrets.
+var usualVariables = []string{"PATH", "HOME", "HOSTNAME", "USER", "LOGNAME", "SHELL", "TERM", "LANG", "PWD"}
+
+// readSecrets returns the values of an instance's secrets, so that a command such as env does not put them
+// into the agent's context by accident. It asks the guest, because a limited key cannot decrypt them.
+func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client.Ref) ([]string, error) {
+	list, err := c.Secrets(ctx, i)
+	if err != nil || len(list) == 0 {
+		return nil, err
+	}
+	var stdout, stderr tailBuffer
+	code, err := c.RunCommand(ctx, i, h, client.Command{
+		ExecRequest: guest.ExecRequest{Argv: []string{"sh", "-c", printSecrets}, User: "root", Workdir: "/"},
+		IO:          guest.ExecIO{Stdout: &stdout, Stderr: &stderr},
+	})
+	if err != nil {
+		return nil, err
+	}
+	files, environment, complete := strings.Cut(stdout.String(), environmentMark)
+	if code != 0 || !complete {
+		return nil, usererr.Errorf(api.ExitFailed, "the command was not run, because the secrets of %s could not be read to hide them in its output", i.Name).
+			Hint("the person can use form manage exec %s", i.Name)
+	}
+	values := strings.Split(files, "\x00")
+	// The names in a bundle of variables are secret too, so any variable may come from there.
+	bundled := slices.ContainsFunc(list, func(s api.Secret) bool { return run.IsVariablesSecret(s.Name) })
+	for entry := range strings.SplitSeq(environment, "\x00") {
+		name, value, _ := strings.Cut(entry, "=")
+		isPublic := i.Spec.Env[name] == value || slices.Contains(usualVariables, name) || value == i.Name
+		if bundled && !isPublic || slices.ContainsFunc(list, func(s api.Secret) bool { return s.Name == name }) {
+			values = append(values, value)
+		}
+	}
+	return values, nil
+}
+
+// hideSecrets replaces each line of each secret in a plain text.
+func hideSecrets(text string, secrets []string) string {
+	var lines []string
+	for line := range strings.Lines(plainText(strings.Join(secrets, "\n"))) {
+		if line = strings.TrimSpace(line); len(line) >= minSecret {
+			lines = append(lines, line)
+		}
+	}
+	slices.SortFunc(lines, func(x, y string) int { return cmp.Compare(len(y), len(x)) }) // one secret may start with another
+	var pairs []string
+	for _, line := range lines {
+		pairs = append(pairs, line, hiddenSecret)
+	}
+	return strings.NewReplacer(pairs...).Replace(text)
+}
+
+// tailBuffer keeps at least the last keptOutput bytes that are written to it.
+type tailBuffer struct {
+	mu   sync.Mutex
+	data []byte
+}
+
+func (b *tailBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.data = append(b.data, p...); len(b.data) > 2*keptOutput {
+		b.data = slices.Delete(b.data, 0, len(b.data)-keptOutput)
+	}
+	return len(p), nil
+}
+
+func (b *tailBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return string(b.data)
+}

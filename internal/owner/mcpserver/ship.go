@@ -1,0 +1,266 @@
+package mcpserver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+type shipInput struct {
+	Path       string            `json:"path,omitempty" jsonschema:"a folder with a Formfile or a Dockerfile, or an image file, within the server's folder; default ."`
+	Image      string            `json:"image,omitempty" jsonschema:"instead of path: an image in a registry, such as nginx:1.27, or the CID of a pack"`
+	Name       string            `json:"name,omitempty" jsonschema:"of the instance; default the pack's name"`
+	Replicas   int               `json:"replicas,omitempty" jsonschema:"default the Formfile's, else 2, or 1 with a volume"`
+	Env        map[string]string `json:"env,omitempty" jsonschema:"variables to set; every member of the network can read them, so no secrets"`
+	Memory     string            `json:"memory,omitempty" jsonschema:"such as 1G; default the Formfile's, else 512M"`
+	CPUs       int               `json:"cpus,omitempty"`
+	Disk       string            `json:"disk,omitempty" jsonschema:"such as 2G; default the Formfile's, else 5G"`
+	Expose     []string          `json:"expose,omitempty" jsonschema:"ports that other instances may reach, such as 5432 or 53/udp"`
+	Public     []string          `json:"public,omitempty" jsonschema:"ports that anybody on the internet may reach"`
+	Volumes    []string          `json:"volumes,omitempty" jsonschema:"folders that outlive releases, such as /data or /data:10G"`
+	Command    string            `json:"command,omitempty" jsonschema:"replaces the image's CMD or the Formfile's ENTRYPOINT"`
+	Entrypoint string            `json:"entrypoint,omitempty" jsonschema:"replaces the image's ENTRYPOINT; [] removes it"`
+	UnsetEnv   []string          `json:"unset_env,omitempty" jsonschema:"variables to remove; an update keeps all others"`
+	Reset      bool              `json:"reset,omitempty" jsonschema:"drop the memory, cpus, disk, ports, volumes, command and entrypoint of earlier ships, which an update otherwise keeps; repeat those that should stay"`
+	DryRun     bool              `json:"dry_run,omitempty" jsonschema:"build and return the plan, but change nothing"`
+	waiting
+	timeLimit
+}
+
+// request returns what the input asks for, and the same as flags of form ship.
+func (in shipInput) request() (r client.ShipRequest, flags []string, err error) {
+	r.Name, r.Replicas, r.Reset = in.Name, in.Replicas, in.Reset
+	var env []string
+	for _, k := range slices.Sorted(maps.Keys(in.Env)) {
+		env = append(env, k+"="+in.Env[k])
+	}
+	for _, k := range in.UnsetEnv {
+		if !client.VariableName.MatchString(k) {
+			return r, nil, usererr.Errorf(api.ExitUsage, "unset_env: %.80q is not the name of a variable", k)
+		}
+		env = append(env, k+"-")
+	}
+	number := func(n int) []string {
+		if n == 0 {
+			return nil
+		}
+		return []string{strconv.Itoa(n)}
+	}
+	for _, f := range []struct {
+		name      string
+		values    []string
+		overrides bool
+	}{
+		{"name", []string{in.Name}, false}, {"replicas", number(in.Replicas), false}, {"env", env, false},
+		{"memory", []string{in.Memory}, true}, {"cpus", number(in.CPUs), true}, {"disk", []string{in.Disk}, true},
+		{"expose", in.Expose, true}, {"public", in.Public, true}, {"volume", in.Volumes, true}, {"command", []string{in.Command}, true},
+		{"entrypoint", []string{in.Entrypoint}, true},
+	} {
+		for _, v := range f.values {
+			if v == "" {
+				continue
+			}
+			if flags = append(flags, "--"+f.name, v); f.overrides {
+				if err := r.Overrides.Add(f.name, v); err != nil {
+					return r, nil, usererr.Errorf(api.ExitUsage, "%s %q: %w", f.name, v, err)
+				}
+			}
+		}
+	}
+	if in.Reset {
+		flags = append(flags, "--reset")
+	}
+	if r.Env, err = client.ParseEdits("env", env); err != nil {
+		return r, nil, err
+	}
+	return r, flags, r.Check()
+}
+
+// shipPlan is the result of a dry run.
+type shipPlan struct {
+	Name            string   `json:"name"`
+	Pack            string   `json:"pack"`
+	New             bool     `json:"new"`
+	Changes         bool     `json:"changes"`
+	Replicas        int      `json:"replicas"`
+	ReplacesDisk    bool     `json:"replaces_disk"`
+	HidesFolders    []string `json:"hides_folders,omitempty"`
+	RemovesReplicas int      `json:"removes_replicas,omitempty"`
+	RemovesCopies   int      `json:"removes_copies,omitempty"` // of each replica
+	OverQuota       []string `json:"over_quota,omitempty"`
+}
+
+func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outcome, error) {
+	r, flags, err := in.request()
+	source := in.Image
+	switch {
+	case err != nil:
+	case in.Image == "":
+		source, err = s.findSource(ctx, in.Path)
+	case in.Path != "":
+		err = usererr.Errorf(api.ExitUsage, "path and image cannot be combined").Hint("omit one of them")
+	default:
+		err = packer.CheckImageName(in.Image)
+	}
+	if err == nil {
+		err = s.refuseComposeService(ctx, c, r.Name, source)
+	}
+	if err == nil {
+		err = c.CheckMayShip(ctx, r)
+	}
+	if err != nil {
+		return outcome{}, err
+	}
+	// The plan's note about the disk says how to undo the release, so it must wait until there is one.
+	isAboutDisk := func(e progress.Event) bool { return e.Type == progress.TypeNote && e.Kind == client.KindDisk }
+	planning := progress.WithObserver(ctx, func(e progress.Event) {
+		if !isAboutDisk(e) {
+			progress.Emit(ctx, e)
+		}
+	})
+	var p *client.ShipPlan
+	err = c.WithStore(ctx, func(packs *store.Store) (err error) {
+		if r.Draft, err = c.Packer(packs).Draft(ctx, packer.Request{Source: source, Name: r.Name, Overrides: r.Overrides}); err == nil {
+			p, err = c.PlanShip(planning, r)
+		}
+		return err
+	})
+	if err != nil {
+		return outcome{}, err
+	}
+	if project := p.Before.Env[client.ProjectVariable]; project != "" && p.Root.Run.Project != project {
+		return outcome{}, s.composeServiceError(p.Before.Name, project)
+	}
+	hides := slices.Concat(p.LeftVolumes, p.CoveredFolders)
+	overQuota := c.WarnPlannedQuota(ctx, p)
+	removesCopies := max(0, p.Before.WantedCopies()-p.After.WantedCopies())
+	if in.DryRun {
+		return outcome{result: shipPlan{p.After.Name, p.Pack.String(), p.IsNew(), p.ChangesSpec(), p.After.Replicas, p.ReplacesDisk, hides,
+			max(0, p.Before.Replicas-p.After.Replicas), removesCopies, overQuota}}, nil
+	}
+	apply := func(ctx context.Context, c *client.Client) (outcome, error) {
+		out, err := applyShip(ctx, c, p, in.Wait)
+		for _, e := range p.Notices {
+			if out.result != nil && !out.isUndone && !out.hasCode(codes.OverQuota) && isAboutDisk(e) {
+				progress.Emit(ctx, e)
+			}
+		}
+		return out, err
+	}
+	if p.IsNew() {
+		return apply(ctx, c)
+	}
+	i, err := c.API().Instance(ctx, p.Before.ID)
+	if err != nil {
+		return outcome{}, err
+	}
+	hasPack, err := storeHas(ctx, c, client.ServingPack(i))
+	if err != nil {
+		return outcome{}, err
+	}
+	var details []string
+	if len(overQuota) > 0 {
+		details = append(details, "The release exceeds the quota, so its replicas may not start.")
+	}
+	if len(flags) > 0 {
+		details = append(details, "The agent's flags are "+quoteForPerson(flags...)+".")
+	}
+	keepsCopies := 0
+	if removesCopies > 0 {
+		keepsCopies = p.After.WantedCopies()
+	}
+	return s.guard(ctx, c, risk{
+		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, keepsCopies: keepsCopies, hides: hides, hasPack: hasPack, details: details,
+		action: fmt.Sprintf("Ship %s %s to %s, as pack %s with %s", in.sourceKind(source), quoteForPerson(source), i.Name,
+			phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
+		command: s.cfg.Agent.ownCommand(slices.Concat([]string{"ship", source}, flags)...),
+	}, apply)
+}
+
+// refuseComposeService refuses a service's name before the key's rights are checked, because more rights would not
+// help. It lets a CID pass: form up may have made that pack, which only the plan can tell.
+func (s *Server) refuseComposeService(ctx context.Context, c *client.Client, name, source string) error {
+	if _, notCID := cid.Decode(source); notCID == nil || name == "" {
+		return nil
+	}
+	i, _, err := c.Find(ctx, client.Ref{Text: name, Name: name, Slot: -1})
+	if project := i.Spec.Env[client.ProjectVariable]; err == nil && i.Name == name && project != "" {
+		return s.composeServiceError(name, project)
+	} else if client.ExitCode(err) == api.ExitNotFound {
+		return nil
+	}
+	return err
+}
+
+func (s *Server) composeServiceError(name, project string) error {
+	return usererr.Errorf(api.ExitNotAllowed, "%s is a service of the compose project %s, and a ship would drop its volumes and settings; nothing was changed", name, project).
+		Hint("change the compose file; in its folder, the person can run: %s", s.command("up", "-d"))
+}
+
+func storeHas(ctx context.Context, c *client.Client, pack string) (has bool, err error) {
+	id, err := cid.Decode(pack)
+	if err != nil {
+		return false, fmt.Errorf("pack %.80q: %w", pack, err)
+	}
+	err = c.WithStore(ctx, func(s *store.Store) (err error) {
+		if has, err = s.Complete(ctx, id); errors.Is(err, store.ErrNotFound) {
+			return nil
+		}
+		return err
+	})
+	return has, err
+}
+
+func (in shipInput) sourceKind(source string) string {
+	if _, notCID := cid.Decode(source); notCID == nil {
+		return "the pack"
+	} else if in.Image != "" {
+		return "the image"
+	} else if info, err := os.Stat(source); err == nil && info.IsDir() {
+		return "the folder"
+	}
+	return "the image file"
+}
+
+// applyShip never plans again, because another plan may lose data that the person was not asked about.
+func applyShip(ctx context.Context, c *client.Client, p *client.ShipPlan, wait bool) (outcome, error) {
+	var done client.Shipment
+	err := c.WithStore(ctx, func(*store.Store) (err error) {
+		if done, err = c.Apply(ctx, p); err != nil {
+			return err
+		}
+		return c.Serve(ctx, done)
+	})
+	if done.ID == "" {
+		return outcome{}, err
+	}
+	if err == nil && wait {
+		err = c.WaitReady(ctx, done.ID, client.Ready{Pack: p.Pack.String(), Shipped: p})
+	} else if err == nil {
+		err = c.WarnShortage(ctx, done.ID)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second) // the wait may have used up the time
+	defer cancel()
+	i, unread := c.API().Instance(ctx, done.ID)
+	if unread != nil {
+		return outcome{result: change{p.After.Name, done.ID, "shipped"}}, cmp.Or(err, unread)
+	}
+	return outcome{result: summarise(i), isUndone: client.IsUndoneEverywhere(i)}, err
+}

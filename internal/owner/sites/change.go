@@ -1,0 +1,141 @@
+// Package sites has the verbs of own domains: it adds and removes them, and asks ingress nodes how they fare.
+package sites
+
+import (
+	"context"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/owndomain"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// Domain is a rule with its instance.
+type Domain struct {
+	domain.Rule
+	Instance string `json:"instance"` // the ID
+	Name     string `json:"name"`
+	// AppPort is the port that requests reach; 0 for a redirect.
+	AppPort int `json:"app_port,omitempty"`
+}
+
+// List returns the domains of the caller's instances.
+func List(ctx context.Context, c *client.Client) ([]Domain, error) {
+	au, err := c.LoadAuthorFor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := []Domain{}
+	for _, s := range au.Instances() {
+		if len(s.Domains) > 0 {
+			if s, err = readServed(ctx, c, s); err != nil {
+				return nil, err
+			}
+		}
+		for _, r := range domain.Rules(s.Domains) {
+			out = append(out, Domain{r, s.ID, s.Name, policy.DomainPort(&s, r)})
+		}
+	}
+	slices.SortStableFunc(out, func(a, b Domain) int { return slices.Compare([]string{a.Host, a.Path}, []string{b.Host, b.Path}) })
+	return out, nil
+}
+
+// readServed returns a spec as ingress nodes serve it.
+func readServed(ctx context.Context, c *client.Client, s crdt.Spec) (crdt.Spec, error) {
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return s, err
+	}
+	claims, err := c.API().ClaimStatements(ctx, s.ID)
+	return policy.AsServed(client.ViewOf(self.Network.NetworkID(), self.Network.Root, claims), s), err
+}
+
+// Change edits the domains of an instance. With move, other instances of the owner give up the addresses that
+// e.Set names; the node gets all changes at once.
+func Change(ctx context.Context, c *client.Client, i api.Instance, e owndomain.Edit, move bool) error {
+	if err := c.RequireOwner(i); err != nil {
+		return err
+	}
+	return client.RetryRaces(func() error { return signChange(ctx, c, i, e, move) })
+}
+
+func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndomain.Edit, move bool) error {
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return err
+	}
+	before, _ := client.FindSpec(au, i.ID)
+	var raws [][]byte
+	sign := func(id string, e owndomain.Edit) error {
+		spec, ok := client.FindSpec(au, id)
+		if !ok {
+			return usererr.Errorf(api.ExitNotFound, "instance %s is deleted", id)
+		}
+		domains, err := c.PlanDomains(ctx, e, spec, au.Instances())
+		if err != nil {
+			return err
+		}
+		signed, err := au.Set(id, func(s *crdt.Spec) { s.Domains = domains })
+		if err != nil {
+			return client.ExplainSignError("sign the domains of "+spec.Name, spec.Name, err)
+		}
+		raws = append(raws, signed...)
+		return nil
+	}
+	var opened []string
+	for _, r := range e.Set {
+		for _, other := range au.Instances() {
+			if move && other.ID != i.ID && domain.Index(domain.Rules(policy.PreviousDomains(&other)), r.Address()) >= 0 {
+				if err := sign(other.ID, owndomain.Edit{Remove: []string{r.Address()}}); err != nil {
+					return err
+				}
+				if other.Labels[sitepass.Label] != "" && before.Labels[sitepass.Label] == "" {
+					opened = append(opened, r.Address())
+				}
+			}
+		}
+	}
+	given := len(raws)
+	if err := sign(i.ID, e); err != nil || len(raws) == 0 {
+		return err
+	}
+	// The new instance comes first, so that the name never lacks one.
+	if err := client.SubmitOn(ctx, c, before, au.Secrets(i.ID), slices.Concat(raws[given:], raws[:given])); err != nil {
+		return err
+	}
+	for _, address := range opened {
+		progress.Warn(ctx, owndomain.Kind, "%s now leads to %s, which has no password\nhint: to set one: form site password set %[2]s", address, before.Name)
+	}
+	return c.LearnSigned(ctx, au, i.ID)
+}
+
+// Remove removes the rule for an address from every instance that has it, and returns those rules.
+func Remove(ctx context.Context, c *client.Client, address, instance string) ([]Domain, error) {
+	all, err := List(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	found := slices.DeleteFunc(all, func(d Domain) bool { return d.Address() != address || instance != "" && d.Instance != instance })
+	if len(found) == 0 {
+		return nil, usererr.Errorf(api.ExitNotFound, "there is no domain %s to remove", address).Hint("list your domains: form domain ls")
+	}
+	for _, d := range found {
+		i, err := c.API().Instance(ctx, d.Instance)
+		if err == nil {
+			err = Change(ctx, c, i, owndomain.Edit{Remove: []string{address}}, false)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if d.FromFile {
+			progress.Note(ctx, owndomain.Kind, "the file of %s names %s; remove it there too, or the next ship adds it again", d.Name, address)
+		}
+	}
+	return found, nil
+}

@@ -1,0 +1,195 @@
+package packer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/internal/owner/download"
+	"github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/spell"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/p2p"
+	"github.com/formthefog/formation/store"
+)
+
+// BaseRequest describes a base to build from the Debian archive. Only Name is required.
+type BaseRequest struct {
+	Name, Suite, Mirror, SecurityMirror string
+	Assembled                           string // a folder that already contains the base's files
+
+	// Confidential derives the confidential sibling of the base Name, which may also be a CID. Agent is
+	// the path of form-guest-confidential. Assembled then keeps the parts from Debian for the next build.
+	Confidential bool
+	Agent        string
+}
+
+// BuildBase builds a base, and gives it its name in the store.
+func (p *Packer) BuildBase(ctx context.Context, r BaseRequest) (cid.Cid, error) {
+	id, err := p.buildBase(ctx, r)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if r.Confidential {
+		b, err := p.Store.Base(ctx, id)
+		if err != nil {
+			return cid.Undef, err
+		}
+		r.Name = b.Name
+	}
+	if err := p.Store.SetName(r.Name, id, nil); err != nil {
+		return cid.Undef, fmt.Errorf("name the base: %w", err)
+	}
+	return id, nil
+}
+
+// ensureNamedBase returns the base that FROM names, after fetching whatever the store lacks of it. The
+// swarm's base comes before the released one, because the nodes have it already.
+func (p *Packer) ensureNamedBase(ctx context.Context, from string) (cid.Cid, error) {
+	if id, err := cid.Decode(from); err == nil {
+		return id, p.EnsurePack(ctx, id)
+	}
+	id, err := p.Store.Resolve(from)
+	if err == nil {
+		return id, p.EnsurePack(ctx, id)
+	}
+	if !errors.Is(err, store.ErrNotFound) {
+		return cid.Undef, err
+	}
+	progress.Note(ctx, KindBase, "base %s is not on this machine; asking the swarm for it", from)
+	id, ferr := p.FetchBase(ctx, from)
+	if ferr == nil || ctx.Err() != nil {
+		return id, ferr
+	}
+	if id, err = p.ImportReleasedBase(ctx, from); !errors.Is(err, download.ErrMissing) {
+		return id, err
+	}
+	if _, _, code := p.Swarm.Explain(ferr); code == api.ExitNotFound {
+		if id, err := p.findOwnBase(ctx, from); err != nil {
+			progress.Note(ctx, KindBase, "cannot take the base from your instances: %v", err)
+		} else if id.Defined() {
+			return id, nil
+		}
+	}
+	return cid.Undef, p.explainMissingBase(from, ferr, err)
+}
+
+// findOwnBase fetches a base that another machine of the user has built or imported. It may return cid.Undef.
+func (p *Packer) findOwnBase(ctx context.Context, name string) (cid.Cid, error) {
+	ids, err := p.Swarm.OwnBases(ctx, name)
+	for _, id := range ids {
+		if err := p.EnsurePack(ctx, id); err != nil {
+			return cid.Undef, err
+		}
+		if _, fits := p.archOfBase(ctx, id); fits {
+			progress.Note(ctx, KindBase, "using the base %s of your instances", name)
+			return id, nil
+		}
+	}
+	return cid.Undef, err
+}
+
+// EnsurePack fetches a pack or a base, unless the store already has all of it.
+func (p *Packer) EnsurePack(ctx context.Context, id cid.Cid) error {
+	if ok, err := p.Store.Complete(ctx, id); err != nil || ok {
+		return err
+	}
+	return p.Swarm.FetchPack(ctx, id)
+}
+
+// explainMissingBase turns ferr, the error of fetching a base, into advice on how to get the base.
+// missing says why the release does not have it either, and may be nil.
+func (p *Packer) explainMissingBase(from string, ferr, missing error) error {
+	if refused := (*p2p.RefusedError)(nil); errors.As(ferr, &refused) { // building the base would not help
+		return fmt.Errorf("base %s is not on this machine: %w", from, ferr)
+	}
+	why, hints, _ := p.Swarm.Explain(ferr)
+	e := usererr.Errorf(api.ExitNotFound, "base %q is not on this machine, and could not be fetched: %s", from, why).
+		Hint("%s", buildBaseHint(from)).
+		Hint(importBaseHint).
+		Hint("or fetch it from a peer that has it: add --peer to form base import %s", from)
+	if release, ok := errors.AsType[*usererr.Error](missing); ok && p.Release != nil && len(p.Release.Sums) > 0 {
+		e.Text += "; " + release.Text
+		e.Hints = slices.Concat(release.Hints, e.Hints)
+	}
+	var u *swarm.UnreachableError
+	if !errors.As(ferr, &u) {
+		for _, h := range hints {
+			if !strings.Contains(h, "form base build") && h != importBaseHint { // both are given above
+				e.Hints = append(e.Hints, h)
+			}
+		}
+	}
+	return e
+}
+
+// FetchBase looks a name up among the swarm's publishers and fetches the base.
+func (p *Packer) FetchBase(ctx context.Context, name string) (cid.Cid, error) {
+	return p.fetchBaseAs(ctx, name, name, func(cid.Cid) error { return nil })
+}
+
+// fetchBaseAs is FetchBase, but gives the base a local name of its own, and only if check accepts it.
+func (p *Packer) fetchBaseAs(ctx context.Context, name, local string, check func(cid.Cid) error) (id cid.Cid, err error) {
+	b, err := p.resolveBase(ctx, name)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if id, err = cid.Decode(b.CID); err != nil {
+		return cid.Undef, fmt.Errorf("base %s: %w", name, err)
+	}
+	if err := p.Swarm.FetchPack(ctx, id); err != nil {
+		return cid.Undef, err
+	}
+	if _, err := p.Store.Base(ctx, id); err != nil {
+		return cid.Undef, fmt.Errorf("base %s: %w", name, err)
+	}
+	if err := check(id); err != nil {
+		return cid.Undef, err
+	}
+	return id, p.Store.SetName(local, id, b.Publisher[:])
+}
+
+// resolveBase returns the base that a trusted publisher offers under name.
+func (p *Packer) resolveBase(ctx context.Context, name string) (api.Base, error) {
+	all, err := p.Swarm.Bases(ctx)
+	if err != nil {
+		return api.Base{}, err
+	}
+	var others []api.Base
+	var published []string
+	for _, b := range all {
+		published = append(published, b.Name)
+		if b.Name != name {
+			continue
+		}
+		if b.Trusted {
+			return b, nil
+		}
+		others = append(others, b)
+	}
+	if len(others) > 0 {
+		return api.Base{}, usererr.Errorf(api.ExitNotAllowed, "base %s is published by %s, which is not a trusted publisher", name, others[0].Publisher).
+			Hint("to trust that key: form base import %s --trust %s", name, others[0].Publisher).
+			Hint("or pass the swarm's ticket, which lists its publishers, with --ticket")
+	}
+	e := usererr.Errorf(api.ExitNotFound, "the swarm publishes no base %q", name)
+	if near := spell.Nearest(name, published); near != "" {
+		e.Hint("did you mean %s?", near)
+	}
+	return api.Base{}, e.Hint("%s", buildBaseHint(name)).Hint(importBaseHint)
+}
+
+func buildBaseHint(name string) string {
+	if parent, ok := strings.CutSuffix(name, ConfidentialSuffix); ok {
+		name = parent + " --confidential"
+	}
+	return "to build it: form base build --name " + name
+}
+
+const importBaseHint = "or, if you have it as a .car file: form base import FILE"

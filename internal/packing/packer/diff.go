@@ -1,0 +1,134 @@
+package packer
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/store"
+)
+
+// Diff is the difference between two packs.
+type Diff struct {
+	From    string         `json:"from"`
+	To      string         `json:"to"`
+	Same    bool           `json:"same"`
+	Fields  []FieldChange  `json:"fields"`
+	Added   []ChangedLayer `json:"layers_added"`
+	Removed []ChangedLayer `json:"layers_removed"`
+	Shared  int            `json:"layers_shared"`
+	// Files is nil unless the caller has asked for them; see DiffFiles.
+	Files *FileChanges `json:"files,omitempty"`
+}
+
+// FieldChange is a setting that differs.
+type FieldChange struct {
+	Field string `json:"field"`
+	From  string `json:"from"`
+	To    string `json:"to"`
+	// FromText and ToText are the same values for people. Their form may change.
+	FromText string `json:"from_text"`
+	ToText   string `json:"to_text"`
+}
+
+// ChangedLayer is a layer that only one of two packs has.
+type ChangedLayer struct {
+	Root string `json:"root"`
+	Size int64  `json:"size_bytes"`
+}
+
+// DiffRoots compares the settings and the layers of two packs.
+func DiffRoots(from, to cid.Cid, x, y *store.Root) Diff {
+	d := Diff{From: from.String(), To: to.String(), Same: from == to, Fields: []FieldChange{}, Added: []ChangedLayer{}, Removed: []ChangedLayer{}}
+	fx, fy := packFields(x), packFields(y)
+	for i := range fx {
+		if fx[i][1] != fy[i][1] {
+			d.Fields = append(d.Fields, FieldChange{fx[i][0], fx[i][1], fy[i][1], describeField(x, fx[i]), describeField(y, fy[i])})
+		}
+	}
+	has := func(list []store.Entry, e store.Entry) bool {
+		return slices.ContainsFunc(list, func(o store.Entry) bool { return o.Root == e.Root })
+	}
+	for _, e := range y.Layers {
+		if has(x.Layers, e) {
+			d.Shared++
+		} else {
+			d.Added = append(d.Added, ChangedLayer{e.Root.String(), e.Size})
+		}
+	}
+	for _, e := range x.Layers {
+		if !has(y.Layers, e) {
+			d.Removed = append(d.Removed, ChangedLayer{e.Root.String(), e.Size})
+		}
+	}
+	return d
+}
+
+// packFields returns the fields that form pack diff compares, in display order.
+func packFields(p *store.Root) [][2]string {
+	r := Redact(p).Run
+	var users []string
+	for _, u := range r.Users {
+		users = append(users, fmt.Sprintf("%+v", u))
+	}
+	health := ""
+	if r.Health != nil {
+		health = fmt.Sprintf("%+v", *r.Health)
+	}
+	source := ""
+	if p.Source != nil {
+		source = fmt.Sprintf("%.8x", []byte(p.Source.Digest))
+	}
+	return append([][2]string{
+		{"name", p.Name}, {"description", p.Description}, {"base", p.Base.String()}, {"author", AuthorOf(p.Author)},
+		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)}, {"disk", phrase.Bytes(r.DiskBytes)},
+		{"users", strings.Join(users, " ")}, {"env", fmt.Sprintf("%v", r.Env)}, {"workdir", r.Workdir},
+		{"entrypoint", QuoteArgs(r.Entrypoint)}, {"expose", fmt.Sprintf("%v", r.Expose)}, {"health", health},
+		{"restart", r.Restart}, {"init", r.Init}, {"partition", r.Partition}, {"replicas", fmt.Sprint(r.Replicas)},
+		{"gpu", fmt.Sprintf("%v", r.GPU)}, {"labels", LabelsOf(r)}, {"source", source},
+	}, r.Settings.Pairs()...)
+}
+
+// Redact returns a pack without its password hashes and salt. Anyone who can read the pack can
+// get them, but they should not appear on screens or in logs.
+func Redact(p *store.Root) *store.Root {
+	q := *p
+	q.Salt = nil
+	q.Run.Users = slices.Clone(p.Run.Users)
+	for i := range q.Run.Users {
+		if q.Run.Users[i].PasswordHash != "" {
+			q.Run.Users[i].PasswordHash = "[redacted]"
+		}
+	}
+	return &q
+}
+
+// LabelsOf returns the labels of a pack on one line.
+func LabelsOf(r store.RunConfig) string {
+	out := make([]string, len(r.Labels))
+	for i, l := range r.Labels {
+		out[i] = l.Key + "=" + l.Value
+	}
+	return QuoteArgs(out)
+}
+
+// AuthorOf returns the peer ID of a pack's author, or "".
+func AuthorOf(pub []byte) string {
+	if len(pub) != len(stmt.Key{}) {
+		return ""
+	}
+	return stmt.Key(pub).String()
+}
+
+// QuoteArgs quotes each word, and joins them with spaces.
+func QuoteArgs(argv []string) string {
+	out := make([]string, len(argv))
+	for i, s := range argv {
+		out[i] = fmt.Sprintf("%q", s)
+	}
+	return strings.Join(out, " ")
+}
