@@ -364,14 +364,13 @@ func TestTheRevocationOfATicketNamesTheVolumesThatAreLost(t *testing.T) {
 
 func TestARestoreEndsIfItsNodeLosesTheUpload(t *testing.T) {
 	testtier.NeedSlow(t)
-	t.Parallel()
 	r := newDataRig(t)
 	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
 	b, err := verbs.OpenBackup(bytes.NewReader(r.backUp(false)), "the backup", r.key)
 	r.must(err)
 	_, err = r.c.Restore(progress.WithObserver(r.ctx, func(e progress.Event) {
 		if e.Kind == verbs.KindRestore && e.Type == progress.TypeEnd {
-			uploads, err := filepath.Glob(r.procs[1].dir + "/*/*/*/upload-*")
+			uploads, err := filepath.Glob(r.procs[1].dir + "/data/*/*/*/upload-*")
 			r.must(err)
 			for _, name := range uploads {
 				r.must(os.RemoveAll(name))
