@@ -29,5 +29,5 @@
 //
 // The other packages below crdt are stmt (signed statements), place (ranking and placement), live
 // (failure detection), lease (fenced instances), policy and names (the mesh), seal (encryption) and
-// automerge (formd's [SpecEngine]). docs/wire.md specifies the formats.
+// automerge (formd's [SpecEngine]). docs/reference/wire.md specifies the formats.
 package crdt

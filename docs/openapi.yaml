@@ -313,7 +313,7 @@ paths:
   /v1/statements:
     post:
       summary: Submit signed statements (unix socket and libp2p). With an instance, the node refuses all of them (409) unless it has that revision
-      parameters: [{name: instance, in: query, schema: {type: string}}, {name: revision, in: query, description: see docs/wire.md, schema: {type: string}}]
+      parameters: [{name: instance, in: query, schema: {type: string}}, {name: revision, in: query, description: see docs/reference/wire.md, schema: {type: string}}]
       requestBody:
         content: {application/json: {schema: {type: object, required: [statements], properties: {statements: {type: array, items: {type: string, contentEncoding: base64}}}}}}
       responses: {"200": {description: their IDs, content: {application/json: {schema: {$ref: "#/components/schemas/SubmitResponse"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
@@ -334,7 +334,7 @@ paths:
       summary: Make the node fetch a pack; progress as server-sent events (unix socket, or a session of an owner or a delegate)
       parameters: [{$ref: "#/components/parameters/cid"}]
       requestBody:
-        content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}, proof: {type: string, description: "makes the pack private to the caller's owner; see docs/wire.md"}, packages: {type: string, description: "an IPFS root of the pack; the node also fetches the kept packages that it lists"}}}}}
+        content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}, proof: {type: string, description: "makes the pack private to the caller's owner; see docs/reference/wire.md"}, packages: {type: string, description: "an IPFS root of the pack; the node also fetches the kept packages that it lists"}}}}}
       responses: {"200": {description: "progress events; the last has done=true", content: {text/event-stream: {schema: {$ref: "#/components/schemas/FetchProgress"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/bases:
     get: {summary: Base names this node knows, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Base"}}}}}}}
@@ -373,7 +373,7 @@ components:
         title: {type: string}
         status: {type: integer}
         detail: {type: string}
-        code: {type: string, description: "the error for programs; see docs/codes.md"}
+        code: {type: string, description: "the error for programs; see docs/reference/codes.md"}
         exit: {type: integer, description: the exit code form ends with}
         hint: {type: string}
         nodes: {type: array, items: {type: string}}
@@ -388,7 +388,7 @@ components:
         generation: {type: integer}
         status: {enum: [PENDING, SUCCESS, FAILURE]}
         reason: {type: string}
-        code: {type: string, description: "the reason for programs; see docs/codes.md"}
+        code: {type: string, description: "the reason for programs; see docs/reference/codes.md"}
         desired: {$ref: "#/components/schemas/Desired"}
         replicas: {type: array, items: {$ref: "#/components/schemas/Replica"}}
         public: {type: array, description: its public URLs, items: {$ref: "#/components/schemas/PublicURL"}}
@@ -504,7 +504,7 @@ components:
         phase: {enum: [claimed, fetching, launching, running, unhealthy, draining, stopped, failed]}
         ready: {type: boolean}
         reason: {type: string}
-        code: {type: string, description: "the reason for programs; see docs/codes.md"}
+        code: {type: string, description: "the reason for programs; see docs/reference/codes.md"}
         exit_code: {type: integer, description: "of a crashed app, or 128 + the signal that killed it; absent if there is none, or it is unknown"}
         on_trial: {type: boolean, description: "the replica has yet to become ready with a release that its node would undo"}
         undone: {type: string, description: "why the replica has returned to the previous release; absent if it has not"}
@@ -549,7 +549,7 @@ components:
         needs_accept_loss: {type: boolean, description: "that command needs --accept-loss"}
         text: {type: string, description: all this in one line for people}
         successor: {type: string, description: "the node that form manage takeover would name; absent if there is none"}
-        era: {type: integer, description: "the era of that order; see docs/wire.md"}
+        era: {type: integer, description: "the era of that order; see docs/reference/wire.md"}
         epoch: {type: string, description: "the holder's epoch as a decimal number, which that order names as after"}
     Move:
       type: object
@@ -580,7 +580,7 @@ components:
         delegates: {type: array, items: {type: string}}
         replicate: {enum: [sync, strict, async, "off"], description: absent is like off}
         copies: {type: integer, description: "with the holder's own; absent means 3"}
-        domains: {type: array, items: {type: string}, description: "the rules of the own domains; see docs/wire.md"}
+        domains: {type: array, items: {type: string}, description: "the rules of the own domains; see docs/reference/wire.md"}
         restoring: {type: array, items: {type: integer}, description: the slots that have an unfinished restore}
         held_for: {type: array, items: {type: string}, description: "the secrets that must be set before the app starts; $ marks a variable, and * stands for unknown ones"}
         backups: {$ref: "#/components/schemas/BackupSchedule"}
@@ -668,7 +668,7 @@ components:
         labels: {type: object, additionalProperties: {type: string}}
         region: {type: string}
         version: {type: string}
-        features: {type: array, items: {type: string}, description: "see docs/codes.md"}
+        features: {type: array, items: {type: string}, description: "see docs/reference/codes.md"}
         accel: {type: string}
         draining: {type: boolean}
         restarts: {type: integer}
@@ -846,7 +846,7 @@ components:
       type: object
       properties:
         node: {type: string}
-        slots: {type: string, contentEncoding: base64, description: "nine bytes for each replica; see wire.md"}
+        slots: {type: string, contentEncoding: base64, description: "nine bytes for each replica; see docs/reference/wire.md"}
     Statements:
       type: object
       properties:
@@ -968,7 +968,7 @@ components:
     ReceiptPage:
       type: object
       properties:
-        receipts: {type: array, items: {type: string, contentEncoding: base64}, description: "see wire.md; the last page ends with the open receipt"}
+        receipts: {type: array, items: {type: string, contentEncoding: base64}, description: "see docs/reference/wire.md; the last page ends with the open receipt"}
         next: {type: integer, description: "the value of from for the next page; 0 on the last page"}
     ReceiptOwner:
       type: object
@@ -1161,7 +1161,7 @@ components:
         name: {type: string}
         status: {enum: [PENDING, SUCCESS, FAILURE]}
         reason: {type: string}
-        code: {type: string, description: "the reason for programs; see docs/codes.md"}
+        code: {type: string, description: "the reason for programs; see docs/reference/codes.md"}
         eligible: {type: array, items: {$ref: "#/components/schemas/ExplainNode"}}
         excluded: {type: array, items: {$ref: "#/components/schemas/ExplainNode"}}
         slots: {type: array, items: {$ref: "#/components/schemas/ExplainSlot"}}
@@ -1209,7 +1209,7 @@ components:
         slot: {type: integer}
         phase: {type: string}
         detail: {type: string}
-        code: {type: string, description: "of a replica's reason in detail; see docs/codes.md"}
+        code: {type: string, description: "of a replica's reason in detail; see docs/reference/codes.md"}
     Forecast:
       type: object
       properties:

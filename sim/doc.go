@@ -1,6 +1,6 @@
 // Package sim runs scenarios in the simulator and checks their invariants, during the run and once
 // all faults have ended. It also has the built-in scenarios, and shrinks the schedule of a run that
-// fails. The command is form sim; docs/scenarios.md describes its use.
+// fails. The command is form sim; docs/reference/scenarios.md describes its use.
 //
 // # Tiers
 //

@@ -23,7 +23,7 @@ func newMCPCommand(a *app) *cobra.Command {
 command, with the configuration that form mcp init prints.
 
 It runs only with an agent's kit, and lists the tools that the kit's key may use. The nodes enforce
-that limit. Before a tool discards data, the client asks you. See docs/agents.md.`,
+that limit. Before a tool discards data, the client asks you. See docs/how-to/connect-an-ai-agent.md.`,
 		Example: "  form mcp init\n  form mcp init --may read --may deploy:web\n  form mcp init --sandbox",
 		Args:    noArgs(),
 		RunE:    func(cmd *cobra.Command, _ []string) error { return a.runMCP(cmd, dir) },

@@ -52,7 +52,7 @@ accepts members.
 If you repeat the command, the agent keeps its key, and only the scopes or limits that you pass
 change. The command prints how to take the access away.
 
-An agent that has a shell on this machine can also read your own kit. See docs/agents.md.`,
+An agent that has a shell on this machine can also read your own kit. See docs/how-to/connect-an-ai-agent.md.`,
 		Example: `  form mcp init
   form mcp init --may read --may deploy:web
   form mcp init --sandbox --max-memory 4G`,
@@ -149,7 +149,7 @@ func (a *app) runMCPInit(ctx context.Context, o mcpInitOptions) error {
 	} else {
 		a.p.Note("to take its access away: form key device rm %s", agent.Key)
 	}
-	a.p.Note("an agent that has a shell on this machine can also read your own kit; see docs/agents.md")
+	a.p.Note("an agent that has a shell on this machine can also read your own kit; see docs/how-to/connect-an-ai-agent.md")
 	o.dir = agent.Dir
 	return a.printMCPConfig(dir, o)
 }

@@ -67,7 +67,7 @@ func (a *app) printValidation(v packer.Validation) error {
 		}
 	}
 	if len(e.Hints) == 0 && v.Dockerfile {
-		e.Hint("the supported Dockerfile features are listed in docs/images.md")
+		e.Hint("the supported Dockerfile features are listed in docs/how-to/run-an-image.md")
 	}
 	if len(e.Hints) == 0 {
 		e.Hint("the Formfile language is described in docs/formfile.md")

@@ -133,7 +133,7 @@ expect: {settle: 1m}
 	}
 }
 
-// The table in docs/scenarios.md lists the verbs and expectations that each tier does not refuse.
+// The table in docs/reference/scenarios.md lists the verbs and expectations that each tier does not refuse.
 func TestTiersAreDocumented(t *testing.T) {
 	refuses := map[string]func(*scenario.Plan) error{
 		tierDES: sim.Refuses,
@@ -184,7 +184,7 @@ func TestTiersAreDocumented(t *testing.T) {
 			return &scenario.Plan{Scenario: &scenario.Scenario{Tiers: []string{tier}, Expect: e.is}, Nodes: 6}
 		})
 	}
-	const file = "../../docs/scenarios.md"
+	const file = "../../docs/reference/scenarios.md"
 	raw, err := os.ReadFile(file)
 	must(t, err)
 	const begin, end = "TestTiersAreDocumented -->\n", "<!-- end of tiers -->"

@@ -55,7 +55,7 @@ var docsReplacer = strings.NewReplacer(
 var docsServers = map[string]string{"^formd run": "ready peer=", "^form forward": "127.0.0.1:8080", "^form events -f": "web", "^form up$": " -> web:80"}
 
 // releasePages boot many VMs for features that other tests run on real VMs too.
-var releasePages = []string{"docs/builds.md", "docs/data.md", "docs/tasks.md"}
+var releasePages = []string{"docs/how-to/build-on-a-node.md", "docs/how-to/back-up-and-restore.md", "docs/how-to/run-a-task.md"}
 
 // TestE2EDocs runs the blocks of each page as a reader would paste them into a shell.
 func TestE2EDocs(t *testing.T) {

@@ -34,7 +34,7 @@ func runTar(t *testing.T, args ...string) {
 	}
 }
 
-// restampCopies writes the inodes and times of the unpacked files where docs/copies-format.md has them.
+// restampCopies writes the inodes and times of the unpacked files where docs/reference/copies-format.md has them.
 // Otherwise the node notices that its folder was copied, and gives up its votes.
 func restampCopies(t *testing.T, data string) {
 	stat := func(path string) disklog.Info {

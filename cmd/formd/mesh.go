@@ -25,7 +25,7 @@ import (
 )
 
 // protoMesh carries WireGuard datagrams between hosts that have no direct path, and helps them to
-// find one (docs/wire.md).
+// find one (docs/reference/wire.md).
 const protoMesh = "wg/1"
 
 // Limits on concurrent protoMesh streams. A peer needs one, but the next may start before it ends.

@@ -27,7 +27,7 @@ import (
 	"github.com/formthefog/formation/wg/splitdns"
 )
 
-// meshMTU fits every path that QUIC works on, including WireGuard's overhead (docs/wire.md).
+// meshMTU fits every path that QUIC works on, including WireGuard's overhead (docs/reference/wire.md).
 const meshMTU = 1280
 
 // The least pause between applying two views, and how often the host's routes are checked.

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/golden"
 )
 
-// metricRows returns the table rows of docs/metrics.md, generated from the collectors.
+// metricRows returns the table rows of docs/reference/metrics.md, generated from the collectors.
 func metricRows(t *testing.T) []string {
 	t.Helper()
 	descs := make(chan *prometheus.Desc, 1024)
@@ -41,7 +41,7 @@ func metricRows(t *testing.T) []string {
 }
 
 func TestMetricsAreDocumented(t *testing.T) {
-	const path, head = "../../docs/metrics.md", "| metric | meaning |\n|---|---|\n"
+	const path, head = "../../docs/reference/metrics.md", "| metric | meaning |\n|---|---|\n"
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -54,7 +54,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 	golden.Check(t, path, before+head+strings.Join(metricRows(t), "")+"\n"+after)
 }
 
-// docs/metrics.md lists exactly the metrics that a running node serves.
+// docs/reference/metrics.md lists exactly the metrics that a running node serves.
 func TestMetricsAreServed(t *testing.T) {
 	t.Parallel()
 	p := newProc(t).start()

@@ -59,7 +59,7 @@ func TestManualSaysWhatEachOperationKeeps(t *testing.T) {
 		}
 		table += " |\n"
 	}
-	const page = "../../docs/data.md"
+	const page = "../../docs/how-to/back-up-and-restore.md"
 	text, err := os.ReadFile(page)
 	old := regexp.MustCompile(`(?m)^\| operation \|.*\n(\|.*\n)*`)
 	if err != nil || !old.Match(text) {

@@ -38,7 +38,7 @@ func fixedLog(t *testing.T) (root stmt.Key, raws [][]byte) {
 	return root, raws
 }
 
-// logOf frames statements as docs/wire.md describes.
+// logOf frames statements as docs/reference/wire.md describes.
 func logOf(raws ...[]byte) []byte {
 	b := []byte("formation/log/1\n")
 	for _, raw := range raws {

@@ -2,7 +2,7 @@
 // people, and no program may search it, except FromText.
 //
 // A code never changes its name or meaning. Later versions add codes, so a reader must expect
-// unknown ones. A code is as trustworthy as the guest or node that sent it. docs/codes.md lists all.
+// unknown ones. A code is as trustworthy as the guest or node that sent it. docs/reference/codes.md lists all.
 package codes
 
 import (

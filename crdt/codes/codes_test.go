@@ -125,9 +125,9 @@ func TestDocsListEveryCode(t *testing.T) {
 		slices.Sort(out)
 		return out
 	}
-	defined, listed := find("codes.go", `Code = "(.*?)"`), find("../../docs/codes.md", "(?m)^\\| `(.*?)` \\| (?:status|error) \\|")
+	defined, listed := find("codes.go", `Code = "(.*?)"`), find("../../docs/reference/codes.md", "(?m)^\\| `(.*?)` \\| (?:status|error) \\|")
 	if len(defined) == 0 || !slices.Equal(defined, listed) {
-		t.Errorf("codes.go defines\n%q\nand docs/codes.md lists\n%q", defined, listed)
+		t.Errorf("codes.go defines\n%q\nand docs/reference/codes.md lists\n%q", defined, listed)
 	}
 	for _, c := range defined {
 		if !Code(c).IsValid() {

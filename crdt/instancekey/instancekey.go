@@ -2,7 +2,7 @@
 //
 // The key follows from the owner's key and the instance's ID, by HKDF with SHA-256. Nobody stores it, and
 // the owner's recovery words bring it back, also for a deleted instance. Only the owner and guests with
-// valid evidence ever have it. docs/wire.md specifies the derivation.
+// valid evidence ever have it. docs/reference/wire.md specifies the derivation.
 package instancekey
 
 import (

@@ -80,7 +80,7 @@ type Party struct {
 }
 
 // Identity returns the bytes from which the party's addresses on its node are derived
-// (docs/wire.md). It does not depend on the WireGuard key.
+// (docs/reference/wire.md). It does not depend on the WireGuard key.
 func (p Party) Identity() []byte {
 	if !p.Device.IsZero() {
 		return slices.Concat([]byte("d"), p.Owner[:], p.Device[:])

@@ -2,7 +2,7 @@
 // pure Go, because the guest agent, the mesh and the command line use it too.
 //
 // A statement is two byte strings: a payload, which is one canonical DAG-CBOR map, and an Ed25519
-// signature over a domain tag, the kind and the payload. docs/wire.md specifies every byte.
+// signature over a domain tag, the kind and the payload. docs/reference/wire.md specifies every byte.
 //
 // Guarantees:
 //

@@ -388,7 +388,7 @@ func TestVotesAreKept(t *testing.T) {
 	}
 }
 
-// The frames are as docs/wire.md describes them. They serve as examples for other implementations.
+// The frames are as docs/reference/wire.md describes them. They serve as examples for other implementations.
 func TestLeaseFrames(t *testing.T) {
 	voters := []stmt.Key{{3}, {1}, {2}}
 	set := lease.SetOf(7, voters)

@@ -24,7 +24,7 @@ import (
 )
 
 // ProtoLease is the protocol of lease requests, without the network's prefix. Each side sends one
-// frame: a length of four bytes and a CBOR map (docs/wire.md).
+// frame: a length of four bytes and a CBOR map (docs/reference/wire.md).
 const ProtoLease = "lease/1"
 
 // maxLeaseFrame is the size limit of a request or an answer, in bytes.

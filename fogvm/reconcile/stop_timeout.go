@@ -15,7 +15,7 @@ const keepStopTimeout = 2 * time.Minute
 
 // setStopTimeout gives a VM the time that its programs may take to stop, and a minute for the rest
 // of the shutdown. The contracts other than "keep" promise when a replica has stopped
-// (docs/partitions.md), so there the node's short default applies, whatever the pack asks for.
+// (docs/explanation/partitions.md), so there the node's short default applies, whatever the pack asks for.
 func setStopTimeout(vm *fogvm.VM, partition string) {
 	own := time.Duration(vm.Guest.StopTimeout) * time.Second
 	switch {

@@ -143,7 +143,7 @@ func verifyAll(w *stateWorld, raws [][]byte) (time.Duration, error) {
 		if err != nil {
 			return 0, err
 		}
-		// The encoding is 0x82 and two byte strings; the second has 64 bytes (docs/wire.md).
+		// The encoding is 0x82 and two byte strings; the second has 64 bytes (docs/reference/wire.md).
 		payload := raw[1 : len(raw)-ed25519.SignatureSize-2]
 		payload = payload[map[byte]int{0x58: 2, 0x59: 3}[payload[0]]:]
 		msg := append([]byte("formation/stmt/1\x00"+string(st.Kind)+"\x00"), payload...)

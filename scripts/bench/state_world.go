@@ -140,7 +140,7 @@ func (w *stateWorld) createClaims(ctx context.Context, scratch string, members [
 	return raws, nil
 }
 
-// The framing of a state log (docs/wire.md, Log).
+// The framing of a state log (docs/reference/wire.md, Log).
 const (
 	stateLogName  = "state.log"
 	stateLogMagic = "formation/log/1\n"

@@ -192,7 +192,7 @@ func replayOldVersions(ctx context.Context, l *attacker, _ int, to peer.ID) int 
 	return 200
 }
 
-// instanceID computes an instance's ID as docs/wire.md specifies.
+// instanceID computes an instance's ID as docs/reference/wire.md specifies.
 func instanceID(owner, device stmt.Key, ctr uint64) [20]byte {
 	h := sha256.New()
 	h.Write([]byte("formation/instance/1\x00"))

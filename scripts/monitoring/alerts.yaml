@@ -1,6 +1,6 @@
 # Example alerts for Prometheus. Copy them and adjust the thresholds. They expect a job named
-# formation that scrapes every node (formd run --metrics HOST:PORT). docs/alerts.md explains how to
-# load them, and docs/metrics.md lists all metrics.
+# formation that scrapes every node (formd run --metrics HOST:PORT). docs/how-to/monitor-nodes.md explains how to
+# load them, and docs/reference/metrics.md lists all metrics.
 groups:
   - name: formation
     rules:

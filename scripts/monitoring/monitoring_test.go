@@ -20,10 +20,10 @@ func read(t *testing.T, path string) string {
 	return string(b)
 }
 
-// docs/metrics.md lists every metric that formd serves.
+// docs/reference/metrics.md lists every metric that formd serves.
 func TestUsedMetricsExist(t *testing.T) {
 	documented := map[string]bool{}
-	for _, m := range regexp.MustCompile("(?m)^\\| `(formd_\\w+)").FindAllStringSubmatch(read(t, "../../docs/metrics.md"), -1) {
+	for _, m := range regexp.MustCompile("(?m)^\\| `(formd_\\w+)").FindAllStringSubmatch(read(t, "../../docs/reference/metrics.md"), -1) {
 		documented[m[1]] = true
 	}
 	for _, path := range []string{"alerts.yaml", "incidents.yaml", "grafana.json"} {
@@ -33,7 +33,7 @@ func TestUsedMetricsExist(t *testing.T) {
 		}
 		for _, name := range names {
 			if !documented[name] {
-				t.Errorf("%s: the metric %s is not in docs/metrics.md", path, name)
+				t.Errorf("%s: the metric %s is not in docs/reference/metrics.md", path, name)
 			}
 		}
 	}
@@ -43,7 +43,7 @@ func TestUsedMetricsExist(t *testing.T) {
 }
 
 func TestEveryAlertHasAnIncidentAndIsDocumented(t *testing.T) {
-	incidents, page := read(t, "incidents.yaml"), read(t, "../../docs/alerts.md")
+	incidents, page := read(t, "incidents.yaml"), read(t, "../../docs/how-to/monitor-nodes.md")
 	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(read(t, "alerts.yaml"), -1)
 	if len(alerts) == 0 {
 		t.Fatal("alerts.yaml defines no alerts")
@@ -53,7 +53,7 @@ func TestEveryAlertHasAnIncidentAndIsDocumented(t *testing.T) {
 			t.Errorf("incidents.yaml has no incident that raises %s", m[1])
 		}
 		if !strings.Contains(page, "| `"+m[1]+"` |") {
-			t.Errorf("docs/alerts.md has no row for %s", m[1])
+			t.Errorf("docs/how-to/monitor-nodes.md has no row for %s", m[1])
 		}
 	}
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes the two bases of a release into DIR, and prints what they were made from. BIN has form and
-# form-guest-confidential. docs/releasing.md explains BASES, MIRROR and SECURITY_MIRROR.
+# form-guest-confidential. docs/how-to/release-formation.md explains BASES, MIRROR and SECURITY_MIRROR.
 #
 #   scripts/release/bases.sh BIN DIR
 . "$(dirname "$0")/../env.sh"

@@ -7,7 +7,7 @@ import (
 )
 
 // Behind puts nodes behind NATs that hole punching cannot cross. Two such nodes reach each other
-// only through a relay: a running node that is not behind a NAT (docs/wire.md).
+// only through a relay: a running node that is not behind a NAT (docs/reference/wire.md).
 func (s *Sim) Behind(nodes ...int) {
 	if s.net.behind == nil {
 		s.net.behind = map[int32]bool{}

@@ -147,7 +147,7 @@ func (n *node) failIndirectProbe(nonce int64) {
 	}
 }
 
-// hintSize is the size of a signed hint (docs/wire.md).
+// hintSize is the size of a signed hint (docs/reference/wire.md).
 const hintSize = 240
 
 // hintPayload is a hint in transit. It is not signed, because simulated nodes do not lie in hints.

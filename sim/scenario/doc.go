@@ -1,5 +1,5 @@
 // Package scenario describes, as data, what happens to a swarm and what must then be true. A
-// scenario is one YAML file (docs/scenarios.md). With a number of nodes and a seed it expands into
+// scenario is one YAML file (docs/reference/scenarios.md). With a number of nodes and a seed it expands into
 // a list of timed steps, which a tier of the simulator carries out.
 //
 // Guarantees:

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/golden"
 )
 
-// docs/scenarios.md lists every verb with its description from Verbs.
+// docs/reference/scenarios.md lists every verb with its description from Verbs.
 func TestVerbsAreDocumented(t *testing.T) {
 	var b strings.Builder
 	b.WriteString("| Verb | Effect | Fields (required ones in bold) |\n|---|---|---|\n")
@@ -28,7 +28,7 @@ func TestVerbsAreDocumented(t *testing.T) {
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", v.Name, v.About, strings.Join(takes, ", "))
 	}
-	const file = "../../docs/scenarios.md"
+	const file = "../../docs/reference/scenarios.md"
 	raw, err := os.ReadFile(file)
 	must(t, err)
 	head, rest, ok := strings.Cut(string(raw), "TestVerbsAreDocumented -->\n")

@@ -13,7 +13,7 @@ import (
 )
 
 // In an anti-entropy session, two replicas compare their statements and exchange the missing ones.
-// docs/wire.md specifies the protocol. A session only reads and writes a byte stream. It may break
+// docs/reference/wire.md specifies the protocol. A session only reads and writes a byte stream. It may break
 // at any point: the statements that arrived stay, and the next session continues from there.
 
 // Limits of one session.

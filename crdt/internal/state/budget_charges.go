@@ -9,7 +9,7 @@ import (
 
 // The cost of a statement is an upper bound of the memory that it takes with its decoded form, its
 // entries in the index and in a View, and also of its bytes in a log that is due for compaction. All
-// nodes must use the same numbers: docs/wire.md has them. A test compares them with the real heap.
+// nodes must use the same numbers: docs/reference/wire.md has them. A test compares them with the real heap.
 const (
 	memberCost    = 8 << 10 // the admissions of a member, and its entries in all maps
 	statementCost = 1 << 10

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/golden"
 )
 
-// vector is one example of docs/wire.md for a second implementation.
+// vector is one example of docs/reference/wire.md for a second implementation.
 type vector struct {
 	Name   string `json:"name"`
 	Author string `json:"author_seed,omitempty"` // Ed25519 seed, hex

@@ -6,7 +6,7 @@ import "strings"
 // because older nodes show their clients the labels of other nodes, but no unknown fields.
 const FeaturesLabel = "formd.features"
 
-// The features that a node may have. docs/codes.md describes them.
+// The features that a node may have. docs/reference/codes.md describes them.
 const (
 	FeatureDisks        = "disks"       // it lists its disks, and sets replaced ones aside
 	FeatureCheckpoints  = "checkpoints" // also backups, and the volumes of deleted instances

@@ -1,4 +1,4 @@
-// Package series stores the scheduled backups of one replica in a place. docs/backups-format.md
+// Package series stores the scheduled backups of one replica in a place. docs/reference/backups-format.md
 // describes the objects.
 //
 // Guarantees: only the owner can read a backup's data. A backup exists once its index does, and then

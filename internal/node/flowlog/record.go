@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// record is one line of a day's file: "CRC FROM TO JSON". See docs/wire.md for the fields.
+// record is one line of a day's file: "CRC FROM TO JSON". See docs/reference/wire.md for the fields.
 type record struct {
 	from, to int64 // unix seconds; they enclose all of its content
 	Guest

@@ -113,7 +113,7 @@ func New(cfg Config) (*Mesh, error) {
 	return m, nil
 }
 
-// addressSeed returns the bytes from which the device's address is derived (docs/wire.md).
+// addressSeed returns the bytes from which the device's address is derived (docs/reference/wire.md).
 func (i Identity) addressSeed() []byte {
 	return append(append([]byte("d"), i.Owner[:]...), i.Device[:]...)
 }

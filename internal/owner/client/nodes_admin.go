@@ -104,7 +104,7 @@ func (c *Client) forgetAsOperator(ctx context.Context, n api.Node, bases []stmt.
 	}
 	if !slices.Contains(keys, stmt.KeyOf(key)) {
 		return api.Forgotten{}, usererr.Errorf(api.ExitNotAllowed, "your key is not an operator of %s", c.NodeName(ctx, n.Key)).
-			Hint("to see its operators: form node status %s", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/operators/maintenance.md")
+			Hint("to see its operators: form node status %s", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/how-to/maintain-a-node.md")
 	}
 	has, err := c.API().MemberStatements(ctx, n.Key)
 	if err != nil && Code(err) != codes.NoEndpoint { // an older node knows no copies

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/confidential/custody"
 )
 
-// The format of a disk in a transfer; see docs/wire.md.
+// The format of a disk in a transfer; see docs/reference/wire.md.
 const (
 	magic      = "fogdisk1"
 	headSize   = len(magic) + 16 // with the size, and the number of blocks

@@ -135,7 +135,7 @@ func (s *Server) backupFile(i api.Instance, slot int) string {
 	return filepath.Join(s.cfg.Backups, fmt.Sprintf("%s-%d-%s.backup", wholeName(i), slot, time.Now().UTC().Format(stampLayout)))
 }
 
-// planProtection decides how the data survives a change; docs/agents.md has the rules as a table.
+// planProtection decides how the data survives a change; docs/how-to/connect-an-ai-agent.md has the rules as a table.
 func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.Rights) (p protection, err error) {
 	i, name := r.instance, wholeName(r.instance)
 	refuse := func(why string) *usererr.Error {

@@ -40,14 +40,14 @@ func checkSystem(host string, f facts, now time.Time) (warnings []string, err er
 	const setClock = "set the clock that is wrong; on Linux: timedatectl set-ntp true"
 	switch {
 	case !f.has("apt") || !f.has("dpkg-arch"):
-		return nil, refuse(host, "runs %s, which has no apt", system).Hint(supported).Hint("or run formd without the package: docs/operators/install.md")
+		return nil, refuse(host, "runs %s, which has no apt", system).Hint(supported).Hint("or run formd without the package: docs/how-to/add-servers.md")
 	case f.text("dpkg-arch") != "amd64":
 		return nil, refuse(host, "has the architecture %s, and nodes run only on amd64", f.text("dpkg-arch")).Hint(supported)
 	case libcErr != nil || libc < minLibc:
 		return nil, refuse(host, "runs %s, which is too old for the package", system).Hint(supported)
 	case !f.has("systemd"):
 		return nil, refuse(host, "does not run systemd, which the package needs to keep the node running").
-			Hint("use a server or a full VM instead of a container").Hint("or start formd yourself: docs/operators/install.md")
+			Hint("use a server or a full VM instead of a container").Hint("or start formd yourself: docs/how-to/add-servers.md")
 	case f.has("own-unit"):
 		return nil, refuse(host, "has a formd that is not from the package").
 			Hint("stop it, and remove /etc/systemd/system/formd.service and /usr/local/bin/formd; its data folder can stay")

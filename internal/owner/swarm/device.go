@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// protoMesh carries WireGuard datagrams when there is no direct path (docs/wire.md).
+// protoMesh carries WireGuard datagrams when there is no direct path (docs/reference/wire.md).
 const protoMesh = "wg/1"
 
 // maxFailures is the number of consecutive failed requests after which a [Device] reconnects.

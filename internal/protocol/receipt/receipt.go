@@ -1,5 +1,5 @@
 // Package receipt defines the receipts that a node signs for each owner, and checks their chains.
-// docs/wire.md specifies the bytes.
+// docs/reference/wire.md specifies the bytes.
 //
 // Guarantees: only the node's key can make or change a receipt. A receipt is valid as nothing else, and
 // in no other network or chain. [Check] finds a receipt that was changed, removed or reordered
