@@ -240,12 +240,12 @@ func (b baseSource) Bases(ctx context.Context) ([]api.Base, error) {
 	return c.Bases(ctx, b.trust...)
 }
 
-func (b baseSource) OwnBases(ctx context.Context, name string) (ids []cid.Cid, err error) {
-	err = b.a.withStoreAndSwarm(ctx, func(s *store.Store, c *client.Client) error {
-		ids, err = c.Packer(s).Swarm.OwnBases(ctx, name)
-		return err
-	})
-	return ids, err
+func (b baseSource) OwnBases(ctx context.Context, name string) ([]cid.Cid, error) {
+	c, err := b.a.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return c.Packer(b.store).Swarm.OwnBases(ctx, name)
 }
 
 func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) error {
