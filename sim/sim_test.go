@@ -7,11 +7,13 @@ import (
 	"go/token"
 	"go/types"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/internal/testing/golden"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/scenario"
@@ -43,7 +45,7 @@ var repeatedScenarios = []string{"byzantine", "chaos", "node-dies"}
 // slowScenarios together take more CPU than all others.
 var slowScenarios = []string{"chaos", "churn-threefold", "copies", "disk-full", "half-out-of-sight", "rolling-partition"}
 
-// Every scenario runs, keeps its invariants, and repeats itself.
+// Every scenario runs, keeps its invariants, and repeats itself. Its hash changes only if a node decides otherwise.
 func TestScenarios(t *testing.T) {
 	for _, s := range Library() {
 		if Refuses(expand(t, s, 0, 0)) != nil {
@@ -62,6 +64,9 @@ func TestScenarios(t *testing.T) {
 				}
 				for _, b := range r.Bad {
 					t.Errorf("%s: %v", r.Replay(), b)
+				}
+				if seed == 0 && runtime.GOARCH == "amd64" { // other processors may round fractions differently
+					golden.Check(t, "testdata/hashes/"+s.Name, r.Hash+"\n")
 				}
 				t.Logf("%s: steps=%d events=%d virtual=%v hash=%s\n\t%s", r.Replay(), r.Steps, r.Events, r.Virtual, r.Hash, strings.Join(r.Notes, "\n\t"))
 			}
