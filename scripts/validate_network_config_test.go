@@ -378,7 +378,7 @@ func TestUplink(t *testing.T) {
 func TestFixWithIfupdown(t *testing.T) {
 	for _, tool := range []string{"ifup", "dnsmasq"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("apt-get install ifupdown dnsmasq-base: %v", err)
+			t.Skipf("make test runs this test after apt-get install ifupdown dnsmasq-base: %v", err)
 		}
 	}
 	dir := settings(t)

@@ -317,9 +317,7 @@ func TestE2EMCP(t *testing.T) {
 	})
 
 	t.Run("the connected node dies", func(t *testing.T) {
-		if !testtier.All() {
-			t.Skip("each dial to a dead node takes seconds")
-		}
+		testtier.NeedAll(t) // each dial to a dead node takes seconds
 		config, second := me.must("mcp", "init", "--name", "admin"), f.nodes[1]
 		f.killAllBut(first)
 		a := startMCPAgent(t, me, config, newestMCP)

@@ -37,7 +37,7 @@ func TestImagesAreUsedAlike(t *testing.T) {
 // takes minutes, and needs root and the Debian archive.
 func TestImages(t *testing.T) {
 	if os.Getenv("FORMATION_IMAGES") == "" {
-		t.Skip("set FORMATION_IMAGES=1 to build the container images, which takes minutes")
+		t.Skip("no target runs this test; set FORMATION_IMAGES=1 to build the container images, which takes minutes")
 	}
 	for _, file := range files {
 		t.Run(file, func(t *testing.T) {

@@ -26,7 +26,7 @@ func TestServiceStaysHardened(t *testing.T) {
 func TestServiceRunsANode(t *testing.T) {
 	bin, base := os.Getenv("FORMATION_BIN"), os.Getenv("FORMATION_BASE")
 	if os.Getenv("FORMATION_IMAGES") == "" || bin == "" || base == "" {
-		t.Skip("needs root and systemd-nspawn: set FORMATION_IMAGES=1, FORMATION_BIN to the folder of formd, and FORMATION_BASE to base.car")
+		t.Skip("no target runs this test; it needs root and systemd-nspawn: set FORMATION_IMAGES=1, FORMATION_BIN to the folder of formd, and FORMATION_BASE to base.car")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()

@@ -17,10 +17,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -167,8 +169,8 @@ func printSummary(w io.Writer, files []string) error {
 		}
 	}
 	c.times.print(w)
-	for _, name := range c.skips {
-		fmt.Fprintf(w, "skipped: %s\n", name)
+	for _, why := range slices.Sorted(maps.Keys(c.skips)) {
+		fmt.Fprintf(w, "skipped: %s\n\t%s\n", why, strings.Join(c.skips[why], "\n\t"))
 	}
 	for _, name := range c.failures { // last, because a CI service may show only the end
 		fmt.Fprintf(w, "failed: %s\n%s", name, c.messages[name])
@@ -187,7 +189,8 @@ func printSummary(w io.Writer, files []string) error {
 type resultCounter struct {
 	w                       io.Writer
 	passed, failed, skipped int
-	failures, skips         []string
+	failures                []string
+	skips                   map[string][]string         // by reason
 	output                  map[string]*strings.Builder // by package and test
 	messages                map[string]string           // of failed tests; see lastMessages
 	failedIn                map[string]int              // by package
@@ -195,7 +198,7 @@ type resultCounter struct {
 }
 
 func newCounter(w io.Writer) *resultCounter {
-	return &resultCounter{w: w, output: map[string]*strings.Builder{}, messages: map[string]string{}, failedIn: map[string]int{}, times: timings{parallel: map[string]bool{}}}
+	return &resultCounter{w: w, skips: map[string][]string{}, output: map[string]*strings.Builder{}, messages: map[string]string{}, failedIn: map[string]int{}, times: timings{parallel: map[string]bool{}}}
 }
 
 func (c *resultCounter) readEvents(r io.Reader) error {
@@ -247,7 +250,13 @@ func (c *resultCounter) addEvent(e event) {
 		c.passed++
 	case "skip":
 		c.skipped++
-		c.skips = append(c.skips, name)
+		why := "no reason is given"
+		if text := c.output[name]; text != nil {
+			for _, message := range messageStart.FindAllString(text.String(), -1) {
+				_, why, _ = strings.Cut(message, ": ")
+			}
+		}
+		c.skips[why] = append(c.skips[why], name)
 	case "fail":
 		c.failed++
 		c.failedIn[e.Package]++

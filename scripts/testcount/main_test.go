@@ -59,6 +59,9 @@ func TestCountsARealRun(t *testing.T) {
 	if want := "failed: m/b TestBad\n    b_test.go:3: because of this\n    b_test.go:3: the log:\n"; !strings.Contains(out.String(), want) || strings.Contains(out.String(), "noise") {
 		t.Errorf("got %q, want it to contain %q, and no further lines of the log", &out, want)
 	}
+	if want := "skipped: no\n\tm/a TestSkip\n"; !strings.Contains(out.String(), want) {
+		t.Errorf("got %q, want it to contain %q", &out, want)
+	}
 	if want := "2 passed, 3 failed, 1 skipped\n"; !strings.HasSuffix(out.String(), want) {
 		t.Errorf("got %q, want it to end in %q", &out, want)
 	}

@@ -52,7 +52,7 @@ func mustOpen(t *testing.T, ns place, cfg Config) *Device {
 		if name := linkOf(t, ns, cfg.Name); name != "" {
 			t.Errorf("Open failed with %v but left a %s interface behind", err, name)
 		}
-		t.Skip(err)
+		t.Skipf("make test runs this test in a VM: %v", err)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -265,7 +265,7 @@ func supported(t *testing.T) {
 		if kind := linkOf(t, r, "form0"); kind != "" {
 			t.Errorf("OpenNamespaced failed with %v but left a %s interface behind", err, kind)
 		}
-		t.Skip(err)
+		t.Skipf("make test runs this test in a VM: %v", err)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -38,7 +38,7 @@ exec "$@"
 func TestRealResolvconf(t *testing.T) {
 	dir := os.Getenv("FORMATION_RESOLVCONF")
 	if dir == "" || os.Getuid() != 0 {
-		t.Skip("set FORMATION_RESOLVCONF to a folder with unpacked packages, as root")
+		t.Skip("no target runs this test; set FORMATION_RESOLVCONF to a folder with unpacked packages, as root")
 	}
 	packages, err := filepath.Glob(filepath.Join(dir, "*", "sbin", "resolvconf"))
 	if err != nil || len(packages) == 0 {

@@ -108,7 +108,7 @@ func TestFirmwareBootsOnlyWhatTheTableNames(t *testing.T) {
 	testtier.NeedAll(t)
 	stock, files := os.Getenv("FORMATION_STOCK_FIRMWARE"), os.Getenv("FORMATION_CONFIDENTIAL_FILES")
 	if stock == "" && files == "" {
-		t.Skip("FORMATION_CONFIDENTIAL_FILES is not set; see scripts/confidential-base.sh")
+		t.Skip("make test-all runs this test; or set FORMATION_CONFIDENTIAL_FILES, see scripts/confidential-base.sh")
 	}
 	original := must(os.ReadFile(cmp.Or(stock, filepath.Join(files, "firmware.fd"))))
 	image := original
