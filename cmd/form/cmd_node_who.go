@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/internal/node/abuse"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/abusereport"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -47,13 +47,13 @@ guests of the node's own operators are not in the log.`,
 }
 
 func (a *app) parseFlowQuery(address, at string, within time.Duration) (q api.FlowQuery, err error) {
-	if q.Address, q.Port, err = abuse.ParseAddress(address); errors.Is(err, abuse.ErrIPv6) {
+	if q.Address, q.Port, err = abusereport.ParseAddress(address); errors.Is(err, abusereport.ErrIPv6) {
 		return q, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("look at the other programs of this host")
 	} else if err != nil {
 		return q, usererr.Errorf(api.ExitUsage, "%w", err).Hint("give the numeric address from the report, such as 192.0.2.7:22")
 	}
 	hasZone := false
-	if q.At, hasZone, err = abuse.ParseTime(at, time.Now()); err != nil {
+	if q.At, hasZone, err = abusereport.ParseTime(at, time.Now()); err != nil {
 		return q, usererr.Errorf(api.ExitUsage, "--at: %w", err).Hint(`write it like this: --at "2026-01-31 12:00:05 +0100"`)
 	}
 	if q.Within = within; within < 0 || within > api.MaxFlowTolerance {

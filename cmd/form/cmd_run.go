@@ -13,7 +13,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -111,19 +110,19 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 }
 
 // parseTaskSize parses a size as in a Formfile: a bare number is in the given unit.
-func parseTaskSize(flag, text, unit string, least, most config.Size) (uint64, error) {
+func parseTaskSize(flag, text, unit string, least, most uint64) (uint64, error) {
 	if text == "" {
 		return 0, nil
 	}
 	if _, err := strconv.Atoi(text); err == nil {
 		text += unit
 	}
-	size, err := config.ParseSize(phrase.InFormfileSyntax(text))
+	size, err := phrase.ParseBytes(phrase.InFormfileSyntax(text))
 	if err != nil {
 		return 0, usererr.Errorf(api.ExitUsage, "%s: %w", flag, err)
 	}
 	if size < least || size > most {
-		return 0, usererr.Errorf(api.ExitUsage, "%s: %s is not between %s and %s", flag, text, least, most)
+		return 0, usererr.Errorf(api.ExitUsage, "%s: %s is not between %s and %s", flag, text, phrase.ExactSize(least), phrase.ExactSize(most))
 	}
-	return uint64(size), nil
+	return size, nil
 }

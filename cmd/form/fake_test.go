@@ -25,10 +25,11 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/abuse"
+	"github.com/formthefog/formation/internal/node/eventlog"
 	"github.com/formthefog/formation/internal/node/flowlog"
-	"github.com/formthefog/formation/internal/node/history"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/protocol/keystore"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -259,7 +260,7 @@ type home struct {
 	dir    string
 	owner  ed25519.PrivateKey
 	daemon *daemon
-	past   *history.Log // of the daemon
+	past   *eventlog.Log // of the daemon
 
 	commands, streams atomic.Int32 // running commands, and their streams of status events
 }
@@ -273,7 +274,7 @@ func newHome(t *testing.T) *home {
 	h.daemon.Replica, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: testKey(9), Network: testNet, Engine: crdt.NewModel()})
 	must(t, err)
 	d := h.daemon
-	h.past = history.Open(filepath.Join(dir, "history"), history.DefaultLimits, slog.New(slog.DiscardHandler))
+	h.past = eventlog.Open(filepath.Join(dir, "history"), history.DefaultLimits, slog.New(slog.DiscardHandler))
 	t.Cleanup(h.past.Close)
 	d.handler = h.handlerOf(d)
 	l, err := net.Listen("unix", h.socket())

@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 )
 
 var namedHosts = map[string]string{plan.HostsLabel: plan.HostsNamed}
@@ -41,8 +41,8 @@ func TestReadersIncludeIngressesLaterHostsAndFormerHosts(t *testing.T) {
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Name: "former", Addrs: h.daemon.addrs}))
 	h.daemon.disks = []api.Disk{{State: api.DiskVolumesLeft}}
 	first, later := h.addNodeRecord(testKey(2), crdt.Node{Name: "first", Labels: namedHosts}), h.addNodeRecord(testKey(3), crdt.Node{Name: "later", Labels: namedHosts})
-	h.addNodeRecord(testKey(4), crdt.Node{Name: "front", Labels: map[string]string{config.IngressLabel: "on"}})
-	h.addNodeRecord(testKey(5), crdt.Node{Name: "closed", Labels: map[string]string{config.IngressLabel: "on", plan.HostsLabel: plan.HostsNamed, plan.AcceptLabel: "keys:"}})
+	h.addNodeRecord(testKey(4), crdt.Node{Name: "front", Labels: map[string]string{nodelabel.Ingress: "on"}})
+	h.addNodeRecord(testKey(5), crdt.Node{Name: "closed", Labels: map[string]string{nodelabel.Ingress: "on", plan.HostsLabel: plan.HostsNamed, plan.AcceptLabel: "keys:"}})
 	id := h.addInstance(crdt.Spec{Name: "shop", Replicas: 2, Expose: []string{"80/tcp public"}, Operators: []stmt.Key{first, later}, Labels: namedHosts})
 	h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Expose: []string{"5432/tcp"}})
 	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)

@@ -11,9 +11,10 @@ import (
 
 	"github.com/formthefog/formation/docs"
 	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/routes"
 	"github.com/formthefog/formation/internal/node/sitegate"
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/p2p/fair"
 )
 
@@ -40,15 +41,18 @@ func (d *formd) openAPI() error {
 	d.metrics.MustRegister(newBackupCollector(d.backups.Statuses), newJobCollector(d.jobs.Stats))
 	metrics, operatorMetrics := d.metricsHandlers()
 	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now, d.shutDown, d.published}
-	d.openAccessLog()
+	var readAccessLog func(accesslog.Site, accesslog.Query) (accesslog.Page, error)
+	if d.openAccessLog(); d.accessLog != nil {
+		readAccessLog = d.accessLog.Read
+	}
 	state := &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log}
 	h := api.NewHandler(api.Config{
 		State: state, OwnerOfKey: state.ownerOfKey, AwaitTurn: d.openTurns(place),
 		Statements: d.state, StateUsage: d.state.Usage, MemberStatements: d.state.MemberStatements, Leave: d.leaveNetwork, SecretSalts: d.secrets.Salts,
 		Placement: place, Packs: d.limitPacks(&packService{d.store, d.rec, d.accept, d.guard, d.catalogue}), Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Jobs: d.jobs, Keys: d.keys,
 		Operator: op, Refusals: refusalService{d}, Root: op, Memberships: d.state, Admissions: op, History: d.history, Placements: d.placements, Usage: d.usage,
-		Mesh: d.mesh.currentStatus, PublicURLs: routes.CachePublicURLs(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
-		AccessLog: d.accessLog, Sites: d.describeSites, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
+		Mesh: d.mesh.currentStatus, PublicURLs: siteurls.Cache(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
+		AccessLog: readAccessLog, Sites: d.describeSites, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
 		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.record, CopiesRemovedWith: d.state.CopiesRemovedWith,
 		OnRefusal: func(ctx context.Context, err error) {
 			if p, reason := callingPeer(ctx), refusalReason(err); p != "" && reason != "" {

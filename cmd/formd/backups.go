@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/backups/series"
 	"github.com/formthefog/formation/internal/node/backupjobs"
 	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"

@@ -22,10 +22,10 @@ import (
 	"github.com/formthefog/formation/internal/backups/s3test"
 	"github.com/formthefog/formation/internal/backups/series"
 	"github.com/formthefog/formation/internal/node/backupjobs"
-	"github.com/formthefog/formation/internal/node/history"
 	verbs "github.com/formthefog/formation/internal/owner/client"
 	route "github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	storerun "github.com/formthefog/formation/store/run"
 )

@@ -22,9 +22,9 @@ import (
 	"github.com/formthefog/formation/internal/confidential/attest/hardware"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/confidential/keyrelay"
-	"github.com/formthefog/formation/internal/node/history"
 	"github.com/formthefog/formation/internal/node/tee"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -22,7 +22,8 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/node/eventlog"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -75,7 +76,7 @@ type eventRecorder struct {
 	self    stmt.Key
 	name    string // of this node; may be empty
 	log     *slog.Logger
-	history *history.Log
+	history *eventlog.Log
 	now     func() time.Time
 	replica func(vm string) reconcile.Replica
 	repeats *repeatLimiter
@@ -86,10 +87,10 @@ type eventRecorder struct {
 	openOutages outages                  // nodes that have not answered since formd started or woke
 	flaps       map[stmt.Key]*flap
 
-	placementLog  *history.Log
-	placements    history.Placements // this and the next two fields belong to the watch goroutine
-	hasPlacements bool               // placements has seen a view
-	hasCaughtUp   bool               // and one from after the first synchronisation
+	placementLog  *eventlog.Log
+	placements    eventlog.Placements // this and the next two fields belong to the watch goroutine
+	hasPlacements bool                // placements has seen a view
+	hasCaughtUp   bool                // and one from after the first synchronisation
 
 	mu            sync.Mutex
 	takeovers     uint64

@@ -14,7 +14,8 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/node/eventlog"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -22,7 +23,7 @@ import (
 // newTestRecorder starts a run in a data directory. recorded returns the recorded events.
 func newTestRecorder(t *testing.T, dir string) (c *eventRecorder, recorded func() string) {
 	t.Helper()
-	past := history.Open(filepath.Join(dir, "history"), history.DefaultLimits, slog.New(slog.DiscardHandler))
+	past := eventlog.Open(filepath.Join(dir, "history"), history.DefaultLimits, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)
 	now := func() time.Time { return time.Unix(1e9, 0) }
 	c = &eventRecorder{

@@ -17,11 +17,11 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/packguard"
 	"github.com/formthefog/formation/internal/node/published"
 	verbs "github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/gateway"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
@@ -159,7 +159,7 @@ func TestGarbageCollectionKeepsAPackWhileItIsPublished(t *testing.T) {
 		Store: s, View: state.View, Offer: func() uint64 { return 0 }, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 		Accepts: func(stmt.Key) bool { return true }, IsLimited: func(stmt.Key) bool { return false },
 	})}
-	for _, p := range []crdt.Publication{{Pack: pack.String(), Proof: packguard.Proof(stmt.KeyOf(key), block.RawData())}, {Seq: 1}} {
+	for _, p := range []crdt.Publication{{Pack: pack.String(), Proof: packproof.Compute(stmt.KeyOf(key), block.RawData())}, {Seq: 1}} {
 		raw, err := crdt.SignPublication(key, stmt.NetworkID{}, p)
 		check(err)
 		_, err = state.Apply(raw, time.Time{})

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/node/refusals"
 	"github.com/formthefog/formation/internal/node/routes"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/ingress"
 )
@@ -51,7 +52,7 @@ func (d *formd) openIngress() (err error) {
 	s := &publicSites{operators: d.accept.currentOperators, refusals: d.accept.refusals, live: d.prober.Live, log: d.log.With("part", "ingress"), ended: make(chan struct{})}
 	d.sites = s // from here on, formd.close closes it even after an error
 	s.routes = routes.Config{Zones: append([]string{d.id.Full().Zone}, d.cfg.IngressDomain...), Domains: d.cfg.IngressDomain, Serves: d.accept.servesSiteOf}
-	if s.routes.Low, s.routes.High, err = config.ParsePorts(d.cfg.IngressPorts); err != nil {
+	if s.routes.Low, s.routes.High, err = nodelabel.ParsePorts(d.cfg.IngressPorts); err != nil {
 		return usageProblem(err)
 	}
 	c := ingress.Config{Dialer: &publicDialer{self: d.id.nodeKey(), node: d.node, local: d.public}, Logger: s.log}

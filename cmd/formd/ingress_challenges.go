@@ -17,8 +17,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/internal/node/routes"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/siteurls"
 )
 
 // protoProof lets an ingress fetch the answer to an ACME challenge from the ingress that ordered
@@ -68,7 +68,7 @@ func (p *challengeExchange) fetchProofs(ctx context.Context, name string) [][]by
 	var asking sync.WaitGroup
 	asked := 0
 	for _, n := range nodes {
-		if n.Key == p.self || !routes.IsIngress(&n) {
+		if n.Key == p.self || !siteurls.IsIngress(&n) {
 			continue
 		}
 		ours := !own.Operator.IsZero() && n.Operator == own.Operator
@@ -124,7 +124,7 @@ func isAddrAmong(at []netip.Addr, address string) bool {
 }
 
 func isMultiaddrAmong(at []netip.Addr, m ma.Multiaddr) bool {
-	a, ok := routes.DirectIP(m)
+	a, ok := siteurls.DirectIP(m)
 	return ok && slices.Contains(at, a)
 }
 

@@ -13,7 +13,7 @@ import (
 
 	ma "github.com/multiformats/go-multiaddr"
 
-	"github.com/formthefog/formation/internal/node/routes"
+	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -126,7 +126,7 @@ func ownAddresses(given []string, seen func() []string) []netip.Addr {
 		if err != nil {
 			continue
 		}
-		if a, ok := routes.DirectIP(m); ok {
+		if a, ok := siteurls.DirectIP(m); ok {
 			add(a.AsSlice())
 		}
 	}

@@ -18,7 +18,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/routes"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/ingress"
 )
@@ -145,7 +144,7 @@ func (c connAt) RemoteMultiaddr() ma.Multiaddr { return c.at }
 // An ingress accepts proofs only from nodes that the name resolves to or that share its operator.
 func TestProofsComeOnlyFromTrustedIngresses(t *testing.T) {
 	me, other := stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t))
-	label := routes.IngressLabels(config.Config{Ingress: true})
+	label := config.IngressLabels(config.Config{Ingress: true})
 	node := func(key stmt.Key, operator byte, labels map[string]string) crdt.Node {
 		n := crdt.Node{Key: key, Labels: labels, Addrs: []string{"/ip4/203.0.113.8/tcp/1"}}
 		if operator != 0 {

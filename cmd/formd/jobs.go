@@ -16,9 +16,9 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/internal/node/history"
 	"github.com/formthefog/formation/internal/node/jobs/runner"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 // openJobs connects the scheduled jobs to the node's state, network and VMs.

@@ -11,10 +11,10 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/accesslog"
 	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/routes"
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -26,10 +26,10 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	n := crdt.Node{Key: d.id.nodeKey(), Name: resolveNodeName(d.cfg.Name), Region: d.cfg.Region, Version: versionText()}
 	n.Accel, _ = d.vms.Accel()
 	var err error
-	if n.Labels, err = config.ParseLabels(d.cfg.Label); err != nil {
+	if n.Labels, err = nodelabel.Parse(d.cfg.Label); err != nil {
 		return n, usageProblem(err)
 	}
-	maps.Copy(n.Labels, routes.IngressLabels(d.cfg)) // no conflict: these have the reserved prefix
+	maps.Copy(n.Labels, config.IngressLabels(d.cfg)) // no conflict: these have the reserved prefix
 	n.Labels[api.StrangerLimitsLabel] = d.strangerLimits.Label()
 	n.Labels[sitepass.Label] = sitepass.Checked
 	if form := d.cfg.AccessLogForm(); form != "" {

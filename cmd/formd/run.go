@@ -28,17 +28,18 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/internal/node/accesslog"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/eventlog"
 	"github.com/formthefog/formation/internal/node/flowlog"
-	"github.com/formthefog/formation/internal/node/history"
 	"github.com/formthefog/formation/internal/node/jobs/runner"
 	"github.com/formthefog/formation/internal/node/nodekeys"
 	"github.com/formthefog/formation/internal/node/packguard"
 	"github.com/formthefog/formation/internal/node/published"
 	"github.com/formthefog/formation/internal/node/refusals"
+	"github.com/formthefog/formation/internal/node/sitelog"
 	"github.com/formthefog/formation/internal/node/usage/ledger"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/replication/copies"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/tools"
@@ -116,8 +117,8 @@ type formd struct {
 	run        uint64     // see reconcile.HostRunID
 	owners     ownerCache // used only by observeNode
 	limits     limitCache // used only by observeNode
-	history    *history.Log
-	placements *history.Log // where replicas ran
+	history    *eventlog.Log
+	placements *eventlog.Log // where replicas ran
 	recorder   *eventRecorder
 	id         *identity
 	accept     *acceptance
@@ -131,7 +132,7 @@ type formd struct {
 	node       *p2p.Node
 	mesh       *mesh
 	flows      *flowlog.Log
-	accessLog  *accesslog.Log // may be nil
+	accessLog  *sitelog.Log // may be nil
 	vms        *fogvm.Manager
 	keys       *nodeKeys
 	streams    checkedStreams
@@ -243,8 +244,8 @@ func (d *formd) openData() (err error) {
 func (d *formd) openHistory() {
 	version, file := versionText(), cmp.Or(d.file, "none")
 	d.log.Info("formd starts", "version", version, "network", d.shownNetworkName(), "config", file, "data", d.cfg.Data)
-	d.history = history.Open(d.dataPath("history"), history.DefaultLimits, d.log.With("part", "history"))
-	d.placements = history.Open(filepath.Join(d.dataPath("history"), "placement"), history.DefaultLimits, d.log.With("part", "history"))
+	d.history = eventlog.Open(d.dataPath("history"), history.DefaultLimits, d.log.With("part", "history"))
+	d.placements = eventlog.Open(filepath.Join(d.dataPath("history"), "placement"), history.DefaultLimits, d.log.With("part", "history"))
 	d.recorder = &eventRecorder{
 		self: d.id.nodeKey(), name: resolveNodeName(d.cfg.Name), log: d.log, history: d.history, now: d.now, repeats: newRepeatLimiter(d.now), names: d.names, vmEnds: map[fogvm.Cause]uint64{}, suppressedVMs: map[string]bool{},
 		replica: func(vm string) reconcile.Replica { return d.rec.ReplicaOf(vm) }, placementLog: d.placements,

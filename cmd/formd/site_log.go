@@ -4,8 +4,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/formthefog/formation/internal/node/accesslog"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/sitelog"
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -17,7 +18,7 @@ func (d *formd) openAccessLog() {
 		return
 	}
 	var err error
-	if d.accessLog, err = accesslog.Open(accesslog.Config{Dir: dir, Logger: d.log.With("part", "ingress")}); err != nil {
+	if d.accessLog, err = sitelog.Open(sitelog.Config{Dir: dir, Logger: d.log.With("part", "ingress")}); err != nil {
 		d.warnAtStart("the access log of sites may be incomplete: " + err.Error())
 	}
 }

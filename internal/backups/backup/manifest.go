@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -47,7 +47,7 @@ func Describe(s crdt.Spec, slot int) Manifest {
 // withoutMarks returns copies of a spec's labels and variables, without those that a restore derives anew.
 func withoutMarks(s crdt.Spec) (labels, env map[string]string) {
 	labels, env = maps.Clone(s.Labels), maps.Clone(s.Env)
-	maps.DeleteFunc(labels, func(k, _ string) bool { return strings.HasPrefix(k, config.ReservedLabel) })
+	maps.DeleteFunc(labels, func(k, _ string) bool { return strings.HasPrefix(k, nodelabel.Reserved) })
 	for _, k := range []string{guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource} {
 		delete(env, k)
 	}

@@ -1,5 +1,5 @@
-// Package abuse answers abuse reports: it reads the addresses and times that such reports contain, and
-// finds them in a node's log of flows. It contacts nobody, and judges nothing.
+// Package abuse answers abuse reports: it finds their addresses and times in a node's log of flows.
+// It contacts nobody, and judges nothing.
 package abuse
 
 import (
@@ -7,14 +7,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/formthefog/formation/internal/node/flowlog"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/abusereport"
 )
-
-// zoneSpan covers a report whose time has any wrong time zone.
-const zoneSpan = 26 * time.Hour
 
 var gapReasons = map[flowlog.Cause]string{
 	flowlog.NotKept:     "the log does not reach back that far",
@@ -45,10 +42,10 @@ func Find(ctx context.Context, log *flowlog.Log, q api.FlowQuery) (api.FlowRepor
 	for _, g := range found.Gaps {
 		out.Gaps = append(out.Gaps, api.FlowGap{From: g.From, To: g.To, Code: string(g.Cause), Reason: gapReasons[g.Cause], Guest: describeGuest(g.Guest)})
 	}
-	if len(out.Matches) > 0 || q.Within >= zoneSpan {
+	if len(out.Matches) > 0 || q.Within >= abusereport.ZoneSpan {
 		return out, nil
 	}
-	q.Within = zoneSpan
+	q.Within = abusereport.ZoneSpan
 	found, err = log.Find(ctx, flowlog.Query(q))
 	if i := slices.IndexFunc(found.Matches, func(m flowlog.Match) bool { return m.Certain }); i >= 0 {
 		out.Nearest = &found.Matches[i].Flows[0].Start

@@ -25,6 +25,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/protocol/wellknown"
 	"github.com/formthefog/formation/internal/text/settings"
 )
@@ -397,7 +398,7 @@ func (c Config) Validate() error {
 	if c.Disk != 0 && (c.Disk < 1<<30 || c.Disk > 1<<50) {
 		bad("disk", "%s is not between 1G and 1024T", c.Disk)
 	}
-	if _, err := ParseLabels(c.Label); err != nil {
+	if _, err := nodelabel.Parse(c.Label); err != nil {
 		bad("label", "%v", err)
 	}
 	if len(c.Region) > 63 {

@@ -336,18 +336,6 @@ func TestParseAccept(t *testing.T) {
 	}
 }
 
-func TestParseLabels(t *testing.T) {
-	got, err := ParseLabels([]string{"disk=ssd", "rack=", "a/b.c-d_e=x=y"})
-	if err != nil || got["disk"] != "ssd" || got["a/b.c-d_e"] != "x=y" || len(got) != 3 {
-		t.Errorf("%v, %v", got, err)
-	}
-	for _, bad := range [][]string{{"x"}, {"=v"}, {"A=1"}, {"a=1", "a=2"}, {"formd.x=1"}, {"a=" + strings.Repeat("x", 64)}, make([]string, 33)} {
-		if _, err := ParseLabels(bad); err == nil {
-			t.Errorf("%q is accepted", bad)
-		}
-	}
-}
-
 func TestParseNetworks(t *testing.T) {
 	got, err := ParseNetworks([]string{"10.1.0.0/16", "192.0.2.7", "0.0.0.0/0"})
 	if text := fmt.Sprint(got); err != nil || text != "[10.1.0.0/16 192.0.2.7/32 0.0.0.0/0]" {

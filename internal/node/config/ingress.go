@@ -1,47 +1,16 @@
 package config
 
 import (
-	"fmt"
+	"net"
 	"net/mail"
 	"net/netip"
 	"net/url"
-	"regexp"
-	"strconv"
-	"strings"
+
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 )
 
 // maxDomains limits the domains of an ingress, and also its extra addresses.
 const maxDomains = 16
-
-var domainPattern = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
-
-// maxPorts limits the range of plain ports, because each served port needs a socket.
-const maxPorts = 10_000
-
-// ParsePorts parses LOW-HIGH or a single port. It returns 0, 0 for an empty text.
-func ParsePorts(text string) (low, high int, err error) {
-	if text == "" {
-		return 0, 0, nil
-	}
-	first, last, ok := strings.Cut(text, "-")
-	if !ok {
-		last = first
-	}
-	if low, err = strconv.Atoi(first); err == nil {
-		high, err = strconv.Atoi(last)
-	}
-	switch {
-	case err != nil || low < 1 || high > 65535 || low > high:
-		return 0, 0, fmt.Errorf("%q is not a port range such as 7000-7999", text)
-	case high-low >= maxPorts:
-		return 0, 0, fmt.Errorf("%q has more than %d ports", text, maxPorts)
-	}
-	return low, high, nil
-}
-
-// IsValidDomain reports whether name can be an ingress domain. It must leave room for APP and OWNER
-// within the 253 bytes of a DNS name.
-func IsValidDomain(name string) bool { return len(name) <= 120 && domainPattern.MatchString(name) }
 
 func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 	for key, v := range map[string]string{"ingress-http": c.IngressHTTP, "ingress-https": c.IngressHTTPS} {
@@ -53,7 +22,7 @@ func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 		bad("ingress-domain", "has %d names; at most %d are allowed", len(c.IngressDomain), maxDomains)
 	}
 	for _, d := range c.IngressDomain {
-		if !IsValidDomain(d) {
+		if !nodelabel.IsValidDomain(d) {
 			bad("ingress-domain", "%q is not a lower-case DNS name", d)
 		}
 	}
@@ -80,7 +49,7 @@ func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 	if s := c.IngressTimeout.Seconds(); s != 0 && (s < 1 || s > 24*3600) {
 		bad("ingress-timeout", "%s is not between 1s and 24h", c.IngressTimeout)
 	}
-	if _, _, err := ParsePorts(c.IngressPorts); err != nil {
+	if _, _, err := nodelabel.ParsePorts(c.IngressPorts); err != nil {
 		bad("ingress-ports", "%v", err)
 	}
 }
@@ -92,4 +61,25 @@ func (c Config) ResolverAddress() (netip.AddrPort, bool) {
 	}
 	at, err := netip.ParseAddrPort(c.IngressResolver)
 	return at, err == nil && at.Port() != 0
+}
+
+// IngressLabels returns the labels that an ingress adds to its node record, or nil for other nodes.
+func IngressLabels(c Config) map[string]string {
+	if !c.Ingress {
+		return nil
+	}
+	out := map[string]string{nodelabel.Ingress: nodelabel.NoDomain}
+	if len(c.IngressDomain) > 0 && len(c.IngressDomain[0]) <= 63 {
+		out[nodelabel.Ingress] = c.IngressDomain[0]
+	}
+	for label, address := range map[string]string{nodelabel.IngressHTTP: c.IngressHTTP, nodelabel.IngressHTTPS: c.IngressHTTPS} {
+		// Port 0, which tests use, gives a different port at each start.
+		if _, port, err := net.SplitHostPort(address); err == nil && port != "0" {
+			out[label] = port
+		}
+	}
+	if c.IngressPorts != "" {
+		out[nodelabel.IngressPorts] = c.IngressPorts
+	}
+	return out
 }

@@ -6,19 +6,6 @@ import (
 	"time"
 )
 
-func TestParsePorts(t *testing.T) {
-	for text, want := range map[string][2]int{"": {0, 0}, "7000-7999": {7000, 7999}, "53": {53, 53}, "1-10000": {1, 10000}} {
-		if low, high, err := ParsePorts(text); err != nil || [2]int{low, high} != want {
-			t.Errorf("%q: %d-%d, %v", text, low, high, err)
-		}
-	}
-	for _, bad := range []string{"x", "0-5", "7-6", "1-65536", "1-", "-1", "1-10001", "1-2-3"} {
-		if low, high, err := ParsePorts(bad); err == nil {
-			t.Errorf("%q is %d-%d", bad, low, high)
-		}
-	}
-}
-
 func TestIngressIsChecked(t *testing.T) {
 	for key, change := range map[string]func(*Config){
 		"ingress-http":          func(c *Config) { c.IngressHTTP = "80" },

@@ -5,7 +5,6 @@ import (
 	"math"
 	"net"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -100,41 +99,6 @@ func (d *Duration) Set(v string) error {
 
 // Type names the value in a flag's help.
 func (d *Duration) Type() string { return "duration" }
-
-// ReservedLabel is the prefix of labels that formd itself sets.
-const ReservedLabel = "formd."
-
-// IngressLabel marks the record of a node that is an ingress.
-const IngressLabel = ReservedLabel + "ingress"
-
-var labelKeyPattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9._/-]{0,61}[a-z0-9])?$`)
-
-// ParseLabels parses at most 32 K=V words. Keys are unique and consist of lower-case letters,
-// digits and "._/-". Keys and values have at most 63 bytes.
-func ParseLabels(words []string) (map[string]string, error) {
-	if len(words) > 32 {
-		return nil, fmt.Errorf("%d labels; at most 32 are allowed", len(words))
-	}
-	out := make(map[string]string, len(words))
-	for _, w := range words {
-		k, v, ok := strings.Cut(w, "=")
-		switch {
-		case !ok:
-			return nil, fmt.Errorf("%q is not K=V", w)
-		case !labelKeyPattern.MatchString(k):
-			return nil, fmt.Errorf("%q is not a valid label key", k)
-		case strings.HasPrefix(k, ReservedLabel):
-			return nil, fmt.Errorf("%q is reserved", k)
-		case len(v) > 63:
-			return nil, fmt.Errorf("the value of %q has %d bytes; at most 63 are allowed", k, len(v))
-		}
-		if _, twice := out[k]; twice {
-			return nil, fmt.Errorf("%q is set twice", k)
-		}
-		out[k] = v
-	}
-	return out, nil
-}
 
 const maxNetworks = 64
 

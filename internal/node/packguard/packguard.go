@@ -2,14 +2,12 @@
 //
 // A pack's CID is public, but the CIDs of its layers are only in its root block. So the guard decides
 // who gets that block, and for whom the node runs the pack. An owner is entitled to a pack if it is the
-// pack's author, or has shown a Proof. A pack is private once an entitled owner has used it with named
+// pack's author, or has shown a proof. A pack is private once an entitled owner has used it with named
 // hosts, except while an entitled owner runs it on any host or has published it. See decision 0054.
 package packguard
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -25,20 +23,11 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/whole"
 )
-
-// Proof returns a text that only somebody who has a pack's root block can compute, and that is
-// useless to any other owner.
-func Proof(owner stmt.Key, rootBlock []byte) string {
-	sum := sha256.Sum256(slices.Concat([]byte("formation pack proof\x00"), owner[:], rootBlock))
-	return base64.RawURLEncoding.EncodeToString(sum[:18])
-}
-
-// RootOf returns the CID that a pack would have if c names its root block, in whichever codec.
-func RootOf(c cid.Cid) cid.Cid { return cid.NewCidV1(cid.DagCBOR, c.Hash()) }
 
 // ErrPrivate means that an owner is not entitled to a private pack.
 var ErrPrivate = errors.New("it is private to another owner")
@@ -100,7 +89,7 @@ func namesHosts(s *crdt.Spec) bool { return len(s.Operators) > 0 }
 
 // MayBePrivate reports whether anybody says that a pack is private. It needs no root block.
 func (g *Guard) MayBePrivate(pack cid.Cid) bool {
-	_, users, marks := g.lookUp(RootOf(pack).String())
+	_, users, marks := g.lookUp(packproof.RootOf(pack).String())
 	return len(marks) > 0 || slices.ContainsFunc(users, namesHosts)
 }
 
@@ -119,7 +108,7 @@ func (s standing) isEntitled(owner stmt.Key) bool { return owner == s.author || 
 
 // assess returns store.ErrNotFound if c is not a pack of the store.
 func (g *Guard) assess(ctx context.Context, c cid.Cid) (s standing, err error) {
-	c = RootOf(c)
+	c = packproof.RootOf(c)
 	root, err := g.store.Pack(ctx, c)
 	if err != nil {
 		return s, err
@@ -131,13 +120,13 @@ func (g *Guard) assess(ctx context.Context, c cid.Cid) (s standing, err error) {
 	v, users, marks := g.lookUp(c.String())
 	s = standing{view: v, block: block.RawData(), author: stmt.Key(root.Author), owners: map[stmt.Key]bool{}}
 	for _, m := range marks {
-		if m.Proof == Proof(m.Owner, s.block) {
+		if m.Proof == packproof.Compute(m.Owner, s.block) {
 			s.isPrivate, s.owners[m.Owner] = true, true
 		}
 	}
 	marked, isShared := maps.Clone(s.owners), false
 	for _, u := range users {
-		if slices.Contains(u.PackProofs, Proof(u.Owner, s.block)) {
+		if slices.Contains(u.PackProofs, packproof.Compute(u.Owner, s.block)) {
 			s.owners[u.Owner] = true
 		}
 	}
@@ -155,7 +144,9 @@ func (g *Guard) assess(ctx context.Context, c cid.Cid) (s standing, err error) {
 }
 
 // IsProven reports whether the owner of a publication is entitled to its pack, which has this root block.
-func IsProven(p crdt.Publication, rootBlock []byte) bool { return p.Proof == Proof(p.Owner, rootBlock) }
+func IsProven(p crdt.Publication, rootBlock []byte) bool {
+	return p.Proof == packproof.Compute(p.Owner, rootBlock)
+}
 
 // isPublished needs an earlier call of lookUp.
 func (g *Guard) isPublished(pack cid.Cid, rootBlock []byte) bool {
@@ -200,13 +191,13 @@ func (g *Guard) MayGet(ctx context.Context, a Asker, block cid.Cid) bool {
 // chunk as a private pack. The order of the two questions matters for a pack that is just arriving.
 func (g *Guard) isOtherBlock(ctx context.Context, block cid.Cid) bool {
 	has, _ := g.store.Blocks().Has(ctx, block) // false after an error
-	_, err := g.store.Pack(ctx, RootOf(block))
+	_, err := g.store.Pack(ctx, packproof.RootOf(block))
 	return has && errors.Is(err, store.ErrNotFound)
 }
 
 // isReleaseOf reports whether an instance uses a pack now, or the pack has the instance's name.
 func (g *Guard) isReleaseOf(ctx context.Context, s *crdt.Spec, pack cid.Cid) bool {
-	pack = RootOf(pack)
+	pack = packproof.RootOf(pack)
 	root, err := g.store.Pack(ctx, pack)
 	return s.Pack == pack.String() || s.Fallback.Pack == pack.String() || err == nil && root.Name == s.Name
 }
@@ -227,7 +218,7 @@ func (g *Guard) CheckUse(ctx context.Context, owner stmt.Key, pack cid.Cid) erro
 // Receive calls fetch for a pack that an owner sends ahead of its spec, and keeps the pack private from
 // its first block on. A wrong proof has no effect.
 func (g *Guard) Receive(ctx context.Context, owner stmt.Key, pack cid.Cid, proof string, fetch func() error) error {
-	name, m := RootOf(pack).String(), mark{owner, proof}
+	name, m := packproof.RootOf(pack).String(), mark{owner, proof}
 	err := g.update(func(marks map[string][]mark) {
 		if g.pushes[name]++; !slices.Contains(marks[name], m) {
 			marks[name] = append(slices.Clip(marks[name]), m)
@@ -241,7 +232,7 @@ func (g *Guard) Receive(ctx context.Context, owner stmt.Key, pack cid.Cid, proof
 		if g.pushes[name]--; g.pushes[name] == 0 {
 			delete(g.pushes, name)
 		}
-		if unknown == nil && proof != Proof(owner, s.block) || errors.Is(unknown, store.ErrNotFound) && g.pushes[name] == 0 {
+		if unknown == nil && proof != packproof.Compute(owner, s.block) || errors.Is(unknown, store.ErrNotFound) && g.pushes[name] == 0 {
 			marks[name] = slices.DeleteFunc(slices.Clone(marks[name]), func(o mark) bool { return o == m })
 		}
 	}))
@@ -288,7 +279,7 @@ func (g *Guard) Remember(ctx context.Context) error {
 		if c, err := cid.Decode(pack); err == nil {
 			s, _ := g.assess(ctx, c) // a pack that is not here needs no mark
 			for _, owner := range s.unmarked {
-				added[pack] = append(added[pack], mark{owner, Proof(owner, s.block)})
+				added[pack] = append(added[pack], mark{owner, packproof.Compute(owner, s.block)})
 			}
 		}
 	}

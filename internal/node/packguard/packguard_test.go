@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/store"
 )
 
@@ -83,7 +84,7 @@ func (r *rig) ship(owner ed25519.PrivateKey, pack cid.Cid, on Asker, proofs ...s
 }
 
 func (r *rig) proofOf(owner ed25519.PrivateKey) string {
-	return Proof(stmt.KeyOf(owner), must(r.store.Blocks().Get(r.t.Context(), r.pack)).RawData())
+	return packproof.Compute(stmt.KeyOf(owner), must(r.store.Blocks().Get(r.t.Context(), r.pack)).RawData())
 }
 
 func session(owner ed25519.PrivateKey) Asker { return Asker{Owner: stmt.KeyOf(owner)} }

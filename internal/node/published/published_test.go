@@ -21,8 +21,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/packguard"
 	"github.com/formthefog/formation/internal/protocol/gateway"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/p2p/fair"
 	"github.com/formthefog/formation/store"
@@ -88,7 +88,7 @@ func (r *rig) pack(seed byte, size int, parent *cid.Cid) cid.Cid {
 }
 
 func (r *rig) proof(owner ed25519.PrivateKey, pack cid.Cid) string {
-	return packguard.Proof(stmt.KeyOf(owner), must(r.store.Blocks().Get(r.t.Context(), pack)).RawData())
+	return packproof.Compute(stmt.KeyOf(owner), must(r.store.Blocks().Get(r.t.Context(), pack)).RawData())
 }
 
 func (r *rig) sign(owner ed25519.PrivateKey, p crdt.Publication) {

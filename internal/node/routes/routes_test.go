@@ -12,6 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
+	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -45,8 +47,8 @@ func TestAConfidentialSiteIsOnlyPassedThrough(t *testing.T) {
 		t.Errorf("%+v", d)
 	}
 	for features, want := range map[string]int{"": 0, plan.OwnFeatures: 1} {
-		node := crdt.Node{Labels: map[string]string{labelDomain: "example", labelHTTP: "80", labelHTTPS: "443", labelPorts: "80-80", plan.FeaturesLabel: features}}
-		if urls := PublicURLs(w, []crdt.Node{node}, "zone")["i"]; len(urls) != want {
+		node := crdt.Node{Labels: map[string]string{nodelabel.Ingress: "example", nodelabel.IngressHTTP: "80", nodelabel.IngressHTTPS: "443", nodelabel.IngressPorts: "80-80", plan.FeaturesLabel: features}}
+		if urls := siteurls.OfSpecs(w.Instances, []crdt.Node{node}, "zone")["i"]; len(urls) != want {
 			t.Errorf("an ingress with the features %q has the URLs %v", features, urls)
 		}
 	}

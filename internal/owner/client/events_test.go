@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/history"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 // A change that several nodes recorded is printed once. Each node's own actions are all printed.

@@ -15,9 +15,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/packguard"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -202,7 +202,7 @@ func (c *Client) Publish(ctx context.Context, planned PublishPlan) (Publication,
 			return nil
 		}
 		slot.Packages = packages
-		slot.Pack, slot.Proof, slot.Seq = planned.Pack.String(), packguard.Proof(stmt.KeyOf(p.key), block.RawData()), slot.Seq+1
+		slot.Pack, slot.Proof, slot.Seq = planned.Pack.String(), packproof.Compute(stmt.KeyOf(p.key), block.RawData()), slot.Seq+1
 		return c.submitPublications(ctx, p, slot)
 	})
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/phrase"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -152,7 +152,7 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	// The pack is the only trace of a former standby that the connected node does not remember.
 	add(false, canGet && hasPack && arePassedOn && !isRemembered && (spec.Replicas == 1 || spec.Partition == crdt.PartitionFence), mayHaveHad, []string{PartSecrets}, nil)
 	r.isFormer = !hasDataNow && hasData(r.Reads)
-	_, isIngress := n.Labels[config.IngressLabel]
+	_, isIngress := n.Labels[nodelabel.Ingress]
 	add(false, isIngress && len(policy.IngressPorts(&spec)) > 0 && plan.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)
 
 	if named, err := stmt.OperatorsOf(n.OperatorsStatement, f.signed.Network(), n.Key); err == nil { // else it names none

@@ -7,8 +7,8 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -25,7 +25,7 @@ const RenamedVariable = "FORM_RENAMED"
 func refuseReservedLabels(dropped []string, instance string) error {
 	instance = cmp.Or(instance, "INSTANCE")
 	for _, label := range dropped {
-		if !strings.HasPrefix(label, config.ReservedLabel) {
+		if !strings.HasPrefix(label, nodelabel.Reserved) {
 			continue
 		}
 		refuse := func(owner string) *usererr.Error {

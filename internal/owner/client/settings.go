@@ -17,10 +17,10 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -120,7 +120,7 @@ func checkEnv(k, v string) error {
 
 // checkLabel refuses a label that no node could have.
 func checkLabel(k, v string) error {
-	_, err := config.ParseLabels([]string{k + "=" + v})
+	_, err := nodelabel.Parse([]string{k + "=" + v})
 	return err
 }
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/packguard"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/store"
 )
 
@@ -55,7 +55,7 @@ func provePack(ctx context.Context, s *store.Store, owner stmt.Key, pack cid.Cid
 	if err != nil {
 		return nil, fmt.Errorf("read pack %s: %w", pack, err)
 	}
-	proof := packguard.Proof(owner, block.RawData())
+	proof := packproof.Compute(owner, block.RawData())
 	return func(spec *crdt.Spec) {
 		if !slices.Contains(spec.PackProofs, proof) {
 			spec.PackProofs = append([]string{proof}, spec.PackProofs[:min(len(spec.PackProofs), maxPackProofs-1)]...)

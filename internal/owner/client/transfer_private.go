@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/packguard"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -24,7 +24,7 @@ func (c *Client) offer(pack cid.Cid, hosts []stmt.Key) {
 		hosts = []stmt.Key{{}}
 	}
 	for _, k := range hosts {
-		c.offers.Store(packOffer{packguard.RootOf(pack), k}, true)
+		c.offers.Store(packOffer{packproof.RootOf(pack), k}, true)
 	}
 }
 
@@ -36,7 +36,7 @@ type packOffer struct {
 // mayGet hides the packs that were not offered to a peer. The connected node may be a stranger's, and
 // it knows the CIDs of all the owner's instances.
 func (c *Client) mayGet(p peer.ID, block cid.Cid) bool {
-	root, s := packguard.RootOf(block), c.cfg.Store.open.Load()
+	root, s := packproof.RootOf(block), c.cfg.Store.open.Load()
 	_, toAll := c.offers.Load(packOffer{pack: root})
 	if _, toPeer := c.offers.Load(packOffer{root, peerKey(p)}); toAll || toPeer && block == root || s == nil {
 		return s != nil
@@ -61,7 +61,7 @@ func (c *Client) pushPackFor(ctx context.Context, id cid.Cid, s crdt.Spec) (err 
 	err = c.WithStore(ctx, func(packs *store.Store) error {
 		block, err := packs.Blocks().Get(ctx, id)
 		if err == nil {
-			proof = packguard.Proof(s.Owner, block.RawData())
+			proof = packproof.Compute(s.Owner, block.RawData())
 		}
 		return err
 	})

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	storerun "github.com/formthefog/formation/store/run"
@@ -59,7 +59,7 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 	// An existing VM gets no further condition, because its node may not meet it.
 	for _, name := range slices.Sorted(maps.Keys(from.Labels)) {
 		switch has, isSet := w.Labels.ApplyTo(s.old.Labels)[name]; {
-		case strings.HasPrefix(name, config.ReservedLabel) || isSet && has == from.Labels[name]:
+		case strings.HasPrefix(name, nodelabel.Reserved) || isSet && has == from.Labels[name]:
 		case isSet || s.id != "":
 			return refuse("label "+name, "--label "+name+"-")
 		default:

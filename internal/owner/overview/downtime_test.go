@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 func TestAStrangerIsNoWitness(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 // KindUnrecorded is the kind of a step with changes that the history lacks, because the node was down, is too old,

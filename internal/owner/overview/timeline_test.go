@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 // A history may have any gaps. A script that applies the effects must still never meet a contradiction.

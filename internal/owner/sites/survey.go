@@ -18,11 +18,11 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/owndomain"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -61,7 +61,7 @@ func Ask(ctx context.Context, c *client.Client, i api.Instance) (Survey, error) 
 		if !n.Supports(plan.FeatureDomains) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key }) {
 			s.OlderHosts = append(s.OlderHosts, c.NodeName(ctx, n.Key))
 		}
-		switch _, isIngress := n.Labels[config.IngressLabel]; {
+		switch _, isIngress := n.Labels[nodelabel.Ingress]; {
 		case !isIngress || n.Live == "dead" || !plan.ServesSite(n.Labels, spec):
 		case slices.Contains(n.Operators, i.Owner) || plan.IsOperatorIn(n.Labels, i.Owner):
 			own = append(own, n)

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/formthefog/formation/internal/node/accesslog"
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 )
 
 // AccessLog returns requests that the answering node has served for an instance's sites.
@@ -37,7 +37,7 @@ func (s *server) handleAccessLog(w http.ResponseWriter, r *http.Request) error {
 	}
 	page := accesslog.Page{Entries: []accesslog.Entry{}}
 	if s.AccessLog != nil {
-		if page, err = s.AccessLog.Read(accesslog.Site{Owner: spec.Owner.String(), Instance: spec.ID}, q); err != nil {
+		if page, err = s.AccessLog(accesslog.Site{Owner: spec.Owner.String(), Instance: spec.ID}, q); err != nil {
 			return err
 		}
 	}

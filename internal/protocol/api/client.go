@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 // Dialer opens one connection to a formd: a unix socket or a libp2p stream.

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
-// History reads this node's past events. *history.Log implements it.
+// History reads this node's past events. *eventlog.Log implements it.
 type History interface {
 	Select(from uint64, match func(*history.PastEvent) bool) (found []history.PastEvent, next uint64, more <-chan struct{})
 }

@@ -9,13 +9,14 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/node/eventlog"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 // An owner sees events about its instances and about nodes. The unix socket sees all.
 func TestHistoryIsFilteredByCaller(t *testing.T) {
 	mine, other, node := stmt.KeyOf(key(1)), stmt.KeyOf(key(2)), stmt.KeyOf(key(3))
-	past := history.Open(t.TempDir(), history.DefaultLimits, slog.New(slog.DiscardHandler))
+	past := eventlog.Open(t.TempDir(), history.DefaultLimits, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)
 	old := time.Now().Add(-time.Hour)
 	for _, e := range []history.PastEvent{
@@ -52,7 +53,7 @@ func TestHistoryIsFilteredByCaller(t *testing.T) {
 }
 
 func TestHistoryIsFollowed(t *testing.T) {
-	past := history.Open(t.TempDir(), history.DefaultLimits, slog.New(slog.DiscardHandler))
+	past := eventlog.Open(t.TempDir(), history.DefaultLimits, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)
 	past.Add(history.PastEvent{Time: time.Now(), Text: "before"})
 	f, c, _ := serve(t, Caller{Local: true})

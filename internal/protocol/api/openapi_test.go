@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/node/accesslog"
-	"github.com/formthefog/formation/internal/node/history"
+	"github.com/formthefog/formation/internal/protocol/accesslog"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 // answers are the types of each route's 200 response, or of its events for a stream.

@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/accesslog"
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 )
 
 // State is this node's copy of the shared state. *crdt.Replica implements it.
@@ -121,8 +121,8 @@ type Config struct {
 	Admissions  Admissions
 
 	Mesh func() Mesh // returns the node's mesh status
-	// AccessLog has the requests that this node has served for sites. It may be nil.
-	AccessLog *accesslog.Log
+	// AccessLog reads the requests that this node has served for sites. It may be nil.
+	AccessLog func(accesslog.Site, accesslog.Query) (accesslog.Page, error)
 	// FindFlows searches the log of flows. If it is nil, the node has none.
 	FindFlows func(context.Context, FlowQuery) (FlowReport, error)
 	// PublicURLs returns the public URLs of an instance. If it is nil, instances have none.

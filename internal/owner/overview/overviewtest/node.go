@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/routes"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/siteurls"
 )
 
 // node is the answering node: a state in memory, and the nodes that it takes for dead.
@@ -47,7 +47,7 @@ func (n *node) handler() http.Handler {
 	return api.NewHandler(api.Config{
 		State: n, Statements: n, Placement: n, Host: n, World: n.worlds.Of, Version: "test",
 		Mesh:         func() api.Mesh { return api.Mesh{} },
-		PublicURLs:   routes.CachePublicURLs(stmt.Settings{}.Full().Zone),
+		PublicURLs:   siteurls.Cache(stmt.Settings{}.Full().Zone),
 		FreeCapacity: func(v *crdt.View, record crdt.Node) crdt.Resources { return n.worlds.Of(v).Free(record) },
 	})
 }

@@ -26,7 +26,6 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/routes"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -109,7 +108,7 @@ func (s *Swarm) addNode(n int) {
 		record.Addrs = append(record.Addrs, fmt.Sprintf("/ip4/127.0.0.1/%s/p2p/%s", transport, record.Key))
 	}
 	if n == 0 {
-		maps.Copy(record.Labels, routes.IngressLabels(ingressConfig()))
+		maps.Copy(record.Labels, config.IngressLabels(ingressConfig()))
 	}
 	s.Nodes, s.registers = append(s.Nodes, record.Key), append(s.registers, crdt.NewRegisters(key, network, 0))
 	s.must(s.node.publish(func(state *crdt.State) ([]stmt.Verified, error) { return s.registers[n].Node(state, record) }))

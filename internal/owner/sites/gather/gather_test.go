@@ -10,7 +10,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/accesslog"
+	"github.com/formthefog/formation/internal/node/sitelog"
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -21,12 +22,12 @@ type nodes struct {
 	t        *testing.T
 	mu       sync.Mutex
 	list     []Ingress
-	logs     map[stmt.Key]*accesslog.Log
+	logs     map[stmt.Key]*sitelog.Log
 	failures map[stmt.Key]error
 }
 
 func newNodes(t *testing.T) *nodes {
-	return &nodes{t: t, logs: map[stmt.Key]*accesslog.Log{}, failures: map[stmt.Key]error{}}
+	return &nodes{t: t, logs: map[stmt.Key]*sitelog.Log{}, failures: map[stmt.Key]error{}}
 }
 
 // serve records a request a second later, on a node that starts if it is new.
@@ -36,7 +37,7 @@ func (n *nodes) serve(node byte, path string) {
 	defer n.mu.Unlock()
 	key := stmt.Key{node}
 	if n.logs[key] == nil {
-		l, err := accesslog.Open(accesslog.Config{Dir: n.t.TempDir()})
+		l, err := sitelog.Open(sitelog.Config{Dir: n.t.TempDir()})
 		if err != nil {
 			n.t.Fatal(err)
 		}

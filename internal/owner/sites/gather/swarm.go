@@ -8,10 +8,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/accesslog"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -45,7 +45,7 @@ func (s *swarmSource) List(ctx context.Context) (out []Ingress, err error) {
 	}
 	spec := crdt.Spec{ID: s.i.ID, Owner: s.i.Owner}
 	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool {
-		return n.Labels[config.IngressLabel] == "" || !plan.ServesSite(n.Labels, &spec)
+		return n.Labels[nodelabel.Ingress] == "" || !plan.ServesSite(n.Labels, &spec)
 	})
 	for _, n := range nodes {
 		name, why := s.c.NodeName(ctx, n.Key), ""

@@ -8,9 +8,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/node/routes"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
@@ -120,7 +120,7 @@ func predictURLs(ctx context.Context, c *client.Client, spec crdt.Spec) (urls []
 		records = append(records, crdt.Node{Key: n.Key, Labels: n.Labels, Addrs: n.Addrs})
 	}
 	zone := self.Network.Settings().Full().Zone
-	for _, u := range routes.URLsOf(func() []crdt.Spec { return []crdt.Spec{spec} }, records, zone)[spec.ID] {
+	for _, u := range siteurls.OfSpecs(func() []crdt.Spec { return []crdt.Spec{spec} }, records, zone)[spec.ID] {
 		urls = append(urls, u.URL)
 	}
 	if len(urls) == 0 {

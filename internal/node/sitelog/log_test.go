@@ -1,4 +1,4 @@
-package accesslog
+package sitelog
 
 import (
 	"encoding/json"
@@ -11,9 +11,11 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 )
 
-var web, shop, blog = Site{"me", "web"}, Site{"me", "shop"}, Site{"you", "blog"}
+var web, shop, blog = accesslog.Site{"me", "web"}, accesslog.Site{"me", "shop"}, accesslog.Site{"you", "blog"}
 
 func open(t testing.TB, c Config) *Log {
 	l, err := Open(c)
@@ -23,26 +25,26 @@ func open(t testing.TB, c Config) *Log {
 	return l
 }
 
-func addMany(l *Log, s Site, count int) {
+func addMany(l *Log, s accesslog.Site, count int) {
 	for n := range count {
-		if l.Add(s, Entry{Path: fmt.Sprint("/", n)}); n%500 == 499 {
+		if l.Add(s, accesslog.Entry{Path: fmt.Sprint("/", n)}); n%500 == 499 {
 			l.Flush()
 		}
 	}
 }
 
 // readAll follows the pages of a query.
-func readAll(t *testing.T, l *Log, s Site, q Query) (all []Entry) {
+func readAll(t *testing.T, l *Log, s accesslog.Site, q accesslog.Query) (all []accesslog.Entry) {
 	t.Helper()
 	for {
 		page, err := l.Read(s, q)
-		if err != nil || len(page.Entries) > PageSize {
+		if err != nil || len(page.Entries) > accesslog.PageSize {
 			t.Fatalf("%d entries, %v", len(page.Entries), err)
 		}
 		if all = append(all, page.Entries...); !page.More {
 			return all
 		}
-		q = Query{After: all[len(all)-1].Time}
+		q = accesslog.Query{After: all[len(all)-1].Time}
 	}
 }
 
@@ -58,25 +60,12 @@ func sizeOf(t *testing.T, pattern string) (size int64) {
 	return size
 }
 
-func TestAnEntryHasNoSecrets(t *testing.T) {
-	r := httptest.NewRequest("GET", "https://ann:hunter2@web.example/reset%20it?token=hunter2", nil)
-	r.Header.Set("Referer", "https://ann:hunter2@mail.example/hunter2?hunter2")
-	r.Header.Set("Cookie", "session=hunter2")
-	r.Header.Set("Authorization", "Bearer hunter2")
-	for _, tt := range [][3]string{{"203.0.113.7", Short, "203.0.113.0/24"}, {"2001:db8:1:2::7", Short, "2001:db8:1::/48"}, {"203.0.113.7", Full, "203.0.113.7"}} {
-		want := Entry{Client: tt[2], Host: "web.example", Method: "GET", Path: "/reset%20it", Protocol: "HTTP/1.1", Referrer: "https://mail.example"}
-		if got := Describe(r, netip.MustParseAddr(tt[0]), tt[1]).Cleaned(); got != want {
-			t.Errorf("%+v, want %+v", got, want)
-		}
-	}
-}
-
 // Any text becomes short and printable, stays so, and survives the disk as one entry.
 func FuzzEntry(f *testing.F) {
 	f.Add(strings.Repeat("é", 300))
 	f.Fuzz(func(t *testing.T, text string) {
 		parseSegment([]byte(text), time.Time{})
-		e := Entry{Time: time.Unix(1, 0).UTC(), Client: text, Scheme: text, Host: text, Method: text, Path: text, Protocol: text, Referrer: text, UserAgent: text}.Cleaned()
+		e := accesslog.Entry{Time: time.Unix(1, 0).UTC(), Client: text, Scheme: text, Host: text, Method: text, Path: text, Protocol: text, Referrer: text, UserAgent: text}.Cleaned()
 		all := e.Client + e.Scheme + e.Host + e.Method + e.Path + e.Protocol + e.Referrer + strings.ReplaceAll(e.UserAgent, " ", "")
 		if e.Cleaned() != e || len(all) > 1280 || strings.ContainsFunc(all, func(r rune) bool { return r <= ' ' || r > '~' || r == '"' }) {
 			t.Errorf("%+v", e)
@@ -94,13 +83,13 @@ func TestReadersGetEachEntryOnceAndInOrder(t *testing.T) {
 		l := open(t, c)
 		addMany(l, web, 3500)
 		addMany(l, shop, 1)
-		all := readAll(t, l, web, Query{})
+		all := readAll(t, l, web, accesslog.Query{})
 		for n, e := range all {
 			if e.Path != fmt.Sprint("/", n) || len(all) != 3500 {
 				t.Fatalf("entry %d of %d is %+v", n, len(all), e)
 			}
 		}
-		for q, first := range map[Query]int{{Tail: 2}: 3498, {Tail: 2500}: 1000, {After: all[9].Time}: 10, {After: all[3496].Time, Tail: 10}: 3497} {
+		for q, first := range map[accesslog.Query]int{{Tail: 2}: 3498, {Tail: 2500}: 1000, {After: all[9].Time}: 10, {After: all[3496].Time, Tail: 10}: 3497} {
 			if got := readAll(t, l, web, q); len(got) != 3500-first || got[0] != all[first] {
 				t.Errorf("%+v gives %d entries, want those from %d", q, len(got), first)
 			}
@@ -111,8 +100,8 @@ func TestReadersGetEachEntryOnceAndInOrder(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		l = open(t, c)
-		l.Add(web, Entry{Path: "/later"})
-		if got := readAll(t, l, web, Query{After: all[3498].Time}); len(got) != 2 || got[1].Path != "/later" {
+		l.Add(web, accesslog.Entry{Path: "/later"})
+		if got := readAll(t, l, web, accesslog.Query{After: all[3498].Time}); len(got) != 2 || got[1].Path != "/later" {
 			t.Errorf("after a restart: %+v", got)
 		}
 	})
@@ -125,13 +114,13 @@ func TestAFloodCostsOnlyItsOwnSite(t *testing.T) {
 		addMany(l, blog, 10)
 		addMany(l, shop, 10)
 		addMany(l, web, 6000)
-		if got := readAll(t, l, web, Query{Tail: 1}); len(got) != 1 || got[0].Path != "/5999" {
+		if got := readAll(t, l, web, accesslog.Query{Tail: 1}); len(got) != 1 || got[0].Path != "/5999" {
 			t.Errorf("%s: the last entry is %+v", name, got)
 		}
 		if size := sizeOf(t, filepath.Join(c.Dir, "me.*")); size > 600<<10 || size < 300<<10 {
 			t.Errorf("%s: %d bytes", name, size)
 		}
-		if len(readAll(t, l, shop, Query{})) != 10 || len(readAll(t, l, blog, Query{})) != 10 {
+		if len(readAll(t, l, shop, accesslog.Query{})) != 10 || len(readAll(t, l, blog, accesslog.Query{})) != 10 {
 			t.Errorf("%s: another site has lost entries", name)
 		}
 	}
@@ -141,22 +130,22 @@ func TestLostEntriesAreCounted(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	l := open(t, Config{Dir: dir})
 	for range maxQueuedOfOwner + 5 {
-		l.Add(web, Entry{})
+		l.Add(web, accesslog.Entry{})
 	}
-	l.Add(blog, Entry{})
-	if len(readAll(t, l, blog, Query{})) != 1 {
+	l.Add(blog, accesslog.Entry{})
+	if len(readAll(t, l, blog, accesslog.Query{})) != 1 {
 		t.Error("one owner has filled the queue of another")
 	}
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
-	l.Add(web, Entry{})
+	l.Add(web, accesslog.Entry{})
 	l.Flush()
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	l.Add(web, Entry{})
-	if got := readAll(t, l, web, Query{}); len(got) != 1 || got[0].Dropped != 6 {
+	l.Add(web, accesslog.Entry{})
+	if got := readAll(t, l, web, accesslog.Query{}); len(got) != 1 || got[0].Dropped != 6 {
 		t.Errorf("%+v, want one entry that counts 5 without room and 1 without a disk", got)
 	}
 }
@@ -166,11 +155,11 @@ func TestEntriesExpireWithinSevenDays(t *testing.T) {
 		c := Config{Dir: t.TempDir()}
 		l := open(t, c)
 		for range 8 * 24 {
-			l.Add(web, Entry{})
+			l.Add(web, accesslog.Entry{})
 			time.Sleep(time.Hour)
 			l.Flush()
 		}
-		if age := time.Since(readAll(t, l, web, Query{})[0].Time); age > Retention || age < Retention-segmentSpan {
+		if age := time.Since(readAll(t, l, web, accesslog.Query{})[0].Time); age > Retention || age < Retention-segmentSpan {
 			t.Errorf("the oldest entry is %v old", age)
 		}
 		time.Sleep(Retention)
@@ -186,7 +175,7 @@ func BenchmarkRecord(b *testing.B) {
 	r.Header.Set("User-Agent", "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0")
 	r.Header.Set("Referer", "https://web.example/")
 	for n := 0; b.Loop(); n++ {
-		if l.Add(web, Describe(r, netip.AddrFrom4([4]byte{203, 0, 113, 7}), Short)); n%1024 == 0 {
+		if l.Add(web, accesslog.Describe(r, netip.AddrFrom4([4]byte{203, 0, 113, 7}), accesslog.Short)); n%1024 == 0 {
 			l.Flush()
 		}
 	}

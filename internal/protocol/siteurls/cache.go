@@ -1,4 +1,4 @@
-package routes
+package siteurls
 
 import (
 	"sync"
@@ -7,9 +7,9 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-// CachePublicURLs returns a function that lists an instance's public URLs. It computes the URLs of all
+// Cache returns a function that lists an instance's public URLs. It computes the URLs of all
 // instances once per view, because a list of instances asks for each one.
-func CachePublicURLs(zone string) func(*crdt.View, string) []api.PublicURL {
+func Cache(zone string) func(*crdt.View, string) []api.PublicURL {
 	var mu sync.Mutex
 	var of *crdt.View
 	var known map[string][]URL
@@ -17,7 +17,7 @@ func CachePublicURLs(zone string) func(*crdt.View, string) []api.PublicURL {
 		mu.Lock()
 		defer mu.Unlock()
 		if v != of {
-			of, known = v, PublicURLs(v, v.Nodes(), zone)
+			of, known = v, ofView(v, zone)
 		}
 		var out []api.PublicURL
 		for _, u := range known[id] {

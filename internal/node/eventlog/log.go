@@ -1,4 +1,4 @@
-// Package history stores the events of one node, so that people can see later what happened.
+// Package eventlog stores the events of one node, so that people can see later what happened.
 //
 // Guarantees: Add never waits for the disk. An added event is visible to Select at once and is
 // written soon after. A restart, a crash or a torn last line loses no event that was already
@@ -6,7 +6,7 @@
 //
 // Not guaranteed: an event may be lost in a crash right after Add, or if the disk stays full until
 // a restart. The oldest events are dropped when the history exceeds its Bounds.
-package history
+package eventlog
 
 import (
 	"bufio"
@@ -23,72 +23,12 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/clip"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// KindProgramKilled is the kind of the event about a program that did not stop in time.
-const KindProgramKilled = "program-killed"
-
-// KindInstanceCreated is the kind of the event about an instance that is new to a synchronised node.
-const KindInstanceCreated = "instance-created"
-
-// The kinds of a node's events about its own formd. After a crash, the next start records the stop.
-const (
-	KindFormdStarted = "formd-started"
-	KindFormdStopped = "formd-stopped"
-	KindSynchronised = "synchronised"
-)
-
-// The kinds of the events that change the state of a node.
-const (
-	KindNodeDead    = "node-dead"
-	KindNodeAlive   = "node-alive"
-	KindNodeJoined  = "node-joined"
-	KindNodeLeft    = "node-left"
-	KindDraining    = "draining"
-	KindNotDraining = "not-draining"
-)
-
-// PastEvent is one entry of a node's history.
-type PastEvent struct {
-	Time time.Time `json:"time"`
-	Kind string    `json:"kind"` // a fixed value for programs
-	// Node is the node that the event is about, or zero.
-	Node stmt.Key `json:"node,omitzero"`
-	// Instance, Name and Owner identify the instance that the event is about, if any. Slot is the
-	// replica, or -1 for the whole instance.
-	Instance string   `json:"instance,omitempty"`
-	Name     string   `json:"name,omitempty"`
-	Owner    stmt.Key `json:"owner,omitzero"`
-	Slot     int      `json:"slot"`
-	// Signer is the key that signed the session of an exec, a terminal or an access to volumes.
-	Signer stmt.Key `json:"signer,omitzero"`
-	// Hosts are the hosts that a deleted instance named.
-	Hosts []stmt.Key `json:"hosts,omitempty"`
-	// NodeName is the name that a removed node had.
-	NodeName string `json:"node_name,omitempty"`
-	// Before and After are the nodes that had the replica, in an event about placement. Reason tells why they differ.
-	Before []stmt.Key `json:"before,omitempty"`
-	After  []stmt.Key `json:"after,omitempty"`
-	Reason string     `json:"reason,omitempty"`
-	// Text describes the event for people, in one line.
-	Text string `json:"text"`
-	// OperatorOnly reports that only the node's operator may see the event.
-	OperatorOnly bool `json:"operator,omitempty"`
-}
-
-// Limits limits the stored events. The limit that is reached first applies.
-type Limits struct {
-	Events int
-	Bytes  int
-}
-
-// DefaultLimits is enough for weeks of a busy node.
-var DefaultLimits = Limits{Events: 10_000, Bytes: 8 << 20}
-
-// maxText limits PastEvent.Text, in bytes.
+// maxText limits history.PastEvent.Text, in bytes.
 const maxText = 1000
 
 // The newest events are in newFile. When that file reaches half of Bounds, it replaces oldFile.
@@ -103,7 +43,7 @@ const retryAfter = 5 * time.Second
 // Log is a node's history. Its methods are safe for concurrent use.
 type Log struct {
 	dir    string
-	bounds Limits
+	bounds history.Limits
 	log    *slog.Logger
 	wake   chan struct{} // signals unwritten events; buffered
 	done   chan struct{} // closed when the writer has ended
@@ -125,14 +65,14 @@ type Log struct {
 }
 
 type entry struct {
-	PastEvent
+	history.PastEvent
 	size int
 	line []byte // the encoded event; nil once it is written
 }
 
 // Open loads the events that earlier runs stored in dir, which need not exist. It skips what it
 // cannot read. The caller must Close the Log.
-func Open(dir string, b Limits, log *slog.Logger) *Log {
+func Open(dir string, b history.Limits, log *slog.Logger) *Log {
 	l := &Log{
 		dir: dir, bounds: b, log: log, wake: make(chan struct{}, 1), done: make(chan struct{}),
 		closed: make(chan struct{}), changed: make(chan struct{}), first: 1, written: 1,
@@ -165,7 +105,7 @@ func (l *Log) loadFile(path string) error {
 			return fmt.Errorf("history: %w", err)
 		}
 		l.lines++
-		var e PastEvent
+		var e history.PastEvent
 		if json.Unmarshal(line, &e) == nil && !e.Time.IsZero() {
 			l.appendEvent(entry{PastEvent: e, size: len(line)})
 		}
@@ -188,7 +128,7 @@ func (l *Log) appendEvent(e entry) {
 }
 
 // Add stores an event. It never waits for the disk.
-func (l *Log) Add(e PastEvent) {
+func (l *Log) Add(e history.PastEvent) {
 	e.Text, e.Reason = sanitizeText(e.Text), sanitizeText(e.Reason)
 	b, err := json.Marshal(e)
 	if err != nil {
@@ -216,7 +156,7 @@ func sanitizeText(s string) string {
 
 // Select returns the matching events from sequence number from on, oldest first. It also returns
 // the number to continue from, and a channel that is closed when another event is added.
-func (l *Log) Select(from uint64, match func(*PastEvent) bool) (found []PastEvent, next uint64, more <-chan struct{}) {
+func (l *Log) Select(from uint64, match func(*history.PastEvent) bool) (found []history.PastEvent, next uint64, more <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	next = l.first + uint64(len(l.events))

@@ -1,4 +1,5 @@
-package abuse
+// Package abusereport reads the addresses and times that abuse reports contain, in their many notations.
+package abusereport
 
 import (
 	"errors"
@@ -100,7 +101,7 @@ func ParseTime(text string, now time.Time) (t time.Time, hasZone bool, err error
 			return time.Date(year, day.Month(), day.Day(), hour, minute, second, 0, time.FixedZone("", 60*offset)).UTC()
 		}
 		if t = inYear(day.Year()); !strings.Contains(layout, "2006") {
-			for year := now.Year() + 1; t.Year() < 2 || t.After(now.Add(zoneSpan)); year-- {
+			for year := now.Year() + 1; t.Year() < 2 || t.After(now.Add(ZoneSpan)); year-- {
 				t = inYear(year)
 			}
 		}
@@ -108,3 +109,6 @@ func ParseTime(text string, now time.Time) (t time.Time, hasZone bool, err error
 	}
 	return t, false, unknown
 }
+
+// ZoneSpan covers a report whose time has any wrong time zone.
+const ZoneSpan = 26 * time.Hour

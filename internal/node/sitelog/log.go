@@ -1,4 +1,13 @@
-package accesslog
+// Package sitelog keeps the requests that an ingress has served, by instance, for their owners.
+//
+// Guarantees:
+//   - [Log.Add] never waits for the disk. The next entry of an instance counts those that found no room.
+//   - Memory, each owner's files and all files together are limited. An owner or instance that has the
+//     most loses its oldest entries first, so a flood on one site does not empty the logs of others.
+//   - No entry is kept for longer than [Retention], while the node runs.
+//
+// Not guaranteed: that the last entries survive a crash.
+package sitelog
 
 import (
 	"cmp"
@@ -7,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -27,19 +37,16 @@ type Config struct {
 	Logger                 *slog.Logger
 }
 
-// Site identifies an instance. Both fields become parts of file names, so they have only letters and digits.
-type Site struct{ Owner, Instance string }
-
 // Log is safe for concurrent use. Use Open and Run.
 type Log struct {
 	log  *slog.Logger
 	wake chan struct{}
 
 	mu      sync.Mutex
-	queue   map[Site][]Entry
+	queue   map[accesslog.Site][]accesslog.Entry
 	queued  int
 	ofOwner map[string]int // queued entries
-	dropped map[Site]int
+	dropped map[accesslog.Site]int
 	last    time.Time // of the latest entry
 
 	diskMu  sync.Mutex // taken before mu
@@ -49,18 +56,18 @@ type Log struct {
 
 // Open reads the list of a folder's files, and removes those that have expired.
 func Open(c Config) (*Log, error) {
-	f := &files{dir: c.Dir, maxBytes: cmp.Or(c.MaxBytes, 256<<20), maxOwnerSize: cmp.Or(c.MaxOwnerSize, 64<<20), sites: map[Site][]*segment{}}
+	f := &files{dir: c.Dir, maxBytes: cmp.Or(c.MaxBytes, 256<<20), maxOwnerSize: cmp.Or(c.MaxOwnerSize, 64<<20), sites: map[accesslog.Site][]*segment{}}
 	last, err := f.load()
 	if err != nil {
 		return nil, err
 	}
 	l := &Log{log: cmp.Or(c.Logger, slog.New(slog.DiscardHandler)), wake: make(chan struct{}, 1), files: f, last: last,
-		queue: map[Site][]Entry{}, ofOwner: map[string]int{}, dropped: map[Site]int{}}
+		queue: map[accesslog.Site][]accesslog.Entry{}, ofOwner: map[string]int{}, dropped: map[accesslog.Site]int{}}
 	return l, f.trim(time.Now())
 }
 
 // Add records a request that has just ended, and sets its Time.
-func (l *Log) Add(s Site, e Entry) {
+func (l *Log) Add(s accesslog.Site, e accesslog.Entry) {
 	e = e.Cleaned()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -103,7 +110,7 @@ func (l *Log) Flush() {
 	defer l.diskMu.Unlock()
 	l.mu.Lock()
 	queue := l.queue
-	l.queue, l.ofOwner, l.queued = map[Site][]Entry{}, map[string]int{}, 0
+	l.queue, l.ofOwner, l.queued = map[accesslog.Site][]accesslog.Entry{}, map[string]int{}, 0
 	l.mu.Unlock()
 	var failure error
 	for s, entries := range queue {
@@ -119,7 +126,7 @@ func (l *Log) Flush() {
 	l.failing = failure != nil || l.failing && len(queue) == 0
 }
 
-func (l *Log) countDropped(s Site, entries []Entry) {
+func (l *Log) countDropped(s accesslog.Site, entries []accesslog.Entry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, e := range entries {

@@ -1,4 +1,4 @@
-package history
+package eventlog
 
 import (
 	"fmt"
@@ -6,20 +6,14 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-)
-
-// The kinds of the events about a node that had a part of an instance, and may have kept it. They are stored with the
-// events about placement, and are about the whole instance.
-const (
-	KindCopyLeft    = "copy-left"    // the node no longer reports a copy
-	KindSecretsLeft = "secrets-left" // the node is no longer a standby, or a recipient of the secrets
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 // standbys are the nodes that have parts of one instance, whether or not they run it. Both lists are sorted.
 type standbys struct{ copies, secrets []stmt.Key }
 
 // observeStandbys returns an event for each node that has lost its part in an instance that still exists.
-func (p *Placements) observeStandbys(c placementChange) (events []PastEvent) {
+func (p *Placements) observeStandbys(c placementChange) (events []history.PastEvent) {
 	c.world.Ranks = &p.ranks
 	all := map[string]standbys{}
 	for _, spec := range c.now.Instances() {
@@ -28,12 +22,12 @@ func (p *Placements) observeStandbys(c placementChange) (events []PastEvent) {
 			for _, k := range before {
 				if !slices.Contains(after, k) {
 					text := fmt.Sprintf(format, c.nodeName(k), spec.Name)
-					events = append(events, PastEvent{Kind: kind, Node: k, Instance: spec.ID, Name: spec.Name, Owner: spec.Owner, Slot: -1, Text: text})
+					events = append(events, history.PastEvent{Kind: kind, Node: k, Instance: spec.ID, Name: spec.Name, Owner: spec.Owner, Slot: -1, Text: text})
 				}
 			}
 		}
-		addLeavers(KindCopyLeft, "%s no longer keeps a copy of %s", was.copies, now.copies)
-		addLeavers(KindSecretsLeft, "%s no longer gets the secrets of %s", was.secrets, slices.Concat(now.secrets, nodesOf(c.now.Claims(spec.ID))))
+		addLeavers(history.KindCopyLeft, "%s no longer keeps a copy of %s", was.copies, now.copies)
+		addLeavers(history.KindSecretsLeft, "%s no longer gets the secrets of %s", was.secrets, slices.Concat(now.secrets, nodesOf(c.now.Claims(spec.ID))))
 		if len(now.copies)+len(now.secrets) > 0 {
 			all[spec.ID] = now
 		}

@@ -1,4 +1,4 @@
-package routes
+package siteurls
 
 import (
 	"fmt"
@@ -10,9 +10,10 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 )
 
-// urls formats the result of Public, with numbers for owners and nodes.
+// urls formats the result of OfSpecs, with numbers for owners and nodes.
 func urls(by map[string][]URL) string {
 	var lines []string
 	for id, all := range by {
@@ -34,7 +35,7 @@ func urls(by map[string][]URL) string {
 // ingressNode is a node with the labels of a configuration.
 func ingressNode(n int, c config.Config, addrs ...string) crdt.Node {
 	c.Ingress = true
-	return crdt.Node{Key: key('n', n), Labels: IngressLabels(c), Addrs: addrs}
+	return crdt.Node{Key: key('n', n), Labels: config.IngressLabels(c), Addrs: addrs}
 }
 
 func TestPublic(t *testing.T) {
@@ -71,24 +72,24 @@ func TestPublic(t *testing.T) {
 			c.IngressDomain, c.IngressPorts = []string{strings.Repeat("a.", 40) + "org"}, ""
 		}))}, nil, "a https://web.o1.dev.formation.cloud @1"},
 		{"a node with invalid labels", []crdt.Node{{Key: key('n', 1), Addrs: []string{"x", "/dns4/x/tcp/1"}, Labels: map[string]string{
-			labelDomain: "evil.org/?", labelHTTP: "80", labelHTTPS: "443@evil.org", labelPorts: "1-65535"}}}, nil,
+			nodelabel.Ingress: "evil.org/?", nodelabel.IngressHTTP: "80", nodelabel.IngressHTTPS: "443@evil.org", nodelabel.IngressPorts: "1-65535"}}}, nil,
 			"a http://web.o1.dev.formation.cloud @1"},
-		{"what others want", []crdt.Node{ingressNode(1, own)}, func(w *world) { w.add("b", "web", 2, "7001/udp public, 81/tcp public", 3) },
+		{"what others want", []crdt.Node{ingressNode(1, own)}, func(w *world) { w.add("b", "web", 2, "7001/udp public, 81/tcp public") },
 			"a https://web.o1.apps.example.org @1\na tcp://web.o1.apps.example.org:7000 @1\nb https://web.o2.apps.example.org @1"},
-		{"two instances with the same name", []crdt.Node{ingressNode(1, own)}, func(w *world) { w.add("b", "web", 1, "81/tcp public", 3) },
+		{"two instances with the same name", []crdt.Node{ingressNode(1, own)}, func(w *world) { w.add("b", "web", 1, "81/tcp public") },
 			"a tcp://web.o1.apps.example.org:7000 @1\na udp://web.o1.apps.example.org:7001 @1"},
 	} {
 		w := &world{}
-		w.add("a", "web", 1, strings.Join(all, ", "), 1, 2)
+		w.add("a", "web", 1, strings.Join(all, ", "))
 		if tt.more != nil {
 			tt.more(w)
 		}
-		if got := urls(PublicURLs(w, tt.nodes, names.Zone)); got != tt.want {
+		if got := urls(OfSpecs(w.instances, tt.nodes, names.Zone)); got != tt.want {
 			t.Errorf("%s: got\n%s\nwant\n%s", tt.name, got, tt.want)
 		}
 		slices.Reverse(w.specs)
 		slices.Reverse(tt.nodes)
-		if got := urls(PublicURLs(w, tt.nodes, names.Zone)); got != tt.want {
+		if got := urls(OfSpecs(w.instances, tt.nodes, names.Zone)); got != tt.want {
 			t.Errorf("%s: the URLs depend on the input order:\n%s", tt.name, got)
 		}
 	}
@@ -97,14 +98,24 @@ func TestPublic(t *testing.T) {
 // Any node can declare itself an ingress, so the URLs of an instance are limited.
 func TestPublicIsBounded(t *testing.T) {
 	w := &world{}
-	w.add("a", "web", 1, "80/tcp public", 1)
+	w.add("a", "web", 1, "80/tcp public")
 	var nodes []crdt.Node
 	for i := range 3 * maxURLs {
 		n := ingressNode(0, config.Config{IngressHTTPS: ":443", IngressDomain: []string{fmt.Sprintf("d%d.org", i)}})
 		n.Key = stmt.Key{byte(i), byte(i >> 8)}
 		nodes = append(nodes, n)
 	}
-	if got := PublicURLs(w, nodes, names.Zone)["a"]; len(got) != maxURLs {
+	if got := OfSpecs(w.instances, nodes, names.Zone)["a"]; len(got) != maxURLs {
 		t.Errorf("%d URLs, want %d", len(got), maxURLs)
 	}
 }
+
+type world struct{ specs []crdt.Spec }
+
+func (w *world) instances() []crdt.Spec { return w.specs }
+
+func (w *world) add(id, name string, owner int, expose string) {
+	w.specs = append(w.specs, crdt.Spec{ID: id, Name: name, Owner: key('o', owner), Expose: strings.Split(expose, ", ")})
+}
+
+func key(kind byte, n int) stmt.Key { return stmt.Key{kind, byte(n)} }

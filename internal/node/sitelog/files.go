@@ -1,4 +1,4 @@
-package accesslog
+package sitelog
 
 import (
 	"bytes"
@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 )
 
 // An instance's entries are lines of JSON in segments: files named OWNER.INSTANCE.NANOSECONDS, after the time
@@ -34,10 +36,10 @@ func (s *segment) cost() int64 { return (s.size/blockSize + 1) * blockSize }
 type files struct {
 	dir                    string
 	maxBytes, maxOwnerSize int64
-	sites                  map[Site][]*segment // oldest first; never empty
+	sites                  map[accesslog.Site][]*segment // oldest first; never empty
 }
 
-func (f *files) pathOf(s Site, seg *segment) string {
+func (f *files) pathOf(s accesslog.Site, seg *segment) string {
 	return filepath.Join(f.dir, fmt.Sprintf("%s.%s.%d", s.Owner, s.Instance, seg.first.UnixNano()))
 }
 
@@ -60,7 +62,7 @@ func (f *files) load() (last time.Time, err error) {
 		if err != nil {
 			return last, err
 		}
-		s, first := Site{parts[0], parts[1]}, time.Unix(0, nanos)
+		s, first := accesslog.Site{parts[0], parts[1]}, time.Unix(0, nanos)
 		if earlier := f.sites[s]; len(earlier) > 0 {
 			earlier[len(earlier)-1].last = first
 		}
@@ -73,7 +75,7 @@ func (f *files) load() (last time.Time, err error) {
 }
 
 // write appends entries, and returns how many are written.
-func (f *files) write(s Site, entries []Entry) (written int, err error) {
+func (f *files) write(s accesslog.Site, entries []accesslog.Entry) (written int, err error) {
 	var lines bytes.Buffer
 	enc := json.NewEncoder(&lines)
 	enc.SetEscapeHTML(false)
@@ -96,7 +98,7 @@ func (f *files) write(s Site, entries []Entry) (written int, err error) {
 }
 
 // correctSize measures the last segment after a failed write, and forgets it if it has nothing.
-func (f *files) correctSize(s Site, seg *segment) error {
+func (f *files) correctSize(s accesslog.Site, seg *segment) error {
 	if info, err := os.Stat(f.pathOf(s, seg)); err == nil && info.Size() > 0 {
 		seg.size = info.Size()
 		return nil
@@ -108,7 +110,7 @@ func (s *segment) takes(t time.Time, pending int) bool {
 	return s.isOpen && s.size+int64(pending) < segmentSize && t.Sub(s.first) < segmentSpan && !t.Before(s.last)
 }
 
-func (f *files) segmentFor(s Site, t time.Time) *segment {
+func (f *files) segmentFor(s accesslog.Site, t time.Time) *segment {
 	if all := f.sites[s]; len(all) > 0 && all[len(all)-1].takes(t, 0) {
 		return all[len(all)-1]
 	}
@@ -127,7 +129,7 @@ func appendFile(path string, b []byte) error {
 }
 
 // remove forgets a segment even if its file stays. The next start then finds the file again.
-func (f *files) remove(s Site, at int) error {
+func (f *files) remove(s accesslog.Site, at int) error {
 	err := os.Remove(f.pathOf(s, f.sites[s][at]))
 	if f.sites[s] = slices.Delete(f.sites[s], at, at+1); len(f.sites[s]) == 0 {
 		delete(f.sites, s)
@@ -142,8 +144,8 @@ func (f *files) remove(s Site, at int) error {
 // instance until the limits hold.
 func (f *files) trim(now time.Time) (err error) {
 	var total int64
-	owners, sites := map[string]int64{}, map[Site]int64{}
-	charge := func(s Site, bytes int64) {
+	owners, sites := map[string]int64{}, map[accesslog.Site]int64{}
+	charge := func(s accesslog.Site, bytes int64) {
 		total, owners[s.Owner], sites[s] = total+bytes, owners[s.Owner]+bytes, sites[s]+bytes
 	}
 	for s, all := range f.sites {
@@ -156,7 +158,7 @@ func (f *files) trim(now time.Time) (err error) {
 		}
 	}
 	for {
-		var largest Site
+		var largest accesslog.Site
 		for s := range f.sites {
 			if mine, theirs := owners[s.Owner], owners[largest.Owner]; mine > theirs || mine == theirs && sites[s] > sites[largest] {
 				largest = s

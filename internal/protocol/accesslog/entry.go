@@ -1,13 +1,5 @@
-// Package accesslog keeps the requests that an ingress has served, by instance, for their owners.
-//
-// Guarantees:
-//   - [Log.Add] never waits for the disk. The next entry of an instance counts those that found no room.
-//   - Memory, each owner's files and all files together are limited. An owner or instance that has the
-//     most loses its oldest entries first, so a flood on one site does not empty the logs of others.
-//   - No entry is kept for longer than [Retention], while the node runs.
-//   - An entry has no query string, cookie or credential. Its texts are short and printable ASCII.
-//
-// Not guaranteed: that the last entries survive a crash.
+// Package accesslog defines the entries of a site's access log, and how a reader asks an ingress for them.
+// An entry has no query string, cookie or credential. Its texts are short and printable ASCII.
 package accesslog
 
 import (
@@ -93,4 +85,26 @@ func cleanText(text string, limit int, withSpaces bool) string {
 		return b.String()[:limit-3] + "..."
 	}
 	return b.String()
+}
+
+// Site identifies an instance. Both fields become parts of file names, so they have only letters and digits.
+type Site struct{ Owner, Instance string }
+
+// PageSize is the most entries of a Page.
+const PageSize = 1000
+
+// MaxTail is the largest Query.Tail.
+const MaxTail = 10_000
+
+// Query selects the entries of one instance.
+type Query struct {
+	After time.Time // only later entries
+	Tail  int       // start with this many of the latest; 0 means all
+}
+
+// Page has the first entries that a Query selects, oldest first.
+type Page struct {
+	Entries []Entry `json:"entries"`
+	// More means that there are later entries. Ask for those after the last one, without Tail.
+	More bool `json:"more"`
 }

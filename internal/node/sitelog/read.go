@@ -1,4 +1,4 @@
-package accesslog
+package sitelog
 
 import (
 	"bytes"
@@ -8,53 +8,36 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"github.com/formthefog/formation/internal/protocol/accesslog"
 )
 
-// PageSize is the most entries of a Page.
-const PageSize = 1000
-
-// MaxTail is the largest Query.Tail.
-const MaxTail = 10_000
-
-// Query selects the entries of one instance.
-type Query struct {
-	After time.Time // only later entries
-	Tail  int       // start with this many of the latest; 0 means all
-}
-
-// Page has the first entries that a Query selects, oldest first.
-type Page struct {
-	Entries []Entry `json:"entries"`
-	// More means that there are later entries. Ask for those after the last one, without Tail.
-	More bool `json:"more"`
-}
-
 // Read returns entries of an instance, including all that have been added.
-func (l *Log) Read(s Site, q Query) (Page, error) {
+func (l *Log) Read(s accesslog.Site, q accesslog.Query) (accesslog.Page, error) {
 	paths := l.pathsAfter(s, q.After)
-	found := []Entry{}
+	found := []accesslog.Entry{}
 	if q.Tail > 0 {
 		for at := len(paths) - 1; at >= 0 && len(found) < q.Tail; at-- {
 			earlier, err := readSegment(paths[at], q.After)
 			if err != nil {
-				return Page{}, err
+				return accesslog.Page{}, err
 			}
 			found = slices.Insert(found, 0, earlier...)
 		}
 		found = found[max(len(found)-q.Tail, 0):]
 	}
-	for at := 0; q.Tail == 0 && at < len(paths) && len(found) <= PageSize; at++ {
+	for at := 0; q.Tail == 0 && at < len(paths) && len(found) <= accesslog.PageSize; at++ {
 		later, err := readSegment(paths[at], q.After)
 		if err != nil {
-			return Page{}, err
+			return accesslog.Page{}, err
 		}
 		found = append(found, later...)
 	}
-	return Page{Entries: found[:min(len(found), PageSize)], More: len(found) > PageSize}, nil
+	return accesslog.Page{Entries: found[:min(len(found), accesslog.PageSize)], More: len(found) > accesslog.PageSize}, nil
 }
 
 // pathsAfter returns the segments that may have later entries than a time.
-func (l *Log) pathsAfter(s Site, after time.Time) (paths []string) {
+func (l *Log) pathsAfter(s accesslog.Site, after time.Time) (paths []string) {
 	l.mu.Lock()
 	waiting := len(l.queue[s]) > 0
 	l.mu.Unlock()
@@ -71,7 +54,7 @@ func (l *Log) pathsAfter(s Site, after time.Time) (paths []string) {
 	return paths
 }
 
-func readSegment(path string, after time.Time) ([]Entry, error) {
+func readSegment(path string, after time.Time) ([]accesslog.Entry, error) {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil // it has just been trimmed
@@ -81,9 +64,9 @@ func readSegment(path string, after time.Time) ([]Entry, error) {
 
 // parseSegment skips a line that a crash has damaged, or that is still being written. It reads from the
 // end, because a reader that follows the log wants only the last lines.
-func parseSegment(b []byte, after time.Time) (entries []Entry) {
+func parseSegment(b []byte, after time.Time) (entries []accesslog.Entry) {
 	for _, line := range slices.Backward(bytes.Split(b, []byte("\n"))) {
-		var e Entry
+		var e accesslog.Entry
 		if json.Unmarshal(line, &e) != nil || e.Time.IsZero() {
 			continue
 		}

@@ -1,4 +1,4 @@
-package history
+package eventlog
 
 import (
 	"fmt"
@@ -8,19 +8,21 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 var at = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
 func add(l *Log, texts ...string) {
 	for _, text := range texts {
-		l.Add(PastEvent{Time: at, Kind: "test", Text: text})
+		l.Add(history.PastEvent{Time: at, Kind: "test", Text: text})
 	}
 }
 
 // texts returns the texts of a log's events, in order.
 func texts(l *Log) string {
-	found, _, _ := l.Select(0, func(*PastEvent) bool { return true })
+	found, _, _ := l.Select(0, func(*history.PastEvent) bool { return true })
 	var out []string
 	for _, e := range found {
 		out = append(out, e.Text)
@@ -28,7 +30,7 @@ func texts(l *Log) string {
 	return strings.Join(out, " ")
 }
 
-func open(t *testing.T, dir string, b Limits) *Log {
+func open(t *testing.T, dir string, b history.Limits) *Log {
 	t.Helper()
 	l := Open(dir, b, slog.New(slog.DiscardHandler))
 	t.Cleanup(l.Close)
@@ -38,7 +40,7 @@ func open(t *testing.T, dir string, b Limits) *Log {
 func TestARestartLosesNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "history")
 	for i, want := range []string{"a0 b0", "a0 b0 a1 b1", "a0 b0 a1 b1 a2 b2"} {
-		l := open(t, dir, DefaultLimits)
+		l := open(t, dir, history.DefaultLimits)
 		add(l, fmt.Sprint("a", i), fmt.Sprint("b", i))
 		if got := texts(l); got != want {
 			t.Errorf("start %d: got %q, want %q", i, got, want)
@@ -49,7 +51,7 @@ func TestARestartLosesNothing(t *testing.T) {
 
 func TestATornLastLineIsLeftOut(t *testing.T) {
 	dir := t.TempDir()
-	l := open(t, dir, DefaultLimits)
+	l := open(t, dir, history.DefaultLimits)
 	add(l, "whole", "torn")
 	l.Close()
 	path := filepath.Join(dir, newFile)
@@ -60,10 +62,10 @@ func TestATornLastLineIsLeftOut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l = open(t, dir, DefaultLimits)
+	l = open(t, dir, history.DefaultLimits)
 	add(l, "next")
 	l.Close()
-	if got := texts(open(t, dir, DefaultLimits)); got != "whole next" {
+	if got := texts(open(t, dir, history.DefaultLimits)); got != "whole next" {
 		t.Errorf("got %q", got)
 	}
 }
@@ -75,7 +77,7 @@ func TestEventsSurviveAFullDisk(t *testing.T) {
 	if err := os.Symlink("/dev/full", path); err != nil {
 		t.Skip("there is no /dev/full: ", err)
 	}
-	l := open(t, dir, DefaultLimits)
+	l := open(t, dir, history.DefaultLimits)
 	add(l, "a", "b")
 	if got := texts(l); got != "a b" {
 		t.Errorf("while the disk is full: got %q", got)
@@ -85,14 +87,14 @@ func TestEventsSurviveAFullDisk(t *testing.T) {
 	}
 	add(l, "c")
 	l.Close()
-	if got := texts(open(t, dir, DefaultLimits)); got != "a b c" {
+	if got := texts(open(t, dir, history.DefaultLimits)); got != "a b c" {
 		t.Errorf("after it: got %q", got)
 	}
 }
 
 func TestTheOldestAreDropped(t *testing.T) {
 	const many = 1000
-	for name, b := range map[string]Limits{"events": {Events: 40, Bytes: 1 << 20}, "bytes": {Events: many, Bytes: 8 << 10}} {
+	for name, b := range map[string]history.Limits{"events": {Events: 40, Bytes: 1 << 20}, "bytes": {Events: many, Bytes: 8 << 10}} {
 		dir := t.TempDir()
 		l := open(t, dir, b)
 		for i := range many {
@@ -122,7 +124,7 @@ func TestDroppedEventsAreCounted(t *testing.T) {
 	if err := os.Symlink("/dev/full", filepath.Join(dir, newFile)); err != nil {
 		t.Skip("there is no /dev/full: ", err)
 	}
-	l := open(t, dir, Limits{Events: 2, Bytes: 1 << 20})
+	l := open(t, dir, history.Limits{Events: 2, Bytes: 1 << 20})
 	add(l, "a", "b", "c", "d", "e")
 	l.Close()
 	if got := l.Dropped(); got != 3 {
@@ -131,9 +133,9 @@ func TestDroppedEventsAreCounted(t *testing.T) {
 }
 
 func TestSelectContinuesFromItsCursor(t *testing.T) {
-	l := open(t, t.TempDir(), DefaultLimits)
+	l := open(t, t.TempDir(), history.DefaultLimits)
 	add(l, "a", "b")
-	all := func(*PastEvent) bool { return true }
+	all := func(*history.PastEvent) bool { return true }
 	_, next, more := l.Select(0, all)
 	select {
 	case <-more:
@@ -149,7 +151,7 @@ func TestSelectContinuesFromItsCursor(t *testing.T) {
 
 // Parts of the text come from guests and other nodes, and a terminal shows it.
 func TestTextIsOnePrintableLine(t *testing.T) {
-	l := open(t, t.TempDir(), DefaultLimits)
+	l := open(t, t.TempDir(), history.DefaultLimits)
 	add(l, "a\x1b[2J\nb\xff"+strings.Repeat("x", 5000))
 	got := texts(l)
 	if strings.ContainsAny(got, "\x1b\n") || len(got) > maxText || !strings.HasSuffix(got, "…") {

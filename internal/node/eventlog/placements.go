@@ -1,4 +1,4 @@
-package history
+package eventlog
 
 import (
 	"cmp"
@@ -10,14 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-)
-
-// The kinds of the events about placement. A node stores them in a Log of their own, so that the replicas of a large
-// swarm do not push its other events out.
-const (
-	KindReplicaStarted = "replica-started" // on a node, and no other had it
-	KindReplicaMoved   = "replica-moved"   // to a node; the former one may still have it
-	KindReplicaLeft    = "replica-left"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 // Placements finds the changes of the nodes that have each replica, for all replicas of a swarm. The zero value has
@@ -46,7 +39,7 @@ type slotPlacement struct {
 
 // Observe returns an event, without a time, for each slot whose nodes have changed since the last call, and for each
 // standby that has left. The first call returns none. Placements keeps dead.
-func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (events []PastEvent) {
+func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (events []history.PastEvent) {
 	if v == p.view && maps.EqualFunc(dead, p.dead, func(_, _ time.Duration) bool { return true }) {
 		return nil
 	}
@@ -69,7 +62,7 @@ func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (eve
 		}
 	}
 	p.view, p.dead, p.slots = v, dead, slots
-	slices.SortFunc(events, func(a, b PastEvent) int {
+	slices.SortFunc(events, func(a, b history.PastEvent) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
 	})
 	return append(events, p.observeStandbys(c)...)
@@ -114,17 +107,17 @@ func (c placementChange) nodeName(k stmt.Key) string {
 }
 
 // describe returns the event of a slot whose nodes have changed, and notes in now who has left it.
-func (c placementChange) describe(key plan.Slot, was slotPlacement, now *slotPlacement) PastEvent {
+func (c placementChange) describe(key plan.Slot, was slotPlacement, now *slotPlacement) history.PastEvent {
 	spec, exists := c.now.Instance(key.Instance)
 	if !exists {
 		spec, _ = c.before.Instance(key.Instance)
 	}
-	e := PastEvent{Instance: key.Instance, Name: spec.Name, Owner: spec.Owner, Slot: key.Slot, Before: nodesOf(was.shown), After: nodesOf(now.shown)}
+	e := history.PastEvent{Instance: key.Instance, Name: spec.Name, Owner: spec.Owner, Slot: key.Slot, Before: nodesOf(was.shown), After: nodesOf(now.shown)}
 	replica := fmt.Sprintf("%s/%d", cmp.Or(spec.Name, key.Instance), key.Slot)
 	arrived, hasArrived := newestExcept(now.shown, e.Before)
 	if !hasArrived {
 		left, _ := newestExcept(was.shown, e.After)
-		e.Kind, e.Node, e.Text = KindReplicaLeft, left.Node, fmt.Sprintf("%s left %s", replica, c.nodeName(left.Node))
+		e.Kind, e.Node, e.Text = history.KindReplicaLeft, left.Node, fmt.Sprintf("%s left %s", replica, c.nodeName(left.Node))
 		switch holder, isHeld := newestExcept(now.shown, nil); {
 		case !exists:
 			e.Reason = "the instance was deleted"
@@ -142,16 +135,16 @@ func (c placementChange) describe(key plan.Slot, was slotPlacement, now *slotPla
 		c.noteFormer(&spec, former, now)
 	}
 	name := c.nodeName(arrived.Node)
-	e.Kind, e.Node, e.Text = KindReplicaMoved, arrived.Node, fmt.Sprintf("%s moved from %s to %s", replica, now.formerName, name)
+	e.Kind, e.Node, e.Text = history.KindReplicaMoved, arrived.Node, fmt.Sprintf("%s moved from %s to %s", replica, now.formerName, name)
 	switch {
 	case slices.Contains(was.hidden, arrived.Node):
 		e.Text, now.reason = fmt.Sprintf("%s is back on %s", replica, name), name+" answered again, and still had the replica"
 	case now.former.Node.IsZero(), now.former.Node == arrived.Node:
-		e.Kind, e.Text, now.reason = KindReplicaStarted, fmt.Sprintf("%s started on %s", replica, name), ""
+		e.Kind, e.Text, now.reason = history.KindReplicaStarted, fmt.Sprintf("%s started on %s", replica, name), ""
 	default:
 		now.reason = c.world.ExplainMove(&spec, now.former, arrived, now.reason)
 	}
-	if e.Reason = now.reason; e.Kind == KindReplicaMoved && c.startsEmpty(&spec, now.former, arrived) {
+	if e.Reason = now.reason; e.Kind == history.KindReplicaMoved && c.startsEmpty(&spec, now.former, arrived) {
 		e.Text += ", with empty volumes"
 	}
 	return e

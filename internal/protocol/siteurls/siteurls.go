@@ -1,4 +1,6 @@
-package routes
+// Package siteurls derives the public URLs of instances from the records of ingress nodes. It asks no ingress, so a
+// URL may not answer yet.
+package siteurls
 
 import (
 	"cmp"
@@ -16,42 +18,9 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
 )
-
-// Labels in which an ingress publishes its first domain (or noDomain), the ports of its sites, and
-// its range of plain ports.
-const (
-	labelDomain = config.IngressLabel
-	labelHTTP   = config.ReservedLabel + "ingress.http"
-	labelHTTPS  = config.ReservedLabel + "ingress.https"
-	labelPorts  = config.ReservedLabel + "ingress.ports"
-)
-
-// noDomain is published by an ingress that has no domain, or one too long for a label value.
-const noDomain = "on"
-
-// IngressLabels returns the labels that an ingress adds to its node record, or nil for other nodes.
-func IngressLabels(c config.Config) map[string]string {
-	if !c.Ingress {
-		return nil
-	}
-	out := map[string]string{labelDomain: noDomain}
-	if len(c.IngressDomain) > 0 && len(c.IngressDomain[0]) <= 63 {
-		out[labelDomain] = c.IngressDomain[0]
-	}
-	for label, address := range map[string]string{labelHTTP: c.IngressHTTP, labelHTTPS: c.IngressHTTPS} {
-		// Port 0, which tests use, gives a different port at each start.
-		if _, port, err := net.SplitHostPort(address); err == nil && port != "0" {
-			out[label] = port
-		}
-	}
-	if c.IngressPorts != "" {
-		out[labelPorts] = c.IngressPorts
-	}
-	return out
-}
 
 // ingressNode describes an ingress as its node record publishes it.
 type ingressRecord struct {
@@ -66,15 +35,15 @@ type ingressRecord struct {
 // parseIngressRecord reads a node record and reports whether the node is an ingress. It ignores
 // invalid ports and domains, because a node can publish anything.
 func parseIngressRecord(n *crdt.Node) (ingressRecord, bool) {
-	shared, ok := n.Labels[labelDomain]
+	shared, ok := n.Labels[nodelabel.Ingress]
 	if !ok {
 		return ingressRecord{}, false
 	}
-	f := ingressRecord{node: n.Key, labels: n.Labels, address: externalAddress(n.Addrs), http: parsePort(n.Labels[labelHTTP]), https: parsePort(n.Labels[labelHTTPS])}
-	if shared != noDomain && config.IsValidDomain(shared) {
+	f := ingressRecord{node: n.Key, labels: n.Labels, address: externalAddress(n.Addrs), http: parsePort(n.Labels[nodelabel.IngressHTTP]), https: parsePort(n.Labels[nodelabel.IngressHTTPS])}
+	if shared != nodelabel.NoDomain && nodelabel.IsValidDomain(shared) {
 		f.domain = shared
 	}
-	if low, high, err := config.ParsePorts(n.Labels[labelPorts]); err == nil {
+	if low, high, err := nodelabel.ParsePorts(n.Labels[nodelabel.IngressPorts]); err == nil {
 		f.low, f.high = low, high
 	}
 	return f, true
@@ -82,7 +51,7 @@ func parseIngressRecord(n *crdt.Node) (ingressRecord, bool) {
 
 // IsIngress reports whether a node declares itself an ingress.
 func IsIngress(n *crdt.Node) bool {
-	_, ok := n.Labels[labelDomain]
+	_, ok := n.Labels[nodelabel.Ingress]
 	return ok
 }
 
@@ -131,22 +100,22 @@ type URL struct {
 // maxURLs limits the URLs of an instance, because any node can declare itself an ingress.
 const maxURLs = 64
 
-// PublicURLs returns the public URLs by instance ID, derived from the records of ingress nodes. An
+// ofView returns the public URLs by instance ID, derived from the records of ingress nodes. An
 // ingress without a domain uses the network's zone. The same view gives the same result on every
 // node. A site's URL uses the name that contains its owner. Names and ports that several instances
 // compete for are omitted, because each ingress decides which instance gets them.
-func PublicURLs(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
-	return URLsOf(func() []crdt.Spec {
+func ofView(s *crdt.View, zone string) map[string][]URL {
+	return OfSpecs(func() []crdt.Spec {
 		specs := slices.Clone(s.Instances())
 		for i := range specs {
 			specs[i].Domains = policy.ServedDomains(s, specs[i])
 		}
 		return specs
-	}, nodes, zone)
+	}, s.Nodes(), zone)
 }
 
-// URLsOf is PublicURLs for specs that need not be signed yet. It calls instances only if there is an ingress.
-func URLsOf(instances func() []crdt.Spec, nodes []crdt.Node, zone string) map[string][]URL {
+// OfSpecs is ofView for specs that need not be signed yet. It calls instances only if there is an ingress.
+func OfSpecs(instances func() []crdt.Spec, nodes []crdt.Node, zone string) map[string][]URL {
 	var fronts []ingressRecord
 	for i := range nodes {
 		if f, ok := parseIngressRecord(&nodes[i]); ok {
