@@ -10,8 +10,9 @@ import (
 	_ "embed"
 	"encoding/json"
 	"fmt"
-	"html/template"
+	"html"
 	"io"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -20,15 +21,13 @@ import (
 )
 
 //go:embed embed/page.html
-var html string
+var layout string
 
 //go:embed embed/page.css
 var style string
 
 //go:embed embed/page.js
 var script string
-
-var tmpl = template.Must(template.New("page").Parse(html))
 
 // figure is one line of a table.
 type figure struct{ Name, Value string }
@@ -41,11 +40,27 @@ func Write(w io.Writer, r *record.Recording) error {
 		return err
 	}
 	end := r.Lines[len(r.Lines)-1].End
-	return tmpl.Execute(w, map[string]any{
-		"Scenario": r.Scenario, "Seed": r.Seed, "About": r.About, "Replay": r.Replay, "Failed": failed, "Figures": metricRows(r, end), "Left": describeGaps(end),
-		"Tier": r.Tier, "Unknown": unknownSet(r), "Unseen": describeUnknown(r),
-		"Style": template.CSS(style), "Script": template.JS(script), "Data": template.JS(data),
-	})
+	escape, hidden, lacks := html.EscapeString, map[bool]string{true: " hidden"}, unknownSet(r)
+	markup := map[string]string{
+		"scenario": escape(r.Scenario), "seed": escape(r.Seed), "about": escape(r.About), "replay": escape(r.Replay),
+		"verdict": "✓ passed", "verdictClass": "good", "style": style, "script": script, "data": string(data),
+		"hideReplicas": hidden[lacks[record.OfReplicas]], "hideStatements": hidden[lacks[record.OfStatements]],
+	}
+	if failed > 0 {
+		markup["verdict"], markup["verdictClass"] = fmt.Sprintf("✕ %d broken", failed), "bad"
+	}
+	for _, f := range metricRows(r, end) {
+		markup["figures"] += "<tr><th>" + escape(f.Name) + "</th><td>" + escape(f.Value) + "</td></tr>"
+	}
+	if unseen := describeUnknown(r); unseen != "" {
+		markup["gaps"] = `<p class="keys">Tier ` + escape(r.Tier) + " does not see " + escape(unseen) + ".</p>"
+	}
+	for _, gap := range describeGaps(end) {
+		markup["gaps"] += `<p class="left">` + escape(gap) + "</p>"
+	}
+	// With html/template, the linker would keep every exported method in form (decision 82).
+	_, err = io.WriteString(w, os.Expand(layout, func(name string) string { return markup[name] }))
+	return err
 }
 
 // pageData is a recording in the form that the page's script reads: mostly lists of numbers.
@@ -147,7 +162,7 @@ func stateBits(is []string) (b int64) {
 	return b
 }
 
-// unknownSet returns the Unknowns of a recording as a set, for the template.
+// unknownSet returns the Unknowns of a recording as a set.
 func unknownSet(r *record.Recording) map[string]bool {
 	out := map[string]bool{}
 	for _, of := range r.Unknown {

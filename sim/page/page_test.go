@@ -26,7 +26,7 @@ func sample(nodes int) *record.Recording {
 		r.Add(l)
 	}
 	h := record.Header{
-		Scenario: hostile + "1", About: hostile + "2", Replay: hostile + "3", Tier: "des", Seed: "7", Nodes: nodes, Steps: nodes / 10,
+		Scenario: hostile + "1", About: hostile + "2", Replay: hostile + "3", Tier: hostile, Seed: hostile, Nodes: nodes, Steps: nodes / 10,
 		Regions: []record.Region{{Name: hostile, Lat: 50, Lon: 8}, {Name: "sjc", Lat: 37, Lon: -121}}, Classes: []string{hostile},
 	}
 	for i := range nodes {
@@ -50,7 +50,7 @@ func sample(nodes int) *record.Recording {
 	return r.End(h, 40e6, record.End{Hash: hostile, Left: nil})
 }
 
-const hostile = `</script><script>document.title="taken"</script><img src=x onerror=alert(1)>'"{{.}}`
+const hostile = `</script><script>document.title="taken"</script><img src=x onerror=alert(1)>'"${script}`
 
 // No text of a recording becomes markup, and the page loads nothing.
 func TestTextIsNeverMarkup(t *testing.T) {
