@@ -69,14 +69,6 @@ func (b consoleTab) wantEnabled(tab, labels string) {
 	})()`)
 }
 
-// wantReloadAfterAFailedImport draws a page whose script does not arrive, and waits until the tab has reloaded itself.
-func (b consoleTab) wantReloadAfterAFailedImport() {
-	b.t.Helper()
-	b.Eval(`(sessionStorage.removeItem("reloaded-at"), window.isOld = true,
-		void Promise.all([import("preact"), import("/ui/lazy.js")]).then(([{ h, render }, { lazy }]) =>
-			render(h(lazy(() => Promise.reject(new Error("no script")))), document.createElement("div"))))`, nil)
-	b.Await("the tab to reload", `!window.isOld`)
-}
 
 func (r *nodesRig) limitedKeys(t *testing.T, b consoleTab) {
 	ci, key := r.f.via(r.berlin).withOwnKit(t)
@@ -113,8 +105,6 @@ func (r *nodesRig) limitedKeys(t *testing.T, b consoleTab) {
 	r.me.must("key", "device", "add", lateKey, "--may", "deploy:web")
 	b.load(late.startConsole(t, t.TempDir()).link)
 	b.visit("apps/web/secrets")
-	b.wantEnabled("secrets", "Restart,Stop,Scale…")
-	b.wantReloadAfterAFailedImport()
 	b.wantEnabled("secrets", "Restart,Stop,Scale…")
 	r.me.must("key", "device", "rm", lateKey)
 	b.See("the owner has revoked the key")

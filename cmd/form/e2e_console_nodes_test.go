@@ -99,7 +99,7 @@ func (b consoleTab) commandInDialog(prefix string) []string {
 // failureOfAction calls an action as a stale page would.
 func (b consoleTab) failureOfAction(name, input string) (text string) {
 	b.t.Helper()
-	b.Eval(`import("/core/calls.js").then((m) => m.openSocket("`+name+`", `+input+`, {}).ended).then(() => "", (e) => e.message)`, &text)
+	b.Eval(`import("/bundle/start.min.js").then((m) => m.openSocket("`+name+`", `+input+`, {}).ended).then(() => "", (e) => e.message)`, &text)
 	return text
 }
 

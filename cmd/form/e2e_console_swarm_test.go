@@ -204,7 +204,7 @@ func checkConsoleLinks(t *testing.T, b consoleTab, console *consoleProcess) {
 	stranger.Eval(fmt.Sprintf(`Promise.all([
 		fetch(%[1]q + "api/swarm.history", { method: "POST", body: "{}", headers: { Authorization: "Bearer " + %[2]q } }).then(() => "read", () => "refused"),
 		new Promise((end) => Object.assign(new WebSocket(%[1]q + "api/swarm.follow", ["formation", %[2]q]), { onopen: () => end("socket"), onerror: () => end("refused") })),
-		import(%[1]q + "core/format.js").then(() => "script", () => "refused"),
+		import(%[1]q + "lib/htm.mjs").then(() => "script", () => "refused"),
 	])`, address, token), &got)
 	if !slices.Equal(got, []string{"refused", "refused", "refused"}) {
 		t.Errorf("a page of another origin got %q, although it knew the token", got)

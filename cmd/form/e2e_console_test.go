@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/browsertest"
 )
 
-const axeScript = "../internal/console/web/node_modules/axe-core/axe.min.js"
+const axeScript = "../../internal/owner/console/web/node_modules/axe-core/axe.min.js"
 
 // hostileText would run a script, change a terminal's title and colours, and reverse the text after it.
 // A page must show it as hostileTextShown.

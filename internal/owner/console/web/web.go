@@ -1,7 +1,8 @@
 // Package web has the files of the console's page, embedded in the program.
 //
 // Guarantees: the files in static/lib are exactly those that libraries.json names, with their
-// hashes and licences. The page needs no build step.
+// hashes and licences. esbuild makes static/bundle from src. The result is committed, so
+// building form needs no npm; make check fails if it is out of date.
 package web
 
 import (
@@ -55,15 +56,12 @@ func Load() (*Files, error) {
 	if err != nil {
 		return nil, err
 	}
-	joined, err := joinModules(plain)
-	if err := errors.Join(err, joinStyles(plain)); err != nil {
-		return nil, err
+	_, rest, _ := bytes.Cut(plain["/"], []byte(`<script type="importmap">`))
+	imports, _, found := bytes.Cut(rest, []byte("</script>"))
+	if !found {
+		return nil, errors.New("the console's page has no import map")
 	}
-	imports, err := redirectModules(plain, joined)
-	if err != nil {
-		return nil, err
-	}
-	sum := sha256.Sum256(imports)
+	sum := sha256.Sum256(bytes.ReplaceAll(imports, []byte("\r\n"), []byte("\n"))) // as a browser reads it
 	f := &Files{byPath: map[string]file{}, importMapHash: "sha256-" + base64.StdEncoding.EncodeToString(sum[:])}
 	for name, b := range plain {
 		contentType, known := contentTypes[cmp.Or(path.Ext(name), ".html")]

@@ -42,6 +42,6 @@ func TestEveryLibraryIsPinnedWithItsHashesAndLicence(t *testing.T) {
 		}
 	}
 	if len(embedded) == 0 || !maps.Equal(embedded, pinned) {
-		t.Errorf("embedded: %v\npinned: %v\nto copy them again: npm run libraries", embedded, pinned)
+		t.Errorf("embedded: %v\npinned: %v\nto copy them again: npm run generate", embedded, pinned)
 	}
 }

@@ -7,8 +7,8 @@ import { CommandButton } from "../../ui/action.js";
 import { Check, Field } from "../../ui/fields.js";
 import { Badge, Card } from "../../ui/parts.js";
 import { Empty, Failure } from "../../ui/states.js";
-import { loadStylesheet } from "./stylesheet.js";
 import { slotsOf } from "./words.js";
+import { loadXterm, openScreen } from "./xterm.js";
 
 /** @typedef {{ id: number, app: string, slot: number, argv: string[], screenReader: boolean }} Session */
 /** @typedef {{ code?: number, error?: import("../../core/calls.js").CallError }} End */
@@ -23,9 +23,9 @@ const bestShell = '[ "$LANG" ] || export LANG=C.UTF-8; command -v bash >/dev/nul
  * @param {AbortSignal} signal
  */
 async function run(element, { app, slot, argv, screenReader }, signal) {
-  const [{ openScreen }] = await Promise.all([import("./xterm.js"), loadStylesheet("/lib/xterm.css")]);
+  const xterm = await loadXterm();
   signal.throwIfAborted();
-  const { terminal, write, close } = openScreen(element, screenReader);
+  const { terminal, write, close } = openScreen(xterm, element, screenReader);
   const socket = openSocket("app.terminal", { app, slot, argv, size: { rows: terminal.rows, cols: terminal.cols } }, { onBytes: write });
   signal.addEventListener("abort", () => {
     socket.close();

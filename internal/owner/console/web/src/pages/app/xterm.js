@@ -1,20 +1,28 @@
-// xterm, within the content security policy. The terminal tab imports this file when the user opens a shell.
-import { FitAddon } from "@xterm/addon-fit";
-import { Terminal } from "@xterm/xterm";
+// xterm, within the content security policy.
 import { visible } from "../../core/html.js";
+import { loadStylesheet } from "./stylesheet.js";
 
 const maxUnshownBytes = 4 << 20;
 
-// The policy forbids style attributes and style elements, and xterm uses both. Their texts go through the CSS
-// object model instead. xterm's option documentOverride would be tidier, but it misses some of them.
-HTMLSpanElement.prototype.setAttribute = function (name, value) {
-  if (name === "style") this.style.cssText = value;
-  else Element.prototype.setAttribute.call(this, name, value);
-};
+/** Loads the large library, when the user opens a shell. */
+export async function loadXterm() {
+  const [{ Terminal }, { FitAddon }] = await Promise.all([
+    import("@xterm/xterm"),
+    import("@xterm/addon-fit"),
+    loadStylesheet("/lib/xterm.css"),
+  ]);
+  // The policy forbids style attributes and style elements, and xterm uses both. Their texts go through the CSS
+  // object model instead. xterm's option documentOverride would be tidier, but it misses some of them.
+  HTMLSpanElement.prototype.setAttribute = function (name, value) {
+    if (name === "style") this.style.cssText = value;
+    else Element.prototype.setAttribute.call(this, name, value);
+  };
+  return { Terminal, FitAddon };
+}
 
 /**
  * Opens a terminal, which creates all its style elements at once, and returns the sheets that stand in for them.
- * @param {Terminal} terminal
+ * @param {import("@xterm/xterm").Terminal} terminal
  * @param {HTMLElement} element
  */
 function openWithSheets(terminal, element) {
@@ -50,10 +58,11 @@ const linkHandler = {
 
 /**
  * Shows a terminal that fills an element. Nothing connects it to the clipboard or the page's title.
+ * @param {Awaited<ReturnType<typeof loadXterm>>} xterm
  * @param {HTMLElement} element
  * @param {boolean} screenReaderMode
  */
-export function openScreen(element, screenReaderMode) {
+export function openScreen({ Terminal, FitAddon }, element, screenReaderMode) {
   const { backgroundColor: background, color: foreground, fontFamily } = getComputedStyle(element);
   const terminal = new Terminal({
     theme: { background, foreground, cursor: foreground },

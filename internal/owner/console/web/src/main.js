@@ -8,21 +8,18 @@ import { path, to } from "./core/router.js";
 import { lock, session, sessionState } from "./core/session.js";
 import { useSignal } from "./core/signal.js";
 import { resumeTasks } from "./core/tasks.js";
+import { AppPage } from "./pages/app/page.js";
+import { DeployPage } from "./pages/deploy/page.js";
+import { MembersPage } from "./pages/members/page.js";
+import { NodePage, NodesPage } from "./pages/nodes/page.js";
 import { AppsPage } from "./pages/swarm/apps.js";
+import { HistoryPage } from "./pages/swarm/history.js";
 import { OverviewPage } from "./pages/swarm/overview.js";
 import { Command } from "./ui/command.js";
 import { Icon } from "./ui/icon.js";
-import { lazy } from "./ui/lazy.js";
 import { Badge, PageHead } from "./ui/parts.js";
 import { Tray } from "./ui/progress.js";
 import { Empty, Failure, Loading, Notice } from "./ui/states.js";
-
-const AppPage = lazy(async () => (await import("./pages/app/page.js")).AppPage);
-const DeployPage = lazy(async () => (await import("./pages/deploy/page.js")).DeployPage);
-const NodesPage = lazy(async () => (await import("./pages/nodes/page.js")).NodesPage);
-const NodePage = lazy(async () => (await import("./pages/nodes/page.js")).NodePage);
-const MembersPage = lazy(async () => (await import("./pages/members/page.js")).MembersPage);
-const HistoryPage = lazy(async () => (await import("./pages/swarm/history.js")).HistoryPage);
 
 /** @type {{ path: string, title: string, icon: import("./ui/icon.js").IconName, show: (rest: string[]) => unknown }[]} */
 const sections = [

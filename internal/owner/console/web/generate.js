@@ -1,7 +1,10 @@
-// Copies the libraries' files and licences from their npm packages into static/lib, unchanged, and
-// writes their versions and hashes to libraries.json. With --check, it only compares.
+// Writes the generated files that form embeds. With --check, it only compares.
+//   - static/lib: the libraries' files and licences from their npm packages, unchanged.
+//   - libraries.json: their versions and hashes.
+//   - static/bundle: src as one script and one stylesheet, because a browser pays about 10 ms for each request.
 import { createHash } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
+import { buildSync } from "esbuild";
 
 /** The files of each package, by their name in static/lib. */
 const libraries = {
@@ -14,13 +17,13 @@ const libraries = {
 
 /**
  * @param {string} path
- * @param {Buffer} content
+ * @param {Uint8Array} content
  */
 function writeOrCompare(path, content) {
   if (!process.argv.includes("--check")) {
     writeFileSync(path, content);
   } else if (!readFileSync(path).equals(content)) {
-    console.error(`${path} differs from the pinned package; run: npm run libraries`);
+    console.error(`${path} is out of date; run: npm run generate`);
     process.exitCode = 1;
   }
 }
@@ -35,3 +38,17 @@ const pinned = Object.entries(libraries).map(([name, files]) => {
   return { name, version, license, sha256: Object.fromEntries(hashes) };
 });
 writeOrCompare("libraries.json", Buffer.from(`${JSON.stringify(pinned, null, 2)}\n`));
+
+const banner = "/* Code generated from src by npm run generate. DO NOT EDIT. */";
+const { outputFiles } = buildSync({
+  entryPoints: ["src/start.js", "src/start.css"],
+  outdir: "static/bundle",
+  entryNames: "[name].min",
+  bundle: true,
+  format: "esm",
+  packages: "external", // the page's import map leads to static/lib
+  minifyWhitespace: true, // names stay, so that a stack trace can be read
+  banner: { js: banner, css: banner },
+  write: false,
+});
+for (const { path, contents } of outputFiles) writeOrCompare(path, contents);

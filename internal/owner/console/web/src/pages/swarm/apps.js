@@ -5,14 +5,13 @@ import { nodeName, useSwarm } from "../../core/live.js";
 import { appRef, to } from "../../core/router.js";
 import { Command } from "../../ui/command.js";
 import { Icon } from "../../ui/icon.js";
-import { lazy } from "../../ui/lazy.js";
 import { AppBadge, Badge, Card, NodeLink, PageHead, SiteLink } from "../../ui/parts.js";
 import { Empty } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
+import { BringBack } from "../appdata/bring-back.js";
 import { appColour } from "./map.js";
 
 const nodesInRow = 3;
-const BringBack = lazy(async () => (await import("../appdata/bring-back.js")).BringBack);
 
 export function DeployLink() {
   return html`<a class="button primary" href=${to("deploy")}><${Icon} name="deploy" />Deploy an app</a>`;
